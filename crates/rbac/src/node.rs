@@ -116,14 +116,14 @@ impl NodeAuthorizer {
         if !RULES.iter().any(|rule| rule.covers(request)) {
             return Decision::NoOpinion(String::new());
         }
-        let scope = SCOPED_RESOURCES.iter().find(|(group, resource, sub, _)| {
-            *group == request.group && *resource == request.resource && *sub == request.subresource
+        let scope = SCOPED_RESOURCES.iter().find(|(group, resource, subresource, _)| {
+            *group == request.group && *resource == request.resource && *subresource == request.subresource
         });
-        let allowed = match scope {
+        let scope_check = match scope {
             None => Ok(()),
             Some((.., scope)) => self.check_scope(*scope, node, request, objects),
         };
-        match allowed {
+        match scope_check {
             Ok(()) => Decision::Allow(format!("node \"{node}\"")),
             Err(reason) => Decision::NoOpinion(reason),
         }
@@ -150,8 +150,8 @@ impl NodeAuthorizer {
             Scope::Lease => return check_lease(node, request),
             Scope::Attachment => attachment_node_name(objects, &request.name).is_some_and(|target| target == node),
             Scope::ResourceSlices => {
-                let selected = FieldSelector::required_value(&request.field_selector, "spec.nodeName");
-                if selected.is_none_or(|value| value != node) {
+                let selected_node = FieldSelector::required_value(&request.field_selector, "spec.nodeName");
+                if selected_node.is_none_or(|value| value != node) {
                     return Err("can only deletecollection resourceslices with nodeName field selector".to_owned());
                 }
                 true
@@ -181,9 +181,10 @@ impl NodeAuthorizer {
         {
             return true;
         }
-        let found = pods_on(objects, node, namespace).find(|(_, view)| view.references(kind, name)).map(|(pod, _)| pod);
+        let referencing_pod =
+            pods_on(objects, node, namespace).find(|(_, view)| view.references(kind, name)).map(|(pod, _)| pod);
         let mut cache = self.referencing_pods.write();
-        let Some(pod) = found else {
+        let Some(pod) = referencing_pod else {
             cache.remove(&key);
             return false;
         };
@@ -222,8 +223,8 @@ fn requested_name(request: &Attributes, field: &str) -> Result<SmolStr, String> 
     if !request.name.is_empty() {
         return Ok(request.name.as_str().into());
     }
-    let selected = FieldSelector::required_value(&request.field_selector, field);
-    selected.ok_or_else(|| "can only read resources of this type by name".to_owned())
+    let selected_name = FieldSelector::required_value(&request.field_selector, field);
+    selected_name.ok_or_else(|| "can only read resources of this type by name".to_owned())
 }
 
 fn check_pods(node: &str, request: &Attributes, objects: &dyn Lister) -> Result<(), String> {

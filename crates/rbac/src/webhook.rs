@@ -154,7 +154,7 @@ fn resource_attributes(attributes: &Attributes) -> Value {
         ("subresource", &attributes.subresource),
         ("name", &attributes.name),
     ];
-    let mut out = Value::Object(
+    let mut json_attributes = Value::Object(
         parts.into_iter().filter(|(_, text)| !text.is_empty()).map(|(key, text)| (key.into(), json!(text))).collect(),
     );
     let selectors = [
@@ -162,16 +162,16 @@ fn resource_attributes(attributes: &Attributes) -> Value {
         ("labelSelector", label_requirements(&attributes.label_selector)),
     ];
     for (key, requirements) in selectors.into_iter().filter(|(_, r)| !r.is_empty()) {
-        out[key] = json!({ "requirements": requirements });
+        json_attributes[key] = json!({ "requirements": requirements });
     }
-    out
+    json_attributes
 }
 
 /// Returns the requirements in a field selector. An invalid selector yields no requirements, so the webhook then
 /// reviews the request as if it had no selector.
 pub(crate) fn field_requirements(selector: &str) -> Vec<Value> {
-    let to_json = |(key, equal, value): (&str, bool, SmolStr)| {
-        let operator = if equal { "In" } else { "NotIn" };
+    let to_json = |(key, is_equality, value): (&str, bool, SmolStr)| {
+        let operator = if is_equality { "In" } else { "NotIn" };
         json!({ "key": key, "operator": operator, "values": [value] })
     };
     FieldSelector::terms(selector).unwrap_or_default().into_iter().map(to_json).collect()
@@ -187,11 +187,11 @@ pub(crate) fn label_requirements(selector: &str) -> Vec<Value> {
             Operator::DoesNotExist => "DoesNotExist",
             Operator::GreaterThan | Operator::LessThan => return None,
         };
-        let mut out = json!({ "key": r.key, "operator": operator });
+        let mut requirement_json = json!({ "key": r.key, "operator": operator });
         if !r.values.is_empty() {
-            out["values"] = json!(r.values);
+            requirement_json["values"] = json!(r.values);
         }
-        Some(out)
+        Some(requirement_json)
     });
     as_json.collect()
 }
@@ -230,8 +230,10 @@ mod tests {
         };
         assert_eq!(decide("request.resourceAttributes.verb == 'get'", true), Decision::Pending);
         assert_eq!(decide("request.resourceAttributes.verb == 'list'", true), Decision::NoOpinion(String::new()));
-        let broken = "request.nonResourceAttributes.path == '/'";
-        assert!(matches!(decide(broken, true), Decision::Deny(reason) if reason.contains("no such key")));
-        assert!(matches!(decide(broken, false), Decision::NoOpinion(reason) if reason.contains("webhook hook failed")));
+        let failing_condition = "request.nonResourceAttributes.path == '/'";
+        assert!(matches!(decide(failing_condition, true), Decision::Deny(reason) if reason.contains("no such key")));
+        assert!(
+            matches!(decide(failing_condition, false), Decision::NoOpinion(reason) if reason.contains("webhook hook failed"))
+        );
     }
 }

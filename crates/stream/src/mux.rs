@@ -62,7 +62,7 @@ pub type FrameSink = Box<dyn Fn(u64, FrameBody) -> bool + Send + Sync>;
 
 /// One end of a message stream that carries multiplexed channels.
 pub struct Link {
-    out: FrameSink,
+    frame_sink: FrameSink,
     channels: Mutex<Option<HashMap<u64, ChannelState>>>,
 }
 
@@ -102,7 +102,7 @@ struct ChannelHandle {
 impl Drop for ChannelHandle {
     fn drop(&mut self) {
         if self.link.remove_channel(self.id).is_some() {
-            (self.link.out)(self.id, FrameBody::Close("abandoned".into()));
+            (self.link.frame_sink)(self.id, FrameBody::Close("abandoned".into()));
         }
     }
 }
@@ -122,7 +122,7 @@ pub struct Receiver {
     error: Arc<OnceLock<ChannelError>>,
     peer_credit: Arc<Mutex<i64>>,
     /// Number of bytes read since the last credit was sent.
-    consumed: u32,
+    consumed_bytes: u32,
     finished: bool,
 }
 
@@ -131,10 +131,10 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Link {
-    /// Creates a link that passes its frames to `out`, in order. The credit that the peer grants bounds the number of
-    /// bytes queued in `out`.
-    pub fn new(out: FrameSink) -> Arc<Self> {
-        Arc::new(Self { out, channels: Mutex::new(Some(HashMap::new())) })
+    /// Creates a link that passes its frames to `frame_sink`, in order. The credit that the peer grants bounds the number of
+    /// bytes queued in `frame_sink`.
+    pub fn new(frame_sink: FrameSink) -> Arc<Self> {
+        Arc::new(Self { frame_sink, channels: Mutex::new(Some(HashMap::new())) })
     }
     /// Adds a channel with an ID that both sides have agreed on. Returns `None` if the link is closed or full, or if
     /// the ID is in use.
@@ -146,27 +146,27 @@ impl Link {
         {
             let mut channels = lock(&self.channels);
             let channels = channels.as_mut().filter(|c| c.len() < MAX_CHANNELS && !c.contains_key(&id))?;
-            let entry = ChannelState {
+            let state = ChannelState {
                 inbound,
                 error: error.clone(),
                 peer_credit: peer_credit.clone(),
                 credit: credit.clone(),
             };
-            channels.insert(id, entry);
+            channels.insert(id, state);
         }
         let handle = Arc::new(ChannelHandle { id, link: self.clone() });
         let receiver =
-            Receiver { handle: handle.clone(), inbound: queue, error, peer_credit, consumed: 0, finished: false };
+            Receiver { handle: handle.clone(), inbound: queue, error, peer_credit, consumed_bytes: 0, finished: false };
         Some(Channel { sender: Sender { handle, credit }, receiver })
     }
     /// Handles a frame from the peer without waiting. Frames for closed channels are dropped.
     pub fn deliver(&self, id: u64, body: FrameBody) {
         let result = {
             let channels = lock(&self.channels);
-            let Some(entry) = channels.as_ref().and_then(|c| c.get(&id)) else { return };
+            let Some(state) = channels.as_ref().and_then(|c| c.get(&id)) else { return };
             match body {
-                FrameBody::Data(data) => entry.receive_data(data),
-                FrameBody::Credit(amount) => entry.add_credit(amount),
+                FrameBody::Data(data) => state.receive_data(data),
+                FrameBody::Credit(amount) => state.add_credit(amount),
                 FrameBody::Close(text) => {
                     drop(channels);
                     return self.end(id, (!text.is_empty()).then_some(ChannelError::Remote(text)));
@@ -174,15 +174,15 @@ impl Link {
             }
         };
         if let Err(reason) = result {
-            (self.out)(id, FrameBody::Close(format!("protocol error: {reason}")));
+            (self.frame_sink)(id, FrameBody::Close(format!("protocol error: {reason}")));
             self.end(id, Some(ChannelError::Protocol(reason)));
         }
     }
     /// Ends every channel. Called when the transport has closed. No channel can be added afterwards.
     pub fn close(&self) {
         let channels = lock(&self.channels).take();
-        for (_, entry) in channels.into_iter().flatten() {
-            entry.finish(Some(ChannelError::Lost));
+        for (_, state) in channels.into_iter().flatten() {
+            state.finish(Some(ChannelError::Lost));
         }
     }
     /// Returns true if the transport is closed.
@@ -195,8 +195,8 @@ impl Link {
     }
 
     fn end(&self, id: u64, error: Option<ChannelError>) {
-        if let Some(entry) = self.remove_channel(id) {
-            entry.finish(error);
+        if let Some(state) = self.remove_channel(id) {
+            state.finish(error);
         }
     }
 }
@@ -244,8 +244,8 @@ impl Sender {
             first_permit.forget();
             let max_extra_bytes = bytes.len().min(MAX_FRAME_BYTES) - 1;
             let extra_bytes = max_extra_bytes.min(self.credit.available_permits());
-            let extra_bytes = self.credit.try_acquire_many(extra_bytes as u32).map_or(0, |p| {
-                p.forget();
+            let extra_bytes = self.credit.try_acquire_many(extra_bytes as u32).map_or(0, |permits| {
+                permits.forget();
                 extra_bytes
             });
             self.send_frame(FrameBody::Data(Data { stream, bytes: bytes.split_to(1 + extra_bytes), end: false }))?;
@@ -261,8 +261,8 @@ impl Sender {
     }
     /// Closes the channel. `error` is empty unless there was an error.
     pub fn close(&self, error: &str) {
-        if let Some(entry) = self.handle.link.remove_channel(self.handle.id) {
-            entry.finish(None);
+        if let Some(state) = self.handle.link.remove_channel(self.handle.id) {
+            state.finish(None);
             self.send_frame(FrameBody::Close(error.to_owned())).ok();
         }
     }
@@ -271,7 +271,7 @@ impl Sender {
         if self.credit.is_closed() && !matches!(body, FrameBody::Close(_)) {
             return Err(ChannelError::Lost);
         }
-        if (self.handle.link.out)(self.handle.id, body) { Ok(()) } else { Err(ChannelError::Lost) }
+        if (self.handle.link.frame_sink)(self.handle.id, body) { Ok(()) } else { Err(ChannelError::Lost) }
     }
 }
 
@@ -298,11 +298,11 @@ impl Receiver {
     }
 
     fn return_credit(&mut self, bytes: u32) {
-        self.consumed += bytes;
-        if self.consumed >= CREDIT / 2 {
-            let amount = std::mem::take(&mut self.consumed);
+        self.consumed_bytes += bytes;
+        if self.consumed_bytes >= CREDIT / 2 {
+            let amount = std::mem::take(&mut self.consumed_bytes);
             *lock(&self.peer_credit) += i64::from(amount);
-            (self.handle.link.out)(self.handle.id, FrameBody::Credit(amount));
+            (self.handle.link.frame_sink)(self.handle.id, FrameBody::Credit(amount));
         }
     }
 }
@@ -332,8 +332,8 @@ pub(crate) mod tests {
     use super::*;
     use futures::FutureExt;
 
-    fn link(out: mpsc::UnboundedSender<(u64, FrameBody)>) -> Arc<Link> {
-        Link::new(Box::new(move |id, body| out.send((id, body)).is_ok()))
+    fn link(frame_sink: mpsc::UnboundedSender<(u64, FrameBody)>) -> Arc<Link> {
+        Link::new(Box::new(move |id, body| frame_sink.send((id, body)).is_ok()))
     }
 
     /// Returns two links, connected by tasks that forward every frame.
@@ -372,12 +372,12 @@ pub(crate) mod tests {
     #[tokio::test]
     async fn slow_channel_blocks_only_its_own_sender() {
         let (a, b) = pair();
-        let (slow, mut slow_remote) = (a.register(1).expect("a"), b.register(1).expect("b"));
-        let (quick, mut quick_remote) = (a.register(2).expect("a"), b.register(2).expect("b"));
+        let (slow_local, mut slow_remote) = (a.register(1).expect("a"), b.register(1).expect("b"));
+        let (quick_local, mut quick_remote) = (a.register(2).expect("a"), b.register(2).expect("b"));
         let payload = Bytes::from(vec![1_u8; 3 * CREDIT as usize]);
-        let sender = slow.sender.clone();
+        let sender = slow_local.sender.clone();
         let send_task = tokio::spawn(async move { sender.send(0, payload).await });
-        quick.sender.send(0, Bytes::from("quick")).await.expect("send");
+        quick_local.sender.send(0, Bytes::from("quick")).await.expect("send");
         assert!(quick_remote.receiver.recv().await.expect("recv").is_some());
         assert!(!send_task.is_finished());
         let mut received = 0;
@@ -414,9 +414,9 @@ pub(crate) mod tests {
         let (local, mut remote) = (a.register(2).expect("a"), b.register(2).expect("b"));
         drop(local);
         assert!(matches!(remote.receiver.recv().await, Err(ChannelError::Remote(_))));
-        let mut open = b.register(3).expect("b");
+        let mut open_channel = b.register(3).expect("b");
         b.close();
-        assert_eq!(open.receiver.recv().await, Err(ChannelError::Lost));
+        assert_eq!(open_channel.receiver.recv().await, Err(ChannelError::Lost));
         assert!(b.register(4).is_none());
     }
 
@@ -437,8 +437,8 @@ pub(crate) mod tests {
 
     #[tokio::test]
     async fn overrunning_the_credit_ends_the_channel() {
-        let (out, mut frames) = mpsc::unbounded_channel();
-        let link = link(out);
+        let (frame_sink, mut frames) = mpsc::unbounded_channel();
+        let link = link(frame_sink);
         let mut channel = link.register(1).expect("channel");
         let flood = FrameBody::Data(Data { stream: 0, bytes: Bytes::from(vec![0; CREDIT as usize + 1]), end: false });
         link.deliver(1, flood);

@@ -215,7 +215,7 @@ mod tests {
     fn protocols_offered_by_kubectl_are_accepted() {
         let ws = |p: &str| format!("{WEBSOCKET}\nSec-WebSocket-Protocol: {p}");
         let spdy = "Connection: Upgrade\nUpgrade: SPDY/3.1\nX-Stream-Protocol-Version: ";
-        let exec: &[(String, Option<Framing>)] = &[
+        let exec_cases: &[(String, Option<Framing>)] = &[
             (ws("v5.channel.k8s.io"), Some(Framing::Channels(Subprotocol::V5))),
             (ws("nonsense, v4.channel.k8s.io"), Some(Framing::Channels(Subprotocol::V4))),
             (ws("nonsense"), None),
@@ -226,10 +226,10 @@ mod tests {
             ("Accept: */*".into(), None),
             ("Connection: Upgrade\nUpgrade: websocket".into(), None),
         ];
-        for (request, expected) in exec {
-            assert_eq!(remote_command(&headers(request)).ok().map(|a| a.framing), *expected, "{request}");
+        for (request, expected) in exec_cases {
+            assert_eq!(remote_command(&headers(request)).ok().map(|upgrade| upgrade.framing), *expected, "{request}");
         }
-        let forward: &[(String, Option<Framing>)] = &[
+        let port_forward_cases: &[(String, Option<Framing>)] = &[
             (ws("SPDY/3.1+portforward.k8s.io"), Some(Framing::SpdyInWebSocket)),
             (ws("v5.channel.k8s.io, v4.channel.k8s.io"), Some(Framing::Channels(Subprotocol::V4))),
             (ws("v4.base64.channel.k8s.io"), Some(Framing::Channels(Subprotocol::V4Base64))),
@@ -238,8 +238,8 @@ mod tests {
             (format!("{spdy}portforward.k8s.io"), Some(Framing::Spdy)),
             (format!("{spdy}v4.channel.k8s.io"), None),
         ];
-        for (request, expected) in forward {
-            assert_eq!(port_forward(&headers(request)).ok().map(|a| a.framing), *expected, "{request}");
+        for (request, expected) in port_forward_cases {
+            assert_eq!(port_forward(&headers(request)).ok().map(|upgrade| upgrade.framing), *expected, "{request}");
         }
     }
 
@@ -248,13 +248,13 @@ mod tests {
         let ws = |p: &str| headers(&format!("{WEBSOCKET}\nSec-WebSocket-Protocol: {p}"));
         let protocol_of =
             |response: &HeaderMap| response.get(SEC_WEBSOCKET_PROTOCOL).map(|v| v.to_str().expect("text").to_owned());
-        let logs = [
+        let log_cases = [
             (headers(WEBSOCKET), Some((Format::Binary, None))),
             (ws("binary.k8s.io"), Some((Format::Binary, Some("binary.k8s.io")))),
             (ws("x, base64.binary.k8s.io"), Some((Format::Base64, Some("base64.binary.k8s.io")))),
             (ws("x"), None),
         ];
-        for (request, expected) in logs {
+        for (request, expected) in log_cases {
             let response = log(&request).ok().map(|(format, response)| (format, protocol_of(&response)));
             assert_eq!(response, expected.map(|(f, name)| (f, name.map(str::to_owned))), "{request:?}");
         }

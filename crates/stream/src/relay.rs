@@ -31,8 +31,8 @@ pub async fn remote_command(
 async fn session_to_channel(from: &mut Receiver, to: &mux::Sender) {
     loop {
         let result = match from.next().await {
-            Ok(Some(StreamEvent::Data(c, bytes))) => to.send(c.number().into(), bytes).await,
-            Ok(Some(StreamEvent::End(c))) => to.end(c.number().into()),
+            Ok(Some(StreamEvent::Data(channel, bytes))) => to.send(channel.number().into(), bytes).await,
+            Ok(Some(StreamEvent::End(channel))) => to.end(channel.number().into()),
             Ok(None) => return,
             Err(error) => {
                 tracing::debug!(%error, "session ended");

@@ -159,16 +159,16 @@ impl Session {
     }
 
     async fn accept_spdy(mut connection: Connection, options: StreamOptions) -> Result<Self, Error> {
-        let mut missing: Vec<Channel> = options.channels().collect();
+        let mut missing_channels: Vec<Channel> = options.channels().collect();
         let mut streams = Vec::new();
         let accept_all = async {
-            while !missing.is_empty() {
+            while !missing_channels.is_empty() {
                 let stream = connection.accept().await?.ok_or(Error::Closed)?;
-                let name = stream.headers.get("streamtype").unwrap_or_default();
-                let Some(index) = missing.iter().position(|c| c.stream_type() == name) else {
-                    return Err(Error::UnexpectedStream(name.to_owned()));
+                let stream_type = stream.headers.get("streamtype").unwrap_or_default();
+                let Some(index) = missing_channels.iter().position(|c| c.stream_type() == stream_type) else {
+                    return Err(Error::UnexpectedStream(stream_type.to_owned()));
                 };
-                streams.push((missing.swap_remove(index), stream.send, stream.recv));
+                streams.push((missing_channels.swap_remove(index), stream.send, stream.recv));
             }
             Ok(())
         };
@@ -297,25 +297,25 @@ impl Receiver {
             Incoming::WebSocket { stream, protocol, role } => {
                 while let Some(message) = stream.next().await {
                     let parsed = match message {
-                        Ok(m) => protocol.parse(m)?,
+                        Ok(message) => protocol.parse(message)?,
                         Err(Error::Closed | Error::Io(_)) => return Ok(None),
-                        Err(e) => return Err(e),
+                        Err(error) => return Err(error),
                     };
                     match parsed {
                         ChannelMessage::Close => return Ok(None),
                         ChannelMessage::Ignored => {}
-                        ChannelMessage::Data(n, bytes) => match Channel::from_number(n.into()) {
-                            Some(c) if c.is_read_by(*role) => {
+                        ChannelMessage::Data(number, bytes) => match Channel::from_number(number.into()) {
+                            Some(channel) if channel.is_read_by(*role) => {
                                 // The server's empty first message is not data.
                                 if !bytes.is_empty() {
-                                    return Ok(Some(StreamEvent::Data(c, bytes)));
+                                    return Ok(Some(StreamEvent::Data(channel, bytes)));
                                 }
                             }
-                            _ => return Err(Error::UnexpectedStream(n.to_string())),
+                            _ => return Err(Error::UnexpectedStream(number.to_string())),
                         },
-                        ChannelMessage::End(n) => match Channel::from_number(n.into()) {
-                            Some(c) if c.is_read_by(*role) => return Ok(Some(StreamEvent::End(c))),
-                            _ => return Err(Error::UnexpectedStream(n.to_string())),
+                        ChannelMessage::End(number) => match Channel::from_number(number.into()) {
+                            Some(channel) if channel.is_read_by(*role) => return Ok(Some(StreamEvent::End(channel))),
+                            _ => return Err(Error::UnexpectedStream(number.to_string())),
                         },
                     }
                 }

@@ -313,8 +313,8 @@ async fn too_many_streams_are_refused() {
     let mut server = Connection::new(server, Role::Server, Limits { streams: 2, ..Limits::default() }).expect("server");
     let serve = tokio::spawn(async move {
         let mut streams = Vec::new();
-        while let Ok(Some(s)) = server.accept().await {
-            streams.push(s);
+        while let Ok(Some(stream)) = server.accept().await {
+            streams.push(stream);
         }
         streams.len()
     });
@@ -335,26 +335,26 @@ async fn each_forwarded_connection_has_a_data_and_an_error_stream() {
         let (mut client, mut server) = (client.expect("client"), server.expect("server"));
         let server = tokio::spawn(async move {
             let mut ports = Vec::new();
-            while let Some(mut f) = server.accept().await.expect("accept") {
-                ports.push(f.port);
-                if f.port == 81 {
-                    f.error.send.send(Bytes::from("connection refused")).await.expect("error");
+            while let Some(mut connection) = server.accept().await.expect("accept") {
+                ports.push(connection.port);
+                if connection.port == 81 {
+                    connection.error.send.send(Bytes::from("connection refused")).await.expect("error");
                 }
-                while let Some(bytes) = f.data.recv.recv().await.expect("data") {
-                    f.data.send.send(bytes).await.expect("echo");
+                while let Some(bytes) = connection.data.recv.recv().await.expect("data") {
+                    connection.data.send.send(bytes).await.expect("echo");
                 }
-                f.data.send.end().await.expect("end");
-                f.error.send.end().await.expect("end");
+                connection.data.send.end().await.expect("end");
+                connection.error.send.end().await.expect("end");
             }
             ports
         });
         for port in [80, 81, 80] {
-            let mut f = client.open(port).await.expect("open");
-            f.data.send.send(Bytes::from("ping")).await.expect("send");
-            f.data.send.end().await.expect("end");
-            assert_eq!(f.data.recv.recv().await.expect("recv"), Some(Bytes::from("ping")));
-            assert_eq!(f.data.recv.recv().await.expect("recv"), None);
-            let error = f.error.recv.recv().await.expect("error");
+            let mut connection = client.open(port).await.expect("open");
+            connection.data.send.send(Bytes::from("ping")).await.expect("send");
+            connection.data.send.end().await.expect("end");
+            assert_eq!(connection.data.recv.recv().await.expect("recv"), Some(Bytes::from("ping")));
+            assert_eq!(connection.data.recv.recv().await.expect("recv"), None);
+            let error = connection.error.recv.recv().await.expect("error");
             assert_eq!(error.is_some(), port == 81);
         }
         client.close().await;
@@ -379,13 +379,13 @@ async fn websocket_port_forward_has_a_data_and_an_error_channel_per_port() {
         let mut server = Forwarder::for_ports(server, protocol, &[80, 8080]).await.expect("server");
         let server = tokio::spawn(async move {
             let mut echoes = tokio::task::JoinSet::new();
-            while let Some(mut f) = server.accept().await.expect("accept") {
+            while let Some(mut connection) = server.accept().await.expect("accept") {
                 echoes.spawn(async move {
-                    let bytes = f.data.recv.recv().await.expect("data").expect("bytes");
-                    f.data.send.send(bytes).await.expect("echo");
-                    f.error.send.send(Bytes::new()).await.expect("an empty send is skipped");
-                    if f.port == 8080 {
-                        f.error.send.send(Bytes::from("refused")).await.expect("error");
+                    let bytes = connection.data.recv.recv().await.expect("data").expect("bytes");
+                    connection.data.send.send(bytes).await.expect("echo");
+                    connection.error.send.send(Bytes::new()).await.expect("an empty send is skipped");
+                    if connection.port == 8080 {
+                        connection.error.send.send(Bytes::from("refused")).await.expect("error");
                     }
                 });
             }

@@ -117,7 +117,7 @@ fn broken_frames_are_errors() {
 /// For any input, the decoder returns frames or an error and never reads beyond its input.
 #[test]
 fn random_and_mutated_bytes_never_panic() {
-    let valid = encode_all([
+    let valid_bytes = encode_all([
         Frame::Settings(vec![(7, 1)]),
         Frame::SynStream { id: 1, fin: false, unidirectional: false, headers: Headers::new([("streamtype", "data")]) },
         Frame::Data { id: 1, fin: true, bytes: Bytes::from("payload") },
@@ -132,7 +132,7 @@ fn random_and_mutated_bytes_never_panic() {
     };
     let mut errors = 0;
     for _ in 0..20_000 {
-        let mut bytes = valid.clone();
+        let mut bytes = valid_bytes.clone();
         for _ in 0..1 + next_random() % 4 {
             let index = next_random() % bytes.len();
             bytes[index] = next_random() as u8;

@@ -40,13 +40,13 @@ where
 {
     let mut backoff = MIN_BACKOFF;
     loop {
-        let started = Instant::now();
+        let started_at = Instant::now();
         // The future is dropped before the backoff, so that its sockets are free for the next run.
         let output = catch_panic(task, async { start().await }).await;
         if let Some(output) = output {
             return output;
         }
-        backoff = back_off(backoff, started).await;
+        backoff = back_off(backoff, started_at).await;
     }
 }
 
@@ -62,20 +62,20 @@ pub async fn restart_until_cancelled<F>(
 {
     let mut backoff = MIN_BACKOFF;
     loop {
-        let (started, child) = (Instant::now(), cancel.child_token());
-        let output = catch_panic(task, async { start(child.clone()).await }).await;
+        let (started_at, run_cancel) = (Instant::now(), cancel.child_token());
+        let output = catch_panic(task, async { start(run_cancel.clone()).await }).await;
         if output.is_some() {
             return;
         }
-        child.cancel();
-        let Some(next) = cancel.run_until_cancelled(back_off(backoff, started)).await else { return };
-        backoff = next;
+        run_cancel.cancel();
+        let Some(next_backoff) = cancel.run_until_cancelled(back_off(backoff, started_at)).await else { return };
+        backoff = next_backoff;
     }
 }
 
-/// Sleeps after a panic. `started` is when the run that panicked began. Returns the next backoff.
-async fn back_off(backoff: Duration, started: Instant) -> Duration {
-    let backoff = if started.elapsed() > MAX_BACKOFF { MIN_BACKOFF } else { backoff };
+/// Sleeps after a panic. `started_at` is when the run that panicked began. Returns the next backoff.
+async fn back_off(backoff: Duration, started_at: Instant) -> Duration {
+    let backoff = if started_at.elapsed() > MAX_BACKOFF { MIN_BACKOFF } else { backoff };
     tokio::time::sleep(backoff).await;
     (backoff * 2).min(MAX_BACKOFF)
 }

@@ -34,7 +34,7 @@ impl Authorizer for AllowAll {
         Decision::Allow(String::new())
     }
     fn rules_for(&self, _user: &UserInfo, _namespace: &str, _objects: &dyn Lister) -> Value {
-        let all = json!([{"apiGroups": ["*"], "resources": ["*"], "verbs": ["*"]}]);
-        json!({"resourceRules": all, "nonResourceRules": [], "incomplete": false})
+        let wildcard_rules = json!([{"apiGroups": ["*"], "resources": ["*"], "verbs": ["*"]}]);
+        json!({"resourceRules": wildcard_rules, "nonResourceRules": [], "incomplete": false})
     }
 }

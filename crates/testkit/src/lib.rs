@@ -39,7 +39,7 @@ pub struct Builder {
     bootstrap: bool,
     config: Config,
     audit: Option<Audit>,
-    checks: Vec<(&'static str, HealthStatus)>,
+    readiness_checks: Vec<(&'static str, HealthStatus)>,
 }
 
 impl std::fmt::Debug for Builder {
@@ -62,7 +62,7 @@ impl Default for Builder {
             bootstrap: true,
             config: Config::new(([192, 0, 2, 1], 6443).into()),
             audit: None,
-            checks: Vec::new(),
+            readiness_checks: Vec::new(),
         }
     }
 }
@@ -120,7 +120,7 @@ impl Builder {
     }
     /// Adds a readiness check.
     pub fn check(mut self, name: &'static str, status: HealthStatus) -> Self {
-        self.checks.push((name, status));
+        self.readiness_checks.push((name, status));
         self
     }
     /// Skips creating the system namespaces and priority classes.
@@ -148,7 +148,7 @@ impl Builder {
             kinds: kinds::table().iter().cloned().chain(kinds::metrics::defs()).map(Arc::new).collect(),
             path_handlers: Vec::new(),
             audit: self.audit,
-            health_checks: self.checks,
+            health_checks: self.readiness_checks,
             metrics: prometheus_client::registry::Registry::default(),
         });
         let test_server = TestServer { server, store, clock };

@@ -22,10 +22,11 @@ async fn sync_attachment(cluster: &Cluster, driver: &Driver, finalizer: &str, at
     if tree::text(attachment, "spec.attacher") != driver.name {
         return Ok(());
     }
-    let name = tree::text(attachment, "spec.source.persistentVolumeName");
-    let volume = cluster.get(Kind::Volume, "", name).with_context(|| format!("there is no volume {name}"))?;
+    let volume_name = tree::text(attachment, "spec.source.persistentVolumeName");
+    let volume =
+        cluster.get(Kind::Volume, "", volume_name).with_context(|| format!("there is no volume {volume_name}"))?;
     let handle =
-        driver.volume_handle(&volume).with_context(|| format!("the volume {name} belongs to another driver"))?;
+        driver.volume_handle(&volume).with_context(|| format!("the volume {volume_name} belongs to another driver"))?;
     let node = node_id(cluster, driver, tree::text(attachment, "spec.nodeName"));
     if is_deleting(attachment) {
         if driver.has(Capability::PublishUnpublishVolume) {

@@ -143,7 +143,7 @@ impl Cluster {
     /// Adds a finalizer. Returns true if it was added, or false if the object already has it.
     pub async fn add_finalizer(&self, kind: Kind, object: &Value, finalizer: &str) -> Result<bool> {
         let mut finalizers = tree::list(object, "metadata.finalizers").to_vec();
-        if finalizers.iter().any(|present| present == finalizer) {
+        if finalizers.iter().any(|existing| existing == finalizer) {
             return Ok(false);
         }
         finalizers.push(finalizer.into());
@@ -153,11 +153,11 @@ impl Cluster {
     /// Removes a finalizer, if the object has it.
     pub async fn remove_finalizer(&self, kind: Kind, object: &Value, finalizer: &str) -> Result<()> {
         let finalizers = tree::list(object, "metadata.finalizers");
-        let rest: Vec<&Value> = finalizers.iter().filter(|present| *present != finalizer).collect();
-        if rest.len() == finalizers.len() {
+        let remaining_finalizers: Vec<&Value> = finalizers.iter().filter(|present| *present != finalizer).collect();
+        if remaining_finalizers.len() == finalizers.len() {
             return Ok(());
         }
-        self.patch(kind, object, "", json!({"metadata": {"finalizers": rest}})).await
+        self.patch(kind, object, "", json!({"metadata": {"finalizers": remaining_finalizers}})).await
     }
 }
 
@@ -183,22 +183,22 @@ pub fn is_deleting(object: &Value) -> bool {
 /// After every change to any watched object, calls `sync` for each object of the given kind. Failed calls are retried.
 /// Objects are processed concurrently. `verb` describes the action in error messages. Runs forever.
 pub async fn reconcile_all(cluster: &Cluster, kind: Kind, verb: &str, sync: impl AsyncFn(&Value) -> Result<()>) {
-    /// The value in `synced` while a call for the object is running.
+    /// The value in `synced_at_by_uid` while a call for the object is running.
     const RUNNING: u64 = u64::MAX;
     let (mut changes, sync) = (cluster.changes.subscribe(), &sync);
-    let mut running = FuturesUnordered::new();
+    let mut running_calls = FuturesUnordered::new();
     // For each object UID, the value of the `changes` counter at the start of the last successful call.
-    let mut synced: HashMap<String, u64> = HashMap::new();
+    let mut synced_at_by_uid: HashMap<String, u64> = HashMap::new();
     loop {
-        let latest = *changes.borrow_and_update();
+        let change_count = *changes.borrow_and_update();
         for object in cluster.all(kind) {
             let uid = tree::text(&object, "metadata.uid").to_owned();
-            if synced.get(&uid).is_some_and(|count| *count >= latest) {
+            if synced_at_by_uid.get(&uid).is_some_and(|count| *count >= change_count) {
                 continue;
             }
-            synced.insert(uid.clone(), RUNNING);
-            running.push(async move {
-                let Err(error) = sync(&object).await else { return (uid, Some(latest)) };
+            synced_at_by_uid.insert(uid.clone(), RUNNING);
+            running_calls.push(async move {
+                let Err(error) = sync(&object).await else { return (uid, Some(change_count)) };
                 println!("cannot {verb} {}: {error:#}", tree::text(&object, "metadata.name"));
                 tokio::time::sleep(RETRY_PERIOD).await;
                 (uid, None)
@@ -206,10 +206,10 @@ pub async fn reconcile_all(cluster: &Cluster, kind: Kind, verb: &str, sync: impl
         }
         tokio::select! {
             Ok(()) = changes.changed() => {}
-            Some((uid, outcome)) = running.next() => {
+            Some((uid, outcome)) = running_calls.next() => {
                 match outcome {
-                    Some(synced_at) => synced.insert(uid, synced_at),
-                    None => synced.remove(&uid),
+                    Some(synced_at) => synced_at_by_uid.insert(uid, synced_at),
+                    None => synced_at_by_uid.remove(&uid),
                 };
             }
         }

@@ -92,7 +92,7 @@ fn content_source(cluster: &Cluster, claim: &Value) -> ContentSource {
         return ContentSource::Empty;
     };
     let (namespace, name) = (tree::text(claim, "metadata.namespace"), tree::text(source, "name"));
-    let found = match (tree::text(source, "apiGroup"), tree::text(source, "kind")) {
+    let ready_source = match (tree::text(source, "apiGroup"), tree::text(source, "kind")) {
         ("", "PersistentVolumeClaim") => cluster.get(Kind::Claim, namespace, name).and_then(|claim| {
             let volume = cluster.get(Kind::Volume, "", tree::text(&claim, "spec.volumeName"))?;
             let volume_id = tree::text(&volume, "spec.csi.volumeHandle").to_owned();
@@ -106,7 +106,7 @@ fn content_source(cluster: &Cluster, claim: &Value) -> ContentSource {
         }),
         _ => None,
     };
-    found.map_or(ContentSource::NotReady, ContentSource::Copy)
+    ready_source.map_or(ContentSource::NotReady, ContentSource::Copy)
 }
 
 /// Returns the node's labels for the driver's topology keys, or None if the node does not exist or has none of these

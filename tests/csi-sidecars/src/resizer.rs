@@ -21,25 +21,26 @@ pub async fn run(cluster: &Cluster, driver: &Driver) {
 async fn expand(cluster: &Cluster, driver: &Driver, claim: &Value) -> Result<()> {
     let volume = cluster.get(Kind::Volume, "", tree::text(claim, "spec.volumeName"));
     let Some(volume) = volume.filter(|_| tree::text(claim, "status.phase") == "Bound") else { return Ok(()) };
-    let (Some(handle), Some(current)) = (driver.volume_handle(&volume), tree::at(claim, "status.capacity.storage"))
+    let (Some(handle), Some(current_size)) =
+        (driver.volume_handle(&volume), tree::at(claim, "status.capacity.storage"))
     else {
         return Ok(());
     };
-    let requested = requested_size(claim)?;
+    let requested_bytes = requested_size(claim)?;
     let is_resizing_on_node = tree::text(claim, "status.allocatedResourceStatuses.storage").starts_with("NodeResize");
-    if Quantity::from_value(current)?.value() >= requested || is_resizing_on_node {
+    if Quantity::from_value(current_size)?.value() >= requested_bytes || is_resizing_on_node {
         return Ok(());
     }
     let request = pb::ControllerExpandVolumeRequest {
         volume_id: handle.to_owned(),
-        capacity_range: Some(pb::CapacityRange { required_bytes: requested, limit_bytes: 0 }),
+        capacity_range: Some(pb::CapacityRange { required_bytes: requested_bytes, limit_bytes: 0 }),
         volume_capability: Some(volume_capability(&volume["spec"], tree::text(&volume, "spec.csi.fsType"))?),
         ..Default::default()
     };
     let response = driver.controller().controller_expand_volume(request).await.context("cannot expand the volume")?;
     let response = response.into_inner();
     println!("expanded {handle} to {} bytes", response.capacity_bytes);
-    let size = json!({"storage": Quantity::from_bytes(response.capacity_bytes.max(requested)).to_string()});
+    let size = json!({"storage": Quantity::from_bytes(response.capacity_bytes.max(requested_bytes)).to_string()});
     if volume["spec"]["capacity"] != size {
         cluster.patch(Kind::Volume, &volume, "", json!({"spec": {"capacity": size}})).await?;
     }

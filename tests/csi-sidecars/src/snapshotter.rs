@@ -24,8 +24,8 @@ pub async fn run(cluster: &Cluster, driver: &Driver) {
 }
 
 async fn sync_snapshot(cluster: &Cluster, driver: &Driver, snapshot: &Value) -> Result<()> {
-    let name = format!("snapcontent-{}", tree::text(snapshot, "metadata.uid"));
-    let content = cluster.get(Kind::SnapshotContent, "", &name);
+    let content_name = format!("snapcontent-{}", tree::text(snapshot, "metadata.uid"));
+    let content = cluster.get(Kind::SnapshotContent, "", &content_name);
     if is_deleting(snapshot) {
         return match content {
             Some(content) if tree::text(&content, "spec.deletionPolicy") == "Delete" => {
@@ -34,7 +34,7 @@ async fn sync_snapshot(cluster: &Cluster, driver: &Driver, snapshot: &Value) -> 
             _ => cluster.remove_finalizer(Kind::Snapshot, snapshot, SNAPSHOT_FINALIZER).await,
         };
     }
-    let Some(content) = content else { return create_content(cluster, driver, snapshot, &name).await };
+    let Some(content) = content else { return create_content(cluster, driver, snapshot, &content_name).await };
     if cluster.add_finalizer(Kind::Snapshot, snapshot, SNAPSHOT_FINALIZER).await? {
         return Ok(());
     }
@@ -43,7 +43,7 @@ async fn sync_snapshot(cluster: &Cluster, driver: &Driver, snapshot: &Value) -> 
         return Ok(());
     }
     let size = tree::int(&content, "status.restoreSize").map(|size| Quantity::from_bytes(size).to_string());
-    let status = json!({"boundVolumeSnapshotContentName": name, "readyToUse": is_ready, "restoreSize": size});
+    let status = json!({"boundVolumeSnapshotContentName": content_name, "readyToUse": is_ready, "restoreSize": size});
     cluster.patch(Kind::Snapshot, snapshot, "status", json!({"status": status})).await
 }
 

@@ -26,11 +26,11 @@ impl<'a> CsiDriver<'a> {
     /// If the cluster rejects the manifests, or the driver is not ready within a minute.
     pub fn install(ns: &'a Namespace, image: &str, data_dir: &str) -> Self {
         let manifest = MANIFEST.replace("kybern.local/csi-example:1", image);
-        let this = Self { ns, manifest: manifest.replace("NAMESPACE", ns.name()).replace("DATA", data_dir) };
+        let driver = Self { ns, manifest: manifest.replace("NAMESPACE", ns.name()).replace("DATA", data_dir) };
         ns.apply(SNAPSHOT_CRDS);
-        let wait = ["wait", "--for=condition=Established", "--timeout=30s", "-f", "-"];
-        ns.kubectl_with(&wait, SNAPSHOT_CRDS).expect("the CRDs are established");
-        ns.apply(&this.manifest);
+        let wait_args = ["wait", "--for=condition=Established", "--timeout=30s", "-f", "-"];
+        ns.kubectl_with(&wait_args, SNAPSHOT_CRDS).expect("the CRDs are established");
+        ns.apply(&driver.manifest);
         ns.wait_for_rollout("csi-controller");
         for node in ["node-1", "node-2"] {
             eventually("the node has registered the driver", || {
@@ -38,15 +38,15 @@ impl<'a> CsiDriver<'a> {
                 ensure(drivers.contains(DRIVER), || drivers.clone())
             });
         }
-        this
+        driver
     }
 }
 
 impl Drop for CsiDriver<'_> {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            let logs = ["logs", "deployment/csi-controller", "--all-containers", "--tail=60"];
-            for args in [&["get", "pods,pvc", "-o", "wide"][..], &["get", "events"], &logs] {
+            let logs_args = ["logs", "deployment/csi-controller", "--all-containers", "--tail=60"];
+            for args in [&["get", "pods,pvc", "-o", "wide"][..], &["get", "events"], &logs_args] {
                 eprintln!("{}", self.ns.kubectl(args).unwrap_or_else(|error| format!("{error:#}")));
             }
         }

@@ -105,8 +105,8 @@ impl Kubectl {
         let mut words = vec![self.program.as_str()];
         words.extend(self.global_args.iter().map(String::as_str));
         words.extend(args);
-        let quoted: Vec<String> = words.iter().map(|w| format!("'{}'", w.replace('\'', r"'\''"))).collect();
-        let line = format!("stty cols {columns} rows {rows}; exec {}", quoted.join(" "));
+        let quoted_words: Vec<String> = words.iter().map(|w| format!("'{}'", w.replace('\'', r"'\''"))).collect();
+        let line = format!("stty cols {columns} rows {rows}; exec {}", quoted_words.join(" "));
         let mut command = Command::new("script");
         command.args(["-qec", &line, "/dev/null"]).stdout(Stdio::piped()).stderr(Stdio::piped());
         let output = wait_with_input(command, Some(input))?;

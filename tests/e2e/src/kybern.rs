@@ -69,8 +69,8 @@ impl Kybern {
 pub fn changed_program(dir: &TempDir) -> String {
     let path = dir.path("new-version");
     std::fs::copy(std::env::var("KYBERN").expect("KYBERN is set"), &path).expect("a copy of the program");
-    let changed = OpenOptions::new().append(true).open(&path).and_then(|mut file| file.write_all(b"\n"));
-    changed.expect("a changed program");
+    let append_result = OpenOptions::new().append(true).open(&path).and_then(|mut file| file.write_all(b"\n"));
+    append_result.expect("a changed program");
     path
 }
 

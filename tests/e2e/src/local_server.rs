@@ -57,8 +57,8 @@ impl LocalServer {
     /// # Panics
     /// If no token can be created.
     pub fn join_flags(&self) -> [String; 4] {
-        let create = ["token", "create", "--role", "server", "--data-dir", &self.data_dir];
-        let token = run_kybern(&[&create[..], &["--kubeconfig", &self.kubeconfig]].concat()).expect("a token");
+        let create_args = ["token", "create", "--role", "server", "--data-dir", &self.data_dir];
+        let token = run_kybern(&[&create_args[..], &["--kubeconfig", &self.kubeconfig]].concat()).expect("a token");
         ["--server".to_owned(), self.url.clone(), "--token".to_owned(), token]
     }
 

@@ -34,22 +34,23 @@ impl Drop for Cleanup {
 fn each_kind_of_role_binding_grants_only_its_scope() {
     let (ns, other_ns) = (Namespace::new("rbac-a"), Namespace::new("rbac-b"));
     let id = std::process::id();
-    let (role, user) = (format!("rbac-{id}"), |prefix: &str| format!("{prefix}-{id}"));
+    let (role_name, user) = (format!("rbac-{id}"), |prefix: &str| format!("{prefix}-{id}"));
     let (role_user, cluster_role_user, cluster_wide_user) = (user("local"), user("shared"), user("global"));
-    let _cleanup = Cleanup(vec![format!("clusterrole/{role}"), format!("clusterrolebinding/{role}")]);
+    let _cleanup = Cleanup(vec![format!("clusterrole/{role_name}"), format!("clusterrolebinding/{role_name}")]);
 
     ns.run(&["create", "role", "pods", "--verb=get,list", "--resource=pods"]);
     ns.run(&["create", "rolebinding", "local", "--role=pods", &format!("--user={role_user}")]);
-    run(&["create", "clusterrole", &role, "--verb=get,list", "--resource=pods,nodes"], None).unwrap();
+    run(&["create", "clusterrole", &role_name, "--verb=get,list", "--resource=pods,nodes"], None).unwrap();
     ns.run(&[
         "create",
         "rolebinding",
         "shared",
-        &format!("--clusterrole={role}"),
+        &format!("--clusterrole={role_name}"),
         &format!("--user={cluster_role_user}"),
     ]);
-    let role_flag = format!("--clusterrole={role}");
-    run(&["create", "clusterrolebinding", &role, &role_flag, &format!("--user={cluster_wide_user}")], None).unwrap();
+    let role_flag = format!("--clusterrole={role_name}");
+    run(&["create", "clusterrolebinding", &role_name, &role_flag, &format!("--user={cluster_wide_user}")], None)
+        .unwrap();
     eventually("the bindings take effect", || {
         ensure(run(&["auth", "can-i", "list", "nodes", &format!("--as={cluster_wide_user}")], None).is_ok(), || {
             "not yet".into()
@@ -86,9 +87,10 @@ fn a_user_is_created_authorized_and_revoked() {
     };
     let (ns, dir) = (Namespace::new("user"), TempDir::new("user"));
     let (user, group) = (format!("ann-{}", std::process::id()), format!("devs-{}", std::process::id()));
-    let (config, data_dir) = (dir.path("config"), format!("/var/lib/kybern/dev/{cluster}/server-1"));
+    let (user_kubeconfig, data_dir) = (dir.path("config"), format!("/var/lib/kybern/dev/{cluster}/server-1"));
     let create_user = |groups: &[&str]| {
-        let mut args = vec!["kubeconfig", "create", &user, "--expires", "1h", "-o", &config, "--data-dir", &data_dir];
+        let mut args =
+            vec!["kubeconfig", "create", &user, "--expires", "1h", "-o", &user_kubeconfig, "--data-dir", &data_dir];
         args.extend(groups.iter().flat_map(|g| ["--group", g]));
         kybern(&args)
     };
@@ -99,8 +101,8 @@ fn a_user_is_created_authorized_and_revoked() {
 
     ns.run(&["create", "role", "pods", "--verb=list", "--resource=pods"]);
     ns.run(&["create", "rolebinding", "devs", "--role=pods", &format!("--group={group}")]);
-    let list = || run(&["--kubeconfig", &config, "-n", ns.name(), "get", "pods"], None);
-    eventually("the group's role takes effect", list);
+    let list_pods = || run(&["--kubeconfig", &user_kubeconfig, "-n", ns.name(), "get", "pods"], None);
+    eventually("the group's role takes effect", list_pods);
     let auth_why = |verb: &str| kybern(&["auth", "why", &user, verb, "pods", "--group", &group, "-n", ns.name()]).1;
     let output = auth_why("list");
     assert!(output.starts_with("yes: ") && output.contains("devs"), "the binding is named: {output}");
@@ -113,18 +115,18 @@ fn a_user_is_created_authorized_and_revoked() {
             "view",
             "--raw",
             "--kubeconfig",
-            &config,
+            &user_kubeconfig,
             "-o",
             "jsonpath={.users[0].user.client-certificate-data}",
         ],
         None,
     );
     std::fs::write(dir.path("b64"), certificate_base64.unwrap()).unwrap();
-    let decode = ["base64", "-d", "-A", "-in", &dir.path("b64"), "-out", &certificate];
-    assert!(Command::new("openssl").args(decode).status().expect("openssl").success());
+    let decode_args = ["base64", "-d", "-A", "-in", &dir.path("b64"), "-out", &certificate];
+    assert!(Command::new("openssl").args(decode_args).status().expect("openssl").success());
     let (revoked, output) = kybern(&["certificate", "revoke", &certificate, "--reason", "lost laptop"]);
     assert!(revoked, "{output}");
-    eventually("the revoked certificate is rejected", || match list() {
+    eventually("the revoked certificate is rejected", || match list_pods() {
         Err(e) => {
             let text = format!("{e:#}");
             ensure(text.contains("Unauthorized") || text.contains("logged in"), || text.clone())
@@ -132,5 +134,5 @@ fn a_user_is_created_authorized_and_revoked() {
         Ok(_) => ensure(false, || "still accepted".into()),
     });
     let (_, output) = create_user(&[&group]);
-    eventually(&format!("a new certificate for the same user works: {output}"), list);
+    eventually(&format!("a new certificate for the same user works: {output}"), list_pods);
 }

@@ -28,18 +28,18 @@ pub(super) fn references_certificate(node: &str, namespace: &str, name: &str, ob
     }
     // Stored objects are compact JSON, so the encoded form of every matching Ingress contains this text.
     let needle = format!("\"secretName\":\"{name}\"");
-    let mut referencing = objects
+    let mut referencing_ingresses = objects
         .list(GROUP, "ingresses", Some(namespace))
         .into_iter()
         .filter(|object| memmem::find(&object.bytes, needle.as_bytes()).is_some())
         .filter_map(|object| decode(&object))
         .filter(|ingress| ingress.secrets().any(|secret| secret == name))
         .peekable();
-    let Some(node) = referencing.peek().and_then(|_| stored_node(node, objects)) else { return false };
+    let Some(node) = referencing_ingresses.peek().and_then(|_| stored_node(node, objects)) else { return false };
     let classes = objects.list(GROUP, "ingressclasses", None);
     let mut served_classes = ingress::classes(classes.iter());
     served_classes.retain(|class| class.is_served_by(&node.metadata));
-    referencing.any(|ingress| served_classes.iter().any(|class| class.name == ingress.class))
+    referencing_ingresses.any(|ingress| served_classes.iter().any(|class| class.name == ingress.class))
 }
 
 /// Decodes an Ingress. An Ingress that cannot be decoded grants no access.

@@ -31,7 +31,7 @@ struct Annotations {
 struct Spec {
     node_name: String,
     service_account_name: String,
-    image_pull_secrets: Vec<Named>,
+    image_pull_secrets: Vec<LocalObjectReference>,
     volumes: Vec<Volume>,
     containers: Vec<Container>,
     init_containers: Vec<Container>,
@@ -56,7 +56,7 @@ struct ResourceClaimName {
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-struct Named {
+struct LocalObjectReference {
     name: String,
 }
 
@@ -65,20 +65,20 @@ struct Named {
 struct Volume {
     name: String,
     secret: Option<SecretName>,
-    config_map: Option<Named>,
+    config_map: Option<LocalObjectReference>,
     projected: Option<Projected>,
     persistent_volume_claim: Option<ClaimName>,
     ephemeral: Option<Empty>,
     csi: Option<Csi>,
     azure_file: Option<SecretName>,
-    cephfs: Option<WithSecret>,
-    cinder: Option<WithSecret>,
-    flex_volume: Option<WithSecret>,
-    iscsi: Option<WithSecret>,
-    rbd: Option<WithSecret>,
+    cephfs: Option<VolumeWithSecretRef>,
+    cinder: Option<VolumeWithSecretRef>,
+    flex_volume: Option<VolumeWithSecretRef>,
+    iscsi: Option<VolumeWithSecretRef>,
+    rbd: Option<VolumeWithSecretRef>,
     #[serde(rename = "scaleIO")]
-    scale_io: Option<WithSecret>,
-    storageos: Option<WithSecret>,
+    scale_io: Option<VolumeWithSecretRef>,
+    storageos: Option<VolumeWithSecretRef>,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -99,26 +99,26 @@ struct Empty {}
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 struct Csi {
-    node_publish_secret_ref: Option<Named>,
+    node_publish_secret_ref: Option<LocalObjectReference>,
 }
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-struct WithSecret {
-    secret_ref: Option<Named>,
+struct VolumeWithSecretRef {
+    secret_ref: Option<LocalObjectReference>,
 }
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 struct Projected {
-    sources: Vec<Source>,
+    sources: Vec<VolumeProjection>,
 }
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-struct Source {
-    secret: Option<Named>,
-    config_map: Option<Named>,
+struct VolumeProjection {
+    secret: Option<LocalObjectReference>,
+    config_map: Option<LocalObjectReference>,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -137,18 +137,18 @@ struct Env {
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 struct ValueFrom {
-    secret_key_ref: Option<Named>,
-    config_map_key_ref: Option<Named>,
+    secret_key_ref: Option<LocalObjectReference>,
+    config_map_key_ref: Option<LocalObjectReference>,
 }
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 struct EnvFrom {
-    secret_ref: Option<Named>,
-    config_map_ref: Option<Named>,
+    secret_ref: Option<LocalObjectReference>,
+    config_map_ref: Option<LocalObjectReference>,
 }
 
-fn refers_to(reference: Option<&Named>, name: &str) -> bool {
+fn refers_to(reference: Option<&LocalObjectReference>, name: &str) -> bool {
     reference.is_some_and(|r| r.name == name)
 }
 
@@ -169,8 +169,9 @@ impl PodView {
             Referenced::Claim => self.spec.volumes.iter().any(|v| v.uses_claim(&self.metadata.name, name)),
             Referenced::ResourceClaim => {
                 let status = &self.status;
-                let created = status.resource_claim_statuses.iter().chain(&status.extended_resource_claim_status);
-                let mut claims = self.spec.resource_claims.iter().chain(created);
+                let created_claims =
+                    status.resource_claim_statuses.iter().chain(&status.extended_resource_claim_status);
+                let mut claims = self.spec.resource_claims.iter().chain(created_claims);
                 claims.any(|c| c.resource_claim_name.as_deref() == Some(name))
             }
             Referenced::Secret => {
@@ -193,10 +194,10 @@ impl PodView {
 
 impl Volume {
     fn uses_secret(&self, name: &str) -> bool {
-        let by_name = [&self.secret, &self.azure_file].into_iter().flatten().any(|s| s.secret_name == name);
+        let matches_secret_name = [&self.secret, &self.azure_file].into_iter().flatten().any(|s| s.secret_name == name);
         let drivers =
             [&self.cephfs, &self.cinder, &self.flex_volume, &self.iscsi, &self.rbd, &self.scale_io, &self.storageos];
-        by_name
+        matches_secret_name
             || drivers.into_iter().flatten().any(|d| refers_to(d.secret_ref.as_ref(), name))
             || self.csi.as_ref().is_some_and(|c| refers_to(c.node_publish_secret_ref.as_ref(), name))
             || self.sources().any(|s| refers_to(s.secret.as_ref(), name))
@@ -213,7 +214,7 @@ impl Volume {
                 && name.strip_prefix(pod).and_then(|n| n.strip_prefix('-')) == Some(&self.name))
     }
 
-    fn sources(&self) -> impl Iterator<Item = &Source> {
+    fn sources(&self) -> impl Iterator<Item = &VolumeProjection> {
         self.projected.iter().flat_map(|p| &p.sources)
     }
 }

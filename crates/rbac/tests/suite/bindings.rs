@@ -89,20 +89,20 @@ fn incrementally_updated_index_matches_a_rebuilt_index() {
     let (incremental, lister) = (UnionAuthorizer::new(), FakeLister::default());
     let (scopes, names) = (["", "blue", "red"], ["a", "b"]);
     // A fixed pseudo-random sequence that changes every kind of object in every scope.
-    let mut random = 7u64;
+    let mut random_state = 7u64;
     let mut random_below = |bound: u64| {
-        random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        (random >> 33) % bound
+        random_state = random_state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        (random_state >> 33) % bound
     };
     for step in 0..400 {
         let (scope, name) = (scopes[random_below(3) as usize], names[random_below(2) as usize]);
         let (subject, verb) =
             (["User:ann", "Group:team"][random_below(2) as usize], ["get", "list"][random_below(2) as usize]);
         let kind = ["Role", "ClusterRole"][random_below(2) as usize];
-        let prefix = if scope.is_empty() { "cluster" } else { "" };
+        let resource_prefix = if scope.is_empty() { "cluster" } else { "" };
         match random_below(6) {
-            0 => lister.remove(RBAC, &format!("{prefix}roles"), scope, name),
-            1 => lister.remove(RBAC, &format!("{prefix}rolebindings"), scope, name),
+            0 => lister.remove(RBAC, &format!("{resource_prefix}roles"), scope, name),
+            1 => lister.remove(RBAC, &format!("{resource_prefix}rolebindings"), scope, name),
             2 | 3 => lister.apply(&role(scope, name, &format!("{verb}|core|pods"))),
             _ => lister.apply(&binding(scope, name, &format!("{kind}/{}", names[random_below(2) as usize]), subject)),
         }

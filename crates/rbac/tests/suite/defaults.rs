@@ -7,7 +7,7 @@ use kybern_rbac::{Authorizer, Decision, Rule, UnionAuthorizer, aggregate, rules_
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
-fn controller() -> ControllerRole {
+fn deployment_controller_role() -> ControllerRole {
     let list = |words: &[&str]| words.iter().map(|w| (*w).to_owned()).collect();
     let rule = Rule {
         verbs: list(&["update"]),
@@ -20,7 +20,7 @@ fn controller() -> ControllerRole {
 
 fn lister_with_defaults() -> FakeLister {
     let lister = FakeLister::default();
-    objects(&[controller()]).iter().for_each(|object| lister.apply(object));
+    objects(&[deployment_controller_role()]).iter().for_each(|object| lister.apply(object));
     lister.apply(&crate::support::binding("blue", "viewer", "ClusterRole/view", "User:vera"));
     lister.apply(&crate::support::binding("blue", "editor", "ClusterRole/edit", "User:ed"));
     lister.apply(&crate::support::binding("blue", "admin", "ClusterRole/admin", "User:ada"));
@@ -134,21 +134,24 @@ fn default_roles_grant_the_same_access_as_in_kubernetes() {
 
 #[test]
 fn every_default_object_is_complete_and_unique() {
-    let all = objects(&[controller()]);
-    let mut seen = BTreeSet::new();
+    let default_objects = objects(&[deployment_controller_role()]);
+    let mut seen_keys = BTreeSet::new();
     let text =
         |object: &Value, pointer: &str| object.pointer(pointer).and_then(Value::as_str).unwrap_or_default().to_owned();
-    for object in &all {
+    for object in &default_objects {
         let key = (text(object, "/kind"), text(object, "/metadata/namespace"), text(object, "/metadata/name"));
-        assert!(!key.0.is_empty() && !key.2.is_empty() && seen.insert(key.clone()), "{key:?}");
+        assert!(!key.0.is_empty() && !key.2.is_empty() && seen_keys.insert(key.clone()), "{key:?}");
         assert_eq!(text(object, "/metadata/labels/kubernetes.io~1bootstrapping"), "rbac-defaults", "{key:?}");
         assert_eq!(object.get("rules").is_some(), rules_of(object) != Vec::new(), "the rules of {key:?} must decode");
     }
-    for object in all.iter().filter(|o| o.get("roleRef").is_some()) {
+    for object in default_objects.iter().filter(|o| o.get("roleRef").is_some()) {
         let namespace = text(object, "/metadata/namespace");
         let kind = text(object, "/roleRef/kind");
         let scope = if kind == "Role" { namespace } else { String::new() };
-        assert!(seen.contains(&(kind, scope, text(object, "/roleRef/name"))), "{object} must bind a role that exists");
+        assert!(
+            seen_keys.contains(&(kind, scope, text(object, "/roleRef/name"))),
+            "{object} must bind a role that exists"
+        );
     }
 }
 
@@ -165,10 +168,10 @@ fn every_resource_named_in_a_default_role_exists() {
             }
             for resource in rule.resources.iter().filter(|r| *r != "*" && !exceptions.contains(&r.as_str())) {
                 let plural = resource.split('/').next().unwrap_or_default();
-                let in_group = |g: &String| {
+                let exists_in_group = |g: &String| {
                     g == "*" || exceptions.contains(&g.as_str()) || kybern_api::kinds::find(g, plural).is_some()
                 };
-                assert!(rule.api_groups.iter().any(in_group), "{resource} in {}", object["metadata"]["name"]);
+                assert!(rule.api_groups.iter().any(exists_in_group), "{resource} in {}", object["metadata"]["name"]);
             }
         }
     }
@@ -176,8 +179,8 @@ fn every_resource_named_in_a_default_role_exists() {
 
 #[test]
 fn default_aggregated_roles_already_contain_their_aggregated_rules() {
-    let all = objects(&[]);
-    let roles: Vec<(ObjectMeta, Value)> = all
+    let default_objects = objects(&[]);
+    let roles: Vec<(ObjectMeta, Value)> = default_objects
         .iter()
         .filter(|o| o["kind"] == "ClusterRole")
         .map(|o| {
@@ -188,14 +191,15 @@ fn default_aggregated_roles_already_contain_their_aggregated_rules() {
             (ObjectMeta { name, labels, ..ObjectMeta::default() }, o.clone())
         })
         .collect();
-    let others: Vec<(&ObjectMeta, Value)> = roles.iter().map(|(metadata, tree)| (metadata, tree.clone())).collect();
+    let cluster_roles: Vec<(&ObjectMeta, Value)> =
+        roles.iter().map(|(metadata, tree)| (metadata, tree.clone())).collect();
     for name in ["view", "edit", "admin"] {
         let (_, role) = roles.iter().find(|(metadata, _)| metadata.name == name).expect("a role");
-        let mut computed = aggregate(role, name, &others).expect("an aggregated role");
-        let mut stored = rules_of(role);
-        computed.sort();
-        stored.sort();
-        assert_eq!(computed, stored, "{name}");
+        let mut computed_rules = aggregate(role, name, &cluster_roles).expect("an aggregated role");
+        let mut stored_rules = rules_of(role);
+        computed_rules.sort();
+        stored_rules.sort();
+        assert_eq!(computed_rules, stored_rules, "{name}");
     }
 }
 
@@ -212,11 +216,11 @@ fn aggregation_selects_by_labels() {
         object_meta(&[("", "b"), ("x", "2")]),
         object_meta(&[("", "self"), ("x", "1")]),
     ];
-    let others: Vec<(&ObjectMeta, Value)> =
+    let cluster_roles: Vec<(&ObjectMeta, Value)> =
         metadata.iter().zip(["pods", "nodes", "secrets"]).map(|(meta, r)| (meta, role(r))).collect();
     let select = |selector: Value| {
         let aggregated = json!({ "aggregationRule": { "clusterRoleSelectors": [selector] } });
-        let rules = aggregate(&aggregated, "self", &others)?;
+        let rules = aggregate(&aggregated, "self", &cluster_roles)?;
         Some(rules.iter().map(|r| r.resources[0].clone()).collect::<Vec<_>>().join(" "))
     };
     assert_eq!(select(json!({ "matchLabels": { "x": "1" } })).as_deref(), Some("pods"));
@@ -225,5 +229,5 @@ fn aggregation_selects_by_labels() {
     assert_eq!(select(expression("NotIn", &["1"])).as_deref(), Some("nodes"));
     assert_eq!(select(expression("Exists", &[])).as_deref(), Some("pods nodes"));
     assert_eq!(select(expression("DoesNotExist", &[])).as_deref(), Some(""));
-    assert_eq!(aggregate(&json!({}), "self", &others), None);
+    assert_eq!(aggregate(&json!({}), "self", &cluster_roles), None);
 }

@@ -90,9 +90,9 @@ fn binding_may_only_grant_permissions_that_its_author_holds() {
 fn updating_a_role_or_binding_requires_all_of_its_permissions() {
     let wildcard_role = role("", "r", "*|*|*");
     let wildcard_binding = binding("", "b", "ClusterRole/everything", "User:ann");
-    let mut extended = wildcard_binding.clone();
-    extended["subjects"].as_array_mut().expect("list").push(json!({ "kind": "User", "name": "reader" }));
-    assert!(check_escalation_as("reader", &extended, Some(&wildcard_binding)).is_err(), "a subject was added");
+    let mut extended_binding = wildcard_binding.clone();
+    extended_binding["subjects"].as_array_mut().expect("list").push(json!({ "kind": "User", "name": "reader" }));
+    assert!(check_escalation_as("reader", &extended_binding, Some(&wildcard_binding)).is_err(), "a subject was added");
     assert!(check_escalation_as("reader", &wildcard_role, Some(&role("", "r", "get|core|pods"))).is_err());
     for old in [wildcard_role, wildcard_binding] {
         let mut with_owner = old.clone();
@@ -113,26 +113,28 @@ fn updating_a_role_or_binding_requires_all_of_its_permissions() {
 
 #[test]
 fn adding_an_aggregation_label_to_a_role_requires_holding_its_permissions() {
-    let labelled = |rule: &str| {
+    let labelled_role = |rule: &str| {
         let mut role = role("", "r", rule);
         role["metadata"]["labels"] = json!({ "rbac.authorization.k8s.io/aggregate-to-view": "true" });
         role
     };
-    let secrets = "get|core|secrets";
-    assert!(check_escalation_as("reader", &labelled(secrets), Some(&role("", "r", secrets))).is_err());
-    assert!(check_escalation_as("escalator", &labelled(secrets), Some(&role("", "r", secrets))).is_ok());
-    let held = "get|core|pods";
-    assert!(check_escalation_as("reader", &labelled(held), Some(&role("", "r", held))).is_ok());
+    let secrets_rule = "get|core|secrets";
+    assert!(check_escalation_as("reader", &labelled_role(secrets_rule), Some(&role("", "r", secrets_rule))).is_err());
+    assert!(check_escalation_as("escalator", &labelled_role(secrets_rule), Some(&role("", "r", secrets_rule))).is_ok());
+    let held_rule = "get|core|pods";
+    assert!(check_escalation_as("reader", &labelled_role(held_rule), Some(&role("", "r", held_rule))).is_ok());
 }
 
 #[test]
 fn aggregation_rule_requires_cluster_admin() {
-    let plain = role("", "r", "get|core|pods");
-    let mut aggregated = plain.clone();
-    aggregated["aggregationRule"] = json!({ "clusterRoleSelectors": [{ "matchLabels": { "x": "y" } }] });
-    let mut relabelled = aggregated.clone();
-    relabelled["metadata"]["labels"] = json!({ "a": "b" });
-    for (new, old) in [(&aggregated, None), (&relabelled, Some(&aggregated)), (&plain, Some(&aggregated))] {
+    let plain_role = role("", "r", "get|core|pods");
+    let mut aggregated_role = plain_role.clone();
+    aggregated_role["aggregationRule"] = json!({ "clusterRoleSelectors": [{ "matchLabels": { "x": "y" } }] });
+    let mut relabelled_role = aggregated_role.clone();
+    relabelled_role["metadata"]["labels"] = json!({ "a": "b" });
+    for (new, old) in
+        [(&aggregated_role, None), (&relabelled_role, Some(&aggregated_role)), (&plain_role, Some(&aggregated_role))]
+    {
         assert!(check_escalation_as("reader", new, old).is_err(), "{new}");
         assert!(check_escalation_as("escalator", new, old).is_ok(), "{new}");
         assert!(check_escalation_as("eve,system:masters", new, old).is_ok(), "{new}");
@@ -151,7 +153,8 @@ fn coverage_is_checked_for_each_permission() {
             ..Rule::default()
         }
     };
-    let urls = |url: &str| Rule { verbs: vec!["get".into()], non_resource_urls: vec![url.into()], ..Rule::default() };
+    let url_rule =
+        |url: &str| Rule { verbs: vec!["get".into()], non_resource_urls: vec![url.into()], ..Rule::default() };
     // Two held rules together cover one requested rule.
     let held = [rule(&["get"], &["pods"], &[]), rule(&["list"], &["pods"], &[])];
     assert!(uncovered(&[rule(&["get", "list"], &["pods"], &[])], &held).is_empty());
@@ -162,10 +165,10 @@ fn coverage_is_checked_for_each_permission() {
         (rule(&["get"], &["deployments/scale"], &[]), rule(&["get"], &["*/scale"], &[]), true),
         (rule(&["get"], &["*/scale"], &[]), rule(&["get"], &["*/scale"], &[]), true),
         (rule(&["get"], &["*"], &[]), rule(&["get"], &["*/scale"], &[]), false),
-        (urls("/healthz/ping"), urls("/healthz/*"), true),
-        (urls("/healthz/*"), urls("/healthz/ping"), false),
-        (urls("/healthz/*"), urls("*"), true),
-        (urls("*"), urls("/*"), false),
+        (url_rule("/healthz/ping"), url_rule("/healthz/*"), true),
+        (url_rule("/healthz/*"), url_rule("/healthz/ping"), false),
+        (url_rule("/healthz/*"), url_rule("*"), true),
+        (url_rule("*"), url_rule("/*"), false),
     ];
     for (requested, held, covered) in cases {
         assert_eq!(

@@ -101,10 +101,10 @@ fn expected_permissions() -> BTreeMap<String, Permissions> {
             roles.entry(current_role.clone()).or_default();
             continue;
         }
-        let (target, allowed) = line.split_once('|').expect("RESOURCE | VERBS");
+        let (target, allowed_verbs) = line.split_once('|').expect("RESOURCE | VERBS");
         let (target, role) =
             (Target::parse(target), roles.get_mut(&current_role).expect("a role name before its rules"));
-        for word in allowed.split_whitespace() {
+        for word in allowed_verbs.split_whitespace() {
             verbs().filter(|v| word == "*" || *v == word).for_each(|verb| role.allow(&target, verb));
         }
     }
@@ -168,13 +168,13 @@ fn every_resource_that_is_served_is_in_the_matrix() {
     let tested: BTreeSet<(String, String)> =
         resources().into_iter().map(|target| (target.group, target.resource)).collect();
     let mut missing = Vec::new();
-    for row in kybern_api::kinds::table() {
-        let main_resource = [row.plural.to_string()].into_iter();
-        let subresources = row.subresources.iter().map(|s| format!("{}/{}", row.plural, s.name));
+    for definition in kybern_api::kinds::table() {
+        let main_resource = [definition.plural.to_string()].into_iter();
+        let subresources = definition.subresources.iter().map(|s| format!("{}/{}", definition.plural, s.name));
         for resource in
-            main_resource.chain(subresources).filter(|r| !tested.contains(&(row.group.to_string(), r.clone())))
+            main_resource.chain(subresources).filter(|r| !tested.contains(&(definition.group.to_string(), r.clone())))
         {
-            missing.push(format!("{} {resource}", row.group));
+            missing.push(format!("{} {resource}", definition.group));
         }
     }
     assert!(missing.is_empty(), "add the permissions for {missing:?} to cases/user-roles.txt");

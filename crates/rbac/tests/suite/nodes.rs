@@ -243,22 +243,22 @@ fn node_cases() -> BTreeMap<(&'static str, &'static str), NodeCase> {
 #[test]
 fn node_permissions_match_the_case_file_exactly() {
     let (authorizer, lister, node) = (UnionAuthorizer::new(), lister(), user("system:node:n1,system:nodes"));
-    let (lines, mut checks, mut mismatches) = (node_cases(), 0, Vec::new());
+    let (cases, mut checks, mut mismatches) = (node_cases(), 0, Vec::new());
     let no_access = NodeCase { namespace: "ns", verbs_by_name: [("n1", "-"), ("n2", "-"), ("", "-")] };
     let resources = crate::matrix::resources();
-    for target in lines.keys() {
-        let is_served = resources.iter().any(|w| (w.group.as_str(), w.resource.as_str()) == *target);
+    for target in cases.keys() {
+        let is_served = resources.iter().any(|served| (served.group.as_str(), served.resource.as_str()) == *target);
         assert!(is_served, "{target:?} is not served");
     }
     for target in resources {
-        let line = lines.get(&(target.group.as_str(), target.resource.as_str())).unwrap_or(&no_access);
+        let case = cases.get(&(target.group.as_str(), target.resource.as_str())).unwrap_or(&no_access);
         for verb in crate::matrix::verbs() {
-            for (name, allowed) in line.verbs_by_name {
+            for (name, allowed_verbs) in case.verbs_by_name {
                 let mut request = crate::matrix::request_for(&node, &target, verb);
-                (request.name, request.namespace) = (name.into(), line.namespace.into());
+                (request.name, request.namespace) = (name.into(), case.namespace.into());
                 let decision = authorizer.authorize(&request, &lister);
                 let (is_allowed, should_allow) =
-                    (matches!(decision, Decision::Allow(_)), allowed.split(' ').any(|v| v == verb));
+                    (matches!(decision, Decision::Allow(_)), allowed_verbs.split(' ').any(|v| v == verb));
                 checks += 1;
                 if is_allowed != should_allow {
                     mismatches.push(format!("{verb} {} {} {name:?}: {decision:?}", target.group, target.resource));
@@ -357,8 +357,8 @@ fn access_to_a_secret_ends_with_the_last_pod_that_references_it() {
     // If the pod is recreated on another node under the same name, n1 loses access.
     lister.put("", "pods", "ns", "again", second_pod());
     assert!(can_read());
-    let mut moved = pod("again", "n2", json!({ "imagePullSecrets": [{ "name": "s-pull" }] }));
-    moved["metadata"]["uid"] = "new".into();
-    lister.put("", "pods", "ns", "again", moved);
+    let mut moved_pod = pod("again", "n2", json!({ "imagePullSecrets": [{ "name": "s-pull" }] }));
+    moved_pod["metadata"]["uid"] = "new".into();
+    lister.put("", "pods", "ns", "again", moved_pod);
     assert!(!can_read());
 }

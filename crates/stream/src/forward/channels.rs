@@ -22,11 +22,11 @@ pub(super) struct Channels {
     sink: Arc<Mutex<MessageSink>>,
     stream: MessageStream,
     /// Connections that `accept` has not returned yet.
-    waiting: VecDeque<ForwardedConnection>,
+    unaccepted_connections: VecDeque<ForwardedConnection>,
     /// Queues for the client's data, one for each port.
-    inbound: Vec<mpsc::Sender<Bytes>>,
+    inbound_queues: Vec<mpsc::Sender<Bytes>>,
     /// Closed when the last `ChannelSender` is dropped, that is, when all connections have ended.
-    in_use: mpsc::Receiver<Infallible>,
+    senders_alive: mpsc::Receiver<Infallible>,
 }
 
 /// Sends messages on one channel.
@@ -34,7 +34,7 @@ pub(super) struct ChannelSender {
     protocol: Subprotocol,
     number: u8,
     sink: Arc<Mutex<MessageSink>>,
-    _in_use: mpsc::Sender<Infallible>,
+    _alive_guard: mpsc::Sender<Infallible>,
 }
 
 impl ChannelSender {
@@ -48,35 +48,39 @@ impl Channels {
     pub(super) async fn open<T: Io>(io: T, protocol: Subprotocol, ports: &[u16]) -> Result<Self, Error> {
         let (sink, stream) = websocket::split(websocket::open(io, Role::Server).await);
         let sink = Arc::new(Mutex::new(sink));
-        let (in_use_sender, in_use) = mpsc::channel(1);
-        let (mut waiting, mut inbound) = (VecDeque::new(), Vec::new());
+        let (alive_guard, senders_alive) = mpsc::channel(1);
+        let (mut unaccepted_connections, mut inbound_queues) = (VecDeque::new(), Vec::new());
         let data_channels = (0..=u8::MAX).step_by(2);
         for (number, &port) in data_channels.zip(ports) {
             let sender =
-                |number| ChannelSender { protocol, number, sink: sink.clone(), _in_use: in_use_sender.clone() };
+                |number| ChannelSender { protocol, number, sink: sink.clone(), _alive_guard: alive_guard.clone() };
             let (data, error) = (sender(number), sender(number + 1));
             data.send(&port.to_le_bytes()).await?;
             error.send(&port.to_le_bytes()).await?;
             let (from_client, queue) = mpsc::channel(QUEUE_CAPACITY);
-            inbound.push(from_client);
+            inbound_queues.push(from_client);
             let stream = |send, recv| Stream { send: Sender(Outgoing::Channel(send)), recv: Receiver(recv) };
             // The client sends nothing on an error channel, so use a queue that is already closed.
             let error = stream(error, Incoming::Channel(mpsc::channel(1).1));
-            waiting.push_back(ForwardedConnection { port, data: stream(data, Incoming::Channel(queue)), error });
+            unaccepted_connections.push_back(ForwardedConnection {
+                port,
+                data: stream(data, Incoming::Channel(queue)),
+                error,
+            });
         }
-        Ok(Self { protocol, sink, stream, waiting, inbound, in_use })
+        Ok(Self { protocol, sink, stream, unaccepted_connections, inbound_queues, senders_alive })
     }
 
     /// Returns one connection per call. After the last one, the next call forwards the client's data to the connections
     /// until they have all ended, and then returns `None`.
     pub(super) async fn accept(&mut self) -> Result<Option<ForwardedConnection>, Error> {
-        if let Some(next) = self.waiting.pop_front() {
+        if let Some(next) = self.unaccepted_connections.pop_front() {
             return Ok(Some(next));
         }
         loop {
             let message = tokio::select! {
                 message = self.stream.next() => message,
-                _ = self.in_use.recv() => {
+                _ = self.senders_alive.recv() => {
                     self.close().await;
                     return Ok(None);
                 }
@@ -89,7 +93,7 @@ impl Channels {
                         self.close().await;
                         return Ok(None);
                     }
-                    ChannelMessage::Data(channel, bytes) => deliver_to_port(&self.inbound, channel, bytes).await,
+                    ChannelMessage::Data(channel, bytes) => deliver_to_port(&self.inbound_queues, channel, bytes).await,
                     ChannelMessage::End(_) | ChannelMessage::Ignored => {}
                 },
             }

@@ -63,18 +63,19 @@ impl StreamPairs {
             _ => return None,
         };
         // Old clients send no request ID. They open the data stream right after the error stream.
-        let id = match stream.headers.get("requestid") {
-            Some(id) => id.to_owned(),
+        let request_id = match stream.headers.get("requestid") {
+            Some(request_id) => request_id.to_owned(),
             None if is_data => format!("stream-{}", stream.id.saturating_sub(2)),
             None => format!("stream-{}", stream.id),
         };
-        match self.half_pairs.remove(&id) {
+        match self.half_pairs.remove(&request_id) {
             Some(half) if half.is_data != is_data && half.port == port => {
                 let (data, error) = if is_data { (stream, half.stream) } else { (half.stream, stream) };
                 Some(ForwardedConnection { port, data: data.into(), error: error.into() })
             }
             None if self.half_pairs.len() < MAX_HALF_PAIRS => {
-                self.half_pairs.insert(id, HalfPair { stream, is_data, port, deadline: Instant::now() + PAIR_TIMEOUT });
+                self.half_pairs
+                    .insert(request_id, HalfPair { stream, is_data, port, deadline: Instant::now() + PAIR_TIMEOUT });
                 None
             }
             _ => None,
@@ -83,10 +84,10 @@ impl StreamPairs {
 
     /// Opens a connection to a port. Only for use by clients.
     pub(super) async fn open(&mut self, port: u16) -> Result<ForwardedConnection, Error> {
-        let (id, port_text) = (self.next_request_id.to_string(), port.to_string());
+        let (request_id, port_text) = (self.next_request_id.to_string(), port.to_string());
         self.next_request_id += 1;
         let headers =
-            |stream_type| Headers::new([("streamtype", stream_type), ("port", &port_text), ("requestid", &id)]);
+            |stream_type| Headers::new([("streamtype", stream_type), ("port", &port_text), ("requestid", &request_id)]);
         let mut error = self.connection.open(headers("error")).await?;
         error.send.end().await?;
         let data = self.connection.open(headers("data")).await?;

@@ -98,8 +98,8 @@ impl Shared {
     }
     /// Records that this side has ended the stream.
     pub(super) fn mark_finished(&self, id: u32) {
-        if let Some(e) = self.lock().entries.get_mut(&id) {
-            e.sent_fin = true;
+        if let Some(entry) = self.lock().entries.get_mut(&id) {
+            entry.sent_fin = true;
         }
     }
     /// Removes a stream after both of its halves were dropped. Data that still arrives for it is discarded. If no FIN
@@ -128,9 +128,9 @@ impl Shared {
     /// Closes all streams for sending. Receiving continues.
     fn close_senders(&self, streams: &mut StreamTable) {
         streams.closed = true;
-        for e in streams.entries.values_mut() {
-            e.reply = None;
-            e.window.close();
+        for entry in streams.entries.values_mut() {
+            entry.reply = None;
+            entry.window.close();
         }
         self.connection_window.close();
     }
@@ -138,8 +138,8 @@ impl Shared {
     fn close(&self) {
         let mut streams = self.lock();
         self.close_senders(&mut streams);
-        for e in streams.entries.values_mut() {
-            e.inbound = None;
+        for entry in streams.entries.values_mut() {
+            entry.inbound = None;
         }
         self.closed.cancel();
     }
@@ -150,7 +150,7 @@ pub struct Connection {
     shared: Arc<Shared>,
     incoming: mpsc::Receiver<Stream>,
     /// Serialises the opening of streams, because their IDs must be sent in order.
-    opening: tokio::sync::Mutex<()>,
+    open_lock: tokio::sync::Mutex<()>,
     reader: Option<AbortOnDropHandle<Result<(), Error>>>,
     writer: AbortOnDropHandle<()>,
     role: Role,
@@ -178,14 +178,14 @@ impl Connection {
         if let Some(window) = shared.window {
             shared.send_control(Frame::Settings(vec![(INITIAL_WINDOW_SIZE, window)]));
         }
-        let (opened, incoming) = mpsc::channel(ACCEPT_QUEUE_CAPACITY);
+        let (accept_queue, incoming) = mpsc::channel(ACCEPT_QUEUE_CAPACITY);
         let (read, write) = tokio::io::split(io);
         let sink = FramedWrite::new(write, Encoder::new()?);
-        let reader = Reader { shared: shared.clone(), opened, role, received: 0 };
+        let reader = Reader { shared: shared.clone(), accept_queue, role, received: 0 };
         let source = FramedRead::with_capacity(read, Decoder::default(), 32 * 1024);
         Ok(Self {
             incoming,
-            opening: tokio::sync::Mutex::new(()),
+            open_lock: tokio::sync::Mutex::new(()),
             reader: Some(AbortOnDropHandle::new(tokio::spawn(reader.run(source)))),
             writer: AbortOnDropHandle::new(tokio::spawn(write_frames(sink, control_queue, data_queue, shared.clone()))),
             shared,
@@ -199,7 +199,7 @@ impl Connection {
     pub async fn open(&self, headers: Headers) -> Result<Stream, Error> {
         let (reply, replied) = oneshot::channel();
         let stream = {
-            let _order = self.opening.lock().await;
+            let _open_guard = self.open_lock.lock().await;
             let stream = self.register_local_stream(&headers, reply)?;
             let frame = Frame::SynStream { id: stream.id, fin: false, unidirectional: false, headers };
             self.shared.data.send(Outgoing::Frame(frame)).await.map_err(|_| Error::Closed)?;
@@ -312,7 +312,7 @@ async fn write_frames<W: tokio::io::AsyncWrite + Unpin>(
 struct Reader {
     shared: Arc<Shared>,
     /// Passes the streams that the peer opens to `Connection::accept`.
-    opened: mpsc::Sender<Stream>,
+    accept_queue: mpsc::Sender<Stream>,
     role: Role,
     /// Number of bytes received since the last update of the connection's window.
     received: u32,
@@ -365,7 +365,7 @@ impl Reader {
                 return Err(Error::Malformed("stream id"));
             }
             streams.last = id;
-            let has_room = streams.entries.len() < self.shared.limits.streams && !self.opened.is_closed();
+            let has_room = streams.entries.len() < self.shared.limits.streams && !self.accept_queue.is_closed();
             has_room.then(|| self.shared.register(&mut streams, id, headers, None))
         };
         let Some(stream) = stream else {
@@ -375,12 +375,12 @@ impl Reader {
             self.deliver(id, Inbound::End).await;
         }
         // If the queue is closed, the stream is dropped, which resets it.
-        self.opened.send(stream).await.ok();
+        self.accept_queue.send(stream).await.ok();
         Ok(())
     }
 
     async fn handle_syn_reply(&self, id: u32, fin: bool) {
-        let reply = self.shared.lock().entries.get_mut(&id).and_then(|e| e.reply.take());
+        let reply = self.shared.lock().entries.get_mut(&id).and_then(|entry| entry.reply.take());
         if let Some(reply) = reply {
             reply.send(()).ok();
         }
@@ -429,11 +429,11 @@ impl Reader {
 
     async fn handle_reset(&self, id: u32, status: u32) {
         self.deliver(id, Inbound::Reset(status)).await;
-        if let Some(e) = self.shared.lock().entries.get_mut(&id) {
-            e.reply = None;
-            e.window.close();
+        if let Some(entry) = self.shared.lock().entries.get_mut(&id) {
+            entry.reply = None;
+            entry.window.close();
             // The stream is already reset, so `release` must not send another reset.
-            e.sent_fin = true;
+            entry.sent_fin = true;
         }
     }
 
@@ -447,8 +447,8 @@ impl Reader {
         let Some((_, size)) = entries.iter().rev().find(|(id, _)| *id == INITIAL_WINDOW_SIZE) else { return };
         let mut streams = self.shared.lock();
         streams.initial_window = Some(i64::from(*size));
-        for e in streams.entries.values() {
-            e.window.set_initial(*size);
+        for entry in streams.entries.values() {
+            entry.window.set_initial(*size);
         }
         self.shared.connection_window.set_initial(CONNECTION_WINDOW);
     }
@@ -456,8 +456,8 @@ impl Reader {
     fn handle_window_update(&self, id: u32, delta: u32) {
         if id == 0 {
             self.shared.connection_window.grant(delta);
-        } else if let Some(e) = self.shared.lock().entries.get(&id) {
-            e.window.grant(delta);
+        } else if let Some(entry) = self.shared.lock().entries.get(&id) {
+            entry.window.grant(delta);
         }
     }
 }

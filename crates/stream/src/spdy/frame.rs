@@ -102,7 +102,7 @@ pub enum Frame {
 pub struct Decoder {
     headers: Decompressor,
     /// The data frame whose payload is still being received.
-    data: Option<PartialDataFrame>,
+    partial_frame: Option<PartialDataFrame>,
 }
 
 struct PartialDataFrame {
@@ -117,14 +117,14 @@ impl codec::Decoder for Decoder {
 
     fn decode(&mut self, buffer: &mut BytesMut) -> Result<Option<Frame>, Error> {
         loop {
-            if self.data.is_some() {
+            if self.partial_frame.is_some() {
                 return Ok(self.decode_data_piece(buffer));
             }
             let Some(head) = buffer.first_chunk::<HEADER_LEN>() else { return Ok(None) };
             let (word, flags) = (u32::from_be_bytes([head[0], head[1], head[2], head[3]]), head[4]);
             let length = u32::from_be_bytes([0, head[5], head[6], head[7]]) as usize;
             if word & !ID_MASK == 0 {
-                self.data = Some(PartialDataFrame { id: word, fin: flags & FLAG_FIN != 0, remaining: length });
+                self.partial_frame = Some(PartialDataFrame { id: word, fin: flags & FLAG_FIN != 0, remaining: length });
                 buffer.advance(HEADER_LEN);
                 continue;
             }
@@ -150,7 +150,7 @@ impl codec::Decoder for Decoder {
 
 impl Decoder {
     fn decode_data_piece(&mut self, buffer: &mut BytesMut) -> Option<Frame> {
-        let partial = self.data.as_mut()?;
+        let partial = self.partial_frame.as_mut()?;
         if buffer.is_empty() && partial.remaining > 0 {
             return None;
         }
@@ -158,7 +158,7 @@ impl Decoder {
         partial.remaining -= bytes.len();
         let frame = Frame::Data { id: partial.id, fin: partial.fin && partial.remaining == 0, bytes };
         if partial.remaining == 0 {
-            self.data = None;
+            self.partial_frame = None;
         }
         Some(frame)
     }

@@ -89,13 +89,13 @@ sdchcharset=utf-8charset=iso-8859-1,utf-,*,enq=0.";
 
 /// Returns SPDY/3's preset zlib dictionary.
 fn dictionary() -> Vec<u8> {
-    let mut d = Vec::with_capacity(1423);
+    let mut bytes = Vec::with_capacity(1423);
     for word in DICTIONARY_WORDS {
-        d.extend_from_slice(&(word.len() as u32).to_be_bytes());
-        d.extend_from_slice(word.as_bytes());
+        bytes.extend_from_slice(&(word.len() as u32).to_be_bytes());
+        bytes.extend_from_slice(word.as_bytes());
     }
-    d.extend_from_slice(DICTIONARY_TAIL.as_bytes());
-    d
+    bytes.extend_from_slice(DICTIONARY_TAIL.as_bytes());
+    bytes
 }
 
 /// A stream's headers, in order. Names are sent in lower case.
@@ -109,20 +109,20 @@ impl Headers {
     }
     /// Returns the first value of the header called `name`, ignoring case. SPDY separates multiple values with NUL.
     pub fn get(&self, name: &str) -> Option<&str> {
-        let (_, v) = self.0.iter().find(|(k, _)| k.eq_ignore_ascii_case(name))?;
-        v.split('\0').next()
+        let (_, values) = self.0.iter().find(|(k, _)| k.eq_ignore_ascii_case(name))?;
+        values.split('\0').next()
     }
 
     fn to_block(&self) -> Vec<u8> {
-        let mut b = Vec::with_capacity(64);
-        b.extend_from_slice(&(self.0.len() as u32).to_be_bytes());
+        let mut block = Vec::with_capacity(64);
+        block.extend_from_slice(&(self.0.len() as u32).to_be_bytes());
         for (name, value) in &self.0 {
             for text in [name.to_ascii_lowercase().as_str(), value] {
-                b.extend_from_slice(&(text.len() as u32).to_be_bytes());
-                b.extend_from_slice(text.as_bytes());
+                block.extend_from_slice(&(text.len() as u32).to_be_bytes());
+                block.extend_from_slice(text.as_bytes());
             }
         }
-        b
+        block
     }
 
     fn from_block(block: &[u8]) -> Result<Self, Error> {
@@ -182,11 +182,11 @@ impl Compressor {
         }
         let (mut input, mut out) = (block.as_slice(), Vec::with_capacity(block.len() / 2 + 64));
         loop {
-            let before = self.zlib.total_in();
+            let read_before = self.zlib.total_in();
             self.zlib
                 .compress_vec(input, &mut out, FlushCompress::Sync)
                 .map_err(|_| Error::Malformed("header compression"))?;
-            input = &input[(self.zlib.total_in() - before) as usize..];
+            input = &input[(self.zlib.total_in() - read_before) as usize..];
             // Unused capacity means that the flush is complete.
             if input.is_empty() && out.len() < out.capacity() {
                 return Ok(out);
@@ -230,8 +230,8 @@ impl Decompressor {
                 }
                 Err(_) => return Err(Error::Malformed("header compression")),
             }
-            let used = (self.zlib.total_in() - read_before) as usize;
-            input = &input[used..];
+            let consumed_bytes = (self.zlib.total_in() - read_before) as usize;
+            input = &input[consumed_bytes..];
             if out.len() > MAX_BLOCK {
                 return Err(Error::Limit("header block"));
             }
@@ -239,7 +239,7 @@ impl Decompressor {
                 out.reserve(out.capacity());
             } else if input.is_empty() && !dictionary_was_set {
                 return Ok(out);
-            } else if used == 0 && out.len() == written_before && !dictionary_was_set {
+            } else if consumed_bytes == 0 && out.len() == written_before && !dictionary_was_set {
                 return Err(Error::Malformed("header compression"));
             }
         }
@@ -253,31 +253,34 @@ mod tests {
     /// Checks the Adler-32 checksum of SPDY/3's dictionary, which zlib writes into the stream's header.
     #[test]
     fn dictionary_checksum_matches_the_specification() {
-        let block = Compressor::new().and_then(|mut c| c.compress(&Headers::default())).expect("compress");
+        let block =
+            Compressor::new().and_then(|mut compressor| compressor.compress(&Headers::default())).expect("compress");
         assert_eq!(dictionary().len(), 1423);
         assert_eq!(block[2..6], [0xe3, 0xc6, 0xa7, 0xc2]);
     }
 
     #[test]
     fn blocks_continue_one_zlib_stream() {
-        let (mut c, mut d) = (Compressor::new().expect("compressor"), Decompressor::default());
-        let long = "x".repeat(20_000);
+        let (mut compressor, mut decompressor) = (Compressor::new().expect("compressor"), Decompressor::default());
+        let padding = "x".repeat(20_000);
         let mut sizes = Vec::new();
         for i in 0..200 {
             let id = i.to_string();
-            let h = Headers::new([("streamtype", "data"), ("port", "8080"), ("requestid", &id), ("pad", &long)]);
-            let block = c.compress(&h).expect("compress");
+            let headers =
+                Headers::new([("streamtype", "data"), ("port", "8080"), ("requestid", &id), ("pad", &padding)]);
+            let block = compressor.compress(&headers).expect("compress");
             sizes.push(block.len());
-            assert_eq!(d.decompress(&block).expect("decompress"), h);
+            assert_eq!(decompressor.decompress(&block).expect("decompress"), headers);
         }
         assert!(sizes[100] < sizes[0], "later blocks must benefit from earlier ones: {sizes:?}");
     }
 
     #[test]
     fn names_are_sent_in_lower_case_and_matched_ignoring_case() {
-        let mut c = Compressor::new().expect("compressor");
-        let h = Headers::new([("streamType", "error")]);
-        let decoded = Decompressor::default().decompress(&c.compress(&h).expect("compress")).expect("decompress");
+        let mut compressor = Compressor::new().expect("compressor");
+        let headers = Headers::new([("streamType", "error")]);
+        let decoded =
+            Decompressor::default().decompress(&compressor.compress(&headers).expect("compress")).expect("decompress");
         assert_eq!(decoded.0[0].0, "streamtype");
         assert_eq!(decoded.get("streamType"), Some("error"));
     }

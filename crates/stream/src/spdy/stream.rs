@@ -42,7 +42,7 @@ impl Stream {
             id,
             headers,
             send: SendHalf { handle: handle.clone(), window, ended: false },
-            recv: RecvHalf { handle, inbound, consumed: 0, ended: false },
+            recv: RecvHalf { handle, inbound, consumed_bytes: 0, ended: false },
         }
     }
 }
@@ -76,10 +76,10 @@ impl SendHalf {
             return Err(Error::Closed);
         }
         while !bytes.is_empty() {
-            let reserved = self.window.take(bytes.len().min(MAX_DATA)).await?;
-            let n = self.handle.shared.connection_window.take(reserved).await?;
-            self.window.give_back(reserved - n);
-            self.send_frame(bytes.split_to(n), false).await?;
+            let reserved_bytes = self.window.take(bytes.len().min(MAX_DATA)).await?;
+            let sendable_bytes = self.handle.shared.connection_window.take(reserved_bytes).await?;
+            self.window.give_back(reserved_bytes - sendable_bytes);
+            self.send_frame(bytes.split_to(sendable_bytes), false).await?;
         }
         Ok(())
     }
@@ -108,7 +108,7 @@ pub struct RecvHalf {
     handle: Arc<StreamHandle>,
     inbound: mpsc::Receiver<Inbound>,
     /// Number of bytes read since the last window update.
-    consumed: u32,
+    consumed_bytes: u32,
     ended: bool,
 }
 
@@ -139,11 +139,11 @@ impl RecvHalf {
     /// number of WINDOW_UPDATE frames low.
     fn update_window(&mut self, bytes: u32) {
         let Some(window) = self.handle.shared.window else { return };
-        self.consumed = self.consumed.saturating_add(bytes);
-        if self.consumed >= window / 2
-            && self.handle.shared.send_control(Frame::WindowUpdate { id: self.handle.id, delta: self.consumed })
+        self.consumed_bytes = self.consumed_bytes.saturating_add(bytes);
+        if self.consumed_bytes >= window / 2
+            && self.handle.shared.send_control(Frame::WindowUpdate { id: self.handle.id, delta: self.consumed_bytes })
         {
-            self.consumed = 0;
+            self.consumed_bytes = 0;
         }
     }
 }

@@ -36,39 +36,40 @@ impl Window {
     }
 
     fn try_take(&self, max_bytes: usize) -> Result<Option<usize>, Error> {
-        let mut s = self.state.lock().unwrap_or_else(PoisonError::into_inner);
-        if s.closed {
+        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        if state.closed {
             return Err(Error::Closed);
         }
-        let available = s.initial.map_or(i64::MAX, |i| i.saturating_add(s.granted).saturating_sub(s.sent));
+        let available =
+            state.initial.map_or(i64::MAX, |initial| initial.saturating_add(state.granted).saturating_sub(state.sent));
         if available <= 0 {
             return Ok(None);
         }
-        let n = max_bytes.min(usize::try_from(available).unwrap_or(usize::MAX));
-        s.sent = s.sent.saturating_add(n as i64);
-        Ok(Some(n))
+        let taken_bytes = max_bytes.min(usize::try_from(available).unwrap_or(usize::MAX));
+        state.sent = state.sent.saturating_add(taken_bytes as i64);
+        Ok(Some(taken_bytes))
     }
 
-    fn change(&self, update: impl FnOnce(&mut State)) {
+    fn update_and_notify(&self, update: impl FnOnce(&mut State)) {
         update(&mut self.state.lock().unwrap_or_else(PoisonError::into_inner));
         self.changed.notify_waiters();
     }
     /// Gives back window space that was taken but not used for sending.
     pub(super) fn give_back(&self, bytes: usize) {
-        self.change(|s| s.sent = s.sent.saturating_sub(bytes as i64));
+        self.update_and_notify(|s| s.sent = s.sent.saturating_sub(bytes as i64));
     }
     /// Extends the window by `delta` bytes.
     pub(super) fn grant(&self, delta: u32) {
-        self.change(|s| s.granted = s.granted.saturating_add(i64::from(delta)));
+        self.update_and_notify(|s| s.granted = s.granted.saturating_add(i64::from(delta)));
     }
     /// Sets the initial window size that the peer announced. If more than that has already been sent, the remaining
     /// window becomes negative.
     pub(super) fn set_initial(&self, size: u32) {
-        self.change(|s| s.initial = Some(i64::from(size)));
+        self.update_and_notify(|s| s.initial = Some(i64::from(size)));
     }
     /// Closes the window: nothing can be sent any more.
     pub(super) fn close(&self) {
-        self.change(|s| s.closed = true);
+        self.update_and_notify(|s| s.closed = true);
     }
 }
 
@@ -79,19 +80,19 @@ mod tests {
 
     #[test]
     fn window_applies_once_announced_and_counts_earlier_bytes() {
-        let w = Window::default();
-        assert_eq!(w.take(1000).now_or_never().and_then(Result::ok), Some(1000));
-        w.set_initial(1500);
-        assert_eq!(w.take(1000).now_or_never().and_then(Result::ok), Some(500));
-        assert!(w.take(1).now_or_never().is_none());
-        w.grant(10);
-        assert_eq!(w.take(1000).now_or_never().and_then(Result::ok), Some(10));
-        w.give_back(4);
-        assert_eq!(w.take(1000).now_or_never().and_then(Result::ok), Some(4));
-        w.set_initial(1000);
-        w.grant(400);
-        assert!(w.take(1).now_or_never().is_none(), "the window is negative after it was shrunk");
-        w.close();
-        assert!(matches!(w.take(1).now_or_never(), Some(Err(Error::Closed))));
+        let window = Window::default();
+        assert_eq!(window.take(1000).now_or_never().and_then(Result::ok), Some(1000));
+        window.set_initial(1500);
+        assert_eq!(window.take(1000).now_or_never().and_then(Result::ok), Some(500));
+        assert!(window.take(1).now_or_never().is_none());
+        window.grant(10);
+        assert_eq!(window.take(1000).now_or_never().and_then(Result::ok), Some(10));
+        window.give_back(4);
+        assert_eq!(window.take(1000).now_or_never().and_then(Result::ok), Some(4));
+        window.set_initial(1000);
+        window.grant(400);
+        assert!(window.take(1).now_or_never().is_none(), "the window is negative after it was shrunk");
+        window.close();
+        assert!(matches!(window.take(1).now_or_never(), Some(Err(Error::Closed))));
     }
 }

@@ -93,21 +93,21 @@ impl Subprotocol {
             Message::Close(_) => return Ok(ChannelMessage::Close),
             Message::Ping(_) | Message::Pong(_) | Message::Frame(_) => return Ok(ChannelMessage::Ignored),
         };
-        let Some(&first) = payload.first() else { return Ok(ChannelMessage::Ignored) };
+        let Some(&channel_byte) = payload.first() else { return Ok(ChannelMessage::Ignored) };
         let body = payload.slice(1..);
         if self.is_base64() {
-            let channel = first.checked_sub(b'0').filter(|c| usize::from(*c) < self.max_channels());
+            let channel = channel_byte.checked_sub(b'0').filter(|c| usize::from(*c) < self.max_channels());
             let channel = channel.ok_or(Error::Malformed("channel number"))?;
             let bytes = STANDARD.decode(&body).map_err(|_| Error::Malformed("base64"))?;
             return Ok(ChannelMessage::Data(channel, bytes.into()));
         }
-        if self == Self::V5 && first == HALF_CLOSE_CHANNEL {
+        if self == Self::V5 && channel_byte == HALF_CLOSE_CHANNEL {
             return match body[..] {
                 [channel] => Ok(ChannelMessage::End(channel)),
                 _ => Err(Error::Malformed("close message")),
             };
         }
-        Ok(ChannelMessage::Data(first, body))
+        Ok(ChannelMessage::Data(channel_byte, body))
     }
 }
 
@@ -138,12 +138,16 @@ mod tests {
 
     #[test]
     fn encoded_messages_can_be_decoded() {
-        for (name, p) in NAMES {
-            assert_eq!(Subprotocol::by_name(name), Some(*p));
-            assert_eq!(p.name(), *name);
-            assert_eq!(p.parse(p.data(2, b"oops")).ok(), Some(ChannelMessage::Data(2, Bytes::from("oops"))), "{name}");
-            if let Some(end) = p.end(1) {
-                assert_eq!(p.parse(end).ok(), Some(ChannelMessage::End(1)));
+        for (name, protocol) in NAMES {
+            assert_eq!(Subprotocol::by_name(name), Some(*protocol));
+            assert_eq!(protocol.name(), *name);
+            assert_eq!(
+                protocol.parse(protocol.data(2, b"oops")).ok(),
+                Some(ChannelMessage::Data(2, Bytes::from("oops"))),
+                "{name}"
+            );
+            if let Some(end) = protocol.end(1) {
+                assert_eq!(protocol.parse(end).ok(), Some(ChannelMessage::End(1)));
             }
         }
         assert_eq!(Subprotocol::V4.end(0), None);

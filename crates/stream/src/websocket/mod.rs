@@ -21,7 +21,7 @@ use tokio_tungstenite::tungstenite::protocol::{self, CloseFrame, WebSocketConfig
 
 /// Maximum size of a message in bytes. Clients send terminal input and file contents in 32 KiB chunks, far below this
 /// limit.
-const MAX_MESSAGE: usize = 4 << 20;
+const MAX_MESSAGE_BYTES: usize = 4 << 20;
 
 /// Sends messages to the peer.
 pub(crate) type MessageSink = Pin<Box<dyn Sink<Message, Error = tungstenite::Error> + Send>>;
@@ -42,8 +42,8 @@ pub async fn open<T: Io>(io: T, role: Role) -> WebSocketStream<T> {
     let config = WebSocketConfig::default()
         .read_buffer_size(16 * 1024)
         .write_buffer_size(0)
-        .max_message_size(Some(MAX_MESSAGE))
-        .max_frame_size(Some(MAX_MESSAGE));
+        .max_message_size(Some(MAX_MESSAGE_BYTES))
+        .max_frame_size(Some(MAX_MESSAGE_BYTES));
     WebSocketStream::from_raw_socket(io, role, Some(config)).await
 }
 

@@ -38,8 +38,8 @@ impl Test {
         for name in ["a", "b", "c"] {
             self.config_maps.create(&PostParams::default(), &config_map(name, name)).await?;
         }
-        let all = self.config_maps.list(&ListParams::default().labels("app=kube")).await?;
-        ensure!(all.iter().map(ResourceExt::name_any).collect::<Vec<_>>() == ["a", "b", "c"]);
+        let full_list = self.config_maps.list(&ListParams::default().labels("app=kube")).await?;
+        ensure!(full_list.iter().map(ResourceExt::name_any).collect::<Vec<_>>() == ["a", "b", "c"]);
         let first_page = self.config_maps.list(&ListParams::default().labels("app=kube").limit(2)).await?;
         let continue_token = first_page.metadata.continue_.clone().context("a second page")?;
         let second_page = self
@@ -106,8 +106,8 @@ impl Test {
             },
         }))?;
         deployments.create(&PostParams::default(), &deployment).await?;
-        let strategic = json!({"spec": {"template": {"spec": {"containers": [{"name": "b", "image": "y:2"}]}}}});
-        let patched = deployments.patch("kube", &params, &Patch::Strategic(strategic)).await?;
+        let strategic_patch = json!({"spec": {"template": {"spec": {"containers": [{"name": "b", "image": "y:2"}]}}}});
+        let patched = deployments.patch("kube", &params, &Patch::Strategic(strategic_patch)).await?;
         let containers = patched.spec.and_then(|s| s.template.spec).context("a pod spec")?.containers;
         let images: Vec<_> = containers.into_iter().filter_map(|c| c.image).collect();
         ensure!(images == ["x:1", "y:2"], "{images:?}");
@@ -136,8 +136,8 @@ impl Test {
         self.config_maps.patch("applied", &PatchParams::apply("second").force(), &body("2")).await?;
         let (resource, _) =
             discovery::pinned_kind(&self.client, &kube::core::GroupVersionKind::gvk("", "v1", "ConfigMap")).await?;
-        let dynamic: Api<DynamicObject> = Api::namespaced_with(self.client.clone(), &self.namespace, &resource);
-        let object = dynamic.get("applied").await?;
+        let dynamic_api: Api<DynamicObject> = Api::namespaced_with(self.client.clone(), &self.namespace, &resource);
+        let object = dynamic_api.get("applied").await?;
         ensure!(object.data["data"]["key"] == "2");
         ensure!(object.managed_fields().iter().any(|m| m.manager.as_deref() == Some("second")));
         Ok(())

@@ -81,12 +81,12 @@ impl Driver {
             .map(|(group, plural)| Resource::new(group, "v1", plural));
         let node = self.api.get(&nodes, "", &self.node).await?;
         let owner = json!({"apiVersion": "v1", "kind": "Node", "name": self.node, "uid": node.metadata.uid});
-        let names: Vec<Value> = self.devices.borrow().keys().map(|name| json!({"name": name})).collect();
+        let slice_devices: Vec<Value> = self.devices.borrow().keys().map(|name| json!({"name": name})).collect();
         let pool = json!({"name": self.node, "generation": 1, "resourceSliceCount": 1});
         let slice = json!({
             "apiVersion": "resource.k8s.io/v1", "kind": "ResourceSlice",
             "metadata": {"name": format!("{}-{DRIVER}", self.node), "ownerReferences": [owner]},
-            "spec": {"driver": DRIVER, "nodeName": self.node, "pool": pool, "devices": names},
+            "spec": {"driver": DRIVER, "nodeName": self.node, "pool": pool, "devices": slice_devices},
         });
         let path = ObjectPath { resource: &slices, namespace: "", name: "", subresource: "" };
         match Writer::new(self.api.clone(), DRIVER, 0).create(path, &slice).await {
@@ -98,10 +98,10 @@ impl Driver {
     /// Writes a CDI specification, from which the container runtime learns about the claim's devices.
     async fn prepare(&self, claim: &pb::Claim) -> Result<Vec<pb::Device>> {
         let claims = Resource::new("resource.k8s.io", "v1", "resourceclaims");
-        let found = self.api.get(&claims, &claim.namespace, &claim.name).await?;
-        ensure!(found.metadata.uid == claim.uid, "the claim has been replaced");
-        let found = found.tree()?;
-        let results = found["status"]["allocation"]["devices"]["results"].as_array().context("no devices")?;
+        let stored_claim = self.api.get(&claims, &claim.namespace, &claim.name).await?;
+        ensure!(stored_claim.metadata.uid == claim.uid, "the claim has been replaced");
+        let stored_claim = stored_claim.tree()?;
+        let results = stored_claim["status"]["allocation"]["devices"]["results"].as_array().context("no devices")?;
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
         let driver_results = results.iter().filter(|result| result["driver"] == DRIVER);
         let devices: Vec<pb::Device> = driver_results
@@ -114,10 +114,10 @@ impl Driver {
             })
             .collect();
         let file = cdi_file(&claim.uid);
-        let partial = file.with_extension("partial");
+        let partial_file = file.with_extension("partial");
         std::fs::create_dir_all(CDI_DIR)?;
-        std::fs::write(&partial, cdi_specification(&devices).to_string())?;
-        std::fs::rename(&partial, &file)?;
+        std::fs::write(&partial_file, cdi_specification(&devices).to_string())?;
+        std::fs::rename(&partial_file, &file)?;
         Ok(devices)
     }
 }

@@ -32,7 +32,7 @@ pub async fn inject_ca_bundle<K: Resource<DynamicType = ()>>(
         };
         let Some(patch) = patch else { continue };
         match registrations.patch(name, &PatchParams::default(), &Patch::Strategic(patch)).await {
-            Ok(written) => println!("{} {} has the certificate", resource.kind, written.name_any()),
+            Ok(patched) => println!("{} {} has the certificate", resource.kind, patched.name_any()),
             // Two replicas may write at the same time. No retry is needed, because the other replica's write triggers a
             // new watch event.
             Err(error) => eprintln!("cannot write the certificate into {} {name}: {error}", resource.kind),
@@ -48,8 +48,9 @@ fn ca_bundle_patch(registration: &DynamicObject, bundle: &Value) -> Option<Value
         let is_missing = registration.data["spec"]["caBundle"] != *bundle;
         return is_missing.then(|| json!({"spec": {"caBundle": bundle}}));
     };
-    let missing = webhooks.iter().filter(|webhook| webhook["clientConfig"]["caBundle"] != *bundle);
-    let patches: Vec<Value> =
-        missing.map(|webhook| json!({"name": webhook["name"], "clientConfig": {"caBundle": bundle}})).collect();
+    let outdated_webhooks = webhooks.iter().filter(|webhook| webhook["clientConfig"]["caBundle"] != *bundle);
+    let patches: Vec<Value> = outdated_webhooks
+        .map(|webhook| json!({"name": webhook["name"], "clientConfig": {"caBundle": bundle}}))
+        .collect();
     (!patches.is_empty()).then(|| json!({"webhooks": patches}))
 }

@@ -67,8 +67,8 @@ impl Certificate {
 }
 
 fn new_secret(dns_name: &str) -> Result<Secret> {
-    let created = rcgen::generate_simple_self_signed(vec![dns_name.to_owned()])?;
-    let data = [("tls.crt", created.cert.pem()), ("tls.key", created.signing_key.serialize_pem())];
+    let certified_key = rcgen::generate_simple_self_signed(vec![dns_name.to_owned()])?;
+    let data = [("tls.crt", certified_key.cert.pem()), ("tls.key", certified_key.signing_key.serialize_pem())];
     Ok(Secret {
         metadata: ObjectMeta { name: Some(SECRET_NAME.to_owned()), ..ObjectMeta::default() },
         string_data: Some(BTreeMap::from(data.map(|(key, value)| (key.to_owned(), value)))),

@@ -57,7 +57,7 @@ pub async fn run(client: &Client, group: &str, pod: &str) {
         pod: pod.to_owned(),
     };
     let controller = Controller::new_with(greetings, watcher::Config::default(), resource);
-    let mut results = pin!(controller.run(reconcile, retry, Arc::new(context)));
+    let mut results = pin!(controller.run(reconcile, error_policy, Arc::new(context)));
     while let Some(result) = results.next().await {
         match result {
             Ok((greeting, _)) => println!("reconciled {}", greeting.name),
@@ -71,13 +71,13 @@ async fn reconcile(greeting: Arc<Greeting>, context: Arc<Context>) -> Result<Act
     finalizer(&context.greetings, FINALIZER, greeting, |event| async move {
         match event {
             finalizer::Event::Apply(greeting) => context.answer(&greeting).await,
-            finalizer::Event::Cleanup(greeting) => context.record_dismissal(&greeting).await,
+            finalizer::Event::Cleanup(greeting) => context.record_deletion_event(&greeting).await,
         }
     })
     .await
 }
 
-fn retry(_: Arc<Greeting>, _: &finalizer::Error<kube::Error>, _: Arc<Context>) -> Action {
+fn error_policy(_: Arc<Greeting>, _: &finalizer::Error<kube::Error>, _: Arc<Context>) -> Action {
     Action::requeue(Duration::from_secs(1))
 }
 
@@ -91,7 +91,7 @@ impl Context {
         Ok(Action::await_change())
     }
 
-    async fn record_dismissal(&self, greeting: &Greeting) -> kube::Result<Action> {
+    async fn record_deletion_event(&self, greeting: &Greeting) -> kube::Result<Action> {
         let event = events::Event {
             type_: EventType::Normal,
             reason: "Dismissed".to_owned(),

@@ -61,19 +61,20 @@ impl Election {
             let lease = Lease { metadata, spec: Some(self.spec_as_holder(now, 0)) };
             return self.leases.create(&PostParams::default(), &lease).await.map(|_| true);
         };
-        let current = lease.spec.take().unwrap_or_default();
-        if self.observed.as_ref().is_none_or(|(spec, _)| *spec != current) {
-            self.observed = Some((current.clone(), Instant::now()));
+        let current_spec = lease.spec.take().unwrap_or_default();
+        if self.observed.as_ref().is_none_or(|(spec, _)| *spec != current_spec) {
+            self.observed = Some((current_spec.clone(), Instant::now()));
         }
-        let is_holder = current.holder_identity.as_ref() == Some(&self.replica);
-        let is_unexpired = self.observed.as_ref().is_some_and(|(_, changed)| changed.elapsed() < LEASE_DURATION);
-        if !is_holder && is_unexpired && current.holder_identity.as_ref().is_some_and(|holder| !holder.is_empty()) {
+        let is_holder = current_spec.holder_identity.as_ref() == Some(&self.replica);
+        let is_unexpired = self.observed.as_ref().is_some_and(|(_, changed_at)| changed_at.elapsed() < LEASE_DURATION);
+        if !is_holder && is_unexpired && current_spec.holder_identity.as_ref().is_some_and(|holder| !holder.is_empty())
+        {
             return Ok(false);
         }
-        let transitions = current.lease_transitions.unwrap_or_default();
+        let transitions = current_spec.lease_transitions.unwrap_or_default();
         let mut spec = self.spec_as_holder(now, if is_holder { transitions } else { transitions + 1 });
         if is_holder {
-            spec.acquire_time = current.acquire_time;
+            spec.acquire_time = current_spec.acquire_time;
         }
         lease.spec = Some(spec);
         // `lease` still has the resourceVersion that was read, so this fails if another replica has written in the

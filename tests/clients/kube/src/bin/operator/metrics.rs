@@ -31,7 +31,7 @@ fn handle_request(path: &str, _: &[u8]) -> (StatusCode, Value) {
     let env = |variable_name: &str| env_var(variable_name).unwrap_or_default();
     match path.strip_prefix("/apis/metrics.k8s.io/v1beta1") {
         Some("") => (StatusCode::OK, resources()),
-        Some(list) if list.ends_with("/pods") => {
+        Some(list_path) if list_path.ends_with("/pods") => {
             (StatusCode::OK, pod_metrics(&env("POD_ID"), &env("NAMESPACE"), Timestamp::now()))
         }
         _ => (StatusCode::NOT_FOUND, json!({"kind": "Status", "apiVersion": "v1", "status": "Failure", "code": 404})),
