@@ -131,8 +131,8 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Link {
-    /// Creates a link that passes its frames to `frame_sink`, in order. The credit that the peer grants bounds the number of
-    /// bytes queued in `frame_sink`.
+    /// Creates a link that passes its frames to `frame_sink`, in order. The credit that the peer grants bounds the
+    /// number of bytes queued in `frame_sink`.
     pub fn new(frame_sink: FrameSink) -> Arc<Self> {
         Arc::new(Self { frame_sink, channels: Mutex::new(Some(HashMap::new())) })
     }

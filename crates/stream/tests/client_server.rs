@@ -8,7 +8,7 @@ use kybern_stream::forward::Forwarder;
 use kybern_stream::negotiate::Framing;
 use kybern_stream::session::{Channel, Session, StreamEvent, StreamOptions};
 use kybern_stream::spdy::frame::{Encoder, Frame};
-use kybern_stream::spdy::{Connection, Headers, Limits, Stream};
+use kybern_stream::spdy::{Connection, Headers, Limits, Stream, status};
 use kybern_stream::websocket::channels::Subprotocol;
 use kybern_stream::websocket::output::{self, Format};
 use kybern_stream::websocket::{self, Message};
@@ -101,9 +101,9 @@ async fn tty_session_has_a_resize_stream_and_no_stderr() {
         let server = tokio::spawn(echo(server));
         client.sender.send(Channel::Stdin, Bytes::from("exit\n")).await.expect("send");
         let outputs = collect_outputs(&mut client).await;
-        assert_eq!(outputs[3], b"done", "{framing:?}");
+        assert_eq!(outputs[Channel::Error as usize], b"done", "{framing:?}");
         if framing == Framing::Spdy {
-            assert!(outputs[2].is_empty(), "no stderr stream with a terminal");
+            assert!(outputs[Channel::Stderr as usize].is_empty(), "no stderr stream with a terminal");
         }
         client.close().await;
         server.await.expect("server");
@@ -124,7 +124,11 @@ async fn data_larger_than_all_buffers_arrives_intact() {
             server.close().await;
         });
         let outputs = collect_outputs(&mut client).await;
-        assert!(outputs[1] == data, "{framing:?}: {} bytes", outputs[1].len());
+        assert!(
+            outputs[Channel::Stdout as usize] == data,
+            "{framing:?}: {} bytes",
+            outputs[Channel::Stdout as usize].len()
+        );
         client.close().await;
         server.await.expect("server");
     }
@@ -151,7 +155,7 @@ async fn data_sent_before_the_connection_closed_is_received() {
     let client = async {
         let mut client = Session::open(client, Framing::Spdy, ALL_STREAMS).await.expect("client");
         tokio::time::sleep(Duration::from_millis(50)).await;
-        collect_outputs(&mut client).await[1].len()
+        collect_outputs(&mut client).await[Channel::Stdout as usize].len()
     };
     let (received, ()) = tokio::join!(client, server);
     assert_eq!(received, 100_000);
@@ -303,7 +307,7 @@ async fn streams_can_be_half_closed_and_reset() {
     server_stream.send.send(Bytes::from("still here")).await.expect("send");
     assert_eq!(client_stream.recv.recv().await.expect("data"), Some(Bytes::from("still here")));
     drop(server_stream);
-    assert!(matches!(client_stream.recv.recv().await, Err(Error::Reset(5))));
+    assert!(matches!(client_stream.recv.recv().await, Err(Error::Reset(status::CANCEL))));
 }
 
 #[tokio::test]

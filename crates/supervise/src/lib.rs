@@ -1,4 +1,4 @@
-//! Contains, logs and counts panics, and restarts the tasks that they end. Background tasks are detached, so a panic
+//! Catches, logs and counts panics, and restarts the tasks that panicked. Background tasks are detached, so a panic
 //! would otherwise end them silently, and their work would stop until the process restarts.
 
 use futures::FutureExt;

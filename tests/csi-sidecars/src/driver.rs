@@ -58,14 +58,14 @@ impl Driver {
 /// Builds the CSI volume capability from the spec of a claim or PersistentVolume.
 pub fn volume_capability(spec: &Value, fs_type: &str) -> Result<pb::VolumeCapability> {
     let access_modes = tree::list(spec, "accessModes");
-    let mode = [
+    let csi_modes = [
         ("ReadWriteMany", Mode::MultiNodeMultiWriter),
         ("ReadOnlyMany", Mode::MultiNodeReaderOnly),
         ("ReadWriteOnce", Mode::SingleNodeWriter),
         ("ReadWriteOncePod", Mode::SingleNodeWriter),
     ];
     let (_, mode) =
-        mode.into_iter().find(|(name, _)| access_modes.iter().any(|m| m == name)).context("no access mode")?;
+        csi_modes.into_iter().find(|(name, _)| access_modes.iter().any(|m| m == name)).context("no access mode")?;
     let access_type = match tree::text(spec, "volumeMode") {
         "Block" => AccessType::Block(BlockVolume {}),
         _ => AccessType::Mount(MountVolume { fs_type: fs_type.into(), ..MountVolume::default() }),

@@ -45,8 +45,8 @@ async fn provision(cluster: &Cluster, driver: &Driver, claim: &Value) -> Result<
     };
     let fs_type = parameters(&class).find(|(key, _)| *key == FS_TYPE).map_or("", |(_, value)| value);
     let selected_topology = node_topology(cluster, driver, node);
-    let attributes = tree::text(claim, "spec.volumeAttributesClassName");
-    let attributes = cluster.get(Kind::AttributesClass, "", attributes).unwrap_or_default();
+    let attributes_class_name = tree::text(claim, "spec.volumeAttributesClassName");
+    let attributes_class = cluster.get(Kind::AttributesClass, "", attributes_class_name).unwrap_or_default();
     let request = pb::CreateVolumeRequest {
         name: name.clone(),
         capacity_range: Some(pb::CapacityRange { required_bytes: requested_size(claim)?, limit_bytes: 0 }),
@@ -55,7 +55,7 @@ async fn provision(cluster: &Cluster, driver: &Driver, claim: &Value) -> Result<
         volume_content_source: content,
         accessibility_requirements: selected_topology
             .map(|topology| pb::TopologyRequirement { requisite: vec![topology.clone()], preferred: vec![topology] }),
-        mutable_parameters: to_owned_map(parameters(&attributes)),
+        mutable_parameters: to_owned_map(parameters(&attributes_class)),
         ..pb::CreateVolumeRequest::default()
     };
     let response = driver.controller().create_volume(request).await.with_context(|| format!("cannot create {name}"))?;
@@ -99,8 +99,8 @@ fn content_source(cluster: &Cluster, claim: &Value) -> ContentSource {
             Some(Source::Volume(VolumeSource { volume_id }))
         }),
         (SNAPSHOT_GROUP, "VolumeSnapshot") => cluster.get(Kind::Snapshot, namespace, name).and_then(|snapshot| {
-            let content = tree::text(&snapshot, "status.boundVolumeSnapshotContentName");
-            let content = cluster.get(Kind::SnapshotContent, "", content)?;
+            let content_name = tree::text(&snapshot, "status.boundVolumeSnapshotContentName");
+            let content = cluster.get(Kind::SnapshotContent, "", content_name)?;
             let snapshot_id = tree::text(&content, "status.snapshotHandle").to_owned();
             tree::flag(&snapshot, "status.readyToUse").then_some(Source::Snapshot(SnapshotSource { snapshot_id }))
         }),

@@ -50,8 +50,8 @@ async fn sync_snapshot(cluster: &Cluster, driver: &Driver, snapshot: &Value) -> 
 /// Creates the VolumeSnapshotContent for a snapshot, if the source claim's volume belongs to this driver.
 async fn create_content(cluster: &Cluster, driver: &Driver, snapshot: &Value, name: &str) -> Result<()> {
     let metadata = &snapshot["metadata"];
-    let claim = tree::text(snapshot, "spec.source.persistentVolumeClaimName");
-    let Some(claim) = cluster.get(Kind::Claim, tree::text(snapshot, "metadata.namespace"), claim) else {
+    let claim_name = tree::text(snapshot, "spec.source.persistentVolumeClaimName");
+    let Some(claim) = cluster.get(Kind::Claim, tree::text(snapshot, "metadata.namespace"), claim_name) else {
         return Ok(());
     };
     let volume = cluster.get(Kind::Volume, "", tree::text(&claim, "spec.volumeName"));

@@ -141,15 +141,15 @@ impl Kubectl {
         let mut child = command.stdin(Stdio::piped()).stderr(Stdio::null()).spawn().expect("kubectl");
         let mut stdin = child.stdin.take().expect("its standard input");
         stdin.write_all(input.as_bytes()).expect("kubectl reads its input");
-        let text = Arc::new(Mutex::new(Vec::new()));
-        let (mut pipe, sink) = (child.stdout.take().expect("its standard output"), text.clone());
+        let stdout = Arc::new(Mutex::new(Vec::new()));
+        let (mut pipe, sink) = (child.stdout.take().expect("its standard output"), stdout.clone());
         let reader = std::thread::spawn(move || {
             let mut buffer = [0; 4096];
             while let Ok(n @ 1..) = pipe.read(&mut buffer) {
                 sink.lock().expect("the output buffer").extend_from_slice(&buffer[..n]);
             }
         });
-        BackgroundKubectl { child, text, reader: Some(reader), _stdin: stdin }
+        BackgroundKubectl { child, stdout, reader: Some(reader), _stdin: stdin }
     }
 }
 
@@ -174,7 +174,7 @@ fn wait_with_input(mut command: Command, input: Option<&str>) -> Result<Output> 
 #[derive(Debug)]
 pub struct BackgroundKubectl {
     child: Child,
-    text: Arc<Mutex<Vec<u8>>>,
+    stdout: Arc<Mutex<Vec<u8>>>,
     reader: Option<JoinHandle<()>>,
     /// Stays open, because closing it would end an attached session.
     _stdin: ChildStdin,
@@ -186,7 +186,7 @@ impl BackgroundKubectl {
     /// # Panics
     /// If the thread that reads the output has panicked.
     pub fn output_so_far(&self) -> String {
-        String::from_utf8_lossy(&self.text.lock().expect("the output buffer")).into_owned()
+        String::from_utf8_lossy(&self.stdout.lock().expect("the output buffer")).into_owned()
     }
 
     /// Kills the process and returns its output.

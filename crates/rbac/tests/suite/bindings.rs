@@ -14,7 +14,7 @@ fn sample_bindings() -> FakeLister {
     lister.apply(&role("blue", "reader", "get list|core|secrets"));
     lister.apply(&binding("", "all", "ClusterRole/reader", "User:ann"));
     lister.apply(&binding("blue", "some", "ClusterRole/reader", "Group:team"));
-    lister.apply(&binding("blue", "own", "Role/reader", "ServiceAccount:tools:bot"));
+    lister.apply(&binding("blue", "bot-reader", "Role/reader", "ServiceAccount:tools:bot"));
     lister
 }
 

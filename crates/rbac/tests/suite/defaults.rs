@@ -205,17 +205,13 @@ fn default_aggregated_roles_already_contain_their_aggregated_rules() {
 
 #[test]
 fn aggregation_selects_by_labels() {
-    let object_meta = |pairs: &[(&str, &str)]| ObjectMeta {
-        name: pairs[0].1.into(),
-        labels: pairs[1..].iter().map(|(k, v)| ((*k).into(), (*v).into())).collect(),
+    let object_meta = |name: &str, x_label: &str| ObjectMeta {
+        name: name.into(),
+        labels: [("x".into(), x_label.into())].into_iter().collect(),
         ..ObjectMeta::default()
     };
     let role = |resource: &str| json!({ "rules": [{ "verbs": ["get"], "apiGroups": [""], "resources": [resource] }] });
-    let metadata = [
-        object_meta(&[("", "a"), ("x", "1")]),
-        object_meta(&[("", "b"), ("x", "2")]),
-        object_meta(&[("", "self"), ("x", "1")]),
-    ];
+    let metadata = [object_meta("a", "1"), object_meta("b", "2"), object_meta("self", "1")];
     let cluster_roles: Vec<(&ObjectMeta, Value)> =
         metadata.iter().zip(["pods", "nodes", "secrets"]).map(|(meta, r)| (meta, role(r))).collect();
     let select = |selector: Value| {

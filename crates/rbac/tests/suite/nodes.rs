@@ -228,14 +228,14 @@ struct NodeCase {
 
 fn node_cases() -> BTreeMap<(&'static str, &'static str), NodeCase> {
     let text = include_str!("../../cases/node.txt");
-    let line = |line: &'static str| {
+    let parse_line = |line: &'static str| {
         let columns: Vec<&str> = line.split('|').map(str::trim).collect();
         let words: Vec<&str> = columns[0].split(' ').collect();
         let group = if words[0] == "core" { "" } else { words[0] };
         let verbs_by_name = [(words[3], columns[1]), (words[4], columns[2]), ("", columns[3])];
         ((group, words[1]), NodeCase { namespace: if words[2] == "-" { "" } else { words[2] }, verbs_by_name })
     };
-    text.lines().filter(|l| !l.starts_with('#')).map(line).collect()
+    text.lines().filter(|l| !l.starts_with('#')).map(parse_line).collect()
 }
 
 /// Tests every served resource with every verb: for the node's own object, for another node's object, and without an

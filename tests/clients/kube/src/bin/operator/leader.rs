@@ -15,7 +15,7 @@ const RETRY_PERIOD: Duration = Duration::from_secs(1);
 /// One replica's state in the leader election.
 pub struct Election {
     leases: Api<Lease>,
-    lease: String,
+    lease_name: String,
     replica: String,
     /// The Lease's spec as last read, and the instant at which this replica last saw it change. Expiry is measured from
     /// that instant, because the timestamps in the Lease come from another replica's clock.
@@ -23,9 +23,9 @@ pub struct Election {
 }
 
 impl Election {
-    pub fn new(client: &Client, lease: &str, replica: &str) -> Self {
+    pub fn new(client: &Client, lease_name: &str, replica: &str) -> Self {
         let leases = Api::default_namespaced(client.clone());
-        Self { leases, lease: lease.to_owned(), replica: replica.to_owned(), observed: None }
+        Self { leases, lease_name: lease_name.to_owned(), replica: replica.to_owned(), observed: None }
     }
 
     /// Waits until this replica holds the Lease.
@@ -56,8 +56,8 @@ impl Election {
     /// Creates or renews the Lease, or takes it over if it is free. Returns whether this replica holds it.
     async fn try_acquire_or_renew(&mut self) -> kube::Result<bool> {
         let now = MicroTime(Timestamp::now());
-        let Some(mut lease) = self.leases.get_opt(&self.lease).await? else {
-            let metadata = ObjectMeta { name: Some(self.lease.clone()), ..ObjectMeta::default() };
+        let Some(mut lease) = self.leases.get_opt(&self.lease_name).await? else {
+            let metadata = ObjectMeta { name: Some(self.lease_name.clone()), ..ObjectMeta::default() };
             let lease = Lease { metadata, spec: Some(self.spec_as_holder(now, 0)) };
             return self.leases.create(&PostParams::default(), &lease).await.map(|_| true);
         };
@@ -79,7 +79,7 @@ impl Election {
         lease.spec = Some(spec);
         // `lease` still has the resourceVersion that was read, so this fails if another replica has written in the
         // meantime.
-        self.leases.replace(&self.lease, &PostParams::default(), &lease).await.map(|_| true)
+        self.leases.replace(&self.lease_name, &PostParams::default(), &lease).await.map(|_| true)
     }
 
     fn spec_as_holder(&self, now: MicroTime, transitions: i32) -> LeaseSpec {
