@@ -205,6 +205,7 @@ async fn failed_write_does_not_lose_received_data() {
     let (mut connection, mut peer) = Peer::connect(Role::Server);
     peer.send_frame(Frame::SynStream { id: 1, fin: false, unidirectional: false, headers: Headers::default() }).await;
     let mut stream = connection.accept().await.expect("accept").expect("stream");
+    // Drop the peer's read side, so that the connection's writes fail.
     peer.reader = duplex(1).0;
     let send_and_close = async {
         peer.send_bulk_data().await;
@@ -277,7 +278,7 @@ async fn client_disconnect_ends_the_session() {
 #[tokio::test(start_paused = true)]
 async fn sender_blocks_when_the_receiver_does_not_read() {
     let (client, server) = duplex(4096);
-    let limits = Limits { window: 10_000, ..Limits::default() };
+    let limits = Limits { window_bytes: 10_000, ..Limits::default() };
     let client = Connection::new(client, Role::Client, limits).expect("client");
     let mut server = Connection::new(server, Role::Server, limits).expect("server");
     let (mut client_stream, server_stream) =
@@ -314,7 +315,8 @@ async fn streams_can_be_half_closed_and_reset() {
 async fn too_many_streams_are_refused() {
     let (client, server) = duplex(4096);
     let client = Connection::new(client, Role::Client, Limits::default()).expect("client");
-    let mut server = Connection::new(server, Role::Server, Limits { streams: 2, ..Limits::default() }).expect("server");
+    let mut server =
+        Connection::new(server, Role::Server, Limits { max_streams: 2, ..Limits::default() }).expect("server");
     let serve = tokio::spawn(async move {
         let mut streams = Vec::new();
         while let Ok(Some(stream)) = server.accept().await {
@@ -398,7 +400,8 @@ async fn websocket_port_forward_has_a_data_and_an_error_channel_per_port() {
         let mut expect_message = async |channel, bytes: &[u8]| {
             let received = client.next().await.expect("open").expect("a message");
             assert_eq!(received, channel_message(protocol, channel, bytes));
-            if channel == 3 && bytes.len() == 2 {
+            let is_last_port_number = channel == 3 && bytes.len() == 2;
+            if is_last_port_number {
                 // Data for an error channel or an unknown channel is ignored.
                 for (channel, bytes) in [(1, "x"), (9, "x"), (0, "one"), (2, "two")] {
                     client.send(channel_message(protocol, channel, bytes.as_bytes())).await.expect("send");

@@ -29,18 +29,18 @@ const CONNECTION_WINDOW: u32 = 64 * 1024;
 #[derive(Debug, Clone, Copy)]
 pub struct Limits {
     /// Maximum number of open streams. Any further streams that the peer opens are refused.
-    pub streams: usize,
+    pub max_streams: usize,
     /// Reading from the connection pauses when a stream has this many frames queued.
-    pub queue: usize,
+    pub queue_capacity: usize,
     /// The window that a server announces for each stream, in bytes.
-    pub window: u32,
+    pub window_bytes: u32,
     /// Time within which the peer must accept a new stream.
-    pub open: Duration,
+    pub open_timeout: Duration,
 }
 
 impl Default for Limits {
     fn default() -> Self {
-        Self { streams: 1024, queue: 16, window: 256 * 1024, open: Duration::from_secs(30) }
+        Self { max_streams: 1024, queue_capacity: 16, window_bytes: 256 * 1024, open_timeout: Duration::from_secs(30) }
     }
 }
 
@@ -62,7 +62,7 @@ pub(super) struct Shared {
     /// the peer. A client announces no window, because container runtimes do not support windows and close the
     /// connection after sending their last data. A window update that arrived after the close would make the runtime's
     /// kernel drop the data that is still in transit.
-    pub(super) window: Option<u32>,
+    pub(super) receive_window: Option<u32>,
     /// Cancelled when the connection has ended.
     closed: CancellationToken,
     streams: Mutex<StreamTable>,
@@ -73,9 +73,9 @@ struct StreamTable {
     /// Initial send window of a stream, or `None` until the peer announces one.
     initial_window: Option<i64>,
     /// The ID of the next stream that this side opens.
-    next: u32,
+    next_local_id: u32,
     /// The ID of the last stream that the peer opened.
-    last: u32,
+    last_peer_id: u32,
     closed: bool,
 }
 
@@ -119,7 +119,7 @@ impl Shared {
         headers: Headers,
         reply: Option<oneshot::Sender<()>>,
     ) -> Stream {
-        let (inbound, received) = mpsc::channel(self.limits.queue);
+        let (inbound, received) = mpsc::channel(self.limits.queue_capacity);
         let window = Arc::new(Window::new(streams.initial_window));
         let entry = StreamEntry { inbound: Some(inbound), reply, window: window.clone(), sent_fin: false };
         streams.entries.insert(id, entry);
@@ -164,18 +164,25 @@ impl Connection {
     pub fn new<T: Io>(io: T, role: Role, limits: Limits) -> Result<Self, Error> {
         let (data, data_queue) = mpsc::channel(DATA_QUEUE_CAPACITY);
         let (control, control_queue) = mpsc::channel(CONTROL_QUEUE_CAPACITY);
-        let next = if role == Role::Client { 1 } else { 2 };
-        let streams = StreamTable { entries: HashMap::new(), initial_window: None, next, last: 0, closed: false };
+        // Clients use odd stream IDs, and servers even ones.
+        let next_local_id = if role == Role::Client { 1 } else { 2 };
+        let streams = StreamTable {
+            entries: HashMap::new(),
+            initial_window: None,
+            next_local_id,
+            last_peer_id: 0,
+            closed: false,
+        };
         let shared = Arc::new(Shared {
             data,
             control,
             connection_window: Window::default(),
             limits,
-            window: (role == Role::Server).then_some(limits.window),
+            receive_window: (role == Role::Server).then_some(limits.window_bytes),
             closed: CancellationToken::new(),
             streams: Mutex::new(streams),
         });
-        if let Some(window) = shared.window {
+        if let Some(window) = shared.receive_window {
             shared.send_control(Frame::Settings(vec![(INITIAL_WINDOW_SIZE, window)]));
         }
         let (accept_queue, incoming) = mpsc::channel(ACCEPT_QUEUE_CAPACITY);
@@ -205,7 +212,7 @@ impl Connection {
             self.shared.data.send(Outgoing::Frame(frame)).await.map_err(|_| Error::Closed)?;
             stream
         };
-        match tokio::time::timeout(self.shared.limits.open, replied).await {
+        match tokio::time::timeout(self.shared.limits.open_timeout, replied).await {
             Ok(Ok(())) => Ok(stream),
             Ok(Err(_)) => Err(Error::Closed),
             Err(_) => Err(Error::TimedOut("the peer to accept a stream")),
@@ -217,11 +224,11 @@ impl Connection {
         if streams.closed {
             return Err(Error::Closed);
         }
-        if streams.entries.len() >= self.shared.limits.streams || streams.next > i32::MAX as u32 - 2 {
+        if streams.entries.len() >= self.shared.limits.max_streams || streams.next_local_id > i32::MAX as u32 - 2 {
             return Err(Error::Limit("streams"));
         }
-        let id = streams.next;
-        streams.next += 2;
+        let id = streams.next_local_id;
+        streams.next_local_id += 2;
         Ok(self.shared.register(&mut streams, id, headers.clone(), Some(reply)))
     }
     /// Accepts and returns the next stream that the peer opens. Returns `None` once the connection has ended
@@ -253,7 +260,7 @@ impl Connection {
     pub async fn close(mut self) {
         self.incoming.close();
         let timeouts = self.role.close_timeouts();
-        let last = self.shared.lock().last;
+        let last = self.shared.lock().last_peer_id;
         let flush = async {
             self.shared.data.send(Outgoing::Frame(Frame::GoAway { last, status: 0 })).await.ok()?;
             self.shared.data.send(Outgoing::Finish).await.ok()?;
@@ -323,7 +330,7 @@ impl Reader {
         let result = self.read_frames(&mut source).await;
         if let Err(error) = &result {
             tracing::debug!(%error, "cannot read frames");
-            let last = self.shared.lock().last;
+            let last = self.shared.lock().last_peer_id;
             self.shared.send_control(Frame::GoAway { last, status: status::PROTOCOL_ERROR });
         }
         self.shared.close();
@@ -361,11 +368,11 @@ impl Reader {
     async fn handle_syn_stream(&self, id: u32, fin: bool, headers: Headers) -> Result<(), Error> {
         let stream = {
             let mut streams = self.shared.lock();
-            if !self.is_peer_initiated(id) || id <= streams.last {
+            if !self.is_peer_initiated(id) || id <= streams.last_peer_id {
                 return Err(Error::Malformed("stream id"));
             }
-            streams.last = id;
-            let has_room = streams.entries.len() < self.shared.limits.streams && !self.accept_queue.is_closed();
+            streams.last_peer_id = id;
+            let has_room = streams.entries.len() < self.shared.limits.max_streams && !self.accept_queue.is_closed();
             has_room.then(|| self.shared.register(&mut streams, id, headers, None))
         };
         let Some(stream) = stream else {
@@ -399,7 +406,7 @@ impl Reader {
             // The connection's window is renewed without waiting for the data to be read, so only each stream's own
             // window and queue limit the peer.
             self.received = self.received.saturating_add(length);
-            if self.shared.window.is_some() && self.received >= CONNECTION_WINDOW / 2 {
+            if self.shared.receive_window.is_some() && self.received >= CONNECTION_WINDOW / 2 {
                 let delta = std::mem::take(&mut self.received);
                 self.reply(Frame::WindowUpdate { id: 0, delta })?;
             }
@@ -412,7 +419,7 @@ impl Reader {
 
     fn was_opened(&self, id: u32) -> bool {
         let streams = self.shared.lock();
-        if self.is_peer_initiated(id) { id <= streams.last } else { id < streams.next && id != 0 }
+        if self.is_peer_initiated(id) { id <= streams.last_peer_id } else { id < streams.next_local_id && id != 0 }
     }
     /// Forwards an item to a stream and waits while its queue is full. Items for dropped streams are discarded.
     async fn deliver(&self, id: u32, inbound: Inbound) {

@@ -123,7 +123,9 @@ impl codec::Decoder for Decoder {
             let Some(head) = buffer.first_chunk::<HEADER_LEN>() else { return Ok(None) };
             let (word, flags) = (u32::from_be_bytes([head[0], head[1], head[2], head[3]]), head[4]);
             let length = u32::from_be_bytes([0, head[5], head[6], head[7]]) as usize;
-            if word & !ID_MASK == 0 {
+            // The highest bit is set in control frames and clear in data frames.
+            let is_data_frame = word & !ID_MASK == 0;
+            if is_data_frame {
                 self.partial_frame = Some(PartialDataFrame { id: word, fin: flags & FLAG_FIN != 0, remaining: length });
                 buffer.advance(HEADER_LEN);
                 continue;

@@ -138,7 +138,7 @@ impl RecvHalf {
     /// Extends the peer's send window, but only once at least half a window of data has been read. This keeps the
     /// number of WINDOW_UPDATE frames low.
     fn update_window(&mut self, bytes: u32) {
-        let Some(window) = self.handle.shared.window else { return };
+        let Some(window) = self.handle.shared.receive_window else { return };
         self.consumed_bytes = self.consumed_bytes.saturating_add(bytes);
         if self.consumed_bytes >= window / 2
             && self.handle.shared.send_control(Frame::WindowUpdate { id: self.handle.id, delta: self.consumed_bytes })

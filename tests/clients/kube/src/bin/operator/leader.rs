@@ -48,6 +48,7 @@ impl Election {
         }
     }
 
+    /// Logs a failed attempt. Returns false, meaning that the attempt did not acquire the Lease.
     fn log_failure(&self, error: &kube::Error) -> bool {
         eprintln!("{} cannot take the Lease: {error}", self.replica);
         false
