@@ -232,8 +232,7 @@ mod tests {
         assert_eq!(decide("request.resourceAttributes.verb == 'list'", true), Decision::NoOpinion(String::new()));
         let failing_condition = "request.nonResourceAttributes.path == '/'";
         assert!(matches!(decide(failing_condition, true), Decision::Deny(reason) if reason.contains("no such key")));
-        assert!(
-            matches!(decide(failing_condition, false), Decision::NoOpinion(reason) if reason.contains("webhook hook failed"))
-        );
+        let fail_open_decision = decide(failing_condition, false);
+        assert!(matches!(fail_open_decision, Decision::NoOpinion(reason) if reason.contains("webhook hook failed")));
     }
 }

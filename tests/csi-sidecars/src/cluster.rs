@@ -153,7 +153,7 @@ impl Cluster {
     /// Removes a finalizer, if the object has it.
     pub async fn remove_finalizer(&self, kind: Kind, object: &Value, finalizer: &str) -> Result<()> {
         let finalizers = tree::list(object, "metadata.finalizers");
-        let remaining_finalizers: Vec<&Value> = finalizers.iter().filter(|present| *present != finalizer).collect();
+        let remaining_finalizers: Vec<&Value> = finalizers.iter().filter(|existing| *existing != finalizer).collect();
         if remaining_finalizers.len() == finalizers.len() {
             return Ok(());
         }
