@@ -35,13 +35,13 @@ fn a_snapshot_saved_under_load_is_restored_as_a_new_cluster() {
     std::fs::write(&passphrase, "correct horse battery staple\n").expect("a file");
     let file = dir.path("cluster.snapshot");
     let passphrase_args = ["--passphrase-file", passphrase.as_str()];
-    let saved = under_load(&ns, || {
+    let save_output = under_load(&ns, || {
         let save_args = ["save", &file, "--kubeconfig", &kybern.kubeconfig];
         kybern.snapshot(&[&save_args[..], &passphrase_args].concat()).expect("a snapshot")
     });
-    assert!(saved.contains("encrypted with the passphrase"), "{saved}");
-    let verified = kybern.snapshot(&[&["verify", &file][..], &passphrase_args].concat()).expect("verified");
-    assert!(verified.contains("can be restored"), "{verified}");
+    assert!(save_output.contains("encrypted with the passphrase"), "{save_output}");
+    let verify_output = kybern.snapshot(&[&["verify", &file][..], &passphrase_args].concat()).expect("verified");
+    assert!(verify_output.contains("can be restored"), "{verify_output}");
     ns.run(&["create", "configmap", "later"]);
     ns.run(&["patch", "configmap", "edited", "--patch", r#"{"data":{"a":"2"}}"#]);
     ns.run(&["patch", "secret", "rotated", "--patch", r#"{"stringData":{"password":"plugh"}}"#]);
@@ -72,12 +72,12 @@ fn a_snapshot_saved_under_load_is_restored_as_a_new_cluster() {
 
     let copy = dir.path("copy.snapshot");
     let save_local_args = ["save", &copy, "--local", "--data-dir", &data_dir];
-    let saved = kybern
+    let save_output = kybern
         .snapshot(&[&save_local_args[..], &passphrase_args].concat())
         .expect("a snapshot of a stopped server's data");
-    assert!(saved.contains("saved without a quorum"), "{saved}");
-    let compared = kybern.snapshot(&[&["diff", &file, "--to", &copy][..], &passphrase_args].concat());
-    assert!(compared.expect("every object is there").contains("no differences"));
+    assert!(save_output.contains("saved without a quorum"), "{save_output}");
+    let diff_result = kybern.snapshot(&[&["diff", &file, "--to", &copy][..], &passphrase_args].concat());
+    assert!(diff_result.expect("every object is there").contains("no differences"));
 
     let start = |name: &str, join_flags: &[&str]| {
         let server = LocalServer::start(&dir, name, join_flags);
@@ -86,14 +86,14 @@ fn a_snapshot_saved_under_load_is_restored_as_a_new_cluster() {
     };
     let first = start("first", &[]);
     let join_flags = first.join_flags();
-    let others = ["second", "third"].map(|name| start(name, &join_flags.each_ref().map(String::as_str)));
+    let other_servers = ["second", "third"].map(|name| start(name, &join_flags.each_ref().map(String::as_str)));
     eventually("all three servers are voters", || {
         let list = kybern.run(&["server", "list", "--kubeconfig", first.kubeconfig()]).unwrap_or_else(|error| error);
         let voters = list.lines().filter(|line| line.contains(" votes") || line.contains(" leads")).count();
         ensure(voters == 3, || list)
     });
 
-    let (old_cluster, new_cluster) = (Kubectl::new(), others[1].kubectl());
+    let (old_cluster, new_cluster) = (Kubectl::new(), other_servers[1].kubectl());
     for resource in ["configmap/settings", "secret/login", "service/web"] {
         assert_eq!(get_object(&new_cluster, &ns, resource), get_object(&old_cluster, &ns, resource), "{resource}");
     }
@@ -104,9 +104,12 @@ fn a_snapshot_saved_under_load_is_restored_as_a_new_cluster() {
     in_namespace(&["create", "configmap", "new"]).expect("the new cluster accepts writes");
     assert!(ns.kubectl(&["get", "configmap", "new"]).is_err(), "the old cluster does not see the write");
 
-    let extract = ["extract", &file, "secret/login", "-n", ns.name()];
-    let extracted = kybern.snapshot(&[&extract[..], &passphrase_args].concat()).expect("an object");
-    assert!(extracted.contains("kind: Secret") && extracted.contains("password: eHl6enk="), "{extracted}");
+    let extract_args = ["extract", &file, "secret/login", "-n", ns.name()];
+    let extracted_yaml = kybern.snapshot(&[&extract_args[..], &passphrase_args].concat()).expect("an object");
+    assert!(
+        extracted_yaml.contains("kind: Secret") && extracted_yaml.contains("password: eHl6enk="),
+        "{extracted_yaml}"
+    );
 }
 
 /// A 16 KB file system, which is unmounted when this value is dropped.
@@ -115,8 +118,8 @@ struct SmallDisk(String);
 impl SmallDisk {
     fn mount(path: String) -> Self {
         std::fs::create_dir_all(&path).expect("a directory");
-        let mounted = Command::new("mount").args(["-t", "tmpfs", "-o", "size=16k", "tmpfs", &path]).status();
-        assert!(mounted.expect("mount").success());
+        let mount_status = Command::new("mount").args(["-t", "tmpfs", "-o", "size=16k", "tmpfs", &path]).status();
+        assert!(mount_status.expect("mount").success());
         Self(path)
     }
 }
@@ -150,8 +153,9 @@ fn save_and_restore_on_a_full_disk_leave_nothing_behind() {
     let file = dir.path("cluster.snapshot");
     save(&file).expect("a snapshot");
     let data_dir = format!("{}/data", disk.0);
-    let restored = kybern.snapshot(&["restore", &file, "--passphrase-file", &passphrase, "--data-dir", &data_dir]);
-    let error = restored.expect_err("no space");
+    let restore_result =
+        kybern.snapshot(&["restore", &file, "--passphrase-file", &passphrase, "--data-dir", &data_dir]);
+    let error = restore_result.expect_err("no space");
     assert!(error.contains("cannot restore"), "{error}");
     assert!(!Path::new(&data_dir).join("server").exists(), "nothing is left");
 }
@@ -164,18 +168,18 @@ fn recovery_key_decrypts_snapshots_without_a_passphrase() {
     };
     let dir = TempDir::new("recovery-key");
     let snapshots = dir.path("snapshots");
-    let save = ["save", "--dir", &snapshots, "--kubeconfig", &kybern.kubeconfig];
-    let saved = kybern.snapshot(&save).expect("a snapshot");
-    let (file, _) = saved.split_once(": ").expect("the path");
+    let save_args = ["save", "--dir", &snapshots, "--kubeconfig", &kybern.kubeconfig];
+    let save_output = kybern.snapshot(&save_args).expect("a snapshot");
+    let (file, _) = save_output.split_once(": ").expect("the path");
     let listing = kybern.snapshot(&["list", "--dir", &snapshots]).expect("a list");
     assert!(listing.lines().count() == 2 && listing.contains(" key "), "{listing}");
     let error = kybern.snapshot(&["restore", file, "--data-dir", &dir.path("data")]).expect_err("no key");
     assert!(error.contains("kybern snapshot key"), "{error}");
-    let key = dir.path("key");
+    let key_file = dir.path("key");
     let recovery_key = kybern.snapshot(&["key", "--kubeconfig", &kybern.kubeconfig]).expect("the key");
-    std::fs::write(&key, recovery_key + "\n").expect("a file");
-    let verified = kybern.snapshot(&["verify", file, "--key-file", &key]).expect("verified");
-    assert!(verified.contains("can be restored"), "{verified}");
+    std::fs::write(&key_file, recovery_key + "\n").expect("a file");
+    let verify_output = kybern.snapshot(&["verify", file, "--key-file", &key_file]).expect("verified");
+    assert!(verify_output.contains("can be restored"), "{verify_output}");
 }
 
 #[test]
@@ -188,8 +192,8 @@ fn snapshots_are_copied_to_a_bucket_and_restored_from_it() {
     let _s3_server = Process::start(Command::new(moto).args(["-H", "127.0.0.1", "-p", &port]));
     let bucket = format!("http://127.0.0.1:{port}/backups");
     eventually("the bucket exists", || {
-        let created = Command::new("curl").args(["--silent", "--fail", "--request", "PUT", &bucket]).output()?;
-        ensure(created.status.success(), || "no response yet".to_owned())
+        let curl_output = Command::new("curl").args(["--silent", "--fail", "--request", "PUT", &bucket]).output()?;
+        ensure(curl_output.status.success(), || "no response yet".to_owned())
     });
     let config = dir.path("s3.yaml");
     let text = format!("endpoint: http://127.0.0.1:{port}\nbucket: backups\naccess-key: a\nsecret-key: b\n");
@@ -208,8 +212,8 @@ fn snapshots_are_copied_to_a_bucket_and_restored_from_it() {
     let downloads = dir.path("downloads");
     with_bucket(&["download", "manual-20260302T000000Z.snapshot", "--dir", &downloads]);
     let file = format!("{downloads}/manual-20260302T000000Z.snapshot");
-    let data = dir.path("restored");
-    kybern.snapshot(&["restore", &file, "--passphrase-file", &passphrase, "--data-dir", &data]).expect("restored");
+    let data_dir = dir.path("restored");
+    kybern.snapshot(&["restore", &file, "--passphrase-file", &passphrase, "--data-dir", &data_dir]).expect("restored");
     let server = LocalServer::start(&dir, "restored", &[]);
     server.wait_until_ready();
     let settings = |client: Kubectl| get_object(&client, &ns, "configmap/settings");

@@ -25,8 +25,9 @@ fn a_drain_respects_the_disruption_budget_and_cordons_the_node() {
     });
     let node = ns.jsonpath(&["pods", "-l", "app=web"], "{.items[0].spec.nodeName}").unwrap();
     let _uncordon = UncordonGuard(node.clone());
-    let drain = ["drain", &node, "--ignore-daemonsets", "--delete-emptydir-data", "--force", "--pod-selector=app=web"];
-    let error = ns.run_expecting_error(&[&drain[..], &["--timeout=3s"]].concat());
+    let drain_args =
+        ["drain", &node, "--ignore-daemonsets", "--delete-emptydir-data", "--force", "--pod-selector=app=web"];
+    let error = ns.run_expecting_error(&[&drain_args[..], &["--timeout=3s"]].concat());
     assert!(error.contains("Cannot evict pod as it would violate the pod's disruption budget."), "{error}");
     let table = run(&["get", "node", &node], None).unwrap();
     assert!(table_cells(table.lines().nth(1).unwrap())[1].ends_with("SchedulingDisabled"), "{table}");
@@ -36,7 +37,7 @@ fn a_drain_respects_the_disruption_budget_and_cordons_the_node() {
         let allowed = ns.jsonpath(&["pdb", "web"], "{.status.disruptionsAllowed}")?;
         ensure(allowed == "2", || allowed.clone())
     });
-    let output = ns.run(&[&drain[..], &["--timeout=60s"]].concat());
+    let output = ns.run(&[&drain_args[..], &["--timeout=60s"]].concat());
     assert!(output.contains("evicted") && output.ends_with("drained"), "{output}");
     assert_eq!(run(&["uncordon", &node], None).unwrap().trim_end(), format!("node/{node} uncordoned"));
     ns.wait_for_rollout("web");
@@ -72,10 +73,10 @@ fn a_quota_limits_a_namespace() {
     ns.run(&["create", "configmap", "a"]);
     ns.run(&["create", "configmap", "b"]);
     let error = ns.run_expecting_error(&["create", "configmap", "c"]);
-    let text =
+    let expected_message =
         "exceeded quota: q, requested: count/configmaps=1, used: count/configmaps=3, limited: count/configmaps=3";
     assert!(error.contains("(Forbidden)") || error.contains("forbidden"), "{error}");
-    assert!(error.contains(text), "{error}");
+    assert!(error.contains(expected_message), "{error}");
     ns.run(&["delete", "configmap", "a"]);
     ns.run(&["create", "configmap", "c"]);
 }
@@ -135,14 +136,14 @@ metadata: { name: db }
 subsets: [{ addresses: [{ ip: 192.0.2.7 }], ports: [{ port: 5432 }] }]
 "#,
     );
-    let slice = ["endpointslices", "-l", "kubernetes.io/service-name=db"];
+    let slice_query = ["endpointslices", "-l", "kubernetes.io/service-name=db"];
     eventually("the Endpoints are mirrored", || {
-        let mirrored = ns.jsonpath(&slice, "{.items[*].endpoints[*].addresses[0]} {.items[*].ports[*].port}")?;
+        let mirrored = ns.jsonpath(&slice_query, "{.items[*].endpoints[*].addresses[0]} {.items[*].ports[*].port}")?;
         ensure(mirrored == "192.0.2.7 5432", || mirrored.clone())
     });
     ns.run(&["delete", "endpoints", "db"]);
     eventually("the mirrored slices are deleted too", || {
-        let remaining = ns.jsonpath(&slice, "{.items[*].metadata.name}")?;
+        let remaining = ns.jsonpath(&slice_query, "{.items[*].metadata.name}")?;
         ensure(remaining.is_empty(), || remaining.clone())
     });
 }

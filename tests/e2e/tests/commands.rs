@@ -73,12 +73,12 @@ fn the_last_applied_configuration_is_viewed_and_set() {
 #[test]
 fn apply_prunes_removed_objects() {
     let ns = Namespace::new("prune");
-    let labelled = |name: &str| {
+    let labelled_config_map = |name: &str| {
         format!("apiVersion: v1\nkind: ConfigMap\nmetadata: {{ name: {name}, labels: {{ set: a }} }}\n---\n")
     };
-    ns.apply(&(labelled("keep") + &labelled("drop")));
+    ns.apply(&(labelled_config_map("keep") + &labelled_config_map("drop")));
     let args = ["apply", "--prune", "-l", "set=a", "--prune-allowlist=core/v1/ConfigMap", "-f", "-"];
-    let output = ns.kubectl_with(&args, &labelled("keep")).expect("apply");
+    let output = ns.kubectl_with(&args, &labelled_config_map("keep")).expect("apply");
     assert!(output.contains("configmap/keep unchanged") && output.contains("configmap/drop pruned"), "{output}");
     assert_eq!(ns.run(&["get", "configmap", "-l", "set=a", "-o", "name"]), "configmap/keep");
 }
@@ -104,15 +104,15 @@ fn set_subcommands_update_objects() {
     );
     assert_prints(&["set", "image", "deployment/web", "web=kybern.local/web:2"], "deployment.apps/web image updated");
     let field = |object: &str, path: &str| ns.jsonpath(&[object], path).expect("a value");
-    let container = "{.spec.template.spec.containers[0]";
+    let container_path_prefix = "{.spec.template.spec.containers[0]";
     assert_eq!(
-        field("deployment/web", &format!("{container}.resources}}")),
+        field("deployment/web", &format!("{container_path_prefix}.resources}}")),
         r#"{"limits":{"cpu":"200m","memory":"64Mi"},"requests":{"cpu":"100m"}}"#
     );
     assert_eq!(field("deployment/web", "{.spec.template.spec.serviceAccountName}"), "robot");
     assert_eq!(field("service/web", "{.spec.selector}"), r#"{"app":"web","tier":"front"}"#);
     assert_eq!(field("rolebinding/reader", "{.subjects[*].name}"), "jane robot");
-    assert_eq!(field("deployment/web", &format!("{container}.image}}")), "kybern.local/web:2");
+    assert_eq!(field("deployment/web", &format!("{container_path_prefix}.image}}")), "kybern.local/web:2");
 }
 
 #[test]
@@ -201,8 +201,8 @@ fn kustomizations_are_built_applied_and_deleted() {
     )
     .expect("a file");
     let directory = dir.path("");
-    let built = run(&["kustomize", &directory], None).expect("built");
-    assert!(built.contains("name: my-c") && built.contains("by: kustomize"), "{built}");
+    let manifests = run(&["kustomize", &directory], None).expect("built");
+    assert!(manifests.contains("name: my-c") && manifests.contains("by: kustomize"), "{manifests}");
     assert_eq!(ns.run(&["apply", "-k", &directory]), "configmap/my-c created");
     assert_eq!(ns.run(&["get", "-k", &directory, "-o", "name"]), "configmap/my-c");
     let output = ns.run(&["delete", "-k", &directory]);

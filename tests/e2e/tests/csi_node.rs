@@ -87,15 +87,16 @@ spec:
     )
 }
 
-fn kill_agent(program: &str) {
+fn kill_agent(kybern_program: &str) {
     let name = std::env::var("KYBERN_NAME").expect("KYBERN_NAME");
-    let status = Command::new(program).args(["dev", "kill", "node-1", "--name", &name]).status().expect("kybern dev");
+    let status =
+        Command::new(kybern_program).args(["dev", "kill", "node-1", "--name", &name]).status().expect("kybern dev");
     assert!(status.success(), "kybern dev kill");
 }
 
 /// For each CSI call that mounts or unmounts a volume, kills the agent after the call has taken effect but before the
 /// driver responds. The volume `source` must be unused, and must contain a file named `file` with the text `kept`.
-fn kill_agent_in_each_step(driver: &DriverPod<'_>, program: &str, source: &str, handle: &str) {
+fn kill_agent_in_each_step(driver: &DriverPod<'_>, kybern_program: &str, source: &str, handle: &str) {
     let ns = driver.ns;
     for (name, method) in [
         ("stage", "NodeStageVolume"),
@@ -113,7 +114,7 @@ fn kill_agent_in_each_step(driver: &DriverPod<'_>, program: &str, source: &str, 
         }
         let file = format!("/csi/data/faults/{method}");
         eventually("the response is delayed", || driver.exec(&["busybox", "cat", &format!("{file}.delayed")]));
-        kill_agent(program);
+        kill_agent(kybern_program);
         eventually("the delay is removed", || driver.exec(&["busybox", "rm", "-f", &file]));
         if is_mounting {
             wait_for_file();
@@ -130,7 +131,7 @@ fn kill_agent_in_each_step(driver: &DriverPod<'_>, program: &str, source: &str, 
 
 #[test]
 fn volumes_survive_driver_and_agent_crashes() {
-    let (Ok(image), Ok(program)) = (std::env::var("KYBERN_CSI_DRIVER"), std::env::var("KYBERN")) else {
+    let (Ok(image), Ok(kybern_program)) = (std::env::var("KYBERN_CSI_DRIVER"), std::env::var("KYBERN")) else {
         return eprintln!("skipped: needs a dev cluster with the image in KYBERN_CSI_DRIVER");
     };
     let ns = Namespace::new("csi");
@@ -143,7 +144,7 @@ fn volumes_survive_driver_and_agent_crashes() {
     // One staging mount for the node, and one mount for the pod.
     driver.wait_for_mounts(&handle, 2);
 
-    kill_agent(&program);
+    kill_agent(&kybern_program);
     eventually("the pod still has its volume", || {
         let text = ns.kubectl(&["exec", "writer", "--", "cat", "/data/file"])?;
         ensure(text.trim() == "kept", || text.clone())
@@ -157,7 +158,7 @@ fn volumes_survive_driver_and_agent_crashes() {
 
     ns.run(&["delete", "pod", "writer", "reader"]);
     driver.wait_for_mounts(&handle, 0);
-    kill_agent_in_each_step(&driver, &program, source, &handle);
+    kill_agent_in_each_step(&driver, &kybern_program, source, &handle);
 
     ns.apply(&pod("inline", "echo own > /data/file; sleep 3600", &format!("csi: {{ driver: {DRIVER} }}")));
     ns.wait_until_ready("inline");

@@ -38,8 +38,8 @@ fn wait_for_event(ns: &Namespace, pod: &str, reason: &str, text: &str) {
 
 /// Returns the volume's attachments as space-separated `NODE=ATTACHED` pairs, such as `node-1=true`.
 fn attachments(volume: &str) -> Result<String> {
-    let select = format!("{{range .items[?(@.spec.source.persistentVolumeName==\"{volume}\")]}}");
-    let path = format!("jsonpath={select}{{.spec.nodeName}}={{.status.attached}} {{end}}");
+    let range_over_attachments = format!("{{range .items[?(@.spec.source.persistentVolumeName==\"{volume}\")]}}");
+    let path = format!("jsonpath={range_over_attachments}{{.spec.nodeName}}={{.status.attached}} {{end}}");
     Ok(run(&["get", "volumeattachments", "-o", &path], None)?.trim_end().to_owned())
 }
 
@@ -58,7 +58,7 @@ fn provision(ns: &Namespace) -> String {
 }
 
 /// Expands the volume while its pod is running.
-fn expand(ns: &Namespace) {
+fn expand_volume(ns: &Namespace) {
     ns.run(&["patch", "pvc", "data", "-p", r#"{"spec": {"resources": {"requests": {"storage": "2Mi"}}}}"#]);
     eventually("the volume grows", || {
         let size = ns.jsonpath(&["pvc", "data"], "{.status.capacity.storage}")?;
@@ -68,7 +68,7 @@ fn expand(ns: &Namespace) {
 
 /// Takes a snapshot and then changes the volume. Restores the snapshot into one new volume, and clones the changed
 /// volume into another.
-fn copy(ns: &Namespace) {
+fn restore_and_clone_volume(ns: &Namespace) {
     ns.apply(
         "apiVersion: snapshot.storage.k8s.io/v1\nkind: VolumeSnapshot\nmetadata: { name: before }\n\
          spec: { volumeSnapshotClassName: csi-disks, source: { persistentVolumeClaimName: data } }\n",
@@ -103,7 +103,7 @@ fn move_to_other_node(ns: &Namespace, volume: &str) {
 }
 
 /// Deletes all claims and the snapshot, and checks that nothing is left in the driver's directory.
-fn delete(ns: &Namespace, driver_dir: &TempDir) {
+fn delete_claims_and_snapshot(ns: &Namespace, driver_dir: &TempDir) {
     ns.run(&["delete", "pod", "reader", "restored", "cloned"]);
     ns.run(&["delete", "pvc,volumesnapshots", "--all", "--timeout=60s"]);
     eventually("the volumes are deleted", || {
@@ -129,8 +129,8 @@ fn a_volume_is_provisioned_expanded_copied_moved_and_deleted() {
     let ns = Namespace::new("disks");
     let _driver = CsiDriver::install(&ns, &image, &driver_dir.path("disks"));
     let volume = provision(&ns);
-    expand(&ns);
-    copy(&ns);
+    expand_volume(&ns);
+    restore_and_clone_volume(&ns);
     move_to_other_node(&ns, &volume);
-    delete(&ns, &driver_dir);
+    delete_claims_and_snapshot(&ns, &driver_dir);
 }

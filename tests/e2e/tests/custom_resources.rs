@@ -63,8 +63,8 @@ fn test_diff_and_apply(ns: &Namespace) {
 
 /// Tests `kubectl wait` on a status field.
 fn test_wait(ns: &Namespace) {
-    let wait = ["wait", "backups/daily", "--for=jsonpath={.status.phase}=Done", "--timeout=60s"];
-    let waiter = ns.background(&wait);
+    let wait_args = ["wait", "backups/daily", "--for=jsonpath={.status.phase}=Done", "--timeout=60s"];
+    let waiter = ns.background(&wait_args);
     let patch = r#"{"status":{"phase":"Done"}}"#;
     ns.run(&["patch", "backups/daily", "--subresource=status", "--type=merge", "-p", patch]);
     eventually("kubectl wait ends", || {
@@ -95,8 +95,8 @@ fn a_custom_resource_behaves_like_a_built_in_one() {
     let ns = Namespace::new("custom");
     run(&["apply", "--server-side", "-f", "-"], Some(CRD)).unwrap();
     run(&["wait", "--for=condition=Established", "crd/backups.e2e.example.com", "--timeout=30s"], None).unwrap();
-    let explained = run(&["explain", "backups.spec.source"], None).unwrap();
-    assert!(explained.contains("Where the data is."), "{explained}");
+    let explanation = run(&["explain", "backups.spec.source"], None).unwrap();
+    assert!(explanation.contains("Where the data is."), "{explanation}");
     ns.apply(&backup_manifest(2));
     let header = |args: &[&str]| {
         let table = ns.run(args);

@@ -63,8 +63,9 @@ fn devices(ns: &Namespace, pod: &str) -> Vec<String> {
 /// Returns the name of the pod that the DaemonSet `app` runs on `node`.
 fn pod_on(ns: &Namespace, app: &str, node: &str) -> String {
     let (label, field) = (format!("app={app}"), format!("spec.nodeName={node}"));
-    let found = ns.jsonpath(&["pods", "--selector", &label, "--field-selector", &field], "{.items[0].metadata.name}");
-    found.expect("a pod on the node")
+    let pod_name =
+        ns.jsonpath(&["pods", "--selector", &label, "--field-selector", &field], "{.items[0].metadata.name}");
+    pod_name.expect("a pod on the node")
 }
 
 /// Waits until the pod's status shows that both devices are unhealthy.
@@ -98,8 +99,8 @@ fn restart_agent(ns: &Namespace, node: &str, driver_pods: [&str; 2]) -> bool {
         log.lines().filter(|line| line.starts_with("registered")).count()
     };
     let before = driver_pods.map(registrations);
-    let killed = Command::new(kybern).args(["dev", "kill", node, "--name", &cluster]).status();
-    assert!(killed.expect("kybern").success());
+    let kill_status = Command::new(kybern).args(["dev", "kill", node, "--name", &cluster]).status();
+    assert!(kill_status.expect("kybern").success());
     eventually("the plugin and the driver register again", || {
         let now = driver_pods.map(registrations);
         ensure(now[0] > before[0] && now[1] > before[1], || format!("{before:?} {now:?}"))
@@ -134,11 +135,11 @@ fn pods_keep_their_devices_when_a_device_becomes_unhealthy_or_the_agent_restarts
     wait_for_allocatable(&ns, &node, "1");
 
     let container_id = |pod: &Value| pod["status"]["containerStatuses"][0]["containerID"].clone();
-    let before = container_id(&ns.object_json(&["pod", "first"]).expect("the pod"));
+    let original_container_id = container_id(&ns.object_json(&["pod", "first"]).expect("the pod"));
     if restart_agent(&ns, &node, [&driver_pods[0], &driver_pods[1]]) {
         wait_for_allocatable(&ns, &node, "1");
         wait_until_unhealthy(&ns, "first");
-        assert_eq!(container_id(&ns.object_json(&["pod", "first"]).expect("the pod")), before);
+        assert_eq!(container_id(&ns.object_json(&["pod", "first"]).expect("the pod")), original_container_id);
         assert_eq!(devices(&ns, "first"), first_devices);
     }
     // The scheduler counts the first pod's device as used even though it is unhealthy, so a second pod only fits once

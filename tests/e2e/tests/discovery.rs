@@ -19,8 +19,8 @@ fn api_resources_lists_every_kind_with_its_names_and_verbs() {
     }
     let namespaced = run(&["api-resources", "--namespaced=true", "-o", "name"], None).unwrap();
     assert!(namespaced.lines().any(|l| l == "deployments.apps") && !namespaced.lines().any(|l| l == "nodes"));
-    let grouped = run(&["api-resources", "--api-group=rbac.authorization.k8s.io", "-o", "name"], None).unwrap();
-    assert_eq!(grouped.lines().count(), 4, "{grouped}");
+    let rbac_resources = run(&["api-resources", "--api-group=rbac.authorization.k8s.io", "-o", "name"], None).unwrap();
+    assert_eq!(rbac_resources.lines().count(), 4, "{rbac_resources}");
 }
 
 #[test]
@@ -33,18 +33,23 @@ fn versions_health_and_cluster_info_are_reported() {
     let info = run(&["cluster-info"], None).unwrap();
     assert!(info.contains("control plane") && info.contains("is running at"), "{info}");
     assert_eq!(run(&["get", "--raw", "/healthz"], None).unwrap(), "ok");
-    let ready = run(&["get", "--raw", "/readyz?verbose"], None).unwrap();
-    assert!(ready.contains("[+]") && !ready.contains("[-]") && ready.contains("readyz check passed"), "{ready}");
+    let readyz_output = run(&["get", "--raw", "/readyz?verbose"], None).unwrap();
+    assert!(
+        readyz_output.contains("[+]")
+            && !readyz_output.contains("[-]")
+            && readyz_output.contains("readyz check passed"),
+        "{readyz_output}"
+    );
 }
 
 #[test]
 fn explain_shows_fields_types_and_the_recursive_tree() {
-    let explained = run(&["explain", "deployment.spec.strategy.rollingUpdate"], None).unwrap();
+    let explanation = run(&["explain", "deployment.spec.strategy.rollingUpdate"], None).unwrap();
     for expected in ["GROUP:", "KIND:", "VERSION:", "maxSurge", "maxUnavailable", "<IntOrString>"] {
-        assert!(explained.contains(expected), "{expected} in\n{explained}");
+        assert!(explanation.contains(expected), "{expected} in\n{explanation}");
     }
-    let pod = run(&["explain", "pod.spec.containers.image"], None).unwrap();
-    assert!(pod.contains("FIELD: image <string>"), "{pod}");
+    let image_field = run(&["explain", "pod.spec.containers.image"], None).unwrap();
+    assert!(image_field.contains("FIELD: image <string>"), "{image_field}");
     let pod_spec = run(&["explain", "pod.spec"], None).unwrap();
     assert!(pod_spec.lines().any(|l| l.contains("containers") && l.contains("<[]Container> -required-")), "{pod_spec}");
     let tree = run(&["explain", "deployment", "--recursive"], None).unwrap();
@@ -52,8 +57,8 @@ fn explain_shows_fields_types_and_the_recursive_tree() {
     {
         assert!(tree.lines().any(|l| l == line), "{line:?} in\n{tree}");
     }
-    let unknown = format!("{:#}", run(&["explain", "pod.spec.nothing"], None).unwrap_err());
-    assert!(unknown.contains("field \"nothing\" does not exist"), "{unknown}");
+    let error = format!("{:#}", run(&["explain", "pod.spec.nothing"], None).unwrap_err());
+    assert!(error.contains("field \"nothing\" does not exist"), "{error}");
 }
 
 #[test]
@@ -67,9 +72,9 @@ fn auth_can_i_matches_the_actual_permissions() {
     );
     let subject = format!("--serviceaccount={}:reader", ns.name());
     ns.run(&["create", "rolebinding", "reader", "--role=reader", &subject]);
-    let user = format!("--as=system:serviceaccount:{}:reader", ns.name());
+    let as_reader = format!("--as=system:serviceaccount:{}:reader", ns.name());
     let list = eventually("the role takes effect", || {
-        let list = ns.kubectl(&["auth", "can-i", "--list", &user])?;
+        let list = ns.kubectl(&["auth", "can-i", "--list", &as_reader])?;
         let row = list.lines().map(table_cells).find(|c| c.first() == Some(&"pods"));
         ensure(row == Some(vec!["pods", "[]", "[]", "[get list]"]), || list.clone())?;
         Ok(list)
@@ -79,13 +84,16 @@ fn auth_can_i_matches_the_actual_permissions() {
         ["Resources", "Non-Resource URLs", "Resource Names", "Verbs"]
     );
     assert!(list.lines().any(|l| l.contains("selfsubjectaccessreviews.authorization.k8s.io")), "{list}");
-    assert_eq!(ns.run(&["auth", "can-i", "list", "pods", &user]), "yes");
-    let denied = ns.client().output(&["auth", "can-i", "delete", "pods", &user], None).unwrap();
+    assert_eq!(ns.run(&["auth", "can-i", "list", "pods", &as_reader]), "yes");
+    let denied = ns.client().output(&["auth", "can-i", "delete", "pods", &as_reader], None).unwrap();
     assert_eq!((String::from_utf8_lossy(&denied.stdout).trim(), denied.status.code()), ("no", Some(1)));
-    assert_eq!(ns.run(&["get", "pods", &user]), "");
-    let forbidden = ns.run_expecting_error(&["delete", "pod", "any", &user]);
-    assert!(forbidden.contains("(Forbidden)") && forbidden.matches("cannot delete").count() == 1, "{forbidden}");
-    let secrets_error = ns.run_expecting_error(&["get", "secrets", &user]);
+    assert_eq!(ns.run(&["get", "pods", &as_reader]), "");
+    let delete_error = ns.run_expecting_error(&["delete", "pod", "any", &as_reader]);
+    assert!(
+        delete_error.contains("(Forbidden)") && delete_error.matches("cannot delete").count() == 1,
+        "{delete_error}"
+    );
+    let secrets_error = ns.run_expecting_error(&["get", "secrets", &as_reader]);
     let expected = format!("cannot list resource \"secrets\" in API group \"\" in the namespace \"{}\"", ns.name());
     assert!(secrets_error.contains(&expected), "{secrets_error}");
 }

@@ -15,7 +15,7 @@ fn node_ipv6_addresses() -> Option<Vec<String>> {
 
 #[test]
 fn ipv6_works_for_pods_services_dns_node_ports_and_policies() {
-    let Some(nodes) = node_ipv6_addresses() else { return };
+    let Some(node_addresses) = node_ipv6_addresses() else { return };
     let ns = Namespace::new("six");
     ns.apply(&web_deployment("web", 2));
     ns.apply(&shell_pod("client", "sleep 3600"));
@@ -43,9 +43,9 @@ fn ipv6_works_for_pods_services_dns_node_ports_and_policies() {
     let lookup = ns.kubectl(&["exec", "client", "--", "timeout", "3", "nslookup", "-type=aaaa", &name]).unwrap();
     assert!(lookup.contains(&service_ip), "{lookup}");
     let port: u16 = ns.jsonpath(&["service", "web"], "{.spec.ports[0].nodePort}").unwrap().parse().unwrap();
-    for node in &nodes {
-        let page = eventually("the node port answers", || http_get_ok(node, port));
-        assert!(page.contains("web-"), "{node}: {page}");
+    for node_address in &node_addresses {
+        let page = eventually("the node port answers", || http_get_ok(node_address, port));
+        assert!(page.contains("web-"), "{node_address}: {page}");
     }
     ns.apply(
         "{apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: {name: closed}, \

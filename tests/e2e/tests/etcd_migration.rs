@@ -23,14 +23,14 @@ impl Certificate {
     fn create(dir: &TempDir) -> Self {
         let (ca, ca_key) = (dir.path("ca.crt"), dir.path("ca.key"));
         let (cert, key) = (dir.path("etcd.crt"), dir.path("etcd.key"));
-        let (request, extensions) = (dir.path("etcd.csr"), dir.path("extensions"));
-        let usage = "subjectAltName=IP:127.0.0.1\nextendedKeyUsage=serverAuth,clientAuth\n";
-        std::fs::write(&extensions, usage).expect("a file");
-        let new_key = ["req", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes"];
-        run("openssl", &[&new_key[..], &["-x509", "-subj", "/CN=ca", "-keyout", &ca_key, "-out", &ca]].concat());
-        run("openssl", &[&new_key[..], &["-subj", "/CN=etcd", "-keyout", &key, "-out", &request]].concat());
-        let sign = ["x509", "-req", "-in", &request, "-CA", &ca, "-CAkey", &ca_key, "-CAcreateserial"];
-        run("openssl", &[&sign[..], &["-extfile", &extensions, "-out", &cert]].concat());
+        let (csr, extensions) = (dir.path("etcd.csr"), dir.path("extensions"));
+        let extensions_text = "subjectAltName=IP:127.0.0.1\nextendedKeyUsage=serverAuth,clientAuth\n";
+        std::fs::write(&extensions, extensions_text).expect("a file");
+        let new_key_args = ["req", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes"];
+        run("openssl", &[&new_key_args[..], &["-x509", "-subj", "/CN=ca", "-keyout", &ca_key, "-out", &ca]].concat());
+        run("openssl", &[&new_key_args[..], &["-subj", "/CN=etcd", "-keyout", &key, "-out", &csr]].concat());
+        let sign_args = ["x509", "-req", "-in", &csr, "-CA", &ca, "-CAkey", &ca_key, "-CAcreateserial"];
+        run("openssl", &[&sign_args[..], &["-extfile", &extensions, "-out", &cert]].concat());
         Self { ca, cert, key }
     }
 }
@@ -46,16 +46,17 @@ struct Etcd {
 impl Etcd {
     fn restore(bin_dir: &str, dir: &TempDir, snapshot: &str) -> Self {
         let etcdctl = format!("{bin_dir}/etcdctl");
-        let (data, certificate) = (dir.path("etcd"), Certificate::create(dir));
+        let (data_dir, certificate) = (dir.path("etcd"), Certificate::create(dir));
         let (url, peer) = (format!("https://127.0.0.1:{}", free_port()), format!("http://127.0.0.1:{}", free_port()));
         let cluster = format!("default={peer}");
-        let member_flags = ["--data-dir", &data, "--initial-cluster", &cluster, "--initial-advertise-peer-urls", &peer];
+        let member_flags =
+            ["--data-dir", &data_dir, "--initial-cluster", &cluster, "--initial-advertise-peer-urls", &peer];
         run(&etcdctl, &[&["snapshot", "restore", snapshot][..], &member_flags].concat());
-        let listen = ["--listen-client-urls", &url, "--advertise-client-urls", &url, "--listen-peer-urls", &peer];
+        let listen_flags = ["--listen-client-urls", &url, "--advertise-client-urls", &url, "--listen-peer-urls", &peer];
         let Certificate { ca, cert, key } = &certificate;
-        let tls = ["--cert-file", cert, "--key-file", key, "--trusted-ca-file", ca, "--client-cert-auth"];
+        let tls_flags = ["--cert-file", cert, "--key-file", key, "--trusted-ca-file", ca, "--client-cert-auth"];
         let mut command = Command::new(format!("{bin_dir}/etcd"));
-        let process = Process::start(command.args(member_flags).args(listen).args(tls));
+        let process = Process::start(command.args(member_flags).args(listen_flags).args(tls_flags));
         let etcd = Self { _process: process, url, etcdctl, certificate };
         eventually("etcd responds", || {
             let health = Command::new(&etcd.etcdctl).args(etcd.credentials()).args(["endpoint", "health"]).output()?;
@@ -133,10 +134,10 @@ fn objects_move_into_etcd_and_back() {
     ns.run(&["create", "secret", "generic", "login", "--from-literal=password=xyzzy"]);
 
     let file = dir.path("exported.db");
-    let exported = run(&kybern, &["export", &file, "--include-secrets", "--kubeconfig", &kubeconfig]);
+    let export_output = run(&kybern, &["export", &file, "--include-secrets", "--kubeconfig", &kubeconfig]);
     let status = run(&format!("{bin_dir}/etcdctl"), &["snapshot", "status", &file, "--write-out", "json"]);
     let status: Value = serde_json::from_str(&status).expect("JSON");
-    assert!(status["totalKey"].as_u64().is_some_and(|keys| keys > 50), "{status} {exported}");
+    assert!(status["totalKey"].as_u64().is_some_and(|keys| keys > 50), "{status} {export_output}");
     let etcd = Etcd::restore(&bin_dir, &dir, &file);
     let keys = etcd.run(&["get", "--prefix", "/registry/", "--keys-only"]);
     for key in ["configmaps/NS/settings", "secrets/NS/login", "services/specs/NS/web", "NS.example.org/widgets/NS/w"] {
@@ -146,24 +147,25 @@ fn objects_move_into_etcd_and_back() {
     let value = etcd.run(&["get", "--print-value-only", &format!("/registry/configmaps/{}/settings", ns.name())]);
     assert!(value.starts_with("k8s\0") && value.contains("ConfigMap"), "{value:?}");
 
-    let saved = dir.path("saved.db");
-    etcd.run(&["snapshot", "save", &saved]);
-    let dry_run = run(&kybern, &["import", "--from-etcd", &saved, "--data-dir", &dir.path("none"), "--dry-run"]);
+    let etcd_snapshot = dir.path("saved.db");
+    etcd.run(&["snapshot", "save", &etcd_snapshot]);
+    let dry_run =
+        run(&kybern, &["import", "--from-etcd", &etcd_snapshot, "--data-dir", &dir.path("none"), "--dry-run"]);
     assert!(dry_run.contains("nothing was changed") && !std::path::Path::new(&dir.path("none")).exists(), "{dry_run}");
-    let (data, Certificate { ca, cert, key }) = (dir.path("imported"), &etcd.certificate);
+    let (data_dir, Certificate { ca, cert, key }) = (dir.path("imported"), &etcd.certificate);
     let credentials = ["--cacert", ca, "--cert", cert, "--key", key];
-    let import = ["import", "--from-etcd", &etcd.url, "--data-dir", &data];
-    let imported = run(&kybern, &[&import[..], &credentials].concat());
+    let import_args = ["import", "--from-etcd", &etcd.url, "--data-dir", &data_dir];
+    let imported = run(&kybern, &[&import_args[..], &credentials].concat());
     assert!(imported.contains("--service-cidr"), "{imported}");
 
     let server = LocalServer::start(&dir, "imported", &[]);
     server.wait_until_ready();
-    let (old, new) = (Kubectl::new(), server.kubectl());
+    let (old_cluster, new_cluster) = (Kubectl::new(), server.kubectl());
     let widget_resource = format!("{}/w", widget.definition);
     for resource in ["configmap/settings", "secret/login", "service/web", &widget_resource] {
-        let imported = eventually(resource, || get_object(&new, &ns, resource));
-        assert_eq!(imported, get_object(&old, &ns, resource).expect(resource), "{resource}");
+        let imported = eventually(resource, || get_object(&new_cluster, &ns, resource));
+        assert_eq!(imported, get_object(&old_cluster, &ns, resource).expect(resource), "{resource}");
     }
     let uid = |client| get_object(client, &ns, "deployment/web").expect("a Deployment")["metadata"]["uid"].take();
-    assert_eq!(uid(&new), uid(&old));
+    assert_eq!(uid(&new_cluster), uid(&old_cluster));
 }

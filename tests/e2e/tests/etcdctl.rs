@@ -109,8 +109,8 @@ impl Etcd {
         let member_flags =
             ["--data-dir", data_dir, "--initial-cluster", &cluster, "--initial-advertise-peer-urls", &peer];
         if let Some(file) = snapshot {
-            let restore = [&["snapshot", "restore", file][..], &member_flags].concat();
-            etcdctl(bin_dir, &[]).run(&restore, None).expect("a valid snapshot");
+            let restore_args = [&["snapshot", "restore", file][..], &member_flags].concat();
+            etcdctl(bin_dir, &[]).run(&restore_args, None).expect("a valid snapshot");
         }
         let mut command = Command::new(format!("{bin_dir}/etcd"));
         command.args(member_flags).args(["--listen-client-urls", &url, "--advertise-client-urls", &url]);
@@ -181,8 +181,8 @@ impl Session<'_> {
     /// Records the watch events since revision FIRST. `key/end` must be the last key that was put.
     fn watch(&mut self) {
         let (_, first) = self.placeholders.first().expect("a revision");
-        let from = format!("--rev={first}");
-        let watch = self.client.background(&["watch", "key/", "--prefix", "--prev-kv", &from]);
+        let revision_flag = format!("--rev={first}");
+        let watch = self.client.background(&["watch", "key/", "--prefix", "--prev-kv", &revision_flag]);
         eventually("the last event arrives", || {
             let events = watch.output_so_far();
             ensure(events.ends_with("key/end\nx\n"), || events.clone())
@@ -212,12 +212,12 @@ fn transcript(client: &Kubectl) -> Vec<String> {
     session.record_revision_order();
     session.put("LAST", "key/end", "x");
     session.watch();
-    let granted = session.execute("lease grant 600", None);
-    let lease = granted.split(' ').nth(1).unwrap_or_else(|| panic!("{granted}"));
+    let grant_output = session.execute("lease grant 600", None);
+    let lease = grant_output.split(' ').nth(1).unwrap_or_else(|| panic!("{grant_output}"));
     session.placeholders.push(("LEASE", lease.to_owned()));
     LEASE_COMMANDS.iter().for_each(|command| session.run(command, None));
-    let compacted = session.execute("compact SECOND", None);
-    assert!(compacted.starts_with("compacted revision"), "{compacted}");
+    let compact_output = session.execute("compact SECOND", None);
+    assert!(compact_output.starts_with("compacted revision"), "{compact_output}");
     AFTER_COMPACTION.iter().for_each(|command| session.run(command, None));
     session.transcript
 }
@@ -265,17 +265,17 @@ fn roles_grant_access() {
     });
     let kubectl = server.kubectl();
     kubectl.run(&["create", "-f", "-"], Some(&role.to_string())).expect("a role");
-    let bind = ["create", "clusterrolebinding", "anna", "--clusterrole=etcd-keys", "--user=anna"];
-    kubectl.run(&bind, None).expect("a binding");
+    let bind_args = ["create", "clusterrolebinding", "anna", "--clusterrole=etcd-keys", "--user=anna"];
+    kubectl.run(&bind_args, None).expect("a binding");
     let config = dir.path("anna.yaml");
-    let create = ["kubeconfig", "create", "anna", "--output", &config, "--data-dir", server.data_dir()];
-    run_kybern(&[&create[..], &["--kubeconfig", server.kubeconfig()]].concat()).expect("a certificate");
+    let create_args = ["kubeconfig", "create", "anna", "--output", &config, "--data-dir", server.data_dir()];
+    run_kybern(&[&create_args[..], &["--kubeconfig", server.kubeconfig()]].concat()).expect("a certificate");
     let anna = etcdctl_as(&bin_dir, &config, &url);
     wait_until_healthy(&anna);
     anna.run(&["put", "key/a", "1"], None).expect("the role allows it");
     let file = dir.path("refused.db");
-    let save = ["snapshot", "save", &file];
-    for denied_args in [&["get", "/registry/pods/", "--prefix"][..], &["member", "list"], &save] {
+    let save_args = ["snapshot", "save", &file];
+    for denied_args in [&["get", "/registry/pods/", "--prefix"][..], &["member", "list"], &save_args] {
         let error = anna.run(denied_args, None).expect_err("no role allows it").to_string();
         assert!(error.contains("etcdserver: permission denied"), "{denied_args:?}: {error}");
     }
@@ -326,20 +326,23 @@ fn members_agree_and_snapshots_have_all_keys() {
     client.run(&["snapshot", "save", &snapshot], None).expect("a snapshot");
     let etcd = Etcd::start(&bin_dir, &dir.path("etcd"), Some(&snapshot));
     assert_eq!(kvs(&etcd.client), kvs(&client));
-    let namespace = ["get", "/registry/namespaces/kube-system", "--print-value-only"];
-    assert_eq!(etcd.client.run(&namespace, None).expect("etcd"), client.run(&namespace, None).expect("Kybern"));
+    let get_namespace_args = ["get", "/registry/namespaces/kube-system", "--print-value-only"];
+    assert_eq!(
+        etcd.client.run(&get_namespace_args, None).expect("etcd"),
+        client.run(&get_namespace_args, None).expect("Kybern")
+    );
 
     // Backups from `kybern snapshot` also contain the keys that etcd clients have written.
     let (backup, passphrase) = (dir.path("cluster.snapshot"), dir.path("passphrase"));
     std::fs::write(&passphrase, "correct horse battery staple").expect("a file");
     let passphrase_args = ["--passphrase-file", &passphrase];
-    let save = ["snapshot", "save", &backup, "--kubeconfig", first.kubeconfig()];
-    run_kybern(&[&save[..], &passphrase_args].concat()).expect("a snapshot");
-    let data = dir.path("restored");
-    let restore = ["snapshot", "restore", &backup, "--data-dir", &data];
-    run_kybern(&[&restore[..], &passphrase_args].concat()).expect("restored");
-    let (restored, url) = start_server(&dir, "restored", &[]);
-    let client = etcdctl_as(&bin_dir, restored.kubeconfig(), &url);
+    let save_args = ["snapshot", "save", &backup, "--kubeconfig", first.kubeconfig()];
+    run_kybern(&[&save_args[..], &passphrase_args].concat()).expect("a snapshot");
+    let data_dir = dir.path("restored");
+    let restore_args = ["snapshot", "restore", &backup, "--data-dir", &data_dir];
+    run_kybern(&[&restore_args[..], &passphrase_args].concat()).expect("restored");
+    let (restored_server, url) = start_server(&dir, "restored", &[]);
+    let client = etcdctl_as(&bin_dir, restored_server.kubeconfig(), &url);
     wait_until_healthy(&client);
     assert_eq!(client.run(&["get", "key/a"], None).expect("the key"), "key/a\n1\n");
 }

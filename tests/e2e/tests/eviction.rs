@@ -29,9 +29,8 @@ fn pods_stay_on_a_tainted_node_as_long_as_they_tolerate_it() {
     let node = run(&["get", "nodes", "-o", "jsonpath={.items[0].metadata.name}"], None).unwrap();
     let key = format!("example.com/{}", ns.name());
     let create_pod = |name: &str, seconds_field: Option<&str>| {
-        let toleration = seconds_field.map(|seconds| {
-            format!("  tolerations: [{{ key: {key}, operator: Exists, effect: NoExecute{seconds} }}]\n")
-        });
+        let toleration = seconds_field
+            .map(|field| format!("  tolerations: [{{ key: {key}, operator: Exists, effect: NoExecute{field} }}]\n"));
         let node_selector = format!("  nodeSelector: {{ kubernetes.io/hostname: {node} }}\n");
         ns.apply(&(shell_pod(name, "sleep 600") + &node_selector + &toleration.unwrap_or_default()));
     };

@@ -13,9 +13,9 @@ fn get_supports_all_output_formats_and_selectors() {
     let ns = Namespace::new("formats");
     ns.apply(&(config_map("one", "front") + &config_map("two", "back")));
     let names = |args: &[&str]| {
-        let mut all = vec!["get", "configmap", "-o", "name"];
-        all.extend_from_slice(args);
-        ns.run(&all)
+        let mut get_args = vec!["get", "configmap", "-o", "name"];
+        get_args.extend_from_slice(args);
+        ns.run(&get_args)
     };
     assert_eq!(names(&["-l", "tier=front"]), "configmap/one");
     assert_eq!(names(&["-l", "tier in (front,back)"]), "configmap/one\nconfigmap/two");
@@ -37,8 +37,9 @@ fn get_supports_all_output_formats_and_selectors() {
         table.lines().map(table_cells).collect::<Vec<_>>(),
         [["N", "A", "B"], ["one", "1", "<none>"], ["two", "1", "<none>"]]
     );
-    let labelled = ns.run(&["get", "configmap", "-L", "tier", "--sort-by", "{.metadata.labels.tier}", "-l", "tier"]);
-    let tiers: Vec<_> = labelled.lines().map(|l| l.split_whitespace().last().unwrap()).collect();
+    let table_with_tiers =
+        ns.run(&["get", "configmap", "-L", "tier", "--sort-by", "{.metadata.labels.tier}", "-l", "tier"]);
+    let tiers: Vec<_> = table_with_tiers.lines().map(|l| l.split_whitespace().last().unwrap()).collect();
     assert_eq!(tiers, ["TIER", "back", "front"]);
     let all_namespaces = run(&["get", "configmap", "-A", "-l", "tier=front"], None).unwrap();
     assert_eq!(table_cells(all_namespaces.lines().next().unwrap()), ["NAMESPACE", "NAME", "DATA", "AGE"]);
@@ -131,7 +132,7 @@ fn describe_shows_the_status_and_events_of_a_workload() {
         }
     };
     // Events are written asynchronously: the last one may arrive after the pod is ready.
-    let described = eventually("the scheduler and the agent have recorded their events", || {
+    let pod_description = eventually("the scheduler and the agent have recorded their events", || {
         let text = ns.kubectl(&["describe", "pod", &pod])?;
         let reasons: Vec<_> =
             text.lines().map(table_cells).filter(|c| c.first() == Some(&"Normal")).map(|c| c[1]).collect();
@@ -139,7 +140,7 @@ fn describe_shows_the_status_and_events_of_a_workload() {
         Ok(text)
     });
     assert_has_lines(
-        &described,
+        &pod_description,
         &[
             &["Name:", &pod],
             &["Status:", "Running"],

@@ -17,8 +17,8 @@ struct Release<'a> {
 impl Release<'_> {
     /// Runs `helm VERB greetings ...` with `--wait`, and returns its output.
     fn run(&self, verb: &str, args: &[&str]) -> Result<String> {
-        let common = ["--namespace", self.ns.name(), "--wait", "--timeout", "90s"];
-        let output = Command::new(&self.helm).args([verb, "greetings"]).args(args).args(common).output()?;
+        let common_flags = ["--namespace", self.ns.name(), "--wait", "--timeout", "90s"];
+        let output = Command::new(&self.helm).args([verb, "greetings"]).args(args).args(common_flags).output()?;
         if !output.status.success() {
             let state = self.ns.kubectl(&["get", "pods,jobs,events"]).unwrap_or_default();
             bail!("helm {verb}: {}\n{state}", String::from_utf8_lossy(&output.stderr).trim());
@@ -31,8 +31,8 @@ impl Release<'_> {
 /// does not template the `crds/` directory.
 fn copy_chart(directory: &TempDir, group: &str) -> String {
     let copy = directory.path("greetings");
-    let copied = Command::new("cp").args(["-r", "charts/greetings", &copy]).status().expect("cp");
-    assert!(copied.success(), "cannot copy the chart");
+    let cp_status = Command::new("cp").args(["-r", "charts/greetings", &copy]).status().expect("cp");
+    assert!(cp_status.success(), "cannot copy the chart");
     for file in ["values.yaml", "crds/greetings.yaml"] {
         let path = Path::new(&copy).join(file);
         let text = std::fs::read_to_string(&path).expect(file);
@@ -53,8 +53,8 @@ fn test_helm(helm_env_var: &str, prefix: &str) {
     // The operator is not allowed to create its own certificate, so it starts only if the pre-install hook has created
     // one.
     release.run("install", &[&chart]).unwrap();
-    let accepted = eventually("the webhooks have their certificate", || greetings.create_dry_run(" hello "));
-    assert_eq!(accepted["spec"]["text"], "hello", "the mutating webhook trims the text");
+    let greeting = eventually("the webhooks have their certificate", || greetings.create_dry_run(" hello "));
+    assert_eq!(greeting["spec"]["text"], "hello", "the mutating webhook trims the text");
     greetings.wait_until_rejected("spam", "the text must not contain \"spam\"");
     greetings.create("first", "hello");
     greetings.wait_for_answer("first", "hello");

@@ -19,13 +19,15 @@ fn a_container_gets_sigterm_after_its_pre_stop_hook() {
     let ns = Namespace::new("prestop");
     // The hook writes to the container's standard output.
     start_pod_with_hook(&ns, 30, "echo first > /proc/1/fd/1; sleep 1; echo then > /proc/1/fd/1");
-    let follow = ns.background(&["logs", "-f", "p"]);
-    eventually("the log is followed", || ensure(follow.output_so_far().contains("up"), || follow.output_so_far()));
+    let log_follower = ns.background(&["logs", "-f", "p"]);
+    eventually("the log is followed", || {
+        ensure(log_follower.output_so_far().contains("up"), || log_follower.output_so_far())
+    });
     ns.run(&["delete", "pod", "p"]);
     eventually("the log has its last line", || {
-        ensure(follow.output_so_far().contains("terminated"), || follow.output_so_far())
+        ensure(log_follower.output_so_far().contains("terminated"), || log_follower.output_so_far())
     });
-    assert_eq!(follow.finish().lines().collect::<Vec<_>>(), ["up", "first", "then", "terminated"]);
+    assert_eq!(log_follower.finish().lines().collect::<Vec<_>>(), ["up", "first", "then", "terminated"]);
 }
 
 #[test]

@@ -22,9 +22,9 @@ fn kubeconfig(dir: &TempDir, credentials: &[&str]) -> String {
     std::fs::write(dir.path("ca.b64"), ca.unwrap()).unwrap();
     std::fs::write(&ca_file, openssl(&["base64", "-d", "-A", "-in", &dir.path("ca.b64")])).unwrap();
     let set = |args: &[&str]| {
-        let mut all = vec!["config", "--kubeconfig", &config];
-        all.extend_from_slice(args);
-        run(&all, None).unwrap();
+        let mut config_args = vec!["config", "--kubeconfig", &config];
+        config_args.extend_from_slice(args);
+        run(&config_args, None).unwrap();
     };
     set(&["set-cluster", "c", "--server", &server, "--certificate-authority", &ca_file]);
     set(&[&["set-credentials", "u"], credentials].concat());
@@ -35,7 +35,7 @@ fn kubeconfig(dir: &TempDir, credentials: &[&str]) -> String {
 
 /// Writes a copy of the administrator's kubeconfig in which the cluster is called `kubernetes`, as the Kubernetes
 /// documentation assumes. Returns its path.
-fn documented_kubeconfig(dir: &TempDir, namespace: &str) -> String {
+fn tutorial_kubeconfig(dir: &TempDir, namespace: &str) -> String {
     let text = run(&["config", "view", "--raw", "--minify", "-o", "json"], None).unwrap();
     let mut config: serde_json::Value = serde_json::from_str(&text).unwrap();
     config["clusters"][0]["name"] = "kubernetes".into();
@@ -69,13 +69,13 @@ fn run_script(dir: &TempDir, config: &str, script: &str) -> anyhow::Result<Strin
 #[test]
 fn the_documented_csr_tutorial_creates_a_working_user() {
     let (ns, dir) = (Namespace::new("csr"), TempDir::new("csr"));
-    let config = documented_kubeconfig(&dir, ns.name());
+    let config = tutorial_kubeconfig(&dir, ns.name());
     let shell = |script: &str| run_script(&dir, &config, script).unwrap();
     shell("kubectl delete csr myuser --ignore-not-found");
     shell(r#"openssl genrsa -out myuser.key 3072"#);
     shell(r#"openssl req -new -key myuser.key -out myuser.csr -subj "/CN=myuser""#);
     let request = shell(r#"cat myuser.csr | base64 | tr -d "\n""#);
-    let applied = shell(&format!(
+    let apply_output = shell(&format!(
         r#"cat <<EOF | kubectl apply -f -
 apiVersion: certificates.k8s.io/v1
 kind: CertificateSigningRequest
@@ -90,15 +90,15 @@ spec:
   - client auth
 EOF"#
     ));
-    assert_eq!(applied.trim(), "certificatesigningrequest.certificates.k8s.io/myuser created");
+    assert_eq!(apply_output.trim(), "certificatesigningrequest.certificates.k8s.io/myuser created");
     let table = shell("kubectl get csr");
     let line = table.lines().find(|l| l.starts_with("myuser")).expect("it is listed");
     assert!(
         line.contains("kubernetes.io/kube-apiserver-client") && line.contains("24h") && line.ends_with("Pending"),
         "{line}"
     );
-    let approved = shell("kubectl certificate approve myuser");
-    assert_eq!(approved.trim(), "certificatesigningrequest.certificates.k8s.io/myuser approved");
+    let approve_output = shell("kubectl certificate approve myuser");
+    assert_eq!(approve_output.trim(), "certificatesigningrequest.certificates.k8s.io/myuser approved");
     eventually("the request is signed", || {
         run_script(&dir, &config, "kubectl get csr/myuser -o yaml | grep '^  certificate: '")
     });
@@ -126,10 +126,10 @@ EOF"#
     assert!(pods.contains("No resources found"), "{pods}");
     let error_of =
         |script: &str| format!("{:#}", run_script(&dir, &config, script).expect_err("the role does not allow it"));
-    let text = error_of("kubectl get secrets");
+    let error = error_of("kubectl get secrets");
     assert!(
-        text.contains(r#"(Forbidden): secrets is forbidden: User "myuser" cannot list resource "secrets""#),
-        "{text}"
+        error.contains(r#"(Forbidden): secrets is forbidden: User "myuser" cannot list resource "secrets""#),
+        "{error}"
     );
     assert!(error_of("kubectl get pods -n default").contains(r#"in the namespace "default""#));
     run(&["delete", "csr", "myuser"], None).unwrap();
@@ -145,8 +145,8 @@ fn a_new_cluster_passes_the_security_checks() {
     // `KUBECONFIG` selects the administrator's kubeconfig.
     let out = Command::new(program).args(["doctor", "--security", "--data-dir", &data_dir]).output().expect("kybern");
     let output = [&out.stdout, &out.stderr].map(|s| String::from_utf8_lossy(s).into_owned()).concat();
-    let passed = output.lines().filter(|line| line.starts_with("pass ")).count();
-    assert!(out.status.success() && !output.contains("FAIL") && passed >= 7, "{output}");
+    let passed_checks = output.lines().filter(|line| line.starts_with("pass ")).count();
+    assert!(out.status.success() && !output.contains("FAIL") && passed_checks >= 7, "{output}");
 }
 
 #[test]
@@ -169,12 +169,12 @@ fn a_certificate_from_an_unknown_ca_is_unauthorized() {
         "/CN=eve/O=system:masters",
     ]);
     let config = kubeconfig(&dir, &["--client-certificate", &certificate, "--client-key", &key]);
-    let text = format!("{:#}", run(&["--kubeconfig", &config, "get", "pods"], None).unwrap_err());
-    assert!(text.contains("Unauthorized") || text.contains("must be logged in"), "{text}");
+    let error = format!("{:#}", run(&["--kubeconfig", &config, "get", "pods"], None).unwrap_err());
+    assert!(error.contains("Unauthorized") || error.contains("must be logged in"), "{error}");
 }
 
 /// Returns a pod that mounts the kubectl under test, which is statically linked.
-fn pod_with_client(account: &str) -> String {
+fn pod_with_kubectl(account: &str) -> String {
     let program = std::fs::canonicalize(kubectl_program()).expect("kubectl is a file");
     let program = program.to_str().expect("a path in UTF-8");
     format!(
@@ -214,7 +214,7 @@ fn requests_from_a_pod_need_a_token_and_are_limited_by_its_roles() {
     ns.run(&["create", "serviceaccount", "web"]);
     ns.run(&["create", "role", "pods", "--verb=get,list", "--resource=pods"]);
     ns.run(&["create", "rolebinding", "web", "--role=pods", &format!("--serviceaccount={}:web", ns.name())]);
-    ns.apply(&pod_with_client("web"));
+    ns.apply(&pod_with_kubectl("web"));
     ns.wait_until_ready("client");
     let path = |resource: &str| format!("/api/v1/namespaces/{}/{resource}", ns.name());
     let with_token = r#"--token "$(cat token)""#;
@@ -222,24 +222,24 @@ fn requests_from_a_pod_need_a_token_and_are_limited_by_its_roles() {
     assert!(pods.contains(r#""kind":"PodList""#) && pods.contains(r#""name":"client""#), "{pods}");
     let error_of =
         |credentials: &str, path: &str| format!("{:#}", request_from_pod(&ns, credentials, path).expect_err(path));
-    let text = error_of(with_token, &path("secrets"));
+    let error = error_of(with_token, &path("secrets"));
     let user = format!("system:serviceaccount:{}:web", ns.name());
-    assert!(text.contains("(Forbidden)") && text.contains(&user), "{text}");
+    assert!(error.contains("(Forbidden)") && error.contains(&user), "{error}");
     // Kybern has no anonymous user, so the answer is "Unauthorized" rather than the "Forbidden" for system:anonymous
     // that older documentation shows. kubectl insists on credentials, so pass a username and a password, which the API
     // server ignores.
     let without_token = "--username nobody --password none";
     for request_path in [path("pods"), "/api".to_owned()] {
-        let text = error_of(without_token, &request_path);
-        assert!(text.contains("Unauthorized") || text.contains("must be logged in"), "{text}");
+        let error = error_of(without_token, &request_path);
+        assert!(error.contains("Unauthorized") || error.contains("must be logged in"), "{error}");
     }
     assert_eq!(
         request_from_pod(&ns, without_token, "/healthz").unwrap().trim(),
         "ok",
         "health checks need no credentials"
     );
-    let text = error_of(r#"--token "$(cat token)x""#, &path("pods"));
-    assert!(text.contains("Unauthorized") || text.contains("must be logged in"), "{text}");
+    let error = error_of(r#"--token "$(cat token)x""#, &path("pods"));
+    assert!(error.contains("Unauthorized") || error.contains("must be logged in"), "{error}");
 }
 
 #[test]
@@ -251,8 +251,8 @@ fn a_mounted_token_authenticates_as_the_service_account_until_the_pod_is_deleted
     ns.apply(&shell_pod("client", "sleep 600").replace("spec:\n", "spec:\n  serviceAccountName: web\n"));
     ns.wait_until_ready("client");
     let mount = "/var/run/secrets/kubernetes.io/serviceaccount";
-    let mounted = ns.run(&["exec", "client", "--", "ls", mount]);
-    assert_eq!(mounted.split_whitespace().collect::<Vec<_>>(), ["ca.crt", "namespace", "token"]);
+    let mounted_files = ns.run(&["exec", "client", "--", "ls", mount]);
+    assert_eq!(mounted_files.split_whitespace().collect::<Vec<_>>(), ["ca.crt", "namespace", "token"]);
     let token = ns.run(&["exec", "client", "--", "cat", &format!("{mount}/token")]);
     let get = |token: &str, resource: &str| {
         let config = kubeconfig(&dir, &["--token", token]);
@@ -260,11 +260,11 @@ fn a_mounted_token_authenticates_as_the_service_account_until_the_pod_is_deleted
     };
     let pods = eventually("the account's role takes effect", || get(&token, "pods"));
     assert_eq!(pods.trim(), "pod/client");
-    let text = format!("{:#}", get(&token, "secrets").unwrap_err());
-    assert!(text.contains("(Forbidden)") && text.contains(&format!("serviceaccount:{}:web", ns.name())), "{text}");
-    let forged = format!("{}AAAA", &token[..token.len() - 4]);
-    let text = format!("{:#}", get(&forged, "pods").unwrap_err());
-    assert!(text.contains("Unauthorized") || text.contains("must be logged in"), "{text}");
+    let error = format!("{:#}", get(&token, "secrets").unwrap_err());
+    assert!(error.contains("(Forbidden)") && error.contains(&format!("serviceaccount:{}:web", ns.name())), "{error}");
+    let forged_token = format!("{}AAAA", &token[..token.len() - 4]);
+    let error = format!("{:#}", get(&forged_token, "pods").unwrap_err());
+    assert!(error.contains("Unauthorized") || error.contains("must be logged in"), "{error}");
     // A token becomes invalid when the object it is bound to is deleted.
     ns.run(&["delete", "pod", "client"]);
     eventually("the token is invalid once its pod is deleted", || {

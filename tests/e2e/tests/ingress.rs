@@ -31,11 +31,11 @@ fn fetch_status(node: &str, host: &str, path: &str) -> Result<String> {
 
 fn node_addresses() -> Vec<String> {
     let path = "-o=jsonpath={.items[*].status.addresses[?(@.type==\"InternalIP\")].address}";
-    let all = run(&["get", "nodes", path], None).unwrap();
-    let mut all: Vec<String> = all.split(' ').map(str::to_owned).collect();
-    all.sort();
+    let addresses = run(&["get", "nodes", path], None).unwrap();
+    let mut addresses: Vec<String> = addresses.split(' ').map(str::to_owned).collect();
+    addresses.sort();
     // Put IPv6 addresses in brackets, as in a URL.
-    all.into_iter().map(|a| if a.contains(':') { format!("[{a}]") } else { a }).collect()
+    addresses.into_iter().map(|a| if a.contains(':') { format!("[{a}]") } else { a }).collect()
 }
 
 fn ingress(name: &str, host: &str, service: &str, extra_spec: &str) -> String {
@@ -63,10 +63,10 @@ fn deploy_service(ns: &Namespace, name: &str) {
 fn create_certificate(ns: &Namespace, dir: &TempDir, label: &str, host: &str) -> String {
     let (key, certificate) = (dir.path(&format!("{label}.key")), dir.path(&format!("{label}.crt")));
     let (subject, alt_name) = (format!("/CN={host}/O={label}"), format!("subjectAltName=DNS:{host}"));
-    let request = ["req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes"];
+    let req_args = ["req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes"];
     let certificate_args =
         ["-subj", &subject, "-addext", &alt_name, "-days", "1", "-keyout", &key, "-out", &certificate];
-    let output = Command::new("openssl").args(request).args(certificate_args).output().expect("openssl");
+    let output = Command::new("openssl").args(req_args).args(certificate_args).output().expect("openssl");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let (key, cert_flag) = (format!("--key={key}"), format!("--cert={certificate}"));
     let secret = ns.run(&["create", "secret", "tls", "cert", &key, &cert_flag, "--dry-run=client", "-o", "yaml"]);
@@ -79,13 +79,13 @@ fn hosts_are_routed_to_their_services_on_every_node() {
     let ns = Namespace::new("ingress");
     deploy_service(&ns, "one");
     deploy_service(&ns, "two");
-    let (one, two) = (format!("one.{}.test", ns.name()), format!("two.{}.test", ns.name()));
-    let output = ns.apply(&(ingress("one", &one, "one", "") + "---" + &ingress("two", &two, "two", "")));
+    let (host_one, host_two) = (format!("one.{}.test", ns.name()), format!("two.{}.test", ns.name()));
+    let output = ns.apply(&(ingress("one", &host_one, "one", "") + "---" + &ingress("two", &host_two, "two", "")));
     assert!(output.contains("ingress.networking.k8s.io/one created") && !output.contains("Warning"), "{output}");
     assert_eq!(ns.jsonpath(&["ingress", "one"], "{.spec.ingressClassName}").unwrap(), "kybern", "the default class");
     let nodes = node_addresses();
     for node in &nodes {
-        for (host, service) in [(&one, "one-"), (&two, "two-")] {
+        for (host, service) in [(&host_one, "one-"), (&host_two, "two-")] {
             let page = eventually("the host is served", || fetch_page(node, host, "/", &[]));
             assert!(page.starts_with(service), "{node} {host}: {page}");
         }
@@ -94,7 +94,7 @@ fn hosts_are_routed_to_their_services_on_every_node() {
     let expected_addresses = nodes.join(",").replace(['[', ']'], "");
     eventually("the status has the nodes' addresses", || {
         let table = ns.run(&["get", "ingress", "one", "--no-headers"]);
-        ensure(table_cells(&table)[..4] == ["one", "kybern", one.as_str(), expected_addresses.as_str()], || {
+        ensure(table_cells(&table)[..4] == ["one", "kybern", host_one.as_str(), expected_addresses.as_str()], || {
             table.clone()
         })
     });
@@ -104,16 +104,16 @@ fn hosts_are_routed_to_their_services_on_every_node() {
     let mut failures = Vec::new();
     let rollout_status = || ns.kubectl(&["rollout", "status", "deployment/one", "--watch=false"]).unwrap();
     while !rollout_status().contains("successfully rolled out") {
-        failures.extend(nodes.iter().filter_map(|node| fetch_page(node, &one, "/", &[]).err()));
+        failures.extend(nodes.iter().filter_map(|node| fetch_page(node, &host_one, "/", &[]).err()));
     }
     assert!(failures.is_empty(), "{failures:?}");
 
     ns.run(&["delete", "ingress", "two"]);
     eventually("the host is no longer served", || {
-        let status = fetch_status(&nodes[0], &two, "/")?;
+        let status = fetch_status(&nodes[0], &host_two, "/")?;
         ensure(status.trim() == "404", || status.clone())
     });
-    assert!(fetch_page(&nodes[0], &one, "/", &[]).is_ok(), "the other host is still served");
+    assert!(fetch_page(&nodes[0], &host_one, "/", &[]).is_ok(), "the other host is still served");
 }
 
 #[test]
@@ -122,21 +122,23 @@ fn certificates_come_from_secrets_and_change_live() {
     let dir = TempDir::new("ingress-tls");
     deploy_service(&ns, "web");
     let host = format!("web.{}.test", ns.name());
-    let old = create_certificate(&ns, &dir, "old", &host);
+    let old_certificate = create_certificate(&ns, &dir, "old", &host);
     ns.apply(&ingress("web", &host, "web", &format!("  tls: [{{ hosts: [{host}], secretName: cert }}]")));
     let nodes = node_addresses();
     let fetch_with_ca =
         |node: &str, certificate: &str| fetch_page(node, &host, "/", &["--cacert", certificate, "--http2"]);
     for node in &nodes {
-        let page = eventually("the certificate is served", || fetch_with_ca(node, &old));
+        let page = eventually("the certificate is served", || fetch_with_ca(node, &old_certificate));
         assert!(page.starts_with("web-"), "{page}");
         let redirect = fetch_status(node, &host, "/x?y=z").unwrap();
         assert_eq!(redirect, format!("308 https://{host}/x?y=z"));
     }
-    let new = create_certificate(&ns, &dir, "new", &host);
+    let new_certificate = create_certificate(&ns, &dir, "new", &host);
     for node in &nodes {
-        eventually_within("the new certificate is served", Duration::from_secs(10), || fetch_with_ca(node, &new));
-        assert!(fetch_with_ca(node, &old).is_err(), "the old certificate is no longer used");
+        eventually_within("the new certificate is served", Duration::from_secs(10), || {
+            fetch_with_ca(node, &new_certificate)
+        });
+        assert!(fetch_with_ca(node, &old_certificate).is_err(), "the old certificate is no longer used");
     }
     // An invalid certificate causes an event, and the last valid one stays in use.
     ns.run(&["patch", "secret", "cert", "-p", r#"{"data":{"tls.crt":"eA=="}}"#]);
@@ -144,7 +146,7 @@ fn certificates_come_from_secrets_and_change_live() {
         let events = ns.kubectl(&["get", "events", "--field-selector", "reason=InvalidCertificate"])?;
         ensure(events.contains("its tls.crt is not PEM"), || events.clone())
     });
-    assert!(fetch_with_ca(&nodes[0], &new).is_ok());
+    assert!(fetch_with_ca(&nodes[0], &new_certificate).is_ok());
 }
 
 #[test]
@@ -181,11 +183,11 @@ fn browse(dir: &TempDir, node: &str, url: &str, key_hashes: &[&str]) -> Result<S
     let _ = std::fs::remove_dir_all(dir.path("profile"));
     let (profile, resolver_rules) =
         (format!("--user-data-dir={}", dir.path("profile")), format!("--host-resolver-rules=MAP * {node}"));
-    let trusted = format!("--ignore-certificate-errors-spki-list={}", key_hashes.join(","));
+    let trusted_keys_flag = format!("--ignore-certificate-errors-spki-list={}", key_hashes.join(","));
     let flags = ["--headless", "--no-sandbox", "--disable-gpu", "--incognito", "--disable-background-networking"];
     let out = Command::new("chromium")
         .args(flags)
-        .args([profile.as_str(), &resolver_rules, &trusted, "--dump-dom", url])
+        .args([profile.as_str(), &resolver_rules, &trusted_keys_flag, "--dump-dom", url])
         .output()?;
     Ok(String::from_utf8_lossy(&out.stdout).into_owned())
 }
@@ -204,12 +206,14 @@ fn public_key_hash(certificate: &str) -> String {
 fn deploy_pages(ns: &Namespace, name: &str, other_host: &str) {
     let script = |from: &str| format!("<script src={from} onerror=document.body.dataset.lost=this.src></script>");
     let page = ["/own.js", "/shop/own.js", &format!("https://{other_host}/own.js")].map(script).concat();
-    let mark = format!("document.body.dataset.{name}=1");
-    let write = format!(
-        "mkdir -p /tmp/www/shop; cd /tmp/www; echo '<body>{page}' >page.html; echo '{mark}' | tee own.js >shop/own.js; exec web"
+    let loaded_marker = format!("document.body.dataset.{name}=1");
+    let write_and_serve = format!(
+        "mkdir -p /tmp/www/shop; cd /tmp/www; echo '<body>{page}' >page.html; echo '{loaded_marker}' | tee own.js >shop/own.js; exec web"
     );
-    let command =
-        format!("image: kybern.local/web:1\n        command: {}", serde_json::json!(["/bin/sh", "-c", write]));
+    let command = format!(
+        "image: kybern.local/web:1\n        command: {}",
+        serde_json::json!(["/bin/sh", "-c", write_and_serve])
+    );
     ns.apply(&web_deployment(name, 2).replace("image: kybern.local/web:1", &command));
     ns.wait_for_rollout(name);
     ns.run(&["expose", "deployment", name, "--port=80", "--target-port=http"]);
@@ -227,7 +231,7 @@ fn a_browser_loads_complete_pages_during_a_rollout_and_a_certificate_change() {
     deploy_pages(&ns, "one", &two);
     deploy_pages(&ns, "two", &one);
     let wildcard = format!("*.{}.test", ns.name());
-    let old = public_key_hash(&create_certificate(&ns, &dir, "old", &wildcard));
+    let old_key_hash = public_key_hash(&create_certificate(&ns, &dir, "old", &wildcard));
     let backend = |service: &str| format!("backend: {{ service: {{ name: {service}, port: {{ number: 80 }} }} }}");
     let rule = |host: &str, root_service: &str, shop_service: &str| {
         let path = |path: &str, service: &str| format!("{{ path: {path}, pathType: Prefix, {} }}", backend(service));
@@ -250,26 +254,26 @@ fn a_browser_loads_complete_pages_during_a_rollout_and_a_certificate_change() {
         ensure(is_complete, || format!("{node} {host}: {html}"))
     };
     for node in &nodes {
-        eventually("the page is complete", || load_page(node, &one, &[&old]));
+        eventually("the page is complete", || load_page(node, &one, &[&old_key_hash]));
     }
 
     for name in ["one", "two"] {
         ns.run(&["set", "env", &format!("deployment/{name}"), "ROUND=2"]);
     }
-    let new = public_key_hash(&create_certificate(&ns, &dir, "new", &wildcard));
+    let new_key_hash = public_key_hash(&create_certificate(&ns, &dir, "new", &wildcard));
     let rollout_status =
         |name: &str| ns.kubectl(&["rollout", "status", &format!("deployment/{name}"), "--watch=false"]);
     let is_rolled_out = |name: &str| rollout_status(name).unwrap().contains("successfully rolled out");
     let mut failures = Vec::new();
     for (i, host) in [&one, &two].into_iter().cycle().enumerate() {
-        failures.extend(load_page(&nodes[i % nodes.len()], host, &[&old, &new]).err());
+        failures.extend(load_page(&nodes[i % nodes.len()], host, &[&old_key_hash, &new_key_hash]).err());
         if i >= 4 && is_rolled_out("one") && is_rolled_out("two") {
             break;
         }
     }
     assert!(failures.is_empty(), "{failures:?}");
     for node in &nodes {
-        eventually("the new certificate is served", || load_page(node, &two, &[&new]));
-        assert!(load_page(node, &two, &[&old]).is_err(), "the old certificate is no longer used");
+        eventually("the new certificate is served", || load_page(node, &two, &[&new_key_hash]));
+        assert!(load_page(node, &two, &[&old_key_hash]).is_err(), "the old certificate is no longer used");
     }
 }

@@ -20,9 +20,9 @@ fn logs_after_success(ns: &Namespace, pod: &str) -> String {
 #[test]
 fn share_process_namespace_makes_other_containers_visible() {
     let ns = Namespace::new("shared");
-    let other = "  - name: other\n    image: kybern.local/web:1\n    command: [\"sleep\", \"54321\"]\n";
-    ns.apply(&format!("{}{other}", shell_pod("isolated", "sleep 600")));
-    ns.apply(&format!("{}{other}  shareProcessNamespace: true\n", shell_pod("shared", "sleep 600")));
+    let other_container = "  - name: other\n    image: kybern.local/web:1\n    command: [\"sleep\", \"54321\"]\n";
+    ns.apply(&format!("{}{other_container}", shell_pod("isolated", "sleep 600")));
+    ns.apply(&format!("{}{other_container}  shareProcessNamespace: true\n", shell_pod("shared", "sleep 600")));
     let sees_other_container = |pod: &str| {
         ns.wait_until_ready(pod);
         ns.run(&["exec", pod, "-c", "main", "--", "ps"]).contains("sleep 54321")
@@ -116,9 +116,9 @@ impl Drop for RuntimeClass {
 #[test]
 fn a_pod_uses_the_handler_of_its_runtime_class() {
     let ns = Namespace::new("runtime");
-    let (known, unknown) = (RuntimeClass::new(&ns, "runc"), RuntimeClass::new(&ns, "nowhere"));
-    ns.apply(&known.pod("p"));
-    ns.apply(&unknown.pod("lost"));
+    let (known_class, unknown_class) = (RuntimeClass::new(&ns, "runc"), RuntimeClass::new(&ns, "nowhere"));
+    ns.apply(&known_class.pod("p"));
+    ns.apply(&unknown_class.pod("lost"));
     assert_eq!(logs_after_success(&ns, "p"), "ran");
     assert_eq!(ns.jsonpath(&["pod", "p"], "{.spec.overhead.cpu}").unwrap(), "10m");
     eventually("an event for the other pod names the missing handler", || {

@@ -60,8 +60,8 @@ fn an_indexed_job_gives_every_pod_its_index() {
     let mut lines: Vec<&str> = logs.lines().collect();
     lines.sort_unstable();
     assert_eq!(lines, ["0 parts-0", "1 parts-1", "2 parts-2"]);
-    let label = "{.items[*].metadata.labels.batch\\.kubernetes\\.io/job-completion-index}";
-    let labels = ns.jsonpath(&["pods", "-l", "job-name=parts"], label).unwrap();
+    let label_path = "{.items[*].metadata.labels.batch\\.kubernetes\\.io/job-completion-index}";
+    let labels = ns.jsonpath(&["pods", "-l", "job-name=parts"], label_path).unwrap();
     assert_eq!(labels.split(' ').count(), 3, "{labels}");
 }
 
@@ -140,12 +140,12 @@ fn a_cron_job_runs_on_schedule_and_on_demand() {
     let timestamp_path = "{.items[*].metadata.annotations.batch\\.kubernetes\\.io/cronjob-scheduled-timestamp}";
     eventually("the first job is created, and lastScheduleTime is set", || {
         let timestamps = ns.jsonpath(&["jobs"], timestamp_path)?;
-        let last = ns.jsonpath(&["cronjob", "tick"], "{.status.lastScheduleTime}")?;
-        ensure(!last.is_empty() && !timestamps.is_empty(), || format!("{timestamps} {last}"))
+        let last_time = ns.jsonpath(&["cronjob", "tick"], "{.status.lastScheduleTime}")?;
+        ensure(!last_time.is_empty() && !timestamps.is_empty(), || format!("{timestamps} {last_time}"))
     });
     eventually("a job succeeds", || {
-        let last = ns.jsonpath(&["cronjob", "tick"], "{.status.lastSuccessfulTime}")?;
-        ensure(!last.is_empty(), || ns.kubectl(&["get", "jobs,pods"]).unwrap_or_default())
+        let last_time = ns.jsonpath(&["cronjob", "tick"], "{.status.lastSuccessfulTime}")?;
+        ensure(!last_time.is_empty(), || ns.kubectl(&["get", "jobs,pods"]).unwrap_or_default())
     });
     ns.run(&["patch", "cronjob", "tick", "-p", r#"{"spec": {"suspend": true}}"#]);
     assert_eq!(ns.run(&["create", "job", "--from=cronjob/tick", "by-hand"]), "job.batch/by-hand created");

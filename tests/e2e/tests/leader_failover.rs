@@ -25,14 +25,20 @@ fn run_dev(verb: &str, host: &str) {
 fn leader() -> anyhow::Result<String> {
     let args =
         ["get", "lease", "-n", "kube-system", "kube-controller-manager", "-o", "jsonpath={.spec.holderIdentity}"];
-    let holder = run(&args, None)?;
-    let host = holder.split('_').next().unwrap_or_default().to_owned();
+    let holder_identity = run(&args, None)?;
+    let host = holder_identity.split('_').next().unwrap_or_default().to_owned();
     ensure(!host.is_empty(), || "no leader is known".into())?;
     Ok(host)
 }
 
 /// Creates ConfigMaps until `stop` is set, and records the names of those whose creation was acknowledged.
-fn create_objects(namespace: &str, writer: usize, stop: &AtomicBool, acked: &Mutex<Vec<String>>, count: &AtomicU64) {
+fn create_objects(
+    namespace: &str,
+    writer: usize,
+    stop: &AtomicBool,
+    acked: &Mutex<Vec<String>>,
+    acked_count: &AtomicU64,
+) {
     for i in 0.. {
         if stop.load(Ordering::Relaxed) {
             return;
@@ -41,7 +47,7 @@ fn create_objects(namespace: &str, writer: usize, stop: &AtomicBool, acked: &Mut
         let args = ["-n", namespace, "create", "configmap", &name, "--request-timeout=10s"];
         if output(&args, None).is_ok_and(|o| o.status.success()) {
             acked.lock().unwrap().push(name);
-            count.fetch_add(1, Ordering::Relaxed);
+            acked_count.fetch_add(1, Ordering::Relaxed);
         }
     }
 }
@@ -49,7 +55,7 @@ fn create_objects(namespace: &str, writer: usize, stop: &AtomicBool, acked: &Mut
 /// Watches the ConfigMaps until `stop` is set, and resumes from the last received revision after each interruption.
 /// Returns the revision of each ConfigMap by name.
 fn watch_objects(namespace: &str, start_revision: u64, stop: &AtomicBool) -> BTreeMap<String, u64> {
-    let (mut seen, mut last_revision) = (BTreeMap::new(), start_revision);
+    let (mut revisions_by_name, mut last_revision) = (BTreeMap::new(), start_revision);
     while !stop.load(Ordering::Relaxed) {
         let path = format!(
             "/api/v1/namespaces/{namespace}/configmaps?watch=1&timeoutSeconds=5&resourceVersion={last_revision}"
@@ -69,11 +75,11 @@ fn watch_objects(namespace: &str, start_revision: u64, stop: &AtomicBool) -> BTr
             assert!(revision > last_revision, "revisions increase: {revision} after {last_revision}");
             last_revision = revision;
             let name = meta["name"].as_str().unwrap().to_owned();
-            assert!(seen.insert(name.clone(), revision).is_none(), "{name} was received twice");
+            assert!(revisions_by_name.insert(name.clone(), revision).is_none(), "{name} was received twice");
         }
         let _ = child.wait();
     }
-    seen
+    revisions_by_name
 }
 
 #[test]
@@ -93,15 +99,16 @@ fn nothing_acknowledged_is_lost_while_leaders_are_killed() {
     let stop = Arc::new(AtomicBool::new(false));
     let stop_watch = Arc::new(AtomicBool::new(false));
     let acked = Arc::new(Mutex::new(Vec::new()));
-    let count = Arc::new(AtomicU64::new(0));
+    let acked_count = Arc::new(AtomicU64::new(0));
     let watcher = {
         let (namespace, end) = (ns.name().to_owned(), stop_watch.clone());
         std::thread::spawn(move || watch_objects(&namespace, start_revision, &end))
     };
     let writers: Vec<_> = (0..WRITERS)
-        .map(|w| {
-            let (namespace, stop, acked, count) = (ns.name().to_owned(), stop.clone(), acked.clone(), count.clone());
-            std::thread::spawn(move || create_objects(&namespace, w, &stop, &acked, &count))
+        .map(|writer| {
+            let (namespace, stop, acked, acked_count) =
+                (ns.name().to_owned(), stop.clone(), acked.clone(), acked_count.clone());
+            std::thread::spawn(move || create_objects(&namespace, writer, &stop, &acked, &acked_count))
         })
         .collect();
 
@@ -110,11 +117,11 @@ fn nothing_acknowledged_is_lost_while_leaders_are_killed() {
     for round in 0..KILLS {
         let victim = eventually("a leader", leader);
         ns.kubectl(&["set", "env", "deployment/web", &format!("ROUND={round}")]).ok();
-        let writes_before = count.load(Ordering::Relaxed);
+        let writes_before = acked_count.load(Ordering::Relaxed);
         let killed_at = Instant::now();
         run_dev("kill", &victim);
         eventually_within("writes resume", Duration::from_secs(20), || {
-            ensure(count.load(Ordering::Relaxed) > writes_before + WRITERS as u64, || "no write yet".into())
+            ensure(acked_count.load(Ordering::Relaxed) > writes_before + WRITERS as u64, || "no write yet".into())
         });
         outages.push(killed_at.elapsed().as_secs_f64());
         eventually("the killed server is back", || run(&["get", "--raw", "/readyz"], None));
@@ -123,19 +130,20 @@ fn nothing_acknowledged_is_lost_while_leaders_are_killed() {
     ns.kubectl(&["rollout", "status", "deployment/web", "--timeout=120s"]).unwrap();
 
     stop.store(true, Ordering::Relaxed);
-    for w in writers {
-        w.join().unwrap();
+    for writer in writers {
+        writer.join().unwrap();
     }
     let acked = acked.lock().unwrap().clone();
     let names = ns.kubectl(&["get", "configmaps", "-o", "jsonpath={.items[*].metadata.name}"]).unwrap();
-    let stored: Vec<&str> = names.split(' ').collect();
-    let lost: Vec<&String> = acked.iter().filter(|n| !stored.contains(&n.as_str())).collect();
+    let stored_names: Vec<&str> = names.split(' ').collect();
+    let lost: Vec<&String> = acked.iter().filter(|n| !stored_names.contains(&n.as_str())).collect();
     assert!(lost.is_empty(), "acknowledged but lost: {lost:?}");
 
     std::thread::sleep(Duration::from_secs(6)); // longer than one watch request
     stop_watch.store(true, Ordering::Relaxed);
-    let seen = watcher.join().unwrap();
-    let missed: Vec<&&str> = stored.iter().filter(|n| n.starts_with('w') && !seen.contains_key(**n)).collect();
+    let watched_revisions = watcher.join().unwrap();
+    let missed: Vec<&&str> =
+        stored_names.iter().filter(|n| n.starts_with('w') && !watched_revisions.contains_key(**n)).collect();
     assert!(missed.is_empty(), "stored, but missing from the watch: {missed:?}");
     eprintln!("{} objects acknowledged; seconds until writes resumed: {outages:.2?}", acked.len());
 }

@@ -9,8 +9,10 @@ fn a_pod_that_exits_on_sigterm_is_deleted_before_its_grace_period_ends() {
     let manifest = shell_pod("polite", "trap 'echo terminated; exit 0' TERM; echo up; while :; do sleep 0.1; done");
     ns.apply(&manifest.replace("terminationGracePeriodSeconds: 1", "terminationGracePeriodSeconds: 30"));
     eventually("the trap is set", || ensure(ns.kubectl(&["logs", "polite"])?.contains("up"), String::new));
-    let follow = ns.background(&["logs", "-f", "polite"]);
-    eventually("the log is followed", || ensure(follow.output_so_far().contains("up"), || follow.output_so_far()));
+    let log_follower = ns.background(&["logs", "-f", "polite"]);
+    eventually("the log is followed", || {
+        ensure(log_follower.output_so_far().contains("up"), || log_follower.output_so_far())
+    });
     let start = Instant::now();
     ns.run(&["delete", "pod", "polite"]);
     let elapsed = start.elapsed();
@@ -19,7 +21,7 @@ fn a_pod_that_exits_on_sigterm_is_deleted_before_its_grace_period_ends() {
         "it ended after SIGTERM, before the end of the grace period: {elapsed:?}"
     );
     eventually("the log has its last line", || {
-        ensure(follow.output_so_far().contains("terminated"), || follow.output_so_far())
+        ensure(log_follower.output_so_far().contains("terminated"), || log_follower.output_so_far())
     });
 }
 
@@ -74,8 +76,10 @@ fn pod_events_are_recorded_and_can_be_selected() {
     });
     let reasons = |selector: &str| ns.jsonpath(&["events", "--field-selector", selector], "{.items[*].reason}");
     eventually("the scheduler and the agent report events", || {
-        let recorded = reasons("involvedObject.name=p")?;
-        ensure(["Scheduled", "Pulled", "Created", "Started"].iter().all(|r| recorded.contains(r)), || recorded.clone())
+        let pod_reasons = reasons("involvedObject.name=p")?;
+        ensure(["Scheduled", "Pulled", "Created", "Started"].iter().all(|r| pod_reasons.contains(r)), || {
+            pod_reasons.clone()
+        })
     });
     assert_eq!(reasons("involvedObject.name=p,reason=Started").unwrap(), "Started");
     assert_eq!(reasons("involvedObject.name=nobody").unwrap(), "");

@@ -6,23 +6,23 @@ use kybern_e2e::{Namespace, ensure, eventually, http_get_ok, run, web_deployment
 use serde_json::json;
 use std::net::Ipv4Addr;
 
-const CONFIG_MAP: [&str; 4] = ["-n", "kube-system", "configmap", "kybern-load-balancer"];
+const POOL_CONFIG_MAP_ARGS: [&str; 4] = ["-n", "kube-system", "configmap", "kybern-load-balancer"];
 
 /// An address pool for this test, which no other Service uses.
 struct Pool;
 
 impl Pool {
     fn create(range: &str) -> Self {
-        let _ = run(&[&["delete", "--ignore-not-found"], &CONFIG_MAP[..]].concat(), None);
+        let _ = run(&[&["delete", "--ignore-not-found"], &POOL_CONFIG_MAP_ARGS[..]].concat(), None);
         let pool = format!("--from-literal=e2e={range}");
-        run(&[&["create"], &CONFIG_MAP[..], &[pool.as_str()]].concat(), None).unwrap();
+        run(&[&["create"], &POOL_CONFIG_MAP_ARGS[..], &[pool.as_str()]].concat(), None).unwrap();
         Self
     }
 }
 
 impl Drop for Pool {
     fn drop(&mut self) {
-        let _ = run(&[&["delete", "--ignore-not-found"], &CONFIG_MAP[..]].concat(), None);
+        let _ = run(&[&["delete", "--ignore-not-found"], &POOL_CONFIG_MAP_ARGS[..]].concat(), None);
     }
 }
 

@@ -50,11 +50,11 @@ impl LostNode {
 
 impl Drop for LostNode {
     fn drop(&mut self) {
-        let started = run_dev("start");
+        let start_result = run_dev("start");
         run(&["taint", "node", NODE, &format!("{TAINT}-")], None).ok();
         // Later tests need the node.
-        let ready = run(&["wait", &format!("node/{NODE}"), "--for=condition=Ready", "--timeout=90s"], None);
-        if let Err(error) = started.and(ready) {
+        let wait_result = run(&["wait", &format!("node/{NODE}"), "--for=condition=Ready", "--timeout=90s"], None);
+        if let Err(error) = start_result.and(wait_result) {
             eprintln!("cannot bring {NODE} back: {error:#}");
         }
     }
@@ -90,18 +90,18 @@ fn a_stateful_set_moves_with_its_volume_when_its_node_is_lost() {
         return eprintln!("skipped: needs a dev cluster with the image in KYBERN_CSI_DRIVER");
     };
     // The nodes of a dev cluster share the host's file system.
-    let data = TempDir::new("lost-node");
+    let driver_dir = TempDir::new("lost-node");
     let ns = Namespace::new("lost-node");
-    let _driver = CsiDriver::install(&ns, &image, &data.path("disks"));
+    let _driver = CsiDriver::install(&ns, &image, &driver_dir.path("disks"));
     ns.apply(DATABASE);
     wait_for_starts(&ns, "node-1");
     assert!(!csi_mounts().is_empty(), "the volume is mounted");
     let volume = ns.jsonpath(&["pvc", "data-db-0"], "{.spec.volumeName}").expect("the claim");
 
-    let lost = LostNode::power_off();
+    let lost_node = LostNode::power_off();
     run(&["taint", "node", NODE, &format!("{TAINT}=nodeshutdown:NoExecute")], None).expect("the taint");
     wait_for_starts(&ns, "node-1 node-2");
-    drop(lost);
+    drop(lost_node);
 
     eventually_within("the first node releases the volume", NODE_TIMEOUT, || {
         let in_use = run(&["get", "node", NODE, "-o", "jsonpath={.status.volumesInUse[*]}"], None)?;

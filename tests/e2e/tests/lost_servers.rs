@@ -49,9 +49,9 @@ fn two_servers_and_a_witness_survive_the_loss_of_either_server() {
     let new_program = changed_program(&dir);
     let plan_args = ["upgrade", "--to", &new_program, "--dry-run", "--kubeconfig", first.kubeconfig()];
     eventually("the upgrade plan includes the witness", || {
-        let planned = run_kybern(&plan_args)?;
+        let plan = run_kybern(&plan_args)?;
         let is_planned = |line: &str| line.starts_with("witness witness ") && line.ends_with(" upgrade");
-        ensure(planned.lines().any(is_planned), || planned.clone())
+        ensure(plan.lines().any(is_planned), || plan.clone())
     });
 
     first.kill();
@@ -75,25 +75,25 @@ fn recover_turns_the_surviving_server_into_a_new_cluster() {
         return;
     }
     let dir = TempDir::new("recover");
-    let mut lost = LocalServer::start(&dir, "lost", &[]);
-    lost.wait_until_ready();
-    let join_flags = lost.join_flags();
+    let mut lost_server = LocalServer::start(&dir, "lost", &[]);
+    lost_server.wait_until_ready();
+    let join_flags = lost_server.join_flags();
     let join_flags: Vec<&str> = join_flags.iter().map(String::as_str).collect();
     let mut survivor = LocalServer::start(&dir, "survivor", &join_flags);
-    wait_for_roles(&lost, &["votes", "votes"]);
-    create_config_map(&lost, "settings");
+    wait_for_roles(&lost_server, &["votes", "votes"]);
+    create_config_map(&lost_server, "settings");
     survivor.wait_until_ready();
     assert_config_maps(&survivor, &["settings"]);
 
     let data_dir = survivor.data_dir().to_owned();
-    let recover = ["server", "recover", "--data-dir", &data_dir];
-    let running = run_kybern(&recover).expect_err("the server is still running").to_string();
-    assert!(running.contains("stop this server first"), "{running}");
-    lost.kill();
+    let recover_args = ["server", "recover", "--data-dir", &data_dir];
+    let error = run_kybern(&recover_args).expect_err("the server is still running").to_string();
+    assert!(error.contains("stop this server first"), "{error}");
+    lost_server.kill();
     survivor.kill();
-    let unconfirmed = run_kybern(&recover).expect_err("the recovery is not confirmed").to_string();
-    assert!(unconfirmed.contains("confirm the recovery with --yes"), "{unconfirmed}");
-    let output = run_kybern(&[&recover[..], &["--yes"]].concat()).expect("a new cluster");
+    let unconfirmed_error = run_kybern(&recover_args).expect_err("the recovery is not confirmed").to_string();
+    assert!(unconfirmed_error.contains("confirm the recovery with --yes"), "{unconfirmed_error}");
+    let output = run_kybern(&[&recover_args[..], &["--yes"]].concat()).expect("a new cluster");
     assert!(output.contains("Last log entry") && output.contains("Other servers: lost"), "{output}");
 
     survivor.restart();
@@ -109,11 +109,13 @@ fn recover_turns_the_surviving_server_into_a_new_cluster() {
 
 /// Grows a cluster from one server to five, then shrinks it to three. After each change, waits until a few more writes
 /// have succeeded. Returns the two servers that remain besides `first`.
-fn grow_and_shrink(dir: &TempDir, first: &LocalServer, written: &AtomicUsize) -> Vec<LocalServer> {
+fn grow_and_shrink(dir: &TempDir, first: &LocalServer, write_count: &AtomicUsize) -> Vec<LocalServer> {
     let wait_for_load = |servers: usize| {
         wait_for_roles(first, &vec!["votes"; servers]);
-        let goal = written.load(Ordering::Relaxed) + 3;
-        eventually("there is load", || ensure(written.load(Ordering::Relaxed) >= goal, || "too few writes".to_owned()));
+        let goal = write_count.load(Ordering::Relaxed) + 3;
+        eventually("there is load", || {
+            ensure(write_count.load(Ordering::Relaxed) >= goal, || "too few writes".to_owned())
+        });
     };
     wait_for_load(1);
     let join_flags = first.join_flags();
@@ -125,9 +127,9 @@ fn grow_and_shrink(dir: &TempDir, first: &LocalServer, written: &AtomicUsize) ->
     for name in ["fifth", "fourth"] {
         eventually("the server is removed", || {
             // The response to `server remove` may be lost, so check the server list instead.
-            let removed = run_kybern(&["server", "remove", name, "--kubeconfig", first.kubeconfig()]);
+            let remove_result = run_kybern(&["server", "remove", name, "--kubeconfig", first.kubeconfig()]);
             let list = run_kybern(&["server", "list", "--kubeconfig", first.kubeconfig()])?;
-            ensure(!list.contains(name), || format!("{removed:?}"))
+            ensure(!list.contains(name), || format!("{remove_result:?}"))
         });
         drop(others.pop());
         wait_for_load(1 + others.len());
@@ -141,21 +143,21 @@ fn servers_join_and_leave_under_load_without_losing_a_write() {
         eprintln!("skipped: KYBERN is not set");
         return;
     }
-    let (dir, written) = (TempDir::new("resize"), AtomicUsize::new(0));
+    let (dir, write_count) = (TempDir::new("resize"), AtomicUsize::new(0));
     let first = LocalServer::start(&dir, "first", &[]);
     first.wait_until_ready();
     let others = std::thread::scope(|threads| {
-        let resizer = threads.spawn(|| grow_and_shrink(&dir, &first, &written));
+        let resizer = threads.spawn(|| grow_and_shrink(&dir, &first, &write_count));
         while !resizer.is_finished() {
-            create_config_map(&first, &format!("load-{}", written.load(Ordering::Relaxed)));
-            written.fetch_add(1, Ordering::Relaxed);
+            create_config_map(&first, &format!("load-{}", write_count.load(Ordering::Relaxed)));
+            write_count.fetch_add(1, Ordering::Relaxed);
         }
         resizer.join().expect("the servers join and leave")
     });
     for server in others.iter().chain([&first]) {
         server.wait_until_ready();
         let names = server.kubectl().run(&["get", "configmaps", "--output", "name"], None).expect("a list");
-        let found = names.lines().filter(|name| name.starts_with("configmap/load-")).count();
-        assert_eq!(found, written.load(Ordering::Relaxed), "no write is lost");
+        let stored_count = names.lines().filter(|name| name.starts_with("configmap/load-")).count();
+        assert_eq!(stored_count, write_count.load(Ordering::Relaxed), "no write is lost");
     }
 }

@@ -20,8 +20,8 @@ fn config_map(namespace: &str, name: &str, value: &str) -> String {
 /// Waits until the entry `key` in the ConfigMap `name` equals `value`.
 fn wait_for_value(ns: &Namespace, name: &str, value: &str) {
     eventually("the manifest is applied", || {
-        let found = ns.jsonpath(&["configmap", name], "{.data.key}")?;
-        ensure(found == value, || format!("{name} has {found}"))
+        let actual = ns.jsonpath(&["configmap", name], "{.data.key}")?;
+        ensure(actual == value, || format!("{name} has {actual}"))
     });
 }
 
@@ -34,14 +34,15 @@ fn status() -> String {
 
 fn wait_until_deleted(ns: &Namespace, name: &str) {
     eventually("the object is pruned", || {
-        let found = ns.kubectl(&["get", "configmap", name, "--ignore-not-found", "-o", "name"])?;
-        ensure(found.is_empty(), || found.clone())
+        let remaining = ns.kubectl(&["get", "configmap", name, "--ignore-not-found", "-o", "name"])?;
+        ensure(remaining.is_empty(), || remaining.clone())
     });
 }
 
 #[test]
 fn files_on_any_server_are_applied_and_pruned() {
-    let (Some(first), Some(third)) = (manifest_path("server-1", "e2e.yaml"), manifest_path("server-3", "e2e.yaml"))
+    let (Some(first_server_file), Some(third_server_file)) =
+        (manifest_path("server-1", "e2e.yaml"), manifest_path("server-3", "e2e.yaml"))
     else {
         eprintln!("skipped: needs a dev cluster");
         return;
@@ -49,16 +50,16 @@ fn files_on_any_server_are_applied_and_pruned() {
     let ns = Namespace::new("manifests");
     let both_config_maps =
         |value: &str| [config_map(ns.name(), "a", value), config_map(ns.name(), "b", value)].join("---\n");
-    std::fs::write(&first, both_config_maps("one")).expect("a manifest");
+    std::fs::write(&first_server_file, both_config_maps("one")).expect("a manifest");
     wait_for_value(&ns, "a", "one");
     wait_for_value(&ns, "b", "one");
     // If several servers have a file with the same name, the newest file wins.
-    std::fs::write(&third, config_map(ns.name(), "a", "two")).expect("a manifest");
+    std::fs::write(&third_server_file, config_map(ns.name(), "a", "two")).expect("a manifest");
     wait_for_value(&ns, "a", "two");
     wait_until_deleted(&ns, "b");
-    std::fs::remove_file(&third).expect("the manifest");
+    std::fs::remove_file(&third_server_file).expect("the manifest");
     wait_for_value(&ns, "b", "one");
-    std::fs::remove_file(&first).expect("the manifest");
+    std::fs::remove_file(&first_server_file).expect("the manifest");
     wait_until_deleted(&ns, "a");
     wait_until_deleted(&ns, "b");
 }
@@ -73,9 +74,9 @@ fn an_invalid_manifest_is_reported_until_it_is_corrected() {
     std::fs::write(&file, config_map(ns.name(), "UPPER", "one")).expect("a manifest");
     let reason = eventually("an event names the file", || {
         let args = ["get", "events", "--namespace=kube-system", "--field-selector=type=Warning", "-o"];
-        let found = run(&[&args[..], &["jsonpath={range .items[*]}{.message}{\"\\n\"}{end}"]].concat(), None)?;
-        let line = found.lines().find(|line| line.contains("e2e-invalid.yaml")).map(str::to_owned);
-        ensure(line.is_some(), || found.clone())?;
+        let messages = run(&[&args[..], &["jsonpath={range .items[*]}{.message}{\"\\n\"}{end}"]].concat(), None)?;
+        let line = messages.lines().find(|line| line.contains("e2e-invalid.yaml")).map(str::to_owned);
+        ensure(line.is_some(), || messages.clone())?;
         Ok(line.unwrap_or_default())
     });
     assert!(reason.contains("UPPER"), "{reason}");

@@ -27,9 +27,9 @@ fn create_account(ns: &Namespace) {
     ns.run(&["create", "serviceaccount", "metrics"]);
     ns.run(&["create", "role", "metrics", "--verb=get,create", "--resource=secrets"]);
     ns.run(&["create", "rolebinding", "metrics", "--role=metrics", &account]);
-    let (verbs, registration) = ("--verb=get,list,watch,patch", format!("--resource-name={API_SERVICE}"));
+    let (verbs, resource_name) = ("--verb=get,list,watch,patch", format!("--resource-name={API_SERVICE}"));
     let resource = "--resource=apiservices.apiregistration.k8s.io";
-    run(&["create", "clusterrole", name, verbs, resource, &registration], None).unwrap();
+    run(&["create", "clusterrole", name, verbs, resource, &resource_name], None).unwrap();
     run(&["create", "clusterrolebinding", name, &format!("--clusterrole={name}"), &account], None).unwrap();
     let reader = "--role=extension-apiserver-authentication-reader";
     run(&["create", "rolebinding", name, "--namespace=kube-system", reader, &account], None).unwrap();
@@ -68,10 +68,10 @@ fn kubectl_top_uses_an_installed_metrics_server() {
     let _cleanup = Cleanup(ns.name().to_owned());
     create_account(&ns);
     ns.apply(&manifest(&ns, &image));
-    let available = ["wait", "--for=condition=Available", "apiservice", API_SERVICE, "--timeout=60s"];
-    if let Err(error) = run(&available, None) {
-        let described = run(&["describe", "apiservice", API_SERVICE], None).unwrap_or_default();
-        panic!("{error:#}\n{described}\n{}", ns.kubectl(&["logs", "metrics"]).unwrap_or_default());
+    let wait_args = ["wait", "--for=condition=Available", "apiservice", API_SERVICE, "--timeout=60s"];
+    if let Err(error) = run(&wait_args, None) {
+        let description = run(&["describe", "apiservice", API_SERVICE], None).unwrap_or_default();
+        panic!("{error:#}\n{description}\n{}", ns.kubectl(&["logs", "metrics"]).unwrap_or_default());
     }
     eventually("kubectl top shows the server's fixed values", || {
         let table = ns.kubectl(&["top", "pods", "--no-headers"])?;

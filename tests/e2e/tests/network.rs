@@ -61,12 +61,12 @@ fn dns_serves_names_from_the_custom_config_map() {
     ns.apply(&shell_pod("client", "sleep 3600"));
     ns.wait_until_ready("client");
     let name = format!("{}.test", ns.name());
-    let client = ns.jsonpath(&["pod", "client"], "{.status.podIP}").unwrap();
+    let client_ip = ns.jsonpath(&["pod", "client"], "{.status.podIP}").unwrap();
     let config_map = json!({"apiVersion": "v1", "kind": "ConfigMap",
     "metadata": {"name": "coredns-custom", "namespace": "kube-system"},
     "data": {
         "e2e.override": format!("hosts {{\n  192.0.2.7 {name}\n}}\n"),
-        "e2e.server": format!("stub.{name} {{\n  forward . {client}:1\n}}\n"),
+        "e2e.server": format!("stub.{name} {{\n  forward . {client_ip}:1\n}}\n"),
     }});
     run(&["apply", "-f", "-"], Some(&config_map.to_string())).unwrap();
     let nslookup = |name: &str| ns.kubectl(&["exec", "client", "--", "timeout", "3", "nslookup", "-type=a", name]);

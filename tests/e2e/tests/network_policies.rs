@@ -16,7 +16,7 @@ const NO_PORTS: &str = "";
 
 /// Returns a pod and its Service. The pod listens on two TCP ports, and declares a UDP port on which nothing listens.
 /// The kubelet's probes must reach the pod regardless of policies.
-fn server(name: &str, node: &str) -> String {
+fn server_manifest(name: &str, node: &str) -> String {
     let command = "hostname >/tmp/index.html; httpd -p 8080 -h /tmp; exec httpd -f -p 9090 -h /tmp";
     let container = json!({
         "name": "main", "image": "kybern.local/web:1", "command": ["/bin/sh", "-c", command],
@@ -45,28 +45,28 @@ fn first_and_last_node(ns: &Namespace) -> (String, String) {
 
 #[derive(Clone)]
 struct Target {
-    address: String,
+    pod_ip: String,
     service: String,
 }
 
 impl Target {
     fn from_pod(ns: &Namespace, name: &str) -> Self {
         ns.wait_until_ready(name);
-        let address = ns.jsonpath(&["pod", name], "{.status.podIP}").unwrap();
-        Self { address, service: ns.jsonpath(&["service", name], "{.spec.clusterIP}").unwrap() }
+        let pod_ip = ns.jsonpath(&["pod", name], "{.status.podIP}").unwrap();
+        Self { pod_ip, service: ns.jsonpath(&["service", name], "{.spec.clusterIP}").unwrap() }
     }
 
     /// Returns a probe that tries all of this target's ports. For each reachable port, it prints `label` followed by
     /// the port's name (`svc` for the Service).
     fn probe(&self, label: &str) -> Probe {
-        let Self { address, service } = self;
+        let Self { pod_ip, service } = self;
         let get = |port: &str, to: &str| {
             format!("(timeout 2 wget -q -O /dev/null http://{to}/ >/dev/null 2>&1 && echo {label}{port}) & ")
         };
-        let dns_output = format!("/tmp/dns-{address}");
-        let dns = format!("timeout 2 nslookup -type=a x.test {address} >{dns_output} 2>&1 & ");
+        let dns_output = format!("/tmp/dns-{pod_ip}");
+        let dns = format!("timeout 2 nslookup -type=a x.test {pod_ip} >{dns_output} 2>&1 & ");
         let begin =
-            get("http", &format!("{address}:8080")) + &get("alt", &format!("{address}:9090")) + &get("svc", service);
+            get("http", &format!("{pod_ip}:8080")) + &get("alt", &format!("{pod_ip}:9090")) + &get("svc", service);
         // Nothing listens on the UDP port, so a query that gets through is refused by the pod's kernel.
         Probe { begin: begin + &dns, end: format!("grep -q refused {dns_output} && echo {label}dns; ") }
     }
@@ -81,8 +81,8 @@ struct Probe {
 }
 
 impl Probe {
-    fn merge(self, other: Self) -> Self {
-        Self { begin: self.begin + &other.begin, end: self.end + &other.end }
+    fn merge(self, foreign_ns: Self) -> Self {
+        Self { begin: self.begin + &foreign_ns.begin, end: self.end + &foreign_ns.end }
     }
     /// Returns a script that gives up on unresponsive ports after half a second.
     fn script(&self) -> String {
@@ -93,14 +93,14 @@ impl Probe {
 /// Runs a probe in a pod. Returns the reachable ports, sorted.
 fn run_probe(ns: &Namespace, pod: &str, probe: &Probe) -> Result<Vec<String>> {
     let output = ns.kubectl(&["exec", pod, "--", "sh", "-c", &probe.script()])?;
-    let mut reached: Vec<String> = output.split_whitespace().map(str::to_owned).collect();
-    reached.sort_unstable();
-    Ok(reached)
+    let mut reached_ports: Vec<String> = output.split_whitespace().map(str::to_owned).collect();
+    reached_ports.sort_unstable();
+    Ok(reached_ports)
 }
 
 struct PolicyMatrix {
     ns: Namespace,
-    other: Namespace,
+    foreign_ns: Namespace,
     direction: &'static str,
     subject: Target,
     peer_targets: [Target; 3],
@@ -109,15 +109,15 @@ struct PolicyMatrix {
 impl PolicyMatrix {
     fn new(direction: &'static str) -> Self {
         let ns = Namespace::new(&format!("netpol-{direction}"));
-        let other = Namespace::new(&format!("netpol-{direction}-other"));
-        run(&["label", "namespace", other.name(), "team=blue"], None).expect("a label");
+        let foreign_ns = Namespace::new(&format!("netpol-{direction}-other"));
+        run(&["label", "namespace", foreign_ns.name(), "team=blue"], None).expect("a label");
         let (first, last) = first_and_last_node(&ns);
         for (name, node) in [("subject", &first), ("near", &first), ("far", &last)] {
-            ns.apply(&server(name, node));
+            ns.apply(&server_manifest(name, node));
         }
-        other.apply(&server("foreign", &last));
-        let peer_targets = PEERS.map(|name| Target::from_pod(if name == "foreign" { &other } else { &ns }, name));
-        Self { subject: Target::from_pod(&ns, "subject"), ns, other, direction, peer_targets }
+        foreign_ns.apply(&server_manifest("foreign", &last));
+        let peer_targets = PEERS.map(|name| Target::from_pod(if name == "foreign" { &foreign_ns } else { &ns }, name));
+        Self { subject: Target::from_pod(&ns, "subject"), ns, foreign_ns, direction, peer_targets }
     }
 
     fn is_ingress(&self) -> bool {
@@ -125,7 +125,7 @@ impl PolicyMatrix {
     }
 
     fn namespace_of(&self, pod: &str) -> &Namespace {
-        if pod == "foreign" { &self.other } else { &self.ns }
+        if pod == "foreign" { &self.foreign_ns } else { &self.ns }
     }
 
     /// For each of `near`, `far` and `foreign`, returns the ports that it can reach on `subject` (ingress), or that
@@ -133,18 +133,18 @@ impl PolicyMatrix {
     fn probe(&self) -> Result<[String; 3]> {
         if !self.is_ingress() {
             let probes = PEERS.iter().zip(&self.peer_targets).map(|(name, t)| t.probe(&format!("{name}:")));
-            let reached = run_probe(&self.ns, "subject", &probes.fold(Probe::default(), Probe::merge))?;
+            let reached_ports = run_probe(&self.ns, "subject", &probes.fold(Probe::default(), Probe::merge))?;
             return Ok(PEERS.map(|name| {
-                let ports = reached.iter().filter_map(|word| word.strip_prefix(name)?.strip_prefix(':'));
+                let ports = reached_ports.iter().filter_map(|word| word.strip_prefix(name)?.strip_prefix(':'));
                 ports.collect::<Vec<_>>().join(" ")
             }));
         }
         let probes = self.subject.probe("");
-        let reached = std::thread::scope(|scope| {
+        let reached_ports = std::thread::scope(|scope| {
             let threads = PEERS.map(|pod| scope.spawn(|| run_probe(self.namespace_of(pod), pod, &probes)));
             threads.map(|t| t.join().expect("a probe"))
         });
-        let [near, far, foreign] = reached;
+        let [near, far, foreign] = reached_ports;
         Ok([near?.join(" "), far?.join(" "), foreign?.join(" ")])
     }
 
@@ -179,7 +179,7 @@ impl PolicyMatrix {
     }
 
     fn test_peers(&self) {
-        let [_, far, foreign] = self.peer_targets.clone().map(|t| format!("{}/32", t.address));
+        let [_, far, foreign] = self.peer_targets.clone().map(|t| format!("{}/32", t.pod_ip));
         let app = |name: &str| json!({"matchLabels": {"app": name}});
         let app_expression =
             |op: &str, names: &[&str]| json!({"matchExpressions": [{"key": "app", "operator": op, "values": names}]});
@@ -237,12 +237,12 @@ impl PolicyMatrix {
         self.wait_for_ports("one pod has the label", ["alt", NO_PORTS, NO_PORTS]);
         self.apply_policy("q", json!([self.rule(blue, json!([]))]));
         self.wait_for_ports("two policies add up", ["alt", NO_PORTS, ALL_PORTS]);
-        run(&["label", "namespace", self.other.name(), "team=red", "--overwrite"], None).expect("a label");
+        run(&["label", "namespace", self.foreign_ns.name(), "team=red", "--overwrite"], None).expect("a label");
         self.wait_for_ports("the namespace's label changes", ["alt", NO_PORTS, NO_PORTS]);
         self.ns.run(&["label", "pod", "subject", "app=free", "--overwrite"]);
         // Without its label, `subject` is no longer selected by its Service either, so `svc` is unreachable.
-        let all = if self.is_ingress() { "alt dns http" } else { ALL_PORTS };
-        self.wait_for_ports("no policy selects the pod any more", [all; 3]);
+        let reachable_ports = if self.is_ingress() { "alt dns http" } else { ALL_PORTS };
+        self.wait_for_ports("no policy selects the pod any more", [reachable_ports; 3]);
         self.ns.run(&["label", "pod", "subject", "app=subject", "--overwrite"]);
         self.ns.run(&["delete", "networkpolicy", "p"]);
         self.wait_for_ports("one policy is deleted", [NO_PORTS; 3]);
@@ -281,23 +281,23 @@ fn egress_policies() {
 #[test]
 fn policies_apply_from_a_new_pods_first_connection() {
     let ns = Namespace::new("netpol-first");
-    let deny = json!({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"name": "p"},
+    let deny_all_policy = json!({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"name": "p"},
         "spec": {"podSelector": {"matchLabels": {"app": "isolated"}}, "policyTypes": ["Egress", "Ingress"]}});
-    ns.apply(&deny.to_string());
+    ns.apply(&deny_all_policy.to_string());
     let (node, _) = first_and_last_node(&ns);
-    ns.apply(&server("subject", &node));
-    ns.apply(&server("isolated", &node));
+    ns.apply(&server_manifest("subject", &node));
+    ns.apply(&server_manifest("isolated", &node));
     let (subject, isolated) = (Target::from_pod(&ns, "subject"), Target::from_pod(&ns, "isolated"));
     let connect_script = format!(
         "for i in 1 2 3 4 5 6; do timeout 0.3 wget -q -O /dev/null http://{}:8080/ && echo reached; done 2>/dev/null; echo end",
-        subject.address
+        subject.pod_ip
     );
     // A single attempt may time out on a busy machine.
-    let probes = format!("for attempt in $(seq 8); do {}; done", isolated.probe("").script());
+    let probe_script = format!("for attempt in $(seq 8); do {}; done", isolated.probe("").script());
     for (name, label, command, host_network) in [
         ("blocked", "isolated", &connect_script, false),
         ("free", "free", &connect_script, false),
-        ("host", "host", &probes, true),
+        ("host", "host", &probe_script, true),
     ] {
         let container = json!({"name": "main", "image": "kybern.local/web:1", "command": ["/bin/sh", "-c", command]});
         let pod = json!({

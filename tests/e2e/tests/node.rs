@@ -22,8 +22,8 @@ fn exec(ns: &Namespace, pod: &str, script: &str) -> String {
 
 fn wait_for_waiting_reason(ns: &Namespace, pod: &str, reason: &str) -> String {
     eventually(reason, || {
-        let waiting = ns.jsonpath(&["pod", pod], "{.status.containerStatuses[0].state.waiting.reason}")?;
-        ensure(waiting == reason, || waiting.clone())
+        let waiting_reason = ns.jsonpath(&["pod", pod], "{.status.containerStatuses[0].state.waiting.reason}")?;
+        ensure(waiting_reason == reason, || waiting_reason.clone())
     });
     ns.jsonpath(&["pod", pod], "{.status.containerStatuses[0].state.waiting.message}").unwrap()
 }
@@ -53,16 +53,18 @@ fn a_running_pod_is_debugged_with_an_ephemeral_container() {
     ns.apply(&pod("p", "", ""));
     ns.wait_until_ready("p");
     let command = ["/bin/sh", "-c", "ps; echo in $(cat /proc/1/cmdline | tr '\\0' ' ')"];
-    let debug = ["debug", "p", "-c", "look", "--image=kybern.local/web:1", "--target=main", "--profile=general", "--"];
-    ns.run(&[&debug[..], &command].concat());
+    let debug_args =
+        ["debug", "p", "-c", "look", "--image=kybern.local/web:1", "--target=main", "--profile=general", "--"];
+    ns.run(&[&debug_args[..], &command].concat());
     eventually("the container has listed the processes", || {
         let code = ns.jsonpath(&["pod", "p"], "{.status.ephemeralContainerStatuses[0].state.terminated.exitCode}")?;
         ensure(code == "0", || code.clone())
     });
     let logs = ns.run(&["logs", "p", "-c", "look"]);
     assert!(logs.contains("in /bin/sh -c trap exit"), "the debug container sees the target's processes: {logs}");
-    let second_debug = [&debug[..2], &["-c", "again"], &debug[4..], &["/bin/sh", "-c", "exit 3"]].concat();
-    ns.run(&second_debug);
+    let second_debug_args =
+        [&debug_args[..2], &["-c", "again"], &debug_args[4..], &["/bin/sh", "-c", "exit 3"]].concat();
+    ns.run(&second_debug_args);
     eventually("both ephemeral containers are listed", || {
         let codes = ns.jsonpath(&["pod", "p"], "{.status.ephemeralContainerStatuses[*].state.terminated.exitCode}")?;
         ensure(codes == "0 3", || codes.clone())
@@ -105,8 +107,8 @@ fn sidecars_start_before_and_stop_after_the_main_container() {
     ns.run(&["delete", "pod", "p"]);
     // Only dev clusters share this machine's file system, so the file is missing on other clusters.
     let path = format!("/tmp/kybern-e2e-{}/ends", ns.name());
-    if let Ok(ends) = std::fs::read_to_string(&path) {
-        let order: Vec<&str> = ends.lines().filter_map(|l| l.split(' ').nth(1)).collect();
+    if let Ok(termination_log) = std::fs::read_to_string(&path) {
+        let order: Vec<&str> = termination_log.lines().filter_map(|l| l.split(' ').nth(1)).collect();
         assert_eq!(order, ["main", "second", "first"]);
         std::fs::remove_dir_all(format!("/tmp/kybern-e2e-{}", ns.name())).unwrap();
     }
@@ -186,8 +188,8 @@ fn a_pod_reports_why_its_image_is_unavailable() {
                 .replace("image: kybern.local/web:1", &format!("image: {image}\n    imagePullPolicy: {policy}")),
         );
     }
-    let never = wait_for_waiting_reason(&ns, "never", "ErrImageNeverPull");
-    assert_eq!(never, "Container image \"kybern.local/none:1\" is not present with pull policy of Never");
+    let never_pull_message = wait_for_waiting_reason(&ns, "never", "ErrImageNeverPull");
+    assert_eq!(never_pull_message, "Container image \"kybern.local/none:1\" is not present with pull policy of Never");
     wait_for_waiting_reason(&ns, "bad", "InvalidImageName");
     let backoff = wait_for_waiting_reason(&ns, "gone", "ImagePullBackOff");
     assert!(backoff.starts_with("Back-off pulling image \"127.0.0.1:1/none:1\": ErrImagePull: "), "{backoff}");
@@ -203,7 +205,7 @@ fn a_running_container_is_resized_in_place() {
         "resources: { requests: { cpu: 100m, memory: 32Mi }, limits: { cpu: 200m, memory: 64Mi } }",
     ));
     ns.wait_until_ready("p");
-    let id = ns.jsonpath(&["pod", "p"], "{.status.containerStatuses[0].containerID}").unwrap();
+    let container_id = ns.jsonpath(&["pod", "p"], "{.status.containerStatuses[0].containerID}").unwrap();
     let patch = |cpu: &str| {
         format!(
             r#"{{"spec":{{"containers":[{{"name":"main","resources":{{"requests":{{"cpu":"{cpu}"}},"limits":{{"cpu":"1000"}}}}}}]}}}}"#
@@ -219,7 +221,7 @@ fn a_running_container_is_resized_in_place() {
     assert!(error.contains("node didn't have enough allocatable resources: cpu, requested: 900000"), "{error}");
     assert_eq!(
         ns.jsonpath(&["pod", "p"], "{.status.containerStatuses[0].containerID}").unwrap(),
-        id,
+        container_id,
         "nothing was restarted"
     );
     let error = ns.run_expecting_error(&[
@@ -271,7 +273,7 @@ fn a_node_exports_the_kubelet_metrics() {
             "kubelet_runtime_operations_errors_total{operation_type=\"start_container\"} ",
         ]
         .into_iter()
-        .find(|start| !text.lines().any(|line| line.starts_with(start)));
+        .find(|prefix| !text.lines().any(|line| line.starts_with(prefix)));
         ensure(missing.is_none(), || missing.unwrap_or_default().to_owned())
     });
 }
@@ -310,10 +312,10 @@ fn a_post_start_hook_delays_the_following_containers() {
     let second = "- name: second\n    image: kybern.local/web:1\n    command: [\"/bin/sh\", \"-c\", \"sleep 1000\"]\n";
     ns.apply(&format!("{}  {second}", pod("p", "", hook)));
     ns.wait_until_ready("p");
-    let started =
+    let started_at =
         ns.jsonpath(&["pod", "p"], "{range .status.containerStatuses[*]}{.state.running.startedAt} {end}").unwrap();
-    let times: Vec<&str> = started.split_whitespace().collect();
-    assert!(times.len() == 2 && times[0] < times[1], "the second container starts after the hook: {started}");
+    let times: Vec<&str> = started_at.split_whitespace().collect();
+    assert!(times.len() == 2 && times[0] < times[1], "the second container starts after the hook: {started_at}");
 }
 
 #[test]

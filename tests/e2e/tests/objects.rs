@@ -14,8 +14,8 @@ fn a_config_map_supports_every_verb() {
     assert_eq!(ns.kubectl(&["annotate", "configmap", "c", "note=hello"]).unwrap().trim(), "configmap/c annotated");
     let selected = ns.kubectl(&["get", "configmap", "-l", "tier=x", "-o", "name"]).unwrap();
     assert_eq!(selected.trim(), "configmap/c");
-    let none = ns.kubectl(&["get", "configmap", "-l", "tier=y", "-o", "name"]).unwrap();
-    assert_eq!(none.trim(), "");
+    let unmatched_output = ns.kubectl(&["get", "configmap", "-l", "tier=y", "-o", "name"]).unwrap();
+    assert_eq!(unmatched_output.trim(), "");
     let by_field = ns.kubectl(&["get", "configmap", "--field-selector", "metadata.name=c", "-o", "name"]).unwrap();
     assert_eq!(by_field.trim(), "configmap/c");
 
@@ -31,8 +31,8 @@ fn a_config_map_supports_every_verb() {
     let table = ns.kubectl(&["get", "configmap", "c", "-o", columns]).unwrap();
     assert_eq!(table.lines().last().unwrap().split_whitespace().collect::<Vec<_>>(), ["c", "2", "3", "4"]);
 
-    let described = ns.kubectl(&["describe", "configmap", "c"]).unwrap();
-    assert!(described.contains("tier=x") && described.contains("hello"), "{described}");
+    let description = ns.kubectl(&["describe", "configmap", "c"]).unwrap();
+    assert!(description.contains("tier=x") && description.contains("hello"), "{description}");
     // Newer clients also print the namespace.
     let output = ns.run(&["delete", "configmap", "c"]);
     assert!(output.starts_with("configmap \"c\" deleted"), "{output}");
@@ -48,19 +48,19 @@ fn apply_reports_created_configured_and_unchanged() {
     assert_eq!(ns.apply(&manifest("1")).trim(), "configmap/c unchanged");
     assert_eq!(ns.apply(&manifest("2")).trim(), "configmap/c configured");
     let result = ns.kubectl_with(&["apply", "--server-side", "--field-manager", "other", "-f", "-"], &manifest("3"));
-    let text = format!("{:#}", result.unwrap_err());
-    assert!(text.contains("conflict"), "another manager owns the field: {text}");
+    let error = format!("{:#}", result.unwrap_err());
+    assert!(error.contains("conflict"), "another manager owns the field: {error}");
 }
 
 #[test]
 fn errors_for_unknown_fields_and_invalid_names_include_the_field_path() {
     let ns = Namespace::new("strict");
-    let bad = "apiVersion: v1\nkind: ConfigMap\nmetadata: { name: c }\ndatta: { a: b }\n";
-    let text = format!("{:#}", ns.kubectl_with(&["create", "-f", "-"], bad).unwrap_err());
-    assert!(text.contains("unknown field \"datta\""), "{text}");
-    let name = "apiVersion: v1\nkind: ConfigMap\nmetadata: { name: Not_A_Name }\n";
-    let text = format!("{:#}", ns.kubectl_with(&["create", "-f", "-"], name).unwrap_err());
-    assert!(text.contains("metadata.name") && text.contains("RFC 1123 subdomain"), "{text}");
+    let with_unknown_field = "apiVersion: v1\nkind: ConfigMap\nmetadata: { name: c }\ndatta: { a: b }\n";
+    let error = format!("{:#}", ns.kubectl_with(&["create", "-f", "-"], with_unknown_field).unwrap_err());
+    assert!(error.contains("unknown field \"datta\""), "{error}");
+    let with_invalid_name = "apiVersion: v1\nkind: ConfigMap\nmetadata: { name: Not_A_Name }\n";
+    let error = format!("{:#}", ns.kubectl_with(&["create", "-f", "-"], with_invalid_name).unwrap_err());
+    assert!(error.contains("metadata.name") && error.contains("RFC 1123 subdomain"), "{error}");
 }
 
 #[test]
@@ -114,16 +114,16 @@ fn dry_run_and_diff_change_nothing_and_replace_overwrites() {
     let dry_run = ns.run(&["create", "configmap", "c", "--from-literal=a=1", "--dry-run=server", "-o", "name"]);
     assert_eq!(dry_run, "configmap/c");
     assert!(ns.run_expecting_error(&["get", "configmap", "c"]).contains("(NotFound)"));
-    let applied = ns.kubectl_with(&["apply", "--dry-run=server", "-f", "-"], &manifest("1")).unwrap();
-    assert_eq!(applied.trim(), "configmap/c created (server dry run)");
+    let apply_output = ns.kubectl_with(&["apply", "--dry-run=server", "-f", "-"], &manifest("1")).unwrap();
+    assert_eq!(apply_output.trim(), "configmap/c created (server dry run)");
     ns.apply(&manifest("1"));
     let diff = ns.client().output(&["diff", "-f", "-"], Some(&manifest("2"))).unwrap();
     let text = String::from_utf8_lossy(&diff.stdout);
     assert_eq!(diff.status.code(), Some(1), "{text}");
     assert!(text.contains("-  a: \"1\"") && text.contains("+  a: \"2\""), "{text}");
-    let replaced = ns.kubectl_with(&["replace", "-f", "-"], &manifest("3")).unwrap();
+    let replace_output = ns.kubectl_with(&["replace", "-f", "-"], &manifest("3")).unwrap();
     assert_eq!(
-        (replaced.trim(), ns.jsonpath(&["configmap", "c"], "{.data.a}").unwrap().as_str()),
+        (replace_output.trim(), ns.jsonpath(&["configmap", "c"], "{.data.a}").unwrap().as_str()),
         ("configmap/c replaced", "3")
     );
 }

@@ -30,8 +30,8 @@ fn the_data_of_an_older_release_is_saved_and_restored() {
     let start = |name: &str, flags: &[&str]| {
         let server = LocalServer::start(&dir, name, flags);
         server.wait_until_ready();
-        let found = objects(&server.kubectl().run(&LIST_OBJECTS_ARGS, None).expect("the objects"));
-        assert!(found == expected, "{name}: {found:#?} instead of {expected:#?}");
+        let actual = objects(&server.kubectl().run(&LIST_OBJECTS_ARGS, None).expect("the objects"));
+        assert!(actual == expected, "{name}: {actual:#?} instead of {expected:#?}");
         server
     };
     let passphrase = dir.path("passphrase");
@@ -40,21 +40,21 @@ fn the_data_of_an_older_release_is_saved_and_restored() {
         kybern.snapshot(&[command, &["--passphrase-file", &passphrase]].concat()).expect("success");
     };
 
-    let (file, data) = (dir.path("old.snapshot"), format!("{old_dir}/data"));
-    snapshot(&["save", &file, "--local", "--data-dir", &data]);
+    let (file, old_data_dir) = (dir.path("old.snapshot"), format!("{old_dir}/data"));
+    snapshot(&["save", &file, "--local", "--data-dir", &old_data_dir]);
     snapshot(&["restore", &file, "--data-dir", &dir.path("second")]);
     drop(start("second", &[]));
 
-    let copied = Command::new("cp").args(["--archive", &data, &dir.path("first")]).status().expect("cp");
-    assert!(copied.success());
+    let cp_status = Command::new("cp").args(["--archive", &old_data_dir, &dir.path("first")]).status().expect("cp");
+    assert!(cp_status.success());
     let upgraded = start("first", &[]);
     let file = dir.path("upgraded.snapshot");
     snapshot(&["save", &file, "--kubeconfig", upgraded.kubeconfig()]);
     drop(upgraded);
     snapshot(&["restore", &file, "--data-dir", &dir.path("third")]);
     let restored = start("third", &[]);
-    let join = restored.join_flags();
-    let others = ["fourth", "fifth"].map(|name| start(name, &join.each_ref().map(String::as_str)));
+    let join_flags = restored.join_flags();
+    let others = ["fourth", "fifth"].map(|name| start(name, &join_flags.each_ref().map(String::as_str)));
     others[1].kubectl().run(&["create", "configmap", "new"], None).expect("the new cluster accepts writes");
     others[0].kubectl().run(&["get", "configmap", "new"], None).expect("the three servers are one cluster");
 }

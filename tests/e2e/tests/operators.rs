@@ -80,11 +80,11 @@ fn webhooks(greetings: &Greetings, ns: &Namespace) -> String {
             }],
         })
     };
-    let both = [
+    let configurations = [
         configuration("MutatingWebhookConfiguration", "/mutate"),
         configuration("ValidatingWebhookConfiguration", "/validate"),
     ];
-    json!({"apiVersion": "v1", "kind": "List", "items": both}).to_string()
+    json!({"apiVersion": "v1", "kind": "List", "items": configurations}).to_string()
 }
 
 fn rule(groups: &[&str], resources: &[&str], verbs: &[&str]) -> Value {
@@ -93,7 +93,7 @@ fn rule(groups: &[&str], resources: &[&str], verbs: &[&str]) -> Value {
 
 /// Returns the operator's service account, and the roles and bindings for its namespaced and cluster-wide permissions.
 fn rbac_objects(greetings: &Greetings, ns: &Namespace) -> String {
-    let role = [
+    let role_rules = [
         rule(&[greetings.group()], &["greetings", "greetings/status"], &["get", "list", "watch", "patch"]),
         rule(&["kopf.dev"], &["kopfpeerings"], &["get", "list", "watch", "patch"]),
         rule(&["", "events.k8s.io"], &["events"], &["create", "patch"]),
@@ -103,7 +103,7 @@ fn rbac_objects(greetings: &Greetings, ns: &Namespace) -> String {
     let configurations = ["mutatingwebhookconfigurations", "validatingwebhookconfigurations"];
     let mut own_webhooks = rule(&["admissionregistration.k8s.io"], &configurations, &["get", "list", "watch", "patch"]);
     own_webhooks["resourceNames"] = json!([greetings.registration()]);
-    let cluster_role = [
+    let cluster_role_rules = [
         own_webhooks,
         rule(&["admissionregistration.k8s.io"], &configurations, &["create"]),
         rule(&["apiextensions.k8s.io"], &["customresourcedefinitions"], &["list", "watch"]),
@@ -120,8 +120,8 @@ fn rbac_objects(greetings: &Greetings, ns: &Namespace) -> String {
         ]
     };
     let mut items = vec![json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "operator"}})];
-    items.extend(grant("Role", "operator", &role));
-    items.extend(grant("ClusterRole", &greetings.registration(), &cluster_role));
+    items.extend(grant("Role", "operator", &role_rules));
+    items.extend(grant("ClusterRole", &greetings.registration(), &cluster_role_rules));
     json!({"apiVersion": "v1", "kind": "List", "items": items}).to_string()
 }
 
@@ -140,18 +140,18 @@ fn workload(framework: Framework, greetings: &Greetings, image: &str) -> String 
         ],
         "readinessProbe": {"tcpSocket": {"port": 9443}, "periodSeconds": 1},
     });
-    let mut pod = json!({"serviceAccountName": "operator", "terminationGracePeriodSeconds": 10});
+    let mut pod_spec = json!({"serviceAccountName": "operator", "terminationGracePeriodSeconds": 10});
     if framework == Framework::Kopf {
         container["volumeMounts"] = json!([{"name": "certificate", "mountPath": "/certificate"}]);
-        pod["volumes"] = json!([{"name": "certificate", "secret": {"secretName": "certificate"}}]);
+        pod_spec["volumes"] = json!([{"name": "certificate", "secret": {"secretName": "certificate"}}]);
     }
-    pod["containers"] = json!([container]);
+    pod_spec["containers"] = json!([container]);
     let labels = json!({"app": "operator"});
     let service = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "operator"},
         "spec": {"selector": labels, "ports": [{"port": 443, "targetPort": 9443}]}});
     let deployment = json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "operator"},
         "spec": {"replicas": 2, "selector": {"matchLabels": labels},
-            "template": {"metadata": {"labels": labels}, "spec": pod}}});
+            "template": {"metadata": {"labels": labels}, "spec": pod_spec}}});
     let mut items = vec![service, deployment];
     if framework == Framework::Kopf {
         items.insert(0, json!({"apiVersion": "kopf.dev/v1", "kind": "KopfPeering", "metadata": {"name": "greetings"}}));
@@ -208,8 +208,8 @@ fn test_operator(framework: Framework) {
         create_certificate(&ns);
     }
     ns.run(&["rollout", "status", "deployment/operator", "--timeout=90s"]);
-    let accepted = eventually("the webhooks have their certificate", || greetings.create_dry_run("  hello "));
-    assert_eq!(accepted["spec"]["text"], "hello", "the mutating webhook trims the text");
+    let greeting = eventually("the webhooks have their certificate", || greetings.create_dry_run("  hello "));
+    assert_eq!(greeting["spec"]["text"], "hello", "the mutating webhook trims the text");
     greetings.wait_until_rejected("no spam", "denied the request: the text must not contain \"spam\"");
 
     // The operator watches the Greeting, writes its status, and adds a finalizer.
@@ -238,8 +238,9 @@ fn test_operator(framework: Framework) {
         ensure(pods.is_empty(), || pods.clone())
     });
     ns.run(&["delete", &plural, "first", "--wait=false"]);
-    let deleted = ns.jsonpath(&[&plural, "first"], "{.metadata.deletionTimestamp}").expect("the Greeting still exists");
-    assert!(!deleted.is_empty(), "the Greeting is not being deleted");
+    let deletion_timestamp =
+        ns.jsonpath(&[&plural, "first"], "{.metadata.deletionTimestamp}").expect("the Greeting still exists");
+    assert!(!deletion_timestamp.is_empty(), "the Greeting is not being deleted");
     ns.run(&["scale", "deployment/operator", "--replicas=1"]);
     eventually_within("the operator removes the finalizer", Duration::from_secs(90), || {
         let remaining = ns.kubectl(&["get", &plural, "-o", "yaml", "--ignore-not-found", "first"])?;

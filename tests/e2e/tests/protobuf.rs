@@ -47,7 +47,7 @@ fn read_varint(bytes: &mut &[u8]) -> Option<u64> {
 
 /// Returns the contents of all length-delimited fields with this field number.
 fn fields(mut bytes: &[u8], number: u64) -> Vec<&[u8]> {
-    let mut found = Vec::new();
+    let mut contents = Vec::new();
     while !bytes.is_empty() {
         let tag = read_varint(&mut bytes).expect("a tag");
         match tag & 7 {
@@ -57,13 +57,13 @@ fn fields(mut bytes: &[u8], number: u64) -> Vec<&[u8]> {
                 let (content, rest) = bytes.split_at(length);
                 bytes = rest;
                 if tag >> 3 == number {
-                    found.push(content);
+                    contents.push(content);
                 }
             }
             other => panic!("wire type {other} in {bytes:?}"),
         }
     }
-    found
+    contents
 }
 
 fn first_field(bytes: &[u8], number: u64) -> &[u8] {
@@ -83,8 +83,8 @@ fn decode_body(body: &[u8]) -> (String, &[u8]) {
 /// Sends requests over TLS with the credentials from the kubeconfig.
 struct ProtobufClient {
     scratch: TempDir,
-    arguments: Vec<String>,
-    base: String,
+    curl_args: Vec<String>,
+    config_maps_url: String,
 }
 
 impl ProtobufClient {
@@ -94,7 +94,7 @@ impl ProtobufClient {
             let args = ["config", "view", "--raw", "--minify", "--flatten", "-o", &format!("jsonpath={path}")];
             run(&args, None).expect("the kubeconfig")
         };
-        let mut arguments = vec!["--silent".to_owned(), "--show-error".to_owned()];
+        let mut curl_args = vec!["--silent".to_owned(), "--show-error".to_owned()];
         for (option, path) in [
             ("--cacert", "{.clusters[0].cluster.certificate-authority-data}"),
             ("--cert", "{.users[0].user.client-certificate-data}"),
@@ -103,21 +103,22 @@ impl ProtobufClient {
             let file = scratch.path(option);
             let decoded = decode_base64(&view(path));
             std::fs::write(&file, decoded).expect("a file");
-            arguments.extend([option.to_owned(), file]);
+            curl_args.extend([option.to_owned(), file]);
         }
-        let base = format!("{}/api/v1/namespaces/{namespace}/configmaps", view("{.clusters[0].cluster.server}"));
-        Self { scratch, arguments, base }
+        let config_maps_url =
+            format!("{}/api/v1/namespaces/{namespace}/configmaps", view("{.clusters[0].cluster.server}"));
+        Self { scratch, curl_args, config_maps_url }
     }
 
     fn command(&self, method: &str, path: &str, content_type: &str, body: Option<&[u8]>) -> Command {
         let mut command = Command::new("curl");
-        command.args(&self.arguments).args(["--request", method, "--header", &format!("Accept: {MEDIA_TYPE}")]);
+        command.args(&self.curl_args).args(["--request", method, "--header", &format!("Accept: {MEDIA_TYPE}")]);
         if let Some(body) = body {
             let file = self.scratch.path("body");
             std::fs::write(&file, body).expect("a file");
             command.args(["--header", &format!("Content-Type: {content_type}"), "--data-binary", &format!("@{file}")]);
         }
-        command.arg(format!("{}{path}", self.base));
+        command.arg(format!("{}{path}", self.config_maps_url));
         command
     }
 
@@ -154,14 +155,14 @@ fn a_protobuf_only_client_lists_watches_creates_and_patches() {
     let ns = Namespace::new("protobuf");
     eventually("the root CA's ConfigMap exists", || ns.kubectl(&["get", "configmap", "kube-root-ca.crt"]));
     let client = ProtobufClient::new(ns.name());
-    let created = client.call("POST", "", Some(&config_map("one", "key", "ü")));
-    let (kind, message) = decode_body(&created);
+    let create_response = client.call("POST", "", Some(&config_map("one", "key", "ü")));
+    let (kind, message) = decode_body(&create_response);
     assert_eq!((kind.as_str(), string_at(message, &[1, 1])), ("ConfigMap", "one".to_owned()));
     assert_eq!(string_at(message, &[2, 2]), "ü");
     client.call("POST", "", Some(&config_map("two", "key", "2")));
 
-    let listed = client.call("GET", "?fieldSelector=metadata.name!%3Dkube-root-ca.crt", None);
-    let (kind, list) = decode_body(&listed);
+    let list_response = client.call("GET", "?fieldSelector=metadata.name!%3Dkube-root-ca.crt", None);
+    let (kind, list) = decode_body(&list_response);
     let names: Vec<String> = fields(list, 2).into_iter().map(|item| string_at(item, &[1, 1])).collect();
     assert_eq!((kind.as_str(), names), ("ConfigMapList", vec!["one".to_owned(), "two".to_owned()]));
     let revision = string_at(list, &[1, 2]);
@@ -172,13 +173,13 @@ fn a_protobuf_only_client_lists_watches_creates_and_patches() {
         client.command("GET", &path, MEDIA_TYPE, None).arg("--no-buffer").stdout(Stdio::piped()).spawn().expect("curl");
     let mut stream = watch.stdout.take().expect("its output");
     let patch = br#"{"data":{"more":"x"}}"#;
-    let patched = client.call_with("PATCH", "/one", "application/merge-patch+json", Some(patch));
-    let (_, message) = decode_body(&patched);
+    let patch_response = client.call_with("PATCH", "/one", "application/merge-patch+json", Some(patch));
+    let (_, message) = decode_body(&patch_response);
     assert_eq!(fields(message, 2).len(), 2, "two keys");
-    let replaced = client.call("PUT", "/two", Some(&config_map("two", "other", "3")));
-    assert_eq!(string_at(decode_body(&replaced).1, &[2, 1]), "other");
-    let deleted = client.call("DELETE", "/one", None);
-    assert_eq!(decode_body(&deleted).0, "Status");
+    let replace_response = client.call("PUT", "/two", Some(&config_map("two", "other", "3")));
+    assert_eq!(string_at(decode_body(&replace_response).1, &[2, 1]), "other");
+    let delete_response = client.call("DELETE", "/one", None);
+    assert_eq!(decode_body(&delete_response).0, "Status");
     for (event_type, name) in [("MODIFIED", "one"), ("MODIFIED", "two"), ("DELETED", "one")] {
         let mut length = [0; 4];
         stream.read_exact(&mut length).expect("a frame");
@@ -194,8 +195,8 @@ fn a_protobuf_only_client_lists_watches_creates_and_patches() {
     watch.kill().expect("curl is running");
     watch.wait().expect("curl exits");
 
-    let missing = client.call("GET", "/one", None);
-    let (kind, status) = decode_body(&missing);
+    let not_found_response = client.call("GET", "/one", None);
+    let (kind, status) = decode_body(&not_found_response);
     assert_eq!((kind.as_str(), string_at(status, &[4])), ("Status", "NotFound".to_owned()));
     // kubectl reads the same data as JSON.
     assert_eq!(ns.jsonpath(&["configmap", "two"], "{.data}").expect("data"), r#"{"other":"3"}"#);

@@ -79,8 +79,8 @@ impl Drop for Registry {
 fn create_credentials(scratch: &TempDir) {
     let (cert, key) = (scratch.path("ca.pem"), scratch.path("key.pem"));
     let subject = ["-subj", "/CN=registry", "-addext", "subjectAltName=IP:127.0.0.1"];
-    let request = ["req", "-x509", "-newkey", "rsa:2048", "-nodes", "-days", "2", "-keyout", &key, "-out", &cert];
-    run("openssl", &[&request[..], &subject].concat());
+    let req_args = ["req", "-x509", "-newkey", "rsa:2048", "-nodes", "-days", "2", "-keyout", &key, "-out", &cert];
+    run("openssl", &[&req_args[..], &subject].concat());
     std::fs::write(scratch.path("htpasswd"), HTPASSWD).expect("users");
 }
 
@@ -120,20 +120,20 @@ fn create_pulling_pod(ns: &Namespace, name: &str, secret: &str, node: &str) {
 
 #[test]
 fn a_private_registry_needs_the_password_and_nodes_share_layers() {
-    let (Ok(program), Ok(cluster), Ok(kybern)) =
+    let (Ok(registry_program), Ok(cluster), Ok(kybern)) =
         (std::env::var("DOCKER_REGISTRY"), std::env::var("KYBERN_NAME"), std::env::var("KYBERN"))
     else {
         return eprintln!("skipped: needs DOCKER_REGISTRY and a dev cluster");
     };
     let scratch = TempDir::new("registry");
     create_credentials(&scratch);
-    let (complete, without_layer) =
+    let (with_layer, without_layer) =
         (PathBuf::from(scratch.path("storage")), PathBuf::from(scratch.path("without-layer")));
-    let layer = create_storage(&scratch, &complete);
-    run("cp", &["-a", complete.to_str().expect("UTF-8"), without_layer.to_str().expect("UTF-8")]);
+    let layer = create_storage(&scratch, &with_layer);
+    run("cp", &["-a", with_layer.to_str().expect("UTF-8"), without_layer.to_str().expect("UTF-8")]);
     std::fs::remove_dir_all(without_layer.join(layer)).expect("a registry without the layer");
-    let _registries = [(&complete, "node-1"), (&without_layer, "node-2")]
-        .map(|(root, node)| start_registry(&program, &scratch, root, node, &cluster));
+    let _registries = [(&with_layer, "node-1"), (&without_layer, "node-2")]
+        .map(|(root, node)| start_registry(&registry_program, &scratch, root, node, &cluster));
     for node in ["node-1", "node-2"] {
         trust_registry(&scratch, node, &cluster, &kybern);
     }

@@ -63,13 +63,13 @@ fn check_local_snapshot(cluster: &DevCluster, dir: &TempDir, passphrase_args: &[
         other => Err(anyhow!("{other:?}")),
     });
     let data_dir = cluster.data_dir(SERVERS[0]);
-    for saved in [
+    for output in [
         save(&["--local", "--data-dir", &data_dir]),
         kybern.snapshot(&["list", "--dir", &dir.path("")]),
         kybern.snapshot(&["verify", &dir.path("local.snapshot")]),
     ] {
-        let saved = saved.expect("the data of the last server");
-        assert!(saved.contains("without a quorum"), "{saved}");
+        let output = output.expect("the data of the last server");
+        assert!(output.contains("without a quorum"), "{output}");
     }
 }
 
@@ -89,7 +89,7 @@ fn cluster_that_lost_all_servers_is_restored_from_a_snapshot() {
     for pod in &pods {
         run_in_pod(pod, "echo untouched >/tmp/mark").expect("a file in the container");
     }
-    let before = containers(&ns, &pods).expect("the containers");
+    let original_containers = containers(&ns, &pods).expect("the containers");
     let (file, passphrase) = (dir.path("second.snapshot"), dir.path("passphrase"));
     std::fs::write(&passphrase, "correct horse battery staple").expect("a file");
     let passphrase_args = ["--passphrase-file", passphrase.as_str()];
@@ -129,5 +129,5 @@ fn cluster_that_lost_all_servers_is_restored_from_a_snapshot() {
     }
     ns.run(&["scale", "deployment/web", "--replicas=3"]);
     ns.wait_for_rollout("web");
-    assert_eq!(containers(&ns, &pods).expect("the containers"), before, "no container was restarted");
+    assert_eq!(containers(&ns, &pods).expect("the containers"), original_containers, "no container was restarted");
 }

@@ -41,8 +41,8 @@ impl Cluster {
     }
 
     fn kill(&self, host: &str) {
-        let killed = Command::new(&self.program).args(["dev", "kill", host, "--name", &self.name]).status();
-        assert!(killed.expect("kybern dev").success());
+        let kill_status = Command::new(&self.program).args(["dev", "kill", host, "--name", &self.name]).status();
+        assert!(kill_status.expect("kybern dev").success());
     }
 
     /// Reads a CA certificate from a server's data directory. `ca_name` is `client`, `server` or `peer`.
@@ -56,7 +56,13 @@ impl Cluster {
 }
 
 /// Repeats a mix of requests until `stop` is set: reads, writes, and an exec, which goes through a node.
-fn send_requests(ns: &Namespace, worker: usize, stop: &AtomicBool, succeeded: &AtomicU64, failed: &Mutex<Vec<String>>) {
+fn send_requests(
+    ns: &Namespace,
+    worker: usize,
+    stop: &AtomicBool,
+    success_count: &AtomicU64,
+    failures: &Mutex<Vec<String>>,
+) {
     let config_map = format!("w{worker}");
     let calls: [&[&str]; 4] = [
         &["get", "pods"],
@@ -67,8 +73,8 @@ fn send_requests(ns: &Namespace, worker: usize, stop: &AtomicBool, succeeded: &A
     while !stop.load(Ordering::Relaxed) {
         for call in calls {
             match ns.kubectl(call) {
-                Ok(_) => _ = succeeded.fetch_add(1, Ordering::Relaxed),
-                Err(e) => failed.lock().expect("failures").push(format!("{e:#}")),
+                Ok(_) => _ = success_count.fetch_add(1, Ordering::Relaxed),
+                Err(e) => failures.lock().expect("failures").push(format!("{e:#}")),
             }
         }
     }
@@ -76,20 +82,20 @@ fn send_requests(ns: &Namespace, worker: usize, stop: &AtomicBool, succeeded: &A
 
 /// Runs `work` while requests are being sent, and asserts that none of them fails.
 fn under_load(ns: &Namespace, step: &str, work: impl FnOnce()) {
-    let (stop, succeeded, failed) = (AtomicBool::new(false), AtomicU64::new(0), Mutex::new(Vec::new()));
+    let (stop, success_count, failures) = (AtomicBool::new(false), AtomicU64::new(0), Mutex::new(Vec::new()));
     std::thread::scope(|threads| {
         for worker in 0..2 {
-            let (stop, succeeded, failed) = (&stop, &succeeded, &failed);
-            threads.spawn(move || send_requests(ns, worker, stop, succeeded, failed));
+            let (stop, success_count, failures) = (&stop, &success_count, &failures);
+            threads.spawn(move || send_requests(ns, worker, stop, success_count, failures));
         }
         // A failed assertion must not leave the load running.
         let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(work));
         stop.store(true, Ordering::Relaxed);
         outcome.unwrap_or_else(|e| std::panic::resume_unwind(e));
     });
-    let (succeeded, failed) = (succeeded.into_inner(), failed.into_inner().expect("failures"));
-    println!("{step}: {succeeded} requests, {} failed", failed.len());
-    assert!(succeeded >= 8 && failed.is_empty(), "{step}: {succeeded} requests, failed: {failed:#?}");
+    let (success_count, failures) = (success_count.into_inner(), failures.into_inner().expect("failures"));
+    println!("{step}: {success_count} requests, {} failed", failures.len());
+    assert!(success_count >= 8 && failures.is_empty(), "{step}: {success_count} requests, failed: {failures:#?}");
 }
 
 fn ca_bundle_in_pod(ns: &Namespace) -> String {
@@ -108,28 +114,29 @@ fn all_certificates_and_cas_are_rotated_under_load() {
     let old_config = dir.path("old");
     std::fs::copy(&cluster.kubeconfig, &old_config).expect("a copy");
     let old_client = Kubectl::new().with_args(&["--kubeconfig", &old_config]);
-    let (server_ca, node_certificate) = (cluster.ca("server-1", "server"), cluster.node_certificate());
+    let (old_server_ca, node_certificate) = (cluster.ca("server-1", "server"), cluster.node_certificate());
 
     under_load(&ns, "rotate", || assert!(cluster.certificate(&["rotate"]).contains("done")));
     assert_ne!(cluster.node_certificate(), node_certificate, "the node has a new certificate");
-    assert_eq!(cluster.ca("server-1", "server"), server_ca, "the CA is unchanged");
+    assert_eq!(cluster.ca("server-1", "server"), old_server_ca, "the CA is unchanged");
     old_client.run(&["get", "ns"], None).expect("users' certificates are left alone");
 
     under_load(&ns, "rotate-ca", || assert!(cluster.certificate(&["rotate-ca", "--pause", "3s"]).contains("done")));
     for ca_name in ["client", "server", "peer"] {
-        let current = cluster.ca("server-1", ca_name);
-        assert_eq!(current.matches("BEGIN CERTIFICATE").count(), 1, "{ca_name}: the old CA is gone");
-        let others = ["server-2", "server-3"].map(|s| std::path::Path::new(&cluster.data_dir(s)).exists().then_some(s));
-        for host in others.into_iter().flatten() {
-            assert_eq!(cluster.ca(host, ca_name), current, "{ca_name} on {host}");
+        let new_ca = cluster.ca("server-1", ca_name);
+        assert_eq!(new_ca.matches("BEGIN CERTIFICATE").count(), 1, "{ca_name}: the old CA is gone");
+        let other_servers =
+            ["server-2", "server-3"].map(|s| std::path::Path::new(&cluster.data_dir(s)).exists().then_some(s));
+        for host in other_servers.into_iter().flatten() {
+            assert_eq!(cluster.ca(host, ca_name), new_ca, "{ca_name} on {host}");
         }
     }
-    let current = cluster.ca("server-1", "server");
-    assert_ne!(current, server_ca);
+    let new_ca = cluster.ca("server-1", "server");
+    assert_ne!(new_ca, old_server_ca);
     eventually("pods have the new CA", || {
         let bundle = ca_bundle_in_pod(&ns);
         // The bundle also contains the CA that signs the nodes' certificates.
-        ensure(bundle.contains(current.trim()) && !bundle.contains(server_ca.trim()), || bundle)
+        ensure(bundle.contains(new_ca.trim()) && !bundle.contains(old_server_ca.trim()), || bundle)
     });
     let rejection = format!("{:#}", old_client.run(&["get", "ns"], None).expect_err("a kubeconfig with the old CAs"));
     assert!(rejection.contains("certificate"), "{rejection}");
@@ -154,6 +161,6 @@ fn all_certificates_and_cas_are_rotated_under_load() {
         let value = ns.run(&["get", "secret", "kept", "-o", "jsonpath={.data.word}"]);
         assert_eq!(value, "eHl6enk=", "a Secret from before the key rotation is readable");
     }
-    let rotation = cluster.certificate(&["rotate"]);
-    assert!(rotation.contains("done"), "a second rotation works: {rotation}");
+    let rotate_output = cluster.certificate(&["rotate"]);
+    assert!(rotate_output.contains("done"), "a second rotation works: {rotate_output}");
 }

@@ -35,9 +35,9 @@ fn writes_through_one_server_take_effect_on_all_others() {
         let (one, other) = (&servers[round % servers.len()], &servers[(round + 1) % servers.len()]);
         let name = format!("honoured-{round}-{}", std::process::id());
         let kubectl = |client: &Kubectl, args: &[&str]| {
-            let mut all = vec!["--namespace", name.as_str()];
-            all.extend_from_slice(args);
-            client.run(&all, None).expect("kubectl").trim_end().to_owned()
+            let mut namespaced_args = vec!["--namespace", name.as_str()];
+            namespaced_args.extend_from_slice(args);
+            client.run(&namespaced_args, None).expect("kubectl").trim_end().to_owned()
         };
         // If the other server did not see the namespace yet, it would respond with 404.
         one.run(&["create", "namespace", &name], None).expect("namespace");

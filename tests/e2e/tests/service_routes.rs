@@ -11,7 +11,7 @@ fn start_pod_on_each_node(ns: &Namespace) -> Vec<(String, String)> {
     let path = "{range .items[*]}{.metadata.name}{' '}{.status.podIP}{'\\n'}{end}";
     let listing = ns.jsonpath(&["pods", "-l", "app=who"], path).unwrap();
     let pods: Vec<_> =
-        listing.lines().filter_map(|l| l.split_once(' ')).map(|(n, a)| (n.to_owned(), a.to_owned())).collect();
+        listing.lines().filter_map(|l| l.split_once(' ')).map(|(name, ip)| (name.to_owned(), ip.to_owned())).collect();
     assert!(pods.len() > 1, "this needs two nodes: {listing}");
     pods
 }

@@ -40,8 +40,10 @@ impl Node {
             [&self.data_dir, &self.run_dir].iter().any(|d| line.contains(d.to_str().expect("UTF-8")))
                 && !line.contains("/netns ")
         };
-        let links =
-            Command::new("ip").args(["-o", "link"]).output().map_or(0, |o| o.stdout.split(|b| *b == b'\n').count());
+        let links = Command::new("ip")
+            .args(["-o", "link"])
+            .output()
+            .map_or(0, |output| output.stdout.split(|b| *b == b'\n').count());
         BTreeMap::from([
             ("mounts", mounts.lines().filter(is_node_mount).count()),
             ("pod directories", count_entries(&self.data_dir.join("pods"))),

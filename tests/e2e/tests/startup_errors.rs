@@ -73,11 +73,11 @@ impl Server {
     /// Starts the server and waits until it is ready.
     fn start_and_wait(&self) -> KillOnDrop {
         let child = self.command().stderr(Stdio::null()).stdout(Stdio::null()).spawn().expect("kybern");
-        let running = KillOnDrop(child);
+        let process = KillOnDrop(child);
         eventually("the server is ready", || {
             run(&["--kubeconfig", &self.kubeconfig(), "get", "--raw", "/readyz"], None)
         });
-        running
+        process
     }
 }
 
@@ -122,12 +122,12 @@ fn a_server_reports_why_it_cannot_start() {
 fn an_agent_reports_why_it_cannot_start() {
     let Some(program) = program_path() else { return };
     let (dir, valid_token) = (TempDir::new("agent-refusals"), create_token(&program, "agent"));
-    let agent_error = |wrapper: &[&str], server: &str, token: &str, data: &str| {
+    let agent_error = |wrapper: &[&str], server: &str, token: &str, data_dir: &str| {
         let mut command_line: Vec<&str> = wrapper.to_vec();
         command_line.push(program.to_str().expect("UTF-8"));
         command_line.extend(["agent", "--config", "/nonexistent", "--node-ip", "127.0.0.1", "--node-name", "lonely"]);
-        let (data, run_dir) = (dir.path(data), dir.path("run"));
-        command_line.extend(["--server", server, "--token", token, "--data-dir", &data, "--run-dir", &run_dir]);
+        let (data_dir, run_dir) = (dir.path(data_dir), dir.path("run"));
+        command_line.extend(["--server", server, "--token", token, "--data-dir", &data_dir, "--run-dir", &run_dir]);
         error_line(&Command::new(command_line[0]).args(&command_line[1..]).output().expect("kybern"))
     };
     let as_nobody = ["setpriv", "--reuid=65534", "--clear-groups"];
@@ -138,13 +138,13 @@ fn an_agent_reports_why_it_cannot_start() {
 
     // Try a token from another cluster, then a data directory that belongs to another cluster.
     let other = Server::new(&program, "other");
-    let running = other.start_and_wait();
+    let other_process = other.start_and_wait();
     let args = ["token", "create", "--kubeconfig", &other.kubeconfig(), "--data-dir", &other.dir.path("data")];
     let other_token = Command::new(&program).args(args).output().expect("kybern");
     let other_token = String::from_utf8_lossy(&other_token.stdout).trim().to_owned();
     let error = agent_error(&["env"], &server_url(), &other_token, "a");
     assert!(error.contains("is not a server of the cluster that created this token"), "{error}");
-    drop(running);
+    drop(other_process);
     let pem = std::fs::read(format!("{}/server/tls/server-ca.crt", other.dir.path("data"))).expect("the other CA");
     std::fs::create_dir_all(dir.path("b/agent")).expect("a directory");
     std::fs::write(dir.path("b/agent/server-ca.crt"), pem).expect("written");

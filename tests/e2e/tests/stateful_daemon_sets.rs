@@ -57,8 +57,8 @@ fn a_stateful_set_starts_in_order_and_updates_down_to_its_partition() {
         ns.jsonpath(&["pod", "db-0"], "{.status.conditions[?(@.type==\"Ready\")].lastTransitionTime}").unwrap();
     let second_created_at = ns.jsonpath(&["pod", "db-1"], "{.metadata.creationTimestamp}").unwrap();
     assert!(first_ready_at <= second_created_at, "db-1 waits for db-0: {first_ready_at} {second_created_at}");
-    let identity = "{.spec.hostname} {.metadata.labels.apps\\.kubernetes\\.io/pod-index}";
-    assert_eq!(ns.jsonpath(&["pod", "db-1"], identity).unwrap(), "db-1 1");
+    let identity_path = "{.spec.hostname} {.metadata.labels.apps\\.kubernetes\\.io/pod-index}";
+    assert_eq!(ns.jsonpath(&["pod", "db-1"], identity_path).unwrap(), "db-1 1");
     assert_eq!(ns.run(&["scale", "statefulset/db", "--replicas=3"]), "statefulset.apps/db scaled");
     wait_for_rollout(&ns, "statefulset/db");
 
@@ -145,12 +145,12 @@ fn a_replication_controller_is_exposed_scaled_and_adopts_orphaned_pods() {
         ensure(ready == "2" && addresses.split(' ').count() == 2, || format!("{ready} ready, at {addresses}"))
     });
     let uids = || ns.jsonpath(&["pods", "-l", "app=web", "--sort-by=.metadata.name"], "{.items[*].metadata.uid}");
-    let before = uids().unwrap();
+    let original_uids = uids().unwrap();
     ns.run(&["delete", "rc", "web", "--cascade=orphan"]);
     ns.apply(&workload("ReplicationController", "web", "replicas: 2"));
     eventually("the pods are adopted", || {
         let ready_replicas = ns.jsonpath(&["rc", "web"], "{.status.readyReplicas}")?;
         ensure(ready_replicas == "2", || ready_replicas.clone())
     });
-    assert_eq!(uids().unwrap(), before);
+    assert_eq!(uids().unwrap(), original_uids);
 }

@@ -17,8 +17,8 @@ fn problems_are_explained_until_they_are_solved() {
         return;
     }
     let ns = Namespace::new("status");
-    let crashing = shell_pod("crashing", "echo the table is missing >&2; exit 3");
-    ns.apply(&crashing.replace("restartPolicy: Never", "restartPolicy: Always"));
+    let crashing_pod = shell_pod("crashing", "echo the table is missing >&2; exit 3");
+    ns.apply(&crashing_pod.replace("restartPolicy: Never", "restartPolicy: Always"));
     ns.apply(&shell_pod("lost", "sleep 3600").replace("kybern.local/web:1", "kybern.local/none:1"));
     ns.apply(&shell_pod("waiting", "sleep 3600").replace("spec:\n", "spec:\n  nodeSelector: { disk: none }\n"));
     let expected = [

@@ -56,8 +56,8 @@ fn a_claim_keeps_data_across_pods_and_is_deleted_with_its_volume() {
         "the pod runs on its volume's node"
     );
 
-    let shrink = r#"{"spec": {"resources": {"requests": {"storage": "512Ki"}}}}"#;
-    let error = ns.run_expecting_error(&["patch", "pvc", "data", "-p", shrink]);
+    let shrink_patch = r#"{"spec": {"resources": {"requests": {"storage": "512Ki"}}}}"#;
+    let error = ns.run_expecting_error(&["patch", "pvc", "data", "-p", shrink_patch]);
     assert!(error.contains("field can not be less than status.capacity"), "{error}");
     ns.run(&["patch", "pvc", "data", "-p", r#"{"spec": {"resources": {"requests": {"storage": "2Mi"}}}}"#]);
     eventually("the volume grows", || {
@@ -150,7 +150,7 @@ fn a_claim_can_be_mounted_read_only() {
 /// Returns a StatefulSet with two pods. Each writes its name to its volume once, and appends a line to the file
 /// `starts` there every time it starts.
 fn database() -> String {
-    let start = "[ -f /data/name ] || hostname > /data/name; echo start >> /data/starts; touch /tmp/up; sleep 3600";
+    let script = "[ -f /data/name ] || hostname > /data/name; echo start >> /data/starts; touch /tmp/up; sleep 3600";
     format!(
         r#"
 apiVersion: apps/v1
@@ -168,7 +168,7 @@ spec:
       containers:
       - name: db
         image: kybern.local/web:1
-        command: ["/bin/sh", "-c", "{start}"]
+        command: ["/bin/sh", "-c", "{script}"]
         readinessProbe: {{ exec: {{ command: ["test", "-f", "/tmp/up"] }}, periodSeconds: 1 }}
         volumeMounts: [{{ name: data, mountPath: /data }}]
   volumeClaimTemplates:

@@ -32,16 +32,16 @@ fn check_verbs(kind: &str, plural: &str, fields: Value) {
     let list = || ns.jsonpath(&[plural, &selector], "{.items[*].metadata.name}");
     assert_eq!(list().unwrap(), names.join(" "));
 
-    let first = [plural, names[0].as_str()];
+    let first_object_args = [plural, names[0].as_str()];
     let patch = r#"{"metadata": {"annotations": {"patched": "yes"}}}"#;
     ns.run(&["patch", plural, &names[0], "--type=merge", "-p", patch]);
     // Retry, because a controller may add a finalizer between the read and the update.
     eventually("the object is updated", || {
-        let mut stored = ns.object_json(&first)?;
+        let mut stored = ns.object_json(&first_object_args)?;
         stored["metadata"]["annotations"]["updated"] = "yes".into();
         ns.kubectl_with(&["replace", "-f", "-"], &stored.to_string())
     });
-    let stored = ns.object_json(&first).unwrap();
+    let stored = ns.object_json(&first_object_args).unwrap();
     assert_eq!(stored["metadata"]["annotations"], json!({"patched": "yes", "updated": "yes"}));
 
     ns.run(&["delete", plural, &names[0], "--timeout=30s"]);
@@ -150,8 +150,8 @@ fn check_status(kind: &str, (phase, fields): (&str, &Value), pointer: &str, stat
     let ns = Namespace::new(&format!("{}-status", kind.to_lowercase()));
     ns.kubectl_with(&["create", "-f", "-"], &object(&ns, kind, ns.name(), fields)).unwrap();
     // Wait for the controller to set the phase. After that, it no longer changes the status.
-    let in_phase = format!("--for=jsonpath={{.status.phase}}={phase}");
-    ns.run(&["wait", kind, ns.name(), &in_phase, "--timeout=30s"]);
+    let phase_condition = format!("--for=jsonpath={{.status.phase}}={phase}");
+    ns.run(&["wait", kind, ns.name(), &phase_condition, "--timeout=30s"]);
     let status_args = [kind, ns.name(), "--subresource=status"];
     let stored_message = || ns.object_json(&status_args).unwrap().pointer(pointer).cloned();
 
@@ -200,15 +200,15 @@ fn the_status_of_a_volume_attachment_is_patched_and_updated() {
     let ns = Namespace::new("attachment");
     let manifest = object(&ns, "VolumeAttachment", ns.name(), &attachment_fields());
     ns.kubectl_with(&["create", "-f", "-"], &manifest).unwrap();
-    let attachment = ["volumeattachment", ns.name(), "--subresource=status"];
-    let is_attached = || ns.jsonpath(&attachment, "{.status.attached}").unwrap();
-    assert_eq!(is_attached(), "false");
-    let patch = [&["patch"][..], &attachment, &["--type=merge", "-p", r#"{"status": {"attached": true}}"#]].concat();
+    let status_args = ["volumeattachment", ns.name(), "--subresource=status"];
+    let attached_field = || ns.jsonpath(&status_args, "{.status.attached}").unwrap();
+    assert_eq!(attached_field(), "false");
+    let patch = [&["patch"][..], &status_args, &["--type=merge", "-p", r#"{"status": {"attached": true}}"#]].concat();
     ns.run(&patch);
-    assert_eq!(is_attached(), "true");
-    let mut stored = ns.object_json(&attachment).unwrap();
+    assert_eq!(attached_field(), "true");
+    let mut stored = ns.object_json(&status_args).unwrap();
     stored["status"]["attached"] = false.into();
     ns.kubectl_with(&["replace", "--subresource=status", "-f", "-"], &stored.to_string()).unwrap();
-    assert_eq!(is_attached(), "false");
+    assert_eq!(attached_field(), "false");
     ns.run(&["delete", "volumeattachment", ns.name()]);
 }

@@ -15,9 +15,9 @@ fn logs_support_limits_timestamps_follow_and_previous() {
     );
     ns.wait_until_ready("p");
     let logs = |args: &[&str]| {
-        let mut all = vec!["logs", "p"];
-        all.extend_from_slice(args);
-        ns.run(&all)
+        let mut logs_args = vec!["logs", "p"];
+        logs_args.extend_from_slice(args);
+        ns.run(&logs_args)
     };
     let output = eventually("all lines are logged", || {
         ns.kubectl(&["logs", "p"]).and_then(|t| ensure(t.lines().count() == 5, || t.clone()).map(|()| t))
@@ -27,19 +27,24 @@ fn logs_support_limits_timestamps_follow_and_previous() {
     assert_eq!(logs(&["--limit-bytes=6"]), "line 1");
     assert_eq!(logs(&["--since=1h"]).lines().count(), 5);
     assert_eq!(logs(&["--since-time=2999-01-01T00:00:00Z"]), "");
-    let stamped = logs(&["--timestamps", "--tail=1"]);
-    let (stamp, text) = stamped.split_once(' ').unwrap();
-    assert!(stamp.ends_with('Z') && stamp.contains('T') && stamp.contains('.') && text == "line 5", "{stamped}");
+    let timestamped_line = logs(&["--timestamps", "--tail=1"]);
+    let (timestamp, text) = timestamped_line.split_once(' ').unwrap();
+    assert!(
+        timestamp.ends_with('Z') && timestamp.contains('T') && timestamp.contains('.') && text == "line 5",
+        "{timestamped_line}"
+    );
     assert_eq!(logs(&["--prefix", "--tail=1"]), "[pod/p/main] line 5");
     assert_eq!(ns.run(&["logs", "-l", "app=p", "--tail=1"]), "line 5");
 
-    let follow = ns.background(&["logs", "-f", "p", "--tail=1"]);
-    eventually("the existing lines arrive", || ensure(follow.output_so_far() == "line 5\n", || follow.output_so_far()));
+    let log_follower = ns.background(&["logs", "-f", "p", "--tail=1"]);
+    eventually("the existing lines arrive", || {
+        ensure(log_follower.output_so_far() == "line 5\n", || log_follower.output_so_far())
+    });
     ns.run(&["exec", "p", "--", "touch", "/tmp/go"]);
     eventually("the new lines arrive", || {
-        ensure(follow.output_so_far() == "line 5\nlast\n", || follow.output_so_far())
+        ensure(log_follower.output_so_far() == "line 5\nlast\n", || log_follower.output_so_far())
     });
-    drop(follow);
+    drop(log_follower);
     eventually("the container is started again", || {
         let restarts = ns.jsonpath(&["pod", "p"], "{.status.containerStatuses[0].restartCount}")?;
         ensure(restarts != "0", || restarts.clone())
@@ -56,8 +61,11 @@ fn exec_forwards_input_output_and_exit_code() {
     ns.wait_until_ready("p");
     assert_eq!(ns.run(&["exec", "p", "--", "hostname"]), "p");
     assert_eq!(ns.kubectl_with(&["exec", "-i", "p", "--", "cat"], "through stdin").unwrap(), "through stdin");
-    let big: String = (0..200_000).map(|i| format!("{i}\n")).collect();
-    assert!(ns.kubectl_with(&["exec", "-i", "p", "--", "cat"], &big).unwrap() == big, "a megabyte is echoed intact");
+    let large_input: String = (0..200_000).map(|i| format!("{i}\n")).collect();
+    assert!(
+        ns.kubectl_with(&["exec", "-i", "p", "--", "cat"], &large_input).unwrap() == large_input,
+        "a megabyte is echoed intact"
+    );
     let output = ns.client().output(&["exec", "p", "--", "sh", "-c", "echo out; echo err >&2; exit 7"], None).unwrap();
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     assert_eq!((text(&output.stdout).as_str(), output.status.code()), ("out\n", Some(7)));
@@ -97,8 +105,8 @@ fn exec_with_a_terminal_passes_on_the_window_size_and_the_exit_code() {
     let checks = "stty size; echo $((6*7))-$((6*9)); tty; exit 5";
     // The window size is sent on its own stream, so it may be applied after the input has arrived.
     let wait_for_size = "for i in $(seq 300); do stty size 2>/dev/null | grep -q ^45 && break; sleep 0.1; done";
-    let typed = format!("{wait_for_size}; {checks}\n");
-    let (output, code) = ns.client().on_terminal((123, 45), &["exec", "-it", "p", "--", "sh"], &typed).unwrap();
+    let input = format!("{wait_for_size}; {checks}\n");
+    let (output, code) = ns.client().on_terminal((123, 45), &["exec", "-it", "p", "--", "sh"], &input).unwrap();
     assert_eq!(code, 5, "{output}");
     assert!(output.contains("42-54") && output.contains("45 123") && output.contains("/dev/pts/"), "{output}");
 }
@@ -110,9 +118,9 @@ fn attach_connects_to_the_main_process() {
     ns.apply(&manifest.replace("    image:", "    stdin: true\n    image:"));
     ns.wait_until_ready("p");
     let client = ns.client();
-    let attached = client.background_with_input(&["attach", "-i", "p"], "hello\n");
+    let attach_process = client.background_with_input(&["attach", "-i", "p"], "hello\n");
     eventually("the process answers", || {
-        ensure(attached.output_so_far().contains("heard hello"), || attached.output_so_far())
+        ensure(attach_process.output_so_far().contains("heard hello"), || attach_process.output_so_far())
     });
 }
 
@@ -141,11 +149,11 @@ fn port_forward_works_for_pods_services_and_deployments() {
     ns.wait_for_rollout("web");
     ns.run(&["expose", "deployment", "web", "--port=80", "--target-port=http"]);
     let pod = ns.jsonpath(&["pods", "-l", "app=web"], "{.items[0].metadata.name}").unwrap();
-    for (target, remote) in
+    for (target, remote_port) in
         [(format!("pod/{pod}"), "8080"), ("service/web".into(), "80"), ("deployment/web".into(), "http")]
     {
         let port = free_port();
-        let forward = ns.background(&["port-forward", &target, &format!("{port}:{remote}")]);
+        let forward = ns.background(&["port-forward", &target, &format!("{port}:{remote_port}")]);
         for _ in 0..3 {
             let page = eventually("the forwarded port answers", || http_get_ok("127.0.0.1", port));
             assert!(page.contains(&pod), "{target}: {page}");

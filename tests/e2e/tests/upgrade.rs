@@ -16,9 +16,10 @@ fn send_requests(ns: &Namespace, stop: &AtomicBool) -> (usize, Vec<String>) {
     let (mut requests, mut errors) = (0, Vec::new());
     while requests == 0 || !stop.load(Ordering::Relaxed) {
         let patch = format!(r#"{{"data": {{"count": "{requests}"}}}}"#);
-        let read = ns.kubectl(&["get", "configmap", "counter"]);
-        let written = ns.kubectl(&["patch", "configmap", "counter", "--type=merge", "--patch", &patch]);
-        errors.extend([read, written].into_iter().filter_map(Result::err).map(|error| format!("{error:#}")));
+        let read_result = ns.kubectl(&["get", "configmap", "counter"]);
+        let write_result = ns.kubectl(&["patch", "configmap", "counter", "--type=merge", "--patch", &patch]);
+        errors
+            .extend([read_result, write_result].into_iter().filter_map(Result::err).map(|error| format!("{error:#}")));
         requests += 2;
     }
     (requests, errors)
@@ -36,10 +37,10 @@ fn all_hosts_get_the_new_program_and_containers_keep_running() {
     ns.apply(&shell_pod("busy", "sleep 3600"));
     ns.wait_until_ready("busy");
     let container_id = || ns.jsonpath(&["pod", "busy"], "{.status.containerStatuses[0].containerID}").expect("the pod");
-    let before = container_id();
+    let original_container_id = container_id();
 
-    let planned = run_kybern(&["upgrade", "--to", &new_program, "--dry-run"]).expect("a plan");
-    assert_eq!(planned.lines().filter(|line| line.ends_with(" upgrade")).count(), 5, "{planned}");
+    let plan = run_kybern(&["upgrade", "--to", &new_program, "--dry-run"]).expect("a plan");
+    assert_eq!(plan.lines().filter(|line| line.ends_with(" upgrade")).count(), 5, "{plan}");
     ns.run(&["create", "configmap", "counter"]);
     let (stop, start) = (AtomicBool::new(false), Instant::now());
     let (output, (requests, errors)) = std::thread::scope(|threads| {
@@ -57,7 +58,7 @@ fn all_hosts_get_the_new_program_and_containers_keep_running() {
     assert_eq!(hosts[3..], ["node node-1", "node node-2"]);
 
     assert!(errors.is_empty(), "requests failed during the upgrade: {errors:#?}");
-    assert_eq!(container_id(), before, "the container was restarted");
+    assert_eq!(container_id(), original_container_id, "the container was restarted");
     eventually("the node answers requests", || {
         ns.kubectl(&["exec", "busy", "--", "echo", "here"]).and_then(|text| ensure(text == "here\n", || text.clone()))
     });

@@ -352,11 +352,11 @@ fn secret_that_is_immutable() {
 #[test]
 fn config_map_with_text_and_binary_data() {
     let ns = namespace();
-    let map = json!({
+    let config_map = json!({
         "apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "keys"},
         "data": {"text": "value-1"}, "binaryData": {"bytes": "3sr+utD+/w=="},
     });
-    create(&ns, &map);
+    create(&ns, &config_map);
     let bytes = r"\336\312\376\272\320\376\377";
     let command = format!("cat /volumes/0/text; printf '{bytes}' | cmp - /volumes/0/bytes && echo ' same'");
     assert_eq!(run_to_completion(&ns, &pod(&command, &[ConfigMap.volume("keys", &json!({}))])), "value-1 same");
@@ -365,9 +365,9 @@ fn config_map_with_text_and_binary_data() {
 /// "Secrets Volume, volume mode default, secret with same name in different namespace"
 #[test]
 fn secret_with_the_same_name_in_another_namespace() {
-    let (ns, other) = (namespace(), namespace());
+    let (ns, other_ns) = (namespace(), namespace());
     Secret.create(&ns, "keys", "own");
-    Secret.create(&other, "keys", "other");
+    Secret.create(&other_ns, "keys", "other");
     assert_eq!(run_to_completion(&ns, &pod("cat /volumes/0/data-1", &[Secret.volume("keys", &json!({}))])), "own");
 }
 
