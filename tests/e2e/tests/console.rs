@@ -57,8 +57,8 @@ fn the_console_works_in_a_browser() {
     let _cleanup = Cleanup(format!("clusterrolebinding/{binding}"));
     run(&["apply", "-f", "-"], Some(CRD)).unwrap();
     eventually("the custom resource is served", || ns.kubectl_with(&["apply", "-f", "-"], CUSTOM_OBJECT));
-    let crash = shell_pod("crash", "echo there is no configuration; exit 1");
-    ns.apply(&crash.replace("restartPolicy: Never", "restartPolicy: Always"));
+    let crashing_pod = shell_pod("crash", "echo there is no configuration; exit 1");
+    ns.apply(&crashing_pod.replace("restartPolicy: Never", "restartPolicy: Always"));
     ns.apply(&web_deployment("web", 1));
     ns.wait_for_rollout("web");
     let server = run(&["config", "view", "--minify", "-o", "jsonpath={.clusters[0].cluster.server}"], None).unwrap();

@@ -155,8 +155,8 @@ fn objects_move_into_etcd_and_back() {
     let (data_dir, Certificate { ca, cert, key }) = (dir.path("imported"), &etcd.certificate);
     let credentials = ["--cacert", ca, "--cert", cert, "--key", key];
     let import_args = ["import", "--from-etcd", &etcd.url, "--data-dir", &data_dir];
-    let imported = run(&kybern, &[&import_args[..], &credentials].concat());
-    assert!(imported.contains("--service-cidr"), "{imported}");
+    let import_output = run(&kybern, &[&import_args[..], &credentials].concat());
+    assert!(import_output.contains("--service-cidr"), "{import_output}");
 
     let server = LocalServer::start(&dir, "imported", &[]);
     server.wait_until_ready();

@@ -101,8 +101,8 @@ fn nothing_acknowledged_is_lost_while_leaders_are_killed() {
     let acked = Arc::new(Mutex::new(Vec::new()));
     let acked_count = Arc::new(AtomicU64::new(0));
     let watcher = {
-        let (namespace, end) = (ns.name().to_owned(), stop_watch.clone());
-        std::thread::spawn(move || watch_objects(&namespace, start_revision, &end))
+        let (namespace, stop_watch) = (ns.name().to_owned(), stop_watch.clone());
+        std::thread::spawn(move || watch_objects(&namespace, start_revision, &stop_watch))
     };
     let writers: Vec<_> = (0..WRITERS)
         .map(|writer| {

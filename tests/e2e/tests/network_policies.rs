@@ -46,27 +46,27 @@ fn first_and_last_node(ns: &Namespace) -> (String, String) {
 #[derive(Clone)]
 struct Target {
     pod_ip: String,
-    service: String,
+    service_ip: String,
 }
 
 impl Target {
     fn from_pod(ns: &Namespace, name: &str) -> Self {
         ns.wait_until_ready(name);
         let pod_ip = ns.jsonpath(&["pod", name], "{.status.podIP}").unwrap();
-        Self { pod_ip, service: ns.jsonpath(&["service", name], "{.spec.clusterIP}").unwrap() }
+        Self { pod_ip, service_ip: ns.jsonpath(&["service", name], "{.spec.clusterIP}").unwrap() }
     }
 
     /// Returns a probe that tries all of this target's ports. For each reachable port, it prints `label` followed by
     /// the port's name (`svc` for the Service).
     fn probe(&self, label: &str) -> Probe {
-        let Self { pod_ip, service } = self;
+        let Self { pod_ip, service_ip } = self;
         let get = |port: &str, to: &str| {
             format!("(timeout 2 wget -q -O /dev/null http://{to}/ >/dev/null 2>&1 && echo {label}{port}) & ")
         };
         let dns_output = format!("/tmp/dns-{pod_ip}");
         let dns = format!("timeout 2 nslookup -type=a x.test {pod_ip} >{dns_output} 2>&1 & ");
         let begin =
-            get("http", &format!("{pod_ip}:8080")) + &get("alt", &format!("{pod_ip}:9090")) + &get("svc", service);
+            get("http", &format!("{pod_ip}:8080")) + &get("alt", &format!("{pod_ip}:9090")) + &get("svc", service_ip);
         // Nothing listens on the UDP port, so a query that gets through is refused by the pod's kernel.
         Probe { begin: begin + &dns, end: format!("grep -q refused {dns_output} && echo {label}dns; ") }
     }
