@@ -206,9 +206,10 @@ fn public_key_hash(certificate: &str) -> String {
 fn deploy_pages(ns: &Namespace, name: &str, other_host: &str) {
     let script = |from: &str| format!("<script src={from} onerror=document.body.dataset.lost=this.src></script>");
     let page = ["/own.js", "/shop/own.js", &format!("https://{other_host}/own.js")].map(script).concat();
-    let loaded_marker = format!("document.body.dataset.{name}=1");
+    // The content of each script, which records in the DOM that it has run.
+    let mark = format!("document.body.dataset.{name}=1");
     let write_and_serve = format!(
-        "mkdir -p /tmp/www/shop; cd /tmp/www; echo '<body>{page}' >page.html; echo '{loaded_marker}' | tee own.js >shop/own.js; exec web"
+        "mkdir -p /tmp/www/shop; cd /tmp/www; echo '<body>{page}' >page.html; echo '{mark}' | tee own.js >shop/own.js; exec web"
     );
     let command = format!(
         "image: kybern.local/web:1\n        command: {}",

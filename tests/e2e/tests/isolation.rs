@@ -82,9 +82,9 @@ fn a_container_over_its_memory_limit_is_oom_killed() {
     // an OOM kill in the first few milliseconds.
     ns.apply(&(shell_pod("p", "sleep 2; exec dd if=/dev/zero of=/dev/null bs=200M count=1") + limit));
     eventually("the container is OOM-killed", || {
-        let state = "{.status.phase} {.status.containerStatuses[0].state.terminated.reason} \
+        let state_path = "{.status.phase} {.status.containerStatuses[0].state.terminated.reason} \
                    {.status.containerStatuses[0].state.terminated.exitCode}";
-        let state = ns.jsonpath(&["pod", "p"], state)?;
+        let state = ns.jsonpath(&["pod", "p"], state_path)?;
         ensure(state == "Failed OOMKilled 137", || state.clone())
     });
 }
@@ -122,8 +122,8 @@ fn a_pod_uses_the_handler_of_its_runtime_class() {
     assert_eq!(logs_after_success(&ns, "p"), "ran");
     assert_eq!(ns.jsonpath(&["pod", "p"], "{.spec.overhead.cpu}").unwrap(), "10m");
     eventually("an event for the other pod names the missing handler", || {
-        let events = ["get", "events", "--field-selector", "involvedObject.name=lost,reason=FailedCreatePodSandBox"];
-        let events = ns.kubectl(&events)?;
+        let args = ["get", "events", "--field-selector", "involvedObject.name=lost,reason=FailedCreatePodSandBox"];
+        let events = ns.kubectl(&args)?;
         ensure(events.contains("nowhere"), || events.clone())
     });
 }

@@ -81,8 +81,8 @@ struct Probe {
 }
 
 impl Probe {
-    fn merge(self, foreign_ns: Self) -> Self {
-        Self { begin: self.begin + &foreign_ns.begin, end: self.end + &foreign_ns.end }
+    fn merge(self, other: Self) -> Self {
+        Self { begin: self.begin + &other.begin, end: self.end + &other.end }
     }
     /// Returns a script that gives up on unresponsive ports after half a second.
     fn script(&self) -> String {
@@ -281,9 +281,9 @@ fn egress_policies() {
 #[test]
 fn policies_apply_from_a_new_pods_first_connection() {
     let ns = Namespace::new("netpol-first");
-    let deny_all_policy = json!({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"name": "p"},
+    let deny_all = json!({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"name": "p"},
         "spec": {"podSelector": {"matchLabels": {"app": "isolated"}}, "policyTypes": ["Egress", "Ingress"]}});
-    ns.apply(&deny_all_policy.to_string());
+    ns.apply(&deny_all.to_string());
     let (node, _) = first_and_last_node(&ns);
     ns.apply(&server_manifest("subject", &node));
     ns.apply(&server_manifest("isolated", &node));

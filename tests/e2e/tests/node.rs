@@ -62,6 +62,7 @@ fn a_running_pod_is_debugged_with_an_ephemeral_container() {
     });
     let logs = ns.run(&["logs", "p", "-c", "look"]);
     assert!(logs.contains("in /bin/sh -c trap exit"), "the debug container sees the target's processes: {logs}");
+    // The same arguments, but with another container name and command.
     let second_debug_args =
         [&debug_args[..2], &["-c", "again"], &debug_args[4..], &["/bin/sh", "-c", "exit 3"]].concat();
     ns.run(&second_debug_args);
@@ -119,6 +120,7 @@ fn failing_probes_restart_a_container_or_keep_it_unready() {
     let ns = Namespace::new("probes");
     let failing_probe = "livenessProbe: { exec: { command: [\"false\"] }, periodSeconds: 1, failureThreshold: 1, \
                    terminationGracePeriodSeconds: 1 }";
+    // Remove the default grace period of `pod`, so that the field appears only once in the pod's spec.
     ns.apply(&pod("live", "terminationGracePeriodSeconds: 60", failing_probe).replacen(
         "  terminationGracePeriodSeconds: 1\n",
         "",

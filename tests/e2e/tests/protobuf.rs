@@ -6,10 +6,13 @@ use std::io::Read;
 use std::process::{Command, Stdio};
 
 const MEDIA_TYPE: &str = "application/vnd.kubernetes.protobuf";
+/// A field's tag has the wire type in its lowest three bits, and the field number in the other bits.
+const WIRE_TYPE_VARINT: u8 = 0;
+const WIRE_TYPE_LENGTH_DELIMITED: u8 = 2;
 
 /// Encodes a length-delimited field: a string, bytes or a message.
 fn field(number: u8, content: &[u8]) -> Vec<u8> {
-    let mut out = vec![number << 3 | 2];
+    let mut out = vec![number << 3 | WIRE_TYPE_LENGTH_DELIMITED];
     let mut length = content.len();
     while length >= 0x80 {
         out.push((length & 0x7f) as u8 | 0x80);
@@ -50,9 +53,9 @@ fn fields(mut bytes: &[u8], number: u64) -> Vec<&[u8]> {
     let mut contents = Vec::new();
     while !bytes.is_empty() {
         let tag = read_varint(&mut bytes).expect("a tag");
-        match tag & 7 {
-            0 => drop(read_varint(&mut bytes).expect("a number")),
-            2 => {
+        match (tag & 7) as u8 {
+            WIRE_TYPE_VARINT => drop(read_varint(&mut bytes).expect("a number")),
+            WIRE_TYPE_LENGTH_DELIMITED => {
                 let length = usize::try_from(read_varint(&mut bytes).expect("a length")).expect("a length");
                 let (content, rest) = bytes.split_at(length);
                 bytes = rest;

@@ -140,9 +140,9 @@ fn all_certificates_and_cas_are_rotated_under_load() {
     });
     let rejection = format!("{:#}", old_client.run(&["get", "ns"], None).expect_err("a kubeconfig with the old CAs"));
     assert!(rejection.contains("certificate"), "{rejection}");
-    let rejection =
+    let insecure_output =
         output(&["--kubeconfig", &old_config, "--insecure-skip-tls-verify", "get", "ns"], None).expect("kubectl");
-    assert!(!rejection.status.success(), "certificates from the old client CA are rejected");
+    assert!(!insecure_output.status.success(), "certificates from the old client CA are rejected");
 
     ns.run(&["create", "secret", "generic", "kept", "--from-literal=word=xyzzy"]);
     under_load(&ns, "secrets-encrypt rotate-keys", || {

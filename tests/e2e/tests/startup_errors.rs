@@ -122,6 +122,7 @@ fn a_server_reports_why_it_cannot_start() {
 fn an_agent_reports_why_it_cannot_start() {
     let Some(program) = program_path() else { return };
     let (dir, valid_token) = (TempDir::new("agent-refusals"), create_token(&program, "agent"));
+    // `wrapper` is the command that runs the agent.
     let agent_error = |wrapper: &[&str], server: &str, token: &str, data_dir: &str| {
         let mut command_line: Vec<&str> = wrapper.to_vec();
         command_line.push(program.to_str().expect("UTF-8"));
@@ -130,10 +131,11 @@ fn an_agent_reports_why_it_cannot_start() {
         command_line.extend(["--server", server, "--token", token, "--data-dir", &data_dir, "--run-dir", &run_dir]);
         error_line(&Command::new(command_line[0]).args(&command_line[1..]).output().expect("kybern"))
     };
+    let as_root = ["env"]; // The test runs as root, and `env` changes nothing.
     let as_nobody = ["setpriv", "--reuid=65534", "--clear-groups"];
     let error = agent_error(&as_nobody, &server_url(), &valid_token, "nobody");
     assert!(error.contains("needs root"), "{error}");
-    let error = agent_error(&["env"], &server_url(), "K10nonsense", "a");
+    let error = agent_error(&as_root, &server_url(), "K10nonsense", "a");
     assert!(error.contains("--token can't be used"), "{error}");
 
     // Try a token from another cluster, then a data directory that belongs to another cluster.
@@ -142,13 +144,13 @@ fn an_agent_reports_why_it_cannot_start() {
     let args = ["token", "create", "--kubeconfig", &other.kubeconfig(), "--data-dir", &other.dir.path("data")];
     let other_token = Command::new(&program).args(args).output().expect("kybern");
     let other_token = String::from_utf8_lossy(&other_token.stdout).trim().to_owned();
-    let error = agent_error(&["env"], &server_url(), &other_token, "a");
+    let error = agent_error(&as_root, &server_url(), &other_token, "a");
     assert!(error.contains("is not a server of the cluster that created this token"), "{error}");
     drop(other_process);
     let pem = std::fs::read(format!("{}/server/tls/server-ca.crt", other.dir.path("data"))).expect("the other CA");
     std::fs::create_dir_all(dir.path("b/agent")).expect("a directory");
     std::fs::write(dir.path("b/agent/server-ca.crt"), pem).expect("written");
-    let error = agent_error(&["env"], &server_url(), &valid_token, "b");
+    let error = agent_error(&as_root, &server_url(), &valid_token, "b");
     assert!(error.contains("belongs to a different cluster") && error.contains("--data-dir"), "{error}");
 
     // Simulate a machine without containerd. The agent runs in separate network and mount namespaces, so that it

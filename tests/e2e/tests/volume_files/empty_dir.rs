@@ -5,6 +5,9 @@ use super::{namespace, pod, run_to_completion};
 use serde_json::{Value, json};
 use std::slice::from_ref;
 
+const ROOT_UID: u32 = 0;
+const NON_ROOT_UID: u32 = 1001;
+
 fn on_disk() -> Value {
     json!({"emptyDir": {}})
 }
@@ -55,71 +58,71 @@ fn directory_shared_by_two_containers() {
 /// "EmptyDir, medium default, volume mode 0644", as a non-root user
 #[test]
 fn file_on_disk_with_mode_644_as_non_root() {
-    check_mode(&on_disk(), 1001, "644");
+    check_mode(&on_disk(), NON_ROOT_UID, "644");
 }
 
 /// "EmptyDir, medium memory, volume mode 0644, non-root user"
 #[test]
 fn file_in_memory_with_mode_644_as_non_root() {
-    check_mode(&in_memory(), 1001, "644");
+    check_mode(&in_memory(), NON_ROOT_UID, "644");
 }
 
 /// "EmptyDir, medium default, volume mode 0666", as a non-root user
 #[test]
 fn file_on_disk_with_mode_666_as_non_root() {
-    check_mode(&on_disk(), 1001, "666");
+    check_mode(&on_disk(), NON_ROOT_UID, "666");
 }
 
 /// "EmptyDir, medium memory, volume mode 0666,, non-root user"
 #[test]
 fn file_in_memory_with_mode_666_as_non_root() {
-    check_mode(&in_memory(), 1001, "666");
+    check_mode(&in_memory(), NON_ROOT_UID, "666");
 }
 
 /// "EmptyDir, medium default, volume mode 0777", as a non-root user
 #[test]
 fn file_on_disk_with_mode_777_as_non_root() {
-    check_mode(&on_disk(), 1001, "777");
+    check_mode(&on_disk(), NON_ROOT_UID, "777");
 }
 
 /// "EmptyDir, medium memory, volume mode 0777, non-root user"
 #[test]
 fn file_in_memory_with_mode_777_as_non_root() {
-    check_mode(&in_memory(), 1001, "777");
+    check_mode(&in_memory(), NON_ROOT_UID, "777");
 }
 
 /// "EmptyDir, medium default, volume mode 0644", as root
 #[test]
 fn file_on_disk_with_mode_644_as_root() {
-    check_mode(&on_disk(), 0, "644");
+    check_mode(&on_disk(), ROOT_UID, "644");
 }
 
 /// "EmptyDir, medium memory, volume mode 0644"
 #[test]
 fn file_in_memory_with_mode_644_as_root() {
-    check_mode(&in_memory(), 0, "644");
+    check_mode(&in_memory(), ROOT_UID, "644");
 }
 
 /// "EmptyDir, medium default, volume mode 0666", as root
 #[test]
 fn file_on_disk_with_mode_666_as_root() {
-    check_mode(&on_disk(), 0, "666");
+    check_mode(&on_disk(), ROOT_UID, "666");
 }
 
 /// "EmptyDir, medium memory, volume mode 0666"
 #[test]
 fn file_in_memory_with_mode_666_as_root() {
-    check_mode(&in_memory(), 0, "666");
+    check_mode(&in_memory(), ROOT_UID, "666");
 }
 
 /// "EmptyDir, medium default, volume mode 0777", as root
 #[test]
 fn file_on_disk_with_mode_777_as_root() {
-    check_mode(&on_disk(), 0, "777");
+    check_mode(&on_disk(), ROOT_UID, "777");
 }
 
 /// "EmptyDir, medium memory, volume mode 0777"
 #[test]
 fn file_in_memory_with_mode_777_as_root() {
-    check_mode(&in_memory(), 0, "777");
+    check_mode(&in_memory(), ROOT_UID, "777");
 }
