@@ -83,8 +83,9 @@ fn linked_packages() -> Result<String> {
 }
 
 fn is_allowed_licence(expression: &str) -> bool {
-    let flat = expression.replace('/', " OR ").replace(['(', ')'], " ");
-    flat.split(" AND ")
+    let normalised = expression.replace('/', " OR ").replace(['(', ')'], " ");
+    normalised
+        .split(" AND ")
         .all(|part| part.split(" OR ").any(|l| LICENCES.contains(&l.trim().trim_end_matches(" WITH LLVM-exception"))))
 }
 

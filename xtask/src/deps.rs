@@ -101,13 +101,13 @@ pub fn members() -> Result<Vec<String>> {
 /// Fails with a list of all dependencies that the table does not allow.
 pub fn check() -> Result<()> {
     let metadata = metadata()?;
-    let members: Vec<&Value> = packages(&metadata).filter(|p| p["source"].is_null()).collect();
+    let members: Vec<&Value> = packages(&metadata).filter(|package| package["source"].is_null()).collect();
     let table: BTreeMap<&str, &[&str]> = ALLOWED_DEPENDENCIES.iter().copied().collect();
     let violations: Vec<String> = members
         .iter()
-        .filter_map(|p| Some((short_name(p["name"].as_str()?)?, p)))
-        .flat_map(|(name, p)| {
-            workspace_dependencies(p)
+        .filter_map(|package| Some((short_name(package["name"].as_str()?)?, package)))
+        .flat_map(|(name, package)| {
+            workspace_dependencies(package)
                 .filter(|(to, is_dev_dependency)| !is_allowed(&table, name, to, *is_dev_dependency))
                 .map(move |(to, _)| format!("{name} -> {to}"))
                 .collect::<Vec<_>>()
@@ -124,9 +124,13 @@ fn is_allowed(table: &BTreeMap<&str, &[&str]>, from: &str, to: &str, is_dev_depe
 }
 
 fn workspace_dependencies(package: &Value) -> impl Iterator<Item = (&str, bool)> {
-    package["dependencies"].as_array().into_iter().flatten().filter_map(|d| {
-        let is_dev_dependency = d["kind"].as_str() == Some("dev");
-        d["source"].is_null().then(|| short_name(d["name"].as_str()?)).flatten().map(|n| (n, is_dev_dependency))
+    package["dependencies"].as_array().into_iter().flatten().filter_map(|dependency| {
+        let is_dev_dependency = dependency["kind"].as_str() == Some("dev");
+        dependency["source"]
+            .is_null()
+            .then(|| short_name(dependency["name"].as_str()?))
+            .flatten()
+            .map(|name| (name, is_dev_dependency))
     })
 }
 

@@ -28,8 +28,9 @@ pub fn check() -> Result<()> {
         check_links(page, &read(page)?, &mut problems);
     }
     let readme = read(README)?;
-    let unlisted = pages.iter().filter(|page| page.starts_with("docs/") && !readme.contains(&format!("({page})")));
-    problems.extend(unlisted.map(|page| format!("{README}: has no link to {page}")));
+    let unlinked_pages =
+        pages.iter().filter(|page| page.starts_with("docs/") && !readme.contains(&format!("({page})")));
+    problems.extend(unlinked_pages.map(|page| format!("{README}: has no link to {page}")));
     let reference = read(CONFIG_REFERENCE)?;
     problems.extend(
         missing_names(&read(RELEASED_NAMES)?, &reference).map(|name| format!("{CONFIG_REFERENCE}: lacks {name}")),
@@ -64,9 +65,9 @@ fn anchors(text: &str) -> BTreeSet<String> {
     for heading in prose(text).filter(|line| line.starts_with('#')) {
         let title = heading.trim_start_matches('#').trim().to_lowercase().replace(' ', "-");
         let anchor: String = title.chars().filter(|c| c.is_alphanumeric() || ['-', '_'].contains(c)).collect();
-        let numbered = (1..).map(|n| format!("{anchor}-{n}"));
-        let unique = std::iter::once(anchor.clone()).chain(numbered).find(|a| !anchors.contains(a));
-        anchors.extend(unique);
+        let numbered_anchors = (1..).map(|n| format!("{anchor}-{n}"));
+        let unique_anchor = std::iter::once(anchor.clone()).chain(numbered_anchors).find(|a| !anchors.contains(a));
+        anchors.extend(unique_anchor);
     }
     anchors
 }

@@ -64,14 +64,14 @@ pub(crate) fn generate(sources: &Path, schema: &Path, out: &Path) -> Result<()> 
 
 fn parse_schema(text: &str) -> Schema<'_> {
     let mut schema = Schema::new();
-    let mut current = "";
+    let mut definition = "";
     for line in text.lines() {
         if let Some(header) = line.strip_prefix('=') {
-            current = header.split(' ').next().unwrap_or_default();
-            schema.entry(current).or_default();
+            definition = header.split(' ').next().unwrap_or_default();
+            schema.entry(definition).or_default();
         } else if let Some((name, rest)) = line.strip_prefix(' ').and_then(|l| l.split_once(' ')) {
             let field_type = rest.split(' ').next().unwrap_or_default();
-            schema.entry(current).or_default().insert(name, field_type);
+            schema.entry(definition).or_default().insert(name, field_type);
         }
     }
     schema
@@ -93,23 +93,23 @@ impl GoTypes {
     }
 
     fn read_file(&mut self, text: &str, package: &str) -> Result<()> {
-        let mut current: Option<(String, Vec<TaggedField>)> = None;
-        let mut nullable = false;
+        let mut current_struct: Option<(String, Vec<TaggedField>)> = None;
+        let mut is_nullable = false;
         for line in text.lines() {
             if let Some(declaration) = line.strip_prefix("type ") {
                 let mut words = declaration.split_whitespace();
                 let name = format!("{package}.{}", words.next().unwrap_or_default());
                 let underlying_type = words.next().unwrap_or_default();
-                if std::mem::take(&mut nullable) && underlying_type.starts_with("[]") {
+                if std::mem::take(&mut is_nullable) && underlying_type.starts_with("[]") {
                     self.wrappers.insert(name);
                 } else if underlying_type == "struct" {
-                    current = Some((name, Vec::new()));
+                    current_struct = Some((name, Vec::new()));
                 }
             } else if line == "}" {
-                self.structs.extend(current.take().filter(|(_, fields)| !fields.is_empty()));
+                self.structs.extend(current_struct.take().filter(|(_, fields)| !fields.is_empty()));
             } else if line.contains("+protobuf.nullable=true") {
-                nullable = true;
-            } else if let Some((_, fields)) = &mut current {
+                is_nullable = true;
+            } else if let Some((_, fields)) = &mut current_struct {
                 fields.extend(parse_field(line).with_context(|| format!("{package}: {line}"))?);
             }
         }
@@ -142,10 +142,10 @@ fn parse_field(line: &str) -> Result<Option<TaggedField>> {
 /// Returns the field lines of each protobuf message, by name. There is a message for each definition, and for each
 /// struct that is inlined in one.
 fn messages(schema: &Schema<'_>, go_types: &GoTypes) -> Result<BTreeMap<String, String>> {
-    let mut encoded = BTreeMap::new();
+    let mut messages = BTreeMap::new();
     let mut todo: Vec<(String, &str)> = schema.keys().map(|name| ((*name).to_owned(), *name)).collect();
     while let Some((name, definition)) = todo.pop() {
-        if encoded.contains_key(&name) {
+        if messages.contains_key(&name) {
             continue;
         }
         if let Some(fields) = go_types.structs.get(&name) {
@@ -153,18 +153,18 @@ fn messages(schema: &Schema<'_>, go_types: &GoTypes) -> Result<BTreeMap<String, 
             let mut lines = BTreeMap::new();
             for field in fields {
                 if field.inline {
-                    let inner = format!("{package}.{}", field.go_type);
-                    lines.insert(field.number, format!(">{inner}"));
-                    todo.push((inner, definition));
+                    let inlined_type = format!("{package}.{}", field.go_type);
+                    lines.insert(field.number, format!(">{inlined_type}"));
+                    todo.push((inlined_type, definition));
                 } else if let Some(line) = field_line(field, package, &schema[definition], go_types)? {
                     lines.insert(field.number, line);
                 }
             }
             let text: Vec<String> = lines.iter().map(|(number, line)| format!(" {number} {line}")).collect();
-            encoded.insert(name, text.join("\n"));
+            messages.insert(name, text.join("\n"));
         }
     }
-    Ok(encoded)
+    Ok(messages)
 }
 
 /// Returns the part of a field's line that follows its number, or `None` if the definition does not have the field.
@@ -177,7 +177,7 @@ fn field_line(
     let Some(name) = &field.json else {
         return free_form_field(&field.go_type, package).map(Some);
     };
-    let Some(ty) = definition.get(name.as_str()) else {
+    let Some(type_code) = definition.get(name.as_str()) else {
         return Ok(None);
     };
     let mut line = name.clone();
@@ -187,11 +187,11 @@ fn field_line(
     } else if !field.go_type.starts_with('*') {
         // `omitempty` never omits a struct. These type codes from the schema table are structs in Go: another
         // definition, a quantity, an int-or-string, a time and a micro time.
-        let is_struct = ty.starts_with(['@', 'q', 'x', 't', 'u']);
+        let is_struct = type_code.starts_with(['@', 'q', 'x', 't', 'u']);
         let is_always_in_json = if is_struct { !field.omit_zero } else { !field.omit_empty };
         if is_always_in_json {
             line.push_str(" a");
-        } else if field.omit_empty && matches!(*ty, "s" | "i" | "l" | "n" | "b" | "y") {
+        } else if field.omit_empty && matches!(*type_code, "s" | "i" | "l" | "n" | "b" | "y") {
             line.push_str(" z");
         }
     }

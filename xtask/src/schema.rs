@@ -100,14 +100,16 @@ fn write_definition(text: &mut String, name: &str, schema: &Value) -> Result<()>
     text.push('\n');
     let required: BTreeSet<&str> =
         schema["required"].as_array().into_iter().flatten().filter_map(Value::as_str).collect();
-    let sorted: BTreeMap<_, _> = fields.iter().collect();
-    for (field, schema) in sorted {
+    let sorted_fields: BTreeMap<_, _> = fields.iter().collect();
+    for (field, schema) in sorted_fields {
         write!(text, " {field} {}", type_of(schema))?;
         if required.contains(field.as_str()) {
             text.push_str(" !");
         }
         write_merge_rules(text, schema)?;
-        if let Some((.., default)) = KEY_DEFAULTS.iter().find(|(d, f, _)| *d == name && f == field) {
+        if let Some((.., default)) =
+            KEY_DEFAULTS.iter().find(|(definition, key_field, _)| *definition == name && key_field == field)
+        {
             write!(text, " d:{default}")?;
         }
         text.push('\n');

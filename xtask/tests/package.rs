@@ -26,14 +26,14 @@ fn dpkg_and_tar_read_the_packages() {
     let (binary, out, base) = (dir.join("program"), dir.join("out"), dir.join("base.tar.gz"));
     std::fs::write(&binary, PROGRAM).unwrap();
     std::fs::set_permissions(&binary, std::fs::Permissions::from_mode(0o755)).unwrap();
-    let mut package = Command::new(env!("CARGO_BIN_EXE_xtask"));
-    package.current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/..")).arg("package");
+    let mut command = Command::new(env!("CARGO_BIN_EXE_xtask"));
+    command.current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/..")).arg("package");
     // Use a tiny lower layer for the image: the real one is a Debian file system, which takes a minute to build.
     run("tar", &["-C", dir.to_str().unwrap(), "-czf", base.to_str().unwrap(), "program"]);
-    package.arg("--binary").arg(&binary).arg("--out").arg(&out).arg("--base").arg(&base);
+    command.arg("--binary").arg(&binary).arg("--out").arg(&out).arg("--base").arg(&base);
     // Set the timestamp explicitly, because the source tree might not have a git history.
-    package.env("SOURCE_DATE_EPOCH", "1700000000");
-    assert!(package.status().unwrap().success());
+    command.env("SOURCE_DATE_EPOCH", "1700000000");
+    assert!(command.status().unwrap().success());
 
     let find_package = |prefix: &str, suffix: &str| {
         let names = std::fs::read_dir(&out).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());

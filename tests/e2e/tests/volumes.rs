@@ -80,7 +80,7 @@ impl Drop for SharedDirectory {
 #[test]
 fn mounts_are_visible_to_containers_with_mount_propagation() {
     let ns = Namespace::new("propagation");
-    let shared = SharedDirectory::new(&ns);
+    let shared_directory = SharedDirectory::new(&ns);
     let container = |name: &str, command: &str, propagation: &str, extra_fields: &str| {
         format!(
             "  - name: {name}\n    image: kybern.local/web:1\n    command: [\"/bin/sh\", \"-c\", {}]\n    volumeMounts: \
@@ -98,7 +98,7 @@ fn mounts_are_visible_to_containers_with_mount_propagation() {
     ns.apply(&format!(
         "apiVersion: v1\nkind: Pod\nmetadata: {{ name: p }}\nspec:\n  terminationGracePeriodSeconds: 2\n  volumes: [{{ name: v, \
          hostPath: {{ path: {}, type: DirectoryOrCreate }} }}]\n  containers:\n{}{}{}",
-        shared.0,
+        shared_directory.0,
         container("mounts", mount_script, "Bidirectional", "    securityContext: { privileged: true }\n"),
         container("reader", read_script, "HostToContainer", ""),
         container("isolated", isolated_script, "None", "")
@@ -115,20 +115,20 @@ fn backup_programs_find_volumes_in_the_kubelets_directory() {
     let ns = Namespace::new("hostpods");
     ns.apply(CLAIM);
     let file = format!("/pods/*/volumes/kubernetes.io~$i/*/{}", ns.name());
-    let search =
+    let search_script =
         format!("for i in local-volume empty-dir; do until grep -h . {file} 2>/dev/null; do sleep 0.1; done; done");
     let mount = "    volumeMounts: [{ name: pods, mountPath: /pods, mountPropagation: HostToContainer }]\n";
     let volume = "  volumes: [{ name: pods, hostPath: { path: /var/lib/kubelet/pods } }]\n";
-    ns.apply(&(shell_pod("backup", &format!("{search}; sleep 600")) + mount + volume));
+    ns.apply(&(shell_pod("backup", &format!("{search_script}; sleep 600")) + mount + volume));
     ns.wait_until_ready("backup");
 
     let node = ns.jsonpath(&["pod", "backup"], "{.spec.nodeName}").expect("a node");
-    let write = format!("echo claim > /claim/{0}; echo scratch > /scratch/{0}; sleep 600", ns.name());
+    let write_script = format!("echo claim > /claim/{0}; echo scratch > /scratch/{0}; sleep 600", ns.name());
     let extra_fields = format!(
         "    volumeMounts: [{{ name: claim, mountPath: /claim }}, {{ name: scratch, mountPath: /scratch }}]\n  volumes: \
          [{{ name: claim, persistentVolumeClaim: {{ claimName: data }} }}, {{ name: scratch, emptyDir: {{}} }}]\n  \
          nodeSelector: {{ kubernetes.io/hostname: {node} }}\n"
     );
-    ns.apply(&(shell_pod("writer", &write) + &extra_fields));
+    ns.apply(&(shell_pod("writer", &write_script) + &extra_fields));
     wait_for_logs(&ns, "backup", "main", "claim\nscratch");
 }

@@ -54,12 +54,14 @@ fn a_restart_replaces_every_pod_and_a_pause_delays_changes() {
     ns.apply(&web_deployment("web", 2));
     ns.wait_for_rollout("web");
     let uids = || ns.jsonpath(&["pods", "-l", "app=web"], "{.items[*].metadata.uid}").unwrap();
-    let before = uids();
+    let old_uids = uids();
     assert_eq!(ns.run(&["rollout", "restart", "deployment/web"]), "deployment.apps/web restarted");
     ns.wait_for_rollout("web");
     eventually("only new pods are left", || {
-        let current = uids();
-        ensure(current.split(' ').count() == 2 && current.split(' ').all(|u| !before.contains(u)), || current.clone())
+        let new_uids = uids();
+        ensure(new_uids.split(' ').count() == 2 && new_uids.split(' ').all(|u| !old_uids.contains(u)), || {
+            new_uids.clone()
+        })
     });
     assert_eq!(ns.run(&["rollout", "pause", "deployment/web"]), "deployment.apps/web paused");
     ns.run(&["set", "env", "deployment/web", "COLOUR=blue"]);
@@ -73,8 +75,8 @@ fn a_restart_replaces_every_pod_and_a_pause_delays_changes() {
     ns.wait_for_rollout("web");
     let colours_path = "{.items[*].spec.containers[0].env[?(@.name==\"COLOUR\")].value}";
     eventually("every pod has the change", || {
-        let current = ns.jsonpath(&["pods", "-l", "app=web"], colours_path)?;
-        ensure(current == "blue blue" && uids().split(' ').count() == 2, || current.clone())
+        let new_uids = ns.jsonpath(&["pods", "-l", "app=web"], colours_path)?;
+        ensure(new_uids == "blue blue" && uids().split(' ').count() == 2, || new_uids.clone())
     });
 }
 
@@ -103,9 +105,9 @@ spec:
         ns.name()
     ));
     eventually("the pod fails with its exit code", || {
-        let code =
+        let phase_and_exit_code =
             ns.jsonpath(&["pod", "once"], "{.status.phase}/{.status.containerStatuses[0].state.terminated.exitCode}")?;
-        ensure(code == "Failed/3", || code.clone())
+        ensure(phase_and_exit_code == "Failed/3", || phase_and_exit_code.clone())
     });
     assert_eq!(ns.kubectl(&["logs", "once"]).unwrap().trim(), format!("hello from once in {}", ns.name()));
     assert_eq!(ns.kubectl(&["logs", "once", "-c", "first"]).unwrap().trim(), "init done");

@@ -38,7 +38,7 @@ impl Cluster {
         Self::create_with(servers, nodes, &[])
     }
 
-    /// Like `create`, with additional arguments for `kybern dev create`.
+    /// Like `create_args`, with additional arguments for `kybern dev create`.
     pub(crate) fn create_with(servers: usize, nodes: usize, extra_args: &[&str]) -> Result<Self> {
         let program = PROGRAM.get().cloned().map_or_else(|| program_path("kybern"), Ok)?;
         let kybern = |args: &[&str]| -> Result<String> {
@@ -50,8 +50,8 @@ impl Cluster {
         };
         kybern(&["dev", "delete"])?;
         let (server_count, node_count) = (servers.to_string(), nodes.to_string());
-        let create = ["dev", "create", "--servers", &server_count, "--nodes", &node_count];
-        let output = kybern(&[&create[..], extra_args].concat())?;
+        let create_args = ["dev", "create", "--servers", &server_count, "--nodes", &node_count];
+        let output = kybern(&[&create_args[..], extra_args].concat())?;
         for (text, target) in [("all servers ready", "<= 1.5 s"), ("all nodes ready", "")] {
             let Some(line) = output.lines().find(|l| l.contains(text)) else { continue };
             print_row(&format!("{text} from empty disk"), line.rsplit("after ").next().unwrap_or_default(), target);
@@ -127,15 +127,15 @@ impl Cluster {
             .stdout(Stdio::piped())
             .spawn()
             .context("kybern bench hollow")?;
-        let out = child.stdout.take().context("the output of kybern bench hollow")?;
-        let hollow = HollowNodes(child);
+        let stdout = child.stdout.take().context("the output of kybern bench hollow")?;
+        let hollow_nodes = HollowNodes(child);
         let mut line = String::new();
-        BufReader::new(out).read_line(&mut line)?;
+        BufReader::new(stdout).read_line(&mut line)?;
         if line.is_empty() {
             bail!("kybern bench hollow has ended");
         }
         print!("{line}");
-        Ok(hollow)
+        Ok(hollow_nodes)
     }
 }
 

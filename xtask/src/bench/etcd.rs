@@ -83,18 +83,18 @@ pub(crate) async fn run(duration: Duration) -> Result<MachineSpeed> {
     };
     let _members = start(&program, None)?;
     wait_until_ready(open).await?;
-    let put = measure_rate(duration, "Put", |i| encode_request(i, VALUE_SIZE)).await?;
-    let get = measure_rate(duration, "Range", |i| encode_request(i % 1_000, 0)).await?;
-    let speed = MachineSpeed { writes: put / REFERENCE_RATES.0, reads: get / REFERENCE_RATES.1 };
+    let put_rate = measure_rate(duration, "Put", |i| encode_request(i, VALUE_SIZE)).await?;
+    let get_rate = measure_rate(duration, "Range", |i| encode_request(i % 1_000, 0)).await?;
+    let speed = MachineSpeed { writes: put_rate / REFERENCE_RATES.0, reads: get_rate / REFERENCE_RATES.1 };
     let comparison = |reference: f64, scale: f64| format!("{scale:.2} x the reference machine's {reference:.0}/s");
     print_row(
         "etcd 3.4: puts of 1 KB (64 clients)",
-        format!("{put:.0}/s"),
+        format!("{put_rate:.0}/s"),
         &comparison(REFERENCE_RATES.0, speed.writes),
     );
     print_row(
         "etcd 3.4: gets of 1 KB (64 clients)",
-        format!("{get:.0}/s"),
+        format!("{get_rate:.0}/s"),
         &comparison(REFERENCE_RATES.1, speed.reads),
     );
     Ok(speed)
@@ -119,21 +119,21 @@ pub(super) fn start(program: &Path, certificate: Option<&CertifiedKey<KeyPair>>)
     let directory = PathBuf::from("/var/lib/kybern/bench-etcd");
     let _ = std::fs::remove_dir_all(&directory);
     std::fs::create_dir_all(&directory)?;
-    let tls = certificate.map(|certificate| tls_flags(&directory, certificate)).transpose()?.unwrap_or_default();
+    let tls_args = certificate.map(|certificate| tls_flags(&directory, certificate)).transpose()?.unwrap_or_default();
     let scheme = if certificate.is_some() { "https" } else { "http" };
     let url = |port: u16| format!("{scheme}://127.0.0.1:{port}");
     let initial_cluster: Vec<String> =
-        PORTS.iter().enumerate().map(|(i, (_, peer))| format!("m{i}={}", url(*peer))).collect();
+        PORTS.iter().enumerate().map(|(i, (_, peer_port))| format!("m{i}={}", url(*peer_port))).collect();
     let mut members = Members { children: Vec::new(), directory };
-    for (i, (client, peer)) in PORTS.into_iter().enumerate() {
+    for (i, (client_port, peer_port)) in PORTS.into_iter().enumerate() {
         let child = Command::new(program)
             .args(["--name", &format!("m{i}"), "--initial-cluster", &initial_cluster.join(",")])
-            .args(["--listen-client-urls", &url(client), "--advertise-client-urls", &url(client)])
-            .args(["--listen-peer-urls", &url(peer), "--initial-advertise-peer-urls", &url(peer)])
+            .args(["--listen-client-urls", &url(client_port), "--advertise-client-urls", &url(client_port)])
+            .args(["--listen-peer-urls", &url(peer_port), "--initial-advertise-peer-urls", &url(peer_port)])
             .arg("--data-dir")
             .arg(members.directory.join(i.to_string()))
             .args(["--logger", "zap", "--log-outputs", "/dev/null"])
-            .args(&tls)
+            .args(&tls_args)
             .stdout(Stdio::null())
             .stderr(Stdio::null())
             .spawn()?;
@@ -191,15 +191,15 @@ async fn try_put(connection: Result<Connection>) -> Result<()> {
 
 /// Returns the total number of requests per second across all clients.
 async fn measure_rate(duration: Duration, method: &'static str, build_request: fn(u64) -> Bytes) -> Result<f64> {
-    static NEXT: AtomicU64 = AtomicU64::new(0);
-    NEXT.store(0, Ordering::Relaxed);
+    static NEXT_KEY: AtomicU64 = AtomicU64::new(0);
+    NEXT_KEY.store(0, Ordering::Relaxed);
     let start_time = Instant::now();
-    let clients = (0..CLIENTS).map(|c| {
+    let clients = (0..CLIENTS).map(|client| {
         tokio::spawn(async move {
-            let mut connection = open(c).await?;
+            let mut connection = open(client).await?;
             let mut count = 0u32;
             while start_time.elapsed() < duration {
-                call(&mut connection, method, build_request(NEXT.fetch_add(1, Ordering::Relaxed))).await?;
+                call(&mut connection, method, build_request(NEXT_KEY.fetch_add(1, Ordering::Relaxed))).await?;
                 count += 1;
             }
             anyhow::Ok(count)
@@ -218,9 +218,9 @@ async fn open(client: usize) -> Result<Connection> {
     let (port, _) = PORTS[client % PORTS.len()];
     let stream = TcpStream::connect(("127.0.0.1", port)).await?;
     stream.set_nodelay(true)?;
-    let (send, connection) = handshake(TokioExecutor::new(), TokioIo::new(stream)).await?;
+    let (sender, connection) = handshake(TokioExecutor::new(), TokioIo::new(stream)).await?;
     tokio::spawn(connection);
-    Ok(send)
+    Ok(sender)
 }
 
 /// Sends a request to etcd's KV service, and checks its gRPC status.

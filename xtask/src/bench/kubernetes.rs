@@ -116,7 +116,7 @@ fn apiserver_flags() -> Vec<String> {
         ("tls-private-key-file", "tls.key"),
         ("service-account-signing-key-file", "tls.key"),
     ];
-    let fixed = [
+    let fixed_flags = [
         "--bind-address=127.0.0.1",
         "--advertise-address=127.0.0.1",
         // Do not publish the server in the `kubernetes` Endpoints, where a loopback address is not allowed.
@@ -130,6 +130,6 @@ fn apiserver_flags() -> Vec<String> {
     ];
     let mut flags = vec![format!("--etcd-servers={ETCD_URL}"), format!("--secure-port={API_PORT}")];
     flags.extend(files.map(|(flag, file)| format!("--{flag}={}", path(file).display())));
-    flags.extend(fixed.map(str::to_owned));
+    flags.extend(fixed_flags.map(str::to_owned));
     flags
 }

@@ -25,11 +25,11 @@ pub(super) async fn measure_lists(cluster: &Cluster, api: &ApiClient, duration: 
         tokio::task::spawn_blocking(|| machine_limits::max_deliveries(machine_limits::MAX_RECORD_SIZE, 8)).await??;
     let mut largest_size = 0;
     for (name, media_type, target) in FORMATS {
-        let (rate, bytes, first_byte) = list_repeatedly(api, media_type, duration).await?;
+        let (rate, bytes, first_byte_ms) = list_repeatedly(api, media_type, duration).await?;
         // How many times longer the list took than the machine needs just to transfer the bytes.
         let factor = max_records_per_second * machine_limits::MAX_RECORD_SIZE as f64 / bytes as f64 / rate;
         let label = format!("lists of all pods as {name} ({:.1} MB), one client", bytes as f64 / 1e6);
-        let details = format!("{target}; {factor:.1} x copy + encrypt + socket; first byte {first_byte:.1} ms");
+        let details = format!("{target}; {factor:.1} x copy + encrypt + socket; first byte {first_byte_ms:.1} ms");
         print_row(&label, format!("{rate:.1}/s"), &details);
         largest_size = largest_size.max(bytes);
     }
@@ -41,21 +41,22 @@ pub(super) async fn measure_lists(cluster: &Cluster, api: &ApiClient, duration: 
 /// milliseconds.
 async fn list_repeatedly(api: &ApiClient, media_type: &str, duration: Duration) -> Result<(f64, usize, f64)> {
     let mut connection = api.connect(0).await?;
-    let (start_time, mut list_count, mut size, mut first_byte) = (Instant::now(), 0u32, 0, Duration::ZERO);
+    let (start_time, mut list_count, mut size, mut total_time_to_first_byte) =
+        (Instant::now(), 0u32, 0, Duration::ZERO);
     while start_time.elapsed() < duration {
         let sent_at = Instant::now();
         let mut body = connection.send("GET", &format!("{PODS}?limit={LISTED_PODS}"), media_type, Bytes::new()).await?;
         size = 0;
         while let Some(frame) = body.frame().await {
             if size == 0 {
-                first_byte += sent_at.elapsed();
+                total_time_to_first_byte += sent_at.elapsed();
             }
             size += frame?.data_ref().map_or(0, Bytes::len);
         }
         list_count += 1;
     }
     let count = f64::from(list_count.max(1));
-    Ok((count / start_time.elapsed().as_secs_f64(), size.max(1), first_byte.as_secs_f64() * 1e3 / count))
+    Ok((count / start_time.elapsed().as_secs_f64(), size.max(1), total_time_to_first_byte.as_secs_f64() * 1e3 / count))
 }
 
 async fn measure_stalled_lists(cluster: &Cluster, api: &ApiClient) -> Result<()> {

@@ -25,16 +25,16 @@ pub(crate) async fn run(cluster: &Cluster, api: &ApiClient, speed: MachineSpeed,
     for name in ["bench", "bench-watch"] {
         create_namespace(api, name).await?;
     }
-    let created = Arc::new(AtomicUsize::new(0));
-    let [creates, gets, patches] = measure_pods(&cluster.server_pids()?, api, duration, &created).await?;
+    let created_count = Arc::new(AtomicUsize::new(0));
+    let [creates, gets, patches] = measure_pods(&cluster.server_pids()?, api, duration, &created_count).await?;
     creates.print("pod creates (2.9 KB, 64 clients)", &MachineSpeed::target_rate(speed.writes, 5_100));
     gets.print("pod gets (64 clients)", &MachineSpeed::target_rate(speed.reads, 16_400));
     patches.print("merge-patches (64 clients)", &MachineSpeed::target_rate(speed.writes, 5_900));
     measure_applies(cluster, api).await?;
-    create_pods_up_to(api, &created, LISTED_PODS).await?;
+    create_pods_up_to(api, &created_count, LISTED_PODS).await?;
     let list_size = lists::measure_lists(cluster, api, duration).await?;
     watches::run(cluster, api).await?;
-    create_pods_up_to(api, &created, SEARCHED_PODS).await?;
+    create_pods_up_to(api, &created_count, SEARCHED_PODS).await?;
     lists::measure_searches(api, SEARCHED_PODS).await?;
     let stored_mb = list_size as f64 / 1e6 * (SEARCHED_PODS / LISTED_PODS) as f64;
     let target = format!("<= {:.0} MB (1.5 x {stored_mb:.0} MB of objects + 60 MB)", stored_mb * 1.5 + 60.0);
@@ -64,21 +64,21 @@ pub(super) async fn create_namespace(api: &ApiClient, name: &str) -> Result<()> 
     Ok(())
 }
 
-/// Measures pod creates, then gets, then merge patches. `created` counts the pods that have been created.
+/// Measures pod creates, then gets, then merge patches. `created_count` counts the pods that have been created.
 pub(super) async fn measure_pods(
     pids: &[u32],
     api: &ApiClient,
     duration: Duration,
-    created: &Arc<AtomicUsize>,
+    created_count: &Arc<AtomicUsize>,
 ) -> Result<[LoadResult; 3]> {
     let load = Load { clients: CLIENTS, duration };
-    let counter = created.clone();
+    let counter = created_count.clone();
     let create = move |_: usize| {
         let i = counter.fetch_add(1, Ordering::Relaxed);
         ("POST", PODS.to_owned(), "application/json", pod(i))
     };
     let creates = load.run(pids, api, create).await?;
-    let pod_count = created.load(Ordering::Relaxed).max(1);
+    let pod_count = created_count.load(Ordering::Relaxed).max(1);
     let get = move |i: usize| ("GET", format!("{PODS}/p{}", i % pod_count), "", Bytes::new());
     let gets = load.run(pids, api, get).await?;
     // The annotation includes the pod count, which differs between runs, so that every patch changes something. The
@@ -109,9 +109,9 @@ async fn cpu_per_apply(cluster: &Cluster, api: &ApiClient, path: &str) -> Result
         let fields: Vec<String> =
             (0..100).map(|f| format!(r#""field-{f}":"{}""#, if f == i % 100 { i } else { f })).collect();
         let fields = fields.join(",");
-        let map =
+        let config_map =
             format!(r#"{{"apiVersion":"v1","kind":"ConfigMap","metadata":{{"name":"applied"}},"data":{{{fields}}}}}"#);
-        connection.call("PATCH", path, "application/apply-patch+yaml", map.into()).await?;
+        connection.call("PATCH", path, "application/apply-patch+yaml", config_map.into()).await?;
     }
     Ok((process::servers_cpu_seconds(cluster)? - cpu_before) * 1e3 / APPLIES as f64)
 }
@@ -148,10 +148,10 @@ impl Load {
         let cpu_seconds = || pids.iter().copied().map(process::cpu_seconds).sum::<f64>();
         let cpu_before = cpu_seconds();
         let start_time = Instant::now();
-        let clients = (0..self.clients).map(|c| {
+        let clients = (0..self.clients).map(|client| {
             let (api, build_request, counter) = (api.clone(), build_request.clone(), counter.clone());
             tokio::spawn(async move {
-                let mut connection = api.connect(c).await?;
+                let mut connection = api.connect(client).await?;
                 let mut times = Vec::new();
                 while start_time.elapsed() < self.duration {
                     let (method, path, media_type, body) = build_request(counter.fetch_add(1, Ordering::Relaxed));
@@ -163,8 +163,8 @@ impl Load {
             })
         });
         let mut times = Vec::new();
-        for t in try_join_all(clients).await? {
-            times.extend(t?);
+        for client_times in try_join_all(clients).await? {
+            times.extend(client_times?);
         }
         let seconds = start_time.elapsed().as_secs_f64();
         let cpu = cpu_seconds() - cpu_before;
@@ -189,16 +189,16 @@ impl LoadResult {
 }
 
 /// Creates pods until there are `count` of them.
-pub(super) async fn create_pods_up_to(api: &ApiClient, created: &Arc<AtomicUsize>, count: usize) -> Result<()> {
-    let clients = (0..CLIENTS).map(|c| {
-        let (api, created) = (api.clone(), created.clone());
+pub(super) async fn create_pods_up_to(api: &ApiClient, created_count: &Arc<AtomicUsize>, count: usize) -> Result<()> {
+    let clients = (0..CLIENTS).map(|client| {
+        let (api, created_count) = (api.clone(), created_count.clone());
         tokio::spawn(async move {
-            let mut connection = api.connect(c).await?;
+            let mut connection = api.connect(client).await?;
             loop {
-                let i = created.fetch_add(1, Ordering::Relaxed);
+                let i = created_count.fetch_add(1, Ordering::Relaxed);
                 if i >= count {
                     // No pod is created for this number, so undo the increment.
-                    created.fetch_sub(1, Ordering::Relaxed);
+                    created_count.fetch_sub(1, Ordering::Relaxed);
                     return anyhow::Ok(());
                 }
                 connection.call("POST", PODS, "application/json", pod(i)).await?;

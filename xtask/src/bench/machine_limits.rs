@@ -47,8 +47,8 @@ fn measure_sync() -> Result<Duration> {
     }
     std::fs::remove_file(path)?;
     times.sort_unstable();
-    let us = |q: f64| times[(times.len() as f64 * q) as usize].as_micros();
-    print_row("fdatasync of 1 KB", format!("p50 {} us", us(0.5)), &format!("p99 {} us", us(0.99)));
+    let quantile_us = |q: f64| times[(times.len() as f64 * q) as usize].as_micros();
+    print_row("fdatasync of 1 KB", format!("p50 {} us", quantile_us(0.5)), &format!("p99 {} us", quantile_us(0.99)));
     Ok(times[times.len() / 2])
 }
 
@@ -144,18 +144,18 @@ pub(crate) const MAX_RECORD_SIZE: usize = 16 << 10;
 pub(crate) fn max_deliveries(event_size: usize, events_per_write: usize) -> Result<f64> {
     let (size, cipher) = (event_size * events_per_write, Cipher::new()?);
     let listener = TcpListener::bind("127.0.0.1:0")?;
-    let mut out = TcpStream::connect(listener.local_addr()?)?;
-    out.set_nodelay(true)?;
+    let mut outgoing = TcpStream::connect(listener.local_addr()?)?;
+    outgoing.set_nodelay(true)?;
     let (mut incoming, _) = listener.accept()?;
     let mut decrypter = cipher.decrypter();
     let receiver = std::thread::spawn(move || -> Result<usize> {
         let (mut buffer, mut filled, mut sequence, mut bytes) = (vec![0u8; 256 << 10], 0, 0, 0);
         loop {
-            let read = incoming.read(&mut buffer[filled..])?;
-            if read == 0 {
+            let bytes_read = incoming.read(&mut buffer[filled..])?;
+            if bytes_read == 0 {
                 return Ok(bytes);
             }
-            filled += read;
+            filled += bytes_read;
             let mut offset = 0;
             while let Some(length) = complete_record_length(&buffer[offset..filled]) {
                 let (typ, version) = (rustls::ContentType::ApplicationData, rustls::ProtocolVersion::TLSv1_2);
@@ -169,18 +169,18 @@ pub(crate) fn max_deliveries(event_size: usize, events_per_write: usize) -> Resu
             filled -= offset;
         }
     });
-    let (shared, mut encrypter) = (vec![b'x'; size], cipher.encrypter());
+    let (events, mut encrypter) = (vec![b'x'; size], cipher.encrypter());
     let (start_time, mut sequence) = (Instant::now(), 0);
     while start_time.elapsed() < DURATION {
-        let copy = std::hint::black_box(shared.clone());
-        let mut write = Vec::with_capacity(size + 256);
+        let copy = std::hint::black_box(events.clone());
+        let mut records = Vec::with_capacity(size + 256);
         for plain in copy.chunks(MAX_RECORD_SIZE) {
-            write.extend_from_slice(&encrypt_record(encrypter.as_mut(), plain, sequence)?);
+            records.extend_from_slice(&encrypt_record(encrypter.as_mut(), plain, sequence)?);
             sequence += 1;
         }
-        out.write_all(&write)?;
+        outgoing.write_all(&records)?;
     }
-    drop(out);
+    drop(outgoing);
     let bytes = receiver.join().map_err(|_| anyhow::anyhow!("receiving thread"))??;
     Ok(bytes as f64 / event_size as f64 / start_time.elapsed().as_secs_f64())
 }

@@ -150,11 +150,11 @@ pub fn scale(nodes: usize, pods: usize) -> Result<()> {
     let runtime = runtime()?;
     let speed = runtime.block_on(etcd::run(Duration::from_secs(5)))?;
     let cluster = Cluster::create(3, 0)?;
-    let hollow = cluster.start_hollow_nodes(nodes)?;
+    let hollow_nodes = cluster.start_hollow_nodes(nodes)?;
     let api = ApiClient::from_cluster(&cluster)?;
     runtime.block_on(scale::run(&api, speed, nodes, pods))?;
     process::print_memory(&cluster, "at the end")?;
-    process::print_process_memory("simulated nodes", hollow.pid(), "<= 150 MB for 1,000 nodes");
+    process::print_process_memory("simulated nodes", hollow_nodes.pid(), "<= 150 MB for 1,000 nodes");
     Ok(())
 }
 
@@ -164,7 +164,7 @@ pub fn scale(nodes: usize, pods: usize) -> Result<()> {
 /// Fails if the cluster cannot be created, or if a request other than those that cause the overload is rejected.
 pub fn overload() -> Result<()> {
     let cluster = Cluster::create(3, 0)?;
-    let _hollow = cluster.start_hollow_nodes(overload::NODES)?;
+    let _hollow_nodes = cluster.start_hollow_nodes(overload::NODES)?;
     let api = ApiClient::from_cluster(&cluster)?;
     runtime()?.block_on(overload::run(&cluster, &api))
 }

@@ -61,10 +61,10 @@ fn measure_container_runtime(cluster: &Cluster) -> Result<HashMap<String, f64>> 
     Ok(serde_json::from_str(output.trim())?)
 }
 
-pub(super) fn quantile_ms(times: &[Duration], q: f64) -> f64 {
+pub(super) fn quantile_ms(times: &[Duration], quantile: f64) -> f64 {
     let mut times = times.to_vec();
     times.sort_unstable();
-    let index = ((times.len() as f64 * q) as usize).min(times.len().saturating_sub(1));
+    let index = ((times.len() as f64 * quantile) as usize).min(times.len().saturating_sub(1));
     times.get(index).map_or(0.0, |t| t.as_secs_f64() * 1e3)
 }
 
@@ -127,11 +127,11 @@ async fn start_concurrently(api: &ApiClient) -> Result<f64> {
         let pod = pod(&format!("many-{i}")).to_string();
         connection.call("POST", PODS, "application/json", pod.into()).await?;
     }
-    let mut running = HashMap::new();
-    while running.len() < CONCURRENT_PODS {
+    let mut running_pods = HashMap::new();
+    while running_pods.len() < CONCURRENT_PODS {
         let pod = events.next().await?["object"].take();
         if pod["status"]["phase"] == "Running" {
-            running.insert(pod["metadata"]["name"].to_string(), ());
+            running_pods.insert(pod["metadata"]["name"].to_string(), ());
         }
     }
     Ok(CONCURRENT_PODS as f64 / start_time.elapsed().as_secs_f64())
@@ -140,9 +140,10 @@ async fn start_concurrently(api: &ApiClient) -> Result<f64> {
 /// Measures how long a change to a ConfigMap takes to appear in a pod's volume.
 async fn measure_config_map(api: &ApiClient) -> Result<Vec<Duration>> {
     let mut connection = api.connect(0).await?;
-    let maps = "/api/v1/namespaces/default/configmaps";
-    let map = json!({ "apiVersion": "v1", "kind": "ConfigMap", "metadata": { "name": "bench" }, "data": { "k": "0" } });
-    connection.call("POST", maps, "application/json", map.to_string().into()).await?;
+    let config_maps_path = "/api/v1/namespaces/default/configmaps";
+    let config_map =
+        json!({ "apiVersion": "v1", "kind": "ConfigMap", "metadata": { "name": "bench" }, "data": { "k": "0" } });
+    connection.call("POST", config_maps_path, "application/json", config_map.to_string().into()).await?;
     let mut reader = pod("reader");
     reader["spec"]["volumes"] = json!([{ "name": "v", "configMap": { "name": "bench" } }]);
     reader["spec"]["containers"][0]["volumeMounts"] = json!([{ "name": "v", "mountPath": "/v" }]);
@@ -160,7 +161,7 @@ async fn measure_config_map(api: &ApiClient) -> Result<Vec<Duration>> {
         let start_time = Instant::now();
         let patch = json!({ "data": { "k": i.to_string() } }).to_string();
         let media_type = "application/merge-patch+json";
-        connection.call("PATCH", &format!("{maps}/bench"), media_type, patch.into()).await?;
+        connection.call("PATCH", &format!("{config_maps_path}/bench"), media_type, patch.into()).await?;
         while std::fs::read_to_string(&file).ok() != Some(i.to_string()) {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }

@@ -34,16 +34,16 @@ struct RequestCounts {
 struct LeaseStats {
     last_renewal: HashMap<String, Instant>,
     longest_gap: HashMap<String, Duration>,
-    holders: HashMap<String, Value>,
+    holder_identities: HashMap<String, Value>,
     leader_changes: usize,
 }
 
 pub(super) async fn run(cluster: &Cluster, api: &ApiClient) -> Result<()> {
     let mut admin = api.connect(0).await?;
     for i in 0..OBJECTS.0 {
-        let map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": format!("load-{i}")},
+        let config_map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": format!("load-{i}")},
             "data": {"text": "x".repeat(OBJECTS.1)}});
-        admin.call("POST", CONFIG_MAPS, "application/json", map.to_string().into()).await?;
+        admin.call("POST", CONFIG_MAPS, "application/json", config_map.to_string().into()).await?;
     }
     let binding = json!({"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRoleBinding",
         "metadata": {"name": "load"}, "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "view"},
@@ -68,8 +68,8 @@ pub(super) async fn run(cluster: &Cluster, api: &ApiClient) -> Result<()> {
     is_done.store(true, Ordering::Relaxed);
     let leases =
         tokio::task::spawn_blocking(|| watcher.join()).await?.map_err(|_| anyhow!("the watcher panicked"))??;
-    let nodes = leases.longest_gap.iter().filter(|(name, _)| name.starts_with("kube-node-lease/"));
-    let longest_gap = nodes.map(|(_, d)| *d).max().unwrap_or_default().as_secs_f64();
+    let node_gaps = leases.longest_gap.iter().filter(|(name, _)| name.starts_with("kube-node-lease/"));
+    let longest_gap = node_gaps.map(|(_, d)| *d).max().unwrap_or_default().as_secs_f64();
     let label = format!("  longest gap between Lease renewals of {NODES} nodes");
     print_row(&label, format!("{longest_gap:.1} s"), "< 40 s (every 10 s)");
     print_row("  leader changes", leases.leader_changes, "0");
@@ -78,9 +78,9 @@ pub(super) async fn run(cluster: &Cluster, api: &ApiClient) -> Result<()> {
 
 /// Creates a user with read permission and no special priority in the API's queues, and returns its client.
 fn create_user(cluster: &Cluster, api: &ApiClient) -> Result<ApiClient> {
-    let (data, _) = Cluster::directories("server-1");
-    let path = data.join("load.yaml");
-    let (data, out) = (data.to_string_lossy().into_owned(), path.to_string_lossy().into_owned());
+    let (data_dir, _) = Cluster::directories("server-1");
+    let path = data_dir.join("load.yaml");
+    let (data_dir, output_path) = (data_dir.to_string_lossy().into_owned(), path.to_string_lossy().into_owned());
     let kubeconfig = cluster.kubeconfig.to_string_lossy().into_owned();
     cluster.kybern(&[
         "kubeconfig",
@@ -91,9 +91,9 @@ fn create_user(cluster: &Cluster, api: &ApiClient) -> Result<ApiClient> {
         "--expires",
         "1h",
         "-o",
-        &out,
+        &output_path,
         "--data-dir",
-        &data,
+        &data_dir,
         "--kubeconfig",
         &kubeconfig,
     ])?;
@@ -103,13 +103,13 @@ fn create_user(cluster: &Cluster, api: &ApiClient) -> Result<ApiClient> {
 /// Runs clients that repeat a list request as soon as they have the response.
 async fn run_clients(user: &ApiClient, clients: usize, duration: Duration) -> Result<()> {
     let (counts, start_time) = (Arc::new(RequestCounts::default()), Instant::now());
-    let tasks = (0..clients).map(|c| {
+    let tasks = (0..clients).map(|client| {
         let (user, counts) = (user.clone(), counts.clone());
         tokio::spawn(async move {
             let mut connection = None;
             while start_time.elapsed() < duration {
                 let Some(open_connection) = &mut connection else {
-                    connection = user.connect(c).await.ok();
+                    connection = user.connect(client).await.ok();
                     continue;
                 };
                 // Rejected clients retry immediately, which sustains the overload.
@@ -147,8 +147,9 @@ async fn watch_leases(mut watch: Watch, is_done: Arc<AtomicBool>) -> Result<Leas
             let longest_gap = leases.longest_gap.entry(name.clone()).or_default();
             *longest_gap = (*longest_gap).max(now - previous_renewal);
         }
-        let holder = lease["spec"]["holderIdentity"].clone();
-        leases.leader_changes += usize::from(leases.holders.insert(name, holder.clone()).is_some_and(|h| h != holder));
+        let identity = lease["spec"]["holderIdentity"].clone();
+        leases.leader_changes +=
+            usize::from(leases.holder_identities.insert(name, identity.clone()).is_some_and(|h| h != identity));
     }
     // Also count the time from each Lease's last renewal to the end.
     for (name, renewed_at) in &leases.last_renewal {

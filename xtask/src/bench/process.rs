@@ -34,8 +34,8 @@ pub(crate) fn cpu_seconds(pid: u32) -> f64 {
 pub(crate) fn age_seconds(pid: u32) -> Result<f64> {
     let uptime = std::fs::read_to_string("/proc/uptime")?;
     let uptime: f64 = uptime.split_whitespace().next().context("/proc/uptime is empty")?.parse()?;
-    let started = stat_fields(pid).get(19).copied().with_context(|| format!("process {pid} has ended"))?;
-    Ok(uptime - started / TICKS_PER_SECOND)
+    let start_ticks = stat_fields(pid).get(19).copied().with_context(|| format!("process {pid} has ended"))?;
+    Ok(uptime - start_ticks / TICKS_PER_SECOND)
 }
 
 /// Returns the fields in /proc/PID/stat that follow the program's name. The first one, the process state, is not a

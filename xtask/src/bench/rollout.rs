@@ -18,19 +18,19 @@ pub(crate) async fn measure_first_rollout(api: &ApiClient) -> Result<()> {
     let path = "/apis/apps/v1/namespaces/default/deployments";
     let start_time = Instant::now();
     connection.call("POST", path, "application/json", deployment.to_string().into()).await?;
-    let (mut running, mut ready) = (HashSet::new(), HashSet::new());
+    let (mut running_pods, mut ready_pods) = (HashSet::new(), HashSet::new());
     let mut time_to_running = None;
-    while ready.len() < 3 {
+    while ready_pods.len() < 3 {
         let pod = pods.next().await?["object"].take();
         let name = pod["metadata"]["name"].as_str().unwrap_or_default().to_owned();
         if pod["status"]["phase"] == "Running" {
-            running.insert(name.clone());
+            running_pods.insert(name.clone());
         }
-        if time_to_running.is_none() && running.len() == 3 {
+        if time_to_running.is_none() && running_pods.len() == 3 {
             time_to_running = Some(start_time.elapsed());
         }
         if is_condition_true(&pod, "Ready") {
-            ready.insert(name);
+            ready_pods.insert(name);
         }
     }
     let seconds = |d: std::time::Duration| format!("{:.2} s", d.as_secs_f64());

@@ -63,13 +63,13 @@ fn to_bytes(body: &Value) -> Bytes {
 async fn wait_for_ready_nodes(api: &ApiClient, count: usize) -> Result<()> {
     let start_time = Instant::now();
     let mut watch = Watch::open(api, "/api/v1/nodes?watch=1").await?;
-    let mut ready = std::collections::HashSet::new();
-    while ready.len() < count {
+    let mut ready_nodes = std::collections::HashSet::new();
+    while ready_nodes.len() < count {
         let node = watch.next().await?["object"].take();
         let name = node["metadata"]["name"].as_str().unwrap_or_default().to_owned();
-        let tainted = node["spec"]["taints"].as_array().is_some_and(|t| !t.is_empty());
-        if is_condition_true(&node, "Ready") && !tainted {
-            ready.insert(name);
+        let is_tainted = node["spec"]["taints"].as_array().is_some_and(|t| !t.is_empty());
+        if is_condition_true(&node, "Ready") && !is_tainted {
+            ready_nodes.insert(name);
         }
     }
     print_row(
@@ -112,7 +112,7 @@ async fn wait_for_ready_replicas(api: &ApiClient, name: &str, count: usize) -> R
 async fn measure_scale_up(api: &ApiClient, speed: MachineSpeed) -> Result<()> {
     deploy(api, "scaled", 0, 0).await?;
     let is_done = Arc::new(AtomicBool::new(false));
-    let probe = tokio::spawn(patch_periodically(api.clone(), is_done.clone()));
+    let patch_task = tokio::spawn(patch_periodically(api.clone(), is_done.clone()));
     let mut connection = api.connect(1).await?;
     let start_time = Instant::now();
     let path = format!("/apis/apps/v1/namespaces/{NAMESPACE}/deployments/scaled");
@@ -126,7 +126,7 @@ async fn measure_scale_up(api: &ApiClient, speed: MachineSpeed) -> Result<()> {
         format!("{seconds:.1} s"),
         &speed.target_time(15),
     );
-    let times = probe.await??;
+    let times = patch_task.await??;
     print_row("another client's patches during the scale-up", format_quantiles(&times), "p99 <= 100 ms");
     Ok(())
 }
@@ -134,10 +134,10 @@ async fn measure_scale_up(api: &ApiClient, speed: MachineSpeed) -> Result<()> {
 /// Patches a ConfigMap twenty times per second until `is_done` is set. Returns the duration of each request.
 async fn patch_periodically(api: ApiClient, is_done: Arc<AtomicBool>) -> Result<Vec<Duration>> {
     let mut connection = api.connect(2).await?;
-    let maps = format!("/api/v1/namespaces/{NAMESPACE}/configmaps");
-    let map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "probe"}});
-    connection.call("POST", &maps, "application/json", to_bytes(&map)).await?;
-    let path = format!("{maps}/probe");
+    let config_maps_path = format!("/api/v1/namespaces/{NAMESPACE}/configmaps");
+    let config_map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "probe"}});
+    connection.call("POST", &config_maps_path, "application/json", to_bytes(&config_map)).await?;
+    let path = format!("{config_maps_path}/probe");
     let mut ticker = tokio::time::interval(Duration::from_millis(50));
     let mut times = Vec::new();
     while !is_done.load(Ordering::Relaxed) {
@@ -174,15 +174,15 @@ type PodTimes = HashMap<String, (Instant, Option<Instant>)>;
 
 /// Watches the standalone pods until `count` of them are bound.
 async fn wait_until_bound(mut watch: Watch, count: usize) -> Result<PodTimes> {
-    let (mut pod_times, mut bound) = (PodTimes::new(), 0);
-    while bound < count {
+    let (mut pod_times, mut bound_count) = (PodTimes::new(), 0);
+    while bound_count < count {
         let event = watch.next().await?;
         ensure!(event["type"] != "ERROR", "the watch of pods failed: {event}");
         let name = event["object"]["metadata"]["name"].as_str().context("a name")?.to_owned();
         let entry = pod_times.entry(name).or_insert((Instant::now(), None));
         if entry.1.is_none() && event["object"]["spec"]["nodeName"].is_string() {
             entry.1 = Some(Instant::now());
-            bound += 1;
+            bound_count += 1;
         }
     }
     Ok(pod_times)
@@ -194,14 +194,14 @@ async fn watch_standalone_pods(api: &ApiClient) -> Result<Watch> {
 
 async fn measure_standalone_pods(api: &ApiClient, speed: MachineSpeed) -> Result<()> {
     let watcher = tokio::spawn(wait_until_bound(watch_standalone_pods(api).await?, MEASURED_PODS));
-    let next = Arc::new(AtomicUsize::new(0));
+    let next_index = Arc::new(AtomicUsize::new(0));
     let start_time = Instant::now();
-    let clients = (0..CLIENTS).map(|c| {
-        let (api, next) = (api.clone(), next.clone());
+    let clients = (0..CLIENTS).map(|client| {
+        let (api, next_index) = (api.clone(), next_index.clone());
         tokio::spawn(async move {
-            let mut connection = api.connect(c).await?;
+            let mut connection = api.connect(client).await?;
             loop {
-                let i = next.fetch_add(1, Ordering::Relaxed);
+                let i = next_index.fetch_add(1, Ordering::Relaxed);
                 if i >= MEASURED_PODS {
                     return anyhow::Ok(());
                 }
@@ -236,9 +236,10 @@ async fn measure_steady_load(api: &ApiClient) -> Result<()> {
         connection.call("POST", &pods_path(), "application/json", pod(&format!("steady-{i}"))).await?;
     }
     let pod_times = watcher.await??;
-    let steady = pod_times.iter().filter(|(name, _)| name.starts_with("steady-"));
-    let times: Vec<Duration> =
-        steady.filter_map(|(_, (first_seen, bound))| Some(bound.as_ref()?.duration_since(*first_seen))).collect();
+    let steady_pods = pod_times.iter().filter(|(name, _)| name.starts_with("steady-"));
+    let times: Vec<Duration> = steady_pods
+        .filter_map(|(_, (first_seen, bound_at))| Some(bound_at.as_ref()?.duration_since(*first_seen)))
+        .collect();
     print_row(
         &format!("pod seen in a watch until seen as bound, at {rate}/s"),
         format_quantiles(&times),

@@ -72,8 +72,8 @@ fn volume_name(number: usize) -> String {
 /// Creates a volume in the driver, along with a PersistentVolume and a claim for it.
 async fn create_volume(connection: &mut Connection, number: usize) -> Result<()> {
     let name = volume_name(number);
-    let plugin = Cluster::directories(NODE).0.join("kubelet/plugins").join(DRIVER);
-    let handle = csi_driver::create_volume(&plugin.join("csi.sock"), &name)?;
+    let plugin_dir = Cluster::directories(NODE).0.join("kubelet/plugins").join(DRIVER);
+    let handle = csi_driver::create_volume(&plugin_dir.join("csi.sock"), &name)?;
     let (modes, size) = (json!(["ReadWriteOnce"]), json!({ "storage": "1Mi" }));
     let volume = json!({
         "apiVersion": "v1", "kind": "PersistentVolume", "metadata": { "name": name },
@@ -114,11 +114,11 @@ fn claim_volume(number: usize) -> Value {
 async fn attach(connection: &mut Connection, count: usize) -> Result<()> {
     let path = format!("{STORAGE}/volumeattachments");
     let status = json!({ "status": { "attached": true } }).to_string();
-    let mut attached = 0;
-    while attached < count {
+    let mut attachment_count = 0;
+    while attachment_count < count {
         let list = get(connection, &path).await?;
         let items = list["items"].as_array().context("a list of attachments")?;
-        attached = items.len();
+        attachment_count = items.len();
         for item in items.iter().filter(|item| item["status"]["attached"] != true) {
             let name = item["metadata"]["name"].as_str().unwrap_or_default();
             let status = status.clone().into();

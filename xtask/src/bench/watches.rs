@@ -98,28 +98,28 @@ impl WatchLoad {
         F: Fn(usize) -> Bytes + Clone + Send + 'static,
     {
         let (watchers, events) = self.size;
-        let ready = Arc::new(Barrier::new(watchers + 1));
+        let start_barrier = Arc::new(Barrier::new(watchers + 1));
         let watcher_tasks = (0..watchers).map(|i| {
-            let (api, ready, load) = (api.clone(), ready.clone(), self.clone());
+            let (api, start_barrier, load) = (api.clone(), start_barrier.clone(), self.clone());
             tokio::spawn(async move {
                 let (_connection, mut body) = open(&api, i, &load.path, &load.label).await?;
-                ready.wait().await;
+                start_barrier.wait().await;
                 let (mut received, mut bytes, mut chunks) = (0, 0, 0);
                 while received < events {
-                    let Some((size, lines)) = next_chunk(&mut body).await? else { break };
-                    (received, bytes, chunks) = (received + lines, bytes + size, chunks + 1);
+                    let Some((size, event_count)) = next_chunk(&mut body).await? else { break };
+                    (received, bytes, chunks) = (received + event_count, bytes + size, chunks + 1);
                 }
                 anyhow::Ok((received, bytes, chunks))
             })
         });
         let watcher_tasks: Vec<_> = watcher_tasks.collect();
-        ready.wait().await;
+        start_barrier.wait().await;
         let start_time = Instant::now();
-        let writers = (0..8).map(|w| {
+        let writers = (0..8).map(|writer| {
             let (api, build_object, path) = (api.clone(), build_object.clone(), self.path.clone());
             tokio::spawn(async move {
-                let mut connection = api.connect(w).await?;
-                for i in (w..events).step_by(8) {
+                let mut connection = api.connect(writer).await?;
+                for i in (writer..events).step_by(8) {
                     connection.call("POST", &path, "application/json", build_object(i)).await?;
                 }
                 anyhow::Ok(())
@@ -161,11 +161,11 @@ async fn measure_deliveries(api: &ApiClient) -> Result<()> {
     {
         let limit = tokio::task::spawn_blocking(move || machine_limits::max_deliveries(event_size, batch_size.max(1)))
             .await??;
-        let reached = format!("{:.0} % reached", rate / limit * 100.0);
+        let details = format!("{:.0} % reached", rate / limit * 100.0);
         print_row(
             &format!("  maximum: events of {event_size} B, {batch_size} per write ({label})"),
             format!("{limit:.0}/s"),
-            &reached,
+            &details,
         );
     }
     Ok(())
@@ -182,17 +182,17 @@ struct Arrival {
 async fn measure_latency(api: &ApiClient) -> Result<()> {
     let (watchers, events) = LATENCY_LOAD;
     let arrivals: Arc<Vec<Arrival>> = Arc::new((0..events).map(|_| Arrival::default()).collect());
-    let (ready, start_time) = (Arc::new(Barrier::new(watchers + 1)), Instant::now());
+    let (start_barrier, start_time) = (Arc::new(Barrier::new(watchers + 1)), Instant::now());
     let watcher_tasks = (0..watchers).map(|i| {
-        let (api, ready, arrivals) = (api.clone(), ready.clone(), arrivals.clone());
+        let (api, start_barrier, arrivals) = (api.clone(), start_barrier.clone(), arrivals.clone());
         tokio::spawn(async move {
             let (_connection, mut body) = open(&api, i, CONFIG_MAPS, "last").await?;
-            ready.wait().await;
-            let mut pending = arrivals.iter();
-            while !pending.as_slice().is_empty() {
-                let Some((_, lines)) = next_chunk(&mut body).await? else { break };
+            start_barrier.wait().await;
+            let mut pending_arrivals = arrivals.iter();
+            while !pending_arrivals.as_slice().is_empty() {
+                let Some((_, event_count)) = next_chunk(&mut body).await? else { break };
                 let now = u64::try_from(start_time.elapsed().as_micros())?;
-                for arrival in pending.by_ref().take(lines) {
+                for arrival in pending_arrivals.by_ref().take(event_count) {
                     arrival.micros.fetch_max(now, Ordering::Relaxed);
                     arrival.watcher_count.fetch_add(1, Ordering::Relaxed);
                 }
@@ -201,11 +201,11 @@ async fn measure_latency(api: &ApiClient) -> Result<()> {
         })
     });
     let watcher_tasks: Vec<_> = watcher_tasks.collect();
-    ready.wait().await;
-    let (mut connection, mut committed) = (api.connect(0).await?, Vec::with_capacity(events));
+    start_barrier.wait().await;
+    let (mut connection, mut commit_times) = (api.connect(0).await?, Vec::with_capacity(events));
     for i in 0..events {
         connection.call("POST", CONFIG_MAPS, "application/json", config_map("last", i)).await?;
-        committed.push(u64::try_from(start_time.elapsed().as_micros())?);
+        commit_times.push(u64::try_from(start_time.elapsed().as_micros())?);
         tokio::time::sleep(PAUSE).await;
     }
     for result in try_join_all(watcher_tasks).await? {
@@ -214,11 +214,11 @@ async fn measure_latency(api: &ApiClient) -> Result<()> {
     ensure!(arrivals.iter().all(|a| a.watcher_count.load(Ordering::Relaxed) == watchers), "events were lost");
     let mut latencies: Vec<u64> = arrivals
         .iter()
-        .zip(committed)
+        .zip(commit_times)
         .map(|(a, commit_time)| a.micros.load(Ordering::Relaxed).saturating_sub(commit_time))
         .collect();
     latencies.sort_unstable();
-    let ms = |q: usize| latencies[events * q / 100] as f64 / 1e3;
+    let ms = |percentile: usize| latencies[events * percentile / 100] as f64 / 1e3;
     let quantiles = format!("p50 {:.1}, p99 {:.1} ms", ms(50), ms(99));
     print_row(&format!("time from a commit until {watchers} watchers have it"), quantiles, "p99 <= 20 ms");
     Ok(())

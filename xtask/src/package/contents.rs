@@ -99,9 +99,9 @@ fn shared_files(program: &Program, zsh_directory: &str) -> Result<Tree> {
         tree.add(path, script.clone());
     }
     for (name, page) in &program.man_pages {
-        let mut compressed = GzEncoder::new(Vec::new(), Compression::best());
-        compressed.write_all(page)?;
-        tree.add(format!("man/man1/{name}.gz"), compressed.finish()?);
+        let mut encoder = GzEncoder::new(Vec::new(), Compression::best());
+        encoder.write_all(page)?;
+        tree.add(format!("man/man1/{name}.gz"), encoder.finish()?);
     }
     Ok(tree)
 }

@@ -60,12 +60,12 @@ fn library_dependencies(binary: &[u8]) -> String {
 
 /// Returns the highest number that follows `prefix` in the binary's symbol versions, such as 34 in `GLIBC_2.34`.
 fn highest_version(binary: &[u8], prefix: &[u8]) -> Option<u32> {
-    let number = |offset: usize| {
+    let number_at = |offset: usize| {
         let digits: Vec<u8> =
             binary[offset + prefix.len()..].iter().copied().take(4).take_while(u8::is_ascii_digit).collect();
         String::from_utf8(digits).ok()?.parse().ok()
     };
-    memmem::find_iter(binary, prefix).filter_map(number).max()
+    memmem::find_iter(binary, prefix).filter_map(number_at).max()
 }
 
 #[cfg(test)]

@@ -11,31 +11,31 @@ use flate2::read::MultiGzDecoder;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
-const CONFIG: &str = "application/vnd.oci.image.config.v1+json";
-const INDEX: &str = "application/vnd.oci.image.index.v1+json";
-const LAYER: &str = "application/vnd.oci.image.layer.v1.tar+gzip";
-const MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
+const CONFIG_MEDIA_TYPE: &str = "application/vnd.oci.image.config.v1+json";
+const INDEX_MEDIA_TYPE: &str = "application/vnd.oci.image.index.v1+json";
+const LAYER_MEDIA_TYPE: &str = "application/vnd.oci.image.layer.v1.tar+gzip";
+const MANIFEST_MEDIA_TYPE: &str = "application/vnd.oci.image.manifest.v1+json";
 
 /// Returns the image `kybern:VERSION` as a tar archive. `base` is the lower layer, a compressed tar archive.
 pub(super) fn build(program: &Program, sources: &Sources, base: Vec<u8>, time: u64) -> Result<Vec<u8>> {
     let layers = [base, image_files(program, sources).to_tar_gz(time)?];
     let config = config(program, &layers, time)?;
     let mut archive = Tree::default();
-    let config = add_blob(&mut archive, CONFIG, serde_json::to_vec(&config)?);
-    let layers = layers.map(|layer| add_blob(&mut archive, LAYER, layer));
+    let config = add_blob(&mut archive, CONFIG_MEDIA_TYPE, serde_json::to_vec(&config)?);
+    let layers = layers.map(|layer| add_blob(&mut archive, LAYER_MEDIA_TYPE, layer));
     let name = format!("kybern:{}", program.version);
     let docker_manifest = json!([{
         "Config": blob_path(&config),
         "RepoTags": [name],
         "Layers": layers.each_ref().map(blob_path),
     }]);
-    let manifest = json!({"schemaVersion": 2, "mediaType": MANIFEST, "config": config, "layers": layers});
-    let mut image = add_blob(&mut archive, MANIFEST, serde_json::to_vec(&manifest)?);
+    let manifest = json!({"schemaVersion": 2, "mediaType": MANIFEST_MEDIA_TYPE, "config": config, "layers": layers});
+    let mut image = add_blob(&mut archive, MANIFEST_MEDIA_TYPE, serde_json::to_vec(&manifest)?);
     image["annotations"] = json!({
         "io.containerd.image.name": format!("docker.io/library/{name}"),
         "org.opencontainers.image.ref.name": program.version,
     });
-    let index = json!({"schemaVersion": 2, "mediaType": INDEX, "manifests": [image]});
+    let index = json!({"schemaVersion": 2, "mediaType": INDEX_MEDIA_TYPE, "manifests": [image]});
     archive.add("index.json", serde_json::to_vec(&index)?);
     archive.add("manifest.json", serde_json::to_vec(&docker_manifest)?);
     archive.add("oci-layout", r#"{"imageLayoutVersion":"1.0.0"}"#);

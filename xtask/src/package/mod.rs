@@ -70,12 +70,13 @@ pub struct PackageArgs {
 /// Fails if the program cannot be built or run, or a file cannot be written.
 pub fn run(args: PackageArgs) -> Result<()> {
     let metadata = deps::metadata()?;
-    let target = Path::new(metadata["target_directory"].as_str().context("cargo metadata has no target directory")?);
+    let target_dir =
+        Path::new(metadata["target_directory"].as_str().context("cargo metadata has no target directory")?);
     let binary = match args.binary {
         Some(binary) => std::path::absolute(binary)?,
-        None => build(target)?,
+        None => build(target_dir)?,
     };
-    let out = args.out.unwrap_or_else(|| target.join("package"));
+    let out = args.out.unwrap_or_else(|| target_dir.join("package"));
     let program = Program::inspect(&binary)?;
     println!("{} ({:.1} MB)", binary.display(), megabytes(&program.binary));
     std::fs::create_dir_all(&out).with_context(|| out.display().to_string())?;
@@ -155,7 +156,7 @@ fn read_base(file: Option<&Path>) -> Result<Vec<u8>> {
     std::fs::read(&file).with_context(|| file.display().to_string())
 }
 
-fn build(target: &Path) -> Result<PathBuf> {
+fn build(target_dir: &Path) -> Result<PathBuf> {
     let arguments = ["build", "--locked", "--package", "kybern", "--profile", PROFILE];
     let status = Command::new("cargo").args(arguments).status().context("cannot run cargo")?;
     if !status.success() {
@@ -163,7 +164,7 @@ fn build(target: &Path) -> Result<PathBuf> {
             "cannot build kybern; deploy/setup.sh installs what the build needs, and deploy/env.sh sets its variables"
         );
     }
-    Ok(target.join(PROFILE).join("kybern"))
+    Ok(target_dir.join(PROFILE).join("kybern"))
 }
 
 /// Returns the timestamp for all packaged files: `SOURCE_DATE_EPOCH` if it is set, as in other build tools, or else the

@@ -135,15 +135,18 @@ fn both_image_manifests_refer_to_the_same_blobs() {
         })
         .collect();
     let read = |path: &str| -> Value { serde_json::from_slice(&files[path]).unwrap() };
-    let blob = |descriptor: &Value| {
+    let checked_blob_path = |descriptor: &Value| {
         let digest = descriptor["digest"].as_str().unwrap().strip_prefix("sha256:").unwrap().to_owned();
         let path = format!("blobs/sha256/{digest}");
         assert_eq!(hex::encode(Sha256::digest(&files[&path])), digest);
         assert_eq!(descriptor["size"], files[&path].len());
         path
     };
-    let manifest = read(&blob(&read("index.json")["manifests"][0]));
-    let (config, layers) = (blob(&manifest["config"]), [0_usize, 1].map(|layer| blob(&manifest["layers"][layer])));
+    let manifest = read(&checked_blob_path(&read("index.json")["manifests"][0]));
+    let (config, layers) = (
+        checked_blob_path(&manifest["config"]),
+        [0_usize, 1].map(|layer| checked_blob_path(&manifest["layers"][layer])),
+    );
     assert_eq!(read("manifest.json"), json!([{"Config": config, "RepoTags": ["kybern:1.2.3"], "Layers": layers}]));
     assert_eq!(files[&layers[0]], base);
     assert!(unpack(&files[&layers[1]]).iter().any(|(path, mode, _)| path == "usr/bin/kybern" && *mode == 0o755));

@@ -44,8 +44,8 @@ pub(super) fn run() -> Result<()> {
     let inventory = Inventory::take()?;
     let cluster = Cluster::create("moving", 3, 2)?;
     let nodes = cluster.get(&["nodes"])?;
-    let node = nodes["items"][0]["status"]["addresses"][0]["address"].as_str().context("a node's address")?;
-    let network = node.rsplit_once('.').context("an IPv4 address")?.0;
+    let node_ip = nodes["items"][0]["status"]["addresses"][0]["address"].as_str().context("a node's address")?;
+    let network = node_ip.rsplit_once('.').context("an IPv4 address")?.0;
     let (balancer_ip, api_ip): (IpAddr, IpAddr) = (format!("{network}.200").parse()?, format!("{network}.10").parse()?);
     let pool = format!("--from-literal=default={balancer_ip}");
     cluster.kubectl(&["-n", "kube-system", "create", "configmap", "kybern-load-balancer", &pool])?;
@@ -78,9 +78,9 @@ pub(super) fn run() -> Result<()> {
             powered_off_at.elapsed().as_secs_f64()
         );
         std::thread::sleep(DETECTION_TIME);
-        let call = format!("for i in $(seq {API_CALLS}); do nc -w 1 10.43.0.1 443 </dev/null || echo lost; done");
+        let script = format!("for i in $(seq {API_CALLS}); do nc -w 1 10.43.0.1 443 </dev/null || echo lost; done");
         let output = cluster
-            .retry("a pod calls the API", || cluster.kubectl(&["exec", "daemonset/web", "--", "sh", "-c", &call]))?;
+            .retry("a pod calls the API", || cluster.kubectl(&["exec", "daemonset/web", "--", "sh", "-c", &script]))?;
         ensure!(!output.contains("lost"), "the `kubernetes` Service routes to a server that is off:\n{output}");
         cluster.kybern(&["dev", "start", &leader])?;
     }

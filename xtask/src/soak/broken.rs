@@ -58,9 +58,9 @@ struct Interrupts {
 impl Interrupts {
     fn new() -> Result<Self> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let entered = runtime.enter();
+        let runtime_guard = runtime.enter();
         let signals = [signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?];
-        drop(entered);
+        drop(runtime_guard);
         Ok(Self { runtime, signals })
     }
 
@@ -207,7 +207,7 @@ fn faults() -> Vec<(&'static str, Value, Value)> {
 
 /// Returns all broken workloads and the objects that break them.
 fn manifest() -> Vec<Value> {
-    let claim = json!({
+    let claim_spec = json!({
         "storageClassName": "missing",
         "accessModes": ["ReadWriteOnce"],
         "resources": { "requests": { "storage": "1Gi" } },
@@ -224,23 +224,23 @@ fn manifest() -> Vec<Value> {
             "apiVersion": "v1",
             "kind": "PersistentVolumeClaim",
             "metadata": { "name": "missing-class" },
-            "spec": claim,
+            "spec": claim_spec,
         }),
     ];
-    for (fault, container, pod) in faults() {
+    for (fault, container, pod_spec) in faults() {
         for kind in KINDS {
             items.extend((0..COPIES).map(|copy| {
                 // With both faults, the missing Secret volume blocks the pod first, and the missing environment
                 // variable is never reached. To test both, every other copy omits the volume.
-                let pod = if fault == "secret" && copy % 2 == 0 { &json!({}) } else { &pod };
-                workload(kind, fault, copy, &container, pod)
+                let pod_spec = if fault == "secret" && copy % 2 == 0 { &json!({}) } else { &pod_spec };
+                workload(kind, fault, copy, &container, pod_spec)
             }));
         }
     }
     items
 }
 
-fn workload(kind: &str, fault: &str, copy: usize, container: &Value, pod: &Value) -> Value {
+fn workload(kind: &str, fault: &str, copy: usize, container: &Value, pod_spec: &Value) -> Value {
     let name = format!("{fault}-{}-{copy}", kind.to_lowercase());
     let default_container =
         json!({ "name": "main", "image": "kybern.local/web:1", "command": ["/bin/sleep", "86400"] });
@@ -248,7 +248,7 @@ fn workload(kind: &str, fault: &str, copy: usize, container: &Value, pod: &Value
         "metadata": { "labels": { "app": name } },
         "spec": { "terminationGracePeriodSeconds": 1, "containers": [merge(default_container, container)] },
     });
-    template["spec"] = merge(template["spec"].take(), pod);
+    template["spec"] = merge(template["spec"].take(), pod_spec);
     let namespace = if fault == "quota" { NO_PODS_NAMESPACE } else { "default" };
     let metadata = json!({ "name": name, "namespace": namespace });
     if kind == "Job" {

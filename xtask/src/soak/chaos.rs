@@ -245,9 +245,9 @@ fn differences(cluster: &Cluster, expected_state: &ExpectedState, watch: &Watch)
         let conditions = node["status"]["conditions"].as_array();
         conditions.into_iter().flatten().any(|c| c["type"] == "Ready" && c["status"] == "True")
     };
-    let ready = nodes["items"].as_array().context("nodes")?.iter().filter(is_ready).count();
-    if ready != 3 {
-        differences.push(format!("{ready} of 3 nodes are ready"));
+    let ready_count = nodes["items"].as_array().context("nodes")?.iter().filter(is_ready).count();
+    if ready_count != 3 {
+        differences.push(format!("{ready_count} of 3 nodes are ready"));
     }
     let mut expected = BTreeMap::from([(replica_command(expected_state.round), REPLICAS)]);
     expected.extend((0..WRITERS).map(|ordinal| (writer_command(ordinal), 1)));
@@ -271,10 +271,13 @@ fn differences(cluster: &Cluster, expected_state: &ExpectedState, watch: &Watch)
     let config_maps = cluster.kubectl(&["get", "configmaps", "-o", "name", REQUEST_TIMEOUT])?;
     let config_maps: BTreeSet<String> = config_maps.lines().map(str::to_owned).collect();
     differences.extend(
-        expected_state.config_maps.difference(&config_maps).map(|map| format!("{map} was acknowledged but is missing")),
+        expected_state
+            .config_maps
+            .difference(&config_maps)
+            .map(|name| format!("{name} was acknowledged but is missing")),
     );
-    let watched = watch.reported_names()?;
-    differences.extend(config_maps.difference(&watched).map(|map| format!("{map} was not seen by the watch")));
+    let watched_names = watch.reported_names()?;
+    differences.extend(config_maps.difference(&watched_names).map(|name| format!("{name} was not seen by the watch")));
     Ok(differences)
 }
 
@@ -283,26 +286,26 @@ fn delete_all(cluster: &Cluster, idle_resources: &BTreeMap<String, usize>) -> Re
     let kinds = "deployments,statefulsets,jobs,pods,persistentvolumeclaims";
     cluster.retry("the deletion", || cluster.kubectl(&["delete", kinds, "--all", "--timeout=60s"]))?;
     cluster.retry("all resources of the pods are released", || {
-        let now = pod_resources(cluster);
-        ensure!(now == *idle_resources, "before: {idle_resources:?}\nafter: {now:?}");
+        let resources = pod_resources(cluster);
+        ensure!(resources == *idle_resources, "before: {idle_resources:?}\nafter: {resources:?}");
         Ok(())
     })
 }
 
 /// Counts the resources that pods use on the nodes.
 fn pod_resources(cluster: &Cluster) -> BTreeMap<String, usize> {
-    let entries = |path: &Path| std::fs::read_dir(path).map_or(0, Iterator::count);
+    let count_entries = |path: &Path| std::fs::read_dir(path).map_or(0, Iterator::count);
     let mut counts = BTreeMap::new();
     for node in HOSTS.iter().filter(|host| host.starts_with("node")) {
         let data_dir = cluster.host_dir(node);
         let containerd = Path::new("/run/kybern/chaos").join(node).join("containerd");
-        counts.insert(format!("{node}: pod directories"), entries(&data_dir.join("pods")));
+        counts.insert(format!("{node}: pod directories"), count_entries(&data_dir.join("pods")));
         counts.insert(format!("{node}: addresses"), count_addresses(&data_dir.join("cni/addresses/addresses")));
-        counts.insert(format!("{node}: volumes"), entries(&data_dir.join("storage")));
+        counts.insert(format!("{node}: volumes"), count_entries(&data_dir.join("storage")));
         let namespaces = containerd.join("io.containerd.grpc.v1.cri/netns");
-        counts.insert(format!("{node}: network namespaces"), entries(&namespaces));
+        counts.insert(format!("{node}: network namespaces"), count_entries(&namespaces));
         let tasks = containerd.join("io.containerd.runtime.v2.task/k8s.io");
-        counts.insert(format!("{node}: containers"), entries(&tasks));
+        counts.insert(format!("{node}: containers"), count_entries(&tasks));
     }
     counts
 }

@@ -111,9 +111,9 @@ fn cron_jobs() -> String {
 /// Returns the scheduled times of a CronJob's jobs, without the year.
 fn scheduled_times(cluster: &Cluster, name: &str) -> Result<Vec<String>> {
     let jobs = cluster.get(&["jobs"])?;
-    let is_owned = |j: &&Value| j["metadata"]["ownerReferences"][0]["name"] == name;
-    let scheduled_time = |j: &Value| {
-        let annotation = &j["metadata"]["annotations"]["batch.kubernetes.io/cronjob-scheduled-timestamp"];
+    let is_owned = |job: &&Value| job["metadata"]["ownerReferences"][0]["name"] == name;
+    let scheduled_time = |job: &Value| {
+        let annotation = &job["metadata"]["annotations"]["batch.kubernetes.io/cronjob-scheduled-timestamp"];
         annotation.as_str().and_then(|a| Some(a.split_once('-')?.1)).unwrap_or_default().to_owned()
     };
     Ok(jobs["items"].as_array().context("no list")?.iter().filter(is_owned).map(scheduled_time).collect())
@@ -131,10 +131,15 @@ fn wait_for_jobs(cluster: &Cluster, name: &str, expected: &[&str]) -> Result<()>
 fn check_new_year(cluster: &Cluster) -> Result<()> {
     wait_for_jobs(cluster, "yearly", &["01-01T00:00:00Z"])?;
     cluster.retry("the yearly job succeeds", || {
-        let cron = cluster.get(&["cronjob", "yearly"])?;
-        let (last, last_success) = (&cron["status"]["lastScheduleTime"], &cron["status"]["lastSuccessfulTime"]);
-        let last = last.as_str().unwrap_or_default();
-        ensure!(last.ends_with("-01-01T00:00:00Z") && last_success.is_string(), "status {}", cron["status"]);
+        let cron_job = cluster.get(&["cronjob", "yearly"])?;
+        let (last_schedule, last_success) =
+            (&cron_job["status"]["lastScheduleTime"], &cron_job["status"]["lastSuccessfulTime"]);
+        let last_schedule = last_schedule.as_str().unwrap_or_default();
+        ensure!(
+            last_schedule.ends_with("-01-01T00:00:00Z") && last_success.is_string(),
+            "status {}",
+            cron_job["status"]
+        );
         Ok(())
     })
 }
@@ -149,8 +154,8 @@ fn check_after_half_an_hour(cluster: &Cluster) -> Result<()> {
 
 fn check_after_hours(cluster: &Cluster) -> Result<()> {
     wait_for_jobs(cluster, "yearly", &[])?;
-    let resume = r#"{"spec": {"suspend": false}}"#;
-    cluster.retry("resume", || cluster.kubectl(&["patch", "cronjob", "minutely", "-p", resume]))?;
+    let resume_patch = r#"{"spec": {"suspend": false}}"#;
+    cluster.retry("resume", || cluster.kubectl(&["patch", "cronjob", "minutely", "-p", resume_patch]))?;
     cluster.retry("an event about missed starts", || check_event(cluster, "minutely", "TooManyMissedTimes"))?;
     let job_times = cluster.retry("the last missed start", || {
         let times = scheduled_times(cluster, "minutely")?;

@@ -113,8 +113,8 @@ impl Cluster {
     }
 
     /// Sets the environment variables through which a test finds the cluster.
-    pub(super) fn set_env(&self, test: &mut Command) {
-        test.env("KUBECONFIG", &self.kubeconfig).env("KYBERN", &self.program).env("KYBERN_NAME", self.name);
+    pub(super) fn set_env(&self, command: &mut Command) {
+        command.env("KUBECONFIG", &self.kubeconfig).env("KYBERN", &self.program).env("KYBERN_NAME", self.name);
     }
 
     /// Applies a manifest.
@@ -166,8 +166,8 @@ impl Drop for Cluster {
 
 /// Returns the line for a host in the output of `kybern dev list`, where hosts are indented below their cluster.
 fn find_host_line<'a>(list: &'a str, cluster: &str, host: &str) -> Option<&'a str> {
-    let following = list.lines().skip_while(|line| line.split(' ').next() != Some(cluster)).skip(1);
-    following.take_while(|line| line.starts_with(' ')).find(|line| line.split_whitespace().next() == Some(host))
+    let following_lines = list.lines().skip_while(|line| line.split(' ').next() != Some(cluster)).skip(1);
+    following_lines.take_while(|line| line.starts_with(' ')).find(|line| line.split_whitespace().next() == Some(host))
 }
 
 fn run(command: &mut Command, args: &[&str]) -> Result<String> {

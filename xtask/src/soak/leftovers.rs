@@ -43,8 +43,8 @@ impl Inventory {
         // Processes that were killed just now may still be waiting for init to reap them.
         let deadline = Instant::now() + REAP_TIMEOUT;
         loop {
-            let now = Self::take()?;
-            let leftovers: Vec<&str> = now.0.difference(&self.0).map(String::as_str).collect();
+            let current = Self::take()?;
+            let leftovers: Vec<&str> = current.0.difference(&self.0).map(String::as_str).collect();
             if leftovers.is_empty() {
                 return Ok(());
             }

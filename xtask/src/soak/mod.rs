@@ -150,8 +150,8 @@ pub(crate) fn run(name: &str, options: SoakOptions) -> Result<()> {
         return (soak.run)(options);
     }
     let Some(soak) = SOAKS.iter().find(|s| s.name == name) else {
-        let all = SOAKS.iter().map(|s| (s.name, s.about)).chain(RANDOM_SOAKS.iter().map(|s| (s.name, s.about)));
-        let lines: Vec<String> = all.map(|(name, about)| format!("  {name}: {about}")).collect();
+        let all_soaks = SOAKS.iter().map(|s| (s.name, s.about)).chain(RANDOM_SOAKS.iter().map(|s| (s.name, s.about)));
+        let lines: Vec<String> = all_soaks.map(|(name, about)| format!("  {name}: {about}")).collect();
         bail!("there is no soak test {name:?}; the tests are:\n{}", lines.join("\n"));
     };
     println!("==> {}: {}", soak.name, soak.about);

@@ -116,6 +116,6 @@ fn running_workloads() -> Result<Vec<&'static str>> {
     let table = Command::new("ps").args(["-eo", "args"]).output().context("ps")?;
     let table = String::from_utf8_lossy(&table.stdout).into_owned();
     let is_running = |seconds: &str| table.lines().any(|l| l.trim() == format!("sleep {seconds}"));
-    let all = [("deployment", "86001"), ("set", "86002"), ("static", "86003")];
-    Ok(all.into_iter().filter(|(_, seconds)| is_running(seconds)).map(|(name, _)| name).collect())
+    let workloads = [("deployment", "86001"), ("set", "86002"), ("static", "86003")];
+    Ok(workloads.into_iter().filter(|(_, seconds)| is_running(seconds)).map(|(name, _)| name).collect())
 }

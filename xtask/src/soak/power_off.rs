@@ -54,11 +54,11 @@ fn run_load(cluster: &Cluster) -> Result<String> {
         let all_calls = std::iter::repeat_n(calls, ROUNDS).flatten();
         all_calls.filter_map(|call| cluster.kubectl(call).err()).map(|e| format!("{e:#}")).collect::<Vec<_>>()
     };
-    let failed: Vec<String> = std::thread::scope(|threads| {
+    let errors: Vec<String> = std::thread::scope(|threads| {
         let workers: Vec<_> = (0..WORKERS).map(|worker| threads.spawn(move || work(worker))).collect();
         workers.into_iter().flat_map(|w| w.join().unwrap_or_else(|_| vec!["a worker panicked".into()])).collect()
     });
-    ensure!(failed.is_empty(), "{} requests failed: {failed:#?}", failed.len());
+    ensure!(errors.is_empty(), "{} requests failed: {errors:#?}", errors.len());
     Ok(format!("{} requests, none failed", WORKERS * ROUNDS * 4))
 }
 

@@ -61,8 +61,8 @@ fn wait_until_converged(cluster: &Cluster, scenario: &str) -> Result<()> {
     cluster.retry(scenario, || {
         // kube-dns has no rule, because the node itself answers DNS queries.
         let field_selector = "--field-selector=metadata.name!=kube-dns";
-        let ips = "jsonpath={.items[*].spec.clusterIP}";
-        let services = cluster.kubectl(&["get", "services", "-A", field_selector, "-o", ips])?;
+        let ips_format = "jsonpath={.items[*].spec.clusterIP}";
+        let services = cluster.kubectl(&["get", "services", "-A", field_selector, "-o", ips_format])?;
         let expected: BTreeSet<&str> = services.split(' ').filter(|ip| *ip != "None").collect();
         let rules = run_nft(&["list", "map", "ip", "kybern", "service-ips"])?;
         // An entry in the map looks like `10.43.0.7 . tcp . 80 : goto svc-...`.

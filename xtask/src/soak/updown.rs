@@ -17,8 +17,8 @@ pub(super) fn run() -> Result<()> {
     }
     run_script("up.sh", "without a cluster")?;
     run_script("up.sh", "on the running cluster")?;
-    let killed = kill_all()?;
-    println!("    sent SIGKILL to {killed} processes");
+    let killed_count = kill_all()?;
+    println!("    sent SIGKILL to {killed_count} processes");
     run_script("up.sh", "after everything was killed")?;
     run_script("down.sh", "")?;
     inventory.check_no_leftovers()?;
@@ -51,15 +51,15 @@ fn run_script(name: &str, when: &str) -> Result<()> {
 /// Sends SIGKILL to every process in the cluster, including the containers' shims. Returns the number of processes
 /// killed.
 fn kill_all() -> Result<usize> {
-    let mut killed = 0;
+    let mut killed_count = 0;
     // Repeat, because a process may start others before it dies.
     for _ in 0..3 {
-        let ids: Vec<String> = processes()?.iter().filter_map(|p| Some(p.split(' ').nth(1)?.to_owned())).collect();
-        if ids.is_empty() {
+        let pids: Vec<String> = processes()?.iter().filter_map(|p| Some(p.split(' ').nth(1)?.to_owned())).collect();
+        if pids.is_empty() {
             break;
         }
-        killed += ids.len();
-        Command::new("kill").arg("-KILL").args(&ids).output().context("kill")?;
+        killed_count += pids.len();
+        Command::new("kill").arg("-KILL").args(&pids).output().context("kill")?;
     }
-    Ok(killed)
+    Ok(killed_count)
 }

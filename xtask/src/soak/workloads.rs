@@ -43,12 +43,12 @@ pub(super) fn run() -> Result<()> {
     inventory.check_no_leftovers()
 }
 
-pub(super) fn indexed_job(n: usize) -> String {
+pub(super) fn indexed_job(number: usize) -> String {
     format!(
         r#"
 apiVersion: batch/v1
 kind: Job
-metadata: {{ name: count-{n} }}
+metadata: {{ name: count-{number} }}
 spec:
   completions: {COMPLETIONS}
   parallelism: 3
@@ -87,12 +87,12 @@ spec:
 }
 
 /// Checks that every index has succeeded once, and that the Job's status reflects this.
-pub(super) fn check_job(cluster: &Cluster, n: usize) -> Result<()> {
-    let name = format!("count-{n}");
+pub(super) fn check_job(cluster: &Cluster, number: usize) -> Result<()> {
+    let name = format!("count-{number}");
     let job = cluster.retry(&name, || {
         let job = cluster.get(&["job", &name])?;
-        let complete = job["status"]["conditions"].as_array().into_iter().flatten().any(|c| c["type"] == "Complete");
-        if complete { Ok(job) } else { bail!("{name} is not complete: {}", job["status"]) }
+        let is_complete = job["status"]["conditions"].as_array().into_iter().flatten().any(|c| c["type"] == "Complete");
+        if is_complete { Ok(job) } else { bail!("{name} is not complete: {}", job["status"]) }
     })?;
     let status = &job["status"];
     if status["succeeded"].as_u64() != Some(COMPLETIONS)
@@ -105,15 +105,15 @@ pub(super) fn check_job(cluster: &Cluster, n: usize) -> Result<()> {
     }
     let pods = cluster.get(&["pods", "-l", &format!("job-name={name}")])?;
     let items = pods["items"].as_array().context("pods")?;
-    let succeeded: Vec<&Value> = items.iter().filter(|p| p["status"]["phase"] == "Succeeded").collect();
+    let succeeded_pods: Vec<&Value> = items.iter().filter(|p| p["status"]["phase"] == "Succeeded").collect();
     let index = |p: &&Value| p["metadata"]["labels"]["batch.kubernetes.io/job-completion-index"].to_string();
-    let indexes: BTreeSet<String> = succeeded.iter().map(index).collect();
-    if indexes.len() as u64 != COMPLETIONS || succeeded.len() as u64 != COMPLETIONS {
-        bail!("{name}: {} pods succeeded with {} indexes", succeeded.len(), indexes.len());
+    let indexes: BTreeSet<String> = succeeded_pods.iter().map(index).collect();
+    if indexes.len() as u64 != COMPLETIONS || succeeded_pods.len() as u64 != COMPLETIONS {
+        bail!("{name}: {} pods succeeded with {} indexes", succeeded_pods.len(), indexes.len());
     }
-    let with_finalizer = items.iter().filter(|p| p["metadata"]["finalizers"].is_array()).count();
-    if with_finalizer > 0 {
-        bail!("{name}: {with_finalizer} pods still have their finalizer");
+    let finalizer_pod_count = items.iter().filter(|p| p["metadata"]["finalizers"].is_array()).count();
+    if finalizer_pod_count > 0 {
+        bail!("{name}: {finalizer_pod_count} pods still have their finalizer");
     }
     Ok(())
 }

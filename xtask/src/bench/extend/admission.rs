@@ -61,9 +61,9 @@ async fn measure_webhooks(cluster: &Cluster, api: &ApiClient, config_map: &Bytes
     let runs = measure([baseline, by_url, by_service, direct_call], REPETITIONS).await?;
     let direct_time = median_of(&runs, |run| run[3]);
     for (index, description) in [(1, "at a URL"), (2, "behind a Service (through a node)")] {
-        let added = median_of(&runs, |run| run[index] - run[0] - run[3]) / 1e3;
+        let added_ms = median_of(&runs, |run| run[index] - run[0] - run[3]) / 1e3;
         let target = format!("<= 0.3 ms on top of a direct HTTPS call of {direct_time:.0} us");
-        print_row(&format!("a webhook {description} adds"), format!("{added:.2} ms"), &target);
+        print_row(&format!("a webhook {description} adds"), format!("{added_ms:.2} ms"), &target);
     }
     Ok(())
 }
@@ -114,8 +114,8 @@ async fn measure_policies(api: &ApiClient, config_map: &Bytes) -> Result<()> {
         let spec =
             json!({"matchConstraints": match_criteria("validated", "resourceRules"), "validations": [validation]});
         create_policy(api, "Validating", i, spec, json!({"validationActions": ["Deny"]})).await?;
-        let labels = format!("Object{{metadata: Object.metadata{{labels: {{'policy-{i}': 'yes'}}}}}}");
-        let mutation = json!({"patchType": "ApplyConfiguration", "applyConfiguration": {"expression": labels}});
+        let expression = format!("Object{{metadata: Object.metadata{{labels: {{'policy-{i}': 'yes'}}}}}}");
+        let mutation = json!({"patchType": "ApplyConfiguration", "applyConfiguration": {"expression": expression}});
         let spec = json!({"matchConstraints": match_criteria("mutated", "resourceRules"), "reinvocationPolicy": "Never",
             "mutations": [mutation]});
         create_policy(api, "Mutating", i, spec, json!({})).await?;

@@ -44,21 +44,21 @@ impl Generator {
     /// Returns the definition with this number. As is typical of real definitions, every fifth one has two versions and
     /// every third one has CEL rules.
     pub(super) fn definition(&self, number: usize) -> Value {
-        let names: &[&str] = if number.is_multiple_of(5) { &["v1", "v1beta1"] } else { &["v1"] };
+        let version_names: &[&str] = if number.is_multiple_of(5) { &["v1", "v1beta1"] } else { &["v1"] };
         let (plural, kind) = (plural(number), format!("Application{number}"));
         let mut words = Words::new(number as u64);
         let version = |name: &&str| {
-            let ready = r#".status.conditions[?(@.type=="Ready")].status"#;
+            let ready_path = r#".status.conditions[?(@.type=="Ready")].status"#;
             json!({
                 "name": name, "served": true, "storage": *name == "v1", "subresources": {"status": {}},
                 "additionalPrinterColumns": [
-                    {"name": "Ready", "type": "string", "jsonPath": ready},
+                    {"name": "Ready", "type": "string", "jsonPath": ready_path},
                     {"name": "Age", "type": "date", "jsonPath": ".metadata.creationTimestamp"},
                 ],
-                "schema": {"openAPIV3Schema": self.schema(SIZE / names.len(), number.is_multiple_of(3), &mut words)},
+                "schema": {"openAPIV3Schema": self.schema(SIZE / version_names.len(), number.is_multiple_of(3), &mut words)},
             })
         };
-        let versions: Vec<Value> = names.iter().map(version).collect();
+        let versions: Vec<Value> = version_names.iter().map(version).collect();
         json!({
             "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
             "metadata": {"name": name(number)},
@@ -165,20 +165,20 @@ impl Words {
 /// `set=<set_name>`. Returns the number of definitions applied per second.
 pub(super) async fn apply(api: &ApiClient, set_name: &str, definitions: Vec<Value>) -> Result<f64> {
     let count = definitions.len();
-    let request = |mut definition: Value| {
+    let build_request = |mut definition: Value| {
         definition["metadata"]["labels"] = json!({"set": set_name});
         let name = definition["metadata"]["name"].as_str().unwrap_or_default();
         (format!("{DEFINITIONS}/{name}?fieldManager=bench"), Bytes::from(definition.to_string()))
     };
-    let requests: Vec<(String, Bytes)> = definitions.into_iter().map(request).collect();
+    let requests: Vec<(String, Bytes)> = definitions.into_iter().map(build_request).collect();
     let watch = Watch::open(api, &format!("{DEFINITIONS}?watch=1&labelSelector=set%3D{set_name}")).await?;
-    let established = tokio::spawn(wait_until_established(watch, count));
+    let watch_task = tokio::spawn(wait_until_established(watch, count));
     let mut connection = api.connect(0).await?;
     let start_time = Instant::now();
     for (path, body) in requests {
         connection.call("PATCH", &path, APPLY_MEDIA_TYPE, body).await?;
     }
-    tokio::time::timeout(TIMEOUT, established).await.context("the definitions were not established in time")???;
+    tokio::time::timeout(TIMEOUT, watch_task).await.context("the definitions were not established in time")???;
     Ok(count as f64 / start_time.elapsed().as_secs_f64())
 }
 
@@ -199,9 +199,9 @@ pub(super) async fn delete(api: &ApiClient, set_name: &str, count: usize) -> Res
     let mut watch = Watch::open(api, &format!("{path}&watch=1")).await?;
     api.connect(0).await?.call("DELETE", &path, "", Bytes::new()).await?;
     let deletions = async {
-        let mut deleted = 0;
-        while deleted < count {
-            deleted += usize::from(watch.next().await?["type"] == "DELETED");
+        let mut deleted_count = 0;
+        while deleted_count < count {
+            deleted_count += usize::from(watch.next().await?["type"] == "DELETED");
         }
         anyhow::Ok(())
     };

@@ -123,8 +123,8 @@ mod tests {
         let rules =
             definition.pointer("/spec/versions/0/schema/openAPIV3Schema/properties/spec/x-kubernetes-validations");
         assert_eq!(rules.and_then(Value::as_array).map(Vec::len), Some(2));
-        let map: Value = serde_json::from_slice(&config_maps.object("a", "b")).expect("JSON");
-        assert_eq!(map["data"].as_object().map(Map::len), Some(30));
-        assert_eq!(map["metadata"], json!({"name": "a", "labels": {"for": "b"}}));
+        let config_map: Value = serde_json::from_slice(&config_maps.object("a", "b")).expect("JSON");
+        assert_eq!(config_map["data"].as_object().map(Map::len), Some(30));
+        assert_eq!(config_map["metadata"], json!({"name": "a", "labels": {"for": "b"}}));
     }
 }

@@ -43,11 +43,11 @@ pub(super) async fn get_changed(connection: &mut Connection, old: &Bytes) -> Res
 /// Unpacks a gzipped document and compresses it again. Returns its uncompressed size in bytes, and the compression time
 /// in milliseconds.
 pub(super) fn time_compression(document: &[u8]) -> Result<(usize, f64)> {
-    let mut plain = Vec::new();
-    GzDecoder::new(document).read_to_end(&mut plain)?;
+    let mut uncompressed = Vec::new();
+    GzDecoder::new(document).read_to_end(&mut uncompressed)?;
     let start_time = Instant::now();
     let mut encoder = GzEncoder::new(std::io::sink(), Compression::default());
-    encoder.write_all(&plain)?;
+    encoder.write_all(&uncompressed)?;
     encoder.finish()?;
-    Ok((plain.len(), start_time.elapsed().as_secs_f64() * 1e3))
+    Ok((uncompressed.len(), start_time.elapsed().as_secs_f64() * 1e3))
 }

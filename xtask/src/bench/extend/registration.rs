@@ -35,7 +35,7 @@ pub(super) async fn run(cluster: &Cluster, api: &ApiClient, duration: Duration) 
     let memory_before = server_memory(cluster)?;
     let rates = apply_definitions(api).await?;
     tokio::time::sleep(SETTLE_TIME).await;
-    let growth =
+    let max_memory_growth =
         server_memory(cluster)?.into_iter().zip(memory_before).map(|(now, before)| now - before).fold(0.0, f64::max);
     let size = mean_size(api).await?;
     let with_definitions = measure_restarts(cluster, api, &objects_path(DEFINITION_COUNT - 1)).await?;
@@ -47,11 +47,16 @@ pub(super) async fn run(cluster: &Cluster, api: &ApiClient, duration: Duration) 
         format!("{rate:.0}/s"),
         &format!(">= 30/s; ConfigMaps of this size {config_map_rate:.0}/s"),
     );
-    let memory = median_of(&with_definitions, |run| run.memory) - median_of(&without_definitions, |run| run.memory);
-    print_row("memory of a definition beyond its own size", format_overhead(memory), "<= 60 KB, in a restarted server");
+    let added_memory =
+        median_of(&with_definitions, |run| run.memory) - median_of(&without_definitions, |run| run.memory);
+    print_row(
+        "memory of a definition beyond its own size",
+        format_overhead(added_memory),
+        "<= 60 KB, in a restarted server",
+    );
     print_row(
         "  the maximum among servers that were not restarted",
-        format_overhead(growth),
+        format_overhead(max_memory_growth),
         "including the store's history of recent writes",
     );
     let [ready_with, ready_without] =
@@ -151,12 +156,12 @@ async fn apply_large_config_maps(api: &ApiClient, size: usize) -> Result<Vec<f64
     let mut connection = api.connect(0).await?;
     let mut rates = Vec::with_capacity(RUNS);
     for run in 0..RUNS {
-        let request = |i: usize| {
+        let build_request = |i: usize| {
             let name = format!("large-{run}-{i}");
-            let map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}, "data": data});
-            (format!("{}/{name}?fieldManager=bench", config_maps_path(NAMESPACE)), Bytes::from(map.to_string()))
+            let config_map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}, "data": data});
+            (format!("{}/{name}?fieldManager=bench", config_maps_path(NAMESPACE)), Bytes::from(config_map.to_string()))
         };
-        let requests: Vec<(String, Bytes)> = (0..BATCH_SIZE).map(request).collect();
+        let requests: Vec<(String, Bytes)> = (0..BATCH_SIZE).map(build_request).collect();
         let start_time = Instant::now();
         for (path, body) in requests {
             connection.call("PATCH", &path, APPLY_MEDIA_TYPE, body).await?;
@@ -172,7 +177,7 @@ async fn apply_large_config_maps(api: &ApiClient, size: usize) -> Result<Vec<f64
 async fn measure_openapi(api: &ApiClient, [without_definitions, with_definitions]: [f64; 2]) -> Result<()> {
     let mut connection = api.connect(RESTARTED_SERVER.1).await?;
     let (mut document, _) = openapi::get(&mut connection).await?;
-    let (size, compression) = openapi::time_compression(&document)?;
+    let (size, compression_ms) = openapi::time_compression(&document)?;
     let mut runs = Vec::with_capacity(RUNS);
     for run in 0..RUNS {
         let path = "/spec/versions/0/schema/openAPIV3Schema/description";
@@ -190,7 +195,7 @@ async fn measure_openapi(api: &ApiClient, [without_definitions, with_definitions
     let label = format!("first /openapi/v2 of a server ({:.0} MB)", size as f64 / 1e6);
     let comparison = format!(
         "{:.1} x its compression alone; {without_definitions:.0} ms without the definitions",
-        with_definitions / compression
+        with_definitions / compression_ms
     );
     print_row(&label, format!("{with_definitions:.0} ms"), &comparison);
     for (index, label) in [(0, "  after one definition has changed"), (2, "discovery (/apis) after the same change")] {

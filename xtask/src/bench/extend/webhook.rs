@@ -35,9 +35,9 @@ impl Webhook {
     /// Starts the webhook on `host`, one of this machine's addresses. Its certificate is also valid for the DNS name
     /// `service`.
     pub(super) async fn start(host: &str, service: &str) -> Result<Self> {
-        let issued = rcgen::generate_simple_self_signed([host.to_owned(), service.to_owned()])?;
-        let certificate = issued.cert.der().clone();
-        let key = PrivateKeyDer::from_pem_slice(issued.signing_key.serialize_pem().as_bytes())?;
+        let certified_key = rcgen::generate_simple_self_signed([host.to_owned(), service.to_owned()])?;
+        let certificate = certified_key.cert.der().clone();
+        let key = PrivateKeyDer::from_pem_slice(certified_key.signing_key.serialize_pem().as_bytes())?;
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let tls = rustls::ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()?
@@ -47,7 +47,7 @@ impl Webhook {
         let port = listener.local_addr()?.port();
         let reviews = Reviews::default();
         let task = tokio::spawn(serve(listener, TlsAcceptor::from(Arc::new(tls)), reviews.clone()));
-        Ok(Self { host: host.to_owned(), port, certificate, certificate_pem: issued.cert.pem(), reviews, task })
+        Ok(Self { host: host.to_owned(), port, certificate, certificate_pem: certified_key.cert.pem(), reviews, task })
     }
 
     /// Returns the `caBundle` to put in a webhook configuration.

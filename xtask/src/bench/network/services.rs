@@ -81,9 +81,9 @@ async fn create_service(connection: &mut Connection, name: &str, addresses: &[&s
 }
 
 async fn create_many_services(api: &ApiClient, testbed: &Testbed) -> Result<()> {
-    let clients = (0..CLIENTS).map(|c| async move {
+    let clients = (0..CLIENTS).map(|client| async move {
         let mut connection = api.connect(0).await?;
-        for i in (c..SERVICE_COUNT).step_by(CLIENTS) {
+        for i in (client..SERVICE_COUNT).step_by(CLIENTS) {
             create_service(
                 &mut connection,
                 &format!("s{i}"),
@@ -127,14 +127,14 @@ fn measure_changes(
     testbed: &Testbed,
 ) -> Result<()> {
     let mut times = Vec::new();
-    let (_, cpu) = with_agent_cpu_time(cluster, || {
+    let (_, cpu_seconds) = with_agent_cpu_time(cluster, || {
         for i in 0..CHANGES {
             let address =
                 runtime.block_on(create_service(connection, &format!("new-{i}"), &[&testbed.same_node.address]))?;
-            let committed = Instant::now();
+            let committed_at = Instant::now();
             client.request_connection(&address)?;
             client.read_line()?;
-            times.push(committed.elapsed());
+            times.push(committed_at.elapsed());
             client.read_line()?;
         }
         Ok(())
@@ -147,7 +147,7 @@ fn measure_changes(
         format!("{p99:.1} ms"),
         &format!("<= 50 ms (p50 {p50:.1} ms)"),
     );
-    print_row("  CPU time of the agent per change", format!("{:.1} ms", cpu * 1e3 / CHANGES as f64), "");
+    print_row("  CPU time of the agent per change", format!("{:.1} ms", cpu_seconds * 1e3 / CHANGES as f64), "");
     Ok(())
 }
 
@@ -155,7 +155,7 @@ fn measure_changes(
 fn measure_resync(cluster: &Cluster, client: &mut Client, page_address: &str) -> Result<()> {
     let netns = Cluster::netns(NODE);
     let name = netns.file_name().and_then(|n| n.to_str()).context("a name")?;
-    let (seconds, cpu) = with_agent_cpu_time(cluster, || {
+    let (seconds, cpu_seconds) = with_agent_cpu_time(cluster, || {
         Command::new("ip").args(["netns", "exec", name, "nft", "delete", "table", "ip", "kybern"]).status()?;
         let start_time = Instant::now();
         client.request_connection(page_address)?;
@@ -167,7 +167,7 @@ fn measure_resync(cluster: &Cluster, client: &mut Client, page_address: &str) ->
     print_row(
         "all rules restored after they were deleted",
         format!("{seconds:.1} s"),
-        &format!("<= 2 s (CPU {cpu:.1} s)"),
+        &format!("<= 2 s (CPU {cpu_seconds:.1} s)"),
     );
     Ok(())
 }

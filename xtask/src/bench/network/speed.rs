@@ -57,8 +57,8 @@ pub(super) async fn measure_policies(cluster: &Cluster, api: &ApiClient, testbed
         Ok(median(results.iter().map(|f| f[1]).collect()))
     };
     let baseline = measure()?;
-    let block = |i: usize| json!({"ipBlock": {"cidr": format!("198.{}.{}.0/24", 18 + i / 250, i % 250)}});
-    let mut peers: Vec<Value> = (1..RULES).map(block).collect();
+    let ip_block = |i: usize| json!({"ipBlock": {"cidr": format!("198.{}.{}.0/24", 18 + i / 250, i % 250)}});
+    let mut peers: Vec<Value> = (1..RULES).map(ip_block).collect();
     peers.push(json!({"podSelector": {}}));
     let rules: Vec<Value> = peers.into_iter().map(|p| json!({"from": [p]})).collect();
     let policy = json!({"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"name": "bench"},
@@ -79,12 +79,12 @@ pub(super) fn measure_dns(cluster: &Cluster, testbed: &Testbed) -> Result<()> {
         let args = ["names", &testbed.client.netns, "10.43.0.10:53", "kubernetes.default.svc.cluster.local"];
         run_traffic(cluster, &[&args[..], extra_args].concat())
     };
-    let (output, cpu) = with_agent_cpu_time(cluster, || query(&[]))?;
+    let (output, cpu_seconds) = with_agent_cpu_time(cluster, || query(&[]))?;
     // Each measurement lasts two seconds.
-    let answers_per_cpu_second = number_field(&output, "answers") * 2.0 / cpu;
+    let answers_per_cpu_second = number_field(&output, "answers") * 2.0 / cpu_seconds;
     print_row("DNS answers per CPU second", format!("{answers_per_cpu_second:.0}"), ">= 30,000");
-    let steady = query(&["--rate", "10000"])?;
-    let (p50, p99) = (number_field(&steady, "p50"), number_field(&steady, "p99"));
+    let fixed_rate_output = query(&["--rate", "10000"])?;
+    let (p50, p99) = (number_field(&fixed_rate_output, "p50"), number_field(&fixed_rate_output, "p99"));
     print_row("DNS at 10,000/s, p99", format!("{p99:.0} us"), &format!("<= 1,000 us (p50 {p50:.0} us)"));
     Ok(())
 }
@@ -99,23 +99,23 @@ pub(super) async fn measure_ingress(cluster: &Cluster, api: &ApiClient, testbed:
     let ingresses = "/apis/networking.k8s.io/v1/namespaces/default/ingresses";
     connection.call("POST", ingresses, "application/json", ingress.to_string().into()).await?;
     tokio::time::sleep(SYNC_WAIT).await;
-    let direct = format!("{}:8080", testbed.same_node.address);
+    let backend_address = format!("{}:8080", testbed.same_node.address);
     let node_netns = Cluster::netns(super::testbed::NODE).display().to_string();
-    let proxy = format!("{}:80", cluster.servers[0].rsplit_once('.').map_or("", |(n, _)| n).to_owned() + ".21");
+    let proxy_address = format!("{}:80", cluster.servers[0].rsplit_once('.').map_or("", |(n, _)| n).to_owned() + ".21");
     let get = |to: &str, extra_args: &[&str]| {
         run_traffic(cluster, &[&["get", &node_netns, to, "page.test"][..], extra_args].concat())
     };
     let mut rates = (Vec::new(), Vec::new());
     for _ in 0..ROUNDS {
-        rates.0.push(number_field(&get(&direct, &[])?, "rate"));
-        rates.1.push(number_field(&get(&proxy, &[])?, "rate"));
+        rates.0.push(number_field(&get(&backend_address, &[])?, "rate"));
+        rates.1.push(number_field(&get(&proxy_address, &[])?, "rate"));
     }
     let (direct_rate, proxy_rate) = (median(rates.0), median(rates.1));
     print_row("pages through Ingress", format!("{proxy_rate:.0}/s"), &format!("the backend alone {direct_rate:.0}/s"));
     print_row("  relative to the backend alone", format!("{:.0} %", proxy_rate / direct_rate * 100.0), ">= 60 %");
     let single_connection = ["--connections", "1"];
-    let added = number_field(&get(&proxy, &single_connection)?, "p99")
-        - number_field(&get(&direct, &single_connection)?, "p99");
-    print_row("  added to each request, p99", format!("{added:.0} us"), "<= 2,000 us");
+    let added_us = number_field(&get(&proxy_address, &single_connection)?, "p99")
+        - number_field(&get(&backend_address, &single_connection)?, "p99");
+    print_row("  added to each request, p99", format!("{added_us:.0} us"), "<= 2,000 us");
     Ok(())
 }

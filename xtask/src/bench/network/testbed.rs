@@ -44,16 +44,16 @@ impl Testbed {
             let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec});
             connection.call("POST", PODS, "application/json", pod.to_string().into()).await?;
         }
-        let mut running: HashMap<String, String> = HashMap::new();
-        while running.len() < pods.len() {
+        let mut pod_ips: HashMap<String, String> = HashMap::new();
+        while pod_ips.len() < pods.len() {
             let pod = events.next().await?["object"].take();
             let text = |v: &Value| v.as_str().unwrap_or_default().to_owned();
             if pod["status"]["phase"] == "Running" {
-                running.insert(text(&pod["metadata"]["name"]), text(&pod["status"]["podIP"]));
+                pod_ips.insert(text(&pod["metadata"]["name"]), text(&pod["status"]["podIP"]));
             }
         }
         let endpoint = |(name, _, seconds): (&str, &str, u32)| -> Result<Endpoint> {
-            Ok(Endpoint { netns: find_pod_netns(seconds)?, address: running[name].clone() })
+            Ok(Endpoint { netns: find_pod_netns(seconds)?, address: pod_ips[name].clone() })
         };
         let [client, near, far] = [endpoint(pods[0])?, endpoint(pods[1])?, endpoint(pods[2])?];
         Ok(Self { client, same_node: near, other_node: far, tunnel: create_tunnel(cluster)?, veth: create_veth()? })
@@ -64,8 +64,8 @@ impl Testbed {
 /// duration identifies the pod.
 fn find_pod_netns(seconds: u32) -> Result<String> {
     for entry in std::fs::read_dir("/proc")?.flatten() {
-        let line = std::fs::read(entry.path().join("cmdline")).unwrap_or_default();
-        if line.ends_with(format!("sleep\0{seconds}\0").as_bytes()) {
+        let command_line = std::fs::read(entry.path().join("cmdline")).unwrap_or_default();
+        if command_line.ends_with(format!("sleep\0{seconds}\0").as_bytes()) {
             return Ok(entry.path().join("ns/net").display().to_string());
         }
     }

@@ -41,9 +41,9 @@ impl System {
         let stream = TcpStream::connect((host.as_str(), *port)).await?;
         stream.set_nodelay(true)?;
         let stream = TlsConnector::from(self.tls.clone()).connect(ServerName::try_from(host.clone())?, stream).await?;
-        let (send, connection) = handshake(TokioExecutor::new(), TokioIo::new(stream)).await?;
+        let (sender, connection) = handshake(TokioExecutor::new(), TokioIo::new(stream)).await?;
         tokio::spawn(connection);
-        Ok(send)
+        Ok(sender)
     }
 
     /// Sends requests from several clients for `duration`. Each client sends its next request as soon as it has a
@@ -62,14 +62,14 @@ impl System {
     where
         F: Fn(usize) -> bool + Clone + Send + 'static,
     {
-        let (start_time, next) = (Instant::now(), Arc::new(AtomicUsize::new(0)));
+        let (start_time, next_number) = (Instant::now(), Arc::new(AtomicUsize::new(0)));
         let clients = (0..clients).map(|client| {
-            let (system, next, should_continue) = (self.clone(), next.clone(), should_continue.clone());
+            let (system, next_number, should_continue) = (self.clone(), next_number.clone(), should_continue.clone());
             tokio::spawn(async move {
                 let mut connection = system.open(client).await?;
                 let mut times = Vec::new();
                 loop {
-                    let number = next.fetch_add(1, Ordering::Relaxed);
+                    let number = next_number.fetch_add(1, Ordering::Relaxed);
                     if !should_continue(number) {
                         return anyhow::Ok(times);
                     }

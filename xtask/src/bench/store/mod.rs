@@ -38,8 +38,8 @@ pub(super) async fn run(cluster: &Cluster, api: &ApiClient, duration: Duration) 
     let certificate = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()])?;
     let members = etcd::start(&program, Some(&certificate))?;
     let addresses = etcd::PORTS.map(|(port, _)| ("127.0.0.1".to_owned(), port)).into();
-    let reference = System { members: addresses, tls: Arc::new(etcd::client_tls(&certificate)?) };
-    etcd::wait_until_ready(async |member| reference.open(member).await).await?;
+    let etcd_system = System { members: addresses, tls: Arc::new(etcd::client_tls(&certificate)?) };
+    etcd::wait_until_ready(async |member| etcd_system.open(member).await).await?;
     let addresses = cluster.servers.iter().map(|address| (address.clone(), 2_379)).collect();
     let kybern = System { members: addresses, tls: Arc::new(api.tls(b"h2")) };
 
@@ -51,7 +51,7 @@ pub(super) async fn run(cluster: &Cluster, api: &ApiClient, duration: Duration) 
         ("puts of 1 KB, 256 clients", 256, PUT, Some(3.0)),
         ("linearizable reads, 64 clients", 64, GET, Some(4.0)),
     ] {
-        let [kybern_speed, etcd_speed] = compare([&kybern, &reference], clients, duration, request).await?;
+        let [kybern_speed, etcd_speed] = compare([&kybern, &etcd_system], clients, duration, request).await?;
         let target = match factor {
             Some(factor) => {
                 format!(">= {:.0}/s ({factor} x), p99 <= {:.1} ms", etcd_speed.rate * factor, etcd_speed.p99)
@@ -67,7 +67,7 @@ pub(super) async fn run(cluster: &Cluster, api: &ApiClient, duration: Duration) 
     }
 
     kybern.fill(64, KEYS, PUT).await?;
-    reference.fill(64, KEYS, PUT).await?;
+    etcd_system.fill(64, KEYS, PUT).await?;
     let etcd_memory = members.pids().into_iter().map(process::rss_mb).fold(0.0, f64::max);
     let servers = cluster.processes()?;
     let kybern_memory = servers.iter().map(|(_, pid)| process::rss_mb(*pid)).fold(0.0, f64::max);
@@ -146,16 +146,16 @@ async fn measure_leader_failures(cluster: &Cluster, api: &ApiClient, system: &Sy
         let writer = tokio::spawn({
             let system = system.clone();
             async move {
-                let (start_time, mut last, mut longest) = (Instant::now(), Instant::now(), Duration::ZERO);
+                let (start_time, mut last_write, mut longest) = (Instant::now(), Instant::now(), Duration::ZERO);
                 let mut connection = system.open(other_server).await?;
                 while start_time.elapsed() < Duration::from_secs(5) {
                     let (method, body) = put(0, 1_024);
                     if etcd::call(&mut connection, method, body).await.is_ok() {
-                        longest = longest.max(last.elapsed());
-                        last = Instant::now();
+                        longest = longest.max(last_write.elapsed());
+                        last_write = Instant::now();
                     }
                 }
-                anyhow::Ok(longest.max(last.elapsed()))
+                anyhow::Ok(longest.max(last_write.elapsed()))
             }
         });
         tokio::time::sleep(Duration::from_millis(500)).await;

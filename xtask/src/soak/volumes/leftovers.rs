@@ -8,12 +8,12 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 /// Returns the API objects, mounts, loop devices, directories and agent state files that belong to volumes and their
-/// pods. `data` is the driver's directory.
-pub(super) fn list(cluster: &Cluster, data: &Path) -> Result<BTreeSet<String>> {
-    let mut found = BTreeSet::new();
+/// pods. `data_dir` is the driver's directory.
+pub(super) fn list(cluster: &Cluster, data_dir: &Path) -> Result<BTreeSet<String>> {
+    let mut leftovers = BTreeSet::new();
     for args in [&["persistentvolumes,volumeattachments"][..], &["pods,persistentvolumeclaims", "--selector", LABEL]] {
         let objects = cluster.kubectl(&[&["get", "-o", "name"][..], args].concat())?;
-        found.extend(objects.lines().map(str::to_owned));
+        leftovers.extend(objects.lines().map(str::to_owned));
     }
     let mounts = std::fs::read_to_string("/proc/self/mountinfo").context("mountinfo")?;
     let mount_points = mounts.lines().filter_map(|line| line.split(' ').nth(4));
@@ -21,24 +21,25 @@ pub(super) fn list(cluster: &Cluster, data: &Path) -> Result<BTreeSet<String>> {
     for node in NODES {
         let dir = cluster.host_dir(node);
         let node_path = format!("/{CLUSTER}/{node}/");
-        found.extend(
+        leftovers.extend(
             mount_points.clone().filter(|point| point.contains(&node_path)).map(|point| format!("mount {point}")),
         );
         let plugins = dir.join("kubelet/plugins/kubernetes.io/csi");
         let devices = plugins.join("volumeDevices");
         for path in [dir.join("csi"), dir.join("pods"), dir.join("kubelet/pods"), plugins.join(DRIVER)] {
-            found.extend(entries(&path));
+            leftovers.extend(entries(&path));
         }
         // The directories `publish` and `staging` themselves stay, because drivers mount them.
-        let shared = ["publish", "staging"].map(|name| devices.join(name));
-        found.extend(shared.iter().flat_map(|dir| entries(dir)));
-        found.extend(entries(&devices).filter(|entry| shared.iter().all(|dir| dir.as_os_str() != entry.as_str())));
+        let shared_dirs = ["publish", "staging"].map(|name| devices.join(name));
+        leftovers.extend(shared_dirs.iter().flat_map(|dir| entries(dir)));
+        leftovers
+            .extend(entries(&devices).filter(|entry| shared_dirs.iter().all(|dir| dir.as_os_str() != entry.as_str())));
     }
     for subdirectory in ["volumes", "snapshots"] {
-        found.extend(entries(&data.join(subdirectory)));
+        leftovers.extend(entries(&data_dir.join(subdirectory)));
     }
-    found.extend(loop_devices());
-    Ok(found)
+    leftovers.extend(loop_devices());
+    Ok(leftovers)
 }
 
 /// Returns the paths of a directory's entries, or nothing if the directory does not exist.

@@ -79,7 +79,7 @@ const VICTIMS: [(Victim, &str); 4] =
 struct Round {
     victim: &'static str,
     /// The recovery time for each step, or `None` if a volume in that step did not recover.
-    recovery: Vec<Option<Duration>>,
+    recovery_times: Vec<Option<Duration>>,
     problems: Vec<String>,
 }
 
@@ -128,7 +128,7 @@ fn run_round(
         driver.stop_delaying(step.call)?;
     }
     wait_for_goals(cluster, &mut volumes, killed_at, Volume::goal_after_step);
-    let recovery = STEPS.iter().map(|step| recovery_time(&volumes, step)).collect();
+    let recovery_times = STEPS.iter().map(|step| recovery_time(&volumes, step)).collect();
 
     delete(cluster, "pods")?;
     let should_move = |volume: &&Volume| volume.problem.is_none() && volume.step.trigger != Trigger::DeletedClaim;
@@ -153,7 +153,7 @@ fn run_round(
         Ok(())
     });
     problems.extend(cleanup.err().map(|error| format!("{name}: {error:#}")));
-    Ok(Round { victim: name, recovery, problems })
+    Ok(Round { victim: name, recovery_times, problems })
 }
 
 /// Brings each volume to its assigned step, and holds it there by delaying the driver's response.
@@ -171,10 +171,10 @@ fn start_all_steps(cluster: &Cluster, driver: &Driver, volumes: &mut [Volume]) -
         driver.delay(step.call)?;
         step.trigger.apply(cluster, &step_volumes)?;
         cluster.retry(step.name, || {
-            let delayed = driver.count_delayed(step.call);
+            let delayed_count = driver.count_delayed(step.call);
             ensure!(
-                delayed >= step_volumes.len(),
-                "{delayed} of {} volumes have reached {}",
+                delayed_count >= step_volumes.len(),
+                "{delayed_count} of {} volumes have reached {}",
                 step_volumes.len(),
                 step.call
             );
@@ -197,8 +197,8 @@ impl Trigger {
             Self::Nothing => Ok(()),
             Self::FirstPod => cluster.apply(&volumes.iter().map(|volume| volume.manifest()).collect::<String>()),
             Self::LargerClaim => volumes.iter().try_for_each(|volume| {
-                let size = r#"{"spec": {"resources": {"requests": {"storage": "2Mi"}}}}"#;
-                cluster.kubectl(&["patch", "persistentvolumeclaim", &volume.name, "-p", size]).map(drop)
+                let patch = r#"{"spec": {"resources": {"requests": {"storage": "2Mi"}}}}"#;
+                cluster.kubectl(&["patch", "persistentvolumeclaim", &volume.name, "-p", patch]).map(drop)
             }),
             Self::DeletedPod => delete(&["pod"]),
             Self::DeletedClaim => delete(&["pod", "persistentvolumeclaim"]),
@@ -244,7 +244,7 @@ fn print_table(rounds: &[Round]) {
     print_row("killed during", rounds.iter().map(|round| round.victim.to_owned()).collect());
     for (index, step) in STEPS.iter().enumerate() {
         let cell = |time: Duration| format!("{:.1} s", time.as_secs_f64());
-        let cells = rounds.iter().map(|round| round.recovery[index].map_or_else(|| "FAILED".to_owned(), cell));
+        let cells = rounds.iter().map(|round| round.recovery_times[index].map_or_else(|| "FAILED".to_owned(), cell));
         print_row(step.name, cells.collect());
     }
 }

@@ -163,10 +163,10 @@ pub(super) fn wait_for_goals<'a>(
     since: Instant,
     goal: impl Fn(&Volume) -> Goal,
 ) {
-    let mut waiting: Vec<&mut Volume> = volumes.into_iter().filter(|volume| volume.problem.is_none()).collect();
+    let mut pending_volumes: Vec<&mut Volume> = volumes.into_iter().filter(|volume| volume.problem.is_none()).collect();
     loop {
         let objects = Objects::read(cluster);
-        waiting.retain_mut(|volume| {
+        pending_volumes.retain_mut(|volume| {
             let goal = goal(volume);
             let result = match &objects {
                 Ok(objects) => volume.check(&goal, cluster, objects).map_err(|error| format!("{error:#}")),
@@ -178,7 +178,7 @@ pub(super) fn wait_for_goals<'a>(
             }
             result.is_err() && volume.problem.is_none()
         });
-        if waiting.is_empty() {
+        if pending_volumes.is_empty() {
             return;
         }
         std::thread::sleep(POLL_INTERVAL);
