@@ -25,7 +25,7 @@ pub(crate) struct ApiClient {
 
 /// An HTTP/1.1 connection to one server.
 pub(crate) struct Connection {
-    send: SendRequest<Full<Bytes>>,
+    sender: SendRequest<Full<Bytes>>,
     host: String,
 }
 
@@ -98,14 +98,14 @@ impl Connection {
         stream.set_nodelay(true)?;
         let name = ServerName::try_from(host.to_owned())?;
         let tls = TlsConnector::from(tls).connect(name, stream).await?;
-        let (send, connection) = handshake(TokioIo::new(tls)).await?;
+        let (sender, connection) = handshake(TokioIo::new(tls)).await?;
         tokio::spawn(connection);
-        Ok(Self { send, host: host.to_owned() })
+        Ok(Self { sender, host: host.to_owned() })
     }
 
     /// Returns true if the server has closed the connection.
     pub(crate) fn is_closed(&self) -> bool {
-        self.send.is_closed()
+        self.sender.is_closed()
     }
 
     /// Sends a request and reads the whole response. `media_type` is the `Content-Type` of the body, or for GET the
@@ -121,19 +121,20 @@ impl Connection {
         Ok(self.exchange("GET", path, &headers, Bytes::new()).await?.collect().await?.to_bytes())
     }
 
-    /// Sends a request and returns the response's body as a stream.
+    /// Sends a request and returns the response's body as a stream. `media_type` is as for `call`. If it is empty, the
+    /// header is omitted.
     pub(crate) async fn send(&mut self, method: &str, path: &str, media_type: &str, body: Bytes) -> Result<Incoming> {
         let header = [(if method == "GET" { "accept" } else { "content-type" }, media_type)];
         self.exchange(method, path, if media_type.is_empty() { &header[..0] } else { &header[..] }, body).await
     }
 
     async fn exchange(&mut self, method: &str, path: &str, headers: &[(&str, &str)], body: Bytes) -> Result<Incoming> {
-        self.send.ready().await?;
+        self.sender.ready().await?;
         let mut request = http::Request::builder().method(method).uri(path).header("host", &self.host);
         for (name, value) in headers {
             request = request.header(*name, *value);
         }
-        let response = self.send.send_request(request.body(Full::new(body))?).await?;
+        let response = self.sender.send_request(request.body(Full::new(body))?).await?;
         let code = response.status();
         let body = response.into_body();
         if !code.is_success() {

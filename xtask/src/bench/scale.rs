@@ -179,9 +179,9 @@ async fn wait_until_bound(mut watch: Watch, count: usize) -> Result<PodTimes> {
         let event = watch.next().await?;
         ensure!(event["type"] != "ERROR", "the watch of pods failed: {event}");
         let name = event["object"]["metadata"]["name"].as_str().context("a name")?.to_owned();
-        let entry = pod_times.entry(name).or_insert((Instant::now(), None));
-        if entry.1.is_none() && event["object"]["spec"]["nodeName"].is_string() {
-            entry.1 = Some(Instant::now());
+        let (_, bound_at) = pod_times.entry(name).or_insert((Instant::now(), None));
+        if bound_at.is_none() && event["object"]["spec"]["nodeName"].is_string() {
+            *bound_at = Some(Instant::now());
             bound_count += 1;
         }
     }

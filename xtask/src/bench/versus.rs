@@ -23,7 +23,7 @@ struct System {
     api: ApiClient,
     pids: Vec<u32>,
     /// Number of pods that were created.
-    pods: Arc<AtomicUsize>,
+    pod_count: Arc<AtomicUsize>,
 }
 
 /// Runs all measurements in order. `duration` is the time per measurement, which is split among its runs.
@@ -36,7 +36,7 @@ pub(super) async fn run(kube_apiserver: &Path, etcd: &Path, duration: Duration) 
         format!("{:.1} s", start_time.elapsed().as_secs_f64()),
         "",
     );
-    let system = |name, api, pids| System { name, api, pids, pods: Arc::default() };
+    let system = |name, api, pids| System { name, api, pids, pod_count: Arc::default() };
     let systems = [
         system("the servers", ApiClient::from_cluster(&cluster)?, cluster.server_pids()?),
         system("etcd and kube-apiserver", kubernetes.api.clone(), kubernetes.pids()),
@@ -49,7 +49,7 @@ pub(super) async fn run(kube_apiserver: &Path, etcd: &Path, duration: Duration) 
     }
     create_service_account(&kubernetes.api).await?;
     for system in &systems {
-        load::create_pods_up_to(&system.api, &system.pods, LISTED_PODS).await?;
+        load::create_pods_up_to(&system.api, &system.pod_count, LISTED_PODS).await?;
     }
     let duration = duration / RUNS as u32;
     compare_lists(&systems, duration).await?;
@@ -92,7 +92,7 @@ async fn compare_watches(systems: &[System; 2]) -> Result<()> {
 
 async fn compare_requests(systems: &[System; 2], duration: Duration) -> Result<()> {
     let measure =
-        async |system: &System, _| load::measure_pods(&system.pids, &system.api, duration, &system.pods).await;
+        async |system: &System, _| load::measure_pods(&system.pids, &system.api, duration, &system.pod_count).await;
     let runs = measure_alternately(systems, measure).await?;
     for (i, label) in ["creates", "gets", "merge patches"].into_iter().enumerate() {
         print_loads(&format!("{label}, 64 clients"), &runs, |results| &results[i]);

@@ -58,8 +58,8 @@ async fn install_driver(connection: &mut Connection) -> Result<()> {
             post(connection, "/apis/apps/v1/namespaces/default/daemonsets", &object).await?;
         }
     }
-    let node = format!("{STORAGE}/csinodes/{NODE}");
-    while !get(connection, &node).await.is_ok_and(|node| node["spec"]["drivers"][0].is_object()) {
+    let csi_node_path = format!("{STORAGE}/csinodes/{NODE}");
+    while !get(connection, &csi_node_path).await.is_ok_and(|node| node["spec"]["drivers"][0].is_object()) {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     Ok(())

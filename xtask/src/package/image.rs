@@ -44,7 +44,7 @@ pub(super) fn build(program: &Program, sources: &Sources, base: Vec<u8>, time: u
 
 /// Returns the image's configuration.
 fn config(program: &Program, layers: &[Vec<u8>], time: u64) -> Result<Value> {
-    let layers = layers.iter().map(|layer| uncompressed_digest(layer)).collect::<Result<Vec<_>>>()?;
+    let diff_ids = layers.iter().map(|layer| uncompressed_digest(layer)).collect::<Result<Vec<_>>>()?;
     let created = jiff::Timestamp::from_second(i64::try_from(time)?)?.to_string();
     Ok(json!({
         "architecture": program.architecture,
@@ -58,7 +58,7 @@ fn config(program: &Program, layers: &[Vec<u8>], time: u64) -> Result<Value> {
             "Volumes": {"/var/lib/kybern": {}},
             "WorkingDir": "/",
         },
-        "rootfs": {"type": "layers", "diff_ids": layers},
+        "rootfs": {"type": "layers", "diff_ids": diff_ids},
         "history": [{"created_by": "Debian"}, {"created_by": "Kybern"}],
     }))
 }

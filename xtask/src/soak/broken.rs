@@ -31,15 +31,15 @@ pub(super) fn run() -> Result<()> {
     let items = manifest();
     cluster.apply(&json!({ "apiVersion": "v1", "kind": "List", "items": items }).to_string())?;
     println!("    {} broken workloads\n{TABLE_HEADER}", faults().len() * KINDS.len() * COPIES);
-    let mut last = Sample::take(&cluster)?;
+    let mut previous = Sample::take(&cluster)?;
     let mut rows = Vec::new();
     for minute in 1..=minutes {
         interrupts.sleep(MINUTE)?;
         let sample = Sample::take(&cluster)?;
-        let row = MinuteStats::new(&last, &sample, &cluster)?;
+        let row = MinuteStats::new(&previous, &sample, &cluster)?;
         println!("{}", row.table_row(&minute.to_string()));
         rows.push(row);
-        last = sample;
+        previous = sample;
     }
     if let [first, .., last] = &rows[..] {
         println!("    from the first minute to the last: {}", first.describe_changes_to(last));

@@ -60,13 +60,13 @@ pub(super) async fn run(cluster: &Cluster, api: &ApiClient, duration: Duration) 
         "including the store's history of recent writes",
     );
     let [ready_with, ready_without] =
-        [&with_definitions, &without_definitions].map(|runs| median_of(runs, |run| run.ready));
+        [&with_definitions, &without_definitions].map(|runs| median_of(runs, |run| run.seconds_to_ready));
     print_row(
         "server start until ready, with the definitions",
         format!("{ready_with:.2} s"),
         &format!("<= 1.5 s; {ready_without:.2} s without them"),
     );
-    measure_openapi(api, [&without_definitions, &with_definitions].map(|runs| median_of(runs, |run| run.openapi)))
+    measure_openapi(api, [&without_definitions, &with_definitions].map(|runs| median_of(runs, |run| run.openapi_ms)))
         .await?;
     measure_other_kinds(cluster, api, duration).await
 }
@@ -74,11 +74,11 @@ pub(super) async fn run(cluster: &Cluster, api: &ApiClient, duration: Duration) 
 /// The measurements from one restart of a server.
 struct Restart {
     /// Seconds from the start of the process until the server is ready and responds to a list request.
-    ready: f64,
+    seconds_to_ready: f64,
     /// Memory in bytes.
     memory: f64,
     /// Latency of the first request for the OpenAPI document, in milliseconds.
-    openapi: f64,
+    openapi_ms: f64,
 }
 
 /// Restarts a server once per run. The server counts as ready when it can list the objects at `path`.
@@ -95,11 +95,11 @@ async fn measure_restarts(cluster: &Cluster, api: &ApiClient, path: &str) -> Res
             }
             tokio::time::sleep(READY_INTERVAL).await;
         };
-        let ready = process::age_seconds(pid)?;
+        let seconds_to_ready = process::age_seconds(pid)?;
         tokio::time::sleep(SETTLE_TIME).await;
         let memory = process::anonymous_bytes(pid)?;
-        let (_, openapi) = openapi::get(&mut connection).await?;
-        runs.push(Restart { ready, memory, openapi });
+        let (_, openapi_ms) = openapi::get(&mut connection).await?;
+        runs.push(Restart { seconds_to_ready, memory, openapi_ms });
     }
     Ok(runs)
 }
@@ -186,11 +186,11 @@ async fn measure_openapi(api: &ApiClient, [without_definitions, with_definitions
         connection
             .call("PATCH", &format!("{DEFINITIONS}/{name}"), "application/json-patch+json", patch.to_string().into())
             .await?;
-        let changed = openapi::get_changed(&mut connection, &document).await?;
-        document = changed.0;
+        let (new_document, changed_ms) = openapi::get_changed(&mut connection, &document).await?;
+        document = new_document;
         let discovery =
             [openapi::time_discovery(&mut connection).await?, openapi::time_discovery(&mut connection).await?];
-        runs.push([changed.1, openapi::get(&mut connection).await?.1, discovery[0], discovery[1]]);
+        runs.push([changed_ms, openapi::get(&mut connection).await?.1, discovery[0], discovery[1]]);
     }
     let label = format!("first /openapi/v2 of a server ({:.0} MB)", size as f64 / 1e6);
     let comparison = format!(

@@ -17,16 +17,16 @@ const REPETITIONS: usize = 200;
 /// Measures create requests for objects that are validated in three ways: by a schema and CEL rules (the kind `Ruled`),
 /// by the schema alone (`Typed`), and not at all (`Loose`).
 pub(super) async fn run(api: &ApiClient, definition: &Value, gadgets: &Objects) -> Result<()> {
-    let gadget = definition.pointer("/spec/versions/0/schema/openAPIV3Schema/properties/spec");
-    let with_rules = gadget.context("the schema of a gadget")?.clone();
+    let gadget_schema = definition.pointer("/spec/versions/0/schema/openAPIV3Schema/properties/spec");
+    let with_rules = gadget_schema.context("the schema of a gadget")?.clone();
     let mut without_rules = with_rules.clone();
     definitions::remove_rules(&mut without_rules);
-    let items = |gadget: Value| {
-        let items = json!({"type": "array", "maxItems": ITEMS, "items": gadget});
+    let list_schema = |item_schema: Value| {
+        let items = json!({"type": "array", "maxItems": ITEMS, "items": item_schema});
         json!({"type": "object", "properties": {"items": items}})
     };
     let unchecked = json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true});
-    let kinds = [("Ruled", items(with_rules)), ("Typed", items(without_rules)), ("Loose", unchecked)];
+    let kinds = [("Ruled", list_schema(with_rules)), ("Typed", list_schema(without_rules)), ("Loose", unchecked)];
     let crds = kinds.iter().map(|(kind, spec)| definition_with_spec(kind, spec)).collect();
     definitions::apply(api, "schemas", crds).await?;
 

@@ -30,7 +30,7 @@ fn compare(cluster: &Cluster, label: &str, pods: (&Endpoint, &Endpoint), plain: 
         pod_results.push(measure_throughput(cluster, pods.0, pods.1)?);
         plain_results.push(measure_throughput(cluster, plain.0, plain.1)?);
     }
-    let median_at = |results: &[[f64; 2]], i: usize| median(results.iter().map(|f| f[i]).collect());
+    let median_at = |results: &[[f64; 2]], i: usize| median(results.iter().map(|result| result[i]).collect());
     print_row(
         label,
         format!("{:.1} Gbit/s", median_at(&pod_results, 0)),
@@ -42,9 +42,9 @@ fn compare(cluster: &Cluster, label: &str, pods: (&Endpoint, &Endpoint), plain: 
 }
 
 pub(super) fn measure_pods(cluster: &Cluster, testbed: &Testbed) -> Result<()> {
-    let Testbed { client, same_node: near, other_node: far, tunnel, veth } = testbed;
-    compare(cluster, "pod to pod on one node", (client, near), (&veth[0], &veth[1]))?;
-    compare(cluster, "pod to pod over VXLAN", (client, far), (&tunnel[0], &tunnel[1]))
+    let Testbed { client, same_node, other_node, tunnel, veth } = testbed;
+    compare(cluster, "pod to pod on one node", (client, same_node), (&veth[0], &veth[1]))?;
+    compare(cluster, "pod to pod over VXLAN", (client, other_node), (&tunnel[0], &tunnel[1]))
 }
 
 /// Measures the throughput between two pods, before and after applying a NetworkPolicy that has many rules and selects
@@ -54,7 +54,7 @@ pub(super) async fn measure_policies(cluster: &Cluster, api: &ApiClient, testbed
         let results = (0..ROUNDS)
             .map(|_| measure_throughput(cluster, &testbed.client, &testbed.same_node))
             .collect::<Result<Vec<_>>>()?;
-        Ok(median(results.iter().map(|f| f[1]).collect()))
+        Ok(median(results.iter().map(|[_, gbit_per_cpu]| *gbit_per_cpu).collect()))
     };
     let baseline = measure()?;
     let ip_block = |i: usize| json!({"ipBlock": {"cidr": format!("198.{}.{}.0/24", 18 + i / 250, i % 250)}});

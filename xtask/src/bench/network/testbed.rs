@@ -55,8 +55,8 @@ impl Testbed {
         let endpoint = |(name, _, seconds): (&str, &str, u32)| -> Result<Endpoint> {
             Ok(Endpoint { netns: find_pod_netns(seconds)?, address: pod_ips[name].clone() })
         };
-        let [client, near, far] = [endpoint(pods[0])?, endpoint(pods[1])?, endpoint(pods[2])?];
-        Ok(Self { client, same_node: near, other_node: far, tunnel: create_tunnel(cluster)?, veth: create_veth()? })
+        let [client, same_node, other_node] = [endpoint(pods[0])?, endpoint(pods[1])?, endpoint(pods[2])?];
+        Ok(Self { client, same_node, other_node, tunnel: create_tunnel(cluster)?, veth: create_veth()? })
     }
 }
 

@@ -88,7 +88,7 @@ pub(super) fn run() -> Result<()> {
     let inventory = Inventory::take()?;
     let cluster = Cluster::create(CLUSTER, 3, 2)?;
     let driver = Driver::install(&cluster, &image)?;
-    let has_loop_devices = Command::new("losetup").arg("-f").output().is_ok_and(|found| found.status.success());
+    let has_loop_devices = Command::new("losetup").arg("-f").output().is_ok_and(|output| output.status.success());
     if !has_loop_devices {
         println!("    this machine has no loop devices: raw block volumes are left out");
     }
@@ -120,7 +120,7 @@ fn run_round(
     (victim, name): (Victim, &'static str),
     mut volumes: Vec<Volume>,
 ) -> Result<Round> {
-    let existing = leftovers::list(cluster, &driver.data)?;
+    let old_leftovers = leftovers::list(cluster, &driver.data_dir)?;
     start_all_steps(cluster, driver, &mut volumes)?;
     let killed_at = Instant::now();
     victim.kill(cluster)?;
@@ -147,8 +147,8 @@ fn run_round(
     let problem = |volume: &Volume| Some(format!("{}: {}", volume.name, volume.problem.as_ref()?));
     let mut problems: Vec<String> = volumes.iter().filter_map(problem).collect();
     let cleanup = cluster.retry("nothing is left", || {
-        let now = leftovers::list(cluster, &driver.data)?;
-        let new_leftovers: Vec<&str> = now.difference(&existing).map(String::as_str).collect();
+        let all_leftovers = leftovers::list(cluster, &driver.data_dir)?;
+        let new_leftovers: Vec<&str> = all_leftovers.difference(&old_leftovers).map(String::as_str).collect();
         ensure!(new_leftovers.is_empty(), "{}", new_leftovers.join(", "));
         Ok(())
     });
@@ -232,7 +232,7 @@ fn delete(cluster: &Cluster, kinds: &str) -> Result<()> {
 fn recovery_time(volumes: &[Volume], step: &Step) -> Option<Duration> {
     let step_volumes = volumes.iter().filter(|volume| volume.step.name == step.name);
     let times: Option<Vec<Duration>> =
-        step_volumes.map(|volume| volume.problem.is_none().then_some(volume.time)).collect();
+        step_volumes.map(|volume| volume.problem.is_none().then_some(volume.time_to_goal)).collect();
     times?.into_iter().max()
 }
 
