@@ -75,8 +75,8 @@ fn a_restart_replaces_every_pod_and_a_pause_delays_changes() {
     ns.wait_for_rollout("web");
     let colours_path = "{.items[*].spec.containers[0].env[?(@.name==\"COLOUR\")].value}";
     eventually("every pod has the change", || {
-        let new_uids = ns.jsonpath(&["pods", "-l", "app=web"], colours_path)?;
-        ensure(new_uids == "blue blue" && uids().split(' ').count() == 2, || new_uids.clone())
+        let colours = ns.jsonpath(&["pods", "-l", "app=web"], colours_path)?;
+        ensure(colours == "blue blue" && uids().split(' ').count() == 2, || colours.clone())
     });
 }
 

@@ -38,7 +38,7 @@ impl Cluster {
         Self::create_with(servers, nodes, &[])
     }
 
-    /// Like `create_args`, with additional arguments for `kybern dev create`.
+    /// Like `create`, with additional arguments for `kybern dev create`.
     pub(crate) fn create_with(servers: usize, nodes: usize, extra_args: &[&str]) -> Result<Self> {
         let program = PROGRAM.get().cloned().map_or_else(|| program_path("kybern"), Ok)?;
         let kybern = |args: &[&str]| -> Result<String> {

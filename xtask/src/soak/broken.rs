@@ -109,7 +109,7 @@ struct MinuteStats {
     agent_cpu: f64,
     server_rss: f64,
     agent_rss: f64,
-    store: f64,
+    store_mb: f64,
     events: usize,
     pods: usize,
     list_pods_time: Duration,
@@ -135,7 +135,7 @@ impl MinuteStats {
             agent_cpu: (now.agent_cpu - previous.agent_cpu) / seconds * 100.0,
             server_rss: rss_mb(cluster.process_id("server-1")?),
             agent_rss: rss_mb(cluster.process_id("node-1")?),
-            store: store_mb(cluster)?,
+            store_mb: store_mb(cluster)?,
             events: count_objects("events")?,
             pods: count_objects("pods")?,
             list_pods_time: times[LISTS / 2],
@@ -152,7 +152,7 @@ impl MinuteStats {
             self.agent_cpu,
             self.server_rss,
             self.agent_rss,
-            self.store,
+            self.store_mb,
             self.events,
             self.pods,
             self.list_pods_time.as_millis()
@@ -166,8 +166,8 @@ impl MinuteStats {
             last.writes_per_second,
             self.server_cpu,
             last.server_cpu,
-            self.store,
-            last.store,
+            self.store_mb,
+            last.store_mb,
             self.pods,
             last.pods
         )

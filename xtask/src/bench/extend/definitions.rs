@@ -46,6 +46,7 @@ impl Generator {
     pub(super) fn definition(&self, number: usize) -> Value {
         let version_names: &[&str] = if number.is_multiple_of(5) { &["v1", "v1beta1"] } else { &["v1"] };
         let (plural, kind) = (plural(number), format!("Application{number}"));
+        let schema_size = SIZE / version_names.len();
         let mut words = Words::new(number as u64);
         let version = |name: &&str| {
             let ready_path = r#".status.conditions[?(@.type=="Ready")].status"#;
@@ -55,7 +56,7 @@ impl Generator {
                     {"name": "Ready", "type": "string", "jsonPath": ready_path},
                     {"name": "Age", "type": "date", "jsonPath": ".metadata.creationTimestamp"},
                 ],
-                "schema": {"openAPIV3Schema": self.schema(SIZE / version_names.len(), number.is_multiple_of(3), &mut words)},
+                "schema": {"openAPIV3Schema": self.schema(schema_size, number.is_multiple_of(3), &mut words)},
             })
         };
         let versions: Vec<Value> = version_names.iter().map(version).collect();

@@ -15,7 +15,7 @@ const MANIFEST: &str = include_str!("../../../../tests/csi-sidecars/deploy.yaml"
 /// The installed driver.
 pub(super) struct Driver {
     /// The directory that holds the driver's volumes. All nodes share it.
-    pub(super) data: PathBuf,
+    pub(super) data_dir: PathBuf,
 }
 
 impl Driver {
@@ -23,9 +23,9 @@ impl Driver {
     pub(super) fn install(cluster: &Cluster, image: &str) -> Result<Self> {
         cluster.kybern(&["image", "import", image])?;
         // This directory is deleted with the cluster.
-        let data = cluster.host_dir("disks");
+        let data_dir = cluster.host_dir("disks");
         cluster.apply(SNAPSHOT_CRDS)?;
-        cluster.apply(&MANIFEST.replace("NAMESPACE", "default").replace("DATA", &data.display().to_string()))?;
+        cluster.apply(&MANIFEST.replace("NAMESPACE", "default").replace("DATA", &data_dir.display().to_string()))?;
         // Run the CSI controller on the second node, because the volumes need it while the first node is powered off.
         let placement = json!({"template": {"spec": {"nodeSelector": {"kubernetes.io/hostname": NODES[1]}}}});
         cluster.kubectl(&["patch", "deployment", "csi-controller", "-p", &json!({"spec": placement}).to_string()])?;
@@ -39,13 +39,13 @@ impl Driver {
                 Ok(())
             })?;
         }
-        Ok(Self { data })
+        Ok(Self { data_dir })
     }
 
     /// Makes the driver delay its responses to the CSI method `call` from now on.
     pub(super) fn delay(&self, call: &str) -> Result<()> {
         let (file, list) = (self.fault_file(call), self.delayed_calls_file(call));
-        std::fs::create_dir_all(self.data.join("faults"))?;
+        std::fs::create_dir_all(self.data_dir.join("faults"))?;
         if list.exists() {
             std::fs::remove_file(&list).with_context(|| format!("cannot remove {}", list.display()))?;
         }
@@ -64,11 +64,11 @@ impl Driver {
     }
 
     fn fault_file(&self, call: &str) -> PathBuf {
-        self.data.join("faults").join(call)
+        self.data_dir.join("faults").join(call)
     }
 
     fn delayed_calls_file(&self, call: &str) -> PathBuf {
-        self.data.join("faults").join(format!("{call}.delayed"))
+        self.data_dir.join("faults").join(format!("{call}.delayed"))
     }
 }
 

@@ -25,7 +25,7 @@ pub(super) struct Volume {
     /// True once a pod has written `name` to the volume.
     is_written: bool,
     /// The time that it took to reach the last goal.
-    pub(super) time: Duration,
+    pub(super) time_to_goal: Duration,
     /// Why the volume failed to reach a goal, or `None` if it has not failed.
     pub(super) problem: Option<String>,
 }
@@ -49,7 +49,7 @@ impl Volume {
             is_device,
             persistent_volume: String::new(),
             is_written: false,
-            time: Duration::ZERO,
+            time_to_goal: Duration::ZERO,
             problem: None,
         }
     }
@@ -172,8 +172,8 @@ pub(super) fn wait_for_goals<'a>(
                 Ok(objects) => volume.check(&goal, cluster, objects).map_err(|error| format!("{error:#}")),
                 Err(error) => Err(format!("{error:#}")),
             };
-            volume.time = since.elapsed();
-            if volume.time > TIMEOUT {
+            volume.time_to_goal = since.elapsed();
+            if volume.time_to_goal > TIMEOUT {
                 volume.problem = result.as_ref().err().cloned();
             }
             result.is_err() && volume.problem.is_none()
