@@ -37,7 +37,8 @@ const KEY_DEFAULTS: &[(&str, &str, &str)] = &[
 /// Reads the OpenAPI document at `openapi` (plain or gzipped JSON), and writes the table to `out`.
 pub(crate) fn generate(openapi: &Path, out: &Path) -> Result<()> {
     let raw = std::fs::read(openapi).with_context(|| format!("reading {}", openapi.display()))?;
-    let document: Value = if raw.starts_with(&[0x1f, 0x8b]) {
+    let is_gzipped = raw.starts_with(&[0x1f, 0x8b]);
+    let document: Value = if is_gzipped {
         serde_json::from_reader(flate2::read::GzDecoder::new(raw.as_slice()))?
     } else {
         serde_json::from_slice(&raw)?

@@ -61,6 +61,7 @@ impl Cluster {
             kybern(&["image", "import", String::from_utf8_lossy(&image.stdout).trim()])?;
         }
         let kubeconfig = PathBuf::from(kybern(&["dev", "kubeconfig"])?.trim());
+        // In a dev cluster, the addresses of the servers end in 11, 12 and so on.
         let servers = (11..11 + servers).map(|i| format!("10.89.{}.{i}", subnet_octet(&output))).collect();
         Ok(Self { program, kubeconfig, servers })
     }
@@ -156,6 +157,7 @@ impl Drop for HollowNodes {
     }
 }
 
+/// Returns the third octet of the cluster's subnet, `10.89.X.0`, from the output of `kybern dev create`.
 fn subnet_octet(output: &str) -> String {
     output.split("10.89.").nth(1).and_then(|t| t.split('.').next()).unwrap_or("0").to_owned()
 }

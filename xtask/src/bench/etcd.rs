@@ -252,6 +252,7 @@ fn encode_request(key: u64, value_size: usize) -> Bytes {
         fields.put_slice(&bytes);
     }
     let mut framed = BytesMut::with_capacity(fields.len() + 5);
+    // The frame header: one byte that means "not compressed", and four bytes for the length.
     framed.put_u8(0);
     framed.put_u32(u32::try_from(fields.len()).unwrap_or(u32::MAX));
     framed.put(fields);

@@ -27,6 +27,7 @@ fn status_kb(pid: u32, field: &str) -> Option<f64> {
 
 /// Returns the CPU seconds that a process has used.
 pub(crate) fn cpu_seconds(pid: u32) -> f64 {
+    // The two fields are `utime` and `stime`.
     stat_fields(pid).iter().skip(11).take(2).sum::<f64>() / TICKS_PER_SECOND
 }
 

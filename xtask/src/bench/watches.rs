@@ -21,6 +21,8 @@ pub(super) const DELIVERY_LOAD: (usize, usize) = (500, 1_000);
 const LATENCY_LOAD: (usize, usize) = (1_000, 200);
 /// Pause between events when latency is measured.
 const PAUSE: Duration = Duration::from_millis(50);
+/// Number of clients that create the watched objects when the delivery rate is measured.
+const WRITERS: usize = 8;
 const IDLE_WATCHES: usize = 10_000;
 /// Maximum number of connections that are opened concurrently.
 const MAX_CONCURRENT: usize = 32;
@@ -115,11 +117,11 @@ impl WatchLoad {
         let watcher_tasks: Vec<_> = watcher_tasks.collect();
         start_barrier.wait().await;
         let start_time = Instant::now();
-        let writers = (0..8).map(|writer| {
+        let writers = (0..WRITERS).map(|writer| {
             let (api, build_object, path) = (api.clone(), build_object.clone(), self.path.clone());
             tokio::spawn(async move {
                 let mut connection = api.connect(writer).await?;
-                for i in (writer..events).step_by(8) {
+                for i in (writer..events).step_by(WRITERS) {
                     connection.call("POST", &path, "application/json", build_object(i)).await?;
                 }
                 anyhow::Ok(())

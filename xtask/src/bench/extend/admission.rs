@@ -152,10 +152,10 @@ async fn create_policy(
 ) -> Result<()> {
     let name = format!("bench-{number}");
     binding["policyName"] = name.as_str().into();
-    let path = format!("{ADMISSION_API}/{}admissionpolic", kind_prefix.to_lowercase());
+    let path_prefix = format!("{ADMISSION_API}/{}", kind_prefix.to_lowercase());
     for (path, kind, spec) in [
-        (format!("{path}ies"), format!("{kind_prefix}AdmissionPolicy"), spec),
-        (format!("{path}ybindings"), format!("{kind_prefix}AdmissionPolicyBinding"), binding),
+        (format!("{path_prefix}admissionpolicies"), format!("{kind_prefix}AdmissionPolicy"), spec),
+        (format!("{path_prefix}admissionpolicybindings"), format!("{kind_prefix}AdmissionPolicyBinding"), binding),
     ] {
         let object = json!({"apiVersion": "admissionregistration.k8s.io/v1", "kind": kind, "metadata": {"name": name},
             "spec": spec});

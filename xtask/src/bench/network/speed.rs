@@ -17,6 +17,7 @@ const RULES: usize = 1_000;
 /// moment.
 const SYNC_WAIT: Duration = Duration::from_secs(3);
 
+/// Returns the throughput in Gbit/s, and the Gbit transferred per second of CPU time.
 fn measure_throughput(cluster: &Cluster, from: &Endpoint, to: &Endpoint) -> Result<[f64; 2]> {
     let output = run_traffic(cluster, &["flow", &from.netns, &to.netns, &to.address])?;
     Ok([number_field(&output, "gbit"), number_field(&output, "gbit_per_cpu")])
@@ -101,6 +102,7 @@ pub(super) async fn measure_ingress(cluster: &Cluster, api: &ApiClient, testbed:
     tokio::time::sleep(SYNC_WAIT).await;
     let backend_address = format!("{}:8080", testbed.same_node.address);
     let node_netns = Cluster::netns(super::testbed::NODE).display().to_string();
+    // The address of the node under test ends in 21.
     let proxy_address = format!("{}:80", cluster.servers[0].rsplit_once('.').map_or("", |(n, _)| n).to_owned() + ".21");
     let get = |to: &str, extra_args: &[&str]| {
         run_traffic(cluster, &[&["get", &node_netns, to, "page.test"][..], extra_args].concat())

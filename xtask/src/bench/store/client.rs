@@ -111,6 +111,7 @@ fn incompressible_bytes(seed: usize, size: usize) -> Vec<u8> {
 fn grpc_frame(fields: &[(u8, &[u8])]) -> Bytes {
     let mut message = BytesMut::new();
     for (field, bytes) in fields {
+        // Wire type 2 is a length-delimited field.
         message.put_u8((field << 3) | 2);
         let mut length = bytes.len();
         while length >= 0x80 {
@@ -121,6 +122,7 @@ fn grpc_frame(fields: &[(u8, &[u8])]) -> Bytes {
         message.put_slice(bytes);
     }
     let mut framed = BytesMut::with_capacity(message.len() + 5);
+    // The frame header: one byte that means "not compressed", and four bytes for the length.
     framed.put_u8(0);
     framed.put_u32(message.len() as u32);
     framed.put(message);

@@ -141,6 +141,7 @@ async fn measure_leader_failures(cluster: &Cluster, api: &ApiClient, system: &Sy
     let mut outages = Vec::new();
     for _ in 0..KILLS {
         let leader = find_leader(api).await?;
+        // The index of a server that is not the leader: 1 if `server-1` leads, otherwise 0.
         let other_server = usize::from(leader == "server-1");
         // Writes values continuously through another server, and returns the longest gap between two successful writes.
         let writer = tokio::spawn({
