@@ -158,11 +158,11 @@ pub fn parse_page(json: &[u8]) -> Result<Page, Error> {
         #[serde(borrow)]
         items: Option<Vec<&'a RawValue>>,
     }
-    let body: Body<'_> = serde_json::from_slice(json)?;
-    let items = body.items.unwrap_or_default();
+    let list: Body<'_> = serde_json::from_slice(json)?;
+    let items = list.items.unwrap_or_default();
     Ok(Page {
-        revision: parse_revision(&body.metadata.resource_version)?,
-        next: body.metadata.next,
+        revision: parse_revision(&list.metadata.resource_version)?,
+        next: list.metadata.next,
         items: items.into_iter().map(|raw| parse_object(raw.get().as_bytes())).collect::<Result<_, _>>()?,
     })
 }

@@ -81,7 +81,7 @@ pub struct HttpTransport {
     client: Client<tls::Connector, Full<Bytes>>,
     servers: Vec<Uri>,
     /// Index of the server that requests try first.
-    current: AtomicUsize,
+    current_server: AtomicUsize,
     token: Option<TokenSource>,
     user_agent: String,
     timeout: Duration,
@@ -114,7 +114,7 @@ impl HttpTransport {
             .http2_adaptive_window(true)
             .build(tls::Connector::new(config.tls));
         let HttpConfig { token, user_agent, timeout, .. } = config;
-        Ok(Self { client, servers, current: AtomicUsize::new(0), token, user_agent, timeout })
+        Ok(Self { client, servers, current_server: AtomicUsize::new(0), token, user_agent, timeout })
     }
 
     /// Sends a GET request to any path, for example `/readyz`, and returns the body.
@@ -159,7 +159,7 @@ impl HttpTransport {
             let body = response.into_body().collect().await.map_err(|e| connection_lost(&e))?.to_bytes();
             if code.is_success() { Ok(body) } else { Err(status_error(code, &body)) }
         };
-        let first_server = self.current.load(Ordering::Relaxed);
+        let first_server = self.current_server.load(Ordering::Relaxed);
         tokio::time::timeout(self.timeout, exchange).await.unwrap_or_else(|_| Err(self.handle_timeout(first_server)))
     }
 
@@ -175,14 +175,14 @@ impl HttpTransport {
             let body = response.into_body().collect().await.map_err(|e| connection_lost(&e))?.to_bytes();
             Err(status_error(code, &body))
         };
-        let first_server = self.current.load(Ordering::Relaxed);
+        let first_server = self.current_server.load(Ordering::Relaxed);
         tokio::time::timeout(self.timeout, exchange).await.unwrap_or_else(|_| Err(self.handle_timeout(first_server)))
     }
 
     /// Tries the servers in turn. A write is only retried on the next server if it certainly did not reach the previous
     /// one. A read is also retried after a lost connection or a 503 response.
     async fn send(&self, call: &Call<'_>) -> Result<Response<Incoming>, Status> {
-        let first_server = self.current.load(Ordering::Relaxed);
+        let first_server = self.current_server.load(Ordering::Relaxed);
         let is_read = call.method == Method::GET;
         let (mut last_error, mut unavailable_response) = (None, None);
         for attempt in 0..self.servers.len() {
@@ -205,10 +205,10 @@ impl HttpTransport {
             .ok_or_else(|| Status::new(Reason::ServiceUnavailable, format!("cannot reach any server: {cause}")))
     }
 
-    /// Makes later requests start with the server after `failed`, unless another request has already switched servers.
-    fn fail_over(&self, failed: usize) {
-        let next = (failed + 1) % self.servers.len();
-        self.current.compare_exchange(failed, next, Ordering::Relaxed, Ordering::Relaxed).ok();
+    /// Makes later requests start with the server after `failed_server`, unless another request has already switched servers.
+    fn fail_over(&self, failed_server: usize) {
+        let next = (failed_server + 1) % self.servers.len();
+        self.current_server.compare_exchange(failed_server, next, Ordering::Relaxed, Ordering::Relaxed).ok();
     }
 
     /// Switches away from a server that did not respond in time, and returns the error for the request.
@@ -280,22 +280,22 @@ fn watch_events(body: Incoming) -> BoxStream<'static, Result<WatchEvent, Status>
         scanned_length: usize,
     }
     let state = State { body: BodyStream::new(body), buffer: BytesMut::new(), scanned_length: 0 };
-    futures::stream::try_unfold(state, |mut s| async move {
+    futures::stream::try_unfold(state, |mut reader| async move {
         loop {
-            if let Some(newline) = s.buffer[s.scanned_length..].iter().position(|b| *b == b'\n') {
-                let line = s.buffer.split_to(s.scanned_length + newline + 1);
-                s.scanned_length = 0;
+            if let Some(newline) = reader.buffer[reader.scanned_length..].iter().position(|b| *b == b'\n') {
+                let line = reader.buffer.split_to(reader.scanned_length + newline + 1);
+                reader.scanned_length = 0;
                 let event = codec::parse_watch_event(&line)??;
-                return Ok(Some((event, s)));
+                return Ok(Some((event, reader)));
             }
-            s.scanned_length = s.buffer.len();
-            if s.scanned_length > MAX_EVENT_SIZE {
+            reader.scanned_length = reader.buffer.len();
+            if reader.scanned_length > MAX_EVENT_SIZE {
                 return Err(Status::internal("a watch event is too large"));
             }
-            match s.body.next().await {
+            match reader.body.next().await {
                 None => return Ok(None),
                 Some(Err(e)) => return Err(connection_lost(&e)),
-                Some(Ok(frame)) => s.buffer.extend(frame.into_data().ok()),
+                Some(Ok(frame)) => reader.buffer.extend(frame.into_data().ok()),
             }
         }
     })
@@ -397,8 +397,8 @@ mod tests {
             r#"{"metadata":{"resourceVersion":"7","continue":"more"},"items":[{"metadata":{"name":"a","resourceVersion":"3"}}]}"#,
             r#"{"metadata":{"resourceVersion":"7"},"items":[{"metadata":{"name":"b","resourceVersion":"5"}}]}"#,
         ];
-        let (all, mut requested_paths) = (Selection::default(), Vec::new());
-        let list = list_pages(&pods, &all, |path| {
+        let (all_objects, mut requested_paths) = (Selection::default(), Vec::new());
+        let list = list_pages(&pods, &all_objects, |path| {
             requested_paths.push(path);
             std::future::ready(Ok(Bytes::from_static(pages[requested_paths.len() - 1].as_bytes())))
         });

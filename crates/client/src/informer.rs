@@ -201,21 +201,21 @@ impl Informer {
     /// Replaces the store's contents with a new list, and publishes the differences.
     fn replace(&self, list: List) {
         let mut shared = self.shared.lock();
-        let mut deleted: std::collections::BTreeSet<NamespacedName> =
+        let mut deleted_names: std::collections::BTreeSet<NamespacedName> =
             shared.store.iter().map(|i| NamespacedName::of(&i.object)).collect();
         // All items are built before the store is changed, so that a panic in the extract function leaves it intact.
-        let mut changed = Vec::new();
+        let mut changed_items = Vec::new();
         for object in list.items.into_iter().filter(|object| self.passes_filter(object)) {
             let name = NamespacedName::of(&object);
-            deleted.remove(&name);
+            deleted_names.remove(&name);
             if shared.store.get(&name).is_none_or(|i| i.object.revision != object.revision) {
-                changed.push(self.build_item(object));
+                changed_items.push(self.build_item(object));
             }
         }
-        for item in changed {
+        for item in changed_items {
             shared.insert_and_publish(item);
         }
-        for name in deleted {
+        for name in deleted_names {
             shared.remove_and_publish(&name);
         }
         shared.store.advance(list.revision);
@@ -297,9 +297,9 @@ impl Reflector {
         let mut failures = 0;
         // Number of consecutive watches that expired without making progress.
         let mut expirations = 0;
-        let mut is_listed = false;
+        let mut has_current_list = false;
         loop {
-            if !is_listed {
+            if !has_current_list {
                 match self.transport.list(&self.informer.resource, &self.selection).await {
                     Ok(list) => self.informer.replace(list),
                     Err(status) => {
@@ -308,7 +308,7 @@ impl Reflector {
                         continue;
                     }
                 }
-                is_listed = true;
+                has_current_list = true;
             }
             let revision = self.informer.shared.lock().store.revision();
             let end = self.watch(revision).await;
@@ -319,7 +319,7 @@ impl Reflector {
             match end {
                 WatchEnd::Resume => {}
                 WatchEnd::Relist(status) => {
-                    is_listed = false;
+                    has_current_list = false;
                     self.back_off(expirations, "watch", &status).await;
                 }
                 WatchEnd::Failed(status) => {
@@ -482,23 +482,23 @@ mod tests {
         let fixture = Fixture::new();
         fixture.create("a").await;
         fixture.wait_for_count(1).await;
-        let (all_sender, mut all_receiver) = mpsc::unbounded_channel();
-        let (first_sender, mut first_receiver) = mpsc::unbounded_channel();
+        let (persistent_sender, mut persistent_receiver) = mpsc::unbounded_channel();
+        let (one_shot_sender, mut one_shot_receiver) = mpsc::unbounded_channel();
         fixture
             .informer
-            .handle(Box::new(move |delta| delta.is_none_or(|delta| first_sender.send(delta.clone()).is_err())));
+            .handle(Box::new(move |delta| delta.is_none_or(|delta| one_shot_sender.send(delta.clone()).is_err())));
         fixture
             .informer
-            .handle(Box::new(move |delta| delta.is_none_or(|delta| all_sender.send(delta.clone()).is_ok())));
+            .handle(Box::new(move |delta| delta.is_none_or(|delta| persistent_sender.send(delta.clone()).is_ok())));
         fixture.create("b").await;
         fixture.writer.delete(fixture.path("a"), &DeleteOptions::default()).await.expect("delete");
         let mut changes = Vec::new();
         while changes.len() < 3 {
             tokio::task::yield_now().await;
-            changes.extend(received_deltas(&mut all_receiver));
+            changes.extend(received_deltas(&mut persistent_receiver));
         }
         assert_eq!(changes, ["->a", "->b", "a>-"]);
-        assert_eq!(received_deltas(&mut first_receiver), ["->a"], "the handler unregistered after the first change");
+        assert_eq!(received_deltas(&mut one_shot_receiver), ["->a"], "the handler unregistered after the first change");
     }
 
     #[tokio::test(start_paused = true)]
@@ -594,7 +594,7 @@ mod tests {
     /// cannot hang the test.
     #[derive(Default)]
     struct ExpiringServer {
-        lists: Mutex<u32>,
+        list_count: Mutex<u32>,
     }
 
     #[async_trait::async_trait]
@@ -603,11 +603,11 @@ mod tests {
             Err(Status::internal("unexpected read"))
         }
         async fn list(&self, _: &Resource, _: &Selection) -> Result<List, Status> {
-            let lists = *self.lists.lock();
-            if lists == 100 {
+            let list_count = *self.list_count.lock();
+            if list_count == 100 {
                 std::future::pending::<()>().await;
             }
-            *self.lists.lock() = lists + 1;
+            *self.list_count.lock() = list_count + 1;
             Ok(List { revision: 1, items: Vec::new() })
         }
         async fn watch(
@@ -635,7 +635,7 @@ mod tests {
             CancellationToken::new(),
         );
         tokio::time::sleep(MAX_BACKOFF).await;
-        let lists = *server.lists.lock();
-        assert!((2..10).contains(&lists), "{lists} lists");
+        let list_count = *server.list_count.lock();
+        assert!((2..10).contains(&list_count), "{list_count} lists");
     }
 }

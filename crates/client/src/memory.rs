@@ -27,7 +27,7 @@ pub struct MemoryApi {
 struct State {
     revision: u64,
     objects: BTreeMap<Key, Value>,
-    log: Vec<(u64, EventType, Key, Object)>,
+    event_history: Vec<(u64, EventType, Key, Object)>,
     watchers: Vec<(String, String, mpsc::UnboundedSender<WatchEvent>)>,
     writes: u64,
 }
@@ -52,7 +52,7 @@ impl MemoryApi {
     }
     /// Drops the event history, so that a client that tries to resume a watch has to list again.
     pub fn compact(&self) {
-        self.state.lock().log.clear();
+        self.state.lock().event_history.clear();
     }
 }
 
@@ -60,7 +60,7 @@ fn key(resource: &Resource, namespace: &str, name: &str) -> Key {
     (resource.path(""), namespace.to_owned(), name.to_owned())
 }
 
-fn object(tree: &Value) -> Result<Object, Status> {
+fn to_object(tree: &Value) -> Result<Object, Status> {
     codec::parse_object(tree.to_string().as_bytes()).map_err(|e| Status::internal(e.to_string()))
 }
 
@@ -77,12 +77,12 @@ impl State {
         self.revision += 1;
         self.writes += 1;
         tree["metadata"]["resourceVersion"] = json!(self.revision.to_string());
-        let object = object(&tree)?;
+        let object = to_object(&tree)?;
         match event_type {
             EventType::Deleted => _ = self.objects.remove(&key),
             EventType::Added | EventType::Modified => _ = self.objects.insert(key.clone(), tree.clone()),
         }
-        self.log.push((self.revision, event_type, key.clone(), object.clone()));
+        self.event_history.push((self.revision, event_type, key.clone(), object.clone()));
         self.watchers.retain(|(path, namespace, watcher)| {
             let is_watched = *path == key.0 && (namespace.is_empty() || *namespace == key.1);
             !is_watched || watcher.send(WatchEvent::Object(event_type, object.clone())).is_ok()
@@ -105,7 +105,7 @@ impl State {
         self.commit(key, EventType::Added, tree)
     }
 
-    fn modify(&mut self, target: &Target, body: &Value, replace: bool) -> Result<Value, Status> {
+    fn modify(&mut self, target: &Target, body: &Value, is_replacement: bool) -> Result<Value, Status> {
         let key = key(&target.resource, &target.namespace, &target.name);
         let old = self.objects.get(&key).cloned().ok_or_else(|| not_found(&key))?;
         for precondition in ["resourceVersion", "uid"] {
@@ -116,8 +116,8 @@ impl State {
                 return Err(conflict(&key));
             }
         }
-        let mut new = if replace { body.clone() } else { old.clone() };
-        if !replace {
+        let mut new = if is_replacement { body.clone() } else { old.clone() };
+        if !is_replacement {
             merge(&mut new, body);
         }
         if new == old {
@@ -178,15 +178,19 @@ fn merge(target: &mut Value, patch: &Value) {
 impl Transport for MemoryApi {
     async fn get(&self, resource: &Resource, namespace: &str, name: &str) -> Result<Object, Status> {
         let key = key(resource, namespace, name);
-        object(self.state.lock().objects.get(&key).ok_or_else(|| not_found(&key))?)
+        to_object(self.state.lock().objects.get(&key).ok_or_else(|| not_found(&key))?)
     }
 
     async fn list(&self, resource: &Resource, selection: &Selection) -> Result<List, Status> {
         let state = self.state.lock();
         let path = resource.path("");
         let is_selected = |k: &Key| k.0 == path && (selection.namespace.is_empty() || k.1 == selection.namespace);
-        let items =
-            state.objects.iter().filter(|(k, _)| is_selected(k)).map(|(_, v)| object(v)).collect::<Result<_, _>>()?;
+        let items = state
+            .objects
+            .iter()
+            .filter(|(k, _)| is_selected(k))
+            .map(|(_, v)| to_object(v))
+            .collect::<Result<_, _>>()?;
         Ok(List { revision: state.revision, items })
     }
 
@@ -197,19 +201,22 @@ impl Transport for MemoryApi {
         revision: u64,
     ) -> Result<BoxStream<'static, Result<WatchEvent, Status>>, Status> {
         let mut state = self.state.lock();
-        let oldest_revision = state.log.first().map_or(state.revision + 1, |(r, ..)| *r);
+        let oldest_revision = state.event_history.first().map_or(state.revision + 1, |(events, ..)| *events);
         if revision + 1 < oldest_revision {
             return Err(Status::new(Reason::Expired, "too old resource version"));
         }
         let (sender, receiver) = mpsc::unbounded_channel();
         let path = resource.path("");
         let is_selected = |k: &Key| k.0 == path && (selection.namespace.is_empty() || k.1 == selection.namespace);
-        for (_, event_type, _, object) in state.log.iter().filter(|(r, _, k, _)| *r > revision && is_selected(k)) {
+        for (_, event_type, _, object) in
+            state.event_history.iter().filter(|(events, _, k, _)| *events > revision && is_selected(k))
+        {
             // The receiver exists, so this cannot fail.
             _ = sender.send(WatchEvent::Object(*event_type, object.clone()));
         }
         state.watchers.push((path, selection.namespace.clone(), sender));
-        let stream = futures::stream::unfold(receiver, |mut r| async move { r.recv().await.map(|e| (Ok(e), r)) });
+        let stream =
+            futures::stream::unfold(receiver, |mut events| async move { events.recv().await.map(|e| (Ok(e), events)) });
         Ok(stream.boxed())
     }
 

@@ -265,8 +265,8 @@ mod tests {
         let owners = [None, Some("u1"), Some("u2")];
         for (before, after) in owners.into_iter().flat_map(|before| owners.map(|after| (before, after))) {
             let updated: Store = [item("a", "p", 1, before), item("a", "p", 2, after)].into_iter().collect();
-            let created: Store = [item("a", "p", 2, after)].into_iter().collect();
-            assert_eq!(updated.owners, created.owners, "from {before:?} to {after:?}");
+            let rebuilt: Store = [item("a", "p", 2, after)].into_iter().collect();
+            assert_eq!(updated.owners, rebuilt.owners, "from {before:?} to {after:?}");
         }
     }
 

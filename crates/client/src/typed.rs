@@ -45,8 +45,8 @@ mod tests {
 
     #[test]
     fn resource_is_derived_from_the_typed_struct() {
-        let r = resource::<k8s_openapi::api::apps::v1::Deployment>();
-        assert_eq!(r.path("n"), "/apis/apps/v1/namespaces/n/deployments");
+        let deployments = resource::<k8s_openapi::api::apps::v1::Deployment>();
+        assert_eq!(deployments.path("n"), "/apis/apps/v1/namespaces/n/deployments");
     }
 
     #[test]

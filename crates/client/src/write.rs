@@ -157,14 +157,14 @@ mod tests {
     #[test]
     fn delete_options_contain_only_fields_that_are_set() {
         assert_eq!(DeleteOptions::default().to_json(), json!({"kind": "DeleteOptions", "apiVersion": "v1"}));
-        let all = DeleteOptions {
+        let options = DeleteOptions {
             uid: Some("u".into()),
             revision: Some(4),
             grace: Some(0),
             propagation: Some(Propagation::Orphan),
         };
-        let v = all.to_json();
-        assert_eq!(v["preconditions"], json!({"uid": "u", "resourceVersion": "4"}));
-        assert_eq!((&v["gracePeriodSeconds"], &v["propagationPolicy"]), (&json!(0), &json!("Orphan")));
+        let body = options.to_json();
+        assert_eq!(body["preconditions"], json!({"uid": "u", "resourceVersion": "4"}));
+        assert_eq!((&body["gracePeriodSeconds"], &body["propagationPolicy"]), (&json!(0), &json!("Orphan")));
     }
 }

@@ -87,12 +87,12 @@ fn replica_set_sources(replicas: usize) -> Vec<Source> {
     vec![fixed_source::<ReplicaSet>([set].into_iter()), fixed_source::<Pod>(pods)]
 }
 
-fn controller_revision_source(kind: &str, label: &str) -> Source {
+fn controller_revision_source(kind: &str, hash_label: &str) -> Source {
     let mut template = template();
     template["$patch"] = json!("replace");
     fixed_source::<ControllerRevision>(
         [json!({
-            "metadata": {"name": "web-one", "namespace": "shop", "uid": "r", "labels": {"app": "web", label: "one"},
+            "metadata": {"name": "web-one", "namespace": "shop", "uid": "r", "labels": {"app": "web", hash_label: "one"},
                 "ownerReferences": [owner(kind)]},
             "revision": 1, "data": {"spec": {"template": template}},
         })]
@@ -139,17 +139,17 @@ fn daemon_set_sources() -> Vec<Source> {
 fn measure(def: &ControllerDef, sources: Vec<Source>) -> (Vec<Duration>, usize) {
     let sources: Arc<[Source]> = sources.into();
     let now = "2030-02-01T00:00:00Z".parse().expect("a time");
-    let (mut times, mut steps) = (Vec::new(), 0);
+    let (mut durations, mut step_count) = (Vec::new(), 0);
     for _ in 0..ROUNDS {
         let view = View::new(Arc::clone(&sources));
         let context = PlanContext { view: &view, now, steady: now, failure: None };
         let start = Instant::now();
         let plan = (def.plan)(&context, &Key::new("shop", "web")).expect("a plan");
-        times.push(start.elapsed());
-        steps = plan.steps.len();
+        durations.push(start.elapsed());
+        step_count = plan.steps.len();
     }
-    times.sort_unstable();
-    (times, steps)
+    durations.sort_unstable();
+    (durations, step_count)
 }
 
 fn main() {
@@ -164,9 +164,9 @@ fn main() {
     println!("{:<44} {:>6} {:>10} {:>10}", "plan", "steps", "p50 ms", "max ms");
     for (name, controller, sources) in cases {
         let def = defs.iter().find(|d| d.name == controller).expect("a controller");
-        let (times, steps) = measure(def, sources);
+        let (durations, step_count) = measure(def, sources);
         let milliseconds = |d: Duration| d.as_secs_f64() * 1000.0;
-        let (median, max) = (times[times.len() / 2], times[times.len() - 1]);
-        println!("{name:<44} {steps:>6} {:>10.2} {:>10.2}", milliseconds(median), milliseconds(max));
+        let (median, max) = (durations[durations.len() / 2], durations[durations.len() - 1]);
+        println!("{name:<44} {step_count:>6} {:>10.2} {:>10.2}", milliseconds(median), milliseconds(max));
     }
 }

@@ -22,10 +22,10 @@ pub(crate) fn watches() -> Vec<Watch> {
     ]
 }
 
-/// Returns the object's key if it was created or deleted, or if the value that `part` selects has changed. Other
+/// Returns the object's key if it was created or deleted, or if the value that `select_part` selects has changed. Other
 /// changes are ignored, because a quota's status changes with every pod.
-fn key_if_changed<T: PartialEq>(delta: &Delta, part: impl Fn(&Item) -> T) -> Vec<Key> {
-    let (old, new) = (delta.old.as_ref().map(&part), delta.new.as_ref().map(&part));
+fn key_if_changed<T: PartialEq>(delta: &Delta, select_part: impl Fn(&Item) -> T) -> Vec<Key> {
+    let (old, new) = (delta.old.as_ref().map(&select_part), delta.new.as_ref().map(&select_part));
     delta.latest().filter(|_| old != new).map(Key::of).into_iter().collect()
 }
 

@@ -139,13 +139,13 @@ fn controllers(
     dual_stack: bool,
     kinds: &ServedKinds,
 ) -> Vec<ControllerDef> {
-    let (pods, services) = match dual_stack {
+    let (cluster_cidr, service_cidr) = match dual_stack {
         true => ("10.42.0.0/22,fd42::/62", "10.43.0.0/16,fd43::/112"),
         false => ("10.42.0.0/22", "10.43.0.0/16"),
     };
     let settings = Settings {
-        cluster_cidr: pods.parse().expect("ranges"),
-        service_cidr: services.parse().expect("ranges"),
+        cluster_cidr: cluster_cidr.parse().expect("ranges"),
+        service_cidr: service_cidr.parse().expect("ranges"),
         peer_ports: vec![2390],
         ca_pem: "CA".into(),
         signer: Arc::new(FakeSigner { servers: servers.clone() }),
@@ -157,8 +157,8 @@ fn controllers(
 /// Returns the kinds that are served in all cases of a file.
 fn served_kinds(file: &CaseFile) -> ServedKinds {
     let preferred_version = |definition: &Value| {
-        let custom = kybern_extensions::kind::custom_kind(&definition.to_string().into()).expect("a definition");
-        custom.expect("accepted names").defs.swap_remove(0)
+        let custom_kind = kybern_extensions::kind::custom_kind(&definition.to_string().into()).expect("a definition");
+        custom_kind.expect("accepted names").defs.swap_remove(0)
     };
     let aggregated = AggregatedResources { known_versions: file.discovered.clone(), ..AggregatedResources::default() };
     ServedKinds::new(file.definitions.iter().map(preferred_version).collect(), Arc::new(aggregated))
@@ -178,8 +178,8 @@ pub(crate) fn sources(kinds: &ServedKinds, objects: &[Value]) -> Arc<[Source]> {
         let resource = kinds.by_owner(api_version, kind).expect("a known kind").resource;
         let object = kybern_client::codec::parse_object(tree.to_string().as_bytes()).expect("object");
         let extract = extract_fns.get(&resource).map(|extract_fn| extract_fn(&object));
-        let entry = (resource.group.clone(), resource.plural.clone());
-        stores.entry(entry).or_insert_with(|| (resource, Store::from_iter([]))).1.insert(Item { object, extract });
+        let store_key = (resource.group.clone(), resource.plural.clone());
+        stores.entry(store_key).or_insert_with(|| (resource, Store::from_iter([]))).1.insert(Item { object, extract });
     }
     stores.into_values().map(|(resource, store)| Source::Fixed(resource, store)).collect()
 }
@@ -278,7 +278,11 @@ fn controllers_have_distinct_names_and_watch_each_resource_once() {
     let mut names = std::collections::BTreeSet::new();
     for def in controllers(&Value::Null, &BTreeMap::new(), false, &ServedKinds::default()) {
         assert!(names.insert(def.name), "{} twice", def.name);
-        let mut seen = std::collections::HashSet::new();
-        assert!(def.watches.iter().all(|w| seen.insert(w.resource.clone())), "{} watches a resource twice", def.name);
+        let mut watched_resources = std::collections::HashSet::new();
+        assert!(
+            def.watches.iter().all(|w| watched_resources.insert(w.resource.clone())),
+            "{} watches a resource twice",
+            def.name
+        );
     }
 }

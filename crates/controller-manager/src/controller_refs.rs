@@ -30,13 +30,13 @@ pub(crate) fn claim_matching<'a, K: Kind, O: Kind>(
 ) -> (Vec<&'a Item>, Plan) {
     let store = view.of::<K>();
     let mut plan = Plan::none();
-    let mut owned = Vec::new();
+    let mut controlled_items = Vec::new();
     for item in store.owned(&owner.metadata.uid) {
         if item.object.metadata.controller().is_none_or(|c| c.uid != owner.metadata.uid) {
             continue;
         }
         if matches(&item.object) {
-            owned.push(item);
+            controlled_items.push(item);
         } else if item.object.metadata.deletion_timestamp.is_none() && owner.metadata.deletion_timestamp.is_none() {
             let other_owners = item
                 .object
@@ -57,7 +57,7 @@ pub(crate) fn claim_matching<'a, K: Kind, O: Kind>(
         });
         adoptions.into_iter().for_each(|action| plan.add_action(action));
     }
-    (owned, plan)
+    (controlled_items, plan)
 }
 
 fn adopt<K: Kind, O: Kind>(view: &View, owner: &Object, matches: impl Fn(&Object) -> bool) -> Vec<Action> {
@@ -103,9 +103,9 @@ pub(crate) fn owner_reference(owner: &OwnerRef) -> OwnerReference {
 /// Watches `K`. A change enqueues the object's controller of kind `O` or, if the object has no controller, every `O`
 /// whose selector matches it.
 pub(crate) fn watch_claimed<K: Kind, O: Kind>() -> Watch {
-    let owned = Watch::owned::<K, O>();
+    let owner_watch = Watch::owned::<K, O>();
     Watch::mapped::<K>(move |delta: &Delta, view: &View| {
-        let mut keys = (owned.keys)(delta, view);
+        let mut keys = (owner_watch.keys)(delta, view);
         if let Some(orphan) = delta.new.as_ref().filter(|i| i.object.metadata.controller().is_none()) {
             keys.extend(keys_selecting::<O>(view, &orphan.object));
         }

@@ -126,17 +126,17 @@ impl tower_service::Service<Uri> for Connector {
 
     fn call(&mut self, uri: Uri) -> Self::Future {
         let tls = self.tls.clone();
-        Box::pin(async move { tokio::time::timeout(CONNECT_TIMEOUT, open(tls, uri)).await? })
+        Box::pin(async move { tokio::time::timeout(CONNECT_TIMEOUT, connect_tls(tls, uri)).await? })
     }
 }
 
-async fn open(tls: TlsConnector, uri: Uri) -> io::Result<Stream> {
-    let malformed = || io::Error::new(io::ErrorKind::InvalidInput, "malformed server address");
-    let host = uri.host().ok_or_else(malformed)?.trim_start_matches('[').trim_end_matches(']').to_owned();
+async fn connect_tls(tls: TlsConnector, uri: Uri) -> io::Result<Stream> {
+    let malformed_address = || io::Error::new(io::ErrorKind::InvalidInput, "malformed server address");
+    let host = uri.host().ok_or_else(malformed_address)?.trim_start_matches('[').trim_end_matches(']').to_owned();
     let tcp = TcpStream::connect((host.as_str(), uri.port_u16().unwrap_or(443))).await?;
     tcp.set_nodelay(true)?;
-    let name = ServerName::try_from(host).map_err(|_| malformed())?;
-    Ok(Stream(TokioIo::new(tls.connect(name, tcp).await?)))
+    let server_name = ServerName::try_from(host).map_err(|_| malformed_address())?;
+    Ok(Stream(TokioIo::new(tls.connect(server_name, tcp).await?)))
 }
 
 /// A TLS connection in the form that hyper requires.

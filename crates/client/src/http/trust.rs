@@ -28,7 +28,7 @@ pub enum TrustSource<'a> {
 /// # Errors
 /// If there is no usable trusted certificate, or rustls rejects the configuration.
 pub fn tls_config_with_trust(trust: TrustSource<'_>, protocols: &[&[u8]]) -> Result<Arc<ClientConfig>, Error> {
-    let trusted = match trust {
+    let trusted_certificates = match trust {
         TrustSource::Pem(pem) => certificates(pem)?,
         TrustSource::System => {
             let bundle = SYSTEM_BUNDLES.iter().find_map(|path| std::fs::read(path).ok());
@@ -36,7 +36,7 @@ pub fn tls_config_with_trust(trust: TrustSource<'_>, protocols: &[&[u8]]) -> Res
         }
     };
     let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(trusted.iter().cloned());
+    roots.add_parsable_certificates(trusted_certificates.iter().cloned());
     if roots.is_empty() {
         return Err(Error::Pem("CA certificate"));
     }
@@ -44,7 +44,7 @@ pub fn tls_config_with_trust(trust: TrustSource<'_>, protocols: &[&[u8]]) -> Res
     let webpki = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&provider));
     let webpki = webpki.build().map_err(|e| rustls::Error::General(e.to_string()))?;
     let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
-    let verifier = Arc::new(Verifier { webpki, trusted });
+    let verifier = Arc::new(Verifier { webpki, trusted_certificates: trusted_certificates });
     let mut config = builder.dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth();
     config.alpn_protocols = protocols.iter().map(|protocol| protocol.to_vec()).collect();
     Ok(Arc::new(config))
@@ -69,7 +69,7 @@ fn check_validity_period(certificate: &CertificateDer<'_>, now: UnixTime) -> Res
 #[derive(Debug)]
 struct Verifier {
     webpki: Arc<WebPkiServerVerifier>,
-    trusted: Vec<CertificateDer<'static>>,
+    trusted_certificates: Vec<CertificateDer<'static>>,
 }
 
 impl ServerCertVerifier for Verifier {
@@ -81,7 +81,7 @@ impl ServerCertVerifier for Verifier {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        if self.trusted.iter().any(|certificate| certificate == end_entity) {
+        if self.trusted_certificates.iter().any(|certificate| certificate == end_entity) {
             verify_server_name(&ParsedCertificate::try_from(end_entity)?, server_name)?;
             return check_validity_period(end_entity, now).map(|()| ServerCertVerified::assertion());
         }

@@ -71,8 +71,13 @@ fn metadata() -> ObjectMeta {
     let labels =
         [("k8s-app", "kube-dns"), ("kubernetes.io/cluster-service", "true"), ("kubernetes.io/name", "KubeDNS")];
     let labels: BTreeMap<String, String> = labels.map(|(k, v)| (k.to_owned(), v.to_owned())).into();
-    let text = |s: &str| Some(s.to_owned());
-    ObjectMeta { namespace: text(SERVICE.0), name: text(SERVICE.1), labels: Some(labels), ..ObjectMeta::default() }
+    let owned_string = |s: &str| Some(s.to_owned());
+    ObjectMeta {
+        namespace: owned_string(SERVICE.0),
+        name: owned_string(SERVICE.1),
+        labels: Some(labels),
+        ..ObjectMeta::default()
+    }
 }
 
 fn service(service_cidrs: ClusterCidrs) -> Service {

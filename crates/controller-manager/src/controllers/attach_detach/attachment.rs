@@ -82,8 +82,9 @@ impl<'a> Attachment<'a> {
     /// Returns a node's VolumeAttachments, except those that another client created and that do not follow this
     /// controller's naming scheme.
     pub(super) fn of_node(view: &'a View, node_name: &str, node: Option<&NodeExtract>) -> Vec<Self> {
-        let all = view.of::<VolumeAttachment>().iter().filter_map(|i| Some((i, i.extract::<AttachmentExtract>()?)));
-        let on_node = all.filter(|(_, extract)| extract.node == node_name);
+        let attachments =
+            view.of::<VolumeAttachment>().iter().filter_map(|i| Some((i, i.extract::<AttachmentExtract>()?)));
+        let on_node = attachments.filter(|(_, extract)| extract.node == node_name);
         on_node.filter_map(|(item, extract)| Self::if_managed(view, node, item, extract)).collect()
     }
     fn if_managed(

@@ -17,24 +17,24 @@ pub(super) enum DetachDecision {
     Wait(Option<Timestamp>),
 }
 
-/// Decides whether to detach a volume that no pod has needed since the monotonic time `since`. Two nodes must never
+/// Decides whether to detach a volume that no pod has needed since the monotonic time `unneeded_since`. Two nodes must never
 /// write to the volume at the same time, so a healthy node has to unmount it first. A node whose Node object is missing
 /// counts as unhealthy and as using the volume, because the machine may still be running.
 pub(super) fn decide(
     volume: Option<&str>,
     node: Option<&NodeExtract>,
-    since: Timestamp,
+    unneeded_since: Timestamp,
     now: Timestamp,
 ) -> DetachDecision {
     let is_in_use = node.is_none_or(|n| volume.is_some_and(|name| n.volumes_in_use.iter().any(|used| used == name)));
     if !is_in_use || node.is_some_and(|n| n.out_of_service) {
         return DetachDecision::Now;
     }
-    let due = time_after(since, MAX_WAIT_FOR_UNMOUNT);
+    let force_detach_at = time_after(unneeded_since, MAX_WAIT_FOR_UNMOUNT);
     match node.is_some_and(|n| n.ready) {
         true => DetachDecision::Wait(None),
-        false if due <= now => DetachDecision::Now,
-        false => DetachDecision::Wait(Some(due)),
+        false if force_detach_at <= now => DetachDecision::Now,
+        false => DetachDecision::Wait(Some(force_detach_at)),
     }
 }
 
@@ -45,10 +45,10 @@ mod tests {
     #[test]
     fn mounted_volume_is_only_detached_from_unhealthy_nodes() {
         let at = |second| Timestamp::from_second(second).expect("a time");
-        let node = |ready, out_of_service, used: &str| NodeExtract {
+        let node = |ready, out_of_service, volume_in_use: &str| NodeExtract {
             ready,
             out_of_service,
-            volumes_in_use: vec![used.into()],
+            volumes_in_use: vec![volume_in_use.into()],
             ..NodeExtract::default()
         };
         let wait = |second| DetachDecision::Wait(Some(at(second)));

@@ -28,11 +28,11 @@ impl Histories {
     }
     /// Replaces the history of a node.
     pub(super) fn set(&self, node: &SmolStr, history: NodeHistory) {
-        let mut all = self.0.lock();
+        let mut histories = self.0.lock();
         if history == NodeHistory::default() {
-            all.remove(node);
+            histories.remove(node);
         } else {
-            all.insert(node.clone(), history);
+            histories.insert(node.clone(), history);
         }
     }
 }

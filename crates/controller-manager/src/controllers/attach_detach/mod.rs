@@ -152,12 +152,12 @@ fn plan(context: &PlanContext<'_>, key: &Key, histories: &Histories) -> Result<P
     let failures = context.failure.map_or(0, |_| old_history.failures.saturating_add(1));
     let mut new_history = NodeHistory { failures, ..NodeHistory::default() };
     let mut plan = Plan::none();
-    let missing = node.report_problems(context, (&old_history, &mut new_history), &mut plan);
+    let volumes_to_attach = node.report_problems(context, (&old_history, &mut new_history), &mut plan);
     node.detach(context, (&old_history, &mut new_history), &mut plan);
     // Do not attach to a node that does not exist: an exclusive volume would stay attached to it while the next pod
     // needs the volume elsewhere.
     if item.is_some() {
-        plan.batch(node.attach(missing, failures)?);
+        plan.batch(node.attach(volumes_to_attach, failures)?);
     }
     histories.set(&key.name, new_history);
     Ok(plan)
@@ -183,8 +183,8 @@ impl<'a> NodeVolumes<'a> {
         (old_history, new_history): (&NodeHistory, &mut NodeHistory),
         plan: &mut Plan,
     ) -> Vec<(&SmolStr, &NeededVolume<'a>)> {
-        let holders = LazyCell::new(|| problems::holders(context.view, self.name));
-        let mut missing = Vec::new();
+        let attachments_elsewhere = LazyCell::new(|| problems::holders(context.view, self.name));
+        let mut volumes_to_attach = Vec::new();
         for (name, volume) in &self.needed {
             let problem = match self.attachments.iter().find(|attachment| attachment.name() == name) {
                 Some(attachment) if attachment.is_deleting() => None,
@@ -194,10 +194,10 @@ impl<'a> NodeVolumes<'a> {
                     &problems::conflicting_attachments(context.view, attachment),
                 ),
                 Some(attachment) => problems::attach_failure(volume, attachment, context.now, plan),
-                None => match (!volume.is_shared).then(|| holders.get(volume.csi)).flatten() {
-                    Some(holders) => problems::multi_attach(context.view, volume, holders),
+                None => match (!volume.is_shared).then(|| attachments_elsewhere.get(volume.csi)).flatten() {
+                    Some(attachments_elsewhere) => problems::multi_attach(context.view, volume, attachments_elsewhere),
                     None => {
-                        missing.push((name, volume));
+                        volumes_to_attach.push((name, volume));
                         None
                     }
                 },
@@ -208,7 +208,7 @@ impl<'a> NodeVolumes<'a> {
             }
             new_history.reported.insert(name.clone(), id);
         }
-        missing
+        volumes_to_attach
     }
 
     /// Detaches the volumes that no pod needs, and updates the Node's list of attached volumes.
@@ -218,7 +218,7 @@ impl<'a> NodeVolumes<'a> {
         (old_history, new_history): (&NodeHistory, &mut NodeHistory),
         plan: &mut Plan,
     ) {
-        let (mut to_detach, mut attached) = (Vec::new(), BTreeMap::new());
+        let (mut to_detach, mut mountable_volumes) = (Vec::new(), BTreeMap::new());
         for attachment in self.attachments.iter().filter(|attachment| !attachment.is_deleting()) {
             let (name, volume) = (attachment.name(), attachment.unique_name());
             if !self.needed.contains_key(name) {
@@ -230,18 +230,20 @@ impl<'a> NodeVolumes<'a> {
                         to_detach.push(&attachment.item.object);
                         continue;
                     }
-                    DetachDecision::Wait(due) => {
-                        due.into_iter().for_each(|due| plan.requeue_at(due, context.steady));
+                    DetachDecision::Wait(decide_again_at) => {
+                        decide_again_at
+                            .into_iter()
+                            .for_each(|decide_again_at| plan.requeue_at(decide_again_at, context.steady));
                     }
                 }
             }
             let may_mount = attachment.extract.is_attached
                 && problems::conflicting_attachments(context.view, attachment).is_empty();
             if let Some(volume) = volume.filter(|_| may_mount) {
-                attached.insert(volume, name);
+                mountable_volumes.insert(volume, name);
             }
         }
-        self.update_status(&attached, !to_detach.is_empty(), plan);
+        self.update_status(&mountable_volumes, !to_detach.is_empty(), plan);
         let resource = typed::resource::<VolumeAttachment>();
         plan.batch(to_detach.into_iter().map(|object| delete(&resource, object, None)).collect());
     }
@@ -249,7 +251,7 @@ impl<'a> NodeVolumes<'a> {
     /// Updates `status.volumesAttached` before volumes are detached, so that the node is no longer allowed to mount
     /// them. The write fails if the Node has changed in the meantime. That is intended: the node may have started to
     /// use one of these volumes.
-    fn update_status(&self, attached: &BTreeMap<String, &SmolStr>, is_detaching: bool, plan: &mut Plan) {
+    fn update_status(&self, mountable_volumes: &BTreeMap<String, &SmolStr>, is_detaching: bool, plan: &mut Plan) {
         let (Some(item), Some(extract)) = (self.item, self.extract) else {
             if is_detaching {
                 // Confirm that the Node does not exist, because the cache may not yet contain a node that has just
@@ -260,17 +262,17 @@ impl<'a> NodeVolumes<'a> {
             return;
         };
         let listed_volumes: BTreeSet<&str> = extract.volumes_attached.iter().map(SmolStr::as_str).collect();
-        let is_changed = !listed_volumes.iter().copied().eq(attached.keys().map(String::as_str));
+        let is_changed = !listed_volumes.iter().copied().eq(mountable_volumes.keys().map(String::as_str));
         if !is_changed && !is_detaching {
             return;
         }
         let mut status = json!({});
         if is_changed {
-            let list = attached.keys().map(|name| json!({"name": name, "devicePath": ""}));
-            status["volumesAttached"] = if attached.is_empty() { Value::Null } else { list.collect() };
+            let list = mountable_volumes.keys().map(|name| json!({"name": name, "devicePath": ""}));
+            status["volumesAttached"] = if mountable_volumes.is_empty() { Value::Null } else { list.collect() };
         }
         plan.add_action(patch_status::<Node>(&item.object, status));
-        for (_, name) in attached.iter().filter(|(volume, _)| !listed_volumes.contains(volume.as_str())) {
+        for (_, name) in mountable_volumes.iter().filter(|(volume, _)| !listed_volumes.contains(volume.as_str())) {
             let Some(volume) = self.needed.get(*name) else { continue };
             // Kubernetes' message has the trailing space too.
             let message = format!("AttachVolume.Attach succeeded for volume {:?} ", volume.name);
@@ -287,10 +289,14 @@ impl<'a> NodeVolumes<'a> {
 
     /// Returns the actions that attach volumes. After each failure a different volume goes first, so that a volume
     /// whose VolumeAttachment is rejected does not block the others.
-    fn attach(&self, mut missing: Vec<(&SmolStr, &NeededVolume<'a>)>, failures: usize) -> Result<Vec<Action>, Error> {
-        let first = failures.checked_rem(missing.len()).unwrap_or(0);
-        missing.rotate_left(first);
-        let attach = |(name, volume): (&SmolStr, &NeededVolume<'a>)| {
+    fn attach(
+        &self,
+        mut volumes_to_attach: Vec<(&SmolStr, &NeededVolume<'a>)>,
+        failures: usize,
+    ) -> Result<Vec<Action>, Error> {
+        let first_index = failures.checked_rem(volumes_to_attach.len()).unwrap_or(0);
+        volumes_to_attach.rotate_left(first_index);
+        let create_attachment = |(name, volume): (&SmolStr, &NeededVolume<'a>)| {
             let source = VolumeAttachmentSource {
                 persistent_volume_name: Some(volume.name.to_string()),
                 ..VolumeAttachmentSource::default()
@@ -312,6 +318,6 @@ impl<'a> NodeVolumes<'a> {
             });
             create(&attachment, events)
         };
-        missing.into_iter().map(attach).collect()
+        volumes_to_attach.into_iter().map(create_attachment).collect()
     }
 }

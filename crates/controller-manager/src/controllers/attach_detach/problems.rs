@@ -19,7 +19,7 @@ use std::time::Duration;
 const ATTACH_TIMEOUT_SECONDS: i64 = 120;
 
 /// For each volume, the VolumeAttachments that hold it on other nodes.
-pub(super) type Holders<'a> = HashMap<&'a CsiVolume, Vec<&'a Item>>;
+pub(super) type AttachmentsByVolume<'a> = HashMap<&'a CsiVolume, Vec<&'a Item>>;
 
 /// A problem with a volume.
 pub(super) struct Problem {
@@ -42,15 +42,15 @@ impl Problem {
 }
 
 /// Returns the VolumeAttachments for all nodes other than `node`, grouped by volume.
-pub(super) fn holders<'a>(view: &'a View, node: &str) -> Holders<'a> {
-    let mut holders = Holders::new();
+pub(super) fn attachments_on_other_nodes<'a>(view: &'a View, node: &str) -> AttachmentsByVolume<'a> {
+    let mut attachments = AttachmentsByVolume::new();
     for item in view.of::<VolumeAttachment>().iter() {
         let Some(extract) = item.extract::<AttachmentExtract>().filter(|a| a.node != node) else { continue };
         if let Some(volume) = csi_volume(view, extract) {
-            holders.entry(volume).or_default().push(item);
+            attachments.entry(volume).or_default().push(item);
         }
     }
-    holders
+    attachments
 }
 
 /// If `attachment` is for an exclusive volume, returns the VolumeAttachments through which other nodes are allowed to
@@ -67,20 +67,21 @@ pub(super) fn conflicting_attachments<'a>(view: &'a View, attachment: &Attachmen
     if !attachment.extract.is_attached || may_mount(attachment.extract) {
         return Vec::new();
     }
-    let mut others = holders(view, &attachment.extract.node).get(csi).cloned().unwrap_or_default();
+    let mut others = attachments_on_other_nodes(view, &attachment.extract.node).get(csi).cloned().unwrap_or_default();
     others.retain(|item| item.extract::<AttachmentExtract>().is_some_and(may_mount));
     others
 }
 
-/// Returns the Multi-Attach problem for an exclusive volume. `holders` are the volume's VolumeAttachments on other
+/// Returns the Multi-Attach problem for an exclusive volume. `other_attachments` are the volume's VolumeAttachments on other
 /// nodes. Returns `None` if there are none, or if all of them are being deleted.
-pub(super) fn multi_attach(view: &View, volume: &NeededVolume<'_>, holders: &[&Item]) -> Option<Problem> {
-    if holders.iter().all(|item| item.object.metadata.deletion_timestamp.is_some()) {
+pub(super) fn multi_attach(view: &View, volume: &NeededVolume<'_>, other_attachments: &[&Item]) -> Option<Problem> {
+    if other_attachments.iter().all(|item| item.object.metadata.deletion_timestamp.is_some()) {
         return None;
     }
-    let users: BTreeSet<(&str, &str)> = holders.iter().flat_map(|item| pods_using_attachment(view, item)).collect();
+    let pods_using_volume: BTreeSet<(&str, &str)> =
+        other_attachments.iter().flat_map(|item| pods_using_attachment(view, item)).collect();
     Some(Problem::new("Multi-Attach".into(), volume, |pod| {
-        let cause = multi_attach_cause(&pod.object.metadata.namespace, &users);
+        let cause = multi_attach_cause(&pod.object.metadata.namespace, &pods_using_volume);
         format!("Multi-Attach error for volume {:?} {cause}", volume.name)
     }))
 }
@@ -90,23 +91,27 @@ fn pods_using_attachment<'a>(view: &'a View, attachment: &Item) -> Vec<(&'a str,
     let Some(extract) = attachment.extract::<AttachmentExtract>() else { return Vec::new() };
     let volume = view.get::<PersistentVolume>("", &extract.volume).and_then(Item::extract::<VolumeExtract>);
     let Some((claim, _)) = volume.and_then(|v| v.claim.as_ref()) else { return Vec::new() };
-    let uses = |(pod, pod_extract): &(&Item, &PodExtract)| {
+    let uses_claim = |(pod, pod_extract): &(&Item, &PodExtract)| {
         pod.object.metadata.namespace == claim.namespace && pod_extract.claims.contains(&claim.name)
     };
-    let pods = pods_on(view, &extract.node).filter(uses);
+    let pods = pods_on(view, &extract.node).filter(uses_claim);
     pods.map(|(pod, _)| (pod.object.metadata.namespace.as_str(), pod.object.metadata.name.as_str())).collect()
 }
 
 /// Returns the cause of a Multi-Attach error. Pods in `namespace` are listed by name; other pods are only counted.
-fn multi_attach_cause(namespace: &str, users: &BTreeSet<(&str, &str)>) -> String {
-    let local_pods: Vec<&str> = users.iter().filter(|(other, _)| *other == namespace).map(|(_, name)| *name).collect();
-    let others = users.len() - local_pods.len();
-    match (local_pods.is_empty(), others) {
+fn multi_attach_cause(namespace: &str, pods_using_volume: &BTreeSet<(&str, &str)>) -> String {
+    let same_namespace_pods: Vec<&str> =
+        pods_using_volume.iter().filter(|(other, _)| *other == namespace).map(|(_, name)| *name).collect();
+    let other_pod_count = pods_using_volume.len() - same_namespace_pods.len();
+    match (same_namespace_pods.is_empty(), other_pod_count) {
         (true, 0) => "Volume is already exclusively attached to one node and can't be attached to another".into(),
         (true, n) => format!("Volume is already used by {n} pod(s) in different namespaces"),
-        (false, 0) => format!("Volume is already used by pod(s) {}", local_pods.join(", ")),
+        (false, 0) => format!("Volume is already used by pod(s) {}", same_namespace_pods.join(", ")),
         (false, n) => {
-            format!("Volume is already used by pod(s) {} and {n} pod(s) in different namespaces", local_pods.join(", "))
+            format!(
+                "Volume is already used by pod(s) {} and {n} pod(s) in different namespaces",
+                same_namespace_pods.join(", ")
+            )
         }
     }
 }
@@ -125,15 +130,17 @@ pub(super) fn attach_failure(
     if let Some(AttachError { time, message }) = &attachment.extract.error {
         return Some(problem(format!("{} {message}", time.as_deref().unwrap_or_default()), message));
     }
-    let waited = now.as_second().saturating_sub(attachment.item.object.metadata.creation_timestamp).max(0);
-    let timeouts = waited / ATTACH_TIMEOUT_SECONDS;
-    plan.requeue_after(Duration::from_secs((ATTACH_TIMEOUT_SECONDS - waited % ATTACH_TIMEOUT_SECONDS).unsigned_abs()));
-    if timeouts == 0 {
+    let waited_seconds = now.as_second().saturating_sub(attachment.item.object.metadata.creation_timestamp).max(0);
+    let timeout_count = waited_seconds / ATTACH_TIMEOUT_SECONDS;
+    plan.requeue_after(Duration::from_secs(
+        (ATTACH_TIMEOUT_SECONDS - waited_seconds % ATTACH_TIMEOUT_SECONDS).unsigned_abs(),
+    ));
+    if timeout_count == 0 {
         return None;
     }
     let CsiVolume { driver, handle } = volume.csi;
     let cause = format!("timed out waiting for external-attacher of {driver} CSI driver to attach volume {handle}");
-    Some(problem(format!("timeout {timeouts}"), &cause))
+    Some(problem(format!("timeout {timeout_count}"), &cause))
 }
 
 #[cfg(test)]
@@ -148,8 +155,8 @@ mod tests {
             (&[("a", "p"), ("b", "q")], "Volume is already used by pod(s) p and 1 pod(s) in different namespaces"),
             (&[("b", "p"), ("b", "q")], "Volume is already used by 2 pod(s) in different namespaces"),
         ];
-        for (users, expected) in cases {
-            assert_eq!(multi_attach_cause("a", &users.iter().copied().collect()), expected);
+        for (pods_using_volume, expected) in cases {
+            assert_eq!(multi_attach_cause("a", &pods_using_volume.iter().copied().collect()), expected);
         }
     }
 }

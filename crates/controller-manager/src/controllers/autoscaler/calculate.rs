@@ -111,11 +111,11 @@ pub(super) fn replicas_for_pods(
     let result = |replicas| MetricResult { replicas, utilization, average };
     let should_count_unready = !groups.unready.is_empty() && usage_ratio > 1.0;
     if !should_count_unready && groups.missing.is_empty() {
-        let ready = f64::from(i32::try_from(groups.ready).unwrap_or(i32::MAX));
+        let ready_count = f64::from(i32::try_from(groups.ready).unwrap_or(i32::MAX));
         return Ok(result(if tolerance.is_within(usage_ratio) {
             current
         } else {
-            to_replicas((usage_ratio * ready).ceil())
+            to_replicas((usage_ratio * ready_count).ceil())
         }));
     }
     // For pods without metrics, assume the usage that dampens the change.
@@ -143,11 +143,11 @@ pub(super) fn replicas_for_pods(
 }
 
 /// Returns the number of replicas for a metric that is not measured per pod.
-pub(super) fn replicas_for_ratio(current: i32, ready: i32, ratio: f64, tolerance: Tolerance) -> i32 {
+pub(super) fn replicas_for_ratio(current: i32, ready_count: i32, ratio: f64, tolerance: Tolerance) -> i32 {
     match current {
         0 => to_replicas(ratio.ceil()),
         _ if tolerance.is_within(ratio) => current,
-        _ => to_replicas((ratio * f64::from(ready)).ceil()),
+        _ => to_replicas((ratio * f64::from(ready_count)).ceil()),
     }
 }
 
@@ -190,12 +190,16 @@ impl PodGroups {
 /// Returns true if a pod's CPU usage is probably caused by its startup.
 fn is_starting(now: Timestamp, pod: &Pod, sample: &Sample) -> bool {
     let status = pod.status.as_ref();
-    let ready = status.and_then(|s| s.conditions.as_ref()).and_then(|c| c.iter().find(|c| c.type_ == "Ready"));
-    let (Some(ready), Some(start)) = (ready, status.and_then(|s| s.start_time.as_ref())) else { return true };
-    let is_unready = ready.status == "False";
-    let since = ready.last_transition_time.as_ref().map_or(start.0, |t| t.0);
-    if time_after(start.0, CPU_INITIALIZATION_PERIOD) > now {
-        return is_unready || sample.timestamp < time_after(since, sample.window);
+    let ready_condition =
+        status.and_then(|s| s.conditions.as_ref()).and_then(|c| c.iter().find(|c| c.type_ == "Ready"));
+    let (Some(ready_condition), Some(start_time)) = (ready_condition, status.and_then(|s| s.start_time.as_ref()))
+    else {
+        return true;
+    };
+    let is_unready = ready_condition.status == "False";
+    let last_transition = ready_condition.last_transition_time.as_ref().map_or(start_time.0, |t| t.0);
+    if time_after(start_time.0, CPU_INITIALIZATION_PERIOD) > now {
+        return is_unready || sample.timestamp < time_after(last_transition, sample.window);
     }
-    is_unready && time_after(start.0, INITIAL_READINESS_DELAY) > since
+    is_unready && time_after(start_time.0, INITIAL_READINESS_DELAY) > last_transition
 }

@@ -14,17 +14,17 @@ pub(super) struct ScalingHistory {
     /// Changes in the scale target's replica count. Negative for a scale-down.
     changes: Vec<(Timestamp, i32)>,
     /// The old and new size of the last requested change, until the change is observed.
-    expected: Option<(i32, i32)>,
+    pending_resize: Option<(i32, i32)>,
 }
 
 impl ScalingHistory {
     /// Records that a change was requested.
     pub(super) fn expect_resize(&mut self, from: i32, to: i32) {
-        self.expected = Some((from, to));
+        self.pending_resize = Some((from, to));
     }
     /// Records the scale target's current size. A requested change is added to `changes` once the new size is observed.
     pub(super) fn observe(&mut self, now: Timestamp, replicas: i32) {
-        if let Some((from, _)) = self.expected.take_if(|(_, to)| *to == replicas) {
+        if let Some((from, _)) = self.pending_resize.take_if(|(_, to)| *to == replicas) {
             self.changes.push((now, replicas.saturating_sub(from)));
         }
         if self.recommendations.is_empty() {

@@ -107,12 +107,13 @@ fn stabilize_with_behavior(
     let window = |rules: Option<&HPAScalingRules>, default: i32| {
         seconds(rules.and_then(|r| r.stabilization_window_seconds).unwrap_or(default))
     };
-    let up = history.recommendations(now, window(behavior.scale_up.as_ref(), 0)).fold(proposed, i32::min);
-    let down = history
+    let lowest_recommendation =
+        history.recommendations(now, window(behavior.scale_up.as_ref(), 0)).fold(proposed, i32::min);
+    let highest_recommendation = history
         .recommendations(now, window(behavior.scale_down.as_ref(), DOWNSCALE_STABILIZATION_WINDOW))
         .fold(proposed, i32::max);
-    // `up` never exceeds `down`, because `up` is at most `proposed` and `down` is at least `proposed`.
-    let size = current.max(up).min(down);
+    // `lowest_recommendation` never exceeds `highest_recommendation`, because `lowest_recommendation` is at most `proposed` and `highest_recommendation` is at least `proposed`.
+    let size = current.max(lowest_recommendation).min(highest_recommendation);
     LimitedReplicas::new(size, if proposed >= current { SCALE_UP_STABILIZED } else { SCALE_DOWN_STABILIZED })
 }
 
@@ -156,21 +157,21 @@ fn scale_limit(
     if select_policy == "Disabled" {
         return current;
     }
-    let allowed = rules.policies.iter().flatten().map(|policy| {
-        let (grew, shrank) = history.replica_changes(now, seconds(policy.period_seconds));
+    let allowed_sizes = rules.policies.iter().flatten().map(|policy| {
+        let (added_replicas, removed_replicas) = history.replica_changes(now, seconds(policy.period_seconds));
         // The target's size at the start of the policy's period.
-        let start = current.saturating_sub(grew).saturating_add(shrank);
+        let start_size = current.saturating_sub(added_replicas).saturating_add(removed_replicas);
         match (policy.type_.as_str(), is_scale_up) {
-            ("Pods", true) => start.saturating_add(policy.value),
-            ("Pods", false) => start.saturating_sub(policy.value),
+            ("Pods", true) => start_size.saturating_add(policy.value),
+            ("Pods", false) => start_size.saturating_sub(policy.value),
             // Round up, so that even a small percentage lets a small workload grow.
-            (_, true) => to_replicas((f64::from(start) * (1.0 + f64::from(policy.value) / 100.0)).ceil()),
-            (_, false) => to_replicas((f64::from(start) * (1.0 - f64::from(policy.value) / 100.0)).trunc()),
+            (_, true) => to_replicas((f64::from(start_size) * (1.0 + f64::from(policy.value) / 100.0)).ceil()),
+            (_, false) => to_replicas((f64::from(start_size) * (1.0 - f64::from(policy.value) / 100.0)).trunc()),
         }
     });
     // "Max" selects the largest change: the highest size when scaling up, the lowest when scaling down.
     let use_highest = (select_policy == "Max") == is_scale_up;
-    (if use_highest { allowed.max() } else { allowed.min() }).unwrap_or(unlimited)
+    (if use_highest { allowed_sizes.max() } else { allowed_sizes.min() }).unwrap_or(unlimited)
 }
 
 /// Converts a float to a replica count, clamping it to the range from 0 to `i32::MAX`.
@@ -228,21 +229,27 @@ mod tests {
 
     #[test]
     fn policies_limit_the_changes_in_their_period() {
-        let up = |select: &str| {
+        let scale_up_behavior = |select: &str| {
             let policies = json!([
                 {"type": "Pods", "value": 2, "periodSeconds": 60}, {"type": "Percent", "value": 100, "periodSeconds": 60}]);
             json!({"scaleUp": {"selectPolicy": select, "policies": policies, "stabilizationWindowSeconds": 0}})
         };
-        check_steps(up("Max"), (1, 100), 5, &[(0, 50, 10), (15, 50, 10), (60, 50, 20)]);
-        check_steps(up("Min"), (1, 100), 5, &[(0, 50, 7), (15, 50, 7), (60, 50, 9)]);
-        check_steps(up("Disabled"), (1, 100), 5, &[(0, 50, 5), (60, 50, 5)]);
+        check_steps(scale_up_behavior("Max"), (1, 100), 5, &[(0, 50, 10), (15, 50, 10), (60, 50, 20)]);
+        check_steps(scale_up_behavior("Min"), (1, 100), 5, &[(0, 50, 7), (15, 50, 7), (60, 50, 9)]);
+        check_steps(scale_up_behavior("Disabled"), (1, 100), 5, &[(0, 50, 5), (60, 50, 5)]);
     }
 
     #[test]
     fn scaling_down_has_separate_policies_and_a_separate_window() {
-        let down = |policies: Value| json!({"scaleDown": {"stabilizationWindowSeconds": 0, "policies": policies}});
+        let scale_down_behavior =
+            |policies: Value| json!({"scaleDown": {"stabilizationWindowSeconds": 0, "policies": policies}});
         let percent = json!([{"type": "Percent", "value": 10, "periodSeconds": 60}]);
-        check_steps(down(percent), (1, 100), 80, &[(0, 1, 72), (15, 1, 72), (60, 1, 64), (15, 1, 64), (60, 1, 57)]);
+        check_steps(
+            scale_down_behavior(percent),
+            (1, 100),
+            80,
+            &[(0, 1, 72), (15, 1, 72), (60, 1, 64), (15, 1, 64), (60, 1, 57)],
+        );
         check_steps(
             json!({"scaleDown": {"stabilizationWindowSeconds": 60}}),
             (2, 100),
@@ -253,8 +260,8 @@ mod tests {
 
     #[test]
     fn scaling_up_waits_for_its_window() {
-        let up = json!({"scaleUp": {"stabilizationWindowSeconds": 60}});
-        check_steps(up, (1, 100), 2, &[(0, 2, 2), (30, 9, 2), (31, 8, 8)]);
+        let behavior = json!({"scaleUp": {"stabilizationWindowSeconds": 60}});
+        check_steps(behavior, (1, 100), 2, &[(0, 2, 2), (30, 9, 2), (31, 8, 8)]);
     }
 
     #[test]

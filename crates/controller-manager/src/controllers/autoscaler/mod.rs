@@ -54,8 +54,8 @@ impl Autoscaler {
     /// Returns the controller's definition.
     pub(crate) fn def(&self, kinds: &ServedKinds) -> ControllerDef {
         let mut watches = vec![Watch::primary::<HorizontalPodAutoscaler>(), Watch::read_only::<Pod>()];
-        let scalable = kinds.all_scalable().into_iter();
-        watches.extend(scalable.map(|resource| Watch { resource, keys: Arc::new(keys_for_target) }));
+        let scalable_resources = kinds.all_scalable().into_iter();
+        watches.extend(scalable_resources.map(|resource| Watch { resource, keys: Arc::new(keys_for_target) }));
         let access = |group: &str, resource: &str, verbs: &'static [&'static str]| Access {
             group: group.into(),
             resource: resource.into(),
@@ -115,12 +115,12 @@ fn reconcile_autoscaler(
     metrics: &dyn MetricsClient,
     history: &mut ScalingHistory,
 ) -> Result<Plan, Error> {
-    let stored: HorizontalPodAutoscaler = decode(item)?;
-    let mut status = StatusBuilder::from_stored(context, &stored);
-    let found = Target::find(kinds, context.view, &stored);
-    let rescale = match &found {
+    let autoscaler: HorizontalPodAutoscaler = decode(item)?;
+    let mut status = StatusBuilder::from_stored(context, &autoscaler);
+    let target_result = Target::find(kinds, context.view, &autoscaler);
+    let rescale = match &target_result {
         Ok(target) => {
-            let input = proposal::MetricContext { kinds, context, stored: &stored, target, metrics };
+            let input = proposal::MetricContext { kinds, context, stored: &autoscaler, target, metrics };
             desired_replicas(&input, history, &mut status)
         }
         Err(message) => {
@@ -131,12 +131,12 @@ fn reconcile_autoscaler(
         }
     };
     let mut plan = Plan::none();
-    if let (Ok(target), Some((size, reason))) = (&found, rescale) {
+    if let (Ok(target), Some((size, reason))) = (&target_result, rescale) {
         if let Some(error) = context.failure {
             status.add_event(true, "FailedRescale", format!("New size: {size}; reason: {reason}; error: {error}"));
             let text = format!("the HPA controller was unable to update the target scale: {error}");
             status.set_condition("AbleToScale", false, "FailedUpdateScale", text);
-            report_status(&mut plan, item, &stored, &status)?;
+            report_status(&mut plan, item, &autoscaler, &status)?;
         }
         history.expect_resize(target.scale.replicas, size);
         plan.add_action(scale_action(target, size));
@@ -145,10 +145,10 @@ fn reconcile_autoscaler(
         status.add_event(false, "SuccessfulRescale", format!("New size: {size}; reason: {reason}"));
         status.record_scaling(size);
         if context.failure.is_none() {
-            report_status(&mut plan, item, &stored, &status)?;
+            report_status(&mut plan, item, &autoscaler, &status)?;
         }
     } else {
-        report_status(&mut plan, item, &stored, &status)?;
+        report_status(&mut plan, item, &autoscaler, &status)?;
     }
     plan.requeue_after(SYNC_PERIOD);
     Ok(plan)
@@ -208,9 +208,9 @@ fn report_status(
     stored: &HorizontalPodAutoscaler,
     status: &StatusBuilder<'_>,
 ) -> Result<(), Error> {
-    let mut new = stored.clone();
-    new.status = Some(status.status.clone());
-    let Some(action) = patch_object(stored, &new, "status")? else { return Ok(()) };
+    let mut updated_autoscaler = stored.clone();
+    updated_autoscaler.status = Some(status.status.clone());
+    let Some(action) = patch_object(stored, &updated_autoscaler, "status")? else { return Ok(()) };
     plan.add_action(action);
     for (warning, reason, message) in &status.events {
         let involved_object = reference::<HorizontalPodAutoscaler>(&item.object);

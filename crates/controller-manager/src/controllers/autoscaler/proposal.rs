@@ -27,7 +27,7 @@ const DEFAULT_TOLERANCE: f64 = 0.1;
 pub(super) struct MetricContext<'a> {
     pub(super) kinds: &'a ServedKinds,
     pub(super) context: &'a PlanContext<'a>,
-    pub(super) stored: &'a HorizontalPodAutoscaler,
+    pub(super) autoscaler: &'a HorizontalPodAutoscaler,
     pub(super) target: &'a Target,
     pub(super) metrics: &'a dyn MetricsClient,
 }
@@ -61,16 +61,16 @@ pub(super) fn compute_replicas(input: &MetricContext<'_>, builder: &mut StatusBu
         builder.set_current_metrics(Vec::new());
         return None;
     };
-    let specs = input.stored.spec.metrics.clone().unwrap_or_default();
-    let mut best: Option<Proposal> = None;
+    let specs = input.autoscaler.spec.metrics.clone().unwrap_or_default();
+    let mut largest_proposal: Option<Proposal> = None;
     let mut statuses = Vec::new();
     let mut errors: Vec<MetricError> = Vec::new();
     for spec in &specs {
         match compute_metric(input, &pods, spec) {
             Ok(MetricProposal { size, name, status }) => {
                 statuses.push(status);
-                if best.as_ref().is_none_or(|b| size > b.size) {
-                    best = Some(Proposal { size, metric: name });
+                if largest_proposal.as_ref().is_none_or(|b| size > b.size) {
+                    largest_proposal = Some(Proposal { size, metric: name });
                 }
             }
             Err(error) => errors.push(error),
@@ -80,24 +80,24 @@ pub(super) fn compute_replicas(input: &MetricContext<'_>, builder: &mut StatusBu
     for MetricError { reason, message, .. } in &errors {
         builder.add_event(true, reason, message.clone());
     }
-    let would_scale_down = best.as_ref().is_none_or(|b| b.size < input.target.scale.replicas);
-    if let Some(first) = errors.first().filter(|_| would_scale_down) {
-        let text = format!("the HPA was unable to compute the replica count: {}", first.message);
-        builder.set_condition("ScalingActive", false, first.reason, text);
+    let would_scale_down = largest_proposal.as_ref().is_none_or(|b| b.size < input.target.scale.replicas);
+    if let Some(first_error) = errors.first().filter(|_| would_scale_down) {
+        let text = format!("the HPA was unable to compute the replica count: {}", first_error.message);
+        builder.set_condition("ScalingActive", false, first_error.reason, text);
         let text = format!(
             "invalid metrics ({} invalid out of {}), first error is: {}{}",
             errors.len(),
             specs.len(),
-            first.prefix,
-            first.message
+            first_error.prefix,
+            first_error.message
         );
         builder.add_event(true, "FailedComputeMetricsReplicas", text);
         return None;
     }
-    let best = best?;
-    let text = format!("the HPA was able to successfully calculate a replica count from {}", best.metric);
+    let largest_proposal = largest_proposal?;
+    let text = format!("the HPA was able to successfully calculate a replica count from {}", largest_proposal.metric);
     builder.set_condition("ScalingActive", true, "ValidMetricFound", text);
-    Some(best)
+    Some(largest_proposal)
 }
 
 /// Returns the target's pods. If the target has no selector, or another autoscaler's target selects any of the same
@@ -112,11 +112,11 @@ fn target_pods<'a>(input: &MetricContext<'a>, builder: &mut StatusBuilder<'_>) -
     }
     let pods = input.context.view.of::<Pod>().in_namespace(namespace);
     let pods: Vec<&Item> = pods.filter(|p| selector.matches(&*p.object.metadata)).collect();
-    let mut conflicts = conflicting_autoscalers(input.kinds, input.context.view, input.stored, &pods);
+    let mut conflicts = conflicting_autoscalers(input.kinds, input.context.view, input.autoscaler, &pods);
     if conflicts.is_empty() {
         return Some(pods);
     }
-    let name = input.stored.metadata.name.as_deref().unwrap_or_default();
+    let name = input.autoscaler.metadata.name.as_deref().unwrap_or_default();
     conflicts.push(format!("{namespace}/{name}"));
     conflicts.sort();
     let text = format!("pods by selector {selector} are controlled by multiple HPAs: [{}]", conflicts.join(" "));
@@ -194,14 +194,15 @@ fn compute_resource_metric(
 ) -> Result<(MetricResult, String), String> {
     let samples = || {
         let namespace = &input.target.object.namespace;
-        let found = input.metrics.resource_metric(namespace, &input.target.scale.selector, resource, container);
-        found.map_err(|e| format!("unable to get metrics for resource {resource}: {e}"))
+        let samples_result =
+            input.metrics.resource_metric(namespace, &input.target.scale.selector, resource, container);
+        samples_result.map_err(|e| format!("unable to get metrics for resource {resource}: {e}"))
     };
-    let compute_result = |usage_target: &UsageTarget, decoded: &[Pod], samples: &[_]| {
+    let compute_result = |usage_target: &UsageTarget, decoded_pods: &[Pod], samples: &[_]| {
         replicas_for_pods(
             input.context.now,
             input.target.scale.replicas,
-            decoded,
+            decoded_pods,
             samples,
             usage_target,
             (tolerance(input), is_cpu(resource)),
@@ -210,8 +211,9 @@ fn compute_resource_metric(
     if let Some(average) = &target.average_value {
         let add_context = |e| format!("failed to get {resource} usage: {e}");
         let samples = samples().map_err(add_context)?;
-        let decoded = decode_pods(pods).map_err(add_context)?;
-        let result = compute_result(&UsageTarget::Average(milli(average)), &decoded, &samples).map_err(add_context)?;
+        let decoded_pods = decode_pods(pods).map_err(add_context)?;
+        let result =
+            compute_result(&UsageTarget::Average(milli(average)), &decoded_pods, &samples).map_err(add_context)?;
         return Ok((result, format!("{resource} resource")));
     }
     let Some(utilization) = target.average_utilization else {
@@ -220,10 +222,10 @@ fn compute_resource_metric(
     };
     let add_context = |e| format!("failed to get {resource} utilization: {e}");
     let samples = samples().map_err(add_context)?;
-    let decoded = decode_pods(pods).map_err(add_context)?;
-    let requests = pod_requests(&decoded, resource, container).map_err(add_context)?;
-    let result =
-        compute_result(&UsageTarget::Utilization(utilization, requests), &decoded, &samples).map_err(add_context)?;
+    let decoded_pods = decode_pods(pods).map_err(add_context)?;
+    let requests = pod_requests(&decoded_pods, resource, container).map_err(add_context)?;
+    let result = compute_result(&UsageTarget::Utilization(utilization, requests), &decoded_pods, &samples)
+        .map_err(add_context)?;
     Ok((result, format!("{resource} resource utilization (percentage of request)")))
 }
 
@@ -235,16 +237,22 @@ fn compute_pods_metric(
 ) -> Result<MetricProposal, String> {
     let add_context = |e| format!("unable to get metric {}: {e}", source.metric.name);
     let target = source.target.average_value.as_ref().map_or(0, milli);
-    let found = input.metrics.pods_metric(
+    let samples_result = input.metrics.pods_metric(
         &input.target.object.namespace,
         &input.target.scale.selector,
         metric_selector(&source.metric),
     );
-    let samples = found.map_err(add_context)?;
-    let (replicas, decoded) = (input.target.scale.replicas, decode_pods(pods)?);
+    let samples = samples_result.map_err(add_context)?;
+    let (replicas, decoded_pods) = (input.target.scale.replicas, decode_pods(pods)?);
     let usage_target = UsageTarget::Average(target);
-    let result =
-        replicas_for_pods(input.context.now, replicas, &decoded, &samples, &usage_target, (tolerance(input), false))?;
+    let result = replicas_for_pods(
+        input.context.now,
+        replicas,
+        &decoded_pods,
+        &samples,
+        &usage_target,
+        (tolerance(input), false),
+    )?;
     let pods = Some(PodsMetricStatus { metric: source.metric.clone(), current: metric_value_status(&result) });
     let name = format!("pods metric {}", source.metric.name);
     Ok(MetricProposal { size: result.replicas, name, status: MetricStatus { pods, ..status } })
@@ -258,11 +266,11 @@ fn compute_object_metric(
 ) -> Result<MetricProposal, String> {
     let object = &source.described_object;
     let namespace = &input.target.object.namespace;
-    let found = input.metrics.object_metric(namespace, object, metric_selector(&source.metric)).map_err(|e| {
+    let total = input.metrics.object_metric(namespace, object, metric_selector(&source.metric)).map_err(|e| {
         let (metric, kind, name) = (&source.metric.name, &object.kind, &object.name);
         format!("failed to get object metric: unable to get metric {metric}: {e} on {kind} {namespace}/{name}")
     })?;
-    let Some((size, current)) = replicas_for_total(input, pods, found, &source.target) else {
+    let Some((size, current)) = replicas_for_total(input, pods, total, &source.target) else {
         return Err("invalid object metric source: neither a value target nor an average value target was set".into());
     };
     let name = format!("{} metric {}", object.kind, source.metric.name);
@@ -278,7 +286,7 @@ fn compute_external_metric(
 ) -> Result<MetricProposal, String> {
     let metric = &source.metric;
     let selector = metric.selector.as_ref().map_or_else(|| "nil".to_owned(), |s| serde_json::json!(s).to_string());
-    let found =
+    let values =
         input.metrics.external_metric(&input.target.object.namespace, metric_selector(metric)).map_err(|e| {
             let text = format!(
                 "unable to get external metric {}/{}/{selector}: {e}",
@@ -290,7 +298,7 @@ fn compute_external_metric(
                 format!("failed to get external metric {}: {text}", metric.name)
             }
         })?;
-    let total = found.into_iter().fold(0i64, i64::saturating_add);
+    let total = values.into_iter().fold(0i64, i64::saturating_add);
     let Some((size, current)) = replicas_for_total(input, pods, total, &source.target) else {
         return Err("invalid external metric source: neither a value target nor an average value target was set".into());
     };
@@ -309,9 +317,9 @@ fn replicas_for_total(
 ) -> Option<(i32, MetricValueStatus)> {
     let (replicas, tolerance) = (input.target.scale.replicas, tolerance(input));
     if let Some(value) = &target.value {
-        let ready = pods.iter().filter(|p| p.extract::<PodExtract>().is_some_and(|r| r.ready)).count();
-        let ready = i32::try_from(ready).unwrap_or(i32::MAX);
-        let size = replicas_for_ratio(replicas, ready, ratio(total, milli(value)), tolerance);
+        let ready_count = pods.iter().filter(|p| p.extract::<PodExtract>().is_some_and(|r| r.ready)).count();
+        let ready_count = i32::try_from(ready_count).unwrap_or(i32::MAX);
+        let size = replicas_for_ratio(replicas, ready_count, ratio(total, milli(value)), tolerance);
         return Some((size, MetricValueStatus { value: Some(to_quantity(total)), ..MetricValueStatus::default() }));
     }
     let target_per_pod = milli(target.average_value.as_ref()?);
@@ -324,7 +332,7 @@ fn replicas_for_total(
 }
 
 fn tolerance(input: &MetricContext<'_>) -> Tolerance {
-    let behavior = input.stored.spec.behavior.as_ref();
+    let behavior = input.autoscaler.spec.behavior.as_ref();
     let from_rules = |rules: Option<&k8s_openapi::api::autoscaling::v2::HPAScalingRules>| {
         rules.and_then(|r| r.tolerance.as_ref()).map_or(DEFAULT_TOLERANCE, |t| ratio(milli(t), 1000))
     };

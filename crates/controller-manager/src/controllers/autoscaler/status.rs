@@ -23,14 +23,14 @@ impl<'a> StatusBuilder<'a> {
         let status = if is_true { "True" } else { "False" };
         let conditions = self.status.conditions.get_or_insert_default();
         let index = conditions.iter().position(|c| c.type_ == condition_type);
-        let since =
+        let last_transition_time =
             index.filter(|i| conditions[*i].status == status).and_then(|i| conditions[i].last_transition_time.clone());
         let condition = HorizontalPodAutoscalerCondition {
             type_: condition_type.into(),
             status: status.into(),
             reason: Some(reason.into()),
             message: Some(message),
-            last_transition_time: Some(since.unwrap_or_else(|| self.context.time())),
+            last_transition_time: Some(last_transition_time.unwrap_or_else(|| self.context.time())),
         };
         match index {
             Some(i) => conditions[i] = condition,

@@ -27,11 +27,11 @@ impl Target {
         let no_match = || format!("no matches for kind {:?} in group {group:?}", target_ref.kind);
         let resource = kinds.by_owner(&api_version, &target_ref.kind).ok_or_else(no_match)?.resource;
         let group_resource = kybern_api::error::group_resource(&resource.group, &resource.plural);
-        let missing = || format!("{group_resource} {:?} not found", target_ref.name);
+        let not_found = || format!("{group_resource} {:?} not found", target_ref.name);
         let def = kinds.scalable(&resource).ok_or("the server could not find the requested resource")?;
         let namespace = autoscaler.metadata.namespace.clone().unwrap_or_default();
         let store = view.store(&resource.group, &resource.plural);
-        let item = store.get(&NamespacedName::new(namespace.clone(), target_ref.name.clone())).ok_or_else(missing)?;
+        let item = store.get(&NamespacedName::new(namespace.clone(), target_ref.name.clone())).ok_or_else(not_found)?;
         let scale = Scale::read(def, item)?;
         Ok(Self { object: ObjectRef { resource, namespace: namespace.into(), name: target_ref.name.into() }, scale })
     }
@@ -65,13 +65,13 @@ pub(super) fn conflicting_autoscalers<'a>(
     let namespace = autoscaler.metadata.namespace.as_deref().unwrap_or_default();
     let own_uid = autoscaler.metadata.uid.as_deref().unwrap_or_default();
     let others = view.of::<HorizontalPodAutoscaler>().in_namespace(namespace);
-    let selects_same_pods = |i: &&Item| {
-        let Ok(other) = i.object.deserialize::<HorizontalPodAutoscaler>() else { return false };
+    let selects_same_pods = |item: &&Item| {
+        let Ok(other) = item.object.deserialize::<HorizontalPodAutoscaler>() else { return false };
         Target::find(kinds, view, &other)
             .is_ok_and(|t| pods.iter().any(|p| t.scale.selector.matches(&*p.object.metadata)))
     };
     let others = others
-        .filter(|i| i.object.metadata.uid != own_uid && i.object.metadata.deletion_timestamp.is_none())
+        .filter(|item| item.object.metadata.uid != own_uid && item.object.metadata.deletion_timestamp.is_none())
         .filter(selects_same_pods);
-    others.map(|i| i.object.metadata.key()).collect()
+    others.map(|item| item.object.metadata.key()).collect()
 }

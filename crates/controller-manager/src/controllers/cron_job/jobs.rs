@@ -60,14 +60,15 @@ impl ChildJob<'_> {
 pub(super) fn jobs_over_limit<'c, 'a>(cron_job: &CronJob, children: &'c [ChildJob<'a>]) -> Vec<&'c ChildJob<'a>> {
     let spec = &cron_job.spec;
     let limits = [("Complete", spec.successful_jobs_history_limit), ("Failed", spec.failed_jobs_history_limit)];
-    let mut outdated = Vec::new();
+    let mut excess_jobs = Vec::new();
     for (condition, limit) in limits {
         let Some(limit) = limit.and_then(|n| usize::try_from(n).ok()) else { continue };
-        let mut finished: Vec<&ChildJob<'a>> =
+        let mut finished_jobs: Vec<&ChildJob<'a>> =
             children.iter().filter(|c| c.finished_condition() == Some(condition)).collect();
-        finished.sort_by_key(|c| Reverse(c.job.status.as_ref().and_then(|s| s.start_time.as_ref()).map(|t| t.0)));
+        finished_jobs.sort_by_key(|c| Reverse(c.job.status.as_ref().and_then(|s| s.start_time.as_ref()).map(|t| t.0)));
         let is_not_deleting = |c: &&&ChildJob<'a>| c.item.object.metadata.deletion_timestamp.is_none();
-        outdated.extend(finished.into_iter().skip(limit).collect::<Vec<_>>().iter().rev().filter(is_not_deleting));
+        excess_jobs
+            .extend(finished_jobs.into_iter().skip(limit).collect::<Vec<_>>().iter().rev().filter(is_not_deleting));
     }
-    outdated
+    excess_jobs
 }

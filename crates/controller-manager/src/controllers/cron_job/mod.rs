@@ -43,7 +43,7 @@ pub(crate) fn def() -> ControllerDef {
 struct CronJobSync<'a> {
     now: Timestamp,
     owner: &'a Object,
-    cron: &'a CronJob,
+    cron_job: &'a CronJob,
     child_jobs: Vec<ChildJob<'a>>,
     status: CronJobStatus,
     events: Vec<EventRecord>,
@@ -55,13 +55,13 @@ struct CronJobSync<'a> {
 
 fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     let Some(item) = context.view.get::<CronJob>(&key.namespace, &key.name) else { return Ok(Plan::none()) };
-    let cron: CronJob = decode(item)?;
+    let cron_job: CronJob = decode(item)?;
     let mut sync = CronJobSync {
         now: context.now,
         owner: &item.object,
-        cron: &cron,
+        cron_job: &cron_job,
         child_jobs: child_jobs(context.view, item)?,
-        status: cron.status.clone().unwrap_or_default(),
+        status: cron_job.status.clone().unwrap_or_default(),
         events: Vec::new(),
         actions: Vec::new(),
         new_job_scheduled_time: None,
@@ -69,7 +69,7 @@ fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     };
     sync.sync_jobs();
     if item.object.metadata.deletion_timestamp.is_none() {
-        if cron.spec.suspend != Some(true) {
+        if cron_job.spec.suspend != Some(true) {
             sync.run_schedule(context)?;
         }
         sync.cleanup_finished_jobs();
@@ -91,8 +91,8 @@ impl<'a> CronJobSync<'a> {
         }
         let is_missing = |uid: &Option<String>| !children.iter().any(|c| Some(c.uid()) == uid.as_deref());
         let active = std::mem::take(&mut self.status.active).unwrap_or_default();
-        let (missing, active): (Vec<_>, Vec<_>) = active.into_iter().partition(|r| is_missing(&r.uid));
-        for job in missing {
+        let (missing_jobs, active): (Vec<_>, Vec<_>) = active.into_iter().partition(|r| is_missing(&r.uid));
+        for job in missing_jobs {
             self.add_event(false, "MissingJob", format!("Active job went missing: {}", job.name.unwrap_or_default()));
         }
         self.set_active(active);
@@ -108,8 +108,8 @@ impl<'a> CronJobSync<'a> {
     }
 
     fn sync_job(&mut self, child: &ChildJob<'_>) {
-        let scheduled = child.scheduled_time(&self.owner.metadata.name);
-        if let Some(at) = scheduled.filter(|at| self.last_schedule().is_none_or(|last| last < *at)) {
+        let scheduled_time = child.scheduled_time(&self.owner.metadata.name);
+        if let Some(at) = scheduled_time.filter(|at| self.last_schedule().is_none_or(|last| last < *at)) {
             // A Job exists for this time, so update `lastScheduleTime` regardless of the Job's result.
             self.status.last_schedule_time = Some(Time(at));
         }
@@ -120,7 +120,7 @@ impl<'a> CronJobSync<'a> {
                 let text = format!("Saw completed job: {}, condition: {condition}", child.name());
                 self.add_event(false, "SawCompletedJob", text);
             }
-            (false, None) if scheduled.is_some() && child.item.object.metadata.deletion_timestamp.is_none() => {
+            (false, None) if scheduled_time.is_some() && child.item.object.metadata.deletion_timestamp.is_none() => {
                 self.status.active.get_or_insert_default().push(child.reference());
             }
             (false, None) if child.item.object.metadata.deletion_timestamp.is_none() => {
@@ -143,29 +143,29 @@ impl<'a> CronJobSync<'a> {
 
     /// Creates the Job that is due, if any, and sets the time of the next reconciliation.
     fn run_schedule(&mut self, context: &PlanContext<'_>) -> Result<(), Error> {
-        let mut updated = self.cron.clone();
+        let mut updated = self.cron_job.clone();
         updated.status = Some(self.status.clone());
-        let times = match Times::from_cron_job(&updated) {
-            Ok(times) => times,
+        let cron_schedule = match Times::from_cron_job(&updated) {
+            Ok(cron_schedule) => cron_schedule,
             Err(ScheduleError(reason, text)) => {
                 self.add_event(true, reason, text);
                 return Ok(());
             }
         };
-        match times.due_time(self.now) {
+        match cron_schedule.due_time(self.now) {
             Err(error) => {
-                let schedule = &self.cron.spec.schedule;
+                let schedule = &self.cron_job.spec.schedule;
                 self.add_event(true, "InvalidSchedule", format!("invalid schedule: {schedule} : {error}"));
                 return Ok(());
             }
             Ok(None) => {}
-            Ok(Some(due)) => self.start_job(context, &times, &due)?,
+            Ok(Some(due)) => self.start_job(context, &cron_schedule, &due)?,
         }
-        self.requeue_at = times.next(self.now);
+        self.requeue_at = cron_schedule.next(self.now);
         Ok(())
     }
 
-    fn start_job(&mut self, context: &PlanContext<'_>, times: &Times, due: &DueTime) -> Result<(), Error> {
+    fn start_job(&mut self, context: &PlanContext<'_>, cron_schedule: &Times, due: &DueTime) -> Result<(), Error> {
         if due.many_missed {
             self.add_event(
                 true,
@@ -173,7 +173,7 @@ impl<'a> CronJobSync<'a> {
                 "too many missed start times. Set or decrease .spec.startingDeadlineSeconds or check clock skew".into(),
             );
         }
-        if times.is_too_late(due.at, self.now) {
+        if cron_schedule.is_too_late(due.at, self.now) {
             let formatted_time = due.at.strftime("%a, %d %b %Y %H:%M:%S +0000");
             self.add_event(true, "MissSchedule", format!("Missed scheduled time to start a job: {formatted_time}"));
             return Ok(());
@@ -184,7 +184,7 @@ impl<'a> CronJobSync<'a> {
         {
             return Ok(());
         }
-        match self.cron.spec.concurrency_policy.as_deref() {
+        match self.cron_job.spec.concurrency_policy.as_deref() {
             Some("Forbid") if self.status.active.is_some() => {
                 let text = "Not starting job because prior execution is running and concurrency policy is Forbid";
                 self.add_event(false, "JobAlreadyActive", text.into());
@@ -198,16 +198,17 @@ impl<'a> CronJobSync<'a> {
             }
             _ => {}
         }
-        self.actions.push(create(&self.job(name, times.format_time(due.at)), Some(self.create_events()))?);
+        self.actions
+            .push(create(&self.build_job(name, cron_schedule.format_time(due.at)), Some(self.job_creation_events()))?);
         self.new_job_scheduled_time = Some(due.at);
         Ok(())
     }
 
-    fn job(&self, name: String, scheduled: String) -> Job {
-        let template = self.cron.spec.job_template.clone();
+    fn build_job(&self, name: String, scheduled_time: String) -> Job {
+        let template = self.cron_job.spec.job_template.clone();
         let meta = template.metadata.unwrap_or_default();
         let mut annotations = meta.annotations.unwrap_or_default();
-        annotations.insert(SCHEDULED_TIMESTAMP.to_owned(), scheduled);
+        annotations.insert(SCHEDULED_TIMESTAMP.to_owned(), scheduled_time);
         let metadata = ObjectMeta {
             name: Some(name),
             namespace: Some(self.owner.metadata.namespace.to_string()),
@@ -219,7 +220,7 @@ impl<'a> CronJobSync<'a> {
         Job { metadata, spec: template.spec, status: None }
     }
 
-    fn create_events(&self) -> OutcomeEvents {
+    fn job_creation_events(&self) -> OutcomeEvents {
         OutcomeEvents {
             involved_object: reference::<CronJob>(self.owner),
             done: ("SuccessfulCreate", "Created job {}".into()),
@@ -244,11 +245,11 @@ impl<'a> CronJobSync<'a> {
     }
 
     fn cleanup_finished_jobs(&mut self) {
-        let old: Vec<(String, String)> = jobs::jobs_over_limit(self.cron, &self.child_jobs)
+        let excess_jobs: Vec<(String, String)> = jobs::jobs_over_limit(self.cron_job, &self.child_jobs)
             .into_iter()
             .map(|c| (c.name().to_owned(), c.uid().to_owned()))
             .collect();
-        old.into_iter().for_each(|(name, uid)| self.delete_job(&name, uid));
+        excess_jobs.into_iter().for_each(|(name, uid)| self.delete_job(&name, uid));
     }
 
     /// Builds the plan. Normally, Jobs are created and deleted before the status is updated. If the previous plan
@@ -259,9 +260,9 @@ impl<'a> CronJobSync<'a> {
             self.actions.drain(..).for_each(|action| plan.add_action(action));
             self.status.last_schedule_time = self.new_job_scheduled_time.map(Time).or(self.status.last_schedule_time);
         }
-        let mut updated = self.cron.clone();
+        let mut updated = self.cron_job.clone();
         updated.status = Some(self.status);
-        plan.add_action(patch_object(self.cron, &updated, "status")?);
+        plan.add_action(patch_object(self.cron_job, &updated, "status")?);
         self.actions.into_iter().for_each(|action| plan.add_action(action));
         self.events.into_iter().for_each(|event| plan.add_event(event));
         if let Some(at) = self.requeue_at.and_then(|at| at.checked_add(REQUEUE_MARGIN).ok()) {

@@ -31,16 +31,17 @@ pub(super) struct DueTime {
 }
 
 impl Times {
-    pub(super) fn from_cron_job(cron: &CronJob) -> Result<Self, ScheduleError> {
-        let spec = &cron.spec;
+    pub(super) fn from_cron_job(cron_job: &CronJob) -> Result<Self, ScheduleError> {
+        let spec = &cron_job.spec;
         let zone_name = spec.time_zone.clone().unwrap_or_default();
         let zone = cron::time_zone(&zone_name)
             .map_err(|error| ScheduleError("UnknownTimeZone", format!("invalid timeZone: {zone_name:?}: {error}")))?;
         let schedule = Schedule::parse(&spec.schedule).map_err(|error| {
             ScheduleError("UnparseableSchedule", format!("unparseable schedule: {:?} : {error}", spec.schedule))
         })?;
-        let last = cron.status.as_ref().and_then(|s| s.last_schedule_time.as_ref());
-        let earliest_time = last.or(cron.metadata.creation_timestamp.as_ref()).map_or(Timestamp::UNIX_EPOCH, |t| t.0);
+        let last_schedule_time = cron_job.status.as_ref().and_then(|s| s.last_schedule_time.as_ref());
+        let earliest_time =
+            last_schedule_time.or(cron_job.metadata.creation_timestamp.as_ref()).map_or(Timestamp::UNIX_EPOCH, |t| t.0);
         let deadline = spec.starting_deadline_seconds.map(SignedDuration::from_secs);
         Ok(Self { schedule, zone, zone_name, earliest_time, deadline })
     }
@@ -74,16 +75,16 @@ impl Times {
         if interval < 1 {
             return Err(invalid_schedule());
         }
-        let missed = (now.as_second() - first.as_second()) / interval + 1;
+        let missed_count = (now.as_second() - first.as_second()) / interval + 1;
         let search_start =
-            first.checked_add(SignedDuration::from_secs((missed - 2) * interval)).map_err(|e| e.to_string())?;
-        let mut last = None;
+            first.checked_add(SignedDuration::from_secs((missed_count - 2) * interval)).map_err(|e| e.to_string())?;
+        let mut most_recent = None;
         let mut at = self.next_after(search_start);
         while let Some(passed) = at.filter(|at| *at <= now) {
-            last = Some(passed);
+            most_recent = Some(passed);
             at = self.next_after(passed);
         }
-        Ok(last.map(|at| DueTime { at, many_missed: missed > MANY_MISSED_TIMES }))
+        Ok(most_recent.map(|at| DueTime { at, many_missed: missed_count > MANY_MISSED_TIMES }))
     }
 
     /// Returns the next scheduled time.

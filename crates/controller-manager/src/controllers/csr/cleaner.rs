@@ -32,22 +32,23 @@ fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     let mut plan = Plan::none();
     let Some(item) = context.view.get::<CertificateSigningRequest>("", &key.name) else { return Ok(plan) };
     let csr: CertificateSigningRequest = decode(item)?;
-    let due = deletion_time(&csr, Timestamp::from_second(item.object.metadata.creation_timestamp).unwrap_or_default());
-    if due <= context.now {
+    let delete_at =
+        deletion_time(&csr, Timestamp::from_second(item.object.metadata.creation_timestamp).unwrap_or_default());
+    if delete_at <= context.now {
         plan.add_action(delete(&typed::resource::<CertificateSigningRequest>(), &item.object, None));
     } else {
-        plan.requeue_at(due, context.now);
+        plan.requeue_at(delete_at, context.now);
     }
     Ok(plan)
 }
 
-fn deletion_time(csr: &CertificateSigningRequest, created: Timestamp) -> Timestamp {
-    let issued = csr.status.as_ref().is_some_and(|s| s.certificate.is_some());
-    let is_finished = issued || has_condition(csr, "Denied") || has_condition(csr, "Failed");
+fn deletion_time(csr: &CertificateSigningRequest, created_at: Timestamp) -> Timestamp {
+    let is_issued = csr.status.as_ref().is_some_and(|s| s.certificate.is_some());
+    let is_finished = is_issued || has_condition(csr, "Denied") || has_condition(csr, "Failed");
     let conditions = csr.status.as_ref().and_then(|s| s.conditions.as_ref());
     let last_update = conditions.into_iter().flatten().filter_map(|c| c.last_update_time.as_ref().map(|t| t.0)).max();
     match last_update.filter(|_| is_finished) {
         Some(at) => time_after(at, FINISHED_RETENTION),
-        None => time_after(created, PENDING_RETENTION),
+        None => time_after(created_at, PENDING_RETENTION),
     }
 }

@@ -34,19 +34,19 @@ pub(super) fn find_owner(
     service_cidrs: ClusterCidrs,
     signer: &dyn CertificateSigner,
 ) -> Result<Owner, Error> {
-    let Some(object) = view.find::<Node>("", node)? else { return Ok(Owner::Other) };
-    let joined_at = object.metadata.creation_timestamp.map(|time| time.0);
+    let Some(node_object) = view.find::<Node>("", node)? else { return Ok(Owner::Other) };
+    let joined_at = node_object.metadata.creation_timestamp.map(|time| time.0);
     let node_addresses: Vec<String> =
-        object.status.and_then(|s| s.addresses).unwrap_or_default().into_iter().map(|a| a.address).collect();
+        node_object.status.and_then(|s| s.addresses).unwrap_or_default().into_iter().map(|a| a.address).collect();
     // Clients treat an IPv4-mapped IPv6 address as the IPv4 address itself.
     let addresses: Vec<String> = request.addresses.iter().map(|ip| ip.to_canonical().to_string()).collect();
     let is_own_name =
         |name: &String| name == node || node_addresses.contains(name) && view.get::<Node>("", name).is_none();
-    let is_own = !(request.dns_names.is_empty() && addresses.is_empty())
+    let owns_all_hosts = !(request.dns_names.is_empty() && addresses.is_empty())
         && request.dns_names.iter().all(|name| is_own_name(name) && !is_service_name(name))
         && addresses.iter().all(|address| node_addresses.contains(address))
         && !request.addresses.iter().any(|ip| is_service_address(*ip, service_cidrs));
-    if !is_own {
+    if !owns_all_hosts {
         return Ok(Owner::Other);
     }
     for host in request.dns_names.iter().chain(&addresses) {
@@ -85,12 +85,13 @@ fn other_nodes<'a>(view: &'a View, node: &'a str) -> impl Iterator<Item = (&'a I
 /// until `other` restarts and then claim its address.
 fn is_gone_since(other: &Item, joined_at: Option<Timestamp>) -> Result<bool, Error> {
     let conditions = decode::<Node>(other)?.status.and_then(|status| status.conditions).unwrap_or_default();
-    let lost = conditions.into_iter().find(|condition| condition.type_ == "Ready" && condition.status == "Unknown");
+    let unknown_condition =
+        conditions.into_iter().find(|condition| condition.type_ == "Ready" && condition.status == "Unknown");
     // The condition turns Unknown one grace period after the last heartbeat.
-    let lost_at = lost.and_then(|condition| condition.last_transition_time);
-    Ok(lost_at
+    let unknown_since = unknown_condition.and_then(|condition| condition.last_transition_time);
+    Ok(unknown_since
         .zip(joined_at)
-        .is_some_and(|(lost_at, joined_at)| lost_at.0 <= time_after(joined_at, NODE_MONITOR_GRACE_PERIOD)))
+        .is_some_and(|(unknown_since, joined_at)| unknown_since.0 <= time_after(joined_at, NODE_MONITOR_GRACE_PERIOD)))
 }
 
 /// Returns true if a Node's change from `old` to `new` may free an address that it shares with another node, because
@@ -110,8 +111,10 @@ pub(super) fn frees_address(old: &Item, new: &Item, view: &View) -> bool {
 /// Returns true for names of the API server and of Services, and for wildcards, which may match them.
 fn is_service_name(name: &str) -> bool {
     let name = name.to_ascii_lowercase();
-    let first = name.split('.').next().unwrap_or_default();
-    name.contains('*') || ["kubernetes", "localhost"].contains(&first) || name.split('.').any(|label| label == "svc")
+    let first_label = name.split('.').next().unwrap_or_default();
+    name.contains('*')
+        || ["kubernetes", "localhost"].contains(&first_label)
+        || name.split('.').any(|label| label == "svc")
 }
 
 fn is_service_address(ip: IpAddr, service_cidrs: ClusterCidrs) -> bool {
