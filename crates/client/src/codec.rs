@@ -134,7 +134,7 @@ pub struct Page {
     /// The revision of the list.
     pub revision: u64,
     /// The continue token for the next page. Empty on the last page.
-    pub next: String,
+    pub continue_token: String,
     /// The objects.
     pub items: Vec<Object>,
 }
@@ -149,7 +149,7 @@ pub fn parse_page(json: &[u8]) -> Result<Page, Error> {
     struct ListMeta {
         resource_version: String,
         #[serde(rename = "continue")]
-        next: String,
+        continue_token: String,
     }
     #[derive(Deserialize)]
     struct Body<'a> {
@@ -162,7 +162,7 @@ pub fn parse_page(json: &[u8]) -> Result<Page, Error> {
     let items = list.items.unwrap_or_default();
     Ok(Page {
         revision: parse_revision(&list.metadata.resource_version)?,
-        next: list.metadata.next,
+        continue_token: list.metadata.continue_token,
         items: items.into_iter().map(|raw| parse_object(raw.get().as_bytes())).collect::<Result<_, _>>()?,
     })
 }
@@ -176,13 +176,13 @@ pub fn parse_watch_event(line: &[u8]) -> Result<Result<WatchEvent, Status>, Erro
     #[derive(Deserialize)]
     struct Frame<'a> {
         #[serde(rename = "type")]
-        kind: &'a str,
+        event_type: &'a str,
         #[serde(borrow)]
         object: &'a RawValue,
     }
     let frame: Frame<'_> = serde_json::from_slice(line)?;
     let body = frame.object.get().as_bytes();
-    let event_type = match frame.kind {
+    let event_type = match frame.event_type {
         "ADDED" => EventType::Added,
         "MODIFIED" => EventType::Modified,
         "DELETED" => EventType::Deleted,
@@ -215,7 +215,7 @@ mod tests {
     fn null_lists_and_missing_metadata_are_empty() {
         let page = parse_page(br#"{"kind":"PodList","metadata":{"resourceVersion":"9","continue":"x"},"items":null}"#)
             .expect("page");
-        assert_eq!((page.revision, page.next.as_str(), page.items.len()), (9, "x", 0));
+        assert_eq!((page.revision, page.continue_token.as_str(), page.items.len()), (9, "x", 0));
         assert_eq!(parse_object(b"{}").expect("object").revision, 0);
     }
 

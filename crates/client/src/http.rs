@@ -274,12 +274,12 @@ impl Transport for HttpTransport {
 
 /// Splits a body into lines and decodes each as a watch event.
 fn watch_events(body: Incoming) -> BoxStream<'static, Result<WatchEvent, Status>> {
-    struct State {
+    struct LineReader {
         body: BodyStream<Incoming>,
         buffer: BytesMut,
         scanned_length: usize,
     }
-    let state = State { body: BodyStream::new(body), buffer: BytesMut::new(), scanned_length: 0 };
+    let state = LineReader { body: BodyStream::new(body), buffer: BytesMut::new(), scanned_length: 0 };
     futures::stream::try_unfold(state, |mut reader| async move {
         loop {
             if let Some(newline) = reader.buffer[reader.scanned_length..].iter().position(|b| *b == b'\n') {
@@ -322,10 +322,10 @@ where
         let page = codec::parse_page(&read(path).await?)?;
         list.revision = page.revision;
         list.items.extend(page.items);
-        if page.next.is_empty() {
+        if page.continue_token.is_empty() {
             return Ok(list);
         }
-        continue_token = page.next;
+        continue_token = page.continue_token;
     }
 }
 

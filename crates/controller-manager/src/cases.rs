@@ -184,7 +184,7 @@ pub(crate) fn sources(kinds: &ServedKinds, objects: &[Value]) -> Arc<[Source]> {
     stores.into_values().map(|(resource, store)| Source::Fixed(resource, store)).collect()
 }
 
-fn key(text: &str) -> Key {
+fn parse_key(text: &str) -> Key {
     let (kind, rest) = text.split_once(' ').unwrap_or(("", text));
     let (namespace, name) = rest.split_once('/').unwrap_or(("", rest));
     Key { kind: kind.into(), namespace: namespace.into(), name: name.into() }
@@ -225,7 +225,7 @@ fn run_plan(def: &ControllerDef, file: &CaseFile, case: &Case, at: i64) -> Value
     let view = View::new(sources(&served_kinds(file), &case_objects(file, case)));
     let now = start_time().saturating_add(jiff::SignedDuration::from_secs(at)).expect("time");
     let context = PlanContext { view: &view, now, steady: now, failure: case.failure.as_deref() };
-    match (def.plan)(&context, &key(&case.key)) {
+    match (def.plan)(&context, &parse_key(&case.key)) {
         Ok(plan) => describe(&plan),
         Err(error) => json!({"error": error.to_string()}),
     }

@@ -183,7 +183,7 @@ impl<'a> NodeVolumes<'a> {
         (old_history, new_history): (&NodeHistory, &mut NodeHistory),
         plan: &mut Plan,
     ) -> Vec<(&SmolStr, &NeededVolume<'a>)> {
-        let attachments_elsewhere = LazyCell::new(|| problems::holders(context.view, self.name));
+        let attachments_elsewhere = LazyCell::new(|| problems::attachments_on_other_nodes(context.view, self.name));
         let mut volumes_to_attach = Vec::new();
         for (name, volume) in &self.needed {
             let problem = match self.attachments.iter().find(|attachment| attachment.name() == name) {

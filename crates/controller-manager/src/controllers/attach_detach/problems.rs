@@ -18,7 +18,7 @@ use std::time::Duration;
 /// interval.
 const ATTACH_TIMEOUT_SECONDS: i64 = 120;
 
-/// For each volume, the VolumeAttachments that hold it on other nodes.
+/// VolumeAttachments, grouped by the volume that they attach.
 pub(super) type AttachmentsByVolume<'a> = HashMap<&'a CsiVolume, Vec<&'a Item>>;
 
 /// A problem with a volume.

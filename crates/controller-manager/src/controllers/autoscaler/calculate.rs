@@ -111,7 +111,7 @@ pub(super) fn replicas_for_pods(
     let result = |replicas| MetricResult { replicas, utilization, average };
     let should_count_unready = !groups.unready.is_empty() && usage_ratio > 1.0;
     if !should_count_unready && groups.missing.is_empty() {
-        let ready_count = f64::from(i32::try_from(groups.ready).unwrap_or(i32::MAX));
+        let ready_count = f64::from(i32::try_from(groups.ready_count).unwrap_or(i32::MAX));
         return Ok(result(if tolerance.is_within(usage_ratio) {
             current
         } else {
@@ -155,14 +155,15 @@ pub(super) fn replicas_for_ratio(current: i32, ready_count: i32, ratio: f64, tol
 /// missing.
 struct PodGroups {
     usage_by_pod: PodUsage,
-    ready: usize,
+    ready_count: usize,
     unready: Vec<SmolStr>,
     missing: Vec<SmolStr>,
 }
 
 impl PodGroups {
     fn group_pods(now: Timestamp, pods: &[Pod], samples: &[Sample], is_cpu: bool) -> Self {
-        let mut groups = Self { usage_by_pod: PodUsage::new(), ready: 0, unready: Vec::new(), missing: Vec::new() };
+        let mut groups =
+            Self { usage_by_pod: PodUsage::new(), ready_count: 0, unready: Vec::new(), missing: Vec::new() };
         groups.usage_by_pod.extend(samples.iter().map(|s| (s.pod.clone(), s.value)));
         for pod in pods {
             let name = SmolStr::new(pod.metadata.name.as_deref().unwrap_or_default());
@@ -177,7 +178,7 @@ impl PodGroups {
                     groups.usage_by_pod.remove(&name);
                     groups.unready.push(name);
                 } else {
-                    groups.ready += 1;
+                    groups.ready_count += 1;
                 }
             } else {
                 groups.missing.push(name);

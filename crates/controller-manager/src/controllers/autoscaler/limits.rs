@@ -112,7 +112,7 @@ fn stabilize_with_behavior(
     let highest_recommendation = history
         .recommendations(now, window(behavior.scale_down.as_ref(), DOWNSCALE_STABILIZATION_WINDOW))
         .fold(proposed, i32::max);
-    // `lowest_recommendation` never exceeds `highest_recommendation`, because `lowest_recommendation` is at most `proposed` and `highest_recommendation` is at least `proposed`.
+    // The two bounds never cross, because `proposed` lies between them.
     let size = current.max(lowest_recommendation).min(highest_recommendation);
     LimitedReplicas::new(size, if proposed >= current { SCALE_UP_STABILIZED } else { SCALE_DOWN_STABILIZED })
 }

@@ -120,7 +120,7 @@ fn reconcile_autoscaler(
     let target_result = Target::find(kinds, context.view, &autoscaler);
     let rescale = match &target_result {
         Ok(target) => {
-            let input = proposal::MetricContext { kinds, context, stored: &autoscaler, target, metrics };
+            let input = proposal::MetricContext { kinds, context, autoscaler: &autoscaler, target, metrics };
             desired_replicas(&input, history, &mut status)
         }
         Err(message) => {
@@ -165,7 +165,7 @@ fn desired_replicas(
     let (now, current) = (input.context.now, input.target.scale.replicas);
     history.observe(now, current);
     status.set_current_replicas(current);
-    let spec = &input.stored.spec;
+    let spec = &input.autoscaler.spec;
     let (min, max) = (spec.min_replicas.unwrap_or(1), spec.max_replicas);
     if current == 0 && min != 0 {
         let text = "scaling is disabled since the replica count of the target is zero";

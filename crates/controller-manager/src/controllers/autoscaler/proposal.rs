@@ -317,7 +317,7 @@ fn replicas_for_total(
 ) -> Option<(i32, MetricValueStatus)> {
     let (replicas, tolerance) = (input.target.scale.replicas, tolerance(input));
     if let Some(value) = &target.value {
-        let ready_count = pods.iter().filter(|p| p.extract::<PodExtract>().is_some_and(|r| r.ready)).count();
+        let ready_count = pods.iter().filter(|p| p.extract::<PodExtract>().is_some_and(|pod| pod.ready)).count();
         let ready_count = i32::try_from(ready_count).unwrap_or(i32::MAX);
         let size = replicas_for_ratio(replicas, ready_count, ratio(total, milli(value)), tolerance);
         return Some((size, MetricValueStatus { value: Some(to_quantity(total)), ..MetricValueStatus::default() }));

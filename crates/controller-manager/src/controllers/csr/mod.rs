@@ -27,7 +27,7 @@ fn has_condition(csr: &CertificateSigningRequest, condition_type: &str) -> bool 
     csr.status
         .as_ref()
         .and_then(|s| s.conditions.as_ref())
-        .is_some_and(|c| c.iter().any(|c| c.type_ == condition_type && c.status == "True"))
+        .is_some_and(|conditions| conditions.iter().any(|c| c.type_ == condition_type && c.status == "True"))
 }
 
 fn add_condition(

@@ -95,7 +95,7 @@ fn is_gone_since(other: &Item, joined_at: Option<Timestamp>) -> Result<bool, Err
 }
 
 /// Returns true if a Node's change from `old` to `new` may free an address that it shares with another node, because
-/// the node was lost or its addresses changed.
+/// the node became unreachable or its addresses changed.
 pub(super) fn frees_address(old: &Item, new: &Item, view: &View) -> bool {
     let (Some(before), Some(after)) = (old.extract::<NodeExtract>(), new.extract::<NodeExtract>()) else {
         return false;
