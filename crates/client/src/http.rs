@@ -205,7 +205,8 @@ impl HttpTransport {
             .ok_or_else(|| Status::new(Reason::ServiceUnavailable, format!("cannot reach any server: {cause}")))
     }
 
-    /// Makes later requests start with the server after `failed_server`, unless another request has already switched servers.
+    /// Makes later requests start with the server after `failed_server`, unless another request has already switched
+    /// servers.
     fn fail_over(&self, failed_server: usize) {
         let next = (failed_server + 1) % self.servers.len();
         self.current_server.compare_exchange(failed_server, next, Ordering::Relaxed, Ordering::Relaxed).ok();

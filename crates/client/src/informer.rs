@@ -418,7 +418,8 @@ mod tests {
         fn with_extract(extract: Option<ExtractFn>) -> Self {
             let api = MemoryApi::default();
             let transport: Arc<dyn Transport> = Arc::new(api.clone());
-            let writer = Writer::new(Arc::clone(&transport), "test", 0);
+            let no_leader_term = 0;
+            let writer = Writer::new(Arc::clone(&transport), "test", no_leader_term);
             let resource = typed::resource::<ConfigMap>();
             let informer =
                 Informer::start(transport, resource.clone(), Selection::default(), extract, CancellationToken::new());
@@ -518,6 +519,7 @@ mod tests {
         fixture.informer.wait_for_sync().await;
         let (component, handler_state) = (Arc::new(()), Arc::new(()));
         let (owner, captured_state) = (Arc::downgrade(&component), Arc::clone(&handler_state));
+        // The count is always positive. The handler reads it only to keep `captured_state` alive until it is dropped.
         fixture.informer.handle(Box::new(move |_| Arc::strong_count(&captured_state) > 0 && owner.upgrade().is_some()));
         drop(component);
         fixture.informer.handle(Box::new(|_| true));

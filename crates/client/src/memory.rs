@@ -27,7 +27,9 @@ pub struct MemoryApi {
 struct State {
     revision: u64,
     objects: BTreeMap<Key, Value>,
+    /// The revision, event type, key and object of each change since the last compaction.
     event_history: Vec<(u64, EventType, Key, Object)>,
+    /// For each watch: the resource's URL path, the namespace (empty for all), and the channel for its events.
     watchers: Vec<(String, String, mpsc::UnboundedSender<WatchEvent>)>,
     writes: u64,
 }
@@ -105,6 +107,7 @@ impl State {
         self.commit(key, EventType::Added, tree)
     }
 
+    /// Replaces an object with `body` if `is_replacement` is true. Otherwise, applies `body` as a merge patch.
     fn modify(&mut self, target: &Target, body: &Value, is_replacement: bool) -> Result<Value, Status> {
         let key = key(&target.resource, &target.namespace, &target.name);
         let old = self.objects.get(&key).cloned().ok_or_else(|| not_found(&key))?;
@@ -201,7 +204,7 @@ impl Transport for MemoryApi {
         revision: u64,
     ) -> Result<BoxStream<'static, Result<WatchEvent, Status>>, Status> {
         let mut state = self.state.lock();
-        let oldest_revision = state.event_history.first().map_or(state.revision + 1, |(events, ..)| *events);
+        let oldest_revision = state.event_history.first().map_or(state.revision + 1, |(r, ..)| *r);
         if revision + 1 < oldest_revision {
             return Err(Status::new(Reason::Expired, "too old resource version"));
         }
@@ -209,7 +212,7 @@ impl Transport for MemoryApi {
         let path = resource.path("");
         let is_selected = |k: &Key| k.0 == path && (selection.namespace.is_empty() || k.1 == selection.namespace);
         for (_, event_type, _, object) in
-            state.event_history.iter().filter(|(events, _, k, _)| *events > revision && is_selected(k))
+            state.event_history.iter().filter(|(r, _, k, _)| *r > revision && is_selected(k))
         {
             // The receiver exists, so this cannot fail.
             _ = sender.send(WatchEvent::Object(*event_type, object.clone()));

@@ -92,8 +92,8 @@ fn controller_revision_source(kind: &str, hash_label: &str) -> Source {
     template["$patch"] = json!("replace");
     fixed_source::<ControllerRevision>(
         [json!({
-            "metadata": {"name": "web-one", "namespace": "shop", "uid": "r", "labels": {"app": "web", hash_label: "one"},
-                "ownerReferences": [owner(kind)]},
+            "metadata": {"name": "web-one", "namespace": "shop", "uid": "r",
+                "labels": {"app": "web", hash_label: "one"}, "ownerReferences": [owner(kind)]},
             "revision": 1, "data": {"spec": {"template": template}},
         })]
         .into_iter(),

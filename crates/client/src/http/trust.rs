@@ -44,7 +44,7 @@ pub fn tls_config_with_trust(trust: TrustSource<'_>, protocols: &[&[u8]]) -> Res
     let webpki = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&provider));
     let webpki = webpki.build().map_err(|e| rustls::Error::General(e.to_string()))?;
     let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
-    let verifier = Arc::new(Verifier { webpki, trusted_certificates: trusted_certificates });
+    let verifier = Arc::new(Verifier { webpki, trusted_certificates });
     let mut config = builder.dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth();
     config.alpn_protocols = protocols.iter().map(|protocol| protocol.to_vec()).collect();
     Ok(Arc::new(config))

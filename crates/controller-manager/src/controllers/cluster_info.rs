@@ -47,8 +47,8 @@ fn plan(context: &PlanContext<'_>, signer: &dyn CertificateSigner) -> Result<Pla
     let mut signatures = BTreeMap::new();
     for item in context.view.of::<Secret>().in_namespace(NAMESPACE).filter(|i| is_token(i)) {
         let secret: Secret = decode(item)?;
-        let value = |token_secret: &str| {
-            let found = secret.data.as_ref().and_then(|d| d.get(token_secret)).map(|v| v.0.clone());
+        let value = |key: &str| {
+            let found = secret.data.as_ref().and_then(|d| d.get(key)).map(|v| v.0.clone());
             String::from_utf8(found.unwrap_or_default()).unwrap_or_default()
         };
         if value("usage-bootstrap-signing") != "true" || expiry(&secret).is_some_and(|at| at <= context.now) {
@@ -61,7 +61,7 @@ fn plan(context: &PlanContext<'_>, signer: &dyn CertificateSigner) -> Result<Pla
     }
     let mut signed_config_map = config_map.clone();
     let data = signed_config_map.data.get_or_insert_default();
-    data.retain(|token_secret, _| !token_secret.starts_with(SIGNATURE_PREFIX));
+    data.retain(|key, _| !key.starts_with(SIGNATURE_PREFIX));
     data.append(&mut signatures);
     plan.add_action(patch_object(&config_map, &signed_config_map, "")?);
     Ok(plan)

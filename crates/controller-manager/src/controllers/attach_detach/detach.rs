@@ -17,9 +17,9 @@ pub(super) enum DetachDecision {
     Wait(Option<Timestamp>),
 }
 
-/// Decides whether to detach a volume that no pod has needed since the monotonic time `unneeded_since`. Two nodes must never
-/// write to the volume at the same time, so a healthy node has to unmount it first. A node whose Node object is missing
-/// counts as unhealthy and as using the volume, because the machine may still be running.
+/// Decides whether to detach a volume that no pod has needed since the monotonic time `unneeded_since`. Two nodes must
+/// never write to the volume at the same time, so a healthy node has to unmount it first. A node whose Node object is
+/// missing counts as unhealthy and as using the volume, because the machine may still be running.
 pub(super) fn decide(
     volume: Option<&str>,
     node: Option<&NodeExtract>,
@@ -51,15 +51,17 @@ mod tests {
             volumes_in_use: vec![volume_in_use.into()],
             ..NodeExtract::default()
         };
+        let (healthy, unhealthy) = (|volume| node(true, false, volume), |volume| node(false, false, volume));
+        let out_of_service = |volume| node(false, true, volume);
         let wait = |second| DetachDecision::Wait(Some(at(second)));
         let cases = [
-            ("unmounted", Some(node(true, false, "other")), 0, DetachDecision::Now),
-            ("mounted", Some(node(true, false, "v")), 0, DetachDecision::Wait(None)),
-            ("mounted for a long time", Some(node(true, false, "v")), 9999, DetachDecision::Wait(None)),
-            ("unhealthy", Some(node(false, false, "v")), 359, wait(360)),
-            ("unhealthy for a long time", Some(node(false, false, "v")), 360, DetachDecision::Now),
-            ("unhealthy, but unmounted", Some(node(false, false, "other")), 0, DetachDecision::Now),
-            ("out of service", Some(node(false, true, "v")), 0, DetachDecision::Now),
+            ("unmounted", Some(healthy("other")), 0, DetachDecision::Now),
+            ("mounted", Some(healthy("v")), 0, DetachDecision::Wait(None)),
+            ("mounted for a long time", Some(healthy("v")), 9999, DetachDecision::Wait(None)),
+            ("unhealthy", Some(unhealthy("v")), 359, wait(360)),
+            ("unhealthy for a long time", Some(unhealthy("v")), 360, DetachDecision::Now),
+            ("unhealthy, but unmounted", Some(unhealthy("other")), 0, DetachDecision::Now),
+            ("out of service", Some(out_of_service("v")), 0, DetachDecision::Now),
             ("without a Node", None, 0, wait(360)),
             ("without a Node for a long time", None, 360, DetachDecision::Now),
         ];

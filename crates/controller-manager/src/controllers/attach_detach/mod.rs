@@ -195,7 +195,7 @@ impl<'a> NodeVolumes<'a> {
                 ),
                 Some(attachment) => problems::attach_failure(volume, attachment, context.now, plan),
                 None => match (!volume.is_shared).then(|| attachments_elsewhere.get(volume.csi)).flatten() {
-                    Some(attachments_elsewhere) => problems::multi_attach(context.view, volume, attachments_elsewhere),
+                    Some(attachments) => problems::multi_attach(context.view, volume, attachments),
                     None => {
                         volumes_to_attach.push((name, volume));
                         None
@@ -231,9 +231,7 @@ impl<'a> NodeVolumes<'a> {
                         continue;
                     }
                     DetachDecision::Wait(decide_again_at) => {
-                        decide_again_at
-                            .into_iter()
-                            .for_each(|decide_again_at| plan.requeue_at(decide_again_at, context.steady));
+                        decide_again_at.into_iter().for_each(|at| plan.requeue_at(at, context.steady));
                     }
                 }
             }
@@ -313,6 +311,7 @@ impl<'a> NodeVolumes<'a> {
             let failure_prefix = format!("AttachVolume.Attach failed for volume {:?} : ", volume.name);
             let events = volume.pods.first().map(|pod| OutcomeEvents {
                 involved_object: reference::<Pod>(&pod.object),
+                // No event on success: `update_status` records one when the driver has attached the volume.
                 done: ("", String::new()),
                 failed: (FAILED_ATTACH, failure_prefix),
             });

@@ -72,8 +72,8 @@ pub(super) fn conflicting_attachments<'a>(view: &'a View, attachment: &Attachmen
     others
 }
 
-/// Returns the Multi-Attach problem for an exclusive volume. `other_attachments` are the volume's VolumeAttachments on other
-/// nodes. Returns `None` if there are none, or if all of them are being deleted.
+/// Returns the Multi-Attach problem for an exclusive volume. `other_attachments` are the volume's VolumeAttachments on
+/// other nodes. Returns `None` if there are none, or if all of them are being deleted.
 pub(super) fn multi_attach(view: &View, volume: &NeededVolume<'_>, other_attachments: &[&Item]) -> Option<Problem> {
     if other_attachments.iter().all(|item| item.object.metadata.deletion_timestamp.is_some()) {
         return None;

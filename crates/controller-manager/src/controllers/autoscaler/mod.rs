@@ -25,7 +25,7 @@ use kybern_reconcile::def::{Access, ControllerDef, Key, Watch};
 use kybern_reconcile::plan::{Action, EventRecord, Plan, patch_object, reference};
 use kybern_reconcile::view::{PlanContext, View, decode};
 use serde_json::json;
-use status::StatusBuilder;
+use status::{NORMAL, StatusBuilder, WARNING};
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -124,7 +124,7 @@ fn reconcile_autoscaler(
             desired_replicas(&input, history, &mut status)
         }
         Err(message) => {
-            status.add_event(true, "FailedGetScale", message.clone());
+            status.add_event(WARNING, "FailedGetScale", message.clone());
             let text = format!("the HPA controller was unable to get the target's current scale: {message}");
             status.set_condition("AbleToScale", false, "FailedGetScale", text);
             None
@@ -133,7 +133,7 @@ fn reconcile_autoscaler(
     let mut plan = Plan::none();
     if let (Ok(target), Some((size, reason))) = (&target_result, rescale) {
         if let Some(error) = context.failure {
-            status.add_event(true, "FailedRescale", format!("New size: {size}; reason: {reason}; error: {error}"));
+            status.add_event(WARNING, "FailedRescale", format!("New size: {size}; reason: {reason}; error: {error}"));
             let text = format!("the HPA controller was unable to update the target scale: {error}");
             status.set_condition("AbleToScale", false, "FailedUpdateScale", text);
             report_status(&mut plan, item, &autoscaler, &status)?;
@@ -142,7 +142,7 @@ fn reconcile_autoscaler(
         plan.add_action(scale_action(target, size));
         let text = format!("the HPA controller was able to update the target scale to {size}");
         status.set_condition("AbleToScale", true, "SucceededRescale", text);
-        status.add_event(false, "SuccessfulRescale", format!("New size: {size}; reason: {reason}"));
+        status.add_event(NORMAL, "SuccessfulRescale", format!("New size: {size}; reason: {reason}"));
         status.record_scaling(size);
         if context.failure.is_none() {
             report_status(&mut plan, item, &autoscaler, &status)?;

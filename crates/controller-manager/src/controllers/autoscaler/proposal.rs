@@ -2,7 +2,7 @@
 
 use super::calculate::{MetricResult, Tolerance, UsageTarget, ratio, replicas_for_pods, replicas_for_ratio};
 use super::limits::to_replicas;
-use super::status::StatusBuilder;
+use super::status::{StatusBuilder, WARNING};
 use super::target::{Target, conflicting_autoscalers};
 use crate::extracts::PodExtract;
 use crate::kinds::ServedKinds;
@@ -78,7 +78,7 @@ pub(super) fn compute_replicas(input: &MetricContext<'_>, builder: &mut StatusBu
     }
     builder.set_current_metrics(statuses);
     for MetricError { reason, message, .. } in &errors {
-        builder.add_event(true, reason, message.clone());
+        builder.add_event(WARNING, reason, message.clone());
     }
     let would_scale_down = largest_proposal.as_ref().is_none_or(|b| b.size < input.target.scale.replicas);
     if let Some(first_error) = errors.first().filter(|_| would_scale_down) {
@@ -91,7 +91,7 @@ pub(super) fn compute_replicas(input: &MetricContext<'_>, builder: &mut StatusBu
             first_error.prefix,
             first_error.message
         );
-        builder.add_event(true, "FailedComputeMetricsReplicas", text);
+        builder.add_event(WARNING, "FailedComputeMetricsReplicas", text);
         return None;
     }
     let largest_proposal = largest_proposal?;
@@ -105,7 +105,7 @@ pub(super) fn compute_replicas(input: &MetricContext<'_>, builder: &mut StatusBu
 fn target_pods<'a>(input: &MetricContext<'a>, builder: &mut StatusBuilder<'_>) -> Option<Vec<&'a Item>> {
     let (namespace, selector) = (&input.target.object.namespace, &input.target.scale.selector);
     if selector.to_string().is_empty() {
-        builder.add_event(true, "SelectorRequired", "selector is required".into());
+        builder.add_event(WARNING, "SelectorRequired", "selector is required".into());
         let text = "the HPA target's scale is missing a selector";
         builder.set_condition("ScalingActive", false, "InvalidSelector", text.into());
         return None;
@@ -120,7 +120,7 @@ fn target_pods<'a>(input: &MetricContext<'a>, builder: &mut StatusBuilder<'_>) -
     conflicts.push(format!("{namespace}/{name}"));
     conflicts.sort();
     let text = format!("pods by selector {selector} are controlled by multiple HPAs: [{}]", conflicts.join(" "));
-    builder.add_event(true, "AmbiguousSelector", text.clone());
+    builder.add_event(WARNING, "AmbiguousSelector", text.clone());
     builder.set_condition("ScalingActive", false, "AmbiguousSelector", text);
     None
 }
@@ -245,13 +245,14 @@ fn compute_pods_metric(
     let samples = samples_result.map_err(add_context)?;
     let (replicas, decoded_pods) = (input.target.scale.replicas, decode_pods(pods)?);
     let usage_target = UsageTarget::Average(target);
+    let is_cpu_metric = false;
     let result = replicas_for_pods(
         input.context.now,
         replicas,
         &decoded_pods,
         &samples,
         &usage_target,
-        (tolerance(input), false),
+        (tolerance(input), is_cpu_metric),
     )?;
     let pods = Some(PodsMetricStatus { metric: source.metric.clone(), current: metric_value_status(&result) });
     let name = format!("pods metric {}", source.metric.name);

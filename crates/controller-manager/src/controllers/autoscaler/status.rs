@@ -5,6 +5,11 @@ use k8s_openapi::api::autoscaling::v2::{
 };
 use kybern_reconcile::view::PlanContext;
 
+/// The `warning` argument of `add_event` for an event of type Warning.
+pub(super) const WARNING: bool = true;
+/// The `warning` argument of `add_event` for an event of type Normal.
+pub(super) const NORMAL: bool = false;
+
 /// A status under construction.
 pub(super) struct StatusBuilder<'a> {
     context: &'a PlanContext<'a>,

@@ -14,7 +14,8 @@ pub(super) const SCHEDULED_TIMESTAMP: &str = "batch.kubernetes.io/cronjob-schedu
 /// Returns the name of the Job for a scheduled time. Every attempt uses the same name, so that the Job is created only
 /// once.
 pub(super) fn job_name(cron_job_name: &str, at: Timestamp) -> String {
-    format!("{cron_job_name}-{}", at.as_second().div_euclid(60))
+    let minutes_since_epoch = at.as_second().div_euclid(60);
+    format!("{cron_job_name}-{minutes_since_epoch}")
 }
 
 /// A Job that a CronJob controls: the informer's cached item and the decoded Job.

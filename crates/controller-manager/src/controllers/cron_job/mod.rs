@@ -21,6 +21,10 @@ use times::{DueTime, ScheduleError, Times};
 
 /// How long after a scheduled time the CronJob is reconciled again. The margin ensures that the time has passed.
 const REQUEUE_MARGIN: SignedDuration = SignedDuration::from_millis(100);
+/// The `warning` argument of `add_event` for an event of type Warning.
+const WARNING: bool = true;
+/// The `warning` argument of `add_event` for an event of type Normal.
+const NORMAL: bool = false;
 
 /// Returns the controller's definition.
 pub(crate) fn def() -> ControllerDef {
@@ -93,7 +97,7 @@ impl<'a> CronJobSync<'a> {
         let active = std::mem::take(&mut self.status.active).unwrap_or_default();
         let (missing_jobs, active): (Vec<_>, Vec<_>) = active.into_iter().partition(|r| is_missing(&r.uid));
         for job in missing_jobs {
-            self.add_event(false, "MissingJob", format!("Active job went missing: {}", job.name.unwrap_or_default()));
+            self.add_event(NORMAL, "MissingJob", format!("Active job went missing: {}", job.name.unwrap_or_default()));
         }
         self.set_active(active);
         self.child_jobs = children;
@@ -118,14 +122,14 @@ impl<'a> CronJobSync<'a> {
                 let active = self.status.active.take().unwrap_or_default();
                 self.set_active(active.into_iter().filter(|r| r.uid.as_deref() != Some(child.uid())).collect());
                 let text = format!("Saw completed job: {}, condition: {condition}", child.name());
-                self.add_event(false, "SawCompletedJob", text);
+                self.add_event(NORMAL, "SawCompletedJob", text);
             }
             (false, None) if scheduled_time.is_some() && child.item.object.metadata.deletion_timestamp.is_none() => {
                 self.status.active.get_or_insert_default().push(child.reference());
             }
             (false, None) if child.item.object.metadata.deletion_timestamp.is_none() => {
                 let text = format!("Saw a job that the controller did not create or forgot: {}", child.name());
-                self.add_event(true, "UnexpectedJob", text);
+                self.add_event(WARNING, "UnexpectedJob", text);
             }
             _ => {}
         }
@@ -148,14 +152,14 @@ impl<'a> CronJobSync<'a> {
         let cron_schedule = match Times::from_cron_job(&updated) {
             Ok(cron_schedule) => cron_schedule,
             Err(ScheduleError(reason, text)) => {
-                self.add_event(true, reason, text);
+                self.add_event(WARNING, reason, text);
                 return Ok(());
             }
         };
         match cron_schedule.due_time(self.now) {
             Err(error) => {
                 let schedule = &self.cron_job.spec.schedule;
-                self.add_event(true, "InvalidSchedule", format!("invalid schedule: {schedule} : {error}"));
+                self.add_event(WARNING, "InvalidSchedule", format!("invalid schedule: {schedule} : {error}"));
                 return Ok(());
             }
             Ok(None) => {}
@@ -168,14 +172,14 @@ impl<'a> CronJobSync<'a> {
     fn start_job(&mut self, context: &PlanContext<'_>, cron_schedule: &Times, due: &DueTime) -> Result<(), Error> {
         if due.many_missed {
             self.add_event(
-                true,
+                WARNING,
                 "TooManyMissedTimes",
                 "too many missed start times. Set or decrease .spec.startingDeadlineSeconds or check clock skew".into(),
             );
         }
         if cron_schedule.is_too_late(due.at, self.now) {
             let formatted_time = due.at.strftime("%a, %d %b %Y %H:%M:%S +0000");
-            self.add_event(true, "MissSchedule", format!("Missed scheduled time to start a job: {formatted_time}"));
+            self.add_event(WARNING, "MissSchedule", format!("Missed scheduled time to start a job: {formatted_time}"));
             return Ok(());
         }
         let name = jobs::job_name(&self.owner.metadata.name, due.at);
@@ -187,7 +191,7 @@ impl<'a> CronJobSync<'a> {
         match self.cron_job.spec.concurrency_policy.as_deref() {
             Some("Forbid") if self.status.active.is_some() => {
                 let text = "Not starting job because prior execution is running and concurrency policy is Forbid";
-                self.add_event(false, "JobAlreadyActive", text.into());
+                self.add_event(NORMAL, "JobAlreadyActive", text.into());
                 return Ok(());
             }
             Some("Replace") => {

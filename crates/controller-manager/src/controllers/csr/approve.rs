@@ -103,13 +103,13 @@ fn review_request(
     let username_matches = spec.username.as_deref() == Some(request.common_name.as_str());
     let is_own_request = username_matches && in_group("system:nodes");
     if spec.signer_name == NODE_CLIENT {
-        let is_own_request = is_own_request || username_matches && in_group(EXPIRED_NODES);
+        let is_renewal = is_own_request || username_matches && in_group(EXPIRED_NODES);
         let has_no_alt_names =
             request.dns_names.is_empty() && request.addresses.is_empty() && !request.has_other_alt_names;
         if !has_no_alt_names || !usages_are(spec, "client auth") {
             return Ok(Approval::Manual);
         }
-        return Ok(match (is_own_request, in_group(BOOTSTRAP_GROUP)) {
+        return Ok(match (is_renewal, in_group(BOOTSTRAP_GROUP)) {
             (true, _) => Approval::Approved("Auto approving self kubelet client certificate."),
             // If this were approved, the holder of a join token could wait for any node to become NotReady, take over
             // the node's identity, and read its pods' Secrets.
