@@ -39,9 +39,9 @@ fn affected_definitions(delta: &Delta, view: &View) -> Vec<Key> {
     let mut keys: Vec<Key> = delta.new.iter().map(Key::of).collect();
     let Some(old) = &delta.old else { return keys };
     // A definition that cannot be decoded is treated as having no names.
-    let definition = |item: &Item| decode_names(item).unwrap_or_default();
-    let accepted = |item: &Item| definition(item)["status"]["acceptedNames"].take();
-    if delta.new.as_ref().is_none_or(|new| accepted(new) != accepted(old)) {
+    let definition = |item: &Item| decode_without_schemas(item).unwrap_or_default();
+    let accepted_names = |item: &Item| definition(item)["status"]["acceptedNames"].take();
+    if delta.new.as_ref().is_none_or(|new| accepted_names(new) != accepted_names(old)) {
         let others = view.of::<CustomResourceDefinition>().iter().filter(|other| group(other) == group(old));
         keys.extend(others.filter(|other| !is_condition_true(&definition(other), "NamesAccepted")).map(Key::of));
     }
@@ -76,7 +76,7 @@ struct DefinitionSpecView {
     conversion: Value,
 }
 
-fn decode_names(item: &Item) -> Result<Value, Error> {
+fn decode_without_schemas(item: &Item) -> Result<Value, Error> {
     let DefinitionView { metadata, spec, status } = decode(item)?;
     let metadata = json!({"annotations": metadata.annotations});
     let spec = json!({"group": spec.group, "names": spec.names, "conversion": spec.conversion});
@@ -89,21 +89,21 @@ fn plan_names(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     if item.object.metadata.deletion_timestamp.is_some() {
         return Ok(plan);
     }
-    let definition = decode_names(item)?;
+    let definition = decode_without_schemas(item)?;
     let others = context.view.of::<CustomResourceDefinition>().iter();
     let others = others.filter(|other| other.object.metadata.name != key.name && group(other) == group(item));
     let others: Vec<Value> = others.map(decode_names).collect::<Result<_, _>>()?;
     let decision = calculate_names(&definition, others.iter(), &time::rfc3339(context.now));
     let status = &definition["status"];
     if status["acceptedNames"] != decision.accepted || status["conditions"] != json!(decision.conditions) {
-        let mut accepted = decision.accepted;
+        let mut accepted_names = decision.accepted;
         // A merge patch only removes a field that is set to null, so do that for the names that are no longer accepted.
         for name in status["acceptedNames"].as_object().into_iter().flat_map(|old| old.keys()) {
-            if accepted.get(name).is_none() {
-                accepted[name] = Value::Null;
+            if accepted_names.get(name).is_none() {
+                accepted_names[name] = Value::Null;
             }
         }
-        let status = json!({"acceptedNames": accepted, "conditions": decision.conditions});
+        let status = json!({"acceptedNames": accepted_names, "conditions": decision.conditions});
         plan.add_action(patch_status::<CustomResourceDefinition>(&item.object, status));
     }
     Ok(plan)
@@ -159,7 +159,7 @@ fn plan_cleanup(context: &PlanContext<'_>, key: &Key, resources: &[Resource]) ->
             .collect();
         if objects.iter().next().is_some() {
             let message = "CustomResource deletion is in progress";
-            plan.add_action(terminating_condition(
+            plan.add_action(update_terminating_condition(
                 context,
                 &definition,
                 item,
@@ -170,7 +170,7 @@ fn plan_cleanup(context: &PlanContext<'_>, key: &Key, resources: &[Resource]) ->
         }
         plan.require(Precondition::Empty { resources: vec![resource], namespace: SmolStr::default() });
     }
-    plan.add_action(terminating_condition(
+    plan.add_action(update_terminating_condition(
         context,
         &definition,
         item,
@@ -193,13 +193,13 @@ fn established_resource(definition: &Value) -> Option<Resource> {
         return None;
     }
     let spec = &definition["spec"];
-    let served = spec["versions"].as_array()?.iter().find(|version| version["served"] == true)?;
-    Some(Resource::new(spec["group"].as_str()?, served["name"].as_str()?, spec["names"]["plural"].as_str()?))
+    let served_version = spec["versions"].as_array()?.iter().find(|version| version["served"] == true)?;
+    Some(Resource::new(spec["group"].as_str()?, served_version["name"].as_str()?, spec["names"]["plural"].as_str()?))
 }
 
 /// Returns an action that sets the Terminating condition, which reports the progress of the deletion. Returns `None` if
 /// the condition is unchanged.
-fn terminating_condition(
+fn update_terminating_condition(
     context: &PlanContext<'_>,
     definition: &Value,
     item: &Item,

@@ -100,7 +100,7 @@ fn plan_root_ca(context: &PlanContext<'_>, key: &Key, ca_pem: &str) -> Result<Pl
     let server_ca = published_ca(context.view, certificates::CONFIG_MAP, certificates::CA_KEY)?;
     // The client CA also signs the kubelets' serving certificates.
     let kubelet_ca = published_ca(context.view, certificates::CLIENT_CA_CONFIG_MAP, certificates::CLIENT_CA_KEY)?;
-    let is_complete = server_ca.is_some() && kubelet_ca.is_some();
+    let has_both_cas = server_ca.is_some() && kubelet_ca.is_some();
     let mut pem = server_ca.unwrap_or_else(|| ca_pem.to_owned());
     if let Some(kubelet_ca) = kubelet_ca {
         pem = format!("{}\n{kubelet_ca}", pem.trim_end());
@@ -113,7 +113,7 @@ fn plan_root_ca(context: &PlanContext<'_>, key: &Key, ca_pem: &str) -> Result<Pl
                 None,
             )?);
         }
-        Some(item) if is_complete => {
+        Some(item) if has_both_cas => {
             let existing: ConfigMap = decode(item)?;
             plan.add_action(patch_object(&existing, &ConfigMap { data, ..existing.clone() }, "")?);
         }

@@ -37,10 +37,10 @@ pub(crate) fn def(signer: Arc<dyn CertificateSigner>) -> ControllerDef {
 fn plan(context: &PlanContext<'_>, key: &Key, signer: &dyn CertificateSigner) -> Result<Plan, Error> {
     let mut plan = Plan::none();
     let Some(csr) = context.view.find::<CertificateSigningRequest>("", &key.name)? else { return Ok(plan) };
-    let issued = csr.status.as_ref().is_some_and(|s| s.certificate.is_some());
+    let is_issued = csr.status.as_ref().is_some_and(|s| s.certificate.is_some());
     let is_known_signer = [CLIENT, NODE_CLIENT, NODE_SERVING].contains(&csr.spec.signer_name.as_str());
     if !is_known_signer
-        || issued
+        || is_issued
         || !has_condition(&csr, "Approved")
         || has_condition(&csr, "Denied")
         || has_condition(&csr, "Failed")

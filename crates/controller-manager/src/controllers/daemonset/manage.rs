@@ -44,7 +44,7 @@ impl<'a> DaemonSetSync<'a> {
                 plan.requeue_at(at, self.context.now);
             }
             if changes.failures > 0 {
-                replacements.push(self.replacement(node, changes)?);
+                replacements.push(self.replacement_actions(node, changes)?);
                 continue;
             }
             if changes.create && creates.len() < BURST_REPLICAS {
@@ -62,7 +62,7 @@ impl<'a> DaemonSetSync<'a> {
 
     /// Returns all actions for a node whose pod has failed. They must run together, because the failure count is stored
     /// on the failed pod and would be lost if that pod were deleted without a replacement.
-    fn replacement(&self, node: &NodePods<'a>, changes: NodeChanges<'a>) -> Result<Vec<Action>, Error> {
+    fn replacement_actions(&self, node: &NodePods<'a>, changes: NodeChanges<'a>) -> Result<Vec<Action>, Error> {
         let mut actions: Vec<Action> = changes.events.into_iter().map(Action::Event).collect();
         actions.extend(changes.delete.iter().map(|p| self.delete(p)));
         if changes.create {
@@ -95,7 +95,7 @@ impl<'a> DaemonSetSync<'a> {
 
     /// Plans the changes for a node that may keep its pod: deletes terminated and surplus pods.
     fn plan_existing_pods(&self, node: &NodePods<'a>, changes: &mut NodeChanges<'a>) -> Result<(), Error> {
-        let mut running = Vec::new();
+        let mut running_pods = Vec::new();
         for daemon_pod in node.pods.iter().filter(|p| !p.is_deleting()) {
             match daemon_pod.extract.phase {
                 Phase::Failed => self.replace_failed(node, daemon_pod, changes)?,
@@ -103,13 +103,13 @@ impl<'a> DaemonSetSync<'a> {
                     changes.events.push(self.terminated_pod_event("succeeded", "delete", node, daemon_pod));
                     changes.delete.push(*daemon_pod);
                 }
-                _ => running.push(*daemon_pod),
+                _ => running_pods.push(*daemon_pod),
             }
         }
         if self.max_surge() == 0 {
-            changes.delete.extend(running.into_iter().skip(1));
+            changes.delete.extend(running_pods.into_iter().skip(1));
         } else {
-            changes.delete.extend(self.surplus_pods(&running));
+            changes.delete.extend(self.surplus_pods(&running_pods));
         }
         // Only create a replacement if all of the node's pods are deleted now. Otherwise it would be a surplus pod.
         changes.create = changes.create && node.should_run && changes.delete.len() == node.pods.len();
@@ -125,10 +125,10 @@ impl<'a> DaemonSetSync<'a> {
         let now = self.context.now;
         let age = now.as_second().saturating_sub(daemon_pod.object.metadata.creation_timestamp);
         let failures = if age > FAILURE_RESET_SECONDS { 0 } else { pod::previous_failures(daemon_pod)? };
-        let created = Timestamp::from_second(daemon_pod.object.metadata.creation_timestamp).unwrap_or(now);
-        let due = time_after(created, backoff(failures));
-        if due > now {
-            changes.requeue_at = Some(due);
+        let created_at = Timestamp::from_second(daemon_pod.object.metadata.creation_timestamp).unwrap_or(now);
+        let replace_at = time_after(created_at, backoff(failures));
+        if replace_at > now {
+            changes.requeue_at = Some(replace_at);
             return Ok(());
         }
         changes.events.push(self.terminated_pod_event("failed", "kill", node, daemon_pod));
@@ -145,11 +145,11 @@ impl<'a> DaemonSetSync<'a> {
         node: &NodePods<'_>,
         daemon_pod: &OwnedPod<'_>,
     ) -> EventRecord {
-        let failed = outcome == "failed";
+        let has_failed = outcome == "failed";
         EventRecord {
             involved_object: reference::<DaemonSet>(self.owner),
-            warning: failed,
-            reason: if failed { "FailedDaemonPod" } else { "SucceededDaemonPod" }.into(),
+            warning: has_failed,
+            reason: if has_failed { "FailedDaemonPod" } else { "SucceededDaemonPod" }.into(),
             message: format!(
                 "Found {outcome} daemon pod {} on node {}, will try to {verb} it",
                 daemon_pod.object.metadata.key(),
@@ -160,9 +160,10 @@ impl<'a> DaemonSetSync<'a> {
 
     /// Returns the pods to delete. During a surge, a node may have two pods: an old one that is ready and a new one
     /// that is not available yet. If repeated template changes have left several old pods, this keeps one that is
-    /// available, or the first in `running` if none is.
-    fn surplus_pods(&self, running: &[OwnedPod<'a>]) -> Vec<OwnedPod<'a>> {
-        let (new, mut old): (Vec<OwnedPod<'a>>, Vec<OwnedPod<'a>>) = running.iter().partition(|p| self.is_updated(p));
+    /// available, or the first in `running_pods` if none is.
+    fn surplus_pods(&self, running_pods: &[OwnedPod<'a>]) -> Vec<OwnedPod<'a>> {
+        let (new, mut old): (Vec<OwnedPod<'a>>, Vec<OwnedPod<'a>>) =
+            running_pods.iter().partition(|p| self.is_updated(p));
         old.sort_by_key(|p| !self.is_available(p));
         let mut surplus: Vec<OwnedPod<'a>> = new.iter().skip(1).chain(old.iter().skip(1)).copied().collect();
         if let (Some(new), Some(old)) = (new.first(), old.first())
@@ -188,7 +189,7 @@ mod tests {
 
     #[test]
     fn the_backoff_doubles_up_to_a_limit() {
-        let waits: Vec<u64> = [0, 1, 2, 3, 10, 11, 200].map(|n| backoff(n).as_secs()).into();
-        assert_eq!(waits, [0, 1, 2, 4, 512, 900, 900]);
+        let backoff_seconds: Vec<u64> = [0, 1, 2, 3, 10, 11, 200].map(|n| backoff(n).as_secs()).into();
+        assert_eq!(backoff_seconds, [0, 1, 2, 4, 512, 900, 900]);
     }
 }

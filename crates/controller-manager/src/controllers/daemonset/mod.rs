@@ -57,11 +57,11 @@ pub(crate) fn def() -> ControllerDef {
 /// Watches ControllerRevisions, but ignores the creation of one that has an owner. This controller created such a
 /// revision itself, so the DaemonSet need not be reconciled until it next changes.
 fn watch_revisions() -> Watch {
-    let claimed = watch_claimed::<ControllerRevision, DaemonSet>();
+    let owner_watch = watch_claimed::<ControllerRevision, DaemonSet>();
     Watch::mapped::<ControllerRevision>(move |delta, view| {
         let is_new = delta.old.is_none();
         let is_owned = delta.new.as_ref().is_some_and(|i| i.object.metadata.controller().is_some());
-        if is_new && is_owned { Vec::new() } else { (claimed.keys)(delta, view) }
+        if is_new && is_owned { Vec::new() } else { (owner_watch.keys)(delta, view) }
     })
 }
 
@@ -86,7 +86,7 @@ fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     if selector.is_everything() {
         return Ok(warn_selecting_all(owner));
     }
-    let (owned, ownership_changes) = claim_objects::<Pod, DaemonSet>(context.view, owner, selector);
+    let (owned_pods, ownership_changes) = claim_objects::<Pod, DaemonSet>(context.view, owner, selector);
     if !ownership_changes.is_empty() {
         return Ok(ownership_changes);
     }
@@ -110,7 +110,7 @@ fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
         plan.add_action(revisions::label_revision(history.latest(), HASH_LABEL));
         return Ok(plan);
     }
-    let pods: Vec<OwnedPod<'_>> = owned.into_iter().filter_map(OwnedPod::from_item).collect();
+    let pods: Vec<OwnedPod<'_>> = owned_pods.into_iter().filter_map(OwnedPod::from_item).collect();
     let node_pods = nodes::node_pods(context.view, &template, &pods)?;
     DaemonSetSync { context, owner, set: &set, template: &template, pods, node_pods, hash, history: &history }.plan()
 }
@@ -215,9 +215,11 @@ impl<'a> DaemonSetSync<'a> {
         let Ok(limit) = usize::try_from(limit) else { return plan };
         let hashes_in_use: BTreeSet<&str> = self.pods.iter().map(|p| p.label(HASH_LABEL)).collect();
         let is_duplicate = |name: &str| self.history.duplicates().any(|d| d.name() == name);
-        let old: Vec<_> = self.history.previous().filter(|r| !is_duplicate(r.name())).collect();
-        let surplus = old.len().saturating_sub(limit);
-        for revision in old.into_iter().filter(|r| !hashes_in_use.contains(r.label(HASH_LABEL))).take(surplus) {
+        let old_revisions: Vec<_> = self.history.previous().filter(|r| !is_duplicate(r.name())).collect();
+        let surplus_count = old_revisions.len().saturating_sub(limit);
+        for revision in
+            old_revisions.into_iter().filter(|r| !hashes_in_use.contains(r.label(HASH_LABEL))).take(surplus_count)
+        {
             plan.add_action(revisions::delete_revision(revision));
         }
         plan

@@ -63,9 +63,9 @@ pub(super) fn new_pod(owner: &Object, template: &PodTemplateSpec, hash: &str, no
 }
 
 fn add_tolerations(spec: &mut PodSpec) {
-    let host_network = spec.host_network.unwrap_or(false).then_some(NETWORK_UNAVAILABLE);
+    let host_network_taint = spec.host_network.unwrap_or(false).then_some(NETWORK_UNAVAILABLE);
     let tolerations = spec.tolerations.get_or_insert_with(Vec::new);
-    for (key, effect) in DAEMON_TOLERATIONS.into_iter().chain(host_network) {
+    for (key, effect) in DAEMON_TOLERATIONS.into_iter().chain(host_network_taint) {
         let toleration = Toleration {
             key: Some(key.into()),
             operator: Some("Exists".into()),
@@ -85,12 +85,12 @@ fn add_tolerations(spec: &mut PodSpec) {
 /// Pins the pod to `node` with a node affinity. This replaces the template's required node affinity, which `node` is
 /// already known to satisfy.
 fn require_node(spec: &mut PodSpec, node: &str) {
-    let name = NodeSelectorRequirement {
+    let name_requirement = NodeSelectorRequirement {
         key: "metadata.name".into(),
         operator: "In".into(),
         values: Some(vec![node.to_owned()]),
     };
-    let term = NodeSelectorTerm { match_expressions: None, match_fields: Some(vec![name]) };
+    let term = NodeSelectorTerm { match_expressions: None, match_fields: Some(vec![name_requirement]) };
     let affinity = spec.affinity.get_or_insert_default().node_affinity.get_or_insert_default();
     affinity.required_during_scheduling_ignored_during_execution =
         Some(NodeSelector { node_selector_terms: vec![term] });
@@ -102,12 +102,12 @@ pub(super) fn target_node(daemon_pod: &OwnedPod<'_>) -> Result<SmolStr, Error> {
         return Ok(daemon_pod.extract.node.clone());
     }
     let pod = decode(daemon_pod)?;
-    let required = pod
+    let required_terms = pod
         .spec
         .and_then(|s| s.affinity?.node_affinity?.required_during_scheduling_ignored_during_execution)
         .map(|r| r.node_selector_terms)
         .unwrap_or_default();
-    let mut fields = required.into_iter().flat_map(|t| t.match_fields.unwrap_or_default());
+    let mut fields = required_terms.into_iter().flat_map(|t| t.match_fields.unwrap_or_default());
     let name_requirement = fields.find(|f| f.key == "metadata.name" && f.operator == "In");
     let name = name_requirement.and_then(|f| f.values).filter(|v| v.len() == 1).and_then(|v| v.into_iter().next());
     Ok(name.map(SmolStr::from).unwrap_or_default())

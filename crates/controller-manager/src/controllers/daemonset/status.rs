@@ -15,7 +15,7 @@ impl DaemonSetSync<'_> {
         };
         let desired = self.desired_number_scheduled();
         let available = count_nodes(&|p| self.is_available(p));
-        let old = self.set.status.clone().unwrap_or_default();
+        let old_status = self.set.status.clone().unwrap_or_default();
         DaemonSetStatus {
             observed_generation: Some(self.owner.metadata.generation),
             desired_number_scheduled: desired,
@@ -27,8 +27,8 @@ impl DaemonSetSync<'_> {
             number_available: nonzero(available),
             number_unavailable: nonzero(desired.saturating_sub(available)),
             updated_number_scheduled: nonzero(count_nodes(&|p| self.is_updated(p))),
-            collision_count: old.collision_count,
-            conditions: old.conditions,
+            collision_count: old_status.collision_count,
+            conditions: old_status.conditions,
         }
     }
 }

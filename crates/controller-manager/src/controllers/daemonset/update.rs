@@ -32,24 +32,25 @@ impl<'a> DaemonSetSync<'a> {
 
     /// Deletes as many old pods as `maxUnavailable` allows. `manage` creates their replacements.
     fn roll_by_deleting(&self) -> Plan {
-        let (mut unavailable, mut unavailable_old_pods, mut candidates) = (0_usize, Vec::new(), Vec::new());
+        let (mut unavailable_count, mut unavailable_old_pods, mut available_old_pods) =
+            (0_usize, Vec::new(), Vec::new());
         for node in self.relevant_nodes() {
             match self.pod_pair(node) {
                 Some(PodPair { new: Some(new), old: None }) if self.is_available(new) => {}
-                Some(PodPair { new: None, old: Some(old) }) if self.is_available(old) => candidates.push(old),
+                Some(PodPair { new: None, old: Some(old) }) if self.is_available(old) => available_old_pods.push(old),
                 // The pod is already unavailable, so it can always be replaced. It still counts towards
                 // `maxUnavailable`.
                 Some(PodPair { new: None, old: Some(old) }) => unavailable_old_pods.push(old),
-                _ => unavailable += 1,
+                _ => unavailable_count += 1,
             }
         }
         let limit = usize::try_from(self.max_unavailable()).unwrap_or(0);
-        let allowed = limit.saturating_sub(unavailable + unavailable_old_pods.len());
+        let allowed_deletions = limit.saturating_sub(unavailable_count + unavailable_old_pods.len());
         let mut plan = Plan::none();
         plan.batch(
             unavailable_old_pods
                 .into_iter()
-                .chain(candidates.into_iter().take(allowed))
+                .chain(available_old_pods.into_iter().take(allowed_deletions))
                 .map(|p| self.delete(p))
                 .collect(),
         );
@@ -59,35 +60,36 @@ impl<'a> DaemonSetSync<'a> {
     /// Creates as many new pods alongside the old ones as `maxSurge` allows. Deletes a node's old pod once its new pod
     /// is available.
     fn roll_by_surging(&self) -> Result<Plan, Error> {
-        let (mut surging, mut available) = (0_usize, 0_usize);
-        let (mut to_delete, mut obsolete, mut unavailable_nodes, mut candidates) =
+        let (mut surging_count, mut available_count) = (0_usize, 0_usize);
+        let (mut to_delete, mut obsolete_pods, mut unavailable_nodes, mut available_nodes) =
             (Vec::new(), Vec::new(), Vec::new(), Vec::new());
         for node in self.relevant_nodes() {
             let Some(PodPair { new, old }) = self.pod_pair(node) else {
-                surging += 1;
+                surging_count += 1;
                 continue;
             };
             let (is_new_available, is_old_available) =
                 (new.is_some_and(|p| self.is_available(p)), old.is_some_and(|p| self.is_available(p)));
-            available += usize::from(is_new_available || is_old_available);
+            available_count += usize::from(is_new_available || is_old_available);
             match (new, old) {
                 (_, None) => {}
-                (None, Some(old)) if !node.should_run => obsolete.push((is_old_available, old)),
-                (None, Some(_)) if is_old_available => candidates.push(node),
+                (None, Some(old)) if !node.should_run => obsolete_pods.push((is_old_available, old)),
+                (None, Some(_)) if is_old_available => available_nodes.push(node),
                 (None, Some(_)) => unavailable_nodes.push(node),
                 (Some(_), Some(old)) if !is_old_available || is_new_available => to_delete.push(old),
-                (Some(_), Some(_)) => surging += 1,
+                (Some(_), Some(_)) => surging_count += 1,
             }
         }
         // On nodes that should no longer have a pod, an available old pod stays until enough other pods are available.
         let desired = usize::try_from(self.desired_number_scheduled()).unwrap_or(0);
-        let spare = available.saturating_sub(desired);
+        let spare_count = available_count.saturating_sub(desired);
         let (available_obsolete, unavailable_obsolete): (Vec<_>, Vec<_>) =
-            obsolete.into_iter().partition(|(is_available, _)| *is_available);
-        to_delete
-            .extend(unavailable_obsolete.into_iter().chain(available_obsolete.into_iter().take(spare)).map(|(_, p)| p));
-        let remaining_surge = usize::try_from(self.max_surge()).unwrap_or(0).saturating_sub(surging);
-        let nodes = unavailable_nodes.into_iter().chain(candidates.into_iter().take(remaining_surge));
+            obsolete_pods.into_iter().partition(|(is_available, _)| *is_available);
+        to_delete.extend(
+            unavailable_obsolete.into_iter().chain(available_obsolete.into_iter().take(spare_count)).map(|(_, p)| p),
+        );
+        let remaining_surge = usize::try_from(self.max_surge()).unwrap_or(0).saturating_sub(surging_count);
+        let nodes = unavailable_nodes.into_iter().chain(available_nodes.into_iter().take(remaining_surge));
         let mut plan = Plan::none();
         plan.batch(nodes.map(|n| self.create(&n.node, 0)).collect::<Result<_, _>>()?);
         plan.batch(to_delete.into_iter().map(|p| self.delete(p)).collect());

@@ -47,15 +47,15 @@ pub(super) fn annotate_new_replica_set(set: &mut ReplicaSet, deployment: &Deploy
     {
         annotations.insert(key.clone(), value.clone());
     }
-    let previous_revision = annotations.get(REVISION).cloned();
-    let current_revision = previous_revision.as_ref().and_then(|r| r.parse::<i64>().ok()).unwrap_or(0);
-    if current_revision >= revision {
+    let old_revision_text = annotations.get(REVISION).cloned();
+    let old_revision = old_revision_text.as_ref().and_then(|r| r.parse::<i64>().ok()).unwrap_or(0);
+    if old_revision >= revision {
         return;
     }
     annotations.insert(REVISION.into(), revision.to_string());
-    if let Some(previous_revision) = previous_revision.filter(|text| !text.is_empty()) {
+    if let Some(old_revision_text) = old_revision_text.filter(|text| !text.is_empty()) {
         let history = annotations.get(REVISION_HISTORY).filter(|h| !h.is_empty());
-        let mut history = history.map_or_else(|| previous_revision.clone(), |h| format!("{h},{previous_revision}"));
+        let mut history = history.map_or_else(|| old_revision_text.clone(), |h| format!("{h},{old_revision_text}"));
         while history.len() > MAX_HISTORY_BYTES {
             history = history.split_once(',').map(|(_, rest)| rest.to_owned()).unwrap_or_default();
         }

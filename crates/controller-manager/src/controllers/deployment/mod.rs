@@ -58,7 +58,7 @@ fn keys_for_pod(delta: &kybern_client::store::Delta, view: &kybern_reconcile::vi
 fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     let Some(item) = context.view.get::<Deployment>(&key.namespace, &key.name) else { return Ok(Plan::none()) };
     let Some(SelectorExtract(selector)) = item.extract() else { return Ok(Plan::none()) };
-    let (owned, ownership_changes) = claim_objects::<ReplicaSet, Deployment>(context.view, &item.object, selector);
+    let (owned_sets, ownership_changes) = claim_objects::<ReplicaSet, Deployment>(context.view, &item.object, selector);
     if !ownership_changes.is_empty() {
         return Ok(ownership_changes);
     }
@@ -74,7 +74,7 @@ fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
         });
         return Ok(plan);
     }
-    let sets = owned.into_iter().map(DecodedSet::decode).collect::<Result<Vec<_>, _>>()?;
+    let sets = owned_sets.into_iter().map(DecodedSet::decode).collect::<Result<Vec<_>, _>>()?;
     Rollout { context, item, sets: Sets::partition(&deployment, sets), deployment }.plan()
 }
 
@@ -172,12 +172,12 @@ impl Rollout<'_> {
     fn cleanup_sets(&self) -> Plan {
         let mut plan = Plan::none();
         let limit = self.deployment.spec.as_ref().and_then(|s| s.revision_history_limit).unwrap_or(10);
-        let mut old: Vec<&DecodedSet<'_>> =
+        let mut old_sets: Vec<&DecodedSet<'_>> =
             self.sets.old.iter().filter(|s| s.item.object.metadata.deletion_timestamp.is_none()).collect();
-        old.sort_by_key(|s| (s.revision(), s.item.object.metadata.creation_timestamp));
-        let surplus = old.len().saturating_sub(usize::try_from(limit).unwrap_or(0));
+        old_sets.sort_by_key(|s| (s.revision(), s.item.object.metadata.creation_timestamp));
+        let surplus_count = old_sets.len().saturating_sub(usize::try_from(limit).unwrap_or(0));
         let resource = kybern_client::typed::resource::<ReplicaSet>();
-        for set in old.into_iter().take(surplus).filter(|s| s.is_scaled_to_zero()) {
+        for set in old_sets.into_iter().take(surplus_count).filter(|s| s.is_scaled_to_zero()) {
             plan.add_action(kybern_reconcile::plan::delete(&resource, &set.item.object, None));
         }
         plan

@@ -9,9 +9,9 @@ use std::cmp::Reverse;
 impl Rollout<'_> {
     /// Scales the ReplicaSets to the Deployment's new size without continuing the rollout.
     pub(super) fn scale_proportionally(&self) -> Result<Plan, Error> {
-        let active: Vec<&DecodedSet<'_>> = self.sets.all().filter(|s| s.replicas() > 0).collect();
-        if active.len() <= 1 {
-            let single_set = active.first().copied().or(self.sets.new.as_ref()).or(self.sets.old.last());
+        let active_sets: Vec<&DecodedSet<'_>> = self.sets.all().filter(|s| s.replicas() > 0).collect();
+        if active_sets.len() <= 1 {
+            let single_set = active_sets.first().copied().or(self.sets.new.as_ref()).or(self.sets.old.last());
             return single_set.map_or(Ok(Plan::none()), |set| self.scale(set, self.desired()));
         }
         if self.is_saturated() {
@@ -20,7 +20,7 @@ impl Rollout<'_> {
         if self.rolling_update().is_none() {
             return Ok(Plan::none());
         }
-        self.scale_sets(self.proportional_sizes(active).into_iter())
+        self.scale_sets(self.proportional_sizes(active_sets).into_iter())
     }
 
     /// Returns true if the new ReplicaSet has the desired size and all its pods are available.
@@ -35,9 +35,9 @@ impl Rollout<'_> {
 
     /// Returns the new size of each active ReplicaSet. Each gets its share of the change, and the largest one also gets
     /// whatever is left after rounding.
-    fn proportional_sizes<'s>(&self, mut active: Vec<&'s DecodedSet<'s>>) -> Vec<(&'s DecodedSet<'s>, i32)> {
+    fn proportional_sizes<'s>(&self, mut active_sets: Vec<&'s DecodedSet<'s>>) -> Vec<(&'s DecodedSet<'s>, i32)> {
         let allowed_size = if self.desired() > 0 { self.max_replicas() } else { 0 };
-        let change = allowed_size.saturating_sub(active.iter().map(|s| s.replicas()).fold(0, i32::saturating_add));
+        let change = allowed_size.saturating_sub(active_sets.iter().map(|s| s.replicas()).fold(0, i32::saturating_add));
         // Among ReplicaSets of equal size, newer ones come first when scaling up, and older ones when scaling down.
         let creation_order = |s: &DecodedSet<'_>| {
             if change > 0 {
@@ -46,17 +46,17 @@ impl Rollout<'_> {
                 s.item.object.metadata.creation_timestamp
             }
         };
-        active.sort_by_key(|s| (Reverse(s.replicas()), creation_order(s)));
-        let mut remaining = change;
-        let mut sizes: Vec<(&DecodedSet<'_>, i32)> = Vec::with_capacity(active.len());
-        for set in active {
+        active_sets.sort_by_key(|s| (Reverse(s.replicas()), creation_order(s)));
+        let mut remaining_change = change;
+        let mut sizes: Vec<(&DecodedSet<'_>, i32)> = Vec::with_capacity(active_sets.len());
+        for set in active_sets {
             let share = self.replica_change(set);
-            let share = if change > 0 { share.clamp(0, remaining) } else { share.clamp(remaining, 0) };
-            remaining -= share;
+            let share = if change > 0 { share.clamp(0, remaining_change) } else { share.clamp(remaining_change, 0) };
+            remaining_change -= share;
             sizes.push((set, set.replicas().saturating_add(share)));
         }
         if let Some((_, size)) = sizes.first_mut() {
-            *size = size.saturating_add(remaining).max(0);
+            *size = size.saturating_add(remaining_change).max(0);
         }
         sizes
     }
@@ -71,9 +71,9 @@ impl Rollout<'_> {
         let old_total =
             old_total.unwrap_or_else(|| self.deployment.status.as_ref().and_then(|s| s.replicas).unwrap_or(1).max(1));
         let new_total = self.max_replicas();
-        let exact = f64::from(set.replicas()) * f64::from(new_total) / f64::from(old_total);
+        let exact_size = f64::from(set.replicas()) * f64::from(new_total) / f64::from(old_total);
         #[expect(clippy::cast_possible_truncation, reason = "a pod count, far below the limits of i32")]
-        let size = exact.round() as i32;
+        let size = exact_size.round() as i32;
         size - set.replicas()
     }
 }

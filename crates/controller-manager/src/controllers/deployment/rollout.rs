@@ -30,10 +30,10 @@ impl Rollout<'_> {
     }
     fn surge_and_unavailable(&self) -> Option<(i32, i32)> {
         let rolling = self.rolling_update()?;
-        let quarter = || IntOrString::String("25%".into());
-        let surge = scaled_value(&rolling.max_surge.unwrap_or_else(quarter), self.desired(), Rounding::Up);
+        let default_limit = || IntOrString::String("25%".into());
+        let surge = scaled_value(&rolling.max_surge.unwrap_or_else(default_limit), self.desired(), Rounding::Up);
         let unavailable =
-            scaled_value(&rolling.max_unavailable.unwrap_or_else(quarter), self.desired(), Rounding::Down);
+            scaled_value(&rolling.max_unavailable.unwrap_or_else(default_limit), self.desired(), Rounding::Down);
         Some(if surge == 0 && unavailable == 0 { (0, 1) } else { (surge, unavailable) })
     }
     /// Returns the rolling update parameters, or None if the strategy is Recreate.
@@ -102,22 +102,23 @@ impl Rollout<'_> {
         let mut sizes: Vec<(&DecodedSet<'_>, i32)> = self.sets.old.iter().map(|s| (s, s.replicas())).collect();
         let min_available = self.desired() - self.max_unavailable();
         let new_unavailable = new.replicas() - new.retained_available_replicas();
-        let mut spare =
+        let mut max_scale_down =
             self.sets.sum(DecodedSet::replicas).saturating_sub(min_available).saturating_sub(new_unavailable);
-        if spare <= 0 {
+        if max_scale_down <= 0 {
             return Vec::new();
         }
         // Unavailable pods in old ReplicaSets are removed first, because removing them does not reduce availability.
         for (set, size) in &mut sizes {
-            let unavailable = (*size - set.available()).clamp(0, spare);
+            let unavailable = (*size - set.available()).clamp(0, max_scale_down);
             *size -= unavailable;
-            spare -= unavailable;
+            max_scale_down -= unavailable;
         }
-        let mut surplus = self.sets.sum(DecodedSet::retained_available_replicas).saturating_sub(min_available).max(0);
+        let mut surplus_available =
+            self.sets.sum(DecodedSet::retained_available_replicas).saturating_sub(min_available).max(0);
         for (_, size) in &mut sizes {
-            let reduction = (*size).min(surplus);
+            let reduction = (*size).min(surplus_available);
             *size -= reduction;
-            surplus -= reduction;
+            surplus_available -= reduction;
         }
         sizes.retain(|(set, size)| *size != set.replicas());
         sizes

@@ -49,8 +49,10 @@ impl<'a> DecodedSet<'a> {
     }
     /// Returns true if the ReplicaSet has no pods and its controller has observed the scale-down to zero.
     pub(super) fn is_scaled_to_zero(&self) -> bool {
-        let observed = self.object.status.as_ref().and_then(|s| s.observed_generation).unwrap_or(0);
-        self.replicas() == 0 && self.current_replicas() == 0 && observed >= self.item.object.metadata.generation
+        let observed_generation = self.object.status.as_ref().and_then(|s| s.observed_generation).unwrap_or(0);
+        self.replicas() == 0
+            && self.current_replicas() == 0
+            && observed_generation >= self.item.object.metadata.generation
     }
     fn template(&self) -> Option<&PodTemplateSpec> {
         self.object.spec.as_ref()?.template.as_ref()
@@ -68,12 +70,14 @@ pub(super) struct Sets<'a> {
 impl<'a> Sets<'a> {
     pub(super) fn partition(deployment: &Deployment, mut all: Vec<DecodedSet<'a>>) -> Self {
         all.sort_by_key(|s| (s.item.object.metadata.creation_timestamp, s.item.object.metadata.name.clone()));
-        let desired = deployment.spec.as_ref().map(|s| &s.template);
-        let position = all.iter().position(|s| same_template(s.template(), desired)).or_else(|| {
+        let desired_template = deployment.spec.as_ref().map(|s| &s.template);
+        let position = all.iter().position(|s| same_template(s.template(), desired_template)).or_else(|| {
             // An older Kybern release may have stored the same template in a different form, so compare the normalized
             // templates.
-            let desired = normalize_template(desired?);
-            all.iter().position(|s| same_template(s.template().and_then(normalize_template).as_ref(), desired.as_ref()))
+            let desired_template = normalize_template(desired_template?);
+            all.iter().position(|s| {
+                same_template(s.template().and_then(normalize_template).as_ref(), desired_template.as_ref())
+            })
         });
         let new = position.map(|i| all.remove(i));
         Self { new, old: all }

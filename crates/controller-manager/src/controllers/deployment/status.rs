@@ -130,8 +130,8 @@ impl Rollout<'_> {
         status: &DeploymentStatus,
         current: Option<&DeploymentCondition>,
     ) -> Option<DeploymentCondition> {
-        let finished = current.is_some_and(|c| c.reason.as_deref() == Some(NEW_SET_AVAILABLE));
-        if finished && status.replicas == status.updated_replicas {
+        let was_complete = current.is_some_and(|c| c.reason.as_deref() == Some(NEW_SET_AVAILABLE));
+        if was_complete && status.replicas == status.updated_replicas {
             return None;
         }
         let subject = self.progress_subject();
@@ -147,7 +147,7 @@ impl Rollout<'_> {
             }
             return Some(condition);
         }
-        let is_overdue = !finished && self.condition_deadline(current).is_some_and(|at| at <= self.context.now);
+        let is_overdue = !was_complete && self.condition_deadline(current).is_some_and(|at| at <= self.context.now);
         is_overdue.then(|| {
             let message = format!("{subject} has timed out progressing.");
             self.condition(PROGRESSING, "False", TIMED_OUT, message)
@@ -158,9 +158,9 @@ impl Rollout<'_> {
     fn has_progressed(&self, status: &DeploymentStatus) -> bool {
         let old_status = self.deployment.status.clone().unwrap_or_default();
         let or_zero = |v: Option<i32>| v.unwrap_or(0);
-        let old_pods = |s: &DeploymentStatus| or_zero(s.replicas) - or_zero(s.updated_replicas);
+        let old_pod_count = |s: &DeploymentStatus| or_zero(s.replicas) - or_zero(s.updated_replicas);
         or_zero(status.updated_replicas) > or_zero(old_status.updated_replicas)
-            || old_pods(status) < old_pods(&old_status)
+            || old_pod_count(status) < old_pod_count(&old_status)
             || or_zero(status.ready_replicas) > or_zero(old_status.ready_replicas)
             || or_zero(status.available_replicas) > or_zero(old_status.available_replicas)
     }
@@ -175,8 +175,8 @@ impl Rollout<'_> {
     }
 
     fn condition_deadline(&self, condition: Option<&DeploymentCondition>) -> Option<Timestamp> {
-        let since = condition?.last_update_time.as_ref()?.0;
-        Some(time_after(since, self.progress_deadline()?))
+        let last_update_time = condition?.last_update_time.as_ref()?.0;
+        Some(time_after(last_update_time, self.progress_deadline()?))
     }
 
     /// Returns `progressDeadlineSeconds`, or None if it is `i32::MAX`, which means no deadline.

@@ -38,8 +38,9 @@ pub(super) fn expected_pods(
     let spec = budget.spec.clone().unwrap_or_default();
     if let Some(max_unavailable) = &spec.max_unavailable {
         let scale = OwnerScale::from_pods(kinds, view, pods)?;
-        let healthy = scale.total.saturating_sub(scaled_value(max_unavailable, scale.total, Rounding::Up)).max(0);
-        return Ok(ExpectedPods { pods: scale.total, desired_healthy: healthy, unmanaged: scale.unmanaged });
+        let desired_healthy =
+            scale.total.saturating_sub(scaled_value(max_unavailable, scale.total, Rounding::Up)).max(0);
+        return Ok(ExpectedPods { pods: scale.total, desired_healthy, unmanaged: scale.unmanaged });
     }
     match &spec.min_available {
         None => Ok(ExpectedPods::default()),
@@ -49,8 +50,8 @@ pub(super) fn expected_pods(
         }
         Some(min_available) => {
             let scale = OwnerScale::from_pods(kinds, view, pods)?;
-            let healthy = scaled_value(min_available, scale.total, Rounding::Up);
-            Ok(ExpectedPods { pods: scale.total, desired_healthy: healthy, unmanaged: scale.unmanaged })
+            let desired_healthy = scaled_value(min_available, scale.total, Rounding::Up);
+            Ok(ExpectedPods { pods: scale.total, desired_healthy, unmanaged: scale.unmanaged })
         }
     }
 }
@@ -86,24 +87,24 @@ impl OwnerScale {
 /// Returns the UID and the desired replica count of the pod's controller. If that controller is itself controlled by a
 /// scalable object of a built-in kind, such as a Deployment, returns that object's UID and replica count instead.
 fn owner_scale(kinds: &ServedKinds, view: &View, pod: &ObjectMeta, owner: &OwnerRef) -> Result<(SmolStr, i32), String> {
-    let missing = || format!("found no controllers for pod {:?}", pod.name.as_str());
-    let resource = kinds.by_owner(&owner.api_version, &owner.kind).ok_or_else(missing)?.resource;
-    let Some(def) = kinds.scalable(&resource) else {
+    let not_found_error = || format!("found no controllers for pod {:?}", pod.name.as_str());
+    let resource = kinds.by_owner(&owner.api_version, &owner.kind).ok_or_else(not_found_error)?.resource;
+    let Some(kind_def) = kinds.scalable(&resource) else {
         let name = group_resource(&resource.group, &resource.plural);
         return Err(format!("{name} does not implement the scale subresource"));
     };
-    let item = find_owner(view, &resource, &pod.namespace, owner).ok_or_else(missing)?;
+    let item = find_owner(view, &resource, &pod.namespace, owner).ok_or_else(not_found_error)?;
     let parent = item.object.metadata.controller().and_then(|parent| {
         let resource = by_owner(&parent.api_version, &parent.kind)?.resource;
         Some((kinds.scalable(&resource)?, resource, parent))
     });
-    let (def, item) = match parent {
-        Some((def, resource, parent)) => {
-            (def, find_owner(view, &resource, &pod.namespace, parent).ok_or_else(missing)?)
+    let (kind_def, item) = match parent {
+        Some((kind_def, resource, parent)) => {
+            (kind_def, find_owner(view, &resource, &pod.namespace, parent).ok_or_else(not_found_error)?)
         }
-        None => (def, item),
+        None => (kind_def, item),
     };
-    let scale = Scale::read(def, item).map_err(|error| format!("{}: {error}", item.object.metadata.key()))?;
+    let scale = Scale::read(kind_def, item).map_err(|error| format!("{}: {error}", item.object.metadata.key()))?;
     Ok((item.object.metadata.uid.clone(), scale.replicas))
 }
 

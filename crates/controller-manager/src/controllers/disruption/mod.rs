@@ -67,18 +67,19 @@ fn keys_for_pod(delta: &Delta, view: &View) -> Vec<Key> {
 
 fn has_same_budget_state(old: &Item, new: &Item) -> bool {
     let budget_state = |i: &Item| i.extract::<PodExtract>().map(|pod| (pod.ready, pod.disruption_time, pod.phase));
-    let (a, b) = (&old.object.metadata, &new.object.metadata);
-    (&a.labels, &a.owner_references, &a.uid) == (&b.labels, &b.owner_references, &b.uid)
-        && a.deletion_timestamp.is_some() == b.deletion_timestamp.is_some()
+    let (old_meta, new_meta) = (&old.object.metadata, &new.object.metadata);
+    (&old_meta.labels, &old_meta.owner_references, &old_meta.uid)
+        == (&new_meta.labels, &new_meta.owner_references, &new_meta.uid)
+        && old_meta.deletion_timestamp.is_some() == new_meta.deletion_timestamp.is_some()
         && budget_state(old) == budget_state(new)
 }
 
 /// If a scalable workload has changed, returns the keys of all budgets in its namespace, because the change does not
 /// identify the affected pods.
 fn keys_for_scale(delta: &Delta, view: &View) -> Vec<Key> {
-    let generation =
+    let generation_and_uid =
         |i: &Option<Item>| i.as_ref().map(|i| (i.object.metadata.generation, i.object.metadata.uid.clone()));
-    if generation(&delta.old) == generation(&delta.new) {
+    if generation_and_uid(&delta.old) == generation_and_uid(&delta.new) {
         return Vec::new();
     }
     let Some(latest) = delta.latest() else { return Vec::new() };

@@ -13,15 +13,15 @@ pub(super) fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> 
     let mut plan = Plan::none();
     let Some(item) = context.view.get::<Pod>(&key.namespace, &key.name) else { return Ok(plan) };
     let Some(extract) = item.extract::<PodExtract>() else { return Ok(plan) };
-    let Some(since) = extract
+    let Some(marked_at) = extract
         .disruption_time
         .filter(|_| item.object.metadata.deletion_timestamp.is_none() && !extract.phase.is_terminal())
     else {
         return Ok(plan);
     };
-    let due = time_after(Timestamp::from_second(since).unwrap_or(Timestamp::UNIX_EPOCH), DELETION_TIMEOUT);
-    if due > context.now {
-        plan.requeue_at(due, context.now);
+    let reset_at = time_after(Timestamp::from_second(marked_at).unwrap_or(Timestamp::UNIX_EPOCH), DELETION_TIMEOUT);
+    if reset_at > context.now {
+        plan.requeue_at(reset_at, context.now);
         return Ok(plan);
     }
     let pod: Pod = decode(item)?;

@@ -38,7 +38,7 @@ pub(super) fn update_status(
     if pods.is_empty() {
         add_event(false, "NoPods", "No matching pods found".into());
     }
-    let mut new = budget.clone();
+    let mut updated = budget.clone();
     let mut plan = Plan::none();
     match expected_pods(kinds, context.view, budget, pods) {
         Err(error) => {
@@ -47,7 +47,7 @@ pub(super) fn update_status(
                 "CalculateExpectedPodCountFailed",
                 format!("Failed to calculate the number of expected pods: {error}"),
             );
-            new.status = Some(failed_status(context, budget, &error));
+            updated.status = Some(failed_status(context, budget, &error));
         }
         Ok(expected) => {
             if expected.unmanaged {
@@ -59,7 +59,7 @@ pub(super) fn update_status(
                 );
             }
             let pending = PendingDisruptions::from_budget(context, budget, pods);
-            new.status = Some(calculate_status(context, budget, pods, &expected, &pending));
+            updated.status = Some(calculate_status(context, budget, pods, &expected, &pending));
             if let Some(at) = pending.next_timeout {
                 plan.requeue_at(at, context.now);
             }
@@ -67,7 +67,7 @@ pub(super) fn update_status(
         }
     }
     // Events are only recorded when the status changes, so that they are not repeated.
-    if let Some(action) = patch_object(budget, &new, "status")? {
+    if let Some(action) = patch_object(budget, &updated, "status")? {
         events.into_iter().for_each(|event| plan.add_event(event));
         plan.add_action(action);
     }
@@ -93,13 +93,13 @@ impl<'a> PendingDisruptions<'a> {
         let disrupted_pods = budget.status.as_ref().and_then(|s| s.disrupted_pods.clone()).unwrap_or_default();
         let mut pending = Self::default();
         for pod in pods.iter().filter(|p| p.object.metadata.deletion_timestamp.is_none()) {
-            let Some(at) = disrupted_pods.get(pod.object.metadata.name.as_str()) else { continue };
-            let due = time_after(at.0, DELETION_TIMEOUT);
-            if due <= context.now {
+            let Some(evicted_at) = disrupted_pods.get(pod.object.metadata.name.as_str()) else { continue };
+            let timeout_at = time_after(evicted_at.0, DELETION_TIMEOUT);
+            if timeout_at <= context.now {
                 pending.overdue.push(pod);
             } else {
-                pending.next_timeout = Some(pending.next_timeout.map_or(due, |n| n.min(due)));
-                pending.pods.insert(pod.object.metadata.name.to_string(), at.clone());
+                pending.next_timeout = Some(pending.next_timeout.map_or(timeout_at, |n| n.min(timeout_at)));
+                pending.pods.insert(pod.object.metadata.name.to_string(), evicted_at.clone());
             }
         }
         pending
@@ -113,13 +113,13 @@ fn calculate_status(
     expected: &ExpectedPods,
     pending: &PendingDisruptions<'_>,
 ) -> PodDisruptionBudgetStatus {
-    let healthy = pods.iter().filter(|p| {
+    let healthy_pods = pods.iter().filter(|p| {
         let metadata = &p.object.metadata;
         metadata.deletion_timestamp.is_none()
             && !pending.pods.contains_key(metadata.name.as_str())
             && p.extract::<PodExtract>().is_some_and(|extract| extract.ready)
     });
-    let current_healthy = i32::try_from(healthy.count()).unwrap_or(i32::MAX);
+    let current_healthy = i32::try_from(healthy_pods.count()).unwrap_or(i32::MAX);
     let spare = current_healthy.saturating_sub(expected.desired_healthy).max(0);
     let disruptions_allowed = if expected.pods > 0 { spare } else { 0 };
     let reason = if disruptions_allowed > 0 { "SufficientPods" } else { "InsufficientPods" };
@@ -130,7 +130,7 @@ fn calculate_status(
         disruptions_allowed: Some(disruptions_allowed),
         disrupted_pods: (!pending.pods.is_empty()).then(|| pending.pods.clone()),
         observed_generation: budget.metadata.generation,
-        conditions: Some(conditions(context, budget, disruptions_allowed > 0, reason, "")),
+        conditions: Some(updated_conditions(context, budget, disruptions_allowed > 0, reason, "")),
     }
 }
 
@@ -139,33 +139,34 @@ fn failed_status(context: &PlanContext<'_>, budget: &PodDisruptionBudget, error:
     PodDisruptionBudgetStatus {
         disruptions_allowed: Some(0),
         observed_generation: budget.metadata.generation,
-        conditions: Some(conditions(context, budget, false, "SyncFailed", error)),
+        conditions: Some(updated_conditions(context, budget, false, "SyncFailed", error)),
         ..budget.status.clone().unwrap_or_default()
     }
 }
 
 /// Returns the budget's conditions with DisruptionAllowed updated. Its `lastTransitionTime` only changes if its status
 /// does.
-fn conditions(
+fn updated_conditions(
     context: &PlanContext<'_>,
     budget: &PodDisruptionBudget,
-    allowed: bool,
+    is_allowed: bool,
     reason: &str,
     message: &str,
 ) -> Vec<Condition> {
     let mut conditions = budget.status.as_ref().and_then(|s| s.conditions.clone()).unwrap_or_default();
-    let status = if allowed { "True" } else { "False" };
-    let old = conditions.iter().position(|c| c.type_ == DISRUPTION_ALLOWED);
-    let since = old.filter(|i| conditions[*i].status == status).map(|i| conditions[i].last_transition_time.clone());
+    let status = if is_allowed { "True" } else { "False" };
+    let index = conditions.iter().position(|c| c.type_ == DISRUPTION_ALLOWED);
+    let old_transition_time =
+        index.filter(|i| conditions[*i].status == status).map(|i| conditions[i].last_transition_time.clone());
     let condition = Condition {
         type_: DISRUPTION_ALLOWED.into(),
         status: status.into(),
         reason: reason.into(),
         message: message.into(),
         observed_generation: budget.metadata.generation,
-        last_transition_time: since.unwrap_or_else(|| context.time()),
+        last_transition_time: old_transition_time.unwrap_or_else(|| context.time()),
     };
-    match old {
+    match index {
         Some(i) => conditions[i] = condition,
         None => conditions.push(condition),
     }

@@ -58,7 +58,7 @@ pub(super) fn backends(view: &View, item: &Item, service: &Service) -> Result<Ve
         .collect()
 }
 
-fn backend(pod: &Item, extract: &PodExtract, service: &str, ports: Vec<Port>) -> Backend {
+fn backend(pod: &Item, extract: &PodExtract, service_name: &str, ports: Vec<Port>) -> Backend {
     let metadata = &pod.object.metadata;
     Backend {
         ips: extract.ips.to_vec(),
@@ -69,7 +69,7 @@ fn backend(pod: &Item, extract: &PodExtract, service: &str, ports: Vec<Port>) ->
         hostname: extract
             .hostname_and_subdomain
             .as_deref()
-            .filter(|(_, subdomain)| subdomain == service)
+            .filter(|(_, subdomain)| subdomain == service_name)
             .map(|(host, _)| host.to_string()),
         target_ref: ObjectReference {
             kind: Some(<Pod as k8s_openapi::Resource>::KIND.into()),
@@ -91,14 +91,19 @@ fn pod_spec(pod: &Item) -> Result<PodSpec, Error> {
 
 /// Resolves the Service's target ports for the pod with `spec`. Omits named ports that the pod does not have.
 fn resolve_ports(ports: &[ServicePort], spec: Option<&PodSpec>) -> Vec<Port> {
-    let resolve = |p: &ServicePort| {
-        let protocol = p.protocol.clone().unwrap_or_else(|| "TCP".into());
-        let number = match &p.target_port {
-            None => p.port,
+    let resolve = |service_port: &ServicePort| {
+        let protocol = service_port.protocol.clone().unwrap_or_else(|| "TCP".into());
+        let number = match &service_port.target_port {
+            None => service_port.port,
             Some(IntOrString::Int(n)) => *n,
             Some(IntOrString::String(name)) => named_port(spec?, name, &protocol)?,
         };
-        Some(Port { name: p.name.clone().unwrap_or_default(), protocol, number, app_protocol: p.app_protocol.clone() })
+        Some(Port {
+            name: service_port.name.clone().unwrap_or_default(),
+            protocol,
+            number,
+            app_protocol: service_port.app_protocol.clone(),
+        })
     };
     let mut resolved: Vec<Port> = ports.iter().filter_map(resolve).collect();
     resolved.sort();

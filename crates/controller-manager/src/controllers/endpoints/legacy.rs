@@ -52,19 +52,19 @@ fn with_backends(mut endpoints: Endpoints, service: &Service, backends: &[Backen
     let is_ipv6 = families(service)[0];
     let is_usable =
         |backend: &&Backend| (publish_not_ready || !backend.terminating) && backend.address(is_ipv6).is_some();
-    let mut usable: Vec<&Backend> = backends.iter().filter(is_usable).collect();
-    if usable.len() > MAX_ADDRESSES {
+    let mut usable_backends: Vec<&Backend> = backends.iter().filter(is_usable).collect();
+    if usable_backends.len() > MAX_ADDRESSES {
         // Put ready backends first, so that they survive the truncation.
-        usable.sort_by_key(|b| !b.is_ready(publish_not_ready));
+        usable_backends.sort_by_key(|b| !b.is_ready(publish_not_ready));
     }
-    let subsets = subsets(&usable[..usable.len().min(MAX_ADDRESSES)], is_ipv6, publish_not_ready);
+    let subsets = subsets(&usable_backends[..usable_backends.len().min(MAX_ADDRESSES)], is_ipv6, publish_not_ready);
     endpoints.subsets = (!subsets.is_empty()).then_some(subsets);
     let mut labels = service_labels(service);
     labels.insert(MANAGED_BY.into(), CONTROLLER_NAME.into());
     endpoints.metadata.labels = Some(labels);
     let mut annotations = endpoints.metadata.annotations.take().unwrap_or_default();
     annotations.remove(OVER_CAPACITY_ANNOTATION);
-    if usable.len() > MAX_ADDRESSES {
+    if usable_backends.len() > MAX_ADDRESSES {
         annotations.insert(OVER_CAPACITY_ANNOTATION.into(), "truncated".into());
     }
     endpoints.metadata.annotations = (!annotations.is_empty()).then_some(annotations);

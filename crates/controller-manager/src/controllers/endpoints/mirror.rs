@@ -25,10 +25,10 @@ const ANNOTATIONS_TO_SKIP: [&str; 2] =
 const MAX_ADDRESSES_PER_SUBSET: usize = 1000;
 
 pub(super) fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
-    let mut existing: BTreeMap<SliceGroup, Vec<ExistingSlice<'_>>> = BTreeMap::new();
+    let mut existing_slices: BTreeMap<SliceGroup, Vec<ExistingSlice<'_>>> = BTreeMap::new();
     for slice in mirrored_slices(context.view, key) {
         let (group, existing_slice) = ExistingSlice::from_item(slice)?;
-        existing.entry(group).or_default().push(existing_slice);
+        existing_slices.entry(group).or_default().push(existing_slice);
     }
     let mut plan = Plan::none();
     if let Some((item, endpoints)) = endpoints_to_mirror(context.view, key)? {
@@ -36,32 +36,38 @@ pub(super) fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> 
         let owner = controller_reference::<Endpoints>(&item.object);
         let writer = SliceWriter::new(item, owner, labels(&endpoints)).with_annotations(annotations(&endpoints));
         for (group, endpoints) in mirror.groups {
-            let slices = existing.remove(&group).unwrap_or_default();
+            let slices = existing_slices.remove(&group).unwrap_or_default();
             plan.extend(writer.reconcile(&group, endpoints, slices)?);
         }
-        existing.into_values().flatten().for_each(|existing_slice| plan.add_action(delete_slice(existing_slice.item)));
+        existing_slices
+            .into_values()
+            .flatten()
+            .for_each(|existing_slice| plan.add_action(delete_slice(existing_slice.item)));
         // Events are only recorded when something changes, so that they are not repeated.
         if !plan.is_empty() {
-            add_events(&mut plan, item, (mirror.invalid, mirror.skipped));
+            add_events(&mut plan, item, (mirror.invalid_count, mirror.skipped_count));
         }
     } else {
-        existing.into_values().flatten().for_each(|existing_slice| plan.add_action(delete_slice(existing_slice.item)));
+        existing_slices
+            .into_values()
+            .flatten()
+            .for_each(|existing_slice| plan.add_action(delete_slice(existing_slice.item)));
     }
     Ok(plan)
 }
 
-fn add_events(plan: &mut Plan, item: &Item, (invalid, skipped): (usize, usize)) {
+fn add_events(plan: &mut Plan, item: &Item, (invalid_count, skipped_count): (usize, usize)) {
     let mut warn = |reason: &str, message: String| {
         let involved_object = reference::<Endpoints>(&item.object);
         plan.add_event(EventRecord { involved_object, warning: true, reason: reason.into(), message });
     };
-    if invalid > 0 {
-        let text = format!("Skipped {invalid} invalid IP addresses when mirroring to EndpointSlices");
+    if invalid_count > 0 {
+        let text = format!("Skipped {invalid_count} invalid IP addresses when mirroring to EndpointSlices");
         warn("InvalidIPAddress", text);
     }
-    if skipped > 0 {
+    if skipped_count > 0 {
         let text = format!(
-            "A max of {MAX_ADDRESSES_PER_SUBSET} addresses can be mirrored to EndpointSlices per Endpoints subset. {skipped} addresses were skipped"
+            "A max of {MAX_ADDRESSES_PER_SUBSET} addresses can be mirrored to EndpointSlices per Endpoints subset. {skipped_count} addresses were skipped"
         );
         warn("TooManyAddressesToMirror", text);
     }
@@ -113,8 +119,8 @@ fn annotations(endpoints: &Endpoints) -> BTreeMap<String, String> {
 #[derive(Default)]
 struct MirroredEndpoints {
     groups: BTreeMap<SliceGroup, Vec<Endpoint>>,
-    invalid: usize,
-    skipped: usize,
+    invalid_count: usize,
+    skipped_count: usize,
 }
 
 impl MirroredEndpoints {
@@ -126,18 +132,18 @@ impl MirroredEndpoints {
     fn add(&mut self, subset: &EndpointSubset) {
         let mut ports: Vec<Port> = subset.ports.iter().flatten().map(port).collect();
         ports.sort();
-        let mut remaining = MAX_ADDRESSES_PER_SUBSET;
+        let mut free_slots = MAX_ADDRESSES_PER_SUBSET;
         for (addresses, ready) in [(&subset.addresses, true), (&subset.not_ready_addresses, false)] {
             for address in addresses.iter().flatten() {
                 let Ok(ip) = address.ip.parse::<IpAddr>() else {
-                    self.invalid += 1;
+                    self.invalid_count += 1;
                     continue;
                 };
-                if remaining == 0 {
-                    self.skipped += 1;
+                if free_slots == 0 {
+                    self.skipped_count += 1;
                     continue;
                 }
-                remaining -= 1;
+                free_slots -= 1;
                 let group = (ip.is_ipv6(), ports.clone());
                 self.groups.entry(group).or_default().push(endpoint(address, ready));
             }

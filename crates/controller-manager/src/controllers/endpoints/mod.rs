@@ -97,10 +97,10 @@ fn has_equal_endpoints(old: &Item, new: &Item) -> bool {
     let endpoint_state = |i: &Item| {
         i.extract::<PodExtract>().map(|pod| (pod.ready, pod.phase.is_terminal(), pod.node.clone(), pod.ips.clone()))
     };
-    let (a, b) = (&old.object.metadata, &new.object.metadata);
-    a.labels == b.labels
-        && a.deletion_timestamp.is_some() == b.deletion_timestamp.is_some()
-        && a.uid == b.uid
+    let (old_meta, new_meta) = (&old.object.metadata, &new.object.metadata);
+    old_meta.labels == new_meta.labels
+        && old_meta.deletion_timestamp.is_some() == new_meta.deletion_timestamp.is_some()
+        && old_meta.uid == new_meta.uid
         && endpoint_state(old) == endpoint_state(new)
 }
 

@@ -46,25 +46,28 @@ pub(super) fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> 
     if !is_managed(&service, &key.namespace) {
         return Ok(Plan::none());
     }
-    let mut existing: BTreeMap<SliceGroup, Vec<ExistingSlice<'_>>> = BTreeMap::new();
+    let mut existing_slices: BTreeMap<SliceGroup, Vec<ExistingSlice<'_>>> = BTreeMap::new();
     for slice in slices_of(context.view, item) {
         let (group, existing_slice) = ExistingSlice::from_item(slice)?;
-        existing.entry(group).or_default().push(existing_slice);
+        existing_slices.entry(group).or_default().push(existing_slice);
     }
-    let mut desired = desired_endpoints(context.view, item, &service)?;
+    let mut endpoints_by_group = desired_endpoints(context.view, item, &service)?;
     // A Service without endpoints gets one empty slice, so that clients can tell that it has no endpoints rather than
     // that its slices are missing.
-    if desired.is_empty() {
-        let group = existing.keys().next().cloned().unwrap_or_else(|| (families(&service)[0], Vec::new()));
-        desired.insert(group, Vec::new());
+    if endpoints_by_group.is_empty() {
+        let group = existing_slices.keys().next().cloned().unwrap_or_else(|| (families(&service)[0], Vec::new()));
+        endpoints_by_group.insert(group, Vec::new());
     }
     let mut plan = Plan::none();
     let writer = SliceWriter::new(item, controller_reference::<Service>(&item.object), labels(&service));
-    for (group, endpoints) in desired {
-        let slices = existing.remove(&group).unwrap_or_default();
+    for (group, endpoints) in endpoints_by_group {
+        let slices = existing_slices.remove(&group).unwrap_or_default();
         plan.extend(writer.reconcile(&group, endpoints, slices)?);
     }
-    existing.into_values().flatten().for_each(|existing_slice| plan.add_action(delete_slice(existing_slice.item)));
+    existing_slices
+        .into_values()
+        .flatten()
+        .for_each(|existing_slice| plan.add_action(delete_slice(existing_slice.item)));
     Ok(plan)
 }
 
@@ -117,16 +120,16 @@ impl<'a> SliceWriter<'a> {
         let mut plan = Plan::none();
         let overflow: Vec<Endpoint> = unassigned.into_values().collect();
         if slices.is_empty() && overflow.is_empty() {
-            plan.add_action(create(&self.slice(group, &[]), None)?);
+            plan.add_action(create(&self.new_slice(group, &[]), None)?);
         }
         for chunk in overflow.chunks(MAX_ENDPOINTS_PER_SLICE) {
-            plan.add_action(create(&self.slice(group, chunk), None)?);
+            plan.add_action(create(&self.new_slice(group, chunk), None)?);
         }
         let has_endpoints = !overflow.is_empty() || slices.iter().any(|s| !s.endpoints.is_empty());
         for (i, existing) in slices.into_iter().enumerate() {
             // Delete empty slices, but keep one if the group has no endpoints at all.
-            let superfluous = existing.endpoints.is_empty() && (has_endpoints || i > 0);
-            plan.add_action(if superfluous { Some(delete_slice(existing.item)) } else { self.update(existing)? });
+            let is_superfluous = existing.endpoints.is_empty() && (has_endpoints || i > 0);
+            plan.add_action(if is_superfluous { Some(delete_slice(existing.item)) } else { self.update(existing)? });
         }
         Ok(plan)
     }
@@ -143,7 +146,7 @@ impl<'a> SliceWriter<'a> {
         patch_object(&existing.slice, &updated, "")
     }
 
-    fn slice(&self, group: &SliceGroup, endpoints: &[Endpoint]) -> EndpointSlice {
+    fn new_slice(&self, group: &SliceGroup, endpoints: &[Endpoint]) -> EndpointSlice {
         EndpointSlice {
             metadata: ObjectMeta {
                 generate_name: Some(format!("{}-", self.item.object.metadata.name)),
@@ -223,8 +226,8 @@ fn zone_of(view: &View, node: &str) -> Option<String> {
 
 /// Returns the identity of an endpoint: its addresses and its pod.
 fn endpoint_key(endpoint: &Endpoint) -> String {
-    let target = endpoint.target_ref.as_ref().and_then(|t| t.uid.as_deref()).unwrap_or_default();
-    format!("{}|{target}", endpoint.addresses.join(","))
+    let pod_uid = endpoint.target_ref.as_ref().and_then(|t| t.uid.as_deref()).unwrap_or_default();
+    format!("{}|{pod_uid}", endpoint.addresses.join(","))
 }
 
 fn port(port: &Port) -> EndpointPort {

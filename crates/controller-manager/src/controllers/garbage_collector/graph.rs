@@ -42,9 +42,9 @@ pub(super) fn dependents<'a>(view: &'a View, uid: &'a str) -> impl Iterator<Item
 
 /// Returns a reference to an owner. Cluster-scoped owners have no namespace.
 fn owner_object_ref(kinds: &ServedKinds, owner: &OwnerRef, namespace: &SmolStr) -> Option<ObjectRef> {
-    let collection = kinds.by_owner(&owner.api_version, &owner.kind)?;
-    let namespace = if collection.namespaced { namespace.clone() } else { SmolStr::default() };
-    Some(ObjectRef { resource: collection.resource, namespace, name: owner.name.clone() })
+    let owner_kind = kinds.by_owner(&owner.api_version, &owner.kind)?;
+    let namespace = if owner_kind.namespaced { namespace.clone() } else { SmolStr::default() };
+    Some(ObjectRef { resource: owner_kind.resource, namespace, name: owner.name.clone() })
 }
 
 fn is_namespaced(kinds: &ServedKinds, owner: &OwnerRef) -> bool {

@@ -42,47 +42,47 @@ fn find_object<'a>(view: &'a View, key: &Key) -> Option<(Resource, &'a Item)> {
 fn process_dependent(kinds: &ServedKinds, view: &View, resource: &Resource, item: &Item) -> Plan {
     let metadata = &item.object.metadata;
     let mut plan = Plan::none();
-    let (mut solid, mut waiting, mut absent) = (Vec::new(), Vec::new(), Vec::new());
+    let (mut solid_owners, mut waiting_owners, mut absent_owners) = (Vec::new(), Vec::new(), Vec::new());
     for owner in &metadata.owner_references {
         match graph::owner_state(kinds, view, owner, &metadata.namespace) {
-            OwnerState::Solid => solid.push(owner),
-            OwnerState::WaitingForDependents => waiting.push(owner),
+            OwnerState::Solid => solid_owners.push(owner),
+            OwnerState::WaitingForDependents => waiting_owners.push(owner),
             OwnerState::Unresolvable => {
-                solid.push(owner);
+                solid_owners.push(owner);
                 plan.add_event(invalid_namespace_event(kinds, resource, item, owner));
             }
             OwnerState::Absent { object: object_ref, in_other_namespace } => {
                 if in_other_namespace {
                     plan.add_event(invalid_namespace_event(kinds, resource, item, owner));
                 }
-                absent.push((object_ref, owner.uid.clone()));
+                absent_owners.push((object_ref, owner.uid.clone()));
             }
         }
     }
-    if absent.is_empty() && waiting.is_empty() {
+    if absent_owners.is_empty() && waiting_owners.is_empty() {
         return plan;
     }
-    for (object, uid) in absent {
+    for (object, uid) in absent_owners {
         plan.require(Precondition::Absent { object, uid });
     }
-    if !solid.is_empty() {
-        let remaining_owners: Vec<Value> = solid.into_iter().map(|o| json!(owner_reference(o))).collect();
+    if !solid_owners.is_empty() {
+        let remaining_owners: Vec<Value> = solid_owners.into_iter().map(|o| json!(owner_reference(o))).collect();
         plan.add_action(patch_metadata(resource, &item.object, json!({"ownerReferences": remaining_owners})));
         return plan;
     }
     // If an owner is waiting and this object has dependents too, delete it in the foreground as well, so that the
     // topmost owner is deleted last.
     let dependents = || graph::dependents(view, &metadata.uid);
-    let in_foreground = !waiting.is_empty() && dependents().next().is_some();
-    let propagation = if in_foreground { Propagation::Foreground } else { finalizer_policy(metadata) };
+    let in_foreground = !waiting_owners.is_empty() && dependents().next().is_some();
+    let propagation = if in_foreground { Propagation::Foreground } else { propagation_from_finalizers(metadata) };
     // If one of those dependents is itself waiting for its dependents, the references may form a cycle, in which every
     // object would wait forever. Clearing `blockOwnerDeletion` breaks the cycle.
-    let has_cycle = in_foreground && dependents().any(|(_, i)| graph::waits_for_dependents(&i.object.metadata));
-    if has_cycle && metadata.owner_references.iter().any(|o| o.block_owner_deletion) {
+    let may_have_cycle = in_foreground && dependents().any(|(_, i)| graph::waits_for_dependents(&i.object.metadata));
+    if may_have_cycle && metadata.owner_references.iter().any(|o| o.block_owner_deletion) {
         let unblock = |o: &OwnerRef| OwnerReference { block_owner_deletion: Some(false), ..owner_reference(o) };
-        let unblocked: Vec<Value> = metadata.owner_references.iter().map(|o| json!(unblock(o))).collect();
+        let non_blocking_references: Vec<Value> = metadata.owner_references.iter().map(|o| json!(unblock(o))).collect();
         // The object is deleted in a later reconciliation, once the cache contains this change.
-        plan.add_action(patch_metadata(resource, &item.object, json!({"ownerReferences": unblocked})));
+        plan.add_action(patch_metadata(resource, &item.object, json!({"ownerReferences": non_blocking_references})));
         return plan;
     }
     let options = DeleteOptions {
@@ -97,14 +97,14 @@ fn process_dependent(kinds: &ServedKinds, view: &View, resource: &Resource, item
 
 fn invalid_namespace_event(kinds: &ServedKinds, resource: &Resource, item: &Item, owner: &OwnerRef) -> EventRecord {
     let metadata = &item.object.metadata;
-    let def = kinds.find(resource);
-    let text = |s: &SmolStr| (!s.is_empty()).then(|| s.to_string());
+    let kind_def = kinds.find(resource);
+    let non_empty = |s: &SmolStr| (!s.is_empty()).then(|| s.to_string());
     let involved_object = ObjectReference {
-        api_version: def.map(|d| d.api_version(d.stored_version())),
-        kind: def.map(|d| d.kind.to_string()),
-        namespace: text(&metadata.namespace),
-        name: text(&metadata.name),
-        uid: text(&metadata.uid),
+        api_version: kind_def.map(|d| d.api_version(d.stored_version())),
+        kind: kind_def.map(|d| d.kind.to_string()),
+        namespace: non_empty(&metadata.namespace),
+        name: non_empty(&metadata.name),
+        uid: non_empty(&metadata.uid),
         ..ObjectReference::default()
     };
     let message = format!(
@@ -120,11 +120,11 @@ fn invalid_namespace_event(kinds: &ServedKinds, resource: &Resource, item: &Item
 }
 
 /// Returns the propagation policy that the object's finalizers imply.
-fn finalizer_policy(metadata: &ObjectMeta) -> Propagation {
-    let has = |name: &str| metadata.finalizers.iter().any(|f| f == name);
-    if has(ORPHAN_FINALIZER) {
+fn propagation_from_finalizers(metadata: &ObjectMeta) -> Propagation {
+    let has_finalizer = |name: &str| metadata.finalizers.iter().any(|f| f == name);
+    if has_finalizer(ORPHAN_FINALIZER) {
         Propagation::Orphan
-    } else if has(FOREGROUND_FINALIZER) {
+    } else if has_finalizer(FOREGROUND_FINALIZER) {
         Propagation::Foreground
     } else {
         Propagation::Background
@@ -134,13 +134,13 @@ fn finalizer_policy(metadata: &ObjectMeta) -> Propagation {
 /// Returns the plan for an object that is being deleted, according to its remaining finalizers.
 fn process_deletion(view: &View, resource: &Resource, item: &Item) -> Plan {
     let metadata = &item.object.metadata;
-    let has = |name: &str| metadata.finalizers.iter().any(|f| f == name);
+    let has_finalizer = |name: &str| metadata.finalizers.iter().any(|f| f == name);
     let dependents: Vec<(&Resource, &Item)> = graph::dependents(view, &metadata.uid).collect();
     let mut plan = Plan::none();
-    if has(ORPHAN_FINALIZER) {
+    if has_finalizer(ORPHAN_FINALIZER) {
         plan.batch(dependents.iter().map(|(r, i)| remove_owner(r, i, &metadata.uid)).collect());
         plan.add_action(remove_finalizer(resource, &item.object, ORPHAN_FINALIZER));
-    } else if has(FOREGROUND_FINALIZER) {
+    } else if has_finalizer(FOREGROUND_FINALIZER) {
         let blocks_deletion = |i: &Item| {
             i.object.metadata.owner_references.iter().any(|o| o.uid == metadata.uid && o.block_owner_deletion)
         };

@@ -46,7 +46,7 @@ pub(crate) fn class_of(item: &Item) -> Option<&SmolStr> {
 /// Returns the IngressClasses that Kybern serves and that at least one Ingress uses. The Ingress proxies listen on the
 /// nodes that serve these classes.
 pub(crate) fn classes_in_use(view: &View) -> Vec<ServedClass> {
-    let mut all = classes(view);
+    let mut all = served_classes(view);
     all.retain(|class| view.of::<Ingress>().iter().filter_map(class_of).any(|name| *name == class.name));
     all
 }
@@ -123,8 +123,8 @@ fn keys_for_referenced_object(
     ingresses.filter(|i| parsed_ingress(i).is_some_and(|i| refers_to(i, &metadata.name))).map(Key::of).collect()
 }
 
-fn classes(view: &View) -> Vec<ServedClass> {
-    ingress_api::classes(view.of::<IngressClass>().iter().map(|i| &i.object))
+fn served_classes(view: &View) -> Vec<ServedClass> {
+    ingress_api::served_classes(view.of::<IngressClass>().iter().map(|i| &i.object))
 }
 
 fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
@@ -134,10 +134,10 @@ fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
 /// Updates the status of every Ingress with the addresses of the ready nodes that serve its class.
 fn plan_addresses(view: &View) -> Result<Plan, Error> {
     let mut plan = Plan::none();
-    let served: HashMap<SmolStr, IngressStatus> =
-        classes(view).into_iter().map(|c| (c.name.clone(), status(view, &c))).collect();
+    let status_by_class: HashMap<SmolStr, IngressStatus> =
+        served_classes(view).into_iter().map(|c| (c.name.clone(), status(view, &c))).collect();
     for item in view.of::<Ingress>().iter().filter(|i| i.object.metadata.deletion_timestamp.is_none()) {
-        let Some(status) = parsed_ingress(item).and_then(|i| served.get(&i.class)) else { continue };
+        let Some(status) = parsed_ingress(item).and_then(|i| status_by_class.get(&i.class)) else { continue };
         let stored: Ingress = decode(item)?;
         plan.add_action(update_status::<Ingress>(&item.object, stored.status.as_ref(), status)?);
     }
@@ -158,7 +158,7 @@ fn status(view: &View, class: &ServedClass) -> IngressStatus {
 fn plan_events(view: &View, key: &Key) -> Result<Plan, Error> {
     let mut plan = Plan::none();
     let Some(item) = view.get::<Ingress>(&key.namespace, &key.name) else { return Ok(plan) };
-    let classes = classes(view);
+    let classes = served_classes(view);
     let is_served = |i: &ingress_api::Ingress| classes.iter().any(|c| c.name == i.class);
     let Some(ingress) =
         parsed_ingress(item).filter(|i| is_served(i) && item.object.metadata.deletion_timestamp.is_none())

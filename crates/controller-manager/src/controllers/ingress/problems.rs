@@ -25,12 +25,12 @@ pub(super) fn find_problems<'a>(
     view: &View,
 ) -> Result<Vec<Problem>, Error> {
     let mut problems: Vec<Problem> = Vec::new();
-    let mut older: Vec<&Ingress> = served_ingresses
+    let mut older_ingresses: Vec<&Ingress> = served_ingresses
         .filter(|other| compare_age(other, ingress) == Ordering::Less && share_host(other, ingress))
         .collect();
-    older.sort_by(|a, b| compare_age(a, b));
+    older_ingresses.sort_by(|a, b| compare_age(a, b));
     let mut ownership = HostOwnership::default();
-    for other in older {
+    for other in older_ingresses {
         ownership.assign(other);
     }
     problems.extend(ownership.assign(ingress).conflicts.into_iter().map(|message| ("Conflict", message)));
@@ -83,11 +83,11 @@ fn check_certificate(name: &str, ingress: &Ingress, view: &View) -> Result<Optio
 
 /// Checks that a Secret has a valid certificate and the matching key. The error describes the problem.
 fn validate_certificate(secret: &Secret) -> Result<(), String> {
-    let value = |key: &str| {
+    let read_pem = |key: &str| {
         let found = secret.data.as_ref().and_then(|d| d.get(key)).ok_or_else(|| format!("it has no {key}"))?;
         std::str::from_utf8(&found.0).map_err(|_| format!("its {key} is not PEM"))
     };
-    let (certificate, key) = (value("tls.crt")?, value("tls.key")?);
+    let (certificate, key) = (read_pem("tls.crt")?, read_pem("tls.key")?);
     let (_, pem) = x509_parser::pem::parse_x509_pem(certificate.as_bytes()).map_err(|_| "its tls.crt is not PEM")?;
     let certificate = pem.parse_x509().map_err(|e| format!("its tls.crt: {e}"))?;
     let key = KeyPair::from_pem(key).map_err(|e| format!("its tls.key: {e}"))?;
@@ -110,14 +110,14 @@ mod tests {
 
     #[test]
     fn a_certificate_must_match_its_key() {
-        let (key, other) = (KeyPair::generate().expect("key"), KeyPair::generate().expect("key"));
+        let (key, other_key) = (KeyPair::generate().expect("key"), KeyPair::generate().expect("key"));
         let params = CertificateParams::new(vec!["a.example.com".to_owned()]).expect("names");
         let pem = params.self_signed(&key).expect("signed").pem();
         let validate = |certificate: &str, key: &str| {
             validate_certificate(&secret(&[("tls.crt", certificate.to_owned()), ("tls.key", key.to_owned())]))
         };
         assert_eq!(validate(&pem, &key.serialize_pem()), Ok(()));
-        let message = validate(&pem, &other.serialize_pem()).expect_err("another key");
+        let message = validate(&pem, &other_key.serialize_pem()).expect_err("another key");
         assert_eq!(message, "the certificate does not match the key");
         assert_eq!(validate("x", &key.serialize_pem()), Err("its tls.crt is not PEM".to_owned()));
         assert!(validate(&pem, "x").expect_err("no key").starts_with("its tls.key"));

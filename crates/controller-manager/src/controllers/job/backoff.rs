@@ -17,12 +17,12 @@ fn backoff_end(failures: i32, last_failure: i64) -> Option<Timestamp> {
         return None;
     }
     let doublings = u32::try_from(failures - 1).unwrap_or(u32::MAX);
-    let wait = 1_i64
+    let backoff_seconds = 1_i64
         .checked_shl(doublings)
         .and_then(|n| n.checked_mul(MIN_BACKOFF_SECONDS))
         .map_or(MAX_BACKOFF_SECONDS, |w| w.min(MAX_BACKOFF_SECONDS));
-    let wait = if doublings >= 63 { MAX_BACKOFF_SECONDS } else { wait };
-    Timestamp::from_second(last_failure).ok()?.checked_add(SignedDuration::from_secs(wait)).ok()
+    let backoff_seconds = if doublings >= 63 { MAX_BACKOFF_SECONDS } else { backoff_seconds };
+    Timestamp::from_second(last_failure).ok()?.checked_add(SignedDuration::from_secs(backoff_seconds)).ok()
 }
 
 /// Returns the time until which a Job creates no pods, or None if there is no backoff. Counts the failures since the
@@ -31,8 +31,9 @@ pub(super) fn job_backoff(spec: JobSpecView<'_>, pods: &[TrackedPod<'_>], now: T
     let last_success = pods.iter().filter(|p| p.has_succeeded()).map(|p| p.job_data.finish_time).max();
     let failures =
         pods.iter().filter(|p| p.has_failed(&spec) && last_success.is_none_or(|at| p.job_data.finish_time > at));
-    let (count, last) = failures.fold((0, i64::MIN), |(n, last), p| (n + 1, last.max(p.job_data.finish_time)));
-    backoff_end(count, last).filter(|at| *at > now)
+    let (count, last_failure) =
+        failures.fold((0, i64::MIN), |(n, last_failure), p| (n + 1, last_failure.max(p.job_data.finish_time)));
+    backoff_end(count, last_failure).filter(|at| *at > now)
 }
 
 /// Returns the earliest time at which a completion index may be retried, given its last failed pod. Returns None if
@@ -48,9 +49,9 @@ mod tests {
 
     #[test]
     fn backoff_doubles_up_to_ten_minutes() {
-        let wait = |failures| backoff_end(failures, 1000).map(|at| at.as_second() - 1000);
-        let waits: Vec<Option<i64>> = [0, 1, 2, 3, 6, 7, 8, 64, i32::MAX].map(wait).into();
+        let backoff_seconds = |failures| backoff_end(failures, 1000).map(|at| at.as_second() - 1000);
+        let backoffs: Vec<Option<i64>> = [0, 1, 2, 3, 6, 7, 8, 64, i32::MAX].map(backoff_seconds).into();
         let expected = [None, Some(10), Some(20), Some(40), Some(320), Some(600), Some(600), Some(600), Some(600)];
-        assert_eq!(waits, expected);
+        assert_eq!(backoffs, expected);
     }
 }

@@ -69,24 +69,30 @@ fn match_rules(rules: &[PodFailurePolicyRule], pod: &k8s_openapi::api::core::v1:
 }
 
 /// If the pod matches a rule, returns a description of the match for the Job's failure message.
-fn match_description(rule: &PodFailurePolicyRule, status: &PodStatus, pod: &str) -> Option<String> {
-    if let Some(codes) = &rule.on_exit_codes {
-        let lists = [&status.container_statuses, &status.init_container_statuses];
-        let (container, code) =
-            lists.into_iter().flatten().flatten().find_map(|c| Some((&c.name, matching_code(c, codes)?)))?;
-        return Some(format!("Container {container} for pod {pod} failed with exit code {code}"));
+fn match_description(rule: &PodFailurePolicyRule, status: &PodStatus, pod_key: &str) -> Option<String> {
+    if let Some(requirement) = &rule.on_exit_codes {
+        let status_lists = [&status.container_statuses, &status.init_container_statuses];
+        let (container, code) = status_lists
+            .into_iter()
+            .flatten()
+            .flatten()
+            .find_map(|c| Some((&c.name, matching_exit_code(c, requirement)?)))?;
+        return Some(format!("Container {container} for pod {pod_key} failed with exit code {code}"));
     }
     let patterns = rule.on_pod_conditions.as_deref().unwrap_or_default();
     let matches_pattern = |condition_type: &str, status: &str| {
         patterns.iter().any(|p| p.type_ == condition_type && p.status.as_deref().unwrap_or("True") == status)
     };
     let condition = status.conditions.iter().flatten().find(|c| matches_pattern(&c.type_, &c.status))?;
-    Some(format!("Pod {pod} has condition {}", condition.type_))
+    Some(format!("Pod {pod_key} has condition {}", condition.type_))
 }
 
-fn matching_code(container: &ContainerStatus, codes: &PodFailurePolicyOnExitCodesRequirement) -> Option<i32> {
+fn matching_exit_code(
+    container: &ContainerStatus,
+    requirement: &PodFailurePolicyOnExitCodesRequirement,
+) -> Option<i32> {
     let code = container.state.as_ref()?.terminated.as_ref()?.exit_code;
-    let name_matches = codes.container_name.as_ref().is_none_or(|name| *name == container.name);
-    let code_matches = codes.values.contains(&code) == (codes.operator == "In");
+    let name_matches = requirement.container_name.as_ref().is_none_or(|name| *name == container.name);
+    let code_matches = requirement.values.contains(&code) == (requirement.operator == "In");
     (code != 0 && name_matches && code_matches).then_some(code)
 }

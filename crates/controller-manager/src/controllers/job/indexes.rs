@@ -31,9 +31,10 @@ impl<'a> IndexState<'a> {
         if !spec.is_indexed() {
             return Self::default();
         }
-        let stored = |text: &Option<String>| Indexes::parse_stored(text.as_deref().unwrap_or(""), spec.index_count());
+        let parse_indexes =
+            |text: &Option<String>| Indexes::parse_stored(text.as_deref().unwrap_or(""), spec.index_count());
         let tracked = || pods.iter().filter(|p| p.is_tracked());
-        let counted = stored(&status.completed_indexes);
+        let counted = parse_indexes(&status.completed_indexes);
         let new: Indexes = tracked().filter(|p| p.has_succeeded()).filter_map(|p| p.index(&spec)).collect();
         let succeeded = counted.union(&new);
         let Some(limit) = spec.backoff_limit_per_index() else { return Self { counted, succeeded, ..Self::default() } };
@@ -46,7 +47,7 @@ impl<'a> IndexState<'a> {
                 }
         };
         let new: Indexes = tracked().filter(is_final_failure).filter_map(|p| p.index(&spec)).collect();
-        let failed = stored(&status.failed_indexes).union(&new);
+        let failed = parse_indexes(&status.failed_indexes).union(&new);
         let retryable = retryable_pods(spec, pods, &succeeded.union(&failed));
         Self { counted, succeeded, failed: Some(failed), retryable }
     }
@@ -72,12 +73,14 @@ impl<'a> IndexState<'a> {
 fn retryable_pods<'a>(
     spec: JobSpecView<'_>,
     pods: &[TrackedPod<'a>],
-    finished: &Indexes,
+    finished_indexes: &Indexes,
 ) -> HashMap<u32, TrackedPod<'a>> {
-    let active: Indexes = pods.iter().filter(|p| p.inner.is_active()).filter_map(|p| p.index(&spec)).collect();
+    let active_indexes: Indexes = pods.iter().filter(|p| p.inner.is_active()).filter_map(|p| p.index(&spec)).collect();
     let mut retryable: HashMap<u32, TrackedPod<'a>> = HashMap::new();
     for pod in pods.iter().filter(|p| p.is_tracked() && p.has_failed(&spec)) {
-        let Some(index) = pod.index(&spec).filter(|i| !finished.has(*i) && !active.has(*i)) else { continue };
+        let Some(index) = pod.index(&spec).filter(|i| !finished_indexes.has(*i) && !active_indexes.has(*i)) else {
+            continue;
+        };
         let failure_order = |p: &TrackedPod<'_>| (p.job_data.failures_of_index(), p.job_data.finish_time);
         if retryable.get(&index).is_none_or(|latest| failure_order(latest) <= failure_order(pod)) {
             retryable.insert(index, *pod);

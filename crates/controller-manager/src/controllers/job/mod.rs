@@ -48,17 +48,17 @@ pub(crate) fn def() -> ControllerDef {
 /// has finished, the finalizer must be removed from these pods.
 fn keys_for_job(delta: &Delta, view: &View) -> Vec<Key> {
     let Some(job) = delta.latest() else { return Vec::new() };
-    let pods = view.of::<Pod>().owned(&job.object.metadata.uid).filter_map(orphan::orphan_key);
-    std::iter::once(Key::of(job)).chain(pods).collect()
+    let pod_keys = view.of::<Pod>().owned(&job.object.metadata.uid).filter_map(orphan::orphan_key);
+    std::iter::once(Key::of(job)).chain(pod_keys).collect()
 }
 
 /// Returns a function that maps a pod to its Job's key, or to the pod's own key if no Job will count it.
 fn keys_for_pod() -> impl Fn(&Delta, &View) -> Vec<Key> + Send + Sync + 'static {
-    let claimed = watch_claimed::<Pod, Job>();
+    let owner_watch = watch_claimed::<Pod, Job>();
     move |delta, view| {
-        let mut keys = (claimed.keys)(delta, view);
-        let orphan = |pod: &&Item| orphan::is_orphan(pod, view);
-        keys.extend(delta.new.as_ref().filter(orphan).and_then(orphan::orphan_key));
+        let mut keys = (owner_watch.keys)(delta, view);
+        let is_orphan = |pod: &&Item| orphan::is_orphan(pod, view);
+        keys.extend(delta.new.as_ref().filter(is_orphan).and_then(orphan::orphan_key));
         keys
     }
 }
@@ -77,13 +77,13 @@ fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     if job.status.as_ref().is_some_and(outcome::is_finished) {
         return Ok(Plan::none());
     }
-    let (owned, mut ownership_changes) = claim_objects::<Pod, Job>(context.view, &item.object, selector);
+    let (owned_pods, mut ownership_changes) = claim_objects::<Pod, Job>(context.view, &item.object, selector);
     if !ownership_changes.is_empty() {
         // Adopt pods first. They are counted once the cache contains their new owner reference.
         set_tracking_finalizers(context.view, &item.object.metadata.uid, &mut ownership_changes);
         return Ok(ownership_changes);
     }
-    JobSync::new(context, &item.object, (&job, spec), owned)?.plan(context.failure.is_some())
+    JobSync::new(context, &item.object, (&job, spec), owned_pods)?.plan(context.failure.is_some())
 }
 
 /// Extends the patches in `ownership_changes` so that they also add the tracking finalizer to adopted pods and remove
@@ -96,7 +96,7 @@ fn set_tracking_finalizers(view: &View, job_uid: &str, ownership_changes: &mut P
         let is_adoption = owners.is_some_and(|o| o.iter().any(|o| o["uid"] == job_uid));
         let finalizers =
             pod.object.metadata.finalizers.iter().map(|f| f.as_str()).filter(|f| *f != pods::TRACKING_FINALIZER);
-        let tracking = is_adoption.then_some(pods::TRACKING_FINALIZER);
-        patch["metadata"]["finalizers"] = json!(finalizers.chain(tracking).collect::<Vec<_>>());
+        let tracking_finalizer = is_adoption.then_some(pods::TRACKING_FINALIZER);
+        patch["metadata"]["finalizers"] = json!(finalizers.chain(tracking_finalizer).collect::<Vec<_>>());
     }
 }

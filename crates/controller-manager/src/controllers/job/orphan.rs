@@ -22,8 +22,8 @@ pub(super) fn is_pod_key(key: &Key) -> bool {
 
 /// Returns the pod's key if it has the tracking finalizer.
 pub(super) fn orphan_key(pod: &Item) -> Option<Key> {
-    let tracked = pod.object.metadata.finalizers.iter().any(|f| f == TRACKING_FINALIZER);
-    tracked.then(|| Key { kind: POD_KEY_KIND.into(), ..Key::of(pod) })
+    let is_tracked = pod.object.metadata.finalizers.iter().any(|f| f == TRACKING_FINALIZER);
+    is_tracked.then(|| Key { kind: POD_KEY_KIND.into(), ..Key::of(pod) })
 }
 
 /// Returns true if the pod's Job is not in the cache or, for a pod without a controller, if no Job selects it.

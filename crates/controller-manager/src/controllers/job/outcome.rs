@@ -36,14 +36,14 @@ impl JobOutcome {
     }
     /// Returns the outcome from an interim condition in the status, if there is one.
     pub(super) fn from_status(status: &JobStatus) -> Option<Self> {
-        let found = |condition_type| condition(status, condition_type).filter(|c| c.status == "True");
-        let read = |c: &JobCondition, is_success| Self {
+        let find_true_condition = |condition_type| condition(status, condition_type).filter(|c| c.status == "True");
+        let to_outcome = |c: &JobCondition, is_success| Self {
             is_success,
             reason: c.reason.clone().unwrap_or_default(),
             message: c.message.clone().unwrap_or_default(),
         };
-        let failed = found("FailureTarget").map(|c| read(c, false));
-        failed.or_else(|| found("SuccessCriteriaMet").map(|c| read(c, true)))
+        let failed = find_true_condition("FailureTarget").map(|c| to_outcome(c, false));
+        failed.or_else(|| find_true_condition("SuccessCriteriaMet").map(|c| to_outcome(c, true)))
     }
 }
 
@@ -133,33 +133,33 @@ fn check_active_deadline(sync: &JobSync<'_>) -> Option<JobOutcome> {
 }
 
 fn check_failed_indexes(sync: &JobSync<'_>) -> Option<JobOutcome> {
-    let failed = sync.indexes.failed.as_ref()?.total();
+    let failed_count = sync.indexes.failed.as_ref()?.total();
     let max_failed = sync.spec.0.max_failed_indexes.and_then(|n| usize::try_from(n).ok());
-    if max_failed.is_some_and(|n| failed > n) {
+    if max_failed.is_some_and(|n| failed_count > n) {
         let text = "Job has exceeded the specified maximal number of failed indexes";
         return Some(JobOutcome::failure("MaxFailedIndexesExceeded", text));
     }
-    let all_finished = failed + sync.indexes.succeeded.total() >= sync.spec.index_count() as usize;
-    (failed > 0 && all_finished).then(|| JobOutcome::failure("FailedIndexes", "Job has failed indexes"))
+    let all_finished = failed_count + sync.indexes.succeeded.total() >= sync.spec.index_count() as usize;
+    (failed_count > 0 && all_finished).then(|| JobOutcome::failure("FailedIndexes", "Job has failed indexes"))
 }
 
 fn check_success_policy(sync: &JobSync<'_>) -> Option<JobOutcome> {
     let policy = sync.spec.0.success_policy.as_ref().filter(|_| sync.spec.is_indexed())?;
-    let rule = matching_rule(policy, &sync.indexes.succeeded, sync.spec.index_count())?;
-    Some(JobOutcome::success("SuccessPolicy", format!("Matched rules at index {rule}")))
+    let rule_index = matching_rule(policy, &sync.indexes.succeeded, sync.spec.index_count())?;
+    Some(JobOutcome::success("SuccessPolicy", format!("Matched rules at index {rule_index}")))
 }
 
 /// Returns the position of the first rule that the succeeded indexes satisfy.
 fn matching_rule(policy: &SuccessPolicy, succeeded: &Indexes, completions: u32) -> Option<usize> {
     policy.rules.iter().position(|rule| {
-        let required = rule.succeeded_indexes.as_ref().map(|text| Indexes::parse_stored(text, completions));
-        let count = rule.succeeded_count.and_then(|n| usize::try_from(n).ok());
-        match (required, count) {
-            (Some(required), count) => {
-                let matched = required.intersection(succeeded).total();
-                matched >= count.unwrap_or(required.total())
+        let required_indexes = rule.succeeded_indexes.as_ref().map(|text| Indexes::parse_stored(text, completions));
+        let required_count = rule.succeeded_count.and_then(|n| usize::try_from(n).ok());
+        match (required_indexes, required_count) {
+            (Some(required_indexes), required_count) => {
+                let matched = required_indexes.intersection(succeeded).total();
+                matched >= required_count.unwrap_or(required_indexes.total())
             }
-            (None, Some(count)) => succeeded.total() >= count,
+            (None, Some(required_count)) => succeeded.total() >= required_count,
             (None, None) => false,
         }
     })

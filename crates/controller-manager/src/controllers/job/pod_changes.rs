@@ -83,10 +83,10 @@ fn active_pods<'a>(sync: &JobSync<'a>) -> impl Iterator<Item = TrackedPod<'a>> {
 }
 
 /// Returns the desired number of active pods.
-fn desired_active(sync: &JobSync<'_>, active: i32) -> i32 {
+fn desired_active(sync: &JobSync<'_>, active_count: i32) -> i32 {
     match sync.spec.completions() {
         // Without `completions`, no new pods start after the first success. The remaining pods run to completion.
-        None if sync.succeeded > 0 => active,
+        None if sync.succeeded > 0 => active_count,
         None => sync.spec.parallelism(),
         Some(completions) => (completions - sync.succeeded).clamp(0, sync.spec.parallelism().max(0)),
     }
@@ -94,11 +94,11 @@ fn desired_active(sync: &JobSync<'_>, active: i32) -> i32 {
 
 /// Returns the pods to delete. In an Indexed Job, these include all pods without a valid index and all but one of the
 /// pods that share an index. If those are fewer than `surplus`, the pods that have made the least progress are added.
-fn pods_to_delete<'a>(sync: &JobSync<'a>, running: Vec<TrackedPod<'a>>, surplus: usize) -> Vec<TrackedPod<'a>> {
-    let (mut victims, mut rest) = (Vec::new(), Vec::new());
+fn pods_to_delete<'a>(sync: &JobSync<'a>, active_pods: Vec<TrackedPod<'a>>, surplus: usize) -> Vec<TrackedPod<'a>> {
+    let (mut victims, mut other_pods) = (Vec::new(), Vec::new());
     if sync.spec.is_indexed() {
         let mut by_index: BTreeMap<u32, Vec<TrackedPod<'a>>> = BTreeMap::new();
-        for pod in running {
+        for pod in active_pods {
             match pod.index(&sync.spec) {
                 Some(index) => by_index.entry(index).or_default().push(pod),
                 None => victims.push(pod),
@@ -106,16 +106,16 @@ fn pods_to_delete<'a>(sync: &JobSync<'a>, running: Vec<TrackedPod<'a>>, surplus:
         }
         for mut duplicates in by_index.into_values() {
             duplicates.sort_by_cached_key(deletion_rank);
-            rest.extend(duplicates.pop());
+            other_pods.extend(duplicates.pop());
             victims.extend(duplicates);
         }
     } else {
-        rest = running;
+        other_pods = active_pods;
     }
     if victims.len() < surplus {
-        rest.sort_by_cached_key(deletion_rank);
-        rest.truncate(surplus - victims.len());
-        victims.append(&mut rest);
+        other_pods.sort_by_cached_key(deletion_rank);
+        other_pods.truncate(surplus - victims.len());
+        victims.append(&mut other_pods);
     }
     victims
 }
@@ -149,7 +149,7 @@ fn delete_pods(sync: &JobSync<'_>, victims: &[TrackedPod<'_>]) -> PodChanges {
     }
 }
 
-fn create_pods(sync: &JobSync<'_>, missing: usize) -> Result<PodChanges, Error> {
+fn create_pods(sync: &JobSync<'_>, missing_count: usize) -> Result<PodChanges, Error> {
     let retry_at = |at| PodChanges { requeue_at: Some((at, sync.now)), ..PodChanges::default() };
     if sync.spec.backoff_limit_per_index().is_none()
         && let Some(at) = backoff::job_backoff(sync.spec, &sync.pods, sync.now)
@@ -158,9 +158,9 @@ fn create_pods(sync: &JobSync<'_>, missing: usize) -> Result<PodChanges, Error> 
     }
     if !sync.spec.is_indexed() {
         let action = template::create_pod(sync, None)?;
-        return Ok(PodChanges { create: vec![action; missing], ..PodChanges::default() });
+        return Ok(PodChanges { create: vec![action; missing_count], ..PodChanges::default() });
     }
-    let mut indexes = sync.indexes.pending(sync.spec, &sync.pods, missing);
+    let mut indexes = sync.indexes.pending(sync.spec, &sync.pods, missing_count);
     let mut next_retry: Option<Timestamp> = None;
     if sync.spec.backoff_limit_per_index().is_some() {
         indexes.retain(|i| {
@@ -169,6 +169,7 @@ fn create_pods(sync: &JobSync<'_>, missing: usize) -> Result<PodChanges, Error> 
             at.is_none()
         });
     }
-    let create: Result<Vec<Action>, Error> = indexes.into_iter().map(|i| template::create_pod(sync, Some(i))).collect();
-    Ok(PodChanges { create: create?, requeue_at: next_retry.map(|at| (at, sync.now)), ..PodChanges::default() })
+    let create_actions: Result<Vec<Action>, Error> =
+        indexes.into_iter().map(|i| template::create_pod(sync, Some(i))).collect();
+    Ok(PodChanges { create: create_actions?, requeue_at: next_retry.map(|at| (at, sync.now)), ..PodChanges::default() })
 }

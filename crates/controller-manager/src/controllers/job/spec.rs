@@ -3,7 +3,7 @@
 use k8s_openapi::api::batch::v1::{Job, JobSpec};
 
 /// The value of `spec.managedBy` that selects this controller. A Job without that field is also managed here.
-const MANAGER: &str = "kubernetes.io/job-controller";
+const CONTROLLER_NAME: &str = "kubernetes.io/job-controller";
 
 /// The spec of a Job.
 #[derive(Clone, Copy)]
@@ -15,7 +15,7 @@ impl<'a> JobSpecView<'a> {
     }
     /// Returns true if this controller manages the Job.
     pub(super) fn is_managed_here(self) -> bool {
-        self.0.managed_by.as_deref().is_none_or(|m| m == MANAGER)
+        self.0.managed_by.as_deref().is_none_or(|m| m == CONTROLLER_NAME)
     }
     /// Returns true if this controller supports the completion mode.
     pub(super) fn has_known_completion_mode(self) -> bool {

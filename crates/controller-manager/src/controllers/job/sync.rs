@@ -38,9 +38,9 @@ impl<'a> JobSync<'a> {
         context: &PlanContext<'_>,
         owner: &'a Object,
         (job, spec): (&'a Job, JobSpecView<'a>),
-        owned: Vec<&'a Item>,
+        owned_pods: Vec<&'a Item>,
     ) -> Result<Self, Error> {
-        let pods: Vec<TrackedPod<'a>> = owned.into_iter().filter_map(TrackedPod::from_item).collect();
+        let pods: Vec<TrackedPod<'a>> = owned_pods.into_iter().filter_map(TrackedPod::from_item).collect();
         let mut status = job.status.clone().unwrap_or_default();
         status.uncounted_terminated_pods.get_or_insert_default();
         if status.start_time.is_none() && !spec.is_suspended() {
@@ -53,7 +53,7 @@ impl<'a> JobSync<'a> {
         Ok(Self { now, owner, job, spec, pods, failure_actions, indexes, status, succeeded, failed })
     }
 
-    pub(super) fn active(&self) -> i32 {
+    pub(super) fn active_count(&self) -> i32 {
         count(&self.pods, |p| p.inner.is_active())
     }
 
@@ -91,11 +91,11 @@ impl<'a> JobSync<'a> {
     ) -> Result<PodChanges, Error> {
         let is_deleting = self.owner.metadata.deletion_timestamp.is_some();
         let changes = if is_deleting { PodChanges::default() } else { pod_changes::manage_pods(self)? };
-        let active = self.active() + changes.created_count() - changes.deleted_count();
+        let active_count = self.active_count() + changes.created_count() - changes.deleted_count();
         let is_complete = match self.spec.completions() {
             // A single success is sufficient. The Job then waits for the pods that are still running.
-            None => self.succeeded > 0 && active == 0,
-            Some(completions) => self.succeeded >= completions && active == 0,
+            None => self.succeeded > 0 && active_count == 0,
+            Some(completions) => self.succeeded >= completions && active_count == 0,
         };
         if is_complete {
             *job_outcome = Some(JobOutcome::completed());
@@ -131,7 +131,7 @@ impl<'a> JobSync<'a> {
         let ready = count(&self.pods, |p| p.inner.is_active() && p.inner.extract.ready);
         let ready_deleted = if previous_plan_failed { 0 } else { changes.ready_deleted_count() };
         let terminating = count(&self.pods, |p| p.inner.is_terminating());
-        self.status.active = nonzero(self.active() + created - deleted);
+        self.status.active = nonzero(self.active_count() + created - deleted);
         self.status.ready = Some(ready - ready_deleted);
         self.status.terminating = Some(terminating + deleted);
     }
@@ -148,8 +148,9 @@ impl<'a> JobSync<'a> {
         let reason_and_message = (job_outcome.reason.as_str(), job_outcome.message.as_str());
         let is_outcome_stored = self.job.status.as_ref().and_then(JobOutcome::from_status).is_some();
         outcome::set_condition(&mut self.status, (job_outcome.interim_condition(), "True"), reason_and_message, now);
-        let has_running_pods =
-            self.active() > 0 || changes.deleted_count() > 0 || self.pods.iter().any(|p| p.inner.is_terminating());
+        let has_running_pods = self.active_count() > 0
+            || changes.deleted_count() > 0
+            || self.pods.iter().any(|p| p.inner.is_terminating());
         if !is_outcome_stored || has_running_pods || !tracking::is_everything_counted(self) {
             return;
         }

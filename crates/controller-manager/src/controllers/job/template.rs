@@ -33,8 +33,8 @@ pub(super) fn create_pod(sync: &JobSync<'_>, index: Option<u32>) -> Result<Actio
 
 fn set_index(sync: &JobSync<'_>, pod: &mut Pod, index: u32) {
     let (name, suffix) = (&sync.owner.metadata.name, format!("-{index}-"));
-    let stem: String = name.chars().take(MAX_NAME_PREFIX_LENGTH.saturating_sub(suffix.len())).collect();
-    pod.metadata.generate_name = Some(stem + &suffix);
+    let truncated_name: String = name.chars().take(MAX_NAME_PREFIX_LENGTH.saturating_sub(suffix.len())).collect();
+    pod.metadata.generate_name = Some(truncated_name + &suffix);
     pod.metadata.labels.get_or_insert_default().insert(COMPLETION_INDEX_KEY.to_owned(), index.to_string());
     let annotations = pod.metadata.annotations.get_or_insert_default();
     annotations.insert(COMPLETION_INDEX_KEY.to_owned(), index.to_string());
@@ -64,9 +64,9 @@ fn add_index_env(container: &mut Container) {
 /// Returns how many failures were counted and how many were ignored for an index, including the failure of the pod that
 /// is being replaced.
 fn previous_failures(sync: &JobSync<'_>, index: u32) -> (i32, i32) {
-    let Some(replaced) = sync.indexes.retryable.get(&index) else { return (0, 0) };
-    let (counted, ignored) = replaced.job_data.index_failures;
-    match sync.failure_actions.action(replaced) {
+    let Some(replaced_pod) = sync.indexes.retryable.get(&index) else { return (0, 0) };
+    let (counted, ignored) = replaced_pod.job_data.index_failures;
+    match sync.failure_actions.action(replaced_pod) {
         FailureAction::Ignore => (counted, ignored + 1),
         _ => (counted + 1, ignored),
     }

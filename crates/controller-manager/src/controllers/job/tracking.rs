@@ -33,8 +33,8 @@ pub(super) struct UncountedPods<'a> {
 impl<'a> UncountedPods<'a> {
     pub(super) fn from_status(status: &'a JobStatus) -> Self {
         let Some(uncounted) = &status.uncounted_terminated_pods else { return Self::default() };
-        let set = |list: &'a Option<Vec<String>>| list.iter().flatten().map(String::as_str).collect();
-        Self { succeeded: set(&uncounted.succeeded), failed: set(&uncounted.failed) }
+        let to_set = |list: &'a Option<Vec<String>>| list.iter().flatten().map(String::as_str).collect();
+        Self { succeeded: to_set(&uncounted.succeeded), failed: to_set(&uncounted.failed) }
     }
     fn contains(&self, pod: &TrackedPod<'_>) -> bool {
         self.succeeded.contains(pod.uid()) || self.failed.contains(pod.uid())
@@ -53,7 +53,7 @@ pub(super) fn track_finished_pods(sync: &mut JobSync<'_>, outcome: Option<&JobOu
     let mut status = std::mem::take(&mut sync.status);
     count_pods_without_finalizer(&mut status, &sync.pods);
     let uncounted = UncountedPods::from_status(&status);
-    let mut entries = NewlyUncounted::from_status(&status);
+    let mut status_update = StatusUpdate::from_status(&status);
     let mut finalizer_removals = Vec::new();
     let mut pods: Vec<&TrackedPod<'_>> = sync.pods.iter().filter(|p| p.is_tracked()).collect();
     pods.sort_by_key(|p| p.job_data.index);
@@ -61,14 +61,14 @@ pub(super) fn track_finished_pods(sync: &mut JobSync<'_>, outcome: Option<&JobOu
         // A pod that is already listed stays in its list: a pod that was recorded as failed remains failed. Remove its
         // finalizer even if `MAX_UNCOUNTED_PODS` has been reached, because this makes room for other pods.
         if !uncounted.contains(pod) {
-            if entries.len() >= MAX_UNCOUNTED_PODS {
+            if status_update.len() >= MAX_UNCOUNTED_PODS {
                 continue;
             }
-            entries.add_pod(sync, pod, outcome);
+            status_update.add_pod(sync, pod, outcome);
         }
         finalizer_removals.push(remove_finalizer(pod.inner.object));
     }
-    entries.store(&mut status, sync);
+    status_update.store(&mut status, sync);
     sync.status = status;
     finalizer_removals
 }
@@ -76,14 +76,14 @@ pub(super) fn track_finished_pods(sync: &mut JobSync<'_>, outcome: Option<&JobOu
 /// Moves the pods that have lost their finalizer or no longer exist from `uncountedTerminatedPods` to the `succeeded`
 /// and `failed` counters.
 fn count_pods_without_finalizer(status: &mut JobStatus, pods: &[TrackedPod<'_>]) {
-    let tracked: HashSet<&str> = pods.iter().filter(|p| p.is_tracked()).map(TrackedPod::uid).collect();
+    let tracked_uids: HashSet<&str> = pods.iter().filter(|p| p.is_tracked()).map(TrackedPod::uid).collect();
     let Some(uncounted) = &mut status.uncounted_terminated_pods else { return };
     for (list, counter) in
         [(&mut uncounted.succeeded, &mut status.succeeded), (&mut uncounted.failed, &mut status.failed)]
     {
         let count_before = list.as_ref().map_or(0, Vec::len);
         if let Some(list) = list {
-            list.retain(|uid| tracked.contains(uid.as_str()));
+            list.retain(|uid| tracked_uids.contains(uid.as_str()));
         }
         let removed = count_before - list.as_ref().map_or(0, Vec::len);
         *counter = nonzero(counter.unwrap_or(0).saturating_add(i32::try_from(removed).unwrap_or(i32::MAX)));
@@ -99,13 +99,13 @@ fn can_remove_finalizer(sync: &JobSync<'_>, pod: &TrackedPod<'_>, outcome: Optio
 }
 
 /// The new contents of `status.uncountedTerminatedPods`, and the newly succeeded indexes.
-struct NewlyUncounted {
+struct StatusUpdate {
     succeeded: Vec<String>,
     failed: Vec<String>,
     indexes: Vec<u32>,
 }
 
-impl NewlyUncounted {
+impl StatusUpdate {
     fn from_status(status: &JobStatus) -> Self {
         let uncounted = status.uncounted_terminated_pods.clone().unwrap_or_default();
         Self {
@@ -143,15 +143,16 @@ impl NewlyUncounted {
     }
 
     fn store(self, status: &mut JobStatus, sync: &JobSync<'_>) {
-        let list = |uids: Vec<String>| (!uids.is_empty()).then_some(uids);
-        let uncounted = UncountedTerminatedPods { succeeded: list(self.succeeded), failed: list(self.failed) };
+        let non_empty = |uids: Vec<String>| (!uids.is_empty()).then_some(uids);
+        let uncounted =
+            UncountedTerminatedPods { succeeded: non_empty(self.succeeded), failed: non_empty(self.failed) };
         status.uncounted_terminated_pods = Some(uncounted);
         if !sync.spec.is_indexed() {
             return;
         }
-        let completed = sync.indexes.counted.union(&self.indexes.into_iter().collect::<Indexes>());
-        status.succeeded = nonzero(i32::try_from(completed.total()).unwrap_or(i32::MAX));
-        status.completed_indexes = Some(completed.to_string()).filter(|text| !text.is_empty());
+        let completed_indexes = sync.indexes.counted.union(&self.indexes.into_iter().collect::<Indexes>());
+        status.succeeded = nonzero(i32::try_from(completed_indexes.total()).unwrap_or(i32::MAX));
+        status.completed_indexes = Some(completed_indexes.to_string()).filter(|text| !text.is_empty());
         status.failed_indexes = sync.indexes.failed.as_ref().map(Indexes::to_string);
     }
 }
@@ -180,7 +181,7 @@ mod tests {
     use serde_json::Value;
 
     #[test]
-    fn listed_pods_are_released_first_when_the_uncounted_list_is_full() {
+    fn listed_pods_lose_their_finalizer_first_when_the_uncounted_list_is_full() {
         let owner = json!([{"apiVersion": "batch/v1", "kind": "Job", "name": "work", "uid": "j", "controller": true}]);
         let pod = |i: usize| {
             let metadata = json!({"name": format!("p{i}"), "namespace": "shop", "uid": format!("u{i}"), "resourceVersion": "11",
@@ -199,13 +200,13 @@ mod tests {
         let now = "2030-01-01T00:00:00Z".parse().expect("a time");
         let context = PlanContext { view: &view, now, steady: now, failure: None };
         let plan = super::super::plan(&context, &Key::new("shop", "work")).expect("a plan");
-        let released: Vec<&ObjectRef> = plan
+        let patched_pods: Vec<&ObjectRef> = plan
             .steps
             .iter()
             .flat_map(|step| if let PlanStep::Batch(actions) = step { actions.as_slice() } else { &[] })
             .filter_map(|action| if let Action::Patch { to, .. } = action { Some(to) } else { None })
             .collect();
-        assert_eq!(released.len(), MAX_UNCOUNTED_PODS);
-        assert!(!released.iter().any(|pod| ["p0", "p1", "p2"].contains(&pod.name.as_str())));
+        assert_eq!(patched_pods.len(), MAX_UNCOUNTED_PODS);
+        assert!(!patched_pods.iter().any(|pod| ["p0", "p1", "p2"].contains(&pod.name.as_str())));
     }
 }

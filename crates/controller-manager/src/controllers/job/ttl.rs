@@ -53,6 +53,6 @@ fn expiry(job: &Job) -> Option<Timestamp> {
     let is_terminal = |c: &&k8s_openapi::api::batch::v1::JobCondition| {
         matches!(c.type_.as_str(), "Complete" | "Failed") && c.status == "True"
     };
-    let at = status.conditions.iter().flatten().find(is_terminal)?.last_transition_time.as_ref()?;
-    at.0.checked_add(SignedDuration::from_secs(ttl.into())).ok()
+    let finish_time = status.conditions.iter().flatten().find(is_terminal)?.last_transition_time.as_ref()?;
+    finish_time.0.checked_add(SignedDuration::from_secs(ttl.into())).ok()
 }

@@ -98,8 +98,8 @@ fn keys_for_config_map(delta: &Delta, view: &View) -> Vec<Key> {
     if !delta.latest().is_some_and(is_pool_config) {
         return Vec::new();
     }
-    let config = Key { kind: CONFIG_KEY_KIND.into(), ..Key::default() };
-    std::iter::once(config).chain(managed_service_keys(view)).collect()
+    let config_key = Key { kind: CONFIG_KEY_KIND.into(), ..Key::default() };
+    std::iter::once(config_key).chain(managed_service_keys(view)).collect()
 }
 
 fn managed_service_keys(view: &View) -> Vec<Key> {
@@ -112,9 +112,9 @@ fn spec(service: &Service) -> Option<&ServiceSpec> {
 }
 
 fn is_managed(service: &Service) -> bool {
-    let is_own_class = |class: &str| [NODE_CLASS, POOL_CLASS].contains(&class);
+    let is_kybern_class = |class: &str| [NODE_CLASS, POOL_CLASS].contains(&class);
     let needs_load_balancer = |s: &ServiceSpec| {
-        s.type_.as_deref() == Some("LoadBalancer") && s.load_balancer_class.as_deref().is_none_or(is_own_class)
+        s.type_.as_deref() == Some("LoadBalancer") && s.load_balancer_class.as_deref().is_none_or(is_kybern_class)
     };
     service.metadata.deletion_timestamp.is_none() && spec(service).is_some_and(needs_load_balancer)
 }
@@ -149,38 +149,38 @@ fn plan(context: &PlanContext<'_>, key: &Key, peer_ports: &[u16]) -> Result<Plan
         let involved_object = reference::<Service>(&item.object);
         plan.add_event(EventRecord { involved_object, warning, reason: reason.into(), message });
     };
-    let desired = result.unwrap_or_else(|error| {
+    let desired_addresses = result.unwrap_or_else(|error| {
         add_event(&mut plan, true, "SyncLoadBalancerFailed", format!("Error syncing load balancer: {error}"));
         Vec::new()
     });
     let mut status = json!({});
-    let is_changed = assigned_addresses(&service) != desired;
+    let is_changed = assigned_addresses(&service) != desired_addresses;
     if is_changed {
-        let entries: Vec<Value> = desired.iter().map(|ip| json!({"ip": ip, "ipMode": "VIP"})).collect();
+        let entries: Vec<Value> = desired_addresses.iter().map(|ip| json!({"ip": ip, "ipMode": "VIP"})).collect();
         status["loadBalancer"] =
             json!({"ingress": if entries.is_empty() { Value::Null } else { Value::from(entries) }});
     }
-    if let Some(conditions) = conditions(&service, uses_pool && !desired.is_empty(), context) {
+    if let Some(conditions) = updated_conditions(&service, uses_pool && !desired_addresses.is_empty(), context) {
         status["conditions"] = json!(conditions);
     }
     if status != json!({}) {
         plan.add_action(patch_status::<Service>(&item.object, status));
     }
-    if is_changed && !desired.is_empty() {
+    if is_changed && !desired_addresses.is_empty() {
         add_event(&mut plan, false, "EnsuredLoadBalancer", "Ensured load balancer".to_owned());
     }
     Ok(plan)
 }
 
 /// Returns the Service's new conditions if `ANNOUNCED_CONDITION` must be added or removed.
-fn conditions(service: &Service, announced: bool, context: &PlanContext<'_>) -> Option<Vec<Condition>> {
+fn updated_conditions(service: &Service, is_announced: bool, context: &PlanContext<'_>) -> Option<Vec<Condition>> {
     let existing = service.status.as_ref().and_then(|s| s.conditions.clone()).unwrap_or_default();
     let is_announced_condition = |c: &Condition| c.type_ == ANNOUNCED_CONDITION;
-    if existing.iter().any(|c| is_announced_condition(c) && c.status == "True") == announced {
+    if existing.iter().any(|c| is_announced_condition(c) && c.status == "True") == is_announced {
         return None;
     }
     let mut updated: Vec<Condition> = existing.into_iter().filter(|c| !is_announced_condition(c)).collect();
-    if announced {
+    if is_announced {
         updated.push(Condition {
             type_: ANNOUNCED_CONDITION.into(),
             status: "True".into(),

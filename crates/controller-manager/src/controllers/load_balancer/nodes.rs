@@ -64,18 +64,18 @@ fn port_owner(
     pools: &Pools,
     peer_ports: &[u16],
 ) -> Result<Option<(String, String)>, Error> {
-    let rank = |i: &Item, s: &Service| {
+    let precedence = |i: &Item, s: &Service| {
         let created = s.metadata.creation_timestamp.as_ref().map(|t| t.0);
         (assigned_addresses(s).is_empty(), created, i.object.metadata.key())
     };
-    let own_rank = rank(item, service);
+    let own_precedence = precedence(item, service);
     for other in view.of::<Service>().iter().filter(|o| o.object.metadata.uid != item.object.metadata.uid) {
         let other_service: Service = decode(other)?;
         let shared_port = service_ports(&other_service).find(|p| service_ports(service).any(|port| port == *p));
         if let Some((port, protocol)) = shared_port
             && is_managed(&other_service)
             && !pools::is_pool_service(pools, &other_service)
-            && rank(other, &other_service) < own_rank
+            && precedence(other, &other_service) < own_precedence
             && reserved_ports::reserved_port(view, &other_service, peer_ports)?.is_none()
         {
             return Ok(Some((format!("{port}/{protocol}"), other.object.metadata.key())));
@@ -110,8 +110,8 @@ fn nodes_with_endpoints(view: &View, key: &Key) -> Result<BTreeSet<String>, Erro
         let slice: EndpointSlice = decode(slice)?;
         let is_ready = |c: Option<bool>| c.unwrap_or(true);
         let endpoints = slice.endpoints.into_iter().flatten();
-        let usable = endpoints.filter(|e| is_ready(e.conditions.as_ref().and_then(|c| c.ready)));
-        nodes.extend(usable.filter_map(|e| e.node_name));
+        let ready_endpoints = endpoints.filter(|e| is_ready(e.conditions.as_ref().and_then(|c| c.ready)));
+        nodes.extend(ready_endpoints.filter_map(|e| e.node_name));
     }
     Ok(nodes)
 }

@@ -27,16 +27,16 @@ const ADDRESS_ANNOTATIONS: [&str; 4] = [
 
 /// Returns the pools, and the errors in their ConfigMap.
 pub(super) fn read_pools(view: &View) -> Result<(Pools, Vec<String>), Error> {
-    let map: Option<ConfigMap> = view.find(POOLS_CONFIG_MAP.0, POOLS_CONFIG_MAP.1)?;
-    Ok(map.map(|m| Pools::parse(&m.data.unwrap_or_default())).unwrap_or_default())
+    let config_map: Option<ConfigMap> = view.find(POOLS_CONFIG_MAP.0, POOLS_CONFIG_MAP.1)?;
+    Ok(config_map.map(|m| Pools::parse(&m.data.unwrap_or_default())).unwrap_or_default())
 }
 
 /// Records an event for each invalid line in the ConfigMap that defines the pools.
 pub(super) fn plan_pool_events(view: &View) -> Result<Plan, Error> {
     let mut plan = Plan::none();
-    let Some(map) = view.get::<ConfigMap>(POOLS_CONFIG_MAP.0, POOLS_CONFIG_MAP.1) else { return Ok(plan) };
+    let Some(config_map) = view.get::<ConfigMap>(POOLS_CONFIG_MAP.0, POOLS_CONFIG_MAP.1) else { return Ok(plan) };
     for message in read_pools(view)?.1 {
-        let involved_object = reference::<ConfigMap>(&map.object);
+        let involved_object = reference::<ConfigMap>(&config_map.object);
         plan.add_event(EventRecord { involved_object, warning: true, reason: "InvalidPool".into(), message });
     }
     Ok(plan)
@@ -56,14 +56,14 @@ pub(super) fn is_pool_service(pools: &Pools, service: &Service) -> bool {
 }
 
 fn annotation<'a>(service: &'a Service, names: &[&str]) -> Option<&'a str> {
-    let all = service.metadata.annotations.as_ref()?;
-    names.iter().find_map(|name| all.get(*name)).map(|value| value.trim()).filter(|value| !value.is_empty())
+    let annotations = service.metadata.annotations.as_ref()?;
+    names.iter().find_map(|name| annotations.get(*name)).map(|value| value.trim()).filter(|value| !value.is_empty())
 }
 
 /// Returns the addresses that a Service requests.
 fn requested_addresses(service: &Service) -> Result<Vec<IpAddr>, String> {
-    let field = || service.spec.as_ref()?.load_balancer_ip.as_deref().filter(|ip| !ip.is_empty());
-    let Some(text) = annotation(service, &ADDRESS_ANNOTATIONS).or_else(field) else { return Ok(Vec::new()) };
+    let from_spec = || service.spec.as_ref()?.load_balancer_ip.as_deref().filter(|ip| !ip.is_empty());
+    let Some(text) = annotation(service, &ADDRESS_ANNOTATIONS).or_else(from_spec) else { return Ok(Vec::new()) };
     text.split(',').map(|a| a.trim().parse().map_err(|_| format!("{a} is not an IP address"))).collect()
 }
 
@@ -130,7 +130,7 @@ fn choose_addresses(
     claimant: &Claimant,
     other_services: &[Claimant],
     node_addresses: &BTreeSet<IpAddr>,
-    (pools, problems): &(Pools, Vec<String>),
+    (pools, config_errors): &(Pools, Vec<String>),
 ) -> AddressResult {
     let config_map = format!("the config map {}/{}", POOLS_CONFIG_MAP.0, POOLS_CONFIG_MAP.1);
     let mut addresses = requested_addresses(&claimant.service)?;
@@ -141,33 +141,34 @@ fn choose_addresses(
         if !has_ip_family(&claimant.service, *address) {
             return Err(format!("{address} does not match the IP families of the Service"));
         }
-        if let Some(holder) = claimant.conflicting_owner(other_services, *address) {
-            return Err(format!("{address} belongs to Service {}", holder.key));
+        if let Some(owner) = claimant.conflicting_owner(other_services, *address) {
+            return Err(format!("{address} belongs to Service {}", owner.key));
         }
     }
-    let name = annotation(&claimant.service, &POOL_ANNOTATIONS);
-    let Some(ranges) = pools.ranges(name) else {
-        return Err(format!("there is no pool {} in {config_map}", name.unwrap_or_default()));
+    let pool_name = annotation(&claimant.service, &POOL_ANNOTATIONS);
+    let Some(ranges) = pools.ranges(pool_name) else {
+        return Err(format!("there is no pool {} in {config_map}", pool_name.unwrap_or_default()));
     };
     // While the ConfigMap has errors, Services keep their addresses, because an address may come from one of the
     // invalid lines.
-    let is_usable = |a: IpAddr| ranges.iter().any(|r| r.contains(a)) || !problems.is_empty();
-    let claimed = other_services.iter().flat_map(|other| other.assigned.iter().chain(&other.requested));
-    let taken: BTreeSet<IpAddr> = claimed.chain(node_addresses).copied().collect();
+    let is_usable = |a: IpAddr| ranges.iter().any(|r| r.contains(a)) || !config_errors.is_empty();
+    let claimed_addresses = other_services.iter().flat_map(|other| other.assigned.iter().chain(&other.requested));
+    let taken_addresses: BTreeSet<IpAddr> = claimed_addresses.chain(node_addresses).copied().collect();
     for is_ipv6 in [false, true] {
         if addresses.iter().any(|a| a.is_ipv6() == is_ipv6) {
             continue;
         }
-        let mut current = claimant
+        let mut current_addresses = claimant
             .assigned
             .iter()
             .copied()
             .filter(|a| a.is_ipv6() == is_ipv6 && has_ip_family(&claimant.service, *a));
-        let existing = current.find(|a| is_usable(*a) && claimant.conflicting_owner(other_services, *a).is_none());
+        let kept_address =
+            current_addresses.find(|a| is_usable(*a) && claimant.conflicting_owner(other_services, *a).is_none());
         let candidates = ranges.iter().filter(|r| r.is_ipv6() == is_ipv6).flat_map(AddressRange::addresses);
         let first_free =
-            || candidates.take_while(|a| has_ip_family(&claimant.service, *a)).find(|a| !taken.contains(a));
-        addresses.extend(existing.or_else(first_free));
+            || candidates.take_while(|a| has_ip_family(&claimant.service, *a)).find(|a| !taken_addresses.contains(a));
+        addresses.extend(kept_address.or_else(first_free));
     }
     if addresses.is_empty() {
         return Err(format!("no pool of {config_map} for this Service has a free address"));

@@ -25,7 +25,7 @@ pub(super) fn keys_for_api_service(delta: &Delta, view: &View) -> Vec<Key> {
 }
 
 /// Returns the `GROUP/VERSION` that an extension API server serves, and whether the server is available.
-fn extension_version(item: &Item) -> Option<(String, bool)> {
+fn group_version_and_availability(item: &Item) -> Option<(String, bool)> {
     let APIService { spec: Some(spec), status, .. } = item.object.deserialize().ok()? else { return None };
     spec.service.as_ref()?;
     // The main API server always serves the core group and `apiregistration.k8s.io` itself.
@@ -37,13 +37,15 @@ fn extension_version(item: &Item) -> Option<(String, bool)> {
 
 /// Returns the message for the `NamespaceDeletionDiscoveryFailure` condition, or `None` if all extension API servers
 /// are available and their resources are known.
-pub(super) fn discovery_failure(view: &View, remote: &AggregatedResources) -> Option<String> {
+pub(super) fn discovery_failure(view: &View, aggregated_resources: &AggregatedResources) -> Option<String> {
     let versions = view.of::<APIService>().iter().filter_map(extension_version);
-    let is_known = |(version, is_available): &(String, bool)| *is_available && remote.known_versions.contains(version);
-    let failing: Vec<String> = versions.filter(|found| !is_known(found)).map(|(version, _)| version).collect();
+    let is_known = |(version, is_available): &(String, bool)| {
+        *is_available && aggregated_resources.known_versions.contains(version)
+    };
+    let failing_versions: Vec<String> = versions.filter(|found| !is_known(found)).map(|(version, _)| version).collect();
     let list: Vec<String> =
-        failing.iter().map(|version| format!("{version}: stale GroupVersion discovery: {version}")).collect();
-    let (count, list) = (failing.len(), list.join(", "));
+        failing_versions.iter().map(|version| format!("{version}: stale GroupVersion discovery: {version}")).collect();
+    let (count, list) = (failing_versions.len(), list.join(", "));
     let text = "unable to retrieve the complete list of server APIs";
     (count > 0).then(|| format!("Discovery failed for some groups, {count} failing: {text}: {list}"))
 }

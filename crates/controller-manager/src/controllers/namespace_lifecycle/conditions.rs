@@ -36,46 +36,46 @@ pub(super) fn update_conditions(
     if problems.is_empty() {
         return Ok(None);
     }
-    let mut new = namespace.clone();
-    let conditions = new.status.get_or_insert_default().conditions.get_or_insert_default();
+    let mut updated = namespace.clone();
+    let conditions = updated.status.get_or_insert_default().conditions.get_or_insert_default();
     for (condition_type, reason, message) in DEFAULT_CONDITIONS {
         match problems.get(condition_type) {
             Some((reason, message)) => set_condition(context, conditions, (condition_type, "True", reason, message)),
             None => set_condition(context, conditions, (condition_type, "False", reason, message)),
         }
     }
-    patch_object(namespace, &new, "status")
+    patch_object(namespace, &updated, "status")
 }
 
 type DeletionProblems = BTreeMap<&'static str, (&'static str, String)>;
 
 fn deletion_problems(context: &PlanContext<'_>, namespace: &str, resources: &[Resource]) -> DeletionProblems {
     let mut problems = DeletionProblems::new();
-    let mut remaining = Vec::new();
-    let mut finalizers: BTreeMap<&str, usize> = BTreeMap::new();
+    let mut remaining_resources = Vec::new();
+    let mut finalizer_counts: BTreeMap<&str, usize> = BTreeMap::new();
     for resource in resources {
         let store = context.view.store(&resource.group, &resource.plural);
         let mut count = 0;
         for item in store.in_namespace(namespace).filter(|i| i.object.metadata.deletion_timestamp.is_some()) {
             count += 1;
-            item.object.metadata.finalizers.iter().for_each(|f| *finalizers.entry(f).or_default() += 1);
+            item.object.metadata.finalizers.iter().for_each(|f| *finalizer_counts.entry(f).or_default() += 1);
         }
         if count > 0 {
-            remaining.push(format!("{}.{} has {count} resource instances", resource.plural, resource.group));
+            remaining_resources.push(format!("{}.{} has {count} resource instances", resource.plural, resource.group));
         }
     }
     if let Some(error) = context.failure {
         let text = format!("Failed to delete all resource types, 1 remaining: {error}");
         problems.insert(CONTENT_FAILURE, ("ContentDeletionFailed", text));
     }
-    if !remaining.is_empty() {
-        remaining.sort();
-        let text = format!("Some resources are remaining: {}", remaining.join(", "));
+    if !remaining_resources.is_empty() {
+        remaining_resources.sort();
+        let text = format!("Some resources are remaining: {}", remaining_resources.join(", "));
         problems.insert(CONTENT_REMAINING, ("SomeResourcesRemain", text));
     }
-    if !finalizers.is_empty() {
+    if !finalizer_counts.is_empty() {
         let list: Vec<String> =
-            finalizers.iter().map(|(name, n)| format!("{name} in {n} resource instances")).collect();
+            finalizer_counts.iter().map(|(name, n)| format!("{name} in {n} resource instances")).collect();
         let text = format!("Some content in the namespace has finalizers remaining: {}", list.join(", "));
         problems.insert(FINALIZERS_REMAINING, ("SomeFinalizersRemain", text));
     }
@@ -89,14 +89,14 @@ fn set_condition(
     (condition_type, status, reason, message): (&str, &str, &str, &str),
 ) {
     let index = conditions.iter().position(|c| c.type_ == condition_type);
-    let since =
+    let old_transition_time =
         index.filter(|i| conditions[*i].status == status).and_then(|i| conditions[i].last_transition_time.clone());
     let condition = NamespaceCondition {
         type_: condition_type.into(),
         status: status.into(),
         reason: Some(reason.into()),
         message: Some(message.into()),
-        last_transition_time: Some(since.unwrap_or_else(|| context.time())),
+        last_transition_time: Some(old_transition_time.unwrap_or_else(|| context.time())),
     };
     match index {
         Some(i) => conditions[i] = condition,
