@@ -124,9 +124,9 @@ fn plan_root_ca(context: &PlanContext<'_>, key: &Key, ca_pem: &str) -> Result<Pl
 }
 
 /// Returns the PEM-encoded CAs from a ConfigMap in the system namespace.
-fn published_ca(view: &View, map: &str, key: &str) -> Result<Option<String>, Error> {
-    let map = view.find::<ConfigMap>(certificates::NAMESPACE, map)?;
-    Ok(map.and_then(|map| map.data).and_then(|mut data| data.remove(key)))
+fn published_ca(view: &View, config_map_name: &str, key: &str) -> Result<Option<String>, Error> {
+    let config_map = view.find::<ConfigMap>(certificates::NAMESPACE, config_map_name)?;
+    Ok(config_map.and_then(|map| map.data).and_then(|mut data| data.remove(key)))
 }
 
 /// Returns true if the namespace exists and is not being deleted.

@@ -192,9 +192,10 @@ impl Rollout<'_> {
             set.object.status.as_ref()?.conditions.as_ref()?.iter().find(|c| c.type_ == REPLICA_FAILURE)
         });
         match failure {
-            Some(c) => {
-                let (reason, message) = (c.reason.clone().unwrap_or_default(), c.message.clone().unwrap_or_default());
-                self.set_condition(conditions, self.condition(REPLICA_FAILURE, &c.status, &reason, message));
+            Some(failure) => {
+                let (reason, message) =
+                    (failure.reason.clone().unwrap_or_default(), failure.message.clone().unwrap_or_default());
+                self.set_condition(conditions, self.condition(REPLICA_FAILURE, &failure.status, &reason, message));
             }
             None => conditions.retain(|c| c.type_ != REPLICA_FAILURE),
         }

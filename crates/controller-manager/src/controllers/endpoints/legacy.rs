@@ -94,12 +94,12 @@ fn subsets(backends: &[&Backend], is_ipv6: bool, publish_not_ready: bool) -> Vec
         .map(|(ports, (ready, not_ready))| EndpointSubset {
             addresses: sorted_or_none(ready),
             not_ready_addresses: sorted_or_none(not_ready),
-            ports: (!ports.is_empty()).then(|| ports.iter().map(port).collect()),
+            ports: (!ports.is_empty()).then(|| ports.iter().map(to_endpoint_port).collect()),
         })
         .collect()
 }
 
-fn port(port: &Port) -> EndpointPort {
+fn to_endpoint_port(port: &Port) -> EndpointPort {
     EndpointPort {
         name: Some(port.name.clone()).filter(|n| !n.is_empty()),
         port: port.number,

@@ -130,7 +130,7 @@ impl MirroredEndpoints {
         mirror
     }
     fn add(&mut self, subset: &EndpointSubset) {
-        let mut ports: Vec<Port> = subset.ports.iter().flatten().map(port).collect();
+        let mut ports: Vec<Port> = subset.ports.iter().flatten().map(to_backend_port).collect();
         ports.sort();
         let mut free_slots = MAX_ADDRESSES_PER_SUBSET;
         for (addresses, ready) in [(&subset.addresses, true), (&subset.not_ready_addresses, false)] {
@@ -151,7 +151,7 @@ impl MirroredEndpoints {
     }
 }
 
-fn port(port: &EndpointPort) -> Port {
+fn to_backend_port(port: &EndpointPort) -> Port {
     Port {
         name: port.name.clone().unwrap_or_default(),
         protocol: port.protocol.clone().unwrap_or_else(|| "TCP".into()),

@@ -146,7 +146,7 @@ impl<'a> SliceWriter<'a> {
         patch_object(&existing.slice, &updated, "")
     }
 
-    fn new_slice(&self, group: &SliceGroup, endpoints: &[Endpoint]) -> EndpointSlice {
+    fn new_slice(&self, (is_ipv6, ports): &SliceGroup, endpoints: &[Endpoint]) -> EndpointSlice {
         EndpointSlice {
             metadata: ObjectMeta {
                 generate_name: Some(format!("{}-", self.item.object.metadata.name)),
@@ -156,9 +156,9 @@ impl<'a> SliceWriter<'a> {
                 owner_references: Some(vec![self.owner.clone()]),
                 ..ObjectMeta::default()
             },
-            address_type: if group.0 { "IPv6" } else { "IPv4" }.into(),
+            address_type: if *is_ipv6 { "IPv6" } else { "IPv4" }.into(),
             endpoints: Some(endpoints.to_vec()),
-            ports: (!group.1.is_empty()).then(|| group.1.iter().map(port).collect()),
+            ports: (!ports.is_empty()).then(|| ports.iter().map(to_endpoint_port).collect()),
         }
     }
 }
@@ -230,7 +230,7 @@ fn endpoint_key(endpoint: &Endpoint) -> String {
     format!("{}|{pod_uid}", endpoint.addresses.join(","))
 }
 
-fn port(port: &Port) -> EndpointPort {
+fn to_endpoint_port(port: &Port) -> EndpointPort {
     EndpointPort {
         name: Some(port.name.clone()),
         port: Some(port.number),

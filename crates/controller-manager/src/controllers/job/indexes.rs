@@ -35,19 +35,22 @@ impl<'a> IndexState<'a> {
             |text: &Option<String>| Indexes::parse_stored(text.as_deref().unwrap_or(""), spec.index_count());
         let tracked = || pods.iter().filter(|p| p.is_tracked());
         let counted = parse_indexes(&status.completed_indexes);
-        let new: Indexes = tracked().filter(|p| p.has_succeeded()).filter_map(|p| p.index(&spec)).collect();
-        let succeeded = counted.union(&new);
+        let newly_succeeded: Indexes = tracked().filter(|p| p.has_succeeded()).filter_map(|p| p.index(&spec)).collect();
+        let succeeded = counted.union(&newly_succeeded);
         let Some(limit) = spec.backoff_limit_per_index() else { return Self { counted, succeeded, ..Self::default() } };
         let is_final_failure = |p: &&TrackedPod<'_>| {
             p.has_failed(&spec)
                 && match actions.action(p) {
                     FailureAction::FailIndex => true,
                     FailureAction::Ignore => false,
-                    _ => p.job_data.index_failures.0 >= limit,
+                    _ => {
+                        let (counted_failures, _) = p.job_data.index_failures;
+                        counted_failures >= limit
+                    }
                 }
         };
-        let new: Indexes = tracked().filter(is_final_failure).filter_map(|p| p.index(&spec)).collect();
-        let failed = parse_indexes(&status.failed_indexes).union(&new);
+        let newly_failed: Indexes = tracked().filter(is_final_failure).filter_map(|p| p.index(&spec)).collect();
+        let failed = parse_indexes(&status.failed_indexes).union(&newly_failed);
         let retryable = retryable_pods(spec, pods, &succeeded.union(&failed));
         Self { counted, succeeded, failed: Some(failed), retryable }
     }

@@ -57,17 +57,17 @@ pub(super) fn delete_active_pods(sync: &JobSync<'_>) -> PodChanges {
 
 /// Creates missing pods or deletes surplus ones, but never both in one reconciliation.
 pub(super) fn manage_pods(sync: &JobSync<'_>) -> Result<PodChanges, Error> {
-    let running: Vec<TrackedPod<'_>> = active_pods(sync).collect();
-    let desired = if sync.spec.is_suspended() { 0 } else { desired_active(sync, to_i32(running.len())) };
-    let surplus = usize::try_from(to_i32(running.len()) - desired).unwrap_or(0);
-    let victims = pods_to_delete(sync, running.clone(), surplus);
+    let active: Vec<TrackedPod<'_>> = active_pods(sync).collect();
+    let desired = if sync.spec.is_suspended() { 0 } else { desired_active(sync, to_i32(active.len())) };
+    let surplus = usize::try_from(to_i32(active.len()) - desired).unwrap_or(0);
+    let victims = pods_to_delete(sync, active.clone(), surplus);
     if !victims.is_empty() {
         return Ok(delete_pods(sync, &victims[..victims.len().min(MAX_CHANGES_PER_PLAN)]));
     }
     // If terminating pods are only replaced after they have failed, they still take up a slot until then.
     let terminating =
         if sync.spec.only_replaces_failed() { count(&sync.pods, |p| p.inner.is_terminating()) } else { 0 };
-    let missing = usize::try_from(desired - terminating - to_i32(running.len())).unwrap_or(0).min(MAX_CHANGES_PER_PLAN);
+    let missing = usize::try_from(desired - terminating - to_i32(active.len())).unwrap_or(0).min(MAX_CHANGES_PER_PLAN);
     if missing == 0 || sync.spec.is_suspended() {
         return Ok(PodChanges::default());
     }

@@ -122,8 +122,8 @@ pub(super) fn addresses(view: &View, item: &Item, config: &(Pools, Vec<String>))
         }
     }
     let nodes = view.of::<Node>().iter().filter_map(|i| i.extract::<NodeExtract>());
-    let nodes: BTreeSet<IpAddr> = nodes.flat_map(|n| &n.addresses).filter_map(|a| a.parse().ok()).collect();
-    Ok(choose_addresses(&this_claimant, &others, &nodes, config))
+    let node_addresses: BTreeSet<IpAddr> = nodes.flat_map(|n| &n.addresses).filter_map(|a| a.parse().ok()).collect();
+    Ok(choose_addresses(&this_claimant, &others, &node_addresses, config))
 }
 
 fn choose_addresses(
