@@ -92,7 +92,7 @@ fn plan_names(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     let definition = decode_without_schemas(item)?;
     let others = context.view.of::<CustomResourceDefinition>().iter();
     let others = others.filter(|other| other.object.metadata.name != key.name && group(other) == group(item));
-    let others: Vec<Value> = others.map(decode_names).collect::<Result<_, _>>()?;
+    let others: Vec<Value> = others.map(decode_without_schemas).collect::<Result<_, _>>()?;
     let decision = calculate_names(&definition, others.iter(), &time::rfc3339(context.now));
     let status = &definition["status"];
     if status["acceptedNames"] != decision.accepted || status["conditions"] != json!(decision.conditions) {

@@ -124,7 +124,7 @@ fn keys_for_referenced_object(
 }
 
 fn served_classes(view: &View) -> Vec<ServedClass> {
-    ingress_api::served_classes(view.of::<IngressClass>().iter().map(|i| &i.object))
+    ingress_api::classes(view.of::<IngressClass>().iter().map(|i| &i.object))
 }
 
 fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {

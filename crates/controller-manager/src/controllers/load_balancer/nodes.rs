@@ -64,18 +64,18 @@ fn port_owner(
     pools: &Pools,
     peer_ports: &[u16],
 ) -> Result<Option<(String, String)>, Error> {
-    let precedence = |i: &Item, s: &Service| {
+    let rank = |i: &Item, s: &Service| {
         let created = s.metadata.creation_timestamp.as_ref().map(|t| t.0);
         (assigned_addresses(s).is_empty(), created, i.object.metadata.key())
     };
-    let own_precedence = precedence(item, service);
+    let own_rank = rank(item, service);
     for other in view.of::<Service>().iter().filter(|o| o.object.metadata.uid != item.object.metadata.uid) {
         let other_service: Service = decode(other)?;
         let shared_port = service_ports(&other_service).find(|p| service_ports(service).any(|port| port == *p));
         if let Some((port, protocol)) = shared_port
             && is_managed(&other_service)
             && !pools::is_pool_service(pools, &other_service)
-            && precedence(other, &other_service) < own_precedence
+            && rank(other, &other_service) < own_rank
             && reserved_ports::reserved_port(view, &other_service, peer_ports)?.is_none()
         {
             return Ok(Some((format!("{port}/{protocol}"), other.object.metadata.key())));

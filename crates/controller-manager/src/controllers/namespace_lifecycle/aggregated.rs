@@ -14,8 +14,9 @@ use smol_str::SmolStr;
 /// Returns the keys of all terminating namespaces when an extension API server becomes available or unavailable, or
 /// when the APIService of an unavailable one is deleted.
 pub(super) fn keys_for_api_service(delta: &Delta, view: &View) -> Vec<Key> {
-    let is_unavailable =
-        |item: &Option<Item>| item.as_ref().and_then(extension_version).is_some_and(|(_, is_available)| !is_available);
+    let is_unavailable = |item: &Option<Item>| {
+        item.as_ref().and_then(group_version_and_availability).is_some_and(|(_, is_available)| !is_available)
+    };
     if is_unavailable(&delta.old) == is_unavailable(&delta.new) {
         return Vec::new();
     }
@@ -38,7 +39,7 @@ fn group_version_and_availability(item: &Item) -> Option<(String, bool)> {
 /// Returns the message for the `NamespaceDeletionDiscoveryFailure` condition, or `None` if all extension API servers
 /// are available and their resources are known.
 pub(super) fn discovery_failure(view: &View, aggregated_resources: &AggregatedResources) -> Option<String> {
-    let versions = view.of::<APIService>().iter().filter_map(extension_version);
+    let versions = view.of::<APIService>().iter().filter_map(group_version_and_availability);
     let is_known = |(version, is_available): &(String, bool)| {
         *is_available && aggregated_resources.known_versions.contains(version)
     };
