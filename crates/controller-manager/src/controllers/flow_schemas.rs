@@ -2,7 +2,7 @@
 //! does not exist.
 
 use k8s_openapi::api::flowcontrol::v1::{FlowSchema, FlowSchemaCondition, PriorityLevelConfiguration};
-use kybern_client::store::{Delta, Item};
+use kybern_client::store::Delta;
 use kybern_reconcile::Error;
 use kybern_reconcile::def::{Access, ControllerDef, Key, Watch};
 use kybern_reconcile::plan::{Plan, patch_object};
@@ -30,8 +30,7 @@ pub(crate) fn def() -> ControllerDef {
 /// FlowSchemas.
 fn keys_for_priority_level(delta: &Delta, view: &View) -> Vec<Key> {
     let is_created_or_deleted = delta.old.is_none() || delta.new.is_none();
-    let schemas = view.of::<FlowSchema>();
-    schemas.iter().filter(|_| is_created_or_deleted).map(|i: &Item| Key::of(i)).collect()
+    if is_created_or_deleted { view.of::<FlowSchema>().iter().map(Key::of).collect() } else { Vec::new() }
 }
 
 fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {

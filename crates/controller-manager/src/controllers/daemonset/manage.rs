@@ -71,6 +71,7 @@ impl<'a> DaemonSetSync<'a> {
         Ok(actions)
     }
 
+    /// Creates the pod for a node on which `failures` pods have failed in a row.
     pub(super) fn create(&self, node: &str, failures: u32) -> Result<Action, Error> {
         let pod = pod::new_pod(self.owner, self.template, self.hash, node, failures);
         create(&pod, Some(create_events::<DaemonSet>(self.owner)))

@@ -34,7 +34,7 @@ impl Rollout<'_> {
         let surge = scaled_value(&rolling.max_surge.unwrap_or_else(default_limit), self.desired(), Rounding::Up);
         let unavailable =
             scaled_value(&rolling.max_unavailable.unwrap_or_else(default_limit), self.desired(), Rounding::Down);
-        Some(if surge == 0 && unavailable == 0 { (0, 1) } else { (surge, unavailable) })
+        Some(if surge == 0 && unavailable == 0 { (surge, 1) } else { (surge, unavailable) })
     }
     /// Returns the rolling update parameters, or None if the strategy is Recreate.
     pub(super) fn rolling_update(&self) -> Option<RollingUpdateDeployment> {

@@ -95,6 +95,7 @@ impl Rollout<'_> {
     ) -> Option<DeploymentCondition> {
         let current = conditions.iter().find(|c| c.type_ == PROGRESSING);
         let reason = current.and_then(|c| c.reason.as_deref()).unwrap_or_default();
+        // A Deployment without a progress deadline has no Progressing condition.
         self.progress_deadline()?;
         if self.is_paused() {
             return (reason != "DeploymentPaused")

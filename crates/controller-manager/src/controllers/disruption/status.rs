@@ -17,6 +17,10 @@ use std::collections::BTreeMap;
 
 const DISRUPTION_ALLOWED: &str = "DisruptionAllowed";
 
+/// Values for the `warning` field of an event.
+const WARNING: bool = true;
+const NORMAL: bool = false;
+
 /// Updates a budget's status from the pods that it selects.
 pub(super) fn update_status(
     kinds: &ServedKinds,
@@ -36,14 +40,14 @@ pub(super) fn update_status(
         });
     };
     if pods.is_empty() {
-        add_event(false, "NoPods", "No matching pods found".into());
+        add_event(NORMAL, "NoPods", "No matching pods found".into());
     }
     let mut updated = budget.clone();
     let mut plan = Plan::none();
     match expected_pods(kinds, context.view, budget, pods) {
         Err(error) => {
             add_event(
-                true,
+                WARNING,
                 "CalculateExpectedPodCountFailed",
                 format!("Failed to calculate the number of expected pods: {error}"),
             );
@@ -53,7 +57,7 @@ pub(super) fn update_status(
             if expected.unmanaged {
                 let text = "were found to be unmanaged. As a result, the status of the PDB cannot be calculated correctly, which may result in undefined behavior. To account for these pods please set \".spec.minAvailable\" field of the PDB to an integer value.";
                 add_event(
-                    true,
+                    WARNING,
                     "UnmanagedPods",
                     format!("Pods selected by this PodDisruptionBudget (selector: {selector}) {text}"),
                 );

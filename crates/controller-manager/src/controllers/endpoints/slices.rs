@@ -55,7 +55,8 @@ pub(super) fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> 
     // A Service without endpoints gets one empty slice, so that clients can tell that it has no endpoints rather than
     // that its slices are missing.
     if endpoints_by_group.is_empty() {
-        let group = existing_slices.keys().next().cloned().unwrap_or_else(|| (families(&service)[0], Vec::new()));
+        let is_ipv6 = families(&service)[0];
+        let group = existing_slices.keys().next().cloned().unwrap_or_else(|| (is_ipv6, Vec::new()));
         endpoints_by_group.insert(group, Vec::new());
     }
     let mut plan = Plan::none();

@@ -21,7 +21,6 @@ fn backoff_end(failures: i32, last_failure: i64) -> Option<Timestamp> {
         .checked_shl(doublings)
         .and_then(|n| n.checked_mul(MIN_BACKOFF_SECONDS))
         .map_or(MAX_BACKOFF_SECONDS, |w| w.min(MAX_BACKOFF_SECONDS));
-    let backoff_seconds = if doublings >= 63 { MAX_BACKOFF_SECONDS } else { backoff_seconds };
     Timestamp::from_second(last_failure).ok()?.checked_add(SignedDuration::from_secs(backoff_seconds)).ok()
 }
 

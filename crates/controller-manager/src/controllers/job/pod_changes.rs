@@ -24,7 +24,9 @@ pub(super) struct PodChanges {
     /// Actions that remove the tracking finalizer from pods that are deleted without being counted as failed.
     remove_finalizers: Vec<Action>,
     delete: Vec<Action>,
+    /// Number of pods to delete that are ready.
     ready_deleted: i32,
+    /// When to reconcile the Job again, and the current time.
     requeue_at: Option<(Timestamp, Timestamp)>,
 }
 

@@ -17,6 +17,10 @@ use kybern_reconcile::Error;
 use kybern_reconcile::plan::{EventRecord, Plan, reference};
 use kybern_reconcile::view::{PlanContext, whole_seconds};
 
+/// Values for the `warning` field of an event.
+const WARNING: bool = true;
+const NORMAL: bool = false;
+
 /// The state of one reconciliation: a Job, its pods, and the new status that is being built.
 pub(super) struct JobSync<'a> {
     pub(super) now: Timestamp,
@@ -116,7 +120,7 @@ impl<'a> JobSync<'a> {
             return;
         }
         events.push(self.event(
-            false,
+            NORMAL,
             if condition_status == "True" { "Suspended" } else { "Resumed" },
             reason_and_message.1,
         ));
@@ -158,15 +162,15 @@ impl<'a> JobSync<'a> {
         // Validation requires a finished Job to have a start time, but a suspended Job has none.
         self.status.start_time.get_or_insert(Time(now));
         if !job_outcome.is_success {
-            events.push(self.event(true, &job_outcome.reason, &job_outcome.message));
+            events.push(self.event(WARNING, &job_outcome.reason, &job_outcome.message));
             return;
         }
         self.status.completion_time = Some(Time(now));
         if self.spec.completions().is_some_and(|completions| self.status.succeeded.unwrap_or(0) > completions) {
             let message = "Too many succeeded pods running after completion count reached";
-            events.push(self.event(true, "TooManySucceededPods", message));
+            events.push(self.event(WARNING, "TooManySucceededPods", message));
         }
-        events.push(self.event(false, "Completed", "Job completed"));
+        events.push(self.event(NORMAL, "Completed", "Job completed"));
     }
 
     fn event(&self, warning: bool, reason: &str, message: &str) -> EventRecord {

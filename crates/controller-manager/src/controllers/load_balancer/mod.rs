@@ -27,6 +27,10 @@ pub const NAME: &str = "service-controller";
 /// Services.
 const CONFIG_KEY_KIND: &str = "config";
 
+/// Values for the `warning` field of an event.
+const WARNING: bool = true;
+const NORMAL: bool = false;
+
 /// The addresses of a Service, or the reason why it has none.
 type AddressResult = Result<Vec<IpAddr>, String>;
 
@@ -140,17 +144,18 @@ fn plan(context: &PlanContext<'_>, key: &Key, peer_ports: &[u16]) -> Result<Plan
         return Ok(plan);
     }
     let config = pools::read_pools(context.view)?;
-    let uses_pool = pools::is_pool_service(&config.0, &service);
+    let (address_pools, _) = &config;
+    let uses_pool = pools::is_pool_service(address_pools, &service);
     let result = match uses_pool {
         true => pools::addresses(context.view, item, &config)?,
-        false => nodes::addresses(context.view, item, &service, &config.0, peer_ports)?,
+        false => nodes::addresses(context.view, item, &service, address_pools, peer_ports)?,
     };
     let add_event = |plan: &mut Plan, warning: bool, reason: &str, message: String| {
         let involved_object = reference::<Service>(&item.object);
         plan.add_event(EventRecord { involved_object, warning, reason: reason.into(), message });
     };
     let desired_addresses = result.unwrap_or_else(|error| {
-        add_event(&mut plan, true, "SyncLoadBalancerFailed", format!("Error syncing load balancer: {error}"));
+        add_event(&mut plan, WARNING, "SyncLoadBalancerFailed", format!("Error syncing load balancer: {error}"));
         Vec::new()
     });
     let mut status = json!({});
@@ -167,7 +172,7 @@ fn plan(context: &PlanContext<'_>, key: &Key, peer_ports: &[u16]) -> Result<Plan
         plan.add_action(patch_status::<Service>(&item.object, status));
     }
     if is_changed && !desired_addresses.is_empty() {
-        add_event(&mut plan, false, "EnsuredLoadBalancer", "Ensured load balancer".to_owned());
+        add_event(&mut plan, NORMAL, "EnsuredLoadBalancer", "Ensured load balancer".to_owned());
     }
     Ok(plan)
 }

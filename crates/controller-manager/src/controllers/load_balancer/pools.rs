@@ -35,7 +35,8 @@ pub(super) fn read_pools(view: &View) -> Result<(Pools, Vec<String>), Error> {
 pub(super) fn plan_pool_events(view: &View) -> Result<Plan, Error> {
     let mut plan = Plan::none();
     let Some(config_map) = view.get::<ConfigMap>(POOLS_CONFIG_MAP.0, POOLS_CONFIG_MAP.1) else { return Ok(plan) };
-    for message in read_pools(view)?.1 {
+    let (_, config_errors) = read_pools(view)?;
+    for message in config_errors {
         let involved_object = reference::<ConfigMap>(&config_map.object);
         plan.add_event(EventRecord { involved_object, warning: true, reason: "InvalidPool".into(), message });
     }

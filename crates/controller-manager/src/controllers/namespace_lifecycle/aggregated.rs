@@ -28,6 +28,7 @@ pub(super) fn keys_for_api_service(delta: &Delta, view: &View) -> Vec<Key> {
 /// Returns the `GROUP/VERSION` that an extension API server serves, and whether the server is available.
 fn group_version_and_availability(item: &Item) -> Option<(String, bool)> {
     let APIService { spec: Some(spec), status, .. } = item.object.deserialize().ok()? else { return None };
+    // An APIService without a Service is served by the main API server.
     spec.service.as_ref()?;
     // The main API server always serves the core group and `apiregistration.k8s.io` itself.
     let group = spec.group.filter(|group| !group.is_empty() && group != "apiregistration.k8s.io")?;
