@@ -151,8 +151,8 @@ fn finish_time(object: &Object, meta: &MetadataView, status: &PodStatusView) -> 
     let finish_times: Option<Vec<i64>> =
         status.container_statuses.iter().map(ContainerStatusView::finished_at).collect();
     let not_ready_since = || {
-        let ready = status.conditions.iter().find(|c| c.type_ == "Ready" && c.status == "False");
-        ready.and_then(|c| c.last_transition_time).map(Timestamp::as_second)
+        let not_ready_condition = status.conditions.iter().find(|c| c.type_ == "Ready" && c.status == "False");
+        not_ready_condition.and_then(|c| c.last_transition_time).map(Timestamp::as_second)
     };
     let deleted_at = || object.metadata.deletion_timestamp.map(|at| at - meta.deletion_grace_period_seconds);
     let last_finish = finish_times.and_then(|finish_times| finish_times.into_iter().max());
@@ -335,30 +335,30 @@ impl PodExtract {
     }
 
     fn from_view(object: &Object, view: PodView) -> Self {
-        let ready = view.status.conditions.iter().find(|c| c.type_ == "Ready");
+        let ready_condition = view.status.conditions.iter().find(|c| c.type_ == "Ready");
         let is_unschedulable = view.status.conditions.iter().any(|c| c.type_ == "PodScheduled" && c.status == "False");
         let job = JobPodExtract::from_object(object, &view.metadata, &view.status);
         let disruption = view.status.conditions.iter().find(|c| c.type_ == "DisruptionTarget" && c.status == "True");
         let disruption_time = disruption.map(|c| c.last_transition_time.map_or(0, |t| t.as_second()));
         let is_shut_down =
             object.metadata.deletion_timestamp.is_some() && view.metadata.deletion_grace_period_seconds == 0;
-        let cost =
+        let deletion_cost_text =
             view.metadata.annotations.unwrap_or_default().get("controller.kubernetes.io/pod-deletion-cost").cloned();
         let PodSpecView { node_name, hostname, subdomain, volumes, resource_claims } = view.spec;
         let phase = Phase::parse(&view.status.phase);
-        let mut containers = view.status.init_container_statuses.iter().chain(&view.status.container_statuses);
+        let mut container_statuses = view.status.init_container_statuses.iter().chain(&view.status.container_statuses);
         Self {
             phase,
-            failed_early: phase == Phase::Failed && !containers.any(ContainerStatusView::got_past_startup),
-            ready: ready.is_some_and(|c| c.status == "True"),
-            ready_since: ready.and_then(|c| c.last_transition_time).map_or(0, |t| t.as_second()),
+            failed_early: phase == Phase::Failed && !container_statuses.any(ContainerStatusView::got_past_startup),
+            ready: ready_condition.is_some_and(|c| c.status == "True"),
+            ready_since: ready_condition.and_then(|c| c.last_transition_time).map_or(0, |t| t.as_second()),
             node: node_name,
             is_unschedulable,
             ips: view.status.pod_ips.into_iter().map(|p| p.ip).filter(|ip| !ip.is_empty()).collect(),
             hostname_and_subdomain: (!hostname.is_empty() && !subdomain.is_empty())
                 .then(|| Box::new((hostname, subdomain))),
             restarts: view.status.container_statuses.iter().map(|c| c.restart_count).sum(),
-            deletion_cost: cost.and_then(|c| c.parse().ok()).unwrap_or(0),
+            deletion_cost: deletion_cost_text.and_then(|c| c.parse().ok()).unwrap_or(0),
             has_ephemeral_volume: volumes.iter().any(|v| v.ephemeral.is_some()),
             has_running_container: view.status.container_statuses.iter().any(|c| c.state.running.is_some()),
             is_shut_down,
@@ -447,8 +447,8 @@ struct NodeAddressView {
     address: SmolStr,
 }
 
-fn addresses_of_type(address_type: &str, all: &[NodeAddressView]) -> Vec<SmolStr> {
-    all.iter().filter(|a| a.type_ == address_type).map(|a| a.address.clone()).collect()
+fn addresses_of_type(address_type: &str, addresses: &[NodeAddressView]) -> Vec<SmolStr> {
+    addresses.iter().filter(|a| a.type_ == address_type).map(|a| a.address.clone()).collect()
 }
 
 /// The keys of the taints that unhealthy nodes get.
@@ -459,8 +459,9 @@ pub const TTL_ANNOTATION: &str = "node.alpha.kubernetes.io/ttl";
 
 /// Returns the pod CIDR of each IP family, from `podCIDRs` or else from `podCIDR`.
 fn pod_cidrs(spec: &NodeSpecView) -> [Option<IpNet>; 2] {
-    let all = || spec.pod_cidrs.iter().flatten().chain(&spec.pod_cidr).filter_map(|range| range.parse::<IpNet>().ok());
-    IpFamily::ALL.map(|family| all().find(|range| IpFamily::of(range.addr()) == family))
+    let cidrs =
+        || spec.pod_cidrs.iter().flatten().chain(&spec.pod_cidr).filter_map(|range| range.parse::<IpNet>().ok());
+    IpFamily::ALL.map(|family| cidrs().find(|range| IpFamily::of(range.addr()) == family))
 }
 
 impl NodeExtract {
@@ -511,8 +512,8 @@ pub struct LeaseExtract {
 }
 
 /// Returns the function that the shared informers call to build the extract, for each resource that has one.
-pub fn extract_fns(steady: &SteadyClock) -> HashMap<Resource, ExtractFn> {
-    let steady = steady.clone();
+pub fn extract_fns(steady_clock: &SteadyClock) -> HashMap<Resource, ExtractFn> {
+    let steady_clock = steady_clock.clone();
     let label_selector: ExtractFn = Arc::new(|o| Arc::new(SelectorExtract(read_selector(o, Selector::from_object))));
     let map_selector: ExtractFn =
         Arc::new(|o| Arc::new(SelectorExtract(read_selector(o, |s| Ok(Selector::from_map(s))))));
@@ -537,13 +538,15 @@ pub fn extract_fns(steady: &SteadyClock) -> HashMap<Resource, ExtractFn> {
         ),
         (
             typed::resource::<Lease>(),
-            Arc::new(move |_: &Object| -> Extract { Arc::new(LeaseExtract { last_observed_change: steady.now() }) }),
+            Arc::new(move |_: &Object| -> Extract {
+                Arc::new(LeaseExtract { last_observed_change: steady_clock.now() })
+            }),
         ),
     ])
 }
 
 /// Returns `spec.selector`. An invalid selector selects nothing.
-fn read_selector(object: &Object, read: fn(Option<&Value>) -> Result<Selector, String>) -> Selector {
+fn read_selector(object: &Object, parse_selector: fn(Option<&Value>) -> Result<Selector, String>) -> Selector {
     #[derive(Deserialize)]
     struct SelectorView {
         #[serde(default)]
@@ -553,8 +556,8 @@ fn read_selector(object: &Object, read: fn(Option<&Value>) -> Result<Selector, S
     struct SelectorSpecView {
         selector: Option<Value>,
     }
-    let selector = object.deserialize::<SelectorView>().ok().and_then(|p| p.spec.selector);
-    read(selector.as_ref()).unwrap_or(Selector::Nothing)
+    let selector = object.deserialize::<SelectorView>().ok().and_then(|view| view.spec.selector);
+    parse_selector(selector.as_ref()).unwrap_or(Selector::Nothing)
 }
 
 #[cfg(test)]
@@ -569,8 +572,8 @@ mod tests {
             pod_extract(&kybern_client::codec::parse_object(pod.to_string().as_bytes()).expect("an object"))
         };
         assert!(Arc::ptr_eq(&extract(json!({})), &extract(json!({"schedulerName": "other"}))));
-        let assigned = extract(json!({"nodeName": "n"}));
-        assert_eq!(assigned.downcast_ref::<PodExtract>().map(|pod| pod.node.as_str()), Some("n"));
+        let scheduled_pod_extract = extract(json!({"nodeName": "n"}));
+        assert_eq!(scheduled_pod_extract.downcast_ref::<PodExtract>().map(|pod| pod.node.as_str()), Some("n"));
     }
 
     #[test]

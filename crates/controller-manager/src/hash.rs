@@ -5,8 +5,8 @@ use serde_json::Value;
 
 /// Returns a short name derived from a value and a collision count: the 32-bit FNV-1a hash of the value's JSON (with
 /// sorted keys), encoded with the alphabet that is used for generated names.
-pub(crate) fn short_hash(value: &Value, collisions: Option<i32>) -> String {
-    let salt = match collisions.unwrap_or(0) {
+pub(crate) fn short_hash(value: &Value, collision_count: Option<i32>) -> String {
+    let salt = match collision_count.unwrap_or(0) {
         0 => Vec::new(),
         n => n.to_le_bytes().to_vec(),
     };

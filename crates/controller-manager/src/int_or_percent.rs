@@ -13,13 +13,13 @@ pub(crate) enum Rounding {
 
 /// Returns `value` itself if it is an integer, or else that percentage of `total`. Invalid percentages, which
 /// validation rejects, count as 0.
-pub(crate) fn scaled_value(value: &IntOrString, total: i32, round: Rounding) -> i32 {
+pub(crate) fn scaled_value(value: &IntOrString, total: i32, rounding: Rounding) -> i32 {
     let percent = match value {
         IntOrString::Int(n) => return (*n).max(0),
         IntOrString::String(s) => s.trim_end_matches('%').parse::<i64>().unwrap_or(0),
     };
     let scaled = i64::from(total.max(0)).saturating_mul(percent.max(0));
-    let rounded = match round {
+    let rounded = match rounding {
         Rounding::Up => scaled.saturating_add(99) / 100,
         Rounding::Down => scaled / 100,
     };

@@ -144,11 +144,11 @@ const CUSTOM_KINDS_DEBOUNCE: Duration = Duration::from_millis(500);
 pub async fn run(config: Config, cancel: CancellationToken) {
     let steady = SteadyClock::new(Arc::clone(&config.clock));
     let shared_transport = (config.transports)(NAME);
-    let holder = format!("{}_{}", config.server_name, config.term);
+    let holder_identity = format!("{}_{}", config.server_name, config.term);
     let lease = lease::acquire(
         Writer::new(Arc::clone(&shared_transport), NAME, config.term),
         NAME,
-        holder,
+        holder_identity,
         Arc::clone(&config.clock),
     );
     let runtime = Runtime {
@@ -196,16 +196,16 @@ pub async fn run(config: Config, cancel: CancellationToken) {
 async fn run_for_all_kinds(
     runtime: Runtime,
     autoscaler: Autoscaler,
-    mut custom: watch::Receiver<Arc<[Arc<KindDef>]>>,
-    mut aggregated: watch::Receiver<Arc<AggregatedResources>>,
+    mut custom_kinds_watch: watch::Receiver<Arc<[Arc<KindDef>]>>,
+    mut aggregated_resources_watch: watch::Receiver<Arc<AggregatedResources>>,
     cancel: CancellationToken,
 ) {
     while !cancel.is_cancelled() {
-        let custom_kinds = custom.borrow_and_update().clone();
+        let custom_kinds = custom_kinds_watch.borrow_and_update().clone();
         let (resources, initial_properties) =
             (resources_of_kinds(&custom_kinds), properties_by_resource(&custom_kinds));
         runtime.informers.retain(|resource| !is_custom(resource) || resources.contains(resource));
-        let aggregated_resources = aggregated.borrow_and_update().clone();
+        let aggregated_resources = aggregated_resources_watch.borrow_and_update().clone();
         let (kinds, stop) = (ServedKinds::new(custom_kinds, aggregated_resources), cancel.child_token());
         let mut tasks = JoinSet::new();
         for def in for_all_kinds(&kinds, &autoscaler) {
@@ -213,9 +213,9 @@ async fn run_for_all_kinds(
             tasks.spawn(async move { runtime.run(def, stop).await });
         }
         let custom_kinds_changed = async {
-            while custom.changed().await.is_ok() {
+            while custom_kinds_watch.changed().await.is_ok() {
                 tokio::time::sleep(CUSTOM_KINDS_DEBOUNCE).await;
-                if properties_by_resource(&custom.borrow_and_update()) != initial_properties {
+                if properties_by_resource(&custom_kinds_watch.borrow_and_update()) != initial_properties {
                     return;
                 }
             }
@@ -224,7 +224,7 @@ async fn run_for_all_kinds(
         let any_change = async {
             tokio::select! {
                 () = custom_kinds_changed => {}
-                Ok(()) = aggregated.changed() => {}
+                Ok(()) = aggregated_resources_watch.changed() => {}
             }
         };
         cancel.run_until_cancelled(any_change).await;
@@ -236,15 +236,15 @@ async fn run_for_all_kinds(
 /// A custom resource's kind, whether it is namespaced, and its scale paths.
 type KindProperties = (String, bool, Option<ScalePaths>);
 
-fn resources_of_kinds(custom: &[Arc<KindDef>]) -> Vec<Resource> {
-    custom.iter().map(|def| Resource::new(&def.group, &def.served[0].version, &def.plural)).collect()
+fn resources_of_kinds(custom_kinds: &[Arc<KindDef>]) -> Vec<Resource> {
+    custom_kinds.iter().map(|def| Resource::new(&def.group, &def.served[0].version, &def.plural)).collect()
 }
 
 /// Returns the resource, kind, scope and scale paths of each custom resource. Everything but the resource may change
 /// when a definition is updated or replaced.
-fn properties_by_resource(custom: &[Arc<KindDef>]) -> Vec<(Resource, KindProperties)> {
-    let kinds = custom.iter().map(|def| (def.kind.to_string(), def.namespaced(), def.scale.clone()));
-    resources_of_kinds(custom).into_iter().zip(kinds).collect()
+fn properties_by_resource(custom_kinds: &[Arc<KindDef>]) -> Vec<(Resource, KindProperties)> {
+    let properties = custom_kinds.iter().map(|def| (def.kind.to_string(), def.namespaced(), def.scale.clone()));
+    resources_of_kinds(custom_kinds).into_iter().zip(properties).collect()
 }
 
 fn is_custom(resource: &Resource) -> bool {

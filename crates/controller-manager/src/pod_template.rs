@@ -11,14 +11,14 @@ const MAX_PREFIX_LEN: usize = 248;
 
 /// Builds a pod that is owned by `owner`, whose kind is `K`. The API server or the caller sets the pod's name.
 pub(crate) fn pod_from_template<K: Kind>(owner: &Object, template: PodTemplateSpec) -> Pod {
-    let meta = template.metadata.unwrap_or_default();
+    let template_metadata = template.metadata.unwrap_or_default();
     let prefix: String = format!("{}-", owner.metadata.name).chars().take(MAX_PREFIX_LEN).collect();
     let metadata = ObjectMeta {
         generate_name: Some(prefix),
         namespace: Some(owner.metadata.namespace.to_string()),
-        labels: meta.labels,
-        annotations: meta.annotations,
-        finalizers: meta.finalizers,
+        labels: template_metadata.labels,
+        annotations: template_metadata.annotations,
+        finalizers: template_metadata.finalizers,
         owner_references: Some(vec![controller_reference::<K>(owner)]),
         ..ObjectMeta::default()
     };

@@ -109,30 +109,31 @@ fn sync_revisions<'a, O: Kind>(view: &'a View, set: &RevisionedSet<'a>) -> Resul
     revisions
         .sort_by_key(|r| (r.number(), r.item.object.metadata.creation_timestamp, r.item.object.metadata.name.clone()));
     let data = template_patch(set.template)?;
-    let mut matching: Vec<usize> =
+    let mut matching_indexes: Vec<usize> =
         (0..revisions.len()).filter(|i| revisions[*i].revision_data() == Some(&data)).collect();
-    if matching.is_empty()
-        && let Some(desired) = normalize_template(set.template)
+    if matching_indexes.is_empty()
+        && let Some(desired_template) = normalize_template(set.template)
     {
         // A template that was stored by an older release may have a different form.
         let stored_template =
             |i: &usize| revisions[*i].template().ok().and_then(|stored_template| normalize_template(&stored_template));
-        matching = (0..revisions.len()).filter(|i| stored_template(i).as_ref() == Some(&desired)).collect();
+        matching_indexes =
+            (0..revisions.len()).filter(|i| stored_template(i).as_ref() == Some(&desired_template)).collect();
     }
-    let next_number = |except: &[usize]| {
-        let others = revisions.iter().enumerate().filter(|(i, _)| !except.contains(i));
+    let next_number = |excluded_indexes: &[usize]| {
+        let others = revisions.iter().enumerate().filter(|(i, _)| !excluded_indexes.contains(i));
         others.map(|(_, r)| r.number()).max().unwrap_or(0).saturating_add(1)
     };
-    let Some(latest) = matching.pop() else {
+    let Some(latest) = matching_indexes.pop() else {
         return create_revision::<O>(view, set, data, next_number(&[])).map(HistoryState::Pending);
     };
-    let number = next_number(&[&matching[..], &[latest]].concat());
+    let number = next_number(&[&matching_indexes[..], &[latest]].concat());
     if revisions[latest].number() < number {
         let mut plan = Plan::none();
         plan.add_action(update_revision_number(revisions[latest].item, number));
         return Ok(HistoryState::Pending(plan));
     }
-    Ok(HistoryState::Ready(RevisionHistory { revisions, latest, duplicates: matching }))
+    Ok(HistoryState::Ready(RevisionHistory { revisions, latest, duplicates: matching_indexes }))
 }
 
 impl<'a> RevisionHistory<'a> {

@@ -46,10 +46,10 @@ fn plan(context: &PlanContext<'_>, key: &Key, cluster_cidrs: ClusterCidrs) -> Re
     let mut plan = Plan::none();
     let Some(item) = context.view.get::<Node>("", &key.name).filter(|i| !has_pod_cidrs(i)) else { return Ok(plan) };
     let nodes = context.view.of::<Node>().iter().filter_map(Item::extract::<NodeExtract>);
-    let taken: HashSet<IpNet> = nodes.flat_map(|node| node.pod_cidrs).flatten().collect();
+    let assigned_cidrs: HashSet<IpNet> = nodes.flat_map(|node| node.pod_cidrs).flatten().collect();
     let free_cidrs: Option<Vec<String>> = cluster_cidrs
         .ranges()
-        .map(|cluster_cidr| node_cidrs(cluster_cidr).find(|r| !taken.contains(r)).map(|r| r.to_string()))
+        .map(|cluster_cidr| node_cidrs(cluster_cidr).find(|r| !assigned_cidrs.contains(r)).map(|r| r.to_string()))
         .collect();
     let Some(free_cidrs) = free_cidrs else {
         plan.add_event(EventRecord {
@@ -92,10 +92,13 @@ mod tests {
 
     #[test]
     fn a_cluster_range_is_divided_into_node_ranges() {
-        let cluster: IpNet = "10.42.0.0/16".parse().expect("net");
-        let all: Vec<IpNet> = node_cidrs(cluster).collect();
-        assert_eq!(all.len(), 256);
-        assert_eq!((all[0].to_string(), all[255].to_string()), ("10.42.0.0/24".into(), "10.42.255.0/24".into()));
+        let cluster_cidr: IpNet = "10.42.0.0/16".parse().expect("net");
+        let node_ranges: Vec<IpNet> = node_cidrs(cluster_cidr).collect();
+        assert_eq!(node_ranges.len(), 256);
+        assert_eq!(
+            (node_ranges[0].to_string(), node_ranges[255].to_string()),
+            ("10.42.0.0/24".into(), "10.42.255.0/24".into())
+        );
         assert_eq!(node_cidrs("10.1.2.0/26".parse().expect("net")).count(), 1);
     }
 }

@@ -59,13 +59,13 @@ enum DeletionReason {
 
 fn deletion_reason(item: &Item, view: &View) -> Option<DeletionReason> {
     let extract = item.extract::<PodExtract>()?;
-    let deleting = item.object.metadata.deletion_timestamp.is_some();
+    let is_deleting = item.object.metadata.deletion_timestamp.is_some();
     if extract.node.is_empty() {
-        return deleting.then_some(DeletionReason::Unscheduled);
+        return is_deleting.then_some(DeletionReason::Unscheduled);
     }
     let Some(node) = view.get::<Node>("", &extract.node) else { return Some(DeletionReason::Orphaned) };
     let is_out_of_service = node.extract::<NodeExtract>().is_some_and(|n| n.out_of_service && !n.ready);
-    (deleting && is_out_of_service).then_some(DeletionReason::OutOfService)
+    (is_deleting && is_out_of_service).then_some(DeletionReason::OutOfService)
 }
 
 fn terminated_pods_key() -> Key {
@@ -105,14 +105,14 @@ fn plan(context: &PlanContext<'_>, key: &Key, missing_nodes: &MissingNodes) -> R
     let Some(item) = context.view.get::<Pod>(&key.namespace, &key.name) else { return Ok(plan) };
     let Some(reason) = deletion_reason(item, context.view) else { return Ok(plan) };
     if reason == DeletionReason::Orphaned {
-        let node = item.extract::<PodExtract>().map(|pod| pod.node.clone()).unwrap_or_default();
-        let due = time_after(missing_nodes.missing_since(&node, context.steady), QUARANTINE_TIME);
-        if context.steady < due {
-            plan.requeue_at(due, context.steady);
+        let node_name = item.extract::<PodExtract>().map(|pod| pod.node.clone()).unwrap_or_default();
+        let quarantine_end = time_after(missing_nodes.missing_since(&node_name, context.steady), QUARANTINE_TIME);
+        if context.steady < quarantine_end {
+            plan.requeue_at(quarantine_end, context.steady);
             return Ok(plan);
         }
         // The view may not yet contain a node that has just joined, so check with the API server.
-        plan.require(Precondition::Absent { object: ObjectRef::typed::<Node>("", node), uid: SmolStr::default() });
+        plan.require(Precondition::Absent { object: ObjectRef::typed::<Node>("", node_name), uid: SmolStr::default() });
     }
     plan.extend(mark_failed(context, item, reason)?);
     let options =
@@ -129,11 +129,11 @@ fn collect_terminated_pods(view: &View, limit: usize) -> Plan {
         i.object.metadata.deletion_timestamp.is_none()
             && i.extract::<PodExtract>().is_some_and(|pod| pod.phase.is_terminal())
     };
-    let mut terminated: Vec<&Item> = view.of::<Pod>().iter().filter(is_terminated).collect();
-    let surplus = terminated.len().saturating_sub(limit).min(MAX_DELETIONS_PER_PLAN);
-    terminated.sort_by_key(|i| (i.object.metadata.creation_timestamp, i.object.metadata.name.clone()));
+    let mut terminated_pods: Vec<&Item> = view.of::<Pod>().iter().filter(is_terminated).collect();
+    let surplus = terminated_pods.len().saturating_sub(limit).min(MAX_DELETIONS_PER_PLAN);
+    terminated_pods.sort_by_key(|i| (i.object.metadata.creation_timestamp, i.object.metadata.name.clone()));
     let resource = typed::resource::<Pod>();
-    plan.batch(terminated.into_iter().take(surplus).map(|i| delete(&resource, &i.object, None)).collect());
+    plan.batch(terminated_pods.into_iter().take(surplus).map(|i| delete(&resource, &i.object, None)).collect());
     plan
 }
 
@@ -144,8 +144,8 @@ fn mark_failed(context: &PlanContext<'_>, item: &Item, reason: DeletionReason) -
         return Ok(plan);
     }
     let pod: Pod = decode(item)?;
-    let mut failed = pod.clone();
-    let status = failed.status.get_or_insert_default();
+    let mut failed_pod = pod.clone();
+    let status = failed_pod.status.get_or_insert_default();
     status.phase = Some("Failed".into());
     if reason == DeletionReason::Orphaned {
         let conditions = status.conditions.get_or_insert_default();
@@ -160,7 +160,7 @@ fn mark_failed(context: &PlanContext<'_>, item: &Item, reason: DeletionReason) -
             ..PodCondition::default()
         });
     }
-    plan.add_action(patch_object(&pod, &failed, "status")?);
+    plan.add_action(patch_object(&pod, &failed_pod, "status")?);
     Ok(plan)
 }
 
@@ -176,8 +176,8 @@ mod tests {
     fn the_oldest_terminated_pods_are_deleted_if_there_are_too_many() {
         let mut store = Store::default();
         for (name, phase, day) in [("a", "Succeeded", 3), ("b", "Failed", 1), ("c", "Running", 1), ("d", "Failed", 2)] {
-            let created = format!("2030-01-0{day}T00:00:00Z");
-            let tree = json!({"metadata": {"name": name, "namespace": "n", "uid": name, "creationTimestamp": created}, "status": {"phase": phase}});
+            let created_at = format!("2030-01-0{day}T00:00:00Z");
+            let tree = json!({"metadata": {"name": name, "namespace": "n", "uid": name, "creationTimestamp": created_at}, "status": {"phase": phase}});
             let object = kybern_client::codec::parse_object(tree.to_string().as_bytes()).expect("an object");
             let extract = PodExtract::from_object(&object);
             store.insert(Item { object, extract: Some(std::sync::Arc::new(extract)) });

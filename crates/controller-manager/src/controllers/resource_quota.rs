@@ -29,10 +29,10 @@ pub(crate) fn def(kinds: &ServedKinds) -> ControllerDef {
     let countable_kinds: Arc<[Arc<KindDef>]> =
         defs.iter().filter(|(_, def)| quota::is_countable(def)).map(|(_, def)| Arc::clone(def)).collect();
     let mut watches = vec![Watch::mapped::<ResourceQuota>(keys_for_quota)];
-    let others = defs.into_iter().filter(|(collection, _)| {
+    let other_namespaced_kinds = defs.into_iter().filter(|(collection, _)| {
         collection.namespaced && collection.resource.plural != ResourceQuota::URL_PATH_SEGMENT
     });
-    watches.extend(others.map(|(collection, def)| {
+    watches.extend(other_namespaced_kinds.map(|(collection, def)| {
         let keys = Arc::new(move |delta: &Delta, view: &View| keys_for_object(&def, delta, view));
         Watch { resource: collection.resource.clone(), keys }
     }));
@@ -82,14 +82,14 @@ fn plan(context: &PlanContext<'_>, key: &Key, kinds: &[Arc<KindDef>]) -> Result<
     let stored: ResourceQuota = decode(item)?;
     let quota = Quota::from_object(&decode::<Value>(item)?);
     let used = calculate_usage(context.view, &key.namespace, &quota, kinds)?;
-    let mut new = stored.clone();
-    new.status = Some(ResourceQuotaStatus {
+    let mut updated = stored.clone();
+    updated.status = Some(ResourceQuotaStatus {
         hard: stored.spec.as_ref().and_then(|s| s.hard.clone()),
         used: Some(
             used.into_iter().map(|(name, amount)| (name.to_string(), ApiQuantity(amount.to_string()))).collect(),
         ),
     });
-    plan.add_action(patch_object(&stored, &new, "status")?);
+    plan.add_action(patch_object(&stored, &updated, "status")?);
     Ok(plan)
 }
 

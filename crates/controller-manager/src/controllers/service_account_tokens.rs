@@ -29,8 +29,8 @@ pub(crate) fn def(signer: Arc<dyn CertificateSigner>) -> ControllerDef {
                 if uid(&delta.old) == uid(&delta.new) { Vec::new() } else { secrets_in_namespace(delta, view) }
             }),
             Watch::mapped::<ConfigMap>(|delta, view| {
-                let is_ca = delta.latest().is_some_and(|i| i.object.metadata.name == ROOT_CA_CONFIG_MAP);
-                if is_ca { secrets_in_namespace(delta, view) } else { Vec::new() }
+                let is_root_ca = delta.latest().is_some_and(|i| i.object.metadata.name == ROOT_CA_CONFIG_MAP);
+                if is_root_ca { secrets_in_namespace(delta, view) } else { Vec::new() }
             }),
         ],
         writes: vec![Access::to::<Secret>(&["patch", "delete"])],

@@ -105,14 +105,14 @@ fn is_still_needed(view: &View, item: &Item) -> Result<bool, Error> {
         other_ranges.extend(ranges(other)?);
     }
     let is_within = |ranges: &[IpNet], address: &IpAddr| ranges.iter().any(|r| r.contains(address));
-    let managed =
+    let service_addresses =
         view.of::<IPAddress>().iter().filter(|a| a.object.metadata.label(MANAGED_BY_LABEL) == Some(IP_ALLOCATOR));
-    let mut addresses = managed.filter_map(|a| a.object.metadata.name.parse::<IpAddr>().ok());
+    let mut addresses = service_addresses.filter_map(|a| a.object.metadata.name.parse::<IpAddr>().ok());
     Ok(addresses.any(|a| is_within(&own_ranges, &a) && !is_within(&other_ranges, &a)))
 }
 
 fn ranges(item: &Item) -> Result<Vec<IpNet>, Error> {
     let service_cidr: ServiceCIDR = decode(item)?;
-    let all = service_cidr.spec.and_then(|s| s.cidrs).unwrap_or_default();
-    Ok(all.iter().filter_map(|r| r.parse().ok()).collect())
+    let cidrs = service_cidr.spec.and_then(|s| s.cidrs).unwrap_or_default();
+    Ok(cidrs.iter().filter_map(|r| r.parse().ok()).collect())
 }

@@ -58,18 +58,19 @@ struct CachedMetrics {
 pub struct MetricsApi {
     transport: Arc<dyn Transport>,
     clock: Arc<dyn Clock>,
-    namespaces: Arc<Mutex<HashMap<String, CachedMetrics>>>,
+    cache_by_namespace: Arc<Mutex<HashMap<String, CachedMetrics>>>,
 }
 
 impl MetricsApi {
     /// Creates a client. The identity of `transport` must be allowed to list `pods.metrics.k8s.io`.
     pub fn new(transport: Arc<dyn Transport>, clock: Arc<dyn Clock>) -> Self {
-        Self { transport, clock, namespaces: Arc::default() }
+        Self { transport, clock, cache_by_namespace: Arc::default() }
     }
 
     /// Requests the metrics of a namespace in a separate task.
     fn fetch(&self, namespace: &str) {
-        let (transport, clock, namespaces) = (self.transport.clone(), self.clock.clone(), self.namespaces.clone());
+        let (transport, clock, cache_by_namespace) =
+            (self.transport.clone(), self.clock.clone(), self.cache_by_namespace.clone());
         let namespace = namespace.to_owned();
         tokio::spawn(async move {
             let resource = Resource::new("metrics.k8s.io", "v1beta1", "pods");
@@ -83,7 +84,7 @@ impl MetricsApi {
             // A panic must also store a response. Otherwise the namespace's metrics would never be requested again.
             let pods = catch_panic("pod-metrics", request).await;
             let pods = pods.unwrap_or_else(|| Err("the request to the resource metrics API panicked".to_owned()));
-            namespaces
+            cache_by_namespace
                 .lock()
                 .insert(namespace, CachedMetrics { response: Some((clock.now(), pods)), is_fetching: false });
         });
@@ -97,12 +98,12 @@ fn parse_pod_metrics(list: &List) -> Result<Vec<PodMetrics>, String> {
         #[serde(default)]
         containers: Vec<ContainerMetrics>,
     }
-    let pod = |object: &kybern_api::object::Object| {
+    let parse_pod = |object: &kybern_api::object::Object| {
         let view: PodMetricsView = object.deserialize().map_err(|e| e.to_string())?;
-        let at = time::parse(&view.timestamp).ok_or_else(|| format!("invalid timestamp: {}", view.timestamp))?;
-        Ok(PodMetrics { metadata: object.metadata.clone(), timestamp: at, containers: view.containers })
+        let timestamp = time::parse(&view.timestamp).ok_or_else(|| format!("invalid timestamp: {}", view.timestamp))?;
+        Ok(PodMetrics { metadata: object.metadata.clone(), timestamp, containers: view.containers })
     };
-    let pods: Result<_, String> = list.items.iter().map(pod).collect();
+    let pods: Result<_, String> = list.items.iter().map(parse_pod).collect();
     pods.map_err(|e| format!("unable to read the metrics API's response: {e}"))
 }
 
@@ -121,15 +122,15 @@ fn pod_usage(pod: &PodMetrics, resource: &str, container: Option<&str>) -> Resul
 impl MetricsClient for MetricsApi {
     fn prepare(&self, namespace: &str) -> bool {
         let now = self.clock.now();
-        let mut namespaces = self.namespaces.lock();
+        let mut cache_by_namespace = self.cache_by_namespace.lock();
         let is_fresh = |entry: &CachedMetrics| {
             entry
                 .response
                 .as_ref()
                 .is_some_and(|(at, _)| Duration::try_from(now.duration_since(*at)).is_ok_and(|d| d < MAX_AGE))
         };
-        namespaces.retain(|name, entry| name == namespace || entry.is_fetching || is_fresh(entry));
-        let cached = namespaces.entry(namespace.to_owned()).or_default();
+        cache_by_namespace.retain(|name, entry| name == namespace || entry.is_fetching || is_fresh(entry));
+        let cached = cache_by_namespace.entry(namespace.to_owned()).or_default();
         if is_fresh(cached) {
             return true;
         }
@@ -146,11 +147,11 @@ impl MetricsClient for MetricsApi {
         resource: &str,
         container: Option<&str>,
     ) -> Result<Vec<Sample>, String> {
-        let namespaces = self.namespaces.lock();
-        let response = namespaces.get(namespace).and_then(|entry| entry.response.as_ref());
-        let all = response.map_or(Ok([].as_slice()), |(_, pods)| pods.as_deref()).map_err(String::clone)?;
+        let cache_by_namespace = self.cache_by_namespace.lock();
+        let response = cache_by_namespace.get(namespace).and_then(|entry| entry.response.as_ref());
+        let all_pod_metrics = response.map_or(Ok([].as_slice()), |(_, pods)| pods.as_deref()).map_err(String::clone)?;
         let mut samples = Vec::new();
-        for pod in all.iter().filter(|p| pods.matches(&*p.metadata)) {
+        for pod in all_pod_metrics.iter().filter(|p| pods.matches(&*p.metadata)) {
             if let Some(value) = pod_usage(pod, resource, container)? {
                 samples.push(Sample {
                     pod: pod.metadata.name.clone(),

@@ -21,12 +21,12 @@ const FINALIZER: &str = "kubernetes";
 
 /// Returns the definition of the controller.
 pub(crate) fn def(kinds: &ServedKinds) -> ControllerDef {
-    let namespaced = kinds.collections().into_iter().filter(|k| k.namespaced);
-    let namespaced: Arc<[Resource]> = namespaced.map(|k| k.resource).collect();
-    let (aggregated_resources, expiring) = (kinds.aggregated(), kinds.expiring());
+    let namespaced_resources = kinds.collections().into_iter().filter(|k| k.namespaced);
+    let namespaced_resources: Arc<[Resource]> = namespaced_resources.map(|k| k.resource).collect();
+    let (aggregated_resources, expiring_resources) = (kinds.aggregated(), kinds.expiring());
     let mut watches =
         vec![Watch::primary::<Namespace>(), Watch::mapped::<APIService>(aggregated::keys_for_api_service)];
-    watches.extend(namespaced.iter().map(|r| Watch { resource: r.clone(), keys: Arc::new(keys_for_object) }));
+    watches.extend(namespaced_resources.iter().map(|r| Watch { resource: r.clone(), keys: Arc::new(keys_for_object) }));
     ControllerDef {
         name: "namespace-controller",
         watches,
@@ -37,7 +37,9 @@ pub(crate) fn def(kinds: &ServedKinds) -> ControllerDef {
         ],
         seeds: Vec::new(),
         workers: 2,
-        plan: Arc::new(move |context, key| plan(context, key, &namespaced, &aggregated_resources, &expiring)),
+        plan: Arc::new(move |context, key| {
+            plan(context, key, &namespaced_resources, &aggregated_resources, &expiring_resources)
+        }),
     }
 }
 
@@ -59,15 +61,15 @@ fn keys_for_object(delta: &Delta, view: &View) -> Vec<Key> {
     is_terminating.then(|| Key::new("", namespace.clone())).into_iter().collect()
 }
 
-/// Plans the next step of a namespace's deletion. `namespaced` lists the resources that this controller watches.
-/// `aggregated_resources` lists the resources of extension API servers. `expiring` lists the resources that are not
+/// Plans the next step of a namespace's deletion. `namespaced_resources` lists the resources that this controller watches.
+/// `aggregated_resources` lists the resources of extension API servers. `expiring_resources` lists the resources that are not
 /// watched because their objects expire, such as events.
 fn plan(
     context: &PlanContext<'_>,
     key: &Key,
-    namespaced: &[Resource],
+    namespaced_resources: &[Resource],
     aggregated_resources: &AggregatedResources,
-    expiring: &[Resource],
+    expiring_resources: &[Resource],
 ) -> Result<Plan, Error> {
     let Some(item) =
         context.view.get::<Namespace>("", &key.name).filter(|n| n.object.metadata.deletion_timestamp.is_some())
@@ -82,28 +84,29 @@ fn plan(
     let discovery_failure = aggregated::discovery_failure(context.view, aggregated_resources);
     let discovery_failure = discovery_failure.as_deref();
     // Delete pods first, because they may need the namespace's other objects while they shut down.
-    let pods = [typed::resource::<Pod>()];
+    let pod_resources = [typed::resource::<Pod>()];
     if context.view.of::<Pod>().in_namespace(&key.name).next().is_some() {
-        let mut plan = delete_contents(context.view, &key.name, pods.iter());
-        plan.add_action(conditions::update_conditions(context, &namespace, &pods, discovery_failure)?);
+        let mut plan = delete_contents(context.view, &key.name, pod_resources.iter());
+        plan.add_action(conditions::update_conditions(context, &namespace, &pod_resources, discovery_failure)?);
         return Ok(plan);
     }
-    let mut plan = delete_contents(context.view, &key.name, namespaced.iter());
-    let has_contents =
-        namespaced.iter().any(|r| context.view.store(&r.group, &r.plural).in_namespace(&key.name).next().is_some());
+    let mut plan = delete_contents(context.view, &key.name, namespaced_resources.iter());
+    let has_contents = namespaced_resources
+        .iter()
+        .any(|r| context.view.store(&r.group, &r.plural).in_namespace(&key.name).next().is_some());
     if has_contents
         || discovery_failure.is_some()
         || (context.failure.is_some() && !aggregated_resources.resources.is_empty())
     {
-        plan.add_action(conditions::update_conditions(context, &namespace, namespaced, discovery_failure)?);
+        plan.add_action(conditions::update_conditions(context, &namespace, namespaced_resources, discovery_failure)?);
     }
     if has_contents {
         return Ok(plan);
     }
     plan.batch(aggregated::delete_collections(&aggregated_resources.resources, &key.name));
     if discovery_failure.is_none() {
-        plan.batch(aggregated::delete_collections(expiring, &key.name));
-        let resources = [namespaced, &aggregated_resources.resources[..]].concat();
+        plan.batch(aggregated::delete_collections(expiring_resources, &key.name));
+        let resources = [namespaced_resources, &aggregated_resources.resources[..]].concat();
         plan.require(Precondition::Empty { resources, namespace: key.name.clone() });
         plan.add_action(finalize(namespace)?);
     }

@@ -11,18 +11,21 @@ use kybern_reconcile::plan::{EventRecord, OutcomeEvents, Plan, delete, patch_obj
 use kybern_reconcile::view::{PlanContext, decode};
 use std::time::Duration;
 
-fn pods_on_node<'a>(context: &'a PlanContext<'_>, node: &'a str) -> impl Iterator<Item = (&'a Item, &'a PodExtract)> {
+fn pods_on_node<'a>(
+    context: &'a PlanContext<'_>,
+    node_name: &'a str,
+) -> impl Iterator<Item = (&'a Item, &'a PodExtract)> {
     let pods = context.view.of::<Pod>().iter();
     pods.filter_map(move |i| {
-        i.extract::<PodExtract>().filter(|extract| extract.node == node).map(|extract| (i, extract))
+        i.extract::<PodExtract>().filter(|extract| extract.node == node_name).map(|extract| (i, extract))
     })
 }
 
 /// Marks the pods of an unreachable node as not ready.
-pub(super) fn mark_pods_not_ready(context: &PlanContext<'_>, node: &str) -> Result<Plan, Error> {
+pub(super) fn mark_pods_not_ready(context: &PlanContext<'_>, node_name: &str) -> Result<Plan, Error> {
     let mut plan = Plan::none();
     let (mut actions, mut events) = (Vec::new(), Vec::new());
-    for (item, _) in pods_on_node(context, node).filter(|(_, extract)| extract.ready) {
+    for (item, _) in pods_on_node(context, node_name).filter(|(_, extract)| extract.ready) {
         let pod: Pod = decode(item)?;
         let mut updated = pod.clone();
         let conditions = updated.status.get_or_insert_default().conditions.get_or_insert_default();
@@ -47,20 +50,20 @@ pub(super) fn mark_pods_not_ready(context: &PlanContext<'_>, node: &str) -> Resu
 
 /// Deletes the pods that do not tolerate the taints or whose toleration has expired. Requeues the node for the time at
 /// which the next toleration expires.
-pub(super) fn evict_pods(context: &PlanContext<'_>, node: &str, taints: Vec<Taint>) -> Result<Plan, Error> {
+pub(super) fn evict_pods(context: &PlanContext<'_>, node_name: &str, taints: Vec<Taint>) -> Result<Plan, Error> {
     let mut plan = Plan::none();
     if taints.is_empty() {
         return Ok(plan);
     }
-    for (item, _) in pods_on_node(context, node)
+    for (item, _) in pods_on_node(context, node_name)
         .filter(|(i, extract)| i.object.metadata.deletion_timestamp.is_none() && !extract.phase.is_terminal())
     {
         let pod: Pod = decode(item)?;
         let tolerations = pod.spec.as_ref().and_then(|s| s.tolerations.as_deref()).unwrap_or_default();
         match eviction_time(&taints, tolerations, scheduled_time(&pod), context.now) {
             None => {}
-            Some(at) if at <= context.now => plan.extend(evict_pod(context, item, &pod)?),
-            Some(at) => plan.requeue_at(at, context.now),
+            Some(evict_at) if evict_at <= context.now => plan.extend(evict_pod(context, item, &pod)?),
+            Some(evict_at) => plan.requeue_at(evict_at, context.now),
         }
     }
     Ok(plan)
@@ -75,18 +78,19 @@ fn eviction_time(
 ) -> Option<Timestamp> {
     let mut earliest: Option<Timestamp> = None;
     for taint in taints {
-        let matching: Vec<&Toleration> = tolerations.iter().filter(|t| tolerates(t, taint)).collect();
+        let matching_tolerations: Vec<&Toleration> = tolerations.iter().filter(|t| tolerates(t, taint)).collect();
         let tainted_at = taint.time_added.as_ref().map_or(now, |t| t.0);
         // If the pod was scheduled after the taint was added, its toleration period starts when it was scheduled.
         let tolerated_since = scheduled_at.map_or(tainted_at, |scheduled| scheduled.max(tainted_at));
-        let at = if matching.is_empty() {
+        let evict_at = if matching_tolerations.is_empty() {
             Some(tolerated_since.min(now))
         } else {
             // The shortest `tolerationSeconds` applies. Tolerations without a limit do not extend it.
-            let limit = matching.iter().filter_map(|t| t.toleration_seconds).min();
-            limit.map(|s| time_after(tolerated_since, Duration::from_secs(s.max(0).unsigned_abs())))
+            let shortest_toleration_seconds = matching_tolerations.iter().filter_map(|t| t.toleration_seconds).min();
+            shortest_toleration_seconds
+                .map(|s| time_after(tolerated_since, Duration::from_secs(s.max(0).unsigned_abs())))
         };
-        earliest = [earliest, at].into_iter().flatten().min();
+        earliest = [earliest, evict_at].into_iter().flatten().min();
     }
     earliest
 }

@@ -94,17 +94,17 @@ fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     let mut plan = Plan::none();
 
     let heartbeat_deadline = health::heartbeat_deadline(context, &node);
-    let is_unresponsive = heartbeat_deadline.is_none_or(|due| due <= context.steady);
-    if let Some(due) = heartbeat_deadline.filter(|due| *due > context.steady) {
-        plan.requeue_at(due, context.steady);
+    let is_unresponsive = heartbeat_deadline.is_none_or(|deadline| deadline <= context.steady);
+    if let Some(deadline) = heartbeat_deadline.filter(|deadline| *deadline > context.steady) {
+        plan.requeue_at(deadline, context.steady);
     }
-    let mut updated = node.clone();
+    let mut node_with_new_status = node.clone();
     if is_unresponsive {
-        health::mark_unknown(context, &mut updated);
+        health::mark_unknown(context, &mut node_with_new_status);
     }
-    plan.add_action(patch_object(&node, &updated, "status")?);
-    let ready = health::ready_status(&updated);
-    if health::ready_status(&node) == health::ReadyStatus::True && ready != health::ReadyStatus::True {
+    plan.add_action(patch_object(&node, &node_with_new_status, "status")?);
+    let ready_status = health::ready_status(&node_with_new_status);
+    if health::ready_status(&node) == health::ReadyStatus::True && ready_status != health::ReadyStatus::True {
         plan.add_event(EventRecord {
             involved_object: reference::<Node>(&item.object),
             warning: false,
@@ -112,19 +112,19 @@ fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
             message: format!("Node {} status is now: NodeNotReady", key.name),
         });
     }
-    let mut tainted = node.clone();
-    if let Some(at) = taints::update_taints(context, &updated, &mut tainted) {
-        plan.requeue_at(at, context.now);
+    let mut node_with_new_taints = node.clone();
+    if let Some(retry_at) = taints::update_taints(context, &node_with_new_status, &mut node_with_new_taints) {
+        plan.requeue_at(retry_at, context.now);
     }
     // A status update changes the resourceVersion. If the status has changed, the taints are therefore left to the next
     // plan.
-    if node == updated {
-        plan.add_action(patch_object(&node, &tainted, "")?);
+    if node == node_with_new_status {
+        plan.add_action(patch_object(&node, &node_with_new_taints, "")?);
     }
     // A responsive node reports the status of its pods itself.
-    if ready == health::ReadyStatus::Unknown {
+    if ready_status == health::ReadyStatus::Unknown {
         plan.extend(eviction::mark_pods_not_ready(context, &key.name)?);
     }
-    plan.extend(eviction::evict_pods(context, &key.name, taints::no_execute_taints(&tainted))?);
+    plan.extend(eviction::evict_pods(context, &key.name, taints::no_execute_taints(&node_with_new_taints))?);
     Ok(plan)
 }

@@ -23,36 +23,36 @@ const NO_EXECUTE: &str = "NoExecute";
 /// status. Keeps unrelated taints. If the NoExecute taint is delayed by the eviction rate limit, returns the time at
 /// which the taint can be added.
 pub(super) fn update_taints(context: &PlanContext<'_>, updated_node: &Node, node: &mut Node) -> Option<Timestamp> {
-    let unschedulable = node.spec.as_ref().and_then(|s| s.unschedulable).unwrap_or(false);
-    let ready = health::ready_status(updated_node);
-    let mut desired: Vec<(&str, &str)> = Vec::new();
-    let readiness_taint = match ready {
+    let is_unschedulable = node.spec.as_ref().and_then(|s| s.unschedulable).unwrap_or(false);
+    let ready_status = health::ready_status(updated_node);
+    let mut desired_taints: Vec<(&str, &str)> = Vec::new();
+    let readiness_taint = match ready_status {
         ReadyStatus::True => None,
         ReadyStatus::False => Some(NOT_READY),
         ReadyStatus::Unknown => Some(UNREACHABLE),
     };
     let mut retry_at = None;
     if let Some(key) = readiness_taint {
-        desired.push((key, NO_SCHEDULE));
+        desired_taints.push((key, NO_SCHEDULE));
         match zones::eviction_time(context, node) {
-            EvictionTime::Now => desired.push((key, NO_EXECUTE)),
+            EvictionTime::Now => desired_taints.push((key, NO_EXECUTE)),
             EvictionTime::At(at) => retry_at = Some(at),
             EvictionTime::Never => {}
         }
     }
     let current_taints = node.spec.as_ref().and_then(|s| s.taints.clone()).unwrap_or_default();
-    if unschedulable {
-        desired.push((UNSCHEDULABLE, NO_SCHEDULE));
+    if is_unschedulable {
+        desired_taints.push((UNSCHEDULABLE, NO_SCHEDULE));
     }
     let active_conditions =
         CONDITION_TAINTS.iter().filter(|(c, _)| condition(updated_node, c).is_some_and(|c| c.status == "True"));
-    desired.extend(active_conditions.map(|(_, taint)| (*taint, NO_SCHEDULE)));
+    desired_taints.extend(active_conditions.map(|(_, taint)| (*taint, NO_SCHEDULE)));
 
     let mut taints: Vec<Taint> = current_taints
         .into_iter()
-        .filter(|t| !is_managed_by_this_controller(t) || desired.contains(&(t.key.as_str(), t.effect.as_str())))
+        .filter(|t| !is_managed_by_this_controller(t) || desired_taints.contains(&(t.key.as_str(), t.effect.as_str())))
         .collect();
-    for (key, effect) in desired {
+    for (key, effect) in desired_taints {
         if !taints.iter().any(|t| t.key == key && t.effect == effect) {
             let time_added = (effect == NO_EXECUTE || key == UNSCHEDULABLE).then(|| context.time());
             taints.push(Taint { key: key.into(), effect: effect.into(), time_added, value: None });

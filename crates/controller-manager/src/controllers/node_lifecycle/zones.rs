@@ -50,10 +50,11 @@ pub(super) fn eviction_time(context: &PlanContext<'_>, node: &Node) -> EvictionT
     }
     let zone_nodes: Vec<(&Item, &NodeExtract)> =
         nodes().filter(|(_, extract)| extract.zone == this_node.zone).collect();
-    let unhealthy = zone_nodes.iter().filter(|(_, extract)| !extract.ready).count();
-    let healthy = zone_nodes.len() - unhealthy;
-    let is_mostly_unhealthy =
-        healthy > 0 && unhealthy > MIN_UNHEALTHY_NODES && unhealthy * 100 >= UNHEALTHY_ZONE_PERCENT * zone_nodes.len();
+    let unhealthy_count = zone_nodes.iter().filter(|(_, extract)| !extract.ready).count();
+    let healthy_count = zone_nodes.len() - unhealthy_count;
+    let is_mostly_unhealthy = healthy_count > 0
+        && unhealthy_count > MIN_UNHEALTHY_NODES
+        && unhealthy_count * 100 >= UNHEALTHY_ZONE_PERCENT * zone_nodes.len();
     let interval = match (is_mostly_unhealthy, zone_nodes.len() > LARGE_ZONE_THRESHOLD) {
         (false, _) => EVICTION_INTERVAL,
         (true, true) => SECONDARY_EVICTION_INTERVAL,
@@ -64,8 +65,10 @@ pub(super) fn eviction_time(context: &PlanContext<'_>, node: &Node) -> EvictionT
         .filter_map(|(_, extract)| extract.no_execute_since)
         .max()
         .and_then(|s| Timestamp::from_second(s).ok());
-    if let Some(next) = last_eviction.map(|at| time_after(at, interval)).filter(|next| *next > context.now) {
-        return EvictionTime::At(next);
+    if let Some(next_eviction) =
+        last_eviction.map(|at| time_after(at, interval)).filter(|next_eviction| *next_eviction > context.now)
+    {
+        return EvictionTime::At(next_eviction);
     }
     // Nodes take turns in name order, so that evictions never start on two nodes at the same time.
     let awaits_eviction = |(item, extract): &&(&Item, &NodeExtract)| {

@@ -35,12 +35,15 @@ mod tests {
 
     #[test]
     fn a_node_that_was_found_counts_as_newly_missing_the_next_time() {
-        let (missing, node) = (MissingNodes::default(), SmolStr::new("n"));
+        let (missing_nodes, node) = (MissingNodes::default(), SmolStr::new("n"));
         let at = |second| Timestamp::from_second(second).expect("a time");
-        assert_eq!((missing.missing_since(&node, at(0)), missing.missing_since(&node, at(30))), (at(0), at(0)));
-        missing.node_found("n");
-        assert_eq!(missing.missing_since(&node, at(35)), at(35));
-        assert_eq!(missing.missing_since(&SmolStr::new("other"), at(4000)), at(4000));
-        assert_eq!(missing.0.lock().len(), 1, "old entries are removed");
+        assert_eq!(
+            (missing_nodes.missing_since(&node, at(0)), missing_nodes.missing_since(&node, at(30))),
+            (at(0), at(0))
+        );
+        missing_nodes.node_found("n");
+        assert_eq!(missing_nodes.missing_since(&node, at(35)), at(35));
+        assert_eq!(missing_nodes.missing_since(&SmolStr::new("other"), at(4000)), at(4000));
+        assert_eq!(missing_nodes.0.lock().len(), 1, "old entries are removed");
     }
 }

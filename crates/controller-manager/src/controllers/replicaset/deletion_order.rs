@@ -15,14 +15,16 @@ use std::collections::HashMap;
 /// first.
 pub(super) fn related_pods_by_node<'a>(view: &'a View, owner: &Object) -> HashMap<&'a SmolStr, usize> {
     let mut counts = HashMap::new();
-    let mut add = |uid: &str| {
-        for pod in view.of::<Pod>().owned(uid).filter_map(OwnedPod::from_item).filter(OwnedPod::is_active) {
+    let mut count_pods_owned_by = |owner_uid: &str| {
+        for pod in view.of::<Pod>().owned(owner_uid).filter_map(OwnedPod::from_item).filter(OwnedPod::is_active) {
             *counts.entry(&pod.extract.node).or_insert(0) += 1;
         }
     };
     match owner.metadata.controller() {
-        Some(parent) => view.of::<ReplicaSet>().owned(&parent.uid).for_each(|set| add(&set.object.metadata.uid)),
-        None => add(&owner.metadata.uid),
+        Some(parent) => {
+            view.of::<ReplicaSet>().owned(&parent.uid).for_each(|set| count_pods_owned_by(&set.object.metadata.uid))
+        }
+        None => count_pods_owned_by(&owner.metadata.uid),
     }
     counts
 }
@@ -38,7 +40,7 @@ pub(super) fn pods_to_delete<'a>(
     now: Timestamp,
 ) -> Vec<OwnedPod<'a>> {
     let rank = |pod: &OwnedPod<'a>| {
-        let related = related_by_node.get(&pod.extract.node).copied().unwrap_or(0);
+        let related_count = related_by_node.get(&pod.extract.node).copied().unwrap_or(0);
         let ready_for = if pod.extract.ready { log2_age(now, pod.extract.ready_since) } else { 0 };
         (
             (
@@ -46,7 +48,7 @@ pub(super) fn pods_to_delete<'a>(
                 pod.extract.phase,
                 pod.extract.ready,
                 pod.extract.deletion_cost,
-                Reverse(related),
+                Reverse(related_count),
             ),
             (ready_for, Reverse(pod.extract.restarts), log2_age(now, pod.object.metadata.creation_timestamp)),
             pod.object.metadata.uid.as_str(),

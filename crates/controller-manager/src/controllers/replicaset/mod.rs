@@ -88,44 +88,44 @@ fn plan<K: Kind>(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
         return Ok(ownership_changes);
     }
     let mut plan = Plan::none();
-    let all: Vec<OwnedPod<'_>> = owned.into_iter().filter_map(OwnedPod::from_item).collect();
-    let active: Vec<OwnedPod<'_>> = all.iter().copied().filter(OwnedPod::is_active).collect();
+    let all_pods: Vec<OwnedPod<'_>> = owned.into_iter().filter_map(OwnedPod::from_item).collect();
+    let active_pods: Vec<OwnedPod<'_>> = all_pods.iter().copied().filter(OwnedPod::is_active).collect();
 
-    let status = status::calculate_status::<K>(context, owner, &set, &all, &active);
+    let status = status::calculate_status::<K>(context, owner, &set, &all_pods, &active_pods);
     plan.add_action(update_status::<K>(owner, set.status.as_ref(), &status)?);
     if owner.metadata.deletion_timestamp.is_none() {
-        plan.batch(delete_surplus_failures(&all, set.desired_replicas().max(RETAINED_EARLY_FAILURES)));
-        manage_replicas::<K>(context, owner, &set, (&all, &active), &mut plan)?;
+        plan.batch(delete_surplus_failures(&all_pods, set.desired_replicas().max(RETAINED_EARLY_FAILURES)));
+        manage_replicas::<K>(context, owner, &set, (&all_pods, &active_pods), &mut plan)?;
     }
-    if let Some(at) = next_available_time(active.iter().copied(), set.spec.min_ready_seconds, context.now) {
+    if let Some(at) = next_available_time(active_pods.iter().copied(), set.spec.min_ready_seconds, context.now) {
         plan.requeue_at(at, context.now);
     }
     Ok(plan)
 }
 
-/// Creates missing pods or deletes surplus ones. `all` holds every owned pod, and `active` only the active pods.
+/// Creates missing pods or deletes surplus ones. `all_pods` holds every owned pod, and `active_pods` only the active pods.
 fn manage_replicas<K: Kind>(
     context: &PlanContext<'_>,
     owner: &Object,
     set: &ReplicaSetView,
-    (all, active): (&[OwnedPod<'_>], &[OwnedPod<'_>]),
+    (all_pods, active_pods): (&[OwnedPod<'_>], &[OwnedPod<'_>]),
     plan: &mut Plan,
 ) -> Result<(), Error> {
-    let desired = set.desired_replicas();
-    if active.len() < desired {
-        let missing = (desired - active.len()).min(BURST_REPLICAS);
-        let replacements = missing.min(count_early_failures(all));
+    let desired_count = set.desired_replicas();
+    if active_pods.len() < desired_count {
+        let missing_count = (desired_count - active_pods.len()).min(BURST_REPLICAS);
+        let replacement_count = missing_count.min(count_early_failures(all_pods));
         let pod = pod_from_template::<K>(owner, set.spec.template.clone().unwrap_or_default());
-        let action = create(&pod, Some(create_events::<K>(owner)))?;
-        plan.batch(vec![action.clone(); missing - replacements]);
-        plan.replace(Spacing::ByKey, vec![vec![action]; replacements]);
+        let create_pod = create(&pod, Some(create_events::<K>(owner)))?;
+        plan.batch(vec![create_pod.clone(); missing_count - replacement_count]);
+        plan.replace(Spacing::ByKey, vec![vec![create_pod]; replacement_count]);
         return Ok(());
     }
-    let surplus = (active.len() - desired).min(BURST_REPLICAS);
+    let surplus = (active_pods.len() - desired_count).min(BURST_REPLICAS);
     if surplus > 0 {
         let resource = typed::resource::<Pod>();
         let pods_to_delete = deletion_order::pods_to_delete(
-            active,
+            active_pods,
             surplus,
             &deletion_order::related_pods_by_node(context.view, owner),
             context.now,
@@ -139,19 +139,20 @@ fn manage_replicas<K: Kind>(
 
 /// Deletes the pods that failed immediately after starting, except for the newest `limit` of them. If they were left to
 /// the pod garbage collector, thousands would pile up.
-fn delete_surplus_failures(all: &[OwnedPod<'_>], limit: usize) -> Vec<Action> {
-    let mut failed: Vec<_> = all.iter().filter(|p| p.extract.failed_early && !p.is_deleting()).collect();
-    failed.sort_by_key(|p| Reverse((p.object.metadata.creation_timestamp, p.object.metadata.name.clone())));
+fn delete_surplus_failures(all_pods: &[OwnedPod<'_>], limit: usize) -> Vec<Action> {
+    let mut failed_pods: Vec<_> = all_pods.iter().filter(|p| p.extract.failed_early && !p.is_deleting()).collect();
+    failed_pods.sort_by_key(|p| Reverse((p.object.metadata.creation_timestamp, p.object.metadata.name.clone())));
     let resource = typed::resource::<Pod>();
-    failed.into_iter().skip(limit).take(BURST_REPLICAS).map(|p| delete(&resource, p.object, None)).collect()
+    failed_pods.into_iter().skip(limit).take(BURST_REPLICAS).map(|p| delete(&resource, p.object, None)).collect()
 }
 
 /// Returns the number of pods that failed immediately after starting, ignoring those that are older than the newest pod
 /// that did run.
-fn count_early_failures(all: &[OwnedPod<'_>]) -> usize {
+fn count_early_failures(all_pods: &[OwnedPod<'_>]) -> usize {
     let has_run = |p: &&OwnedPod<'_>| p.extract.phase != Phase::Pending && !p.extract.failed_early;
-    let cutoff = all.iter().filter(has_run).map(|p| p.object.metadata.creation_timestamp).max();
-    all.iter()
+    let cutoff = all_pods.iter().filter(has_run).map(|p| p.object.metadata.creation_timestamp).max();
+    all_pods
+        .iter()
         .filter(|p| p.extract.failed_early && cutoff.is_none_or(|at| p.object.metadata.creation_timestamp >= at))
         .count()
 }

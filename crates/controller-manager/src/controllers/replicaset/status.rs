@@ -11,28 +11,28 @@ use std::cmp::Ordering;
 
 const REPLICA_FAILURE: &str = "ReplicaFailure";
 
-/// Returns the status. `all` holds every owned pod, and `active` only the active pods.
+/// Returns the status. `all_pods` holds every owned pod, and `active_pods` only the active pods.
 pub(super) fn calculate_status<K: Kind>(
     context: &PlanContext<'_>,
     owner: &Object,
     set: &ReplicaSetView,
-    all: &[OwnedPod<'_>],
-    active: &[OwnedPod<'_>],
+    all_pods: &[OwnedPod<'_>],
+    active_pods: &[OwnedPod<'_>],
 ) -> ReplicaSetStatus {
-    let min_ready = set.spec.min_ready_seconds;
+    let min_ready_seconds = set.spec.min_ready_seconds;
     let template_labels = template_selector(set);
-    let old = set.status.clone().unwrap_or_default();
+    let old_status = set.status.clone().unwrap_or_default();
     // Only ReplicaSets have this field.
-    let terminating = (K::KIND == ReplicaSet::KIND).then(|| count(all, |p| p.is_terminating()));
+    let terminating = (K::KIND == ReplicaSet::KIND).then(|| count(all_pods, |p| p.is_terminating()));
     // Iterate once, because there may be many pods.
     let (mut labeled, mut ready, mut available) = (0, 0, 0);
-    for pod in active {
+    for pod in active_pods {
         labeled += i32::from(template_labels.matches(&*pod.object.metadata));
         ready += i32::from(pod.extract.ready);
-        available += i32::from(pod.is_available(min_ready, context.now));
+        available += i32::from(pod.is_available(min_ready_seconds, context.now));
     }
     ReplicaSetStatus {
-        replicas: count(active, |_| true),
+        replicas: count(active_pods, |_| true),
         fully_labeled_replicas: nonzero(labeled),
         ready_replicas: nonzero(ready),
         available_replicas: nonzero(available),
@@ -40,8 +40,8 @@ pub(super) fn calculate_status<K: Kind>(
         observed_generation: Some(owner.metadata.generation),
         conditions: replica_failure_conditions(
             context,
-            old.conditions,
-            failure_reason(active.len().cmp(&set.desired_replicas())),
+            old_status.conditions,
+            failure_reason(active_pods.len().cmp(&set.desired_replicas())),
         ),
     }
 }
@@ -65,10 +65,10 @@ fn failure_reason(actual_vs_desired: Ordering) -> Option<&'static str> {
 /// succeeds, because later messages differ only in the names of the rejected pods.
 fn replica_failure_conditions(
     context: &PlanContext<'_>,
-    old: Option<Vec<ReplicaSetCondition>>,
+    old_conditions: Option<Vec<ReplicaSetCondition>>,
     reason: Option<&str>,
 ) -> Option<Vec<ReplicaSetCondition>> {
-    let mut conditions = old.unwrap_or_default();
+    let mut conditions = old_conditions.unwrap_or_default();
     let old_condition = conditions.iter().position(|c| c.type_ == REPLICA_FAILURE).map(|i| conditions.remove(i));
     if let (Some(message), Some(reason)) = (context.failure, reason) {
         conditions.push(old_condition.unwrap_or_else(|| ReplicaSetCondition {

@@ -20,23 +20,25 @@ pub(super) fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> 
     let status = decode::<ResourceClaim>(item)?.status.unwrap_or_default();
     let consumers = status.reserved_for.unwrap_or_default();
     let is_deleting = item.object.metadata.deletion_timestamp.is_some();
-    let mut remaining = Vec::new();
+    let mut remaining_consumers = Vec::new();
     for consumer in &consumers {
         if may_still_use_claim(context, &key.namespace, consumer, &mut plan) {
-            remaining.push(consumer);
+            remaining_consumers.push(consumer);
         }
     }
-    if remaining.len() < consumers.len() || is_deleting && remaining.is_empty() && status.allocation.is_some() {
-        let status_patch = if remaining.is_empty() {
+    if remaining_consumers.len() < consumers.len()
+        || is_deleting && remaining_consumers.is_empty() && status.allocation.is_some()
+    {
+        let status_patch = if remaining_consumers.is_empty() {
             json!({"reservedFor": null, "allocation": null, "devices": null})
         } else {
-            json!({ "reservedFor": remaining })
+            json!({ "reservedFor": remaining_consumers })
         };
         plan.add_action(patch_status::<ResourceClaim>(&item.object, status_patch));
-    } else if is_deleting && remaining.is_empty() {
+    } else if is_deleting && remaining_consumers.is_empty() {
         plan.add_action(remove_finalizer::<ResourceClaim>(item, FINALIZER));
     }
-    if remaining.is_empty() && !is_deleting && is_owner_pod_done(context, key, item) {
+    if remaining_consumers.is_empty() && !is_deleting && is_owner_pod_done(context, key, item) {
         plan.add_action(delete(&typed::resource::<ResourceClaim>(), &item.object, None));
     }
     Ok(plan)

@@ -111,8 +111,8 @@ mod tests {
             let extract = Arc::new(PodExtract::from_object(&object));
             Some(Item { object, extract: Some(extract) })
         };
-        let ended = Delta { old: pod("Running"), new: pod("Succeeded") };
-        assert_eq!(keys_for_pod(&ended, &View::new(Arc::new([]))), [Key::new("shop", "p-gpu")]);
+        let termination = Delta { old: pod("Running"), new: pod("Succeeded") };
+        assert_eq!(keys_for_pod(&termination, &View::new(Arc::new([]))), [Key::new("shop", "p-gpu")]);
     }
 
     #[test]
@@ -127,7 +127,7 @@ mod tests {
         let mut pods = Store::default();
         pods.insert(Item { object, extract: Some(extract) });
         let view = View::new([Source::Fixed(typed::resource::<Pod>(), pods)].into());
-        let created = Delta { old: None, new: Some(Item { object: parse("gpu", json!({})), extract: None }) };
-        assert_eq!(keys_for_template(&created, &view), [pod_key("shop", "web")]);
+        let template_creation = Delta { old: None, new: Some(Item { object: parse("gpu", json!({})), extract: None }) };
+        assert_eq!(keys_for_template(&template_creation, &view), [pod_key("shop", "web")]);
     }
 }

@@ -39,23 +39,23 @@ pub(super) fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> 
     let pod: Pod = decode(item)?;
     let pod_claims = pod.spec.iter().flat_map(|spec| spec.resource_claims.iter().flatten());
     let mut statuses = Vec::new();
-    for claim in pod_claims {
-        let Some(template) = &claim.resource_claim_template_name else { continue };
-        let is_resolved = match pod_claim_status(&pod, &claim.name) {
+    for pod_claim in pod_claims {
+        let Some(template_name) = &pod_claim.resource_claim_template_name else { continue };
+        let is_resolved = match pod_claim_status(&pod, &pod_claim.name) {
             PodClaimStatus::Missing => false,
             PodClaimStatus::NotNeeded => true,
             PodClaimStatus::Name(name) => {
-                let found = context.view.get::<ResourceClaim>(&key.namespace, name);
-                found.is_some_and(|found| is_owned_by(found, item))
+                let claim_item = context.view.get::<ResourceClaim>(&key.namespace, name);
+                claim_item.is_some_and(|claim_item| is_owned_by(claim_item, item))
             }
         };
         if is_resolved {
             continue;
         }
         // The claim may already exist although the pod's status does not contain its name yet.
-        match find_created_claim(context, item, &claim.name)? {
-            Some(name) => statuses.push(json!({"name": claim.name, "resourceClaimName": name})),
-            None => create_claim(context, item, claim, template, &mut plan)?,
+        match find_created_claim(context, item, &pod_claim.name)? {
+            Some(name) => statuses.push(json!({"name": pod_claim.name, "resourceClaimName": name})),
+            None => create_claim(context, item, pod_claim, template_name, &mut plan)?,
         }
     }
     if !statuses.is_empty() {
@@ -67,9 +67,9 @@ pub(super) fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> 
     Ok(plan)
 }
 
-fn pod_claim_status<'a>(pod: &'a Pod, claim: &str) -> PodClaimStatus<'a> {
+fn pod_claim_status<'a>(pod: &'a Pod, pod_claim_name: &str) -> PodClaimStatus<'a> {
     let statuses = pod.status.iter().flat_map(|status| status.resource_claim_statuses.iter().flatten());
-    match statuses.into_iter().find(|status| status.name == claim) {
+    match statuses.into_iter().find(|status| status.name == pod_claim_name) {
         None => PodClaimStatus::Missing,
         Some(status) => status.resource_claim_name.as_deref().map_or(PodClaimStatus::NotNeeded, PodClaimStatus::Name),
     }
@@ -193,7 +193,10 @@ mod tests {
     #[test]
     fn name_prefix_keeps_part_of_both_names() {
         assert_eq!(name_prefix("web", "gpu"), "web-gpu-");
-        let long = name_prefix(&"p".repeat(100), &"c".repeat(50));
-        assert!(long.len() < 58 && long.contains("p-c") && long.ends_with("cc"), "{long}");
+        let shortened_prefix = name_prefix(&"p".repeat(100), &"c".repeat(50));
+        assert!(
+            shortened_prefix.len() < 58 && shortened_prefix.contains("p-c") && shortened_prefix.ends_with("cc"),
+            "{shortened_prefix}"
+        );
     }
 }

@@ -33,11 +33,11 @@ impl<'a> ClaimManager<'a> {
     fn claim_templates(&self) -> &'a [PersistentVolumeClaim] {
         self.set.spec.as_ref().and_then(|s| s.volume_claim_templates.as_deref()).unwrap_or_default()
     }
-    fn claim_names(&self, ordinal: i64) -> impl Iterator<Item = (SmolStr, &'a PersistentVolumeClaim)> {
-        let set = self.owner.metadata.name.clone();
+    fn claim_names_with_templates(&self, ordinal: i64) -> impl Iterator<Item = (SmolStr, &'a PersistentVolumeClaim)> {
+        let set_name = self.owner.metadata.name.clone();
         self.claim_templates()
             .iter()
-            .map(move |t| (claim_name(t.metadata.name.as_deref().unwrap_or_default(), &set, ordinal), t))
+            .map(move |t| (claim_name(t.metadata.name.as_deref().unwrap_or_default(), &set_name, ordinal), t))
     }
     fn find_claim(&self, name: &str) -> Option<&'a Item> {
         self.context.view.get::<PersistentVolumeClaim>(&self.owner.metadata.namespace, name)
@@ -45,10 +45,10 @@ impl<'a> ClaimManager<'a> {
 
     /// Determines which claims must be created before the pod with this ordinal.
     pub(super) fn prepare_claims(&self, ordinal: i64) -> Result<ClaimReadiness, Error> {
-        let mut missing = Vec::new();
-        for (name, template) in self.claim_names(ordinal) {
+        let mut create_actions = Vec::new();
+        for (name, template) in self.claim_names_with_templates(ordinal) {
             match self.find_claim(&name) {
-                None => missing.push(self.create_claim(&name, template, ordinal)?),
+                None => create_actions.push(self.create_claim(&name, template, ordinal)?),
                 Some(claim)
                     if claim.object.metadata.deletion_timestamp.is_some() || self.has_stale_owner(claim, ordinal) =>
                 {
@@ -57,7 +57,7 @@ impl<'a> ClaimManager<'a> {
                 Some(_) => {}
             }
         }
-        Ok(ClaimReadiness::Create(missing))
+        Ok(ClaimReadiness::Create(create_actions))
     }
 
     /// Returns true if the claim is owned by an earlier pod with this ordinal, so the garbage collector will delete it.
@@ -90,19 +90,22 @@ impl<'a> ClaimManager<'a> {
     }
 
     fn create_events(&self, ordinal: i64) -> OutcomeEvents {
-        let set = &self.owner.metadata.name;
-        let pod = pod_name(set, ordinal);
+        let set_name = &self.owner.metadata.name;
+        let pod = pod_name(set_name, ordinal);
         OutcomeEvents {
             involved_object: reference::<StatefulSet>(self.owner),
-            done: ("SuccessfulCreate", format!("create Claim {{}} Pod {pod} in StatefulSet {set} success")),
-            failed: ("FailedCreate", format!("create Claim {{}} for Pod {pod} in StatefulSet {set} failed error: ")),
+            done: ("SuccessfulCreate", format!("create Claim {{}} Pod {pod} in StatefulSet {set_name} success")),
+            failed: (
+                "FailedCreate",
+                format!("create Claim {{}} for Pod {pod} in StatefulSet {set_name} failed error: "),
+            ),
         }
     }
 
     /// Updates the owner references on a pod's claims according to the retention policy. `in_range` is false if the
     /// pod's ordinal is outside the StatefulSet's range, which means that a scale-down is removing the pod.
     pub(super) fn update_owners(&self, pod: &Object, ordinal: i64, in_range: bool) -> Vec<Action> {
-        let claims = self.claim_names(ordinal).filter_map(|(name, _)| self.find_claim(&name));
+        let claims = self.claim_names_with_templates(ordinal).filter_map(|(name, _)| self.find_claim(&name));
         let claims = claims.filter(|c| c.object.metadata.deletion_timestamp.is_none());
         claims
             .filter_map(|claim| {
@@ -118,31 +121,38 @@ impl<'a> ClaimManager<'a> {
         let refers_to = |o: &OwnerRef, kind: &str, name: &str| o.kind == kind && o.name == name;
         let is_set_or_pod =
             |o: &&OwnerRef| refers_to(o, StatefulSet::KIND, &set.name) || refers_to(o, Pod::KIND, &pod.metadata.name);
-        let others: Vec<&OwnerRef> = current_owners.iter().filter(|o| !is_set_or_pod(o)).collect();
+        let other_owners: Vec<&OwnerRef> = current_owners.iter().filter(|o| !is_set_or_pod(o)).collect();
         // If the claim has another controller, that controller determines its lifetime.
-        let can_own = !others.iter().any(|o| o.controller);
+        let can_own = !other_owners.iter().any(|o| o.controller);
         let owned_by_pod = can_own && self.deletes_claims_on_scale_down() && !in_range;
         let owned_by_set = can_own && self.deletes_claims_with_set() && !owned_by_pod;
-        let mut desired: BTreeMap<&str, OwnerReference> = BTreeMap::new();
+        let mut desired_by_uid: BTreeMap<&str, OwnerReference> = BTreeMap::new();
         if owned_by_pod {
-            desired.insert(&pod.metadata.uid, controller_reference::<Pod>(pod));
+            desired_by_uid.insert(&pod.metadata.uid, controller_reference::<Pod>(pod));
         }
         if owned_by_set {
-            desired.insert(&set.uid, controller_reference::<StatefulSet>(self.owner));
+            desired_by_uid.insert(&set.uid, controller_reference::<StatefulSet>(self.owner));
         }
         let current_uids: Vec<&str> = current_owners.iter().filter(is_set_or_pod).map(|o| o.uid.as_str()).collect();
-        if current_uids.len() == desired.len() && current_uids.iter().all(|uid| desired.contains_key(uid)) {
+        if current_uids.len() == desired_by_uid.len() && current_uids.iter().all(|uid| desired_by_uid.contains_key(uid))
+        {
             return None;
         }
-        Some(others.into_iter().map(crate::controller_refs::owner_reference).chain(desired.into_values()).collect())
+        Some(
+            other_owners
+                .into_iter()
+                .map(crate::controller_refs::owner_reference)
+                .chain(desired_by_uid.into_values())
+                .collect(),
+        )
     }
 
     fn is_delete_policy(
         &self,
-        read: fn(&k8s_openapi::api::apps::v1::StatefulSetPersistentVolumeClaimRetentionPolicy) -> Option<&str>,
+        select_field: fn(&k8s_openapi::api::apps::v1::StatefulSetPersistentVolumeClaimRetentionPolicy) -> Option<&str>,
     ) -> bool {
         let policy = self.set.spec.as_ref().and_then(|s| s.persistent_volume_claim_retention_policy.as_ref());
-        policy.and_then(read) == Some("Delete")
+        policy.and_then(select_field) == Some("Delete")
     }
     fn deletes_claims_on_scale_down(&self) -> bool {
         self.is_delete_policy(|p| p.when_scaled.as_deref())

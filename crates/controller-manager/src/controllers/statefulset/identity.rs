@@ -17,22 +17,22 @@ const POD_INDEX_LABEL: &str = "apps.kubernetes.io/pod-index";
 
 /// Parses a pod's name into the name of its StatefulSet and its ordinal.
 pub(super) fn parse_pod_name(pod: &str) -> Option<(&str, i64)> {
-    let (set, ordinal) = pod.rsplit_once('-')?;
+    let (set_name, ordinal) = pod.rsplit_once('-')?;
     let is_numeric = !ordinal.is_empty() && ordinal.bytes().all(|b| b.is_ascii_digit());
     // Ordinals have no leading zeros, so that each pod has a unique name: web-01 is not valid.
-    let canonical = ordinal == "0" || !ordinal.starts_with('0');
-    (is_numeric && canonical).then_some(())?;
-    ordinal.parse::<i32>().ok().map(|n| (set, i64::from(n)))
+    let is_canonical = ordinal == "0" || !ordinal.starts_with('0');
+    (is_numeric && is_canonical).then_some(())?;
+    ordinal.parse::<i32>().ok().map(|n| (set_name, i64::from(n)))
 }
 
 /// Returns the name of a pod.
-pub(super) fn pod_name(set: &str, ordinal: i64) -> SmolStr {
-    smol_str::format_smolstr!("{set}-{ordinal}")
+pub(super) fn pod_name(set_name: &str, ordinal: i64) -> SmolStr {
+    smol_str::format_smolstr!("{set_name}-{ordinal}")
 }
 
 /// Returns the name of a pod's claim.
-pub(super) fn claim_name(claim_template: &str, set: &str, ordinal: i64) -> SmolStr {
-    smol_str::format_smolstr!("{claim_template}-{set}-{ordinal}")
+pub(super) fn claim_name(claim_template: &str, set_name: &str, ordinal: i64) -> SmolStr {
+    smol_str::format_smolstr!("{claim_template}-{set_name}-{ordinal}")
 }
 
 /// Returns the names of the volumeClaimTemplates.
@@ -42,8 +42,8 @@ pub(super) fn claim_template_names(set: &StatefulSet) -> impl Iterator<Item = &s
 }
 
 /// Returns the labels that identify a pod.
-fn identity_labels(set: &str, ordinal: i64) -> [(&'static str, String); 2] {
-    [(POD_NAME_LABEL, pod_name(set, ordinal).to_string()), (POD_INDEX_LABEL, ordinal.to_string())]
+fn identity_labels(set_name: &str, ordinal: i64) -> [(&'static str, String); 2] {
+    [(POD_NAME_LABEL, pod_name(set_name, ordinal).to_string()), (POD_INDEX_LABEL, ordinal.to_string())]
 }
 
 /// Builds the pod with this ordinal from a revision's template.
@@ -71,17 +71,17 @@ pub(super) fn new_pod(
     pod
 }
 
-fn claim_volume(claim_template: &str, set: &str, ordinal: i64) -> Volume {
+fn claim_volume(claim_template: &str, set_name: &str, ordinal: i64) -> Volume {
     let source = PersistentVolumeClaimVolumeSource {
-        claim_name: claim_name(claim_template, set, ordinal).to_string(),
+        claim_name: claim_name(claim_template, set_name, ordinal).to_string(),
         read_only: None,
     };
     Volume { name: claim_template.to_owned(), persistent_volume_claim: Some(source), ..Volume::default() }
 }
 
 /// Restores the labels that identify a pod, if they are missing or wrong.
-pub(super) fn restore_labels(pod: &Object, set: &str, ordinal: i64) -> Option<Action> {
-    let expected = identity_labels(set, ordinal);
+pub(super) fn restore_labels(pod: &Object, set_name: &str, ordinal: i64) -> Option<Action> {
+    let expected = identity_labels(set_name, ordinal);
     if expected.iter().all(|(key, value)| pod.metadata.label(key) == Some(value)) {
         return None;
     }

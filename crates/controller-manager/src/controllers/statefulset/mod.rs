@@ -58,13 +58,15 @@ pub(crate) fn def() -> ControllerDef {
 /// StatefulSet that the pod's name points to (`web` for `web-0`), because an unrelated pod with that name keeps the
 /// StatefulSet from creating its own.
 fn pod_watch() -> Watch {
-    let claimed = watch_claimed::<Pod, StatefulSet>();
+    let owner_watch = watch_claimed::<Pod, StatefulSet>();
     Watch::mapped::<Pod>(move |delta, view| {
-        let mut keys = (claimed.keys)(delta, view);
+        let mut keys = (owner_watch.keys)(delta, view);
         let metadata = delta.latest().map(|i| &i.object.metadata);
-        let parsed = metadata.and_then(|m| Some((m, identity::parse_pod_name(&m.name)?.0)));
-        if let Some((metadata, set)) = parsed.filter(|(m, set)| view.get::<StatefulSet>(&m.namespace, set).is_some()) {
-            keys.push(Key::new(metadata.namespace.clone(), set));
+        let metadata_and_set_name = metadata.and_then(|m| Some((m, identity::parse_pod_name(&m.name)?.0)));
+        if let Some((metadata, set_name)) =
+            metadata_and_set_name.filter(|(m, set_name)| view.get::<StatefulSet>(&m.namespace, set_name).is_some())
+        {
+            keys.push(Key::new(metadata.namespace.clone(), set_name));
         }
         keys
     })
@@ -202,8 +204,8 @@ impl<'a> StatefulSetSync<'a> {
         self.rolling_update().and_then(|r| r.partition).unwrap_or(0).max(0).into()
     }
     fn is_unavailable(&self, pod: &OwnedPod<'_>) -> bool {
-        let available = pod.is_running_and_ready() && pod.is_available(self.min_ready_seconds(), self.context.now);
-        !available || pod.is_deleting()
+        let is_available = pod.is_running_and_ready() && pod.is_available(self.min_ready_seconds(), self.context.now);
+        !is_available || pod.is_deleting()
     }
     fn claims(&self) -> ClaimManager<'a> {
         ClaimManager { context: self.context, owner: self.owner, set: self.set }
@@ -217,8 +219,9 @@ impl<'a> StatefulSetSync<'a> {
         let mut revisions_in_use: BTreeSet<&str> =
             self.pods.values().map(|pod| pod.label(identity::REVISION_LABEL)).collect();
         revisions_in_use.insert(&self.current_revision.name);
-        let unused: Vec<_> = self.history.previous().filter(|r| !revisions_in_use.contains(r.name())).collect();
-        for revision in unused.iter().take(unused.len().saturating_sub(limit)) {
+        let unused_revisions: Vec<_> =
+            self.history.previous().filter(|r| !revisions_in_use.contains(r.name())).collect();
+        for revision in unused_revisions.iter().take(unused_revisions.len().saturating_sub(limit)) {
             plan.add_action(revisions::delete_revision(revision));
         }
         plan

@@ -32,10 +32,10 @@ impl StatefulSetSync<'_> {
 
     /// Returns how many more pods may become unavailable.
     fn allowed_disruptions(&self) -> usize {
-        let allowed = self.rolling_update().and_then(|r| r.max_unavailable.as_ref());
-        let allowed = allowed.map_or(1, |v| scaled_value(v, self.replicas(), Rounding::Down)).max(1);
+        let max_unavailable = self.rolling_update().and_then(|r| r.max_unavailable.as_ref());
+        let max_unavailable = max_unavailable.map_or(1, |v| scaled_value(v, self.replicas(), Rounding::Down)).max(1);
         let available = count(self.pods_in_range(), |(_, p)| !self.is_unavailable(p));
         let unavailable = self.replicas().saturating_sub(available);
-        usize::try_from(allowed.saturating_sub(unavailable)).unwrap_or(0)
+        usize::try_from(max_unavailable.saturating_sub(unavailable)).unwrap_or(0)
     }
 }

@@ -47,8 +47,8 @@ impl<'a> StatefulSetSync<'a> {
         }
         plan.extend(self.update_claim_owners_for_condemned());
         // All pods in the ordinal range are available, so any unavailable pod is a condemned one (outside the range).
-        let first_unavailable = self.condemned().rev().find(|(_, p)| self.is_unavailable(p)).map(|(o, _)| o);
-        if let Some((ordinal, pod)) = self.condemned().next() {
+        let first_unavailable = self.condemned_pods().rev().find(|(_, p)| self.is_unavailable(p)).map(|(o, _)| o);
+        if let Some((ordinal, pod)) = self.condemned_pods().next() {
             let must_wait = self.is_unavailable(pod) && first_unavailable != Some(ordinal);
             if !pod.is_deleting() && !must_wait {
                 plan.add_action(self.delete_pod(ordinal, pod));
@@ -64,11 +64,11 @@ impl<'a> StatefulSetSync<'a> {
         for (ordinal, pod) in self.pods_in_range() {
             self.sync_pod(ordinal, pod, &mut plan)?;
         }
-        let missing: Vec<i64> =
+        let missing_ordinals: Vec<i64> =
             self.ordinal_range().filter(|o| !self.pods.contains_key(o)).take(MAX_CREATIONS_PER_PLAN).collect();
-        plan.extend(self.create_pods(&missing)?);
+        plan.extend(self.create_pods(&missing_ordinals)?);
         plan.extend(self.update_claim_owners_for_condemned());
-        let pods_to_delete = self.condemned().filter(|(_, p)| !p.is_deleting());
+        let pods_to_delete = self.condemned_pods().filter(|(_, p)| !p.is_deleting());
         plan.batch(pods_to_delete.map(|(ordinal, pod)| self.delete_pod(ordinal, pod)).collect());
         plan.extend(self.replace_outdated_pods());
         Ok(plan)
@@ -93,8 +93,8 @@ impl<'a> StatefulSetSync<'a> {
         if pod.extract.phase == Phase::Pending && !pod.is_deleting() {
             // `Blocked` is ignored: a claim that is being deleted only blocks the creation of a pod, and this pod
             // already exists.
-            if let ClaimReadiness::Create(missing) = self.claims().prepare_claims(ordinal)? {
-                plan.batch(missing);
+            if let ClaimReadiness::Create(create_claim_actions) = self.claims().prepare_claims(ordinal)? {
+                plan.batch(create_claim_actions);
             }
         }
         if !pod.is_deleting() {
@@ -106,7 +106,7 @@ impl<'a> StatefulSetSync<'a> {
 
     /// Creates the claims and the pods for these ordinals.
     fn create_pods(&self, ordinals: &[i64]) -> Result<Plan, Error> {
-        let (mut plan, mut claims, mut pods) = (Plan::none(), Vec::new(), Vec::new());
+        let (mut plan, mut claim_actions, mut pod_actions) = (Plan::none(), Vec::new(), Vec::new());
         for ordinal in ordinals {
             let name = identity::pod_name(&self.owner.metadata.name, *ordinal);
             if self.context.view.get::<Pod>(&self.owner.metadata.namespace, &name).is_some() {
@@ -115,17 +115,17 @@ impl<'a> StatefulSetSync<'a> {
             }
             match self.claims().prepare_claims(*ordinal)? {
                 ClaimReadiness::Blocked(cause) => plan.add_event(self.failed_create_event(*ordinal, &cause)),
-                ClaimReadiness::Create(missing) => {
+                ClaimReadiness::Create(create_claim_actions) => {
                     let revision = self.revision_for(*ordinal);
                     let template = revision.template.clone();
                     let pod = identity::new_pod(self.owner, self.set, *ordinal, &revision.name, template);
-                    pods.push(create(&pod, Some(self.outcome_events("create", *ordinal)))?);
-                    claims.extend(missing);
+                    pod_actions.push(create(&pod, Some(self.outcome_events("create", *ordinal)))?);
+                    claim_actions.extend(create_claim_actions);
                 }
             }
         }
-        plan.batch(claims);
-        plan.batch(pods);
+        plan.batch(claim_actions);
+        plan.batch(pod_actions);
         Ok(plan)
     }
 
@@ -140,14 +140,14 @@ impl<'a> StatefulSetSync<'a> {
     }
 
     /// Returns the pods outside the ordinal range, which must be deleted, highest ordinal first.
-    fn condemned(&self) -> impl DoubleEndedIterator<Item = (i64, &OwnedPod<'a>)> {
+    fn condemned_pods(&self) -> impl DoubleEndedIterator<Item = (i64, &OwnedPod<'a>)> {
         let range = self.ordinal_range();
         self.pods.iter().rev().map(|(o, p)| (*o, p)).filter(move |(o, _)| !range.contains(o))
     }
 
     fn update_claim_owners_for_condemned(&self) -> Plan {
         let mut plan = Plan::none();
-        for (ordinal, pod) in self.condemned() {
+        for (ordinal, pod) in self.condemned_pods() {
             plan.batch(self.claims().update_owners(pod.object, ordinal, false));
         }
         plan

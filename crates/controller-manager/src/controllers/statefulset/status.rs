@@ -11,7 +11,7 @@ impl StatefulSetSync<'_> {
             |name: &str| count(pods(), |p| !p.is_deleting() && p.label(identity::REVISION_LABEL) == name);
         let is_available =
             |p: &OwnedPod<'_>| p.is_running_and_ready() && p.is_available(self.min_ready_seconds(), self.context.now);
-        let old = self.set.status.clone().unwrap_or_default();
+        let old_status = self.set.status.clone().unwrap_or_default();
         let mut status = StatefulSetStatus {
             observed_generation: Some(self.owner.metadata.generation),
             replicas: count(pods(), |_| true),
@@ -21,8 +21,8 @@ impl StatefulSetSync<'_> {
             updated_replicas: nonzero(count_at_revision(&self.update_revision.name)),
             current_revision: Some(self.current_revision.name.clone()),
             update_revision: Some(self.update_revision.name.clone()),
-            collision_count: Some(old.collision_count.unwrap_or(0)),
-            conditions: old.conditions,
+            collision_count: Some(old_status.collision_count.unwrap_or(0)),
+            conditions: old_status.conditions,
         };
         if self.is_rolling() && self.is_update_complete(&status) {
             status.current_replicas = status.updated_replicas;

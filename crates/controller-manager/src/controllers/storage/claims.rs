@@ -54,13 +54,13 @@ impl<'a> ClaimSync<'a> {
     fn class(&self) -> Option<&'a StorageClassExtract> {
         self.view.get::<StorageClass>("", &self.extract.class)?.extract()
     }
-    fn event(&self, warning: bool, reason: &str, message: impl Into<String>) -> EventRecord {
+    fn event(&self, is_warning: bool, reason: &str, message: impl Into<String>) -> EventRecord {
         let involved_object = reference::<PersistentVolumeClaim>(&self.item.object);
-        EventRecord { involved_object, warning, reason: reason.into(), message: message.into() }
+        EventRecord { involved_object, warning: is_warning, reason: reason.into(), message: message.into() }
     }
-    fn pending_with_event(&self, warning: bool, reason: &str, message: impl Into<String>) -> Result<Plan, Error> {
+    fn pending_with_event(&self, is_warning: bool, reason: &str, message: impl Into<String>) -> Result<Plan, Error> {
         let mut plan = self.set_phase("Pending")?;
-        plan.add_event(self.event(warning, reason, message));
+        plan.add_event(self.event(is_warning, reason, message));
         Ok(plan)
     }
 
@@ -143,12 +143,13 @@ impl<'a> ClaimSync<'a> {
     /// precedence. If `delays_binding` is true, only a reserved volume matches: choosing any other volume is left to
     /// the scheduler, because the volume may be on the wrong node for the pod.
     fn find_best_match(&self, delays_binding: bool) -> Option<(&'a Item, &'a VolumeExtract)> {
-        let name = NamespacedName::of(&self.item.object);
+        let claim_name = NamespacedName::of(&self.item.object);
         let volumes =
             self.view.of::<PersistentVolume>().iter().filter_map(|i| Some((i, i.extract::<VolumeExtract>()?)));
         let mut best: Option<(bool, i64, &Item, &VolumeExtract)> = None;
         for (item, volume) in volumes {
-            let is_reserved = volume.claim.as_ref().is_some_and(|(n, uid)| *n == name && self.is_own_uid_or_empty(uid));
+            let is_reserved =
+                volume.claim.as_ref().is_some_and(|(n, uid)| *n == claim_name && self.is_own_uid_or_empty(uid));
             let is_free = volume.claim.is_none() && volume.phase == "Available" && !delays_binding;
             if !(is_reserved || is_free) || self.mismatch_reason(item, volume, is_reserved).is_some() {
                 continue;
@@ -189,7 +190,7 @@ impl<'a> ClaimSync<'a> {
     /// Binds a claim to the volume that its `spec.volumeName` names.
     fn bind_named_volume(&self) -> Result<Plan, Error> {
         let Some((volume, extract)) = self.volume() else { return self.set_phase("Pending") };
-        let name = NamespacedName::of(&self.item.object);
+        let claim_name = NamespacedName::of(&self.item.object);
         match &extract.claim {
             None => match self.mismatch_reason(volume, extract, true) {
                 None => self.bind(volume, extract),
@@ -198,7 +199,7 @@ impl<'a> ClaimSync<'a> {
                     self.pending_with_event(true, "VolumeMismatch", text)
                 }
             },
-            Some((claim, uid)) if *claim == name && self.is_own_uid_or_empty(uid) => self.bind(volume, extract),
+            Some((claim, uid)) if *claim == claim_name && self.is_own_uid_or_empty(uid) => self.bind(volume, extract),
             Some(_) => {
                 let text = format!("volume {:?} already bound to a different claim.", self.extract.volume);
                 self.pending_with_event(true, "FailedBinding", text)
@@ -214,23 +215,23 @@ impl<'a> ClaimSync<'a> {
         let metadata = &self.item.object.metadata;
         if volume.claim.as_ref().is_none_or(|(_, uid)| *uid != metadata.uid) {
             let claim = reference::<PersistentVolumeClaim>(&self.item.object);
-            let mut change = json!({"spec": {"claimRef": claim}});
+            let mut patch = json!({"spec": {"claimRef": claim}});
             if volume.claim.is_none() {
-                change["metadata"]["annotations"] = json!({BOUND_BY_CONTROLLER: "yes"});
+                patch["metadata"]["annotations"] = json!({BOUND_BY_CONTROLLER: "yes"});
             }
-            plan.add_action(merge_patch::<PersistentVolume>(item, "", change));
+            plan.add_action(merge_patch::<PersistentVolume>(item, "", patch));
         }
         if volume.phase != "Bound" {
             plan.add_action(self.mark_volume_bound(item));
         }
         let mut annotations = json!({BIND_COMPLETED: "yes"});
-        let mut change = json!({});
+        let mut patch = json!({});
         if self.extract.volume.is_empty() {
             annotations[BOUND_BY_CONTROLLER] = json!("yes");
-            change["spec"] = json!({"volumeName": item.object.metadata.name});
+            patch["spec"] = json!({"volumeName": item.object.metadata.name});
         }
-        change["metadata"] = json!({"annotations": annotations});
-        plan.add_action(merge_patch::<PersistentVolumeClaim>(self.item, "", change));
+        patch["metadata"] = json!({"annotations": annotations});
+        plan.add_action(merge_patch::<PersistentVolumeClaim>(self.item, "", patch));
         Ok(plan)
     }
 
@@ -288,16 +289,16 @@ impl<'a> ClaimSync<'a> {
         if is_bound && status.access_modes == spec.access_modes {
             return Ok(plan);
         }
-        let mut change = json!({"phase": "Bound", "accessModes": spec.access_modes});
+        let mut patch = json!({"phase": "Bound", "accessModes": spec.access_modes});
         if !is_bound {
             let annotations = volume.metadata.annotations.unwrap_or_default();
             if let (Some(size), Some(capacity)) = (annotations.get(PRE_RESIZE_CAPACITY), &mut spec.capacity) {
                 capacity.insert("storage".into(), Quantity(size.clone()));
             }
-            change["capacity"] = json!(spec.capacity);
-            change["currentVolumeAttributesClassName"] = json!(spec.volume_attributes_class_name);
+            patch["capacity"] = json!(spec.capacity);
+            patch["currentVolumeAttributesClassName"] = json!(spec.volume_attributes_class_name);
         }
-        plan.add_action(merge_patch::<PersistentVolumeClaim>(self.item, "status", json!({ "status": change })));
+        plan.add_action(merge_patch::<PersistentVolumeClaim>(self.item, "status", json!({ "status": patch })));
         Ok(plan)
     }
 

@@ -82,13 +82,13 @@ fn create_claim(
     name: String,
     template: &PersistentVolumeClaimTemplate,
 ) -> Result<Action, Error> {
-    let meta = template.metadata.clone().unwrap_or_default();
+    let template_metadata = template.metadata.clone().unwrap_or_default();
     let failure_prefix = format!("ephemeral volume {volume}: create PVC {name}: ");
     let metadata = ObjectMeta {
         name: Some(name),
         namespace: Some(pod.metadata.namespace.to_string()),
-        labels: meta.labels,
-        annotations: meta.annotations,
+        labels: template_metadata.labels,
+        annotations: template_metadata.annotations,
         owner_references: Some(vec![controller_reference::<Pod>(pod)]),
         ..ObjectMeta::default()
     };

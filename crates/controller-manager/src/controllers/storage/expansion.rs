@@ -59,8 +59,8 @@ fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
         message = format!("CSI migration enabled for {plugin}; waiting for external resizer to expand the pvc");
         let annotations = decode::<PersistentVolumeClaim>(item)?.metadata.annotations.unwrap_or_default();
         if annotations.get(RESIZER_ANNOTATION).map(String::as_str) != Some(driver) {
-            let change = json!({"metadata": {"annotations": {RESIZER_ANNOTATION: driver}}});
-            plan.add_action(merge_patch::<PersistentVolumeClaim>(item, "", change));
+            let patch = json!({"metadata": {"annotations": {RESIZER_ANNOTATION: driver}}});
+            plan.add_action(merge_patch::<PersistentVolumeClaim>(item, "", patch));
         }
     }
     plan.add_event(EventRecord {

@@ -121,19 +121,19 @@ pub(crate) fn volume_extract(object: &Object) -> Extract {
 fn parse_volume(volume: &PersistentVolume) -> VolumeExtract {
     let spec = volume.spec.clone().unwrap_or_default();
     let class = annotation(&volume.metadata, BETA_STORAGE_CLASS).or(spec.storage_class_name.map(SmolStr::from));
-    let text = |t: Option<String>| SmolStr::from(t.unwrap_or_default());
+    let or_empty = |t: Option<String>| SmolStr::from(t.unwrap_or_default());
     // A volume that cannot be translated to CSI has no driver. The node reports the reason on the pod that uses it.
     let translated = csi_migration::translate(volume).unwrap_or_default();
     let effective_spec = translated.as_ref().unwrap_or(volume).spec.as_ref();
     let csi = effective_spec.and_then(|spec| spec.csi.as_ref());
     VolumeExtract {
         class: class.unwrap_or_default(),
-        attributes_class: text(spec.volume_attributes_class_name),
+        attributes_class: or_empty(spec.volume_attributes_class_name),
         access_modes: to_small_strings(spec.access_modes),
         is_block: spec.volume_mode.as_deref() == Some("Block"),
         size: storage_size(spec.capacity.as_ref()),
-        claim: spec.claim_ref.map(|c| (NamespacedName::new(text(c.namespace), text(c.name)), text(c.uid))),
-        phase: text(volume.status.as_ref().and_then(|s| s.phase.clone())),
+        claim: spec.claim_ref.map(|c| (NamespacedName::new(or_empty(c.namespace), or_empty(c.name)), or_empty(c.uid))),
+        phase: or_empty(volume.status.as_ref().and_then(|s| s.phase.clone())),
         has_delete_policy: spec.persistent_volume_reclaim_policy.as_deref() == Some("Delete"),
         has_recycle_policy: spec.persistent_volume_reclaim_policy.as_deref() == Some("Recycle"),
         is_bound_by_controller: annotation(&volume.metadata, BOUND_BY_CONTROLLER).is_some(),
@@ -159,36 +159,37 @@ fn parse_claim(claim: PersistentVolumeClaim) -> Result<ClaimExtract, serde_json:
     let (spec, status) = (claim.spec.unwrap_or_default(), claim.status.unwrap_or_default());
     let selector = spec.selector.map(serde_json::to_value).transpose()?;
     let class = annotation(&claim.metadata, BETA_STORAGE_CLASS).or(spec.storage_class_name.map(SmolStr::from));
-    let text = |t: Option<String>| SmolStr::from(t.unwrap_or_default());
+    let or_empty = |t: Option<String>| SmolStr::from(t.unwrap_or_default());
     let target_class = status.modify_volume_status.and_then(|s| s.target_volume_attributes_class_name);
     let current_classes = [status.current_volume_attributes_class_name, target_class];
     Ok(ClaimExtract {
         specifies_class: class.is_some(),
         class: class.unwrap_or_default(),
-        attributes_class: text(spec.volume_attributes_class_name),
+        attributes_class: or_empty(spec.volume_attributes_class_name),
         current_attributes_classes: current_classes.into_iter().flatten().map(SmolStr::from).collect(),
         access_modes: to_small_strings(spec.access_modes),
         is_block: spec.volume_mode.as_deref() == Some("Block"),
         size: storage_size(spec.resources.and_then(|r| r.requests).as_ref()),
         capacity: storage_size(status.capacity.as_ref()),
-        volume: text(spec.volume_name),
+        volume: or_empty(spec.volume_name),
         selector: selector.map(|s| Selector::from_object(Some(&s)).unwrap_or(Selector::Nothing)),
         is_bound: annotation(&claim.metadata, BIND_COMPLETED).is_some(),
         selected_node: annotation(&claim.metadata, SELECTED_NODE).unwrap_or_default(),
-        data_source: spec.data_source_ref.map(|source| (text(source.api_group), source.kind.into())),
+        data_source: spec.data_source_ref.map(|source| (or_empty(source.api_group), source.kind.into())),
     })
 }
 
 /// Returns the extract of a class.
 pub(crate) fn class_extract(object: &Object) -> Extract {
-    let is_true = |c: &StorageClass, key: &str| annotation(&c.metadata, key).is_some_and(|value| value == "true");
-    let parse_class = |c: StorageClass| StorageClassExtract {
-        is_default: DEFAULT_CLASS_ANNOTATIONS.iter().any(|key| is_true(&c, key)),
-        provisioner: c.provisioner.into(),
-        waits_for_first_consumer: c.volume_binding_mode.as_deref() == Some("WaitForFirstConsumer"),
-        reclaim_policy: c.reclaim_policy.unwrap_or_default().into(),
-        mount_options: c.mount_options.unwrap_or_default(),
-        allow_volume_expansion: c.allow_volume_expansion == Some(true),
+    let is_true =
+        |class: &StorageClass, key: &str| annotation(&class.metadata, key).is_some_and(|value| value == "true");
+    let parse_class = |class: StorageClass| StorageClassExtract {
+        is_default: DEFAULT_CLASS_ANNOTATIONS.iter().any(|key| is_true(&class, key)),
+        provisioner: class.provisioner.into(),
+        waits_for_first_consumer: class.volume_binding_mode.as_deref() == Some("WaitForFirstConsumer"),
+        reclaim_policy: class.reclaim_policy.unwrap_or_default().into(),
+        mount_options: class.mount_options.unwrap_or_default(),
+        allow_volume_expansion: class.allow_volume_expansion == Some(true),
     };
     to_extract(object, object.deserialize::<StorageClass>().map(parse_class))
 }

@@ -24,8 +24,8 @@ pub(super) fn external_provisioner(provisioner: &str) -> Result<&str, String> {
     if !provisioner.starts_with(IN_TREE_PREFIX) {
         return Ok(provisioner);
     }
-    let replaced = REMOVED_WITHOUT_MIGRATION.iter().find(|(name, ..)| *name == provisioner);
-    let remedy = replaced.map(|(_, release, driver)| {
+    let removed_provisioner = REMOVED_WITHOUT_MIGRATION.iter().find(|(name, ..)| *name == provisioner);
+    let remedy = removed_provisioner.map(|(_, release, driver)| {
         format!("; {release} was the last release with it, use a StorageClass of the CSI driver {driver}")
     });
     Err(format!("no volume plugin matched name: {provisioner}{}", remedy.unwrap_or_default()))

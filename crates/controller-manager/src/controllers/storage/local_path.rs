@@ -79,10 +79,10 @@ fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
         return Ok(Plan::none());
     }
     let name = format!("pvc-{}", item.object.metadata.uid);
-    let exists = context.view.get::<PersistentVolume>("", &name).is_some();
+    let volume_exists = context.view.get::<PersistentVolume>("", &name).is_some();
     // If the data source is neither a claim nor a snapshot, a volume populator provides the volume.
     let has_populator = extract.data_source.as_ref().is_some_and(|source| !is_claim_or_snapshot(source));
-    if exists
+    if volume_exists
         || has_populator
         || item.object.metadata.deletion_timestamp.is_some()
         || class.waits_for_first_consumer && extract.selected_node.is_empty()
@@ -109,8 +109,8 @@ fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
             });
             if !extract.selected_node.is_empty() && context.view.get::<Node>("", &extract.selected_node).is_none() {
                 // The node no longer exists. Let the scheduler select another one.
-                let change = json!({"metadata": {"annotations": {SELECTED_NODE: Value::Null}}});
-                plan.add_action(merge_patch::<PersistentVolumeClaim>(item, "", change));
+                let patch = json!({"metadata": {"annotations": {SELECTED_NODE: Value::Null}}});
+                plan.add_action(merge_patch::<PersistentVolumeClaim>(item, "", patch));
             }
         }
     }
@@ -140,12 +140,16 @@ fn expand_volume(
         return Ok(plan);
     }
     let spec = decode::<PersistentVolumeClaim>(claim)?.spec;
-    let size = spec.and_then(|s| s.resources).and_then(|r| r.requests);
+    let requested_capacity = spec.and_then(|s| s.resources).and_then(|r| r.requests);
     if volume.size < extract.size {
-        plan.add_action(merge_patch::<PersistentVolume>(item, "", json!({"spec": {"capacity": size}})));
+        plan.add_action(merge_patch::<PersistentVolume>(item, "", json!({"spec": {"capacity": requested_capacity}})));
     }
     if extract.capacity > 0 && extract.capacity < extract.size {
-        plan.add_action(merge_patch::<PersistentVolumeClaim>(claim, "status", json!({"status": {"capacity": size}})));
+        plan.add_action(merge_patch::<PersistentVolumeClaim>(
+            claim,
+            "status",
+            json!({"status": {"capacity": requested_capacity}}),
+        ));
     }
     Ok(plan)
 }

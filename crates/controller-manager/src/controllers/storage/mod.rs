@@ -71,11 +71,11 @@ fn claim_key(name: &NamespacedName) -> Key {
 }
 
 fn keys_for_claim(delta: &Delta, _: &View) -> Vec<Key> {
-    let volume = |i: &Item| {
+    let volume_key_of_claim = |i: &Item| {
         i.extract::<ClaimExtract>().filter(|claim| !claim.volume.is_empty()).map(|claim| volume_key(&claim.volume))
     };
-    let volumes = [&delta.old, &delta.new].into_iter().flatten().filter_map(volume);
-    delta.latest().map(Key::of).into_iter().chain(volumes).collect()
+    let volume_keys = [&delta.old, &delta.new].into_iter().flatten().filter_map(volume_key_of_claim);
+    delta.latest().map(Key::of).into_iter().chain(volume_keys).collect()
 }
 
 /// Returns the keys of the volume, its claim, and every unbound claim that could be bound to it.
@@ -106,9 +106,10 @@ fn keys_for_pod(delta: &Delta, view: &View) -> Vec<Key> {
     if let Some(volume) = recycle::volume_recycled_by(pod) {
         return vec![volume_key(volume)];
     }
-    let unschedulable = |item: &Item| item.extract::<PodExtract>().filter(|extract| extract.is_unschedulable).cloned();
-    let was_unschedulable = delta.old.as_ref().and_then(unschedulable).is_some();
-    let Some(extract) = delta.new.as_ref().and_then(unschedulable).filter(|_| !was_unschedulable) else {
+    let extract_if_unschedulable =
+        |item: &Item| item.extract::<PodExtract>().filter(|extract| extract.is_unschedulable).cloned();
+    let was_unschedulable = delta.old.as_ref().and_then(extract_if_unschedulable).is_some();
+    let Some(extract) = delta.new.as_ref().and_then(extract_if_unschedulable).filter(|_| !was_unschedulable) else {
         return Vec::new();
     };
     let namespace = &pod.object.metadata.namespace;

@@ -76,14 +76,14 @@ fn class_key(name: &SmolStr) -> Option<Key> {
 /// Returns the keys of the pod's claims that are being deleted, because the pod may have stopped using them.
 fn keys_for_pod(delta: &Delta, view: &View) -> Vec<Key> {
     let pods = [&delta.old, &delta.new].into_iter().flatten();
-    let claims = pods.filter_map(|p| Some((p, p.extract::<PodExtract>()?))).flat_map(|(pod, extract)| {
+    let claim_keys = pods.filter_map(|p| Some((p, p.extract::<PodExtract>()?))).flat_map(|(pod, extract)| {
         extract.claims.iter().map(|claim| Key::new(pod.object.metadata.namespace.clone(), claim.clone()))
     });
     let is_deleting = |key: &Key| {
         let claim = view.get::<PersistentVolumeClaim>(&key.namespace, &key.name);
         claim.is_some_and(|c| c.object.metadata.deletion_timestamp.is_some())
     };
-    claims.filter(is_deleting).collect()
+    claim_keys.filter(is_deleting).collect()
 }
 
 fn plan_claim(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
@@ -95,8 +95,10 @@ fn plan_claim(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     let is_owned_by = |pod: &Item| metadata.controller().is_some_and(|owner| owner.uid == pod.object.metadata.uid);
     // Terminated pods count too, because their node may not have unmounted the volume yet.
     let uses_claim = |pod: &Item| {
-        let consumer = pod.extract::<PodExtract>().filter(|e| !e.node.is_empty() && e.claims.contains(&key.name));
-        consumer.is_some_and(|e| !e.is_shut_down || !is_owned_by(pod))
+        let consumer = pod
+            .extract::<PodExtract>()
+            .filter(|extract| !extract.node.is_empty() && extract.claims.contains(&key.name));
+        consumer.is_some_and(|extract| !extract.is_shut_down || !is_owned_by(pod))
     };
     let pods = context.view.of::<Pod>();
     if metadata.deletion_timestamp.is_none() || pods.in_namespace(&key.namespace).any(uses_claim) {

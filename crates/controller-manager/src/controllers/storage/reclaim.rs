@@ -35,7 +35,7 @@ pub(super) fn reclaim_requests(node: &Item) -> BTreeMap<String, String> {
         #[serde(default)]
         annotations: BTreeMap<String, String>,
     }
-    let annotations = node.object.deserialize::<NodeView>().map(|p| p.metadata.annotations).unwrap_or_default();
+    let annotations = node.object.deserialize::<NodeView>().map(|view| view.metadata.annotations).unwrap_or_default();
     annotations
         .into_iter()
         .filter_map(|(key, value)| Some((key.strip_prefix(RECLAIM_PREFIX)?.to_owned(), value)))

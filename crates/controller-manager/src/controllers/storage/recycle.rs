@@ -28,9 +28,9 @@ const IMAGE: &str = "registry.k8s.io/build-image/debian-base:bookworm-v1.0.6";
 /// Shell command of the recycler pods, the same as in Kubernetes.
 const COMMAND: &str = "test -e /scrub && find /scrub -mindepth 1 -delete && test -z \"$(ls -A /scrub)\" || exit 1";
 /// Minimum timeout for a recycler pod, in seconds.
-const MIN_TIMEOUT: i64 = 300;
+const MIN_TIMEOUT_SECONDS: i64 = 300;
 /// Seconds of timeout that a recycler pod gets for each GiB of the volume's size.
-const TIMEOUT_PER_GIB: i64 = 30;
+const TIMEOUT_SECONDS_PER_GIB: i64 = 30;
 /// Delay before a failed recycler pod is retried, measured from its creation.
 const RETRY_DELAY: Duration = Duration::from_secs(600);
 
@@ -90,8 +90,8 @@ pub(super) fn plan(
             if is_new_failure {
                 mark_failed(context, item, FAILED_RECYCLE, "Recycle failed: pod failed, see its log".into(), plan);
             }
-            let age = context.now.as_second().saturating_sub(pod.object.metadata.creation_timestamp).max(0);
-            match RETRY_DELAY.checked_sub(Duration::from_secs(age.unsigned_abs())) {
+            let age_seconds = context.now.as_second().saturating_sub(pod.object.metadata.creation_timestamp).max(0);
+            match RETRY_DELAY.checked_sub(Duration::from_secs(age_seconds.unsigned_abs())) {
                 Some(remaining) if !remaining.is_zero() => plan.requeue_after(remaining),
                 _ => plan.add_action(remove_pod),
             }
@@ -102,7 +102,7 @@ pub(super) fn plan(
 }
 
 /// Returns the pod that deletes a volume's files, or None if the volume is neither NFS nor hostPath.
-fn recycler_pod(volume: &PersistentVolume, size: i64, claim_uid: &str) -> Option<Pod> {
+fn recycler_pod(volume: &PersistentVolume, size_bytes: i64, claim_uid: &str) -> Option<Pod> {
     let PersistentVolumeSpec { nfs, host_path, node_affinity, .. } = volume.spec.clone()?;
     if nfs.is_none() && host_path.is_none() {
         return None;
@@ -127,7 +127,9 @@ fn recycler_pod(volume: &PersistentVolume, size: i64, claim_uid: &str) -> Option
             ..ObjectMeta::default()
         },
         spec: Some(PodSpec {
-            active_deadline_seconds: Some(MIN_TIMEOUT.max((size >> 30).saturating_mul(TIMEOUT_PER_GIB))),
+            active_deadline_seconds: Some(
+                MIN_TIMEOUT_SECONDS.max((size_bytes >> 30).saturating_mul(TIMEOUT_SECONDS_PER_GIB)),
+            ),
             affinity: Some(Affinity { node_affinity: Some(node_affinity), ..Affinity::default() }),
             containers: vec![container],
             restart_policy: Some("Never".into()),

@@ -18,8 +18,8 @@ pub(super) fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> 
     let mut plan = Plan::none();
     if let Some(driver) = migrated_driver(&extract.provisioner).filter(|driver| extract.migrated_to != **driver) {
         // The driver's external-provisioner deletes only volumes with this annotation.
-        let change = json!({"metadata": {"annotations": {MIGRATED_TO: driver}}});
-        plan.add_action(merge_patch::<PersistentVolume>(item, "", change));
+        let patch = json!({"metadata": {"annotations": {MIGRATED_TO: driver}}});
+        plan.add_action(merge_patch::<PersistentVolume>(item, "", patch));
         return Ok(plan);
     }
     let Some((name, uid)) = extract.claim.as_ref().filter(|(_, uid)| !uid.is_empty()) else {
@@ -67,13 +67,13 @@ fn has_deleter(extract: &VolumeExtract) -> bool {
 /// Returns the action that makes a volume available again. If a user pre-bound the volume to a claim, it stays reserved
 /// for any claim with the same name.
 pub(super) fn unbind(item: &Item, extract: &VolumeExtract) -> Action {
-    let change = if extract.is_bound_by_controller {
+    let patch = if extract.is_bound_by_controller {
         let annotations = json!({BOUND_BY_CONTROLLER: Value::Null});
         json!({"metadata": {"annotations": annotations}, "spec": {"claimRef": Value::Null}})
     } else {
         json!({"spec": {"claimRef": {"uid": Value::Null}}})
     };
-    merge_patch::<PersistentVolume>(item, "", change)
+    merge_patch::<PersistentVolume>(item, "", patch)
 }
 
 /// Handles a released volume whose data cannot be deleted: sets its phase to Failed and records an event.
