@@ -143,7 +143,7 @@ impl MetricsClient for MetricsApi {
     fn resource_metric(
         &self,
         namespace: &str,
-        pods: &Selector,
+        pod_selector: &Selector,
         resource: &str,
         container: Option<&str>,
     ) -> Result<Vec<Sample>, String> {
@@ -151,7 +151,7 @@ impl MetricsClient for MetricsApi {
         let response = cache_by_namespace.get(namespace).and_then(|entry| entry.response.as_ref());
         let all_pod_metrics = response.map_or(Ok([].as_slice()), |(_, pods)| pods.as_deref()).map_err(String::clone)?;
         let mut samples = Vec::new();
-        for pod in all_pod_metrics.iter().filter(|p| pods.matches(&*p.metadata)) {
+        for pod in all_pod_metrics.iter().filter(|p| pod_selector.matches(&*p.metadata)) {
             if let Some(value) = pod_usage(pod, resource, container)? {
                 samples.push(Sample {
                     pod: pod.metadata.name.clone(),

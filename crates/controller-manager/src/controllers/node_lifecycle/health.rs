@@ -51,12 +51,12 @@ pub(super) fn mark_unknown(context: &PlanContext<'_>, node: &mut Node) {
     let conditions = node.status.get_or_insert_with(NodeStatus::default).conditions.get_or_insert_default();
     for condition_type in NODE_CONDITIONS {
         match conditions.iter_mut().find(|c| c.type_ == condition_type) {
-            Some(c) if c.status == "Unknown" => {}
-            Some(c) => {
-                c.status = "Unknown".into();
-                c.reason = Some("NodeStatusUnknown".into());
-                c.message = Some("Kubelet stopped posting node status.".into());
-                c.last_transition_time = Some(context.time());
+            Some(condition) if condition.status == "Unknown" => {}
+            Some(condition) => {
+                condition.status = "Unknown".into();
+                condition.reason = Some("NodeStatusUnknown".into());
+                condition.message = Some("Kubelet stopped posting node status.".into());
+                condition.last_transition_time = Some(context.time());
             }
             None => conditions.push(NodeCondition {
                 type_: condition_type.into(),

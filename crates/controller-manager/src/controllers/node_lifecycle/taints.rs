@@ -45,7 +45,7 @@ pub(super) fn update_taints(context: &PlanContext<'_>, updated_node: &Node, node
         desired_taints.push((UNSCHEDULABLE, NO_SCHEDULE));
     }
     let active_conditions =
-        CONDITION_TAINTS.iter().filter(|(c, _)| condition(updated_node, c).is_some_and(|c| c.status == "True"));
+        CONDITION_TAINTS.iter().filter(|(type_, _)| condition(updated_node, type_).is_some_and(|c| c.status == "True"));
     desired_taints.extend(active_conditions.map(|(_, taint)| (*taint, NO_SCHEDULE)));
 
     let mut taints: Vec<Taint> = current_taints

@@ -102,14 +102,14 @@ fn create_claim(
     let pod_metadata = &pod.object.metadata;
     let involved_object = reference::<Pod>(&pod.object);
     let prefix = format!("PodResourceClaim {}: ", pod_claim.name);
-    let Some(template) = context.view.find::<ResourceClaimTemplate>(&pod_metadata.namespace, template)? else {
+    let Some(claim_template) = context.view.find::<ResourceClaimTemplate>(&pod_metadata.namespace, template)? else {
         let message = format!(
             "{prefix}resource claim template {template:?}: resourceclaimtemplate.resource.k8s.io {template:?} not found"
         );
         plan.add_event(EventRecord { involved_object, warning: true, reason: FAILED_CREATION.into(), message });
         return Ok(());
     };
-    let metadata = template.spec.metadata.unwrap_or_default();
+    let metadata = claim_template.spec.metadata.unwrap_or_default();
     let mut annotations = metadata.annotations.unwrap_or_default();
     annotations.insert(POD_CLAIM_NAME_ANNOTATION.into(), pod_claim.name.clone());
     let claim = ResourceClaim {
@@ -121,7 +121,7 @@ fn create_claim(
             owner_references: Some(vec![controller_reference::<Pod>(&pod.object)]),
             ..ObjectMeta::default()
         },
-        spec: template.spec.spec,
+        spec: claim_template.spec.spec,
         status: None,
     };
     let failed = (FAILED_CREATION, format!("{prefix}create ResourceClaim: "));

@@ -56,18 +56,19 @@ pub(super) fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> 
         }
         return Ok(plan);
     };
-    let Some(extract) = item.extract::<VolumeExtract>().filter(|r| r.provisioner == PROVISIONER) else {
+    let Some(extract) = item.extract::<VolumeExtract>().filter(|v| v.provisioner == PROVISIONER) else {
         return Ok(plan);
     };
     if extract.phase != "Released" || !extract.has_delete_policy || item.object.metadata.deletion_timestamp.is_some() {
         return Ok(plan);
     }
     let volume: PersistentVolume = decode(item)?;
-    let node = volume.metadata.annotations.as_ref().and_then(|a| a.get(NODE_ANNOTATION)).cloned().unwrap_or_default();
+    let node_name =
+        volume.metadata.annotations.as_ref().and_then(|a| a.get(NODE_ANNOTATION)).cloned().unwrap_or_default();
     let resource = typed::resource::<PersistentVolume>();
-    let Some(node) = context.view.get::<Node>("", &node) else {
+    let Some(node) = context.view.get::<Node>("", &node_name) else {
         // The node is gone, and its disk with it.
-        plan.require(Precondition::Absent { object: ObjectRef::typed::<Node>("", node), uid: "".into() });
+        plan.require(Precondition::Absent { object: ObjectRef::typed::<Node>("", node_name), uid: "".into() });
         plan.add_action(delete(&resource, &item.object, None));
         return Ok(plan);
     };
