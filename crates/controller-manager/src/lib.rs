@@ -175,6 +175,7 @@ pub async fn run(config: Config, cancel: CancellationToken) {
     };
     for def in base_definitions(settings).into_iter().filter(|def| !config.disabled.contains(&def.name)) {
         let (runtime, cancel) = (runtime.clone(), cancel.clone());
+        // All tasks must have the same output type, and `run_until_cancelled_owned` returns an `Option`.
         tasks.spawn(async move {
             runtime.run(def, cancel).await;
             None

@@ -125,6 +125,7 @@ fn create_claim(
         status: None,
     };
     let failed = (FAILED_CREATION, format!("{prefix}create ResourceClaim: "));
+    // `done` has an empty reason, so no event is recorded on success.
     let events = OutcomeEvents { involved_object, done: ("", String::new()), failed };
     plan.add_action(create(&claim, Some(events))?);
     Ok(())

@@ -21,7 +21,9 @@ pub(super) fn parse_pod_name(pod: &str) -> Option<(&str, i64)> {
     let is_numeric = !ordinal.is_empty() && ordinal.bytes().all(|b| b.is_ascii_digit());
     // Ordinals have no leading zeros, so that each pod has a unique name: web-01 is not valid.
     let is_canonical = ordinal == "0" || !ordinal.starts_with('0');
-    (is_numeric && is_canonical).then_some(())?;
+    if !is_numeric || !is_canonical {
+        return None;
+    }
     ordinal.parse::<i32>().ok().map(|n| (set_name, i64::from(n)))
 }
 

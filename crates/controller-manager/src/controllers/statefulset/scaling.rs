@@ -99,7 +99,8 @@ impl<'a> StatefulSetSync<'a> {
         }
         if !pod.is_deleting() {
             plan.add_action(identity::restore_labels(pod.object, &self.owner.metadata.name, ordinal));
-            plan.batch(self.claims().update_owners(pod.object, ordinal, true));
+            let in_range = true;
+            plan.batch(self.claims().update_owners(pod.object, ordinal, in_range));
         }
         Ok(if self.is_unavailable(pod) { NextPod::Wait } else { NextPod::Proceed })
     }
@@ -148,7 +149,8 @@ impl<'a> StatefulSetSync<'a> {
     fn update_claim_owners_for_condemned(&self) -> Plan {
         let mut plan = Plan::none();
         for (ordinal, pod) in self.condemned_pods() {
-            plan.batch(self.claims().update_owners(pod.object, ordinal, false));
+            let in_range = false;
+            plan.batch(self.claims().update_owners(pod.object, ordinal, in_range));
         }
         plan
     }

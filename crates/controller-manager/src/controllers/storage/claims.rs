@@ -58,6 +58,8 @@ impl<'a> ClaimSync<'a> {
         let involved_object = reference::<PersistentVolumeClaim>(&self.item.object);
         EventRecord { involved_object, warning: is_warning, reason: reason.into(), message: message.into() }
     }
+    /// Sets the phase to Pending and records an event, whose type is Warning if `is_warning` is true and Normal
+    /// otherwise.
     fn pending_with_event(&self, is_warning: bool, reason: &str, message: impl Into<String>) -> Result<Plan, Error> {
         let mut plan = self.set_phase("Pending")?;
         plan.add_event(self.event(is_warning, reason, message));
@@ -146,7 +148,7 @@ impl<'a> ClaimSync<'a> {
         let claim_name = NamespacedName::of(&self.item.object);
         let volumes =
             self.view.of::<PersistentVolume>().iter().filter_map(|i| Some((i, i.extract::<VolumeExtract>()?)));
-        let mut best: Option<(bool, i64, &Item, &VolumeExtract)> = None;
+        let mut best: Option<((bool, i64), &Item, &VolumeExtract)> = None;
         for (item, volume) in volumes {
             let is_reserved =
                 volume.claim.as_ref().is_some_and(|(n, uid)| *n == claim_name && self.is_own_uid_or_empty(uid));
@@ -155,11 +157,11 @@ impl<'a> ClaimSync<'a> {
                 continue;
             }
             let rank = (!is_reserved, volume.size);
-            if best.as_ref().is_none_or(|b| rank < (b.0, b.1)) {
-                best = Some((rank.0, rank.1, item, volume));
+            if best.is_none_or(|(best_rank, ..)| rank < best_rank) {
+                best = Some((rank, item, volume));
             }
         }
-        best.map(|(_, _, item, volume)| (item, volume))
+        best.map(|(_, item, volume)| (item, volume))
     }
 
     fn is_own_uid_or_empty(&self, uid: &str) -> bool {
@@ -191,8 +193,9 @@ impl<'a> ClaimSync<'a> {
     fn bind_named_volume(&self) -> Result<Plan, Error> {
         let Some((volume, extract)) = self.volume() else { return self.set_phase("Pending") };
         let claim_name = NamespacedName::of(&self.item.object);
+        let is_named = true;
         match &extract.claim {
-            None => match self.mismatch_reason(volume, extract, true) {
+            None => match self.mismatch_reason(volume, extract, is_named) {
                 None => self.bind(volume, extract),
                 Some(reason) => {
                     let text = format!("Cannot bind to requested volume {:?}: {reason}", self.extract.volume);

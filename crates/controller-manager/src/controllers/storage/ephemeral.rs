@@ -94,6 +94,7 @@ fn create_claim(
     };
     let claim = PersistentVolumeClaim { metadata, spec: Some(template.spec.clone()), status: None };
     let involved_object = reference::<Pod>(pod);
+    // `done` has an empty reason, so no event is recorded on success.
     create(
         &claim,
         Some(OutcomeEvents { involved_object, done: ("", String::new()), failed: (FAILED_BINDING, failure_prefix) }),

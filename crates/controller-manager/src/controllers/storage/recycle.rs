@@ -119,6 +119,7 @@ fn recycler_pod(volume: &PersistentVolume, size_bytes: i64, claim_uid: &str) -> 
         volume_mounts: Some(vec![mount]),
         ..Container::default()
     };
+    let size_gib = size_bytes >> 30;
     Some(Pod {
         metadata: ObjectMeta {
             name: Some(format!("{POD_NAME_PREFIX}{}", volume.metadata.name.as_deref().unwrap_or_default())),
@@ -127,9 +128,7 @@ fn recycler_pod(volume: &PersistentVolume, size_bytes: i64, claim_uid: &str) -> 
             ..ObjectMeta::default()
         },
         spec: Some(PodSpec {
-            active_deadline_seconds: Some(
-                MIN_TIMEOUT_SECONDS.max((size_bytes >> 30).saturating_mul(TIMEOUT_SECONDS_PER_GIB)),
-            ),
+            active_deadline_seconds: Some(MIN_TIMEOUT_SECONDS.max(size_gib.saturating_mul(TIMEOUT_SECONDS_PER_GIB))),
             affinity: Some(Affinity { node_affinity: Some(node_affinity), ..Affinity::default() }),
             containers: vec![container],
             restart_policy: Some("Never".into()),
