@@ -177,7 +177,8 @@ mod tests {
         let mut store = Store::default();
         for (name, phase, day) in [("a", "Succeeded", 3), ("b", "Failed", 1), ("c", "Running", 1), ("d", "Failed", 2)] {
             let created_at = format!("2030-01-0{day}T00:00:00Z");
-            let tree = json!({"metadata": {"name": name, "namespace": "n", "uid": name, "creationTimestamp": created_at}, "status": {"phase": phase}});
+            let metadata = json!({"name": name, "namespace": "n", "uid": name, "creationTimestamp": created_at});
+            let tree = json!({"metadata": metadata, "status": {"phase": phase}});
             let object = kybern_client::codec::parse_object(tree.to_string().as_bytes()).expect("an object");
             let extract = PodExtract::from_object(&object);
             store.insert(Item { object, extract: Some(std::sync::Arc::new(extract)) });

@@ -61,9 +61,9 @@ fn keys_for_object(delta: &Delta, view: &View) -> Vec<Key> {
     is_terminating.then(|| Key::new("", namespace.clone())).into_iter().collect()
 }
 
-/// Plans the next step of a namespace's deletion. `namespaced_resources` lists the resources that this controller watches.
-/// `aggregated_resources` lists the resources of extension API servers. `expiring_resources` lists the resources that are not
-/// watched because their objects expire, such as events.
+/// Plans the next step of a namespace's deletion. `namespaced_resources` lists the resources that this controller
+/// watches. `aggregated_resources` lists the resources of extension API servers. `expiring_resources` lists the
+/// resources that are not watched because their objects expire, such as events.
 fn plan(
     context: &PlanContext<'_>,
     key: &Key,

@@ -103,7 +103,8 @@ fn plan<K: Kind>(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     Ok(plan)
 }
 
-/// Creates missing pods or deletes surplus ones. `all_pods` holds every owned pod, and `active_pods` only the active pods.
+/// Creates missing pods or deletes surplus ones. `all_pods` holds every owned pod, and `active_pods` only the active
+/// pods.
 fn manage_replicas<K: Kind>(
     context: &PlanContext<'_>,
     owner: &Object,
