@@ -77,18 +77,19 @@ fn user(name: &str) -> UserInfo {
 }
 
 fn controller_roles() -> Vec<ControllerRole> {
-    let rule = |r| serde_json::from_value(json!(r)).expect("a rule");
+    let convert_rule = |r| serde_json::from_value(json!(r)).expect("a rule");
     roles()
         .into_iter()
-        .map(|r| ControllerRole { name: r.name.into(), rules: r.rules.into_iter().map(rule).collect() })
+        .map(|r| ControllerRole { name: r.name.into(), rules: r.rules.into_iter().map(convert_rule).collect() })
         .collect()
 }
 
 /// Returns the path of an RBAC object's collection.
 fn collection_path(object: &Value) -> String {
-    let def =
+    let kind_def =
         kybern_api::kinds::by_kind("rbac.authorization.k8s.io", object["kind"].as_str().expect("kind")).expect("kind");
-    let resource = kybern_client::transport::Resource::new(&def.group, &def.served[0].version, &def.plural);
+    let resource =
+        kybern_client::transport::Resource::new(&kind_def.group, &kind_def.served[0].version, &kind_def.plural);
     resource.path(object["metadata"]["namespace"].as_str().unwrap_or_default())
 }
 
@@ -188,27 +189,28 @@ fn is_available(store: &Store) -> bool {
     let web = store.get(&NamespacedName::new("default", "web")).and_then(|i| i.object.tree().ok()).unwrap_or_default();
     let is_rolled_out = web["status"]["conditions"]
         .as_array()
-        .is_some_and(|c| c.iter().any(|c| c["reason"] == "NewReplicaSetAvailable"));
+        .is_some_and(|condition| condition.iter().any(|condition| condition["reason"] == "NewReplicaSetAvailable"));
     web["status"]["availableReplicas"] == 3 && is_rolled_out
 }
 
 #[tokio::test]
 async fn a_deployment_and_its_service_converge() {
-    let c = Cluster::start().await;
-    c.create::<Service>(
-        json!({"metadata": {"name": "web"}, "spec": {"selector": {"app": "web"}, "ports": [{"port": 80}]}}),
-    )
-    .await;
-    c.deploy().await;
+    let cluster = Cluster::start().await;
+    cluster
+        .create::<Service>(
+            json!({"metadata": {"name": "web"}, "spec": {"selector": {"app": "web"}, "ports": [{"port": 80}]}}),
+        )
+        .await;
+    cluster.deploy().await;
     let count_addresses = |store: &Store, pointer: &str| {
         let count = |i: &kybern_client::store::Item| i.object.tree().ok()?.pointer(pointer)?.as_array().map(Vec::len);
         store.iter().filter(|i| i.object.metadata.name.starts_with("web")).filter_map(count).sum::<usize>()
     };
-    c.wait_until::<EndpointSlice>("three endpoints in slices", |s| count_addresses(s, "/endpoints") == 3).await;
-    c.wait_until::<Endpoints>("three addresses", |s| count_addresses(s, "/subsets/0/addresses") == 3).await;
+    cluster.wait_until::<EndpointSlice>("three endpoints in slices", |s| count_addresses(s, "/endpoints") == 3).await;
+    cluster.wait_until::<Endpoints>("three addresses", |s| count_addresses(s, "/subsets/0/addresses") == 3).await;
 
     // Every committed write increments the store's revision, so an unchanged revision means that nothing was written.
-    let revision = || c.server.store.view().revision();
+    let revision = || cluster.server.store.view().revision();
     tokio::time::sleep(Duration::from_millis(300)).await;
     let before = revision();
     tokio::time::sleep(Duration::from_millis(500)).await;
@@ -217,121 +219,137 @@ async fn a_deployment_and_its_service_converge() {
 
 #[tokio::test]
 async fn deleting_a_deployment_deletes_all_dependents() {
-    let c = Cluster::start().await;
-    c.deploy().await;
+    let cluster = Cluster::start().await;
+    cluster.deploy().await;
     let path =
         ObjectPath { resource: &typed::resource::<Deployment>(), namespace: "default", name: "web", subresource: "" };
-    c.writer.delete(path, &Default::default()).await.expect("delete");
-    c.wait_until::<ReplicaSet>("no ReplicaSets", Store::is_empty).await;
-    c.wait_until::<Pod>("no pods", |s| s.iter().all(|p| p.object.metadata.deletion_timestamp.is_some())).await;
+    cluster.writer.delete(path, &Default::default()).await.expect("delete");
+    cluster.wait_until::<ReplicaSet>("no ReplicaSets", Store::is_empty).await;
+    cluster.wait_until::<Pod>("no pods", |s| s.iter().all(|p| p.object.metadata.deletion_timestamp.is_some())).await;
 }
 
 #[tokio::test]
 async fn a_namespace_gets_its_default_objects_and_is_deleted_with_its_contents() {
-    let c = Cluster::start().await;
+    let cluster = Cluster::start().await;
     let namespaces = typed::resource::<Namespace>();
     let path = ObjectPath { resource: &namespaces, namespace: "", name: "", subresource: "" };
-    c.writer
+    cluster
+        .writer
         .create(path, &json!({"kind": "Namespace", "apiVersion": "v1", "metadata": {"name": "shop"}}))
         .await
         .expect("create");
-    c.wait_until::<ServiceAccount>("the account", |s| s.get(&NamespacedName::new("shop", "default")).is_some()).await;
+    cluster
+        .wait_until::<ServiceAccount>("the account", |s| s.get(&NamespacedName::new("shop", "default")).is_some())
+        .await;
     let event = json!({"metadata": {"name": "e"}, "involvedObject": {"kind": "Pod", "namespace": "shop", "name": "p"}});
-    c.create_in::<Event>("shop", event).await;
-    c.writer.delete(ObjectPath { name: "shop", ..path }, &Default::default()).await.expect("delete");
-    c.wait_until::<Namespace>("the namespace is gone", |s| s.get(&NamespacedName::new("", "shop")).is_none()).await;
-    let events = c.writer.transport().list(&typed::resource::<Event>(), &Selection::default()).await.expect("a list");
+    cluster.create_in::<Event>("shop", event).await;
+    cluster.writer.delete(ObjectPath { name: "shop", ..path }, &Default::default()).await.expect("delete");
+    cluster
+        .wait_until::<Namespace>("the namespace is gone", |s| s.get(&NamespacedName::new("", "shop")).is_none())
+        .await;
+    let events =
+        cluster.writer.transport().list(&typed::resource::<Event>(), &Selection::default()).await.expect("a list");
     assert!(events.items.iter().all(|event| event.metadata.namespace != "shop"), "{} events", events.items.len());
 }
 
 #[tokio::test]
 async fn namespace_deletion_waits_for_unavailable_extension_api_servers() {
-    let c = Cluster::start().await;
+    let cluster = Cluster::start().await;
     let service = json!({"namespace": "kube-system", "name": "metrics-server"});
     let spec = json!({"group": "metrics.k8s.io", "version": "v1beta1", "groupPriorityMinimum": 100,
         "versionPriority": 100, "service": service});
-    c.create_cluster_scoped::<APIService>(json!({"metadata": {"name": "v1beta1.metrics.k8s.io"}, "spec": spec})).await;
-    c.create_cluster_scoped::<Namespace>(json!({"metadata": {"name": "shop"}})).await;
-    c.create_in::<ConfigMap>("shop", json!({"metadata": {"name": "a"}})).await;
+    cluster
+        .create_cluster_scoped::<APIService>(json!({"metadata": {"name": "v1beta1.metrics.k8s.io"}, "spec": spec}))
+        .await;
+    cluster.create_cluster_scoped::<Namespace>(json!({"metadata": {"name": "shop"}})).await;
+    cluster.create_in::<ConfigMap>("shop", json!({"metadata": {"name": "a"}})).await;
     let namespaces = typed::resource::<Namespace>();
     let path = ObjectPath { resource: &namespaces, namespace: "", name: "shop", subresource: "" };
-    c.writer.delete(path, &Default::default()).await.expect("delete");
+    cluster.writer.delete(path, &Default::default()).await.expect("delete");
     let discovery_failed = |s: &Store| value_at(s, "", "shop", "/status/conditions/0/reason") == "DiscoveryFailed";
-    c.wait_until::<Namespace>("the discovery failure is reported", discovery_failed).await;
-    c.wait_until::<ConfigMap>("the ConfigMaps are deleted", |s| s.in_namespace("shop").next().is_none()).await;
+    cluster.wait_until::<Namespace>("the discovery failure is reported", discovery_failed).await;
+    cluster.wait_until::<ConfigMap>("the ConfigMaps are deleted", |s| s.in_namespace("shop").next().is_none()).await;
     let resource = typed::resource::<APIService>();
     let path = ObjectPath { resource: &resource, namespace: "", name: "v1beta1.metrics.k8s.io", subresource: "" };
-    c.writer.delete(path, &Default::default()).await.expect("delete");
-    c.wait_until::<Namespace>("the namespace is gone", |s| s.get(&NamespacedName::new("", "shop")).is_none()).await;
+    cluster.writer.delete(path, &Default::default()).await.expect("delete");
+    cluster
+        .wait_until::<Namespace>("the namespace is gone", |s| s.get(&NamespacedName::new("", "shop")).is_none())
+        .await;
 }
 
 #[tokio::test]
 async fn custom_resources_are_established_garbage_collected_and_deleted_with_their_definition() {
-    let c = Cluster::start().await;
-    c.create_cluster_scoped::<CustomResourceDefinition>(definition("foos", "Foo")).await;
-    c.wait_until::<CustomResourceDefinition>("it is established", |s| {
-        has_condition(s, "foos.example.com", "Established")
-    })
-    .await;
-    c.create_cluster_scoped::<CustomResourceDefinition>(definition("others", "Foo")).await;
+    let cluster = Cluster::start().await;
+    cluster.create_cluster_scoped::<CustomResourceDefinition>(definition("foos", "Foo")).await;
+    cluster
+        .wait_until::<CustomResourceDefinition>("it is established", |s| {
+            has_condition(s, "foos.example.com", "Established")
+        })
+        .await;
+    cluster.create_cluster_scoped::<CustomResourceDefinition>(definition("others", "Foo")).await;
     let has_conflict =
         |s: &Store| value_at(s, "", "others.example.com", "/status/conditions/0/reason") == "ListKindConflict";
-    c.wait_until::<CustomResourceDefinition>("its kind is taken", has_conflict).await;
+    cluster.wait_until::<CustomResourceDefinition>("its kind is taken", has_conflict).await;
 
     let foos = Resource::new("example.com", "v1", "foos");
     let path = ObjectPath { resource: &foos, namespace: "default", name: "", subresource: "" };
     let foo = json!({"apiVersion": "example.com/v1", "kind": "Foo", "metadata": {"name": "a"}});
-    let created = c.writer.create(path, &foo).await.expect("a custom resource");
+    let created = cluster.writer.create(path, &foo).await.expect("a custom resource");
     let created: Value = serde_json::from_slice(&created.bytes).expect("an object");
     let uid = &created["metadata"]["uid"];
-    let owner = json!([{"apiVersion": "example.com/v1", "kind": "Foo", "name": "a", "uid": uid}]);
-    c.create::<ConfigMap>(json!({"metadata": {"name": "owned", "ownerReferences": owner}})).await;
-    c.wait_until::<ConfigMap>("it exists", |s| s.get(&NamespacedName::new("default", "owned")).is_some()).await;
-    c.writer.delete(ObjectPath { name: "a", ..path }, &Default::default()).await.expect("delete");
-    c.wait_until::<ConfigMap>("it is garbage collected", |s| s.get(&NamespacedName::new("default", "owned")).is_none())
+    let owner_references = json!([{"apiVersion": "example.com/v1", "kind": "Foo", "name": "a", "uid": uid}]);
+    cluster.create::<ConfigMap>(json!({"metadata": {"name": "owned", "ownerReferences": owner_references}})).await;
+    cluster.wait_until::<ConfigMap>("it exists", |s| s.get(&NamespacedName::new("default", "owned")).is_some()).await;
+    cluster.writer.delete(ObjectPath { name: "a", ..path }, &Default::default()).await.expect("delete");
+    cluster
+        .wait_until::<ConfigMap>("it is garbage collected", |s| {
+            s.get(&NamespacedName::new("default", "owned")).is_none()
+        })
         .await;
 
-    c.writer.create(path, &foo).await.expect("a custom resource");
+    cluster.writer.create(path, &foo).await.expect("a custom resource");
     let definitions = typed::resource::<CustomResourceDefinition>();
     let definition_path =
         ObjectPath { resource: &definitions, namespace: "", name: "foos.example.com", subresource: "" };
-    c.writer.delete(definition_path, &Default::default()).await.expect("delete");
-    c.wait_until::<CustomResourceDefinition>("it is gone", |s| {
-        s.get(&NamespacedName::new("", "foos.example.com")).is_none()
-    })
-    .await;
+    cluster.writer.delete(definition_path, &Default::default()).await.expect("delete");
+    cluster
+        .wait_until::<CustomResourceDefinition>("it is gone", |s| {
+            s.get(&NamespacedName::new("", "foos.example.com")).is_none()
+        })
+        .await;
     let is_established = |s: &Store| has_condition(s, "others.example.com", "Established");
-    c.wait_until::<CustomResourceDefinition>("the second definition is established", is_established).await;
+    cluster.wait_until::<CustomResourceDefinition>("the second definition is established", is_established).await;
 }
 
 #[tokio::test]
 async fn definition_is_established_once_a_conflicting_name_is_released() {
-    let c = Cluster::start().await;
+    let cluster = Cluster::start().await;
     let with_short_name = |plural: &str, kind: &str| {
         let mut definition = definition(plural, kind);
         definition["spec"]["names"]["shortNames"] = json!(["f"]);
         definition
     };
-    c.create_cluster_scoped::<CustomResourceDefinition>(with_short_name("foos", "Foo")).await;
-    c.wait_until::<CustomResourceDefinition>("it is established", |s| {
-        has_condition(s, "foos.example.com", "Established")
-    })
-    .await;
-    c.create_cluster_scoped::<CustomResourceDefinition>(with_short_name("others", "Other")).await;
+    cluster.create_cluster_scoped::<CustomResourceDefinition>(with_short_name("foos", "Foo")).await;
+    cluster
+        .wait_until::<CustomResourceDefinition>("it is established", |s| {
+            has_condition(s, "foos.example.com", "Established")
+        })
+        .await;
+    cluster.create_cluster_scoped::<CustomResourceDefinition>(with_short_name("others", "Other")).await;
     let has_conflict =
         |s: &Store| value_at(s, "", "others.example.com", "/status/conditions/0/reason") == "ShortNamesConflict";
-    c.wait_until::<CustomResourceDefinition>("its short name is taken", has_conflict).await;
+    cluster.wait_until::<CustomResourceDefinition>("its short name is taken", has_conflict).await;
     let definitions = typed::resource::<CustomResourceDefinition>();
     let path = ObjectPath { resource: &definitions, namespace: "", name: "foos.example.com", subresource: "" };
     let patch = json!({"spec": {"names": {"shortNames": ["g"]}}});
-    c.writer.patch(path, MERGE_PATCH, &patch).await.expect("another short name");
+    cluster.writer.patch(path, MERGE_PATCH, &patch).await.expect("another short name");
     let is_established = |s: &Store| has_condition(s, "others.example.com", "Established");
-    c.wait_until::<CustomResourceDefinition>("the second definition gets the short name", is_established).await;
+    cluster.wait_until::<CustomResourceDefinition>("the second definition gets the short name", is_established).await;
 }
 
 #[tokio::test]
 async fn objects_are_deleted_with_a_definition_that_was_just_established() {
-    let c = Cluster::start().await;
+    let cluster = Cluster::start().await;
     let (foos, definitions) =
         (Resource::new("example.com", "v1", "foos"), typed::resource::<CustomResourceDefinition>());
     let path = ObjectPath { resource: &foos, namespace: "default", name: "", subresource: "" };
@@ -339,13 +357,13 @@ async fn objects_are_deleted_with_a_definition_that_was_just_established() {
         ObjectPath { resource: &definitions, namespace: "", name: "foos.example.com", subresource: "" };
     let foo = json!({"apiVersion": "example.com/v1", "kind": "Foo", "metadata": {"name": "a"}});
     for _ in 0..2 {
-        c.create_cluster_scoped::<CustomResourceDefinition>(definition("foos", "Foo")).await;
+        cluster.create_cluster_scoped::<CustomResourceDefinition>(definition("foos", "Foo")).await;
         let is_established = |s: &Store| has_condition(s, "foos.example.com", "Established");
-        c.wait_until::<CustomResourceDefinition>("it is established", is_established).await;
-        c.writer.create(path, &foo).await.expect("no object is left from the earlier definition");
-        c.writer.delete(definition_path, &Default::default()).await.expect("delete");
+        cluster.wait_until::<CustomResourceDefinition>("it is established", is_established).await;
+        cluster.writer.create(path, &foo).await.expect("no object is left from the earlier definition");
+        cluster.writer.delete(definition_path, &Default::default()).await.expect("delete");
         let is_gone = |s: &Store| s.get(&NamespacedName::new("", "foos.example.com")).is_none();
-        c.wait_until::<CustomResourceDefinition>("it is gone", is_gone).await;
+        cluster.wait_until::<CustomResourceDefinition>("it is gone", is_gone).await;
     }
 }
 
@@ -359,7 +377,9 @@ fn definition(plural: &str, kind: &str) -> Value {
 /// Returns true if the CustomResourceDefinition called `name` has this condition with the status True.
 fn has_condition(store: &Store, name: &str, condition_type: &str) -> bool {
     let conditions = value_at(store, "", name, "/status/conditions");
-    conditions.as_array().is_some_and(|all| all.iter().any(|c| c["type"] == condition_type && c["status"] == "True"))
+    conditions.as_array().is_some_and(|all| {
+        all.iter().any(|condition| condition["type"] == condition_type && condition["status"] == "True")
+    })
 }
 
 fn template(image: &str) -> Value {
@@ -378,65 +398,69 @@ fn image(store: &Store, pod: &str) -> Value {
 
 #[tokio::test]
 async fn a_stateful_set_starts_updates_and_keeps_its_claims() {
-    let c = Cluster::start().await;
+    let cluster = Cluster::start().await;
     let mut old_template = template("web:1");
     old_template["spec"]["containers"][0]["volumeMounts"] = json!([{"name": "data", "mountPath": "/data"}]);
     let claim = json!({"metadata": {"name": "data"}, "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}});
     let spec = json!({"replicas": 2, "serviceName": "web", "selector": {"matchLabels": {"app": "web"}},
         "template": old_template, "volumeClaimTemplates": [claim],
         "persistentVolumeClaimRetentionPolicy": {"whenDeleted": "Delete", "whenScaled": "Delete"}});
-    c.create::<StatefulSet>(json!({"metadata": {"name": "web"}, "spec": spec})).await;
-    c.wait_until::<Pod>("the first pod", |s| s.len() == 1).await;
-    c.run_pods(1).await;
-    c.wait_until::<Pod>("the second pod", |s| s.len() == 2).await;
-    c.run_pods(2).await;
+    cluster.create::<StatefulSet>(json!({"metadata": {"name": "web"}, "spec": spec})).await;
+    cluster.wait_until::<Pod>("the first pod", |s| s.len() == 1).await;
+    cluster.run_pods(1).await;
+    cluster.wait_until::<Pod>("the second pod", |s| s.len() == 2).await;
+    cluster.run_pods(2).await;
     let status = |s: &Store, field: &str| value_at(s, "default", "web", &format!("/status/{field}"));
-    c.wait_until::<StatefulSet>("both are available", |s| status(s, "availableReplicas") == 2).await;
-    c.wait_until::<PersistentVolumeClaim>("each has a claim", |s| s.len() == 2).await;
+    cluster.wait_until::<StatefulSet>("both are available", |s| status(s, "availableReplicas") == 2).await;
+    cluster.wait_until::<PersistentVolumeClaim>("each has a claim", |s| s.len() == 2).await;
 
     let path =
         ObjectPath { resource: &typed::resource::<StatefulSet>(), namespace: "default", name: "web", subresource: "" };
     let mut new_template = old_template.clone();
     new_template["spec"]["containers"][0]["image"] = json!("web:2");
-    c.writer.patch(path, MERGE_PATCH, &json!({"spec": {"template": new_template}})).await.expect("patch");
+    cluster.writer.patch(path, MERGE_PATCH, &json!({"spec": {"template": new_template}})).await.expect("patch");
     for pod in ["web-1", "web-0"] {
-        c.wait_until::<Pod>("the next pod is updated", |s| image(s, pod) == "web:2").await;
-        c.run_pods(2).await;
+        cluster.wait_until::<Pod>("the next pod is updated", |s| image(s, pod) == "web:2").await;
+        cluster.run_pods(2).await;
     }
     let is_updated =
         |s: &Store| status(s, "updatedReplicas") == 2 && status(s, "currentRevision") == status(s, "updateRevision");
-    c.wait_until::<StatefulSet>("the update is complete", is_updated).await;
+    cluster.wait_until::<StatefulSet>("the update is complete", is_updated).await;
     // The stored patch restores the old template, as with `kubectl rollout undo`.
-    c.wait_until::<ControllerRevision>("both templates are kept", |s| s.len() == 2).await;
-    let revisions = c.informer::<ControllerRevision>().list();
-    let first = revisions.iter().filter_map(|i| i.object.tree().ok()).find(|r| r["revision"] == 1).expect("the first");
-    c.writer.patch(path, STRATEGIC_MERGE_PATCH, &first["data"]).await.expect("undo");
+    cluster.wait_until::<ControllerRevision>("both templates are kept", |s| s.len() == 2).await;
+    let revisions = cluster.informer::<ControllerRevision>().list();
+    let first_revision =
+        revisions.iter().filter_map(|i| i.object.tree().ok()).find(|r| r["revision"] == 1).expect("the first");
+    cluster.writer.patch(path, STRATEGIC_MERGE_PATCH, &first_revision["data"]).await.expect("undo");
     for pod in ["web-1", "web-0"] {
-        c.wait_until::<Pod>("the next pod is rolled back", |s| image(s, pod) == "web:1").await;
-        c.run_pods(2).await;
+        cluster.wait_until::<Pod>("the next pod is rolled back", |s| image(s, pod) == "web:1").await;
+        cluster.run_pods(2).await;
     }
     let revision_numbers = |s: &Store| {
-        let mut all: Vec<i64> = s.iter().filter_map(|i| i.object.tree().ok()?["revision"].as_i64()).collect();
-        all.sort_unstable();
-        all
+        let mut numbers: Vec<i64> = s.iter().filter_map(|i| i.object.tree().ok()?["revision"].as_i64()).collect();
+        numbers.sort_unstable();
+        numbers
     };
-    c.wait_until::<ControllerRevision>("revision 1 is renumbered to 3", |s| revision_numbers(s) == [2, 3]).await;
+    cluster.wait_until::<ControllerRevision>("revision 1 is renumbered to 3", |s| revision_numbers(s) == [2, 3]).await;
 
-    c.wait_until::<StatefulSet>("the rollback is complete", |s| status(s, "readyReplicas") == 2 && is_updated(s)).await;
+    cluster
+        .wait_until::<StatefulSet>("the rollback is complete", |s| status(s, "readyReplicas") == 2 && is_updated(s))
+        .await;
     let scale = ObjectPath { subresource: "scale", ..path };
-    c.writer.patch(scale, MERGE_PATCH, &json!({"spec": {"replicas": 1}})).await.expect("scale");
-    c.wait_until::<PersistentVolumeClaim>("the second pod's claim is deleted", |s| s.len() == 1).await;
-    c.writer.delete(path, &Default::default()).await.expect("delete");
-    c.wait_until::<PersistentVolumeClaim>("the last claim is deleted with the set", Store::is_empty).await;
+    cluster.writer.patch(scale, MERGE_PATCH, &json!({"spec": {"replicas": 1}})).await.expect("scale");
+    cluster.wait_until::<PersistentVolumeClaim>("the second pod's claim is deleted", |s| s.len() == 1).await;
+    cluster.writer.delete(path, &Default::default()).await.expect("delete");
+    cluster.wait_until::<PersistentVolumeClaim>("the last claim is deleted with the set", Store::is_empty).await;
 }
 
 #[tokio::test]
 async fn daemon_set_runs_a_pod_on_each_node_and_updates_one_at_a_time() {
-    let c = Cluster::start().await;
+    let cluster = Cluster::start().await;
     let nodes = typed::resource::<Node>();
     for name in ["n1", "n2"] {
         let node = json!({"kind": "Node", "apiVersion": "v1", "metadata": {"name": name}});
-        c.writer
+        cluster
+            .writer
             .create(ObjectPath { resource: &nodes, namespace: "", name: "", subresource: "" }, &node)
             .await
             .expect("node");
@@ -448,68 +472,72 @@ async fn daemon_set_runs_a_pod_on_each_node_and_updates_one_at_a_time() {
         template
     };
     let spec = json!({"selector": {"matchLabels": {"app": "web"}}, "template": template("web:1")});
-    c.create::<DaemonSet>(json!({"metadata": {"name": "web"}, "spec": spec})).await;
-    c.wait_until::<Pod>("a pod for each node", |s| s.len() == 2).await;
-    c.run_pods(2).await;
+    cluster.create::<DaemonSet>(json!({"metadata": {"name": "web"}, "spec": spec})).await;
+    cluster.wait_until::<Pod>("a pod for each node", |s| s.len() == 2).await;
+    cluster.run_pods(2).await;
     let status = |s: &Store, field: &str| value_at(s, "default", "web", &format!("/status/{field}"));
-    c.wait_until::<DaemonSet>("both are available", |s| status(s, "numberAvailable") == 2).await;
+    cluster.wait_until::<DaemonSet>("both are available", |s| status(s, "numberAvailable") == 2).await;
 
     let path =
         ObjectPath { resource: &typed::resource::<DaemonSet>(), namespace: "default", name: "web", subresource: "" };
     let patch = json!({"spec": {"template": template("web:2")}});
-    c.writer.patch(path, MERGE_PATCH, &patch).await.expect("patch");
+    cluster.writer.patch(path, MERGE_PATCH, &patch).await.expect("patch");
     let count_updated = |s: &Store| s.iter().filter(|i| image(s, &i.object.metadata.name) == "web:2").count();
     for count in 1..=2 {
-        c.wait_until::<Pod>("one more pod is updated", |s| s.len() == 2 && count_updated(s) == count).await;
-        c.run_pods(2).await;
+        cluster.wait_until::<Pod>("one more pod is updated", |s| s.len() == 2 && count_updated(s) == count).await;
+        cluster.run_pods(2).await;
     }
-    c.wait_until::<DaemonSet>("all pods are updated", |s| {
-        status(s, "updatedNumberScheduled") == 2 && status(s, "numberAvailable") == 2
-    })
-    .await;
+    cluster
+        .wait_until::<DaemonSet>("all pods are updated", |s| {
+            status(s, "updatedNumberScheduled") == 2 && status(s, "numberAvailable") == 2
+        })
+        .await;
 }
 
 #[tokio::test]
 async fn a_replication_controller_scales() {
-    let c = Cluster::start().await;
+    let cluster = Cluster::start().await;
     let spec = json!({"replicas": 2, "template": template("web:1")});
-    c.create::<ReplicationController>(json!({"metadata": {"name": "web"}, "spec": spec})).await;
-    c.wait_until::<Pod>("two pods", |s| s.len() == 2).await;
+    cluster.create::<ReplicationController>(json!({"metadata": {"name": "web"}, "spec": spec})).await;
+    cluster.wait_until::<Pod>("two pods", |s| s.len() == 2).await;
     let resource = typed::resource::<ReplicationController>();
     let path = ObjectPath { resource: &resource, namespace: "default", name: "web", subresource: "scale" };
-    c.writer.patch(path, MERGE_PATCH, &json!({"spec": {"replicas": 1}})).await.expect("scale");
-    c.wait_until::<Pod>("one pod", |s| s.len() == 1).await;
-    c.wait_until::<ReplicationController>("the status shows 1 replica", |s| {
-        value_at(s, "default", "web", "/status/replicas") == 1
-    })
-    .await;
+    cluster.writer.patch(path, MERGE_PATCH, &json!({"spec": {"replicas": 1}})).await.expect("scale");
+    cluster.wait_until::<Pod>("one pod", |s| s.len() == 1).await;
+    cluster
+        .wait_until::<ReplicationController>("the status shows 1 replica", |s| {
+            value_at(s, "default", "web", "/status/replicas") == 1
+        })
+        .await;
 }
 
 /// Creates objects for every controller that runs periodically: pods with a Service, a disruption budget, a quota and
 /// an autoscaler; a node with a Lease; and manually maintained Endpoints.
-async fn create_objects(c: &Cluster) {
-    c.deploy().await;
-    c.create::<Service>(
-        json!({"metadata": {"name": "web"}, "spec": {"selector": {"app": "web"}, "ports": [{"port": 80}]}}),
-    )
-    .await;
-    c.create::<PodDisruptionBudget>(
+async fn create_objects(cluster: &Cluster) {
+    cluster.deploy().await;
+    cluster
+        .create::<Service>(
+            json!({"metadata": {"name": "web"}, "spec": {"selector": {"app": "web"}, "ports": [{"port": 80}]}}),
+        )
+        .await;
+    cluster.create::<PodDisruptionBudget>(
         json!({"metadata": {"name": "web"}, "spec": {"maxUnavailable": 1, "selector": {"matchLabels": {"app": "web"}}}}),
     )
     .await;
     let hard = json!({"pods": "9", "count/services": "9", "requests.memory": "1Gi"});
-    c.create::<ResourceQuota>(json!({"metadata": {"name": "q"}, "spec": {"hard": hard}})).await;
+    cluster.create::<ResourceQuota>(json!({"metadata": {"name": "q"}, "spec": {"hard": hard}})).await;
     let target = json!({"apiVersion": "apps/v1", "kind": "Deployment", "name": "web"});
-    c.create::<HorizontalPodAutoscaler>(
-        json!({"metadata": {"name": "web"}, "spec": {"maxReplicas": 5, "scaleTargetRef": target}}),
-    )
-    .await;
-    c.create::<Service>(json!({"metadata": {"name": "db"}, "spec": {"ports": [{"port": 5432}]}})).await;
+    cluster
+        .create::<HorizontalPodAutoscaler>(
+            json!({"metadata": {"name": "web"}, "spec": {"maxReplicas": 5, "scaleTargetRef": target}}),
+        )
+        .await;
+    cluster.create::<Service>(json!({"metadata": {"name": "db"}, "spec": {"ports": [{"port": 5432}]}})).await;
     let subsets = json!([{"addresses": [{"ip": "192.0.2.7"}], "ports": [{"port": 5432}]}]);
-    c.create::<Endpoints>(json!({"metadata": {"name": "db"}, "subsets": subsets})).await;
+    cluster.create::<Endpoints>(json!({"metadata": {"name": "db"}, "subsets": subsets})).await;
     let node = kybern_testkit::objects::node("n1");
-    assert_eq!(c.server.call("POST", "/api/v1/nodes", &node).await.code, 201);
-    c.renew_lease(0).await;
+    assert_eq!(cluster.server.call("POST", "/api/v1/nodes", &node).await.code, 201);
+    cluster.renew_lease(0).await;
 }
 
 const LEASES_PATH: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases";
@@ -530,9 +558,9 @@ impl Cluster {
     }
     /// Returns the storage keys that were written after `revision`.
     fn written_after(&self, revision: u64) -> Vec<String> {
-        let (all, _) = self.server.store.view().range(b"", b"", 0);
-        let newer = all.into_iter().filter(|kv| kv.mod_revision > revision);
-        newer.map(|kv| String::from_utf8_lossy(&kv.key).into_owned()).collect()
+        let (entries, _) = self.server.store.view().range(b"", b"", 0);
+        let newer_entries = entries.into_iter().filter(|kv| kv.mod_revision > revision);
+        newer_entries.map(|kv| String::from_utf8_lossy(&kv.key).into_owned()).collect()
     }
     async fn advance_time(&self, seconds: usize) {
         for _ in 0..seconds {
@@ -544,41 +572,44 @@ impl Cluster {
 
 #[tokio::test(start_paused = true)]
 async fn a_converged_cluster_has_only_lease_renewals_and_few_plans() {
-    let c = Cluster::start().await;
-    create_objects(&c).await;
+    let cluster = Cluster::start().await;
+    create_objects(&cluster).await;
     let mut second = 0;
     loop {
-        let before = c.revision();
-        c.advance_time(10).await;
-        if c.revision() == before {
+        let before = cluster.revision();
+        cluster.advance_time(10).await;
+        if cluster.revision() == before {
             break;
         }
         second += 10;
-        assert!(second < 300, "these keys are still being written: {:?}", c.written_after(before));
-        c.renew_lease(second).await;
+        assert!(second < 300, "these keys are still being written: {:?}", cluster.written_after(before));
+        cluster.renew_lease(second).await;
     }
-    let before = c.revision();
-    let plan_count = || c.clock.reads.load(Ordering::Relaxed);
+    let before = cluster.revision();
+    let plan_count = || cluster.clock.reads.load(Ordering::Relaxed);
     let plans_before = plan_count();
     for round in 1..=6 {
-        c.advance_time(10).await;
-        c.renew_lease(second + 10 * round).await;
+        cluster.advance_time(10).await;
+        cluster.renew_lease(second + 10 * round).await;
     }
-    assert_eq!(c.revision() - before, 6, "{:?}", c.written_after(before));
+    assert_eq!(cluster.revision() - before, 6, "{:?}", cluster.written_after(before));
     // Some plans are periodic, such as those for metrics and heartbeats, but none runs every second.
     let plans = plan_count() - plans_before;
     assert!(plans < 60, "{plans} plans in a minute");
     // Check that the controllers have processed all objects.
     let web_path = |path: &str| format!("/{path}/web");
     let autoscaler = web_path("apis/autoscaling/v2/namespaces/default/horizontalpodautoscalers");
-    let autoscaler = c.server.call("GET", &autoscaler, &Value::Null).await.json();
+    let autoscaler = cluster.server.call("GET", &autoscaler, &Value::Null).await.json();
     assert_eq!(autoscaler["status"]["conditions"][1]["reason"], "FailedGetResourceMetric", "{autoscaler}");
     let budget = web_path("apis/policy/v1/namespaces/default/poddisruptionbudgets");
-    let budget = c.server.call("GET", &budget, &Value::Null).await.json();
+    let budget = cluster.server.call("GET", &budget, &Value::Null).await.json();
     assert_eq!(budget["status"]["disruptionsAllowed"], 1, "{budget}");
-    let quota = c.server.call("GET", "/api/v1/namespaces/default/resourcequotas/q", &Value::Null).await.json();
+    let quota = cluster.server.call("GET", "/api/v1/namespaces/default/resourcequotas/q", &Value::Null).await.json();
     assert_eq!(quota["status"]["used"], json!({"pods": "3", "count/services": "2", "requests.memory": "0"}));
-    c.wait_until::<EndpointSlice>("a mirrored slice", |s| s.iter().any(|i| i.object.metadata.name.starts_with("db-")))
+    cluster
+        .wait_until::<EndpointSlice>("a mirrored slice", |s| {
+            s.iter().any(|i| i.object.metadata.name.starts_with("db-"))
+        })
         .await;
 }
 
@@ -586,54 +617,61 @@ async fn a_converged_cluster_has_only_lease_renewals_and_few_plans() {
 /// After the claim is deleted, the node is asked to remove the volume's files.
 #[tokio::test]
 async fn a_volume_is_provisioned_for_a_claim_and_later_removed_by_the_node() {
-    let c = Cluster::start().await;
+    let cluster = Cluster::start().await;
     let tree =
         |store: &Store, name: &NamespacedName| store.get(name).and_then(|i| i.object.tree().ok()).unwrap_or_default();
     let (claim, node) = (NamespacedName::new("default", "data"), NamespacedName::new("", "n1"));
     let class = json!({"metadata": {"name": "local-path"}, "provisioner": "kybern.io/local-path",
         "reclaimPolicy": "Delete", "volumeBindingMode": "WaitForFirstConsumer"});
-    c.create_cluster_scoped::<StorageClass>(class).await;
-    c.create_cluster_scoped::<Node>(json!({"metadata": {"name": "n1", "annotations": {"kybern.io/local-path": "/d"}}}))
+    cluster.create_cluster_scoped::<StorageClass>(class).await;
+    cluster
+        .create_cluster_scoped::<Node>(
+            json!({"metadata": {"name": "n1", "annotations": {"kybern.io/local-path": "/d"}}}),
+        )
         .await;
     let spec = json!({"accessModes": ["ReadWriteOnce"], "storageClassName": "local-path",
         "resources": {"requests": {"storage": "1Gi"}}});
-    c.create::<PersistentVolumeClaim>(json!({"metadata": {"name": "data"}, "spec": spec})).await;
+    cluster.create::<PersistentVolumeClaim>(json!({"metadata": {"name": "data"}, "spec": spec})).await;
     let claims = typed::resource::<PersistentVolumeClaim>();
     let path = ObjectPath { resource: &claims, namespace: "default", name: "data", subresource: "" };
-    let selected = json!({"metadata": {"annotations": {"volume.kubernetes.io/selected-node": "n1"}}});
-    c.writer.patch(path, MERGE_PATCH, &selected).await.expect("select a node");
+    let select_node_patch = json!({"metadata": {"annotations": {"volume.kubernetes.io/selected-node": "n1"}}});
+    cluster.writer.patch(path, MERGE_PATCH, &select_node_patch).await.expect("select a node");
     let is_bound = |s: &Store| {
         let claim = tree(s, &claim);
         claim["status"]["phase"] == "Bound" && claim["status"]["capacity"]["storage"] == "1Gi"
     };
-    c.wait_until::<PersistentVolumeClaim>("the claim is bound", is_bound).await;
+    cluster.wait_until::<PersistentVolumeClaim>("the claim is bound", is_bound).await;
     let phase =
         |s: &Store| s.iter().next().and_then(|v| v.object.tree().ok()).unwrap_or_default()["status"]["phase"].clone();
-    c.wait_until::<PersistentVolume>("the volume is bound", |s| phase(s) == "Bound").await;
+    cluster.wait_until::<PersistentVolume>("the volume is bound", |s| phase(s) == "Bound").await;
 
-    c.writer.delete(path, &Default::default()).await.expect("delete");
-    c.wait_until::<PersistentVolumeClaim>("the unused claim is deleted", Store::is_empty).await;
+    cluster.writer.delete(path, &Default::default()).await.expect("delete");
+    cluster.wait_until::<PersistentVolumeClaim>("the unused claim is deleted", Store::is_empty).await;
     let reclaim_request = |s: &Store| {
-        let all = tree(s, &node)["metadata"]["annotations"].as_object().cloned().unwrap_or_default();
-        all.into_iter().find(|(key, _)| key.starts_with("reclaim.kybern.io/"))
+        let annotations = tree(s, &node)["metadata"]["annotations"].as_object().cloned().unwrap_or_default();
+        annotations.into_iter().find(|(key, _)| key.starts_with("reclaim.kybern.io/"))
     };
-    c.wait_until::<Node>("removal is requested", |s| reclaim_request(s).is_some_and(|(_, state)| state == "delete"))
+    cluster
+        .wait_until::<Node>("removal is requested", |s| reclaim_request(s).is_some_and(|(_, state)| state == "delete"))
         .await;
-    let (key, _) = reclaim_request(&c.informer::<Node>().store()).expect("a reclaim annotation");
+    let (key, _) = reclaim_request(&cluster.informer::<Node>().store()).expect("a reclaim annotation");
     let nodes = typed::resource::<Node>();
     let path = ObjectPath { resource: &nodes, namespace: "", name: "n1", subresource: "" };
-    c.writer.patch(path, MERGE_PATCH, &json!({"metadata": {"annotations": {key: "done"}}})).await.expect("patch");
-    c.wait_until::<PersistentVolume>("the volume is deleted", Store::is_empty).await;
-    c.wait_until::<Node>("the reclaim annotation is removed", |s| reclaim_request(s).is_none()).await;
+    cluster.writer.patch(path, MERGE_PATCH, &json!({"metadata": {"annotations": {key: "done"}}})).await.expect("patch");
+    cluster.wait_until::<PersistentVolume>("the volume is deleted", Store::is_empty).await;
+    cluster.wait_until::<Node>("the reclaim annotation is removed", |s| reclaim_request(s).is_none()).await;
 }
 
 #[tokio::test]
 async fn validating_admission_policies_are_type_checked_against_schemas() {
-    let c = Cluster::start().await;
+    let cluster = Cluster::start().await;
     let rule = json!({"apiGroups": [""], "apiVersions": ["v1"], "resources": ["pods"], "operations": ["*"]});
     let spec = json!({"matchConstraints": {"resourceRules": [rule]}, "validations": [{"expression": "object.a == 1"}]});
-    c.create_cluster_scoped::<ValidatingAdmissionPolicy>(json!({"metadata": {"name": "p"}, "spec": spec})).await;
-    let is_checked = |policy: Value| policy["status"]["typeChecking"]["expressionWarnings"][0].is_object();
-    c.wait_until::<ValidatingAdmissionPolicy>("a warning", |s| s.iter().any(|p| p.object.tree().is_ok_and(is_checked)))
+    cluster.create_cluster_scoped::<ValidatingAdmissionPolicy>(json!({"metadata": {"name": "p"}, "spec": spec})).await;
+    let has_type_warning = |policy: Value| policy["status"]["typeChecking"]["expressionWarnings"][0].is_object();
+    cluster
+        .wait_until::<ValidatingAdmissionPolicy>("a warning", |s| {
+            s.iter().any(|p| p.object.tree().is_ok_and(has_type_warning))
+        })
         .await;
 }

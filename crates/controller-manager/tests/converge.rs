@@ -167,92 +167,94 @@ impl Drop for Cluster {
 
 #[tokio::test(start_paused = true)]
 async fn deployment_converges_and_then_causes_no_writes() {
-    let c = Cluster::start();
-    c.deploy().await;
-    c.finish_rollout().await;
-    assert_eq!((c.count::<Pod>(), c.count::<ReplicaSet>()), (3, 1));
-    let status = c.deployment()["status"].clone();
+    let cluster = Cluster::start();
+    cluster.deploy().await;
+    cluster.finish_rollout().await;
+    assert_eq!((cluster.count::<Pod>(), cluster.count::<ReplicaSet>()), (3, 1));
+    let status = cluster.deployment()["status"].clone();
     assert_eq!((&status["availableReplicas"], &status["updatedReplicas"]), (&json!(3), &json!(3)), "{status}");
-    let slices = c.api.trees(&typed::resource::<EndpointSlice>());
+    let slices = cluster.api.trees(&typed::resource::<EndpointSlice>());
     assert_eq!(slices.iter().map(|s| s["endpoints"].as_array().map_or(0, Vec::len)).sum::<usize>(), 3);
-    let endpoints = c.api.tree(&typed::resource::<Endpoints>(), "default", "web").expect("endpoints");
+    let endpoints = cluster.api.tree(&typed::resource::<Endpoints>(), "default", "web").expect("endpoints");
     assert_eq!(endpoints["subsets"][0]["addresses"].as_array().map(Vec::len), Some(3));
 
-    let writes = c.api.writes();
-    c.wait_until_idle().await;
-    assert_eq!(c.api.writes(), writes, "the controllers stop writing once the cluster has converged");
+    let writes_before = cluster.api.writes();
+    cluster.wait_until_idle().await;
+    assert_eq!(cluster.api.writes(), writes_before, "the controllers stop writing once the cluster has converged");
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_rollout_and_its_rollback_each_increment_the_revision() {
-    let c = Cluster::start();
-    c.deploy().await;
-    c.finish_rollout().await;
+    let cluster = Cluster::start();
+    cluster.deploy().await;
+    cluster.finish_rollout().await;
     let deployments = typed::resource::<Deployment>();
     let image_patch =
         |image: &str| json!({"spec": {"template": {"spec": {"containers": [{"name": "c", "image": image}]}}}});
-    for (tag, revision) in [("web:2", "2"), ("web:1", "3")] {
-        c.patch(&deployments, "web", "", image_patch(tag)).await;
-        c.finish_rollout().await;
-        let images: Vec<Value> = c
+    for (image, revision) in [("web:2", "2"), ("web:1", "3")] {
+        cluster.patch(&deployments, "web", "", image_patch(image)).await;
+        cluster.finish_rollout().await;
+        let images: Vec<Value> = cluster
             .api
             .trees(&typed::resource::<Pod>())
             .iter()
             .map(|p| p["spec"]["containers"][0]["image"].clone())
             .collect();
-        assert_eq!(images, [tag, tag, tag]);
-        let d = c.deployment();
-        assert_eq!(d["metadata"]["annotations"]["deployment.kubernetes.io/revision"], revision);
-        let progressing =
-            d["status"]["conditions"].as_array().and_then(|c| c.iter().find(|c| c["type"] == "Progressing")).cloned();
+        assert_eq!(images, [image, image, image]);
+        let deployment = cluster.deployment();
+        assert_eq!(deployment["metadata"]["annotations"]["deployment.kubernetes.io/revision"], revision);
+        let progressing = deployment["status"]["conditions"]
+            .as_array()
+            .and_then(|cluster| cluster.iter().find(|cluster| cluster["type"] == "Progressing"))
+            .cloned();
         assert_eq!(progressing.map(|p| p["reason"].clone()), Some(json!("NewReplicaSetAvailable")));
     }
-    assert_eq!(c.count::<ReplicaSet>(), 2, "the rollback reuses the first ReplicaSet");
+    assert_eq!(cluster.count::<ReplicaSet>(), 2, "the rollback reuses the first ReplicaSet");
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_new_leader_continues_without_duplicates() {
-    let mut c = Cluster::start();
-    c.deploy().await;
+    let mut cluster = Cluster::start();
+    cluster.deploy().await;
     // Stop the first leader's controllers in the middle of their work.
     tokio::task::yield_now().await;
-    c.cancel.cancel();
-    c.cancel = CancellationToken::new();
-    c.run(Arc::new(c.api.clone()));
-    c.finish_rollout().await;
-    assert_eq!((c.count::<Pod>(), c.count::<ReplicaSet>()), (3, 1));
+    cluster.cancel.cancel();
+    cluster.cancel = CancellationToken::new();
+    cluster.run(Arc::new(cluster.api.clone()));
+    cluster.finish_rollout().await;
+    assert_eq!((cluster.count::<Pod>(), cluster.count::<ReplicaSet>()), (3, 1));
 }
 
 /// Runs a rollout during which the leader is killed after `writes` writes. Returns false if the rollout needed fewer
 /// writes, so that the leader survived.
 async fn roll_out_with_crash_after(writes: usize) -> bool {
-    let mut c = Cluster::start();
-    c.deploy().await;
-    c.finish_rollout().await;
-    c.cancel.cancel();
-    c.cancel = CancellationToken::new();
-    let (remaining_writes, killed) = (AtomicUsize::new(writes), c.cancel.clone());
-    c.run(Arc::new(CrashingTransport { api: c.api.clone(), remaining_writes, killed }));
+    let mut cluster = Cluster::start();
+    cluster.deploy().await;
+    cluster.finish_rollout().await;
+    cluster.cancel.cancel();
+    cluster.cancel = CancellationToken::new();
+    let (remaining_writes, killed) = (AtomicUsize::new(writes), cluster.cancel.clone());
+    cluster.run(Arc::new(CrashingTransport { api: cluster.api.clone(), remaining_writes, killed }));
     let template = json!({"spec": {"containers": [{"name": "c", "image": "web:2"}]}});
-    c.patch(&typed::resource::<Deployment>(), "web", "", json!({"spec": {"template": template}})).await;
-    c.finish_rollout().await;
-    let was_killed = c.cancel.is_cancelled();
+    cluster.patch(&typed::resource::<Deployment>(), "web", "", json!({"spec": {"template": template}})).await;
+    cluster.finish_rollout().await;
+    let was_killed = cluster.cancel.is_cancelled();
     // With three replicas, 25% allows one surge pod and no unavailable pods.
-    assert!((2..=4).contains(&c.count::<Pod>()), "{} pods after {writes} writes", c.count::<Pod>());
+    assert!((2..=4).contains(&cluster.count::<Pod>()), "{} pods after {writes} writes", cluster.count::<Pod>());
 
-    c.cancel.cancel();
-    c.cancel = CancellationToken::new();
-    c.run(Arc::new(c.api.clone()));
-    c.finish_rollout().await;
-    let pods = c.api.trees(&typed::resource::<Pod>());
+    cluster.cancel.cancel();
+    cluster.cancel = CancellationToken::new();
+    cluster.run(Arc::new(cluster.api.clone()));
+    cluster.finish_rollout().await;
+    let pods = cluster.api.trees(&typed::resource::<Pod>());
     let images: Vec<&Value> = pods.iter().map(|p| &p["spec"]["containers"][0]["image"]).collect();
     assert_eq!(images, ["web:2", "web:2", "web:2"], "after {writes} writes");
-    assert_eq!(c.count::<ReplicaSet>(), 2, "after {writes} writes");
-    let status = c.deployment()["status"].clone();
+    assert_eq!(cluster.count::<ReplicaSet>(), 2, "after {writes} writes");
+    let status = cluster.deployment()["status"].clone();
     assert_eq!(status["availableReplicas"], 3, "after {writes} writes: {status}");
-    let slices = c.api.trees(&typed::resource::<EndpointSlice>());
-    let endpoints = slices.iter().map(|s| s["endpoints"].as_array().map_or(0, Vec::len)).sum::<usize>();
-    assert_eq!((slices.len(), endpoints), (1, 3), "after {writes} writes");
+    let slices = cluster.api.trees(&typed::resource::<EndpointSlice>());
+    let endpoint_count = slices.iter().map(|s| s["endpoints"].as_array().map_or(0, Vec::len)).sum::<usize>();
+    assert_eq!((slices.len(), endpoint_count), (1, 3), "after {writes} writes");
     was_killed
 }
 
@@ -267,73 +269,76 @@ async fn rollout_survives_a_leader_crash_at_every_write() {
 
 #[tokio::test(start_paused = true)]
 async fn dependents_of_a_deleted_deployment_are_garbage_collected() {
-    let c = Cluster::start();
-    c.deploy().await;
-    c.finish_rollout().await;
+    let cluster = Cluster::start();
+    cluster.deploy().await;
+    cluster.finish_rollout().await;
     let path =
         ObjectPath { resource: &typed::resource::<Deployment>(), namespace: "default", name: "web", subresource: "" };
-    c.writer.delete(path, &DeleteOptions::default()).await.expect("delete");
-    c.wait_until_idle().await;
-    assert_eq!((c.count::<ReplicaSet>(), c.count::<Pod>()), (0, 0));
+    cluster.writer.delete(path, &DeleteOptions::default()).await.expect("delete");
+    cluster.wait_until_idle().await;
+    assert_eq!((cluster.count::<ReplicaSet>(), cluster.count::<Pod>()), (0, 0));
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_duplicate_controller_revision_does_not_requeue_its_owner() {
-    for (set, expected_revisions) in [(typed::resource::<DaemonSet>(), 1), (typed::resource::<StatefulSet>(), 2)] {
-        let c = Cluster::start();
+    for (workload, expected_revisions) in [(typed::resource::<DaemonSet>(), 1), (typed::resource::<StatefulSet>(), 2)] {
+        let cluster = Cluster::start();
         let template =
             json!({"metadata": {"labels": {"app": "web"}}, "spec": {"containers": [{"name": "c", "image": "web:1"}]}});
         let spec = json!({"replicas": 0, "selector": {"matchLabels": {"app": "web"}}, "template": template});
-        c.create(&set, "default", json!({"metadata": {"name": "web"}, "spec": spec})).await;
-        c.wait_until_idle().await;
+        cluster.create(&workload, "default", json!({"metadata": {"name": "web"}, "spec": spec})).await;
+        cluster.wait_until_idle().await;
         let revisions = typed::resource::<ControllerRevision>();
-        let mut copy = c.api.trees(&revisions)[0].clone();
+        let mut copy = cluster.api.trees(&revisions)[0].clone();
         copy["metadata"]["name"] = json!("copy");
         copy["revision"] = json!(2);
-        c.create(&revisions, "default", copy).await;
-        c.wait_until_idle().await;
-        assert_eq!(c.count::<ControllerRevision>(), 2, "{}", set.plural);
-        c.patch(&set, "web", "", json!({"metadata": {"annotations": {"changed": "yes"}}})).await;
-        c.wait_until_idle().await;
+        cluster.create(&revisions, "default", copy).await;
+        cluster.wait_until_idle().await;
+        assert_eq!(cluster.count::<ControllerRevision>(), 2, "{}", workload.plural);
+        cluster.patch(&workload, "web", "", json!({"metadata": {"annotations": {"changed": "yes"}}})).await;
+        cluster.wait_until_idle().await;
         // A DaemonSet deletes the duplicate at once, whereas a StatefulSet keeps it until the history limit is reached.
-        assert_eq!(c.count::<ControllerRevision>(), expected_revisions, "{}", set.plural);
+        assert_eq!(cluster.count::<ControllerRevision>(), expected_revisions, "{}", workload.plural);
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_namespace_gets_its_default_objects_and_is_emptied_when_deleted() {
-    let c = Cluster::start();
+    let cluster = Cluster::start();
     let namespaces = typed::resource::<Namespace>();
-    c.create(
-        &namespaces,
-        "",
-        json!({"metadata": {"name": "shop", "finalizers": ["stand-in"]}, "spec": {"finalizers": ["kubernetes"]}}),
-    )
-    .await;
-    c.wait_until_idle().await;
+    cluster
+        .create(
+            &namespaces,
+            "",
+            json!({"metadata": {"name": "shop", "finalizers": ["stand-in"]}, "spec": {"finalizers": ["kubernetes"]}}),
+        )
+        .await;
+    cluster.wait_until_idle().await;
     for name in ["default", "kube-system", "kube-public", "kube-node-lease"] {
-        assert!(c.api.tree(&namespaces, "", name).is_some(), "{name}");
+        assert!(cluster.api.tree(&namespaces, "", name).is_some(), "{name}");
     }
-    assert!(c.api.tree(&typed::resource::<ServiceAccount>(), "shop", "default").is_some());
+    assert!(cluster.api.tree(&typed::resource::<ServiceAccount>(), "shop", "default").is_some());
     assert_eq!(
-        c.api.tree(&typed::resource::<ConfigMap>(), "shop", "kube-root-ca.crt").map(|m| m["data"]["ca.crt"].clone()),
+        cluster
+            .api
+            .tree(&typed::resource::<ConfigMap>(), "shop", "kube-root-ca.crt")
+            .map(|m| m["data"]["ca.crt"].clone()),
         Some(json!("CA"))
     );
 
     let path = ObjectPath { resource: &namespaces, namespace: "", name: "shop", subresource: "" };
-    c.writer.delete(path, &DeleteOptions::default()).await.expect("delete");
-    c.wait_until_idle().await;
-    assert!(c.api.tree(&typed::resource::<ServiceAccount>(), "shop", "default").is_none());
-    assert_eq!(c.api.tree(&namespaces, "", "shop").map(|n| n["spec"]["finalizers"].clone()), Some(json!([])));
+    cluster.writer.delete(path, &DeleteOptions::default()).await.expect("delete");
+    cluster.wait_until_idle().await;
+    assert!(cluster.api.tree(&typed::resource::<ServiceAccount>(), "shop", "default").is_none());
+    assert_eq!(cluster.api.tree(&namespaces, "", "shop").map(|n| n["spec"]["finalizers"].clone()), Some(json!([])));
 }
 
 #[test]
 fn the_deployment_controller_role_allows_only_what_it_needs() {
     let roles = roles();
-    let deployment = roles.iter().find(|r| r.name == "deployment-controller").expect("role");
+    let role = roles.iter().find(|r| r.name == "deployment-controller").expect("role");
     let is_allowed = |verb: &str, resource: &str| {
-        deployment
-            .rules
+        role.rules
             .iter()
             .any(|r| r.verbs.iter().any(|v| v == verb) && r.resources.iter().flatten().any(|name| name == resource))
     };

@@ -127,36 +127,37 @@ fn count_active(store: &Store) -> usize {
 fn has_condition(store: &Store, job: &str, condition_type: &str) -> bool {
     let tree = store.get(&NamespacedName::new("default", job)).and_then(|i| i.object.tree().ok()).unwrap_or_default();
     let conditions = tree["status"]["conditions"].as_array().cloned().unwrap_or_default();
-    conditions.iter().any(|c| c["type"] == condition_type && c["status"] == "True")
+    conditions.iter().any(|condition| condition["type"] == condition_type && condition["status"] == "True")
 }
 
 #[tokio::test]
 async fn a_job_counts_every_pod_once_even_if_its_controller_is_killed_repeatedly() {
     const COMPLETIONS: usize = 24;
-    let c = Cluster::start().await;
-    c.create::<Job>(json!({"metadata": {"name": "work"}, "spec":
+    let cluster = Cluster::start().await;
+    cluster
+        .create::<Job>(json!({"metadata": {"name": "work"}, "spec":
         {"parallelism": 4, "completions": COMPLETIONS, "backoffLimit": 100, "template": template()}}))
         .await;
     let mut pod_uids: BTreeSet<String> = BTreeSet::new();
     for round in 0..COMPLETIONS {
-        let controllers = c.start_controllers();
+        let controllers = cluster.start_controllers();
         // The number of yields below differs in each round, so the controllers are killed at a different point each
         // time.
-        let expected = 4.min(COMPLETIONS - round);
-        c.wait_until::<Pod>("the active pods", |s| count_active(s) == expected).await;
-        c.finish_pod("Succeeded").await;
+        let expected_active_pods = 4.min(COMPLETIONS - round);
+        cluster.wait_until::<Pod>("the active pods", |s| count_active(s) == expected_active_pods).await;
+        cluster.finish_pod("Succeeded").await;
         for _ in 0..round * 3 {
             tokio::task::yield_now().await;
         }
         drop(controllers);
-        pod_uids.extend(c.informer::<Pod>().list().iter().map(|p| p.object.metadata.uid.to_string()));
+        pod_uids.extend(cluster.informer::<Pod>().list().iter().map(|p| p.object.metadata.uid.to_string()));
     }
-    let _controllers = c.start_controllers();
-    c.wait_until::<Job>("the job is complete", |s| has_condition(s, "work", "Complete")).await;
-    let status = c.job("work")["status"].clone();
+    let _controllers = cluster.start_controllers();
+    cluster.wait_until::<Job>("the job is complete", |s| has_condition(s, "work", "Complete")).await;
+    let status = cluster.job("work")["status"].clone();
     assert_eq!(status["succeeded"], COMPLETIONS, "{status}");
     assert_eq!((&status["failed"], &status["uncountedTerminatedPods"]), (&Value::Null, &json!({})), "{status}");
-    let pods = c.informer::<Pod>().list();
+    let pods = cluster.informer::<Pod>().list();
     assert_eq!(pods.len(), COMPLETIONS, "there is no surplus pod");
     assert!(pod_uids.len() <= COMPLETIONS, "no pod was created and deleted again");
     assert!(pods.iter().all(|p| p.object.metadata.finalizers.is_empty()), "no pod has the finalizer any more");
@@ -164,56 +165,65 @@ async fn a_job_counts_every_pod_once_even_if_its_controller_is_killed_repeatedly
 
 #[tokio::test]
 async fn an_indexed_job_runs_every_index_and_orphaned_pods_lose_their_finalizer() {
-    let c = Cluster::start().await;
-    let controllers = c.start_controllers();
-    c.create::<Job>(json!({"metadata": {"name": "parts"}, "spec":
+    let cluster = Cluster::start().await;
+    let controllers = cluster.start_controllers();
+    cluster
+        .create::<Job>(json!({"metadata": {"name": "parts"}, "spec":
         {"parallelism": 3, "completions": 5, "completionMode": "Indexed", "template": template()}}))
         .await;
     for remaining in (1..=5).rev() {
-        c.wait_until::<Pod>("the active pods", |s| count_active(s) == 3.min(remaining)).await;
-        c.finish_pod("Succeeded").await;
+        cluster.wait_until::<Pod>("the active pods", |s| count_active(s) == 3.min(remaining)).await;
+        cluster.finish_pod("Succeeded").await;
     }
-    c.wait_until::<Job>("the job is complete", |s| has_condition(s, "parts", "Complete")).await;
-    assert_eq!(c.job("parts")["status"]["completedIndexes"], "0-4");
-    let hosts: BTreeSet<String> = c
+    cluster.wait_until::<Job>("the job is complete", |s| has_condition(s, "parts", "Complete")).await;
+    assert_eq!(cluster.job("parts")["status"]["completedIndexes"], "0-4");
+    let hostnames: BTreeSet<String> = cluster
         .informer::<Pod>()
         .list()
         .iter()
         .filter_map(|p| p.object.tree().ok()?.pointer("/spec/hostname")?.as_str().map(str::to_owned))
         .collect();
-    assert_eq!(hosts.into_iter().collect::<Vec<_>>(), ["parts-0", "parts-1", "parts-2", "parts-3", "parts-4"]);
+    assert_eq!(hostnames.into_iter().collect::<Vec<_>>(), ["parts-0", "parts-1", "parts-2", "parts-3", "parts-4"]);
 
     // While no controller is running, delete a Job but leave its pods behind.
-    c.create::<Job>(json!({"metadata": {"name": "lost"}, "spec": {"template": template()}})).await;
-    c.wait_until::<Pod>("the Job's pod", |s| count_active(s) == 1).await;
+    cluster.create::<Job>(json!({"metadata": {"name": "lost"}, "spec": {"template": template()}})).await;
+    cluster.wait_until::<Pod>("the Job's pod", |s| count_active(s) == 1).await;
     drop(controllers);
     let path = ObjectPath { resource: &typed::resource::<Job>(), namespace: "default", name: "lost", subresource: "" };
-    c.writer.delete(path, &DeleteOptions::default()).await.expect("delete");
-    let _controllers = c.start_controllers();
-    c.wait_until::<Pod>("no pod has a finalizer", |s| s.iter().all(|p| p.object.metadata.finalizers.is_empty())).await;
+    cluster.writer.delete(path, &DeleteOptions::default()).await.expect("delete");
+    let _controllers = cluster.start_controllers();
+    cluster
+        .wait_until::<Pod>("no pod has a finalizer", |s| s.iter().all(|p| p.object.metadata.finalizers.is_empty()))
+        .await;
 }
 
 #[tokio::test]
 async fn cron_job_uses_the_controller_clock_and_runs_once_per_scheduled_time() {
-    let c = Cluster::start().await;
-    let controllers = c.start_controllers();
+    let cluster = Cluster::start().await;
+    let controllers = cluster.start_controllers();
     let spec = json!({"schedule": "0 * * * *", "jobTemplate": {"spec": {"template": template()}}});
-    c.create::<CronJob>(json!({"metadata": {"name": "tick"}, "spec": spec})).await;
-    c.wait_until::<CronJob>("the CronJob exists", |s| s.len() == 1).await;
+    cluster.create::<CronJob>(json!({"metadata": {"name": "tick"}, "spec": spec})).await;
+    cluster.wait_until::<CronJob>("the CronJob exists", |s| s.len() == 1).await;
     for hours in 1..=3 {
-        c.server.clock.advance(Duration::from_secs(3600));
-        c.patch::<CronJob>("tick", "", json!({"metadata": {"annotations": {"touched": hours.to_string()}}})).await;
-        c.wait_until::<Job>("one Job per hour", |s| s.len() == hours).await;
+        cluster.server.clock.advance(Duration::from_secs(3600));
+        cluster
+            .patch::<CronJob>("tick", "", json!({"metadata": {"annotations": {"touched": hours.to_string()}}}))
+            .await;
+        cluster.wait_until::<Job>("one Job per hour", |s| s.len() == hours).await;
     }
     drop(controllers);
     // The controllers are down for the fourth and fifth scheduled times. Only the later run is started afterwards.
-    c.server.clock.advance(Duration::from_secs(2 * 3600));
-    let _controllers = c.start_controllers();
-    c.wait_until::<Job>("the Job for the fifth scheduled time", |s| s.len() == 4).await;
+    cluster.server.clock.advance(Duration::from_secs(2 * 3600));
+    let _controllers = cluster.start_controllers();
+    cluster.wait_until::<Job>("the Job for the fifth scheduled time", |s| s.len() == 4).await;
     let cron_job = |s: &Store| s.iter().next().and_then(|i| i.object.tree().ok()).unwrap_or_default();
-    c.wait_until::<CronJob>("all are active", |s| cron_job(s)["status"]["active"].as_array().map(Vec::len) == Some(4))
+    cluster
+        .wait_until::<CronJob>("all are active", |s| {
+            cron_job(s)["status"]["active"].as_array().map(Vec::len) == Some(4)
+        })
         .await;
-    let last = c.informer::<CronJob>().list()[0].object.tree().expect("tree")["status"]["lastScheduleTime"].clone();
-    assert_eq!(last, "2026-01-02T08:00:00Z");
-    assert!(c.server.clock.now() > "2026-01-02T08:00:00Z".parse().expect("time"));
+    let last_schedule_time =
+        cluster.informer::<CronJob>().list()[0].object.tree().expect("tree")["status"]["lastScheduleTime"].clone();
+    assert_eq!(last_schedule_time, "2026-01-02T08:00:00Z");
+    assert!(cluster.server.clock.now() > "2026-01-02T08:00:00Z".parse().expect("time"));
 }

@@ -187,14 +187,14 @@ impl Cluster {
         for mut object in objects {
             let (api_version, kind) = (object["apiVersion"].as_str().unwrap_or("v1"), object["kind"].as_str());
             let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
-            let def = kybern_api::kinds::by_kind(group, kind.expect("a kind")).expect("a known kind");
-            let resource = Resource::new(group, version, &def.plural);
+            let kind_def = kybern_api::kinds::by_kind(group, kind.expect("a kind")).expect("a known kind");
+            let resource = Resource::new(group, version, &kind_def.plural);
             let meta = &mut object["metadata"];
             if meta["creationTimestamp"].is_null() {
                 meta["creationTimestamp"] = json!("2029-12-31T23:59:59Z");
             }
             let namespace = meta["namespace"].as_str().unwrap_or("shop").to_owned();
-            let namespace = if def.namespaced() { namespace.as_str() } else { "" };
+            let namespace = if kind_def.namespaced() { namespace.as_str() } else { "" };
             let path = ObjectPath { resource: &resource, namespace, name: "", subresource: "" };
             self.writer.create(path, &object).await.expect("create");
         }
@@ -248,27 +248,32 @@ impl Drop for Cluster {
 }
 
 fn assert_limits(counts: &BTreeMap<String, WriteCounts>, case: &str) {
-    let over_limit: Vec<_> = counts.iter().filter(|(_, c)| c.writes > MAX_WRITES || c.events > MAX_EVENTS).collect();
+    let over_limit: Vec<_> =
+        counts.iter().filter(|(_, count)| count.writes > MAX_WRITES || count.events > MAX_EVENTS).collect();
     assert!(over_limit.is_empty(), "{case}: {over_limit:?}");
 }
 
 #[tokio::test(start_paused = true)]
 async fn controllers_slow_down_when_their_writes_are_rejected() {
     for rejected in [RejectedWrites::All, RejectedWrites::Creates] {
-        let c = Cluster::new(rejected);
-        c.create_objects().await;
-        c.run();
-        let first = c.count_writes_for_a_minute().await;
-        assert_limits(&first, &format!("{rejected:?}, the first minute"));
-        let idle = |name: &&str| rejected == RejectedWrites::All && !first.contains_key(*name);
+        let cluster = Cluster::new(rejected);
+        cluster.create_objects().await;
+        cluster.run();
+        let first_minute = cluster.count_writes_for_a_minute().await;
+        assert_limits(&first_minute, &format!("{rejected:?}, the first minute"));
+        let idle = |name: &&str| rejected == RejectedWrites::All && !first_minute.contains_key(*name);
         // Skip controllers that have no write permissions.
         let writers = definitions().into_iter().filter(|def| !def.writes.is_empty()).map(|def| def.name);
         let idle: Vec<&str> = writers.filter(idle).collect();
         assert!(idle.is_empty(), "these controllers attempted no writes: {idle:?}");
-        let second = c.count_writes_for_a_minute().await;
-        let total =
-            |counts: &BTreeMap<String, WriteCounts>| counts.values().map(|c| c.writes + c.events).sum::<usize>();
-        assert!(total(&second) * 3 < total(&first), "{rejected:?}: {first:?}, then {second:?}");
+        let second_minute = cluster.count_writes_for_a_minute().await;
+        let total = |counts: &BTreeMap<String, WriteCounts>| {
+            counts.values().map(|cluster| cluster.writes + cluster.events).sum::<usize>()
+        };
+        assert!(
+            total(&second_minute) * 3 < total(&first_minute),
+            "{rejected:?}: {first_minute:?}, then {second_minute:?}"
+        );
     }
 }
 
@@ -277,11 +282,11 @@ const WORKLOADS: [&str; 6] = ["deployment", "replicaset", "rc", "statefulset", "
 
 #[tokio::test(start_paused = true)]
 async fn workloads_slow_down_when_nodes_reject_their_pods() {
-    let c = Cluster::new(RejectedWrites::Nothing);
-    c.create_objects().await;
-    c.run();
-    let pod_uids = c.reject_pods(Duration::from_millis(10));
-    assert_limits(&c.count_writes_for_a_minute().await, "rejected pods");
+    let cluster = Cluster::new(RejectedWrites::Nothing);
+    cluster.create_objects().await;
+    cluster.run();
+    let pod_uids = cluster.reject_pods(Duration::from_millis(10));
+    assert_limits(&cluster.count_writes_for_a_minute().await, "rejected pods");
     let pod_uids = pod_uids.lock();
     for app in WORKLOADS {
         let count = pod_uids.get(app).map_or(0, BTreeSet::len);
@@ -291,12 +296,12 @@ async fn workloads_slow_down_when_nodes_reject_their_pods() {
 
 #[tokio::test(start_paused = true)]
 async fn rejected_pods_do_not_accumulate() {
-    let c = Cluster::new(RejectedWrites::Nothing);
-    c.create_objects().await;
-    c.run();
-    c.reject_pods(Duration::from_secs(5));
+    let cluster = Cluster::new(RejectedWrites::Nothing);
+    cluster.create_objects().await;
+    cluster.run();
+    cluster.reject_pods(Duration::from_secs(5));
     tokio::time::sleep(Duration::from_secs(30 * 60)).await;
-    let pods = c.pods();
+    let pods = cluster.pods();
     for app in WORKLOADS {
         let count = pods.iter().filter(|pod| pod["metadata"]["labels"]["app"] == app).count();
         assert!((1..=13).contains(&count), "{app}: {count} pods after half an hour");
@@ -305,19 +310,19 @@ async fn rejected_pods_do_not_accumulate() {
 
 #[tokio::test(start_paused = true)]
 async fn pods_are_created_soon_after_their_quota_is_raised() {
-    let c = Cluster::new(RejectedWrites::Creates);
-    c.create_objects().await;
-    c.run();
-    c.count_writes_for_a_minute().await;
-    c.count_writes_for_a_minute().await;
+    let cluster = Cluster::new(RejectedWrites::Creates);
+    cluster.create_objects().await;
+    cluster.run();
+    cluster.count_writes_for_a_minute().await;
+    cluster.count_writes_for_a_minute().await;
     let is_replica_set_pod = |p: &&Value| p["metadata"]["labels"]["app"] == "replicaset";
-    assert_eq!(c.pods().iter().filter(is_replica_set_pod).count(), 0);
-    let events = c.shared.api.trees(&typed::resource::<Event>());
+    assert_eq!(cluster.pods().iter().filter(is_replica_set_pod).count(), 0);
+    let events = cluster.shared.api.trees(&typed::resource::<Event>());
     let is_replica_set_event = |e: &&Value| e["involvedObject"]["name"] == "replicaset";
     assert!((1..=25).contains(&events.iter().filter(is_replica_set_event).count()), "{events:#?}");
 
-    *c.shared.rejected.lock() = RejectedWrites::Nothing;
-    c.patch::<ResourceQuota>("quota", json!({"spec": {"hard": {"pods": "99"}}})).await;
+    *cluster.shared.rejected.lock() = RejectedWrites::Nothing;
+    cluster.patch::<ResourceQuota>("quota", json!({"spec": {"hard": {"pods": "99"}}})).await;
     tokio::time::sleep(Duration::from_secs(5)).await;
-    assert_eq!(c.pods().iter().filter(is_replica_set_pod).count(), 3);
+    assert_eq!(cluster.pods().iter().filter(is_replica_set_pod).count(), 3);
 }

@@ -102,11 +102,11 @@ async fn omitted_zero_values_do_not_count_as_a_new_template() {
     let controllers =
         ["deployment-controller", "replicaset-controller", "daemon-set-controller", "statefulset-controller"];
     let mut sim = Sim::new(1, &controllers);
-    let mut stored = template("web:1");
-    stored["spec"]["hostNetwork"] = false.into();
-    stored["spec"]["containers"][0]["env"] = json!([{"name": "E", "value": ""}]);
+    let mut old_template = template("web:1");
+    old_template["spec"]["hostNetwork"] = false.into();
+    old_template["spec"]["containers"][0]["env"] = json!([{"name": "E", "value": ""}]);
     let object = |name: &str, extra_spec: Value| {
-        let mut template = stored.clone();
+        let mut template = old_template.clone();
         template["metadata"]["labels"] = json!({"app": name});
         let mut spec = json!({"selector": {"matchLabels": {"app": name}}, "template": template});
         spec.as_object_mut().expect("a map").extend(extra_spec.as_object().expect("a map").clone());
@@ -119,8 +119,8 @@ async fn omitted_zero_values_do_not_count_as_a_new_template() {
     sim.run_until_idle(&|_| {}).await;
     let uids =
         |api: &MemoryApi| -> Vec<String> { pods(api).iter().map(|p| p["metadata"]["uid"].to_string()).collect() };
-    let (before, sets) = (uids(&sim.api), sim.api.trees(&typed::resource::<ReplicaSet>()).len());
-    assert_eq!((before.len(), sets), (5, 1));
+    let (uids_before, replica_set_count) = (uids(&sim.api), sim.api.trees(&typed::resource::<ReplicaSet>()).len());
+    assert_eq!((uids_before.len(), replica_set_count), (5, 1));
 
     let containers = json!([{"name": "c", "image": "web:1", "env": [{"name": "E"}]}]);
     let patch = json!({"spec": {"template": {"spec": {"hostNetwork": null, "containers": containers}}}});
@@ -128,7 +128,7 @@ async fn omitted_zero_values_do_not_count_as_a_new_template() {
     sim.patch::<StatefulSet>("set", patch.clone()).await;
     sim.patch::<DaemonSet>("daemon", patch).await;
     sim.run_until_idle(&|_| {}).await;
-    assert_eq!(uids(&sim.api), before, "no pod is replaced");
+    assert_eq!(uids(&sim.api), uids_before, "no pod is replaced");
     assert_eq!(sim.api.trees(&typed::resource::<ReplicaSet>()).len(), 1);
 }
 
@@ -143,21 +143,26 @@ async fn stateful_sets_start_in_order_and_update_from_the_highest_ordinal() {
     for seed in seeds() {
         let mut sim = Sim::new(seed, &["statefulset-controller"]);
         let replicas = i64::try_from(2 + sim.rng.below(4)).expect("a small number");
-        let start = i64::try_from(sim.rng.below(3)).expect("a small number");
+        let first_ordinal = i64::try_from(sim.rng.below(3)).expect("a small number");
         let partition = i64::try_from(sim.rng.below(3)).expect("a small number").min(replicas);
         let max_unavailable = [1, 1, 2][sim.rng.below(3)];
-        let parallel = sim.rng.below(2) == 0;
-        let policy = if parallel { "Parallel" } else { "OrderedReady" };
+        let is_parallel = sim.rng.below(2) == 0;
+        let policy = if is_parallel { "Parallel" } else { "OrderedReady" };
         let spec = json!({"replicas": replicas, "serviceName": "web", "selector": {"matchLabels": {"app": "web"}},
-            "template": template("web:1"), "podManagementPolicy": policy, "ordinals": {"start": start},
+            "template": template("web:1"), "podManagementPolicy": policy, "ordinals": {"start": first_ordinal},
             "updateStrategy": {"type": "RollingUpdate", "rollingUpdate": {"partition": partition, "maxUnavailable": max_unavailable}}});
         sim.create::<StatefulSet>(json!({"metadata": {"name": "web", "namespace": "shop"}, "spec": spec})).await;
         let check_order = |api: &MemoryApi| {
             let pods = pods_by_ordinal(api);
-            assert!(pods.keys().all(|o| (start..start + replicas).contains(o)), "seed {seed}: {:?}", pods.keys());
-            let first_unready = (start..start + replicas).find(|o| !pods.get(o).is_some_and(is_available));
+            assert!(
+                pods.keys().all(|o| (first_ordinal..first_ordinal + replicas).contains(o)),
+                "seed {seed}: {:?}",
+                pods.keys()
+            );
+            let first_unready =
+                (first_ordinal..first_ordinal + replicas).find(|o| !pods.get(o).is_some_and(is_available));
             let later_pod_count = pods.keys().filter(|o| first_unready.is_some_and(|f| **o > f)).count();
-            assert!(parallel || later_pod_count == 0, "seed {seed}: a pod did not wait for its predecessor");
+            assert!(is_parallel || later_pod_count == 0, "seed {seed}: a pod did not wait for its predecessor");
         };
         sim.run_until_idle(&check_order).await;
         assert_eq!(count_available(&sim.api), replicas, "seed {seed}");
@@ -168,13 +173,13 @@ async fn stateful_sets_start_in_order_and_update_from_the_highest_ordinal() {
                 available >= replicas - max_unavailable,
                 "seed {seed}: {available} of {replicas}-{max_unavailable}"
             );
-            let below_partition = pods_by_ordinal(api).into_iter().filter(|(o, _)| *o < start + partition);
+            let below_partition = pods_by_ordinal(api).into_iter().filter(|(o, _)| *o < first_ordinal + partition);
             assert!(below_partition.into_iter().all(|(_, p)| image(&p) == "web:1"), "seed {seed}: below the partition");
         };
         sim.patch::<StatefulSet>("web", image_patch("web:2")).await;
         sim.run_until_idle(&check).await;
         for (ordinal, pod) in pods_by_ordinal(&sim.api) {
-            let expected = if ordinal < start + partition { "web:1" } else { "web:2" };
+            let expected = if ordinal < first_ordinal + partition { "web:1" } else { "web:2" };
             assert_eq!(image(&pod), expected, "seed {seed}: {ordinal}");
         }
         assert_eq!(sim.api.trees(&typed::resource::<ControllerRevision>()).len(), 2, "seed {seed}");
@@ -184,7 +189,11 @@ async fn stateful_sets_start_in_order_and_update_from_the_highest_ordinal() {
         sim.patch::<StatefulSet>("web", json!({"spec": {"replicas": replicas - 1}})).await;
         sim.run_until_idle(&|_| {}).await;
         let final_pods = pods_by_ordinal(&sim.api);
-        assert!(final_pods.keys().copied().eq(start..start + replicas - 1), "seed {seed}: {:?}", final_pods.keys());
+        assert!(
+            final_pods.keys().copied().eq(first_ordinal..first_ordinal + replicas - 1),
+            "seed {seed}: {:?}",
+            final_pods.keys()
+        );
         assert!(final_pods.values().all(|p| image(p) == "web:1"), "seed {seed}");
         let revisions = sim.api.trees(&typed::resource::<ControllerRevision>());
         let mut numbers: Vec<i64> = revisions.iter().filter_map(|r| r["revision"].as_i64()).collect();
@@ -197,8 +206,8 @@ async fn stateful_sets_start_in_order_and_update_from_the_highest_ordinal() {
 async fn daemon_sets_update_node_by_node() {
     for seed in seeds() {
         let mut sim = Sim::new(seed, &["daemon-set-controller"]);
-        let nodes = 2 + sim.rng.below(4);
-        for i in 0..nodes {
+        let node_count = 2 + sim.rng.below(4);
+        for i in 0..node_count {
             sim.create::<Node>(json!({"metadata": {"name": format!("n{i}")}, "spec": {}})).await;
         }
         let (surge, unavailable) = [(0, 1), (0, 2), (1, 0), (2, 0)][sim.rng.below(4)];
@@ -208,16 +217,16 @@ async fn daemon_sets_update_node_by_node() {
         sim.run_until_idle(&|_| {}).await;
 
         let check = |api: &MemoryApi| {
-            let mut on_node: BTreeMap<String, Vec<Value>> = BTreeMap::new();
+            let mut pods_by_node: BTreeMap<String, Vec<Value>> = BTreeMap::new();
             for pod in pods(api).into_iter().filter(is_not_deleting) {
-                on_node.entry(node_of(&pod)).or_default().push(pod);
+                pods_by_node.entry(node_of(&pod)).or_default().push(pod);
             }
-            let available = on_node.values().filter(|pods| pods.iter().any(is_available)).count();
-            assert!(available + unavailable >= nodes, "seed {seed}: {available} of {nodes}-{unavailable}");
-            let surging = on_node.values().filter(|pods| pods.len() > 1).count();
+            let available = pods_by_node.values().filter(|pods| pods.iter().any(is_available)).count();
+            assert!(available + unavailable >= node_count, "seed {seed}: {available} of {node_count}-{unavailable}");
+            let surging_nodes = pods_by_node.values().filter(|pods| pods.len() > 1).count();
             assert!(
-                surging <= surge && on_node.values().all(|pods| pods.len() <= 2),
-                "seed {seed}: {surging} nodes have a surge pod"
+                surging_nodes <= surge && pods_by_node.values().all(|pods| pods.len() <= 2),
+                "seed {seed}: {surging_nodes} nodes have a surge pod"
             );
         };
         for image in image_changes(&mut sim.rng) {
@@ -226,7 +235,7 @@ async fn daemon_sets_update_node_by_node() {
         }
         sim.run_until_idle(&check).await;
         let final_pods = pods(&sim.api);
-        assert_eq!(final_pods.len(), nodes, "seed {seed}");
+        assert_eq!(final_pods.len(), node_count, "seed {seed}");
         assert!(final_pods.iter().all(|p| image(p) == "web:2" && is_available(p)), "seed {seed}: {final_pods:#?}");
     }
 }

@@ -77,12 +77,12 @@ impl Backends {
     /// created, in which case the caller must load its endpoints.
     pub fn get(&mut self, namespace: &SmolStr, service_ref: &ServiceRef) -> (Arc<Backend>, bool) {
         let key = (namespace.clone(), service_ref.clone());
-        if let Some(existing) = self.entries.get(&key).and_then(Weak::upgrade) {
-            return (existing, false);
+        if let Some(backend) = self.entries.get(&key).and_then(Weak::upgrade) {
+            return (backend, false);
         }
-        let new = Arc::new(Backend::default());
-        self.entries.insert(key, Arc::downgrade(&new));
-        (new, true)
+        let new_backend = Arc::new(Backend::default());
+        self.entries.insert(key, Arc::downgrade(&new_backend));
+        (new_backend, true)
     }
     /// Removes unused backends.
     pub fn remove_unused(&mut self) {
@@ -139,7 +139,7 @@ pub fn endpoints<'a>(
     port_ref: &Port,
     slices: impl Iterator<Item = &'a Object>,
 ) -> Result<Endpoints, serde_json::Error> {
-    let view: Service = service.deserialize()?;
+    let service_view: Service = service.deserialize()?;
     let is_referenced = |p: &&ServicePort| {
         matches!(p.protocol.as_str(), "" | "TCP")
             && match port_ref {
@@ -147,24 +147,26 @@ pub fn endpoints<'a>(
                 Port::Number(number) => p.port == *number,
             }
     };
-    let Some(port) = view.spec.ports.iter().find(is_referenced).filter(|_| view.spec.kind != "ExternalName") else {
+    let Some(port) =
+        service_view.spec.ports.iter().find(is_referenced).filter(|_| service_view.spec.kind != "ExternalName")
+    else {
         return Ok(Endpoints::default());
     };
-    let (mut ready, mut serving) = (BTreeSet::new(), BTreeSet::new());
+    let (mut ready_addresses, mut terminating_addresses) = (BTreeSet::new(), BTreeSet::new());
     for slice in slices {
         let slice: EndpointSlice = slice.deserialize()?;
         let Some(target_port) = slice.port(&port.name, "TCP") else { continue };
-        for e in &slice.endpoints {
-            let Some(ip) = e.address() else { continue };
-            if e.is_ready() {
-                ready.insert(SocketAddr::new(ip, target_port));
-            } else if e.is_serving_terminating() {
-                serving.insert(SocketAddr::new(ip, target_port));
+        for endpoint in &slice.endpoints {
+            let Some(ip) = endpoint.address() else { continue };
+            if endpoint.is_ready() {
+                ready_addresses.insert(SocketAddr::new(ip, target_port));
+            } else if endpoint.is_serving_terminating() {
+                terminating_addresses.insert(SocketAddr::new(ip, target_port));
             }
         }
     }
-    let selected = if ready.is_empty() { serving } else { ready };
-    Ok(Endpoints { addresses: selected.into_iter().collect(), protocol: protocol(&port.app_protocol) })
+    let addresses = if ready_addresses.is_empty() { terminating_addresses } else { ready_addresses };
+    Ok(Endpoints { addresses: addresses.into_iter().collect(), protocol: protocol(&port.app_protocol) })
 }
 
 #[cfg(test)]

@@ -20,27 +20,27 @@ pub(crate) enum Error {
     Client(#[from] hyper::Error),
 }
 
-struct Shared {
+struct BodyState {
     body: Incoming,
     /// The number of bytes left before the size limit is reached, or `None` if there is no limit.
     remaining: Option<u64>,
     too_large: bool,
-    started: bool,
+    has_been_read: bool,
     made_progress: bool,
 }
 
 /// A request body that is shared between the attempts to send the request.
 #[derive(Clone)]
-pub(crate) struct SharedBody(Arc<Mutex<Shared>>);
+pub(crate) struct SharedBody(Arc<Mutex<BodyState>>);
 
 impl SharedBody {
     pub(crate) fn new(body: Incoming, limit: Option<u64>) -> Self {
-        let shared = Shared { body, remaining: limit, too_large: false, started: false, made_progress: false };
-        Self(Arc::new(Mutex::new(shared)))
+        let state = BodyState { body, remaining: limit, too_large: false, has_been_read: false, made_progress: false };
+        Self(Arc::new(Mutex::new(state)))
     }
     /// Returns true if another attempt can still send the whole body.
     pub(crate) fn is_replayable(&self) -> bool {
-        !self.0.lock().started
+        !self.0.lock().has_been_read
     }
     /// Returns true if the body exceeded its size limit.
     pub(crate) fn is_too_large(&self) -> bool {
@@ -57,15 +57,15 @@ impl Body for SharedBody {
     type Error = Error;
 
     fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Error>>> {
-        let mut shared = self.0.lock();
-        let Some(frame) = ready!(Pin::new(&mut shared.body).poll_frame(cx)) else { return Poll::Ready(None) };
+        let mut state = self.0.lock();
+        let Some(frame) = ready!(Pin::new(&mut state.body).poll_frame(cx)) else { return Poll::Ready(None) };
         let frame = frame?;
-        (shared.started, shared.made_progress) = (true, true);
-        if let (Some(remaining), Some(data)) = (shared.remaining, frame.data_ref()) {
+        (state.has_been_read, state.made_progress) = (true, true);
+        if let (Some(remaining), Some(data)) = (state.remaining, frame.data_ref()) {
             match remaining.checked_sub(data.len() as u64) {
-                Some(rest) => shared.remaining = Some(rest),
+                Some(rest) => state.remaining = Some(rest),
                 None => {
-                    shared.too_large = true;
+                    state.too_large = true;
                     return Poll::Ready(Some(Err(Error::TooLarge)));
                 }
             }

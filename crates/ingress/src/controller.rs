@@ -63,11 +63,11 @@ impl Ingress {
     pub async fn run(self, cancel: CancellationToken) -> Result<(), rustls::Error> {
         let certificates = Arc::new(Certificates::default());
         let tls = tls::server(certificates.clone(), self.provider.clone())?;
-        let start = |plural| {
+        let start_informer = |plural| {
             let resource = Resource::new("networking.k8s.io", "v1", plural);
             Informer::start(self.sources.proxy_client.clone(), resource, Selection::default(), None, cancel.clone())
         };
-        let (ingresses, classes) = (start("ingresses"), start("ingressclasses"));
+        let (ingresses, classes) = (start_informer("ingresses"), start_informer("ingressclasses"));
         let controller = Controller {
             proxy: Arc::new(Proxy::new(
                 certificates.clone(),
@@ -87,7 +87,7 @@ impl Ingress {
             slices: self.sources.slices,
             backends: Backends::default(),
             tls_secrets: Vec::new(),
-            active: None,
+            serving: None,
             tracker: TaskTracker::new(),
         };
         let tracker = controller.tracker.clone();
@@ -114,18 +114,18 @@ struct Controller {
     /// Pairs of a host and the Secret that contains its certificate.
     tls_secrets: Vec<(SmolStr, NamespacedName)>,
     /// Present while there is an Ingress to serve.
-    active: Option<Active>,
+    serving: Option<ServingState>,
     tracker: TaskTracker,
 }
 
 /// State that only exists while there is an Ingress to serve.
-struct Active {
+struct ServingState {
     services: UnboundedReceiver<Delta>,
     slices: UnboundedReceiver<Delta>,
     /// The task that accepts connections. `None` once it has ended.
     accept_task: Option<JoinHandle<()>>,
     /// Closes the listeners when it is dropped.
-    _listening: tokio_util::sync::DropGuard,
+    _listeners_guard: tokio_util::sync::DropGuard,
 }
 
 /// The update that the proxy needs after a change in the cluster.
@@ -165,7 +165,7 @@ impl Controller {
                 Some(_) = classes.recv() => PendingUpdate::Routes,
                 Some(delta) = nodes.recv() => self.update_for_node_change(&delta),
                 () = self.secrets.changed() => PendingUpdate::Certificates,
-                update = next_endpoints_update(&mut self.active) => update,
+                update = next_endpoints_update(&mut self.serving) => update,
                 else => return,
             };
         }
@@ -195,19 +195,19 @@ impl Controller {
                 .ok()
         };
         let store = self.ingresses.store();
-        let mut served: Vec<api::Ingress> = store.iter().filter_map(|i| decode(&i.object)).collect();
-        served.retain(|i| classes.iter().any(|c| c.name == i.class));
-        served.sort_by(api::compare_age);
-        served
+        let mut ingresses: Vec<api::Ingress> = store.iter().filter_map(|i| decode(&i.object)).collect();
+        ingresses.retain(|i| classes.iter().any(|c| c.name == i.class));
+        ingresses.sort_by(api::compare_age);
+        ingresses
     }
 
     fn update_routes(&mut self) {
         let served = self.served_ingresses();
         if served.is_empty() {
             // Requests on connections that are still open get a 404 from now on.
-            self.active = None;
-        } else if self.active.is_none() {
-            self.active = Some(self.start_listening());
+            self.serving = None;
+        } else if self.serving.is_none() {
+            self.serving = Some(self.start_listening());
         }
         let mut new_backends = Vec::new();
         let backends = &mut self.backends;
@@ -224,7 +224,7 @@ impl Controller {
         self.tls_secrets = table
             .certificates
             .iter()
-            .map(|(h, ns, s)| (h.clone(), NamespacedName::new(ns.clone(), s.clone())))
+            .map(|(host, ns, secret_name)| (host.clone(), NamespacedName::new(ns.clone(), secret_name.clone())))
             .collect();
         self.secrets.watch(self.tls_secrets.iter().map(|(_, secret)| secret.clone()).collect());
         self.proxy.set_routes(table);
@@ -232,22 +232,22 @@ impl Controller {
         tracing::debug!(ingresses = served.len(), "routes updated");
     }
 
-    fn start_listening(&self) -> Active {
+    fn start_listening(&self) -> ServingState {
         let cancel = CancellationToken::new();
         let listening = listen(self.config, self.proxy.clone(), self.tls.clone(), cancel.clone());
-        Active {
+        ServingState {
             services: self.services.subscribe(),
             slices: self.slices.subscribe(),
             accept_task: Some(self.tracker.spawn(listening)),
-            _listening: cancel.drop_guard(),
+            _listeners_guard: cancel.drop_guard(),
         }
     }
 
     fn update_certificates(&mut self) {
         let secrets = &mut self.secrets;
-        let found =
+        let certificates_by_host =
             self.tls_secrets.iter().filter_map(|(host, secret)| Some((host.clone(), secrets.certificate(secret)?)));
-        self.certificates.set(found.collect());
+        self.certificates.set(certificates_by_host.collect());
     }
 
     fn update_endpoints(&self, service: &NamespacedName) {
@@ -261,11 +261,11 @@ impl Controller {
         let slices = self.slices.store();
         let service_slices = slices.in_namespace(namespace).map(|i| &i.object);
         let service_slices = service_slices.filter(|o| service_of(o) == Some(service_ref.service.as_str()));
-        let found = match self.services.get(&name) {
+        let decoded_endpoints = match self.services.get(&name) {
             Some(service) => backend::endpoints(&service.object, &service_ref.port, service_slices),
             None => Ok(Endpoints::default()),
         };
-        match found {
+        match decoded_endpoints {
             Ok(endpoints) => backend.set(endpoints),
             // Keep the previous endpoints, which may still work.
             Err(e) => {
@@ -276,17 +276,17 @@ impl Controller {
 }
 
 /// Waits for the next change to a Service or its endpoints. Never returns while there is no Ingress to serve.
-async fn next_endpoints_update(active: &mut Option<Active>) -> PendingUpdate {
-    let Some(active) = active else { return std::future::pending().await };
+async fn next_endpoints_update(serving: &mut Option<ServingState>) -> PendingUpdate {
+    let Some(serving) = serving else { return std::future::pending().await };
     let service_name = |delta: &Delta| delta.latest().map(|i| NamespacedName::of(&i.object));
     let slice_service_name = |delta: &Delta| {
         let object = &delta.latest()?.object;
         Some(NamespacedName::new(object.metadata.namespace.clone(), service_of(object)?))
     };
     let service = tokio::select! {
-        delta = active.services.recv() => delta.and_then(|d| service_name(&d)),
-        delta = active.slices.recv() => delta.and_then(|d| slice_service_name(&d)),
-        () = propagate_panic(&mut active.accept_task) => None,
+        delta = serving.services.recv() => delta.and_then(|d| service_name(&d)),
+        delta = serving.slices.recv() => delta.and_then(|d| slice_service_name(&d)),
+        () = propagate_panic(&mut serving.accept_task) => None,
     };
     service.map_or(PendingUpdate::Nothing, PendingUpdate::Endpoints)
 }
@@ -328,7 +328,7 @@ mod tests {
         let ((_service_sender, services), (_slice_sender, slices)) = (unbounded_channel(), unbounded_channel());
         let accept_task: JoinHandle<()> = tokio::spawn(async { panic!("injected") });
         let guard = CancellationToken::new().drop_guard();
-        let active = Active { services, slices, accept_task: Some(accept_task), _listening: guard };
-        next_endpoints_update(&mut Some(active)).await;
+        let serving = ServingState { services, slices, accept_task: Some(accept_task), _listeners_guard: guard };
+        next_endpoints_update(&mut Some(serving)).await;
     }
 }

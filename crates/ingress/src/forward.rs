@@ -60,13 +60,13 @@ impl Upstream {
         let mut connector = HttpConnector::new();
         connector.set_nodelay(true);
         connector.set_connect_timeout(Some(CONNECT_TIMEOUT));
-        let mut client = Client::builder(TokioExecutor::new());
-        client
+        let mut builder = Client::builder(TokioExecutor::new());
+        builder
             .pool_timer(TokioTimer::new())
             .pool_idle_timeout(IDLE_TIMEOUT)
             .pool_max_idle_per_host(MAX_IDLE_CONNECTIONS);
-        let https = client.build(Connector::new(insecure_tls_config(&[b"http/1.1"])));
-        let (http1, http2) = (client.build(connector), Http2Pool::new(CONNECT_TIMEOUT, cancel.clone()));
+        let https = builder.build(Connector::new(insecure_tls_config(&[b"http/1.1"])));
+        let (http1, http2) = (builder.build(connector), Http2Pool::new(CONNECT_TIMEOUT, cancel.clone()));
         Self { http1, https, http2, tunnels: TaskTracker::new(), cancel }
     }
 
@@ -80,27 +80,28 @@ impl Upstream {
     ) -> Result<Response<ResponseBody>, ErrorResponse> {
         let target = outgoing.target;
         let endpoints = target.backend.endpoints();
-        let count = endpoints.addresses.len();
-        let cookie = target.settings.sticky.then(|| cookie_name(target));
-        let sticky_endpoint = cookie.as_ref().and_then(|name| headers::cookie(&outgoing.head.headers, name));
+        let endpoint_count = endpoints.addresses.len();
+        let session_cookie_name = target.settings.sticky.then(|| cookie_name(target));
+        let sticky_endpoint =
+            session_cookie_name.as_ref().and_then(|name| headers::cookie(&outgoing.head.headers, name));
         let sticky_endpoint =
             sticky_endpoint.and_then(|value| endpoints.addresses.iter().position(|a| self::cookie_value(a) == value));
-        let first_index = sticky_endpoint.unwrap_or_else(|| target.backend.next(count));
+        let first_index = sticky_endpoint.unwrap_or_else(|| target.backend.next(endpoint_count));
         let protocol = target.settings.protocol.unwrap_or(endpoints.protocol);
         let upgrade_protocol = outgoing.upgrade.as_ref().map(|(protocol, _)| protocol.clone());
         headers::prepare_request(&mut outgoing.head, outgoing.host.as_ref(), outgoing.from, upgrade_protocol.as_ref());
         let mut error_response =
             ErrorResponse::new(StatusCode::SERVICE_UNAVAILABLE, "the Service has no ready endpoint");
-        let attempts = if count == 0 { 0 } else { count.clamp(*ATTEMPTS.start(), *ATTEMPTS.end()) };
+        let attempts = if endpoint_count == 0 { 0 } else { endpoint_count.clamp(*ATTEMPTS.start(), *ATTEMPTS.end()) };
         for attempt in 0..attempts {
-            let endpoint = endpoints.addresses[(first_index + attempt) % count];
+            let endpoint = endpoints.addresses[(first_index + attempt) % endpoint_count];
             match self.attempt(&outgoing, endpoint, protocol).await {
                 Ok(mut response) => {
                     let has_valid_cookie = sticky_endpoint.is_some() && attempt == 0;
-                    if let Some(name) = cookie.filter(|_| !has_valid_cookie) {
+                    if let Some(name) = session_cookie_name.filter(|_| !has_valid_cookie) {
                         set_session_cookie(&mut response, &name, &endpoint, outgoing.from.connection.tls);
                     }
-                    return Ok(self.finish(response, outgoing.upgrade));
+                    return Ok(self.response_for_client(response, outgoing.upgrade));
                 }
                 Err(failure) => {
                     let can_retry = failure.unsent || outgoing.head.method.is_idempotent();
@@ -147,7 +148,7 @@ impl Upstream {
     }
 
     /// Returns the response for the client. After an upgrade, starts a tunnel between the client and the backend.
-    fn finish(
+    fn response_for_client(
         &self,
         mut response: Response<Incoming>,
         upgrade: Option<(HeaderValue, hyper::upgrade::OnUpgrade)>,
@@ -180,18 +181,18 @@ impl Upstream {
 
 impl UpstreamRequest<'_> {
     fn request(&self, endpoint: SocketAddr, protocol: Protocol) -> Result<Request<SharedBody>, http::Error> {
-        let (http2, scheme) = (protocol.is_http2(), if protocol.is_tls() { Scheme::HTTPS } else { Scheme::HTTP });
+        let (is_http2, scheme) = (protocol.is_http2(), if protocol.is_tls() { Scheme::HTTPS } else { Scheme::HTTP });
         // In HTTP/2, the URI's authority is the host that the client requested, not the endpoint's address.
-        let authority = match self.host.as_ref().filter(|_| http2) {
+        let authority = match self.host.as_ref().filter(|_| is_http2) {
             Some(host) => Authority::try_from(host.as_bytes())?,
             None => Authority::try_from(endpoint.to_string())?,
         };
-        let version = if http2 { Version::HTTP_2 } else { Version::HTTP_11 };
+        let version = if is_http2 { Version::HTTP_2 } else { Version::HTTP_11 };
         let uri = Uri::builder().scheme(scheme).authority(authority).path_and_query(self.path.clone()).build()?;
         let mut request =
             Request::builder().method(self.head.method.clone()).uri(uri).version(version).body(self.body.clone())?;
         *request.headers_mut() = self.head.headers.clone();
-        if http2 {
+        if is_http2 {
             request.headers_mut().remove(HOST);
         }
         Ok(request)

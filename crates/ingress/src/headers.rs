@@ -76,7 +76,7 @@ pub(crate) fn strip_hop_by_hop(headers: &mut HeaderMap) {
 pub(crate) fn prepare_request(
     head: &mut request::Parts,
     host: Option<&HeaderValue>,
-    from: &ClientInfo,
+    client_info: &ClientInfo,
     upgrade: Option<&HeaderValue>,
 ) {
     let accepts_trailers = comma_separated_values(&head.headers, &TE).any(|t| t.eq_ignore_ascii_case("trailers"));
@@ -92,10 +92,11 @@ pub(crate) fn prepare_request(
         headers.insert(TE, HeaderValue::from_static("trailers"));
     }
     join_cookies(headers);
-    headers.insert(FORWARDED_FOR, from.address.clone());
-    headers.insert(REAL_IP, from.address.clone());
-    headers.insert(FORWARDED_PORT, from.port.clone());
-    headers.insert(FORWARDED_PROTO, HeaderValue::from_static(if from.connection.tls { "https" } else { "http" }));
+    headers.insert(FORWARDED_FOR, client_info.address.clone());
+    headers.insert(REAL_IP, client_info.address.clone());
+    headers.insert(FORWARDED_PORT, client_info.port.clone());
+    headers
+        .insert(FORWARDED_PROTO, HeaderValue::from_static(if client_info.connection.tls { "https" } else { "http" }));
     if let Some(host) = host {
         headers.insert(FORWARDED_HOST, host.clone());
         headers.insert(HOST, host.clone());
@@ -104,9 +105,9 @@ pub(crate) fn prepare_request(
 
 /// Merges multiple `Cookie` headers into one: HTTP/2 allows several, but HTTP/1.1 does not.
 fn join_cookies(headers: &mut HeaderMap) {
-    let all: Vec<&[u8]> = headers.get_all(COOKIE).into_iter().map(HeaderValue::as_bytes).collect();
-    if all.len() > 1
-        && let Ok(joined) = HeaderValue::from_bytes(&all.join(&b"; "[..]))
+    let cookie_headers: Vec<&[u8]> = headers.get_all(COOKIE).into_iter().map(HeaderValue::as_bytes).collect();
+    if cookie_headers.len() > 1
+        && let Ok(joined) = HeaderValue::from_bytes(&cookie_headers.join(&b"; "[..]))
     {
         headers.insert(COOKIE, joined);
     }
@@ -146,9 +147,9 @@ mod tests {
             ("cookie", "b=2"),
             ("accept", "*/*"),
         ]);
-        let from = ClientConnection { client: "::ffff:192.0.2.7".parse().expect("ip"), port: 80, tls: false };
+        let connection = ClientConnection { client: "::ffff:192.0.2.7".parse().expect("ip"), port: 80, tls: false };
         let host = HeaderValue::from_static("a.example.com:8080");
-        prepare_request(&mut head, Some(&host), &ClientInfo::new(from), None);
+        prepare_request(&mut head, Some(&host), &ClientInfo::new(connection), None);
         let mut actual: Vec<String> =
             head.headers.iter().map(|(k, v)| format!("{k}: {}", v.to_str().expect("text"))).collect();
         actual.sort();
@@ -170,7 +171,7 @@ mod tests {
 
     #[test]
     fn upgrade_requires_connection_and_upgrade_headers() {
-        let with_connection = |c: &str| head(&[("upgrade", "websocket"), ("connection", c)]);
+        let with_connection = |value: &str| head(&[("upgrade", "websocket"), ("connection", value)]);
         assert!(upgrade(Version::HTTP_11, &with_connection("keep-alive, Upgrade").headers).is_some());
         assert!(upgrade(Version::HTTP_11, &with_connection("keep-alive").headers).is_none());
         assert!(upgrade(Version::HTTP_10, &with_connection("upgrade").headers).is_none());

@@ -76,8 +76,8 @@ impl Http2Pool {
         tls: bool,
         request: Request<SharedBody>,
     ) -> Result<Response<Incoming>, Error> {
-        let existing = self.connections.lock().get(&(endpoint, tls)).filter(|s| !s.is_closed()).cloned();
-        let mut sender = match existing {
+        let open_sender = self.connections.lock().get(&(endpoint, tls)).filter(|s| !s.is_closed()).cloned();
+        let mut sender = match open_sender {
             Some(sender) => sender,
             None => self.connect(endpoint, tls).await?,
         };

@@ -76,31 +76,31 @@ impl Listeners {
     }
     /// Serves until `cancel` is cancelled, then waits for the requests in progress to complete.
     pub async fn serve(self, proxy: Arc<Proxy>, tls: Arc<ServerConfig>, cancel: CancellationToken) {
-        let shared = Shared {
+        let server = ConnectionServer {
             proxy,
             permits: Arc::new(Semaphore::new(MAX_CONNECTIONS)),
             tracker: TaskTracker::new(),
             cancel: cancel.clone(),
         };
         let accepting = async {
-            tokio::join!(shared.accept(&self.http, None), shared.accept(&self.https, Some(TlsAcceptor::from(tls))));
+            tokio::join!(server.accept(&self.http, None), server.accept(&self.https, Some(TlsAcceptor::from(tls))));
         };
         cancel.run_until_cancelled(accepting).await;
         drop((self.http, self.https));
-        shared.tracker.close();
-        shared.tracker.wait().await;
+        server.tracker.close();
+        server.tracker.wait().await;
     }
 }
 
 #[derive(Clone)]
-struct Shared {
+struct ConnectionServer {
     proxy: Arc<Proxy>,
     permits: Arc<Semaphore>,
     tracker: TaskTracker,
     cancel: CancellationToken,
 }
 
-impl Shared {
+impl ConnectionServer {
     async fn accept(&self, listener: &TcpListener, tls: Option<TlsAcceptor>) {
         let port = listener.local_addr().map_or(0, |a| a.port());
         loop {
@@ -108,8 +108,8 @@ impl Shared {
             let Ok(permit) = self.permits.clone().acquire_owned().await else { return };
             match listener.accept().await {
                 Ok((stream, peer)) => {
-                    let from = ClientConnection { client: peer.ip().to_canonical(), port, tls: tls.is_some() };
-                    self.tracker.spawn(self.clone().handle_connection(stream, from, tls.clone(), permit));
+                    let client = ClientConnection { client: peer.ip().to_canonical(), port, tls: tls.is_some() };
+                    self.tracker.spawn(self.clone().handle_connection(stream, client, tls.clone(), permit));
                 }
                 Err(e) => {
                     tracing::debug!("cannot accept a connection: {e}");
@@ -141,19 +141,19 @@ impl Shared {
         }
     }
 
-    async fn http1(self, stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static, from: ClientConnection) {
+    async fn http1(self, stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static, client: ClientConnection) {
         let mut builder = http1::Builder::new();
         builder.timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT).max_buf_size(MAX_HEADER_BYTES);
-        let connection = builder.serve_connection(TokioIo::new(stream), self.service(from)).with_upgrades();
-        self.serve_connection(connection, from, |c| c.graceful_shutdown()).await;
+        let connection = builder.serve_connection(TokioIo::new(stream), self.service(client)).with_upgrades();
+        self.serve_connection(connection, client, |c| c.graceful_shutdown()).await;
     }
 
-    async fn http2(self, stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static, from: ClientConnection) {
+    async fn http2(self, stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static, client: ClientConnection) {
         let mut builder = http2::Builder::new(TokioExecutor::new());
         builder.timer(TokioTimer::new()).keep_alive_interval(PING_INTERVAL).keep_alive_timeout(PING_INTERVAL);
         builder.max_concurrent_streams(MAX_STREAMS).max_header_list_size(MAX_HEADER_BYTES as u32);
-        let connection = builder.serve_connection(TokioIo::new(stream), self.service(from));
-        self.serve_connection(connection, from, |c| c.graceful_shutdown()).await;
+        let connection = builder.serve_connection(TokioIo::new(stream), self.service(client));
+        self.serve_connection(connection, client, |c| c.graceful_shutdown()).await;
     }
 
     fn service(
@@ -163,18 +163,18 @@ impl Shared {
     + Send
     + 'static
     + use<> {
-        let shared = Arc::new((self.proxy.clone(), ClientInfo::new(from)));
+        let proxy_and_client = Arc::new((self.proxy.clone(), ClientInfo::new(from)));
         service_fn(move |request: Request<Incoming>| {
-            let shared = shared.clone();
+            let proxy_and_client = proxy_and_client.clone();
             async move {
-                let (proxy, client) = &*shared;
+                let (proxy, client) = &*proxy_and_client;
                 Ok::<_, Infallible>(proxy.serve(request, client).await)
             }
         })
     }
 
     /// Serves a connection. When the proxy stops, requests in progress have some time to complete.
-    async fn serve_connection<C>(&self, connection: C, from: ClientConnection, shut_down: impl FnOnce(Pin<&mut C>))
+    async fn serve_connection<C>(&self, connection: C, client: ClientConnection, shut_down: impl FnOnce(Pin<&mut C>))
     where
         C: Future<Output = hyper::Result<()>>,
     {
@@ -188,7 +188,7 @@ impl Shared {
                 tokio::time::timeout(DRAIN_TIMEOUT, connection).await
             }
         };
-        log_connection_end(from, result);
+        log_connection_end(client, result);
     }
 }
 

@@ -13,11 +13,11 @@ pub(crate) fn normalize(path: &str) -> Cow<'_, str> {
     }
     let (mut out, mut rest) = (Vec::with_capacity(path.len()), path.as_bytes());
     while let Some((first, after)) = rest.split_first() {
-        let escaped = if *first == b'%' { decode_hex_byte(after) } else { None };
-        rest = if escaped.is_some() { &after[2..] } else { after };
-        let next = escaped.unwrap_or(*first);
-        if next != b'/' || out.last() != Some(&b'/') {
-            out.push(next);
+        let escaped_byte = if *first == b'%' { decode_hex_byte(after) } else { None };
+        rest = if escaped_byte.is_some() { &after[2..] } else { after };
+        let byte = escaped_byte.unwrap_or(*first);
+        if byte != b'/' || out.last() != Some(&b'/') {
+            out.push(byte);
         }
     }
     Cow::Owned(String::from_utf8_lossy(&out).into_owned())
@@ -33,8 +33,8 @@ fn decode_hex_byte(text: &[u8]) -> Option<u8> {
 /// Returns true if backends may disagree about the meaning of a decoded path. This applies to dot segments, including
 /// those between backslashes or followed by parameters (`..;x`), and to NUL bytes, at which some programs stop reading.
 pub(crate) fn is_ambiguous(decoded: &str) -> bool {
-    let is_dots = |segment: &str| matches!(segment.split(';').next(), Some("." | ".."));
-    decoded.contains('\0') || decoded.split(['/', '\\']).any(is_dots)
+    let is_dot_segment = |segment: &str| matches!(segment.split(';').next(), Some("." | ".."));
+    decoded.contains('\0') || decoded.split(['/', '\\']).any(is_dot_segment)
 }
 
 /// Escapes text for use in a path.

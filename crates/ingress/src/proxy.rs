@@ -89,27 +89,28 @@ impl Proxy {
     }
     /// Replaces the routes.
     pub fn set_routes(&self, table: Table) {
-        let old = self.table.swap(Arc::new(table));
-        self.metrics.remove_stale_routes(old.routes(), &self.table.load().routes().collect());
+        let old_table = self.table.swap(Arc::new(table));
+        self.metrics.remove_stale_routes(old_table.routes(), &self.table.load().routes().collect());
     }
 
     /// Handles a request.
-    pub(crate) async fn serve(&self, request: Request<Incoming>, from: &ClientInfo) -> Response<ResponseBody> {
-        let started = tokio::time::Instant::now();
+    pub(crate) async fn serve(&self, request: Request<Incoming>, client_info: &ClientInfo) -> Response<ResponseBody> {
+        let started_at = tokio::time::Instant::now();
         let access_log = tracing::enabled!(target: "access", tracing::Level::DEBUG).then(|| {
             let host = request.headers().get(HOST).and_then(|h| h.to_str().ok()).unwrap_or_default();
             (request.method().clone(), request.uri().clone(), host.to_owned())
         });
         let table = self.table.load_full();
         let mut target = None;
-        let response = self.route_and_forward(request, from, &table, &mut target).await.unwrap_or_else(Into::into);
-        let (status, took) = (response.status().as_u16(), started.elapsed());
+        let response =
+            self.route_and_forward(request, client_info, &table, &mut target).await.unwrap_or_else(Into::into);
+        let (status, took) = (response.status().as_u16(), started_at.elapsed());
         match target {
             Some(target) => self.metrics.observe(&target.route, &target.series, status, took),
             None => self.metrics.observe(&Route::default(), &RouteSeries::default(), status, took),
         }
         if let Some((method, uri, host)) = access_log {
-            let client = from.connection.client;
+            let client = client_info.connection.client;
             tracing::debug!(target: "access", %client, %method, host, %uri, status, ?took);
         }
         response
@@ -119,7 +120,7 @@ impl Proxy {
     async fn route_and_forward<'a>(
         &self,
         mut request: Request<Incoming>,
-        from: &ClientInfo,
+        client_info: &ClientInfo,
         table: &'a Table,
         matched_target: &mut Option<&'a Target>,
     ) -> Result<Response<ResponseBody>, ErrorResponse> {
@@ -131,8 +132,8 @@ impl Proxy {
         if path::is_ambiguous(&decoded_path) {
             return Err(ErrorResponse::new(StatusCode::BAD_REQUEST, "the path is ambiguous"));
         }
-        let (target, expression) = match table.find(&requested_host.host, &decoded_path) {
-            RouteMatch::Target(target, expression) => (target, expression),
+        let (target, path_regex) = match table.find(&requested_host.host, &decoded_path) {
+            RouteMatch::Target(target, path_regex) => (target, path_regex),
             RouteMatch::NoService => {
                 return Err(ErrorResponse::new(StatusCode::SERVICE_UNAVAILABLE, "the backend is not a Service"));
             }
@@ -141,19 +142,21 @@ impl Proxy {
             }
         };
         *matched_target = Some(target);
-        if !from.connection.tls
+        if !client_info.connection.tls
             && target.settings.ssl_redirect
             && self.certificates.find(&requested_host.host).is_some()
         {
             return self.redirect(&requested_host, request.uri());
         }
         check_content_length(&request, target)?;
-        let path = upstream_path(request.uri(), &decoded_path, target, expression)?;
+        let path = upstream_path(request.uri(), &decoded_path, target, path_regex)?;
         let upgrade = headers::upgrade(request.version(), request.headers());
         let upgrade = upgrade.map(|protocol| (protocol, hyper::upgrade::on(&mut request)));
         let (head, body) = request.into_parts();
         let body = SharedBody::new(body, target.settings.body_size);
-        self.upstream.send(UpstreamRequest { target, head, host: requested_host.raw, path, body, from, upgrade }).await
+        self.upstream
+            .send(UpstreamRequest { target, head, host: requested_host.raw, path, body, from: client_info, upgrade })
+            .await
     }
 
     fn redirect(&self, requested_host: &RequestHost, uri: &Uri) -> Result<Response<ResponseBody>, ErrorResponse> {
@@ -214,11 +217,11 @@ fn upstream_path(
     uri: &Uri,
     decoded_path: &str,
     target: &Target,
-    expression: Option<&Regex>,
+    path_regex: Option<&Regex>,
 ) -> Result<PathAndQuery, ErrorResponse> {
     let original = || uri.path_and_query().cloned().unwrap_or_else(|| PathAndQuery::from_static("/"));
     let Some(rewrite_target) = &target.settings.rewrite else { return Ok(original()) };
-    let mut path = rewrite::rewrite_path(rewrite_target, expression, decoded_path);
+    let mut path = rewrite::rewrite_path(rewrite_target, path_regex, decoded_path);
     if let Some(query) = uri.query() {
         path.push(if path.contains('?') { '&' } else { '?' });
         path.push_str(query);

@@ -3,10 +3,10 @@
 use crate::path::escape;
 use regex::Regex;
 
-/// Returns the path for the backend. In `template`, `$1` to `$9` stand for the groups that `expression` captures from
+/// Returns the path for the backend. In `template`, `$1` to `$9` stand for the groups that `path_regex` captures from
 /// `path`.
-pub(crate) fn rewrite_path(template: &str, expression: Option<&Regex>, path: &str) -> String {
-    let captures = expression.and_then(|e| e.captures(path));
+pub(crate) fn rewrite_path(template: &str, path_regex: Option<&Regex>, path: &str) -> String {
+    let captures = path_regex.and_then(|e| e.captures(path));
     let mut out = String::with_capacity(template.len() + path.len());
     let mut rest = template;
     while let Some((text, after)) = rest.split_once('$') {
@@ -41,8 +41,8 @@ mod tests {
 
     #[test]
     fn captures_are_substituted_into_the_target() {
-        let e = path("/app(/|$)(.*)").expression(true).expect("expression");
-        let rewrite = |target: &str, path: &str| rewrite_path(target, e.as_ref(), path);
+        let path_regex = path("/app(/|$)(.*)").expression(true).expect("expression");
+        let rewrite = |target: &str, path: &str| rewrite_path(target, path_regex.as_ref(), path);
         assert_eq!(rewrite("/$2", "/app/a/b"), "/a/b");
         assert_eq!(rewrite("/$2", "/app"), "/");
         assert_eq!(rewrite("/x/$2/$1$$", "/app/a"), "/x/a//$$");

@@ -75,7 +75,7 @@ impl Table {
     pub fn new(ingresses: &[Ingress], mut backend_for: impl FnMut(&SmolStr, &ServiceRef) -> Arc<Backend>) -> Self {
         let (mut table, mut ownership) = (Self::default(), HostOwnership::default());
         for ingress in ingresses {
-            let assigned = ownership.assign(ingress);
+            let assignment = ownership.assign(ingress);
             let settings = Arc::new(Settings::read(&ingress.annotations).0);
             let key: Arc<str> = ingress.key().into();
             let mut target = |host: &str, path: &str, service_ref: &ServiceRef| {
@@ -88,20 +88,20 @@ impl Table {
                     settings: settings.clone(),
                 })
             };
-            let fallback = ingress.default.as_ref().map(|service_ref| target("", "", service_ref));
-            for (name, paths) in assigned.rules {
+            let default_target = ingress.default.as_ref().map(|service_ref| target("", "", service_ref));
+            for (name, paths) in assignment.rules {
                 let host = table.host(name);
-                host.fallback = host.fallback.take().or_else(|| fallback.clone());
+                host.fallback = host.fallback.take().or_else(|| default_target.clone());
                 let mut target = |path: &str, service_ref: &ServiceRef| target(name, path, service_ref);
                 host.routes.extend(paths.into_iter().filter_map(|p| Route::new(p, ingress, &settings, &mut target)));
             }
-            if assigned.is_default {
-                table.default = fallback;
+            if assignment.is_default {
+                table.default = default_target;
             }
             let namespace = &ingress.namespace;
             let with_namespace =
                 |(host, secret): (&SmolStr, &SmolStr)| (host.clone(), namespace.clone(), secret.clone());
-            table.certificates.extend(assigned.certificates.into_iter().map(with_namespace));
+            table.certificates.extend(assignment.certificates.into_iter().map(with_namespace));
         }
         for host in table.hosts.values_mut().chain([&mut table.catch_all]) {
             host.routes.sort_by_key(|r| (Reverse(r.path.trim_end_matches('/').len()), r.kind));
@@ -138,8 +138,8 @@ impl Table {
 
 /// Returns the wildcard that matches a host, such as `*.example.com` for `a.example.com`.
 pub(crate) fn wildcard(host: &str) -> Option<String> {
-    let (first, rest) = host.split_once('.')?;
-    (!first.is_empty()).then(|| format!("*.{rest}"))
+    let (first_label, rest) = host.split_once('.')?;
+    (!first_label.is_empty()).then(|| format!("*.{rest}"))
 }
 
 impl Route {
@@ -154,13 +154,13 @@ impl Route {
             .expression(settings.rewrite.is_some())
             .inspect_err(|e| tracing::warn!(ingress = %ingress.key(), path = path.path, "the path is not a valid regular expression; ignoring it: {e}"))
             .ok()?;
-        let text = match path.kind {
+        let match_path = match path.kind {
             _ if expression.is_some() => path.path.clone(),
             PathType::Exact => normalize(&path.path).into_owned(),
             _ => normalize(&path.path).trim_end_matches('/').to_owned(),
         };
         let target = path.backend.as_ref().map(|service_ref| target(&path.path, service_ref));
-        Some(Self { kind: path.kind, path: text, expression, target })
+        Some(Self { kind: path.kind, path: match_path, expression, target })
     }
 
     fn matches(&self, path: &str) -> bool {

@@ -81,8 +81,8 @@ impl Certificates {
     }
     /// Returns the certificate for a host.
     pub fn find(&self, host: &str) -> Option<Arc<CertifiedKey>> {
-        let all = self.by_host.load();
-        all.get(host).or_else(|| all.get(&*wildcard(host)?)).cloned()
+        let by_host = self.by_host.load();
+        by_host.get(host).or_else(|| by_host.get(&*wildcard(host)?)).cloned()
     }
 }
 

@@ -41,8 +41,8 @@ impl SeededRng {
         self.0 ^= self.0 >> 12;
         self.0 ^= self.0 << 25;
         self.0 ^= self.0 >> 27;
-        let high = self.0.wrapping_mul(0x2545_f491_4f6c_dd1d) >> 33;
-        usize::try_from(high).expect("31 bits") % n
+        let high_bits = self.0.wrapping_mul(0x2545_f491_4f6c_dd1d) >> 33;
+        usize::try_from(high_bits).expect("31 bits") % n
     }
 }
 
@@ -68,10 +68,10 @@ impl Sim {
         let clock = Arc::new(FixedClock::new(now));
         let writer = Writer::new(transport, "sim", 0);
         // Events are not needed here, so the recorder is cancelled from the start.
-        let cancelled = CancellationToken::new();
-        cancelled.cancel();
+        let cancelled_token = CancellationToken::new();
+        cancelled_token.cancel();
         let recorder =
-            EventRecorder::start(writer.clone(), "sim", clock.clone(), Arc::new(SystemIdGenerator), cancelled);
+            EventRecorder::start(writer.clone(), "sim", clock.clone(), Arc::new(SystemIdGenerator), cancelled_token);
         Self {
             executor: Executor::new(writer.clone(), recorder, Arc::new(SystemIdGenerator)),
             defs: definitions().into_iter().filter(|d| controllers.contains(&d.name)).collect(),
@@ -122,7 +122,7 @@ impl Sim {
     /// Executes steps until nothing changes any more.
     pub async fn run_until_idle(&mut self, check: Check<'_>) {
         for _ in 0..400 {
-            let before = self.api.writes();
+            let writes_before = self.api.writes();
             self.run_random_steps(20, check).await;
             for index in 0..self.defs.len() {
                 self.run_controller(index, check).await;
@@ -131,7 +131,7 @@ impl Sim {
                 self.advance_pod(&pod).await;
                 check(&self.api);
             }
-            if self.api.writes() == before {
+            if self.api.writes() == writes_before {
                 return;
             }
         }

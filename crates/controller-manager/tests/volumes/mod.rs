@@ -33,7 +33,7 @@ async fn attach_volumes(writer: Writer, attachments: Arc<Informer>, log: Log) {
         let (metadata, tree) = (&item.object.metadata, item.object.tree().expect("an object"));
         let node = tree["spec"]["nodeName"].as_str().unwrap_or_default();
         let record = |verb: &str| log.lock().expect("the log").push(format!("{verb} {node}"));
-        let (subresource, change) = if metadata.deletion_timestamp.is_some() {
+        let (subresource, patch) = if metadata.deletion_timestamp.is_some() {
             record("detach");
             ("", json!({"metadata": {"finalizers": null}}))
         } else if metadata.finalizers.is_empty() {
@@ -45,7 +45,7 @@ async fn attach_volumes(writer: Writer, attachments: Arc<Informer>, log: Log) {
             continue;
         };
         let path = ObjectPath { resource: &resource, namespace: "", name: &metadata.name, subresource };
-        writer.patch(path, MERGE_PATCH, &change).await.expect("patch");
+        writer.patch(path, MERGE_PATCH, &patch).await.expect("patch");
     }
 }
 
@@ -113,40 +113,41 @@ impl Cluster {
 
 #[tokio::test]
 async fn an_exclusive_volume_is_unmounted_and_detached_before_the_next_node_gets_it() {
-    let c = Cluster::start().await;
-    let log = c.start_attacher();
-    c.create_disk().await;
-    c.create_consumer_pod("first", "n1").await;
-    c.wait_until_attached("n1").await;
-    c.wait_for_event("SuccessfulAttachVolume", "AttachVolume.Attach succeeded for volume \"v\"").await;
-    c.set_volumes_in_use("n1", &[VOLUME_NAME_IN_NODE_STATUS]).await;
+    let cluster = Cluster::start().await;
+    let log = cluster.start_attacher();
+    cluster.create_disk().await;
+    cluster.create_consumer_pod("first", "n1").await;
+    cluster.wait_until_attached("n1").await;
+    cluster.wait_for_event("SuccessfulAttachVolume", "AttachVolume.Attach succeeded for volume \"v\"").await;
+    cluster.set_volumes_in_use("n1", &[VOLUME_NAME_IN_NODE_STATUS]).await;
 
-    c.create_consumer_pod("second", "n2").await;
-    c.wait_for_event(
-        "FailedAttachVolume",
-        "Multi-Attach error for volume \"v\" Volume is already used by pod(s) first",
-    )
-    .await;
-    c.kill_pod("first").await;
+    cluster.create_consumer_pod("second", "n2").await;
+    cluster
+        .wait_for_event(
+            "FailedAttachVolume",
+            "Multi-Attach error for volume \"v\" Volume is already used by pod(s) first",
+        )
+        .await;
+    cluster.kill_pod("first").await;
     log.lock().expect("the log").push("unmount n1".into());
-    c.set_volumes_in_use("n1", &[]).await;
-    c.wait_until_attached("n2").await;
+    cluster.set_volumes_in_use("n1", &[]).await;
+    cluster.wait_until_attached("n2").await;
     assert_eq!(entries(&log), ["attach n1", "unmount n1", "detach n1", "attach n2"]);
     let is_detached = |s: &Store| value_at(s, "", "n1", "/status/volumesAttached").is_null();
-    c.wait_until::<Node>("the volume is detached from n1", is_detached).await;
+    cluster.wait_until::<Node>("the volume is detached from n1", is_detached).await;
 }
 
 #[tokio::test]
 async fn an_in_tree_volume_is_attached_by_the_csi_driver_that_replaces_its_plugin() {
-    let c = Cluster::start().await;
-    c.start_attacher();
-    c.create_disk_with_source("awsElasticBlockStore", json!({"volumeID": "aws://eu-1a/vol-1"})).await;
-    c.create_consumer_pod("first", "n1").await;
+    let cluster = Cluster::start().await;
+    cluster.start_attacher();
+    cluster.create_disk_with_source("awsElasticBlockStore", json!({"volumeID": "aws://eu-1a/vol-1"})).await;
+    cluster.create_consumer_pod("first", "n1").await;
     let is_attached = |s: &Store| {
         value_at(s, "", "n1", "/status/volumesAttached/0/name") == "kubernetes.io/csi/ebs.csi.aws.com^vol-1"
     };
-    c.wait_until::<Node>("the node may mount the volume", is_attached).await;
-    let attachment = c.informer::<VolumeAttachment>().list()[0].object.tree().expect("an object");
+    cluster.wait_until::<Node>("the node may mount the volume", is_attached).await;
+    let attachment = cluster.informer::<VolumeAttachment>().list()[0].object.tree().expect("an object");
     assert_eq!(attachment["spec"]["attacher"], "ebs.csi.aws.com");
 }
 
@@ -154,99 +155,109 @@ async fn an_in_tree_volume_is_attached_by_the_csi_driver_that_replaces_its_plugi
 /// leader.
 #[tokio::test]
 async fn attachments_that_no_pod_needs_are_removed_after_a_restart() {
-    let c = Cluster::start().await;
-    let log = c.start_attacher();
-    c.create_disk().await;
-    c.create_consumer_pod("first", "n1").await;
-    c.wait_until_attached("n1").await;
-    let attachment_name = c.informer::<VolumeAttachment>().list().first().map(|item| item.object.metadata.name.clone());
-    c.kill_pod("first").await;
-    c.wait_until::<VolumeAttachment>("the volume is detached", Store::is_empty).await;
+    let cluster = Cluster::start().await;
+    let log = cluster.start_attacher();
+    cluster.create_disk().await;
+    cluster.create_consumer_pod("first", "n1").await;
+    cluster.wait_until_attached("n1").await;
+    let attachment_name =
+        cluster.informer::<VolumeAttachment>().list().first().map(|item| item.object.metadata.name.clone());
+    cluster.kill_pod("first").await;
+    cluster.wait_until::<VolumeAttachment>("the volume is detached", Store::is_empty).await;
 
     let spec = json!({"attacher": DRIVER, "nodeName": "n1", "source": {"persistentVolumeName": "v"}});
     let metadata = json!({"name": attachment_name, "finalizers": [ATTACHER_FINALIZER]});
-    c.create_cluster_scoped::<VolumeAttachment>(json!({"metadata": metadata, "spec": spec})).await;
+    cluster.create_cluster_scoped::<VolumeAttachment>(json!({"metadata": metadata, "spec": spec})).await;
     let detach_count = || entries(&log).iter().filter(|entry| **entry == "detach n1").count();
-    c.wait_until::<VolumeAttachment>("it is detached again", |s| detach_count() == 2 && s.is_empty()).await;
+    cluster.wait_until::<VolumeAttachment>("it is detached again", |s| detach_count() == 2 && s.is_empty()).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn the_volumes_of_a_lost_node_are_detached_after_six_minutes() {
-    let c = Cluster::start().await;
-    let log = c.start_attacher();
-    c.create_disk().await;
-    c.create_consumer_pod("first", "n1").await;
-    c.wait_until_attached("n1").await;
-    c.set_volumes_in_use("n1", &[VOLUME_NAME_IN_NODE_STATUS]).await;
-    c.kill_pod("first").await;
-    c.advance_time(340).await;
+    let cluster = Cluster::start().await;
+    let log = cluster.start_attacher();
+    cluster.create_disk().await;
+    cluster.create_consumer_pod("first", "n1").await;
+    cluster.wait_until_attached("n1").await;
+    cluster.set_volumes_in_use("n1", &[VOLUME_NAME_IN_NODE_STATUS]).await;
+    cluster.kill_pod("first").await;
+    cluster.advance_time(340).await;
     assert_eq!(entries(&log), ["attach n1"], "the node may still write to the volume");
-    c.advance_time(30).await;
-    c.wait_until::<VolumeAttachment>("the volume is detached", Store::is_empty).await;
+    cluster.advance_time(30).await;
+    cluster.wait_until::<VolumeAttachment>("the volume is detached", Store::is_empty).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn volumes_of_an_out_of_service_node_are_detached_immediately() {
-    let c = Cluster::start().await;
-    c.start_attacher();
-    c.create_disk().await;
-    c.create_consumer_pod("first", "n1").await;
-    c.wait_until_attached("n1").await;
-    c.set_volumes_in_use("n1", &[VOLUME_NAME_IN_NODE_STATUS]).await;
-    c.kill_pod("first").await;
+    let cluster = Cluster::start().await;
+    cluster.start_attacher();
+    cluster.create_disk().await;
+    cluster.create_consumer_pod("first", "n1").await;
+    cluster.wait_until_attached("n1").await;
+    cluster.set_volumes_in_use("n1", &[VOLUME_NAME_IN_NODE_STATUS]).await;
+    cluster.kill_pod("first").await;
     let taint = json!({"key": "node.kubernetes.io/out-of-service", "value": "nodeshutdown", "effect": "NoExecute"});
-    c.change::<Node>("n1", "", json!({"spec": {"taints": [taint]}})).await;
-    c.wait_until::<VolumeAttachment>("the volume is detached", Store::is_empty).await;
+    cluster.change::<Node>("n1", "", json!({"spec": {"taints": [taint]}})).await;
+    cluster.wait_until::<VolumeAttachment>("the volume is detached", Store::is_empty).await;
 }
 
 /// Follows a claim through provisioning, expansion and deletion by a driver's sidecars.
 #[tokio::test(start_paused = true)]
 async fn external_sidecars_provision_expand_and_delete_volumes() {
-    let c = Cluster::start().await;
+    let cluster = Cluster::start().await;
     let class = json!({"metadata": {"name": "disks"}, "provisioner": DRIVER, "reclaimPolicy": "Delete",
         "allowVolumeExpansion": true});
-    c.create_cluster_scoped::<StorageClass>(class).await;
+    cluster.create_cluster_scoped::<StorageClass>(class).await;
     let spec = json!({"accessModes": ["ReadWriteOnce"], "storageClassName": "disks",
         "resources": {"requests": {"storage": "1Gi"}}});
-    c.create::<PersistentVolumeClaim>(json!({"metadata": {"name": "data"}, "spec": spec})).await;
-    let claim = |s: &Store, pointer: &str| value_at(s, "default", "data", pointer);
-    let annotation = "/metadata/annotations/volume.kubernetes.io~1storage-provisioner";
-    c.wait_until::<PersistentVolumeClaim>("provisioning is requested", |s| claim(s, annotation) == DRIVER).await;
-    c.wait_for_event("ExternalProvisioning", DRIVER).await;
+    cluster.create::<PersistentVolumeClaim>(json!({"metadata": {"name": "data"}, "spec": spec})).await;
+    let claim_field = |s: &Store, pointer: &str| value_at(s, "default", "data", pointer);
+    let provisioner_annotation = "/metadata/annotations/volume.kubernetes.io~1storage-provisioner";
+    cluster
+        .wait_until::<PersistentVolumeClaim>("provisioning is requested", |s| {
+            claim_field(s, provisioner_annotation) == DRIVER
+        })
+        .await;
+    cluster.wait_for_event("ExternalProvisioning", DRIVER).await;
 
-    let uid = claim(&c.informer::<PersistentVolumeClaim>().store(), "/metadata/uid");
+    let uid = claim_field(&cluster.informer::<PersistentVolumeClaim>().store(), "/metadata/uid");
     let metadata = json!({"name": "pvc-1", "annotations": {"pv.kubernetes.io/provisioned-by": DRIVER},
         "finalizers": ["external-provisioner.volume.kubernetes.io/finalizer"]});
     let spec = json!({"accessModes": ["ReadWriteOnce"], "capacity": {"storage": "1Gi"}, "storageClassName": "disks",
         "persistentVolumeReclaimPolicy": "Delete", "csi": {"driver": DRIVER, "volumeHandle": "h"},
         "claimRef": {"kind": "PersistentVolumeClaim", "namespace": "default", "name": "data", "uid": uid}});
-    c.create_cluster_scoped::<PersistentVolume>(json!({"metadata": metadata, "spec": spec})).await;
-    let is_bound = |s: &Store| claim(s, "/status/phase") == "Bound" && claim(s, "/status/capacity/storage") == "1Gi";
-    c.wait_until::<PersistentVolumeClaim>("the claim is bound", is_bound).await;
+    cluster.create_cluster_scoped::<PersistentVolume>(json!({"metadata": metadata, "spec": spec})).await;
+    let is_bound =
+        |s: &Store| claim_field(s, "/status/phase") == "Bound" && claim_field(s, "/status/capacity/storage") == "1Gi";
+    cluster.wait_until::<PersistentVolumeClaim>("the claim is bound", is_bound).await;
 
     // The device grows first. The claim keeps its old capacity until the node has grown the file system.
     let size = json!({"resources": {"requests": {"storage": "2Gi"}}});
-    c.change::<PersistentVolumeClaim>("data", "", json!({ "spec": size })).await;
-    c.wait_for_event("ExternalExpanding", "waiting for an external controller to expand this PVC").await;
-    c.change::<PersistentVolume>("pvc-1", "", json!({"spec": {"capacity": {"storage": "2Gi"}}})).await;
-    let pending = json!([{"type": "FileSystemResizePending", "status": "True"}]);
-    c.change::<PersistentVolumeClaim>("data", "status", json!({"status": {"conditions": pending}})).await;
-    c.advance_time(5).await;
-    c.wait_until::<PersistentVolumeClaim>("the claim keeps its size", is_bound).await;
+    cluster.change::<PersistentVolumeClaim>("data", "", json!({ "spec": size })).await;
+    cluster.wait_for_event("ExternalExpanding", "waiting for an external controller to expand this PVC").await;
+    cluster.change::<PersistentVolume>("pvc-1", "", json!({"spec": {"capacity": {"storage": "2Gi"}}})).await;
+    let resize_conditions = json!([{"type": "FileSystemResizePending", "status": "True"}]);
+    cluster
+        .change::<PersistentVolumeClaim>("data", "status", json!({"status": {"conditions": resize_conditions}}))
+        .await;
+    cluster.advance_time(5).await;
+    cluster.wait_until::<PersistentVolumeClaim>("the claim keeps its size", is_bound).await;
     let resized_status = json!({"conditions": null, "capacity": {"storage": "2Gi"}});
-    c.change::<PersistentVolumeClaim>("data", "status", json!({ "status": resized_status })).await;
+    cluster.change::<PersistentVolumeClaim>("data", "status", json!({ "status": resized_status })).await;
 
     let claims = typed::resource::<PersistentVolumeClaim>();
     let path = ObjectPath { resource: &claims, namespace: "default", name: "data", subresource: "" };
-    c.writer.delete(path, &DeleteOptions::default()).await.expect("delete");
+    cluster.writer.delete(path, &DeleteOptions::default()).await.expect("delete");
     let phase = |s: &Store| value_at(s, "", "pvc-1", "/status/phase");
-    c.wait_until::<PersistentVolume>("the volume is released", |s| phase(s) == "Released").await;
+    cluster.wait_until::<PersistentVolume>("the volume is released", |s| phase(s) == "Released").await;
     let volumes = typed::resource::<PersistentVolume>();
     let path = ObjectPath { resource: &volumes, namespace: "", name: "pvc-1", subresource: "" };
-    c.writer.delete(path, &DeleteOptions::default()).await.expect("delete");
+    cluster.writer.delete(path, &DeleteOptions::default()).await.expect("delete");
     let finalizers = |s: &Store| value_at(s, "", "pvc-1", "/metadata/finalizers");
     let expected = json!(["external-provisioner.volume.kubernetes.io/finalizer"]);
-    c.wait_until::<PersistentVolume>("only the provisioner's finalizer remains", |s| finalizers(s) == expected).await;
-    c.change::<PersistentVolume>("pvc-1", "", json!({"metadata": {"finalizers": null}})).await;
-    c.wait_until::<PersistentVolume>("the volume is gone", Store::is_empty).await;
+    cluster
+        .wait_until::<PersistentVolume>("only the provisioner's finalizer remains", |s| finalizers(s) == expected)
+        .await;
+    cluster.change::<PersistentVolume>("pvc-1", "", json!({"metadata": {"finalizers": null}})).await;
+    cluster.wait_until::<PersistentVolume>("the volume is gone", Store::is_empty).await;
 }

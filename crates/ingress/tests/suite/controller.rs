@@ -105,10 +105,10 @@ fn served_ingress() -> Value {
 #[tokio::test]
 async fn proxy_listens_only_while_there_is_an_ingress_to_serve() {
     let cluster = Cluster::start().await;
-    let mut other = served_ingress();
-    other["metadata"]["name"] = "other".into();
-    other["spec"]["ingressClassName"] = "nginx".into();
-    cluster.create("ingresses", other).await;
+    let mut foreign_ingress = served_ingress();
+    foreign_ingress["metadata"]["name"] = "other".into();
+    foreign_ingress["spec"]["ingressClassName"] = "nginx".into();
+    cluster.create("ingresses", foreign_ingress).await;
     tokio::time::sleep(Duration::from_millis(50)).await;
     assert!(!cluster.is_listening().await, "another controller's Ingress");
     cluster.create("ingresses", served_ingress()).await;
@@ -141,11 +141,11 @@ async fn endpoint_and_certificate_changes_are_applied() {
     cluster.delete("endpointslices", "n", "web-1").await;
     cluster.wait_for_status(503).await;
 
-    let ((old, old_der), (new, new_der)) = (certificate("a.example.com"), certificate("a.example.com"));
-    cluster.create("secrets", old).await;
+    let ((old_secret, old_der), (new_secret, new_der)) = (certificate("a.example.com"), certificate("a.example.com"));
+    cluster.create("secrets", old_secret).await;
     let is_presented = async |der| connect_tls(cluster.https, "a.example.com", der, b"h2").await.is_ok();
     eventually("the certificate is presented", async || is_presented(&old_der).await).await;
-    cluster.patch("secrets", "n", "cert", json!({ "data": new["data"] })).await;
+    cluster.patch("secrets", "n", "cert", json!({ "data": new_secret["data"] })).await;
     eventually("the new certificate is presented", async || is_presented(&new_der).await).await;
     cluster.patch("secrets", "n", "cert", json!({ "data": { "tls.crt": "eA==" } })).await;
     tokio::time::sleep(Duration::from_millis(50)).await;

@@ -50,8 +50,8 @@ async fn rejected_requests_receive_an_error_response() {
         TestProxy::start(ingress(Value::Null, &[("/", "web"), ("/none", "gone")]), &[("web", &[echo.address], Http1)])
             .await;
     let status = async |request: Request<Full<Bytes>>| send(proxy.http, request).await.status.as_u16();
-    let other = Request::get("/").header("host", "b.example.com").body(Full::default()).unwrap();
-    assert_eq!(status(other).await, 404);
+    let unknown_host = Request::get("/").header("host", "b.example.com").body(Full::default()).unwrap();
+    assert_eq!(status(unknown_host).await, 404);
     assert_eq!(status(get("/none")).await, 503);
     for path in ["/a/../b", "/a/%2e%2E/b", "/."] {
         assert_eq!(status(get(path)).await, 400, "{path}");
@@ -136,9 +136,9 @@ async fn unreachable_endpoint_is_skipped() {
         assert_eq!(send(proxy.http, get("/")).await.status, 200);
         assert_eq!(send(proxy.http, post("/", "body")).await.echoed()["body"], "body", "an unsent POST is retried");
     }
-    let unreachable =
+    let proxy_to_unreachable =
         TestProxy::start(ingress(Value::Null, &[("/", "web")]), &[("web", &[unused_address().await], Http1)]).await;
-    assert_eq!(send(unreachable.http, get("/")).await.status, 502);
+    assert_eq!(send(proxy_to_unreachable.http, get("/")).await.status, 502);
 }
 
 /// Reads a request's headers and closes the connection.
@@ -148,9 +148,10 @@ async fn hang_up(mut stream: TcpStream) {
 
 #[tokio::test]
 async fn only_idempotent_requests_are_retried_after_sending() {
-    let (echo, broken) = (Echo::start("web").await, raw_backend(hang_up).await);
+    let (echo, broken_backend) = (Echo::start("web").await, raw_backend(hang_up).await);
     let proxy =
-        TestProxy::start(ingress(Value::Null, &[("/", "web")]), &[("web", &[broken, echo.address], Http1)]).await;
+        TestProxy::start(ingress(Value::Null, &[("/", "web")]), &[("web", &[broken_backend, echo.address], Http1)])
+            .await;
     let mut failures = 0;
     for _ in 0..4 {
         assert_eq!(send(proxy.http, get("/")).await.status, 200);
@@ -267,12 +268,15 @@ async fn connections_can_be_upgraded() {
 async fn certificates_are_selected_by_sni_and_replaced_without_restart() {
     let echo = Echo::start("web").await;
     let proxy = TestProxy::start(ingress(Value::Null, &[("/", "web")]), &[("web", &[echo.address], Http1)]).await;
-    let ((old, old_der), (new, new_der), (wild, wild_der)) =
+    let ((old_secret, old_der), (new_secret, new_der), (wildcard_secret, wildcard_der)) =
         (certificate("a.example.com"), certificate("a.example.com"), certificate("*.example.org"));
     let certificates_with = |secret: &Value| {
-        HashMap::from([("a.example.com".into(), certified_key(secret)), ("*.example.org".into(), certified_key(&wild))])
+        HashMap::from([
+            ("a.example.com".into(), certified_key(secret)),
+            ("*.example.org".into(), certified_key(&wildcard_secret)),
+        ])
     };
-    proxy.certificates.set(certificates_with(&old));
+    proxy.certificates.set(certificates_with(&old_secret));
     let stream = connect_tls(proxy.https, "a.example.com", &old_der, b"h2").await.unwrap();
     assert_eq!(stream.get_ref().1.alpn_protocol(), Some(&b"h2"[..]));
     let mut client = http2(stream).await;
@@ -284,13 +288,13 @@ async fn certificates_are_selected_by_sni_and_replaced_without_restart() {
         read_response(client.send_request(request()).await.unwrap()).await.echoed()["headers"]["x-forwarded-proto"],
         "https"
     );
-    assert!(connect_tls(proxy.https, "b.example.org", &wild_der, b"http/1.1").await.is_ok());
+    assert!(connect_tls(proxy.https, "b.example.org", &wildcard_der, b"http/1.1").await.is_ok());
     assert!(
-        connect_tls(proxy.https, "x.b.example.org", &wild_der, b"http/1.1").await.is_err(),
+        connect_tls(proxy.https, "x.b.example.org", &wildcard_der, b"http/1.1").await.is_err(),
         "a wildcard matches one label"
     );
     assert!(connect_tls(proxy.https, "b.example.com", &old_der, b"http/1.1").await.is_err(), "no certificate");
-    proxy.certificates.set(certificates_with(&new));
+    proxy.certificates.set(certificates_with(&new_secret));
     assert!(connect_tls(proxy.https, "a.example.com", &new_der, b"h2").await.is_ok());
     assert!(connect_tls(proxy.https, "a.example.com", &old_der, b"h2").await.is_err());
     assert_eq!(

@@ -44,7 +44,8 @@ fn destination(table: &Table, backend_names: &HashMap<*const Backend, String>, h
 }
 
 fn check(case: &Case) {
-    let mut ingresses: Vec<Ingress> = case.ingresses.iter().enumerate().map(|(i, t)| ingress(i, t)).collect();
+    let mut ingresses: Vec<Ingress> =
+        case.ingresses.iter().enumerate().map(|(i, ingress_json)| ingress(i, ingress_json)).collect();
     ingresses.sort_by(compare_age);
     let (mut backends, mut backend_names) = (HashMap::new(), HashMap::new());
     let table = Table::new(&ingresses, |namespace, service_ref| {
@@ -70,7 +71,7 @@ fn check(case: &Case) {
     assert_eq!(refused, case.refused, "{}", case.name);
     if let Some(expected) = &case.certificates {
         let actual: BTreeMap<String, String> =
-            table.certificates.iter().map(|(h, ns, s)| (h.to_string(), format!("{ns}/{s}"))).collect();
+            table.certificates.iter().map(|(h, ns, secret)| (h.to_string(), format!("{ns}/{secret}"))).collect();
         assert_eq!(&actual, expected, "{}", case.name);
     }
 }

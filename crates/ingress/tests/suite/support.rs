@@ -70,8 +70,8 @@ impl TestProxy {
         let table = Table::new(&[decode_ingress(&ingress_json)], |_, service_ref| {
             backends.get(service_ref.service.as_str()).cloned().unwrap_or_default()
         });
-        let listen = LOOPBACK.parse().expect("address");
-        let listeners = Listeners::bind(&Config { http: listen, https: listen }).await.expect("bind");
+        let listen_address = LOOPBACK.parse().expect("address");
+        let listeners = Listeners::bind(&Config { http: listen_address, https: listen_address }).await.expect("bind");
         let (http, https) = listeners.addresses().expect("addresses");
         let (certificates, cancel) = (Arc::new(Certificates::default()), CancellationToken::new());
         let metrics = Arc::new(Metrics::default());

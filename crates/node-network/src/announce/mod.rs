@@ -59,12 +59,15 @@ impl Neighbours {
         } else {
             Connectivity::Disconnected
         };
-        self.0.retain(|_, (last, _)| now - *last < NODE_TIMEOUT);
+        self.0.retain(|_, (last_heartbeat, _)| now - *last_heartbeat < NODE_TIMEOUT);
         self.0.insert(heartbeat.address, (now, connectivity)).is_none()
     }
 
     fn connectivity(&self, address: Ipv4Addr, now: Instant) -> Option<Connectivity> {
-        self.0.get(&address).filter(|(last, _)| now - *last < NODE_TIMEOUT).map(|(_, connectivity)| *connectivity)
+        self.0
+            .get(&address)
+            .filter(|(last_heartbeat, _)| now - *last_heartbeat < NODE_TIMEOUT)
+            .map(|(_, connectivity)| *connectivity)
     }
 }
 
@@ -135,8 +138,8 @@ impl Announcer {
         let (started_at, mut last_connected) = (Instant::now(), Instant::now());
         let mut addresses = self.local_addresses(&virtual_ips).await?;
         let already_assigned = virtual_ips.already_assigned(&addresses.iter().map(|a| a.ip).collect()).await?;
-        let mut refreshes = tokio::time::interval(REFRESH_INTERVAL);
-        refreshes.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut refresh_ticker = tokio::time::interval(REFRESH_INTERVAL);
+        refresh_ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tokio::select! {
                 arp = receiver.recv() => handle_arp(arp?, &addresses, &mut neighbours, &mut virtual_ips),
@@ -144,7 +147,7 @@ impl Announcer {
                     Some(()) => addresses = self.local_addresses(&virtual_ips).await?,
                     None => return Ok(()),
                 },
-                _ = refreshes.tick() => {
+                _ = refresh_ticker.tick() => {
                     let now = Instant::now();
                     if self.api.is_connected() {
                         last_connected = now;
@@ -156,12 +159,12 @@ impl Announcer {
                     };
                     let connectivity_of =
                         |a| if a == self.address { Some(own_connectivity) } else { neighbours.connectivity(a, now) };
-                    let owned =
+                    let owned_ips =
                         addresses.iter().filter(|a| a.owner(connectivity_of) == Some(self.address)).map(|a| a.ip);
                     let has_listened_long_enough = now - started_at >= NODE_TIMEOUT;
-                    let desired: BTreeSet<IpAddr> =
-                        owned.filter(|a| has_listened_long_enough || already_assigned.contains(a)).collect();
-                    virtual_ips.set_addresses(&desired).await?;
+                    let desired_ips: BTreeSet<IpAddr> =
+                        owned_ips.filter(|a| has_listened_long_enough || already_assigned.contains(a)).collect();
+                    virtual_ips.set_addresses(&desired_ips).await?;
                     if addresses.is_empty() {
                         return Ok(());
                     }

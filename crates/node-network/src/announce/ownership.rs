@@ -57,17 +57,17 @@ impl ClusterState {
     pub(super) fn apply_service(&mut self, event: EventType, object: &Object) -> Result<(), serde_json::Error> {
         let key = object.metadata.key();
         let view = (event != EventType::Deleted).then(|| object.deserialize::<ServiceView>()).transpose()?;
-        let new = view.map(ServiceView::into_service).filter(|s| !s.addresses.is_empty());
-        self.changed |= replace_entry(&mut self.services, &key, new);
+        let service = view.map(ServiceView::into_service).filter(|s| !s.addresses.is_empty());
+        self.changed |= replace_entry(&mut self.services, &key, service);
         Ok(())
     }
 
     /// Applies a change to a node.
     pub(super) fn apply_node(&mut self, event: EventType, object: &Object) -> Result<(), serde_json::Error> {
         let name = object.metadata.name.to_string();
-        let gone = event == EventType::Deleted || object.metadata.deletion_timestamp.is_some();
-        let usable = !gone && object.metadata.label(EXCLUDE_BALANCERS_LABEL).is_none();
-        let view = usable.then(|| object.deserialize::<NodeView>()).transpose()?;
+        let is_gone = event == EventType::Deleted || object.metadata.deletion_timestamp.is_some();
+        let is_eligible = !is_gone && object.metadata.label(EXCLUDE_BALANCERS_LABEL).is_none();
+        let view = is_eligible.then(|| object.deserialize::<NodeView>()).transpose()?;
         self.changed |= replace_entry(&mut self.nodes, &name, view.and_then(|v| v.to_node()));
         Ok(())
     }
@@ -96,13 +96,13 @@ impl ClusterState {
         for (key, service) in &self.services {
             let endpoint_nodes = service.is_traffic_policy_local.then(|| nodes_with_ready_endpoints(key, slices));
             let is_eligible = |name: &&str| endpoint_nodes.as_ref().is_none_or(|n| n.contains(*name));
-            let eligible: BTreeSet<&str> = self.nodes.keys().map(String::as_str).filter(is_eligible).collect();
+            let eligible_nodes: BTreeSet<&str> = self.nodes.keys().map(String::as_str).filter(is_eligible).collect();
             for address in &service.addresses {
                 // Services that share an address are served by the same node.
                 nodes
                     .entry(*address)
-                    .and_modify(|n| n.retain(|name| eligible.contains(name)))
-                    .or_insert_with(|| eligible.clone());
+                    .and_modify(|n| n.retain(|name| eligible_nodes.contains(name)))
+                    .or_insert_with(|| eligible_nodes.clone());
             }
         }
         nodes.into_iter().map(|(ip, names)| self.rank_nodes(ip, names)).collect()
@@ -126,9 +126,9 @@ impl AnnouncedAddress {
     /// Returns the node that must answer for the address. A connected node takes precedence over a disconnected one,
     /// which may have missed changes.
     pub(super) fn owner(&self, connectivity_of: impl Fn(Ipv4Addr) -> Option<Connectivity>) -> Option<Ipv4Addr> {
-        let alive = self.nodes.iter().filter_map(|n| Some(((!n.ready, connectivity_of(n.address)?), n.address)));
+        let live_nodes = self.nodes.iter().filter_map(|n| Some(((!n.ready, connectivity_of(n.address)?), n.address)));
         // On a tie, `min_by_key` returns the first element, which is the most preferred node.
-        alive.min_by_key(|(rank, _)| *rank).map(|(_, address)| address)
+        live_nodes.min_by_key(|(rank, _)| *rank).map(|(_, address)| address)
     }
 }
 
@@ -138,8 +138,8 @@ fn nodes_with_ready_endpoints(service: &str, slices: &Store) -> BTreeSet<String>
     let service_slices =
         slices.in_namespace(namespace).filter(|s| s.object.metadata.label(SERVICE_NAME_LABEL) == Some(name));
     let slices = service_slices.filter_map(|s| s.object.deserialize::<EndpointSlice>().ok());
-    let ready = slices.flat_map(|s| s.endpoints).filter(|e| e.is_ready());
-    ready.map(|e| e.node_name).collect()
+    let ready_endpoints = slices.flat_map(|s| s.endpoints).filter(|e| e.is_ready());
+    ready_endpoints.map(|e| e.node_name).collect()
 }
 
 #[derive(Deserialize, Default)]
@@ -205,8 +205,8 @@ struct NodeAddress {
 
 impl ServiceView {
     fn into_service(self) -> Service {
-        let announced = self.status.conditions.iter().any(|c| c.kind == ANNOUNCED_CONDITION && c.status == "True");
-        let ingress = self.status.load_balancer.ingress.into_iter().filter(|_| announced);
+        let is_announced = self.status.conditions.iter().any(|c| c.kind == ANNOUNCED_CONDITION && c.status == "True");
+        let ingress = self.status.load_balancer.ingress.into_iter().filter(|_| is_announced);
         let is_traffic_policy_local = self.spec.external_traffic_policy == "Local";
         Service { addresses: ingress.filter_map(|i| i.ip).collect(), is_traffic_policy_local }
     }
@@ -214,8 +214,8 @@ impl ServiceView {
 
 impl NodeView {
     fn to_node(&self) -> Option<Node> {
-        let internal = self.status.addresses.iter().filter(|a| a.kind == "InternalIP");
-        let address = internal.filter_map(|a| a.address.parse().ok()).next()?;
+        let internal_ips = self.status.addresses.iter().filter(|a| a.kind == "InternalIP");
+        let address = internal_ips.filter_map(|a| a.address.parse().ok()).next()?;
         let ready = self.status.conditions.iter().any(|c| c.kind == "Ready" && c.status == "True");
         Some(Node { address, ready })
     }
@@ -264,9 +264,9 @@ mod tests {
         store
     }
 
-    /// Returns the owner of each address. `alive` holds the last octet of each live node's IP address.
-    fn owners(addresses: &[AnnouncedAddress], alive: &[u8]) -> Vec<Option<Ipv4Addr>> {
-        let connectivity_of = |a: Ipv4Addr| alive.contains(&a.octets()[3]).then_some(Connectivity::Connected);
+    /// Returns the owner of each address. `live_nodes` holds the last octet of each live node's IP address.
+    fn owners(addresses: &[AnnouncedAddress], live_nodes: &[u8]) -> Vec<Option<Ipv4Addr>> {
+        let connectivity_of = |a: Ipv4Addr| live_nodes.contains(&a.octets()[3]).then_some(Connectivity::Connected);
         addresses.iter().map(|a| a.owner(connectivity_of)).collect()
     }
 
@@ -275,13 +275,13 @@ mod tests {
         let services: Vec<Object> = (0..40).map(|i| service(&format!("s{i}"), &format!("10.0.1.{i}"), "")).collect();
         let addresses = cluster_state(&services).addresses(&Store::default());
         let (owners_before, owners_after) = (owners(&addresses, &[1, 2, 3, 4, 5]), owners(&addresses, &[1, 2, 4, 5]));
-        let lost = Some(Ipv4Addr::new(10, 0, 0, 3));
+        let lost_node = Some(Ipv4Addr::new(10, 0, 0, 3));
         for i in 1..=4 {
             assert!(owners_before.contains(&Some([10, 0, 0, i].into())), "{owners_before:?}");
         }
         assert!(!owners_before.contains(&Some([10, 0, 0, 5].into())), "a node that is not ready is not chosen");
         assert!(
-            owners_before.iter().zip(&owners_after).all(|(before, after)| (before == after) == (*before != lost)),
+            owners_before.iter().zip(&owners_after).all(|(before, after)| (before == after) == (*before != lost_node)),
             "{owners_before:?}\n{owners_after:?}"
         );
         assert!(owners(&addresses, &[5]).iter().all(Option::is_some), "an unready node is the last resort");
@@ -300,11 +300,15 @@ mod tests {
     #[test]
     fn a_disconnected_node_is_an_owner_only_if_all_are_disconnected() {
         let address = &cluster_state(&[service("web", "10.0.1.1", "")]).addresses(&Store::default())[0];
-        let first = address.owner(|_| Some(Connectivity::Connected));
-        assert_eq!(address.owner(|_| Some(Connectivity::Disconnected)), first, "all nodes have the same state");
+        let preferred_owner = address.owner(|_| Some(Connectivity::Connected));
+        assert_eq!(
+            address.owner(|_| Some(Connectivity::Disconnected)),
+            preferred_owner,
+            "all nodes have the same state"
+        );
         let owner_disconnected =
-            |a| Some(if Some(a) == first { Connectivity::Disconnected } else { Connectivity::Connected });
-        assert!(address.owner(owner_disconnected).is_some_and(|a| Some(a) != first));
+            |a| Some(if Some(a) == preferred_owner { Connectivity::Disconnected } else { Connectivity::Connected });
+        assert!(address.owner(owner_disconnected).is_some_and(|a| Some(a) != preferred_owner));
     }
 
     #[test]

@@ -113,7 +113,7 @@ fn answering_node(network: &TestNetwork, excluded: &str) -> String {
 }
 
 /// Returns the nodes that have the address.
-fn holders(network: &TestNetwork) -> Vec<&'static str> {
+fn nodes_with_address(network: &TestNetwork) -> Vec<&'static str> {
     let has_address = |node: &&&'static str| {
         let list_addresses = || std::process::Command::new("ip").args(["addr", "show", "eth0"]).output();
         String::from_utf8_lossy(&network.run(node, list_addresses).unwrap().stdout).contains(&format!("{ADDRESS}/32"))
@@ -124,9 +124,10 @@ fn holders(network: &TestNetwork) -> Vec<&'static str> {
 /// Waits until exactly one node has had the address for longer than it takes the nodes to detect each other. A shorter
 /// wait could return the wrong node, because at first each node assumes that it is alone.
 fn wait_for_single_owner(network: &TestNetwork) -> &'static str {
-    let (deadline, mut last_change) = (Instant::now() + Duration::from_secs(30), (holders(network), Instant::now()));
+    let (deadline, mut last_change) =
+        (Instant::now() + Duration::from_secs(30), (nodes_with_address(network), Instant::now()));
     loop {
-        let current = holders(network);
+        let current = nodes_with_address(network);
         match current[..] {
             [owner] if current == last_change.0 && last_change.1.elapsed() > 2 * super::NODE_TIMEOUT => return owner,
             _ if current != last_change.0 => last_change = (current, Instant::now()),
@@ -138,8 +139,8 @@ fn wait_for_single_owner(network: &TestNetwork) -> &'static str {
 
 fn wait_for_owner(network: &TestNetwork, name: &str) {
     let deadline = Instant::now() + Duration::from_secs(20);
-    while holders(network) != [name] {
-        assert!(Instant::now() < deadline, "{:?} have the address, not only {name}", holders(network));
+    while nodes_with_address(network) != [name] {
+        assert!(Instant::now() < deadline, "{:?} have the address, not only {name}", nodes_with_address(network));
         std::thread::sleep(Duration::from_millis(50));
     }
 }
@@ -155,25 +156,25 @@ fn address_has_one_owner_and_fails_over_to_the_next_node() {
     }
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
     let api = runtime.block_on(create_cluster());
-    let mut running: HashMap<&str, _> = NODES.map(|n| (n, start_node(&network, n, &api))).into();
+    let mut running_nodes: HashMap<&str, _> = NODES.map(|n| (n, start_node(&network, n, &api))).into();
 
-    let first = wait_for_single_owner(&network);
-    assert_eq!(answering_node(&network, ""), first);
+    let first_owner = wait_for_single_owner(&network);
+    assert_eq!(answering_node(&network, ""), first_owner);
     // The node loses its network, as in a power failure.
-    network.run_ip("switch", &format!("link set to-{first} nomaster"));
-    let second = answering_node(&network, first);
+    network.run_ip("switch", &format!("link set to-{first_owner} nomaster"));
+    let second_owner = answering_node(&network, first_owner);
     // The node comes back, and the nodes must agree on one owner again.
-    network.run_ip("switch", &format!("link set to-{first} master bridge0"));
-    wait_for_owner(&network, first);
-    assert_eq!(answering_node(&network, &second), first);
+    network.run_ip("switch", &format!("link set to-{first_owner} master bridge0"));
+    wait_for_owner(&network, first_owner);
+    assert_eq!(answering_node(&network, &second_owner), first_owner);
     // The owner's agent stops, but the kernel keeps the address for a while.
-    let (stop, thread) = running.remove(first).unwrap();
+    let (stop, thread) = running_nodes.remove(first_owner).unwrap();
     stop.cancel();
     thread.join().unwrap().unwrap();
     let successor = wait_for_single_owner(&network);
-    assert_ne!(successor, first);
+    assert_ne!(successor, first_owner);
     assert_eq!(answering_node(&network, ""), successor);
-    for (stop, thread) in running.into_values() {
+    for (stop, thread) in running_nodes.into_values() {
         stop.cancel();
         thread.join().unwrap().unwrap();
     }

@@ -14,7 +14,7 @@ use std::time::Duration;
 pub const REFRESH_INTERVAL: Duration = Duration::from_millis(500);
 /// The lifetime of an address in seconds. The kernel counts whole seconds, so an address may expire up to one second
 /// early.
-const VALID_LIFETIME: u32 = 3;
+const VALID_LIFETIME_SECONDS: u32 = 3;
 /// A new address is announced on this many consecutive refreshes, because frames can get lost before switches and
 /// neighbours have learned the address.
 const INITIAL_ANNOUNCEMENTS: u32 = 6;
@@ -28,7 +28,7 @@ pub struct VirtualIps {
     link: Link,
     sender: PacketSender,
     /// The number of times that each address has been refreshed.
-    refreshes: BTreeMap<IpAddr, u32>,
+    refresh_counts: BTreeMap<IpAddr, u32>,
 }
 
 impl VirtualIps {
@@ -40,7 +40,7 @@ impl VirtualIps {
         let links = Links::open()?;
         let link = links.find_by_address(primary_address).await?;
         let sender = PacketSender::open(&link)?;
-        Ok(Self { links, link, sender, refreshes: BTreeMap::new() })
+        Ok(Self { links, link, sender, refresh_counts: BTreeMap::new() })
     }
 
     /// Adds or refreshes the `desired` addresses, and removes all others that earlier calls added.
@@ -49,10 +49,10 @@ impl VirtualIps {
     /// Returns the first error. The other addresses are still processed.
     pub async fn set_addresses(&mut self, desired: &BTreeSet<IpAddr>) -> io::Result<()> {
         let mut result = Ok(());
-        let obsolete: Vec<IpAddr> = self.refreshes.keys().filter(|a| !desired.contains(a)).copied().collect();
+        let obsolete: Vec<IpAddr> = self.refresh_counts.keys().filter(|a| !desired.contains(a)).copied().collect();
         for address in obsolete {
             tracing::info!(%address, link = self.link.name, "address removed");
-            self.refreshes.remove(&address);
+            self.refresh_counts.remove(&address);
             result = result.and(self.links.remove_address(self.link.index, address).await);
         }
         for address in desired {
@@ -62,8 +62,8 @@ impl VirtualIps {
     }
 
     async fn refresh(&mut self, address: IpAddr) -> io::Result<()> {
-        self.links.set_temporary_address(self.link.index, address, VALID_LIFETIME).await?;
-        let count = self.refreshes.entry(address).or_default();
+        self.links.set_temporary_address(self.link.index, address, VALID_LIFETIME_SECONDS).await?;
+        let count = self.refresh_counts.entry(address).or_default();
         if *count == 0 {
             tracing::info!(%address, link = self.link.name, "address added");
         }
@@ -74,11 +74,11 @@ impl VirtualIps {
 
     /// Restarts the initial announcements for all addresses, because another machine may have announced them.
     pub(super) fn reannounce(&mut self) {
-        self.refreshes.values_mut().for_each(|count| *count = 1);
+        self.refresh_counts.values_mut().for_each(|count| *count = 1);
     }
 
     pub(super) fn contains(&self, address: IpAddr) -> bool {
-        self.refreshes.contains_key(&address)
+        self.refresh_counts.contains_key(&address)
     }
 
     pub(super) fn link(&self) -> &Link {
@@ -98,7 +98,7 @@ impl VirtualIps {
 
     /// Returns the `candidates` that are still assigned to the link from an earlier run.
     pub(super) async fn already_assigned(&self, candidates: &BTreeSet<IpAddr>) -> io::Result<BTreeSet<IpAddr>> {
-        let present = self.links.addresses(self.link.index).await?;
-        Ok(present.iter().map(IpNet::addr).filter(|a| candidates.contains(a)).collect())
+        let link_addresses = self.links.addresses(self.link.index).await?;
+        Ok(link_addresses.iter().map(IpNet::addr).filter(|a| candidates.contains(a)).collect())
     }
 }
