@@ -42,7 +42,8 @@ impl CertificateSigner for NoSigner {
     }
 }
 
-/// The controllers' clock. Every plan reads the time once, so counting the reads counts the plans.
+/// The controllers' clock. A controller reads the time once per plan (the writes that it computes for one object), so
+/// counting the reads counts the plans.
 struct CountingClock {
     clock: Arc<dyn Clock>,
     reads: AtomicUsize,
@@ -77,7 +78,7 @@ fn user(name: &str) -> UserInfo {
 }
 
 fn controller_roles() -> Vec<ControllerRole> {
-    let convert_rule = |r| serde_json::from_value(json!(r)).expect("a rule");
+    let convert_rule = |convert_rule| serde_json::from_value(json!(convert_rule)).expect("a rule");
     roles()
         .into_iter()
         .map(|r| ControllerRole { name: r.name.into(), rules: r.rules.into_iter().map(convert_rule).collect() })
@@ -189,7 +190,7 @@ fn is_available(store: &Store) -> bool {
     let web = store.get(&NamespacedName::new("default", "web")).and_then(|i| i.object.tree().ok()).unwrap_or_default();
     let is_rolled_out = web["status"]["conditions"]
         .as_array()
-        .is_some_and(|condition| condition.iter().any(|condition| condition["reason"] == "NewReplicaSetAvailable"));
+        .is_some_and(|conditions| conditions.iter().any(|condition| condition["reason"] == "NewReplicaSetAvailable"));
     web["status"]["availableReplicas"] == 3 && is_rolled_out
 }
 

@@ -205,7 +205,7 @@ async fn a_rollout_and_its_rollback_each_increment_the_revision() {
         assert_eq!(deployment["metadata"]["annotations"]["deployment.kubernetes.io/revision"], revision);
         let progressing = deployment["status"]["conditions"]
             .as_array()
-            .and_then(|cluster| cluster.iter().find(|cluster| cluster["type"] == "Progressing"))
+            .and_then(|all| all.iter().find(|entry| entry["type"] == "Progressing"))
             .cloned();
         assert_eq!(progressing.map(|p| p["reason"].clone()), Some(json!("NewReplicaSetAvailable")));
     }

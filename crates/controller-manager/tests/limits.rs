@@ -57,7 +57,7 @@ struct SharedState {
 /// The transport of one controller.
 struct CountingTransport {
     shared: Arc<SharedState>,
-    name: String,
+    controller_name: String,
 }
 
 impl CountingTransport {
@@ -73,7 +73,7 @@ impl CountingTransport {
     /// contains a generated pod name.
     fn count_and_maybe_reject(&self, target: &Target, write: &Write) -> Result<(), Status> {
         let mut counts = self.shared.counts.lock();
-        let count = counts.entry(self.name.clone()).or_default();
+        let count = counts.entry(self.controller_name.clone()).or_default();
         if target.resource.plural == "events" {
             count.events += 1;
             return Ok(());
@@ -124,19 +124,20 @@ impl CertificateSigner for NoSigner {
 /// A wall clock that follows tokio's paused clock.
 #[derive(Clone, Copy)]
 struct PausedClock {
-    start: (Timestamp, Instant),
+    start_time: Timestamp,
+    started_at: Instant,
 }
 
 impl PausedClock {
     fn new() -> Self {
-        Self { start: ("2030-01-01T00:00:30Z".parse().expect("a time"), Instant::now()) }
+        Self { start_time: "2030-01-01T00:00:30Z".parse().expect("a time"), started_at: Instant::now() }
     }
 }
 
 impl Clock for PausedClock {
     fn now(&self) -> Timestamp {
-        let elapsed = SignedDuration::try_from(self.start.1.elapsed()).expect("a small duration");
-        self.start.0 + elapsed
+        let elapsed = SignedDuration::try_from(self.started_at.elapsed()).expect("a small duration");
+        self.start_time + elapsed
     }
     fn monotonic(&self) -> std::time::Instant {
         Instant::now().into_std()
@@ -169,7 +170,7 @@ impl Cluster {
             signer: Arc::new(NoSigner),
             metrics: Arc::new(NoMetrics),
             transports: Arc::new(move |name| {
-                Arc::new(CountingTransport { shared: Arc::clone(&shared), name: name.into() })
+                Arc::new(CountingTransport { shared: Arc::clone(&shared), controller_name: name.into() })
             }),
             term: 1,
             server_name: "s1_1".into(),
@@ -261,14 +262,14 @@ async fn controllers_slow_down_when_their_writes_are_rejected() {
         cluster.run();
         let first_minute = cluster.count_writes_for_a_minute().await;
         assert_limits(&first_minute, &format!("{rejected:?}, the first minute"));
-        let idle = |name: &&str| rejected == RejectedWrites::All && !first_minute.contains_key(*name);
+        let is_idle = |name: &&str| rejected == RejectedWrites::All && !first_minute.contains_key(*name);
         // Skip controllers that have no write permissions.
         let writers = definitions().into_iter().filter(|def| !def.writes.is_empty()).map(|def| def.name);
-        let idle: Vec<&str> = writers.filter(idle).collect();
-        assert!(idle.is_empty(), "these controllers attempted no writes: {idle:?}");
+        let idle_controllers: Vec<&str> = writers.filter(is_idle).collect();
+        assert!(idle_controllers.is_empty(), "these controllers attempted no writes: {idle_controllers:?}");
         let second_minute = cluster.count_writes_for_a_minute().await;
         let total = |counts: &BTreeMap<String, WriteCounts>| {
-            counts.values().map(|cluster| cluster.writes + cluster.events).sum::<usize>()
+            counts.values().map(|count| count.writes + count.events).sum::<usize>()
         };
         assert!(
             total(&second_minute) * 3 < total(&first_minute),

@@ -161,7 +161,7 @@ async fn stateful_sets_start_in_order_and_update_from_the_highest_ordinal() {
             );
             let first_unready =
                 (first_ordinal..first_ordinal + replicas).find(|o| !pods.get(o).is_some_and(is_available));
-            let later_pod_count = pods.keys().filter(|o| first_unready.is_some_and(|f| **o > f)).count();
+            let later_pod_count = pods.keys().filter(|o| first_unready.is_some_and(|unready| **o > unready)).count();
             assert!(is_parallel || later_pod_count == 0, "seed {seed}: a pod did not wait for its predecessor");
         };
         sim.run_until_idle(&check_order).await;

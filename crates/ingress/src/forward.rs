@@ -49,7 +49,7 @@ pub(crate) struct UpstreamRequest<'a> {
     pub(crate) host: Option<HeaderValue>,
     pub(crate) path: PathAndQuery,
     pub(crate) body: SharedBody,
-    pub(crate) from: &'a ClientInfo,
+    pub(crate) client_info: &'a ClientInfo,
     /// If the client asked for an upgrade: the requested protocol, and the future that yields the client's connection.
     pub(crate) upgrade: Option<(HeaderValue, hyper::upgrade::OnUpgrade)>,
 }
@@ -82,14 +82,19 @@ impl Upstream {
         let endpoints = target.backend.endpoints();
         let endpoint_count = endpoints.addresses.len();
         let session_cookie_name = target.settings.sticky.then(|| cookie_name(target));
-        let sticky_endpoint =
+        let session_cookie =
             session_cookie_name.as_ref().and_then(|name| headers::cookie(&outgoing.head.headers, name));
-        let sticky_endpoint =
-            sticky_endpoint.and_then(|value| endpoints.addresses.iter().position(|a| self::cookie_value(a) == value));
-        let first_index = sticky_endpoint.unwrap_or_else(|| target.backend.next(endpoint_count));
+        let sticky_index =
+            session_cookie.and_then(|value| endpoints.addresses.iter().position(|a| self::cookie_value(a) == value));
+        let first_index = sticky_index.unwrap_or_else(|| target.backend.next(endpoint_count));
         let protocol = target.settings.protocol.unwrap_or(endpoints.protocol);
         let upgrade_protocol = outgoing.upgrade.as_ref().map(|(protocol, _)| protocol.clone());
-        headers::prepare_request(&mut outgoing.head, outgoing.host.as_ref(), outgoing.from, upgrade_protocol.as_ref());
+        headers::prepare_request(
+            &mut outgoing.head,
+            outgoing.host.as_ref(),
+            outgoing.client_info,
+            upgrade_protocol.as_ref(),
+        );
         let mut error_response =
             ErrorResponse::new(StatusCode::SERVICE_UNAVAILABLE, "the Service has no ready endpoint");
         let attempts = if endpoint_count == 0 { 0 } else { endpoint_count.clamp(*ATTEMPTS.start(), *ATTEMPTS.end()) };
@@ -97,9 +102,9 @@ impl Upstream {
             let endpoint = endpoints.addresses[(first_index + attempt) % endpoint_count];
             match self.attempt(&outgoing, endpoint, protocol).await {
                 Ok(mut response) => {
-                    let has_valid_cookie = sticky_endpoint.is_some() && attempt == 0;
+                    let has_valid_cookie = sticky_index.is_some() && attempt == 0;
                     if let Some(name) = session_cookie_name.filter(|_| !has_valid_cookie) {
-                        set_session_cookie(&mut response, &name, &endpoint, outgoing.from.connection.tls);
+                        set_session_cookie(&mut response, &name, &endpoint, outgoing.client_info.connection.tls);
                     }
                     return Ok(self.response_for_client(response, outgoing.upgrade));
                 }

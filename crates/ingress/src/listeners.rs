@@ -179,7 +179,7 @@ impl ConnectionServer {
         C: Future<Output = hyper::Result<()>>,
     {
         let mut connection = pin!(connection);
-        // Every poll locks the token, so each connection has its own.
+        // Polling a cancellation token takes its lock. To avoid contention, each connection has its own child token.
         let cancel = self.cancel.child_token();
         let result = tokio::select! {
             result = &mut connection => Ok(result),

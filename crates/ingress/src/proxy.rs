@@ -155,7 +155,7 @@ impl Proxy {
         let (head, body) = request.into_parts();
         let body = SharedBody::new(body, target.settings.body_size);
         self.upstream
-            .send(UpstreamRequest { target, head, host: requested_host.raw, path, body, from: client_info, upgrade })
+            .send(UpstreamRequest { target, head, host: requested_host.raw, path, body, client_info, upgrade })
             .await
     }
 

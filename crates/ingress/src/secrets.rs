@@ -63,7 +63,7 @@ impl SecretWatches {
         let changed = self.changed.clone();
         informer.handle(Box::new(move |_| {
             changed.notify_one();
-            true
+            true // Keeps this handler registered.
         }));
         Entry { informer, decoded_revision: 0, certificate: None, _watch: cancel.drop_guard() }
     }

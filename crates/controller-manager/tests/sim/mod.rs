@@ -56,7 +56,7 @@ pub struct Sim {
     defs: Vec<ControllerDef>,
     executor: Executor,
     writer: Writer,
-    steady: SteadyClock,
+    steady_clock: SteadyClock,
 }
 
 impl Sim {
@@ -76,7 +76,7 @@ impl Sim {
             executor: Executor::new(writer.clone(), recorder, Arc::new(SystemIdGenerator)),
             defs: definitions().into_iter().filter(|d| controllers.contains(&d.name)).collect(),
             rng: SeededRng::new(seed),
-            steady: SteadyClock::new(clock),
+            steady_clock: SteadyClock::new(clock),
             api,
             now,
             writer,
@@ -143,7 +143,7 @@ impl Sim {
         let def = self.defs[index].clone();
         for key in self.keys(&def) {
             let view = View::new(self.sources(&def));
-            let context = PlanContext { view: &view, now: self.now, steady: self.steady.now(), failure: None };
+            let context = PlanContext { view: &view, now: self.now, steady: self.steady_clock.now(), failure: None };
             let plan = (def.plan)(&context, &key).expect("a plan");
             drop(view);
             self.execute(plan, check).await;
@@ -177,12 +177,12 @@ impl Sim {
     }
 
     fn sources(&self, def: &ControllerDef) -> Arc<[Source]> {
-        let extract_fns = extract_fns(&self.steady);
+        let extract_fns = extract_fns(&self.steady_clock);
         let source = |resource: &kybern_client::transport::Resource| {
-            let extract = extract_fns.get(resource);
+            let extract_fn = extract_fns.get(resource);
             let item = |tree: Value| {
                 let object = codec::parse_object(tree.to_string().as_bytes()).expect("an object");
-                let extract = extract.map(|extract_fn| extract_fn(&object));
+                let extract = extract_fn.map(|extract_fn| extract_fn(&object));
                 Item { object, extract }
             };
             let store: Store = self.api.trees(resource).into_iter().map(item).collect();

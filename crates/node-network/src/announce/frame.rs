@@ -58,7 +58,7 @@ impl GratuitousArp {
     }
 }
 
-/// Returns the frame that tells all machines on the link that `address` is at `mac`.
+/// Returns the frame that tells all machines on the local network that `address` is at `mac`.
 pub(crate) fn announcement_frame(address: IpAddr, mac: Mac) -> Vec<u8> {
     match address {
         IpAddr::V4(address) => GratuitousArp { address, mac, operation: ArpOperation::Request }.encode(),

@@ -1,10 +1,10 @@
 //! Announces the load balancer addresses that were allocated from pools. One node at a time, the owner, answers ARP
 //! requests for each address; see the `ownership` module.
 //!
-//! The nodes choose the owner among themselves. Each sends a heartbeat twice a second on the link that also carries the
-//! ARP requests for the addresses. After two seconds without a heartbeat, a node's addresses move to the next node. No
-//! server is involved, so failover also works if the cluster's only server fails together with the owner. An address
-//! may briefly have two owners, which is harmless, but it must never be left without an owner.
+//! The nodes choose the owner among themselves. Each sends a heartbeat twice a second on the network interface (link)
+//! that also carries the ARP requests for the addresses. After two seconds without a heartbeat, a node's addresses move
+//! to the next node. No server is involved, so failover also works if the cluster's only server fails together with the
+//! owner. An address may briefly have two owners, which is harmless, but it must never be left without an owner.
 
 mod frame;
 mod ownership;

@@ -1,5 +1,5 @@
-//! Determines which node answers for a load balancer's address. Every node applies the same pure function to the
-//! cluster's Services and nodes and to the heartbeats on the link.
+//! Determines which node answers ARP requests for a load balancer's address. Every node applies the same pure function
+//! to the cluster's Services and nodes, and to the heartbeats that it receives from the other nodes.
 
 use crate::proxy::replace_entry;
 use kybern_api::endpoints::{EndpointSlice, SERVICE_NAME_LABEL};
