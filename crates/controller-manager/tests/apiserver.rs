@@ -78,7 +78,7 @@ fn user(name: &str) -> UserInfo {
 }
 
 fn controller_roles() -> Vec<ControllerRole> {
-    let convert_rule = |convert_rule| serde_json::from_value(json!(convert_rule)).expect("a rule");
+    let convert_rule = |rule| serde_json::from_value(json!(rule)).expect("a rule");
     roles()
         .into_iter()
         .map(|r| ControllerRole { name: r.name.into(), rules: r.rules.into_iter().map(convert_rule).collect() })

@@ -152,15 +152,11 @@ async fn stateful_sets_start_in_order_and_update_from_the_highest_ordinal() {
             "template": template("web:1"), "podManagementPolicy": policy, "ordinals": {"start": first_ordinal},
             "updateStrategy": {"type": "RollingUpdate", "rollingUpdate": {"partition": partition, "maxUnavailable": max_unavailable}}});
         sim.create::<StatefulSet>(json!({"metadata": {"name": "web", "namespace": "shop"}, "spec": spec})).await;
+        let ordinals = first_ordinal..first_ordinal + replicas;
         let check_order = |api: &MemoryApi| {
             let pods = pods_by_ordinal(api);
-            assert!(
-                pods.keys().all(|o| (first_ordinal..first_ordinal + replicas).contains(o)),
-                "seed {seed}: {:?}",
-                pods.keys()
-            );
-            let first_unready =
-                (first_ordinal..first_ordinal + replicas).find(|o| !pods.get(o).is_some_and(is_available));
+            assert!(pods.keys().all(|o| ordinals.contains(o)), "seed {seed}: {:?}", pods.keys());
+            let first_unready = ordinals.clone().find(|o| !pods.get(o).is_some_and(is_available));
             let later_pod_count = pods.keys().filter(|o| first_unready.is_some_and(|unready| **o > unready)).count();
             assert!(is_parallel || later_pod_count == 0, "seed {seed}: a pod did not wait for its predecessor");
         };

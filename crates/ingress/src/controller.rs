@@ -202,8 +202,8 @@ impl Controller {
     }
 
     fn update_routes(&mut self) {
-        let served = self.served_ingresses();
-        if served.is_empty() {
+        let ingresses = self.served_ingresses();
+        if ingresses.is_empty() {
             // Requests on connections that are still open get a 404 from now on.
             self.serving = None;
         } else if self.serving.is_none() {
@@ -211,7 +211,7 @@ impl Controller {
         }
         let mut new_backends = Vec::new();
         let backends = &mut self.backends;
-        let table = Table::new(&served, |namespace, service_ref| {
+        let table = Table::new(&ingresses, |namespace, service_ref| {
             let (backend, is_new) = backends.get(namespace, service_ref);
             if is_new {
                 new_backends.push((namespace.clone(), service_ref.clone(), backend.clone()));
@@ -224,12 +224,14 @@ impl Controller {
         self.tls_secrets = table
             .certificates
             .iter()
-            .map(|(host, ns, secret_name)| (host.clone(), NamespacedName::new(ns.clone(), secret_name.clone())))
+            .map(|(host, namespace, secret_name)| {
+                (host.clone(), NamespacedName::new(namespace.clone(), secret_name.clone()))
+            })
             .collect();
         self.secrets.watch(self.tls_secrets.iter().map(|(_, secret)| secret.clone()).collect());
         self.proxy.set_routes(table);
         self.backends.remove_unused();
-        tracing::debug!(ingresses = served.len(), "routes updated");
+        tracing::debug!(ingresses = ingresses.len(), "routes updated");
     }
 
     fn start_listening(&self) -> ServingState {

@@ -108,8 +108,9 @@ impl ConnectionServer {
             let Ok(permit) = self.permits.clone().acquire_owned().await else { return };
             match listener.accept().await {
                 Ok((stream, peer)) => {
-                    let client = ClientConnection { client: peer.ip().to_canonical(), port, tls: tls.is_some() };
-                    self.tracker.spawn(self.clone().handle_connection(stream, client, tls.clone(), permit));
+                    let client_connection =
+                        ClientConnection { client: peer.ip().to_canonical(), port, tls: tls.is_some() };
+                    self.tracker.spawn(self.clone().handle_connection(stream, client_connection, tls.clone(), permit));
                 }
                 Err(e) => {
                     tracing::debug!("cannot accept a connection: {e}");
@@ -122,48 +123,59 @@ impl ConnectionServer {
     async fn handle_connection(
         self,
         stream: TcpStream,
-        from: ClientConnection,
+        client_connection: ClientConnection,
         tls: Option<TlsAcceptor>,
         _permit: OwnedSemaphorePermit,
     ) {
         if let Err(e) = stream.set_nodelay(true) {
-            tracing::debug!(client = %from.client, "cannot set TCP_NODELAY: {e}");
+            tracing::debug!(client = %client_connection.client, "cannot set TCP_NODELAY: {e}");
         }
-        let Some(tls) = tls else { return self.http1(stream, from).await };
+        let Some(tls) = tls else { return self.http1(stream, client_connection).await };
         let handshake =
             self.cancel.run_until_cancelled(tokio::time::timeout(HANDSHAKE_TIMEOUT, tls.accept(stream))).await;
         match handshake {
-            Some(Ok(Ok(stream))) if stream.get_ref().1.alpn_protocol() == Some(b"h2") => self.http2(stream, from).await,
-            Some(Ok(Ok(stream))) => self.http1(stream, from).await,
-            Some(Ok(Err(e))) => tracing::debug!(client = %from.client, "the TLS handshake failed: {e}"),
-            Some(Err(_)) => tracing::debug!(client = %from.client, "the TLS handshake timed out"),
+            Some(Ok(Ok(stream))) if stream.get_ref().1.alpn_protocol() == Some(b"h2") => {
+                self.http2(stream, client_connection).await
+            }
+            Some(Ok(Ok(stream))) => self.http1(stream, client_connection).await,
+            Some(Ok(Err(e))) => tracing::debug!(client = %client_connection.client, "the TLS handshake failed: {e}"),
+            Some(Err(_)) => tracing::debug!(client = %client_connection.client, "the TLS handshake timed out"),
             None => {}
         }
     }
 
-    async fn http1(self, stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static, client: ClientConnection) {
+    async fn http1(
+        self,
+        stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+        client_connection: ClientConnection,
+    ) {
         let mut builder = http1::Builder::new();
         builder.timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT).max_buf_size(MAX_HEADER_BYTES);
-        let connection = builder.serve_connection(TokioIo::new(stream), self.service(client)).with_upgrades();
-        self.serve_connection(connection, client, |c| c.graceful_shutdown()).await;
+        let connection =
+            builder.serve_connection(TokioIo::new(stream), self.service(client_connection)).with_upgrades();
+        self.serve_connection(connection, client_connection, |c| c.graceful_shutdown()).await;
     }
 
-    async fn http2(self, stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static, client: ClientConnection) {
+    async fn http2(
+        self,
+        stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+        client_connection: ClientConnection,
+    ) {
         let mut builder = http2::Builder::new(TokioExecutor::new());
         builder.timer(TokioTimer::new()).keep_alive_interval(PING_INTERVAL).keep_alive_timeout(PING_INTERVAL);
         builder.max_concurrent_streams(MAX_STREAMS).max_header_list_size(MAX_HEADER_BYTES as u32);
-        let connection = builder.serve_connection(TokioIo::new(stream), self.service(client));
-        self.serve_connection(connection, client, |c| c.graceful_shutdown()).await;
+        let connection = builder.serve_connection(TokioIo::new(stream), self.service(client_connection));
+        self.serve_connection(connection, client_connection, |c| c.graceful_shutdown()).await;
     }
 
     fn service(
         &self,
-        from: ClientConnection,
+        client_connection: ClientConnection,
     ) -> impl HttpService<Incoming, ResBody = ResponseBody, Error = Infallible, Future: Send + 'static>
     + Send
     + 'static
     + use<> {
-        let proxy_and_client = Arc::new((self.proxy.clone(), ClientInfo::new(from)));
+        let proxy_and_client = Arc::new((self.proxy.clone(), ClientInfo::new(client_connection)));
         service_fn(move |request: Request<Incoming>| {
             let proxy_and_client = proxy_and_client.clone();
             async move {
@@ -174,8 +186,12 @@ impl ConnectionServer {
     }
 
     /// Serves a connection. When the proxy stops, requests in progress have some time to complete.
-    async fn serve_connection<C>(&self, connection: C, client: ClientConnection, shut_down: impl FnOnce(Pin<&mut C>))
-    where
+    async fn serve_connection<C>(
+        &self,
+        connection: C,
+        client_connection: ClientConnection,
+        shut_down: impl FnOnce(Pin<&mut C>),
+    ) where
         C: Future<Output = hyper::Result<()>>,
     {
         let mut connection = pin!(connection);
@@ -188,15 +204,18 @@ impl ConnectionServer {
                 tokio::time::timeout(DRAIN_TIMEOUT, connection).await
             }
         };
-        log_connection_end(client, result);
+        log_connection_end(client_connection, result);
     }
 }
 
 /// Logs why a connection ended abnormally. Uses the debug level, because clients may disconnect at any time.
-fn log_connection_end(from: ClientConnection, result: Result<hyper::Result<()>, tokio::time::error::Elapsed>) {
+fn log_connection_end(
+    client_connection: ClientConnection,
+    result: Result<hyper::Result<()>, tokio::time::error::Elapsed>,
+) {
     match result {
         Ok(Ok(())) => {}
-        Ok(Err(e)) => tracing::debug!(client = %from.client, "a connection ended: {e}"),
-        Err(_) => tracing::debug!(client = %from.client, "a connection was closed during a request"),
+        Ok(Err(e)) => tracing::debug!(client = %client_connection.client, "a connection ended: {e}"),
+        Err(_) => tracing::debug!(client = %client_connection.client, "a connection was closed during a request"),
     }
 }

@@ -6,7 +6,7 @@ use regex::Regex;
 /// Returns the path for the backend. In `template`, `$1` to `$9` stand for the groups that `path_regex` captures from
 /// `path`.
 pub(crate) fn rewrite_path(template: &str, path_regex: Option<&Regex>, path: &str) -> String {
-    let captures = path_regex.and_then(|e| e.captures(path));
+    let captures = path_regex.and_then(|regex| regex.captures(path));
     let mut out = String::with_capacity(template.len() + path.len());
     let mut rest = template;
     while let Some((text, after)) = rest.split_once('$') {

@@ -182,7 +182,7 @@ impl Sim {
             let extract_fn = extract_fns.get(resource);
             let item = |tree: Value| {
                 let object = codec::parse_object(tree.to_string().as_bytes()).expect("an object");
-                let extract = extract_fn.map(|extract_fn| extract_fn(&object));
+                let extract = extract_fn.map(|f| f(&object));
                 Item { object, extract }
             };
             let store: Store = self.api.trees(resource).into_iter().map(item).collect();

@@ -57,7 +57,7 @@ impl Cluster {
         log
     }
     /// Patches an object or its status.
-    async fn change<K: k8s_openapi::Resource>(&self, name: &str, subresource: &str, patch: Value) {
+    async fn patch<K: k8s_openapi::Resource>(&self, name: &str, subresource: &str, patch: Value) {
         let resource = typed::resource::<K>();
         let is_cluster_scoped =
             kybern_api::kinds::find(&resource.group, &resource.plural).is_some_and(|def| !def.namespaced());
@@ -67,7 +67,7 @@ impl Cluster {
     }
     /// Reports in a node's status which volumes the node has mounted.
     async fn set_volumes_in_use(&self, node: &str, volumes: &[&str]) {
-        self.change::<Node>(node, "status", json!({"status": {"volumesInUse": volumes}})).await;
+        self.patch::<Node>(node, "status", json!({"status": {"volumesInUse": volumes}})).await;
     }
     async fn kill_pod(&self, name: &str) {
         let pods = typed::resource::<Pod>();
@@ -197,7 +197,7 @@ async fn volumes_of_an_out_of_service_node_are_detached_immediately() {
     cluster.set_volumes_in_use("n1", &[VOLUME_NAME_IN_NODE_STATUS]).await;
     cluster.kill_pod("first").await;
     let taint = json!({"key": "node.kubernetes.io/out-of-service", "value": "nodeshutdown", "effect": "NoExecute"});
-    cluster.change::<Node>("n1", "", json!({"spec": {"taints": [taint]}})).await;
+    cluster.patch::<Node>("n1", "", json!({"spec": {"taints": [taint]}})).await;
     cluster.wait_until::<VolumeAttachment>("the volume is detached", Store::is_empty).await;
 }
 
@@ -233,17 +233,17 @@ async fn external_sidecars_provision_expand_and_delete_volumes() {
 
     // The device grows first. The claim keeps its old capacity until the node has grown the file system.
     let size = json!({"resources": {"requests": {"storage": "2Gi"}}});
-    cluster.change::<PersistentVolumeClaim>("data", "", json!({ "spec": size })).await;
+    cluster.patch::<PersistentVolumeClaim>("data", "", json!({ "spec": size })).await;
     cluster.wait_for_event("ExternalExpanding", "waiting for an external controller to expand this PVC").await;
-    cluster.change::<PersistentVolume>("pvc-1", "", json!({"spec": {"capacity": {"storage": "2Gi"}}})).await;
+    cluster.patch::<PersistentVolume>("pvc-1", "", json!({"spec": {"capacity": {"storage": "2Gi"}}})).await;
     let resize_conditions = json!([{"type": "FileSystemResizePending", "status": "True"}]);
     cluster
-        .change::<PersistentVolumeClaim>("data", "status", json!({"status": {"conditions": resize_conditions}}))
+        .patch::<PersistentVolumeClaim>("data", "status", json!({"status": {"conditions": resize_conditions}}))
         .await;
     cluster.advance_time(5).await;
     cluster.wait_until::<PersistentVolumeClaim>("the claim keeps its size", is_bound).await;
     let resized_status = json!({"conditions": null, "capacity": {"storage": "2Gi"}});
-    cluster.change::<PersistentVolumeClaim>("data", "status", json!({ "status": resized_status })).await;
+    cluster.patch::<PersistentVolumeClaim>("data", "status", json!({ "status": resized_status })).await;
 
     let claims = typed::resource::<PersistentVolumeClaim>();
     let path = ObjectPath { resource: &claims, namespace: "default", name: "data", subresource: "" };
@@ -258,6 +258,6 @@ async fn external_sidecars_provision_expand_and_delete_volumes() {
     cluster
         .wait_until::<PersistentVolume>("only the provisioner's finalizer remains", |s| finalizers(s) == expected)
         .await;
-    cluster.change::<PersistentVolume>("pvc-1", "", json!({"metadata": {"finalizers": null}})).await;
+    cluster.patch::<PersistentVolume>("pvc-1", "", json!({"metadata": {"finalizers": null}})).await;
     cluster.wait_until::<PersistentVolume>("the volume is gone", Store::is_empty).await;
 }

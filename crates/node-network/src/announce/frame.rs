@@ -13,6 +13,14 @@ const ETHERTYPE_ARP: [u8; 2] = [0x08, 0x06];
 const ETHERTYPE_IPV6: [u8; 2] = [0x86, 0xdd];
 /// Hardware type Ethernet, protocol type IPv4, and the lengths of their addresses.
 const ARP_HEADER: [u8; 6] = [0, 1, 8, 0, 6, 4];
+/// The IPv6 "next header" value for ICMPv6.
+const ICMPV6: u8 = 58;
+/// The hop limit that RFC 4861 requires for neighbour discovery.
+const HOP_LIMIT: u8 = 255;
+/// The ICMPv6 message type of a neighbour advertisement.
+const NEIGHBOUR_ADVERTISEMENT: u8 = 136;
+/// The flag that makes an advertisement replace existing neighbour cache entries.
+const OVERRIDE_FLAG: u8 = 0x20;
 
 /// The ARP operation of a gratuitous ARP frame. It also signals to the other nodes whether the sender is connected to
 /// the cluster.
@@ -46,6 +54,7 @@ impl GratuitousArp {
 
     /// Parses a frame. Returns None if it is not a gratuitous ARP announcement.
     pub(crate) fn parse(frame: &[u8]) -> Option<Self> {
+        // The first 12 bytes are the destination and source MAC addresses.
         let rest = frame.get(12..)?.strip_prefix(&ETHERTYPE_ARP)?.strip_prefix(&ARP_HEADER)?;
         let operation = match rest.get(..2)? {
             [0, 1] => ArpOperation::Request,
@@ -53,7 +62,8 @@ impl GratuitousArp {
             _ => return None,
         };
         let (mac, sender_ip) = (*rest.get(2..)?.first_chunk()?, *rest.get(8..)?.first_chunk::<4>()?);
-        let is_gratuitous = rest.get(18..22)? == sender_ip && sender_ip != [0; 4];
+        let target_ip = rest.get(18..22)?;
+        let is_gratuitous = target_ip == sender_ip && sender_ip != [0; 4];
         is_gratuitous.then(|| Self { address: sender_ip.into(), mac, operation })
     }
 }
@@ -69,14 +79,24 @@ pub(crate) fn announcement_frame(address: IpAddr, mac: Mac) -> Vec<u8> {
 fn neighbour_advertisement(address: Ipv6Addr, mac: Mac) -> Vec<u8> {
     let all_nodes = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1).octets();
     let ip = address.octets();
-    // The override flag replaces existing neighbour cache entries. The option is the target link-layer address.
-    let mut message = [&[136, 0, 0, 0, 0x20, 0, 0, 0][..], &ip, &[2, 1], &mac].concat();
+    // The type and the length (in units of 8 bytes) of the "target link-layer address" option.
+    let option_header = [2, 1];
+    let mut message =
+        [&[NEIGHBOUR_ADVERTISEMENT, 0, 0, 0, OVERRIDE_FLAG, 0, 0, 0][..], &ip, &option_header, &mac].concat();
     let length = u8::try_from(message.len()).unwrap_or_default();
-    let sum = checksum(&[&ip[..], &all_nodes, &[0, 0, 0, length, 0, 0, 0, 58], &message].concat());
+    let sum = checksum(&[&ip[..], &all_nodes, &[0, 0, 0, length, 0, 0, 0, ICMPV6], &message].concat());
     message[2..4].copy_from_slice(&sum.to_be_bytes());
     let destination_mac = [0x33, 0x33, 0, 0, 0, 1];
-    [&destination_mac[..], &mac, &ETHERTYPE_IPV6, &[0x60, 0, 0, 0, 0, length, 58, 255], &ip, &all_nodes, &message]
-        .concat()
+    [
+        &destination_mac[..],
+        &mac,
+        &ETHERTYPE_IPV6,
+        &[0x60, 0, 0, 0, 0, length, ICMPV6, HOP_LIMIT],
+        &ip,
+        &all_nodes,
+        &message,
+    ]
+    .concat()
 }
 
 /// Returns the Internet checksum of an even number of bytes.
@@ -106,7 +126,7 @@ mod tests {
         }
         let mut request =
             GratuitousArp { address: [192, 0, 2, 7].into(), mac: MAC, operation: ArpOperation::Request }.encode();
-        request[41] = 8;
+        request[41] = 8; // The last byte of the target IP address.
         assert_eq!(GratuitousArp::parse(&request), None, "a request for another address is not an announcement");
         let probe = GratuitousArp { address: Ipv4Addr::UNSPECIFIED, mac: MAC, operation: ArpOperation::Request };
         assert_eq!(GratuitousArp::parse(&probe.encode()), None);
@@ -117,7 +137,7 @@ mod tests {
     fn an_advertisement_has_a_valid_checksum() {
         let frame = announcement_frame("2001:db8::1".parse().unwrap(), MAC);
         let (addresses, message) = (&frame[22..54], &frame[54..]);
-        let with_pseudo_header = [addresses, &[0, 0, 0, 32, 0, 0, 0, 58], message].concat();
+        let with_pseudo_header = [addresses, &[0, 0, 0, 32, 0, 0, 0, ICMPV6], message].concat();
         assert_eq!((message.len(), checksum(&with_pseudo_header)), (32, 0));
     }
 }

@@ -74,6 +74,7 @@ impl VirtualIps {
 
     /// Restarts the initial announcements for all addresses, because another machine may have announced them.
     pub(super) fn reannounce(&mut self) {
+        // Not 0, which would log the address as newly added.
         self.refresh_counts.values_mut().for_each(|count| *count = 1);
     }
 
