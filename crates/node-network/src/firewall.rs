@@ -32,7 +32,7 @@ const TABLE: &str = "filter";
 /// The iptables chain for forwarded packets.
 pub(crate) const FORWARD_CHAIN: &str = "FORWARD";
 /// The comment that marks Kybern's iptables rules. The names of Kybern's nftables tables also start with it.
-const OWN_PREFIX: &str = "kybern";
+const KYBERN_MARKER: &str = "kybern";
 /// How long to wait after a rule change before checking the rules, because firewalls change many rules in quick
 /// succession.
 const DEBOUNCE_DELAY: Duration = Duration::from_secs(1);
@@ -40,20 +40,20 @@ const DEBOUNCE_DELAY: Duration = Duration::from_secs(1);
 /// Ensures that iptables accepts pod traffic, even if a firewall is started or reloaded later. The kernel does not
 /// report changes to iptables-legacy rules, so those rules are only checked at startup and whenever the nftables rules
 /// change.
-pub async fn accept_pod_traffic(pods: ClusterCidrs) {
+pub async fn accept_pod_traffic(pod_cidrs: ClusterCidrs) {
     let mut table = match nft::NftTable::open(TABLE) {
         Ok(table) => table,
         Err(e) => return tracing::error!("cannot watch the firewalls on this node: {e}"),
     };
     loop {
-        accept_pod_cidrs(&table, pods).await;
+        accept_pod_cidrs(&table, pod_cidrs).await;
         table.wait_for_change().await;
         tokio::time::sleep(DEBOUNCE_DELAY).await;
     }
 }
 
-async fn accept_pod_cidrs(table: &nft::NftTable, pods: ClusterCidrs) {
-    for range in pods.ranges() {
+async fn accept_pod_cidrs(table: &nft::NftTable, pod_cidrs: ClusterCidrs) {
+    for range in pod_cidrs.ranges() {
         let family = IpFamily::of(range.addr());
         let has_chain = table.has_chain(family.table_family(), FORWARD_CHAIN).await.unwrap_or(false);
         for program in iptables_programs(family, has_chain) {
@@ -78,7 +78,7 @@ pub(crate) async fn list_tables() -> io::Result<Vec<Table>> {
         let listing = run_iptables(program.as_ref(), &["-S"]).await;
         tables.extend(listing.map(|l| iptables::parse(family, program, &String::from_utf8_lossy(&l.stdout))));
     }
-    for (family, name) in table_names.iter().filter(|(_, name)| !name.starts_with(OWN_PREFIX)) {
+    for (family, name) in table_names.iter().filter(|(_, name)| !name.starts_with(KYBERN_MARKER)) {
         match nft_list(&["table", family, name]).await {
             Ok(listing) => tables.extend(nftables::parse(&listing)),
             Err(e) => tracing::debug!(family, name, "cannot list a table; it may have been deleted: {e}"),
@@ -115,7 +115,7 @@ pub(crate) async fn stop_accepting_pod_traffic() -> io::Result<()> {
 /// Given the output of `iptables -S`, returns the iptables arguments that delete each of Kybern's rules.
 fn own_rule_deletions(listing: &str) -> Vec<Vec<&str>> {
     let rules = listing.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
-    let own_rules = rules.filter(|words| words.windows(2).any(|pair| pair == ["--comment", OWN_PREFIX]));
+    let own_rules = rules.filter(|words| words.windows(2).any(|pair| pair == ["--comment", KYBERN_MARKER]));
     let delete = |words: Vec<_>| std::iter::once("-D").chain(words.into_iter().skip(1)).collect();
     own_rules.map(delete).collect()
 }
@@ -131,14 +131,14 @@ async fn list_table_names() -> io::Result<Vec<(String, String)>> {
 
 /// Returns the iptables programs that have rules on this node. `tables` are the nftables tables.
 fn iptables_in_use(tables: &[(String, String)]) -> Vec<(IpFamily, &'static str)> {
-    let mut found = Vec::new();
+    let mut in_use = Vec::new();
     for family in IpFamily::ALL {
         let is_iptables_table =
             |(table_family, name): &(String, String)| table_family == family.table_family() && name == TABLE;
         let programs = iptables_programs(family, tables.iter().any(is_iptables_table));
-        found.extend(programs.into_iter().map(|program| (family, program)));
+        in_use.extend(programs.into_iter().map(|program| (family, program)));
     }
-    found
+    in_use
 }
 
 /// Returns the output of `nft -j list`.
@@ -154,15 +154,16 @@ async fn nft_list(arguments: &[&str]) -> io::Result<Value> {
 /// `iptables-legacy` if there are legacy rules, which nft does not show. A program without rules is left out, because
 /// running it may create empty chains.
 fn iptables_programs(family: IpFamily, has_nftables_rules: bool) -> Vec<&'static str> {
-    let (program, legacy_program, legacy_tables) = match family {
+    let (program, legacy_program, legacy_tables_file) = match family {
         IpFamily::V4 => ("iptables", "iptables-legacy", "/proc/thread-self/net/ip_tables_names"),
         IpFamily::V6 => ("ip6tables", "ip6tables-legacy", "/proc/thread-self/net/ip6_tables_names"),
     };
-    let has_legacy = std::fs::read_to_string(legacy_tables).is_ok_and(|names| names.lines().any(|name| name == TABLE));
+    let has_legacy_rules =
+        std::fs::read_to_string(legacy_tables_file).is_ok_and(|names| names.lines().any(|name| name == TABLE));
     let path = std::env::var_os("PATH").unwrap_or_default();
     // On systems with only the legacy variant, its program is called `iptables`.
-    let has_both = std::env::split_paths(&path).any(|directory| directory.join(legacy_program).exists());
-    let legacy = has_legacy.then_some(if has_both { legacy_program } else { program });
+    let has_both_variants = std::env::split_paths(&path).any(|directory| directory.join(legacy_program).exists());
+    let legacy = has_legacy_rules.then_some(if has_both_variants { legacy_program } else { program });
     let mut programs: Vec<_> = has_nftables_rules.then_some(program).into_iter().chain(legacy).collect();
     programs.dedup();
     programs
@@ -197,14 +198,25 @@ async fn accept_range(program: &Path, range: IpNet) -> io::Result<bool> {
         return Ok(false);
     }
     let (range, mut changed) = (range.trunc().to_string(), false);
-    for side in ["-s", "-d"] {
-        let rule = |verb| {
-            [verb, FORWARD_CHAIN, side, range.as_str(), "-m", "comment", "--comment", OWN_PREFIX, "-j", "ACCEPT"]
+    for address_flag in ["-s", "-d"] {
+        let rule_args = |verb| {
+            [
+                verb,
+                FORWARD_CHAIN,
+                address_flag,
+                range.as_str(),
+                "-m",
+                "comment",
+                "--comment",
+                KYBERN_MARKER,
+                "-j",
+                "ACCEPT",
+            ]
         };
-        if run_iptables(program, &rule("-C")).await?.status.success() {
+        if run_iptables(program, &rule_args("-C")).await?.status.success() {
             continue;
         }
-        let output = run_iptables(program, &rule("-I")).await?;
+        let output = run_iptables(program, &rule_args("-I")).await?;
         if !output.status.success() {
             return Err(error_from_output(&output));
         }

@@ -78,7 +78,7 @@ pub fn parse_version(text: &str) -> [u32; 3] {
 /// If the kernel or nft is too old for Services and network policies, returns a message that says how to fix it. `nft`
 /// is the output of `nft --version`, or None if nft is not installed.
 fn version_problems(kernel: &str, nft: Option<&str>) -> Option<String> {
-    let [a, b, c] = MIN_NFT_VERSION;
+    let [major, minor, c] = MIN_NFT_VERSION;
     let kernel = (parse_version(kernel) < MIN_KERNEL_VERSION).then(|| {
         format!(
             "kernel {kernel} is older than {}.{}: install a newer one",
@@ -91,7 +91,7 @@ fn version_problems(kernel: &str, nft: Option<&str>) -> Option<String> {
             let version =
                 output.trim_start_matches(|c: char| !c.is_ascii_digit()).split(' ').next().unwrap_or_default();
             (parse_version(version) < MIN_NFT_VERSION)
-                .then(|| format!("nft {version} is older than {a}.{b}.{c}: install a newer nftables package"))
+                .then(|| format!("nft {version} is older than {major}.{minor}.{c}: install a newer nftables package"))
         }
     };
     let problems: Vec<String> = kernel.into_iter().chain(nft).collect();
@@ -152,18 +152,18 @@ mod tests {
     #[test]
     fn old_versions_are_reported_with_the_remedy() {
         let nft = |version: &str| format!("nftables v{version} (Lester Gooch #5)\n");
-        let good = nft("1.0.6");
+        let supported_nft = nft("1.0.6");
         for kernel in ["5.13.0", "6.1.0-18-amd64", "6.18.44-fc-v4990", "10.0"] {
-            assert_eq!(version_problems(kernel, Some(&good)), None, "{kernel}");
+            assert_eq!(version_problems(kernel, Some(&supported_nft)), None, "{kernel}");
         }
         for (kernel, nft, expected) in [
-            ("5.10.0-28-amd64", Some(good), "kernel 5.10.0-28-amd64 is older than 5.13"),
+            ("5.10.0-28-amd64", Some(supported_nft), "kernel 5.10.0-28-amd64 is older than 5.13"),
             ("6.1.0", Some(nft("0.9.8")), "nft 0.9.8 is older than 1.0.1"),
             ("6.1.0", None, "nft is not installed"),
             ("4.19.0", None, "5.13: install a newer one; nft is not installed"),
         ] {
-            let found = version_problems(kernel, nft.as_deref()).unwrap_or_default();
-            assert!(found.contains(expected), "{kernel} {nft:?}: {found}");
+            let problems = version_problems(kernel, nft.as_deref()).unwrap_or_default();
+            assert!(problems.contains(expected), "{kernel} {nft:?}: {problems}");
         }
     }
 

@@ -82,9 +82,9 @@ fn unset_cidr() -> Ipv4Net {
 
 /// Returns the IPv6 address that is paired with a pod's IPv4 address. Both have the same offset in their podCIDRs, so
 /// only the IPv4 address is recorded. None if the node has no IPv6 podCIDR.
-pub fn paired_ipv6(pods: ClusterCidrs, address: Ipv4Addr) -> Option<Ipv6Addr> {
-    let offset = u32::from(address).checked_sub(u32::from(pods.v4.network()))?;
-    pods.v6.map(|v6| Ipv6Addr::from(u128::from(v6.network()) + u128::from(offset)))
+pub fn paired_ipv6(pod_cidrs: ClusterCidrs, address: Ipv4Addr) -> Option<Ipv6Addr> {
+    let offset = u32::from(address).checked_sub(u32::from(pod_cidrs.v4.network()))?;
+    pod_cidrs.v6.map(|v6| Ipv6Addr::from(u128::from(v6.network()) + u128::from(offset)))
 }
 
 impl NetConf {
@@ -184,34 +184,34 @@ mod tests {
     #[test]
     fn the_loopback_plugin_follows_the_specification() {
         let dir = tempfile::tempdir().unwrap();
-        let paths = PluginDirs { bin_dir: dir.path().join("bin"), conf_dir: dir.path().join("conf") };
+        let plugin_dirs = PluginDirs { bin_dir: dir.path().join("bin"), conf_dir: dir.path().join("conf") };
         let conf: NetConf = serde_json::from_value(serde_json::json!({
             "cniVersion": "1.0.0", "type": "kybern", "podCIDR": "10.42.9.0/24", "dataDir": dir.path(),
         }))
         .unwrap();
         // The second call replaces the installed plugin.
         for _ in 0..2 {
-            install(&paths, Path::new("/bin/true"), &conf).unwrap();
+            install(&plugin_dirs, Path::new("/bin/true"), &conf).unwrap();
         }
-        let (installed, copy) = (paths.bin_dir.join("loopback"), dir.path().join("copy"));
+        let (installed, copy) = (plugin_dirs.bin_dir.join("loopback"), dir.path().join("copy"));
         assert_eq!(installed.metadata().unwrap().permissions().mode() & 0o777, 0o755);
         // Run a copy, because another test's child process may still have the installed file open for writing.
         write_program(&copy, std::fs::read(&installed).unwrap()).unwrap();
-        let call = |command: &str| {
+        let run_plugin = |command: &str| {
             let mut plugin = Command::new(&copy);
-            let output = plugin.env("CNI_COMMAND", command).env("CNI_NETNS", "/run/netns/x").output().unwrap();
-            assert!(output.status.success());
-            String::from_utf8(output.stdout).unwrap()
+            let version_result = plugin.env("CNI_COMMAND", command).env("CNI_NETNS", "/run/netns/x").output().unwrap();
+            assert!(version_result.status.success());
+            String::from_utf8(version_result.stdout).unwrap()
         };
-        let add_result: serde_json::Value = serde_json::from_str(&call("ADD")).unwrap();
+        let add_result: serde_json::Value = serde_json::from_str(&run_plugin("ADD")).unwrap();
         assert_eq!(
             (&add_result["interfaces"][0]["name"], &add_result["interfaces"][0]["sandbox"]),
             (&"lo".into(), &"/run/netns/x".into())
         );
-        assert_eq!((add_result["ips"][0]["version"].as_str(), call("DEL").as_str()), (Some("4"), ""));
-        let output: serde_json::Value = serde_json::from_str(&call("VERSION")).unwrap();
-        assert_eq!(output["supportedVersions"], serde_json::json!(VERSIONS));
-        assert_eq!(read_installed(&paths).unwrap(), conf);
+        assert_eq!((add_result["ips"][0]["version"].as_str(), run_plugin("DEL").as_str()), (Some("4"), ""));
+        let version_result: serde_json::Value = serde_json::from_str(&run_plugin("VERSION")).unwrap();
+        assert_eq!(version_result["supportedVersions"], serde_json::json!(VERSIONS));
+        assert_eq!(read_installed(&plugin_dirs).unwrap(), conf);
     }
 
     #[test]

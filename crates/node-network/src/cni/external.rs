@@ -71,14 +71,14 @@ fn copy_network_config(from: &PluginDirs, to: &PluginDirs) -> io::Result<()> {
     for dir in [&to.bin_dir, &to.conf_dir] {
         std::fs::create_dir_all(dir).map_err(file_error("create", dir))?;
     }
-    for entry in list_dir(&from.bin_dir)? {
-        let target = to.bin_dir.join(entry.file_name().unwrap_or_default());
-        match std::fs::read_link(&entry) {
+    for plugin in list_dir(&from.bin_dir)? {
+        let target = to.bin_dir.join(plugin.file_name().unwrap_or_default());
+        match std::fs::read_link(&plugin) {
             // Kybern's own plugin is a link to the Kybern binary, whose path may have changed.
             Ok(program) => write_atomically(&target, |partial| symlink(&program, partial))?,
             // Existing plugins with the same names are kept.
             Err(_) if target.exists() => {}
-            Err(_) => write_atomically(&target, |partial| std::fs::copy(&entry, partial).map(drop))?,
+            Err(_) => write_atomically(&target, |partial| std::fs::copy(&plugin, partial).map(drop))?,
         }
     }
     let configs = list_dir(&from.conf_dir)?.into_iter().filter(|file| file.extension() == Some(OsStr::new("conflist")));
@@ -114,9 +114,9 @@ mod tests {
     #[test]
     fn an_external_runtime_gets_the_pod_network_and_keeps_its_plugins() {
         let dir = tempfile::tempdir().unwrap();
-        let dirs =
+        let dirs_under =
             |name: &str| PluginDirs { bin_dir: dir.path().join(name).join("bin"), conf_dir: dir.path().join(name) };
-        let (agent_dirs, runtime_dirs) = (dirs("own"), dirs("runtime"));
+        let (agent_dirs, runtime_dirs) = (dirs_under("own"), dirs_under("runtime"));
         let conf = serde_json::json!({"cniVersion": "1.0.0", "type": "kybern", "dataDir": dir.path().join("data")});
         crate::cni::install(&agent_dirs, Path::new("/bin/true"), &serde_json::from_value(conf).unwrap()).unwrap();
         fs::create_dir_all(&runtime_dirs.bin_dir).unwrap();
@@ -130,10 +130,14 @@ mod tests {
             assert_eq!(fs::read_link(runtime_dirs.bin_dir.join("kybern")).unwrap(), Path::new(program));
         }
         assert_eq!(fs::read_to_string(runtime_dirs.bin_dir.join("loopback")).unwrap(), "the distribution's");
-        let mut found: Vec<_> = list_dir(&runtime_dirs.conf_dir).unwrap().into_iter().filter(|p| p.is_file()).collect();
-        found.sort();
-        let first = fs::read_to_string(&found[0]).unwrap();
-        assert!(first.contains("kybern") && found.len() == 2, "runtimes use the first file: {found:?}");
+        let mut config_files: Vec<_> =
+            list_dir(&runtime_dirs.conf_dir).unwrap().into_iter().filter(|p| p.is_file()).collect();
+        config_files.sort();
+        let first_config = fs::read_to_string(&config_files[0]).unwrap();
+        assert!(
+            first_config.contains("kybern") && config_files.len() == 2,
+            "runtimes use the first file: {config_files:?}"
+        );
         // The second iteration has nothing left to remove, and must also succeed.
         for _ in 0..2 {
             remove_network_config(&agent_dirs, &runtime_dirs).unwrap();

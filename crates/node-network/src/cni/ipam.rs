@@ -124,20 +124,20 @@ impl Allocation {
 /// # Errors
 /// When the directory cannot be read.
 pub fn allocations(directory: &Path) -> io::Result<BTreeMap<Ipv4Addr, Allocation>> {
-    let mut found = BTreeMap::new();
+    let mut by_address = BTreeMap::new();
     for entry in std::fs::read_dir(directory)? {
         let entry = entry?;
         let Some(address) = entry.file_name().to_str().and_then(|n| n.parse::<Ipv4Addr>().ok()) else { continue };
         match std::fs::read_to_string(entry.path()) {
             Ok(text) => {
                 let (owner, pod) = parse_allocation(&text);
-                found.insert(address, Allocation { owner: owner.to_owned(), pod: pod.to_owned() });
+                by_address.insert(address, Allocation { owner: owner.to_owned(), pod: pod.to_owned() });
             }
             Err(e) if e.kind() == io::ErrorKind::NotFound => {}
             Err(e) => return Err(e),
         }
     }
-    Ok(found)
+    Ok(by_address)
 }
 
 /// Recreates a lost address file. Returns false if the address has been allocated again in the meantime.
@@ -154,12 +154,12 @@ pub fn restore(directory: &Path, address: Ipv4Addr, allocation: &Allocation) -> 
 fn write_allocation(directory: &Path, address: Ipv4Addr, owner: &str, pod: &str) -> io::Result<()> {
     let path = directory.join(address.to_string());
     let mut file = File::options().write(true).create_new(true).open(&path)?;
-    let written = io::Write::write_all(&mut file, format!("{owner}\n{pod}").as_bytes());
-    if written.is_err() {
+    let write_result = io::Write::write_all(&mut file, format!("{owner}\n{pod}").as_bytes());
+    if write_result.is_err() {
         // Remove the empty file. Otherwise, on a full disk, every attempt would use up another address.
         let _ = std::fs::remove_file(&path);
     }
-    written
+    write_result
 }
 
 /// Splits the content of an address file into the owner (the first two lines) and the pod.
@@ -185,17 +185,17 @@ mod tests {
     fn addresses_are_unique_persistent_and_allocated_sequentially() {
         let dir = scratch_dir("unique");
         let network: Ipv4Net = "10.42.3.0/29".parse().unwrap();
-        let open = || AddressStore::open(&dir, network).unwrap();
+        let open_store = || AddressStore::open(&dir, network).unwrap();
         let addresses: Vec<String> =
-            (0..5).map(|i| open().allocate(&format!("c{i}\neth0"), "d/p").unwrap().to_string()).collect();
+            (0..5).map(|i| open_store().allocate(&format!("c{i}\neth0"), "d/p").unwrap().to_string()).collect();
         assert_eq!(addresses, ["10.42.3.2", "10.42.3.3", "10.42.3.4", "10.42.3.5", "10.42.3.6"]);
-        assert_eq!(open().allocate("c1\neth0", "d/p").unwrap().to_string(), "10.42.3.3");
-        assert_eq!(open().allocate("c9\neth0", "d/p").unwrap_err().kind(), io::ErrorKind::QuotaExceeded);
-        open().release("c0\neth0").unwrap();
-        open().release("c3\neth0").unwrap();
-        open().release("c3\neth0").unwrap();
-        assert_eq!(open().allocate("c9\neth0", "d/p").unwrap().to_string(), "10.42.3.2");
-        assert_eq!(open().allocate("c8\neth0", "d/p").unwrap().to_string(), "10.42.3.5");
+        assert_eq!(open_store().allocate("c1\neth0", "d/p").unwrap().to_string(), "10.42.3.3");
+        assert_eq!(open_store().allocate("c9\neth0", "d/p").unwrap_err().kind(), io::ErrorKind::QuotaExceeded);
+        open_store().release("c0\neth0").unwrap();
+        open_store().release("c3\neth0").unwrap();
+        open_store().release("c3\neth0").unwrap();
+        assert_eq!(open_store().allocate("c9\neth0", "d/p").unwrap().to_string(), "10.42.3.2");
+        assert_eq!(open_store().allocate("c8\neth0", "d/p").unwrap().to_string(), "10.42.3.5");
         std::fs::remove_dir_all(&dir).unwrap();
     }
 
@@ -222,12 +222,12 @@ mod tests {
     fn addresses_without_an_owner_are_released() {
         let dir = scratch_dir("empty");
         let store = AddressStore::open(&dir, "10.42.3.0/24".parse().unwrap()).unwrap();
-        let used = store.allocate("c1\neth0", "d/p").unwrap();
-        for empty in ["10.42.3.7", "10.42.3.9"] {
-            std::fs::write(store_dir(&dir).join(empty), "").unwrap();
+        let used_address = store.allocate("c1\neth0", "d/p").unwrap();
+        for ownerless_address in ["10.42.3.7", "10.42.3.9"] {
+            std::fs::write(store_dir(&dir).join(ownerless_address), "").unwrap();
         }
         store.release("").unwrap();
-        assert_eq!(allocations(&store_dir(&dir)).unwrap().into_keys().collect::<Vec<_>>(), [used]);
+        assert_eq!(allocations(&store_dir(&dir)).unwrap().into_keys().collect::<Vec<_>>(), [used_address]);
         std::fs::remove_dir_all(&dir).unwrap();
     }
 
@@ -236,7 +236,7 @@ mod tests {
         let dir = scratch_dir("full");
         std::fs::create_dir_all(&dir).unwrap();
         let disk = dir.clone();
-        let allocated = std::thread::spawn(move || {
+        let allocator_thread = std::thread::spawn(move || {
             // Only this thread sees the small file system.
             unshare(CloneFlags::CLONE_NEWNS).unwrap();
             mount(None::<&str>, "/", None::<&str>, MsFlags::MS_PRIVATE | MsFlags::MS_REC, None::<&str>).unwrap();
@@ -249,7 +249,7 @@ mod tests {
             data.set_len(0).unwrap();
             store.allocate("c1\neth0", "d/p").unwrap()
         });
-        assert_eq!(allocated.join().unwrap().to_string(), "10.42.3.2");
+        assert_eq!(allocator_thread.join().unwrap().to_string(), "10.42.3.2");
         std::fs::remove_dir_all(&dir).unwrap();
     }
 

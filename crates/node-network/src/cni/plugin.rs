@@ -104,9 +104,10 @@ fn parse_pod(args: &str) -> String {
 pub fn run(command: &str) -> u8 {
     let mut conf_json = String::new();
     // VERSION is also called by hand, without input.
-    let read = if command == "VERSION" { Ok(0) } else { io::stdin().take(1 << 20).read_to_string(&mut conf_json) };
+    let read_result =
+        if command == "VERSION" { Ok(0) } else { io::stdin().take(1 << 20).read_to_string(&mut conf_json) };
     let env_var = |name: &str| std::env::var(name).unwrap_or_default();
-    let result = read.map_err(CniError::from).and_then(|_| dispatch(command, &conf_json, env_var));
+    let result = read_result.map_err(CniError::from).and_then(|_| dispatch(command, &conf_json, env_var));
     let failed = result.is_err();
     let result = result
         .unwrap_or_else(|error| json!({ "cniVersion": version(&conf_json), "code": error.code, "msg": error.message }));
@@ -163,18 +164,18 @@ struct Attachment {
 /// Removes the links and addresses of containers that no longer exist. Continues after an error and returns the first
 /// one.
 fn collect_garbage(conf: &NetConf, conf_json: &str) -> Result<(), CniError> {
-    let in_use: GcArgs =
+    let gc_args: GcArgs =
         serde_json::from_str(conf_json).map_err(|e| CniError::new(error_code::DECODE, e.to_string()))?;
     // Without a list, any attachment may be in use.
-    let Some(attachments) = in_use.attachments else { return Ok(()) };
-    let valid: BTreeSet<String> = attachments.iter().map(|a| owner(&a.container, &a.interface)).collect();
+    let Some(attachments) = gc_args.attachments else { return Ok(()) };
+    let valid_owners: BTreeSet<String> = attachments.iter().map(|a| owner(&a.container, &a.interface)).collect();
     let allocations = match ipam::allocations(&ipam::store_dir(&conf.data_dir)) {
         Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(()),
         allocations => allocations?,
     };
     let stale = allocations
         .into_values()
-        .filter(|allocation| allocation.pod != ipam::NODE_PSEUDO_POD && !valid.contains(&allocation.owner));
+        .filter(|allocation| allocation.pod != ipam::NODE_PSEUDO_POD && !valid_owners.contains(&allocation.owner));
     Ok(stale.map(|allocation| remove_attachment(conf, &allocation.owner)).fold(Ok(()), Result::and)?)
 }
 
@@ -202,9 +203,9 @@ fn add(conf: &NetConf, args: &CmdArgs) -> Result<Value, CniError> {
 
 /// Gives the sandbox an address and a link. Undoes everything on failure.
 fn attach_sandbox(conf: &NetConf, args: &CmdArgs) -> Result<(Ipv4Addr, [u8; 6]), CniError> {
-    let sandbox = args.netns()?.to_path_buf();
+    let sandbox_netns = args.netns()?.to_path_buf();
     let address = AddressStore::open(&conf.data_dir, conf.pod_cidr)?.allocate(&args.owner(), &args.pod)?;
-    match setup_veth(conf, args, &sandbox, address) {
+    match setup_veth(conf, args, &sandbox_netns, address) {
         Ok(mac) => Ok((address, mac)),
         Err(e) => {
             let _ = delete(conf, args);
@@ -278,32 +279,32 @@ fn default_destination(address: IpNet) -> IpNet {
 }
 
 /// Creates the bridge if it is missing, and the veth pair between it and the sandbox. Returns the pod's MAC address.
-fn setup_veth(conf: &NetConf, args: &CmdArgs, sandbox: &Path, address: Ipv4Addr) -> io::Result<[u8; 6]> {
-    setup_veth_in(Path::new("/proc/thread-self/ns/net"), conf, args, sandbox, address)
+fn setup_veth(conf: &NetConf, args: &CmdArgs, sandbox_netns: &Path, address: Ipv4Addr) -> io::Result<[u8; 6]> {
+    setup_veth_in(Path::new("/proc/thread-self/ns/net"), conf, args, sandbox_netns, address)
 }
 
-/// Runs [`setup_veth`] with `node` as the node's network namespace.
+/// Runs [`setup_veth`] with `node_netns` as the node's network namespace.
 fn setup_veth_in(
-    node: &Path,
+    node_netns: &Path,
     conf: &NetConf,
     args: &CmdArgs,
-    sandbox: &Path,
+    sandbox_netns: &Path,
     address: Ipv4Addr,
 ) -> io::Result<[u8; 6]> {
     let (node_conf, mtu, limits) = (conf.clone(), conf.mtu(), conf.runtime_config.bandwidth);
-    let host = args.host_link();
-    let (target, pod_link) = (sandbox.to_path_buf(), args.interface.clone());
-    netns::run_in_async(node, move || async move {
+    let host_end = args.host_link();
+    let (pod_netns, pod_end) = (sandbox_netns.to_path_buf(), args.interface.clone());
+    netns::run_in_async(node_netns, move || async move {
         let links = Links::open()?;
         ensure_bridge(&links, &node_conf).await?;
-        links.delete(&host).await?;
-        links.add_bridge_port(&host, BRIDGE, &pod_link, &target, mtu).await?;
+        links.delete(&host_end).await?;
+        links.add_bridge_port(&host_end, BRIDGE, &pod_end, &pod_netns, mtu).await?;
         // A rate limit applies to the traffic that a link sends, so the pod's ingress is limited on the host end.
-        links.set_rate_limit(&host, limits.ingress_rate).await?;
-        links.set_hairpin(&host).await
+        links.set_rate_limit(&host_end, limits.ingress_rate).await?;
+        links.set_hairpin(&host_end).await
     })?;
     let (interface, conf) = (args.interface.clone(), conf.clone());
-    netns::run_in_async(sandbox, move || async move {
+    netns::run_in_async(sandbox_netns, move || async move {
         let links = Links::open()?;
         for cidr in conf.addresses(address) {
             links.add_address(&interface, cidr.addr(), cidr.prefix_len()).await?;
@@ -343,20 +344,20 @@ fn delete(conf: &NetConf, args: &CmdArgs) -> Result<(), CniError> {
 }
 
 fn check(conf: &NetConf, args: &CmdArgs) -> Result<(), CniError> {
-    let missing = |message: String| CniError::new(error_code::CHECK_FAILED, message);
+    let check_failed = |message: String| CniError::new(error_code::CHECK_FAILED, message);
     if AddressStore::open(&conf.data_dir, conf.pod_cidr)?.find(&args.owner())?.is_none() {
-        return Err(missing(format!("container {} has no address", args.container)));
+        return Err(check_failed(format!("container {} has no address", args.container)));
     }
-    let (host, pod_link) = (args.host_link(), args.interface.clone());
-    let host_name = host.clone();
+    let (host_link_name, pod_link) = (args.host_link(), args.interface.clone());
+    let name_to_find = host_link_name.clone();
     let host_end = netns::run_in_async("/proc/thread-self/ns/net".as_ref(), move || async move {
-        Links::open()?.find(&host_name).await
+        Links::open()?.find(&name_to_find).await
     })?;
     if host_end.is_none() {
-        return Err(missing(format!("link {host} is missing")));
+        return Err(check_failed(format!("link {host_link_name} is missing")));
     }
     let pod_end = netns::run_in_async(args.netns()?, move || async move { Links::open()?.find(&pod_link).await })?;
-    pod_end.map(|_| ()).ok_or_else(|| missing(format!("link {} is missing", args.interface)))
+    pod_end.map(|_| ()).ok_or_else(|| check_failed(format!("link {} is missing", args.interface)))
 }
 
 #[cfg(test)]

@@ -193,19 +193,19 @@ impl Overlay {
             return Ok(());
         }
         self.pending.insert(name.to_owned(), peer);
-        if let Some(old) = self.peers.get(name).copied().filter(|old| Some(*old) != peer) {
-            self.remove_routes(old).await?;
+        if let Some(old_peer) = self.peers.get(name).copied().filter(|old_peer| Some(*old_peer) != peer) {
+            self.remove_routes(old_peer).await?;
             self.peers.remove(name);
         }
-        if let Some(new) = peer {
+        if let Some(new_peer) = peer {
             let others = self.peers.iter().filter(|(other, _)| *other != name).map(|(_, peer)| peer);
-            if let Some(other) = others.chain([&self.this_node]).find(|o| o.overlaps(&new)) {
-                let (pods, other_pods, other_ip) = (new.pods, other.pods, other.address);
+            if let Some(other) = others.chain([&self.this_node]).find(|o| o.overlaps(&new_peer)) {
+                let (pods, other_pods, other_ip) = (new_peer.pods, other.pods, other.address);
                 let text = format!("pod network {pods} of node {name} overlaps {other_pods} of {other_ip}");
                 return Err(io::Error::new(io::ErrorKind::InvalidInput, text));
             }
-            self.peers.insert(name.to_owned(), new);
-            self.add_routes(new).await?;
+            self.peers.insert(name.to_owned(), new_peer);
+            self.add_routes(new_peer).await?;
         }
         self.pending.remove(name);
         Ok(())
@@ -220,41 +220,41 @@ impl Overlay {
         if self.backend == Backend::HostGw {
             return Ok(());
         }
-        let others = || nodes.iter().filter(|peer| peer.address != self.this_node.address);
+        let other_nodes = || nodes.iter().filter(|peer| peer.address != self.this_node.address);
         for range in self.links.static_routes(&self.device.name).await? {
-            if !others().flat_map(|peer| peer.pods.ranges()).any(|pods| pods == range) {
+            if !other_nodes().flat_map(|peer| peer.pods.ranges()).any(|pods| pods == range) {
                 self.links.delete_route(range, &self.device.name).await?;
             }
         }
         Ok(())
     }
 
-    async fn remove_routes(&self, old: PeerNode) -> io::Result<()> {
-        for range in old.pods.ranges() {
+    async fn remove_routes(&self, peer: PeerNode) -> io::Result<()> {
+        for range in peer.pods.ranges() {
             self.links.delete_route(range, &self.device.name).await?;
         }
         match self.backend {
             Backend::HostGw => Ok(()),
-            Backend::Vxlan => self.links.delete_neighbours(&self.device.name, old.mac()).await,
+            Backend::Vxlan => self.links.delete_neighbours(&self.device.name, peer.mac()).await,
         }
     }
 
-    async fn add_routes(&self, new: PeerNode) -> io::Result<()> {
+    async fn add_routes(&self, peer: PeerNode) -> io::Result<()> {
         let device = &self.device.name;
-        let (overlay_ip, link_local_ip) = (IpAddr::V4(new.overlay_address()), IpAddr::V6(new.link_local_address()));
+        let (overlay_ip, link_local_ip) = (IpAddr::V4(peer.overlay_address()), IpAddr::V6(peer.link_local_address()));
         let next_hop = match self.backend {
-            Backend::HostGw => IpAddr::V4(new.address),
+            Backend::HostGw => IpAddr::V4(peer.address),
             Backend::Vxlan => {
-                self.links.add_neighbour(device, overlay_ip, new.mac()).await?;
-                self.links.add_fdb_entry(device, new.mac(), IpAddr::V4(new.address)).await?;
+                self.links.add_neighbour(device, overlay_ip, peer.mac()).await?;
+                self.links.add_fdb_entry(device, peer.mac(), IpAddr::V4(peer.address)).await?;
                 overlay_ip
             }
         };
-        self.links.add_route(new.pods.v4.into(), Some(next_hop), device, true).await?;
+        self.links.add_route(peer.pods.v4.into(), Some(next_hop), device, true).await?;
         // If this node has no IPv6 podCIDR, it needs no IPv6 routes to other nodes.
-        let Some(range) = new.pods.v6.filter(|_| self.this_node.pods.v6.is_some()) else { return Ok(()) };
+        let Some(range) = peer.pods.v6.filter(|_| self.this_node.pods.v6.is_some()) else { return Ok(()) };
         if self.backend == Backend::Vxlan {
-            self.links.add_neighbour(device, link_local_ip, new.mac()).await?;
+            self.links.add_neighbour(device, link_local_ip, peer.mac()).await?;
         }
         self.links.add_route(range.into(), Some(link_local_ip), device, false).await
     }
@@ -287,8 +287,8 @@ impl Overlay {
             RouteNetlinkMessage::DelLink(link) => link.header.index == self.device.index,
             RouteNetlinkMessage::DelAddress(address) => address.header.index == self.device.index,
             RouteNetlinkMessage::DelRoute(route) => {
-                let deleted = destination(route);
-                self.peers.values().flat_map(|peer| peer.pods.ranges()).any(|range| Some(range) == deleted)
+                let deleted_range = destination(route);
+                self.peers.values().flat_map(|peer| peer.pods.ranges()).any(|range| Some(range) == deleted_range)
             }
             _ => false,
         }

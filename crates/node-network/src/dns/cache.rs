@@ -80,10 +80,11 @@ fn ttl(question: &Question, reply: &DnsReply) -> Duration {
     if reply.truncated || !matches!(reply.code, ResponseCode::NoError | ResponseCode::NXDomain) {
         return Duration::ZERO;
     }
-    let shortest = reply.answers.iter().map(|r| r.ttl).min();
+    let shortest_ttl = reply.answers.iter().map(|r| r.ttl).min();
     let is_positive = reply.answers.iter().any(|r| r.record_type() == question.query.query_type);
-    let ttl_if_negative = || reply.authorities.iter().find_map(negative_ttl).map(|t| shortest.map_or(t, |s| s.min(t)));
-    let seconds = if is_positive { shortest } else { ttl_if_negative() };
+    let ttl_if_negative =
+        || reply.authorities.iter().find_map(negative_ttl).map(|t| shortest_ttl.map_or(t, |s| s.min(t)));
+    let seconds = if is_positive { shortest_ttl } else { ttl_if_negative() };
     Duration::from_secs(seconds.unwrap_or(0).into())
 }
 
@@ -146,8 +147,8 @@ mod tests {
         let cache = Cache::default();
         cache.put(cache_key("a.example."), &reply_with_ttl(300));
         tokio::time::advance(Duration::from_secs(29)).await;
-        let older = cache.get(&cache_key("A.Example.")).unwrap();
-        assert_eq!(older.answers[0].ttl, 271);
+        let aged_reply = cache.get(&cache_key("A.Example.")).unwrap();
+        assert_eq!(aged_reply.answers[0].ttl, 271);
         let other_upstream = (Upstream::new(vec!["192.0.2.53:53".parse().unwrap()]), cache_key("a.example.").1);
         assert_eq!(cache.get(&other_upstream), None, "other servers may have other answers");
         tokio::time::advance(Duration::from_secs(1)).await;

@@ -45,17 +45,17 @@ struct Directive<'a> {
 impl CustomConfig {
     /// Parses the ConfigMap's data. Invalid parts are skipped, and a message for each is returned.
     pub fn parse(data: &BTreeMap<String, String>) -> (Self, Vec<String>) {
-        let (mut custom, mut problems) = (Self::default(), Vec::new());
+        let (mut config, mut problems) = (Self::default(), Vec::new());
         for (key, text) in data {
             let key_problems = match (parse_directives(text), key.rsplit_once('.')) {
-                (Ok(blocks), Some((_, "server"))) => blocks.iter().flat_map(|b| custom.apply_server_block(b)).collect(),
-                (Ok(lines), Some((_, "override"))) => custom.apply_directives(&[String::new()], &lines),
+                (Ok(blocks), Some((_, "server"))) => blocks.iter().flat_map(|b| config.apply_server_block(b)).collect(),
+                (Ok(directives), Some((_, "override"))) => config.apply_directives(&[String::new()], &directives),
                 (Err(e), Some((_, "server" | "override"))) => vec![e],
                 _ => vec!["the key must end in .server or .override".to_owned()],
             };
             problems.extend(key_problems.into_iter().map(|problem| format!("{key}: {problem}")));
         }
-        (custom, problems)
+        (config, problems)
     }
 
     /// Returns the addresses of a static host. `name` must be in lower case, without a trailing dot.
@@ -72,8 +72,8 @@ impl CustomConfig {
     pub fn upstream(&self, name: &str) -> Option<&Upstream> {
         let mut zone = name;
         loop {
-            if let Some(found) = self.stub_domains.get(zone) {
-                return Some(found);
+            if let Some(upstream) = self.stub_domains.get(zone) {
+                return Some(upstream);
             }
             zone = match zone.split_once('.') {
                 Some((_, rest)) => rest,
@@ -91,12 +91,12 @@ impl CustomConfig {
         }
     }
 
-    fn apply_directives(&mut self, zones: &[String], lines: &[Directive<'_>]) -> Vec<String> {
+    fn apply_directives(&mut self, zones: &[String], directives: &[Directive<'_>]) -> Vec<String> {
         let mut problems = Vec::new();
-        for line in lines {
-            let result = match line.args.as_slice() {
+        for directive in directives {
+            let result = match directive.args.as_slice() {
                 ["forward", from, to @ ..] => self.apply_forward(zones, from, to),
-                ["hosts"] => line.block.iter().try_for_each(|l| self.apply_host(&l.args)),
+                ["hosts"] => directive.block.iter().try_for_each(|l| self.apply_host(&l.args)),
                 ["hosts", ..] => Err("hosts from files are not supported".to_owned()),
                 [word, ..] if IGNORED_PLUGINS.contains(word) => Ok(()),
                 words => Err(format!("{} is not supported", words.join(" "))),
@@ -190,10 +190,10 @@ fn parse_directives(text: &str) -> Result<Vec<Directive<'_>>, String> {
 
 /// Pops the innermost directive from the stack and adds it to its parent's block.
 fn close_block(stack: &mut Vec<Directive<'_>>) {
-    if let Some(line) = stack.pop()
-        && let Some(outer) = stack.last_mut()
+    if let Some(directive) = stack.pop()
+        && let Some(parent) = stack.last_mut()
     {
-        outer.block.push(line);
+        parent.block.push(directive);
     }
 }
 
@@ -205,13 +205,13 @@ mod tests {
         CustomConfig::parse(&entries.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect())
     }
 
-    fn upstream_for(custom: &CustomConfig, name: &str) -> String {
-        custom.upstream(name).map(|u| format!("{u:?}")).unwrap_or_default()
+    fn upstream_for(config: &CustomConfig, name: &str) -> String {
+        config.upstream(name).map(|u| format!("{u:?}")).unwrap_or_default()
     }
 
     #[test]
     fn stub_domains_hosts_and_overrides_are_applied() {
-        let (custom, problems) = parse_entries(&[
+        let (config, problems) = parse_entries(&[
             (
                 "corp.server",
                 "Corp.Example:53 b.example {\n  errors # note\n  cache 30\n  forward . 192.0.2.1 dns://192.0.2.2:5353\n}\n\
@@ -230,18 +230,18 @@ mod tests {
             ("x.deep.corp.example", "192.0.2.3:53"),
             ("notcorp.example", "192.0.2.9:53"),
         ] {
-            assert!(upstream_for(&custom, name).contains(server), "{name}: {}", upstream_for(&custom, name));
+            assert!(upstream_for(&config, name).contains(server), "{name}: {}", upstream_for(&config, name));
         }
-        let addresses: Vec<_> = custom.addresses("a.example").into_iter().flatten().map(ToString::to_string).collect();
+        let addresses: Vec<_> = config.addresses("a.example").into_iter().flatten().map(ToString::to_string).collect();
         assert_eq!(addresses, ["192.0.2.7", "192.0.2.8", "2001:db8::8"]);
-        let names: Vec<_> = custom.names([192, 0, 2, 7].into()).into_iter().flatten().collect();
+        let names: Vec<_> = config.names([192, 0, 2, 7].into()).into_iter().flatten().collect();
         assert_eq!(names, ["a.example", "b.test"]);
         assert!(parse_entries(&[]).0.upstream("a.example").is_none());
     }
 
     #[test]
     fn invalid_parts_are_reported_and_ignored() {
-        let (custom, problems) = parse_entries(&[
+        let (config, problems) = parse_entries(&[
             ("a.server", "corp.example {\n  forward . tls://192.0.2.1\n  rewrite name a b\n}\n"),
             ("b.server", "corp.example { forward . 192.0.2.1 }"),
             ("c.server", "corp.example {\n forward . 192.0.2.1\n"),
@@ -250,7 +250,7 @@ mod tests {
             ("f.server", "a..b {\n forward . 192.0.2.1\n}\n"),
             ("readme", ""),
         ]);
-        assert_eq!((custom.stub_domains.len(), custom.upstream("corp.example")), (0, None));
+        assert_eq!((config.stub_domains.len(), config.upstream("corp.example")), (0, None));
         let expected = [
             "a.server: tls://192.0.2.1 is not the address of a server",
             "a.server: rewrite name a b is not supported",

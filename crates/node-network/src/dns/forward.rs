@@ -61,9 +61,9 @@ impl DnsReply {
 }
 
 impl From<Message> for DnsReply {
-    fn from(m: Message) -> Self {
-        let (code, truncated) = (m.metadata.response_code, m.metadata.truncation);
-        Self { code, answers: m.answers, authorities: m.authorities, truncated, authoritative: false }
+    fn from(message: Message) -> Self {
+        let (code, truncated) = (message.metadata.response_code, message.metadata.truncation);
+        Self { code, answers: message.answers, authorities: message.authorities, truncated, authoritative: false }
     }
 }
 
@@ -116,8 +116,9 @@ impl Upstream {
 
 /// Sends one query over UDP. Each query uses a new socket, and therefore a new source port.
 async fn query_udp(server: SocketAddr, query: &Message) -> io::Result<Message> {
-    let any: IpAddr = if server.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
-    let socket = UdpSocket::bind((any, 0)).await?;
+    let unspecified_address: IpAddr =
+        if server.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    let socket = UdpSocket::bind((unspecified_address, 0)).await?;
     socket.connect(server).await?;
     socket.send(&query.to_vec().map_err(io::Error::other)?).await?;
     let mut buffer = vec![0; 4096];

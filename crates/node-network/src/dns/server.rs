@@ -80,7 +80,7 @@ impl DnsServer {
 
     /// Returns the response code and records for a cluster name or a static host. None if the name must be forwarded.
     fn lookup_cluster(&self, name: &Name, record_type: RecordType) -> Option<(ResponseCode, Vec<Record>)> {
-        let text = name.to_lowercase().to_ascii();
+        let lowercase_name = name.to_lowercase().to_ascii();
         let query_type = match record_type {
             RecordType::A => QueryType::Address(IpFamily::V4),
             RecordType::AAAA => QueryType::Address(IpFamily::V6),
@@ -89,17 +89,20 @@ impl DnsServer {
             _ => QueryType::Other,
         };
         let record = |data| Record::from_rdata(name.clone(), TTL, data);
-        let target = |t: &str| Name::from_str(&format!("{}.", t.trim_end_matches('.'))).ok();
-        let answers: Vec<Record> = match self.zone.read().lookup(text.trim_end_matches('.'), query_type) {
+        let parse_target = |t: &str| Name::from_str(&format!("{}.", t.trim_end_matches('.'))).ok();
+        let answers: Vec<Record> = match self.zone.read().lookup(lowercase_name.trim_end_matches('.'), query_type) {
             Answer::OutOfZone => return self.lookup_hosts(name, record_type),
             Answer::NxDomain => return Some((ResponseCode::NXDomain, Vec::new())),
             Answer::NoData => Vec::new(),
             Answer::Addresses(all) => all.into_iter().map(|a| record(address_record(a))).collect(),
-            Answer::Cname(to) => target(&to).map(|n| record(RData::CNAME(CNAME(n)))).into_iter().collect(),
-            Answer::Ptr(all) => all.iter().filter_map(|n| target(n)).map(|n| record(RData::PTR(PTR(n)))).collect(),
+            Answer::Cname(to) => parse_target(&to).map(|n| record(RData::CNAME(CNAME(n)))).into_iter().collect(),
+            Answer::Ptr(all) => {
+                all.iter().filter_map(|n| parse_target(n)).map(|n| record(RData::PTR(PTR(n)))).collect()
+            }
             Answer::Srv(all) => {
                 let weight = u16::try_from(100 / all.len().max(1)).unwrap_or(1).max(1);
-                let srv = |(port, n): (u16, String)| Some(record(RData::SRV(SRV::new(0, weight, port, target(&n)?))));
+                let srv =
+                    |(port, n): (u16, String)| Some(record(RData::SRV(SRV::new(0, weight, port, parse_target(&n)?))));
                 all.into_iter().filter_map(srv).collect()
             }
         };
@@ -108,16 +111,17 @@ impl DnsServer {
 
     /// Looks up `name`, which may be a reverse name, in the static hosts from the ConfigMap. None if it is not listed.
     fn lookup_hosts(&self, name: &Name, record_type: RecordType) -> Option<(ResponseCode, Vec<Record>)> {
-        let text = name.to_lowercase().to_ascii();
-        let (text, custom) = (text.trim_end_matches('.'), self.custom.load());
+        let lowercase_name = name.to_lowercase().to_ascii();
+        let (lowercase_name, custom) = (lowercase_name.trim_end_matches('.'), self.custom.load());
         let record = |data| Record::from_rdata(name.clone(), TTL, data);
-        if let Some(names) = parse_reverse_name(text).and_then(|a| custom.names(a)) {
+        if let Some(names) = parse_reverse_name(lowercase_name).and_then(|a| custom.names(a)) {
             let names = names.iter().filter_map(|n| Name::from_str(&format!("{n}.")).ok());
-            let found = names.filter(|_| record_type == RecordType::PTR).map(|n| record(RData::PTR(PTR(n)))).collect();
-            return Some((ResponseCode::NoError, found));
+            let records =
+                names.filter(|_| record_type == RecordType::PTR).map(|n| record(RData::PTR(PTR(n)))).collect();
+            return Some((ResponseCode::NoError, records));
         }
-        let found = custom.addresses(text)?.iter().map(|a| record(address_record(*a)));
-        Some((ResponseCode::NoError, found.filter(|r| r.record_type() == record_type).collect()))
+        let records = custom.addresses(lowercase_name)?.iter().map(|a| record(address_record(*a)));
+        Some((ResponseCode::NoError, records.filter(|r| r.record_type() == record_type).collect()))
     }
 
     /// Returns the cluster zone's SOA record, which sets the TTL of negative answers.
@@ -151,9 +155,10 @@ impl DnsServer {
 
     /// Returns an answer from the cache or from the upstream servers.
     async fn query_upstream(&self, question: Question) -> DnsReply {
-        let text = question.query.name.to_lowercase().to_ascii();
-        let stub = self.custom.load().upstream(text.trim_end_matches('.')).cloned();
-        let upstream = stub.or_else(|| self.upstream.clone()).unwrap_or_else(|| self.system_resolver.servers());
+        let lowercase_name = question.query.name.to_lowercase().to_ascii();
+        let stub_domain_upstream = self.custom.load().upstream(lowercase_name.trim_end_matches('.')).cloned();
+        let upstream =
+            stub_domain_upstream.or_else(|| self.upstream.clone()).unwrap_or_else(|| self.system_resolver.servers());
         if upstream.is_empty() {
             return DnsReply::with_code(ResponseCode::Refused);
         }
@@ -169,7 +174,11 @@ impl DnsServer {
 
 #[async_trait::async_trait]
 impl RequestHandler for DnsServer {
-    async fn handle_request<R: ResponseHandler, T: Time>(&self, request: &Request, mut out: R) -> ResponseInfo {
+    async fn handle_request<R: ResponseHandler, T: Time>(
+        &self,
+        request: &Request,
+        mut response_handler: R,
+    ) -> ResponseInfo {
         let dnssec_ok = request.edns.as_ref().map(|edns| edns.flags().dnssec_ok);
         let reply = match request.request_info() {
             Err(_) => DnsReply::with_code(ResponseCode::FormErr),
@@ -196,7 +205,8 @@ impl RequestHandler for DnsServer {
         if let Some(edns) = &edns {
             builder.edns(edns);
         }
-        match out.send_response(builder.build(metadata, &reply.answers, &reply.authorities, [], [])).await {
+        match response_handler.send_response(builder.build(metadata, &reply.answers, &reply.authorities, [], [])).await
+        {
             Ok(info) => info,
             Err(e) => {
                 tracing::debug!("cannot answer {}: {e}", request.src().ip());

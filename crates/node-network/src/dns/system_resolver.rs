@@ -53,8 +53,9 @@ mod tests {
 
     #[test]
     fn servers_behind_a_loopback_resolver_are_found() {
-        let (stub, real, none) = ("search a\nnameserver 127.0.0.53\n", "nameserver 192.0.2.1\n", "");
-        for (files, expected) in [([stub, real], real), ([real, "nameserver 192.0.2.2\n"], real), ([stub, none], stub)]
+        let (stub, external, empty) = ("search a\nnameserver 127.0.0.53\n", "nameserver 192.0.2.1\n", "");
+        for (files, expected) in
+            [([stub, external], external), ([external, "nameserver 192.0.2.2\n"], external), ([stub, empty], stub)]
         {
             assert_eq!(choose_resolv_conf(files.map(str::to_owned)), expected, "{files:?}");
         }

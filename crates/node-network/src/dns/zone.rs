@@ -140,15 +140,15 @@ impl Zone {
     /// # Errors
     /// When the object cannot be read as a Service. It is then ignored.
     pub fn apply_service(&mut self, event: EventType, object: &Object) -> Result<(), serde_json::Error> {
-        let key = format!("{}.{}", object.metadata.name, object.metadata.namespace);
-        for ip in self.services.remove(key.as_str()).iter().flat_map(|service| service.cluster_ips.iter()) {
+        let service_key = format!("{}.{}", object.metadata.name, object.metadata.namespace);
+        for ip in self.services.remove(service_key.as_str()).iter().flat_map(|service| service.cluster_ips.iter()) {
             self.service_by_ip.remove(ip);
         }
         if event != EventType::Deleted {
             let service = Service::from(object.deserialize::<ServiceView>()?.spec);
-            let key = key.into_boxed_str();
-            self.service_by_ip.extend(service.cluster_ips.iter().map(|ip| (*ip, key.clone())));
-            self.services.insert(key, service);
+            let service_key = service_key.into_boxed_str();
+            self.service_by_ip.extend(service.cluster_ips.iter().map(|ip| (*ip, service_key.clone())));
+            self.services.insert(service_key, service);
         }
         Ok(())
     }
@@ -210,67 +210,69 @@ impl Zone {
         if self.services.keys().any(|k| k.ends_with(&suffix)) { Answer::NoData } else { Answer::NxDomain }
     }
 
-    fn lookup_service(&self, key: &str, query_type: QueryType) -> Answer {
-        let Some(service) = self.services.get(key) else { return Answer::NxDomain };
+    fn lookup_service(&self, service_key: &str, query_type: QueryType) -> Answer {
+        let Some(service) = self.services.get(service_key) else { return Answer::NxDomain };
         if let Some(target) = service.external_name.as_deref() {
             return Answer::Cname(target.to_owned());
         }
         // Section 2.4.1 of the specification: a headless Service without ready endpoints is answered with NXDOMAIN.
-        if service.is_headless && self.endpoints(key, service).next().is_none() {
+        if service.is_headless && self.endpoints(service_key, service).next().is_none() {
             return Answer::NxDomain;
         }
         match query_type {
             QueryType::Address(family) if !service.cluster_ips.is_empty() => {
                 address_answer(family, service.cluster_ips.iter().copied())
             }
-            QueryType::Address(family) => address_answer(family, self.endpoints(key, service).map(|(ip, _, _)| ip)),
-            QueryType::Srv => self.srv_records(key, service, |_| true),
+            QueryType::Address(family) => {
+                address_answer(family, self.endpoints(service_key, service).map(|(ip, _, _)| ip))
+            }
+            QueryType::Srv => self.srv_records(service_key, service, |_| true),
             _ => Answer::NoData,
         }
     }
 
-    fn lookup_port(&self, key: &str, port: &str, protocol: &str, query_type: QueryType) -> Answer {
-        let Some(service) = self.services.get(key) else { return Answer::NxDomain };
+    fn lookup_port(&self, service_key: &str, port: &str, protocol: &str, query_type: QueryType) -> Answer {
+        let Some(service) = self.services.get(service_key) else { return Answer::NxDomain };
         let port_matches = |p: &Port| p.name == port && p.protocol().eq_ignore_ascii_case(protocol);
-        match (self.srv_records(key, service, port_matches), query_type) {
+        match (self.srv_records(service_key, service, port_matches), query_type) {
             (Answer::NoData, _) => Answer::NxDomain,
             (found, QueryType::Srv) => found,
             _ => Answer::NoData,
         }
     }
 
-    fn srv_records(&self, key: &str, service: &Service, port_matches: impl Fn(&Port) -> bool) -> Answer {
-        let base = format!("{key}.svc.{}", self.domain);
-        let found: BTreeSet<(u16, String)> = if !service.cluster_ips.is_empty() {
-            service.ports.iter().filter(|p| port_matches(p)).map(|p| (p.port, base.clone())).collect()
+    fn srv_records(&self, service_key: &str, service: &Service, port_matches: impl Fn(&Port) -> bool) -> Answer {
+        let service_name = format!("{service_key}.svc.{}", self.domain);
+        let records: BTreeSet<(u16, String)> = if !service.cluster_ips.is_empty() {
+            service.ports.iter().filter(|p| port_matches(p)).map(|p| (p.port, service_name.clone())).collect()
         } else {
-            self.endpoints(key, service)
+            self.endpoints(service_key, service)
                 .flat_map(|(ip, host, ports)| ports.iter().map(move |p| (ip, host, p)))
                 .filter(|(_, _, p)| port_matches(p))
-                .map(|(ip, host, p)| (p.port, format!("{}.{base}", host_label(ip, host))))
+                .map(|(ip, host, p)| (p.port, format!("{}.{service_name}", host_label(ip, host))))
                 .collect()
         };
-        if found.is_empty() { Answer::NoData } else { Answer::Srv(found.into_iter().collect()) }
+        if records.is_empty() { Answer::NoData } else { Answer::Srv(records.into_iter().collect()) }
     }
 
     /// Looks up an endpoint of a Service by its host name.
-    fn lookup_endpoint(&self, host: &str, key: &str, query_type: QueryType) -> Answer {
-        let Some(service) = self.services.get(key) else { return Answer::NxDomain };
-        let found = self.endpoints(key, service).filter(|(ip, h, _)| host_label(*ip, h) == host);
-        let found: Vec<IpAddr> = found.map(|(ip, _, _)| ip).collect();
+    fn lookup_endpoint(&self, host: &str, service_key: &str, query_type: QueryType) -> Answer {
+        let Some(service) = self.services.get(service_key) else { return Answer::NxDomain };
+        let addresses = self.endpoints(service_key, service).filter(|(ip, h, _)| host_label(*ip, h) == host);
+        let addresses: Vec<IpAddr> = addresses.map(|(ip, _, _)| ip).collect();
         match query_type {
-            _ if found.is_empty() => Answer::NxDomain,
-            QueryType::Address(family) => address_answer(family, found),
+            _ if addresses.is_empty() => Answer::NxDomain,
+            QueryType::Address(family) => address_answer(family, addresses),
             _ => Answer::NoData,
         }
     }
 
     fn endpoints<'a>(
         &'a self,
-        key: &str,
+        service_key: &str,
         service: &'a Service,
     ) -> impl Iterator<Item = (IpAddr, &'a str, &'a [Port])> + 'a {
-        self.slices.for_service(key).flat_map(move |slice| {
+        self.slices.for_service(service_key).flat_map(move |slice| {
             let published = slice.endpoints.iter().filter(move |e| service.publish_not_ready_addresses || e.is_ready);
             published.map(move |e| (e.ip, &*e.hostname, &*slice.ports))
         })
@@ -278,12 +280,12 @@ impl Zone {
 
     fn lookup_ptr(&self, address: IpAddr, query_type: QueryType) -> Answer {
         let mut names: BTreeSet<String> = BTreeSet::new();
-        if let Some(key) = self.service_by_ip.get(&address) {
-            names.insert(format!("{key}.svc.{}", self.domain));
+        if let Some(service_key) = self.service_by_ip.get(&address) {
+            names.insert(format!("{service_key}.svc.{}", self.domain));
         }
-        for (key, service) in self.services.iter().filter(|(_, s)| s.is_headless) {
-            let hosts = self.endpoints(key, service).filter(|(ip, _, _)| *ip == address);
-            names.extend(hosts.map(|(ip, h, _)| format!("{}.{key}.svc.{}", host_label(ip, h), self.domain)));
+        for (service_key, service) in self.services.iter().filter(|(_, s)| s.is_headless) {
+            let hosts = self.endpoints(service_key, service).filter(|(ip, _, _)| *ip == address);
+            names.extend(hosts.map(|(ip, h, _)| format!("{}.{service_key}.svc.{}", host_label(ip, h), self.domain)));
         }
         match (names.is_empty(), query_type) {
             (true, _) => Answer::OutOfZone,
@@ -293,9 +295,9 @@ impl Zone {
     }
 }
 
-fn address_answer(family: IpFamily, found: impl IntoIterator<Item = IpAddr>) -> Answer {
-    let set: BTreeSet<IpAddr> = found.into_iter().filter(|a| IpFamily::of(*a) == family).collect();
-    if set.is_empty() { Answer::NoData } else { Answer::Addresses(set.into_iter().collect()) }
+fn address_answer(family: IpFamily, addresses: impl IntoIterator<Item = IpAddr>) -> Answer {
+    let in_family: BTreeSet<IpAddr> = addresses.into_iter().filter(|a| IpFamily::of(*a) == family).collect();
+    if in_family.is_empty() { Answer::NoData } else { Answer::Addresses(in_family.into_iter().collect()) }
 }
 
 /// Returns an endpoint's DNS label: its host name or, if it has none, its address with dashes as separators.
@@ -343,12 +345,12 @@ pub(super) mod tests {
     pub(in crate::dns) fn zone() -> Zone {
         let mut zone = Zone::new("cluster.local.");
         let ports = json!([{ "name": "http", "port": 80, "protocol": "TCP" }]);
-        let mut add = |name: &str, spec: Value| {
+        let mut add_service = |name: &str, spec: Value| {
             zone.apply_service(EventType::Added, &object(name, &[], &json!({ "spec": spec }))).unwrap();
         };
-        add("web", json!({ "clusterIPs": ["10.43.0.7", "fd43::7"], "ports": ports }));
-        add("db", json!({ "clusterIPs": ["None"], "ports": ports }));
-        add("out", json!({ "type": "ExternalName", "externalName": "example.org" }));
+        add_service("web", json!({ "clusterIPs": ["10.43.0.7", "fd43::7"], "ports": ports }));
+        add_service("db", json!({ "clusterIPs": ["None"], "ports": ports }));
+        add_service("out", json!({ "type": "ExternalName", "externalName": "example.org" }));
         let slice = json!({ "addressType": "IPv4", "ports": [{ "name": "http", "port": 8080, "protocol": "TCP" }], "endpoints": [
             { "addresses": ["10.42.0.5"], "hostname": "db-0", "conditions": { "ready": true } },
             { "addresses": ["10.42.1.5"], "conditions": { "ready": true } },

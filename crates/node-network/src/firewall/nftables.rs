@@ -96,7 +96,7 @@ fn parse_verdict(kind: &str, body: &Value) -> Option<Verdict> {
 /// Converts a verdict map into one rule per element. An unsupported map becomes a single rule that may accept the
 /// packet.
 fn parse_verdict_map(body: &Value, sets: &Sets<'_>, earlier_matches: &[Option<Match>]) -> Vec<Rule> {
-    let branch = |element: &Value| {
+    let rule_for_element = |element: &Value| {
         let (kind, argument) = element[1].as_object()?.iter().next()?;
         let mut matches = earlier_matches.to_vec();
         add_condition(&body["key"], &element[0], false, sets, &mut matches);
@@ -104,19 +104,19 @@ fn parse_verdict_map(body: &Value, sets: &Sets<'_>, earlier_matches: &[Option<Ma
     };
     let named_map = body["data"].as_str().and_then(|name| sets.get(name.strip_prefix('@')?).copied());
     let elements = named_map.unwrap_or(&body["data"]["set"]).as_array();
-    let all: Option<Vec<Rule>> = elements.and_then(|all| all.iter().map(branch).collect());
+    let all: Option<Vec<Rule>> = elements.and_then(|all| all.iter().map(rule_for_element).collect());
     all.unwrap_or_else(|| vec![Rule { matches: [earlier_matches, &[None]].concat(), verdict: Verdict::Accept }])
 }
 
 /// Adds a condition, preceded by the condition that it implies. For example, a match on a TCP port implies TCP.
-fn add_condition(left: &Value, right: &Value, negated: bool, sets: &Sets<'_>, out: &mut Matches) {
+fn add_condition(left: &Value, right: &Value, negated: bool, sets: &Sets<'_>, matches: &mut Matches) {
     let (field, implied) = parse_field(left);
-    out.extend(implied.map(|(field, word)| {
+    matches.extend(implied.map(|(field, word)| {
         let patterns = vec![Pattern::Word(word.to_owned())];
         Some(Match { field, patterns, negated: false })
     }));
     let patterns = parse_patterns(right, sets);
-    out.push(field.zip(patterns).map(|(field, patterns)| Match { field, patterns, negated }));
+    matches.push(field.zip(patterns).map(|(field, patterns)| Match { field, patterns, negated }));
 }
 
 /// Returns the field that a condition tests (None if unsupported), and any other condition that it implies.

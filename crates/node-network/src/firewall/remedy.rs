@@ -16,20 +16,22 @@ pub(super) struct AllowRule {
 
 /// Given that `chain` in `table` blocks a packet on `path`, returns a description of the cause and a command that fixes
 /// it.
-pub(super) fn remedy(table: &Table, chain: &str, path: PacketPath, allow: &AllowRule) -> (String, String) {
-    let family = IpFamily::of(allow.range.addr());
+pub(super) fn remedy(table: &Table, chain: &str, path: PacketPath, allow_rule: &AllowRule) -> (String, String) {
+    let family = IpFamily::of(allow_rule.range.addr());
     let is_ufw = table.chains.keys().any(|name| name.starts_with("ufw-"));
     match table.iptables {
-        Some(_) if is_ufw => ("ufw blocks it".into(), ufw_command(path, allow)),
+        Some(_) if is_ufw => ("ufw blocks it".into(), ufw_command(path, allow_rule)),
         Some(program) => {
             let chain = base_chain(path);
-            let command = format!("{program} -I {chain} {}", iptables_rule(path, allow));
+            let command = format!("{program} -I {chain} {}", iptables_rule(path, allow_rule));
             (format!("{program} blocks it in the chain {chain}"), command)
         }
-        None if table.name == "firewalld" => ("firewalld blocks it".into(), firewalld_command(family, path, allow)),
+        None if table.name == "firewalld" => {
+            ("firewalld blocks it".into(), firewalld_command(family, path, allow_rule))
+        }
         None => {
             let chain = format!("{} {} {chain}", table.family.map_or("inet", NftFamily::table_family), table.name);
-            let command = format!("nft insert rule {chain} {}", nftables_rule(family, path, allow));
+            let command = format!("nft insert rule {chain} {}", nftables_rule(family, path, allow_rule));
             (format!("nftables blocks it in the chain {chain}"), command)
         }
     }
@@ -82,13 +84,13 @@ fn firewalld_command(family: IpFamily, path: PacketPath, allow: &AllowRule) -> S
 }
 
 fn iptables_rule(path: PacketPath, allow: &AllowRule) -> String {
-    let side = if path == PacketPath::Output { "-d" } else { "-s" };
+    let address_flag = if path == PacketPath::Output { "-d" } else { "-s" };
     let port = allow.port.map_or_else(String::new, |(protocol, port)| format!(" -p {protocol} --dport {port}"));
-    format!("{side} {}{port} -j ACCEPT", format_range(allow.range))
+    format!("{address_flag} {}{port} -j ACCEPT", format_range(allow.range))
 }
 
 fn nftables_rule(family: IpFamily, path: PacketPath, allow: &AllowRule) -> String {
-    let side = if path == PacketPath::Output { "daddr" } else { "saddr" };
+    let address_field = if path == PacketPath::Output { "daddr" } else { "saddr" };
     let port = allow.port.map_or_else(String::new, |(protocol, port)| format!(" {protocol} dport {port}"));
-    format!("{} {side} {}{port} accept", family.table_family(), format_range(allow.range))
+    format!("{} {address_field} {}{port} accept", family.table_family(), format_range(allow.range))
 }

@@ -227,15 +227,17 @@ impl Table {
         let mut outcomes = Outcomes::default();
         // A jump target that is not a chain is an iptables action such as LOG. It has no rules, so the packet falls
         // through.
-        let found = self.chains.get_key_value(chain).filter(|_| depth <= MAX_DEPTH);
-        for rule in found.into_iter().flat_map(|(_, chain)| &chain.rules) {
+        let chain_entry = self.chains.get_key_value(chain).filter(|_| depth <= MAX_DEPTH);
+        for rule in chain_entry.into_iter().flat_map(|(_, chain)| &chain.rules) {
             let applies = rule.applies_to(packet, unsupported);
             if applies == Some(false) {
                 continue;
             }
             let rule_outcomes = match &rule.verdict {
                 Verdict::Accept => Outcomes { accepted: true, ..Outcomes::default() },
-                Verdict::Drop => Outcomes { dropped_by: found.map(|(name, _)| name.as_str()), ..Outcomes::default() },
+                Verdict::Drop => {
+                    Outcomes { dropped_by: chain_entry.map(|(name, _)| name.as_str()), ..Outcomes::default() }
+                }
                 Verdict::Return => Outcomes { fell_through: true, ..Outcomes::default() },
                 Verdict::Jump(to) | Verdict::Goto(to) => self.evaluate_chain(to, packet, unsupported, depth + 1),
             };

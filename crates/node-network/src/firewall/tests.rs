@@ -11,11 +11,11 @@ use std::str::FromStr;
 const UFW: &str = include_str!("testdata/ufw.rules");
 const FIREWALLD: &str = include_str!("testdata/firewalld.json");
 /// firewalld's rules after the commands that `kybern net check` suggests have been run.
-const FIREWALLD_OPENED: &str = include_str!("testdata/firewalld-opened.json");
+const FIREWALLD_WITH_REMEDIES: &str = include_str!("testdata/firewalld-opened.json");
 const NFTABLES: &str = include_str!("testdata/nftables.json");
 
 /// The rules that ufw adds for the suggested commands.
-const UFW_OPENED: &str = "\
+const UFW_REMEDIES: &str = "\
 -A ufw-user-forward -s 10.42.0.0/16 -j ACCEPT
 -A ufw-user-input -s 10.42.0.0/16 -j ACCEPT
 -A ufw-user-input -s 10.0.0.3/32 -p udp -m udp --dport 8472 -j ACCEPT
@@ -23,7 +23,7 @@ const UFW_OPENED: &str = "\
 ";
 
 /// The default rules of older Red Hat systems.
-const REJECT: &str = "\
+const RED_HAT: &str = "\
 -P INPUT ACCEPT
 -P FORWARD ACCEPT
 -P OUTPUT ACCEPT
@@ -34,7 +34,7 @@ const REJECT: &str = "\
 -A INPUT -j REJECT --reject-with icmp-host-prohibited
 -A FORWARD -j REJECT --reject-with icmp-host-prohibited
 ";
-const REJECT_OPENED: &str = "\
+const RED_HAT_WITH_REMEDIES: &str = "\
 -P INPUT ACCEPT
 -P FORWARD ACCEPT
 -A INPUT -s 10.0.0.3/32 -p udp -m udp --dport 8472 -j ACCEPT
@@ -54,7 +54,7 @@ fn nftables(text: &str) -> Table {
 }
 
 /// Returns the traffic required by a node that also serves the API.
-fn node() -> RequiredTraffic {
+fn server_traffic() -> RequiredTraffic {
     RequiredTraffic {
         pod_cidrs: "10.42.0.0/16".parse().unwrap(),
         own_pod_cidrs: "10.42.1.0/24".parse().unwrap(),
@@ -120,7 +120,7 @@ fn blocked_traffic_is_reported_with_cause_and_remedy() {
             ],
         ),
         (
-            iptables(REJECT),
+            iptables(RED_HAT),
             vec![
                 format!(
                     "other nodes cannot reach {api}: {} -s 10.0.0.3 -p tcp --dport 6443 -j ACCEPT",
@@ -149,13 +149,13 @@ fn blocked_traffic_is_reported_with_cause_and_remedy() {
                 ),
             ],
         ),
-        (iptables(&(UFW.to_owned() + UFW_OPENED)), vec![]),
-        (nftables(FIREWALLD_OPENED), vec![]),
-        (iptables(REJECT_OPENED), vec![]),
+        (iptables(&(UFW.to_owned() + UFW_REMEDIES)), vec![]),
+        (nftables(FIREWALLD_WITH_REMEDIES), vec![]),
+        (iptables(RED_HAT_WITH_REMEDIES), vec![]),
         (iptables("-P INPUT ACCEPT\n-P FORWARD ACCEPT\n"), vec![]),
     ];
     for (table, expected) in cases {
-        assert_eq!(node().report_blocked(std::slice::from_ref(&table)), expected, "{}", table.name);
+        assert_eq!(server_traffic().report_blocked(std::slice::from_ref(&table)), expected, "{}", table.name);
     }
 }
 
@@ -163,7 +163,7 @@ fn blocked_traffic_is_reported_with_cause_and_remedy() {
 #[test]
 fn only_required_traffic_is_reported() {
     let count_reports = |node: RequiredTraffic| node.report_blocked(&[nftables(NFTABLES)]).len();
-    let single_node = RequiredTraffic { peers: Vec::new(), api_port: None, ..node() };
+    let single_node = RequiredTraffic { peers: Vec::new(), api_port: None, ..server_traffic() };
     assert_eq!(count_reports(single_node.clone()), 2);
     // In these rules, the set `lan` contains 10.0.0.12, and a `vmap` accepts port 22.
     assert_eq!(count_reports(RequiredTraffic { peers: vec![[10, 0, 0, 12].into()], ..single_node.clone() }), 2);
@@ -171,8 +171,8 @@ fn only_required_traffic_is_reported() {
         count_reports(RequiredTraffic { peers: vec![[10, 0, 0, 3].into()], backend: Backend::HostGw, ..single_node }),
         2
     );
-    assert_eq!(count_reports(RequiredTraffic { api_port: Some(22), ..node() }), 3);
-    let two_peers = RequiredTraffic { peers: vec![[10, 0, 0, 3].into(), [10, 0, 0, 4].into()], ..node() };
+    assert_eq!(count_reports(RequiredTraffic { api_port: Some(22), ..server_traffic() }), 3);
+    let two_peers = RequiredTraffic { peers: vec![[10, 0, 0, 3].into(), [10, 0, 0, 4].into()], ..server_traffic() };
     let reports = two_peers.report_blocked(&[nftables(NFTABLES)]);
     assert!(
         reports[1].contains("; run for each other node: nft insert rule inet filter input ip saddr 10.0.0.3 "),
@@ -214,7 +214,7 @@ fn an_unsupported_condition_does_not_count_as_blocking() {
 fn firewalls_that_drop_unknown_traffic_are_detected() {
     for (rules, drops) in [
         (UFW, true),
-        (REJECT, true),
+        (RED_HAT, true),
         ("-P FORWARD ACCEPT", false),
         ("-P FORWARD ACCEPT\n-A FORWARD -s 10.42.0.0/16 -d 192.168.1.0/24 -j REJECT", false),
         ("-P FORWARD ACCEPT\n-A FORWARD -m set --match-set enemies src -j DROP", false),
@@ -244,9 +244,9 @@ fn iptables_legacy_rules_are_supported() {
         return eprintln!("skipped: this machine does not have both variants of iptables");
     }
     let outcome = netns::run_in_async(&netns::path(&test_network.namespace("node")), || async {
-        let blocked =
+        let drops_per_table =
             async || Ok::<_, io::Error>(list_tables().await?.iter().map(drops_by_default).collect::<Vec<_>>());
-        let before = blocked().await?;
+        let before = drops_per_table().await?;
         let pods: IpNet = "10.42.0.0/16".parse().map_err(io::Error::other)?;
         accept_pod_cidrs(
             &nft::NftTable::open(TABLE)?,
@@ -286,6 +286,6 @@ async fn accept_rules_are_added_only_if_the_firewall_drops_by_default() {
     std::fs::write(&policy, "-P FORWARD DROP\n-A FORWARD -j DOCKER-USER\n").unwrap();
     assert!(accept_range(&iptables, pods).await.unwrap());
     assert!(!accept_range(&iptables, pods).await.unwrap(), "the rules are added only once");
-    let accepted = ["-s", "-d"].map(|side| format!("{side} 10.42.0.0/16 -m comment --comment kybern -j ACCEPT\n"));
-    assert_eq!(std::fs::read_to_string(&rules).unwrap(), accepted.concat());
+    let accept_rules = ["-s", "-d"].map(|side| format!("{side} 10.42.0.0/16 -m comment --comment kybern -j ACCEPT\n"));
+    assert_eq!(std::fs::read_to_string(&rules).unwrap(), accept_rules.concat());
 }

@@ -62,18 +62,18 @@ impl RequiredTraffic {
 
     fn report(&self, packets: &[RequiredPacket<'_>], tables: &[Table]) -> Vec<String> {
         let mut targets_by_cause: BTreeMap<(&str, String), Vec<String>> = BTreeMap::new();
-        let mut reported = BTreeSet::new();
+        let mut reported_pairs = BTreeSet::new();
         for required in packets {
-            let blocked = tables
+            let blocker = tables
                 .iter()
                 .find_map(|t| Some((t, t.blocking_chain(&required.packet, UnsupportedCondition::MayMatch)?)));
-            let Some((table, chain)) = blocked else { continue };
-            if reported.insert((required.client, required.target.clone())) {
+            let Some((table, chain)) = blocker else { continue };
+            if reported_pairs.insert((required.client, required.target.clone())) {
                 let (cause, command) = remedy(table, chain, required.packet.path, &required.allow);
                 let is_per_peer = required.allow.port.is_some() && self.peers.len() > 1;
-                let run = if is_per_peer { "run for each other node" } else { "run" };
+                let instruction = if is_per_peer { "run for each other node" } else { "run" };
                 targets_by_cause
-                    .entry((required.client, format!("{cause}; {run}: {command}")))
+                    .entry((required.client, format!("{cause}; {instruction}: {command}")))
                     .or_default()
                     .push(required.target.clone());
             }
@@ -92,12 +92,12 @@ impl RequiredTraffic {
 
     /// Returns the packets that must get through for the pods in `node_cidr`. `cluster_cidr` is the range for all pods.
     fn pod_packets(&self, node_cidr: IpNet, cluster_cidr: IpNet) -> Vec<RequiredPacket<'_>> {
-        let [gateway, pod, other] = [1, 2, 3].map(|offset| address_at(node_cidr, offset));
+        let [gateway, pod, other_pod] = [1, 2, 3].map(|offset| address_at(node_cidr, offset));
         let allow = AllowRule { range: cluster_cidr, port: None };
         let required = |target: String, packet| RequiredPacket { client: "pods", target, packet, allow: allow.clone() };
-        let local = |to, port| packet((PacketPath::Input, BRIDGE, ""), (pod, to), port);
+        let to_node = |to, port| packet((PacketPath::Input, BRIDGE, ""), (pod, to), port);
         let forwarded = |input, output, from, to| packet((PacketPath::Forward, input, output), (from, to), POD_PORT);
-        let mut packets = vec![required("pods of the same node".into(), forwarded(BRIDGE, BRIDGE, pod, other))];
+        let mut packets = vec![required("pods of the same node".into(), forwarded(BRIDGE, BRIDGE, pod, other_pod))];
         if let Some(remote_pod) = self.remote_pod_address(node_cidr, cluster_cidr) {
             let target = || "pods of other nodes".to_owned();
             packets.push(required(target(), forwarded(BRIDGE, self.peer_link(), pod, remote_pod)));
@@ -105,10 +105,10 @@ impl RequiredTraffic {
         }
         for dns in self.dns.iter().filter(|dns| dns.is_ipv4() == pod.is_ipv4()) {
             let target = || format!("the cluster's DNS ({dns})");
-            packets.extend(["udp", "tcp"].map(|protocol| required(target(), local(*dns, (protocol, DNS_PORT)))));
+            packets.extend(["udp", "tcp"].map(|protocol| required(target(), to_node(*dns, (protocol, DNS_PORT)))));
         }
         if let Some(port) = self.api_port.filter(|_| pod.is_ipv4() == self.address.is_ipv4()) {
-            let packet = Packet { translated: true, ..local(self.address, ("tcp", port)) };
+            let packet = Packet { translated: true, ..to_node(self.address, ("tcp", port)) };
             packets.push(required("the API on this node".into(), packet));
         }
         let probe = packet((PacketPath::Output, "", BRIDGE), (gateway, pod), POD_PORT);
@@ -145,8 +145,8 @@ impl RequiredTraffic {
 
     /// Returns an example address of a pod on another node, if there are other nodes.
     fn remote_pod_address(&self, node_cidr: IpNet, cluster_cidr: IpNet) -> Option<IpAddr> {
-        let ends = [address_at(cluster_cidr, 2), cluster_cidr.broadcast()];
-        ends.into_iter().find(|address| !node_cidr.contains(address) && !self.peers.is_empty())
+        let candidates = [address_at(cluster_cidr, 2), cluster_cidr.broadcast()];
+        candidates.into_iter().find(|address| !node_cidr.contains(address) && !self.peers.is_empty())
     }
 }
 
@@ -173,7 +173,7 @@ fn packet<'a>(
 /// Formats a list as `a, b and c`.
 fn join_list(items: &[String]) -> String {
     match items {
-        [first @ .., last] if !first.is_empty() => format!("{} and {last}", first.join(", ")),
+        [leading @ .., last] if !leading.is_empty() => format!("{} and {last}", leading.join(", ")),
         _ => items.concat(),
     }
 }

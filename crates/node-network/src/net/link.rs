@@ -122,8 +122,8 @@ impl Links {
     /// # Errors
     /// On a netlink failure.
     pub async fn list(&self) -> io::Result<Vec<Link>> {
-        let all: Vec<LinkMessage> = self.handle.link().get().execute().try_collect().await.map_err(to_io)?;
-        Ok(all.iter().map(to_link).collect())
+        let messages: Vec<LinkMessage> = self.handle.link().get().execute().try_collect().await.map_err(to_io)?;
+        Ok(messages.iter().map(to_link).collect())
     }
 
     /// Returns the link that has this address.
@@ -131,8 +131,8 @@ impl Links {
     /// # Errors
     /// Returns `NotFound` if no link has it, or a netlink failure.
     pub async fn find_by_address(&self, address: IpAddr) -> io::Result<Link> {
-        let mut found = self.handle.address().get().set_address_filter(address).execute();
-        let Some(message) = found.try_next().await.map_err(to_io)? else {
+        let mut addresses = self.handle.address().get().set_address_filter(address).execute();
+        let Some(message) = addresses.try_next().await.map_err(to_io)? else {
             return Err(io::Error::new(io::ErrorKind::NotFound, format!("no link has the address {address}")));
         };
         let mut links = self.handle.link().get().match_index(message.header.index).execute();
@@ -211,15 +211,16 @@ impl Links {
     /// On a netlink failure.
     pub async fn has_vxlan(&self, config: &VxlanConfig) -> io::Result<bool> {
         let found = self.link_message(&config.name).await?;
-        Ok(found.is_some_and(|m| {
-            let link = to_link(&m);
+        Ok(found.is_some_and(|message| {
+            let link = to_link(&message);
             let expected = [
                 InfoVxlan::Id(config.vni),
                 InfoVxlan::Link(config.device),
                 InfoVxlan::Port(config.port),
                 InfoVxlan::Local(config.local),
             ];
-            (link.mac, link.mtu) == (config.mac, config.mtu) && expected.iter().all(|w| vxlan_info(&m).contains(w))
+            (link.mac, link.mtu) == (config.mac, config.mtu)
+                && expected.iter().all(|w| vxlan_info(&message).contains(w))
         }))
     }
 
@@ -322,16 +323,16 @@ impl Links {
     /// When there is no such link, or on a netlink failure.
     pub async fn static_routes(&self, device: &str) -> io::Result<Vec<IpNet>> {
         let index = self.get(device).await?.index;
-        let mut found = Vec::new();
+        let mut destinations = Vec::new();
         for family in [AddressFamily::Inet, AddressFamily::Inet6] {
-            let mut get = RouteMessage::default();
-            get.header.address_family = family;
-            let all: Vec<_> = self.handle.route().get(get).execute().try_collect().await.map_err(to_io)?;
-            let static_routes = all.iter().filter(|r| r.header.protocol == RouteProtocol::Static);
+            let mut request = RouteMessage::default();
+            request.header.address_family = family;
+            let routes: Vec<_> = self.handle.route().get(request).execute().try_collect().await.map_err(to_io)?;
+            let static_routes = routes.iter().filter(|r| r.header.protocol == RouteProtocol::Static);
             let via_device = static_routes.filter(|r| r.attributes.contains(&RouteAttribute::Oif(index)));
-            found.extend(via_device.filter_map(destination));
+            destinations.extend(via_device.filter_map(destination));
         }
-        Ok(found)
+        Ok(destinations)
     }
 
     /// Deletes a route.
@@ -384,10 +385,12 @@ impl Links {
     pub async fn delete_neighbours(&self, device: &str, mac: [u8; 6]) -> io::Result<()> {
         let index = self.get(device).await?.index;
         for family in [AddressFamily::Inet, AddressFamily::Inet6, AddressFamily::Bridge] {
-            let get = self.handle.neighbours().get().set_address_family(family);
-            let all: Vec<_> = get.execute().try_collect().await.map_err(to_io)?;
-            for n in all.into_iter().filter(|n| n.header.ifindex == index && has_mac(n, mac)) {
-                ignore_errors(self.handle.neighbours().del(n).execute().await, &[ENOENT, ESRCH])?;
+            let request = self.handle.neighbours().get().set_address_family(family);
+            let neighbours: Vec<_> = request.execute().try_collect().await.map_err(to_io)?;
+            for neighbour in
+                neighbours.into_iter().filter(|neighbour| neighbour.header.ifindex == index && has_mac(neighbour, mac))
+            {
+                ignore_errors(self.handle.neighbours().del(neighbour).execute().await, &[ENOENT, ESRCH])?;
             }
         }
         Ok(())
@@ -403,9 +406,9 @@ impl Links {
     }
 }
 
-fn route_builder(to: IpNet, device: u32) -> io::Result<RouteMessageBuilder<IpAddr>> {
+fn route_builder(to: IpNet, device_index: u32) -> io::Result<RouteMessageBuilder<IpAddr>> {
     let to = RouteMessageBuilder::<IpAddr>::new().destination_prefix(to.network(), to.prefix_len());
-    Ok(to.map_err(io::Error::other)?.output_interface(device))
+    Ok(to.map_err(io::Error::other)?.output_interface(device_index))
 }
 
 /// Returns a route's destination.

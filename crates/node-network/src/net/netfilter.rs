@@ -117,7 +117,7 @@ fn parse_message(bytes: &[u8]) -> Option<(NetlinkMessage<'_>, &[u8])> {
 pub(crate) fn parse_ack(body: &[u8]) -> io::Result<()> {
     match body.first_chunk().map(|b| i32::from_ne_bytes(*b)) {
         Some(0) => Ok(()),
-        Some(number) => Err(io::Error::from_raw_os_error(-number)),
+        Some(negated_errno) => Err(io::Error::from_raw_os_error(-negated_errno)),
         None => Err(io::ErrorKind::UnexpectedEof.into()),
     }
 }
@@ -135,9 +135,9 @@ pub(crate) fn encode_attribute(kind: u16, value: &[u8]) -> Vec<u8> {
 pub(crate) fn find_attribute(mut bytes: &[u8], kind: u16) -> Option<&[u8]> {
     loop {
         let length = usize::from(u16::from_ne_bytes(*bytes.first_chunk()?));
-        let found = u16::from_ne_bytes(*bytes.get(2..)?.first_chunk()?) & !ATTRIBUTE_FLAGS;
+        let attribute_kind = u16::from_ne_bytes(*bytes.get(2..)?.first_chunk()?) & !ATTRIBUTE_FLAGS;
         let value = bytes.get(4..length)?;
-        if found == kind {
+        if attribute_kind == kind {
             return Some(value);
         }
         bytes = bytes.get(length.next_multiple_of(4)..)?;

@@ -32,15 +32,15 @@ pub fn create(name: &str) -> io::Result<()> {
     make_shared(Path::new(NETNS_DIR))?;
     let target = path(name);
     std::fs::File::create(&target)?;
-    let mounted = run_on_thread(move || {
+    let mount_result = run_on_thread(move || {
         unshare(CloneFlags::CLONE_NEWNET)?;
         mount(Some("/proc/thread-self/ns/net"), &target, None::<&str>, MsFlags::MS_BIND, None::<&str>)?;
         Ok(())
     });
-    if mounted.is_err() {
+    if mount_result.is_err() {
         let _ = std::fs::remove_file(path(name));
     }
-    mounted
+    mount_result
 }
 
 /// Makes the directory a shared mount, while holding the lock that `ip netns add` takes. If `ip netns add` later found

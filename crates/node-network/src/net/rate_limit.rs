@@ -48,20 +48,20 @@ impl Links {
 }
 
 /// Returns the filter's options for a rate in bytes per second.
-fn tbf_options(rate: u64) -> Vec<TcOption> {
+fn tbf_options(bytes_per_second: u64) -> Vec<TcOption> {
     let u32_bytes = |n: u64| u32::try_from(n).unwrap_or(u32::MAX).to_ne_bytes();
-    let burst = (rate / BURSTS_PER_SECOND).max(MIN_BURST);
+    let burst = (bytes_per_second / BURSTS_PER_SECOND).max(MIN_BURST);
     // The kernel's `tc_tbf_qopt`: the rate, no peak rate, the queue limit in bytes, and two numbers that are derived
     // from the others. Each rate is a `tc_ratespec`, whose second byte is the link layer.
     let mut parameters = vec![0, TC_LINKLAYER_ETHERNET, 0, 0, 0, 0, 0, 0];
-    parameters.extend(u32_bytes(rate));
+    parameters.extend(u32_bytes(bytes_per_second));
     parameters.extend([0; 12]);
     parameters.extend(u32_bytes(2 * burst));
     parameters.extend([0; 8]);
     let option = |kind, value| TcOption::Other(DefaultNla::new(kind, value));
     vec![
         option(TCA_TBF_PARMS, parameters),
-        option(TCA_TBF_RATE64, rate.to_ne_bytes().to_vec()),
+        option(TCA_TBF_RATE64, bytes_per_second.to_ne_bytes().to_vec()),
         option(TCA_TBF_BURST, u32_bytes(burst).to_vec()),
     ]
 }

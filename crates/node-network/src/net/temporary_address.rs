@@ -11,13 +11,13 @@ use std::net::IpAddr;
 const EADDRNOTAVAIL: i32 = 99;
 
 impl Links {
-    /// Adds an address with a lifetime of `seconds` to the link with index `link`, or renews the address if it exists.
+    /// Adds an address with a lifetime of `seconds` to the link with index `link_index`, or renews the address if it exists.
     /// Outgoing connections do not use this address as their source address.
     ///
     /// # Errors
     /// On a netlink failure.
-    pub async fn set_temporary_address(&self, link: u32, address: IpAddr, seconds: u32) -> io::Result<()> {
-        let mut request = self.handle.address().add(link, address, IpNet::from(address).prefix_len()).replace();
+    pub async fn set_temporary_address(&self, link_index: u32, address: IpAddr, seconds: u32) -> io::Result<()> {
+        let mut request = self.handle.address().add(link_index, address, IpNet::from(address).prefix_len()).replace();
         let mut lifetime = CacheInfo::default();
         // An IPv6 address with a preferred lifetime of 0 is not chosen as a source address.
         (lifetime.ifa_valid, lifetime.ifa_preferred) = (seconds, 0);
@@ -34,10 +34,11 @@ impl Links {
     ///
     /// # Errors
     /// On a netlink failure.
-    pub async fn remove_address(&self, link: u32, address: IpAddr) -> io::Result<()> {
-        let found = self.handle.address().get().set_link_index_filter(link).set_address_filter(address).execute();
-        let found: Vec<_> = found.try_collect().await.map_err(to_io)?;
-        for message in found {
+    pub async fn remove_address(&self, link_index: u32, address: IpAddr) -> io::Result<()> {
+        let messages =
+            self.handle.address().get().set_link_index_filter(link_index).set_address_filter(address).execute();
+        let messages: Vec<_> = messages.try_collect().await.map_err(to_io)?;
+        for message in messages {
             ignore_errors(self.handle.address().del(message).execute().await, &[EADDRNOTAVAIL])?;
         }
         Ok(())
@@ -47,16 +48,16 @@ impl Links {
     ///
     /// # Errors
     /// On a netlink failure.
-    pub async fn addresses(&self, link: u32) -> io::Result<Vec<IpNet>> {
-        let found = self.handle.address().get().set_link_index_filter(link).execute();
-        let found: Vec<_> = found.try_collect().await.map_err(to_io)?;
-        let network = |message: &netlink_packet_route::address::AddressMessage| {
+    pub async fn addresses(&self, link_index: u32) -> io::Result<Vec<IpNet>> {
+        let messages = self.handle.address().get().set_link_index_filter(link_index).execute();
+        let messages: Vec<_> = messages.try_collect().await.map_err(to_io)?;
+        let to_cidr = |message: &netlink_packet_route::address::AddressMessage| {
             let ip = message.attributes.iter().find_map(|a| match a {
                 AddressAttribute::Address(address) => Some(*address),
                 _ => None,
             });
             IpNet::new(ip?, message.header.prefix_len).ok()
         };
-        Ok(found.iter().filter_map(network).collect())
+        Ok(messages.iter().filter_map(to_cidr).collect())
     }
 }

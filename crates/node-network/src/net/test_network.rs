@@ -53,18 +53,18 @@ impl TestNetwork {
 
     /// Enables IPv4 forwarding, and makes netfilter rules apply to bridged packets.
     pub(crate) fn enable_forwarding(&self, host: &str) {
-        let set = || {
+        let write_sysctls = || {
             std::fs::write("/proc/sys/net/ipv4/ip_forward", "1")?;
             std::fs::write("/proc/sys/net/bridge/bridge-nf-call-iptables", "1")
         };
-        self.run(host, set).unwrap();
+        self.run(host, write_sysctls).unwrap();
     }
 
     /// Connects the hosts `host` and `to` with a veth pair. The end on `host` is called `eth0` and gets `address`.
     /// `link` is the name for the other end.
     pub(crate) fn connect(&self, host: &str, address: &str, to: &str, link: &str) {
-        let peer = self.namespace(host);
-        self.run_ip(to, &format!("link add {link} type veth peer name eth0 netns {peer}"));
+        let host_netns = self.namespace(host);
+        self.run_ip(to, &format!("link add {link} type veth peer name eth0 netns {host_netns}"));
         self.run_ip(to, &format!("link set {link} up"));
         self.run_ip(host, &format!("addr add {address} dev eth0"));
         self.run_ip(host, "link set eth0 up");

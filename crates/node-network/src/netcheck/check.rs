@@ -77,8 +77,8 @@ impl NetworkCheck {
     fn check_tcp(&self) -> Result<(), String> {
         let mut stream = self.connect()?;
         let mut payload = Vec::new();
-        let read = stream.set_read_timeout(Some(TIMEOUT)).and_then(|()| stream.read_to_end(&mut payload));
-        match read {
+        let read_result = stream.set_read_timeout(Some(TIMEOUT)).and_then(|()| stream.read_to_end(&mut payload));
+        match read_result {
             Ok(_) if payload.len() == TCP_PAYLOAD_LEN && payload.starts_with(&greeting(&self.name)) => Ok(()),
             Ok(_) => Err("TCP: another host answers".into()),
             Err(e) if is_timeout(&e) => {
@@ -130,8 +130,9 @@ fn describe_error(protocol: &str, e: &io::Error) -> String {
 }
 
 fn query_udp(to: SocketAddr, payload: &[u8]) -> io::Result<Vec<u8>> {
-    let any: IpAddr = if to.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
-    let socket = UdpSocket::bind((any, 0))?;
+    let unspecified_address: IpAddr =
+        if to.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    let socket = UdpSocket::bind((unspecified_address, 0))?;
     socket.connect(to)?;
     socket.set_read_timeout(Some(TIMEOUT / 2))?;
     let mut buffer = [0; 2048];
@@ -153,8 +154,8 @@ pub(super) struct Responder {
 
 impl Responder {
     pub(super) async fn start(netns: PathBuf, address: IpAddr, node: &str) -> io::Result<Self> {
-        let bound = tokio::task::spawn_blocking(move || bind(&netns, (address, PORT).into()));
-        let (tcp, udp) = bound.await.map_err(io::Error::other)??;
+        let bind_task = tokio::task::spawn_blocking(move || bind(&netns, (address, PORT).into()));
+        let (tcp, udp) = bind_task.await.map_err(io::Error::other)??;
         let (tcp, udp) = (tokio::net::TcpListener::from_std(tcp)?, tokio::net::UdpSocket::from_std(udp)?);
         let udp_reply = greeting(node);
         let mut payload = udp_reply.clone();

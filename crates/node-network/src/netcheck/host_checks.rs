@@ -8,8 +8,10 @@ use std::io::ErrorKind::NotFound;
 pub(super) async fn find_problems(traffic: &RequiredTraffic) -> Vec<String> {
     let wrong_sysctls = kernel::wrong_sysctls(traffic.pod_cidrs.v6.is_some());
     let describe = |(name, value): (&str, &str)| {
-        let module = if name.contains("bridge") { "modprobe br_netfilter && " } else { "" };
-        format!("the kernel may drop pods' packets: {name} is not {value}; run: {module}sysctl -w {name}={value}")
+        let modprobe_prefix = if name.contains("bridge") { "modprobe br_netfilter && " } else { "" };
+        format!(
+            "the kernel may drop pods' packets: {name} is not {value}; run: {modprobe_prefix}sysctl -w {name}={value}"
+        )
     };
     let mut problems: Vec<String> = wrong_sysctls.map(describe).collect();
     match firewall::list_tables().await {

@@ -27,10 +27,10 @@ pub const PORT: u16 = 10_999;
 /// The URL path prefix for the check requests that servers send to a node.
 pub const PATH: &str = "/netcheck/";
 /// The time after which the network namespace for a check is removed if no `end` request arrives.
-const LIFETIME: Duration = Duration::from_secs(60);
+const NAMESPACE_LIFETIME: Duration = Duration::from_secs(60);
 /// The maximum number of checks that run concurrently, and the maximum number in one request.
-const MAX_CONCURRENT: usize = 32;
-const MAX_CHECKS: usize = 4096;
+const MAX_CONCURRENT_CHECKS: usize = 32;
+const MAX_CHECKS_PER_REQUEST: usize = 4096;
 const CONTAINER_ID: &str = "net-check";
 /// The name prefix for the network namespaces in which checks run.
 pub(crate) const NETNS_PREFIX: &str = "kybern-check-";
@@ -137,12 +137,12 @@ impl NetCheck {
         }
         let (conf, name) = (cni::read_installed(&self.config.plugin_dirs)?, self.netns());
         let path = netns::path(&name);
-        let attached = tokio::task::spawn_blocking(move || {
+        let attach_task = tokio::task::spawn_blocking(move || {
             netns::create(&name)?;
             let address = cni::attach(&conf, CONTAINER_ID, &netns::path(&name), ipam::NODE_PSEUDO_POD)?;
             io::Result::Ok(conf.addresses(address).map(|cidr| cidr.addr()).collect::<Vec<_>>())
         });
-        let addresses = attached.await.map_err(io::Error::other)??;
+        let addresses = attach_task.await.map_err(io::Error::other)??;
         let mut responders = Vec::new();
         for address in &addresses {
             responders.push(Responder::start(path.clone(), *address, &self.config.node).await?);
@@ -171,12 +171,12 @@ impl NetCheck {
     }
 
     fn schedule_removal(self: &Arc<Self>) -> AbortOnDropHandle<()> {
-        let check = Arc::downgrade(self);
+        let handler = Arc::downgrade(self);
         AbortOnDropHandle::new(tokio::spawn(async move {
-            tokio::time::sleep(LIFETIME).await;
+            tokio::time::sleep(NAMESPACE_LIFETIME).await;
             // The removal runs in a separate task, because it aborts this task.
-            if let Some(check) = check.upgrade() {
-                tokio::spawn(async move { check.handle_request("end", "").await });
+            if let Some(handler) = handler.upgrade() {
+                tokio::spawn(async move { handler.handle_request("end", "").await });
             }
         }))
     }
@@ -194,7 +194,7 @@ impl NetCheck {
     async fn run_checks(&self, checks: Vec<NetworkCheck>) -> Vec<Value> {
         let path: PathBuf = netns::path(&self.netns());
         let results = stream::iter(checks).map(|check| check.run_in(path.clone()));
-        results.buffered(MAX_CONCURRENT).map(Value::from).collect().await
+        results.buffered(MAX_CONCURRENT_CHECKS).map(Value::from).collect().await
     }
 }
 
@@ -206,7 +206,7 @@ fn peers(query: &str) -> impl Iterator<Item = IpAddr> {
 fn parse_checks(query: &str) -> Option<Vec<NetworkCheck>> {
     let params = form_urlencoded::parse(query.as_bytes()).filter(|(key, _)| key == "check");
     let checks = params.map(|(_, text)| NetworkCheck::parse(&text)).collect::<Option<Vec<_>>>()?;
-    (checks.len() <= MAX_CHECKS).then_some(checks)
+    (checks.len() <= MAX_CHECKS_PER_REQUEST).then_some(checks)
 }
 
 #[cfg(test)]

@@ -49,8 +49,8 @@ fn install_plugin(dir: &Path) -> io::Result<()> {
 /// the `call`, the results of another `call` after `end`, and whether anything was left behind.
 async fn begin_call_and_end(dir: PathBuf, node: String) -> io::Result<(Vec<Value>, Vec<Value>, bool)> {
     install_plugin(&dir)?;
-    let check = NetCheck::new(config(&node, plugin_dirs_in(&dir)));
-    let request = async |verb: &str, query: &str| check.handle_request(verb, query).await.map_err(io::Error::other);
+    let handler = NetCheck::new(config(&node, plugin_dirs_in(&dir)));
+    let request = async |verb: &str, query: &str| handler.handle_request(verb, query).await.map_err(io::Error::other);
     let begin_response = request("begin", "").await?;
     assert_eq!(
         request("begin", "").await?["addresses"],
@@ -66,8 +66,8 @@ async fn begin_call_and_end(dir: PathBuf, node: String) -> io::Result<(Vec<Value
     request("end", "").await?;
     let results_after_end = request("call", "check=port,x,10.42.8.1:9").await?;
     let has_leftovers = netns::exists(&format!("kybern-check-{node}")) || dir.join("addresses").join(&address).exists();
-    let list = |v: Value| v.as_array().cloned().unwrap_or_default();
-    Ok((list(results), list(results_after_end), has_leftovers))
+    let to_vec = |v: Value| v.as_array().cloned().unwrap_or_default();
+    Ok((to_vec(results), to_vec(results_after_end), has_leftovers))
 }
 
 #[test]
@@ -95,11 +95,11 @@ fn a_restarted_agent_removes_the_namespace_left_by_an_interrupted_check() {
         next_agent.remove_leftovers().await?;
         killed_agent.handle_request("begin", "").await.map_err(io::Error::other)?;
         let allocations = || ipam::allocations(&ipam::store_dir(&path)).map(|allocations| allocations.len());
-        let before = allocations()?;
+        let after_begin = allocations()?;
         killed_agent.remove_leftovers().await?;
-        let during = allocations()?;
+        let while_check_runs = allocations()?;
         next_agent.remove_leftovers().await?;
-        Ok((before, during, allocations()?, netns::exists(&next_agent.netns())))
+        Ok((after_begin, while_check_runs, allocations()?, netns::exists(&next_agent.netns())))
     });
     netns::delete(&node).unwrap();
     assert_eq!(outcome.unwrap(), (1, 1, 0, false));
@@ -114,7 +114,7 @@ fn a_blocking_firewall_is_reported_with_a_working_remedy() {
     let conf = serde_json::json!({"cniVersion": "1.0.0", "type": "kybern", "podCIDR": "10.42.8.0/24"});
     cni::install(&plugin_dirs_in(dir.path()), Path::new("/nonexistent"), &serde_json::from_value(conf).unwrap())
         .unwrap();
-    let check = NetCheck::new(NetCheckConfig {
+    let handler = NetCheck::new(NetCheckConfig {
         pod_cidrs: "10.42.0.0/16".parse().unwrap(),
         ..config(&node, plugin_dirs_in(dir.path()))
     });
@@ -124,12 +124,13 @@ fn a_blocking_firewall_is_reported_with_a_working_remedy() {
         run("nft 'table inet mine { chain in { type filter hook input priority 0; policy drop; iif lo accept; }; }'")?;
         let mut reports = Vec::new();
         for _ in 0..2 {
-            let blocked = host_checks::find_problems(&check.required_traffic(peers("peer=10.0.0.3")).await?).await;
-            let blocked: Vec<String> = blocked.into_iter().filter(|problem| problem.contains("cannot reach")).collect();
-            for (_, remedy) in blocked.iter().filter_map(|problem| problem.split_once("; run: ")) {
+            let problems = host_checks::find_problems(&handler.required_traffic(peers("peer=10.0.0.3")).await?).await;
+            let problems: Vec<String> =
+                problems.into_iter().filter(|problem| problem.contains("cannot reach")).collect();
+            for (_, remedy) in problems.iter().filter_map(|problem| problem.split_once("; run: ")) {
                 run(remedy)?;
             }
-            reports.push(blocked);
+            reports.push(problems);
         }
         Ok(reports)
     });

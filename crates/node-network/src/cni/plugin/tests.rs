@@ -27,34 +27,38 @@ fn attached_pods_reach_each_other() {
     let namespaces = [format!("kybern-cn-{pid}"), format!("kybern-ca-{pid}"), format!("kybern-cb-{pid}")];
     let dir = std::env::temp_dir().join(format!("kybern-cni-{pid}"));
     let _ = std::fs::remove_dir_all(&dir);
-    for n in &namespaces {
-        netns::create(n).unwrap();
+    for namespace in &namespaces {
+        netns::create(namespace).unwrap();
     }
     let (conf, pods) = (conf(&dir), [cmd_args("a", &namespaces[1]), cmd_args("b", &namespaces[2])]);
     // The plugin works in the caller's namespace, so it runs on a thread inside the node's namespace.
     let outcome = netns::run_in(&netns::path(&namespaces[0]), move || {
-        let a = setup_veth_here(&conf, &pods[0])?;
-        let b = setup_veth_here(&conf, &pods[1])?;
-        let mut reached = Vec::new();
-        for to in conf.addresses(b).map(|cidr| (cidr.addr(), 80)) {
-            let listener = netns::run_in(pods[1].netns.as_deref().unwrap(), move || std::net::TcpListener::bind(to))?;
-            for from in &pods {
-                let connected = netns::run_in(from.netns.as_deref().unwrap(), move || {
+        let address_a = setup_veth_here(&conf, &pods[0])?;
+        let address_b = setup_veth_here(&conf, &pods[1])?;
+        let mut connection_results = Vec::new();
+        for target in conf.addresses(address_b).map(|cidr| (cidr.addr(), 80)) {
+            let listener =
+                netns::run_in(pods[1].netns.as_deref().unwrap(), move || std::net::TcpListener::bind(target))?;
+            for client_pod in &pods {
+                let connected = netns::run_in(client_pod.netns.as_deref().unwrap(), move || {
                     let timeout = std::time::Duration::from_secs(2);
-                    std::net::TcpStream::connect_timeout(&to.into(), timeout).map(drop)
+                    std::net::TcpStream::connect_timeout(&target.into(), timeout).map(drop)
                 });
-                reached.push(connected.is_ok());
+                connection_results.push(connected.is_ok());
             }
             drop(listener);
         }
-        Ok((a, b, reached))
+        Ok((address_a, address_b, connection_results))
     });
-    for n in &namespaces {
-        netns::delete(n).unwrap();
+    for namespace in &namespaces {
+        netns::delete(namespace).unwrap();
     }
     std::fs::remove_dir_all(&dir).unwrap();
-    let (a, b, reached) = outcome.unwrap();
-    assert_eq!((a.to_string(), b.to_string(), reached), ("10.42.7.2".into(), "10.42.7.3".into(), vec![true; 4]));
+    let (address_a, address_b, connection_results) = outcome.unwrap();
+    assert_eq!(
+        (address_a.to_string(), address_b.to_string(), connection_results),
+        ("10.42.7.2".into(), "10.42.7.3".into(), vec![true; 4])
+    );
 }
 
 /// Runs the main steps of ADD, and treats the calling thread's network namespace as the node's. Each thread in a test

@@ -14,20 +14,20 @@ fn peer(i: u8) -> PeerNode {
 /// Creates two network namespaces that act as nodes, connected by a veth pair. To simulate a pod, each has addresses
 /// from its podCIDRs on `lo`.
 fn two_nodes(tag: &str) -> [String; 2] {
-    let names = [1, 2].map(|i| format!("kybern-v{tag}{i}-{}", std::process::id()));
-    for n in &names {
-        netns::create(n).unwrap();
+    let namespaces = [1, 2].map(|i| format!("kybern-v{tag}{i}-{}", std::process::id()));
+    for namespace in &namespaces {
+        netns::create(namespace).unwrap();
     }
-    let other: PathBuf = netns::path(&names[1]);
-    netns::run_in_async(&netns::path(&names[0]), move || async move {
+    let second_netns: PathBuf = netns::path(&namespaces[1]);
+    netns::run_in_async(&netns::path(&namespaces[0]), move || async move {
         let links = Links::open()?;
         links.add_veth("eth0", "peer0", 1500).await?;
-        links.move_to("peer0", &other).await
+        links.move_to("peer0", &second_netns).await
     })
     .unwrap();
-    for (i, n) in names.iter().enumerate() {
+    for (i, namespace) in namespaces.iter().enumerate() {
         let this_node = peer(i as u8 + 1);
-        netns::run_in_async(&netns::path(n), move || async move {
+        netns::run_in_async(&netns::path(namespace), move || async move {
             let links = Links::open()?;
             if links.find("eth0").await?.is_none() {
                 links.rename("peer0", "eth0").await?;
@@ -42,7 +42,7 @@ fn two_nodes(tag: &str) -> [String; 2] {
         })
         .unwrap();
     }
-    names
+    namespaces
 }
 
 fn can_connect(from: &str, to: SocketAddr) -> bool {
@@ -52,8 +52,8 @@ fn can_connect(from: &str, to: SocketAddr) -> bool {
 
 /// Retries for a few seconds until all connections succeed. A new link's IPv6 address works only after duplicate
 /// address detection.
-fn wait_until_connected(connected: impl Fn() -> Vec<bool>) -> Vec<bool> {
-    (0..20).map(|_| connected()).find(|all| all.iter().all(|ok| *ok)).unwrap_or_default()
+fn wait_until_connected(try_connections: impl Fn() -> Vec<bool>) -> Vec<bool> {
+    (0..20).map(|_| try_connections()).find(|all| all.iter().all(|ok| *ok)).unwrap_or_default()
 }
 
 /// Starts listeners on the second node's pod addresses. Returns the addresses and the listeners.
@@ -64,13 +64,13 @@ fn listen(node: &str) -> (Vec<SocketAddr>, Vec<TcpListener>) {
 }
 
 fn check_pods_reach_each_other(tag: &str, backend: Backend) {
-    let names = two_nodes(tag);
-    let (targets, listeners) = listen(&names[1]);
-    let connected = || targets.iter().map(|to| can_connect(&names[0], *to)).collect::<Vec<_>>();
-    let before = connected();
-    for (i, n) in names.iter().enumerate() {
+    let namespaces = two_nodes(tag);
+    let (targets, listeners) = listen(&namespaces[1]);
+    let try_connections = || targets.iter().map(|to| can_connect(&namespaces[0], *to)).collect::<Vec<_>>();
+    let reachable_before = try_connections();
+    for (i, namespace) in namespaces.iter().enumerate() {
         let (this_node, other_node) = (peer(i as u8 + 1), peer(2 - i as u8));
-        netns::run_in_async(&netns::path(n), move || async move {
+        netns::run_in_async(&netns::path(namespace), move || async move {
             let mut overlay = Overlay::start(this_node, backend).await?;
             overlay.set_peer("other", Some(other_node)).await?;
             overlay.set_peer("other", Some(other_node)).await?;
@@ -79,8 +79,8 @@ fn check_pods_reach_each_other(tag: &str, backend: Backend) {
         })
         .unwrap();
     }
-    let during = wait_until_connected(connected);
-    let removal = netns::run_in_async(&netns::path(&names[0]), move || async move {
+    let reachable_with_routes = wait_until_connected(try_connections);
+    let removal = netns::run_in_async(&netns::path(&namespaces[0]), move || async move {
         let device = if backend == Backend::Vxlan { DEVICE } else { "eth0" };
         let links = Links::open()?;
         let device = links.get(device).await?;
@@ -88,13 +88,16 @@ fn check_pods_reach_each_other(tag: &str, backend: Backend) {
         overlay.peers.insert("other".into(), peer(2));
         overlay.set_peer("other", None).await
     });
-    let after = connected();
+    let reachable_after_removal = try_connections();
     drop(listeners);
-    for n in &names {
-        netns::delete(n).unwrap();
+    for namespace in &namespaces {
+        netns::delete(namespace).unwrap();
     }
     removal.unwrap();
-    assert_eq!((before, during, after), (vec![false; 2], vec![true; 2], vec![false; 2]));
+    assert_eq!(
+        (reachable_before, reachable_with_routes, reachable_after_removal),
+        (vec![false; 2], vec![true; 2], vec![false; 2])
+    );
 }
 
 #[test]
@@ -111,35 +114,43 @@ fn pods_reach_each_other_through_plain_routes() {
 /// previous run stay in use.
 #[test]
 fn pods_reach_other_nodes_while_the_agent_restarts() {
-    let names = two_nodes("s");
-    let (targets, listeners) = listen(&names[1]);
-    let connected = || targets.iter().map(|to| can_connect(&names[0], *to)).collect::<Vec<_>>();
-    let start_results = [(0, 1, 2), (1, 2, 1)].map(|(node, this_node, other)| {
-        netns::run_in_async(&netns::path(&names[node]), move || async move {
+    let namespaces = two_nodes("s");
+    let (targets, listeners) = listen(&namespaces[1]);
+    let try_connections = || targets.iter().map(|to| can_connect(&namespaces[0], *to)).collect::<Vec<_>>();
+    let start_results = [(0, 1, 2), (1, 2, 1)].map(|(namespace_index, this_node, other)| {
+        netns::run_in_async(&netns::path(&namespaces[namespace_index]), move || async move {
             Overlay::start(peer(this_node), Backend::Vxlan).await?.set_peer("other", Some(peer(other))).await
         })
     });
     // Restarts the overlay in a cluster with these nodes, and returns the device's index.
     let restart = |this_node: PeerNode, nodes: Vec<PeerNode>| {
-        netns::run_in_async(&netns::path(&names[0]), move || async move {
+        netns::run_in_async(&netns::path(&namespaces[0]), move || async move {
             let overlay = Overlay::start(this_node, Backend::Vxlan).await?;
             overlay.remove_stale_routes(&nodes).await?;
             Ok(overlay.device.index)
         })
     };
-    let first = restart(peer(1), vec![peer(1), peer(2)]);
-    let during = wait_until_connected(connected);
-    let second = restart(peer(1), vec![peer(1)]);
-    let after = connected();
-    let moved = restart(PeerNode { pods: peer(3).pods, ..peer(1) }, Vec::new());
+    let first_index = restart(peer(1), vec![peer(1), peer(2)]);
+    let reachable_after_restart = wait_until_connected(try_connections);
+    let second_index = restart(peer(1), vec![peer(1)]);
+    let reachable_after_deletion = try_connections();
+    let index_with_new_cidr = restart(PeerNode { pods: peer(3).pods, ..peer(1) }, Vec::new());
     drop(listeners);
-    for n in &names {
-        netns::delete(n).unwrap();
+    for namespace in &namespaces {
+        netns::delete(namespace).unwrap();
     }
     assert!(start_results.iter().all(io::Result::is_ok), "{start_results:?}");
-    assert_eq!((during, after), (vec![true; 2], vec![false; 2]), "a deleted node has no routes");
-    let [first, second, moved] = [first, second, moved].map(io::Result::unwrap);
-    assert!(first == second && moved != first, "the device is replaced only if the podCIDR changes");
+    assert_eq!(
+        (reachable_after_restart, reachable_after_deletion),
+        (vec![true; 2], vec![false; 2]),
+        "a deleted node has no routes"
+    );
+    let [first_index, second_index, index_with_new_cidr] =
+        [first_index, second_index, index_with_new_cidr].map(io::Result::unwrap);
+    assert!(
+        first_index == second_index && index_with_new_cidr != first_index,
+        "the device is replaced only if the podCIDR changes"
+    );
 }
 
 fn run_ip(line: &str) -> io::Result<()> {
@@ -149,9 +160,9 @@ fn run_ip(line: &str) -> io::Result<()> {
 
 /// Repairs the overlay until the other node's pods are reachable, for at most five seconds.
 async fn repair_until_reachable(overlay: &mut Overlay, targets: &[SocketAddr]) -> io::Result<bool> {
-    let reached = |to: &SocketAddr| TcpStream::connect_timeout(to, Duration::from_millis(300)).is_ok();
+    let is_reachable = |to: &SocketAddr| TcpStream::connect_timeout(to, Duration::from_millis(300)).is_ok();
     let repair_loop = async {
-        while !targets.iter().all(reached) {
+        while !targets.iter().all(is_reachable) {
             // Neighbour discovery takes time, so a failed connection does not always mean that a route is missing.
             if tokio::time::timeout(Duration::from_millis(100), overlay.wait_for_repair()).await.is_ok() {
                 overlay.repair().await?;
@@ -165,12 +176,12 @@ async fn repair_until_reachable(overlay: &mut Overlay, targets: &[SocketAddr]) -
 /// Checks that routes are repaired within seconds if they could not be added, if another program deleted them, or if
 /// their link went down.
 fn check_route_repair(tag: &str, backend: Backend) {
-    let names = two_nodes(tag);
-    let (targets, listeners) = listen(&names[1]);
-    let remote_setup = netns::run_in_async(&netns::path(&names[1]), move || async move {
+    let namespaces = two_nodes(tag);
+    let (targets, listeners) = listen(&namespaces[1]);
+    let remote_setup = netns::run_in_async(&netns::path(&namespaces[1]), move || async move {
         Overlay::start(peer(2), backend).await?.set_peer("other", Some(peer(1))).await
     });
-    let steps = netns::run_in_async(&netns::path(&names[0]), move || async move {
+    let steps = netns::run_in_async(&netns::path(&namespaces[0]), move || async move {
         let mut overlay = Overlay::start(peer(1), backend).await?;
         let device = overlay.device.name.clone();
         let (down, up) = (format!("link set {device} down"), format!("link set {device} up"));
@@ -195,8 +206,8 @@ fn check_route_repair(tag: &str, backend: Backend) {
         Ok(steps)
     });
     drop(listeners);
-    for n in &names {
-        netns::delete(n).unwrap();
+    for namespace in &namespaces {
+        netns::delete(namespace).unwrap();
     }
     remote_setup.unwrap();
     let steps = steps.unwrap();
