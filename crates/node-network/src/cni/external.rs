@@ -116,7 +116,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let dirs_under =
             |name: &str| PluginDirs { bin_dir: dir.path().join(name).join("bin"), conf_dir: dir.path().join(name) };
-        let (agent_dirs, runtime_dirs) = (dirs_under("own"), dirs_under("runtime"));
+        let (agent_dirs, runtime_dirs) = (dirs_under("agent"), dirs_under("runtime"));
         let conf = serde_json::json!({"cniVersion": "1.0.0", "type": "kybern", "dataDir": dir.path().join("data")});
         crate::cni::install(&agent_dirs, Path::new("/bin/true"), &serde_json::from_value(conf).unwrap()).unwrap();
         fs::create_dir_all(&runtime_dirs.bin_dir).unwrap();

@@ -201,7 +201,7 @@ mod tests {
 
     #[test]
     fn allocations_are_listed_with_their_owners_and_can_be_restored() {
-        let dir = scratch_dir("held");
+        let dir = scratch_dir("restore");
         let store = AddressStore::open(&dir, "10.42.3.0/24".parse().unwrap()).unwrap();
         let address = store.allocate("c1\neth1", "d/web").unwrap();
         store.allocate("c1\neth10", "d/other").unwrap();
@@ -255,7 +255,7 @@ mod tests {
 
     #[test]
     fn a_released_address_is_not_reused_immediately() {
-        let dir = scratch_dir("rest");
+        let dir = scratch_dir("reuse");
         let store = AddressStore::open(&dir, "10.42.3.0/24".parse().unwrap()).unwrap();
         assert_eq!(store.allocate("a\neth0", "d/p").unwrap().to_string(), "10.42.3.2");
         store.release("a\neth0").unwrap();

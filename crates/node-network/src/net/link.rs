@@ -220,7 +220,7 @@ impl Links {
                 InfoVxlan::Local(config.local),
             ];
             (link.mac, link.mtu) == (config.mac, config.mtu)
-                && expected.iter().all(|w| vxlan_info(&message).contains(w))
+                && expected.iter().all(|info| vxlan_info(&message).contains(info))
         }))
     }
 
@@ -436,12 +436,12 @@ fn vxlan_info(link_message: &LinkMessage) -> &[InfoVxlan] {
 
 fn to_link(link_message: &LinkMessage) -> Link {
     let mut link = Link { index: link_message.header.index, name: String::new(), mac: [0; 6], mtu: 0 };
-    for a in &link_message.attributes {
-        match a {
-            LinkAttribute::IfName(n) => link.name.clone_from(n),
-            LinkAttribute::Mtu(n) => link.mtu = *n,
-            LinkAttribute::Address(a) => {
-                if let Ok(mac) = a.as_slice().try_into() {
+    for attribute in &link_message.attributes {
+        match attribute {
+            LinkAttribute::IfName(name) => link.name.clone_from(name),
+            LinkAttribute::Mtu(mtu) => link.mtu = *mtu,
+            LinkAttribute::Address(address) => {
+                if let Ok(mac) = address.as_slice().try_into() {
                     link.mac = mac;
                 }
             }

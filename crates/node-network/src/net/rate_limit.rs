@@ -47,7 +47,7 @@ impl Links {
     }
 }
 
-/// Returns the filter's options for a rate in bytes per second.
+/// Returns the filter's options for a rate.
 fn tbf_options(bytes_per_second: u64) -> Vec<TcOption> {
     let u32_bytes = |n: u64| u32::try_from(n).unwrap_or(u32::MAX).to_ne_bytes();
     let burst = (bytes_per_second / BURSTS_PER_SECOND).max(MIN_BURST);

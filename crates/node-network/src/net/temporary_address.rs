@@ -11,7 +11,7 @@ use std::net::IpAddr;
 const EADDRNOTAVAIL: i32 = 99;
 
 impl Links {
-    /// Adds an address with a lifetime of `seconds` to the link with index `link_index`, or renews the address if it exists.
+    /// Adds an address with a lifetime of `seconds` to a link, or renews the address if it exists.
     /// Outgoing connections do not use this address as their source address.
     ///
     /// # Errors
