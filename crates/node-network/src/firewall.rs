@@ -180,8 +180,7 @@ fn drops_by_default(table: &Table) -> bool {
     let [source, destination] = addresses;
     [(BRIDGE, OVERLAY), (OVERLAY, BRIDGE)].into_iter().any(|(input, output)| {
         let path = PacketPath::Forward;
-        let packet =
-            Packet { path, input, output, source, destination, protocol: "tcp", port: 8080, translated: false };
+        let packet = Packet { path, input, output, source, destination, protocol: "tcp", port: 8080, is_dnat: false };
         table.blocking_chain(&packet, UnsupportedCondition::NeverMatches).is_some()
     })
 }
@@ -198,12 +197,12 @@ async fn accept_range(program: &Path, range: IpNet) -> io::Result<bool> {
         return Ok(false);
     }
     let (range, mut changed) = (range.trunc().to_string(), false);
-    for address_flag in ["-s", "-d"] {
+    for direction in ["-s", "-d"] {
         let rule_args = |verb| {
             [
                 verb,
                 FORWARD_CHAIN,
-                address_flag,
+                direction,
                 range.as_str(),
                 "-m",
                 "comment",

@@ -78,7 +78,7 @@ pub fn parse_version(text: &str) -> [u32; 3] {
 /// If the kernel or nft is too old for Services and network policies, returns a message that says how to fix it. `nft`
 /// is the output of `nft --version`, or None if nft is not installed.
 fn version_problems(kernel: &str, nft: Option<&str>) -> Option<String> {
-    let [major, minor, c] = MIN_NFT_VERSION;
+    let [major, minor, patch] = MIN_NFT_VERSION;
     let kernel = (parse_version(kernel) < MIN_KERNEL_VERSION).then(|| {
         format!(
             "kernel {kernel} is older than {}.{}: install a newer one",
@@ -90,8 +90,9 @@ fn version_problems(kernel: &str, nft: Option<&str>) -> Option<String> {
         Some(output) => {
             let version =
                 output.trim_start_matches(|c: char| !c.is_ascii_digit()).split(' ').next().unwrap_or_default();
-            (parse_version(version) < MIN_NFT_VERSION)
-                .then(|| format!("nft {version} is older than {major}.{minor}.{c}: install a newer nftables package"))
+            (parse_version(version) < MIN_NFT_VERSION).then(|| {
+                format!("nft {version} is older than {major}.{minor}.{patch}: install a newer nftables package")
+            })
         }
     };
     let problems: Vec<String> = kernel.into_iter().chain(nft).collect();
@@ -137,6 +138,7 @@ pub fn prepare(dual_stack: bool) {
 fn keep_accepting_router_advertisements() {
     for link in std::fs::read_dir("/proc/sys/net/ipv6/conf").into_iter().flatten().flatten() {
         let path = link.path().join("accept_ra");
+        // 1 accepts advertisements only while forwarding is off. 2 accepts them even while it is on.
         if std::fs::read_to_string(&path).is_ok_and(|v| v.trim() == "1")
             && let Err(e) = std::fs::write(&path, "2")
         {

@@ -199,9 +199,9 @@ mod tests {
         write_program(&copy, std::fs::read(&installed).unwrap()).unwrap();
         let run_plugin = |command: &str| {
             let mut plugin = Command::new(&copy);
-            let version_result = plugin.env("CNI_COMMAND", command).env("CNI_NETNS", "/run/netns/x").output().unwrap();
-            assert!(version_result.status.success());
-            String::from_utf8(version_result.stdout).unwrap()
+            let output = plugin.env("CNI_COMMAND", command).env("CNI_NETNS", "/run/netns/x").output().unwrap();
+            assert!(output.status.success());
+            String::from_utf8(output.stdout).unwrap()
         };
         let add_result: serde_json::Value = serde_json::from_str(&run_plugin("ADD")).unwrap();
         assert_eq!(

@@ -26,6 +26,11 @@ mod error_code {
 /// The name of the interface that [`attach`] creates in a namespace.
 const ATTACHED_INTERFACE: &str = "eth0";
 
+/// The longest interface name that Linux accepts, in bytes.
+const MAX_INTERFACE_NAME_LEN: usize = 15;
+/// The maximum number of bytes that are read from standard input.
+const MAX_CONFIG_LEN: u64 = 1 << 20;
+
 /// An error that the plugin reports to the runtime.
 #[derive(Debug, PartialEq, Eq)]
 struct CniError {
@@ -63,7 +68,7 @@ impl CmdArgs {
             interface: env_var("CNI_IFNAME"),
             pod: parse_pod(&env_var("CNI_ARGS")),
         };
-        if args.container.is_empty() || args.interface.is_empty() || args.interface.len() > 15 {
+        if args.container.is_empty() || args.interface.is_empty() || args.interface.len() > MAX_INTERFACE_NAME_LEN {
             return Err(CniError::new(
                 error_code::INVALID_ENVIRONMENT,
                 "CNI_CONTAINERID or CNI_IFNAME is missing or too long",
@@ -105,7 +110,7 @@ pub fn run(command: &str) -> u8 {
     let mut conf_json = String::new();
     // VERSION is also called by hand, without input.
     let read_result =
-        if command == "VERSION" { Ok(0) } else { io::stdin().take(1 << 20).read_to_string(&mut conf_json) };
+        if command == "VERSION" { Ok(0) } else { io::stdin().take(MAX_CONFIG_LEN).read_to_string(&mut conf_json) };
     let env_var = |name: &str| std::env::var(name).unwrap_or_default();
     let result = read_result.map_err(CniError::from).and_then(|_| dispatch(command, &conf_json, env_var));
     let failed = result.is_err();
@@ -250,6 +255,7 @@ fn add_result(conf: &NetConf, args: &CmdArgs, address: Ipv4Addr, mac: [u8; 6]) -
     let addresses_and_gateways: Vec<(IpNet, IpNet)> =
         conf.addresses(address).zip(conf.addresses(conf.gateway())).collect();
     let ip = |(cidr, gateway): &(IpNet, IpNet)| {
+        // 2 is the index of the pod's interface in `interfaces` below.
         let mut ip = json!({ "interface": 2, "address": cidr, "gateway": gateway.addr() });
         // The `version` field was removed in CNI 1.0.0.
         if conf.cni_version.starts_with("0.") {
@@ -313,7 +319,8 @@ fn setup_veth_in(
         links.set_up(&interface).await?;
         links.set_up("lo").await?;
         for gateway in conf.addresses(conf.gateway()) {
-            links.add_route(default_destination(gateway), Some(gateway.addr()), &interface, false).await?;
+            let onlink = false;
+            links.add_route(default_destination(gateway), Some(gateway.addr()), &interface, onlink).await?;
         }
         Ok(links.get(&interface).await?.mac)
     })

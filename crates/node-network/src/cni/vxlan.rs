@@ -88,6 +88,7 @@ impl PeerNode {
     /// announced.
     fn mac(&self) -> [u8; 6] {
         let [a, b, c, d] = self.address.octets();
+        // 0x02 marks the address as locally administered, and 0x6b is the ASCII letter `k`.
         [0x02, 0x6b, a, b, c, d]
     }
 
@@ -250,13 +251,16 @@ impl Overlay {
                 overlay_ip
             }
         };
-        self.links.add_route(peer.pods.v4.into(), Some(next_hop), device, true).await?;
+        let onlink = true;
+        self.links.add_route(peer.pods.v4.into(), Some(next_hop), device, onlink).await?;
         // If this node has no IPv6 podCIDR, it needs no IPv6 routes to other nodes.
         let Some(range) = peer.pods.v6.filter(|_| self.this_node.pods.v6.is_some()) else { return Ok(()) };
         if self.backend == Backend::Vxlan {
             self.links.add_neighbour(device, link_local_ip, peer.mac()).await?;
         }
-        self.links.add_route(range.into(), Some(link_local_ip), device, false).await
+        // A link-local next hop is always directly reachable, so it does not need the flag.
+        let onlink = false;
+        self.links.add_route(range.into(), Some(link_local_ip), device, onlink).await
     }
 
     /// Waits until [`Overlay::repair`] has something to do. Safe to cancel: nothing is lost.

@@ -27,6 +27,8 @@ use tokio_util::sync::CancellationToken;
 const TTL: u32 = 5;
 /// The time after which an idle TCP connection is closed.
 const TCP_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The number of responses that may wait to be sent on one TCP connection.
+const TCP_RESPONSE_BUFFER_SIZE: usize = 64;
 /// The longest chain of ExternalName Services that is followed. The limit also breaks loops.
 const MAX_ALIASES: usize = 8;
 
@@ -100,6 +102,7 @@ impl DnsServer {
                 all.iter().filter_map(|n| parse_target(n)).map(|n| record(RData::PTR(PTR(n)))).collect()
             }
             Answer::Srv(all) => {
+                // As in CoreDNS, the targets share a total weight of about 100 equally.
                 let weight = u16::try_from(100 / all.len().max(1)).unwrap_or(1).max(1);
                 let srv =
                     |(port, n): (u16, String)| Some(record(RData::SRV(SRV::new(0, weight, port, parse_target(&n)?))));
@@ -129,7 +132,8 @@ impl DnsServer {
         let domain = Name::from_str(&format!("{}.", self.zone.read().domain())).ok()?;
         let server = Name::from_str("ns.dns").ok()?.append_domain(&domain).ok()?;
         let mailbox = Name::from_str("hostmaster").ok()?.append_domain(&domain).ok()?;
-        let soa = SOA::new(server, mailbox, 1, 7200, 1800, 86400, TTL);
+        let (serial, refresh_seconds, retry_seconds, expire_seconds) = (1, 7200, 1800, 86400);
+        let soa = SOA::new(server, mailbox, serial, refresh_seconds, retry_seconds, expire_seconds, TTL);
         Some(Record::from_rdata(domain, TTL, RData::SOA(soa)))
     }
 
@@ -227,7 +231,7 @@ async fn serve_on(
     // closed.
     let (mut udp_server, mut tcp_server) = (Server::new(handler.clone()), Server::new(handler));
     udp_server.register_socket(udp);
-    tcp_server.register_listener(tcp, TCP_IDLE_TIMEOUT, 64);
+    tcp_server.register_listener(tcp, TCP_IDLE_TIMEOUT, TCP_RESPONSE_BUFFER_SIZE);
     let outcome = tokio::select! {
         outcome = udp_server.block_until_done() => outcome,
         outcome = tcp_server.block_until_done() => outcome,

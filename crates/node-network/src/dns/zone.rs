@@ -267,6 +267,7 @@ impl Zone {
         }
     }
 
+    /// Returns the IP address, host name and ports of each endpoint that the Service publishes.
     fn endpoints<'a>(
         &'a self,
         service_key: &str,

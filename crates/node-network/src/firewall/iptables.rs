@@ -72,11 +72,11 @@ fn parse_rule(words: &[String]) -> Option<Rule> {
             }
             "-s" => Some(Field::Source),
             "-d" => Some(Field::Destination),
-            "-i" => Some(Field::Input),
-            "-o" => Some(Field::Output),
+            "-i" => Some(Field::InputInterface),
+            "-o" => Some(Field::OutputInterface),
             "-p" => Some(Field::Protocol),
             "--sport" | "--sports" => Some(Field::SourcePort),
-            "--dport" | "--dports" => Some(Field::Port),
+            "--dport" | "--dports" => Some(Field::DestinationPort),
             "--state" | "--ctstate" | "--ctstatus" => Some(Field::State),
             "--dst-type" => Some(Field::DestinationType),
             option if option.starts_with('-') => None,
@@ -109,11 +109,11 @@ fn parse_pattern(field: Field, text: &str) -> Option<Pattern> {
             let network = text.parse::<IpNet>().or_else(|_| text.parse::<IpAddr>().map(IpNet::from));
             network.ok().map(Pattern::Network)
         }
-        Field::SourcePort | Field::Port => {
+        Field::SourcePort | Field::DestinationPort => {
             let (first, last) = text.split_once(':').unwrap_or((text, text));
             Some(Pattern::Ports(first.parse().ok()?, last.parse().ok()?))
         }
-        Field::Input | Field::Output => Some(Pattern::Word(text.to_owned())),
+        Field::InputInterface | Field::OutputInterface => Some(Pattern::Word(text.to_owned())),
         _ => Some(Pattern::Word(text.to_lowercase())),
     }
 }

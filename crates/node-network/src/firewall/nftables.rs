@@ -60,8 +60,10 @@ fn parse_rules<'a>(statements: impl Iterator<Item = &'a Value>, sets: &Sets<'_>)
         }
         match kind.as_str() {
             "match" => match body["op"].as_str() {
-                Some("==" | "in") => add_condition(&body["left"], &body["right"], false, sets, &mut matches),
-                Some("!=") => add_condition(&body["left"], &body["right"], true, sets, &mut matches),
+                Some(operator @ ("==" | "in" | "!=")) => {
+                    let negated = operator == "!=";
+                    add_condition(&body["left"], &body["right"], negated, sets, &mut matches);
+                }
                 _ => matches.push(None),
             },
             "vmap" => return parse_verdict_map(body, sets, &matches),
@@ -99,7 +101,8 @@ fn parse_verdict_map(body: &Value, sets: &Sets<'_>, earlier_matches: &[Option<Ma
     let rule_for_element = |element: &Value| {
         let (kind, argument) = element[1].as_object()?.iter().next()?;
         let mut matches = earlier_matches.to_vec();
-        add_condition(&body["key"], &element[0], false, sets, &mut matches);
+        let negated = false;
+        add_condition(&body["key"], &element[0], negated, sets, &mut matches);
         Some(Rule { matches, verdict: parse_verdict(kind, argument)? })
     };
     let named_map = body["data"].as_str().and_then(|name| sets.get(name.strip_prefix('@')?).copied());
@@ -125,6 +128,7 @@ fn parse_field(left: &Value) -> (Option<Field>, Option<(Field, &str)>) {
         let implied = match payload["protocol"].as_str() {
             Some("ip") => Some((Field::Family, "ipv4")),
             Some("ip6") => Some((Field::Family, "ipv6")),
+            // `th` is the transport header of any protocol.
             Some("th") | None => None,
             Some(protocol) => Some((Field::Protocol, protocol)),
         };
@@ -132,7 +136,7 @@ fn parse_field(left: &Value) -> (Option<Field>, Option<(Field, &str)>) {
             Some("saddr") => Some(Field::Source),
             Some("daddr") => Some(Field::Destination),
             Some("sport") => Some(Field::SourcePort),
-            Some("dport") => Some(Field::Port),
+            Some("dport") => Some(Field::DestinationPort),
             Some("protocol" | "nexthdr") => Some(Field::Protocol),
             _ => None,
         };
@@ -140,8 +144,8 @@ fn parse_field(left: &Value) -> (Option<Field>, Option<(Field, &str)>) {
     }
     let fib = &left["fib"];
     let field = match (left["meta"]["key"].as_str(), left["ct"]["key"].as_str()) {
-        (Some("iifname" | "iif"), _) => Some(Field::Input),
-        (Some("oifname" | "oif"), _) => Some(Field::Output),
+        (Some("iifname" | "iif"), _) => Some(Field::InputInterface),
+        (Some("oifname" | "oif"), _) => Some(Field::OutputInterface),
         (Some("l4proto"), _) => Some(Field::Protocol),
         (Some("nfproto"), _) => Some(Field::Family),
         (_, Some("state" | "status")) => Some(Field::State),

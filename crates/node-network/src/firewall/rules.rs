@@ -61,11 +61,11 @@ pub(crate) struct Match {
 pub(crate) enum Field {
     Source,
     Destination,
-    Input,
-    Output,
+    InputInterface,
+    OutputInterface,
     Protocol,
     SourcePort,
-    Port,
+    DestinationPort,
     /// `ipv4` or `ipv6`.
     Family,
     /// The connection's state: `new`, and `dnat` if it was sent to a Service.
@@ -77,7 +77,9 @@ pub(crate) enum Field {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Pattern {
     Network(IpNet),
+    /// An inclusive range of addresses.
     Addresses(IpAddr, IpAddr),
+    /// An inclusive range of ports.
     Ports(u16, u16),
     /// A keyword or an interface name, which may end in a wildcard.
     Word(String),
@@ -102,9 +104,10 @@ pub(crate) struct Packet<'a> {
     pub(crate) destination: IpAddr,
     /// `tcp` or `udp`.
     pub(crate) protocol: &'static str,
+    /// The destination port.
     pub(crate) port: u16,
     /// True if the packet was sent to a Service, and its destination was rewritten by DNAT.
-    pub(crate) translated: bool,
+    pub(crate) is_dnat: bool,
 }
 
 enum FieldValue<'a> {
@@ -148,13 +151,13 @@ impl Packet<'_> {
         match field {
             Field::Source => FieldValue::Address(self.source),
             Field::Destination => FieldValue::Address(self.destination),
-            Field::Input => FieldValue::Word(self.input),
-            Field::Output => FieldValue::Word(self.output),
+            Field::InputInterface => FieldValue::Word(self.input),
+            Field::OutputInterface => FieldValue::Word(self.output),
             Field::Protocol => FieldValue::Word(self.protocol),
             Field::SourcePort => FieldValue::Port(SOURCE_PORT),
-            Field::Port => FieldValue::Port(self.port),
+            Field::DestinationPort => FieldValue::Port(self.port),
             Field::Family => FieldValue::Word(if self.source.is_ipv4() { "ipv4" } else { "ipv6" }),
-            Field::State if self.translated => FieldValue::Words(["new", "dnat"]),
+            Field::State if self.is_dnat => FieldValue::Words(["new", "dnat"]),
             Field::State => FieldValue::Word("new"),
             Field::DestinationType => {
                 FieldValue::Word(if self.path == PacketPath::Input { "local" } else { "unicast" })

@@ -186,7 +186,7 @@ fn an_unsupported_condition_does_not_count_as_blocking() {
         let path = PacketPath::Input;
         let (source, destination) = ([10, 42, 1, 2].into(), [10, 43, 0, 10].into());
         let (input, output, protocol) = (BRIDGE, "", "udp");
-        let packet = Packet { path, input, output, source, destination, protocol, port: 53, translated: false };
+        let packet = Packet { path, input, output, source, destination, protocol, port: 53, is_dnat: false };
         table.blocking_chain(&packet, unsupported).is_some()
     };
     for (rules, certainly_blocked, blocked_if_never_matching) in [

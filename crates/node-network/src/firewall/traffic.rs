@@ -108,7 +108,7 @@ impl RequiredTraffic {
             packets.extend(["udp", "tcp"].map(|protocol| required(target(), to_node(*dns, (protocol, DNS_PORT)))));
         }
         if let Some(port) = self.api_port.filter(|_| pod.is_ipv4() == self.address.is_ipv4()) {
-            let packet = Packet { translated: true, ..to_node(self.address, ("tcp", port)) };
+            let packet = Packet { is_dnat: true, ..to_node(self.address, ("tcp", port)) };
             packets.push(required("the API on this node".into(), packet));
         }
         let probe = packet((PacketPath::Output, "", BRIDGE), (gateway, pod), POD_PORT);
@@ -167,7 +167,7 @@ fn packet<'a>(
     (source, destination): (IpAddr, IpAddr),
     (protocol, port): (&'static str, u16),
 ) -> Packet<'a> {
-    Packet { path, input, output, source, destination, protocol, port, translated: false }
+    Packet { path, input, output, source, destination, protocol, port, is_dnat: false }
 }
 
 /// Formats a list as `a, b and c`.

@@ -302,7 +302,8 @@ impl Links {
         ignore_errors(request.execute().await, &[EEXIST])
     }
 
-    /// Adds or replaces a route. Without a gateway, the destination is directly reachable through `device`.
+    /// Adds or replaces a route. Without a gateway, the destination is directly reachable through `device`. With
+    /// `onlink`, the kernel treats the gateway as directly reachable even if it is outside the subnets of `device`.
     ///
     /// # Errors
     /// On a netlink failure, or when the gateway and the destination are in different IP families.

@@ -75,7 +75,9 @@ impl Socket {
         let mut message = length.to_ne_bytes().to_vec();
         message.extend(kind.to_ne_bytes());
         message.extend(flags.to_ne_bytes());
+        // The sequence number and the port ID are left at 0.
         message.extend([0; 8]);
+        // The netfilter header: the address family, the version and a resource ID.
         message.extend([family as u8, 0, 0, 0]);
         message.extend(attributes);
         sendto(self.as_raw_fd(), &message, &NetlinkAddr::new(0, 0), MsgFlags::empty())?;

@@ -16,6 +16,7 @@ pub fn path(name: &str) -> PathBuf {
 
 /// Returns true if a named namespace is mounted. A leftover file without a mount does not count.
 pub fn exists(name: &str) -> bool {
+    // The fifth field of each line is the mount point.
     std::fs::read_to_string("/proc/thread-self/mountinfo")
         .is_ok_and(|m| m.lines().any(|l| l.split(' ').nth(4) == path(name).to_str()))
 }
@@ -49,6 +50,7 @@ fn make_shared(dir: &Path) -> io::Result<()> {
     let lock = std::fs::File::open(dir)?;
     lock.lock()?;
     let set_shared = || mount(None::<&str>, dir, None::<&str>, MsFlags::MS_SHARED | MsFlags::MS_REC, None::<&str>);
+    // EINVAL means that the directory is not a mount point yet.
     if set_shared() == Err(Errno::EINVAL) {
         mount(Some(dir), dir, None::<&str>, MsFlags::MS_BIND | MsFlags::MS_REC, None::<&str>)?;
         set_shared()?;

@@ -73,6 +73,7 @@ fn check_pods_reach_each_other(tag: &str, backend: Backend) {
         netns::run_in_async(&netns::path(namespace), move || async move {
             let mut overlay = Overlay::start(this_node, backend).await?;
             overlay.set_peer("other", Some(other_node)).await?;
+            // Repeating the call is harmless.
             overlay.set_peer("other", Some(other_node)).await?;
             assert!(overlay.set_peer("clash", Some(other_node)).await.is_err());
             Ok(())
