@@ -117,22 +117,22 @@ impl NodeNetwork {
         node_pods: Arc<Informer>,
         cancel: &CancellationToken,
     ) -> Self {
-        let (ready, ready_rx) = watch::channel(false);
+        let (ready_tx, ready_rx) = watch::channel(false);
         let (own_node_tx, own_node) = watch::channel(None);
         let informers = NetworkInformers::start(factory, node_pods);
-        let (pods, address, api) = (config.cluster_cidr, config.address, config.api.clone());
+        let (cluster_cidr, address, api) = (config.cluster_cidr, config.address, config.api.clone());
         let tasks = NetworkTasks { cancel, context: (config, informers, own_node) };
         tasks.spawn("pod network", move |(config, informers, _)| {
             watch_pod_cidr(informers.nodes, config, own_node_tx.clone())
         });
         tasks.spawn("routes to other nodes", move |(config, informers, own_node)| {
-            run_overlay(config, informers.nodes, own_node, ready.clone())
+            run_overlay(config, informers.nodes, own_node, ready_tx.clone())
         });
         tasks.spawn("load balancer addresses", move |(_, informers, _)| {
             let (api, sources) = (api.clone(), [informers.services, informers.nodes, informers.slices]);
             async move { Announcer::new(address, api, sources).await.run().await }
         });
-        tasks.spawn("firewall", move |_| firewall::accept_pod_traffic(pods));
+        tasks.spawn("firewall", move |_| firewall::accept_pod_traffic(cluster_cidr));
         tasks.spawn("service proxy", |(config, informers, own_node)| run_proxy(config, informers, own_node));
         tasks.spawn("service proxy health", |(config, informers, _)| {
             config.proxy_health.serve(config.node, informers.nodes)
@@ -142,9 +142,9 @@ impl NodeNetwork {
             run_policies(config, network_ready.clone(), own_node)
         });
         if tasks.context.0.external_runtime {
-            let ready = ready_rx.clone();
+            let ready_tx = ready_rx.clone();
             tasks.spawn("external container runtime", move |(config, ..)| {
-                cni::publish_network(config.plugin_dirs, ready.clone())
+                cni::publish_network(config.plugin_dirs, ready_tx.clone())
             });
         }
         tasks.start_dns(ready_rx.clone());
@@ -183,22 +183,24 @@ impl NetworkTasks<'_> {
 /// stored podCIDR instead.
 async fn watch_pod_cidr(nodes: Arc<Informer>, config: NetworkConfig, own_node_tx: watch::Sender<Option<PeerNode>>) {
     let name = NamespacedName::new("", config.node.clone());
-    let peer = |n: &NamespacedName| nodes.get(n).and_then(|i| PeerNode::from_node(&i.object));
-    let assigned = nodes.wait_until(|store| store.get(&name).is_some_and(|i| PeerNode::from_node(&i.object).is_some()));
-    tokio::pin!(assigned);
-    if tokio::time::timeout(API_TIMEOUT, &mut assigned).await.is_err() {
+    let read_node = |n: &NamespacedName| nodes.get(n).and_then(|i| PeerNode::from_node(&i.object));
+    let pod_cidr_assigned =
+        nodes.wait_until(|store| store.get(&name).is_some_and(|i| PeerNode::from_node(&i.object).is_some()));
+    tokio::pin!(pod_cidr_assigned);
+    if tokio::time::timeout(API_TIMEOUT, &mut pod_cidr_assigned).await.is_err() {
         if let Some(pods) = load_pod_cidr(&config.pod_cidr_file) {
             tracing::info!(%pods, "cannot reach the API; using the stored pod network");
             own_node_tx.send_replace(Some(PeerNode { pods, address: config.address }));
         }
-        assigned.await;
+        pod_cidr_assigned.await;
     }
-    let Some(own_node) = peer(&name) else { return };
+    let Some(own_node) = read_node(&name) else { return };
     if let Err(e) = save_pod_cidr(&config.pod_cidr_file, own_node.pods) {
         tracing::warn!("cannot store the podCIDR, which is needed to start while the API is down: {e}");
     }
-    let update_own_node =
-        |assigned: &mut Option<PeerNode>| assigned.replace(own_node).is_none_or(|k| k.pods != own_node.pods);
+    let update_own_node = |pod_cidr_assigned: &mut Option<PeerNode>| {
+        pod_cidr_assigned.replace(own_node).is_none_or(|k| k.pods != own_node.pods)
+    };
     own_node_tx.send_if_modified(update_own_node);
 }
 
@@ -207,15 +209,15 @@ fn load_pod_cidr(file: &Path) -> Option<ClusterCidrs> {
 }
 
 /// Writes the file atomically.
-fn save_pod_cidr(file: &Path, pods: ClusterCidrs) -> io::Result<()> {
-    if load_pod_cidr(file) == Some(pods) {
+fn save_pod_cidr(file: &Path, pod_cidrs: ClusterCidrs) -> io::Result<()> {
+    if load_pod_cidr(file) == Some(pod_cidrs) {
         return Ok(());
     }
     if let Some(dir) = file.parent() {
         std::fs::create_dir_all(dir)?;
     }
     let temp_file = file.with_extension("new");
-    std::fs::write(&temp_file, format!("{pods}\n"))?;
+    std::fs::write(&temp_file, format!("{pod_cidrs}\n"))?;
     std::fs::rename(temp_file, file)
 }
 
@@ -268,7 +270,7 @@ async fn warn_about_firewalls(check: &NetCheck, nodes: &Informer) -> io::Result<
 }
 
 /// Maintains the routes to the other nodes' pods. Fails if the overlay's device is lost.
-async fn sync_peers(node: &str, nodes: &Informer, mut overlay: Overlay) -> io::Result<()> {
+async fn sync_peers(own_name: &str, nodes: &Informer, mut overlay: Overlay) -> io::Result<()> {
     let mut deltas = nodes.subscribe();
     let mut removed_stale_routes = false;
     loop {
@@ -288,10 +290,10 @@ async fn sync_peers(node: &str, nodes: &Informer, mut overlay: Overlay) -> io::R
             }
         };
         let Some(delta) = delta else { return Ok(()) };
-        let Some(item) = delta.latest().filter(|i| i.object.metadata.name != node) else { continue };
+        let Some(item) = delta.latest().filter(|i| i.object.metadata.name != own_name) else { continue };
         let peer = delta.new.as_ref().and_then(|i| PeerNode::from_node(&i.object));
         if let Err(e) = overlay.set_peer(&item.object.metadata.name, peer).await {
-            tracing::warn!(node = %item.object.metadata.name, "cannot update the routes to a node's pods: {e}");
+            tracing::warn!(own_name = %item.object.metadata.name, "cannot update the routes to a node's pods: {e}");
         }
     }
 }
@@ -330,8 +332,8 @@ async fn set_up_network(config: &NetworkConfig, this_node: PeerNode) -> io::Resu
     cni::ensure_bridge(&links, &conf).await?;
     // Add a route for the IPv6 Service CIDR. Packets to Services only reach the proxy's rules if there is a route for
     // them, and a machine may have no IPv6 default route.
-    if let Some(services) = config.service_cidr.v6 {
-        links.add_route(services.into(), None, cni::BRIDGE, false).await?;
+    if let Some(service_cidr) = config.service_cidr.v6 {
+        links.add_route(service_cidr.into(), None, cni::BRIDGE, false).await?;
     }
     cni::install(&config.plugin_dirs, &config.program, &conf)?;
     Ok(overlay)
@@ -347,10 +349,10 @@ async fn run_proxy(config: NetworkConfig, informers: NetworkInformers, mut own_n
         (informers.node_pods, Model::apply_pod),
         (informers.nodes, Model::apply_node),
     ];
-    let own_pods = wait_for_own_node(&mut own_node).await.map(|p| p.pods);
+    let own_pod_cidrs = wait_for_own_node(&mut own_node).await.map(|p| p.pods);
     let network = NetworkCidrs {
         pod_cidrs: config.cluster_cidr,
-        own_pod_cidrs: own_pods,
+        own_pod_cidrs,
         service_cidrs: config.service_cidr,
         dns: config.dns,
     };
@@ -364,8 +366,8 @@ async fn run_proxy(config: NetworkConfig, informers: NetworkInformers, mut own_n
     let mut deltas = sources.map(|(informer, update)| (informer.subscribe(), update));
     loop {
         for (deltas, update) in &mut deltas {
-            while let Ok(d) = deltas.try_recv() {
-                apply_delta(&d, |event, object| update(proxy.model(), event, object));
+            while let Ok(delta) = deltas.try_recv() {
+                apply_delta(&delta, |event, object| update(proxy.model(), event, object));
             }
         }
         let servers = unreachable_servers.borrow_and_update().clone();
@@ -383,10 +385,10 @@ async fn run_proxy(config: NetworkConfig, informers: NetworkInformers, mut own_n
                 continue;
             }
         }
-        let next = deltas.iter_mut().map(|(deltas, update)| Box::pin(async { (deltas.recv().await, *update) }));
+        let next_deltas = deltas.iter_mut().map(|(deltas, update)| Box::pin(async { (deltas.recv().await, *update) }));
         tokio::select! {
-            ((delta, update), ..) = select_all(next) => match delta {
-                Some(d) => apply_delta(&d, |event, object| update(proxy.model(), event, object)),
+            ((delta, update), ..) = select_all(next_deltas) => match delta {
+                Some(delta) => apply_delta(&delta, |event, object| update(proxy.model(), event, object)),
                 None => return,
             },
             () = proxy.wait_for_external_change() => proxy.invalidate(),
@@ -438,10 +440,10 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("cni/own");
         assert_eq!(load_pod_cidr(&file), None);
-        for pods in ["10.42.1.0/24", "10.42.7.0/24,fd42:0:0:7::/64"] {
-            let pods: ClusterCidrs = pods.parse().unwrap();
-            save_pod_cidr(&file, pods).unwrap();
-            assert_eq!(load_pod_cidr(&file), Some(pods));
+        for pod_cidrs in ["10.42.1.0/24", "10.42.7.0/24,fd42:0:0:7::/64"] {
+            let pod_cidrs: ClusterCidrs = pod_cidrs.parse().unwrap();
+            save_pod_cidr(&file, pod_cidrs).unwrap();
+            assert_eq!(load_pod_cidr(&file), Some(pod_cidrs));
         }
         std::fs::write(&file, "10.42").unwrap();
         assert_eq!(load_pod_cidr(&file), None, "an incomplete CIDR is ignored");

@@ -60,7 +60,7 @@ impl NftTable {
     ///
     /// # Errors
     /// When `nft` cannot be run or rejects the transaction. Then nothing has changed.
-    pub async fn apply(&mut self, text: &str) -> Result<(), NftError> {
+    pub async fn apply(&mut self, transaction: &str) -> Result<(), NftError> {
         let mut child = Command::new(&self.program)
             .args(["-f", "-"])
             .stdin(Stdio::piped())
@@ -71,7 +71,7 @@ impl NftTable {
             .map_err(NftError::Run)?;
         let own_pid = child.id();
         if let Some(mut input) = child.stdin.take() {
-            input.write_all(text.as_bytes()).await.map_err(NftError::Run)?;
+            input.write_all(transaction.as_bytes()).await.map_err(NftError::Run)?;
         }
         let output = child.wait_with_output().await.map_err(NftError::Run)?;
         // This transaction's own notifications have all arrived by now.
@@ -79,8 +79,8 @@ impl NftTable {
         if output.status.success() {
             return Ok(());
         }
-        let text = String::from_utf8_lossy(&output.stderr);
-        Err(NftError::Refused(text.lines().next().unwrap_or("no reason given").to_owned()))
+        let transaction = String::from_utf8_lossy(&output.stderr);
+        Err(NftError::Refused(transaction.lines().next().unwrap_or("no reason given").to_owned()))
     }
 
     /// Returns true if the table in `family` (such as `ip`) contains `chain`.
@@ -149,8 +149,8 @@ impl NftTable {
 
     async fn exists(&self) -> Result<bool, NftError> {
         let mut command = Command::new(&self.program);
-        let listed = command.args(["list", "tables"]).kill_on_drop(true).output().await.map_err(NftError::Run)?;
-        let text = String::from_utf8_lossy(&listed.stdout);
+        let output = command.args(["list", "tables"]).kill_on_drop(true).output().await.map_err(NftError::Run)?;
+        let text = String::from_utf8_lossy(&output.stdout);
         Ok(text.lines().any(|line| line.split(' ').nth(2) == Some(self.name)))
     }
 }
@@ -184,24 +184,26 @@ mod tests {
             apply(&mut table, "add element ip kybern-t s { 10.0.0.1 }").await?;
             run_nft("add table ip other").await?;
             run_nft("add chain ip other kybern-t").await?;
-            let mut seen_by_step =
+            let mut steps =
                 vec![("our own changes and other tables", change_is_reported(&mut table, short_timeout).await)];
             let lines =
                 ["flush chain ip kybern-t c", "flush set ip kybern-t s", "delete table ip kybern-t", "flush ruleset"];
             for line in lines {
                 run_nft(line).await?;
-                seen_by_step.push((line, change_is_reported(&mut table, long_timeout).await));
+                steps.push((line, change_is_reported(&mut table, long_timeout).await));
                 apply(&mut table, BASE_RULES).await?;
                 apply(&mut table, "add element ip kybern-t s { 10.0.0.1 }").await?;
             }
             run_nft("delete table ip kybern-t").await?;
             let _ = apply(&mut table, "add element ip kybern-t s { 10.0.0.2 }").await;
-            seen_by_step
-                .push(("an external change just before our own", change_is_reported(&mut table, long_timeout).await));
-            Ok(seen_by_step)
+            steps.push(("an external change just before our own", change_is_reported(&mut table, long_timeout).await));
+            Ok(steps)
         });
         netns::delete(&name).unwrap();
-        let seen = outcome.unwrap();
-        assert!(!seen[0].1 && seen[1..].iter().all(|(_, seen)| *seen), "{seen:?}");
+        let reported_by_step = outcome.unwrap();
+        assert!(
+            !reported_by_step[0].1 && reported_by_step[1..].iter().all(|(_, reported_by_step)| *reported_by_step),
+            "{reported_by_step:?}"
+        );
     }
 }

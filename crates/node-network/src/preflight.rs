@@ -35,10 +35,10 @@ pub async fn find_blocked_traffic(machine: &PlannedMachine) -> io::Result<Vec<St
         Some(peer) => Some(peer),
         None => find_neighbour(machine.address, &links.addresses(link.index).await?),
     };
-    let pods = machine.pod_cidrs.unwrap_or_default();
+    let pod_cidrs = machine.pod_cidrs.unwrap_or_default();
     let traffic = RequiredTraffic {
-        pod_cidrs: pods,
-        own_pod_cidrs: first_node_cidrs(pods),
+        pod_cidrs,
+        own_pod_cidrs: first_node_cidrs(pod_cidrs),
         dns: machine.dns.clone(),
         address: machine.address,
         link: link.name,
@@ -74,9 +74,9 @@ fn find_neighbour(machine_ip: IpAddr, networks: &[IpNet]) -> Option<IpAddr> {
 }
 
 /// Returns the podCIDRs that the first node in a cluster gets.
-fn first_node_cidrs(pods: ClusterCidrs) -> ClusterCidrs {
-    let v6 = pods.v6.map(|v6| Ipv6Net::new(v6.network(), 64).unwrap_or(v6));
-    ClusterCidrs { v4: Ipv4Net::new(pods.v4.network(), 24).unwrap_or(pods.v4), v6 }
+fn first_node_cidrs(cluster_cidrs: ClusterCidrs) -> ClusterCidrs {
+    let v6 = cluster_cidrs.v6.map(|v6| Ipv6Net::new(v6.network(), 64).unwrap_or(v6));
+    ClusterCidrs { v4: Ipv4Net::new(cluster_cidrs.v4.network(), 24).unwrap_or(cluster_cidrs.v4), v6 }
 }
 
 #[cfg(test)]

@@ -23,8 +23,8 @@ const LINK_ID_LENGTH: usize = 10;
 /// # Errors
 /// Returns the first error. The remaining steps still run.
 pub async fn remove_network(dns: &[IpAddr]) -> io::Result<()> {
-    let removed = remove_rules_and_links(dns).await;
-    removed.and(remove_check_namespaces()).and(remove_cni_results(Path::new(CNI_RESULTS)))
+    let result = remove_rules_and_links(dns).await;
+    result.and(remove_check_namespaces()).and(remove_cni_results(Path::new(CNI_RESULTS)))
 }
 
 /// Removes the tables, firewall rules, links and DNS addresses in the calling thread's network namespace.
@@ -58,11 +58,11 @@ async fn remove_tables() -> io::Result<()> {
 /// Returns the families and names of Kybern's tables in the output of `nft list tables`.
 fn own_tables(listing: &str) -> Vec<[&str; 2]> {
     let words = listing.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
-    let own = words.filter_map(|words| match words[..] {
+    let tables = words.filter_map(|words| match words[..] {
         ["table", family, name] if TABLES.contains(&name) => Some([family, name]),
         _ => None,
     });
-    own.collect()
+    tables.collect()
 }
 
 async fn remove_links() -> io::Result<()> {
@@ -133,8 +133,8 @@ mod tests {
 
     #[test]
     fn cni_results_of_other_networks_are_kept() {
-        let home = tempfile::tempdir().unwrap();
-        let results = home.path().join("cni/results");
+        let root = tempfile::tempdir().unwrap();
+        let results = root.path().join("cni/results");
         std::fs::create_dir_all(&results).unwrap();
         for file in ["kybern-0a1b-eth0", "bridge-0a1b-eth0"] {
             std::fs::write(results.join(file), "{}").unwrap();
@@ -143,7 +143,7 @@ mod tests {
         assert!(!results.join("kybern-0a1b-eth0").exists() && results.join("bridge-0a1b-eth0").exists());
         std::fs::remove_file(results.join("bridge-0a1b-eth0")).unwrap();
         remove_cni_results(&results).unwrap();
-        assert!(!home.path().join("cni").exists());
+        assert!(!root.path().join("cni").exists());
         remove_cni_results(&results).unwrap();
     }
 

@@ -172,10 +172,10 @@ pub fn role(def: &ControllerDef) -> Role {
 /// Returns rules that allow get, list and watch on these resources, one rule for each API group.
 pub fn read_rules<'a>(resources: impl Iterator<Item = &'a Resource>) -> Vec<PolicyRule> {
     let mut groups: BTreeMap<&str, Vec<String>> = BTreeMap::new();
-    for r in resources {
-        let plurals = groups.entry(&r.group).or_default();
-        if !plurals.contains(&r.plural) {
-            plurals.push(r.plural.clone());
+    for resource in resources {
+        let plurals = groups.entry(&resource.group).or_default();
+        if !plurals.contains(&resource.plural) {
+            plurals.push(resource.plural.clone());
         }
     }
     let verbs = || ["get", "list", "watch"].map(str::to_owned).to_vec();

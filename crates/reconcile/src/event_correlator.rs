@@ -26,27 +26,27 @@ pub(crate) const MAX_ENTRIES: usize = 4096;
 /// A map that evicts the least recently used entries when it is full.
 pub(crate) struct LruCache<K, V> {
     entries: HashMap<K, (u64, V)>,
-    uses: u64,
+    use_counter: u64,
 }
 
 impl<K, V> Default for LruCache<K, V> {
     fn default() -> Self {
-        Self { entries: HashMap::new(), uses: 0 }
+        Self { entries: HashMap::new(), use_counter: 0 }
     }
 }
 
 impl<K: Eq + Hash, V> LruCache<K, V> {
     /// Returns the value for a key, inserting it first if it does not exist.
     pub(crate) fn get_or_insert_with(&mut self, key: K, make: impl FnOnce() -> V) -> &mut V {
-        self.uses += 1;
+        self.use_counter += 1;
         if self.entries.len() >= MAX_ENTRIES && !self.entries.contains_key(&key) {
-            let mut uses: Vec<u64> = self.entries.values().map(|(last_use, _)| *last_use).collect();
-            let (_, median, _) = uses.select_nth_unstable(MAX_ENTRIES / 2);
+            let mut last_uses: Vec<u64> = self.entries.values().map(|(last_use, _)| *last_use).collect();
+            let (_, median, _) = last_uses.select_nth_unstable(MAX_ENTRIES / 2);
             let median = *median;
             self.entries.retain(|_, (last_use, _)| *last_use > median);
         }
         let entry = self.entries.entry(key).or_insert_with(|| (0, make()));
-        entry.0 = self.uses;
+        entry.0 = self.use_counter;
         &mut entry.1
     }
 }
@@ -76,7 +76,7 @@ pub(crate) struct SeriesKey {
     /// `None` for a combined event, whose message varies.
     message: Option<String>,
     /// The field path within the involved object, such as `spec.containers{web}`. `None` for a combined event.
-    field: Option<String>,
+    field_path: Option<String>,
 }
 
 impl SeriesKey {
@@ -89,7 +89,7 @@ impl SeriesKey {
 /// The distinct messages in recent events that are about the same object and have the same reason and type.
 struct SimilarEvents {
     messages: HashSet<String>,
-    last: Instant,
+    last_seen: Instant,
 }
 
 /// The recent events of one component.
@@ -104,19 +104,19 @@ impl EventCorrelator {
     /// to its message.
     pub(crate) fn aggregate(&mut self, event: &mut EventRecord, now: Instant) -> SeriesKey {
         let (subject, reason) = (Subject::of(event), event.reason.clone());
-        let mut key = SeriesKey { subject, reason, warning: event.warning, message: None, field: None };
+        let mut key = SeriesKey { subject, reason, warning: event.warning, message: None, field_path: None };
         let similar =
-            self.similar.get_or_insert_with(key.clone(), || SimilarEvents { messages: HashSet::new(), last: now });
-        if now.saturating_duration_since(similar.last) > MAX_GAP {
+            self.similar.get_or_insert_with(key.clone(), || SimilarEvents { messages: HashSet::new(), last_seen: now });
+        if now.saturating_duration_since(similar.last_seen) > MAX_GAP {
             similar.messages.clear();
         }
-        similar.last = now;
+        similar.last_seen = now;
         if similar.messages.len() + 1 < MAX_SIMILAR {
             similar.messages.insert(event.message.clone());
         }
         if similar.messages.contains(&event.message) {
             key.message = Some(event.message.clone());
-            key.field = event.involved_object.field_path.clone();
+            key.field_path = event.involved_object.field_path.clone();
         } else {
             event.message.insert_str(0, COMBINED_PREFIX);
         }

@@ -198,11 +198,11 @@ impl EventSink {
         };
         let resource = typed::resource::<Event>();
         let path = ObjectPath { resource: &resource, namespace: &namespace, name: "", subresource: "" };
-        let created = match typed::to_value(&event) {
+        let result = match typed::to_value(&event) {
             Ok(tree) => self.writer.create(path, &tree).await.map_err(|s| s.to_string()),
             Err(e) => Err(e.to_string()),
         };
-        match created {
+        match result {
             Ok(_) => Series { namespace, name, count },
             Err(error) => {
                 tracing::debug!(error, "cannot create an event");

@@ -118,9 +118,9 @@ impl Executor {
     ) -> Result<(), PlanFailure> {
         let groups: Vec<&[Action]> = groups.collect();
         let mut rest = groups.as_slice();
-        let mut size = 1;
+        let mut round_size = 1;
         while !rest.is_empty() {
-            let (round, remaining) = rest.split_at(size.min(rest.len()));
+            let (round, remaining) = rest.split_at(round_size.min(rest.len()));
             let results = join_all(round.iter().map(|group| self.run_in_order(group))).await;
             let mut failure = None;
             for (group_expectations, result) in results {
@@ -131,7 +131,7 @@ impl Executor {
                 return Err(failure);
             }
             rest = remaining;
-            size *= 2;
+            round_size *= 2;
         }
         Ok(())
     }
@@ -359,10 +359,12 @@ mod tests {
         let recorder = EventRecorder::start(writer.clone(), "test", clock, Arc::clone(&ids), CancellationToken::new());
         let executor = Executor::new(writer.clone(), recorder, ids);
         let resource = typed::resource::<ConfigMap>();
-        let shop = ObjectPath { resource: &resource, namespace: "shop", name: "", subresource: "" };
-        let response = writer.create(shop, &json!({"metadata": {"name": "a"}})).await.expect("create");
-        let latest = response.revision.expect("a revision");
-        for (namespace, revision, is_current) in [("shop", latest, true), ("shop", latest - 1, false), ("x", 0, true)] {
+        let collection_path = ObjectPath { resource: &resource, namespace: "shop", name: "", subresource: "" };
+        let response = writer.create(collection_path, &json!({"metadata": {"name": "a"}})).await.expect("create");
+        let latest_revision = response.revision.expect("a revision");
+        for (namespace, revision, is_current) in
+            [("shop", latest_revision, true), ("shop", latest_revision - 1, false), ("x", 0, true)]
+        {
             let mut plan = Plan::none();
             let (resource, namespace) = (resource.clone(), namespace.into());
             plan.require(Precondition::Unchanged { resource, namespace, revision });

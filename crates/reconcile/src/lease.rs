@@ -19,11 +19,11 @@ const MIN_BACKOFF: Duration = Duration::from_millis(200);
 /// Maximum backoff between attempts.
 const MAX_BACKOFF: Duration = Duration::from_secs(10);
 
-/// Writes `holder` into the Lease `name` in kube-system, regardless of the previous holder. Retries until the API is
+/// Writes `holder_identity` into the Lease `name` in kube-system, regardless of the previous holder. Retries until the API is
 /// ready.
-pub async fn acquire(writer: Writer, name: &'static str, holder: String, clock: Arc<dyn Clock>) {
+pub async fn acquire(writer: Writer, name: &'static str, holder_identity: String, clock: Arc<dyn Clock>) {
     let mut failures = 0;
-    while let Err(status) = take_over(&writer, "kube-system", name, &holder, clock.now()).await {
+    while let Err(status) = take_over(&writer, "kube-system", name, &holder_identity, clock.now()).await {
         tracing::debug!(error = %status, "cannot acquire the lease yet");
         failures += 1;
         tokio::time::sleep(backoff(failures, MIN_BACKOFF, MAX_BACKOFF)).await;
@@ -34,7 +34,7 @@ async fn take_over(
     writer: &Writer,
     namespace: &str,
     name: &str,
-    holder: &str,
+    holder_identity: &str,
     now: jiff::Timestamp,
 ) -> Result<(), Status> {
     let resource = typed::resource::<Lease>();
@@ -44,7 +44,8 @@ async fn take_over(
         Err(status) if status.reason == Reason::NotFound => (empty_lease(namespace, name), false),
         Err(status) => return Err(status),
     };
-    let lease = typed::to_value(&acquired_by(current, holder, now)).map_err(|e| Status::internal(e.to_string()))?;
+    let lease =
+        typed::to_value(&acquired_by(current, holder_identity, now)).map_err(|e| Status::internal(e.to_string()))?;
     let path = |name| ObjectPath { resource: &resource, namespace, name, subresource: "" };
     let result = if exists { writer.update(path(name), &lease).await } else { writer.create(path(""), &lease).await };
     result.map(|_| ())
@@ -55,12 +56,12 @@ fn empty_lease(namespace: &str, name: &str) -> Lease {
     Lease { metadata, spec: None }
 }
 
-fn acquired_by(mut lease: Lease, holder: &str, now: jiff::Timestamp) -> Lease {
+fn acquired_by(mut lease: Lease, holder_identity: &str, now: jiff::Timestamp) -> Lease {
     let spec = lease.spec.get_or_insert_with(LeaseSpec::default);
-    if spec.holder_identity.as_deref() != Some(holder) {
+    if spec.holder_identity.as_deref() != Some(holder_identity) {
         spec.lease_transitions = Some(spec.lease_transitions.map_or(0, |n| n.saturating_add(1)));
         spec.acquire_time = Some(MicroTime(now));
-        spec.holder_identity = Some(holder.into());
+        spec.holder_identity = Some(holder_identity.into());
     }
     spec.lease_duration_seconds = Some(15);
     spec.renew_time = Some(MicroTime(now));
@@ -73,13 +74,17 @@ mod tests {
 
     #[test]
     fn only_a_change_of_holder_counts_as_a_transition() {
-        let time_at = |s| jiff::Timestamp::from_second(s).expect("time");
+        let time_at = |spec| jiff::Timestamp::from_second(spec).expect("time");
         let first = acquired_by(empty_lease("kube-system", "x"), "s1_3", time_at(10));
         let again = acquired_by(first.clone(), "s1_3", time_at(20));
         let other = acquired_by(again.clone(), "s2_4", time_at(30));
-        let summary = |l: &Lease| {
-            let s = l.spec.clone().expect("spec");
-            (s.lease_transitions, s.acquire_time.map(|t| t.0.as_second()), s.renew_time.map(|t| t.0.as_second()))
+        let summary = |lease: &Lease| {
+            let spec = lease.spec.clone().expect("spec");
+            (
+                spec.lease_transitions,
+                spec.acquire_time.map(|t| t.0.as_second()),
+                spec.renew_time.map(|t| t.0.as_second()),
+            )
         };
         assert_eq!(summary(&first), (Some(0), Some(10), Some(10)));
         assert_eq!(summary(&again), (Some(0), Some(10), Some(20)));

@@ -15,7 +15,7 @@ pub struct ControllerMetrics {
     panics: Family<ControllerLabel, Counter>,
     adds: Family<QueueLabel, Counter>,
     depth: Family<QueueLabel, Gauge>,
-    waits: Family<QueueLabel, Histogram, fn() -> Histogram>,
+    queue_durations: Family<QueueLabel, Histogram, fn() -> Histogram>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
@@ -33,18 +33,18 @@ struct QueueLabel {
 pub struct QueueMetrics {
     adds: Counter,
     depth: Gauge,
-    waits: Histogram,
+    queue_durations: Histogram,
 }
 
 /// Returns a histogram with buckets from one microsecond to ten seconds.
-fn wait_histogram() -> Histogram {
+fn queue_duration_histogram() -> Histogram {
     Histogram::new(exponential_buckets(1e-6, 10.0, 8))
 }
 
 impl Default for ControllerMetrics {
     fn default() -> Self {
-        let waits = Family::new_with_constructor(wait_histogram as fn() -> Histogram);
-        Self { panics: Family::default(), adds: Family::default(), depth: Family::default(), waits }
+        let queue_durations = Family::new_with_constructor(queue_duration_histogram as fn() -> Histogram);
+        Self { panics: Family::default(), adds: Family::default(), depth: Family::default(), queue_durations }
     }
 }
 
@@ -56,7 +56,7 @@ impl ControllerMetrics {
         registry.register("workqueue_adds", "Keys that were added to a queue.", self.adds.clone());
         registry.register("workqueue_depth", "Number of keys waiting in a queue.", self.depth.clone());
         let help = "How long a key waited in a queue before it was processed.";
-        registry.register("workqueue_queue_duration_seconds", help, self.waits.clone());
+        registry.register("workqueue_queue_duration_seconds", help, self.queue_durations.clone());
     }
 
     /// Returns how many times a controller has panicked.
@@ -74,14 +74,14 @@ impl ControllerMetrics {
         QueueMetrics {
             adds: self.adds.get_or_create_owned(&label),
             depth: self.depth.get_or_create_owned(&label),
-            waits: self.waits.get_or_create_owned(&label),
+            queue_durations: self.queue_durations.get_or_create_owned(&label),
         }
     }
 }
 
 impl Default for QueueMetrics {
     fn default() -> Self {
-        Self { adds: Counter::default(), depth: Gauge::default(), waits: wait_histogram() }
+        Self { adds: Counter::default(), depth: Gauge::default(), queue_durations: queue_duration_histogram() }
     }
 }
 
@@ -93,7 +93,7 @@ impl QueueMetrics {
 
     pub(crate) fn take(&self, waited: Duration) {
         self.depth.dec();
-        self.waits.observe(waited.as_secs_f64());
+        self.queue_durations.observe(waited.as_secs_f64());
     }
 
     /// Subtracts the remaining keys from the depth when a queue is dropped.

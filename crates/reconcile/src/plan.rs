@@ -240,16 +240,16 @@ impl Plan {
     }
     /// Returns true if the plan writes Secrets, whose contents must not be logged.
     pub(crate) fn writes_secrets(&self) -> bool {
-        let is_secret = |action: &Action| match action {
+        let writes_secret = |action: &Action| match action {
             Action::Create { to, .. } | Action::Update { to, .. } | Action::Patch { to, .. } => {
                 to.resource.group.is_empty() && to.resource.plural == "secrets"
             }
             Action::Delete { .. } | Action::Event(_) => false,
         };
         self.steps.iter().any(|step| match step {
-            PlanStep::Do(action) => is_secret(action),
-            PlanStep::Batch(actions) => actions.iter().any(is_secret),
-            PlanStep::Replace(_, groups) => groups.iter().flatten().any(is_secret),
+            PlanStep::Do(action) => writes_secret(action),
+            PlanStep::Batch(actions) => actions.iter().any(writes_secret),
+            PlanStep::Replace(_, groups) => groups.iter().flatten().any(writes_secret),
             PlanStep::Require(_) => false,
         })
     }
@@ -323,13 +323,13 @@ pub fn delete(resource: &Resource, object: &Object, events: Option<OutcomeEvents
 
 /// Returns a reference to `object` (of kind `K`), for use as an event's `involvedObject`.
 pub fn reference<K: k8s_openapi::Resource>(object: &Object) -> ObjectReference {
-    let text = |s: &SmolStr| (!s.is_empty()).then(|| s.to_string());
+    let non_empty = |s: &SmolStr| (!s.is_empty()).then(|| s.to_string());
     ObjectReference {
         api_version: Some(K::API_VERSION.to_owned()),
         kind: Some(K::KIND.to_owned()),
-        name: text(&object.metadata.name),
-        namespace: text(&object.metadata.namespace),
-        uid: text(&object.metadata.uid),
+        name: non_empty(&object.metadata.name),
+        namespace: non_empty(&object.metadata.namespace),
+        uid: non_empty(&object.metadata.uid),
         resource_version: Some(object.revision.to_string()),
         field_path: None,
     }
@@ -391,7 +391,7 @@ pub fn describe(plan: &Plan) -> Value {
 fn describe_action(action: &Action) -> Value {
     let target = |to: &ObjectRef, subresource: &str| match subresource {
         "" => to.to_string(),
-        s => format!("{to} /{s}"),
+        name => format!("{to} /{name}"),
     };
     match action {
         Action::Create { to, object, .. } => json!({"create": target(to, ""), "object": object}),

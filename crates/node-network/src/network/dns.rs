@@ -25,9 +25,9 @@ impl NetworkTasks<'_> {
         self.spawn("DNS zone", move |(config, informers, _)| {
             watch_zone(config.domain, informers, Arc::clone(&zone), synced_tx.clone())
         });
-        let custom = dns.custom_config();
+        let custom_config = dns.custom_config();
         self.spawn("DNS settings", move |(_, informers, _)| {
-            watch_custom_config(informers.custom_dns, Arc::clone(&custom))
+            watch_custom_config(informers.custom_dns, Arc::clone(&custom_config))
         });
         for address in config.dns.clone() {
             let (dns, synced, cancel) = (dns.clone(), synced.clone(), self.cancel.clone());
@@ -97,12 +97,12 @@ async fn serve_dns(
         return;
     }
     loop {
-        let assigned = if is_cluster_ip { dns::add_loopback_address(address).await } else { Ok(()) };
-        let served = match assigned {
+        let assign_result = if is_cluster_ip { dns::add_loopback_address(address).await } else { Ok(()) };
+        let serve_result = match assign_result {
             Ok(()) => dns.clone().serve((address, 53).into(), cancel.clone()).await.map_err(io::Error::other),
             Err(e) => Err(e),
         };
-        match served {
+        match serve_result {
             Ok(()) => return,
             Err(e) => tracing::error!("cannot serve DNS: {e}; retrying"),
         }

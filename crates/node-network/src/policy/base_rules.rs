@@ -85,8 +85,8 @@ pub(super) fn version_chain(pod_cidrs: ClusterCidrs) -> String {
 pub(super) fn default_deny_rules(pod_cidrs: ClusterCidrs, is_bridge_filtered: bool) -> String {
     let mut out = String::new();
     let families = pod_cidrs.ranges().map(|r| IpFamily::of(r.addr()));
-    for table in families.map(IpFamily::table_family).chain(["bridge"]) {
-        let _ = writeln!(out, "table {table} {TABLE}\ndelete table {table} {TABLE}");
+    for nft_family in families.map(IpFamily::table_family).chain(["bridge"]) {
+        let _ = writeln!(out, "table {nft_family} {TABLE}\ndelete table {nft_family} {TABLE}");
     }
     out.extend(pod_cidrs.ranges().map(|range| family_table(&version_chain(pod_cidrs), range)));
     out + &bridge_table(pod_cidrs.v6.is_some(), is_bridge_filtered)
@@ -106,7 +106,7 @@ fn family_table(version_chain: &str, pod_cidr: IpNet) -> String {
     );
     // IPv6 neighbour discovery uses ICMPv6, so it must be allowed explicitly. IPv4 uses ARP, which this table does not
     // see.
-    let neighbours = match family {
+    let neighbour_discovery_rule = match family {
         IpFamily::V4 => "",
         IpFamily::V6 => "    icmpv6 type { nd-neighbor-solicit, nd-neighbor-advert } accept\n",
     };
@@ -116,7 +116,7 @@ fn family_table(version_chain: &str, pod_cidr: IpNet) -> String {
         let _ = write!(
             out,
             "  chain {map}-door {{ type filter hook forward priority {priority};\n\
-             {neighbours}\
+             {neighbour_discovery_rule}\
              \x20   ct state invalid,untracked {nft_family} saddr {pod_cidr} drop\n\
              \x20   ct state invalid,untracked {nft_family} daddr {pod_cidr} drop\n\
              \x20   ct state invalid,untracked accept\n\

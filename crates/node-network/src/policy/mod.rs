@@ -178,11 +178,11 @@ impl<'a> Enforcer<'a> {
 
     /// Returns the allocations, keyed by each pod's address in `family`.
     fn family_allocations(&self, family: IpFamily) -> BTreeMap<IpAddr, &Allocation> {
-        let address = |v4: &Ipv4Addr| match family {
+        let address_in_family = |v4: &Ipv4Addr| match family {
             IpFamily::V4 => Some(IpAddr::V4(*v4)),
             IpFamily::V6 => cni::paired_ipv6(self.pod_cidrs, *v4).map(IpAddr::V6),
         };
-        self.allocations.iter().filter_map(|(v4, allocation)| Some((address(v4)?, allocation))).collect()
+        self.allocations.iter().filter_map(|(v4, allocation)| Some((address_in_family(v4)?, allocation))).collect()
     }
 
     /// Applies the rules. Until the first update arrives from a server, pods that already have verdicts in the kernel
@@ -195,7 +195,7 @@ impl<'a> Enforcer<'a> {
             families.iter().map(|f| Ruleset::from_state(*f, state, &self.family_allocations(*f))).collect();
         let deny_all: Vec<Ruleset> = families.into_iter().map(Ruleset::deny_all).collect();
         let diff_from = |old: &[Ruleset]| desired.iter().zip(old).map(|(new, old)| new.diff(old)).collect::<String>();
-        let text = match &self.committed {
+        let transaction = match &self.committed {
             Some(old) => diff_from(old),
             None if self.has_old_rules => diff_from(&deny_all),
             None => {
@@ -203,8 +203,8 @@ impl<'a> Enforcer<'a> {
                     + &diff_from(&deny_all)
             }
         };
-        if !text.is_empty() {
-            self.table.apply(&text).await.map_err(io::Error::other)?;
+        if !transaction.is_empty() {
+            self.table.apply(&transaction).await.map_err(io::Error::other)?;
         }
         self.committed = (!self.has_old_rules).then_some(desired);
         Ok(())

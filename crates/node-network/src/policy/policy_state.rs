@@ -20,7 +20,7 @@ pub(super) struct MemberSet {
 #[derive(Debug, Default)]
 pub(super) struct PolicyState {
     /// True after the first update from a server.
-    pub(super) received: bool,
+    pub(super) has_received_update: bool,
     /// The policies that select each pod (`namespace/name`).
     pub(super) pods: BTreeMap<String, Vec<String>>,
     pub(super) policies: BTreeMap<String, PolicyRules>,
@@ -31,7 +31,7 @@ impl PolicyState {
     /// Applies an update.
     pub(super) fn apply(&mut self, update: PolicyUpdate) {
         if update.whole {
-            *self = Self { received: true, ..Self::default() };
+            *self = Self { has_received_update: true, ..Self::default() };
         }
         update.gone_pods.iter().for_each(|name| drop(self.pods.remove(name)));
         update.gone_policies.iter().for_each(|name| drop(self.policies.remove(name)));
@@ -43,12 +43,12 @@ impl PolicyState {
             let set = self.sets.entry(change.id).or_default();
             set.with_ports = change.with_ports;
             let members = Arc::make_mut(&mut set.members);
-            let member =
+            let address_and_port =
                 |m: &kybern_wire::node::SetMember| (member_address(m), u16::try_from(m.port).unwrap_or_default());
             for removed in &change.remove {
-                members.remove(&member(removed));
+                members.remove(&address_and_port(removed));
             }
-            members.extend(change.add.iter().map(member));
+            members.extend(change.add.iter().map(address_and_port));
         }
     }
 }

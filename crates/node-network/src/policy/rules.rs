@@ -53,9 +53,9 @@ fn subtract_blocks(cidr: IpNet, except: &[IpNet], out: &mut Vec<IpNet>) {
     if except.iter().any(|e| e.contains(&cidr)) {
         return;
     }
-    let inside: Vec<IpNet> = except.iter().filter(|e| cidr.contains(*e)).copied().collect();
+    let except_inside: Vec<IpNet> = except.iter().filter(|e| cidr.contains(*e)).copied().collect();
     match cidr.subnets(cidr.prefix_len() + 1) {
-        Ok(halves) if !inside.is_empty() => halves.for_each(|half| subtract_blocks(half, &inside, out)),
+        Ok(halves) if !except_inside.is_empty() => halves.for_each(|half| subtract_blocks(half, &except_inside, out)),
         _ => out.push(cidr),
     }
 }

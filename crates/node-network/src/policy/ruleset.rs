@@ -54,8 +54,8 @@ impl Ruleset {
     ) -> Self {
         let mut rules = Self { sets: state.sets.clone(), ..Self::deny_all(family) };
         for (name, policy) in &state.policies {
-            for (direction, list) in [(Ingress, &policy.from), (Egress, &policy.to)] {
-                let lines = list.iter().flat_map(|r| rule_lines(direction, family, r, &state.sets)).collect();
+            for (direction, policy_rules) in [(Ingress, &policy.from), (Egress, &policy.to)] {
+                let lines = policy_rules.iter().flat_map(|r| rule_lines(direction, family, r, &state.sets)).collect();
                 rules.chains.insert(policy_chain(direction, name), lines);
             }
         }
@@ -86,14 +86,14 @@ impl Ruleset {
             // nothing.
             state.policies.get(*name).is_none_or(|p| if direction == Ingress { p.ingress } else { p.egress })
         };
-        let applicable: Vec<&String> = policies.iter().filter(applies).collect();
-        if applicable.is_empty() {
+        let applicable_policies: Vec<&String> = policies.iter().filter(applies).collect();
+        if applicable_policies.is_empty() {
             return "accept".into();
         }
         // A pod can always reach itself.
         let mut lines = vec![format!("{} {address} accept", direction.peer_address(self.family))];
-        let received = applicable.into_iter().filter(|name| state.policies.contains_key(*name));
-        lines.extend(received.map(|name| format!("jump {}", policy_chain(direction, name))));
+        let known_policies = applicable_policies.into_iter().filter(|name| state.policies.contains_key(*name));
+        lines.extend(known_policies.map(|name| format!("jump {}", policy_chain(direction, name))));
         lines.push("drop".into());
         let chain = format!("{}-{}", direction.map_name(), address.to_string().replace(['.', ':'], "-"));
         self.chains.insert(chain.clone(), lines);
@@ -125,13 +125,13 @@ impl Ruleset {
     /// Returns the transaction that changes `old` to `self`. Empty if they are equal.
     pub(super) fn diff(&self, old: &Self) -> String {
         let (mut out, nft_family) = (String::new(), self.family.table_family());
-        let new_sets = self.sets.iter().filter(|(id, set)| old.sets.get(*id) != Some(set));
-        new_sets.for_each(|(id, set)| diff_set(&mut out, self.family, id, old.sets.get(id), set));
-        let changed = || self.chains.iter().filter(|(name, rules)| old.chains.get(*name) != Some(rules));
-        for (name, _) in changed() {
+        let changed_sets = self.sets.iter().filter(|(id, set)| old.sets.get(*id) != Some(set));
+        changed_sets.for_each(|(id, set)| diff_set(&mut out, self.family, id, old.sets.get(id), set));
+        let changed_chains = || self.chains.iter().filter(|(name, rules)| old.chains.get(*name) != Some(rules));
+        for (name, _) in changed_chains() {
             let _ = writeln!(out, "add chain {nft_family} {TABLE} {name}");
         }
-        for (name, rules) in changed() {
+        for (name, rules) in changed_chains() {
             let _ = writeln!(out, "flush chain {nft_family} {TABLE} {name}");
             for rule in rules {
                 let _ = writeln!(out, "add rule {nft_family} {TABLE} {name} {rule}");

@@ -44,10 +44,11 @@ async fn check_rules_follow_allocations(directory: &Path) -> io::Result<()> {
     let steps = async {
         addresses.allocate("c1\neth0", "d/p")?;
         nft("flush ruleset")?;
-        let is_denied = |r: &str| r.contains("\" . 10.42.3.2") && !r.contains("10.42.3.2 : accept");
+        let is_denied = |rules: &str| rules.contains("\" . 10.42.3.2") && !rules.contains("10.42.3.2 : accept");
         wait_for_rules("the pod is denied after a flush before the first update", is_denied).await?;
         sender.send(full_update()).await.map_err(io::Error::other)?;
-        let is_allowed = |r: &str| r.matches("10.42.3.2 : accept").count() == 2 && r.contains("\" . 10.42.3.2");
+        let is_allowed =
+            |rules: &str| rules.matches("10.42.3.2 : accept").count() == 2 && rules.contains("\" . 10.42.3.2");
         wait_for_rules("an allocated address is allowed", is_allowed).await?;
         for line in ["flush ruleset", "flush map ip kybern-policy egress", "delete table bridge kybern-policy"] {
             nft(line)?;
@@ -69,7 +70,7 @@ async fn check_rules_follow_allocations(directory: &Path) -> io::Result<()> {
         Links::open()?.delete(&link).await?;
         let addresses = AddressStore::open(directory, pod_cidrs().v4)?;
         addresses.release("c1\neth0")?;
-        wait_for_rules("a released address is denied", |r| !r.contains("10.42.3.2")).await
+        wait_for_rules("a released address is denied", |rules| !rules.contains("10.42.3.2")).await
     };
     tokio::select! {
         () = enforce(pod_cidrs(), &store_dir, &mut updates) => Ok(()),

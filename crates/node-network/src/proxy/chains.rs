@@ -57,7 +57,9 @@ impl PortRules {
         rules.add_affinity_chains(key, port);
         for frontend in &port.frontends {
             match *frontend {
-                Frontend::ClusterIp(ip, p) if port.affinity_seconds.is_none() => rules.add_cluster_ip(port, ip, p),
+                Frontend::ClusterIp(ip, number) if port.affinity_seconds.is_none() => {
+                    rules.add_cluster_ip(port, ip, number)
+                }
                 other => rules.elements.push(frontend_element(key, port, other)),
             }
         }
@@ -99,9 +101,9 @@ impl PortRules {
         if port.affinity_seconds.is_none() || !port.frontends.iter().any(|f| matches!(f, Frontend::ClusterIp(..))) {
             return;
         }
-        let pods = cidrs.pod_cidrs.range(port.family);
-        let mut rules: Vec<String> = pods
-            .map(|pods| format!("{} saddr != {pods} {}", port.family.table_family(), masquerade_rule()))
+        let pod_cidr = cidrs.pod_cidrs.range(port.family);
+        let mut rules: Vec<String> = pod_cidr
+            .map(|pod_cidr| format!("{} saddr != {pod_cidr} {}", port.family.table_family(), masquerade_rule()))
             .into_iter()
             .collect();
         rules.extend(dispatch_rules(
@@ -134,7 +136,7 @@ impl PortRules {
                     cidrs
                         .pod_cidrs
                         .range(port.family)
-                        .map(|pods| format!("{nft_family} saddr {pods} goto {all_chain}")),
+                        .map(|pod_cidr| format!("{nft_family} saddr {pod_cidr} goto {all_chain}")),
                 );
                 rules.push(format!("fib saddr type local {} goto {all_chain}", masquerade_rule()));
                 rules.extend(dispatch_rules(key, port, &port.local_endpoints));
@@ -160,10 +162,10 @@ impl PortRules {
         let mut endpoints: Vec<&Endpoint> = port.cluster_endpoints.iter().chain(&port.local_endpoints).collect();
         endpoints.sort();
         endpoints.dedup();
-        for e in endpoints {
-            let set = affinity_set(key, e, seconds);
+        for endpoint in endpoints {
+            let set = affinity_set(key, endpoint, seconds);
             let record_client = format!("update @{set} {{ {} saddr }}", port.family.table_family());
-            self.chains.push((endpoint_chain(key, e), vec![record_client, dnat_rule(port.family, e)]));
+            self.chains.push((endpoint_chain(key, endpoint), vec![record_client, dnat_rule(port.family, endpoint)]));
             self.sets.push((set, seconds));
         }
     }
@@ -182,26 +184,30 @@ fn dispatch_rules(key: &str, port: &ServicePort, endpoints: &[Endpoint]) -> Vec<
             format!("{nft_family} saddr @{} goto {}", affinity_set(key, e, seconds), endpoint_chain(key, e))
         };
         let mut rules: Vec<String> = endpoints.iter().map(affinity_rule).collect();
-        let choice = endpoints.iter().enumerate().map(|(i, e)| format!("{i} : goto {}", endpoint_chain(key, e)));
+        let choices = endpoints.iter().enumerate().map(|(i, e)| format!("{i} : goto {}", endpoint_chain(key, e)));
         rules.push(match endpoints {
             [only] => format!("goto {}", endpoint_chain(key, only)),
-            _ => format!("numgen random mod {count} vmap {{ {} }}", join_list(choice)),
+            _ => format!("numgen random mod {count} vmap {{ {} }}", join_list(choices)),
         });
         return rules;
     }
     if let [only] = endpoints {
         return vec![dnat_rule(port.family, only)];
     }
-    let choice = endpoints.iter().enumerate().map(|(i, e)| format!("{i} : {} . {}", e.ip, e.port));
+    let choices = endpoints.iter().enumerate().map(|(i, e)| format!("{i} : {} . {}", e.ip, e.port));
     let nft_family = port.family.table_family();
     vec![format!(
         "meta l4proto {{ tcp, udp, sctp }} dnat {nft_family} to numgen random mod {count} map {{ {} }}",
-        join_list(choice)
+        join_list(choices)
     )]
 }
 
-fn dnat_rule(family: IpFamily, e: &Endpoint) -> String {
-    format!("meta l4proto {{ tcp, udp, sctp }} dnat {} to {}", family.table_family(), SocketAddr::new(e.ip, e.port))
+fn dnat_rule(family: IpFamily, endpoint: &Endpoint) -> String {
+    format!(
+        "meta l4proto {{ tcp, udp, sctp }} dnat {} to {}",
+        family.table_family(),
+        SocketAddr::new(endpoint.ip, endpoint.port)
+    )
 }
 
 /// Returns the rule that marks a packet for masquerading.
@@ -218,14 +224,14 @@ fn join_list(items: impl IntoIterator<Item: Display>) -> String {
 fn frontend_element(key: &str, port: &ServicePort, frontend: Frontend) -> MapElement {
     let protocol = port.protocol;
     let (map, map_key, chain_prefix) = match frontend {
-        Frontend::ClusterIp(ip, p) => ("service-ips", format!("{ip} . {protocol} . {p}"), "svc"),
-        Frontend::ExternalIp(ip, p) => ("external-ips", format!("{ip} . {protocol} . {p}"), "ext"),
-        Frontend::LoadBalancerIp(ip, p) => {
+        Frontend::ClusterIp(ip, number) => ("service-ips", format!("{ip} . {protocol} . {number}"), "svc"),
+        Frontend::ExternalIp(ip, number) => ("external-ips", format!("{ip} . {protocol} . {number}"), "ext"),
+        Frontend::LoadBalancerIp(ip, number) => {
             let chain_prefix = if port.source_ranges.is_some() { "lb" } else { "ext" };
-            ("external-ips", format!("{ip} . {protocol} . {p}"), chain_prefix)
+            ("external-ips", format!("{ip} . {protocol} . {number}"), chain_prefix)
         }
-        Frontend::NodePort(p) => ("node-ports", format!("{protocol} . {p}"), "ext"),
-        Frontend::HostPort(p) => ("host-ports", format!("{protocol} . {p}"), "ext"),
+        Frontend::NodePort(number) => ("node-ports", format!("{protocol} . {number}"), "ext"),
+        Frontend::HostPort(number) => ("host-ports", format!("{protocol} . {number}"), "ext"),
     };
     MapElement::new(map, map_key, format!("goto {}", chain_name(chain_prefix, key)))
 }
@@ -233,9 +239,9 @@ fn frontend_element(key: &str, port: &ServicePort, frontend: Frontend) -> MapEle
 /// Returns the map element that rejects traffic to a cluster IP without endpoints. It is only needed for an IP outside
 /// the primary Service CIDRs, because those CIDRs already have a reject rule.
 fn reject_element(cidrs: &NetworkCidrs, port: &ServicePort, frontend: Frontend) -> Option<MapElement> {
-    let Frontend::ClusterIp(ip, p) = frontend else { return None };
+    let Frontend::ClusterIp(ip, number) = frontend else { return None };
     let in_primary_cidr = cidrs.service_cidrs.range(port.family).is_some_and(|range| range.contains(&ip));
-    let map_key = || format!("{ip} . {} . {p}", port.protocol);
+    let map_key = || format!("{ip} . {} . {number}", port.protocol);
     (!in_primary_cidr).then(|| MapElement::new("unserved", map_key(), "goto refuse".to_owned()))
 }
 
@@ -246,14 +252,14 @@ fn chain_name(prefix: &str, key: &str) -> String {
     format!("{prefix}-{}-{readable}", digest(key))
 }
 
-fn endpoint_chain(key: &str, e: &Endpoint) -> String {
-    format!("ep-{}-{}-{}", digest(key), e.ip, e.port).replace(['.', ':'], "-")
+fn endpoint_chain(key: &str, endpoint: &Endpoint) -> String {
+    format!("ep-{}-{}-{}", digest(key), endpoint.ip, endpoint.port).replace(['.', ':'], "-")
 }
 
 /// Returns the name of an endpoint's affinity set. It contains the timeout, because the kernel cannot change a set's
 /// timeout.
-fn affinity_set(key: &str, e: &Endpoint, seconds: u32) -> String {
-    format!("aff-{}-{}-{}-{seconds}", digest(key), e.ip, e.port).replace(['.', ':'], "-")
+fn affinity_set(key: &str, endpoint: &Endpoint, seconds: u32) -> String {
+    format!("aff-{}-{}-{}-{seconds}", digest(key), endpoint.ip, endpoint.port).replace(['.', ':'], "-")
 }
 
 fn digest(key: &str) -> String {

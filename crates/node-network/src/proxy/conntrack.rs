@@ -48,7 +48,7 @@ type AddressPort = (IpAddr, u16);
 #[derive(Debug, PartialEq, Eq)]
 struct Flow<'a> {
     /// The destination that the client used.
-    to: AddressPort,
+    destination: AddressPort,
     /// The source of the replies.
     from: AddressPort,
     seen_reply: bool,
@@ -77,15 +77,15 @@ pub(super) async fn clean_stale_entries(
     new_service_cidrs: Option<ClusterCidrs>,
     dns: &[IpAddr],
 ) {
-    let stale_flows = StaleFlowCriteria {
+    let criteria = StaleFlowCriteria {
         ports: changes.iter().filter_map(changed_udp_port).collect(),
         dns: dns.to_vec(),
         new_service_cidrs,
     };
-    if stale_flows.ports.is_empty() && new_service_cidrs.is_none() {
+    if criteria.ports.is_empty() && new_service_cidrs.is_none() {
         return;
     }
-    let outcome = tokio::task::spawn_blocking(move || stale_flows.clean()).await.map_err(io::Error::other);
+    let outcome = tokio::task::spawn_blocking(move || criteria.clean()).await.map_err(io::Error::other);
     if let Err(e) = outcome.and_then(|o| o) {
         tracing::warn!("cannot remove stale connection tracking entries: {e}");
     }
@@ -124,18 +124,19 @@ impl ChangedPort {
     /// Returns true if the flow goes to this port, but not to a current endpoint. A node port only matches if the
     /// destination is in `node_ips`, because other hosts use the same port numbers.
     fn is_stale(&self, flow: &Flow<'_>, node_ips: &BTreeSet<IpAddr>) -> bool {
-        let at_node = node_ips.contains(&flow.to.0) && self.node_ports.contains(&flow.to.1);
-        let matches_port = at_node || self.addresses.contains(&flow.to);
-        matches_port && IpFamily::of(flow.to.0) == self.family && !self.endpoints.contains(&flow.from)
+        let at_node = node_ips.contains(&flow.destination.0) && self.node_ports.contains(&flow.destination.1);
+        let matches_port = at_node || self.addresses.contains(&flow.destination);
+        matches_port && IpFamily::of(flow.destination.0) == self.family && !self.endpoints.contains(&flow.from)
     }
 }
 
 impl StaleFlowCriteria {
     fn is_stale(&self, flow: &Flow<'_>, node_ips: &BTreeSet<IpAddr>) -> bool {
-        let range = self.new_service_cidrs.and_then(|services| services.range(IpFamily::of(flow.to.0)));
+        let range = self.new_service_cidrs.and_then(|services| services.range(IpFamily::of(flow.destination.0)));
         // Among the addresses in the Service CIDRs, only the node's DNS server replies directly. All the others must be
         // translated by DNAT, so an untranslated flow without a reply started before the rules existed.
-        let is_untranslated = !flow.seen_reply && flow.from == flow.to && range.is_some_and(|r| r.contains(&flow.to.0));
+        let is_untranslated =
+            !flow.seen_reply && flow.from == flow.destination && range.is_some_and(|r| r.contains(&flow.destination.0));
         is_untranslated || (flow.udp && self.ports.iter().any(|port| port.is_stale(flow, node_ips)))
     }
 
@@ -145,8 +146,8 @@ impl StaleFlowCriteria {
             let v4 = address.as_sockaddr_in().map(|a| IpAddr::V4(a.ip()));
             v4.or_else(|| address.as_sockaddr_in6().map(|a| IpAddr::V6(a.ip())))
         };
-        let all = getifaddrs()?.filter_map(|link| ip(link.address?));
-        Ok(all.filter(|address| !self.dns.contains(address)).collect())
+        let node_ips = getifaddrs()?.filter_map(|link| ip(link.address?));
+        Ok(node_ips.filter(|address| !self.dns.contains(address)).collect())
     }
 
     fn clean(&self) -> io::Result<()> {
@@ -163,7 +164,12 @@ impl StaleFlowCriteria {
             let Some(flow) = parse_flow(entry).filter(|flow| self.is_stale(flow, &node_ips)) else { return Ok(()) };
             let mut identity = encode_attribute(CTA_TUPLE_ORIG | NESTED, flow.original);
             identity.extend(encode_attribute(CTA_ID, flow.id));
-            delete_socket.send(IPCTNL_MSG_CT_DELETE, REQUEST | ACK, Some(IpFamily::of(flow.to.0)), &identity)?;
+            delete_socket.send(
+                IPCTNL_MSG_CT_DELETE,
+                REQUEST | ACK,
+                Some(IpFamily::of(flow.destination.0)),
+                &identity,
+            )?;
             match receive(&delete_socket, |_| Ok(())) {
                 // The entry has expired in the meantime.
                 Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(()),
@@ -191,13 +197,13 @@ fn receive(socket: &Socket, mut on_message: impl FnMut(&[u8]) -> io::Result<()>)
 fn parse_flow(entry: &[u8]) -> Option<Flow<'_>> {
     let (original, reply) = (find_attribute(entry, CTA_TUPLE_ORIG)?, find_attribute(entry, CTA_TUPLE_REPLY)?);
     let protocol = *find_attribute(find_attribute(original, CTA_TUPLE_PROTO)?, 1)?.first()?;
-    let (to, from) =
+    let (destination, from) =
         (parse_address_port(original, DESTINATION_ATTRIBUTES, 3)?, parse_address_port(reply, SOURCE_ATTRIBUTES, 2)?);
     let status = find_attribute(entry, CTA_STATUS)
         .and_then(|bits| bits.first_chunk())
         .map_or(0, |bits| u32::from_be_bytes(*bits));
     Some(Flow {
-        to,
+        destination,
         from,
         seen_reply: status & IPS_SEEN_REPLY != 0,
         udp: protocol == UDP,
@@ -229,12 +235,12 @@ mod tests {
         }
     }
 
-    fn tuple(from: AddressPort, to: AddressPort) -> Vec<u8> {
+    fn tuple(from: AddressPort, destination: AddressPort) -> Vec<u8> {
         let mut ip = address_attribute(from.0, SOURCE_ATTRIBUTES);
-        ip.extend(address_attribute(to.0, DESTINATION_ATTRIBUTES));
+        ip.extend(address_attribute(destination.0, DESTINATION_ATTRIBUTES));
         let mut protocol = encode_attribute(1, &[UDP]);
         protocol.extend(encode_attribute(2, &from.1.to_be_bytes()));
-        protocol.extend(encode_attribute(3, &to.1.to_be_bytes()));
+        protocol.extend(encode_attribute(3, &destination.1.to_be_bytes()));
         let mut out = encode_attribute(CTA_TUPLE_IP | NESTED, &ip);
         out.extend(encode_attribute(CTA_TUPLE_PROTO | NESTED, &protocol));
         out
@@ -242,13 +248,13 @@ mod tests {
 
     #[test]
     fn entries_to_removed_endpoints_are_stale() {
-        for family in [["10.42.0.9", "10.43.0.7", "10.42.1.2"], ["fd42::9", "fd43::7", "fd42::1:2"]] {
-            let [client, service, pod]: [AddressPort; 3] = family.map(|a| (a.parse().unwrap(), 53));
+        for addresses in [["10.42.0.9", "10.43.0.7", "10.42.1.2"], ["fd42::9", "fd43::7", "fd42::1:2"]] {
+            let [client, service, pod]: [AddressPort; 3] = addresses.map(|a| (a.parse().unwrap(), 53));
             let mut entry = encode_attribute(CTA_TUPLE_ORIG | NESTED, &tuple(client, service));
             entry.extend(encode_attribute(CTA_TUPLE_REPLY | NESTED, &tuple(pod, client)));
             entry.extend(encode_attribute(CTA_ID, &[0, 0, 0, 7]));
-            let found = parse_flow(&entry).unwrap();
-            assert_eq!((found.to, found.from, found.id), (service, pod, &[0, 0, 0, 7][..]));
+            let flow = parse_flow(&entry).unwrap();
+            assert_eq!((flow.destination, flow.from, flow.id), (service, pod, &[0, 0, 0, 7][..]));
             let port = |endpoints: &[AddressPort]| ChangedPort {
                 family: IpFamily::of(service.0),
                 addresses: [service].into(),
@@ -256,7 +262,7 @@ mod tests {
                 endpoints: endpoints.iter().copied().collect(),
             };
             let node_ips = BTreeSet::new();
-            assert!(port(&[]).is_stale(&found, &node_ips) && !port(&[pod]).is_stale(&found, &node_ips));
+            assert!(port(&[]).is_stale(&flow, &node_ips) && !port(&[pod]).is_stale(&flow, &node_ips));
             assert_eq!(parse_flow(&entry[..entry.len() - 8]), None, "truncated");
         }
     }
@@ -270,30 +276,36 @@ mod tests {
             node_ports: [53].into(),
             endpoints: [port_53("10.42.1.5")].into(),
         };
-        let stale_flows = StaleFlowCriteria { ports: vec![port], dns: Vec::new(), new_service_cidrs: None };
+        let criteria = StaleFlowCriteria { ports: vec![port], dns: Vec::new(), new_service_cidrs: None };
         let node_ips = ["10.0.0.2", "127.0.0.1"].map(|a| a.parse().unwrap()).into();
-        for (to, from, is_stale) in [
+        for (destination, from, is_stale) in [
             ("9.9.9.9", "9.9.9.9", false),
             ("10.43.0.10", "10.43.0.10", false),
             ("10.0.0.2", "10.0.0.2", true),
             ("10.0.0.2", "10.42.1.4", true),
             ("10.0.0.2", "10.42.1.5", false),
         ] {
-            let flow =
-                Flow { to: port_53(to), from: port_53(from), seen_reply: true, udp: true, original: &[], id: &[] };
-            assert_eq!(stale_flows.is_stale(&flow, &node_ips), is_stale, "{to}");
+            let flow = Flow {
+                destination: port_53(destination),
+                from: port_53(from),
+                seen_reply: true,
+                udp: true,
+                original: &[],
+                id: &[],
+            };
+            assert_eq!(criteria.is_stale(&flow, &node_ips), is_stale, "{destination}");
         }
     }
 
     #[test]
     fn the_nodes_addresses_do_not_include_cluster_dns() {
-        let stale_flows = |dns: &[&str]| StaleFlowCriteria {
+        let criteria = |dns: &[&str]| StaleFlowCriteria {
             ports: Vec::new(),
             dns: dns.iter().map(|a| a.parse().unwrap()).collect(),
             new_service_cidrs: None,
         };
         let loopback = "127.0.0.1".parse().unwrap();
-        assert!(stale_flows(&[]).node_addresses().unwrap().contains(&loopback));
-        assert!(!stale_flows(&["127.0.0.1"]).node_addresses().unwrap().contains(&loopback));
+        assert!(criteria(&[]).node_addresses().unwrap().contains(&loopback));
+        assert!(!criteria(&["127.0.0.1"]).node_addresses().unwrap().contains(&loopback));
     }
 }

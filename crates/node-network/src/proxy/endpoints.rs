@@ -50,8 +50,8 @@ impl<'a> Candidates<'a> {
         let mut all = Vec::new();
         let protocol = if port.protocol.is_empty() { "TCP" } else { &port.protocol };
         for slice in slices.filter(|s| s.address_type == family.as_str()) {
-            let Some(target) = slice.port(&port.name, protocol) else { continue };
-            all.extend(slice.endpoints.iter().filter_map(|e| candidate(topology, e, target, family)));
+            let Some(target_port) = slice.port(&port.name, protocol) else { continue };
+            all.extend(slice.endpoints.iter().filter_map(|e| candidate(topology, e, target_port, family)));
         }
         Self { topology, all }
     }
@@ -107,24 +107,28 @@ fn is_for_zone(topology: &NodeTopology, hints: &Hints) -> bool {
 
 fn candidate<'a>(
     topology: &NodeTopology,
-    e: &'a endpoints::Endpoint,
+    slice_endpoint: &'a endpoints::Endpoint,
     port: u16,
     family: IpFamily,
 ) -> Option<Candidate<'a>> {
-    let ip = e.address().filter(|a| IpFamily::of(*a) == family)?;
-    let ready = e.is_ready();
-    let endpoint = Endpoint { ip, port, local: e.node_name == topology.node };
-    (ready || e.is_serving_terminating()).then_some(Candidate { endpoint, ready, hints: &e.hints })
+    let ip = slice_endpoint.address().filter(|a| IpFamily::of(*a) == family)?;
+    let ready = slice_endpoint.is_ready();
+    let endpoint = Endpoint { ip, port, local: slice_endpoint.node_name == topology.node };
+    (ready || slice_endpoint.is_serving_terminating()).then_some(Candidate {
+        endpoint,
+        ready,
+        hints: &slice_endpoint.hints,
+    })
 }
 
 /// Returns the ready endpoints or, if there are none, the terminating ones that are still serving.
 fn prefer_ready<'a>(candidates: impl Iterator<Item = &'a Candidate<'a>>) -> Vec<Endpoint> {
     let (mut ready, mut serving) = (BTreeSet::new(), BTreeSet::new());
-    for c in candidates {
-        if c.ready {
-            ready.insert(c.endpoint)
+    for candidate in candidates {
+        if candidate.ready {
+            ready.insert(candidate.endpoint)
         } else {
-            serving.insert(c.endpoint)
+            serving.insert(candidate.endpoint)
         };
     }
     if ready.is_empty() { serving } else { ready }.into_iter().collect()

@@ -16,7 +16,7 @@ const WEIGHT_HEADER: HeaderName = HeaderName::from_static("x-load-balancing-endp
 /// The health checks on this node, by Service.
 #[derive(Debug)]
 pub struct HealthChecks {
-    served: BTreeMap<String, HealthServer>,
+    servers: BTreeMap<String, HealthServer>,
     proxy_health: Arc<ProxyHealth>,
 }
 
@@ -31,21 +31,21 @@ struct HealthServer {
 impl HealthChecks {
     /// Creates an empty set of health checks. All of them fail while the service proxy is unhealthy.
     pub fn new(proxy_health: Arc<ProxyHealth>) -> Self {
-        Self { served: BTreeMap::new(), proxy_health }
+        Self { servers: BTreeMap::new(), proxy_health }
     }
 
     /// Starts or updates the health check for the Service `key`. If `check` is None, closes its port.
     pub fn set(&mut self, key: &str, check: Option<HealthCheck>) {
         let Some(check) = check else {
-            self.served.remove(key);
+            self.servers.remove(key);
             return;
         };
-        match self.served.get(key) {
+        match self.servers.get(key) {
             Some(s) if s.port == check.port => s.ready_endpoints.store(check.local_endpoints, Ordering::Relaxed),
             _ => {
                 // The old port is closed before the new one is opened.
-                self.served.remove(key);
-                self.served.insert(key.to_owned(), serve(key, &check, Arc::clone(&self.proxy_health)));
+                self.servers.remove(key);
+                self.servers.insert(key.to_owned(), serve(key, &check, Arc::clone(&self.proxy_health)));
             }
         }
     }
@@ -100,21 +100,27 @@ mod tests {
         let proxy_health = ProxyHealth::new(None, false, clock.clone());
         let mut checks = HealthChecks::new(proxy_health.clone());
         checks.set("d/web", Some(HealthCheck { port, local_endpoints: 2 }));
-        let first = loop {
+        let response = loop {
             match get_healthz(port).await {
                 Ok(text) => break text,
                 Err(_) => tokio::task::yield_now().await,
             }
         };
-        assert!(first.starts_with("HTTP/1.1 200") && first.contains("x-load-balancing-endpoint-weight: 2"), "{first}");
-        let body: serde_json::Value = serde_json::from_str(first.split("\r\n\r\n").nth(1).unwrap()).unwrap();
+        assert!(
+            response.starts_with("HTTP/1.1 200") && response.contains("x-load-balancing-endpoint-weight: 2"),
+            "{response}"
+        );
+        let body: serde_json::Value = serde_json::from_str(response.split("\r\n\r\n").nth(1).unwrap()).unwrap();
         let expected = serde_json::json!({"service": {"namespace": "d", "name": "web"}, "localEndpoints": 2,
             "serviceProxyHealthy": true});
         assert_eq!(body, expected);
         proxy_health.begin_update();
         clock.advance(Duration::from_secs(3600));
-        let overdue = get_healthz(port).await.unwrap();
-        assert!(overdue.starts_with("HTTP/1.1 503") && overdue.contains("\"serviceProxyHealthy\": false"), "{overdue}");
+        let unhealthy_reply = get_healthz(port).await.unwrap();
+        assert!(
+            unhealthy_reply.starts_with("HTTP/1.1 503") && unhealthy_reply.contains("\"serviceProxyHealthy\": false"),
+            "{unhealthy_reply}"
+        );
         proxy_health.finish_update();
         checks.set("d/web", Some(HealthCheck { port, local_endpoints: 0 }));
         assert!(get_healthz(port).await.unwrap().starts_with("HTTP/1.1 503"));

@@ -79,9 +79,9 @@ impl Proxy {
         let changes = self.compute_changes(&mut port_owners);
         self.port_owners = port_owners;
         let base_tables = if self.has_base_rules { String::new() } else { rules::base_tables(&self.network) };
-        let text = base_tables + &rules::transaction(&self.network, &mut self.shared_rules, &changes);
-        if !text.is_empty()
-            && let Err(e) = self.table.apply(&text).await
+        let transaction_text = base_tables + &rules::transaction(&self.network, &mut self.shared_rules, &changes);
+        if !transaction_text.is_empty()
+            && let Err(e) = self.table.apply(&transaction_text).await
         {
             self.invalidate();
             return Err(e);
@@ -127,24 +127,25 @@ impl Proxy {
     /// address and port, the current owner keeps them, and the other gets them once they are released.
     fn compute_changes(&self, port_owners: &mut PortOwners) -> Vec<PortChange> {
         let mut desired: BTreeMap<String, ServicePort> = BTreeMap::new();
-        let mut touched = self.dirty.clone();
-        let mut next = touched.clone();
-        while !next.is_empty() {
-            let ports: BTreeMap<String, ServicePort> = next.iter().flat_map(|k| self.model.ports(k)).collect();
-            let present = next.iter().flat_map(|k| self.committed_ports(k));
-            let waiting: BTreeSet<String> =
-                present.flat_map(|(key, old_port)| port_owners.release(old_port, ports.get(key))).collect();
+        let mut affected_keys = self.dirty.clone();
+        let mut pending_keys = affected_keys.clone();
+        while !pending_keys.is_empty() {
+            let ports: BTreeMap<String, ServicePort> = pending_keys.iter().flat_map(|k| self.model.ports(k)).collect();
+            let old_ports = pending_keys.iter().flat_map(|k| self.committed_ports(k));
+            let waiting_port_keys: BTreeSet<String> =
+                old_ports.flat_map(|(key, old_port)| port_owners.release(old_port, ports.get(key))).collect();
             desired.extend(ports);
-            next = waiting
+            pending_keys = waiting_port_keys
                 .into_iter()
                 .map(|k| service_or_pod_key(&k).to_owned())
-                .filter(|k| !touched.contains(k))
+                .filter(|k| !affected_keys.contains(k))
                 .collect();
-            touched.extend(next.iter().cloned());
+            affected_keys.extend(pending_keys.iter().cloned());
         }
-        let removed = touched.iter().flat_map(|k| self.committed_ports(k)).filter(|(k, _)| !desired.contains_key(*k));
+        let removed_ports =
+            affected_keys.iter().flat_map(|k| self.committed_ports(k)).filter(|(k, _)| !desired.contains_key(*k));
         let mut changes: Vec<PortChange> =
-            removed.map(|(k, old)| PortChange { key: k.clone(), old: Some(old.clone()), new: None }).collect();
+            removed_ports.map(|(k, old)| PortChange { key: k.clone(), old: Some(old.clone()), new: None }).collect();
         for (key, mut port) in desired {
             port_owners.claim(&key, &mut port);
             let old = self.committed.get(&key).cloned();

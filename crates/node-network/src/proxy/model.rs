@@ -225,12 +225,13 @@ impl Model {
             if cluster_ips.is_empty() {
                 continue;
             }
-            let is_served_by_node = |p: &&Port| p.port == DNS_PORT && cluster_ips.iter().any(|a| self.dns.contains(a));
-            for p in service.spec.ports.iter().filter(|p| !is_served_by_node(p)) {
-                let Some(protocol) = protocol(&p.protocol) else { continue };
-                let candidates = Candidates::for_port(&self.topology, slices.iter(), p, *family);
-                let port = self.service_port(key, &service, p, (protocol, *family), &cluster_ips, &candidates);
-                ports.insert(port_key(key, &p.port.to_string(), protocol, *family), port);
+            let is_served_by_node =
+                |spec_port: &&Port| spec_port.port == DNS_PORT && cluster_ips.iter().any(|a| self.dns.contains(a));
+            for spec_port in service.spec.ports.iter().filter(|spec_port| !is_served_by_node(spec_port)) {
+                let Some(protocol) = protocol(&spec_port.protocol) else { continue };
+                let candidates = Candidates::for_port(&self.topology, slices.iter(), spec_port, *family);
+                let port = self.service_port(key, &service, spec_port, (protocol, *family), &cluster_ips, &candidates);
+                ports.insert(port_key(key, &spec_port.port.to_string(), protocol, *family), port);
             }
         }
         ports
@@ -247,12 +248,12 @@ impl Model {
         // A dual-stack pod has two addresses but must count only once, so only the Service's primary family is used.
         let family = spec.cluster_ips.first().and_then(|a| a.parse().ok()).map_or(IpFamily::V4, IpFamily::of);
         let slices = self.decode_slices(key);
-        let mut ready: BTreeSet<IpAddr> = BTreeSet::new();
+        let mut ready_ips: BTreeSet<IpAddr> = BTreeSet::new();
         for port in &spec.ports {
             let candidates = Candidates::for_port(&self.topology, slices.iter(), port, family);
-            ready.extend(candidates.ready_local());
+            ready_ips.extend(candidates.ready_local());
         }
-        Some(HealthCheck { port: spec.health_check_node_port, local_endpoints: ready.len() })
+        Some(HealthCheck { port: spec.health_check_node_port, local_endpoints: ready_ips.len() })
     }
 
     /// Returns the Service `key`. Decoding cannot fail, because malformed Services are never stored.
@@ -329,20 +330,20 @@ fn cluster_addresses(service: &Service, family: IpFamily) -> Vec<IpAddr> {
 
 fn frontends(service: &Service, port: &Port, family: IpFamily, cluster_ips: &[IpAddr]) -> Vec<Frontend> {
     let spec = &service.spec;
-    let mut all: Vec<Frontend> = cluster_ips.iter().map(|a| Frontend::ClusterIp(*a, port.port)).collect();
+    let mut frontends: Vec<Frontend> = cluster_ips.iter().map(|a| Frontend::ClusterIp(*a, port.port)).collect();
     // Load balancer IPs come before external IPs, so that the source ranges apply to an address that is both.
     if spec.kind == "LoadBalancer" {
         // With `ipMode: Proxy`, traffic must go through the load balancer itself.
         let ingress = service.status.load_balancer.ingress.iter().filter(|i| i.ip_mode != "Proxy");
         let ingress = addresses(family, ingress.map(|i| i.ip.as_str()));
-        all.extend(ingress.into_iter().map(|a| Frontend::LoadBalancerIp(a, port.port)));
+        frontends.extend(ingress.into_iter().map(|a| Frontend::LoadBalancerIp(a, port.port)));
     }
     let external = addresses(family, spec.external_ips.iter().map(String::as_str));
-    all.extend(external.into_iter().map(|a| Frontend::ExternalIp(a, port.port)));
+    frontends.extend(external.into_iter().map(|a| Frontend::ExternalIp(a, port.port)));
     if port.node_port != 0 {
-        all.push(Frontend::NodePort(port.node_port));
+        frontends.push(Frontend::NodePort(port.node_port));
     }
-    all
+    frontends
 }
 
 fn has_host_ports(pod: &Pod) -> bool {
@@ -362,28 +363,32 @@ fn host_ports(key: &str, pod: &Pod, family: IpFamily) -> BTreeMap<String, Servic
         return BTreeMap::new();
     };
     published_ports(&pod.spec)
-        .filter_map(|p| {
-            let protocol = protocol(&p.protocol)?;
-            let host_ip: Option<IpAddr> = if p.host_ip.is_empty() { None } else { Some(p.host_ip.parse().ok()?) };
+        .filter_map(|container_port| {
+            let protocol = protocol(&container_port.protocol)?;
+            let host_ip: Option<IpAddr> =
+                if container_port.host_ip.is_empty() { None } else { Some(container_port.host_ip.parse().ok()?) };
             if host_ip.is_some_and(|a| IpFamily::of(a) != family) {
                 return None;
             }
             let frontend = match host_ip.filter(|a| !a.is_unspecified()) {
-                None => Frontend::HostPort(p.host_port),
-                Some(host_ip) => Frontend::ExternalIp(host_ip, p.host_port),
+                None => Frontend::HostPort(container_port.host_port),
+                Some(host_ip) => Frontend::ExternalIp(host_ip, container_port.host_port),
             };
             let port = ServicePort {
                 family,
                 protocol,
                 frontends: vec![frontend],
-                cluster_endpoints: vec![Endpoint { ip, port: p.container_port, local: true }],
+                cluster_endpoints: vec![Endpoint { ip, port: container_port.container_port, local: true }],
                 local_endpoints: Vec::new(),
                 internal_policy_local: false,
                 external_traffic: ExternalTraffic::Pod,
                 affinity_seconds: None,
                 source_ranges: None,
             };
-            Some((port_key(key, &format!("{}:{}", p.host_ip, p.host_port), protocol, family), port))
+            Some((
+                port_key(key, &format!("{}:{}", container_port.host_ip, container_port.host_port), protocol, family),
+                port,
+            ))
         })
         .collect()
 }
@@ -508,7 +513,7 @@ pub(super) mod tests {
 
     #[test]
     fn hints_apply_if_all_ready_endpoints_have_them_and_one_matches() {
-        let hinted = |zones: [&str; 2]| {
+        let slice_with_hints = |zones: [&str; 2]| {
             let endpoint = |i: usize| {
                 let hints = json!({"forZones": [{"name": zones[i]}]});
                 let ip = format!("10.42.{i}.2");
@@ -523,10 +528,10 @@ pub(super) mod tests {
         model.apply_service(EventType::Added, &web("d", "10.43.0.7", 0)).unwrap();
         model.apply_node(EventType::Added, &object("", "n1", &[(ZONE_LABEL, "b")], json!({}))).unwrap();
         for (zones, expected) in [(["a", "b"], 1), (["a", ""], 2), (["a", "a"], 2), (["b", "b"], 2)] {
-            model.apply_slice(EventType::Modified, &hinted(zones)).unwrap();
+            model.apply_slice(EventType::Modified, &slice_with_hints(zones)).unwrap();
             assert_eq!(model.ports("d/web")["d/web:80/tcp"].cluster_endpoints.len(), expected, "{zones:?}");
         }
-        model.apply_slice(EventType::Modified, &hinted(["a", "b"])).unwrap();
+        model.apply_slice(EventType::Modified, &slice_with_hints(["a", "b"])).unwrap();
         model.take_changed();
         model.apply_node(EventType::Modified, &object("", "n1", &[(ZONE_LABEL, "a")], json!({}))).unwrap();
         assert_eq!(model.take_changed().len(), 1, "a new zone changes the endpoints");
@@ -547,13 +552,13 @@ pub(super) mod tests {
             )
             .unwrap();
         model.take_changed();
-        for (lost, remaining) in [(&["10.0.0.1"][..], 1), (&["10.0.0.1", "10.0.0.2"], 2), (&[], 2)] {
-            model.set_unreachable_servers(lost.iter().map(|a| a.parse().unwrap()).collect());
+        for (unreachable, remaining) in [(&["10.0.0.1"][..], 1), (&["10.0.0.1", "10.0.0.2"], 2), (&[], 2)] {
+            model.set_unreachable_servers(unreachable.iter().map(|a| a.parse().unwrap()).collect());
             assert_eq!(model.take_changed().len(), 1);
             assert_eq!(
                 model.ports(API_SERVICE)["default/kubernetes:443/tcp"].cluster_endpoints.len(),
                 remaining,
-                "{lost:?}"
+                "{unreachable:?}"
             );
         }
     }
@@ -562,8 +567,9 @@ pub(super) mod tests {
     fn endpoints_with_reserved_addresses_are_ignored() {
         let mut model = Model::new("n1", false, &[]);
         model.apply_service(EventType::Added, &web("d", "10.43.0.7", 0)).unwrap();
-        let bad = [("127.0.0.1", "n1", Some(true)), ("169.254.0.1", "n1", Some(true)), ("224.0.0.1", "n1", Some(true))];
-        model.apply_slice(EventType::Added, &slice("d", &bad)).unwrap();
+        let reserved =
+            [("127.0.0.1", "n1", Some(true)), ("169.254.0.1", "n1", Some(true)), ("224.0.0.1", "n1", Some(true))];
+        model.apply_slice(EventType::Added, &slice("d", &reserved)).unwrap();
         assert!(model.ports("d/web")["d/web:80/tcp"].cluster_endpoints.is_empty());
     }
 }

@@ -11,7 +11,7 @@ use std::net::IpAddr;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum FrontendKey {
     Cluster(IpAddr, u16),
-    Address(IpAddr, u16),
+    External(IpAddr, u16),
     Node(u16),
     Host(u16),
 }
@@ -20,7 +20,7 @@ impl FrontendKey {
     fn from_frontend(frontend: Frontend) -> Self {
         match frontend {
             Frontend::ClusterIp(a, p) => Self::Cluster(a, p),
-            Frontend::ExternalIp(a, p) | Frontend::LoadBalancerIp(a, p) => Self::Address(a, p),
+            Frontend::ExternalIp(a, p) | Frontend::LoadBalancerIp(a, p) => Self::External(a, p),
             Frontend::NodePort(p) => Self::Node(p),
             Frontend::HostPort(p) => Self::Host(p),
         }

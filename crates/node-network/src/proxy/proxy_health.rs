@@ -36,7 +36,7 @@ pub struct ProxyHealth {
 #[derive(Debug, Default)]
 struct Updates {
     /// When the last update finished, in RFC 3339 format.
-    finished: Option<String>,
+    last_finished: Option<String>,
     /// When the oldest unfinished update began.
     pending_since: Option<Instant>,
 }
@@ -61,7 +61,7 @@ impl ProxyHealth {
 
     /// Records that the rules are up to date.
     pub(crate) fn finish_update(&self) {
-        *self.updates.lock() = Updates { finished: Some(self.clock.now().to_string()), pending_since: None };
+        *self.updates.lock() = Updates { last_finished: Some(self.clock.now().to_string()), pending_since: None };
     }
 
     /// Returns false if an update of the rules is overdue.
@@ -91,17 +91,17 @@ impl ProxyHealth {
         let is_up_to_date = self.is_healthy();
         let (now, updates) = (self.clock.now().to_string(), self.updates.lock());
         let healthy = is_up_to_date && is_eligible != Some(false);
-        let finished = updates.finished.as_deref();
+        let last_finished = updates.last_finished.as_deref();
         let mut body = json!({
-            "lastUpdated": if healthy { now.as_str() } else { finished.unwrap_or(ZERO_TIME) },
+            "lastUpdated": if healthy { now.as_str() } else { last_finished.unwrap_or(ZERO_TIME) },
             "currentTime": now,
             "healthy": is_up_to_date,
         });
         if let Some(is_eligible) = is_eligible {
             body["nodeEligible"] = is_eligible.into();
         }
-        if let Some(finished) = finished {
-            let status = json!({ "lastUpdated": finished, "healthy": is_up_to_date });
+        if let Some(last_finished) = last_finished {
+            let status = json!({ "lastUpdated": last_finished, "healthy": is_up_to_date });
             body["status"] = self.families.iter().map(|family| (family.as_str(), status.clone())).collect::<Value>();
         }
         health_server::json_reply(healthy, body.to_string())
@@ -197,11 +197,15 @@ mod tests {
     #[tokio::test]
     async fn a_node_that_is_being_deleted_gets_no_traffic() {
         let health = ProxyHealth::new(None, false, Arc::new(FixedClock::new("2026-01-01T00:00:00Z".parse().unwrap())));
-        let taint = |key: &str| node(json!({ "metadata": {}, "spec": { "taints": [{ "key": key, "effect": "x" }] } }));
-        let deleted = node(json!({ "metadata": { "deletionTimestamp": "2026-01-01T00:00:00Z" } }));
-        for (node, code) in
-            [(Some(taint("other")), 200), (Some(taint(TO_BE_DELETED_TAINT)), 503), (Some(deleted), 503), (None, 503)]
-        {
+        let tainted_node =
+            |key: &str| node(json!({ "metadata": {}, "spec": { "taints": [{ "key": key, "effect": "x" }] } }));
+        let deleting_node = node(json!({ "metadata": { "deletionTimestamp": "2026-01-01T00:00:00Z" } }));
+        for (node, code) in [
+            (Some(tainted_node("other")), 200),
+            (Some(tainted_node(TO_BE_DELETED_TAINT)), 503),
+            (Some(deleting_node), 503),
+            (None, 503),
+        ] {
             let (actual_code, body) = get_health(&health, "/healthz", node.as_ref()).await;
             assert_eq!((actual_code, &body["nodeEligible"]), (code, &json!(code == 200)));
             assert_eq!(get_health(&health, "/livez", node.as_ref()).await.0, 200);

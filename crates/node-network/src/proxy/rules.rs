@@ -50,16 +50,16 @@ pub fn base_tables(cidrs: &NetworkCidrs) -> String {
 }
 
 fn base_table(cidrs: &NetworkCidrs, family: IpFamily) -> Option<String> {
-    let (pods, services) = (cidrs.pod_cidrs.range(family)?, cidrs.service_cidrs.range(family)?);
+    let (pod_cidr, service_cidr) = (cidrs.pod_cidrs.range(family)?, cidrs.service_cidrs.range(family)?);
     let (nft_family, address_type, loopback) = (family.table_family(), family.address_type(), family.loopback());
     let dns = || cidrs.dns.iter().filter(move |a| IpFamily::of(**a) == family);
-    let not_dns: String = dns().map(|a| format!("{nft_family} daddr != {a} ")).collect();
+    let not_dns_match: String = dns().map(|a| format!("{nft_family} daddr != {a} ")).collect();
     // The DNS addresses are on the node's loopback link, but node ports and host ports do not apply to them.
     let dns: String = dns().map(|a| format!("    {nft_family} daddr {a} return\n")).collect();
     let own_cidr =
         cidrs.own_pod_cidrs.and_then(|own_cidr| own_cidr.range(family)).filter(|own_cidr| is_private(*own_cidr));
     let masquerade_outgoing = own_cidr.map_or_else(String::new, |own_cidr| {
-        format!("    {nft_family} saddr {own_cidr} {nft_family} daddr != {pods} masquerade\n")
+        format!("    {nft_family} saddr {own_cidr} {nft_family} daddr != {pod_cidr} masquerade\n")
     });
     Some(format!(
         "table {nft_family} kybern\n\
@@ -88,7 +88,7 @@ fn base_table(cidrs: &NetworkCidrs, family: IpFamily) -> Option<String> {
          \x20 }}\n\
          \x20 chain refuse {{ {REJECT_RULE} }}\n\
          \x20 chain reject-unknown {{\n\
-         \x20   ct state new {nft_family} daddr {services} {not_dns}goto refuse\n\
+         \x20   ct state new {nft_family} daddr {service_cidr} {not_dns_match}goto refuse\n\
          \x20   ct state new {nft_family} daddr . meta l4proto . th dport vmap @unserved\n\
          \x20 }}\n\
          \x20 chain filter-forward {{ type filter hook forward priority filter; jump reject-unknown; }}\n\
@@ -104,8 +104,8 @@ fn base_table(cidrs: &NetworkCidrs, family: IpFamily) -> Option<String> {
 
 /// Returns true if this pod range is not routable outside the cluster, so that packets that leave the cluster must be
 /// masqueraded. Only pods with public IPv6 addresses keep their source address.
-fn is_private(pods: IpNet) -> bool {
-    match pods {
+fn is_private(pod_cidr: IpNet) -> bool {
+    match pod_cidr {
         IpNet::V4(_) => true,
         IpNet::V6(net) => net.network().is_unique_local(),
     }
@@ -124,14 +124,14 @@ pub fn transaction(cidrs: &NetworkCidrs, shared: &mut SharedRules, changes: &[Po
     let changed_rules: Vec<(IpFamily, PortRules, PortRules)> =
         changes.iter().map(|c| (family(c), rules_for(&c.old, &c.key), rules_for(&c.new, &c.key))).collect();
     let mut out = String::new();
-    let removed = changed_rules.iter().flat_map(|(f, old, new)| element_diff(*f, old, new));
-    write_elements(&mut out, "delete", removed, |e| e.key.clone());
+    let removed_elements = changed_rules.iter().flat_map(|(f, old, new)| element_diff(*f, old, new));
+    write_elements(&mut out, "delete", removed_elements, |e| e.key.clone());
     for (family, old, new) in &changed_rules {
         shared.acquire(&mut out, cidrs, *family, new);
         write_chains(&mut out, *family, old, new);
     }
-    let added = changed_rules.iter().flat_map(|(f, old, new)| element_diff(*f, new, old));
-    write_elements(&mut out, "add", added, |e| format!("{} : {}", e.key, e.value));
+    let added_elements = changed_rules.iter().flat_map(|(f, old, new)| element_diff(*f, new, old));
+    write_elements(&mut out, "add", added_elements, |e| format!("{} : {}", e.key, e.value));
     for (family, old, new) in &changed_rules {
         remove_unused(&mut out, family.table_family(), old, new);
         shared.release(&mut out, *family, old);
@@ -173,11 +173,11 @@ fn write_chains(out: &mut String, family: IpFamily, old: &PortRules, new: &PortR
             "add set {nft_family} kybern {set} {{ type {address_type}; flags dynamic, timeout; timeout {seconds}s; }}"
         );
     }
-    let changed = || new.chains.iter().filter(|c| !old.chains.contains(c));
-    for (chain, _) in changed() {
+    let changed_chains = || new.chains.iter().filter(|c| !old.chains.contains(c));
+    for (chain, _) in changed_chains() {
         let _ = writeln!(out, "add chain {nft_family} kybern {chain}\nflush chain {nft_family} kybern {chain}");
     }
-    for (chain, rules) in changed() {
+    for (chain, rules) in changed_chains() {
         for rule in rules {
             let _ = writeln!(out, "add rule {nft_family} kybern {chain} {rule}");
         }
@@ -185,11 +185,11 @@ fn write_chains(out: &mut String, family: IpFamily, old: &PortRules, new: &PortR
 }
 
 fn remove_unused(out: &mut String, nft_family: &str, old: &PortRules, new: &PortRules) {
-    let removed = || old.chains.iter().map(|(c, _)| c).filter(|c| !new.chains.iter().any(|(n, _)| n == *c));
-    for chain in removed() {
+    let removed_chains = || old.chains.iter().map(|(c, _)| c).filter(|c| !new.chains.iter().any(|(n, _)| n == *c));
+    for chain in removed_chains() {
         let _ = writeln!(out, "flush chain {nft_family} kybern {chain}");
     }
-    for chain in removed() {
+    for chain in removed_chains() {
         let _ = writeln!(out, "delete chain {nft_family} kybern {chain}");
     }
     for (set, _) in old.sets.iter().filter(|s| !new.sets.contains(s)) {

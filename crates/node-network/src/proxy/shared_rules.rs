@@ -65,8 +65,8 @@ impl SharedRules {
         if let Some(count) = port_rules.endpoint_count {
             (self.max_endpoints(family)..count).for_each(|i| write_endpoint_chain(out, cidrs, family, i));
             if self.endpoint_counts.acquire((family, count)) && count > 1 {
-                let choice: Vec<String> = (0..count).map(|i| format!("{i} : goto pick-{i}")).collect();
-                let rule = format!("numgen random mod {count} vmap {{ {} }}", choice.join(", "));
+                let choices: Vec<String> = (0..count).map(|i| format!("{i} : goto pick-{i}")).collect();
+                let rule = format!("numgen random mod {count} vmap {{ {} }}", choices.join(", "));
                 let _ = writeln!(
                     out,
                     "add chain {nft_family} kybern of-{count}\nadd rule {nft_family} kybern of-{count} {rule}"
@@ -84,14 +84,14 @@ impl SharedRules {
     pub(super) fn release(&mut self, out: &mut String, family: IpFamily, port_rules: &PortRules) {
         let nft_family = family.table_family();
         if let Some(count) = port_rules.endpoint_count {
-            let before = self.max_endpoints(family);
+            let old_max_endpoints = self.max_endpoints(family);
             if self.endpoint_counts.release(&(family, count)) && count > 1 {
                 let _ = writeln!(
                     out,
                     "flush chain {nft_family} kybern of-{count}\ndelete chain {nft_family} kybern of-{count}"
                 );
             }
-            for i in self.max_endpoints(family)..before {
+            for i in self.max_endpoints(family)..old_max_endpoints {
                 let _ = writeln!(
                     out,
                     "flush chain {nft_family} kybern pick-{i}\ndelete chain {nft_family} kybern pick-{i}"
@@ -116,9 +116,12 @@ fn write_endpoint_chain(out: &mut String, cidrs: &NetworkCidrs, family: IpFamily
          {{ type {address_type} . inet_proto . inet_service : {address_type} . inet_service; }}\n\
          add chain {nft_family} kybern pick-{i}"
     );
-    if let Some(pods) = cidrs.pod_cidrs.range(family) {
-        let _ =
-            writeln!(out, "add rule {nft_family} kybern pick-{i} {nft_family} saddr != {pods} {}", masquerade_rule());
+    if let Some(pod_cidr) = cidrs.pod_cidrs.range(family) {
+        let _ = writeln!(
+            out,
+            "add rule {nft_family} kybern pick-{i} {nft_family} saddr != {pod_cidr} {}",
+            masquerade_rule()
+        );
     }
     let _ = writeln!(
         out,

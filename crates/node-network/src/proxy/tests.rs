@@ -55,8 +55,8 @@ fn the_kernel_accepts_all_transactions_and_matches_the_model() {
     let listings = run_scenario("nft", |mut recorder| async move {
         recorder.proxy.model().apply_service(EventType::Added, &web("d", "10.43.0.7", 30080)).unwrap();
         recorder.step().await?;
-        let both = slice("d", &[("10.42.1.2", "n1", Some(true)), ("10.42.2.2", "n2", Some(true))]);
-        recorder.proxy.model().apply_slice(EventType::Added, &both).unwrap();
+        let two_endpoints = slice("d", &[("10.42.1.2", "n1", Some(true)), ("10.42.2.2", "n2", Some(true))]);
+        recorder.proxy.model().apply_slice(EventType::Added, &two_endpoints).unwrap();
         recorder.step().await?;
         recorder.proxy.model().apply_service(EventType::Modified, &web("d", "10.43.0.8", 30081)).unwrap();
         recorder.step().await?;
@@ -107,12 +107,12 @@ fn affinity_source_ranges_host_ports_and_conflicts_are_handled() {
             .model()
             .apply_service(EventType::Added, &load_balancer_service("web", &["198.51.100.0/24"]))
             .unwrap();
-        let both = slice("d", &[("10.42.1.2", "n1", Some(true)), ("10.42.2.2", "n2", Some(true))]);
-        recorder.proxy.model().apply_slice(EventType::Added, &both).unwrap();
+        let two_endpoints = slice("d", &[("10.42.1.2", "n1", Some(true)), ("10.42.2.2", "n2", Some(true))]);
+        recorder.proxy.model().apply_slice(EventType::Added, &two_endpoints).unwrap();
         recorder.proxy.model().apply_pod(EventType::Added, &pod(53, "")).unwrap();
         recorder.step().await?;
-        let one = slice("d", &[("10.42.1.2", "n1", Some(true))]);
-        recorder.proxy.model().apply_slice(EventType::Modified, &one).unwrap();
+        let one_endpoint = slice("d", &[("10.42.1.2", "n1", Some(true))]);
+        recorder.proxy.model().apply_slice(EventType::Modified, &one_endpoint).unwrap();
         recorder.proxy.model().apply_pod(EventType::Modified, &pod(53, "127.0.0.1")).unwrap();
         recorder.proxy.model().apply_service(EventType::Added, &load_balancer_service("rival", &[])).unwrap();
         recorder.step().await?;
@@ -159,8 +159,8 @@ fn three_hosts(name: &str) -> (TestNetwork, TcpListener) {
 
 /// Rewrites the node's rules, with one Service that has the cluster IP 10.43.0.7, these external IPs, and the pod as
 /// its endpoint.
-fn write_rules(test_network: &TestNetwork, ips: &[&str], policy: &str) {
-    let spec = json!({"type": "ClusterIP", "clusterIPs": ["10.43.0.7"], "externalIPs": ips,
+fn write_rules(test_network: &TestNetwork, external_ips: &[&str], policy: &str) {
+    let spec = json!({"type": "ClusterIP", "clusterIPs": ["10.43.0.7"], "externalIPs": external_ips,
         "externalTrafficPolicy": policy, "ports": [{"name": "http", "port": 80, "protocol": "TCP"}]});
     let service = object("d", "web", &[], json!({"spec": spec}));
     let work = move || async move {
@@ -177,10 +177,10 @@ fn write_rules(test_network: &TestNetwork, ips: &[&str], policy: &str) {
 fn packets_to_an_external_ip_reach_the_pod() {
     let (test_network, listener) = three_hosts("ext");
     let external = SocketAddr::from(([192, 0, 2, 10], 80));
-    for (policy, client) in [("Cluster", [10, 42, 1, 1]), ("Local", [198, 51, 100, 9])] {
+    for (policy, seen_source_ip) in [("Cluster", [10, 42, 1, 1]), ("Local", [198, 51, 100, 9])] {
         write_rules(&test_network, &["192.0.2.10"], policy);
         assert!(test_network.reaches("c", external), "{policy}");
-        assert_eq!(listener.accept().unwrap().1.ip(), Ipv4Addr::from(client), "{policy}");
+        assert_eq!(listener.accept().unwrap().1.ip(), Ipv4Addr::from(seen_source_ip), "{policy}");
     }
     write_rules(&test_network, &[], "Cluster");
     assert!(!test_network.reaches("c", external), "the external IP was removed");
@@ -234,7 +234,7 @@ fn a_service_without_endpoints_resets_connections() {
 /// The node has the cluster's DNS address on its loopback link, but host ports do not apply to it.
 #[test]
 fn host_port_53_does_not_affect_cluster_dns() {
-    let (test_network, _pod) = three_hosts("dns53");
+    let (test_network, _pod_listener) = three_hosts("dns53");
     test_network.run_ip("n", "addr add 10.43.0.10/32 dev lo");
     let dns = test_network.run("n", || TcpListener::bind((Ipv4Addr::new(10, 43, 0, 10), 53))).unwrap();
     let port = json!({"containerPort": 8080, "hostPort": 53, "protocol": "TCP"});

@@ -76,9 +76,10 @@ fn unknown_pods_and_unknown_policies_deny_all_traffic() {
     state.apply(PolicyUpdate { whole: true, pods: vec![pod("d/a", &["d/lost"])], ..PolicyUpdate::default() });
     let rules = ipv4_ruleset(&state, &allocations());
     assert_eq!(rules.verdicts.keys().map(|(_, a)| *a).collect::<Vec<_>>(), [POD_A, POD_A]);
-    let node_check = BTreeMap::from([(POD_B, Allocation { owner: "b".into(), pod: NODE_PSEUDO_POD.into() })]);
+    let net_check_allocations =
+        BTreeMap::from([(POD_B, Allocation { owner: "b".into(), pod: NODE_PSEUDO_POD.into() })]);
     assert!(
-        ipv4_ruleset(&state, &node_check).verdicts.values().eq(["accept", "accept"]),
+        ipv4_ruleset(&state, &net_check_allocations).verdicts.values().eq(["accept", "accept"]),
         "`kybern net check` is allowed"
     );
     assert_eq!(rules.chains["ingress-10-42-1-2"], ["ct original ip saddr 10.42.1.2 accept", "drop"]);
@@ -86,8 +87,8 @@ fn unknown_pods_and_unknown_policies_deny_all_traffic() {
 
 #[test]
 fn a_new_set_member_adds_a_single_element() {
-    let peers = PolicyRule { sets: vec!["aa".into()], any_port: true, ..PolicyRule::default() };
-    let mut state = state_with_rule(Some(peers), vec![set("aa", false, &[(POD_A, 0)])]);
+    let selector_rule = PolicyRule { sets: vec!["aa".into()], any_port: true, ..PolicyRule::default() };
+    let mut state = state_with_rule(Some(selector_rule), vec![set("aa", false, &[(POD_A, 0)])]);
     let before = ipv4_ruleset(&state, &allocations());
     state.apply(PolicyUpdate {
         sets: vec![AddressSet { fresh: false, ..set("aa", false, &[(Ipv4Addr::new(10, 42, 9, 9), 0)]) }],
@@ -146,41 +147,46 @@ fn rules_apply_to_new_and_existing_connections() {
     assert!(!node.reaches("a", direct), "denied before the first update");
     assert!(node.reaches("n", direct), "the node itself always reaches its pods");
 
-    let open = PolicyRule { anybody: true, any_port: true, ..PolicyRule::default() };
-    sync(&state_with_rule(Some(open), Vec::new()), &allocations());
+    let allow_all = PolicyRule { anybody: true, any_port: true, ..PolicyRule::default() };
+    sync(&state_with_rule(Some(allow_all), Vec::new()), &allocations());
     assert!(node.reaches("a", direct) && node.reaches("a", service), "all peers are allowed");
     let mut client = node.run("a", move || TcpStream::connect(service)).unwrap();
     client.set_read_timeout(Some(Duration::from_millis(300))).unwrap();
-    let mut accepted = listener.accept().unwrap().0;
-    (0..3).for_each(|_| accepted = listener.accept().unwrap().0);
-    accepted.write_all(b"1").unwrap();
+    let mut server_stream = listener.accept().unwrap().0;
+    (0..3).for_each(|_| server_stream = listener.accept().unwrap().0);
+    server_stream.write_all(b"1").unwrap();
     let mut byte = [0];
     client.read_exact(&mut byte).unwrap();
 
     sync(&state_with_rule(None, Vec::new()), &allocations());
     assert!(!node.reaches("a", direct) && !node.reaches("a", service), "denied, directly and via the Service");
-    accepted.write_all(b"2").unwrap();
+    server_stream.write_all(b"2").unwrap();
     assert!(client.read_exact(&mut byte).is_err(), "an existing connection is blocked in both directions");
 
-    let targets = PolicyRule {
+    let named_port_rule = PolicyRule {
         sets: vec!["aa".into()],
         ports: vec![PolicyPort { protocol: "TCP".into(), targets: "bb".into(), ..PolicyPort::default() }],
         ..PolicyRule::default()
     };
     sync(
-        &state_with_rule(Some(targets), vec![set("aa", false, &[(POD_A, 0)]), set("bb", true, &[(POD_B, 8080)])]),
+        &state_with_rule(
+            Some(named_port_rule),
+            vec![set("aa", false, &[(POD_A, 0)]), set("bb", true, &[(POD_B, 8080)])],
+        ),
         &allocations(),
     );
     assert!(node.reaches("a", direct) && node.reaches("a", service), "allowed by a selector and a named port");
-    let except = PolicyBlock { cidr: "10.0.0.0/8".into(), except: vec!["10.42.1.2/32".into()] };
-    let blocked = PolicyRule { blocks: vec![except], any_port: true, ..PolicyRule::default() };
-    sync(&state_with_rule(Some(blocked), Vec::new()), &allocations());
+    let ip_block = PolicyBlock { cidr: "10.0.0.0/8".into(), except: vec!["10.42.1.2/32".into()] };
+    let ip_block_rule = PolicyRule { blocks: vec![ip_block], any_port: true, ..PolicyRule::default() };
+    sync(&state_with_rule(Some(ip_block_rule), Vec::new()), &allocations());
     assert!(!node.reaches("a", direct), "an address in the block's `except` is denied");
-    let ranged = PolicyRule { anybody: true, ports: vec![port_numbers("TCP", 8000, 8079)], ..PolicyRule::default() };
-    sync(&state_with_rule(Some(ranged.clone()), Vec::new()), &allocations());
+    let port_range_rule =
+        PolicyRule { anybody: true, ports: vec![port_numbers("TCP", 8000, 8079)], ..PolicyRule::default() };
+    sync(&state_with_rule(Some(port_range_rule.clone()), Vec::new()), &allocations());
     assert!(!node.reaches("a", direct), "a port outside the range");
-    let ranged = PolicyRule { ports: vec![port_numbers("TCP", 8000, 8080), port_numbers("SCTP", 0, 0)], ..ranged };
-    sync(&state_with_rule(Some(ranged), Vec::new()), &allocations());
+    let port_range_rule =
+        PolicyRule { ports: vec![port_numbers("TCP", 8000, 8080), port_numbers("SCTP", 0, 0)], ..port_range_rule };
+    sync(&state_with_rule(Some(port_range_rule), Vec::new()), &allocations());
     assert!(node.reaches("a", direct), "a port inside the range");
 
     let a = node.run("a", || UdpSocket::bind((POD_A, 5000))).unwrap();
@@ -193,7 +199,7 @@ fn rules_apply_to_new_and_existing_connections() {
     a.send_to(b"y", (POD_B, 5000)).unwrap();
     assert!(b.recv_from(&mut byte).is_ok(), "the selected pod receives replies");
 
-    let (_other, a_address) =
+    let (_listener_a, a_address) =
         (node.run("a", || TcpListener::bind((POD_A, 9000))).unwrap(), SocketAddr::from((POD_A, 9000)));
     assert!(node.reaches("b", a_address), "the other pod accepts connections");
     sync(&state_with_rule(None, Vec::new()), &BTreeMap::from([(POD_B, allocation("b"))]));
@@ -206,10 +212,10 @@ fn rules_apply_to_new_and_existing_connections() {
     );
     a.send_to(b"1", (POD_B, 5000)).unwrap();
     assert!(b.recv_from(&mut byte).is_ok());
-    let other = Ipv4Addr::new(10, 42, 1, 9);
-    node.run_ip("a", &format!("addr add {other}/24 dev eth0"));
-    let forged = node.run("a", move || UdpSocket::bind((other, 5000))).unwrap();
-    forged.send_to(b"2", (POD_B, 5000)).unwrap();
+    let forged_ip = Ipv4Addr::new(10, 42, 1, 9);
+    node.run_ip("a", &format!("addr add {forged_ip}/24 dev eth0"));
+    let forged_socket = node.run("a", move || UdpSocket::bind((forged_ip, 5000))).unwrap();
+    forged_socket.send_to(b"2", (POD_B, 5000)).unwrap();
     assert!(b.recv_from(&mut byte).is_err(), "packets with a forged source address are dropped");
 }
 
@@ -218,7 +224,7 @@ fn rules_apply_to_new_and_existing_connections() {
 #[test]
 fn packets_over_ipv6_follow_the_same_rules() {
     let node = node_with_two_pods();
-    let [gateway, a, b, other]: [IpAddr; 4] =
+    let [gateway, a, b, forged_ip]: [IpAddr; 4] =
         ["fd42::1", "fd42::2", "fd42::3", "fd42::9"].map(|address| address.parse().unwrap());
     node.run_ip("n", &format!("addr add {gateway}/64 dev {BRIDGE} nodad"));
     for (host, address) in [("a", a), ("b", b)] {
@@ -236,29 +242,29 @@ fn packets_over_ipv6_follow_the_same_rules() {
     apply(&node, default_deny_rules("10.42.1.0/24,fd42::/64".parse().unwrap(), true));
     sync(&PolicyState::default());
     let _listener = node.run("b", move || TcpListener::bind((b, 8080))).unwrap();
-    let to = SocketAddr::from((b, 8080));
-    assert!(!node.reaches("a", to), "denied before the first update");
-    assert!(node.reaches("n", to), "the node itself always reaches its pods");
+    let server = SocketAddr::from((b, 8080));
+    assert!(!node.reaches("a", server), "denied before the first update");
+    assert!(node.reaches("n", server), "the node itself always reaches its pods");
     sync(&state_with_rule(Some(PolicyRule { anybody: true, any_port: true, ..PolicyRule::default() }), Vec::new()));
-    assert!(node.reaches("a", to), "all peers are allowed");
+    assert!(node.reaches("a", server), "all peers are allowed");
     sync(&state_with_rule(None, Vec::new()));
-    assert!(!node.reaches("a", to), "denied");
+    assert!(!node.reaches("a", server), "denied");
     let member = |address: IpAddr| match address {
         IpAddr::V6(v6) => SetMember { address6: v6.octets().to_vec().into(), ..SetMember::default() },
         IpAddr::V4(_) => SetMember::default(),
     };
-    let peers = PolicyRule { sets: vec!["aa".into()], any_port: true, ..PolicyRule::default() };
-    sync(&state_with_rule(Some(peers), vec![AddressSet { add: vec![member(a)], ..set("aa", false, &[]) }]));
-    assert!(node.reaches("a", to), "allowed by a selector");
-    let except = PolicyBlock { cidr: "fd42::/16".into(), except: vec![format!("{a}/128")] };
+    let selector_rule = PolicyRule { sets: vec!["aa".into()], any_port: true, ..PolicyRule::default() };
+    sync(&state_with_rule(Some(selector_rule), vec![AddressSet { add: vec![member(a)], ..set("aa", false, &[]) }]));
+    assert!(node.reaches("a", server), "allowed by a selector");
+    let ip_block = PolicyBlock { cidr: "fd42::/16".into(), except: vec![format!("{a}/128")] };
     sync(&state_with_rule(
-        Some(PolicyRule { blocks: vec![except], any_port: true, ..PolicyRule::default() }),
+        Some(PolicyRule { blocks: vec![ip_block], any_port: true, ..PolicyRule::default() }),
         Vec::new(),
     ));
-    assert!(!node.reaches("a", to), "an address in the block's `except` is denied");
+    assert!(!node.reaches("a", server), "an address in the block's `except` is denied");
 
     sync(&state_with_rule(Some(PolicyRule { anybody: true, any_port: true, ..PolicyRule::default() }), Vec::new()));
-    node.run_ip("a", &format!("addr add {other}/64 dev eth0 nodad"));
+    node.run_ip("a", &format!("addr add {forged_ip}/64 dev eth0 nodad"));
     let receiver = node.run("b", move || UdpSocket::bind((b, 5000))).unwrap();
     receiver.set_read_timeout(Some(Duration::from_millis(300))).unwrap();
     let is_received = |from: IpAddr| {
@@ -266,8 +272,8 @@ fn packets_over_ipv6_follow_the_same_rules() {
         sender.send_to(b"x", (b, 5000)).ok();
         receiver.recv_from(&mut [0]).is_ok()
     };
-    assert!(is_received(a) && !is_received(other), "packets with a forged source address are dropped");
-    let forged_address = SocketAddr::from((other, 8081));
-    let _forged = node.run("a", move || TcpListener::bind(forged_address)).unwrap();
+    assert!(is_received(a) && !is_received(forged_ip), "packets with a forged source address are dropped");
+    let forged_address = SocketAddr::from((forged_ip, 8081));
+    let _forged_listener = node.run("a", move || TcpListener::bind(forged_address)).unwrap();
     assert!(!node.reaches("n", forged_address), "forged neighbour advertisements are dropped");
 }
