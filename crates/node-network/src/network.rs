@@ -198,9 +198,8 @@ async fn watch_pod_cidr(nodes: Arc<Informer>, config: NetworkConfig, own_node_tx
     if let Err(e) = save_pod_cidr(&config.pod_cidr_file, own_node.pods) {
         tracing::warn!("cannot store the podCIDR, which is needed to start while the API is down: {e}");
     }
-    let update_own_node = |pod_cidr_assigned: &mut Option<PeerNode>| {
-        pod_cidr_assigned.replace(own_node).is_none_or(|k| k.pods != own_node.pods)
-    };
+    let update_own_node =
+        |current: &mut Option<PeerNode>| current.replace(own_node).is_none_or(|old| old.pods != own_node.pods);
     own_node_tx.send_if_modified(update_own_node);
 }
 
@@ -230,7 +229,7 @@ async fn run_overlay(config: NetworkConfig, nodes: Arc<Informer>, mut own_node: 
         let Some(this_node) = wait_for_own_node(&mut own_node).await else { return };
         let overlay = loop {
             match set_up_network(&config, this_node).await {
-                Ok(o) => break o,
+                Ok(overlay) => break overlay,
                 Err(e) => tracing::error!("cannot set up the pod network: {e}; retrying"),
             }
             tokio::time::sleep(RETRY_INTERVAL).await;

@@ -189,7 +189,7 @@ impl<'a> Enforcer<'a> {
     /// keep them, and all other pods are reachable only from the node.
     async fn sync(&mut self, state: &PolicyState) -> io::Result<()> {
         self.read_allocations().await?;
-        self.has_old_rules &= !state.received;
+        self.has_old_rules &= !state.has_received_update;
         let families: Vec<IpFamily> = self.pod_cidrs.ranges().map(|r| IpFamily::of(r.addr())).collect();
         let desired: Vec<Ruleset> =
             families.iter().map(|f| Ruleset::from_state(*f, state, &self.family_allocations(*f))).collect();
