@@ -121,6 +121,7 @@ impl NodeNetwork {
         let (own_node_tx, own_node) = watch::channel(None);
         let informers = NetworkInformers::start(factory, node_pods);
         let (cluster_cidr, address, api) = (config.cluster_cidr, config.address, config.api.clone());
+        let has_external_runtime = config.external_runtime;
         let tasks = NetworkTasks { cancel, context: (config, informers, own_node) };
         tasks.spawn("pod network", move |(config, informers, _)| {
             watch_pod_cidr(informers.nodes, config, own_node_tx.clone())
@@ -141,10 +142,10 @@ impl NodeNetwork {
         tasks.spawn("network policies", move |(config, _, own_node)| {
             run_policies(config, network_ready.clone(), own_node)
         });
-        if tasks.context.0.external_runtime {
-            let ready_tx = ready_rx.clone();
+        if has_external_runtime {
+            let network_ready = ready_rx.clone();
             tasks.spawn("external container runtime", move |(config, ..)| {
-                cni::publish_network(config.plugin_dirs, ready_tx.clone())
+                cni::publish_network(config.plugin_dirs, network_ready.clone())
             });
         }
         tasks.start_dns(ready_rx.clone());
@@ -292,7 +293,7 @@ async fn sync_peers(own_name: &str, nodes: &Informer, mut overlay: Overlay) -> i
         let Some(item) = delta.latest().filter(|i| i.object.metadata.name != own_name) else { continue };
         let peer = delta.new.as_ref().and_then(|i| PeerNode::from_node(&i.object));
         if let Err(e) = overlay.set_peer(&item.object.metadata.name, peer).await {
-            tracing::warn!(own_name = %item.object.metadata.name, "cannot update the routes to a node's pods: {e}");
+            tracing::warn!(node = %item.object.metadata.name, "cannot update the routes to a node's pods: {e}");
         }
     }
 }
@@ -332,7 +333,8 @@ async fn set_up_network(config: &NetworkConfig, this_node: PeerNode) -> io::Resu
     // Add a route for the IPv6 Service CIDR. Packets to Services only reach the proxy's rules if there is a route for
     // them, and a machine may have no IPv6 default route.
     if let Some(service_cidr) = config.service_cidr.v6 {
-        links.add_route(service_cidr.into(), None, cni::BRIDGE, false).await?;
+        let (gateway, onlink) = (None, false);
+        links.add_route(service_cidr.into(), gateway, cni::BRIDGE, onlink).await?;
     }
     cni::install(&config.plugin_dirs, &config.program, &conf)?;
     Ok(overlay)

@@ -79,8 +79,8 @@ impl NftTable {
         if output.status.success() {
             return Ok(());
         }
-        let transaction = String::from_utf8_lossy(&output.stderr);
-        Err(NftError::Refused(transaction.lines().next().unwrap_or("no reason given").to_owned()))
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        Err(NftError::Refused(stderr.lines().next().unwrap_or("no reason given").to_owned()))
     }
 
     /// Returns true if the table in `family` (such as `ip`) contains `chain`.
@@ -202,7 +202,7 @@ mod tests {
         netns::delete(&name).unwrap();
         let reported_by_step = outcome.unwrap();
         assert!(
-            !reported_by_step[0].1 && reported_by_step[1..].iter().all(|(_, reported_by_step)| *reported_by_step),
+            !reported_by_step[0].1 && reported_by_step[1..].iter().all(|(_, is_reported)| *is_reported),
             "{reported_by_step:?}"
         );
     }

@@ -19,8 +19,8 @@ const MIN_BACKOFF: Duration = Duration::from_millis(200);
 /// Maximum backoff between attempts.
 const MAX_BACKOFF: Duration = Duration::from_secs(10);
 
-/// Writes `holder_identity` into the Lease `name` in kube-system, regardless of the previous holder. Retries until the API is
-/// ready.
+/// Writes `holder_identity` into the Lease `name` in kube-system, regardless of the previous holder. Retries until
+/// the API is ready.
 pub async fn acquire(writer: Writer, name: &'static str, holder_identity: String, clock: Arc<dyn Clock>) {
     let mut failures = 0;
     while let Err(status) = take_over(&writer, "kube-system", name, &holder_identity, clock.now()).await {
@@ -74,7 +74,7 @@ mod tests {
 
     #[test]
     fn only_a_change_of_holder_counts_as_a_transition() {
-        let time_at = |spec| jiff::Timestamp::from_second(spec).expect("time");
+        let time_at = |seconds| jiff::Timestamp::from_second(seconds).expect("time");
         let first = acquired_by(empty_lease("kube-system", "x"), "s1_3", time_at(10));
         let again = acquired_by(first.clone(), "s1_3", time_at(20));
         let other = acquired_by(again.clone(), "s2_4", time_at(30));

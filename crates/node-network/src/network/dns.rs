@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 impl NetworkTasks<'_> {
     /// Starts the DNS tasks. Queries are served once the initial list of Services has been received.
     pub(super) fn start_dns(&self, ready: watch::Receiver<bool>) {
-        let config = &self.context.0;
+        let (config, ..) = &self.context;
         let zone = Arc::new(RwLock::new(Zone::new(&config.domain)));
         let dns = DnsServer::new(Arc::clone(&zone), config.upstream.clone());
         let (synced_tx, synced) = watch::channel(false);
@@ -31,7 +31,10 @@ impl NetworkTasks<'_> {
         });
         for address in config.dns.clone() {
             let (dns, synced, cancel) = (dns.clone(), synced.clone(), self.cancel.clone());
-            self.spawn("DNS", move |_| serve_dns(dns.clone(), address, true, (synced.clone(), cancel.clone())));
+            let is_cluster_ip = true;
+            self.spawn("DNS", move |_| {
+                serve_dns(dns.clone(), address, is_cluster_ip, (synced.clone(), cancel.clone()))
+            });
         }
         // Also serve on the first address in each of the node's podCIDRs. These addresses are the DNS Service's
         // endpoints, which other nodes and third-party service proxies use.
@@ -42,7 +45,8 @@ impl NetworkTasks<'_> {
                 if ready.wait_for(|ready| *ready).await.is_err() {
                     return;
                 }
-                let serve = |address| serve_dns(dns.clone(), address, false, (synced.clone(), cancel.clone()));
+                let is_cluster_ip = false;
+                let serve = |address| serve_dns(dns.clone(), address, is_cluster_ip, (synced.clone(), cancel.clone()));
                 while let Some(node) = super::wait_for_own_node(&mut own_node).await {
                     let servers = join_all(node.pods.addresses_at(1).map(serve));
                     tokio::select! {

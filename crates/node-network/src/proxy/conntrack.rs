@@ -26,6 +26,10 @@ const CTA_ID: u16 = 12;
 const IPS_SEEN_REPLY: u32 = 1 << 1;
 const CTA_TUPLE_IP: u16 = 1;
 const CTA_TUPLE_PROTO: u16 = 2;
+const CTA_PROTO_NUM: u16 = 1;
+const CTA_PROTO_SRC_PORT: u16 = 2;
+const CTA_PROTO_DST_PORT: u16 = 3;
+/// The IP protocol number for UDP.
 const UDP: u8 = 17;
 /// The attribute types for the addresses in a tuple, each as `[IPv4, IPv6]`.
 const SOURCE_ATTRIBUTES: [u16; 2] = [1, 3];
@@ -50,7 +54,7 @@ struct Flow<'a> {
     /// The destination that the client used.
     destination: AddressPort,
     /// The source of the replies.
-    from: AddressPort,
+    reply_source: AddressPort,
     seen_reply: bool,
     udp: bool,
     /// The attributes that identify the entry.
@@ -126,7 +130,7 @@ impl ChangedPort {
     fn is_stale(&self, flow: &Flow<'_>, node_ips: &BTreeSet<IpAddr>) -> bool {
         let at_node = node_ips.contains(&flow.destination.0) && self.node_ports.contains(&flow.destination.1);
         let matches_port = at_node || self.addresses.contains(&flow.destination);
-        matches_port && IpFamily::of(flow.destination.0) == self.family && !self.endpoints.contains(&flow.from)
+        matches_port && IpFamily::of(flow.destination.0) == self.family && !self.endpoints.contains(&flow.reply_source)
     }
 }
 
@@ -135,8 +139,9 @@ impl StaleFlowCriteria {
         let range = self.new_service_cidrs.and_then(|services| services.range(IpFamily::of(flow.destination.0)));
         // Among the addresses in the Service CIDRs, only the node's DNS server replies directly. All the others must be
         // translated by DNAT, so an untranslated flow without a reply started before the rules existed.
-        let is_untranslated =
-            !flow.seen_reply && flow.from == flow.destination && range.is_some_and(|r| r.contains(&flow.destination.0));
+        let is_untranslated = !flow.seen_reply
+            && flow.reply_source == flow.destination
+            && range.is_some_and(|r| r.contains(&flow.destination.0));
         is_untranslated || (flow.udp && self.ports.iter().any(|port| port.is_stale(flow, node_ips)))
     }
 
@@ -196,15 +201,17 @@ fn receive(socket: &Socket, mut on_message: impl FnMut(&[u8]) -> io::Result<()>)
 /// Parses an entry. Returns None if its protocol has no ports.
 fn parse_flow(entry: &[u8]) -> Option<Flow<'_>> {
     let (original, reply) = (find_attribute(entry, CTA_TUPLE_ORIG)?, find_attribute(entry, CTA_TUPLE_REPLY)?);
-    let protocol = *find_attribute(find_attribute(original, CTA_TUPLE_PROTO)?, 1)?.first()?;
-    let (destination, from) =
-        (parse_address_port(original, DESTINATION_ATTRIBUTES, 3)?, parse_address_port(reply, SOURCE_ATTRIBUTES, 2)?);
+    let protocol = *find_attribute(find_attribute(original, CTA_TUPLE_PROTO)?, CTA_PROTO_NUM)?.first()?;
+    let (destination, reply_source) = (
+        parse_address_port(original, DESTINATION_ATTRIBUTES, CTA_PROTO_DST_PORT)?,
+        parse_address_port(reply, SOURCE_ATTRIBUTES, CTA_PROTO_SRC_PORT)?,
+    );
     let status = find_attribute(entry, CTA_STATUS)
         .and_then(|bits| bits.first_chunk())
         .map_or(0, |bits| u32::from_be_bytes(*bits));
     Some(Flow {
         destination,
-        from,
+        reply_source,
         seen_reply: status & IPS_SEEN_REPLY != 0,
         udp: protocol == UDP,
         original,
@@ -235,12 +242,12 @@ mod tests {
         }
     }
 
-    fn tuple(from: AddressPort, destination: AddressPort) -> Vec<u8> {
-        let mut ip = address_attribute(from.0, SOURCE_ATTRIBUTES);
+    fn tuple(source: AddressPort, destination: AddressPort) -> Vec<u8> {
+        let mut ip = address_attribute(source.0, SOURCE_ATTRIBUTES);
         ip.extend(address_attribute(destination.0, DESTINATION_ATTRIBUTES));
-        let mut protocol = encode_attribute(1, &[UDP]);
-        protocol.extend(encode_attribute(2, &from.1.to_be_bytes()));
-        protocol.extend(encode_attribute(3, &destination.1.to_be_bytes()));
+        let mut protocol = encode_attribute(CTA_PROTO_NUM, &[UDP]);
+        protocol.extend(encode_attribute(CTA_PROTO_SRC_PORT, &source.1.to_be_bytes()));
+        protocol.extend(encode_attribute(CTA_PROTO_DST_PORT, &destination.1.to_be_bytes()));
         let mut out = encode_attribute(CTA_TUPLE_IP | NESTED, &ip);
         out.extend(encode_attribute(CTA_TUPLE_PROTO | NESTED, &protocol));
         out
@@ -254,7 +261,7 @@ mod tests {
             entry.extend(encode_attribute(CTA_TUPLE_REPLY | NESTED, &tuple(pod, client)));
             entry.extend(encode_attribute(CTA_ID, &[0, 0, 0, 7]));
             let flow = parse_flow(&entry).unwrap();
-            assert_eq!((flow.destination, flow.from, flow.id), (service, pod, &[0, 0, 0, 7][..]));
+            assert_eq!((flow.destination, flow.reply_source, flow.id), (service, pod, &[0, 0, 0, 7][..]));
             let port = |endpoints: &[AddressPort]| ChangedPort {
                 family: IpFamily::of(service.0),
                 addresses: [service].into(),
@@ -278,7 +285,7 @@ mod tests {
         };
         let criteria = StaleFlowCriteria { ports: vec![port], dns: Vec::new(), new_service_cidrs: None };
         let node_ips = ["10.0.0.2", "127.0.0.1"].map(|a| a.parse().unwrap()).into();
-        for (destination, from, is_stale) in [
+        for (destination, reply_source, is_stale) in [
             ("9.9.9.9", "9.9.9.9", false),
             ("10.43.0.10", "10.43.0.10", false),
             ("10.0.0.2", "10.0.0.2", true),
@@ -287,7 +294,7 @@ mod tests {
         ] {
             let flow = Flow {
                 destination: port_53(destination),
-                from: port_53(from),
+                reply_source: port_53(reply_source),
                 seen_reply: true,
                 udp: true,
                 original: &[],

@@ -86,8 +86,8 @@ impl Proxy {
             self.invalidate();
             return Err(e);
         }
-        let new_service_cidrs =
-            (!std::mem::replace(&mut self.has_base_rules, true)).then_some(self.network.service_cidrs);
+        let new_service_cidrs = (!self.has_base_rules).then_some(self.network.service_cidrs);
+        self.has_base_rules = true;
         conntrack::clean_stale_entries(&changes, new_service_cidrs, &self.network.dns).await;
         for change in changes {
             match change.new {

@@ -55,7 +55,7 @@ fn base_table(cidrs: &NetworkCidrs, family: IpFamily) -> Option<String> {
     let dns = || cidrs.dns.iter().filter(move |a| IpFamily::of(**a) == family);
     let not_dns_match: String = dns().map(|a| format!("{nft_family} daddr != {a} ")).collect();
     // The DNS addresses are on the node's loopback link, but node ports and host ports do not apply to them.
-    let dns: String = dns().map(|a| format!("    {nft_family} daddr {a} return\n")).collect();
+    let skip_dns_rules: String = dns().map(|a| format!("    {nft_family} daddr {a} return\n")).collect();
     let own_cidr =
         cidrs.own_pod_cidrs.and_then(|own_cidr| own_cidr.range(family)).filter(|own_cidr| is_private(*own_cidr));
     let masquerade_outgoing = own_cidr.map_or_else(String::new, |own_cidr| {
@@ -75,7 +75,7 @@ fn base_table(cidrs: &NetworkCidrs, family: IpFamily) -> Option<String> {
          \x20   {nft_family} daddr . meta l4proto . th dport vmap @service-ips\n\
          \x20   {nft_family} daddr . meta l4proto . th dport vmap @external-ips\n\
          \x20   fib daddr type != local return\n\
-         {dns}\
+         {skip_dns_rules}\
          \x20   {nft_family} daddr != {loopback} meta l4proto . th dport vmap @node-ports\n\
          \x20   meta l4proto . th dport vmap @host-ports\n\
          \x20 }}\n\

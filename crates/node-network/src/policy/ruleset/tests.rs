@@ -152,8 +152,8 @@ fn rules_apply_to_new_and_existing_connections() {
     assert!(node.reaches("a", direct) && node.reaches("a", service), "all peers are allowed");
     let mut client = node.run("a", move || TcpStream::connect(service)).unwrap();
     client.set_read_timeout(Some(Duration::from_millis(300))).unwrap();
-    let mut server_stream = listener.accept().unwrap().0;
-    (0..3).for_each(|_| server_stream = listener.accept().unwrap().0);
+    // Skip the connections that the three successful `reaches` calls made.
+    let mut server_stream = listener.incoming().nth(3).unwrap().unwrap();
     server_stream.write_all(b"1").unwrap();
     let mut byte = [0];
     client.read_exact(&mut byte).unwrap();
