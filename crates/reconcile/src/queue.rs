@@ -32,7 +32,7 @@ const URGENT_RETRY_DIVISOR: u32 = 16;
 /// Backoff after planning with an outdated view. The informer is usually only milliseconds behind.
 const STALE_BACKOFF: Duration = Duration::from_millis(20);
 /// Number of consecutive outdated views after which the backoff grows beyond `STALE_BACKOFF`.
-const STALE_TRIES: u32 = 10;
+const MAX_QUICK_STALE_RETRIES: u32 = 10;
 /// Maximum number of consecutive plans for a key that write something and were triggered only by the key's own writes.
 /// Creating 50,000 pods takes 100 such plans.
 const MAX_SELF_TRIGGERED: u32 = 100;
@@ -79,9 +79,9 @@ struct State<K> {
     /// Keys in `ready` or `retries`, with the time when they were added.
     queued: HashMap<K, Instant>,
     /// Keys in progress, each with the reasons to process it again that have arisen since its processing started.
-    working: HashMap<K, Vec<Cause>>,
+    in_progress: HashMap<K, Vec<Cause>>,
     delayed: BTreeSet<(Instant, K)>,
-    due: HashMap<K, Instant>,
+    due_at_by_key: HashMap<K, Instant>,
     histories: HashMap<K, KeyHistory>,
     bucket: TokenBucket,
     metrics: QueueMetrics,
@@ -101,12 +101,12 @@ struct KeyHistory {
     revisions: Vec<u64>,
     finished_at: Instant,
     /// The backoff, counted from `finished_at`. Zero if the key has not failed.
-    wait: Duration,
+    retry_delay: Duration,
     failures: u32,
     /// Number of tokens that the key's failures have taken.
     tokens: u32,
     /// Number of consecutive plans that were triggered only by the key's own writes.
-    self_triggered: u32,
+    self_triggered_plans: u32,
     /// True if another client has changed something relevant to a failed key. The key is retried before other failed
     /// keys.
     urgent: bool,
@@ -119,7 +119,7 @@ impl KeyHistory {
     }
     /// Returns the time of the next attempt after a change by another client.
     fn urgent_retry_at(&self) -> Instant {
-        self.finished_at + self.wait.min(URGENT_RETRY.max(self.wait / URGENT_RETRY_DIVISOR))
+        self.finished_at + self.retry_delay.min(URGENT_RETRY.max(self.retry_delay / URGENT_RETRY_DIVISOR))
     }
 }
 
@@ -136,9 +136,9 @@ impl<K> WorkQueue<K> {
             ready: VecDeque::new(),
             retries: VecDeque::new(),
             queued: HashMap::new(),
-            working: HashMap::new(),
+            in_progress: HashMap::new(),
             delayed: BTreeSet::new(),
-            due: HashMap::new(),
+            due_at_by_key: HashMap::new(),
             histories: HashMap::new(),
             bucket: TokenBucket::new(BURST, REFILL_INTERVAL),
             metrics,
@@ -162,9 +162,9 @@ impl<K: Clone + Eq + Hash + Ord> WorkQueue<K> {
     /// exist.
     pub fn retry_failed(&self, is_affected: impl Fn(&K) -> bool) {
         let mut state = self.state.lock();
-        let failed = state.histories.iter().filter(|(key, history)| history.failures > 0 && is_affected(key));
-        let failed: Vec<K> = failed.map(|(key, _)| key.clone()).collect();
-        failed.into_iter().for_each(|key| _ = state.register_cause(key, Cause::Change(0)));
+        let failed_keys = state.histories.iter().filter(|(key, history)| history.failures > 0 && is_affected(key));
+        let failed_keys: Vec<K> = failed_keys.map(|(key, _)| key.clone()).collect();
+        failed_keys.into_iter().for_each(|key| _ = state.register_cause(key, Cause::Change(0)));
         drop(state);
         self.changed.notify_one();
     }
@@ -211,16 +211,16 @@ impl<K: Clone + Eq + Hash + Ord> WorkQueue<K> {
 impl<K: Clone + Eq + Hash + Ord> State<K> {
     /// Registers a cause for processing a key. Returns true if a worker must be woken.
     fn register_cause(&mut self, key: K, cause: Cause) -> bool {
-        if let Some(causes) = self.working.get_mut(&key) {
+        if let Some(causes) = self.in_progress.get_mut(&key) {
             causes.push(cause);
             return false;
         }
         let Some(history) = self.histories.get_mut(&key) else { return self.enqueue(key) };
         let is_external_change = history.is_external_change(cause);
         if is_external_change {
-            (history.self_triggered, history.urgent) = (0, true);
+            (history.self_triggered_plans, history.urgent) = (0, true);
         }
-        if history.wait.is_zero() {
+        if history.retry_delay.is_zero() {
             return self.enqueue(key);
         }
         if is_external_change {
@@ -244,41 +244,41 @@ impl<K: Clone + Eq + Hash + Ord> State<K> {
     }
 
     fn take(&mut self, now: Instant) -> Option<K> {
-        let retry = |state: &mut Self| {
+        let pop_retry = |state: &mut Self| {
             let has_token = state.bucket.tokens(now) > 0;
             if has_token { state.retries.pop_front() } else { None }
         };
-        let key = self.ready.pop_front().or_else(|| retry(self))?;
+        let key = self.ready.pop_front().or_else(|| pop_retry(self))?;
         if let Some(queued_at) = self.queued.remove(&key) {
             self.metrics.take(now.saturating_duration_since(queued_at));
         }
-        self.working.insert(key.clone(), Vec::new());
+        self.in_progress.insert(key.clone(), Vec::new());
         Some(key)
     }
 
     fn next_wake(&self, now: Instant) -> Option<Instant> {
-        let delayed = self.delayed.first().map(|(at, _)| *at);
-        let token = (!self.retries.is_empty()).then(|| self.bucket.next_token(now));
-        delayed.into_iter().chain(token).min()
+        let next_due_at = self.delayed.first().map(|(at, _)| *at);
+        let next_token_at = (!self.retries.is_empty()).then(|| self.bucket.next_token(now));
+        next_due_at.into_iter().chain(next_token_at).min()
     }
 
     fn finish(&mut self, key: &K, result: WorkResult, requeue_after: Option<Duration>, now: Instant) {
-        let causes = self.working.remove(key).unwrap_or_default();
+        let causes = self.in_progress.remove(key).unwrap_or_default();
         let previous = self.histories.remove(key);
-        let failed = matches!(result, WorkResult::Stale(_) | WorkResult::Failed(_));
-        if !failed {
+        let has_failed = matches!(result, WorkResult::Stale(_) | WorkResult::Failed(_));
+        if !has_failed {
             self.bucket.give_back(previous.as_ref().map_or(0, |r| r.tokens), now);
         }
         if let Some(mut history) = self.next_history(previous, result, now) {
             if causes.iter().any(|cause| history.is_external_change(*cause)) {
-                (history.self_triggered, history.urgent) = (0, true);
-                history.wait = if failed { history.urgent_retry_at() - now } else { Duration::ZERO };
+                (history.self_triggered_plans, history.urgent) = (0, true);
+                history.retry_delay = if has_failed { history.urgent_retry_at() - now } else { Duration::ZERO };
             }
-            let wait = history.wait;
+            let retry_delay = history.retry_delay;
             self.histories.insert(key.clone(), history);
-            if !wait.is_zero() {
+            if !retry_delay.is_zero() {
                 self.cancel_delay(key);
-                return self.delay(key.clone(), now + wait);
+                return self.delay(key.clone(), now + retry_delay);
             }
         }
         if !causes.is_empty() || requeue_after.is_some_and(|delay| delay.is_zero()) {
@@ -290,65 +290,66 @@ impl<K: Clone + Eq + Hash + Ord> State<K> {
 
     /// Returns the new history of a processed key, including its backoff.
     fn next_history(&mut self, previous: Option<KeyHistory>, result: WorkResult, now: Instant) -> Option<KeyHistory> {
-        let (finished_at, wait) =
-            previous.as_ref().map_or((now, Duration::ZERO), |history| (history.finished_at, history.wait));
-        let (failures, tokens, self_triggered) =
-            previous.as_ref().map_or((0, 0, 0), |history| (history.failures, history.tokens, history.self_triggered));
+        let (finished_at, retry_delay) =
+            previous.as_ref().map_or((now, Duration::ZERO), |history| (history.finished_at, history.retry_delay));
+        let (failures, tokens, self_triggered_plans) = previous
+            .as_ref()
+            .map_or((0, 0, 0), |history| (history.failures, history.tokens, history.self_triggered_plans));
         let earlier_revisions = previous.map(|history| history.revisions).unwrap_or_default();
-        let new_history = |mut revisions: Vec<u64>, wait| {
+        let new_history = |mut revisions: Vec<u64>, retry_delay| {
             revisions
                 .extend_from_slice(&earlier_revisions[earlier_revisions.len().saturating_sub(MAX_OWN_REVISIONS)..]);
             revisions.sort_unstable();
             KeyHistory {
                 revisions,
                 finished_at: now,
-                wait,
+                retry_delay,
                 failures: failures.saturating_add(1),
                 tokens,
-                self_triggered,
+                self_triggered_plans,
                 urgent: false,
             }
         };
         match result {
             WorkResult::Idle => None,
             WorkResult::Written(revisions) => {
-                // Reset `self_triggered` after a pause, so that keys that are only processed occasionally are never
+                // Reset `self_triggered_plans` after a pause, so that keys that are only processed occasionally are never
                 // slowed down.
-                let was_quiet = now.saturating_duration_since(finished_at + wait) >= URGENT_RETRY;
-                let self_triggered = if was_quiet { 0 } else { self_triggered.saturating_add(1) };
-                let wait = match self_triggered.saturating_sub(MAX_SELF_TRIGGERED) {
+                let was_quiet = now.saturating_duration_since(finished_at + retry_delay) >= URGENT_RETRY;
+                let self_triggered_plans = if was_quiet { 0 } else { self_triggered_plans.saturating_add(1) };
+                let retry_delay = match self_triggered_plans.saturating_sub(MAX_SELF_TRIGGERED) {
                     0 => Duration::ZERO,
                     excess => backoff(excess, MIN_BACKOFF, MAX_BACKOFF),
                 };
-                Some(KeyHistory { failures: 0, tokens: 0, self_triggered, ..new_history(revisions, wait) })
+                Some(KeyHistory { failures: 0, tokens: 0, self_triggered_plans, ..new_history(revisions, retry_delay) })
             }
             WorkResult::Stale(revisions) => {
-                let wait = match failures.saturating_sub(STALE_TRIES) {
+                let retry_delay = match failures.saturating_sub(MAX_QUICK_STALE_RETRIES) {
                     0 => backoff(failures + 1, MIN_BACKOFF, STALE_BACKOFF),
                     excess => backoff(excess, STALE_BACKOFF, MAX_BACKOFF),
                 };
-                Some(new_history(revisions, wait))
+                Some(new_history(revisions, retry_delay))
             }
             WorkResult::Failed(revisions) => {
                 self.bucket.take(1, now);
-                let wait = backoff(failures.saturating_add(1), MIN_BACKOFF, MAX_BACKOFF);
-                Some(KeyHistory { tokens: tokens.saturating_add(1), ..new_history(revisions, wait) })
+                let retry_delay = backoff(failures.saturating_add(1), MIN_BACKOFF, MAX_BACKOFF);
+                Some(KeyHistory { tokens: tokens.saturating_add(1), ..new_history(revisions, retry_delay) })
             }
         }
     }
 
     /// Queues a key at the time `at`, unless it is already scheduled for an earlier time.
     fn delay(&mut self, key: K, at: Instant) {
-        if self.due.get(&key).is_some_and(|earlier| *earlier <= at) {
+        if self.due_at_by_key.get(&key).is_some_and(|earlier| *earlier <= at) {
             return;
         }
         self.cancel_delay(&key);
-        self.due.insert(key.clone(), at);
+        self.due_at_by_key.insert(key.clone(), at);
         self.delayed.insert((at, key));
     }
 
     fn cancel_delay(&mut self, key: &K) {
-        if let Some(at) = self.due.remove(key) {
+        if let Some(at) = self.due_at_by_key.remove(key) {
             self.delayed.remove(&(at, key.clone()));
         }
     }
@@ -356,8 +357,8 @@ impl<K: Clone + Eq + Hash + Ord> State<K> {
     fn enqueue_due(&mut self, now: Instant) {
         while self.delayed.first().is_some_and(|(at, _)| *at <= now) {
             let Some((_, key)) = self.delayed.pop_first() else { return };
-            self.due.remove(&key);
-            match self.working.get_mut(&key) {
+            self.due_at_by_key.remove(&key);
+            match self.in_progress.get_mut(&key) {
                 Some(causes) => causes.push(Cause::Timer),
                 None => _ = self.enqueue(key),
             }

@@ -21,35 +21,35 @@ pub(crate) fn backoff(failures: u32, initial: Duration, max: Duration) -> Durati
 pub(crate) struct TokenBucket {
     size: u32,
     /// Interval at which tokens are added.
-    refill: Duration,
+    refill_interval: Duration,
     full_at: Instant,
 }
 
 impl TokenBucket {
     /// Creates a full bucket.
-    pub(crate) fn new(size: u32, refill: Duration) -> Self {
-        Self { size, refill, full_at: Instant::now() }
+    pub(crate) fn new(size: u32, refill_interval: Duration) -> Self {
+        Self { size, refill_interval, full_at: Instant::now() }
     }
     /// Returns the number of available tokens.
     pub(crate) fn tokens(&self, now: Instant) -> u32 {
-        let missing = self.full_at.saturating_duration_since(now);
-        let missing = missing.as_nanos().div_ceil(self.refill.as_nanos().max(1));
-        self.size.saturating_sub(u32::try_from(missing).unwrap_or(u32::MAX))
+        let missing_tokens = self.full_at.saturating_duration_since(now);
+        let missing_tokens = missing_tokens.as_nanos().div_ceil(self.refill_interval.as_nanos().max(1));
+        self.size.saturating_sub(u32::try_from(missing_tokens).unwrap_or(u32::MAX))
     }
     /// Returns the earliest time, from `now` on, at which a token is available.
     pub(crate) fn next_token(&self, now: Instant) -> Instant {
-        let refill_all_but_one = self.refill.saturating_mul(self.size.saturating_sub(1));
+        let refill_all_but_one = self.refill_interval.saturating_mul(self.size.saturating_sub(1));
         self.full_at.checked_sub(refill_all_but_one).unwrap_or(now).max(now)
     }
     /// Takes `tokens` tokens, or as many as are available.
     pub(crate) fn take(&mut self, tokens: u32, now: Instant) {
-        let full_at_if_empty = now + self.refill.saturating_mul(self.size);
+        let full_at_if_empty = now + self.refill_interval.saturating_mul(self.size);
         self.full_at =
-            (self.full_at.max(now) + self.refill.saturating_mul(tokens.min(self.size))).min(full_at_if_empty);
+            (self.full_at.max(now) + self.refill_interval.saturating_mul(tokens.min(self.size))).min(full_at_if_empty);
     }
     /// Returns tokens to the bucket.
     pub(crate) fn give_back(&mut self, tokens: u32, now: Instant) {
-        self.full_at = self.full_at.checked_sub(self.refill.saturating_mul(tokens)).unwrap_or(now);
+        self.full_at = self.full_at.checked_sub(self.refill_interval.saturating_mul(tokens)).unwrap_or(now);
     }
 }
 
@@ -73,29 +73,32 @@ pub(crate) struct ReplacementLimiter(Mutex<LimiterState>);
 
 struct LimiterState {
     bucket: TokenBucket,
-    keys: HashMap<Key, Series>,
+    series_by_key: HashMap<Key, Series>,
 }
 
 /// Consecutive replacements for one key.
 #[derive(Clone, Copy)]
 struct Series {
     count: u32,
-    last: Instant,
+    last_replaced_at: Instant,
 }
 
 impl Series {
     fn next_allowed(self) -> Instant {
-        self.last + backoff(self.count, MIN_BACKOFF, MAX_BACKOFF)
+        self.last_replaced_at + backoff(self.count, MIN_BACKOFF, MAX_BACKOFF)
     }
     /// Returns true if no object has failed for twice the maximum delay. The next failure then starts a new series.
     fn is_over(self, now: Instant) -> bool {
-        now.saturating_duration_since(self.last) > MAX_BACKOFF * 2
+        now.saturating_duration_since(self.last_replaced_at) > MAX_BACKOFF * 2
     }
 }
 
 impl Default for ReplacementLimiter {
     fn default() -> Self {
-        Self(Mutex::new(LimiterState { bucket: TokenBucket::new(BURST, REFILL_INTERVAL), keys: HashMap::new() }))
+        Self(Mutex::new(LimiterState {
+            bucket: TokenBucket::new(BURST, REFILL_INTERVAL),
+            series_by_key: HashMap::new(),
+        }))
     }
 }
 
@@ -108,21 +111,24 @@ impl ReplacementLimiter {
         }
         let mut state = self.0.lock();
         let now = Instant::now();
-        state.keys.retain(|_, series| !series.is_over(now));
-        let (mut counted_replacements, mut requeue_at) = (0, None::<Instant>);
-        let (due, tokens) = (state.keys.get(key).map(|s| s.next_allowed()), state.bucket.tokens(now));
-        let mut remaining = tokens.min(MAX_PER_PLAN);
+        state.series_by_key.retain(|_, series| !series.is_over(now));
+        let (mut spaced_replacements, mut requeue_at) = (0, None::<Instant>);
+        let (next_allowed_at, tokens) =
+            (state.series_by_key.get(key).map(|s| s.next_allowed()), state.bucket.tokens(now));
+        let mut remaining_tokens = tokens.min(MAX_PER_PLAN);
         plan.steps.retain_mut(|step| {
             let PlanStep::Replace(spacing, groups) = step else { return true };
-            let is_counted = *spacing == Spacing::ByKey;
-            if let Some(due) = due.filter(|due| is_counted && *due > now) {
-                requeue_at = Some(requeue_at.map_or(due, |at| at.min(due)));
+            let is_spaced_by_key = *spacing == Spacing::ByKey;
+            if let Some(next_allowed_at) =
+                next_allowed_at.filter(|next_allowed_at| is_spaced_by_key && *next_allowed_at > now)
+            {
+                requeue_at = Some(requeue_at.map_or(next_allowed_at, |at| at.min(next_allowed_at)));
                 return false;
             }
             let requested = u32::try_from(groups.len()).unwrap_or(u32::MAX);
-            let allowed = requested.min(remaining);
-            remaining -= allowed;
-            counted_replacements += if is_counted { allowed } else { 0 };
+            let allowed = requested.min(remaining_tokens);
+            remaining_tokens -= allowed;
+            spaced_replacements += if is_spaced_by_key { allowed } else { 0 };
             if allowed < requested {
                 groups.truncate(allowed as usize);
                 let retry_at = now + MIN_BACKOFF;
@@ -130,10 +136,10 @@ impl ReplacementLimiter {
             }
             !groups.is_empty()
         });
-        state.bucket.take(tokens.min(MAX_PER_PLAN) - remaining, now);
-        if counted_replacements > 0 {
-            let count = state.keys.get(key).map_or(1, |s| s.count.saturating_add(1));
-            state.keys.insert(key.clone(), Series { count, last: now });
+        state.bucket.take(tokens.min(MAX_PER_PLAN) - remaining_tokens, now);
+        if spaced_replacements > 0 {
+            let count = state.series_by_key.get(key).map_or(1, |s| s.count.saturating_add(1));
+            state.series_by_key.insert(key.clone(), Series { count, last_replaced_at: now });
         }
         if let Some(at) = requeue_at {
             plan.requeue_after(at.saturating_duration_since(now));
@@ -206,9 +212,9 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn replacements_across_keys_are_limited_by_the_token_bucket() {
         let limiter = ReplacementLimiter::default();
-        let allowed: Vec<usize> =
+        let allowed_counts: Vec<usize> =
             (0..6).map(|k| apply_limit(&limiter, &k.to_string(), 500, Spacing::InPlan).0).collect();
-        assert_eq!(allowed, [25, 25, 25, 25, 0, 0]);
+        assert_eq!(allowed_counts, [25, 25, 25, 25, 0, 0]);
         tokio::time::advance(SECOND).await;
         assert_eq!(apply_limit(&limiter, "0", 500, Spacing::InPlan), (10, Some(1)));
     }

@@ -52,7 +52,7 @@ impl PermissionChanges {
     /// Watches the resources that determine whether requests are allowed, such as ResourceQuotas. Each watch maps a
     /// change to keys, and the controllers are notified about the namespaces in those keys.
     pub async fn watch(self, informers: SharedInformerFactory, watches: Vec<Watch>) {
-        let follow = |watch: Watch| {
+        let forward_namespaces = |watch: Watch| {
             let (informer, sender) = (informers.all(&watch.resource), self.0.clone());
             async move {
                 let mut deltas = informer.subscribe();
@@ -64,7 +64,7 @@ impl PermissionChanges {
                 }
             }
         };
-        futures::future::join_all(watches.into_iter().map(follow)).await;
+        futures::future::join_all(watches.into_iter().map(forward_namespaces)).await;
     }
 }
 
@@ -94,13 +94,13 @@ impl Runtime {
     /// Runs one controller until `cancel` is cancelled. Returns when all its tasks have ended.
     pub async fn run(&self, def: ControllerDef, cancel: CancellationToken) {
         let informers: Arc<[Arc<Informer>]> = def.watches.iter().map(|w| self.informers.all(&w.resource)).collect();
-        let synced = async {
+        let wait_for_sync = async {
             for informer in informers.iter() {
                 informer.index_owners();
                 informer.wait_for_sync().await;
             }
         };
-        if cancel.run_until_cancelled(synced).await.is_none() {
+        if cancel.run_until_cancelled(wait_for_sync).await.is_none() {
             return;
         }
         let writer = Writer::new((self.transports)(def.name), def.name, self.term);
@@ -115,7 +115,7 @@ impl Runtime {
             sources: informers.iter().map(|i| Source::Live(Arc::clone(i))).collect(),
             executor: Executor::new(writer, recorder, Arc::clone(&self.ids)),
             queue: WorkQueue::new(self.metrics.queue(def.name)),
-            replacements: ReplacementLimiter::default(),
+            replacement_limiter: ReplacementLimiter::default(),
             failures: Mutex::default(),
             metrics: self.metrics.clone(),
             clock: Arc::clone(&self.clock),
@@ -127,16 +127,16 @@ impl Runtime {
         for (watch, informer) in controller.def.watches.iter().zip(controller.informers.iter()) {
             // The reference is weak because the informer keeps the handler after the controller has stopped, until the
             // next change arrives or another handler is added.
-            let (controller, keys) = (Arc::downgrade(&controller), Arc::clone(&watch.keys));
+            let (controller, key_fn) = (Arc::downgrade(&controller), Arc::clone(&watch.keys));
             informer.handle(Box::new(move |delta| {
                 let Some(controller) = controller.upgrade() else { return false };
                 if let Some(delta) = delta {
-                    controller.add_keys(&keys, delta);
+                    controller.add_keys(&key_fn, delta);
                 }
                 true
             }));
         }
-        let permissions_task = Arc::clone(&controller).follow_permissions(self.permissions.0.subscribe());
+        let permissions_task = Arc::clone(&controller).retry_on_permission_changes(self.permissions.0.subscribe());
         tasks.spawn(cancel.clone().run_until_cancelled_owned(permissions_task));
         controller.def.seeds.iter().cloned().for_each(|key| controller.queue.add(key));
         for _ in 0..controller.def.workers.max(1) {
@@ -153,7 +153,7 @@ struct Controller {
     sources: Arc<[Source]>,
     executor: Executor,
     queue: WorkQueue<Key>,
-    replacements: ReplacementLimiter,
+    replacement_limiter: ReplacementLimiter,
     /// The last failure of each key, which is passed to its next plan.
     failures: Mutex<HashMap<Key, String>>,
     metrics: ControllerMetrics,
@@ -175,7 +175,7 @@ impl Controller {
         }
     }
 
-    async fn follow_permissions(self: Arc<Self>, mut namespaces: broadcast::Receiver<SmolStr>) {
+    async fn retry_on_permission_changes(self: Arc<Self>, mut namespaces: broadcast::Receiver<SmolStr>) {
         loop {
             match namespaces.recv().await {
                 Ok(namespace) => self.queue.retry_failed(|key| key.namespace == namespace),
@@ -219,9 +219,9 @@ impl Controller {
                 return (WorkResult::Failed(Vec::new()), None);
             }
         };
-        let postponed = self.replacements.limit(key, &mut plan);
+        let has_postponed_replacements = self.replacement_limiter.limit(key, &mut plan);
         if plan.is_empty() {
-            self.clear_failure(key, postponed);
+            self.clear_failure(key, has_postponed_replacements);
             return (WorkResult::Idle, plan.requeue);
         }
         if plan.writes_secrets() {
@@ -231,22 +231,22 @@ impl Controller {
         }
         let outcome = self.executor.execute(&plan).await;
         await_visible(&outcome.expectations, &self.informers).await;
-        (self.finish_plan(key, outcome, postponed), plan.requeue)
+        (self.finish_plan(key, outcome, has_postponed_replacements), plan.requeue)
     }
 
     /// Clears the last failure of a key, unless the rate limiter has postponed replacements: the action that failed may
     /// not have been retried yet.
-    fn clear_failure(&self, key: &Key, postponed: bool) {
-        if !postponed {
+    fn clear_failure(&self, key: &Key, has_postponed_replacements: bool) {
+        if !has_postponed_replacements {
             self.failures.lock().remove(key);
         }
     }
 
-    fn finish_plan(&self, key: &Key, outcome: PlanOutcome, postponed: bool) -> WorkResult {
+    fn finish_plan(&self, key: &Key, outcome: PlanOutcome, has_postponed_replacements: bool) -> WorkResult {
         let revisions = outcome.revisions();
         match outcome.failure {
             None => {
-                self.clear_failure(key, postponed);
+                self.clear_failure(key, has_postponed_replacements);
                 WorkResult::Written(revisions)
             }
             Some(PlanFailure::Stale(reason)) => {

@@ -12,7 +12,7 @@ const NODES: usize = 5_000;
 const ZONES: usize = 10;
 const RUNNING_PODS: usize = 20_000;
 const DECISIONS: usize = 20_000;
-const SEARCHES: usize = 200;
+const PREEMPTION_SEARCHES: usize = 200;
 
 fn object(tree: &Value) -> Object {
     kybern_client::codec::parse_object(tree.to_string().as_bytes()).expect("an object")
@@ -33,13 +33,13 @@ fn workload_pod(name: &str, app: usize, extra_spec: &Value) -> SimulatedPod {
     pod(&json!({"metadata": {"name": name, "uid": name, "namespace": "default", "labels": labels}, "spec": spec}))
 }
 
-fn cluster(cpu: &str) -> Simulation {
+fn cluster(cpu_per_node: &str) -> Simulation {
     let mut simulation = Simulation::new(7);
     for i in 0..NODES {
         let name = format!("node-{i}");
         let labels = json!({"kubernetes.io/hostname": name,
             "topology.kubernetes.io/zone": format!("zone-{}", i % ZONES), "kubernetes.io/arch": "amd64"});
-        let allocatable = json!({"cpu": cpu, "memory": "64Gi", "pods": "110", "ephemeral-storage": "100Gi"});
+        let allocatable = json!({"cpu": cpu_per_node, "memory": "64Gi", "pods": "110", "ephemeral-storage": "100Gi"});
         let node = json!({"metadata": {"name": name, "labels": labels}, "status": {"allocatable": allocatable}});
         simulation.add_node(&object(&node)).expect("a node");
     }
@@ -59,7 +59,7 @@ fn decision_rate(simulation: &mut Simulation, pods: &[SimulatedPod]) -> f64 {
     pods.len() as f64 / start.elapsed().as_secs_f64()
 }
 
-fn plain_rate() -> f64 {
+fn unconstrained_rate() -> f64 {
     let pods: Vec<SimulatedPod> =
         (0..DECISIONS).map(|i| workload_pod(&format!("p{i}"), i % 50, &Value::Null)).collect();
     decision_rate(&mut cluster("32"), &pods)
@@ -76,9 +76,9 @@ fn app_selector(app: usize) -> Value {
     json!({"matchLabels": {"app": format!("app-{app}")}})
 }
 
-fn spread_rate(key: &str, workloads: usize) -> f64 {
+fn spread_rate(topology_key: &str, workloads: usize) -> f64 {
     constrained_rate(workloads, |app| {
-        json!({"topologySpreadConstraints": [{"maxSkew": 1, "topologyKey": key, "whenUnsatisfiable": "DoNotSchedule",
+        json!({"topologySpreadConstraints": [{"maxSkew": 1, "topologyKey": topology_key, "whenUnsatisfiable": "DoNotSchedule",
             "labelSelector": app_selector(app)}]})
     })
 }
@@ -95,28 +95,28 @@ fn anti_affinity_rate(workloads: usize) -> f64 {
 fn preemption_time(extra_spec: &Value) -> Duration {
     let mut simulation = cluster("4");
     for i in 0..RUNNING_PODS {
-        let requests = json!([{"name": "c", "resources": {"requests": {"cpu": "1", "memory": "1Gi"}}}]);
-        let spec = json!({"containers": requests, "priority": i % 7});
-        let running = workload_pod(&format!("r{i}"), i % 50, &spec);
-        simulation.place(&running, &format!("node-{}", i % NODES));
+        let containers = json!([{"name": "c", "resources": {"requests": {"cpu": "1", "memory": "1Gi"}}}]);
+        let spec = json!({"containers": containers, "priority": i % 7});
+        let running_pod = workload_pod(&format!("r{i}"), i % 50, &spec);
+        simulation.place(&running_pod, &format!("node-{}", i % NODES));
     }
     let mut spec = json!({"containers": [{"name": "c", "resources": {"requests": {"cpu": "2", "memory": "1Gi"}}}],
         "priority": 1000});
     for (field, value) in extra_spec.as_object().into_iter().flatten() {
         spec[field] = value.clone();
     }
-    let important = workload_pod("important", 1, &spec);
+    let preemptor = workload_pod("important", 1, &spec);
     // The first search is not timed: it computes cached pod counts that later searches reuse.
     assert!(
-        matches!(simulation.decide(&important), ScheduleResult::Preempt(_, 2)),
+        matches!(simulation.decide(&preemptor), ScheduleResult::Preempt(_, 2)),
         "{:?}",
-        simulation.decide(&important)
+        simulation.decide(&preemptor)
     );
     let start = Instant::now();
-    for _ in 0..SEARCHES {
-        std::hint::black_box(simulation.decide(&important));
+    for _ in 0..PREEMPTION_SEARCHES {
+        std::hint::black_box(simulation.decide(&preemptor));
     }
-    start.elapsed() / u32::try_from(SEARCHES).expect("a small count")
+    start.elapsed() / u32::try_from(PREEMPTION_SEARCHES).expect("a small count")
 }
 
 /// Returns how long it takes to allocate one device to each of 1,000 pods on a node with 1,000 devices.
@@ -161,7 +161,7 @@ fn main() -> ExitCode {
         is_target_missed |= measured < target;
         println!("{name:<58}{measured:>14.0}/s{target:>14.0}/s");
     };
-    report_rate("plain pods", plain_rate(), 20_000.0);
+    report_rate("plain pods", unconstrained_rate(), 20_000.0);
     report_rate("topology spread by zone, 100 workloads", spread_rate("topology.kubernetes.io/zone", 100), 5_000.0);
     report_rate("topology spread by host name, 10 workloads", spread_rate("kubernetes.io/hostname", 10), 5_000.0);
     report_rate("required anti-affinity by host name, 100 workloads", anti_affinity_rate(100), 5_000.0);
@@ -170,11 +170,15 @@ fn main() -> ExitCode {
         is_target_missed |= measured > target;
         println!("{name:<58}{measured:>16.2?}{target:>16.2?}");
     };
-    let limit = Duration::from_millis(2);
-    report_duration("preemption, 20,000 pods running", preemption_time(&Value::Null), limit);
+    let preemption_target = Duration::from_millis(2);
+    report_duration("preemption, 20,000 pods running", preemption_time(&Value::Null), preemption_target);
     let spread_spec = json!({"topologySpreadConstraints": [{"maxSkew": 5000, "topologyKey": "kubernetes.io/hostname",
         "whenUnsatisfiable": "DoNotSchedule", "labelSelector": app_selector(1)}]});
-    report_duration("preemption with topology spread, 20,000 pods running", preemption_time(&spread_spec), limit);
+    report_duration(
+        "preemption with topology spread, 20,000 pods running",
+        preemption_time(&spread_spec),
+        preemption_target,
+    );
     report_duration("1,000 claims for 1,000 devices on a node", device_allocation_time(), Duration::from_millis(100));
     if is_target_missed { ExitCode::FAILURE } else { ExitCode::SUCCESS }
 }

@@ -123,8 +123,8 @@ impl Binder {
     /// Called after a binding request has timed out. Returns `Ok` if the pod is bound to `node` anyway, otherwise
     /// `timeout_error`.
     async fn confirm_bound(&self, pod: &PodInfo, node: &SmolStr, timeout_error: Status) -> Result<(), Status> {
-        let found = self.writer.transport().get(&self.pods, &pod.name.namespace, &pod.name.name).await?;
-        let is_bound = PodInfo::read(&found).is_ok_and(|p| p.uid == pod.uid && p.node == *node);
+        let stored_pod = self.writer.transport().get(&self.pods, &pod.name.namespace, &pod.name.name).await?;
+        let is_bound = PodInfo::read(&stored_pod).is_ok_and(|p| p.uid == pod.uid && p.node == *node);
         if is_bound { Ok(()) } else { Err(timeout_error) }
     }
 
@@ -148,13 +148,13 @@ impl Binder {
     async fn wait_for_volumes(&self, node: &SmolStr, plan: &VolumePlan) -> Result<(), Status> {
         let VolumeInformers { claims, volumes, nodes } = &self.informers;
         let is_pending = |store: &Store| matches!(are_claims_bound(plan, node, store), Ok(false));
-        let key = NamespacedName::new("", node.clone());
+        let node_key = NamespacedName::new("", node.clone());
         tokio::select! {
             biased;
             () = claims.wait_until(|store| !is_pending(store)) => {}
-            () = nodes.wait_until(|store| store.get(&key).is_none()) => {}
+            () = nodes.wait_until(|store| store.get(&node_key).is_none()) => {}
         }
-        let Some(node_info) = nodes.get(&key) else {
+        let Some(node_info) = nodes.get(&node_key) else {
             return Err(binding_error(format!("failed to get node {node:?}: node {node:?} not found")));
         };
         are_claims_bound(plan, node, &claims.store())?;
@@ -162,13 +162,14 @@ impl Binder {
         let Ok(node_info) = NodeInfo::read(&node_info.object) else { return Ok(()) };
         for claim in plan.claims() {
             let bound_claim = claims.get(&claim.name).and_then(|item| Claim::read(&item.object).ok());
-            let Some(name) = bound_claim.map(|bound_claim| NamespacedName::new("", bound_claim.volume.clone())) else {
+            let Some(volume_key) = bound_claim.map(|bound_claim| NamespacedName::new("", bound_claim.volume.clone()))
+            else {
                 continue;
             };
-            volumes.wait_until(|store| store.get(&name).is_some()).await;
-            let volume = volumes.get(&name).and_then(|item| Volume::read(&item.object).ok());
+            volumes.wait_until(|store| store.get(&volume_key).is_some()).await;
+            let volume = volumes.get(&volume_key).and_then(|item| Volume::read(&item.object).ok());
             if volume.is_some_and(|volume| !volume.is_accessible_from(&node_info)) {
-                let message = format!("pv {:?} node affinity doesn't match node {node:?}", name.name);
+                let message = format!("pv {:?} node affinity doesn't match node {node:?}", volume_key.name);
                 return Err(binding_error(format!("{message}: no matching NodeSelectorTerms")));
             }
         }
@@ -309,8 +310,8 @@ fn binding_error(message: String) -> Status {
 /// rescheduling, as happens when the node is removed.
 fn are_claims_bound(plan: &VolumePlan, node: &SmolStr, store: &Store) -> Result<bool, Status> {
     let read_claim = |claim: &Claim| {
-        let found = store.get(&claim.name).and_then(|item| Claim::read(&item.object).ok());
-        found.ok_or_else(|| binding_error(crate::volume::claim_not_found_message(&claim.name.name)))
+        let current_claim = store.get(&claim.name).and_then(|item| Claim::read(&item.object).ok());
+        current_claim.ok_or_else(|| binding_error(crate::volume::claim_not_found_message(&claim.name.name)))
     };
     let mut all_bound = true;
     for (_, claim) in &plan.bind {

@@ -86,15 +86,15 @@ pub(crate) struct Budget {
     /// Number of pods that may be evicted (`disruptionsAllowed`).
     pub(crate) allowed: i64,
     /// Names of the pods whose eviction has already been allowed (`disruptedPods`).
-    disrupted: Vec<SmolStr>,
+    disrupted_pod_names: Vec<SmolStr>,
 }
 
 impl Budget {
     fn read(object: &Object) -> Result<Self, serde_json::Error> {
-        let SelectorView { spec, status } = read_selector(object)?;
-        let disrupted = status.disrupted_pods.into_keys().collect();
+        let SelectorAndStatus { spec, status } = read_selector_and_status(object)?;
+        let disrupted_pod_names = status.disrupted_pods.into_keys().collect();
         let selector = label_selector(spec.selector.as_ref());
-        Ok(Self { selector, allowed: status.disruptions_allowed, disrupted })
+        Ok(Self { selector, allowed: status.disruptions_allowed, disrupted_pod_names })
     }
 
     /// Returns true if the budget selects the pod, and the pod is not being evicted yet.
@@ -102,7 +102,7 @@ impl Budget {
         // Preemption in Kubernetes ignores budgets with an empty selector.
         !self.selector.is_everything()
             && self.selector.matches(pod.labels.as_slice())
-            && !self.disrupted.contains(&pod.name.name)
+            && !self.disrupted_pod_names.contains(&pod.name.name)
     }
 }
 
@@ -110,7 +110,7 @@ impl Budget {
 /// its status.
 #[derive(Deserialize, Default)]
 #[serde(default)]
-struct SelectorView {
+struct SelectorAndStatus {
     spec: SelectorSpec,
     status: BudgetStatus,
 }
@@ -132,9 +132,9 @@ pub(crate) struct ClusterObjects {
     pub(crate) storage: StorageObjects,
     pub(crate) attachments: Attachments,
     pub(crate) devices: DeviceObjects,
-    namespaces: HashMap<SmolStr, LabelList>,
-    services: HashMap<SmolStr, HashMap<SmolStr, Selector>>,
-    workloads: HashMap<(&'static str, NamespacedName), Selector>,
+    namespace_labels: HashMap<SmolStr, LabelList>,
+    service_selectors: HashMap<SmolStr, HashMap<SmolStr, Selector>>,
+    workload_selectors: HashMap<(&'static str, NamespacedName), Selector>,
     budgets: HashMap<SmolStr, HashMap<SmolStr, Budget>>,
 }
 
@@ -148,9 +148,9 @@ fn set<K: std::hash::Hash + Eq, V>(map: &mut HashMap<K, V>, key: K, value: Optio
 
 /// Sets or removes the value for a namespaced object.
 fn set_namespaced<V>(map: &mut HashMap<SmolStr, HashMap<SmolStr, V>>, name: NamespacedName, value: Option<V>) {
-    let inner = map.entry(name.namespace.clone()).or_default();
-    set(inner, name.name, value);
-    if inner.is_empty() {
+    let values_by_name = map.entry(name.namespace.clone()).or_default();
+    set(values_by_name, name.name, value);
+    if values_by_name.is_empty() {
         map.remove(&name.namespace);
     }
 }
@@ -158,7 +158,7 @@ fn set_namespaced<V>(map: &mut HashMap<SmolStr, HashMap<SmolStr, V>>, name: Name
 impl ClusterObjects {
     /// Returns a namespace's labels.
     pub(crate) fn namespace(&self, name: &str) -> Option<&LabelList> {
-        self.namespaces.get(name)
+        self.namespace_labels.get(name)
     }
     /// Returns the disruption budgets in a namespace.
     pub(crate) fn budgets(&self, namespace: &str) -> impl Iterator<Item = &Budget> {
@@ -178,12 +178,12 @@ impl ClusterObjects {
                 combined_requirements.push(r);
             }
         };
-        let services = self.services.get(&pod.name.namespace).into_iter().flat_map(HashMap::values);
-        services.filter(|s| s.matches(pod.labels.as_slice())).for_each(&mut add);
+        let service_selectors = self.service_selectors.get(&pod.name.namespace).into_iter().flat_map(HashMap::values);
+        service_selectors.filter(|s| s.matches(pod.labels.as_slice())).for_each(&mut add);
         if let Some(owner) = &pod.template.controller {
             let name = NamespacedName::new(pod.name.namespace.clone(), owner.name.clone());
             let kind = ["ReplicaSet", "StatefulSet", "ReplicationController"].into_iter().find(|k| owner.kind == *k);
-            if let Some(selector) = kind.and_then(|kind| self.workloads.get(&(kind, name))) {
+            if let Some(selector) = kind.and_then(|kind| self.workload_selectors.get(&(kind, name))) {
                 add(selector);
             }
         }
@@ -207,14 +207,14 @@ impl ClusterObjects {
         match kind {
             WatchedKind::Namespace => {
                 let labels = new.map(|o| o.metadata.labels.clone());
-                if set(&mut self.namespaces, name.name, labels.clone()) != labels {
+                if set(&mut self.namespace_labels, name.name, labels.clone()) != labels {
                     report(&ClusterEvent::Namespace);
                 }
             }
             WatchedKind::Service => {
-                let selector = |o: &Object| Ok(Selector::from_map(read_selector(o)?.spec.selector.as_ref()));
+                let selector = |o: &Object| Ok(Selector::from_map(read_selector_and_status(o)?.spec.selector.as_ref()));
                 let selector = new.map(selector).transpose()?;
-                set_namespaced(&mut self.services, name, selector.filter(|s| *s != Selector::Nothing));
+                set_namespaced(&mut self.service_selectors, name, selector.filter(|s| *s != Selector::Nothing));
             }
             WatchedKind::ReplicationController => {
                 self.set_workload("ReplicationController", name, new, Selector::from_map)?;
@@ -300,15 +300,16 @@ impl ClusterObjects {
         kind: &'static str,
         name: NamespacedName,
         new: Option<&Object>,
-        read: impl Fn(Option<&Value>) -> Selector,
+        parse_selector: impl Fn(Option<&Value>) -> Selector,
     ) -> Result<(), serde_json::Error> {
-        let selector = new.map(|o| Ok(read(read_selector(o)?.spec.selector.as_ref()))).transpose()?;
-        set(&mut self.workloads, (kind, name), selector);
+        let selector =
+            new.map(|o| Ok(parse_selector(read_selector_and_status(o)?.spec.selector.as_ref()))).transpose()?;
+        set(&mut self.workload_selectors, (kind, name), selector);
         Ok(())
     }
 }
 
-fn read_selector(object: &Object) -> Result<SelectorView, serde_json::Error> {
+fn read_selector_and_status(object: &Object) -> Result<SelectorAndStatus, serde_json::Error> {
     object.deserialize()
 }
 

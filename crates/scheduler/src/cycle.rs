@@ -49,7 +49,7 @@ struct FeasibleNodes {
     /// Slots (positions in the snapshot's node list) of the rejected nodes on which preemption might help.
     preemption_candidates: Vec<usize>,
     /// Number of slots that were examined.
-    examined: usize,
+    examined_slots: usize,
 }
 
 /// Decides on a node for a pod.
@@ -68,8 +68,8 @@ pub(crate) fn decide(
         });
     }
     snapshot.refresh(pod, &profile.default_topology_keys);
-    let (decision, examined) = evaluate(pod, profile, snapshot, random_below);
-    snapshot.next_start_slot = (snapshot.next_start_slot + examined) % snapshot.slot_count();
+    let (decision, examined_slots) = evaluate(pod, profile, snapshot, random_below);
+    snapshot.next_start_slot = (snapshot.next_start_slot + examined_slots) % snapshot.slot_count();
     decision
 }
 
@@ -83,10 +83,10 @@ fn evaluate(pod: &PodInfo, profile: &Profile, snapshot: &Snapshot, random_below:
     };
     let result = find_feasible_nodes(pod, profile, snapshot, &filters);
     if result.candidates.is_empty() {
-        return (rejected_by_all_nodes(pod, profile, snapshot, &filters, &result, random_below), result.examined);
+        return (rejected_by_all_nodes(pod, profile, snapshot, &filters, &result, random_below), result.examined_slots);
     }
-    let best = select_host(pod, profile, snapshot, &result.candidates, random_below);
-    (Decision::Place(snapshot.node(best).map(|n| n.name.clone()).unwrap_or_default()), result.examined)
+    let best_slot = select_host(pod, profile, snapshot, &result.candidates, random_below);
+    (Decision::Place(snapshot.node(best_slot).map(|n| n.name.clone()).unwrap_or_default()), result.examined_slots)
 }
 
 fn find_feasible_nodes(
@@ -107,19 +107,19 @@ fn find_feasible_nodes(
     let mut status = FilterStatus::default();
     if let Some((names, filter_index)) = &filters.node_names {
         let named_slots: Vec<usize> = names.iter().filter_map(|n| snapshot.slot(n)).collect();
-        let excluded = snapshot.len() - named_slots.len();
+        let excluded_count = snapshot.len() - named_slots.len();
         named_slots.into_iter().for_each(|slot| result.filter_node(slot, filters, &mut status));
-        if excluded > 0 {
+        if excluded_count > 0 {
             let name = profile.filters[*filter_index].name();
-            result.reasons.add(&format!("node(s) didn't satisfy plugin(s) [{name}]").into(), excluded);
+            result.reasons.add(&format!("node(s) didn't satisfy plugin(s) [{name}]").into(), excluded_count);
             result.rejected_by.add(*filter_index);
         }
         return result;
     }
-    let (slots, nodes_to_find) = (snapshot.slot_count(), profile.feasible_nodes_to_find(snapshot.len()));
-    let first = snapshot.next_start_slot.min(slots);
-    for slot in (first..slots).chain(0..first) {
-        result.examined += 1;
+    let (slot_count, nodes_to_find) = (snapshot.slot_count(), profile.feasible_nodes_to_find(snapshot.len()));
+    let start_slot = snapshot.next_start_slot.min(slot_count);
+    for slot in (start_slot..slot_count).chain(0..start_slot) {
+        result.examined_slots += 1;
         if !snapshot.has_node(slot) {
             continue;
         }
@@ -136,8 +136,8 @@ impl FeasibleNodes {
         status.clear();
         match filters.run_with_nominated_pods(slot, &mut WhatIf::default(), status) {
             None => self.candidates.push(slot),
-            Some(filter) => {
-                self.rejected_by.add(filter);
+            Some(filter_index) => {
+                self.rejected_by.add(filter_index);
                 status.reasons.iter().for_each(|r| self.reasons.add(r, 1));
                 if !status.unresolvable {
                     self.preemption_candidates.push(slot);
@@ -156,19 +156,19 @@ fn rejected_by_pre_filter(
 ) -> Decision {
     let mut rejected_by = UnschedulablePlugins::default();
     rejected_by.add(filter_index);
-    let nodes = snapshot.len();
-    let mut message = format!("0/{nodes} nodes are available: {reason}.");
+    let node_count = snapshot.len();
+    let mut message = format!("0/{node_count} nodes are available: {reason}.");
     let mut nomination = Nomination::Clear;
     if profile.preemption.is_some() {
         let mut reasons = ReasonCounts::default();
-        reasons.add(&"Preemption is not helpful for scheduling".into(), nodes);
-        let text = if pod.may_preempt {
-            format!(" preemption: {}", reasons.message(nodes))
+        reasons.add(&"Preemption is not helpful for scheduling".into(), node_count);
+        let preemption_message = if pod.may_preempt {
+            format!(" preemption: {}", reasons.message(node_count))
         } else {
             nomination = Nomination::Keep;
             " preemption: not eligible due to preemptionPolicy=Never.".into()
         };
-        message.push_str(&text);
+        message.push_str(&preemption_message);
     }
     Decision::Unschedulable(FitError { message, plugins: rejected_by, nomination })
 }

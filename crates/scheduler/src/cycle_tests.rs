@@ -64,15 +64,15 @@ fn snapshot(case: &Case) -> Snapshot {
 fn check(case: &Case) {
     let mut snapshot = snapshot(case);
     let (profile, pod) = (profile(&case.profile), testing::pod(&case.pod));
-    let mut chosen = BTreeSet::new();
-    for n in 0..case.nodes.len().max(1) {
+    let mut chosen_nodes = BTreeSet::new();
+    for random_number in 0..case.nodes.len().max(1) {
         snapshot.next_start_slot = 0;
-        match decide(&pod, &profile, &mut snapshot, &mut |bound| n % bound) {
-            Decision::Place(node) => _ = chosen.insert(node.to_string()),
+        match decide(&pod, &profile, &mut snapshot, &mut |bound| random_number % bound) {
+            Decision::Place(node) => _ = chosen_nodes.insert(node.to_string()),
             Decision::Unschedulable(fit_error) => return check_fit_error(case, &fit_error),
         }
     }
-    assert_eq!(chosen, case.chosen, "{}", case.name);
+    assert_eq!(chosen_nodes, case.chosen, "{}", case.name);
     assert_eq!((&case.refused, &case.victims), (&None, &None), "{}", case.name);
 }
 

@@ -37,12 +37,12 @@ const MAX_BURST: usize = 64;
 enum TaskResult {
     /// The binding has finished. `retry` is `None` if the binding succeeded. Otherwise, it says whether to retry the
     /// pod.
-    Bound { uid: SmolStr, plan: BindPlan, claim_revisions: Vec<u64>, retry: Option<bool>, attempt: Attempt },
+    BindFinished { uid: SmolStr, plan: BindPlan, claim_revisions: Vec<u64>, retry: Option<bool>, attempt: Attempt },
     /// A write whose result does not matter has finished, such as an update to a pod's status.
-    Reported,
+    WriteFinished,
     /// The preemption for the pod with this UID is done, and `victims` are being deleted. If `failed` is true, other
     /// victims could not be deleted.
-    Evicted { uid: SmolStr, victims: Vec<SmolStr>, failed: bool },
+    PreemptionFinished { uid: SmolStr, victims: Vec<SmolStr>, failed: bool },
 }
 
 /// The volume and device changes that must be written before a pod is bound.
@@ -96,16 +96,16 @@ impl Scheduler {
     }
 
     /// Runs until it is dropped or the informers have stopped.
-    pub(crate) async fn run(mut self, mut feeds: Feeds) {
+    pub(crate) async fn run(mut self, mut receivers: Feeds) {
         loop {
             // Process all pending events before the next decision.
-            while let Ok((kind, delta)) = feeds.others.try_recv() {
+            while let Ok((kind, delta)) = receivers.others.try_recv() {
                 self.handle_other_object(kind, &delta);
             }
-            while let Ok(delta) = feeds.nodes.try_recv() {
+            while let Ok(delta) = receivers.nodes.try_recv() {
                 self.handle_node(&delta);
             }
-            while let Ok(delta) = feeds.pods.try_recv() {
+            while let Ok(delta) = receivers.pods.try_recv() {
                 self.handle_pod(&delta);
             }
             while let Some(join_result) = self.tasks.try_join_next() {
@@ -117,9 +117,9 @@ impl Scheduler {
             }
             let wake_at = self.queue.next_wake();
             tokio::select! {
-                Some((kind, delta)) = feeds.others.recv() => self.handle_other_object(kind, &delta),
-                Some(delta) = feeds.nodes.recv() => self.handle_node(&delta),
-                Some(delta) = feeds.pods.recv() => self.handle_pod(&delta),
+                Some((kind, delta)) = receivers.others.recv() => self.handle_other_object(kind, &delta),
+                Some(delta) = receivers.nodes.recv() => self.handle_node(&delta),
+                Some(delta) = receivers.pods.recv() => self.handle_pod(&delta),
                 Some(join_result) = self.tasks.join_next() => self.handle_finished_task(join_result),
                 () = sleep_until(wake_at), if wake_at.is_some() => {}
                 else => return,
@@ -209,22 +209,22 @@ impl Scheduler {
         self.tasks.spawn(async move {
             let _permit = write_permits.acquire_owned().await;
             binder.deallocate_claim(&claim).await;
-            TaskResult::Reported
+            TaskResult::WriteFinished
         });
     }
 
     /// Nominates a node for a pod that is waiting for its preemption victims to terminate. Lower-priority pods that
     /// were nominated for that node lose their nomination and are requeued.
     fn nominate(&mut self, pod: &Arc<PodInfo>, node: &SmolStr) {
-        let lower_priority = self.snapshot.nominations.pods_on(node).iter().filter(|p| p.priority < pod.priority);
-        let lower_priority: Vec<Arc<PodInfo>> = lower_priority.cloned().collect();
-        for displaced in lower_priority {
+        let lower_priority_pods = self.snapshot.nominations.pods_on(node).iter().filter(|p| p.priority < pod.priority);
+        let lower_priority_pods: Vec<Arc<PodInfo>> = lower_priority_pods.cloned().collect();
+        for displaced in lower_priority_pods {
             self.snapshot.nominations.remove(&displaced.uid);
             self.queue.requeue(&displaced.uid, Instant::now());
             let binder = self.binder.clone();
             self.tasks.spawn(async move {
                 binder.clear_nomination(&displaced).await;
-                TaskResult::Reported
+                TaskResult::WriteFinished
             });
         }
         self.snapshot.nominations.put(Arc::clone(pod), node.clone());
@@ -250,7 +250,7 @@ impl Scheduler {
                 tracing::debug!(pod = %pod.name.name, %node, error = %status, "cannot bind the pod");
                 status.reason != Reason::NotFound
             });
-            TaskResult::Bound { uid: pod.uid.clone(), plan, claim_revisions, retry, attempt }
+            TaskResult::BindFinished { uid: pod.uid.clone(), plan, claim_revisions, retry, attempt }
         });
     }
 
@@ -263,7 +263,7 @@ impl Scheduler {
         self.tasks.spawn(async move {
             let _permit = write_permits.acquire_owned().await;
             binder.report_unschedulable(&pod, &message, nominated_node.as_ref()).await;
-            TaskResult::Reported
+            TaskResult::WriteFinished
         });
     }
 
@@ -271,19 +271,19 @@ impl Scheduler {
         let (binder, write_permits) = (self.binder.clone(), Arc::clone(&self.write_permits));
         self.tasks.spawn(async move {
             let _permit = write_permits.acquire_owned().await;
-            let mut deleted = Vec::new();
+            let mut deleted_uids = Vec::new();
             let mut failed = false;
             for victim in victims {
                 let deletion = AssertUnwindSafe(binder.delete_victim(&victim, &pod, &node)).catch_unwind().await;
                 match deletion.unwrap_or_else(|panic| Err(report_panic(&pod, &*panic))) {
-                    Ok(()) => deleted.push(victim.uid.clone()),
+                    Ok(()) => deleted_uids.push(victim.uid.clone()),
                     Err(status) => {
                         tracing::debug!(pod = %victim.name.name, error = %status, "cannot delete the preemption victim");
                         failed = true;
                     }
                 }
             }
-            TaskResult::Evicted { uid: pod.uid.clone(), victims: deleted, failed }
+            TaskResult::PreemptionFinished { uid: pod.uid.clone(), victims: deleted_uids, failed }
         });
     }
 
@@ -302,15 +302,15 @@ impl Scheduler {
     fn handle_result(&mut self, result: TaskResult) {
         let now = Instant::now();
         match result {
-            TaskResult::Reported => {}
-            TaskResult::Evicted { uid, victims, failed } => {
+            TaskResult::WriteFinished => {}
+            TaskResult::PreemptionFinished { uid, victims, failed } => {
                 victims.iter().for_each(|v| self.snapshot.mark_preempted(v));
                 if failed {
                     self.snapshot.nominations.remove(&uid);
                 }
                 self.queue.finish_preemption(&uid, !failed, now);
             }
-            TaskResult::Bound { uid, plan, claim_revisions, retry, attempt } => {
+            TaskResult::BindFinished { uid, plan, claim_revisions, retry, attempt } => {
                 self.metrics.record_attempt(&attempt, if retry.is_none() { "scheduled" } else { "error" });
                 self.snapshot.objects.storage.forget(&plan.volumes);
                 self.snapshot.objects.devices.finish(&plan.claims, &claim_revisions);
@@ -357,9 +357,9 @@ impl Scheduler {
         };
         match NodeInfo::read(&new.object) {
             Err(e) => tracing::warn!(node = %new.object.metadata.name, error = %e, "cannot read the node"),
-            Ok(info) => match self.snapshot.set_node(info.clone()) {
-                None => self.handle_event(&ClusterEvent::NodeAdded(&info)),
-                Some(old) if old != info => self.handle_event(&ClusterEvent::NodeChanged(&old, &info)),
+            Ok(node_info) => match self.snapshot.set_node(node_info.clone()) {
+                None => self.handle_event(&ClusterEvent::NodeAdded(&node_info)),
+                Some(old) if old != node_info => self.handle_event(&ClusterEvent::NodeChanged(&old, &node_info)),
                 Some(_) => {}
             },
         }

@@ -109,16 +109,17 @@ impl ExistingTerms {
             if !self.by_key.contains_key(&key) {
                 self.index.insert(&term.selector, Arc::clone(&key));
             }
-            let existing = self.by_key.entry(Arc::clone(&key)).or_insert_with(|| ExistingTerm {
+            let existing_term = self.by_key.entry(Arc::clone(&key)).or_insert_with(|| ExistingTerm {
                 term: term.clone(),
                 kind,
                 weight_by_slot: HashMap::new(),
                 pod_count: 0,
                 weight_by_domain: Vec::new(),
             });
-            existing.pod_count = if sign > 0 { existing.pod_count + 1 } else { existing.pod_count.saturating_sub(1) };
-            existing.add(slot, sign * weight, topology(&term.topology_key));
-            if existing.pod_count == 0 {
+            existing_term.pod_count =
+                if sign > 0 { existing_term.pod_count + 1 } else { existing_term.pod_count.saturating_sub(1) };
+            existing_term.add(slot, sign * weight, topology(&term.topology_key));
+            if existing_term.pod_count == 0 {
                 self.by_key.remove(&key);
                 self.index.remove(&term.selector, &key);
             }

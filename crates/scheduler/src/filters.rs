@@ -12,11 +12,11 @@ use std::collections::HashSet;
 pub(crate) struct ReasonCounts(Vec<(Reason, usize)>);
 
 impl ReasonCounts {
-    /// Adds `n` to the number of nodes that were rejected for `reason`.
-    pub(crate) fn add(&mut self, reason: &Reason, n: usize) {
+    /// Adds `node_count` to the number of nodes that were rejected for `reason`.
+    pub(crate) fn add(&mut self, reason: &Reason, node_count: usize) {
         match self.0.iter_mut().find(|(r, _)| r == reason) {
-            Some((_, count)) => *count += n,
-            None => self.0.push((reason.clone(), n)),
+            Some((_, count)) => *count += node_count,
+            None => self.0.push((reason.clone(), node_count)),
         }
     }
     /// Returns a message such as `0/5 nodes are available: 2 node(s) were unschedulable, 3 Insufficient cpu.`
@@ -47,9 +47,9 @@ impl<'a> PreparedFilters<'a> {
         for (index, filter) in profile.filters.iter().enumerate() {
             match filter.pre_filter(pod, snapshot) {
                 PreFilterResult::Skip => {}
-                PreFilterResult::Test(test) => prepared.filter_fns.push((index, test)),
-                PreFilterResult::Narrow(names, test) => {
-                    prepared.filter_fns.push((index, test));
+                PreFilterResult::Test(filter_fn) => prepared.filter_fns.push((index, filter_fn)),
+                PreFilterResult::Narrow(names, filter_fn) => {
+                    prepared.filter_fns.push((index, filter_fn));
                     prepared.node_names = Some((names, index));
                 }
                 PreFilterResult::Reject(reason) => return Err((index, reason)),
@@ -86,7 +86,7 @@ impl<'a> PreparedFilters<'a> {
     }
     /// Returns the index of the first filter that rejects the node.
     fn first_rejecting_filter(&self, slot: usize, what_if: &WhatIf<'_>, status: &mut FilterStatus) -> Option<usize> {
-        self.filter_fns.iter().find_map(|(index, test)| {
+        self.filter_fns.iter().find_map(|(index, filter_fn)| {
             test(slot, what_if, status);
             (!status.is_empty()).then_some(*index)
         })

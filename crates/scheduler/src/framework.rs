@@ -57,8 +57,8 @@ impl<'a> WhatIf<'a> {
     }
     /// Puts a removed pod back on the node, which reverts [`WhatIf::remove`].
     pub(crate) fn reprieve(&mut self, pod: &PodInfo) {
-        if let Some(at) = self.removed.iter().position(|removed| removed.uid == pod.uid) {
-            let pod = self.removed.swap_remove(at);
+        if let Some(index) = self.removed.iter().position(|removed| removed.uid == pod.uid) {
+            let pod = self.removed.swap_remove(index);
             self.update_delta(pod, 1);
         }
     }
@@ -176,22 +176,22 @@ impl Normalize {
     /// Converts raw scores to 0..=100.
     #[expect(clippy::cast_possible_truncation, clippy::cast_precision_loss, reason = "a score of 0 to 100")]
     pub(crate) fn apply(self, scores: &mut [i64]) {
-        let scored = || scores.iter().copied().filter(|s| *s != UNSCORED);
-        let (max, min) = (scored().max().unwrap_or(0), scored().min().unwrap_or(0));
+        let raw_scores = || scores.iter().copied().filter(|score| *score != UNSCORED);
+        let (max, min) = (raw_scores().max().unwrap_or(0), raw_scores().min().unwrap_or(0));
         let convert: &dyn Fn(i64) -> i64 = &match self {
             Self::AsIs => return,
             Self::HighestBest if max == 0 => return,
-            _ => |s: i64| match self {
-                Self::AsIs => s,
-                Self::HighestBest => 100 * s / max,
+            _ => |score: i64| match self {
+                Self::AsIs => score,
+                Self::HighestBest => 100 * score / max,
                 Self::LowestBest if max == 0 => 100,
-                Self::LowestBest => 100 - 100 * s / max,
+                Self::LowestBest => 100 - 100 * score / max,
                 Self::LowestBestRelative if max == 0 => 100,
-                Self::LowestBestRelative => 100 * (max + min - s) / max,
+                Self::LowestBestRelative => 100 * (max + min - score) / max,
                 Self::MinMax if max == min => 0,
-                Self::MinMax => (100.0 * ((s - min) as f64 / (max - min) as f64)) as i64,
+                Self::MinMax => (100.0 * ((score - min) as f64 / (max - min) as f64)) as i64,
             },
         };
-        scores.iter_mut().for_each(|s| *s = if *s == UNSCORED { 0 } else { convert(*s) });
+        scores.iter_mut().for_each(|score| *score = if *score == UNSCORED { 0 } else { convert(*score) });
     }
 }

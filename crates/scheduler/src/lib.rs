@@ -101,7 +101,7 @@ pub async fn run(config: Config, cancel: CancellationToken) {
     let pods =
         Informer::start_filtered(transport, typed::resource::<Pod>(), pod_filter(&config.settings), cancel.clone());
     let subscription = subscribe_to_informers(&informers, &pods, &cancel);
-    let Some(feeds) = cancel.run_until_cancelled(subscription).await else { return };
+    let Some(receivers) = cancel.run_until_cancelled(subscription).await else { return };
     let recorder = |name: &str| {
         let (clock, ids) = (Arc::clone(&config.clock), Arc::clone(&config.ids));
         EventRecorder::start(writer.clone(), name, clock, ids, cancel.clone())
@@ -109,8 +109,8 @@ pub async fn run(config: Config, cancel: CancellationToken) {
     let profiles = &config.settings.profiles;
     let recorders = profiles.iter().map(|p| (p.name.clone(), recorder(&p.name))).collect();
     let profiles = profiles.iter().map(|p| (p.name.clone(), Profile::new(p))).collect();
-    let holder = format!("{}_{}", config.holder, config.term);
-    let lease = lease::acquire(writer.clone(), NAME, holder, Arc::clone(&config.clock));
+    let holder_identity = format!("{}_{}", config.holder, config.term);
+    let lease = lease::acquire(writer.clone(), NAME, holder_identity, Arc::clone(&config.clock));
     let volume_informers = bind::VolumeInformers {
         claims: informers.all(&typed::resource::<PersistentVolumeClaim>()),
         volumes: informers.all(&typed::resource::<PersistentVolume>()),
@@ -118,7 +118,7 @@ pub async fn run(config: Config, cancel: CancellationToken) {
     };
     let binder = bind::Binder::new(writer, recorders, Arc::clone(&config.clock), volume_informers);
     let driver = Scheduler::new(binder, profiles, config.settings.backoff, &*config.ids, config.metrics);
-    cancel.run_until_cancelled(futures::future::join(lease, driver.run(feeds))).await;
+    cancel.run_until_cancelled(futures::future::join(lease, driver.run(receivers))).await;
 }
 
 /// Returns a filter that rejects the pending pods of other schedulers. Such a pod matters only once it has a node.
@@ -136,14 +136,15 @@ async fn subscribe_to_informers(
     cancel: &CancellationToken,
 ) -> Feeds {
     let nodes = informers.all(&typed::resource::<Node>());
-    let others: Vec<_> = watched_kinds().into_iter().map(|(kind, resource)| (kind, informers.all(&resource))).collect();
+    let other_informers: Vec<_> =
+        watched_kinds().into_iter().map(|(kind, resource)| (kind, informers.all(&resource))).collect();
     let (sender, receiver) = mpsc::unbounded_channel();
-    for (_, informer) in &others {
+    for (_, informer) in &other_informers {
         informer.wait_for_sync().await;
     }
     nodes.wait_for_sync().await;
     pods.wait_for_sync().await;
-    for (kind, informer) in others {
+    for (kind, informer) in other_informers {
         let mut deltas = informer.subscribe();
         let sender = sender.clone();
         // Forward the existing objects right away, so that they are handled before the first decision.

@@ -45,7 +45,7 @@ fn attempt_histogram() -> Histogram {
 }
 
 /// Returns a histogram with buckets from 10 ms to 1.5 hours.
-fn pod_histogram() -> Histogram {
+fn pod_wait_histogram() -> Histogram {
     Histogram::new(exponential_buckets(0.01, 2.0, 20))
 }
 

@@ -74,12 +74,12 @@ async fn changes_by_others_shorten_the_backoff_but_own_writes_do_not() {
     queue.add_for_change("a", 7);
     assert_eq!(process_next(&queue, "a", WorkResult::Failed(vec![8])).await, MAX_BACKOFF.as_millis());
     queue.add_for_change("a", 9);
-    let soon = (MAX_BACKOFF / URGENT_RETRY_DIVISOR).as_millis();
-    assert_eq!(process_next(&queue, "a", failed()).await, soon);
+    let shortened_backoff_ms = (MAX_BACKOFF / URGENT_RETRY_DIVISOR).as_millis();
+    assert_eq!(process_next(&queue, "a", failed()).await, shortened_backoff_ms);
     assert_eq!(queue.next().now_or_never(), None);
     queue.retry_failed(|key| *key == "b");
     queue.retry_failed(|key| *key == "a");
-    assert_eq!(process_next(&queue, "a", WorkResult::Idle).await, soon);
+    assert_eq!(process_next(&queue, "a", WorkResult::Idle).await, shortened_backoff_ms);
 }
 
 #[tokio::test(start_paused = true)]
@@ -147,8 +147,8 @@ async fn several_workers_share_the_keys() {
     tokio::task::yield_now().await;
     (0..3).for_each(|n| queue.add(n));
     let mut keys = Vec::new();
-    for w in workers {
-        keys.push(w.await.expect("worker"));
+    for worker in workers {
+        keys.push(worker.await.expect("worker"));
     }
     keys.sort_unstable();
     assert_eq!(keys, [0, 1, 2]);

@@ -16,10 +16,10 @@ async fn create(writer: &Writer, name: &str) {
 
 fn runtime(transport: &Arc<dyn Transport>, cancel: &CancellationToken) -> Runtime {
     let clock: Arc<dyn Clock> = Arc::new(FixedClock::new("2030-01-01T00:00:00Z".parse().expect("a time")));
-    let shared = Arc::clone(transport);
+    let shared_transport = Arc::clone(transport);
     Runtime {
         informers: SharedInformerFactory::new(Arc::clone(transport), HashMap::new(), cancel.clone()),
-        transports: Arc::new(move |_| Arc::clone(&shared)),
+        transports: Arc::new(move |_| Arc::clone(&shared_transport)),
         steady: SteadyClock::new(Arc::clone(&clock)),
         clock,
         ids: Arc::new(SystemIdGenerator),
@@ -35,8 +35,8 @@ async fn worker_survives_a_panic_and_retries_the_object() {
     let writer = Writer::new(Arc::clone(&transport), "test", 0);
     let cancel = CancellationToken::new();
     let runtime = runtime(&transport, &cancel);
-    let planned: Arc<Mutex<Vec<SmolStr>>> = Arc::default();
-    let plan_log = Arc::clone(&planned);
+    let planned_names: Arc<Mutex<Vec<SmolStr>>> = Arc::default();
+    let plan_log = Arc::clone(&planned_names);
     let def = ControllerDef {
         name: "test",
         watches: vec![Watch::mapped::<ConfigMap>(|delta, _| {
@@ -50,9 +50,9 @@ async fn worker_survives_a_panic_and_retries_the_object() {
         workers: 1,
         plan: Arc::new(move |_, key| {
             let tries = {
-                let mut planned = planned.lock();
-                planned.push(key.name.clone());
-                planned.iter().filter(|name| **name == key.name).count()
+                let mut planned_names = planned_names.lock();
+                planned_names.push(key.name.clone());
+                planned_names.iter().filter(|name| **name == key.name).count()
             };
             assert!(key.name != "bad" || tries > 3, "simulated bug in the plan function");
             Ok(Plan::none())
@@ -83,14 +83,14 @@ async fn informers_do_not_keep_a_stopped_controller_alive() {
     let watches = vec![Watch::primary::<ConfigMap>()];
     let def = ControllerDef { name: "test", watches, writes: Vec::new(), seeds: Vec::new(), workers: 1, plan };
     let stop = cancel.child_token();
-    let running = {
+    let controller_task = {
         let (runtime, stop) = (runtime.clone(), stop.clone());
         tokio::spawn(async move { runtime.run(def, stop).await })
     };
     tokio::time::sleep(Duration::from_secs(1)).await;
     assert!(weak_plan.upgrade().is_some(), "the controller is running");
     stop.cancel();
-    running.await.expect("no panic");
+    controller_task.await.expect("no panic");
     assert!(weak_plan.upgrade().is_none(), "the controller is dropped although its informer is still running");
 }
 

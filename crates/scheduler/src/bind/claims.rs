@@ -62,8 +62,8 @@ impl Binder {
     async fn current_claim(&self, planned: &PlannedClaim) -> Result<Arc<ResourceClaim>, Status> {
         let (old, resource) = (&planned.claim, typed::resource::<ApiClaim>());
         let (namespace, name) = (&old.name.namespace, &old.name.name);
-        let found = self.writer.transport().get(&resource, namespace, name).await?;
-        let claim = ResourceClaim::read(&found).map_err(|e| Status::internal(e.to_string()))?;
+        let stored_claim = self.writer.transport().get(&resource, namespace, name).await?;
+        let claim = ResourceClaim::read(&stored_claim).map_err(|e| Status::internal(e.to_string()))?;
         let change = match &planned.allocation {
             _ if claim.deleting || claim.uid != old.uid => "deleted",
             Some(_) if claim.allocation.is_some() => "allocated elsewhere",

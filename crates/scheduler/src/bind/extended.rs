@@ -35,8 +35,8 @@ impl Binder {
             Err(status) if status.reason != Reason::AlreadyExists => return Err(status),
             _ => {}
         }
-        let found = self.writer.transport().get(&resource, namespace, name).await.map_err(dependency_error)?;
-        let claim = ResourceClaim::read(&found).map_err(|e| Status::internal(e.to_string()))?;
+        let stored_claim = self.writer.transport().get(&resource, namespace, name).await.map_err(dependency_error)?;
+        let claim = ResourceClaim::read(&stored_claim).map_err(|e| Status::internal(e.to_string()))?;
         if claim.deleting || claim.owner != pod.uid || !requests(&claim).eq(requests(desired)) {
             let options = DeleteOptions { uid: Some(claim.uid.to_string()), ..DeleteOptions::default() };
             self.writer.delete(ObjectPath { name, ..path }, &options).await.map_err(dependency_error)?;
@@ -80,8 +80,8 @@ fn new_claim(pod: &PodInfo, desired: &Arc<ResourceClaim>) -> Value {
 /// extended resource of each container.
 fn extended_claim_status(pod: &PodInfo, claim: &ResourceClaim) -> Value {
     let is_claimed = |name: &str| requests(claim).any(|(request, ..)| request == name);
-    let claimed = pod.template.extended_requests.iter().filter(|request| is_claimed(&request.claim_request));
-    let mappings = claimed.map(|request| {
+    let claimed_requests = pod.template.extended_requests.iter().filter(|request| is_claimed(&request.claim_request));
+    let mappings = claimed_requests.map(|request| {
         let (container, resource) = (&request.container, &request.resource);
         json!({"containerName": container, "resourceName": resource, "requestName": request.claim_request})
     });

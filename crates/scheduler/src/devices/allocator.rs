@@ -21,8 +21,8 @@ const MAX_DEVICES_PER_POD: usize = 512;
 /// Maximum number of choices that are tried on a node.
 const MAX_STEPS: usize = 10_000;
 
-const NOT_ALLOCATED: &str = "cannot allocate all claims";
-const TIMED_OUT: &str = "timed out trying to allocate devices";
+const CANNOT_ALLOCATE_MESSAGE: &str = "cannot allocate all claims";
+const TIMED_OUT_MESSAGE: &str = "timed out trying to allocate devices";
 
 /// The choice of a device for a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -89,29 +89,29 @@ impl<'a> Allocator<'a> {
     /// # Errors
     /// The reason why the claims cannot be allocated on the node.
     pub(crate) fn allocate(&self, node: &NodeInfo) -> Result<Vec<Choice>, String> {
-        let mut search = Search { allocator: self, node, chosen: Vec::new(), steps: 0 };
+        let mut search = Search { allocator: self, node, choices: Vec::new(), steps: 0 };
         for request in &self.requests {
             if !search.may_succeed(request)? {
-                return Err(NOT_ALLOCATED.into());
+                return Err(CANNOT_ALLOCATE_MESSAGE.into());
             }
         }
-        if search.allocate_from(0)? { Ok(search.chosen) } else { Err(NOT_ALLOCATED.into()) }
+        if search.allocate_from(0)? { Ok(search.choices) } else { Err(CANNOT_ALLOCATE_MESSAGE.into()) }
     }
 }
 
 struct Search<'s, 'a> {
     allocator: &'s Allocator<'a>,
     node: &'s NodeInfo,
-    chosen: Vec<Choice>,
+    choices: Vec<Choice>,
     steps: usize,
 }
 
 impl Search<'_, '_> {
-    /// Returns the devices that the node may be able to access, skipping the first `from` of them. Each item is
+    /// Returns the devices that the node may be able to access, skipping the first `start_position` of them. Each item is
     /// `(position among these devices, index in the inventory)`.
-    fn candidate_devices(&self, from: usize) -> impl Iterator<Item = (usize, usize)> + use<'_> {
+    fn candidate_devices(&self, start_position: usize) -> impl Iterator<Item = (usize, usize)> + use<'_> {
         let [local, shared] = self.allocator.inventory.candidate_devices(self.node);
-        local.iter().chain(shared).copied().enumerate().skip(from)
+        local.iter().chain(shared).copied().enumerate().skip(start_position)
     }
 
     /// Returns true if a request could be satisfied if it were the only one.
@@ -126,23 +126,23 @@ impl Search<'_, '_> {
     }
 
     /// Returns true if there are at least `count` free, matching devices for a request, not counting the node's first
-    /// `from` candidate devices.
+    /// `start_position` candidate devices.
     fn has_candidates(
         &self,
         request: &PreparedRequest,
         alternative: usize,
-        from: usize,
+        start_position: usize,
         count: usize,
     ) -> Result<bool, String> {
-        let mut found = 0;
-        for (_, device) in self.candidate_devices(from) {
+        let mut found_count = 0;
+        for (_, device) in self.candidate_devices(start_position) {
             let choice = self.choice(request, alternative, device);
-            found += usize::from(self.is_free(choice) && self.matches(request, choice)?);
-            if found >= count {
+            found_count += usize::from(self.is_available(choice) && self.matches(request, choice)?);
+            if found_count >= count {
                 return Ok(true);
             }
         }
-        Ok(found >= count)
+        Ok(found_count >= count)
     }
 
     fn choice(&self, request: &PreparedRequest, alternative: usize, device: usize) -> Choice {
@@ -169,7 +169,7 @@ impl Search<'_, '_> {
     }
 
     /// Returns true if a device can be chosen in addition to the current choices.
-    fn is_free(&self, choice: Choice) -> bool {
+    fn is_available(&self, choice: Choice) -> bool {
         let spec = self.allocator.request(choice);
         let is_taken = !spec.admin_access && self.allocator.inventory.is_taken(choice.device);
         let conflicts = |other: &Choice| {
@@ -179,7 +179,7 @@ impl Search<'_, '_> {
         };
         !is_taken
             && self.allocator.inventory.device(choice.device).admits(spec)
-            && !self.chosen.iter().any(conflicts)
+            && !self.choices.iter().any(conflicts)
             && self.allocator.claims[choice.claim].constraints.iter().all(|c| self.satisfies(c, choice))
     }
 
@@ -188,18 +188,19 @@ impl Search<'_, '_> {
         if !is_constrained(constraint, &self.allocator.request(choice).name) {
             return true;
         }
-        let (name, must_be_equal) = match (&constraint.match_attribute, &constraint.distinct_attribute) {
-            (Some(name), _) => (name, true),
-            (None, Some(name)) => (name, false),
+        let (attribute_name, must_be_equal) = match (&constraint.match_attribute, &constraint.distinct_attribute) {
+            (Some(attribute_name), _) => (attribute_name, true),
+            (None, Some(attribute_name)) => (attribute_name, false),
             (None, None) => return false,
         };
-        let value = |device: usize| self.allocator.inventory.device(device).selector_input.attribute(name);
-        let Some(chosen_value) = value(choice.device) else { return false };
+        let attribute_value =
+            |device: usize| self.allocator.inventory.device(device).selector_input.attribute(attribute_name);
+        let Some(chosen_value) = attribute_value(choice.device) else { return false };
         let is_compatible = |other: &Value<'_>| chosen_value.equals(other).is_ok_and(|equal| equal == must_be_equal);
-        let others = self.chosen.iter().filter(|other| {
+        let others = self.choices.iter().filter(|other| {
             other.claim == choice.claim && is_constrained(constraint, &self.allocator.request(**other).name)
         });
-        others.into_iter().all(|other| value(other.device).is_some_and(is_compatible))
+        others.into_iter().all(|other| attribute_value(other.device).is_some_and(is_compatible))
     }
 
     /// Returns true if two free devices are identical in every respect that matters to the pod's claims. If the
@@ -212,7 +213,7 @@ impl Search<'_, '_> {
             (a, b) => a.is_none() && b.is_none(),
         };
         let constraints = self.allocator.claims.iter().flat_map(|claim| &claim.constraints);
-        let mut names = constraints.flat_map(|c| c.match_attribute.iter().chain(&c.distinct_attribute));
+        let mut attribute_names = constraints.flat_map(|c| c.match_attribute.iter().chain(&c.distinct_attribute));
         let is_usable = |request: &PreparedRequest, alternative: usize, device: usize| {
             let choice = self.choice(request, alternative, device);
             let is_admitted = inventory.device(device).admits(self.allocator.request(choice));
@@ -225,18 +226,18 @@ impl Search<'_, '_> {
             })
         };
         inventory.is_taken(a) == inventory.is_taken(b)
-            && names.all(has_same_value)
+            && attribute_names.all(has_same_value)
             && self.allocator.requests.iter().all(are_equally_usable)
     }
 
-    /// Allocates devices for the request at `index` and all later ones.
-    fn allocate_from(&mut self, index: usize) -> Result<bool, String> {
+    /// Allocates devices for the request at `request_index` and all later ones.
+    fn allocate_from(&mut self, request_index: usize) -> Result<bool, String> {
         let allocator = self.allocator;
-        let Some(request) = allocator.requests.get(index) else { return Ok(true) };
+        let Some(request) = allocator.requests.get(request_index) else { return Ok(true) };
         for alternative in 0..request.selectors.len() {
             let is_allocated = match self.device_request(request, alternative).count {
-                Some(count) => self.choose(index, alternative, 0, count)?,
-                None => self.choose_all(index, alternative)?,
+                Some(count) => self.choose(request_index, alternative, 0, count)?,
+                None => self.choose_all(request_index, alternative)?,
             };
             if is_allocated {
                 return Ok(true);
@@ -245,22 +246,30 @@ impl Search<'_, '_> {
         Ok(false)
     }
 
-    /// Chooses `count` more devices for the request at `index`, skipping the node's first `from` candidate devices.
+    /// Chooses `count` more devices for the request at `request_index`, skipping the node's first `start_position` candidate devices.
     /// Then continues with the next request.
-    fn choose(&mut self, index: usize, alternative: usize, from: usize, count: usize) -> Result<bool, String> {
+    fn choose(
+        &mut self,
+        request_index: usize,
+        alternative: usize,
+        start_position: usize,
+        count: usize,
+    ) -> Result<bool, String> {
         if count == 0 {
-            return self.allocate_from(index + 1);
+            return self.allocate_from(request_index + 1);
         }
         let allocator = self.allocator;
-        let request = &allocator.requests[index];
-        if count > MAX_DEVICES_PER_CLAIM || count > 1 && !self.has_candidates(request, alternative, from, count)? {
+        let request = &allocator.requests[request_index];
+        if count > MAX_DEVICES_PER_CLAIM
+            || count > 1 && !self.has_candidates(request, alternative, start_position, count)?
+        {
             return Ok(false);
         }
         let [local, shared] = allocator.inventory.candidate_devices(self.node);
         let mut failed_devices: Vec<usize> = Vec::new();
-        for (position, device) in local.iter().chain(shared).copied().enumerate().skip(from) {
+        for (position, device) in local.iter().chain(shared).copied().enumerate().skip(start_position) {
             let choice = self.choice(request, alternative, device);
-            if !self.is_free(choice) || !self.matches(request, choice)? {
+            if !self.is_available(choice) || !self.matches(request, choice)? {
                 continue;
             }
             if failed_devices.iter().any(|failed_device| self.is_interchangeable(*failed_device, device)) {
@@ -269,32 +278,32 @@ impl Search<'_, '_> {
             if !self.push(choice)? {
                 return Ok(false);
             }
-            if self.choose(index, alternative, position + 1, count - 1)? {
+            if self.choose(request_index, alternative, position + 1, count - 1)? {
                 return Ok(true);
             }
-            self.chosen.pop();
+            self.choices.pop();
             failed_devices.push(device);
         }
         Ok(false)
     }
 
-    /// Chooses all devices that match the request at `index`, then continues with the next request.
-    fn choose_all(&mut self, index: usize, alternative: usize) -> Result<bool, String> {
+    /// Chooses all devices that match the request at `request_index`, then continues with the next request.
+    fn choose_all(&mut self, request_index: usize, alternative: usize) -> Result<bool, String> {
         let allocator = self.allocator;
-        let request = &allocator.requests[index];
-        let initial_len = self.chosen.len();
+        let request = &allocator.requests[request_index];
+        let initial_len = self.choices.len();
         let [local, shared] = allocator.inventory.candidate_devices(self.node);
         let mut is_complete = !allocator.inventory.has_changing_pool(self.node);
         for device in local.iter().chain(shared).copied() {
             let choice = self.choice(request, alternative, device);
             if is_complete && self.matches(request, choice)? {
-                is_complete = self.is_free(choice) && self.push(choice)?;
+                is_complete = self.is_available(choice) && self.push(choice)?;
             }
         }
-        if is_complete && self.chosen.len() > initial_len && self.allocate_from(index + 1)? {
+        if is_complete && self.choices.len() > initial_len && self.allocate_from(request_index + 1)? {
             return Ok(true);
         }
-        self.chosen.truncate(initial_len);
+        self.choices.truncate(initial_len);
         Ok(false)
     }
 
@@ -302,13 +311,13 @@ impl Search<'_, '_> {
     fn push(&mut self, choice: Choice) -> Result<bool, String> {
         self.steps += 1;
         if self.steps > MAX_STEPS {
-            return Err(TIMED_OUT.into());
+            return Err(TIMED_OUT_MESSAGE.into());
         }
-        let claim_devices = self.chosen.iter().filter(|other| other.claim == choice.claim).count();
-        if claim_devices >= MAX_DEVICES_PER_CLAIM || self.chosen.len() >= MAX_DEVICES_PER_POD {
+        let claim_devices = self.choices.iter().filter(|other| other.claim == choice.claim).count();
+        if claim_devices >= MAX_DEVICES_PER_CLAIM || self.choices.len() >= MAX_DEVICES_PER_POD {
             return Ok(false);
         }
-        self.chosen.push(choice);
+        self.choices.push(choice);
         Ok(true)
     }
 }

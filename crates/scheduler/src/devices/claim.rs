@@ -89,13 +89,13 @@ impl ResourceClaim {
         let (devices, status) = (claim.spec.devices.unwrap_or_default(), claim.status.unwrap_or_default());
         let allocation = status.allocation.map(|allocation| {
             let results = allocation.devices.and_then(|devices| devices.results).unwrap_or_default().into_iter();
-            let exclusive = results.filter(|result| result.admin_access != Some(true));
-            let id = |r: k8s_openapi::api::resource::v1::DeviceRequestAllocationResult| DeviceId {
-                driver: r.driver.into(),
-                pool: r.pool.into(),
-                device: r.device.into(),
+            let exclusive_results = results.filter(|result| result.admin_access != Some(true));
+            let device_id = |result: k8s_openapi::api::resource::v1::DeviceRequestAllocationResult| DeviceId {
+                driver: result.driver.into(),
+                pool: result.pool.into(),
+                device: result.device.into(),
             };
-            Allocation { devices: exclusive.map(id).collect(), nodes: allocation.node_selector }
+            Allocation { devices: exclusive_results.map(device_id).collect(), nodes: allocation.node_selector }
         });
         let configuration = devices.config.into_iter().flatten().map(|config| Configuration {
             requests: config.requests.unwrap_or_default(),
@@ -133,7 +133,7 @@ fn alternatives(request: ApiRequest) -> Vec<DeviceRequest> {
         return vec![DeviceRequest {
             class: exactly.device_class_name.into(),
             selectors: cel_expressions(exactly.selectors),
-            count: count(exactly.allocation_mode.as_deref(), exactly.count),
+            count: device_count(exactly.allocation_mode.as_deref(), exactly.count),
             admin_access: exactly.admin_access.unwrap_or(false),
             tolerations: exactly.tolerations.unwrap_or_default(),
             capacity: requested_capacity(exactly.capacity),
@@ -146,7 +146,7 @@ fn alternatives(request: ApiRequest) -> Vec<DeviceRequest> {
             name: format_smolstr!("{name}/{}", alternative.name),
             class: alternative.device_class_name.into(),
             selectors: cel_expressions(alternative.selectors),
-            count: count(alternative.allocation_mode.as_deref(), alternative.count),
+            count: device_count(alternative.allocation_mode.as_deref(), alternative.count),
             admin_access: false,
             tolerations: alternative.tolerations.unwrap_or_default(),
             capacity: requested_capacity(alternative.capacity),
@@ -158,7 +158,7 @@ fn cel_expressions(selectors: Option<Vec<DeviceSelector>>) -> Vec<Arc<str>> {
     selectors.into_iter().flatten().filter_map(|selector| Some(selector.cel?.expression.into())).collect()
 }
 
-fn count(mode: Option<&str>, count: Option<i64>) -> Option<usize> {
+fn device_count(mode: Option<&str>, count: Option<i64>) -> Option<usize> {
     (mode != Some("All")).then(|| usize::try_from(count.unwrap_or(1)).unwrap_or(usize::MAX))
 }
 

@@ -27,8 +27,8 @@ fn has_device_plugin(node: &NodeInfo, resource: &SmolStr) -> bool {
 fn claim_name(pod: &PodInfo) -> SmolStr {
     // Pod names are ASCII.
     let name = pod.name.name.get(..MAX_POD_NAME_CHARS).unwrap_or(&pod.name.name).trim_end_matches(['.', '-']);
-    let uid = pod.uid.split('-').next().unwrap_or_default();
-    format_smolstr!("{name}-extended-resources-{uid}")
+    let uid_prefix = pod.uid.split('-').next().unwrap_or_default();
+    format_smolstr!("{name}-extended-resources-{uid_prefix}")
 }
 
 impl DeviceObjects {
@@ -37,27 +37,30 @@ impl DeviceObjects {
         if !resource.contains('/') {
             return None;
         }
-        let explicit = self.classes.iter().filter(|(_, class)| class.extended_resource == resource);
+        let declaring_classes = self.classes.iter().filter(|(_, class)| class.extended_resource == resource);
         // If several classes declare this extended resource, the newest wins. Ties go to the class whose name sorts
         // first.
-        let newest_class = explicit.max_by_key(|(name, class)| (class.created, Reverse(*name)));
-        let implicit = || self.classes.get_key_value(resource.strip_prefix(CLASS_PREFIX)?);
-        newest_class.or_else(implicit).map(|(name, _)| name)
+        let newest_class = declaring_classes.max_by_key(|(name, class)| (class.created, Reverse(*name)));
+        let implicit_class = || self.classes.get_key_value(resource.strip_prefix(CLASS_PREFIX)?);
+        newest_class.or_else(implicit_class).map(|(name, _)| name)
     }
 
     /// Returns the claim for the extended resources that a pod needs and that the node has no device plugin for. The
     /// claim does not exist in the API yet, so it has no UID.
     pub(super) fn extended_claim(&self, pod: &PodInfo, node: &NodeInfo) -> Option<Arc<ResourceClaim>> {
         let mut requests: Vec<Vec<DeviceRequest>> = Vec::new();
-        for extended in
-            pod.template.extended_requests.iter().filter(|extended| !has_device_plugin(node, &extended.resource))
+        for extended_request in pod
+            .template
+            .extended_requests
+            .iter()
+            .filter(|extended_request| !has_device_plugin(node, &extended_request.resource))
         {
-            let Some(class) = self.class_for_extended_resource(&extended.resource) else { continue };
+            let Some(class) = self.class_for_extended_resource(&extended_request.resource) else { continue };
             let request = DeviceRequest {
-                name: extended.claim_request.clone(),
+                name: extended_request.claim_request.clone(),
                 class: class.clone(),
                 selectors: Vec::new(),
-                count: Some(extended.count),
+                count: Some(extended_request.count),
                 admin_access: false,
                 tolerations: Vec::new(),
                 capacity: Vec::new(),
@@ -93,13 +96,20 @@ impl DeviceObjects {
         pod: &'a PodInfo,
         claims: &[Arc<ResourceClaim>],
     ) -> Result<NodeAllocator<'a>, String> {
-        let claimable = pod.template.extended_requests.iter().map(|extended| &extended.resource);
-        let claimable: BTreeSet<&SmolStr> =
-            claimable.filter(|resource| self.class_for_extended_resource(resource).is_some()).collect();
+        let class_backed_resources = pod.template.extended_requests.iter().map(|extended| &extended.resource);
+        let class_backed_resources: BTreeSet<&SmolStr> =
+            class_backed_resources.filter(|resource| self.class_for_extended_resource(resource).is_some()).collect();
         let with_extended = claims.iter().cloned().chain(self.extended_claim(pod, &NodeInfo::default()));
         let with_extended = self.allocator(&with_extended.collect::<Vec<_>>())?;
-        let without_extended = if claimable.is_empty() { None } else { Some(self.allocator(claims)?) };
-        Ok(NodeAllocator { devices: self, pod, claims: claims.to_vec(), claimable, with_extended, without_extended })
+        let without_extended = if class_backed_resources.is_empty() { None } else { Some(self.allocator(claims)?) };
+        Ok(NodeAllocator {
+            devices: self,
+            pod,
+            claims: claims.to_vec(),
+            class_backed_resources,
+            with_extended,
+            without_extended,
+        })
     }
 }
 
@@ -109,10 +119,10 @@ pub(crate) struct NodeAllocator<'a> {
     pod: &'a PodInfo,
     claims: Vec<Arc<ResourceClaim>>,
     /// The pod's extended resources that are backed by a DeviceClass.
-    claimable: BTreeSet<&'a SmolStr>,
-    /// The allocator for nodes that have a device plugin for none of the `claimable` resources.
+    class_backed_resources: BTreeSet<&'a SmolStr>,
+    /// The allocator for nodes that have a device plugin for none of the `class_backed_resources` resources.
     with_extended: Allocator<'a>,
-    /// The allocator for nodes that have device plugins for all `claimable` resources. `None` if `claimable` is empty.
+    /// The allocator for nodes that have device plugins for all `class_backed_resources` resources. `None` if `class_backed_resources` is empty.
     without_extended: Option<Allocator<'a>>,
 }
 
@@ -127,10 +137,13 @@ impl NodeAllocator<'_> {
     /// # Errors
     /// The reason why the allocation fails.
     pub(crate) fn check(&self, node: &NodeInfo) -> Result<(), String> {
-        let offered_count = self.claimable.iter().filter(|resource| has_device_plugin(node, resource)).count();
+        let device_plugin_count =
+            self.class_backed_resources.iter().filter(|resource| has_device_plugin(node, resource)).count();
         let result = match &self.without_extended {
-            Some(without_extended) if offered_count == self.claimable.len() => without_extended.allocate(node),
-            Some(_) if offered_count > 0 => {
+            Some(without_extended) if device_plugin_count == self.class_backed_resources.len() => {
+                without_extended.allocate(node)
+            }
+            Some(_) if device_plugin_count > 0 => {
                 let claims = self.claims.iter().cloned().chain(self.devices.extended_claim(self.pod, node));
                 self.devices.allocator(&claims.collect::<Vec<_>>())?.allocate(node)
             }

@@ -60,12 +60,13 @@ impl Inventory {
         let mut pools: Vec<_> = pools.into_iter().collect();
         pools.sort_by_key(|(name, _)| *name);
         for (_, slices) in pools {
-            let newest = slices.iter().map(|slice| slice.generation).max();
-            let current: Vec<&Slice> = slices.into_iter().filter(|slice| Some(slice.generation) == newest).collect();
-            let mut names = HashSet::new();
-            let mut devices: Vec<&Arc<Device>> = current.iter().flat_map(|slice| &slice.devices).collect();
-            let has_unique_names = devices.iter().all(|device| names.insert(&device.id));
-            if !has_unique_names || current.iter().any(|slice| slice.slice_count != current.len()) {
+            let newest_generation = slices.iter().map(|slice| slice.generation).max();
+            let current_slices: Vec<&Slice> =
+                slices.into_iter().filter(|slice| Some(slice.generation) == newest_generation).collect();
+            let mut seen_ids = HashSet::new();
+            let mut devices: Vec<&Arc<Device>> = current_slices.iter().flat_map(|slice| &slice.devices).collect();
+            let has_unique_names = devices.iter().all(|device| seen_ids.insert(&device.id));
+            if !has_unique_names || current_slices.iter().any(|slice| slice.slice_count != current_slices.len()) {
                 self.nodes_with_changing_pools.extend(devices.into_iter().map(|device| device.nodes.clone()));
                 self.nodes_with_changing_pools.dedup();
                 continue;

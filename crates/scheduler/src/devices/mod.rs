@@ -45,7 +45,7 @@ pub(crate) struct DeviceObjects {
     pending: HashMap<NamespacedName, PendingAllocation>,
     inventory: Inventory,
     /// True if slices have changed since the inventory was built.
-    stale: bool,
+    is_inventory_stale: bool,
 }
 
 impl DeviceObjects {
@@ -62,7 +62,7 @@ impl DeviceObjects {
             Some(slice) => _ = self.slices.insert(name, slice),
             None => _ = self.slices.remove(&name),
         }
-        self.stale = true;
+        self.is_inventory_stale = true;
     }
     /// Adds, replaces or removes a claim. Returns true if the claim had an allocation and no longer has one.
     pub(crate) fn set_claim(&mut self, name: NamespacedName, claim: Option<Arc<ResourceClaim>>) -> bool {
@@ -88,7 +88,7 @@ impl DeviceObjects {
 
     /// Rebuilds the inventory if slices have changed. Called before a scheduling decision.
     pub(crate) fn refresh(&mut self) {
-        if std::mem::take(&mut self.stale) {
+        if std::mem::take(&mut self.is_inventory_stale) {
             self.inventory.rebuild(self.slices.values());
         }
     }
@@ -145,11 +145,11 @@ impl DeviceObjects {
         claims.extend(self.extended_claim(pod, node));
         let Ok(allocator) = self.allocator(&claims) else { return ClaimPlan::default() };
         let choices = allocator.allocate(node).unwrap_or_default();
-        let mut planned = plan::allocations(&allocator, &choices, &self.classes, node);
+        let mut planned_claims = plan::allocations(&allocator, &choices, &self.classes, node);
         let needs_reservation =
             |claim: &&Arc<ResourceClaim>| claim.allocation.is_some() && !claim.is_reserved_for_pod(&pod.uid);
-        planned.extend(claims.iter().filter(needs_reservation).map(PlannedClaim::reservation));
-        ClaimPlan(planned)
+        planned_claims.extend(claims.iter().filter(needs_reservation).map(PlannedClaim::reservation));
+        ClaimPlan(planned_claims)
     }
     /// Marks a plan's devices as in use before the plan is written, by recording them as pending allocations.
     pub(crate) fn assume(&mut self, plan: &ClaimPlan) {

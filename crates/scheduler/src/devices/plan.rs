@@ -38,16 +38,16 @@ pub(super) fn allocations(
     classes: &HashMap<SmolStr, DeviceClass>,
     node: &NodeInfo,
 ) -> Vec<PlannedClaim> {
-    let planned = allocator.claims.iter().enumerate().map(|(index, claim)| {
+    let planned_claims = allocator.claims.iter().enumerate().map(|(index, claim)| {
         let claim_choices: Vec<Choice> = choices.iter().copied().filter(|choice| choice.claim == index).collect();
-        let exclusive = claim_choices.iter().filter(|choice| !allocator.request(**choice).admin_access);
+        let exclusive_choices = claim_choices.iter().filter(|choice| !allocator.request(**choice).admin_access);
         PlannedClaim {
             claim: Arc::clone(claim),
-            devices: exclusive.map(|choice| allocator.inventory.device(choice.device).id.clone()).collect(),
+            devices: exclusive_choices.map(|choice| allocator.inventory.device(choice.device).id.clone()).collect(),
             allocation: Some(allocation_json(allocator, claim, &claim_choices, classes, node)),
         }
     });
-    planned.collect()
+    planned_claims.collect()
 }
 
 fn allocation_json(
@@ -129,8 +129,8 @@ fn node_selector_term(allocator: &Allocator<'_>, choices: &[Choice], node: &Node
 fn merge_requirements(term: &mut NodeSelectorTerm, other: &NodeSelectorTerm) {
     let parts =
         [(&mut term.match_expressions, &other.match_expressions), (&mut term.match_fields, &other.match_fields)];
-    for (existing, added) in parts {
-        for requirement in added.iter().flatten() {
+    for (existing, other_requirements) in parts {
+        for requirement in other_requirements.iter().flatten() {
             let existing = existing.get_or_insert_default();
             if !existing.contains(requirement) {
                 existing.push(requirement.clone());

@@ -80,8 +80,8 @@ impl Device {
     /// check whether the device is free.
     pub(crate) fn admits(&self, request: &DeviceRequest) -> bool {
         let blocks_scheduling = |taint: &&DeviceTaint| matches!(taint.effect.as_str(), "NoSchedule" | "NoExecute");
-        let tolerated = |taint: &DeviceTaint| request.tolerations.iter().any(|t| tolerates(t, taint));
-        self.is_supported && self.taints.iter().filter(blocks_scheduling).all(tolerated)
+        let is_tolerated = |taint: &DeviceTaint| request.tolerations.iter().any(|t| tolerates(t, taint));
+        self.is_supported && self.taints.iter().filter(blocks_scheduling).all(is_tolerated)
     }
     /// Returns true if the device has the capacity that a request needs.
     pub(crate) fn has_capacity(&self, request: &DeviceRequest) -> bool {

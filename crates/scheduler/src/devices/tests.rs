@@ -40,9 +40,9 @@ fn two_node_cluster() -> DeviceObjects {
         let class = testing::object(&json!({"metadata": {"name": "c"}, "spec": spec}));
         Some(DeviceClass::read(&class).expect("a valid class"))
     };
-    let driver = json!([{"cel": {"expression": "device.driver == 'gpu.example.com'"}}]);
+    let driver_selectors = json!([{"cel": {"expression": "device.driver == 'gpu.example.com'"}}]);
     let config = json!([{"opaque": {"driver": "gpu.example.com", "parameters": {"of": "class"}}}]);
-    devices.set_class("gpu".into(), class(json!({"selectors": driver, "config": config})));
+    devices.set_class("gpu".into(), class(json!({"selectors": driver_selectors, "config": config})));
     devices.set_class("tpu".into(), class(json!({"selectors": [{"cel": {"expression": "device.driver == 'tpu'"}}]})));
     let node_devices = [device("d0", "old", 0), device("d1", "new", 0), device("d2", "new", 1), device("d3", "old", 1)];
     add_slice(&mut devices, &slice("a", &json!(node_devices)));
@@ -84,7 +84,7 @@ fn selectors(source: &str) -> Value {
 
 #[test]
 fn requests_get_the_first_devices_that_match() {
-    const NEW: &str = "device.attributes['gpu.example.com'].model == 'new'";
+    const IS_NEW_MODEL: &str = "device.attributes['gpu.example.com'].model == 'new'";
     let match_attribute = |attribute: &str| json!([{"matchAttribute": format!("gpu.example.com/{attribute}")}]);
     let no_constraints = || json!([]);
     let request_for_all = |extra_fields: Value| {
@@ -94,20 +94,30 @@ fn requests_get_the_first_devices_that_match() {
     };
     let alternatives = json!([
         {"name": "many", "deviceClassName": "gpu", "count": 5},
-        {"name": "few", "deviceClassName": "gpu", "count": 2, "selectors": selectors(NEW)},
+        {"name": "few", "deviceClassName": "gpu", "count": 2, "selectors": selectors(IS_NEW_MODEL)},
     ]);
-    let failed = Err("cannot allocate all claims");
+    let cannot_allocate = Err("cannot allocate all claims");
     let cases = [
         ("one", json!([exact_request("r", json!({}))]), no_constraints(), Ok("r=d0")),
-        ("a selector", json!([exact_request("r", json!({"selectors": selectors(NEW)}))]), no_constraints(), Ok("r=d1")),
+        (
+            "a selector",
+            json!([exact_request("r", json!({"selectors": selectors(IS_NEW_MODEL)}))]),
+            no_constraints(),
+            Ok("r=d1"),
+        ),
         ("several", json!([exact_request("r", json!({"count": 3}))]), no_constraints(), Ok("r=d0 r=d1 r=d2")),
-        ("too many", json!([exact_request("r", json!({"count": 5}))]), no_constraints(), failed),
-        ("far too many", json!([exact_request("r", json!({"count": i64::MAX}))]), no_constraints(), failed),
-        ("another class", json!([exact_request("r", json!({"deviceClassName": "tpu"}))]), no_constraints(), failed),
+        ("too many", json!([exact_request("r", json!({"count": 5}))]), no_constraints(), cannot_allocate),
+        ("far too many", json!([exact_request("r", json!({"count": i64::MAX}))]), no_constraints(), cannot_allocate),
+        (
+            "another class",
+            json!([exact_request("r", json!({"deviceClassName": "tpu"}))]),
+            no_constraints(),
+            cannot_allocate,
+        ),
         ("all", json!([request_for_all(json!({}))]), no_constraints(), Ok("r=d0 r=d1 r=d2 r=d3")),
         (
             "all of one model",
-            json!([request_for_all(json!({"selectors": selectors(NEW)}))]),
+            json!([request_for_all(json!({"selectors": selectors(IS_NEW_MODEL)}))]),
             no_constraints(),
             Ok("r=d1 r=d2"),
         ),
@@ -115,13 +125,13 @@ fn requests_get_the_first_devices_that_match() {
             "all, but no device matches",
             json!([request_for_all(json!({"deviceClassName": "tpu"}))]),
             no_constraints(),
-            failed,
+            cannot_allocate,
         ),
         (
             "backtracking frees a device for the second request",
             json!([
                 exact_request("any", json!({"count": 3})),
-                exact_request("new", json!({"selectors": selectors(NEW)}))
+                exact_request("new", json!({"selectors": selectors(IS_NEW_MODEL)}))
             ]),
             no_constraints(),
             Ok("any=d0 any=d1 any=d3 new=d2"),
@@ -131,13 +141,13 @@ fn requests_get_the_first_devices_that_match() {
             "same model and same NUMA node",
             json!([exact_request("r", json!({"count": 2}))]),
             json!([{"matchAttribute": "gpu.example.com/model"}, {"matchAttribute": "gpu.example.com/numa"}]),
-            failed,
+            cannot_allocate,
         ),
         (
             "a constraint on a missing attribute",
             json!([exact_request("r", json!({}))]),
             match_attribute("speed"),
-            failed,
+            cannot_allocate,
         ),
         (
             "different NUMA nodes",
@@ -233,11 +243,11 @@ fn devices_are_exclusive_except_for_admin_access() {
 fn only_complete_pools_and_devices_with_tolerated_taints_are_allocated() {
     let mut devices = two_node_cluster();
     add_claim(&mut devices, "c", 1, &json!({"requests": [exact_request("r", json!({}))]}), &json!({}));
-    let tolerant = exact_request("r", json!({"tolerations": [{"key": "broken", "operator": "Exists"}]}));
-    add_claim(&mut devices, "tolerant", 1, &json!({"requests": [tolerant]}), &json!({}));
-    let mut tainted = device("d0", "old", 0);
-    tainted["taints"] = json!([{"key": "broken", "effect": "NoSchedule"}]);
-    add_slice(&mut devices, &slice("b", &json!([tainted])));
+    let tolerant_request = exact_request("r", json!({"tolerations": [{"key": "broken", "operator": "Exists"}]}));
+    add_claim(&mut devices, "tolerant", 1, &json!({"requests": [tolerant_request]}), &json!({}));
+    let mut tainted_device = device("d0", "old", 0);
+    tainted_device["taints"] = json!([{"key": "broken", "effect": "NoSchedule"}]);
+    add_slice(&mut devices, &slice("b", &json!([tainted_device])));
     devices.refresh();
     assert!(allocate(&devices, &["c"], "b").is_err() && allocate(&devices, &["tolerant"], "b").is_ok());
     let mut incomplete_pool = slice("b", &json!([device("d0", "old", 0)]));
@@ -306,14 +316,14 @@ fn extended_resources_are_allocated_as_devices_of_their_class() {
         NodeInfo { allocatable, ..node(name) }
     };
     let allocator = devices.node_allocator(&pod, &[]).expect("an allocator");
-    let rejected = Err("cannot allocate all claims".to_owned());
-    let both = ["example.com/gpu", "deviceclass.resource.kubernetes.io/gpu"];
+    let cannot_allocate = Err("cannot allocate all claims".to_owned());
+    let both_resources = ["example.com/gpu", "deviceclass.resource.kubernetes.io/gpu"];
     for (node, request_count, expected) in [
         (node_offering("a", &[]), Some(2), Ok(())),
-        (node_offering("b", &[]), Some(2), rejected.clone()),
-        (node_offering("b", &both[..1]), Some(1), Ok(())),
-        (node_offering("b", &both[1..]), Some(1), rejected),
-        (node_offering("b", &both), None, Ok(())),
+        (node_offering("b", &[]), Some(2), cannot_allocate.clone()),
+        (node_offering("b", &both_resources[..1]), Some(1), Ok(())),
+        (node_offering("b", &both_resources[1..]), Some(1), cannot_allocate),
+        (node_offering("b", &both_resources), None, Ok(())),
     ] {
         let claim = devices.extended_claim(&pod, &node);
         assert_eq!(claim.as_ref().map(|claim| claim.requests.len()), request_count);

@@ -52,23 +52,25 @@ pub(super) fn weighted_requests<'a>(
     resources: &[ResourceWeight],
     use_defaults: bool,
 ) -> Vec<WeightedRequest<'a>> {
-    let weighted_request = |r: &ResourceWeight| {
-        let select: Option<fn((i64, i64)) -> i64> = match r.resource.as_str() {
+    let weighted_request = |resource_weight: &ResourceWeight| {
+        let select_non_zero: Option<fn((i64, i64)) -> i64> = match resource_weight.resource.as_str() {
             CPU if use_defaults => Some(|pair| pair.0),
             MEMORY if use_defaults => Some(|pair| pair.1),
             _ => None,
         };
-        let requested =
-            select.map_or_else(|| pod.request(&r.resource), |select| select(pod.template.non_zero_requests));
+        let requested = select_non_zero.map_or_else(
+            || pod.request(&resource_weight.resource),
+            |select_non_zero| select_non_zero(pod.template.non_zero_requests),
+        );
         // Extended resources count only for pods that request them.
-        if requested == 0 && is_extended(&r.resource) {
+        if requested == 0 && is_extended(&resource_weight.resource) {
             return None;
         }
         Some(WeightedRequest {
-            column: snapshot.column(&r.resource)?,
-            select_non_zero: select,
+            column: snapshot.column(&resource_weight.resource)?,
+            select_non_zero,
             requested,
-            weight: r.weight,
+            weight: resource_weight.weight,
         })
     };
     resources.iter().filter_map(weighted_request).collect()

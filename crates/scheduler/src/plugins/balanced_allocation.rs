@@ -36,9 +36,9 @@ fn balance_score(weighted_requests: &[WeightedRequest<'_>], snapshot: &Snapshot,
         0 | 1 => 0.0,
         // The standard deviation of two numbers is half their difference.
         2 => fractions().reduce(|a, b| (a - b).abs() / 2.0).unwrap_or(0.0),
-        n => {
-            let mean = fractions().sum::<f64>() / n as f64;
-            (fractions().map(|f| (f - mean) * (f - mean)).sum::<f64>() / n as f64).sqrt()
+        count => {
+            let mean = fractions().sum::<f64>() / count as f64;
+            (fractions().map(|f| (f - mean) * (f - mean)).sum::<f64>() / count as f64).sqrt()
         }
     };
     ((1.0 - deviation) * 100.0) as i64

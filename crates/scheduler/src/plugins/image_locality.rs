@@ -25,19 +25,21 @@ impl Score for ImageLocality {
             .template
             .images
             .iter()
-            .map(|i| (i, snapshot.count_nodes_with_image(i)))
-            .filter(|(_, nodes)| *nodes > 0)
+            .map(|image| (image, snapshot.count_nodes_with_image(image)))
+            .filter(|(_, node_count)| *node_count > 0)
             .collect();
         if node_counts.is_empty() {
             return None;
         }
         let max_bytes = MAX_BYTES_PER_CONTAINER * container_count;
         #[expect(clippy::cast_possible_truncation, clippy::cast_precision_loss, reason = "sizes for a score")]
-        let scaled = move |size: i64, nodes: u32| (size as f64 * (f64::from(nodes) / snapshot.len() as f64)) as i64;
+        let scaled_size =
+            move |size: i64, node_count: u32| (size as f64 * (f64::from(node_count) / snapshot.len() as f64)) as i64;
         Some(Box::new(move |slot| {
             let Some(node) = snapshot.node(slot) else { return 0 };
-            let scaled_sizes =
-                node_counts.iter().filter_map(|(image, nodes)| Some(scaled(*node.images.get(*image)?, *nodes)));
+            let scaled_sizes = node_counts
+                .iter()
+                .filter_map(|(image, node_count)| Some(scaled_size(*node.images.get(*image)?, *node_count)));
             100 * (scaled_sizes.fold(0_i64, i64::saturating_add).clamp(MIN_BYTES, max_bytes) - MIN_BYTES)
                 / (max_bytes - MIN_BYTES)
         }))

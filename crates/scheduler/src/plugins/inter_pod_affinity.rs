@@ -56,20 +56,20 @@ fn satisfies_affinity(
     slot: usize,
     what_if: &WhatIf<'_>,
     combined_selector: &PodSelector,
-    required: &[TermCounts<'_>],
+    affinity_counts: &[TermCounts<'_>],
     matches_self: bool,
     snapshot: &Snapshot,
 ) -> bool {
-    if required.iter().any(|c| c.topology.domain_of(slot) == NO_DOMAIN) {
+    if affinity_counts.iter().any(|counts| counts.topology.domain_of(slot) == NO_DOMAIN) {
         return false;
     }
     let delta = count_delta(what_if, combined_selector, snapshot);
-    if required.iter().all(|c| c.domains.count(c.topology.domain_of(slot)) + delta > 0) {
+    if affinity_counts.iter().all(|counts| counts.domains.count(counts.topology.domain_of(slot)) + delta > 0) {
         return true;
     }
     // In a group of pods with affinity to each other, the first pod to be scheduled has no match yet, so it may go
     // anywhere.
-    matches_self && required.iter().all(|c| c.domains.total() + delta <= 0)
+    matches_self && affinity_counts.iter().all(|counts| counts.domains.total() + delta <= 0)
 }
 
 /// Returns how many of a pod's required anti-affinity terms are equal to `existing`.
@@ -83,23 +83,23 @@ impl Filter for InterPodAffinity {
         "InterPodAffinity"
     }
     fn events(&self) -> EventKinds {
-        let pods = EventKinds::ASSIGNED_POD_ADDED
+        let pod_events = EventKinds::ASSIGNED_POD_ADDED
             .union(EventKinds::ASSIGNED_POD_CHANGED)
             .union(EventKinds::ASSIGNED_POD_REMOVED);
-        EventKinds::NODES.union(pods).union(EventKinds::NAMESPACE)
+        EventKinds::NODES.union(pod_events).union(EventKinds::NAMESPACE)
     }
     fn is_schedulable_after(&self, pod: &PodInfo, event: &ClusterEvent<'_>) -> bool {
-        let is_required =
+        let matches_required_affinity =
             |other: &PodInfo| pod.template.affinity.required_affinity.iter().any(|t| t.selector.may_match(other));
         let conflicts = |other: &PodInfo| {
             pod.template.affinity.required_anti_affinity.iter().any(|t| t.selector.may_match(other))
                 || other.template.affinity.required_anti_affinity.iter().any(|t| t.selector.may_match(pod))
         };
         match event {
-            ClusterEvent::AssignedPodAdded(other) => is_required(other),
+            ClusterEvent::AssignedPodAdded(other) => matches_required_affinity(other),
             ClusterEvent::AssignedPodRemoved(other) => conflicts(other),
             ClusterEvent::AssignedPodChanged(old, new) => {
-                old.labels != new.labels && (is_required(new) || conflicts(old) && !conflicts(new))
+                old.labels != new.labels && (matches_required_affinity(new) || conflicts(old) && !conflicts(new))
             }
             ClusterEvent::NodeAdded(_) | ClusterEvent::NodeChanged(..) => {
                 event.node_differs(|n: &NodeInfo| n.labels.clone())
@@ -115,29 +115,34 @@ impl Filter for InterPodAffinity {
             .collect();
         let affinity = &pod.template.affinity;
         let combined_selector = PodSelector::all_of(&affinity.required_affinity);
-        let required: Vec<TermCounts<'a>> = affinity
+        let affinity_counts: Vec<TermCounts<'a>> = affinity
             .required_affinity
             .iter()
             .filter_map(|t| TermCounts::new(&combined_selector, t, snapshot))
             .collect();
-        let avoided: Vec<TermCounts<'a>> =
+        let anti_affinity_counts: Vec<TermCounts<'a>> =
             affinity.required_anti_affinity.iter().filter_map(|t| TermCounts::new(&t.selector, t, snapshot)).collect();
         let has_no_nominations = snapshot.nominations.is_empty();
-        if existing_anti_affinity.is_empty() && required.is_empty() && avoided.is_empty() && has_no_nominations {
+        if existing_anti_affinity.is_empty()
+            && affinity_counts.is_empty()
+            && anti_affinity_counts.is_empty()
+            && has_no_nominations
+        {
             return PreFilterResult::Skip;
         }
         let matches_self = snapshot.matches(&combined_selector, pod);
         PreFilterResult::test(move |slot, what_if, status| {
-            if !required.is_empty()
-                && !satisfies_affinity(slot, what_if, &combined_selector, &required, matches_self, snapshot)
+            if !affinity_counts.is_empty()
+                && !satisfies_affinity(slot, what_if, &combined_selector, &affinity_counts, matches_self, snapshot)
             {
                 return status.reject_unresolvable("node(s) didn't match pod affinity rules");
             }
-            let has_match_in_domain = |c: &TermCounts<'_>| {
-                let domain = c.topology.domain_of(slot);
-                domain != NO_DOMAIN && c.domains.count(domain) + count_delta(what_if, &c.term.selector, snapshot) > 0
+            let has_match_in_domain = |counts: &TermCounts<'_>| {
+                let domain = counts.topology.domain_of(slot);
+                domain != NO_DOMAIN
+                    && counts.domains.count(domain) + count_delta(what_if, &counts.term.selector, snapshot) > 0
             };
-            if avoided.iter().any(has_match_in_domain) {
+            if anti_affinity_counts.iter().any(has_match_in_domain) {
                 return status.reject("node(s) didn't match pod anti-affinity rules");
             }
             let excludes_pod = |(existing, topology): &(&ExistingTerm, &Topology)| {
@@ -157,9 +162,9 @@ impl Filter for InterPodAffinity {
 
 /// Returns true if one of the pods that `what_if` adds to the node has required anti-affinity to `pod`.
 fn is_excluded_by_added_pods(what_if: &WhatIf<'_>, pod: &PodInfo, slot: usize, snapshot: &Snapshot) -> bool {
-    let excludes_pod = |t: &Term| {
-        let has_topology_label = snapshot.node(slot).is_some_and(|n| n.label(&t.topology_key).is_some());
-        has_topology_label && snapshot.matches(&t.selector, pod)
+    let excludes_pod = |term: &Term| {
+        let has_topology_label = snapshot.node(slot).is_some_and(|n| n.label(&term.topology_key).is_some());
+        has_topology_label && snapshot.matches(&term.selector, pod)
     };
     what_if.added().iter().any(|p| p.template.affinity.required_anti_affinity.iter().any(excludes_pod))
 }
@@ -181,12 +186,12 @@ impl Score for InterPodAffinity {
     }
     fn pre_score<'a>(&'a self, pod: &'a PodInfo, snapshot: &'a Snapshot, _: &[usize]) -> Option<ScoreFn<'a>> {
         let affinity = &pod.template.affinity;
-        let own_terms = affinity
+        let incoming_terms = affinity
             .preferred_affinity
             .iter()
-            .map(|(w, t)| (*w, t))
-            .chain(affinity.preferred_anti_affinity.iter().map(|(w, t)| (-w, t)));
-        let own_sources = own_terms.filter_map(|(weight, term)| {
+            .map(|(weight, term)| (*weight, term))
+            .chain(affinity.preferred_anti_affinity.iter().map(|(weight, term)| (-weight, term)));
+        let incoming_sources = incoming_terms.filter_map(|(weight, term)| {
             let counts = TermCounts::new(&term.selector, term, snapshot)?;
             Some((counts.topology, ScoreSource::Pods(counts.domains, weight)))
         });
@@ -200,7 +205,7 @@ impl Score for InterPodAffinity {
             Some((snapshot.topology(&existing.term.topology_key)?, ScoreSource::Existing(existing, factor)))
         });
         let existing_sources = existing_sources.filter(|_| has_preferences || !self.args.ignore_existing_preferred);
-        let sources: Vec<(&Topology, ScoreSource<'a>)> = own_sources.chain(existing_sources).collect();
+        let sources: Vec<(&Topology, ScoreSource<'a>)> = incoming_sources.chain(existing_sources).collect();
         if sources.is_empty() {
             return None;
         }
