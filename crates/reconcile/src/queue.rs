@@ -267,7 +267,7 @@ impl<K: Clone + Eq + Hash + Ord> State<K> {
         let previous = self.histories.remove(key);
         let has_failed = matches!(result, WorkResult::Stale(_) | WorkResult::Failed(_));
         if !has_failed {
-            self.bucket.give_back(previous.as_ref().map_or(0, |r| r.tokens), now);
+            self.bucket.give_back(previous.as_ref().map_or(0, |history| history.tokens), now);
         }
         if let Some(mut history) = self.next_history(previous, result, now) {
             if causes.iter().any(|cause| history.is_external_change(*cause)) {

@@ -32,8 +32,8 @@ impl TokenBucket {
     }
     /// Returns the number of available tokens.
     pub(crate) fn tokens(&self, now: Instant) -> u32 {
-        let missing_tokens = self.full_at.saturating_duration_since(now);
-        let missing_tokens = missing_tokens.as_nanos().div_ceil(self.refill_interval.as_nanos().max(1));
+        let time_until_full = self.full_at.saturating_duration_since(now);
+        let missing_tokens = time_until_full.as_nanos().div_ceil(self.refill_interval.as_nanos().max(1));
         self.size.saturating_sub(u32::try_from(missing_tokens).unwrap_or(u32::MAX))
     }
     /// Returns the earliest time, from `now` on, at which a token is available.
@@ -213,7 +213,7 @@ mod tests {
     async fn replacements_across_keys_are_limited_by_the_token_bucket() {
         let limiter = ReplacementLimiter::default();
         let allowed_counts: Vec<usize> =
-            (0..6).map(|k| apply_limit(&limiter, &k.to_string(), 500, Spacing::InPlan).0).collect();
+            (0..6).map(|key| apply_limit(&limiter, &key.to_string(), 500, Spacing::InPlan).0).collect();
         assert_eq!(allowed_counts, [25, 25, 25, 25, 0, 0]);
         tokio::time::advance(SECOND).await;
         assert_eq!(apply_limit(&limiter, "0", 500, Spacing::InPlan), (10, Some(1)));

@@ -163,10 +163,10 @@ struct Controller {
 
 impl Controller {
     /// Queues the keys that a change affects.
-    fn add_keys(&self, keys: &KeyFn, delta: &Delta) {
+    fn add_keys(&self, key_fn: &KeyFn, delta: &Delta) {
         // The revision of a deletion is unknown.
         let revision = delta.new.as_ref().map_or(0, |item| item.object.revision);
-        match catch_unwind(AssertUnwindSafe(|| keys(delta, &View::new(Arc::clone(&self.sources))))) {
+        match catch_unwind(AssertUnwindSafe(|| key_fn(delta, &View::new(Arc::clone(&self.sources))))) {
             Ok(keys) => keys.into_iter().for_each(|key| self.queue.add_for_change(key, revision)),
             Err(panic) => {
                 let object = delta.latest().map(|item| item.object.metadata.key()).unwrap_or_default();

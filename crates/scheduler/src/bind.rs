@@ -79,7 +79,7 @@ impl Binder {
             Ok(()) => self
                 .bind_pod(pod, node)
                 .await
-                .map_err(|s| ("binding rejected: running Bind plugin \"DefaultBinder\"", s)),
+                .map_err(|status| ("binding rejected: running Bind plugin \"DefaultBinder\"", status)),
             Err(status) => Err(("running PreBind plugin \"VolumeBinding\": binding volumes", dependency_error(status))),
         };
         match result {

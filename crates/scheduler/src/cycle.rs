@@ -211,10 +211,10 @@ fn select_host(
     }
     let totals = total_scores(pod, profile, snapshot, candidates);
     let best_score = totals.iter().copied().max().unwrap_or(0);
-    let tied = totals.iter().filter(|t| **t == best_score).count();
-    let chosen_index = random_below(tied);
-    let mut tied = candidates.iter().zip(&totals).filter(|(_, t)| **t == best_score).map(|(slot, _)| *slot);
-    tied.nth(chosen_index).unwrap_or(candidates[0])
+    let tied_count = totals.iter().filter(|t| **t == best_score).count();
+    let chosen_index = random_below(tied_count);
+    let mut tied_slots = candidates.iter().zip(&totals).filter(|(_, t)| **t == best_score).map(|(slot, _)| *slot);
+    tied_slots.nth(chosen_index).unwrap_or(candidates[0])
 }
 
 /// Returns the weighted scores of all candidates.
@@ -227,7 +227,7 @@ pub(crate) fn total_scores(pod: &PodInfo, profile: &Profile, snapshot: &Snapshot
         scores.extend(candidates.iter().map(|slot| score(*slot)));
         plugin.normalize().apply(&mut scores);
         tracing::trace!(plugin = plugin.name(), ?scores, "scored the nodes");
-        totals.iter_mut().zip(&scores).for_each(|(total, s)| *total += s * weight);
+        totals.iter_mut().zip(&scores).for_each(|(total, score)| *total += score * weight);
     }
     totals
 }

@@ -53,7 +53,10 @@ impl NodeInfo {
     /// Reads a node.
     pub(crate) fn read(object: &Object) -> Result<Self, serde_json::Error> {
         let NodeView { spec, status } = object.deserialize()?;
-        let images = status.images.into_iter().flat_map(|i| i.names.into_iter().map(move |n| (n, i.size_bytes)));
+        let images = status
+            .images
+            .into_iter()
+            .flat_map(|image| image.names.into_iter().map(move |name| (name, image.size_bytes)));
         Ok(Self {
             name: object.metadata.name.clone(),
             labels: object.metadata.labels.clone(),

@@ -145,7 +145,7 @@ async fn several_workers_share_the_keys() {
         })
         .collect();
     tokio::task::yield_now().await;
-    (0..3).for_each(|n| queue.add(n));
+    (0..3).for_each(|key| queue.add(key));
     let mut keys = Vec::new();
     for worker in workers {
         keys.push(worker.await.expect("worker"));

@@ -99,8 +99,8 @@ impl DeviceObjects {
         let class_backed_resources = pod.template.extended_requests.iter().map(|extended| &extended.resource);
         let class_backed_resources: BTreeSet<&SmolStr> =
             class_backed_resources.filter(|resource| self.class_for_extended_resource(resource).is_some()).collect();
-        let with_extended = claims.iter().cloned().chain(self.extended_claim(pod, &NodeInfo::default()));
-        let with_extended = self.allocator(&with_extended.collect::<Vec<_>>())?;
+        let all_claims = claims.iter().cloned().chain(self.extended_claim(pod, &NodeInfo::default()));
+        let with_extended = self.allocator(&all_claims.collect::<Vec<_>>())?;
         let without_extended = if class_backed_resources.is_empty() { None } else { Some(self.allocator(claims)?) };
         Ok(NodeAllocator {
             devices: self,
@@ -120,9 +120,10 @@ pub(crate) struct NodeAllocator<'a> {
     claims: Vec<Arc<ResourceClaim>>,
     /// The pod's extended resources that are backed by a DeviceClass.
     class_backed_resources: BTreeSet<&'a SmolStr>,
-    /// The allocator for nodes that have a device plugin for none of the `class_backed_resources` resources.
+    /// The allocator for nodes that have a device plugin for none of the `class_backed_resources`.
     with_extended: Allocator<'a>,
-    /// The allocator for nodes that have device plugins for all `class_backed_resources` resources. `None` if `class_backed_resources` is empty.
+    /// The allocator for nodes that have device plugins for all `class_backed_resources`. `None` if there are no such
+    /// resources.
     without_extended: Option<Allocator<'a>>,
 }
 

@@ -67,6 +67,7 @@ impl DeviceObjects {
     /// Adds, replaces or removes a claim. Returns true if the claim had an allocation and no longer has one.
     pub(crate) fn set_claim(&mut self, name: NamespacedName, claim: Option<Arc<ResourceClaim>>) -> bool {
         let has_devices = claim.as_ref().is_some_and(|claim| claim.allocation.is_some());
+        let is_deleted = claim.is_none();
         let revision = claim.as_ref().map_or(u64::MAX, |claim| claim.revision);
         claim.iter().flat_map(|claim| claim.devices_in_use()).for_each(|id| self.inventory.take(id));
         let old = match claim {
@@ -76,7 +77,7 @@ impl DeviceObjects {
         old.iter().flat_map(|claim| claim.devices_in_use()).for_each(|id| self.inventory.release(id));
         let is_observed =
             |p: &PendingAllocation| p.written_revision.is_some_and(|written_revision| revision >= written_revision);
-        if revision == u64::MAX || self.pending.get(&name).is_some_and(is_observed) {
+        if is_deleted || self.pending.get(&name).is_some_and(is_observed) {
             self.drop_pending(&name);
         }
         !has_devices && old.is_some_and(|old| old.allocation.is_some())

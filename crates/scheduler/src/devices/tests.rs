@@ -41,7 +41,7 @@ fn two_node_cluster() -> DeviceObjects {
         Some(DeviceClass::read(&class).expect("a valid class"))
     };
     let driver_selectors = json!([{"cel": {"expression": "device.driver == 'gpu.example.com'"}}]);
-    let config = json!([{"opaque": {"driver": "gpu.example.com", "parameters": {"of": "class"}}}]);
+    let config = json!([{"opaque": {"driver": "gpu.example.com", "parameters": {"origin": "class"}}}]);
     devices.set_class("gpu".into(), class(json!({"selectors": driver_selectors, "config": config})));
     devices.set_class("tpu".into(), class(json!({"selectors": [{"cel": {"expression": "device.driver == 'tpu'"}}]})));
     let node_devices = [device("d0", "old", 0), device("d1", "new", 0), device("d2", "new", 1), device("d3", "old", 1)];
@@ -261,7 +261,7 @@ fn only_complete_pools_and_devices_with_tolerated_taints_are_allocated() {
 fn plan_reserves_its_devices_until_the_updated_claim_is_observed() {
     let mut devices = two_node_cluster();
     let spec = json!({"requests": [exact_request("r", json!({}))],
-        "config": [{"requests": ["r"], "opaque": {"driver": "gpu.example.com", "parameters": {"of": "claim"}}}]});
+        "config": [{"requests": ["r"], "opaque": {"driver": "gpu.example.com", "parameters": {"origin": "claim"}}}]});
     add_claim(&mut devices, "first", 1, &spec, &json!({}));
     add_claim(&mut devices, "second", 1, &spec, &json!({}));
     let plan = devices.plan(&pod(&["first"]), &node("b"));

@@ -54,8 +54,8 @@ pub(super) fn weighted_requests<'a>(
 ) -> Vec<WeightedRequest<'a>> {
     let weighted_request = |resource_weight: &ResourceWeight| {
         let select_non_zero: Option<fn((i64, i64)) -> i64> = match resource_weight.resource.as_str() {
-            CPU if use_defaults => Some(|pair| pair.0),
-            MEMORY if use_defaults => Some(|pair| pair.1),
+            CPU if use_defaults => Some(|(cpu, _)| cpu),
+            MEMORY if use_defaults => Some(|(_, memory)| memory),
             _ => None,
         };
         let requested = select_non_zero.map_or_else(

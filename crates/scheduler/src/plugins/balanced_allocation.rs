@@ -29,8 +29,8 @@ impl Score for BalancedAllocation {
 #[expect(clippy::cast_possible_truncation, clippy::cast_precision_loss, reason = "a score of 0 to 100")]
 fn balance_score(weighted_requests: &[WeightedRequest<'_>], snapshot: &Snapshot, slot: usize) -> i64 {
     let fractions = || {
-        let used = weighted_requests.iter().filter_map(|s| s.usage_on(snapshot, slot));
-        used.map(|(used, allocatable)| (used as f64 / allocatable as f64).min(1.0))
+        let usages = weighted_requests.iter().filter_map(|request| request.usage_on(snapshot, slot));
+        usages.map(|(used, allocatable)| (used as f64 / allocatable as f64).min(1.0))
     };
     let deviation = match fractions().count() {
         0 | 1 => 0.0,
