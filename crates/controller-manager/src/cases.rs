@@ -170,8 +170,8 @@ fn start_time() -> Timestamp {
 
 /// Groups the objects by resource and stores them as informers would, each with its extract (its pre-decoded fields).
 pub(crate) fn sources(kinds: &ServedKinds, objects: &[Value]) -> Arc<[Source]> {
-    let steady = SteadyClock::new(Arc::new(FixedClock::new(start_time())));
-    let extract_fns = extracts::extract_fns(&steady);
+    let steady_clock = SteadyClock::new(Arc::new(FixedClock::new(start_time())));
+    let extract_fns = extracts::extract_fns(&steady_clock);
     let mut stores: BTreeMap<(String, String), (Resource, Store)> = BTreeMap::new();
     for tree in objects {
         let (api_version, kind) = (tree["apiVersion"].as_str().unwrap_or("v1"), tree["kind"].as_str().expect("kind"));

@@ -156,7 +156,7 @@ pub async fn run(config: Config, cancel: CancellationToken) {
         transports: config.transports,
         clock: config.clock,
         ids: config.ids,
-        steady,
+        steady_clock: steady,
         term: config.term,
         permissions: PermissionChanges::default(),
         metrics: config.controller_metrics,

@@ -43,6 +43,8 @@ const MAX_OWN_REVISIONS: usize = 1024;
 const BURST: u32 = 100;
 /// Interval at which a token is added to the shared bucket, as in Kubernetes' controllers.
 const REFILL_INTERVAL: Duration = Duration::from_millis(100);
+/// Stands for the revision of a change if that revision is not known.
+pub(crate) const UNKNOWN_REVISION: u64 = 0;
 
 /// The result of processing a key, with the revisions of its writes.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -60,7 +62,7 @@ pub enum WorkResult {
 /// The reason why a key was queued.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Cause {
-    /// A change at this revision, or 0 if the revision is unknown.
+    /// A change at this revision, which may be `UNKNOWN_REVISION`.
     Change(u64),
     /// A requested delay has expired.
     Timer,
@@ -150,7 +152,7 @@ impl<K> WorkQueue<K> {
 impl<K: Clone + Eq + Hash + Ord> WorkQueue<K> {
     /// Queues a key for the next free worker.
     pub fn add(&self, key: K) {
-        self.add_for_change(key, 0);
+        self.add_for_change(key, UNKNOWN_REVISION);
     }
     /// Queues a key because of a change at this revision (0 if unknown).
     pub fn add_for_change(&self, key: K, revision: u64) {
@@ -164,7 +166,7 @@ impl<K: Clone + Eq + Hash + Ord> WorkQueue<K> {
         let mut state = self.state.lock();
         let failed_keys = state.histories.iter().filter(|(key, history)| history.failures > 0 && is_affected(key));
         let failed_keys: Vec<K> = failed_keys.map(|(key, _)| key.clone()).collect();
-        failed_keys.into_iter().for_each(|key| _ = state.register_cause(key, Cause::Change(0)));
+        failed_keys.into_iter().for_each(|key| _ = state.register_cause(key, Cause::Change(UNKNOWN_REVISION)));
         drop(state);
         self.changed.notify_one();
     }
@@ -313,8 +315,8 @@ impl<K: Clone + Eq + Hash + Ord> State<K> {
         match result {
             WorkResult::Idle => None,
             WorkResult::Written(revisions) => {
-                // Reset `self_triggered_plans` after a pause, so that keys that are only processed occasionally are never
-                // slowed down.
+                // Reset `self_triggered_plans` after a pause, so that keys that are only processed occasionally are
+                // never slowed down.
                 let was_quiet = now.saturating_duration_since(finished_at + retry_delay) >= URGENT_RETRY;
                 let self_triggered_plans = if was_quiet { 0 } else { self_triggered_plans.saturating_add(1) };
                 let retry_delay = match self_triggered_plans.saturating_sub(MAX_SELF_TRIGGERED) {

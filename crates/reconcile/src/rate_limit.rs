@@ -119,9 +119,7 @@ impl ReplacementLimiter {
         plan.steps.retain_mut(|step| {
             let PlanStep::Replace(spacing, groups) = step else { return true };
             let is_spaced_by_key = *spacing == Spacing::ByKey;
-            if let Some(next_allowed_at) =
-                next_allowed_at.filter(|next_allowed_at| is_spaced_by_key && *next_allowed_at > now)
-            {
+            if let Some(next_allowed_at) = next_allowed_at.filter(|at| is_spaced_by_key && *at > now) {
                 requeue_at = Some(requeue_at.map_or(next_allowed_at, |at| at.min(next_allowed_at)));
                 return false;
             }

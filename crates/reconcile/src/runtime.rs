@@ -5,7 +5,7 @@ use crate::events::EventRecorder;
 use crate::executor::{Executor, PlanFailure, PlanOutcome, await_visible};
 use crate::metrics::ControllerMetrics;
 use crate::plan::describe;
-use crate::queue::{WorkQueue, WorkResult};
+use crate::queue::{UNKNOWN_REVISION, WorkQueue, WorkResult};
 use crate::rate_limit::ReplacementLimiter;
 use crate::steady_clock::SteadyClock;
 use crate::view::{PlanContext, Source, View};
@@ -81,7 +81,7 @@ pub struct Runtime {
     pub ids: Arc<dyn IdGenerator>,
     /// The clock for measuring elapsed time, which never jumps. The informers use the same clock when they extract data
     /// from objects.
-    pub steady: SteadyClock,
+    pub steady_clock: SteadyClock,
     /// The leader's Raft term. It is sent with every write, so that the store rejects writes from a former leader.
     pub term: u64,
     /// Reports namespaces in which previously rejected requests may now be allowed.
@@ -119,14 +119,14 @@ impl Runtime {
             failures: Mutex::default(),
             metrics: self.metrics.clone(),
             clock: Arc::clone(&self.clock),
-            steady: self.steady.clone(),
+            steady_clock: self.steady_clock.clone(),
             informers,
             def,
         });
         let mut tasks = JoinSet::new();
         for (watch, informer) in controller.def.watches.iter().zip(controller.informers.iter()) {
             // The reference is weak because the informer keeps the handler after the controller has stopped, until the
-            // next change arrives or another handler is added.
+            // next change arrives or another handler is added. The handler then returns false to unregister itself.
             let (controller, key_fn) = (Arc::downgrade(&controller), Arc::clone(&watch.keys));
             informer.handle(Box::new(move |delta| {
                 let Some(controller) = controller.upgrade() else { return false };
@@ -158,14 +158,14 @@ struct Controller {
     failures: Mutex<HashMap<Key, String>>,
     metrics: ControllerMetrics,
     clock: Arc<dyn Clock>,
-    steady: SteadyClock,
+    steady_clock: SteadyClock,
 }
 
 impl Controller {
     /// Queues the keys that a change affects.
     fn add_keys(&self, key_fn: &KeyFn, delta: &Delta) {
         // The revision of a deletion is unknown.
-        let revision = delta.new.as_ref().map_or(0, |item| item.object.revision);
+        let revision = delta.new.as_ref().map_or(UNKNOWN_REVISION, |item| item.object.revision);
         match catch_unwind(AssertUnwindSafe(|| key_fn(delta, &View::new(Arc::clone(&self.sources))))) {
             Ok(keys) => keys.into_iter().for_each(|key| self.queue.add_for_change(key, revision)),
             Err(panic) => {
@@ -209,7 +209,7 @@ impl Controller {
         let plan = {
             let failure = self.failures.lock().get(key).cloned();
             let view = View::new(Arc::clone(&self.sources));
-            let (now, steady) = (self.clock.now(), self.steady.now());
+            let (now, steady) = (self.clock.now(), self.steady_clock.now());
             (self.def.plan)(&PlanContext { view: &view, now, steady, failure: failure.as_deref() }, key)
         };
         let mut plan = match plan {

@@ -10,20 +10,20 @@ use std::time::Instant;
 #[derive(Clone)]
 pub struct SteadyClock {
     clock: Arc<dyn Clock>,
-    start: (Timestamp, Instant),
+    wall_start: Timestamp,
+    monotonic_start: Instant,
 }
 
 impl SteadyClock {
     /// Starts at the current time of `clock`.
     pub fn new(clock: Arc<dyn Clock>) -> Self {
-        let start = (clock.now(), clock.monotonic());
-        Self { clock, start }
+        let (wall_start, monotonic_start) = (clock.now(), clock.monotonic());
+        Self { clock, wall_start, monotonic_start }
     }
-    /// Returns the steady time.
+    /// Returns the wall-clock time at the start plus the monotonic time that has elapsed since.
     pub fn now(&self) -> Timestamp {
-        let elapsed = self.clock.monotonic().saturating_duration_since(self.start.1);
-        self.start
-            .0
+        let elapsed = self.clock.monotonic().saturating_duration_since(self.monotonic_start);
+        self.wall_start
             .saturating_add(SignedDuration::try_from(elapsed).unwrap_or(SignedDuration::MAX))
             .unwrap_or(Timestamp::MAX)
     }

@@ -13,6 +13,7 @@ const ZONES: usize = 10;
 const RUNNING_PODS: usize = 20_000;
 const DECISIONS: usize = 20_000;
 const PREEMPTION_SEARCHES: usize = 200;
+const RANDOM_SEED: u64 = 7;
 
 fn object(tree: &Value) -> Object {
     kybern_client::codec::parse_object(tree.to_string().as_bytes()).expect("an object")
@@ -34,7 +35,7 @@ fn workload_pod(name: &str, app: usize, extra_spec: &Value) -> SimulatedPod {
 }
 
 fn cluster(cpu_per_node: &str) -> Simulation {
-    let mut simulation = Simulation::new(7);
+    let mut simulation = Simulation::new(RANDOM_SEED);
     for i in 0..NODES {
         let name = format!("node-{i}");
         let labels = json!({"kubernetes.io/hostname": name,
@@ -78,8 +79,8 @@ fn app_selector(app: usize) -> Value {
 
 fn spread_rate(topology_key: &str, workloads: usize) -> f64 {
     constrained_rate(workloads, |app| {
-        json!({"topologySpreadConstraints": [{"maxSkew": 1, "topologyKey": topology_key, "whenUnsatisfiable": "DoNotSchedule",
-            "labelSelector": app_selector(app)}]})
+        json!({"topologySpreadConstraints": [{"maxSkew": 1, "topologyKey": topology_key,
+            "whenUnsatisfiable": "DoNotSchedule", "labelSelector": app_selector(app)}]})
     })
 }
 
@@ -122,7 +123,7 @@ fn preemption_time(extra_spec: &Value) -> Duration {
 /// Returns how long it takes to allocate one device to each of 1,000 pods on a node with 1,000 devices.
 #[expect(clippy::disallowed_methods, reason = "a benchmark measures time")]
 fn device_allocation_time() -> Duration {
-    let mut simulation = Simulation::new(7);
+    let mut simulation = Simulation::new(RANDOM_SEED);
     let status = json!({"allocatable": {"cpu": "1000", "memory": "1Ti", "pods": "1000"}});
     simulation.add_node(&object(&json!({"metadata": {"name": "n"}, "status": status}))).expect("a node");
     let selectors = json!([{"cel": {"expression": "device.driver == 'gpu.example.com'"}}]);

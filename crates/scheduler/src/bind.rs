@@ -27,6 +27,10 @@ use std::time::Duration;
 
 /// Annotation on volumes whose claimRef was set by a controller rather than by their creator.
 const BOUND_BY_CONTROLLER: &str = "pv.kubernetes.io/bound-by-controller";
+/// The `warning` argument for an event of type Normal.
+const NORMAL_EVENT: bool = false;
+/// The `warning` argument for an event of type Warning.
+const WARNING_EVENT: bool = true;
 
 /// Carries out scheduling decisions through the API.
 #[derive(Clone)]
@@ -85,12 +89,12 @@ impl Binder {
         match result {
             Ok(()) => {
                 let message = format!("Successfully assigned {}/{} to {node}", pod.name.namespace, pod.name.name);
-                self.record_event(pod, false, "Scheduled", message);
+                self.record_event(pod, NORMAL_EVENT, "Scheduled", message);
                 Ok(())
             }
             Err((step, status)) => {
                 if status.reason != Reason::NotFound {
-                    self.record_event(pod, true, "FailedScheduling", format!("{step}: {status}"));
+                    self.record_event(pod, WARNING_EVENT, "FailedScheduling", format!("{step}: {status}"));
                 }
                 Err(status)
             }
@@ -203,7 +207,7 @@ impl Binder {
     /// Reports why a pod is unschedulable, and sets its nominated node. If `nominated_node` is `None`, the nomination
     /// is left unchanged; an empty name clears it. Only the status fields that differ are patched.
     pub(crate) async fn report_unschedulable(&self, pod: &PodInfo, message: &str, nominated_node: Option<&SmolStr>) {
-        self.record_event(pod, true, "FailedScheduling", message.to_owned());
+        self.record_event(pod, WARNING_EVENT, "FailedScheduling", message.to_owned());
         let mut status = serde_json::Map::new();
         if pod.unschedulable_message.as_deref() != Some(message) {
             let condition = self.condition(pod, ("PodScheduled", "False"), "Unschedulable", message);
@@ -256,7 +260,7 @@ impl Binder {
         match delete_result {
             Ok(()) => {
                 let message = format!("Preempted by pod {} on node {node}", pod.uid);
-                self.record_event_as(&pod.scheduler, victim, false, "Preempted", message);
+                self.record_event_as(&pod.scheduler, victim, NORMAL_EVENT, "Preempted", message);
                 Ok(())
             }
             Err(status) if status.reason == Reason::NotFound => Ok(()),

@@ -36,7 +36,7 @@ impl EventKinds {
     /// A DeviceClass or a ResourceSlice changed.
     pub(crate) const DEVICES: Self = Self(1 << 12);
     /// A node was added or changed.
-    pub(crate) const NODES: Self = Self(1 | 1 << 1);
+    pub(crate) const NODES: Self = Self::NODE_ADDED.union(Self::NODE_CHANGED);
 
     /// Returns the union of both sets.
     pub(crate) const fn union(self, other: Self) -> Self {

@@ -52,8 +52,9 @@ fn snapshot(case: &Case) -> Snapshot {
         let mut pod = PodInfo::clone(&testing::pod(manifest));
         pod.uid = format!("placed-{i}").into();
         let pod = Arc::new(pod);
+        let is_assumed = false;
         match pod.node.is_empty() {
-            false => _ = snapshot.add_pod(Arc::clone(&pod), &pod.node, false),
+            false => _ = snapshot.add_pod(Arc::clone(&pod), &pod.node, is_assumed),
             true => snapshot.nominations.put(Arc::clone(&pod), pod.nominated_node.clone()),
         }
     }

@@ -90,6 +90,7 @@ impl Scheduler {
             binder,
             write_permits: Arc::new(Semaphore::new(MAX_CONCURRENT_WRITES)),
             tasks: JoinSet::new(),
+            // The state of a xorshift generator must not be zero.
             random_state: hasher.finish() | 1,
             metrics,
         }
@@ -148,7 +149,8 @@ impl Scheduler {
                 let plan = self.plan(&pod, &node);
                 self.snapshot.objects.storage.assume(&plan.volumes, &node);
                 self.snapshot.objects.devices.assume(&plan.claims);
-                self.snapshot.add_pod(Arc::clone(&pod), &node, true);
+                let is_assumed = true;
+                self.snapshot.add_pod(Arc::clone(&pod), &node, is_assumed);
                 self.handle_event(&ClusterEvent::AssignedPodAdded(&pod));
                 self.spawn_bind(pod, node, plan, attempt);
             }
@@ -385,7 +387,8 @@ impl Scheduler {
             self.queue.remove(&pod.uid);
             let pod = Arc::new(self.templates.deduplicate(pod.without_constraints()));
             let was_assumed = self.snapshot.node_of_pod(&pod.uid).is_some();
-            match self.snapshot.add_pod(Arc::clone(&pod), &pod.node, false) {
+            let is_assumed = false;
+            match self.snapshot.add_pod(Arc::clone(&pod), &pod.node, is_assumed) {
                 Placement::New if !was_assumed => self.handle_event(&ClusterEvent::AssignedPodAdded(&pod)),
                 Placement::Changed(old) => self.handle_event(&ClusterEvent::AssignedPodChanged(&old, &pod)),
                 Placement::New | Placement::Same => {}

@@ -109,10 +109,10 @@ async fn a_key_that_only_triggers_itself_slows_down() {
     }
     assert!((100..130).contains(&plans), "{plans} plans");
     // A change by another client ends the backoff and resets the count of self-triggered plans.
-    queue.add_for_change("a", 0);
+    queue.add_for_change("a", UNKNOWN_REVISION);
     for _ in 0..50 {
         process_next(&queue, "a", WorkResult::Written(Vec::new())).await;
-        queue.add_for_change("a", 0);
+        queue.add_for_change("a", UNKNOWN_REVISION);
     }
     assert_eq!(process_next(&queue, "a", WorkResult::Idle).await, 0);
 }

@@ -20,7 +20,7 @@ fn runtime(transport: &Arc<dyn Transport>, cancel: &CancellationToken) -> Runtim
     Runtime {
         informers: SharedInformerFactory::new(Arc::clone(transport), HashMap::new(), cancel.clone()),
         transports: Arc::new(move |_| Arc::clone(&shared_transport)),
-        steady: SteadyClock::new(Arc::clone(&clock)),
+        steady_clock: SteadyClock::new(Arc::clone(&clock)),
         clock,
         ids: Arc::new(SystemIdGenerator),
         term: 0,

@@ -107,8 +107,8 @@ struct Search<'s, 'a> {
 }
 
 impl Search<'_, '_> {
-    /// Returns the devices that the node may be able to access, skipping the first `start_position` of them. Each item is
-    /// `(position among these devices, index in the inventory)`.
+    /// Returns the devices that the node may be able to access, skipping the first `start_position` of them. Each item
+    /// is `(position among these devices, index in the inventory)`.
     fn candidate_devices(&self, start_position: usize) -> impl Iterator<Item = (usize, usize)> + use<'_> {
         let [local, shared] = self.allocator.inventory.candidate_devices(self.node);
         local.iter().chain(shared).copied().enumerate().skip(start_position)
@@ -246,8 +246,8 @@ impl Search<'_, '_> {
         Ok(false)
     }
 
-    /// Chooses `count` more devices for the request at `request_index`, skipping the node's first `start_position` candidate devices.
-    /// Then continues with the next request.
+    /// Chooses `count` more devices for the request at `request_index`, skipping the node's first `start_position`
+    /// candidate devices. Then continues with the next request.
     fn choose(
         &mut self,
         request_index: usize,

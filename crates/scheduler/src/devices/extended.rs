@@ -99,6 +99,7 @@ impl DeviceObjects {
         let class_backed_resources = pod.template.extended_requests.iter().map(|extended| &extended.resource);
         let class_backed_resources: BTreeSet<&SmolStr> =
             class_backed_resources.filter(|resource| self.class_for_extended_resource(resource).is_some()).collect();
+        // The default node has no device plugins, so its claim covers all of these resources.
         let all_claims = claims.iter().cloned().chain(self.extended_claim(pod, &NodeInfo::default()));
         let with_extended = self.allocator(&all_claims.collect::<Vec<_>>())?;
         let without_extended = if class_backed_resources.is_empty() { None } else { Some(self.allocator(claims)?) };

@@ -21,7 +21,8 @@ impl Score for BalancedAllocation {
         if self.resources.iter().all(|r| pod.request(&r.resource) == 0) {
             return None;
         }
-        let weighted_requests = weighted_requests(pod, snapshot, &self.resources, false);
+        let use_default_requests = false;
+        let weighted_requests = weighted_requests(pod, snapshot, &self.resources, use_default_requests);
         Some(Box::new(move |slot| balance_score(&weighted_requests, snapshot, slot)))
     }
 }

@@ -41,7 +41,8 @@ struct TermCounts<'a> {
 impl<'a> TermCounts<'a> {
     /// Counts the pods that `selector` selects, in each domain of the term's topology key.
     fn new(selector: &PodSelector, term: &'a Term, snapshot: &'a Snapshot) -> Option<Self> {
-        let domains = snapshot.matching_pods_by_domain(selector, &term.topology_key, &"".into(), |_| true)?;
+        let (eligibility_key, every_node) = (Arc::<str>::from(""), |_: &NodeInfo| true);
+        let domains = snapshot.matching_pods_by_domain(selector, &term.topology_key, &eligibility_key, every_node)?;
         Some(Self { term, topology: snapshot.topology(&term.topology_key)?, domains })
     }
 }
