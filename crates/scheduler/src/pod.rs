@@ -235,9 +235,10 @@ fn resource_claims(spec: &Spec, status: &spec::Status) -> Vec<ResourceClaimRef> 
             .map_or_else(|| Some(SmolStr::default()), |claim_status| claim_status.resource_claim_name.clone())?;
         Some(ResourceClaimRef { name, created_for_pod: true })
     };
-    let extended = status.extended_resource_claim_status.iter().filter_map(|claim| claim.resource_claim_name.clone());
-    let extended = extended.map(|name| ResourceClaimRef { name, created_for_pod: true });
-    spec.resource_claims.iter().filter_map(claim).chain(extended).collect()
+    let extended_claim =
+        status.extended_resource_claim_status.iter().filter_map(|claim| claim.resource_claim_name.clone());
+    let extended_claim = extended_claim.map(|name| ResourceClaimRef { name, created_for_pod: true });
+    spec.resource_claims.iter().filter_map(claim).chain(extended_claim).collect()
 }
 
 /// Adds the tag `latest` to an image without a tag.
@@ -255,12 +256,12 @@ mod tests {
     fn the_scheduler_name_in_the_metadata_agrees_with_the_parsed_pod() {
         let kind = kinds::find("", "pods").expect("the Pod kind");
         for spec in [json!({"schedulerName": "other"}), json!({"schedulerName": "other", "nodeName": "n"})] {
-            let tree = json!({"metadata": {"name": "p"}, "spec": spec});
-            let selectable_fields = kind.selectable_fields.iter().map(|field| field.value(&tree)).collect();
+            let pod_json = json!({"metadata": {"name": "p"}, "spec": spec});
+            let selectable_fields = kind.selectable_fields.iter().map(|field| field.value(&pod_json)).collect();
             let metadata = ObjectMeta { selectable_fields, ..ObjectMeta::default() };
-            let pod = testing::pod(&tree);
+            let pod = testing::pod(&pod_json);
             assert_eq!(scheduler_name_if_unassigned(&metadata), pod.node.is_empty().then_some(&pod.scheduler));
-            assert_eq!(scheduler_name_if_unassigned(&testing::object(&tree).metadata), None);
+            assert_eq!(scheduler_name_if_unassigned(&testing::object(&pod_json).metadata), None);
         }
     }
 }

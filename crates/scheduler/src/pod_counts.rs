@@ -44,8 +44,8 @@ impl LabelIndex {
     }
     /// Returns the keys of all selectors that may match a pod with these labels.
     pub(crate) fn candidates<'a>(&'a self, labels: &'a LabelList) -> impl Iterator<Item = &'a Arc<str>> {
-        let exact = labels.iter().filter_map(|(label, value)| self.by_label.get(label)?.get(value)).flatten();
-        exact.chain(&self.unindexed)
+        let indexed_keys = labels.iter().filter_map(|(label, value)| self.by_label.get(label)?.get(value)).flatten();
+        indexed_keys.chain(&self.unindexed)
     }
 }
 
@@ -97,9 +97,9 @@ impl DomainCounts {
         let old = self.counts[index];
         self.counts[index] += change;
         self.total += change;
-        if let Some(n) = self.domains_by_count.get_mut(&old) {
-            *n -= 1;
-            if *n == 0 {
+        if let Some(domain_count) = self.domains_by_count.get_mut(&old) {
+            *domain_count -= 1;
+            if *domain_count == 0 {
                 self.domains_by_count.remove(&old);
             }
         }
@@ -124,11 +124,14 @@ impl DomainCounts {
     /// Returns the lowest pod count in any domain, as if `change` pods were added to the node in `slot`.
     pub(crate) fn lowest(&self, slot: usize, change: i64) -> i64 {
         let mut domains_by_count = self.domains_by_count.iter();
-        let Some((lowest, n)) = domains_by_count.next() else { return 0 };
+        let Some((lowest, domains_at_lowest)) = domains_by_count.next() else { return 0 };
         let Some(index) = self.domain_index(slot).filter(|_| change != 0) else { return *lowest };
         let (old, new) = (self.counts[index], self.counts[index] + change);
-        let lowest_of_others =
-            if old == *lowest && *n == 1 { domains_by_count.next().map_or(new, |(next, _)| *next) } else { *lowest };
+        let lowest_of_others = if old == *lowest && *domains_at_lowest == 1 {
+            domains_by_count.next().map_or(new, |(next, _)| *next)
+        } else {
+            *lowest
+        };
         lowest_of_others.min(new)
     }
 }

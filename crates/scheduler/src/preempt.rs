@@ -52,8 +52,8 @@ pub(crate) fn search(
         return PreemptionOutcome::NotEligible(text.into());
     }
     let mut reasons = ReasonCounts::default();
-    let found = find_candidates(pod, args, snapshot, filters, potential_nodes, random_below, &mut reasons);
-    match found.into_iter().reduce(|best, next| if rank(&next) < rank(&best) { next } else { best }) {
+    let candidates = find_candidates(pod, args, snapshot, filters, potential_nodes, random_below, &mut reasons);
+    match candidates.into_iter().reduce(|best, next| if rank(&next) < rank(&best) { next } else { best }) {
         Some(best) => {
             let node = snapshot.node(best.slot).map(|n| n.name.clone()).unwrap_or_default();
             PreemptionOutcome::Victims(node, best.victims)
@@ -85,7 +85,7 @@ fn find_candidates(
 ) -> Vec<Candidate> {
     let candidates_to_find = (potential_nodes.len() * args.percentage / 100).max(args.absolute);
     let offset = if potential_nodes.is_empty() { 0 } else { random_below(potential_nodes.len()) };
-    let mut found: Vec<Candidate> = Vec::new();
+    let mut candidates: Vec<Candidate> = Vec::new();
     let mut has_non_violating = false;
     let mut status = FilterStatus::default();
     for slot in potential_nodes.iter().cycle().skip(offset).take(potential_nodes.len()) {
@@ -93,15 +93,15 @@ fn find_candidates(
         match select_victims(*slot, pod, snapshot, filters, &mut status) {
             Some(candidate) => {
                 has_non_violating |= candidate.budget_violations == 0;
-                found.push(candidate);
+                candidates.push(candidate);
             }
             None => status.reasons.iter().for_each(|r| reasons.add(r, 1)),
         }
-        if has_non_violating && found.len() >= candidates_to_find {
+        if has_non_violating && candidates.len() >= candidates_to_find {
             break;
         }
     }
-    found
+    candidates
 }
 
 /// Returns the smallest set of victims on one node. Returns None, with the reasons in `status`, if even removing all
@@ -113,24 +113,24 @@ fn select_victims(
     filters: &PreparedFilters<'_>,
     status: &mut FilterStatus,
 ) -> Option<Candidate> {
-    let mut lower_priority: Vec<&Arc<PodInfo>> =
+    let mut lower_priority_pods: Vec<&Arc<PodInfo>> =
         snapshot.pods(slot).iter().filter(|p| p.priority < pod.priority).collect();
-    if lower_priority.is_empty() {
+    if lower_priority_pods.is_empty() {
         status.reject_unresolvable("No preemption victims found for incoming pod");
         return None;
     }
     let mut what_if = WhatIf::default();
-    lower_priority.iter().for_each(|p| what_if.remove(p));
+    lower_priority_pods.iter().for_each(|p| what_if.remove(p));
     filters.run_with_nominated_pods(slot, &mut what_if, status);
     if !status.is_empty() {
         return None;
     }
-    lower_priority.sort_by(|a, b| importance(a).cmp(&importance(b)));
-    let (violating, non_violating) = split_by_budget_violation(&lower_priority, snapshot);
+    lower_priority_pods.sort_by(|a, b| importance(a).cmp(&importance(b)));
+    let (violating, non_violating) = split_by_budget_violation(&lower_priority_pods, snapshot);
     let mut victims: Vec<Arc<PodInfo>> = Vec::new();
     let mut budget_violations = 0;
-    for (violates_budget, list) in [(true, violating), (false, non_violating)] {
-        for potential_victim in list {
+    for (violates_budget, pods) in [(true, violating), (false, non_violating)] {
+        for potential_victim in pods {
             what_if.reprieve(potential_victim);
             status.clear();
             filters.run_with_nominated_pods(slot, &mut what_if, status);
@@ -160,16 +160,16 @@ fn split_by_budget_violation<'a>(
     if !snapshot.objects.has_budgets() {
         return (Vec::new(), pods.to_vec());
     }
-    let mut remaining: Vec<(*const Budget, i64)> = Vec::new();
+    let mut remaining_disruptions: Vec<(*const Budget, i64)> = Vec::new();
     let mut violates_budget = |pod: &PodInfo| {
         let mut is_violated = false;
         for budget in snapshot.objects.budgets(&pod.name.namespace).filter(|b| b.protects(pod)) {
-            let index = remaining.iter().position(|(b, _)| std::ptr::eq(*b, budget)).unwrap_or_else(|| {
-                remaining.push((budget, budget.allowed));
-                remaining.len() - 1
+            let index = remaining_disruptions.iter().position(|(b, _)| std::ptr::eq(*b, budget)).unwrap_or_else(|| {
+                remaining_disruptions.push((budget, budget.allowed));
+                remaining_disruptions.len() - 1
             });
-            remaining[index].1 -= 1;
-            is_violated |= remaining[index].1 < 0;
+            remaining_disruptions[index].1 -= 1;
+            is_violated |= remaining_disruptions[index].1 < 0;
         }
         is_violated
     };
@@ -184,11 +184,17 @@ type Rank<'a> = (usize, i32, i64, usize, Reverse<(bool, &'a str)>);
 fn rank(candidate: &Candidate) -> Rank<'_> {
     let victims = &candidate.victims;
     let highest_priority = victims.first().map_or(i32::MIN, |p| p.priority);
-    let sum = victims.iter().map(|p| i64::from(p.priority) + (i64::from(i32::MAX) + 1)).sum();
+    let priority_sum = victims.iter().map(|p| i64::from(p.priority) + (i64::from(i32::MAX) + 1)).sum();
     let earliest_start = victims
         .iter()
         .filter(|p| p.priority == highest_priority)
         .map(|p| (p.start_time.is_empty(), p.start_time.as_str()))
         .min();
-    (candidate.budget_violations, highest_priority, sum, victims.len(), Reverse(earliest_start.unwrap_or_default()))
+    (
+        candidate.budget_violations,
+        highest_priority,
+        priority_sum,
+        victims.len(),
+        Reverse(earliest_start.unwrap_or_default()),
+    )
 }

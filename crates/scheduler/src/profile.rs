@@ -102,16 +102,16 @@ impl Profile {
             percentage: settings.percentage,
         }
     }
-    /// Returns the number of feasible nodes after which filtering stops, for a cluster of `nodes` nodes.
-    pub(crate) fn feasible_nodes_to_find(&self, nodes: usize) -> usize {
-        if nodes < MIN_FEASIBLE_NODES {
-            return nodes;
+    /// Returns the number of feasible nodes after which filtering stops, for a cluster of `node_count` nodes.
+    pub(crate) fn feasible_nodes_to_find(&self, node_count: usize) -> usize {
+        if node_count < MIN_FEASIBLE_NODES {
+            return node_count;
         }
         let percentage = match self.percentage {
-            0 => 50_usize.saturating_sub(nodes / 125).max(5),
+            0 => 50_usize.saturating_sub(node_count / 125).max(5),
             configured => configured,
         };
-        (nodes * percentage / 100).max(MIN_FEASIBLE_NODES)
+        (node_count * percentage / 100).max(MIN_FEASIBLE_NODES)
     }
     /// Returns true if the filter called `name` is among those that rejected a pod.
     pub(crate) fn is_rejecting_filter(&self, rejected_by: UnschedulablePlugins, name: &str) -> bool {

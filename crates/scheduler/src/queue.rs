@@ -94,7 +94,7 @@ pub(crate) struct Queue {
     unschedulable: HashMap<RejectionGroup, HashSet<SmolStr>>,
     /// Pairs each PersistentVolumeClaim with the UID of every queued pod that uses it.
     by_claim: BTreeSet<(NamespacedName, SmolStr)>,
-    arrivals: u64,
+    arrival_counter: u64,
 }
 
 impl Queue {
@@ -116,8 +116,8 @@ impl Queue {
         }
         let arrival = self.entries.get(&uid).map_or_else(
             || {
-                self.arrivals += 1;
-                self.arrivals
+                self.arrival_counter += 1;
+                self.arrival_counter
             },
             |e| e.arrival,
         );
@@ -220,9 +220,9 @@ impl Queue {
     /// Starts a pod's backoff after a failed attempt, and moves the pod behind the waiting pods of equal priority.
     /// Returns the end of the backoff.
     fn start_backoff(&mut self, uid: &str, now: Instant) -> Option<Instant> {
-        self.arrivals += 1;
+        self.arrival_counter += 1;
         let entry = self.entries.get_mut(uid)?;
-        entry.arrival = self.arrivals;
+        entry.arrival = self.arrival_counter;
         entry.backoff_until = now + self.backoff.after(entry.attempts);
         Some(entry.backoff_until)
     }
@@ -254,8 +254,8 @@ impl Queue {
     /// Lets the pods that use a PersistentVolumeClaim skip their backoff again. Provisioning changes the claim and its
     /// volume several times, which would otherwise use up the pods' `EAGER_ATTEMPTS` before the claim is bound.
     fn renew_eager_attempts(&mut self, claim: &NamespacedName) {
-        let first = (claim.clone(), SmolStr::default());
-        let users = self.by_claim.range(first..).take_while(|(name, _)| name == claim);
+        let range_start = (claim.clone(), SmolStr::default());
+        let users = self.by_claim.range(range_start..).take_while(|(name, _)| name == claim);
         let uids: Vec<SmolStr> = users.map(|(_, uid)| uid.clone()).collect();
         for uid in uids {
             let Some(entry) = self.entries.get_mut(&uid) else { continue };
@@ -395,123 +395,124 @@ mod tests {
         let allocatable = Amounts::from([("cpu".into(), cpu), ("pods".into(), 10)]);
         NodeInfo { name: "n".into(), labels: vec![("l".into(), label.into())], allocatable, ..NodeInfo::default() }
     }
-    fn pop(q: &mut Queue, now: Instant) -> Option<String> {
-        q.pop(now).map(|p| p.uid.to_string())
+    fn pop(queue: &mut Queue, now: Instant) -> Option<String> {
+        queue.pop(now).map(|p| p.uid.to_string())
     }
     const SECOND: Duration = Duration::from_secs(1);
 
     #[tokio::test(start_paused = true)]
     async fn pods_are_ordered_by_priority_then_arrival() {
-        let (mut q, now) = (Queue::default(), Instant::now());
+        let (mut queue, now) = (Queue::default(), Instant::now());
         for (name, priority) in [("a", 0), ("b", 5), ("c", 0)] {
-            q.add(pod(name, priority), now);
+            queue.add(pod(name, priority), now);
         }
-        let order: Vec<_> = std::iter::from_fn(|| pop(&mut q, now)).collect();
+        let order: Vec<_> = std::iter::from_fn(|| pop(&mut queue, now)).collect();
         assert_eq!(order, ["b", "a", "c"]);
     }
 
     #[tokio::test(start_paused = true)]
     async fn an_unschedulable_pod_is_requeued_only_by_a_relevant_event() {
-        let (mut q, now, profiles) = (Queue::default(), Instant::now(), profiles());
-        q.add(pod("a", 0), now);
-        assert!(pop(&mut q, now).is_some());
-        q.add_unschedulable("a", rejected_for_resources(&profiles), now);
+        let (mut queue, now, profiles) = (Queue::default(), Instant::now(), profiles());
+        queue.add(pod("a", 0), now);
+        assert!(pop(&mut queue, now).is_some());
+        queue.add_unschedulable("a", rejected_for_resources(&profiles), now);
         let (small, relabelled, large) = (node(500, "x"), node(500, "y"), node(2000, "y"));
-        q.handle_event(&ClusterEvent::NodeChanged(&small, &relabelled), &profiles, now);
-        q.handle_event(&ClusterEvent::NodeAdded(&small), &profiles, now);
-        q.handle_event(&ClusterEvent::AssignedPodAdded(&pod("b", 0)), &profiles, now);
-        assert_eq!(pop(&mut q, now + 5 * SECOND), None);
-        q.handle_event(&ClusterEvent::NodeChanged(&relabelled, &large), &profiles, now + 5 * SECOND);
-        assert_eq!(pop(&mut q, now + 5 * SECOND).as_deref(), Some("a"));
+        queue.handle_event(&ClusterEvent::NodeChanged(&small, &relabelled), &profiles, now);
+        queue.handle_event(&ClusterEvent::NodeAdded(&small), &profiles, now);
+        queue.handle_event(&ClusterEvent::AssignedPodAdded(&pod("b", 0)), &profiles, now);
+        assert_eq!(pop(&mut queue, now + 5 * SECOND), None);
+        queue.handle_event(&ClusterEvent::NodeChanged(&relabelled, &large), &profiles, now + 5 * SECOND);
+        assert_eq!(pop(&mut queue, now + 5 * SECOND).as_deref(), Some("a"));
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_requeued_pod_backs_off_only_while_others_are_ready() {
-        let (mut q, now, profiles) = (Queue::default(), Instant::now(), profiles());
-        q.add(pod("a", 9), now);
-        pop(&mut q, now);
-        q.add_unschedulable("a", rejected_for_resources(&profiles), now);
-        q.add(pod("b", 0), now);
-        q.handle_event(&ClusterEvent::AssignedPodRemoved(&pod("c", 0)), &profiles, now);
-        assert_eq!(q.next_wake(), Some(now + SECOND));
-        assert_eq!(pop(&mut q, now).as_deref(), Some("b"));
-        assert_eq!(pop(&mut q, now).as_deref(), Some("a"));
+        let (mut queue, now, profiles) = (Queue::default(), Instant::now(), profiles());
+        queue.add(pod("a", 9), now);
+        pop(&mut queue, now);
+        queue.add_unschedulable("a", rejected_for_resources(&profiles), now);
+        queue.add(pod("b", 0), now);
+        queue.handle_event(&ClusterEvent::AssignedPodRemoved(&pod("c", 0)), &profiles, now);
+        assert_eq!(queue.next_wake(), Some(now + SECOND));
+        assert_eq!(pop(&mut queue, now).as_deref(), Some("b"));
+        assert_eq!(pop(&mut queue, now).as_deref(), Some("a"));
     }
 
     #[tokio::test(start_paused = true)]
     async fn repeated_attempts_wait_for_their_backoff_and_are_not_reported_again() {
-        let (mut q, now, profiles) = (Queue::default(), Instant::now(), profiles());
-        q.add(pod("a", 0), now);
+        let (mut queue, now, profiles) = (Queue::default(), Instant::now(), profiles());
+        queue.add(pod("a", 0), now);
         for attempt in 1..=EAGER_ATTEMPTS + 1 {
-            assert_eq!(pop(&mut q, now).as_deref(), Some("a"), "attempt {attempt}");
-            assert_eq!(q.should_report("a", "full", now), attempt == 1);
-            q.add_unschedulable("a", rejected_for_resources(&profiles), now);
-            q.handle_event(&ClusterEvent::AssignedPodRemoved(&pod("c", 0)), &profiles, now);
+            assert_eq!(pop(&mut queue, now).as_deref(), Some("a"), "attempt {attempt}");
+            assert_eq!(queue.should_report("a", "full", now), attempt == 1);
+            queue.add_unschedulable("a", rejected_for_resources(&profiles), now);
+            queue.handle_event(&ClusterEvent::AssignedPodRemoved(&pod("c", 0)), &profiles, now);
         }
-        assert_eq!(pop(&mut q, now), None);
-        assert_eq!(pop(&mut q, now + 10 * SECOND).as_deref(), Some("a"));
+        assert_eq!(pop(&mut queue, now), None);
+        assert_eq!(pop(&mut queue, now + 10 * SECOND).as_deref(), Some("a"));
         assert!(
-            q.should_report("a", "fuller", now) && q.should_report("a", "fuller", now + MAX_UNSCHEDULABLE_DURATION)
+            queue.should_report("a", "fuller", now)
+                && queue.should_report("a", "fuller", now + MAX_UNSCHEDULABLE_DURATION)
         );
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_pod_skips_its_backoff_again_after_its_claim_has_changed() {
-        let (mut q, now, profiles) = (Queue::default(), Instant::now(), profiles());
+        let (mut queue, now, profiles) = (Queue::default(), Instant::now(), profiles());
         let spec = json!({"schedulerName": "default-scheduler", "containers": [{}],
             "volumes": [{"name": "v", "persistentVolumeClaim": {"claimName": "mine"}}]});
-        q.add(testing::pod(&json!({"metadata": {"namespace": "d", "name": "a", "uid": "a"}, "spec": spec})), now);
+        queue.add(testing::pod(&json!({"metadata": {"namespace": "d", "name": "a", "uid": "a"}, "spec": spec})), now);
         for _ in 0..2 {
             for attempt in 1..=EAGER_ATTEMPTS + 1 {
-                assert_eq!(pop(&mut q, now).as_deref(), Some("a"), "attempt {attempt}");
-                q.add_unschedulable("a", rejected_by(&profiles, "VolumeBinding"), now);
-                q.handle_event(&ClusterEvent::Volume, &profiles, now);
+                assert_eq!(pop(&mut queue, now).as_deref(), Some("a"), "attempt {attempt}");
+                queue.add_unschedulable("a", rejected_by(&profiles, "VolumeBinding"), now);
+                queue.handle_event(&ClusterEvent::Volume, &profiles, now);
             }
-            q.handle_event(&ClusterEvent::Claim(&NamespacedName::new("d", "another")), &profiles, now);
-            assert_eq!(pop(&mut q, now), None);
-            q.handle_event(&ClusterEvent::Claim(&NamespacedName::new("d", "mine")), &profiles, now);
+            queue.handle_event(&ClusterEvent::Claim(&NamespacedName::new("d", "another")), &profiles, now);
+            assert_eq!(pop(&mut queue, now), None);
+            queue.handle_event(&ClusterEvent::Claim(&NamespacedName::new("d", "mine")), &profiles, now);
         }
-        q.remove("a");
-        assert!(q.by_claim.is_empty() && q.may_skip_backoff.is_empty());
+        queue.remove("a");
+        assert!(queue.by_claim.is_empty() && queue.may_skip_backoff.is_empty());
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_preempting_pod_is_not_scheduled_before_all_victims_are_deleted() {
-        let (mut q, now, profiles) = (Queue::default(), Instant::now(), profiles());
-        q.add(pod("a", 0), now);
-        pop(&mut q, now);
-        q.begin_preemption("a", rejected_for_resources(&profiles), now);
-        q.handle_event(&ClusterEvent::AssignedPodRemoved(&pod("c", 0)), &profiles, now + SECOND);
-        assert_eq!(pop(&mut q, now + SECOND), None);
-        q.finish_preemption("a", true, now + SECOND);
-        assert_eq!(pop(&mut q, now + SECOND).as_deref(), Some("a"));
+        let (mut queue, now, profiles) = (Queue::default(), Instant::now(), profiles());
+        queue.add(pod("a", 0), now);
+        pop(&mut queue, now);
+        queue.begin_preemption("a", rejected_for_resources(&profiles), now);
+        queue.handle_event(&ClusterEvent::AssignedPodRemoved(&pod("c", 0)), &profiles, now + SECOND);
+        assert_eq!(pop(&mut queue, now + SECOND), None);
+        queue.finish_preemption("a", true, now + SECOND);
+        assert_eq!(pop(&mut queue, now + SECOND).as_deref(), Some("a"));
     }
 
     #[tokio::test(start_paused = true)]
     async fn the_schedulers_own_status_updates_do_not_requeue_a_pod_but_spec_changes_do() {
-        let (mut q, now, profiles) = (Queue::default(), Instant::now(), profiles());
-        q.add(pod("a", 0), now);
-        pop(&mut q, now);
-        q.add_unschedulable("a", rejected_for_resources(&profiles), now);
-        q.add(Arc::new(PodInfo { unschedulable_message: Some("0/1".into()), ..PodInfo::clone(&pod("a", 0)) }), now);
-        assert_eq!(pop(&mut q, now), None);
-        q.add(Arc::new(PodInfo { gated: true, ..PodInfo::clone(&pod("a", 0)) }), now);
-        assert_eq!(pop(&mut q, now), None);
-        q.add(pod("a", 0), now);
-        assert_eq!(pop(&mut q, now).as_deref(), Some("a"));
+        let (mut queue, now, profiles) = (Queue::default(), Instant::now(), profiles());
+        queue.add(pod("a", 0), now);
+        pop(&mut queue, now);
+        queue.add_unschedulable("a", rejected_for_resources(&profiles), now);
+        queue.add(Arc::new(PodInfo { unschedulable_message: Some("0/1".into()), ..PodInfo::clone(&pod("a", 0)) }), now);
+        assert_eq!(pop(&mut queue, now), None);
+        queue.add(Arc::new(PodInfo { gated: true, ..PodInfo::clone(&pod("a", 0)) }), now);
+        assert_eq!(pop(&mut queue, now), None);
+        queue.add(pod("a", 0), now);
+        assert_eq!(pop(&mut queue, now).as_deref(), Some("a"));
     }
 
     #[tokio::test(start_paused = true)]
     async fn retries_wait_for_a_backoff_and_a_removed_pod_is_not_retried() {
-        let (mut q, now) = (Queue::default(), Instant::now());
-        q.add(pod("a", 0), now);
-        pop(&mut q, now);
-        q.retry("a", now);
-        assert_eq!(pop(&mut q, now), None);
-        assert_eq!(pop(&mut q, now + SECOND).as_deref(), Some("a"));
-        q.retry("a", now + SECOND);
-        assert_eq!(q.next_wake(), Some(now + 3 * SECOND));
-        q.remove("a");
-        assert_eq!((q.next_wake(), pop(&mut q, now + 60 * SECOND)), (None, None));
+        let (mut queue, now) = (Queue::default(), Instant::now());
+        queue.add(pod("a", 0), now);
+        pop(&mut queue, now);
+        queue.retry("a", now);
+        assert_eq!(pop(&mut queue, now), None);
+        assert_eq!(pop(&mut queue, now + SECOND).as_deref(), Some("a"));
+        queue.retry("a", now + SECOND);
+        assert_eq!(queue.next_wake(), Some(now + 3 * SECOND));
+        queue.remove("a");
+        assert_eq!((queue.next_wake(), pop(&mut queue, now + 60 * SECOND)), (None, None));
     }
 }

@@ -44,21 +44,23 @@ fn selects(selector: &Value, labels: &Value) -> bool {
     if selector.is_null() {
         return false;
     }
-    let exact = selector["matchLabels"].as_object().is_none_or(|m| m.iter().all(|(k, v)| labels.get(k) == Some(v)));
-    exact && list(&selector["matchExpressions"]).iter().all(|e| expression_matches(e, labels.get(text(&e["key"]))))
+    let labels_match =
+        selector["matchLabels"].as_object().is_none_or(|m| m.iter().all(|(k, v)| labels.get(k) == Some(v)));
+    labels_match
+        && list(&selector["matchExpressions"]).iter().all(|e| expression_matches(e, labels.get(text(&e["key"]))))
 }
-fn expression_matches(e: &Value, value: Option<&Value>) -> bool {
-    let listed = value.is_some_and(|v| list(&e["values"]).contains(v));
-    match text(&e["operator"]) {
-        "In" => listed,
-        "NotIn" => !listed,
+fn expression_matches(expression: &Value, value: Option<&Value>) -> bool {
+    let is_listed = value.is_some_and(|v| list(&expression["values"]).contains(v));
+    match text(&expression["operator"]) {
+        "In" => is_listed,
+        "NotIn" => !is_listed,
         "Exists" => value.is_some(),
         "DoesNotExist" => value.is_none(),
         other => panic!("operator {other}"),
     }
 }
 
-fn tolerated(pod: &Value, taint: &Value) -> bool {
+fn is_tolerated(pod: &Value, taint: &Value) -> bool {
     list(&pod["spec"]["tolerations"]).iter().any(|t| {
         let effect = text(&t["effect"]).is_empty() || t["effect"] == taint["effect"];
         let key = text(&t["key"]).is_empty() || t["key"] == taint["key"];
@@ -70,7 +72,7 @@ fn is_hard_taint(taint: &Value) -> bool {
     matches!(text(&taint["effect"]), "NoSchedule" | "NoExecute")
 }
 fn tolerates_node(pod: &Value, node: &Value) -> bool {
-    list(&node["spec"]["taints"]).iter().all(|t| !is_hard_taint(t) || tolerated(pod, t))
+    list(&node["spec"]["taints"]).iter().all(|t| !is_hard_taint(t) || is_tolerated(pod, t))
 }
 
 fn term_fits(term: &Value, node: &Value) -> bool {
@@ -80,9 +82,9 @@ fn term_fits(term: &Value, node: &Value) -> bool {
 }
 fn matches_node_affinity(pod: &Value, node: &Value) -> bool {
     let selector = pod["spec"]["nodeSelector"].as_object();
-    let selected = selector.is_none_or(|m| m.iter().all(|(k, v)| label(node, k) == v.as_str()));
+    let matches_selector = selector.is_none_or(|m| m.iter().all(|(k, v)| label(node, k) == v.as_str()));
     let required = &pod["spec"]["affinity"]["nodeAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"];
-    selected && (required.is_null() || list(&required["nodeSelectorTerms"]).iter().any(|t| term_fits(t, node)))
+    matches_selector && (required.is_null() || list(&required["nodeSelectorTerms"]).iter().any(|t| term_fits(t, node)))
 }
 
 /// Returns a pod's requests as `[CPU in millicores, memory in bytes, GPUs]`. If `use_defaults` is true, missing
@@ -103,8 +105,8 @@ fn pod_requests(pod: &Value, use_defaults: bool) -> [i64; 3] {
     sum
 }
 fn allocatable(node: &Value) -> [i64; 3] {
-    let a = &node["status"]["allocatable"];
-    [number(&a["cpu"]) * 1000, number(&a["memory"]), number(&a["example.com/gpu"])]
+    let amounts = &node["status"]["allocatable"];
+    [number(&amounts["cpu"]) * 1000, number(&amounts["memory"]), number(&amounts["example.com/gpu"])]
 }
 fn ports(pod: &Value) -> Vec<i64> {
     let container_ports = list(&pod["spec"]["containers"]).iter().flat_map(|c| list(&c["ports"]));
@@ -140,22 +142,22 @@ impl ReferenceScheduler {
         label(&self.nodes[a], key).is_some() && label(&self.nodes[a], key) == label(&self.nodes[b], key)
     }
 
-    fn fits(&self, pod: &Value, n: usize) -> bool {
-        let node = &self.nodes[n];
+    fn fits(&self, pod: &Value, node_index: usize) -> bool {
+        let node = &self.nodes[node_index];
         let is_cordoned = node["spec"]["unschedulable"] == json!(true);
-        let (requested, used, capacity) = (pod_requests(pod, false), self.used(n, false), allocatable(node));
+        let (requested, used, capacity) = (pod_requests(pod, false), self.used(node_index, false), allocatable(node));
         let has_resources = (0..3).all(|i| requested[i] == 0 || used[i] + requested[i] <= capacity[i])
-            && i64::try_from(self.pods_on(n).count()).expect("a small count")
+            && i64::try_from(self.pods_on(node_index).count()).expect("a small count")
                 < number(&node["status"]["allocatable"]["pods"]);
-        let has_free_ports = ports(pod).iter().all(|p| !self.pods_on(n).any(|o| ports(o).contains(p)));
+        let has_free_ports = ports(pod).iter().all(|p| !self.pods_on(node_index).any(|o| ports(o).contains(p)));
         let cordon_taint = json!({"key": "node.kubernetes.io/unschedulable", "effect": "NoSchedule"});
-        (!is_cordoned || tolerated(pod, &cordon_taint))
+        (!is_cordoned || is_tolerated(pod, &cordon_taint))
             && tolerates_node(pod, node)
             && matches_node_affinity(pod, node)
             && has_free_ports
             && has_resources
-            && self.spread_fits(pod, n)
-            && self.affinity_fits(pod, n)
+            && self.spread_fits(pod, node_index)
+            && self.affinity_fits(pod, node_index)
     }
 
     /// Returns the nodes whose pods are counted for one of the pod's spread constraints.
@@ -167,23 +169,23 @@ impl ReferenceScheduler {
         };
         (0..self.nodes.len()).filter(|n| fits(&self.nodes[*n])).collect()
     }
-    fn count_matching_pods(&self, constraint: &Value, pod: &Value, n: usize) -> i64 {
+    fn count_matching_pods(&self, constraint: &Value, pod: &Value, node_index: usize) -> i64 {
         let namespace = &pod["metadata"]["namespace"];
         let is_counted = |p: &&Value| {
             p["metadata"]["namespace"] == *namespace
                 && p["metadata"]["deletionTimestamp"].is_null()
                 && selects(&constraint["labelSelector"], &p["metadata"]["labels"])
         };
-        i64::try_from(self.pods_on(n).filter(is_counted).count()).expect("a small count")
+        i64::try_from(self.pods_on(node_index).filter(is_counted).count()).expect("a small count")
     }
-    fn spread_fits(&self, pod: &Value, n: usize) -> bool {
+    fn spread_fits(&self, pod: &Value, node_index: usize) -> bool {
         let constraints = list(&pod["spec"]["topologySpreadConstraints"]);
         let constraints: Vec<&Value> =
             constraints.iter().filter(|constraint| constraint["whenUnsatisfiable"] == "DoNotSchedule").collect();
         let keys: Vec<&str> = constraints.iter().map(|constraint| text(&constraint["topologyKey"])).collect();
         constraints.iter().all(|constraint| {
             let key = text(&constraint["topologyKey"]);
-            let Some(node_domain) = label(&self.nodes[n], key) else { return false };
+            let Some(node_domain) = label(&self.nodes[node_index], key) else { return false };
             let mut domains: BTreeMap<&str, i64> = BTreeMap::new();
             for other in self.eligible_nodes(constraint, pod, &keys) {
                 let value = label(&self.nodes[other], key).expect("eligible nodes have all topology labels");
@@ -197,14 +199,14 @@ impl ReferenceScheduler {
         })
     }
 
-    fn affinity_fits(&self, pod: &Value, n: usize) -> bool {
+    fn affinity_fits(&self, pod: &Value, node_index: usize) -> bool {
         let required = "requiredDuringSchedulingIgnoredDuringExecution";
         let affinity_terms = list(&pod["spec"]["affinity"]["podAffinity"][required]);
         let matches_all_terms = |p: &Value| affinity_terms.iter().all(|t| self.term_selects(t, pod, p));
         let has_topology_labels =
-            affinity_terms.iter().all(|t| label(&self.nodes[n], text(&t["topologyKey"])).is_some());
+            affinity_terms.iter().all(|t| label(&self.nodes[node_index], text(&t["topologyKey"])).is_some());
         let is_satisfied = |t: &Value| {
-            self.pods.iter().any(|(p, pod_node)| self.in_same_domain(t, n, *pod_node) && matches_all_terms(p))
+            self.pods.iter().any(|(p, pod_node)| self.in_same_domain(t, node_index, *pod_node) && matches_all_terms(p))
         };
         let has_match_anywhere = |t: &Value| {
             self.pods.iter().any(|(p, pod_node)| {
@@ -216,11 +218,13 @@ impl ReferenceScheduler {
             || has_topology_labels && (affinity_terms.iter().all(is_satisfied) || is_first_of_group);
         let anti_affinity_terms = list(&pod["spec"]["affinity"]["podAntiAffinity"][required]);
         let has_match_in_domain = |t: &Value| {
-            self.pods.iter().any(|(p, pod_node)| self.in_same_domain(t, n, *pod_node) && self.term_selects(t, pod, p))
+            self.pods
+                .iter()
+                .any(|(p, pod_node)| self.in_same_domain(t, node_index, *pod_node) && self.term_selects(t, pod, p))
         };
         let excluded_by_existing_pod = self.pods.iter().any(|(p, pod_node)| {
             let terms = list(&p["spec"]["affinity"]["podAntiAffinity"][required]);
-            terms.iter().any(|t| self.in_same_domain(t, n, *pod_node) && self.term_selects(t, p, pod))
+            terms.iter().any(|t| self.in_same_domain(t, node_index, *pod_node) && self.term_selects(t, p, pod))
         });
         affinity_satisfied && !anti_affinity_terms.iter().any(has_match_in_domain) && !excluded_by_existing_pod
     }
@@ -242,12 +246,12 @@ impl ReferenceScheduler {
     fn taint_scores(&self, pod: &Value, candidates: &[usize]) -> Vec<i64> {
         let count_untolerated = |n: &usize| {
             let soft_taints =
-                list(&self.nodes[*n]["spec"]["taints"]).iter().filter(|t| !is_hard_taint(t) && !tolerated(pod, t));
+                list(&self.nodes[*n]["spec"]["taints"]).iter().filter(|t| !is_hard_taint(t) && !is_tolerated(pod, t));
             i64::try_from(soft_taints.count()).expect("a small count")
         };
-        let raw: Vec<i64> = candidates.iter().map(count_untolerated).collect();
-        let max = raw.iter().copied().max().unwrap_or(0);
-        raw.iter().map(|s| if max == 0 { 100 } else { 100 - 100 * s / max }).collect()
+        let raw_scores: Vec<i64> = candidates.iter().map(count_untolerated).collect();
+        let max = raw_scores.iter().copied().max().unwrap_or(0);
+        raw_scores.iter().map(|s| if max == 0 { 100 } else { 100 - 100 * s / max }).collect()
     }
     fn node_affinity_scores(&self, pod: &Value, candidates: &[usize]) -> Vec<i64> {
         let preferred = &pod["spec"]["affinity"]["nodeAffinity"]["preferredDuringSchedulingIgnoredDuringExecution"];
@@ -255,12 +259,13 @@ impl ReferenceScheduler {
             let matching_terms = list(preferred).iter().filter(|p| term_fits(&p["preference"], &self.nodes[*n]));
             matching_terms.map(|p| number(&p["weight"])).sum()
         };
-        let raw: Vec<i64> = candidates.iter().map(raw_score).collect();
-        let max = raw.iter().copied().max().unwrap_or(0);
-        raw.iter().map(|s| if max == 0 { 0 } else { 100 * s / max }).collect()
+        let raw_scores: Vec<i64> = candidates.iter().map(raw_score).collect();
+        let max = raw_scores.iter().copied().max().unwrap_or(0);
+        raw_scores.iter().map(|s| if max == 0 { 0 } else { 100 * s / max }).collect()
     }
-    fn least_allocated_score(&self, pod: &Value, n: usize) -> i64 {
-        let (requested, used, capacity) = (pod_requests(pod, true), self.used(n, true), allocatable(&self.nodes[n]));
+    fn least_allocated_score(&self, pod: &Value, node_index: usize) -> i64 {
+        let (requested, used, capacity) =
+            (pod_requests(pod, true), self.used(node_index, true), allocatable(&self.nodes[node_index]));
         let free_percent = |i: usize| {
             let sum = requested[i] + used[i];
             if sum > capacity[i] { 0 } else { (capacity[i] - sum) * 100 / capacity[i] }
@@ -268,8 +273,9 @@ impl ReferenceScheduler {
         (free_percent(0) + free_percent(1)) / 2
     }
     #[expect(clippy::cast_possible_truncation, clippy::cast_precision_loss, reason = "as in Kubernetes")]
-    fn balanced_allocation_score(&self, pod: &Value, n: usize) -> i64 {
-        let (requested, used, capacity) = (pod_requests(pod, false), self.used(n, false), allocatable(&self.nodes[n]));
+    fn balanced_allocation_score(&self, pod: &Value, node_index: usize) -> i64 {
+        let (requested, used, capacity) =
+            (pod_requests(pod, false), self.used(node_index, false), allocatable(&self.nodes[node_index]));
         if requested[0] == 0 && requested[1] == 0 {
             return 0;
         }
@@ -278,31 +284,35 @@ impl ReferenceScheduler {
     }
     #[expect(clippy::cast_possible_truncation, clippy::cast_precision_loss, reason = "as in Kubernetes")]
     fn spread_scores(&self, pod: &Value, candidates: &[usize]) -> Vec<i64> {
-        let specified = list(&pod["spec"]["topologySpreadConstraints"]);
-        let constraints: Vec<Value> = if specified.is_empty() {
+        let specified_constraints = list(&pod["spec"]["topologySpreadConstraints"]);
+        let constraints: Vec<Value> = if specified_constraints.is_empty() {
             self.default_spread_constraints(pod)
         } else {
-            specified.iter().filter(|constraint| constraint["whenUnsatisfiable"] == "ScheduleAnyway").cloned().collect()
+            specified_constraints
+                .iter()
+                .filter(|constraint| constraint["whenUnsatisfiable"] == "ScheduleAnyway")
+                .cloned()
+                .collect()
         };
         if constraints.is_empty() {
             return vec![0; candidates.len()];
         }
-        let keys: Vec<&str> = if specified.is_empty() {
+        let keys: Vec<&str> = if specified_constraints.is_empty() {
             vec![]
         } else {
             constraints.iter().map(|constraint| text(&constraint["topologyKey"])).collect()
         };
-        let scored: Vec<usize> =
+        let scored_nodes: Vec<usize> =
             candidates.iter().copied().filter(|n| keys.iter().all(|k| label(&self.nodes[*n], k).is_some())).collect();
-        let raw = |n: usize| -> i64 {
+        let raw_score = |n: usize| -> i64 {
             let mut sum = 0.0;
             for constraint in &constraints {
                 let key = text(&constraint["topologyKey"]);
                 let Some(value) = label(&self.nodes[n], key) else { continue };
                 let domains: BTreeSet<&str> =
-                    scored.iter().map(|n| label(&self.nodes[*n], key).unwrap_or("")).collect();
+                    scored_nodes.iter().map(|n| label(&self.nodes[*n], key).unwrap_or("")).collect();
                 let (domain_count, count) = if key == HOST {
-                    (scored.len(), self.count_matching_pods(constraint, pod, n))
+                    (scored_nodes.len(), self.count_matching_pods(constraint, pod, n))
                 } else {
                     let domain_nodes = self.eligible_nodes(constraint, pod, &keys).into_iter();
                     let domain_nodes = domain_nodes.filter(|o| label(&self.nodes[*o], key) == Some(value));
@@ -312,12 +322,12 @@ impl ReferenceScheduler {
             }
             sum.round() as i64
         };
-        let raw_scores: Vec<i64> = scored.iter().map(|n| raw(*n)).collect();
+        let raw_scores: Vec<i64> = scored_nodes.iter().map(|n| raw_score(*n)).collect();
         let (max, min) = (raw_scores.iter().copied().max().unwrap_or(0), raw_scores.iter().copied().min().unwrap_or(0));
-        let score = |n: &usize| match scored.contains(n) {
+        let score = |n: &usize| match scored_nodes.contains(n) {
             false => 0,
             true if max == 0 => 100,
-            true => 100 * (max + min - raw(*n)) / max,
+            true => 100 * (max + min - raw_score(*n)) / max,
         };
         candidates.iter().map(score).collect()
     }
@@ -348,10 +358,10 @@ impl ReferenceScheduler {
             for (other, pod_node) in &self.pods {
                 for (affinity_field, sign) in [("podAffinity", 1), ("podAntiAffinity", -1)] {
                     for (owner, target) in [(pod, other), (other, pod)] {
-                        for w in list(&owner["spec"]["affinity"][affinity_field][preferred]) {
-                            let term = &w["podAffinityTerm"];
+                        for weighted_term in list(&owner["spec"]["affinity"][affinity_field][preferred]) {
+                            let term = &weighted_term["podAffinityTerm"];
                             if self.in_same_domain(term, *n, *pod_node) && self.term_selects(term, owner, target) {
-                                sum += sign * number(&w["weight"]);
+                                sum += sign * number(&weighted_term["weight"]);
                             }
                         }
                     }
@@ -368,7 +378,7 @@ impl ReferenceScheduler {
         raw.iter().map(|s| if max == min { 0 } else { scale(s) }).collect()
     }
     #[expect(clippy::cast_possible_truncation, clippy::cast_precision_loss, reason = "as in Kubernetes")]
-    fn image_locality_score(&self, pod: &Value, n: usize) -> i64 {
+    fn image_locality_score(&self, pod: &Value, node_index: usize) -> i64 {
         let image_size = |node: &Value, image: &Value| {
             let images = list(&node["status"]["images"]).iter();
             images.filter(|i| list(&i["names"]).contains(image)).map(|i| number(&i["sizeBytes"])).next()
@@ -377,9 +387,9 @@ impl ReferenceScheduler {
         let mut sum = 0;
         for container in containers {
             let image = &container["image"];
-            let nodes = self.nodes.iter().filter(|node| image_size(node, image).is_some()).count();
-            if let Some(size) = image_size(&self.nodes[n], image) {
-                sum += (size as f64 * (nodes as f64 / self.nodes.len() as f64)) as i64;
+            let nodes_with_image = self.nodes.iter().filter(|node| image_size(node, image).is_some()).count();
+            if let Some(size) = image_size(&self.nodes[node_index], image) {
+                sum += (size as f64 * (nodes_with_image as f64 / self.nodes.len() as f64)) as i64;
             }
         }
         let (min_size, max_size) = (23 << 20, (1000 << 20) * i64::try_from(containers.len()).expect("a small count"));
@@ -431,16 +441,16 @@ impl Comparison {
     /// Asserts that both schedulers find the same feasible nodes and scores for a pod. Returns the feasible nodes.
     fn compare(&mut self, pod: &Value) -> Vec<usize> {
         let info: Arc<PodInfo> = testing::pod(pod);
-        let mut found: Vec<usize> = feasible(&info, &self.profile, &mut self.snapshot);
-        found.sort_unstable();
+        let mut feasible_nodes: Vec<usize> = feasible(&info, &self.profile, &mut self.snapshot);
+        feasible_nodes.sort_unstable();
         let expected: Vec<usize> = (0..self.reference.nodes.len()).filter(|n| self.reference.fits(pod, *n)).collect();
-        assert_eq!(found, expected, "feasible nodes for {pod:#}");
+        assert_eq!(feasible_nodes, expected, "feasible nodes for {pod:#}");
         let relative = |scores: Vec<i64>| -> Vec<i64> {
             let min = scores.iter().copied().min().unwrap_or(0);
             scores.iter().map(|s| s - min).collect()
         };
         // Plugins that score all nodes equally may be skipped, so only differences between scores are compared.
-        let actual = relative(total_scores(&info, &self.profile, &self.snapshot, &found));
+        let actual = relative(total_scores(&info, &self.profile, &self.snapshot, &feasible_nodes));
         assert_eq!(actual, relative(self.reference.scores(pod, &expected)), "scores for {pod:#}");
         expected
     }
@@ -462,11 +472,11 @@ impl Comparison {
 
 #[test]
 fn decisions_match_the_reference_scheduler() {
-    let (clusters, pods) = (1200, 10);
+    let (cluster_count, pods_per_cluster) = (1200, 10);
     let (mut feasible_somewhere, mut unschedulable) = (0, 0);
-    for seed in 1..=clusters {
+    for seed in 1..=cluster_count {
         let mut comparison = Comparison::new(seed);
-        for i in 0..pods {
+        for i in 0..pods_per_cluster {
             let mut pod = comparison.random.pod(&format!("new{i}"));
             // Pods that are being deleted are not scheduled.
             pod["metadata"].as_object_mut().expect("metadata").remove("deletionTimestamp");

@@ -172,19 +172,20 @@ fn select_plugins(
     applies: impl Fn(&Plugin) -> bool,
 ) -> Vec<(&'static Plugin, i64)> {
     let find = |name: &str| PLUGINS.iter().find(|p| p.name == name).filter(|p| applies(p));
-    let mut chosen: Vec<(&'static Plugin, i64)> = Vec::new();
+    let mut selected_plugins: Vec<(&'static Plugin, i64)> = Vec::new();
     for (name, _) in &point.enabled {
-        chosen.extend(find(name).map(|p| (p, point.weight(name).unwrap_or(1))));
+        selected_plugins.extend(find(name).map(|p| (p, point.weight(name).unwrap_or(1))));
     }
     let defaults = PLUGINS.iter().filter(|p| applies(p) && !multi_point.disables(p.name));
     let defaults = defaults.map(|p| (p, multi_point.weight(p.name).unwrap_or(p.weight)));
-    let added = multi_point.enabled.iter().filter_map(|(name, _)| Some((find(name)?, multi_point.weight(name)?)));
-    for (plugin, weight) in defaults.chain(added) {
-        if !point.disables(plugin.name) && !chosen.iter().any(|(p, _)| p.name == plugin.name) {
-            chosen.push((plugin, weight));
+    let added_plugins =
+        multi_point.enabled.iter().filter_map(|(name, _)| Some((find(name)?, multi_point.weight(name)?)));
+    for (plugin, weight) in defaults.chain(added_plugins) {
+        if !point.disables(plugin.name) && !selected_plugins.iter().any(|(p, _)| p.name == plugin.name) {
+            selected_plugins.push((plugin, weight));
         }
     }
-    chosen
+    selected_plugins
 }
 
 fn check_plugins(point: &Field<'_, '_>, out: &mut Causes) {

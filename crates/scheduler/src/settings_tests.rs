@@ -16,13 +16,13 @@ fn validation_errors(value: &Value) -> Vec<String> {
 #[test]
 fn an_empty_profile_is_the_default_one() {
     assert_eq!(profile(json!({})), ProfileSettings::defaults("default-scheduler"));
-    let bare = json!({"apiVersion": API_VERSION, "kind": KIND});
-    assert_eq!(Settings::read(&bare).expect("settings"), Settings::default());
+    let minimal_config = json!({"apiVersion": API_VERSION, "kind": KIND});
+    assert_eq!(Settings::read(&minimal_config).expect("settings"), Settings::default());
 }
 
 #[test]
 fn plugins_are_disabled_and_weighted_for_one_or_all_extension_points() {
-    let p = profile(json!({
+    let settings = profile(json!({
         "schedulerName": "packer",
         "plugins": {
             "multiPoint": {"disabled": [{"name": "ImageLocality"}], "enabled": [{"name": "TaintToleration", "weight": 7}]},
@@ -31,17 +31,17 @@ fn plugins_are_disabled_and_weighted_for_one_or_all_extension_points() {
             "postFilter": {"disabled": [{"name": "*"}]},
         },
     }));
-    assert_eq!(p.name, "packer");
-    assert!(!p.filters.contains(&"NodePorts") && p.filters.contains(&"PodTopologySpread"));
-    assert_eq!(p.scores[0], ("NodeAffinity", 9), "plugins enabled at the extension point come first");
-    assert!(p.scores.contains(&("TaintToleration", 7)));
-    assert!(!p.scores.iter().any(|(n, _)| ["ImageLocality", "PodTopologySpread"].contains(n)));
-    assert!(!p.may_preempt);
+    assert_eq!(settings.name, "packer");
+    assert!(!settings.filters.contains(&"NodePorts") && settings.filters.contains(&"PodTopologySpread"));
+    assert_eq!(settings.scores[0], ("NodeAffinity", 9), "plugins enabled at the extension point come first");
+    assert!(settings.scores.contains(&("TaintToleration", 7)));
+    assert!(!settings.scores.iter().any(|(n, _)| ["ImageLocality", "PodTopologySpread"].contains(n)));
+    assert!(!settings.may_preempt);
 }
 
 #[test]
 fn arguments_are_passed_to_their_plugins() {
-    let p = profile(json!({"pluginConfig": [
+    let settings = profile(json!({"pluginConfig": [
         {"name": "NodeResourcesFit", "args": {"scoringStrategy": {
             "type": "RequestedToCapacityRatio",
             "resources": [{"name": "cpu", "weight": 3}],
@@ -53,15 +53,15 @@ fn arguments_are_passed_to_their_plugins() {
         {"name": "InterPodAffinity", "args": {"hardPodAffinityWeight": 40}},
         {"name": "VolumeBinding", "args": {"bindTimeoutSeconds": 3}},
     ]}));
-    assert_eq!(p.args.fit.strategy, ScoringStrategy::RequestedToCapacityRatio(vec![(0, 0), (100, 100)]));
-    assert_eq!(p.args.spread.as_ref().map(|s| s[0].max_skew), Some(2));
-    assert_eq!((p.preemption.absolute, p.preemption.percentage), (5, 10));
-    assert_eq!((p.args.affinity.hard_weight, p.bind_timeout), (40, Duration::from_secs(3)));
+    assert_eq!(settings.args.fit.strategy, ScoringStrategy::RequestedToCapacityRatio(vec![(0, 0), (100, 100)]));
+    assert_eq!(settings.args.spread.as_ref().map(|s| s[0].max_skew), Some(2));
+    assert_eq!((settings.preemption.absolute, settings.preemption.percentage), (5, 10));
+    assert_eq!((settings.args.affinity.hard_weight, settings.bind_timeout), (40, Duration::from_secs(3)));
 }
 
 #[test]
 fn errors_include_their_field_paths() {
-    let bad = json!({
+    let invalid_config = json!({
         "apiVersion": "kubescheduler.config.k8s.io/v1beta3", "kind": KIND, "podMaxBackoffSeconds": 0,
         "profiles": [{
             "schedulerNmae": "x", "percentageOfNodesToScore": 101,
@@ -74,7 +74,7 @@ fn errors_include_their_field_paths() {
         }, {}],
         "extenders": [{"urlPrefix": "http://x"}],
     });
-    let errors = validation_errors(&bad);
+    let errors = validation_errors(&invalid_config);
     for (field, text) in [
         ("apiVersion", "Unsupported value"),
         ("podMaxBackoffSeconds", "must be greater than 0"),

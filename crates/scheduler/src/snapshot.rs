@@ -93,7 +93,7 @@ pub(crate) struct Snapshot {
     pods: Vec<Vec<Arc<PodInfo>>>,
     placed: HashMap<SmolStr, PlacedPod>,
     /// Pods whose node does not exist yet, or no longer exists.
-    orphaned: HashMap<SmolStr, Vec<Arc<PodInfo>>>,
+    orphaned_pods: HashMap<SmolStr, Vec<Arc<PodInfo>>>,
     /// For each image, the number of nodes that have it.
     images: HashMap<SmolStr, u32>,
     /// For each PersistentVolumeClaim, the number of placed pods that use it.
@@ -185,13 +185,13 @@ impl Snapshot {
         eligible: impl Fn(&NodeInfo) -> bool,
     ) -> Option<Arc<DomainCounts>> {
         let topology = self.topologies.get(topology_key)?;
-        let fits = |slot: usize| self.node(slot).is_some_and(&eligible);
+        let is_slot_eligible = |slot: usize| self.node(slot).is_some_and(&eligible);
         Some(self.pod_counts.borrow_mut().matching_pods_by_domain(
             selector,
             (topology_key, topology),
             eligibility_key,
             || self.count_pods(selector),
-            fits,
+            is_slot_eligible,
         ))
     }
     /// Returns the number of pods that `selector` selects, by slot.
@@ -253,7 +253,7 @@ impl Snapshot {
             self.invalidate_topology(slot);
         }
         if is_new {
-            for pod in self.orphaned.remove(&name).unwrap_or_default() {
+            for pod in self.orphaned_pods.remove(&name).unwrap_or_default() {
                 self.account_for_pod(slot, &pod, 1);
             }
         }
@@ -267,7 +267,7 @@ impl Snapshot {
             self.account_for_pod(slot, pod, -1);
         }
         if !pods.is_empty() {
-            self.orphaned.insert(name.into(), pods);
+            self.orphaned_pods.insert(name.into(), pods);
         }
         let old = self.nodes[slot].take();
         if let Some(old) = &old {
@@ -302,7 +302,7 @@ impl Snapshot {
         if has_same_effect_on_counts(&old.pod, &pod) {
             let node_pods = match self.slot(node) {
                 Some(slot) => Some(&mut self.pods[slot]),
-                None => self.orphaned.get_mut(node),
+                None => self.orphaned_pods.get_mut(node),
             };
             if let Some(existing) = node_pods.and_then(|pods| pods.iter_mut().find(|p| p.uid == pod.uid)) {
                 *existing = pod;
@@ -332,8 +332,8 @@ impl Snapshot {
 
     /// Invalidates everything that depends on the labels and taints of the node in a slot.
     fn invalidate_topology(&mut self, slot: usize) {
-        let nodes = self.slots.len();
-        self.topologies.update_node(slot, self.nodes[slot].as_ref(), nodes);
+        let node_count = self.slots.len();
+        self.topologies.update_node(slot, self.nodes[slot].as_ref(), node_count);
         self.pod_counts.get_mut().clear();
         self.are_term_weights_stale = true;
     }
@@ -384,17 +384,17 @@ impl Snapshot {
     fn add_to_node(&mut self, node: &SmolStr, pod: &Arc<PodInfo>) {
         match self.slot(node) {
             Some(slot) => self.account_for_pod(slot, pod, 1),
-            None => self.orphaned.entry(node.clone()).or_default().push(Arc::clone(pod)),
+            None => self.orphaned_pods.entry(node.clone()).or_default().push(Arc::clone(pod)),
         }
     }
     fn remove_from_node(&mut self, placed: &PlacedPod) {
         if let Some(slot) = self.slot(&placed.node) {
             return self.account_for_pod(slot, &placed.pod, -1);
         }
-        if let Some(pods) = self.orphaned.get_mut(&placed.node) {
+        if let Some(pods) = self.orphaned_pods.get_mut(&placed.node) {
             pods.retain(|p| p.uid != placed.pod.uid);
             if pods.is_empty() {
-                self.orphaned.remove(&placed.node);
+                self.orphaned_pods.remove(&placed.node);
             }
         }
     }
@@ -463,47 +463,47 @@ mod tests {
             "spec": {"containers": [{"resources": {"requests": {"cpu": cpu}}}]},
         }))
     }
-    fn used(s: &Snapshot, node: &str) -> Option<i64> {
-        Some(s.column("cpu")?.used[s.slot(node)?])
+    fn used(snapshot: &Snapshot, node: &str) -> Option<i64> {
+        Some(snapshot.column("cpu")?.used[snapshot.slot(node)?])
     }
 
     #[test]
     fn a_pod_is_counted_once_while_it_is_assumed_bound_and_updated() {
-        let mut s = Snapshot::default();
-        s.set_node(node("a", 1000));
-        assert!(matches!(s.add_pod(pod("u", "300m"), &"a".into(), true), Placement::New));
-        assert!(matches!(s.add_pod(pod("u", "300m"), &"a".into(), false), Placement::Same));
-        assert_eq!(used(&s, "a"), Some(300));
-        assert!(s.forget("u").is_none(), "a bound pod is not assumed any more");
-        assert!(matches!(s.add_pod(pod("u", "400m"), &"a".into(), false), Placement::Changed(_)));
-        assert_eq!(used(&s, "a"), Some(400));
-        assert!(s.remove_pod("u").is_some());
-        assert_eq!((used(&s, "a"), s.pods(0).len()), (Some(0), 0));
+        let mut snapshot = Snapshot::default();
+        snapshot.set_node(node("a", 1000));
+        assert!(matches!(snapshot.add_pod(pod("u", "300m"), &"a".into(), true), Placement::New));
+        assert!(matches!(snapshot.add_pod(pod("u", "300m"), &"a".into(), false), Placement::Same));
+        assert_eq!(used(&snapshot, "a"), Some(300));
+        assert!(snapshot.forget("u").is_none(), "a bound pod is not assumed any more");
+        assert!(matches!(snapshot.add_pod(pod("u", "400m"), &"a".into(), false), Placement::Changed(_)));
+        assert_eq!(used(&snapshot, "a"), Some(400));
+        assert!(snapshot.remove_pod("u").is_some());
+        assert_eq!((used(&snapshot, "a"), snapshot.pods(0).len()), (Some(0), 0));
     }
 
     #[test]
     fn huge_requests_do_not_panic() {
-        let mut s = Snapshot::default();
-        s.set_node(node("a", 1000));
+        let mut snapshot = Snapshot::default();
+        snapshot.set_node(node("a", 1000));
         for i in 0..3000 {
-            s.add_pod(pod(&format!("u{i}"), "9223372036854775807"), &"a".into(), false);
+            snapshot.add_pod(pod(&format!("u{i}"), "9223372036854775807"), &"a".into(), false);
         }
         for i in 0..3000 {
-            s.remove_pod(&format!("u{i}"));
+            snapshot.remove_pod(&format!("u{i}"));
         }
-        assert_eq!(used(&s, "a"), Some(0));
+        assert_eq!(used(&snapshot, "a"), Some(0));
     }
 
     #[test]
     fn a_returning_node_gets_its_pods_back_and_slots_are_reused() {
-        let mut s = Snapshot::default();
-        s.add_pod(pod("early", "100m"), &"a".into(), false);
-        s.set_node(node("a", 1000));
-        assert_eq!(used(&s, "a"), Some(100));
-        s.remove_node("a");
-        s.set_node(node("b", 500));
-        assert_eq!((used(&s, "b"), s.len(), s.slot_count()), (Some(0), 1, 1));
-        s.set_node(node("a", 1000));
-        assert_eq!((used(&s, "a"), s.pods(1).len()), (Some(100), 1));
+        let mut snapshot = Snapshot::default();
+        snapshot.add_pod(pod("early", "100m"), &"a".into(), false);
+        snapshot.set_node(node("a", 1000));
+        assert_eq!(used(&snapshot, "a"), Some(100));
+        snapshot.remove_node("a");
+        snapshot.set_node(node("b", 500));
+        assert_eq!((used(&snapshot, "b"), snapshot.len(), snapshot.slot_count()), (Some(0), 1, 1));
+        snapshot.set_node(node("a", 1000));
+        assert_eq!((used(&snapshot, "a"), snapshot.pods(1).len()), (Some(100), 1));
     }
 }

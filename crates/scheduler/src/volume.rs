@@ -49,7 +49,7 @@ pub(crate) struct Claim {
     block: bool,
     size: i64,
     selector: Option<Selector>,
-    owner: SmolStr,
+    owner_uid: SmolStr,
 }
 
 /// Converts an empty VolumeAttributesClass name, which means "no class", to `None`.
@@ -86,7 +86,7 @@ impl Claim {
             block: is_block(spec.volume_mode.as_deref()),
             size: storage_bytes(spec.resources.and_then(|r| r.requests).as_ref()),
             selector: selector.map(|v| Selector::from_object(Some(&v)).unwrap_or(Selector::Nothing)),
-            owner: object.metadata.controller().map(|o| o.uid.clone()).unwrap_or_default(),
+            owner_uid: object.metadata.controller().map(|o| o.uid.clone()).unwrap_or_default(),
         }))
     }
 }
@@ -115,7 +115,7 @@ impl Volume {
     pub(crate) fn read(object: &Object) -> Result<Arc<Self>, serde_json::Error> {
         let volume: PersistentVolume = object.deserialize()?;
         // An in-tree volume that cannot be translated to CSI is treated as having no CSI driver.
-        let migrated = csi_migration::translate(&volume).ok().flatten().and_then(|volume| volume.spec?.csi);
+        let migrated_csi = csi_migration::translate(&volume).ok().flatten().and_then(|volume| volume.spec?.csi);
         let class = volume.metadata.annotations.as_ref().and_then(|a| a.get(BETA_STORAGE_CLASS)).cloned();
         let spec = volume.spec.unwrap_or_default();
         let claim = spec.claim_ref.map(|c| {
@@ -126,7 +126,7 @@ impl Volume {
             name: object.metadata.name.clone(),
             revision: object.revision,
             labels: object.metadata.labels.clone(),
-            csi: spec.csi.or(migrated).map(|c| (c.driver.into(), c.volume_handle.into())),
+            csi: spec.csi.or(migrated_csi).map(|c| (c.driver.into(), c.volume_handle.into())),
             attributes_class: attributes_class(spec.volume_attributes_class_name),
             class: class.or(spec.storage_class_name).unwrap_or_default().into(),
             access_modes: spec.access_modes.unwrap_or_default(),
@@ -154,8 +154,8 @@ impl Volume {
         let is_eligible = match &self.claim {
             Some(_) => self.is_reserved_for(claim),
             None => {
-                let selected = claim.selector.as_ref().is_none_or(|s| s.matches(self.labels.as_slice()));
-                self.available && self.class == claim.class && selected
+                let matches_selector = claim.selector.as_ref().is_none_or(|s| s.matches(self.labels.as_slice()));
+                self.available && self.class == claim.class && matches_selector
             }
         };
         fits && is_eligible && !self.deleting
@@ -274,7 +274,7 @@ pub(crate) struct StorageObjects {
     pub(crate) capacities: HashMap<NamespacedName, Capacity>,
     claims: HashMap<NamespacedName, Arc<Claim>>,
     volumes: HashMap<SmolStr, Arc<Volume>>,
-    by_class: HashMap<SmolStr, HashSet<SmolStr>>,
+    volumes_by_class: HashMap<SmolStr, HashSet<SmolStr>>,
     /// Decisions that are still being written to the API. This field has the claim chosen for each volume, and
     /// `assumed_nodes` has the node chosen for each claim.
     assumed_bindings: HashMap<SmolStr, NamespacedName>,
@@ -300,12 +300,12 @@ impl StorageObjects {
     /// Adds, replaces or removes a volume.
     pub(crate) fn set_volume(&mut self, name: SmolStr, volume: Option<Arc<Volume>>) {
         if let Some(old) = self.volumes.remove(&name)
-            && let Some(names) = self.by_class.get_mut(&old.class)
+            && let Some(names) = self.volumes_by_class.get_mut(&old.class)
         {
             names.remove(&name);
         }
         if let Some(volume) = volume {
-            self.by_class.entry(volume.class.clone()).or_default().insert(name.clone());
+            self.volumes_by_class.entry(volume.class.clone()).or_default().insert(name.clone());
             self.volumes.insert(name, volume);
         }
     }
@@ -359,7 +359,7 @@ impl StorageObjects {
         if claim.deleting {
             return Err(format!("persistentvolumeclaim \"{name}\" is being deleted"));
         }
-        if claim_ref.ephemeral && claim.owner != pod.uid {
+        if claim_ref.ephemeral && claim.owner_uid != pod.uid {
             let (namespace, pod_name) = (&claim_ref.name.namespace, &pod.name.name);
             return Err(format!(
                 "PVC {namespace}/{name} was not created for pod {namespace}/{pod_name} (pod is not owner)"
@@ -391,11 +391,11 @@ impl StorageObjects {
     fn plan_unbound_claims(&self, unbound: &[Arc<Claim>], node: &NodeInfo) -> Result<VolumePlan, &'static str> {
         const NO_VOLUME: &str = "node(s) didn't find available persistent volumes to bind";
         let mut plan = VolumePlan::default();
-        let mut unassigned: Vec<&Arc<Claim>> = Vec::new();
+        let mut claims_without_node: Vec<&Arc<Claim>> = Vec::new();
         for claim in unbound {
             let selected_node = self.assumed_nodes.get(&claim.name).unwrap_or(&claim.selected_node);
             if selected_node.is_empty() {
-                unassigned.push(claim);
+                claims_without_node.push(claim);
             } else if *selected_node == node.name {
                 plan.provision.push(Arc::clone(claim));
             } else {
@@ -403,8 +403,8 @@ impl StorageObjects {
             }
         }
         // The smallest claim gets the smallest volume, which leaves large volumes for large claims.
-        unassigned.sort_by_key(|c| c.size);
-        for claim in unassigned {
+        claims_without_node.sort_by_key(|c| c.size);
+        for claim in claims_without_node {
             match self.best_volume(claim, node, &plan) {
                 Some(volume) => plan.bind.push((Arc::clone(volume), Arc::clone(claim))),
                 None => plan.provision.push(Arc::clone(claim)),
@@ -421,7 +421,7 @@ impl StorageObjects {
     }
     fn best_volume(&self, claim: &Claim, node: &NodeInfo, plan: &VolumePlan) -> Option<&Arc<Volume>> {
         let volumes = || {
-            let names = self.by_class.get(&claim.class).into_iter().flatten();
+            let names = self.volumes_by_class.get(&claim.class).into_iter().flatten();
             names.filter_map(move |n| self.volumes.get(n)).filter(move |v| v.fits_claim(claim))
         };
         // If a volume is reserved for the claim, the claim will be bound to it, so no other volume can be used.

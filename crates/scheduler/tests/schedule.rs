@@ -83,25 +83,25 @@ impl Cluster {
 
 #[tokio::test(start_paused = true)]
 async fn a_burst_of_pods_is_spread_and_never_overfills_a_node() {
-    let c = Cluster::start();
-    c.create_node("a", "1").await;
-    c.create_node("b", "2").await;
+    let cluster = Cluster::start();
+    cluster.create_node("a", "1").await;
+    cluster.create_node("b", "2").await;
     for i in 0..8 {
-        c.create_pod(&format!("p{i}"), "500m").await;
+        cluster.create_pod(&format!("p{i}"), "500m").await;
     }
-    c.wait_until_idle().await;
-    assert_eq!(c.assigned_nodes(), ["a", "a", "b", "b", "b", "b"]);
+    cluster.wait_until_idle().await;
+    assert_eq!(cluster.assigned_nodes(), ["a", "a", "b", "b", "b", "b"]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn an_unschedulable_pod_reports_why_and_is_scheduled_when_another_pod_is_deleted() {
-    let c = Cluster::start();
-    c.create_node("a", "1").await;
-    c.create_pod("first", "1").await;
-    c.wait_until_idle().await;
-    c.create_pod("second", "1").await;
-    c.wait_until_idle().await;
-    let condition = c.tree("second")["status"]["conditions"][0].clone();
+    let cluster = Cluster::start();
+    cluster.create_node("a", "1").await;
+    cluster.create_pod("first", "1").await;
+    cluster.wait_until_idle().await;
+    cluster.create_pod("second", "1").await;
+    cluster.wait_until_idle().await;
+    let condition = cluster.tree("second")["status"]["conditions"][0].clone();
     assert_eq!(
         (&condition["type"], &condition["status"], &condition["reason"], &condition["observedGeneration"]),
         (&json!("PodScheduled"), &json!("False"), &json!("Unschedulable"), &json!(1))
@@ -110,77 +110,86 @@ async fn an_unschedulable_pod_reports_why_and_is_scheduled_when_another_pod_is_d
         condition["message"],
         "0/1 nodes are available: 1 Insufficient cpu. preemption: 0/1 nodes are available: 1 No preemption victims found for incoming pod."
     );
-    let events: Vec<Value> = c.api.trees(&typed::resource::<Event>()).iter().map(|e| e["reason"].clone()).collect();
+    let events: Vec<Value> =
+        cluster.api.trees(&typed::resource::<Event>()).iter().map(|e| e["reason"].clone()).collect();
     assert!(events.contains(&json!("FailedScheduling")) && events.contains(&json!("Scheduled")), "{events:?}");
 
-    let writes = c.api.writes();
+    let writes = cluster.api.writes();
     tokio::time::sleep(Duration::from_secs(60)).await;
-    assert_eq!(c.api.writes(), writes, "an unschedulable pod is not retried without a relevant event");
+    assert_eq!(cluster.api.writes(), writes, "an unschedulable pod is not retried without a relevant event");
 
-    let first = ObjectPath { resource: &c.pods, namespace: "default", name: "first", subresource: "" };
-    c.writer.delete(first, &DeleteOptions::default()).await.expect("delete");
-    c.wait_until_idle().await;
-    assert_eq!(c.tree("second")["spec"]["nodeName"], "a");
+    let first = ObjectPath { resource: &cluster.pods, namespace: "default", name: "first", subresource: "" };
+    cluster.writer.delete(first, &DeleteOptions::default()).await.expect("delete");
+    cluster.wait_until_idle().await;
+    assert_eq!(cluster.tree("second")["spec"]["nodeName"], "a");
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_gated_pod_waits_until_its_gates_are_removed() {
-    let c = Cluster::start();
-    c.create_node("a", "1").await;
-    let path = ObjectPath { resource: &c.pods, namespace: "default", name: "", subresource: "" };
+    let cluster = Cluster::start();
+    cluster.create_node("a", "1").await;
+    let path = ObjectPath { resource: &cluster.pods, namespace: "default", name: "", subresource: "" };
     let spec = json!({"schedulerName": "default-scheduler", "schedulingGates": [{"name": "g"}], "containers": [{"name": "c"}]});
-    c.writer.create(path, &json!({"metadata": {"name": "p"}, "spec": spec})).await.expect("pod");
-    c.wait_until_idle().await;
-    assert_eq!(c.assigned_nodes(), Vec::<String>::new());
-    let path = ObjectPath { resource: &c.pods, namespace: "default", name: "p", subresource: "" };
-    c.writer.patch(path, MERGE_PATCH, &json!({"spec": {"schedulingGates": null}})).await.expect("patch");
-    c.wait_until_idle().await;
-    assert_eq!(c.assigned_nodes(), ["a"]);
+    cluster.writer.create(path, &json!({"metadata": {"name": "p"}, "spec": spec})).await.expect("pod");
+    cluster.wait_until_idle().await;
+    assert_eq!(cluster.assigned_nodes(), Vec::<String>::new());
+    let path = ObjectPath { resource: &cluster.pods, namespace: "default", name: "p", subresource: "" };
+    cluster.writer.patch(path, MERGE_PATCH, &json!({"spec": {"schedulingGates": null}})).await.expect("patch");
+    cluster.wait_until_idle().await;
+    assert_eq!(cluster.assigned_nodes(), ["a"]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn pods_for_other_schedulers_are_left_alone() {
-    let c = Cluster::start();
-    c.create_node("a", "1").await;
-    let path = ObjectPath { resource: &c.pods, namespace: "default", name: "", subresource: "" };
+    let cluster = Cluster::start();
+    cluster.create_node("a", "1").await;
+    let path = ObjectPath { resource: &cluster.pods, namespace: "default", name: "", subresource: "" };
     let spec = json!({"schedulerName": "none", "containers": [{"name": "c"}]});
-    c.writer.create(path, &json!({"metadata": {"name": "p"}, "spec": spec})).await.expect("pod");
-    c.wait_until_idle().await;
-    assert_eq!(c.assigned_nodes(), Vec::<String>::new());
+    cluster.writer.create(path, &json!({"metadata": {"name": "p"}, "spec": spec})).await.expect("pod");
+    cluster.wait_until_idle().await;
+    assert_eq!(cluster.assigned_nodes(), Vec::<String>::new());
 }
 
 fn object_path<'a>(resource: &'a Resource, namespace: &'a str, name: &'a str) -> ObjectPath<'a> {
     ObjectPath { resource, namespace, name, subresource: "" }
 }
 
-fn events(c: &Cluster, reason: &str) -> Vec<Value> {
-    c.api.trees(&typed::resource::<Event>()).into_iter().filter(|e| e["reason"] == reason).collect()
+fn events(cluster: &Cluster, reason: &str) -> Vec<Value> {
+    cluster.api.trees(&typed::resource::<Event>()).into_iter().filter(|e| e["reason"] == reason).collect()
 }
 
 /// Asserts that a binding has failed with this error.
-fn assert_binding_failed(c: &Cluster, error: &str) {
-    let failures = events(c, "FailedScheduling");
+fn assert_binding_failed(cluster: &Cluster, error: &str) {
+    let remaining_failures = events(cluster, "FailedScheduling");
     assert!(
-        failures.iter().any(|event| event["message"].as_str().is_some_and(|text| text.ends_with(error))),
-        "{failures:?}"
+        remaining_failures.iter().any(|event| event["message"].as_str().is_some_and(|text| text.ends_with(error))),
+        "{remaining_failures:?}"
     );
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_pod_preempts_one_of_lower_priority() {
-    let c = Cluster::start();
-    c.create_node("a", "1").await;
+    let cluster = Cluster::start();
+    cluster.create_node("a", "1").await;
     let pod_with_priority = |name: &str, priority: i32| {
         let spec = json!({"schedulerName": "default-scheduler", "priority": priority,
             "containers": [{"name": "c", "resources": {"requests": {"cpu": "1"}}}]});
         // The finalizer keeps the victim in the API after its deletion, so that the test can inspect it.
         json!({"metadata": {"name": name, "finalizers": ["example.com/keep"]}, "spec": spec})
     };
-    c.writer.create(object_path(&c.pods, "default", ""), &pod_with_priority("lesser", 0)).await.expect("pod");
-    c.wait_until_idle().await;
-    c.writer.create(object_path(&c.pods, "default", ""), &pod_with_priority("greater", 100)).await.expect("pod");
-    c.wait_until_idle().await;
-    let victim = c.tree("lesser");
+    cluster
+        .writer
+        .create(object_path(&cluster.pods, "default", ""), &pod_with_priority("lesser", 0))
+        .await
+        .expect("pod");
+    cluster.wait_until_idle().await;
+    cluster
+        .writer
+        .create(object_path(&cluster.pods, "default", ""), &pod_with_priority("greater", 100))
+        .await
+        .expect("pod");
+    cluster.wait_until_idle().await;
+    let victim = cluster.tree("lesser");
     assert!(!victim["metadata"]["deletionTimestamp"].is_null(), "the victim is being deleted");
     let condition = victim["status"]["conditions"].as_array().and_then(|l| l.last().cloned()).expect("a condition");
     assert_eq!(
@@ -192,10 +201,10 @@ async fn a_pod_preempts_one_of_lower_priority() {
             &json!("default-scheduler: preempting to accommodate a higher priority pod")
         )
     );
-    let preemptor = c.tree("greater");
+    let preemptor = cluster.tree("greater");
     assert_eq!(preemptor["status"]["nominatedNodeName"], "a");
     assert_eq!(preemptor["spec"]["nodeName"], Value::Null);
-    let preemptions = events(&c, "Preempted");
+    let preemptions = events(&cluster, "Preempted");
     let text = format!("Preempted by pod {} on node a", preemptor["metadata"]["uid"].as_str().expect("a uid"));
     assert_eq!(
         (preemptions.len(), &preemptions[0]["message"], &preemptions[0]["type"]),
@@ -203,135 +212,143 @@ async fn a_pod_preempts_one_of_lower_priority() {
     );
 
     // While the victim terminates, a new pod of lower priority neither takes the node nor causes a second preemption.
-    c.writer.create(object_path(&c.pods, "default", ""), &pod_with_priority("late", 50)).await.expect("pod");
-    c.wait_until_idle().await;
+    cluster
+        .writer
+        .create(object_path(&cluster.pods, "default", ""), &pod_with_priority("late", 50))
+        .await
+        .expect("pod");
+    cluster.wait_until_idle().await;
     let no_finalizers = json!({"metadata": {"finalizers": []}});
-    c.writer
-        .patch(object_path(&c.pods, "default", "lesser"), MERGE_PATCH, &no_finalizers)
+    cluster
+        .writer
+        .patch(object_path(&cluster.pods, "default", "lesser"), MERGE_PATCH, &no_finalizers)
         .await
         .expect("the finalizer is removed");
-    c.wait_until_idle().await;
+    cluster.wait_until_idle().await;
     assert_eq!(
-        (&c.tree("greater")["spec"]["nodeName"], &c.tree("late")["spec"]["nodeName"]),
+        (&cluster.tree("greater")["spec"]["nodeName"], &cluster.tree("late")["spec"]["nodeName"]),
         (&json!("a"), &Value::Null)
     );
-    assert_eq!(events(&c, "Preempted").len(), 1);
+    assert_eq!(events(&cluster, "Preempted").len(), 1);
 }
 
 #[tokio::test(start_paused = true)]
 async fn volumes_are_bound_or_provisioned_before_the_pod_is_bound() {
-    let c = Cluster::start();
-    c.create_node("a", "4").await;
+    let cluster = Cluster::start();
+    cluster.create_node("a", "4").await;
     let claims = typed::resource::<PersistentVolumeClaim>();
     let (volumes, classes) = (typed::resource::<PersistentVolume>(), typed::resource::<StorageClass>());
     for (name, provisioner) in [("local", "kubernetes.io/no-provisioner"), ("made", "example.com/disks")] {
         let class = json!({"metadata": {"name": name}, "provisioner": provisioner, "volumeBindingMode": "WaitForFirstConsumer"});
-        c.writer.create(object_path(&classes, "", ""), &class).await.expect("class");
+        cluster.writer.create(object_path(&classes, "", ""), &class).await.expect("class");
         let claim = json!({"metadata": {"name": name}, "spec": {"storageClassName": name, "accessModes": ["ReadWriteOnce"],
             "resources": {"requests": {"storage": "1Gi"}}}});
-        c.writer.create(object_path(&claims, "default", ""), &claim).await.expect("claim");
+        cluster.writer.create(object_path(&claims, "default", ""), &claim).await.expect("claim");
     }
     let volume = json!({"metadata": {"name": "v"}, "spec": {"storageClassName": "local", "accessModes": ["ReadWriteOnce"],
         "capacity": {"storage": "2Gi"}}, "status": {"phase": "Available"}});
-    c.writer.create(object_path(&volumes, "", ""), &volume).await.expect("volume");
+    cluster.writer.create(object_path(&volumes, "", ""), &volume).await.expect("volume");
     let claim_volume = |name: &str| json!({"name": name, "persistentVolumeClaim": {"claimName": name}});
     let spec = json!({"schedulerName": "default-scheduler", "containers": [{"name": "c"}],
         "volumes": [claim_volume("local"), claim_volume("made")]});
-    c.writer
-        .create(object_path(&c.pods, "default", ""), &json!({"metadata": {"name": "p"}, "spec": spec}))
+    cluster
+        .writer
+        .create(object_path(&cluster.pods, "default", ""), &json!({"metadata": {"name": "p"}, "spec": spec}))
         .await
         .expect("pod");
-    c.wait_until_idle().await;
-    let reference = c.api.tree(&volumes, "", "v").expect("volume")["spec"]["claimRef"].clone();
-    assert_eq!((&reference["namespace"], &reference["name"]), (&json!("default"), &json!("local")));
-    let provisioned = c.api.tree(&claims, "default", "made").expect("claim");
+    cluster.wait_until_idle().await;
+    let claim_ref = cluster.api.tree(&volumes, "", "v").expect("volume")["spec"]["claimRef"].clone();
+    assert_eq!((&claim_ref["namespace"], &claim_ref["name"]), (&json!("default"), &json!("local")));
+    let provisioned = cluster.api.tree(&claims, "default", "made").expect("claim");
     assert_eq!(provisioned["metadata"]["annotations"]["volume.kubernetes.io/selected-node"], "a");
-    assert_eq!(c.tree("p")["spec"]["nodeName"], Value::Null, "the pod waits until its claims are bound");
+    assert_eq!(cluster.tree("p")["spec"]["nodeName"], Value::Null, "the pod waits until its claims are bound");
 
     // Other pods are scheduled in the meantime.
-    c.create_pod("other", "1").await;
-    c.wait_until_idle().await;
-    assert_eq!(c.assigned_nodes(), ["a"]);
+    cluster.create_pod("other", "1").await;
+    cluster.wait_until_idle().await;
+    assert_eq!(cluster.assigned_nodes(), ["a"]);
 
     for name in ["local", "made"] {
-        let bound = json!({"metadata": {"annotations": {"pv.kubernetes.io/bind-completed": "yes"}}, "spec": {"volumeName": "v"}});
-        c.writer.patch(object_path(&claims, "default", name), MERGE_PATCH, &bound).await.expect("bound");
+        let bind_patch = json!({"metadata": {"annotations": {"pv.kubernetes.io/bind-completed": "yes"}}, "spec": {"volumeName": "v"}});
+        cluster.writer.patch(object_path(&claims, "default", name), MERGE_PATCH, &bind_patch).await.expect("bound");
     }
-    c.wait_until_idle().await;
-    assert_eq!(c.tree("p")["spec"]["nodeName"], "a");
+    cluster.wait_until_idle().await;
+    assert_eq!(cluster.tree("p")["spec"]["nodeName"], "a");
 }
 
 /// Creates a pod and its claim `data`, whose volume is provisioned once a node has been chosen for the pod.
-async fn create_pod_with_new_volume(c: &Cluster) {
+async fn create_pod_with_new_volume(cluster: &Cluster) {
     let (claims, classes) = (typed::resource::<PersistentVolumeClaim>(), typed::resource::<StorageClass>());
     let class = json!({"metadata": {"name": "made"}, "provisioner": "example.com/disks", "volumeBindingMode": "WaitForFirstConsumer"});
-    c.writer.create(object_path(&classes, "", ""), &class).await.expect("class");
+    cluster.writer.create(object_path(&classes, "", ""), &class).await.expect("class");
     let claim = json!({"metadata": {"name": "data"}, "spec": {"storageClassName": "made", "accessModes": ["ReadWriteOnce"],
         "resources": {"requests": {"storage": "1Gi"}}}});
-    c.writer.create(object_path(&claims, "default", ""), &claim).await.expect("claim");
+    cluster.writer.create(object_path(&claims, "default", ""), &claim).await.expect("claim");
     let spec = json!({"schedulerName": "default-scheduler", "containers": [{"name": "c"}],
         "volumes": [{"name": "data", "persistentVolumeClaim": {"claimName": "data"}}]});
-    c.writer
-        .create(object_path(&c.pods, "default", ""), &json!({"metadata": {"name": "p"}, "spec": spec}))
+    cluster
+        .writer
+        .create(object_path(&cluster.pods, "default", ""), &json!({"metadata": {"name": "p"}, "spec": spec}))
         .await
         .expect("pod");
-    c.wait_until_idle().await;
+    cluster.wait_until_idle().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_pod_is_rescheduled_if_its_node_is_removed_during_provisioning() {
-    let c = Cluster::start();
-    c.create_node("a", "4").await;
-    create_pod_with_new_volume(&c).await;
+    let cluster = Cluster::start();
+    cluster.create_node("a", "4").await;
+    create_pod_with_new_volume(&cluster).await;
     let claims = typed::resource::<PersistentVolumeClaim>();
-    let selected = || {
-        let claim = c.api.tree(&claims, "default", "data").expect("claim");
+    let selected_node = || {
+        let claim = cluster.api.tree(&claims, "default", "data").expect("claim");
         claim["metadata"]["annotations"]["volume.kubernetes.io/selected-node"].clone()
     };
-    assert_eq!(selected(), "a");
+    assert_eq!(selected_node(), "a");
 
-    c.create_node("b", "4").await;
-    c.writer.delete(object_path(&c.nodes, "", "a"), &DeleteOptions::default()).await.expect("delete");
-    c.wait_until_idle().await;
-    assert_binding_failed(&c, "binding volumes: failed to get node \"a\": node \"a\" not found");
+    cluster.create_node("b", "4").await;
+    cluster.writer.delete(object_path(&cluster.nodes, "", "a"), &DeleteOptions::default()).await.expect("delete");
+    cluster.wait_until_idle().await;
+    assert_binding_failed(&cluster, "binding volumes: failed to get node \"a\": node \"a\" not found");
 
     // The provisioner clears the selected node if that node no longer exists or has no capacity.
     let clear_node = json!({"metadata": {"annotations": {"volume.kubernetes.io/selected-node": null}}});
     for _ in 0..2 {
-        c.writer
+        cluster
+            .writer
             .patch(object_path(&claims, "default", "data"), MERGE_PATCH, &clear_node)
             .await
             .expect("the node is cleared");
         // The pod may be in backoff after its earlier attempts.
         for _ in 0..5 {
-            c.wait_until_idle().await;
+            cluster.wait_until_idle().await;
         }
-        assert_eq!(selected(), "b");
+        assert_eq!(selected_node(), "b");
     }
-    assert_binding_failed(&c, "binding volumes: provisioning failed for PVC \"data\"");
-    assert_eq!(c.assigned_nodes(), Vec::<String>::new(), "the volume does not exist yet");
+    assert_binding_failed(&cluster, "binding volumes: provisioning failed for PVC \"data\"");
+    assert_eq!(cluster.assigned_nodes(), Vec::<String>::new(), "the volume does not exist yet");
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_pod_is_rescheduled_if_its_volume_is_created_in_another_zone() {
-    let c = Cluster::start();
-    c.create_node("a", "4").await;
-    create_pod_with_new_volume(&c).await;
-    c.create_node("b", "4").await;
+    let cluster = Cluster::start();
+    cluster.create_node("a", "4").await;
+    create_pod_with_new_volume(&cluster).await;
+    cluster.create_node("b", "4").await;
     let zone = json!({"metadata": {"labels": {"zone": "b"}}});
-    c.writer.patch(object_path(&c.nodes, "", "b"), MERGE_PATCH, &zone).await.expect("a label");
+    cluster.writer.patch(object_path(&cluster.nodes, "", "b"), MERGE_PATCH, &zone).await.expect("a label");
 
     let only_b = json!({"matchExpressions": [{"key": "zone", "operator": "In", "values": ["b"]}]});
     let spec = json!({"nodeAffinity": {"required": {"nodeSelectorTerms": [only_b]}}});
     let volume = json!({"metadata": {"name": "v"}, "spec": spec});
-    c.writer.create(object_path(&typed::resource::<PersistentVolume>(), "", ""), &volume).await.expect("volume");
-    let bound =
+    cluster.writer.create(object_path(&typed::resource::<PersistentVolume>(), "", ""), &volume).await.expect("volume");
+    let bind_patch =
         json!({"metadata": {"annotations": {"pv.kubernetes.io/bind-completed": "yes"}}, "spec": {"volumeName": "v"}});
     let claims = typed::resource::<PersistentVolumeClaim>();
-    c.writer.patch(object_path(&claims, "default", "data"), MERGE_PATCH, &bound).await.expect("bound");
-    c.wait_until_idle().await;
-    assert_eq!(c.assigned_nodes(), ["b"]);
-    let message = events(&c, "FailedScheduling")[0]["message"].as_str().unwrap_or_default().to_owned();
+    cluster.writer.patch(object_path(&claims, "default", "data"), MERGE_PATCH, &bind_patch).await.expect("bound");
+    cluster.wait_until_idle().await;
+    assert_eq!(cluster.assigned_nodes(), ["b"]);
+    let message = events(&cluster, "FailedScheduling")[0]["message"].as_str().unwrap_or_default().to_owned();
     let reason = "pv \"v\" node affinity doesn't match node \"a\": no matching NodeSelectorTerms";
     assert!(message.ends_with(reason), "{message}");
 }
@@ -342,33 +359,33 @@ async fn each_profile_schedules_its_own_pods() {
         "apiVersion": "kubescheduler.config.k8s.io/v1", "kind": "KubeSchedulerConfiguration",
         "profiles": [{}, {"schedulerName": "careless", "plugins": {"filter": {"disabled": [{"name": "NodeResourcesFit"}]}}}],
     });
-    let c = Cluster::start_with_settings(Settings::read(&config).expect("settings"));
-    c.create_node("a", "1").await;
+    let cluster = Cluster::start_with_settings(Settings::read(&config).expect("settings"));
+    cluster.create_node("a", "1").await;
     for scheduler in ["default-scheduler", "careless", "nobody"] {
         let spec =
             json!({"schedulerName": scheduler, "containers": [{"name": "c", "resources": {"requests": {"cpu": "9"}}}]});
         let pod = json!({"metadata": {"name": scheduler}, "spec": spec});
-        c.writer.create(object_path(&c.pods, "default", ""), &pod).await.expect("pod");
+        cluster.writer.create(object_path(&cluster.pods, "default", ""), &pod).await.expect("pod");
     }
-    c.wait_until_idle().await;
-    assert_eq!(c.tree("careless")["spec"]["nodeName"], "a");
-    assert_eq!(c.tree("default-scheduler")["spec"]["nodeName"], Value::Null);
-    assert_eq!(c.tree("nobody")["status"], Value::Null);
-    assert_eq!(events(&c, "Scheduled")[0]["source"]["component"], "careless");
+    cluster.wait_until_idle().await;
+    assert_eq!(cluster.tree("careless")["spec"]["nodeName"], "a");
+    assert_eq!(cluster.tree("default-scheduler")["spec"]["nodeName"], Value::Null);
+    assert_eq!(cluster.tree("nobody")["status"], Value::Null);
+    assert_eq!(events(&cluster, "Scheduled")[0]["source"]["component"], "careless");
 }
 
-/// An API on which binding the pod named `stuck` never finishes. It also injects a total of `failures` faults: binding
+/// An API on which binding the pod named `stuck` never finishes. It also injects a total of `remaining_failures` faults: binding
 /// any other pod fails, a write to a PersistentVolume returns NotFound, and a ResourceClaim is modified just before it
 /// is written, which causes a conflict.
 struct FaultyApi {
     api: MemoryApi,
-    failures: AtomicU32,
+    remaining_failures: AtomicU32,
 }
 
 impl FaultyApi {
     /// Consumes one failure and returns the previous count. Returns None if no failures are left.
     fn next_failure(&self) -> Option<u32> {
-        self.failures.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |n| n.checked_sub(1)).ok()
+        self.remaining_failures.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |n| n.checked_sub(1)).ok()
     }
 }
 
@@ -399,9 +416,11 @@ impl Transport for FaultyApi {
         } else if target.resource.plural == "resourceclaims"
             && let Some(left) = self.next_failure()
         {
-            let other = Writer::new(Arc::new(self.api.clone()), "other", 0);
+            let other_writer = Writer::new(Arc::new(self.api.clone()), "other", 0);
             let change = json!({"metadata": {"labels": {"left": left.to_string()}}});
-            other.patch(object_path(&target.resource, &target.namespace, &target.name), MERGE_PATCH, &change).await?;
+            other_writer
+                .patch(object_path(&target.resource, &target.namespace, &target.name), MERGE_PATCH, &change)
+                .await?;
         }
         self.api.write(target, write).await
     }
@@ -409,60 +428,64 @@ impl Transport for FaultyApi {
 
 #[tokio::test(start_paused = true)]
 async fn no_decision_waits_for_a_binding_and_a_failed_binding_frees_its_resources() {
-    let c = Cluster::start_with_transport(Settings::default(), |api| {
-        Arc::new(FaultyApi { api, failures: AtomicU32::new(2) })
+    let cluster = Cluster::start_with_transport(Settings::default(), |api| {
+        Arc::new(FaultyApi { api, remaining_failures: AtomicU32::new(2) })
     });
-    c.create_node("a", "2").await;
-    c.create_pod("stuck", "1").await;
-    c.wait_until_idle().await;
-    c.create_pod("unlucky", "1").await;
-    c.wait_until_idle().await;
-    c.wait_until_idle().await;
-    assert_eq!(c.tree("stuck")["spec"]["nodeName"], Value::Null);
-    assert_eq!(c.tree("unlucky")["spec"]["nodeName"], "a", "its failed bindings released their resources");
-    let failed = events(&c, "FailedScheduling");
-    let message = failed[0]["message"].as_str().expect("a message");
+    cluster.create_node("a", "2").await;
+    cluster.create_pod("stuck", "1").await;
+    cluster.wait_until_idle().await;
+    cluster.create_pod("unlucky", "1").await;
+    cluster.wait_until_idle().await;
+    cluster.wait_until_idle().await;
+    assert_eq!(cluster.tree("stuck")["spec"]["nodeName"], Value::Null);
+    assert_eq!(cluster.tree("unlucky")["spec"]["nodeName"], "a", "its failed bindings released their resources");
+    let failure_events = events(&cluster, "FailedScheduling");
+    let message = failure_events[0]["message"].as_str().expect("a message");
     assert!(message.starts_with("binding rejected: running Bind plugin \"DefaultBinder\": "), "{message}");
-    c.create_pod("late", "1").await;
-    c.wait_until_idle().await;
-    assert_eq!(c.tree("late")["spec"]["nodeName"], Value::Null, "a pod that is being bound takes up room on its node");
+    cluster.create_pod("late", "1").await;
+    cluster.wait_until_idle().await;
+    assert_eq!(
+        cluster.tree("late")["spec"]["nodeName"],
+        Value::Null,
+        "a pod that is being bound takes up room on its node"
+    );
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_pod_is_retried_if_its_binding_panics() {
-    let c = Cluster::start_with_transport(Settings::default(), |api| {
-        Arc::new(FaultyApi { api, failures: AtomicU32::new(1) })
+    let cluster = Cluster::start_with_transport(Settings::default(), |api| {
+        Arc::new(FaultyApi { api, remaining_failures: AtomicU32::new(1) })
     });
-    c.create_node("a", "1").await;
-    c.wait_until_idle().await;
-    c.create_pod("panicking", "1").await;
-    c.wait_until_idle().await;
-    assert_eq!(c.tree("panicking")["spec"]["nodeName"], "a");
+    cluster.create_node("a", "1").await;
+    cluster.wait_until_idle().await;
+    cluster.create_pod("panicking", "1").await;
+    cluster.wait_until_idle().await;
+    assert_eq!(cluster.tree("panicking")["spec"]["nodeName"], "a");
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_pod_is_retried_if_its_volume_no_longer_exists() {
-    let c = Cluster::start_with_transport(Settings::default(), |api| {
-        Arc::new(FaultyApi { api, failures: AtomicU32::new(1) })
+    let cluster = Cluster::start_with_transport(Settings::default(), |api| {
+        Arc::new(FaultyApi { api, remaining_failures: AtomicU32::new(1) })
     });
-    c.create_node("a", "4").await;
+    cluster.create_node("a", "4").await;
     let volumes = typed::resource::<PersistentVolume>();
     let spec = json!({"storageClassName": "made", "accessModes": ["ReadWriteOnce"], "capacity": {"storage": "1Gi"}});
     let volume = json!({"metadata": {"name": "v"}, "spec": spec, "status": {"phase": "Available"}});
-    c.writer.create(object_path(&volumes, "", ""), &volume).await.expect("volume");
-    create_pod_with_new_volume(&c).await;
-    c.wait_until_idle().await;
-    assert_eq!(events(&c, "FailedScheduling").len(), 1);
-    assert_eq!(c.api.tree(&volumes, "", "v").expect("volume")["spec"]["claimRef"]["name"], "data");
+    cluster.writer.create(object_path(&volumes, "", ""), &volume).await.expect("volume");
+    create_pod_with_new_volume(&cluster).await;
+    cluster.wait_until_idle().await;
+    assert_eq!(events(&cluster, "FailedScheduling").len(), 1);
+    assert_eq!(cluster.api.tree(&volumes, "", "v").expect("volume")["spec"]["claimRef"]["name"], "data");
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_pod_waits_for_a_free_device_which_is_allocated_before_the_pod_is_bound() {
-    let c = Cluster::start();
-    c.create_node("a", "4").await;
-    c.create_node("b", "4").await;
+    let cluster = Cluster::start();
+    cluster.create_node("a", "4").await;
+    cluster.create_node("b", "4").await;
     let create = |resource: Resource, namespace: &'static str, object: Value| {
-        let writer = c.writer.clone();
+        let writer = cluster.writer.clone();
         async move {
             let path = ObjectPath { resource: &resource, namespace, name: "", subresource: "" };
             writer.create(path, &object).await.expect("an object");
@@ -476,10 +499,11 @@ async fn a_pod_waits_for_a_free_device_which_is_allocated_before_the_pod_is_boun
         create(claims.clone(), "default", json!({"metadata": {"name": name}, "spec": spec})).await;
         let spec = json!({"schedulerName": "default-scheduler", "containers": [{"name": "c"}],
             "resourceClaims": [{"name": "gpu", "resourceClaimName": name}]});
-        create(c.pods.clone(), "default", json!({"metadata": {"name": name}, "spec": spec})).await;
-        c.wait_until_idle().await;
+        create(cluster.pods.clone(), "default", json!({"metadata": {"name": name}, "spec": spec})).await;
+        cluster.wait_until_idle().await;
     }
-    let message = |pod: &str| c.tree(pod)["status"]["conditions"][0]["message"].as_str().unwrap_or_default().to_owned();
+    let message =
+        |pod: &str| cluster.tree(pod)["status"]["conditions"][0]["message"].as_str().unwrap_or_default().to_owned();
     let text = "0/2 nodes are available: request r: device class gpu does not exist.";
     assert!(message("first").starts_with(text), "{}", message("first"));
 
@@ -488,10 +512,10 @@ async fn a_pod_waits_for_a_free_device_which_is_allocated_before_the_pod_is_boun
     let spec = json!({"driver": "gpu.example.com", "nodeName": "b", "pool": pool, "devices": [{"name": "d0"}]});
     create(typed::resource::<ResourceSlice>(), "", json!({"metadata": {"name": "b"}, "spec": spec})).await;
     tokio::time::sleep(Duration::from_secs(30)).await;
-    assert_eq!(c.assigned_nodes(), ["b"], "there is one device");
+    assert_eq!(cluster.assigned_nodes(), ["b"], "there is one device");
     let (winner, loser) =
-        if c.tree("first")["spec"]["nodeName"] == "b" { ("first", "second") } else { ("second", "first") };
-    let claim = c.api.tree(&claims, "default", winner).expect("a claim");
+        if cluster.tree("first")["spec"]["nodeName"] == "b" { ("first", "second") } else { ("second", "first") };
+    let claim = cluster.api.tree(&claims, "default", winner).expect("a claim");
     assert_eq!(claim["status"]["allocation"]["devices"]["results"][0]["device"], "d0");
     assert_eq!(claim["status"]["reservedFor"][0]["name"], winner);
     assert_eq!(claim["metadata"]["finalizers"], json!(["resource.kubernetes.io/delete-protection"]));
@@ -499,73 +523,74 @@ async fn a_pod_waits_for_a_free_device_which_is_allocated_before_the_pod_is_boun
     assert!(message(loser).starts_with(text), "{}", message(loser));
 
     let path = ObjectPath { resource: &claims, namespace: "default", name: winner, subresource: "status" };
-    c.writer.patch(path, MERGE_PATCH, &json!({"status": null})).await.expect("patch");
+    cluster.writer.patch(path, MERGE_PATCH, &json!({"status": null})).await.expect("patch");
     tokio::time::sleep(Duration::from_secs(30)).await;
-    assert_eq!(c.assigned_nodes(), ["b", "b"], "the device is free again");
+    assert_eq!(cluster.assigned_nodes(), ["b", "b"], "the device is free again");
 }
 
 #[tokio::test(start_paused = true)]
 async fn claim_conflicts_are_retried_without_failing_the_binding() {
-    let c = Cluster::start_with_transport(Settings::default(), |api| {
-        Arc::new(FaultyApi { api, failures: AtomicU32::new(3) })
+    let cluster = Cluster::start_with_transport(Settings::default(), |api| {
+        Arc::new(FaultyApi { api, remaining_failures: AtomicU32::new(3) })
     });
-    c.create_node("a", "4").await;
+    cluster.create_node("a", "4").await;
     let class = json!({"metadata": {"name": "gpu"}, "spec": {}});
-    c.writer.create(object_path(&typed::resource::<DeviceClass>(), "", ""), &class).await.expect("class");
+    cluster.writer.create(object_path(&typed::resource::<DeviceClass>(), "", ""), &class).await.expect("class");
     let pool = json!({"name": "a", "generation": 1, "resourceSliceCount": 1});
     let spec = json!({"driver": "gpu.example.com", "nodeName": "a", "pool": pool, "devices": [{"name": "d0"}]});
     let slice = json!({"metadata": {"name": "a"}, "spec": spec});
-    c.writer.create(object_path(&typed::resource::<ResourceSlice>(), "", ""), &slice).await.expect("slice");
+    cluster.writer.create(object_path(&typed::resource::<ResourceSlice>(), "", ""), &slice).await.expect("slice");
     let exactly = json!({"deviceClassName": "gpu", "allocationMode": "ExactCount", "count": 1});
     let claim = json!({"metadata": {"name": "gpu"},
         "spec": {"devices": {"requests": [{"name": "r", "exactly": exactly}]}}});
     let claims = typed::resource::<ResourceClaim>();
-    c.writer.create(object_path(&claims, "default", ""), &claim).await.expect("claim");
-    c.wait_until_idle().await;
+    cluster.writer.create(object_path(&claims, "default", ""), &claim).await.expect("claim");
+    cluster.wait_until_idle().await;
     let spec = json!({"schedulerName": "default-scheduler", "containers": [{"name": "c"}],
         "resourceClaims": [{"name": "gpu", "resourceClaimName": "gpu"}]});
-    c.writer
-        .create(object_path(&c.pods, "default", ""), &json!({"metadata": {"name": "p"}, "spec": spec}))
+    cluster
+        .writer
+        .create(object_path(&cluster.pods, "default", ""), &json!({"metadata": {"name": "p"}, "spec": spec}))
         .await
         .expect("pod");
-    c.wait_until_idle().await;
-    assert_eq!(c.assigned_nodes(), ["a"]);
-    assert_eq!(events(&c, "FailedScheduling"), Vec::<Value>::new(), "the conflicts are not reported");
-    let claim = c.api.tree(&claims, "default", "gpu").expect("a claim");
+    cluster.wait_until_idle().await;
+    assert_eq!(cluster.assigned_nodes(), ["a"]);
+    assert_eq!(events(&cluster, "FailedScheduling"), Vec::<Value>::new(), "the conflicts are not reported");
+    let claim = cluster.api.tree(&claims, "default", "gpu").expect("a claim");
     let (consumer, label) = (&claim["status"]["reservedFor"][0]["name"], &claim["metadata"]["labels"]["left"]);
     assert_eq!((consumer, label), (&json!("p"), &json!("1")));
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_pod_gets_a_claim_for_its_extended_resources() {
-    let c = Cluster::start();
-    c.create_node("a", "4").await;
+    let cluster = Cluster::start();
+    cluster.create_node("a", "4").await;
     let class = json!({"metadata": {"name": "gpu"}, "spec": {"extendedResourceName": "example.com/gpu"}});
-    c.writer.create(object_path(&typed::resource::<DeviceClass>(), "", ""), &class).await.expect("class");
+    cluster.writer.create(object_path(&typed::resource::<DeviceClass>(), "", ""), &class).await.expect("class");
     let pool = json!({"name": "a", "generation": 1, "resourceSliceCount": 1});
     let spec = json!({"driver": "gpu.example.com", "nodeName": "a", "pool": pool, "devices": [{"name": "d0"}]});
     let slice = json!({"metadata": {"name": "a"}, "spec": spec});
-    c.writer.create(object_path(&typed::resource::<ResourceSlice>(), "", ""), &slice).await.expect("slice");
-    c.wait_until_idle().await;
+    cluster.writer.create(object_path(&typed::resource::<ResourceSlice>(), "", ""), &slice).await.expect("slice");
+    cluster.wait_until_idle().await;
     for name in ["first", "second"] {
         let container = json!({"name": "c", "resources": {"requests": {"example.com/gpu": "1"}}});
         let spec = json!({"schedulerName": "default-scheduler", "containers": [container]});
         let pod = json!({"metadata": {"name": name}, "spec": spec});
-        c.writer.create(object_path(&c.pods, "default", ""), &pod).await.expect("pod");
-        c.wait_until_idle().await;
+        cluster.writer.create(object_path(&cluster.pods, "default", ""), &pod).await.expect("pod");
+        cluster.wait_until_idle().await;
     }
-    let pod = c.tree("first");
+    let pod = cluster.tree("first");
     assert_eq!(pod["spec"]["nodeName"], "a");
     let claim_status = &pod["status"]["extendedResourceClaimStatus"];
     let request = "container-0-request-0";
     let mapping = json!({"containerName": "c", "resourceName": "example.com/gpu", "requestName": request});
     assert_eq!(claim_status["requestMappings"], json!([mapping]));
     let name = claim_status["resourceClaimName"].as_str().expect("a name");
-    let claim = c.api.tree(&typed::resource::<ResourceClaim>(), "default", name).expect("a claim");
+    let claim = cluster.api.tree(&typed::resource::<ResourceClaim>(), "default", name).expect("a claim");
     assert_eq!(claim["metadata"]["ownerReferences"][0]["uid"], pod["metadata"]["uid"]);
     assert_eq!(claim["status"]["allocation"]["devices"]["results"][0]["device"], "d0");
     assert_eq!(claim["status"]["reservedFor"][0]["name"], "first");
-    let pending_message = c.tree("second")["status"]["conditions"][0]["message"].clone();
+    let pending_message = cluster.tree("second")["status"]["conditions"][0]["message"].clone();
     let text = "0/1 nodes are available: 1 cannot allocate all claims.";
     assert!(pending_message.as_str().is_some_and(|message| message.starts_with(text)), "{pending_message}");
 }

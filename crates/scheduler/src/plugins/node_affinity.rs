@@ -25,7 +25,7 @@ impl NodeAffinityPlugin {
         }
     }
     fn fits(&self, pod: &PodInfo, node: &NodeInfo) -> bool {
-        self.added_required.as_ref().is_none_or(|a| any_term_matches(a, node))
+        self.added_required.as_ref().is_none_or(|selector| any_term_matches(selector, node))
             && pod.template.required_node_affinity.as_ref().is_none_or(|affinity| affinity.fits(node))
     }
 }
@@ -48,9 +48,9 @@ impl Filter for NodeAffinityPlugin {
         if pod.template.required_node_affinity.is_none() && self.added_required.is_none() {
             return PreFilterResult::Skip;
         }
-        let test: FilterFn<'a> = Box::new(move |slot, _, status| {
+        let filter: FilterFn<'a> = Box::new(move |slot, _, status| {
             let Some(node) = snapshot.node(slot) else { return };
-            if self.added_required.as_ref().is_some_and(|a| !any_term_matches(a, node)) {
+            if self.added_required.as_ref().is_some_and(|selector| !any_term_matches(selector, node)) {
                 status.reject_unresolvable("node(s) didn't match scheduler-enforced node affinity");
             } else if pod.template.required_node_affinity.as_ref().is_some_and(|affinity| !affinity.fits(node)) {
                 status.reject_unresolvable("node(s) didn't match Pod's node affinity/selector");
@@ -58,8 +58,8 @@ impl Filter for NodeAffinityPlugin {
         });
         match pod.template.required_node_affinity.as_ref().and_then(|affinity| affinity.eligible_node_names()) {
             Some(names) if names.is_empty() => PreFilterResult::Reject("pod affinity terms conflict".into()),
-            Some(names) => PreFilterResult::Narrow(names, test),
-            None => PreFilterResult::Test(test),
+            Some(names) => PreFilterResult::Narrow(names, filter),
+            None => PreFilterResult::Test(filter),
         }
     }
 }

@@ -9,10 +9,10 @@ use crate::snapshot::Snapshot;
 pub(super) struct NodeDeclaredFeatures;
 
 fn has_features(node: &NodeInfo, pod: &PodInfo) -> bool {
-    let declared = &node.declared_features;
+    let declared_features = &node.declared_features;
     // A node that declares no features runs an older agent, which supports these features without declaring them.
-    declared.is_empty()
-        || pod.template.required_features.iter().all(|needed| declared.iter().any(|name| name == needed))
+    declared_features.is_empty()
+        || pod.template.required_features.iter().all(|needed| declared_features.iter().any(|name| name == needed))
 }
 
 impl Filter for NodeDeclaredFeatures {

@@ -73,8 +73,8 @@ impl Filter for ResourcesFit {
         "NodeResourcesFit"
     }
     fn events(&self) -> EventKinds {
-        let pods = EventKinds::ASSIGNED_POD_REMOVED.union(EventKinds::ASSIGNED_POD_CHANGED);
-        EventKinds::NODES.union(pods).union(EventKinds::DEVICES)
+        let pod_events = EventKinds::ASSIGNED_POD_REMOVED.union(EventKinds::ASSIGNED_POD_CHANGED);
+        EventKinds::NODES.union(pod_events).union(EventKinds::DEVICES)
     }
     fn is_schedulable_after(&self, pod: &PodInfo, event: &ClusterEvent<'_>) -> bool {
         let is_requested = |name: &SmolStr| pod.template.requests.contains_key(name);

@@ -23,10 +23,10 @@ fn the_plugin_table_matches_the_default_kubernetes_profile() {
         ("ImageLocality", 1),
     ];
     assert_eq!(weights, expected);
-    for row in PLUGINS {
+    for plugin in PLUGINS {
         let args = PluginArgs::default();
-        let names = [row.filter.map(|f| f(&args).name()), row.score.map(|s| s(&args).name())];
-        assert!(names.into_iter().flatten().all(|n| n == row.name), "{}", row.name);
+        let names = [plugin.filter.map(|f| f(&args).name()), plugin.score.map(|s| s(&args).name())];
+        assert!(names.into_iter().flatten().all(|n| n == plugin.name), "{}", plugin.name);
     }
 }
 
@@ -45,17 +45,17 @@ fn pod(name: &str, spec: Value) -> Arc<PodInfo> {
 
 /// Returns true if an event requeues a pod that this filter rejected.
 fn requeues(filter: &str, pod: &PodInfo, event: &ClusterEvent<'_>) -> bool {
-    let row = PLUGINS.iter().find(|p| p.name == filter).expect("a plugin");
-    let filter = row.filter.expect("a filter")(&PluginArgs::default());
+    let plugin = PLUGINS.iter().find(|p| p.name == filter).expect("a plugin");
+    let filter = plugin.filter.expect("a filter")(&PluginArgs::default());
     filter.events().intersects(event.kind()) && filter.is_schedulable_after(pod, event)
 }
 
 #[test]
 fn node_events_requeue_only_pods_that_may_now_fit() {
     let plain_node = node(json!({}));
-    let cordoned = node(json!({"spec": {"unschedulable": true}}));
-    let tainted = node(json!({"spec": {"taints": [{"key": "k", "effect": "NoSchedule"}]}}));
-    let labelled = node(json!({"metadata": {"name": "n", "labels": {"disk": "ssd", "zone": "a"}}}));
+    let cordoned_node = node(json!({"spec": {"unschedulable": true}}));
+    let tainted_node = node(json!({"spec": {"taints": [{"key": "k", "effect": "NoSchedule"}]}}));
+    let labelled_node = node(json!({"metadata": {"name": "n", "labels": {"disk": "ssd", "zone": "a"}}}));
     let plain_pod = pod("p", json!({"containers": [{}]}));
     let with_selector = pod("p", json!({"containers": [{}], "nodeSelector": {"disk": "ssd"}}));
     let with_anti_affinity = pod(
@@ -63,8 +63,9 @@ fn node_events_requeue_only_pods_that_may_now_fit() {
         json!({"containers": [{}], "affinity": {"podAntiAffinity": {
         "requiredDuringSchedulingIgnoredDuringExecution": [{"topologyKey": "zone", "labelSelector": {}}]}}}),
     );
-    let large = pod("p", json!({"containers": [{"resources": {"requests": {"cpu": "3"}}}]}));
-    let restarting = pod("p", json!({"containers": [{"restartPolicyRules": [{"action": "RestartAllContainers"}]}]}));
+    let large_pod = pod("p", json!({"containers": [{"resources": {"requests": {"cpu": "3"}}}]}));
+    let pod_with_restart_rule =
+        pod("p", json!({"containers": [{"restartPolicyRules": [{"action": "RestartAllContainers"}]}]}));
     let node_with_features = |features: Value| node(json!({"status": {"declaredFeatures": features}}));
     let (without_feature, with_feature) = (
         node_with_features(json!(["Other"])),
@@ -72,23 +73,23 @@ fn node_events_requeue_only_pods_that_may_now_fit() {
     );
     let changed = |old, new| ClusterEvent::NodeChanged(old, new);
     let cases = [
-        ("NodeUnschedulable", &plain_pod, changed(&cordoned, &plain_node), true),
-        ("NodeUnschedulable", &plain_pod, changed(&plain_node, &cordoned), false),
-        ("NodeUnschedulable", &plain_pod, changed(&plain_node, &labelled), false),
-        ("TaintToleration", &plain_pod, changed(&tainted, &plain_node), true),
-        ("TaintToleration", &plain_pod, changed(&plain_node, &tainted), false),
-        ("TaintToleration", &plain_pod, ClusterEvent::NodeAdded(&tainted), false),
-        ("NodeAffinity", &with_selector, changed(&plain_node, &labelled), true),
-        ("NodeAffinity", &with_selector, changed(&labelled, &labelled), false),
+        ("NodeUnschedulable", &plain_pod, changed(&cordoned_node, &plain_node), true),
+        ("NodeUnschedulable", &plain_pod, changed(&plain_node, &cordoned_node), false),
+        ("NodeUnschedulable", &plain_pod, changed(&plain_node, &labelled_node), false),
+        ("TaintToleration", &plain_pod, changed(&tainted_node, &plain_node), true),
+        ("TaintToleration", &plain_pod, changed(&plain_node, &tainted_node), false),
+        ("TaintToleration", &plain_pod, ClusterEvent::NodeAdded(&tainted_node), false),
+        ("NodeAffinity", &with_selector, changed(&plain_node, &labelled_node), true),
+        ("NodeAffinity", &with_selector, changed(&labelled_node, &labelled_node), false),
         ("NodeAffinity", &with_selector, ClusterEvent::NodeAdded(&plain_node), false),
-        ("NodeResourcesFit", &large, ClusterEvent::NodeAdded(&plain_node), false),
+        ("NodeResourcesFit", &large_pod, ClusterEvent::NodeAdded(&plain_node), false),
         ("NodeResourcesFit", &plain_pod, ClusterEvent::NodeAdded(&plain_node), true),
-        ("InterPodAffinity", &with_anti_affinity, changed(&plain_node, &labelled), true),
-        ("InterPodAffinity", &with_anti_affinity, changed(&plain_node, &cordoned), false),
-        ("NodePorts", &plain_pod, changed(&plain_node, &labelled), false),
-        ("NodeDeclaredFeatures", &restarting, changed(&without_feature, &with_feature), true),
-        ("NodeDeclaredFeatures", &restarting, changed(&with_feature, &with_feature), false),
-        ("NodeDeclaredFeatures", &restarting, ClusterEvent::NodeAdded(&without_feature), false),
+        ("InterPodAffinity", &with_anti_affinity, changed(&plain_node, &labelled_node), true),
+        ("InterPodAffinity", &with_anti_affinity, changed(&plain_node, &cordoned_node), false),
+        ("NodePorts", &plain_pod, changed(&plain_node, &labelled_node), false),
+        ("NodeDeclaredFeatures", &pod_with_restart_rule, changed(&without_feature, &with_feature), true),
+        ("NodeDeclaredFeatures", &pod_with_restart_rule, changed(&with_feature, &with_feature), false),
+        ("NodeDeclaredFeatures", &pod_with_restart_rule, ClusterEvent::NodeAdded(&without_feature), false),
     ];
     for (filter, pod, event, expected) in cases {
         assert_eq!(requeues(filter, pod, &event), expected, "{filter} after {event:?}");
@@ -111,7 +112,7 @@ fn pod_events_requeue_only_pods_that_the_added_or_removed_pod_affects() {
     let (web, db) = (pod("web", json!({"containers": [{}]})), pod("db", json!({"containers": [{}]})));
     let constraint = json!({"maxSkew": 1, "topologyKey": "zone", "whenUnsatisfiable": "DoNotSchedule",
         "labelSelector": {"matchLabels": {"app": "web"}}});
-    let spread = pod("p", json!({"containers": [{}], "topologySpreadConstraints": [constraint]}));
+    let spread_pod = pod("p", json!({"containers": [{}], "topologySpreadConstraints": [constraint]}));
     let gpu = pod("p", json!({"containers": [{"resources": {"requests": {"example.com/gpu": "1"}}}]}));
     let cases = [
         ("NodePorts", &on_port_80, ClusterEvent::AssignedPodRemoved(&other_on_port_80), true),
@@ -122,8 +123,8 @@ fn pod_events_requeue_only_pods_that_the_added_or_removed_pod_affects() {
         ("InterPodAffinity", &avoids_web, ClusterEvent::AssignedPodRemoved(&web), true),
         ("InterPodAffinity", &avoids_web, ClusterEvent::AssignedPodRemoved(&db), false),
         ("InterPodAffinity", &web, ClusterEvent::AssignedPodRemoved(&avoids_web), true),
-        ("PodTopologySpread", &spread, ClusterEvent::AssignedPodAdded(&web), true),
-        ("PodTopologySpread", &spread, ClusterEvent::AssignedPodRemoved(&db), false),
+        ("PodTopologySpread", &spread_pod, ClusterEvent::AssignedPodAdded(&web), true),
+        ("PodTopologySpread", &spread_pod, ClusterEvent::AssignedPodRemoved(&db), false),
         ("NodeResourcesFit", &gpu, ClusterEvent::AssignedPodRemoved(&gpu), true),
         ("NodeResourcesFit", &gpu, ClusterEvent::AssignedPodAdded(&gpu), false),
     ];

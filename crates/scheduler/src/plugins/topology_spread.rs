@@ -21,7 +21,7 @@ const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
 pub(super) struct TopologySpread {
     defaults: Vec<TopologySpreadConstraint>,
     /// True if `defaults` are the system defaults, which do not require nodes to have all topology labels.
-    system_defaulted: bool,
+    uses_system_defaults: bool,
 }
 
 /// Returns the system's default constraints.
@@ -43,7 +43,7 @@ pub(crate) fn default_topology_keys(configured: Option<&[TopologySpreadConstrain
 impl TopologySpread {
     /// Creates the plugin with the given default constraints, or with the system defaults if `defaults` is `None`.
     pub(super) fn new(defaults: Option<Vec<TopologySpreadConstraint>>) -> Self {
-        Self { system_defaulted: defaults.is_none(), defaults: defaults.unwrap_or_else(system_defaults) }
+        Self { uses_system_defaults: defaults.is_none(), defaults: defaults.unwrap_or_else(system_defaults) }
     }
     /// Returns the constraints that apply to a pod: the DoNotSchedule ones if `is_hard` is true, otherwise the
     /// ScheduleAnyway ones.
@@ -118,10 +118,10 @@ impl Filter for TopologySpread {
         "PodTopologySpread"
     }
     fn events(&self) -> EventKinds {
-        let pods = EventKinds::ASSIGNED_POD_ADDED
+        let pod_events = EventKinds::ASSIGNED_POD_ADDED
             .union(EventKinds::ASSIGNED_POD_CHANGED)
             .union(EventKinds::ASSIGNED_POD_REMOVED);
-        EventKinds::NODES.union(EventKinds::NODE_REMOVED).union(pods)
+        EventKinds::NODES.union(EventKinds::NODE_REMOVED).union(pod_events)
     }
     fn is_schedulable_after(&self, pod: &PodInfo, event: &ClusterEvent<'_>) -> bool {
         // The selector for the default constraints is not known here, so assume that any pod in the namespace matches
@@ -206,7 +206,7 @@ impl Score for TopologySpread {
     #[expect(clippy::cast_possible_truncation, clippy::cast_precision_loss, reason = "pod counts for a score")]
     fn pre_score<'a>(&'a self, pod: &'a PodInfo, snapshot: &'a Snapshot, candidates: &[usize]) -> Option<ScoreFn<'a>> {
         let spread_constraints = self.constraints(pod, snapshot, false);
-        let require_all_keys = !pod.template.spread_constraints.is_empty() || !self.system_defaulted;
+        let require_all_keys = !pod.template.spread_constraints.is_empty() || !self.uses_system_defaults;
         let topologies: Vec<&Topology> =
             spread_constraints.iter().filter_map(|c| snapshot.topology(&c.topology_key)).collect();
         if topologies.is_empty() {
@@ -223,8 +223,8 @@ impl Score for TopologySpread {
             } else {
                 PodCounts::Domains(count_pods_by_domain(c, &spread_constraints, require_all_keys, pod, snapshot)?)
             };
-            let scored = candidates.iter().copied().filter(|s| is_scored(*s));
-            let domain_count = if is_per_node { scored.count() } else { count_domains(scored, topology) };
+            let scored_slots = candidates.iter().copied().filter(|s| is_scored(*s));
+            let domain_count = if is_per_node { scored_slots.count() } else { count_domains(scored_slots, topology) };
             // The more domains there are, the higher the weight of a pod in one of them.
             Some(SoftConstraint {
                 topology,

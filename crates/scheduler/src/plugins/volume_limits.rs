@@ -35,8 +35,8 @@ impl Filter for VolumeLimits {
         "NodeVolumeLimits"
     }
     fn events(&self) -> EventKinds {
-        let claims = EventKinds::CLAIM.union(EventKinds::VOLUME);
-        EventKinds::CSI_NODE.union(EventKinds::NODE_ADDED).union(EventKinds::ASSIGNED_POD_REMOVED).union(claims)
+        let volume_events = EventKinds::CLAIM.union(EventKinds::VOLUME);
+        EventKinds::CSI_NODE.union(EventKinds::NODE_ADDED).union(EventKinds::ASSIGNED_POD_REMOVED).union(volume_events)
     }
     fn is_schedulable_after(&self, pod: &PodInfo, event: &ClusterEvent<'_>) -> bool {
         match event {
@@ -58,15 +58,17 @@ impl Filter for VolumeLimits {
             let remaining_pods = snapshot.pods(slot).iter().map(AsRef::as_ref).filter(|p| !what_if.is_removed(p));
             let pod_volumes =
                 remaining_pods.chain(what_if.added().iter().copied()).flat_map(|p| csi_volumes(p, snapshot));
-            let attached = snapshot.objects.attachments.volumes_on(&node.name);
-            let attached = attached.filter_map(|name| snapshot.objects.storage.volume(name)?.csi.clone());
-            let used: HashSet<(SmolStr, SmolStr)> = pod_volumes.chain(attached).collect();
+            let attached_volumes = snapshot.objects.attachments.volumes_on(&node.name);
+            let attached_volumes =
+                attached_volumes.filter_map(|name| snapshot.objects.storage.volume(name)?.csi.clone());
+            let used_volumes: HashSet<(SmolStr, SmolStr)> = pod_volumes.chain(attached_volumes).collect();
             let exceeds_limit = |driver: &SmolStr| {
                 let Some(limit) = limits.0.get(driver) else { return false };
                 let count_for_driver =
                     |set: &HashSet<(SmolStr, SmolStr)>| set.iter().filter(|(d, _)| d == driver).count();
-                let additional = new_volumes.difference(&used).filter(|(d, _)| d == driver).count();
-                additional > 0 && i64::try_from(count_for_driver(&used) + additional).is_ok_and(|n| n > *limit)
+                let additional_count = new_volumes.difference(&used_volumes).filter(|(d, _)| d == driver).count();
+                additional_count > 0
+                    && i64::try_from(count_for_driver(&used_volumes) + additional_count).is_ok_and(|n| n > *limit)
             };
             if drivers.iter().any(exceeds_limit) {
                 status.reject("node(s) exceed max volume count");

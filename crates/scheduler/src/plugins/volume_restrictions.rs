@@ -38,10 +38,10 @@ impl Filter for VolumeRestrictions {
         EventKinds::NODE_ADDED.union(EventKinds::ASSIGNED_POD_REMOVED).union(EventKinds::CLAIM)
     }
     fn is_schedulable_after(&self, pod: &PodInfo, event: &ClusterEvent<'_>) -> bool {
-        let is_used = |claim: &ClaimRef| pod.claims.iter().any(|c| c.name == claim.name);
+        let is_used_by_pod = |claim: &ClaimRef| pod.claims.iter().any(|c| c.name == claim.name);
         match event {
             ClusterEvent::AssignedPodRemoved(removed) => {
-                have_colliding_disks(pod, removed) || removed.claims.iter().any(is_used)
+                have_colliding_disks(pod, removed) || removed.claims.iter().any(is_used_by_pod)
             }
             ClusterEvent::Claim(name) => pod.claims.iter().any(|c| c.name == **name),
             _ => true,

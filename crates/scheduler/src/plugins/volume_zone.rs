@@ -88,7 +88,7 @@ impl Filter for VolumeZone {
             let Some(node) = snapshot.node(slot) else { return };
             // In a single-zone cluster, nodes do not need topology labels.
             let has_topology_labels = TOPOLOGY_LABELS.iter().any(|(label, _)| node.label(label).is_some());
-            if has_topology_labels && !topologies.iter().all(|p| p.matches(node)) {
+            if has_topology_labels && !topologies.iter().all(|topology| topology.matches(node)) {
                 status.reject_unresolvable("node(s) had no available volume zone");
             }
         })

@@ -51,16 +51,16 @@ pub(crate) fn amounts(resources: &BTreeMap<SmolStr, Value>) -> Amounts {
 }
 
 fn add(total: &mut Amounts, addend: &Amounts) {
-    for (name, n) in addend {
+    for (name, amount) in addend {
         let sum = total.entry(name.clone()).or_insert(0);
-        *sum = (*sum + *n).min(MAX_AMOUNT);
+        *sum = (*sum + *amount).min(MAX_AMOUNT);
     }
 }
 
 fn raise_to(total: &mut Amounts, at_least: &Amounts) {
-    for (name, n) in at_least {
+    for (name, minimum) in at_least {
         let value = total.entry(name.clone()).or_insert(0);
-        *value = (*value).max(*n);
+        *value = (*value).max(*minimum);
     }
 }
 
@@ -111,8 +111,9 @@ fn peak_requests(spec: &Spec, status: &Status, defaults: &[(&str, i64)]) -> Amou
     }
     add(&mut total, &sidecars);
     raise_to(&mut total, &init_peak);
-    let pod_level = amounts(&spec.resources.requests).into_iter();
-    total.extend(pod_level.filter(|(name, _)| name == CPU || name == MEMORY || name.starts_with("hugepages-")));
+    let pod_level_requests = amounts(&spec.resources.requests).into_iter();
+    total
+        .extend(pod_level_requests.filter(|(name, _)| name == CPU || name == MEMORY || name.starts_with("hugepages-")));
     add(&mut total, &amounts(&spec.overhead));
     if !spec.resources.requests.is_empty() {
         // While a pod is being resized, it uses the maximum of its actual and its desired requests.
@@ -153,8 +154,8 @@ pub(super) fn extended_requests(spec: &Spec) -> Vec<ExtendedRequest> {
     let containers = spec.init_containers.iter().map(|c| (c, !c.is_sidecar()));
     let containers: Vec<_> = containers.chain(spec.containers.iter().map(|c| (c, false))).collect();
     for (index, (container, is_init)) in containers.into_iter().enumerate().rev() {
-        let extended = container.resources.requests.iter().filter(|(name, _)| name.contains('/'));
-        for (position, (resource, value)) in extended.enumerate() {
+        let extended_resources = container.resources.requests.iter().filter(|(name, _)| name.contains('/'));
+        for (position, (resource, value)) in extended_resources.enumerate() {
             let count = usize::try_from(amount(resource, value)).unwrap_or(0);
             let mut later_requests = requests.iter().filter(|r| is_init && r.resource == *resource && r.count == count);
             let shared_request = later_requests.next().map(|request| request.claim_request.clone());

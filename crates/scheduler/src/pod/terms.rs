@@ -80,12 +80,12 @@ impl PodSelector {
     }
     /// Returns a label (key and value) that all matching pods must have. The selector can be indexed under this label.
     pub(crate) fn index_label(&self) -> Option<(SmolStr, SmolStr)> {
-        let exact = |r: &Requirement| match (r.operator, r.values.as_slice()) {
+        let required_label = |r: &Requirement| match (r.operator, r.values.as_slice()) {
             (Operator::In, [value]) => Some((r.key.clone(), value.clone())),
             _ => None,
         };
         self.parts.iter().find_map(|p| match &p.selector {
-            Selector::All(requirements) => requirements.iter().find_map(exact),
+            Selector::All(requirements) => requirements.iter().find_map(required_label),
             Selector::Nothing => None,
         })
     }
@@ -137,9 +137,9 @@ fn term(api_term: PodAffinityTerm, namespace: &SmolStr) -> Term {
         namespaces.push(namespace.clone());
     }
     namespaces.sort();
-    let namespaced =
+    let namespaced_selector =
         NamespacedSelector { namespaces, namespace_selector, selector: selector(api_term.label_selector.as_ref()) };
-    let pod_selector = PodSelector::new(vec![namespaced], false);
+    let pod_selector = PodSelector::new(vec![namespaced_selector], false);
     Term {
         key: format!("{}@{}", pod_selector.key, api_term.topology_key).into(),
         selector: pod_selector,

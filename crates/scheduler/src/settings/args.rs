@@ -53,10 +53,10 @@ fn read_args(plugin: &str, args: &Field<'_, '_>, settings: &mut ProfileSettings,
         }
         "PodTopologySpread" => settings.args.spread = read_default_constraints(args, out),
         "NodeAffinity" => {
-            let added = args.field("addedAffinity");
-            match serde_json::from_value(added.value.clone()) {
+            let added_affinity = args.field("addedAffinity");
+            match serde_json::from_value(added_affinity.value.clone()) {
                 Ok(affinity) => settings.args.added_affinity = affinity,
-                Err(e) => added.invalid(&e.to_string(), out),
+                Err(e) => added_affinity.invalid(&e.to_string(), out),
             }
         }
         "VolumeBinding" => {
@@ -150,7 +150,7 @@ fn read_default_constraints(args: &Field<'_, '_>, out: &mut Causes) -> Option<Ve
         }
         return None;
     }
-    let mut parsed = Vec::new();
+    let mut parsed_constraints = Vec::new();
     for item in constraints.items() {
         if item.field("labelSelector").is_present() {
             item.field("labelSelector")
@@ -162,9 +162,9 @@ fn read_default_constraints(args: &Field<'_, '_>, out: &mut Causes) -> Option<Ve
             item.field("maxSkew").invalid("not in valid range 1 to 2147483647", out);
         }
         match serde_json::from_value(item.value.clone()) {
-            Ok(constraint) => parsed.push(constraint),
+            Ok(constraint) => parsed_constraints.push(constraint),
             Err(e) => item.invalid(&e.to_string(), out),
         }
     }
-    Some(parsed)
+    Some(parsed_constraints)
 }

@@ -6,42 +6,42 @@ use serde_json::Value;
 
 /// The type of a field.
 pub(super) enum Shape {
-    Text,
-    Number,
-    Flag,
+    Str,
+    Integer,
+    Bool,
     /// A list of objects with these fields.
     List(&'static [(&'static str, Shape)]),
     /// A list of strings.
-    Texts,
+    StrList,
     /// An object with these fields.
     Object(&'static [(&'static str, Shape)]),
     /// Validated elsewhere.
     Any,
 }
 
-use Shape::{Any, Flag, List, Number, Object, Text, Texts};
+use Shape::{Any, Bool, Integer, List, Object, Str, StrList};
 
 const PLUGIN_SET: Shape = Object(&[
-    ("enabled", List(&[("name", Text), ("weight", Number)])),
-    ("disabled", List(&[("name", Text), ("weight", Number)])),
+    ("enabled", List(&[("name", Str), ("weight", Integer)])),
+    ("disabled", List(&[("name", Str), ("weight", Integer)])),
 ]);
 
 const LEADER_ELECTION: &[(&str, Shape)] = &[
-    ("leaderElect", Flag),
-    ("leaseDuration", Text),
-    ("renewDeadline", Text),
-    ("retryPeriod", Text),
-    ("resourceLock", Text),
-    ("resourceName", Text),
-    ("resourceNamespace", Text),
+    ("leaderElect", Bool),
+    ("leaseDuration", Str),
+    ("renewDeadline", Str),
+    ("retryPeriod", Str),
+    ("resourceLock", Str),
+    ("resourceName", Str),
+    ("resourceNamespace", Str),
 ];
 
 const CLIENT_CONNECTION: &[(&str, Shape)] =
-    &[("kubeconfig", Text), ("acceptContentTypes", Text), ("contentType", Text), ("qps", Any), ("burst", Number)];
+    &[("kubeconfig", Str), ("acceptContentTypes", Str), ("contentType", Str), ("qps", Any), ("burst", Integer)];
 
 const PROFILE: &[(&str, Shape)] = &[
-    ("schedulerName", Text),
-    ("percentageOfNodesToScore", Number),
+    ("schedulerName", Str),
+    ("percentageOfNodesToScore", Integer),
     (
         "plugins",
         Object(&[
@@ -60,68 +60,68 @@ const PROFILE: &[(&str, Shape)] = &[
             ("postBind", PLUGIN_SET),
         ]),
     ),
-    ("pluginConfig", List(&[("name", Text), ("args", Any)])),
+    ("pluginConfig", List(&[("name", Str), ("args", Any)])),
 ];
 
 /// The whole configuration. The fields for leader election, the client connection and parallelism are validated, but
 /// have no effect.
 pub(super) const CONFIGURATION: Shape = Object(&[
-    ("apiVersion", Text),
-    ("kind", Text),
-    ("parallelism", Number),
+    ("apiVersion", Str),
+    ("kind", Str),
+    ("parallelism", Integer),
     ("leaderElection", Object(LEADER_ELECTION)),
     ("clientConnection", Object(CLIENT_CONNECTION)),
-    ("enableProfiling", Flag),
-    ("enableContentionProfiling", Flag),
-    ("percentageOfNodesToScore", Number),
-    ("podInitialBackoffSeconds", Number),
-    ("podMaxBackoffSeconds", Number),
+    ("enableProfiling", Bool),
+    ("enableContentionProfiling", Bool),
+    ("percentageOfNodesToScore", Integer),
+    ("podInitialBackoffSeconds", Integer),
+    ("podMaxBackoffSeconds", Integer),
     ("profiles", List(PROFILE)),
     ("extenders", Any),
-    ("delayCacheUntilActive", Flag),
+    ("delayCacheUntilActive", Bool),
 ]);
 
-const RESOURCES: Shape = List(&[("name", Text), ("weight", Number)]);
+const RESOURCES: Shape = List(&[("name", Str), ("weight", Integer)]);
 
 /// Returns the shape of a plugin's arguments, or `None` if the plugin takes no arguments.
 pub(super) fn arguments(plugin: &str) -> Option<Shape> {
     Some(match plugin {
         "NodeResourcesFit" => Object(&[
-            ("apiVersion", Text),
-            ("kind", Text),
-            ("ignoredResources", Texts),
-            ("ignoredResourceGroups", Texts),
+            ("apiVersion", Str),
+            ("kind", Str),
+            ("ignoredResources", StrList),
+            ("ignoredResourceGroups", StrList),
             (
                 "scoringStrategy",
                 Object(&[
-                    ("type", Text),
+                    ("type", Str),
                     ("resources", RESOURCES),
                     (
                         "requestedToCapacityRatio",
-                        Object(&[("shape", List(&[("utilization", Number), ("score", Number)]))]),
+                        Object(&[("shape", List(&[("utilization", Integer), ("score", Integer)]))]),
                     ),
                 ]),
             ),
         ]),
-        "NodeResourcesBalancedAllocation" => Object(&[("apiVersion", Text), ("kind", Text), ("resources", RESOURCES)]),
+        "NodeResourcesBalancedAllocation" => Object(&[("apiVersion", Str), ("kind", Str), ("resources", RESOURCES)]),
         "InterPodAffinity" => Object(&[
-            ("apiVersion", Text),
-            ("kind", Text),
-            ("hardPodAffinityWeight", Number),
-            ("ignorePreferredTermsOfExistingPods", Flag),
+            ("apiVersion", Str),
+            ("kind", Str),
+            ("hardPodAffinityWeight", Integer),
+            ("ignorePreferredTermsOfExistingPods", Bool),
         ]),
         "PodTopologySpread" => {
-            Object(&[("apiVersion", Text), ("kind", Text), ("defaultConstraints", Any), ("defaultingType", Text)])
+            Object(&[("apiVersion", Str), ("kind", Str), ("defaultConstraints", Any), ("defaultingType", Str)])
         }
-        "NodeAffinity" => Object(&[("apiVersion", Text), ("kind", Text), ("addedAffinity", Any)]),
+        "NodeAffinity" => Object(&[("apiVersion", Str), ("kind", Str), ("addedAffinity", Any)]),
         "VolumeBinding" => {
-            Object(&[("apiVersion", Text), ("kind", Text), ("bindTimeoutSeconds", Number), ("shape", Any)])
+            Object(&[("apiVersion", Str), ("kind", Str), ("bindTimeoutSeconds", Integer), ("shape", Any)])
         }
         "DefaultPreemption" => Object(&[
-            ("apiVersion", Text),
-            ("kind", Text),
-            ("minCandidateNodesPercentage", Number),
-            ("minCandidateNodesAbsolute", Number),
+            ("apiVersion", Str),
+            ("kind", Str),
+            ("minCandidateNodesPercentage", Integer),
+            ("minCandidateNodesAbsolute", Integer),
         ]),
         _ => return None,
     })
@@ -134,10 +134,10 @@ pub(super) fn check(field: &Field<'_, '_>, shape: &Shape, out: &mut Causes) {
     }
     let (has_type, message) = match (shape, field.value) {
         (Any, _) => return,
-        (Text, v) => (v.is_string(), "must be a string"),
-        (Number, v) => (v.is_i64() || v.is_u64(), "must be an integer"),
-        (Flag, v) => (v.is_boolean(), "must be true or false"),
-        (List(_) | Texts, v) => (v.is_array(), "must be a list"),
+        (Str, v) => (v.is_string(), "must be a string"),
+        (Integer, v) => (v.is_i64() || v.is_u64(), "must be an integer"),
+        (Bool, v) => (v.is_boolean(), "must be true or false"),
+        (List(_) | StrList, v) => (v.is_array(), "must be a list"),
         (Object(_), v) => (v.is_object(), "must be an object"),
     };
     if !has_type {
@@ -154,8 +154,8 @@ pub(super) fn check(field: &Field<'_, '_>, shape: &Shape, out: &mut Causes) {
                 }
             }
         }
-        Texts => field.items().filter(|i| !i.value.is_string()).for_each(|i| i.invalid("must be a string", out)),
-        Text | Number | Flag | Any => {}
+        StrList => field.items().filter(|i| !i.value.is_string()).for_each(|i| i.invalid("must be a string", out)),
+        Str | Integer | Bool | Any => {}
     }
 }
 
