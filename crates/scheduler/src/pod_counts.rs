@@ -163,7 +163,7 @@ impl PodCountCache {
     /// is -1).
     pub(crate) fn count_pod(&mut self, pod: &PodInfo, namespace_labels: Option<&LabelList>, slot: usize, change: i64) {
         for key in self.index.candidates(&pod.labels) {
-            let Some(pod_count) = self.by_key.get_mut(key).filter(|t| t.selector.matches(pod, namespace_labels)) else {
+            let Some(pod_count) = self.by_key.get_mut(key).filter(|c| c.selector.matches(pod, namespace_labels)) else {
                 continue;
             };
             let by_slot = Arc::make_mut(&mut pod_count.by_slot);
@@ -220,7 +220,7 @@ impl PodCountCache {
         if self.by_key.len() < MAX_CACHED_SELECTORS {
             return;
         }
-        let mut last_used: Vec<u64> = self.by_key.values().map(|t| t.last_used).collect();
+        let mut last_used: Vec<u64> = self.by_key.values().map(|c| c.last_used).collect();
         last_used.sort_unstable();
         let median_last_used = last_used[last_used.len() / 2];
         let index = &mut self.index;

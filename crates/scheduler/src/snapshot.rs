@@ -92,7 +92,7 @@ pub(crate) struct Snapshot {
     /// The pods on each node, by slot.
     pods: Vec<Vec<Arc<PodInfo>>>,
     placed: HashMap<SmolStr, PlacedPod>,
-    /// Pods whose node does not exist yet, or no longer exists.
+    /// Pods whose node does not exist yet, or no longer exists, by node name.
     orphaned_pods: HashMap<SmolStr, Vec<Arc<PodInfo>>>,
     /// For each image, the number of nodes that have it.
     images: HashMap<SmolStr, u32>,

@@ -374,9 +374,9 @@ async fn each_profile_schedules_its_own_pods() {
     assert_eq!(events(&cluster, "Scheduled")[0]["source"]["component"], "careless");
 }
 
-/// An API on which binding the pod named `stuck` never finishes. It also injects a total of `remaining_failures` faults: binding
-/// any other pod fails, a write to a PersistentVolume returns NotFound, and a ResourceClaim is modified just before it
-/// is written, which causes a conflict.
+/// An API on which binding the pod named `stuck` never finishes. It also injects faults until `remaining_failures` is
+/// 0: binding any other pod fails, a write to a PersistentVolume returns NotFound, and a ResourceClaim is modified just
+/// before it is written, which causes a conflict.
 struct FaultyApi {
     api: MemoryApi,
     remaining_failures: AtomicU32,

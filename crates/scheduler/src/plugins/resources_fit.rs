@@ -27,7 +27,8 @@ pub(crate) enum ScoringStrategy {
 pub(crate) struct FitArgs {
     pub(crate) strategy: ScoringStrategy,
     pub(crate) resources: Vec<ResourceWeight>,
-    /// Extended resources to ignore. `ignored` has full names; `ignored_groups` has the part before the slash.
+    /// Extended resources to ignore. `ignored_resources` has full names; `ignored_groups` has the part before the
+    /// slash.
     pub(crate) ignored: Vec<SmolStr>,
     pub(crate) ignored_groups: Vec<SmolStr>,
 }

@@ -113,7 +113,7 @@ fn pod_events_requeue_only_pods_that_the_added_or_removed_pod_affects() {
     let constraint = json!({"maxSkew": 1, "topologyKey": "zone", "whenUnsatisfiable": "DoNotSchedule",
         "labelSelector": {"matchLabels": {"app": "web"}}});
     let spread_pod = pod("p", json!({"containers": [{}], "topologySpreadConstraints": [constraint]}));
-    let gpu = pod("p", json!({"containers": [{"resources": {"requests": {"example.com/gpu": "1"}}}]}));
+    let gpu_pod = pod("p", json!({"containers": [{"resources": {"requests": {"example.com/gpu": "1"}}}]}));
     let cases = [
         ("NodePorts", &on_port_80, ClusterEvent::AssignedPodRemoved(&other_on_port_80), true),
         ("NodePorts", &on_port_80, ClusterEvent::AssignedPodRemoved(&other_on_port_81), false),
@@ -125,8 +125,8 @@ fn pod_events_requeue_only_pods_that_the_added_or_removed_pod_affects() {
         ("InterPodAffinity", &web, ClusterEvent::AssignedPodRemoved(&avoids_web), true),
         ("PodTopologySpread", &spread_pod, ClusterEvent::AssignedPodAdded(&web), true),
         ("PodTopologySpread", &spread_pod, ClusterEvent::AssignedPodRemoved(&db), false),
-        ("NodeResourcesFit", &gpu, ClusterEvent::AssignedPodRemoved(&gpu), true),
-        ("NodeResourcesFit", &gpu, ClusterEvent::AssignedPodAdded(&gpu), false),
+        ("NodeResourcesFit", &gpu_pod, ClusterEvent::AssignedPodRemoved(&gpu_pod), true),
+        ("NodeResourcesFit", &gpu_pod, ClusterEvent::AssignedPodAdded(&gpu_pod), false),
     ];
     for (filter, pod, event, expected) in cases {
         assert_eq!(requeues(filter, pod, &event), expected, "{filter} after {event:?}");

@@ -41,7 +41,7 @@ fn read_args(plugin: &str, args: &Field<'_, '_>, settings: &mut ProfileSettings,
             for resource in resources.items().filter(|r| r.field("weight").int().is_some_and(|w| w != 1)) {
                 resource.field("weight").invalid("must be 1", out);
             }
-            settings.args.balanced = resource_weights(&resources, out);
+            settings.args.balanced_resources = resource_weights(&resources, out);
         }
         "InterPodAffinity" => {
             let weight = args.field("hardPodAffinityWeight");
@@ -51,7 +51,7 @@ fn read_args(plugin: &str, args: &Field<'_, '_>, settings: &mut ProfileSettings,
                 ignore_existing_preferred: args.field("ignorePreferredTermsOfExistingPods").flag(),
             };
         }
-        "PodTopologySpread" => settings.args.spread = read_default_constraints(args, out),
+        "PodTopologySpread" => settings.args.default_spread_constraints = read_default_constraints(args, out),
         "NodeAffinity" => {
             let added_affinity = args.field("addedAffinity");
             match serde_json::from_value(added_affinity.value.clone()) {
@@ -114,7 +114,7 @@ fn read_fit_args(args: &Field<'_, '_>, out: &mut Causes) -> FitArgs {
     FitArgs {
         strategy: scoring_strategy,
         resources: resource_weights(&strategy.field("resources"), out),
-        ignored: string_list("ignoredResources"),
+        ignored_resources: string_list("ignoredResources"),
         ignored_groups: string_list("ignoredResourceGroups"),
     }
 }
