@@ -243,6 +243,7 @@ fn resource_claims(spec: &Spec, status: &spec::Status) -> Vec<ResourceClaimRef> 
 
 /// Adds the tag `latest` to an image without a tag.
 fn with_default_tag(image: &SmolStr) -> SmolStr {
+    // A colon before the last slash belongs to the registry's port. `None` compares as less than any position.
     if image.rfind(':') > image.rfind('/') { image.clone() } else { format!("{image}:latest").into() }
 }
 

@@ -141,6 +141,7 @@ impl DomainCounts {
 struct PodCount {
     selector: PodSelector,
     by_slot: Arc<Vec<i64>>,
+    /// The counts per domain, by topology key and eligibility key (see `matching_pods_by_domain`).
     domains: HashMap<(SmolStr, Arc<str>), Arc<DomainCounts>>,
     last_used: u64,
 }

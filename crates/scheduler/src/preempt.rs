@@ -184,6 +184,7 @@ type Rank<'a> = (usize, i32, i64, usize, Reverse<(bool, &'a str)>);
 fn rank(candidate: &Candidate) -> Rank<'_> {
     let victims = &candidate.victims;
     let highest_priority = victims.first().map_or(i32::MIN, |p| p.priority);
+    // The offset makes every priority non-negative, so that an additional victim never lowers the sum.
     let priority_sum = victims.iter().map(|p| i64::from(p.priority) + (i64::from(i32::MAX) + 1)).sum();
     let earliest_start = victims
         .iter()

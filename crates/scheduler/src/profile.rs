@@ -97,7 +97,7 @@ impl Profile {
             filters: filters.collect(),
             scores: scores.collect(),
             preemption: settings.may_preempt.then_some(settings.preemption),
-            default_topology_keys: default_topology_keys(args.spread.as_deref()),
+            default_topology_keys: default_topology_keys(args.default_spread_constraints.as_deref()),
             bind_timeout: settings.bind_timeout,
             percentage: settings.percentage,
         }
@@ -108,6 +108,7 @@ impl Profile {
             return node_count;
         }
         let percentage = match self.percentage {
+            // Kubernetes' formula: 50%, minus one percentage point per 125 nodes, but at least 5%.
             0 => 50_usize.saturating_sub(node_count / 125).max(5),
             configured => configured,
         };

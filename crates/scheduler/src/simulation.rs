@@ -46,6 +46,7 @@ impl Simulation {
     /// Creates an empty cluster. `seed` initializes the random number generator.
     pub fn new(seed: u64) -> Self {
         let profile = Profile::new(&ProfileSettings::defaults(crate::SCHEDULER_NAME));
+        // The generator's state must not be 0.
         Self { snapshot: Snapshot::default(), profile, random_state: seed | 1 }
     }
     /// Adds a node.
@@ -90,7 +91,8 @@ impl Simulation {
             let plan = self.snapshot.objects.devices.plan(&pod.0, node_info);
             self.snapshot.objects.devices.assume(&plan);
         }
-        self.snapshot.add_pod(Arc::clone(&pod.0), &SmolStr::new(node), false);
+        let assumed = false;
+        self.snapshot.add_pod(Arc::clone(&pod.0), &SmolStr::new(node), assumed);
     }
     /// Removes a pod from its node.
     pub fn remove(&mut self, pod: &SimulatedPod) {

@@ -46,7 +46,7 @@ pub(crate) struct Claim {
     pub(crate) exclusive: bool,
     attributes_class: Option<String>,
     access_modes: Vec<String>,
-    block: bool,
+    is_block: bool,
     size: i64,
     selector: Option<Selector>,
     owner_uid: SmolStr,
@@ -83,7 +83,7 @@ impl Claim {
             exclusive: access_modes.iter().any(|m| m == "ReadWriteOncePod"),
             attributes_class: attributes_class(spec.volume_attributes_class_name),
             access_modes,
-            block: is_block(spec.volume_mode.as_deref()),
+            is_block: is_block(spec.volume_mode.as_deref()),
             size: storage_bytes(spec.resources.and_then(|r| r.requests).as_ref()),
             selector: selector.map(|v| Selector::from_object(Some(&v)).unwrap_or(Selector::Nothing)),
             owner_uid: object.metadata.controller().map(|o| o.uid.clone()).unwrap_or_default(),
@@ -102,9 +102,10 @@ pub(crate) struct Volume {
     attributes_class: Option<String>,
     class: SmolStr,
     access_modes: Vec<String>,
-    block: bool,
+    is_block: bool,
     size: i64,
     affinity: Option<NodeSelector>,
+    /// The name and UID in `spec.claimRef`. The UID may be empty.
     claim: Option<(NamespacedName, SmolStr)>,
     available: bool,
     deleting: bool,
@@ -130,7 +131,7 @@ impl Volume {
             attributes_class: attributes_class(spec.volume_attributes_class_name),
             class: class.or(spec.storage_class_name).unwrap_or_default().into(),
             access_modes: spec.access_modes.unwrap_or_default(),
-            block: is_block(spec.volume_mode.as_deref()),
+            is_block: is_block(spec.volume_mode.as_deref()),
             size: storage_bytes(spec.capacity.as_ref()),
             affinity: spec.node_affinity.and_then(|a| a.required),
             claim,
@@ -149,7 +150,7 @@ impl Volume {
     /// Returns true if the volume could be bound to an unbound claim.
     fn fits_claim(&self, claim: &Claim) -> bool {
         let has_modes = claim.access_modes.iter().all(|m| self.access_modes.contains(m));
-        let is_compatible = self.block == claim.block && self.attributes_class == claim.attributes_class;
+        let is_compatible = self.is_block == claim.is_block && self.attributes_class == claim.attributes_class;
         let fits = self.size >= claim.size && is_compatible && has_modes;
         let is_eligible = match &self.claim {
             Some(_) => self.is_reserved_for(claim),

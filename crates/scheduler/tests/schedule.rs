@@ -66,7 +66,7 @@ impl Cluster {
         let spec = json!({"schedulerName": "default-scheduler", "containers": [{"name": "c", "resources": {"requests": {"cpu": cpu}}}]});
         self.writer.create(path, &json!({"metadata": {"name": name}, "spec": spec})).await.expect("pod");
     }
-    fn tree(&self, name: &str) -> Value {
+    fn pod_json(&self, name: &str) -> Value {
         self.api.tree(&self.pods, "default", name).expect("pod")
     }
     fn assigned_nodes(&self) -> Vec<String> {
@@ -101,7 +101,7 @@ async fn an_unschedulable_pod_reports_why_and_is_scheduled_when_another_pod_is_d
     cluster.wait_until_idle().await;
     cluster.create_pod("second", "1").await;
     cluster.wait_until_idle().await;
-    let condition = cluster.tree("second")["status"]["conditions"][0].clone();
+    let condition = cluster.pod_json("second")["status"]["conditions"][0].clone();
     assert_eq!(
         (&condition["type"], &condition["status"], &condition["reason"], &condition["observedGeneration"]),
         (&json!("PodScheduled"), &json!("False"), &json!("Unschedulable"), &json!(1))
@@ -121,7 +121,7 @@ async fn an_unschedulable_pod_reports_why_and_is_scheduled_when_another_pod_is_d
     let first = ObjectPath { resource: &cluster.pods, namespace: "default", name: "first", subresource: "" };
     cluster.writer.delete(first, &DeleteOptions::default()).await.expect("delete");
     cluster.wait_until_idle().await;
-    assert_eq!(cluster.tree("second")["spec"]["nodeName"], "a");
+    assert_eq!(cluster.pod_json("second")["spec"]["nodeName"], "a");
 }
 
 #[tokio::test(start_paused = true)]
@@ -160,10 +160,10 @@ fn events(cluster: &Cluster, reason: &str) -> Vec<Value> {
 
 /// Asserts that a binding has failed with this error.
 fn assert_binding_failed(cluster: &Cluster, error: &str) {
-    let remaining_failures = events(cluster, "FailedScheduling");
+    let failures = events(cluster, "FailedScheduling");
     assert!(
-        remaining_failures.iter().any(|event| event["message"].as_str().is_some_and(|text| text.ends_with(error))),
-        "{remaining_failures:?}"
+        failures.iter().any(|event| event["message"].as_str().is_some_and(|text| text.ends_with(error))),
+        "{failures:?}"
     );
 }
 
@@ -171,25 +171,18 @@ fn assert_binding_failed(cluster: &Cluster, error: &str) {
 async fn a_pod_preempts_one_of_lower_priority() {
     let cluster = Cluster::start();
     cluster.create_node("a", "1").await;
+    let pods_path = || object_path(&cluster.pods, "default", "");
     let pod_with_priority = |name: &str, priority: i32| {
         let spec = json!({"schedulerName": "default-scheduler", "priority": priority,
             "containers": [{"name": "c", "resources": {"requests": {"cpu": "1"}}}]});
         // The finalizer keeps the victim in the API after its deletion, so that the test can inspect it.
         json!({"metadata": {"name": name, "finalizers": ["example.com/keep"]}, "spec": spec})
     };
-    cluster
-        .writer
-        .create(object_path(&cluster.pods, "default", ""), &pod_with_priority("lesser", 0))
-        .await
-        .expect("pod");
+    cluster.writer.create(pods_path(), &pod_with_priority("lesser", 0)).await.expect("pod");
     cluster.wait_until_idle().await;
-    cluster
-        .writer
-        .create(object_path(&cluster.pods, "default", ""), &pod_with_priority("greater", 100))
-        .await
-        .expect("pod");
+    cluster.writer.create(pods_path(), &pod_with_priority("greater", 100)).await.expect("pod");
     cluster.wait_until_idle().await;
-    let victim = cluster.tree("lesser");
+    let victim = cluster.pod_json("lesser");
     assert!(!victim["metadata"]["deletionTimestamp"].is_null(), "the victim is being deleted");
     let condition = victim["status"]["conditions"].as_array().and_then(|l| l.last().cloned()).expect("a condition");
     assert_eq!(
@@ -201,7 +194,7 @@ async fn a_pod_preempts_one_of_lower_priority() {
             &json!("default-scheduler: preempting to accommodate a higher priority pod")
         )
     );
-    let preemptor = cluster.tree("greater");
+    let preemptor = cluster.pod_json("greater");
     assert_eq!(preemptor["status"]["nominatedNodeName"], "a");
     assert_eq!(preemptor["spec"]["nodeName"], Value::Null);
     let preemptions = events(&cluster, "Preempted");
@@ -212,11 +205,7 @@ async fn a_pod_preempts_one_of_lower_priority() {
     );
 
     // While the victim terminates, a new pod of lower priority neither takes the node nor causes a second preemption.
-    cluster
-        .writer
-        .create(object_path(&cluster.pods, "default", ""), &pod_with_priority("late", 50))
-        .await
-        .expect("pod");
+    cluster.writer.create(pods_path(), &pod_with_priority("late", 50)).await.expect("pod");
     cluster.wait_until_idle().await;
     let no_finalizers = json!({"metadata": {"finalizers": []}});
     cluster
@@ -226,7 +215,7 @@ async fn a_pod_preempts_one_of_lower_priority() {
         .expect("the finalizer is removed");
     cluster.wait_until_idle().await;
     assert_eq!(
-        (&cluster.tree("greater")["spec"]["nodeName"], &cluster.tree("late")["spec"]["nodeName"]),
+        (&cluster.pod_json("greater")["spec"]["nodeName"], &cluster.pod_json("late")["spec"]["nodeName"]),
         (&json!("a"), &Value::Null)
     );
     assert_eq!(events(&cluster, "Preempted").len(), 1);
@@ -238,7 +227,7 @@ async fn volumes_are_bound_or_provisioned_before_the_pod_is_bound() {
     cluster.create_node("a", "4").await;
     let claims = typed::resource::<PersistentVolumeClaim>();
     let (volumes, classes) = (typed::resource::<PersistentVolume>(), typed::resource::<StorageClass>());
-    for (name, provisioner) in [("local", "kubernetes.io/no-provisioner"), ("made", "example.com/disks")] {
+    for (name, provisioner) in [("local", "kubernetes.io/no-provisioner"), ("dynamic", "example.com/disks")] {
         let class = json!({"metadata": {"name": name}, "provisioner": provisioner, "volumeBindingMode": "WaitForFirstConsumer"});
         cluster.writer.create(object_path(&classes, "", ""), &class).await.expect("class");
         let claim = json!({"metadata": {"name": name}, "spec": {"storageClassName": name, "accessModes": ["ReadWriteOnce"],
@@ -250,7 +239,7 @@ async fn volumes_are_bound_or_provisioned_before_the_pod_is_bound() {
     cluster.writer.create(object_path(&volumes, "", ""), &volume).await.expect("volume");
     let claim_volume = |name: &str| json!({"name": name, "persistentVolumeClaim": {"claimName": name}});
     let spec = json!({"schedulerName": "default-scheduler", "containers": [{"name": "c"}],
-        "volumes": [claim_volume("local"), claim_volume("made")]});
+        "volumes": [claim_volume("local"), claim_volume("dynamic")]});
     cluster
         .writer
         .create(object_path(&cluster.pods, "default", ""), &json!({"metadata": {"name": "p"}, "spec": spec}))
@@ -259,29 +248,30 @@ async fn volumes_are_bound_or_provisioned_before_the_pod_is_bound() {
     cluster.wait_until_idle().await;
     let claim_ref = cluster.api.tree(&volumes, "", "v").expect("volume")["spec"]["claimRef"].clone();
     assert_eq!((&claim_ref["namespace"], &claim_ref["name"]), (&json!("default"), &json!("local")));
-    let provisioned = cluster.api.tree(&claims, "default", "made").expect("claim");
+    let provisioned = cluster.api.tree(&claims, "default", "dynamic").expect("claim");
     assert_eq!(provisioned["metadata"]["annotations"]["volume.kubernetes.io/selected-node"], "a");
-    assert_eq!(cluster.tree("p")["spec"]["nodeName"], Value::Null, "the pod waits until its claims are bound");
+    assert_eq!(cluster.pod_json("p")["spec"]["nodeName"], Value::Null, "the pod waits until its claims are bound");
 
     // Other pods are scheduled in the meantime.
     cluster.create_pod("other", "1").await;
     cluster.wait_until_idle().await;
     assert_eq!(cluster.assigned_nodes(), ["a"]);
 
-    for name in ["local", "made"] {
-        let bind_patch = json!({"metadata": {"annotations": {"pv.kubernetes.io/bind-completed": "yes"}}, "spec": {"volumeName": "v"}});
+    for name in ["local", "dynamic"] {
+        let bind_patch = json!({"metadata": {"annotations": {"pv.kubernetes.io/bind-completed": "yes"}},
+            "spec": {"volumeName": "v"}});
         cluster.writer.patch(object_path(&claims, "default", name), MERGE_PATCH, &bind_patch).await.expect("bound");
     }
     cluster.wait_until_idle().await;
-    assert_eq!(cluster.tree("p")["spec"]["nodeName"], "a");
+    assert_eq!(cluster.pod_json("p")["spec"]["nodeName"], "a");
 }
 
 /// Creates a pod and its claim `data`, whose volume is provisioned once a node has been chosen for the pod.
 async fn create_pod_with_new_volume(cluster: &Cluster) {
     let (claims, classes) = (typed::resource::<PersistentVolumeClaim>(), typed::resource::<StorageClass>());
-    let class = json!({"metadata": {"name": "made"}, "provisioner": "example.com/disks", "volumeBindingMode": "WaitForFirstConsumer"});
+    let class = json!({"metadata": {"name": "dynamic"}, "provisioner": "example.com/disks", "volumeBindingMode": "WaitForFirstConsumer"});
     cluster.writer.create(object_path(&classes, "", ""), &class).await.expect("class");
-    let claim = json!({"metadata": {"name": "data"}, "spec": {"storageClassName": "made", "accessModes": ["ReadWriteOnce"],
+    let claim = json!({"metadata": {"name": "data"}, "spec": {"storageClassName": "dynamic", "accessModes": ["ReadWriteOnce"],
         "resources": {"requests": {"storage": "1Gi"}}}});
     cluster.writer.create(object_path(&claims, "default", ""), &claim).await.expect("claim");
     let spec = json!({"schedulerName": "default-scheduler", "containers": [{"name": "c"}],
@@ -368,9 +358,9 @@ async fn each_profile_schedules_its_own_pods() {
         cluster.writer.create(object_path(&cluster.pods, "default", ""), &pod).await.expect("pod");
     }
     cluster.wait_until_idle().await;
-    assert_eq!(cluster.tree("careless")["spec"]["nodeName"], "a");
-    assert_eq!(cluster.tree("default-scheduler")["spec"]["nodeName"], Value::Null);
-    assert_eq!(cluster.tree("nobody")["status"], Value::Null);
+    assert_eq!(cluster.pod_json("careless")["spec"]["nodeName"], "a");
+    assert_eq!(cluster.pod_json("default-scheduler")["spec"]["nodeName"], Value::Null);
+    assert_eq!(cluster.pod_json("nobody")["status"], Value::Null);
     assert_eq!(events(&cluster, "Scheduled")[0]["source"]["component"], "careless");
 }
 
@@ -437,15 +427,15 @@ async fn no_decision_waits_for_a_binding_and_a_failed_binding_frees_its_resource
     cluster.create_pod("unlucky", "1").await;
     cluster.wait_until_idle().await;
     cluster.wait_until_idle().await;
-    assert_eq!(cluster.tree("stuck")["spec"]["nodeName"], Value::Null);
-    assert_eq!(cluster.tree("unlucky")["spec"]["nodeName"], "a", "its failed bindings released their resources");
+    assert_eq!(cluster.pod_json("stuck")["spec"]["nodeName"], Value::Null);
+    assert_eq!(cluster.pod_json("unlucky")["spec"]["nodeName"], "a", "its failed bindings released their resources");
     let failure_events = events(&cluster, "FailedScheduling");
     let message = failure_events[0]["message"].as_str().expect("a message");
     assert!(message.starts_with("binding rejected: running Bind plugin \"DefaultBinder\": "), "{message}");
     cluster.create_pod("late", "1").await;
     cluster.wait_until_idle().await;
     assert_eq!(
-        cluster.tree("late")["spec"]["nodeName"],
+        cluster.pod_json("late")["spec"]["nodeName"],
         Value::Null,
         "a pod that is being bound takes up room on its node"
     );
@@ -460,7 +450,7 @@ async fn a_pod_is_retried_if_its_binding_panics() {
     cluster.wait_until_idle().await;
     cluster.create_pod("panicking", "1").await;
     cluster.wait_until_idle().await;
-    assert_eq!(cluster.tree("panicking")["spec"]["nodeName"], "a");
+    assert_eq!(cluster.pod_json("panicking")["spec"]["nodeName"], "a");
 }
 
 #[tokio::test(start_paused = true)]
@@ -470,7 +460,7 @@ async fn a_pod_is_retried_if_its_volume_no_longer_exists() {
     });
     cluster.create_node("a", "4").await;
     let volumes = typed::resource::<PersistentVolume>();
-    let spec = json!({"storageClassName": "made", "accessModes": ["ReadWriteOnce"], "capacity": {"storage": "1Gi"}});
+    let spec = json!({"storageClassName": "dynamic", "accessModes": ["ReadWriteOnce"], "capacity": {"storage": "1Gi"}});
     let volume = json!({"metadata": {"name": "v"}, "spec": spec, "status": {"phase": "Available"}});
     cluster.writer.create(object_path(&volumes, "", ""), &volume).await.expect("volume");
     create_pod_with_new_volume(&cluster).await;
@@ -503,7 +493,7 @@ async fn a_pod_waits_for_a_free_device_which_is_allocated_before_the_pod_is_boun
         cluster.wait_until_idle().await;
     }
     let message =
-        |pod: &str| cluster.tree(pod)["status"]["conditions"][0]["message"].as_str().unwrap_or_default().to_owned();
+        |pod: &str| cluster.pod_json(pod)["status"]["conditions"][0]["message"].as_str().unwrap_or_default().to_owned();
     let text = "0/2 nodes are available: request r: device class gpu does not exist.";
     assert!(message("first").starts_with(text), "{}", message("first"));
 
@@ -514,7 +504,7 @@ async fn a_pod_waits_for_a_free_device_which_is_allocated_before_the_pod_is_boun
     tokio::time::sleep(Duration::from_secs(30)).await;
     assert_eq!(cluster.assigned_nodes(), ["b"], "there is one device");
     let (winner, loser) =
-        if cluster.tree("first")["spec"]["nodeName"] == "b" { ("first", "second") } else { ("second", "first") };
+        if cluster.pod_json("first")["spec"]["nodeName"] == "b" { ("first", "second") } else { ("second", "first") };
     let claim = cluster.api.tree(&claims, "default", winner).expect("a claim");
     assert_eq!(claim["status"]["allocation"]["devices"]["results"][0]["device"], "d0");
     assert_eq!(claim["status"]["reservedFor"][0]["name"], winner);
@@ -579,7 +569,7 @@ async fn a_pod_gets_a_claim_for_its_extended_resources() {
         cluster.writer.create(object_path(&cluster.pods, "default", ""), &pod).await.expect("pod");
         cluster.wait_until_idle().await;
     }
-    let pod = cluster.tree("first");
+    let pod = cluster.pod_json("first");
     assert_eq!(pod["spec"]["nodeName"], "a");
     let claim_status = &pod["status"]["extendedResourceClaimStatus"];
     let request = "container-0-request-0";
@@ -590,7 +580,7 @@ async fn a_pod_gets_a_claim_for_its_extended_resources() {
     assert_eq!(claim["metadata"]["ownerReferences"][0]["uid"], pod["metadata"]["uid"]);
     assert_eq!(claim["status"]["allocation"]["devices"]["results"][0]["device"], "d0");
     assert_eq!(claim["status"]["reservedFor"][0]["name"], "first");
-    let pending_message = cluster.tree("second")["status"]["conditions"][0]["message"].clone();
+    let pending_message = cluster.pod_json("second")["status"]["conditions"][0]["message"].clone();
     let text = "0/1 nodes are available: 1 cannot allocate all claims.";
     assert!(pending_message.as_str().is_some_and(|message| message.starts_with(text)), "{pending_message}");
 }

@@ -32,10 +32,10 @@ use k8s_openapi::api::core::v1::NodeAffinity;
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct PluginArgs {
     pub(crate) fit: FitArgs,
-    pub(crate) balanced: Vec<ResourceWeight>,
+    pub(crate) balanced_resources: Vec<ResourceWeight>,
     pub(crate) affinity: AffinityArgs,
     /// The default topology spread constraints. If None, the system defaults are used.
-    pub(crate) spread: Option<Vec<TopologySpreadConstraint>>,
+    pub(crate) default_spread_constraints: Option<Vec<TopologySpreadConstraint>>,
     pub(crate) added_affinity: Option<NodeAffinity>,
 }
 
@@ -43,9 +43,9 @@ impl Default for PluginArgs {
     fn default() -> Self {
         Self {
             fit: FitArgs::default(),
-            balanced: ResourceWeight::defaults(),
+            balanced_resources: ResourceWeight::defaults(),
             affinity: AffinityArgs::default(),
-            spread: None,
+            default_spread_constraints: None,
             added_affinity: None,
         }
     }
@@ -104,8 +104,8 @@ pub(crate) static PLUGINS: &[Plugin] = &[
     plugin(
         "PodTopologySpread",
         2,
-        Some(|a| Box::new(topology_spread::TopologySpread::new(a.spread.clone()))),
-        Some(|a| Box::new(topology_spread::TopologySpread::new(a.spread.clone()))),
+        Some(|a| Box::new(topology_spread::TopologySpread::new(a.default_spread_constraints.clone()))),
+        Some(|a| Box::new(topology_spread::TopologySpread::new(a.default_spread_constraints.clone()))),
     ),
     plugin(
         "InterPodAffinity",
@@ -119,7 +119,7 @@ pub(crate) static PLUGINS: &[Plugin] = &[
         "NodeResourcesBalancedAllocation",
         1,
         None,
-        Some(|a| Box::new(balanced_allocation::BalancedAllocation { resources: a.balanced.clone() })),
+        Some(|a| Box::new(balanced_allocation::BalancedAllocation { resources: a.balanced_resources.clone() })),
     ),
     plugin("ImageLocality", 1, None, Some(|_| Box::new(image_locality::ImageLocality))),
     plugin("DefaultBinder", 0, None, None),

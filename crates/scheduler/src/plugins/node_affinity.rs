@@ -73,6 +73,7 @@ impl Score for NodeAffinityPlugin {
     }
     fn pre_score<'a>(&'a self, pod: &'a PodInfo, snapshot: &'a Snapshot, _: &[usize]) -> Option<ScoreFn<'a>> {
         let preferred_terms = || pod.template.preferred_node_affinity.iter().chain(&self.added_preferred);
+        // Without preferred terms, there is nothing to score.
         preferred_terms().next()?;
         Some(Box::new(move |slot| {
             let Some(node) = snapshot.node(slot) else { return 0 };

@@ -29,18 +29,17 @@ pub(crate) struct FitArgs {
     pub(crate) resources: Vec<ResourceWeight>,
     /// Extended resources to ignore. `ignored_resources` has full names; `ignored_groups` has the part before the
     /// slash.
-    pub(crate) ignored: Vec<SmolStr>,
+    pub(crate) ignored_resources: Vec<SmolStr>,
     pub(crate) ignored_groups: Vec<SmolStr>,
 }
 
 impl Default for FitArgs {
     fn default() -> Self {
-        let (ignored, ignored_groups) = (Vec::new(), Vec::new());
         Self {
             strategy: ScoringStrategy::LeastAllocated,
             resources: ResourceWeight::defaults(),
-            ignored,
-            ignored_groups,
+            ignored_resources: Vec::new(),
+            ignored_groups: Vec::new(),
         }
     }
 }
@@ -52,9 +51,9 @@ pub(super) struct ResourcesFit {
 impl ResourcesFit {
     fn is_checked(&self, resource: &SmolStr) -> bool {
         let group = resource.split_once('/').map(|(group, _)| group);
-        let ignored = self.args.ignored.contains(resource)
+        let is_ignored = self.args.ignored_resources.contains(resource)
             || group.is_some_and(|g| self.args.ignored_groups.iter().any(|i| i == g));
-        !(ignored && super::allocation::is_extended(resource))
+        !(is_ignored && super::allocation::is_extended(resource))
     }
 }
 
@@ -96,6 +95,7 @@ impl Filter for ResourcesFit {
                 has_increased(&old.allocatable, &node.allocatable) && could_fit(node)
             }
             ClusterEvent::AssignedPodRemoved(removed) => removed.template.requests.keys().any(is_requested),
+            // The arguments are swapped, because room is freed when the other pod's requests decrease.
             ClusterEvent::AssignedPodChanged(old, new) => has_increased(&new.template.requests, &old.template.requests),
             ClusterEvent::Devices => !pod.template.extended_requests.is_empty(),
             _ => false,
@@ -138,7 +138,8 @@ impl Score for ResourcesFit {
         Normalize::AsIs
     }
     fn pre_score<'a>(&'a self, pod: &'a PodInfo, snapshot: &'a Snapshot, _: &[usize]) -> Option<ScoreFn<'a>> {
-        let weighted_requests = weighted_requests(pod, snapshot, &self.args.resources, true);
+        let use_defaults = true;
+        let weighted_requests = weighted_requests(pod, snapshot, &self.args.resources, use_defaults);
         let strategy = &self.args.strategy;
         Some(Box::new(move |slot| {
             let (mut sum, mut total_weight) = (0, 0);

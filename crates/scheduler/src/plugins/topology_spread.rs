@@ -144,10 +144,12 @@ impl Filter for TopologySpread {
         }
     }
     fn pre_filter<'a>(&'a self, pod: &'a PodInfo, snapshot: &'a Snapshot) -> PreFilterResult<'a> {
-        let constraints = self.constraints(pod, snapshot, true);
+        let (is_hard, require_all_keys) = (true, true);
+        let constraints = self.constraints(pod, snapshot, is_hard);
         let hard_constraint = |spread: &SpreadConstraint| {
-            let domains = count_pods_by_domain(spread, &constraints, true, pod, snapshot)?;
+            let domains = count_pods_by_domain(spread, &constraints, require_all_keys, pod, snapshot)?;
             let self_match = i64::from(snapshot.matches(&spread.selector, pod));
+            // The change is 0 pods, so the slot does not matter.
             let lowest_count = domains.lowest(0, 0);
             Some(HardConstraint {
                 spread: spread.clone(),
@@ -205,7 +207,8 @@ impl Score for TopologySpread {
     }
     #[expect(clippy::cast_possible_truncation, clippy::cast_precision_loss, reason = "pod counts for a score")]
     fn pre_score<'a>(&'a self, pod: &'a PodInfo, snapshot: &'a Snapshot, candidates: &[usize]) -> Option<ScoreFn<'a>> {
-        let spread_constraints = self.constraints(pod, snapshot, false);
+        let is_hard = false;
+        let spread_constraints = self.constraints(pod, snapshot, is_hard);
         let require_all_keys = !pod.template.spread_constraints.is_empty() || !self.uses_system_defaults;
         let topologies: Vec<&Topology> =
             spread_constraints.iter().filter_map(|c| snapshot.topology(&c.topology_key)).collect();

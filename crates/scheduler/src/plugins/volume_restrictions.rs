@@ -21,6 +21,7 @@ fn disks_collide(a: &Disk, b: &Disk) -> bool {
         "gcePersistentDisk" => same("pdName"),
         "awsElasticBlockStore" => return same("volumeID"),
         "iscsi" => same("iqn"),
+        // The only other kind is `rbd`.
         _ => same("pool") && same("image") && monitors(a).iter().any(|m| monitors(b).contains(m)),
     };
     is_same_disk && !(read_only(a) && read_only(b))

@@ -66,6 +66,7 @@ fn read_args(plugin: &str, args: &Field<'_, '_>, settings: &mut ProfileSettings,
                 settings.bind_timeout = Duration::from_secs(n.unsigned_abs().min(super::MAX_SECONDS));
             }
         }
+        // DefaultPreemption is the only other plugin that takes arguments.
         _ => {
             let percentage = args.field("minCandidateNodesPercentage");
             percentage.in_range(0..=100, out);
