@@ -22,12 +22,12 @@ pub const CLIENT_CA_KEY: &str = "client-ca-file";
 /// The annotation in which a Node reports the last rotation step that it has completed.
 pub const GENERATION_ANNOTATION: &str = "kybern.io/certificates";
 /// The user group for nodes whose certificate has expired. Its members may only request a new certificate.
-pub const EXPIRED_NODES: &str = "kybern:expired-nodes";
+pub const EXPIRED_NODES_GROUP: &str = "kybern:expired-nodes";
 /// The user group that servers use to authenticate to each other. Nodes accept requests from its members without
 /// further authorisation.
-pub const SERVERS: &str = "kybern:servers";
+pub const SERVERS_GROUP: &str = "kybern:servers";
 /// Groups that a certificate request can never obtain, because their members bypass authorisation.
-pub const FORBIDDEN_GROUPS: [&str; 2] = ["system:masters", SERVERS];
+pub const FORBIDDEN_GROUPS: [&str; 2] = ["system:masters", SERVERS_GROUP];
 
 /// Returns when to renew a credential that is valid between `from` and `until`: after 80% of its lifetime.
 pub fn renew_at(from: Timestamp, until: Timestamp) -> Timestamp {

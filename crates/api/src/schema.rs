@@ -106,7 +106,7 @@ pub struct Rules {
     /// For a list, how its items are identified (`x-kubernetes-list-type`).
     pub list_type: ListType,
     /// True when `list_type` was set explicitly, so that OpenAPI publishes it.
-    pub list_type_set: bool,
+    pub is_list_type_explicit: bool,
     /// True when server-side apply treats the object as one value (`x-kubernetes-map-type: atomic`).
     pub atomic: bool,
     /// True when server-side apply merges the object's fields although its definition is atomic
@@ -120,7 +120,7 @@ pub struct Rules {
 
 static NO_RULES: Rules = Rules {
     list_type: ListType::Atomic,
-    list_type_set: false,
+    is_list_type_explicit: false,
     atomic: false,
     granular: false,
     patch: PatchStrategy { merge: false, retain_keys: false, replace: false, merge_key: None },

@@ -18,7 +18,7 @@ pub struct Config {
     /// The ranges from which Service IPs and node ports are allocated.
     pub ranges: ServiceRanges,
     /// Maximum size of a request body, in bytes. Default 3 MiB.
-    pub max_body: usize,
+    pub max_body_bytes: usize,
     /// Timeout for requests that are not long-running. Default 60 s.
     pub request_timeout: Duration,
     /// Timeout for write requests. Default 34 s.
@@ -70,7 +70,7 @@ impl Config {
             advertise_address,
             member_id: 0,
             ranges: ServiceRanges::default(),
-            max_body: 3 << 20,
+            max_body_bytes: 3 << 20,
             request_timeout: Duration::from_secs(60),
             write_timeout: Duration::from_secs(34),
             max_requests: 600,

@@ -181,7 +181,7 @@ impl ApiServer {
     ) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             let state = &self.0;
-            let client: Arc<dyn Transport> = Arc::new(self.own_transport());
+            let client: Arc<dyn Transport> = Arc::new(self.loopback_transport());
             state.tasks.spawn(supervised("kubernetes-service", state, &client, kubernetes_service::run));
             state.tasks.spawn_until_stop(supervised("service-repair", state, &client, repair::run));
             state.tasks.spawn_until_stop(supervised("aggregation", state, &client, aggregation::tasks::run));
@@ -197,7 +197,7 @@ impl ApiServer {
     }
 
     /// Returns a transport with the server's own identity, which can write objects before any RBAC role exists.
-    pub fn own_transport(&self) -> LocalTransport {
+    pub fn loopback_transport(&self) -> LocalTransport {
         LocalTransport::for_server(self.0.clone())
     }
 
@@ -206,7 +206,7 @@ impl ApiServer {
     /// # Errors
     /// When the store cannot be written.
     pub fn bootstrap(&self) -> BoxFuture<'_, Result<(), Error>> {
-        Box::pin(async move { create_system_objects(&self.own_transport()).await })
+        Box::pin(async move { create_system_objects(&self.loopback_transport()).await })
     }
 
     /// Returns a receiver for the list of served custom resources. The list has one version of each resource: the

@@ -6,7 +6,7 @@ use futures::{SinkExt, StreamExt};
 use http_body_util::{BodyExt, Empty};
 use hyper_util::rt::TokioIo;
 use kybern_api::attributes::UserInfo;
-use kybern_api::certificates::SERVERS;
+use kybern_api::certificates::SERVERS_GROUP;
 use kybern_api::environment::Lister;
 use kybern_apiserver::nodes::peers::{Connect, GrpcPeers};
 use kybern_authn::{AuthOutcome, Authenticator, Credentials};
@@ -41,7 +41,7 @@ impl Authenticator for TestAuthenticator {
     fn authenticate(&self, credentials: &Credentials<'_>, _: &dyn Lister) -> AuthOutcome {
         let (name, group) = match credentials.bearer {
             Some(node) => (format!("system:node:{node}"), "system:nodes"),
-            None if credentials.path.starts_with("/kybern.node.v1.Relay/") => ("server".into(), SERVERS),
+            None if credentials.path.starts_with("/kybern.node.v1.Relay/") => ("server".into(), SERVERS_GROUP),
             None => ("admin".into(), "system:masters"),
         };
         AuthOutcome::Authenticated(UserInfo {

@@ -2,7 +2,7 @@
 //! cluster's servers.
 
 use kybern_api::attributes::UserInfo;
-use kybern_api::certificates::SERVERS;
+use kybern_api::certificates::SERVERS_GROUP;
 use kybern_api::environment::Lister;
 use kybern_authn::{AuthOutcome, Authenticator, Credentials};
 use kybern_testkit::{Builder, TestServer};
@@ -53,7 +53,11 @@ struct TrustingAuthenticator;
 
 impl Authenticator for TrustingAuthenticator {
     fn authenticate(&self, _: &Credentials<'_>, _: &dyn Lister) -> AuthOutcome {
-        AuthOutcome::Authenticated(UserInfo { name: "eve".into(), groups: vec![SERVERS.into()], ..UserInfo::default() })
+        AuthOutcome::Authenticated(UserInfo {
+            name: "eve".into(),
+            groups: vec![SERVERS_GROUP.into()],
+            ..UserInfo::default()
+        })
     }
 }
 

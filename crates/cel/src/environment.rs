@@ -116,6 +116,6 @@ impl Environment {
     }
     /// Returns the overloads of a function, or an empty slice if the function is not available in this environment.
     pub(crate) fn overloads(&self, name: &str) -> &'static [Overload] {
-        if name == patch_types::ESCAPE_KEY && !self.has_patch_types { &[] } else { overloads(name) }
+        if name == patch_types::ESCAPE_KEY_FUNCTION && !self.has_patch_types { &[] } else { overloads(name) }
     }
 }

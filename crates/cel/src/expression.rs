@@ -14,7 +14,7 @@ pub const MAX_COST: u64 = 1_000_000;
 pub type ResultTypes = (&'static [&'static str], &'static str);
 
 /// A result of any type.
-pub const ANYTHING: ResultTypes = (&[], "");
+pub const ANY_TYPE: ResultTypes = (&[], "");
 /// `bool`
 pub const BOOL: ResultTypes = (&["bool"], "bool");
 /// `string`

@@ -7,7 +7,7 @@ use crate::value::{Key, Map, Value};
 use std::sync::Arc;
 
 /// The name of the function that escapes a key for use in a JSON patch path.
-pub(crate) const ESCAPE_KEY: &str = "jsonpatch.escapeKey";
+pub(crate) const ESCAPE_KEY_FUNCTION: &str = "jsonpatch.escapeKey";
 
 /// Returns the object literal type called `name`: `JSONPatch`, `Object`, or `Object.` followed by a field path.
 pub(crate) fn object_type(name: &str) -> Option<Arc<ObjectType>> {
@@ -53,7 +53,7 @@ fn find_misnamed(value: &Value<'_>, expected: &str, messages: &mut Vec<String>) 
             entries.values().try_for_each(|value| find_misnamed(value, expected, messages))?;
         }
         // A list read from a JSON document cannot contain object literals.
-        Value::List(list) if !list.is_document() => {
+        Value::List(list) if !list.is_from_json() => {
             list.iter().try_for_each(|item| find_misnamed(&item?, expected, messages))?;
         }
         _ => {}

@@ -177,7 +177,7 @@ impl Informer {
     }
     /// Registers `handler` to be called with the changes that [`Self::subscribe`] would return. One task calls all of
     /// the informer's handlers, so a change wakes a single task instead of one per handler. Handlers must not block.
-    pub fn handle(&self, handler: Handler) {
+    pub fn add_handler(&self, handler: Handler) {
         let mut shared = self.shared.lock();
         let store = shared.store.clone();
         let handlers = shared.handlers.get_or_insert_with(|| {
@@ -487,10 +487,10 @@ mod tests {
         let (one_shot_sender, mut one_shot_receiver) = mpsc::unbounded_channel();
         fixture
             .informer
-            .handle(Box::new(move |delta| delta.is_none_or(|delta| one_shot_sender.send(delta.clone()).is_err())));
-        fixture
-            .informer
-            .handle(Box::new(move |delta| delta.is_none_or(|delta| persistent_sender.send(delta.clone()).is_ok())));
+            .add_handler(Box::new(move |delta| delta.is_none_or(|delta| one_shot_sender.send(delta.clone()).is_err())));
+        fixture.informer.add_handler(Box::new(move |delta| {
+            delta.is_none_or(|delta| persistent_sender.send(delta.clone()).is_ok())
+        }));
         fixture.create("b").await;
         fixture.writer.delete(fixture.path("a"), &DeleteOptions::default()).await.expect("delete");
         let mut changes = Vec::new();
@@ -507,8 +507,10 @@ mod tests {
         let fixture = Fixture::new();
         fixture.informer.wait_for_sync().await;
         let (sender, mut receiver) = mpsc::unbounded_channel();
-        fixture.informer.handle(Box::new(|_| panic!("injected")));
-        fixture.informer.handle(Box::new(move |delta| delta.is_none_or(|delta| sender.send(delta.clone()).is_ok())));
+        fixture.informer.add_handler(Box::new(|_| panic!("injected")));
+        fixture
+            .informer
+            .add_handler(Box::new(move |delta| delta.is_none_or(|delta| sender.send(delta.clone()).is_ok())));
         fixture.create("a").await;
         assert!(receiver.recv().await.is_some());
     }
@@ -520,9 +522,11 @@ mod tests {
         let (component, handler_state) = (Arc::new(()), Arc::new(()));
         let (owner, captured_state) = (Arc::downgrade(&component), Arc::clone(&handler_state));
         // The count is always positive. The handler reads it only to keep `captured_state` alive until it is dropped.
-        fixture.informer.handle(Box::new(move |_| Arc::strong_count(&captured_state) > 0 && owner.upgrade().is_some()));
+        fixture
+            .informer
+            .add_handler(Box::new(move |_| Arc::strong_count(&captured_state) > 0 && owner.upgrade().is_some()));
         drop(component);
-        fixture.informer.handle(Box::new(|_| true));
+        fixture.informer.add_handler(Box::new(|_| true));
         for _ in 0..100 {
             tokio::task::yield_now().await;
         }

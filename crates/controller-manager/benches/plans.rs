@@ -142,7 +142,7 @@ fn measure(def: &ControllerDef, sources: Vec<Source>) -> (Vec<Duration>, usize) 
     let (mut durations, mut step_count) = (Vec::new(), 0);
     for _ in 0..ROUNDS {
         let view = View::new(Arc::clone(&sources));
-        let context = PlanContext { view: &view, now, steady: now, failure: None };
+        let context = PlanContext { view: &view, now, steady_now: now, failure: None };
         let start = Instant::now();
         let plan = (def.plan)(&context, &Key::new("shop", "web")).expect("a plan");
         durations.push(start.elapsed());

@@ -224,7 +224,7 @@ fn case_objects(file: &CaseFile, case: &Case) -> Vec<Value> {
 fn run_plan(def: &ControllerDef, file: &CaseFile, case: &Case, at: i64) -> Value {
     let view = View::new(sources(&served_kinds(file), &case_objects(file, case)));
     let now = start_time().saturating_add(jiff::SignedDuration::from_secs(at)).expect("time");
-    let context = PlanContext { view: &view, now, steady: now, failure: case.failure.as_deref() };
+    let context = PlanContext { view: &view, now, steady_now: now, failure: case.failure.as_deref() };
     match (def.plan)(&context, &parse_key(&case.key)) {
         Ok(plan) => describe(&plan),
         Err(error) => json!({"error": error.to_string()}),

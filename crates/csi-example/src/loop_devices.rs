@@ -52,7 +52,7 @@ pub fn attach(file: &Path) -> Result<PathBuf, Status> {
 ///
 /// # Errors
 /// When `losetup` fails.
-pub fn refresh(file: &Path) -> Result<(), Status> {
+pub fn refresh_size(file: &Path) -> Result<(), Status> {
     device_of(file).map_or(Ok(()), |device| losetup(&[Path::new("-c"), &device]).map(drop))
 }
 

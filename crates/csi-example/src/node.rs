@@ -94,7 +94,7 @@ impl Node for NodeService {
         let expand = move |driver: &Driver| {
             let volume = driver.store.volume(&id)?;
             if volume.block {
-                loop_devices::refresh(&driver.store.content_path(&id)?)?;
+                loop_devices::refresh_size(&driver.store.content_path(&id)?)?;
             }
             Ok(pb::NodeExpandVolumeResponse { capacity_bytes: volume.capacity })
         };

@@ -20,7 +20,7 @@ const OBJECT_PREFIX: &[u8] = b"/registry/";
 const NON_OBJECT_PREFIX: &[u8] = b"etcd/keys/";
 
 /// Prefix of the leases in the store.
-pub(crate) const LEASES: &[u8] = b"etcd/leases/";
+pub(crate) const LEASE_PREFIX: &[u8] = b"etcd/leases/";
 
 /// Prefix of the index that lists the keys attached to each lease.
 const LEASE_INDEX: &[u8] = b"etcd/leased/";
@@ -30,12 +30,12 @@ pub(crate) const COMPACTED: &[u8] = b"etcd/compacted";
 
 /// Returns the store key of a lease. The value stored there is the granted time to live in seconds.
 pub(crate) fn lease(id: i64) -> Bytes {
-    join(LEASES, format!("{id:016x}").as_bytes())
+    join(LEASE_PREFIX, format!("{id:016x}").as_bytes())
 }
 
 /// Returns the ID of the lease with this key.
 pub(crate) fn lease_id(key: &[u8]) -> Option<i64> {
-    let digits = std::str::from_utf8(key.strip_prefix(LEASES)?).ok()?;
+    let digits = std::str::from_utf8(key.strip_prefix(LEASE_PREFIX)?).ok()?;
     u64::from_str_radix(digits, 16).ok().map(u64::cast_signed)
 }
 

@@ -1,7 +1,7 @@
 //! Snapshots of all keys in etcd's own format, for `etcdctl snapshot save`.
 
 use crate::api::Api;
-use crate::keys::{KeyRange, LEASES, lease_id};
+use crate::keys::{KeyRange, LEASE_PREFIX, lease_id};
 use crate::lease::deadlines::granted_ttl;
 use bytes::Bytes;
 use futures::StreamExt;
@@ -55,7 +55,7 @@ fn write(api: &Api) -> Result<File, Status> {
         let kv = KeyValue { key, create_revision, mod_revision, version, value, lease };
         snapshot.put(&kv).map_err(snapshot_error)?;
     }
-    for lease in view.range(LEASES, &prefix_end(LEASES), 0).0 {
+    for lease in view.range(LEASE_PREFIX, &prefix_end(LEASE_PREFIX), 0).0 {
         if let (Some(id), Some(ttl)) = (lease_id(&lease.key), granted_ttl(&lease)) {
             snapshot.put_lease(id, ttl);
         }

@@ -14,7 +14,7 @@ pub(crate) const OBJECT_META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.Objec
 pub fn schema_node(schema: &Schema, is_resource: bool) -> SchemaNode {
     let rules = Rules {
         list_type: schema.list_type.as_deref().cloned().unwrap_or_default(),
-        list_type_set: schema.list_type.is_some(),
+        is_list_type_explicit: schema.list_type.is_some(),
         atomic: schema.atomic,
         default: schema.default.as_deref().and_then(Value::as_str).map(Into::into),
         ..Rules::default()

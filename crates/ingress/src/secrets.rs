@@ -61,7 +61,7 @@ impl SecretWatches {
         let resource = Resource::new("", "v1", "secrets");
         let informer = Informer::start(self.transport.clone(), resource, selection, None, cancel.clone());
         let changed = self.changed.clone();
-        informer.handle(Box::new(move |_| {
+        informer.add_handler(Box::new(move |_| {
             changed.notify_one();
             true // Keeps this handler registered.
         }));

@@ -125,7 +125,7 @@ pub struct AgentConfig {
     /// IPv4 address of the node.
     pub address: Ipv4Addr,
     /// IPv6 address of the node, for dual-stack.
-    pub address6: Option<Ipv6Addr>,
+    pub ipv6_address: Option<Ipv6Addr>,
     /// Node labels.
     pub labels: Vec<(String, String)>,
     /// Node taints, unparsed.
@@ -265,7 +265,7 @@ impl AgentConfig {
         let server = server_url(args.server, needs_server)?;
         let labels = parse_pairs("node-label", "key=value", &args.node_label)?;
         let data_dir = args.data_dir.unwrap_or_else(|| defaults::DATA_DIR.into());
-        let (address, address6) = own_addresses(args.node_ip)?;
+        let (address, ipv6_address) = own_addresses(args.node_ip)?;
         let disable = args.disable;
         let system_reserved = parse_pairs("system-reserved", "resource=quantity", &args.system_reserved)?;
         Ok(Self {
@@ -287,7 +287,7 @@ impl AgentConfig {
             // The name is also used as a label value, which limits its length.
             name: node_name(args.node_name, names::LABEL_MAX)?,
             address,
-            address6,
+            ipv6_address,
             labels,
             taints: args.node_taint,
             cgroup_root: args.cgroup_root.unwrap_or_else(|| defaults::CGROUP_ROOT.into()),

@@ -144,7 +144,7 @@ impl KeyStore {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kms::TIMEOUT;
+    use crate::kms::DEFAULT_TIMEOUT;
     use crate::kms::testing::FakeKms;
 
     fn read_keys_file(data_dir: &Path) -> String {
@@ -207,7 +207,7 @@ mod tests {
     #[tokio::test]
     async fn kms_endpoint_must_be_a_unix_socket() {
         for endpoint in ["http://kms.example", "unix://kms", "/run/kms.sock"] {
-            assert!(Kms::new(endpoint, TIMEOUT).is_err(), "{endpoint}");
+            assert!(Kms::new(endpoint, DEFAULT_TIMEOUT).is_err(), "{endpoint}");
         }
     }
 }

@@ -12,7 +12,7 @@ use tonic::Request;
 use tonic::transport::{Channel, Endpoint};
 
 /// Default timeout for requests to a key management service.
-pub const TIMEOUT: Duration = Duration::from_secs(3);
+pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Supported versions of the protocol.
 const VERSIONS: [&str; 2] = ["v2", "v2beta1"];
 
@@ -117,7 +117,7 @@ pub fn decrypt_data_key_blocking(wrapped: &WrappedKey) -> Result<Vec<u8>> {
     // inside another.
     let decrypt = || {
         let runtime = AsyncRuntime::current_thread()?;
-        runtime.block_on(async { Kms::new(&wrapped.endpoint, TIMEOUT)?.decrypt_data_key(wrapped).await })
+        runtime.block_on(async { Kms::new(&wrapped.endpoint, DEFAULT_TIMEOUT)?.decrypt_data_key(wrapped).await })
     };
     std::thread::scope(|scope| scope.spawn(decrypt).join())
         .unwrap_or_else(|_| bail!("the request to {} panicked", wrapped.endpoint))
@@ -169,7 +169,7 @@ pub mod testing {
 
         /// Returns a client for the service.
         pub fn kms(&self) -> Kms {
-            Kms::new(&self.endpoint, TIMEOUT).unwrap()
+            Kms::new(&self.endpoint, DEFAULT_TIMEOUT).unwrap()
         }
 
         /// Changes the ID of the key that is used for encryption.

@@ -54,7 +54,7 @@ impl KubeconfigPaths {
     }
 
     /// Returns the paths in the format of the KUBECONFIG environment variable.
-    pub fn to_variable(&self) -> OsString {
+    pub fn to_env_value(&self) -> OsString {
         self.0.iter().map(|path| path.as_os_str()).collect::<Vec<_>>().join(OsStr::new(":"))
     }
 

@@ -125,7 +125,7 @@ impl ReferenceManager {
         let resource = Resource::new("", "v1", key.0);
         let informer = Informer::start(self.transport.clone(), resource, selection, None, cancel.clone());
         let entries = Arc::downgrade(&self.entries);
-        informer.handle(Box::new(move |_| {
+        informer.add_handler(Box::new(move |_| {
             let Some(entries) = entries.upgrade() else { return false };
             if let Some(entry) = entries.lock().get(&key) {
                 entry.notifiers_by_pod.values().for_each(|notify| notify.notify_one());

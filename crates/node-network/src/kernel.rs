@@ -101,7 +101,7 @@ fn version_problems(kernel: &str, nft: Option<&str>) -> Option<String> {
 
 /// If this machine's kernel or nft is too old for Services and network policies, or if nft is missing, returns a
 /// message that says how to fix it.
-pub fn find_old_versions() -> Option<String> {
+pub fn find_version_problems() -> Option<String> {
     let kernel = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
     let nft = Command::new("nft").arg("--version").output().ok();
     let nft = nft.map(|output| String::from_utf8_lossy(&output.stdout).into_owned());
@@ -109,7 +109,7 @@ pub fn find_old_versions() -> Option<String> {
 }
 
 fn check_versions() {
-    if let Some(reason) = find_old_versions() {
+    if let Some(reason) = find_version_problems() {
         tracing::error!("Services and network policies may not work on this machine: {reason}");
     }
 }

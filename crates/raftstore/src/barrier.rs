@@ -79,7 +79,7 @@ pub(crate) async fn run(context: Arc<MemberContext>, mut callers: mpsc::Unbounde
 }
 
 async fn run_round(context: &MemberContext, stream: &mut LeaderStream) -> Result<Revision, Error> {
-    context.data.check()?;
+    context.data_health.check()?;
     let index = read_index(context, stream).await?;
     let mut applied = context.applied.subscribe();
     let wait_result =
@@ -132,7 +132,7 @@ async fn remote_read_index(context: &MemberContext, leader: &Leader, stream: &mu
         Ok(Ok(response)) if response.leads => {
             let wire::ReadIndexResponse { full_disks: members, refuses_data, damaged, undecided, witness_log, .. } =
                 response;
-            context.space.update(FullDisks { members, refuses_data });
+            context.disk_space.update(FullDisks { members, refuses_data });
             let witness_log = witness_log.map(WitnessLog::from);
             context.reports.update(MemberReports { damaged, undecided, witness_log });
             Ok(response.index)

@@ -55,9 +55,9 @@ pub(crate) struct MemberContext {
     pub(crate) applied: watch::Sender<u64>,
     pub(crate) leadership: watch::Sender<Leadership>,
     pub(crate) metrics: Metrics,
-    pub(crate) space: Arc<DiskSpace>,
+    pub(crate) disk_space: Arc<DiskSpace>,
     pub(crate) reports: Arc<Reports>,
-    pub(crate) data: Arc<DataHealth>,
+    pub(crate) data_health: Arc<DataHealth>,
     /// True on a witness: a member that votes but stores no objects. See the `witness` module.
     pub(crate) is_witness: bool,
     /// Handles the messages that servers send to a witness.
@@ -87,7 +87,7 @@ impl MemberContext {
 
     /// Returns true if this member should become the leader only when no other member can.
     pub(crate) fn avoids_elections(&self) -> bool {
-        self.is_witness || self.space.is_full() || self.data.is_damaged()
+        self.is_witness || self.disk_space.is_full() || self.data_health.is_damaged()
     }
 
     /// Returns the IDs of the voters.

@@ -160,12 +160,12 @@ pub(crate) async fn monitor_data(context: Arc<MemberContext>) {
     loop {
         tokio::time::sleep(COMPARE_INTERVAL).await;
         if !context.leads() {
-            context.data.update_damaged_metric(false);
+            context.data_health.update_damaged_metric(false);
         } else if let Err(error) = compare(&context).await {
             tracing::debug!(%error, "cannot compare the members' data");
         }
         if Instant::now() >= next_verification {
-            context.data.verify_disk().await;
+            context.data_health.verify_disk().await;
             next_verification = Instant::now() + VERIFY_DISK_INTERVAL;
         }
     }
@@ -180,7 +180,7 @@ pub(crate) async fn compare(context: &MemberContext) -> Result<DataComparison, E
     if !context.leads() {
         return Err(Error::NoLeader("only the leader compares the members' data".into()));
     }
-    context.data.check()?;
+    context.data_health.check()?;
     let revision = context.replica.state().revision;
     let own_checksum = checksum_at(context, revision).await?;
     // Servers that a majority has already found to be damaged are not compared again.
@@ -198,14 +198,14 @@ pub(crate) async fn compare(context: &MemberContext) -> Result<DataComparison, E
         });
     };
     context.reports.set_undecided(Vec::new());
-    context.data.update_damaged_metric(false);
+    context.data_health.update_damaged_metric(false);
     let damaged: Vec<MemberId> =
         checksums.iter().filter(|(_, checksum)| *checksum != majority_checksum).map(|(id, _)| *id).collect();
     for member in other_servers.iter().filter(|member| damaged.contains(&member.id)) {
         request_checksum(context, member, revision, Some(majority_checksum)).await;
     }
     if damaged.contains(&context.id) {
-        context.data.refuse_requests(&describe_difference(revision)).await;
+        context.data_health.refuse_requests(&describe_difference(revision)).await;
     }
     if !damaged.is_empty() {
         tracing::error!(members = ?damaged, revision, "the data of some members is damaged");
@@ -236,7 +236,7 @@ fn report_undecided(context: &MemberContext, revision: Revision, checksums: &[(M
          save a snapshot on each with `kybern snapshot save --local FILE`, and compare them with `kybern snapshot diff`"
     );
     context.reports.set_undecided(undecided.clone());
-    context.data.update_damaged_metric(true);
+    context.data_health.update_damaged_metric(true);
     undecided
 }
 
@@ -255,7 +255,7 @@ pub(crate) async fn check_majority_checksum(
 ) {
     // With only two servers, a leader running an older version sends its own checksum as the majority's. Ignore it.
     if own_checksum != majority_checksum && voting_servers(context).len() > 2 {
-        context.data.refuse_requests(&describe_difference(revision)).await;
+        context.data_health.refuse_requests(&describe_difference(revision)).await;
     }
 }
 
@@ -266,7 +266,7 @@ fn describe_difference(revision: Revision) -> String {
 /// Compares this member's applied entries with the leader's entries, once for each leader. If they differ, this member
 /// refuses all requests from now on.
 pub(crate) async fn check_log(context: &MemberContext, request: &AppendEntriesRequest<Types>) {
-    let (leader, compared_term) = (request.vote.leader_id, &context.data.compared_term);
+    let (leader, compared_term) = (request.vote.leader_id, &context.data_health.compared_term);
     // A witness has no applied state to compare.
     if context.is_witness || compared_term.load(Ordering::Relaxed) >= leader.term {
         return;
@@ -294,7 +294,7 @@ pub(crate) async fn check_log(context: &MemberContext, request: &AppendEntriesRe
     }
     if comparison == LogComparison::Different {
         let difference = "it has writes that the others lack, as happens after restoring an old disk image";
-        context.data.refuse_requests(difference).await;
+        context.data_health.refuse_requests(difference).await;
     }
 }
 

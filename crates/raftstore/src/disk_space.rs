@@ -138,7 +138,7 @@ pub(crate) struct DiskSpace {
 impl DiskSpace {
     /// Creates the tracker and takes a first measurement.
     pub(crate) fn new(dir: &Path, reserve: DiskReserve, probe: DiskProbe, metrics: Metrics) -> Self {
-        let space = Self {
+        let disk_space = Self {
             dir: dir.to_owned(),
             reserve,
             probe,
@@ -149,8 +149,8 @@ impl DiskSpace {
             reports: Mutex::default(),
             report_changed: Notify::new(),
         };
-        space.measure();
-        space
+        disk_space.measure();
+        disk_space
     }
 
     /// Returns true if only the reserve is left on this member's disk.
@@ -242,7 +242,7 @@ pub(crate) async fn monitor_disks(context: Arc<MemberContext>) {
     let mut leadership = context.leadership.subscribe();
     let mut leader_since: Option<(u64, Instant)> = None;
     loop {
-        context.space.measure();
+        context.disk_space.measure();
         let current = *leadership.borrow_and_update();
         leader_since = match leader_since {
             _ if !current.leading => None,
@@ -251,13 +251,13 @@ pub(crate) async fn monitor_disks(context: Arc<MemberContext>) {
         };
         match leader_since {
             Some((_, since)) => decide_as_leader(&context, since.elapsed()).await,
-            None => context.space.refresh_health(),
+            None => context.disk_space.refresh_health(),
         }
         let stands_for_election = !context.avoids_elections() || must_stand_for_election(&context).await;
         context.raft.runtime_config().elect(stands_for_election);
         tokio::select! {
             () = tokio::time::sleep(CHECK_INTERVAL) => {}
-            () = context.space.report_changed.notified() => {}
+            () = context.disk_space.report_changed.notified() => {}
             changed = leadership.changed() => if changed.is_err() { return },
         }
     }
@@ -266,23 +266,24 @@ pub(crate) async fn monitor_disks(context: Arc<MemberContext>) {
 /// Decides whether new data is accepted. Transfers leadership if this member's disk is full and another disk is not, or
 /// if this member's data is damaged.
 async fn decide_as_leader(context: &MemberContext, time_as_leader: Duration) {
-    let space = &context.space;
+    let disk_space = &context.disk_space;
     witness::record_replicated_index(context);
     let voters = context.voters();
-    let own_state = if space.is_full() { DiskState::Full } else { DiskState::Free };
-    let disk_state = |id: MemberId| if id == context.id { own_state } else { space.disk_state(id, time_as_leader) };
+    let own_state = if disk_space.is_full() { DiskState::Full } else { DiskState::Free };
+    let disk_state =
+        |id: MemberId| if id == context.id { own_state } else { disk_space.disk_state(id, time_as_leader) };
     let full_disks = FullDisks::from_voters(&voters.into_iter().map(|id| (id, disk_state(id))).collect::<Vec<_>>());
-    if full_disks.refuses_data && !space.refuses_data() {
+    if full_disks.refuses_data && !disk_space.refuses_data() {
         tracing::warn!(
             members = ?full_disks.members,
             "most disks are full: the cluster refuses new data until there is free space"
         );
     }
-    space.update(full_disks);
-    if context.data.is_damaged() {
+    disk_space.update(full_disks);
+    if context.data_health.is_damaged() {
         transfer_leadership(context, |_| true).await;
     } else if own_state == DiskState::Full {
-        transfer_leadership(context, |id| space.is_known_free(id)).await;
+        transfer_leadership(context, |id| disk_space.is_known_free(id)).await;
     }
 }
 

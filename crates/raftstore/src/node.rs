@@ -304,13 +304,13 @@ impl RaftStore {
 
     /// Returns a receiver for the members whose disks are full. It is up to date after a read barrier.
     pub fn full_disks(&self) -> watch::Receiver<FullDisks> {
-        self.context.space.full_disks()
+        self.context.disk_space.full_disks()
     }
 
     /// Returns a receiver for the health of this member's disk. It holds an error if the disk is full while other
     /// members have free space: clients should then use those members.
     pub fn disk_health(&self) -> watch::Receiver<Result<(), String>> {
-        self.context.space.health()
+        self.context.disk_space.health()
     }
 
     /// Returns the members' reports about damaged data and the witness's log. They are up to date after a read barrier.
@@ -321,13 +321,13 @@ impl RaftStore {
     /// Returns a receiver for the health of this member's data. It holds an error if the data differs from the other
     /// members' data, or if the disk returns damaged rows.
     pub fn data_health(&self) -> watch::Receiver<Result<(), String>> {
-        self.context.data.health()
+        self.context.data_health.health()
     }
 
     /// Waits until this member's data is found to differ from the other members' data, and returns the reason. From
     /// then on all requests are refused, even after a restart.
     pub async fn wait_for_damage(&self) -> String {
-        self.context.data.wait_for_difference().await
+        self.context.data_health.wait_for_difference().await
     }
 
     /// Compares the data of all servers now. The leader also does this periodically.
@@ -546,19 +546,20 @@ async fn start_raft(
     let loaded = load(&disk, config.retention.bytes).map_err(|error| damaged_error(dir, error))?;
     let replica = Arc::new(Replica::new(loaded.state.clone(), &loaded.commits, config.retention));
     let pending = Arc::new(Pending::new(new_run_id()));
-    let data = Arc::new(DataHealth::load(&disk, metrics.clone()).map_err(|error| damaged_error(dir, error))?);
+    let data_health = Arc::new(DataHealth::load(&disk, metrics.clone()).map_err(|error| damaged_error(dir, error))?);
     let applier = Applier::new(disk, replica.clone(), pending.clone(), metrics.clone(), loaded, config.retention);
     let is_witness = identity.format == WITNESS_FORMAT;
     let applier = if is_witness { applier.into_witness() } else { applier };
     let applied = applier.index();
     let (peers, reports) = (Arc::new(peers), Arc::<Reports>::default());
     let raft_config = Arc::new(config.raft(&identity.cluster).map_err(StartError::Invalid)?);
-    let space = Arc::new(DiskSpace::new(&config.data_dir, config.reserve, config.disk_probe.clone(), metrics.clone()));
+    let disk_space =
+        Arc::new(DiskSpace::new(&config.data_dir, config.reserve, config.disk_probe.clone(), metrics.clone()));
     let network = Network {
         peers: peers.clone(),
-        space: space.clone(),
+        disk_space: disk_space.clone(),
         reports: reports.clone(),
-        data: data.clone(),
+        data_health: data_health.clone(),
         is_witness,
     };
     let raft = Raft::new(identity.member, raft_config, network, log, applier).await;
@@ -573,9 +574,9 @@ async fn start_raft(
         applied,
         leadership: watch::Sender::new(Leadership::default()),
         metrics,
-        space,
+        disk_space,
         reports,
-        data,
+        data_health,
         is_witness,
         message_handler: OnceLock::new(),
         is_removed: AtomicBool::new(false),

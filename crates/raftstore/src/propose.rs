@@ -103,9 +103,9 @@ pub(crate) async fn propose(context: &MemberContext, txn: &Txn) -> Result<TxnOut
     if size > MAX_TXN_BYTES {
         return Err(Error::TooLarge(size));
     }
-    context.data.check()?;
+    context.data_health.check()?;
     // Only the leader can determine whether a quorum has free space.
-    let is_refused = txn.adds_data() && context.leadership.borrow().leading && context.space.refuses_data();
+    let is_refused = txn.adds_data() && context.leadership.borrow().leading && context.disk_space.refuses_data();
     if is_refused && !is_on(KnownBug::RefusedWriteApplied) {
         return Err(Error::NoSpace);
     }

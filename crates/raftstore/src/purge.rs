@@ -51,7 +51,7 @@ async fn purge(context: &MemberContext, log: &Log) -> io::Result<()> {
     if context.is_witness {
         let (disk, purged_index) = (log.disk(), upto.max(log.purged()));
         let log_bytes = run_blocking(move || kept_bytes(&disk, purged_index)).await??;
-        context.reports.set_own_log(log_bytes, limit);
+        context.reports.set_witness_log_size(log_bytes, limit);
     }
     let Some(upto) = upto else { return Ok(()) };
     // Raft only purges entries that a snapshot contains.

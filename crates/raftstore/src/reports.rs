@@ -97,13 +97,13 @@ impl Reports {
     }
 
     /// Stores the size of this witness's log and its limit, in bytes.
-    pub(crate) fn set_own_log(&self, bytes: u64, limit: u64) {
+    pub(crate) fn set_witness_log_size(&self, bytes: u64, limit: u64) {
         *self.witness_log_size.lock() = Some((bytes, limit));
     }
 
     /// Returns the status of this witness's log, given the index of its last purged entry. Returns `None` if this
     /// member is not a witness.
-    pub(crate) fn own_log(&self, purged_index: Option<u64>) -> Option<WitnessLog> {
+    pub(crate) fn witness_log_status(&self, purged_index: Option<u64>) -> Option<WitnessLog> {
         let (bytes, limit) = (*self.witness_log_size.lock())?;
         let is_incomplete = self.replicated_index().is_some_and(|replicated| purged_index > Some(replicated));
         Some(WitnessLog { bytes, limit, is_incomplete })
@@ -118,7 +118,7 @@ pub(crate) fn current(context: &MemberContext) -> MemberReports {
     let undecided = context.reports.undecided(|id| context.has_member(id));
     let mut reports_by_member = context.reports.received.lock().clone();
     reports_by_member.retain(|id, _| context.has_member(*id));
-    if context.data.is_damaged() {
+    if context.data_health.is_damaged() {
         reports_by_member.insert(context.id, MemberReport { is_damaged: true, witness_log: None });
     }
     MemberReports {
@@ -156,9 +156,9 @@ mod tests {
     #[test]
     fn a_witness_reports_when_its_log_is_too_short() {
         let reports = Reports::default();
-        assert_eq!(reports.own_log(None), None, "this member is not a witness");
-        reports.set_own_log(5, 10);
-        let is_incomplete = |purged| reports.own_log(purged).unwrap().is_incomplete;
+        assert_eq!(reports.witness_log_status(None), None, "this member is not a witness");
+        reports.set_witness_log_size(5, 10);
+        let is_incomplete = |purged| reports.witness_log_status(purged).unwrap().is_incomplete;
         assert!(!is_incomplete(Some(7)), "the replicated index is still unknown");
         reports.raise_replicated_index(7);
         reports.raise_replicated_index(3);

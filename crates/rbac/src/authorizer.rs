@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use std::ops::ControlFlow;
 
 /// The group whose members may do everything, regardless of roles. It guarantees access even if the roles are broken.
-pub const MASTERS: &str = "system:masters";
+pub const MASTERS_GROUP: &str = "system:masters";
 
 /// The decision of an authorizer.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -89,7 +89,7 @@ impl RbacAuthorizer {
     }
 }
 
-/// The API server's authorizer. It allows everything for [`MASTERS`], and otherwise calls the configured authorizers in
+/// The API server's authorizer. It allows everything for [`MASTERS_GROUP`], and otherwise calls the configured authorizers in
 /// order (by default Node, then RBAC).
 #[derive(Debug)]
 pub struct UnionAuthorizer {
@@ -122,7 +122,7 @@ impl UnionAuthorizer {
     /// nodes, whose permissions cannot be expressed as rules.
     pub(crate) fn held_rules(&self, user: &UserInfo, namespace: &str, objects: &dyn Lister) -> (Vec<Rule>, bool) {
         let mut rules = Vec::new();
-        if user.is_in(MASTERS) {
+        if user.is_in(MASTERS_GROUP) {
             rules.extend(escalation::wildcard_rules());
         }
         rules.extend(self.rbac.rules(user, namespace, objects));
@@ -132,8 +132,8 @@ impl UnionAuthorizer {
     /// Calls the authorizers in order until one allows or denies the request. If a webhook without a cached decision is
     /// reached, returns that webhook as `Err`: it must be called before the request can be decided.
     fn decide(&self, attributes: &Attributes, objects: &dyn Lister) -> Result<Decision, &WebhookAuthorizer> {
-        if attributes.user.is_in(MASTERS) {
-            return Ok(Decision::Allow(format!("group {MASTERS}")));
+        if attributes.user.is_in(MASTERS_GROUP) {
+            return Ok(Decision::Allow(format!("group {MASTERS_GROUP}")));
         }
         // The 403 message already describes the request, so only additional reasons are collected.
         let mut reasons = Vec::new();

@@ -25,7 +25,7 @@ mod rules;
 mod webhook;
 
 pub use aggregate::aggregate;
-pub use authorizer::{AccessCheck, Authorizer, Decision, MASTERS, RbacAuthorizer, UnionAuthorizer};
+pub use authorizer::{AccessCheck, Authorizer, Decision, MASTERS_GROUP, RbacAuthorizer, UnionAuthorizer};
 pub use escalation::{RoleWrite, uncovered};
 pub use node::NodeAuthorizer;
 pub use rules::{Rule, rules_of};

@@ -111,7 +111,7 @@ impl Access {
         Self { group: K::GROUP.into(), resource: K::URL_PATH_SEGMENT.into(), verbs, names: Vec::new() }
     }
     /// Returns the permission to use `verbs` on a subresource of kind `K`.
-    pub fn sub<K: Kind>(subresource: &str, verbs: &'static [&'static str]) -> Self {
+    pub fn subresource<K: Kind>(subresource: &str, verbs: &'static [&'static str]) -> Self {
         Self { resource: format!("{}/{subresource}", K::URL_PATH_SEGMENT), ..Self::to::<K>(verbs) }
     }
     /// Returns the permission to use `verbs` on all resources.
@@ -137,7 +137,7 @@ pub struct ControllerDef {
     /// The permissions that the controller needs for its writes.
     pub writes: Vec<Access>,
     /// Keys that are reconciled when the controller starts, even if no object maps to them.
-    pub seeds: Vec<Key>,
+    pub initial_keys: Vec<Key>,
     /// Number of keys that are processed concurrently. Must be 1 if the plans of different keys must not overlap.
     pub workers: usize,
     /// The plan function.

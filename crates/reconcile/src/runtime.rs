@@ -128,7 +128,7 @@ impl Runtime {
             // The reference is weak because the informer keeps the handler after the controller has stopped, until the
             // next change arrives or another handler is added. The handler then returns false to unregister itself.
             let (controller, key_fn) = (Arc::downgrade(&controller), Arc::clone(&watch.keys));
-            informer.handle(Box::new(move |delta| {
+            informer.add_handler(Box::new(move |delta| {
                 let Some(controller) = controller.upgrade() else { return false };
                 if let Some(delta) = delta {
                     controller.add_keys(&key_fn, delta);
@@ -138,7 +138,7 @@ impl Runtime {
         }
         let permissions_task = Arc::clone(&controller).retry_on_permission_changes(self.permissions.0.subscribe());
         tasks.spawn(cancel.clone().run_until_cancelled_owned(permissions_task));
-        controller.def.seeds.iter().cloned().for_each(|key| controller.queue.add(key));
+        controller.def.initial_keys.iter().cloned().for_each(|key| controller.queue.add(key));
         for _ in 0..controller.def.workers.max(1) {
             let span = tracing::info_span!("controller", name = controller.def.name);
             tasks.spawn(cancel.clone().run_until_cancelled_owned(Arc::clone(&controller).work().instrument(span)));
@@ -209,8 +209,8 @@ impl Controller {
         let plan = {
             let failure = self.failures.lock().get(key).cloned();
             let view = View::new(Arc::clone(&self.sources));
-            let (now, steady) = (self.clock.now(), self.steady_clock.now());
-            (self.def.plan)(&PlanContext { view: &view, now, steady, failure: failure.as_deref() }, key)
+            let (now, steady_now) = (self.clock.now(), self.steady_clock.now());
+            (self.def.plan)(&PlanContext { view: &view, now, steady_now, failure: failure.as_deref() }, key)
         };
         let mut plan = match plan {
             Ok(plan) => plan,

@@ -94,7 +94,7 @@ pub struct PlanContext<'a> {
     /// Wall-clock time, for timestamps in objects.
     pub now: Timestamp,
     /// Monotonic time, for measuring how long ago something was observed.
-    pub steady: Timestamp,
+    pub steady_now: Timestamp,
     /// The error message from the previous plan for this key, if that plan failed.
     pub failure: Option<&'a str>,
 }

@@ -22,7 +22,7 @@ impl EventKinds {
     /// An assigned pod was removed.
     pub(crate) const ASSIGNED_POD_REMOVED: Self = Self(1 << 5);
     /// A PersistentVolumeClaim was added or changed.
-    pub(crate) const CLAIM: Self = Self(1 << 6);
+    pub(crate) const VOLUME_CLAIM: Self = Self(1 << 6);
     /// A ResourceClaim was added, changed or removed.
     pub(crate) const RESOURCE_CLAIM: Self = Self(1 << 7);
     /// A PersistentVolume was added or changed.
@@ -36,7 +36,7 @@ impl EventKinds {
     /// A DeviceClass or a ResourceSlice changed.
     pub(crate) const DEVICES: Self = Self(1 << 12);
     /// A node was added or changed.
-    pub(crate) const NODES: Self = Self::NODE_ADDED.union(Self::NODE_CHANGED);
+    pub(crate) const NODE_ADDED_OR_CHANGED: Self = Self::NODE_ADDED.union(Self::NODE_CHANGED);
 
     /// Returns the union of both sets.
     pub(crate) const fn union(self, other: Self) -> Self {
@@ -93,7 +93,7 @@ impl ClusterEvent<'_> {
             Self::AssignedPodAdded(_) => EventKinds::ASSIGNED_POD_ADDED,
             Self::AssignedPodChanged(..) => EventKinds::ASSIGNED_POD_CHANGED,
             Self::AssignedPodRemoved(_) => EventKinds::ASSIGNED_POD_REMOVED,
-            Self::Claim(_) => EventKinds::CLAIM,
+            Self::Claim(_) => EventKinds::VOLUME_CLAIM,
             Self::ResourceClaim { .. } => EventKinds::RESOURCE_CLAIM,
             Self::Devices => EventKinds::DEVICES,
             Self::Volume => EventKinds::VOLUME,

@@ -53,7 +53,7 @@ struct BindPlan {
 }
 
 /// The channels on which the scheduler receives changes from its informers.
-pub(crate) struct Feeds {
+pub(crate) struct DeltaReceivers {
     pub(crate) nodes: mpsc::UnboundedReceiver<Delta>,
     pub(crate) pods: mpsc::UnboundedReceiver<Delta>,
     pub(crate) others: mpsc::UnboundedReceiver<(WatchedKind, Delta)>,
@@ -97,7 +97,7 @@ impl Scheduler {
     }
 
     /// Runs until it is dropped or the informers have stopped.
-    pub(crate) async fn run(mut self, mut receivers: Feeds) {
+    pub(crate) async fn run(mut self, mut receivers: DeltaReceivers) {
         loop {
             // Process all pending events before the next decision.
             while let Ok((kind, delta)) = receivers.others.try_recv() {

@@ -51,7 +51,7 @@ pub use metrics::SchedulerMetrics;
 pub use settings::{InvalidSettings, Settings};
 
 use cluster_objects::{WatchedKind, watched_kinds};
-use driver::{Feeds, Scheduler};
+use driver::{DeltaReceivers, Scheduler};
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
 use kybern_api::environment::{Clock, IdGenerator};
 use kybern_api::object::Object;
@@ -86,7 +86,7 @@ pub struct Config {
     /// this check.
     pub term: u64,
     /// Name of this server. Together with the term, it forms the `holderIdentity` of the scheduler's Lease.
-    pub holder: String,
+    pub server_name: String,
     /// Profiles and their plugins.
     pub settings: Settings,
     /// The scheduler's metrics.
@@ -109,7 +109,7 @@ pub async fn run(config: Config, cancel: CancellationToken) {
     let profiles = &config.settings.profiles;
     let recorders = profiles.iter().map(|p| (p.name.clone(), recorder(&p.name))).collect();
     let profiles = profiles.iter().map(|p| (p.name.clone(), Profile::new(p))).collect();
-    let holder_identity = format!("{}_{}", config.holder, config.term);
+    let holder_identity = format!("{}_{}", config.server_name, config.term);
     let lease = lease::acquire(writer.clone(), NAME, holder_identity, Arc::clone(&config.clock));
     let volume_informers = bind::VolumeInformers {
         claims: informers.all(&typed::resource::<PersistentVolumeClaim>()),
@@ -134,7 +134,7 @@ async fn subscribe_to_informers(
     informers: &SharedInformerFactory,
     pods: &Informer,
     cancel: &CancellationToken,
-) -> Feeds {
+) -> DeltaReceivers {
     let nodes = informers.all(&typed::resource::<Node>());
     let other_informers: Vec<_> =
         watched_kinds().into_iter().map(|(kind, resource)| (kind, informers.all(&resource))).collect();
@@ -154,7 +154,7 @@ async fn subscribe_to_informers(
         }
         tokio::spawn(cancel.clone().run_until_cancelled_owned(forward(kind, deltas, sender)));
     }
-    Feeds { nodes: nodes.subscribe(), pods: pods.subscribe(), others: receiver }
+    DeltaReceivers { nodes: nodes.subscribe(), pods: pods.subscribe(), others: receiver }
 }
 
 /// Forwards the changes to objects of one kind until the scheduler stops.

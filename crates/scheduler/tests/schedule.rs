@@ -45,7 +45,7 @@ impl Cluster {
             ids: Arc::new(SystemIdGenerator),
             transports: Arc::new(move |_| Arc::clone(&transport)),
             term: 1,
-            holder: "s1_1".into(),
+            server_name: "s1_1".into(),
             settings,
             metrics: SchedulerMetrics::default(),
         };

@@ -2,7 +2,7 @@
 
 use bytes::{Bytes, BytesMut};
 use kybern_stream::spdy::Headers;
-use kybern_stream::spdy::frame::{Decoder, Encoder, Frame, MAX_DATA};
+use kybern_stream::spdy::frame::{Decoder, Encoder, Frame, MAX_DATA_FRAME_BYTES};
 use tokio_util::codec::{Decoder as _, Encoder as _};
 
 fn decode_all(bytes: &[u8]) -> Result<Vec<Frame>, kybern_stream::Error> {
@@ -90,7 +90,7 @@ fn long_data_frame_is_returned_in_pieces() {
             other => panic!("{other:?}"),
         })
         .collect();
-    assert_eq!(sizes, [(MAX_DATA, false), (MAX_DATA, true)]);
+    assert_eq!(sizes, [(MAX_DATA_FRAME_BYTES, false), (MAX_DATA_FRAME_BYTES, true)]);
 }
 
 #[test]

@@ -24,7 +24,7 @@ pub struct ImagePolicySettings {
     /// Path of the kubeconfig with the webhook's address and credentials.
     pub kubeconfig: PathBuf,
     /// Delay before a failed request is retried.
-    pub retry: Duration,
+    pub retry_backoff: Duration,
     /// The cache lifetimes of "allow" and "deny" responses, in seconds.
     ttl: (i64, i64),
     /// True if images are allowed when the webhook call fails.
@@ -62,10 +62,10 @@ pub fn parse_image_policy_settings(configuration: &Value) -> Result<ImagePolicyS
         n if (1..=max).contains(&n) => Ok(n),
         n => Err(format!("imagePolicy.{field}: {n} must be between 1 and {max}")),
     };
-    let retry = resolve("retryBackoff", raw.retry_backoff, 500, 5 * 60 * 1000)?;
+    let retry_backoff = resolve("retryBackoff", raw.retry_backoff, 500, 5 * 60 * 1000)?;
     Ok(ImagePolicySettings {
         kubeconfig: raw.kube_config_file,
-        retry: Duration::from_millis(retry.unsigned_abs()),
+        retry_backoff: Duration::from_millis(retry_backoff.unsigned_abs()),
         ttl: (
             resolve("allowTTL", raw.allow_ttl, 300, MAX_TTL_SECONDS)?,
             resolve("denyTTL", raw.deny_ttl, 30, MAX_TTL_SECONDS)?,
@@ -228,12 +228,15 @@ mod tests {
         };
         let defaults = parse(json!({})).expect("valid settings");
         assert_eq!(
-            (defaults.ttl, defaults.retry, defaults.default_allow),
+            (defaults.ttl, defaults.retry_backoff, defaults.default_allow),
             ((300, 30), Duration::from_millis(500), false)
         );
         let custom = json!({"allowTTL": 50, "denyTTL": -1, "retryBackoff": 20, "defaultAllow": true});
         let custom = parse(custom).expect("valid settings");
-        assert_eq!((custom.ttl, custom.retry, custom.default_allow), ((50, 0), Duration::from_millis(20), true));
+        assert_eq!(
+            (custom.ttl, custom.retry_backoff, custom.default_allow),
+            ((50, 0), Duration::from_millis(20), true)
+        );
         for (overrides, field) in [
             (json!({"allowTTL": 1801}), "allowTTL"),
             (json!({"denyTTL": -2}), "denyTTL"),

@@ -37,7 +37,7 @@ fn normalize_fields(members: &[Member], map: &mut Map<String, Value>) {
     let (mut fields_to_add, mut fields_to_remove) = (Vec::new(), Vec::new());
     for (name, value) in map.iter_mut() {
         while let Some(absent_member) = members.next_if(|m| compare_names(m.name, name).is_lt()) {
-            fields_to_add.extend(absent_member.always.then_some(absent_member));
+            fields_to_add.extend(absent_member.always_in_json.then_some(absent_member));
         }
         let Some(member) = members.next_if(|m| m.name == name.as_str()) else { continue };
         if member.omit_empty && is_zero(value) {
@@ -46,7 +46,7 @@ fn normalize_fields(members: &[Member], map: &mut Map<String, Value>) {
             normalize(member.node, value);
         }
     }
-    fields_to_add.extend(members.filter(|m| m.always));
+    fields_to_add.extend(members.filter(|m| m.always_in_json));
     for name in fields_to_remove {
         map.remove(name);
     }
@@ -100,7 +100,7 @@ mod tests {
                     normalize_by_search(member.node, value);
                     !(member.omit_empty && is_zero(value))
                 });
-                for member in members.iter().filter(|m| m.always) {
+                for member in members.iter().filter(|m| m.always_in_json) {
                     if let (false, Some(zero)) = (map.contains_key(member.name), zero(member.node)) {
                         map.insert(member.name.to_owned(), zero);
                     }

@@ -62,7 +62,7 @@ fn drop_disabled_fields(spec: &mut Value) {
 }
 
 /// Sets the defaults that apply to pods but not to pod templates.
-pub(crate) fn pod_only(spec: &mut Value) {
+pub(crate) fn set_pod_only_defaults(spec: &mut Value) {
     set_if_absent(spec, "enableServiceLinks", true);
     let host_network = at(spec, "hostNetwork") == Some(&Value::Bool(true));
     for list in ["initContainers", "containers"] {
@@ -276,7 +276,7 @@ fn set_volume_defaults(volume: &mut Value) {
     if let Some(claim) = at_mut(volume, "ephemeral.volumeClaimTemplate.spec") {
         set_if_absent(claim, "volumeMode", "Filesystem");
     }
-    storage_source(volume);
+    set_storage_source_defaults(volume);
 }
 
 fn set_projection_defaults(source: &mut Value) {
@@ -289,7 +289,7 @@ fn set_projection_defaults(source: &mut Value) {
 }
 
 /// Sets the defaults for volume sources that pods and persistent volumes have in common.
-pub(crate) fn storage_source(parent: &mut Value) {
+pub(crate) fn set_storage_source_defaults(parent: &mut Value) {
     const DEFAULTS: [(&str, &str, &str); 9] = [
         ("iscsi", "iscsiInterface", "default"),
         ("rbd", "pool", "rbd"),
@@ -316,7 +316,7 @@ pub(crate) fn storage_source(parent: &mut Value) {
 
 /// Copies the template's labels to `metadata.labels` if the object has none. Only Jobs and ReplicationControllers have
 /// this default.
-pub(crate) fn labels_from_template(obj: &mut Value) {
+pub(crate) fn copy_labels_from_template(obj: &mut Value) {
     let is_empty = |v: Option<&Value>| v.and_then(Value::as_object).is_none_or(Map::is_empty);
     let labels = at(obj, "spec.template.metadata.labels");
     if is_empty(labels) || !is_empty(at(obj, "metadata.labels")) {
@@ -404,7 +404,7 @@ mod tests {
             })
         );
         spec["hostNetwork"] = true.into();
-        pod_only(&mut spec);
+        set_pod_only_defaults(&mut spec);
         assert_eq!(spec["enableServiceLinks"], true);
         assert_eq!(spec["containers"][0]["ports"][0]["hostPort"], 80);
         assert_eq!(spec["containers"][0]["resources"]["requests"], json!({"cpu": "2m", "memory": "1Gi"}));
@@ -415,7 +415,7 @@ mod tests {
         let container = |cpu: &str| json!({"resources": {"requests": {"cpu": cpu}}});
         let mut spec =
             json!({"resources": {"limits": {"memory": "1Gi"}}, "containers": [container("100m"), container("1")]});
-        pod_only(&mut spec);
+        set_pod_only_defaults(&mut spec);
         let expected = json!({"limits": {"memory": "1Gi"}, "requests": {"cpu": "1100m", "memory": "1Gi"}});
         assert_eq!(spec["resources"], expected);
     }
@@ -428,7 +428,7 @@ mod tests {
                 {"restartPolicy": "Always", "resources": {"requests": {"cpu": "200m"}}}],
             "containers": [{"resources": {"requests": {"cpu": "100m", "memory": "1Mi"}}}, {}],
         });
-        pod_only(&mut spec);
+        set_pod_only_defaults(&mut spec);
         assert_eq!(spec["resources"], json!({"limits": {"cpu": "4"}, "requests": {"cpu": "300m", "memory": "1Gi"}}));
     }
 
@@ -436,7 +436,7 @@ mod tests {
     fn pod_level_hugepages_default_to_the_sum_of_container_limits() {
         let container = json!({"resources": {"limits": {"memory": "1Gi", "hugepages-2Mi": "4Mi"}}});
         let mut spec = json!({"resources": {"requests": {"cpu": "1"}}, "containers": [container, container]});
-        pod_only(&mut spec);
+        set_pod_only_defaults(&mut spec);
         let requests = json!({"cpu": "1", "memory": "2Gi", "hugepages-2Mi": "8Mi"});
         assert_eq!(spec["resources"], json!({"limits": {"hugepages-2Mi": "8Mi"}, "requests": requests}));
     }
@@ -447,7 +447,7 @@ mod tests {
         let amounts = json!({"hugepages-2Mi": "6Mi"});
         for resources in [json!({}), json!({"requests": amounts}), json!({"limits": amounts, "requests": amounts})] {
             let mut spec = json!({"resources": resources, "containers": [container]});
-            pod_only(&mut spec);
+            set_pod_only_defaults(&mut spec);
             assert_eq!(spec["resources"], resources);
         }
     }
@@ -456,7 +456,7 @@ mod tests {
     fn pod_level_resources_without_limits_get_no_defaults() {
         let resources = json!({"requests": {"cpu": "1"}});
         let mut spec = json!({"resources": resources, "containers": [{"resources": {"limits": {"memory": "1Gi"}}}]});
-        pod_only(&mut spec);
+        set_pod_only_defaults(&mut spec);
         assert_eq!(spec["resources"], resources);
     }
 }

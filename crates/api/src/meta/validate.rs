@@ -7,7 +7,7 @@ use serde_json::Value;
 use std::collections::{BTreeSet, HashSet};
 
 /// Maximum total size of an object's annotation keys and values, in bytes.
-pub const ANNOTATIONS_MAX: usize = 256 * 1024;
+pub const ANNOTATIONS_BYTES_MAX: usize = 256 * 1024;
 
 /// Validates an object's `metadata`, after the server has set fields such as `uid`. On update, `old` is the stored
 /// object.
@@ -75,8 +75,8 @@ pub fn annotations(annotations: &Field<'_, '_>, out: &mut Causes) {
         let problems = names::qualified_name(&key.to_ascii_lowercase());
         problems.iter().for_each(|p| annotations.invalid_value(&key.into(), p, out));
     }
-    if size > ANNOTATIONS_MAX {
-        annotations.too_long(ANNOTATIONS_MAX, out);
+    if size > ANNOTATIONS_BYTES_MAX {
+        annotations.too_long(ANNOTATIONS_BYTES_MAX, out);
     }
 }
 
@@ -165,7 +165,7 @@ mod tests {
             ("pods", meta_with(json!({"labels": {"a": "-"}})), "metadata.labels FieldValueInvalid"),
             (
                 "pods",
-                meta_with(json!({"annotations": {"a": "x".repeat(ANNOTATIONS_MAX)}})),
+                meta_with(json!({"annotations": {"a": "x".repeat(ANNOTATIONS_BYTES_MAX)}})),
                 "metadata.annotations FieldValueTooLong",
             ),
             ("pods", meta_with(json!({"finalizers": ["mine"]})), "metadata.finalizers[0] FieldValueInvalid"),

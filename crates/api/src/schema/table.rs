@@ -82,11 +82,11 @@ fn parse_field(body: &'static str, names: &[&str]) -> Field {
     for word in words {
         match word.split_once(':').unwrap_or((word, "")) {
             ("!", _) => required = true,
-            ("la", _) => rules.list_type_set = true,
-            ("ls", _) => (rules.list_type, rules.list_type_set) = (ListType::Set, true),
+            ("la", _) => rules.is_list_type_explicit = true,
+            ("ls", _) => (rules.list_type, rules.is_list_type_explicit) = (ListType::Set, true),
             ("lm", keys) => {
                 rules.list_type = ListType::Map(keys.split(',').map(SmolStr::new_static).collect());
-                rules.list_type_set = true;
+                rules.is_list_type_explicit = true;
             }
             ("ma", _) => rules.atomic = true,
             ("mg", _) => rules.granular = true,

@@ -4,7 +4,7 @@ use super::downward_api::{FILE_FIELDS, validate_field_ref, validate_resource_fie
 use super::field::Field;
 use super::quantities::quantity;
 use crate::kind::Causes;
-use crate::kinds::core::storage_validation::{claim_spec, validate_inline_csi_source};
+use crate::kinds::core::storage_validation::{validate_claim_spec, validate_inline_csi_source};
 use crate::meta::{self, names};
 use serde_json::Value;
 use std::collections::{HashMap, HashSet};
@@ -121,7 +121,7 @@ fn validate_ephemeral_volume(source: &Field<'_, '_>, out: &mut Causes) {
         return template.required("", out);
     }
     claim_template_metadata(&template.field("metadata"), out);
-    claim_spec(&template.field("spec"), out);
+    validate_claim_spec(&template.field("spec"), out);
 }
 
 /// Validates the metadata of a claim template. It may contain only labels and annotations.

@@ -15,21 +15,21 @@ impl AdmissionPipeline<'_> {
     /// Returns true if all match conditions of a webhook are true. If a condition cannot be evaluated, rejects the
     /// request, or skips the webhook if its failure policy is Ignore.
     pub(super) async fn meets_conditions(&self, webhook: &Webhook, review: &ReviewRequest) -> Result<bool, Status> {
-        let hook = &webhook.hook;
-        if hook.conditions.is_empty() {
+        let spec = &webhook.spec;
+        if spec.conditions.is_empty() {
             return Ok(true);
         }
         let (name, variables) = (review.name(), review.cel_variables(&Value::Null, &Value::Null));
         let request_resource = self.request_resource(name);
         let decide = |calls: &ExternalCalls<'_>| {
-            hook.conditions.all_match(&ExpressionInputs::new(
+            spec.conditions.all_match(&ExpressionInputs::new(
                 variables,
                 &RequestAuthorizer { admission: self, calls },
                 &request_resource,
             ))
         };
         match self.server.access.resolve_decision(decide).await {
-            Err(_) if hook.ignores_failure => Ok(false),
+            Err(_) if spec.ignores_failure => Ok(false),
             Err(error) => Err(Status::forbidden(&self.def.group, &self.def.plural, name, &error)),
             Ok(met) => Ok(met),
         }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 /// A webhook and the connections to it.
 pub(super) struct Webhook {
-    pub(super) hook: WebhookSpec,
+    pub(super) spec: WebhookSpec,
     pub(super) connections: WebhookConnections,
 }
 
@@ -35,7 +35,7 @@ impl WebhookCache {
         let trees = objects.iter().filter_map(|object| object.tree().ok());
         let webhooks: Arc<[Webhook]> = trees
             .flat_map(|tree| parse_webhooks(&tree))
-            .map(|hook| Webhook { hook, connections: WebhookConnections::default() })
+            .map(|spec| Webhook { spec, connections: WebhookConnections::default() })
             .collect();
         cache.insert(configurations, (revision, Arc::clone(&webhooks)));
         webhooks

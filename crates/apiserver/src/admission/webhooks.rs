@@ -54,18 +54,18 @@ impl AdmissionPipeline<'_> {
             if !reinvocation.is_due(&index) {
                 continue;
             }
-            let Some(matched) = self.match_resource(&webhook.hook.matches, request, obj.as_deref()) else { continue };
+            let Some(matched) = self.match_resource(&webhook.spec.matches, request, obj.as_deref()) else { continue };
             let review = ReviewRequest::new(self, &matched, request, obj.as_deref()).await?;
             if !self.meets_conditions(webhook, &review).await? {
                 continue;
             }
             let call = Call { webhook, stage: "mutation", round: reinvocation.round(), index };
             let changed = self.call_and_apply_patch(&call, &matched, review, obj).await;
-            let (configuration, name) = (&webhook.hook.configuration, &webhook.hook.name);
+            let (configuration, name) = (&webhook.spec.configuration, &webhook.spec.name);
             let mutated = matches!(changed, Ok(true));
             let annotation = json!({"configuration": configuration, "webhook": name, "mutated": mutated});
             self.auth.add_audit_annotation(call.annotation_key("mutation"), annotation.to_string());
-            reinvocation.add_call(index, webhook.hook.reinvoke_if_needed, changed?);
+            reinvocation.add_call(index, webhook.spec.reinvoke_if_needed, changed?);
         }
         reinvocation.end_round(obj.as_deref());
         Ok(())
@@ -83,16 +83,16 @@ impl AdmissionPipeline<'_> {
         let response = self.call(call, &review).await;
         self.auth.add_webhook_time(started_at.elapsed());
         let Some(patch) = response?.and_then(|response| response.patch) else { return Ok(false) };
-        let hook = &call.webhook.hook;
+        let spec = &call.webhook.spec;
         let Some(obj) = obj else {
             let problem = "attempted to modify the object, which is not supported for this operation";
-            return Err(Status::internal(format!("admission webhook {:?} {problem}", hook.name)));
+            return Err(Status::internal(format!("admission webhook {:?} {problem}", spec.name)));
         };
         let patched = self
             .patch_object(matched, review.object, patch.to_string().as_bytes())
-            .map_err(|status| Status::internal(format!("admission webhook {:?}: {}", hook.name, status.message)))?;
+            .map_err(|status| Status::internal(format!("admission webhook {:?}: {}", spec.name, status.message)))?;
         let changed = self.replace_object(matched, obj, patched).await?;
-        let (configuration, name) = (&hook.configuration, &hook.name);
+        let (configuration, name) = (&spec.configuration, &spec.name);
         let annotation =
             json!({"configuration": configuration, "webhook": name, "patch": patch, "patchType": "JSONPatch"});
         self.auth.add_audit_annotation_at(Level::Request, call.annotation_key("patch"), annotation.to_string());
@@ -112,7 +112,7 @@ impl AdmissionPipeline<'_> {
         let webhooks = self.server.admission.webhooks.load(&self.server.storage.kinds, VALIDATING_CONFIGURATIONS);
         let mut matching_webhooks = Vec::new();
         for webhook in webhooks.iter() {
-            let Some(matched) = self.match_resource(&webhook.hook.matches, request, obj) else { continue };
+            let Some(matched) = self.match_resource(&webhook.spec.matches, request, obj) else { continue };
             let review = reviews.get_or_create(self, &matched, request, obj).await?;
             if self.meets_conditions(webhook, &review).await? {
                 matching_webhooks.push((webhook, review));
@@ -132,47 +132,47 @@ impl AdmissionPipeline<'_> {
 
     /// Calls one webhook. Returns `None` if the call fails and the webhook's failure policy is Ignore.
     async fn call(&self, call: &Call<'_>, review: &ReviewRequest) -> Result<Option<Response>, Status> {
-        let hook = &call.webhook.hook;
-        if self.dry_run && !hook.supports_dry_run {
-            return Err(Status::bad_request(format!("admission webhook {:?} does not support dry run", hook.name)));
+        let spec = &call.webhook.spec;
+        if self.dry_run && !spec.supports_dry_run {
+            return Err(Status::bad_request(format!("admission webhook {:?} does not support dry run", spec.name)));
         }
         match self.send(call, review).await {
             Ok(response) => {
                 self.auth.warn(response.warnings.clone());
                 for (key, value) in &response.annotations {
-                    self.auth.add_audit_annotation(format!("{}/{key}", hook.name), value.clone());
+                    self.auth.add_audit_annotation(format!("{}/{key}", spec.name), value.clone());
                 }
-                match response.denial(&hook.name) {
+                match response.denial(&spec.name) {
                     Some(denial) => Err(denial),
                     None => Ok(Some(response)),
                 }
             }
-            Err(error) if hook.ignores_failure => {
+            Err(error) if spec.ignores_failure => {
                 tracing::warn!(
-                    webhook = hook.name,
+                    webhook = spec.name,
                     error,
                     "cannot call the admission webhook; ignoring it because of its failure policy"
                 );
                 self.auth.add_audit_annotation(
                     call.annotation_key(&format!("failed-open.{}", call.stage)),
-                    hook.name.clone(),
+                    spec.name.clone(),
                 );
                 Ok(None)
             }
-            Err(error) => Err(Status::internal(format!("failed calling webhook {:?}: {error}", hook.name))),
+            Err(error) => Err(Status::internal(format!("failed calling webhook {:?}: {error}", spec.name))),
         }
     }
 
     /// Sends a review and reads the response.
     async fn send(&self, call: &Call<'_>, review: &ReviewRequest) -> Result<Response, String> {
-        let hook = &call.webhook.hook;
+        let spec = &call.webhook.spec;
         let call_error = |error: String| format!("failed to call webhook: {error}");
-        let version = hook.review_version.ok_or(
+        let version = spec.review_version.ok_or(
             "could not create admission objects: webhook does not accept known AdmissionReview versions (v1, v1beta1)",
         )?;
         let uid = self.server.ids.uid();
         let body = review.encode(version, &uid).map_err(call_error)?;
-        let body = self.server.webhook_client.post(&call.webhook.connections, &hook.endpoint, body).await;
+        let body = self.server.webhook_client.post(&call.webhook.connections, &spec.endpoint, body).await;
         let body = body.map_err(call_error)?;
         let may_patch = call.stage == "mutation";
         Response::read(&body, &uid, version, may_patch)

@@ -43,7 +43,7 @@ pub struct Event {
     pub(super) decision: Option<(&'static str, String)>,
     pub(super) details: AuditDetails,
     pub(super) omit_managed_fields: bool,
-    pub(super) received: Timestamp,
+    pub(super) received_at: Timestamp,
     pub(super) stage_timestamp: Timestamp,
 }
 
@@ -96,7 +96,7 @@ impl Event {
         if let Some(object) = &request_object {
             write_value(event.field("requestObject"), object);
         }
-        event.string("requestReceivedTimestamp", &rfc3339_micro(self.received));
+        event.string("requestReceivedTimestamp", &rfc3339_micro(self.received_at));
         event.string("requestURI", &self.request_uri());
         if let Some(object) = &response_object {
             write_value(event.field("responseObject"), object);

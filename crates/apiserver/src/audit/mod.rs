@@ -128,7 +128,7 @@ impl Auditor {
             decision: None,
             details: metadata.details,
             omit_managed_fields: config.omit_managed_fields,
-            received: now,
+            received_at: now,
             stage_timestamp: now,
         };
         let record = AuditRecord { sink: audit.sink.clone(), clock: self.clock.clone(), config, event };

@@ -105,7 +105,8 @@ impl Converter {
             return Ok(objects);
         };
         let is_storage_version = resource.api_version() == storage.api_version();
-        let needs_no_conversion = |object: &Object| is_storage_version && storage.is_plain(&object.bytes);
+        let needs_no_conversion =
+            |object: &Object| is_storage_version && storage.needs_no_version_change(&object.bytes);
         if objects.iter().all(needs_no_conversion) {
             return Ok(objects);
         }

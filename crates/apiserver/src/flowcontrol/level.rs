@@ -13,9 +13,9 @@ pub(super) struct PriorityLevel {
     /// True if its requests are neither counted nor delayed.
     pub(super) exempt: bool,
     /// Its nominal number of seats.
-    pub(super) nominal: usize,
+    pub(super) nominal_seats: usize,
     /// The number of seats that it does not lend to other levels.
-    pub(super) reserved: usize,
+    pub(super) reserved_seats: usize,
     /// Maximum number of seats that it may borrow, or `None` for no limit.
     pub(super) borrowing_limit: Option<usize>,
     /// Its queues, or `None` if requests without a free seat are rejected.
@@ -85,16 +85,16 @@ pub(super) fn allocate_seats(configurations: Vec<PriorityLevelConfiguration>, ca
     let shares: Vec<LevelShares> = configurations.into_iter().filter_map(LevelShares::from_api).collect();
     let total_shares: usize = shares.iter().map(|level_shares| level_shares.shares).sum::<usize>().max(1);
     let with_seats = |level_shares: LevelShares| {
-        let nominal = capacity.saturating_mul(level_shares.shares).div_ceil(total_shares);
+        let nominal_seats = capacity.saturating_mul(level_shares.shares).div_ceil(total_shares);
         // Rounds to the nearest whole seat.
-        let percent_of_nominal = |p: usize| (nominal.saturating_mul(p) + 50) / 100;
+        let percent_of_nominal = |p: usize| (nominal_seats.saturating_mul(p) + 50) / 100;
         let (lendable_seats, borrowing_limit) = (
             percent_of_nominal(level_shares.lendable_percent.min(100)),
             level_shares.borrowing_limit_percent.map(percent_of_nominal),
         );
         PriorityLevel {
-            nominal,
-            reserved: nominal.saturating_sub(lendable_seats),
+            nominal_seats,
+            reserved_seats: nominal_seats.saturating_sub(lendable_seats),
             borrowing_limit,
             ..level_shares.level
         }
@@ -118,7 +118,7 @@ mod tests {
         ]);
         let levels = allocate_seats(from_value(configurations).expect("levels"), 100);
         let seats: Vec<_> =
-            levels.iter().map(|l| (&*l.name, l.exempt, l.nominal, l.reserved, l.borrowing_limit)).collect();
+            levels.iter().map(|l| (&*l.name, l.exempt, l.nominal_seats, l.reserved_seats, l.borrowing_limit)).collect();
         assert_eq!(seats, [("exempt", true, 0, 0, None), ("a", false, 86, 58, None), ("b", false, 15, 15, Some(8))]);
         assert_eq!(levels[1].queuing, Some(Queuing { queues: 4, hand_size: 2, queue_length_limit: 50 }));
         assert_eq!(levels[2].queuing, None);

@@ -85,7 +85,7 @@ impl QueueSet {
     }
     /// Returns the number of free seats that are reserved for the level.
     fn free_reserved_seats(&self) -> usize {
-        self.level.reserved.saturating_sub(self.seats_in_use)
+        self.level.reserved_seats.saturating_sub(self.seats_in_use)
     }
     fn enqueue(&mut self, queuing: Queuing, flow_hash: u64) -> Option<oneshot::Receiver<Seat>> {
         let hand = deal_hand(flow_hash, queuing.queues, queuing.hand_size);
@@ -121,13 +121,13 @@ impl State {
 
     /// Returns true if the level may take another seat.
     fn can_take_seat(&self, queue_set: &QueueSet, capacity: usize) -> bool {
-        if queue_set.seats_in_use < queue_set.level.reserved {
+        if queue_set.seats_in_use < queue_set.level.reserved_seats {
             return true;
         }
         let limit = queue_set
             .level
             .borrowing_limit
-            .map_or(capacity, |borrowing_limit| queue_set.level.nominal + borrowing_limit);
+            .map_or(capacity, |borrowing_limit| queue_set.level.nominal_seats + borrowing_limit);
         let reserved_for_others: usize = self
             .levels
             .values()
@@ -147,7 +147,7 @@ impl State {
         loop {
             let ready_levels = self.levels.values().filter(|set| set.waiting > 0 && self.can_take_seat(set, capacity));
             let rank = |set: &&QueueSet| {
-                (set.seats_in_use >= set.level.nominal, set.seats_in_use * 1000 / set.level.nominal.max(1))
+                (set.seats_in_use >= set.level.nominal_seats, set.seats_in_use * 1000 / set.level.nominal_seats.max(1))
             };
             let level = ready_levels.min_by_key(rank)?.level.name.clone();
             let queue_set = self.levels.get_mut(&level)?;
@@ -235,7 +235,7 @@ impl Seats {
         state
             .levels
             .values()
-            .map(|set| (set.level.name.clone(), set.level.nominal, set.seats_in_use, set.waiting))
+            .map(|set| (set.level.name.clone(), set.level.nominal_seats, set.seats_in_use, set.waiting))
             .collect()
     }
 }
@@ -268,10 +268,10 @@ mod tests {
     use super::*;
     use std::collections::BTreeSet;
 
-    fn level(name: &str, nominal: usize, reserved: usize, queue_length: usize) -> PriorityLevel {
+    fn level(name: &str, nominal_seats: usize, reserved_seats: usize, queue_length: usize) -> PriorityLevel {
         let queuing =
             (queue_length > 0).then_some(Queuing { queues: 8, hand_size: 2, queue_length_limit: queue_length });
-        PriorityLevel { name: name.into(), nominal, reserved, queuing, ..PriorityLevel::default() }
+        PriorityLevel { name: name.into(), nominal_seats, reserved_seats, queuing, ..PriorityLevel::default() }
     }
 
     fn expect_seat(decision: SeatDecision) -> Seat {

@@ -1,10 +1,10 @@
 //! The listener for other servers: opens channels to the nodes that are connected to this server.
 
 use crate::listeners::grpc::NodeService;
-use crate::nodes::from_body;
+use crate::nodes::message_from_node;
 use futures::StreamExt;
 use futures::stream::BoxStream;
-use kybern_api::certificates::SERVERS;
+use kybern_api::certificates::SERVERS_GROUP;
 use kybern_stream::mux::{Data, FrameBody, Link, splice};
 use kybern_wire::node::relay_server::Relay;
 use kybern_wire::node::{FromNode, RelayFrame, ToNode, from_node, to_node};
@@ -25,7 +25,7 @@ impl Relay for RelayService {
         // accepted here.
         let has_token = request.metadata().contains_key("authorization");
         let user = self.0.authenticate(&request, "/kybern.node.v1.Relay/Open").await?;
-        if has_token || !user.is_in(SERVERS) {
+        if has_token || !user.is_in(SERVERS_GROUP) {
             return Err(tonic::Status::permission_denied("servers only"));
         }
         let mut frames = request.into_inner();
@@ -42,12 +42,12 @@ impl Relay for RelayService {
             // Report the error as the node itself would: close the channel before it is open.
             Err(status) => {
                 let status_json = String::from_utf8(status.to_json()).unwrap_or_default();
-                out.send(from_body(channel_id, FrameBody::Close(status_json))).ok();
+                out.send(message_from_node(channel_id, FrameBody::Close(status_json))).ok();
                 return Ok(Response::new(UnboundedReceiverStream::new(queue).map(Ok).boxed()));
             }
         };
         out.send(FromNode { channel: channel_id, frame: Some(from_node::Frame::Opened(node_channel.opened)) }).ok();
-        let link = Link::new(Box::new(move |channel_id, body| out.send(from_body(channel_id, body)).is_ok()));
+        let link = Link::new(Box::new(move |channel_id, body| out.send(message_from_node(channel_id, body)).is_ok()));
         let peer_channel =
             link.register(channel_id).ok_or_else(|| tonic::Status::internal("cannot open the channel"))?;
         let read_frames = async move {

@@ -36,7 +36,7 @@ pub(crate) fn to_frame_body(frame: from_node::Frame) -> Option<FrameBody> {
 }
 
 /// Converts a frame to the form in which a node would send it. Used by a server that relays a channel.
-pub(crate) fn from_body(channel: u64, body: FrameBody) -> FromNode {
+pub(crate) fn message_from_node(channel: u64, body: FrameBody) -> FromNode {
     let frame = match body {
         FrameBody::Data(d) => from_node::Frame::Data(pb::Data { stream: d.stream, bytes: d.bytes, end: d.end }),
         FrameBody::Close(error) => from_node::Frame::Close(pb::Close { error }),

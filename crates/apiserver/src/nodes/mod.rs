@@ -22,7 +22,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 
-pub(crate) use frames::from_body;
+pub(crate) use frames::message_from_node;
 pub use peers::Peers;
 
 /// Timeout for opening a channel. Even a busy container runtime starts an exec in less time.

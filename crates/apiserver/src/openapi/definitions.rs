@@ -200,7 +200,7 @@ fn property(field: &Field, values: FieldValues, spec_version: SpecVersion, pendi
         body[items_key]["enum"] = allowed;
     }
     let rules = field.node.rules();
-    if rules.list_type_set {
+    if rules.is_list_type_explicit {
         body["x-kubernetes-list-type"] = match &rules.list_type {
             ListType::Atomic => "atomic",
             ListType::Set => "set",

@@ -8,7 +8,7 @@
 use crate::managed_fields::{self, FieldSet, OwnershipScope, Writer};
 use kybern_api::codec::{self, FieldValidation};
 use kybern_api::kind::KindDef;
-use kybern_api::meta::ANNOTATIONS_MAX;
+use kybern_api::meta::ANNOTATIONS_BYTES_MAX;
 use kybern_api::schema::SchemaNode;
 use serde_json::Value;
 
@@ -52,7 +52,7 @@ pub(super) fn update_annotation(def: &KindDef, writer: &Writer<'_>, mut config: 
     config["apiVersion"] = writer.api_version.into();
     annotations.insert(ANNOTATION.to_owned(), format!("{config}\n").into());
     let size: usize = annotations.iter().map(|(key, value)| key.len() + value.as_str().map_or(0, str::len)).sum();
-    if size > ANNOTATIONS_MAX {
+    if size > ANNOTATIONS_BYTES_MAX {
         annotations.remove(ANNOTATION);
     }
 }

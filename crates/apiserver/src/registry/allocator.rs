@@ -7,7 +7,7 @@
 
 use crate::registry::keys::Keys;
 use crate::registry::metadata;
-use crate::registry::ranges::{self, OpenRange, ValueRange};
+use crate::registry::ranges::{self, AllocatableRange, ValueRange};
 use crate::state::ServerState;
 use crate::storage::Storage;
 use bytes::Bytes;
@@ -235,7 +235,7 @@ impl<'a> Allocations<'a> {
         let mut ops: Vec<Op> = self.release.iter().cloned().map(Op::Delete).collect();
         for request in &self.allocate {
             let allocatable_ranges =
-                ranges::open_ranges(&server.storage.ranges, &server.storage.kinds, view.as_ref(), request);
+                ranges::allocatable_ranges(&server.storage.ranges, &server.storage.kinds, view.as_ref(), request);
             let (value, guard) = match &request.value {
                 Some(value) => (value.clone(), self.range_guard_for(&allocatable_ranges, request, value, obj)?),
                 None => self.find_free(server, view.as_ref(), allocatable_ranges, request, &guards)?,
@@ -270,7 +270,7 @@ impl<'a> Allocations<'a> {
 
     fn range_guard_for(
         &self,
-        allocatable_ranges: &[OpenRange],
+        allocatable_ranges: &[AllocatableRange],
         request: &AllocationRequest,
         value: &str,
         obj: &Value,
@@ -293,7 +293,7 @@ impl<'a> Allocations<'a> {
         &self,
         server: &ServerState,
         view: &dyn View,
-        allocatable_ranges: Vec<OpenRange>,
+        allocatable_ranges: Vec<AllocatableRange>,
         request: &AllocationRequest,
         already_chosen: &[Guard],
     ) -> Result<(SmolStr, Option<Guard>), Status> {

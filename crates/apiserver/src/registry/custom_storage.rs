@@ -35,7 +35,7 @@ impl CustomStorage {
 
     /// Returns true if a stored object is in the storage version and does not record an `apiVersion`, so that it can be
     /// returned unchanged.
-    pub(crate) fn is_plain(&self, stored: &[u8]) -> bool {
+    pub(crate) fn needs_no_version_change(&self, stored: &[u8]) -> bool {
         self.format.api_version == self.format.implicit_api_version && api_version(stored).is_none()
     }
 

@@ -41,7 +41,7 @@ pub(super) enum ValueRange {
 
 /// A range from which values may be allocated, and a guard that checks that this is still so when the transaction
 /// commits.
-pub(super) type OpenRange = (ValueRange, Option<Guard>);
+pub(super) type AllocatableRange = (ValueRange, Option<Guard>);
 
 impl ValueRange {
     /// Returns the number of values; for an IPv6 range at most 2^63.
@@ -91,12 +91,12 @@ impl ValueRange {
 ///
 /// Nothing is allocated from a ServiceCIDR that is being deleted. The guard enforces this even on a server that has not
 /// seen the deletion yet.
-pub(super) fn open_ranges(
+pub(super) fn allocatable_ranges(
     configured: &ServiceRanges,
     kinds: &Kinds,
     view: &dyn View,
     request: &AllocationRequest,
-) -> Vec<OpenRange> {
+) -> Vec<AllocatableRange> {
     if request.pool == Pool::NodePort {
         let (first, last) = configured.node_ports;
         return vec![(ValueRange::Ports(first, last), None)];

@@ -139,7 +139,7 @@ impl Repair<'_> {
         let (storage, kind, view) = (self.storage(), self.kind("", "services")?, self.storage().store.view());
         let Some((owner, requests)) = owner_and_requests(&kind, service) else { return Ok(()) };
         let is_allocatable = |request: &AllocationRequest, value: &str| {
-            let allocatable = ranges::open_ranges(&storage.ranges, &storage.kinds, view.as_ref(), request);
+            let allocatable = ranges::allocatable_ranges(&storage.ranges, &storage.kinds, view.as_ref(), request);
             allocatable.iter().any(|(range, _)| range.contains(value))
         };
         for request in requests {

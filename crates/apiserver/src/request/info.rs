@@ -130,7 +130,7 @@ impl RequestInfo {
     /// True if the client determines how long the request takes. This includes every log request, with or without
     /// `follow`.
     pub fn is_long_running(&self) -> bool {
-        self.verb == Verb::Watch || is_connection(&self.attributes.subresource)
+        self.verb == Verb::Watch || is_connect_subresource(&self.attributes.subresource)
     }
 
     /// Returns the namespace in which the object is stored; empty for a Namespace object.
@@ -140,7 +140,7 @@ impl RequestInfo {
 }
 
 /// True when the subresource is a connection into a pod, service or node rather than an object.
-pub(crate) fn is_connection(subresource: &str) -> bool {
+pub(crate) fn is_connect_subresource(subresource: &str) -> bool {
     matches!(subresource, "log" | "exec" | "attach" | "portforward" | "proxy")
 }
 

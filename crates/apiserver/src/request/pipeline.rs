@@ -26,7 +26,7 @@ use crate::registry::kinds::Resource;
 use crate::request::authorized::{AuthorizedRequest, Caller, authorize};
 use crate::request::bearer;
 use crate::request::body::RequestBody;
-use crate::request::info::{RequestInfo, Verb, is_connection};
+use crate::request::info::{RequestInfo, Verb, is_connect_subresource};
 use crate::request::route::{Route, route};
 use crate::resource_metrics;
 use crate::response::body::Body;
@@ -147,7 +147,7 @@ async fn serve_resource(
     if parts.method == Method::HEAD && auth.attributes.subresource != "proxy" {
         return Err(not_allowed(&resource.def().group, &resource.def().plural, Verb::Other));
     }
-    if is_connection(&auth.attributes.subresource) {
+    if is_connect_subresource(&auth.attributes.subresource) {
         let request = Request::from_parts(parts, body);
         return Box::pin(subresource::connect(server, resource, auth, request)).await;
     }

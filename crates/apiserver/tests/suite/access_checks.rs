@@ -2,7 +2,7 @@
 //! has to call an external server before it can decide.
 
 use crate::helpers::CONFIG_MAPS;
-use crate::test_webhook::{CONFIGURATIONS, Reply, Reviewer, configure};
+use crate::test_webhook::{CONFIGURATIONS, Reply, Reviewer, configure_hooks};
 use kybern_api::attributes::{Attributes, UserInfo};
 use kybern_api::environment::Lister;
 use kybern_api::external::ExternalCall;
@@ -73,7 +73,7 @@ async fn expressions_wait_for_the_result_of_an_access_check() {
     let reviewer = Reviewer::start(|_, _| Reply::Deny("called")).await;
     let conditions =
         json!({"matchConditions": [{"name": "not", "expression": format!("!{}", access_check_expression("review"))}]});
-    configure(&server, "Validating", vec![reviewer.hook("review", conditions)]).await;
+    configure_hooks(&server, "Validating", vec![reviewer.hook("review", conditions)]).await;
 
     let created = server.call("POST", CONFIG_MAPS, &json!({"metadata": {"name": "a"}})).await;
     assert_eq!(

@@ -153,5 +153,5 @@ async fn lost_and_leaked_allocations_are_repaired() {
     leaked_address["metadata"] = json!({"name": "10.43.0.78", "labels": leaked_address["metadata"]["labels"]});
     assert_eq!(server.call("POST", ADDRESSES, &leaked_address).await.code, 201);
     wait_for_key(&server, b"/registry/networking.k8s.io/ipaddresses/10.43.0.78", false).await;
-    listener.end().await;
+    listener.shut_down().await;
 }

@@ -2,7 +2,7 @@
 //! have.
 
 use crate::helpers::{CONFIG_MAPS, no_body};
-use crate::test_webhook::{Reply, Reviewer, configure};
+use crate::test_webhook::{Reply, Reviewer, configure_hooks};
 use kybern_authn::TokenConfig;
 use kybern_authn::issuer::Issuer;
 use kybern_authn::pki::new_key_pem;
@@ -43,7 +43,7 @@ async fn reinvoked_webhook_sees_plugin_defaults_on_a_container_added_by_a_webhoo
     let mut reinvoked_settings = rules("", "pods");
     reinvoked_settings["reinvocationPolicy"] = "IfNeeded".into();
     let hooks = vec![reviewer.hook("inject", rules("", "pods")), reviewer.hook("again", reinvoked_settings)];
-    configure(&server, "Mutating", hooks).await;
+    configure_hooks(&server, "Mutating", hooks).await;
     create(&server, &format!("{NAMESPACE_PATH}/pods"), &objects::pod("a")).await;
     let cpu_limit = |request: &Value| request["object"]["spec"]["containers"][1]["resources"]["limits"]["cpu"].clone();
     let cpu_limits: Vec<Value> = reviewer.take("again").iter().map(cpu_limit).collect();
@@ -59,7 +59,7 @@ async fn review_is_not_resent_when_the_webhook_closes_the_connection() {
         _ => Reply::Allow,
     });
     let reviewer = reviewer.await;
-    configure(&server, "Validating", vec![reviewer.hook("check", json!({}))]).await;
+    configure_hooks(&server, "Validating", vec![reviewer.hook("check", json!({}))]).await;
     for (name, code) in [("a", 201), ("b", 500), ("c", 201)] {
         let response = server.call("POST", CONFIG_MAPS, &config_map(name, "x")).await;
         assert_eq!((name, response.code), (name, code), "{}", response.text());
@@ -73,7 +73,8 @@ async fn an_empty_patch_changes_nothing() {
     let reviewer = Reviewer::start(|_, _| Reply::Patch(json!([]))).await;
     let mut settings = rules("", "configmaps");
     settings["reinvocationPolicy"] = "IfNeeded".into();
-    configure(&server, "Mutating", vec![reviewer.hook("one", settings.clone()), reviewer.hook("two", settings)]).await;
+    configure_hooks(&server, "Mutating", vec![reviewer.hook("one", settings.clone()), reviewer.hook("two", settings)])
+        .await;
     create(&server, CONFIG_MAPS, &config_map("a", "x")).await;
     let deleted = server.call("DELETE", &format!("{CONFIG_MAPS}/a"), &no_body()).await;
     assert_eq!(deleted.code, 200, "{}", deleted.text());
@@ -89,8 +90,8 @@ async fn scale_request_is_reviewed_as_a_scale_object() {
     });
     let reviewer = reviewer.await;
     let scale_rules = rules("apps", "deployments/scale");
-    configure(&server, "Mutating", vec![reviewer.hook("five", scale_rules.clone())]).await;
-    configure(&server, "Validating", vec![reviewer.hook("check", scale_rules)]).await;
+    configure_hooks(&server, "Mutating", vec![reviewer.hook("five", scale_rules.clone())]).await;
+    configure_hooks(&server, "Validating", vec![reviewer.hook("check", scale_rules)]).await;
     create(&server, DEPLOYMENTS, &objects::deployment("web", 1)).await;
     let path = format!("{DEPLOYMENTS}/web/scale");
     let scaled = server.call("PATCH", &path, &json!({"spec": {"replicas": 3}})).await;
@@ -135,8 +136,8 @@ async fn bindings_evictions_and_token_requests_are_reviewed_as_their_own_kind() 
     let resources = json!(["pods/binding", "pods/eviction", "serviceaccounts/token"]);
     let mut settings = rules("", "");
     settings["rules"][0]["resources"] = resources;
-    configure(&server, "Mutating", vec![reviewer.hook("change", settings.clone())]).await;
-    configure(&server, "Validating", vec![reviewer.hook("check", settings)]).await;
+    configure_hooks(&server, "Mutating", vec![reviewer.hook("change", settings.clone())]).await;
+    configure_hooks(&server, "Validating", vec![reviewer.hook("check", settings)]).await;
     let target = json!({"kind": "Node", "name": "n"});
     let cases = [
         ("pods/a/binding", json!({"metadata": {"name": "a"}, "target": target}), "v1", "Binding"),
@@ -170,7 +171,7 @@ async fn a_webhook_can_make_an_eviction_a_dry_run() {
     create(&server, &format!("{NAMESPACE_PATH}/pods"), &objects::pod("a")).await;
     let change = json!([{"op": "add", "path": "/deleteOptions", "value": {"dryRun": ["All"]}}]);
     let reviewer = Reviewer::start(move |_, _| Reply::Patch(change.clone())).await;
-    configure(&server, "Mutating", vec![reviewer.hook("try", rules("", "pods/eviction"))]).await;
+    configure_hooks(&server, "Mutating", vec![reviewer.hook("try", rules("", "pods/eviction"))]).await;
     create(&server, &format!("{NAMESPACE_PATH}/pods/a/eviction"), &json!({"metadata": {"name": "a"}})).await;
     assert_eq!(reviewer.take("try").len(), 1);
     let pod = server.call("GET", &format!("{NAMESPACE_PATH}/pods/a"), &no_body()).await;
@@ -190,7 +191,7 @@ async fn connect_requests_are_reviewed_with_their_options() {
         _ => Reply::Allow,
     });
     let reviewer = reviewer.await;
-    configure(&server, "Mutating", vec![reviewer.hook("change", rules("", "pods/*"))]).await;
+    configure_hooks(&server, "Mutating", vec![reviewer.hook("change", rules("", "pods/*"))]).await;
     let cases = [
         (
             "exec?command=ls&command=-l&stdout=true&stdin=false&other=1",
@@ -229,7 +230,7 @@ async fn fields_set_by_a_webhook_have_no_field_manager() {
         Reply::Patch(json!([{"op": "add", "path": "/data/hook", "value": value}]))
     });
     let reviewer = reviewer.await;
-    configure(&server, "Mutating", vec![reviewer.hook("change", json!({}))]).await;
+    configure_hooks(&server, "Mutating", vec![reviewer.hook("change", json!({}))]).await;
     let object_path = format!("{CONFIG_MAPS}/a");
     let apply = http::Request::builder()
         .method("PATCH")
@@ -268,7 +269,7 @@ async fn webhook_changes_are_limited_to_the_fields_the_request_may_change() {
         Reply::Patch(patch.into_iter().collect())
     });
     let reviewer = reviewer.await;
-    configure(&server, "Mutating", vec![reviewer.hook("change", rules("apps", "deployments/*"))]).await;
+    configure_hooks(&server, "Mutating", vec![reviewer.hook("change", rules("apps", "deployments/*"))]).await;
     let object_path = format!("{DEPLOYMENTS}/web");
     let requests = [
         ("POST", DEPLOYMENTS.to_owned(), objects::deployment("web", 1), 201, Value::Null),
@@ -291,7 +292,7 @@ async fn a_webhook_cannot_move_an_object_to_another_namespace() {
     let server = TestServer::start().await;
     let change = json!([{"op": "replace", "path": "/metadata/namespace", "value": "kube-system"}]);
     let reviewer = Reviewer::start(move |_, _| Reply::Patch(change.clone())).await;
-    configure(&server, "Mutating", vec![reviewer.hook("move", json!({}))]).await;
+    configure_hooks(&server, "Mutating", vec![reviewer.hook("move", json!({}))]).await;
     let response = server.call("POST", CONFIG_MAPS, &config_map("a", "x")).await;
     assert_eq!(response.code, 400, "{}", response.text());
 }
@@ -304,7 +305,7 @@ async fn managed_fields_corrupted_by_a_webhook_are_restored() {
         Reply::Patch(json!([{"op": "replace", "path": "/metadata/managedFields", "value": broken_entries}]))
     });
     let reviewer = reviewer.await;
-    configure(&server, "Mutating", vec![reviewer.hook("change", json!({}))]).await;
+    configure_hooks(&server, "Mutating", vec![reviewer.hook("change", json!({}))]).await;
     let created = server.call("POST", CONFIG_MAPS, &config_map("a", "x")).await;
     assert_eq!(created.code, 201, "{}", created.text());
     assert!(created.json()["metadata"]["managedFields"].to_string().contains("f:key"), "{}", created.text());

@@ -3,7 +3,7 @@
 
 use crate::helpers::{CONFIG_MAPS, no_body};
 use crate::https_server::{HANG_UP, HttpsServer};
-use crate::test_webhook::{CONFIGURATIONS, Reply, Reviewer, configure, hook};
+use crate::test_webhook::{CONFIGURATIONS, Reply, Reviewer, configure_hooks, hook};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use kybern_testkit::TestServer;
@@ -48,8 +48,8 @@ fn config_map(name: &str) -> Value {
 #[tokio::test]
 async fn webhooks_mutate_deny_and_warn() {
     let (server, webhook) = (TestServer::start().await, start_webhook().await);
-    configure(&server, "Mutating", vec![hook(&webhook, "mutate", json!({}))]).await;
-    configure(&server, "Validating", vec![hook(&webhook, "validate", json!({}))]).await;
+    configure_hooks(&server, "Mutating", vec![hook(&webhook, "mutate", json!({}))]).await;
+    configure_hooks(&server, "Validating", vec![hook(&webhook, "validate", json!({}))]).await;
     let created = server.call("POST", CONFIG_MAPS, &config_map("good")).await;
     assert_eq!(
         (created.code, &created.json()["metadata"]["labels"]["mutate"]),
@@ -80,7 +80,7 @@ async fn delete_with_a_failed_uid_precondition_is_not_reviewed() {
     assert_eq!(server.call("POST", CONFIG_MAPS, &config_map("a")).await.code, 201);
     let reviewer = Reviewer::start(|_, _| Reply::Deny("no")).await;
     let rule = json!({"operations": ["DELETE"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["configmaps"]});
-    configure(&server, "Validating", vec![reviewer.hook("review", json!({"rules": [rule]}))]).await;
+    configure_hooks(&server, "Validating", vec![reviewer.hook("review", json!({"rules": [rule]}))]).await;
     let options = json!({"preconditions": {"uid": "other"}});
     assert_eq!(server.call("DELETE", &format!("{CONFIG_MAPS}/a"), &options).await.code, 409);
     assert!(reviewer.take("review").is_empty());
@@ -96,7 +96,7 @@ async fn failing_webhook_is_handled_by_its_failure_policy() {
     };
     let ignore_failures_for =
         |name: &str| json!({"failurePolicy": "Ignore", "matchConditions": only_for(name)["matchConditions"]});
-    configure(
+    configure_hooks(
         &server,
         "Validating",
         vec![
@@ -121,7 +121,7 @@ async fn webhook_is_reinvoked_after_later_changes_if_needed() {
     let (server, webhook) = (TestServer::start().await, start_webhook().await);
     let reinvoked_settings = json!({"reinvocationPolicy": "IfNeeded",
         "matchConditions": [{"name": "n", "expression": "has(object.metadata.labels)"}]});
-    configure(
+    configure_hooks(
         &server,
         "Mutating",
         vec![hook(&webhook, "again", reinvoked_settings), hook(&webhook, "mutate", json!({}))],

@@ -3,7 +3,7 @@
 use crate::audit::{audited_builder, stages};
 use crate::extension_server::{ExtensionServer, Mode};
 use crate::helpers::{names, no_body, wait_until};
-use crate::sockets::{Lines, TestListener, send_request, serve};
+use crate::sockets::{TestListener, WatchLines, send_request, serve};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
@@ -95,7 +95,7 @@ async fn requests_are_forwarded_with_the_user_identity_and_without_credentials()
     assert_eq!((missing.code, missing.text().as_str()), (404, "not here"), "errors are passed on");
     let redirected = send_request(&listener, request("GET", &format!("{GROUP_VERSION_PATH}/redirect")), "").await;
     assert_eq!((redirected.code, redirected.headers.contains_key("location")), (502, false));
-    listener.end().await;
+    listener.shut_down().await;
 }
 
 #[tokio::test]
@@ -107,7 +107,7 @@ async fn only_authorized_requests_are_proxied() {
     wait_for_reason(&extension.test_server, API_SERVICE_NAME, "Passed").await;
     assert_eq!(send_request(&listener, request("GET", THINGS), "").await.code, 403);
     assert!(extension.take_requests().is_empty());
-    listener.end().await;
+    listener.shut_down().await;
 }
 
 #[tokio::test]
@@ -115,7 +115,7 @@ async fn watches_and_upgrades_pass_through() {
     let (extension, listener) = start().await;
     let watch = open_request(&listener, &format!("{THINGS}?watch=true"), "").await;
     assert_eq!(watch.status(), 200);
-    let mut lines = Lines::new(watch.into_body());
+    let mut lines = WatchLines::new(watch.into_body());
     for name in ["a", "b"] {
         extension.send_event(&json!({"type": "ADDED", "object": {"metadata": {"name": name}}}));
         assert_eq!(lines.next().await.expect("an event")["object"]["metadata"]["name"], name);
@@ -175,7 +175,7 @@ async fn only_discovered_resources_become_metric_labels() {
     }
     let metrics = extension.test_server.call("GET", "/metrics", &no_body()).await.text();
     assert!(metrics.contains("resource=\"things\"") && !metrics.contains("ghosts"), "{metrics}");
-    listener.end().await;
+    listener.shut_down().await;
 }
 
 #[tokio::test]
@@ -286,7 +286,7 @@ async fn discovery_and_openapi_include_the_aggregated_api() {
     trigger_refresh(&extension.test_server, "again").await;
     let stale = wait_for_freshness(&listener, "Stale").await;
     assert_eq!(stale["resources"][0]["resource"], "things");
-    listener.end().await;
+    listener.shut_down().await;
 }
 
 #[tokio::test]
@@ -307,7 +307,7 @@ async fn installed_metrics_api_replaces_the_built_in_one() {
     assert_eq!(deleted.code, 200, "{}", deleted.text());
     let nodes = send_request(&listener, request("GET", &format!("{path}/nodes")), "").await;
     assert_eq!((nodes.code, nodes.json()["kind"].as_str()), (200, Some("NodeMetricsList")));
-    listener.end().await;
+    listener.shut_down().await;
 }
 
 #[tokio::test]
@@ -324,7 +324,7 @@ async fn controllers_can_list_and_delete_aggregated_resources() {
     extension.take_requests();
     let received = delete_things(&extension).await;
     assert_eq!(received, [format!("DELETE {THINGS}")]);
-    listener.end().await;
+    listener.shut_down().await;
 }
 
 fn things_resource() -> Resource {
@@ -373,7 +373,7 @@ async fn objects_are_deleted_individually_if_deletecollection_is_unsupported() {
     })
     .await;
     assert_eq!(delete_things(&extension).await, requests[1..], "discovery no longer lists deletecollection");
-    listener.end().await;
+    listener.shut_down().await;
 }
 
 /// Changes a label on the APIService, which makes the API server fetch the extension's discovery and OpenAPI documents
@@ -396,7 +396,7 @@ async fn documents_are_requested_with_their_latest_etag() {
         .await;
     }
     assert_eq!(extension.offered_etags()[..3], ["", "\"1\"", "\"2\""]);
-    listener.end().await;
+    listener.shut_down().await;
 }
 
 async fn automanaged_label(server: &TestServer, name: &str) -> Value {
@@ -448,7 +448,7 @@ async fn local_apis_are_registered_as_api_services() {
     server.call("DELETE", crd, &no_body()).await;
     server.call("PATCH", crd, &remove_finalizers).await;
     wait_for_label(name, Value::Null).await;
-    listener.end().await;
+    listener.shut_down().await;
 }
 
 #[tokio::test]
@@ -471,5 +471,5 @@ async fn extension_apiserver_authentication_config_map_is_maintained() {
         // The next iteration checks that the ConfigMap is recreated.
         assert_eq!(server.call("DELETE", path, &no_body()).await.code, 200);
     }
-    listener.end().await;
+    listener.shut_down().await;
 }

@@ -2,7 +2,7 @@
 
 use crate::helpers::{CONFIG_MAPS, create_config_maps, no_body};
 use crate::sockets::serve;
-use crate::test_webhook::{CONFIGURATIONS, Reply, Reviewer, configure, configure_named};
+use crate::test_webhook::{CONFIGURATIONS, Reply, Reviewer, configure_hooks, configure_named};
 use crate::websocket_watches::open;
 use bytes::Bytes;
 use kybern_api::environment::FixedClock;
@@ -349,7 +349,7 @@ async fn webhook_calls_are_annotated_with_round_and_index() {
     )
     .await;
     configure_named(&server, "Mutating", "b", vec![broken_hook()]).await;
-    configure(
+    configure_hooks(
         &server,
         "Validating",
         vec![reviewer.hook("never", never_matches), reviewer.hook("check", json!({})), broken_hook()],

@@ -2,7 +2,7 @@
 
 use crate::helpers::{CONFIG_MAPS, code_and_reason, names, no_body};
 use crate::https_server::HttpsServer;
-use crate::sockets::{Lines, TestListener, send_request, serve};
+use crate::sockets::{TestListener, WatchLines, send_request, serve};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
@@ -204,11 +204,11 @@ impl Fixture {
         created.json()
     }
 
-    async fn watch(&self, path: &str) -> Lines {
+    async fn watch(&self, path: &str) -> WatchLines {
         let request = http::Request::get(format!("http://{}{path}", self.listener.address));
         let request = request.header("authorization", "Bearer admin").body(Empty::<Bytes>::new()).expect("a request");
         let client = Client::builder(TokioExecutor::new()).build_http();
-        Lines::new(client.request(request).await.expect("a response").into_body())
+        WatchLines::new(client.request(request).await.expect("a response").into_body())
     }
 
     /// Returns an object as it is stored.
@@ -217,8 +217,8 @@ impl Fixture {
         serde_json::from_slice(&entry.expect("a stored object").value).expect("JSON")
     }
 
-    async fn end(self) {
-        self.listener.end().await;
+    async fn shut_down(self) {
+        self.listener.shut_down().await;
     }
 }
 
@@ -276,7 +276,7 @@ async fn every_object_can_be_read_and_written_in_every_version() {
         let deleted = fixture.call("DELETE", V2, &no_body()).await.json();
         assert_eq!((names(&deleted), &deleted["items"][0]["spec"]["host"]), (vec!["b".to_owned()], &json!("h")));
         assert!(names(&fixture.get(V1).await).is_empty());
-        fixture.end().await;
+        fixture.shut_down().await;
     }
 }
 
@@ -305,7 +305,7 @@ async fn field_ownership_is_compared_in_the_version_that_each_manager_used() {
     );
     assert_eq!(entry_of("two")["apiVersion"], "example.com/v2");
     assert_eq!(entry_of("two")["fieldsV1"]["f:spec"], json!({"f:host": {}, "f:port": {}, "f:replicas": {}}));
-    fixture.end().await;
+    fixture.shut_down().await;
 }
 
 #[tokio::test]
@@ -331,7 +331,7 @@ async fn list_watch_and_get_share_one_webhook_call() {
     let (first_path, second_path) = (format!("{V2}/b"), format!("{V2}/b"));
     tokio::join!(fixture.get(&first_path), fixture.get(&second_path), fixture.get(V2), lines.next());
     assert_eq!(fixture.webhook.take_calls(), [1], "one object has changed");
-    fixture.end().await;
+    fixture.shut_down().await;
 }
 
 #[tokio::test]
@@ -367,7 +367,7 @@ async fn field_selectors_use_the_version_of_the_request() {
     }
     let deleted = fixture.call("DELETE", &v2_selector, &no_body()).await.json();
     assert_eq!((names(&deleted).len(), names(&fixture.get(V1).await)), (0, vec!["a".to_owned()]));
-    fixture.end().await;
+    fixture.shut_down().await;
 }
 
 #[tokio::test]
@@ -396,7 +396,7 @@ async fn objects_stay_readable_when_the_storage_version_changes() {
         let status = json!({"status": {"storedVersions": ["v2"]}});
         assert_eq!(fixture.call("PATCH", &format!("{DEFINITION}/status"), &status).await.code, 200);
     }
-    fixture.end().await;
+    fixture.shut_down().await;
 }
 
 #[tokio::test]
@@ -446,7 +446,7 @@ async fn invalid_webhook_responses_fail_the_request_with_the_reason() {
     assert_eq!(fixture.call("GET", &format!("{V1}/c"), &no_body()).await.code, 404, "nothing was stored");
     fixture.webhook.recover();
     fixture.get(V2).await;
-    fixture.end().await;
+    fixture.shut_down().await;
 }
 
 #[tokio::test]
@@ -500,7 +500,7 @@ async fn requests_that_need_no_conversion_work_while_the_webhook_is_down() {
     assert_eq!(failed.code, 500, "the changed object has no cached conversion: {}", failed.text());
     fixture.webhook.recover();
     assert_eq!(names(&fixture.get(V2).await), ["c"]);
-    fixture.end().await;
+    fixture.shut_down().await;
 }
 
 #[tokio::test]
@@ -578,5 +578,5 @@ async fn admission_receives_objects_in_the_version_that_its_rules_match() {
     let rejected = fixture.call("POST", V1, &v1("b", "bad:1")).await;
     assert_eq!(rejected.code, 422, "{}", rejected.text());
     assert_eq!(fixture.call("POST", V1, &v1("b", "good:1")).await.code, 201);
-    fixture.end().await;
+    fixture.shut_down().await;
 }

@@ -1,6 +1,6 @@
 //! Tests that kinds declared by a CustomResourceDefinition are served like built-in kinds.
 
-use crate::test_webhook::configure;
+use crate::test_webhook::configure_hooks;
 use kybern_testkit::{TestResponse, TestServer};
 use serde_json::{Value, json};
 
@@ -250,7 +250,7 @@ async fn webhooks_do_not_block_cleanup_of_a_deleted_crd() {
     let webhook = json!({"name": "gone.example.com", "sideEffects": "None", "admissionReviewVersions": ["v1"],
         "clientConfig": {"service": {"namespace": "default", "name": "gone"}},
         "rules": [{"operations": ["DELETE"], "apiGroups": ["stable.example.com"], "apiVersions": ["v1"], "resources": ["*"]}]});
-    configure(&server, "Validating", vec![webhook]).await;
+    configure_hooks(&server, "Validating", vec![webhook]).await;
     let delete = async |user: &str| {
         let request = http::Request::delete(format!("{CRONTABS}/a")).header("authorization", format!("Bearer {user}"));
         server.http(request.body("".into()).expect("a request")).await.code

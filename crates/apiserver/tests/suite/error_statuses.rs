@@ -102,7 +102,7 @@ async fn invalid_requests_get_the_expected_code_and_reason() {
     assert!(failures.is_empty(), "{}", failures.join("\n"));
     let stored = server.call("GET", &format!("{CONFIG_MAPS}/here"), &serde_json::Value::Null).await.json();
     assert_eq!(stored["data"], objects::config_map("here", "x")["data"], "no bad request changed anything");
-    listener.end().await;
+    listener.shut_down().await;
 }
 
 #[tokio::test]
@@ -136,7 +136,7 @@ async fn oversized_bodies_are_refused() {
     let response = send(&listener, "POST", CONFIG_MAPS, JSON, big.to_string()).await;
     assert_eq!(code_and_reason(&response), "413 RequestEntityTooLarge");
     assert!(response.text().contains("limit is 3145728"));
-    listener.end().await;
+    listener.shut_down().await;
 }
 
 #[tokio::test]

@@ -1,7 +1,7 @@
 //! An extension API server for tests. It serves real TLS behind a Service and is reached through a fake node. It
 //! requires the front-proxy client certificate, with which an API server identifies itself when it proxies a request.
 
-use crate::https_server::machine_time;
+use crate::https_server::system_time;
 use bytes::Bytes;
 use futures::StreamExt;
 use http::{HeaderMap, Method, Request, Response, StatusCode};
@@ -82,7 +82,7 @@ pub struct ClusterCertificates {
 
 impl ClusterCertificates {
     pub fn create() -> Self {
-        let now = machine_time();
+        let now = system_time();
         let keys = ClusterKeys::create(now).expect("keys");
         let front_proxy_ca = keys.front_proxy_authorities().expect("a CA");
         let authorities = ClientAuthorities {
@@ -103,13 +103,13 @@ impl ClusterCertificates {
 
     /// Issues a client certificate for the cluster's administrator.
     pub fn admin_certificate(&self) -> IssuedCertificate {
-        self.keys.admin_certificate(machine_time()).expect("issued")
+        self.keys.admin_certificate(system_time()).expect("issued")
     }
 
     /// Issues a serving certificate for this name and the loopback address.
     fn serving_certificate_for(&self, name: &str) -> IssuedCertificate {
         let names = [San::Dns(name.into())];
-        self.keys.serving_certificate("server", &names, "cluster.local", machine_time()).expect("issued")
+        self.keys.serving_certificate("server", &names, "cluster.local", system_time()).expect("issued")
     }
 
     /// Returns the TLS configuration for an API server on the loopback address.
@@ -139,12 +139,12 @@ impl ExtensionServer {
         let certificates = Arc::new(ClusterCertificates::create());
         let front_proxy = certificates.front_proxy.clone();
         let server = builder.configure(|config| config.front_proxy = Some(front_proxy)).start().await;
-        Self::start_in(path, certificates, &[server]).await
+        Self::start_in_cluster(path, certificates, &[server]).await
     }
 
     /// Starts an extension API server for `/apis/GROUP/VERSION` and creates its Service in a running cluster. Each of
     /// `servers` can reach it.
-    pub async fn start_in(path: &str, certificates: Arc<ClusterCertificates>, servers: &[TestServer]) -> Self {
+    pub async fn start_in_cluster(path: &str, certificates: Arc<ClusterCertificates>, servers: &[TestServer]) -> Self {
         let authorities = certificates.front_proxy.authorities.borrow().clone();
         let tls = tls_config(&certificates.serving_certificate_for("extension.default.svc"), &authorities.front_proxy);
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");

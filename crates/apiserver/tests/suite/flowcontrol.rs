@@ -86,7 +86,7 @@ async fn default_flow_schemas_are_reconciled() {
     assert_eq!((precedence("service-accounts").await, precedence("kube-scheduler").await), (json!(9000), json!(77)));
     assert_eq!(get_schema("obsolete").await.code, 404);
     assert_eq!(get_schema("global-default").await.json(), global_default, "a correct schema is not rewritten");
-    listener.end().await;
+    listener.shut_down().await;
 }
 
 #[tokio::test]

@@ -232,7 +232,7 @@ async fn hostile_bodies_are_rejected() {
     let stored = server.call("GET", &map_path, &no_body()).await.json();
     assert_eq!(stored["data"], objects::config_map("here", "x")["data"]);
     assert_eq!(server.call("GET", &revision_path, &no_body()).await.json()["data"], json!({}));
-    listener.end().await;
+    listener.shut_down().await;
 }
 
 #[tokio::test]
@@ -250,7 +250,7 @@ async fn invalid_utf8_is_replaced_in_json_and_rejected_in_yaml() {
     send(&listener, "PATCH", &path, MERGE_PATCH, b"{\"data\":{\"b\":\"2\xff\"}}".to_vec()).await;
     let stored = server.call("GET", &path, &no_body()).await.json();
     assert_eq!(stored["data"], json!({"a": "1\u{fffd}", "b": "2\u{fffd}"}));
-    listener.end().await;
+    listener.shut_down().await;
 }
 
 #[tokio::test]
@@ -326,7 +326,7 @@ async fn requests_with_invalid_parameters_are_rejected() {
     assert!(failures.is_empty(), "{}", failures.join("\n"));
     let stored = server.call("GET", CONFIG_MAPS, &no_body()).await.json();
     assert_eq!(stored["items"].as_array().map(Vec::len), Some(2), "both ConfigMaps still exist");
-    listener.end().await;
+    listener.shut_down().await;
 }
 
 #[tokio::test]

@@ -31,7 +31,7 @@ pub struct HttpsServer {
 impl HttpsServer {
     /// Starts a server.
     pub async fn start(responder: impl Fn(&str, Value) -> (u16, String) + Send + Sync + 'static) -> Self {
-        let now = machine_time();
+        let now = system_time();
         let keys = ClusterKeys::create(now).expect("keys");
         let issued = keys.serving_certificate("site", &[], "cluster.local", now).expect("issued");
         let tls = tls::api_server(Identity::new(&issued).expect("identity")).expect("settings");
@@ -84,7 +84,7 @@ pub fn client_for_ca(ca: &str) -> Result<Arc<dyn HttpClient>, Error> {
 
 /// Returns the system time, which rustls uses to validate certificates.
 #[expect(clippy::disallowed_methods, reason = "rustls also checks certificates against the system clock")]
-pub fn machine_time() -> jiff::Timestamp {
+pub fn system_time() -> jiff::Timestamp {
     jiff::Timestamp::now()
 }
 

@@ -66,7 +66,7 @@ async fn incomplete_headers_time_out_without_delaying_other_clients() {
         let received = read_until_closed(&mut stream).await;
         assert!(received.is_empty() || received.starts_with("HTTP/1.1 408"), "{received}");
     }
-    listener.end().await;
+    listener.shut_down().await;
 }
 
 #[tokio::test]
@@ -78,7 +78,7 @@ async fn oversized_headers_are_rejected() {
     let _ = stream.write_all(oversized_request.as_bytes()).await;
     let received = read_until_closed(&mut stream).await;
     assert!(received.is_empty() || received.starts_with("HTTP/1.1 431"), "{received}");
-    listener.end().await;
+    listener.shut_down().await;
 }
 
 #[tokio::test]
@@ -107,7 +107,7 @@ async fn unread_list_response_is_not_buffered_in_the_connection() {
     tokio::time::sleep(Duration::from_millis(300)).await;
     assert!(reference_count() > count_before_list, "the last object must not have been serialised yet");
     drop(stream);
-    listener.end().await;
+    listener.shut_down().await;
 }
 
 /// Starts a TLS server. Returns its address, a connector for clients, and a token that stops the server.
@@ -185,7 +185,7 @@ async fn unauthenticated_clients_get_one_request_over_http2() {
     }
     drop(authenticated_client);
     connection_task.await.expect("no panic");
-    listener.end().await;
+    listener.shut_down().await;
 }
 
 #[tokio::test]
@@ -204,7 +204,7 @@ async fn unauthenticated_http2_connection_stays_open_only_for_the_console() {
         .await
         .expect("the server closes it")
         .expect("no panic");
-    listener.end().await;
+    listener.shut_down().await;
 }
 
 #[tokio::test]
@@ -227,5 +227,5 @@ async fn rapid_stream_resets_do_not_delay_other_clients() {
     assert!(start.elapsed() < Duration::from_secs(2), "{:?}", start.elapsed());
     drop(client);
     drop(connection_task);
-    listener.end().await;
+    listener.shut_down().await;
 }

@@ -2,7 +2,7 @@
 
 use crate::custom_resources::{CRONTABS, crontab, server_with_crontabs};
 use crate::helpers::{CONFIG_MAPS, no_body};
-use crate::test_webhook::{CONFIGURATIONS, Reply, Reviewer, configure};
+use crate::test_webhook::{CONFIGURATIONS, Reply, Reviewer, configure_hooks};
 use kybern_rbac::UnionAuthorizer;
 use kybern_testkit::{Builder, TestResponse, TestServer, objects};
 use serde_json::{Value, json};
@@ -166,7 +166,7 @@ async fn policies_are_reinvoked_if_needed() {
     let reply =
         |_: &str, _: &Value| Reply::Patch(json!([{"op": "add", "path": "/metadata/labels", "value": {"a": "b"}}]));
     let reviewer = Reviewer::start(reply).await;
-    configure(&server, "Mutating", vec![reviewer.hook("label", json!({}))]).await;
+    configure_hooks(&server, "Mutating", vec![reviewer.hook("label", json!({}))]).await;
     let created = server.call("POST", CONFIG_MAPS, &config_map("a")).await.json();
     assert_eq!(created["metadata"]["annotations"], json!({"again": "true", "once": "false"}), "{created}");
     let reviewed_annotations = &reviewer.take("label")[0]["object"]["metadata"]["annotations"];
@@ -235,7 +235,7 @@ async fn policies_are_served_and_validated_but_never_mutated() {
     let message = "must evaluate to Object but got dyn";
     assert!(response.code == 422 && response.text().contains(message), "{}", response.text());
     // Unlike policies, webhook configurations are mutated.
-    configure(&server, "Validating", Vec::new()).await;
+    configure_hooks(&server, "Validating", Vec::new()).await;
     let hook_configuration =
         server.call("GET", &format!("{CONFIGURATIONS}/validatingwebhookconfigurations/test"), &no_body()).await;
     assert_eq!(hook_configuration.json()["metadata"]["labels"], json!({"a": "b"}), "{}", hook_configuration.text());

@@ -1,6 +1,6 @@
 //! Tests OIDC authentication end to end, with an issuer on the loopback address and real TLS.
 
-use crate::https_server::{HttpsServer, client_for_ca, machine_time};
+use crate::https_server::{HttpsServer, client_for_ca, system_time};
 use jsonwebtoken::jwk::Jwk;
 use jsonwebtoken::{Algorithm, EncodingKey, Header};
 use kybern_authn::oidc::{AuthenticationConfiguration, OidcAuthenticator};
@@ -121,7 +121,7 @@ async fn oidc_token_authenticates_its_user() {
 #[tokio::test]
 async fn issuer_needs_a_trusted_certificate_and_valid_keys() {
     let issuer = Issuer::start().await;
-    let other_ca = ClusterKeys::create(machine_time()).expect("keys").server_ca.certificate_pem();
+    let other_ca = ClusterKeys::create(system_time()).expect("keys").server_ca.certificate_pem();
     assert_eq!(
         status_for_token(&issuer.start_api_server(&other_ca).await, &issuer.token("jane")).await,
         401,

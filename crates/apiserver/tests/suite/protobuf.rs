@@ -174,5 +174,5 @@ async fn kubectl_commands_that_send_protobuf_succeed() {
     }
     let path = "/apis/batch/v1/namespaces/default/cronjobs/often";
     assert_eq!(server.call("GET", path, &no_body()).await.json()["spec"]["schedule"], "*/5 * * * *");
-    listener.end().await;
+    listener.shut_down().await;
 }

@@ -176,7 +176,7 @@ async fn invalid_and_oversized_objects_are_rejected() {
     ];
     assert_rejected(&listener, &cases).await;
     assert_eq!(server.call("GET", PODS, &no_body()).await.json()["items"], json!([]), "no pod was stored");
-    listener.end().await;
+    listener.shut_down().await;
 }
 
 #[tokio::test]
@@ -290,7 +290,7 @@ async fn each_rejection_has_its_specific_message() {
             "reason": "FieldManagerConflict", "field": ".data.key", "message": "conflict with \"first\"",
         })
     );
-    listener.end().await;
+    listener.shut_down().await;
 }
 
 #[tokio::test]
@@ -335,7 +335,7 @@ async fn forbidden_requests_reveal_nothing() {
             assert_eq!(response.headers["x-content-type-options"], "nosniff");
         }
     }
-    listener.end().await;
+    listener.shut_down().await;
 }
 
 #[tokio::test]
@@ -401,5 +401,5 @@ async fn patches_are_validated_like_other_writes() {
         ),
     ];
     assert_rejected(&listener, &cases).await;
-    listener.end().await;
+    listener.shut_down().await;
 }

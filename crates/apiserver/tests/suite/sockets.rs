@@ -29,7 +29,7 @@ pub struct TestListener {
 
 impl TestListener {
     /// Stops serving.
-    pub async fn end(self) {
+    pub async fn shut_down(self) {
         self.shutdown.cancel();
         self.task.await.expect("a clean shutdown");
     }
@@ -97,17 +97,17 @@ async fn lists_work_over_http1_and_http2() {
         let list: Value = serde_json::from_slice(&bytes).expect("JSON");
         assert_eq!(crate::helpers::names(&list), ["a", "b"]);
     }
-    listener.end().await;
+    listener.shut_down().await;
 }
 
 /// Reads the lines of a watch response as they arrive.
-pub struct Lines {
+pub struct WatchLines {
     body: hyper::body::Incoming,
     /// The bytes that have been received but not returned yet.
     buffer: Vec<u8>,
 }
 
-impl Lines {
+impl WatchLines {
     pub fn new(body: hyper::body::Incoming) -> Self {
         Self { body, buffer: Vec::new() }
     }
@@ -132,7 +132,7 @@ async fn watch_streams_events_and_ends_on_shutdown() {
     let listener = serve(&server).await;
     let query = "watch=true&sendInitialEvents=true&resourceVersionMatch=NotOlderThan&allowWatchBookmarks=true";
     let response = client(HTTP1).request(get(&listener, &format!("{CONFIG_MAPS}?{query}"))).await.expect("a response");
-    let mut lines = Lines::new(response.into_body());
+    let mut lines = WatchLines::new(response.into_body());
     let added = lines.next().await.expect("the existing object");
     assert_eq!((&added["type"], &added["object"]["kind"]), (&"ADDED".into(), &"ConfigMap".into()));
     let bookmark = lines.next().await.expect("the end of the initial objects");
@@ -155,7 +155,7 @@ async fn watch_from_an_expired_revision_streams_an_error_event() {
         .await
         .expect("a response");
     assert_eq!(response.status(), 200);
-    let mut lines = Lines::new(response.into_body());
+    let mut lines = WatchLines::new(response.into_body());
     let error = lines.next().await.expect("an error event");
     assert_eq!(
         (&error["type"], &error["object"]["code"], &error["object"]["reason"]),
@@ -204,7 +204,7 @@ async fn the_remaining_lifetime_of_client_certificates_is_measured() {
     let metrics = client.get(&format!("https://localhost:{}/metrics", listener.address.port())).await.expect("metrics");
     let metrics = String::from_utf8(metrics).expect("text");
     assert!(metrics.contains("apiserver_client_certificate_expiration_seconds_count 1\n"), "{metrics}");
-    listener.end().await;
+    listener.shut_down().await;
 }
 
 #[tokio::test]
@@ -228,7 +228,7 @@ async fn running_server_maintains_the_kubernetes_service() {
     assert_eq!(service["spec"]["clusterIP"], "10.43.0.1");
     let endpoints = server.call("GET", "/api/v1/namespaces/default/endpoints/kubernetes", &Value::Null).await.json();
     assert_eq!(endpoints["subsets"][0]["ports"][0]["port"], 6443);
-    listener.end().await;
+    listener.shut_down().await;
 }
 
 #[tokio::test]
@@ -263,7 +263,7 @@ async fn deleted_system_objects_are_restored() {
             wait_for_uid(path, &original_uid).await;
         }
     }
-    listener.end().await;
+    listener.shut_down().await;
 }
 
 #[tokio::test]

@@ -27,7 +27,7 @@ pub fn hook(https_server: &HttpsServer, name: &str, extra: Value) -> Value {
 }
 
 /// Creates a webhook configuration named `test`. `kind` is `Mutating` or `Validating`.
-pub async fn configure(server: &TestServer, kind: &str, hooks: Vec<Value>) {
+pub async fn configure_hooks(server: &TestServer, kind: &str, hooks: Vec<Value>) {
     configure_named(server, kind, "test", hooks).await;
 }
 

@@ -3,7 +3,7 @@
 
 use crate::custom_resources::{CRONTABS, crontab, server_with_crontabs};
 use crate::helpers::CONFIG_MAPS;
-use crate::sockets::{HTTP1, Lines, TestListener, client, get, send_request, serve};
+use crate::sockets::{HTTP1, TestListener, WatchLines, client, get, send_request, serve};
 use futures::StreamExt;
 use kybern_api::error::Status;
 use kybern_client::http::object_path;
@@ -165,7 +165,7 @@ async fn in_process_reads_match_http_and_grpc() {
         assert_eq!(json!(objects), remote_body["items"], "{resource:?}");
         assert_eq!(clients.initial_objects_from_feed(&resource, namespace).await, objects, "{resource:?}");
     }
-    clients.listener.end().await;
+    clients.listener.shut_down().await;
 }
 
 #[tokio::test]
@@ -186,7 +186,7 @@ async fn in_process_read_errors_match_http_and_grpc() {
     assert_eq!(status_to_json(&status), remote_body);
     let event = clients.subscribe(&unknown, "", 0).await.message().await.expect("open").expect("an event");
     assert_eq!((event.r#type(), event_object(&event)), (Type::Error, remote_body));
-    clients.listener.end().await;
+    clients.listener.shut_down().await;
 }
 
 #[tokio::test]
@@ -197,7 +197,7 @@ async fn in_process_watches_match_http_and_grpc() {
         let revision = clients.in_process.list(&resource, &selection).await.expect("a list").revision;
         let path = format!("{}?watch=true&resourceVersion={revision}", resource.path("default"));
         let response = client(HTTP1).request(get(&clients.listener, &path)).await.expect("a response");
-        let mut lines = Lines::new(response.into_body());
+        let mut lines = WatchLines::new(response.into_body());
         let mut watch = clients.in_process.watch(&resource, &selection, revision).await.expect("a watch");
         let mut feed = clients.subscribe(&resource, "default", revision).await;
 
@@ -216,5 +216,5 @@ async fn in_process_watches_match_http_and_grpc() {
         let event = feed.message().await.expect("open").expect("an event");
         assert_eq!((event.r#type(), event_object(&event)), (Type::Modified, expected));
     }
-    clients.listener.end().await;
+    clients.listener.shut_down().await;
 }

@@ -75,7 +75,7 @@ async fn a_watch_sends_each_event_as_a_message() {
     socket.send(Message::text("ignored")).await.expect("sent");
     create_config_maps(&server, &["c"]).await;
     assert_eq!(next_event(&mut socket).await, added("c"));
-    let shutdown = tokio::spawn(listener.end());
+    let shutdown = tokio::spawn(listener.shut_down());
     assert!(socket.next().await.expect("a close message").expect("a message").is_close());
     assert!(socket.next().await.is_none());
     shutdown.await.expect("a clean shutdown");

@@ -4,7 +4,7 @@ use super::config::JwtAuthenticator;
 use super::document::Document;
 use kybern_api::attributes::UserInfo;
 use kybern_cel::decl_type::{DeclType, ObjectType};
-use kybern_cel::expression::{ANYTHING, BOOL, Expression};
+use kybern_cel::expression::{ANY_TYPE, BOOL, Expression};
 use kybern_cel::value::Value;
 use kybern_cel::{Environment, Type};
 use serde_json::json;
@@ -80,7 +80,7 @@ impl Rule {
 
 /// Compiles an expression that maps claims to a user attribute. The type of its result is only known at run time.
 pub(super) fn compile_mapping(source: &str) -> Expression {
-    Expression::compile(source, &claims_environment(), ANYTHING)
+    Expression::compile(source, &claims_environment(), ANY_TYPE)
 }
 
 /// Compiles a condition on claims.

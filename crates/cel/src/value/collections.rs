@@ -67,7 +67,7 @@ impl<'a> List<'a> {
         }
     }
     /// Returns true if the list is part of the document.
-    pub(crate) fn is_document(&self) -> bool {
+    pub(crate) fn is_from_json(&self) -> bool {
         matches!(self, Self::Json(..))
     }
     /// Returns all items.

@@ -23,7 +23,7 @@ pub(crate) fn def() -> ControllerDef {
             delta.new.iter().filter(|i| is_token(i)).map(Key::of).collect()
         })],
         writes: vec![Access::to::<Secret>(&["delete"])],
-        seeds: Vec::new(),
+        initial_keys: Vec::new(),
         workers: 1,
         plan: Arc::new(plan),
     }

@@ -32,7 +32,7 @@ pub(crate) fn def(service_cidrs: ClusterCidrs) -> ControllerDef {
             Watch::mapped::<Node>(keys_for_node),
         ],
         writes: vec![Access::to::<Service>(&["create"]), Access::to::<Endpoints>(&["create", "patch", "update"])],
-        seeds: vec![dns_service_key()],
+        initial_keys: vec![dns_service_key()],
         workers: 1,
         plan: Arc::new(move |context, _| plan(context, service_cidrs)),
     }

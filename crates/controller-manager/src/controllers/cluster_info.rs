@@ -34,7 +34,7 @@ pub(crate) fn def(signer: Arc<dyn CertificateSigner>) -> ControllerDef {
             }),
         ],
         writes: vec![Access::to::<ConfigMap>(&["patch"]).named(&[CONFIG_MAP.1])],
-        seeds: Vec::new(),
+        initial_keys: Vec::new(),
         workers: 1,
         plan: Arc::new(move |context, _| plan(context, &*signer)),
     }

@@ -25,8 +25,8 @@ pub(crate) fn naming_controller() -> ControllerDef {
     ControllerDef {
         name: "crd-naming-controller",
         watches: vec![Watch::mapped::<CustomResourceDefinition>(affected_definitions)],
-        writes: vec![Access::sub::<CustomResourceDefinition>("status", &["update", "patch"])],
-        seeds: Vec::new(),
+        writes: vec![Access::subresource::<CustomResourceDefinition>("status", &["update", "patch"])],
+        initial_keys: Vec::new(),
         // A single worker, so that two definitions cannot get the same name.
         workers: 1,
         plan: Arc::new(plan_names),
@@ -130,9 +130,9 @@ pub(crate) fn finalizing_controller(kinds: &ServedKinds) -> ControllerDef {
         writes: vec![
             Access::everything(&["delete", "deletecollection", "get", "list"]),
             Access::to::<CustomResourceDefinition>(&["update", "patch"]),
-            Access::sub::<CustomResourceDefinition>("status", &["update", "patch"]),
+            Access::subresource::<CustomResourceDefinition>("status", &["update", "patch"]),
         ],
-        seeds: Vec::new(),
+        initial_keys: Vec::new(),
         workers: 2,
         plan: Arc::new(move |context, key| plan_cleanup(context, key, &resources)),
     }

@@ -19,8 +19,8 @@ pub(crate) fn def() -> ControllerDef {
             Watch::primary::<FlowSchema>(),
             Watch::mapped::<PriorityLevelConfiguration>(keys_for_priority_level),
         ],
-        writes: vec![Access::sub::<FlowSchema>("status", &["update", "patch"])],
-        seeds: Vec::new(),
+        writes: vec![Access::subresource::<FlowSchema>("status", &["update", "patch"])],
+        initial_keys: Vec::new(),
         workers: 1,
         plan: Arc::new(plan),
     }

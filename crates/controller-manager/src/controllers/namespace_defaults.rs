@@ -23,7 +23,7 @@ pub(crate) fn system_namespaces() -> ControllerDef {
         name: "system-namespaces-controller",
         watches: vec![Watch::primary::<Namespace>()],
         writes: vec![Access::to::<Namespace>(&["create"])],
-        seeds: SYSTEM_NAMESPACES.iter().map(|n| Key::new("", *n)).collect(),
+        initial_keys: SYSTEM_NAMESPACES.iter().map(|n| Key::new("", *n)).collect(),
         workers: 1,
         plan: Arc::new(plan_system_namespace),
     }
@@ -47,7 +47,7 @@ pub(crate) fn service_accounts() -> ControllerDef {
             Watch::mapped::<ServiceAccount>(|d, _| keys_for_deleted(d, DEFAULT_SERVICE_ACCOUNT)),
         ],
         writes: vec![Access::to::<ServiceAccount>(&["create"])],
-        seeds: Vec::new(),
+        initial_keys: Vec::new(),
         workers: 2,
         plan: Arc::new(plan_service_account),
     }
@@ -74,7 +74,7 @@ pub(crate) fn root_ca(ca_pem: String) -> ControllerDef {
         name: "root-ca-cert-publisher",
         watches: vec![Watch::primary::<Namespace>(), Watch::mapped::<ConfigMap>(keys_for_config_map)],
         writes: vec![Access::to::<ConfigMap>(&["create", "update", "patch"])],
-        seeds: Vec::new(),
+        initial_keys: Vec::new(),
         workers: 2,
         plan: Arc::new(move |context, key| plan_root_ca(context, key, &ca_pem)),
     }

@@ -22,7 +22,7 @@ pub(crate) fn def(cluster_cidrs: ClusterCidrs) -> ControllerDef {
         name: "node-ipam-controller",
         watches: vec![Watch::mapped::<Node>(keys_for_node)],
         writes: vec![Access::to::<Node>(&["update", "patch"])],
-        seeds: Vec::new(),
+        initial_keys: Vec::new(),
         workers: 1,
         plan: Arc::new(move |context, key| plan(context, key, cluster_cidrs)),
     }

@@ -39,8 +39,8 @@ pub(crate) fn def() -> ControllerDef {
     ControllerDef {
         name: "pod-garbage-collector",
         watches: vec![Watch::mapped::<Pod>(keys_for_pod), Watch::mapped::<Node>(node_keys)],
-        writes: vec![Access::to::<Pod>(&["delete"]), Access::sub::<Pod>("status", &["patch", "update"])],
-        seeds: Vec::new(),
+        writes: vec![Access::to::<Pod>(&["delete"]), Access::subresource::<Pod>("status", &["patch", "update"])],
+        initial_keys: Vec::new(),
         workers: 2,
         plan: Arc::new(move |context, key| plan(context, key, &missing_nodes)),
     }
@@ -106,9 +106,9 @@ fn plan(context: &PlanContext<'_>, key: &Key, missing_nodes: &MissingNodes) -> R
     let Some(reason) = deletion_reason(item, context.view) else { return Ok(plan) };
     if reason == DeletionReason::Orphaned {
         let node_name = item.extract::<PodExtract>().map(|pod| pod.node.clone()).unwrap_or_default();
-        let quarantine_end = time_after(missing_nodes.missing_since(&node_name, context.steady), QUARANTINE_TIME);
-        if context.steady < quarantine_end {
-            plan.requeue_at(quarantine_end, context.steady);
+        let quarantine_end = time_after(missing_nodes.missing_since(&node_name, context.steady_now), QUARANTINE_TIME);
+        if context.steady_now < quarantine_end {
+            plan.requeue_at(quarantine_end, context.steady_now);
             return Ok(plan);
         }
         // The view may not yet contain a node that has just joined, so check with the API server.

@@ -39,8 +39,8 @@ pub(crate) fn def(kinds: &ServedKinds) -> ControllerDef {
     ControllerDef {
         name: "resourcequota-controller",
         watches,
-        writes: vec![Access::sub::<ResourceQuota>("status", &["update", "patch"])],
-        seeds: Vec::new(),
+        writes: vec![Access::subresource::<ResourceQuota>("status", &["update", "patch"])],
+        initial_keys: Vec::new(),
         workers: 2,
         plan: Arc::new(move |context, key| plan(context, key, &countable_kinds)),
     }

@@ -17,7 +17,7 @@ pub(crate) fn def() -> ControllerDef {
         watches: vec![Watch::mapped::<ClusterRole>(keys_for_role)],
         // The verb `escalate` is required to grant permissions that the controller does not have itself.
         writes: vec![Access::to::<ClusterRole>(&["escalate", "get", "list", "patch", "update", "watch"])],
-        seeds: Vec::new(),
+        initial_keys: Vec::new(),
         workers: 1,
         plan: Arc::new(plan),
     }

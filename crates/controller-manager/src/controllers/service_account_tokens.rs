@@ -34,7 +34,7 @@ pub(crate) fn def(signer: Arc<dyn CertificateSigner>) -> ControllerDef {
             }),
         ],
         writes: vec![Access::to::<Secret>(&["patch", "delete"])],
-        seeds: Vec::new(),
+        initial_keys: Vec::new(),
         workers: 1,
         plan: Arc::new(move |context, key| plan(context, key, &*signer)),
     }

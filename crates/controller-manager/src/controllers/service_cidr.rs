@@ -29,10 +29,10 @@ pub(crate) fn def() -> ControllerDef {
         ],
         writes: vec![
             Access::to::<ServiceCIDR>(&["patch", "update"]),
-            Access::sub::<ServiceCIDR>("finalizers", &["patch", "update"]),
-            Access::sub::<ServiceCIDR>("status", &["patch", "update"]),
+            Access::subresource::<ServiceCIDR>("finalizers", &["patch", "update"]),
+            Access::subresource::<ServiceCIDR>("status", &["patch", "update"]),
         ],
-        seeds: Vec::new(),
+        initial_keys: Vec::new(),
         workers: 1,
         plan: Arc::new(plan),
     }

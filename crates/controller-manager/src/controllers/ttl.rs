@@ -22,7 +22,7 @@ pub(crate) fn def() -> ControllerDef {
         name: "ttl-controller",
         watches: vec![Watch::mapped::<Node>(keys_for_node)],
         writes: vec![Access::to::<Node>(&["update", "patch"])],
-        seeds: Vec::new(),
+        initial_keys: Vec::new(),
         workers: 2,
         plan: Arc::new(plan),
     }

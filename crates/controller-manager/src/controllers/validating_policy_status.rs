@@ -19,8 +19,8 @@ pub(crate) fn def(custom_kinds: watch::Receiver<Arc<[Arc<KindDef>]>>) -> Control
     ControllerDef {
         name: "validatingadmissionpolicy-status-controller",
         watches: vec![Watch::primary::<ValidatingAdmissionPolicy>()],
-        writes: vec![Access::sub::<ValidatingAdmissionPolicy>("status", &["get", "patch", "update"])],
-        seeds: Vec::new(),
+        writes: vec![Access::subresource::<ValidatingAdmissionPolicy>("status", &["get", "patch", "update"])],
+        initial_keys: Vec::new(),
         workers: 1,
         plan: Arc::new(move |context, key| {
             let kinds = ServedKinds::new(custom_kinds.borrow().clone(), Arc::default());

@@ -143,7 +143,8 @@ impl Sim {
         let def = self.defs[index].clone();
         for key in self.keys(&def) {
             let view = View::new(self.sources(&def));
-            let context = PlanContext { view: &view, now: self.now, steady: self.steady_clock.now(), failure: None };
+            let context =
+                PlanContext { view: &view, now: self.now, steady_now: self.steady_clock.now(), failure: None };
             let plan = (def.plan)(&context, &key).expect("a plan");
             drop(view);
             self.execute(plan, check).await;

@@ -9,7 +9,7 @@ mod revoke;
 use crate::access::{Permission, Permissions, client_certificates};
 use crate::api::Api;
 use crate::error::{self, from_store};
-use crate::keys::{self, LEASES};
+use crate::keys::{self, LEASE_PREFIX};
 use crate::server::{Handler, Reply};
 use bytes::Bytes;
 use deadlines::granted_ttl;
@@ -144,7 +144,7 @@ impl wire::lease_server::Lease for Handler {
     async fn lease_leases(&self, request: Request<wire::LeaseLeasesRequest>) -> Reply<wire::LeaseLeasesResponse> {
         self.0.check(&request, Permission::ReadKeys).await?;
         self.0.read_barrier().await?;
-        let (mut entries, _) = self.0.store.view().range(LEASES, &prefix_end(LEASES), 0);
+        let (mut entries, _) = self.0.store.view().range(LEASE_PREFIX, &prefix_end(LEASE_PREFIX), 0);
         entries.sort_by_cached_key(|lease| self.0.deadlines.remaining(lease));
         let ids = entries.iter().filter_map(|lease| keys::lease_id(&lease.key));
         let leases = ids.map(|id| wire::LeaseStatus { id }).collect();

@@ -39,7 +39,7 @@ pub(super) enum Step {
     Range {
         request: RangeRequest,
         /// The view at the requested revision, or `None` for the current revision.
-        past: Option<Arc<dyn View>>,
+        past_view: Option<Arc<dyn View>>,
     },
     Put {
         op: usize,
@@ -126,8 +126,8 @@ impl Planner<'_> {
     fn plan_step(&mut self, operation: &Operation) -> Result<Step, PlanError> {
         Ok(match operation {
             Operation::Range(request) => {
-                let past = (request.revision > 0).then(|| self.api.view_at(request.revision)).transpose()?;
-                Step::Range { request: request.clone(), past }
+                let past_view = (request.revision > 0).then(|| self.api.view_at(request.revision)).transpose()?;
+                Step::Range { request: request.clone(), past_view }
             }
             Operation::Put(put) => Step::Put { op: self.put(put)?, prev_kv: put.prev_kv },
             Operation::DeleteRange(delete) => Step::Delete { ops: self.delete(delete), prev_kv: delete.prev_kv },

@@ -72,9 +72,9 @@ impl<'a> Results<'a> {
 
     fn step_response(&mut self, step: &Step) -> Result<OperationResponse, Status> {
         Ok(match step {
-            Step::Range { request, past } => {
-                let response = match past {
-                    Some(past) => self.api.range(request, &**past, &Changes::new())?,
+            Step::Range { request, past_view } => {
+                let response = match past_view {
+                    Some(past_view) => self.api.range(request, &**past_view, &Changes::new())?,
                     None => self.api.range(request, &*self.view()?, &self.changes)?,
                 };
                 self.read_bytes += response.encoded_len();

@@ -142,7 +142,7 @@ impl Session {
                     wants_fragments: request.fragment,
                     wants_progress: request.progress_notify,
                     is_active: false,
-                    checked_at: Instant::now(),
+                    permissions_checked_at: Instant::now(),
                     pending_read,
                     _permit: permit,
                 };
@@ -179,10 +179,12 @@ impl Session {
 
     /// Checks, at most once per `PERMISSION_CHECK_INTERVAL`, whether the client may still read the range of a watch.
     async fn recheck_permissions(&mut self, id: i64) -> Result<(), Status> {
-        let watcher =
-            self.watchers.get_mut(&id).filter(|watcher| watcher.checked_at.elapsed() >= PERMISSION_CHECK_INTERVAL);
+        let watcher = self
+            .watchers
+            .get_mut(&id)
+            .filter(|watcher| watcher.permissions_checked_at.elapsed() >= PERMISSION_CHECK_INTERVAL);
         let Some(watcher) = watcher else { return Ok(()) };
-        watcher.checked_at = Instant::now();
+        watcher.permissions_checked_at = Instant::now();
         let permissions = self.api.keyspace.permissions_to_read(&watcher.range);
         self.api.recheck_permissions(&self.client, permissions).await
     }

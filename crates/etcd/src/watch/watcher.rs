@@ -29,7 +29,7 @@ pub(super) struct Watcher {
     /// True if this watch has sent events during the current progress notification interval.
     pub(super) is_active: bool,
     /// When the client's permission to read the range was last checked.
-    pub(super) checked_at: Instant,
+    pub(super) permissions_checked_at: Instant,
     /// Aborts the pending read from the store.
     pub(super) pending_read: AbortHandle,
     /// Counts the watch towards the limit for all streams.

@@ -1,6 +1,6 @@
 //! The variables that expressions can read, and the cost budget that the expressions share.
 
-use super::{ANYTHING, Expression, types};
+use super::{ANY_TYPE, Expression, types};
 use kybern_api::json::Json;
 use kybern_api::tree::text;
 use kybern_cel::authorizer::{AUTHORIZER, AccessAttributes, Authorizer, AuthorizerValue, RESOURCE_CHECK};
@@ -40,7 +40,7 @@ pub(crate) fn compile_variables(variables: &[JsonValue], mut env: Environment) -
         env = env.with_schemaless_variable("variables", types::variables());
     }
     let compile = |variable: &JsonValue| {
-        let compiled = Expression::compile(text(variable, "expression"), &env, ANYTHING);
+        let compiled = Expression::compile(text(variable, "expression"), &env, ANY_TYPE);
         let name = format!("variables.{}", text(variable, "name"));
         let previous_env = std::mem::take(&mut env);
         env = match &compiled.program {

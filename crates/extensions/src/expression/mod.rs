@@ -9,7 +9,7 @@ pub(crate) use conditions::check_conditions;
 pub use inputs::{Evaluated, ExpressionInputs};
 pub(crate) use inputs::{compile_variables, environment};
 pub use kybern_cel::expression::Expression;
-pub(crate) use kybern_cel::expression::{ANYTHING, BOOL, ResultTypes, STRING, STRING_OR_NULL};
+pub(crate) use kybern_cel::expression::{ANY_TYPE, BOOL, ResultTypes, STRING, STRING_OR_NULL};
 
 use crate::path::Path;
 use kybern_api::error::Cause;

@@ -110,13 +110,13 @@ async fn read_states(api: &HttpTransport, resource: &Resource, id: ObjectId<'_>)
 /// Appends an item from the API server's history response. The item must be older than all of `states`.
 fn add_state(states: &mut Vec<PastState>, item: &Value) {
     let revision: u64 = tree::text(item, "object.metadata.resourceVersion").parse().unwrap_or_default();
-    let until = states.last().map_or(u64::MAX, |newer| newer.revision.saturating_sub(1));
+    let last_revision = states.last().map_or(u64::MAX, |newer| newer.revision.saturating_sub(1));
     let event_type = tree::text(item, "type");
     let object = (event_type != "DELETED").then(|| item["object"].clone());
-    states.push(PastState { revision, until, object });
+    states.push(PastState { revision, last_revision, object });
     if event_type == "ADDED" {
         let before = revision.saturating_sub(1);
-        states.push(PastState { revision: before, until: before, object: None });
+        states.push(PastState { revision: before, last_revision: before, object: None });
     }
 }
 
@@ -145,7 +145,7 @@ fn read_snapshots(
         }
         let version = found.object.as_ref().map(|object| tree::text(object, "metadata.resourceVersion"));
         let revision = version.and_then(|version| version.parse().ok()).unwrap_or(header.revision);
-        states.push(PastState { revision, until: header.revision, object: found.object });
+        states.push(PastState { revision, last_revision: header.revision, object: found.object });
     }
     Ok(states)
 }
@@ -155,7 +155,7 @@ fn read_snapshots(
 fn merge(mut recent: Vec<PastState>, mut older: Vec<PastState>) -> Vec<PastState> {
     let oldest_recent = recent.last().map_or(u64::MAX, |state| state.revision);
     older.retain(|state| state.revision < oldest_recent);
-    older.sort_by_key(|state| std::cmp::Reverse((state.revision, state.until)));
+    older.sort_by_key(|state| std::cmp::Reverse((state.revision, state.last_revision)));
     older.dedup_by_key(|state| state.revision);
     recent.append(&mut older);
     recent
@@ -163,7 +163,7 @@ fn merge(mut recent: Vec<PastState>, mut older: Vec<PastState>) -> Vec<PastState
 
 /// Returns the object as it was at a revision.
 fn find_revision(states: &[PastState], revision: u64) -> Result<&Value> {
-    let found = states.iter().find(|state| (state.revision..=state.until).contains(&revision));
+    let found = states.iter().find(|state| (state.revision..=state.last_revision).contains(&revision));
     match found.map(|state| state.object.as_ref()) {
         Some(Some(object)) => Ok(object),
         Some(None) => bail!("it did not exist at revision {revision}"),
@@ -238,8 +238,8 @@ mod tests {
         json!({"type": event_type, "object": {"metadata": {"resourceVersion": revision.to_string()}}})
     }
 
-    fn snapshot(revision: u64, until: u64) -> PastState {
-        PastState { revision, until, object: Some(json!({"from": until})) }
+    fn snapshot(revision: u64, last_revision: u64) -> PastState {
+        PastState { revision, last_revision, object: Some(json!({"from": last_revision})) }
     }
 
     #[test]

@@ -44,7 +44,7 @@ fn nodes(args: ImageNodeArgs) -> Result<Vec<Node>> {
     if let Some(socket) = args.containerd {
         return Ok(vec![Node { name: "this node".into(), socket, last_error: None }]);
     }
-    let cluster = Cluster::existing(&args.cluster.name)?;
+    let cluster = Cluster::load_existing(&args.cluster.name)?;
     let node = |host: &Host| {
         let socket = Paths::new(&cluster.host_dir(host), &cluster.host_run_dir(host)).containerd_socket();
         Node { name: host.name.clone(), socket, last_error: last_error(&cluster, &host.name) }

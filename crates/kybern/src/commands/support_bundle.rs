@@ -140,7 +140,7 @@ async fn collect_machine(args: &SupportBundleArgs) -> Vec<(String, String)> {
     let program = std::env::current_exe().unwrap_or_else(|_| "kybern".into());
     for (name, arguments) in KYBERN_COMMANDS {
         let mut command = Command::new(&program);
-        command.args(arguments).env("KUBECONFIG", args.kubeconfig.to_variable());
+        command.args(arguments).env("KUBECONFIG", args.kubeconfig.to_env_value());
         files.push((format!("{name}.txt"), read_output(command).await));
     }
     for (name, command_line) in SYSTEM_COMMANDS {

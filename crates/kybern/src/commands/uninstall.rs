@@ -4,7 +4,7 @@ use super::ask_to_continue;
 use super::service::{self, ROLES, RoleArgs};
 use crate::cli::{self, AgentArgs, Cli, UninstallArgs};
 use crate::config::AgentConfig;
-use crate::config::data_dir::{ROLE_ENTRIES, RUN_ENTRIES, own_entries};
+use crate::config::data_dir::{ROLE_ENTRIES, RUN_ENTRIES, owned_entries};
 use crate::runtime::AsyncRuntime;
 use crate::{defaults, dev};
 use anyhow::{Context, Result, bail};
@@ -185,12 +185,12 @@ fn remove_content(directory: &Path, is_run_dir: bool) -> Result<()> {
     }
     let is_kybern_only = directory.file_name().is_some_and(|name| name == KYBERN_DIR_NAME);
     let mut role_entries: Vec<&str> = ROLE_ENTRIES.into_iter().flat_map(|entries| entries.names).copied().collect();
-    let mut created_names = own_entries(directory);
+    let mut created_names = owned_entries(directory);
     if is_run_dir {
         role_entries.extend(RUN_ENTRIES.names);
         role_entries.sort_unstable();
         role_entries.dedup();
-        created_names.extend(RUN_ENTRIES.own_entries(directory));
+        created_names.extend(RUN_ENTRIES.owned_entries(directory));
     }
     if is_kybern_only {
         let unrecorded_entries: Vec<PathBuf> =
@@ -273,7 +273,7 @@ fn remove_staged_file(file: &Path) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::data_dir::record_own_entries;
+    use crate::config::data_dir::record_owned_entries;
 
     fn create_files(directory: &Path, files: &[&str]) {
         for file in files.iter().map(|file| directory.join(file)) {
@@ -301,12 +301,12 @@ mod tests {
         create_files(&data, &["server/manifests/web.yaml"]);
         // Simulate two starts of Kybern. The second one changes nothing.
         for _ in 0..2 {
-            record_own_entries("server", &data).unwrap();
-            record_own_entries("agent", &data).unwrap();
+            record_owned_entries("server", &data).unwrap();
+            record_owned_entries("agent", &data).unwrap();
             create_files(&data, &["server/store/log", "agent/server-ca.crt", "storage/volume", "containerd/meta.db"]);
         }
         assert_eq!(remove_and_list(&data), "images logs snapshots");
-        record_own_entries("server", &data).unwrap();
+        record_owned_entries("server", &data).unwrap();
         create_files(&data, &["server/store/log", "storage/backup"]);
         assert_eq!(remove_and_list(&data), "images logs snapshots storage", "only agents create storage");
     }
@@ -338,8 +338,8 @@ mod tests {
                 &["server/store/log", "agent/server-ca.crt", "images/web.tar", "logs/pod", "pki/node.pem"],
             );
             if is_upgraded {
-                record_own_entries("server", &data).unwrap();
-                record_own_entries("agent", &data).unwrap();
+                record_owned_entries("server", &data).unwrap();
+                record_owned_entries("agent", &data).unwrap();
             }
             assert_eq!(remove_and_list(&data), "");
             assert!(!data.exists());

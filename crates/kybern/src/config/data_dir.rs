@@ -89,7 +89,7 @@ impl RoleEntries {
 
     /// Returns the role's entries in a directory, including the record file, in the order in which they must be
     /// removed.
-    pub fn own_entries(&self, directory: &Path) -> Vec<PathBuf> {
+    pub fn owned_entries(&self, directory: &Path) -> Vec<PathBuf> {
         let names = self.owned_names(directory).into_iter().map(PathBuf::from);
         names.chain([PathBuf::from(self.record_name())]).collect()
     }
@@ -119,11 +119,11 @@ impl RoleEntries {
 ///
 /// # Errors
 /// Fails if the record cannot be written.
-pub fn record_own_entries(role: &str, data_dir: &Path) -> Result<()> {
+pub fn record_owned_entries(role: &str, data_dir: &Path) -> Result<()> {
     ROLE_ENTRIES.into_iter().find(|entries| entries.role == role).map_or(Ok(()), |entries| entries.record(data_dir))
 }
 
 /// Returns the names of Kybern's entries in a data directory, in the order in which they must be removed.
-pub fn own_entries(data_dir: &Path) -> Vec<PathBuf> {
-    ROLE_ENTRIES.into_iter().flat_map(|entries| entries.own_entries(data_dir)).collect()
+pub fn owned_entries(data_dir: &Path) -> Vec<PathBuf> {
+    ROLE_ENTRIES.into_iter().flat_map(|entries| entries.owned_entries(data_dir)).collect()
 }

@@ -1,7 +1,7 @@
 //! Encryption of the cluster's keys on disk. Supports the subset of Kubernetes' `EncryptionConfiguration` that
 //! configures a key management service.
 
-use crate::kms::TIMEOUT;
+use crate::kms::DEFAULT_TIMEOUT;
 use crate::yaml::parse_yaml;
 use anyhow::{Context, Result, bail};
 use jiff::SignedDuration;
@@ -87,7 +87,7 @@ impl KmsConfiguration {
         if self.api_version != "v2" {
             bail!("resources[0].providers[0].kms.apiVersion: must be v2");
         }
-        let timeout = self.timeout.map_or(Ok(TIMEOUT), Duration::try_from).ok().filter(|t| !t.is_zero());
+        let timeout = self.timeout.map_or(Ok(DEFAULT_TIMEOUT), Duration::try_from).ok().filter(|t| !t.is_zero());
         let timeout = timeout.context("resources[0].providers[0].kms.timeout: must be greater than 0")?;
         Ok(EncryptionProvider::Kms(self.endpoint.clone(), timeout))
     }

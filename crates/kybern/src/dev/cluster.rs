@@ -115,7 +115,7 @@ impl Cluster {
     ///
     /// # Errors
     /// Fails if it does not exist. The error lists the existing clusters.
-    pub fn existing(name: &str) -> Result<Self> {
+    pub fn load_existing(name: &str) -> Result<Self> {
         Self::load(name)?.with_context(|| {
             let names: Vec<String> = Self::all().into_iter().map(|c| c.name).collect();
             format!(

@@ -37,14 +37,14 @@ pub fn run(command: DevCommand) -> Result<()> {
         DevCommand::Delete(args) => delete(&args.name),
         DevCommand::List => list(),
         DevCommand::Kubeconfig(args) => {
-            println!("{}", Cluster::existing(&args.name)?.kubeconfig().display());
+            println!("{}", Cluster::load_existing(&args.name)?.kubeconfig().display());
             Ok(())
         }
         DevCommand::Stop { host: Some(host), cluster } => send_op(Op::Stop, &DevHostArgs { host, cluster }),
         DevCommand::Stop { host: None, cluster } => stop(&cluster.name),
         DevCommand::Start(args) => {
             // After `kybern dev poweroff`, the host has no network namespace, so recreate it.
-            net::up(&Cluster::existing(&args.cluster.name)?)?;
+            net::up(&Cluster::load_existing(&args.cluster.name)?)?;
             send_op(Op::Start, &args)
         }
         DevCommand::Poweroff(args) => {
@@ -55,7 +55,7 @@ pub fn run(command: DevCommand) -> Result<()> {
         DevCommand::Cut(args) => with_host(&args, net::cut),
         DevCommand::Heal(args) => with_host(&args, net::heal),
         DevCommand::Daemon(args) => {
-            let cluster = Cluster::existing(&args.name)?;
+            let cluster = Cluster::load_existing(&args.name)?;
             let _telemetry = telemetry::start("kybern-dev", &TelemetryConfig { debug: false, otlp_endpoint: None })?;
             runtime()?.block_on(daemon::run(cluster))
         }
@@ -68,7 +68,7 @@ fn runtime() -> Result<AsyncRuntime> {
 }
 
 fn with_host(args: &DevHostArgs, action: fn(&Cluster, &cluster::Host) -> Result<()>) -> Result<()> {
-    let dev_cluster = Cluster::existing(&args.cluster.name)?;
+    let dev_cluster = Cluster::load_existing(&args.cluster.name)?;
     action(&dev_cluster, dev_cluster.host(&args.host)?)
 }
 
@@ -85,14 +85,14 @@ fn poweroff(cluster: &Cluster, host: &cluster::Host) -> Result<()> {
 }
 
 fn send_op(op: Op, args: &DevHostArgs) -> Result<()> {
-    let dev_cluster = Cluster::existing(&args.cluster.name)?;
+    let dev_cluster = Cluster::load_existing(&args.cluster.name)?;
     let host = dev_cluster.host(&args.host)?.name.clone();
     runtime()?.block_on(daemon::send_request(&dev_cluster, op, Some(&host))).map(|_| ())
 }
 
 /// Stops the daemon, which first stops the programs of all hosts.
 fn stop(name: &str) -> Result<()> {
-    let cluster = Cluster::existing(name)?;
+    let cluster = Cluster::load_existing(name)?;
     runtime()?.block_on(daemon::send_request(&cluster, Op::Stop, None))?;
     wait_for_daemon_exit(&cluster.daemon_socket());
     // Removing the socket is the daemon's last step, so if the socket is still there, the daemon died before it had

@@ -1,6 +1,6 @@
 //! Finds problems with nodes.
 
-use super::servers::MAX_CLOCK_OFFSET;
+use super::servers::MAX_CLOCK_OFFSET_MS;
 use super::{ClusterState, Problem, condition, shorten, text, time};
 use serde_json::Value;
 
@@ -57,16 +57,16 @@ fn check_node(node: &Value, state: &ClusterState) -> Vec<Problem> {
     problems
 }
 
-/// Returns how many seconds a node's clock is ahead of the servers' clocks, if that exceeds `MAX_CLOCK_OFFSET`. The
+/// Returns how many seconds a node's clock is ahead of the servers' clocks, if that exceeds `MAX_CLOCK_OFFSET_MS`. The
 /// node's time is taken from the `renewTime` in its Lease.
 fn clock_seconds_ahead(node: &str, state: &ClusterState) -> Option<i64> {
     let is_node_lease =
         |lease: &&Value| lease["metadata"]["namespace"] == LEASE_NAMESPACE && lease["metadata"]["name"] == node;
     let renew_time = time(&state.list("leases").iter().find(is_node_lease)?["spec"]["renewTime"])?;
     let servers = state.servers.iter().filter(|server| !server.entry.api.is_empty() && server.problem.is_empty());
-    let server_time = state.now.as_millisecond() + servers.map(|server| server.clock_offset).max()?;
+    let server_time = state.now.as_millisecond() + servers.map(|server| server.clock_offset_ms).max()?;
     let ahead_ms = renew_time.as_millisecond() - server_time;
-    (ahead_ms > MAX_CLOCK_OFFSET).then_some(ahead_ms / 1_000)
+    (ahead_ms > MAX_CLOCK_OFFSET_MS).then_some(ahead_ms / 1_000)
 }
 
 #[cfg(test)]
@@ -84,7 +84,7 @@ mod tests {
         let entry = ServerEntry { api: "10.0.0.1:6443".into(), ..ServerEntry::default() };
         ClusterState {
             now: "2026-01-01T00:00:00Z".parse().unwrap(),
-            servers: vec![ServerState { entry, clock_offset: 1_000, ..ServerState::default() }],
+            servers: vec![ServerState { entry, clock_offset_ms: 1_000, ..ServerState::default() }],
             objects: [("nodes", vec![node]), ("leases", vec![lease])].into(),
             ..ClusterState::default()
         }

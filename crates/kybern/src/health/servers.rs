@@ -4,7 +4,7 @@ use super::{ClusterState, Problem, ServerState};
 use crate::roles::members::{DIFFERS, INCOMPLETE_LOG};
 
 /// Clock skew in milliseconds above which the validity checks for certificates, tokens and Leases can go wrong.
-pub(super) const MAX_CLOCK_OFFSET: i64 = 2_000;
+pub(super) const MAX_CLOCK_OFFSET_MS: i64 = 2_000;
 
 pub(super) fn find_problems(state: &ClusterState) -> Vec<Problem> {
     let mut problems = Vec::new();
@@ -40,7 +40,7 @@ fn find_data_mismatch(servers: &[ServerState]) -> Option<Problem> {
 }
 
 fn check_server(server: &ServerState, servers: &[ServerState]) -> Vec<Problem> {
-    let ServerState { entry, problem, failed_upgrade, clock_offset } = server;
+    let ServerState { entry, problem, upgrade_failure, clock_offset_ms } = server;
     let subject = format!("server {}", entry.name);
     let mut problems = Vec::new();
     let mut add = |cause: &str, remedy: &str| problems.push(Problem::new(subject.clone(), cause, remedy));
@@ -64,17 +64,17 @@ fn check_server(server: &ServerState, servers: &[ServerState]) -> Vec<Problem> {
             "start that server; until it has caught up, only the other one has all the data",
         );
     }
-    if !failed_upgrade.is_empty() {
+    if !upgrade_failure.is_empty() {
         add(
-            &format!("has its old version, because the last upgrade failed: {failed_upgrade}"),
+            &format!("has its old version, because the last upgrade failed: {upgrade_failure}"),
             "fix the cause, and run `kybern upgrade` again",
         );
     }
     // Compare the servers' clocks only with each other, because the clock of the machine that runs this command may be
     // wrong.
     let others = servers.iter().filter(|other| !other.entry.api.is_empty() && other.problem.is_empty());
-    let ahead_ms = others.map(|other| clock_offset - other.clock_offset).max().unwrap_or_default();
-    if problem.is_empty() && !entry.api.is_empty() && ahead_ms > MAX_CLOCK_OFFSET {
+    let ahead_ms = others.map(|other| clock_offset_ms - other.clock_offset_ms).max().unwrap_or_default();
+    if problem.is_empty() && !entry.api.is_empty() && ahead_ms > MAX_CLOCK_OFFSET_MS {
         add(
             &format!("has a clock that is {} s ahead of another server's", ahead_ms / 1_000),
             "synchronise the clocks of all machines, for example with `timedatectl set-ntp true`",
@@ -113,8 +113,8 @@ mod tests {
             (with_disk("damaged"), "server b has damaged data"),
             (server("b", "joins"), "server b has not caught up"),
             (ServerState { problem: "does not respond: refused".into(), ..b.clone() }, "server b does not respond"),
-            (ServerState { failed_upgrade: "no space".into(), ..b.clone() }, "the last upgrade failed: no space;"),
-            (ServerState { clock_offset: 61_000, ..b.clone() }, "server b has a clock that is 61 s ahead"),
+            (ServerState { upgrade_failure: "no space".into(), ..b.clone() }, "the last upgrade failed: no space;"),
+            (ServerState { clock_offset_ms: 61_000, ..b.clone() }, "server b has a clock that is 61 s ahead"),
             (ServerState { entry: incomplete, ..ServerState::default() }, "server w has a log that is too short"),
         ] {
             let problem = explain(vec![a.clone(), other]);

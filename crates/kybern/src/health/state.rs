@@ -42,9 +42,9 @@ pub struct ServerState {
     /// The reason why the server is not ready. Empty if it is ready or is a witness.
     pub problem: String,
     /// The reason why its last upgrade failed, or an empty string.
-    pub failed_upgrade: String,
+    pub upgrade_failure: String,
     /// Milliseconds by which its clock is ahead of this machine's.
-    pub clock_offset: i64,
+    pub clock_offset_ms: i64,
 }
 
 /// The state of a cluster.
@@ -157,8 +157,8 @@ async fn load_server(connection: &HttpConfig, entry: ServerEntry) -> ServerState
         return ServerState { entry, ..ServerState::default() };
     }
     match query_server(connection, &entry.api).await {
-        Ok((status, clock_offset, problem)) => {
-            ServerState { entry, problem, failed_upgrade: status.failure, clock_offset }
+        Ok((status, clock_offset_ms, problem)) => {
+            ServerState { entry, problem, upgrade_failure: status.failure, clock_offset_ms }
         }
         Err(error) => ServerState { entry, problem: format!("does not respond: {error:#}"), ..ServerState::default() },
     }
@@ -188,8 +188,8 @@ async fn query_server(connection: &HttpConfig, api: &str) -> Result<(HostStatus,
     // The server read its clock at some point between our sending the request and receiving the response. Assume the
     // midpoint.
     let midpoint = (sent_at.as_millisecond() + clock.now().as_millisecond()) / 2;
-    let clock_offset = status.time - midpoint;
-    Ok((status, clock_offset, problem))
+    let clock_offset_ms = status.time - midpoint;
+    Ok((status, clock_offset_ms, problem))
 }
 
 /// Turns a `/readyz` response into a message such as `is not ready: the checks store, disk fail`. Returns None if the

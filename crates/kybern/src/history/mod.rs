@@ -22,7 +22,7 @@ pub struct PastState {
     /// missing.
     pub revision: u64,
     /// The latest revision at which the object is known to have been in this state.
-    pub until: u64,
+    pub last_revision: u64,
     /// The object as the API shows it. None if it did not exist.
     pub object: Option<Value>,
 }
@@ -215,11 +215,15 @@ mod tests {
             "name": "web", "uid": "u", "creationTimestamp": "2026-01-01T00:00:00Z", "managedFields": managers,
             "resourceVersion": revision.to_string(),
         });
-        PastState { revision, until: revision, object: Some(json!({"metadata": metadata, "spec": {"n": replicas}})) }
+        PastState {
+            revision,
+            last_revision: revision,
+            object: Some(json!({"metadata": metadata, "spec": {"n": replicas}})),
+        }
     }
 
     fn missing(revision: u64) -> PastState {
-        PastState { revision, until: revision, object: None }
+        PastState { revision, last_revision: revision, object: None }
     }
 
     fn lines(states: &[PastState]) -> Vec<String> {

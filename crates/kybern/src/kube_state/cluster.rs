@@ -17,14 +17,14 @@ pub(super) const KINDS: &[KindMetrics] = &[
             ("kube_node_created", "/metadata/creationTimestamp"),
             ("kube_node_deletion_timestamp", "/metadata/deletionTimestamp"),
         ],
-        add_others: add_node,
+        add_other_metrics: add_node,
         ..DEFAULTS
     },
     KindMetrics {
         resource: "namespaces",
         name_label: "namespace",
         optional_fields: &[("kube_namespace_created", "/metadata/creationTimestamp")],
-        add_others: |object, samples| {
+        add_other_metrics: |object, samples| {
             let phase = text(&object["status"]["phase"]);
             samples.add_state_set("kube_namespace_status_phase", "phase", &["Active", "Terminating"], phase);
         },
@@ -34,14 +34,14 @@ pub(super) const KINDS: &[KindMetrics] = &[
         resource: "resourcequotas",
         name_label: "resourcequota",
         optional_fields: &[("kube_resourcequota_created", "/metadata/creationTimestamp")],
-        add_others: add_quota,
+        add_other_metrics: add_quota,
         ..DEFAULTS
     },
     KindMetrics {
         resource: "limitranges",
         name_label: "limitrange",
         optional_fields: &[("kube_limitrange_created", "/metadata/creationTimestamp")],
-        add_others: add_limit_range,
+        add_other_metrics: add_limit_range,
         ..DEFAULTS
     },
     KindMetrics {
@@ -62,7 +62,7 @@ pub(super) const KINDS: &[KindMetrics] = &[
         group: "certificates.k8s.io",
         resource: "certificatesigningrequests",
         name_label: "certificatesigningrequest",
-        add_others: add_certificate_request,
+        add_other_metrics: add_certificate_request,
         ..DEFAULTS
     },
 ];

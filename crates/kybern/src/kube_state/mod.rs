@@ -33,7 +33,7 @@ pub struct KindMetrics {
     /// Like `fields_or_zero`, but the metric is left out if the field is missing.
     pub optional_fields: &'static [(&'static str, &'static str)],
     /// Adds the metrics that are not simply the value of a field.
-    pub add_others: fn(&Value, &mut ObjectSamples<'_>),
+    pub add_other_metrics: fn(&Value, &mut ObjectSamples<'_>),
 }
 
 /// Defaults for the fields that a kind does not set.
@@ -44,7 +44,7 @@ const DEFAULTS: KindMetrics = KindMetrics {
     has_uid: false,
     fields_or_zero: &[],
     optional_fields: &[],
-    add_others: |_, _| {},
+    add_other_metrics: |_, _| {},
 };
 
 /// Returns the metric definitions for all kinds.
@@ -78,7 +78,7 @@ fn add_object(kind: &KindMetrics, object: &Value, samples: &mut Samples) {
     for &(metric, pointer) in kind.optional_fields {
         samples.add_if_numeric(metric, tree::pointer(object, pointer).unwrap_or(&Value::Null));
     }
-    (kind.add_others)(object, &mut samples);
+    (kind.add_other_metrics)(object, &mut samples);
 }
 
 /// Returns the content of a JSON string, or an empty string for any other value.

@@ -10,14 +10,14 @@ pub(super) const KINDS: &[KindMetrics] = &[
         name_label: "service",
         has_uid: true,
         optional_fields: &[("kube_service_created", "/metadata/creationTimestamp")],
-        add_others: add_service,
+        add_other_metrics: add_service,
         ..DEFAULTS
     },
     KindMetrics {
         resource: "endpoints",
         name_label: "endpoint",
         optional_fields: &[("kube_endpoint_created", "/metadata/creationTimestamp")],
-        add_others: add_endpoints,
+        add_other_metrics: add_endpoints,
         ..DEFAULTS
     },
     KindMetrics {
@@ -25,7 +25,7 @@ pub(super) const KINDS: &[KindMetrics] = &[
         resource: "ingresses",
         name_label: "ingress",
         optional_fields: &[("kube_ingress_created", "/metadata/creationTimestamp")],
-        add_others: add_ingress,
+        add_other_metrics: add_ingress,
         ..DEFAULTS
     },
 ];

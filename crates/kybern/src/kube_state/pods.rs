@@ -13,7 +13,7 @@ pub(super) const KINDS: &[KindMetrics] = &[KindMetrics {
         ("kube_pod_deletion_timestamp", "/metadata/deletionTimestamp"),
         ("kube_pod_start_time", "/status/startTime"),
     ],
-    add_others: add_pod,
+    add_other_metrics: add_pod,
     ..DEFAULTS
 }];
 

@@ -12,7 +12,7 @@ pub(super) const KINDS: &[KindMetrics] = &[
             ("kube_persistentvolume_created", "/metadata/creationTimestamp"),
             ("kube_persistentvolume_capacity_bytes", "/spec/capacity/storage"),
         ],
-        add_others: add_volume,
+        add_other_metrics: add_volume,
         ..DEFAULTS
     },
     KindMetrics {
@@ -22,7 +22,7 @@ pub(super) const KINDS: &[KindMetrics] = &[
             ("kube_persistentvolumeclaim_created", "/metadata/creationTimestamp"),
             ("kube_persistentvolumeclaim_resource_requests_storage_bytes", "/spec/resources/requests/storage"),
         ],
-        add_others: add_claim,
+        add_other_metrics: add_claim,
         ..DEFAULTS
     },
     KindMetrics {
@@ -30,7 +30,7 @@ pub(super) const KINDS: &[KindMetrics] = &[
         resource: "storageclasses",
         name_label: "storageclass",
         optional_fields: &[("kube_storageclass_created", "/metadata/creationTimestamp")],
-        add_others: |class, samples| {
+        add_other_metrics: |class, samples| {
             let labels = [
                 ("provisioner", text(&class["provisioner"])),
                 ("reclaim_policy", text(&class["reclaimPolicy"])),
@@ -44,14 +44,14 @@ pub(super) const KINDS: &[KindMetrics] = &[
         resource: "configmaps",
         name_label: "configmap",
         optional_fields: &[("kube_configmap_created", "/metadata/creationTimestamp")],
-        add_others: |_, samples| samples.add_info("kube_configmap_info", &[]),
+        add_other_metrics: |_, samples| samples.add_info("kube_configmap_info", &[]),
         ..DEFAULTS
     },
     KindMetrics {
         resource: "secrets",
         name_label: "secret",
         optional_fields: &[("kube_secret_created", "/metadata/creationTimestamp")],
-        add_others: |secret, samples| {
+        add_other_metrics: |secret, samples| {
             samples.add_info("kube_secret_info", &[]);
             samples.add_info("kube_secret_type", &[("type", text(&secret["type"]))]);
         },

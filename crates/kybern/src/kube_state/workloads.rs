@@ -25,7 +25,7 @@ pub(super) const KINDS: &[KindMetrics] = &[
             ("kube_deployment_created", "/metadata/creationTimestamp"),
             ("kube_deployment_spec_replicas", "/spec/replicas"),
         ],
-        add_others: add_deployment,
+        add_other_metrics: add_deployment,
         ..DEFAULTS
     },
     KindMetrics {
@@ -65,7 +65,7 @@ pub(super) const KINDS: &[KindMetrics] = &[
             ("kube_statefulset_replicas", "/spec/replicas"),
             ("kube_statefulset_ordinals_start", "/spec/ordinals/start"),
         ],
-        add_others: add_stateful_set,
+        add_other_metrics: add_stateful_set,
         ..DEFAULTS
     },
     KindMetrics {
@@ -83,7 +83,7 @@ pub(super) const KINDS: &[KindMetrics] = &[
             ("kube_replicaset_created", "/metadata/creationTimestamp"),
             ("kube_replicaset_spec_replicas", "/spec/replicas"),
         ],
-        add_others: |object, samples| add_owners(object, "kube_replicaset_owner", samples),
+        add_other_metrics: |object, samples| add_owners(object, "kube_replicaset_owner", samples),
         ..DEFAULTS
     },
     KindMetrics {
@@ -119,7 +119,7 @@ pub(super) const KINDS: &[KindMetrics] = &[
             ("kube_job_status_start_time", "/status/startTime"),
             ("kube_job_status_completion_time", "/status/completionTime"),
         ],
-        add_others: add_job,
+        add_other_metrics: add_job,
         ..DEFAULTS
     },
     KindMetrics {
@@ -134,7 +134,7 @@ pub(super) const KINDS: &[KindMetrics] = &[
             ("kube_cronjob_status_last_schedule_time", "/status/lastScheduleTime"),
             ("kube_cronjob_status_last_successful_time", "/status/lastSuccessfulTime"),
         ],
-        add_others: add_cron_job,
+        add_other_metrics: add_cron_job,
         ..DEFAULTS
     },
     KindMetrics {
@@ -148,7 +148,7 @@ pub(super) const KINDS: &[KindMetrics] = &[
             ("kube_horizontalpodautoscaler_status_desired_replicas", "/status/desiredReplicas"),
         ],
         optional_fields: &[("kube_horizontalpodautoscaler_spec_min_replicas", "/spec/minReplicas")],
-        add_others: add_autoscaler,
+        add_other_metrics: add_autoscaler,
         ..DEFAULTS
     },
 ];

@@ -106,7 +106,7 @@ async fn run_agent(settings: Settings, program: HostProgram, stop: CancellationT
 fn node_agent_config(settings: &Settings) -> Result<Config> {
     let mut config = Config::new(&settings.name, &settings.data_dir, &settings.run_dir, IpAddr::V4(settings.address));
     config.kubelet_dir.clone_from(&settings.kubelet_root_dir);
-    config.node_ip6 = settings.address6;
+    config.node_ip6 = settings.ipv6_address;
     config.cgroup_root = format!("/{}", settings.cgroup_root.trim_matches('/'));
     config.runtime_endpoint.clone_from(&settings.runtime_endpoint);
     config.labels = settings.labels.iter().cloned().collect();
@@ -131,7 +131,7 @@ fn node_agent_config(settings: &Settings) -> Result<Config> {
         thresholds => Thresholds::parse(thresholds).map_err(|e| anyhow::anyhow!("--eviction-hard {e}"))?,
     };
     // An IPv6 socket accepts IPv4 connections too.
-    let wildcard = settings.address6.map_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED), |_| Ipv6Addr::UNSPECIFIED.into());
+    let wildcard = settings.ipv6_address.map_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED), |_| Ipv6Addr::UNSPECIFIED.into());
     let listen_address = |port| SocketAddr::new(wildcard, port);
     config.kubelet_address = settings.kubelet_port.map(listen_address);
     config.proxy_healthz_address = settings.kube_proxy_healthz_port.map(listen_address);

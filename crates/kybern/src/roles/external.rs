@@ -62,7 +62,7 @@ pub(super) fn authorizer(config: &ExternalConfig, clock: Arc<dyn Clock>) -> Resu
 /// Fails if its kubeconfig is invalid.
 pub(crate) fn image_policy(settings: ImagePolicySettings) -> Result<ImagePolicy> {
     let (url, client) = webhook_client(&settings.kubeconfig)?;
-    let client = Arc::new(client.with_retry(settings.retry));
+    let client = Arc::new(client.with_retry(settings.retry_backoff));
     Ok(ImagePolicy::new(settings, &url, client))
 }
 

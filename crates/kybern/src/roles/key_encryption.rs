@@ -2,7 +2,7 @@
 
 use crate::config::EncryptionProvider;
 use crate::keys::KeyStore;
-use crate::kms::{Kms, TIMEOUT};
+use crate::kms::{DEFAULT_TIMEOUT, Kms};
 use anyhow::Result;
 use kybern_apiserver::HealthStatus;
 use std::sync::Arc;
@@ -42,7 +42,7 @@ impl KeyEncryptor {
             }
             (Some(EncryptionProvider::Kms(endpoint, timeout)), _) => Kms::new(endpoint, *timeout)?,
             // Without a configuration, encrypted keys stay encrypted.
-            (None, Some(endpoint)) => Kms::new(&endpoint, TIMEOUT)?,
+            (None, Some(endpoint)) => Kms::new(&endpoint, DEFAULT_TIMEOUT)?,
             (None, None) => return Ok(None),
         };
         key_store.encrypt(&kms).await?;

@@ -142,7 +142,7 @@ impl LeaderTasks {
     async fn run_rotation(self, term: u64, cancel: CancellationToken) {
         let controller = certificates::RotationController {
             manager: self.cert_manager.clone(),
-            api: Arc::new(self.api.own_transport()),
+            api: Arc::new(self.api.loopback_transport()),
             members: self.members.clone(),
             clock: Arc::new(self.clock),
             term,
@@ -158,7 +158,7 @@ impl LeaderTasks {
                 ids: Arc::new(SystemIdGenerator),
                 transports: self.transports(),
                 term,
-                holder: self.name.clone(),
+                server_name: self.name.clone(),
                 settings: settings.borrow_and_update().clone(),
                 metrics: self.metrics.scheduler.clone(),
             };
@@ -176,7 +176,7 @@ impl LeaderTasks {
     }
 
     async fn bootstrap(self) {
-        let api = self.api.own_transport();
+        let api = self.api.loopback_transport();
         // Retry until the API server has created the namespaces that the default objects go into.
         while let Err(e) = bootstrap::run(&api, &self.tokens, &self.disabled).await {
             tracing::debug!("cannot create all default objects yet: {e}");

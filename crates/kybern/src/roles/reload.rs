@@ -1,6 +1,6 @@
 //! Reloads the configuration of a running service after SIGHUP, which `systemctl reload` sends.
 
-use crate::config::data_dir::record_own_entries;
+use crate::config::data_dir::record_owned_entries;
 use crate::config::settings::{RoleSettings, SettingsRecord, after_reload, compare};
 use anyhow::Result;
 use kybern_supervise::catch_unwind;
@@ -21,7 +21,7 @@ impl Reloader {
         let requests = signal(SignalKind::hangup())?;
         let settings = RoleSettings::for_this_process()?;
         // Do this before saving the settings record, which is the first file that a role creates in its data directory.
-        if let Err(error) = record_own_entries(&settings.role, settings.data_dir()) {
+        if let Err(error) = record_owned_entries(&settings.role, settings.data_dir()) {
             tracing::warn!("cannot record which files belong to Kybern: {error:#}");
         }
         let in_use = settings.to_record();

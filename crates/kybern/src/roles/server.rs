@@ -19,7 +19,7 @@ use crate::manifests::{self, Helm, ManifestController};
 use crate::upgrade::{self, HostProgram, level};
 use crate::{reclaim, telemetry};
 use anyhow::{Context, Result, anyhow};
-use kybern_api::certificates::SERVERS;
+use kybern_api::certificates::SERVERS_GROUP;
 use kybern_api::environment::{SystemClock, SystemIdGenerator};
 use kybern_apiserver::audit::{Audit, Log, Policy, Sink, Sinks, Webhook};
 use kybern_apiserver::nodes::peers::GrpcPeers;
@@ -33,7 +33,7 @@ use kybern_client::transport::Transport;
 use kybern_client::write::Writer;
 use kybern_raftstore::node::RaftStore;
 use kybern_raftstore::store::Store;
-use kybern_rbac::MASTERS;
+use kybern_rbac::MASTERS_GROUP;
 use kybern_reconcile::events::EventRecorder;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
@@ -175,7 +175,7 @@ impl Server {
         let peers = Arc::new(grpc_peers(&cert_manager, &api, store.id())?);
         api.nodes().set_peers(peers.clone());
         upgrade_handler.set_nodes(api.nodes().clone());
-        let transport: Arc<dyn Transport> = Arc::new(api.own_transport());
+        let transport: Arc<dyn Transport> = Arc::new(api.loopback_transport());
         join_handler.set_api(&transport);
         Ok(Self {
             config,
@@ -331,7 +331,7 @@ async fn follow_keys(
     stop: CancellationToken,
 ) {
     let mut generation = cert_manager.watch_generation();
-    let receiver = KeyReceiver { manager: cert_manager, api: Arc::new(api.own_transport()) };
+    let receiver = KeyReceiver { manager: cert_manager, api: Arc::new(api.loopback_transport()) };
     // Reconnect after each renewal, because a certificate is only presented during the handshake.
     let reconnect = async {
         while generation.changed().await.is_ok() {
@@ -465,7 +465,7 @@ pub(super) fn certificate_config(config: &ServerConfig) -> certificates::Certifi
         sans: names.map(|n| San::host(&n)).collect(),
         domain: DOMAIN,
         // A witness has no API of its own, so it needs permission to read the cluster's keys from the servers' APIs.
-        groups: if config.is_witness { &[MASTERS] } else { &[SERVERS] },
+        groups: if config.is_witness { &[MASTERS_GROUP] } else { &[SERVERS_GROUP] },
         kubeconfig: (!config.is_witness).then(|| config.kubeconfig.clone()),
         kubeconfig_mode: config.kubeconfig_mode,
     }

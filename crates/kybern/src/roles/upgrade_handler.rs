@@ -9,7 +9,7 @@ use kybern_apiserver::{PathHandler, PathResponse};
 use kybern_node_agent::stream::{HOST_PATH, HostHandler};
 use kybern_raftstore::node::RaftStore;
 use kybern_raftstore::{MessageError, MessageHandler};
-use kybern_rbac::MASTERS;
+use kybern_rbac::MASTERS_GROUP;
 use kybern_wire::node::Http;
 use kybern_wire::node::open::StreamTarget;
 use std::sync::{Arc, OnceLock, Weak};
@@ -70,8 +70,8 @@ fn append_limited(response: &mut Vec<u8>, part: &[u8]) -> Result<(), Status> {
 /// names no node.
 fn check_request(user: &UserInfo, body: &Bytes, host: &str) -> Result<HostRequest, Status> {
     // A new binary runs as root on the servers, which is more than any RBAC role grants.
-    if !user.groups.iter().any(|group| group == MASTERS) {
-        let message = format!("only users in the group {MASTERS} can upgrade; use the kubeconfig of a server");
+    if !user.groups.iter().any(|group| group == MASTERS_GROUP) {
+        let message = format!("only users in the group {MASTERS_GROUP} can upgrade; use the kubeconfig of a server");
         return Err(Status::new(Reason::Forbidden, message));
     }
     let (request, _) = decode(body).map_err(|error| Status::bad_request(format!("{error:#}")))?;
@@ -139,8 +139,8 @@ mod tests {
             let user = UserInfo { groups: vec![group.into()], ..UserInfo::default() };
             check_request(&user, body, "witness").map_err(|status| status.reason)
         };
-        assert_eq!(check(MASTERS, &body), Ok(request));
+        assert_eq!(check(MASTERS_GROUP, &body), Ok(request));
         assert_eq!(check("system:authenticated", &body), Err(Reason::Forbidden));
-        assert_eq!(check(MASTERS, &Bytes::new()), Err(Reason::BadRequest));
+        assert_eq!(check(MASTERS_GROUP, &Bytes::new()), Err(Reason::BadRequest));
     }
 }

@@ -24,7 +24,7 @@ const FORMAT_VERSION: u32 = 1;
 const MAX_HEADER_BYTES: usize = 64 << 10;
 /// Maximum size of the preamble, which precedes the first block: the magic bytes, the format version, and the header
 /// with its length and checksum. The version, the length and the checksum take 4 bytes each.
-pub const MAX_START: usize = MAGIC.len() + 8 + MAX_HEADER_BYTES + 4;
+pub const MAX_PREAMBLE_BYTES: usize = MAGIC.len() + 8 + MAX_HEADER_BYTES + 4;
 /// Maximum size of a block in bytes, both as stored and after decompression. Real chunks of the store's data are much
 /// smaller.
 const MAX_BLOCK_BYTES: usize = 8 << 20;
@@ -184,7 +184,7 @@ impl SnapshotFile {
         Self::from_reader(BufReader::new(File::open(path)?))
     }
 
-    /// Reads a snapshot's header, which takes at most [`MAX_START`] bytes from `input`.
+    /// Reads a snapshot's header, which takes at most [`MAX_PREAMBLE_BYTES`] bytes from `input`.
     ///
     /// # Errors
     /// Fails like [`Self::open`].

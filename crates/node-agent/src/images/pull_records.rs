@@ -172,9 +172,9 @@ type RunningPulls = HashMap<String, usize>;
 pub struct PullRecords {
     policy: VerificationPolicy,
     /// The directory with a [`PulledRecord`] for each image.
-    pulled: PathBuf,
+    records_dir: PathBuf,
     /// The directory with a [`PullIntent`] for each image that is being pulled. A crash may leave intents behind.
-    pulling: PathBuf,
+    intents_dir: PathBuf,
     /// The running pulls. The lock also serialises access to the files.
     running: Mutex<RunningPulls>,
 }
@@ -182,7 +182,7 @@ pub struct PullRecords {
 impl PullRecords {
     /// Creates a handle for the records in `dir`, which need not exist.
     pub fn new(dir: &Path, policy: VerificationPolicy) -> Self {
-        Self { policy, pulled: dir.join("pulled"), pulling: dir.join("pulling"), running: Mutex::default() }
+        Self { policy, records_dir: dir.join("pulled"), intents_dir: dir.join("pulling"), running: Mutex::default() }
     }
 
     /// Records the start of a pull. Until the pull has ended, the image does not count as preloaded.
@@ -191,7 +191,7 @@ impl PullRecords {
     /// When the file cannot be written.
     pub fn start_pull(&self, image: &str) -> Result<()> {
         let mut running = self.running.lock();
-        write(&self.pulling, image, &PullIntent { image: image.to_owned() })?;
+        write(&self.intents_dir, image, &PullIntent { image: image.to_owned() })?;
         *running.entry(image.to_owned()).or_default() += 1;
         Ok(())
     }
@@ -215,7 +215,7 @@ impl PullRecords {
     /// Returns true if a pod with these Secrets may use the local image with this ID without pulling it again.
     pub fn allows(&self, image: &str, id: &str, secrets: &[PullSecret], now: Timestamp) -> bool {
         let running = self.running.lock();
-        let record = match read::<PulledRecord>(&self.pulled, id) {
+        let record = match read::<PulledRecord>(&self.records_dir, id) {
             Ok(record) => record,
             Err(error) => {
                 tracing::warn!(image, %error, "cannot read the record of a pulled image; pulling the image again");
@@ -254,13 +254,13 @@ impl PullRecords {
     pub fn reconcile(&self, images: &[pb::Image], listed_at: Timestamp) {
         let running = self.running.lock();
         let expected_files: BTreeSet<String> = images.iter().map(|image| file_name(&image.id)).collect();
-        for (_, file) in files(&self.pulled).into_iter().filter(|(name, _)| !expected_files.contains(name)) {
+        for (_, file) in files(&self.records_dir).into_iter().filter(|(name, _)| !expected_files.contains(name)) {
             let record = read_file::<PulledRecord>(&file);
             if !record.is_ok_and(|r| r.is_some_and(|r| r.last_updated_time >= listed_at)) {
                 remove(&file);
             }
         }
-        for (_, file) in files(&self.pulling) {
+        for (_, file) in files(&self.intents_dir) {
             let intent = read_file::<PullIntent>(&file).ok().flatten();
             if intent.as_ref().is_some_and(|intent| running.contains_key(&intent.image)) {
                 continue;
@@ -277,7 +277,7 @@ impl PullRecords {
     }
 
     fn is_pulling(&self, running: &RunningPulls, image: &str) -> bool {
-        running.contains_key(image) || self.pulling.join(file_name(image)).exists()
+        running.contains_key(image) || self.intents_dir.join(file_name(image)).exists()
     }
 
     fn end_pull(&self, running: &mut RunningPulls, image: &str) {
@@ -285,7 +285,7 @@ impl PullRecords {
             Some(count) if *count > 1 => *count -= 1,
             _ => {
                 running.remove(image);
-                remove(&self.pulling.join(file_name(image)));
+                remove(&self.intents_dir.join(file_name(image)));
             }
         }
     }
@@ -293,7 +293,7 @@ impl PullRecords {
     /// Adds access to the record of an image. Writes the record only if it changes.
     fn add_access(&self, image: &str, id: &str, access: ImageAccess, now: Timestamp) -> Result<()> {
         // A damaged record is replaced.
-        let existing = read::<PulledRecord>(&self.pulled, id).ok().flatten();
+        let existing = read::<PulledRecord>(&self.records_dir, id).ok().flatten();
         let is_new = existing.is_none();
         let mut record = existing.unwrap_or_else(|| PulledRecord {
             last_updated_time: now,
@@ -307,7 +307,7 @@ impl PullRecords {
             return Ok(());
         }
         record.last_updated_time = now;
-        write(&self.pulled, id, &record)
+        write(&self.records_dir, id, &record)
     }
 }
 

@@ -48,12 +48,12 @@ impl PodWorker {
         let message =
             format!("back-off {seconds}s restarting failed container={name} pod={pod_name}_{namespace}({uid})");
         let waiting = WaitingReason { reason: "CrashLoopBackOff".into(), message };
-        if self.waiting_containers.get(name).is_none_or(|existing| existing.outcome != waiting) {
+        if self.waiting_containers.get(name).is_none_or(|existing| existing.waiting_reason != waiting) {
             let event = format!("Back-off restarting failed container {name} in pod {pod_name}_{namespace}({uid})");
             self.context.events.warn(&self.container_event_object(pod, name), "BackOff", event);
         }
         self.waiting_containers
-            .insert(name.to_owned(), WaitingContainer { reported: waiting.clone(), outcome: waiting, retry_at });
+            .insert(name.to_owned(), WaitingContainer { reported: waiting.clone(), waiting_reason: waiting, retry_at });
     }
 
     async fn run_action(&mut self, pod: &Pod, observed: &ObservedPod, action: &Action) -> Result<bool> {

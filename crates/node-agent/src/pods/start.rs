@@ -83,7 +83,7 @@ pub(super) async fn start_container(
     let now = worker.context.clock.now();
     if worker.waiting_containers.get(name).is_some_and(|waiting| {
         waiting.retry_at.is_some_and(|retry_at| now < retry_at)
-            && !IMMEDIATE_RETRY_REASONS.contains(&waiting.outcome.reason.as_str())
+            && !IMMEDIATE_RETRY_REASONS.contains(&waiting.waiting_reason.reason.as_str())
     }) {
         return Ok(false);
     }
@@ -105,12 +105,12 @@ pub(super) async fn start_container(
         }
         Err(StartError::Error(e)) => Err(e),
         Err(StartError::PodTerminating) => Ok(false),
-        Err(StartError::Image { outcome, retry_at, image }) => {
-            Ok(record_waiting(worker, pod, name, (outcome, retry_at), &image))
+        Err(StartError::Image { waiting_reason, retry_at, image }) => {
+            Ok(record_waiting(worker, pod, name, (waiting_reason, retry_at), &image))
         }
-        Err(StartError::Waiting { outcome, retry_at }) => {
+        Err(StartError::Waiting { waiting_reason, retry_at }) => {
             let image = container.image.as_deref().unwrap_or_default();
-            Ok(record_waiting(worker, pod, name, (outcome, Some(retry_at)), image))
+            Ok(record_waiting(worker, pod, name, (waiting_reason, Some(retry_at)), image))
         }
     }
 }
@@ -122,22 +122,28 @@ fn record_waiting(
     worker: &mut PodWorker,
     pod: &Pod,
     name: &str,
-    (outcome, retry_at): (WaitingReason, Option<Timestamp>),
+    (waiting_reason, retry_at): (WaitingReason, Option<Timestamp>),
     image: &str,
 ) -> bool {
     let previous = worker.waiting_containers.get(name);
-    let is_new = previous.is_none_or(|waiting| waiting.outcome != outcome);
-    let reported = match outcome.reason.as_str() {
+    let is_new = previous.is_none_or(|waiting| waiting.waiting_reason != waiting_reason);
+    let reported = match waiting_reason.reason.as_str() {
         "FailedMount" | "" => previous.map(|waiting| waiting.reported.clone()).unwrap_or_default(),
-        _ => outcome.clone(),
+        _ => waiting_reason.clone(),
     };
-    if outcome.reason == "FailedMount" {
-        let is_device = outcome.message.starts_with("MapVolume.");
-        worker.report_volume_failure(if is_device { "FailedMapVolume" } else { "FailedMount" }, &outcome.message);
+    if waiting_reason.reason == "FailedMount" {
+        let is_device = waiting_reason.message.starts_with("MapVolume.");
+        worker
+            .report_volume_failure(if is_device { "FailedMapVolume" } else { "FailedMount" }, &waiting_reason.message);
     } else if is_new {
-        record_waiting_events(&worker.context.events, &worker.container_event_object(pod, name), image, &outcome);
+        record_waiting_events(
+            &worker.context.events,
+            &worker.container_event_object(pod, name),
+            image,
+            &waiting_reason,
+        );
     }
-    worker.waiting_containers.insert(name.to_owned(), WaitingContainer { reported, outcome, retry_at });
+    worker.waiting_containers.insert(name.to_owned(), WaitingContainer { reported, waiting_reason, retry_at });
     false
 }
 
@@ -158,9 +164,9 @@ fn record_waiting_events(events: &EventRecorder, event_object: &InvolvedObject, 
 /// The reason why a container was not started.
 enum StartError {
     /// The container has to wait until `retry_at`.
-    Waiting { outcome: WaitingReason, retry_at: Timestamp },
+    Waiting { waiting_reason: WaitingReason, retry_at: Timestamp },
     /// The container has to wait for this image.
-    Image { outcome: WaitingReason, retry_at: Option<Timestamp>, image: String },
+    Image { waiting_reason: WaitingReason, retry_at: Option<Timestamp>, image: String },
     /// The pod is being deleted or terminated.
     PodTerminating,
     /// Another error, for example because the runtime does not respond.
@@ -230,7 +236,10 @@ impl ContainerStart<'_> {
 
     /// Returns the error that makes the container wait with this reason.
     fn waiting_error(&self, reason: &str, message: String) -> StartError {
-        StartError::Waiting { outcome: WaitingReason { reason: reason.into(), message }, retry_at: self.retry_at }
+        StartError::Waiting {
+            waiting_reason: WaitingReason { reason: reason.into(), message },
+            retry_at: self.retry_at,
+        }
     }
 
     /// Converts a runtime error into one that makes the container wait with `reason`. If the runtime is unavailable,
@@ -366,7 +375,7 @@ async fn ensure_image(
         notify: &worker.notify,
         keyring: &keyring,
     };
-    let (outcome, retry_at) = match context.puller.ensure(request).await {
+    let (waiting_reason, retry_at) = match context.puller.ensure(request).await {
         ImageReadiness::Ready { image: Some(image), pulled } => return Ok((image, pulled)),
         ImageReadiness::Ready { image: None, pulled } => {
             let full_reference = crate::images::reference::normalise(reference).unwrap_or_default();
@@ -385,7 +394,7 @@ async fn ensure_image(
             (WaitingReason { reason: reason.into(), message }, retry_at)
         }
     };
-    Err(StartError::Image { outcome, retry_at, image: reference.to_owned() })
+    Err(StartError::Image { waiting_reason, retry_at, image: reference.to_owned() })
 }
 
 /// Returns the credentials in the pod's imagePullSecrets. Missing or unreadable Secrets cause an event and are

@@ -41,7 +41,7 @@ pub(super) struct WaitingContainer {
     /// The reason shown in the pod's status: the last failure, which stays visible during the next attempt.
     pub(super) reported: WaitingReason,
     /// The reason and message of the last attempt. Empty while an image is being pulled.
-    pub(super) outcome: WaitingReason,
+    pub(super) waiting_reason: WaitingReason,
     pub(super) retry_at: Option<Timestamp>,
 }
 

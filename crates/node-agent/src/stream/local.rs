@@ -26,8 +26,8 @@ impl StreamHandlers {
     /// Returns the Status with which the handler rejected the request.
     pub(crate) async fn request(self: Arc<Self>, target: StreamTarget) -> Result<(Opened, ResponseBytes), Status> {
         let (mut client, node) = connect_channels().ok_or_else(|| Status::internal("cannot create a channel"))?;
-        let (out, mut responses) = mpsc::unbounded_channel();
-        let pending = PendingChannel { id: CHANNEL_ID, channel: node, out };
+        let (outgoing_frames, mut responses) = mpsc::unbounded_channel();
+        let pending = PendingChannel { id: CHANNEL_ID, channel: node, outgoing_frames };
         let task = AbortOnDropHandle::new(tokio::spawn(async move { self.serve(Some(target), pending).await }));
         if let Some(FromNode { frame: Some(from_node::Frame::Opened(opened)), .. }) = responses.recv().await {
             return Ok((opened, response_bytes(client, task)));

@@ -142,7 +142,7 @@ impl ReverseStreams {
 struct PendingChannel {
     id: u64,
     channel: Channel,
-    out: mpsc::UnboundedSender<FromNode>,
+    outgoing_frames: mpsc::UnboundedSender<FromNode>,
 }
 
 impl PendingChannel {
@@ -153,7 +153,7 @@ impl PendingChannel {
     /// Accepts the channel with this response metadata.
     fn accept_with(self, opened: Opened) -> Channel {
         // If the connection is lost, the caller finds out when it sends the first frame.
-        self.out.send(FromNode { channel: self.id, frame: Some(from_node::Frame::Opened(opened)) }).ok();
+        self.outgoing_frames.send(FromNode { channel: self.id, frame: Some(from_node::Frame::Opened(opened)) }).ok();
         self.channel
     }
     /// Rejects the channel with this Status.

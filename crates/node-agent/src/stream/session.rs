@@ -19,13 +19,13 @@ pub(super) async fn run_reverse_stream(
     handlers: &Arc<StreamHandlers>,
     on_open: impl FnOnce(),
 ) -> Result<(), tonic::Status> {
-    let (out, frames) = mpsc::unbounded_channel();
+    let (outgoing_frames, frames) = mpsc::unbounded_channel();
     let hello = from_node::Frame::Hello(Hello { node: node.to_owned() });
-    out.send(FromNode { channel: 0, frame: Some(hello) }).ok();
+    outgoing_frames.send(FromNode { channel: 0, frame: Some(hello) }).ok();
     let incoming = NodeClient::new(channel).reverse(UnboundedReceiverStream::new(frames)).await?;
     let mut incoming = incoming.into_inner();
     on_open();
-    let link = Link::new(server_frame_sink(out.clone()));
+    let link = Link::new(server_frame_sink(outgoing_frames.clone()));
     // The tasks that serve the channels are aborted when the stream ends.
     let mut tasks = JoinSet::new();
     while let Ok(Some(ToNode { channel, frame })) = incoming.message().await {
@@ -36,10 +36,13 @@ pub(super) async fn run_reverse_stream(
                 // this to the server.
                 let Some(node_end) = link.register(channel) else {
                     let error = "too many channels".to_owned();
-                    out.send(FromNode { channel, frame: Some(from_node::Frame::Close(pb::Close { error })) }).ok();
+                    outgoing_frames
+                        .send(FromNode { channel, frame: Some(from_node::Frame::Close(pb::Close { error })) })
+                        .ok();
                     continue;
                 };
-                let pending = PendingChannel { id: channel, channel: node_end, out: out.clone() };
+                let pending =
+                    PendingChannel { id: channel, channel: node_end, outgoing_frames: outgoing_frames.clone() };
                 let handlers = handlers.clone();
                 tasks.spawn(async move { handlers.serve(open.stream_target, pending).await });
             }
@@ -55,14 +58,14 @@ pub(super) async fn run_reverse_stream(
     Ok(())
 }
 
-fn server_frame_sink(out: mpsc::UnboundedSender<FromNode>) -> kybern_stream::mux::FrameSink {
+fn server_frame_sink(outgoing_frames: mpsc::UnboundedSender<FromNode>) -> kybern_stream::mux::FrameSink {
     Box::new(move |channel, body| {
         let frame = match body {
             FrameBody::Data(d) => from_node::Frame::Data(pb::Data { stream: d.stream, bytes: d.bytes, end: d.end }),
             FrameBody::Close(error) => from_node::Frame::Close(pb::Close { error }),
             FrameBody::Credit(bytes) => from_node::Frame::Credit(bytes),
         };
-        out.send(FromNode { channel, frame: Some(frame) }).is_ok()
+        outgoing_frames.send(FromNode { channel, frame: Some(frame) }).is_ok()
     })
 }
 

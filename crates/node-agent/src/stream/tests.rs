@@ -106,8 +106,8 @@ fn channel_pair() -> (Channel, PendingChannel, mpsc::UnboundedReceiver<FromNode>
             server.deliver(id, body);
         }
     });
-    let (out, responses) = mpsc::unbounded_channel();
-    (server_end, PendingChannel { id: 1, channel: node_end, out }, responses)
+    let (outgoing_frames, responses) = mpsc::unbounded_channel();
+    (server_end, PendingChannel { id: 1, channel: node_end, outgoing_frames }, responses)
 }
 
 async fn read_until(channel: &mut Channel, stream: u32, suffix: &str) {

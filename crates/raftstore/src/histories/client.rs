@@ -1,6 +1,6 @@
 //! Clients that write, read and watch at random, and record the results.
 
-use super::{KEYS, MARKERS, Operation, Recorder, Request, Response, WatchRecord};
+use super::{KEY_PREFIX, MARKER_PREFIX, Operation, Recorder, Request, Response, WatchRecord};
 use crate::model::{Guard, Op, Revision, Txn, TxnOutcome, WatchItem};
 use crate::store::{Error, Watch};
 use crate::types::MemberId;
@@ -76,7 +76,7 @@ pub(crate) struct Client {
 
 impl Client {
     pub(crate) fn new(recorder: Arc<Recorder>, number: usize, seed: u64, max_pause: Duration) -> Self {
-        let marker_key = format!("{MARKERS}{number}").into();
+        let marker_key = format!("{MARKER_PREFIX}{number}").into();
         let random = Random::new(seed ^ ((number as u64 + 1) << 32));
         Self {
             recorder,
@@ -106,7 +106,7 @@ impl Client {
             self.member = response.is_some().then(|| member.member());
             if matches!(response, Some(Response::Written(Ok(_)))) && self.random.one_in(READ_AFTER_WRITE_ONE_IN) {
                 let read_member = self.random.choose(&members).clone();
-                self.send_within(READ_TIMEOUT, &read_member, Request::Read(KEYS.into())).await;
+                self.send_within(READ_TIMEOUT, &read_member, Request::Read(KEY_PREFIX.into())).await;
             }
         }
     }
@@ -160,7 +160,7 @@ impl Client {
     fn random_request(&mut self) -> Request {
         let key = self.random_key();
         let known_revision = self.key_revisions.get(&key).copied().unwrap_or(1);
-        let prefix = if self.random.one_in(2) { key.clone() } else { Bytes::from_static(KEYS.as_bytes()) };
+        let prefix = if self.random.one_in(2) { key.clone() } else { Bytes::from_static(KEY_PREFIX.as_bytes()) };
         match self.random.below(20) {
             0..=4 => Request::Read(prefix),
             5..=6 => Request::ReadStale(prefix),
@@ -174,7 +174,7 @@ impl Client {
             15 => self.transaction(vec![Guard::Revision(key.clone(), known_revision)], vec![Op::Delete(key)]),
             16 => self.put_expiring_key(),
             17 => {
-                let second_key = format!("{KEYS}pair").into();
+                let second_key = format!("{KEY_PREFIX}pair").into();
                 self.put_keys(Vec::new(), &[key, second_key])
             }
             _ => self.put_keys(Vec::new(), &[key]),
@@ -182,7 +182,7 @@ impl Client {
     }
 
     fn random_key(&mut self) -> Bytes {
-        format!("{KEYS}{}", self.random.below(SHARED_KEYS)).into()
+        format!("{KEY_PREFIX}{}", self.random.below(SHARED_KEYS)).into()
     }
 
     fn random_value(&mut self) -> String {
@@ -207,7 +207,7 @@ impl Client {
 
     /// Returns a transaction that writes a new key with a TTL of one second.
     fn put_expiring_key(&mut self) -> Request {
-        let key = format!("{KEYS}expiring/{}/{}", String::from_utf8_lossy(&self.marker_key), self.txn_count);
+        let key = format!("{KEY_PREFIX}expiring/{}/{}", String::from_utf8_lossy(&self.marker_key), self.txn_count);
         let (key, value) = (key.into(), self.random_value().into());
         self.transaction(Vec::new(), vec![Op::Put { key, value, revision_offset: None, lease: 0, ttl: Some(1) }])
     }

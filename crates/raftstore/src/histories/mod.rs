@@ -36,10 +36,10 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// Prefix of the clients' keys.
-pub(crate) const KEYS: &str = "k/";
+pub(crate) const KEY_PREFIX: &str = "k/";
 
 /// Prefix of the clients' marker keys.
-pub(crate) const MARKERS: &str = "marker/";
+pub(crate) const MARKER_PREFIX: &str = "marker/";
 
 /// Number of keys per page when keys are listed.
 const PAGE_SIZE: usize = 3;

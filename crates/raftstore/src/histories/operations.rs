@@ -1,7 +1,7 @@
 //! Checks that the clients' operations are linearizable, and that each is applied atomically and at most once.
 
 use super::replay::{Keys, Log, apply};
-use super::{History, Listing, MARKERS, Moment, Operation, Request, Response};
+use super::{History, Listing, MARKER_PREFIX, Moment, Operation, Request, Response};
 use crate::model::{KeyValue, Op, Revision, Txn, TxnOutcome};
 use crate::store::Error;
 use crate::types::MemberId;
@@ -53,7 +53,7 @@ fn applied_markers(log: &Log, violations: &mut Vec<String>) -> BTreeMap<Marker, 
     let mut marker_revisions = BTreeMap::new();
     for (revision, commit) in log.after(0) {
         let written = commit.events.iter().filter_map(|event| event.current.as_ref());
-        for kv in written.filter(|kv| kv.key.starts_with(MARKERS.as_bytes())) {
+        for kv in written.filter(|kv| kv.key.starts_with(MARKER_PREFIX.as_bytes())) {
             if let Some(first) = marker_revisions.insert((kv.key.clone(), kv.value.clone()), revision) {
                 violations.push(format!("atomicity: a write was applied at revisions {first} and {revision}: {kv:?}"));
             }

@@ -1,7 +1,7 @@
 //! Runs the clients and watches of one test cluster, from the first request until all watches have seen the final
 //! write.
 
-use super::{Client, Endpoint, History, KEYS, Recorder, Response, watch_continuously};
+use super::{Client, Endpoint, History, KEY_PREFIX, Recorder, Response, watch_continuously};
 use crate::model::{Revision, TxnOutcome};
 use crate::types::MemberId;
 use kybern_fuzz::Random;
@@ -47,7 +47,7 @@ impl<E: Endpoint, F: Fn() -> Vec<E> + Clone + Send + 'static> Session<F> {
             clients.spawn(client.run(find_members.clone(), stop.clone()));
         }
         for id in members.iter().copied() {
-            for (prefix, is_slow) in [("", false), (KEYS, true), ("quiet/", false)] {
+            for (prefix, is_slow) in [("", false), (KEY_PREFIX, true), ("quiet/", false)] {
                 let find_members = find_members.clone();
                 // If this member is unavailable, use another one. Spread the watches over different members as far as
                 // possible, because a member that installs a snapshot never delivers the events that the snapshot

@@ -39,9 +39,9 @@ type AppendResult = Result<StreamAppendResult<Types>, RpcError>;
 /// Creates connections to members for openraft.
 pub(crate) struct Network {
     pub(crate) peers: Arc<Peers>,
-    pub(crate) space: Arc<DiskSpace>,
+    pub(crate) disk_space: Arc<DiskSpace>,
     pub(crate) reports: Arc<Reports>,
-    pub(crate) data: Arc<DataHealth>,
+    pub(crate) data_health: Arc<DataHealth>,
     /// True if this member is a witness (a member that votes but stores no keys).
     pub(crate) is_witness: bool,
 }
@@ -67,9 +67,9 @@ impl Network {
         };
         PeerLink {
             peers: self.peers.clone(),
-            space: self.space.clone(),
+            disk_space: self.disk_space.clone(),
             reports: self.reports.clone(),
-            data: self.data.clone(),
+            data_health: self.data_health.clone(),
             target,
             address: node.peer.clone(),
             channel_kind,
@@ -92,9 +92,9 @@ enum SnapshotContent {
 /// A connection to one member.
 pub(crate) struct PeerLink {
     peers: Arc<Peers>,
-    space: Arc<DiskSpace>,
+    disk_space: Arc<DiskSpace>,
     reports: Arc<Reports>,
-    data: Arc<DataHealth>,
+    data_health: Arc<DataHealth>,
     target: MemberId,
     address: String,
     channel_kind: ChannelKind,
@@ -146,7 +146,7 @@ impl PeerLink {
     }
 
     fn handle_append_response(&self, response: wire::AppendResponse) -> AppendResult {
-        self.space.record_report(self.target, response.disk_full);
+        self.disk_space.record_report(self.target, response.disk_full);
         self.reports.record(self.target, &response);
         append_response_from_wire(response).map_err(|e| network_error(&e))
     }
@@ -265,8 +265,8 @@ impl RaftNetworkV2<Types> for PeerLink {
         // servers compare their data.
         let is_undecided = || !self.reports.undecided(|id| self.peers.address_of(id).is_some()).is_empty();
         let has_valid_state = match self.snapshot_content {
-            SnapshotContent::State => !self.data.is_damaged() && !is_undecided(),
-            SnapshotContent::Position => !self.data.is_damaged(),
+            SnapshotContent::State => !self.data_health.is_damaged() && !is_undecided(),
+            SnapshotContent::Position => !self.data_health.is_damaged(),
             SnapshotContent::Nothing => false,
         };
         if !has_valid_state {

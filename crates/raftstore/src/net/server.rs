@@ -113,7 +113,7 @@ impl Service {
             return Ok(wire::ReadIndexResponse::default());
         }
         let index = barrier::confirmed_read_index(&self.context).await.map_err(unavailable_status)?;
-        let FullDisks { members, refuses_data } = self.context.space.full_disks().borrow().clone();
+        let FullDisks { members, refuses_data } = self.context.disk_space.full_disks().borrow().clone();
         let MemberReports { damaged, undecided, witness_log } = reports::current(&self.context);
         Ok(wire::ReadIndexResponse {
             leads: true,
@@ -213,11 +213,12 @@ impl Peer for Service {
         let (responses, context) = (self.context.raft.stream_append(requests), self.context.clone());
         let to_response = move |result| {
             let purged = || context.raft.data_metrics().borrow_watched().purged.index();
-            let witness_log = context.is_witness.then(purged).and_then(|purged| context.reports.own_log(purged));
+            let witness_log =
+                context.is_witness.then(purged).and_then(|purged| context.reports.witness_log_status(purged));
             wire::AppendResponse {
-                damaged: context.data.is_damaged(),
+                damaged: context.data_health.is_damaged(),
                 witness_log: witness_log.map(wire::WitnessLog::from),
-                ..append_response_to_wire(result, context.space.is_full())
+                ..append_response_to_wire(result, context.disk_space.is_full())
             }
         };
         Ok(Response::new(responses.map(move |result| result.map(&to_response).map_err(unavailable_status)).boxed()))
@@ -272,7 +273,7 @@ impl Peer for Service {
         if !is_callers_leader {
             return Ok(Response::new(wire::ProposeResponse { proposed: false, full: false }));
         }
-        if self.context.space.refuses_data() && Batch(request.batch.clone()).adds_data() {
+        if self.context.disk_space.refuses_data() && Batch(request.batch.clone()).adds_data() {
             return Ok(Response::new(wire::ProposeResponse { proposed: false, full: true }));
         }
         let proposed =

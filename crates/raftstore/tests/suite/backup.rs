@@ -1,6 +1,6 @@
 //! Tests of restoring a snapshot as a new cluster.
 
-use crate::common::{Cluster, Node, TIMEOUT, config, delete, free_port, ops, put};
+use crate::common::{Cluster, Node, TIMEOUT, config, delete, free_port, put, unguarded_txn};
 use kybern_raftstore::backup::{MemberData, StoreBuilder, rows};
 use kybern_raftstore::model::{KeyValue, Op, Revision};
 use kybern_raftstore::node::RaftStore;
@@ -27,7 +27,7 @@ async fn a_snapshot_becomes_a_new_cluster_that_others_join() {
     delete(&store, "k7").await;
     let put_with_revision =
         Op::Put { key: "stamped".into(), value: "<>".into(), revision_offset: Some(1), lease: 0, ttl: Some(3_600) };
-    store.txn(ops(vec![put_with_revision])).await.unwrap();
+    store.txn(unguarded_txn(vec![put_with_revision])).await.unwrap();
     let (original_view, snapshot) = (store.view(), old_cluster.nodes[1].store.snapshot());
     put(&store, "later", "1").await;
 

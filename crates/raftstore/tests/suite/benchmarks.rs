@@ -1,7 +1,7 @@
 //! Benchmarks, run on demand: `cargo test --release -p kybern-raftstore --test suite benchmarks -- --ignored
 //! --nocapture`.
 
-use crate::common::{Cluster, ops, put_op};
+use crate::common::{Cluster, put_op, unguarded_txn};
 use kybern_raftstore::store::Store;
 use rocksdb::{DB, Options};
 use std::collections::BTreeMap;
@@ -24,7 +24,10 @@ async fn measure_writes(store: Arc<dyn Store>, client_count: usize, duration: Du
             let mut latencies = Vec::new();
             while start.elapsed() < duration {
                 let request_start = Instant::now();
-                store.txn(ops(vec![put_op(&format!("{client}/{}", latencies.len() % 100), &value)])).await.unwrap();
+                store
+                    .txn(unguarded_txn(vec![put_op(&format!("{client}/{}", latencies.len() % 100), &value)]))
+                    .await
+                    .unwrap();
                 latencies.push(request_start.elapsed());
             }
             latencies
@@ -138,7 +141,10 @@ async fn disk_use() {
                 let store = node.store.clone();
                 tokio::spawn(async move {
                     for number in (round * WRITES..(round + 1) * WRITES).skip(client).step_by(client_count) {
-                        store.txn(ops(vec![put_op(&(number % 200).to_string(), &object(number))])).await.unwrap();
+                        store
+                            .txn(unguarded_txn(vec![put_op(&(number % 200).to_string(), &object(number))]))
+                            .await
+                            .unwrap();
                     }
                 })
             });

@@ -272,11 +272,11 @@ pub fn delete_op(key: &str) -> Op {
     Op::Delete(Bytes::copy_from_slice(key.as_bytes()))
 }
 
-pub fn ops(ops: Vec<Op>) -> Txn {
+pub fn unguarded_txn(ops: Vec<Op>) -> Txn {
     Txn { ops, ..Txn::default() }
 }
 
-pub fn guarded(guards: Vec<Guard>, ops: Vec<Op>) -> Txn {
+pub fn guarded_txn(guards: Vec<Guard>, ops: Vec<Op>) -> Txn {
     Txn { guards, ops, term: 0 }
 }
 
@@ -287,11 +287,11 @@ pub fn revision(outcome: &TxnOutcome) -> Revision {
 }
 
 pub async fn put(store: &Arc<dyn Store>, key: &str, value: &str) -> Revision {
-    revision(&store.txn(ops(vec![put_op(key, value)])).await.unwrap())
+    revision(&store.txn(unguarded_txn(vec![put_op(key, value)])).await.unwrap())
 }
 
 pub async fn delete(store: &Arc<dyn Store>, key: &str) -> Revision {
-    revision(&store.txn(ops(vec![delete_op(key)])).await.unwrap())
+    revision(&store.txn(unguarded_txn(vec![delete_op(key)])).await.unwrap())
 }
 
 /// Retries a request until it succeeds.

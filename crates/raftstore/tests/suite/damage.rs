@@ -1,6 +1,6 @@
 //! Tests of a member whose data differs from the other members' data.
 
-use crate::common::{Cluster, Node, TIMEOUT, config, free_port, ops, put, put_op, retry};
+use crate::common::{Cluster, Node, TIMEOUT, config, free_port, put, put_op, retry, unguarded_txn};
 use kybern_raftstore::DataComparison;
 use kybern_raftstore::store::{Error, Store};
 use rocksdb::{DB, IteratorMode, Options};
@@ -52,7 +52,7 @@ async fn a_member_with_different_data_refuses_all_requests() {
             .expect("the damage is already recorded");
         assert!(reason.contains("damaged"), "{reason}");
         let (read_result, write_result) =
-            tokio::join!(damaged_store.read_barrier(), damaged_store.txn(ops(vec![put_op("k", "2")])));
+            tokio::join!(damaged_store.read_barrier(), damaged_store.txn(unguarded_txn(vec![put_op("k", "2")])));
         assert!(matches!(&read_result, Err(Error::NoLeader(reason)) if reason.contains("damaged")), "{read_result:?}");
         assert!(
             matches!(&write_result, Err(Error::NoLeader(reason)) if reason.contains("damaged")),

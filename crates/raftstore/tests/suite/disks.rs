@@ -1,7 +1,7 @@
 //! Tests of a member's disk usage, and of members with full disks. One full disk out of three does not block writes,
 //! but the cluster refuses data that a quorum cannot store.
 
-use crate::common::{Cluster, Node, TIMEOUT, delete_op, incompressible, ops, put, put_op};
+use crate::common::{Cluster, Node, TIMEOUT, delete_op, incompressible, put, put_op, unguarded_txn};
 use kybern_raftstore::model::{Guard, Txn};
 use kybern_raftstore::node::{Config, LogLimits, RaftStore};
 use kybern_raftstore::store::{Error, Store};
@@ -54,7 +54,7 @@ async fn disk_usage_is_bounded_if_the_objects_do_not_grow() {
     let value = incompressible(VALUE_BYTES);
     let mut peak_usage = 0;
     for _ in 0..70 {
-        let writes = (0..OBJECTS).map(|n| store.txn(ops(vec![put_op(&format!("k{n}"), &value)])));
+        let writes = (0..OBJECTS).map(|n| store.txn(unguarded_txn(vec![put_op(&format!("k{n}"), &value)])));
         assert!(futures::future::join_all(writes).await.iter().all(Result::is_ok));
         peak_usage = cluster.nodes.iter().map(disk_usage).fold(peak_usage, u64::max);
     }
@@ -144,11 +144,13 @@ async fn full_disks_refuse_new_data_but_accept_updates_and_deletions() {
     wait_for_full_disks(&cluster, |full_disks| full_disks.members == [1, 2] && full_disks.refuses_data).await;
     for node in &cluster.nodes {
         let store = &node.store;
-        let (write_result, delete_result) =
-            tokio::join!(store.txn(ops(vec![put_op("k", "1")])), store.txn(ops(vec![delete_op("k")])));
+        let (write_result, delete_result) = tokio::join!(
+            store.txn(unguarded_txn(vec![put_op("k", "1")])),
+            store.txn(unguarded_txn(vec![delete_op("k")]))
+        );
         assert_eq!(write_result, Err(Error::NoSpace));
         assert!(delete_result.is_ok(), "{delete_result:?}");
-        let update_txn = Txn { guards: vec![Guard::Present("old".into())], ..ops(vec![put_op("old", "2")]) };
+        let update_txn = Txn { guards: vec![Guard::Present("old".into())], ..unguarded_txn(vec![put_op("old", "2")]) };
         assert!(store.txn(update_txn).await.is_ok(), "existing values can be changed");
         assert!(store.read_barrier().await.is_ok() && store.get(b"k").is_none());
     }

@@ -4,7 +4,7 @@
 //! revisions.
 
 use crate::common::{
-    Cluster, TestStores, delete, delete_op, events_until, guarded, next_item, ops, put, put_op, revision,
+    Cluster, TestStores, delete, delete_op, events_until, guarded_txn, next_item, put, put_op, revision, unguarded_txn,
 };
 use bytes::Bytes;
 use kybern_raftstore::Retention;
@@ -93,7 +93,7 @@ async fn compare_and_swap_loses_no_update(fixture: TestStores) {
                     let kv = store.get(b"n").unwrap();
                     let n: usize = std::str::from_utf8(&kv.value).unwrap().parse().unwrap();
                     let guard = Guard::Revision("n".into(), kv.mod_revision);
-                    let txn = guarded(vec![guard], vec![put_op("n", &(n + 1).to_string())]);
+                    let txn = guarded_txn(vec![guard], vec![put_op("n", &(n + 1).to_string())]);
                     if matches!(store.txn(txn).await.unwrap(), TxnOutcome::Applied { .. }) {
                         break;
                     }
@@ -142,23 +142,24 @@ async fn each_write_increases_the_revision_by_one(fixture: TestStores) {
     let first_revision = put(store, "a", "1").await;
     assert_eq!(put(store, "a", "1").await, first_revision + 1, "putting the same value again is a write");
     assert_eq!(delete(store, "absent").await, first_revision + 1, "deleting an absent key is not a write");
-    let refused_outcome = store.txn(guarded(vec![Guard::Absent("a".into())], vec![put_op("a", "2")])).await.unwrap();
+    let refused_outcome =
+        store.txn(guarded_txn(vec![Guard::Absent("a".into())], vec![put_op("a", "2")])).await.unwrap();
     assert_eq!(revision(&refused_outcome), first_revision + 1, "a refused transaction is not a write");
-    let two_changes_outcome = store.txn(ops(vec![put_op("b", "1"), delete_op("a")])).await.unwrap();
+    let two_changes_outcome = store.txn(unguarded_txn(vec![put_op("b", "1"), delete_op("a")])).await.unwrap();
     assert_eq!(revision(&two_changes_outcome), first_revision + 2, "several changes share one revision");
-    assert_eq!(revision(&store.txn(ops(vec![])).await.unwrap()), first_revision + 2);
+    assert_eq!(revision(&store.txn(unguarded_txn(vec![])).await.unwrap()), first_revision + 2);
     assert_eq!(store.view().revision(), first_revision + 2);
 }
 
 async fn revision_is_inserted_at_the_revision_offset(fixture: TestStores) {
     let value = Bytes::from_static(b"{\"rv\":\"\",\"x\":1}");
     let put = Op::Put { key: "k".into(), value: value.clone(), revision_offset: Some(7), lease: 0, ttl: None };
-    let outcome = fixture.last().txn(ops(vec![put])).await.unwrap();
+    let outcome = fixture.last().txn(unguarded_txn(vec![put])).await.unwrap();
     let kv = fixture.last().get(b"k").unwrap();
     assert_eq!(kv.value, format!("{{\"rv\":\"{}\",\"x\":1}}", revision(&outcome)));
     assert_eq!(kv.revision_offset, Some(7));
     let put_with_bad_offset = Op::Put { key: "o".into(), value, revision_offset: Some(99), lease: 0, ttl: None };
-    fixture.last().txn(ops(vec![put_with_bad_offset])).await.unwrap();
+    fixture.last().txn(unguarded_txn(vec![put_with_bad_offset])).await.unwrap();
     assert_eq!(fixture.last().get(b"o").unwrap().revision_offset, None);
 }
 
@@ -231,7 +232,8 @@ fn put_with_ttl(key: &'static str, seconds: u64) -> Op {
 async fn a_key_never_expires_early(fixture: TestStores) {
     let store = fixture.last();
     let start = tokio::time::Instant::now();
-    let write_revision = revision(&store.txn(ops(vec![put_with_ttl("k", 1), put_op("stays", "1")])).await.unwrap());
+    let write_revision =
+        revision(&store.txn(unguarded_txn(vec![put_with_ttl("k", 1), put_op("stays", "1")])).await.unwrap());
     let mut watch = store.watch("k".into(), write_revision + 1).unwrap();
     loop {
         if let WatchItem::Events(_, events) = next_item(&mut watch).await.unwrap() {
@@ -245,9 +247,9 @@ async fn a_key_never_expires_early(fixture: TestStores) {
 
 async fn a_renewed_key_outlives_its_first_ttl(fixture: TestStores) {
     let store = fixture.last();
-    store.txn(ops(vec![put_with_ttl("k", 1)])).await.unwrap();
+    store.txn(unguarded_txn(vec![put_with_ttl("k", 1)])).await.unwrap();
     let renewal_revision =
-        revision(&store.txn(ops(vec![put_with_ttl("k", 3_600), put_with_ttl("end", 2)])).await.unwrap());
+        revision(&store.txn(unguarded_txn(vec![put_with_ttl("k", 3_600), put_with_ttl("end", 2)])).await.unwrap());
     let mut watch = store.watch("end".into(), renewal_revision + 1).unwrap();
     while !matches!(next_item(&mut watch).await.unwrap(), WatchItem::Events(..)) {}
     assert_eq!(store.get(b"k").unwrap().mod_revision, renewal_revision);
@@ -269,7 +271,7 @@ async fn guards_are_evaluated_and_failures_are_reported(fixture: TestStores) {
     ];
     for (guard, holds) in cases {
         let revision_before = store.view().revision();
-        let outcome = store.txn(guarded(vec![Guard::Present("k".into()), guard.clone()], vec![])).await.unwrap();
+        let outcome = store.txn(guarded_txn(vec![Guard::Present("k".into()), guard.clone()], vec![])).await.unwrap();
         match outcome {
             TxnOutcome::Applied { revision, .. } => assert!(holds && revision == revision_before, "{guard:?}"),
             TxnOutcome::GuardFailed { index, current, revision } => {
@@ -287,14 +289,16 @@ fn add_to_counter(delta: i64, max: i64) -> Op {
 async fn counters_are_exact_under_concurrency(fixture: TestStores) {
     let increments = (0..12).map(|n| {
         let store = fixture.stores[n % fixture.stores.len()].clone();
-        async move { matches!(store.txn(ops(vec![add_to_counter(1, 7)])).await.unwrap(), TxnOutcome::Applied { .. }) }
+        async move {
+            matches!(store.txn(unguarded_txn(vec![add_to_counter(1, 7)])).await.unwrap(), TxnOutcome::Applied { .. })
+        }
     });
     let applied = futures::future::join_all(increments).await.into_iter().filter(|applied| *applied).count();
     assert_eq!(applied, 7);
     let store = fixture.last();
     store.read_barrier().await.unwrap();
     assert_eq!(store.get(b"count").unwrap().value, "7");
-    store.txn(ops(vec![add_to_counter(-100, i64::MAX)])).await.unwrap();
+    store.txn(unguarded_txn(vec![add_to_counter(-100, i64::MAX)])).await.unwrap();
     assert_eq!(store.get(b"count").unwrap().value, "0", "a counter never drops below 0");
 }
 
@@ -302,7 +306,7 @@ async fn exceeding_a_counter_limit_fails_the_whole_transaction(fixture: TestStor
     let store = fixture.last();
     let revision_before = put(store, "k", "1").await;
     let txn =
-        guarded(vec![Guard::Present("k".into())], vec![put_op("k", "2"), put_op("new", "1"), add_to_counter(2, 1)]);
+        guarded_txn(vec![Guard::Present("k".into())], vec![put_op("k", "2"), put_op("new", "1"), add_to_counter(2, 1)]);
     let outcome = store.txn(txn).await.unwrap();
     assert_eq!(outcome, TxnOutcome::GuardFailed { index: 3, current: None, revision: revision_before });
     assert_eq!(store.get(b"k").unwrap().value, "1");
@@ -311,7 +315,7 @@ async fn exceeding_a_counter_limit_fails_the_whole_transaction(fixture: TestStor
 
 async fn a_transaction_from_the_current_term_is_applied(fixture: TestStores) {
     let store = fixture.last();
-    let mut txn = ops(vec![put_op("k", "1")]);
+    let mut txn = unguarded_txn(vec![put_op("k", "1")]);
     txn.term = store.leadership().borrow().term;
     assert!(matches!(store.txn(txn).await, Ok(TxnOutcome::Applied { .. })));
 }
@@ -319,7 +323,7 @@ async fn a_transaction_from_the_current_term_is_applied(fixture: TestStores) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_transaction_from_a_past_term_is_refused() {
     let mut cluster = Cluster::new(1).await;
-    let mut txn = ops(vec![put_op("k", "1")]);
+    let mut txn = unguarded_txn(vec![put_op("k", "1")]);
     txn.term = cluster.nodes[0].store.leadership().borrow().term;
     // A restarted leader is elected again, in a new term.
     let (dir, port) = cluster.kill(0);
@@ -332,9 +336,9 @@ async fn a_transaction_from_a_past_term_is_refused() {
 
 async fn an_oversized_transaction_is_refused(fixture: TestStores) {
     let value = "x".repeat(kybern_raftstore::model::MAX_TXN_BYTES);
-    assert!(matches!(fixture.last().txn(ops(vec![put_op("k", &value)])).await, Err(Error::TooLarge(_))));
+    assert!(matches!(fixture.last().txn(unguarded_txn(vec![put_op("k", &value)])).await, Err(Error::TooLarge(_))));
     let largest_value = &value[..value.len() - 1];
-    assert!(fixture.last().txn(ops(vec![put_op("k", largest_value)])).await.is_ok());
+    assert!(fixture.last().txn(unguarded_txn(vec![put_op("k", largest_value)])).await.is_ok());
 }
 
 async fn events_are_ordered_unique_and_complete(fixture: TestStores) {
@@ -367,7 +371,7 @@ async fn events_are_ordered_unique_and_complete(fixture: TestStores) {
 async fn a_transaction_is_delivered_as_one_watch_item(fixture: TestStores) {
     let store = fixture.last();
     let mut watch = store.watch("/".into(), 0).unwrap();
-    let outcome = store.txn(ops(vec![put_op("/a", "1"), put_op("/b", "1"), put_op("x", "1")])).await.unwrap();
+    let outcome = store.txn(unguarded_txn(vec![put_op("/a", "1"), put_op("/b", "1"), put_op("x", "1")])).await.unwrap();
     loop {
         if let WatchItem::Events(event_revision, events) = next_item(&mut watch).await.unwrap() {
             assert_eq!(event_revision, revision(&outcome));
@@ -464,7 +468,7 @@ async fn a_slow_watcher_gets_a_lagged_error(fixture: TestStores) {
     let start_revision = store.view().revision();
     let mut end_revision = start_revision;
     while end_revision < start_revision + 17_000 {
-        let writes = (0..1_000).map(|n| store.txn(ops(vec![put_op(&n.to_string(), "1")])));
+        let writes = (0..1_000).map(|n| store.txn(unguarded_txn(vec![put_op(&n.to_string(), "1")])));
         let outcomes = futures::future::join_all(writes).await;
         end_revision = outcomes.into_iter().map(|outcome| revision(&outcome.unwrap())).max().unwrap();
     }

@@ -1,7 +1,7 @@
 //! Tests that need real members: restarts, lost leaders, snapshots, membership, and rejected data directories.
 
 use crate::common::{Cluster, Node, TIMEOUT, Tls, config, events_until, free_port, incompressible, next_item};
-use crate::common::{ops, put, put_op};
+use crate::common::{put, put_op, unguarded_txn};
 use kybern_raftstore::model::{Op, TxnOutcome, WatchItem};
 use kybern_raftstore::node::{LogLimits, RaftStore, StartError};
 use kybern_raftstore::store::{Error, Store};
@@ -109,7 +109,7 @@ async fn killing_the_leader_loses_no_acknowledged_write() {
                     let key = format!("{index}/{n}");
                     n += 1;
                     let request_start = Instant::now();
-                    match store.txn(ops(vec![put_op(&key, "1")])).await {
+                    match store.txn(unguarded_txn(vec![put_op(&key, "1")])).await {
                         Ok(TxnOutcome::Applied { revision, .. }) => drop(definite_outcomes.insert(key, revision)),
                         Ok(refused) => panic!("{refused:?}"),
                         Err(Error::Unknown(_)) => unknown_keys.push(key),
@@ -203,7 +203,7 @@ async fn a_key_expires_after_a_leader_change_and_never_early() {
     let leader = cluster.leader().await;
     let start = Instant::now();
     let op = Op::Put { key: "k".into(), value: "v".into(), revision_offset: None, lease: 0, ttl: Some(3) };
-    cluster.nodes[leader].store.txn(ops(vec![op])).await.unwrap();
+    cluster.nodes[leader].store.txn(unguarded_txn(vec![op])).await.unwrap();
     drop(cluster.nodes.remove(leader));
     let other = store(&cluster.nodes[0]);
     other.read_barrier().await.unwrap();
@@ -284,7 +284,7 @@ async fn a_member_without_quorum_refuses_writes_and_consistent_reads() {
     let survivor = store(&cluster.nodes[0]);
     put(&survivor, "k", "1").await;
     cluster.nodes.truncate(1);
-    let (write, read) = tokio::join!(survivor.txn(ops(vec![put_op("k", "2")])), survivor.read_barrier());
+    let (write, read) = tokio::join!(survivor.txn(unguarded_txn(vec![put_op("k", "2")])), survivor.read_barrier());
     assert!(matches!(write, Err(Error::NoLeader(_) | Error::Unknown(_))), "{write:?}");
     assert!(matches!(read, Err(Error::NoLeader(_))), "{read:?}");
     assert_eq!(survivor.get(b"k").unwrap().value, "1");

@@ -1,7 +1,7 @@
 //! Tests of members that join, change their address, fail or are replaced, and of how the other members behave
 //! meanwhile.
 
-use crate::common::{Cluster, Node, TIMEOUT, config, free_port, guarded, put, put_op, retry};
+use crate::common::{Cluster, Node, TIMEOUT, config, free_port, guarded_txn, put, put_op, retry};
 use kybern_raftstore::MemberInfo;
 use kybern_raftstore::model::{Guard, Revision, TxnOutcome};
 use kybern_raftstore::store::{Error, Store};
@@ -125,7 +125,7 @@ async fn a_member_removed_while_running_refuses_reads_and_writes() {
     let cluster = Cluster::new(3).await;
     let removed_store = store(&cluster.nodes[2]);
     cluster.nodes[0].store.remove_member(3).await.unwrap();
-    let write = guarded(Vec::new(), vec![put_op("k", "1")]);
+    let write = guarded_txn(Vec::new(), vec![put_op("k", "1")]);
     let (read_result, write_result) = tokio::join!(removed_store.read_barrier(), removed_store.txn(write));
     assert!(matches!(read_result, Err(Error::NoLeader(_))), "{read_result:?}");
     assert!(matches!(write_result, Err(Error::NoLeader(_))), "{write_result:?}");
@@ -134,7 +134,7 @@ async fn a_member_removed_while_running_refuses_reads_and_writes() {
 
 /// Writes a new key, and retries until the write succeeds, as a client does.
 async fn write_with_retries(store: &Arc<dyn Store>, key: &str) -> Revision {
-    let txn = guarded(vec![Guard::Absent(key.to_owned().into())], vec![put_op(key, "1")]);
+    let txn = guarded_txn(vec![Guard::Absent(key.to_owned().into())], vec![put_op(key, "1")]);
     let attempts = async {
         loop {
             match store.txn(txn.clone()).await {
@@ -229,7 +229,7 @@ async fn one_of_two_members_can_change_its_address() {
     let first_revision = put(&writer, "k", "0").await;
     let writer_task = tokio::spawn({
         let writer = writer.clone();
-        async move { while writer.txn(guarded(Vec::new(), vec![put_op("k", "1")])).await.is_ok() {} }
+        async move { while writer.txn(guarded_txn(Vec::new(), vec![put_op("k", "1")])).await.is_ok() {} }
     });
     writer.wait_for(first_revision + 5, TIMEOUT).await.unwrap();
     let (dir, _) = cluster.kill(1 - leader);

@@ -1,7 +1,7 @@
 //! The default bindings.
 
 use super::{binding, group, service_account, user};
-use kybern_api::certificates::EXPIRED_NODES;
+use kybern_api::certificates::EXPIRED_NODES_GROUP;
 use serde_json::Value;
 
 #[derive(Debug, Clone, Copy)]
@@ -52,11 +52,11 @@ const CLUSTER_ROLE_BINDINGS: &[(&str, &str, &[Subject])] = &[
         &[Group("system:nodes")],
     ),
     // A node whose certificate expired while the node was down may request a new one.
-    ("kybern:expired-node", "system:node-bootstrapper", &[Group(EXPIRED_NODES)]),
+    ("kybern:expired-node", "system:node-bootstrapper", &[Group(EXPIRED_NODES_GROUP)]),
     (
         "kybern:approve-expired-node",
         "system:certificates.k8s.io:certificatesigningrequests:selfnodeclient",
-        &[Group(EXPIRED_NODES)],
+        &[Group(EXPIRED_NODES_GROUP)],
     ),
     ("kybern:ingress", "kybern:ingress", &[ServiceAccount(kybern_api::ingress::SERVICE_ACCOUNT)]),
     ("kybern:server-joiner", "kybern:server-joiner", &[Group("system:bootstrappers:kybern:servers")]),

@@ -1,15 +1,15 @@
 //! The default ClusterRoles.
 
-use super::{PATHS, Row, cluster_role, metadata, rules, with_labels};
+use super::{CompactRule, NON_RESOURCE_URLS, cluster_role, metadata, rules, with_labels};
 use serde_json::{Value, json};
 
 const READ: &str = "get list watch";
 const WRITE: &str = "create update patch delete deletecollection";
-const EVENTS: Row = ("core events.k8s.io", "events", "create patch update");
+const EVENTS: CompactRule = ("core events.k8s.io", "events", "create patch update");
 
 /// The permissions of a node's agent. They combine the permissions of the kubelet and of kube-proxy, because the agent
 /// is also its node's service proxy and DNS server.
-pub(super) const NODE: &[Row] = &[
+pub(super) const NODE: &[CompactRule] = &[
     ("authentication.k8s.io", "tokenreviews", "create"),
     ("authorization.k8s.io", "subjectaccessreviews localsubjectaccessreviews", "create"),
     ("core", "services", READ),
@@ -38,10 +38,10 @@ pub(super) const NODE: &[Row] = &[
 
 /// Additional permissions for nodes. Kubernetes' `system:node` role lacks them: a kubelet polls its pods'
 /// PersistentVolumeClaims to see whether a volume has been expanded, whereas Kybern's agent watches the claims.
-pub(super) const NODE_WATCHES: &[Row] = &[("core", "persistentvolumeclaims", "list watch")];
+pub(super) const NODE_WATCHES: &[CompactRule] = &[("core", "persistentvolumeclaims", "list watch")];
 
 /// The permissions of kube-proxy, for clusters that deploy it separately.
-const NODE_PROXIER: &[Row] = &[
+const NODE_PROXIER: &[CompactRule] = &[
     ("core", "services endpoints", "list watch"),
     ("core", "nodes", READ),
     EVENTS,
@@ -49,7 +49,7 @@ const NODE_PROXIER: &[Row] = &[
     ("networking.k8s.io", "servicecidrs", "list watch"),
 ];
 
-const SCHEDULER: &[Row] = &[
+const SCHEDULER: &[CompactRule] = &[
     EVENTS,
     ("coordination.k8s.io", "leases", "create get list update watch"),
     ("coordination.k8s.io", "leases=kube-scheduler", "get update"),
@@ -71,7 +71,7 @@ const SCHEDULER: &[Row] = &[
     ("resource.k8s.io", "resourceclaims/status", "get list watch patch update"),
 ];
 
-const CONTROLLER_MANAGER: &[Row] = &[
+const CONTROLLER_MANAGER: &[CompactRule] = &[
     EVENTS,
     ("coordination.k8s.io", "leases", "create get list update watch"),
     ("core", "secrets serviceaccounts", "create"),
@@ -84,21 +84,24 @@ const CONTROLLER_MANAGER: &[Row] = &[
     ("core", "serviceaccounts/token", "create"),
 ];
 
-const VOLUME_SCHEDULER: &[Row] = &[
+const VOLUME_SCHEDULER: &[CompactRule] = &[
     ("core", "persistentvolumes persistentvolumeclaims", "get list patch update watch"),
     ("storage.k8s.io", "storageclasses", READ),
 ];
 
-const DISCOVERY: &[Row] =
-    &[(PATHS, "/api /api/* /apis /apis/* /healthz /livez /openapi /openapi/* /readyz /version /version/", "get")];
+const DISCOVERY: &[CompactRule] = &[(
+    NON_RESOURCE_URLS,
+    "/api /api/* /apis /apis/* /healthz /livez /openapi /openapi/* /readyz /version /version/",
+    "get",
+)];
 
 /// Names and rules of the roles without aggregation.
-const PLAIN_ROLES: &[(&str, &[Row])] = &[
-    ("cluster-admin", &[("*", "*", "*"), (PATHS, "*", "*")]),
+const PLAIN_ROLES: &[(&str, &[CompactRule])] = &[
+    ("cluster-admin", &[("*", "*", "*"), (NON_RESOURCE_URLS, "*", "*")]),
     ("system:discovery", DISCOVERY),
     (
         "system:monitoring",
-        &[(PATHS, "/healthz /healthz/* /livez /livez/* /metrics /metrics/slis /readyz /readyz/*", "get")],
+        &[(NON_RESOURCE_URLS, "/healthz /healthz/* /livez /livez/* /metrics /metrics/slis /readyz /readyz/*", "get")],
     ),
     (
         "system:basic-user",
@@ -107,7 +110,7 @@ const PLAIN_ROLES: &[(&str, &[Row])] = &[
             ("authentication.k8s.io", "selfsubjectreviews", "create"),
         ],
     ),
-    ("system:public-info-viewer", &[(PATHS, "/healthz /livez /readyz /version /version/", "get")]),
+    ("system:public-info-viewer", &[(NON_RESOURCE_URLS, "/healthz /livez /readyz /version /version/", "get")]),
     ("system:node", NODE),
     ("system:node-problem-detector", &[("core", "nodes", "get"), ("core", "nodes/status", "patch"), EVENTS]),
     ("system:node-proxier", NODE_PROXIER),
@@ -145,7 +148,7 @@ const PLAIN_ROLES: &[(&str, &[Row])] = &[
     (
         "system:service-account-issuer-discovery",
         &[(
-            PATHS,
+            NON_RESOURCE_URLS,
             "/.well-known/openid-configuration /.well-known/openid-configuration/ /openid/v1/jwks /openid/v1/jwks/",
             "get",
         )],
@@ -177,10 +180,10 @@ const PLAIN_ROLES: &[(&str, &[Row])] = &[
     // For the Ingress proxy that runs on the nodes.
     ("kybern:ingress", &[("networking.k8s.io", "ingresses ingressclasses", READ)]),
     // Allows a joining server to fetch the cluster's keys.
-    ("kybern:server-joiner", &[(PATHS, "/kybern/v1/server-bundle", "post")]),
+    ("kybern:server-joiner", &[(NON_RESOURCE_URLS, "/kybern/v1/server-bundle", "post")]),
 ];
 
-const VIEW: &[Row] = &[
+const VIEW: &[CompactRule] = &[
     (
         "core",
         "configmaps endpoints persistentvolumeclaims persistentvolumeclaims/status pods replicationcontrollers \
@@ -217,7 +220,7 @@ const VIEW: &[Row] = &[
 
 /// The rules that the `edit` role adds to `view`. Endpoints and EndpointSlices are not included, because write access
 /// would let a user redirect other workloads' traffic.
-const EDIT: &[Row] = &[
+const EDIT: &[CompactRule] = &[
     ("core", "pods/attach pods/exec pods/portforward pods/proxy secrets services/proxy", READ),
     ("core", "serviceaccounts", "impersonate"),
     ("core", "pods pods/attach pods/exec pods/portforward pods/proxy", WRITE),
@@ -249,16 +252,16 @@ const EDIT: &[Row] = &[
     ("resource.k8s.io", "resourceclaims resourceclaimtemplates", WRITE),
 ];
 
-const ADMIN: &[Row] = &[
+const ADMIN: &[CompactRule] = &[
     ("authorization.k8s.io", "localsubjectaccessreviews", "create"),
     ("rbac.authorization.k8s.io", "rolebindings roles", "create delete deletecollection get list patch update watch"),
 ];
 
-const METRICS: &[Row] = &[("metrics.k8s.io", "nodes pods", READ)];
+const METRICS: &[CompactRule] = &[("metrics.k8s.io", "nodes pods", READ)];
 
 /// The user-facing roles. Each entry has the name, the role's own rules (stored in `system:aggregate-to-NAME`), and the
 /// role that it is aggregated into.
-const USER_FACING_ROLES: [(&str, &[Row], Option<&str>); 3] =
+const USER_FACING_ROLES: [(&str, &[CompactRule], Option<&str>); 3] =
     [("view", VIEW, Some("edit")), ("edit", EDIT, Some("admin")), ("admin", ADMIN, None)];
 
 pub(super) fn roles() -> Vec<Value> {
@@ -280,7 +283,7 @@ fn metrics_reader() -> Value {
 /// Returns two ClusterRoles: `system:aggregate-to-NAME`, which holds `compact_rules`, and `NAME`, which aggregates all
 /// roles with the matching label. The rules of `NAME` are filled in from the start, so it works before any controller
 /// runs.
-fn aggregated_role(name: &str, compact_rules: &[Row], parent: Option<&str>) -> [Value; 2] {
+fn aggregated_role(name: &str, compact_rules: &[CompactRule], parent: Option<&str>) -> [Value; 2] {
     let label_key = |role: &str| format!("rbac.authorization.k8s.io/aggregate-to-{role}");
     let selector_key = label_key(name);
     let source_role = with_labels(
@@ -301,7 +304,7 @@ fn aggregated_role(name: &str, compact_rules: &[Row], parent: Option<&str>) -> [
 }
 
 /// Returns the rules of a user-facing role, including those of the roles that it aggregates and of the metrics reader.
-fn aggregated_rules(name: &str) -> Vec<Row> {
+fn aggregated_rules(name: &str) -> Vec<CompactRule> {
     let end = USER_FACING_ROLES.iter().position(|(role, ..)| *role == name).map_or(0, |index| index + 1);
     let included =
         USER_FACING_ROLES[..end].iter().rev().flat_map(|(_, compact_rules, _)| compact_rules.iter().copied());

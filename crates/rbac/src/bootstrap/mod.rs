@@ -18,10 +18,10 @@ const CONTROLLER_PREFIX: &str = "system:controller:";
 
 /// A rule in compact form: API groups, resources and verbs, each a space-separated list. `core` is the core group.
 /// `(PATHS, paths, verbs)` is a rule for non-resource URLs.
-type Row = (&'static str, &'static str, &'static str);
+type CompactRule = (&'static str, &'static str, &'static str);
 
-/// Takes the place of the API groups in a [`Row`] to mark it as a rule for non-resource URLs.
-const PATHS: &str = "paths";
+/// Takes the place of the API groups in a [`CompactRule`] to mark it as a rule for non-resource URLs.
+const NON_RESOURCE_URLS: &str = "paths";
 
 /// The permissions of a controller, declared next to the controller.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -48,14 +48,14 @@ pub(crate) fn node_rules() -> Vec<Rule> {
     rules(&[cluster::NODE, cluster::NODE_WATCHES].concat())
 }
 
-fn rules(compact_rules: &[Row]) -> Vec<Rule> {
+fn rules(compact_rules: &[CompactRule]) -> Vec<Rule> {
     compact_rules.iter().map(rule).collect()
 }
 
 /// Expands a compact rule. A resource may be followed by an object name, as in `configmaps=cluster-info`.
-fn rule((groups, resources, verbs): &Row) -> Rule {
+fn rule((groups, resources, verbs): &CompactRule) -> Rule {
     let words = |text: &str| text.split_whitespace().map(str::to_owned).collect::<Vec<_>>();
-    if *groups == PATHS {
+    if *groups == NON_RESOURCE_URLS {
         return Rule { verbs: words(verbs), non_resource_urls: words(resources), ..Rule::default() };
     }
     let mut rule = Rule {

@@ -1,10 +1,10 @@
 //! The default Roles.
 
-use super::{GROUP_VERSION, Row, metadata, rules};
+use super::{CompactRule, GROUP_VERSION, metadata, rules};
 use serde_json::{Value, json};
 
 /// Each entry has the namespace, the name and the rules of a Role.
-const ROLES: &[(&str, &str, &[Row])] = &[
+const ROLES: &[(&str, &str, &[CompactRule])] = &[
     (
         "kube-system",
         "extension-apiserver-authentication-reader",

@@ -45,7 +45,7 @@ async fn worker_survives_a_panic_and_retries_the_object() {
             vec![Key::of(item)]
         })],
         writes: Vec::new(),
-        seeds: Vec::new(),
+        initial_keys: Vec::new(),
         // There is only one worker, so the test fails unless it survives the panics.
         workers: 1,
         plan: Arc::new(move |_, key| {
@@ -81,7 +81,7 @@ async fn informers_do_not_keep_a_stopped_controller_alive() {
     let plan: PlanFn = Arc::new(|_, _| Ok(Plan::none()));
     let weak_plan = Arc::downgrade(&plan);
     let watches = vec![Watch::primary::<ConfigMap>()];
-    let def = ControllerDef { name: "test", watches, writes: Vec::new(), seeds: Vec::new(), workers: 1, plan };
+    let def = ControllerDef { name: "test", watches, writes: Vec::new(), initial_keys: Vec::new(), workers: 1, plan };
     let stop = cancel.child_token();
     let controller_task = {
         let (runtime, stop) = (runtime.clone(), stop.clone());

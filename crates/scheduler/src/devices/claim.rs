@@ -77,7 +77,7 @@ pub(crate) struct ResourceClaim {
     pub(crate) configuration: Vec<Configuration>,
     pub(crate) allocation: Option<Allocation>,
     /// The UIDs in `reserved_for`.
-    pub(crate) consumers: Vec<SmolStr>,
+    pub(crate) consumer_uids: Vec<SmolStr>,
     pub(crate) reserved_for: Vec<ResourceClaimConsumerReference>,
 }
 
@@ -113,7 +113,7 @@ impl ResourceClaim {
             constraints: devices.constraints.unwrap_or_default(),
             configuration: configuration.collect(),
             allocation,
-            consumers: reserved_for.iter().map(|consumer| SmolStr::new(&consumer.uid)).collect(),
+            consumer_uids: reserved_for.iter().map(|consumer| SmolStr::new(&consumer.uid)).collect(),
             reserved_for,
         }))
     }
@@ -123,7 +123,7 @@ impl ResourceClaim {
     }
     /// Returns true if the claim is reserved for the pod with this UID.
     pub(crate) fn is_reserved_for_pod(&self, pod_uid: &str) -> bool {
-        self.consumers.iter().any(|uid| uid == pod_uid)
+        self.consumer_uids.iter().any(|uid| uid == pod_uid)
     }
 }
 
@@ -175,7 +175,7 @@ pub(crate) struct DeviceClass {
     /// The extended resource name by which containers can request the class's devices, or empty.
     pub(crate) extended_resource: SmolStr,
     /// The creation timestamp.
-    pub(crate) created: i64,
+    pub(crate) created_at: i64,
 }
 
 impl DeviceClass {
@@ -187,7 +187,7 @@ impl DeviceClass {
             selectors: cel_expressions(spec.selectors),
             configuration,
             extended_resource: spec.extended_resource_name.unwrap_or_default().into(),
-            created: object.metadata.creation_timestamp,
+            created_at: object.metadata.creation_timestamp,
         })
     }
 }

@@ -40,7 +40,7 @@ impl DeviceObjects {
         let declaring_classes = self.classes.iter().filter(|(_, class)| class.extended_resource == resource);
         // If several classes declare this extended resource, the newest wins. Ties go to the class whose name sorts
         // first.
-        let newest_class = declaring_classes.max_by_key(|(name, class)| (class.created, Reverse(*name)));
+        let newest_class = declaring_classes.max_by_key(|(name, class)| (class.created_at, Reverse(*name)));
         let implicit_class = || self.classes.get_key_value(resource.strip_prefix(CLASS_PREFIX)?);
         newest_class.or_else(implicit_class).map(|(name, _)| name)
     }
@@ -81,7 +81,7 @@ impl DeviceObjects {
             constraints: Vec::new(),
             configuration: Vec::new(),
             allocation: None,
-            consumers: Vec::new(),
+            consumer_uids: Vec::new(),
             reserved_for: Vec::new(),
         };
         (!claim.requests.is_empty()).then(|| Arc::new(claim))

@@ -127,7 +127,9 @@ impl DeviceObjects {
         if claim.allocation.is_none() && self.pending.contains_key(&name) {
             return Err(format!("resource claim {namespace}/{} is in the process of being allocated", claim_ref.name));
         }
-        if claim.allocation.is_some() && !claim.is_reserved_for_pod(&pod.uid) && claim.consumers.len() >= MAX_CONSUMERS
+        if claim.allocation.is_some()
+            && !claim.is_reserved_for_pod(&pod.uid)
+            && claim.consumer_uids.len() >= MAX_CONSUMERS
         {
             return Err("resourceclaim in use".into());
         }
@@ -187,7 +189,7 @@ impl DeviceObjects {
         let claims = self.claims_of(pod).ok()?;
         let is_stranded = |claim: &Arc<ResourceClaim>| {
             let is_tied_to_nodes = claim.allocation.as_ref().is_some_and(|allocation| allocation.nodes.is_some());
-            is_tied_to_nodes && claim.consumers.iter().all(|uid| *uid == pod.uid)
+            is_tied_to_nodes && claim.consumer_uids.iter().all(|uid| *uid == pod.uid)
         };
         claims.into_iter().find(is_stranded)
     }

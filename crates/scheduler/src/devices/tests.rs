@@ -295,8 +295,8 @@ fn plan_reserves_its_devices_until_the_updated_claim_is_observed() {
 #[test]
 fn extended_resources_are_allocated_as_devices_of_their_class() {
     let mut devices = two_node_cluster();
-    for (name, created) in [("old", 1), ("second", 2), ("first", 2)] {
-        let class = DeviceClass { extended_resource: "example.com/gpu".into(), created, ..DeviceClass::default() };
+    for (name, created_at) in [("old", 1), ("second", 2), ("first", 2)] {
+        let class = DeviceClass { extended_resource: "example.com/gpu".into(), created_at, ..DeviceClass::default() };
         devices.set_class(name.into(), Some(class));
     }
     for (resource, expected) in [

@@ -16,7 +16,7 @@ impl Filter for DynamicResources {
         NAME
     }
     fn events(&self) -> EventKinds {
-        EventKinds::NODES.union(EventKinds::RESOURCE_CLAIM).union(EventKinds::DEVICES)
+        EventKinds::NODE_ADDED_OR_CHANGED.union(EventKinds::RESOURCE_CLAIM).union(EventKinds::DEVICES)
     }
     fn is_schedulable_after(&self, pod: &PodInfo, event: &ClusterEvent<'_>) -> bool {
         match event {

@@ -87,7 +87,7 @@ impl Filter for InterPodAffinity {
         let pod_events = EventKinds::ASSIGNED_POD_ADDED
             .union(EventKinds::ASSIGNED_POD_CHANGED)
             .union(EventKinds::ASSIGNED_POD_REMOVED);
-        EventKinds::NODES.union(pod_events).union(EventKinds::NAMESPACE)
+        EventKinds::NODE_ADDED_OR_CHANGED.union(pod_events).union(EventKinds::NAMESPACE)
     }
     fn is_schedulable_after(&self, pod: &PodInfo, event: &ClusterEvent<'_>) -> bool {
         let matches_required_affinity =

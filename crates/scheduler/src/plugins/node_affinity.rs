@@ -35,7 +35,7 @@ impl Filter for NodeAffinityPlugin {
         "NodeAffinity"
     }
     fn events(&self) -> EventKinds {
-        EventKinds::NODES
+        EventKinds::NODE_ADDED_OR_CHANGED
     }
     fn is_schedulable_after(&self, pod: &PodInfo, event: &ClusterEvent<'_>) -> bool {
         let fits_now = event.node().is_some_and(|n| self.fits(pod, n));

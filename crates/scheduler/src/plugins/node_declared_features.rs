@@ -20,7 +20,7 @@ impl Filter for NodeDeclaredFeatures {
         "NodeDeclaredFeatures"
     }
     fn events(&self) -> EventKinds {
-        EventKinds::NODES
+        EventKinds::NODE_ADDED_OR_CHANGED
     }
     fn is_schedulable_after(&self, pod: &PodInfo, event: &ClusterEvent<'_>) -> bool {
         event.node_differs(|node| node.declared_features.clone())

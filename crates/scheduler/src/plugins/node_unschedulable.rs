@@ -14,7 +14,7 @@ impl Filter for NodeUnschedulable {
         "NodeUnschedulable"
     }
     fn events(&self) -> EventKinds {
-        EventKinds::NODES
+        EventKinds::NODE_ADDED_OR_CHANGED
     }
     fn is_schedulable_after(&self, _: &PodInfo, event: &ClusterEvent<'_>) -> bool {
         event.node_differs(|n| n.unschedulable) && event.node().is_some_and(|n| !n.unschedulable)

@@ -74,7 +74,7 @@ impl Filter for ResourcesFit {
     }
     fn events(&self) -> EventKinds {
         let pod_events = EventKinds::ASSIGNED_POD_REMOVED.union(EventKinds::ASSIGNED_POD_CHANGED);
-        EventKinds::NODES.union(pod_events).union(EventKinds::DEVICES)
+        EventKinds::NODE_ADDED_OR_CHANGED.union(pod_events).union(EventKinds::DEVICES)
     }
     fn is_schedulable_after(&self, pod: &PodInfo, event: &ClusterEvent<'_>) -> bool {
         let is_requested = |name: &SmolStr| pod.template.requests.contains_key(name);

@@ -24,7 +24,7 @@ impl Filter for TaintToleration {
         "TaintToleration"
     }
     fn events(&self) -> EventKinds {
-        EventKinds::NODES
+        EventKinds::NODE_ADDED_OR_CHANGED
     }
     fn is_schedulable_after(&self, pod: &PodInfo, event: &ClusterEvent<'_>) -> bool {
         event.node_differs(|n| n.taints.clone())

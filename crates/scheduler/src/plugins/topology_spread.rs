@@ -121,7 +121,7 @@ impl Filter for TopologySpread {
         let pod_events = EventKinds::ASSIGNED_POD_ADDED
             .union(EventKinds::ASSIGNED_POD_CHANGED)
             .union(EventKinds::ASSIGNED_POD_REMOVED);
-        EventKinds::NODES.union(EventKinds::NODE_REMOVED).union(pod_events)
+        EventKinds::NODE_ADDED_OR_CHANGED.union(EventKinds::NODE_REMOVED).union(pod_events)
     }
     fn is_schedulable_after(&self, pod: &PodInfo, event: &ClusterEvent<'_>) -> bool {
         // The selector for the default constraints is not known here, so assume that any pod in the namespace matches

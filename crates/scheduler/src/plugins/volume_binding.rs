@@ -13,7 +13,10 @@ impl Filter for VolumeBinding {
         "VolumeBinding"
     }
     fn events(&self) -> EventKinds {
-        EventKinds::NODES.union(EventKinds::CLAIM).union(EventKinds::VOLUME).union(EventKinds::STORAGE)
+        EventKinds::NODE_ADDED_OR_CHANGED
+            .union(EventKinds::VOLUME_CLAIM)
+            .union(EventKinds::VOLUME)
+            .union(EventKinds::STORAGE)
     }
     fn is_schedulable_after(&self, pod: &PodInfo, event: &ClusterEvent<'_>) -> bool {
         match event {

@@ -35,7 +35,7 @@ impl Filter for VolumeLimits {
         "NodeVolumeLimits"
     }
     fn events(&self) -> EventKinds {
-        let volume_events = EventKinds::CLAIM.union(EventKinds::VOLUME);
+        let volume_events = EventKinds::VOLUME_CLAIM.union(EventKinds::VOLUME);
         EventKinds::CSI_NODE.union(EventKinds::NODE_ADDED).union(EventKinds::ASSIGNED_POD_REMOVED).union(volume_events)
     }
     fn is_schedulable_after(&self, pod: &PodInfo, event: &ClusterEvent<'_>) -> bool {

@@ -36,7 +36,7 @@ impl Filter for VolumeRestrictions {
         "VolumeRestrictions"
     }
     fn events(&self) -> EventKinds {
-        EventKinds::NODE_ADDED.union(EventKinds::ASSIGNED_POD_REMOVED).union(EventKinds::CLAIM)
+        EventKinds::NODE_ADDED.union(EventKinds::ASSIGNED_POD_REMOVED).union(EventKinds::VOLUME_CLAIM)
     }
     fn is_schedulable_after(&self, pod: &PodInfo, event: &ClusterEvent<'_>) -> bool {
         let is_used_by_pod = |claim: &ClaimRef| pod.claims.iter().any(|c| c.name == claim.name);

@@ -6,9 +6,9 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use tokio_util::codec;
 
 /// Maximum size of a control frame in bytes. Only frames with a header block come close to it.
-pub const MAX_CONTROL: usize = 64 * 1024;
+pub const MAX_CONTROL_FRAME_BYTES: usize = 64 * 1024;
 /// Maximum size of one [`Frame::Data`] in bytes. A longer frame is returned in several pieces.
-pub const MAX_DATA: usize = 64 * 1024;
+pub const MAX_DATA_FRAME_BYTES: usize = 64 * 1024;
 /// The ID of the SETTINGS entry that holds a stream's initial window size.
 pub const INITIAL_WINDOW_SIZE: u32 = 7;
 
@@ -92,7 +92,7 @@ pub enum Frame {
         id: u32,
         /// True if the sender will send no more data on the stream.
         fin: bool,
-        /// The bytes, at most [`MAX_DATA`].
+        /// The bytes, at most [`MAX_DATA_FRAME_BYTES`].
         bytes: Bytes,
     },
 }
@@ -133,7 +133,7 @@ impl codec::Decoder for Decoder {
             if (word >> 16) as u16 & 0x7fff != VERSION {
                 return Err(Error::Malformed("not SPDY/3"));
             }
-            if length > MAX_CONTROL {
+            if length > MAX_CONTROL_FRAME_BYTES {
                 return Err(Error::Limit("control frame"));
             }
             if buffer.len() < HEADER_LEN + length {
@@ -156,7 +156,7 @@ impl Decoder {
         if buffer.is_empty() && partial.remaining > 0 {
             return None;
         }
-        let bytes = buffer.split_to(partial.remaining.min(buffer.len()).min(MAX_DATA)).freeze();
+        let bytes = buffer.split_to(partial.remaining.min(buffer.len()).min(MAX_DATA_FRAME_BYTES)).freeze();
         partial.remaining -= bytes.len();
         let frame = Frame::Data { id: partial.id, fin: partial.fin && partial.remaining == 0, bytes };
         if partial.remaining == 0 {
@@ -277,7 +277,7 @@ impl codec::Encoder<Frame> for Encoder {
                 }
             }
             Frame::Data { id, fin, bytes } => {
-                if bytes.len() > MAX_DATA {
+                if bytes.len() > MAX_DATA_FRAME_BYTES {
                     return Err(Error::Limit("data frame"));
                 }
                 out.reserve(HEADER_LEN + bytes.len());
@@ -319,7 +319,7 @@ fn put_pair(out: &mut BytesMut, kind: u16, first: u32, second: u32) -> Result<()
 }
 
 fn put_control_header(out: &mut BytesMut, kind: u16, flags: u8, length: usize) -> Result<(), Error> {
-    if length > MAX_CONTROL {
+    if length > MAX_CONTROL_FRAME_BYTES {
         return Err(Error::Limit("control frame"));
     }
     out.reserve(HEADER_LEN + length);

@@ -7,7 +7,7 @@ use crate::Error;
 use flate2::{Compress, Compression, Decompress, FlushCompress, FlushDecompress, Status};
 
 /// Maximum size of a decompressed block in bytes. Prevents decompression bombs.
-pub const MAX_BLOCK: usize = 64 * 1024;
+pub const MAX_BLOCK_BYTES: usize = 64 * 1024;
 
 /// The first part of SPDY/3's zlib dictionary. In the dictionary, each word is preceded by its length.
 const DICTIONARY_WORDS: &[&str] = &[
@@ -174,10 +174,10 @@ impl Compressor {
     /// Returns the compressed block. It is flushed, but does not end the zlib stream.
     ///
     /// # Errors
-    /// If the headers exceed [`MAX_BLOCK`].
+    /// If the headers exceed [`MAX_BLOCK_BYTES`].
     pub fn compress(&mut self, headers: &Headers) -> Result<Vec<u8>, Error> {
         let block = headers.to_block();
-        if block.len() > MAX_BLOCK {
+        if block.len() > MAX_BLOCK_BYTES {
             return Err(Error::Limit("header block"));
         }
         let (mut input, mut out) = (block.as_slice(), Vec::with_capacity(block.len() / 2 + 64));
@@ -232,7 +232,7 @@ impl Decompressor {
             }
             let consumed_bytes = (self.zlib.total_in() - read_before) as usize;
             input = &input[consumed_bytes..];
-            if out.len() > MAX_BLOCK {
+            if out.len() > MAX_BLOCK_BYTES {
                 return Err(Error::Limit("header block"));
             }
             if out.len() == out.capacity() {

@@ -2,7 +2,7 @@
 
 use super::Headers;
 use super::connection::{Outgoing, Shared};
-use super::frame::{Frame, MAX_DATA};
+use super::frame::{Frame, MAX_DATA_FRAME_BYTES};
 use super::window::Window;
 use crate::Error;
 use bytes::Bytes;
@@ -76,7 +76,7 @@ impl SendHalf {
             return Err(Error::Closed);
         }
         while !bytes.is_empty() {
-            let reserved_bytes = self.window.take(bytes.len().min(MAX_DATA)).await?;
+            let reserved_bytes = self.window.take(bytes.len().min(MAX_DATA_FRAME_BYTES)).await?;
             let sendable_bytes = self.handle.shared.connection_window.take(reserved_bytes).await?;
             self.window.give_back(reserved_bytes - sendable_bytes);
             self.send_frame(bytes.split_to(sendable_bytes), false).await?;

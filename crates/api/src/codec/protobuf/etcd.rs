@@ -100,7 +100,7 @@ fn write_field(
 /// Returns the zero value, as JSON, that Go writes to the message for a field that is absent from the JSON object. An
 /// empty string stands for an empty message. Returns None if Go writes nothing, as for pointers.
 fn zero_json(json_field: &JsonField, ty: &Type) -> Option<&'static str> {
-    let is_pointer = !json_field.always && !json_field.omit_empty && json_field.name != OMITTED_STRUCT_FIELD;
+    let is_pointer = !json_field.always_in_json && !json_field.omit_empty && json_field.name != OMITTED_STRUCT_FIELD;
     match ty {
         _ if is_pointer => None,
         Type::Any | Type::Bytes | Type::List(_) | Type::Map(_) => None,

@@ -43,7 +43,7 @@ pub(super) struct JsonField {
     /// True when a zero value is omitted.
     pub(super) omit_empty: bool,
     /// True when JSON always contains the field, even if it is zero.
-    pub(super) always: bool,
+    pub(super) always_in_json: bool,
     /// True for a list that protobuf wraps in a message of its own.
     pub(super) wrapped: bool,
 }
@@ -85,7 +85,7 @@ pub(in crate::codec) struct Member {
     /// True when a zero value is omitted.
     pub(in crate::codec) omit_empty: bool,
     /// True when JSON always contains the field, even if it is zero.
-    pub(in crate::codec) always: bool,
+    pub(in crate::codec) always_in_json: bool,
 }
 
 /// The layouts of all built-in definitions, in the schema's order.
@@ -125,7 +125,7 @@ impl Layout {
                     node,
                     wrapped: false,
                     omit_empty: false,
-                    always: false,
+                    always_in_json: false,
                 }),
                 _ => None,
             };
@@ -151,11 +151,11 @@ impl Layout {
                         Self::collect_members(members, &[path, &[number]].concat(), inner, definition);
                     }
                 }
-                FieldKind::Field(JsonField { name, omit_empty, always, wrapped }) => {
+                FieldKind::Field(JsonField { name, omit_empty, always_in_json, wrapped }) => {
                     if let Some(field) = definition.field(name) {
-                        let (omit_empty, always, wrapped) = (*omit_empty, *always, *wrapped);
+                        let (omit_empty, always_in_json, wrapped) = (*omit_empty, *always_in_json, *wrapped);
                         let (path, node) = (path.to_vec(), &field.node);
-                        members.push(Member { name, path, number, node, wrapped, omit_empty, always });
+                        members.push(Member { name, path, number, node, wrapped, omit_empty, always_in_json });
                     }
                 }
                 FieldKind::Value(_) => {}
@@ -196,10 +196,10 @@ fn parse_field(line: &'static str) -> Option<MessageField> {
         Some((">", message)) => FieldKind::Inline(message),
         Some(("=", ty)) => FieldKind::Value(SchemaNode::from_type(schema::type_of(ty))),
         _ => {
-            let mut json_field = JsonField { name: token, omit_empty: false, always: false, wrapped: false };
+            let mut json_field = JsonField { name: token, omit_empty: false, always_in_json: false, wrapped: false };
             for word in words {
                 json_field.omit_empty |= word == "z";
-                json_field.always |= word == "a";
+                json_field.always_in_json |= word == "a";
                 json_field.wrapped |= word == "w";
             }
             FieldKind::Field(json_field)

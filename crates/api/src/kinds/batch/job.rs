@@ -70,7 +70,7 @@ struct Job;
 
 impl Strategy for Job {
     fn set_defaults(&self, obj: &mut Value) {
-        pod_defaults::labels_from_template(obj);
+        pod_defaults::copy_labels_from_template(obj);
         if let Some(spec) = obj.get_mut("spec") {
             job_spec::set_defaults(spec);
         }
@@ -82,7 +82,7 @@ impl Strategy for Job {
             // otherwise do so when the stored job is read. Skip this if the job's name is not a valid label value;
             // validation then rejects the job.
             if names::label_value(tree::text(obj, "metadata.name")).is_empty() {
-                pod_defaults::labels_from_template(obj);
+                pod_defaults::copy_labels_from_template(obj);
             }
         }
     }

@@ -49,7 +49,7 @@ impl Strategy for PersistentVolume {
         if let Some(spec) = obj.get_mut("spec") {
             tree::set_default(spec, "persistentVolumeReclaimPolicy", "Retain");
             tree::set_if_absent(spec, "volumeMode", "Filesystem");
-            pod_defaults::storage_source(spec);
+            pod_defaults::set_storage_source_defaults(spec);
         }
         if let Some(status) = tree::object_or_insert(obj, "status") {
             tree::set_default(status, "phase", "Pending");
@@ -66,9 +66,9 @@ impl Strategy for PersistentVolume {
         }
         let root = Field::root(obj);
         let spec = root.field("spec");
-        storage_validation::volume_spec(&spec, out);
+        storage_validation::validate_volume_spec(&spec, out);
         if let Some(old) = old {
-            storage_validation::volume_update(&spec, old, out);
+            storage_validation::validate_volume_update(&spec, old, out);
         }
     }
     fn returns_deleted_object(&self) -> bool {

@@ -71,9 +71,9 @@ impl Strategy for PersistentVolumeClaim {
             return;
         }
         let root = Field::root(obj);
-        storage_validation::claim_spec(&root.field("spec"), out);
+        storage_validation::validate_claim_spec(&root.field("spec"), out);
         if let Some(old) = old {
-            storage_validation::claim_update(&root, old, out);
+            storage_validation::validate_claim_update(&root, old, out);
         }
     }
     fn returns_deleted_object(&self) -> bool {

@@ -43,7 +43,7 @@ struct ReplicationController;
 
 impl Strategy for ReplicationController {
     fn set_defaults(&self, obj: &mut Value) {
-        pod_defaults::labels_from_template(obj);
+        pod_defaults::copy_labels_from_template(obj);
         let labels = tree::at(obj, "spec.template.metadata.labels").cloned();
         let Some(spec) = obj.get_mut("spec") else { return };
         tree::set_if_absent(spec, "replicas", 1);

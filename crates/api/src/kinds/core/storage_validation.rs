@@ -72,7 +72,7 @@ fn validate_storage_size(resource_list: &Field<'_, '_>, out: &mut Causes) {
 }
 
 /// Validates the spec of a claim or a claim template.
-pub(crate) fn claim_spec(spec: &Field<'_, '_>, out: &mut Causes) {
+pub(crate) fn validate_claim_spec(spec: &Field<'_, '_>, out: &mut Causes) {
     let modes = spec.field("accessModes");
     require_access_modes(&modes, out);
     let selector = spec.field("selector");
@@ -112,7 +112,7 @@ fn validate_data_source(source: &Field<'_, '_>, out: &mut Causes) {
 
 /// Validates an update to a claim. Its spec is mostly immutable, but the claim may be assigned a volume once, and a
 /// bound claim may be resized.
-pub(super) fn claim_update(root: &Field<'_, '_>, old: &Value, out: &mut Causes) {
+pub(super) fn validate_claim_update(root: &Field<'_, '_>, old: &Value, out: &mut Causes) {
     let spec = root.field("spec");
     let old_spec = tree::at(old, "spec").unwrap_or(&tree::NULL);
     let mut restored_spec = spec.value.clone();
@@ -154,7 +154,7 @@ pub(super) fn claim_update(root: &Field<'_, '_>, old: &Value, out: &mut Causes) 
 }
 
 /// Validates the spec of a volume.
-pub(super) fn volume_spec(spec: &Field<'_, '_>, out: &mut Causes) {
+pub(super) fn validate_volume_spec(spec: &Field<'_, '_>, out: &mut Causes) {
     require_access_modes(&spec.field("accessModes"), out);
     validate_access_modes(&spec.field("accessModes"), out);
     let capacity = spec.field("capacity");
@@ -266,7 +266,7 @@ pub(crate) fn validate_inline_csi_source(source: &Field<'_, '_>, out: &mut Cause
 }
 
 /// Validates an update to a PersistentVolume, whose volume source is immutable.
-pub(super) fn volume_update(spec: &Field<'_, '_>, old: &Value, out: &mut Causes) {
+pub(super) fn validate_volume_update(spec: &Field<'_, '_>, old: &Value, out: &mut Causes) {
     let old_root = Field::root(old);
     let old_spec = old_root.field("spec");
     let source = |spec: &Value| {

@@ -61,7 +61,7 @@ impl Strategy for CsiDriver {
             spec.field(key).require(out);
         }
         spec.field("fsGroupPolicy").optional_one_of(&["File", "None", "ReadWriteOnceWithFSType"], out);
-        validation::token_requests(&spec.field("tokenRequests"), out);
+        validation::validate_token_requests(&spec.field("tokenRequests"), out);
         let token_in_secrets = spec.field("serviceAccountTokenInSecrets");
         if token_in_secrets.is_present() && spec.field("tokenRequests").is_empty() {
             token_in_secrets.invalid("serviceAccountTokenInSecrets is set but no tokenRequests are specified", out);

@@ -32,12 +32,12 @@ impl Strategy for StorageClass {
     }
     fn validate(&self, _ctx: &Context<'_>, obj: &Value, old: Option<&Value>, out: &mut Causes) {
         let root = Field::root(obj);
-        validation::provisioner(&root.field("provisioner"), out);
+        validation::validate_provisioner(&root.field("provisioner"), out);
         let may_be_empty = true;
-        validation::parameters(&root.field("parameters"), may_be_empty, out);
+        validation::validate_parameters(&root.field("parameters"), may_be_empty, out);
         root.field("reclaimPolicy").optional_one_of(&["Delete", "Retain"], out);
         root.field("volumeBindingMode").optional_one_of(&["Immediate", "WaitForFirstConsumer"], out);
-        validation::allowed_topologies(&root.field("allowedTopologies"), out);
+        validation::validate_allowed_topologies(&root.field("allowedTopologies"), out);
         let Some(old) = old else { return };
         let old = Field::root(old);
         for key in ["provisioner", "parameters", "reclaimPolicy"] {

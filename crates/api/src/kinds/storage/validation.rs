@@ -6,7 +6,7 @@ use crate::validate::Field;
 use crate::validate::field::Unique;
 use std::collections::HashSet;
 
-/// Maximum number of entries in the `parameters` of a StorageClass or VolumeAttributesClass.
+/// Maximum number of entries in the `validate_parameters` of a StorageClass or VolumeAttributesClass.
 const PARAMETERS_MAX: usize = 512;
 /// Maximum total size of the parameters' keys and values, in bytes.
 const PARAMETERS_SIZE_MAX: usize = 256 * 1024;
@@ -14,7 +14,7 @@ const PARAMETERS_SIZE_MAX: usize = 256 * 1024;
 const TOKEN_EXPIRATION_SECONDS: std::ops::RangeInclusive<i64> = 600..=1 << 32;
 
 /// Requires a valid provisioner name, which is a qualified name when converted to lower case.
-pub(super) fn provisioner(name: &Field<'_, '_>, out: &mut Causes) {
+pub(super) fn validate_provisioner(name: &Field<'_, '_>, out: &mut Causes) {
     if name.require(out) {
         name.invalid_each(names::qualified_name(&name.text().to_ascii_lowercase()), out);
     }
@@ -32,7 +32,7 @@ pub(in crate::kinds) fn validate_driver_name(name: &Field<'_, '_>, out: &mut Cau
 }
 
 /// Validates the number and size of parameters.
-pub(super) fn parameters(map: &Field<'_, '_>, may_be_empty: bool, out: &mut Causes) {
+pub(super) fn validate_parameters(map: &Field<'_, '_>, may_be_empty: bool, out: &mut Causes) {
     if map.len() > PARAMETERS_MAX {
         return map.too_long(PARAMETERS_MAX, out);
     }
@@ -52,7 +52,7 @@ pub(super) fn parameters(map: &Field<'_, '_>, may_be_empty: bool, out: &mut Caus
 }
 
 /// Validates the topologies in which a StorageClass may provision volumes.
-pub(super) fn allowed_topologies(terms: &Field<'_, '_>, out: &mut Causes) {
+pub(super) fn validate_allowed_topologies(terms: &Field<'_, '_>, out: &mut Causes) {
     let mut terms_seen = HashSet::new();
     for term in terms.items() {
         let expressions = term.field("matchLabelExpressions");
@@ -86,7 +86,7 @@ pub(super) fn allowed_topologies(terms: &Field<'_, '_>, out: &mut Causes) {
 }
 
 /// Validates a CSIDriver's `tokenRequests`. Their audiences must be unique.
-pub(super) fn token_requests(requests: &Field<'_, '_>, out: &mut Causes) {
+pub(super) fn validate_token_requests(requests: &Field<'_, '_>, out: &mut Causes) {
     let mut audiences = HashSet::new();
     for request in requests.items() {
         let (audience, expiration) = (request.field("audience"), request.field("expirationSeconds"));

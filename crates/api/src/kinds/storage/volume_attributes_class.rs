@@ -20,9 +20,9 @@ struct VolumeAttributesClass;
 impl Strategy for VolumeAttributesClass {
     fn validate(&self, _ctx: &Context<'_>, obj: &Value, old: Option<&Value>, out: &mut Causes) {
         let root = Field::root(obj);
-        validation::provisioner(&root.field("driverName"), out);
+        validation::validate_provisioner(&root.field("driverName"), out);
         let may_be_empty = false;
-        validation::parameters(&root.field("parameters"), may_be_empty, out);
+        validation::validate_parameters(&root.field("parameters"), may_be_empty, out);
         let Some(old) = old else { return };
         let old = Field::root(old);
         for key in ["driverName", "parameters"] {

@@ -74,7 +74,7 @@ pub(super) async fn call_path_handler(
     auth: &AuthorizedRequest,
     body: Body,
 ) -> Result<Response<Body>, Status> {
-    let body = read_body(body, server.config.max_body).await?;
+    let body = read_body(body, server.config.max_body_bytes).await?;
     match handler.post(&auth.attributes.user, body).await? {
         PathResponse::Json(json) => respond::document_response(StatusCode::OK, json, &Negotiated::default()),
         PathResponse::Stream(chunks) => {
@@ -167,7 +167,7 @@ pub(super) async fn read_payload(
     }
     let media = headers.get(header::CONTENT_TYPE).and_then(|v| v.to_str().ok()).unwrap_or_default();
     let media = media.split(';').next().unwrap_or_default().trim().to_owned();
-    Ok(RequestBody { content_type: media, bytes: read_body(body, server.config.max_body).await? })
+    Ok(RequestBody { content_type: media, bytes: read_body(body, server.config.max_body_bytes).await? })
 }
 
 /// Chooses the format of the response. Responses to clients on the same machine are not compressed, because compression

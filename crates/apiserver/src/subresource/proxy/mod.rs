@@ -71,7 +71,7 @@ async fn proxy_to_kubelet(
     let node_request = pb::Http {
         method: parts.method.to_string(),
         path: format!("{}{query}", auth.subpath),
-        body: read_body(body, server.config.max_body).await?,
+        body: read_body(body, server.config.max_body_bytes).await?,
     };
     let channel = server.connections.nodes.open(node, StreamTarget::Http(node_request)).await?;
     if let Some(location) = &channel.opened.location {

@@ -23,7 +23,8 @@ fn an_extension_api_server_is_reached_through_every_server() {
     run(async |cluster| {
         let servers = &cluster.servers;
         let extension =
-            ExtensionServer::start_in(GROUP_VERSION_PATH, servers.certificates.clone(), &servers.test_servers).await;
+            ExtensionServer::start_in_cluster(GROUP_VERSION_PATH, servers.certificates.clone(), &servers.test_servers)
+                .await;
         let service = json!({"metadata": {"name": API_SERVICE_NAME, "labels": {"test": "aggregation"}}, "spec": {
             "group": "aggregated.example.com", "version": "v1alpha1", "groupPriorityMinimum": 2000, "versionPriority": 200,
             "caBundle": STANDARD.encode(&extension.ca), "service": {"namespace": "default", "name": "extension"}}});

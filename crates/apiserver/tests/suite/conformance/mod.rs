@@ -14,7 +14,7 @@ mod openapi;
 mod webhooks;
 
 use crate::helpers::wait_until;
-use crate::sockets::Lines;
+use crate::sockets::WatchLines;
 use crate::three_servers::TestCluster;
 use kybern_extensions::definition::names::calculate_names;
 use serde_json::{Value, json};
@@ -92,7 +92,7 @@ async fn wait_for_all_servers(description: &str, mut check: impl AsyncFnMut() ->
 }
 
 /// Returns the next event from a watch.
-async fn next_event(lines: &mut Lines) -> Value {
+async fn next_event(lines: &mut WatchLines) -> Value {
     let event = tokio::time::timeout(Duration::from_secs(30), lines.next()).await.expect("an event in time");
     event.expect("an event")
 }

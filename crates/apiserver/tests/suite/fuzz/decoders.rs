@@ -1,7 +1,7 @@
 //! Fuzzes the decoders and the steps of a write that follow decoding. Nothing may panic or hang, every error must be a
 //! Status, and accepted input must survive a round trip.
 
-use super::{Input, run};
+use super::{Input, new_run};
 use kybern_api::codec::{self, BodyType, FieldValidation};
 use kybern_api::cron::{Schedule, time_zone};
 use kybern_api::kind::Context;
@@ -17,7 +17,7 @@ const SHORT_RUN_INPUTS: u64 = 3_000;
 
 #[test]
 fn decoders_handle_arbitrary_input() {
-    let mut run = run(SHORT_RUN_INPUTS);
+    let mut run = new_run(SHORT_RUN_INPUTS);
     while run.should_continue() {
         let (mut input, other) = (run.pick(), run.pick());
         let outcome = match run.random.below(8) {

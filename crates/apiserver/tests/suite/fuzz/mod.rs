@@ -24,7 +24,7 @@ struct Input {
 }
 
 /// Creates a fuzz run that starts from the objects in the golden files.
-fn run(min_inputs: u64) -> Run<Input> {
+fn new_run(min_inputs: u64) -> Run<Input> {
     Run::new(min_inputs, seeds())
 }
 

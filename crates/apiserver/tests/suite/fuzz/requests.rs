@@ -1,7 +1,7 @@
 //! Fuzzes whole requests: methods, paths, parameters, media types and bodies, and malformed HTTP. The server must
 //! respond in time, report every error as a Status, and keep running.
 
-use super::{Input, run};
+use super::{Input, new_run};
 use crate::helpers::{CONFIG_MAPS, create_config_maps, no_body};
 use crate::sockets::serve;
 use bytes::Bytes;
@@ -188,7 +188,7 @@ async fn arbitrary_requests_get_a_valid_response() {
     let test_server = TestServer::start().await;
     create_config_maps(&test_server, &["here", "a"]).await;
     test_server.call("POST", "/api/v1/namespaces/default/pods", &objects::pod("a")).await;
-    let mut run = run(SHORT_RUN_REQUESTS);
+    let mut run = new_run(SHORT_RUN_REQUESTS);
     while run.should_continue() {
         let (input, other) = (run.pick(), run.pick());
         let random = &mut run.random;
@@ -224,7 +224,7 @@ async fn arbitrary_requests_get_a_valid_response() {
 async fn malformed_http_ends_only_its_connection() {
     let server = TestServer::start().await;
     let listener = serve(&server).await;
-    let mut run = run(SHORT_RUN_CONNECTIONS);
+    let mut run = new_run(SHORT_RUN_CONNECTIONS);
     while run.should_continue() {
         let (input, other) = (run.pick(), run.pick());
         let body = input.tree.to_string();
@@ -251,5 +251,5 @@ async fn malformed_http_ends_only_its_connection() {
     }
     run.report("connections", 2);
     assert_eq!(server.call("GET", CONFIG_MAPS, &no_body()).await.code, 200, "the server still works");
-    listener.end().await;
+    listener.shut_down().await;
 }

@@ -43,6 +43,6 @@ async fn every_server_converts_objects_written_through_the_others() {
                 assert_eq!(v2_form["spec"]["port"], round.to_string());
             }
         }
-        cluster.end().await;
+        cluster.shut_down().await;
     }
 }

@@ -11,7 +11,7 @@ mod watches;
 mod writes;
 
 use crate::extension_server::ClusterCertificates;
-use crate::sockets::{Lines, TestListener, serve_with};
+use crate::sockets::{TestListener, WatchLines, serve_with};
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
 use hyper_util::client::legacy::Client;
@@ -175,10 +175,10 @@ impl TestCluster {
         self.request("DELETE", path, "application/json", body).await
     }
     /// Opens a watch.
-    pub async fn watch(&self, path: &str) -> Lines {
+    pub async fn watch(&self, path: &str) -> WatchLines {
         let response = self.send_to_next_server("GET", path, &[], Bytes::new()).await;
         assert_eq!(response.status(), 200, "{path}");
-        Lines::new(response.into_body())
+        WatchLines::new(response.into_body())
     }
 
     /// Creates ConfigMaps, and returns the revision of the last one.
@@ -201,10 +201,10 @@ impl TestCluster {
         }
     }
 
-    pub async fn end(self) {
+    pub async fn shut_down(self) {
         let Some(servers) = Arc::into_inner(self.servers) else { return };
         for listener in servers.listeners {
-            listener.end().await;
+            listener.shut_down().await;
         }
     }
 }

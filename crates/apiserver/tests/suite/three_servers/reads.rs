@@ -28,7 +28,7 @@ async fn get_is_at_least_as_fresh_as_the_requested_resource_version() {
             cluster.get(&format!("{CONFIG_MAPS}/m0?resourceVersion=x")).await.code_and_reason(),
             "400 BadRequest"
         );
-        cluster.end().await;
+        cluster.shut_down().await;
     }
 }
 
@@ -57,7 +57,7 @@ async fn too_large_resource_version_is_reported_with_its_cause() {
         assert_eq!(reply.json["details"]["retryAfterSeconds"], 1);
         assert_eq!(reply.headers["retry-after"], "1");
     }
-    cluster.end().await;
+    cluster.shut_down().await;
 }
 
 #[tokio::test]
@@ -74,7 +74,7 @@ async fn list_waits_for_a_future_revision() {
         assert_eq!(list.code, 200, "{}", list.json);
         // The servers also write objects of their own, so this need not be the revision of a ConfigMap.
         assert!(list.revision() >= future_revision, "{}", list.json);
-        cluster.end().await;
+        cluster.shut_down().await;
     }
 }
 
@@ -133,7 +133,7 @@ async fn lists_follow_the_resource_version_semantics_of_kubernetes() {
             "{}",
             cached_list.json
         );
-        cluster.end().await;
+        cluster.shut_down().await;
     }
 }
 
@@ -173,7 +173,7 @@ async fn pages_come_from_any_server_at_one_revision() {
         assert!(selected.json["metadata"]["remainingItemCount"].is_null(), "there is no count with a selector");
         let empty = cluster.get(&format!("{CONFIG_MAPS}?labelSelector=none")).await;
         assert_eq!(empty.json["items"], serde_json::json!([]), "`items` is never null");
-        cluster.end().await;
+        cluster.shut_down().await;
     }
 }
 
@@ -200,5 +200,5 @@ async fn continue_token_for_a_compacted_revision_expires_and_offers_a_new_token(
     let third_page = cluster.get(&format!("{CONFIG_MAPS}?limit=9&continue={next_token}")).await;
     assert_eq!(names(&third_page.json), ["d", "e", "f"]);
     assert_eq!(third_page.revision(), second_page.revision(), "the later pages share the newer revision");
-    cluster.end().await;
+    cluster.shut_down().await;
 }

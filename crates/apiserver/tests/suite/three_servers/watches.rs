@@ -39,7 +39,7 @@ async fn watch_starts_at_its_resource_version() {
     }
     let response = cluster.get(&format!("{CONFIG_MAPS}?watch=1&resourceVersion=x")).await;
     assert_eq!(response.code_and_reason(), "422 Invalid", "unlike a list, which returns 400");
-    cluster.end().await;
+    cluster.shut_down().await;
 }
 
 #[tokio::test]
@@ -56,7 +56,7 @@ async fn watch_from_a_future_revision_skips_earlier_events() {
     }
     let first_watched_name = first_watched_name.expect("one of seven writes is after the watch's revision");
     assert_eq!(describe(&lines.next().await.expect("an event")), format!("ADDED {first_watched_name}"));
-    cluster.end().await;
+    cluster.shut_down().await;
 }
 
 #[tokio::test]
@@ -91,7 +91,7 @@ async fn every_write_through_one_server_reaches_the_others_in_order() {
                 last_revision = event_revision;
             }
         }
-        cluster.end().await;
+        cluster.shut_down().await;
     }
 }
 
@@ -118,7 +118,7 @@ async fn selector_turns_label_changes_into_added_and_deleted_events() {
         assert_eq!(event_types, ["ADDED", "MODIFIED", "DELETED", "ADDED", "DELETED"]);
         assert_eq!(events[2]["object"]["metadata"]["labels"]["app"], "web", "the last matching state");
         assert_eq!(events[2]["object"]["metadata"]["resourceVersion"], unmatched_revision.to_string());
-        cluster.end().await;
+        cluster.shut_down().await;
     }
 }
 
@@ -155,7 +155,7 @@ async fn initial_events_end_with_a_bookmark() {
             let response = cluster.get(&format!("{CONFIG_MAPS}?watch=1&{invalid_query}")).await;
             assert_eq!(response.code_and_reason(), "422 Invalid", "{invalid_query}");
         }
-        cluster.end().await;
+        cluster.shut_down().await;
     }
 }
 
@@ -180,7 +180,7 @@ async fn watch_ends_at_its_timeout_with_a_bookmark() {
     assert!(with_bookmarks.next().await.is_none() && without_bookmarks.next().await.is_none(), "a clean end");
     let elapsed = start.elapsed();
     assert!(elapsed > Duration::from_millis(2_500) && elapsed < Duration::from_secs(10), "{elapsed:?}");
-    cluster.end().await;
+    cluster.shut_down().await;
 }
 
 #[tokio::test]
@@ -202,7 +202,7 @@ async fn expired_revision_is_reported_as_an_error_event() {
         assert!(text.starts_with(&format!("too old resource version: {old_revision} (")), "{text}");
         assert!(lines.next().await.is_none());
     }
-    cluster.end().await;
+    cluster.shut_down().await;
 }
 
 #[tokio::test]
@@ -216,5 +216,5 @@ async fn one_object_is_watched_by_its_name() {
     assert_eq!(describe(&lines.next().await.expect("an event")), "MODIFIED b");
     let mut legacy_watch = cluster.watch("/api/v1/watch/namespaces/default/configmaps").await;
     assert_eq!(describe(&legacy_watch.next().await.expect("an event")), "ADDED a", "the deprecated /watch path");
-    cluster.end().await;
+    cluster.shut_down().await;
 }

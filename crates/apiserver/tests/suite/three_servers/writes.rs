@@ -41,7 +41,7 @@ async fn writes_without_changes_are_skipped() {
             let event = lines.next().await.expect("an event");
             assert_eq!(event["object"]["metadata"]["resourceVersion"], expected.to_string(), "no other events");
         }
-        cluster.end().await;
+        cluster.shut_down().await;
     }
 }
 
@@ -82,7 +82,7 @@ async fn stale_update_conflicts_and_unconditional_update_does_not() {
             unconditional.message()
         );
         assert!(unconditional.message().contains("must be specified for an update"), "{}", unconditional.message());
-        cluster.end().await;
+        cluster.shut_down().await;
     }
 }
 
@@ -107,7 +107,7 @@ async fn delete_checks_its_preconditions() {
         assert_eq!(deleted.json["details"], json!({"name": "a", "kind": "configmaps", "uid": uid}));
         assert_eq!(cluster.get(&path).await.code_and_reason(), "404 NotFound");
         assert_eq!(cluster.delete(&path, &no_body()).await.code_and_reason(), "404 NotFound");
-        cluster.end().await;
+        cluster.shut_down().await;
     }
 }
 
@@ -156,7 +156,7 @@ async fn dry_run_returns_the_result_and_stores_nothing() {
         assert_eq!(cluster.post(&format!("{SERVICES}?dryRun=All"), &service).await.code, 201);
         service["metadata"]["name"] = "t".into();
         assert_eq!(cluster.post(SERVICES, &service).await.code, 201, "the address is free");
-        cluster.end().await;
+        cluster.shut_down().await;
     }
 }
 
@@ -208,7 +208,7 @@ async fn unknown_fields_follow_the_field_validation_parameter() {
             .code_and_reason(),
         "422 Invalid"
     );
-    cluster.end().await;
+    cluster.shut_down().await;
 }
 
 #[tokio::test]
@@ -242,7 +242,7 @@ async fn deletion_waits_for_finalizers_and_the_grace_period() {
         assert_eq!(shorter.json["metadata"]["deletionGracePeriodSeconds"], 5);
         assert_eq!(cluster.delete(&path, &json!({"gracePeriodSeconds": 0})).await.code, 200);
         assert_eq!(cluster.get(&path).await.code, 404);
-        cluster.end().await;
+        cluster.shut_down().await;
     }
 }
 
@@ -255,7 +255,7 @@ async fn collection_delete_applies_the_selector() {
     assert_eq!((deleted.code, names(&deleted.json)), (200, vec!["b".to_owned()]));
     assert_eq!(names(&cluster.get(CONFIG_MAPS).await.json), ["a", "c"]);
     assert_eq!(cluster.delete("/api/v1/namespaces", &no_body()).await.code_and_reason(), "405 MethodNotAllowed");
-    cluster.end().await;
+    cluster.shut_down().await;
 }
 
 #[tokio::test]
@@ -280,5 +280,5 @@ async fn names_are_generated_and_put_creates_objects_only_for_some_kinds() {
     let limit_ranges = "/api/v1/namespaces/default/limitranges";
     assert_eq!(cluster.put(&format!("{limit_ranges}/l"), &limit_range).await.code, 201);
     assert_eq!(cluster.put(&format!("{limit_ranges}/l"), &limit_range).await.code, 200);
-    cluster.end().await;
+    cluster.shut_down().await;
 }

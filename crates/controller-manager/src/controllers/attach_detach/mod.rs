@@ -55,9 +55,9 @@ pub(crate) fn def() -> ControllerDef {
         ],
         writes: vec![
             Access::to::<VolumeAttachment>(&["create", "delete"]),
-            Access::sub::<Node>("status", &["patch", "update"]),
+            Access::subresource::<Node>("status", &["patch", "update"]),
         ],
-        seeds: Vec::new(),
+        initial_keys: Vec::new(),
         // A single worker, so that an exclusive volume is never attached to two nodes.
         workers: 1,
         plan: Arc::new(move |context, key| plan(context, key, &histories)),
@@ -222,16 +222,16 @@ impl<'a> NodeVolumes<'a> {
         for attachment in self.attachments.iter().filter(|attachment| !attachment.is_deleting()) {
             let (name, volume) = (attachment.name(), attachment.unique_name());
             if !self.needed.contains_key(name) {
-                let since = old_history.unneeded_since.get(name).copied().unwrap_or(context.steady);
+                let since = old_history.unneeded_since.get(name).copied().unwrap_or(context.steady_now);
                 // Record this even if the volume is detached now, so that a failed write does not restart the timer.
                 new_history.unneeded_since.insert(name.clone(), since);
-                match detach::decide(volume.as_deref(), self.extract, since, context.steady) {
+                match detach::decide(volume.as_deref(), self.extract, since, context.steady_now) {
                     DetachDecision::Now => {
                         to_detach.push(&attachment.item.object);
                         continue;
                     }
                     DetachDecision::Wait(decide_again_at) => {
-                        decide_again_at.into_iter().for_each(|at| plan.requeue_at(at, context.steady));
+                        decide_again_at.into_iter().for_each(|at| plan.requeue_at(at, context.steady_now));
                     }
                 }
             }

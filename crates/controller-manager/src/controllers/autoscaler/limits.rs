@@ -201,7 +201,7 @@ mod tests {
             now = now.saturating_add(jiff::SignedDuration::from_secs(*elapsed_seconds)).expect("a time");
             history.observe(now, current);
             let view = kybern_reconcile::view::View::new([].into());
-            let context = kybern_reconcile::view::PlanContext { view: &view, now, steady: now, failure: None };
+            let context = kybern_reconcile::view::PlanContext { view: &view, now, steady_now: now, failure: None };
             let mut status = StatusBuilder::from_stored(&context, &Default::default());
             let size = normalize_replicas(now, current, *proposed, &bounds, &mut history, &mut status);
             assert_eq!(size, *expected, "step {step}");

@@ -67,11 +67,11 @@ impl Autoscaler {
             name: NAME,
             watches,
             writes: vec![
-                Access::sub::<HorizontalPodAutoscaler>("status", &["update", "patch"]),
+                Access::subresource::<HorizontalPodAutoscaler>("status", &["update", "patch"]),
                 access("*", "*/scale", &["get", "update", "patch"]),
                 access(kybern_api::kinds::metrics::GROUP, "pods", &["list"]),
             ],
-            seeds: Vec::new(),
+            initial_keys: Vec::new(),
             workers: 2,
             plan: Arc::new(move |context, key| autoscaler.plan(&kinds, context, key)),
         }

@@ -17,7 +17,7 @@ use kybern_reconcile::plan::{
 };
 use kybern_reconcile::view::{PlanContext, decode};
 use std::sync::Arc;
-use times::{DueTime, ScheduleError, Times};
+use times::{CronJobSchedule, DueTime, ScheduleError};
 
 /// How long after a scheduled time the CronJob is reconciled again. The margin ensures that the time has passed.
 const REQUEUE_MARGIN: SignedDuration = SignedDuration::from_millis(100);
@@ -33,11 +33,11 @@ pub(crate) fn def() -> ControllerDef {
         watches: vec![Watch::primary::<CronJob>(), Watch::owned::<Job, CronJob>()],
         writes: vec![
             Access::to::<CronJob>(&["patch", "update"]),
-            Access::sub::<CronJob>("status", &["patch", "update"]),
-            Access::sub::<CronJob>("finalizers", &["update"]),
+            Access::subresource::<CronJob>("status", &["patch", "update"]),
+            Access::subresource::<CronJob>("finalizers", &["update"]),
             Access::to::<Job>(&["create", "delete", "patch", "update"]),
         ],
-        seeds: Vec::new(),
+        initial_keys: Vec::new(),
         workers: 5,
         plan: Arc::new(plan),
     }
@@ -149,7 +149,7 @@ impl<'a> CronJobSync<'a> {
     fn run_schedule(&mut self, context: &PlanContext<'_>) -> Result<(), Error> {
         let mut updated = self.cron_job.clone();
         updated.status = Some(self.status.clone());
-        let cron_schedule = match Times::from_cron_job(&updated) {
+        let cron_schedule = match CronJobSchedule::from_cron_job(&updated) {
             Ok(cron_schedule) => cron_schedule,
             Err(ScheduleError(reason, text)) => {
                 self.add_event(WARNING, reason, text);
@@ -169,7 +169,12 @@ impl<'a> CronJobSync<'a> {
         Ok(())
     }
 
-    fn start_job(&mut self, context: &PlanContext<'_>, cron_schedule: &Times, due: &DueTime) -> Result<(), Error> {
+    fn start_job(
+        &mut self,
+        context: &PlanContext<'_>,
+        cron_schedule: &CronJobSchedule,
+        due: &DueTime,
+    ) -> Result<(), Error> {
         if due.many_missed {
             self.add_event(
                 WARNING,

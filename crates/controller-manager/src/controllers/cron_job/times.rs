@@ -9,7 +9,7 @@ use kybern_api::cron::{self, Schedule};
 const MANY_MISSED_TIMES: i64 = 100;
 
 /// The schedule of a CronJob, and the time from which it is evaluated.
-pub(super) struct Times {
+pub(super) struct CronJobSchedule {
     schedule: Schedule,
     zone: TimeZone,
     zone_name: String,
@@ -30,7 +30,7 @@ pub(super) struct DueTime {
     pub(super) many_missed: bool,
 }
 
-impl Times {
+impl CronJobSchedule {
     pub(super) fn from_cron_job(cron_job: &CronJob) -> Result<Self, ScheduleError> {
         let spec = &cron_job.spec;
         let zone_name = spec.time_zone.clone().unwrap_or_default();

@@ -2,11 +2,11 @@
 
 use super::request::{CertificateRequest, usages_are};
 use super::serving::{Owner, find_owner, frees_address};
-use super::{NODE_CLIENT, NODE_SERVING, add_condition, has_condition};
+use super::{NODE_CLIENT_SIGNER, NODE_SERVING_SIGNER, add_condition, has_condition};
 use crate::CertificateSigner;
 use k8s_openapi::api::certificates::v1::{CertificateSigningRequest, CertificateSigningRequestSpec};
 use k8s_openapi::api::core::v1::Node;
-use kybern_api::certificates::EXPIRED_NODES;
+use kybern_api::certificates::EXPIRED_NODES_GROUP;
 use kybern_api::net::ClusterCidrs;
 use kybern_client::store::Delta;
 use kybern_reconcile::Error;
@@ -24,16 +24,16 @@ pub(crate) fn def(service_cidrs: ClusterCidrs, signer: Arc<dyn CertificateSigner
         name: "csr-approving-controller",
         watches: vec![Watch::primary::<CertificateSigningRequest>(), Watch::mapped::<Node>(requests_after_node_change)],
         writes: vec![
-            Access::sub::<CertificateSigningRequest>("approval", &["update", "patch"]),
+            Access::subresource::<CertificateSigningRequest>("approval", &["update", "patch"]),
             Access {
                 group: "certificates.k8s.io".into(),
                 resource: "signers".into(),
                 verbs: &["approve"],
                 names: Vec::new(),
             }
-            .named(&[NODE_CLIENT, NODE_SERVING]),
+            .named(&[NODE_CLIENT_SIGNER, NODE_SERVING_SIGNER]),
         ],
-        seeds: Vec::new(),
+        initial_keys: Vec::new(),
         workers: 2,
         plan: Arc::new(move |context, key| plan(context, key, service_cidrs, signer.as_ref())),
     }
@@ -94,7 +94,7 @@ fn review_request(
     service_cidrs: ClusterCidrs,
     signer: &dyn CertificateSigner,
 ) -> Result<Approval, Error> {
-    if ![NODE_CLIENT, NODE_SERVING].contains(&spec.signer_name.as_str()) {
+    if ![NODE_CLIENT_SIGNER, NODE_SERVING_SIGNER].contains(&spec.signer_name.as_str()) {
         return Ok(Approval::Manual);
     }
     let request = CertificateRequest::parse(&spec.request.0)?;
@@ -102,8 +102,8 @@ fn review_request(
     let in_group = |group: &str| spec.groups.iter().flatten().any(|g| g == group);
     let username_matches = spec.username.as_deref() == Some(request.common_name.as_str());
     let is_own_request = username_matches && in_group("system:nodes");
-    if spec.signer_name == NODE_CLIENT {
-        let is_renewal = is_own_request || username_matches && in_group(EXPIRED_NODES);
+    if spec.signer_name == NODE_CLIENT_SIGNER {
+        let is_renewal = is_own_request || username_matches && in_group(EXPIRED_NODES_GROUP);
         let has_no_alt_names =
             request.dns_names.is_empty() && request.addresses.is_empty() && !request.has_other_alt_names;
         if !has_no_alt_names || !usages_are(spec, "client auth") {

@@ -22,7 +22,7 @@ pub(crate) fn def() -> ControllerDef {
         name: "csr-cleaner",
         watches: vec![Watch::primary::<CertificateSigningRequest>()],
         writes: vec![Access::to::<CertificateSigningRequest>(&["delete"])],
-        seeds: Vec::new(),
+        initial_keys: Vec::new(),
         workers: 1,
         plan: Arc::new(plan),
     }

@@ -17,11 +17,11 @@ use k8s_openapi::api::certificates::v1::{CertificateSigningRequest, CertificateS
 use kybern_reconcile::view::PlanContext;
 
 /// Signer name for node client certificates.
-const NODE_CLIENT: &str = "kubernetes.io/kube-apiserver-client-kubelet";
+const NODE_CLIENT_SIGNER: &str = "kubernetes.io/kube-apiserver-client-kubelet";
 /// Signer name for node serving certificates.
-const NODE_SERVING: &str = "kubernetes.io/kubelet-serving";
+const NODE_SERVING_SIGNER: &str = "kubernetes.io/kubelet-serving";
 /// Signer name for all other client certificates. An administrator has to approve these requests.
-const CLIENT: &str = "kubernetes.io/kube-apiserver-client";
+const CLIENT_SIGNER: &str = "kubernetes.io/kube-apiserver-client";
 
 fn has_condition(csr: &CertificateSigningRequest, condition_type: &str) -> bool {
     csr.status

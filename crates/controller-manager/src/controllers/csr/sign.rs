@@ -1,7 +1,7 @@
 //! Signs approved CertificateSigningRequests.
 
 use super::request::{CertificateRequest, usages_are};
-use super::{CLIENT, NODE_CLIENT, NODE_SERVING, add_condition, has_condition};
+use super::{CLIENT_SIGNER, NODE_CLIENT_SIGNER, NODE_SERVING_SIGNER, add_condition, has_condition};
 use crate::CertificateSigner;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::certificates::v1::{CertificateSigningRequest, CertificateSigningRequestSpec};
@@ -19,16 +19,16 @@ pub(crate) fn def(signer: Arc<dyn CertificateSigner>) -> ControllerDef {
         name: "certificate-controller",
         watches: vec![Watch::primary::<CertificateSigningRequest>()],
         writes: vec![
-            Access::sub::<CertificateSigningRequest>("status", &["update", "patch"]),
+            Access::subresource::<CertificateSigningRequest>("status", &["update", "patch"]),
             Access {
                 group: "certificates.k8s.io".into(),
                 resource: "signers".into(),
                 verbs: &["sign"],
                 names: Vec::new(),
             }
-            .named(&[CLIENT, NODE_CLIENT, NODE_SERVING]),
+            .named(&[CLIENT_SIGNER, NODE_CLIENT_SIGNER, NODE_SERVING_SIGNER]),
         ],
-        seeds: Vec::new(),
+        initial_keys: Vec::new(),
         workers: 2,
         plan: Arc::new(move |context, key| plan(context, key, &*signer)),
     }
@@ -38,7 +38,8 @@ fn plan(context: &PlanContext<'_>, key: &Key, signer: &dyn CertificateSigner) ->
     let mut plan = Plan::none();
     let Some(csr) = context.view.find::<CertificateSigningRequest>("", &key.name)? else { return Ok(plan) };
     let is_issued = csr.status.as_ref().is_some_and(|s| s.certificate.is_some());
-    let is_known_signer = [CLIENT, NODE_CLIENT, NODE_SERVING].contains(&csr.spec.signer_name.as_str());
+    let is_known_signer =
+        [CLIENT_SIGNER, NODE_CLIENT_SIGNER, NODE_SERVING_SIGNER].contains(&csr.spec.signer_name.as_str());
     if !is_known_signer
         || is_issued
         || !has_condition(&csr, "Approved")
@@ -64,8 +65,8 @@ fn sign(
 ) -> Result<String, String> {
     let request = CertificateRequest::parse(&spec.request.0).map_err(|e| e.to_string())?;
     let is_valid = match spec.signer_name.as_str() {
-        NODE_CLIENT => request.node_name().is_some() && usages_are(spec, "client auth"),
-        NODE_SERVING => request.node_name().is_some() && usages_are(spec, "server auth"),
+        NODE_CLIENT_SIGNER => request.node_name().is_some() && usages_are(spec, "client auth"),
+        NODE_SERVING_SIGNER => request.node_name().is_some() && usages_are(spec, "server auth"),
         _ => usages_are_for_clients(spec),
     };
     if !is_valid {

@@ -43,12 +43,12 @@ pub(crate) fn def() -> ControllerDef {
         ],
         writes: vec![
             Access::to::<DaemonSet>(&["update", "patch"]),
-            Access::sub::<DaemonSet>("status", &["update", "patch"]),
-            Access::sub::<DaemonSet>("finalizers", &["update"]),
+            Access::subresource::<DaemonSet>("status", &["update", "patch"]),
+            Access::subresource::<DaemonSet>("finalizers", &["update"]),
             Access::to::<Pod>(&["create", "delete", "patch", "update"]),
             Access::to::<ControllerRevision>(&["create", "delete", "patch", "update"]),
         ],
-        seeds: Vec::new(),
+        initial_keys: Vec::new(),
         workers: 2,
         plan: Arc::new(plan),
     }

@@ -20,7 +20,7 @@ use kybern_reconcile::Error;
 use kybern_reconcile::def::{Access, ControllerDef, Key, Watch};
 use kybern_reconcile::plan::{Action, EventRecord, Plan, reference};
 use kybern_reconcile::view::{PlanContext, decode};
-use sets::{DecodedSet, Sets};
+use sets::{DecodedSet, ReplicaSets};
 use std::sync::Arc;
 
 /// Returns the controller's definition.
@@ -34,11 +34,11 @@ pub(crate) fn def() -> ControllerDef {
         ],
         writes: vec![
             Access::to::<Deployment>(&["update", "patch"]),
-            Access::sub::<Deployment>("status", &["update", "patch"]),
-            Access::sub::<Deployment>("finalizers", &["update"]),
+            Access::subresource::<Deployment>("status", &["update", "patch"]),
+            Access::subresource::<Deployment>("finalizers", &["update"]),
             Access::to::<ReplicaSet>(&["create", "delete", "patch", "update"]),
         ],
-        seeds: Vec::new(),
+        initial_keys: Vec::new(),
         workers: 4,
         plan: Arc::new(plan),
     }
@@ -75,7 +75,7 @@ fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
         return Ok(plan);
     }
     let sets = owned_sets.into_iter().map(DecodedSet::decode).collect::<Result<Vec<_>, _>>()?;
-    Rollout { context, item, sets: Sets::partition(&deployment, sets), deployment }.plan()
+    Rollout { context, item, sets: ReplicaSets::partition(&deployment, sets), deployment }.plan()
 }
 
 /// The state of one Deployment and its ReplicaSets during a reconciliation.
@@ -83,7 +83,7 @@ struct Rollout<'a> {
     context: &'a PlanContext<'a>,
     item: &'a kybern_client::store::Item,
     deployment: Deployment,
-    sets: Sets<'a>,
+    sets: ReplicaSets<'a>,
 }
 
 impl Rollout<'_> {
@@ -135,7 +135,7 @@ impl Rollout<'_> {
     /// Returns true if the Deployment's `spec.replicas` has changed since one of its active ReplicaSets was last
     /// scaled.
     fn is_scaling(&self) -> bool {
-        let desired = self.desired();
+        let desired = self.desired_replicas();
         self.sets
             .all()
             .filter(|s| s.replicas() > 0)
@@ -149,7 +149,7 @@ impl Rollout<'_> {
         if let Some(spec) = updated.spec.as_mut() {
             spec.replicas = Some(replicas);
         }
-        annotations::set_replicas_annotations(&mut updated, self.desired(), self.max_replicas());
+        annotations::set_replicas_annotations(&mut updated, self.desired_replicas(), self.max_replicas());
         let action: Option<Action> = kybern_reconcile::plan::patch_object(&set.object, &updated, "")?;
         plan.add_action(action);
         if replicas != set.replicas() {

@@ -12,7 +12,7 @@ impl Rollout<'_> {
         let active_sets: Vec<&DecodedSet<'_>> = self.sets.all().filter(|s| s.replicas() > 0).collect();
         if active_sets.len() <= 1 {
             let single_set = active_sets.first().copied().or(self.sets.new.as_ref()).or(self.sets.old.last());
-            return single_set.map_or(Ok(Plan::none()), |set| self.scale(set, self.desired()));
+            return single_set.map_or(Ok(Plan::none()), |set| self.scale(set, self.desired_replicas()));
         }
         if self.is_saturated() {
             return self.scale_sets(self.sets.old.iter().filter(|s| s.replicas() > 0).map(|s| (s, 0)));
@@ -25,18 +25,18 @@ impl Rollout<'_> {
 
     /// Returns true if the new ReplicaSet has the desired size and all its pods are available.
     fn is_saturated(&self) -> bool {
-        let desired = self.desired();
+        let desired = self.desired_replicas();
         self.sets.new.as_ref().is_some_and(|new| {
             new.replicas() == desired
                 && new.annotation_number(annotations::DESIRED_REPLICAS) == Some(desired)
-                && new.available() == desired
+                && new.available_replicas() == desired
         })
     }
 
     /// Returns the new size of each active ReplicaSet. Each gets its share of the change, and the largest one also gets
     /// whatever is left after rounding.
     fn proportional_sizes<'s>(&self, mut active_sets: Vec<&'s DecodedSet<'s>>) -> Vec<(&'s DecodedSet<'s>, i32)> {
-        let allowed_size = if self.desired() > 0 { self.max_replicas() } else { 0 };
+        let allowed_size = if self.desired_replicas() > 0 { self.max_replicas() } else { 0 };
         let change = allowed_size.saturating_sub(active_sets.iter().map(|s| s.replicas()).fold(0, i32::saturating_add));
         // Among ReplicaSets of equal size, newer ones come first when scaling up, and older ones when scaling down.
         let creation_order = |s: &DecodedSet<'_>| {
@@ -64,7 +64,7 @@ impl Rollout<'_> {
     /// Returns by how many replicas a ReplicaSet must change to keep its share of the total, rounded to the nearest
     /// integer.
     fn replica_change(&self, set: &DecodedSet<'_>) -> i32 {
-        if self.desired() == 0 {
+        if self.desired_replicas() == 0 {
             return -set.replicas();
         }
         let old_total = set.annotation_number(annotations::MAX_REPLICAS).filter(|n| *n > 0);

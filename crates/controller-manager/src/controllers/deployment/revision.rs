@@ -109,7 +109,7 @@ impl Rollout<'_> {
             status: None,
         };
         annotations::annotate_new_replica_set(&mut set, &self.deployment, self.sets.max_old_revision() + 1);
-        annotations::set_replicas_annotations(&mut set, self.desired(), self.max_replicas());
+        annotations::set_replicas_annotations(&mut set, self.desired_replicas(), self.max_replicas());
         Ok(set)
     }
 

@@ -12,7 +12,7 @@ use kybern_reconcile::plan::Plan;
 
 impl Rollout<'_> {
     /// Returns `spec.replicas`.
-    pub(super) fn desired(&self) -> i32 {
+    pub(super) fn desired_replicas(&self) -> i32 {
         self.deployment.spec.as_ref().and_then(|s| s.replicas).unwrap_or(1)
     }
     /// Returns by how many pods the Deployment may exceed `spec.replicas`. Percentages are rounded up.
@@ -21,19 +21,23 @@ impl Rollout<'_> {
     }
     /// Returns the maximum number of pods during a rollout.
     pub(super) fn max_replicas(&self) -> i32 {
-        self.desired().saturating_add(self.max_surge())
+        self.desired_replicas().saturating_add(self.max_surge())
     }
     /// Returns the maximum number of unavailable pods. Percentages are rounded down. If `maxSurge` and `maxUnavailable`
     /// are both 0, one pod may be unavailable.
     pub(super) fn max_unavailable(&self) -> i32 {
-        self.surge_and_unavailable().map_or(0, |(_, unavailable)| unavailable.min(self.desired()))
+        self.surge_and_unavailable().map_or(0, |(_, unavailable)| unavailable.min(self.desired_replicas()))
     }
     fn surge_and_unavailable(&self) -> Option<(i32, i32)> {
         let rolling = self.rolling_update()?;
         let default_limit = || IntOrString::String("25%".into());
-        let surge = scaled_value(&rolling.max_surge.unwrap_or_else(default_limit), self.desired(), Rounding::Up);
-        let unavailable =
-            scaled_value(&rolling.max_unavailable.unwrap_or_else(default_limit), self.desired(), Rounding::Down);
+        let surge =
+            scaled_value(&rolling.max_surge.unwrap_or_else(default_limit), self.desired_replicas(), Rounding::Up);
+        let unavailable = scaled_value(
+            &rolling.max_unavailable.unwrap_or_else(default_limit),
+            self.desired_replicas(),
+            Rounding::Down,
+        );
         Some(if surge == 0 && unavailable == 0 { (surge, 1) } else { (surge, unavailable) })
     }
     /// Returns the rolling update parameters, or None if the strategy is Recreate.
@@ -45,11 +49,11 @@ impl Rollout<'_> {
     /// Returns the size to which the new ReplicaSet may be scaled up now.
     pub(super) fn new_set_replicas(&self) -> i32 {
         if self.rolling_update().is_none() {
-            return self.desired();
+            return self.desired_replicas();
         }
         let size = self.sets.new.as_ref().map_or(0, DecodedSet::replicas);
         let remaining_surge = self.max_replicas().saturating_sub(self.sets.sum(DecodedSet::replicas));
-        if remaining_surge <= 0 { size } else { size + remaining_surge.min(self.desired() - size).max(0) }
+        if remaining_surge <= 0 { size } else { size + remaining_surge.min(self.desired_replicas() - size).max(0) }
     }
 
     /// Plans one step of the rollout.
@@ -63,7 +67,9 @@ impl Rollout<'_> {
             return self.scale_sets(self.sets.old.iter().filter(|s| s.replicas() > 0).map(|s| (s, 0)));
         }
         match &self.sets.new {
-            Some(new) if !self.has_old_pods() && new.replicas() != self.desired() => self.scale(new, self.desired()),
+            Some(new) if !self.has_old_pods() && new.replicas() != self.desired_replicas() => {
+                self.scale(new, self.desired_replicas())
+            }
             _ => Ok(Plan::none()),
         }
     }
@@ -90,7 +96,8 @@ impl Rollout<'_> {
     /// scales down the old ReplicaSets as far as `maxUnavailable` allows.
     fn rolling_step(&self) -> Result<Plan, Error> {
         let Some(new) = &self.sets.new else { return Ok(Plan::none()) };
-        let size = if new.replicas() > self.desired() { self.desired() } else { self.new_set_replicas() };
+        let size =
+            if new.replicas() > self.desired_replicas() { self.desired_replicas() } else { self.new_set_replicas() };
         if size != new.replicas() {
             return self.scale(new, size);
         }
@@ -100,7 +107,7 @@ impl Rollout<'_> {
     /// Returns the new sizes of the old ReplicaSets that can be scaled down now.
     fn scaled_down_old_sets(&self, new: &DecodedSet<'_>) -> Vec<(&DecodedSet<'_>, i32)> {
         let mut sizes: Vec<(&DecodedSet<'_>, i32)> = self.sets.old.iter().map(|s| (s, s.replicas())).collect();
-        let min_available = self.desired() - self.max_unavailable();
+        let min_available = self.desired_replicas() - self.max_unavailable();
         let new_unavailable = new.replicas() - new.retained_available_replicas();
         let mut max_scale_down =
             self.sets.sum(DecodedSet::replicas).saturating_sub(min_available).saturating_sub(new_unavailable);
@@ -109,7 +116,7 @@ impl Rollout<'_> {
         }
         // Unavailable pods in old ReplicaSets are removed first, because removing them does not reduce availability.
         for (set, size) in &mut sizes {
-            let unavailable = (*size - set.available()).clamp(0, max_scale_down);
+            let unavailable = (*size - set.available_replicas()).clamp(0, max_scale_down);
             *size -= unavailable;
             max_scale_down -= unavailable;
         }

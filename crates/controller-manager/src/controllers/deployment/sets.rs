@@ -29,16 +29,16 @@ impl<'a> DecodedSet<'a> {
     pub(super) fn current_replicas(&self) -> i32 {
         self.object.status.as_ref().map_or(0, |s| s.replicas)
     }
-    pub(super) fn ready(&self) -> i32 {
+    pub(super) fn ready_replicas(&self) -> i32 {
         self.object.status.as_ref().and_then(|s| s.ready_replicas).unwrap_or(0)
     }
-    pub(super) fn available(&self) -> i32 {
+    pub(super) fn available_replicas(&self) -> i32 {
         self.object.status.as_ref().and_then(|s| s.available_replicas).unwrap_or(0)
     }
     /// Returns the number of available pods that remain after scaling to the desired size. The status may not reflect a
     /// recent scale-down yet.
     pub(super) fn retained_available_replicas(&self) -> i32 {
-        self.available().min(self.replicas())
+        self.available_replicas().min(self.replicas())
     }
     pub(super) fn revision(&self) -> i64 {
         revision(self.object.metadata.annotations.as_ref())
@@ -60,14 +60,14 @@ impl<'a> DecodedSet<'a> {
 }
 
 /// All ReplicaSets of a Deployment.
-pub(super) struct Sets<'a> {
+pub(super) struct ReplicaSets<'a> {
     /// The ReplicaSet with the Deployment's current template. If there are several, this is the oldest.
     pub(super) new: Option<DecodedSet<'a>>,
     /// The other ReplicaSets, oldest first.
     pub(super) old: Vec<DecodedSet<'a>>,
 }
 
-impl<'a> Sets<'a> {
+impl<'a> ReplicaSets<'a> {
     pub(super) fn partition(deployment: &Deployment, mut all: Vec<DecodedSet<'a>>) -> Self {
         all.sort_by_key(|s| (s.item.object.metadata.creation_timestamp, s.item.object.metadata.name.clone()));
         let desired_template = deployment.spec.as_ref().map(|s| &s.template);
@@ -90,7 +90,7 @@ impl<'a> Sets<'a> {
         self.all().map(count).fold(0, i32::saturating_add)
     }
     /// Returns the total number of terminating pods, or `None` if any ReplicaSet does not report that number.
-    pub(super) fn terminating(&self) -> Option<i32> {
+    pub(super) fn terminating_replicas(&self) -> Option<i32> {
         let counts = self.all().map(|s| s.object.status.as_ref()?.terminating_replicas);
         counts.sum()
     }

@@ -57,28 +57,28 @@ impl Rollout<'_> {
 
     /// Returns true if all pods have the new template and are available, and no old ones are left.
     pub(super) fn is_complete(&self) -> bool {
-        let desired = self.desired();
+        let desired = self.desired_replicas();
         let counts = self.current_status();
         let is_desired = |n: Option<i32>| n.unwrap_or(0) == desired;
         is_desired(counts.updated_replicas) && is_desired(counts.replicas) && is_desired(counts.available_replicas)
     }
 
     fn current_status(&self) -> DeploymentStatus {
-        let available = self.sets.sum(DecodedSet::available);
+        let available = self.sets.sum(DecodedSet::available_replicas);
         DeploymentStatus {
             observed_generation: self.deployment.metadata.generation,
             replicas: nonzero(self.sets.sum(DecodedSet::current_replicas)),
             updated_replicas: nonzero(self.sets.new.as_ref().map_or(0, DecodedSet::current_replicas)),
-            ready_replicas: nonzero(self.sets.sum(DecodedSet::ready)),
+            ready_replicas: nonzero(self.sets.sum(DecodedSet::ready_replicas)),
             available_replicas: nonzero(available),
             unavailable_replicas: nonzero((self.sets.sum(DecodedSet::replicas) - available).max(0)),
-            terminating_replicas: self.sets.terminating(),
+            terminating_replicas: self.sets.terminating_replicas(),
             ..self.deployment.status.clone().unwrap_or_default()
         }
     }
 
     fn available_condition(&self, status: &DeploymentStatus) -> DeploymentCondition {
-        if status.available_replicas.unwrap_or(0) >= self.desired() - self.max_unavailable() {
+        if status.available_replicas.unwrap_or(0) >= self.desired_replicas() - self.max_unavailable() {
             self.condition(AVAILABLE, "True", "MinimumReplicasAvailable", "Deployment has minimum availability.".into())
         } else {
             let message = "Deployment does not have minimum availability.".into();

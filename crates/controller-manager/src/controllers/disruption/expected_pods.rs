@@ -22,7 +22,7 @@ pub(super) struct ExpectedPods {
     /// Minimum number of healthy pods.
     pub(super) desired_healthy: i32,
     /// True if some pods have no controller, in which case the expected number of pods cannot be determined correctly.
-    pub(super) unmanaged: bool,
+    pub(super) has_unmanaged_pods: bool,
 }
 
 /// Calculates the requirements of a budget.
@@ -40,18 +40,18 @@ pub(super) fn expected_pods(
         let scale = OwnerScale::from_pods(kinds, view, pods)?;
         let desired_healthy =
             scale.total.saturating_sub(scaled_value(max_unavailable, scale.total, Rounding::Up)).max(0);
-        return Ok(ExpectedPods { pods: scale.total, desired_healthy, unmanaged: scale.unmanaged });
+        return Ok(ExpectedPods { pods: scale.total, desired_healthy, has_unmanaged_pods: scale.has_unmanaged_pods });
     }
     match &spec.min_available {
         None => Ok(ExpectedPods::default()),
         Some(IntOrString::Int(min_available)) => {
             let pods = i32::try_from(pods.len()).unwrap_or(i32::MAX);
-            Ok(ExpectedPods { pods, desired_healthy: *min_available, unmanaged: false })
+            Ok(ExpectedPods { pods, desired_healthy: *min_available, has_unmanaged_pods: false })
         }
         Some(min_available) => {
             let scale = OwnerScale::from_pods(kinds, view, pods)?;
             let desired_healthy = scaled_value(min_available, scale.total, Rounding::Up);
-            Ok(ExpectedPods { pods: scale.total, desired_healthy, unmanaged: scale.unmanaged })
+            Ok(ExpectedPods { pods: scale.total, desired_healthy, has_unmanaged_pods: scale.has_unmanaged_pods })
         }
     }
 }
@@ -59,16 +59,16 @@ pub(super) fn expected_pods(
 /// The sum of the desired replica counts of the pods' controllers. Each controller counts once.
 struct OwnerScale {
     total: i32,
-    unmanaged: bool,
+    has_unmanaged_pods: bool,
 }
 
 impl OwnerScale {
     fn from_pods(kinds: &ServedKinds, view: &View, pods: &[&Item]) -> Result<Self, String> {
-        let mut unmanaged = false;
+        let mut has_unmanaged_pods = false;
         let mut replicas_by_uid: BTreeMap<SmolStr, i32> = BTreeMap::new();
         for pod in pods {
             match pod.object.metadata.controller() {
-                None => unmanaged = true,
+                None => has_unmanaged_pods = true,
                 Some(owner) if replicas_by_uid.contains_key(&owner.uid) => {}
                 Some(owner) => {
                     let (uid, replicas) = owner_scale(kinds, view, &pod.object.metadata, owner)?;
@@ -80,7 +80,7 @@ impl OwnerScale {
             }
         }
         let total = replicas_by_uid.values().fold(0i32, |sum, n| sum.saturating_add(*n));
-        Ok(Self { total, unmanaged })
+        Ok(Self { total, has_unmanaged_pods })
     }
 }
 

@@ -37,10 +37,10 @@ pub(crate) fn def(kinds: &ServedKinds) -> ControllerDef {
         name: "disruption-controller",
         watches,
         writes: vec![
-            Access::sub::<PodDisruptionBudget>("status", &["update", "patch"]),
-            Access::sub::<Pod>("status", &["update", "patch"]),
+            Access::subresource::<PodDisruptionBudget>("status", &["update", "patch"]),
+            Access::subresource::<Pod>("status", &["update", "patch"]),
         ],
-        seeds: Vec::new(),
+        initial_keys: Vec::new(),
         workers: 2,
         plan: Arc::new(move |context, key| plan(&kinds, context, key)),
     }

@@ -54,7 +54,7 @@ pub(super) fn update_status(
             updated.status = Some(failed_status(context, budget, &error));
         }
         Ok(expected) => {
-            if expected.unmanaged {
+            if expected.has_unmanaged_pods {
                 let text = "were found to be unmanaged. As a result, the status of the PDB cannot be calculated correctly, which may result in undefined behavior. To account for these pods please set \".spec.minAvailable\" field of the PDB to an integer value.";
                 add_event(
                     WARNING,

@@ -34,9 +34,9 @@ pub(crate) fn slices() -> ControllerDef {
         ],
         writes: vec![
             Access::to::<EndpointSlice>(&["create", "update", "patch", "delete"]),
-            Access::sub::<Service>("finalizers", &["update"]),
+            Access::subresource::<Service>("finalizers", &["update"]),
         ],
-        seeds: Vec::new(),
+        initial_keys: Vec::new(),
         workers: 4,
         plan: Arc::new(slices::plan),
     }
@@ -48,7 +48,7 @@ pub(crate) fn endpoints() -> ControllerDef {
         name: "endpoint-controller",
         watches: vec![Watch::primary::<Service>(), Watch::mapped::<Pod>(keys_for_pod), Watch::primary::<Endpoints>()],
         writes: vec![Access::to::<Endpoints>(&["create", "update", "patch", "delete"])],
-        seeds: Vec::new(),
+        initial_keys: Vec::new(),
         workers: 4,
         plan: Arc::new(legacy::plan),
     }
@@ -65,9 +65,9 @@ pub(crate) fn mirroring() -> ControllerDef {
         ],
         writes: vec![
             Access::to::<EndpointSlice>(&["create", "update", "patch", "delete"]),
-            Access::sub::<Endpoints>("finalizers", &["update"]),
+            Access::subresource::<Endpoints>("finalizers", &["update"]),
         ],
-        seeds: Vec::new(),
+        initial_keys: Vec::new(),
         workers: 2,
         plan: Arc::new(mirror::plan),
     }

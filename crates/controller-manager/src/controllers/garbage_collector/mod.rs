@@ -31,7 +31,7 @@ pub(crate) fn def(kinds: &ServedKinds) -> ControllerDef {
         name: "generic-garbage-collector",
         watches: kinds.collections().iter().map(watch).collect(),
         writes: vec![Access::everything(&["get", "list", "watch", "patch", "update", "delete"])],
-        seeds: Vec::new(),
+        initial_keys: Vec::new(),
         workers: 8,
         plan: Arc::new({
             let kinds = kinds.clone();

@@ -66,8 +66,8 @@ pub(crate) fn def() -> ControllerDef {
                 keys_for_referenced_object(delta, view, |i, name| i.secrets().any(|s| s == name))
             }),
         ],
-        writes: vec![Access::sub::<Ingress>("status", &["update", "patch"])],
-        seeds: Vec::new(),
+        writes: vec![Access::subresource::<Ingress>("status", &["update", "patch"])],
+        initial_keys: Vec::new(),
         workers: 1,
         plan: Arc::new(plan),
     }

@@ -34,11 +34,11 @@ pub(crate) fn def() -> ControllerDef {
         watches: vec![Watch::mapped::<Job>(keys_for_job), Watch::mapped::<Pod>(keys_for_pod())],
         writes: vec![
             Access::to::<Job>(&["patch", "update"]),
-            Access::sub::<Job>("status", &["patch", "update"]),
-            Access::sub::<Job>("finalizers", &["update"]),
+            Access::subresource::<Job>("status", &["patch", "update"]),
+            Access::subresource::<Job>("finalizers", &["update"]),
             Access::to::<Pod>(&["create", "delete", "patch"]),
         ],
-        seeds: Vec::new(),
+        initial_keys: Vec::new(),
         workers: 8,
         plan: Arc::new(plan),
     }

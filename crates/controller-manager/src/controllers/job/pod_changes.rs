@@ -162,11 +162,11 @@ fn create_pods(sync: &JobSync<'_>, missing_count: usize) -> Result<PodChanges, E
         let action = template::create_pod(sync, None)?;
         return Ok(PodChanges { create: vec![action; missing_count], ..PodChanges::default() });
     }
-    let mut indexes = sync.indexes.pending(sync.spec, &sync.pods, missing_count);
+    let mut indexes = sync.indexes.indexes_needing_pods(sync.spec, &sync.pods, missing_count);
     let mut next_retry: Option<Timestamp> = None;
     if sync.spec.backoff_limit_per_index().is_some() {
         indexes.retain(|i| {
-            let at = backoff::index_backoff(sync.indexes.retryable.get(i), sync.now);
+            let at = backoff::index_backoff(sync.indexes.last_failed_pods.get(i), sync.now);
             next_retry = [next_retry, at].into_iter().flatten().min();
             at.is_none()
         });

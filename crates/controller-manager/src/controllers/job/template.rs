@@ -64,7 +64,7 @@ fn add_index_env(container: &mut Container) {
 /// Returns how many failures were counted and how many were ignored for an index, including the failure of the pod that
 /// is being replaced.
 fn previous_failures(sync: &JobSync<'_>, index: u32) -> (i32, i32) {
-    let Some(replaced_pod) = sync.indexes.retryable.get(&index) else { return (0, 0) };
+    let Some(replaced_pod) = sync.indexes.last_failed_pods.get(&index) else { return (0, 0) };
     let (counted, ignored) = replaced_pod.job_data.index_failures;
     match sync.failure_actions.action(replaced_pod) {
         FailureAction::Ignore => (counted, ignored + 1),

@@ -127,7 +127,7 @@ impl StatusUpdate {
         if pod.has_succeeded() {
             match pod.index(&sync.spec) {
                 Some(index) if sync.spec.is_indexed() => {
-                    if !sync.indexes.counted.has(index) {
+                    if !sync.indexes.succeeded_in_status.has(index) {
                         self.indexes.push(index);
                     }
                 }
@@ -150,7 +150,7 @@ impl StatusUpdate {
         if !sync.spec.is_indexed() {
             return;
         }
-        let completed_indexes = sync.indexes.counted.union(&self.indexes.into_iter().collect::<Indexes>());
+        let completed_indexes = sync.indexes.succeeded_in_status.union(&self.indexes.into_iter().collect::<Indexes>());
         status.succeeded = nonzero(i32::try_from(completed_indexes.total()).unwrap_or(i32::MAX));
         status.completed_indexes = Some(completed_indexes.to_string()).filter(|text| !text.is_empty());
         status.failed_indexes = sync.indexes.failed.as_ref().map(Indexes::to_string);
@@ -198,7 +198,7 @@ mod tests {
         let objects: Vec<Value> = std::iter::once(job).chain((0..3 + MAX_UNCOUNTED_PODS).map(pod)).collect();
         let view = View::new(sources(&ServedKinds::default(), &objects));
         let now = "2030-01-01T00:00:00Z".parse().expect("a time");
-        let context = PlanContext { view: &view, now, steady: now, failure: None };
+        let context = PlanContext { view: &view, now, steady_now: now, failure: None };
         let plan = super::super::plan(&context, &Key::new("shop", "work")).expect("a plan");
         let patched_pods: Vec<&ObjectRef> = plan
             .steps

@@ -16,7 +16,7 @@ pub(crate) fn def() -> ControllerDef {
         name: "ttl-after-finished-controller",
         watches: vec![Watch::primary::<Job>()],
         writes: vec![Access::to::<Job>(&["delete"])],
-        seeds: Vec::new(),
+        initial_keys: Vec::new(),
         workers: 2,
         plan: Arc::new(plan),
     }

@@ -46,8 +46,8 @@ pub(crate) fn def(peer_ports: Vec<u16>) -> ControllerDef {
             Watch::mapped::<Ingress>(keys_for_ingress),
             Watch::mapped::<IngressClass>(|_, view| managed_service_keys(view)),
         ],
-        writes: vec![Access::sub::<Service>("status", &["patch", "update"])],
-        seeds: Vec::new(),
+        writes: vec![Access::subresource::<Service>("status", &["patch", "update"])],
+        initial_keys: Vec::new(),
         // A single worker, because each plan depends on the addresses of the other Services.
         workers: 1,
         plan: Arc::new(move |context, key| plan(context, key, &peer_ports)),

@@ -32,10 +32,10 @@ pub(crate) fn def(kinds: &ServedKinds) -> ControllerDef {
         watches,
         writes: vec![
             Access::everything(&["delete", "deletecollection", "get", "list"]),
-            Access::sub::<Namespace>("finalize", &["update"]),
-            Access::sub::<Namespace>("status", &["update", "patch"]),
+            Access::subresource::<Namespace>("finalize", &["update"]),
+            Access::subresource::<Namespace>("status", &["update", "patch"]),
         ],
-        seeds: Vec::new(),
+        initial_keys: Vec::new(),
         workers: 2,
         plan: Arc::new(move |context, key| {
             plan(context, key, &namespaced_resources, &aggregated_resources, &expiring_resources)

@@ -37,11 +37,11 @@ pub(crate) fn def() -> ControllerDef {
         ],
         writes: vec![
             Access::to::<Node>(&["update", "patch"]),
-            Access::sub::<Node>("status", &["update", "patch"]),
-            Access::sub::<Pod>("status", &["update", "patch"]),
+            Access::subresource::<Node>("status", &["update", "patch"]),
+            Access::subresource::<Pod>("status", &["update", "patch"]),
             Access::to::<Pod>(&["delete"]),
         ],
-        seeds: Vec::new(),
+        initial_keys: Vec::new(),
         workers: 4,
         plan: Arc::new(plan),
     }
@@ -94,9 +94,9 @@ fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     let mut plan = Plan::none();
 
     let heartbeat_deadline = health::heartbeat_deadline(context, &node);
-    let is_unresponsive = heartbeat_deadline.is_none_or(|deadline| deadline <= context.steady);
-    if let Some(deadline) = heartbeat_deadline.filter(|deadline| *deadline > context.steady) {
-        plan.requeue_at(deadline, context.steady);
+    let is_unresponsive = heartbeat_deadline.is_none_or(|deadline| deadline <= context.steady_now);
+    if let Some(deadline) = heartbeat_deadline.filter(|deadline| *deadline > context.steady_now) {
+        plan.requeue_at(deadline, context.steady_now);
     }
     let mut node_with_new_status = node.clone();
     if is_unresponsive {

@@ -45,11 +45,11 @@ fn controller_for<K: Kind + 'static>(name: &'static str) -> ControllerDef {
         watches: vec![Watch::primary::<K>(), watch_claimed::<Pod, K>()],
         writes: vec![
             Access::to::<K>(&["update", "patch"]),
-            Access::sub::<K>("status", &["update", "patch"]),
-            Access::sub::<K>("finalizers", &["update"]),
+            Access::subresource::<K>("status", &["update", "patch"]),
+            Access::subresource::<K>("finalizers", &["update"]),
             Access::to::<Pod>(&["create", "delete", "patch", "update"]),
         ],
-        seeds: Vec::new(),
+        initial_keys: Vec::new(),
         workers: 8,
         plan: Arc::new(plan::<K>),
     }

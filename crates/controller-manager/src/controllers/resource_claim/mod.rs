@@ -26,11 +26,11 @@ pub(crate) fn def() -> ControllerDef {
         ],
         writes: vec![
             Access::to::<ResourceClaim>(&["create", "delete", "patch", "update"]),
-            Access::sub::<ResourceClaim>("status", &["patch", "update"]),
-            Access::sub::<Pod>("status", &["patch", "update"]),
-            Access::sub::<Pod>("finalizers", &["update"]),
+            Access::subresource::<ResourceClaim>("status", &["patch", "update"]),
+            Access::subresource::<Pod>("status", &["patch", "update"]),
+            Access::subresource::<Pod>("finalizers", &["update"]),
         ],
-        seeds: Vec::new(),
+        initial_keys: Vec::new(),
         workers: 10,
         plan: Arc::new(
             |context, key| if key.kind == POD_KEY_KIND { pods::plan(context, key) } else { claims::plan(context, key) },

@@ -40,15 +40,15 @@ pub(crate) fn def() -> ControllerDef {
         ],
         writes: vec![
             Access::to::<StatefulSet>(&["update", "patch"]),
-            Access::sub::<StatefulSet>("status", &["update", "patch"]),
-            Access::sub::<StatefulSet>("finalizers", &["update"]),
+            Access::subresource::<StatefulSet>("status", &["update", "patch"]),
+            Access::subresource::<StatefulSet>("finalizers", &["update"]),
             Access::to::<Pod>(&["create", "delete", "patch", "update"]),
             // Required to set pods as owners of claims with `blockOwnerDeletion`.
-            Access::sub::<Pod>("finalizers", &["update"]),
+            Access::subresource::<Pod>("finalizers", &["update"]),
             Access::to::<PersistentVolumeClaim>(&["create", "patch", "update"]),
             Access::to::<ControllerRevision>(&["create", "delete", "patch", "update"]),
         ],
-        seeds: Vec::new(),
+        initial_keys: Vec::new(),
         workers: 4,
         plan: Arc::new(plan),
     }

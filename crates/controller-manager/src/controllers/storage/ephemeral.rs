@@ -20,7 +20,7 @@ pub(crate) fn def() -> ControllerDef {
         name: "ephemeral-volume-controller",
         watches: vec![Watch::mapped::<Pod>(keys_for_pod), Watch::mapped::<PersistentVolumeClaim>(keys_for_claim)],
         writes: vec![Access::to::<PersistentVolumeClaim>(&["create"])],
-        seeds: Vec::new(),
+        initial_keys: Vec::new(),
         workers: 2,
         plan: Arc::new(plan),
     }

@@ -22,7 +22,7 @@ pub(crate) fn def() -> ControllerDef {
         name: "expand-controller",
         watches: vec![Watch::mapped::<PersistentVolumeClaim>(keys_for_claim), Watch::read_only::<PersistentVolume>()],
         writes: vec![Access::to::<PersistentVolumeClaim>(&["patch"])],
-        seeds: Vec::new(),
+        initial_keys: Vec::new(),
         workers: 1,
         plan: Arc::new(plan),
     }

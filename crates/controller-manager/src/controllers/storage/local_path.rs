@@ -43,10 +43,10 @@ pub(crate) fn def() -> ControllerDef {
         writes: vec![
             Access::to::<PersistentVolume>(&["create", "delete", "patch"]),
             Access::to::<PersistentVolumeClaim>(&["patch"]),
-            Access::sub::<PersistentVolumeClaim>("status", &["patch"]),
+            Access::subresource::<PersistentVolumeClaim>("status", &["patch"]),
             Access::to::<Node>(&["patch"]),
         ],
-        seeds: Vec::new(),
+        initial_keys: Vec::new(),
         workers: 4,
         plan: Arc::new(
             |context, key| if key.kind == VOLUME_KEY_KIND { reclaim::plan(context, key) } else { plan(context, key) },

@@ -48,12 +48,12 @@ pub(crate) fn binder() -> ControllerDef {
         ],
         writes: vec![
             Access::to::<PersistentVolume>(&["update", "patch", "delete"]),
-            Access::sub::<PersistentVolume>("status", &["update", "patch"]),
+            Access::subresource::<PersistentVolume>("status", &["update", "patch"]),
             Access::to::<PersistentVolumeClaim>(&["update", "patch"]),
-            Access::sub::<PersistentVolumeClaim>("status", &["update", "patch"]),
+            Access::subresource::<PersistentVolumeClaim>("status", &["update", "patch"]),
             Access::to::<Pod>(&["create", "delete"]),
         ],
-        seeds: Vec::new(),
+        initial_keys: Vec::new(),
         // A single worker, so that a volume is never assigned to two claims.
         workers: 1,
         plan: Arc::new(|context, key| {

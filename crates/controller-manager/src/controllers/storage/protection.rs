@@ -25,7 +25,7 @@ pub(crate) fn claim_protection() -> ControllerDef {
         name: "pvc-protection-controller",
         watches: vec![Watch::primary::<PersistentVolumeClaim>(), Watch::mapped::<Pod>(keys_for_pod)],
         writes: vec![Access::to::<PersistentVolumeClaim>(&["update", "patch"])],
-        seeds: Vec::new(),
+        initial_keys: Vec::new(),
         workers: 2,
         plan: Arc::new(plan_claim),
     }
@@ -37,7 +37,7 @@ pub(crate) fn volume_protection() -> ControllerDef {
         name: "pv-protection-controller",
         watches: vec![Watch::primary::<PersistentVolume>()],
         writes: vec![Access::to::<PersistentVolume>(&["update", "patch"])],
-        seeds: Vec::new(),
+        initial_keys: Vec::new(),
         workers: 2,
         plan: Arc::new(plan_volume),
     }
@@ -58,7 +58,7 @@ pub(crate) fn attributes_class_protection() -> ControllerDef {
             }),
         ],
         writes: vec![Access::to::<VolumeAttributesClass>(&["update", "patch"])],
-        seeds: Vec::new(),
+        initial_keys: Vec::new(),
         workers: 2,
         plan: Arc::new(plan_class),
     }

@@ -178,7 +178,7 @@ async fn check_agent(args: AgentArgs) -> Vec<Finding> {
 
 fn check_kernel() -> Finding {
     let release = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
-    match kernel::find_old_versions() {
+    match kernel::find_version_problems() {
         None => Finding::new("kernel", Outcome::Passed, release.trim()),
         Some(problem) => Finding::new("kernel", Outcome::Failed, problem),
     }

@@ -40,7 +40,7 @@ pub(super) struct ClusterAccess {
 
 impl ClusterAccess {
     pub(super) fn new(certificates: Arc<X509Authenticator>, api: &ApiServer, clock: SystemClock) -> Self {
-        let (lister, api) = (api.lister(), Arc::new(api.own_transport()));
+        let (lister, api) = (api.lister(), Arc::new(api.loopback_transport()));
         Self { certificates, lister, clock, api, decisions: Mutex::default() }
     }
 

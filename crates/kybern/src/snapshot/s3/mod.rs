@@ -3,7 +3,7 @@
 mod signature;
 
 use super::directory::{EXTENSION, Entry, UnfinishedSnapshot};
-use super::format::{Header, MAX_START, SnapshotFile};
+use super::format::{Header, MAX_PREAMBLE_BYTES, SnapshotFile};
 use super::retention::{SnapshotOwner, outdated};
 use crate::yaml::parse_yaml;
 use anyhow::{Context, Result, anyhow, bail};
@@ -225,10 +225,10 @@ impl Bucket {
     /// Reads the header of a snapshot.
     async fn header(&self, name: &str) -> Result<Header> {
         let key = self.key(name);
-        let request = S3Request { first_bytes: Some(MAX_START), ..S3Request::new(Method::GET, &key, "") };
+        let request = S3Request { first_bytes: Some(MAX_PREAMBLE_BYTES), ..S3Request::new(Method::GET, &key, "") };
         let (mut body, mut preamble) = (self.request(request).await?.into_body(), Vec::new());
-        // Stop after `MAX_START` bytes, because the service may ignore the `Range` header and send the whole file.
-        while preamble.len() < MAX_START
+        // Stop after `MAX_PREAMBLE_BYTES` bytes, because the service may ignore the `Range` header and send the whole file.
+        while preamble.len() < MAX_PREAMBLE_BYTES
             && let Some(frame) = tokio::time::timeout(RESPONSE_TIMEOUT, body.frame()).await?
         {
             if let Ok(part) = frame?.into_data() {

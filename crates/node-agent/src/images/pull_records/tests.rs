@@ -80,7 +80,7 @@ fn image_from_an_interrupted_pull_is_not_preloaded() {
     assert!(!records.allows(IMAGE, "id", &[], at(0)), "the agent died during the pull");
     let tag_and_digest = pb::Image { repo_digests: vec!["r.x/both@sha256:00".into()], ..image("both", "r.x/both:2") };
     records.reconcile(&[image("id", IMAGE), tag_and_digest], at(1));
-    assert!(files(&records.pulling).is_empty());
+    assert!(files(&records.intents_dir).is_empty());
     assert!(
         !records.allows("r.x/team/app@sha256:00", "id", &[secret("a", "1")], at(2)),
         "the record also covers other names of the image"
@@ -101,12 +101,12 @@ fn records_are_removed_with_their_images() {
     records.start_pull("r.x/running:1").unwrap();
     // The newest image was pulled after the images were listed.
     records.reconcile(&[image("kept", IMAGE)], at(5));
-    let mut remaining: Vec<String> = files(&records.pulled).into_iter().map(|(name, _)| name).collect();
+    let mut remaining: Vec<String> = files(&records.records_dir).into_iter().map(|(name, _)| name).collect();
     remaining.sort();
     let mut expected = ["kept", "new"].map(file_name);
     expected.sort();
     assert_eq!(remaining, expected);
-    assert_eq!(files(&records.pulling).len(), 1, "a running pull keeps its record");
+    assert_eq!(files(&records.intents_dir).len(), 1, "a running pull keeps its record");
 }
 
 #[test]
@@ -115,7 +115,7 @@ fn a_damaged_record_gives_no_access() {
     let records = open(dir.path());
     records.start_pull(IMAGE).unwrap();
     records.finish_pull(IMAGE, "id", ImageAccess::all_pods(), at(0));
-    std::fs::write(records.pulled.join(file_name("id")), "{").unwrap();
+    std::fs::write(records.records_dir.join(file_name("id")), "{").unwrap();
     assert!(!records.allows(IMAGE, "id", &[], at(1)));
     records.start_pull(IMAGE).unwrap();
     records.finish_pull(IMAGE, "id", ImageAccess::all_pods(), at(2));

@@ -280,10 +280,10 @@ async fn a_volume_is_attached_staged_published_and_cleaned_up() {
     assert_eq!(mounts_below(&[node.dir.path()]).unwrap(), [path]);
     {
         let state = node.driver.state.borrow();
-        assert_eq!(state.staged.publish_context["lun"], "3");
-        assert_eq!(state.staged.volume_context["pool"], "fast");
-        assert_eq!(state.published.staging_target_path, state.staged.staging_target_path);
-        assert!(!state.published.volume_context.contains_key("csi.storage.k8s.io/pod.name"));
+        assert_eq!(state.last_stage_request.publish_context["lun"], "3");
+        assert_eq!(state.last_stage_request.volume_context["pool"], "fast");
+        assert_eq!(state.last_publish_request.staging_target_path, state.last_stage_request.staging_target_path);
+        assert!(!state.last_publish_request.volume_context.contains_key("csi.storage.k8s.io/pod.name"));
     }
     node.mount(&pods[1]).await;
     assert_eq!(node.driver.wait_for_calls(3).await, ["stage v", "publish v", "publish v"]);
@@ -456,7 +456,7 @@ async fn an_inline_volume_waits_for_its_driver_and_passes_pod_info_and_tokens() 
     assert!(error.ends_with("not found in the list of registered CSI drivers"), "{error}");
     node.register().await;
     node.mount(&pod).await;
-    let request = node.driver.state.borrow().published.clone();
+    let request = node.driver.state.borrow().last_publish_request.clone();
     assert_eq!(request.secrets, [("user".to_owned(), "ann".to_owned())].into());
     for (key, value) in [
         ("a", "b"),

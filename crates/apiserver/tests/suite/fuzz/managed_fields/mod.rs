@@ -3,7 +3,7 @@
 
 mod reference;
 
-use super::run;
+use super::new_run;
 use bytes::Bytes;
 use jiff::Timestamp;
 use kybern_api::codec::{self, BodyType, FieldValidation};
@@ -20,7 +20,7 @@ const WRITES_PER_OBJECT: i64 = 3;
 
 #[test]
 fn managed_fields_match_the_reference_implementation() {
-    let mut run = run(MIN_OBJECTS);
+    let mut run = new_run(MIN_OBJECTS);
     while run.should_continue() {
         let (mut input, other) = (run.pick(), run.pick());
         let (def, mut stored) = (input.def, None);

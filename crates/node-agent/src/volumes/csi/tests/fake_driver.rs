@@ -38,8 +38,8 @@ pub(super) struct DriverState {
     pub(super) errors: Vec<(&'static str, Code)>,
     /// True if the driver does not stage volumes.
     pub(super) publishes_only: bool,
-    pub(super) staged: pb::NodeStageVolumeRequest,
-    pub(super) published: pb::NodePublishVolumeRequest,
+    pub(super) last_stage_request: pb::NodeStageVolumeRequest,
+    pub(super) last_publish_request: pb::NodePublishVolumeRequest,
 }
 
 /// The driver. Clones share its state.
@@ -112,7 +112,7 @@ impl Node for FakeDriver {
     ) -> RpcResult<pb::NodeStageVolumeResponse> {
         let request = request.into_inner();
         self.record_call("stage", &request.volume_id).await?;
-        self.state.send_modify(|state| state.staged = request);
+        self.state.send_modify(|state| state.last_stage_request = request);
         empty_response()
     }
     async fn node_unstage_volume(
@@ -133,7 +133,7 @@ impl Node for FakeDriver {
             std::fs::create_dir_all(&target).unwrap();
             mount(Some("tmpfs"), &target, Some("tmpfs"), MsFlags::empty(), None::<&str>).unwrap();
         }
-        self.state.send_modify(|state| state.published = request);
+        self.state.send_modify(|state| state.last_publish_request = request);
         empty_response()
     }
     async fn node_unpublish_volume(
