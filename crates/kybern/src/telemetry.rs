@@ -9,10 +9,10 @@ use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{EnvFilter, Layer, Registry, reload};
 
-const FILTER_VARIABLE: &str = "KYBERN_LOG";
-const FORMAT_VARIABLE: &str = "KYBERN_LOG_FORMAT";
-/// Environment variables for the log's filter and format.
-pub const VARIABLES: [&str; 2] = [FILTER_VARIABLE, FORMAT_VARIABLE];
+/// The environment variable that selects which messages are logged.
+pub const FILTER_VARIABLE: &str = "KYBERN_LOG";
+/// The environment variable that selects the log's format.
+pub const FORMAT_VARIABLE: &str = "KYBERN_LOG_FORMAT";
 
 /// Keeps the trace exporter alive; spans still queued are sent when it is dropped.
 #[derive(Debug)]

@@ -37,12 +37,12 @@ const MAX_BURST: usize = 64;
 enum TaskResult {
     /// The binding has finished. `retry` is `None` if the binding succeeded. Otherwise, it says whether to retry the
     /// pod.
-    BindFinished { uid: SmolStr, plan: BindPlan, claim_revisions: Vec<u64>, retry: Option<bool>, attempt: Attempt },
+    Binding { uid: SmolStr, plan: BindPlan, claim_revisions: Vec<u64>, retry: Option<bool>, attempt: Attempt },
     /// A write whose result does not matter has finished, such as an update to a pod's status.
-    WriteFinished,
+    Write,
     /// The preemption for the pod with this UID is done, and `victims` are being deleted. If `failed` is true, other
     /// victims could not be deleted.
-    PreemptionFinished { uid: SmolStr, victims: Vec<SmolStr>, failed: bool },
+    Preemption { uid: SmolStr, victims: Vec<SmolStr>, failed: bool },
 }
 
 /// The volume and device changes that must be written before a pod is bound.
@@ -211,7 +211,7 @@ impl Scheduler {
         self.tasks.spawn(async move {
             let _permit = write_permits.acquire_owned().await;
             binder.deallocate_claim(&claim).await;
-            TaskResult::WriteFinished
+            TaskResult::Write
         });
     }
 
@@ -226,7 +226,7 @@ impl Scheduler {
             let binder = self.binder.clone();
             self.tasks.spawn(async move {
                 binder.clear_nomination(&displaced).await;
-                TaskResult::WriteFinished
+                TaskResult::Write
             });
         }
         self.snapshot.nominations.put(Arc::clone(pod), node.clone());
@@ -252,7 +252,7 @@ impl Scheduler {
                 tracing::debug!(pod = %pod.name.name, %node, error = %status, "cannot bind the pod");
                 status.reason != Reason::NotFound
             });
-            TaskResult::BindFinished { uid: pod.uid.clone(), plan, claim_revisions, retry, attempt }
+            TaskResult::Binding { uid: pod.uid.clone(), plan, claim_revisions, retry, attempt }
         });
     }
 
@@ -265,7 +265,7 @@ impl Scheduler {
         self.tasks.spawn(async move {
             let _permit = write_permits.acquire_owned().await;
             binder.report_unschedulable(&pod, &message, nominated_node.as_ref()).await;
-            TaskResult::WriteFinished
+            TaskResult::Write
         });
     }
 
@@ -285,7 +285,7 @@ impl Scheduler {
                     }
                 }
             }
-            TaskResult::PreemptionFinished { uid: pod.uid.clone(), victims: deleted_uids, failed }
+            TaskResult::Preemption { uid: pod.uid.clone(), victims: deleted_uids, failed }
         });
     }
 
@@ -304,15 +304,15 @@ impl Scheduler {
     fn handle_result(&mut self, result: TaskResult) {
         let now = Instant::now();
         match result {
-            TaskResult::WriteFinished => {}
-            TaskResult::PreemptionFinished { uid, victims, failed } => {
+            TaskResult::Write => {}
+            TaskResult::Preemption { uid, victims, failed } => {
                 victims.iter().for_each(|v| self.snapshot.mark_preempted(v));
                 if failed {
                     self.snapshot.nominations.remove(&uid);
                 }
                 self.queue.finish_preemption(&uid, !failed, now);
             }
-            TaskResult::BindFinished { uid, plan, claim_revisions, retry, attempt } => {
+            TaskResult::Binding { uid, plan, claim_revisions, retry, attempt } => {
                 self.metrics.record_attempt(&attempt, if retry.is_none() { "scheduled" } else { "error" });
                 self.snapshot.objects.storage.forget(&plan.volumes);
                 self.snapshot.objects.devices.finish(&plan.claims, &claim_revisions);

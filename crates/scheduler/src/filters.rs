@@ -87,7 +87,7 @@ impl<'a> PreparedFilters<'a> {
     /// Returns the index of the first filter that rejects the node.
     fn first_rejecting_filter(&self, slot: usize, what_if: &WhatIf<'_>, status: &mut FilterStatus) -> Option<usize> {
         self.filter_fns.iter().find_map(|(index, filter_fn)| {
-            test(slot, what_if, status);
+            filter_fn(slot, what_if, status);
             (!status.is_empty()).then_some(*index)
         })
     }

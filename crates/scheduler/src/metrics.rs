@@ -54,7 +54,7 @@ impl Default for SchedulerMetrics {
         Self {
             decision_durations: attempt_histogram(),
             attempts: Family::new_with_constructor(attempt_histogram as fn() -> Histogram),
-            pod_wait_durations: Family::new_with_constructor(pod_histogram as fn() -> Histogram),
+            pod_wait_durations: Family::new_with_constructor(pod_wait_histogram as fn() -> Histogram),
         }
     }
 }

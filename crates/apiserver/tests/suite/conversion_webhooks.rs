@@ -50,7 +50,7 @@ impl Webhook {
                 json!({"uid": request["uid"], "result": {"status": "Success"}, "convertedObjects": converted});
             let mut reply = json!({"kind": review["kind"], "apiVersion": review["apiVersion"], "response": response});
             if let Some(corrupt) = *current_fault.lock() {
-                change(&mut reply);
+                corrupt(&mut reply);
             }
             (if reply == "down" { 503 } else { 200 }, reply.to_string())
         });

@@ -52,7 +52,8 @@ fn help_fits_into_a_terminal() {
 
 #[test]
 fn released_names_continue_to_work_and_new_ones_are_listed() {
-    let mut names: BTreeSet<String> = telemetry::VARIABLES.map(str::to_owned).into();
+    let mut names: BTreeSet<String> =
+        [telemetry::FILTER_VARIABLE, telemetry::FORMAT_VARIABLE].map(str::to_owned).into();
     names.extend(config::file_keys().iter().map(|key| format!("config.yaml {key}")));
     collect(&cli::Cli::command(), "kybern", &mut names);
     let released: BTreeSet<String> = RELEASED_NAMES.lines().map(str::to_owned).collect();
