@@ -279,7 +279,7 @@ impl<'a> Value<'a> {
 
     /// Writes a canonical encoding, which is the same for equal values, so that sets can be compared in one pass.
     fn write_canonical(&self, out: &mut Vec<u8>) -> Result<()> {
-        // The tag tells the kinds of values apart. Equal numbers of different types share a tag.
+        // The tag tells the kinds of values apart. Equal numbers of different types share a tag below 1e18.
         let mut write_tagged = |tag: u8, bytes: &[u8]| {
             out.push(tag);
             out.extend_from_slice(&(bytes.len() as u64).to_le_bytes());

@@ -47,9 +47,9 @@ fn any_expression_is_rejected_or_terminates() {
             let _guard = ExecutionGuard::new("expression", source.as_bytes());
             describe_outcome(&source, &environment, Json::from(&document))
         };
-        run.learn(source, &outcome);
+        run.keep_if_new(source, &outcome);
     }
-    run.report("expressions", 30);
+    run.finish("expressions", 30);
 }
 
 /// Joins the first half of one expression and the second half of another.

@@ -202,8 +202,8 @@ mod fuzz {
             let guard = ExecutionGuard::new("an etcd database", &input);
             let outcome = result_text(read(&input));
             drop(guard);
-            run.learn(input, &outcome);
+            run.keep_if_new(input, &outcome);
         }
-        run.report("etcd databases", 3);
+        run.finish("etcd databases", 3);
     }
 }

@@ -69,17 +69,17 @@ impl<I: Clone> Run<I> {
     /// Adds an input to the corpus if its result has a new shape. The shape is the result's text, ignoring digits and
     /// quoted parts. The corpus is limited because some results echo their input, so a long run would otherwise exhaust
     /// memory.
-    pub fn learn(&mut self, input: I, result: &str) {
+    pub fn keep_if_new(&mut self, input: I, result: &str) {
         if self.discovered.len() < MAX_DISCOVERED_INPUTS && self.shapes.insert(shape(result)) {
             self.discovered.push(input);
         }
     }
 
-    /// Prints the run's statistics.
+    /// Prints the run's statistics and checks them.
     ///
     /// # Panics
     /// If the process's memory has grown too much, or there were fewer than `min_shapes` different results.
-    pub fn report(&self, target_name: &str, min_shapes: usize) {
+    pub fn finish(&self, target_name: &str, min_shapes: usize) {
         let growth = resident_memory().saturating_sub(self.initial_memory);
         println!(
             "fuzz {target_name}: {} executions, corpus of {} ({} seeds, {} kept), {} MiB more memory",
@@ -182,10 +182,10 @@ mod tests {
             let result = input
                 .split_once('=')
                 .map_or("no equals sign", |(key, _)| if key.is_empty() { "no key" } else { "fine" });
-            run.learn(input, result);
+            run.keep_if_new(input, result);
         }
         assert_eq!((run.executions, run.discovered.len()), (200, run.shapes.len()));
-        run.report("the test", 2);
+        run.finish("the test", 2);
         assert_eq!(shape("line 12 of \"x y\" is 3"), "line 00 of  is 0");
     }
 
@@ -193,7 +193,7 @@ mod tests {
     fn corpus_size_is_bounded() {
         let mut run = Run::new(0, Vec::new());
         for character in ('\u{4e00}'..).take(2 * MAX_DISCOVERED_INPUTS) {
-            run.learn(character, &character.to_string());
+            run.keep_if_new(character, &character.to_string());
         }
         assert_eq!((run.discovered.len(), run.shapes.len()), (MAX_DISCOVERED_INPUTS, MAX_DISCOVERED_INPUTS));
     }

@@ -80,7 +80,7 @@ pub fn create(path: &Path, cluster: &str, server: &str, keys: &ClusterKeys, now:
     let kubeconfig = pki::Kubeconfig {
         cluster,
         server,
-        ca: &keys.server_ca.certificate_pem(),
+        ca: &keys.server_ca.trusted_pem(),
         user: "kybern-admin",
         identity: &keys.admin_certificate(now)?,
     };
@@ -179,7 +179,7 @@ fn update_config(config: &mut Value, keys: &ClusterKeys, now: Timestamp) -> Resu
     let Some((context, cluster)) = current_cluster(config) else { return Ok(false) };
     let trusted_cas = decode_base64(&cluster["certificate-authority-data"]);
     let Some(trusted_cas) = trusted_cas.filter(|pem| contains_server_ca(pem, keys)) else { return Ok(false) };
-    let current_cas = keys.server_ca.certificate_pem();
+    let current_cas = keys.server_ca.trusted_pem();
     let mut changed = trusted_cas != current_cas;
     cluster["certificate-authority-data"] = STANDARD.encode(&current_cas).into();
     let Some(user) = named_entry(config, "users", &text(&context["user"])) else { return Ok(changed) };
@@ -253,7 +253,7 @@ mod tests {
         assert!(renew(&path, &announced_keys, at(2 * YEAR)).unwrap());
         assert_eq!(
             read_ca_and_client_certificate(&path),
-            (announced_keys.server_ca.certificate_pem(), second.1.clone()),
+            (announced_keys.server_ca.trusted_pem(), second.1.clone()),
             "both CAs are trusted, and the client certificate is unchanged"
         );
         let switched_keys = announced_keys.switch().unwrap();
@@ -261,7 +261,7 @@ mod tests {
         assert_ne!(read_ca_and_client_certificate(&path).1, second.1);
         let final_keys = switched_keys.drop_old().unwrap();
         assert!(renew(&path, &final_keys, at(2 * YEAR)).unwrap() && !renew(&path, &final_keys, at(2 * YEAR)).unwrap());
-        assert_eq!(read_ca_and_client_certificate(&path).0, final_keys.server_ca.certificate_pem());
+        assert_eq!(read_ca_and_client_certificate(&path).0, final_keys.server_ca.trusted_pem());
         Kubeconfig::load(&path).unwrap().http_config().expect("a usable connection");
     }
 

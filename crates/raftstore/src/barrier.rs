@@ -130,11 +130,12 @@ async fn remote_read_index(context: &MemberContext, leader: &Leader, stream: &mu
     let disconnect = || context.peers.disconnect(&leader.address, ChannelKind::Control);
     match result {
         Ok(Ok(response)) if response.leads => {
-            let wire::ReadIndexResponse { full_disks: members, refuses_data, damaged, undecided, witness_log, .. } =
-                response;
+            let wire::ReadIndexResponse {
+                full_disks: members, refuses_data, damaged, conflicting, witness_log, ..
+            } = response;
             context.disk_space.update(FullDisks { members, refuses_data });
             let witness_log = witness_log.map(WitnessLog::from);
-            context.reports.update(MemberReports { damaged, undecided, witness_log });
+            context.reports.update(MemberReports { damaged, conflicting, witness_log });
             Ok(response.index)
         }
         Ok(Ok(_)) => Err("the member is not the leader".into()),

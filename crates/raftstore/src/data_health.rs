@@ -6,8 +6,8 @@
 //! that no other member has.
 //!
 //! If no checksum has a majority, for example when two servers differ, the leader's data is as likely to be damaged as
-//! any other server's. All servers keep serving requests in that case. They are reported as "undecided", and no server
-//! receives a snapshot until it is known which data is correct.
+//! any other server's. All servers keep serving requests in that case. They are reported as "conflicting", and no
+//! server receives a snapshot until it is known which data is correct.
 //!
 //! A member reads its whole state at startup, but afterwards only the rows that it needs. Damage to the other rows
 //! could go unnoticed for a long time, so the member also reads all rows once a day.
@@ -57,7 +57,7 @@ pub struct DataComparison {
     /// Servers whose data differs from the majority's data. They refuse all requests from then on.
     pub damaged: Vec<MemberId>,
     /// Servers whose data differs, with no majority to decide which of them is damaged. They keep serving requests.
-    pub undecided: Vec<MemberId>,
+    pub conflicting: Vec<MemberId>,
 }
 
 /// The health of this member's data.
@@ -141,10 +141,10 @@ impl DataHealth {
         drop(self.health.send_replace(Err(problem)));
     }
 
-    /// Sets the `damaged` metric to 1 if this member's data is damaged or `is_undecided` is true, and to 0 otherwise.
-    /// `is_undecided` means that this leader has found servers whose data differs, with no majority among them.
-    fn update_damaged_metric(&self, is_undecided: bool) {
-        self.metrics.damaged.set(i64::from(is_undecided || self.health.borrow().is_err()));
+    /// Sets the `damaged` metric to 1 if this member's data is damaged or `has_data_conflict` is true, else to 0.
+    /// `has_data_conflict` means that this leader has found servers whose data differs, with no majority among them.
+    fn update_damaged_metric(&self, has_data_conflict: bool) {
+        self.metrics.damaged.set(i64::from(has_data_conflict || self.health.borrow().is_err()));
     }
 }
 
@@ -193,11 +193,11 @@ pub(crate) async fn compare(context: &MemberContext) -> Result<DataComparison, E
     let checksums: Vec<(MemberId, u32)> = std::iter::once((context.id, own_checksum)).chain(responses).collect();
     let Some(majority_checksum) = find_majority_checksum(&checksums, other_servers.len() + 1) else {
         return Ok(DataComparison {
-            undecided: report_undecided(context, revision, &checksums),
+            conflicting: report_conflicting(context, revision, &checksums),
             ..DataComparison::default()
         });
     };
-    context.reports.set_undecided(Vec::new());
+    context.reports.set_conflicting(Vec::new());
     context.data_health.update_damaged_metric(false);
     let damaged: Vec<MemberId> =
         checksums.iter().filter(|(_, checksum)| *checksum != majority_checksum).map(|(id, _)| *id).collect();
@@ -220,14 +220,14 @@ fn voting_servers(context: &MemberContext) -> Vec<MemberInfo> {
 
 /// Reports that the servers' checksums differ with no majority to decide which data is damaged. Returns those servers,
 /// or an empty list if all checksums are equal.
-fn report_undecided(context: &MemberContext, revision: Revision, checksums: &[(MemberId, u32)]) -> Vec<MemberId> {
+fn report_conflicting(context: &MemberContext, revision: Revision, checksums: &[(MemberId, u32)]) -> Vec<MemberId> {
     if checksums.windows(2).all(|pair| pair[0].1 == pair[1].1) {
         // The checksums agree, but too few servers responded to form a majority.
         return Vec::new();
     }
-    let mut undecided: Vec<MemberId> = checksums.iter().map(|(id, _)| *id).collect();
-    undecided.sort_unstable();
-    let names = undecided.iter().filter_map(|id| context.member(*id)).map(|member| member.name().to_owned());
+    let mut conflicting: Vec<MemberId> = checksums.iter().map(|(id, _)| *id).collect();
+    conflicting.sort_unstable();
+    let names = conflicting.iter().filter_map(|id| context.member(*id)).map(|member| member.name().to_owned());
     let names: Vec<String> = names.collect();
     tracing::error!(
         servers = names.join(", "),
@@ -235,9 +235,9 @@ fn report_undecided(context: &MemberContext, revision: Revision, checksums: &[(M
         "the data of these servers differs, and it is unknown which is damaged: start all servers; if this persists, \
          save a snapshot on each with `kybern snapshot save --local FILE`, and compare them with `kybern snapshot diff`"
     );
-    context.reports.set_undecided(undecided.clone());
+    context.reports.set_conflicting(conflicting.clone());
     context.data_health.update_damaged_metric(true);
-    undecided
+    conflicting
 }
 
 /// Returns the checksum that more than half of all servers have.

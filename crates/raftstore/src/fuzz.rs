@@ -131,7 +131,7 @@ fn peer_messages_and_rows_are_decoded_or_rejected() {
             (input.read)(&input.bytes)
         };
         let outcome = format!("{}: {outcome}", input.target_name);
-        run.learn(input, &outcome);
+        run.keep_if_new(input, &outcome);
     }
-    run.report("members", 10);
+    run.finish("members", 10);
 }

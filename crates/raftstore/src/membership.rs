@@ -158,7 +158,7 @@ pub(crate) async fn add_member(context: &MemberContext, id: MemberId, member: Me
 /// Fails if the servers (the members that are not witnesses) have different data, and no majority decides which copy is
 /// right. A new server could then receive a damaged copy.
 fn check_servers_agree(context: &MemberContext, joining: &Member) -> Result<(), String> {
-    if joining.is_witness() || context.reports.undecided(|id| context.has_member(id)).is_empty() {
+    if joining.is_witness() || context.reports.conflicting(|id| context.has_member(id)).is_empty() {
         return Ok(());
     }
     Err("the servers' data differs, and it is unknown which copy is damaged; run `kybern doctor` on a server".into())

@@ -29,7 +29,7 @@ pub struct MemberReports {
     pub damaged: Vec<MemberId>,
     /// Servers whose data differs, with no majority to decide which of them is damaged, in ascending order. They keep
     /// serving requests.
-    pub undecided: Vec<MemberId>,
+    pub conflicting: Vec<MemberId>,
     /// The status of the witness's log, or `None` if the cluster has no witness.
     pub witness_log: Option<WitnessLog>,
 }
@@ -46,8 +46,8 @@ struct MemberReport {
 pub(crate) struct Reports {
     /// On the leader: the last report of each member that has something to report.
     received: Mutex<BTreeMap<MemberId, MemberReport>>,
-    /// On a follower: the reports of all members, as received from the leader. A new leader keeps the list of undecided
-    /// servers until it has compared the data itself.
+    /// On a follower: the reports of all members, as received from the leader. A new leader keeps the list of
+    /// conflicting servers until it has compared the data itself.
     cluster_reports: Mutex<MemberReports>,
     /// Every server has the log up to this index. 0 means that the index is unknown.
     replicated: AtomicU64,
@@ -73,15 +73,15 @@ impl Reports {
         *self.cluster_reports.lock() = reports;
     }
 
-    /// On the leader, stores the undecided servers: their data differs, with no majority to decide which is damaged.
-    pub(crate) fn set_undecided(&self, servers: Vec<MemberId>) {
-        self.cluster_reports.lock().undecided = servers;
+    /// On the leader, stores the conflicting servers: their data differs, with no majority to decide which is damaged.
+    pub(crate) fn set_conflicting(&self, servers: Vec<MemberId>) {
+        self.cluster_reports.lock().conflicting = servers;
     }
 
-    /// Returns the undecided servers that are still members. If only one is left, the conflict is resolved and the
+    /// Returns the conflicting servers that are still members. If only one is left, the conflict is resolved and the
     /// result is empty.
-    pub(crate) fn undecided(&self, is_member: impl Fn(MemberId) -> bool) -> Vec<MemberId> {
-        let mut servers = self.cluster_reports.lock().undecided.clone();
+    pub(crate) fn conflicting(&self, is_member: impl Fn(MemberId) -> bool) -> Vec<MemberId> {
+        let mut servers = self.cluster_reports.lock().conflicting.clone();
         servers.retain(|id| is_member(*id));
         if servers.len() > 1 { servers } else { Vec::new() }
     }
@@ -115,7 +115,7 @@ pub(crate) fn current(context: &MemberContext) -> MemberReports {
     if !context.leads() {
         return context.reports.cluster_reports.lock().clone();
     }
-    let undecided = context.reports.undecided(|id| context.has_member(id));
+    let conflicting = context.reports.conflicting(|id| context.has_member(id));
     let mut reports_by_member = context.reports.received.lock().clone();
     reports_by_member.retain(|id, _| context.has_member(*id));
     if context.data_health.is_damaged() {
@@ -123,7 +123,7 @@ pub(crate) fn current(context: &MemberContext) -> MemberReports {
     }
     MemberReports {
         damaged: reports_by_member.iter().filter(|(_, report)| report.is_damaged).map(|(id, _)| *id).collect(),
-        undecided,
+        conflicting,
         witness_log: reports_by_member.values().find_map(|report| report.witness_log),
     }
 }
@@ -145,12 +145,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn removing_all_but_one_undecided_server_resolves_the_conflict() {
+    fn removing_all_but_one_conflicting_server_resolves_the_conflict() {
         let reports = Reports::default();
-        reports.set_undecided(vec![1, 2, 4]);
-        assert_eq!(reports.undecided(|_| true), [1, 2, 4]);
-        assert_eq!(reports.undecided(|id| id != 2), [1, 4]);
-        assert!(reports.undecided(|id| id == 1).is_empty());
+        reports.set_conflicting(vec![1, 2, 4]);
+        assert_eq!(reports.conflicting(|_| true), [1, 2, 4]);
+        assert_eq!(reports.conflicting(|id| id != 2), [1, 4]);
+        assert!(reports.conflicting(|id| id == 1).is_empty());
     }
 
     #[test]

@@ -106,6 +106,7 @@ fn kill_agent_in_each_step(driver: &DriverPod<'_>, kybern_program: &str, source:
     ] {
         let wait_for_file = || ns.wait_for_log(name, "kept");
         let is_mounting = matches!(name, "stage" | "publish");
+        // With the fault `late`, the driver does the work but withholds its response.
         driver.set_fault(method, "late");
         ns.apply(&pod(name, "cat /data/file; sleep 3600", source));
         if !is_mounting {
@@ -160,7 +161,7 @@ fn volumes_survive_driver_and_agent_crashes() {
     driver.wait_for_mounts(&handle, 0);
     kill_agent_in_each_step(&driver, &kybern_program, source, &handle);
 
-    ns.apply(&pod("inline", "echo own > /data/file; sleep 3600", &format!("csi: {{ driver: {DRIVER} }}")));
+    ns.apply(&pod("inline", "echo inline > /data/file; sleep 3600", &format!("csi: {{ driver: {DRIVER} }}")));
     ns.wait_until_ready("inline");
     driver.wait_for_mounts("/data/volumes/", 1);
     ns.run(&["delete", "pod", "inline"]);

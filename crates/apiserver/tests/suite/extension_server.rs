@@ -86,7 +86,7 @@ impl ClusterCertificates {
         let keys = ClusterKeys::create(now).expect("keys");
         let front_proxy_ca = keys.front_proxy_authorities().expect("a CA");
         let authorities = ClientAuthorities {
-            client: keys.client_ca.certificate_pem(),
+            client: keys.client_ca.trusted_pem(),
             front_proxy: front_proxy_ca,
             is_switching: false,
         };
@@ -98,7 +98,7 @@ impl ClusterCertificates {
 
     /// Returns the CA for serving certificates, in PEM.
     pub fn server_ca(&self) -> String {
-        self.keys.server_ca.certificate_pem()
+        self.keys.server_ca.trusted_pem()
     }
 
     /// Issues a client certificate for the cluster's administrator.

@@ -38,7 +38,7 @@ impl HttpsServer {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let url = format!("https://localhost:{}", listener.local_addr().expect("an address").port());
         tokio::spawn(serve(listener, Arc::new(tls), Arc::new(responder)));
-        Self { url, ca: keys.server_ca.certificate_pem() }
+        Self { url, ca: keys.server_ca.trusted_pem() }
     }
 
     /// Starts a server that closes every connection without a response.

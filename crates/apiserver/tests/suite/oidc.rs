@@ -121,7 +121,7 @@ async fn oidc_token_authenticates_its_user() {
 #[tokio::test]
 async fn issuer_needs_a_trusted_certificate_and_valid_keys() {
     let issuer = Issuer::start().await;
-    let other_ca = ClusterKeys::create(system_time()).expect("keys").server_ca.certificate_pem();
+    let other_ca = ClusterKeys::create(system_time()).expect("keys").server_ca.trusted_pem();
     assert_eq!(
         status_for_token(&issuer.start_api_server(&other_ca).await, &issuer.token("jane")).await,
         401,

@@ -152,7 +152,7 @@ impl Authority {
         pem("CERTIFICATE", self.der())
     }
     /// Returns all trusted certificates in PEM.
-    pub fn certificate_pem(&self) -> String {
+    pub fn trusted_pem(&self) -> String {
         self.trusted.iter().map(|c| pem("CERTIFICATE", c)).collect()
     }
     /// Returns the private key in PKCS #8 PEM.

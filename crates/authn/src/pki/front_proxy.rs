@@ -87,7 +87,7 @@ mod tests {
         assert!(is_trusted(&joined_keys, &authorities));
         let other = ClusterKeys::create(at(0)).unwrap();
         assert!(!is_trusted(&other, &authorities), "another cluster's CA has a different key");
-        assert!(!is_trusted(&keys, &keys.client_ca.certificate_pem()), "the client CA does not sign for the proxy");
+        assert!(!is_trusted(&keys, &keys.client_ca.trusted_pem()), "the client CA does not sign for the proxy");
     }
 
     #[test]

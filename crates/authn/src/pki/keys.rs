@@ -75,7 +75,7 @@ pub(super) struct PemPair {
 
 impl PemPair {
     pub(super) fn of(ca: &Authority) -> Self {
-        Self { certificate: ca.certificate_pem(), key: ca.key_pem() }
+        Self { certificate: ca.trusted_pem(), key: ca.key_pem() }
     }
     pub(super) fn load(&self) -> Result<Authority> {
         Authority::from_pem(&self.certificate, &self.key)
@@ -150,7 +150,7 @@ impl ClusterKeys {
         let restrict_dir = true;
         write_private(&dir.join(KEYS_FILE), text.as_bytes(), restrict_dir)?;
         for (name, ca) in self.authorities() {
-            write_private(&dir.join(format!("{name}-ca.crt")), ca.certificate_pem().as_bytes(), restrict_dir)?;
+            write_private(&dir.join(format!("{name}-ca.crt")), ca.trusted_pem().as_bytes(), restrict_dir)?;
         }
         Ok(())
     }

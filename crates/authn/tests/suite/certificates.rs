@@ -79,7 +79,7 @@ fn certificates_from_other_cas_or_with_an_invalid_usage_or_name_are_rejected() {
             "serverAuth from the client CA",
             cluster.keys.client_ca.issue(&server_subject, at(0), HOUR).expect("issued").chain,
         ),
-        ("the CA's own certificate", cluster.keys.client_ca.certificate_pem()),
+        ("the CA's own certificate", cluster.keys.client_ca.trusted_pem()),
         (
             "no common name",
             cluster.keys.client_certificate("", &["system:masters"], at(0), HOUR).expect("issued").chain,
@@ -195,7 +195,7 @@ fn certificates_for_openssl_requests_keep_the_subject_public_key_and_sans() {
     let now = system_time();
     let keys = ClusterKeys::create(now).expect("keys");
     let dir = tempfile::tempdir().expect("dir");
-    std::fs::write(dir.path().join("ca.pem"), keys.client_ca.certificate_pem()).expect("written");
+    std::fs::write(dir.path().join("ca.pem"), keys.client_ca.trusted_pem()).expect("written");
     let usages = [&["client auth"][..], &["digital signature", "key encipherment", "client auth"]];
     cluster.authentication.x509.set_authorities(keys.client_ca.trusted()).expect("set");
     for (case_name, key_options, subject, extra_args) in REQUEST_CASES {
@@ -255,7 +255,7 @@ fn openssl_verifies_the_serving_certificate() {
     let dir = tempfile::tempdir().expect("dir");
     let sans = [San::host("10.43.0.1"), San::host("s1")];
     let put = |name: &str, text: &str| std::fs::write(dir.path().join(name), text).expect("written");
-    put("server-ca.pem", &keys.server_ca.certificate_pem());
+    put("server-ca.pem", &keys.server_ca.trusted_pem());
     put("server.pem", &keys.serving_certificate("s1", &sans, "cluster.local", now).expect("issued").chain);
     for host in ["kubernetes.default.svc.cluster.local", "localhost", "s1"] {
         let args =

@@ -154,7 +154,7 @@ async fn pinned_client_only_trusts_the_ca_whose_hash_is_in_the_join_token() {
     assert!(connect(pinned_client(&cluster), server(&cluster), "example.com").await.is_err(), "the name is checked");
     // A man in the middle sends its own leaf certificate together with the real CA's certificate.
     let mut forged = other_cluster.serving_certificate("s1", &[], "cluster.local", now).expect("issued");
-    forged.chain.push_str(&cluster.server_ca.certificate_pem());
+    forged.chain.push_str(&cluster.server_ca.trusted_pem());
     let impostor = tls::api_server(identity(&forged)).expect("server");
     assert!(connect(pinned_client(&cluster), impostor, "localhost").await.is_err());
     // A certificate that only allows client authentication, such as a node's, cannot be used as a serving certificate.

@@ -34,7 +34,7 @@ pub struct AgentArgs {
     /// Name of this node [default: the hostname]
     #[arg(long, env = "KYBERN_NODE_NAME")]
     pub node_name: Option<String>,
-    /// Address of this node; IPv4,IPv6 for dual-stack [default: the source address of the default route]
+    /// Address of this node, or an IPv4,IPv6 pair of addresses [default: the source address of the default route]
     #[arg(long, short = 'i')]
     pub node_ip: Option<String>,
     /// Label to register the node with, key=value; may be given several times

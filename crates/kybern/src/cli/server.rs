@@ -106,10 +106,10 @@ pub struct ServerArgs {
     #[arg(long, value_name = "ADDRESS")]
     pub vip: Option<IpAddr>,
     #[arg(long, value_name = "NETWORK")]
-    #[arg(help = defaults::help("Range of pod addresses; for dual-stack IPv4,IPv6", defaults::CLUSTER_CIDR))]
+    #[arg(help = defaults::help("Range of pod addresses, or an IPv4,IPv6 pair of ranges", defaults::CLUSTER_CIDR))]
     pub cluster_cidr: Option<String>,
     #[arg(long, value_name = "NETWORK")]
-    #[arg(help = defaults::help("Range of Service addresses; for dual-stack IPv4,IPv6", defaults::SERVICE_CIDR))]
+    #[arg(help = defaults::help("Range of Service addresses, or an IPv4,IPv6 pair of ranges", defaults::SERVICE_CIDR))]
     pub service_cidr: Option<String>,
     #[arg(long, short = 'o', value_name = "FILE")]
     #[arg(help = defaults::help("File for the administrator's kubeconfig", kubeconfig::DEFAULT_PATH))]

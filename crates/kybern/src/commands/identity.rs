@@ -41,7 +41,7 @@ pub fn kubeconfig(command: KubeconfigCommand) -> Result<()> {
     let user_kubeconfig = pki::Kubeconfig {
         cluster: "kybern",
         server,
-        ca: &keys.server_ca.certificate_pem(),
+        ca: &keys.server_ca.trusted_pem(),
         user: &user,
         identity: &identity,
     };

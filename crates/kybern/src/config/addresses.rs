@@ -78,7 +78,8 @@ pub(super) fn own_addresses(node_ip: Option<String>) -> Result<(Ipv4Addr, Option
         };
     };
     let (ipv4, ipv6) = node_ip.split_once(',').map_or((node_ip.as_str(), None), |(v4, v6)| (v4, Some(v6)));
-    let context = || format!("--node-ip {node_ip}: must be an IPv4 address, or for dual-stack IPv4,IPv6");
+    let context =
+        || format!("--node-ip {node_ip}: must be an IPv4 address, or two addresses (IPv4,IPv6) for dual-stack");
     let ipv6 = ipv6.map(|ip| ip.trim().parse().with_context(context)).transpose()?;
     Ok((ipv4.trim().parse().with_context(context)?, ipv6))
 }

@@ -110,7 +110,7 @@ mod tests {
         let keys =
             kybern_authn::pki::ClusterKeys::create(jiff::Timestamp::from_second(1_900_000_000).unwrap()).unwrap();
         let ca = dir.path().join("ca");
-        std::fs::write(&ca, keys.server_ca.certificate_pem()).unwrap();
+        std::fs::write(&ca, keys.server_ca.trusted_pem()).unwrap();
         let cluster = format!("{{ server: 'https://hook.example', certificate-authority: {} }}", ca.display());
         let users_and_contexts =
             "users: [{ name: a, user: {} }], contexts: [{ name: a, context: { cluster: a, user: a } }]";

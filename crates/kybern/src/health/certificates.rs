@@ -51,7 +51,7 @@ mod tests {
         let metadata = json!({"namespace": "shop", "name": "tls"});
         let secret = |pem: String| json!({"metadata": metadata, "data": {"tls.crt": STANDARD.encode(pem)}});
         let (long_lived, short_lived) =
-            (authority.certificate_pem(), keys.client_certificate("web", &[], created_at, day).unwrap());
+            (authority.trusted_pem(), keys.client_certificate("web", &[], created_at, day).unwrap());
         let broken = json!({"metadata": metadata, "data": {"tls.crt": "?"}});
         for (certificate, now, expected) in [
             (&long_lived, created_at, ""),

@@ -110,7 +110,7 @@ fn cluster_keys(options: &ImportOptions, now: Timestamp) -> Result<ClusterKeys> 
             "cannot use the certificate authority: no certificate"
         );
         // Only the first CA in the bundle issues certificates, so the new CA goes first. The old ones are only trusted.
-        let ca_bundle = keys.client_ca.certificate_pem() + authorities;
+        let ca_bundle = keys.client_ca.trusted_pem() + authorities;
         let client_ca = Authority::from_pem(&ca_bundle, &keys.client_ca.key_pem());
         keys.client_ca = client_ca.context("cannot use the certificate authority")?;
     }

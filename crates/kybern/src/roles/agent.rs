@@ -294,7 +294,7 @@ mod tests {
         let path = dir.path().join("server-ca.crt");
         let token = JoinToken::generate(b"a CA").unwrap();
         assert!(load_ca(&path, None).unwrap().is_none(), "the file does not exist yet");
-        let valid_pem = pki::ClusterKeys::create(jiff::Timestamp::UNIX_EPOCH).unwrap().server_ca.certificate_pem();
+        let valid_pem = pki::ClusterKeys::create(jiff::Timestamp::UNIX_EPOCH).unwrap().server_ca.trusted_pem();
         std::fs::write(&path, &valid_pem).unwrap();
         assert_eq!(load_ca(&path, None).unwrap().as_ref(), Some(&valid_pem));
         let garbled = valid_pem.replacen("MII", "AAA", 1);

@@ -124,7 +124,7 @@ impl LeaderTasks {
             ids: Arc::new(SystemIdGenerator),
             cluster_cidr: self.cluster_cidr,
             service_cidr: self.service_cidr,
-            ca_pem: self.cert_manager.keys().server_ca.certificate_pem(),
+            ca_pem: self.cert_manager.keys().server_ca.trusted_pem(),
             metrics: Arc::new(MetricsApi::new(transports(AUTOSCALER), Arc::new(self.clock))),
             signer: Arc::new(signer),
             transports: self.transports(),

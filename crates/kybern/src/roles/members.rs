@@ -71,7 +71,7 @@ impl ServerEntry {
         };
         let disk = if states.reports.damaged.contains(&member.id) {
             "damaged"
-        } else if states.reports.undecided.contains(&member.id) {
+        } else if states.reports.conflicting.contains(&member.id) {
             DIFFERS
         } else if states.members_with_full_disk.contains(&member.id) {
             "full"
@@ -151,7 +151,7 @@ mod tests {
     #[test]
     fn the_list_shows_the_states_of_servers_and_of_the_witness() {
         let log = WitnessLog { bytes: (3 << 20) + 1, limit: 1 << 30, is_incomplete: false };
-        let mut reports = MemberReports { damaged: vec![2], undecided: vec![5], witness_log: Some(log) };
+        let mut reports = MemberReports { damaged: vec![2], conflicting: vec![5], witness_log: Some(log) };
         let summary = |member: Member, id: u64, reports: &MemberReports| {
             let states = MemberStates { leader: Some(1), members_with_full_disk: vec![1, 2], reports: reports.clone() };
             let entry = ServerEntry::from_member(MemberInfo { id, member, voter: id != 4 }, &states);

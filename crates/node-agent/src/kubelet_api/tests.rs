@@ -111,7 +111,7 @@ impl Fixture {
         let (api, clock) = (Arc::new(ReviewApi::default()), Arc::new(SystemClock::default()));
         let access = AccessChecker::new("n1", api.clone(), Arc::new(RevocationLister(fingerprint)), clock);
         let access = access.expect("access");
-        access.set_client_ca(&keys.client_ca.certificate_pem()).expect("a CA");
+        access.set_client_ca(&keys.client_ca.trusted_pem()).expect("a CA");
         let serving_certificate = keys.serving_certificate("n1", &[], "cluster.local", now()).expect("a certificate");
         let tls = tls_acceptor(Identity::new(&serving_certificate).expect("an identity")).expect("TLS");
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("bind");
@@ -122,7 +122,7 @@ impl Fixture {
     }
 
     async fn connect(&self, certificate: Option<&IssuedCertificate>) -> TlsStream<TcpStream> {
-        let ca = pki::certificates(&self.keys.server_ca.certificate_pem()).expect("PEM");
+        let ca = pki::certificates(&self.keys.server_ca.trusted_pem()).expect("PEM");
         let identity = certificate.map(|issued| Identity::new(issued).expect("an identity"));
         let config = tls::client(TrustStore::new(&ca).expect("a CA"), identity).expect("TLS");
         let tcp = TcpStream::connect(self.address).await.expect("connect");

@@ -263,9 +263,9 @@ impl RaftNetworkV2<Types> for PeerLink {
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
         // Data that may be damaged must not be copied: the copy would count towards the majority the next time the
         // servers compare their data.
-        let is_undecided = || !self.reports.undecided(|id| self.peers.address_of(id).is_some()).is_empty();
+        let has_data_conflict = || !self.reports.conflicting(|id| self.peers.address_of(id).is_some()).is_empty();
         let has_valid_state = match self.snapshot_content {
-            SnapshotContent::State => !self.data_health.is_damaged() && !is_undecided(),
+            SnapshotContent::State => !self.data_health.is_damaged() && !has_data_conflict(),
             SnapshotContent::Position => !self.data_health.is_damaged(),
             SnapshotContent::Nothing => false,
         };

@@ -114,7 +114,7 @@ impl Service {
         }
         let index = barrier::confirmed_read_index(&self.context).await.map_err(unavailable_status)?;
         let FullDisks { members, refuses_data } = self.context.disk_space.full_disks().borrow().clone();
-        let MemberReports { damaged, undecided, witness_log } = reports::current(&self.context);
+        let MemberReports { damaged, conflicting, witness_log } = reports::current(&self.context);
         Ok(wire::ReadIndexResponse {
             leads: true,
             index,
@@ -122,7 +122,7 @@ impl Service {
             refuses_data,
             damaged,
             witness_log: witness_log.map(wire::WitnessLog::from),
-            undecided,
+            conflicting,
         })
     }
 

@@ -92,11 +92,11 @@ async fn two_servers_with_different_data_keep_serving_but_refuse_joins_until_one
         if has_responses { Ok(comparison) } else { Err(Error::NoLeader("a member did not respond".into())) }
     });
     let ids = vec![healthy.id(), damaged.id()];
-    assert_eq!(comparison.await, DataComparison { damaged: Vec::new(), undecided: ids.clone() });
+    assert_eq!(comparison.await, DataComparison { damaged: Vec::new(), conflicting: ids.clone() });
     for store in [healthy, damaged] {
         store.read_barrier().await.unwrap();
         assert!(store.data_health().borrow().is_ok());
-        assert_eq!(store.reports().undecided, ids);
+        assert_eq!(store.reports().conflicting, ids);
     }
 
     let dir = Arc::new(TempDir::new().unwrap());

@@ -153,7 +153,7 @@ async fn set_up() -> (Fixture, Vec<Sample<Reader>>) {
         "-----BEGIN CERTIFICATE REQUEST-----\n{}\n-----END CERTIFICATE REQUEST-----\n",
         base64::Engine::encode(&base64::engine::general_purpose::STANDARD, &request_der)
     );
-    let ca = keys.server_ca.certificate_pem();
+    let ca = keys.server_ca.trusted_pem();
     let kubeconfig =
         Kubeconfig::with_certificate("a", "https://a.example", &ca, &admin_certificate.chain, &admin_certificate.key);
     let join_token = JoinToken::generate(keys.server_ca.der()).expect("a token");
@@ -202,7 +202,7 @@ async fn credentials_are_accepted_or_rejected() {
             (input.read)(&fixture, &input.bytes)
         };
         let outcome = format!("{}: {outcome}", input.target_name);
-        run.learn(input, &outcome);
+        run.keep_if_new(input, &outcome);
     }
-    run.report("credentials", 20);
+    run.finish("credentials", 20);
 }

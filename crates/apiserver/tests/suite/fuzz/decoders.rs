@@ -52,9 +52,10 @@ fn decoders_handle_arbitrary_input() {
             }
             _ => check_text_parsers(&input, &mut run.random),
         };
-        run.learn(input, &outcome);
+        run.keep_if_new(input, &outcome);
     }
-    run.report("decoders", 20);
+    let min_distinct_outcomes = 20;
+    run.finish("decoders", min_distinct_outcomes);
 }
 
 /// Decodes a body and runs all the steps that precede storing it. Returns a description of the outcome.
@@ -84,14 +85,8 @@ fn check_body(input: &Input, body_type: BodyType, bytes: &[u8]) -> String {
     let encoded = codec::encode(def, &new);
     assert_eq!(def.strategy.cells(def, &new, &encoded.metadata).len(), def.columns.len());
     let stored = codec::decode_stored(&codec::stamp(&encoded, 7), def).expect("the stored object decodes");
-    assert_eq!(
-        stored.get("spec"),
-        {
-            def.strategy.set_defaults(&mut new);
-            new.get("spec")
-        },
-        "the spec survives a round trip"
-    );
+    def.strategy.set_defaults(&mut new);
+    assert_eq!(stored.get("spec"), new.get("spec"), "the spec survives a round trip");
     check_protobuf_round_trip(input, &new);
     causes.first().map_or_else(|| format!("accepted {}", def.kind), |c| format!("{} {}", c.field, c.message))
 }

@@ -211,7 +211,7 @@ async fn external_responses_always_lead_to_a_decision() {
             fixture.decide(response_kind, &tree, &bytes, input_number).await
         };
         let kind_letter = char::from(b'a' + response_kind as u8);
-        run.learn((response_kind, tree), &format!("{kind_letter}: {outcome}"));
+        run.keep_if_new((response_kind, tree), &format!("{kind_letter}: {outcome}"));
     }
-    run.report("external responses", 20);
+    run.finish("external responses", 20);
 }

@@ -214,9 +214,9 @@ async fn arbitrary_requests_get_a_valid_response() {
         };
         let outcome = check_response(code, &bytes, method, &parts.headers);
         drop(guard);
-        run.learn(input, &outcome);
+        run.keep_if_new(input, &outcome);
     }
-    run.report("requests", 20);
+    run.finish("requests", 20);
     assert_eq!(test_server.call("GET", CONFIG_MAPS, &no_body()).await.code, 200, "the server still works");
 }
 
@@ -247,9 +247,9 @@ async fn malformed_http_ends_only_its_connection() {
         assert!(read_result.is_ok(), "the server did not close the connection");
         let status_line = String::from_utf8_lossy(&response).lines().next().unwrap_or("closed").to_owned();
         assert!(status_line == "closed" || status_line.starts_with("HTTP/1."), "{status_line}");
-        run.learn(input, &status_line);
+        run.keep_if_new(input, &status_line);
     }
-    run.report("connections", 2);
+    run.finish("connections", 2);
     assert_eq!(server.call("GET", CONFIG_MAPS, &no_body()).await.code, 200, "the server still works");
     listener.shut_down().await;
 }

@@ -95,7 +95,7 @@ impl LeafCertificates {
             relay: keys.client_certificate(&user, config.groups, api_now, LIFETIME)?,
             front_proxy: keys.front_proxy_certificate(now)?,
             client_authorities: ClientAuthorities {
-                client: keys.client_ca.certificate_pem(),
+                client: keys.client_ca.trusted_pem(),
                 front_proxy: keys.front_proxy_authorities()?,
                 is_switching: keys.phase() == RotationPhase::Switched,
             },

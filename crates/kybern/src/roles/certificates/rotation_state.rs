@@ -123,7 +123,7 @@ impl RotationState {
 /// Returns the ConfigMap data that announces a set of keys to servers and nodes.
 pub(super) fn published_data(keys: &ClusterKeys, now: Timestamp) -> Value {
     json!({
-        CA_KEY: keys.server_ca.certificate_pem(),
+        CA_KEY: keys.server_ca.trusted_pem(),
         GENERATION_KEY: keys.rotation.generation.to_string(),
         MIN_GENERATION_KEY: keys.rotation.leaves.to_string(),
         SINCE_KEY: now.to_string(),

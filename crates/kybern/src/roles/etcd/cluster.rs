@@ -65,7 +65,7 @@ impl Cluster for StoreCluster {
     fn members(&self) -> Vec<Member> {
         let (full_disks, reports) = (self.store.full_disks().borrow().members.clone(), self.store.reports());
         // As in etcd, if members disagree about their data and there is no majority, all of them get the alarm.
-        let damaged_members = [reports.damaged, reports.undecided].concat();
+        let damaged_members = [reports.damaged, reports.conflicting].concat();
         self.store.members().iter().map(|info| to_etcd_member(info, &full_disks, &damaged_members)).collect()
     }
 

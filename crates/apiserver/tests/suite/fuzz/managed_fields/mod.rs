@@ -40,9 +40,9 @@ fn managed_fields_match_the_reference_implementation() {
             stored = Some(write(def, stored.as_ref(), &new, &writer));
         }
         let stored = stored.unwrap_or_default();
-        run.learn(input, &String::from_utf8_lossy(&stored));
+        run.keep_if_new(input, &String::from_utf8_lossy(&stored));
     }
-    run.report("managed fields", 20);
+    run.finish("managed fields", 20);
 }
 
 /// Decodes a body into a tree in the stored version, if it is accepted.

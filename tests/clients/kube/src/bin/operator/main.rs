@@ -34,7 +34,7 @@ const PORT: u16 = 9443;
 /// - `REGISTRATION`: name shared by the mutating and the validating webhook configuration
 /// - `FORBIDDEN`: the word that no Greeting may contain
 /// - `REVISION`: the value of the annotation that `rewrite` sets on the Greetings
-/// - `POD_ID`, `NAMESPACE`: name and namespace of this pod
+/// - `POD_ID`, `NAMESPACE`: name and namespace of this pod (`POD_ID` as in kopf, whose operator shares the manifest)
 fn env_var(name: &str) -> Result<String> {
     std::env::var(name).with_context(|| format!("the environment variable {name} is missing"))
 }
