@@ -232,6 +232,7 @@ impl Agent {
         let housekeeper = Housekeeper {
             paths: self.config.paths(),
             runtime: components.runtime.clone(),
+            manages_runtime: self.config.runtime_endpoint.is_none(),
             cgroups: cgroups.clone(),
             stats: components.stats.clone(),
             clock: self.clock.clone(),

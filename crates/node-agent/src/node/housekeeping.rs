@@ -46,6 +46,8 @@ pub struct Housekeeper {
     pub paths: Paths,
     /// The container runtime.
     pub runtime: Arc<dyn Runtime>,
+    /// True if the runtime is the containerd that the agent manages, rather than an external one.
+    pub manages_runtime: bool,
     /// The node's cgroups.
     pub cgroups: Cgroups,
     /// The node's resource usage.
@@ -110,7 +112,7 @@ impl Housekeeper {
             log_failure("evict a pod", self.evict_pod(shortage).await);
         }
         state.run_count += 1;
-        if state.run_count.is_multiple_of(RUNS_PER_SHIM_CHECK) {
+        if self.manages_runtime && state.run_count.is_multiple_of(RUNS_PER_SHIM_CHECK) {
             log_failure("remove leaked shims", state.shim_cleanup.remove_stale(&*self.runtime, &self.paths).await);
         }
     }
@@ -528,6 +530,7 @@ mod tests {
         let housekeeper = Housekeeper {
             paths: Paths::new(dir.path(), dir.path()),
             runtime: runtime.clone(),
+            manages_runtime: false,
             cgroups: Cgroups::new("/kybern-test/none").without_hierarchies(),
             stats: Arc::new(StatsProvider::new("n1", runtime, clock.clone(), dir.path().to_owned())),
             clock,

@@ -40,16 +40,12 @@ pub struct ShimCleanup {
 
 impl ShimCleanup {
     /// Removes the leftovers that the previous call found too. A single sighting is not enough, because the runtime
-    /// lists a sandbox only after it has been created.
+    /// lists a sandbox only after it has been created. `runtime` must be the containerd that the agent manages.
     ///
     /// # Errors
     /// When the runtime cannot be queried, or a bundle cannot be removed.
     pub async fn remove_stale(&mut self, runtime: &dyn Runtime, paths: &Paths) -> Result<()> {
         let previous = std::mem::take(&mut self.candidates);
-        if !paths.containerd_pid().exists() {
-            // The node uses an external runtime.
-            return Ok(());
-        }
         let sandboxes = runtime.sandboxes(None).await?.into_iter().map(|sandbox| sandbox.id);
         let containers = runtime.containers(None).await?.into_iter().map(|container| container.id);
         self.candidates = find_leftovers(Path::new("/proc"), paths, &sandboxes.chain(containers).collect());
