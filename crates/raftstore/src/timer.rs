@@ -20,9 +20,9 @@ enum Situation {
     Alone,
     /// This member is the leader of other members.
     Leading,
-    /// This member follows a leader. It cannot start an election before the leader's lease has ended.
-    Following { remaining_lease: Duration },
-    /// No leader is known, or the leader's lease has ended.
+    /// This member follows a leader. It cannot start an election within `quiet_time`.
+    Following { quiet_time: Duration },
+    /// No leader is known, or the leader has been silent for the shortest election timeout.
     Leaderless,
 }
 
@@ -50,7 +50,7 @@ pub(crate) async fn run(context: Arc<MemberContext>, timing: ElectionTiming) {
         let situation = if is_leader {
             if member_count == 1 { Situation::Alone } else { Situation::Leading }
         } else if has_leader && voter_count > 1 {
-            let Ok(situation) = follower_situation(raft, timing.election_max).await else { return };
+            let Ok(situation) = follower_situation(raft, timing.election_min).await else { return };
             situation
         } else {
             // This includes a cluster's only voter, which elects itself at the next tick without waiting for a lease.
@@ -62,7 +62,7 @@ pub(crate) async fn run(context: Arc<MemberContext>, timing: ElectionTiming) {
         }
         let next_check = match situation {
             Situation::Alone => Duration::MAX,
-            Situation::Following { remaining_lease } => remaining_lease,
+            Situation::Following { quiet_time } => quiet_time,
             Situation::Leading | Situation::Leaderless => timing.heartbeat,
         };
         if let Ok(Err(_)) = tokio::time::timeout(next_check, server_metrics.changed()).await {
@@ -71,9 +71,10 @@ pub(crate) async fn run(context: Arc<MemberContext>, timing: ElectionTiming) {
     }
 }
 
-/// Returns the situation of a follower, which depends on when it last heard from the leader.
-async fn follower_situation(raft: &Raft, lease: Duration) -> Result<Situation, Fatal<Types>> {
+/// Returns the situation of a follower, which depends on when it last heard from the leader. The leader's lease is
+/// not added to `election_min`, because openraft cancels the lease at startup and during a leadership transfer.
+async fn follower_situation(raft: &Raft, election_min: Duration) -> Result<Situation, Fatal<Types>> {
     let last_contact = raft.with_raft_state(|state| state.vote_last_modified()).await?;
-    let remaining_lease = last_contact.and_then(|at| lease.checked_sub(at.elapsed())).filter(|time| !time.is_zero());
-    Ok(remaining_lease.map_or(Situation::Leaderless, |remaining_lease| Situation::Following { remaining_lease }))
+    let quiet_time = last_contact.and_then(|at| election_min.checked_sub(at.elapsed())).filter(|time| !time.is_zero());
+    Ok(quiet_time.map_or(Situation::Leaderless, |quiet_time| Situation::Following { quiet_time }))
 }
