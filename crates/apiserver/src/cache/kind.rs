@@ -125,8 +125,15 @@ impl KindCache {
     /// Replaces the contents with a complete state at `revision`. Open watches end with "too old resource
     /// version".
     pub(super) fn reset(&self, entries: impl Iterator<Item = (Bytes, StoredValue)>, revision: u64) {
-        let objects = self.build_objects(entries);
-        self.replace_state(&mut self.state.write(), objects, revision);
+        let mut objects = self.build_objects(entries);
+        let mut state = self.state.write();
+        for suffix in objects.undecodable.clone().keys() {
+            if let Some(last_decodable) = state.objects.get(suffix) {
+                objects.insert(suffix.clone(), last_decodable.clone());
+            }
+        }
+        self.replace_state(&mut state, objects, revision);
+        drop(state);
         self.notifier.notify_all();
     }
 
