@@ -25,6 +25,7 @@ pub(crate) mod repair;
 pub(crate) mod scale;
 pub(crate) mod schemas;
 mod system_objects;
+mod unsafe_delete;
 pub(crate) mod writable_fields;
 mod write_admission;
 pub(crate) mod writer;

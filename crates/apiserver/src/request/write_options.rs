@@ -102,11 +102,14 @@ pub struct DeleteOptions {
     pub revision: Option<String>,
     /// True for a dry run, which responds as usual but stores nothing.
     pub dry_run: bool,
+    /// True if an object that cannot be decoded should be deleted anyway.
+    pub ignores_read_errors: bool,
     /// The options as sent, for admission.
     pub raw: Value,
 }
 
 const DELETE_OPTIONS: &str = "DeleteOptions";
+const IGNORE_READ_ERRORS: &str = "ignoreStoreReadErrorWithClusterBreakingPotential";
 
 impl DeleteOptions {
     /// Parses DeleteOptions from the body or, if the body is empty, from the query parameters.
@@ -137,6 +140,7 @@ impl DeleteOptions {
             uid: text(&body["preconditions"]["uid"]),
             revision: text(&body["preconditions"]["resourceVersion"]),
             dry_run: parse_dry_run(dry_run_values, DELETE_OPTIONS)?,
+            ignores_read_errors: body[IGNORE_READ_ERRORS] == true,
             raw: body,
         })
     }
@@ -150,6 +154,7 @@ impl DeleteOptions {
             returns_202_if_pending: orphan_dependents == Some(false),
             uid: text("uid"),
             revision: text("resourceVersion"),
+            ignores_read_errors: query.flag(IGNORE_READ_ERRORS),
             ..Self::default()
         })
     }

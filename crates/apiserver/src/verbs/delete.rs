@@ -25,8 +25,12 @@ pub async fn run(
 ) -> Result<VerbOutput, Status> {
     let options = DeleteOptions::parse(&auth.query, decode_options(&payload)?)?;
     let write_options = WriteOptions { dry_run: options.dry_run, ..WriteOptions::default() };
-    let written =
-        object_writer(server, &auth, resource, &write_options, &options).delete(auth.name(), &options).await?;
+    let writer = object_writer(server, &auth, resource, &write_options, &options);
+    if options.ignores_read_errors && writer.delete_if_undecodable(auth.name(), &options).await? {
+        let def = resource.def();
+        return Ok(VerbOutput::Tree(success_status(&def.group, &def.plural, auth.name(), ""), 200));
+    }
+    let written = writer.delete(auth.name(), &options).await?;
     Ok(deletion_output(resource, written, &options))
 }
 

@@ -2,15 +2,20 @@
 
 use crate::helpers::{code_and_reason, expire_changes, no_body};
 use futures::StreamExt;
+use kybern_api::attributes::{Attributes, UserInfo};
+use kybern_api::environment::Lister;
 use kybern_api::error::Reason;
 use kybern_apiserver::Encryptor;
 use kybern_client::transport::{Resource, Selection};
 use kybern_raftstore::model::{Op, Txn};
+use kybern_rbac::{Authorizer, Decision};
 use kybern_testkit::{Builder, TestServer, objects};
+use serde_json::{Value, json};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 const SECRETS: &str = "/api/v1/namespaces/default/secrets";
+const UNSAFE_OPTION: &str = "ignoreStoreReadErrorWithClusterBreakingPotential";
 const STORAGE_KEY: &str = "/registry/core/secrets/default/a";
 
 /// Stores values without encryption, and fails to decrypt them while its key is missing.
@@ -103,4 +108,50 @@ async fn lists_recover_when_the_undecodable_object_is_deleted() {
     encryptor.is_key_missing.store(false, Ordering::SeqCst);
     assert_eq!(server.call("DELETE", &format!("{SECRETS}/a"), &no_body()).await.code, 200);
     assert_eq!(server.call("GET", SECRETS, &no_body()).await.json()["items"][0]["metadata"]["name"], "b");
+}
+
+#[tokio::test]
+async fn an_undecodable_object_is_deleted_only_with_the_unsafe_option() {
+    let (server, encryptor) = start().await;
+    write_with_missing_key(&server, &encryptor).await;
+    let path = format!("{SECRETS}/a");
+    assert_eq!(server.call("DELETE", &path, &no_body()).await.code, 500);
+    let with_precondition = json!({UNSAFE_OPTION: true, "preconditions": {"uid": "u"}});
+    assert_eq!(server.call("DELETE", &path, &with_precondition).await.code, 400);
+    assert_eq!(server.call("DELETE", &path, &json!({UNSAFE_OPTION: true, "dryRun": ["All"]})).await.code, 200);
+    assert_eq!(server.call("GET", SECRETS, &no_body()).await.code, 500);
+    assert_eq!(server.call("DELETE", &format!("{path}?{UNSAFE_OPTION}=true"), &no_body()).await.code, 200);
+    assert_eq!(server.call("GET", SECRETS, &no_body()).await.json()["items"][0]["metadata"]["name"], "b");
+}
+
+#[tokio::test]
+async fn the_unsafe_option_does_not_skip_the_finalizers_of_a_readable_object() {
+    let (server, _) = start().await;
+    let mut secret = objects::secret("c", "aGVsbG8=");
+    secret["metadata"]["finalizers"] = json!(["example.com/hold"]);
+    assert_eq!(server.call("POST", SECRETS, &secret).await.code, 201);
+    let path = format!("{SECRETS}/c");
+    assert_eq!(server.call("DELETE", &path, &json!({UNSAFE_OPTION: true})).await.code, 200);
+    assert!(server.call("GET", &path, &no_body()).await.json()["metadata"]["deletionTimestamp"].is_string());
+}
+
+/// Allows everything except unsafe deletions.
+struct DenyUnsafeDeletion;
+
+impl Authorizer for DenyUnsafeDeletion {
+    fn authorize(&self, attributes: &Attributes, _: &dyn Lister) -> Decision {
+        let is_unsafe = attributes.verb == "unsafe-delete-ignore-read-errors";
+        if is_unsafe { Decision::Deny(String::new()) } else { Decision::Allow(String::new()) }
+    }
+    fn rules_for(&self, _: &UserInfo, _: &str, _: &dyn Lister) -> Value {
+        Value::Null
+    }
+}
+
+#[tokio::test]
+async fn the_unsafe_option_needs_its_own_permission() {
+    let server = Builder::default().authorizer(Arc::new(DenyUnsafeDeletion)).start().await;
+    let path = format!("{SECRETS}/a");
+    assert_eq!(server.call("DELETE", &path, &no_body()).await.code, 404);
+    assert_eq!(server.call("DELETE", &path, &json!({UNSAFE_OPTION: true})).await.code, 403);
 }

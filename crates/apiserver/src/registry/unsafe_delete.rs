@@ -1,0 +1,48 @@
+//! Deletes an object that cannot be decoded, for example because its encryption key is lost. Such an object makes all
+//! lists that cover it fail, and a normal deletion cannot read it.
+//!
+//! As in Kubernetes, this skips admission and finalizers, so it needs an additional permission.
+
+use crate::error::retry_later;
+use crate::registry::commit::{CommitOutcome, Expect, Mutation, Proposal, commit};
+use crate::registry::writer::ObjectWriter;
+use crate::request::write_options::DeleteOptions;
+use kybern_api::attributes::Attributes;
+use kybern_api::error::Status;
+
+/// The verb that the user must be allowed, in addition to `delete`.
+const UNSAFE_DELETE_VERB: &str = "unsafe-delete-ignore-read-errors";
+
+impl ObjectWriter<'_> {
+    /// Deletes the object and returns true if it cannot be decoded. Otherwise does nothing and returns false.
+    ///
+    /// # Errors
+    /// 403 if the user lacks the permission, and 400 if the options have a precondition.
+    pub(crate) async fn delete_if_undecodable(&self, name: &str, options: &DeleteOptions) -> Result<bool, Status> {
+        let attributes = Attributes { verb: UNSAFE_DELETE_VERB.into(), ..self.auth.attributes.clone() };
+        self.server.access.check_access(&attributes).await?;
+        let (storage, key) = (&self.server.storage, self.key(name));
+        storage.cache_barrier().await?;
+        let Some(entry) = storage.store.get(&key).filter(|entry| self.decode_entry(entry).is_err()) else {
+            return Ok(false);
+        };
+        if options.uid.is_some() || options.revision.is_some() {
+            return Err(Status::bad_request("preconditions cannot be checked for an object that cannot be decoded"));
+        }
+        if options.dry_run {
+            return Ok(true);
+        }
+        let proposal = Proposal {
+            key,
+            expect: Expect::Revision(entry.mod_revision),
+            change: Mutation::Delete,
+            guards: Vec::new(),
+            ops: Vec::new(),
+            term: self.auth.term,
+        };
+        match commit(storage, self.resource, proposal).await? {
+            CommitOutcome::Applied { .. } => Ok(true),
+            CommitOutcome::Conflict(_) | CommitOutcome::GuardFailed(_) => Err(retry_later()),
+        }
+    }
+}
