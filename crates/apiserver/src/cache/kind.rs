@@ -1,7 +1,7 @@
 //! The objects of one kind in memory: the current state, and the window of recent changes.
 //!
 //! If a stored object cannot be decoded, the cache keeps its last decodable state. Dropping the object would look like
-//! a deletion to admission and to the controllers. Clients get an error instead ([`Snapshot::check_decodable`]).
+//! a deletion to admission and to the controllers. Clients get an error instead (`Snapshot::check_decodable`).
 
 use crate::cache::notifier::WatchNotifier;
 use crate::cache::objects::Objects;
