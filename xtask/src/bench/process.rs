@@ -7,6 +7,7 @@ use std::time::Duration;
 
 /// How long an idle cluster is measured.
 const IDLE_TIME: Duration = Duration::from_secs(20);
+const SECONDS_PER_DAY: f64 = 86_400.0;
 /// Clock ticks per second in /proc/PID/stat.
 const TICKS_PER_SECOND: f64 = 100.0;
 
@@ -81,24 +82,26 @@ pub(crate) fn print_process_memory(label: &str, pid: u32, target: &str) {
     print_row(&format!("memory of {label}"), format!("{:.1} MB", rss_mb(pid)), target);
 }
 
-/// Prints the memory and CPU usage of every server and node while the cluster is idle.
+/// Prints the memory, CPU usage and disk writes of every server and node while the cluster is idle.
 pub(crate) fn print_idle_usage(cluster: &Cluster) -> Result<()> {
     print_idle_usage_of(cluster, |host| {
-        Some(if host.starts_with("server") { "<= 60 MB, <= 1 %" } else { "<= 25 MB, <= 1 %" })
+        Some(if host.starts_with("server") { "<= 30 MB, <= 0.3 %, < 50 MB/day" } else { "<= 20 MB" })
     })
 }
 
-/// Prints the idle memory and CPU usage of some servers and nodes. `target` maps a host's name to the performance
-/// target to print next to its result, or to `None` to skip the host.
+/// Prints the idle memory, CPU usage and disk writes of some servers and nodes. `target` maps a host's name to the
+/// performance target to print next to its result, or to `None` to skip the host.
 pub(crate) fn print_idle_usage_of(cluster: &Cluster, target: impl Fn(&str) -> Option<&'static str>) -> Result<()> {
     std::thread::sleep(Duration::from_secs(5));
     let processes = cluster.processes()?;
-    let cpu_before: Vec<f64> = processes.iter().map(|(_, pid)| cpu_seconds(*pid)).collect();
+    let usage_before: Vec<_> = processes.iter().map(|(_, pid)| (cpu_seconds(*pid), written_kb(*pid))).collect();
     std::thread::sleep(IDLE_TIME);
-    for ((host, pid), cpu_before) in processes.iter().zip(cpu_before) {
+    for ((host, pid), (cpu_before, written_before)) in processes.iter().zip(usage_before) {
         let cpu_percent = (cpu_seconds(*pid) - cpu_before) / IDLE_TIME.as_secs_f64() * 100.0;
+        let mb_per_day = (written_kb(*pid) - written_before) / 1000.0 / IDLE_TIME.as_secs_f64() * SECONDS_PER_DAY;
         if let Some(target) = target(host) {
-            print_row(&format!("idle {host}"), format!("{:.1} MB {cpu_percent:.1} %", rss_mb(*pid)), target);
+            let usage = format!("{:.1} MB, {cpu_percent:.2} %, {mb_per_day:.0} MB/day", rss_mb(*pid));
+            print_row(&format!("idle {host}"), usage, target);
         }
     }
     Ok(())
