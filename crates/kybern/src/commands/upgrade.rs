@@ -33,6 +33,8 @@ use tokio::time::Instant;
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(300);
 /// Interval at which a restarting host is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// How long a node may take to reconnect after its server has restarted.
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout for connecting to a witness.
 const WITNESS_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for the command that reads the version of the file given with `--to`.
@@ -290,7 +292,7 @@ impl Upgrade {
 
     async fn upgrade_host(&self, host: &Host) -> Result<()> {
         let send_action = async |action| self.send(&host.name, host.role, action, &[]).await;
-        let status = send_action(HostAction::Status).await?;
+        let status = retry_while_unavailable(|| send_action(HostAction::Status)).await?;
         if !status.is_installing && !self.release.is_running_on(&status) {
             self.upload(host).await?;
             send_action(HostAction::Install(self.release.source.clone())).await?;
@@ -386,6 +388,20 @@ async fn wait_until_healthy<F: Future<Output = HostProgress>>(query_progress: im
     }
 }
 
+/// Repeats a request while its host is unavailable, for at most `RECONNECT_TIMEOUT`. The nodes lose their connections
+/// when a server is upgraded, and may not have reconnected when their turn comes.
+async fn retry_while_unavailable<F: Future<Output = Result<HostStatus>>>(send: impl Fn() -> F) -> Result<HostStatus> {
+    let deadline = Instant::now() + RECONNECT_TIMEOUT;
+    loop {
+        let result = send().await;
+        let status = result.as_ref().err().and_then(|error| error.downcast_ref::<Status>());
+        if status.is_none_or(|status| status.reason != Reason::ServiceUnavailable) || Instant::now() > deadline {
+            return result;
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
 /// Fails unless the node's agent has reported Ready since the agent started. Until then, the Node still has the status
 /// that the old agent reported. `agent_start_time` is a Unix timestamp in seconds.
 fn check_ready_since(node: &Value, agent_start_time: i64) -> Result<()> {
@@ -459,6 +475,23 @@ fn server_problem(server: &ServerEntry) -> &'static str {
 mod tests {
     use super::*;
     use kybern_node_support::testing::stop_listening;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_node_gets_a_limited_time_to_reconnect() {
+        for (reason, failures, succeeds) in [
+            (Reason::ServiceUnavailable, 3, true),
+            (Reason::ServiceUnavailable, usize::MAX, false),
+            (Reason::Forbidden, 1, false),
+        ] {
+            let attempts = std::cell::Cell::new(0);
+            let send = || {
+                let should_fail = attempts.replace(attempts.get() + 1) < failures;
+                let result = if should_fail { Err(Status::new(reason, "injected").into()) } else { Ok(status("")) };
+                std::future::ready(result)
+            };
+            assert_eq!(retry_while_unavailable(send).await.is_ok(), succeeds, "{reason:?} {failures}");
+        }
+    }
 
     fn status(package: &str) -> HostStatus {
         let sha256 = FileHash::of(b"new").as_str().to_owned();
