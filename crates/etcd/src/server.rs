@@ -31,7 +31,7 @@ const MAX_STREAMS: u32 = 1_000;
 /// Interval between HTTP/2 keepalive pings.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(30);
 
-/// How long a client may take to answer a keepalive ping before it is disconnected.
+/// Timeout for the answer to a keepalive ping. A client that exceeds it is disconnected.
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// How long in-flight calls may take to finish when the server stops.

@@ -33,8 +33,7 @@ const TABLE: &str = "filter";
 pub(crate) const FORWARD_CHAIN: &str = "FORWARD";
 /// The comment that marks Kybern's iptables rules. The names of Kybern's nftables tables also start with it.
 const KYBERN_MARKER: &str = "kybern";
-/// How long to wait after a rule change before checking the rules, because firewalls change many rules in quick
-/// succession.
+/// The delay between a rule change and the next check. Firewalls change many rules in quick succession.
 const DEBOUNCE_DELAY: Duration = Duration::from_secs(1);
 
 /// Ensures that iptables accepts pod traffic, even if a firewall is started or reloaded later. The kernel does not

@@ -18,8 +18,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// How long a request waits for a leader to be elected. A request only waits if it has definitely not been sent to any
-/// leader.
+/// Timeout for a leader to be elected. A request waits only if it has definitely not been sent to any leader.
 pub(crate) const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Maximum delay before a refused request is sent again if the known leader has not changed.

@@ -88,7 +88,7 @@ impl std::fmt::Debug for Watcher {
 
 /// Interval between bookmarks.
 const BOOKMARK_INTERVAL: std::time::Duration = std::time::Duration::from_secs(60);
-/// How long before the deadline the final bookmark is sent.
+/// The time between the final bookmark and the watch's deadline.
 const FINAL_BOOKMARK_MARGIN: std::time::Duration = std::time::Duration::from_secs(2);
 
 /// Returns the error for a watch from a revision that is no longer in the window.

@@ -33,7 +33,7 @@ use tokio::time::Instant;
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(300);
 /// Interval at which a restarting host is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// How long a node may take to reconnect after its server has restarted.
+/// Timeout for a node to reconnect after its server has restarted.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout for connecting to a witness.
 const WITNESS_TIMEOUT: Duration = Duration::from_secs(5);

@@ -9,7 +9,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::timeout;
 
-/// How long to wait for a server's answer before the next server is tried.
+/// Timeout for a server's answer, after which the next server is tried.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The parts of a query that determine the answer. Clients that ask the same question get the same answer.

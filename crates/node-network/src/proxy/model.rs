@@ -27,7 +27,7 @@ pub enum Frontend {
     HostPort(u16),
 }
 
-/// How traffic from outside the cluster is routed.
+/// The routing policy for traffic from outside the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ExternalTraffic {
     /// Goes to any endpoint, with the node's address as the source.
@@ -53,7 +53,7 @@ pub struct ServicePort {
     pub local_endpoints: Vec<Endpoint>,
     /// True for `internalTrafficPolicy: Local`.
     pub internal_policy_local: bool,
-    /// How traffic from outside the cluster is routed.
+    /// The routing policy for traffic from outside the cluster.
     pub external_traffic: ExternalTraffic,
     /// The session affinity timeout in seconds. None if there is no affinity.
     pub affinity_seconds: Option<u32>,
