@@ -11,7 +11,6 @@ use parking_lot::{Condvar, Mutex};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::registry::Registry;
 use std::io;
-use std::panic::AssertUnwindSafe;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::thread::JoinHandle;
@@ -163,10 +162,8 @@ fn write_until_closed(shared: &Shared, mut file: RotatingFile) {
 
 fn write(lines: &[u8], event_count: u64, file: &mut RotatingFile, metrics: &Metrics) {
     // After a panic, only this batch is lost.
-    let result = std::panic::catch_unwind(AssertUnwindSafe(|| file.append(lines))).unwrap_or_else(|panic| {
-        kybern_supervise::record("audit-log", &*panic);
-        Err(io::Error::other("the writer panicked"))
-    });
+    let result = kybern_supervise::catch_unwind("audit-log", || file.append(lines));
+    let result = result.unwrap_or_else(|| Err(io::Error::other("the writer panicked")));
     match result {
         Ok(()) => drop(metrics.written.inc_by(event_count)),
         Err(error) => {
