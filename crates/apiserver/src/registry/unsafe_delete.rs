@@ -5,10 +5,13 @@
 
 use crate::error::retry_later;
 use crate::registry::commit::{CommitOutcome, Expect, Mutation, Proposal, commit};
+use crate::registry::quota::QuotaDelta;
 use crate::registry::writer::ObjectWriter;
 use crate::request::write_options::DeleteOptions;
 use kybern_api::attributes::Attributes;
 use kybern_api::error::Status;
+use kybern_raftstore::model::Op;
+use serde_json::Value;
 
 /// The verb that the user must be allowed, in addition to `delete`.
 const UNSAFE_DELETE_VERB: &str = "unsafe-delete-ignore-read-errors";
@@ -37,12 +40,27 @@ impl ObjectWriter<'_> {
             expect: Expect::Revision(entry.mod_revision),
             change: Mutation::Delete,
             guards: Vec::new(),
-            ops: Vec::new(),
+            ops: self.quota_release_ops(),
             term: self.auth.term,
         };
         match commit(storage, self.resource, proposal).await? {
             CommitOutcome::Applied { .. } => Ok(true),
             CommitOutcome::Conflict(_) | CommitOutcome::GuardFailed(_) => Err(retry_later()),
         }
+    }
+
+    /// Returns the operations that subtract the object from the object counts of its namespace's quotas. The quota
+    /// controller may never have seen the object, in which case the deletion does not make it correct the counters.
+    fn quota_release_ops(&self) -> Vec<Op> {
+        let def = self.resource.def();
+        // The usage of such an object is unknown. The controller's status updates fail while the object exists, so the
+        // first update that succeeds corrects the counters.
+        if def.strategy.usage_varies() {
+            return Vec::new();
+        }
+        // A quota that cannot be decoded must not prevent the deletion, because it may be the object to delete.
+        let quota_delta =
+            QuotaDelta::of(self.server, (def, self.namespace), None, Some(&Value::Null)).unwrap_or_default();
+        quota_delta.ops().collect()
     }
 }

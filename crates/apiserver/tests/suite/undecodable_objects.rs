@@ -125,6 +125,19 @@ async fn an_undecodable_object_is_deleted_only_with_the_unsafe_option() {
 }
 
 #[tokio::test]
+async fn an_unsafe_deletion_releases_the_quota_of_the_object() {
+    let (server, encryptor) = start().await;
+    let quota = json!({"metadata": {"name": "q"}, "spec": {"hard": {"secrets": "2", "count/secrets": "2"}}});
+    assert_eq!(server.call("POST", "/api/v1/namespaces/default/resourcequotas", &quota).await.code, 201);
+    write_with_missing_key(&server, &encryptor).await;
+    assert_eq!(server.call("DELETE", &format!("{SECRETS}/a"), &json!({UNSAFE_OPTION: true})).await.code, 200);
+    encryptor.is_key_missing.store(false, Ordering::SeqCst);
+    for (name, code) in [("c", 201), ("d", 403)] {
+        assert_eq!(server.call("POST", SECRETS, &objects::secret(name, "aGVsbG8=")).await.code, code, "{name}");
+    }
+}
+
+#[tokio::test]
 async fn the_unsafe_option_does_not_skip_the_finalizers_of_a_readable_object() {
     let (server, _) = start().await;
     let mut secret = objects::secret("c", "aGVsbG8=");
