@@ -1,6 +1,7 @@
 //! Tests the stored form of objects when a client omits or adds fields.
 
 use crate::helpers::CONFIG_MAPS;
+use kybern_raftstore::model::{Op, Txn};
 use kybern_testkit::{TestServer, objects};
 use serde_json::{Value, json};
 
@@ -113,4 +114,32 @@ async fn client_supplied_system_metadata_is_handled_as_in_kubernetes() {
     assert_eq!((&put["metadata"]["generateName"], &put["metadata"]["generation"]), (&json!("x-"), &json!(5)));
     let terminating = config_map(json!({"deletionTimestamp": "2026-01-01T00:00:00Z"}));
     assert_eq!(server.call("PUT", &path, &terminating).await.code, 422);
+}
+
+/// As in Kubernetes, defaults also apply to the stored object, so a default that is newer than a pod does not count as
+/// a change to an immutable field.
+#[tokio::test]
+async fn a_pod_that_was_stored_without_its_pod_level_hugepage_limit_can_be_updated() {
+    let server = TestServer::start().await;
+    let (pods, key) = ("/api/v1/namespaces/default/pods", "/registry/core/pods/default/a");
+    let mut pod = objects::pod("a");
+    pod["spec"]["containers"][0]["resources"] = json!({"limits": {"memory": "1Gi", "hugepages-2Mi": "4Mi"}});
+    assert_eq!(server.call("POST", pods, &pod).await.code, 201);
+
+    // Add pod-level resources as an older release stored them. The store inserts the new revision.
+    let entry = server.store.get(key.as_bytes()).expect("the pod is stored");
+    let mut text = String::from_utf8(entry.value.to_vec()).expect("JSON text");
+    let offset = entry.revision_offset.expect("the offset of the revision") as usize;
+    text.replace_range(offset..offset + entry.mod_revision.to_string().len(), "");
+    let resources = json!({"limits": {"cpu": "1"}, "requests": {"cpu": "1", "memory": "1Gi"}});
+    let value = text.replacen(r#""spec":{"#, &format!(r#""spec":{{"resources":{resources},"#), 1).into();
+    let put = Op::Put { key: key.into(), value, revision_offset: entry.revision_offset, lease: 0, ttl: None };
+    server.store.txn(Txn { ops: vec![put], ..Txn::default() }).await.expect("the pod is written");
+
+    let path = format!("{pods}/a");
+    let mut pod = server.call("GET", &path, &Value::Null).await.json();
+    pod["spec"]["containers"][0]["image"] = "example.org/web:2".into();
+    let response = server.call("PUT", &path, &pod).await;
+    assert_eq!(response.code, 200, "{}", response.text());
+    assert_eq!(response.json()["spec"]["resources"]["limits"], json!({"cpu": "1", "hugepages-2Mi": "4Mi"}));
 }
