@@ -8,8 +8,9 @@ use kybern_api::attributes::UserInfo;
 use kybern_wire::etcd::request_op::Request as Operation;
 use kybern_wire::etcd::{Compare, TxnRequest};
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use tonic::{Code, Request, Status};
+
+pub use kybern_raftstore::tls_listener::ClientCertificates;
 
 /// The API group of the resources that stand for permissions on the etcd API. These resources exist only in RBAC rules.
 pub const GROUP: &str = "etcd.kybern.io";
@@ -44,11 +45,6 @@ impl Permission {
         }
     }
 }
-
-/// A connection's DER-encoded client certificates, leaf first. TLS has verified that the client holds the leaf's
-/// private key.
-#[derive(Debug, Clone, Default)]
-pub struct ClientCertificates(pub Arc<Vec<Vec<u8>>>);
 
 /// Identifies clients and checks their permissions.
 #[async_trait::async_trait]

@@ -31,6 +31,6 @@ mod watch;
 pub use access::{Access, ClientCertificates, GROUP, Permission};
 pub use api::{Dependencies, Objects};
 pub use cluster::{Cluster, Member, MemberStatus};
-pub use connection::{TlsConnection, accept};
+pub use connection::accept;
 pub use keys::ResourceKeys;
 pub use server::serve;

@@ -8,7 +8,7 @@ use tokio::task::AbortHandle;
 /// When the limit is reached, a new connection replaces the oldest one. If new connections had to wait instead, anybody
 /// could block the port with a few connections that send nothing.
 #[derive(Debug)]
-pub struct PendingHandshakes {
+pub(crate) struct PendingHandshakes {
     limit: usize,
     /// Oldest first.
     tasks: VecDeque<AbortHandle>,
@@ -16,12 +16,12 @@ pub struct PendingHandshakes {
 
 impl PendingHandshakes {
     /// Creates an empty set for at most `limit` handshakes.
-    pub fn new(limit: usize) -> Self {
+    pub(crate) fn new(limit: usize) -> Self {
         Self { limit, tasks: VecDeque::new() }
     }
 
     /// Runs a handshake in a new task. Aborts the oldest handshake if the limit is reached.
-    pub fn spawn(&mut self, handshake: impl Future<Output = ()> + Send + 'static) {
+    pub(crate) fn spawn(&mut self, handshake: impl Future<Output = ()> + Send + 'static) {
         self.tasks.retain(|task| !task.is_finished());
         if self.tasks.len() >= self.limit
             && let Some(oldest) = self.tasks.pop_front()

@@ -55,6 +55,7 @@ mod state_machine;
 mod storage_suite;
 pub mod store;
 mod timer;
+pub mod tls_listener;
 mod types;
 mod watch_hub;
 mod witness;
@@ -62,7 +63,6 @@ mod witness_messages;
 
 pub use data_health::DataComparison;
 pub use disk_space::{DiskProbe, DiskReserve, DiskUsage, FullDisks, disk_usage};
-pub use handshakes::PendingHandshakes;
 pub use replay_window::Retention;
 pub use reports::{MemberReports, WitnessLog};
 pub use types::{Member, MemberId, MemberInfo};
