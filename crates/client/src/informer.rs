@@ -5,15 +5,14 @@ use crate::transport::{List, Resource, Selection, Transport, WatchEvent};
 use futures::StreamExt;
 use kybern_api::error::{Reason, Status};
 use kybern_api::object::{EventType, Object};
+use kybern_supervise::{catch_unwind_with_span, restart_on_panic};
 use parking_lot::Mutex;
-use std::any::Any;
 use std::hash::{DefaultHasher, Hash, Hasher};
-use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
-use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
+use tracing::{Instrument, Span};
 
 /// Delay after the first failure. It doubles up to [`MAX_BACKOFF`].
 const MIN_BACKOFF: Duration = Duration::from_millis(50);
@@ -56,10 +55,7 @@ enum Message {
 /// Calls a handler, and returns true if it stays registered. A handler that panics stays registered and misses only
 /// this change.
 fn call_handler(resource: &Resource, handler: &mut Handler, delta: Option<&Delta>) -> bool {
-    std::panic::catch_unwind(AssertUnwindSafe(|| handler(delta))).unwrap_or_else(|panic| {
-        record_panic("informer-handler", resource, &*panic);
-        true
-    })
+    catch_unwind_with_span("informer-handler", || informer_span(resource), || handler(delta)).unwrap_or(true)
 }
 
 async fn call_handlers(resource: Resource, mut messages: mpsc::UnboundedReceiver<Message>) {
@@ -282,15 +278,8 @@ impl Reflector {
     /// Keeps the store up to date. After a panic, it backs off and starts again with a list, because the panic may have
     /// lost an event.
     async fn run(self) {
-        let mut panics = 0;
-        loop {
-            let started_at = Instant::now();
-            let outcome = futures::FutureExt::catch_unwind(AssertUnwindSafe(self.list_and_watch())).await;
-            let Err(panic) = outcome else { return };
-            record_panic("informer", &self.informer.resource, &*panic);
-            panics = if started_at.elapsed() > MAX_BACKOFF { 1 } else { panics + 1 };
-            tokio::time::sleep(backoff(panics, &self.informer.resource)).await;
-        }
+        let span = informer_span(&self.informer.resource);
+        restart_on_panic("informer", || self.list_and_watch()).instrument(span).await;
     }
 
     async fn list_and_watch(&self) {
@@ -369,8 +358,9 @@ impl WatchEnd {
     }
 }
 
-fn record_panic(task: &'static str, resource: &Resource, panic: &(dyn Any + Send)) {
-    tracing::error_span!("informer", resource = %resource.plural).in_scope(|| kybern_supervise::record(task, panic));
+/// Returns the span that names the resource when a panic is logged.
+fn informer_span(resource: &Resource) -> Span {
+    tracing::error_span!("informer", resource = %resource.plural)
 }
 
 /// Returns the exponential backoff with up to 25 % jitter. The jitter is derived from a hash of the resource, because

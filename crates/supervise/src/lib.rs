@@ -32,6 +32,17 @@ pub fn catch_unwind<T>(task: &'static str, call: impl FnOnce() -> T) -> Option<T
     outcome.inspect_err(|panic| record(task, &**panic)).ok()
 }
 
+/// Like [`catch_unwind`], but logs the panic in the span that `span` returns, which names the affected object. The span
+/// is created only after a panic, so that it costs nothing on a hot path.
+pub fn catch_unwind_with_span<T>(
+    task: &'static str,
+    span: impl FnOnce() -> tracing::Span,
+    call: impl FnOnce() -> T,
+) -> Option<T> {
+    let outcome = std::panic::catch_unwind(AssertUnwindSafe(call));
+    outcome.inspect_err(|panic| span().in_scope(|| record(task, &**panic))).ok()
+}
+
 /// Runs the future that `start` returns, and returns its output. After a panic, which is logged and counted for `task`,
 /// it backs off and calls `start` again.
 pub async fn restart_on_panic<T, F>(task: &'static str, mut start: impl FnMut() -> F) -> T

@@ -16,12 +16,11 @@ use kybern_api::object::Object;
 use kybern_client::informer::Informer;
 use kybern_client::store::Delta;
 use kybern_client::transport::{Resource, Selection, Transport};
-use kybern_supervise as supervise;
+use kybern_supervise::catch_unwind_with_span;
 use kybern_wire::node::PolicyUpdate;
 use parking_lot::Mutex;
 use smol_str::SmolStr;
 use std::collections::HashMap;
-use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, OnceLock};
 use tokio::sync::{Notify, mpsc, watch};
 use view::NodePolicies;
@@ -61,9 +60,7 @@ impl PolicyStreams {
 /// Calls `update`, which records in the index that `object` has changed. Returns `None` after a panic, so that changes
 /// to other objects still reach the nodes.
 fn catch_index_panic<T>(object: &Object, update: impl FnOnce() -> T) -> Option<T> {
-    let outcome = std::panic::catch_unwind(AssertUnwindSafe(update));
-    let span = || tracing::error_span!("object", key = %object.metadata.key());
-    outcome.inspect_err(|panic| span().in_scope(|| supervise::record("policy-index", &**panic))).ok()
+    catch_unwind_with_span("policy-index", || tracing::error_span!("object", key = %object.metadata.key()), update)
 }
 
 impl PolicyDispatcher {
