@@ -5,7 +5,6 @@ use futures::FutureExt;
 use parking_lot::Mutex;
 use std::any::Any;
 use std::collections::BTreeMap;
-use std::fmt::Write;
 use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 use tokio::task::JoinHandle;
@@ -138,17 +137,6 @@ pub fn panics() -> BTreeMap<&'static str, u64> {
     PANICS.lock().clone()
 }
 
-/// Returns the panic counts as OpenMetrics text, without the closing `# EOF`.
-pub fn metrics() -> String {
-    let mut text = String::from(
-        "# HELP kybern_agent_task_panics Panics of the agent's tasks.\n# TYPE kybern_agent_task_panics counter\n",
-    );
-    for (task, panics) in &*PANICS.lock() {
-        let _ = writeln!(text, "kybern_agent_task_panics_total{{task=\"{task}\"}} {panics}");
-    }
-    text
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -171,9 +159,9 @@ mod tests {
             }
         });
         assert_eq!(output.await, 4);
-        assert!(metrics().contains("kybern_agent_task_panics_total{task=\"test-restart\"} 3\n"), "{}", metrics());
+        assert_eq!(panics()["test-restart"], 3);
         assert_eq!(catch_panic("test-catch", async { 7 }).await, Some(7));
-        assert!(!metrics().contains("test-catch"));
+        assert!(!panics().contains_key("test-catch"));
     }
 
     /// A run that panicked is dropped before the next one starts, because the next run may need its resources.

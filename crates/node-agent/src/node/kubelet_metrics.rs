@@ -12,6 +12,7 @@ type Metric = (&'static str, &'static str, &'static str);
 const NODE_NAME: Metric = ("kubelet_node_name", "gauge", "The node's name. The value is always 1.");
 const RUNNING_PODS: Metric = ("kubelet_running_pods", "gauge", "Number of pods that have a running pod sandbox.");
 const RUNNING_CONTAINERS: Metric = ("kubelet_running_containers", "gauge", "Number of containers by state.");
+const TASK_PANICS: Metric = ("kybern_agent_task_panics", "counter", "Panics of the agent's tasks.");
 const CPU: Metric = ("process_cpu_seconds", "counter", "Total user and system CPU time spent in seconds.");
 const START_TIME: Metric =
     ("process_start_time_seconds", "gauge", "Start time of the process since unix epoch in seconds.");
@@ -36,6 +37,9 @@ pub(super) async fn metrics(node: &str, runtime: &dyn Runtime) -> String {
         let states = states.map(|(state, count)| (format!("{{container_state=\"{state}\"}}"), count.to_string()));
         write_metric(&mut text, RUNNING_CONTAINERS, states);
     }
+    let panics = kybern_supervise::panics().into_iter();
+    let panics = panics.map(|(task, count)| (format!("{{task=\"{task}\"}}"), count.to_string()));
+    write_metric(&mut text, TASK_PANICS, panics);
     write_process_metrics(&mut text, Path::new("/proc"));
     text
 }
@@ -123,5 +127,12 @@ mod tests {
         for name in ["process_resident_memory_bytes ", "process_start_time_seconds ", "process_open_fds "] {
             assert!(sample(name).is_some_and(|value| value > 0.0), "{name}: {text}");
         }
+    }
+
+    #[tokio::test]
+    async fn panics_are_counted_by_task() {
+        kybern_supervise::record("test-metrics", &"injected");
+        let text = metrics("n1", &FakeRuntime::default()).await;
+        assert!(text.contains("kybern_agent_task_panics_total{task=\"test-metrics\"} 1\n"), "{text}");
     }
 }

@@ -192,7 +192,7 @@ async fn serve_http(handlers: &StreamHandlers, request: &Http, pending: PendingC
         "/healthz" => ("text/plain", Bytes::from_static(b"ok")),
         "/metrics" => match handlers.ingress_metrics.text() {
             Ok(ingress_metrics) => {
-                let agent_metrics = supervise::metrics() + &handlers.stats.kubelet_metrics().await;
+                let agent_metrics = handlers.stats.kubelet_metrics().await;
                 (OPENMETRICS_TYPE, (agent_metrics + &handlers.volumes.metrics().await + &ingress_metrics).into())
             }
             Err(e) => return pending.reject(&Status::internal(e.to_string())),
