@@ -160,10 +160,14 @@ async fn propose_due<S: Store>(store: &S, deadlines: &Deadlines, term: u64) -> R
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::memory::MemoryStore;
+    use crate::model::TxnOutcome;
     use crate::replay_window::Retention;
     use crate::replica::Replica;
     use crate::state_machine::apply::apply;
     use crate::state_machine::state::State;
+    use crate::store::Watch;
+    use std::sync::Arc;
 
     /// Expired keys are not removed here, as on a member that never becomes the leader.
     #[test]
@@ -187,5 +191,52 @@ mod tests {
         let heap = replica.deadlines().heap.lock();
         assert!(heap.len() <= 2 * MIN_PRUNE_SIZE, "{}", heap.len());
         assert!(heap.iter().any(|Reverse((_, key, _))| key == "quiet"), "current deadlines stay");
+    }
+
+    /// A store whose transactions panic.
+    struct PanickingStore(Arc<MemoryStore>);
+
+    #[async_trait::async_trait]
+    impl Store for PanickingStore {
+        fn view(&self) -> Arc<dyn View> {
+            self.0.view()
+        }
+        fn view_at(&self, revision: Revision) -> Result<Arc<dyn View>, Error> {
+            self.0.view_at(revision)
+        }
+        async fn read_barrier(&self) -> Result<Revision, Error> {
+            self.0.read_barrier().await
+        }
+        async fn wait_for(&self, revision: Revision, timeout: Duration) -> Result<(), Error> {
+            self.0.wait_for(revision, timeout).await
+        }
+        async fn txn(&self, _txn: Txn) -> Result<TxnOutcome, Error> {
+            panic!("injected")
+        }
+        fn watch(&self, prefix: Bytes, from: Revision) -> Result<Box<dyn Watch>, Error> {
+            self.0.watch(prefix, from)
+        }
+        fn oldest(&self) -> Revision {
+            self.0.oldest()
+        }
+        fn shrink_replay_window(&self) {}
+        fn leadership(&self) -> tokio::sync::watch::Receiver<Leadership> {
+            self.0.leadership()
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_key_still_expires_after_its_deletion_has_panicked() {
+        let store = MemoryStore::with_retention(Retention::default());
+        let put = Op::Put { key: "a".into(), value: "v".into(), revision_offset: None, lease: 0, ttl: None };
+        store.txn(Txn { ops: vec![put], ..Txn::default() }).await.unwrap();
+        let deadlines = Deadlines::default();
+        deadlines.put_back(vec![("a".into(), store.view().revision())], Instant::now());
+
+        let result = propose_due(&PanickingStore(store.clone()), &deadlines, 0).await;
+        assert!(matches!(result, Err(Error::Unknown(_))), "{result:?}");
+        tokio::time::sleep(RETRY_DELAY).await;
+        propose_due(&*store, &deadlines, 0).await.unwrap();
+        assert!(store.get(b"a").is_none());
     }
 }

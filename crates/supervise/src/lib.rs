@@ -140,6 +140,8 @@ pub fn panics() -> BTreeMap<&'static str, u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::os::unix::process::ExitStatusExt;
+    use std::process::Command;
     use std::sync::Arc;
     use std::sync::atomic::{AtomicU32, Ordering};
     use tokio::sync::mpsc;
@@ -181,5 +183,20 @@ mod tests {
         cancel.cancel();
         task.await.unwrap();
         assert_eq!(runs.recv().await, None);
+    }
+
+    /// The test runs itself in a child process, which is the one that aborts.
+    #[tokio::test]
+    async fn a_panic_in_a_task_that_owns_writes_aborts_the_process() {
+        const CHILD_VARIABLE: &str = "KYBERN_TEST_ABORT";
+        const SIGABRT: i32 = 6;
+        if std::env::var_os(CHILD_VARIABLE).is_some() {
+            abort_on_panic("test-abort", async { panic!("injected") }).await;
+            return;
+        }
+        let mut child = Command::new(std::env::current_exe().unwrap());
+        child.arg("a_panic_in_a_task_that_owns_writes_aborts_the_process").env(CHILD_VARIABLE, "1");
+        let output = child.output().unwrap();
+        assert_eq!(output.status.signal(), Some(SIGABRT), "{output:?}");
     }
 }

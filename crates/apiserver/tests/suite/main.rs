@@ -27,6 +27,7 @@ mod known_vulnerabilities;
 mod limits;
 mod mutating_policies;
 mod oidc;
+mod panics;
 mod protobuf;
 mod quotas;
 mod read_barriers;

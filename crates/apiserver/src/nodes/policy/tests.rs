@@ -196,3 +196,11 @@ fn older_revision_of_a_policy_is_ignored() {
     apply_object(&mut index, &policy("Ingress"), true, 5);
     assert!(index.node_policies("n1").diff(&view).is_none());
 }
+
+#[test]
+fn a_panic_while_indexing_an_object_is_counted_and_contained() {
+    let pod = object(&serde_json::json!({"metadata": {"name": "a", "namespace": "default"}}), 1);
+    let outcome: Option<()> = super::catch_index_panic(&pod, || panic!("injected"));
+    assert!(outcome.is_none());
+    assert_eq!(kybern_supervise::panics()["policy-index"], 1);
+}
