@@ -121,6 +121,7 @@ impl CsiVolumes {
         this.report_in_use();
         let restored_ids: Vec<VolumeId> = this.volumes.lock().keys().cloned().collect();
         restored_ids.iter().for_each(|id| this.start_unstaging(id));
+        this.resume_late_mount_watches();
         this
     }
 

@@ -6,6 +6,7 @@ use super::record::{VolumeRecord, WriteMode};
 use super::state::VolumeState;
 use super::{CsiVolumes, MAX_BACKOFF, MIN_BACKOFF};
 use crate::mounts::is_mount_point;
+use crate::volumes::files::run_blocking;
 use kybern_supervise as supervise;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -13,10 +14,28 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How long to watch for a late mount after a pod has been removed.
+/// How long to watch for a late mount after a pod has been removed. The period starts again when the agent restarts.
 const WATCH_PERIOD: Duration = Duration::from_secs(3600);
 
 impl CsiVolumes {
+    /// Records on disk that a mount may appear for a removed pod, so that a restarted agent watches for it too. A
+    /// failure is only logged, because a full disk must not keep pods from being removed.
+    pub(super) async fn record_late_mount(&self, record: VolumeRecord, pod_uid: String) {
+        let (records, id) = (self.records.clone(), record.id.clone());
+        if let Err(error) = run_blocking(move || records.save_late_mount(&record, &pod_uid)).await {
+            tracing::warn!(driver = id.driver, volume = id.handle, %error, "cannot record a possible late mount");
+        }
+    }
+
+    /// Watches for the late mounts that were recorded before the agent restarted.
+    pub(super) fn resume_late_mount_watches(self: &Arc<Self>) {
+        for record in self.records.load_late_mounts() {
+            for pod_uid in record.pods.keys() {
+                self.watch_for_late_mounts(record.clone(), pod_uid.clone());
+            }
+        }
+    }
+
     /// Starts a task that unmounts a volume again if a mount appears for a removed pod. `record` must still list the
     /// pod.
     pub(super) fn watch_for_late_mounts(self: &Arc<Self>, record: VolumeRecord, pod_uid: String) {
@@ -38,6 +57,9 @@ impl CsiVolumes {
             if let Err(error) = self.unmount(id, &pod_uid).await.and(save_result) {
                 tracing::warn!(driver = id.driver, volume = id.handle, %error, "cannot remove a late mount; retrying");
             }
+        }
+        if let Err(error) = self.records.remove_late_mount(id, &pod_uid) {
+            tracing::warn!(driver = id.driver, volume = id.handle, %error, "cannot remove the record of a late mount");
         }
     }
 

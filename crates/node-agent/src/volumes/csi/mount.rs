@@ -278,7 +278,10 @@ impl CsiVolumes {
 
     /// Records whether the driver may still mount the volume even though the call failed.
     fn record_failed_call(&self, request: &VolumeRequest, error: &Error) {
-        self.change_mount(request, |mount| mount.may_mount_late |= may_still_be_running(error));
+        let mut volumes = self.volumes.lock();
+        if let Some(pod) = volumes.get_mut(&request.id).and_then(|v| v.record.pods.get_mut(request.pod_uid())) {
+            pod.may_mount_late |= may_still_be_running(error);
+        }
     }
 
     pub(super) fn set_staging(&self, id: &VolumeId, staging: Staging) {

@@ -22,6 +22,8 @@ use std::path::{Path, PathBuf};
 const DATA_FILE: &str = "vol_data.json";
 /// The size in bytes above which a record's file is rewritten instead of appended to.
 const MAX_FILE_SIZE: u64 = 64 * 1024;
+/// The subdirectory for the records of removed pods whose volumes a driver may still mount.
+const LATE_MOUNTS_DIR: &str = "late-mounts";
 
 /// Identifies a CSI volume by its driver and handle.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
@@ -57,6 +59,16 @@ pub(super) struct PodRecord {
     pub(super) name: String,
     /// True if the pod's containers can use the volume.
     pub(super) ready: bool,
+    /// True if the driver may still be working on a call that stages or publishes the volume.
+    #[serde(default)]
+    pub(super) may_mount_late: bool,
+}
+
+impl PodRecord {
+    /// Returns the record of a mount that is not ready yet.
+    pub(super) fn new(name: &str) -> Self {
+        Self { name: name.to_owned(), ready: false, may_mount_late: false }
+    }
 }
 
 /// The on-disk record of a volume that may be mounted.
@@ -305,6 +317,30 @@ impl RecordStore {
     fn file(&self, id: &VolumeId) -> PathBuf {
         self.dir.join(format!("{}.json", sha256_hex(&[&id.driver, "^", &id.handle])))
     }
+
+    /// Returns the records that [`Self::save_late_mount`] has written. Each of them lists one pod.
+    pub(super) fn load_late_mounts(&self) -> Vec<VolumeRecord> {
+        Self { dir: self.dir.join(LATE_MOUNTS_DIR) }.load()
+    }
+
+    /// Records that a driver may still mount a volume for a removed pod, using blocking I/O. The file is not synced,
+    /// because no driver call survives a reboot.
+    pub(super) fn save_late_mount(&self, record: &VolumeRecord, pod_uid: &str) -> Result<()> {
+        let mut record = record.clone();
+        record.pods.retain(|uid, _| uid == pod_uid);
+        let file = self.late_mount_file(&record.id, pod_uid);
+        private_file::replace_until_reboot(&file, encode(&record)?).map_err(Error::file("write", &file))
+    }
+
+    /// Removes the record of a late mount that is no longer expected.
+    pub(super) fn remove_late_mount(&self, id: &VolumeId, pod_uid: &str) -> Result<()> {
+        remove_empty(&self.late_mount_file(id, pod_uid))
+    }
+
+    fn late_mount_file(&self, id: &VolumeId, pod_uid: &str) -> PathBuf {
+        let hash = sha256_hex(&[&id.driver, "^", &id.handle, "^", pod_uid]);
+        self.dir.join(LATE_MOUNTS_DIR).join(format!("{hash}.json"))
+    }
 }
 
 /// Encodes a version of a record. The text starts with a line break, because the previous line may be incomplete.
@@ -326,7 +362,8 @@ fn last_version(text: &[u8]) -> Option<VolumeRecord> {
 /// When a volume cannot be unmounted.
 pub fn unmount_recorded(paths: &Paths) -> Result<()> {
     let targets = |r: &VolumeRecord| r.pods.keys().map(|pod_uid| r.target_path(pod_uid)).collect::<Vec<_>>();
-    let records = RecordStore::new(paths).load();
+    let store = RecordStore::new(paths);
+    let records = [store.load(), store.load_late_mounts()].concat();
     let mount_points = records.iter().flat_map(|r| targets(r).into_iter().chain([r.staging_path()]));
     let mount_points: Vec<PathBuf> = mount_points.map(|path| paths.on_machine(&path)).collect();
     unmount_below(&mount_points.iter().map(PathBuf::as_path).collect::<Vec<_>>())?;
@@ -359,7 +396,7 @@ pub(super) mod tests {
     }
 
     fn record(block: bool) -> VolumeRecord {
-        let pod = PodRecord { name: "pvc-1".into(), ready: false };
+        let pod = PodRecord::new("pvc-1");
         VolumeRecord {
             id: VolumeId { driver: "d.example.com".into(), handle: "h/1".into() },
             name: "pvc-1".into(),
@@ -444,6 +481,20 @@ pub(super) mod tests {
         (0..1000).for_each(|_| store.append(&record(true)).unwrap());
         assert!(file.metadata().unwrap().len() < 2 * MAX_FILE_SIZE);
         assert_eq!(store.load(), [record(true)]);
+    }
+
+    #[test]
+    fn late_mounts_are_recorded_per_pod_and_apart_from_volumes() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = RecordStore::new(&Paths::new(dir.path(), dir.path()));
+        let mut shared_volume = record(false);
+        shared_volume.pods.insert("u2".into(), PodRecord::new("pvc-1"));
+        for pod_uid in ["u1", "u2"] {
+            store.save_late_mount(&shared_volume, pod_uid).unwrap();
+        }
+        store.remove_late_mount(&shared_volume.id, "u2").unwrap();
+        assert_eq!(store.load_late_mounts(), [record(false)]);
+        assert!(store.load().is_empty());
     }
 
     #[test]

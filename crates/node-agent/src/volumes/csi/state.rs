@@ -37,8 +37,6 @@ pub(super) struct PodMount {
     pub(super) status: MountStatus,
     /// True if the driver may have published the volume for the pod.
     pub(super) is_published: bool,
-    /// True if the driver may still be working on a call that stages or publishes the volume.
-    pub(super) may_mount_late: bool,
     /// Cancelled when the volume is to be unmounted.
     pub(super) cancel: CancellationToken,
     /// The pod that uses this mount, or `None` if it has not requested the volume since the agent started.
@@ -63,7 +61,6 @@ impl PodMount {
         Self {
             status,
             is_published,
-            may_mount_late: false,
             cancel: CancellationToken::new(),
             user: None,
             pod_volume: String::new(),
@@ -144,13 +141,14 @@ impl VolumeState {
     }
 
     /// Restores the state of a volume from its record. `is_mounted` returns true if a pod's mount still exists.
-    pub(super) fn restore(record: VolumeRecord, is_mounted: impl Fn(&VolumeRecord, &str) -> bool) -> Self {
+    pub(super) fn restore(mut record: VolumeRecord, is_mounted: impl Fn(&VolumeRecord, &str) -> bool) -> Self {
+        // The agent may have stopped during a call to the driver.
+        record.pods.values_mut().for_each(|pod| pod.may_mount_late |= !pod.ready);
         let restore = |(pod_uid, pod_record): (&String, &PodRecord)| {
             let is_ready = pod_record.ready && is_mounted(&record, pod_uid);
             let status = if is_ready { MountStatus::Ready } else { MountStatus::Idle };
             let is_published = true;
             let mut mount = PodMount::new(status, is_published);
-            mount.may_mount_late = !pod_record.ready;
             // The record stores neither the time of the last call nor whether the driver requires republishing, so make
             // the republish check due immediately.
             mount.republish_at = is_ready.then_some(Timestamp::UNIX_EPOCH);
@@ -163,7 +161,7 @@ impl VolumeState {
     /// Adds a removed pod back to the state, because the volume has to be unmounted for it again. `name` is the volume
     /// name from the pod's [`PodRecord`].
     pub(super) fn add_removed_pod(&mut self, uid: &str, name: &str) {
-        self.record.pods.insert(uid.to_owned(), PodRecord { name: name.to_owned(), ready: false });
+        self.record.pods.insert(uid.to_owned(), PodRecord::new(name));
         let published_mount = || PodMount::new(MountStatus::Idle, true);
         self.mounts.entry(uid.to_owned()).or_insert_with(published_mount).cancel.cancel();
     }
@@ -184,7 +182,7 @@ impl VolumeState {
     /// Returns the mount for a pod, and adds it if it is new.
     pub(super) fn mount_for(&mut self, request: &VolumeRequest, user: &VolumeUser) -> &mut PodMount {
         let pod_uid = request.pod_uid();
-        let new_record = || PodRecord { name: request.name.clone(), ready: false };
+        let new_record = || PodRecord::new(&request.name);
         self.record.pods.entry(pod_uid.to_owned()).or_insert_with(new_record);
         let unpublished_mount = || PodMount::new(MountStatus::Idle, false);
         let mount = self.mounts.entry(pod_uid.to_owned()).or_insert_with(unpublished_mount);

@@ -94,11 +94,16 @@ impl CsiVolumes {
         }
         let (record_copy, paths, pod_uid_copy) = (record.clone(), self.paths.clone(), pod_uid.to_owned());
         run_blocking(move || record_copy.remove_target(&paths, &pod_uid_copy)).await.map_err(step_error)?;
-        let removed_mount = self.volumes.lock().get_mut(id).and_then(|volume| {
+        let may_mount_late = record.pods.get(pod_uid).is_some_and(|pod| pod.may_mount_late);
+        if may_mount_late {
+            // This comes before the pod is removed from the volume's record, so that one of the two always lists it.
+            self.record_late_mount(record.clone(), pod_uid.to_owned()).await;
+        }
+        if let Some(volume) = self.volumes.lock().get_mut(id) {
             volume.record.pods.remove(pod_uid);
-            volume.mounts.remove(pod_uid)
-        });
-        if removed_mount.is_some_and(|mount| mount.may_mount_late) {
+            volume.mounts.remove(pod_uid);
+        }
+        if may_mount_late {
             self.watch_for_late_mounts(record.clone(), pod_uid.to_owned());
         }
         // Don't return an error from saving the record: nothing would retry, and the volume would stay staged. On a

@@ -2,6 +2,15 @@
 
 use super::*;
 
+/// Simulates the driver finishing a publish call that has timed out.
+fn mount_late(node: &TestNode, target: &Path) {
+    let files = node.dir.path().join("files");
+    for dir in [files.as_path(), target] {
+        std::fs::create_dir_all(dir).unwrap();
+    }
+    sub_path::mount_bind(&files, target).unwrap();
+}
+
 #[tokio::test]
 async fn the_driver_releases_a_volume_after_a_reboot() {
     let mut node = TestNode::start(json!({ "attachRequired": false })).await;
@@ -30,12 +39,27 @@ async fn a_late_mount_for_a_removed_pod_is_unmounted() {
     tokio::time::timeout(Duration::from_secs(30), unmounted).await.unwrap();
     assert_eq!(node.driver.wait_for_calls(6).await[4..], ["unpublish v", "unstage v"]);
 
-    // Simulate the driver finishing the publish call that timed out.
-    let files = node.dir.path().join("files");
-    for dir in [&files, &path] {
-        std::fs::create_dir_all(dir).unwrap();
-    }
-    sub_path::mount_bind(&files, &path).unwrap();
+    mount_late(&node, &path);
+    assert_eq!(node.driver.wait_for_calls(8).await[6..], ["unpublish v", "unstage v"]);
+    assert!(mounts_below(&[node.dir.path()]).unwrap().is_empty());
+}
+
+#[tokio::test]
+async fn a_late_mount_is_unmounted_even_if_the_agent_restarts_first() {
+    let mut node = TestNode::start(json!({ "attachRequired": false })).await;
+    node.register().await;
+    node.create_claim("v", "1Gi").await;
+    node.driver.state.send_modify(|state| state.errors.push(("publish", Code::DeadlineExceeded)));
+    let path = node.mount(&pod_with_claim("u1", "v")).await;
+    node.restart();
+    node.register().await;
+    let unmounted = node.csi.wait_until_unmounted(["u1".to_owned()].into());
+    node.csi.unmount_pod("u1").await.unwrap();
+    tokio::time::timeout(Duration::from_secs(30), unmounted).await.unwrap();
+    node.restart();
+    node.register().await;
+
+    mount_late(&node, &path);
     assert_eq!(node.driver.wait_for_calls(8).await[6..], ["unpublish v", "unstage v"]);
     assert!(mounts_below(&[node.dir.path()]).unwrap().is_empty());
 }
