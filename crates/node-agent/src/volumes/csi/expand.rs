@@ -4,6 +4,7 @@
 //! Every node that has a ReadWriteMany volume mounted expands it, but only the first one reports the new capacity.
 
 use super::driver::{Driver, may_still_be_running};
+use super::record::WriteMode;
 use super::request::{Step, VolumeRequest, storage_bytes};
 use super::{CsiVolumes, MAX_BACKOFF, MIN_BACKOFF};
 use crate::error::{Error, Result};
@@ -88,8 +89,8 @@ impl CsiVolumes {
         };
         let is_node_expansion_required =
             claim.metadata.annotations.as_ref().is_none_or(|all| !all.contains_key(NOT_REQUIRED_ANNOTATION));
-        let local_size = volume.size.filter(|_| is_node_expansion_required).unwrap_or(reported_size);
-        volume.size = Some(local_size);
+        let local_size = volume.record.size.filter(|_| is_node_expansion_required).unwrap_or(reported_size);
+        volume.record.size = Some(local_size);
         Some((local_size, reported_size))
     }
 
@@ -145,7 +146,11 @@ impl CsiVolumes {
         };
         driver.expand(expand_request).await?;
         if let Some(volume) = self.volumes.lock().get_mut(&request.id) {
-            volume.size = volume.size.map(|size| size.max(expansion.bytes));
+            volume.record.size = volume.record.size.map(|size| size.max(expansion.bytes));
+        }
+        // If the new size is not recorded, a restarted agent only repeats the call, which is idempotent.
+        if let Err(error) = self.save_record(&request.id, WriteMode::Append).await {
+            tracing::warn!(volume = request.name, %error, "cannot record the new size of a volume");
         }
         Ok(())
     }

@@ -87,6 +87,10 @@ pub(super) struct VolumeRecord {
     /// The UID of the VolumeAttachment with which the volume was last mounted. Empty if there was none.
     #[serde(default)]
     pub(super) attachment: String,
+    /// The file system's size on this node, in bytes. Only tracked for ReadWriteMany volumes, whose claims may show a
+    /// size that only other nodes have reached.
+    #[serde(default)]
+    pub(super) size: Option<i64>,
     /// The pods that use the volume, by UID.
     pub(super) pods: BTreeMap<String, PodRecord>,
 }
@@ -404,6 +408,7 @@ pub(super) mod tests {
             ephemeral: false,
             attachable: true,
             attachment: String::new(),
+            size: None,
             pods: [("u1".to_owned(), pod)].into(),
         }
     }

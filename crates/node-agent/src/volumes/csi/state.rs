@@ -104,8 +104,6 @@ pub(super) struct VolumeState {
     pub(super) record_lock: Arc<tokio::sync::Mutex<()>>,
     pub(super) record: VolumeRecord,
     pub(super) staging: Staging,
-    /// The file system's size on this node, in bytes. Only tracked for ReadWriteMany volumes.
-    pub(super) size: Option<i64>,
     /// True while a task is unstaging the volume.
     pub(super) is_unstaging: bool,
     /// The mounts by pod UID. The record lists the same pods. When no mounts are left, a task unstages the volume and
@@ -123,21 +121,14 @@ impl VolumeState {
             ephemeral: request.is_ephemeral(),
             attachable: false,
             attachment: String::new(),
+            size: None,
             pods: BTreeMap::new(),
         };
         Self::with_record(record, Staging::None, HashMap::new())
     }
 
     fn with_record(record: VolumeRecord, staging: Staging, mounts: HashMap<String, PodMount>) -> Self {
-        Self {
-            lock: Arc::default(),
-            record_lock: Arc::default(),
-            record,
-            staging,
-            size: None,
-            is_unstaging: false,
-            mounts,
-        }
+        Self { lock: Arc::default(), record_lock: Arc::default(), record, staging, is_unstaging: false, mounts }
     }
 
     /// Restores the state of a volume from its record. `is_mounted` returns true if a pod's mount still exists.

@@ -20,6 +20,26 @@ async fn a_shared_volume_is_expanded_even_if_another_node_has_reported_the_new_s
 }
 
 #[tokio::test]
+async fn a_shared_volume_that_grew_while_the_agent_was_down_is_expanded() {
+    let mut node = TestNode::start(json!({ "attachRequired": false })).await;
+    node.register().await;
+    node.create_claim("v", "1Gi").await;
+    node.patch("persistentvolumes", "", "v", json!({ "spec": { "accessModes": ["ReadWriteMany"] } })).await;
+    let pod = pod_with_claim("u1", "v");
+    node.mount(&pod).await;
+    let new_capacity = json!({ "capacity": { "storage": "2Gi" } });
+    node.patch("persistentvolumes", "", "v", json!({ "spec": new_capacity })).await;
+    node.patch("persistentvolumeclaims", "ns", "v", json!({ "status": new_capacity })).await;
+    node.restart();
+    node.references = ReferenceManager::new(node.writer.transport().clone(), None, CancellationToken::new());
+    node.register().await;
+    tokio::select! {
+        result = node.set_up_until(&pod, |_| false) => panic!("{result:?}"),
+        calls = node.driver.wait_for_calls(3) => assert_eq!(calls, ["stage v", "publish v", "expand v"]),
+    }
+}
+
+#[tokio::test]
 async fn an_expansion_error_is_reported_in_the_claim_status() {
     for (code, state) in [(Code::FailedPrecondition, Value::Null), (Code::OutOfRange, json!("NodeResizeInfeasible"))] {
         let node = TestNode::start(json!({ "attachRequired": false })).await;
