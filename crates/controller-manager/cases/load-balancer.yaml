@@ -88,6 +88,23 @@ cases:
     want:
       - {patch: services shop web /status, with: {status: {loadBalancer: {ingress: [{ip: 10.0.0.9}]}}}}
       - {event: "Normal EnsuredLoadBalancer: Ensured load balancer"}
+  - name: the Ingress proxy keeps its ports, even if they are not the defaults
+    key: shop/web
+    with:
+      Ingress site: {spec: {ingressClassName: kybern}}
+      Node a: {metadata: {annotations: {kybern.io/ingress-ports: "8080,8443"}}}
+      Node b: {metadata: {annotations: {kybern.io/ingress-ports: "8080,8443"}}}
+      Service web: {spec: {ports: [{port: 8443, protocol: TCP}]}}
+    want: [{event: "Warning SyncLoadBalancerFailed: Error syncing load balancer: ports 8080 and 8443 of the nodes belong to the Ingress proxy"}]
+  - name: ports 80 and 443 are available on a node whose proxy uses other ports
+    key: shop/web
+    with:
+      Ingress site: {spec: {ingressClassName: kybern}}
+      Node a: {metadata: {annotations: {kybern.io/ingress-ports: "invalid"}}}
+      Node b: {metadata: {annotations: {kybern.io/ingress-ports: "8080,8443"}}}
+    want:
+      - {patch: services shop web /status, with: {status: {loadBalancer: {ingress: [{ip: 10.0.0.9}]}}}}
+      - {event: "Normal EnsuredLoadBalancer: Ensured load balancer"}
   - name: the proxy reserves no other ports
     key: shop/web
     with:

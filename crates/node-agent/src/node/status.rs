@@ -43,6 +43,8 @@ const KUBELET_VERSION: &str = "v1.36.0";
 
 /// The annotation that lets the attach/detach controller attach the node's volumes. Every kubelet sets it.
 const CONTROLLER_MANAGED_ATTACH_ANNOTATION: &str = "volumes.kubernetes.io/controller-managed-attach-detach";
+/// The annotation with the Ingress proxy's ports, as `HTTP,HTTPS`. The service controller reserves these ports.
+const INGRESS_PORTS_ANNOTATION: &str = "kybern.io/ingress-ports";
 
 /// The feature that allows resizing the CPU resources of Guaranteed pods. The CPU manager's static policy does not
 /// support it.
@@ -127,7 +129,13 @@ impl NodeStatusUpdater {
     }
 
     fn annotations(&self) -> Value {
-        json!({ DIRECTORY_ANNOTATION: self.config.paths().storage(), CONTROLLER_MANAGED_ATTACH_ANNOTATION: "true" })
+        let storage_dir = self.config.paths().storage();
+        let mut annotations =
+            json!({ DIRECTORY_ANNOTATION: storage_dir, CONTROLLER_MANAGED_ATTACH_ANNOTATION: "true" });
+        if let Some(ingress) = self.config.ingress {
+            annotations[INGRESS_PORTS_ANNOTATION] = format!("{},{}", ingress.http.port(), ingress.https.port()).into();
+        }
+        annotations
     }
 
     fn node(&self) -> Value {
@@ -467,6 +475,19 @@ mod tests {
             );
         }
         assert!(DECLARED_FEATURES.is_sorted());
+    }
+
+    #[tokio::test]
+    async fn the_node_shows_the_current_ports_of_its_ingress_proxy() {
+        let api = MemoryApi::default();
+        let mut updater = updater(&api, Arc::default());
+        let address = |port: u16| std::net::SocketAddr::from(([127, 0, 0, 1], port));
+        for (http, https, expected) in [(8080, 8443, "8080,8443"), (80, 443, "80,443")] {
+            updater.config.ingress = Some(kybern_ingress::Config { http: address(http), https: address(https) });
+            updater.register().await;
+            let node = api.tree(&nodes(), "", "n1").unwrap();
+            assert_eq!(node["metadata"]["annotations"]["kybern.io/ingress-ports"], expected);
+        }
     }
 
     #[test]

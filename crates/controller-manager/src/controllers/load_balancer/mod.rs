@@ -66,14 +66,15 @@ fn keys_for_service(delta: &Delta, view: &View) -> Vec<Key> {
     keys
 }
 
-/// Returns the keys of all load balancers if a node's addresses, kubelet port or labels have changed. The labels
-/// determine which nodes serve Ingresses.
+/// Returns the keys of all load balancers if a node's addresses, ports or labels have changed. The labels determine
+/// which nodes serve Ingresses.
 fn keys_for_node(delta: &Delta, view: &View) -> Vec<Key> {
-    let addresses_and_port = |item: &Item| {
+    let addresses_and_ports = |item: &Item| {
         let node = decode::<Node>(item).ok()?;
-        Some((nodes::load_balancer_addresses(&node), reserved_ports::kubelet_port(&node)))
+        let ports = (reserved_ports::kubelet_port(&node), reserved_ports::ingress_ports(&node));
+        Some((nodes::load_balancer_addresses(&node), ports))
     };
-    let node_state = |i: &Option<Item>| i.as_ref().map(|i| (addresses_and_port(i), i.object.metadata.labels.clone()));
+    let node_state = |i: &Option<Item>| i.as_ref().map(|i| (addresses_and_ports(i), i.object.metadata.labels.clone()));
     if node_state(&delta.old) == node_state(&delta.new) { Vec::new() } else { managed_service_keys(view) }
 }
 

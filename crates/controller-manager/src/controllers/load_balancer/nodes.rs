@@ -6,6 +6,7 @@ use super::{
     AddressResult, assigned_addresses, has_ip_family, has_local_traffic_policy, is_managed, pools, reserved_ports,
     service_ports,
 };
+use crate::controllers::ingress;
 use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kybern_api::load_balancer::Pools;
@@ -36,21 +37,25 @@ pub(super) fn addresses(
     }
     let endpoint_nodes =
         if has_local_traffic_policy(service) { Some(nodes_with_endpoints(view, &Key::of(item))?) } else { None };
-    let ingress_classes = reserved_ports::conflicting_ingress_classes(view, service);
-    let (mut node_addresses, mut has_proxy_conflict) = (BTreeSet::new(), false);
+    // A class's proxies only listen while an Ingress uses that class.
+    let ingress_classes = ingress::classes_in_use(view);
+    let (mut node_addresses, mut conflicting_ports) = (BTreeSet::new(), None::<[i32; 2]>);
     for item in view.of::<Node>().iter() {
         let metadata = &item.object.metadata;
         if endpoint_nodes.as_ref().is_some_and(|n| !n.contains(metadata.name.as_str())) {
             continue;
         }
-        if ingress_classes.iter().any(|class| class.is_served_by(metadata)) {
-            has_proxy_conflict = true;
+        let node: Node = decode(item)?;
+        let proxy_ports = reserved_ports::ingress_ports(&node);
+        let serves_ingress = ingress_classes.iter().any(|class| class.is_served_by(metadata));
+        if serves_ingress && reserved_ports::uses_tcp_port(service, &proxy_ports) {
+            conflicting_ports = Some(proxy_ports);
             continue;
         }
-        node_addresses.extend(load_balancer_addresses(&decode::<Node>(item)?).unwrap_or_default());
+        node_addresses.extend(load_balancer_addresses(&node).unwrap_or_default());
     }
-    if node_addresses.is_empty() && has_proxy_conflict {
-        return Ok(Err("ports 80 and 443 of the nodes belong to the Ingress proxy".into()));
+    if let Some([http, https]) = conflicting_ports.filter(|_| node_addresses.is_empty()) {
+        return Ok(Err(format!("ports {http} and {https} of the nodes belong to the Ingress proxy")));
     }
     Ok(Ok(node_addresses.into_iter().filter(|ip| has_ip_family(service, *ip)).collect()))
 }

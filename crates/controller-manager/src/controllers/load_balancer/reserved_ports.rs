@@ -2,18 +2,18 @@
 //! so any user who can create Services could otherwise take over these ports.
 
 use super::service_ports;
-use crate::controllers::ingress;
 use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
-use kybern_api::ingress::ServedClass;
 use kybern_reconcile::Error;
 use kybern_reconcile::view::{View, decode};
 
 /// Default ports that nodes and servers need: SSH, peer traffic between the members of the datastore, and the pod
 /// network (VXLAN).
 const RESERVED_PORTS: [(i32, &str); 3] = [(22, "TCP"), (2380, "TCP"), (8472, "UDP")];
-/// Default ports of the Ingress proxies.
-const INGRESS_PORTS: [(i32, &str); 2] = [(80, "TCP"), (443, "TCP")];
+/// The annotation in which an agent publishes the ports of its Ingress proxy, as `HTTP,HTTPS`.
+const INGRESS_PORTS_ANNOTATION: &str = "kybern.io/ingress-ports";
+/// The Ingress proxy's ports on a node without a valid annotation. Agents of older releases do not set it.
+const DEFAULT_INGRESS_PORTS: [i32; 2] = [80, 443];
 /// The EndpointSlice with the addresses of the API servers.
 pub(super) const API_SERVER_SLICE: (&str, &str) = ("default", "kubernetes");
 
@@ -35,12 +35,18 @@ pub(super) fn kubelet_port(node: &Node) -> Option<i32> {
     Some(node.status.as_ref()?.daemon_endpoints.as_ref()?.kubelet_endpoint.as_ref()?.port)
 }
 
-/// Returns the IngressClasses whose proxies occupy one of the Service's ports on their nodes. A class's proxies only
-/// listen while an Ingress uses that class.
-pub(super) fn conflicting_ingress_classes(view: &View, service: &Service) -> Vec<ServedClass> {
-    if service_ports(service).any(|port| INGRESS_PORTS.contains(&port)) {
-        ingress::classes_in_use(view)
-    } else {
-        Vec::new()
-    }
+/// Returns the HTTP and HTTPS ports of the node's Ingress proxy.
+pub(super) fn ingress_ports(node: &Node) -> [i32; 2] {
+    let annotation = node.metadata.annotations.as_ref().and_then(|all| all.get(INGRESS_PORTS_ANNOTATION));
+    annotation.and_then(|text| parse_ingress_ports(text)).unwrap_or(DEFAULT_INGRESS_PORTS)
+}
+
+fn parse_ingress_ports(text: &str) -> Option<[i32; 2]> {
+    let (http, https) = text.split_once(',')?;
+    Some([http.parse().ok()?, https.parse().ok()?])
+}
+
+/// Returns true if the Service uses one of these TCP ports.
+pub(super) fn uses_tcp_port(service: &Service, ports: &[i32]) -> bool {
+    service_ports(service).any(|(port, protocol)| protocol == "TCP" && ports.contains(&port))
 }
