@@ -146,7 +146,7 @@ fn controllers(
     let settings = Settings {
         cluster_cidr: cluster_cidr.parse().expect("ranges"),
         service_cidr: service_cidr.parse().expect("ranges"),
-        peer_ports: vec![2390],
+        peer_ports: tokio::sync::watch::channel(vec![2390]).1,
         ca_pem: "CA".into(),
         signer: Arc::new(FakeSigner { servers: servers.clone() }),
         custom_kinds: tokio::sync::watch::channel(Arc::default()).1,

@@ -129,7 +129,7 @@ pub struct Config {
     /// The known resources of extension API servers.
     pub aggregated_resources: watch::Receiver<Arc<AggregatedResources>>,
     /// The ports on which the servers accept replication traffic. Load balancers on the nodes cannot use them.
-    pub peer_ports: Vec<u16>,
+    pub peer_ports: watch::Receiver<Vec<u16>>,
     /// Names of disabled controllers.
     pub disabled: Vec<&'static str>,
     /// Metrics about the controllers themselves.
@@ -168,16 +168,19 @@ pub async fn run(config: Config, cancel: CancellationToken) {
     let settings = Settings {
         cluster_cidr: config.cluster_cidr,
         service_cidr: config.service_cidr,
-        peer_ports: config.peer_ports,
+        peer_ports: config.peer_ports.clone(),
         ca_pem: config.ca_pem,
         signer: config.signer,
         custom_kinds: config.custom_kinds.clone(),
     };
     for def in base_definitions(settings).into_iter().filter(|def| !config.disabled.contains(&def.name)) {
-        let (runtime, cancel) = (runtime.clone(), cancel.clone());
+        let (runtime, peer_ports, cancel) = (runtime.clone(), config.peer_ports.clone(), cancel.clone());
         // All tasks must have the same output type, and `run_until_cancelled_owned` returns an `Option`.
         tasks.spawn(async move {
-            runtime.run(def, cancel).await;
+            match def.name {
+                LOAD_BALANCERS => run_load_balancers(runtime, def, peer_ports, cancel).await,
+                _ => runtime.run(def, cancel).await,
+            }
             None
         });
     }
@@ -190,6 +193,26 @@ pub async fn run(config: Config, cancel: CancellationToken) {
     });
     // This propagates a task's panic, so that the caller's supervisor counts it and restarts the controllers.
     tasks.join_all().await;
+}
+
+/// Runs the load balancer controller. Restarts it when the peer ports change, so that it checks all Services again.
+async fn run_load_balancers(
+    runtime: Runtime,
+    def: ControllerDef,
+    mut peer_ports: watch::Receiver<Vec<u16>>,
+    cancel: CancellationToken,
+) {
+    while !cancel.is_cancelled() {
+        let stop = cancel.child_token();
+        let mut controller = std::pin::pin!(runtime.run(def.clone(), stop.clone()));
+        tokio::select! {
+            () = &mut controller => {}
+            Ok(()) = peer_ports.changed() => {
+                stop.cancel();
+                controller.await;
+            }
+        }
+    }
 }
 
 /// Runs the controllers that also process custom resources. Restarts them when custom resource kinds are added, changed
@@ -264,7 +287,7 @@ pub fn definitions() -> Vec<ControllerDef> {
     let settings = Settings {
         cluster_cidr: ClusterCidrs::default(),
         service_cidr: ClusterCidrs::default(),
-        peer_ports: Vec::new(),
+        peer_ports: watch::channel(Vec::new()).1,
         ca_pem: String::new(),
         signer: Arc::new(NoSigner),
         custom_kinds: watch::channel(Arc::default()).1,

@@ -18,7 +18,7 @@ use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
 use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet, Deployment, ReplicaSet, StatefulSet};
-use k8s_openapi::api::core::v1::{ConfigMap, Endpoints, Namespace, Pod, Service, ServiceAccount};
+use k8s_openapi::api::core::v1::{ConfigMap, Endpoints, Namespace, Node, Pod, Service, ServiceAccount};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 
 struct NoSigner;
@@ -70,6 +70,7 @@ impl Transport for CrashingTransport {
 struct Cluster {
     api: MemoryApi,
     writer: Writer,
+    peer_ports: tokio::sync::watch::Sender<Vec<u16>>,
     cancel: CancellationToken,
 }
 
@@ -77,8 +78,12 @@ impl Cluster {
     fn start() -> Self {
         let api = MemoryApi::default();
         let transport: Arc<dyn Transport> = Arc::new(api.clone());
-        let cluster =
-            Self { writer: Writer::new(Arc::clone(&transport), "test", 0), api, cancel: CancellationToken::new() };
+        let cluster = Self {
+            writer: Writer::new(Arc::clone(&transport), "test", 0),
+            api,
+            peer_ports: Default::default(),
+            cancel: CancellationToken::new(),
+        };
         cluster.run(transport);
         cluster
     }
@@ -96,7 +101,7 @@ impl Cluster {
             server_name: "s1_1".into(),
             custom_kinds: tokio::sync::watch::channel(Arc::from([])).1,
             aggregated_resources: tokio::sync::watch::channel(Arc::default()).1,
-            peer_ports: Vec::new(),
+            peer_ports: self.peer_ports.subscribe(),
             disabled: Vec::new(),
             controller_metrics: Default::default(),
         };
@@ -331,6 +336,26 @@ async fn a_namespace_gets_its_default_objects_and_is_emptied_when_deleted() {
     cluster.wait_until_idle().await;
     assert!(cluster.api.tree(&typed::resource::<ServiceAccount>(), "shop", "default").is_none());
     assert_eq!(cluster.api.tree(&namespaces, "", "shop").map(|n| n["spec"]["finalizers"].clone()), Some(json!([])));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_load_balancer_gives_up_the_peer_port_of_a_server_that_joins_later() {
+    let cluster = Cluster::start();
+    let (nodes, services) = (typed::resource::<Node>(), typed::resource::<Service>());
+    let status = json!({
+        "addresses": [{"type": "InternalIP", "address": "10.0.0.9"}],
+        "conditions": [{"type": "Ready", "status": "True"}],
+    });
+    cluster.create(&nodes, "", json!({"metadata": {"name": "n1"}, "status": status})).await;
+    let spec = json!({"type": "LoadBalancer", "ports": [{"port": 2390, "protocol": "TCP"}]});
+    cluster.create(&services, "default", json!({"metadata": {"name": "web"}, "spec": spec})).await;
+    for (peer_ports, address) in [(vec![2380], json!("10.0.0.9")), (vec![2380, 2390], Value::Null)] {
+        cluster.peer_ports.send_replace(peer_ports);
+        // The wait is short, because the node has no heartbeats and must still be ready at the end.
+        tokio::time::sleep(Duration::from_secs(5)).await;
+        let service = cluster.api.tree(&services, "default", "web").expect("the Service");
+        assert_eq!(service["status"]["loadBalancer"]["ingress"][0]["ip"], address);
+    }
 }
 
 #[test]

@@ -67,7 +67,7 @@ impl Cluster {
             server_name: "s1_1".into(),
             custom_kinds: self.server.server.custom_kinds(),
             aggregated_resources: self.server.server.aggregated_resources(),
-            peer_ports: Vec::new(),
+            peer_ports: tokio::sync::watch::channel(Vec::new()).1,
             disabled: Vec::new(),
             controller_metrics: Default::default(),
         };

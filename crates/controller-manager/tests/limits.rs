@@ -177,7 +177,7 @@ impl Cluster {
             controller_metrics: Default::default(),
             custom_kinds: tokio::sync::watch::channel(Arc::from([])).1,
             aggregated_resources: tokio::sync::watch::channel(Arc::default()).1,
-            peer_ports: Vec::new(),
+            peer_ports: tokio::sync::watch::channel(Vec::new()).1,
             disabled: Vec::new(),
         };
         tokio::spawn(run(config, self.cancel.clone()));

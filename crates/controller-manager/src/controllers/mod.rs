@@ -49,7 +49,7 @@ use tokio::sync::watch;
 pub(crate) struct Settings {
     pub(crate) cluster_cidr: ClusterCidrs,
     pub(crate) service_cidr: ClusterCidrs,
-    pub(crate) peer_ports: Vec<u16>,
+    pub(crate) peer_ports: watch::Receiver<Vec<u16>>,
     pub(crate) ca_pem: String,
     pub(crate) signer: Arc<dyn CertificateSigner>,
     /// The preferred version of each custom resource.

@@ -21,6 +21,7 @@ use kybern_reconcile::metrics::ControllerMetrics;
 use kybern_reconcile::runtime::TransportFactory;
 use kybern_scheduler::SchedulerMetrics;
 use prometheus_client::registry::Registry;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -117,8 +118,7 @@ impl LeaderTasks {
             issuer: self.api.issuer(),
             members: self.members.clone(),
         };
-        let peer_port = |info: &MemberInfo| info.member.peer.rsplit_once(':')?.1.parse::<u16>().ok();
-        let peer_ports: Vec<u16> = self.members.borrow().iter().filter_map(peer_port).collect();
+        let (port_sender, peer_ports) = watch::channel(peer_ports_of(&self.members.borrow()));
         let config = kybern_controller_manager::Config {
             clock: Arc::new(self.clock),
             ids: Arc::new(SystemIdGenerator),
@@ -136,7 +136,10 @@ impl LeaderTasks {
             disabled: disabled_controllers(&self.disabled),
             controller_metrics: self.metrics.controllers.clone(),
         };
-        kybern_controller_manager::run(config, cancel).await;
+        tokio::select! {
+            () = kybern_controller_manager::run(config, cancel) => {}
+            () = publish_peer_ports(self.members.clone(), port_sender) => {}
+        }
     }
 
     async fn run_rotation(self, term: u64, cancel: CancellationToken) {
@@ -193,6 +196,24 @@ impl LeaderTasks {
     }
 }
 
+/// Returns the members' peer ports, sorted and without duplicates.
+fn peer_ports_of(members: &[MemberInfo]) -> Vec<u16> {
+    let peer_port = |info: &MemberInfo| info.member.peer.rsplit_once(':')?.1.parse::<u16>().ok();
+    let ports: BTreeSet<u16> = members.iter().filter_map(peer_port).collect();
+    ports.into_iter().collect()
+}
+
+/// Sends the members' peer ports whenever they change. Never returns.
+async fn publish_peer_ports(mut members: watch::Receiver<Arc<Vec<MemberInfo>>>, sender: watch::Sender<Vec<u16>>) {
+    loop {
+        let ports = peer_ports_of(&members.borrow_and_update());
+        if *sender.borrow() != ports {
+            sender.send_replace(ports);
+        }
+        wait_for_change(&mut members).await;
+    }
+}
+
 /// Returns the names of the controllers that belong to disabled components.
 fn disabled_controllers(disabled: &[Component]) -> Vec<&'static str> {
     let controllers = [(Component::ServiceLb, LOAD_BALANCERS), (Component::ClusterDns, CLUSTER_DNS)];
@@ -215,4 +236,31 @@ fn component_user(name: &str) -> UserInfo {
         };
     }
     UserInfo::service_account("kube-system", name)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use kybern_raftstore::Member;
+
+    fn members(peers: &[&str]) -> Arc<Vec<MemberInfo>> {
+        let member = |(id, peer): (u64, &&str)| MemberInfo {
+            id,
+            member: Member { peer: (*peer).to_owned(), ..Member::default() },
+            voter: true,
+        };
+        Arc::new((1..).zip(peers).map(member).collect())
+    }
+
+    #[tokio::test]
+    async fn the_peer_port_of_a_new_member_is_published() {
+        let (member_sender, member_receiver) = watch::channel(members(&["10.0.0.1:2380"]));
+        let (port_sender, mut ports) = watch::channel(Vec::new());
+        tokio::spawn(publish_peer_ports(member_receiver, port_sender));
+        ports.changed().await.unwrap();
+        assert_eq!(*ports.borrow(), [2380]);
+        member_sender.send_replace(members(&["10.0.0.1:2380", "[fd00::2]:2390", "10.0.0.3:2380"]));
+        ports.changed().await.unwrap();
+        assert_eq!(*ports.borrow(), [2380, 2390]);
+    }
 }

@@ -19,6 +19,7 @@ use kybern_reconcile::view::{PlanContext, View, decode};
 use serde_json::{Value, json};
 use std::net::IpAddr;
 use std::sync::Arc;
+use tokio::sync::watch;
 
 /// Name of the controller.
 pub const NAME: &str = "service-controller";
@@ -35,7 +36,7 @@ const NORMAL: bool = false;
 type AddressResult = Result<Vec<IpAddr>, String>;
 
 /// Returns the controller's definition. `peer_ports` are the servers' ports for replication traffic.
-pub(crate) fn def(peer_ports: Vec<u16>) -> ControllerDef {
+pub(crate) fn def(peer_ports: watch::Receiver<Vec<u16>>) -> ControllerDef {
     ControllerDef {
         name: NAME,
         watches: vec![
@@ -50,7 +51,10 @@ pub(crate) fn def(peer_ports: Vec<u16>) -> ControllerDef {
         initial_keys: Vec::new(),
         // A single worker, because each plan depends on the addresses of the other Services.
         workers: 1,
-        plan: Arc::new(move |context, key| plan(context, key, &peer_ports)),
+        plan: Arc::new(move |context, key| {
+            let current_ports = peer_ports.borrow().clone();
+            plan(context, key, &current_ports)
+        }),
     }
 }
 
