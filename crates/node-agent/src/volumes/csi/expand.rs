@@ -72,6 +72,14 @@ impl CsiVolumes {
         self.drivers.borrow().get(driver).is_some_and(|d| d.driver.has(Capability::ExpandVolume))
     }
 
+    /// Notifies the pods that have a driver's volumes mounted, so that they check for pending expansions. They cannot
+    /// do so while the driver is not registered, for example just after the agent has restarted.
+    pub(super) fn notify_users_of(&self, driver: &str) {
+        let volumes = self.volumes.lock();
+        let mounts = volumes.values().filter(|v| v.record.id.driver == driver).flat_map(|v| v.mounts.values());
+        mounts.filter(|mount| mount.is_ready()).for_each(|mount| mount.notify_user());
+    }
+
     /// Returns true if a claim is waiting for the node expansion, or has only been expanded on another node.
     pub(super) fn needs_expansion(&self, request: &VolumeRequest, claim: &PersistentVolumeClaim) -> bool {
         self.local_and_reported_size(request, claim)

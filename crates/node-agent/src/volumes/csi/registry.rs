@@ -59,6 +59,7 @@ impl PluginHandler for CsiDriverHandler {
         let registered =
             RegisteredDriver { driver, socket: plugin.socket.clone(), _refresh_task: AbortOnDropHandle::new(refresh) };
         volumes.drivers.send_modify(|drivers| drop(drivers.insert(plugin.name.clone(), registered)));
+        volumes.notify_users_of(&plugin.name);
         Ok(())
     }
 

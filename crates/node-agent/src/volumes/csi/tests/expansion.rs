@@ -40,6 +40,22 @@ async fn a_shared_volume_that_grew_while_the_agent_was_down_is_expanded() {
 }
 
 #[tokio::test]
+async fn a_pod_checks_its_mounted_volume_again_when_the_driver_registers() {
+    let mut node = TestNode::start(json!({ "attachRequired": false })).await;
+    node.register().await;
+    node.create_claim("v", "1Gi").await;
+    let pod = pod_with_claim("u1", "v");
+    node.mount(&pod).await;
+    node.restart();
+    // Only the restarted agent knows this handle.
+    node.notify = Arc::default();
+    node.references = ReferenceManager::new(node.writer.transport().clone(), None, CancellationToken::new());
+    node.set_up_once(&pod, now()).await.unwrap();
+    node.register().await;
+    assert!(node.notify.notified().now_or_never().is_some());
+}
+
+#[tokio::test]
 async fn an_expansion_error_is_reported_in_the_claim_status() {
     for (code, state) in [(Code::FailedPrecondition, Value::Null), (Code::OutOfRange, json!("NodeResizeInfeasible"))] {
         let node = TestNode::start(json!({ "attachRequired": false })).await;
