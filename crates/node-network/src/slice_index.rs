@@ -1,52 +1,84 @@
 //! An index of EndpointSlices by Service, for the service proxy and the DNS zone.
 
-use std::collections::HashMap;
+use kybern_api::endpoints::SERVICE_NAME_LABEL;
+use kybern_api::object::ObjectMeta;
+use std::collections::{HashMap, HashSet};
+use std::hash::{Hash, Hasher};
+use std::sync::Arc;
 
-/// Holds a value of type `T` for each EndpointSlice, grouped by the slice's Service.
+/// Holds a value of type `T` for each EndpointSlice, grouped by the key of the slice's Service (`namespace/name`).
 #[derive(Debug)]
 pub(crate) struct SliceIndex<T> {
     /// The slices of each Service. Most Services have a single slice, for which a vector needs far less memory than a
     /// nested map.
-    slices: HashMap<Box<str>, Vec<Entry<T>>>,
-    /// The key of the Service that each slice belongs to.
-    service_by_slice: HashMap<Box<str>, Box<str>>,
+    by_service: HashMap<Box<str>, Vec<(SliceKey, T)>>,
+    /// The indexed version of each slice. Its label names the Service to remove it from, even after the label changes.
+    indexed: HashSet<SliceKey>,
 }
 
-#[derive(Debug)]
-struct Entry<T> {
-    slice_key: Box<str>,
-    value: T,
+/// A slice's metadata, compared by namespace and name. Sharing it with the informer saves a copy of the names.
+#[derive(Debug, Clone)]
+struct SliceKey(Arc<ObjectMeta>);
+
+impl SliceKey {
+    /// Returns the key of the slice's Service, if it has one.
+    fn service_key(&self) -> Option<String> {
+        self.0.label(SERVICE_NAME_LABEL).map(|name| format!("{}/{name}", self.0.namespace))
+    }
+
+    fn namespace_and_name(&self) -> (&str, &str) {
+        (self.0.namespace.as_str(), self.0.name.as_str())
+    }
+}
+
+impl PartialEq for SliceKey {
+    fn eq(&self, other: &Self) -> bool {
+        self.namespace_and_name() == other.namespace_and_name()
+    }
+}
+
+impl Eq for SliceKey {}
+
+impl Hash for SliceKey {
+    fn hash<H: Hasher>(&self, hasher: &mut H) {
+        self.namespace_and_name().hash(hasher);
+    }
 }
 
 impl<T> Default for SliceIndex<T> {
     fn default() -> Self {
-        Self { slices: HashMap::new(), service_by_slice: HashMap::new() }
+        Self { by_service: HashMap::new(), indexed: HashSet::new() }
     }
 }
 
 impl<T> SliceIndex<T> {
-    /// Adds a slice to a Service. An earlier version of the slice must have been removed first.
-    pub(crate) fn insert(&mut self, service_key: &str, slice_key: &str, value: T) {
-        let entries = self.slices.entry(service_key.into()).or_insert_with(|| Vec::with_capacity(1));
-        entries.push(Entry { slice_key: slice_key.into(), value });
-        self.service_by_slice.insert(slice_key.into(), service_key.into());
+    /// Adds a slice and returns the key of its Service. A slice that names no Service is ignored. An earlier version of
+    /// the slice must have been removed first.
+    pub(crate) fn insert(&mut self, slice: &Arc<ObjectMeta>, value: T) -> Option<String> {
+        let slice_key = SliceKey(Arc::clone(slice));
+        let service_key = slice_key.service_key()?;
+        let entries = self.by_service.entry(service_key.as_str().into()).or_insert_with(|| Vec::with_capacity(1));
+        entries.push((slice_key.clone(), value));
+        self.indexed.insert(slice_key);
+        Some(service_key)
     }
 
-    /// Removes a slice. Returns the key of its Service, or None if the slice is unknown.
-    pub(crate) fn remove(&mut self, slice_key: &str) -> Option<String> {
-        let service_key = self.service_by_slice.remove(slice_key)?;
-        if let Some(entries) = self.slices.get_mut(&service_key) {
-            entries.retain(|entry| &*entry.slice_key != slice_key);
+    /// Removes any version of a slice. Returns the key of that version's Service, or None if the slice is unknown.
+    pub(crate) fn remove(&mut self, slice: &Arc<ObjectMeta>) -> Option<String> {
+        let slice_key = self.indexed.take(&SliceKey(Arc::clone(slice)))?;
+        let service_key = slice_key.service_key()?;
+        if let Some(entries) = self.by_service.get_mut(service_key.as_str()) {
+            entries.retain(|(key, _)| *key != slice_key);
             if entries.is_empty() {
-                self.slices.remove(&service_key);
+                self.by_service.remove(service_key.as_str());
             }
         }
-        Some(service_key.into_string())
+        Some(service_key)
     }
 
     /// Returns the slices of a Service, in no particular order.
     pub(crate) fn for_service<'a>(&'a self, service_key: &str) -> impl Iterator<Item = &'a T> + use<'a, T> {
-        self.slices.get(service_key).into_iter().flatten().map(|entry| &entry.value)
+        self.by_service.get(service_key).into_iter().flatten().map(|(_, value)| value)
     }
 }
 
@@ -54,15 +86,28 @@ impl<T> SliceIndex<T> {
 mod tests {
     use super::*;
 
+    fn slice(name: &str, service: &str) -> Arc<ObjectMeta> {
+        let labels = vec![(SERVICE_NAME_LABEL.into(), service.into())];
+        Arc::new(ObjectMeta { name: name.into(), namespace: "d".into(), labels, ..ObjectMeta::default() })
+    }
+
     #[test]
     fn removing_a_slice_keeps_the_other_slices_of_its_service() {
         let mut index = SliceIndex::<u8>::default();
-        index.insert("d/web", "d/web-a", 1);
-        index.insert("d/web", "d/web-b", 2);
-        assert_eq!(index.remove("d/web-a").as_deref(), Some("d/web"));
-        assert_eq!(index.remove("d/web-a"), None);
+        index.insert(&slice("web-a", "web"), 1);
+        index.insert(&slice("web-b", "web"), 2);
+        assert_eq!(index.remove(&slice("web-a", "web")).as_deref(), Some("d/web"));
+        assert_eq!(index.remove(&slice("web-a", "web")), None);
         assert_eq!(index.for_service("d/web").copied().collect::<Vec<u8>>(), [2]);
-        index.remove("d/web-b");
-        assert!(index.slices.is_empty() && index.service_by_slice.is_empty(), "{index:?}");
+        index.remove(&slice("web-b", "web"));
+        assert!(index.by_service.is_empty() && index.indexed.is_empty(), "{index:?}");
+    }
+
+    #[test]
+    fn a_relabelled_slice_is_removed_from_its_previous_service() {
+        let mut index = SliceIndex::<u8>::default();
+        index.insert(&slice("manual", "web"), 1);
+        assert_eq!(index.remove(&slice("manual", "db")).as_deref(), Some("d/web"));
+        assert_eq!(index.for_service("d/web").count(), 0);
     }
 }

@@ -158,15 +158,13 @@ impl Zone {
     /// # Errors
     /// When the object cannot be read as an EndpointSlice. It is then ignored.
     pub fn apply_slice(&mut self, event: EventType, object: &Object) -> Result<(), serde_json::Error> {
-        let key = object.metadata.key();
-        self.slices.remove(&key);
-        let Some(service) = object.metadata.label(SERVICE_NAME_LABEL).filter(|_| event != EventType::Deleted) else {
+        self.slices.remove(&object.metadata);
+        if event == EventType::Deleted || object.metadata.label(SERVICE_NAME_LABEL).is_none() {
             return Ok(());
-        };
-        let service_key = format!("{service}.{}", object.metadata.namespace);
+        }
         let view: EndpointSlice = object.deserialize()?;
         if IpFamily::from_name(&view.address_type).is_some() {
-            self.slices.insert(&service_key, &key, Slice::from(view));
+            self.slices.insert(&object.metadata, Slice::from(view));
         }
         Ok(())
     }
@@ -273,7 +271,9 @@ impl Zone {
         service_key: &str,
         service: &'a Service,
     ) -> impl Iterator<Item = (IpAddr, &'a str, &'a [Port])> + 'a {
-        self.slices.for_service(service_key).flat_map(move |slice| {
+        let (name, namespace) = service_key.split_once('.').unwrap_or_default();
+        let slices = self.slices.for_service(&format!("{namespace}/{name}"));
+        slices.flat_map(move |slice| {
             let published = slice.endpoints.iter().filter(move |e| service.publish_not_ready_addresses || e.is_ready);
             published.map(move |e| (e.ip, &*e.hostname, &*slice.ports))
         })

@@ -4,12 +4,13 @@
 use super::endpoints::{Candidates, Endpoint, NodeTopology};
 use super::view::{Pod, PodSpec, Port, Service, addresses, protocol};
 use crate::slice_index::SliceIndex;
+use hyper::body::Bytes;
 use ipnet::IpNet;
 use kybern_api::endpoints::{EndpointSlice, SERVICE_NAME_LABEL};
 use kybern_api::net::IpFamily;
 use kybern_api::object::{EventType, Object};
 use std::cell::LazyCell;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::IpAddr;
 
 /// An address or port on which a Service accepts traffic.
@@ -90,8 +91,8 @@ pub struct Model {
     dual_stack: bool,
     /// The DNS addresses that the node serves itself.
     dns: Vec<IpAddr>,
-    services: BTreeMap<String, Object>,
-    slices: SliceIndex<Object>,
+    services: HashMap<Box<str>, Bytes>,
+    slices: SliceIndex<Bytes>,
     /// Pods with host ports.
     pods: BTreeMap<String, Pod>,
     changed: BTreeSet<String>,
@@ -139,8 +140,8 @@ impl Model {
         }
         // An equivalent object is replaced too, so that the memory of the old one is released.
         match new {
-            Some(_) => self.services.insert(key, object.clone()),
-            None => self.services.remove(&key),
+            Some(_) => self.services.insert(key.as_str().into(), object.bytes.clone()),
+            None => self.services.remove(key.as_str()),
         };
         Ok(())
     }
@@ -150,17 +151,14 @@ impl Model {
     /// # Errors
     /// When the object cannot be read as an EndpointSlice. It is then ignored.
     pub fn apply_slice(&mut self, event: EventType, object: &Object) -> Result<(), serde_json::Error> {
-        let key = object.metadata.key();
-        self.changed.extend(self.slices.remove(&key));
+        self.changed.extend(self.slices.remove(&object.metadata));
         let is_proxied = event != EventType::Deleted && object.metadata.label(HEADLESS_LABEL).is_none();
-        let Some(service) = object.metadata.label(SERVICE_NAME_LABEL).filter(|_| is_proxied) else {
+        if !is_proxied || object.metadata.label(SERVICE_NAME_LABEL).is_none() {
             return Ok(());
-        };
-        let service_key = format!("{}/{service}", object.metadata.namespace);
+        }
         // Decode the slice once now, so that a malformed one is reported to the caller.
         object.deserialize::<EndpointSlice>()?;
-        self.slices.insert(&service_key, &key, object.clone());
-        self.changed.insert(service_key);
+        self.changed.extend(self.slices.insert(&object.metadata, object.bytes.clone()));
         Ok(())
     }
 
@@ -186,7 +184,7 @@ impl Model {
         let zone = object.metadata.label(ZONE_LABEL).filter(|_| event != EventType::Deleted).unwrap_or_default();
         if object.metadata.name == self.topology.node && zone != self.topology.zone {
             self.topology.zone = zone.to_owned();
-            self.changed.extend(self.services.keys().cloned());
+            self.changed.extend(self.services.keys().map(ToString::to_string));
         }
         Ok(())
     }
@@ -207,7 +205,7 @@ impl Model {
 
     /// Returns the keys of all Services and of the pods with host ports.
     pub fn keys(&self) -> BTreeSet<String> {
-        self.services.keys().chain(self.pods.keys()).cloned().collect()
+        self.services.keys().map(ToString::to_string).chain(self.pods.keys().cloned()).collect()
     }
 
     /// Returns the ports of the Service or pod `key`, by port key (such as `namespace/name:80/tcp`). Empty for a
@@ -258,12 +256,12 @@ impl Model {
 
     /// Returns the Service `key`. Decoding cannot fail, because malformed Services are never stored.
     fn decode_service(&self, key: &str) -> Option<Service> {
-        self.services.get(key)?.deserialize().ok()
+        serde_json::from_slice(self.services.get(key)?).ok()
     }
 
     /// Returns the slices of the Service `key`. Decoding cannot fail, because malformed slices are never stored.
     fn decode_slices(&self, key: &str) -> Vec<EndpointSlice> {
-        self.slices.for_service(key).filter_map(|slice| slice.deserialize().ok()).collect()
+        self.slices.for_service(key).filter_map(|json| serde_json::from_slice(json).ok()).collect()
     }
 
     fn service_port(
@@ -468,8 +466,8 @@ pub(super) mod tests {
             model.apply_service(EventType::Modified, service).unwrap();
             model.apply_slice(EventType::Modified, endpoint_slice).unwrap();
         }
-        let references: Vec<usize> = versions.iter().flatten().map(|o| Arc::strong_count(&o.metadata)).collect();
-        assert_eq!(references, [1, 1, 2, 2]);
+        let is_shared: Vec<bool> = versions.iter().flatten().map(|object| !object.bytes.is_unique()).collect();
+        assert_eq!(is_shared, [false, false, true, true]);
     }
 
     #[test]
