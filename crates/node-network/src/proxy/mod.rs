@@ -37,8 +37,9 @@ pub const TABLE: &str = "kybern";
 pub struct Proxy {
     model: Model,
     network: NetworkCidrs,
-    /// The Service ports whose rules are in the kernel, by port key.
-    committed: BTreeMap<String, ServicePort>,
+    /// The Service ports whose rules are in the kernel, by port key. They are boxed because the map's nodes are often
+    /// half empty.
+    committed: BTreeMap<String, Box<ServicePort>>,
     port_owners: PortOwners,
     shared_rules: SharedRules,
     dirty: BTreeSet<String>,
@@ -93,7 +94,7 @@ impl Proxy {
             match change.new {
                 Some(mut port) => {
                     port.shrink_to_fit();
-                    self.committed.insert(change.key, port)
+                    self.committed.insert(change.key, Box::new(port))
                 }
                 None => self.committed.remove(&change.key),
             };
@@ -148,7 +149,7 @@ impl Proxy {
             removed_ports.map(|(k, old)| PortChange { key: k.clone(), old: Some(old.clone()), new: None }).collect();
         for (key, mut port) in desired {
             port_owners.claim(&key, &mut port);
-            let old = self.committed.get(&key).cloned();
+            let old = self.committed.get(&key).map(Box::as_ref).cloned();
             if old.as_ref() != Some(&port) {
                 changes.push(PortChange { key, old, new: Some(port) });
             }
@@ -159,7 +160,8 @@ impl Proxy {
     /// Returns the committed ports of a Service or pod.
     fn committed_ports<'a>(&'a self, key: &str) -> impl Iterator<Item = (&'a String, &'a ServicePort)> + use<'a> {
         let prefix = format!("{key}:");
-        self.committed.range(prefix.clone()..).take_while(move |(k, _)| k.starts_with(&prefix))
+        let ports = self.committed.range(prefix.clone()..).take_while(move |(k, _)| k.starts_with(&prefix));
+        ports.map(|(port_key, port)| (port_key, &**port))
     }
 }
 

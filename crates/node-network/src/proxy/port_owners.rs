@@ -33,7 +33,7 @@ type MapKey = (IpFamily, &'static str, FrontendKey);
 /// released.
 #[derive(Debug, Default)]
 pub(super) struct PortOwners {
-    owners: BTreeMap<MapKey, String>,
+    owners: BTreeMap<MapKey, Box<str>>,
     waiting: BTreeMap<MapKey, BTreeSet<String>>,
 }
 
@@ -61,7 +61,7 @@ impl PortOwners {
         let (family, protocol, mut seen) = (port.family, port.protocol, BTreeSet::new());
         port.frontends.retain(|f| {
             let map_key = (family, protocol, FrontendKey::from_frontend(*f));
-            let holder = self.owners.entry(map_key).or_insert_with(|| key.to_owned());
+            let holder: &str = self.owners.entry(map_key).or_insert_with(|| key.into());
             if holder != key {
                 tracing::warn!(port = key, %holder, "cannot serve {f:?}/{protocol}: it is already in use");
                 self.waiting.entry(map_key).or_default().insert(key.to_owned());
