@@ -4,6 +4,7 @@
 mod cache;
 mod custom;
 mod forward;
+mod lazy_object;
 mod server;
 mod system_resolver;
 mod zone;

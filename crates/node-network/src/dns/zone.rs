@@ -1,12 +1,13 @@
 //! The cluster's DNS zone. Implements the Kubernetes DNS specification (schema version 1.1.0) by looking names up in an
 //! in-memory copy of the Services and EndpointSlices.
 
+use super::lazy_object::LazyObject;
 use crate::slice_index::SliceIndex;
 use kybern_api::endpoints::{self, EndpointSlice, Port, SERVICE_NAME_LABEL};
 use kybern_api::net::IpFamily;
 use kybern_api::object::{EventType, Object};
 use serde::Deserialize;
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 /// The result of a lookup, before it is converted to records.
@@ -59,8 +60,9 @@ struct ServiceSpec {
     ports: Vec<Port>,
 }
 
-/// The compact form in which the zone keeps a Service.
-#[derive(Debug)]
+/// The compact form in which the zone keeps a Service that has been looked up.
+#[derive(Debug, Deserialize)]
+#[serde(from = "ServiceView")]
 struct Service {
     /// The cluster IPs. A headless Service has none.
     cluster_ips: Box<[IpAddr]>,
@@ -71,8 +73,8 @@ struct Service {
     publish_not_ready_addresses: bool,
 }
 
-impl From<ServiceSpec> for Service {
-    fn from(spec: ServiceSpec) -> Self {
+impl From<ServiceView> for Service {
+    fn from(ServiceView { spec }: ServiceView) -> Self {
         Self {
             cluster_ips: spec.cluster_ips.iter().filter_map(|ip| ip.parse::<IpAddr>().ok()).collect(),
             external_name: (spec.kind == "ExternalName").then(|| spec.external_name.trim_end_matches('.').into()),
@@ -83,8 +85,9 @@ impl From<ServiceSpec> for Service {
     }
 }
 
-/// The compact form in which the zone keeps an EndpointSlice.
-#[derive(Debug)]
+/// The compact form in which the zone keeps an EndpointSlice that has been looked up.
+#[derive(Debug, Deserialize)]
+#[serde(from = "EndpointSlice")]
 struct Slice {
     endpoints: Box<[Endpoint]>,
     ports: Box<[Port]>,
@@ -117,8 +120,10 @@ impl Endpoint {
 #[derive(Debug)]
 pub struct Zone {
     domain: String,
-    services: HashMap<Box<str>, Service>,
-    slices: SliceIndex<Slice>,
+    services: HashMap<Box<str>, LazyObject<Service>>,
+    slices: SliceIndex<LazyObject<Slice>>,
+    /// The keys of the headless Services, whose endpoints are found by reverse lookups.
+    headless_services: HashSet<Box<str>>,
     /// Service keys (`name.namespace`) by cluster IP, for reverse lookups.
     service_by_ip: HashMap<IpAddr, Box<str>>,
 }
@@ -127,7 +132,13 @@ impl Zone {
     /// Creates an empty zone for `domain`, for example `cluster.local`.
     pub fn new(domain: &str) -> Self {
         let domain = domain.trim_matches('.').to_lowercase();
-        Self { domain, services: HashMap::new(), slices: SliceIndex::default(), service_by_ip: HashMap::new() }
+        Self {
+            domain,
+            services: HashMap::new(),
+            slices: SliceIndex::default(),
+            headless_services: HashSet::new(),
+            service_by_ip: HashMap::new(),
+        }
     }
 
     /// Returns the domain without leading and trailing dots.
@@ -141,14 +152,19 @@ impl Zone {
     /// When the object cannot be read as a Service. It is then ignored.
     pub fn apply_service(&mut self, event: EventType, object: &Object) -> Result<(), serde_json::Error> {
         let service_key = format!("{}.{}", object.metadata.name, object.metadata.namespace);
-        for ip in self.services.remove(service_key.as_str()).iter().flat_map(|service| service.cluster_ips.iter()) {
+        let old_service = self.services.remove(service_key.as_str());
+        for ip in old_service.iter().filter_map(LazyObject::get).flat_map(|service| service.cluster_ips.iter()) {
             self.service_by_ip.remove(ip);
         }
+        self.headless_services.remove(service_key.as_str());
         if event != EventType::Deleted {
-            let service = Service::from(object.deserialize::<ServiceView>()?.spec);
+            let service: Service = object.deserialize()?;
             let service_key = service_key.into_boxed_str();
             self.service_by_ip.extend(service.cluster_ips.iter().map(|ip| (*ip, service_key.clone())));
-            self.services.insert(service_key, service);
+            if service.is_headless {
+                self.headless_services.insert(service_key.clone());
+            }
+            self.services.insert(service_key, LazyObject::new(object));
         }
         Ok(())
     }
@@ -164,7 +180,7 @@ impl Zone {
         }
         let view: EndpointSlice = object.deserialize()?;
         if IpFamily::from_name(&view.address_type).is_some() {
-            self.slices.insert(&object.metadata, Slice::from(view));
+            self.slices.insert(&object.metadata, LazyObject::new(object));
         }
         Ok(())
     }
@@ -203,13 +219,17 @@ impl Zone {
         }
     }
 
+    fn service(&self, service_key: &str) -> Option<&Service> {
+        self.services.get(service_key)?.get()
+    }
+
     fn lookup_namespace(&self, namespace: &str) -> Answer {
         let suffix = format!(".{namespace}");
         if self.services.keys().any(|k| k.ends_with(&suffix)) { Answer::NoData } else { Answer::NxDomain }
     }
 
     fn lookup_service(&self, service_key: &str, query_type: QueryType) -> Answer {
-        let Some(service) = self.services.get(service_key) else { return Answer::NxDomain };
+        let Some(service) = self.service(service_key) else { return Answer::NxDomain };
         if let Some(target) = service.external_name.as_deref() {
             return Answer::Cname(target.to_owned());
         }
@@ -230,7 +250,7 @@ impl Zone {
     }
 
     fn lookup_port(&self, service_key: &str, port: &str, protocol: &str, query_type: QueryType) -> Answer {
-        let Some(service) = self.services.get(service_key) else { return Answer::NxDomain };
+        let Some(service) = self.service(service_key) else { return Answer::NxDomain };
         let port_matches = |p: &Port| p.name == port && p.protocol().eq_ignore_ascii_case(protocol);
         match (self.srv_records(service_key, service, port_matches), query_type) {
             (Answer::NoData, _) => Answer::NxDomain,
@@ -255,7 +275,7 @@ impl Zone {
 
     /// Looks up an endpoint of a Service by its host name.
     fn lookup_endpoint(&self, host: &str, service_key: &str, query_type: QueryType) -> Answer {
-        let Some(service) = self.services.get(service_key) else { return Answer::NxDomain };
+        let Some(service) = self.service(service_key) else { return Answer::NxDomain };
         let addresses = self.endpoints(service_key, service).filter(|(ip, h, _)| host_label(*ip, h) == host);
         let addresses: Vec<IpAddr> = addresses.map(|(ip, _, _)| ip).collect();
         match query_type {
@@ -273,7 +293,7 @@ impl Zone {
     ) -> impl Iterator<Item = (IpAddr, &'a str, &'a [Port])> + 'a {
         let (name, namespace) = service_key.split_once('.').unwrap_or_default();
         let slices = self.slices.for_service(&format!("{namespace}/{name}"));
-        slices.flat_map(move |slice| {
+        slices.filter_map(LazyObject::get).flat_map(move |slice| {
             let published = slice.endpoints.iter().filter(move |e| service.publish_not_ready_addresses || e.is_ready);
             published.map(move |e| (e.ip, &*e.hostname, &*slice.ports))
         })
@@ -284,7 +304,8 @@ impl Zone {
         if let Some(service_key) = self.service_by_ip.get(&address) {
             names.insert(format!("{service_key}.svc.{}", self.domain));
         }
-        for (service_key, service) in self.services.iter().filter(|(_, s)| s.is_headless) {
+        for service_key in &self.headless_services {
+            let Some(service) = self.service(service_key) else { continue };
             let hosts = self.endpoints(service_key, service).filter(|(ip, _, _)| *ip == address);
             names.extend(hosts.map(|(ip, h, _)| format!("{}.{service_key}.svc.{}", host_label(ip, h), self.domain)));
         }
@@ -424,6 +445,22 @@ pub(super) mod tests {
         let service = json!({ "spec": { "clusterIPs": ["None"], "publishNotReadyAddresses": true } });
         zone.apply_service(EventType::Modified, &object("db", &[], &service)).unwrap();
         assert_eq!(lookup(&zone), Answer::Addresses(vec![IpAddr::from([10, 42, 1, 6])]));
+    }
+
+    #[test]
+    fn a_lookup_decodes_only_the_objects_that_it_needs() {
+        let zone = zone();
+        zone.lookup("web.d.svc.cluster.local", QueryType::Address(IpFamily::V4));
+        assert!(zone.services["web.d"].is_decoded() && !zone.services["db.d"].is_decoded());
+        assert!(!zone.slices.for_service("d/db").any(LazyObject::is_decoded));
+    }
+
+    #[test]
+    fn endpoints_have_no_reverse_names_once_their_service_has_a_cluster_ip() {
+        let mut zone = zone();
+        let service = json!({ "spec": { "clusterIPs": ["10.43.0.8"] } });
+        zone.apply_service(EventType::Modified, &object("db", &[], &service)).unwrap();
+        assert_eq!(zone.lookup("5.0.42.10.in-addr.arpa", QueryType::Ptr), Answer::OutOfZone);
     }
 
     #[test]
