@@ -3,6 +3,7 @@
 mod components;
 mod resources;
 mod tasks;
+mod trimming_transport;
 
 use crate::api_connection::{ApiConnection, ApiConnectionConfig, ConnectFn, tls_connect};
 use crate::config::Config;

@@ -2,6 +2,7 @@
 //! the Ingress proxy and the pods.
 
 use super::tasks::AgentTasks;
+use super::trimming_transport::TrimmingTransport;
 use super::{Agent, Components};
 use crate::cgroup::{self, CgroupDriver, Cgroups};
 use crate::checkpoint::CheckpointStore;
@@ -115,7 +116,8 @@ impl Agent {
     ) -> Result<()> {
         let cancel = &tasks.cancel;
         let transport: Arc<dyn Transport> = Arc::new(components.api.clone());
-        let informers = SharedInformerFactory::new(transport.clone(), HashMap::new(), cancel.clone());
+        let informer_transport = Arc::new(TrimmingTransport(transport.clone()));
+        let informers = SharedInformerFactory::new(informer_transport, HashMap::new(), cancel.clone());
         let capacity = Capacity::detect(&self.config.data_dir);
         let network = self.start_network(&components, &informers, cancel)?;
         let cgroups = self.cgroups(&*components.runtime).await;
