@@ -105,12 +105,12 @@ pub enum Command {
     },
     /// Write the man pages to a directory
     Man {
-        /// Existing directory
+        /// Directory to write to, which must exist
         directory: PathBuf,
     },
     /// Install a new version on all servers and nodes, one at a time. Containers keep running
     Upgrade(UpgradeArgs),
-    /// Remove Kybern from this machine: services, containers, pod network, data and program
+    /// Remove Kybern from this machine: services, containers, pod network, data and the binary
     Uninstall(UninstallArgs),
     /// Print the version, and the supported version of Kubernetes
     Version,
@@ -337,7 +337,7 @@ pub enum KubeconfigCommand {
         /// Time until the certificate expires, for example 24h or 90d
         #[arg(long, default_value = "365d")]
         expires: String,
-        /// Write the kubeconfig to this file (mode 600) instead
+        /// Write the kubeconfig to this file (mode 600) instead of printing it
         #[arg(long, short = 'o')]
         output: Option<PathBuf>,
         /// Allow user and group names that begin with system:
@@ -400,7 +400,7 @@ pub enum CertificateCommand {
 pub enum SecretsEncryptCommand {
     /// Replace the key that encrypts Secrets and re-encrypt them while the cluster is running
     RotateKeys {
-        /// Minimum duration of each of the three steps; the data that a server loads at startup can be five minutes old
+        /// Minimum duration of each of the three steps. Servers need the old key for up to five minutes of history
         #[arg(long, default_value = "10m")]
         pause: String,
         /// The cluster.

@@ -13,7 +13,7 @@ pub struct AgentArgs {
     #[arg(long, env = "KYBERN_CONFIG_FILE", default_value = defaults::CONFIG_FILE)]
     #[serde(skip)]
     pub config: PathBuf,
-    /// Server of the cluster to join, https://HOST:6443
+    /// URL of a server in the cluster to join, such as https://HOST:6443
     #[arg(long, short = 's', env = "KYBERN_URL")]
     pub server: Option<String>,
     /// Join token for nodes
@@ -55,11 +55,11 @@ pub struct AgentArgs {
     /// Socket of a container runtime (CRI) to use instead of starting containerd
     #[arg(long)]
     pub runtime_endpoint: Option<PathBuf>,
-    /// DNS server for names outside the cluster; `none` rejects these names [default: the servers in /etc/resolv.conf]
+    /// DNS server for names outside the cluster; `none` refuses such queries [default: the servers in /etc/resolv.conf]
     #[arg(long)]
     pub upstream_dns: Vec<String>,
     #[arg(long)]
-    #[arg(help = defaults::help("File with registry mirrors, CAs and logins", defaults::REGISTRIES_FILE))]
+    #[arg(help = defaults::help("File with registry mirrors, CAs and credentials", defaults::REGISTRIES_FILE))]
     pub private_registry: Option<PathBuf>,
     /// Sysctls that pods may set in addition to the safe ones, such as kernel.msg*
     #[arg(long, value_delimiter = ',')]
@@ -152,7 +152,7 @@ pub struct AgentArgs {
     /// Port of kube-proxy's health check for load balancers, usually 10256; without it, the check is off
     #[arg(long)]
     pub kube_proxy_healthz_port: Option<u16>,
-    /// Send traces to this OTLP endpoint, http://HOST:4317
+    /// Send traces to this OTLP endpoint, such as http://HOST:4317
     #[arg(long, env = "KYBERN_OTLP_ENDPOINT")]
     pub otlp_endpoint: Option<String>,
     /// Log at debug level

@@ -73,7 +73,7 @@ pub struct RuntimeArgs {
     /// Socket of the container runtime
     #[arg(long)]
     pub socket: PathBuf,
-    /// Existing image that contains a shell
+    /// Image to run. It must already be in the runtime, and must contain a shell
     #[arg(long)]
     pub image: String,
     /// Number of pods that are started sequentially

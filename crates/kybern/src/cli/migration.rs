@@ -8,7 +8,7 @@ use std::path::PathBuf;
 /// Flags of `kybern import`.
 #[derive(Debug, Args)]
 pub struct ImportArgs {
-    /// Snapshot file of the old cluster's etcd, or the address of that etcd, https://HOST:2379
+    /// Snapshot file of the old cluster's etcd, or the URL of that etcd, such as https://HOST:2379
     #[arg(long, value_name = "URL|SNAPSHOT")]
     pub from_etcd: String,
     /// Client certificate for etcd
@@ -17,7 +17,7 @@ pub struct ImportArgs {
     /// Private key of the client certificate
     #[arg(long, value_name = "FILE", requires = "cert")]
     pub key: Option<PathBuf>,
-    /// CA of etcd's certificate
+    /// CA that signed etcd's certificate
     #[arg(long, value_name = "FILE")]
     pub cacert: Option<PathBuf>,
     /// EncryptionConfiguration file of the old cluster, if it encrypts Secrets

@@ -65,7 +65,7 @@ pub struct ServerArgs {
     /// Create a new cluster. This is the default without --server; the flag is accepted so that scripts keep working
     #[arg(long)]
     pub cluster_init: bool,
-    /// Server of the cluster to join, https://HOST:6443
+    /// URL of a server in the cluster to join, such as https://HOST:6443
     #[arg(long, short = 's', env = "KYBERN_URL", value_name = "URL")]
     pub server: Option<String>,
     /// Run as a witness, which votes and stores the Raft log but no objects, so that a cluster with two other servers
@@ -95,7 +95,7 @@ pub struct ServerArgs {
     #[arg(long, value_name = "NUMBER")]
     #[arg(help = defaults::help("Port for replication traffic between servers", defaults::PEER_PORT))]
     pub peer_port: Option<u16>,
-    /// Address and port of the etcd API, for example 0.0.0.0:2379. Without it, the etcd API is off
+    /// Address and port of the etcd API, for example 0.0.0.0:2379. Without this flag, the etcd API is off
     #[arg(long, value_name = "ADDRESS")]
     pub etcd_listen: Option<SocketAddr>,
     /// Additional name or address for the server's certificate; may be given several times
@@ -146,7 +146,7 @@ pub struct ServerArgs {
     pub authorization_webhook_cache_authorized_ttl: Option<String>,
     #[arg(long, value_name = "DURATION")]
     #[arg(help = defaults::help(
-        "How long denials of the authorization webhook are cached",
+        "How long denials from the authorization webhook are cached",
         format!("{:#}", defaults::UNAUTHORIZED_TTL)
     ))]
     pub authorization_webhook_cache_unauthorized_ttl: Option<String>,
@@ -185,7 +185,7 @@ pub struct ServerArgs {
     pub snapshot_retention: Option<u32>,
     #[arg(long, value_name = "DIRECTORY")]
     #[arg(help = defaults::help(
-        "Directory of scheduled snapshots",
+        "Directory for scheduled snapshots",
         format!("{} in the data directory", directory::NAME)
     ))]
     pub snapshot_dir: Option<PathBuf>,
@@ -213,13 +213,13 @@ pub struct ServerArgs {
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOLEAN")]
     #[arg(help = defaults::help("Serve the console, a web page at https://SERVER:6443/console", defaults::CONSOLE))]
     pub console: Option<bool>,
-    /// Client ID with which the console logs users in. An issuer in --authentication-config must accept it as audience
+    /// OpenID Connect client ID of the console. It must be an audience of an issuer in --authentication-config
     #[arg(long, value_name = "ID")]
     pub console_oidc_client_id: Option<String>,
     /// Port for object state metrics that are compatible with kube-state-metrics; without it, they are off
     #[arg(long, value_name = "NUMBER")]
     pub kube_state_metrics_port: Option<u16>,
-    /// Send traces to this OTLP endpoint, http://HOST:4317
+    /// Send traces to this OTLP endpoint, such as http://HOST:4317
     #[arg(long, env = "KYBERN_OTLP_ENDPOINT", value_name = "URL")]
     pub otlp_endpoint: Option<String>,
     /// Log at debug level

@@ -18,7 +18,7 @@ pub enum SnapshotCommand {
     Download {
         /// Name of the snapshot, as `kybern snapshot list` shows it
         name: String,
-        /// S3 configuration file of the bucket
+        /// S3 configuration file for the bucket
         #[arg(long, value_name = "FILE")]
         s3_config: PathBuf,
         /// The directory to download to.
@@ -33,7 +33,7 @@ pub enum SnapshotCommand {
         #[command(flatten)]
         secret: SnapshotSecretArgs,
     },
-    /// Set up this machine as the first server of a new cluster with the content of a snapshot. Start the server afterwards
+    /// Restore a snapshot on this machine, which becomes the first server of a new cluster. Start the server afterwards
     Restore {
         /// Snapshot file
         file: PathBuf,
@@ -66,7 +66,7 @@ pub enum SnapshotCommand {
         #[command(flatten)]
         secret: SnapshotSecretArgs,
     },
-    /// Show what has changed since a snapshot. The exit code is 0 without differences, 1 with differences, and 2 on
+    /// Show what has changed since a snapshot. The exit code is 0 if nothing differs, 1 if something does, and 2 on
     /// error
     Diff(SnapshotDiffArgs),
     /// Print the cluster's recovery key, which decrypts its scheduled snapshots. Store it outside the cluster
@@ -130,7 +130,7 @@ pub struct SnapshotDiffArgs {
 /// Selects a directory of snapshots.
 #[derive(Debug, Args)]
 pub struct SnapshotDirArgs {
-    /// Directory of the snapshots
+    /// Directory in which snapshots are stored
     #[arg(long, default_value_os_t = Path::new(defaults::DATA_DIR).join(directory::NAME))]
     pub dir: PathBuf,
 }
@@ -149,10 +149,10 @@ pub struct SnapshotLocationArgs {
 /// The passphrase or key of a snapshot.
 #[derive(Debug, Args)]
 pub struct SnapshotSecretArgs {
-    /// File with the passphrase of the snapshot
+    /// File that contains the snapshot's passphrase
     #[arg(long, value_name = "FILE", conflicts_with = "key_file")]
     pub passphrase_file: Option<PathBuf>,
-    /// File with the key of the snapshot
+    /// File that contains the snapshot's encryption key
     #[arg(long, value_name = "FILE")]
     pub key_file: Option<PathBuf>,
 }
