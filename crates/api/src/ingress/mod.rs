@@ -25,6 +25,8 @@ pub const SERVICE_ACCOUNT: &str = "ingress";
 pub const NAMESPACE: &str = "kube-system";
 /// Node label that, when set to `false`, stops the node from serving Ingresses.
 pub const NODE_LABEL: &str = "kybern.io/ingress";
+/// Node annotation in which an agent publishes its proxy's ports, as `HTTP,HTTPS`. Load balancers cannot use them.
+pub const PORTS_ANNOTATION: &str = "kybern.io/ingress-ports";
 /// IngressClass annotation with a label selector for the nodes that serve the class. By default, all nodes serve it.
 pub const NODE_SELECTOR: &str = "kybern.io/node-selector";
 

@@ -43,8 +43,6 @@ const KUBELET_VERSION: &str = "v1.36.0";
 
 /// The annotation that lets the attach/detach controller attach the node's volumes. Every kubelet sets it.
 const CONTROLLER_MANAGED_ATTACH_ANNOTATION: &str = "volumes.kubernetes.io/controller-managed-attach-detach";
-/// The annotation with the Ingress proxy's ports, as `HTTP,HTTPS`. The service controller reserves these ports.
-const INGRESS_PORTS_ANNOTATION: &str = "kybern.io/ingress-ports";
 
 /// The feature that allows resizing the CPU resources of Guaranteed pods. The CPU manager's static policy does not
 /// support it.
@@ -133,7 +131,8 @@ impl NodeStatusUpdater {
         let mut annotations =
             json!({ DIRECTORY_ANNOTATION: storage_dir, CONTROLLER_MANAGED_ATTACH_ANNOTATION: "true" });
         if let Some(ingress) = self.config.ingress {
-            annotations[INGRESS_PORTS_ANNOTATION] = format!("{},{}", ingress.http.port(), ingress.https.port()).into();
+            annotations[kybern_api::ingress::PORTS_ANNOTATION] =
+                format!("{},{}", ingress.http.port(), ingress.https.port()).into();
         }
         annotations
     }

@@ -10,8 +10,6 @@ use kybern_reconcile::view::{View, decode};
 /// Default ports that nodes and servers need: SSH, peer traffic between the members of the datastore, and the pod
 /// network (VXLAN).
 const RESERVED_PORTS: [(i32, &str); 3] = [(22, "TCP"), (2380, "TCP"), (8472, "UDP")];
-/// The annotation in which an agent publishes the ports of its Ingress proxy, as `HTTP,HTTPS`.
-const INGRESS_PORTS_ANNOTATION: &str = "kybern.io/ingress-ports";
 /// The Ingress proxy's ports on a node without a valid annotation. Agents of older releases do not set it.
 const DEFAULT_INGRESS_PORTS: [i32; 2] = [80, 443];
 /// The EndpointSlice with the addresses of the API servers.
@@ -37,7 +35,7 @@ pub(super) fn kubelet_port(node: &Node) -> Option<i32> {
 
 /// Returns the HTTP and HTTPS ports of the node's Ingress proxy.
 pub(super) fn ingress_ports(node: &Node) -> [i32; 2] {
-    let annotation = node.metadata.annotations.as_ref().and_then(|all| all.get(INGRESS_PORTS_ANNOTATION));
+    let annotation = node.metadata.annotations.as_ref().and_then(|all| all.get(kybern_api::ingress::PORTS_ANNOTATION));
     annotation.and_then(|text| parse_ingress_ports(text)).unwrap_or(DEFAULT_INGRESS_PORTS)
 }
 
