@@ -234,7 +234,7 @@ fn value_row_length(kv: &KeyValue) -> usize {
     encoded_length(&ValueHeader::from(kv)) + kv.value.len()
 }
 
-fn append_value_row(row: &mut Vec<u8>, kv: &KeyValue) {
+pub(crate) fn append_value_row(row: &mut Vec<u8>, kv: &KeyValue) {
     append(row, &ValueHeader::from(kv));
     row.extend_from_slice(&kv.value);
 }
@@ -273,18 +273,21 @@ fn change_header(event: &Event) -> (&Bytes, Option<usize>) {
     (&event.key, event.previous.as_ref().map(value_row_length))
 }
 
-/// Encodes events like a `Vec<Change>`, but copies each previous value only once.
-pub(crate) fn encode_events(events: &[Event]) -> Bytes {
-    let change_length = |header: (&Bytes, Option<usize>)| encoded_length(&header) + header.1.unwrap_or(0);
-    let changes_length: usize = events.iter().map(change_header).map(change_length).sum();
-    let mut row = Vec::with_capacity(encoded_length(&events.len()) + changes_length);
-    append(&mut row, &events.len());
+/// Appends the events, encoded like a `Vec<Change>`, but copies each previous value only once.
+pub(crate) fn append_events_row(row: &mut Vec<u8>, events: &[Event]) {
+    append(row, &events.len());
     for event in events {
-        append(&mut row, &change_header(event));
+        append(row, &change_header(event));
         if let Some(previous) = &event.previous {
-            append_value_row(&mut row, previous);
+            append_value_row(row, previous);
         }
     }
+}
+
+#[cfg(test)]
+pub(crate) fn encode_events(events: &[Event]) -> Bytes {
+    let mut row = Vec::new();
+    append_events_row(&mut row, events);
     row.into()
 }
 
@@ -307,17 +310,35 @@ const BLANK_ENTRY: u8 = 0;
 const BATCH_ENTRY: u8 = 1;
 const MEMBERSHIP_ENTRY: u8 = 2;
 
-pub(crate) fn encode_entry(entry: &Entry) -> Bytes {
-    let (kind, payload) = match &entry.payload {
-        EntryPayload::Blank => (BLANK_ENTRY, Bytes::new()),
-        EntryPayload::Normal(batch) => (BATCH_ENTRY, batch.0.clone()),
-        EntryPayload::Membership(membership) => (MEMBERSHIP_ENTRY, encode(membership).into()),
-    };
-    let mut row = Vec::with_capacity(payload.len() + 9);
+pub(crate) fn append_entry_row(row: &mut Vec<u8>, entry: &Entry) {
     row.extend_from_slice(&entry.log_id.leader_id.term.to_be_bytes());
-    row.push(kind);
-    row.extend_from_slice(&payload);
+    match &entry.payload {
+        EntryPayload::Blank => row.push(BLANK_ENTRY),
+        EntryPayload::Normal(batch) => {
+            row.push(BATCH_ENTRY);
+            row.extend_from_slice(&batch.0);
+        }
+        EntryPayload::Membership(membership) => {
+            row.push(MEMBERSHIP_ENTRY);
+            row.extend_from_slice(&encode(membership));
+        }
+    }
+}
+
+#[cfg(test)]
+pub(crate) fn encode_entry(entry: &Entry) -> Bytes {
+    let mut row = Vec::new();
+    append_entry_row(&mut row, entry);
     row.into()
+}
+
+/// Returns the size of an entry for memory and read limits: its payload plus a fixed overhead.
+pub(crate) fn entry_size(entry: &Entry) -> usize {
+    let payload = match &entry.payload {
+        EntryPayload::Normal(batch) => batch.0.len(),
+        EntryPayload::Blank | EntryPayload::Membership(_) => 0,
+    };
+    payload + 128
 }
 
 pub(crate) fn decode_entry(index: u64, row: &[u8]) -> Result<Entry, CorruptRow> {

@@ -4,11 +4,16 @@
 //! Votes and log entries are synced before their callbacks run. The state machine's rows skip RocksDB's write-ahead
 //! log, which they would triple in size, and stay in memory until RocksDB flushes all column families together. After a
 //! crash they are derived again from the Raft log, and the `purge` module keeps the entries needed for that.
+//!
+//! Since nothing waits for the state machine's rows, they are held back until there are enough for a large write.
 
-use crate::column_families::Family;
+use crate::applied_rows::AppliedRows;
+use crate::column_families::{Family, append_entry_row, entry_size};
 use crate::metrics::Metrics;
+use crate::types::Entry;
 use bytes::Bytes;
 use kybern_supervise::abort_after_panic;
+use parking_lot::Mutex;
 use rocksdb::{DB, FlushOptions, ReadOptions, ReadTier, WriteBatch, WriteOptions};
 use std::collections::HashMap;
 use std::panic::AssertUnwindSafe;
@@ -20,6 +25,16 @@ use tokio::time::Instant;
 /// The rows of waiting jobs are merged into one database write until it reaches about this many bytes.
 const MAX_MERGED_BYTES: usize = 8 << 20;
 
+/// Once the held rows reach this many bytes, they follow the next synced job, which wakes the writer anyway. The limit
+/// is lower in tests, so that a simulation reaches it.
+const HELD_BYTES: usize = if cfg!(test) { 1 << 10 } else { 256 << 10 };
+
+/// Held rows of this many bytes are written without waiting for a synced job.
+const MAX_HELD_BYTES: usize = 4 * HELD_BYTES;
+
+/// The writer keeps its buffer for encoding rows unless it has grown beyond this many bytes.
+const MAX_ROW_BUFFER_BYTES: usize = 256 << 10;
+
 /// The size of a write batch's header, and the maximum overhead of a row: a tag, the family and two lengths.
 const BATCH_HEADER_BYTES: usize = 12;
 const ROW_OVERHEAD_BYTES: usize = 12;
@@ -28,7 +43,10 @@ const ROW_OVERHEAD_BYTES: usize = 12;
 #[derive(Debug, Clone)]
 pub(crate) enum RowChange {
     Put(Family, Bytes, Bytes),
-    Delete(Family, Bytes),
+    /// Writes a log entry. The writer encodes it.
+    PutEntry(Entry),
+    /// Writes the result of applying log entries. The writer encodes it.
+    PutApplied(AppliedRows),
     /// Deletes the rows from the first key (inclusive) to the second (exclusive).
     DeleteRange(Family, Bytes, Bytes),
     /// Discards the rows up to this key (inclusive), which nothing reads any more. This only deletes whole SST files,
@@ -37,11 +55,13 @@ pub(crate) enum RowChange {
 }
 
 impl RowChange {
-    /// Returns an upper bound on the row's size in a write batch.
+    /// Returns the number of bytes to reserve for the change in a write batch.
     fn size(&self) -> usize {
         let content_bytes = match self {
             RowChange::Put(_, key, value) => key.len() + value.len(),
-            RowChange::Delete(_, key) | RowChange::DropUpTo(_, key) => key.len(),
+            RowChange::PutEntry(entry) => entry_size(entry),
+            RowChange::PutApplied(rows) => rows.size(),
+            RowChange::DropUpTo(_, key) => key.len(),
             RowChange::DeleteRange(_, from, to) => from.len() + to.len(),
         };
         content_bytes + ROW_OVERHEAD_BYTES
@@ -75,6 +95,9 @@ type JobQueue = Box<dyn Fn(WriteJob) + Send + Sync>;
 pub(crate) struct Database {
     db: Arc<DB>,
     jobs: Option<JobQueue>,
+    /// The state machine's rows that have not been queued yet. They are queued under this lock, which keeps them in
+    /// order.
+    held_rows: Mutex<Option<AppliedRows>>,
     thread: Option<JoinHandle<()>>,
     /// A callback that runs after each flush. Only simulations set it.
     #[cfg(test)]
@@ -109,10 +132,11 @@ impl Database {
         jobs: impl Fn(WriteJob) + Send + Sync + 'static,
     ) -> (Self, Writer) {
         let db = Arc::new(db);
-        let writer = Writer { db: db.clone(), metrics, pending_drops: PendingDrops::default() };
+        let writer = Writer { db: db.clone(), metrics, pending_drops: PendingDrops::default(), row_buffer: Vec::new() };
         let database = Self {
             db,
             jobs: Some(Box::new(jobs)),
+            held_rows: Mutex::default(),
             thread: None,
             #[cfg(test)]
             on_flush: None,
@@ -133,16 +157,12 @@ impl Database {
     /// Queues rows to be synced. `done` runs afterwards on the writer thread.
     pub(crate) fn write_synced(&self, rows: Vec<RowChange>, done: impl FnOnce() + Send + 'static) {
         self.queue(WriteJob { rows, durability: Durability::Synced, done: Some(Box::new(done)) });
+        self.queue_held_rows(HELD_BYTES);
     }
 
     /// Writes rows and waits until they are synced.
     pub(crate) async fn sync(&self, rows: Vec<RowChange>) -> std::io::Result<()> {
-        let (sender, receiver) = oneshot::channel();
-        self.write_synced(rows, move || {
-            // The caller may be gone.
-            let _ = sender.send(());
-        });
-        receiver.await.map_err(|_| std::io::Error::other("the store's writer has stopped"))
+        self.write_and_wait(rows, Durability::Synced).await
     }
 
     /// Queues rows without a sync. They become durable with the next synced job.
@@ -150,13 +170,34 @@ impl Database {
         self.queue(WriteJob { rows, durability: Durability::Logged, done: None });
     }
 
-    /// Queues state machine rows, which can be derived from log entries that were queued earlier.
-    pub(crate) fn write_applied(&self, rows: Vec<RowChange>) {
-        self.queue(WriteJob { rows, durability: Durability::Applied, done: None });
+    /// Accepts state machine rows, which can be derived from log entries that were queued earlier. They may be held
+    /// back, so later synced rows can overtake them.
+    pub(crate) fn write_applied(&self, rows: AppliedRows) {
+        match &mut *self.held_rows.lock() {
+            Some(held_rows) => held_rows.append(rows),
+            empty => *empty = Some(rows),
+        }
+        self.queue_held_rows(MAX_HELD_BYTES);
     }
 
-    /// Flushes all families to SST files, and blocks until that is done. After an I/O error RocksDB refuses all writes,
-    /// and the next write aborts the process.
+    /// Writes all rows that were passed to [`Self::write_applied`], and waits until the next flush would include them.
+    pub(crate) async fn write_held_rows(&self) -> std::io::Result<()> {
+        self.queue_held_rows(0);
+        self.write_and_wait(Vec::new(), Durability::Applied).await
+    }
+
+    async fn write_and_wait(&self, rows: Vec<RowChange>, durability: Durability) -> std::io::Result<()> {
+        let (sender, receiver) = oneshot::channel();
+        let done = move || {
+            // The caller may be gone.
+            let _ = sender.send(());
+        };
+        self.queue(WriteJob { rows, durability, done: Some(Box::new(done)) });
+        receiver.await.map_err(|_| std::io::Error::other("the store's writer has stopped"))
+    }
+
+    /// Flushes all families to SST files, and blocks until that is done. Held rows are not included. After an I/O error
+    /// RocksDB refuses all writes, and the next write aborts the process.
     pub(crate) fn flush(&self) -> std::io::Result<()> {
         let families = Family::ALL.map(|family| self.family(family)).into_iter().collect::<Result<Vec<_>, _>>()?;
         let families: Vec<_> = families.iter().collect();
@@ -195,6 +236,16 @@ impl Database {
         self.db.get_opt(key, &options).map_err(std::io::Error::other)
     }
 
+    /// Queues the held rows if their size is at least `min_bytes`.
+    fn queue_held_rows(&self, min_bytes: usize) {
+        let mut held_rows = self.held_rows.lock();
+        let Some(applied_rows) = held_rows.take_if(|rows| rows.size() >= min_bytes) else { return };
+        let last_expired_key = applied_rows.last_expired_revision.map(|revision| revision.to_be_bytes());
+        let mut rows = vec![RowChange::PutApplied(applied_rows)];
+        rows.extend(last_expired_key.map(|key| RowChange::DropUpTo(Family::Events, Bytes::copy_from_slice(&key))));
+        self.queue(WriteJob { rows, durability: Durability::Applied, done: None });
+    }
+
     fn queue(&self, job: WriteJob) {
         if let Some(jobs) = &self.jobs {
             jobs(job);
@@ -204,6 +255,7 @@ impl Database {
 
 impl Drop for Database {
     fn drop(&mut self) {
+        self.queue_held_rows(0);
         self.jobs = None;
         if let Some(thread) = self.thread.take() {
             let _ = thread.join();
@@ -216,66 +268,101 @@ pub(crate) struct Writer {
     db: Arc<DB>,
     metrics: Metrics,
     pending_drops: PendingDrops,
+    /// Holds one row at a time on its way into a write batch. Reusing it keeps it in the processor's cache.
+    row_buffer: Vec<u8>,
 }
 
 impl Writer {
     /// Writes a job together with the jobs queued behind it, and runs their callbacks.
     pub(crate) fn write(&mut self, first: WriteJob, mut next_job: impl FnMut() -> Option<WriteJob>) {
-        let (mut logged, mut applied) = (MergedRows::default(), MergedRows::default());
+        let (mut logged, mut applied) = (MergedJobs::default(), MergedJobs::default());
         let mut must_sync = false;
-        let mut callbacks = Vec::new();
         let mut next = Some(first);
         while let Some(job) = next.take() {
             must_sync |= job.durability == Durability::Synced;
             let merged = if job.durability == Durability::Applied { &mut applied } else { &mut logged };
-            merged.add(job.rows);
-            callbacks.extend(job.done);
+            merged.add(job);
             if logged.bytes + applied.bytes < MAX_MERGED_BYTES {
                 next = next_job();
             }
         }
-        let logged = logged.into_batch(&self.db, &mut self.pending_drops);
-        let applied = applied.into_batch(&self.db, &mut self.pending_drops);
-        if must_sync || !logged.is_empty() {
+        if must_sync || logged.bytes > 0 {
+            let batch = self.build_batch(&logged);
             let started = Instant::now();
             let mut options = WriteOptions::default();
             options.set_sync(must_sync);
-            write(&self.db, logged, &options);
+            write(&self.db, batch, &options);
             if must_sync {
                 self.metrics.record_sync(started.elapsed());
                 self.pending_drops.delete_sst_files(&self.db);
             }
         }
+        logged.run_callbacks();
         // State rows are written after log rows: SST files must never hold a state whose log entries a crash could
         // lose.
-        if !applied.is_empty() {
+        if applied.bytes > 0 {
+            let batch = self.build_batch(&applied);
             let mut options = WriteOptions::default();
             options.disable_wal(true);
-            write(&self.db, applied, &options);
+            write(&self.db, batch, &options);
         }
-        callbacks.into_iter().for_each(|callback| callback());
+        applied.run_callbacks();
+    }
+
+    fn build_batch(&mut self, merged: &MergedJobs) -> WriteBatch {
+        let (db, pending_drops, row_buffer) = (&self.db, &mut self.pending_drops, &mut self.row_buffer);
+        let mut batch = WriteBatch::with_capacity_bytes(BATCH_HEADER_BYTES + merged.bytes);
+        // All families are created when the database is opened.
+        let handles = Family::ALL.map(|family| db.cf_handle(family.name()));
+        let set_row = |batch: &mut WriteBatch, family: Family, key: &[u8], value: Option<&[u8]>| {
+            let Some(handle) = handles[family as usize] else { return };
+            match value {
+                Some(value) => batch.put_cf(handle, key, value),
+                None => batch.delete_cf(handle, key),
+            }
+        };
+        for row in merged.jobs.iter().flat_map(|job| &job.rows) {
+            match row {
+                RowChange::Put(family, key, value) => set_row(&mut batch, *family, &key[..], Some(&value[..])),
+                RowChange::PutEntry(entry) => {
+                    row_buffer.clear();
+                    append_entry_row(row_buffer, entry);
+                    let key = entry.log_id.index.to_be_bytes();
+                    set_row(&mut batch, Family::Log, &key[..], Some(row_buffer.as_slice()));
+                }
+                RowChange::PutApplied(rows) => {
+                    rows.encode(row_buffer, &mut |family, key, value| set_row(&mut batch, family, key, value));
+                }
+                RowChange::DeleteRange(family, from, to) => {
+                    if let Some(handle) = handles[*family as usize] {
+                        batch.delete_range_cf(handle, from, to);
+                    }
+                }
+                RowChange::DropUpTo(family, last_key) => drop(pending_drops.0.insert(*family, last_key.clone())),
+            }
+        }
+        if row_buffer.capacity() > MAX_ROW_BUFFER_BYTES {
+            *row_buffer = Vec::new();
+        }
+        batch
     }
 }
 
-/// The rows of several jobs, in order. They are collected first, so that their write batch is allocated only once.
+/// Several jobs, in order. They are collected first, so that their write batch is allocated only once.
 #[derive(Default)]
-struct MergedRows {
-    rows_by_job: Vec<Vec<RowChange>>,
+struct MergedJobs {
+    jobs: Vec<WriteJob>,
     bytes: usize,
 }
 
-impl MergedRows {
-    fn add(&mut self, rows: Vec<RowChange>) {
-        self.bytes += rows.iter().map(RowChange::size).sum::<usize>();
-        self.rows_by_job.push(rows);
+impl MergedJobs {
+    fn add(&mut self, job: WriteJob) {
+        self.bytes += job.rows.iter().map(RowChange::size).sum::<usize>();
+        self.jobs.push(job);
     }
 
-    fn into_batch(self, db: &DB, pending_drops: &mut PendingDrops) -> WriteBatch {
-        let mut batch = WriteBatch::with_capacity_bytes(BATCH_HEADER_BYTES + self.bytes);
-        for row in self.rows_by_job.into_iter().flatten() {
-            add_to_batch(db, &mut batch, pending_drops, row);
-        }
-        batch
+    fn run_callbacks(self) {
+        self.jobs.into_iter().filter_map(|job| job.done).for_each(|callback| callback());
     }
 }
 
@@ -298,23 +385,6 @@ impl PendingDrops {
                 tracing::warn!(%error, family = family.name(), "cannot delete old store files; will retry later");
             }
         }
-    }
-}
-
-fn add_to_batch(db: &DB, batch: &mut WriteBatch, pending_drops: &mut PendingDrops, row: RowChange) {
-    let family = match &row {
-        RowChange::Put(family, ..)
-        | RowChange::Delete(family, _)
-        | RowChange::DeleteRange(family, ..)
-        | RowChange::DropUpTo(family, _) => *family,
-    };
-    // All families are created when the database is opened.
-    let Some(handle) = db.cf_handle(family.name()) else { return };
-    match row {
-        RowChange::Put(_, key, value) => batch.put_cf(handle, key, value),
-        RowChange::Delete(_, key) => batch.delete_cf(handle, key),
-        RowChange::DeleteRange(_, from, to) => batch.delete_range_cf(handle, from, to),
-        RowChange::DropUpTo(_, last_key) => drop(pending_drops.0.insert(family, last_key)),
     }
 }
 

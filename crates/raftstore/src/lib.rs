@@ -14,6 +14,7 @@
 //! - A watch delivers every event under its prefix exactly once and in order, or ends with an error.
 //! - A transaction whose outcome is unknown is never proposed again.
 
+mod applied_rows;
 pub mod backup;
 mod barrier;
 mod batch;

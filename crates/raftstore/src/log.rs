@@ -1,14 +1,14 @@
 //! Stores the Raft log and this member's vote. Both are on disk before they are acknowledged. The newest entries are
 //! also cached in memory.
 
-use crate::column_families::{CorruptRow, Family, decode, decode_entry, encode, encode_entry, meta, parse_index};
+use crate::column_families::{CorruptRow, Family, decode, decode_entry, encode, entry_size, meta, parse_index};
 use crate::config::LogLimits;
 use crate::disk::{Database, RowChange};
 use crate::known_bugs::{KnownBug, is_on};
 use crate::types::{Entry, LogId, Types, Vote};
 use bytes::Bytes;
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
-use openraft::{EntryPayload, OptionalSend, RaftLogReader};
+use openraft::{OptionalSend, RaftLogReader};
 use parking_lot::Mutex;
 use rocksdb::{Direction, IteratorMode};
 use std::collections::VecDeque;
@@ -160,15 +160,6 @@ impl State {
     }
 }
 
-/// Returns the size of an entry for the cache and read limits: its payload plus a fixed overhead.
-fn entry_size(entry: &Entry) -> usize {
-    let payload = match &entry.payload {
-        EntryPayload::Normal(batch) => batch.0.len(),
-        EntryPayload::Blank | EntryPayload::Membership(_) => 0,
-    };
-    payload + 128
-}
-
 fn read_meta<T: serde::de::DeserializeOwned>(disk: &Database, key: &'static [u8]) -> io::Result<Option<T>> {
     let row = disk.db().get(key).map_err(io::Error::other)?;
     row.map(|row| decode(&row, "meta")).transpose().map_err(io::Error::other)
@@ -255,7 +246,7 @@ impl RaftLogStorage<Types> for Log {
             let mut state = self.state.lock();
             for entry in entries {
                 last_index = entry.log_id.index;
-                rows.push(RowChange::Put(Family::Log, index_key(last_index), encode_entry(&entry)));
+                rows.push(RowChange::PutEntry(entry.clone()));
                 state.push(entry);
             }
             if state.growth_bytes >= (self.limits.bytes / GROWTH_DIVISOR).min(MAX_GROWTH_BYTES) {

@@ -45,6 +45,7 @@ async fn wait_for_purgeable_entries(context: &MemberContext, log: &Log) {
 
 async fn purge(context: &MemberContext, log: &Log) -> io::Result<()> {
     let (disk, limit) = (log.disk(), log.limit());
+    disk.write_held_rows().await?;
     let replicated_index = context.reports.replicated_index().filter(|_| context.is_witness);
     let purgeable_index = run_blocking(move || last_purgeable_index(&disk, limit, replicated_index)).await??;
     let upto = purgeable_index.filter(|upto| Some(*upto) > log.purged());

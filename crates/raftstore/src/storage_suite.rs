@@ -95,8 +95,7 @@ fn put_entry(index: u64, value: &Bytes) -> Entry {
 async fn apply(log: &mut Log, applier: &mut Applier, range: std::ops::Range<u64>) {
     let entries = log.try_get_log_entries(range).await.unwrap();
     applier.apply(futures::stream::iter(entries.into_iter().map(|entry| Ok((entry, None))))).await.unwrap();
-    // Jobs are written in order, so this waits for all earlier ones.
-    log.disk().sync(Vec::new()).await.unwrap();
+    log.disk().write_held_rows().await.unwrap();
 }
 
 async fn checksum(applier: &mut Applier) -> u32 {
@@ -130,6 +129,20 @@ async fn state_lost_in_a_crash_is_rebuilt_from_the_log() {
     assert_eq!(load(&log.disk(), usize::MAX).unwrap().commits.len(), 40, "the window matches the state");
     apply(&mut log, &mut applier, 40..100).await;
     assert_eq!(checksum(&mut applier).await, expected_checksum);
+}
+
+#[tokio::test]
+async fn held_rows_do_not_overwrite_a_later_snapshot() {
+    let dir = TempDir::new().unwrap();
+    {
+        let (_log, mut applier) = open(dir.path());
+        applier.apply(futures::stream::iter([Ok((blank_entry(1, 0), None))])).await.unwrap();
+        let mut snapshot = applier.get_current_snapshot().await.unwrap().unwrap();
+        snapshot.meta.last_log_id = Some(log_id(2, 9));
+        applier.install_snapshot(&snapshot.meta, snapshot.snapshot).await.unwrap();
+    }
+    let (_log, mut applier) = open(dir.path());
+    assert_eq!(applier.applied_state().await.unwrap().0, Some(log_id(2, 9)));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -3,7 +3,7 @@
 //! unsynced rows.
 
 use super::invariants::Invariants;
-use crate::column_families::{self, Applied, Family, decode, meta};
+use crate::column_families::{self, Applied, Family, decode, encode_entry, meta};
 use crate::disk::{Database, Durability, RowChange, WriteJob};
 use crate::metrics::Metrics;
 use crate::types::{LogId, MemberId, Vote};
@@ -34,12 +34,23 @@ impl Rows {
             RowChange::Put(family, key, row) => {
                 self.0[*family as usize].insert(key.clone(), row.clone());
             }
-            RowChange::Delete(family, key) => {
-                self.0[*family as usize].remove(key);
+            RowChange::PutEntry(entry) => {
+                self.set(Family::Log, &entry.log_id.index.to_be_bytes(), Some(&encode_entry(entry)[..]));
+            }
+            RowChange::PutApplied(rows) => {
+                rows.encode(&mut Vec::new(), &mut |family, key, row| self.set(family, key, row));
             }
             RowChange::DeleteRange(family, from, to) => self.delete(*family, (&from[..], Bound::Excluded(&to[..]))),
             RowChange::DropUpTo(family, upto) => self.delete(*family, (&b""[..], Bound::Included(&upto[..]))),
         }
+    }
+
+    fn set(&mut self, family: Family, key: &[u8], row: Option<&[u8]>) {
+        let (rows, key) = (&mut self.0[family as usize], Bytes::copy_from_slice(key));
+        match row {
+            Some(row) => rows.insert(key, Bytes::copy_from_slice(row)),
+            None => rows.remove(&key),
+        };
     }
 
     fn delete(&mut self, family: Family, (from, to): (&[u8], Bound<&[u8]>)) {

@@ -1,7 +1,7 @@
 //! The invariants of Raft, checked periodically and on every write to a simulated disk.
 
 use super::disk::{Disk, Rows};
-use crate::column_families::{Family, decode, decode_entry, meta, parse_index};
+use crate::column_families::{Family, decode, decode_entry, encode_entry, meta, parse_index};
 use crate::disk::RowChange;
 use crate::model::Revision;
 use crate::types::{Entry, LogId, MemberId, Types, Vote, log_id};
@@ -42,7 +42,10 @@ impl Invariants {
     /// Checks a log row or a vote before a member writes it. `rows` holds the current contents of the member's disk.
     pub(super) fn check_write(&mut self, member: MemberId, rows: &Rows, change: &RowChange) {
         match change {
-            RowChange::Put(Family::Log, key, row) => self.check_log_matching(member, rows, key, row),
+            RowChange::PutEntry(entry) => {
+                let key = Bytes::copy_from_slice(&entry.log_id.index.to_be_bytes());
+                self.check_log_matching(member, rows, &key, &encode_entry(entry));
+            }
             RowChange::Put(Family::Meta, key, row) if key == meta::VOTE => {
                 // Skip committed votes: they only record who the leader is, and the member may have voted for another
                 // candidate.

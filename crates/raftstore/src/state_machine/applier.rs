@@ -10,8 +10,9 @@ use super::apply::{Commit, apply};
 use super::event_retention::EventRetention;
 use super::load::LoadedState;
 use super::state::State;
+use crate::applied_rows::AppliedRows;
 use crate::batch::ProposalId;
-use crate::column_families::{Applied, Family, encode, encode_events, encode_value, meta, state_key};
+use crate::column_families::{Applied, Family, encode, encode_value, meta, state_key};
 use crate::disk::{Database, RowChange};
 use crate::known_bugs::{KnownBug, is_on};
 use crate::metrics::Metrics;
@@ -128,7 +129,7 @@ impl Applier {
             self.applied.revision = self.state.map.values().map(|kv| kv.mod_revision).max().unwrap_or_default();
         }
         if is_on(KnownBug::IndexWithoutData) {
-            self.disk.write_applied(vec![self.applied_row()]);
+            self.disk.write_unsynced(vec![self.applied_row()]);
         }
         let rows = self.build_rows(&round.commits);
         self.disk.write_applied(rows);
@@ -149,24 +150,13 @@ impl Applier {
         self.metrics.revision.set(self.state.revision as i64);
     }
 
-    fn build_rows(&mut self, commits: &[Commit]) -> Vec<RowChange> {
-        let generation = self.applied.generation;
-        let mut rows = Vec::with_capacity(commits.len() * 2 + 2);
+    fn build_rows(&mut self, commits: &[Commit]) -> AppliedRows {
+        let mut rows = AppliedRows::new(self.applied.generation, encode(&self.applied));
         for commit in commits {
-            for event in commit.events.iter() {
-                let key = state_key(generation, &event.key);
-                rows.push(match &event.current {
-                    Some(kv) => RowChange::Put(Family::State, key, encode_value(kv)),
-                    None => RowChange::Delete(Family::State, key),
-                });
-            }
-            rows.push(RowChange::Put(Family::Events, revision_key(commit.revision), encode_events(&commit.events)));
+            rows.push(commit.revision, commit.events.clone());
             self.event_retention.add(commit);
         }
-        if let Some(last_expired_revision) = self.event_retention.trim() {
-            rows.push(RowChange::DropUpTo(Family::Events, revision_key(last_expired_revision)));
-        }
-        rows.push(self.applied_row());
+        rows.last_expired_revision = self.event_retention.trim();
         rows
     }
 
@@ -232,6 +222,8 @@ impl RaftStateMachine<Types> for Applier {
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, state: State) -> io::Result<()> {
         let old_generation = self.applied.generation;
         assert!(old_generation == 0 || !is_on(KnownBug::SecondSnapshotPanics), "a second snapshot");
+        // Otherwise, an older `applied` record could be written after the snapshot's.
+        self.disk.write_held_rows().await?;
         self.write_generation(&state, old_generation + 1).await?;
         self.applied = Applied {
             last: meta.last_log_id,
