@@ -1,8 +1,8 @@
 //! The payload of a Raft log entry: a batch of proposals (transactions with IDs), which stay encoded until they are
 //! applied.
 //!
-//! A transaction is encoded once, by the member that received it. The same bytes are forwarded, grouped (by
-//! concatenation), written to every log and replicated. Decoding borrows from them.
+//! A transaction is encoded by the member that received it, directly into a batch. The same bytes are forwarded, joined
+//! with other batches (by concatenation), written to every log and replicated. Decoding borrows from them.
 
 use crate::model::{Guard, Op, Revision, Txn};
 use bytes::Bytes;
@@ -38,17 +38,32 @@ impl std::fmt::Display for Batch {
 #[error("log entry cannot be decoded: {0}")]
 pub(crate) struct Undecodable(#[from] postcard::Error);
 
-/// Encodes one proposal.
-pub(crate) fn encode(id: ProposalId, txn: &Txn) -> Bytes {
+/// The bytes that usually suffice for the header of a proposal, or for a guard or operation without its key and value.
+const OVERHEAD_BYTES: usize = 24;
+
+/// Returns the number of bytes to reserve for the encoded proposal of a transaction.
+pub(crate) fn estimated_size(txn: &Txn) -> usize {
+    txn.size() + OVERHEAD_BYTES * (1 + txn.guards.len() + txn.ops.len())
+}
+
+/// Appends one encoded proposal to a batch.
+pub(crate) fn append_proposal(batch: &mut Vec<u8>, id: ProposalId, txn: &Txn) {
     let wire = WireProposal {
         id,
         term: txn.term,
         guards: txn.guards.iter().map(WireGuard::from).collect(),
         ops: txn.ops.iter().map(WireOp::from).collect(),
     };
-    let buffer = Vec::with_capacity(txn.size() + 64);
     // Encoding into memory cannot fail in practice: the data would have to be larger than any machine's memory.
-    postcard::to_extend(&wire, buffer).map(Bytes::from).unwrap_or_default()
+    *batch = postcard::to_extend(&wire, std::mem::take(batch)).unwrap_or_default();
+}
+
+/// Encodes one proposal.
+#[cfg(test)]
+pub(crate) fn encode(id: ProposalId, txn: &Txn) -> Bytes {
+    let mut batch = Vec::new();
+    append_proposal(&mut batch, id, txn);
+    batch.into()
 }
 
 impl Batch {

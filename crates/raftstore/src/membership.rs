@@ -82,7 +82,7 @@ pub(crate) fn members_of(config: &Membership) -> Vec<MemberInfo> {
 /// Allocates an ID that no member has or ever had.
 pub(crate) async fn allocate_id(context: &MemberContext) -> Result<MemberId, Error> {
     let increment = Op::Add { key: Bytes::from_static(ALLOCATED_KEY), delta: 1, max: i64::MAX };
-    match propose(context, &Txn { ops: vec![increment], ..Txn::default() }).await? {
+    match propose(context, Txn { ops: vec![increment], ..Txn::default() }).await? {
         crate::model::TxnOutcome::Applied { changed, .. } => {
             let count = changed.into_iter().flatten().next().and_then(|kv| String::from_utf8(kv.value.into()).ok());
             let count = count.and_then(|text| text.parse::<u64>().ok());
@@ -235,7 +235,7 @@ async fn remove_known_member(context: &MemberContext, member: &MemberInfo) -> Re
     // The key that marks the member as removed is a counter, because counters can be written even when all disks are
     // full.
     let mark_removed = Op::Add { key: removed_key(id), delta: 1, max: i64::MAX };
-    propose(context, &Txn { ops: vec![mark_removed], ..Txn::default() }).await.map_err(|error| error.to_string())?;
+    propose(context, Txn { ops: vec![mark_removed], ..Txn::default() }).await.map_err(|error| error.to_string())?;
     if member.voter {
         change_members(context, || ChangeMembers::RemoveVoters(ids.clone())).await?;
     } else {

@@ -435,7 +435,7 @@ impl Store for RaftStore {
     }
 
     async fn txn(&self, txn: Txn) -> Result<TxnOutcome, Error> {
-        propose(&self.context, &txn).await
+        propose(&self.context, txn).await
     }
 
     fn watch(&self, prefix: Bytes, from: Revision) -> Result<Box<dyn Watch>, Error> {

@@ -4,7 +4,7 @@
 //! A transaction is proposed at most once. Before it is appended to the leader's log or sent to the leader, it is
 //! claimed: marked as proposed in the leader's term. It is queued again only if the leader definitely refused it.
 
-use crate::batch::{Batch, encode};
+use crate::batch::{Batch, ProposalId, append_proposal, estimated_size};
 use crate::context::{LEADER_TIMEOUT, MemberContext, Route};
 use crate::forward::{Forwarder, Slots};
 use crate::known_bugs::{KnownBug, is_on};
@@ -12,7 +12,7 @@ use crate::model::{MAX_TXN_BYTES, Txn, TxnOutcome};
 use crate::net::codec::committed_leader;
 use crate::pending::Pending;
 use crate::store::Error;
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use openraft::errors::ClientWriteError;
 use openraft::impls::ProgressResponder;
 use std::sync::Arc;
@@ -30,19 +30,18 @@ const QUEUE_CAPACITY: usize = 4_096;
 const MAX_GROUP_PROPOSALS: usize = 1_024;
 const MAX_GROUP_BYTES: usize = 1 << 20;
 
-/// An encoded transaction from a local caller, or several transactions that another member forwarded.
+/// A transaction from a local caller, or several transactions that another member forwarded.
 pub(crate) struct Proposal {
-    batch: Bytes,
     queued_at: Instant,
     origin: Origin,
 }
 
 enum Origin {
-    /// A local caller's proposal, with the sequence number of its proposal ID.
-    Caller(u64),
+    /// A local caller's transaction. It is encoded only when its group is complete, which saves a copy.
+    Caller(ProposalId, Txn),
     /// Proposals that another member forwarded, valid only in `term`. `reply` receives true if they were committed, and
     /// false if they were not proposed.
-    Member { term: u64, reply: oneshot::Sender<bool> },
+    Member { batch: Bytes, term: u64, reply: oneshot::Sender<bool> },
 }
 
 /// Handle for queueing a member's proposals.
@@ -79,7 +78,7 @@ impl ProposalQueue {
     /// definitely not proposed, and an error if the outcome is unknown.
     pub(crate) async fn push_forwarded(&self, batch: Bytes, term: u64) -> Result<bool, Error> {
         let (reply, receiver) = oneshot::channel();
-        self.push(Proposal { batch, queued_at: Instant::now(), origin: Origin::Member { term, reply } }).await?;
+        self.push(Proposal { queued_at: Instant::now(), origin: Origin::Member { batch, term, reply } }).await?;
         receiver.await.map_err(|_| Error::Unknown("the leader changed".into()))
     }
 }
@@ -87,7 +86,7 @@ impl ProposalQueue {
 /// Removes a proposal from the pending set when the caller's future is dropped.
 struct CancelOnDrop<'a> {
     pending: &'a Pending,
-    id: crate::batch::ProposalId,
+    id: ProposalId,
 }
 
 impl Drop for CancelOnDrop<'_> {
@@ -98,7 +97,7 @@ impl Drop for CancelOnDrop<'_> {
 
 /// Proposes a transaction and waits for its result.
 #[tracing::instrument(name = "propose", level = "debug", skip_all, fields(ops = txn.ops.len()))]
-pub(crate) async fn propose(context: &MemberContext, txn: &Txn) -> Result<TxnOutcome, Error> {
+pub(crate) async fn propose(context: &MemberContext, txn: Txn) -> Result<TxnOutcome, Error> {
     let size = txn.size();
     if size > MAX_TXN_BYTES {
         return Err(Error::TooLarge(size));
@@ -113,8 +112,7 @@ pub(crate) async fn propose(context: &MemberContext, txn: &Txn) -> Result<TxnOut
     let (id, receiver) = context.pending.register();
     let guard = CancelOnDrop { pending: &context.pending, id };
     let queued_at = Instant::now();
-    let origin = Origin::Caller(id.number);
-    context.queue.push_with_timeout(Proposal { batch: encode(id, txn), queued_at, origin }).await?;
+    context.queue.push_with_timeout(Proposal { queued_at, origin: Origin::Caller(id, txn) }).await?;
     match tokio::time::timeout_at(queued_at + RESULT_TIMEOUT, receiver).await {
         // Reached only with `KnownBug::RefusedWriteApplied`. Otherwise, the function has already returned for a refused
         // write.
@@ -140,12 +138,12 @@ impl ProposalGroup {
 
     /// Adds queued proposals, up to the limits.
     fn fill(&mut self, queue: &mut mpsc::Receiver<Proposal>) {
-        let mut bytes: usize = self.items.iter().map(|item| item.batch.len()).sum();
+        let mut bytes: usize = self.items.iter().map(Proposal::size).sum();
         while self.items.len() < MAX_GROUP_PROPOSALS
             && bytes < MAX_GROUP_BYTES
             && let Ok(item) = queue.try_recv()
         {
-            bytes += item.batch.len();
+            bytes += item.size();
             self.items.push(item);
         }
     }
@@ -156,33 +154,39 @@ impl ProposalGroup {
 
     /// Returns the payload of the log entry.
     pub(crate) fn batch(&self) -> Bytes {
-        if let [item] = &self.items[..] {
-            return item.batch.clone();
+        if let [Proposal { origin: Origin::Member { batch, .. }, .. }] = &self.items[..] {
+            return batch.clone();
         }
-        let mut batch = BytesMut::with_capacity(self.items.iter().map(|item| item.batch.len()).sum());
-        self.items.iter().for_each(|item| batch.extend_from_slice(&item.batch));
-        batch.freeze()
+        let mut payload = Vec::with_capacity(self.items.iter().map(Proposal::size).sum());
+        for item in &self.items {
+            match &item.origin {
+                Origin::Caller(id, txn) => append_proposal(&mut payload, *id, txn),
+                Origin::Member { batch, .. } => payload.extend_from_slice(batch),
+            }
+        }
+        payload.into()
     }
 
     /// Claims the group, that is, marks it as proposed in `term`. Drops proposals whose caller has given up, and those
     /// forwarded for another term. Returns `None` if nothing is left.
     pub(crate) fn claim(mut self, pending: &Pending, term: u64) -> Option<Self> {
         self.items.retain(|item| match &item.origin {
-            Origin::Caller(number) => pending.mark_proposed(*number, term),
+            Origin::Caller(id, _) => pending.mark_proposed(id.number, term),
             Origin::Member { .. } => true,
         });
-        let (accepted, refused): (Vec<_>, Vec<_>) = self.items.into_iter().partition(|item| item.is_for_term(term));
-        refused.into_iter().for_each(Proposal::refuse);
-        (!accepted.is_empty()).then_some(Self { items: accepted })
+        self.refuse_unless(|item| item.is_for_term(term))
     }
 
     /// Keeps only the proposals from local callers. Forwarded proposals are refused, because they are never forwarded a
     /// second time.
     fn retain_local(self) -> Option<Self> {
-        let (local_proposals, others): (Vec<_>, Vec<_>) =
-            self.items.into_iter().partition(|item| matches!(item.origin, Origin::Caller(_)));
-        others.into_iter().for_each(Proposal::refuse);
-        (!local_proposals.is_empty()).then_some(Self { items: local_proposals })
+        self.refuse_unless(|item| matches!(item.origin, Origin::Caller(..)))
+    }
+
+    /// Refuses the proposals for which `is_kept` returns false. Returns `None` if nothing is left.
+    fn refuse_unless(mut self, is_kept: impl Fn(&Proposal) -> bool) -> Option<Self> {
+        self.items.extract_if(.., |item| !is_kept(item)).for_each(Proposal::refuse);
+        (!self.items.is_empty()).then_some(self)
     }
 
     /// Notifies the forwarding members that the group was committed. Local callers get their results when the log entry
@@ -211,8 +215,7 @@ impl ProposalGroup {
 
     /// Called when the disks are full. Fails the proposals that add data, and returns the others for another attempt.
     pub(crate) fn reject_new_data(self, pending: &Pending) -> Option<Self> {
-        let (data_proposals, others): (Vec<_>, Vec<_>) =
-            self.items.into_iter().partition(|item| Batch(item.batch.clone()).adds_data());
+        let (data_proposals, others): (Vec<_>, Vec<_>) = self.items.into_iter().partition(Proposal::adds_data);
         Self { items: data_proposals }.fail(pending, &Error::NoSpace);
         (!others.is_empty()).then_some(Self { items: others })
     }
@@ -229,7 +232,7 @@ impl ProposalGroup {
     fn fail(self, pending: &Pending, error: &Error) {
         for item in self.items {
             match item.origin {
-                Origin::Caller(number) => pending.fail(number, error.clone()),
+                Origin::Caller(id, _) => pending.fail(id.number, error.clone()),
                 Origin::Member { .. } => item.refuse(),
             }
         }
@@ -237,7 +240,7 @@ impl ProposalGroup {
 
     fn sequence_numbers(&self) -> impl Iterator<Item = u64> + '_ {
         self.items.iter().filter_map(|item| match item.origin {
-            Origin::Caller(number) => Some(number),
+            Origin::Caller(id, _) => Some(id.number),
             Origin::Member { .. } => None,
         })
     }
@@ -248,9 +251,24 @@ impl ProposalGroup {
 }
 
 impl Proposal {
+    /// Returns the approximate size of the encoded proposal in bytes.
+    fn size(&self) -> usize {
+        match &self.origin {
+            Origin::Caller(_, txn) => estimated_size(txn),
+            Origin::Member { batch, .. } => batch.len(),
+        }
+    }
+
+    fn adds_data(&self) -> bool {
+        match &self.origin {
+            Origin::Caller(_, txn) => txn.adds_data(),
+            Origin::Member { batch, .. } => Batch(batch.clone()).adds_data(),
+        }
+    }
+
     fn is_for_term(&self, leader_term: u64) -> bool {
         match self.origin {
-            Origin::Caller(_) => true,
+            Origin::Caller(..) => true,
             Origin::Member { term, .. } => term == leader_term,
         }
     }
@@ -334,9 +352,23 @@ async fn propose_locally(context: &MemberContext, group: ProposalGroup, term: u6
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::batch::encode;
 
-    fn proposal(origin: Origin) -> Proposal {
-        Proposal { batch: Bytes::new(), queued_at: Instant::now(), origin }
+    fn proposal(number: u64) -> Proposal {
+        Proposal { queued_at: Instant::now(), origin: Origin::Caller(ProposalId { run: 1, number }, Txn::default()) }
+    }
+
+    #[test]
+    fn a_batch_holds_local_and_forwarded_proposals_in_order() {
+        let (id, txn) = (ProposalId { run: 2, number: 7 }, Txn { term: 3, ..Txn::default() });
+        let forwarded = || {
+            let origin = Origin::Member { batch: encode(id, &txn), term: 3, reply: oneshot::channel().0 };
+            Proposal { queued_at: Instant::now(), origin }
+        };
+        let local = |number| (ProposalId { run: 1, number }, Txn::default());
+        let decode = |items| Batch(ProposalGroup { items }.batch()).decode().unwrap();
+        assert_eq!(decode(vec![forwarded()]), [(id, txn.clone())]);
+        assert_eq!(decode(vec![proposal(0), forwarded(), proposal(1)]), [local(0), (id, txn.clone()), local(1)]);
     }
 
     #[test]
@@ -344,7 +376,7 @@ mod tests {
         let pending = Pending::new(1);
         let ((waiting_id, _receiver), (cancelled_id, _)) = (pending.register(), pending.register());
         pending.cancel(cancelled_id);
-        let items = [waiting_id, cancelled_id].map(|id| proposal(Origin::Caller(id.number))).into();
+        let items = [waiting_id, cancelled_id].map(|id| proposal(id.number)).into();
         let remaining = ProposalGroup { items }.retain_waiting(&pending, 1).expect("one caller is still waiting");
         assert_eq!(remaining.sequence_numbers().collect::<Vec<_>>(), [waiting_id.number]);
         assert!(!pending.cancel(waiting_id), "it was definitely not proposed");
@@ -354,10 +386,10 @@ mod tests {
     #[tokio::test]
     async fn fill_adds_later_proposals_up_to_the_group_limit() {
         let (queue, mut receiver) = queue();
-        queue.push(proposal(Origin::Caller(0))).await.unwrap();
+        queue.push(proposal(0)).await.unwrap();
         let mut group = ProposalGroup::next(&mut receiver).await.unwrap();
         for number in 1..=MAX_GROUP_PROPOSALS as u64 {
-            queue.push(proposal(Origin::Caller(number))).await.unwrap();
+            queue.push(proposal(number)).await.unwrap();
         }
         group.fill(&mut receiver);
         assert!(group.sequence_numbers().eq(0..MAX_GROUP_PROPOSALS as u64));
@@ -368,10 +400,10 @@ mod tests {
     async fn a_proposal_times_out_if_the_queue_stays_full() {
         let (queue, _receiver) = queue();
         for number in 0..QUEUE_CAPACITY as u64 {
-            queue.push(proposal(Origin::Caller(number))).await.unwrap();
+            queue.push(proposal(number)).await.unwrap();
         }
         let start = Instant::now();
-        let result = queue.push_with_timeout(proposal(Origin::Caller(0))).await;
+        let result = queue.push_with_timeout(proposal(0)).await;
         assert!(matches!(result, Err(Error::NoLeader(_))), "definitely not proposed: {result:?}");
         assert!(start.elapsed() < RESULT_TIMEOUT + Duration::from_secs(1), "{:?}", start.elapsed());
     }
