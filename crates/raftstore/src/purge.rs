@@ -25,8 +25,9 @@ const WITNESS_PURGE_STEP: u64 = 1_000;
 
 /// Purges the log at startup and whenever it has grown, until the member stops.
 pub(crate) async fn run(context: Arc<MemberContext>, log: Log) {
+    let mut flushed_index = None;
     loop {
-        if let Err(error) = purge(&context, &log).await {
+        if let Err(error) = purge(&context, &log, &mut flushed_index).await {
             tracing::warn!(%error, "cannot purge the log, so it may exceed its limit until the next attempt");
         }
         wait_for_purgeable_entries(&context, &log).await;
@@ -43,9 +44,13 @@ async fn wait_for_purgeable_entries(context: &MemberContext, log: &Log) {
     while tokio::time::timeout(WITNESS_CHECK_INTERVAL, log.wait_for_growth()).await.is_err() && !is_reached() {}
 }
 
-async fn purge(context: &MemberContext, log: &Log) -> io::Result<()> {
-    let (disk, limit) = (log.disk(), log.limit());
+/// Purges the log once. `flushed_index` carries the result of [`ensure_flushed`] from one call to the next.
+async fn purge(context: &MemberContext, log: &Log, flushed_index: &mut Option<u64>) -> io::Result<()> {
+    // A witness reports the size of its log, so it always flushes.
+    let (disk, previous_index) = (log.disk(), flushed_index.filter(|_| !context.is_witness));
     disk.write_held_rows().await?;
+    *flushed_index = run_blocking(move || ensure_flushed(&disk, previous_index)).await??;
+    let (disk, limit) = (log.disk(), log.limit());
     let replicated_index = context.reports.replicated_index().filter(|_| context.is_witness);
     let purgeable_index = run_blocking(move || last_purgeable_index(&disk, limit, replicated_index)).await??;
     let upto = purgeable_index.filter(|upto| Some(*upto) > log.purged());
@@ -64,6 +69,22 @@ async fn purge(context: &MemberContext, log: &Log) -> io::Result<()> {
     context.raft.trigger().purge_log(upto).await.map_err(io::Error::other)
 }
 
+/// Flushes the database, unless the SST files already hold a state that is newer than `previous_index`. RocksDB flushes
+/// by itself under load, and further flushes would only add small files that it has to merge. Returns the index of the
+/// last applied entry in the SST files.
+pub(crate) fn ensure_flushed(disk: &Database, previous_index: Option<u64>) -> io::Result<Option<u64>> {
+    if previous_index.is_none() || persisted_index(disk)? <= previous_index {
+        disk.flush()?;
+    }
+    persisted_index(disk)
+}
+
+/// Returns the index of the last applied entry whose changes would survive a crash.
+fn persisted_index(disk: &Database) -> io::Result<Option<u64>> {
+    let Some(row) = disk.read_persisted(meta::APPLIED)? else { return Ok(None) };
+    Ok(decode::<Applied>(&row, "meta")?.last.index())
+}
+
 /// Returns the index up to which the log can be purged: far enough for the log to fit in `limit` bytes (or in the size
 /// of the state, if that is larger), and at least up to `replicated_index`, the last entry that every server
 /// has. However, entries that this member would need after a crash are never included.
@@ -72,7 +93,6 @@ pub(crate) fn last_purgeable_index(
     limit: u64,
     replicated_index: Option<u64>,
 ) -> io::Result<Option<u64>> {
-    disk.flush()?;
     let tables = disk.db().live_files().map_err(io::Error::other)?;
     let tables_of = |family: Family| tables.iter().filter(move |table| table.column_family_name == family.name());
     // RocksDB's level 0 is not counted, because most of its rows are duplicates of those in the other levels.
@@ -80,9 +100,7 @@ pub(crate) fn last_purgeable_index(
     let first_kept = first_kept_index(tables_of(Family::Log), limit.max(state_bytes))?;
     let Some(upto) = first_kept.and_then(|first| first.checked_sub(1)).max(replicated_index) else { return Ok(None) };
     // State changes since the last flush would be lost in a crash, so their log entries must stay.
-    let Some(row) = disk.read_persisted(meta::APPLIED)? else { return Ok(None) };
-    let applied = decode::<Applied>(&row, "meta")?.last.index();
-    Ok(Some(upto).min(applied))
+    Ok(Some(upto).min(persisted_index(disk)?))
 }
 
 /// Returns the total size of the SST files that hold log entries after index `purged_index`.

@@ -8,7 +8,7 @@ use crate::log::Log;
 use crate::metrics::Metrics;
 use crate::model::{Op, Txn};
 use crate::pending::Pending;
-use crate::purge::last_purgeable_index;
+use crate::purge::{ensure_flushed, last_purgeable_index};
 use crate::replay_window::Retention;
 use crate::replica::Replica;
 use crate::state_machine::applier::Applier;
@@ -168,8 +168,12 @@ async fn entries_needed_after_a_crash_are_not_purged() {
     }
     assert_eq!(last_purgeable_index(&log.disk(), 1, None).unwrap(), None, "nothing is applied yet");
     apply(&mut log, &mut applier, 0..50).await;
+    assert_eq!(last_purgeable_index(&log.disk(), 1, None).unwrap(), None, "the state is not flushed yet");
+    log.disk().flush().unwrap();
     assert_eq!(last_purgeable_index(&log.disk(), 1, None).unwrap(), Some(49));
     apply(&mut log, &mut applier, 50..300).await;
+    assert_eq!(last_purgeable_index(&log.disk(), 1, None).unwrap(), Some(49), "only the flushed state counts");
+    log.disk().flush().unwrap();
     assert_eq!(last_purgeable_index(&log.disk(), 1, None).unwrap(), Some(199), "only the newest file stays");
     assert_eq!(last_purgeable_index(&log.disk(), 1 << 20, None).unwrap(), None, "the log is smaller than the limit");
     assert_eq!(
@@ -183,6 +187,20 @@ async fn entries_needed_after_a_crash_are_not_purged() {
         Some(299),
         "entries that are not applied yet must stay"
     );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_purge_flushes_only_if_nothing_was_flushed_since_the_last_one() {
+    let dir = TempDir::new().unwrap();
+    let (mut log, mut applier) = open(dir.path());
+    log.blocking_append((0..30).map(|index| put_entry(index, &Bytes::new()))).await.unwrap();
+    apply(&mut log, &mut applier, 0..10).await;
+    assert_eq!(ensure_flushed(&log.disk(), None).unwrap(), Some(9));
+    apply(&mut log, &mut applier, 10..20).await;
+    log.disk().flush().unwrap();
+    apply(&mut log, &mut applier, 20..30).await;
+    assert_eq!(ensure_flushed(&log.disk(), Some(9)).unwrap(), Some(19), "the recent flush is enough");
+    assert_eq!(ensure_flushed(&log.disk(), Some(19)).unwrap(), Some(29));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
