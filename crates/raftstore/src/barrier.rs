@@ -3,6 +3,8 @@
 //!
 //! A caller joins the next round, never the round in progress: its read must see everything that was committed before
 //! the call.
+//!
+//! A cluster's only voter needs no round while it has applied its whole log.
 
 use crate::context::{LEADER_TIMEOUT, Leader, MemberContext, Route};
 use crate::disk_space::FullDisks;
@@ -17,6 +19,7 @@ use kybern_supervise::catch_panic;
 use kybern_wire::raft as wire;
 use openraft::ReadPolicy;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
@@ -48,11 +51,35 @@ pub(crate) fn read_barrier() -> (ReadBarrier, mpsc::UnboundedReceiver<ResultSend
 
 impl ReadBarrier {
     /// Waits until this member has applied everything committed before the call. Returns the revision at that point.
-    pub(crate) async fn wait(&self) -> Result<Revision, Error> {
+    pub(crate) async fn wait(&self, context: &MemberContext) -> Result<Revision, Error> {
+        if is_up_to_date_only_voter(context) {
+            // Lets other tasks run if a caller reads in a loop.
+            tokio::task::coop::consume_budget().await;
+            context.data_health.check()?;
+            context.metrics.record_read_barrier();
+            return Ok(announce_revision(context));
+        }
         let (sender, receiver) = oneshot::channel();
         self.0.send(sender).map_err(|_| Error::Stopped)?;
         receiver.await.unwrap_or(Err(Error::Stopped))
     }
+}
+
+/// Returns true if this member is the leader and the only voter, and has applied its whole log. No entry can be
+/// committed without being in the only voter's log. That includes a membership change, so no other member can be ahead.
+fn is_up_to_date_only_voter(context: &MemberContext) -> bool {
+    // The order matters: the voter is read after the applied index and before the end of the log, so it belongs to the
+    // last entry if the two indexes are equal.
+    let applied_index = *context.applied.borrow();
+    context.only_voter.load(Ordering::SeqCst) == context.id
+        && context.appended_index.load(Ordering::SeqCst) == applied_index
+        && context.leads()
+}
+
+/// Returns the applied revision, and makes idle watchers report it because the caller is about to rely on it.
+fn announce_revision(context: &MemberContext) -> Revision {
+    context.replica.notify_progress();
+    context.replica.state().revision
 }
 
 /// Runs one round at a time until every [`ReadBarrier`] is dropped or the member stops. A panic fails only the current
@@ -89,8 +116,7 @@ async fn run_round(context: &MemberContext, stream: &mut LeaderStream) -> Result
         Ok(Err(_)) => return Err(Error::Stopped),
         Err(_) => return Err(Error::NoLeader("this member is too far behind".into())),
     }
-    context.replica.notify_progress();
-    Ok(context.replica.state().revision)
+    Ok(announce_revision(context))
 }
 
 /// Asks the leader for the read index: the log index that this member must have applied before it serves the read.

@@ -12,7 +12,7 @@ use crate::store::{Error, Leadership};
 use crate::types::{Member, MemberId, Raft};
 use crate::witness_messages::MessageHandler;
 use openraft::async_runtime::watch::WatchReceiver;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::watch;
@@ -52,6 +52,10 @@ pub(crate) struct MemberContext {
     pub(crate) queue: ProposalQueue,
     /// Index of the last applied entry.
     pub(crate) applied: watch::Sender<u64>,
+    /// Index of the last entry that was appended to the log.
+    pub(crate) appended_index: Arc<AtomicU64>,
+    /// The ID of the only voter in the applied membership, or 0 if there is not exactly one.
+    pub(crate) only_voter: Arc<AtomicU64>,
     pub(crate) leadership: watch::Sender<Leadership>,
     pub(crate) metrics: Metrics,
     pub(crate) disk_space: Arc<DiskSpace>,

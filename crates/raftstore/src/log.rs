@@ -16,6 +16,7 @@ use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::Notify;
 
 /// Size limit for the cache that holds entries for replication and for applying. Above this limit, entries that are
@@ -37,6 +38,7 @@ pub(crate) struct Log {
     state: Arc<Mutex<State>>,
     limits: LogLimits,
     growth_notify: Arc<Notify>,
+    appended_index: Arc<AtomicU64>,
 }
 
 struct State {
@@ -61,7 +63,13 @@ impl Log {
         let last = read_last_log_id(&disk)?.filter(|id| purged.is_none_or(|p| id.index > p.index)).or(purged);
         let synced_index = last.map_or(0, |id| id.index);
         let state = State { vote, purged, last, cache: VecDeque::new(), cache_bytes: 0, synced_index, growth_bytes: 0 };
-        Ok(Self { disk, state: Arc::new(Mutex::new(state)), limits, growth_notify: Arc::default() })
+        let appended_index = Arc::new(AtomicU64::new(synced_index));
+        Ok(Self { disk, state: Arc::new(Mutex::new(state)), limits, growth_notify: Arc::default(), appended_index })
+    }
+
+    /// Returns the shared index of the last appended entry. It is updated before the entry can be read or written.
+    pub(crate) fn appended_index(&self) -> Arc<AtomicU64> {
+        self.appended_index.clone()
     }
 
     /// Waits until the log has grown by a quarter of its limit, or by `MAX_GROWTH_BYTES`.
@@ -246,6 +254,7 @@ impl RaftLogStorage<Types> for Log {
             let mut state = self.state.lock();
             for entry in entries {
                 last_index = entry.log_id.index;
+                self.appended_index.store(last_index, Ordering::SeqCst);
                 rows.push(RowChange::PutEntry(entry.clone()));
                 state.push(entry);
             }

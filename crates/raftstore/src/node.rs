@@ -263,7 +263,7 @@ impl RaftStore {
     /// # Errors
     /// `NoLeader` if the cluster has no leader.
     pub async fn catch_up(&self) -> Result<(), Error> {
-        self.barrier.wait().await.map(drop)
+        self.barrier.wait(&self.context).await.map(drop)
     }
 
     /// Allocates an ID that no member has or ever had.
@@ -427,7 +427,7 @@ impl Store for RaftStore {
     }
 
     async fn read_barrier(&self) -> Result<Revision, Error> {
-        self.barrier.wait().await
+        self.barrier.wait(&self.context).await
     }
 
     async fn wait_for(&self, revision: Revision, timeout: Duration) -> Result<(), Error> {
@@ -550,7 +550,7 @@ async fn start_raft(
     let applier = Applier::new(disk, replica.clone(), pending.clone(), metrics.clone(), loaded, config.retention);
     let is_witness = identity.format == WITNESS_FORMAT;
     let applier = if is_witness { applier.into_witness() } else { applier };
-    let applied = applier.index();
+    let (applied, only_voter, appended_index) = (applier.index(), applier.only_voter(), log.appended_index());
     let (peers, reports) = (Arc::new(peers), Arc::<Reports>::default());
     let raft_config = Arc::new(config.raft(&identity.cluster).map_err(StartError::Invalid)?);
     let disk_space =
@@ -572,6 +572,8 @@ async fn start_raft(
         peers,
         queue,
         applied,
+        appended_index,
+        only_voter,
         leadership: watch::Sender::new(Leadership::default()),
         metrics,
         disk_space,

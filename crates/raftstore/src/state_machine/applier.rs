@@ -21,13 +21,14 @@ use crate::pending::Pending;
 use crate::replay_window::Retention;
 use crate::replica::Replica;
 use crate::store::Error;
-use crate::types::{Entry, LogId, Membership, SnapshotMeta, Types};
+use crate::types::{Entry, LogId, MemberId, Membership, SnapshotMeta, Types};
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
 use openraft::storage::{ApplyResponder, EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::watch;
 
 /// Maximum number of transactions that are applied before the result is published to readers.
@@ -45,6 +46,8 @@ pub(crate) struct Applier {
     pending: Arc<Pending>,
     /// Index of the last applied entry.
     applied_index: watch::Sender<u64>,
+    /// The ID of the only voter in the applied membership, or 0 if there is not exactly one.
+    only_voter: Arc<AtomicU64>,
     metrics: Metrics,
     state: State,
     applied: Applied,
@@ -75,7 +78,8 @@ impl Applier {
         let mut event_retention = EventRetention::new(retention);
         loaded.commits.iter().for_each(|commit| event_retention.add(commit));
         let LoadedState { state, applied, .. } = loaded;
-        Self { disk, replica, pending, applied_index, metrics, state, applied, event_retention, is_witness: false }
+        let (only_voter, is_witness) = (Arc::new(AtomicU64::new(only_voter_of(&applied.membership))), false);
+        Self { disk, replica, pending, applied_index, only_voter, metrics, state, applied, event_retention, is_witness }
     }
 
     /// Makes this the state machine of a witness.
@@ -88,12 +92,23 @@ impl Applier {
         self.applied_index.clone()
     }
 
+    /// Returns the shared ID of the only voter in the applied membership, which is 0 if there is not exactly one. It is
+    /// updated before the index of the entry that changed it is published.
+    pub(crate) fn only_voter(&self) -> Arc<AtomicU64> {
+        self.only_voter.clone()
+    }
+
+    fn publish_only_voter(&self) {
+        self.only_voter.store(only_voter_of(&self.applied.membership), Ordering::SeqCst);
+    }
+
     fn apply_entry(&mut self, entry: Entry, round: &mut Round) -> io::Result<()> {
         let term = entry.log_id.leader_id.term;
         match entry.payload {
             EntryPayload::Blank => {}
             EntryPayload::Membership(membership) => {
                 self.applied.membership = Membership::new(Some(entry.log_id), membership);
+                self.publish_only_voter();
             }
             EntryPayload::Normal(_) if self.is_witness => {}
             EntryPayload::Normal(batch) => {
@@ -186,6 +201,11 @@ impl Applier {
     }
 }
 
+fn only_voter_of(membership: &Membership) -> MemberId {
+    let mut voters = membership.voter_ids();
+    voters.next().filter(|_| voters.next().is_none()).unwrap_or(0)
+}
+
 fn revision_key(revision: Revision) -> Bytes {
     Bytes::copy_from_slice(&revision.to_be_bytes())
 }
@@ -238,6 +258,7 @@ impl RaftStateMachine<Types> for Applier {
         ];
         self.disk.sync(rows).await?;
         self.event_retention.clear();
+        self.publish_only_voter();
         tracing::info!(revision = state.revision, keys = state.map.len(), "installed a snapshot");
         self.state = state.clone();
         self.replica.reset(state);

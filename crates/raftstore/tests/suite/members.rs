@@ -2,6 +2,7 @@
 
 use crate::common::{Cluster, Node, TIMEOUT, Tls, config, events_until, free_port, incompressible, next_item};
 use crate::common::{put, put_op, unguarded_txn};
+use futures::FutureExt;
 use kybern_raftstore::model::{Op, TxnOutcome, WatchItem};
 use kybern_raftstore::node::{LogLimits, RaftStore, StartError};
 use kybern_raftstore::store::{Error, Store};
@@ -276,6 +277,21 @@ async fn a_graceful_shutdown_transfers_leadership() {
     drop(old_leader);
     put(&other, "k", "1").await;
     assert!(start.elapsed() < Duration::from_secs(1), "took {:?}", start.elapsed());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_reads_without_a_quorum_check_only_while_it_is_the_only_voter() {
+    let mut cluster = Cluster::new(1).await;
+    let first = store(&cluster.nodes[0]);
+    put(&first, "k", "1").await;
+    let revision = first.read_barrier().await.unwrap();
+    // The whole log is applied now. A round would need other tasks, so it could not complete in a single poll.
+    assert_eq!(first.read_barrier().now_or_never(), Some(Ok(revision)));
+    cluster.add(|_| {}).await;
+    put(&first, "k", "2").await;
+    cluster.nodes.truncate(1);
+    let read = first.read_barrier().await;
+    assert!(matches!(read, Err(Error::NoLeader(_))), "{read:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
