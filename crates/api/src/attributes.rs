@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 /// An authenticated identity (`authentication.k8s.io/v1` UserInfo).
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -26,6 +27,12 @@ impl UserInfo {
     pub fn is_in(&self, group: &str) -> bool {
         self.groups.iter().any(|g| g == group)
     }
+    /// Adds the user to `group`, unless the user is already in it.
+    pub fn add_group(&mut self, group: &str) {
+        if !self.is_in(group) {
+            self.groups.push(group.to_owned());
+        }
+    }
     /// Returns the node's name if this user is a node (`system:node:NAME` in the group `system:nodes`).
     pub fn node_name(&self) -> Option<&str> {
         self.name.strip_prefix("system:node:").filter(|_| self.is_in("system:nodes"))
@@ -47,8 +54,8 @@ impl UserInfo {
 /// The attributes that the authoriser uses to decide on a request.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Attributes {
-    /// The user.
-    pub user: UserInfo,
+    /// The user. Requests with the same credentials share it.
+    pub user: Arc<UserInfo>,
     /// `get`, `list`, `watch`, `create`, `update`, `patch`, `delete`, `deletecollection`, or the lower-cased HTTP
     /// method for a non-resource request.
     pub verb: String,

@@ -153,11 +153,11 @@ impl Fixture {
         wait_for_caches(&self.test_server).await;
         let authorizer = UnionAuthorizer::new();
         for (user, allowed) in [("user-7000", true), ("nobody", false)] {
-            let attributes = list_pods_attributes(UserInfo {
+            let attributes = list_pods_attributes(Arc::new(UserInfo {
                 name: user.into(),
                 groups: vec!["system:authenticated".into()],
                 ..UserInfo::default()
-            });
+            }));
             let is_allowed = || matches!(authorizer.authorize(&attributes, self.objects.as_ref()), Decision::Allow(_));
             assert_eq!(is_allowed(), allowed);
             let label = if allowed { "allowed" } else { "denied" };
@@ -167,7 +167,7 @@ impl Fixture {
     }
 }
 
-fn list_pods_attributes(user: UserInfo) -> Attributes {
+fn list_pods_attributes(user: Arc<UserInfo>) -> Attributes {
     let (version, resource, namespace) = ("v1".into(), "pods".into(), "default".into());
     Attributes { user, verb: "list".into(), version, resource, namespace, ..Attributes::default() }
 }

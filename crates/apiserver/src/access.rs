@@ -35,7 +35,7 @@ impl Access {
     /// # Errors
     /// 401 if authentication fails; 500 ServerTimeout if the server has just started and does not catch up with the
     /// cluster in time.
-    pub(crate) async fn authenticate(&self, credentials: Credentials<'_>) -> Result<UserInfo, Status> {
+    pub(crate) async fn authenticate(&self, credentials: Credentials<'_>) -> Result<Arc<UserInfo>, Status> {
         if !is_health_path(credentials.path) {
             self.storage.recovery.wait().await?;
         }

@@ -193,7 +193,7 @@ impl ApiServer {
     /// Returns a transport for a component in this process. `agent` is its user agent and the field manager for its
     /// writes.
     pub fn transport(&self, user: UserInfo, agent: &str) -> LocalTransport {
-        LocalTransport::new(self.0.clone(), user, agent)
+        LocalTransport::new(self.0.clone(), Arc::new(user), agent)
     }
 
     /// Returns a transport with the server's own identity, which can write objects before any RBAC role exists.

@@ -44,11 +44,11 @@ impl Authenticator for TestAuthenticator {
             None if credentials.path.starts_with("/kybern.node.v1.Relay/") => ("server".into(), SERVERS_GROUP),
             None => ("admin".into(), "system:masters"),
         };
-        AuthOutcome::Authenticated(UserInfo {
+        AuthOutcome::Authenticated(Arc::new(UserInfo {
             name,
             groups: vec![group.into(), "system:authenticated".into()],
             ..UserInfo::default()
-        })
+        }))
     }
 }
 

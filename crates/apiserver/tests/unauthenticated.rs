@@ -53,11 +53,11 @@ struct TrustingAuthenticator;
 
 impl Authenticator for TrustingAuthenticator {
     fn authenticate(&self, _: &Credentials<'_>, _: &dyn Lister) -> AuthOutcome {
-        AuthOutcome::Authenticated(UserInfo {
+        AuthOutcome::Authenticated(Arc::new(UserInfo {
             name: "eve".into(),
             groups: vec![SERVERS_GROUP.into()],
             ..UserInfo::default()
-        })
+        }))
     }
 }
 

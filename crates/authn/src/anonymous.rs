@@ -3,6 +3,7 @@
 use crate::authenticator::{AuthOutcome, Authenticator, Credentials};
 use kybern_api::attributes::UserInfo;
 use kybern_api::environment::Lister;
+use std::sync::Arc;
 
 /// Paths that need no credentials. The same applies to all paths below them.
 pub const HEALTH_PATHS: [&str; 3] = ["/healthz", "/livez", "/readyz"];
@@ -24,11 +25,11 @@ impl Authenticator for AnonymousAuthenticator {
         if !is_health_path(credentials.path) {
             return AuthOutcome::NoOpinion;
         }
-        AuthOutcome::Authenticated(UserInfo {
+        AuthOutcome::Authenticated(Arc::new(UserInfo {
             name: "system:anonymous".into(),
             groups: vec!["system:unauthenticated".into()],
             ..UserInfo::default()
-        })
+        }))
     }
 }
 

@@ -3,6 +3,7 @@
 use kybern_api::attributes::UserInfo;
 use kybern_api::environment::Lister;
 use kybern_api::external::ExternalCall;
+use std::sync::Arc;
 
 /// The group of all authenticated users.
 pub const AUTHENTICATED: &str = "system:authenticated";
@@ -28,8 +29,8 @@ pub struct Credentials<'a> {
 /// The result that an authenticator returns.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum AuthOutcome {
-    /// The user is authenticated.
-    Authenticated(UserInfo),
+    /// The user is authenticated. Authenticators that cache their results return the same user for every request.
+    Authenticated(Arc<UserInfo>),
     /// The request has no credentials for this authenticator.
     NoOpinion,
     /// The credentials are invalid. The string gives the reason, which is for the log and not for the client.
@@ -88,8 +89,9 @@ impl Authenticator for UnionAuthenticator {
         for member in &self.members {
             match member.authenticate(credentials, objects) {
                 AuthOutcome::Authenticated(mut user) => {
+                    // This copies a shared user, so cached users are already in the group.
                     if !user.is_in(AUTHENTICATED) {
-                        user.groups.push(AUTHENTICATED.to_owned());
+                        Arc::make_mut(&mut user).groups.push(AUTHENTICATED.to_owned());
                     }
                     return AuthOutcome::Authenticated(user);
                 }

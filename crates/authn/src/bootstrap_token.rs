@@ -32,7 +32,7 @@ impl Authenticator for BootstrapTokenAuthenticator {
         let object = objects.get("", "secrets", NAMESPACE, &format!("{SECRET_PREFIX}{id}"));
         let Some(object) = object else { return AuthOutcome::NotFound(format!("bootstrap token {id}: no such token")) };
         match verify_against_secret(&object, id, secret, credentials.now) {
-            Ok(user) => AuthOutcome::Authenticated(user),
+            Ok(user) => AuthOutcome::Authenticated(user.into()),
             Err(reason) => AuthOutcome::Rejected(format!("bootstrap token {id}: {reason}")),
         }
     }

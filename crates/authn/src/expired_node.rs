@@ -12,6 +12,7 @@ use kybern_api::attributes::UserInfo;
 use kybern_api::certificates::EXPIRED_NODES_GROUP;
 use kybern_api::environment::Lister;
 use serde::Deserialize;
+use std::sync::Arc;
 
 /// The namespace of the nodes' Leases.
 const LEASE_NAMESPACE: &str = "kube-node-lease";
@@ -43,7 +44,7 @@ pub(crate) fn authenticate_expired_node(user: UserInfo, not_after: i64, objects:
     };
     match serde_json::from_slice::<Lease>(&lease.bytes) {
         Ok(lease) if lease.spec.renew_time.as_second() <= not_after => {
-            AuthOutcome::Authenticated(UserInfo { groups: vec![EXPIRED_NODES_GROUP.to_owned()], ..user })
+            AuthOutcome::Authenticated(Arc::new(UserInfo { groups: vec![EXPIRED_NODES_GROUP.to_owned()], ..user }))
         }
         Ok(_) => AuthOutcome::rejected(format!(
             "the certificate of node {name} has expired, and the node has had a newer one"

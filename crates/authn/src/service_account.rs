@@ -33,7 +33,7 @@ pub struct ServiceAccountAuthenticator {
     keys: ArcSwap<Keys>,
     /// The tokens whose signatures have been verified. Keyed by the token's SHA-256, so that the map contains no usable
     /// token.
-    verified: RwLock<HashMap<[u8; 32], VerifiedToken>>,
+    verified: RwLock<HashMap<[u8; 32], Arc<VerifiedToken>>>,
 }
 
 struct Keys {
@@ -43,17 +43,25 @@ struct Keys {
     keys: Vec<VerifyingKey>,
 }
 
-#[derive(Clone)]
+impl Keys {
+    /// Returns the requested audiences, or the API server's audiences if none are requested.
+    fn accepted_audiences<'a>(&'a self, requested: &'a [String]) -> &'a [String] {
+        if requested.is_empty() { &self.audiences } else { requested }
+    }
+}
+
 struct VerifiedToken {
     generation: u64,
-    claims: Arc<Claims>,
+    claims: Claims,
+    /// The user that the claims describe.
+    user: Arc<UserInfo>,
 }
 
 /// The user that a token identifies, and the requested audiences for which the token is valid.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TokenIdentity {
     /// The user.
-    pub user: UserInfo,
+    pub user: Arc<UserInfo>,
     /// The requested audiences for which the token is valid.
     pub audiences: Vec<String>,
 }
@@ -108,16 +116,38 @@ impl ServiceAccountAuthenticator {
         objects: &dyn Lister,
     ) -> std::result::Result<TokenIdentity, TokenError> {
         let keys = self.keys.load();
-        let claims = self.verified_claims(&keys, token, now)?;
-        if claims.iss == legacy_token::ISSUER && !legacy_token::is_in_its_secret(&claims, token, objects) {
-            return Err(TokenError::NotFound("not in the Secret for which it was issued".into()));
-        }
-        let accepted_audiences = if audiences.is_empty() { &keys.audiences } else { audiences };
-        check_claims(&claims, accepted_audiences, now, objects)
+        let verified = self.check_token(&keys, token, audiences, now, objects)?;
+        let accepted_audiences = keys.accepted_audiences(audiences);
+        let token_audiences = verified.claims.aud.as_slice().iter();
+        let audiences = token_audiences.filter(|audience| accepted_audiences.contains(audience)).cloned().collect();
+        Ok(TokenIdentity { user: Arc::clone(&verified.user), audiences })
     }
 
-    fn verified_claims(&self, keys: &Keys, token: &str, now: i64) -> std::result::Result<Arc<Claims>, TokenError> {
-        if token.len() > MAX_TOKEN_LENGTH || token.matches('.').count() != 2 {
+    /// Checks the signature, validity period, audiences and bound objects of a token.
+    fn check_token(
+        &self,
+        keys: &Keys,
+        token: &str,
+        audiences: &[String],
+        now: i64,
+        objects: &dyn Lister,
+    ) -> std::result::Result<Arc<VerifiedToken>, TokenError> {
+        let verified = self.verified_token(keys, token, now)?;
+        let claims = &verified.claims;
+        if claims.iss == legacy_token::ISSUER && !legacy_token::is_in_its_secret(claims, token, objects) {
+            return Err(TokenError::NotFound("not in the Secret for which it was issued".into()));
+        }
+        check_claims(&verified, keys.accepted_audiences(audiences), now, objects)?;
+        Ok(verified)
+    }
+
+    fn verified_token(
+        &self,
+        keys: &Keys,
+        token: &str,
+        now: i64,
+    ) -> std::result::Result<Arc<VerifiedToken>, TokenError> {
+        if token.len() > MAX_TOKEN_LENGTH {
             return Err(TokenError::OtherIssuer);
         }
         let mut hash = [0; 32];
@@ -125,7 +155,10 @@ impl ServiceAccountAuthenticator {
         if let Some(cached) = self.verified.read().get(&hash)
             && cached.generation == keys.generation
         {
-            return Ok(cached.claims.clone());
+            return Ok(Arc::clone(cached));
+        }
+        if token.matches('.').count() != 2 {
+            return Err(TokenError::OtherIssuer);
         }
         let claims = match unverified_issuer(token) {
             Some(issuer) if issuer == keys.issuer => verify::<Claims>(keys, token),
@@ -134,12 +167,13 @@ impl ServiceAccountAuthenticator {
             }
             _ => return Err(TokenError::OtherIssuer),
         };
-        let claims = Arc::new(claims.map_err(TokenError::Invalid)?);
-        self.add_to_cache(hash, VerifiedToken { generation: keys.generation, claims: claims.clone() }, now);
-        Ok(claims)
+        let claims = claims.map_err(TokenError::Invalid)?;
+        let verified = Arc::new(VerifiedToken { generation: keys.generation, user: Arc::new(user(&claims)), claims });
+        self.add_to_cache(hash, Arc::clone(&verified), now);
+        Ok(verified)
     }
 
-    fn add_to_cache(&self, hash: [u8; 32], entry: VerifiedToken, now: i64) {
+    fn add_to_cache(&self, hash: [u8; 32], entry: Arc<VerifiedToken>, now: i64) {
         let mut verified = self.verified.write();
         if verified.len() >= CACHE_LIMIT {
             verified.retain(|_, v| v.claims.exp > now);
@@ -154,8 +188,8 @@ impl ServiceAccountAuthenticator {
 impl Authenticator for ServiceAccountAuthenticator {
     fn authenticate(&self, credentials: &Credentials<'_>, objects: &dyn Lister) -> AuthOutcome {
         let Some(token) = credentials.bearer else { return AuthOutcome::NoOpinion };
-        match self.review(token, credentials.audiences, credentials.now, objects) {
-            Ok(identity) => AuthOutcome::Authenticated(identity.user),
+        match self.check_token(&self.keys.load(), token, credentials.audiences, credentials.now, objects) {
+            Ok(verified) => AuthOutcome::Authenticated(Arc::clone(&verified.user)),
             Err(TokenError::OtherIssuer) => AuthOutcome::NoOpinion,
             Err(TokenError::Invalid(reason)) => AuthOutcome::Rejected(format!("service-account token: {reason}")),
             Err(TokenError::NotFound(reason)) => AuthOutcome::NotFound(format!("service-account token: {reason}")),
@@ -203,25 +237,24 @@ fn verify<C: DeserializeOwned>(keys: &Keys, token: &str) -> std::result::Result<
 }
 
 fn check_claims(
-    claims: &Claims,
+    verified: &VerifiedToken,
     accepted_audiences: &[String],
     now: i64,
     objects: &dyn Lister,
-) -> std::result::Result<TokenIdentity, TokenError> {
+) -> std::result::Result<(), TokenError> {
+    let claims = &verified.claims;
     if now >= claims.exp {
         return Err(TokenError::Invalid("expired".into()));
     }
     if now < claims.nbf.saturating_sub(CLOCK_SKEW) {
         return Err(TokenError::Invalid("not valid yet".into()));
     }
-    let audiences: Vec<String> =
-        claims.aud.as_slice().iter().filter(|a| accepted_audiences.contains(a)).cloned().collect();
-    if audiences.is_empty() {
+    if !claims.aud.as_slice().iter().any(|audience| accepted_audiences.contains(audience)) {
         return Err(TokenError::Invalid(format!("for another audience: {:?}", claims.aud.as_slice())));
     }
     let bindings = &claims.kubernetes;
     let namespace = bindings.namespace.as_str();
-    if claims.sub != ["system:serviceaccount:", namespace, ":", bindings.serviceaccount.name.as_str()].concat() {
+    if claims.sub != verified.user.name {
         return Err(TokenError::Invalid("the subject is not the bound service account".into()));
     }
     check_bound_object(objects, "serviceaccounts", namespace, &bindings.serviceaccount, now)?;
@@ -237,7 +270,7 @@ fn check_claims(
             check_bound_object(objects, resource, object_namespace, reference, now)?;
         }
     }
-    Ok(TokenIdentity { user: user(claims), audiences })
+    Ok(())
 }
 
 /// Checks that the bound object exists, has the UID in `reference`, and was not deleted more than `DELETION_GRACE` ago.

@@ -108,7 +108,7 @@ impl Authenticator for WebhookAuthenticator {
         }
         match self.responses.get(token.as_bytes(), credentials.now) {
             None => AuthOutcome::Pending,
-            Some(Some(user)) => AuthOutcome::Authenticated(user),
+            Some(Some(user)) => AuthOutcome::Authenticated(user.into()),
             Some(None) => AuthOutcome::NoOpinion,
         }
     }

@@ -8,7 +8,7 @@
 //! An expired certificate is accepted in one case: a node that has sent no heartbeat since the expiry, for example
 //! because it was powered off for a long time, may use it to request a new certificate (see `expired_node`).
 
-use crate::authenticator::{AuthOutcome, Authenticator, Credentials};
+use crate::authenticator::{AUTHENTICATED, AuthOutcome, Authenticator, Credentials};
 use crate::error::{Error, Result};
 use crate::pki::fingerprint;
 use crate::revocation::RevocationList;
@@ -75,7 +75,7 @@ impl ValidityPeriod {
 struct VerifiedCertificate {
     generation: u64,
     period: ValidityPeriod,
-    user: UserInfo,
+    user: Arc<UserInfo>,
 }
 
 impl X509Authenticator {
@@ -104,13 +104,13 @@ impl X509Authenticator {
     }
 
     /// Returns the cached user if the CAs are unchanged and the certificate is still valid.
-    fn cached_user(&self, leaf: &[u8], generation: u64, now: i64) -> Option<UserInfo> {
+    fn cached_user(&self, leaf: &[u8], generation: u64, now: i64) -> Option<Arc<UserInfo>> {
         let cache = self.verified.read();
         let entry = cache.get(leaf)?;
         (entry.generation == generation && entry.period.contains(now)).then(|| entry.user.clone())
     }
 
-    fn check_revocation(&self, user: UserInfo, objects: &dyn Lister) -> AuthOutcome {
+    fn check_revocation(&self, user: Arc<UserInfo>, objects: &dyn Lister) -> AuthOutcome {
         let credential_id = user.extra.get(CREDENTIAL_ID_KEY).and_then(|ids| ids.first());
         let fingerprint = credential_id.and_then(|id| id.strip_prefix(FINGERPRINT_PREFIX)).unwrap_or_default();
         match self.revoked.reason(fingerprint, objects) {
@@ -176,7 +176,7 @@ fn verify_expired(trust: &CaSet, leaf: &[u8], chain_rest: &[Vec<u8>], now: i64) 
     let (_, parsed) = X509Certificate::from_der(leaf).ok()?;
     let expired_at = ValidityPeriod::of(&parsed).end;
     let verified = (expired_at < now).then(|| verify_chain(trust, leaf, chain_rest, expired_at, now).ok()).flatten()?;
-    Some((verified.user, expired_at))
+    Some((Arc::unwrap_or_clone(verified.user), expired_at))
 }
 
 /// Verifies a chain as of `verify_at`, using the CAs that are valid at `now`.
@@ -218,7 +218,9 @@ fn verify_chain(
     if let Some(validity) = anchor_validity {
         period = period.intersect(validity);
     }
-    Ok(VerifiedCertificate { generation: trust.generation, period, user: user_from_subject(&parsed, leaf)? })
+    let mut user = user_from_subject(&parsed, leaf)?;
+    user.add_group(AUTHENTICATED);
+    Ok(VerifiedCertificate { generation: trust.generation, period, user: Arc::new(user) })
 }
 
 /// Returns the user that a certificate identifies: the common name is the username, and each organization is a group.
@@ -264,5 +266,24 @@ mod tests {
             assert!(matches!(x509.authenticate(&credentials, &NoObjects), AuthOutcome::Authenticated(_)));
             assert_eq!(x509.verified.read().len(), cache_size);
         }
+    }
+
+    #[test]
+    fn requests_with_the_same_certificate_share_their_user() {
+        let start = "2026-01-01T00:00:00Z".parse::<jiff::Timestamp>().expect("a time");
+        let keys = ClusterKeys::create(start).expect("keys");
+        let token_config = crate::TokenConfig::for_domain("cluster.local");
+        let authentication = crate::Authentication::new(&keys, &token_config).expect("the authenticators");
+        let lifetime = jiff::SignedDuration::from_hours(1);
+        let issued = keys.client_certificate("jane", &["dev"], start, lifetime).expect("issued");
+        let chain: Vec<_> = certificates(&issued.chain).expect("valid PEM").iter().map(|c| c.to_vec()).collect();
+        let credentials = Credentials { chain: &chain, now: start.as_second(), ..Credentials::default() };
+        let authenticate = || match authentication.authenticator.authenticate(&credentials, &NoObjects) {
+            AuthOutcome::Authenticated(user) => user,
+            other => panic!("expected a user, got {other:?}"),
+        };
+        let (verified_user, cached_user) = (authenticate(), authenticate());
+        assert!(Arc::ptr_eq(&verified_user, &cached_user));
+        assert_eq!(cached_user.groups, ["dev", AUTHENTICATED]);
     }
 }

@@ -33,7 +33,7 @@ impl RoleWrite<'_> {
     }
     fn attributes(&self, verb: &str, resource: &str, name: &str) -> Attributes {
         Attributes {
-            user: self.user.clone(),
+            user: self.user.clone().into(),
             verb: verb.into(),
             group: GROUP.into(),
             version: "v1".into(),

@@ -146,7 +146,7 @@ mod tests {
 
     fn list_request() -> Attributes {
         Attributes {
-            user: UserInfo { name: "jane".into(), groups: vec!["devs".into()], ..UserInfo::default() },
+            user: UserInfo { name: "jane".into(), groups: vec!["devs".into()], ..UserInfo::default() }.into(),
             verb: "list".into(),
             resource: "pods".into(),
             namespace: "shop".into(),

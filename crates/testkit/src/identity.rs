@@ -5,6 +5,7 @@ use kybern_api::environment::Lister;
 use kybern_authn::{AuthOutcome, Authenticator, Credentials};
 use kybern_rbac::{Authorizer, Decision};
 use serde_json::{Value, json};
+use std::sync::Arc;
 
 /// Uses the bearer token as the username. The user `admin` is in the group `system:masters`, and `system:node:NAME` is
 /// in `system:nodes`.
@@ -21,7 +22,7 @@ impl Authenticator for BearerIsUser {
         if name.starts_with("system:node:") {
             groups.push("system:nodes".to_owned());
         }
-        AuthOutcome::Authenticated(UserInfo { name: name.to_owned(), groups, ..UserInfo::default() })
+        AuthOutcome::Authenticated(Arc::new(UserInfo { name: name.to_owned(), groups, ..UserInfo::default() }))
     }
 }
 

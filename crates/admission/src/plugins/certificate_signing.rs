@@ -37,7 +37,7 @@ pub(crate) fn authorize_for_signer(req: &Request<'_>, verb: &str, ctx: &Admissio
     let domain = signer.split_once('/').map(|(domain, _)| format!("{domain}/*"));
     let allowed = [Some(signer.to_owned()), domain].into_iter().flatten().any(|name| {
         (ctx.is_allowed)(&Attributes {
-            user: req.user.clone(),
+            user: req.user.clone().into(),
             verb: verb.into(),
             group: GROUP.into(),
             version: "*".into(),

@@ -5,6 +5,7 @@ use http::HeaderMap;
 use kybern_api::attributes::{Attributes, UserInfo};
 use kybern_api::error::Status;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 const USER_HEADER: &str = "impersonate-user";
 const GROUP_HEADER: &str = "impersonate-group";
@@ -17,16 +18,20 @@ const ANONYMOUS_USER: &str = "system:anonymous";
 const UNAUTHENTICATED_GROUP: &str = "system:unauthenticated";
 
 impl Access {
-    /// Returns the effective user of a request: the caller, or the user that the impersonation headers specify.
+    /// Returns the user that the impersonation headers specify, or `None` if the caller impersonates nobody.
     ///
     /// # Errors
     /// 400 if groups, a UID or extra fields are requested without a user; 403 if the caller lacks permission.
-    pub(crate) async fn impersonate(&self, caller: UserInfo, headers: &HeaderMap) -> Result<UserInfo, Status> {
-        let Some(target) = requested_user(headers)? else { return Ok(caller) };
-        for attributes in impersonation_requests(&caller, &target) {
+    pub(crate) async fn impersonate(
+        &self,
+        caller: &Arc<UserInfo>,
+        headers: &HeaderMap,
+    ) -> Result<Option<Arc<UserInfo>>, Status> {
+        let Some(target) = requested_user(headers)? else { return Ok(None) };
+        for attributes in impersonation_requests(caller, &target) {
             self.check_access(&attributes).await?;
         }
-        Ok(add_implied_groups(target))
+        Ok(Some(Arc::new(add_implied_groups(target))))
     }
 }
 
@@ -59,9 +64,9 @@ fn requested_user(headers: &HeaderMap) -> Result<Option<UserInfo>, Status> {
 }
 
 /// Returns one authorization request for each impersonated attribute.
-fn impersonation_requests(caller: &UserInfo, target: &UserInfo) -> Vec<Attributes> {
+fn impersonation_requests(caller: &Arc<UserInfo>, target: &UserInfo) -> Vec<Attributes> {
     let request = |group: &str, resource: &str, subresource: &str, namespace: &str, name: &str| Attributes {
-        user: caller.clone(),
+        user: Arc::clone(caller),
         verb: "impersonate".into(),
         group: group.into(),
         version: "v1".into(),
@@ -121,7 +126,7 @@ mod tests {
             ("impersonate-extra-scopes", "view"),
         ]));
         let target = target.expect("well formed").expect("a user");
-        let requests: Vec<String> = impersonation_requests(&UserInfo::default(), &target)
+        let requests: Vec<String> = impersonation_requests(&Arc::default(), &target)
             .iter()
             .map(|a| format!("{}/{} {}", a.resource, a.subresource, a.name))
             .collect();

@@ -59,7 +59,7 @@ pub(super) struct RequestAuthorizer<'a, 'c> {
 impl Authorizer for RequestAuthorizer<'_, '_> {
     fn check(&self, access: &authorizer::AccessAttributes, verb: &str) -> authorizer::Decision {
         let user = match &access.service_account {
-            Some((namespace, name)) => UserInfo::service_account(namespace, name),
+            Some((namespace, name)) => UserInfo::service_account(namespace, name).into(),
             None => self.admission.auth.attributes.user.clone(),
         };
         let attributes = Attributes {

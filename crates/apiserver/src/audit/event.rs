@@ -13,6 +13,7 @@ use serde_json::Value;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
+use std::sync::Arc;
 
 /// Maximum size of a logged object in bytes. A larger object is omitted, and the event is annotated as truncated.
 const MAX_OBJECT_BYTES: usize = 100 << 10;
@@ -21,7 +22,7 @@ const MAX_TEXT_CHARS: usize = 1024;
 /// Maximum length of an annotation from admission, in bytes. Longer values are truncated.
 const MAX_ANNOTATION_BYTES: usize = 100 << 10;
 /// Estimated heap size of the fields that `Event::approximate_size` does not measure, in bytes.
-const OTHER_FIELDS_BYTES: usize = 512;
+const OTHER_FIELDS_BYTES: usize = 1024;
 
 /// An audit event: what is known about a request at one stage.
 #[derive(Debug, Clone, Default)]
@@ -30,8 +31,8 @@ pub struct Event {
     pub(super) stage: Stage,
     pub(super) id: String,
     pub(super) uri: String,
-    pub(super) attributes: Attributes,
-    pub(super) impersonated_user: Option<UserInfo>,
+    pub(super) attributes: Arc<Attributes>,
+    pub(super) impersonated_user: Option<Arc<UserInfo>>,
     pub(super) source_ips: Vec<IpAddr>,
     pub(super) user_agent: String,
     /// The HTTP status code; 0 until there is a response.
@@ -242,7 +243,7 @@ mod tests {
             extra: [("scopes".to_owned(), vec!["view".to_owned()])].into(),
         };
         let attributes = Attributes {
-            user: user.clone(),
+            user: Arc::new(user),
             verb: "create".into(),
             group: "apps".into(),
             version: "v1".into(),
@@ -257,8 +258,8 @@ mod tests {
             level: Level::RequestResponse,
             stage: Stage::ResponseComplete,
             id: "id".into(),
-            attributes,
-            impersonated_user: Some(UserInfo { name: "joe".into(), ..UserInfo::default() }),
+            attributes: Arc::new(attributes),
+            impersonated_user: Some(Arc::new(UserInfo { name: "joe".into(), ..UserInfo::default() })),
             source_ips: vec![IpAddr::from([192, 0, 2, 7]), IpAddr::from([0, 0, 0, 0, 0, 0, 0, 1])],
             user_agent: "ü".repeat(MAX_TEXT_CHARS + 1),
             code: 201,

@@ -96,28 +96,22 @@ impl Auditor {
         self.audit.is_some()
     }
 
-    /// Creates the audit record for a request from `user`, or returns `None` if the policy does not select the request.
-    pub(crate) fn start_record(
-        &self,
-        metadata: RequestMetadata,
-        attributes: &Attributes,
-        user: &UserInfo,
-    ) -> Option<AuditRecord> {
+    /// Creates the audit record for a request, or returns `None` if the policy does not select the request.
+    pub(crate) fn start_record(&self, metadata: RequestMetadata, attributes: &Arc<Attributes>) -> Option<AuditRecord> {
         let audit = self.audit.as_ref()?;
-        let config = audit.policy.evaluate_for(user, attributes);
+        let config = audit.policy.evaluate(attributes);
         if config.level == Level::None {
             return None;
         }
         let must_omit_bodies = config.level > Level::Metadata && self.may_contain_credentials(attributes);
         let level = if must_omit_bodies { Level::Metadata } else { config.level };
-        let attributes = Attributes { user: user.clone(), ..attributes.clone() };
         let now = self.clock.now();
         let event = Event {
             level,
             stage: Stage::RequestReceived,
             id: if metadata.id.is_empty() { self.next_id() } else { metadata.id },
             uri: metadata.uri,
-            attributes,
+            attributes: Arc::clone(attributes),
             impersonated_user: None,
             source_ips: metadata.source_ips,
             user_agent: metadata.user_agent,
@@ -166,9 +160,9 @@ impl std::fmt::Debug for AuditRecord {
 
 impl AuditRecord {
     /// Sets the impersonated user.
-    pub(crate) fn set_impersonated_user(&mut self, user: &UserInfo) {
+    pub(crate) fn set_impersonated_user(&mut self, user: &Arc<UserInfo>) {
         if *user != self.event.attributes.user {
-            self.event.impersonated_user = Some(user.clone());
+            self.event.impersonated_user = Some(Arc::clone(user));
         }
     }
 

@@ -173,14 +173,9 @@ impl Policy {
 
     /// Returns the settings of the first matching rule. If no rule matches, the request is not logged.
     pub fn evaluate(&self, attributes: &Attributes) -> RequestAuditConfig {
-        self.evaluate_for(&attributes.user, attributes)
-    }
-
-    /// Like [`Self::evaluate`], but takes the user separately, because the attributes may not contain it yet.
-    pub(super) fn evaluate_for(&self, user: &UserInfo, attributes: &Attributes) -> RequestAuditConfig {
         let not_logged =
             RequestAuditConfig { level: Level::None, omit_stages: self.omit_stages, omit_managed_fields: false };
-        self.rules.iter().find(|rule| rule.matches(user, attributes)).map_or(not_logged, |rule| rule.config)
+        self.rules.iter().find(|rule| rule.matches(&attributes.user, attributes)).map_or(not_logged, |rule| rule.config)
     }
 }
 
@@ -329,7 +324,7 @@ mod tests {
         let mut user_parts = words[0].split(',').map(str::to_owned);
         let user =
             UserInfo { name: user_parts.next().expect("a user"), groups: user_parts.collect(), ..UserInfo::default() };
-        let mut attributes = Attributes { user, verb: words[1].into(), ..Attributes::default() };
+        let mut attributes = Attributes { user: user.into(), verb: words[1].into(), ..Attributes::default() };
         if words[2].starts_with('/') {
             attributes.path = words[2].into();
             return attributes;

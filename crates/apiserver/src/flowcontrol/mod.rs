@@ -148,11 +148,10 @@ impl FlowController {
     pub(crate) async fn admit(
         &self,
         lister: &dyn Lister,
-        user: &UserInfo,
         request: &Attributes,
         classification: &mut Classification,
     ) -> Result<Option<Seat>, Rejected> {
-        let rules = self.rules(lister);
+        let (rules, user) = (self.rules(lister), request.user.as_ref());
         // The mandatory catch-all schema matches every request, so there is always a match.
         let Some((schema, level)) = rules.classify(user, request) else { return Ok(None) };
         classification.flow_schema_uid.clone_from(&schema.uid);

@@ -49,7 +49,11 @@ impl NodeService {
         self.0.tasks.spawn_until_drain(task);
     }
     /// Authenticates the caller.
-    pub(super) async fn authenticate<T>(&self, request: &Request<T>, path: &str) -> Result<UserInfo, tonic::Status> {
+    pub(super) async fn authenticate<T>(
+        &self,
+        request: &Request<T>,
+        path: &str,
+    ) -> Result<Arc<UserInfo>, tonic::Status> {
         let chain = request.extensions().get::<PeerCertificates>().cloned().unwrap_or_default();
         let header = request.metadata().get("authorization").and_then(|v| v.to_str().ok());
         let bearer = header.and_then(|h| h.strip_prefix("Bearer "));

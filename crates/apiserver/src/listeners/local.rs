@@ -32,7 +32,7 @@ const NO_TERM: u64 = 0;
 #[derive(Debug, Clone)]
 pub struct LocalTransport {
     server: Arc<ServerState>,
-    user: UserInfo,
+    user: Arc<UserInfo>,
     user_agent: String,
 }
 
@@ -50,7 +50,7 @@ struct Response {
 
 impl LocalTransport {
     /// Creates the transport for a component. `user_agent` is also the field manager for its writes.
-    pub(crate) fn new(server: Arc<ServerState>, user: UserInfo, user_agent: &str) -> Self {
+    pub(crate) fn new(server: Arc<ServerState>, user: Arc<UserInfo>, user_agent: &str) -> Self {
         Self { server, user, user_agent: user_agent.to_owned() }
     }
 
@@ -59,19 +59,20 @@ impl LocalTransport {
         let groups = vec!["system:masters".into(), "system:authenticated".into()];
         Self::new(
             server,
-            UserInfo { name: "system:apiserver".into(), groups, ..UserInfo::default() },
+            Arc::new(UserInfo { name: "system:apiserver".into(), groups, ..UserInfo::default() }),
             SERVER_USER_AGENT,
         )
     }
 
     /// Sends a request and records its result for the audit log. `term` is the Raft term in which the writer is the
     /// leader, or `NO_TERM` if the request does not require leadership.
-    async fn send(&self, info: RequestInfo, term: u64, payload: RequestBody) -> Result<Response, Status> {
+    async fn send(&self, mut info: RequestInfo, term: u64, payload: RequestBody) -> Result<Response, Status> {
+        info.set_user(Arc::clone(&self.user));
         let (user_agent, details) = (self.user_agent.clone(), AuditDetails::default());
         let metadata =
             RequestMetadata { user_agent: user_agent.clone(), details: details.clone(), ..RequestMetadata::default() };
-        let mut record = self.server.access.auditor.start_record(metadata, &info.attributes, &self.user);
-        let caller = Caller { user: self.user.clone(), user_agent, term, in_process: true, audit: details };
+        let mut record = self.server.access.auditor.start_record(metadata, &info.attributes);
+        let caller = Caller { user_agent, term, in_process: true, audit: details };
         let result = run_in_process(&self.server, info, caller, payload, record.as_mut()).await;
         if let Some(record) = &mut record {
             match &result {

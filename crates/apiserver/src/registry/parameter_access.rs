@@ -118,5 +118,5 @@ fn access_attributes(kinds: &Kinds, user: &UserInfo, verb: &str, kind: Option<&V
             (group.to_owned(), version.to_owned(), resource)
         }
     };
-    Attributes { user: user.clone(), verb: verb.to_owned(), group, version, resource, ..Attributes::default() }
+    Attributes { user: user.clone().into(), verb: verb.to_owned(), group, version, resource, ..Attributes::default() }
 }

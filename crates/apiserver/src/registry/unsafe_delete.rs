@@ -22,7 +22,7 @@ impl ObjectWriter<'_> {
     /// # Errors
     /// 403 if the user lacks the permission, and 400 if the options have a precondition.
     pub(crate) async fn delete_if_undecodable(&self, name: &str, options: &DeleteOptions) -> Result<bool, Status> {
-        let attributes = Attributes { verb: UNSAFE_DELETE_VERB.into(), ..self.auth.attributes.clone() };
+        let attributes = Attributes { verb: UNSAFE_DELETE_VERB.into(), ..Attributes::clone(&self.auth.attributes) };
         self.server.access.check_access(&attributes).await?;
         let (storage, key) = (&self.server.storage, self.key(name));
         storage.cache_barrier().await?;

@@ -171,7 +171,7 @@ impl ObjectWriter<'_> {
                 let create_verb = Verb::Create.as_str().into();
                 self.server
                     .access
-                    .check_access(&Attributes { verb: create_verb, ..self.auth.attributes.clone() })
+                    .check_access(&Attributes { verb: create_verb, ..Attributes::clone(&self.auth.attributes) })
                     .await?;
                 // A resource version precondition does not apply to a new object.
                 metadata::fields_mut(&mut obj).remove("resourceVersion");

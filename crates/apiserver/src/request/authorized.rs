@@ -5,7 +5,7 @@ use crate::access::Access;
 use crate::audit::{AuditDetails, AuditRecord, Level};
 use crate::request::info::{RequestInfo, Verb};
 use crate::request::query::Query;
-use kybern_api::attributes::{Attributes, UserInfo};
+use kybern_api::attributes::Attributes;
 use kybern_api::environment::Clock;
 use kybern_api::error::{Reason, Status};
 use kybern_authn::is_health_path;
@@ -16,11 +16,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// The sender of a request, as identified by the listener that received it.
+/// What the listener knows about the sender of a request, besides the user in the request's attributes.
 #[derive(Debug, Clone, Default)]
 pub struct Caller {
-    /// The authenticated user.
-    pub user: UserInfo,
     /// User-Agent, or the component's name.
     pub user_agent: String,
     /// The Raft term in which the caller is the leader. Writes are rejected once that term has ended. 0 disables the
@@ -36,7 +34,7 @@ pub struct Caller {
 #[derive(Debug)]
 pub struct AuthorizedRequest {
     /// The attributes of the request, with its user.
-    pub attributes: Attributes,
+    pub attributes: Arc<Attributes>,
     /// The verb.
     pub verb: Verb,
     /// The query parameters.
@@ -148,8 +146,7 @@ pub(super) async fn authorize(
     record: Option<&mut AuditRecord>,
 ) -> Result<AuthorizedRequest, Status> {
     let is_namespace_object = info.storage_namespace().is_empty();
-    let RequestInfo { verb, mut attributes, query, subpath } = info;
-    attributes.user = caller.user;
+    let RequestInfo { verb, attributes, query, subpath } = info;
     // Health checks need no authorisation, and must work before the authoriser has any rules.
     let decision = if attributes.is_resource() || !is_health_path(&attributes.path) {
         access.storage.recovery.wait().await?;

@@ -2,11 +2,12 @@
 
 use crate::request::query::Query;
 use http::Method;
-use kybern_api::attributes::Attributes;
+use kybern_api::attributes::{Attributes, UserInfo};
 use kybern_api::error::Status;
 use kybern_api::meta::names;
 use kybern_api::meta::selector::FieldSelector;
 use kybern_client::transport::Resource;
+use std::sync::Arc;
 
 /// The verb of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -73,8 +74,9 @@ impl Verb {
 pub struct RequestInfo {
     /// The verb; unused for non-resource requests.
     pub verb: Verb,
-    /// The attributes for authorisation, without the user.
-    pub attributes: Attributes,
+    /// The attributes for authorisation, which the audit record shares. The user is empty until [`Self::set_user`] is
+    /// called.
+    pub attributes: Arc<Attributes>,
     /// The query parameters.
     pub query: Query,
     /// The path after a subresource, with its leading slash, or empty. Only the `proxy` subresource uses it.
@@ -123,8 +125,14 @@ impl RequestInfo {
 
     fn non_resource(method: &Method, path: &str, query: Query) -> Self {
         let verb = method.as_str().to_ascii_lowercase();
-        let attributes = Attributes { verb, path: path.to_owned(), ..Attributes::default() };
+        let attributes = Arc::new(Attributes { verb, path: path.to_owned(), ..Attributes::default() });
         Self { verb: Verb::Other, attributes, query, subpath: String::new() }
+    }
+
+    /// Sets the user whose permissions apply to the request. An audit record that has already been started keeps the
+    /// previous user.
+    pub(crate) fn set_user(&mut self, user: Arc<UserInfo>) {
+        Arc::make_mut(&mut self.attributes).user = user;
     }
 
     /// True if the client determines how long the request takes. This includes every log request, with or without
@@ -242,7 +250,7 @@ impl ResourcePath {
             attributes.label_selector = query.get("labelSelector").unwrap_or_default().to_owned();
             set_field_selector(&mut attributes, query.get("fieldSelector").unwrap_or_default());
         }
-        RequestInfo { verb, attributes, query, subpath: self.subpath }
+        RequestInfo { verb, attributes: Arc::new(attributes), query, subpath: self.subpath }
     }
 }
 
@@ -317,7 +325,7 @@ mod tests {
         let name_and_selector = |uri: &str| {
             let uri: http::Uri = uri.parse().expect("a test uri");
             let info = RequestInfo::parse(&Method::GET, uri.path(), uri.query()).expect("a request");
-            (info.attributes.name, info.attributes.field_selector)
+            (info.attributes.name.clone(), info.attributes.field_selector.clone())
         };
         let cases = [
             ("/api/v1/watch/namespaces/a/secrets/b", "b", "metadata.name=b"),

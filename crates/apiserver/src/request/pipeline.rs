@@ -62,17 +62,17 @@ pub(crate) async fn run_http(
         return Ok(console_file);
     }
     let subprotocol_token = bearer::take_subprotocol_token(&mut parts.headers);
-    let info = RequestInfo::parse(&parts.method, parts.uri.path(), parts.uri.query())?;
+    let mut info = RequestInfo::parse(&parts.method, parts.uri.path(), parts.uri.query())?;
     context.negotiated = negotiate(&parts.headers, &info.query, Offer::Document).unwrap_or_default();
     let request_timeout = time_limit(server, &info)?;
     context.long_running = request_timeout.is_none();
     let work = pin!(async {
         let labels = RequestLabels::of(&info);
-        let caller = authenticate_caller(server, &parts, subprotocol_token, &info, context).await?;
+        let caller = authenticate_caller(server, &parts, subprotocol_token, &mut info, context).await?;
         let seat = match request_timeout {
             Some(_) => {
                 let (kinds, flow) = (server.storage.kinds.as_ref(), &mut context.flow);
-                match server.access.flow_controller.admit(kinds, &caller.user, &info.attributes, flow).await {
+                match server.access.flow_controller.admit(kinds, &info.attributes, flow).await {
                     Ok(seat) => seat,
                     Err(Rejected) => return Ok(too_many_requests(server, labels)),
                 }

@@ -42,7 +42,8 @@ pub(crate) async fn connect(
         return log::run(server, resource, &auth, request).await;
     }
     if auth.verb == Verb::Get && subresource != "proxy" {
-        let create_attributes = Attributes { verb: Verb::Create.as_str().into(), ..auth.attributes.clone() };
+        let create_attributes =
+            Attributes { verb: Verb::Create.as_str().into(), ..Attributes::clone(&auth.attributes) };
         server.access.check_access(&create_attributes).await?;
     }
     let mut options = connect_options::read(&auth)?;

@@ -23,6 +23,7 @@ use kybern_api::tree;
 use kybern_authn::{AuthOutcome, Credentials};
 use kybern_rbac::Decision;
 use serde_json::{Value, json};
+use std::sync::Arc;
 
 /// Maximum number of audiences in a TokenReview. The number is limited because each audience is checked separately.
 const MAX_AUDIENCES: usize = 64;
@@ -128,7 +129,7 @@ fn review_self_access(calls: &ExternalCalls<'_>, auth: &AuthorizedRequest, obj: 
 }
 
 fn review_access(calls: &ExternalCalls<'_>, _: &AuthorizedRequest, obj: &Value) -> Result<Value, Status> {
-    access_status(calls, reviewed_user(obj), obj)
+    access_status(calls, Arc::new(reviewed_user(obj)), obj)
 }
 
 fn review_self_rules(calls: &ExternalCalls<'_>, auth: &AuthorizedRequest, obj: &Value) -> Result<Value, Status> {
@@ -156,7 +157,7 @@ fn reviewed_user(obj: &Value) -> UserInfo {
     }
 }
 
-fn access_status(calls: &ExternalCalls<'_>, user: UserInfo, obj: &Value) -> Result<Value, Status> {
+fn access_status(calls: &ExternalCalls<'_>, user: Arc<UserInfo>, obj: &Value) -> Result<Value, Status> {
     let attributes = review_attributes(user, &obj["spec"])?;
     Ok(match calls.decision(&attributes) {
         Decision::Allow(reason) => json!({"allowed": true, "reason": reason}),
@@ -168,7 +169,7 @@ fn access_status(calls: &ExternalCalls<'_>, user: UserInfo, obj: &Value) -> Resu
 
 /// Returns the attributes that a review checks. Validation ensures that the spec has exactly one of
 /// `resourceAttributes` and `nonResourceAttributes`.
-fn review_attributes(user: UserInfo, spec: &Value) -> Result<Attributes, Status> {
+fn review_attributes(user: Arc<UserInfo>, spec: &Value) -> Result<Attributes, Status> {
     let text = |v: &Value, key: &str| v[key].as_str().unwrap_or_default().to_owned();
     Ok(match spec.get("resourceAttributes").filter(|v| v.is_object()) {
         Some(resource_attributes) => Attributes {

@@ -39,7 +39,7 @@ impl Authenticator for ByCertificate {
         if credentials.chain.is_empty() {
             return AuthOutcome::NoOpinion;
         }
-        AuthOutcome::Authenticated(UserInfo { name: "ann".into(), ..UserInfo::default() })
+        AuthOutcome::Authenticated(Arc::new(UserInfo { name: "ann".into(), ..UserInfo::default() }))
     }
 }
 

@@ -155,7 +155,7 @@ struct AdminAuthenticator;
 impl Authenticator for AdminAuthenticator {
     fn authenticate(&self, _: &Credentials<'_>, _: &dyn Lister) -> AuthOutcome {
         let groups = vec!["system:masters".into(), "system:authenticated".into()];
-        AuthOutcome::Authenticated(UserInfo { name: "admin".into(), groups, ..UserInfo::default() })
+        AuthOutcome::Authenticated(Arc::new(UserInfo { name: "admin".into(), groups, ..UserInfo::default() }))
     }
 }
 

@@ -128,7 +128,7 @@ impl Authenticator for OidcAuthenticator {
             return AuthOutcome::Pending;
         }
         match provider.verify_token(token, now) {
-            TokenOutcome::Authenticated(user) => AuthOutcome::Authenticated(user),
+            TokenOutcome::Authenticated(user) => AuthOutcome::Authenticated(user.into()),
             TokenOutcome::MissingGroups(_) => AuthOutcome::Pending,
             TokenOutcome::UnknownKey if provider.issuer.may_refresh(now) => AuthOutcome::Pending,
             TokenOutcome::UnknownKey => AuthOutcome::rejected("OIDC token: signed with an unknown key"),

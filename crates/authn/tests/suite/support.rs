@@ -28,7 +28,7 @@ pub fn load_keys(dir: &Path) -> ClusterKeys {
 /// Returns the authenticated user. Panics on any other outcome.
 pub fn expect_user(outcome: AuthOutcome) -> UserInfo {
     match outcome {
-        AuthOutcome::Authenticated(user) => user,
+        AuthOutcome::Authenticated(user) => UserInfo::clone(&user),
         other => panic!("expected a user, got {other:?}"),
     }
 }

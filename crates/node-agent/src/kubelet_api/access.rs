@@ -81,8 +81,9 @@ impl AccessChecker {
     fn authenticate_certificate(&self, chain: &[Vec<u8>]) -> Option<UserInfo> {
         let credentials = Credentials { chain, now: self.clock.now().as_second(), ..Credentials::default() };
         match self.certificates.authenticate(&credentials, &*self.revoked_certificates) {
-            AuthOutcome::Authenticated(mut user) => {
-                user.groups.push(AUTHENTICATED.into());
+            AuthOutcome::Authenticated(user) => {
+                let mut user = Arc::unwrap_or_clone(user);
+                user.add_group(AUTHENTICATED);
                 Some(user)
             }
             AuthOutcome::Rejected(reason) | AuthOutcome::NotFound(reason) => {

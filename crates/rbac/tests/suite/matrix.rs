@@ -115,7 +115,7 @@ fn expected_permissions() -> BTreeMap<String, Permissions> {
 pub fn request_for(requester: &UserInfo, target: &Target, verb: &str) -> Attributes {
     let (resource, subresource) = target.resource.split_once('/').unwrap_or((&target.resource, ""));
     Attributes {
-        user: requester.clone(),
+        user: requester.clone().into(),
         verb: verb.into(),
         group: target.group.clone(),
         version: "v1".into(),

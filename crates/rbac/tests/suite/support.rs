@@ -92,13 +92,13 @@ pub fn attributes(user: &UserInfo, text: &str) -> Attributes {
     let words: Vec<&str> = text.split_whitespace().collect();
     let word = |i: usize| words.get(i).filter(|w| **w != "-").map_or(String::new(), |w| (*w).to_owned());
     if words[1].starts_with('/') {
-        return Attributes { user: user.clone(), verb: word(0), path: word(1), ..Attributes::default() };
+        return Attributes { user: user.clone().into(), verb: word(0), path: word(1), ..Attributes::default() };
     }
     let resource_path = word(3);
     let (resource, subresource) = resource_path.split_once('/').unwrap_or((&resource_path, ""));
     let selector = words.iter().find_map(|w| w.strip_prefix('?')).unwrap_or_default();
     Attributes {
-        user: user.clone(),
+        user: user.clone().into(),
         verb: word(0),
         namespace: word(1),
         group: word(2),

@@ -19,7 +19,6 @@ use crate::response::respond;
 use crate::state::ServerState;
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, header};
-use kybern_api::attributes::UserInfo;
 use kybern_api::error::Status;
 use kybern_api::meta::time::go_duration;
 use kybern_authn::Credentials;
@@ -101,12 +100,12 @@ pub(super) fn time_limit(server: &ServerState, info: &RequestInfo) -> Result<Opt
     Ok(Some(requested.map_or(max_timeout, |requested| max_timeout.min(Duration::from_nanos(requested)))))
 }
 
-/// Authenticates the caller, starts the audit record and applies impersonation.
+/// Authenticates the caller, starts the audit record and applies impersonation. Sets the effective user in `info`.
 pub(super) async fn authenticate_caller(
     server: &ServerState,
     parts: &Parts,
     subprotocol_token: Result<Option<String>, &'static str>,
-    info: &RequestInfo,
+    info: &mut RequestInfo,
     context: &mut RequestContext,
 ) -> Result<Caller, Status> {
     let token = match (bearer::from_header(&parts.headers), &subprotocol_token) {
@@ -136,6 +135,7 @@ pub(super) async fn authenticate_caller(
     {
         server.metrics.observe_certificate(expiry.duration_since(now));
     }
+    let authenticated = authenticated.map(|user| info.set_user(user));
     let details = AuditDetails::default();
     if server.access.auditor.is_enabled() {
         let metadata = RequestMetadata {
@@ -145,15 +145,16 @@ pub(super) async fn authenticate_caller(
             user_agent: agent.to_owned(),
             details: details.clone(),
         };
-        let no_user = UserInfo::default();
-        context.record =
-            server.access.auditor.start_record(metadata, &info.attributes, authenticated.as_ref().unwrap_or(&no_user));
+        context.record = server.access.auditor.start_record(metadata, &info.attributes);
     }
-    let user = server.access.impersonate(authenticated?, &parts.headers).await?;
-    if let Some(record) = &mut context.record {
-        record.set_impersonated_user(&user);
+    authenticated?;
+    if let Some(user) = server.access.impersonate(&info.attributes.user, &parts.headers).await? {
+        if let Some(record) = &mut context.record {
+            record.set_impersonated_user(&user);
+        }
+        info.set_user(user);
     }
-    Ok(Caller { user, user_agent: agent.to_owned(), audit: details, ..Caller::default() })
+    Ok(Caller { user_agent: agent.to_owned(), term: 0, in_process: false, audit: details })
 }
 
 pub(super) async fn read_payload(

@@ -179,7 +179,8 @@ impl Fixture {
             WebhookAuthorizer::new(settings, "https://hook.example/access", self.external_server.clone(), clock);
         let authorizer = UnionAuthorizer::with(vec![AuthorizerKind::Webhook(webhook)]);
         let user = UserInfo { name: "jane".into(), ..UserInfo::default() };
-        let attributes = Attributes { user, verb: "get".into(), path: "/x".into(), ..Attributes::default() };
+        let attributes =
+            Attributes { user: user.into(), verb: "get".into(), path: "/x".into(), ..Attributes::default() };
         let objects = self.test_server.server.lister();
         assert_eq!(authorizer.authorize(&attributes, objects.as_ref()), Decision::Pending);
         authorizer.resolve_pending(&attributes, objects.as_ref()).await;

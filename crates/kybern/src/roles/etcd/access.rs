@@ -99,8 +99,9 @@ impl Access for ClusterAccess {
         let now = self.clock.now().as_second();
         let credentials = Credentials { chain: &certificates.0, now, ..Credentials::default() };
         match self.certificates.authenticate(&credentials, &*self.lister) {
-            AuthOutcome::Authenticated(mut user) => {
-                user.groups.push(AUTHENTICATED.to_owned());
+            AuthOutcome::Authenticated(user) => {
+                let mut user = Arc::unwrap_or_clone(user);
+                user.add_group(AUTHENTICATED);
                 Ok(user)
             }
             AuthOutcome::Rejected(reason) | AuthOutcome::NotFound(reason) => Err(reason),
