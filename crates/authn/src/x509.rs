@@ -34,11 +34,14 @@ const FINGERPRINT_PREFIX: &str = "X509SHA256=";
 const MAX_CACHED_CERTIFICATES: usize = 16_384;
 /// Maximum size of a cached certificate in bytes. Ordinary ones are smaller than 1 KB.
 const MAX_CACHED_SIZE: usize = 4 << 10;
+/// Length of a cache key in bytes.
+const CACHE_KEY_LENGTH: usize = 16;
 
 /// Authenticates client certificates.
 #[derive(Debug)]
 pub struct X509Authenticator {
     trust: ArcSwap<CaSet>,
+    /// The verified certificates, by [`cache_key`].
     verified: RwLock<HashMap<Vec<u8>, VerifiedCertificate>>,
     revoked: RevocationList,
 }
@@ -73,6 +76,8 @@ impl ValidityPeriod {
 /// The user that a verified certificate identifies, and the period during which the verification stays valid.
 #[derive(Debug)]
 struct VerifiedCertificate {
+    /// The certificate in DER.
+    leaf: Vec<u8>,
     generation: u64,
     period: ValidityPeriod,
     user: Arc<UserInfo>,
@@ -106,7 +111,7 @@ impl X509Authenticator {
     /// Returns the cached user if the CAs are unchanged and the certificate is still valid.
     fn cached_user(&self, leaf: &[u8], generation: u64, now: i64) -> Option<Arc<UserInfo>> {
         let cache = self.verified.read();
-        let entry = cache.get(leaf)?;
+        let entry = cache.get(cache_key(leaf)).filter(|entry| entry.leaf == leaf)?;
         (entry.generation == generation && entry.period.contains(now)).then(|| entry.user.clone())
     }
 
@@ -130,7 +135,7 @@ impl X509Authenticator {
                 cache.clear();
             }
         }
-        cache.insert(leaf.to_vec(), entry);
+        cache.insert(cache_key(leaf).to_vec(), entry);
     }
 }
 
@@ -158,6 +163,12 @@ impl Authenticator for X509Authenticator {
             },
         }
     }
+}
+
+/// Returns the end of a certificate's signature, which is cheaper to hash than the whole certificate. Anyone can copy
+/// these bytes, so the caller must also compare the whole certificate with the cached one.
+fn cache_key(leaf: &[u8]) -> &[u8] {
+    &leaf[leaf.len().saturating_sub(CACHE_KEY_LENGTH)..]
 }
 
 fn parse_trust_anchors(authorities: &[CertificateDer<'_>]) -> Result<Vec<(TrustAnchor<'static>, ValidityPeriod)>> {
@@ -220,7 +231,7 @@ fn verify_chain(
     }
     let mut user = user_from_subject(&parsed, leaf)?;
     user.add_group(AUTHENTICATED);
-    Ok(VerifiedCertificate { generation: trust.generation, period, user: Arc::new(user) })
+    Ok(VerifiedCertificate { leaf: leaf.to_vec(), generation: trust.generation, period, user: Arc::new(user) })
 }
 
 /// Returns the user that a certificate identifies: the common name is the username, and each organization is a group.
@@ -285,5 +296,22 @@ mod tests {
         let (verified_user, cached_user) = (authenticate(), authenticate());
         assert!(Arc::ptr_eq(&verified_user, &cached_user));
         assert_eq!(cached_user.groups, ["dev", AUTHENTICATED]);
+    }
+
+    #[test]
+    fn an_altered_certificate_with_the_signature_of_a_cached_one_is_rejected() {
+        let start = "2026-01-01T00:00:00Z".parse::<jiff::Timestamp>().expect("a time");
+        let keys = ClusterKeys::create(start).expect("keys");
+        let x509 = X509Authenticator::new(&[keys.client_ca.der().clone()]).expect("an authenticator");
+        let lifetime = jiff::SignedDuration::from_hours(1);
+        let issued = keys.client_certificate("jane", &["dev"], start, lifetime).expect("issued");
+        let mut chain: Vec<_> = certificates(&issued.chain).expect("valid PEM").iter().map(|c| c.to_vec()).collect();
+        let authenticate = |chain: &[Vec<u8>]| {
+            x509.authenticate(&Credentials { chain, now: start.as_second(), ..Credentials::default() }, &NoObjects)
+        };
+        assert!(matches!(authenticate(&chain), AuthOutcome::Authenticated(_)));
+        let name_offset = chain[0].windows(4).position(|bytes| bytes == b"jane").expect("the common name");
+        chain[0][name_offset] = b'k';
+        assert!(matches!(authenticate(&chain), AuthOutcome::Rejected(_)));
     }
 }
