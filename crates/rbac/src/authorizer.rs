@@ -133,7 +133,7 @@ impl UnionAuthorizer {
     /// reached, returns that webhook as `Err`: it must be called before the request can be decided.
     fn decide(&self, attributes: &Attributes, objects: &dyn Lister) -> Result<Decision, &WebhookAuthorizer> {
         if attributes.user.is_in(MASTERS_GROUP) {
-            return Ok(Decision::Allow(format!("group {MASTERS_GROUP}")));
+            return Ok(Decision::Allow(["group ", MASTERS_GROUP].concat()));
         }
         // The 403 message already describes the request, so only additional reasons are collected.
         let mut reasons = Vec::new();

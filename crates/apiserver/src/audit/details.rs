@@ -2,7 +2,7 @@
 //! identity.
 
 use super::policy::Level;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,10 +11,19 @@ use std::sync::Arc;
 #[derive(Debug, Clone, Default)]
 pub(crate) struct AuditDetails(Arc<Mutex<Details>>);
 
+/// The data behind [`AuditDetails`].
 #[derive(Debug, Clone, Default)]
-struct Details {
+pub(super) struct Details {
     annotations: BTreeMap<String, (Level, String)>,
-    object: ObjectIdentity,
+    pub(super) object: ObjectIdentity,
+}
+
+impl Details {
+    /// Returns the keys and values of the annotations that belong in an event logged at `level`.
+    pub(super) fn annotations_at(&self, level: Level) -> impl Iterator<Item = (&str, &str)> {
+        let logged_annotations = self.annotations.iter().filter(move |(_, (min_level, _))| *min_level <= level);
+        logged_annotations.map(|(key, (_, value))| (key.as_str(), value.as_str()))
+    }
 }
 
 /// The identity of an object. Fields that are not known are empty.
@@ -51,15 +60,9 @@ impl AuditDetails {
         }
     }
 
-    /// Returns the annotations that belong in an event logged at `level`.
-    pub(super) fn annotations_at(&self, level: Level) -> BTreeMap<String, String> {
-        let details = self.0.lock();
-        let logged_annotations = details.annotations.iter().filter(|(_, (min_level, _))| *min_level <= level);
-        logged_annotations.map(|(key, (_, value))| (key.clone(), value.clone())).collect()
-    }
-
-    pub(super) fn object(&self) -> ObjectIdentity {
-        self.0.lock().object.clone()
+    /// Locks the details, so that they can be read without being copied.
+    pub(super) fn lock(&self) -> MutexGuard<'_, Details> {
+        self.0.lock()
     }
 
     /// Returns the total length of the annotations' keys and values, in bytes.

@@ -8,10 +8,8 @@ use jiff::Timestamp;
 use kybern_api::attributes::{Attributes, UserInfo};
 use kybern_api::codec::{json_text, write_string};
 use kybern_api::error::Status;
-use kybern_api::meta::time::rfc3339_micro;
 use serde_json::Value;
 use std::borrow::Cow;
-use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -84,20 +82,20 @@ impl Event {
         });
         let mut event = ObjectWriter::new(out);
         self.write_annotations(&mut event, is_truncated);
-        event.string("apiVersion", "audit.k8s.io/v1");
+        event.literal("apiVersion", "audit.k8s.io/v1");
         event.string("auditID", &self.id);
         if let Some(user) = &self.impersonated_user {
             write_user(event.field("impersonatedUser"), user);
         }
-        event.string("kind", "Event");
-        event.string("level", self.level.as_str());
+        event.literal("kind", "Event");
+        event.literal("level", self.level.as_str());
         if self.attributes.is_resource() && !self.attributes.resource.is_empty() {
             self.write_object_reference(event.field("objectRef"));
         }
         if let Some(object) = &request_object {
             write_value(event.field("requestObject"), object);
         }
-        event.string("requestReceivedTimestamp", &rfc3339_micro(self.received_at));
+        event.timestamp("requestReceivedTimestamp", self.received_at);
         event.string("requestURI", &self.request_uri());
         if let Some(object) = &response_object {
             write_value(event.field("responseObject"), object);
@@ -108,27 +106,30 @@ impl Event {
         if !self.source_ips.is_empty() {
             write_value(event.field("sourceIPs"), &self.source_ips);
         }
-        event.string("stage", self.stage.as_str());
-        event.string("stageTimestamp", &rfc3339_micro(self.stage_timestamp));
+        event.literal("stage", self.stage.as_str());
+        event.timestamp("stageTimestamp", self.stage_timestamp);
         write_user(event.field("user"), &self.attributes.user);
         event.optional_string("userAgent", truncate(&self.user_agent));
         event.string("verb", &self.attributes.verb);
         event.finish();
     }
 
-    /// Writes the annotations from admission and authorization, if there are any.
+    /// Writes the annotations from admission and authorization in the order of their keys, if there are any.
     fn write_annotations(&self, event: &mut ObjectWriter<'_>, is_truncated: bool) {
-        let admission_annotations = self.details.annotations_at(self.level);
-        let mut annotations: BTreeMap<&str, &str> = BTreeMap::new();
-        for (key, value) in &admission_annotations {
-            annotations.insert(key.as_str(), &value[..value.floor_char_boundary(MAX_ANNOTATION_BYTES)]);
+        let details = self.details.lock();
+        let mut annotations: Vec<(&str, &str)> = Vec::new();
+        if is_truncated {
+            annotations.push(("audit.k8s.io/truncated", "true"));
         }
         if let Some((decision, reason)) = &self.decision {
-            annotations.insert("authorization.k8s.io/decision", decision);
-            annotations.insert("authorization.k8s.io/reason", truncate(reason));
+            annotations.push(("authorization.k8s.io/decision", *decision));
+            annotations.push(("authorization.k8s.io/reason", truncate(reason)));
         }
-        if is_truncated {
-            annotations.insert("audit.k8s.io/truncated", "true");
+        for (key, value) in details.annotations_at(self.level) {
+            // Admission must not replace the server's own annotations.
+            if let Err(index) = annotations.binary_search_by(|annotation| annotation.0.cmp(key)) {
+                annotations.insert(index, (key, &value[..value.floor_char_boundary(MAX_ANNOTATION_BYTES)]));
+            }
         }
         if annotations.is_empty() {
             return;
@@ -162,7 +163,8 @@ impl Event {
     }
 
     fn write_object_reference(&self, out: &mut Vec<u8>) {
-        let (attributes, identity) = (&self.attributes, self.details.object());
+        let details = self.details.lock();
+        let (attributes, identity) = (&self.attributes, &details.object);
         let mut reference = ObjectWriter::new(out);
         reference.optional_string("apiGroup", &attributes.group);
         reference.string("apiVersion", &attributes.version);
@@ -308,5 +310,19 @@ mod tests {
             event.write_json(&mut text);
             assert_eq!(String::from_utf8_lossy(&text), event.to_json().to_string());
         }
+    }
+
+    #[test]
+    fn annotations_from_admission_are_sorted_and_do_not_replace_the_decision() {
+        let event = complete_event();
+        for key in ["a.example.org/note", "authorization.k8s.io/decision", "authorization.k8s.io/note"] {
+            event.details.annotate(Level::Metadata, key.into(), "from admission".into());
+        }
+        let mut text = Vec::new();
+        event.write_json(&mut text);
+        let tree = event.to_json();
+        assert_eq!(String::from_utf8_lossy(&text), tree.to_string());
+        assert_eq!(tree["annotations"]["authorization.k8s.io/decision"], "allow");
+        assert_eq!(tree["annotations"]["authorization.k8s.io/note"], "from admission");
     }
 }

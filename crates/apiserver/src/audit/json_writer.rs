@@ -1,8 +1,13 @@
 //! A fast JSON writer for audit events. Nearly every request produces an event, and serde is slower because it scans
 //! every field name and every value byte by byte for characters to escape.
 
+use jiff::Timestamp;
+use jiff::fmt::temporal::DateTimePrinter;
 use kybern_api::codec::write_string;
 use serde::Serialize;
+
+/// Formats a Kubernetes `MicroTime`, which has six decimal places.
+static MICRO_TIME_PRINTER: DateTimePrinter = DateTimePrinter::new().precision(Some(6));
 
 /// Appends the members of a JSON object to a buffer.
 pub(super) struct ObjectWriter<'a> {
@@ -23,6 +28,7 @@ impl<'a> ObjectWriter<'a> {
     }
 
     /// Starts a member whose name needs no escaping, and returns the buffer for its value.
+    #[inline]
     pub(super) fn field(&mut self, name: &'static str) -> &mut Vec<u8> {
         self.write_separator();
         self.out.push(b'"');
@@ -42,6 +48,25 @@ impl<'a> ObjectWriter<'a> {
     /// Writes a string field.
     pub(super) fn string(&mut self, name: &'static str, value: &str) {
         write_string(self.field(name), value);
+    }
+
+    /// Writes a string field whose value needs no escaping.
+    #[inline]
+    pub(super) fn literal(&mut self, name: &'static str, value: &'static str) {
+        let out = self.field(name);
+        out.push(b'"');
+        out.extend_from_slice(value.as_bytes());
+        out.push(b'"');
+    }
+
+    /// Writes a `MicroTime` field.
+    pub(super) fn timestamp(&mut self, name: &'static str, time: Timestamp) {
+        let out = self.field(name);
+        out.push(b'"');
+        // Writing to memory cannot fail.
+        let result = MICRO_TIME_PRINTER.print_timestamp(&time, &mut *out);
+        debug_assert!(result.is_ok());
+        out.push(b'"');
     }
 
     /// Writes a string field unless it is empty.
@@ -91,6 +116,19 @@ mod tests {
             write_strings(object.entry(&text), &[text.clone(), String::new()]);
             object.finish();
             assert_eq!(String::from_utf8_lossy(&out), json!({text.as_str(): [text.as_str(), ""]}).to_string());
+        }
+    }
+
+    #[test]
+    fn timestamps_are_formatted_as_micro_times() {
+        for text in ["1970-01-01T00:00:00Z", "2026-01-02T03:04:05.1Z", "2026-12-31T23:59:59.999999999Z"] {
+            let time: Timestamp = text.parse().expect("a time");
+            let mut out = Vec::new();
+            let mut object = ObjectWriter::new(&mut out);
+            object.timestamp("time", time);
+            object.finish();
+            let expected = json!({"time": kybern_api::meta::time::rfc3339_micro(time)});
+            assert_eq!(String::from_utf8_lossy(&out), expected.to_string());
         }
     }
 }

@@ -112,8 +112,8 @@ impl Drop for Log {
 }
 
 impl Sink for Log {
-    fn push(&self, event: Event) {
-        // Encode on the calling thread, because memory is freed faster by the thread that allocated it.
+    fn push(&self, event: &Event) {
+        // Encode before taking the lock, because an event with objects takes long to encode.
         let mut line = Vec::with_capacity(LINE_CAPACITY);
         event.write_json(&mut line);
         line.push(b'\n');

@@ -31,8 +31,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Receives audit events. It must not block, because it is called while requests are served.
 pub trait Sink: Send + Sync + 'static {
-    /// Accepts an event, or drops and counts it.
-    fn push(&self, event: Event);
+    /// Encodes or copies an event, or drops and counts it.
+    fn push(&self, event: &Event);
 }
 
 /// The audit policy and the destination of events.
@@ -167,8 +167,8 @@ impl AuditRecord {
     }
 
     /// Sets the authorizer's decision.
-    pub(crate) fn set_decision(&mut self, allowed: bool, reason: &str) {
-        self.event.decision = Some((if allowed { "allow" } else { "forbid" }, reason.to_owned()));
+    pub(crate) fn set_decision(&mut self, allowed: bool, reason: String) {
+        self.event.decision = Some((if allowed { "allow" } else { "forbid" }, reason));
     }
 
     /// Returns true if the request's object must be logged.
@@ -219,7 +219,7 @@ impl AuditRecord {
     fn emit(&self, stage: Stage) {
         if !self.config.omit_stages.contains(stage) {
             let details = self.event.details.snapshot();
-            self.sink.push(Event { stage, stage_timestamp: self.clock.now(), details, ..self.event.clone() });
+            self.sink.push(&Event { stage, stage_timestamp: self.clock.now(), details, ..self.event.clone() });
         }
     }
 }
@@ -246,11 +246,14 @@ impl Drop for AuditRecord {
             }
         }
         if !self.config.omit_stages.contains(stage) {
-            // The last event takes the record's data without copying it.
-            self.sink.push(Event { stage, stage_timestamp: self.clock.now(), ..std::mem::take(&mut self.event) });
+            (self.event.stage, self.event.stage_timestamp) = (stage, self.clock.now());
+            self.sink.push(&self.event);
         }
     }
 }
+
+/// Number of hexadecimal digits of the counter in a request ID.
+const COUNTER_DIGITS: usize = 12;
 
 /// Generates request IDs that are unique across servers and restarts: a random prefix and a counter.
 struct RequestIds {
@@ -266,7 +269,26 @@ impl RequestIds {
     }
 
     fn next(&self) -> String {
-        let sequence_number = self.counter.fetch_add(1, Ordering::Relaxed) & 0xffff_ffff_ffff;
-        format!("{}{sequence_number:012x}", self.prefix)
+        let sequence_number = self.counter.fetch_add(1, Ordering::Relaxed);
+        let mut id = String::with_capacity(self.prefix.len() + COUNTER_DIGITS);
+        id.push_str(&self.prefix);
+        for position in (0..COUNTER_DIGITS).rev() {
+            let digit = (sequence_number >> (4 * position)) & 0xf;
+            id.push(char::from(b"0123456789abcdef"[digit as usize]));
+        }
+        id
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn request_ids_end_in_twelve_hexadecimal_digits() {
+        for count in [0_u64, 0xa, 0x1234_5678_9abc, 0xffff_ffff_ffff, 0x1_0000_0000_00de] {
+            let ids = RequestIds { prefix: "prefix-".into(), counter: AtomicU64::new(count) };
+            assert_eq!(ids.next(), format!("prefix-{:012x}", count & 0xffff_ffff_ffff));
+        }
     }
 }

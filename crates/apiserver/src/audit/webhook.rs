@@ -133,8 +133,8 @@ fn event_list(events: &[Event]) -> Vec<u8> {
 }
 
 impl Sink for Webhook {
-    fn push(&self, event: Event) {
-        let size = event.approximate_size();
+    fn push(&self, event: &Event) {
+        let (size, event) = (event.approximate_size(), event.clone());
         let mut queue = self.queue.lock();
         if queue.bytes + size > QUEUE_BYTES {
             drop(queue);
@@ -152,12 +152,10 @@ impl Sink for Webhook {
 pub struct Sinks(pub Vec<Arc<dyn Sink>>);
 
 impl Sink for Sinks {
-    fn push(&self, event: Event) {
-        let Some((last, others)) = self.0.split_last() else { return };
-        for sink in others {
-            sink.push(event.clone());
+    fn push(&self, event: &Event) {
+        for sink in &self.0 {
+            sink.push(event);
         }
-        last.push(event);
     }
 }
 
@@ -209,10 +207,10 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn events_are_batched_and_flushed_on_shutdown() {
         let (endpoint, webhook, cancel, task) = start(0);
-        (0..900).for_each(|_| webhook.push(Event::default()));
+        (0..900).for_each(|_| webhook.push(&Event::default()));
         tokio::time::sleep(Duration::from_secs(2)).await;
         assert_eq!(*endpoint.batch_sizes.lock(), [400, 400, 100]);
-        webhook.push(Event::default());
+        webhook.push(&Event::default());
         cancel.cancel();
         task.await.expect("ended");
         assert_eq!(*endpoint.batch_sizes.lock(), [400, 400, 100, 1]);
@@ -222,14 +220,14 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn failed_batch_is_retried_and_eventually_dropped() {
         let (endpoint, webhook, cancel, task) = start(4);
-        webhook.push(Event::default());
+        webhook.push(&Event::default());
         tokio::time::sleep(Duration::from_secs(60)).await;
         assert_eq!((endpoint.batch_sizes.lock().len(), webhook.sent.get()), (1, 1), "the fifth attempt succeeds");
         *endpoint.remaining_failures.lock() = 5;
-        webhook.push(Event::default());
+        webhook.push(&Event::default());
         tokio::time::sleep(Duration::from_secs(60)).await;
         assert_eq!((webhook.sent.get(), webhook.dropped.get()), (1, 1), "the batch is dropped after five attempts");
-        webhook.push(Event::default());
+        webhook.push(&Event::default());
         tokio::time::sleep(Duration::from_secs(60)).await;
         assert_eq!(webhook.sent.get(), 2, "later events are not delayed");
         cancel.cancel();
@@ -240,7 +238,7 @@ mod tests {
     async fn later_batches_are_sent_after_a_panic() {
         let (endpoint, webhook, cancel, task) = start(0);
         *endpoint.should_panic.lock() = true;
-        (0..=BATCH_MAX_EVENTS).for_each(|_| webhook.push(Event::default()));
+        (0..=BATCH_MAX_EVENTS).for_each(|_| webhook.push(&Event::default()));
         cancel.cancel();
         task.await.expect("ended");
         assert_eq!((webhook.sent.get(), webhook.dropped.get()), (1, BATCH_MAX_EVENTS as u64));
@@ -251,7 +249,7 @@ mod tests {
         let (_, webhook, cancel, task) = start(0);
         // The task has not run yet, so all events are queued.
         let capacity = QUEUE_BYTES / Event::default().approximate_size();
-        (0..capacity + 10).for_each(|_| webhook.push(Event::default()));
+        (0..capacity + 10).for_each(|_| webhook.push(&Event::default()));
         assert_eq!(webhook.dropped.get(), 10);
         cancel.cancel();
         task.await.expect("ended");

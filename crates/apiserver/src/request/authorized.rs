@@ -148,16 +148,16 @@ pub(super) async fn authorize(
     let is_namespace_object = info.storage_namespace().is_empty();
     let RequestInfo { verb, attributes, query, subpath } = info;
     // Health checks need no authorisation, and must work before the authoriser has any rules.
-    let decision = if attributes.is_resource() || !is_health_path(&attributes.path) {
+    let mut decision = if attributes.is_resource() || !is_health_path(&attributes.path) {
         access.storage.recovery.wait().await?;
         access.check_access(&attributes).await
     } else {
         Ok(String::new())
     };
     if let Some(record) = record {
-        match &decision {
-            Ok(reason) => record.set_decision(true, reason),
-            Err(status) if status.reason == Reason::Forbidden => record.set_decision(false, ""),
+        match &mut decision {
+            Ok(reason) => record.set_decision(true, std::mem::take(reason)),
+            Err(status) if status.reason == Reason::Forbidden => record.set_decision(false, String::new()),
             Err(_) => {}
         }
     }

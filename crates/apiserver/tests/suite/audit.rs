@@ -18,8 +18,8 @@ use std::time::Duration;
 pub struct MemorySink(Mutex<Vec<Event>>);
 
 impl Sink for MemorySink {
-    fn push(&self, event: Event) {
-        self.0.lock().push(event);
+    fn push(&self, event: &Event) {
+        self.0.lock().push(event.clone());
     }
 }
 

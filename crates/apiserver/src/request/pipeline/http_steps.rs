@@ -18,7 +18,7 @@ use crate::response::negotiate::{Negotiated, Offer, negotiate};
 use crate::response::respond;
 use crate::state::ServerState;
 use http::request::Parts;
-use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, header};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, Uri, header};
 use kybern_api::error::Status;
 use kybern_api::meta::time::go_duration;
 use kybern_authn::Credentials;
@@ -140,7 +140,7 @@ pub(super) async fn authenticate_caller(
     if server.access.auditor.is_enabled() {
         let metadata = RequestMetadata {
             id: context.id.clone(),
-            uri: parts.uri.path_and_query().map(ToString::to_string).unwrap_or_default(),
+            uri: path_and_query(&parts.uri),
             source_ips: source_ips(parts),
             user_agent: agent.to_owned(),
             details: details.clone(),
@@ -178,6 +178,14 @@ pub(super) fn negotiate_response(parts: &Parts, query: &Query, has_protobuf: boo
     let is_local = parts.extensions.get::<PeerAddress>().is_some_and(|a| a.is_local);
     let is_relayed = parts.headers.contains_key(&FORWARDED_FOR);
     Ok(Negotiated { gzip: negotiated.gzip && (!is_local || is_relayed), ..negotiated })
+}
+
+/// Returns the path and query of a request as they were sent.
+fn path_and_query(uri: &Uri) -> String {
+    match uri.query() {
+        Some(query) => [uri.path(), "?", query].concat(),
+        None => uri.path().to_owned(),
+    }
 }
 
 /// Returns the source addresses of a request: the addresses in `X-Forwarded-For`, then the connection's peer address.
