@@ -21,6 +21,9 @@ use std::time::Duration;
 const QUEUE_BYTES: usize = 8 << 20;
 /// Capacity in bytes that the write buffer retains between writes.
 const RETAINED_BYTES: usize = 256 << 10;
+/// Size in bytes at which a batch is written without further waiting. Under load, the buffers then stay within
+/// `RETAINED_BYTES`, and do not have to grow again for every batch.
+const BATCH_BYTES: usize = RETAINED_BYTES / 2;
 /// Initial capacity of a line buffer in bytes, which is enough for most events without objects.
 const LINE_CAPACITY: usize = 1 << 10;
 /// Time that the writer thread waits for further events after the first one, so that they share one wake-up and one
@@ -128,11 +131,12 @@ impl Sink for Log {
             }
             return;
         }
-        let was_empty = queue.lines.is_empty();
+        let previous_length = queue.lines.len();
         queue.lines.extend_from_slice(&line);
         queue.event_count += 1;
         drop(queue);
-        if was_empty {
+        let completes_batch = previous_length < BATCH_BYTES && previous_length + line.len() >= BATCH_BYTES;
+        if previous_length == 0 || completes_batch {
             self.shared.not_empty.notify_one();
         }
     }
@@ -145,7 +149,7 @@ fn write_until_closed(shared: &Shared, mut file: RotatingFile) {
         while queue.lines.is_empty() && !queue.closed {
             shared.not_empty.wait(&mut queue);
         }
-        if !queue.closed {
+        if !queue.closed && queue.lines.len() < BATCH_BYTES {
             shared.not_empty.wait_for(&mut queue, BATCH_MAX_WAIT);
         }
         let (closed, event_count) = (queue.closed, std::mem::take(&mut queue.event_count));
