@@ -32,6 +32,7 @@ mod health;
 pub mod listeners;
 pub mod managed_fields;
 pub mod metrics;
+mod name_map;
 pub mod nodes;
 mod non_resource;
 pub mod openapi;

@@ -2,6 +2,7 @@
 
 mod api_services;
 
+use crate::name_map::NameMap;
 use crate::request::info::RequestInfo;
 use crate::response::body::Body;
 use crate::response::respond;
@@ -15,7 +16,7 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
-use std::collections::{HashMap, HashSet};
+use std::collections::HashSet;
 use std::time::Duration;
 
 /// The metric labels for a request. Their values come from fixed sets or are names of served resources, so that clients
@@ -125,7 +126,7 @@ pub struct Metrics {
     sli_durations: Family<RequestLabels, Histogram, fn() -> Histogram>,
     /// The time series from the three metric families above, keyed by labels and response code, so that a request needs
     /// only one lookup.
-    request_series: RwLock<HashMap<(RequestLabels, u16), RequestSeries>>,
+    request_series: RwLock<NameMap<(RequestLabels, u16), RequestSeries>>,
     terminations: Family<ResponseLabels, Counter>,
     certificate_lifetimes: Histogram,
     api_services: ApiServiceMetrics,

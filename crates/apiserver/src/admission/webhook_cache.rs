@@ -1,11 +1,11 @@
 //! Caches the webhooks from all webhook configurations, and recompiles them when a configuration changes.
 
+use crate::name_map::NameMap;
 use crate::registry::kinds::Kinds;
 use crate::webhook_client::connections::WebhookConnections;
 use kybern_api::environment::Lister;
 use kybern_extensions::webhook::{GROUP, WebhookSpec, parse_webhooks};
 use parking_lot::Mutex;
-use std::collections::HashMap;
 use std::sync::Arc;
 
 /// A webhook and the connections to it.
@@ -18,7 +18,7 @@ type WebhooksAtRevision = (u64, Arc<[Webhook]>);
 
 /// The compiled webhooks, keyed by the resource name of their configurations (mutating or validating).
 #[derive(Default)]
-pub(crate) struct WebhookCache(Mutex<HashMap<&'static str, WebhooksAtRevision>>);
+pub(crate) struct WebhookCache(Mutex<NameMap<&'static str, WebhooksAtRevision>>);
 
 impl WebhookCache {
     /// Returns the webhooks from all configurations of one kind, sorted by configuration name. `configurations` is that

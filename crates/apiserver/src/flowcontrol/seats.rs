@@ -5,9 +5,10 @@
 //! becomes free, levels that use fewer than their nominal seats go first, starting with the least utilized level.
 
 use super::level::{PriorityLevel, Queuing};
+use crate::name_map::NameMap;
 use parking_lot::Mutex;
 use smol_str::SmolStr;
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 use tokio::sync::oneshot;
@@ -46,7 +47,7 @@ pub(super) struct Seats {
 #[derive(Debug, Default)]
 struct State {
     seats_in_use: usize,
-    levels: HashMap<String, QueueSet>,
+    levels: NameMap<String, QueueSet>,
 }
 
 /// A priority level, its queues, and the number of its requests that are running or waiting.

@@ -4,6 +4,7 @@ use crate::cache::kind::KindCache;
 use crate::cache::reflector::{Caches, Decoder};
 use crate::cache::window::Bounds;
 use crate::conversion::webhook::Conversion;
+use crate::name_map::NameMap;
 use crate::registry::encryption::{Encryptor, ObjectDecoder};
 use crate::registry::keys::Keys;
 use arc_swap::ArcSwap;
@@ -14,7 +15,6 @@ use kybern_extensions::kind::{CustomKind, with_strategy};
 use kybern_raftstore::model::KeyValue;
 use kybern_raftstore::store::Store;
 use smol_str::SmolStr;
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
@@ -83,7 +83,7 @@ impl Resource {
 #[derive(Clone, Default)]
 struct Table {
     /// By group and plural: one entry, or one for each version of a custom resource, preferred first.
-    by_group: HashMap<SmolStr, HashMap<SmolStr, Vec<Arc<Kind>>>>,
+    by_group: NameMap<SmolStr, NameMap<SmolStr, Vec<Arc<Kind>>>>,
     all: Vec<Arc<Kind>>,
 }
 
