@@ -10,24 +10,43 @@ use api_services::ApiServiceMetrics;
 use http::{Response, StatusCode};
 use jiff::SignedDuration;
 use parking_lot::{Mutex, RwLock};
-use prometheus_client::encoding::{EncodeLabelSet, text::encode};
+use prometheus_client::encoding::{EncodeLabelSet, EncodeLabelValue, LabelValueEncoder, text::encode};
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
+use smol_str::SmolStr;
 use std::collections::HashSet;
 use std::time::Duration;
+
+/// The value of a request's label. Short values need no allocation.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
+pub(crate) struct LabelValue(SmolStr);
+
+impl std::ops::Deref for LabelValue {
+    type Target = str;
+
+    fn deref(&self) -> &str {
+        self.0.as_str()
+    }
+}
+
+impl EncodeLabelValue for LabelValue {
+    fn encode(&self, encoder: &mut LabelValueEncoder<'_>) -> std::fmt::Result {
+        EncodeLabelValue::encode(&self.0.as_str(), encoder)
+    }
+}
 
 /// The metric labels for a request. Their values come from fixed sets or are names of served resources, so that clients
 /// cannot create arbitrary time series.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub struct RequestLabels {
     verb: &'static str,
-    pub(crate) group: String,
-    pub(crate) version: String,
-    pub(crate) resource: String,
-    pub(crate) subresource: String,
+    pub(crate) group: LabelValue,
+    pub(crate) version: LabelValue,
+    pub(crate) resource: LabelValue,
+    pub(crate) subresource: LabelValue,
     scope: &'static str,
 }
 
@@ -43,10 +62,10 @@ impl RequestLabels {
         };
         Self {
             verb: info.verb.metric_label(),
-            group: attributes.group.clone(),
-            version: attributes.version.clone(),
-            resource: attributes.resource.clone(),
-            subresource: attributes.subresource.clone(),
+            group: LabelValue(SmolStr::new(&attributes.group)),
+            version: LabelValue(SmolStr::new(&attributes.version)),
+            resource: LabelValue(SmolStr::new(&attributes.resource)),
+            subresource: LabelValue(SmolStr::new(&attributes.subresource)),
             scope,
         }
     }
@@ -60,10 +79,10 @@ impl RequestLabels {
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct ResponseLabels {
     verb: &'static str,
-    group: String,
-    version: String,
-    resource: String,
-    subresource: String,
+    group: LabelValue,
+    version: LabelValue,
+    resource: LabelValue,
+    subresource: LabelValue,
     scope: &'static str,
     code: u16,
 }
@@ -221,9 +240,9 @@ impl std::fmt::Debug for Metrics {
 
 /// A guard that counts a request as in flight until the guard is dropped.
 #[derive(Debug)]
-pub struct InFlight(Gauge);
+pub struct InFlight<'a>(&'a Gauge);
 
-impl Drop for InFlight {
+impl Drop for InFlight<'_> {
     fn drop(&mut self) {
         self.0.dec();
     }
@@ -272,9 +291,9 @@ impl Metrics {
     }
 
     /// Records the start of a request.
-    pub fn start_request(&self) -> InFlight {
+    pub fn start_request(&self) -> InFlight<'_> {
         self.inflight.inc();
-        InFlight(self.inflight.clone())
+        InFlight(&self.inflight)
     }
 
     /// Records a completed request. `wait_time` is the time that it spent in queues and admission webhooks.
