@@ -4,8 +4,8 @@
 use crate::console::ConsoleResponse;
 use crate::handshakes::HandshakeLimiter;
 use crate::listeners::grpc;
-use crate::listeners::http::handle;
-use crate::listeners::peer::{CertificateExpiry, PeerAddress, PeerCertificates};
+use crate::listeners::http::handle_from_peer;
+use crate::listeners::peer::{CertificateExpiry, Peer, PeerAddress, PeerCertificates};
 use crate::request::bearer;
 use crate::response::body::Body;
 use crate::state::ServerState;
@@ -108,16 +108,18 @@ async fn serve_connection(
 /// The state that the requests of one connection share.
 struct ConnectionState {
     server: Arc<ServerState>,
-    chain: PeerCertificates,
-    expiry: Option<CertificateExpiry>,
-    address: Option<PeerAddress>,
+    peer: Peer,
     client: ClientState,
 }
 
 impl ConnectionState {
     fn new(server: &Arc<ServerState>, chain: PeerCertificates, address: Option<PeerAddress>) -> Arc<Self> {
         let expiry = chain.0.first().and_then(|leaf| validity(leaf).ok()).map(|(_, end)| CertificateExpiry(end));
-        Arc::new(Self { server: Arc::clone(server), chain, expiry, address, client: ClientState::default() })
+        Arc::new(Self {
+            server: Arc::clone(server),
+            peer: Peer { chain, expiry, address },
+            client: ClientState::default(),
+        })
     }
 
     /// Serves one request. The future is boxed, because a connection would otherwise hold the memory of this large
@@ -128,20 +130,17 @@ impl ConnectionState {
     ) -> BoxFuture<'static, Result<Response<Body>, Infallible>> {
         self.client.has_requested.store(true, Ordering::Relaxed);
         let is_http2 = request.version() == http::Version::HTTP_2;
-        let is_anonymous = self.chain.0.is_empty() && !bearer::has_credentials(request.headers());
-        let extensions = request.extensions_mut();
-        extensions.insert(self.chain.clone());
-        if let Some(address) = self.address {
-            extensions.insert(address);
-        }
-        if let Some(expiry) = self.expiry {
-            extensions.insert(expiry);
+        let is_anonymous = self.peer.chain.0.is_empty() && !bearer::has_credentials(request.headers());
+        if grpc::is_node_protocol(request.uri().path()) {
+            self.peer.add_to(request.extensions_mut());
+            return Box::pin(async move {
+                let response = grpc::serve(&self.server, request).await;
+                self.client.record_response(&response, is_anonymous, is_http2);
+                Ok(response)
+            });
         }
         Box::pin(async move {
-            let response = match grpc::serve(&self.server, request).await {
-                Ok(response) => response,
-                Err(request) => handle(&self.server, request.map(wrap_body)).await,
-            };
+            let response = handle_from_peer(&self.server, &self.peer, request.map(wrap_body)).await;
             self.client.record_response(&response, is_anonymous, is_http2);
             Ok(response)
         })

@@ -63,28 +63,33 @@ impl NodeService {
     }
 }
 
-/// Serves a gRPC call in the node protocol. For any other path, hands the request back as the error.
-pub(crate) async fn serve<B>(
-    server: &Arc<ServerState>,
-    request: http::Request<B>,
-) -> Result<http::Response<Body>, http::Request<B>>
+/// Returns the first segment of a path, which names the service in a gRPC call.
+fn service_name(path: &str) -> &str {
+    path.split('/').nth(1).unwrap_or_default()
+}
+
+/// Returns true if the path belongs to a gRPC call in the node protocol.
+pub(crate) fn is_node_protocol(path: &str) -> bool {
+    let service = service_name(path);
+    service == NodeServer::<NodeService>::NAME || service == RelayServer::<RelayService>::NAME
+}
+
+/// Serves a request for which [`is_node_protocol`] is true.
+pub(crate) async fn serve<B>(server: &Arc<ServerState>, request: http::Request<B>) -> http::Response<Body>
 where
     B: http_body::Body<Data = Bytes> + Send + 'static,
     B::Error: Into<Box<dyn std::error::Error + Send + Sync>> + Send,
 {
-    let service = request.uri().path().split('/').nth(1).unwrap_or_default();
-    let result = if service == NodeServer::<NodeService>::NAME {
+    let result = if service_name(request.uri().path()) == NodeServer::<NodeService>::NAME {
         NodeServer::new(NodeService(Arc::clone(server)))
             .max_decoding_message_size(MAX_MESSAGE_BYTES)
             .call(request)
             .await
-    } else if service == RelayServer::<RelayService>::NAME {
-        RelayServer::new(RelayService(NodeService(Arc::clone(server)))).call(request).await
     } else {
-        return Err(request);
+        RelayServer::new(RelayService(NodeService(Arc::clone(server)))).call(request).await
     };
     let Ok(response) = result;
-    Ok(response.map(Body::from_body))
+    response.map(Body::from_body)
 }
 
 /// Unregisters a node's stream when dropped.

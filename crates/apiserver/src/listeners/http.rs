@@ -2,6 +2,7 @@
 
 use crate::audit::RecordSlot;
 use crate::error::deadline_exceeded;
+use crate::listeners::peer::Peer;
 use crate::metrics::RequestLabels;
 use crate::request::pipeline::http_steps::{RequestContext, add_warnings};
 use crate::request::pipeline::run_http;
@@ -9,6 +10,7 @@ use crate::response::body::Body;
 use crate::response::negotiate::Negotiated;
 use crate::response::respond;
 use crate::state::ServerState;
+use ::http::request::Parts;
 use ::http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode};
 use futures::FutureExt;
 use kybern_api::error::Status;
@@ -22,15 +24,25 @@ static AUDIT_ID_HEADER: HeaderName = HeaderName::from_static("audit-id");
 /// Maximum length of a client-supplied audit ID. A longer ID is replaced.
 const MAX_AUDIT_ID_LENGTH: usize = 64;
 
-/// Serves one request. Every failure becomes a response with a Status.
+/// Serves a request whose extensions describe its peer.
 pub(crate) async fn handle(server: &ServerState, request: Request<Body>) -> Response<Body> {
+    let peer = Peer::from_extensions(request.extensions());
+    handle_from_peer(server, &peer, request).await
+}
+
+/// Serves one request. Every failure becomes a response with a Status.
+pub(crate) async fn handle_from_peer(server: &ServerState, peer: &Peer, request: Request<Body>) -> Response<Body> {
     let started = Instant::now();
     let in_flight = server.metrics.start_request();
-    let (method, is_head) = (request.method().clone(), request.method() == Method::HEAD);
-    let id = request_id(server, request.headers());
-    // Wrapping a future moves it in memory. This future is large, so pin it first and wrap only the pointer.
-    let pipeline = pin!(build_response(server, request, id.clone()));
-    let result = AssertUnwindSafe(pipeline).catch_unwind().await;
+    // The pipeline borrows the head of the request. Each of its nested futures would otherwise have room for a copy.
+    let (mut parts, body) = request.into_parts();
+    let id = request_id(server, &parts.headers);
+    let result = {
+        // Wrapping a future moves it in memory. This future is large, so pin it first and wrap only the pointer.
+        let pipeline = pin!(build_response(server, peer, &id, &mut parts, body));
+        AssertUnwindSafe(pipeline).catch_unwind().await
+    };
+    let method = &parts.method;
     let (mut response, observation) = result.unwrap_or_else(|panic| {
         tracing::error_span!("request", %method, audit_id = %id).in_scope(|| supervise::record("request", &*panic));
         let failure = Status::internal("the request could not be served");
@@ -40,11 +52,11 @@ pub(crate) async fn handle(server: &ServerState, request: Request<Body>) -> Resp
         server.metrics.observe_request(labels, response.status().as_u16(), started.elapsed(), wait_time);
     }
     drop(in_flight);
-    if let Ok(id) = HeaderValue::from_str(&id) {
+    if let Ok(id) = HeaderValue::try_from(id) {
         response.headers_mut().insert(AUDIT_ID_HEADER.clone(), id);
     }
     tracing::debug!(%method, code = response.status().as_u16(), "request served");
-    if is_head { response.map(|_| Body::empty()) } else { response }
+    if parts.method == Method::HEAD { response.map(|_| Body::empty()) } else { response }
 }
 
 /// Returns the client-supplied audit ID if it is valid, or a new one.
@@ -59,11 +71,13 @@ fn request_id(server: &ServerState, headers: &HeaderMap) -> String {
 /// webhooks.
 async fn build_response(
     server: &ServerState,
-    request: Request<Body>,
-    id: String,
+    peer: &Peer,
+    id: &str,
+    parts: &mut Parts,
+    body: Body,
 ) -> (Response<Body>, Option<(RequestLabels, Duration)>) {
-    let mut context = RequestContext { id, ..RequestContext::default() };
-    let mut response = match run_http(server, request, &mut context).await {
+    let mut context = RequestContext::new(peer, id);
+    let mut response = match run_http(server, parts, body, &mut context).await {
         Ok(response) => response,
         Err(status) => {
             if let Some(record) = &mut context.record {
@@ -75,7 +89,7 @@ async fn build_response(
             }
             let mut error_response =
                 respond::error_response(&status, &Negotiated { gzip: false, ..context.negotiated });
-            add_warnings(error_response.headers_mut(), &context.feedback.take_warnings());
+            add_warnings(error_response.headers_mut(), &context.take_warnings());
             error_response
         }
     };
@@ -94,6 +108,6 @@ async fn build_response(
             None => {}
         }
     }
-    let wait_time = context.flow.queue_time + context.feedback.webhook_time();
+    let wait_time = context.wait_time();
     (response, context.labels.map(|labels| (labels, wait_time)))
 }

@@ -4,7 +4,6 @@
 //! the request. So the certificate is ignored for cross-site requests. Tokens are accepted, because a page must know a
 //! token to send it.
 
-use crate::listeners::peer::PeerCertificates;
 use http::request::Parts;
 use http::{Method, Version, header};
 
@@ -14,8 +13,7 @@ const BROWSER_AGENT_PREFIX: &str = "Mozilla/";
 const PROXY_HEADERS: [&str; 4] = ["forwarded", "via", "x-forwarded-for", "x-real-ip"];
 
 /// Returns the client's certificate chain, or an empty chain for a cross-site request.
-pub(crate) fn trusted_chain(request: &Parts) -> &[Vec<u8>] {
-    let chain: &[Vec<u8>] = request.extensions.get::<PeerCertificates>().map_or(&[], |chain| chain.0.as_slice());
+pub(crate) fn trusted_chain<'a>(request: &Parts, chain: &'a [Vec<u8>]) -> &'a [Vec<u8>] {
     if chain.is_empty() || !is_cross_site(request) {
         return chain;
     }
@@ -62,7 +60,6 @@ fn has_host(origin: &str, host: Option<&str>) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::sync::Arc;
 
     /// Builds a request from headers that are separated by `; `. It uses HTTP/1.1 for an upgrade, and HTTP/2 otherwise.
     fn request(method: &str, headers: &str) -> Parts {
@@ -71,9 +68,11 @@ mod tests {
         let request = http::Request::builder().method(method).uri("/api").version(version);
         let request = request.header("host", "kube.example:6443");
         let request = pairs.fold(request, |request, (name, value)| request.header(name, value));
-        let mut parts = request.body(()).expect("a request").into_parts().0;
-        parts.extensions.insert(PeerCertificates(Arc::new(vec![vec![1]])));
-        parts
+        request.body(()).expect("a request").into_parts().0
+    }
+
+    fn is_certificate_trusted(request: &Parts) -> bool {
+        !trusted_chain(request, &[vec![1]]).is_empty()
     }
 
     #[test]
@@ -100,7 +99,7 @@ mod tests {
             ("GET", "via: 1.1 proxy; upgrade: websocket; user-agent: Mozilla/5.0; origin: http://app.example", true),
         ];
         for (method, headers, is_trusted) in cases {
-            assert_eq!(!trusted_chain(&request(method, headers)).is_empty(), is_trusted, "{method} {headers}");
+            assert_eq!(is_certificate_trusted(&request(method, headers)), is_trusted, "{method} {headers}");
         }
     }
 
@@ -109,10 +108,10 @@ mod tests {
         // A simple proxy that forwards the headers of a browser's request to a web application, and adds none of its
         // own.
         let mut forwarded = request("POST", "user-agent: Mozilla/5.0; origin: http://app.example");
-        assert!(trusted_chain(&forwarded).is_empty());
+        assert!(!is_certificate_trusted(&forwarded));
         for version in [Version::HTTP_10, Version::HTTP_11] {
             forwarded.version = version;
-            assert!(!trusted_chain(&forwarded).is_empty(), "{version:?}");
+            assert!(is_certificate_trusted(&forwarded), "{version:?}");
         }
     }
 
@@ -127,7 +126,7 @@ mod tests {
         for (headers, is_trusted) in cases {
             let mut parts = request("POST", headers);
             parts.version = Version::HTTP_11;
-            assert_eq!(!trusted_chain(&parts).is_empty(), is_trusted, "{headers}");
+            assert_eq!(is_certificate_trusted(&parts), is_trusted, "{headers}");
         }
     }
 }

@@ -54,21 +54,22 @@ use std::pin::pin;
 /// The Status to return to the client.
 pub(crate) async fn run_http(
     server: &ServerState,
-    request: Request<Body>,
-    context: &mut RequestContext,
+    parts: &mut Parts,
+    body: Body,
+    context: &mut RequestContext<'_>,
 ) -> Result<Response<Body>, Status> {
-    let (mut parts, body) = request.into_parts();
-    if let Some(console_file) = console::serve(server, &parts) {
+    if let Some(console_file) = console::serve(server, parts) {
         return Ok(console_file);
     }
     let subprotocol_token = bearer::take_subprotocol_token(&mut parts.headers);
+    let parts = &*parts;
     let mut info = RequestInfo::parse(&parts.method, parts.uri.path(), parts.uri.query())?;
     context.negotiated = negotiate(&parts.headers, &info.query, Offer::Document).unwrap_or_default();
     let request_timeout = time_limit(server, &info)?;
     context.long_running = request_timeout.is_none();
     let work = pin!(async {
         let labels = RequestLabels::of(&info);
-        let caller = authenticate_caller(server, &parts, subprotocol_token, &mut info, context).await?;
+        let caller = authenticate_caller(server, parts, subprotocol_token, &mut info, context).await?;
         let seat = match request_timeout {
             Some(_) => {
                 let (kinds, flow) = (server.storage.kinds.as_ref(), &mut context.flow);
@@ -80,21 +81,22 @@ pub(crate) async fn run_http(
             None => None,
         };
         let auth = authorize(&server.access, server.clock.as_ref(), info, caller, context.record.as_mut()).await?;
-        context.feedback = auth.feedback();
+        context.feedback = Some(auth.feedback());
         let route = route(server, &auth).await?;
         match route {
             Route::Extension(api) => {
-                let request = Request::from_parts(parts, body);
-                let response = Box::pin(forward(server, &api, &auth, &context.id, request)).await;
+                let mut request = Request::from_parts(parts.clone(), body);
+                context.peer.add_to(request.extensions_mut());
+                let response = Box::pin(forward(server, &api, &auth, context.id, request)).await;
                 // Only resources in the extension's discovery document become metric labels, to bound their
                 // cardinality.
                 let document = server.connections.aggregator.document(&api);
                 context.labels = Some(labels).filter(|_| document.lists(&auth.attributes));
                 Ok(response)
             }
-            Route::Path => match path_handler(server, &parts) {
+            Route::Path => match path_handler(server, parts) {
                 Some(handler) => Box::pin(call_path_handler(server, handler.as_ref(), &auth, body)).await,
-                None => Box::pin(non_resource::serve(server, auth, &parts)).await,
+                None => Box::pin(non_resource::serve(server, auth, parts)).await,
             },
             Route::Resource(resource) => {
                 // Set only after routing: unknown resource names would make the labels' cardinality unbounded.
@@ -137,31 +139,32 @@ pub(crate) async fn run_in_process(
 /// Serves an authorised request for a resource.
 async fn serve_resource(
     server: &ServerState,
-    parts: Parts,
+    parts: &Parts,
     body: Body,
     resource: &Resource,
     auth: AuthorizedRequest,
-    context: &mut RequestContext,
+    context: &mut RequestContext<'_>,
 ) -> Result<Response<Body>, Status> {
     // Only the `proxy` subresource accepts HEAD. Everything else must be read with GET.
     if parts.method == Method::HEAD && auth.attributes.subresource != "proxy" {
         return Err(not_allowed(&resource.def().group, &resource.def().plural, Verb::Other));
     }
     if is_connect_subresource(&auth.attributes.subresource) {
-        let request = Request::from_parts(parts, body);
+        let request = Request::from_parts(parts.clone(), body);
         return Box::pin(subresource::connect(server, resource, auth, request)).await;
     }
-    let negotiated = negotiate_response(&parts, &auth.query, codec::has_protobuf(&resource.served().schema))?;
+    let negotiated =
+        negotiate_response(parts, context.peer, &auth.query, codec::has_protobuf(&resource.served().schema))?;
     let is_websocket_watch = auth.verb == Verb::Watch && negotiated.websocket;
     let upgrade_headers = is_websocket_watch.then(|| kybern_stream::negotiate::watch(&parts.headers)).transpose();
     let upgrade_headers = upgrade_headers.map_err(websocket::not_upgradable)?;
     let payload = read_payload(server, &parts.headers, &auth, body).await?;
     let output = run_verb(server, resource, auth, payload, context.record.as_mut()).await?;
     let mut response = respond::respond(output, resource, &negotiated, &server.clock).await?;
-    add_warnings(response.headers_mut(), &context.feedback.take_warnings());
+    add_warnings(response.headers_mut(), &context.take_warnings());
     let Some(headers) = upgrade_headers else { return Ok(response) };
     let format = if negotiated.media == MediaType::Protobuf { Format::Binary } else { Format::Text };
-    Ok(websocket::stream(server, Request::from_parts(parts, ()), headers, format, response.into_body()))
+    Ok(websocket::stream(server, Request::from_parts(parts.clone(), ()), headers, format, response.into_body()))
 }
 
 /// Runs the handler for a request's verb, and adds the request and response objects to the audit record.

@@ -3,7 +3,7 @@
 
 use crate::audit::{AuditDetails, AuditRecord, RequestMetadata};
 use crate::flowcontrol::Classification;
-use crate::listeners::peer::{CertificateExpiry, PeerAddress};
+use crate::listeners::peer::{CertificateExpiry, Peer};
 use crate::metrics::RequestLabels;
 use crate::path_handler::{PathHandler, PathResponse};
 use crate::registry::kinds::Resource;
@@ -31,19 +31,45 @@ static FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 const MAX_PROXIES: usize = 16;
 
 /// The properties of a request that its response, metrics and audit record need. The pipeline fills them in as it goes.
-#[derive(Default)]
-pub(crate) struct RequestContext {
+pub(crate) struct RequestContext<'a> {
+    pub(crate) peer: &'a Peer,
     /// The format of error responses.
     pub(crate) negotiated: Negotiated,
     pub(crate) labels: Option<RequestLabels>,
     pub(crate) flow: Classification,
     /// The request's audit ID.
-    pub(crate) id: String,
+    pub(crate) id: &'a str,
     /// The record for the audit log.
     pub(crate) record: Option<AuditRecord>,
-    /// Warnings and webhook time, which are reported even if the request fails.
-    pub(crate) feedback: Feedback,
+    /// Warnings and webhook time, which are reported even if the request fails. Set once the request is authorized.
+    pub(crate) feedback: Option<Feedback>,
     pub(crate) long_running: bool,
+}
+
+impl<'a> RequestContext<'a> {
+    /// Creates the context for a request from `peer` with the audit ID `id`.
+    pub(crate) fn new(peer: &'a Peer, id: &'a str) -> Self {
+        Self {
+            peer,
+            negotiated: Negotiated::default(),
+            labels: None,
+            flow: Classification::default(),
+            id,
+            record: None,
+            feedback: None,
+            long_running: false,
+        }
+    }
+
+    /// Removes and returns the warnings for the client.
+    pub(crate) fn take_warnings(&self) -> Vec<String> {
+        self.feedback.as_ref().map(Feedback::take_warnings).unwrap_or_default()
+    }
+
+    /// Returns the time that the request has spent waiting in a queue or for admission webhooks.
+    pub(crate) fn wait_time(&self) -> Duration {
+        self.flow.queue_time + self.feedback.as_ref().map(Feedback::webhook_time).unwrap_or_default()
+    }
 }
 
 /// Returns the response to a request that flow control rejects. As in Kubernetes, it is plain text, not a Status.
@@ -106,14 +132,15 @@ pub(super) async fn authenticate_caller(
     parts: &Parts,
     subprotocol_token: Result<Option<String>, &'static str>,
     info: &mut RequestInfo,
-    context: &mut RequestContext,
+    context: &mut RequestContext<'_>,
 ) -> Result<Caller, Status> {
     let token = match (bearer::from_header(&parts.headers), &subprotocol_token) {
         (Some(token), _) => Ok(Some(token)),
         (None, Ok(token)) => Ok(token.as_deref()),
         (None, Err(reason)) => Err(reason),
     };
-    let (chain, now) = (trusted_chain(parts), server.clock.now());
+    let peer = context.peer;
+    let (chain, now) = (trusted_chain(parts, &peer.chain.0), server.clock.now());
     let credentials = Credentials {
         chain,
         bearer: token.unwrap_or_default(),
@@ -131,7 +158,7 @@ pub(super) async fn authenticate_caller(
     };
     if authenticated.is_ok()
         && !chain.is_empty()
-        && let Some(CertificateExpiry(expiry)) = parts.extensions.get::<CertificateExpiry>()
+        && let Some(CertificateExpiry(expiry)) = peer.expiry
     {
         server.metrics.observe_certificate(expiry.duration_since(now));
     }
@@ -139,9 +166,9 @@ pub(super) async fn authenticate_caller(
     let details = AuditDetails::default();
     if server.access.auditor.is_enabled() {
         let metadata = RequestMetadata {
-            id: context.id.clone(),
+            id: context.id.to_owned(),
             uri: path_and_query(&parts.uri),
-            source_ips: source_ips(parts),
+            source_ips: source_ips(parts, peer),
             user_agent: agent.to_owned(),
             details: details.clone(),
         };
@@ -173,9 +200,14 @@ pub(super) async fn read_payload(
 
 /// Chooses the format of the response. Responses to clients on the same machine are not compressed, because compression
 /// only slows down a local connection.
-pub(super) fn negotiate_response(parts: &Parts, query: &Query, has_protobuf: bool) -> Result<Negotiated, Status> {
+pub(super) fn negotiate_response(
+    parts: &Parts,
+    peer: &Peer,
+    query: &Query,
+    has_protobuf: bool,
+) -> Result<Negotiated, Status> {
     let negotiated = negotiate(&parts.headers, query, Offer::Objects { protobuf: has_protobuf })?;
-    let is_local = parts.extensions.get::<PeerAddress>().is_some_and(|a| a.is_local);
+    let is_local = peer.address.is_some_and(|a| a.is_local);
     let is_relayed = parts.headers.contains_key(&FORWARDED_FOR);
     Ok(Negotiated { gzip: negotiated.gzip && (!is_local || is_relayed), ..negotiated })
 }
@@ -189,10 +221,10 @@ fn path_and_query(uri: &Uri) -> String {
 }
 
 /// Returns the source addresses of a request: the addresses in `X-Forwarded-For`, then the connection's peer address.
-fn source_ips(parts: &Parts) -> Vec<IpAddr> {
+fn source_ips(parts: &Parts, peer: &Peer) -> Vec<IpAddr> {
     let forwarded = parts.headers.get(&FORWARDED_FOR).and_then(|v| v.to_str().ok()).unwrap_or_default();
     let forwarded = forwarded.split(',').filter_map(|a| a.trim().parse().ok()).take(MAX_PROXIES);
-    forwarded.chain(parts.extensions.get::<PeerAddress>().map(|a| a.ip)).collect()
+    forwarded.chain(peer.address.map(|a| a.ip)).collect()
 }
 
 /// Maximum total length of all warnings, in bytes. If the total is larger, each warning is truncated.
