@@ -12,7 +12,7 @@ use crate::state::ServerState;
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
-use http::{Request, Response};
+use http::{HeaderName, Request, Response};
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
@@ -44,6 +44,7 @@ const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(90);
 /// The gRPC status code `UNAUTHENTICATED`, as it appears in the `grpc-status` header.
 const UNAUTHENTICATED: &str = "16";
+static GRPC_STATUS_HEADER: HeaderName = HeaderName::from_static("grpc-status");
 
 /// Accepts connections until `shutdown`. Without `tls` it serves plain HTTP, for tests on loopback.
 pub(crate) async fn accept_connections(
@@ -235,7 +236,7 @@ impl ClientState {
             if is_http2 {
                 self.limit_reached.cancel();
             }
-        } else if response.headers().get("grpc-status").is_some_and(|code| code == UNAUTHENTICATED) {
+        } else if response.headers().get(&GRPC_STATUS_HEADER).is_some_and(|code| code == UNAUTHENTICATED) {
             self.grpc_rejected.cancel();
         } else {
             self.authenticated.store(true, Ordering::Relaxed);

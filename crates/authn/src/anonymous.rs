@@ -11,9 +11,8 @@ pub const HEALTH_PATHS: [&str; 3] = ["/healthz", "/livez", "/readyz"];
 /// Returns true for [`HEALTH_PATHS`] and paths below them.
 pub fn is_health_path(path: &str) -> bool {
     let is_under = |root: &&str| path.strip_prefix(*root).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'));
-    // Rules out paths that could resolve to a different path after decoding or normalisation.
-    let is_unambiguous = !path.contains("..") && !path.contains('%');
-    is_unambiguous && HEALTH_PATHS.iter().any(is_under)
+    // A path with `..` or `%` could resolve to a different path after decoding or normalisation.
+    HEALTH_PATHS.iter().any(is_under) && !path.contains("..") && !path.contains('%')
 }
 
 /// Authenticates requests for [`HEALTH_PATHS`] as anonymous. Has no opinion on other requests.

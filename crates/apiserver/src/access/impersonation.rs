@@ -7,6 +7,7 @@ use kybern_api::error::Status;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+const HEADER_PREFIX: &str = "impersonate-";
 const USER_HEADER: &str = "impersonate-user";
 const GROUP_HEADER: &str = "impersonate-group";
 const UID_HEADER: &str = "impersonate-uid";
@@ -40,6 +41,9 @@ fn header_text(value: &http::HeaderValue) -> String {
 }
 
 fn requested_user(headers: &HeaderMap) -> Result<Option<UserInfo>, Status> {
+    if !headers.keys().any(|name| name.as_str().starts_with(HEADER_PREFIX)) {
+        return Ok(None);
+    }
     let name = headers.get(USER_HEADER).map(header_text).unwrap_or_default();
     let mut extra: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for (key, value) in headers {

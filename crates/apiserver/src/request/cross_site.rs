@@ -5,8 +5,9 @@
 //! token to send it.
 
 use http::request::Parts;
-use http::{Method, Version, header};
+use http::{HeaderName, Method, Version, header};
 
+static FETCH_SITE_HEADER: HeaderName = HeaderName::from_static("sec-fetch-site");
 /// The prefix of every browser's user agent.
 const BROWSER_AGENT_PREFIX: &str = "Mozilla/";
 /// Headers that proxies add. Web pages cannot set them.
@@ -14,7 +15,7 @@ const PROXY_HEADERS: [&str; 4] = ["forwarded", "via", "x-forwarded-for", "x-real
 
 /// Returns the client's certificate chain, or an empty chain for a cross-site request.
 pub(crate) fn trusted_chain<'a>(request: &Parts, chain: &'a [Vec<u8>]) -> &'a [Vec<u8>] {
-    if chain.is_empty() || !is_cross_site(request) {
+    if chain.is_empty() || !is_cross_site(request) || is_from_proxy(request) {
         return chain;
     }
     tracing::info!(path = request.uri.path(), "client certificate ignored: a page of another site sent the request");
@@ -24,11 +25,8 @@ pub(crate) fn trusted_chain<'a>(request: &Parts, chain: &'a [Vec<u8>]) -> &'a [V
 /// Returns true if a browser sent this request on behalf of a page from another site. Following a link to this server
 /// does not count, because the browser only displays the response.
 fn is_cross_site(request: &Parts) -> bool {
-    if is_from_proxy(request) {
-        return false;
-    }
     let header = |name: &str| request.headers.get(name).and_then(|value| value.to_str().ok());
-    if let Some(site) = header("sec-fetch-site") {
+    if let Some(site) = request.headers.get(&FETCH_SITE_HEADER).and_then(|value| value.to_str().ok()) {
         let is_link = request.method == Method::GET
             && header("sec-fetch-mode") == Some("navigate")
             && header("sec-fetch-dest") == Some("document");

@@ -282,8 +282,12 @@ fn set_field_selector(attributes: &mut Attributes, client_selector: &str) {
 fn decode_segment(raw: &str) -> Result<String, Status> {
     let invalid =
         || Status::bad_request(format!("invalid path segment: {:?}", raw.chars().take(64).collect::<String>()));
+    let has_reserved_byte = |text: &str| text.bytes().any(|byte| matches!(byte, b'/' | b'%' | b'\0'));
+    if !has_reserved_byte(raw) && !matches!(raw, "." | "..") {
+        return Ok(raw.to_owned());
+    }
     let decoded = percent_encoding::percent_decode_str(raw).decode_utf8().map_err(|_| invalid())?;
-    if decoded == "." || decoded == ".." || decoded.contains(['/', '%', '\0']) {
+    if decoded == "." || decoded == ".." || has_reserved_byte(&decoded) {
         return Err(invalid());
     }
     Ok(decoded.into_owned())
@@ -386,6 +390,7 @@ mod tests {
             ("GET", "/api/v1/nodes/a/proxy//x", "get /v1 nodes ns= name=a sub=proxy//x"),
             ("GET", "/api/v1/namespaces/a/pods/..%2fb", "400"),
             ("GET", "/api/v1/namespaces/%2e%2e/pods", "400"),
+            ("GET", "/api/v1/namespaces/../pods", "400"),
             ("GET", "/api/v1/namespaces/a%00/pods", "400"),
             ("OPTIONS", "/api/v1/pods", "other /v1 pods ns= name="),
         ];
