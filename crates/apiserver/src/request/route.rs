@@ -7,6 +7,7 @@ use crate::request::authorized::AuthorizedRequest;
 use crate::request::info::Verb;
 use crate::state::ServerState;
 use crate::storage::Storage;
+use kybern_api::attributes::Attributes;
 use kybern_api::error::{Reason, Status};
 use std::sync::Arc;
 
@@ -25,13 +26,22 @@ pub(crate) enum Route {
 /// # Errors
 /// 404 if the resource is not served, 405 if it does not support the verb.
 pub(super) async fn route(server: &ServerState, auth: &AuthorizedRequest) -> Result<Route, Status> {
-    if let Some(api) = server.connections.aggregator.find(&server.storage.kinds, &auth.attributes) {
+    if let Some(api) = extension_api(server, &auth.attributes) {
         return Ok(Route::Extension(api));
     }
     if !auth.attributes.is_resource() {
         return Ok(Route::Path);
     }
     find_resource(&server.storage, auth).await.map(Route::Resource)
+}
+
+/// Returns the extension API server for a request, or `None` if this server handles it.
+pub(super) fn extension_api(server: &ServerState, attributes: &Attributes) -> Option<Arc<RemoteApi>> {
+    // The core group is always served locally.
+    if attributes.is_resource() && attributes.group.is_empty() {
+        return None;
+    }
+    server.connections.aggregator.find(&server.storage.kinds, attributes)
 }
 
 /// Returns the requested resource. If it is unknown, waits for the latest CustomResourceDefinitions and looks again,

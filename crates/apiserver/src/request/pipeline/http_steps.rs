@@ -13,6 +13,7 @@ use crate::request::body::{RequestBody, read_body};
 use crate::request::cross_site::trusted_chain;
 use crate::request::info::RequestInfo;
 use crate::request::query::Query;
+use crate::request::route::extension_api;
 use crate::response::body::Body;
 use crate::response::negotiate::{Negotiated, Offer, negotiate};
 use crate::response::respond;
@@ -114,8 +115,7 @@ pub(super) fn time_limit(server: &ServerState, info: &RequestInfo) -> Result<Opt
         return Ok(None);
     }
     let config = &server.config;
-    let is_local_write = info.verb.is_mutating()
-        && server.connections.aggregator.find(&server.storage.kinds, &info.attributes).is_none();
+    let is_local_write = info.verb.is_mutating() && extension_api(server, &info.attributes).is_none();
     let max_timeout = if is_local_write { config.write_timeout } else { config.request_timeout };
     let requested = info.query.get("timeout").map(go_duration).transpose();
     let invalid = |reason| Status::bad_request(format!("invalid timeout specified in the request URL - {reason}"));
