@@ -87,8 +87,7 @@ async fn build_response(
                 let labels = context.labels.clone().unwrap_or_default();
                 server.metrics.count_termination(labels, StatusCode::GATEWAY_TIMEOUT);
             }
-            let mut error_response =
-                respond::error_response(&status, &Negotiated { gzip: false, ..context.negotiated });
+            let mut error_response = respond::error_response(&status, &context.error_format(parts));
             add_warnings(error_response.headers_mut(), &context.take_warnings());
             error_response
         }

@@ -30,7 +30,7 @@ use crate::request::info::{RequestInfo, Verb, is_connect_subresource};
 use crate::request::route::{Route, route};
 use crate::resource_metrics;
 use crate::response::body::Body;
-use crate::response::negotiate::{MediaType, Offer, negotiate};
+use crate::response::negotiate::MediaType;
 use crate::response::{VerbOutput, respond, websocket};
 use crate::state::ServerState;
 use crate::subresource;
@@ -64,7 +64,7 @@ pub(crate) async fn run_http(
     let subprotocol_token = bearer::take_subprotocol_token(&mut parts.headers);
     let parts = &*parts;
     let mut info = RequestInfo::parse(&parts.method, parts.uri.path(), parts.uri.query())?;
-    context.negotiated = negotiate(&parts.headers, &info.query, Offer::Document).unwrap_or_default();
+    context.has_valid_path = true;
     let request_timeout = time_limit(server, &info)?;
     context.long_running = request_timeout.is_none();
     let work = pin!(async {
@@ -153,8 +153,7 @@ async fn serve_resource(
         let request = Request::from_parts(parts.clone(), body);
         return Box::pin(subresource::connect(server, resource, auth, request)).await;
     }
-    let negotiated =
-        negotiate_response(parts, context.peer, &auth.query, codec::has_protobuf(&resource.served().schema))?;
+    let negotiated = negotiate_response(parts, context.peer, &auth.query, &resource.served().schema)?;
     let is_websocket_watch = auth.verb == Verb::Watch && negotiated.websocket;
     let upgrade_headers = is_websocket_watch.then(|| kybern_stream::negotiate::watch(&parts.headers)).transpose();
     let upgrade_headers = upgrade_headers.map_err(websocket::not_upgradable)?;

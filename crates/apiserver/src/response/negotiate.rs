@@ -162,6 +162,19 @@ pub fn negotiate(headers: &HeaderMap, query: &Query, offer: Offer) -> Result<Neg
     Ok(chosen)
 }
 
+/// Negotiates the format of objects with the OpenAPI definition `schema`. Looks up whether they have a protobuf
+/// encoding only if that can affect the result.
+///
+/// # Errors
+/// See [`negotiate`].
+pub(crate) fn negotiate_for_schema(headers: &HeaderMap, query: &Query, schema: &str) -> Result<Negotiated, Status> {
+    match negotiate(headers, query, Offer::Objects { protobuf: true }) {
+        Ok(negotiated) if negotiated.media != MediaType::Protobuf => Ok(negotiated),
+        result if codec::has_protobuf(schema) => result,
+        _ => negotiate(headers, query, Offer::Objects { protobuf: false }),
+    }
+}
+
 /// The media types of responses, in the order in which wildcards select them.
 const MEDIA_TYPES: [MediaType; 3] = [MediaType::Json, MediaType::Yaml, MediaType::Protobuf];
 
@@ -341,6 +354,27 @@ mod tests {
         }
         for value in ["", "br", "gzip;q=0", "br, gzip; q=0.0"] {
             assert!(!accepts_gzip(&headers(value)), "{value}");
+        }
+    }
+
+    #[test]
+    fn negotiating_for_a_schema_offers_protobuf_only_if_the_schema_has_it() {
+        let accept_headers = [
+            "",
+            "*/*",
+            "text/html",
+            "application/yaml",
+            "application/vnd.kubernetes.protobuf",
+            "application/vnd.kubernetes.protobuf,application/json",
+            "application/vnd.kubernetes.protobuf;as=PartialObjectMetadata;g=meta.k8s.io;v=v1",
+        ];
+        let query = Query::default();
+        for (schema, protobuf) in [("io.k8s.api.core.v1.Pod", true), ("com.example.v1.Widget", false)] {
+            for accept in accept_headers {
+                let headers = HeaderMap::from_iter([(header::ACCEPT, http::HeaderValue::from_static(accept))]);
+                let expected = negotiate(&headers, &query, Offer::Objects { protobuf });
+                assert_eq!(negotiate_for_schema(&headers, &query, schema), expected, "{schema} {accept}");
+            }
         }
     }
 }

@@ -15,7 +15,7 @@ use crate::request::info::RequestInfo;
 use crate::request::query::Query;
 use crate::request::route::extension_api;
 use crate::response::body::Body;
-use crate::response::negotiate::{Negotiated, Offer, negotiate};
+use crate::response::negotiate::{Negotiated, Offer, negotiate, negotiate_for_schema};
 use crate::response::respond;
 use crate::state::ServerState;
 use http::request::Parts;
@@ -34,8 +34,8 @@ const MAX_PROXIES: usize = 16;
 /// The properties of a request that its response, metrics and audit record need. The pipeline fills them in as it goes.
 pub(crate) struct RequestContext<'a> {
     pub(crate) peer: &'a Peer,
-    /// The format of error responses.
-    pub(crate) negotiated: Negotiated,
+    /// True once the path has been parsed. Until then, an error is sent as JSON, whatever the client accepts.
+    pub(crate) has_valid_path: bool,
     pub(crate) labels: Option<RequestLabels>,
     pub(crate) flow: Classification,
     /// The request's audit ID.
@@ -52,7 +52,7 @@ impl<'a> RequestContext<'a> {
     pub(crate) fn new(peer: &'a Peer, id: &'a str) -> Self {
         Self {
             peer,
-            negotiated: Negotiated::default(),
+            has_valid_path: false,
             labels: None,
             flow: Classification::default(),
             id,
@@ -60,6 +60,15 @@ impl<'a> RequestContext<'a> {
             feedback: None,
             long_running: false,
         }
+    }
+
+    /// Returns the format of an error response.
+    pub(crate) fn error_format(&self, parts: &Parts) -> Negotiated {
+        if !self.has_valid_path {
+            return Negotiated::default();
+        }
+        let query = Query::parse(parts.uri.query());
+        Negotiated { gzip: false, ..negotiate(&parts.headers, &query, Offer::Document).unwrap_or_default() }
     }
 
     /// Removes and returns the warnings for the client.
@@ -204,9 +213,9 @@ pub(super) fn negotiate_response(
     parts: &Parts,
     peer: &Peer,
     query: &Query,
-    has_protobuf: bool,
+    schema: &str,
 ) -> Result<Negotiated, Status> {
-    let negotiated = negotiate(&parts.headers, query, Offer::Objects { protobuf: has_protobuf })?;
+    let negotiated = negotiate_for_schema(&parts.headers, query, schema)?;
     let is_local = peer.address.is_some_and(|a| a.is_local);
     let is_relayed = parts.headers.contains_key(&FORWARDED_FOR);
     Ok(Negotiated { gzip: negotiated.gzip && (!is_local || is_relayed), ..negotiated })
