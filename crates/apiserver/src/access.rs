@@ -43,7 +43,7 @@ impl Access {
             // The service account may have just been created through another API server, so wait for the cache to catch
             // up and try again. The wait is rate-limited, because unauthenticated clients can trigger it.
             AuthOutcome::NotFound(_) => {
-                self.storage.shared_cache_barrier().await?;
+                Box::pin(self.storage.shared_cache_barrier()).await?;
                 self.authenticator.authenticate(&credentials, self.storage.kinds.as_ref())
             }
             other => other,

@@ -7,6 +7,7 @@ use crate::listeners::grpc;
 use crate::listeners::http::handle_from_peer;
 use crate::listeners::peer::{CertificateExpiry, Peer, PeerAddress, PeerCertificates};
 use crate::request::bearer;
+use crate::request::pipeline::box_in_place;
 use crate::response::body::Body;
 use crate::state::ServerState;
 use futures::StreamExt;
@@ -140,10 +141,10 @@ impl ConnectionState {
                 Ok(response)
             });
         }
-        Box::pin(async move {
+        box_in_place(move || async move {
             let response = handle_from_peer(&self.server, &self.peer, request.map(wrap_body)).await;
             self.client.record_response(&response, is_anonymous, is_http2);
-            Ok(response)
+            Ok::<_, Infallible>(response)
         })
     }
 }

@@ -14,6 +14,7 @@ use crate::registry::quota_cache::QuotaCache;
 use crate::registry::ranges::ServiceRanges;
 use crate::tasks::Tasks;
 use custom_kinds::CustomKinds;
+use futures::future::BoxFuture;
 use kybern_api::environment::Clock;
 use kybern_api::error::Status;
 use kybern_api::kind::KindDef;
@@ -112,12 +113,15 @@ impl Storage {
     ///
     /// # Errors
     /// 500 ServerTimeout if there is no quorum.
-    pub(crate) async fn cache_barrier(&self) -> Result<u64, Status> {
-        let revision = self.read_barrier().await?;
-        if !self.caches.wait_applied(revision, BARRIER_TIMEOUT).await {
-            return Err(retry_later());
-        }
-        Ok(revision)
+    pub(crate) fn cache_barrier(&self) -> BoxFuture<'_, Result<u64, Status>> {
+        // Most callers need this barrier only before they reject a request. Boxing keeps their futures small.
+        Box::pin(async move {
+            let revision = self.read_barrier().await?;
+            if !self.caches.wait_applied(revision, BARRIER_TIMEOUT).await {
+                return Err(retry_later());
+            }
+            Ok(revision)
+        })
     }
 
     /// Like [`Self::cache_barrier`], but rate-limited and shared by all waiting requests, since unauthenticated clients

@@ -29,8 +29,9 @@ impl Access {
         headers: &HeaderMap,
     ) -> Result<Option<Arc<UserInfo>>, Status> {
         let Some(target) = requested_user(headers)? else { return Ok(None) };
-        for attributes in impersonation_requests(caller, &target) {
-            self.check_access(&attributes).await?;
+        let requests = impersonation_requests(caller, &target);
+        for attributes in &requests {
+            self.check_access(attributes).await?;
         }
         Ok(Some(Arc::new(add_implied_groups(target))))
     }

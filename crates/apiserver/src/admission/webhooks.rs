@@ -55,12 +55,12 @@ impl AdmissionPipeline<'_> {
                 continue;
             }
             let Some(matched) = self.match_resource(&webhook.spec.matches, request, obj.as_deref()) else { continue };
-            let review = ReviewRequest::new(self, &matched, request, obj.as_deref()).await?;
-            if !self.meets_conditions(webhook, &review).await? {
+            let review = Box::pin(ReviewRequest::new(self, &matched, request, obj.as_deref())).await?;
+            if !Box::pin(self.meets_conditions(webhook, &review)).await? {
                 continue;
             }
             let call = Call { webhook, stage: "mutation", round: reinvocation.round(), index };
-            let changed = self.call_and_apply_patch(&call, &matched, review, obj).await;
+            let changed = Box::pin(self.call_and_apply_patch(&call, &matched, review, obj)).await;
             let (configuration, name) = (&webhook.spec.configuration, &webhook.spec.name);
             let mutated = matches!(changed, Ok(true));
             let annotation = json!({"configuration": configuration, "webhook": name, "mutated": mutated});
@@ -114,7 +114,7 @@ impl AdmissionPipeline<'_> {
         for webhook in webhooks.iter() {
             let Some(matched) = self.match_resource(&webhook.spec.matches, request, obj) else { continue };
             let review = reviews.get_or_create(self, &matched, request, obj).await?;
-            if self.meets_conditions(webhook, &review).await? {
+            if Box::pin(self.meets_conditions(webhook, &review)).await? {
                 matching_webhooks.push((webhook, review));
             }
         }

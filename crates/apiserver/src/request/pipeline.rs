@@ -209,7 +209,7 @@ async fn dispatch_and_await_api_change(
     let extension_groups = [definition::GROUP, webhook::GROUP, aggregation::GROUP];
     let extends_api = auth.verb.is_mutating() && extension_groups.contains(&def.group.as_str());
     let output = dispatch(server, resource, auth, payload).await?;
-    if extends_api && let Err(status) = server.storage.wait_for_definitions().await {
+    if extends_api && let Err(status) = Box::pin(server.storage.wait_for_definitions()).await {
         // Returning an error would wrongly suggest to the client that nothing was written.
         tracing::debug!(error = %status, "responding before the API change has taken effect");
     }
@@ -233,16 +233,16 @@ fn dispatch<'a>(
         return Box::pin(async move { component_status::run(&server.storage, resource, &auth).await });
     }
     if !auth.attributes.subresource.is_empty() || resource.def().verbs.iter().all(|v| v == "create") {
-        return Box::pin(subresource::run(server, resource, auth, payload));
+        return box_in_place(move || subresource::run(server, resource, auth, payload));
     }
     match auth.verb {
         Verb::Get if history::is_requested(&auth) => Box::pin(history::run(server, resource, auth)),
-        Verb::Get => Box::pin(get::run(server, resource, auth)),
+        Verb::Get => box_in_place(move || get::run(server, resource, auth)),
         Verb::List => Box::pin(list::run(server, resource, auth)),
         Verb::Watch => Box::pin(watch::run(server, resource, auth)),
-        Verb::Create => Box::pin(create::run(server, resource, auth, payload)),
-        Verb::Update => Box::pin(update::run(server, resource, auth, payload)),
-        Verb::Patch => Box::pin(patch::run(server, resource, auth, payload)),
+        Verb::Create => box_in_place(move || create::run(server, resource, auth, payload)),
+        Verb::Update => box_in_place(move || update::run(server, resource, auth, payload)),
+        Verb::Patch => box_in_place(move || patch::run(server, resource, auth, payload)),
         Verb::Delete => Box::pin(delete::run(server, resource, auth, payload)),
         Verb::DeleteCollection => Box::pin(delete_collection::run(server, resource, auth, payload)),
         Verb::Other => {
@@ -250,6 +250,13 @@ fn dispatch<'a>(
             Box::pin(std::future::ready(Err(error)))
         }
     }
+}
+
+/// Boxes a large future. `Box::pin` builds its argument on the stack and then copies all of it, although most of a new
+/// future is uninitialized. Allocating first lets the compiler build the future in the box.
+pub(crate) fn box_in_place<'a, F: Future + Send + 'a>(create: impl FnOnce() -> F) -> BoxFuture<'a, F::Output> {
+    let future: Box<F> = Box::write(Box::new_uninit(), create());
+    Box::<F>::into_pin(future)
 }
 
 /// Adds the request's object to the audit record as JSON. A body in another format is decoded and recorded as JSON too.

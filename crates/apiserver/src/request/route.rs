@@ -53,7 +53,7 @@ async fn find_resource(storage: &Storage, auth: &AuthorizedRequest) -> Result<Re
     match resolve(&storage.kinds, auth) {
         // The group of a custom resource always contains a dot.
         Err(error) if error.reason == Reason::NotFound && auth.attributes.group.contains('.') => {
-            storage.wait_for_definitions().await?;
+            Box::pin(storage.wait_for_definitions()).await?;
             resolve(&storage.kinds, auth)
         }
         found => found,

@@ -53,7 +53,8 @@ pub async fn respond(
             }
         }
         VerbOutput::List(page) if negotiated.media == MediaType::Protobuf => {
-            Ok(chunked_response(StatusCode::OK, list::render_protobuf(resource, page, negotiated).await?, negotiated))
+            let pieces = Box::pin(list::render_protobuf(resource, page, negotiated)).await?;
+            Ok(chunked_response(StatusCode::OK, pieces, negotiated))
         }
         VerbOutput::List(page) => list_response(list::render_json(resource, page, negotiated, clock.now()), negotiated),
         VerbOutput::Watch(_) if negotiated.media == MediaType::Yaml => {

@@ -26,8 +26,8 @@ pub async fn run(server: &ServerState, resource: &Resource, auth: AuthorizedRequ
         Some(text) => wait_for_revision(&server.storage, query::parse_revision(text)?).await?,
     }
     let mut object = read_current(&server.storage, resource, auth.namespace(), auth.name())?;
-    if !auth.in_process {
-        object = server.converter.convert_object(resource, object).await?;
+    if !auth.in_process && resource.kind.conversion.is_some() {
+        object = Box::pin(server.converter.convert_object(resource, object)).await?;
     }
     Ok(VerbOutput::Object(object, 200))
 }

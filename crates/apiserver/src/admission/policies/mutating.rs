@@ -116,7 +116,7 @@ impl AdmissionPipeline<'_> {
         let namespace = if invocations.is_empty() { Value::Null } else { self.namespace_object() };
         let mut round = PolicyRound { reinvocation, namespace, denials, has_mutated: false };
         for invocation in &invocations {
-            self.apply_mutating_policy(invocation, request, obj, &mut round).await?;
+            Box::pin(self.apply_mutating_policy(invocation, request, obj, &mut round)).await?;
         }
         // Kubernetes reruns all reinvocable policies after any mutation, even one that changed nothing.
         if round.has_mutated {

@@ -65,7 +65,7 @@ impl AdmissionPipeline<'_> {
                 Err(error) => Some(report.configuration_denial(error)),
                 Ok(Invocation { policy, binding, matched, parameter }) => {
                     let review = reviews.get_or_create(self, matched, request, obj).await?;
-                    let decision = match self.evaluate(policy, &review, parameter, &namespace).await {
+                    let decision = match Box::pin(self.evaluate(policy, &review, parameter, &namespace)).await {
                         Err(_) if policy.policy.ignores_failure => continue,
                         result => result.unwrap_or_else(PolicyDecision::failed),
                     };
