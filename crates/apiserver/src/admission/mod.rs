@@ -26,6 +26,8 @@ use webhook_cache::WebhookCache;
 pub(crate) struct Admission {
     /// The built-in plugins, in order.
     pub(crate) plugins: Arc<Chain>,
+    /// True if the ResourceQuota plugin is enabled.
+    pub(crate) enforces_quotas: bool,
     pub(crate) webhooks: WebhookCache,
     pub(crate) validating_policies: PolicyCache<ValidatingPolicy>,
     pub(crate) mutating_policies: PolicyCache<MutatingPolicy>,
@@ -35,6 +37,7 @@ impl Admission {
     /// Creates the admission state with empty caches.
     pub(crate) fn new(plugins: Arc<Chain>) -> Self {
         Self {
+            enforces_quotas: plugins.is_enabled("ResourceQuota"),
             plugins,
             webhooks: WebhookCache::default(),
             validating_policies: PolicyCache::default(),

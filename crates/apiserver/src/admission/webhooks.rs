@@ -118,6 +118,9 @@ impl AdmissionPipeline<'_> {
                 matching_webhooks.push((webhook, review));
             }
         }
+        if matching_webhooks.is_empty() {
+            return Ok(());
+        }
         let calls = matching_webhooks.iter().enumerate().map(|(index, (webhook, review))| async move {
             self.call(&Call { webhook, stage: "validating", round: 0, index }, review).await
         });

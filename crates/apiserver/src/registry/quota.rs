@@ -25,8 +25,6 @@ use smol_str::SmolStr;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// The admission plugin that enables quotas.
-const PLUGIN: &str = "ResourceQuota";
 const QUOTAS: &str = "resourcequotas";
 
 /// Returns the key prefix for a quota's counters. They are stored outside `/registry/`, since they are not objects.
@@ -66,7 +64,7 @@ impl QuotaDelta {
         old: Option<&Value>,
     ) -> Result<Self, Status> {
         let mut quota_delta = Self::default();
-        if namespace.is_empty() || !server.admission.plugins.is_enabled(PLUGIN) {
+        if namespace.is_empty() || !server.admission.enforces_quotas {
             return Ok(quota_delta);
         }
         quota_delta.quota_object_ops = ops_for_quota_object(&server.storage, (def, namespace), new, old)?;

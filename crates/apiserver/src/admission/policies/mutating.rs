@@ -96,6 +96,9 @@ impl AdmissionPipeline<'_> {
         reinvocation.begin_round(Some(obj));
         let load = || self.server.admission.mutating_policies.load(&self.server.storage.kinds);
         let bound_policies = load();
+        if bound_policies.is_empty() {
+            return Ok(());
+        }
         let reloaded_policies;
         let mut invocation_results = self.find_invocations(&bound_policies, request, Some(obj)).await;
         if invocation_results.iter().any(Result::is_err) {

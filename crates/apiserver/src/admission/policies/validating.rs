@@ -37,7 +37,8 @@ impl AdmissionPipeline<'_> {
         obj: Option<&Value>,
         reviews: &mut ReviewCache,
     ) -> Result<(), Status> {
-        if self.is_exempt_from_policies() {
+        let has_policies = || !self.server.admission.validating_policies.load(&self.server.storage.kinds).is_empty();
+        if self.is_exempt_from_policies() || !has_policies() {
             return Ok(());
         }
         let mut report = self.evaluate_policies(request, obj, reviews).await?;
