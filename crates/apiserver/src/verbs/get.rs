@@ -20,16 +20,37 @@ pub async fn run(server: &ServerState, resource: &Resource, auth: AuthorizedRequ
         let text = "the export parameter, deprecated since v1.14, is no longer supported";
         return Err(Status::bad_request(text));
     }
-    match auth.query.get("resourceVersion") {
-        None => drop(server.storage.read_barrier().await?),
-        Some("0") => {}
-        Some(text) => wait_for_revision(&server.storage, query::parse_revision(text)?).await?,
-    }
-    let mut object = read_current(&server.storage, resource, auth.namespace(), auth.name())?;
+    let (storage, namespace, name) = (server.storage.as_ref(), auth.namespace(), auth.name());
+    let cached = match auth.query.get("resourceVersion") {
+        None => {
+            let revision = storage.read_barrier().await?;
+            read_cached(storage, resource, namespace, name, revision)
+        }
+        Some("0") => None,
+        Some(text) => {
+            wait_for_revision(storage, query::parse_revision(text)?).await?;
+            None
+        }
+    };
+    let mut object = cached.map_or_else(|| read_current(storage, resource, namespace, name), Ok)?;
     if !auth.in_process && resource.kind.conversion.is_some() {
         object = Box::pin(server.converter.convert_object(resource, object)).await?;
     }
     Ok(VerbOutput::Object(object, 200))
+}
+
+/// Returns the object from the watch cache, if the cache has its state at `revision` or later. This saves the lookup in
+/// the store.
+fn read_cached(storage: &Storage, resource: &Resource, namespace: &str, name: &str, revision: u64) -> Option<Object> {
+    // The cache of a custom resource stops following the store when the definition changes.
+    if resource.def().is_custom() || storage.caches.applied() < revision {
+        return None;
+    }
+    let cache = &resource.kind.cache;
+    let (snapshot, suffix) = (cache.snapshot(revision), cache.keys().suffix(namespace, name));
+    // For an object that cannot be decoded, the cache keeps an older state.
+    snapshot.check_decodable(&suffix, None).ok()?;
+    snapshot.objects.get(suffix.as_bytes()).cloned()
 }
 
 /// Returns the object from this server's copy of the store, without waiting for that copy to catch up (no read

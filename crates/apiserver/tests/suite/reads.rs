@@ -316,3 +316,25 @@ async fn no_op_write_re_encrypts_a_secret_with_the_new_key() {
     let stored = server.store.get(b"/registry/core/secrets/default/s").expect("it is stored");
     assert!(encryptor.decrypt(b"/registry/core/secrets/default/s", &stored.value).is_ok(), "the old key is not needed");
 }
+
+#[tokio::test]
+async fn gets_from_the_cache_and_from_the_store_return_the_same_response() {
+    let server = TestServer::start().await;
+    let path = format!("{CONFIG_MAPS}/a");
+    let config_map = |value: &str| json!({"metadata": {"name": "a"}, "data": {"key": value}});
+    let writes = [
+        ("POST", CONFIG_MAPS, config_map("created"), 200),
+        ("PUT", path.as_str(), config_map("updated"), 200),
+        ("DELETE", path.as_str(), no_body(), 404),
+    ];
+    for (method, write_path, body, expected_code) in writes {
+        server.call(method, write_path, &body).await;
+        let after_write = server.call("GET", &path, &no_body()).await;
+        // A list waits until the cache has caught up.
+        assert_eq!(server.call("GET", CONFIG_MAPS, &no_body()).await.code, 200);
+        let from_cache = server.call("GET", &path, &no_body()).await;
+        let from_store = server.call("GET", &format!("{path}?resourceVersion=0"), &no_body()).await;
+        assert_eq!((from_cache.code, from_cache.text()), (expected_code, from_store.text()), "{method}");
+        assert_eq!(after_write.text(), from_store.text(), "{method}");
+    }
+}

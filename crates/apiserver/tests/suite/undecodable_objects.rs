@@ -67,6 +67,16 @@ async fn only_lists_and_watches_that_cover_an_undecodable_object_fail() {
 }
 
 #[tokio::test]
+async fn a_get_does_not_return_the_last_decodable_state() {
+    let (server, encryptor) = start().await;
+    write_with_missing_key(&server, &encryptor).await;
+    // A list waits until the cache has caught up.
+    assert_eq!(server.call("GET", SECRETS, &no_body()).await.code, 500);
+    assert_eq!(server.call("GET", &format!("{SECRETS}/a"), &no_body()).await.code, 500);
+    assert_eq!(server.call("GET", &format!("{SECRETS}/b"), &no_body()).await.code, 200);
+}
+
+#[tokio::test]
 async fn only_the_history_of_an_undecodable_object_fails() {
     let (server, encryptor) = start().await;
     write_with_missing_key(&server, &encryptor).await;
