@@ -19,19 +19,23 @@ impl Block {
 
     /// Returns a mask of the positions at which `byte` occurs.
     pub(super) fn positions_of(&self, byte: u8) -> u64 {
-        self.matches(byte, |lanes| lanes)
-    }
-
-    /// Returns a mask of the positions at which `brace` or the corresponding bracket occurs: `{` and `[`, or `}` and
-    /// `]`. A brace and its bracket differ only in bit 0x20.
-    pub(super) fn positions_of_brace_or_bracket(&self, brace: u8) -> u64 {
-        self.matches(brace, |lanes| lanes | u8x16::splat(0x20))
-    }
-
-    fn matches(&self, byte: u8, transform: impl Fn(u8x16) -> u8x16) -> u64 {
-        let bits = |lanes: &u8x16| u64::from(transform(*lanes).cmp_eq(u8x16::splat(byte)).move_mask() as u16);
+        let bits = |lanes: &u8x16| u64::from(lanes.cmp_eq(u8x16::splat(byte)).move_mask() as u16);
         self.0.iter().rev().fold(0, |mask, lanes| mask << LANES | bits(lanes))
     }
+}
+
+/// Returns the position of the first quote or backslash. Most strings are short, so this searches one vector at a time
+/// instead of a whole block.
+pub(super) fn find_quote_or_backslash(text: &[u8]) -> Option<usize> {
+    let (vectors, rest) = text.as_chunks::<LANES>();
+    for (index, vector) in vectors.iter().enumerate() {
+        let lanes = u8x16::new(*vector);
+        let mask = (lanes.cmp_eq(u8x16::splat(b'"')) | lanes.cmp_eq(u8x16::splat(b'\\'))).move_mask();
+        if mask != 0 {
+            return Some(index * LANES + mask.trailing_zeros() as usize);
+        }
+    }
+    rest.iter().position(|byte| matches!(byte, b'"' | b'\\')).map(|position| vectors.len() * LANES + position)
 }
 
 /// Calls `search` on each block in order until it returns a non-zero mask. Returns the position of the first match.

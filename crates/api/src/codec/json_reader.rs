@@ -211,7 +211,7 @@ pub(crate) fn without_managed_fields(json: &[u8]) -> Option<Vec<u8>> {
 fn string_length(text: &[u8]) -> Option<(usize, bool)> {
     let (mut offset, mut is_plain) = (1, true);
     loop {
-        offset += block::find(text.get(offset..)?, |b| b.positions_of(b'"') | b.positions_of(b'\\'))?;
+        offset += block::find_quote_or_backslash(text.get(offset..)?)?;
         if text.get(offset) == Some(&b'"') {
             return Some((offset + 1, is_plain));
         }
@@ -222,13 +222,16 @@ fn string_length(text: &[u8]) -> Option<(usize, bool)> {
 
 /// Returns the length of the object or list at the start of `text`.
 fn container_length(text: &[u8]) -> Option<usize> {
+    // Braces and brackets are each balanced, so only the kind that opens the value has to be counted.
+    let (opener, closer) = if text.starts_with(b"[") { (b'[', b']') } else { (b'{', b'}') };
     let (mut depth, mut strings) = (0, StringTracker::default());
     block::find(text, |block| {
         let outside_strings = !strings.string_mask(block);
-        let (opened, closed) = (
-            block.positions_of_brace_or_bracket(b'{') & outside_strings,
-            block.positions_of_brace_or_bracket(b'}') & outside_strings,
-        );
+        let opened = block.positions_of(opener) & outside_strings;
+        let closed = block.positions_of(closer) & outside_strings;
+        if (opened | closed) == 0 {
+            return 0;
+        }
         let end = if depth > closed.count_ones() { 0 } else { outermost_close(depth, opened, closed) };
         depth = (depth + opened.count_ones()).saturating_sub(closed.count_ones());
         end
