@@ -13,7 +13,7 @@ use k8s_openapi::api::core::v1::{
 use k8s_openapi::api::networking::v1::Ingress;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::api::storage::v1::{StorageClass, VolumeAttachment};
-use kybern_api::codec::members;
+use kybern_api::codec::{members, nested_members};
 use kybern_api::meta::selector::Selector;
 use kybern_api::net::IpFamily;
 use kybern_api::object::Object;
@@ -189,29 +189,31 @@ impl PodView {
     /// Reads a stored pod. This runs on every change to every pod, so it parses only the JSON fields that `PodView`
     /// needs, and skips over large ones such as containers and managed fields.
     fn read(object: &Object) -> Option<Self> {
-        let mut view = Self::default();
-        for member in members(std::str::from_utf8(&object.bytes).ok()?) {
-            match &*member.name {
-                "metadata" => view.metadata = read_pod_metadata(member.value)?,
-                "spec" => view.spec = read_pod_spec(member.value)?,
-                "status" => view.status = parse_json(member.value)?,
+        let Self { mut metadata, mut spec, mut status } = Self::default();
+        for (parent, member) in nested_members(std::str::from_utf8(&object.bytes).ok()?) {
+            let json = member.value;
+            match (&*parent, &*member.name) {
+                ("metadata", "annotations") => metadata.annotations = Some(read_pod_annotations(json)?),
+                ("metadata", "deletionGracePeriodSeconds") => {
+                    metadata.deletion_grace_period_seconds = parse_json(json)?
+                }
+                ("spec", "nodeName") => spec.node_name = parse_json(json)?,
+                ("spec", "hostname") => spec.hostname = parse_json(json)?,
+                ("spec", "subdomain") => spec.subdomain = parse_json(json)?,
+                ("spec", "volumes") => spec.volumes = parse_json(json)?,
+                ("spec", "resourceClaims") => spec.resource_claims = parse_json(json)?,
+                ("status", "phase") => status.phase = parse_json(json)?,
+                ("status", "conditions") => status.conditions = parse_json(json)?,
+                ("status", "podIPs") => status.pod_ips = parse_json(json)?,
+                ("status", "containerStatuses") => status.container_statuses = parse_json(json)?,
+                ("status", "initContainerStatuses") => status.init_container_statuses = parse_json(json)?,
+                ("status", "resourceClaimStatuses") => status.resource_claim_statuses = parse_json(json)?,
+                ("status", "extendedResourceClaimStatus") => status.extended_resource_claim_status = parse_json(json)?,
                 _ => {}
             }
         }
-        Some(view)
+        Some(Self { metadata, spec, status })
     }
-}
-
-fn read_pod_metadata(json: &str) -> Option<MetadataView> {
-    let mut metadata = MetadataView::default();
-    for member in members(json) {
-        match &*member.name {
-            "annotations" => metadata.annotations = Some(read_pod_annotations(member.value)?),
-            "deletionGracePeriodSeconds" => metadata.deletion_grace_period_seconds = parse_json(member.value)?,
-            _ => {}
-        }
-    }
-    Some(metadata)
 }
 
 fn read_pod_annotations(json: &str) -> Option<HashMap<SmolStr, SmolStr>> {
@@ -222,21 +224,6 @@ fn read_pod_annotations(json: &str) -> Option<HashMap<SmolStr, SmolStr>> {
         }
     }
     Some(annotations)
-}
-
-fn read_pod_spec(json: &str) -> Option<PodSpecView> {
-    let mut spec = PodSpecView::default();
-    for member in members(json) {
-        match &*member.name {
-            "nodeName" => spec.node_name = parse_json(member.value)?,
-            "hostname" => spec.hostname = parse_json(member.value)?,
-            "subdomain" => spec.subdomain = parse_json(member.value)?,
-            "volumes" => spec.volumes = parse_json(member.value)?,
-            "resourceClaims" => spec.resource_claims = parse_json(member.value)?,
-            _ => {}
-        }
-    }
-    Some(spec)
 }
 
 fn parse_json<T: serde::de::DeserializeOwned>(json: &str) -> Option<T> {

@@ -173,6 +173,34 @@ pub fn members(json: &str) -> impl Iterator<Item = Member<'_>> {
     std::iter::from_fn(move || if is_object { next_member(&mut reader) } else { None })
 }
 
+/// Returns the members of every object that is directly inside the object `json`, each with the name of its parent:
+/// for example, `spec` and the member `nodeName`. Unlike nested calls to [`members`], this scans the text only once.
+pub fn nested_members(json: &str) -> impl Iterator<Item = (Cow<'_, str>, Member<'_>)> {
+    let mut reader = JsonReader::from_raw(json);
+    let is_object = reader.begin_object().is_ok();
+    let mut parent = None;
+    std::iter::from_fn(move || if is_object { next_nested_member(&mut reader, &mut parent) } else { None })
+}
+
+/// `parent` holds the name of the nested object that the reader is in, if any.
+fn next_nested_member<'a>(
+    reader: &mut JsonReader<'a>,
+    parent: &mut Option<Cow<'a, str>>,
+) -> Option<(Cow<'a, str>, Member<'a>)> {
+    loop {
+        if let Some(name) = &*parent
+            && !reader.consume(b'}')
+        {
+            return Some((name.clone(), next_member(reader)?));
+        }
+        let name = reader.next_key().ok()??;
+        *parent = reader.consume(b'{').then_some(name);
+        if parent.is_none() {
+            reader.raw_value().ok()?;
+        }
+    }
+}
+
 fn next_member<'a>(reader: &mut JsonReader<'a>) -> Option<Member<'a>> {
     let before = reader.0;
     let name = reader.next_key().ok()??;
@@ -307,6 +335,17 @@ mod tests {
                 prop_assert_eq!(read(&mut JsonReader(&text)), Ok(value.clone()));
                 prop_assert_eq!(JsonReader(&text).raw_value(), Ok(json.as_str()));
             }
+        }
+
+        #[test]
+        fn nested_members_agree_with_nested_calls_to_members(value in arbitrary_value()) {
+            let json = value.to_string();
+            let mut expected = Vec::new();
+            for parent in members(&json) {
+                expected.extend(members(parent.value).map(|member| (parent.name.clone(), member.text)));
+            }
+            let found: Vec<_> = nested_members(&json).map(|(parent, member)| (parent, member.text)).collect();
+            prop_assert_eq!(found, expected);
         }
 
         #[test]

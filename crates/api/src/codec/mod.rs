@@ -38,7 +38,7 @@ pub use encode::{Encoded, encode, list_header, render, served_tree, stamp, to_ya
 pub use etcd::{decode_etcd_value, etcd_value};
 pub use findings::{FieldValidation, MAX_PROBLEMS, Problem};
 pub(crate) use json_reader::without_managed_fields;
-pub use json_reader::{Member, first_value, items, members};
+pub use json_reader::{Member, first_value, items, members, nested_members};
 pub use json_writer::{needs_no_escapes, write_string};
 pub use managed_fields::{decode_for_update, expand_managed_fields, pack_managed_fields};
 pub use object_meta::{ObjectMetaReader, object_meta};

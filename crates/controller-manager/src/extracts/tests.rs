@@ -31,7 +31,14 @@ fn the_pod_reader_agrees_with_serde() {
         "volumes": [{"name": "a", "ephemeral": {}}, {"name": "b", "persistentVolumeClaim": {"claimName": "c"}}],
         "resourceClaims": [{"name": "gpu", "resourceClaimName": "shared"}],
     });
-    let status = json!({"phase": "Running", "podIPs": [{"ip": "10.0.0.1"}]});
+    let status = json!({
+        "phase": "Running", "podIPs": [{"ip": "10.0.0.1"}],
+        "conditions": [{"type": "Ready", "status": "True", "lastTransitionTime": "2029-01-01T00:00:00Z"}],
+        "containerStatuses": [{"restartCount": 2, "state": {"running": {}}}],
+        "initContainerStatuses": [{"restartCount": 3}],
+        "resourceClaimStatuses": [{"name": "disk", "resourceClaimName": "generated"}],
+        "extendedResourceClaimStatus": {"resourceClaimName": "extended"},
+    });
     for pod in [
         json!({"metadata": metadata, "spec": spec, "status": status}),
         json!({"metadata": {"name": "p", "resourceVersion": "1"}}),

@@ -74,17 +74,15 @@ impl PodFields {
     fn read(object: &Object) -> Result<Self, serde_json::Error> {
         let json = std::str::from_utf8(&object.bytes).map_err(<serde_json::Error as serde::de::Error>::custom)?;
         let (mut spec, mut status) = (Spec::default(), Status::default());
-        for section in codec::members(json).filter(|section| section.name != "metadata") {
-            for field in codec::members(section.value) {
-                match (&*section.name, &*field.name) {
-                    ("spec", "nodeName") => spec.node_name = serde_json::from_str(field.value)?,
-                    ("spec", "hostNetwork") => spec.host_network = serde_json::from_str(field.value)?,
-                    ("spec", "initContainers") => spec.init_containers = serde_json::from_str(field.value)?,
-                    ("spec", "containers") => spec.containers = serde_json::from_str(field.value)?,
-                    ("status", "phase") => status.phase = serde_json::from_str(field.value)?,
-                    ("status", "podIPs") => status.ips = serde_json::from_str(field.value)?,
-                    _ => {}
-                }
+        for (section, field) in codec::nested_members(json) {
+            match (&*section, &*field.name) {
+                ("spec", "nodeName") => spec.node_name = serde_json::from_str(field.value)?,
+                ("spec", "hostNetwork") => spec.host_network = serde_json::from_str(field.value)?,
+                ("spec", "initContainers") => spec.init_containers = serde_json::from_str(field.value)?,
+                ("spec", "containers") => spec.containers = serde_json::from_str(field.value)?,
+                ("status", "phase") => status.phase = serde_json::from_str(field.value)?,
+                ("status", "podIPs") => status.ips = serde_json::from_str(field.value)?,
+                _ => {}
             }
         }
         Ok(Self { spec, status })
