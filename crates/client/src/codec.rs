@@ -1,6 +1,7 @@
 //! Decodes the API's JSON responses: lists, objects and watch events.
 
 use bytes::Bytes;
+use kybern_api::codec::nested_members;
 use kybern_api::error::Status;
 use kybern_api::object::{EventType, Object, ObjectMeta, OwnerRef};
 use kybern_api::table_cells::CachedRow;
@@ -116,12 +117,10 @@ fn push_members(bytes: &mut Vec<u8>, members: Members<'_>) -> Result<(), Error> 
 
 /// Returns a JSON response's `metadata.resourceVersion` as a number, if it has one.
 pub fn revision_of(json: &[u8]) -> Option<u64> {
-    #[derive(Deserialize)]
-    struct Envelope {
-        metadata: Meta,
-    }
-    let envelope: Envelope = serde_json::from_slice(json).ok()?;
-    parse_revision(&envelope.metadata.resource_version).ok().filter(|r| *r > 0)
+    // The revision is near the start of a response, so the search stops before the rest of the object.
+    let mut members = nested_members(std::str::from_utf8(json).ok()?);
+    let (_, member) = members.find(|(parent, member)| parent == "metadata" && member.name == "resourceVersion")?;
+    member.value.strip_prefix('"')?.strip_suffix('"')?.parse().ok().filter(|revision: &u64| *revision > 0)
 }
 
 fn parse_revision(text: &str) -> Result<u64, Error> {
@@ -231,5 +230,21 @@ mod tests {
         );
         assert!(matches!(expired, Ok(Err(s)) if s.reason == Reason::Expired));
         assert!(parse_watch_event(br#"{"type":"WHAT","object":{}}"#).is_err());
+    }
+
+    #[test]
+    fn the_revision_of_a_response_agrees_with_the_parsed_object() {
+        for json in [
+            r#"{"kind":"Pod","apiVersion":"v1","metadata":{"resourceVersion":"7","name":"p"},"spec":{}}"#,
+            r#"{"data": {"resourceVersion": "1"}, "metadata": {"labels": {"a": "}"}, "resourceVersion": "8"}}"#,
+            r#"{"kind":"Status","metadata":{},"details":{"resourceVersion":"9"}}"#,
+            r#"{"metadata":{"resourceVersion":"0"}}"#,
+            r#"{"metadata":{"resourceVersion":"x"}}"#,
+            r#"{"metadata":{"resourceVersion":3}}"#,
+            "",
+        ] {
+            let expected = parse_object(json.as_bytes()).map_or(0, |object| object.revision);
+            assert_eq!(revision_of(json.as_bytes()), (expected > 0).then_some(expected), "{json}");
+        }
     }
 }
