@@ -9,7 +9,7 @@ use smol_str::SmolStr;
 use std::sync::Arc;
 
 /// An owner reference, with the fields that controllers and the garbage collector need.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct OwnerRef {
     /// `group/version` of the owner.
@@ -28,7 +28,50 @@ pub struct OwnerRef {
     pub block_owner_deletion: bool,
 }
 
-/// The metadata that is parsed once, when a write is committed, and kept with the object's bytes.
+/// A list of strings that is packed into a single allocation. Each string is preceded by its length, which is written
+/// as the sum of one or more ASCII bytes. Only the last of these bytes is less than 127.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct FieldValues(Box<str>);
+
+/// The largest byte in a length. It indicates that the length continues in the next byte.
+const MAX_LENGTH_BYTE: u8 = 127;
+
+impl FieldValues {
+    /// Returns the value at `index`.
+    pub fn get(&self, index: usize) -> Option<&str> {
+        let mut rest = &*self.0;
+        let mut values = std::iter::from_fn(|| {
+            let prefix_end = rest.bytes().position(|byte| byte != MAX_LENGTH_BYTE)? + 1;
+            let length: usize = rest.bytes().take(prefix_end).map(usize::from).sum();
+            let (value, following) = rest.get(prefix_end..)?.split_at_checked(length)?;
+            rest = following;
+            Some(value)
+        });
+        values.nth(index)
+    }
+}
+
+impl<S: AsRef<str>> FromIterator<S> for FieldValues {
+    fn from_iter<I: IntoIterator<Item = S>>(values: I) -> Self {
+        // The values of a pod or an event usually fit into this buffer.
+        let mut text = String::with_capacity(256);
+        for value in values {
+            let (value, max_length) = (value.as_ref(), usize::from(MAX_LENGTH_BYTE));
+            text.extend(std::iter::repeat_n(char::from(MAX_LENGTH_BYTE), value.len() / max_length));
+            text.push(char::from((value.len() % max_length) as u8));
+            text.push_str(value);
+        }
+        Self(Box::from(text.as_str()))
+    }
+}
+
+/// Converts `items` to a list that objects can share. An empty list needs no allocation.
+pub fn shared_list<T>(items: Vec<T>) -> Arc<[T]> {
+    if items.is_empty() { Arc::default() } else { items.into() }
+}
+
+/// The metadata that is parsed once, when a write is committed, and kept with the object's bytes. Objects often share
+/// their lists of labels and owners, for example if they were created from the same template.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ObjectMeta {
     /// metadata.name
@@ -44,14 +87,14 @@ pub struct ObjectMeta {
     /// metadata.deletionTimestamp, seconds since the epoch, while the object is being deleted.
     pub deletion_timestamp: Option<i64>,
     /// metadata.labels, sorted by key.
-    pub labels: Vec<(SmolStr, SmolStr)>,
+    pub labels: Arc<[(SmolStr, SmolStr)]>,
     /// metadata.ownerReferences
-    pub owner_references: Vec<OwnerRef>,
+    pub owner_references: Arc<[OwnerRef]>,
     /// metadata.finalizers
     pub finalizers: Vec<SmolStr>,
     /// The values of the fields that field selectors can match (other than metadata.name and metadata.namespace), in
     /// the order of the kind's [`crate::kind::KindDef::selectable_fields`].
-    pub selectable_fields: Vec<SmolStr>,
+    pub selectable_fields: FieldValues,
     /// The object's row in a Table response (as printed by `kubectl get`), cached when it is first requested.
     pub table_row: CachedRow,
 }
@@ -126,5 +169,21 @@ impl EventType {
             Self::Modified => "MODIFIED",
             Self::Deleted => "DELETED",
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn field_values_of_any_length_and_content_are_preserved() {
+        let mut values = vec![String::new(), "\0\u{7f}é".to_owned(), String::new()];
+        values.extend([1, 126, 127, 128, 254, 1_000].map(|length| "\u{7f}".repeat(length)));
+        let packed: FieldValues = values.iter().collect();
+        for index in 0..=values.len() {
+            assert_eq!(packed.get(index), values.get(index).map(String::as_str), "{index}");
+        }
+        assert_eq!(FieldValues::default().get(0), None);
     }
 }

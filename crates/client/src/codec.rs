@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use kybern_api::codec::nested_members;
 use kybern_api::error::Status;
-use kybern_api::object::{EventType, Object, ObjectMeta, OwnerRef};
+use kybern_api::object::{EventType, FieldValues, Object, ObjectMeta, OwnerRef, shared_list};
 use kybern_api::table_cells::CachedRow;
 use serde::Deserialize;
 use serde_json::value::RawValue;
@@ -60,10 +60,10 @@ impl Meta {
             generation: self.generation,
             creation_timestamp: self.creation_timestamp.map_or(0, |t| t.as_second()),
             deletion_timestamp: self.deletion_timestamp.map(|t| t.as_second()),
-            labels: self.labels.unwrap_or_default().into_iter().collect(),
-            owner_references: self.owner_references.unwrap_or_default(),
+            labels: shared_list(self.labels.unwrap_or_default().into_iter().collect()),
+            owner_references: shared_list(self.owner_references.unwrap_or_default()),
             finalizers: self.finalizers.unwrap_or_default(),
-            selectable_fields: Vec::new(),
+            selectable_fields: FieldValues::default(),
             table_row: CachedRow::default(),
         }
     }

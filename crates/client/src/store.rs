@@ -91,7 +91,7 @@ struct OwnerIndex {
 
 impl OwnerIndex {
     fn insert(&mut self, metadata: &ObjectMeta) {
-        for owner in &metadata.owner_references {
+        for owner in metadata.owner_references.iter() {
             self.owned.insert(owned_entry(&owner.uid, metadata));
         }
         if metadata.controller().is_none() {
@@ -99,7 +99,7 @@ impl OwnerIndex {
         }
     }
     fn remove(&mut self, metadata: &ObjectMeta) {
-        for owner in &metadata.owner_references {
+        for owner in metadata.owner_references.iter() {
             self.owned.remove(&owned_entry(&owner.uid, metadata));
         }
         if metadata.controller().is_none()

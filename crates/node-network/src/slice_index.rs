@@ -87,7 +87,7 @@ mod tests {
     use super::*;
 
     fn slice(name: &str, service: &str) -> Arc<ObjectMeta> {
-        let labels = vec![(SERVICE_NAME_LABEL.into(), service.into())];
+        let labels = [(SERVICE_NAME_LABEL.into(), service.into())].into_iter().collect();
         Arc::new(ObjectMeta { name: name.into(), namespace: "d".into(), labels, ..ObjectMeta::default() })
     }
 

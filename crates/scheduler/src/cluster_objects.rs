@@ -101,7 +101,7 @@ impl Budget {
     pub(crate) fn protects(&self, pod: &PodInfo) -> bool {
         // Preemption in Kubernetes ignores budgets with an empty selector.
         !self.selector.is_everything()
-            && self.selector.matches(pod.labels.as_slice())
+            && self.selector.matches(&*pod.labels)
             && !self.disrupted_pod_names.contains(&pod.name.name)
     }
 }
@@ -179,7 +179,7 @@ impl ClusterObjects {
             }
         };
         let service_selectors = self.service_selectors.get(&pod.name.namespace).into_iter().flat_map(HashMap::values);
-        service_selectors.filter(|s| s.matches(pod.labels.as_slice())).for_each(&mut add);
+        service_selectors.filter(|s| s.matches(&*pod.labels)).for_each(&mut add);
         if let Some(owner) = &pod.template.controller {
             let name = NamespacedName::new(pod.name.namespace.clone(), owner.name.clone());
             let kind = ["ReplicaSet", "StatefulSet", "ReplicationController"].into_iter().find(|k| owner.kind == *k);

@@ -125,7 +125,8 @@ pub async fn run(config: Config, cancel: CancellationToken) {
 fn pod_filter(settings: &Settings) -> FilterFn {
     let profile_names: Vec<SmolStr> = settings.profiles.iter().map(|profile| profile.name.clone()).collect();
     Box::new(move |object: &Object| {
-        pod::scheduler_name_if_unassigned(&object.metadata).is_none_or(|name| profile_names.contains(name))
+        pod::scheduler_name_if_unassigned(&object.metadata)
+            .is_none_or(|name| profile_names.iter().any(|profile| profile.as_str() == name))
     })
 }
 

@@ -59,7 +59,7 @@ impl NodeInfo {
             .flat_map(|image| image.names.into_iter().map(move |name| (name, image.size_bytes)));
         Ok(Self {
             name: object.metadata.name.clone(),
-            labels: object.metadata.labels.clone(),
+            labels: object.metadata.labels.to_vec(),
             taints: spec.taints,
             unschedulable: spec.unschedulable,
             allocatable: amounts(&status.allocatable),

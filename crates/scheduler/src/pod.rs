@@ -164,7 +164,7 @@ impl PodInfo {
 /// Returns the value of a field that field selectors support, without parsing the pod. Returns `None` for an object
 /// that was received over the network, because only objects from the in-process API server carry these values in their
 /// metadata.
-fn selectable_field<'a>(metadata: &'a ObjectMeta, path: &str) -> Option<&'a SmolStr> {
+fn selectable_field<'a>(metadata: &'a ObjectMeta, path: &str) -> Option<&'a str> {
     static POD_KIND: LazyLock<Option<&'static KindDef>> = LazyLock::new(|| kinds::find("", "pods"));
     let index = (*POD_KIND)?.selectable_fields.iter().position(|field| field.path == path)?;
     metadata.selectable_fields.get(index)
@@ -172,7 +172,7 @@ fn selectable_field<'a>(metadata: &'a ObjectMeta, path: &str) -> Option<&'a Smol
 
 /// Returns the `schedulerName` of a pod that has no node, without parsing the pod. Returns `None` if the pod has a
 /// node, or if its metadata lacks the selectable fields.
-pub(crate) fn scheduler_name_if_unassigned(metadata: &ObjectMeta) -> Option<&SmolStr> {
+pub(crate) fn scheduler_name_if_unassigned(metadata: &ObjectMeta) -> Option<&str> {
     let is_unassigned = selectable_field(metadata, "spec.nodeName")?.is_empty();
     if is_unassigned { selectable_field(metadata, "spec.schedulerName") } else { None }
 }
@@ -261,7 +261,7 @@ mod tests {
             let selectable_fields = kind.selectable_fields.iter().map(|field| field.value(&pod_json)).collect();
             let metadata = ObjectMeta { selectable_fields, ..ObjectMeta::default() };
             let pod = testing::pod(&pod_json);
-            assert_eq!(scheduler_name_if_unassigned(&metadata), pod.node.is_empty().then_some(&pod.scheduler));
+            assert_eq!(scheduler_name_if_unassigned(&metadata), pod.node.is_empty().then_some(pod.scheduler.as_str()));
             assert_eq!(scheduler_name_if_unassigned(&testing::object(&pod_json).metadata), None);
         }
     }

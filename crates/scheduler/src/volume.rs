@@ -126,7 +126,7 @@ impl Volume {
         Ok(Arc::new(Self {
             name: object.metadata.name.clone(),
             revision: object.revision,
-            labels: object.metadata.labels.clone(),
+            labels: object.metadata.labels.to_vec(),
             csi: spec.csi.or(migrated_csi).map(|c| (c.driver.into(), c.volume_handle.into())),
             attributes_class: attributes_class(spec.volume_attributes_class_name),
             class: class.or(spec.storage_class_name).unwrap_or_default().into(),

@@ -7,8 +7,8 @@ use serde_json::{Map, Value};
 /// A reusable selection of paths into an object.
 #[derive(Debug, Default)]
 pub(super) struct PathSelection {
-    /// True when the whole value is selected.
-    selects_whole_value: bool,
+    /// The indexes of the paths that end at this value. If there are any, the whole value is selected.
+    path_indexes: Vec<usize>,
     /// The selected members, each with its nested selection.
     children: Vec<(Box<str>, PathSelection)>,
 }
@@ -17,8 +17,8 @@ impl PathSelection {
     /// Creates a selection from dotted paths.
     pub(super) fn new<'a>(paths: impl IntoIterator<Item = &'a str>) -> Self {
         let mut root = Self::default();
-        for path in paths {
-            path.split('.').fold(&mut root, Self::child_or_insert).selects_whole_value = true;
+        for (index, path) in paths.into_iter().enumerate() {
+            path.split('.').fold(&mut root, Self::child_or_insert).path_indexes.push(index);
         }
         root
     }
@@ -44,7 +44,7 @@ impl PathSelection {
 
     /// Reads the next value like [`Self::read`].
     pub(super) fn read_value(&self, reader: &mut JsonReader<'_>) -> Result<Value, ParseError> {
-        if self.selects_whole_value || reader.peek() != Some(b'{') {
+        if !self.path_indexes.is_empty() || reader.peek() != Some(b'{') {
             return serde_json::from_str(reader.raw_value()?).map_err(|_| reader.error("a valid value"));
         }
         let mut map = Map::new();
@@ -56,6 +56,37 @@ impl PathSelection {
             }
         }
         Ok(Value::Object(map))
+    }
+
+    /// Reads the next value without building a tree. Stores the JSON text at each selected path in `values`, at the
+    /// index that the path had in [`Self::new`]. The entries for paths that do not exist are left unchanged.
+    pub(super) fn find_values<'a>(
+        &self,
+        reader: &mut JsonReader<'a>,
+        values: &mut [&'a str],
+    ) -> Result<(), ParseError> {
+        if self.path_indexes.is_empty() {
+            return self.find_in_members(reader, values);
+        }
+        let json = reader.raw_value()?;
+        for index in &self.path_indexes {
+            values[*index] = json;
+        }
+        if self.children.is_empty() { Ok(()) } else { self.find_in_members(&mut JsonReader::from_raw(json), values) }
+    }
+
+    fn find_in_members<'a>(&self, reader: &mut JsonReader<'a>, values: &mut [&'a str]) -> Result<(), ParseError> {
+        if reader.peek() != Some(b'{') {
+            return reader.raw_value().map(drop);
+        }
+        reader.begin_object()?;
+        while let Some(name) = reader.next_key()? {
+            match self.child(&name) {
+                Some(paths) => paths.find_values(reader, values)?,
+                None => drop(reader.raw_value()?),
+            }
+        }
+        Ok(())
     }
 }
 

@@ -250,7 +250,7 @@ fn encoded_object_is_stamped_with_a_revision_and_rendered_with_its_kind() {
     });
     let encoded = encode(&def, &tree);
     assert_eq!(encoded.metadata, ObjectMetaReader::new(Arc::new(def.clone())).read(&encoded.bytes).unwrap());
-    assert_eq!(encoded.metadata.selectable_fields, ["true"]);
+    assert_eq!(encoded.metadata.selectable_fields.get(0), Some("true"));
     assert_eq!(encoded.metadata.label("b"), Some("2"));
     assert_eq!(encoded.metadata.controller().map(|o| o.name.as_str()), Some("o"));
     let bytes = stamp(&encoded, 17);

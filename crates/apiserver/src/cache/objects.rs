@@ -78,7 +78,7 @@ impl Objects {
     }
 
     fn indexed_value(&self, object: &Object) -> Option<SmolStr> {
-        object.metadata.selectable_fields.get(self.indexed_field?).cloned()
+        object.metadata.selectable_fields.get(self.indexed_field?).map(SmolStr::new)
     }
 
     fn remove_from_index(&mut self, value: Option<SmolStr>, suffix: &Bytes) {
@@ -139,7 +139,7 @@ mod tests {
     use std::sync::Arc;
 
     fn pod(node: &str) -> Object {
-        let metadata = ObjectMeta { selectable_fields: vec![node.into()], ..ObjectMeta::default() };
+        let metadata = ObjectMeta { selectable_fields: [node].into_iter().collect(), ..ObjectMeta::default() };
         Object { metadata: Arc::new(metadata), revision: 1, bytes: Bytes::new() }
     }
 
@@ -148,8 +148,8 @@ mod tests {
         let def = kinds::find("", "configmaps").expect("a kind");
         let mut objects = Objects::new(None);
         for i in 0..1000 {
-            let labels = vec![("app".into(), format!("a{}", i % 100).into()), ("tier".into(), "web".into())];
-            let metadata = Arc::new(ObjectMeta { labels, ..ObjectMeta::default() });
+            let labels = [("app".into(), format!("a{}", i % 100).into()), ("tier".into(), "web".into())];
+            let metadata = Arc::new(ObjectMeta { labels: labels.into_iter().collect(), ..ObjectMeta::default() });
             objects.insert(format!("n/{i:03}").into(), Object { metadata, revision: 1, bytes: Bytes::new() });
         }
         let matches_and_candidates = |labels: &str| {

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures::stream::{BoxStream, StreamExt, TryStreamExt};
 use kybern_api::endpoints::SERVICE_NAME_LABEL;
 use kybern_api::error::Status;
-use kybern_api::object::{Object, ObjectMeta};
+use kybern_api::object::{Object, ObjectMeta, shared_list};
 use kybern_client::transport::{List, Resource, Selection, Target, Transport, WatchEvent, Write};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
@@ -96,8 +96,8 @@ fn trim(object: Object, trim_fields: TrimFn) -> Object {
 /// Keeps only the name, the namespace, and the labels that affect routing.
 fn trim_metadata(metadata: &ObjectMeta) -> ObjectMeta {
     let affects_routing = |key: &str| key == SERVICE_NAME_LABEL || key.starts_with(PROXY_LABEL_PREFIX);
-    let mut labels: Vec<_> = metadata.labels.iter().filter(|(key, _)| affects_routing(key.as_str())).cloned().collect();
-    labels.shrink_to_fit();
+    let labels =
+        shared_list(metadata.labels.iter().filter(|(key, _)| affects_routing(key.as_str())).cloned().collect());
     ObjectMeta { name: metadata.name.clone(), namespace: metadata.namespace.clone(), labels, ..ObjectMeta::default() }
 }
 

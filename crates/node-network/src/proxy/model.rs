@@ -478,9 +478,10 @@ pub(super) mod tests {
     }
 
     fn with_empty_label(mut object: Object, label: &str) -> Object {
-        let labels = &mut Arc::make_mut(&mut object.metadata).labels;
+        let mut labels = object.metadata.labels.to_vec();
         labels.push((label.into(), "".into()));
         labels.sort();
+        Arc::make_mut(&mut object.metadata).labels = labels.into();
         object
     }
 

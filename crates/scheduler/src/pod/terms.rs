@@ -9,7 +9,7 @@ use smol_str::SmolStr;
 use std::sync::Arc;
 
 /// Labels of an object, sorted by key.
-pub(crate) type LabelList = Vec<(SmolStr, SmolStr)>;
+pub(crate) type LabelList = Arc<[(SmolStr, SmolStr)]>;
 
 /// Selects pods by namespace and labels.
 #[derive(Debug, Clone)]
@@ -21,10 +21,10 @@ struct NamespacedSelector {
 
 impl NamespacedSelector {
     fn matches(&self, pod: &PodInfo, namespace_labels: Option<&LabelList>) -> bool {
-        let labels = || namespace_labels.map_or(&[][..], Vec::as_slice);
+        let labels = || namespace_labels.map_or(&[][..], |list| &list[..]);
         let in_namespace = self.namespaces.contains(&pod.name.namespace)
             || self.namespace_selector.as_ref().is_some_and(|s| s.matches(labels()));
-        in_namespace && self.selector.matches(pod.labels.as_slice())
+        in_namespace && self.selector.matches(&*pod.labels)
     }
 }
 
@@ -75,8 +75,7 @@ impl PodSelector {
     pub(crate) fn may_match(&self, pod: &PodInfo) -> bool {
         let in_namespace =
             |p: &NamespacedSelector| p.namespaces.contains(&pod.name.namespace) || p.namespace_selector.is_some();
-        !self.parts.is_empty()
-            && self.parts.iter().all(|p| in_namespace(p) && p.selector.matches(pod.labels.as_slice()))
+        !self.parts.is_empty() && self.parts.iter().all(|p| in_namespace(p) && p.selector.matches(&*pod.labels))
     }
     /// Returns a label (key and value) that all matching pods must have. The selector can be indexed under this label.
     pub(crate) fn index_label(&self) -> Option<(SmolStr, SmolStr)> {
@@ -186,7 +185,7 @@ pub(crate) fn spread_constraint(
     let mut label_selector = selector(constraint.label_selector.as_ref());
     if let Selector::All(requirements) = &mut label_selector {
         for key in &constraint.match_label_keys {
-            let Some(value) = labels.as_slice().value(key) else { continue };
+            let Some(value) = labels.value(key) else { continue };
             let requirement = Requirement { key: key.clone(), operator: Operator::In, values: vec![value.into()] };
             if !requirements.contains(&requirement) {
                 requirements.push(requirement);

@@ -104,7 +104,7 @@ fn field_value(meta: &ObjectMeta, source: MetadataField) -> &str {
     match source {
         MetadataField::Name => &meta.name,
         MetadataField::Namespace => &meta.namespace,
-        MetadataField::Selectable(i) => meta.selectable_fields.get(i).map(SmolStr::as_str).unwrap_or_default(),
+        MetadataField::Selectable(i) => meta.selectable_fields.get(i).unwrap_or_default(),
     }
 }
 
@@ -186,7 +186,8 @@ mod tests {
     fn object_meta() -> ObjectMeta {
         let mut fields = vec![SmolStr::default(); 9];
         fields[0] = "n1".into(); // A pod's first selectable field is `spec.nodeName`.
-        ObjectMeta { name: "a".into(), namespace: "ns".into(), selectable_fields: fields, ..ObjectMeta::default() }
+        let selectable_fields = fields.into_iter().collect();
+        ObjectMeta { name: "a".into(), namespace: "ns".into(), selectable_fields, ..ObjectMeta::default() }
     }
 
     #[test]

@@ -43,7 +43,7 @@ fn process_dependent(kinds: &ServedKinds, view: &View, resource: &Resource, item
     let metadata = &item.object.metadata;
     let mut plan = Plan::none();
     let (mut solid_owners, mut waiting_owners, mut absent_owners) = (Vec::new(), Vec::new(), Vec::new());
-    for owner in &metadata.owner_references {
+    for owner in metadata.owner_references.iter() {
         match graph::owner_state(kinds, view, owner, &metadata.namespace) {
             OwnerState::Solid => solid_owners.push(owner),
             OwnerState::WaitingForDependents => waiting_owners.push(owner),
