@@ -40,6 +40,7 @@ pub struct Objects {
     all: OrdMap<Bytes, ObjectEntry>,
     /// The field that `by_field` indexes, as a position in [`kybern_api::object::ObjectMeta::selectable_fields`].
     indexed_field: Option<usize>,
+    /// Omits the objects in which the field is empty, such as pending pods, because few selectors ask for them.
     by_field: OrdSet<(SmolStr, Bytes)>,
     /// The store entries that cannot be decoded. `all` keeps the last decodable state of their objects, if any.
     pub(super) undecodable: OrdMap<Bytes, KeyValue>,
@@ -78,7 +79,7 @@ impl Objects {
     }
 
     fn indexed_value(&self, object: &Object) -> Option<SmolStr> {
-        object.metadata.selectable_fields.get(self.indexed_field?).map(SmolStr::new)
+        object.metadata.selectable_fields.get(self.indexed_field?).filter(|value| !value.is_empty()).map(SmolStr::new)
     }
 
     fn remove_from_index(&mut self, value: Option<SmolStr>, suffix: &Bytes) {
@@ -116,7 +117,7 @@ impl Objects {
         start: Option<&[u8]>,
         selector: &Selector,
     ) -> Box<dyn Iterator<Item = (&'a Bytes, &'a Object)> + 'a> {
-        let Some(value) = self.indexed_field.and_then(|i| selector.field(i)) else {
+        let Some(value) = self.indexed_field.and_then(|i| selector.field(i)).filter(|value| !value.is_empty()) else {
             return Box::new(self.range_with_labels(prefix, start, bloom_bits(selector.required_labels())));
         };
         let value = SmolStr::new(value);
@@ -175,6 +176,7 @@ mod tests {
         let pods_on = |objects: &Objects, node: &str, prefix: &str, start: Option<&str>| {
             let selector = Selector::parse(def, "", &format!("spec.nodeName={node}")).expect("a selector");
             let candidates = objects.candidates(prefix, start.map(str::as_bytes), &selector);
+            let candidates = candidates.filter(|(_, object)| !node.is_empty() || selector.matches(&object.metadata));
             candidates.map(|(suffix, _)| String::from_utf8_lossy(suffix).into_owned()).collect::<Vec<_>>().join(" ")
         };
         for (suffix, node) in [("a/1", ""), ("a/2", "n1"), ("b/1", "n1"), ("b/2", "n2"), ("a/1", "n1")] {
@@ -190,6 +192,8 @@ mod tests {
             (pods_on(&objects, "n1", "", None), pods_on(&objects, "n2", "", None)),
             ("a/1".into(), "b/1 b/2".into())
         );
+        objects.insert(Bytes::from_static(b"b/3"), pod(""));
+        assert_eq!(pods_on(&objects, "", "", None), "b/3", "a pending pod is found without the index");
         assert_eq!(pods_on(&before, "n1", "", None), "a/1 a/2 b/1", "a clone is not affected by later changes");
     }
 }
