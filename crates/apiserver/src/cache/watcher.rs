@@ -11,8 +11,9 @@ use crate::cache::window::Change;
 use bytes::Bytes;
 use kybern_api::error::{Reason, Status};
 use kybern_api::object::{EventType, Object};
+use std::pin::Pin;
 use std::sync::Arc;
-use tokio::time::Instant;
+use tokio::time::{Instant, Sleep};
 
 /// Number of changes that are read from the window at a time, enough to fill a large socket write.
 const BATCH_SIZE: usize = 256;
@@ -75,6 +76,9 @@ pub struct Watcher {
     delivered_revision: u64,
     next_bookmark_at: Instant,
     final_bookmark_sent: bool,
+    /// Expires at the next bookmark or, if none follows, at the deadline. It is kept between calls to `next`, so that
+    /// it is not registered with the runtime again for every change.
+    timer: Option<Pin<Box<Sleep>>>,
     change_buffer: Vec<Arc<Change>>,
     /// Set if the start revision is older than the window. The first call to `next` returns this error.
     start_error: Option<Status>,
@@ -128,6 +132,7 @@ impl Watcher {
             delivered_revision: start_revision,
             next_bookmark_at,
             final_bookmark_sent: false,
+            timer: None,
             change_buffer: Vec::new(),
             start_error,
         }
@@ -157,14 +162,20 @@ impl Watcher {
                 return Ok(true);
             }
             let wants_bookmark = self.options.bookmarks && !self.final_bookmark_sent;
+            let wake_at = if wants_bookmark { self.next_bookmark_at } else { self.options.deadline };
+            let timer = self.timer.get_or_insert_with(|| Box::pin(tokio::time::sleep_until(wake_at)));
+            if timer.deadline() != wake_at {
+                timer.as_mut().reset(wake_at);
+            }
             tokio::select! {
                 () = &mut notified => {}
-                () = tokio::time::sleep_until(self.options.deadline) => return Ok(false),
                 () = self.options.stop.cancelled() => return Ok(false),
                 () = self.cache.closed() => return Ok(false),
-                () = tokio::time::sleep_until(self.next_bookmark_at), if wants_bookmark => {
-                    self.bookmark(out)?;
-                    return Ok(true);
+                () = timer.as_mut() => {
+                    if wants_bookmark {
+                        self.bookmark(out)?;
+                    }
+                    return Ok(wants_bookmark);
                 }
             }
         }
