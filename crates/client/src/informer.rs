@@ -216,7 +216,16 @@ impl Informer {
         }
         shared.store.advance(list.revision);
         drop(shared);
-        self.changes.send_modify(|n| *n += 1);
+        self.count_change();
+    }
+
+    /// Counts a change and wakes the callers of [`Self::wait_until`], if there are any. Such a caller subscribes before
+    /// it reads the count under the channel's lock, so it is either woken or sees the change anyway.
+    fn count_change(&self) {
+        self.changes.send_if_modified(|count| {
+            *count += 1;
+            self.changes.receiver_count() > 0
+        });
     }
 
     /// Applies a watch event.
@@ -234,7 +243,7 @@ impl Informer {
             }
         }
         drop(shared);
-        self.changes.send_modify(|n| *n += 1);
+        self.count_change();
     }
 }
 
