@@ -127,6 +127,11 @@ impl Informer {
     pub fn store(&self) -> Store {
         self.shared.lock().store.clone()
     }
+    /// Calls `visit` for each object in a namespace, without taking a snapshot. The informer is locked meanwhile, so
+    /// `visit` must be quick and must not use the informer.
+    pub fn visit_namespace(&self, namespace: &str, visit: &mut dyn FnMut(&Item)) {
+        self.shared.lock().store.in_namespace(namespace).for_each(visit);
+    }
     /// Returns one object.
     pub fn get(&self, name: &NamespacedName) -> Option<Item> {
         self.shared.lock().store.get(name).cloned()

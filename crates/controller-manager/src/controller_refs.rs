@@ -115,9 +115,7 @@ pub(crate) fn watch_claimed<K: Kind, O: Kind>() -> Watch {
 
 /// Returns the keys of all objects of kind `O` in `object`'s namespace whose selector matches `object`'s labels.
 pub(crate) fn keys_selecting<O: Kind>(view: &View, object: &Object) -> Vec<Key> {
-    let candidates = view.of::<O>().in_namespace(&object.metadata.namespace);
-    candidates
-        .filter(|i| i.extract::<SelectorExtract>().is_some_and(|selector| selector.0.matches(&*object.metadata)))
-        .map(Key::of)
-        .collect()
+    let selects_object =
+        |item: &Item| item.extract::<SelectorExtract>().is_some_and(|selector| selector.0.matches(&*object.metadata));
+    view.matching_keys::<O>(&object.metadata.namespace, &selects_object)
 }

@@ -2,6 +2,7 @@
 //! informers, and the time.
 
 use crate::Error;
+use crate::def::Key;
 use jiff::Timestamp;
 use k8s_openapi::Resource as Kind;
 use kybern_client::informer::Informer;
@@ -55,8 +56,23 @@ impl View {
     }
     /// Returns the store of a resource. It is empty if the controller does not watch the resource.
     pub fn store(&self, group: &str, plural: &str) -> &Store {
-        let index = self.sources.iter().position(|s| s.resource().plural == plural && s.resource().group == group);
-        index.map_or(&EMPTY_STORE, |i| self.snapshot(i))
+        self.source_index(group, plural).map_or(&EMPTY_STORE, |i| self.snapshot(i))
+    }
+    fn source_index(&self, group: &str, plural: &str) -> Option<usize> {
+        self.sources.iter().position(|s| s.resource().plural == plural && s.resource().group == group)
+    }
+    /// Returns the keys of the objects of kind `K` in a namespace for which `is_match` returns true. This reads the
+    /// informer's current state instead of a snapshot, which is cheaper for a lookup that runs on every change.
+    /// `is_match` must not use the view.
+    pub fn matching_keys<K: Kind>(&self, namespace: &str, is_match: &dyn Fn(&Item) -> bool) -> Vec<Key> {
+        let mut keys = Vec::new();
+        let mut visit = |item: &Item| keys.extend(is_match(item).then(|| Key::of(item)));
+        match self.source_index(K::GROUP, K::URL_PATH_SEGMENT).map(|index| &self.sources[index]) {
+            Some(Source::Live(informer)) => informer.visit_namespace(namespace, &mut visit),
+            Some(Source::Fixed(_, store)) => store.in_namespace(namespace).for_each(visit),
+            None => {}
+        }
+        keys
     }
     /// Returns the store for kind `K`.
     pub fn of<K: Kind>(&self) -> &Store {

@@ -59,13 +59,14 @@ fn keys_for_quota(delta: &Delta, view: &View) -> Vec<Key> {
 /// Returns the keys of the quotas whose usage may be affected by this change to an object.
 fn keys_for_object(def: &KindDef, delta: &Delta, view: &View) -> Vec<Key> {
     let Some(latest) = delta.latest() else { return Vec::new() };
-    let quotas = || view.of::<ResourceQuota>().in_namespace(&latest.object.metadata.namespace);
+    let namespace = &latest.object.metadata.namespace;
     let is_update = delta.old.is_some() && delta.new.is_some();
-    if quotas().next().is_none() || (is_update && !def.strategy.usage_varies()) {
+    if is_update && !def.strategy.usage_varies() {
         return Vec::new();
     }
-    if !is_update {
-        return quotas().map(Key::of).collect();
+    let quota_keys = view.matching_keys::<ResourceQuota>(namespace, &|_| true);
+    if quota_keys.is_empty() || !is_update {
+        return quota_keys;
     }
     let tree = |i: &Option<Item>| i.as_ref().and_then(|i| i.object.tree().ok()).unwrap_or_default();
     let (old, new) = (tree(&delta.old), tree(&delta.new));
@@ -73,7 +74,7 @@ fn keys_for_object(def: &KindDef, delta: &Delta, view: &View) -> Vec<Key> {
         let quota = Quota::from_object(&i.object.tree().unwrap_or_default());
         quota.limited_usage(def, &old) != quota.limited_usage(def, &new)
     };
-    quotas().filter(is_usage_changed).map(Key::of).collect()
+    view.of::<ResourceQuota>().in_namespace(namespace).filter(is_usage_changed).map(Key::of).collect()
 }
 
 fn plan(context: &PlanContext<'_>, key: &Key, kinds: &[Arc<KindDef>]) -> Result<Plan, Error> {

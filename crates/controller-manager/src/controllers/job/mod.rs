@@ -57,8 +57,8 @@ fn keys_for_pod() -> impl Fn(&Delta, &View) -> Vec<Key> + Send + Sync + 'static 
     let owner_watch = watch_claimed::<Pod, Job>();
     move |delta, view| {
         let mut keys = (owner_watch.keys)(delta, view);
-        let is_orphan = |pod: &&Item| orphan::is_orphan(pod, view);
-        keys.extend(delta.new.as_ref().filter(is_orphan).and_then(orphan::orphan_key));
+        let key_if_orphan = |pod: &Item| orphan::orphan_key(pod).filter(|_| orphan::is_orphan(pod, view));
+        keys.extend(delta.new.as_ref().and_then(key_if_orphan));
         keys
     }
 }
