@@ -100,17 +100,27 @@ pub(crate) fn owner_reference(owner: &OwnerRef) -> OwnerReference {
     }
 }
 
-/// Watches `K`. A change enqueues the object's controller of kind `O` or, if the object has no controller, every `O`
-/// whose selector matches it.
+/// Watches `K`. A change enqueues the object's controller of kind `O`. If the object has no controller and is new,
+/// was just released or has new labels, the change enqueues every `O` whose selector matches it.
 pub(crate) fn watch_claimed<K: Kind, O: Kind>() -> Watch {
     let owner_watch = Watch::owned::<K, O>();
     Watch::mapped::<K>(move |delta: &Delta, view: &View| {
         let mut keys = (owner_watch.keys)(delta, view);
-        if let Some(orphan) = delta.new.as_ref().filter(|i| i.object.metadata.controller().is_none()) {
+        if let Some(orphan) = newly_adoptable(delta) {
             keys.extend(keys_selecting::<O>(view, &orphan.object));
         }
         keys
     })
+}
+
+/// Returns the changed object if it has no controller and the change may allow a controller to adopt it.
+fn newly_adoptable(delta: &Delta) -> Option<&Item> {
+    let orphan = delta.new.as_ref().filter(|item| item.object.metadata.controller().is_none())?;
+    let was_adoptable = delta.old.as_ref().is_some_and(|old| {
+        let (before, after) = (&old.object.metadata, &orphan.object.metadata);
+        before.controller().is_none() && before.uid == after.uid && before.labels == after.labels
+    });
+    (!was_adoptable).then_some(orphan)
 }
 
 /// Returns the keys of all objects of kind `O` in `object`'s namespace whose selector matches `object`'s labels.
@@ -118,4 +128,30 @@ pub(crate) fn keys_selecting<O: Kind>(view: &View, object: &Object) -> Vec<Key> 
     let selects_object =
         |item: &Item| item.extract::<SelectorExtract>().is_some_and(|selector| selector.0.matches(&*object.metadata));
     view.matching_keys::<O>(&object.metadata.namespace, &selects_object)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::Value;
+
+    fn item(metadata: Value) -> Item {
+        let json = json!({ "metadata": metadata }).to_string();
+        Item { object: kybern_client::codec::parse_object(json.as_bytes()).expect("an object"), extract: None }
+    }
+
+    #[test]
+    fn an_orphan_is_offered_for_adoption_only_if_it_is_new_released_or_relabelled() {
+        let owner = json!({"apiVersion": "v1", "kind": "K", "name": "o", "uid": "x", "controller": true});
+        for (old_metadata, expected) in [
+            (None, true),
+            (Some(json!({"uid": "other"})), true),
+            (Some(json!({"uid": "u", "ownerReferences": [owner]})), true),
+            (Some(json!({"uid": "u", "labels": {"app": "web"}})), true),
+            (Some(json!({"uid": "u", "annotations": {"note": "a"}})), false),
+        ] {
+            let delta = Delta { old: old_metadata.clone().map(item), new: Some(item(json!({"uid": "u"}))) };
+            assert_eq!(newly_adoptable(&delta).is_some(), expected, "{old_metadata:?}");
+        }
+    }
 }
