@@ -7,13 +7,14 @@ mod deletion_order;
 mod status;
 
 use crate::controller_refs::{claim_objects, watch_claimed};
-use crate::extracts::{Phase, SelectorExtract};
+use crate::extracts::{Phase, PodExtract, SelectorExtract};
 use crate::owned_pods::{OwnedPod, next_available_time};
 use crate::pod_template::{create_events, delete_events, pod_from_template};
 use k8s_openapi::Resource as Kind;
 use k8s_openapi::api::apps::v1::{ReplicaSet, ReplicaSetStatus};
 use k8s_openapi::api::core::v1::{Pod, PodTemplateSpec, ReplicationController};
 use kybern_api::object::Object;
+use kybern_client::store::{Delta, Item};
 use kybern_client::typed;
 use kybern_reconcile::Error;
 use kybern_reconcile::def::{Access, ControllerDef, Key, Watch};
@@ -42,7 +43,7 @@ pub(crate) fn replication_controller_def() -> ControllerDef {
 fn controller_for<K: Kind + 'static>(name: &'static str) -> ControllerDef {
     ControllerDef {
         name,
-        watches: vec![Watch::primary::<K>(), watch_claimed::<Pod, K>()],
+        watches: vec![Watch::primary::<K>(), pod_watch::<K>()],
         writes: vec![
             Access::to::<K>(&["update", "patch"]),
             Access::subresource::<K>("status", &["update", "patch"]),
@@ -53,6 +54,28 @@ fn controller_for<K: Kind + 'static>(name: &'static str) -> ControllerDef {
         workers: 8,
         plan: Arc::new(plan::<K>),
     }
+}
+
+/// Watches pods. A plan visits all pods of its ReplicaSet, so changes that cannot affect the plan are ignored.
+fn pod_watch<K: Kind>() -> Watch {
+    let owner_watch = watch_claimed::<Pod, K>();
+    Watch::mapped::<Pod>(move |delta: &Delta, view| match (&delta.old, &delta.new) {
+        (Some(old), Some(new)) if counts_the_same(old, new) => Vec::new(),
+        _ => (owner_watch.keys)(delta, view),
+    })
+}
+
+/// Returns true if two versions of a pod count the same toward the replicas and the status. Other fields, such as the
+/// node, affect only which pods are deleted, not how many.
+fn counts_the_same(old: &Item, new: &Item) -> bool {
+    let state =
+        |item: &Item| item.extract::<PodExtract>().map(|pod| (pod.phase, pod.failed_early, pod.ready, pod.ready_since));
+    let (before, after) = (&old.object.metadata, &new.object.metadata);
+    state(old) == state(new)
+        && before.uid == after.uid
+        && before.deletion_timestamp == after.deletion_timestamp
+        && before.labels == after.labels
+        && before.owner_references == after.owner_references
 }
 
 /// The fields that both kinds have in common. Their statuses have the same shape.
@@ -156,4 +179,39 @@ fn count_early_failures(all_pods: &[OwnedPod<'_>]) -> usize {
         .iter()
         .filter(|p| p.extract.failed_early && cutoff.is_none_or(|at| p.object.metadata.creation_timestamp >= at))
         .count()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use kybern_reconcile::view::View;
+    use serde_json::{Value, json};
+
+    /// Returns a pod of the ReplicaSet `web` in which one field has the given value.
+    fn pod_with(section: &str, field: &str, value: Value) -> Item {
+        let owner =
+            json!({"apiVersion": "apps/v1", "kind": "ReplicaSet", "name": "web", "uid": "u", "controller": true});
+        let mut tree = json!({"metadata": {"name": "p", "ownerReferences": [owner]}, "spec": {}, "status": {}});
+        tree[section][field] = value;
+        let object = kybern_client::codec::parse_object(tree.to_string().as_bytes()).expect("a pod");
+        let extract = Arc::new(PodExtract::from_object(&object));
+        Item { object, extract: Some(extract) }
+    }
+
+    #[test]
+    fn only_changes_that_can_affect_the_plan_enqueue_the_replica_set() {
+        let watch = pod_watch::<ReplicaSet>();
+        for (section, field, value, key_count) in [
+            ("spec", "nodeName", json!("n"), 0),
+            ("status", "phase", json!("Failed"), 1),
+            ("status", "conditions", json!([{"type": "Ready", "status": "True"}]), 1),
+            ("metadata", "labels", json!({"app": "other"}), 1),
+            ("metadata", "ownerReferences", json!([]), 1),
+            ("metadata", "deletionTimestamp", json!("2030-01-01T00:00:00Z"), 1),
+        ] {
+            let old = pod_with("status", "phase", json!("Pending"));
+            let delta = Delta { old: Some(old), new: Some(pod_with(section, field, value)) };
+            assert_eq!((watch.keys)(&delta, &View::new(Arc::new([]))).len(), key_count, "{field}");
+        }
+    }
 }
