@@ -1,5 +1,7 @@
 //! The contents of an informer: a copy-on-write map of objects. Taking a snapshot only copies pointers.
 
+use imbl::ordmap::RangedIter;
+use imbl::shared_ptr::DefaultSharedPtr;
 use imbl::{OrdMap, OrdSet};
 use kybern_api::object::{Object, ObjectMeta};
 use smol_str::SmolStr;
@@ -117,6 +119,27 @@ fn owned_entry(owner_uid: &SmolStr, metadata: &ObjectMeta) -> (SmolStr, Namespac
     (owner_uid.clone(), NamespacedName::new(metadata.namespace.clone(), metadata.name.clone()))
 }
 
+/// Looks up names in ascending order. The objects of one owner usually share a name prefix and so are adjacent. The
+/// cursor then finds each of them without searching the map again.
+struct Cursor<'a> {
+    items: &'a OrdMap<NamespacedName, Item>,
+    /// The entries after the one that was found last.
+    following: Option<RangedIter<'a, NamespacedName, Item, DefaultSharedPtr>>,
+}
+
+impl<'a> Cursor<'a> {
+    fn seek(&mut self, name: &NamespacedName) -> Option<&'a Item> {
+        if let Some((next_name, item)) = self.following.as_mut().and_then(Iterator::next)
+            && next_name == name
+        {
+            return Some(item);
+        }
+        let items = self.items;
+        let (found_name, item) = self.following.insert(items.range(name.clone()..)).next()?;
+        (found_name == name).then_some(item)
+    }
+}
+
 impl Store {
     /// Returns the revision up to which the store is complete.
     pub fn revision(&self) -> u64 {
@@ -153,7 +176,8 @@ impl Store {
         };
         let start = (uid.clone(), NamespacedName::default());
         let entries = index.owned.range(start..).take_while(move |(owner_uid, _)| *owner_uid == uid);
-        Box::new(entries.filter_map(move |(_, name)| self.items.get(name)))
+        let mut cursor = Cursor { items: &self.items, following: None };
+        Box::new(entries.filter_map(move |(_, name)| cursor.seek(name)))
     }
     /// Returns the objects in a namespace that have no controller reference, ordered by name. Without the owner index,
     /// this visits all objects in the namespace.
@@ -163,7 +187,8 @@ impl Store {
         };
         let namespace = SmolStr::new(namespace);
         let names = index.orphans.get(&namespace).into_iter().flatten();
-        Box::new(names.filter_map(move |name| self.get(&NamespacedName::new(namespace.clone(), name.clone()))))
+        let mut cursor = Cursor { items: &self.items, following: None };
+        Box::new(names.filter_map(move |name| cursor.seek(&NamespacedName::new(namespace.clone(), name.clone()))))
     }
 
     /// Builds the owner index if it does not exist yet. From then on, every change updates it.
@@ -285,5 +310,14 @@ mod tests {
             assert_eq!(names(store.orphans("a")), ["a/p", "a/s"]);
             assert_eq!(store.owned("u").count() + store.orphans("b").count(), 0);
         }
+    }
+
+    #[test]
+    fn lookups_by_owner_find_adjacent_and_scattered_objects() {
+        let owners = [None, Some("u1"), Some("u2")];
+        let store: Store = (0..200_usize).map(|i| item("a", &format!("p{i}"), 1, owners[i / 7 % 3])).collect();
+        let unindexed = Store { owners: None, ..store.clone() };
+        assert_eq!(names(store.owned("u1")), names(unindexed.owned("u1")));
+        assert_eq!(names(store.orphans("a")), names(unindexed.orphans("a")));
     }
 }
