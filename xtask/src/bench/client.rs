@@ -12,8 +12,12 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use std::path::Path;
 use std::sync::Arc;
+use tokio::io::BufReader;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
+
+/// Size of a connection's read buffer. Without it, rustls makes one system call for every 4 KiB.
+const READ_BUFFER_SIZE: usize = 64 << 10;
 
 /// Opens connections to a cluster's API servers, and holds the credentials for them.
 #[derive(Clone)]
@@ -97,7 +101,7 @@ impl Connection {
         let stream = TcpStream::connect((host, port)).await?;
         stream.set_nodelay(true)?;
         let name = ServerName::try_from(host.to_owned())?;
-        let tls = TlsConnector::from(tls).connect(name, stream).await?;
+        let tls = TlsConnector::from(tls).connect(name, BufReader::with_capacity(READ_BUFFER_SIZE, stream)).await?;
         let (sender, connection) = handshake(TokioIo::new(tls)).await?;
         tokio::spawn(connection);
         Ok(Self { sender, host: host.to_owned() })
@@ -112,6 +116,19 @@ impl Connection {
     /// `Accept` header.
     pub(crate) async fn call(&mut self, method: &str, path: &str, media_type: &str, body: Bytes) -> Result<Bytes> {
         Ok(self.send(method, path, media_type, body).await?.collect().await?.to_bytes())
+    }
+
+    /// Sends a request like `call`, but discards the response as it arrives.
+    pub(crate) async fn call_and_discard(
+        &mut self,
+        method: &str,
+        path: &str,
+        media_type: &str,
+        body: Bytes,
+    ) -> Result<()> {
+        let mut response = self.send(method, path, media_type, body).await?;
+        while response.frame().await.transpose()?.is_some() {}
+        Ok(())
     }
 
     /// Gets a document in `media_type` and asks for gzip encoding, as most clients do. Does not decompress the

@@ -156,7 +156,7 @@ impl Load {
                 while start_time.elapsed() < self.duration {
                     let (method, path, media_type, body) = build_request(counter.fetch_add(1, Ordering::Relaxed));
                     let sent_at = Instant::now();
-                    connection.call(method, &path, media_type, body).await?;
+                    connection.call_and_discard(method, &path, media_type, body).await?;
                     times.push(sent_at.elapsed());
                 }
                 anyhow::Ok(times)
