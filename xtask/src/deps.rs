@@ -7,6 +7,7 @@ use std::process::Command;
 
 /// Each crate and the workspace crates that it may depend on. Names omit the prefix `kybern-`.
 const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
+    ("json", &[]),
     ("api", &[]),
     ("wire", &[]),
     ("stream", &[]),
@@ -67,6 +68,9 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("e2e", &[]),
 ];
 
+/// The crate with the JSON tree, which every crate may use.
+const JSON_CRATE: &str = "json";
+
 /// Crates that any test may use.
 const DEV_DEPENDENCIES: &[&str] = &["testkit", "fuzz"];
 
@@ -120,7 +124,8 @@ pub fn check() -> Result<()> {
 }
 
 fn is_allowed(table: &BTreeMap<&str, &[&str]>, from: &str, to: &str, is_dev_dependency: bool) -> bool {
-    table.get(from).is_some_and(|t| t.contains(&to)) || (is_dev_dependency && DEV_DEPENDENCIES.contains(&to))
+    let is_listed = table.get(from).is_some_and(|t| t.contains(&to) || to == JSON_CRATE);
+    is_listed || (is_dev_dependency && DEV_DEPENDENCIES.contains(&to))
 }
 
 fn workspace_dependencies(package: &Value) -> impl Iterator<Item = (&str, bool)> {

@@ -6,7 +6,7 @@ use crate::plugins::event_rate_limit::EventLimit;
 use crate::plugins::image_policy::ImagePolicy;
 use crate::plugins::pod_security::PodSecuritySettings;
 use kybern_api::error::Status;
-use serde_json::Value;
+use kybern_json::Value;
 use std::sync::Arc;
 
 /// Names of the plugins that can only be enabled together with their configuration.

@@ -5,7 +5,7 @@ use kybern_api::environment::{IdGenerator, Lister};
 use kybern_api::error::Status;
 use kybern_api::external::ExternalCall;
 use kybern_api::kind::KindDef;
-use serde_json::Value;
+use kybern_json::Value;
 
 /// The operation that a request performs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -37,7 +37,7 @@ impl<T: DeserializeOwned> ViewCache<T> {
     ///
     /// # Errors
     /// If the object cannot be deserialised as `T`.
-    pub(crate) fn read(&self, object: &Object) -> Result<Arc<T>, serde_json::Error> {
+    pub(crate) fn read(&self, object: &Object) -> Result<Arc<T>, kybern_json::Error> {
         let identity = (object.bytes.as_ptr() as usize, object.bytes.len());
         if let Some(Entry { view, .. }) = self.0.lock().get(&identity) {
             return Ok(Arc::clone(view));

@@ -222,12 +222,12 @@ fn portworx_secret(volume: &PersistentVolume) -> Option<SecretReference> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::{Value, json};
+    use kybern_json::{Value, json};
 
     /// Translates a volume with these labels, annotations and spec, and returns the resulting CSI source.
     fn translated_source(labels: Value, annotations: Value, spec: Value) -> Result<Value, String> {
         let metadata = json!({"name": "v", "labels": labels, "annotations": annotations});
-        let volume = serde_json::from_value(json!({"metadata": metadata, "spec": spec})).expect("a volume");
+        let volume = kybern_json::from_value(json!({"metadata": metadata, "spec": spec})).expect("a volume");
         let translated = translate(&volume)?.and_then(|volume| volume.spec);
         Ok(translated.map_or(Value::Null, |spec| json!(spec.csi)))
     }

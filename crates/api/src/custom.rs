@@ -2,7 +2,7 @@
 //! instead.
 
 use crate::schema::{self, Definition, DefinitionRef, Field, SchemaNode, Type};
-use serde_json::Value;
+use kybern_json::Value;
 use std::fmt;
 use std::sync::{Arc, LazyLock};
 

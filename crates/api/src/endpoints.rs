@@ -134,11 +134,11 @@ pub fn is_valid_endpoint_ip(ip: &IpAddr) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use kybern_json::json;
 
     #[test]
     fn slices_are_parsed_with_and_without_optional_fields() {
-        let slice: EndpointSlice = serde_json::from_value(json!({
+        let slice: EndpointSlice = kybern_json::from_value(json!({
             "addressType": "IPv4",
             "ports": [{"name": "a", "port": 1}, {"name": null, "protocol": "UDP", "port": 2}, {"name": "none", "port": null}],
             "endpoints": [
@@ -159,7 +159,7 @@ mod tests {
         let expected = [(Some("10.42.0.2"), true, false), (Some("10.42.0.3"), false, true), (None, true, false)];
         assert_eq!(found, expected.map(|(a, ready, serving)| (a.map(str::to_owned), ready, serving)));
         assert_eq!(
-            serde_json::from_value::<EndpointSlice>(json!({"ports": null, "endpoints": null})).unwrap(),
+            kybern_json::from_value::<EndpointSlice>(json!({"ports": null, "endpoints": null})).unwrap(),
             EndpointSlice::default()
         );
     }

@@ -222,21 +222,21 @@ impl Status {
             details: self.details.clone(),
             code: Some(self.code),
         };
-        serde_json::to_vec(&document).unwrap_or_default()
+        kybern_json::to_vec(&document).unwrap_or_default()
     }
     /// Parses a `Status` body; returns None for anything else. `code` is used if the body contains no HTTP status code.
     pub fn from_json(code: u16, body: &[u8]) -> Option<Self> {
-        let document: serde_json::Value = serde_json::from_slice(body).ok()?;
+        let document: kybern_json::Value = kybern_json::from_slice(body).ok()?;
         if document.get("kind")?.as_str()? != KIND {
             return None;
         }
-        let reason = serde_json::from_value(document.get("reason").cloned().unwrap_or_else(|| "".into()))
+        let reason = kybern_json::from_value(document.get("reason").cloned().unwrap_or_else(|| "".into()))
             .unwrap_or(Reason::Unknown);
         Some(Self {
             reason,
             code: document.get("code").and_then(|c| c.as_u64()).and_then(|c| u16::try_from(c).ok()).unwrap_or(code),
             message: document.get("message").and_then(|message| message.as_str()).unwrap_or_default().to_owned(),
-            details: document.get("details").and_then(|d| serde_json::from_value(d.clone()).ok()).map(Box::new),
+            details: document.get("details").and_then(|d| kybern_json::from_value(d.clone()).ok()).map(Box::new),
             continue_token: None,
         })
     }
@@ -270,9 +270,9 @@ struct ListMeta {
 
 /// Serialises a Status that is given as a JSON value, such as the response to a deletion, in Kubernetes' field order.
 /// Returns None for other kinds.
-pub fn status_text(tree: &serde_json::Value) -> Option<Vec<u8>> {
+pub fn status_text(tree: &kybern_json::Value) -> Option<Vec<u8>> {
     let document = WireStatus::deserialize(tree).ok().filter(|document| document.kind == KIND)?;
-    serde_json::to_vec(&document).ok()
+    kybern_json::to_vec(&document).ok()
 }
 
 /// Returns `pods`, or `deployments.apps` for a resource outside the core group.
@@ -298,11 +298,11 @@ mod tests {
         let expected = r#"{"kind":"Status","apiVersion":"v1","metadata":{},"status":"Failure","message":"pods \"x\" not found","reason":"NotFound","details":{"name":"x","kind":"pods"},"code":404}"#;
         assert_eq!(String::from_utf8_lossy(&failure), expected);
         let success = r#"{"kind":"Status","apiVersion":"v1","metadata":{},"status":"Success","details":{"name":"x","kind":"pods","uid":"u"}}"#;
-        let tree = serde_json::from_str(success).expect("JSON");
+        let tree = kybern_json::from_str(success).expect("JSON");
         assert_eq!(
             status_text(&tree).map(|text| String::from_utf8_lossy(&text).into_owned()).as_deref(),
             Some(success)
         );
-        assert_eq!(status_text(&serde_json::json!({"kind": "Pod"})), None);
+        assert_eq!(status_text(&kybern_json::json!({"kind": "Pod"})), None);
     }
 }

@@ -113,12 +113,12 @@ impl<'a> Json<'a> {
     }
 }
 
-impl<'a> From<&'a serde_json::Value> for Json<'a> {
-    fn from(value: &'a serde_json::Value) -> Self {
+impl<'a> From<&'a kybern_json::Value> for Json<'a> {
+    fn from(value: &'a kybern_json::Value) -> Self {
         match value {
-            serde_json::Value::Null => Self::Null,
-            serde_json::Value::Bool(flag) => Self::Bool(*flag),
-            serde_json::Value::Number(number) => {
+            kybern_json::Value::Null => Self::Null,
+            kybern_json::Value::Bool(flag) => Self::Bool(*flag),
+            kybern_json::Value::Number(number) => {
                 if let Some(int) = number.as_i64() {
                     Self::Int(int)
                 } else if let Some(uint) = number.as_u64() {
@@ -127,14 +127,14 @@ impl<'a> From<&'a serde_json::Value> for Json<'a> {
                     Self::Float(number.as_f64().unwrap_or(f64::NAN))
                 }
             }
-            serde_json::Value::String(text) => Self::String(text),
-            serde_json::Value::Array(items) => Self::List(items),
-            serde_json::Value::Object(fields) => Self::Object(fields),
+            kybern_json::Value::String(text) => Self::String(text),
+            kybern_json::Value::Array(items) => Self::List(items),
+            kybern_json::Value::Object(fields) => Self::Object(fields),
         }
     }
 }
 
-impl JsonList for Vec<serde_json::Value> {
+impl JsonList for Vec<kybern_json::Value> {
     fn len(&self) -> usize {
         self.as_slice().len()
     }
@@ -143,9 +143,9 @@ impl JsonList for Vec<serde_json::Value> {
     }
 }
 
-impl JsonObject for serde_json::Map<String, serde_json::Value> {
+impl JsonObject for kybern_json::Map {
     fn len(&self) -> usize {
-        serde_json::Map::len(self)
+        kybern_json::Map::len(self)
     }
     fn field(&self, name: &str) -> Option<Json<'_>> {
         self.get(name).map(Json::from)
@@ -161,7 +161,7 @@ mod tests {
 
     #[test]
     fn type_name_distinguishes_integers_floats_and_null() {
-        let document = serde_json::json!({"a": [1, 18_446_744_073_709_551_615_u64, 1.5], "b": null});
+        let document = kybern_json::json!({"a": [1, 18_446_744_073_709_551_615_u64, 1.5], "b": null});
         let Some(Json::List(list)) = Json::from(&document).get("a") else { panic!("a list") };
         let names: Vec<_> = (0..list.len()).filter_map(|i| list.item(i)).map(Json::type_name).collect();
         assert_eq!(names, ["integer", "integer", "number"]);

@@ -11,7 +11,7 @@ use crate::quota::{Quota, ResourceList, Scope as QuotaScope};
 use crate::schema::{self, SchemaNode};
 use crate::table_cells::CellValue;
 use crate::tree;
-use serde_json::Value;
+use kybern_json::Value;
 use smol_str::SmolStr;
 use std::ops::Deref;
 use std::sync::Arc;
@@ -409,8 +409,8 @@ pub trait Strategy: Send + Sync + 'static {
     /// Sets Kubernetes' defaults; must be idempotent. Only the codec calls it, when it decodes a request body or a
     /// stored object.
     fn set_defaults(&self, _obj: &mut Value) {}
-    /// True if [`Strategy::set_defaults`] reads and changes nothing but the spec. The codec then skips it for a patch
-    /// that leaves the spec unchanged.
+    /// True if [`Strategy::set_defaults`] reads and changes nothing but the spec. The codec then decodes the spec on its
+    /// own: once for all objects with the same spec, and not at all for a patch that leaves it unchanged.
     fn defaults_only_spec(&self) -> bool {
         false
     }
@@ -439,8 +439,7 @@ pub trait Strategy: Send + Sync + 'static {
     fn spec_changed(&self, new: &Value, old: &Value) -> bool {
         let (Some(new), Some(old)) = (new.as_object(), old.as_object()) else { return new != old };
         let is_desired_state = |key: &str| key != "metadata" && key != "status";
-        let desired_field_count =
-            |fields: &serde_json::Map<String, Value>| fields.keys().filter(|k| is_desired_state(k)).count();
+        let desired_field_count = |fields: &kybern_json::Map| fields.keys().filter(|k| is_desired_state(k)).count();
         desired_field_count(new) != desired_field_count(old)
             || new.iter().any(|(k, v)| is_desired_state(k) && old.get(k) != Some(v))
     }

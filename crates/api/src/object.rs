@@ -137,16 +137,16 @@ impl Object {
     ///
     /// # Errors
     /// When `T` does not match the stored JSON.
-    pub fn deserialize<T: serde::de::DeserializeOwned>(&self) -> Result<T, serde_json::Error> {
+    pub fn deserialize<T: serde::de::DeserializeOwned>(&self) -> Result<T, kybern_json::Error> {
         let stripped = codec::without_managed_fields(&self.bytes);
-        serde_json::from_slice(stripped.as_deref().unwrap_or(&self.bytes))
+        kybern_json::from_slice(stripped.as_deref().unwrap_or(&self.bytes))
     }
     /// Decodes the object into a JSON tree, for code that modifies it or handles any kind.
     ///
     /// # Errors
     /// When the bytes are not JSON, which indicates a bug in the store.
-    pub fn tree(&self) -> Result<serde_json::Value, serde_json::Error> {
-        serde_json::from_slice(&self.bytes)
+    pub fn tree(&self) -> Result<kybern_json::Value, kybern_json::Error> {
+        kybern_json::from_slice(&self.bytes)
     }
 }
 

@@ -79,10 +79,10 @@ fn matches_requirement(requirement: &NodeSelectorRequirement, value: Option<&str
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use kybern_json::json;
 
-    fn spec(spec: serde_json::Value) -> PodSpec {
-        serde_json::from_value(spec).expect("a pod spec")
+    fn spec(spec: kybern_json::Value) -> PodSpec {
+        kybern_json::from_value(spec).expect("a pod spec")
     }
 
     #[test]
@@ -94,7 +94,7 @@ mod tests {
             ..Taint::default()
         };
         let taints = [taint(NO_SCHEDULE), taint(NO_EXECUTE)];
-        let untolerated = |tolerations: serde_json::Value| {
+        let untolerated = |tolerations: kybern_json::Value| {
             let spec = spec(json!({"containers": [], "tolerations": tolerations}));
             let found = find_untolerated_taint(
                 &taints,
@@ -117,8 +117,8 @@ mod tests {
     #[test]
     fn node_selectors_and_affinity_terms_match_node_labels_and_names() {
         let label = |key: &str| (key == "zone").then_some("a");
-        let fits = |pod_spec: serde_json::Value| matches_node_affinity(&spec(pod_spec), "n1", label);
-        let affinity = |terms: serde_json::Value| {
+        let fits = |pod_spec: kybern_json::Value| matches_node_affinity(&spec(pod_spec), "n1", label);
+        let affinity = |terms: kybern_json::Value| {
             json!({"containers": [], "affinity": {"nodeAffinity": {
                 "requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": terms}}}})
         };

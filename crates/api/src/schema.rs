@@ -7,7 +7,7 @@
 
 mod table;
 
-use serde_json::Value;
+use kybern_json::Value;
 use smol_str::SmolStr;
 use std::cmp::Ordering;
 use std::sync::{Arc, LazyLock};

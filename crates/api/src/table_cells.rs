@@ -3,7 +3,7 @@
 
 use crate::meta::time;
 use jiff::Timestamp;
-use serde_json::Value;
+use kybern_json::Value;
 use std::sync::OnceLock;
 
 /// A cell in a row.
@@ -124,7 +124,7 @@ impl Eq for CachedRow {}
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use kybern_json::json;
 
     #[test]
     fn encoded_row_decodes_to_the_cell_values_for_the_given_time() {
@@ -140,7 +140,7 @@ mod tests {
             let now = Timestamp::from_second(second).expect("a time");
             let mut out = Vec::new();
             cells.write(now, &mut out);
-            let decoded: Value = serde_json::from_slice(&out).expect("JSON");
+            let decoded: Value = kybern_json::from_slice(&out).expect("JSON");
             assert_eq!(decoded, json!(["a \"b\"", ages[0], format!("3 \"({} ago)", ages[1]), 7, "<unknown>"]));
             assert_eq!(decoded, row.iter().map(|c| c.value_at(now)).collect::<Value>());
         }

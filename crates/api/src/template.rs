@@ -3,7 +3,7 @@
 use crate::codec;
 use crate::kinds::pod_defaults;
 use crate::schema;
-use serde_json::Value;
+use kybern_json::Value;
 
 const POD_TEMPLATE_SPEC: &str = "io.k8s.api.core.v1.PodTemplateSpec";
 
@@ -21,7 +21,7 @@ pub fn normalize(template: &mut Value) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use kybern_json::json;
 
     #[test]
     fn old_and_current_forms_of_a_template_normalize_to_the_same_value() {

@@ -3,7 +3,7 @@
 //! No function panics on a tree of the wrong shape: a missing value, or one of another type, counts as absent.
 //! The functions that read do not allocate, and those that set a default allocate only if the value is missing.
 
-use serde_json::{Map, Value};
+use kybern_json::{Map, Value};
 use std::collections::HashMap;
 
 /// Represents an absent value.
@@ -12,27 +12,13 @@ pub static NULL: Value = Value::Null;
 /// Returns the value at a dotted path, for example `spec.template.metadata`. Keys that contain dots, such as label
 /// keys, cannot be part of a path; look up the map that holds them, and index it.
 pub fn at<'a>(tree: &'a Value, path: &str) -> Option<&'a Value> {
-    split_path(path, '.').try_fold(tree, |v, key| v.as_object()?.get(key))
+    split_path(path).try_fold(tree, |v, key| v.as_object()?.get(key))
 }
 
 /// Splits a path into its keys. The separator is wrapped in an array because a plain `char` pattern would call `memchr`
 /// and `memcmp` for each key, which is slower for such short strings.
-fn split_path(path: &str, separator: char) -> impl Iterator<Item = &str> {
-    path.split([separator])
-}
-
-/// Returns the value at a JSON pointer. Unlike [`Value::pointer`], it avoids an allocation for each part of the
-/// pointer.
-pub fn pointer<'a>(tree: &'a Value, pointer: &str) -> Option<&'a Value> {
-    if pointer.contains('~') {
-        return tree.pointer(pointer);
-    }
-    let Some(parts) = pointer.strip_prefix('/') else { return Some(tree).filter(|_| pointer.is_empty()) };
-    split_path(parts, '/').try_fold(tree, |value, part| match value {
-        Value::Object(map) => map.get(part),
-        Value::Array(_) => value.pointer(&format!("/{part}")),
-        _ => None,
-    })
+fn split_path(path: &str) -> impl Iterator<Item = &str> {
+    path.split(['.'])
 }
 
 /// Returns the string at a path; empty when absent.
@@ -71,7 +57,7 @@ pub fn entries<'a>(tree: &'a Value, path: &str) -> impl Iterator<Item = (&'a Str
 
 /// Returns a mutable reference to the value at a dotted path.
 pub fn at_mut<'a>(tree: &'a mut Value, path: &str) -> Option<&'a mut Value> {
-    split_path(path, '.').try_fold(tree, |v, key| v.as_object_mut()?.get_mut(key))
+    split_path(path).try_fold(tree, |v, key| v.as_object_mut()?.get_mut(key))
 }
 
 /// Calls `f` for every element of the array at a path.
@@ -156,7 +142,7 @@ pub fn rename(obj: &mut Value, from: &str, to: &str) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use kybern_json::json;
 
     #[test]
     fn readers_treat_a_wrong_shape_as_absent() {
@@ -166,16 +152,6 @@ mod tests {
         assert_eq!(text(&tree, "spec.b"), "x");
         assert_eq!(list(&tree, "spec.c").len(), 2);
         assert_eq!(at(&tree, "status.phase"), None);
-    }
-
-    #[test]
-    fn pointer_agrees_with_serde_json() {
-        let tree = json!({"a": {"b": [1, {"c": 2}], "": 3, "d/e": 4, "f~g": 5, "0": 6}, "": {"": 7}, "h": "text"});
-        let pointers = ["", "/", "//", "a", "/a", "/a/", "/a/b", "/a/b/1/c", "/a/b/01/c", "/a/b/+1", "/a/b/2"];
-        let more_pointers = ["/a/0", "/a/d~1e", "/a/f~0g", "/a/d/e", "/h/0", "/x/y", "/a/b/", "/a/b/x"];
-        for path in pointers.into_iter().chain(more_pointers) {
-            assert_eq!(pointer(&tree, path), tree.pointer(path), "{path:?}");
-        }
     }
 
     #[test]

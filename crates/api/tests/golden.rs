@@ -5,7 +5,7 @@
 use kybern_api::codec::{self, BodyType, FieldValidation};
 use kybern_api::kind::{Context, KindDef, ServedVersion, Support};
 use kybern_api::{kinds, schema};
-use serde_json::{Value, json};
+use kybern_json::{Value, json};
 use std::collections::BTreeMap;
 use std::path::Path;
 

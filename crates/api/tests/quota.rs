@@ -1,7 +1,7 @@
 //! Tests the quota usage of objects. The cases are in `quota/cases.yaml`.
 
 use kybern_api::{kinds, quota};
-use serde_json::Value;
+use kybern_json::Value;
 use std::collections::BTreeMap;
 
 #[derive(serde::Deserialize)]

@@ -8,7 +8,7 @@
 use kybern_api::codec::{self, BodyType, FieldValidation};
 use kybern_api::kind::{Context, KindDef};
 use kybern_api::{kinds, validate};
-use serde_json::{Value, json};
+use kybern_json::{Value, json};
 use std::path::Path;
 
 #[derive(serde::Deserialize)]
@@ -36,7 +36,7 @@ fn set_pointer(tree: &mut Value, pointer: &str, value: &Value) {
     let (parent, key) = pointer.rsplit_once('/').expect("a pointer");
     let key = key.replace("~1", "/").replace("~0", "~");
     if tree.pointer(parent).is_none_or(Value::is_null) {
-        set_pointer(tree, parent, &Value::Object(serde_json::Map::new()));
+        set_pointer(tree, parent, &Value::Object(kybern_json::Map::new()));
     }
     match tree.pointer_mut(parent) {
         Some(Value::Object(map)) if value.is_null() => drop(map.remove(&key)),
@@ -109,11 +109,11 @@ fn validation_errors_match_the_cases() {
 fn defaulting_is_idempotent_and_strategies_tolerate_malformed_trees() {
     for def in kinds::table() {
         for sample in [
-            serde_json::json!({"metadata": {"name": "a"}}),
-            serde_json::json!({"metadata": {"name": "a"}, "spec": {}, "status": {}}),
-            serde_json::json!({"metadata": {"name": "a"}, "spec": {"template": {"spec": {"containers": [{}]}}, "containers": [{}]}}),
-            serde_json::json!({"metadata": 1, "spec": [], "status": "x", "data": 5, "subjects": {}, "ports": "y"}),
-            serde_json::json!([]),
+            kybern_json::json!({"metadata": {"name": "a"}}),
+            kybern_json::json!({"metadata": {"name": "a"}, "spec": {}, "status": {}}),
+            kybern_json::json!({"metadata": {"name": "a"}, "spec": {"template": {"spec": {"containers": [{}]}}, "containers": [{}]}}),
+            kybern_json::json!({"metadata": 1, "spec": [], "status": "x", "data": 5, "subjects": {}, "ports": "y"}),
+            kybern_json::json!([]),
         ] {
             let mut defaulted_once = sample.clone();
             def.strategy.set_defaults(&mut defaulted_once);
@@ -179,8 +179,7 @@ fn long_lists_do_not_take_quadratic_time_in_pods() {
 
 #[test]
 fn long_lists_do_not_take_quadratic_time_in_other_kinds() {
-    let amounts: serde_json::Map<String, Value> =
-        (0..LONG_LIST_LEN).map(|i| (format!("example.com/r{i}"), "1".into())).collect();
+    let amounts: kybern_json::Map = (0..LONG_LIST_LEN).map(|i| (format!("example.com/r{i}"), "1".into())).collect();
     let quota = json!({"spec": {"hard": amounts, "scopes": long_list(|_| "Terminating".into())}});
     run_strategy("", "resourcequotas", "", &quota);
 

@@ -10,7 +10,7 @@ use crate::storage::Storage;
 use kybern_api::error::Status;
 use kybern_api::kind::KindDef;
 use kybern_api::object::Object;
-use serde_json::json;
+use kybern_json::json;
 
 /// The components that run in the leader, with the names of their Leases in `kube-system`.
 const LEADER_COMPONENTS: [(&str, &str); 2] =

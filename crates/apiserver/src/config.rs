@@ -34,7 +34,7 @@ pub struct Config {
     pub drain_timeout: Duration,
     /// Objects that are recreated whenever they are deleted, in addition to the built-in objects that every cluster
     /// has.
-    pub system_objects: Vec<serde_json::Value>,
+    pub system_objects: Vec<kybern_json::Value>,
     /// The server's identity for requests to extension API servers. If `None`, the server presents no client
     /// certificate.
     pub front_proxy: Option<FrontProxy>,

@@ -7,7 +7,7 @@ use crate::component_status::is_component_status;
 use base64::Engine as _;
 use kybern_api::kind::{KindDef, ServedVersion, Subresource, Support};
 use kybern_extensions::kind::version_priority;
-use serde_json::{Value, json};
+use kybern_json::{Value, json};
 use sha2::{Digest, Sha256, Sha512};
 use std::cmp::Reverse;
 

@@ -18,7 +18,7 @@ use http::request::Parts;
 use http::{HeaderValue, Response, StatusCode, header};
 use kybern_api::error::Status;
 use kybern_api::kind::KindDef;
-use serde_json::{Value, json};
+use kybern_json::{Value, json};
 use std::net::SocketAddr;
 use std::sync::Arc;
 

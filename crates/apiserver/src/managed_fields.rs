@@ -21,7 +21,7 @@ use kybern_api::kind::KindDef;
 use kybern_api::meta::time;
 use kybern_api::schema::SchemaNode;
 use kybern_api::tree;
-use serde_json::Value;
+use kybern_json::Value;
 use set::{push_comma, push_string};
 
 /// Maximum number of Update entries per object. If there are more, the oldest ones are merged.
@@ -143,7 +143,7 @@ impl ManagedFieldsEntry {
 fn unquote(json: &str) -> String {
     match json.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')) {
         Some(text) if !text.contains('\\') => text.to_owned(),
-        _ => serde_json::from_str(json).unwrap_or_default(),
+        _ => kybern_json::from_str(json).unwrap_or_default(),
     }
 }
 

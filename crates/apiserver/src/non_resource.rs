@@ -10,7 +10,7 @@ use crate::{documents, health};
 use http::request::Parts;
 use http::{HeaderMap, Method, Response, StatusCode};
 use kybern_api::error::{Reason, Status};
-use serde_json::json;
+use kybern_json::json;
 
 /// The version of Kubernetes that the API follows, as `/version` reports it.
 pub const KUBERNETES_VERSION: &str = "v1.36.0+kybern1";

@@ -22,10 +22,10 @@ use common::{SpecVersion, bearer_token, built_in_versions, group_version_path, g
 use flate2::read::GzDecoder;
 use gzip::Stream;
 use kybern_api::kind::KindDef;
+use kybern_json::{Map, Value, json};
 use operations::Paths;
 use parking_lot::Mutex;
 use path::Operation;
-use serde_json::{Map, Value, json};
 use sha2::{Digest, Sha256};
 use smol_str::SmolStr;
 use std::collections::{HashMap, HashSet};
@@ -191,7 +191,7 @@ impl OpenApi {
             let url = format!("/openapi/v3/{path}?hash={}", hashes.get(&path));
             (path, json!({"serverRelativeURL": url}))
         };
-        let paths: Map<String, Value> = v3_paths(&self.defs()).into_iter().map(entry).collect();
+        let paths: Map = v3_paths(&self.defs()).into_iter().map(entry).collect();
         json!({"paths": paths})
     }
 
@@ -314,7 +314,7 @@ fn v3_paths<'a>(kinds: &[&'a KindDef]) -> Vec<(String, DocumentSubject<'a>)> {
         .collect()
 }
 
-fn v3_tree(kinds: &[&KindDef], paths: Paths, custom: Map<String, Value>) -> Value {
+fn v3_tree(kinds: &[&KindDef], paths: Paths, custom: Map) -> Value {
     let mut tree = json!({
         "openapi": "3.0.0",
         "info": info(),

@@ -13,7 +13,7 @@ pub use json::patch_if_tests_pass;
 use kybern_api::codec::{self, Parsed};
 use kybern_api::error::{Reason, Status};
 use kybern_api::schema::SchemaNode;
-use serde_json::{Map, Value};
+use kybern_json::{Map, Value};
 
 /// The format of a patch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -114,7 +114,7 @@ pub fn apply_patch(patch_type: PatchType, current: Value, patch: &[u8], node: &S
 }
 
 /// Converts a patch to a JSON object; null counts as an empty patch.
-fn into_object(patch: Value) -> Result<Map<String, Value>, String> {
+fn into_object(patch: Value) -> Result<Map, String> {
     match patch {
         Value::Object(map) => Ok(map),
         Value::Null => Ok(Map::new()),

@@ -17,8 +17,8 @@ use futures::StreamExt;
 use kybern_api::error::Status;
 use kybern_api::meta::time;
 use kybern_api::object::{Object, ObjectMeta};
+use kybern_json::{Value, json};
 use serde::Deserialize;
-use serde_json::{Value, json};
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
@@ -117,8 +117,7 @@ fn node_of(pod: &Object) -> String {
 }
 
 fn metadata(meta: &ObjectMeta, now: &str) -> Value {
-    let labels: serde_json::Map<String, Value> =
-        meta.labels.iter().map(|(k, v)| (k.to_string(), v.as_str().into())).collect();
+    let labels: kybern_json::Map = meta.labels.iter().map(|(k, v)| (k.to_string(), v.as_str().into())).collect();
     let mut metadata = json!({ "name": meta.name, "creationTimestamp": now, "labels": labels });
     if !meta.namespace.is_empty() {
         metadata["namespace"] = meta.namespace.as_str().into();
@@ -151,7 +150,7 @@ mod tests {
 
     #[test]
     fn summary_is_converted_to_node_and_pod_metrics() {
-        let summary: Summary = serde_json::from_value(json!({
+        let summary: Summary = kybern_json::from_value(json!({
             "node": { "nodeName": "n1", "cpu": { "usageNanoCores": 5 }, "memory": { "workingSetBytes": 4096 } },
             "pods": [{ "podRef": { "uid": "u" }, "containers": [
                 { "name": "c", "cpu": { "usageNanoCores": 7 }, "memory": { "workingSetBytes": 2048 } }] }],

@@ -11,6 +11,7 @@ use kybern_api::environment::Lister;
 use kybern_apiserver::nodes::peers::{Connect, GrpcPeers};
 use kybern_authn::{AuthOutcome, Authenticator, Credentials};
 use kybern_client::transport::{MERGE_PATCH, Resource, Target, Transport, Write};
+use kybern_json::json;
 use kybern_stream::Role;
 use kybern_stream::forward::Forwarder;
 use kybern_stream::negotiate::{Framing, PORT_FORWARD, REMOTE_COMMAND_V4, spdy_request};
@@ -21,7 +22,6 @@ use kybern_testkit::{Builder, TestServer, objects};
 use kybern_wire::node as pb;
 use kybern_wire::node::node_client::NodeClient;
 use kybern_wire::node::{FromNode, Hello, Opened, ToNode, from_node, open::StreamTarget, to_node};
-use serde_json::json;
 use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -379,7 +379,7 @@ async fn pods_services_and_nodes_are_proxied() {
     let status_target = Target { subresource: "status".into(), ..pod_target("web") };
     let ip_patch = json!({ "status": { "podIP": "10.42.0.7" } }).to_string();
     api.write(&status_target, Write::Patch(MERGE_PATCH, ip_patch.into())).await.expect("an address");
-    let create = async |resource: Resource, object: serde_json::Value| {
+    let create = async |resource: Resource, object: kybern_json::Value| {
         let target = Target { resource, ..pod_target("") };
         api.write(&target, Write::Create(object.to_string().into())).await.expect("created");
     };
@@ -580,7 +580,7 @@ async fn node_metrics_and_proxied_paths_are_served_by_the_node() {
     let list = admin(&api_server.test_server).list(&metrics, &Default::default()).await.expect("usage");
     let names: Vec<&str> = list.items.iter().map(|o| o.metadata.name.as_str()).collect();
     assert_eq!(names, ["n1"], "nodes that do not respond are omitted");
-    let node_metrics: serde_json::Value = list.items[0].tree().expect("JSON");
+    let node_metrics: kybern_json::Value = list.items[0].tree().expect("JSON");
     assert_eq!(node_metrics["usage"], json!({ "cpu": "1000000n", "memory": "1024Ki" }));
     for path in ["/api/v1/nodes/n1/proxy/stats/summary", "/api/v1/nodes/n1:10250/proxy/stats/summary"] {
         let (code, text) = request(&api_server, "GET", path, http::HeaderMap::new()).await.expect_err("a response");

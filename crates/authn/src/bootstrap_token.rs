@@ -41,7 +41,7 @@ impl Authenticator for BootstrapTokenAuthenticator {
 /// Signs `text` with the bootstrap token `id.secret`. Returns a detached signature: a JWS (HS256) without its payload.
 pub fn detached_signature(id: &str, secret: &str, text: &str) -> String {
     let encode = |bytes: &[u8]| URL_SAFE_NO_PAD.encode(bytes);
-    let header = encode(serde_json::json!({ "alg": "HS256", "kid": id }).to_string().as_bytes());
+    let header = encode(kybern_json::json!({ "alg": "HS256", "kid": id }).to_string().as_bytes());
     let key = hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes());
     let tag = hmac::sign(&key, format!("{header}.{}", encode(text.as_bytes())).as_bytes());
     format!("{header}..{}", encode(tag.as_ref()))

@@ -161,9 +161,9 @@ impl TokenKey {
         Ok(VerifyingKey { id: self.id.clone(), algorithm: self.algorithm, key: key.map_err(Error::Sign)? })
     }
 
-    fn jwk(&self) -> Result<serde_json::Value> {
+    fn jwk(&self) -> Result<kybern_json::Value> {
         let jwk = Jwk::from_encoding_key(&self.signing_key, self.algorithm).map_err(Error::Sign)?;
-        let mut value = serde_json::to_value(jwk).map_err(|e| Error::malformed("JWK", e))?;
+        let mut value = kybern_json::to_value(jwk).map_err(|e| Error::malformed("JWK", e))?;
         value["use"] = "sig".into();
         value["kid"] = self.id.clone().into();
         Ok(value)
@@ -260,17 +260,17 @@ impl Issuer {
     ///
     /// # Errors
     /// If a key cannot be represented as a JWK.
-    pub fn jwks(&self) -> Result<serde_json::Value> {
+    pub fn jwks(&self) -> Result<kybern_json::Value> {
         let keys = self.keys.iter().map(TokenKey::jwk).collect::<Result<Vec<_>>>()?;
-        Ok(serde_json::json!({ "keys": keys }))
+        Ok(kybern_json::json!({ "keys": keys }))
     }
 
     /// Returns the discovery document that is served at `/.well-known/openid-configuration`.
-    pub fn discovery(&self, jwks_uri: &str) -> serde_json::Value {
+    pub fn discovery(&self, jwks_uri: &str) -> kybern_json::Value {
         let mut algorithms: Vec<String> = self.keys.iter().map(|k| format!("{:?}", k.algorithm)).collect();
         algorithms.sort();
         algorithms.dedup();
-        serde_json::json!({
+        kybern_json::json!({
             "issuer": self.url,
             "jwks_uri": jwks_uri,
             "response_types_supported": ["id_token"],

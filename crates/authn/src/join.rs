@@ -96,8 +96,8 @@ impl JoinToken {
     }
 
     /// Returns the Secret that makes the token valid. The token never expires if `expires` is `None`.
-    pub fn to_secret(&self, role: Role, expires: Option<Timestamp>, description: &str) -> serde_json::Value {
-        let mut data = serde_json::Map::new();
+    pub fn to_secret(&self, role: Role, expires: Option<Timestamp>, description: &str) -> kybern_json::Value {
+        let mut data = kybern_json::Map::new();
         let mut put = |key: &str, value: &str| {
             data.insert(key.to_owned(), STANDARD.encode(value).into());
         };
@@ -109,7 +109,7 @@ impl JoinToken {
         if let Some(expiration) = expires {
             put("expiration", &expiration.to_string());
         }
-        serde_json::json!({
+        kybern_json::json!({
             "apiVersion": "v1",
             "kind": "Secret",
             "metadata": { "name": format!("{SECRET_PREFIX}{}", self.id), "namespace": NAMESPACE },

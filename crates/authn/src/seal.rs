@@ -146,7 +146,7 @@ impl KeyRing {
     /// # Errors
     /// Never in practice, but the serialiser returns a result.
     pub fn to_json(&self) -> Result<String> {
-        serde_json::to_string(self).map_err(|e| Error::malformed("key ring", e))
+        kybern_json::to_string(self).map_err(|e| Error::malformed("key ring", e))
     }
 
     /// Parses the output of [`Self::to_json`].
@@ -154,7 +154,7 @@ impl KeyRing {
     /// # Errors
     /// If the JSON is malformed, or the ring has no key.
     pub fn from_json(text: &str) -> Result<Self> {
-        let ring: Self = serde_json::from_str(text)
+        let ring: Self = kybern_json::from_str(text)
             .map_err(|e| Error::malformed("key ring", format!("line {} column {}", e.line(), e.column())))?;
         if ring.is_empty() { Err(Error::malformed("key ring", "it contains no key")) } else { Ok(ring) }
     }

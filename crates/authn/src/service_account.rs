@@ -213,7 +213,7 @@ pub(crate) fn unverified_issuer(token: &str) -> Option<String> {
         iss: String,
     }
     let payload = URL_SAFE_NO_PAD.decode(token.split('.').nth(1)?).ok()?;
-    Some(serde_json::from_slice::<Payload>(&payload).ok()?.iss)
+    Some(kybern_json::from_slice::<Payload>(&payload).ok()?.iss)
 }
 
 /// Verifies the signature with the key that the header names, or tries every key if the header has no key ID. Always

@@ -4,8 +4,8 @@ use crate::authenticator::{AuthOutcome, Authenticator, Credentials};
 use kybern_api::attributes::UserInfo;
 use kybern_api::environment::Lister;
 use kybern_api::external::{ExpiringCache, ExternalCall, HttpClient};
+use kybern_json::json;
 use serde::Deserialize;
-use serde_json::json;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::Semaphore;
@@ -79,7 +79,7 @@ impl WebhookAuthenticator {
         });
         let response = self.client.post(&self.url, review.to_string().into_bytes()).await?;
         let review: Review =
-            serde_json::from_slice(&response).map_err(|e| format!("the response is not a TokenReview: {e}"))?;
+            kybern_json::from_slice(&response).map_err(|e| format!("the response is not a TokenReview: {e}"))?;
         let status = review.status;
         if !status.authenticated {
             // The webhook's error message is logged, not returned to the client.

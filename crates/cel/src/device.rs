@@ -170,7 +170,7 @@ fn read_capacity(value: Json<'_>) -> Result<Value<'static>, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use kybern_json::json;
 
     fn device() -> Device {
         let tree = json!({

@@ -65,9 +65,9 @@ fn find_misnamed(value: &Value<'_>, expected: &str, messages: &mut Vec<String>) 
 mod tests {
     use crate::value::Value;
     use crate::{Environment, Limits, Program};
-    use serde_json::json;
+    use kybern_json::json;
 
-    fn evaluate(source: &str) -> Result<serde_json::Value, String> {
+    fn evaluate(source: &str) -> Result<kybern_json::Value, String> {
         let program = Program::compile(source, &Environment::new().with_patch_types()).map_err(|e| e.to_string())?;
         let variables: [Value<'_>; 0] = [];
         let outcome = program.evaluate(&variables, Limits { cost: 1000, interrupted: None });

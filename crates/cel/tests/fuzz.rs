@@ -5,7 +5,7 @@ use kybern_cel::decl_type::DeclType;
 use kybern_cel::value::Value;
 use kybern_cel::{Environment, EvalError, Limits, Program, Type};
 use kybern_fuzz::{ExecutionGuard, Run, mutate};
-use serde_json::json;
+use kybern_json::json;
 use std::sync::Arc;
 
 /// Minimum number of expressions that a fuzzing run tries.

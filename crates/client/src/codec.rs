@@ -5,8 +5,8 @@ use kybern_api::codec::nested_members;
 use kybern_api::error::Status;
 use kybern_api::object::{EventType, FieldValues, Object, ObjectMeta, OwnerRef, shared_list};
 use kybern_api::table_cells::CachedRow;
+use kybern_json::RawValue;
 use serde::Deserialize;
-use serde_json::value::RawValue;
 use smol_str::SmolStr;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -20,7 +20,7 @@ use crate::transport::WatchEvent;
 pub enum Error {
     /// The response is not JSON of the expected shape.
     #[error("malformed response")]
-    Json(#[from] serde_json::Error),
+    Json(#[from] kybern_json::Error),
     /// `metadata.resourceVersion` is not an unsigned integer.
     #[error("malformed resourceVersion {0:?}")]
     Revision(String),
@@ -82,16 +82,16 @@ type Members<'a> = BTreeMap<Cow<'a, str>, &'a RawValue>;
 /// If the text is not a JSON object with valid `metadata`.
 pub fn parse_object(json: &[u8]) -> Result<Object, Error> {
     const METADATA_PREFIX: &[u8] = b"{\"metadata\":{";
-    let mut members: Members<'_> = serde_json::from_slice(json)?;
+    let mut members: Members<'_> = kybern_json::from_slice(json)?;
     members.remove("kind");
     members.remove("apiVersion");
-    let mut metadata: Members<'_> = serde_json::from_str(members.remove("metadata").map_or("{}", RawValue::get))?;
+    let mut metadata: Members<'_> = kybern_json::from_str(members.remove("metadata").map_or("{}", RawValue::get))?;
     metadata.remove("managedFields");
     let mut bytes = Vec::with_capacity(json.len());
     bytes.extend_from_slice(METADATA_PREFIX);
     push_members(&mut bytes, metadata)?;
     bytes.push(b'}');
-    let meta: Meta = serde_json::from_slice(&bytes[METADATA_PREFIX.len() - 1..])?;
+    let meta: Meta = kybern_json::from_slice(&bytes[METADATA_PREFIX.len() - 1..])?;
     let revision = parse_revision(&meta.resource_version)?;
     if !members.is_empty() {
         bytes.push(b',');
@@ -108,7 +108,7 @@ fn push_members(bytes: &mut Vec<u8>, members: Members<'_>) -> Result<(), Error> 
         if i > 0 {
             bytes.push(b',');
         }
-        serde_json::to_writer(&mut *bytes, &name)?;
+        kybern_json::to_writer(&mut *bytes, &name)?;
         bytes.push(b':');
         bytes.extend_from_slice(value.get().as_bytes());
     }
@@ -157,7 +157,7 @@ pub fn parse_page(json: &[u8]) -> Result<Page, Error> {
         #[serde(borrow)]
         items: Option<Vec<&'a RawValue>>,
     }
-    let list: Body<'_> = serde_json::from_slice(json)?;
+    let list: Body<'_> = kybern_json::from_slice(json)?;
     let items = list.items.unwrap_or_default();
     Ok(Page {
         revision: parse_revision(&list.metadata.resource_version)?,
@@ -179,7 +179,7 @@ pub fn parse_watch_event(line: &[u8]) -> Result<Result<WatchEvent, Status>, Erro
         #[serde(borrow)]
         object: &'a RawValue,
     }
-    let frame: Frame<'_> = serde_json::from_slice(line)?;
+    let frame: Frame<'_> = kybern_json::from_slice(line)?;
     let body = frame.object.get().as_bytes();
     let event_type = match frame.event_type {
         "ADDED" => EventType::Added,

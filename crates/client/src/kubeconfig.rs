@@ -195,7 +195,7 @@ impl Kubeconfig {
     /// # Errors
     /// Serialisation cannot fail for this type, so no error occurs in practice.
     pub fn to_text(&self) -> Result<String, Error> {
-        serde_json::to_string_pretty(self).map_err(|e| Error::Parse(e.to_string()))
+        kybern_json::to_string_pretty(self).map_err(|e| Error::Parse(e.to_string()))
     }
     /// Returns the connection settings of the current context.
     ///

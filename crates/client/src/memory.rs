@@ -8,8 +8,8 @@ use futures::StreamExt;
 use futures::stream::BoxStream;
 use kybern_api::error::{Reason, Status};
 use kybern_api::object::{EventType, Object};
+use kybern_json::{Value, json};
 use parking_lot::Mutex;
-use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::mpsc;
@@ -225,7 +225,7 @@ impl Transport for MemoryApi {
 
     async fn write(&self, target: &Target, write: Write) -> Result<Bytes, Status> {
         let parse =
-            |body: &Bytes| serde_json::from_slice::<Value>(body).map_err(|e| Status::bad_request(e.to_string()));
+            |body: &Bytes| kybern_json::from_slice::<Value>(body).map_err(|e| Status::bad_request(e.to_string()));
         let mut state = self.state.lock();
         let result = match &write {
             Write::Create(body) if target.subresource == "binding" => state.bind(target, &parse(body)?),

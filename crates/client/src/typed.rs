@@ -2,8 +2,8 @@
 //! merge patches.
 
 use crate::transport::Resource;
+use kybern_json::Value;
 use serde::Serialize;
-use serde_json::Value;
 
 /// Returns the resource that serves the kind `K`, based on the struct's constants.
 pub fn resource<K: k8s_openapi::Resource>() -> Resource {
@@ -14,8 +14,8 @@ pub fn resource<K: k8s_openapi::Resource>() -> Resource {
 ///
 /// # Errors
 /// If a value cannot be represented in JSON, such as a map key that is not a string.
-pub fn to_value<K: Serialize>(object: &K) -> Result<Value, serde_json::Error> {
-    serde_json::to_value(object)
+pub fn to_value<K: Serialize>(object: &K) -> Result<Value, kybern_json::Error> {
+    kybern_json::to_value(object)
 }
 
 /// Returns the merge patch (RFC 7386) that turns `old` into `new`, or `None` if they are equal.
@@ -27,21 +27,21 @@ pub fn merge_diff(old: &Value, new: &Value) -> Option<Value> {
         return None;
     }
     let (Value::Object(before), Value::Object(after)) = (old, new) else { return Some(new.clone()) };
-    let mut patch = serde_json::Map::new();
+    let mut patch = kybern_json::Map::new();
     for (name, value) in after {
         match before.get(name) {
             Some(old_value) => patch.extend(merge_diff(old_value, value).map(|p| (name.clone(), p))),
             None => _ = patch.insert(name.clone(), value.clone()),
         }
     }
-    patch.extend(before.keys().filter(|name| !after.contains_key(*name)).map(|name| (name.clone(), Value::Null)));
+    patch.extend(before.keys().filter(|name| !after.contains_key(name)).map(|name| (name.clone(), Value::Null)));
     Some(Value::Object(patch))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use kybern_json::json;
 
     #[test]
     fn resource_is_derived_from_the_typed_struct() {

@@ -3,7 +3,7 @@
 use crate::transport::{Resource, Target, Transport, Write};
 use bytes::Bytes;
 use kybern_api::error::Status;
-use serde_json::{Value, json};
+use kybern_json::{Value, json};
 use std::sync::Arc;
 
 /// The propagation policy, which determines what happens to the dependents of a deleted object.
@@ -35,7 +35,7 @@ impl DeleteOptions {
     pub fn to_json(&self) -> Value {
         let mut options = json!({"kind": "DeleteOptions", "apiVersion": "v1"});
         if self.uid.is_some() || self.revision.is_some() {
-            let mut preconditions = serde_json::Map::new();
+            let mut preconditions = kybern_json::Map::new();
             preconditions.extend(self.uid.iter().map(|u| ("uid".to_owned(), json!(u))));
             preconditions.extend(self.revision.iter().map(|r| ("resourceVersion".to_owned(), json!(r.to_string()))));
             options["preconditions"] = Value::Object(preconditions);

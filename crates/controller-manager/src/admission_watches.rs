@@ -3,9 +3,9 @@
 
 use k8s_openapi::api::core::v1::{LimitRange, Namespace, ResourceQuota, ServiceAccount};
 use kybern_client::store::{Delta, Item};
+use kybern_json::Value;
 use kybern_reconcile::def::{Key, Watch};
 use serde::Deserialize;
-use serde_json::Value;
 
 /// Returns the watches. Each maps a change to a key, whose namespace tells controllers where to retry requests.
 pub(crate) fn watches() -> Vec<Watch> {

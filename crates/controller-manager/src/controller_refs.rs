@@ -7,10 +7,10 @@ use kybern_api::meta::selector::Selector;
 use kybern_api::object::{Object, OwnerRef};
 use kybern_client::store::{Delta, Item};
 use kybern_client::transport::MERGE_PATCH;
+use kybern_json::json;
 use kybern_reconcile::def::{Key, Watch};
 use kybern_reconcile::plan::{Action, ObjectRef, Plan, Precondition, controller_reference};
 use kybern_reconcile::view::View;
-use serde_json::json;
 
 /// Returns the objects of kind `K` that `owner` (of kind `O`) controls and that match `selector`. Also returns a plan
 /// that adopts matching orphans and releases controlled objects that no longer match.
@@ -133,7 +133,7 @@ pub(crate) fn keys_selecting<O: Kind>(view: &View, object: &Object) -> Vec<Key> 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::Value;
+    use kybern_json::Value;
 
     fn item(metadata: Value) -> Item {
         let json = json!({ "metadata": metadata }).to_string();

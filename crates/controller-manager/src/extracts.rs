@@ -20,9 +20,9 @@ use kybern_api::object::Object;
 use kybern_client::store::{Extract, ExtractFn};
 use kybern_client::transport::Resource;
 use kybern_client::typed;
+use kybern_json::Value;
 use kybern_reconcile::steady_clock::SteadyClock;
 use serde::Deserialize;
-use serde_json::Value;
 use smol_str::{SmolStr, format_smolstr};
 use std::collections::HashMap;
 use std::sync::{Arc, LazyLock};
@@ -227,7 +227,7 @@ fn read_pod_annotations(json: &str) -> Option<HashMap<SmolStr, SmolStr>> {
 }
 
 fn parse_json<T: serde::de::DeserializeOwned>(json: &str) -> Option<T> {
-    serde_json::from_slice(json.as_bytes()).ok()
+    kybern_json::from_slice(json.as_bytes()).ok()
 }
 
 /// A reference to a ResourceClaim in a pod's spec or status.

@@ -1,7 +1,7 @@
 //! Short, stable names for templates.
 
 use kybern_api::environment::SUFFIX_ALPHABET;
-use serde_json::Value;
+use kybern_json::Value;
 
 /// Returns a short name derived from a value and a collision count: the 32-bit FNV-1a hash of the value's JSON (with
 /// sorted keys), encoded with the alphabet that is used for generated names.
@@ -18,11 +18,11 @@ pub(crate) fn short_hash(value: &Value, collision_count: Option<i32>) -> String 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use kybern_json::json;
 
     #[test]
     fn hash_depends_only_on_value_and_collision_count() {
-        let (a, b) = (json!({"a": 1, "b": 2}), serde_json::from_str(r#"{"b":2,"a":1}"#).expect("json"));
+        let (a, b) = (json!({"a": 1, "b": 2}), kybern_json::from_str(r#"{"b":2,"a":1}"#).expect("json"));
         assert_eq!(short_hash(&a, None), short_hash(&b, Some(0)));
         assert_ne!(short_hash(&a, None), short_hash(&a, Some(1)));
         assert_ne!(short_hash(&a, None), short_hash(&json!({"a": 1, "b": 3}), None));

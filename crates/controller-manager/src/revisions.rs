@@ -16,10 +16,10 @@ use kybern_api::object::Object;
 use kybern_client::store::Item;
 use kybern_client::transport::MERGE_PATCH;
 use kybern_client::typed;
+use kybern_json::{Value, json};
 use kybern_reconcile::Error;
 use kybern_reconcile::plan::{Action, ObjectRef, Plan, controller_reference, create, delete, patch_status};
 use kybern_reconcile::view::{View, decode};
-use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -46,6 +46,8 @@ pub(crate) struct RevisionedSet<'a> {
 pub(crate) struct Revision<'a> {
     pub(crate) item: &'a Item,
     object: ControllerRevision,
+    /// The `data` field, which has been moved out of `object`.
+    data: Option<Value>,
 }
 
 impl Revision<'_> {
@@ -58,16 +60,13 @@ impl Revision<'_> {
     fn number(&self) -> i64 {
         self.object.revision
     }
-    fn revision_data(&self) -> Option<&Value> {
-        self.object.data.as_ref().map(|d| &d.0)
-    }
     /// Returns the stored template.
     pub(crate) fn template(&self) -> Result<PodTemplateSpec, Error> {
-        let mut template = self.revision_data().map_or(Value::Null, |d| d["spec"]["template"].clone());
+        let mut template = self.data.as_ref().map_or(Value::Null, |d| d["spec"]["template"].clone());
         if let Some(members) = template.as_object_mut() {
             members.remove("$patch");
         }
-        serde_json::from_value(template).map_err(|e| Error::Decode(self.item.object.metadata.key(), e))
+        kybern_json::from_value(template).map_err(|e| Error::Decode(self.item.object.metadata.key(), e))
     }
 }
 
@@ -104,13 +103,17 @@ fn sync_revisions<'a, O: Kind>(view: &'a View, set: &RevisionedSet<'a>) -> Resul
     if !ownership_changes.is_empty() {
         return Ok(HistoryState::Pending(ownership_changes));
     }
-    let read = |item: &'a Item| Ok::<_, Error>(Revision { item, object: decode(item)? });
+    let read = |item: &'a Item| {
+        let mut object: ControllerRevision = decode(item)?;
+        let data = object.data.take().map(|data| data.0.into());
+        Ok::<_, Error>(Revision { item, object, data })
+    };
     let mut revisions = owned.into_iter().map(read).collect::<Result<Vec<_>, _>>()?;
     revisions
         .sort_by_key(|r| (r.number(), r.item.object.metadata.creation_timestamp, r.item.object.metadata.name.clone()));
     let data = template_patch(set.template)?;
     let mut matching_indexes: Vec<usize> =
-        (0..revisions.len()).filter(|i| revisions[*i].revision_data() == Some(&data)).collect();
+        (0..revisions.len()).filter(|i| revisions[*i].data.as_ref() == Some(&data)).collect();
     if matching_indexes.is_empty()
         && let Some(desired_template) = normalize_template(set.template)
     {
@@ -162,14 +165,14 @@ pub(crate) fn delete_revision(revision: &Revision<'_>) -> Action {
 
 /// Returns a template in the form in which this release stores it; see [`kybern_api::template`].
 pub(crate) fn normalize_template(template: &PodTemplateSpec) -> Option<PodTemplateSpec> {
-    let mut tree = serde_json::to_value(template).ok()?;
+    let mut tree = kybern_json::to_value(template).ok()?;
     kybern_api::template::normalize(&mut tree);
-    serde_json::from_value(tree).ok()
+    kybern_json::from_value(tree).ok()
 }
 
 /// Returns a strategic merge patch that restores a template.
 fn template_patch(template: &PodTemplateSpec) -> Result<Value, Error> {
-    let mut template = serde_json::to_value(template).map_err(Error::Encode)?;
+    let mut template = kybern_json::to_value(template).map_err(Error::Encode)?;
     template["$patch"] = json!("replace");
     Ok(json!({"spec": {"template": template}}))
 }
@@ -196,7 +199,7 @@ fn create_revision<O: Kind>(view: &View, set: &RevisionedSet<'_>, data: Value, n
             owner_references: Some(vec![controller_reference::<O>(set.owner)]),
             ..ObjectMeta::default()
         },
-        data: Some(RawExtension(data)),
+        data: Some(RawExtension(data.into())),
         revision: number,
     };
     plan.add_action(create(&revision, None)?);

@@ -4,8 +4,8 @@ use kybern_api::kind::{KindDef, ScalePaths};
 use kybern_api::meta::selector::Selector;
 use kybern_api::tree;
 use kybern_client::store::Item;
+use kybern_json::Value;
 use serde::Deserialize;
-use serde_json::Value;
 
 /// A workload's replica counts and the selector for its pods.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -25,10 +25,10 @@ use kybern_client::typed;
 use kybern_client::write::{ObjectPath, Writer};
 use kybern_controller_manager::metrics::NoMetrics;
 use kybern_controller_manager::{CertificateSigner, Config, NAME, roles, run};
+use kybern_json::{Value, json};
 use kybern_testkit::rbac::UnionAuthorizer;
 use kybern_testkit::rbac::bootstrap::{ControllerRole, objects};
 use kybern_testkit::{Builder, TestServer};
-use serde_json::{Value, json};
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -78,7 +78,7 @@ fn user(name: &str) -> UserInfo {
 }
 
 fn controller_roles() -> Vec<ControllerRole> {
-    let convert_rule = |rule| serde_json::from_value(json!(rule)).expect("a rule");
+    let convert_rule = |rule| kybern_json::from_value(json!(rule)).expect("a rule");
     roles()
         .into_iter()
         .map(|r| ControllerRole { name: r.name.into(), rules: r.rules.into_iter().map(convert_rule).collect() })
@@ -296,7 +296,7 @@ async fn custom_resources_are_established_garbage_collected_and_deleted_with_the
     let path = ObjectPath { resource: &foos, namespace: "default", name: "", subresource: "" };
     let foo = json!({"apiVersion": "example.com/v1", "kind": "Foo", "metadata": {"name": "a"}});
     let created = cluster.writer.create(path, &foo).await.expect("a custom resource");
-    let created: Value = serde_json::from_slice(&created.bytes).expect("an object");
+    let created: Value = kybern_json::from_slice(&created.bytes).expect("an object");
     let uid = &created["metadata"]["uid"];
     let owner_references = json!([{"apiVersion": "example.com/v1", "kind": "Foo", "name": "a", "uid": uid}]);
     cluster.create::<ConfigMap>(json!({"metadata": {"name": "owned", "ownerReferences": owner_references}})).await;

@@ -11,7 +11,7 @@ use kybern_client::typed;
 use kybern_client::write::{DeleteOptions, ObjectPath, Writer};
 use kybern_controller_manager::metrics::NoMetrics;
 use kybern_controller_manager::{CertificateSigner, Config, roles, run};
-use serde_json::{Value, json};
+use kybern_json::{Value, json};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;

@@ -14,8 +14,8 @@ use kybern_client::typed;
 use kybern_client::write::{ObjectPath, Writer};
 use kybern_controller_manager::metrics::NoMetrics;
 use kybern_controller_manager::{CertificateSigner, Config, definitions, run};
+use kybern_json::{Value, json};
 use parking_lot::Mutex;
-use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -63,7 +63,7 @@ struct CountingTransport {
 impl CountingTransport {
     /// Adds the creation time to a new object, which the in-memory API does not do.
     fn with_creation_time(&self, body: &Bytes) -> Bytes {
-        let mut object: Value = serde_json::from_slice(body).expect("an object");
+        let mut object: Value = kybern_json::from_slice(body).expect("an object");
         let now = Timestamp::from_second(self.shared.clock.now().as_second()).expect("a time");
         object["metadata"]["creationTimestamp"] = json!(now.to_string());
         Bytes::from(object.to_string())

@@ -8,7 +8,7 @@ use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet, Deployment, Repl
 use k8s_openapi::api::core::v1::{Node, Pod};
 use kybern_client::memory::MemoryApi;
 use kybern_client::typed;
-use serde_json::{Value, json};
+use kybern_json::{Value, json};
 use sim::{BROKEN_IMAGE, SeededRng, Sim, image, is_available, is_not_deleting, template};
 use std::collections::BTreeMap;
 

@@ -3,7 +3,7 @@
 use crate::normalize::TYPE_AND_METADATA;
 use crate::schema::{AdditionalProperties, Schema, Type};
 use kybern_api::schema::{self, Definition, DefinitionRef, Field, Rules, SchemaNode, Type as ApiType, unknown_field};
-use serde_json::Value;
+use kybern_json::Value;
 use std::sync::Arc;
 
 /// The name of the built-in OpenAPI definition for `metadata`.
@@ -77,7 +77,7 @@ fn field(name: &str, node: SchemaNode) -> Field {
 mod tests {
     use super::*;
     use kybern_api::schema::ListType;
-    use serde_json::json;
+    use kybern_json::json;
 
     #[test]
     fn list_types_and_undeclared_fields_are_converted() {

@@ -5,7 +5,7 @@ use kybern_api::kind::{Cell, CellInput, Column, ColumnHelp};
 use kybern_api::meta::time;
 use kybern_api::table_cells::CellValue;
 use kybern_api::tree::{list, text};
-use serde_json::Value;
+use kybern_json::Value;
 use std::sync::Arc;
 
 /// Returns the columns for one version of a CustomResourceDefinition.
@@ -74,14 +74,14 @@ fn cell(path: Option<&JsonPath>, column_type: &str, object: &Value) -> CellValue
 }
 
 #[expect(clippy::cast_possible_truncation, reason = "an integer column drops the fraction")]
-fn truncate(number: &serde_json::Number) -> Value {
+fn truncate(number: &kybern_json::Number) -> Value {
     number.as_i64().or_else(|| number.as_f64().map(|float| float as i64)).into()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use kybern_json::json;
 
     #[test]
     fn cells_show_only_values_of_the_column_type() {

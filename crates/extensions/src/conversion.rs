@@ -8,7 +8,7 @@ use kybern_api::kind::Causes;
 use kybern_api::meta;
 use kybern_api::tree::{list, text};
 use kybern_api::validate::Field;
-use serde_json::{Map, Value};
+use kybern_json::{Map, Value};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -116,7 +116,7 @@ impl ConversionWebhook {
     /// Extracts the objects from a response. With ConversionReview v1beta1, the response's uid and kind are not
     /// checked.
     fn converted_objects(&self, body: &[u8], uid: &str) -> Result<Vec<Value>, String> {
-        let mut review: Value = serde_json::from_slice(body)
+        let mut review: Value = kybern_json::from_slice(body)
             .map_err(|error| format!("couldn't get version/kind; json parse error: {error}"))?;
         let is_strict = self.review_version == "v1";
         let expected = "apiextensions.k8s.io/v1, Kind=ConversionReview";
@@ -215,7 +215,7 @@ fn restore_metadata(original: &Value, converted: &mut Value) -> Result<(), Strin
     if converted["metadata"] == original["metadata"] { Ok(()) } else { validate_metadata(converted) }
 }
 
-fn check_string_values(field: &str, entries: &Map<String, Value>) -> Result<(), String> {
+fn check_string_values(field: &str, entries: &Map) -> Result<(), String> {
     match entries.iter().find(|(_, value)| !value.is_string()) {
         Some((key, value)) => {
             let actual = go_type(value);
@@ -254,7 +254,7 @@ fn go_type(value: &Value) -> &'static str {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use kybern_json::json;
 
     fn webhook(review_versions: Value) -> ConversionWebhook {
         let version = |name: &str| {
@@ -285,7 +285,7 @@ mod tests {
         {
             let webhook = webhook(review_versions);
             let review = webhook.write_review("1", "example.com/v2", &[object("v1", "a")]);
-            let review: Value = serde_json::from_slice(&review).expect("JSON");
+            let review: Value = kybern_json::from_slice(&review).expect("JSON");
             assert_eq!(review["apiVersion"], format!("apiextensions.k8s.io/{expected_version}"));
             let expected = json!({"uid": "1", "desiredAPIVersion": "example.com/v2", "objects": [object("v1", "a")]});
             assert_eq!(review["request"], expected);

@@ -56,7 +56,7 @@ fn string_type(schema: &Schema, max_length: Option<u64>) -> DeclType {
         _ => {}
     }
     let longest_enum_value = checks.and_then(|checks| checks.enum_values.as_deref()).map(|values| {
-        values.iter().filter_map(serde_json::Value::as_str).map(str::len).max().unwrap_or_default() as u64
+        values.iter().filter_map(kybern_json::Value::as_str).map(str::len).max().unwrap_or_default() as u64
     });
     let max_bytes =
         max_length.map(|length| length.saturating_mul(MAX_CHAR_BYTES)).or(longest_enum_value).unwrap_or(default_max);

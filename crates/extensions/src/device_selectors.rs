@@ -5,7 +5,7 @@ use kybern_api::kinds;
 use kybern_api::quota::ResourceList;
 use kybern_api::validate::Field;
 use kybern_cel::device::{DeviceSelector, MAX_COST, MAX_LENGTH};
-use serde_json::Value;
+use kybern_json::Value;
 
 const GROUP: &str = "resource.k8s.io";
 
@@ -94,7 +94,7 @@ fn check_selectors(selectors: &Field<'_, '_>, causes: &mut Causes) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use kybern_json::json;
 
     fn error_messages(plural: &str, spec: Value, old: Option<&Value>) -> Vec<String> {
         let (_, _, strategy) = SELECTOR_STRATEGIES.iter().find(|(_, name, _)| *name == plural).expect("a kind");

@@ -41,7 +41,7 @@ pub fn check(schema: &Schema, value: Json<'_>, path: &Path<'_>, errors: &mut Val
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use kybern_json::json;
 
     #[test]
     fn embedded_resource_requires_api_version_and_kind() {

@@ -1,7 +1,7 @@
 //! The subset of JSONPath that printer columns need: it finds the first value at a path such as
 //! `.status.conditions[?(@.type=="Ready")].status`.
 
-use serde_json::Value;
+use kybern_json::Value;
 
 /// A parsed path.
 #[derive(Debug, Clone, PartialEq)]
@@ -144,7 +144,7 @@ impl Segment {
             return Some(Self::Filter(JsonPath::parse(text)?, None));
         };
         let literal = text[position + length..].trim();
-        let literal = unquote(literal).map(Value::from).or_else(|| serde_json::from_str(literal).ok())?;
+        let literal = unquote(literal).map(Value::from).or_else(|| kybern_json::from_str(literal).ok())?;
         Some(Self::Filter(JsonPath::parse(&text[..position])?, Some((operator, literal))))
     }
 }
@@ -189,7 +189,7 @@ fn matches_filter(value: Option<&Value>, condition: Option<&(ComparisonOp, Value
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use kybern_json::json;
 
     #[test]
     fn paths_from_real_printer_columns_find_their_values() {

@@ -16,7 +16,7 @@ use kybern_api::kind::{
     KindDef, NameRule, ScalePaths, Scope, SelectableField, ServedVersion, Strategy, StrategyRef, Subresource, Support,
 };
 use kybern_api::tree::{list, text};
-use serde_json::Value;
+use kybern_json::Value;
 use smol_str::{SmolStr, format_smolstr};
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -80,8 +80,8 @@ pub struct StorageFormat {
 ///
 /// # Errors
 /// If the definition is not valid JSON.
-pub fn custom_kind(bytes: &Bytes) -> Result<Option<CustomKind>, serde_json::Error> {
-    let definition: Value = serde_json::from_slice(bytes)?;
+pub fn custom_kind(bytes: &Bytes) -> Result<Option<CustomKind>, kybern_json::Error> {
+    let definition: Value = kybern_json::from_slice(bytes)?;
     if !is_condition_true(&definition, "Established") && !is_condition_true(&definition, "NamesAccepted") {
         return Ok(None);
     }
@@ -300,7 +300,7 @@ fn scale(version_spec: &Value) -> Option<ScalePaths> {
 mod tests {
     use super::*;
     use kybern_api::meta::selector::FieldSelector;
-    use serde_json::json;
+    use kybern_json::json;
 
     #[test]
     fn field_selectors_accept_only_selectable_fields() {

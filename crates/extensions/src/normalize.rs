@@ -5,7 +5,7 @@ use crate::path::Path;
 use crate::schema::{AdditionalProperties, Schema};
 use crate::validation::MAX_ERROR_TEXT;
 use kybern_api::schema::{self, SchemaNode};
-use serde_json::Value;
+use kybern_json::Value;
 
 /// Fields that the root object and embedded resources have even if the schema does not declare them.
 pub(crate) const TYPE_AND_METADATA: [&str; 3] = ["apiVersion", "kind", "metadata"];
@@ -162,7 +162,7 @@ fn replace_null(schema: &Schema, value: &mut Value) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use kybern_json::json;
 
     fn schema() -> Schema {
         Schema::parse(&json!({"type": "object", "properties": {

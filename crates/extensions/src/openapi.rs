@@ -2,7 +2,7 @@
 
 use crate::apply_schema::OBJECT_META;
 use kybern_api::tree::list;
-use serde_json::{Map, Value, json};
+use kybern_json::{Map, Value, json};
 
 const TYPE_META_DESCRIPTIONS: [(&str, &str); 2] = [
     ("apiVersion", "Group and version of the schema that the object follows."),
@@ -17,7 +17,7 @@ const V3_ONLY_KEYWORDS: [&str; 6] = ["default", "allOf", "anyOf", "oneOf", "not"
 /// properties.
 pub fn published_schema(version: &Value, v3: bool) -> Value {
     let declared = version.pointer("/schema/openAPIV3Schema").and_then(Value::as_object);
-    let keeps_unknown = |schema: &Map<String, Value>| flag(schema, "x-kubernetes-preserve-unknown-fields");
+    let keeps_unknown = |schema: &Map| flag(schema, "x-kubernetes-preserve-unknown-fields");
     let Some(schema) = declared.filter(|schema| !schema.is_empty() && (v3 || !keeps_unknown(schema))) else {
         return json!({"type": "object"});
     };
@@ -31,12 +31,12 @@ pub fn published_schema(version: &Value, v3: bool) -> Value {
     schema.into()
 }
 
-fn flag(schema: &Map<String, Value>, name: &str) -> bool {
+fn flag(schema: &Map, name: &str) -> bool {
     schema.get(name) == Some(&Value::Bool(true))
 }
 
 /// Adds the fields that every resource has.
-fn add_metadata(schema: &mut Map<String, Value>, v3: bool, is_embedded: bool) {
+fn add_metadata(schema: &mut Map, v3: bool, is_embedded: bool) {
     let reference = if v3 {
         json!({"allOf": [{"$ref": format!("#/components/schemas/{OBJECT_META}")}]})
     } else {
@@ -61,7 +61,7 @@ fn add_metadata(schema: &mut Map<String, Value>, v3: bool, is_embedded: bool) {
     }
 }
 
-fn convert_schema(schema: &Map<String, Value>, v3: bool) -> Map<String, Value> {
+fn convert_schema(schema: &Map, v3: bool) -> Map {
     let mut out = Map::new();
     for (key, value) in schema {
         if !v3 && V3_ONLY_KEYWORDS.contains(&key.as_str()) {
@@ -94,7 +94,7 @@ fn convert_schema(schema: &Map<String, Value>, v3: bool) -> Map<String, Value> {
 }
 
 /// Removes from `out` the constraints that OpenAPI v2 cannot express correctly. `schema` is the original schema.
-fn simplify_for_v2(schema: &Map<String, Value>, out: &mut Map<String, Value>) {
+fn simplify_for_v2(schema: &Map, out: &mut Map) {
     let allows_null_or_unknown_fields =
         flag(schema, "nullable") || flag(schema, "x-kubernetes-preserve-unknown-fields");
     if allows_null_or_unknown_fields {

@@ -2,7 +2,7 @@
 //! block other changes.
 
 use kybern_api::error::Cause;
-use serde_json::Value;
+use kybern_json::Value;
 use std::collections::HashSet;
 
 /// Returns the errors that `check` finds in `new` but not in `old`, which is the value that `new` replaces.

@@ -7,7 +7,7 @@ use kybern_api::custom::CustomVersion;
 use kybern_api::json::{Json, JsonObject};
 use kybern_api::kind::{CLIENT_WRITABLE_METADATA, Causes, Context, KindDef, Strategy};
 use kybern_api::tree::{list, text};
-use serde_json::{Map, Value};
+use kybern_json::{Map, Value};
 use std::sync::Arc;
 
 /// The error that is added when the CEL rules are skipped because schema validation failed.
@@ -28,7 +28,7 @@ pub struct CustomResource {
 
 /// An object together with its `apiVersion` and `kind`, which stored objects omit.
 struct ObjectWithTypeMeta<'a> {
-    fields: &'a Map<String, Value>,
+    fields: &'a Map,
     api_version: &'a str,
     kind: &'a str,
 }
@@ -131,7 +131,7 @@ impl Strategy for CustomResource {
         // Every field except `metadata` counts. Without a status subresource, `status` is an ordinary field. With one,
         // `status` has already been copied from the stored object, so it cannot differ.
         let (Some(new), Some(old)) = (new.as_object(), old.as_object()) else { return new != old };
-        let field_count = |map: &Map<String, Value>| map.keys().filter(|key| *key != "metadata").count();
+        let field_count = |map: &Map| map.keys().filter(|key| *key != "metadata").count();
         field_count(new) != field_count(old)
             || new.iter().any(|(key, value)| key != "metadata" && old.get(key) != Some(value))
     }

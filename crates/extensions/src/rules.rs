@@ -430,16 +430,20 @@ impl RulesEvaluation<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use kybern_json::json;
 
-    fn run(schema: serde_json::Value, new: serde_json::Value, old: Option<serde_json::Value>) -> (Vec<String>, usize) {
+    fn run(
+        schema: kybern_json::Value,
+        new: kybern_json::Value,
+        old: Option<kybern_json::Value>,
+    ) -> (Vec<String>, usize) {
         let rules = Rules::compile(&Schema::parse(&schema), true).expect("rules");
         let outcome = rules.evaluate(Json::from(&new), old.as_ref().map(Json::from));
         let texts = outcome.causes.iter().map(|cause| format!("{}: {}", cause.field, cause.message));
         (texts.collect(), outcome.warnings.len())
     }
 
-    fn schema_with(rule: serde_json::Value) -> serde_json::Value {
+    fn schema_with(rule: kybern_json::Value) -> kybern_json::Value {
         json!({"type": "object", "properties": {"spec": {"type": "object", "x-kubernetes-validations": [rule],
             "properties": {"min": {"type": "integer"}, "max": {"type": "integer"}, "name": {"type": "string"}}}}})
     }

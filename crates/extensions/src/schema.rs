@@ -6,7 +6,7 @@
 use crate::pattern::{Pattern, Patterns};
 use kybern_api::schema::ListType;
 use kybern_api::tree::{flag, list, text};
-use serde_json::Value;
+use kybern_json::Value;
 use smol_str::SmolStr;
 
 /// The OpenAPI type of a value.

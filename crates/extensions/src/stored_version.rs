@@ -7,7 +7,7 @@
 
 use bytes::Bytes;
 use kybern_api::tree::{self, list, text};
-use serde_json::Value;
+use kybern_json::Value;
 
 /// The JSON that precedes the value of an appended `apiVersion`.
 const VERSION_PREFIX: &[u8] = b",\"apiVersion\":\"";
@@ -76,7 +76,7 @@ pub(crate) fn has_conversion_webhook(definition: &Value) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use kybern_json::json;
 
     #[test]
     fn the_version_is_the_last_field_or_absent() {
@@ -85,7 +85,7 @@ mod tests {
         assert_eq!(api_version(br#"{"metadata":{},"template":{"kind":"A","apiVersion":"v1"}}"#), None);
         let versioned = with_api_version(&unversioned, "example.com/v2");
         assert_eq!(api_version(&versioned), Some("example.com/v2"));
-        let tree: Value = serde_json::from_slice(&versioned).expect("JSON");
+        let tree: Value = kybern_json::from_slice(&versioned).expect("JSON");
         assert_eq!((&tree["apiVersion"], &tree["metadata"]["name"]), (&json!("example.com/v2"), &json!("a")));
         assert_eq!(
             (without_api_version(&versioned), without_api_version(&unversioned)),

@@ -440,7 +440,7 @@ fn to_json_text(value: Json<'_>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::{Value, json};
+    use kybern_json::{Value, json};
 
     fn error_messages(schema: &Value, value: &Value, old: Option<&Value>) -> Vec<String> {
         let (schema, mut out) = (Schema::parse(schema), ValidationErrors::default());
@@ -531,7 +531,7 @@ mod tests {
     #[test]
     fn error_messages_match_kubernetes() {
         for (schema, value, expected) in CASES {
-            let parse = |text: &str| serde_json::from_str::<Value>(text).expect(text);
+            let parse = |text: &str| kybern_json::from_str::<Value>(text).expect(text);
             let schema = json!({"type": "object", "properties": {"a": parse(schema)}});
             let messages = error_messages(&schema, &json!({"a": parse(value)}), None);
             assert_eq!(messages.join("; "), *expected, "{schema}");

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use kybern_api::custom::CustomVersion;
 use kybern_api::schema::SchemaNode;
 use kybern_api::tree::{list, text};
-use serde_json::Value;
+use kybern_json::Value;
 use smol_str::SmolStr;
 use std::fmt;
 use std::sync::{Arc, OnceLock};
@@ -118,7 +118,7 @@ impl Version {
 
     /// Returns the definition's entry for this version.
     fn version_spec(&self) -> Value {
-        let mut definition: Value = serde_json::from_slice(&self.definition).unwrap_or_default();
+        let mut definition: Value = kybern_json::from_slice(&self.definition).unwrap_or_default();
         let versions = definition.pointer_mut("/spec/versions").and_then(Value::as_array_mut);
         let entry = versions.into_iter().flatten().find(|version| version["name"] == self.name.as_str());
         entry.map(Value::take).unwrap_or_default()

@@ -11,14 +11,14 @@ const TABLE: &str = include_str!("data/costs.tsv");
 
 #[test]
 fn costs_match_kubernetes() {
-    let (mut schema, mut object) = (serde_json::Value::Null, serde_json::Value::Null);
+    let (mut schema, mut object) = (kybern_json::Value::Null, kybern_json::Value::Null);
     let mut failures = Vec::new();
     let mut expression_count = 0;
     for line in TABLE.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
         let fields: Vec<&str> = line.split('\t').collect();
         match fields[..] {
-            ["schema", text] => schema = serde_json::from_str(text).expect(text),
-            ["object", text] => object = serde_json::from_str(text).expect(text),
+            ["schema", text] => schema = kybern_json::from_str(text).expect(text),
+            ["object", text] => object = kybern_json::from_str(text).expect(text),
             [expression, actual, estimated] => {
                 expression_count += 1;
                 let found = costs(&schema, &object, expression);
@@ -57,7 +57,7 @@ fn describe_mismatch(
 }
 
 /// Returns the actual and the estimated cost of an expression, which must evaluate to true.
-fn costs(schema: &serde_json::Value, object: &serde_json::Value, expression: &str) -> Result<Costs, String> {
+fn costs(schema: &kybern_json::Value, object: &kybern_json::Value, expression: &str) -> Result<Costs, String> {
     let decl_type = decl_type_of(&Schema::parse(schema), true, "self").ok_or("no CEL type")?;
     let environment = Environment::new().with_variable("self", decl_type.clone());
     let program = Program::compile(expression, &environment).map_err(|e| e.to_string())?;

@@ -7,7 +7,7 @@ use kybern_extensions::definition::DEFINITION_STRATEGY;
 use kybern_extensions::expression::ExpressionInputs;
 use kybern_extensions::policy::{PolicyDecision, ValidatingPolicy};
 use kybern_extensions::webhook::CONFIGURATION_STRATEGIES;
-use serde_json::{Value, json};
+use kybern_json::{Value, json};
 
 struct DenyAll;
 impl Authorizer for DenyAll {

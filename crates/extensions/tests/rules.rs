@@ -9,7 +9,7 @@ use kybern_extensions::decl_type::decl_type_of;
 use kybern_extensions::definition::validate;
 use kybern_extensions::rules::{CompiledRule, Rules};
 use kybern_extensions::schema::Schema;
-use serde_json::{Value, json};
+use kybern_json::{Value, json};
 
 const TABLE: &str = include_str!("data/rules.tsv");
 
@@ -81,7 +81,7 @@ impl TestedRule {
 fn rules_of_real_definitions_match_kubernetes() {
     let (mut schema, mut rule, mut rule_source) = (Value::Null, None, "");
     let mut failures = Vec::new();
-    let parse = |text: &str| serde_json::from_str::<Value>(text).expect(text);
+    let parse = |text: &str| kybern_json::from_str::<Value>(text).expect(text);
     for line in TABLE.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
         let fields: Vec<&str> = line.split('\t').collect();
         match fields[..] {

@@ -1,6 +1,6 @@
 //! Mutations for JSON values, strings and bytes.
 
-use serde_json::{Map, Value, json};
+use kybern_json::{Map, Value, json};
 
 /// A seeded pseudorandom number generator (splitmix64).
 #[derive(Debug, Clone)]
@@ -186,7 +186,7 @@ fn mutate_node(node: &mut Value, other: &Value, random: &mut Random) {
     }
 }
 
-fn mutate_object(map: &mut Map<String, Value>, replacement: Value, random: &mut Random) {
+fn mutate_object(map: &mut Map, replacement: Value, random: &mut Random) {
     let key = map.keys().nth(random.below(map.len())).cloned();
     match (random.below(5), key) {
         (0, Some(key)) => drop(map.remove(&key)),

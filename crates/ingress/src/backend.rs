@@ -138,7 +138,7 @@ pub fn endpoints<'a>(
     service: &Object,
     port_ref: &Port,
     slices: impl Iterator<Item = &'a Object>,
-) -> Result<Endpoints, serde_json::Error> {
+) -> Result<Endpoints, kybern_json::Error> {
     let service_view: Service = service.deserialize()?;
     let is_referenced = |p: &&ServicePort| {
         matches!(p.protocol.as_str(), "" | "TCP")
@@ -172,7 +172,7 @@ pub fn endpoints<'a>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::{Value, json};
+    use kybern_json::{Value, json};
 
     fn object(body: Value) -> Object {
         Object { metadata: Arc::default(), revision: 1, bytes: body.to_string().into() }

@@ -20,7 +20,7 @@ use std::sync::Arc;
 pub enum Error {
     /// The Secret cannot be decoded.
     #[error("it cannot be read")]
-    Decode(#[from] serde_json::Error),
+    Decode(#[from] kybern_json::Error),
     /// The Secret lacks the entry with this name.
     #[error("it has no {0}")]
     Missing(&'static str),

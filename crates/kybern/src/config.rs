@@ -377,7 +377,7 @@ fn read_scheduler_settings(path: Option<PathBuf>) -> Result<kybern_scheduler::Se
     let Some(path) = path else { return Ok(kybern_scheduler::Settings::default()) };
     let context = || format!("--kube-scheduler-config {}", path.display());
     let text = std::fs::read_to_string(&path).with_context(context)?;
-    let config: serde_json::Value = serde_saphyr::from_str(&text).with_context(context)?;
+    let config: kybern_json::Value = serde_saphyr::from_str(&text).with_context(context)?;
     kybern_scheduler::Settings::read(&config).with_context(context)
 }
 

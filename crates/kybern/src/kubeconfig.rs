@@ -9,7 +9,7 @@ use kybern_api::certificates::renew_at;
 use kybern_authn::pki::{self, ClusterKeys, write_private};
 use kybern_client::http::HttpConfig;
 use kybern_client::kubeconfig::Kubeconfig;
-use serde_json::Value;
+use kybern_json::Value;
 use std::convert::Infallible;
 use std::ffi::{OsStr, OsString};
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
@@ -308,14 +308,14 @@ mod tests {
         assert_eq!(std::fs::read_to_string(&path).unwrap(), before);
         create(&path, "c", "https://h:1", &keys, at(0)).unwrap();
         let mut config: Value = serde_saphyr::from_str(&std::fs::read_to_string(&path).unwrap()).unwrap();
-        config["preferences"] = serde_json::json!({"colors": true});
-        config["users"].as_array_mut().unwrap().push(serde_json::json!({"name": "x", "user": {"token": "t"}}));
+        config["preferences"] = kybern_json::json!({"colors": true});
+        config["users"].as_array_mut().unwrap().push(kybern_json::json!({"name": "x", "user": {"token": "t"}}));
         assert!(update_config(&mut config, &keys, at(5 * YEAR)).unwrap());
         assert_eq!(
             (&config["preferences"]["colors"], &config["users"][1]["user"]["token"]),
             (&true.into(), &"t".into())
         );
-        let mut broken = serde_json::json!({"current-context": "none"});
+        let mut broken = kybern_json::json!({"current-context": "none"});
         assert!(!update_config(&mut broken, &keys, at(0)).unwrap());
     }
 }

@@ -1,7 +1,7 @@
 //! Removes secrets from text and objects, so that the result is safe to share.
 
+use kybern_json::{Map, Value};
 use regex::Regex;
-use serde_json::{Map, Value};
 use std::sync::LazyLock;
 
 /// The text that replaces a secret.
@@ -139,7 +139,7 @@ fn redact_annotation(name: &str, annotation: &mut Value) {
 mod tests {
     use super::*;
     use base64::{Engine as _, engine::general_purpose::STANDARD};
-    use serde_json::json;
+    use kybern_json::json;
 
     #[test]
     fn only_secrets_are_redacted_from_text() {

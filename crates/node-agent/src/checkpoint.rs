@@ -9,9 +9,9 @@ use crate::private_file;
 use k8s_openapi::api::core::v1::{PersistentVolume, Pod, Volume};
 use kybern_api::object::Object;
 use kybern_client::codec;
+use kybern_json::RawValue;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use serde_json::value::RawValue;
 use std::collections::{BTreeMap, HashMap};
 use std::path::{Path, PathBuf};
 
@@ -88,7 +88,7 @@ impl CheckpointStore {
             secrets: encode_all("secrets")?,
             volumes,
         };
-        let encoded = serde_json::to_vec(&checkpoint).map_err(|source| Error::Encode { target: "Pod", source })?;
+        let encoded = kybern_json::to_vec(&checkpoint).map_err(|source| Error::Encode { target: "Pod", source })?;
         let file = self.file(uid);
         private_file::replace(&file, encoded).map_err(Error::file("write", &file))?;
         self.fingerprints.lock().insert(uid.to_owned(), fingerprint);
@@ -178,11 +178,11 @@ fn claim_names(pod: &Pod) -> Vec<String> {
 }
 
 fn raw_json(object: &Object) -> Result<Box<RawValue>> {
-    serde_json::from_slice(&object.bytes).map_err(|source| Error::Decode { target: "object", source })
+    kybern_json::from_slice(&object.bytes).map_err(|source| Error::Decode { target: "object", source })
 }
 
 fn parse(text: &[u8]) -> std::result::Result<RestoredPod, String> {
-    let checkpoint: PodCheckpoint = serde_json::from_slice(text).map_err(|e| e.to_string())?;
+    let checkpoint: PodCheckpoint = kybern_json::from_slice(text).map_err(|e| e.to_string())?;
     let object = |raw: &RawValue| codec::parse_object(raw.get().as_bytes()).map_err(|e| e.to_string());
     let config_maps = checkpoint.config_maps.iter().map(|o| Ok(("configmaps", object(o)?)));
     let secrets = checkpoint.secrets.iter().map(|o| Ok(("secrets", object(o)?)));
@@ -193,7 +193,7 @@ fn parse(text: &[u8]) -> std::result::Result<RestoredPod, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::{Value, json};
+    use kybern_json::{Value, json};
     use std::os::unix::fs::PermissionsExt;
 
     fn object(tree: &Value) -> Object {
@@ -205,7 +205,7 @@ mod tests {
             "metadata": {"name": "a", "namespace": "n", "uid": "u1", "resourceVersion": "7", "generation": 1},
             "spec": {"containers": [{"name": "c"}]}, "status": {"phase": "Running"}});
         change(&mut tree);
-        (object(&tree), serde_json::from_value(tree).unwrap())
+        (object(&tree), kybern_json::from_value(tree).unwrap())
     }
 
     fn secret() -> ReferencedObject {
@@ -214,7 +214,7 @@ mod tests {
 
     fn volume(modes: &[&str]) -> BTreeMap<String, PersistentVolume> {
         let volume = json!({"metadata": {"name": "v"}, "spec": {"accessModes": modes}});
-        BTreeMap::from([("data".to_owned(), serde_json::from_value(volume).unwrap())])
+        BTreeMap::from([("data".to_owned(), kybern_json::from_value(volume).unwrap())])
     }
 
     #[test]

@@ -60,7 +60,7 @@ pub enum Error {
         /// The type that was being decoded.
         target: &'static str,
         /// The cause.
-        source: serde_json::Error,
+        source: kybern_json::Error,
     },
     /// A value cannot be serialised as JSON.
     #[error("cannot encode {target}: {source}")]
@@ -68,7 +68,7 @@ pub enum Error {
         /// The type that was being encoded.
         target: &'static str,
         /// The cause.
-        source: serde_json::Error,
+        source: kybern_json::Error,
     },
     /// An image archive cannot be used.
     #[error("cannot import {path}: {reason}")]

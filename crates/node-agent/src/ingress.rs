@@ -16,7 +16,7 @@ use kybern_client::store::NamespacedName;
 use kybern_client::transport::Resource;
 use kybern_client::write::{ObjectPath, Writer};
 use kybern_ingress::{Ingress, Metrics, Sources};
-use serde_json::json;
+use kybern_json::json;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;

@@ -272,11 +272,11 @@ fn referenced_names(pod: &Pod) -> BTreeSet<(&'static str, String)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use kybern_json::json;
 
     #[test]
     fn references_are_found_in_all_fields() {
-        let pod: Pod = serde_json::from_value(json!({"metadata": {}, "spec": {
+        let pod: Pod = kybern_json::from_value(json!({"metadata": {}, "spec": {
             "containers": [{"name": "a", "envFrom": [{"configMapRef": {"name": "c1"}}, {"secretRef": {"name": "s1"}}]}],
             "initContainers": [{"name": "i", "env": [
                 {"name": "X", "valueFrom": {"configMapKeyRef": {"name": "c2", "key": "k"}}},

@@ -18,8 +18,8 @@ use crate::net::nft_family::NftFamily;
 use crate::nft;
 use ipnet::IpNet;
 use kybern_api::net::{ClusterCidrs, IpFamily};
+use kybern_json::Value;
 use rules::{Packet, PacketPath, Table, UnsupportedCondition};
-use serde_json::Value;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::Path;
@@ -146,7 +146,7 @@ async fn nft_list(arguments: &[&str]) -> io::Result<Value> {
     if !listing.status.success() {
         return Err(error_from_output(&listing));
     }
-    Ok(serde_json::from_slice(&listing.stdout)?)
+    Ok(kybern_json::from_slice(&listing.stdout)?)
 }
 
 /// Returns the iptables programs that have rules for an IP family: `iptables` if `has_nftables_rules` is true, and

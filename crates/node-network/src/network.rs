@@ -341,7 +341,7 @@ async fn set_up_network(config: &NetworkConfig, this_node: PeerNode) -> io::Resu
 }
 
 /// An informer that feeds the proxy's model, and the `Model` method that applies its events.
-type ModelSource = (Arc<Informer>, fn(&mut Model, EventType, &Object) -> Result<(), serde_json::Error>);
+type ModelSource = (Arc<Informer>, fn(&mut Model, EventType, &Object) -> Result<(), kybern_json::Error>);
 
 async fn run_proxy(config: NetworkConfig, informers: NetworkInformers, mut own_node: OwnNode) {
     let sources: [ModelSource; 4] = [
@@ -413,7 +413,7 @@ async fn open_table() -> NftTable {
 
 /// Passes an informer's delta to `apply` as a watch event. If `apply` fails or panics, the object is logged and
 /// skipped, so that it does not hold up other objects.
-pub(crate) fn apply_delta(delta: &Delta, apply: impl FnOnce(EventType, &Object) -> Result<(), serde_json::Error>) {
+pub(crate) fn apply_delta(delta: &Delta, apply: impl FnOnce(EventType, &Object) -> Result<(), kybern_json::Error>) {
     let Some(item) = delta.latest() else { return };
     let event = match (&delta.old, &delta.new) {
         (_, None) => EventType::Deleted,

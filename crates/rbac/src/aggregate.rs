@@ -3,8 +3,8 @@
 
 use crate::rules::{Rule, rules_of};
 use kybern_api::object::ObjectMeta;
+use kybern_json::Value;
 use serde::Deserialize;
-use serde_json::Value;
 use std::collections::BTreeMap;
 
 #[derive(Deserialize, Default)]

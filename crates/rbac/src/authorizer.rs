@@ -9,7 +9,7 @@ use crate::webhook::WebhookAuthorizer;
 use kybern_api::attributes::{Attributes, UserInfo};
 use kybern_api::environment::Lister;
 use kybern_api::external::ExternalCall;
-use serde_json::{Value, json};
+use kybern_json::{Value, json};
 use std::ops::ControlFlow;
 
 /// The group whose members may do everything, regardless of roles. It guarantees access even if the roles are broken.

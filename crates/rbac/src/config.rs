@@ -229,11 +229,11 @@ impl WebhookEntry {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::{Value, json};
+    use kybern_json::{Value, json};
 
     fn parse_authorizers(authorizers: Value) -> Result<Vec<AuthorizerKind<WebhookSettings>>, String> {
         let file = json!({"apiVersion": VERSIONS[0], "kind": "AuthorizationConfiguration", "authorizers": authorizers});
-        serde_json::from_value::<AuthorizationConfiguration>(file).map_err(|e| e.to_string())?.authorizers()
+        kybern_json::from_value::<AuthorizationConfiguration>(file).map_err(|e| e.to_string())?.authorizers()
     }
 
     fn webhook_entry(overrides: Value) -> Value {

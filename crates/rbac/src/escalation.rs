@@ -6,7 +6,7 @@ use crate::rules::{Rule, covers_path, covers_resource, covers_value, rules_of};
 use kybern_api::attributes::{Attributes, UserInfo};
 use kybern_api::environment::Lister;
 use kybern_api::tree;
-use serde_json::Value;
+use kybern_json::Value;
 
 /// A create or update of a role or binding.
 #[derive(Debug, Clone, Copy)]

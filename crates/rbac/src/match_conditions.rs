@@ -7,7 +7,7 @@ use kybern_cel::decl_type::{DeclType, ObjectType};
 use kybern_cel::expression::{BOOL, Expression};
 use kybern_cel::value::Value;
 use kybern_cel::{Environment, Type};
-use serde_json::{Value as JsonValue, json};
+use kybern_json::{Value as JsonValue, json};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 

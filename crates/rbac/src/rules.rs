@@ -42,7 +42,7 @@ impl Rule {
 }
 
 /// Returns the rules of a Role or ClusterRole. Malformed rules grant nothing.
-pub fn rules_of(role: &serde_json::Value) -> Vec<Rule> {
+pub fn rules_of(role: &kybern_json::Value) -> Vec<Rule> {
     role.get("rules").and_then(|rules| Vec::<Rule>::deserialize(rules).ok()).unwrap_or_default()
 }
 
@@ -139,7 +139,7 @@ mod tests {
     #[test]
     fn malformed_roles_grant_nothing() {
         for role in [r#"{}"#, r#"{"rules":null}"#, r#"{"rules":[{"verbs":"*"}]}"#, r#"{"rules":{}}"#] {
-            assert!(rules_of(&serde_json::from_str(role).expect("JSON")).is_empty(), "{role}");
+            assert!(rules_of(&kybern_json::from_str(role).expect("JSON")).is_empty(), "{role}");
         }
     }
 }

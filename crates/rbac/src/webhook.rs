@@ -7,8 +7,8 @@ use kybern_api::attributes::Attributes;
 use kybern_api::environment::Clock;
 use kybern_api::external::{ExpiringCache, HttpClient};
 use kybern_api::meta::selector::{FieldSelector, Operator, Selector};
+use kybern_json::{Value, json};
 use serde::Deserialize;
-use serde_json::{Value, json};
 use smol_str::SmolStr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -101,8 +101,8 @@ impl WebhookAuthorizer {
         let review_prefix =
             br#"{"apiVersion":"authorization.k8s.io/v1","kind":"SubjectAccessReview","metadata":{},"spec":"#;
         let response = self.client.post(&self.url, [&review_prefix[..], spec, b"}"].concat()).await?;
-        let review: Review =
-            serde_json::from_slice(&response).map_err(|e| format!("the response is not a SubjectAccessReview: {e}"))?;
+        let review: Review = kybern_json::from_slice(&response)
+            .map_err(|e| format!("the response is not a SubjectAccessReview: {e}"))?;
         let Status { allowed, denied, reason, evaluation_error } = review.status;
         if !evaluation_error.is_empty() {
             tracing::info!(

@@ -10,7 +10,7 @@ use kybern_client::informer::Informer;
 use kybern_client::store::{NamespacedName, Store};
 use kybern_client::transport::{Resource, Selection};
 use kybern_client::write::{DeleteOptions, ObjectPath, WriteResponse, Writer};
-use serde_json::Value;
+use kybern_json::Value;
 use smol_str::SmolStr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -348,7 +348,7 @@ mod tests {
     use kybern_api::environment::{Clock, FixedClock, SystemIdGenerator};
     use kybern_client::memory::MemoryApi;
     use kybern_client::typed;
-    use serde_json::json;
+    use kybern_json::json;
     use tokio_util::sync::CancellationToken;
 
     #[tokio::test]

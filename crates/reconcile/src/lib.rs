@@ -32,10 +32,10 @@ pub mod view;
 pub enum Error {
     /// A stored object cannot be decoded into its Rust type.
     #[error("cannot decode {0}")]
-    Decode(String, #[source] serde_json::Error),
+    Decode(String, #[source] kybern_json::Error),
     /// A value cannot be converted to JSON.
     #[error("cannot encode an object as JSON")]
-    Encode(#[source] serde_json::Error),
+    Encode(#[source] kybern_json::Error),
     /// The object's spec cannot be fulfilled. The key is planned again when the object changes.
     #[error("{0}")]
     Invalid(String),

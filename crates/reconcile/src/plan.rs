@@ -7,8 +7,8 @@ use kybern_api::object::Object;
 use kybern_client::transport::{JSON_PATCH, MERGE_PATCH, Resource, STRATEGIC_MERGE_PATCH};
 use kybern_client::typed;
 use kybern_client::write::{DeleteOptions, Propagation};
+use kybern_json::{Value, json};
 use serde::Serialize;
-use serde_json::{Value, json};
 use smol_str::SmolStr;
 use std::time::Duration;
 
@@ -298,8 +298,8 @@ pub fn update_status<K: k8s_openapi::Resource>(
     old: Option<&impl Serialize>,
     new: &impl Serialize,
 ) -> Result<Option<Action>, Error> {
-    let before = old.map(serde_json::to_value).transpose().map_err(Error::Encode)?;
-    let after = serde_json::to_value(new).map_err(Error::Encode)?;
+    let before = old.map(kybern_json::to_value).transpose().map_err(Error::Encode)?;
+    let after = kybern_json::to_value(new).map_err(Error::Encode)?;
     let Some(diff) = typed::merge_diff(&before.unwrap_or_else(|| json!({})), &after) else { return Ok(None) };
     Ok(Some(patch_status::<K>(object, diff)))
 }

@@ -3,8 +3,8 @@
 //! target is missed.
 
 use kybern_api::object::Object;
+use kybern_json::{Value, json};
 use kybern_scheduler::simulation::{ScheduleResult, SimulatedPod, Simulation};
-use serde_json::{Value, json};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 

@@ -16,7 +16,7 @@ pub(crate) struct Attachment {
 
 impl Attachment {
     /// Reads a VolumeAttachment.
-    pub(crate) fn read(object: &Object) -> Result<Self, serde_json::Error> {
+    pub(crate) fn read(object: &Object) -> Result<Self, kybern_json::Error> {
         let spec = object.deserialize::<VolumeAttachment>()?.spec;
         let volume = spec.source.persistent_volume_name.unwrap_or_default();
         Ok(Self { node: spec.node_name.into(), volume: volume.into() })

@@ -16,10 +16,10 @@ use kybern_client::store::{NamespacedName, Store};
 use kybern_client::transport::{MERGE_PATCH, Resource, STRATEGIC_MERGE_PATCH};
 use kybern_client::typed;
 use kybern_client::write::{DeleteOptions, ObjectPath, Writer};
+use kybern_json::{Value, json};
 use kybern_reconcile::events::EventRecorder;
 use kybern_reconcile::plan::EventRecord;
 use kybern_reconcile::view::whole_seconds;
-use serde_json::{Value, json};
 use smol_str::SmolStr;
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -208,7 +208,7 @@ impl Binder {
     /// is left unchanged; an empty name clears it. Only the status fields that differ are patched.
     pub(crate) async fn report_unschedulable(&self, pod: &PodInfo, message: &str, nominated_node: Option<&SmolStr>) {
         self.record_event(pod, WARNING_EVENT, "FailedScheduling", message.to_owned());
-        let mut status = serde_json::Map::new();
+        let mut status = kybern_json::Map::new();
         if pod.unschedulable_message.as_deref() != Some(message) {
             let condition = self.condition(pod, ("PodScheduled", "False"), "Unschedulable", message);
             status.insert("conditions".into(), json!([condition]));
@@ -221,10 +221,10 @@ impl Binder {
 
     /// Clears a pod's nomination, after a pod with a higher priority has taken its node.
     pub(crate) async fn clear_nomination(&self, pod: &PodInfo) {
-        self.patch_status(pod, serde_json::Map::from_iter([("nominatedNodeName".to_owned(), Value::Null)])).await;
+        self.patch_status(pod, kybern_json::Map::from_iter([("nominatedNodeName".to_owned(), Value::Null)])).await;
     }
 
-    async fn patch_status(&self, pod: &PodInfo, status: serde_json::Map<String, Value>) {
+    async fn patch_status(&self, pod: &PodInfo, status: kybern_json::Map) {
         if status.is_empty() {
             return;
         }

@@ -19,8 +19,8 @@ use kybern_api::object::Object;
 use kybern_client::store::{Delta, NamespacedName};
 use kybern_client::transport::Resource;
 use kybern_client::typed;
+use kybern_json::Value;
 use serde::Deserialize;
-use serde_json::Value;
 use smol_str::SmolStr;
 use std::collections::HashMap;
 
@@ -90,7 +90,7 @@ pub(crate) struct Budget {
 }
 
 impl Budget {
-    fn read(object: &Object) -> Result<Self, serde_json::Error> {
+    fn read(object: &Object) -> Result<Self, kybern_json::Error> {
         let SelectorAndStatus { spec, status } = read_selector_and_status(object)?;
         let disrupted_pod_names = status.disrupted_pods.into_keys().collect();
         let selector = label_selector(spec.selector.as_ref());
@@ -200,7 +200,7 @@ impl ClusterObjects {
         kind: WatchedKind,
         delta: &Delta,
         report: &mut dyn FnMut(&ClusterEvent<'_>),
-    ) -> Result<(), serde_json::Error> {
+    ) -> Result<(), kybern_json::Error> {
         let Some(latest) = delta.latest() else { return Ok(()) };
         let name = NamespacedName::of(&latest.object);
         let new = delta.new.as_ref().map(|i| &i.object);
@@ -241,7 +241,7 @@ impl ClusterObjects {
         kind: StorageKind,
         name: &'n NamespacedName,
         new: Option<&Object>,
-    ) -> Result<ClusterEvent<'n>, serde_json::Error> {
+    ) -> Result<ClusterEvent<'n>, kybern_json::Error> {
         let storage = &mut self.storage;
         Ok(match kind {
             StorageKind::PersistentVolumeClaim => {
@@ -278,7 +278,7 @@ impl ClusterObjects {
         kind: DeviceKind,
         name: &'n NamespacedName,
         new: Option<&Object>,
-    ) -> Result<ClusterEvent<'n>, serde_json::Error> {
+    ) -> Result<ClusterEvent<'n>, kybern_json::Error> {
         Ok(match kind {
             DeviceKind::ResourceClaim => {
                 let frees_devices = self.devices.set_claim(name.clone(), new.map(ResourceClaim::read).transpose()?);
@@ -301,7 +301,7 @@ impl ClusterObjects {
         name: NamespacedName,
         new: Option<&Object>,
         parse_selector: impl Fn(Option<&Value>) -> Selector,
-    ) -> Result<(), serde_json::Error> {
+    ) -> Result<(), kybern_json::Error> {
         let selector =
             new.map(|o| Ok(parse_selector(read_selector_and_status(o)?.spec.selector.as_ref()))).transpose()?;
         set(&mut self.workload_selectors, (kind, name), selector);
@@ -309,7 +309,7 @@ impl ClusterObjects {
     }
 }
 
-fn read_selector_and_status(object: &Object) -> Result<SelectorAndStatus, serde_json::Error> {
+fn read_selector_and_status(object: &Object) -> Result<SelectorAndStatus, kybern_json::Error> {
     object.deserialize()
 }
 

@@ -6,8 +6,8 @@ use super::*;
 use crate::profile::ProfileSettings;
 use crate::settings::Settings;
 use crate::testing;
+use kybern_json::{Value, json};
 use serde::Deserialize;
-use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
 #[derive(Deserialize)]

@@ -3,8 +3,8 @@
 use crate::pod::requests::{Amounts, amounts};
 use k8s_openapi::api::core::v1::Taint;
 use kybern_api::object::Object;
+use kybern_json::Value;
 use serde::Deserialize;
-use serde_json::Value;
 use smol_str::SmolStr;
 use std::collections::{BTreeMap, HashMap};
 
@@ -51,7 +51,7 @@ struct Image {
 
 impl NodeInfo {
     /// Reads a node.
-    pub(crate) fn read(object: &Object) -> Result<Self, serde_json::Error> {
+    pub(crate) fn read(object: &Object) -> Result<Self, kybern_json::Error> {
         let NodeView { spec, status } = object.deserialize()?;
         let images = status
             .images

@@ -10,7 +10,7 @@ use kybern_api::kind::KindDef;
 use kybern_api::kinds;
 use kybern_api::object::{Object, ObjectMeta};
 use kybern_client::store::NamespacedName;
-use serde_json::Value;
+use kybern_json::Value;
 use smol_str::SmolStr;
 use spec::{Affinity, PodView, PodVolume, Spec};
 use std::sync::{Arc, LazyLock};
@@ -77,7 +77,7 @@ pub(crate) struct PodInfo {
 
 impl PodInfo {
     /// Reads a pod.
-    pub(crate) fn read(object: &Object) -> Result<Self, serde_json::Error> {
+    pub(crate) fn read(object: &Object) -> Result<Self, kybern_json::Error> {
         let PodView { spec, status } = object.deserialize()?;
         let metadata = &object.metadata;
         let (claims, disks) = claims_and_disks(&spec, metadata);
@@ -251,7 +251,7 @@ fn with_default_tag(image: &SmolStr) -> SmolStr {
 mod tests {
     use super::*;
     use crate::testing;
-    use serde_json::json;
+    use kybern_json::json;
 
     #[test]
     fn the_scheduler_name_in_the_metadata_agrees_with_the_parsed_pod() {

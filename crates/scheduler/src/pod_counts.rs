@@ -239,7 +239,7 @@ impl PodCountCache {
 mod tests {
     use super::*;
     use kybern_api::meta::selector::Selector;
-    use serde_json::json;
+    use kybern_json::json;
 
     #[test]
     fn lowest_count_reflects_a_hypothetical_change() {

@@ -370,7 +370,7 @@ mod tests {
     use crate::pod::requests::Amounts;
     use crate::profile::{Profile, ProfileSettings};
     use crate::testing;
-    use serde_json::json;
+    use kybern_json::json;
 
     fn pod(name: &str, priority: i32) -> Arc<PodInfo> {
         let spec = json!({"priority": priority, "schedulerName": "default-scheduler",

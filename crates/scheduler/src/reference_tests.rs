@@ -8,8 +8,8 @@ use crate::pod::PodInfo;
 use crate::profile::{Profile, ProfileSettings};
 use crate::snapshot::Snapshot;
 use crate::testing;
+use kybern_json::{Value, json};
 use random_cluster::RandomCluster;
-use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -332,7 +332,7 @@ impl ReferenceScheduler {
         candidates.iter().map(score).collect()
     }
     fn default_spread_constraints(&self, pod: &Value) -> Vec<Value> {
-        let mut labels = serde_json::Map::new();
+        let mut labels = kybern_json::Map::new();
         let is_in_same_namespace = |s: &&Value| s["metadata"]["namespace"] == pod["metadata"]["namespace"];
         for service in self.services.iter().filter(is_in_same_namespace) {
             let selector = service["spec"]["selector"].as_object().expect("a selector");

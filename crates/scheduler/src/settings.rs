@@ -9,7 +9,7 @@ use crate::queue::Backoff;
 use kybern_api::error::Cause;
 use kybern_api::kind::Causes;
 use kybern_api::validate::Field;
-use serde_json::Value;
+use kybern_json::Value;
 use std::time::Duration;
 
 const API_VERSION: &str = "kubescheduler.config.k8s.io/v1";

@@ -1,6 +1,6 @@
 use super::*;
 use crate::plugins::ScoringStrategy;
-use serde_json::json;
+use kybern_json::json;
 
 fn config(profile: Value) -> Value {
     json!({"apiVersion": API_VERSION, "kind": KIND, "profiles": [profile]})

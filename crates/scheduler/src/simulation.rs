@@ -19,7 +19,7 @@ impl SimulatedPod {
     ///
     /// # Errors
     /// Fails if the object is not a pod.
-    pub fn read(object: &Object) -> Result<Self, serde_json::Error> {
+    pub fn read(object: &Object) -> Result<Self, kybern_json::Error> {
         PodInfo::read(object).map(|p| Self(Arc::new(p)))
     }
 }
@@ -53,7 +53,7 @@ impl Simulation {
     ///
     /// # Errors
     /// Fails if the object is not a node.
-    pub fn add_node(&mut self, object: &Object) -> Result<(), serde_json::Error> {
+    pub fn add_node(&mut self, object: &Object) -> Result<(), kybern_json::Error> {
         self.snapshot.set_node(NodeInfo::read(object)?);
         Ok(())
     }
@@ -61,7 +61,7 @@ impl Simulation {
     ///
     /// # Errors
     /// Fails if the object is not a DeviceClass.
-    pub fn add_device_class(&mut self, object: &Object) -> Result<(), serde_json::Error> {
+    pub fn add_device_class(&mut self, object: &Object) -> Result<(), kybern_json::Error> {
         let class = crate::devices::claim::DeviceClass::read(object)?;
         self.snapshot.objects.devices.set_class(object.metadata.name.clone(), Some(class));
         Ok(())
@@ -70,7 +70,7 @@ impl Simulation {
     ///
     /// # Errors
     /// Fails if the object is not a ResourceSlice.
-    pub fn add_resource_slice(&mut self, object: &Object) -> Result<(), serde_json::Error> {
+    pub fn add_resource_slice(&mut self, object: &Object) -> Result<(), kybern_json::Error> {
         let slice = crate::devices::slice::Slice::read(object)?;
         self.snapshot.objects.devices.set_slice(object.metadata.name.clone(), Some(slice));
         Ok(())
@@ -79,7 +79,7 @@ impl Simulation {
     ///
     /// # Errors
     /// Fails if the object is not a ResourceClaim.
-    pub fn add_resource_claim(&mut self, object: &Object) -> Result<(), serde_json::Error> {
+    pub fn add_resource_claim(&mut self, object: &Object) -> Result<(), kybern_json::Error> {
         let claim = crate::devices::claim::ResourceClaim::read(object)?;
         self.snapshot.objects.devices.set_claim(claim.name.clone(), Some(claim));
         Ok(())

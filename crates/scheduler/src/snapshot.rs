@@ -452,7 +452,7 @@ mod tests {
     use super::*;
     use crate::pod::requests::Amounts;
     use crate::testing;
-    use serde_json::json;
+    use kybern_json::json;
 
     fn node(name: &str, cpu: i64) -> NodeInfo {
         NodeInfo { name: name.into(), allocatable: Amounts::from([("cpu".into(), cpu)]), ..NodeInfo::default() }

@@ -6,7 +6,7 @@ use crate::pod::PodInfo;
 use crate::snapshot::Snapshot;
 use kybern_api::object::Object;
 use kybern_client::store::{Delta, Item};
-use serde_json::Value;
+use kybern_json::Value;
 use std::sync::Arc;
 
 pub(crate) fn object(tree: &Value) -> Object {

@@ -63,13 +63,13 @@ fn is_block(mode: Option<&str>) -> bool {
 
 impl Claim {
     /// Reads a claim.
-    pub(crate) fn read(object: &Object) -> Result<Arc<Self>, serde_json::Error> {
+    pub(crate) fn read(object: &Object) -> Result<Arc<Self>, kybern_json::Error> {
         let claim: PersistentVolumeClaim = object.deserialize()?;
         let annotation = |key: &str| claim.metadata.annotations.as_ref().and_then(|a| a.get(key)).cloned();
         let spec = claim.spec.unwrap_or_default();
         let volume: SmolStr = spec.volume_name.unwrap_or_default().into();
         let access_modes = spec.access_modes.unwrap_or_default();
-        let selector = spec.selector.map(serde_json::to_value).transpose()?;
+        let selector = spec.selector.map(kybern_json::to_value).transpose()?;
         Ok(Arc::new(Self {
             name: NamespacedName::of(object),
             uid: object.metadata.uid.clone(),
@@ -113,7 +113,7 @@ pub(crate) struct Volume {
 
 impl Volume {
     /// Reads a volume.
-    pub(crate) fn read(object: &Object) -> Result<Arc<Self>, serde_json::Error> {
+    pub(crate) fn read(object: &Object) -> Result<Arc<Self>, kybern_json::Error> {
         let volume: PersistentVolume = object.deserialize()?;
         // An in-tree volume that cannot be translated to CSI is treated as having no CSI driver.
         let migrated_csi = csi_migration::translate(&volume).ok().flatten().and_then(|volume| volume.spec?.csi);
@@ -174,7 +174,7 @@ pub(crate) struct Class {
 
 impl Class {
     /// Reads a class.
-    pub(crate) fn read(object: &Object) -> Result<Self, serde_json::Error> {
+    pub(crate) fn read(object: &Object) -> Result<Self, kybern_json::Error> {
         let class: StorageClass = object.deserialize()?;
         Ok(Self {
             provisioner: class.provisioner.into(),
@@ -197,7 +197,7 @@ pub(crate) struct Limits(pub(crate) HashMap<SmolStr, i64>);
 
 impl Limits {
     /// Reads a CSINode.
-    pub(crate) fn read(object: &Object) -> Result<Self, serde_json::Error> {
+    pub(crate) fn read(object: &Object) -> Result<Self, kybern_json::Error> {
         let node: CSINode = object.deserialize()?;
         let limit = |a: k8s_openapi::api::storage::v1::VolumeNodeResources| a.count.map(i64::from);
         let drivers = node.spec.drivers.into_iter();
@@ -206,7 +206,7 @@ impl Limits {
 }
 
 /// Returns true if a CSIDriver object says that the driver reports its storage capacity.
-pub(crate) fn tracks_capacity(object: &Object) -> Result<bool, serde_json::Error> {
+pub(crate) fn tracks_capacity(object: &Object) -> Result<bool, kybern_json::Error> {
     Ok(object.deserialize::<CSIDriver>()?.spec.storage_capacity.unwrap_or(false))
 }
 
@@ -220,9 +220,9 @@ pub(crate) struct Capacity {
 
 impl Capacity {
     /// Reads a CSIStorageCapacity.
-    pub(crate) fn read(object: &Object) -> Result<Self, serde_json::Error> {
+    pub(crate) fn read(object: &Object) -> Result<Self, kybern_json::Error> {
         let capacity: CSIStorageCapacity = object.deserialize()?;
-        let nodes = capacity.node_topology.map(serde_json::to_value).transpose()?;
+        let nodes = capacity.node_topology.map(kybern_json::to_value).transpose()?;
         let max_volume_size = capacity.maximum_volume_size.or(capacity.capacity);
         Ok(Self {
             class: capacity.storage_class_name.into(),

@@ -3,8 +3,8 @@
 use kybern_api::attributes::{Attributes, UserInfo};
 use kybern_api::environment::Lister;
 use kybern_authn::{AuthOutcome, Authenticator, Credentials};
+use kybern_json::{Value, json};
 use kybern_rbac::{Authorizer, Decision};
-use serde_json::{Value, json};
 use std::sync::Arc;
 
 /// Uses the bearer token as the username. The user `admin` is in the group `system:masters`, and `system:node:NAME` is

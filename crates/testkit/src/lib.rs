@@ -21,10 +21,10 @@ use kybern_apiserver::{ApiServer, Config, Dependencies, Encryptor, HealthStatus,
 use kybern_authn::Authenticator;
 use kybern_authn::issuer::Issuer;
 use kybern_client::transport::Transport;
+use kybern_json::Value;
 use kybern_raftstore::memory::MemoryStore;
 use kybern_raftstore::store::Store;
 use kybern_rbac::Authorizer;
-use serde_json::Value;
 use std::sync::Arc;
 
 /// Configures a test server.
@@ -193,7 +193,7 @@ pub struct TestResponse {
 impl TestResponse {
     /// Returns the body as JSON, or null if it is not JSON.
     pub fn json(&self) -> Value {
-        serde_json::from_slice(&self.bytes).unwrap_or_default()
+        kybern_json::from_slice(&self.bytes).unwrap_or_default()
     }
     /// Returns the body as text.
     pub fn text(&self) -> String {

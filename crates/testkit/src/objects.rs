@@ -1,6 +1,6 @@
 //! Minimal valid objects. Tests set the fields that they need.
 
-use serde_json::{Value, json};
+use kybern_json::{Value, json};
 
 /// Returns a namespace.
 pub fn namespace(name: &str) -> Value {

@@ -5,8 +5,8 @@ use crate::driver::{Capability, Driver, volume_capability};
 use anyhow::{Context, Result, anyhow};
 use kybern_api::environment::{Clock, SystemClock};
 use kybern_api::tree;
+use kybern_json::{Value, json};
 use kybern_wire::csi as pb;
-use serde_json::{Value, json};
 
 pub async fn run(cluster: &Cluster, driver: &Driver) {
     let finalizer = format!("external-attacher/{}", driver.name.replace('.', "-"));
@@ -66,7 +66,7 @@ async fn attach(driver: &Driver, volume: &Value, handle: &str, node_id: String) 
         volume_id: handle.to_owned(),
         node_id,
         volume_capability: Some(volume_capability(&volume["spec"], tree::text(volume, "spec.csi.fsType"))?),
-        volume_context: serde_json::from_value(volume["spec"]["csi"]["volumeAttributes"].clone()).unwrap_or_default(),
+        volume_context: kybern_json::from_value(volume["spec"]["csi"]["volumeAttributes"].clone()).unwrap_or_default(),
         ..Default::default()
     };
     let response = driver.controller().controller_publish_volume(request).await?;

@@ -11,7 +11,7 @@ use kybern_client::informer_factory::SharedInformerFactory;
 use kybern_client::store::NamespacedName;
 use kybern_client::transport::{MERGE_PATCH, Resource};
 use kybern_client::write::{DeleteOptions, ObjectPath, Writer};
-use serde_json::{Value, json};
+use kybern_json::{Value, json};
 use std::collections::HashMap;
 use std::sync::Arc;
 use tokio::sync::watch;

@@ -2,13 +2,13 @@
 
 use anyhow::{Context, Result};
 use kybern_api::tree;
+use kybern_json::Value;
 use kybern_wire::csi as pb;
 use pb::controller_client::ControllerClient;
 pub use pb::controller_service_capability::rpc::Type as Capability;
 use pb::identity_client::IdentityClient;
 use pb::volume_capability::access_mode::Mode;
 use pb::volume_capability::{AccessMode, AccessType, BlockVolume, MountVolume};
-use serde_json::Value;
 use std::collections::HashSet;
 use tonic::transport::{Channel, Endpoint};
 

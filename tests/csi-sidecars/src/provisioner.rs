@@ -6,9 +6,9 @@ use crate::driver::{Driver, volume_capability};
 use anyhow::{Context, Result};
 use kybern_api::meta::quantity::Quantity;
 use kybern_api::tree;
+use kybern_json::{Value, json};
 use kybern_wire::csi as pb;
 use pb::volume_content_source::{SnapshotSource, Type as Source, VolumeSource};
-use serde_json::{Value, json};
 use std::collections::HashMap;
 
 const FINALIZER: &str = "external-provisioner.volume.kubernetes.io/finalizer";

@@ -7,8 +7,8 @@ use anyhow::{Context, Result};
 use kybern_api::environment::{Clock, SystemClock};
 use kybern_api::meta::quantity::Quantity;
 use kybern_api::tree;
+use kybern_json::{Value, json};
 use kybern_wire::csi as pb;
-use serde_json::{Value, json};
 
 const NODE_RESIZE_PENDING: &str = "NodeResizePending";
 

@@ -7,8 +7,8 @@ use crate::driver::Driver;
 use anyhow::{Context, Result};
 use kybern_api::meta::quantity::Quantity;
 use kybern_api::tree;
+use kybern_json::{Value, json};
 use kybern_wire::csi as pb;
-use serde_json::{Value, json};
 
 const SNAPSHOT_FINALIZER: &str = "snapshot.storage.kubernetes.io/volumesnapshot-bound-protection";
 const CONTENT_FINALIZER: &str = "snapshot.storage.kubernetes.io/volumesnapshotcontent-bound-protection";

@@ -3,7 +3,7 @@
 
 use crate::plugin::{AdmissionContext, Operation, Plugin, Request};
 use kybern_api::error::Status;
-use serde_json::{Map, Value};
+use kybern_json::{Map, Value};
 
 #[derive(Debug)]
 pub(crate) struct AlwaysPullImages;
@@ -33,7 +33,7 @@ impl Plugin for AlwaysPullImages {
 
 const CONTAINER_LISTS: [&str; 3] = ["initContainers", "containers", "ephemeralContainers"];
 
-fn spec_list_items_mut<'p>(pod: &'p mut Value, list_name: &str) -> impl Iterator<Item = &'p mut Map<String, Value>> {
+fn spec_list_items_mut<'p>(pod: &'p mut Value, list_name: &str) -> impl Iterator<Item = &'p mut Map> {
     let entries = pod.get_mut("spec").and_then(|spec| spec.get_mut(list_name)).and_then(Value::as_array_mut);
     entries.into_iter().flatten().filter_map(Value::as_object_mut)
 }

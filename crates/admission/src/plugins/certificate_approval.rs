@@ -3,7 +3,7 @@
 use crate::plugin::{AdmissionContext, Operation, Plugin, Request};
 use crate::plugins::certificate_signing::authorize_for_signer;
 use kybern_api::error::Status;
-use serde_json::Value;
+use kybern_json::Value;
 
 #[derive(Debug)]
 pub(crate) struct CertificateApproval;

@@ -4,7 +4,7 @@ use crate::paths::text;
 use crate::plugin::{AdmissionContext, Operation, Plugin, Request};
 use kybern_api::attributes::Attributes;
 use kybern_api::error::Status;
-use serde_json::Value;
+use kybern_json::Value;
 
 const GROUP: &str = "certificates.k8s.io";
 

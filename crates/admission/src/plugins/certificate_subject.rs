@@ -6,7 +6,7 @@ use crate::plugin::{AdmissionContext, Operation, Plugin, Request};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use kybern_api::certificates::FORBIDDEN_GROUPS;
 use kybern_api::error::Status;
-use serde_json::Value;
+use kybern_json::Value;
 use x509_parser::prelude::{FromDer, X509CertificationRequest};
 
 #[derive(Debug)]

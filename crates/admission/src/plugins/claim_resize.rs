@@ -4,7 +4,7 @@ use crate::paths::text;
 use crate::plugin::{AdmissionContext, Operation, Plugin, Request};
 use kybern_api::error::Status;
 use kybern_api::meta::quantity::Quantity;
-use serde_json::Value;
+use kybern_json::Value;
 
 #[derive(Debug)]
 pub(crate) struct PersistentVolumeClaimResize;

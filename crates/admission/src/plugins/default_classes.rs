@@ -5,8 +5,8 @@ use crate::plugin::{AdmissionContext, Operation, Plugin, Request};
 use kybern_api::error::Status;
 use kybern_api::kinds::DEFAULT_CLASS_ANNOTATIONS;
 use kybern_api::object::Object;
+use kybern_json::Value;
 use serde::Deserialize;
-use serde_json::Value;
 use std::collections::HashMap;
 
 const DEFAULT_INGRESS_CLASS_ANNOTATION: &str = "ingressclass.kubernetes.io/is-default-class";

@@ -1,9 +1,9 @@
 //! DefaultTolerationSeconds: makes pods tolerate a not-ready or unreachable node for five minutes.
 
-use crate::paths::{list_mut, object_mut, text};
+use crate::paths::{list, list_mut, object_mut, text};
 use crate::plugin::{AdmissionContext, Operation, Plugin, Request};
 use kybern_api::error::Status;
-use serde_json::{Value, json};
+use kybern_json::{Value, json};
 
 const TAINT_KEYS: [&str; 2] = ["node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable"];
 const TOLERATION_SECONDS: u32 = 300;
@@ -19,6 +19,10 @@ impl Plugin for DefaultTolerationSeconds {
     fn mutate(&self, req: &Request<'_>, obj: Option<&mut Value>, _ctx: &AdmissionContext<'_>) -> Result<(), Status> {
         let operations = [Operation::Create, Operation::Update];
         let Some(pod) = obj.filter(|_| req.is_main_resource("", "pods", &operations)) else { return Ok(()) };
+        // Most updates need no change, and a mutable reference would copy the spec, which is shared.
+        if TAINT_KEYS.iter().all(|key| list(pod, "/spec/tolerations").iter().any(|t| tolerates(t, key))) {
+            return Ok(());
+        }
         let Some(tolerations) = object_mut(pod, "spec").and_then(|spec| list_mut(spec, "tolerations")) else {
             return Ok(());
         };

@@ -5,7 +5,7 @@
 use crate::paths::{list, text};
 use crate::plugin::{AdmissionContext, Operation, Plugin, Request};
 use kybern_api::error::{Cause, Status};
-use serde_json::Value;
+use kybern_json::Value;
 
 const GROUP: &str = "resource.k8s.io";
 const ADMIN_ACCESS_LABEL: &str = "resource.kubernetes.io/admin-access";

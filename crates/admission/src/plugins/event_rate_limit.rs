@@ -5,9 +5,9 @@ use crate::paths::text;
 use crate::plugin::{AdmissionContext, Operation, Plugin, Request};
 use jiff::Timestamp;
 use kybern_api::error::{Reason, Status};
+use kybern_json::Value;
 use parking_lot::Mutex;
 use serde::Deserialize;
-use serde_json::Value;
 use std::collections::HashMap;
 
 /// Default for the maximum number of token buckets that each limit keeps.
@@ -168,7 +168,7 @@ impl Plugin for EventRateLimit {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use kybern_json::json;
 
     fn at_millis(milliseconds: i64) -> Timestamp {
         Timestamp::from_millisecond(1_800_000_000_000 + milliseconds).expect("a time")

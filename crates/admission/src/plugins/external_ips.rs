@@ -4,7 +4,7 @@
 use crate::paths::list;
 use crate::plugin::{AdmissionContext, Operation, Plugin, Request};
 use kybern_api::error::Status;
-use serde_json::Value;
+use kybern_json::Value;
 
 #[derive(Debug)]
 pub(crate) struct DenyServiceExternalIPs;

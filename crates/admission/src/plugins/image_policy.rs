@@ -4,8 +4,8 @@ use crate::paths::{list, text};
 use crate::plugin::{AdmissionContext, Operation, Plugin, Request};
 use kybern_api::error::Status;
 use kybern_api::external::{ExpiringCache, HttpClient};
+use kybern_json::{Map, Value, json};
 use serde::Deserialize;
-use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -158,7 +158,7 @@ impl Webhook {
         let body_prefix = br#"{"apiVersion":"imagepolicy.k8s.io/v1alpha1","kind":"ImageReview","metadata":{},"spec":"#;
         let response = self.client.post(&self.url, [&body_prefix[..], spec, b"}"].concat()).await?;
         let review: Review =
-            serde_json::from_slice(&response).map_err(|e| format!("the response is not an ImageReview: {e}"))?;
+            kybern_json::from_slice(&response).map_err(|e| format!("the response is not an ImageReview: {e}"))?;
         let RawStatus { allowed, reason, audit_annotations } = review.status;
         Ok(ReviewStatus { allowed, reason, annotations: audit_annotations.unwrap_or_default() })
     }
@@ -207,7 +207,7 @@ fn review_spec(req: &Request<'_>, pod: &Value) -> Vec<u8> {
     let images = pointers.iter().flat_map(|pointer| list(pod, pointer)).map(|c| json!({ "image": text(c, "/image") }));
     let mut spec = json!({ "containers": images.collect::<Vec<_>>(), "namespace": req.namespace });
     let annotations = pod.pointer("/metadata/annotations").and_then(Value::as_object).into_iter().flatten();
-    let policy_annotations: Map<String, Value> =
+    let policy_annotations: Map =
         annotations.filter(|(key, _)| key.contains(ANNOTATION_DOMAIN)).map(|(k, v)| (k.clone(), v.clone())).collect();
     if !policy_annotations.is_empty() {
         spec["annotations"] = policy_annotations.into();

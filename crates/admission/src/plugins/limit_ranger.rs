@@ -4,7 +4,7 @@
 use crate::paths::{list, object_mut, text};
 use crate::plugin::{AdmissionContext, Operation, Plugin, Request};
 use kybern_api::error::Status;
-use serde_json::{Map, Value};
+use kybern_json::{Map, Value};
 use std::collections::HashSet;
 
 mod bounds;
@@ -97,8 +97,7 @@ fn apply_defaults(container: &mut Value, limit: &Value, container_type: &str) ->
         let Some(target) = resources.entry(target_field).or_insert_with(|| Map::new().into()).as_object_mut() else {
             continue;
         };
-        let missing_defaults: Vec<_> =
-            defaults.iter().filter(|(resource, _)| !target.contains_key(*resource)).collect();
+        let missing_defaults: Vec<_> = defaults.iter().filter(|(resource, _)| !target.contains_key(resource)).collect();
         if !missing_defaults.is_empty() {
             let resource_names: Vec<&str> = missing_defaults.iter().map(|(resource, _)| resource.as_str()).collect();
             notes.push(format!("{} {noun} for {container_type} {name}", resource_names.join(", ")));

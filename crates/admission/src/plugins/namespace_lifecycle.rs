@@ -2,7 +2,7 @@
 
 use crate::plugin::{AdmissionContext, Operation, Plugin, Request};
 use kybern_api::error::{Cause, Status};
-use serde_json::Value;
+use kybern_json::Value;
 
 /// Namespaces that cannot be deleted.
 const UNDELETABLE_NAMESPACES: [&str; 3] = ["default", "kube-system", "kube-public"];

@@ -6,7 +6,7 @@ use crate::plugin::{AdmissionContext, Operation, Plugin, Request};
 use kybern_api::error::Status;
 use kybern_api::meta::quantity::Quantity;
 use kybern_api::tree;
-use serde_json::Value;
+use kybern_json::Value;
 
 /// Takes the old and the new pod, and returns true if the update needs the feature.
 type IsNeeded = fn(&Value, &Value) -> bool;

@@ -5,7 +5,7 @@ use crate::paths::{is_mirror_pod, list, text};
 use crate::plugin::{AdmissionContext, Operation, Plugin, Request};
 use crate::plugins::certificate_subject::parse_subject;
 use kybern_api::error::Status;
-use serde_json::Value;
+use kybern_json::Value;
 
 mod claim;
 mod node;

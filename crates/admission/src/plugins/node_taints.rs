@@ -3,7 +3,7 @@
 use crate::paths::{list_mut, object_mut, text};
 use crate::plugin::{AdmissionContext, Operation, Plugin, Request};
 use kybern_api::error::Status;
-use serde_json::{Value, json};
+use kybern_json::{Value, json};
 
 const NOT_READY: &str = "node.kubernetes.io/not-ready";
 

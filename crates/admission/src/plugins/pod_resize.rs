@@ -8,7 +8,7 @@ use kybern_api::meta::quantity::Quantity;
 use kybern_api::quota::pod::pod_resources;
 use kybern_api::quota::{resource_list, to_counter};
 use kybern_api::tree;
-use serde_json::Value;
+use kybern_json::Value;
 
 /// The resources that a resize can change.
 const RESIZABLE_RESOURCES: [&str; 2] = ["cpu", "memory"];

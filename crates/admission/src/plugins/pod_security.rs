@@ -18,11 +18,10 @@ use crate::paths::text;
 use crate::plugin::{AdmissionContext, Operation, Plugin, Request};
 use checks::evaluate;
 use kybern_api::error::Status;
-use kybern_api::tree;
 use kybern_api::validate::Field;
+use kybern_json::Value;
 use pod::Pod;
 use policy::{Level, Policy, Standard};
-use serde_json::Value;
 
 #[derive(Debug)]
 pub(crate) struct PodSecurity(pub(crate) PodSecuritySettings);
@@ -72,7 +71,7 @@ fn needs_check(req: &Request<'_>, pod: &Value) -> bool {
 /// privileges.
 fn evaluated_fields(pod: &Value) -> impl Iterator<Item = (&String, &Value)> {
     const IGNORED: [&str; 3] = ["tolerations", "activeDeadlineSeconds", "terminationGracePeriodSeconds"];
-    let members = |pointer: &str| tree::pointer(pod, pointer).and_then(Value::as_object).into_iter().flatten();
+    let members = |pointer: &str| pod.pointer(pointer).and_then(Value::as_object).into_iter().flatten();
     let spec = members("/spec").filter(|(key, _)| !IGNORED.contains(&key.as_str()));
     let is_profile = |key: &str| key.starts_with(pod::APPARMOR_PREFIX) || key.starts_with(pod::SECCOMP_POD_PREFIX);
     spec.chain(members("/metadata/annotations").filter(move |(key, _)| is_profile(key)))

@@ -7,8 +7,8 @@ use kybern_api::error::Status;
 use kybern_api::kinds::SYSTEM_PRIORITIES;
 use kybern_api::object::Object;
 use kybern_api::tree;
+use kybern_json::Value;
 use serde::Deserialize;
-use serde_json::Value;
 
 const GROUP: &str = "scheduling.k8s.io";
 const DEFAULT_PREEMPTION_POLICY: &str = "PreemptLowerPriority";

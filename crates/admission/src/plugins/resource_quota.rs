@@ -6,7 +6,7 @@
 use crate::plugin::{AdmissionContext, Operation, Plugin, Request};
 use kybern_api::error::Status;
 use kybern_api::quota::Quota;
-use serde_json::Value;
+use kybern_json::Value;
 
 #[derive(Debug)]
 pub(crate) struct ResourceQuota;

@@ -3,7 +3,7 @@
 use crate::paths::{list_mut, object_mut, text};
 use crate::plugin::{AdmissionContext, Operation, Plugin, Request};
 use kybern_api::error::Status;
-use serde_json::{Map, Value};
+use kybern_json::{Map, Value};
 
 #[derive(Debug)]
 pub(crate) struct RuntimeClass;
@@ -59,7 +59,7 @@ fn class_of(req: &Request<'_>, pod: &Value, ctx: &AdmissionContext<'_>) -> Resul
     object.tree().map(Some).map_err(|e| Status::internal(e.to_string()))
 }
 
-fn merge_node_selector(req: &Request<'_>, spec: &mut Map<String, Value>, class: &Value) -> Result<(), Status> {
+fn merge_node_selector(req: &Request<'_>, spec: &mut Map, class: &Value) -> Result<(), Status> {
     let Some(class_selector) = class.pointer("/scheduling/nodeSelector").and_then(Value::as_object) else {
         return Ok(());
     };
@@ -79,7 +79,7 @@ fn merge_node_selector(req: &Request<'_>, spec: &mut Map<String, Value>, class: 
     Ok(())
 }
 
-fn merge_tolerations(spec: &mut Map<String, Value>, class: &Value) {
+fn merge_tolerations(spec: &mut Map, class: &Value) {
     let Some(class_tolerations) = class.pointer("/scheduling/tolerations").and_then(Value::as_array) else { return };
     let Some(tolerations) = list_mut(spec, "tolerations") else { return };
     for toleration in class_tolerations {

@@ -7,8 +7,8 @@ use crate::paths::{is_mirror_pod, list, list_mut, object_mut, text};
 use crate::plugin::{AdmissionContext, Operation, Plugin, Request};
 use crate::view_cache::ViewCache;
 use kybern_api::error::Status;
+use kybern_json::{Map, Value, json};
 use serde::Deserialize;
-use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -117,7 +117,7 @@ impl ServiceAccount {
 
 /// Mounts a projected volume with the token, the CA certificate and the namespace into every container that has no
 /// mount at `MOUNT_PATH` yet.
-fn mount_token(spec: &mut Map<String, Value>, ctx: &AdmissionContext<'_>) {
+fn mount_token(spec: &mut Map, ctx: &AdmissionContext<'_>) {
     let existing_name = spec
         .get("volumes")
         .and_then(Value::as_array)

@@ -4,7 +4,7 @@
 use crate::paths::{list_mut, object_mut};
 use crate::plugin::{AdmissionContext, Operation, Plugin, Request};
 use kybern_api::error::Status;
-use serde_json::Value;
+use kybern_json::Value;
 
 /// The API group and resource name of each protected kind, and the finalizer that it gets.
 const FINALIZERS: [(&str, &str, &str); 3] = [

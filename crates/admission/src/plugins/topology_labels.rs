@@ -4,7 +4,7 @@
 use crate::paths::{object_mut, text};
 use crate::plugin::{AdmissionContext, Operation, Plugin, Request};
 use kybern_api::error::Status;
-use serde_json::Value;
+use kybern_json::Value;
 
 const LABELS: [&str; 2] = ["topology.kubernetes.io/region", "topology.kubernetes.io/zone"];
 

@@ -2,7 +2,7 @@
 
 use crate::support::{Call, FakeLister};
 use kybern_admission::{ChainOptions, Operation};
-use serde_json::{Value, json};
+use kybern_json::{Value, json};
 
 const DEFAULT_STORAGE_CLASS_ANNOTATION: &str = "storageclass.kubernetes.io/is-default-class";
 const DEFAULT_INGRESS_CLASS_ANNOTATION: &str = "ingressclass.kubernetes.io/is-default-class";

@@ -2,7 +2,7 @@
 
 use crate::support::{Call, FakeLister};
 use kybern_admission::Operation;
-use serde_json::{Value, json};
+use kybern_json::{Value, json};
 
 fn claim(admin_access: bool) -> Value {
     let exactly = json!({"deviceClassName": "gpu", "adminAccess": admin_access});

@@ -3,7 +3,7 @@
 use crate::plugins::signing_request;
 use crate::support::{Call, FakeLister};
 use kybern_admission::Operation::{self, Create, Delete, Update};
-use serde_json::{Value, json};
+use kybern_json::{Value, json};
 
 const NODE_USER: &str = "system:node:n1,system:nodes";
 

@@ -4,7 +4,7 @@ use crate::support::{Call, FakeLister};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use kybern_admission::{Chain, ChainOptions, Operation};
 use kybern_api::error::Reason;
-use serde_json::{Value, json};
+use kybern_json::{Value, json};
 
 fn pod(spec: Value) -> Value {
     json!({ "metadata": { "name": "x", "namespace": "ns" }, "spec": spec })

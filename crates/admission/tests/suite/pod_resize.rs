@@ -2,7 +2,7 @@
 
 use crate::support::{Call, FakeLister};
 use kybern_admission::Operation;
-use serde_json::{Value, json};
+use kybern_json::{Value, json};
 
 fn lister() -> FakeLister {
     let mut lister = FakeLister::new();

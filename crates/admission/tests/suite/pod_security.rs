@@ -2,8 +2,8 @@
 
 use crate::support::{Call, FakeLister};
 use kybern_admission::{ChainOptions, Operation};
+use kybern_json::{Value, json};
 use serde::Deserialize;
-use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
 #[derive(Deserialize)]
@@ -63,7 +63,7 @@ fn pod(case: &Case) -> Value {
 /// Returns a lister whose namespace `ns` has these labels, each prefixed with `pod-security.kubernetes.io/`.
 fn lister_with_labels(labels: &Value) -> FakeLister {
     let mut lister = FakeLister::new();
-    let labels: serde_json::Map<String, Value> = labels
+    let labels: kybern_json::Map = labels
         .as_object()
         .expect("labels")
         .iter()

@@ -5,7 +5,7 @@ use kybern_api::attributes::{Attributes, UserInfo};
 use kybern_api::environment::{IdGenerator, Lister};
 use kybern_api::error::Status;
 use kybern_api::object::{Object, ObjectMeta};
-use serde_json::{Value, json};
+use kybern_json::{Value, json};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};

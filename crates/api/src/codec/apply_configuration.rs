@@ -11,8 +11,8 @@ use crate::custom::CustomVersion;
 use crate::error::{Reason, Status};
 use crate::kind::{KindDef, ServedVersion};
 use crate::schema::SchemaNode;
+use kybern_json::Value;
 use serde::de::DeserializeSeed;
-use serde_json::Value;
 use serde_saphyr::options::DuplicateKeyPolicy;
 
 /// Decodes an apply configuration and checks it against the schema of the served version. The configuration is YAML or
@@ -38,7 +38,7 @@ pub fn decode_apply_config(
     let api_version = def.api_version(served);
     let expected = ExpectedType { definition: &served.schema, api_version: Some(&api_version), kind: &def.kind };
     // The media type is YAML, but most clients send JSON, so the JSON parser is used where possible.
-    let is_json = serde_json::from_slice::<serde::de::IgnoredAny>(bytes).is_ok();
+    let is_json = kybern_json::from_slice::<serde::de::IgnoredAny>(bytes).is_ok();
     let body_type = if is_json { BodyType::Json } else { BodyType::Yaml };
     let mut findings = Findings { is_apply_config: true, ..Findings::default() };
     let custom = served.custom.as_deref();
@@ -86,7 +86,7 @@ pub fn check_apply_config(
 ) -> Result<Value, String> {
     let node = schema_node(definition, custom).map_err(|status| status.message)?;
     let mut findings = Findings { is_apply_config: true, ..Findings::default() };
-    let result = SchemaSeed { node: &node, findings: &mut findings }.deserialize(config);
+    let result = SchemaSeed { node: &node, findings: &mut findings }.deserialize(&config);
     let mut config = result.map_err(|e| findings.mismatch.as_ref().map_or_else(|| e.to_string(), mismatch_text))?;
     prune(custom, &mut config, &mut findings);
     let problems: Vec<Problem> = findings.problems.into_iter().filter(Problem::is_inapplicable).collect();
@@ -95,7 +95,7 @@ pub fn check_apply_config(
 
 /// Returns the error for a configuration that could not be decoded, if the cause is a value of the wrong type.
 fn type_error(bytes: &[u8], node: &SchemaNode, def: &KindDef, served: &ServedVersion) -> Option<Status> {
-    let tree = serde_json::from_slice(bytes).ok().or_else(|| yaml_tree(bytes)).filter(Value::is_object)?;
+    let tree = kybern_json::from_slice(bytes).ok().or_else(|| yaml_tree(bytes)).filter(Value::is_object)?;
     let mut findings = Findings { is_apply_config: true, ..Findings::default() };
     typed::check(node, &tree, &mut findings);
     (!findings.problems.is_empty()).then(|| typed_patch_error(&tree, def, served, &findings.problems))

@@ -5,8 +5,8 @@
 use super::findings::{Findings, Mismatch};
 use super::{canonical, list_keys, untyped};
 use crate::schema::{Definition, Field, SchemaNode, Type};
+use kybern_json::{Map, Number, Value};
 use serde::de::{DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
-use serde_json::{Map, Number, Value};
 use std::borrow::Cow;
 use std::fmt;
 
@@ -16,12 +16,12 @@ pub(super) fn read_changed(
     old: &Value,
     new: Value,
     findings: &mut Findings,
-) -> Result<Value, serde_json::Error> {
+) -> Result<Value, kybern_json::Error> {
     let (definition, old, mut map) = match (&node.ty, old, new) {
         (Type::Object(link), Value::Object(old), Value::Object(map)) if !link.definition().free_form => {
             (link.definition(), old, map)
         }
-        (_, _, new) => return SchemaSeed { node, findings }.deserialize(new),
+        (_, _, new) => return SchemaSeed { node, findings }.deserialize(&new),
     };
     let mut dropped_keys = Vec::new();
     for (key, value) in &mut map {
@@ -37,7 +37,7 @@ pub(super) fn read_changed(
         let first_problem = findings.problems.len();
         let result = match old_value {
             Some(old_value) => read_changed(&field.node, old_value, value.take(), findings),
-            None => SchemaSeed { node: &field.node, findings }.deserialize(value.take()),
+            None => SchemaSeed { node: &field.node, findings }.deserialize(&*value),
         };
         *value = findings.add_location(first_problem, definition, field, result)?;
         if !findings.keeps(definition, field, value) {

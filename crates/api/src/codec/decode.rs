@@ -1,10 +1,10 @@
-//! Decodes request bodies, patch results and stored bytes into JSON trees (`serde_json::Value`).
+//! Decodes request bodies, patch results and stored bytes into JSON trees (`kybern_json::Value`).
 
 use super::check::{SchemaSeed, read_changed};
 use super::findings::{FieldValidation, Findings, Mismatch, Problem, problem_messages};
 use super::paths::PathSelection;
 use super::untyped;
-use super::{protobuf, zeros};
+use super::{protobuf, shared_spec, zeros};
 use crate::custom::{self, CustomVersion};
 use crate::error::{Cause, Reason, Status};
 use crate::kind::{KindDef, ServedVersion};
@@ -13,8 +13,8 @@ use crate::meta::owner_references;
 use crate::schema::{self, SchemaNode};
 use crate::template;
 use crate::tree;
+use kybern_json::{Map, Value};
 use serde::de::DeserializeSeed;
-use serde_json::{Map, Value};
 use serde_saphyr::options::DuplicateKeyPolicy;
 
 /// Maximum nesting depth of an object. Stored bytes are parsed with a limit of 128 levels, and `managedFields` mirrors
@@ -76,6 +76,18 @@ pub struct ExpectedType<'a> {
 /// 400 for a body that cannot be parsed, is of another kind, or (with strict validation) has unknown or duplicate
 /// fields; 415 for a protobuf body if the kind has no protobuf message.
 pub fn decode_body(
+    body_type: BodyType,
+    bytes: &[u8],
+    def: &KindDef,
+    served: &ServedVersion,
+    validation: FieldValidation,
+) -> Result<Decoded, Status> {
+    let with_shared_spec = (body_type == BodyType::Json).then(|| shared_spec::decode_body(bytes, def, served));
+    with_shared_spec.flatten().map_or_else(|| decode_whole_body(body_type, bytes, def, served, validation), Ok)
+}
+
+/// Like [`decode_body`], but without the cache of specs.
+pub(super) fn decode_whole_body(
     body_type: BodyType,
     bytes: &[u8],
     def: &KindDef,
@@ -169,7 +181,7 @@ pub fn decode_tree(
     let unchanged_spec = before.and_then(|before| take_unchanged_spec(def, &mut tree, before));
     let result = match before {
         Some(before) => read_changed(&node, before, tree, &mut findings),
-        None => SchemaSeed { node: &node, findings: &mut findings }.deserialize(tree),
+        None => SchemaSeed { node: &node, findings: &mut findings }.deserialize(&tree),
     };
     let mut tree =
         result.map_err(|e| reject(findings.mismatch.as_ref().map_or_else(|| e.to_string(), mismatch_text)))?;
@@ -177,6 +189,8 @@ pub fn decode_tree(
     let mut decoded = finish(tree, findings.problems, expected, validation, reject)?;
     match unchanged_spec {
         Some(spec) => {
+            // The null keeps `normalize` from building a zero spec.
+            decoded.tree["spec"] = Value::Null;
             zeros::normalize(&node, &mut decoded.tree);
             decoded.tree["spec"] = spec;
             decoded.warnings.extend(owner_references::dedup_owner_references(&mut decoded.tree));
@@ -199,9 +213,14 @@ fn take_unchanged_spec(def: &KindDef, tree: &mut Value, before: &Value) -> Optio
 /// # Errors
 /// 500 if the bytes are not JSON, which indicates a bug in the store.
 pub fn decode_stored(bytes: &[u8], def: &KindDef) -> Result<Value, Status> {
+    shared_spec::decode_stored(bytes, def).map_or_else(|| decode_whole_stored(bytes, def), Ok)
+}
+
+/// Like [`decode_stored`], but without the cache of specs.
+pub(super) fn decode_whole_stored(bytes: &[u8], def: &KindDef) -> Result<Value, Status> {
     // Checking the whole text for UTF-8 at once is cheaper than letting the parser check each string.
     let json = std::str::from_utf8(bytes).map_err(|e| Status::internal(format!("stored {}: {e}", def.kind)))?;
-    let mut tree = serde_json::from_str(json).map_err(|e| Status::internal(format!("stored {}: {e}", def.kind)))?;
+    let mut tree = kybern_json::from_str(json).map_err(|e| Status::internal(format!("stored {}: {e}", def.kind)))?;
     normalize(def, &mut tree);
     Ok(tree)
 }
@@ -277,7 +296,7 @@ fn stored_node(def: &KindDef) -> Option<SchemaNode> {
 
 fn read_json(bytes: &[u8], node: &SchemaNode, findings: &mut Findings) -> Result<Value, String> {
     let text = untyped::json_text(bytes);
-    let mut parser = serde_json::Deserializer::from_str(&text);
+    let mut parser = kybern_json::Deserializer::from_str(&text);
     let tree = SchemaSeed { node, findings }.deserialize(&mut parser).map_err(|e| e.to_string())?;
     parser.end().map_err(|e| e.to_string())?;
     Ok(tree)
@@ -312,7 +331,7 @@ fn read_protobuf(
     let mut tree = Value::Object(Map::new());
     if let Some(definition) = node.definition().filter(|_| is_expected) {
         let object = protobuf::decode_object(envelope.message, definition).map_err(|e| e.to_string())?;
-        tree = SchemaSeed { node, findings }.deserialize(object).map_err(|e| e.to_string())?;
+        tree = SchemaSeed { node, findings }.deserialize(&object).map_err(|e| e.to_string())?;
     }
     tree["kind"] = envelope.kind.into();
     tree["apiVersion"] = envelope.api_version.into();

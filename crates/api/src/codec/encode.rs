@@ -2,14 +2,14 @@
 
 use super::managed_fields::{expand_managed_fields, packed_list};
 use super::object_meta::object_meta;
-use super::{json_writer, zeros};
+use super::zeros;
 use crate::error::Status;
 use crate::kind::{KindDef, ServedVersion};
 use crate::object::{Object, ObjectMeta};
 use crate::schema;
 use bytes::Bytes;
+use kybern_json::{Map, Value};
 use serde::Serialize;
-use serde_json::{Map, Value};
 
 /// The start of every stored object; the revision follows immediately.
 pub(super) const STORED_PREFIX: &str = "{\"metadata\":{\"resourceVersion\":\"";
@@ -51,13 +51,13 @@ fn stored_bytes(tree: &Value, revision: &str) -> Bytes {
         write_key(&mut out, key);
         match packed_list(key, value) {
             Some(list) => out.extend_from_slice(list.as_bytes()),
-            None => json_writer::write_value(&mut out, value),
+            None => kybern_json::write_value(&mut out, value),
         }
     }
     out.push(b'}');
     for (key, value) in object.iter().filter(|(k, _)| !matches!(k.as_str(), "metadata" | "kind" | "apiVersion")) {
         write_key(&mut out, key);
-        json_writer::write_value(&mut out, value);
+        kybern_json::write_value(&mut out, value);
     }
     out.push(b'}');
     Bytes::from(out)
@@ -66,7 +66,7 @@ fn stored_bytes(tree: &Value, revision: &str) -> Bytes {
 /// Appends `,"key":`.
 fn write_key(out: &mut Vec<u8>, key: &str) {
     out.push(b',');
-    json_writer::write_string(out, key);
+    kybern_json::write_string(out, key);
     out.push(b':');
 }
 

@@ -6,8 +6,8 @@ use super::findings::FieldValidation;
 use super::protobuf::{self, Envelope};
 use crate::error::{Reason, Status};
 use crate::kind::KindDef;
+use kybern_json::{Map, Value};
 use serde::Deserialize;
-use serde_json::{Map, Value};
 
 /// Groups whose kinds kube-apiserver stores as JSON although they have protobuf messages.
 const JSON_GROUPS: [&str; 2] = ["apiextensions.k8s.io/", "apiregistration.k8s.io/"];
@@ -49,8 +49,8 @@ pub fn etcd_value(api_version: &str, kind: &str, stored: &[u8]) -> Result<Vec<u8
     {
         return Ok(value);
     }
-    let fields = serde_json::from_slice(&stored);
-    let mut fields: Map<String, Value> = fields.map_err(|e| Status::internal(format!("stored {kind}: {e}")))?;
+    let fields = kybern_json::from_slice(&stored);
+    let mut fields: Map = fields.map_err(|e| Status::internal(format!("stored {kind}: {e}")))?;
     if let Some(metadata) = fields.get_mut("metadata").and_then(Value::as_object_mut) {
         metadata.remove("resourceVersion");
     }
@@ -80,7 +80,7 @@ pub fn decode_etcd_value(def: &KindDef, value: &[u8]) -> Result<Value, Status> {
         let envelope = Envelope::open(value).map_err(|e| Status::bad_request(e.to_string()))?;
         (BodyType::Protobuf, envelope.api_version.to_owned())
     } else {
-        let meta: TypeMeta = serde_json::from_slice(value).map_err(|e| Status::bad_request(e.to_string()))?;
+        let meta: TypeMeta = kybern_json::from_slice(value).map_err(|e| Status::bad_request(e.to_string()))?;
         (BodyType::Json, meta.api_version)
     };
     let has_same_fields = COMPATIBLE_VERSIONS
@@ -101,7 +101,7 @@ pub fn decode_etcd_value(def: &KindDef, value: &[u8]) -> Result<Value, Status> {
 mod tests {
     use super::*;
     use crate::kinds;
-    use serde_json::json;
+    use kybern_json::json;
 
     /// Returns recorded etcd values, each with the same object as JSON text and as parsed JSON. They come from stored
     /// objects and from request bodies sent by kubectl, which uses the same encoder as kube-apiserver.
@@ -110,7 +110,7 @@ mod tests {
         let lines = files.into_iter().flat_map(str::lines).filter(|line| !line.starts_with('#'));
         let lines: Vec<&str> = lines.collect();
         let cases = lines.chunks(2).map(|case| {
-            let object = serde_json::from_str(case[1]).unwrap();
+            let object = kybern_json::from_str(case[1]).unwrap();
             (hex::decode(case[0]).unwrap(), case[1], object)
         });
         cases.collect()
@@ -150,7 +150,7 @@ mod tests {
             assert!(value.ends_with(b"}\n"));
             let expected =
                 json!({"apiVersion": api_version, "kind": "APIService", "metadata": {"name": "a"}, "size": 1});
-            assert_eq!(serde_json::from_slice::<Value>(&value).unwrap(), expected);
+            assert_eq!(kybern_json::from_slice::<Value>(&value).unwrap(), expected);
         }
         for damaged in [&b""[..], b"[]", b"{\"metadata\":", b"\xff"] {
             assert_eq!(etcd_value("example.com/v2", "Widget", damaged).unwrap_err().code, 500);

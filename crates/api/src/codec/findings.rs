@@ -1,7 +1,7 @@
 //! The results of checking a body against its schema: unknown and duplicate fields, and values of the wrong type.
 
 use crate::schema::{Definition, Field};
-use serde_json::Value;
+use kybern_json::Value;
 use std::borrow::Cow;
 use std::collections::HashSet;
 use std::fmt;

@@ -1,8 +1,8 @@
-//! Reads JSON that this server has written, without parsing it into a `serde_json::Value`.
+//! Reads JSON that this server has written, without parsing it into a `kybern_json::Value`.
 //!
 //! Most of an object is skipped when a value is looked up or when the object is sent in another format: managedFields
 //! alone make up half of it. A general parser examines every byte; this one skips 64 bytes at a time. It does not
-//! validate the JSON, because external input has already been parsed by serde_json. Invalid JSON is either rejected or
+//! validate the JSON, because all external input is also parsed by serde_json. Invalid JSON is either rejected or
 //! misread, but always in linear time.
 
 use super::block::{self, StringTracker};
@@ -115,7 +115,7 @@ impl<'a> JsonReader<'a> {
         if is_plain {
             return Ok(quoted.get(1..length - 1).unwrap_or_default().into());
         }
-        serde_json::from_str(quoted).map(Cow::Owned).map_err(|_| self.error(EXPECTED))
+        kybern_json::from_str(quoted).map(Cow::Owned).map_err(|_| self.error(EXPECTED))
     }
 
     /// Reads a number or a boolean.
@@ -285,14 +285,14 @@ fn outermost_close(depth: u32, opened: u64, mut closed: u64) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use kybern_json::{Value, json};
     use proptest::prelude::*;
-    use serde_json::{Value, json};
 
     /// Reads a value member by member and item by item.
     fn read(reader: &mut JsonReader<'_>) -> Result<Value, ParseError> {
         Ok(match reader.peek() {
             Some(b'{') => {
-                let mut members = serde_json::Map::new();
+                let mut members = kybern_json::Map::new();
                 reader.begin_object()?;
                 while let Some(name) = reader.next_key()? {
                     members.insert(name.into(), read(reader)?);
@@ -308,7 +308,7 @@ mod tests {
                 items.into()
             }
             Some(b'"') => reader.string()?.into(),
-            _ => serde_json::from_str(reader.raw_value()?).map_err(|_| reader.error("a scalar"))?,
+            _ => kybern_json::from_str(reader.raw_value()?).map_err(|_| reader.error("a scalar"))?,
         })
     }
 
@@ -330,7 +330,7 @@ mod tests {
     proptest! {
         #[test]
         fn reading_and_skipping_agree_with_serde_json(value in arbitrary_value(), after in "[\\]},]{0,3}") {
-            for json in [value.to_string(), serde_json::to_string_pretty(&value).expect("JSON")] {
+            for json in [value.to_string(), kybern_json::to_string_pretty(&value).expect("JSON")] {
                 let text = format!("{json}{after}");
                 prop_assert_eq!(read(&mut JsonReader(&text)), Ok(value.clone()));
                 prop_assert_eq!(JsonReader(&text).raw_value(), Ok(json.as_str()));
@@ -362,9 +362,9 @@ mod tests {
         let metadata = format!(r#"{{"resourceVersion":"7",{annotations_and_key}{entries},"name":"n"}}"#);
         let object = format!(r#"{{"metadata":{metadata},"managedFields":[]}}"#);
         let rest = without_managed_fields(object.as_bytes()).expect("managed fields");
-        let mut expected: Value = serde_json::from_str(&object).expect("JSON");
+        let mut expected: Value = kybern_json::from_str(&object).expect("JSON");
         expected["metadata"].as_object_mut().expect("metadata").remove("managedFields");
-        assert_eq!(serde_json::from_slice::<Value>(&rest).expect("JSON"), expected);
+        assert_eq!(kybern_json::from_slice::<Value>(&rest).expect("JSON"), expected);
         for json in [r#"{"metadata":{"name":"n"},"managedFields":[]}"#, r#"{"data":{},"metadata":{}}"#, "{}", ""] {
             assert_eq!(without_managed_fields(json.as_bytes()), None, "{json}");
         }

@@ -2,7 +2,7 @@
 
 use super::findings::Findings;
 use crate::schema::{ANY, ListType, SchemaNode};
-use serde_json::Value;
+use kybern_json::Value;
 use std::collections::HashSet;
 
 /// Returns the path segment that identifies a list item, in the notation of Kubernetes' structured-merge-diff library:

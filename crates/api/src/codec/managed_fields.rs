@@ -9,7 +9,7 @@ use super::decode::decode_stored;
 use super::json_reader::split_managed_fields;
 use crate::error::Status;
 use crate::kind::KindDef;
-use serde_json::{Map, Value};
+use kybern_json::{Map, Value};
 
 const MANAGED_FIELDS: &str = "managedFields";
 
@@ -31,7 +31,7 @@ pub fn decode_for_update(bytes: &[u8], def: &KindDef) -> Result<Value, Status> {
 /// Parses an object's packed managed fields into a list, the form that clients see.
 pub fn expand_managed_fields(tree: &mut Value) {
     let Some(value) = metadata_mut(tree).and_then(|metadata| metadata.get_mut(MANAGED_FIELDS)) else { return };
-    if let Some(list) = value.as_str().and_then(|json| serde_json::from_str(json).ok()) {
+    if let Some(list) = value.as_str().and_then(|json| kybern_json::from_str(json).ok()) {
         *value = list;
     }
 }
@@ -56,7 +56,7 @@ fn is_stored_list(json: &str) -> bool {
     json.starts_with("[{")
 }
 
-fn metadata_mut(tree: &mut Value) -> Option<&mut Map<String, Value>> {
+fn metadata_mut(tree: &mut Value) -> Option<&mut Map> {
     tree.get_mut("metadata")?.as_object_mut()
 }
 
@@ -65,7 +65,7 @@ mod tests {
     use super::super::{encode, stamp};
     use super::*;
     use crate::kinds;
-    use serde_json::json;
+    use kybern_json::json;
 
     #[test]
     fn packed_and_expanded_managed_fields_encode_to_the_same_bytes() {
@@ -103,7 +103,7 @@ mod tests {
         let def = kinds::find("", "configmaps").expect("a kind");
         let object = json!({"metadata": {"managedFields": "],\"a\":[", "name": "[{"}});
         let bytes = stamp(&encode(def, &object), 7);
-        let stored: Value = serde_json::from_slice(&bytes).expect("JSON");
+        let stored: Value = kybern_json::from_slice(&bytes).expect("JSON");
         assert_eq!(stored["metadata"]["managedFields"], object["metadata"]["managedFields"]);
         assert_eq!(stored["metadata"]["name"], "[{");
     }

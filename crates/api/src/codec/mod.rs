@@ -1,6 +1,6 @@
 //! Decodes bytes into JSON trees and encodes them again, according to a schema.
 //!
-//! Inside the server, an object is handled as a "tree": a `serde_json::Value` in the stored version, without `kind` and
+//! Inside the server, an object is handled as a "tree": a `kybern_json::Value` in the stored version, without `kind` and
 //! `apiVersion`, that is pruned, type-checked, canonical and defaulted. [`decode_body`] builds a tree from a request
 //! body, [`decode_tree`] from the result of a patch, and [`decode_stored`] from stored bytes; [`encode`] turns it into
 //! the bytes that are stored, listed and watched. Defaults are set here and nowhere else. [`decode_apply_config`] decodes the
@@ -17,14 +17,15 @@ mod encode;
 mod etcd;
 mod findings;
 mod json_reader;
-mod json_writer;
 mod list_keys;
 mod managed_fields;
 mod object_meta;
 mod paths;
 mod protobuf;
+mod shared_spec;
 #[cfg(test)]
 mod tests;
+mod text_cache;
 mod typed;
 mod untyped;
 mod zeros;
@@ -39,9 +40,10 @@ pub use etcd::{decode_etcd_value, etcd_value};
 pub use findings::{FieldValidation, MAX_PROBLEMS, Problem};
 pub(crate) use json_reader::without_managed_fields;
 pub use json_reader::{Member, first_value, items, members, nested_members};
-pub use json_writer::{needs_no_escapes, write_string};
+pub use kybern_json::{needs_no_escapes, write_string};
 pub use managed_fields::{decode_for_update, expand_managed_fields, pack_managed_fields};
 pub use object_meta::{ObjectMetaReader, object_meta};
 pub use protobuf::{ChunkedMessage, MEDIA_TYPE as PROTOBUF, has_protobuf, to_protobuf, watch_frame};
+pub use text_cache::TextCache;
 pub use untyped::{Parsed, json_text, parse};
 pub use zeros::normalize as normalize_zeros;

@@ -7,7 +7,7 @@ use crate::kind::{KindDef, SelectableField};
 use crate::meta::time;
 use crate::object::{FieldValues, ObjectMeta, OwnerRef, shared_list};
 use crate::table_cells::CachedRow;
-use serde_json::{Map, Value};
+use kybern_json::{Map, Value};
 use smol_str::SmolStr;
 use std::borrow::Cow;
 use std::collections::VecDeque;
@@ -151,7 +151,7 @@ fn field_text<'a>(field: &'a SelectableField, candidates: &[&'a str]) -> Result<
         Some(b'"') => reader.string(),
         Some(b't' | b'f') => Ok(Cow::Borrowed(json)),
         _ => {
-            let value: Value = serde_json::from_str(json).map_err(|_| reader.error("a valid value"))?;
+            let value: Value = kybern_json::from_str(json).map_err(|_| reader.error("a valid value"))?;
             Ok(Cow::Owned(value.to_string()))
         }
     }
@@ -234,7 +234,7 @@ fn items(value: Option<&Value>) -> &[Value] {
 
 /// Returns a map's keys and values. A JSON map iterates in key order, which is the order that [`ObjectMeta::labels`]
 /// requires.
-fn label_pairs(map: &Map<String, Value>) -> Vec<(SmolStr, SmolStr)> {
+fn label_pairs(map: &Map) -> Vec<(SmolStr, SmolStr)> {
     map.iter().map(|(k, v)| (SmolStr::new(k), text(Some(v)))).collect()
 }
 
@@ -255,7 +255,7 @@ mod tests {
     use super::*;
     use crate::codec::encode;
     use crate::kinds;
-    use serde_json::json;
+    use kybern_json::json;
 
     #[test]
     fn bytes_and_trees_have_the_same_metadata() {
@@ -284,7 +284,7 @@ mod tests {
         for rotation in 0..values.len() {
             // The values rotate through the fields, so that every field gets every value once.
             let value = |index: usize| values[(rotation + index) % values.len()].clone();
-            let mut metadata: Map<String, Value> =
+            let mut metadata: Map =
                 field_names.iter().enumerate().map(|(index, name)| ((*name).to_owned(), value(index))).collect();
             metadata.insert("finalizers".to_owned(), value(field_names.len()));
             metadata.insert("managedFields".to_owned(), json!([{"name": "other"}]));

@@ -2,7 +2,7 @@
 //! `ObjectMetaReader` need only a small part of an object.
 
 use super::json_reader::{JsonReader, ParseError};
-use serde_json::{Map, Value};
+use kybern_json::{Map, Value};
 
 /// A reusable selection of paths into an object.
 #[derive(Debug, Default)]
@@ -45,7 +45,7 @@ impl PathSelection {
     /// Reads the next value like [`Self::read`].
     pub(super) fn read_value(&self, reader: &mut JsonReader<'_>) -> Result<Value, ParseError> {
         if !self.path_indexes.is_empty() || reader.peek() != Some(b'{') {
-            return serde_json::from_str(reader.raw_value()?).map_err(|_| reader.error("a valid value"));
+            return kybern_json::from_str(reader.raw_value()?).map_err(|_| reader.error("a valid value"));
         }
         let mut map = Map::new();
         reader.begin_object()?;
@@ -93,7 +93,7 @@ impl PathSelection {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use kybern_json::json;
 
     #[test]
     fn only_selected_paths_are_read() {

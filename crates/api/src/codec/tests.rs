@@ -3,7 +3,7 @@
 use super::*;
 use crate::kind::{KindDef, NameRule, Scope, SelectableField, ServedVersion, Strategy, StrategyRef, Support};
 use crate::object::Object;
-use serde_json::{Value, json};
+use kybern_json::{Value, json};
 use std::sync::Arc;
 
 #[derive(Debug)]
@@ -257,7 +257,7 @@ fn encoded_object_is_stamped_with_a_revision_and_rendered_with_its_kind() {
     assert!(bytes.starts_with(br#"{"metadata":{"resourceVersion":"17",""#));
     let object = Object { metadata: Arc::new(encoded.metadata), revision: 17, bytes };
     let response = render(&def, &def.served[0], &object).unwrap();
-    let rendered: Value = serde_json::from_slice(&response).unwrap();
+    let rendered: Value = kybern_json::from_slice(&response).unwrap();
     let mut expected = tree;
     expected["kind"] = "Deployment".into();
     expected["apiVersion"] = "apps/v1".into();

@@ -5,7 +5,7 @@
 use super::findings::Findings;
 use super::list_keys;
 use crate::schema::{SchemaNode, Type};
-use serde_json::{Number, Value};
+use kybern_json::{Number, Value};
 use std::fmt;
 
 /// Fields of a custom resource that `check_custom` skips, because they are checked when the body is read.
@@ -157,7 +157,7 @@ fn go_type(value: &Value) -> &'static str {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use kybern_json::json;
 
     #[test]
     fn values_are_formatted_as_go_does() {

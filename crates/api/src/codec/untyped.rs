@@ -1,8 +1,8 @@
 //! Decodes values without a schema, so no fields are dropped. Duplicate fields are recorded, and the last one wins.
 
 use super::findings::{Findings, problem_messages};
+use kybern_json::{Map, Number, Value};
 use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visitor};
-use serde_json::{Map, Number, Value};
 use std::borrow::Cow;
 use std::fmt;
 
@@ -19,10 +19,10 @@ pub struct Parsed {
 ///
 /// # Errors
 /// The parser's error.
-pub fn parse(bytes: &[u8]) -> Result<Parsed, serde_json::Error> {
+pub fn parse(bytes: &[u8]) -> Result<Parsed, kybern_json::Error> {
     let mut findings = Findings::default();
     let text = json_text(bytes);
-    let mut parser = serde_json::Deserializer::from_str(&text);
+    let mut parser = kybern_json::Deserializer::from_str(&text);
     let value = Untyped(&mut findings).deserialize(&mut parser)?;
     parser.end()?;
     Ok(Parsed { value, duplicates: problem_messages(&findings.problems) })
@@ -104,7 +104,7 @@ impl<'de> Visitor<'de> for Untyped<'_> {
 /// Reads the value of `key` into `map`.
 pub(super) fn read_member<'de, A: MapAccess<'de>>(
     findings: &mut Findings,
-    map: &mut Map<String, Value>,
+    map: &mut Map,
     key: String,
     access: &mut A,
 ) -> Result<(), A::Error> {

@@ -6,7 +6,7 @@
 
 use super::protobuf::{Layout, Member, layout};
 use crate::schema::{SchemaNode, Type, compare_names};
-use serde_json::{Map, Value};
+use kybern_json::{Map, Value};
 
 /// Removes the zero values that Go would omit, and adds the zero values of absent fields that Go always writes.
 /// Idempotent.
@@ -32,7 +32,7 @@ fn is_composite(node: &SchemaNode) -> bool {
 }
 
 /// Normalises the fields of an object. `members` and `map` are both sorted by name, so one merge pass is enough.
-fn normalize_fields(members: &[Member], map: &mut Map<String, Value>) {
+fn normalize_fields(members: &[Member], map: &mut Map) {
     let mut members = members.iter().peekable();
     let (mut fields_to_add, mut fields_to_remove) = (Vec::new(), Vec::new());
     for (name, value) in map.iter_mut() {
@@ -88,7 +88,7 @@ pub(super) fn is_zero(value: &Value) -> bool {
 mod tests {
     use super::*;
     use crate::schema;
-    use serde_json::json;
+    use kybern_json::json;
 
     /// A simple reference implementation that searches for each name.
     fn normalize_by_search(node: &SchemaNode, value: &mut Value) {
@@ -127,7 +127,7 @@ mod tests {
                 Type::Object(definition_ref) if depth > 0 => {
                     let fields = definition_ref.definition().fields.iter().filter(|_| self.below(3) == 0);
                     let chosen_fields: Vec<_> = fields.collect();
-                    let mut map: Map<String, Value> =
+                    let mut map: Map =
                         chosen_fields.iter().map(|f| (f.name.to_string(), self.value(&f.node, depth - 1))).collect();
                     if is_zero {
                         // An undeclared field, with a name that sorts between the declared ones.

@@ -116,7 +116,7 @@ impl Ingress {
     ///
     /// # Errors
     /// When the object is not a valid Ingress.
-    pub fn from_object(object: &Object) -> Result<Self, serde_json::Error> {
+    pub fn from_object(object: &Object) -> Result<Self, kybern_json::Error> {
         let view: View = object.deserialize()?;
         let annotations = view.metadata.annotations.unwrap_or_default();
         let spec = view.spec;

@@ -5,7 +5,7 @@ use crate::kind::{
     StrategyRef, Subresource, Support,
 };
 use crate::table_cells::CellValue;
-use serde_json::Value;
+use kybern_json::Value;
 use smol_str::{SmolStr, format_smolstr};
 
 const READ_WRITE_VERBS: [&str; 3] = ["get", "patch", "update"];

@@ -5,7 +5,7 @@ use crate::meta::selector::Selector;
 use crate::meta::time;
 use crate::table_cells::CellValue;
 use crate::tree;
-use serde_json::Value;
+use kybern_json::Value;
 
 /// Text for an empty value in most columns.
 pub(crate) const NONE: &str = "<none>";

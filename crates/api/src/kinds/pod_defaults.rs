@@ -5,8 +5,8 @@ use crate::quota::pod::peak_container_resources;
 use crate::tree::{
     at, at_mut, for_each, is_unset, object_or_insert, remove, set_default, set_default_if_zero, set_if_absent, text,
 };
+use kybern_json::{Map, Value};
 use regex::Regex;
-use serde_json::{Map, Value};
 use std::sync::LazyLock;
 
 /// Default mode of the files in Secret, ConfigMap, downward API and projected volumes (rw-r--r--).
@@ -239,7 +239,7 @@ fn fill_requests_from_limits(resources: &mut Value) {
         .and_then(Value::as_object)
         .into_iter()
         .flatten()
-        .filter(|(name, _)| requests.is_none_or(|r| !r.contains_key(*name)))
+        .filter(|(name, _)| requests.is_none_or(|r| !r.contains_key(name)))
         .map(|(name, limit)| (name.clone(), limit.clone()))
         .collect();
     if missing_requests.is_empty() {
@@ -332,7 +332,7 @@ pub(crate) fn copy_labels_from_template(obj: &mut Value) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use kybern_json::json;
 
     #[test]
     fn pull_policy_defaults_to_always_for_the_latest_tag() {

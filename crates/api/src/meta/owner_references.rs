@@ -3,7 +3,7 @@
 use crate::kind::Causes;
 use crate::tree;
 use crate::validate::field::Field;
-use serde_json::Value;
+use kybern_json::Value;
 use std::collections::HashSet;
 
 /// Validates the owner references. As in Kubernetes, the field paths in errors omit the index of the reference.
@@ -77,7 +77,7 @@ pub(crate) fn dedup_owner_references(obj: &mut Value) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use kybern_json::json;
 
     #[test]
     fn reference_requires_a_valid_api_version_and_kind() {

@@ -63,10 +63,10 @@ impl Quantity {
     ///
     /// # Errors
     /// When it is not a quantity.
-    pub fn from_value(value: &serde_json::Value) -> Result<Self, ParseError> {
+    pub fn from_value(value: &kybern_json::Value) -> Result<Self, ParseError> {
         match value {
-            serde_json::Value::String(s) => s.parse(),
-            serde_json::Value::Number(n) => n.to_string().parse(),
+            kybern_json::Value::String(s) => s.parse(),
+            kybern_json::Value::Number(n) => n.to_string().parse(),
             _ => Err(ParseError::Form),
         }
     }

@@ -23,7 +23,7 @@ pub fn parse(text: &str) -> Option<Timestamp> {
 }
 
 /// Parses a time in a JSON value and returns it as seconds since the epoch.
-pub fn parse_value(value: Option<&serde_json::Value>) -> Option<i64> {
+pub fn parse_value(value: Option<&kybern_json::Value>) -> Option<i64> {
     value?.as_str().and_then(parse).map(Timestamp::as_second)
 }
 
@@ -34,7 +34,7 @@ pub fn age(now: Timestamp, created: i64) -> String {
 }
 
 /// Returns the [`age`] of the time in a JSON value, or `fallback` when there is no valid time.
-pub fn age_of(now: Timestamp, value: Option<&serde_json::Value>, fallback: &str) -> String {
+pub fn age_of(now: Timestamp, value: Option<&kybern_json::Value>, fallback: &str) -> String {
     parse_value(value).map_or_else(|| fallback.to_owned(), |at| age(now, at))
 }
 

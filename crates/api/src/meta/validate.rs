@@ -3,7 +3,7 @@
 use crate::kind::{Causes, KindDef};
 use crate::meta::{names, owner_references};
 use crate::validate::field::Field;
-use serde_json::Value;
+use kybern_json::Value;
 use std::collections::{BTreeSet, HashSet};
 
 /// Maximum total size of an object's annotation keys and values, in bytes.
@@ -130,7 +130,7 @@ fn validate_immutable_fields(meta: &Field<'_, '_>, old_meta: &Field<'_, '_>, out
 mod tests {
     use super::*;
     use crate::kinds;
-    use serde_json::json;
+    use kybern_json::json;
 
     fn invalid_fields(plural: &str, meta: Value, old: Option<Value>) -> Vec<String> {
         let def = kinds::find("", plural).expect("a kind");

@@ -12,7 +12,7 @@ pub use scope::{Operator, Scope};
 use crate::kind::KindDef;
 use crate::meta::quantity::Quantity;
 use crate::tree;
-use serde_json::Value;
+use kybern_json::Value;
 use smol_str::{SmolStr, format_smolstr};
 use std::collections::BTreeMap;
 

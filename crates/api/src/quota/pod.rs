@@ -3,7 +3,7 @@
 use super::{ResourceList, Scope, add, resource_list};
 use crate::meta::quantity::Quantity;
 use crate::tree;
-use serde_json::Value;
+use kybern_json::Value;
 use smol_str::{SmolStr, format_smolstr};
 
 /// Resources that a quota may list without a prefix (`cpu` means `requests.cpu`). Quotas also accept them with the

@@ -1,7 +1,7 @@
 //! Quota scopes, which select the objects that a quota counts.
 
 use crate::tree;
-use serde_json::Value;
+use kybern_json::Value;
 use smol_str::SmolStr;
 
 /// The operator of a scope.

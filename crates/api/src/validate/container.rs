@@ -5,7 +5,7 @@ use super::volumes::Volumes;
 use super::{env, mounts, probes, quantities, resource_claims, restart, security};
 use crate::kind::Causes;
 use crate::meta::names;
-use serde_json::Value;
+use kybern_json::Value;
 use std::collections::{BTreeSet, HashSet};
 
 /// The list in the pod spec that a container belongs to.

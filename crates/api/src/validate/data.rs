@@ -67,7 +67,7 @@ pub fn immutable_data(new: &Field<'_, '_>, old: &Field<'_, '_>, maps: &[&str], o
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use kybern_json::json;
 
     #[test]
     fn size_limit_applies_to_decoded_values() {

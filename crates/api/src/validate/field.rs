@@ -5,7 +5,7 @@
 use crate::error::Cause;
 use crate::kind::Causes;
 use crate::tree::{self, NULL};
-use serde_json::Value;
+use kybern_json::Value;
 use std::collections::HashSet;
 use std::fmt::{self, Write as _};
 use std::sync::LazyLock;
@@ -291,7 +291,7 @@ impl<'v> Unique<'v> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use kybern_json::json;
 
     #[test]
     fn paths_and_messages_match_kubernetes() {

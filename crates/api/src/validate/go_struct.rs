@@ -4,7 +4,7 @@
 use super::Field;
 use crate::kind::Causes;
 use crate::tree::NULL;
-use serde_json::Value;
+use kybern_json::Value;
 use std::fmt::{self, Display, Write as _};
 
 /// The fields of a Go struct, in the order in which Kubernetes declares them, as (JSON name, Go name, type).
@@ -93,7 +93,7 @@ impl Display for StructListDisplay<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use kybern_json::json;
 
     #[test]
     fn structs_are_printed_with_all_fields() {

@@ -48,7 +48,7 @@ pub use workload::{
 };
 
 use crate::kind::{Causes, Context};
-use serde_json::Value;
+use kybern_json::Value;
 
 /// Validates an object's metadata; see [`crate::meta::validate`].
 pub fn metadata(ctx: &Context<'_>, obj: &Value, old: Option<&Value>, out: &mut Causes) {

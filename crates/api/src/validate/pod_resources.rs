@@ -4,7 +4,7 @@ use super::Field;
 use super::quantities::{is_hugepages, non_negative_quantity, quantity, validate_resource_requirements};
 use crate::kind::Causes;
 use crate::quota::{ResourceList, pod::peak_container_resources};
-use serde_json::Value;
+use kybern_json::Value;
 
 /// Validates `spec.resources`, both on its own and against the containers' resources.
 pub(super) fn pod_resources(spec: &Field<'_, '_>, out: &mut Causes) {

@@ -6,7 +6,7 @@ use super::go_struct::{GoStruct, GoType};
 use super::scheduling;
 use crate::kind::Causes;
 use crate::tree;
-use serde_json::{Value, json};
+use kybern_json::{Value, json};
 use std::collections::{HashMap, HashSet};
 
 const IMMUTABLE_MESSAGE: &str = "pod updates may not change fields other than `spec.containers[*].image`,`spec.initContainers[*].image`,`spec.activeDeadlineSeconds`,`spec.tolerations` (only additions to existing tolerations),`spec.terminationGracePeriodSeconds` (allow it to be set to 1 if it was previously negative)";
@@ -111,7 +111,7 @@ fn restore_node_affinity(spec: &mut Value, old: &Value) {
     match (spec.get_mut("affinity"), old_node_affinity) {
         (Some(affinity), _) => {
             tree::copy(affinity, old.get("affinity").unwrap_or(&tree::NULL), "nodeAffinity");
-            if old.get("affinity").is_none() && affinity.as_object().is_some_and(serde_json::Map::is_empty) {
+            if old.get("affinity").is_none() && affinity.as_object().is_some_and(kybern_json::Map::is_empty) {
                 tree::remove(spec, "affinity");
             }
         }
@@ -134,9 +134,9 @@ fn restore_in_each_item(spec: &mut Value, old: &Value, list: &str, key: &str) {
 
 /// Returns a diff of the top-level fields: `-` lines for the old values, `+` lines for the new ones.
 fn format_diff(new: &Value, old: &Value) -> String {
-    let empty = serde_json::Map::new();
+    let empty = kybern_json::Map::new();
     let (new, old) = (new.as_object().unwrap_or(&empty), old.as_object().unwrap_or(&empty));
-    let mut keys: Vec<&String> = new.keys().chain(old.keys()).filter(|k| new.get(*k) != old.get(*k)).collect();
+    let mut keys: Vec<&String> = new.keys().chain(old.keys()).filter(|k| new.get(k) != old.get(k)).collect();
     keys.sort();
     keys.dedup();
     let mut text = String::new();
@@ -298,7 +298,7 @@ fn without_resizable_resources(container: &Value) -> Value {
     for list in ["limits", "requests"] {
         if let Some(map) = resources.get_mut(list) {
             RESIZABLE_RESOURCES.iter().for_each(|name| drop(tree::remove(map, name)));
-            if map.as_object().is_some_and(serde_json::Map::is_empty) {
+            if map.as_object().is_some_and(kybern_json::Map::is_empty) {
                 tree::remove(resources, list);
             }
         }

@@ -2,7 +2,7 @@
 
 use super::Field;
 use super::quantities::quantity;
-use serde_json::Value;
+use kybern_json::Value;
 use std::collections::HashSet;
 
 /// Deprecated keys and their warnings.
@@ -197,7 +197,7 @@ fn extends_previous(variable: &Field<'_, '_>, name: &str) -> bool {
 mod tests {
     use super::*;
     use crate::kind::Context;
-    use serde_json::json;
+    use kybern_json::json;
 
     #[test]
     fn deprecated_and_ineffective_fields_cause_warnings() {

@@ -77,11 +77,11 @@ impl fmt::Display for ClaimNamesMessage<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use kybern_json::json;
 
     #[test]
     fn container_claims_must_exist_and_not_overlap() {
-        let errors = |claims: serde_json::Value| {
+        let errors = |claims: kybern_json::Value| {
             let (pod_claims, mut out) = (BTreeSet::from(["a", "b"]), Causes::new());
             container_claims(&Field::root(&claims), &pod_claims, &mut out);
             out.into_iter().map(|cause| cause.message).collect::<Vec<_>>()

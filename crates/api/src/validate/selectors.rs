@@ -3,7 +3,7 @@
 use super::Field;
 use crate::kind::Causes;
 use crate::meta::{self, names, selector::Selector};
-use serde_json::Value;
+use kybern_json::Value;
 
 /// Validates a LabelSelector.
 pub fn validate_label_selector(selector: &Field<'_, '_>, out: &mut Causes) {
@@ -54,7 +54,7 @@ pub fn optional_workload_selector(spec: &Field<'_, '_>, kind: &str, out: &mut Ca
 
 /// Checks that the selector matches the template's labels. Otherwise the pods would not belong to the workload.
 pub fn validate_template_labels(spec: &Field<'_, '_>, selector: &Selector, out: &mut Causes) {
-    let (template, empty) = (spec.field("template"), Value::Object(serde_json::Map::new()));
+    let (template, empty) = (spec.field("template"), Value::Object(kybern_json::Map::new()));
     let metadata = template.field("metadata");
     let labels = metadata.field("labels");
     if !selector.matches(labels.value) {

@@ -6,7 +6,7 @@ use super::quantities::quantity;
 use crate::kind::Causes;
 use crate::kinds::core::storage_validation::{validate_claim_spec, validate_inline_csi_source};
 use crate::meta::{self, names};
-use serde_json::Value;
+use kybern_json::Value;
 use std::collections::{HashMap, HashSet};
 
 /// The pod's valid volumes by name. The containers' mounts and devices are checked against them.

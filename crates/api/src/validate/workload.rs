@@ -3,7 +3,7 @@
 use super::field::{Field, NOT_NEGATIVE};
 use crate::kind::Causes;
 use crate::tree;
-use serde_json::Value;
+use kybern_json::Value;
 
 /// Rejects any change to a workload's selector.
 pub fn immutable_selector(spec: &Field<'_, '_>, old: Option<&Value>, out: &mut Causes) {

@@ -8,8 +8,8 @@ use kybern_api::attributes::{Attributes, UserInfo};
 use kybern_api::error::Status;
 use kybern_cel::authorizer::{self, Authorizer};
 use kybern_extensions::expression::ExpressionInputs;
+use kybern_json::Value;
 use kybern_rbac::Decision;
-use serde_json::Value;
 
 impl AdmissionPipeline<'_> {
     /// Returns true if all match conditions of a webhook are true. If a condition cannot be evaluated, rejects the

@@ -6,7 +6,7 @@ use crate::registry::kinds::Resource;
 use kybern_admission::Request;
 use kybern_api::environment::Lister;
 use kybern_extensions::webhook::{EXEMPT_RESOURCES, GROUP, MatchAttributes, MatchResources};
-use serde_json::Value;
+use kybern_json::Value;
 
 impl AdmissionPipeline<'_> {
     /// Returns true for requests to webhook configurations and admission policies. These requests are exempt from

@@ -11,7 +11,7 @@ use kybern_api::codec::{self, BodyType, ExpectedType, FieldValidation};
 use kybern_api::error::Status;
 use kybern_api::kind::{KindDef, Subresource};
 use kybern_api::schema;
-use serde_json::Value;
+use kybern_json::Value;
 
 /// Returns the subresource if its request body has a different kind than the resource, such as Scale, Eviction or
 /// PodExecOptions.
@@ -182,7 +182,7 @@ fn check_managed_fields(entries: &Value) -> Result<(), String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use kybern_json::json;
 
     #[test]
     fn managed_fields_need_an_operation_a_version_and_fields() {

@@ -4,7 +4,7 @@ use crate::registry::kinds::Resource;
 use crate::request::authorized::AuthorizedRequest;
 use crate::state::ServerState;
 use kybern_api::kind::KindDef;
-use serde_json::Value;
+use kybern_json::Value;
 
 /// The admission pipeline for one request.
 #[derive(Clone, Copy)]

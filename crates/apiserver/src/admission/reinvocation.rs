@@ -1,7 +1,7 @@
 //! Decides which mutating webhooks and policies run again in the second round of mutating admission.
 
 use super::webhook_cache::Webhook;
-use serde_json::Value;
+use kybern_json::Value;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -101,7 +101,7 @@ impl<K: Ord> Reinvocation<K> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use kybern_json::json;
 
     const REINVOCABLE: bool = true;
     const CALLED_ONCE: bool = false;

@@ -6,8 +6,8 @@ use crate::registry::kinds::Resource;
 use base64::Engine as _;
 use kybern_admission::{Operation, Request};
 use kybern_api::error::{Details, Reason, Status};
+use kybern_json::{Value, json};
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -97,7 +97,7 @@ impl ReviewRequest {
         let Self { object, old_object, attributes } = self;
         let request = RequestWithUid { uid, attributes, object, old_object };
         let review = Review { kind: "AdmissionReview", api_version: format!("admission.k8s.io/{version}"), request };
-        serde_json::to_vec(&review).map_err(|e| e.to_string())
+        kybern_json::to_vec(&review).map_err(|e| e.to_string())
     }
 }
 
@@ -254,7 +254,7 @@ fn read_patch(patch: PatchBytes) -> Result<Option<Value>, String> {
     if patch.is_empty() {
         return Ok(None);
     }
-    let operations: Option<Vec<Value>> = serde_json::from_slice(&patch.decode()?).map_err(|e| e.to_string())?;
+    let operations: Option<Vec<Value>> = kybern_json::from_slice(&patch.decode()?).map_err(|e| e.to_string())?;
     Ok(operations.filter(|operations| !operations.is_empty()).map(Value::Array))
 }
 
@@ -265,7 +265,7 @@ impl Response {
     /// If the response is invalid. In v1beta1, the kind, uid and patch type may be absent.
     pub(super) fn read(body: &[u8], uid: &str, version: &str, may_patch: bool) -> Result<Self, String> {
         let invalid = |cause: String| format!("received invalid webhook response: {cause}");
-        let review: ReceivedReview = serde_json::from_slice(body)
+        let review: ReceivedReview = kybern_json::from_slice(body)
             .map_err(|e| format!("failed to call webhook: couldn't get version/kind; json parse error: {e}"))?;
         let type_meta = (review.api_version, review.kind);
         let response = review.response.ok_or_else(|| invalid("webhook response was absent".into()))?;
@@ -294,9 +294,9 @@ impl Response {
             (message, _) => format!(": {message}"),
         };
         let message = format!("admission webhook {webhook:?} denied the request{suffix}");
-        let reason = serde_json::from_value::<Reason>(self.status["reason"].clone()).unwrap_or(Reason::Unknown);
+        let reason = kybern_json::from_value::<Reason>(self.status["reason"].clone()).unwrap_or(Reason::Unknown);
         let code = self.status["code"].as_u64().and_then(|code| u16::try_from(code).ok()).filter(|code| *code >= 400);
-        let details = serde_json::from_value::<Details>(self.status["details"].clone()).ok();
+        let details = kybern_json::from_value::<Details>(self.status["details"].clone()).ok();
         let mut status = Status::new(reason, message);
         status.code = code.unwrap_or(400);
         status.details = details.map(Box::new);

@@ -22,7 +22,7 @@ use kybern_admission::{AdmissionContext, Chain, Operation, Request};
 use kybern_api::attributes::Attributes;
 use kybern_api::error::{Reason, Status};
 use kybern_api::external::ExternalCall;
-use serde_json::Value;
+use kybern_json::Value;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 

@@ -10,7 +10,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use kybern_admission::Request;
 use kybern_api::error::Status;
-use serde_json::{Value, json};
+use kybern_json::{Value, json};
 use std::sync::Arc;
 use tokio::time::Instant;
 

@@ -8,7 +8,7 @@ use arc_swap::ArcSwap;
 use http::HeaderValue;
 use kybern_api::attributes::Attributes;
 use kybern_client::transport::AggregatedResources;
-use serde_json::Value;
+use kybern_json::Value;
 use std::collections::HashMap;
 use std::sync::Arc;
 use tokio::sync::watch;

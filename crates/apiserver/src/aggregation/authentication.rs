@@ -12,7 +12,7 @@ use kybern_authn::pki::FRONT_PROXY_CLIENT;
 use kybern_client::informer::Informer;
 use kybern_client::store::NamespacedName;
 use kybern_client::transport::{MERGE_PATCH, Resource, Selection, Target, Transport, Write};
-use serde_json::json;
+use kybern_json::json;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;

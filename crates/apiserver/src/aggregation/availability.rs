@@ -20,9 +20,9 @@ use kybern_api::meta::time;
 use kybern_client::informer::Informer;
 use kybern_client::store::{Delta, Item};
 use kybern_client::transport::{Resource, STRATEGIC_MERGE_PATCH, Selection, Target, Transport, Write};
+use kybern_json::json;
 use kybern_supervise::restart_on_panic;
 use serde::de::DeserializeOwned;
-use serde_json::json;
 use smol_str::SmolStr;
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -347,7 +347,7 @@ fn endpoint_problem(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::{Value, from_value};
+    use kybern_json::{Value, from_value};
 
     #[test]
     fn failed_checks_back_off_exponentially() {

@@ -6,8 +6,8 @@ use super::services::{ApiServices, RemoteApi};
 use crate::discovery::group_version;
 use kybern_client::transport::{AggregatedResources, Resource};
 use kybern_extensions::kind::version_priority;
+use kybern_json::{Map, Value, json};
 use serde::Deserialize;
-use serde_json::{Map, Value, json};
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -122,13 +122,13 @@ impl ApiResource {
 ///
 /// # Errors
 /// If the body is not an APIResourceList.
-pub(super) fn read_resources(body: &[u8]) -> Result<Vec<Value>, serde_json::Error> {
+pub(super) fn read_resources(body: &[u8]) -> Result<Vec<Value>, kybern_json::Error> {
     #[derive(Deserialize)]
     struct ApiResourceList {
         resources: Vec<ApiResource>,
     }
-    let list: ApiResourceList = serde_json::from_slice(body)?;
-    let mut resources: Vec<Map<String, Value>> = Vec::new();
+    let list: ApiResourceList = kybern_json::from_slice(body)?;
+    let mut resources: Vec<Map> = Vec::new();
     for entry in &list.resources {
         let (name, subresource) = entry.name.split_once('/').map_or((&*entry.name, None), |(a, b)| (a, Some(b)));
         let index = resources.iter().position(|other| other["resource"] == name).unwrap_or_else(|| {

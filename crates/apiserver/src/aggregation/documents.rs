@@ -10,7 +10,7 @@ use crate::registry::kinds::Kinds;
 use futures::future::join_all;
 use http::{HeaderMap, HeaderValue, StatusCode, header};
 use kybern_client::informer::Informer;
-use serde_json::Value;
+use kybern_json::Value;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -111,6 +111,6 @@ async fn read_spec(
 
 async fn read_v3_url(connector: &Connector, target: &ExtensionServer, path: &str) -> Result<Option<String>, String> {
     let Some(document) = get(connector, target, "/openapi/v3", None).await? else { return Ok(None) };
-    let index: Value = serde_json::from_slice(&document.body).map_err(|e| e.to_string())?;
+    let index: Value = kybern_json::from_slice(&document.body).map_err(|e| e.to_string())?;
     Ok(index["paths"][path.trim_start_matches('/')]["serverRelativeURL"].as_str().map(str::to_owned))
 }

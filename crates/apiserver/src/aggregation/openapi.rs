@@ -9,7 +9,7 @@ use crate::response::body::Body;
 use crate::response::respond::text_response;
 use http::request::Parts;
 use http::{HeaderMap, Response, StatusCode, header};
-use serde_json::{Value, json};
+use kybern_json::{Value, json};
 use std::sync::Arc;
 
 /// Adds the documents of extension API servers to the index of `/openapi/v3`.

@@ -15,7 +15,7 @@ use kybern_client::informer::Informer;
 use kybern_client::store::{Item, NamespacedName};
 use kybern_client::transport::{MERGE_PATCH, Resource, Target, Transport, Write};
 use kybern_client::write::DeleteOptions;
-use serde_json::{Value, json};
+use kybern_json::{Value, json};
 use std::collections::BTreeSet;
 use std::time::Duration;
 

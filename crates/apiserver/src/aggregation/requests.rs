@@ -19,7 +19,7 @@ use kybern_client::codec::{parse_object, parse_page};
 use kybern_client::http::{object_path, push_query};
 use kybern_client::transport::Resource;
 use kybern_client::write::{DeleteOptions, Propagation};
-use serde_json::json;
+use kybern_json::json;
 use std::time::Duration;
 
 const JSON: &str = "application/json";
@@ -76,7 +76,7 @@ pub(crate) async fn send_request(
         }
         _ => {
             let decode_error = |e| Status::internal(format!("cannot decode the extension API server's response: {e}"));
-            VerbOutput::Tree(serde_json::from_slice(&response).map_err(decode_error)?, 200)
+            VerbOutput::Tree(kybern_json::from_slice(&response).map_err(decode_error)?, 200)
         }
     })
 }

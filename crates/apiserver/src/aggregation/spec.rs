@@ -1,7 +1,7 @@
 //! Extracts one group version from an extension API server's OpenAPI v2 document. The result can be merged into this
 //! server's v2 document, or converted to v3.
 
-use serde_json::{Map, Value, json};
+use kybern_json::{Map, Value, json};
 use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
@@ -14,8 +14,8 @@ const V3_PREFIX: &str = "#/components/schemas/";
 pub(crate) struct RemoteSpec {
     /// Hash of the content.
     pub(crate) hash: String,
-    paths: Map<String, Value>,
-    definitions: Map<String, Value>,
+    paths: Map,
+    definitions: Map,
 }
 
 impl RemoteSpec {
@@ -23,8 +23,8 @@ impl RemoteSpec {
     ///
     /// # Errors
     /// If the document is not a JSON object.
-    pub(super) fn read(document: &[u8], path: &str) -> Result<Self, serde_json::Error> {
-        let mut document: Map<String, Value> = serde_json::from_slice(document)?;
+    pub(super) fn read(document: &[u8], path: &str) -> Result<Self, kybern_json::Error> {
+        let mut document: Map = kybern_json::from_slice(document)?;
         let mut take = |key: &str| match document.remove(key) {
             Some(Value::Object(map)) => map,
             _ => Map::new(),
@@ -62,12 +62,12 @@ impl RemoteSpec {
 
     /// Returns new names for the definitions that conflict with an existing definition of the same name. A definition
     /// also conflicts if it is identical but refers to a renamed definition.
-    fn new_names(&self, existing: &Map<String, Value>) -> BTreeMap<String, String> {
+    fn new_names(&self, existing: &Map) -> BTreeMap<String, String> {
         let mut renames = BTreeMap::new();
         loop {
             let is_conflicting = |(name, definition): &(&String, &Value)| {
                 let uses_renamed = || referenced_definitions(definition).iter().any(|used| renames.contains_key(used));
-                let existing_definition = existing.get(*name);
+                let existing_definition = existing.get(name);
                 !renames.contains_key(*name)
                     && existing_definition.is_some_and(|other| other != *definition || uses_renamed())
             };
@@ -106,7 +106,7 @@ impl RemoteSpec {
     }
 }
 
-fn convert_path_item(item: &mut Map<String, Value>) {
+fn convert_path_item(item: &mut Map) {
     for (key, value) in item.iter_mut() {
         match value {
             Value::Array(parameters) if key == "parameters" => parameters.iter_mut().for_each(convert_parameter),
@@ -116,11 +116,11 @@ fn convert_path_item(item: &mut Map<String, Value>) {
     }
 }
 
-fn convert_operation(operation: &mut Map<String, Value>) {
+fn convert_operation(operation: &mut Map) {
     operation.remove("schemes");
     let (consumes, produces) = (media_types(operation.remove("consumes")), media_types(operation.remove("produces")));
     let content = |media_types: &[String], schema: &Value| -> Value {
-        media_types.iter().map(|media| (media.clone(), json!({"schema": schema}))).collect::<Map<_, _>>().into()
+        media_types.iter().map(|media| (media.clone(), json!({"schema": schema}))).collect::<Map>().into()
     };
     if let Some(Value::Array(parameters)) = operation.get_mut("parameters") {
         let (bodies, mut others): (Vec<_>, Vec<_>) = mem::take(parameters).into_iter().partition(|p| p["in"] == "body");
@@ -141,7 +141,7 @@ fn convert_operation(operation: &mut Map<String, Value>) {
 }
 
 fn media_types(types: Option<Value>) -> Vec<String> {
-    let types: Vec<String> = types.and_then(|types| serde_json::from_value(types).ok()).unwrap_or_default();
+    let types: Vec<String> = types.and_then(|types| kybern_json::from_value(types).ok()).unwrap_or_default();
     if types.is_empty() { vec!["*/*".into()] } else { types }
 }
 
@@ -151,7 +151,7 @@ fn convert_parameter(parameter: &mut Value) {
     let is_parameter_key =
         |key: &str| matches!(key, "name" | "in" | "description" | "required" | "allowEmptyValue" | "$ref");
     let keys: Vec<String> = parameter.keys().filter(|key| !is_parameter_key(key)).cloned().collect();
-    let schema: Map<String, Value> = keys.into_iter().filter_map(|key| parameter.remove_entry(&key)).collect();
+    let schema: Map = keys.into_iter().filter_map(|key| parameter.remove_entry(&key)).collect();
     if !schema.is_empty() {
         parameter.insert("schema".into(), schema.into());
     }

@@ -2,8 +2,8 @@
 //! identity.
 
 use super::policy::Level;
+use kybern_json::Value;
 use parking_lot::{Mutex, MutexGuard};
-use serde_json::Value;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

@@ -8,7 +8,7 @@ use jiff::Timestamp;
 use kybern_api::attributes::{Attributes, UserInfo};
 use kybern_api::codec::{json_text, write_string};
 use kybern_api::error::Status;
-use serde_json::Value;
+use kybern_json::Value;
 use std::borrow::Cow;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -68,10 +68,10 @@ impl Event {
     pub fn to_json(&self) -> Value {
         let mut text = Vec::new();
         self.write_json(&mut text);
-        serde_json::from_slice(&text).unwrap_or_default()
+        kybern_json::from_slice(&text).unwrap_or_default()
     }
 
-    /// Appends the event to `out` as JSON. The fields are in alphabetical order, as `serde_json::Value` would write
+    /// Appends the event to `out` as JSON. The fields are in alphabetical order, as `kybern_json::Value` would write
     /// them.
     pub(super) fn write_json(&self, out: &mut Vec<u8>) {
         let mut is_truncated = false;
@@ -185,7 +185,7 @@ impl Event {
             status.finish();
             return;
         };
-        let mut status: Value = serde_json::from_slice(&failure.to_json()).unwrap_or_default();
+        let mut status: Value = kybern_json::from_slice(&failure.to_json()).unwrap_or_default();
         if let Some(fields) = status.as_object_mut() {
             fields.remove("kind");
             fields.remove("apiVersion");
@@ -195,7 +195,7 @@ impl Event {
     }
 
     fn parse_object(&self, bytes: &[u8]) -> Option<Value> {
-        let mut object: Value = serde_json::from_str(&json_text(bytes)).ok()?;
+        let mut object: Value = kybern_json::from_str(&json_text(bytes)).ok()?;
         if self.omit_managed_fields {
             let strip_managed_fields = |o: &mut Value| {
                 o.get_mut("metadata").and_then(Value::as_object_mut).and_then(|m| m.remove("managedFields"));
@@ -235,7 +235,7 @@ fn truncate(text: &str) -> &str {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use kybern_json::json;
 
     fn complete_event() -> Event {
         let user = UserInfo {

@@ -98,14 +98,14 @@ pub(super) fn write_strings(out: &mut Vec<u8>, strings: &[String]) {
 /// Appends any value through serde.
 pub(super) fn write_value<T: Serialize + ?Sized>(out: &mut Vec<u8>, value: &T) {
     // Serializing the parts of an event into memory cannot fail.
-    let result = serde_json::to_writer(out, value);
+    let result = kybern_json::to_writer(out, value);
     debug_assert!(result.is_ok());
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use kybern_json::json;
 
     #[test]
     fn keys_and_strings_are_escaped_as_serde_escapes_them() {

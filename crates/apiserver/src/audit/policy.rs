@@ -1,8 +1,8 @@
 //! The audit policy (`audit.k8s.io/v1` Policy): selects the requests to log, and the level of detail.
 
 use kybern_api::attributes::{Attributes, UserInfo};
+use kybern_json::Value;
 use serde::Deserialize;
-use serde_json::Value;
 
 /// The level of detail. Each level includes the previous ones.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]

@@ -163,7 +163,7 @@ impl Sink for Sinks {
 mod tests {
     use super::*;
     use kybern_api::external::HttpFuture;
-    use serde_json::{Value, json};
+    use kybern_json::{Value, json};
 
     /// Records the number of events in each batch. Fails the next `remaining_failures` requests, and panics once if
     /// `should_panic` is set.
@@ -185,7 +185,7 @@ mod tests {
                 *remaining_failures -= 1;
                 return Box::pin(std::future::ready(Err("down".to_owned())));
             }
-            let list: Value = serde_json::from_slice(&body).expect("JSON");
+            let list: Value = kybern_json::from_slice(&body).expect("JSON");
             assert_eq!((&list["kind"], &list["apiVersion"]), (&json!("EventList"), &json!("audit.k8s.io/v1")));
             assert_eq!(list["items"][0]["kind"], "Event");
             self.batch_sizes.lock().push(list["items"].as_array().map_or(0, Vec::len));

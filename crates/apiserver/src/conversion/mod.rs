@@ -21,7 +21,7 @@ use kybern_api::codec;
 use kybern_api::environment::IdGenerator;
 use kybern_api::error::{Reason, Status};
 use kybern_api::object::Object;
-use serde_json::Value;
+use kybern_json::Value;
 use std::sync::Arc;
 use webhook::Conversion;
 

@@ -6,7 +6,7 @@ use kybern_api::codec;
 use kybern_api::error::Status;
 use kybern_api::object::Object;
 use kybern_extensions::conversion::ConversionWebhook;
-use serde_json::Value;
+use kybern_json::Value;
 use std::sync::Arc;
 
 /// The conversion webhook of a custom resource and the connections to it.

@@ -1,7 +1,7 @@
 //! The default priority levels and flow schemas, with the names and values from Kubernetes' documentation.
 
 use k8s_openapi::api::flowcontrol::v1::{FlowSchema, PriorityLevelConfiguration};
-use serde_json::{Value, json};
+use kybern_json::{Value, json};
 
 /// The default priority levels of type Limited, as (name, shares, lendable percentage, number of queues, hand size). A
 /// level with no queues rejects requests instead of queuing them.
@@ -33,7 +33,7 @@ pub fn objects() -> Vec<Value> {
 pub(super) fn built_in() -> (Vec<PriorityLevelConfiguration>, Vec<FlowSchema>) {
     let message = "the default objects are valid";
     let (levels, schemas) = (Value::Array(levels()), Value::Array(schemas()));
-    (serde_json::from_value(levels).expect(message), serde_json::from_value(schemas).expect(message))
+    (kybern_json::from_value(levels).expect(message), kybern_json::from_value(schemas).expect(message))
 }
 
 fn object(kind: &str, name: &str, spec: Value) -> Value {

@@ -105,7 +105,7 @@ pub(super) fn allocate_seats(configurations: Vec<PriorityLevelConfiguration>, ca
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::{from_value, json};
+    use kybern_json::{from_value, json};
 
     #[test]
     fn seats_are_divided_in_proportion_to_shares() {

@@ -113,7 +113,7 @@ fn matches_non_resource_rule(rule: &NonResourcePolicyRule, request: &Attributes)
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::{Value, from_value, json};
+    use kybern_json::{Value, from_value, json};
 
     fn schema(rules: &Value) -> Schema {
         let object =

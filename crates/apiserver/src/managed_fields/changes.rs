@@ -2,11 +2,12 @@
 
 use super::set::{Element, FieldSetBuilder, push_string};
 use super::{FieldSet, OwnershipScope};
-use kybern_api::codec;
+use kybern_api::codec::{self, TextCache};
 use kybern_api::schema::{ANY, ListType, SchemaNode, Type};
-use serde_json::{Map, Value};
+use kybern_json::{Map, Value};
 use std::borrow::Cow;
 use std::cmp::Ordering;
+use std::sync::Arc;
 
 /// Metadata fields that have no owner.
 const UNTRACKED_METADATA: &[&str] = &[
@@ -24,6 +25,9 @@ const UNTRACKED_METADATA: &[&str] = &[
 
 /// Initial capacity in bytes, which is enough for most list item keys.
 const KEY_CAPACITY: usize = 48;
+
+/// The changes that creating an object with a given spec makes. All pods of a template have the same spec.
+static NEW_SPEC_CHANGES: TextCache<Arc<Changes>> = TextCache::new();
 
 /// The difference between two trees.
 #[derive(Debug, Default, PartialEq)]
@@ -43,6 +47,7 @@ impl Changes {
 
 /// Compares two objects. For a create, `old` is `None`, and `new` is compared with an empty object.
 pub fn changes(node: &SchemaNode, old: Option<&Value>, new: &Value, scope: OwnershipScope) -> Changes {
+    let new_object_type = node.definition().filter(|_| old.is_none()).map(|definition| &definition.name);
     let mut empty_object = Value::Object(Map::new());
     if old.is_none() {
         codec::normalize_zeros(node, &mut empty_object);
@@ -69,11 +74,19 @@ pub fn changes(node: &SchemaNode, old: Option<&Value>, new: &Value, scope: Owner
                 );
             }
             walk.end(start_positions);
-        } else {
-            walk.compare_element(Element::Field(key), node, old_value, new_value, always_present);
+            continue;
+        }
+        let compare =
+            |walk: &mut Walk| walk.compare_element(Element::Field(key), node, old_value, new_value, always_present);
+        // Only a spec that the codec shares between objects has its JSON text at hand.
+        let shared_spec =
+            new_object_type.filter(|_| key == "spec").and_then(|name| Some((name, as_map(new_value)?.kept_json()?)));
+        match shared_spec {
+            Some((type_name, json)) => walk.compare_cached(type_name, json, &compare),
+            None => compare(&mut walk),
         }
     }
-    Changes { touched: walk.touched.finish(), removed: walk.removed.finish() }
+    walk.finish()
 }
 
 /// Returns the fields that an applied configuration owns.
@@ -92,7 +105,7 @@ pub fn claimed_fields(node: &SchemaNode, config: &Value, scope: OwnershipScope) 
     FieldSet::from_map(&set)
 }
 
-fn as_map(tree: Option<&Value>) -> Option<&Map<String, Value>> {
+fn as_map(tree: Option<&Value>) -> Option<&Map> {
     tree.and_then(Value::as_object)
 }
 
@@ -126,6 +139,23 @@ struct Walk {
 }
 
 impl Walk {
+    fn finish(self) -> Changes {
+        Changes { touched: self.touched.finish(), removed: self.removed.finish() }
+    }
+
+    /// Adds the changes that `compare` finds in the spec of a new object. It is called only if they are not cached.
+    fn compare_cached(&mut self, type_name: &str, spec_json: &[u8], compare: &dyn Fn(&mut Walk)) {
+        let changes = NEW_SPEC_CHANGES.get_or_compute(type_name, spec_json, || {
+            let mut walk = Walk::default();
+            compare(&mut walk);
+            Some(Arc::new(walk.finish()))
+        });
+        if let Some(changes) = changes {
+            self.touched.add_all(&changes.touched);
+            self.removed.add_all(&changes.removed);
+        }
+    }
+
     /// Begins an element in both sets, so that changes to its members can be added.
     fn begin(&mut self, element: Element<'_>) -> (usize, usize) {
         (self.touched.begin(element), self.removed.begin(element))
@@ -262,7 +292,7 @@ fn push_json(out: &mut String, value: &Value) {
 
 /// Adds `.` to an element with children, which makes the element itself a member of the set. An element without
 /// children is always a member.
-fn with_self(mut children: Map<String, Value>) -> Value {
+fn with_self(mut children: Map) -> Value {
     if !children.is_empty() {
         children.insert(".".to_owned(), Value::Object(Map::new()));
     }
@@ -300,11 +330,11 @@ fn add_paths_below(set: &mut FieldSetBuilder, node: &SchemaNode, value: &Value) 
 /// Returns the paths that a manager owns below a value that it has applied. The manager owns each list item and map
 /// entry itself. For a struct field, it owns only the contents, not the field. Returns `None` if nothing is owned, for
 /// example for an empty list that is not atomic.
-fn claimed_below(node: &SchemaNode, value: &Value) -> Option<Map<String, Value>> {
+fn claimed_below(node: &SchemaNode, value: &Value) -> Option<Map> {
     if node.is_atomic_for(value) {
         return Some(Map::new());
     }
-    let children: Map<String, Value> = match value {
+    let children: Map = match value {
         Value::Object(map) if !map.is_empty() => {
             let claimed_entry = |key: &str, value: &Value| {
                 let children = claimed_below(member_schema(node, key).0, value);

@@ -8,7 +8,7 @@
 //! copied without being parsed.
 
 use kybern_api::codec::{Member, members};
-use serde_json::{Map, Value};
+use kybern_json::{Map, Value};
 use std::cmp::Ordering;
 
 const SELF: &str = ".";
@@ -40,8 +40,8 @@ impl FieldSet {
         json.starts_with('{').then(|| Self(json.to_owned()))
     }
     /// Creates a set from a map in FieldsV1 format, without validating it.
-    pub(super) fn from_map(map: &Map<String, Value>) -> Self {
-        serde_json::to_string(map).map(Self).unwrap_or_default()
+    pub(super) fn from_map(map: &Map) -> Self {
+        kybern_json::to_string(map).map(Self).unwrap_or_default()
     }
     /// Returns FieldsV1 as JSON.
     pub fn as_json(&self) -> &str {
@@ -49,7 +49,7 @@ impl FieldSet {
     }
     /// Returns FieldsV1 as a tree.
     pub fn to_value(&self) -> Value {
-        serde_json::from_str(&self.0).unwrap_or_default()
+        kybern_json::from_str(&self.0).unwrap_or_default()
     }
     /// True when the set has no members.
     pub fn is_empty(&self) -> bool {
@@ -86,7 +86,7 @@ impl FieldSet {
     }
 }
 
-fn is_well_formed(map: &Map<String, Value>) -> bool {
+fn is_well_formed(map: &Map) -> bool {
     map.iter().all(|(key, value)| match value {
         Value::Object(children) if key == SELF => children.is_empty(),
         Value::Object(children) => {
@@ -189,7 +189,7 @@ fn describe_element(element: &str) -> String {
         Some(("f:", name)) => format!(".{name}"),
         Some(("v:", value)) => format!("[={value}]"),
         Some(("k:", keys)) => {
-            let keys: Map<String, Value> = serde_json::from_str(keys).unwrap_or_default();
+            let keys: Map = kybern_json::from_str(keys).unwrap_or_default();
             let pairs: Vec<String> = keys.iter().map(|(k, v)| format!("{k}={v}")).collect();
             format!("[{}]", pairs.join(","))
         }
@@ -285,6 +285,14 @@ impl FieldSetBuilder {
             self.0.push('}');
         }
     }
+    /// Adds the top-level elements of another set, with their children.
+    pub(super) fn add_all(&mut self, set: &FieldSet) {
+        if !set.is_empty() {
+            push_comma(&mut self.0);
+            self.0.push_str(&set.0[1..set.0.len() - 1]);
+        }
+    }
+
     /// Returns the set.
     pub(super) fn finish(mut self) -> FieldSet {
         self.0.push('}');
@@ -295,7 +303,7 @@ impl FieldSetBuilder {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use kybern_json::json;
 
     fn set(value: &Value) -> FieldSet {
         FieldSet::read(value).expect("FieldsV1")

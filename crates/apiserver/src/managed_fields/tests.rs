@@ -2,6 +2,7 @@
 
 use super::*;
 use kybern_api::schema;
+use kybern_json::json;
 use serde::Deserialize;
 use std::collections::BTreeMap;
 
@@ -53,7 +54,7 @@ fn writes_transfer_field_ownership() {
 #[test]
 fn oldest_update_entries_are_merged_and_entries_are_sorted_by_time() {
     let (def, node) = deployment();
-    let mut tree = serde_json::json!({"metadata": {"name": "a"}, "spec": {"replicas": 0}});
+    let mut tree = kybern_json::json!({"metadata": {"name": "a"}, "spec": {"replicas": 0}});
     for round in 0..14u32 {
         let old = (round > 0).then(|| tree.clone());
         tree["metadata"]["annotations"][format!("a{round}")] = "x".into();
@@ -78,9 +79,24 @@ fn an_unchanged_object_keeps_its_managed_fields() {
         api_version: "apps/v1",
         now: jiff::Timestamp::from_second(unix_time).unwrap(),
     };
-    let mut first = serde_json::json!({"metadata": {"name": "a"}, "spec": {"replicas": 1}});
+    let mut first = kybern_json::json!({"metadata": {"name": "a"}, "spec": {"replicas": 1}});
     update_managers(def, &node, None, &mut first, &writer(1));
-    let mut second = serde_json::json!({"metadata": {"name": "a"}, "spec": {"replicas": 1}});
+    let mut second = kybern_json::json!({"metadata": {"name": "a"}, "spec": {"replicas": 1}});
     update_managers(def, &node, Some(&first), &mut second, &writer(2));
     assert_eq!(first, second);
+}
+
+#[test]
+fn a_shared_spec_gives_a_new_object_the_same_fields_as_an_unshared_one() {
+    let node = kybern_api::schema::node("io.k8s.api.core.v1.Pod").expect("a definition");
+    let specs = [json!({}), json!({"containers": [{"name": "a", "env": [{"name": "E"}]}]}), json!({"hostPID": true})];
+    // Each spec is used twice, so that its changes come from the cache the second time.
+    for spec in specs.iter().chain(&specs) {
+        let pod = json!({"metadata": {"labels": {"a": "b"}}, "spec": spec, "status": {"phase": "Pending"}});
+        let mut shared_pod = pod.clone();
+        shared_pod["spec"].as_object_mut().expect("a spec").keep_json();
+        for scope in [OwnershipScope::Whole, OwnershipScope::WithoutStatus, OwnershipScope::StatusOnly] {
+            assert_eq!(changes(&node, None, &shared_pod, scope), changes(&node, None, &pod, scope), "{spec}");
+        }
+    }
 }

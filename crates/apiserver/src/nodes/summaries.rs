@@ -101,5 +101,5 @@ async fn fetch_summary(nodes: &Nodes, node: &str) -> Result<Summary, Status> {
         }
         body.extend_from_slice(&data.bytes);
     }
-    serde_json::from_slice(&body).map_err(|e| to_status(&e))
+    kybern_json::from_slice(&body).map_err(|e| to_status(&e))
 }

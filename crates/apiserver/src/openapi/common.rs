@@ -2,7 +2,7 @@
 
 use crate::discovery::{group_version, group_versions};
 use kybern_api::kind::KindDef;
-use serde_json::{Value, json};
+use kybern_json::{Value, json};
 
 /// The name of the ObjectMeta definition.
 pub(super) const OBJECT_META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta";

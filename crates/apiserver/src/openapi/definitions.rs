@@ -6,7 +6,7 @@ use super::values::FieldValues;
 use kybern_api::kind::{KindDef, ServedVersion};
 use kybern_api::kinds::metrics;
 use kybern_api::schema::{self, Definition, Field, ListType, SchemaNode, Type};
-use serde_json::{Map, Value, json};
+use kybern_json::{Map, Value, json};
 use std::collections::BTreeMap;
 
 const LIST_META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.ListMeta";
@@ -29,8 +29,8 @@ pub(super) fn with_references(
     roots: Vec<String>,
     spec_version: SpecVersion,
     versions: &[(&str, &str)],
-    custom: Map<String, Value>,
-) -> Map<String, Value> {
+    custom: Map,
+) -> Map {
     let descriptions = Descriptions::unpack();
     let descriptions = descriptions.by_definition();
     let empty = BTreeMap::new();
@@ -59,7 +59,7 @@ pub(super) fn with_references(
 }
 
 /// Returns the two OpenAPI definitions for a custom resource: one for its kind and one for its list kind.
-pub(super) fn custom_resource(def: &KindDef, spec_version: SpecVersion) -> Map<String, Value> {
+pub(super) fn custom_resource(def: &KindDef, spec_version: SpecVersion) -> Map {
     let served = &def.served[0];
     let schema = served.custom.as_ref().map(|custom| custom.openapi(spec_version == SpecVersion::V3));
     let refer = |name: &str| {
@@ -148,7 +148,7 @@ fn object_schema(
         json!({"type": "object"})
     };
     let values = FieldValues::for_definition(&definition.name);
-    let properties: Map<String, Value> = definition
+    let properties: Map = definition
         .fields
         .iter()
         .map(|field| {

@@ -8,7 +8,7 @@ use super::path::{Operation, path_item};
 use crate::discovery::kinds_in_version;
 use kybern_api::kind::{KindDef, ServedVersion, Subresource};
 use kybern_api::schema;
-use serde_json::{Map, Value};
+use kybern_json::Map;
 
 /// Describes how an API verb, such as `list` or `create`, appears as an OpenAPI operation.
 struct Action {
@@ -49,7 +49,7 @@ const fn action(words: [&'static str; 5], query: &'static [Parameter], codes: &'
 pub(super) struct Paths {
     spec_version: SpecVersion,
     /// The Path Item object for each path, which holds its operations.
-    pub(super) items: Map<String, Value>,
+    pub(super) items: Map,
     /// The names of the definitions that the paths refer to directly.
     pub(super) roots: Vec<String>,
 }

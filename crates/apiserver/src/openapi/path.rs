@@ -3,7 +3,7 @@
 use super::common::SpecVersion;
 use super::parameters::{PRETTY, Parameter};
 use crate::patch::{CONTENT_TYPES, PatchType};
-use serde_json::{Map, Value, json};
+use kybern_json::{Map, Value, json};
 
 const JSON: &str = "application/json";
 const PROTOBUF: &str = "application/vnd.kubernetes.protobuf";
@@ -138,7 +138,7 @@ fn render_operation(operation: &Operation, spec_version: SpecVersion) -> Value {
     let schema = operation.response.as_ref().map_or_else(|| json!({"type": "string"}), |d| spec_version.reference(d));
     let request_schema = operation.body.as_ref().map(|definition| spec_version.reference(definition));
     let content = |media: &[&str], schema: &Value| -> Value {
-        media.iter().map(|m| ((*m).to_owned(), json!({"schema": schema}))).collect::<Map<_, _>>().into()
+        media.iter().map(|m| ((*m).to_owned(), json!({"schema": schema}))).collect::<Map>().into()
     };
     let (response_key, response_value) = match spec_version {
         SpecVersion::V2 => {

@@ -4,8 +4,8 @@
 //! that begin with `x-` become vendor extensions, whose values are written as YAML (JSON is valid YAML). The tables
 //! omit the fields that this server's documents never use.
 
+use kybern_json::Value;
 use prost::encoding::{WireType, encode_key, encode_varint};
-use serde_json::Value;
 
 /// The encoding of a value.
 #[derive(Clone, Copy)]

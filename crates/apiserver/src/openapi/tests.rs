@@ -26,7 +26,7 @@ fn custom_served_kind(plural: &str, crd_identity: &str) -> ServedKind {
 }
 
 fn json_of(document: &Document) -> Value {
-    serde_json::from_slice(&document.plain()).unwrap()
+    kybern_json::from_slice(&document.plain()).unwrap()
 }
 
 /// Checks that every `$ref` in `value` points to something in `document`.

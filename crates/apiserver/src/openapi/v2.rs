@@ -8,7 +8,7 @@ use crate::aggregation::spec::RemoteSpec;
 use crate::discovery::group_versions;
 use bytes::Bytes;
 use kybern_api::kind::KindDef;
-use serde_json::{Map, Value, json};
+use kybern_json::{Map, Value, json};
 use std::collections::HashSet;
 use std::sync::Arc;
 
@@ -27,7 +27,7 @@ pub(super) struct Part {
 }
 
 impl Part {
-    fn new(paths: Map<String, Value>, definitions: Map<String, Value>, format: Format) -> Self {
+    fn new(paths: Map, definitions: Map, format: Format) -> Self {
         let (paths, definitions) = (Value::from(paths), Value::from(definitions));
         let [paths, definitions] = match format {
             Format::Json => {
@@ -63,7 +63,7 @@ impl Part {
     /// Builds the part for the extension API servers. `local_json` is this server's own document in JSON; its paths and
     /// definitions are left out of the part.
     pub(super) fn for_remote(local_json: &[u8], specs: &[Arc<RemoteSpec>], format: Format) -> Self {
-        let mut document: Value = serde_json::from_slice(local_json).unwrap_or_default();
+        let mut document: Value = kybern_json::from_slice(local_json).unwrap_or_default();
         let names = |document: &Value, field: &str| -> HashSet<String> {
             document[field].as_object().into_iter().flat_map(Map::keys).cloned().collect()
         };

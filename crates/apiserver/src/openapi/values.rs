@@ -8,7 +8,7 @@
 
 use super::common::capitalize;
 use kybern_api::schema::{Field, Type};
-use serde_json::{Value, json};
+use kybern_json::{Value, json};
 
 static VALUES_FILE: &str = include_str!("values.txt");
 
@@ -33,7 +33,7 @@ impl FieldValues {
     pub(super) fn default(self, field: &Field) -> Option<Value> {
         match self.part(&field.name, "d:") {
             Some("-") => None,
-            Some(text) => serde_json::from_str(text).ok(),
+            Some(text) => kybern_json::from_str(text).ok(),
             None if field.name == "metadata" => matches!(field.node.ty, Type::Object(_)).then(|| json!({})),
             None if field.required => zero_value(&field.node.ty),
             None => None,

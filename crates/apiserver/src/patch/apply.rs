@@ -7,7 +7,7 @@ use crate::managed_fields::{self, Changes, FieldSet, ManagedFieldsEntry, Operati
 use kybern_api::error::{Cause, Details, Reason, Status};
 use kybern_api::kind::KindDef;
 use kybern_api::schema::{ANY, SchemaNode, Type};
-use serde_json::{Map, Value};
+use kybern_json::{Map, Value};
 use std::collections::HashMap;
 
 /// On the first apply to an object without managed fields, this manager becomes the owner of all its existing fields.
@@ -248,13 +248,13 @@ fn prune(
     }
 }
 
-type Subtree = Map<String, Value>;
+type Subtree = Map;
 
 fn subtree<'a>(still_owned: Option<&'a Subtree>, element: &str) -> Option<&'a Subtree> {
     still_owned.and_then(|children| children.get(element)).and_then(Value::as_object)
 }
 
-fn prune_object(node: &SchemaNode, object: &mut Map<String, Value>, previous: &Subtree, still_owned: Option<&Subtree>) {
+fn prune_object(node: &SchemaNode, object: &mut Map, previous: &Subtree, still_owned: Option<&Subtree>) {
     for (element, previously_owned) in previous {
         let Some(name) = element.strip_prefix("f:") else { continue };
         let Some(value) = object.get_mut(name) else { continue };

@@ -3,7 +3,7 @@
 
 use super::apply::merge;
 use kybern_api::schema::{SchemaNode, Type};
-use serde_json::Value;
+use kybern_json::Value;
 
 /// Merges a configuration into an object. Both have the schema `node`.
 ///
@@ -45,7 +45,7 @@ fn find_atomic(node: &SchemaNode, value: &Value, path: &str, atomic_paths: &mut 
 mod tests {
     use super::*;
     use kybern_api::schema;
-    use serde_json::json;
+    use kybern_json::json;
 
     #[test]
     fn keyed_lists_merge_and_atomic_values_are_rejected() {

@@ -6,8 +6,8 @@
 use super::Patched;
 use kybern_api::codec::{self, MAX_DEPTH, MAX_PROBLEMS, Parsed, depth};
 use kybern_api::error::{Reason, Status};
+use kybern_json::Value;
 use serde::Deserialize;
-use serde_json::Value;
 
 /// Maximum number of operations in a patch.
 const MAX_OPERATIONS: usize = 10_000;
@@ -126,8 +126,8 @@ fn parse_operations(patch: &[u8]) -> Result<(Vec<Operation>, Vec<String>), Statu
     let unknown_fields = members.filter(|(_, key)| !OPERATION_KEYS.contains(&key.as_str()));
     let unknown_fields = unknown_fields.map(|(index, key)| format!("json patch unknown field \"[{index}].{key}\""));
     let strict_errors = duplicates.chain(unknown_fields).take(MAX_PROBLEMS).collect();
-    let operations = items.into_iter().map(serde_json::from_value).collect::<Result<_, _>>();
-    Ok((operations.map_err(|e: serde_json::Error| decode_error(e.to_string()))?, strict_errors))
+    let operations = items.into_iter().map(kybern_json::from_value).collect::<Result<_, _>>();
+    Ok((operations.map_err(|e: kybern_json::Error| decode_error(e.to_string()))?, strict_errors))
 }
 
 /// Returns the error for a failed test, an unknown operation, or a path that does not exist.

@@ -10,7 +10,7 @@ use kybern_api::codec::{self, FieldValidation};
 use kybern_api::kind::KindDef;
 use kybern_api::meta::ANNOTATIONS_BYTES_MAX;
 use kybern_api::schema::SchemaNode;
-use serde_json::Value;
+use kybern_json::Value;
 
 const ANNOTATION: &str = "kubectl.kubernetes.io/last-applied-configuration";
 

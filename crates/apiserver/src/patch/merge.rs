@@ -1,6 +1,6 @@
 //! JSON merge patch, RFC 7386: null removes, objects merge, everything else replaces.
 
-use serde_json::{Map, Value};
+use kybern_json::{Map, Value};
 
 /// Merges `patch` into `target`. The recursion is bounded because the parser limits the depth of the patch.
 pub(super) fn patch(target: Value, patch: Value) -> Value {
@@ -14,8 +14,8 @@ pub(super) fn patch(target: Value, patch: Value) -> Value {
             merged.remove(&key);
             continue;
         }
-        let old = merged.remove(&key).unwrap_or(Value::Null);
-        merged.insert(key, self::patch(old, value));
+        let member = merged.entry(key).or_insert(Value::Null);
+        *member = self::patch(member.take(), value);
     }
     Value::Object(merged)
 }

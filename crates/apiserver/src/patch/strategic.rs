@@ -4,7 +4,7 @@
 use super::order::order_for_strategic_merge;
 use kybern_api::error::{Reason, Status};
 use kybern_api::schema::{ANY, SchemaNode};
-use serde_json::{Map, Value};
+use kybern_json::{Map, Value};
 use std::collections::{BTreeMap, HashMap, HashSet};
 
 const PATCH_DIRECTIVE: &str = "$patch";
@@ -13,7 +13,7 @@ const SET_ELEMENT_ORDER: &str = "$setElementOrder/";
 const DELETE_FROM_PRIMITIVE_LIST: &str = "$deleteFromPrimitiveList/";
 
 /// Applies the patch.
-pub(super) fn patch(current: Value, patch: Map<String, Value>, node: &SchemaNode) -> Result<Value, Status> {
+pub(super) fn patch(current: Value, patch: Map, node: &SchemaNode) -> Result<Value, Status> {
     let current = match current {
         Value::Object(map) => map,
         _ => Map::new(),
@@ -31,7 +31,7 @@ fn unmergeable(message: String) -> Status {
     Status::new(Reason::Unknown, message)
 }
 
-fn unknown_directive(directive: &Value, patch: Map<String, Value>) -> Status {
+fn unknown_directive(directive: &Value, patch: Map) -> Status {
     unmergeable(format!(
         "unknown patch type: {} in map: {}",
         format_like_go(directive),
@@ -39,11 +39,7 @@ fn unknown_directive(directive: &Value, patch: Map<String, Value>) -> Status {
     ))
 }
 
-fn merge_object(
-    mut current: Map<String, Value>,
-    mut patch: Map<String, Value>,
-    node: &SchemaNode,
-) -> Result<Map<String, Value>, Status> {
+fn merge_object(mut current: Map, mut patch: Map, node: &SchemaNode) -> Result<Map, Status> {
     if let Some(directive) = patch.remove(PATCH_DIRECTIVE) {
         return match directive.as_str() {
             Some("replace") => Ok(without_directives(patch)),
@@ -78,7 +74,7 @@ fn merge_object(
 }
 
 /// Removes the members that `$retainKeys` does not list. The patch must not set any such member.
-fn retain_keys(current: &mut Map<String, Value>, patch: &mut Map<String, Value>) -> Result<(), Status> {
+fn retain_keys(current: &mut Map, patch: &mut Map) -> Result<(), Status> {
     let Some(retained_keys) = patch.remove(RETAIN_KEYS) else { return Ok(()) };
     let retained_keys = retained_keys.as_array().ok_or_else(|| malformed("retainKeys"))?;
     let retained_keys: HashSet<&str> = retained_keys.iter().filter_map(Value::as_str).collect();
@@ -230,7 +226,7 @@ fn format_like_go(value: &Value) -> String {
 
 /// Removes the list-valued directives `PREFIX/FIELD` from a patch and returns them by field.
 fn take_list_directives(
-    patch: &mut Map<String, Value>,
+    patch: &mut Map,
     prefix: &str,
     directive_name: &str,
 ) -> Result<BTreeMap<String, Vec<Value>>, Status> {
@@ -253,7 +249,7 @@ fn strip_directives(value: Value) -> Value {
     }
 }
 
-fn without_directives(map: Map<String, Value>) -> Map<String, Value> {
+fn without_directives(map: Map) -> Map {
     let is_directive = |k: &str| {
         k == PATCH_DIRECTIVE
             || k == RETAIN_KEYS

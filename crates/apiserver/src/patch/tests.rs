@@ -4,8 +4,8 @@ use super::*;
 use crate::managed_fields::tests::{NOW, deployment, summary};
 use crate::managed_fields::{Writer, put_entries};
 use kybern_api::schema;
+use kybern_json::json;
 use serde::Deserialize;
-use serde_json::json;
 use std::collections::BTreeMap;
 
 #[derive(Deserialize)]

@@ -88,7 +88,7 @@ fn ready_endpoints_for_port<'a>(slices: &'a [EndpointSlice], port: &str) -> Vec<
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::{from_value, json};
+    use kybern_json::{from_value, json};
 
     #[test]
     fn a_service_port_is_found_by_name_and_number() {

@@ -18,9 +18,9 @@ use kybern_api::kind::{AllocationRequest, KindDef, Pool};
 use kybern_api::kinds;
 use kybern_api::net::{GROUP, IP_ADDRESSES, IP_ALLOCATOR, IP_FAMILY_LABEL, MANAGED_BY_LABEL};
 use kybern_api::tree;
+use kybern_json::{Value, json};
 use kybern_raftstore::model::{Guard, KeyValue, Op};
 use kybern_raftstore::store::View;
-use serde_json::{Value, json};
 use smol_str::SmolStr;
 
 /// The key prefix for allocated node ports. Each key ends in the protocol and port number, and its entry holds the
@@ -49,7 +49,7 @@ impl<'a> Owner<'a> {
     pub(super) fn owns(&self, pool: Pool, entry: &KeyValue) -> bool {
         match pool {
             Pool::NodePort => entry.value == self.namespaced_name(),
-            Pool::ServiceAddress => serde_json::from_slice::<Value>(&entry.value).is_ok_and(|address| {
+            Pool::ServiceAddress => kybern_json::from_slice::<Value>(&entry.value).is_ok_and(|address| {
                 let parent = |key: &str| tree::text(&address, &format!("spec.parentRef.{key}")).to_owned();
                 (parent("resource"), parent("namespace"), parent("name"))
                     == (self.def.plural.to_string(), self.namespace.clone(), self.name.clone())

@@ -4,7 +4,7 @@ use crate::error::Error;
 use kybern_api::error::{Reason, Status};
 use kybern_api::kinds;
 use kybern_client::transport::{Resource, Target, Transport, Write};
-use serde_json::{Value, json};
+use kybern_json::{Value, json};
 
 /// The system's namespaces.
 const NAMESPACES: [&str; 4] = ["default", "kube-system", "kube-public", "kube-node-lease"];

@@ -14,7 +14,7 @@ use kybern_api::codec::{self, Encoded};
 use kybern_api::custom::CustomVersion;
 use kybern_api::error::Status;
 use kybern_api::object::Object;
-use serde_json::{Value, json};
+use kybern_json::{Value, json};
 use std::sync::Arc;
 
 impl ObjectWriter<'_> {

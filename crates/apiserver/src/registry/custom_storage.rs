@@ -4,8 +4,8 @@ use bytes::Bytes;
 use kybern_api::codec::{self, Encoded};
 use kybern_extensions::kind::StorageFormat;
 use kybern_extensions::stored_version::{api_version, with_api_version, without_api_version};
+use kybern_json::Value;
 use kybern_raftstore::model::KeyValue;
-use serde_json::Value;
 
 /// Reads and writes the stored objects of one custom resource.
 ///
@@ -76,7 +76,7 @@ impl CustomStorage {
         let Some(custom) = &def.stored_version().custom else {
             return Ok(self.strip_unneeded_version(&entry.value));
         };
-        let stored: Value = serde_json::from_slice(&entry.value).map_err(|e| e.to_string())?;
+        let stored: Value = kybern_json::from_slice(&entry.value).map_err(|e| e.to_string())?;
         let mut tree = stored.clone();
         custom.refresh(&mut tree);
         if tree == stored {

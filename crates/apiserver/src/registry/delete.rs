@@ -8,7 +8,7 @@ use crate::request::write_options::DeleteOptions;
 use kybern_admission::Operation;
 use kybern_api::error::Status;
 use kybern_api::object::Object;
-use serde_json::Value;
+use kybern_json::Value;
 
 /// Maximum number of attempts to delete an object. Each attempt uses the object's newest state.
 const MAX_ATTEMPTS: usize = 20;

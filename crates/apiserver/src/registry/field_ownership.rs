@@ -6,7 +6,7 @@ use crate::registry::schemas::stored_schema;
 use kybern_api::codec;
 use kybern_api::error::Status;
 use kybern_api::tree;
-use serde_json::{Map, Value, json};
+use kybern_json::{Map, Value, json};
 
 const MANAGED_FIELDS: &str = "metadata.managedFields";
 
@@ -64,8 +64,8 @@ fn same_metadata(new: Option<&Value>, old: Option<&Value>) -> bool {
 
 /// Returns true if all members other than `except` are equal. Compares in reverse key order, so status comes before
 /// spec.
-fn equal_except(a: &Map<String, Value>, b: &Map<String, Value>, except: &[&str]) -> bool {
-    let count_others = |m: &Map<String, Value>| m.keys().filter(|k| !except.contains(&k.as_str())).count();
+fn equal_except(a: &Map, b: &Map, except: &[&str]) -> bool {
+    let count_others = |m: &Map| m.keys().filter(|k| !except.contains(&k.as_str())).count();
     count_others(a) == count_others(b)
         && a.iter().rev().all(|(k, v)| except.contains(&k.as_str()) || b.get(k) == Some(v))
 }

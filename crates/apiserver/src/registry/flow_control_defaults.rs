@@ -10,7 +10,7 @@ use kybern_api::codec;
 use kybern_api::error::{Reason, Status};
 use kybern_api::kind::KindDef;
 use kybern_client::transport::{Resource, Target, Transport, Write};
-use serde_json::Value;
+use kybern_json::Value;
 use std::time::Duration;
 
 /// Interval between checks, as in Kubernetes.
@@ -32,7 +32,7 @@ pub(super) async fn restore(kinds: &Kinds, client: &dyn Transport) -> Result<(),
         let Some(kind) = kinds.by_plural(GROUP, plural) else { continue };
         for (name, write) in restoring_writes(&kind, &defaults) {
             let resource = Resource::new(GROUP, &kind.def.served[0].version, plural);
-            let body = serde_json::json!({"metadata": {"name": name}});
+            let body = kybern_json::json!({"metadata": {"name": name}});
             let target = Target {
                 resource: resource.clone(),
                 namespace: String::new(),
@@ -104,7 +104,7 @@ fn auto_update_annotation(object: &Value) -> Option<bool> {
 mod tests {
     use super::*;
     use kybern_api::kinds;
-    use serde_json::json;
+    use kybern_json::json;
 
     /// Applies `change` to the default priority level called `name`, and returns the correction that the server would
     /// write.

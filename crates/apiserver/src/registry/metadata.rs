@@ -3,7 +3,7 @@
 
 use kybern_api::error::Status;
 use kybern_api::kind::KindDef;
-use serde_json::{Map, Value, json};
+use kybern_json::{Map, Value, json};
 
 /// The finalizer for foreground deletion.
 pub const FOREGROUND: &str = "foregroundDeletion";
@@ -11,12 +11,12 @@ pub const FOREGROUND: &str = "foregroundDeletion";
 pub const ORPHAN: &str = "orphan";
 
 /// Returns the metadata in an object's JSON tree. Absent or malformed metadata is replaced with an empty object.
-pub fn fields_mut(tree: &mut Value) -> &mut Map<String, Value> {
+pub fn fields_mut(tree: &mut Value) -> &mut Map {
     coerce_to_object(coerce_to_object(tree).entry("metadata").or_insert(Value::Null))
 }
 
 /// Returns the value as an object. Any other value is first replaced with an empty object.
-fn coerce_to_object(value: &mut Value) -> &mut Map<String, Value> {
+fn coerce_to_object(value: &mut Value) -> &mut Map {
     if !value.is_object() {
         *value = json!({});
     }

@@ -4,7 +4,7 @@ use crate::registry::metadata;
 use kybern_api::environment::IdGenerator;
 use kybern_api::error::{Cause, Reason, Status};
 use kybern_api::kind::KindDef;
-use serde_json::Value;
+use kybern_json::Value;
 
 /// Maximum number of attempts to generate a unique name.
 pub const MAX_ATTEMPTS: usize = 8;

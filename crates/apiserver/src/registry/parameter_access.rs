@@ -9,7 +9,7 @@ use kybern_api::environment::Lister;
 use kybern_api::error::{Cause, Status};
 use kybern_api::tree::{self, text};
 use kybern_extensions::webhook::GROUP;
-use serde_json::Value;
+use kybern_json::Value;
 
 /// The access that a policy or a binding needs.
 struct RequiredAccess {

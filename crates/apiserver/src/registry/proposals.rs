@@ -8,8 +8,8 @@ use crate::registry::{allocator, metadata, quota};
 use kybern_api::codec::{self, Encoded};
 use kybern_api::error::Status;
 use kybern_api::object::Object;
+use kybern_json::Value;
 use kybern_raftstore::model::{Guard, KeyValue, MAX_TXN_BYTES, Op};
-use serde_json::Value;
 use std::sync::Arc;
 
 /// Maximum size of an object including its managed fields, in bytes. The rest of the transaction limit is left for
@@ -227,7 +227,7 @@ impl ObjectWriter<'_> {
 
 /// Rebuilds the tree of a new object from its encoded bytes. Unlike the codec, this sets no defaults.
 fn rebuild_tree(bytes: &[u8]) -> Result<Value, Status> {
-    let mut tree: Value = serde_json::from_slice(bytes).map_err(|error| Status::internal(error.to_string()))?;
+    let mut tree: Value = kybern_json::from_slice(bytes).map_err(|error| Status::internal(error.to_string()))?;
     metadata::fields_mut(&mut tree).remove("resourceVersion");
     codec::pack_managed_fields(&mut tree);
     Ok(tree)
@@ -244,7 +244,7 @@ fn append_charges(charges: &quota::QuotaDelta, guards: &[Guard], mut ops: Vec<Op
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use kybern_json::json;
 
     #[test]
     fn rebuilt_tree_equals_the_tree_that_was_encoded() {

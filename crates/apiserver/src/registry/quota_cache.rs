@@ -5,9 +5,9 @@ use crate::registry::kinds::Kind;
 use bytes::Bytes;
 use kybern_api::error::Status;
 use kybern_api::quota::Quota;
+use kybern_json::Value;
 use kybern_raftstore::model::KeyValue;
 use parking_lot::Mutex;
-use serde_json::Value;
 use std::collections::HashMap;
 use std::sync::Arc;
 

@@ -7,9 +7,9 @@ use ipnet::{IpNet, Ipv4Net};
 use kybern_api::kind::{AllocationRequest, Pool};
 use kybern_api::net::{ClusterCidrs, DEFAULT_SERVICE_CIDR, GROUP, IpFamily, SERVICE_CIDRS};
 use kybern_api::tree;
+use kybern_json::Value;
 use kybern_raftstore::model::{Guard, KeyValue, prefix_end};
 use kybern_raftstore::store::View;
-use serde_json::Value;
 use smol_str::{SmolStr, format_smolstr};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -105,7 +105,7 @@ pub(super) fn allocatable_ranges(
     let mut configured_range = configured.services.range(family);
     let mut allocatable = Vec::new();
     for entry in service_cidrs(kinds, view) {
-        let Ok(tree) = serde_json::from_slice::<Value>(&entry.value) else { continue };
+        let Ok(tree) = kybern_json::from_slice::<Value>(&entry.value) else { continue };
         let is_default = metadata::text(&tree, "name") == DEFAULT_SERVICE_CIDR;
         if is_default {
             configured_range = None;

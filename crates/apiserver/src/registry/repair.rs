@@ -19,9 +19,9 @@ use kybern_api::kind::{AllocationRequest, Pool};
 use kybern_api::net::{GROUP, IP_ADDRESSES, IP_ALLOCATOR, MANAGED_BY_LABEL};
 use kybern_api::tree;
 use kybern_client::transport::{Resource, Transport};
+use kybern_json::{Value, json};
 use kybern_raftstore::model::{Event, Guard, KeyValue, Op, Txn, WatchItem, prefix_end};
 use kybern_raftstore::store::View;
-use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -172,7 +172,7 @@ impl Repair<'_> {
     async fn emit_event(&self, service: &KeyValue, owner: &Owner<'_>, (reason, message): (&str, String)) {
         let (namespace, name) = (&owner.namespace, &owner.name);
         tracing::warn!(service = %format!("{namespace}/{name}"), "{message}");
-        let uid = serde_json::from_slice::<Value>(&service.value).map(|s| tree::text(&s, "metadata.uid").to_owned());
+        let uid = kybern_json::from_slice::<Value>(&service.value).map(|s| tree::text(&s, "metadata.uid").to_owned());
         let now = super::metadata::time(self.server.clock.now());
         let event = json!({
             "apiVersion": "v1", "kind": "Event",
@@ -248,7 +248,7 @@ impl AllocationError {
 
 /// Decodes a stored Service, and returns it as an `Owner` together with the values it requests.
 fn owner_and_requests<'a>(kind: &'a Kind, entry: &KeyValue) -> Option<(Owner<'a>, Vec<AllocationRequest>)> {
-    let tree: Value = serde_json::from_slice(&entry.value).ok()?;
+    let tree: Value = kybern_json::from_slice(&entry.value).ok()?;
     Some((Owner::of(&kind.def, &tree), kind.def.strategy.allocation_requests(&tree)))
 }
 
@@ -259,7 +259,7 @@ fn owning_service(entry: &KeyValue) -> Option<[String; 2]> {
         let (namespace, name) = std::str::from_utf8(&entry.value).ok()?.split_once('/')?;
         return Some([namespace.to_owned(), name.to_owned()]);
     }
-    let address: Value = serde_json::from_slice(&entry.value).ok()?;
+    let address: Value = kybern_json::from_slice(&entry.value).ok()?;
     if address.pointer("/metadata/labels")?.get(MANAGED_BY_LABEL)? != IP_ALLOCATOR {
         return None;
     }

@@ -5,7 +5,7 @@ use kybern_api::error::{Cause, Status};
 use kybern_api::kind::{KindDef, ScalePaths};
 use kybern_api::meta::selector::Selector;
 use kybern_api::tree;
-use serde_json::{Value, json};
+use kybern_json::{Value, json};
 
 /// Returns the paths of the fields that a Scale represents.
 pub(crate) fn scale_paths(def: &KindDef) -> ScalePaths {

@@ -11,9 +11,9 @@ use futures::future::{select_all, try_join_all};
 use kybern_api::error::Status;
 use kybern_api::kinds::by_kind;
 use kybern_client::transport::{Resource, Transport};
+use kybern_json::Value;
 use kybern_raftstore::model::WatchItem;
 use kybern_raftstore::store::{Error as StoreError, Store, Watch};
-use serde_json::Value;
 use std::collections::BTreeSet;
 
 /// A system object and its key in the store.

@@ -10,8 +10,8 @@ use crate::registry::writer::ObjectWriter;
 use crate::request::write_options::DeleteOptions;
 use kybern_api::attributes::Attributes;
 use kybern_api::error::Status;
+use kybern_json::Value;
 use kybern_raftstore::model::Op;
-use serde_json::Value;
 
 /// The verb that the user must be allowed, in addition to `delete`.
 const UNSAFE_DELETE_VERB: &str = "unsafe-delete-ignore-read-errors";

@@ -2,7 +2,7 @@
 
 use kybern_api::kind::KindDef;
 use kybern_api::tree;
-use serde_json::Value;
+use kybern_json::Value;
 use std::collections::HashMap;
 
 /// The fields that a write may change.
@@ -95,7 +95,7 @@ fn replace_with_old(old: &Value, obj: &mut Value) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use kybern_json::json;
 
     #[test]
     fn each_subresource_changes_only_its_own_fields() {

@@ -6,8 +6,8 @@ use crate::registry::metadata;
 use crate::registry::writer::ObjectWriter;
 use kybern_admission::Operation;
 use kybern_api::error::Status;
+use kybern_json::Value;
 use kybern_rbac::RoleWrite;
-use serde_json::Value;
 
 impl ObjectWriter<'_> {
     /// Returns the admission pipeline, or `None` if the request has already passed admission.

@@ -22,8 +22,8 @@ use kybern_api::codec;
 use kybern_api::error::{Reason, Status};
 use kybern_api::kind::Context;
 use kybern_api::object::Object;
+use kybern_json::Value;
 use kybern_raftstore::model::KeyValue;
-use serde_json::Value;
 
 /// The outcome of a write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

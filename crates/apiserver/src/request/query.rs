@@ -1,7 +1,7 @@
 //! Query parameters, decoded once.
 
 use kybern_api::error::{Cause, Reason, Status};
-use serde_json::Value;
+use kybern_json::Value;
 
 /// Decoded parameters in the order sent.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -3,7 +3,7 @@
 use crate::request::query::{Query, invalid_option, unsupported_option};
 use kybern_api::codec::FieldValidation;
 use kybern_api::error::Status;
-use serde_json::Value;
+use kybern_json::Value;
 
 /// The options for create, update and patch.
 #[derive(Debug, Clone, Default)]

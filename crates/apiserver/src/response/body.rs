@@ -312,7 +312,7 @@ mod tests {
             let announced_size = http_body::Body::size_hint(&body).exact();
             let bytes = body.collect().await.expect("no errors").to_bytes();
             assert_eq!(announced_size, Some(bytes.len() as u64));
-            let parsed: serde_json::Value = serde_json::from_slice(&bytes).expect("valid JSON");
+            let parsed: kybern_json::Value = kybern_json::from_slice(&bytes).expect("valid JSON");
             assert_eq!(parsed["items"].as_array().map(Vec::len), Some(count));
         }
     }

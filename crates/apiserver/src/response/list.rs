@@ -10,7 +10,7 @@ use futures::{StreamExt, TryStreamExt};
 use kybern_api::codec::{self, ChunkedMessage};
 use kybern_api::error::{Reason, Status};
 use kybern_api::object::Object;
-use serde_json::{Map, Value};
+use kybern_json::{Map, Value};
 use std::num::NonZeroUsize;
 
 const PARTIAL_LIST: &str = "PartialObjectMetadataList";

@@ -14,7 +14,7 @@ pub use negotiate::{MediaType, Negotiated, Representation};
 
 use crate::conversion::watch::ResourceWatcher;
 use kybern_api::object::Object;
-use serde_json::Value;
+use kybern_json::Value;
 
 /// The output of a verb, before it is rendered for a listener.
 #[derive(Debug)]

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use kybern_api::codec;
 use kybern_api::error::Status;
 use kybern_api::object::Object;
-use serde_json::{Value, json};
+use kybern_json::{Value, json};
 
 /// Returns the JSON text that precedes the metadata value.
 fn opening(version: MetaVersion) -> &'static str {

@@ -197,7 +197,7 @@ pub(crate) fn encode(json: Bytes, negotiated: &Negotiated) -> Result<Bytes, Stat
     if negotiated.media == MediaType::Json {
         return Ok(pretty_print(&json).into());
     }
-    let tree: serde_json::Value = serde_json::from_slice(&json).map_err(|e| Status::internal(e.to_string()))?;
+    let tree: kybern_json::Value = kybern_json::from_slice(&json).map_err(|e| Status::internal(e.to_string()))?;
     Ok(codec::to_yaml(&tree)?.into())
 }
 
@@ -285,12 +285,12 @@ mod tests {
     #[test]
     fn pretty_print_keeps_the_member_order() {
         let trees = [
-            serde_json::json!({"a": {}, "b": [], "c": [1, {"d": null}], "e": "x\\\"{[,: ", "f": {"g": true}}),
-            serde_json::json!([]),
-            serde_json::json!("text"),
+            kybern_json::json!({"a": {}, "b": [], "c": [1, {"d": null}], "e": "x\\\"{[,: ", "f": {"g": true}}),
+            kybern_json::json!([]),
+            kybern_json::json!("text"),
         ];
         for tree in trees {
-            let expected = serde_json::to_string_pretty(&tree).expect("JSON") + "\n";
+            let expected = kybern_json::to_string_pretty(&tree).expect("JSON") + "\n";
             assert_eq!(String::from_utf8_lossy(&pretty_print(tree.to_string().as_bytes())), expected);
         }
         assert_eq!(pretty_print(br#"{"b":1, "a":2}"#), b"{\n  \"b\": 1,\n  \"a\": 2\n}\n");

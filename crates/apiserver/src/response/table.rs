@@ -10,7 +10,7 @@ use kybern_api::kind::{Column, KindDef};
 use kybern_api::meta::time;
 use kybern_api::object::Object;
 use kybern_api::table_cells::{EncodedCells, TableRow};
-use serde_json::{Value, json};
+use kybern_json::{Value, json};
 use std::cell::OnceCell;
 
 /// Renders the table rows for one resource.

@@ -15,7 +15,7 @@ use kybern_api::codec;
 use kybern_api::environment::Clock;
 use kybern_api::error::Status;
 use kybern_api::object::{EventType, Object};
-use serde_json::json;
+use kybern_json::json;
 use std::sync::Arc;
 
 /// Flags in [`FrameKey::representation`], which are combined with [`Representation::code`].

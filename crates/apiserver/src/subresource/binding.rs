@@ -16,7 +16,7 @@ use kybern_admission::Operation;
 use kybern_api::error::Status;
 use kybern_api::kind::Context;
 use kybern_api::tree;
-use serde_json::{Value, json};
+use kybern_json::{Value, json};
 
 /// Handles a POST to `pods/binding`.
 pub(crate) async fn run(

@@ -11,7 +11,7 @@ use crate::request::write_options::WriteOptions;
 use crate::response::VerbOutput;
 use kybern_api::codec::{self, Decoded, ExpectedType};
 use kybern_api::error::Status;
-use serde_json::{Value, json};
+use kybern_json::{Value, json};
 
 /// Decodes the request body as the kind that the resource's definition declares for the subresource.
 pub(super) fn decode(resource: &Resource, auth: &AuthorizedRequest, payload: &RequestBody) -> Result<Value, Status> {

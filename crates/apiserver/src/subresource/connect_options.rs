@@ -5,7 +5,7 @@ use crate::request::authorized::AuthorizedRequest;
 use crate::request::query::Query;
 use kybern_api::error::Status;
 use kybern_api::tree;
-use serde_json::{Map, Value};
+use kybern_json::{Map, Value};
 
 const STREAM_FLAGS: [&str; 4] = ["stdin", "stdout", "stderr", "tty"];
 
@@ -65,7 +65,7 @@ pub(super) fn proxied_path(options: &Value, client_path: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use kybern_json::json;
 
     #[test]
     fn options_are_converted_to_query_parameters() {

@@ -20,7 +20,7 @@ use kybern_api::error::{Cause, Reason, Status};
 use kybern_api::meta::selector::Selector;
 use kybern_api::object::Object;
 use kybern_api::tree;
-use serde_json::Value;
+use kybern_json::Value;
 
 /// The group, version and resource name for PodDisruptionBudgets.
 const BUDGETS: (&str, &str, &str) = ("policy", "v1", "poddisruptionbudgets");
@@ -295,7 +295,7 @@ fn with_cause(mut status: Status, message: String) -> Status {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use kybern_json::json;
 
     #[test]
     fn each_allowed_disruption_is_used_once() {

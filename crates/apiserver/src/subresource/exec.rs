@@ -109,7 +109,7 @@ fn plain_text(status: &[u8]) -> Bytes {
         #[serde(default)]
         message: String,
     }
-    match serde_json::from_slice::<FinalStatus>(status) {
+    match kybern_json::from_slice::<FinalStatus>(status) {
         Ok(final_status) if final_status.status == "Success" => Bytes::new(),
         Ok(final_status) => final_status.message.into(),
         Err(_) => Bytes::copy_from_slice(status),

@@ -21,8 +21,8 @@ use kybern_api::error::Status;
 use kybern_api::kind::Context;
 use kybern_api::tree;
 use kybern_authn::{AuthOutcome, Credentials};
+use kybern_json::{Value, json};
 use kybern_rbac::Decision;
-use serde_json::{Value, json};
 use std::sync::Arc;
 
 /// Maximum number of audiences in a TokenReview. The number is limited because each audience is checked separately.

@@ -22,7 +22,7 @@ use kybern_api::error::Status;
 use kybern_api::kind::KindDef;
 use kybern_api::object::Object;
 use kybern_api::{schema, tree};
-use serde_json::{Value, json};
+use kybern_json::{Value, json};
 
 /// Handles GET, PUT and PATCH requests for `scale`.
 pub(crate) async fn run(

@@ -165,7 +165,7 @@ mod tests {
 
     #[test]
     fn waiting_containers_report_the_reason() {
-        let status: PodStatus = serde_json::from_value(serde_json::json!({"containerStatuses": [
+        let status: PodStatus = kybern_json::from_value(kybern_json::json!({"containerStatuses": [
             {"name": "a", "state": {"waiting": {"reason": "ImagePullBackOff"}}},
             {"name": "b", "state": {"waiting": {"reason": "CrashLoopBackOff"}}, "lastState": {"terminated": {"exitCode": 1}}},
             {"name": "c", "state": {"running": {}}}]}))

@@ -14,7 +14,7 @@ use kybern_admission::Operation;
 use kybern_api::error::{Cause, Reason, Status};
 use kybern_api::tree;
 use kybern_authn::issuer::{BoundRef, KubernetesClaim, TokenSpec};
-use serde_json::{Value, json};
+use kybern_json::{Value, json};
 
 /// Default lifetime of a token in seconds.
 const DEFAULT_LIFETIME_SECONDS: i64 = 3600;

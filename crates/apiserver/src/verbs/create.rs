@@ -10,7 +10,7 @@ use crate::state::ServerState;
 use kybern_api::codec;
 use kybern_api::error::Status;
 use kybern_api::kind::Support;
-use serde_json::Value;
+use kybern_json::Value;
 
 /// Creates the object in the body.
 pub async fn run(

@@ -11,7 +11,7 @@ use kybern_api::codec::{self, ExpectedType, FieldValidation};
 use kybern_api::environment::Lister;
 use kybern_api::error::Status;
 use kybern_extensions::definition::{GROUP, PLURAL};
-use serde_json::{Value, json};
+use kybern_json::{Value, json};
 
 /// The user name of the controller that deletes custom resources when their CustomResourceDefinition is deleted.
 const CRD_FINALIZER_USER: &str = "system:serviceaccount:kube-system:crd-finalizer";

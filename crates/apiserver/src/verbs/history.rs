@@ -16,7 +16,7 @@ use kybern_api::codec;
 use kybern_api::error::{Reason, Status};
 use kybern_api::meta::selector::FieldSelector;
 use kybern_api::object::{EventType, Object};
-use serde_json::{Value, json};
+use kybern_json::{Value, json};
 use std::time::Duration;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -75,7 +75,7 @@ pub(crate) async fn run(
     let objects = server.converter.convert_objects(resource, objects).await?;
     let items = event_types.into_iter().zip(objects).map(|(event_type, object)| {
         let rendered = codec::render(resource.def(), resource.served(), &object)?;
-        let object: Value = serde_json::from_slice(&rendered).map_err(|error| Status::internal(error.to_string()))?;
+        let object: Value = kybern_json::from_slice(&rendered).map_err(|error| Status::internal(error.to_string()))?;
         Ok::<_, Status>(match event_type {
             Some(event_type) => json!({"type": event_type.as_str(), "object": object}),
             None => json!({"object": object}),

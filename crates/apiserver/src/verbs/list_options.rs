@@ -6,8 +6,8 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use kybern_api::error::Status;
 use kybern_api::kind::Causes;
 use kybern_api::validate::Field;
+use kybern_json::json;
 use serde::{Deserialize, Serialize};
-use serde_json::json;
 
 const OPTIONS_KIND: &str = "ListOptions";
 const MATCH_PARAM: &str = "resourceVersionMatch";
@@ -51,14 +51,14 @@ const TOKEN_VERSION: &str = "meta.k8s.io/v1";
 /// case the pages are no longer consistent with each other.
 pub fn encode_continue(revision: i64, start: &str) -> String {
     let token = ContinueToken { v: TOKEN_VERSION.into(), rv: revision, start: start.into() };
-    URL_SAFE_NO_PAD.encode(serde_json::to_vec(&token).unwrap_or_default())
+    URL_SAFE_NO_PAD.encode(kybern_json::to_vec(&token).unwrap_or_default())
 }
 
 fn decode_continue(text: &str, prefix: &str) -> Result<ContinueToken, Status> {
     let invalid_token =
         |reason: &str| Status::bad_request(format!("invalid continue token: continue key is not valid: {reason}"));
     let bytes = URL_SAFE_NO_PAD.decode(text.trim_end_matches('=')).map_err(|e| invalid_token(&e.to_string()))?;
-    let token: ContinueToken = serde_json::from_slice(&bytes).map_err(|e| invalid_token(&e.to_string()))?;
+    let token: ContinueToken = kybern_json::from_slice(&bytes).map_err(|e| invalid_token(&e.to_string()))?;
     if token.v != TOKEN_VERSION {
         return Err(invalid_token(&format!("server does not recognize this encoded version {}", token.v)));
     }

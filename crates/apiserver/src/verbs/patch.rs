@@ -18,7 +18,7 @@ use crate::verbs::create::{object_writer, warn_if_stored_only};
 use crate::verbs::update;
 use kybern_api::codec::{self, FieldValidation};
 use kybern_api::error::{Cause, Status};
-use serde_json::Value;
+use kybern_json::Value;
 
 const OPTIONS_KIND: &str = "PatchOptions";
 

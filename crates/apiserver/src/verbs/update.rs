@@ -11,7 +11,7 @@ use crate::state::ServerState;
 use crate::verbs::create::{decode, object_writer};
 use kybern_api::codec::{self, FieldValidation};
 use kybern_api::error::{Cause, Status};
-use serde_json::{Value, json};
+use kybern_json::{Value, json};
 
 /// Replaces the object with the one in the body.
 pub async fn run(

@@ -6,10 +6,10 @@ use crate::test_webhook::{CONFIGURATIONS, Reply, Reviewer, configure_hooks};
 use kybern_api::attributes::{Attributes, UserInfo};
 use kybern_api::environment::Lister;
 use kybern_api::external::ExternalCall;
+use kybern_json::{Value, json};
 use kybern_rbac::{Authorizer, Decision};
 use kybern_testkit::{Builder, TestServer};
 use parking_lot::Mutex;
-use serde_json::{Value, json};
 use std::collections::HashSet;
 use std::sync::Arc;
 

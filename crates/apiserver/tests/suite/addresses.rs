@@ -4,9 +4,9 @@
 use crate::helpers::code_and_reason;
 use crate::sockets::serve;
 use bytes::Bytes;
+use kybern_json::{Value, json};
 use kybern_raftstore::model::{Op, Txn, WatchItem};
 use kybern_testkit::{Builder, TestServer, objects};
-use serde_json::{Value, json};
 
 const SERVICES: &str = "/api/v1/namespaces/default/services";
 const ADDRESSES: &str = "/apis/networking.k8s.io/v1/ipaddresses";

@@ -7,9 +7,9 @@ use base64::engine::general_purpose::STANDARD;
 use kybern_authn::TokenConfig;
 use kybern_authn::issuer::Issuer;
 use kybern_authn::pki::new_key_pem;
+use kybern_json::{Value, json};
 use kybern_rbac::UnionAuthorizer;
 use kybern_testkit::{Builder, TestServer, objects};
-use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -6,8 +6,8 @@ use crate::test_webhook::{Reply, Reviewer, configure_hooks};
 use kybern_authn::TokenConfig;
 use kybern_authn::issuer::Issuer;
 use kybern_authn::pki::new_key_pem;
+use kybern_json::{Value, json};
 use kybern_testkit::{Builder, TestServer, objects};
-use serde_json::{Value, json};
 use std::sync::Arc;
 
 const NAMESPACE_PATH: &str = "/api/v1/namespaces/default";

@@ -6,8 +6,8 @@ use crate::https_server::{HANG_UP, HttpsServer};
 use crate::test_webhook::{CONFIGURATIONS, Reply, Reviewer, configure_hooks, hook};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use kybern_json::{Value, json};
 use kybern_testkit::TestServer;
-use serde_json::{Value, json};
 
 /// Starts a webhook that denies objects named `bad` and warns about objects named `odd`. On the paths `/mutate` and
 /// `/again`, it also adds a label named after the path. The paths `/garbage`, `/error` and `/silent` fail in different

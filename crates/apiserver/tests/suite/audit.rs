@@ -7,9 +7,9 @@ use crate::websocket_watches::open;
 use bytes::Bytes;
 use kybern_api::environment::FixedClock;
 use kybern_apiserver::audit::{Audit, Event, Log, LogSettings, Policy, Sink};
+use kybern_json::{Value, json};
 use kybern_testkit::{Builder, TestServer, objects};
 use parking_lot::Mutex;
-use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -291,7 +291,7 @@ async fn log_file_has_one_line_per_event_and_dropped_events_are_counted() {
     log.close();
     server.call("GET", CONFIG_MAPS, &no_body()).await;
     let text = std::fs::read_to_string(&path).expect("text");
-    let events: Vec<Value> = text.lines().map(|l| serde_json::from_str(l).expect("a line of JSON")).collect();
+    let events: Vec<Value> = text.lines().map(|l| kybern_json::from_str(l).expect("a line of JSON")).collect();
     let admin_events: Vec<&Value> = events
         .iter()
         .filter(|e| e["user"]["username"] == "admin" && e["objectRef"]["namespace"] == "default")
@@ -359,7 +359,7 @@ async fn webhook_calls_are_annotated_with_round_and_index() {
     server.call("POST", CONFIG_MAPS, &objects::config_map("a", "x")).await;
     let annotations = sink.take().remove(0)["annotations"].take();
     let text = |key: &str| annotations[key].as_str().unwrap_or_default().to_owned();
-    let json_at = |key: &str| serde_json::from_str::<Value>(&text(key)).unwrap_or_default();
+    let json_at = |key: &str| kybern_json::from_str::<Value>(&text(key)).unwrap_or_default();
     // For mutating webhooks, the index also counts webhooks that do not match the request. For validating webhooks, it
     // does not.
     for key_suffix in
@@ -401,7 +401,7 @@ async fn policy_violations_are_audited_up_to_a_limit() {
     let (response, annotations) = create("a", json!({"value": "x"})).await;
     assert_eq!((response.code, &annotations["strict/value"]), (201, &json!("x")), "{annotations}");
     let violations = annotations["validation.policy.admission.k8s.io/validation_failure"].as_str().expect("violations");
-    let violations: Vec<Value> = serde_json::from_str(violations).expect("a complete list");
+    let violations: Vec<Value> = kybern_json::from_str(violations).expect("a complete list");
     assert_eq!(violations.len(), 50);
     let last = json!({"message": message, "policy": "strict", "binding": "here", "expressionIndex": 49,
         "validationActions": ["Audit"]});

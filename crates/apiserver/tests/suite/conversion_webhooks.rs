@@ -10,9 +10,9 @@ use http_body_util::Empty;
 use hyper_util::client::legacy::Client;
 use hyper_util::rt::TokioExecutor;
 use kybern_client::transport::{Resource, Selection, Write};
+use kybern_json::{Value, json};
 use kybern_testkit::{TestResponse, TestServer};
 use parking_lot::Mutex;
-use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpListener;
@@ -214,7 +214,7 @@ impl Fixture {
     /// Returns an object as it is stored.
     fn stored(&self, name: &str) -> Value {
         let entry = self.server.store.get(format!("/registry/example.com/backends/default/{name}").as_bytes());
-        serde_json::from_slice(&entry.expect("a stored object").value).expect("JSON")
+        kybern_json::from_slice(&entry.expect("a stored object").value).expect("JSON")
     }
 
     async fn shut_down(self) {

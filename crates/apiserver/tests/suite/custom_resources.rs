@@ -1,8 +1,8 @@
 //! Tests that kinds declared by a CustomResourceDefinition are served like built-in kinds.
 
 use crate::test_webhook::configure_hooks;
+use kybern_json::{Value, json};
 use kybern_testkit::{TestResponse, TestServer};
-use serde_json::{Value, json};
 
 const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 /// The collection path for the custom resource that [`server_with_crontabs`] defines.

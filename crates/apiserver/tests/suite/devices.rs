@@ -1,8 +1,8 @@
 //! Tests the dynamic resource allocation API: ResourceClaims and ResourceSlices.
 
 use crate::helpers::{code_and_reason, names, no_body};
+use kybern_json::{Value, json};
 use kybern_testkit::TestServer;
-use serde_json::{Value, json};
 
 const API_PATH: &str = "/apis/resource.k8s.io/v1";
 const CLAIMS: &str = "/apis/resource.k8s.io/v1/namespaces/default/resourceclaims";

@@ -3,8 +3,8 @@
 
 use kybern_api::kind::{KindDef, ServedVersion, Support};
 use kybern_api::kinds;
+use kybern_json::{Value, json};
 use kybern_testkit::TestServer;
-use serde_json::{Value, json};
 
 /// The reference data, which is shared with the tests for the built-in kinds in `kybern-api`. Each line has the format
 /// `group/version plural kind scope verbs | subresources | short names | categories`.

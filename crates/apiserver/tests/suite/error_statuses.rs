@@ -100,7 +100,7 @@ async fn invalid_requests_get_the_expected_code_and_reason() {
         assert_eq!(status["code"], response.code, "{method} {suffix}");
     }
     assert!(failures.is_empty(), "{}", failures.join("\n"));
-    let stored = server.call("GET", &format!("{CONFIG_MAPS}/here"), &serde_json::Value::Null).await.json();
+    let stored = server.call("GET", &format!("{CONFIG_MAPS}/here"), &kybern_json::Value::Null).await.json();
     assert_eq!(stored["data"], objects::config_map("here", "x")["data"], "no bad request changed anything");
     listener.shut_down().await;
 }
@@ -115,7 +115,7 @@ async fn unknown_paths_return_404() {
         ("/nowhere", 404),
         ("/api/v1/namespaces/default/nodes", 404),
     ] {
-        assert_eq!(server.call("GET", path, &serde_json::Value::Null).await.code, expected, "{path}");
+        assert_eq!(server.call("GET", path, &kybern_json::Value::Null).await.code, expected, "{path}");
     }
 }
 

@@ -1,7 +1,7 @@
 //! Tests evictions with PodDisruptionBudgets.
 
+use kybern_json::{Value, json};
 use kybern_testkit::{TestResponse, TestServer, objects};
-use serde_json::{Value, json};
 
 const PODS: &str = "/api/v1/namespaces/default/pods";
 const BUDGETS: &str = "/apis/policy/v1/namespaces/default/poddisruptionbudgets";
@@ -106,7 +106,7 @@ async fn concurrent_evictions_do_not_exceed_the_budget() {
     assert_eq!((count(201), count(429)), (5, 7), "{codes:?}");
     let status = budget_status(&server).await;
     assert_eq!(status["disruptionsAllowed"], 0);
-    assert_eq!(status["disruptedPods"].as_object().map(serde_json::Map::len), Some(5));
+    assert_eq!(status["disruptedPods"].as_object().map(kybern_json::Map::len), Some(5));
 }
 
 #[tokio::test]

@@ -6,8 +6,8 @@ use bytes::Bytes;
 use futures::StreamExt;
 use http_body::Frame;
 use http_body_util::StreamBody;
+use kybern_json::{Value, json};
 use kybern_testkit::{Builder, TestServer};
-use serde_json::{Value, json};
 use std::convert::Infallible;
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
 //! Helpers for this test suite.
 
+use kybern_json::{Value, json};
 use kybern_testkit::{TestResponse, TestServer};
-use serde_json::{Value, json};
 
 /// The collection that most tests use.
 pub const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";

@@ -1,9 +1,9 @@
 //! Tests `?history=true`, which returns the past states of an object.
 
 use crate::helpers::{CONFIG_MAPS, code_and_reason, create_config_maps, expire_changes, no_body};
+use kybern_json::{Value, json};
 use kybern_testkit::rbac::UnionAuthorizer;
 use kybern_testkit::{Builder, TestServer};
-use serde_json::{Value, json};
 use std::sync::Arc;
 
 async fn history(server: &TestServer, name: &str) -> Value {

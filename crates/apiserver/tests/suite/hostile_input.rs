@@ -4,8 +4,8 @@
 use crate::helpers::{CONFIG_MAPS, code_and_reason, create_config_maps, no_body};
 use crate::sockets::{TestListener, send_request, serve};
 use bytes::Bytes;
+use kybern_json::{Value, json};
 use kybern_testkit::{TestResponse, TestServer, objects};
-use serde_json::{Value, json};
 use std::time::Duration;
 use tokio::time::Instant;
 

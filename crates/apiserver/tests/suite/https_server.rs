@@ -9,8 +9,8 @@ use kybern_api::external::HttpClient;
 use kybern_authn::pki::ClusterKeys;
 use kybern_authn::tls::{self, Identity};
 use kybern_client::http::{Error, Fetcher, tls_config};
+use kybern_json::Value;
 use parking_lot::Mutex;
-use serde_json::Value;
 use std::sync::Arc;
 use tokio::net::TcpListener;
 
@@ -99,7 +99,7 @@ async fn serve(listener: TcpListener, tls: Arc<rustls::ServerConfig>, responder:
                 async move {
                     let path = request.uri().path().to_owned();
                     let body = request.into_body().collect().await.map(|b| b.to_bytes()).unwrap_or_default();
-                    let (code, text) = responder(&path, serde_json::from_slice(&body).unwrap_or_default());
+                    let (code, text) = responder(&path, kybern_json::from_slice(&body).unwrap_or_default());
                     if code == HANG_UP {
                         return Err(std::io::Error::other("hanging up"));
                     }

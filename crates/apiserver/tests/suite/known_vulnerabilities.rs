@@ -1,8 +1,8 @@
 //! Tests for classes of vulnerabilities that other API servers have had. Each test names its CVE, if there is one.
 
 use crate::helpers::{CONFIG_MAPS, create_config_maps, names, no_body};
+use kybern_json::{Value, json};
 use kybern_testkit::{Builder, TestServer, objects};
-use serde_json::{Value, json};
 use std::sync::Arc;
 
 const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1/namespaces/default";

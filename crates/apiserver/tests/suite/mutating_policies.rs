@@ -3,9 +3,9 @@
 use crate::custom_resources::{CRONTABS, crontab, server_with_crontabs};
 use crate::helpers::{CONFIG_MAPS, no_body};
 use crate::test_webhook::{CONFIGURATIONS, Reply, Reviewer, configure_hooks};
+use kybern_json::{Value, json};
 use kybern_rbac::UnionAuthorizer;
 use kybern_testkit::{Builder, TestResponse, TestServer, objects};
-use serde_json::{Value, json};
 use std::sync::Arc;
 
 const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/default/deployments";

@@ -6,9 +6,9 @@ use jsonwebtoken::{Algorithm, EncodingKey, Header};
 use kybern_authn::oidc::{AuthenticationConfiguration, OidcAuthenticator};
 use kybern_authn::pki::{ClusterKeys, new_key_pem};
 use kybern_authn::{AnonymousAuthenticator, UnionAuthenticator};
+use kybern_json::{Value, json};
 use kybern_testkit::{Builder, START, TestServer};
 use parking_lot::Mutex;
-use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -46,7 +46,7 @@ impl Issuer {
         let discovery = json!({"issuer": self.url, "jwks_uri": format!("{}/keys", self.url)});
         self.set_page("/.well-known/openid-configuration", 200, discovery.to_string());
         let mut jwk =
-            serde_json::to_value(Jwk::from_encoding_key(&self.key(), Algorithm::ES256).expect("a JWK")).expect("JSON");
+            kybern_json::to_value(Jwk::from_encoding_key(&self.key(), Algorithm::ES256).expect("a JWK")).expect("JSON");
         jwk["kid"] = "k1".into();
         self.set_page("/keys", 200, json!({"keys": [jwk]}).to_string());
     }
@@ -79,7 +79,7 @@ impl Issuer {
                 "claimMappings": {"username": {"claim": "sub", "prefix": "oidc:"},
                     "groups": {"claim": "groups", "prefix": "oidc:"}}}],
         });
-        let config: AuthenticationConfiguration = serde_json::from_value(config).expect("a configuration");
+        let config: AuthenticationConfiguration = kybern_json::from_value(config).expect("a configuration");
         config.check("https://kubernetes.default.svc.cluster.local").expect("a valid configuration");
         config
     }

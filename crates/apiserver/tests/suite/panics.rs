@@ -3,9 +3,9 @@
 use crate::helpers::{CONFIG_MAPS, code_and_reason, no_body};
 use kybern_api::attributes::{Attributes, UserInfo};
 use kybern_api::environment::Lister;
+use kybern_json::Value;
 use kybern_rbac::{Authorizer, Decision};
 use kybern_testkit::Builder;
-use serde_json::Value;
 use std::sync::Arc;
 
 /// Panics when a collection is deleted, and allows everything else.

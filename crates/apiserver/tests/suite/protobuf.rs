@@ -7,8 +7,8 @@ use kybern_api::attributes::UserInfo;
 use kybern_api::codec::{self, BodyType, ExpectedType, FieldValidation};
 use kybern_api::environment::Lister;
 use kybern_authn::{AuthOutcome, Authenticator, Credentials};
+use kybern_json::{Value, json};
 use kybern_testkit::{Builder, TestServer, objects};
-use serde_json::{Value, json};
 use std::sync::Arc;
 
 fn request(method: &str, path: &str, header: (&str, &str), body: Vec<u8>) -> http::Request<Bytes> {

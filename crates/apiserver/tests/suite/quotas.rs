@@ -1,7 +1,7 @@
 //! Tests that quota usage is charged exactly, in the same transaction that writes the object.
 
+use kybern_json::{Value, json};
 use kybern_testkit::{Builder, TestResponse, TestServer, objects};
-use serde_json::{Value, json};
 
 const PODS: &str = "/api/v1/namespaces/default/pods";
 const QUOTAS: &str = "/api/v1/namespaces/default/resourcequotas";

@@ -2,8 +2,8 @@
 
 use crate::helpers::{CONFIG_MAPS, code_and_reason, create_config_maps, expire_changes, names, no_body};
 use bytes::Bytes;
+use kybern_json::json;
 use kybern_testkit::{TestResponse, TestServer};
-use serde_json::json;
 
 async fn get_accepting(server: &TestServer, path: &str, accept: &str) -> TestResponse {
     let request = http::Request::get(path).header("authorization", "Bearer admin").header("accept", accept);
@@ -38,7 +38,7 @@ async fn continue_token_expires_even_if_the_kind_has_not_changed() {
         assert_eq!(response.code, 201, "{}", response.text());
     }
     let first_page = server.call("GET", &format!("{LEASES}?limit=1"), &no_body()).await.json();
-    let next_page = async |list: &serde_json::Value| {
+    let next_page = async |list: &kybern_json::Value| {
         let token = list["metadata"]["continue"].as_str().expect("more to come");
         server.call("GET", &format!("{LEASES}?continue={token}"), &no_body()).await
     };
@@ -301,8 +301,8 @@ async fn no_op_write_re_encrypts_a_secret_with_the_new_key() {
     let secrets = "/api/v1/namespaces/default/secrets";
     server.call("POST", secrets, &kybern_testkit::objects::secret("s", "aGVsbG8=")).await;
     let write_and_get_revision = async || {
-        let written = server.call("PATCH", &format!("{secrets}/s"), &serde_json::json!({})).await;
-        assert_eq!((written.code, &written.json()["data"]["key"]), (200, &serde_json::json!("aGVsbG8=")));
+        let written = server.call("PATCH", &format!("{secrets}/s"), &kybern_json::json!({})).await;
+        assert_eq!((written.code, &written.json()["data"]["key"]), (200, &kybern_json::json!("aGVsbG8=")));
         written.json()["metadata"]["resourceVersion"].as_str().expect("a revision").to_owned()
     };
     let first_revision = write_and_get_revision().await;

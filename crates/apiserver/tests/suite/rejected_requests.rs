@@ -4,9 +4,9 @@
 use crate::helpers::{CONFIG_MAPS, code_and_reason, create_config_maps, no_body};
 use crate::hostile_input::send;
 use crate::sockets::{TestListener, send_request, serve};
+use kybern_json::{Value, json};
 use kybern_rbac::UnionAuthorizer;
 use kybern_testkit::{Builder, TestServer, objects};
-use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
 

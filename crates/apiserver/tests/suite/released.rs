@@ -3,8 +3,8 @@
 use kybern_authn::TokenConfig;
 use kybern_authn::issuer::Issuer;
 use kybern_authn::pki::new_key_pem;
+use kybern_json::Value;
 use kybern_testkit::{Builder, TestServer};
-use serde_json::Value;
 use std::sync::Arc;
 
 const ROUTES: &str = include_str!("../../../kybern/src/released/routes.txt");

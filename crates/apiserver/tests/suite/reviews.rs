@@ -3,8 +3,8 @@
 use kybern_authn::pki::ClusterKeys;
 use kybern_authn::{Authentication, TokenConfig};
 use kybern_client::transport::{Resource, Target, Transport, Write};
+use kybern_json::{Value, json};
 use kybern_testkit::{Builder, START, TestServer};
-use serde_json::{Value, json};
 use std::sync::Arc;
 
 async fn server_with_token_issuer() -> TestServer {
@@ -25,7 +25,7 @@ async fn post(client: &Arc<dyn Transport>, resource: Resource, location: (&str, 
         term: 0,
     };
     let bytes = client.write(&target, Write::Create(body.to_string().into())).await.expect("created");
-    serde_json::from_slice(&bytes).expect("JSON")
+    kybern_json::from_slice(&bytes).expect("JSON")
 }
 
 /// Returns a token for the service account `web` that is valid for `audiences`.

@@ -10,8 +10,8 @@ use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use kybern_api::external::HttpClient;
 use kybern_client::http::{Fetcher, tls_config};
+use kybern_json::Value;
 use kybern_testkit::{Builder, TestResponse, TestServer};
-use serde_json::Value;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -94,7 +94,7 @@ async fn lists_work_over_http1_and_http2() {
         let length: usize = response.headers()["content-length"].to_str().expect("text").parse().expect("a number");
         let bytes = response.into_body().collect().await.expect("a body").to_bytes();
         assert_eq!(bytes.len(), length);
-        let list: Value = serde_json::from_slice(&bytes).expect("JSON");
+        let list: Value = kybern_json::from_slice(&bytes).expect("JSON");
         assert_eq!(crate::helpers::names(&list), ["a", "b"]);
     }
     listener.shut_down().await;
@@ -117,7 +117,7 @@ impl WatchLines {
         loop {
             if let Some(newline_index) = self.buffer.iter().position(|b| *b == b'\n') {
                 let line: Vec<u8> = self.buffer.drain(..=newline_index).collect();
-                return serde_json::from_slice(&line).ok();
+                return kybern_json::from_slice(&line).ok();
             }
             let frame = self.body.frame().await?.ok()?;
             self.buffer.extend_from_slice(frame.data_ref()?);
@@ -223,7 +223,7 @@ async fn running_server_maintains_the_kubernetes_service() {
             other => panic!("expected an EndpointSlice, got {other:?}"),
         }
     };
-    assert_eq!(slice["endpoints"][0]["addresses"], serde_json::json!(["192.0.2.1"]));
+    assert_eq!(slice["endpoints"][0]["addresses"], kybern_json::json!(["192.0.2.1"]));
     let service = server.call("GET", "/api/v1/namespaces/default/services/kubernetes", &Value::Null).await.json();
     assert_eq!(service["spec"]["clusterIP"], "10.43.0.1");
     let endpoints = server.call("GET", "/api/v1/namespaces/default/endpoints/kubernetes", &Value::Null).await.json();

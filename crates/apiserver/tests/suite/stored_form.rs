@@ -1,9 +1,9 @@
 //! Tests the stored form of objects when a client omits or adds fields.
 
 use crate::helpers::CONFIG_MAPS;
+use kybern_json::{Value, json};
 use kybern_raftstore::model::{Op, Txn};
 use kybern_testkit::{TestServer, objects};
-use serde_json::{Value, json};
 
 fn template() -> Value {
     let container = json!({"name": "c", "image": "i:1", "env": [{"name": "E", "value": ""}], "tty": false});

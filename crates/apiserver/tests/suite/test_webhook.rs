@@ -4,9 +4,9 @@
 use crate::https_server::{HANG_UP, HttpsServer};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use kybern_json::{Value, json};
 use kybern_testkit::TestServer;
 use parking_lot::Mutex;
-use serde_json::{Value, json};
 use std::sync::Arc;
 
 /// The API path under which webhook configurations and admission policies are served.

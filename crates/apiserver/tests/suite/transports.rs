@@ -8,11 +8,11 @@ use futures::StreamExt;
 use kybern_api::error::Status;
 use kybern_client::http::object_path;
 use kybern_client::transport::{Resource, Selection, Transport, WatchEvent};
+use kybern_json::{Value, json};
 use kybern_testkit::{TestServer, objects};
 use kybern_wire::node::feed_event::Type;
 use kybern_wire::node::node_client::NodeClient;
 use kybern_wire::node::{CallRequest, FeedEvent, FeedRequest, Subscribe, feed_request};
-use serde_json::{Value, json};
 use std::sync::Arc;
 use tonic::Streaming;
 use tonic::transport::{Channel, Endpoint};
@@ -64,11 +64,11 @@ fn without_type_meta(mut object: Value) -> Value {
 }
 
 fn status_to_json(status: &Status) -> Value {
-    serde_json::from_slice(&status.to_json()).expect("JSON")
+    kybern_json::from_slice(&status.to_json()).expect("JSON")
 }
 
 fn event_object(event: &FeedEvent) -> Value {
-    serde_json::from_slice(&event.object).expect("JSON")
+    kybern_json::from_slice(&event.object).expect("JSON")
 }
 
 impl Clients {
@@ -107,7 +107,7 @@ impl Clients {
             body
         };
         let body = normalized(http_response.json());
-        let grpc_body = normalized(serde_json::from_slice(&grpc_response.body).expect("JSON"));
+        let grpc_body = normalized(kybern_json::from_slice(&grpc_response.body).expect("JSON"));
         assert_eq!((grpc_response.code, &grpc_body), (u32::from(http_response.code), &body), "{path}");
         body
     }

@@ -7,10 +7,10 @@ use kybern_api::environment::Lister;
 use kybern_api::error::Reason;
 use kybern_apiserver::Encryptor;
 use kybern_client::transport::{Resource, Selection};
+use kybern_json::{Value, json};
 use kybern_raftstore::model::{Op, Txn};
 use kybern_rbac::{Authorizer, Decision};
 use kybern_testkit::{Builder, TestServer, objects};
-use serde_json::{Value, json};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 

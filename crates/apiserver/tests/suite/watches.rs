@@ -6,8 +6,8 @@ use futures::stream::BoxStream;
 use kybern_api::error::{Reason, Status};
 use kybern_api::object::EventType;
 use kybern_client::transport::{Resource, Selection, WatchEvent};
+use kybern_json::json;
 use kybern_testkit::TestServer;
-use serde_json::json;
 
 fn config_maps() -> Resource {
     Resource::new("", "v1", "configmaps")

@@ -4,10 +4,10 @@ use crate::helpers::{CONFIG_MAPS, no_body};
 use crate::https_server::{HttpsServer, ReceivedReviews};
 use kybern_admission::{ImagePolicy, parse_image_policy_settings};
 use kybern_api::environment::FixedClock;
+use kybern_json::{Value, json};
 use kybern_testkit::rbac::config::{AuthorizerKind, WebhookSettings};
 use kybern_testkit::rbac::{UnionAuthorizer, WebhookAuthorizer};
 use kybern_testkit::{Builder, START, TestServer, objects};
-use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -9,10 +9,10 @@ use futures::{SinkExt, StreamExt};
 use http_body_util::Empty;
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
+use kybern_json::Value;
 use kybern_stream::Role;
 use kybern_stream::websocket::{self, Message};
 use kybern_testkit::TestServer;
-use serde_json::Value;
 use tokio::net::TcpStream;
 use tokio_tungstenite::WebSocketStream;
 
@@ -54,7 +54,7 @@ fn token_protocol(token: &str) -> String {
 async fn next_event(socket: &mut WebSocketStream<TokioIo<Upgraded>>) -> (String, String) {
     let message = socket.next().await.expect("open").expect("a message");
     let Message::Text(text) = message else { panic!("expected text, got {message:?}") };
-    let event: Value = serde_json::from_str(&text).expect("one event");
+    let event: Value = kybern_json::from_str(&text).expect("one event");
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     (text(&event["type"]), text(&event["object"]["metadata"]["name"]))
 }

@@ -1,9 +1,9 @@
 //! Tests Kubernetes' rules for writes: names in bodies, patches, apply and field ownership.
 
 use crate::helpers::{CONFIG_MAPS, code_and_reason, create_config_maps, no_body};
+use kybern_json::{Value, json};
 use kybern_rbac::UnionAuthorizer;
 use kybern_testkit::{Builder, TestResponse, TestServer, objects};
-use serde_json::{Value, json};
 use std::sync::Arc;
 
 const PODS: &str = "/api/v1/namespaces/default/pods";

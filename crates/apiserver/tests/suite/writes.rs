@@ -2,9 +2,9 @@
 
 use crate::helpers::{CONFIG_MAPS, code_and_reason, create_config_maps, no_body};
 use kybern_api::environment::{IdGenerator, SystemIdGenerator};
+use kybern_json::json;
 use kybern_testkit::{Builder, TestResponse, TestServer, objects};
 use parking_lot::Mutex;
-use serde_json::json;
 use std::sync::Arc;
 
 #[tokio::test]
@@ -243,7 +243,7 @@ async fn concurrent_patches_are_all_applied() {
         assert_eq!(patch.await.expect("the patch ran"), 200);
     }
     let data = server.call("GET", &path, &no_body()).await.json()["data"].clone();
-    assert_eq!(data.as_object().map(serde_json::Map::len), Some(17), "{data}");
+    assert_eq!(data.as_object().map(kybern_json::Map::len), Some(17), "{data}");
 }
 
 #[tokio::test]

@@ -4,19 +4,14 @@ use super::config::{ClaimOrExpression, JwtAuthenticator};
 use super::document::Document;
 use super::expressions::{Expressions, evaluate_string, evaluate_string_list};
 use kybern_api::attributes::UserInfo;
-use serde_json::{Map, Value};
+use kybern_json::{Map, Value};
 use std::collections::BTreeMap;
 
 /// Maximum difference between an issuer's clock and the local clock, in seconds.
 const CLOCK_SKEW: i64 = 300;
 
 /// Checks a token's times, issuer and audience.
-pub(super) fn check(
-    issuer: &str,
-    accepted_audiences: &[String],
-    claims: &Map<String, Value>,
-    now: i64,
-) -> Result<(), String> {
+pub(super) fn check(issuer: &str, accepted_audiences: &[String], claims: &Map, now: i64) -> Result<(), String> {
     check_times(claims, now)?;
     if claims.get("iss").and_then(Value::as_str) != Some(issuer) {
         return Err("the token has the wrong issuer".into());
@@ -29,11 +24,7 @@ pub(super) fn check(
 }
 
 /// Maps the claims of a token that has passed `check` to a user, if they satisfy the configured validation rules.
-pub(super) fn user(
-    config: &JwtAuthenticator,
-    expressions: &Expressions,
-    claims: &Map<String, Value>,
-) -> Result<UserInfo, String> {
+pub(super) fn user(config: &JwtAuthenticator, expressions: &Expressions, claims: &Map) -> Result<UserInfo, String> {
     for rule in config.claim_validation_rules.iter().filter(|rule| !rule.claim.is_empty()) {
         let actual_value = claims.get(&rule.claim).and_then(Value::as_str);
         if actual_value != Some(rule.required_value.as_str()) {
@@ -53,7 +44,7 @@ pub(super) fn user(
     Ok(user)
 }
 
-fn check_times(claims: &Map<String, Value>, now: i64) -> Result<(), String> {
+fn check_times(claims: &Map, now: i64) -> Result<(), String> {
     let time_claim = |name: &str| match claims.get(name) {
         None => Ok(None),
         Some(value) => value.as_f64().map(|t| Some(t as i64)).ok_or_else(|| format!("claim {name} is not a time")),
@@ -70,7 +61,7 @@ fn check_times(claims: &Map<String, Value>, now: i64) -> Result<(), String> {
 fn username(
     mapping: &ClaimOrExpression,
     expressions: &Expressions,
-    claims: &Map<String, Value>,
+    claims: &Map,
     document: &Document,
 ) -> Result<String, String> {
     if let Some(expression) = &expressions.username {
@@ -91,7 +82,7 @@ fn username(
 fn groups(
     mapping: &ClaimOrExpression,
     expressions: &Expressions,
-    claims: &Map<String, Value>,
+    claims: &Map,
     document: &Document,
 ) -> Result<Vec<String>, String> {
     if let Some(expression) = &expressions.groups {
@@ -110,7 +101,7 @@ fn groups(
 fn uid(
     mapping: &ClaimOrExpression,
     expressions: &Expressions,
-    claims: &Map<String, Value>,
+    claims: &Map,
     document: &Document,
 ) -> Result<String, String> {
     if let Some(expression) = &expressions.uid {
@@ -125,7 +116,7 @@ fn uid(
 
 fn extra(
     expressions: &Expressions,
-    claims: &Map<String, Value>,
+    claims: &Map,
     document: &Document,
 ) -> Result<BTreeMap<String, Vec<String>>, String> {
     let mut extra = BTreeMap::new();

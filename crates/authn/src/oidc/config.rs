@@ -19,7 +19,7 @@ pub struct AuthenticationConfiguration {
     #[serde(default)]
     pub jwt: Vec<JwtAuthenticator>,
     #[serde(default)]
-    anonymous: Option<serde_json::Value>,
+    anonymous: Option<kybern_json::Value>,
 }
 
 /// The configuration of one issuer.

@@ -6,8 +6,8 @@ use super::config::JwtAuthenticator;
 use super::issuer::Issuer;
 use crate::service_account::unverified_issuer;
 use kybern_api::external::{ExpiringCache, HttpClient};
+use kybern_json::{Map, Value};
 use serde::Deserialize;
-use serde_json::{Map, Value};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::Semaphore;
@@ -31,7 +31,7 @@ pub(super) struct ClaimSource {
 
 /// Returns the source from which `claim` must be fetched, or `None` if the token contains the claim itself or names no
 /// source for it.
-pub(super) fn claim_source(claims: &Map<String, Value>, claim: &str) -> Result<Option<ClaimSource>, String> {
+pub(super) fn claim_source(claims: &Map, claim: &str) -> Result<Option<ClaimSource>, String> {
     let source_name =
         claims.get("_claim_names").and_then(|names| names.get(claim)).filter(|_| !claims.contains_key(claim));
     let Some(source_name) = source_name else { return Ok(None) };
@@ -113,7 +113,7 @@ impl DistributedClaims {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use kybern_json::json;
 
     #[test]
     fn source_is_only_used_for_a_claim_that_the_token_lacks() {

@@ -2,7 +2,7 @@
 
 use kybern_api::json::{Json, JsonList, JsonObject};
 use kybern_cel::decl_type::escape;
-use serde_json::{Map, Value};
+use kybern_json::{Map, Value};
 
 /// A JSON document as Kubernetes passes it to expressions: numbers are doubles, and fields are also found by their
 /// escaped names, so that `claims.kubernetes__dot__io` is the claim `kubernetes.io`.
@@ -49,8 +49,8 @@ impl From<&Value> for Document {
     }
 }
 
-impl From<&Map<String, Value>> for Document {
-    fn from(fields: &Map<String, Value>) -> Self {
+impl From<&Map> for Document {
+    fn from(fields: &Map) -> Self {
         Self::Object(Fields(fields.iter().map(|(name, value)| (name.clone(), value.into())).collect()))
     }
 }

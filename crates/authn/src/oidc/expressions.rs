@@ -7,7 +7,7 @@ use kybern_cel::decl_type::{DeclType, ObjectType};
 use kybern_cel::expression::{ANY_TYPE, BOOL, Expression};
 use kybern_cel::value::Value;
 use kybern_cel::{Environment, Type};
-use serde_json::json;
+use kybern_json::json;
 use std::sync::Arc;
 
 /// A condition, and the message to report if it is false.

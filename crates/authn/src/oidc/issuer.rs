@@ -3,7 +3,7 @@
 use super::keys::{self, Header, Key};
 use arc_swap::ArcSwap;
 use kybern_api::external::HttpClient;
-use serde_json::{Map, Value};
+use kybern_json::Map;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use tokio::sync::Mutex;
@@ -57,7 +57,7 @@ impl Issuer {
     }
 
     /// Verifies a token's signature and returns its claims, or `None` if the signing key is unknown.
-    pub(super) fn verify(&self, token: &str) -> Result<Option<Map<String, Value>>, String> {
+    pub(super) fn verify(&self, token: &str) -> Result<Option<Map>, String> {
         let header = Header::from_token(token)?;
         let key_set = self.keys.load();
         let mut last_error = None;

@@ -4,8 +4,8 @@ use aws_lc_rs::signature::{ECDSA_P521_SHA512_FIXED, UnparsedPublicKey};
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use jsonwebtoken::jwk::{AlgorithmParameters, EllipticCurve, Jwk, PublicKeyUse};
 use jsonwebtoken::{Algorithm, DecodingKey, Validation};
+use kybern_json::{Map, Value};
 use serde::Deserialize;
-use serde_json::{Map, Value};
 
 /// Maximum number of keys per issuer. Any further keys are ignored.
 const MAX_KEYS: usize = 64;
@@ -48,7 +48,7 @@ impl Header {
     /// Parses the header of a token. Fails if its signature algorithm is not accepted or it requires an extension.
     pub(super) fn from_token(token: &str) -> Result<Self, String> {
         let json = URL_SAFE_NO_PAD.decode(token.split('.').next().unwrap_or_default()).map_err(|e| e.to_string())?;
-        let header: Self = serde_json::from_slice(&json).map_err(|e| format!("invalid token header: {e}"))?;
+        let header: Self = kybern_json::from_slice(&json).map_err(|e| format!("invalid token header: {e}"))?;
         let is_accepted = RSA.into_iter().chain(EC.map(|(_, name)| name)).any(|name| name == header.algorithm);
         if !is_accepted {
             return Err(format!("signature algorithm {:?} is not accepted", header.algorithm));
@@ -69,7 +69,7 @@ impl Header {
 
 impl Key {
     /// Verifies that a token was signed with this key, and returns its claims.
-    pub(super) fn claims(&self, token: &str, header: &Header) -> Result<Map<String, Value>, String> {
+    pub(super) fn claims(&self, token: &str, header: &Header) -> Result<Map, String> {
         match &self.public {
             PublicKey::Supported(key) => {
                 let algorithm: Algorithm = header.algorithm.parse().map_err(|_| "unknown signature algorithm")?;
@@ -88,7 +88,7 @@ impl Key {
                 UnparsedPublicKey::new(&ECDSA_P521_SHA512_FIXED, point)
                     .verify(signed_part.as_bytes(), &decode(signature)?)
                     .map_err(|_| "InvalidSignature")?;
-                serde_json::from_slice(&decode(claims)?).map_err(|e| e.to_string())
+                kybern_json::from_slice(&decode(claims)?).map_err(|e| e.to_string())
             }
         }
     }
@@ -102,7 +102,7 @@ pub(super) fn jwks_uri(document: &[u8], issuer: &str) -> Result<String, String> 
         jwks_uri: String,
     }
     let discovery: Discovery =
-        serde_json::from_slice(document).map_err(|e| format!("invalid discovery document: {e}"))?;
+        kybern_json::from_slice(document).map_err(|e| format!("invalid discovery document: {e}"))?;
     if discovery.issuer != issuer {
         return Err(format!("the discovery document belongs to {}", discovery.issuer));
     }
@@ -118,14 +118,14 @@ pub(super) fn parse_jwks(document: &[u8]) -> Result<Vec<Key>, String> {
     struct Set {
         keys: Vec<Value>,
     }
-    let set: Set = serde_json::from_slice(document).map_err(|e| format!("invalid JWKS document: {e}"))?;
+    let set: Set = kybern_json::from_slice(document).map_err(|e| format!("invalid JWKS document: {e}"))?;
     Ok(set.keys.into_iter().take(MAX_KEYS).filter_map(parse_key).collect())
 }
 
 fn parse_key(mut value: Value) -> Option<Key> {
     // Remove `alg` first, because `jsonwebtoken` would reject a key with an algorithm that it does not support.
     let declared_alg = value.as_object_mut()?.remove("alg").filter(|alg| !alg.is_null());
-    let jwk: Jwk = serde_json::from_value(value).ok()?;
+    let jwk: Jwk = kybern_json::from_value(value).ok()?;
     if jwk.common.public_key_use.as_ref().is_some_and(|u| *u != PublicKeyUse::Signature) {
         return None;
     }

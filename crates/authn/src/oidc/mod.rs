@@ -23,7 +23,7 @@ use issuer::Issuer;
 use kybern_api::attributes::UserInfo;
 use kybern_api::environment::Lister;
 use kybern_api::external::{ExternalCall, HttpClient};
-use serde_json::{Map, Value};
+use kybern_json::Map;
 use std::sync::Arc;
 
 /// Maximum length of a token in bytes.
@@ -93,7 +93,7 @@ impl Provider {
         }
     }
 
-    fn map_to_user(&self, token: &str, mut claims: Map<String, Value>, now: i64) -> Result<TokenOutcome, String> {
+    fn map_to_user(&self, token: &str, mut claims: Map, now: i64) -> Result<TokenOutcome, String> {
         claims::check(self.issuer.url(), &self.config.issuer.audiences, &claims, now)?;
         let groups_claim = &self.config.claim_mappings.groups.claim;
         if let Some(source) = distributed::claim_source(&claims, groups_claim)? {

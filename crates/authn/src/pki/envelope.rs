@@ -61,14 +61,14 @@ impl Envelope {
     pub(super) fn encrypt(&self, bundle: &str) -> Result<String> {
         let keys = STANDARD.encode(self.ring.seal(bundle.as_bytes(), ASSOCIATED_DATA)?);
         let encrypted = EncryptedKeys { wrapped_key: self.wrapped.clone(), keys };
-        serde_json::to_string(&encrypted).map_err(|e| Error::malformed("encrypted keys", e))
+        kybern_json::to_string(&encrypted).map_err(|e| Error::malformed("encrypted keys", e))
     }
 }
 
 impl EncryptedKeys {
     /// Parses encrypted keys. Returns `None` if the text has another format, such as that of unencrypted keys.
     pub(super) fn read(text: &str) -> Option<Self> {
-        serde_json::from_str(text).ok()
+        kybern_json::from_str(text).ok()
     }
 
     /// Decrypts the keys with the data key that the KMS has decrypted.

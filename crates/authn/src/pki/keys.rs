@@ -113,7 +113,7 @@ impl ClusterKeys {
             rotation: self.rotation.clone(),
             successors: self.successors.clone(),
         };
-        serde_json::to_string(&bundle).map_err(|e| Error::malformed("server bundle", e))
+        kybern_json::to_string(&bundle).map_err(|e| Error::malformed("server bundle", e))
     }
 
     /// Parses the output of [`Self::to_bundle`].
@@ -122,7 +122,7 @@ impl ClusterKeys {
     /// If the JSON or PEM is malformed, or a key does not belong to its certificate.
     pub fn from_bundle(text: &str) -> Result<Self> {
         // serde's message could contain a key, so only report the position.
-        let bundle: Bundle = serde_json::from_str(text)
+        let bundle: Bundle = kybern_json::from_str(text)
             .map_err(|e| Error::malformed("server bundle", format!("line {} column {}", e.line(), e.column())))?;
         if bundle.service_account_keys.0.is_empty() || bundle.sealing_keys.is_empty() {
             return Err(Error::malformed("server bundle", "a key is missing"));

@@ -25,7 +25,7 @@ impl Kubeconfig<'_> {
     /// Returns the YAML text.
     pub fn to_yaml(&self) -> String {
         // A JSON string is also a YAML string.
-        let quote = |text: &str| serde_json::Value::from(text).to_string();
+        let quote = |text: &str| kybern_json::Value::from(text).to_string();
         format!(
             "apiVersion: v1\nkind: Config\nclusters:\n- name: {cluster}\n  cluster:\n    server: {server}\n    \
              certificate-authority-data: {ca}\nusers:\n- name: {user}\n  user:\n    \

@@ -7,7 +7,7 @@ use kybern_api::external::{HttpClient, HttpFuture};
 use kybern_authn::oidc::{AuthenticationConfiguration, OidcAuthenticator};
 use kybern_authn::pki::new_key_pem;
 use kybern_authn::{AnonymousAuthenticator, AuthOutcome, Authenticator, Credentials, UnionAuthenticator};
-use serde_json::{Value, json};
+use kybern_json::{Value, json};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
@@ -64,7 +64,7 @@ impl Key {
     }
     fn jwk(&self) -> Value {
         let jwk = Jwk::from_encoding_key(&self.signing_key(), Algorithm::ES256).expect("a JWK");
-        let mut jwk = serde_json::to_value(jwk).expect("JSON");
+        let mut jwk = kybern_json::to_value(jwk).expect("JSON");
         jwk["kid"] = self.id.into();
         jwk["use"] = "sig".into();
         jwk
@@ -196,7 +196,7 @@ async fn unverified_email_address_is_rejected_as_username() {
             "apiVersion": "apiserver.config.k8s.io/v1beta1", "kind": "AuthenticationConfiguration",
             "jwt": [{"issuer": {"url": ISSUER, "audiences": ["kybern"]}, "claimMappings": {"username": username}}],
         });
-        let config: AuthenticationConfiguration = serde_json::from_value(text).expect("a configuration");
+        let config: AuthenticationConfiguration = kybern_json::from_value(text).expect("a configuration");
         config.check(CLUSTER_ISSUER).expect("a good configuration");
         let (fixture, key) = (Fixture::new(config), Key::new("k1"));
         publish_keys(&fixture.http_client, &[&key]);

@@ -102,7 +102,7 @@ fn keys_round_trip_through_disk_and_a_json_bundle_after_every_step() {
 #[test]
 fn bundle_without_a_rotation_field_is_accepted() {
     let keys = ClusterKeys::create(at(0)).expect("keys");
-    let mut bundle: serde_json::Value = serde_json::from_str(&keys.to_bundle().expect("bundle")).expect("JSON");
+    let mut bundle: kybern_json::Value = kybern_json::from_str(&keys.to_bundle().expect("bundle")).expect("JSON");
     bundle.as_object_mut().expect("an object").remove("rotation").expect("the field exists");
     assert_eq!(ClusterKeys::from_bundle(&bundle.to_string()).expect("read").rotation, keys.rotation);
 }

@@ -10,7 +10,7 @@ use kybern_authn::issuer::{BoundRef, Issuer, KubernetesClaim, TokenSpec};
 use kybern_authn::join::{JoinToken, Role};
 use kybern_authn::pki::ClusterKeys;
 use kybern_authn::{AuthOutcome, Authentication, Authenticator, TokenConfig};
-use serde_json::{Value, json};
+use kybern_json::{Value, json};
 
 const HOUR: SignedDuration = SignedDuration::from_hours(1);
 
@@ -158,8 +158,9 @@ fn review_returns_only_the_matching_audiences() {
 /// Returns a token with a changed header or payload and the original signature.
 fn forge(token: &str, change: impl Fn(&mut Value, &mut Value)) -> String {
     let parts: Vec<&str> = token.split('.').collect();
-    let decode =
-        |part: &str| -> Value { serde_json::from_slice(&URL_SAFE_NO_PAD.decode(part).expect("base64")).expect("JSON") };
+    let decode = |part: &str| -> Value {
+        kybern_json::from_slice(&URL_SAFE_NO_PAD.decode(part).expect("base64")).expect("JSON")
+    };
     let (mut header, mut payload) = (decode(parts[0]), decode(parts[1]));
     change(&mut header, &mut payload);
     let encode = |part: &Value| URL_SAFE_NO_PAD.encode(part.to_string());
@@ -260,7 +261,7 @@ fn published_keys_verify_issued_tokens() {
     let cluster = cluster_with_bound_objects();
     let token = mint(&cluster.authentication.issuer, &[], HOUR);
     let document: jsonwebtoken::jwk::JwkSet =
-        serde_json::from_value(cluster.authentication.issuer.jwks().expect("jwks")).expect("a JWK set");
+        kybern_json::from_value(cluster.authentication.issuer.jwks().expect("jwks")).expect("a JWK set");
     let header = jsonwebtoken::decode_header(&token).expect("header");
     let jwk = document.find(&header.kid.expect("kid")).expect("published");
     let key = jsonwebtoken::DecodingKey::from_jwk(jwk).expect("a key");
@@ -276,8 +277,7 @@ fn published_keys_verify_issued_tokens() {
 
 /// Creates the Secret for a bootstrap token. `values` are not base64-encoded yet.
 fn put_bootstrap_secret(lister: &FakeLister, secret_type: &str, values: &[(&str, &str)]) {
-    let data: serde_json::Map<String, Value> =
-        values.iter().map(|(k, v)| ((*k).to_owned(), STANDARD.encode(v).into())).collect();
+    let data: kybern_json::Map = values.iter().map(|(k, v)| ((*k).to_owned(), STANDARD.encode(v).into())).collect();
     let body = json!({ "type": secret_type, "data": data }).to_string();
     lister.put("secrets", "kube-system", "bootstrap-token-abcdef", "u", None, &body);
 }

@@ -4,7 +4,7 @@ use crate::support::{FakeLister, START, expect_rejection, expect_user};
 use kybern_api::external::{HttpClient, HttpFuture};
 use kybern_authn::webhook::WebhookAuthenticator;
 use kybern_authn::{AnonymousAuthenticator, AuthOutcome, Authenticator, Credentials, UnionAuthenticator};
-use serde_json::{Value, json};
+use kybern_json::{Value, json};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -30,7 +30,7 @@ impl HttpClient for FakeWebhook {
     }
     fn post<'a>(&'a self, url: &'a str, body: Vec<u8>) -> HttpFuture<'a> {
         assert_eq!(url, "https://hook.example/authenticate");
-        self.requests.lock().expect("lock").push(serde_json::from_slice(&body).expect("JSON"));
+        self.requests.lock().expect("lock").push(kybern_json::from_slice(&body).expect("JSON"));
         let response = self.response.lock().expect("lock").clone().map(|v| v.to_string().into_bytes());
         Box::pin(std::future::ready(response.ok_or_else(|| "connection refused".to_owned())))
     }

@@ -5,7 +5,7 @@ use crate::error::{EvalError, Result};
 use crate::functions::convert::to_string;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use serde_json::Value as JsonValue;
+use kybern_json::Value as JsonValue;
 
 impl Value<'_> {
     /// Returns the value as JSON. Bytes become base64 strings; durations and timestamps become strings too.
@@ -32,7 +32,7 @@ impl Value<'_> {
     }
 }
 
-fn to_json_object(map: &Map<'_>) -> Result<serde_json::Map<String, JsonValue>> {
+fn to_json_object(map: &Map<'_>) -> Result<kybern_json::Map> {
     let entry = |(key, value): (Key<'_>, Value<'_>)| match key {
         Key::String(name) => Ok((name.to_string(), value.to_json()?)),
         other => Err(EvalError::new(format!("map key is of type {}, not string", other.into_value().type_of()))),

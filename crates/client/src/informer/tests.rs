@@ -7,7 +7,7 @@ use crate::write::{DeleteOptions, ObjectPath, Writer};
 use bytes::Bytes;
 use futures::stream::BoxStream;
 use k8s_openapi::api::core::v1::ConfigMap;
-use serde_json::json;
+use kybern_json::json;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 #[test]

@@ -10,12 +10,12 @@ use kybern_client::transport::{MERGE_PATCH, Resource};
 use kybern_client::typed;
 use kybern_extensions::definition::names::{calculate_names, set_condition};
 use kybern_extensions::definition::{FINALIZER, is_condition_true};
+use kybern_json::{Value, json};
 use kybern_reconcile::Error;
 use kybern_reconcile::def::{Access, ControllerDef, Key, Watch};
 use kybern_reconcile::plan::{Action, ObjectRef, Plan, Precondition, delete, patch_status};
 use kybern_reconcile::view::{PlanContext, View, decode};
 use serde::Deserialize;
-use serde_json::{Value, json};
 use smol_str::SmolStr;
 use std::sync::Arc;
 

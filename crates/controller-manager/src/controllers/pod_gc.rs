@@ -168,9 +168,9 @@ fn mark_failed(context: &PlanContext<'_>, item: &Item, reason: DeletionReason) -
 mod tests {
     use super::*;
     use kybern_client::store::Store;
+    use kybern_json::json;
     use kybern_reconcile::plan::describe;
     use kybern_reconcile::view::Source;
-    use serde_json::json;
 
     #[test]
     fn the_oldest_terminated_pods_are_deleted_if_there_are_too_many() {

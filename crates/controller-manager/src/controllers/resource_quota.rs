@@ -11,11 +11,11 @@ use kybern_api::kind::KindDef;
 use kybern_api::meta::quantity::Quantity;
 use kybern_api::quota::{self, Quota, ResourceList};
 use kybern_client::store::{Delta, Item};
+use kybern_json::Value;
 use kybern_reconcile::Error;
 use kybern_reconcile::def::{Access, ControllerDef, Key, Watch};
 use kybern_reconcile::plan::{Plan, patch_object};
 use kybern_reconcile::view::{PlanContext, View, decode};
-use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 

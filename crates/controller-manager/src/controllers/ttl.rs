@@ -4,11 +4,11 @@ use crate::extracts::{NodeExtract, TTL_ANNOTATION};
 use k8s_openapi::api::core::v1::Node;
 use kybern_client::store::{Delta, Item};
 use kybern_client::transport::STRATEGIC_MERGE_PATCH;
+use kybern_json::json;
 use kybern_reconcile::Error;
 use kybern_reconcile::def::{Access, ControllerDef, Key, Watch};
 use kybern_reconcile::plan::{Action, ObjectRef, Plan};
 use kybern_reconcile::view::{PlanContext, View};
-use serde_json::json;
 use std::sync::Arc;
 
 /// Entries of the form (minimum node count, maximum node count, TTL in seconds). The ranges overlap, so that the TTL

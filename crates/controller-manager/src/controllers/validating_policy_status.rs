@@ -6,11 +6,11 @@ use k8s_openapi::api::admissionregistration::v1::ValidatingAdmissionPolicy;
 use kybern_api::kind::KindDef;
 use kybern_api::tree;
 use kybern_extensions::policy::type_check;
+use kybern_json::{Value, json};
 use kybern_reconcile::Error;
 use kybern_reconcile::def::{Access, ControllerDef, Key, Watch};
 use kybern_reconcile::plan::{Plan, patch_status};
 use kybern_reconcile::view::{PlanContext, decode};
-use serde_json::{Value, json};
 use std::sync::Arc;
 use tokio::sync::watch;
 

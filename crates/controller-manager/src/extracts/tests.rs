@@ -1,5 +1,5 @@
 use super::*;
-use serde_json::json;
+use kybern_json::json;
 
 #[test]
 fn pending_pods_share_the_default_extract() {

@@ -12,13 +12,13 @@ use kybern_client::transport::{MERGE_PATCH, Transport};
 use kybern_client::write::{ObjectPath, Writer};
 use kybern_client::{codec, typed};
 use kybern_controller_manager::{definitions, extract_fns};
+use kybern_json::{Value, json};
 use kybern_reconcile::def::{ControllerDef, Key};
 use kybern_reconcile::events::EventRecorder;
 use kybern_reconcile::executor::{Executor, PlanFailure};
 use kybern_reconcile::plan::{Plan, PlanStep};
 use kybern_reconcile::steady_clock::SteadyClock;
 use kybern_reconcile::view::{PlanContext, Source, View};
-use serde_json::{Value, json};
 use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
 

@@ -8,8 +8,8 @@ use kybern_client::store::Store;
 use kybern_client::transport::MERGE_PATCH;
 use kybern_client::typed;
 use kybern_client::write::{DeleteOptions, ObjectPath, Writer};
+use kybern_json::{Value, json};
 use kybern_testkit::objects;
-use serde_json::{Value, json};
 use std::sync::{Arc, Mutex};
 
 const DRIVER: &str = "disks.example.com";

@@ -5,7 +5,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use kybern_api::error::Cause;
 use kybern_api::tree::text;
-use serde_json::Value;
+use kybern_json::Value;
 
 const PEM_BEGIN: &str = "-----BEGIN CERTIFICATE-----";
 const PEM_END: &str = "-----END CERTIFICATE-----";
@@ -41,7 +41,7 @@ pub(super) fn check_update(new: &Value, old: &Value, causes: &mut Vec<Cause>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use kybern_json::json;
 
     #[test]
     fn a_bundle_must_be_absent_or_contain_a_certificate() {

@@ -4,7 +4,7 @@ use crate::path::Path;
 use crate::webhook::{check_client_config, check_review_versions};
 use kybern_api::error::Cause;
 use kybern_api::tree::{list, text};
-use serde_json::Value;
+use kybern_json::Value;
 
 pub(super) fn check(definition: &Value, path: &Path<'_>, causes: &mut Vec<Cause>) {
     let Some(conversion) = definition.pointer("/spec/conversion").filter(|conversion| !conversion.is_null()) else {

@@ -4,7 +4,7 @@ use super::schema::non_null;
 use crate::path::Path;
 use kybern_api::error::Cause;
 use kybern_api::tree::{flag, list, text};
-use serde_json::Value;
+use kybern_json::Value;
 use std::collections::HashSet;
 
 /// Validates the `x-kubernetes-list-type` and `x-kubernetes-map-type` of a schema node, and checks that the schema of

@@ -16,7 +16,7 @@ use crate::ratcheting::new_causes;
 use kybern_api::error::Cause;
 use kybern_api::meta::names as syntax;
 use kybern_api::tree::{list, text};
-use serde_json::Value;
+use kybern_json::Value;
 use std::collections::HashSet;
 
 /// A definition in a protected group (`k8s.io`, `kubernetes.io`) needs this annotation to show that its API was
@@ -171,7 +171,7 @@ fn check_stored_versions(definition: &Value, causes: &mut Vec<Cause>) {
     for version in versions.iter().filter(|version| version["storage"] == true) {
         let name = text(version, "name");
         if !stored_versions.contains(&name) {
-            let value = serde_json::json!(stored_versions);
+            let value = kybern_json::json!(stored_versions);
             causes.push(path.invalid(value, format_args!("must have the storage version {name}")));
         }
     }
@@ -209,7 +209,7 @@ fn check_update(new: &Value, old: &Value, causes: &mut Vec<Cause>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use kybern_json::json;
 
     fn definition() -> Value {
         json!({"metadata": {"name": "foos.example.com"}, "spec": {"group": "example.com", "scope": "Namespaced",

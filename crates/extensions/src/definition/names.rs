@@ -2,7 +2,7 @@
 
 use super::{approval, ca_bundle, is_condition_true, is_protected_group, is_url};
 use kybern_api::tree::{list, text};
-use serde_json::{Map, Value, json};
+use kybern_json::{Map, Value, json};
 
 /// The accepted names and the conditions for a definition's status.
 #[derive(Debug, PartialEq)]
@@ -59,7 +59,7 @@ fn accept_names(
     definition: &Value,
     used_resource_names: &[String],
     used_kinds: &[String],
-    accepted: &mut Map<String, Value>,
+    accepted: &mut Map,
 ) -> Option<(&'static str, String)> {
     let requested_names = definition.pointer("/spec/names").cloned().unwrap_or_default();
     let mut conflict = None;

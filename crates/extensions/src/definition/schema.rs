@@ -12,7 +12,7 @@ use crate::validation::{ValidationErrors, validate};
 use kybern_api::error::Cause;
 use kybern_api::json::Json;
 use kybern_api::tree::{flag, list, text};
-use serde_json::Value;
+use kybern_json::Value;
 
 /// Maximum depth of a schema.
 const MAX_DEPTH: usize = 100;
@@ -272,7 +272,7 @@ impl SchemaNode<'_> {
             causes.push(path.field("additionalProperties").forbidden(message));
         }
         let properties = non_null(json, "properties").and_then(Value::as_object);
-        if !flag(json, preserve_keyword) && properties.is_none_or(serde_json::Map::is_empty) {
+        if !flag(json, preserve_keyword) && properties.is_none_or(kybern_json::Map::is_empty) {
             let message = "must not be empty if x-kubernetes-embedded-resource is true without \
                            x-kubernetes-preserve-unknown-fields";
             causes.push(path.field("properties").required(message));
@@ -394,7 +394,7 @@ fn check_structural(json: &Value, path: &Path<'_>, causes: &mut Vec<Cause>) {
 
 /// Recognises `anyOf: [{type: integer}, {type: string}]`, which is allowed for int-or-string values.
 fn is_int_or_string(schemas: &[Value]) -> bool {
-    let only_type = |schema: &Value, ty: &str| *schema == serde_json::json!({"type": ty});
+    let only_type = |schema: &Value, ty: &str| *schema == kybern_json::json!({"type": ty});
     matches!(schemas, [a, b] if only_type(a, "integer") && only_type(b, "string"))
 }
 
@@ -446,7 +446,7 @@ impl DefaultsValidator<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use kybern_json::json;
 
     fn error_messages(schema: &Value) -> Vec<String> {
         let mut causes = Vec::new();
@@ -514,8 +514,7 @@ mod tests {
     fn rules_that_run_on_defaults_share_a_budget() {
         let expensive = json!({"type": "integer", "default": 1, "x-kubernetes-validations": [
             {"rule": "lists.range(900000).size() > self"}]});
-        let properties: serde_json::Map<_, _> =
-            (0..30).map(|number| (format!("p{number}"), expensive.clone())).collect();
+        let properties: kybern_json::Map = (0..30).map(|number| (format!("p{number}"), expensive.clone())).collect();
         let errors = error_messages(&json!({"type": "object", "properties": properties}));
         assert_eq!(errors.len(), 1, "{errors:?}");
         assert!(errors[0].contains("running out of cost budget"), "{errors:?}");

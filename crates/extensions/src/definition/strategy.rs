@@ -6,7 +6,7 @@ use crate::formats;
 use crate::stored_version::keep_first_storage_version;
 use kybern_api::kind::{CLIENT_WRITABLE_METADATA, Causes, Context, Strategy};
 use kybern_api::tree::{self, list, text};
-use serde_json::{Value, json};
+use kybern_json::{Value, json};
 
 /// The finalizer that keeps a CRD until all of its custom resources are deleted.
 pub const FINALIZER: &str = "customresourcecleanup.apiextensions.k8s.io";
@@ -117,7 +117,7 @@ fn collect_format_warnings(schema: &Value, warnings: &mut Vec<String>) {
     if let Some(Value::Object(fields)) = schema.get("properties") {
         fields.values().for_each(|field| collect_format_warnings(field, warnings));
     }
-    for inner in ["items", "additionalProperties"].iter().filter_map(|name| schema.get(*name)) {
+    for inner in ["items", "additionalProperties"].iter().filter_map(|name| schema.get(name)) {
         collect_format_warnings(inner, warnings);
     }
 }

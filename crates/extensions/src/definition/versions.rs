@@ -7,7 +7,7 @@ use crate::schema::{Schema, Type};
 use kybern_api::error::Cause;
 use kybern_api::meta::names as syntax;
 use kybern_api::tree::text;
-use serde_json::Value;
+use kybern_json::Value;
 use std::collections::HashSet;
 
 const COLUMN_TYPES: [&str; 5] = ["boolean", "date", "integer", "number", "string"];
@@ -32,7 +32,7 @@ pub(super) fn check(versions: &Value) -> Vec<Cause> {
         }
         check_deprecation(version, &version_path, &mut causes);
     }
-    let names_value = || serde_json::json!(names);
+    let names_value = || kybern_json::json!(names);
     if names.iter().collect::<HashSet<_>>().len() < names.len() {
         causes.push(path.invalid(names_value(), "must contain unique version names"));
     }

@@ -7,7 +7,7 @@ use kybern_api::meta::names;
 use kybern_api::tree::text;
 use kybern_cel::Type;
 use kybern_cel::value::Value;
-use serde_json::Value as JsonValue;
+use kybern_json::Value as JsonValue;
 use std::collections::HashSet;
 
 /// Maximum total cost of the conditions in one webhook or policy.
@@ -80,7 +80,7 @@ pub(crate) fn check_conditions(conditions: &[JsonValue], has_params: bool, path:
 mod tests {
     use super::*;
     use kybern_cel::authorizer::{AccessAttributes, Authorizer, Decision};
-    use serde_json::json;
+    use kybern_json::json;
 
     struct AllowGetPods;
     impl Authorizer for AllowGetPods {

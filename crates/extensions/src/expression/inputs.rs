@@ -7,7 +7,7 @@ use kybern_cel::authorizer::{AUTHORIZER, AccessAttributes, Authorizer, Authorize
 use kybern_cel::expression::MAX_COST;
 use kybern_cel::value::Value;
 use kybern_cel::{Environment, EvalError, Limits, Program, Type, Variables};
-use serde_json::Value as JsonValue;
+use kybern_json::Value as JsonValue;
 use std::cell::{Cell, OnceCell};
 use std::sync::Arc;
 

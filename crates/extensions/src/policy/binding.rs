@@ -4,7 +4,7 @@
 use crate::webhook::MatchResources;
 use kybern_api::meta::selector::Selector;
 use kybern_api::tree::{list, text};
-use serde_json::Value;
+use kybern_json::Value;
 
 /// A ValidatingAdmissionPolicyBinding or a MutatingAdmissionPolicyBinding.
 #[derive(Debug)]

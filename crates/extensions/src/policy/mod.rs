@@ -16,7 +16,7 @@ use crate::expression::{Conditions, Expression, ExpressionInputs, compile_variab
 use crate::webhook::MatchResources;
 use kybern_api::tree::{list, text};
 use kybern_cel::{Environment, Type};
-use serde_json::Value;
+use kybern_json::Value;
 
 /// Maximum total cost of a policy's expressions, for one binding and one parameter object. In a mutating policy, each
 /// mutation has its own budget of this size.

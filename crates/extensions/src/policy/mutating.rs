@@ -4,7 +4,7 @@ use super::{POLICY_COST_BUDGET, Policy};
 use crate::expression::{APPLY_CONFIGURATION, Expression, ExpressionInputs, JSON_PATCH};
 use kybern_api::tree::{list, text};
 use kybern_cel::value::Value;
-use serde_json::Value as JsonValue;
+use kybern_json::Value as JsonValue;
 
 /// A compiled mutating policy.
 #[derive(Debug)]
@@ -95,7 +95,7 @@ fn check_type_names(value: &Value<'_>) -> Result<(), String> {
 mod tests {
     use super::*;
     use kybern_cel::authorizer::{AccessAttributes, Authorizer, Decision};
-    use serde_json::json;
+    use kybern_json::json;
 
     struct DenyAll;
     impl Authorizer for DenyAll {

@@ -10,7 +10,7 @@ use kybern_api::kind::{CLIENT_WRITABLE_METADATA, Causes, Context, KindDef, Strat
 use kybern_api::meta::names;
 use kybern_api::tree::{self, list, text};
 use kybern_cel::decl_type::is_identifier;
-use serde_json::{Value, json};
+use kybern_json::{Value, json};
 use std::collections::HashSet;
 
 /// Maximum number of audit annotations in a policy.

@@ -6,7 +6,7 @@ use crate::object_types::ObjectTypes;
 use kybern_api::kind::{KindDef, ServedVersion};
 use kybern_api::tree::{list, text};
 use kybern_cel::{Environment, Program, Type};
-use serde_json::Value;
+use kybern_json::Value;
 
 /// Maximum number of kinds that a policy is checked against.
 const MAX_KINDS: usize = 10;
@@ -86,7 +86,7 @@ fn named_kinds<'k>(spec: &Value, kinds: &[&'k KindDef]) -> Vec<(&'k KindDef, &'k
 mod tests {
     use super::*;
     use crate::kind::custom_kind;
-    use serde_json::json;
+    use kybern_json::json;
     use std::sync::Arc;
 
     /// Returns the kinds Deployment, Pod and ConfigMap, and the custom kind Foo.

@@ -5,7 +5,7 @@ use crate::expression::{BOOL, Evaluated, Expression, ExpressionInputs, STRING, S
 use crate::rules::usable_message;
 use kybern_api::tree::{list, text};
 use kybern_cel::value::Value;
-use serde_json::Value as JsonValue;
+use kybern_json::Value as JsonValue;
 
 /// Maximum length of an audit annotation's value, in bytes.
 const MAX_ANNOTATION_LEN: usize = 10 * 1024;
@@ -155,7 +155,7 @@ impl Validation {
 mod tests {
     use super::*;
     use kybern_cel::authorizer::{AccessAttributes, Authorizer, Decision};
-    use serde_json::json;
+    use kybern_json::json;
 
     struct DenyAll;
     impl Authorizer for DenyAll {

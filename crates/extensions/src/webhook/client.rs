@@ -4,7 +4,7 @@ use crate::path::Path;
 use kybern_api::error::Cause;
 use kybern_api::meta::names;
 use kybern_api::tree::text;
-use serde_json::Value;
+use kybern_json::Value;
 use std::collections::HashSet;
 
 /// Validates the client configuration of a webhook, which must have either a URL or a Service.
@@ -96,7 +96,7 @@ pub(crate) fn check_review_versions(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use kybern_json::json;
 
     #[test]
     fn client_config_needs_a_valid_url_or_service() {

@@ -4,7 +4,7 @@ use super::matches::MatchResources;
 use crate::expression::Conditions;
 use base64::Engine;
 use kybern_api::tree::{list, text};
-use serde_json::Value;
+use kybern_json::Value;
 use std::time::Duration;
 
 /// Default timeout in seconds.
@@ -134,7 +134,7 @@ fn parse_client_config(hook: &Value) -> WebhookClientConfig {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use kybern_json::json;
 
     #[test]
     fn webhook_is_parsed_with_defaults() {

@@ -3,7 +3,7 @@
 use super::rule::{MatchAttributes, Rule};
 use kybern_api::meta::selector::{Labels, Selector};
 use kybern_api::tree::list;
-use serde_json::Value;
+use kybern_json::Value;
 
 /// The rules and selectors that select requests. An absent selector matches everything.
 #[derive(Debug)]

@@ -2,7 +2,7 @@
 
 use kybern_api::kind::KindDef;
 use kybern_api::tree::{list, text};
-use serde_json::Value;
+use kybern_json::Value;
 
 /// One rule. `*` matches everything.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -79,7 +79,7 @@ fn matches_resource(pattern: &str, plural: &str, subresource: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use kybern_json::json;
 
     #[test]
     fn rules_match_resources_subresources_scopes_and_operations() {

@@ -8,7 +8,7 @@ use kybern_api::error::Cause;
 use kybern_api::kind::{Causes, Context, KindDef, Strategy};
 use kybern_api::meta::names;
 use kybern_api::tree::{self, list, text};
-use serde_json::{Value, json};
+use kybern_json::{Value, json};
 use std::collections::HashSet;
 
 /// The API group, plural and strategy for each of the two kinds of webhook configuration.

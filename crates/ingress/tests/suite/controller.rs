@@ -6,7 +6,7 @@ use kybern_client::memory::MemoryApi;
 use kybern_client::transport::{MERGE_PATCH, Resource, Selection, Transport};
 use kybern_client::write::{DeleteOptions, ObjectPath, Writer};
 use kybern_ingress::{Config, Ingress, Sources};
-use serde_json::{Value, json};
+use kybern_json::{Value, json};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;

@@ -12,7 +12,7 @@ use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use kybern_ingress::backend::Protocol::{H2c, Http1};
-use serde_json::{Value, json};
+use kybern_json::{Value, json};
 use std::collections::HashMap;
 use std::convert::Infallible;
 use std::time::Duration;

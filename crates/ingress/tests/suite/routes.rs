@@ -7,7 +7,7 @@
 use kybern_api::ingress::{HostOwnership, Ingress, Port, compare_age};
 use kybern_ingress::backend::Backend;
 use kybern_ingress::routes::{RouteMatch, Table};
-use serde_json::Value;
+use kybern_json::Value;
 use std::collections::{BTreeMap, HashMap};
 use std::path::Path;
 use std::sync::Arc;

@@ -13,11 +13,11 @@ use kybern_ingress::proxy::Proxy;
 use kybern_ingress::routes::Table;
 use kybern_ingress::tls::{self, Certificates};
 use kybern_ingress::{Config, Listeners, Metrics};
+use kybern_json::{Value, json};
 use rcgen::{CertificateParams, KeyPair};
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};
-use serde_json::{Value, json};
 use std::collections::HashMap;
 use std::convert::Infallible;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -186,7 +186,7 @@ pub struct TestResponse {
 impl TestResponse {
     /// Decodes the JSON that an [`Echo`] backend responded with.
     pub fn echoed(&self) -> Value {
-        serde_json::from_str(&self.text).unwrap_or_else(|_| panic!("{}: {}", self.status, self.text))
+        kybern_json::from_str(&self.text).unwrap_or_else(|_| panic!("{}: {}", self.status, self.text))
     }
 }
 

@@ -9,6 +9,7 @@ use crate::roles;
 use anyhow::{Context, Result};
 use futures::{StreamExt, TryStreamExt, stream};
 use k8s_openapi::api::core::v1::Pod;
+use kybern_json::json;
 use kybern_node_agent::cgroup::{Cgroups, QosClass};
 use kybern_node_agent::config::Config;
 use kybern_node_agent::pods::config::{self, ContainerParams};
@@ -18,7 +19,6 @@ use kybern_node_agent::runtime::Runtime;
 use kybern_node_agent::runtime::cri::{CriClient, channel};
 use kybern_node_agent::volumes::MountedVolumes;
 use kybern_wire::cri as pb;
-use serde_json::json;
 use std::path::Path;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -94,7 +94,7 @@ impl RuntimeClient {
         let command = ["/bin/sh", "-c", "sleep 3600"];
         let container = json!({ "name": "c", "image": self.image_name, "command": command });
         let metadata = json!({ "name": name, "namespace": "bench", "uid": format!("bench-{name}") });
-        Ok(serde_json::from_value(json!({ "metadata": metadata, "spec": { "containers": [container] } }))?)
+        Ok(kybern_json::from_value(json!({ "metadata": metadata, "spec": { "containers": [container] } }))?)
     }
 
     /// Starts a pod. Returns its sandbox ID and the duration of each of the three CRI calls.

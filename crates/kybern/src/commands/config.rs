@@ -83,7 +83,7 @@ fn quote(value: &str) -> String {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "._-/:+=<>% ".contains(c);
     let is_safe = value.chars().all(is_plain) && !value.contains(": ") && !value.ends_with([':', ' ']);
     let has_plain_start = value.starts_with(|c: char| c.is_ascii_alphanumeric() || c == '/');
-    if is_safe && has_plain_start { value.to_owned() } else { serde_json::Value::from(value).to_string() }
+    if is_safe && has_plain_start { value.to_owned() } else { kybern_json::Value::from(value).to_string() }
 }
 
 /// Returns a line for each setting that has changed since the service started.

@@ -8,7 +8,7 @@ use crate::defaults;
 use anyhow::Result;
 use kybern_api::environment::{Clock, SystemClock};
 use kybern_client::transport::Resource;
-use serde_json::Value;
+use kybern_json::Value;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
@@ -179,7 +179,7 @@ fn check_hardening(facts: &HardeningFacts) -> Vec<Finding> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use kybern_json::json;
 
     fn secure_facts() -> HardeningFacts {
         HardeningFacts {

@@ -15,8 +15,8 @@ use kybern_api::error::{Reason, Status};
 use kybern_api::{codec, kinds, tree};
 use kybern_client::http::{HttpTransport, object_path, push_query};
 use kybern_client::transport::{Resource, Transport};
+use kybern_json::Value;
 use serde::Serialize;
-use serde_json::Value;
 use std::path::Path;
 
 /// Maximum length of a printed value.
@@ -73,10 +73,10 @@ async fn find_version(api: &HttpTransport, group: &str, plural: &str) -> Result<
     }
     let context = || format!("cannot find the resource {plural}.{group}");
     let api_group: Value =
-        serde_json::from_slice(&api.get_raw(&format!("/apis/{group}")).await.with_context(context)?)?;
+        kybern_json::from_slice(&api.get_raw(&format!("/apis/{group}")).await.with_context(context)?)?;
     let version = tree::text(&api_group, "preferredVersion.version");
     let path = format!("/apis/{group}/{version}");
-    let resources: Value = serde_json::from_slice(&api.get_raw(&path).await.with_context(context)?)?;
+    let resources: Value = kybern_json::from_slice(&api.get_raw(&path).await.with_context(context)?)?;
     let resource = tree::list(&resources, "resources").iter().find(|resource| resource["name"] == plural);
     Ok((version.to_owned(), tree::flag(resource.with_context(context)?, "namespaced")))
 }
@@ -92,7 +92,8 @@ async fn read_states(api: &HttpTransport, resource: &Resource, id: ObjectId<'_>)
             Err(status) if status.reason == Reason::Expired && !continue_token.is_empty() => return Ok(states),
             response => response?,
         };
-        let response: Value = serde_json::from_slice(&response).map_err(|error| Status::internal(error.to_string()))?;
+        let response: Value =
+            kybern_json::from_slice(&response).map_err(|error| Status::internal(error.to_string()))?;
         if response["kind"] != "ObjectHistory" {
             let text = format!("the API server of {}.{} keeps no history", id.plural, id.group);
             return Err(Status::new(Reason::NotAcceptable, text));
@@ -178,7 +179,7 @@ fn find_revision(states: &[PastState], revision: u64) -> Result<&Value> {
 fn print_document(document: &impl Serialize, format: OutputFormat) -> Result<()> {
     match format {
         OutputFormat::Yaml => print!("{}", codec::to_yaml(document)?),
-        OutputFormat::Json => println!("{}", serde_json::to_string_pretty(document)?),
+        OutputFormat::Json => println!("{}", kybern_json::to_string_pretty(document)?),
     }
     Ok(())
 }
@@ -232,7 +233,7 @@ fn describe_value(value: Option<&Value>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use kybern_json::json;
 
     fn item(event_type: &str, revision: u64) -> Value {
         json!({"type": event_type, "object": {"metadata": {"resourceVersion": revision.to_string()}}})

@@ -13,7 +13,7 @@ use kybern_authn::pki::{self, ClusterKeys};
 use kybern_authn::{revocation, tls};
 use kybern_client::http::{HttpConfig, HttpTransport};
 use kybern_client::transport::{MERGE_PATCH, Resource, Selection, Target, Transport, Write};
-use serde_json::{Value, json};
+use kybern_json::{Value, json};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -249,7 +249,7 @@ pub(super) fn list_selected(
     selection: &Selection,
 ) -> Result<Vec<Value>> {
     let response = with_client(kubeconfig, async |api| Ok(api.list(resource, selection).await?))?;
-    response.items.iter().map(|object| Ok(serde_json::from_slice(&object.bytes)?)).collect()
+    response.items.iter().map(|object| Ok(kybern_json::from_slice(&object.bytes)?)).collect()
 }
 
 /// Tries to list Secrets without credentials, and returns the HTTP status.
@@ -266,7 +266,7 @@ pub(super) fn anonymous_status(kubeconfig: &KubeconfigPaths, keys: &ClusterKeys)
 
 pub(super) fn send(kubeconfig: &KubeconfigPaths, target: &Target, write: Write) -> Result<Value> {
     let response = with_client(kubeconfig, async |api| Ok(api.write(target, write.clone()).await?))?;
-    Ok(serde_json::from_slice(&response)?)
+    Ok(kybern_json::from_slice(&response)?)
 }
 
 /// Calls `work` with a connection to the cluster.

@@ -82,7 +82,7 @@ pub fn run_export(args: &ExportArgs) -> Result<()> {
 
 /// Writes a new snapshot of the cluster to a file.
 async fn download_snapshot(api: &HttpTransport, key: &FileKey, mut file: &File) -> Result<()> {
-    let request = serde_json::to_vec(key)?;
+    let request = kybern_json::to_vec(key)?;
     let mut chunks = api.post_stream(PATH, request.into()).await.context("the cluster rejected the request")?;
     while let Some(chunk) = chunks.next().await {
         file.write_all(&chunk?).context("cannot write a temporary file")?;

@@ -11,7 +11,7 @@ use futures::future::join_all;
 use kybern_api::error::Status;
 use kybern_client::http::HttpTransport;
 use kybern_client::transport::Resource;
-use serde_json::Value;
+use kybern_json::Value;
 use std::net::{IpAddr, SocketAddr, SocketAddrV4};
 
 /// Runs `kybern net`.
@@ -179,7 +179,7 @@ async fn delete_test_namespaces(api: &HttpTransport, checked_nodes: &[CheckedNod
 
 async fn get(api: &HttpTransport, path: &str) -> Result<Value, String> {
     let body = api.get_raw(path).await.map_err(|s: Status| s.message)?;
-    serde_json::from_slice(&body).map_err(|e| e.to_string())
+    kybern_json::from_slice(&body).map_err(|e| e.to_string())
 }
 
 /// Returns one node's checks, in order: its own test namespace, those of the other nodes, DNS, and `shared_checks`.
@@ -277,7 +277,7 @@ fn pod_to_pod_remedy(from: &CheckedNode, to: &CheckedNode) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use kybern_json::json;
 
     fn checked_node(node: &str, addresses: Result<&[&str], &str>) -> CheckedNode {
         let addresses = addresses.map(|all| all.iter().map(|a| a.parse().unwrap()).collect()).map_err(str::to_owned);

@@ -11,11 +11,11 @@ use kybern_api::meta::time::{self, human_duration, rfc3339};
 use kybern_apiserver::SERVER_LEASES;
 use kybern_apiserver::cache::reflector::prefix_range_end;
 use kybern_apiserver::registry::keys::Keys;
+use kybern_json::Value;
 use kybern_raftstore::MemberInfo;
 use kybern_raftstore::node::StartError;
 use kybern_raftstore::recovery::{LogPosition, StoppedMember};
 use kybern_raftstore::store::View;
-use serde_json::Value;
 use std::io::IsTerminal;
 use std::net::{TcpStream, ToSocketAddrs};
 use std::path::Path;
@@ -141,7 +141,7 @@ fn last_renewal(view: &dyn View, now: Timestamp) -> Option<Timestamp> {
     let keys = Keys::new("coordination.k8s.io", "leases", namespaced);
     let (leases, _) = view.range(keys.prefix(), &prefix_range_end(keys.prefix()), no_limit);
     let renew_times = leases.iter().filter_map(|row| {
-        let lease: Value = serde_json::from_slice(&row.value).ok()?;
+        let lease: Value = kybern_json::from_slice(&row.value).ok()?;
         time::parse(lease["spec"]["renewTime"].as_str()?)
     });
     // Ignore times in the future, which come from a node with a wrong clock.
@@ -152,12 +152,12 @@ fn last_renewal(view: &dyn View, now: Timestamp) -> Option<Timestamp> {
 mod tests {
     use super::*;
     use crate::snapshot::testing::put_json;
+    use kybern_json::json;
     use kybern_node_support::testing::stop_listening;
     use kybern_raftstore::Retention;
     use kybern_raftstore::backup::StoreBuilder;
     use kybern_raftstore::memory::MemoryStore;
     use kybern_raftstore::store::Store;
-    use serde_json::json;
     use std::net::TcpListener;
 
     #[tokio::test]

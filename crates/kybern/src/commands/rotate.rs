@@ -14,7 +14,7 @@ use kybern_client::http::HttpTransport;
 use kybern_client::informer::Informer;
 use kybern_client::transport::{MERGE_PATCH, Resource, Selection, Transport};
 use kybern_client::write::{ObjectPath, Writer};
-use serde_json::json;
+use kybern_json::json;
 use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
 

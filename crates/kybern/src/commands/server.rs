@@ -36,10 +36,10 @@ pub fn run(command: ServerSubcommand) -> Result<()> {
 pub(super) async fn send_request(kubeconfig: &KubeconfigPaths, request: &ServersRequest) -> Result<Vec<ServerEntry>> {
     let transport = HttpTransport::new(kubeconfig.connection()?)?;
     let response = transport
-        .post_raw(PATH, serde_json::to_vec(request)?.into())
+        .post_raw(PATH, kybern_json::to_vec(request)?.into())
         .await
         .context("the cluster rejected the request")?;
-    serde_json::from_slice(&response).context("cannot read the server's response")
+    kybern_json::from_slice(&response).context("cannot read the server's response")
 }
 
 /// Returns the ID of the server with this name or ID. Names can be ambiguous, because a reinstalled server has the same

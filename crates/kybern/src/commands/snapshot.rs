@@ -134,7 +134,7 @@ fn save(args: SnapshotSaveArgs) -> Result<PathBuf> {
                 Some(secret) => secret.new_file_key()?,
                 None => recovery_key::secret(api).await?.new_file_key()?,
             };
-            let request = serde_json::to_vec(&key)?;
+            let request = kybern_json::to_vec(&key)?;
             let mut chunks = api.post_stream(PATH, request.into()).await.context("the cluster rejected the request")?;
             let mut snapshot = UnfinishedSnapshot::create(dir, max_size)?;
             while let Some(chunk) = chunks.next().await {

@@ -79,7 +79,7 @@ fn open(file: &Path, args: &SnapshotSecretArgs, kubeconfig: &KubeconfigPaths) ->
 /// Requests a snapshot of the running cluster and returns a reader that streams it.
 fn read_cluster(kubeconfig: KubeconfigPaths) -> Result<SnapshotReader> {
     let secret = SnapshotSecret::Key(random_key()?.to_vec());
-    let request = Bytes::from(serde_json::to_vec(&secret.new_file_key()?)?);
+    let request = Bytes::from(kybern_json::to_vec(&secret.new_file_key()?)?);
     let (sender, chunks) = mpsc::channel(MAX_QUEUED_CHUNKS);
     std::thread::spawn(move || {
         let result = with_client(&kubeconfig, async |api| {

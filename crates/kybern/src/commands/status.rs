@@ -154,7 +154,7 @@ mod tests {
     use super::*;
     use crate::health::ServerState;
     use crate::roles::members::ServerEntry;
-    use serde_json::json;
+    use kybern_json::json;
 
     fn server(name: &str, role: &str, version: &str) -> ServerState {
         let entry = ServerEntry {

@@ -11,7 +11,7 @@ use futures::future::join_all;
 use kybern_api::environment::{Clock, SystemClock};
 use kybern_client::http::{HttpConfig, HttpTransport};
 use kybern_client::transport::{Resource, Selection, Transport};
-use serde_json::Value;
+use kybern_json::Value;
 use std::borrow::Cow;
 use std::fs::File;
 use std::io::Write;
@@ -205,7 +205,7 @@ fn to_redacted_lines(objects: Vec<Value>) -> String {
 mod tests {
     use super::*;
     use flate2::read::GzDecoder;
-    use serde_json::json;
+    use kybern_json::json;
     use std::io::Read;
 
     #[test]

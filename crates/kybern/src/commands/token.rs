@@ -11,7 +11,7 @@ use kybern_api::environment::{Clock, SystemClock};
 use kybern_authn::bootstrap_token::{NAMESPACE, SECRET_PREFIX, SECRET_TYPE};
 use kybern_authn::join::{JoinToken, Role};
 use kybern_client::transport::{Resource, Selection, Target, Write};
-use serde_json::Value;
+use kybern_json::Value;
 use std::path::Path;
 
 /// The expiry that is shown for a token that does not expire.
@@ -164,7 +164,7 @@ mod tests {
             );
             assert!(role.group().ends_with(&format!("{}s", info.role)), "{info:?}");
         }
-        assert_eq!(TokenInfo::from_secret(&serde_json::json!({"type": "Opaque"})), None);
+        assert_eq!(TokenInfo::from_secret(&kybern_json::json!({"type": "Opaque"})), None);
         for spelling in [token.to_string(), token.bearer(), token.id().to_owned()] {
             assert_eq!(token_id(&spelling), token.id());
         }

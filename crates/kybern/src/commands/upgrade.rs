@@ -19,7 +19,7 @@ use jiff::Timestamp;
 use kybern_api::error::{Reason, Status};
 use kybern_client::http::{HttpConfig, HttpTransport};
 use kybern_client::transport::{Resource, Selection, Transport};
-use serde_json::Value;
+use kybern_json::Value;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
@@ -256,10 +256,10 @@ impl Upgrade {
     }
 
     async fn members(&self) -> Result<Vec<ServerEntry>> {
-        let request = serde_json::to_vec(&ServersRequest::default())?;
+        let request = kybern_json::to_vec(&ServersRequest::default())?;
         let response =
             self.any_server.post_raw(members::PATH, request.into()).await.context("the cluster does not respond")?;
-        Ok(serde_json::from_slice(&response)?)
+        Ok(kybern_json::from_slice(&response)?)
     }
 
     async fn find_nodes(&self) -> Result<Vec<Host>> {
@@ -344,7 +344,7 @@ impl Upgrade {
             return check_ready_since(&node, status.started);
         }
         let api = self.servers.get(&host.name).context("it has no address")?;
-        api.post_raw(members::PATH, serde_json::to_vec(&ServersRequest::default())?.into()).await?;
+        api.post_raw(members::PATH, kybern_json::to_vec(&ServersRequest::default())?.into()).await?;
         Ok(())
     }
 
@@ -420,7 +420,7 @@ fn check_ready_since(node: &Value, agent_start_time: i64) -> Result<()> {
 /// Parses a host's response. Its strings are printed, so control characters are removed to prevent terminal escape
 /// injection.
 fn parse_status(response: &[u8]) -> Result<HostStatus> {
-    let mut status: HostStatus = serde_json::from_slice(response).context("cannot read the response")?;
+    let mut status: HostStatus = kybern_json::from_slice(response).context("cannot read the response")?;
     for text in [&mut status.version, &mut status.package, &mut status.failure] {
         *text = replace_control_characters(text);
     }

@@ -4,8 +4,8 @@ use anyhow::{Context, Result, anyhow, bail};
 use kybern_admission::{
     Chain, ChainOptions, parse_event_limits, parse_image_policy_settings, parse_pod_security_settings,
 };
+use kybern_json::Value;
 use serde::Deserialize;
-use serde_json::Value;
 use std::path::Path;
 
 /// Kubernetes' AdmissionConfiguration file, which has the configuration of each plugin.

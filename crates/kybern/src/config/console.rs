@@ -24,13 +24,13 @@ fn oidc_client(client_id: String, issuers: Option<&AuthenticationConfiguration>)
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use kybern_json::json;
 
     #[test]
     fn client_id_must_be_an_audience_of_an_issuer() {
         let issuer = json!({"url": "https://login.example", "audiences": ["kybern"]});
         let mappings = json!({"username": {"claim": "sub", "prefix": "oidc:"}});
-        let issuers: AuthenticationConfiguration = serde_json::from_value(json!({
+        let issuers: AuthenticationConfiguration = kybern_json::from_value(json!({
             "apiVersion": "apiserver.config.k8s.io/v1", "kind": "AuthenticationConfiguration",
             "jwt": [{"issuer": issuer, "claimMappings": mappings}],
         }))

@@ -5,8 +5,8 @@ use crate::kms::DEFAULT_TIMEOUT;
 use crate::yaml::parse_yaml;
 use anyhow::{Context, Result, bail};
 use jiff::SignedDuration;
+use kybern_json::Value;
 use serde::Deserialize;
-use serde_json::Value;
 use std::path::Path;
 use std::time::Duration;
 

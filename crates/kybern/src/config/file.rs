@@ -6,9 +6,9 @@ use crate::cli::{AgentArgs, ServerArgs};
 use crate::yaml::parse_yaml;
 use anyhow::{Context, Result, anyhow, bail};
 use clap::{Arg, Args, Command};
+use kybern_json::Map;
 use serde::Serialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
-use serde_json::{Map, Value};
 use serde_saphyr::Error as YamlError;
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -45,8 +45,8 @@ pub fn file_keys() -> &'static [&'static str] {
 /// # Errors
 /// Fails if a path is not UTF-8.
 pub(super) fn merge<T: Serialize + DeserializeOwned + Default>(flags: &T, file: &T) -> Result<T> {
-    let mut merged = serde_json::to_value(flags).context("invalid flag")?;
-    let (file, defaults) = (serde_json::to_value(file)?, serde_json::to_value(T::default())?);
+    let mut merged = kybern_json::to_value(flags).context("invalid flag")?;
+    let (file, defaults) = (kybern_json::to_value(file)?, kybern_json::to_value(T::default())?);
     for (key, value) in merged.as_object_mut().into_iter().flatten() {
         let file_value = &file[key.as_str()];
         if *value == defaults[key.as_str()] {
@@ -55,7 +55,7 @@ pub(super) fn merge<T: Serialize + DeserializeOwned + Default>(flags: &T, file: 
             list.extend_from_slice(file_items);
         }
     }
-    Ok(serde_json::from_value(merged)?)
+    Ok(kybern_json::from_value(merged)?)
 }
 
 /// Reads the file. A missing file counts as empty.
@@ -70,9 +70,9 @@ pub(super) fn read(path: &Path) -> Result<ConfigFile> {
 ///
 /// # Errors
 /// Fails like [`read`].
-pub(super) fn read_values(path: &Path) -> Result<Map<String, Value>> {
+pub(super) fn read_values(path: &Path) -> Result<Map> {
     let text = read_text(path)?;
-    let values = parse(&text).and_then(|_| parse_or_default::<Option<Map<String, Value>>>(&text));
+    let values = parse(&text).and_then(|_| parse_or_default::<Option<Map>>(&text));
     Ok(values.with_context(|| path.display().to_string())?.unwrap_or_default())
 }
 

@@ -11,8 +11,8 @@ use anyhow::{Context, Result, anyhow, bail};
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, CommandFactory};
 use kybern_authn::pki::write_private;
+use kybern_json::{Map, Value};
 use serde::{Deserialize, Serialize};
-use serde_json::{Map, Value};
 use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
@@ -149,7 +149,7 @@ impl RoleSettings {
     pub fn save_record(&self, record: &SettingsRecord) {
         let path = self.role_dir().join(RECORD_FILE);
         let restrict_dir = false;
-        let result = serde_json::to_vec(record)
+        let result = kybern_json::to_vec(record)
             .map_err(anyhow::Error::from)
             .and_then(|record| Ok(write_private(&path, &record, restrict_dir)?));
         if let Err(error) = result {
@@ -168,7 +168,7 @@ impl RoleSettings {
             Err(e) if e.kind() == std::io::ErrorKind::NotFound => Ok(None),
             Err(e) => Err(e).with_context(|| format!("cannot read {}", path.display())),
             Ok(bytes) => {
-                let record = serde_json::from_slice(&bytes);
+                let record = kybern_json::from_slice(&bytes);
                 record.map(Some).with_context(|| format!("{} is damaged; restart the service", path.display()))
             }
         }
@@ -205,7 +205,7 @@ pub fn after_reload(role: &str, running: &SettingsRecord, configured: &SettingsR
 
 /// Returns the setting for a flag. For a list, the values from the configuration file are appended. For other settings,
 /// the value from the file applies only if neither the flag nor its environment variable is set.
-fn read_setting(arg: &Arg, matches: &ArgMatches, file: &Map<String, Value>) -> Option<Setting> {
+fn read_setting(arg: &Arg, matches: &ArgMatches, file: &Map) -> Option<Setting> {
     let (id, key) = (arg.get_id().as_str(), arg.get_long().filter(|key| *key != CONFIG_FLAG)?);
     let flag_source = match matches.value_source(id) {
         Some(ValueSource::CommandLine) => Source::Flag,
@@ -281,7 +281,7 @@ mod tests {
         assert_eq!(value_and_source("peer-port"), ("1".into(), Source::File));
         assert_eq!(value_and_source("https-listen-port"), ("6443".into(), Source::Default));
         assert_eq!(value_and_source("witness"), ("false".into(), Source::Default));
-        let record = serde_json::to_string(&server.to_record()).unwrap();
+        let record = kybern_json::to_string(&server.to_record()).unwrap();
         assert!(record.contains("\"token\"") && !record.contains("xyzzy") && !record.contains("6443"), "{record}");
     }
 

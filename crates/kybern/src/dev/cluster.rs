@@ -104,7 +104,7 @@ impl Cluster {
         let path = Path::new(STATE_DIR).join(name).join("cluster.json");
         match std::fs::read(&path) {
             Ok(text) => {
-                Ok(Some(serde_json::from_slice(&text).with_context(|| format!("{} is damaged", path.display()))?))
+                Ok(Some(kybern_json::from_slice(&text).with_context(|| format!("{} is damaged", path.display()))?))
             }
             Err(e) if e.kind() == std::io::ErrorKind::NotFound => Ok(None),
             Err(e) => Err(e).with_context(|| format!("cannot read {}", path.display())),
@@ -142,7 +142,7 @@ impl Cluster {
         std::fs::create_dir_all(self.dir())?;
         let path = self.dir().join("cluster.json");
         let restrict_dir = false;
-        Ok(kybern_authn::pki::write_private(&path, &serde_json::to_vec_pretty(self)?, restrict_dir)?)
+        Ok(kybern_authn::pki::write_private(&path, &kybern_json::to_vec_pretty(self)?, restrict_dir)?)
     }
 
     /// Returns a host by name.

@@ -151,12 +151,12 @@ async fn serve(
     if BufReader::new(reader).read_line(&mut line).await.is_err() {
         return;
     }
-    let mut response = match serde_json::from_str::<Request>(&line) {
+    let mut response = match kybern_json::from_str::<Request>(&line) {
         Ok(request) => handle_request(request, &hosts, &cancel).await,
         Err(e) => Response { error: e.to_string(), ..Response::default() },
     };
     response.failures = failures.recent_counts();
-    if let Ok(mut text) = serde_json::to_vec(&response) {
+    if let Ok(mut text) = kybern_json::to_vec(&response) {
         text.push(b'\n');
         let _ = writer.write_all(&text).await;
     }
@@ -309,12 +309,12 @@ pub async fn send_request(cluster: &Cluster, op: Op, host: Option<&str>) -> Resu
         .with_context(|| format!("cluster {} is not running; start it with `kybern dev create`", cluster.name))?;
     let (reader, mut writer) = stream.into_split();
     let clock_offset = std::env::var(clock::OFFSET_VARIABLE).ok();
-    let mut text = serde_json::to_vec(&Request { op, host: host.map(str::to_owned), clock_offset })?;
+    let mut text = kybern_json::to_vec(&Request { op, host: host.map(str::to_owned), clock_offset })?;
     text.push(b'\n');
     writer.write_all(&text).await?;
     let mut line = String::new();
     BufReader::new(reader).read_line(&mut line).await?;
-    let response: Response = serde_json::from_str(&line).context("the daemon exited before it responded")?;
+    let response: Response = kybern_json::from_str(&line).context("the daemon exited before it responded")?;
     if response.error.is_empty() { Ok(response) } else { Err(anyhow!(response.error)) }
 }
 

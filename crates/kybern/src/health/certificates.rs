@@ -5,7 +5,7 @@ use super::{ClusterState, Problem, qualified_name, text};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use jiff::{SignedDuration, Timestamp};
 use kybern_authn::pki;
-use serde_json::Value;
+use kybern_json::Value;
 
 /// A certificate with less remaining lifetime than this is probably not being renewed.
 const MIN_REMAINING_LIFETIME: SignedDuration = SignedDuration::from_hours(14 * 24);
@@ -41,7 +41,7 @@ fn validity(secret: &Value) -> Option<(Timestamp, Timestamp)> {
 mod tests {
     use super::super::single_problem_text;
     use super::*;
-    use serde_json::json;
+    use kybern_json::json;
 
     #[test]
     fn expired_and_expiring_certificates_are_reported() {

@@ -2,7 +2,7 @@
 //! are not running.
 
 use super::{ClusterState, Problem, condition, items, shorten, text};
-use serde_json::Value;
+use kybern_json::Value;
 
 /// The plural resource name and the kind of each type of webhook configuration.
 const WEBHOOK_CONFIGURATION_KINDS: [(&str, &str); 2] = [
@@ -57,7 +57,7 @@ fn unready_service(webhook: &Value, state: &ClusterState) -> Option<String> {
 mod tests {
     use super::super::single_problem_text;
     use super::*;
-    use serde_json::json;
+    use kybern_json::json;
 
     fn webhook_state(policy: &str, ready: bool) -> ClusterState {
         let client = json!({"service": {"namespace": "policy", "name": "gate"}});

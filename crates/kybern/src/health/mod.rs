@@ -15,7 +15,7 @@ pub use pods::{PodCounts, count_pods};
 pub use state::{ClusterState, ServerState};
 
 use jiff::{SignedDuration, Timestamp};
-use serde_json::Value;
+use kybern_json::Value;
 
 /// Time that a new object has to become ready before it is reported as a problem.
 const GRACE_PERIOD: SignedDuration = SignedDuration::from_mins(2);

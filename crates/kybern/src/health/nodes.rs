@@ -2,7 +2,7 @@
 
 use super::servers::MAX_CLOCK_OFFSET_MS;
 use super::{ClusterState, Problem, condition, shorten, text, time};
-use serde_json::Value;
+use kybern_json::Value;
 
 /// Namespace of the nodes' Leases, which they renew every ten seconds.
 const LEASE_NAMESPACE: &str = "kube-node-lease";
@@ -74,7 +74,7 @@ mod tests {
     use super::super::{ServerState, single_problem_text};
     use super::*;
     use crate::roles::members::ServerEntry;
-    use serde_json::json;
+    use kybern_json::json;
 
     fn state(conditions: &[(&str, &str)], renew_time: &str) -> ClusterState {
         let condition = |(name, status): &(&str, &str)| json!({"type": name, "status": status, "message": "no CNI."});

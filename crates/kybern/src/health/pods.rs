@@ -5,7 +5,7 @@ use super::nodes::is_ready as is_node_ready;
 use super::state::last_failure;
 use super::volumes::explain_claim;
 use super::{ClusterState, GRACE_PERIOD, Problem, condition, items, qualified_name, shorten, text, time};
-use serde_json::Value;
+use kybern_json::Value;
 
 /// Substrings of the scheduler's messages, each with its remedy.
 const SCHEDULING_REMEDIES: [(&str, &str); 10] = [
@@ -236,7 +236,7 @@ fn kubectl_args(pod: &Value) -> String {
 mod tests {
     use super::super::single_problem_text;
     use super::*;
-    use serde_json::json;
+    use kybern_json::json;
 
     fn state() -> ClusterState {
         let node = |name: &str, ready: &str| json!({"metadata": {"name": name}, "status": {"conditions": [{"type": "Ready", "status": ready}]}});

@@ -11,7 +11,7 @@ use kybern_api::environment::{Clock, SystemClock};
 use kybern_api::error::Reason;
 use kybern_client::http::{HttpConfig, HttpTransport};
 use kybern_client::transport::{Resource, Selection, Transport};
-use serde_json::Value;
+use kybern_json::Value;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -142,9 +142,9 @@ pub(super) fn last_failure(status: &Value) -> Option<&Value> {
 }
 
 async fn find_members(api: &HttpTransport, allow_stale: bool) -> Result<Vec<ServerEntry>> {
-    let request = serde_json::to_vec(&ServersRequest { is_stale: allow_stale, ..ServersRequest::default() })?;
+    let request = kybern_json::to_vec(&ServersRequest { is_stale: allow_stale, ..ServersRequest::default() })?;
     let members = api.post_raw(members::PATH, request.into()).await.context("cannot list the cluster's servers")?;
-    serde_json::from_slice(&members).context("cannot read the server's response")
+    kybern_json::from_slice(&members).context("cannot read the server's response")
 }
 
 async fn list(api: &HttpTransport, resource: &Resource, selection: &Selection) -> Result<Vec<Value>> {
@@ -184,7 +184,7 @@ async fn query_server(connection: &HttpConfig, api: &str) -> Result<(HostStatus,
         }
         response => response?,
     };
-    let status: HostStatus = serde_json::from_slice(&response).context("cannot read the response")?;
+    let status: HostStatus = kybern_json::from_slice(&response).context("cannot read the response")?;
     // The server read its clock at some point between our sending the request and receiving the response. Assume the
     // midpoint.
     let midpoint = (sent_at.as_millisecond() + clock.now().as_millisecond()) / 2;
@@ -203,7 +203,7 @@ fn describe_failed_checks(response: &str) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use kybern_json::json;
 
     #[test]
     fn failed_checks_are_listed() {

@@ -1,7 +1,7 @@
 //! Finds problems with PersistentVolumeClaims.
 
 use super::{ClusterState, GRACE_PERIOD, Problem, qualified_name, shorten, text, time};
-use serde_json::Value;
+use kybern_json::Value;
 
 pub(super) fn find_problems(state: &ClusterState) -> Vec<Problem> {
     let claims = state.list("persistentvolumeclaims").iter();
@@ -59,7 +59,7 @@ pub(super) fn explain_claim(claim: &Value, state: &ClusterState) -> Option<(Stri
 mod tests {
     use super::super::single_problem_text;
     use super::*;
-    use serde_json::json;
+    use kybern_json::json;
 
     #[test]
     fn each_claim_problem_is_explained() {

@@ -4,7 +4,7 @@ use super::{Change, ChangeKind};
 use crate::snapshot::objects::ObjectId;
 use jiff::Timestamp;
 use kybern_api::tree;
-use serde_json::Value;
+use kybern_json::Value;
 use std::fs::File;
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
@@ -55,7 +55,7 @@ pub fn add_users(changes: &mut [Change], log: &Path, id: ObjectId<'_>) {
 impl AuditedWrite {
     /// Parses a line of the audit log. Returns None unless it records a successful write to the object `id`.
     fn parse(line: &str, id: ObjectId<'_>) -> Option<Self> {
-        let event: Value = serde_json::from_str(line).ok()?;
+        let event: Value = kybern_json::from_str(line).ok()?;
         let text = |path| tree::text(&event, path);
         let verb = text("verb");
         let is_write = ["create", "update", "patch", "delete"].contains(&verb);
@@ -137,7 +137,7 @@ fn read_writes(file: &Path, id: ObjectId<'_>) -> Vec<AuditedWrite> {
 mod tests {
     use super::super::Writer;
     use super::*;
-    use serde_json::json;
+    use kybern_json::json;
 
     fn event(id: &str, user: &str, verb: &str, (name, second): (&str, u32)) -> String {
         let time = format!("2026-01-01T00:00:{second:02}.500000Z");

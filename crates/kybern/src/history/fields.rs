@@ -1,8 +1,8 @@
 //! Compares two states of an object, field by field.
 
 use crate::snapshot::objects::remove_noise;
+use kybern_json::Value;
 use serde::Serialize;
-use serde_json::Value;
 use std::collections::BTreeSet;
 
 /// The fields that can identify the items of a list.
@@ -84,7 +84,7 @@ fn item_key(old: &[Value], new: &[Value]) -> Option<&'static str> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use kybern_json::json;
 
     fn describe_changes(old: &Value, new: &Value, is_secret: bool) -> Vec<String> {
         let text = |value: &Option<Value>| value.as_ref().map_or("none".to_owned(), Value::to_string);

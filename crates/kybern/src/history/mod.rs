@@ -12,8 +12,8 @@ use fields::changed_fields;
 use jiff::Timestamp;
 use kybern_api::tree;
 use kybern_apiserver::managed_fields::{FieldSet, ManagedFieldsEntry, Operation, read_entries};
+use kybern_json::Value;
 use serde::Serialize;
-use serde_json::Value;
 
 /// An object's state during a range of revisions.
 #[derive(Debug, Clone, PartialEq)]
@@ -201,7 +201,7 @@ fn leaf_paths(fields: &FieldSet) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use kybern_json::json;
 
     fn entry(manager: &str, time: &str, fields: Value) -> Value {
         json!({

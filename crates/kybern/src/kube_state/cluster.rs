@@ -3,7 +3,7 @@
 use super::samples::{ObjectSamples, to_number};
 use super::{DEFAULTS, KindMetrics, add_resources, items, text};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use serde_json::Value;
+use kybern_json::Value;
 
 /// The prefix of the labels that hold a node's roles.
 const ROLE_LABEL_PREFIX: &str = "node-role.kubernetes.io/";
@@ -141,7 +141,7 @@ fn add_certificate_request(request: &Value, samples: &mut ObjectSamples<'_>) {
 #[cfg(test)]
 mod tests {
     use super::super::tests::assert_samples;
-    use serde_json::json;
+    use kybern_json::json;
 
     #[test]
     fn node_metrics_include_conditions_and_resources() {

@@ -13,7 +13,7 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use kybern_api::environment::Lister;
 use kybern_apiserver::ApiServer;
 use kybern_authn::tls::{self, Identity};
-use serde_json::{Value, json};
+use kybern_json::{Value, json};
 use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -166,7 +166,7 @@ impl KubeStateListener {
             return StatusCode::UNAUTHORIZED;
         }
         let body = response.into_body().collect().await.map(|body| body.to_bytes()).unwrap_or_default();
-        let review: Value = serde_json::from_slice(&body).unwrap_or_default();
+        let review: Value = kybern_json::from_slice(&body).unwrap_or_default();
         if review["status"]["allowed"] == true { StatusCode::OK } else { StatusCode::FORBIDDEN }
     }
 }

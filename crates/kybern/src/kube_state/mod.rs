@@ -13,9 +13,8 @@ mod workloads;
 pub use listener::KubeStateListener;
 
 use kybern_api::environment::Lister;
-use kybern_api::tree;
+use kybern_json::Value;
 use samples::{ObjectSamples, Samples};
-use serde_json::Value;
 
 /// Defines the metrics for one kind of object.
 pub struct KindMetrics {
@@ -73,10 +72,10 @@ fn add_object(kind: &KindMetrics, object: &Value, samples: &mut Samples) {
     let labels: Vec<(&str, &str)> = labels.into_iter().filter(is_shown).collect();
     let mut samples = ObjectSamples::new(samples, &labels);
     for &(metric, pointer) in kind.fields_or_zero {
-        samples.add_if_numeric(metric, tree::pointer(object, pointer).unwrap_or(&Value::from(0)));
+        samples.add_if_numeric(metric, object.pointer(pointer).unwrap_or(&Value::from(0)));
     }
     for &(metric, pointer) in kind.optional_fields {
-        samples.add_if_numeric(metric, tree::pointer(object, pointer).unwrap_or(&Value::Null));
+        samples.add_if_numeric(metric, object.pointer(pointer).unwrap_or(&Value::Null));
     }
     (kind.add_other_metrics)(object, &mut samples);
 }
@@ -154,8 +153,8 @@ mod tests {
     fn samples_are_labeled_with_namespace_and_name() {
         let mut samples = Samples::default();
         let kind = all_kinds().find(|kind| kind.resource == "replicasets").expect("the kind");
-        let metadata = serde_json::json!({"namespace": "shop", "name": "web", "generation": 3});
-        add_object(kind, &serde_json::json!({"metadata": metadata}), &mut samples);
+        let metadata = kybern_json::json!({"namespace": "shop", "name": "web", "generation": 3});
+        add_object(kind, &kybern_json::json!({"metadata": metadata}), &mut samples);
         let text: String = samples.into_texts().collect();
         let expected = "kube_replicaset_metadata_generation{namespace=\"shop\",replicaset=\"web\",} 3\n";
         assert!(text.contains(expected), "{text}");
@@ -170,7 +169,7 @@ mod tests {
                 assert!(metrics.insert(*metric), "{metric} has two definitions");
             }
             // An empty object must not cause a panic.
-            encode(kind.resource, &serde_json::json!({}));
+            encode(kind.resource, &kybern_json::json!({}));
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use super::samples::{ObjectSamples, to_number};
 use super::{DEFAULTS, KindMetrics, add_owners, add_resources, items, text};
-use serde_json::Value;
+use kybern_json::Value;
 
 pub(super) const KINDS: &[KindMetrics] = &[KindMetrics {
     resource: "pods",
@@ -164,7 +164,7 @@ fn add_volumes(pod: &Value, samples: &mut ObjectSamples<'_>) {
 #[cfg(test)]
 mod tests {
     use super::super::tests::assert_samples;
-    use serde_json::json;
+    use kybern_json::json;
 
     #[test]
     fn pod_metrics_include_state_and_resources() {

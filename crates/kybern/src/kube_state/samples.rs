@@ -2,7 +2,7 @@
 
 use jiff::Timestamp;
 use kybern_api::meta::quantity::Quantity;
-use serde_json::Value;
+use kybern_json::Value;
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
@@ -106,7 +106,7 @@ pub fn to_number(value: &Value) -> Option<f64> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use kybern_json::json;
 
     #[test]
     fn samples_are_grouped_and_escaped() {

@@ -2,7 +2,7 @@
 
 use super::samples::ObjectSamples;
 use super::{DEFAULTS, KindMetrics, items, text};
-use serde_json::Value;
+use kybern_json::Value;
 
 pub(super) const KINDS: &[KindMetrics] = &[
     KindMetrics {
@@ -100,7 +100,7 @@ fn add_claim(claim: &Value, samples: &mut ObjectSamples<'_>) {
 #[cfg(test)]
 mod tests {
     use super::super::tests::assert_samples;
-    use serde_json::json;
+    use kybern_json::json;
 
     #[test]
     fn claim_and_volume_metrics_include_phase_and_size() {

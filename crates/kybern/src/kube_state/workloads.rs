@@ -4,7 +4,7 @@ use super::samples::ObjectSamples;
 use super::{DEFAULTS, KindMetrics, add_owners, items, text};
 use jiff::Timestamp;
 use kybern_api::cron::{self, Schedule};
-use serde_json::Value;
+use kybern_json::Value;
 
 pub(super) const KINDS: &[KindMetrics] = &[
     KindMetrics {
@@ -257,7 +257,7 @@ fn add_autoscaler(object: &Value, samples: &mut ObjectSamples<'_>) {
 #[cfg(test)]
 mod tests {
     use super::super::tests::assert_samples;
-    use serde_json::json;
+    use kybern_json::json;
 
     #[test]
     fn deployment_metrics_include_replicas_and_conditions() {

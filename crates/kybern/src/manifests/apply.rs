@@ -7,7 +7,7 @@ use kybern_api::kind::KindDef;
 use kybern_api::object::Object;
 use kybern_client::transport::{APPLY_PATCH, MERGE_PATCH, Resource, Selection, Target, Transport, Write};
 use kybern_client::write::{DeleteOptions, Propagation};
-use serde_json::{Value, json};
+use kybern_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;

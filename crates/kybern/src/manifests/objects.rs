@@ -5,8 +5,8 @@ use anyhow::{Context, Result, anyhow, bail};
 use kybern_api::kind::KindDef;
 use kybern_api::kinds;
 use kybern_client::transport::Resource;
+use kybern_json::Value;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 use std::sync::Arc;
 
 /// Maximum number of objects in a file.
@@ -66,7 +66,7 @@ pub fn parse(bytes: &[u8]) -> Result<Vec<ManifestObject>> {
 fn documents(text: &str) -> Result<Vec<Value>> {
     // JSON may be indented with tabs, which YAML does not allow.
     if text.trim_start().starts_with('{') {
-        let parsed = serde_json::Deserializer::from_str(text).into_iter::<Value>().collect::<Result<Vec<_>, _>>();
+        let parsed = kybern_json::Deserializer::from_str(text).into_iter::<Value>().collect::<Result<Vec<_>, _>>();
         if let Ok(documents) = parsed {
             return Ok(documents);
         }

@@ -8,8 +8,8 @@
 use super::objects::ObjectId;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use kybern_client::transport::{Resource, Selection};
+use kybern_json::{Value, json};
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -100,11 +100,11 @@ impl ManifestRecord {
     pub fn parse(secret: &Value) -> Self {
         let data = secret["data"].as_object();
         let copies = data.into_iter().flatten().filter(|(key, _)| key.starts_with(COPY_KEY_PREFIX));
-        let copies = copies.filter_map(|(_, value)| serde_json::from_slice::<FileCopy>(&decode(value)).ok());
+        let copies = copies.filter_map(|(_, value)| kybern_json::from_slice::<FileCopy>(&decode(value)).ok());
         Self {
             file: String::from_utf8(decode(&secret["data"][FILE_KEY])).unwrap_or_default(),
             copies: copies.map(|copy| (copy.server.clone(), copy)).collect(),
-            result: serde_json::from_slice(&decode(&secret["data"][RESULT_KEY])).unwrap_or_default(),
+            result: kybern_json::from_slice(&decode(&secret["data"][RESULT_KEY])).unwrap_or_default(),
         }
     }
 

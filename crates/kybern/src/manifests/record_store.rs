@@ -7,7 +7,7 @@ use kybern_api::error::Reason;
 use kybern_client::informer::Informer;
 use kybern_client::transport::MERGE_PATCH;
 use kybern_client::write::{DeleteOptions, ObjectPath, Writer};
-use serde_json::Value;
+use kybern_json::Value;
 use std::collections::BTreeMap;
 
 impl ManifestController {

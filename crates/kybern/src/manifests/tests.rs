@@ -6,10 +6,10 @@ use kybern_api::environment::SystemIdGenerator;
 use kybern_client::store::{NamespacedName, Store};
 use kybern_client::transport::{Resource, Selection};
 use kybern_client::write::Writer;
+use kybern_json::{Value, json};
 use kybern_node_support::testing::write_program;
 use kybern_raftstore::Member;
 use kybern_testkit::TestServer;
-use serde_json::{Value, json};
 use std::io::Write;
 use tempfile::TempDir;
 

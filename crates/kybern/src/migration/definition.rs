@@ -1,7 +1,7 @@
 //! Converts CustomResourceDefinitions to `apiextensions.k8s.io/v1`. kube-apiserver still stores them as v1beta1, which
 //! keeps the fields that all of a CRD's versions share at the top level of the spec.
 
-use serde_json::{Map, Value, json};
+use kybern_json::{Map, Value, json};
 
 /// Fields that v1beta1 has at the top level of the spec and v1 has in each entry of `versions`: the old name and the
 /// new name.
@@ -41,7 +41,7 @@ pub(super) fn upgrade(definition: &mut Value) {
     }
 }
 
-fn upgrade_columns(version: &mut Map<String, Value>) {
+fn upgrade_columns(version: &mut Map) {
     let columns = version.get_mut("additionalPrinterColumns").and_then(Value::as_array_mut);
     for column in columns.into_iter().flatten().filter_map(Value::as_object_mut) {
         if let Some(path) = column.remove("JSONPath") {
@@ -52,7 +52,7 @@ fn upgrade_columns(version: &mut Map<String, Value>) {
 
 /// Adds a schema if there is none. `preserves_unknown` is the value of v1beta1's `preserveUnknownFields`, which v1
 /// expresses with `x-kubernetes-preserve-unknown-fields` in the schema.
-fn upgrade_schema(version: &mut Map<String, Value>, preserves_unknown: bool) {
+fn upgrade_schema(version: &mut Map, preserves_unknown: bool) {
     let schema = version.entry("schema").or_insert_with(|| json!({}));
     let is_missing = schema.get("openAPIV3Schema").is_none_or(Value::is_null);
     if is_missing {
@@ -65,10 +65,10 @@ fn upgrade_schema(version: &mut Map<String, Value>, preserves_unknown: bool) {
     }
 }
 
-fn upgrade_conversion(conversion: &mut Map<String, Value>) {
+fn upgrade_conversion(conversion: &mut Map) {
     let fields = [("webhookClientConfig", "clientConfig"), ("conversionReviewVersions", "conversionReviewVersions")];
     let moved_fields = fields.map(|(old, new)| (new.to_owned(), conversion.remove(old)));
-    let webhook: Map<_, _> = moved_fields.into_iter().filter_map(|(name, value)| Some((name, value?))).collect();
+    let webhook: Map = moved_fields.into_iter().filter_map(|(name, value)| Some((name, value?))).collect();
     if conversion.get("strategy").is_some_and(|strategy| strategy == "Webhook") {
         conversion.insert("webhook".into(), webhook.into());
     }

@@ -7,8 +7,8 @@ use aws_lc_rs::aead::{AES_128_GCM, AES_192_GCM, AES_256_GCM, Aad, LessSafeKey, N
 use aws_lc_rs::cipher::{AES_128, AES_192, AES_256, DecryptionContext, PaddedBlockDecryptingKey, UnboundCipherKey};
 use aws_lc_rs::iv::{FixedLength, IV_LEN_128_BIT};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
+use kybern_json::Value;
 use serde::Deserialize;
-use serde_json::Value;
 use std::borrow::Cow;
 use std::path::Path;
 

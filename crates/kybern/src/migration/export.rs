@@ -83,7 +83,7 @@ impl Exporter {
     fn collect_context(&mut self, row: &KeyValue) -> Result<()> {
         let Some((group, plural, _)) = parse_object_key(&row.key) else { return Ok(()) };
         if (group, plural) == ("", "services") {
-            self.selection.add_service(&serde_json::from_slice(&row.value)?);
+            self.selection.add_service(&kybern_json::from_slice(&row.value)?);
         } else if (group, plural) == (custom_resources::GROUP, custom_resources::PLURAL)
             && let Some(kind) = custom_kind(&row.value)?
         {

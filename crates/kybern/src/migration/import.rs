@@ -25,10 +25,10 @@ use kybern_etcd_snapshot::{KeyValue as EtcdKeyValue, Snapshot};
 use kybern_extensions::definition as custom_resources;
 use kybern_extensions::kind::{StorageFormat, custom_kind};
 use kybern_extensions::stored_version::with_api_version;
+use kybern_json::Value;
 use kybern_raftstore::backup::StoreBuilder;
 use kybern_raftstore::model::{KeyValue, Op};
 use prost::Message;
-use serde_json::Value;
 use std::borrow::Cow;
 use std::collections::HashMap;
 use std::fs::{self, Permissions};
@@ -214,7 +214,7 @@ impl<'a> Importer<'a> {
         let custom_format = self.custom_resources.get(&resource_name(group, plural));
         let (def, object) = match (kinds::find(group, plural), custom_format) {
             (Some(def), _) => (def, self.decode(def, kv)?),
-            (None, Some(format)) => (&*format.def, Some(serde_json::from_slice(&self.decrypt(kv)?)?)),
+            (None, Some(format)) => (&*format.def, Some(kybern_json::from_slice(&self.decrypt(kv)?)?)),
             (None, None) => return Ok(Err("its CustomResourceDefinition is missing")),
         };
         let Some(mut object) = object else { return Ok(Err("Kybern does not know its stored version")) };
@@ -253,7 +253,7 @@ impl<'a> Importer<'a> {
     fn decode(&self, def: &KindDef, kv: &EtcdKeyValue) -> Result<Option<Value>> {
         let mut value = self.decrypt(kv)?;
         if def.group == custom_resources::GROUP && value.starts_with(b"{") {
-            let mut definition = serde_json::from_slice(&value)?;
+            let mut definition = kybern_json::from_slice(&value)?;
             definition::upgrade(&mut definition);
             value = definition.to_string().into_bytes().into();
         }

@@ -4,7 +4,7 @@
 use kybern_api::endpoints::SERVICE_NAME_LABEL;
 use kybern_api::net::{GROUP, IP_ADDRESSES, IP_ALLOCATOR, MANAGED_BY_LABEL};
 use kybern_api::tree::{list, text};
-use serde_json::{Value, json};
+use kybern_json::{Value, json};
 use std::collections::HashSet;
 
 /// The direction of a migration.

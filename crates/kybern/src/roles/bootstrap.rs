@@ -9,9 +9,9 @@ use kybern_api::error::{Reason, Status};
 use kybern_api::{ingress, kinds};
 use kybern_authn::join::{JoinToken, Role};
 use kybern_client::transport::{MERGE_PATCH, Resource, Selection, Target, Transport, Write};
+use kybern_json::{Value, json};
 use kybern_rbac::Rule;
 use kybern_rbac::bootstrap::{ControllerRole, objects, reconciled};
-use serde_json::{Value, json};
 
 /// Returns the roles of the controllers.
 fn controller_roles() -> Vec<ControllerRole> {

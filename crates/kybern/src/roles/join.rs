@@ -70,13 +70,13 @@ fn peers_file(data_dir: &Path) -> PathBuf {
 /// Fails if the file system returns an error.
 pub(super) fn save_peers(data_dir: &Path, peers: &[String]) -> Result<()> {
     let restrict_dir = true;
-    Ok(pki::write_private(&peers_file(data_dir), &serde_json::to_vec(peers)?, restrict_dir)?)
+    Ok(pki::write_private(&peers_file(data_dir), &kybern_json::to_vec(peers)?, restrict_dir)?)
 }
 
 /// Returns the saved addresses. A missing file is not an error, because a member finds the others in its store.
 pub(super) fn load_peers(data_dir: &Path) -> Vec<String> {
     let content = std::fs::read(peers_file(data_dir)).ok();
-    content.and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default()
+    content.and_then(|bytes| kybern_json::from_slice(&bytes).ok()).unwrap_or_default()
 }
 
 /// Sends a join request to the server at `url`. Retries until that server is up. A rejected token is only retried for
@@ -104,7 +104,7 @@ pub(super) async fn request_join(config: &ServerConfig, url: &str) -> Result<Joi
                     .map_err(|e| anyhow!(e))?
                     .to_bytes();
                 match code.as_u16() {
-                    200 => return serde_json::from_slice(&body).context("cannot read the server's response"),
+                    200 => return kybern_json::from_slice(&body).context("cannot read the server's response"),
                     // The first server may not have written the token and the roles yet.
                     401 | 403 if tokio::time::Instant::now() < token_deadline => {
                         "the token is not known yet".to_owned()
@@ -168,7 +168,7 @@ impl PathHandler for JoinHandler {
             level,
         };
         tracing::info!(user = %user.name, member, "a server is joining the cluster");
-        serde_json::to_vec(&response).map(PathResponse::from).map_err(|e| Status::internal(e.to_string()))
+        kybern_json::to_vec(&response).map(PathResponse::from).map_err(|e| Status::internal(e.to_string()))
     }
 }
 

@@ -121,7 +121,7 @@ impl ServersHandler {
 #[async_trait::async_trait]
 impl PathHandler for ServersHandler {
     async fn post(&self, user: &UserInfo, body: Bytes) -> Result<PathResponse, Status> {
-        let request: ServersRequest = serde_json::from_slice(&body).map_err(|e| Status::bad_request(e.to_string()))?;
+        let request: ServersRequest = kybern_json::from_slice(&body).map_err(|e| Status::bad_request(e.to_string()))?;
         let unavailable = |e: StoreError| match e {
             StoreError::NoLeader(reason) => Status::new(Reason::ServiceUnavailable, reason),
             other => Status::new(Reason::ServiceUnavailable, other.to_string()),
@@ -139,7 +139,7 @@ impl PathHandler for ServersHandler {
         let states = MemberStates { leader, members_with_full_disk, reports: store.reports() };
         let list: Vec<ServerEntry> =
             store.members().into_iter().map(|m| ServerEntry::from_member(m, &states)).collect();
-        serde_json::to_vec(&list).map(PathResponse::from).map_err(|e| Status::internal(e.to_string()))
+        kybern_json::to_vec(&list).map(PathResponse::from).map_err(|e| Status::internal(e.to_string()))
     }
 }
 

@@ -80,7 +80,7 @@ impl PathHandler for SnapshotHandler {
     async fn post(&self, user: &UserInfo, body: Bytes) -> Result<PathResponse, Status> {
         // Discard serde's error message, because it could contain the key.
         let key: FileKey =
-            serde_json::from_slice(&body).map_err(|_| Status::bad_request("the request must contain a file key"))?;
+            kybern_json::from_slice(&body).map_err(|_| Status::bad_request("the request must contain a file key"))?;
         let pieces = self.0.create(&key).await;
         let pieces = pieces.map_err(|error| Status::new(Reason::ServiceUnavailable, format!("{error:#}")))?;
         tracing::info!(user = %user.name, "sending a snapshot of the cluster");

@@ -7,9 +7,9 @@ use super::objects::{ObjectId, decode, remove_noise, storage_resource};
 use anyhow::Result;
 use kybern_api::{codec, kinds, tree};
 use kybern_apiserver::registry::keys::ROOT;
+use kybern_json::Value;
 use kybern_raftstore::backup::{Error, rows};
 use kybern_raftstore::model::KeyValue;
-use serde_json::Value;
 use std::cmp::Ordering;
 
 /// Resources that change all the time. They are only compared if they are selected explicitly.
@@ -173,10 +173,10 @@ mod tests {
     use super::super::format::SnapshotFile;
     use super::super::testing::{Sample, cluster_keys, passphrase};
     use super::*;
+    use kybern_json::json;
     use kybern_raftstore::Retention;
     use kybern_raftstore::memory::MemoryStore;
     use kybern_testkit::{Builder, TestServer};
-    use serde_json::json;
     use std::sync::Arc;
 
     const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";

@@ -29,10 +29,10 @@ pub fn extract(file: &Path, secret: Option<&SnapshotSecret>, id: ObjectId<'_>) -
 mod tests {
     use super::super::testing::{Sample, cluster_keys, passphrase, put_json};
     use super::*;
+    use kybern_json::{Value, json};
     use kybern_raftstore::Retention;
     use kybern_raftstore::memory::MemoryStore;
     use kybern_testkit::Builder;
-    use serde_json::{Value, json};
     use std::sync::Arc;
 
     #[tokio::test]

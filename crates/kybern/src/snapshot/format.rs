@@ -78,7 +78,7 @@ pub fn encode(header: &Header, key: &FileKey, keys: String, snapshot: StoreSnaps
 }
 
 fn encode_header(header: &Header) -> Result<Vec<u8>> {
-    let json = serde_json::to_vec(header)?;
+    let json = kybern_json::to_vec(header)?;
     let mut preamble =
         [&MAGIC[..], &FORMAT_VERSION.to_be_bytes(), &u32::try_from(json.len())?.to_be_bytes(), &json[..]].concat();
     preamble.extend(crc32fast::hash(&preamble).to_be_bytes());
@@ -215,7 +215,7 @@ impl SnapshotFile {
             );
         }
         let header =
-            serde_json::from_slice(&checksummed_bytes[MAGIC.len() + 8..]).context("its header cannot be read")?;
+            kybern_json::from_slice(&checksummed_bytes[MAGIC.len() + 8..]).context("its header cannot be read")?;
         let mut checksum = digest::Context::new(&SHA256);
         checksum.update(&preamble);
         Ok(Self { input: Box::new(input), position: preamble.len() as u64, checksum, preamble, header })

@@ -9,9 +9,9 @@ use kybern_apiserver::registry::keys::{Keys, parse_object_key};
 use kybern_authn::pki::ClusterKeys;
 use kybern_extensions::kind::custom_kind;
 use kybern_extensions::stored_version;
+use kybern_json::Value;
 use kybern_raftstore::backup::rows;
 use kybern_raftstore::model::KeyValue;
-use serde_json::Value;
 use std::fmt;
 
 /// The annotation in which `kubectl apply` keeps the applied object.
@@ -64,9 +64,9 @@ pub fn storage_resource<'a>(group: &'a str, plural: &'a str) -> (&'a str, &'a st
 /// Fails if it cannot be decrypted or parsed.
 pub fn decode(row: &KeyValue, def: Option<&KindDef>, keys: &ClusterKeys) -> Result<Value> {
     if def.is_none_or(|def| !def.encrypted) {
-        return Ok(serde_json::from_slice(&row.value)?);
+        return Ok(kybern_json::from_slice(&row.value)?);
     }
-    let mut object: Value = serde_json::from_slice(&keys.sealing.open(&row.value, &row.key)?)?;
+    let mut object: Value = kybern_json::from_slice(&keys.sealing.open(&row.value, &row.key)?)?;
     // An encrypted object does not contain its revision.
     if let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) {
         metadata.insert("resourceVersion".into(), row.mod_revision.to_string().into());
@@ -141,7 +141,7 @@ fn custom_object(row: &KeyValue, crd: &KeyValue) -> Result<Value> {
         custom_kind(&crd.value)?.context("the definition of this custom resource was not accepted")?;
     let kind = custom_resource.defs.first().context("no version of this custom resource was served")?.kind.as_str();
     let version = stored_version::api_version(&row.value).unwrap_or(&custom_resource.storage.implicit_api_version);
-    let mut object: Value = serde_json::from_slice(&row.value)?;
+    let mut object: Value = kybern_json::from_slice(&row.value)?;
     object["apiVersion"] = version.into();
     object["kind"] = kind.into();
     Ok(object)

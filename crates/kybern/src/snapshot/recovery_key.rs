@@ -11,8 +11,8 @@ use kybern_apiserver::registry::keys::Keys;
 use kybern_authn::pki::ClusterKeys;
 use kybern_authn::seal::random_key;
 use kybern_client::transport::{Resource, Target, Transport, Write};
+use kybern_json::{Value, json};
 use kybern_raftstore::backup::MemberData;
-use serde_json::{Value, json};
 
 const NAMESPACE: &str = "kube-system";
 /// Name of the Secret.
@@ -69,7 +69,7 @@ pub fn from_member_data(data: &MemberData, keys: &ClusterKeys) -> Result<Option<
 async fn get(api: &dyn Transport) -> Result<Option<String>> {
     match api.get(&secrets(), NAMESPACE, NAME).await {
         Err(status) if status.reason == Reason::NotFound => Ok(None),
-        result => read_field(&serde_json::from_slice(&result?.bytes)?).map(Some),
+        result => read_field(&kybern_json::from_slice(&result?.bytes)?).map(Some),
     }
 }
 

@@ -11,9 +11,9 @@ use kybern_api::meta::time::rfc3339;
 use kybern_api::{codec, tree};
 use kybern_apiserver::SERVER_LEASES;
 use kybern_apiserver::registry::keys::Keys;
+use kybern_json::Value;
 use kybern_raftstore::backup::{StoreBuilder, rows};
 use kybern_raftstore::model::KeyValue;
-use serde_json::Value;
 use std::fs::{self, File, Permissions, TryLockError};
 use std::io::ErrorKind;
 use std::net::SocketAddr;
@@ -171,7 +171,7 @@ pub fn revision_raise(created: Timestamp, now: Timestamp) -> u64 {
 /// Sets `timeAdded` to `now` on a node's taints. A node that was unreachable at the time of the snapshot may have
 /// recovered since, and its pods would otherwise be evicted before it can report its status.
 fn reset_taint_times(mut row: KeyValue, now: Timestamp) -> KeyValue {
-    let Ok(mut node) = serde_json::from_slice::<Value>(&row.value) else { return row };
+    let Ok(mut node) = kybern_json::from_slice::<Value>(&row.value) else { return row };
     let mut is_changed = false;
     tree::for_each(&mut node, "spec.taints", |taint| {
         if let Some(time_added) = taint.get_mut("timeAdded") {
@@ -196,13 +196,13 @@ mod tests {
     use super::*;
     use crate::keys;
     use bytes::Bytes;
+    use kybern_json::json;
     use kybern_raftstore::Retention;
     use kybern_raftstore::backup::StoreSnapshot;
     use kybern_raftstore::memory::MemoryStore;
     use kybern_raftstore::model::{Op, Txn};
     use kybern_raftstore::store::Store;
     use kybern_testkit::{Builder, TestServer};
-    use serde_json::json;
     use std::sync::Arc;
 
     const OBJECT_PATHS: [&str; 3] = [

@@ -132,14 +132,14 @@ impl ProgramFiles {
     }
 
     fn save_record(&self, record: &TrialRecord) -> Result<()> {
-        Ok(write_private(&self.record_path(), &serde_json::to_vec(record)?, false)?)
+        Ok(write_private(&self.record_path(), &kybern_json::to_vec(record)?, false)?)
     }
 
     /// Returns the state of the trial. None if there is no trial.
     fn load_record(&self) -> Result<Option<TrialRecord>> {
         match fs::read(self.record_path()) {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-            record => Ok(Some(serde_json::from_slice(&record?).unwrap_or_default())),
+            record => Ok(Some(kybern_json::from_slice(&record?).unwrap_or_default())),
         }
     }
 
@@ -225,12 +225,12 @@ impl ProgramFiles {
     pub fn record_failure(&self, reason: &str, program: &Path) -> Result<()> {
         let program = FileHash::of_file(program).with_context(|| format!("cannot read {}", program.display()))?;
         let record = FailureRecord { reason: reason.to_owned(), program };
-        Ok(write_private(&self.failure_file(), &serde_json::to_vec(&record)?, false)?)
+        Ok(write_private(&self.failure_file(), &kybern_json::to_vec(&record)?, false)?)
     }
 
     /// Returns why the last upgrade failed, or None if it did not fail.
     pub fn failure(&self) -> Option<FailureRecord> {
-        serde_json::from_slice(&fs::read(self.failure_file()).ok()?).ok()
+        kybern_json::from_slice(&fs::read(self.failure_file()).ok()?).ok()
     }
 
     /// Removes the record of the last failed upgrade.

@@ -138,7 +138,7 @@ impl HostProgram {
         let (request, part) = decode(message)?;
         let host = self.clone();
         let status = tokio::task::spawn_blocking(move || host.perform_action(request.action, &part)).await??;
-        Ok(serde_json::to_vec(&status)?.into())
+        Ok(kybern_json::to_vec(&status)?.into())
     }
 
     fn perform_action(&self, action: HostAction, part: &[u8]) -> Result<HostStatus> {

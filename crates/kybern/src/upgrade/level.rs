@@ -6,7 +6,7 @@ use anyhow::{Context, Result, bail};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use kybern_api::error::Reason;
 use kybern_client::transport::{APPLY_PATCH, Resource, Target, Transport, Write};
-use serde_json::json;
+use kybern_json::json;
 
 /// The highest level that this version supports.
 pub const LEVEL: u32 = 1;

@@ -152,7 +152,7 @@ impl From<FileHash> for String {
 /// Fails if the request cannot be encoded.
 pub fn encode(request: &HostRequest, part: &[u8]) -> Result<Bytes> {
     let mut message = BytesMut::new();
-    message.put_slice(&serde_json::to_vec(request)?);
+    message.put_slice(&kybern_json::to_vec(request)?);
     message.put_u8(b'\n');
     message.put_slice(part);
     Ok(message.freeze())
@@ -168,7 +168,7 @@ pub fn decode(message: &Bytes) -> Result<(HostRequest, Bytes)> {
     if part.len() > PART_SIZE {
         bail!("the part of the file is larger than {PART_SIZE} bytes");
     }
-    Ok((serde_json::from_slice(&message[..newline_index]).context("the request is invalid")?, part))
+    Ok((kybern_json::from_slice(&message[..newline_index]).context("the request is invalid")?, part))
 }
 
 #[cfg(test)]

@@ -11,8 +11,8 @@ use kybern_api::endpoints::SERVICE_NAME_LABEL;
 use kybern_api::error::Status;
 use kybern_api::object::{Object, ObjectMeta, shared_list};
 use kybern_client::transport::{List, Resource, Selection, Target, Transport, WatchEvent, Write};
+use kybern_json::{Map, Value, json};
 use serde::{Deserialize, Serialize};
-use serde_json::{Map, Value, json};
 use std::sync::Arc;
 
 /// The prefix of the labels that tell service proxies to ignore an object.
@@ -66,9 +66,9 @@ impl Transport for TrimmingTransport {
 /// An object's JSON. The metadata is a separate field, because it must be encoded first.
 #[derive(Deserialize, Serialize)]
 struct Document {
-    metadata: Map<String, Value>,
+    metadata: Map,
     #[serde(flatten)]
-    fields: Map<String, Value>,
+    fields: Map,
 }
 
 /// A function that removes the unused fields of one kind.
@@ -87,7 +87,7 @@ fn trim_function(resource: &Resource) -> Option<TrimFn> {
 fn trim(object: Object, trim_fields: TrimFn) -> Object {
     let Ok(mut document) = object.deserialize::<Document>() else { return object };
     trim_fields(&mut document);
-    let Ok(json) = serde_json::to_vec(&document) else { return object };
+    let Ok(json) = kybern_json::to_vec(&document) else { return object };
     let metadata = Arc::new(trim_metadata(&object.metadata));
     // The copy has no spare capacity.
     Object { metadata, revision: object.revision, bytes: Bytes::copy_from_slice(&json) }

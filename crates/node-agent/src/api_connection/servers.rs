@@ -16,7 +16,7 @@ impl KnownServers {
     /// file counts as empty, because any configured server will report the addresses of the others.
     pub(super) fn load(path: PathBuf, configured: Vec<String>) -> Self {
         let mut addresses: Vec<String> = match std::fs::read(&path) {
-            Ok(bytes) => serde_json::from_slice(&bytes).unwrap_or_else(|error| {
+            Ok(bytes) => kybern_json::from_slice(&bytes).unwrap_or_else(|error| {
                 tracing::warn!(path = %path.display(), %error, "cannot read the list of known servers");
                 Vec::new()
             }),
@@ -58,7 +58,7 @@ impl KnownServers {
 fn save(path: &Path, servers: &[String]) -> std::io::Result<()> {
     let temporary_path = path.with_extension("new");
     let mut file = std::fs::File::create(&temporary_path)?;
-    file.write_all(&serde_json::to_vec(servers)?)?;
+    file.write_all(&kybern_json::to_vec(servers)?)?;
     file.sync_all()?;
     std::fs::rename(temporary_path, path)
 }

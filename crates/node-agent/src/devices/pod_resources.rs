@@ -229,7 +229,7 @@ mod tests {
     use kybern_client::memory::MemoryApi;
     use kybern_client::transport::{Resource, Selection};
     use kybern_client::write::{ObjectPath, Writer};
-    use serde_json::json;
+    use kybern_json::json;
     use tonic::client::Grpc;
     use tonic_prost::ProstCodec;
 
@@ -295,7 +295,7 @@ mod tests {
             let claims = json!([{"name": "x", "resourceClaimName": "claim"}]);
             let spec = json!({"initContainers": init, "containers": [container], "resourceClaims": claims});
             let metadata = json!({"name": "p", "namespace": "ns", "uid": "mirror"});
-            serde_json::from_value(json!({"metadata": metadata, "spec": spec, "status": {"phase": phase}})).unwrap()
+            kybern_json::from_value(json!({"metadata": metadata, "spec": spec, "status": {"phase": phase}})).unwrap()
         };
         let pod_resources = used.for_pod(pod("Running"), Some("static".into())).unwrap();
         let names: Vec<&str> = pod_resources.containers.iter().map(|c| c.name.as_str()).collect();

@@ -29,7 +29,7 @@ impl StateFile {
             Err(e) if e.kind() == ErrorKind::NotFound => return T::default(),
             contents => contents.map_err(|e| e.to_string()),
         };
-        let state = contents.and_then(|text| serde_json::from_slice(&text).map_err(|e| e.to_string()));
+        let state = contents.and_then(|text| kybern_json::from_slice(&text).map_err(|e| e.to_string()));
         state.unwrap_or_else(|error| {
             tracing::error!(file = %path.display(), error, "cannot read saved resource allocations; ignoring them");
             T::default()
@@ -48,7 +48,7 @@ impl StateFile {
 }
 
 fn write(path: &Path, state: &impl Serialize) -> Result<()> {
-    let text = serde_json::to_vec(state).map_err(|source| Error::Encode { target: "state", source })?;
+    let text = kybern_json::to_vec(state).map_err(|source| Error::Encode { target: "state", source })?;
     private_file::replace(path, text).map_err(Error::file("write", path))
 }
 

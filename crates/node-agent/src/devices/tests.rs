@@ -20,11 +20,11 @@ use futures::StreamExt;
 use futures::stream::BoxStream;
 use k8s_openapi::api::core::v1::Pod;
 use kybern_client::memory::MemoryApi;
+use kybern_json::json;
 use kybern_wire::device_plugin as pb;
 use parking_lot::Mutex;
 use pb::device_plugin_server::{DevicePlugin, DevicePluginServer};
 use pb::registration_client::RegistrationClient;
-use serde_json::json;
 use std::sync::Arc;
 use std::time::Duration;
 use tempfile::TempDir;
@@ -264,7 +264,7 @@ async fn a_slow_allocation_only_delays_its_own_pod() {
     let managers = Arc::new(managers);
     let pod = |uid: &str| -> Pod {
         let container = json!({"name": "c", "resources": {"limits": {GPU: "1"}}});
-        serde_json::from_value(json!({"metadata": {"uid": uid}, "spec": {"containers": [container]}})).unwrap()
+        kybern_json::from_value(json!({"metadata": {"uid": uid}, "spec": {"containers": [container]}})).unwrap()
     };
     let (first_pod, task_managers) = (pod("first"), managers.clone());
     let slow_allocation = tokio::spawn(async move { task_managers.allocate(&first_pod).await });

@@ -3,8 +3,8 @@
 
 use super::reference;
 use crate::error::{Error, Result};
+use kybern_json::{Value, json};
 use serde::Deserialize;
-use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, HashMap};
 use std::io::{ErrorKind, Read, Seek, SeekFrom};
@@ -70,7 +70,7 @@ impl Blob {
         if self.size > MAX_JSON_SIZE {
             return Err(std::io::Error::other("too large for a manifest"));
         }
-        Ok(serde_json::from_reader(self.open()?)?)
+        Ok(kybern_json::from_reader(self.open()?)?)
     }
     fn is_gzip(&self) -> std::io::Result<bool> {
         let mut magic = [0; 2];
@@ -212,7 +212,7 @@ impl ImageArchive {
 
 /// Returns the descriptors in a manifest or index, with the labels that containerd's garbage collector expects.
 fn children(json: &Value) -> Vec<(String, Descriptor)> {
-    let parse = |v: &Value| serde_json::from_value::<Descriptor>(v.clone()).ok();
+    let parse = |v: &Value| kybern_json::from_value::<Descriptor>(v.clone()).ok();
     let list = |key: &str| json.get(key).and_then(Value::as_array).cloned().unwrap_or_default();
     let mut descriptors: Vec<(String, Descriptor)> = Vec::new();
     descriptors.extend(json.get("config").and_then(parse).map(|d| ("config".to_owned(), d)));
@@ -354,7 +354,7 @@ struct DockerImage {
 }
 
 fn read_docker_archive(files: &Files, manifest: &Blob) -> std::io::Result<ImageArchive> {
-    let images: Vec<DockerImage> = serde_json::from_reader(manifest.open()?)?;
+    let images: Vec<DockerImage> = kybern_json::from_reader(manifest.open()?)?;
     let member = |name: &str| {
         files
             .get(name)

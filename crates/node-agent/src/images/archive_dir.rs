@@ -47,7 +47,7 @@ pub fn imported_images(record_file: &Path) -> impl Iterator<Item = String> {
 }
 
 fn load_record(record_file: &Path) -> BTreeMap<String, ImportedArchive> {
-    std::fs::read(record_file).ok().and_then(|b| serde_json::from_slice(&b).ok()).unwrap_or_default()
+    std::fs::read(record_file).ok().and_then(|b| kybern_json::from_slice(&b).ok()).unwrap_or_default()
 }
 
 impl ArchiveDirectory {
@@ -138,7 +138,7 @@ impl ArchiveDirectory {
 
     fn save(&self, record: &BTreeMap<String, ImportedArchive>) -> Result<()> {
         let bytes =
-            serde_json::to_vec(record).map_err(|source| Error::Encode { target: "record of images", source })?;
+            kybern_json::to_vec(record).map_err(|source| Error::Encode { target: "record of images", source })?;
         std::fs::write(&self.record_file, bytes).map_err(Error::file("write", &self.record_file))
     }
 }

@@ -80,9 +80,9 @@ impl Keyring {
         let data = secret.data.as_ref();
         let value = |key: &str| data.and_then(|d| d.get(key)).map(|v| v.0.as_slice());
         let auths = if let Some(json) = value(".dockerconfigjson") {
-            serde_json::from_slice::<DockerConfig>(json).map_err(|e| e.to_string())?.auths
+            kybern_json::from_slice::<DockerConfig>(json).map_err(|e| e.to_string())?.auths
         } else if let Some(json) = value(".dockercfg") {
-            serde_json::from_slice(json).map_err(|e| e.to_string())?
+            kybern_json::from_slice(json).map_err(|e| e.to_string())?
         } else {
             return Err("the Secret has neither .dockerconfigjson nor .dockercfg".into());
         };
@@ -160,9 +160,9 @@ fn glob(pattern: &str, text: &str) -> bool {
 mod tests {
     use super::*;
     use k8s_openapi::ByteString;
-    use serde_json::json;
+    use kybern_json::json;
 
-    fn secret(key: &str, value: &serde_json::Value) -> Secret {
+    fn secret(key: &str, value: &kybern_json::Value) -> Secret {
         let data = BTreeMap::from([(key.to_owned(), ByteString(value.to_string().into_bytes()))]);
         Secret { data: Some(data), ..Secret::default() }
     }

@@ -166,11 +166,11 @@ mod tests {
     fn an_image_in_a_pods_spec_is_in_use() {
         let digest = format!("sha256:{}", "ab".repeat(32));
         let containers = ["r.x/tagged:1".to_owned(), format!("r.x/digest:1@{digest}")];
-        let containers = containers.map(|image| serde_json::json!({"name": "c", "image": image}));
-        let pod = serde_json::json!({"metadata": {}, "spec": {
+        let containers = containers.map(|image| kybern_json::json!({"name": "c", "image": image}));
+        let pod = kybern_json::json!({"metadata": {}, "spec": {
             "containers": containers, "initContainers": [{"name": "i", "image": "r.x/init:1"}],
             "volumes": [{"name": "v", "image": {"reference": "r.x/volume:1"}}, {"name": "e", "emptyDir": {}}]}});
-        let in_use: BTreeSet<String> = pod_images(&serde_json::from_value(pod).unwrap()).into_iter().collect();
+        let in_use: BTreeSet<String> = pod_images(&kybern_json::from_value(pod).unwrap()).into_iter().collect();
         let with_digest =
             pb::Image { id: "digest".into(), repo_digests: vec![format!("r.x/digest@{digest}")], ..Default::default() };
         let images = [image("volume", 10), image("tagged", 10), image("init", 10), image("other", 10), with_digest];
@@ -184,7 +184,7 @@ mod tests {
     #[test]
     fn an_image_from_an_archive_is_in_use() {
         let record = tempfile::NamedTempFile::new().unwrap();
-        let content = serde_json::json!({"a.tar": {"stamp": [1, 2, 3], "images": ["r.x/archive:1"]}});
+        let content = kybern_json::json!({"a.tar": {"stamp": [1, 2, 3], "images": ["r.x/archive:1"]}});
         std::fs::write(record.path(), content.to_string()).unwrap();
         let in_use: BTreeSet<String> = crate::images::archive_dir::imported_images(record.path()).collect();
         let images = [image("archive", 10), image("other", 10)];

@@ -258,7 +258,7 @@ fn has_repository(node: &NodeImagesView, repository: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use kybern_json::json;
 
     fn lookup_for(method: &str, path: &str, range: Option<&str>) -> Option<BlobLookup> {
         let mut request = Request::builder().method(method).uri(path);
@@ -304,7 +304,7 @@ mod tests {
 
     #[test]
     fn repositories_are_found_in_a_nodes_status() {
-        let node: NodeImagesView = serde_json::from_value(json!({"metadata": {}, "status": {"images": [
+        let node: NodeImagesView = kybern_json::from_value(json!({"metadata": {}, "status": {"images": [
             {"names": ["reg.x:5000/a/b@sha256:00", "reg.x:5000/a/b:1"], "sizeBytes": 1}, {"sizeBytes": 2}]}}))
         .unwrap();
         assert!(has_repository(&node, "reg.x:5000/a/b"));

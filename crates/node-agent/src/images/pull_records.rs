@@ -331,11 +331,11 @@ fn read_file<T: DeserializeOwned>(file: &Path) -> Result<Option<T>> {
         Err(e) if e.kind() == ErrorKind::NotFound => return Ok(None),
         bytes => bytes.map_err(Error::file("read", file))?,
     };
-    serde_json::from_slice(&bytes).map(Some).map_err(|source| Error::Decode { target: "image record", source })
+    kybern_json::from_slice(&bytes).map(Some).map_err(|source| Error::Decode { target: "image record", source })
 }
 
 fn write(dir: &Path, key: &str, record: &impl Serialize) -> Result<()> {
-    let text = serde_json::to_string(record).map_err(|source| Error::Encode { target: "image record", source })?;
+    let text = kybern_json::to_string(record).map_err(|source| Error::Encode { target: "image record", source })?;
     let file = dir.join(file_name(key));
     private_file::replace(&file, text).map_err(Error::file("write", &file))
 }

@@ -7,8 +7,8 @@ use kybern_api::error::Status;
 use kybern_authn::{AUTHENTICATED, AuthOutcome, Authenticator, Credentials, X509Authenticator, pki};
 use kybern_client::transport::{Resource, Transport};
 use kybern_client::write::{ObjectPath, Writer};
+use kybern_json::{Value, json};
 use parking_lot::Mutex;
-use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -104,7 +104,7 @@ impl AccessChecker {
             Ok(status) => {
                 let authenticated = status["authenticated"] == true;
                 let user: Option<UserInfo> =
-                    authenticated.then(|| serde_json::from_value(status["user"].clone()).ok()).flatten();
+                    authenticated.then(|| kybern_json::from_value(status["user"].clone()).ok()).flatten();
                 self.users.insert(key, user.clone(), TOKEN_TTL);
                 user
             }
@@ -144,7 +144,7 @@ impl AccessChecker {
         let path = ObjectPath { resource: &resource, namespace: "", name: "", subresource: "" };
         let review = json!({ "apiVersion": format!("{group}/v1"), "kind": kind, "spec": spec });
         let response = self.writer.create(path, &review).await?;
-        let response: Value = serde_json::from_slice(&response.bytes).map_err(|e| Status::internal(e.to_string()))?;
+        let response: Value = kybern_json::from_slice(&response.bytes).map_err(|e| Status::internal(e.to_string()))?;
         Ok(response["status"].clone())
     }
 }

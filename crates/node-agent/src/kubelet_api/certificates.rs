@@ -148,7 +148,7 @@ fn has_addresses(node: &Object, names: &[String]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use kybern_json::json;
 
     #[test]
     fn has_addresses_requires_every_name_among_the_node_addresses() {

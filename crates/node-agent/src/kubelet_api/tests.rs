@@ -14,8 +14,8 @@ use kybern_api::object::Object;
 use kybern_authn::pki::{self, ClusterKeys, IssuedCertificate};
 use kybern_authn::tls::{self, Identity, TrustStore};
 use kybern_client::transport::{List, Resource, Selection, Target, Transport, WatchEvent, Write};
+use kybern_json::{Value, json};
 use parking_lot::Mutex;
-use serde_json::{Value, json};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -51,7 +51,7 @@ impl Transport for ReviewApi {
     }
     async fn write(&self, target: &Target, write: Write) -> Result<Bytes, Status> {
         let Write::Create(body) = write else { return Err(Status::bad_request("only reviews are served")) };
-        let mut review: Value = serde_json::from_slice(&body).map_err(|e| Status::bad_request(e.to_string()))?;
+        let mut review: Value = kybern_json::from_slice(&body).map_err(|e| Status::bad_request(e.to_string()))?;
         self.reviews.lock().push(target.resource.plural.clone());
         let spec = &review["spec"];
         review["status"] = if target.resource.plural == "tokenreviews" {

@@ -12,10 +12,10 @@ use kybern_client::informer::Informer;
 use kybern_client::store::{NamespacedName, Store};
 use kybern_client::transport::{Resource, Selection, Transport};
 use kybern_client::write::{ObjectPath, Writer};
+use kybern_json::json;
 use rcgen::{CertificateParams, DnType, KeyPair};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, RootCertStore};
-use serde_json::json;
 use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
@@ -203,7 +203,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 const APPROVAL_WARNING_DELAY: Duration = Duration::from_secs(5);
 
 /// Creates the signing request. Retries after Unauthorized or Forbidden until [`AUTHORIZATION_TIMEOUT`] has passed.
-async fn create_signing_request(writer: &Writer, path: ObjectPath<'_>, body: &serde_json::Value) -> Result<()> {
+async fn create_signing_request(writer: &Writer, path: ObjectPath<'_>, body: &kybern_json::Value) -> Result<()> {
     let deadline = tokio::time::Instant::now() + AUTHORIZATION_TIMEOUT;
     loop {
         match writer.create(path, body).await {
@@ -264,7 +264,7 @@ async fn request(
 }
 
 /// Returns the CertificateSigningRequest for a client certificate or a serving certificate.
-fn signing_request_object(name: &str, csr: &str, is_serving: bool) -> serde_json::Value {
+fn signing_request_object(name: &str, csr: &str, is_serving: bool) -> kybern_json::Value {
     use base64::Engine;
     let (signer, usage) = if is_serving { (SERVING_SIGNER, "server auth") } else { (CLIENT_SIGNER, "client auth") };
     json!({

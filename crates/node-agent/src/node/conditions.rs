@@ -3,7 +3,7 @@
 use super::pressure::Pressure;
 use jiff::Timestamp;
 use kybern_api::meta::time;
-use serde_json::{Value, json};
+use kybern_json::{Value, json};
 
 /// The state from which the node's conditions are derived.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -70,14 +70,14 @@ pub async fn record_node_events(nodes: Arc<Informer>, name: String, events: Even
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use kybern_json::json;
 
     #[test]
     fn readiness_and_schedulability_changes_are_recorded() {
         let state = |ready: &str, cordoned: bool| {
             let condition = json!({"type": "Ready", "status": ready});
             let node = json!({"spec": {"unschedulable": cordoned}, "status": {"conditions": [condition]}});
-            NodeState::from_node(&serde_json::from_value(node).unwrap())
+            NodeState::from_node(&kybern_json::from_value(node).unwrap())
         };
         for (before, after, expected) in [
             (NodeState::default(), state("False", false), vec![]),

@@ -20,8 +20,8 @@ use crate::runtime::{POD_UID, Runtime, containerd};
 use k8s_openapi::api::core::v1::Pod;
 use kybern_api::environment::Clock;
 use kybern_client::informer::Informer;
+use kybern_json::Value;
 use kybern_wire::cri as pb;
-use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::path::Path;
 use std::sync::Arc;
@@ -413,8 +413,8 @@ mod tests {
     use kybern_api::environment::FixedClock;
     use kybern_client::memory::MemoryApi;
     use kybern_client::transport::{Resource, Selection};
+    use kybern_json::json;
     use nix::mount::{MsFlags, mount};
-    use serde_json::json;
 
     #[test]
     fn a_directory_is_measured_without_following_links() {
@@ -445,7 +445,7 @@ mod tests {
         mount(Some("tmpfs"), &nested_mount, Some("tmpfs"), MsFlags::empty(), None::<&str>).unwrap();
         std::fs::write(nested_mount.join("f"), vec![1; 1_000_000]).unwrap();
         let spec = json!({"containers": [], "volumes": [{"name": "v", "emptyDir": {}}]});
-        let pod = serde_json::from_value(json!({"metadata": {"uid": "u"}, "spec": spec})).unwrap();
+        let pod = kybern_json::from_value(json!({"metadata": {"uid": "u"}, "spec": spec})).unwrap();
         let used = disk_usage(&paths, &pod, &Value::Null);
         unmount_below(&[dir.path()]).unwrap();
         assert!(used.files < 100_000 && used.volumes["v"] < 100_000, "{used:?}");
@@ -453,7 +453,7 @@ mod tests {
 
     #[test]
     fn candidates_are_measured_by_their_usage_of_the_scarce_resource() {
-        let pod: Pod = serde_json::from_value(json!({
+        let pod: Pod = kybern_json::from_value(json!({
             "metadata": {"uid": "u"},
             "spec": {"priority": 5, "containers": [{"name": "a", "resources": {"requests": {"memory": "1Ki"}}}],
                 "volumes": [{"name": "v", "emptyDir": {}}]},
@@ -471,7 +471,7 @@ mod tests {
         assert_eq!(memory.request, 1024);
         let mut with_pod_requests = pod.clone();
         let at_pod_level = json!({"requests": {"memory": "1Mi"}});
-        with_pod_requests.spec.as_mut().unwrap().resources = Some(serde_json::from_value(at_pod_level).unwrap());
+        with_pod_requests.spec.as_mut().unwrap().resources = Some(kybern_json::from_value(at_pod_level).unwrap());
         let memory = eviction_candidate(&with_pod_requests, summary, Signal::Memory, &paths, &cgroups);
         assert_eq!(memory.request, 1 << 20, "pod-level requests count");
         let volume = paths.pod("u").join("volumes/v");
@@ -507,7 +507,7 @@ mod tests {
     fn static_and_system_critical_pods_are_critical() {
         let pod = |metadata: Value, priority: i32| -> Pod {
             let spec = json!({"priority": priority, "containers": []});
-            serde_json::from_value(json!({"metadata": metadata, "spec": spec})).unwrap()
+            kybern_json::from_value(json!({"metadata": metadata, "spec": spec})).unwrap()
         };
         assert!(spec::is_critical(&pod(json!({"annotations": {spec::CONFIG_MIRROR: "u"}}), 0)));
         assert!(spec::is_critical(&pod(json!({}), spec::SYSTEM_CRITICAL_PRIORITY)));

@@ -5,7 +5,7 @@ use kybern_api::environment::Clock;
 use kybern_api::meta::time;
 use kybern_client::transport::{MERGE_PATCH, Resource};
 use kybern_client::write::{ObjectPath, Writer};
-use serde_json::json;
+use kybern_json::json;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;

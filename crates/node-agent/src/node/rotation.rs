@@ -13,7 +13,7 @@ use kybern_api::object::Object;
 use kybern_client::informer::Informer;
 use kybern_client::transport::{MERGE_PATCH, Resource, Selection};
 use kybern_client::write::{ObjectPath, Writer};
-use serde_json::json;
+use kybern_json::json;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
@@ -130,8 +130,8 @@ fn nodes() -> Resource {
 mod tests {
     use super::*;
     use kybern_client::memory::MemoryApi;
+    use kybern_json::Value;
     use rcgen::{CertificateParams, KeyPair};
-    use serde_json::Value;
     use std::collections::BTreeMap;
 
     fn ca() -> String {

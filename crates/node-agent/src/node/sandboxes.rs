@@ -5,9 +5,9 @@ use crate::pods::lookup::netns_path;
 use crate::runtime::{POD_NAME, POD_NAMESPACE, Runtime};
 use futures::future::try_join_all;
 use kybern_api::error::Status;
+use kybern_json::Value;
 use kybern_node_network::net::netns;
 use kybern_wire::cri as pb;
-use serde_json::Value;
 
 /// A running sandbox, with its cgroup path and network counters.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -54,7 +54,7 @@ async fn sandbox_info(runtime: &dyn Runtime, sandbox: pb::PodSandbox) -> Result<
         Err(e) if e.is_not_found() => return Ok(None),
         response => response?,
     };
-    let info = response.info.get("info").and_then(|info| serde_json::from_str(info).ok());
+    let info = response.info.get("info").and_then(|info| kybern_json::from_str(info).ok());
     Ok(Some((sandbox, info.unwrap_or_default())))
 }
 

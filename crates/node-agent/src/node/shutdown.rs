@@ -169,13 +169,13 @@ mod tests {
     use kybern_client::memory::MemoryApi;
     use kybern_client::transport::{MERGE_PATCH, Resource, Selection};
     use kybern_client::write::{ObjectPath, Writer};
-    use serde_json::json;
+    use kybern_json::json;
 
     #[test]
     fn pod_grace_period_applies_if_it_is_shorter() {
         let pod = |grace: i64, priority: i32| -> Pod {
             let spec = json!({"containers": [], "terminationGracePeriodSeconds": grace, "priority": priority});
-            serde_json::from_value(json!({"metadata": {}, "spec": spec})).unwrap()
+            kybern_json::from_value(json!({"metadata": {}, "spec": spec})).unwrap()
         };
         assert_eq!(pod_termination(&pod(5, 0), GRACE_PERIOD).grace, Some(5));
         assert_eq!(pod_termination(&pod(600, 0), GRACE_PERIOD).grace, Some(20));

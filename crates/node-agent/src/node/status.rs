@@ -17,8 +17,8 @@ use kybern_api::meta::quantity::Quantity;
 use kybern_client::transport::{MERGE_PATCH, Resource};
 use kybern_client::typed::merge_diff;
 use kybern_client::write::{ObjectPath, Writer};
+use kybern_json::{Value, json};
 use kybern_wire::cri as pb;
-use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -116,7 +116,7 @@ impl NodeStatusUpdater {
             Err(e) => return Err(e.into()),
         };
         let node: Node =
-            serde_json::from_slice(&response).map_err(|source| Error::Decode { target: "Node", source })?;
+            kybern_json::from_slice(&response).map_err(|source| Error::Decode { target: "Node", source })?;
         Ok(node.metadata.uid.unwrap_or_default())
     }
 
@@ -464,7 +464,7 @@ mod tests {
         }
         for (handlers, name, has_user_namespaces) in [(json!([]), "", false), (json!(["runc"]), "runc", true)] {
             let features = pb::RuntimeHandlerFeatures { user_namespaces: has_user_namespaces, ..Default::default() };
-            let names: Vec<String> = serde_json::from_value(handlers).unwrap();
+            let names: Vec<String> = kybern_json::from_value(handlers).unwrap();
             updater.features.handlers = names.into_iter().map(|name| (name, features)).collect();
             updater.write_status(&NodeHealth::default()).await.unwrap();
             let handler = api.tree(&nodes(), "", "n1").unwrap()["status"]["runtimeHandlers"][0].clone();

@@ -209,12 +209,12 @@ fn requests_apparmor(spec: &PodSpec) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use kybern_json::json;
 
     #[test]
     fn pods_that_need_missing_features_are_rejected_with_the_kubelets_reasons() {
         let sysctl = |name: &str| json!({"securityContext": {"sysctls": [{"name": name, "value": "1"}]}});
-        let merge = |mut base: serde_json::Value, overlay: serde_json::Value| {
+        let merge = |mut base: kybern_json::Value, overlay: kybern_json::Value| {
             base.as_object_mut().unwrap().extend(overlay.as_object().unwrap().clone());
             base
         };
@@ -247,7 +247,7 @@ mod tests {
         let features = RuntimeFeatures { unsafe_sysctls: vec!["kernel.msg*".into()], ..RuntimeFeatures::default() };
         for (spec, reason, message) in cases {
             let spec = merge(spec, json!({"containers": []}));
-            let pod: Pod = serde_json::from_value(json!({"metadata": {}, "spec": spec})).unwrap();
+            let pod: Pod = kybern_json::from_value(json!({"metadata": {}, "spec": spec})).unwrap();
             let termination = feature_rejection(&pod, &features).unwrap_or_default();
             assert_eq!((termination.reason.as_str(), termination.message.as_str()), (reason, message), "{pod:?}");
         }
@@ -285,7 +285,7 @@ mod tests {
         assert!(features.handler("").user_namespaces && features.supplemental_groups_policy);
         assert!(["gvisor", "none"].iter().all(|name| !features.handler(name).user_namespaces));
         let strict = json!({"securityContext": {"supplementalGroupsPolicy": "Strict"}, "containers": []});
-        let strict = serde_json::from_value(json!({"metadata": {}, "spec": strict})).unwrap();
+        let strict = kybern_json::from_value(json!({"metadata": {}, "spec": strict})).unwrap();
         assert!(feature_rejection(&strict, &features).is_none());
         let old_runtime = RuntimeFeatures::default().with_status(&pb::StatusResponse::default());
         assert!(!old_runtime.handler("").user_namespaces && feature_rejection(&strict, &old_runtime).is_some());
@@ -293,20 +293,20 @@ mod tests {
 
     #[test]
     fn a_pod_that_does_not_fit_is_rejected_with_the_kubelets_reasons() {
-        let node: Node = serde_json::from_value(json!({
+        let node: Node = kybern_json::from_value(json!({
             "metadata": {"name": "n1", "labels": {"disk": "ssd"}},
             "spec": {"taints": [{"key": "k", "effect": "NoExecute"}, {"key": "later", "effect": "NoSchedule"}]},
         }))
         .unwrap();
         let tolerations = json!([{"key": "k", "operator": "Exists"}]);
-        let pod = |spec: serde_json::Value| -> Pod {
+        let pod = |spec: kybern_json::Value| -> Pod {
             let mut merged = json!({"containers": [{"name": "a", "ports": [{"containerPort": 1, "hostPort": 80}],
                 "resources": {"requests": {"cpu": "1"}}}], "tolerations": tolerations});
             merged.as_object_mut().unwrap().extend(spec.as_object().unwrap().clone());
-            serde_json::from_value(json!({"metadata": {}, "spec": merged})).unwrap()
+            kybern_json::from_value(json!({"metadata": {}, "spec": merged})).unwrap()
         };
         let other_pod = PodRequests::from_pod(&pod(json!({})));
-        let rejection = |spec: serde_json::Value, cpu: i64, others: &[&PodRequests], is_static: bool| {
+        let rejection = |spec: kybern_json::Value, cpu: i64, others: &[&PodRequests], is_static: bool| {
             let pod = pod(spec);
             let allocatable = [("cpu", cpu), (admitted_pods::PODS, 9)].map(|(k, v)| (k.to_owned(), v)).into();
             let target = AdmissionNode { name: "n1", node: Some(&node), allocatable: &allocatable, others };
@@ -333,8 +333,9 @@ mod tests {
 
     #[test]
     fn a_node_under_pressure_admits_only_some_pods() {
-        let pod =
-            |spec: serde_json::Value| -> Pod { serde_json::from_value(json!({"metadata": {}, "spec": spec})).unwrap() };
+        let pod = |spec: kybern_json::Value| -> Pod {
+            kybern_json::from_value(json!({"metadata": {}, "spec": spec})).unwrap()
+        };
         let best_effort = pod(json!({"containers": [{"name": "a"}]}));
         let rejection = |pod: &Pod, shutting_down, pressures: &[Pressure]| {
             node_state_rejection(pod, &NodeAdmissionState { shutting_down, pressures }).map(|e| e.reason)

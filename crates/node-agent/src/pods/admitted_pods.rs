@@ -55,7 +55,7 @@ pub struct PreemptionRank {
 impl PodRequests {
     /// Returns the requests in a pod's spec.
     pub fn from_pod(pod: &Pod) -> Self {
-        let spec_json = serde_json::to_value(&pod.spec).unwrap_or_default();
+        let spec_json = kybern_json::to_value(&pod.spec).unwrap_or_default();
         let requests = quota::pod::pod_resources(&spec_json, "requests").into_iter();
         let mut amounts: ResourceList = requests
             .map(|(name, q)| (name.to_string(), if name == "cpu" { q.milli() } else { q.value() }))
@@ -175,13 +175,13 @@ pub fn has_port_conflict(pod: &PodRequests, others: &[&PodRequests]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use kybern_json::json;
 
-    fn pod_requests(containers: serde_json::Value) -> PodRequests {
+    fn pod_requests(containers: kybern_json::Value) -> PodRequests {
         let pod = json!({"metadata": {}, "spec": {"containers": containers}});
-        PodRequests::from_pod(&serde_json::from_value(pod).unwrap())
+        PodRequests::from_pod(&kybern_json::from_value(pod).unwrap())
     }
-    fn requesting(requests: serde_json::Value) -> PodRequests {
+    fn requesting(requests: kybern_json::Value) -> PodRequests {
         pod_requests(json!([{"name": "a", "resources": {"requests": requests}}]))
     }
     fn node_allocatable() -> ResourceList {
@@ -219,7 +219,7 @@ mod tests {
         let containers = json!([{"name": "a", "resources": {"requests": {"example.com/gpu": "1", "x.com/y": "2"}}}]);
         let pod = json!({"metadata": {}, "spec": {"containers": containers},
             "status": {"extendedResourceClaimStatus": claim_status}});
-        let requests = PodRequests::from_pod(&serde_json::from_value(pod).unwrap());
+        let requests = PodRequests::from_pod(&kybern_json::from_value(pod).unwrap());
         assert_eq!((requests.request("example.com/gpu"), requests.request("x.com/y")), (0, 2));
     }
 

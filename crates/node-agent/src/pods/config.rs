@@ -382,13 +382,13 @@ fn bind_mount(container_path: &str, host: &Path, readonly: bool) -> pb::Mount {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use kybern_json::json;
 
     fn config() -> Config {
         Config::new("n1", Path::new("/d"), Path::new("/s"), [192, 0, 2, 1].into())
     }
-    fn pod(spec: serde_json::Value) -> Pod {
-        serde_json::from_value(json!({"metadata": {"name": "web-0", "namespace": "ns", "uid": "u"}, "spec": spec}))
+    fn pod(spec: kybern_json::Value) -> Pod {
+        kybern_json::from_value(json!({"metadata": {"name": "web-0", "namespace": "ns", "uid": "u"}, "spec": spec}))
             .unwrap()
     }
 

@@ -96,16 +96,16 @@ fn apply_limits(mut config: pb::DnsConfig) -> PodDnsConfig {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use kybern_json::json;
     use std::path::Path;
 
     const NODE_RESOLV_CONF: &str =
         "search old.example\nnameserver 192.0.2.53\nsearch corp.example .\noptions edns0 ndots:2\n# x\n";
 
-    fn dns_for(mut spec: serde_json::Value) -> PodDnsConfig {
+    fn dns_for(mut spec: kybern_json::Value) -> PodDnsConfig {
         spec["containers"] = json!([]);
         let pod: Pod =
-            serde_json::from_value(json!({"metadata": {"name": "web-0", "namespace": "ns"}, "spec": spec})).unwrap();
+            kybern_json::from_value(json!({"metadata": {"name": "web-0", "namespace": "ns"}, "spec": spec})).unwrap();
         let config = Config::new("n1", Path::new("/d"), Path::new("/s"), [192, 0, 2, 1].into());
         pod_dns_config(&config, &pod, pod.spec.as_ref().unwrap(), NODE_RESOLV_CONF)
     }

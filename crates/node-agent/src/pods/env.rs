@@ -206,23 +206,23 @@ fn add_service_variables(service: &Service, name: &str, vars: &mut Vec<(String, 
 mod tests {
     use super::*;
     use k8s_openapi::api::core::v1::{ConfigMap, Secret};
-    use serde_json::json;
+    use kybern_json::json;
 
     struct Objects;
     impl ObjectLookup for Objects {
         fn config_map(&self, _: &str, name: &str) -> Option<ConfigMap> {
-            (name == "cm").then(|| serde_json::from_value(json!({"data": {"k": "v"}})).unwrap())
+            (name == "cm").then(|| kybern_json::from_value(json!({"data": {"k": "v"}})).unwrap())
         }
         fn secret(&self, _: &str, name: &str) -> Option<Secret> {
-            (name == "s").then(|| serde_json::from_value(json!({"data": {"p": "cHc="}})).unwrap())
+            (name == "s").then(|| kybern_json::from_value(json!({"data": {"p": "cHc="}})).unwrap())
         }
     }
 
-    fn environment_for(container: serde_json::Value) -> Result<Vec<(String, String)>> {
+    fn environment_for(container: kybern_json::Value) -> Result<Vec<(String, String)>> {
         let pod: Pod =
-            serde_json::from_value(json!({"metadata": {"name": "p", "namespace": "n"}, "spec": {"containers": []}}))
+            kybern_json::from_value(json!({"metadata": {"name": "p", "namespace": "n"}, "spec": {"containers": []}}))
                 .unwrap();
-        let services: Vec<Service> = serde_json::from_value(json!([
+        let services: Vec<Service> = kybern_json::from_value(json!([
             {"metadata": {"name": "my-db", "namespace": "n"}, "spec": {"clusterIP": "10.43.0.7", "ports": [{"port": 5432, "name": "pg"}]}},
             {"metadata": {"name": "other", "namespace": "m"}, "spec": {"clusterIP": "10.43.0.8", "ports": [{"port": 1}]}},
             {"metadata": {"name": "headless", "namespace": "n"}, "spec": {"clusterIP": "None", "ports": [{"port": 1}]}},
@@ -232,7 +232,7 @@ mod tests {
         let volumes = BTreeMap::from([("v".to_owned(), PathBuf::from("/nonexistent"))]);
         let sources =
             EnvSources { pod: &pod, context: &context, lookup: &Objects, services: &services, volumes: &volumes };
-        environment(&sources, &serde_json::from_value(container).unwrap())
+        environment(&sources, &kybern_json::from_value(container).unwrap())
     }
 
     #[test]
@@ -273,7 +273,7 @@ mod tests {
     #[test]
     fn service_urls_have_brackets_around_ipv6_addresses() {
         let service = json!({"metadata": {}, "spec": {"clusterIP": "fd43::7", "ports": [{"port": 80}]}});
-        let (service, mut vars): (Service, _) = (serde_json::from_value(service).unwrap(), Vec::new());
+        let (service, mut vars): (Service, _) = (kybern_json::from_value(service).unwrap(), Vec::new());
         add_service_variables(&service, "web", &mut vars);
         assert_eq!(find_var(&vars, "WEB_PORT").as_deref(), Some("tcp://[fd43::7]:80"));
         assert_eq!(find_var(&vars, "WEB_SERVICE_HOST").as_deref(), Some("fd43::7"));

@@ -41,7 +41,7 @@ pub fn limit_violation(pod: &Pod, usage: &DiskUsage) -> Option<Termination> {
             return evicted(format!("Usage of EmptyDir volume \"{}\" exceeds the limit \"{limit}\". ", volume.name));
         }
     }
-    let limits = quota::pod::pod_resources(&serde_json::to_value(spec).unwrap_or_default(), "limits");
+    let limits = quota::pod::pod_resources(&kybern_json::to_value(spec).unwrap_or_default(), "limits");
     // The sum of the containers' limits applies to the whole pod, including its volumes.
     if let Some(total) = limits.get(EPHEMERAL_STORAGE)
         && usage.containers.values().chain(usage.volumes.values()).sum::<i64>() + usage.files > total.value()
@@ -64,7 +64,7 @@ pub fn limit_violation(pod: &Pod, usage: &DiskUsage) -> Option<Termination> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use kybern_json::json;
 
     fn pod(limits: [Option<&str>; 2], volume_limit: Option<&str>) -> Pod {
         let container = |name: &str, limit: Option<&str>| match limit {
@@ -72,7 +72,7 @@ mod tests {
             None => json!({"name": name}),
         };
         let volumes = volume_limit.map(|v| json!([{"name": "v", "emptyDir": {"sizeLimit": v}}]));
-        serde_json::from_value(json!({"metadata": {}, "spec": {
+        kybern_json::from_value(json!({"metadata": {}, "spec": {
             "containers": [container("a", limits[0]), container("b", limits[1])], "volumes": volumes}}))
         .unwrap()
     }
@@ -112,7 +112,7 @@ mod tests {
     #[test]
     fn sidecar_limits_count_towards_the_pod_limit() {
         let limited = |limit: &str| json!({"limits": {EPHEMERAL_STORAGE: limit}});
-        let pod: Pod = serde_json::from_value(json!({"metadata": {}, "spec": {
+        let pod: Pod = kybern_json::from_value(json!({"metadata": {}, "spec": {
             "initContainers": [{"name": "s", "restartPolicy": "Always", "resources": limited("800")}],
             "containers": [{"name": "a", "resources": limited("200")}]}}))
         .unwrap();

@@ -106,11 +106,11 @@ pub fn resource_value(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use kybern_json::json;
 
     #[test]
     fn fields_are_read_from_the_pod() {
-        let pod: Pod = serde_json::from_value(json!({
+        let pod: Pod = kybern_json::from_value(json!({
             "metadata": {"name": "p", "labels": {"b": "2", "a": "1"}}, "spec": {"containers": [], "nodeName": "n"},
         }))
         .unwrap();
@@ -126,13 +126,13 @@ mod tests {
 
     #[test]
     fn resources_are_divided_and_rounded_up() {
-        let container: Container = serde_json::from_value(json!({
+        let container: Container = kybern_json::from_value(json!({
             "name": "c", "resources": {"limits": {"cpu": "1500m", "memory": "100Mi"}},
         }))
         .unwrap();
         let context = FieldContext { cpu_milli: 2000, memory: 1 << 30, ..Default::default() };
         let value = |resource: &str, divisor: &str| {
-            let selector = serde_json::from_value(json!({"resource": resource, "divisor": divisor})).unwrap();
+            let selector = kybern_json::from_value(json!({"resource": resource, "divisor": divisor})).unwrap();
             resource_of(&container, &context, &selector)
         };
         assert_eq!(value("limits.cpu", "0"), "2");

@@ -153,7 +153,7 @@ static INSECURE_TLS_CONFIG: LazyLock<Arc<rustls::ClientConfig>> = LazyLock::new(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use kybern_json::json;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpListener;
 
@@ -200,9 +200,9 @@ mod tests {
     }
 
     fn target(port: u16) -> (HandlerTarget, HTTPGetAction) {
-        let container = serde_json::from_value(json!({"name": "c"})).unwrap();
+        let container = kybern_json::from_value(json!({"name": "c"})).unwrap();
         let action = json!({"port": port, "path": "p", "httpHeaders": [{"name": "X-A", "value": "b"}]});
-        (HandlerTarget { id: "c".into(), ip: "127.0.0.1".into(), container }, serde_json::from_value(action).unwrap())
+        (HandlerTarget { id: "c".into(), ip: "127.0.0.1".into(), container }, kybern_json::from_value(action).unwrap())
     }
 
     #[tokio::test]

@@ -87,7 +87,7 @@ pub fn mount_option(medium: &str, pod: &Pod) -> Result<Option<String>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use kybern_json::json;
 
     const MIB: i64 = 1 << 20;
 
@@ -118,13 +118,13 @@ mod tests {
 
     #[test]
     fn a_volume_uses_the_page_size_that_containers_request() {
-        let pod = |requests: serde_json::Value| -> Pod {
+        let pod = |requests: kybern_json::Value| -> Pod {
             let c = json!({"name": "a", "resources": {"requests": requests}});
-            serde_json::from_value(json!({"metadata": {}, "spec": {"containers": [c]}})).unwrap()
+            kybern_json::from_value(json!({"metadata": {}, "spec": {"containers": [c]}})).unwrap()
         };
         let small = json!({"hugepages-2Mi": "4Mi"});
         let both = json!({"hugepages-2Mi": "4Mi", "hugepages-1Gi": "1Gi"});
-        let option = |medium: &str, requests: &serde_json::Value| {
+        let option = |medium: &str, requests: &kybern_json::Value| {
             mount_option(medium, &pod(requests.clone())).map_err(|e| e.to_string())
         };
         let ok = |text: &str| Ok(Some(text.to_owned()));

@@ -148,8 +148,8 @@ impl ContainerLookup for RuntimeContainerLookup {
     async fn sandbox_netns(&self, sandbox: &str) -> Result<PathBuf, Status> {
         let verbose = true;
         let response = self.runtime.sandbox_status(sandbox, verbose).await.map_err(internal_error)?;
-        let info: serde_json::Value =
-            response.info.get("info").and_then(|i| serde_json::from_str(i).ok()).unwrap_or_default();
+        let info: kybern_json::Value =
+            response.info.get("info").and_then(|i| kybern_json::from_str(i).ok()).unwrap_or_default();
         netns_path(&info).ok_or_else(|| Status::internal(format!("sandbox {sandbox} is not running")))
     }
 
@@ -160,7 +160,7 @@ impl ContainerLookup for RuntimeContainerLookup {
 
 /// Returns the path of a sandbox's network namespace, given the runtime's information about the sandbox. The path is
 /// derived from the sandbox's PID. CRI-O's sandboxes have no process, so for them it comes from the OCI spec.
-pub(crate) fn netns_path(info: &serde_json::Value) -> Option<PathBuf> {
+pub(crate) fn netns_path(info: &kybern_json::Value) -> Option<PathBuf> {
     if let Some(pid) = info["pid"].as_i64() {
         return (pid > 0).then(|| format!("/proc/{pid}/ns/net").into());
     }
@@ -179,13 +179,13 @@ mod tests {
     use kybern_client::memory::MemoryApi;
     use kybern_client::transport::{Resource, Selection};
     use kybern_client::write::{ObjectPath, Writer};
+    use kybern_json::json;
     use kybern_wire::cri as pb;
-    use serde_json::json;
     use std::path::Path;
     use tokio_util::sync::CancellationToken;
 
     /// Returns an informer with the pod `p`, whose container `c` has this `lastState`.
-    async fn pod_informer(last_state: serde_json::Value) -> Arc<Informer> {
+    async fn pod_informer(last_state: kybern_json::Value) -> Arc<Informer> {
         let (api, pods) = (Arc::new(MemoryApi::default()), Resource::new("", "v1", "pods"));
         let status = json!({"containerStatuses": [{"name": "c", "image": "", "imageID": "", "ready": false,
             "restartCount": 1, "lastState": last_state}]});

@@ -159,8 +159,8 @@ async fn sandbox_netns_name(runtime: &dyn Runtime, sandbox: &str) -> Result<Opti
         response => response?,
     };
     let info = response.info.get("info").map(String::as_str).unwrap_or_default();
-    let info: serde_json::Value =
-        serde_json::from_str(info).map_err(|source| Error::Decode { target: "PodSandboxStatus", source })?;
+    let info: kybern_json::Value =
+        kybern_json::from_str(info).map_err(|source| Error::Decode { target: "PodSandboxStatus", source })?;
     let namespaces = info.pointer("/runtimeSpec/linux/namespaces").and_then(|n| n.as_array()).into_iter().flatten();
     let path = namespaces.filter(|n| n["type"] == "network").find_map(|n| n["path"].as_str());
     Ok(path.and_then(|p| Path::new(p).file_name()).map(OsString::from))
@@ -198,7 +198,7 @@ mod tests {
         fn new() -> Self {
             let dir = tempfile::tempdir().unwrap();
             let paths = Paths::new(&dir.path().join("d"), &dir.path().join("s"));
-            let conf: cni::NetConf = serde_json::from_value(serde_json::json!({
+            let conf: cni::NetConf = kybern_json::from_value(kybern_json::json!({
                 "cniVersion": "1.0.0", "type": "kybern", "podCIDR": POD_CIDR, "dataDir": paths.pod_addresses(),
             }))
             .unwrap();

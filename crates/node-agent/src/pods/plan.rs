@@ -457,7 +457,7 @@ mod tests {
     #[derive(Deserialize)]
     struct Case {
         name: String,
-        pod: serde_json::Value,
+        pod: kybern_json::Value,
         #[serde(default)]
         observed: ObservedPod,
         #[serde(default)]
@@ -496,7 +496,7 @@ mod tests {
         let cases: Vec<Case> = serde_saphyr::from_str(include_str!("cases/plan.yaml")).expect("cases parse");
         assert!(cases.len() > 10);
         for case in cases {
-            let pod: Pod = serde_json::from_value(case.pod).expect(&case.name);
+            let pod: Pod = kybern_json::from_value(case.pod).expect(&case.name);
             let input = PlanInput {
                 pod: &pod,
                 observed: &case.observed,

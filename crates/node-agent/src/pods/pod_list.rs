@@ -4,7 +4,7 @@ use super::spec::CONFIG_MIRROR;
 use super::static_pods::mirrored_uid;
 use crate::error::{Error, Result};
 use kybern_api::object::Object;
-use serde_json::Value;
+use kybern_json::Value;
 
 /// Encodes pods as a JSON PodList, with each mirror pod replaced by its static pod.
 ///
@@ -41,7 +41,7 @@ fn static_pod(mirror: &Object, uid: String) -> Result<Value> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use kybern_json::json;
 
     #[test]
     fn static_pods_are_listed_under_their_own_uid() {
@@ -55,7 +55,7 @@ mod tests {
             pod(json!({ "name": "web", "uid": "u1" })),
             pod(json!({ "name": "dns-n1", "uid": "u2", "annotations": annotations, "ownerReferences": owner })),
         ];
-        let list: Value = serde_json::from_slice(&encode_pod_list(&pods).unwrap()).unwrap();
+        let list: Value = kybern_json::from_slice(&encode_pod_list(&pods).unwrap()).unwrap();
         assert_eq!((&list["kind"], &list["apiVersion"]), (&json!("PodList"), &json!("v1")));
         assert_eq!(list["items"][0]["metadata"]["uid"], "u1");
         assert_eq!(

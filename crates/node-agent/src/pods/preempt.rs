@@ -92,13 +92,13 @@ fn distance(missing: &MissingResources, pod: &PodRequests) -> f64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use kybern_json::json;
 
     fn requests(cpu: &str, qos: &str, priority: i32) -> PodRequests {
         let c = json!({"name": "a", "resources": {"requests": {"cpu": cpu}}});
         let pod =
             json!({"metadata": {}, "spec": {"containers": [c], "priority": priority}, "status": {"qosClass": qos}});
-        PodRequests::from_pod(&serde_json::from_value(pod).unwrap())
+        PodRequests::from_pod(&kybern_json::from_value(pod).unwrap())
     }
     const CRITICAL: i32 = 2_000_000_000;
 

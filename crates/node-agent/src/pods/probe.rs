@@ -216,11 +216,11 @@ impl ProbeWorker {
 mod tests {
     use super::*;
     use crate::runtime::fake::FakeRuntime;
-    use serde_json::json;
+    use kybern_json::json;
 
     fn probe_worker(
         fake: &Arc<FakeRuntime>,
-        container: serde_json::Value,
+        container: kybern_json::Value,
     ) -> (ProbeWorker, Arc<Mutex<ContainerFlags>>, Arc<Notify>) {
         let (flags, notify) = (Arc::new(Mutex::new(ContainerFlags::default())), Arc::new(Notify::new()));
         let worker = ProbeWorker {
@@ -228,7 +228,7 @@ mod tests {
             target: HandlerTarget {
                 id: "c1".into(),
                 ip: "127.0.0.1".into(),
-                container: serde_json::from_value(container).unwrap(),
+                container: kybern_json::from_value(container).unwrap(),
             },
             flags: flags.clone(),
             notify: notify.clone(),

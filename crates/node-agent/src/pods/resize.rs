@@ -60,7 +60,7 @@ impl PodResourceState {
     pub fn load(dir: &Path) -> Self {
         std::fs::read(dir.join(STATE_FILE))
             .ok()
-            .and_then(|bytes| serde_json::from_slice(&bytes).ok())
+            .and_then(|bytes| kybern_json::from_slice(&bytes).ok())
             .unwrap_or_default()
     }
     /// Stores the state.
@@ -70,7 +70,7 @@ impl PodResourceState {
     pub fn save(&self, dir: &Path) -> crate::error::Result<()> {
         let path = dir.join(STATE_FILE);
         let bytes =
-            serde_json::to_vec(self).map_err(|source| crate::error::Error::Encode { target: STATE_FILE, source })?;
+            kybern_json::to_vec(self).map_err(|source| crate::error::Error::Encode { target: STATE_FILE, source })?;
         std::fs::create_dir_all(dir).map_err(crate::error::Error::file("create", dir))?;
         std::fs::write(&path, bytes).map_err(crate::error::Error::file("write", &path))
     }
@@ -216,7 +216,7 @@ pub fn is_in_progress(state: &PodResourceState, is_running: impl Fn(&str) -> boo
 
 /// Returns a pod's total requests or limits, or `None` if it has none. `field` is `"requests"` or `"limits"`.
 pub fn pod_totals(pod: &Pod, field: &str) -> Option<BTreeMap<String, ApiQuantity>> {
-    let spec = serde_json::to_value(&pod.spec).unwrap_or_default();
+    let spec = kybern_json::to_value(&pod.spec).unwrap_or_default();
     let amounts = quota::pod::pod_resources(&spec, field).into_iter().filter(|(_, amount)| !amount.is_zero());
     let total: BTreeMap<String, ApiQuantity> =
         amounts.map(|(name, amount)| (name.to_string(), ApiQuantity(amount.to_string()))).collect();
@@ -294,10 +294,10 @@ pub fn plan_resizes(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use kybern_json::json;
 
-    fn pod(cpu: &str, policy: serde_json::Value) -> Pod {
-        serde_json::from_value(json!({"metadata": {}, "spec": {"containers": [
+    fn pod(cpu: &str, policy: kybern_json::Value) -> Pod {
+        kybern_json::from_value(json!({"metadata": {}, "spec": {"containers": [
             {"name": "a", "resources": {"requests": {"cpu": cpu, "memory": "64Mi"}}, "resizePolicy": policy}]}}))
         .unwrap()
     }
@@ -349,7 +349,7 @@ mod tests {
     fn a_static_policy_prevents_resizing_guaranteed_pods() {
         let available = || AvailableResources { static_policy: Some("CPU Manager policy \"static\""), ..AVAILABLE };
         let mut guaranteed = pod("500m", json!([]));
-        guaranteed.status = serde_json::from_value(json!({"qosClass": "Guaranteed"})).unwrap();
+        guaranteed.status = kybern_json::from_value(json!({"qosClass": "Guaranteed"})).unwrap();
         let pending = allocate_resources(&mut applied_state("1"), &guaranteed, available).unwrap();
         let message = "Resize is infeasible for Guaranteed Pods alongside CPU Manager policy \"static\"";
         assert_eq!((pending.reason.as_str(), pending.message.as_str()), ("Infeasible", message));
@@ -372,7 +372,7 @@ mod tests {
         let pod = |cpu: &str| -> Pod {
             let resources = json!({"requests": {"cpu": cpu}, "limits": {"cpu": cpu}});
             let spec = json!({"resources": resources, "containers": [{"name": "a"}]});
-            serde_json::from_value(json!({"metadata": {}, "spec": spec})).unwrap()
+            kybern_json::from_value(json!({"metadata": {}, "spec": spec})).unwrap()
         };
         let resources = |pod: Pod| pod.spec.unwrap().resources;
         let mut state = PodResourceState::default();
@@ -392,11 +392,11 @@ mod tests {
         let pod = |cpu: &str| -> Pod {
             let containers = json!([{"name": "a", "resources": {"requests": {"cpu": cpu}}}]);
             let spec = json!({"resources": {"limits": {"memory": "1Gi"}}, "containers": containers});
-            serde_json::from_value(json!({"metadata": {}, "spec": spec})).unwrap()
+            kybern_json::from_value(json!({"metadata": {}, "spec": spec})).unwrap()
         };
         let containers = json!({"a": {"requests": {"cpu": "1"}}});
         let state = json!({"allocated": containers, "applied": containers});
-        let mut restored: PodResourceState = serde_json::from_value(state).unwrap();
+        let mut restored: PodResourceState = kybern_json::from_value(state).unwrap();
         assert_eq!(allocate_resources(&mut restored, &pod("1600m"), || AVAILABLE).unwrap().reason, "Deferred");
         assert_eq!(planned_actions(&restored, &pod("1600m")), []);
         assert_eq!(allocate_resources(&mut restored, &pod("1500m"), || AVAILABLE), None);
@@ -407,7 +407,8 @@ mod tests {
     fn an_init_container_is_resized() {
         let pod = |cpu: &str| -> Pod {
             let init = json!([{"name": "a", "resources": {"requests": {"cpu": cpu}}}]);
-            serde_json::from_value(json!({"metadata": {}, "spec": {"initContainers": init, "containers": []}})).unwrap()
+            kybern_json::from_value(json!({"metadata": {}, "spec": {"initContainers": init, "containers": []}}))
+                .unwrap()
         };
         let mut state = PodResourceState::default();
         assert_eq!(allocate_resources(&mut state, &pod("1"), || AVAILABLE), None);

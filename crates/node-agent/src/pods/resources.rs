@@ -179,10 +179,10 @@ fn oom_score_adj(container: &Container, qos: QosClass, node_memory: i64) -> i64 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use kybern_json::json;
 
-    fn pod(containers: serde_json::Value) -> Pod {
-        serde_json::from_value(json!({"metadata": {}, "spec": {"containers": containers}})).unwrap()
+    fn pod(containers: kybern_json::Value) -> Pod {
+        kybern_json::from_value(json!({"metadata": {}, "spec": {"containers": containers}})).unwrap()
     }
 
     #[test]
@@ -208,11 +208,11 @@ mod tests {
 
     #[test]
     fn a_pods_requests_include_init_containers_and_overhead() {
-        let cpu_request = |spec: serde_json::Value| {
-            let pod: Pod = serde_json::from_value(json!({"metadata": {}, "spec": spec})).unwrap();
+        let cpu_request = |spec: kybern_json::Value| {
+            let pod: Pod = kybern_json::from_value(json!({"metadata": {}, "spec": spec})).unwrap();
             pod_requests(&pod).0
         };
-        let container = |name: &str, cpu: &str, extra_fields: serde_json::Value| {
+        let container = |name: &str, cpu: &str, extra_fields: kybern_json::Value| {
             let mut container = json!({"name": name, "resources": {"requests": {"cpu": cpu}}});
             container.as_object_mut().unwrap().extend(extra_fields.as_object().unwrap().clone());
             container
@@ -272,7 +272,7 @@ mod tests {
             "resources": {"limits": {"cpu": "1", "memory": "2Mi"}, "requests": {"cpu": "1", "memory": "2Mi"}},
             "containers": [{"name": "a"}, {"name": "b", "resources": container_level}],
         });
-        let pod: Pod = serde_json::from_value(json!({"metadata": {}, "spec": spec})).unwrap();
+        let pod: Pod = kybern_json::from_value(json!({"metadata": {}, "spec": spec})).unwrap();
         assert_eq!(qos_class(&pod), QosClass::Guaranteed);
         let node = NodeResources { memory: 1 << 30, huge_page_sizes: &[], memory_control: MemoryControl::default() };
         let limits = |index: usize| {
@@ -299,7 +299,7 @@ mod tests {
         for (init_containers, expected) in [([&sidecar, &init], 10 << 20), ([&init, &sidecar], 8 << 20)] {
             let containers = json!([{"name": "a", "resources": memory("1Mi")}]);
             let spec = json!({"containers": containers, "initContainers": init_containers});
-            let pod: Pod = serde_json::from_value(json!({"metadata": {}, "spec": spec})).unwrap();
+            let pod: Pod = kybern_json::from_value(json!({"metadata": {}, "spec": spec})).unwrap();
             assert_eq!(pod_limits(&pod, &[]).memory, Some(expected));
         }
     }

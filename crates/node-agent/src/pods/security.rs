@@ -218,17 +218,17 @@ fn check_not_root(params: &SecurityContextParams<'_>, user: Option<i64>) -> Resu
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use kybern_json::json;
 
     fn build_context(
-        pod_security: serde_json::Value,
-        container: serde_json::Value,
+        pod_security: kybern_json::Value,
+        container: kybern_json::Value,
         image: pb::Image,
     ) -> Result<pb::LinuxContainerSecurityContext> {
         let spec = json!({"containers": [], "securityContext": pod_security});
         let pod =
-            serde_json::from_value(json!({"metadata": {"name": "p", "namespace": "n", "uid": "u"}, "spec": spec}));
-        let c = serde_json::from_value(json!({"name": "c", "securityContext": container})).unwrap();
+            kybern_json::from_value(json!({"metadata": {"name": "p", "namespace": "n", "uid": "u"}, "spec": spec}));
+        let c = kybern_json::from_value(json!({"name": "c", "securityContext": container})).unwrap();
         container_security_context(&SecurityContextParams {
             pod: &pod.unwrap(),
             container: &c,

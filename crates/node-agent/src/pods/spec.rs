@@ -167,17 +167,17 @@ fn restart_policy(pod: &Pod) -> &str {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use kybern_json::json;
 
     #[test]
     fn restart_rules_take_precedence_over_policies() {
         let pod: Pod =
-            serde_json::from_value(json!({"metadata": {}, "spec": {"containers": [], "restartPolicy": "Never"}}))
+            kybern_json::from_value(json!({"metadata": {}, "spec": {"containers": [], "restartPolicy": "Never"}}))
                 .unwrap();
-        let container = |extra_fields: serde_json::Value| -> Container {
+        let container = |extra_fields: kybern_json::Value| -> Container {
             let mut container_json = json!({"name": "c"});
             container_json.as_object_mut().unwrap().extend(extra_fields.as_object().unwrap().clone());
-            serde_json::from_value(container_json).unwrap()
+            kybern_json::from_value(container_json).unwrap()
         };
         let with_rule = container(
             json!({"restartPolicyRules": [{"action": "Restart", "exitCodes": {"operator": "In", "values": [42]}}]}),
@@ -211,7 +211,7 @@ mod tests {
 
     #[test]
     fn an_ephemeral_container_is_found_by_its_name() {
-        let spec: PodSpec = serde_json::from_value(json!({
+        let spec: PodSpec = kybern_json::from_value(json!({
             "containers": [{"name": "a"}], "initContainers": [{"name": "s", "restartPolicy": "Always"}],
             "ephemeralContainers": [{"name": "d", "image": "x", "targetContainerName": "a", "tty": true}],
         }))

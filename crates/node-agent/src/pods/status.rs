@@ -468,7 +468,7 @@ mod tests {
     #[derive(Deserialize)]
     struct Case {
         name: String,
-        pod: serde_json::Value,
+        pod: kybern_json::Value,
         #[serde(default)]
         observed: ObservedPod,
         #[serde(default)]
@@ -486,7 +486,7 @@ mod tests {
         #[serde(default)]
         resize_error: Option<String>,
         /// The expected values, keyed by a JSON pointer into the status or by `condition TYPE`.
-        expect: BTreeMap<String, serde_json::Value>,
+        expect: BTreeMap<String, kybern_json::Value>,
     }
 
     /// Runs `cases/status.yaml`.
@@ -495,7 +495,7 @@ mod tests {
         let cases: Vec<Case> = serde_saphyr::from_str(include_str!("cases/status.yaml")).expect("cases parse");
         assert!(cases.len() > 8);
         for case in cases {
-            let pod: Pod = serde_json::from_value(case.pod).expect(&case.name);
+            let pod: Pod = kybern_json::from_value(case.pod).expect(&case.name);
             let ctx = StatusContext {
                 pod: &pod,
                 observed: &case.observed,
@@ -511,7 +511,7 @@ mod tests {
                 runtime: "cri-o",
                 now: "2026-01-01T00:01:00Z".parse().unwrap(),
             };
-            let status = serde_json::to_value(pod_status(&ctx)).unwrap();
+            let status = kybern_json::to_value(pod_status(&ctx)).unwrap();
             for (pointer, expected) in &case.expect {
                 let conditions = status["conditions"].as_array().unwrap();
                 let found = match pointer.strip_prefix("condition ") {
@@ -527,11 +527,11 @@ mod tests {
 
     #[test]
     fn a_rejected_pod_keeps_its_claims() {
-        let claims = serde_json::json!({
+        let claims = kybern_json::json!({
             "resourceClaimStatuses": [{"name": "gpu", "resourceClaimName": "p-gpu"}],
             "extendedResourceClaimStatus": {"resourceClaimName": "p-extended", "requestMappings": []},
         });
-        let pod: Pod = serde_json::from_value(serde_json::json!({"metadata": {}, "status": claims})).unwrap();
+        let pod: Pod = kybern_json::from_value(kybern_json::json!({"metadata": {}, "status": claims})).unwrap();
         let old = pod.status.clone().unwrap();
         let status = rejected_status(&pod, &Termination::default(), Timestamp::UNIX_EPOCH);
         assert_eq!(status.resource_claim_statuses, old.resource_claim_statuses);

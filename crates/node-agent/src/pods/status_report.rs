@@ -15,7 +15,7 @@ use kybern_api::error::{Reason, Status};
 use kybern_client::transport::MERGE_PATCH;
 use kybern_client::typed::merge_diff;
 use kybern_client::write::{DeleteOptions, ObjectPath};
-use serde_json::{Value, json};
+use kybern_json::{Value, json};
 use std::io::ErrorKind;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -220,7 +220,7 @@ impl PodWorker {
 }
 
 fn encode_status(status: &PodStatus) -> Result<Value> {
-    serde_json::to_value(status).map_err(|source| Error::Encode { target: "PodStatus", source })
+    kybern_json::to_value(status).map_err(|source| Error::Encode { target: "PodStatus", source })
 }
 
 /// Ignores the error from a failed write if the pod no longer exists. The Node authorizer returns 403 for a deleted

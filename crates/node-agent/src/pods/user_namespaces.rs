@@ -8,9 +8,9 @@ use crate::config::Paths;
 use crate::error::{Error, Result};
 use crate::private_file;
 use k8s_openapi::api::core::v1::Pod;
+use kybern_json::{Value, json};
 use kybern_wire::cri as pb;
 use parking_lot::Mutex;
-use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
 use std::ops::Range;
@@ -136,7 +136,7 @@ fn read_first_id(dir: &Path) -> Result<Option<u32>> {
         return Ok(None);
     }
     let record: Value =
-        serde_json::from_slice(&text).map_err(|source| Error::Decode { target: "user namespace of a pod", source })?;
+        kybern_json::from_slice(&text).map_err(|source| Error::Decode { target: "user namespace of a pod", source })?;
     let first = record["uidMappings"][0]["hostId"].as_u64().and_then(|id| u32::try_from(id).ok());
     let missing = || Error::Settings { path: file.display().to_string(), reason: "the file has no ids".into() };
     first.map(Some).ok_or_else(missing)
@@ -160,7 +160,7 @@ mod tests {
         let paths = Paths::new(dir.path(), dir.path());
         let pod = |uid: &str, host_users: bool| -> Pod {
             let spec = json!({"containers": [], "hostUsers": host_users});
-            serde_json::from_value(json!({"metadata": {"uid": uid}, "spec": spec})).unwrap()
+            kybern_json::from_value(json!({"metadata": {"uid": uid}, "spec": spec})).unwrap()
         };
         // A new allocator for each call simulates a restart of the agent.
         let first_id = |uid: &str| {

@@ -118,7 +118,7 @@ pub(super) struct ReferenceWatches {
 /// A status that the worker has reported.
 #[derive(Default)]
 pub(super) struct StatusReport {
-    pub(super) status: Option<serde_json::Value>,
+    pub(super) status: Option<kybern_json::Value>,
     /// The pod's resource version after the report.
     pub(super) revision: Option<u64>,
 }
@@ -340,7 +340,7 @@ impl PodWorker {
         let is_status_outdated = self.is_static || self.last_report.revision > Some(object.revision);
         if let Some(status) = self.last_report.status.clone().filter(|_| is_status_outdated) {
             pod.status =
-                Some(serde_json::from_value(status).map_err(|source| Error::Decode { target: "PodStatus", source })?);
+                Some(kybern_json::from_value(status).map_err(|source| Error::Decode { target: "PodStatus", source })?);
         }
         if vanished && pod.metadata.deletion_timestamp.is_none() {
             // A pod that vanishes from the API was force-deleted, so it gets no grace period. For a static pod,

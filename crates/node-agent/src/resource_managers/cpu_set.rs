@@ -126,7 +126,7 @@ mod tests {
     #[test]
     fn sets_are_stored_as_text() {
         let set: CpuSet = [1, 2, 7].into_iter().collect();
-        let text = serde_json::to_string(&set).unwrap();
-        assert_eq!((text.as_str(), serde_json::from_str(&text).unwrap()), ("\"1-2,7\"", set));
+        let text = kybern_json::to_string(&set).unwrap();
+        assert_eq!((text.as_str(), kybern_json::from_str(&text).unwrap()), ("\"1-2,7\"", set));
     }
 }

@@ -102,12 +102,12 @@ fn raise_to_max(totals: &mut BTreeMap<String, u64>, amounts: &BTreeMap<String, u
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use kybern_json::json;
 
-    fn requests(spec: serde_json::Value) -> Vec<ContainerRequest> {
-        container_requests(&serde_json::from_value(json!({"metadata": {}, "spec": spec})).unwrap())
+    fn requests(spec: kybern_json::Value) -> Vec<ContainerRequest> {
+        container_requests(&kybern_json::from_value(json!({"metadata": {}, "spec": spec})).unwrap())
     }
-    fn container(name: &str, cpu: &str) -> serde_json::Value {
+    fn container(name: &str, cpu: &str) -> kybern_json::Value {
         let limits = json!({"cpu": cpu, "memory": "1Ki", "hugepages-2Mi": "2Mi", "example.com/gpu": "2"});
         json!({"name": name, "resources": {"limits": limits}})
     }
@@ -135,7 +135,7 @@ mod tests {
             let claim = json!({"resourceClaimName": "c", "requestMappings": [mapping]});
             let status = json!({"extendedResourceClaimStatus": claim});
             let pod = json!({"metadata": {}, "spec": {"containers": [container("a", "1")]}, "status": status});
-            container_requests(&serde_json::from_value(pod).unwrap())[0].devices.len()
+            container_requests(&kybern_json::from_value(pod).unwrap())[0].devices.len()
         };
         assert_eq!((devices("a"), devices("b")), (0, 1));
     }

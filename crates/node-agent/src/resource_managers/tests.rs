@@ -5,7 +5,7 @@ use super::settings::ResourceManagerSettings;
 use super::*;
 use futures::FutureExt;
 use kybern_client::memory::MemoryApi;
-use serde_json::json;
+use kybern_json::json;
 
 /// Returns managers with the static policies, which load and store their state in `dir`. The machine has two NUMA nodes
 /// with two CPUs each. CPU 0 is reserved.
@@ -21,7 +21,7 @@ pub(super) fn managers(dir: &Path, topology: TopologyPolicy) -> ResourceManagers
 
 pub(super) fn pod(uid: &str, cpu: &str) -> Pod {
     let container = json!({"name": "c", "resources": {"limits": {"cpu": cpu, "memory": "1Gi"}}});
-    serde_json::from_value(json!({"metadata": {"uid": uid}, "spec": {"containers": [container]}})).unwrap()
+    kybern_json::from_value(json!({"metadata": {"uid": uid}, "spec": {"containers": [container]}})).unwrap()
 }
 
 /// Returns the CPUs, the NUMA nodes and the CPU quota with which a pod's container is created.
@@ -81,7 +81,7 @@ async fn pods_without_aligned_resources_do_not_wait_for_device_plugins() {
     let managers = managers(dir.path(), TopologyPolicy::SingleNumaNode);
     let _held_by_another_pod = managers.alignment_lock.lock().await;
     let pod_json = json!({"metadata": {"uid": "a"}, "spec": {"containers": [{"name": "c"}]}});
-    let best_effort = serde_json::from_value(pod_json).unwrap();
+    let best_effort = kybern_json::from_value(pod_json).unwrap();
     managers.allocate(&best_effort).now_or_never().expect("the pod does not wait").unwrap();
 }
 

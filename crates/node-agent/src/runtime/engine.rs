@@ -79,9 +79,9 @@ mod tests {
     use crate::cgroup::CgroupDriver;
     use crate::pods::lookup::netns_path;
     use crate::runtime::stub::{StubResponse, serve};
+    use kybern_json::json;
     use kybern_wire::cri as pb;
     use prost::Message;
-    use serde_json::json;
     use std::path::{Path, PathBuf};
     use tonic::Code;
 
@@ -144,7 +144,7 @@ mod tests {
         // The pull monitor finds no containerd downloads to watch, and must not abort the pull.
         assert_eq!(runtime.pull("app", None).await.unwrap(), "docker.io/library/app@sha256:1");
         let info = &runtime.sandbox_status("s", true).await.unwrap().info["info"];
-        let netns = netns_path(&serde_json::from_str(info).unwrap());
+        let netns = netns_path(&kybern_json::from_str(info).unwrap());
         assert_eq!(netns, Some(PathBuf::from("/var/run/netns/pod")));
     }
 }

@@ -192,8 +192,8 @@ impl Runtime for FakeRuntime {
     async fn sandbox_status(&self, id: &str, _verbose: bool) -> Result<pb::PodSandboxStatusResponse> {
         let state = self.read_state("PodSandboxStatus")?;
         let status = state.sandboxes.get(id).cloned().ok_or_else(|| not_found("PodSandboxStatus"))?;
-        let network = serde_json::json!({ "type": "network", "path": state.namespaces.get(id) });
-        let info = serde_json::json!({ "runtimeSpec": { "linux": { "namespaces": [network] } } });
+        let network = kybern_json::json!({ "type": "network", "path": state.namespaces.get(id) });
+        let info = kybern_json::json!({ "runtimeSpec": { "linux": { "namespaces": [network] } } });
         let info = [("info".to_owned(), info.to_string())].into();
         Ok(pb::PodSandboxStatusResponse { status: Some(status), info })
     }

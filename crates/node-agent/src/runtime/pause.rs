@@ -81,7 +81,7 @@ pub fn image() -> ImageArchive {
         0o755,
         &build_elf(std::env::consts::ARCH),
     )])));
-    archive.add_image(IMAGE, vec![layer], serde_json::json!({ "Entrypoint": ["/pause"], "WorkingDir": "/" }));
+    archive.add_image(IMAGE, vec![layer], kybern_json::json!({ "Entrypoint": ["/pause"], "WorkingDir": "/" }));
     archive
 }
 

@@ -12,7 +12,7 @@ use k8s_openapi::api::core::v1::{LocalVolumeSource, Node, PersistentVolume};
 use kybern_client::informer::Informer;
 use kybern_client::transport::{MERGE_PATCH, Resource};
 use kybern_client::write::{ObjectPath, Writer};
-use serde_json::json;
+use kybern_json::json;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -146,7 +146,7 @@ mod tests {
     use kybern_client::memory::MemoryApi;
     use kybern_client::store::Item;
     use kybern_client::transport::{Selection, Transport};
-    use serde_json::Value;
+    use kybern_json::Value;
     use std::os::unix::fs::PermissionsExt;
     use std::time::Duration;
     use tokio_util::sync::CancellationToken;
@@ -155,7 +155,7 @@ mod tests {
         let annotations = json!({PROVISIONED_BY: provisioner, NODE_ANNOTATION: "n1"});
         let volume = json!({"metadata": {"name": "pvc-1", "annotations": annotations}});
         let source = LocalVolumeSource { path: path.display().to_string(), fs_type: None };
-        (serde_json::from_value(volume).unwrap(), source)
+        (kybern_json::from_value(volume).unwrap(), source)
     }
 
     #[tokio::test]
@@ -210,7 +210,7 @@ mod tests {
     #[test]
     fn annotations_request_the_removal_of_volumes() {
         let node = json!({"metadata": {"annotations": {"reclaim.kybern.io/a": "delete", "reclaim.kybern.io/b": "done", "x": "delete"}}});
-        assert_eq!(volumes_to_reclaim(&serde_json::from_value(node).unwrap()), ["a"]);
+        assert_eq!(volumes_to_reclaim(&kybern_json::from_value(node).unwrap()), ["a"]);
     }
 
     #[tokio::test]

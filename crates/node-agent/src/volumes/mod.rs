@@ -121,7 +121,7 @@ pub fn unsupported_volume_error(pod: &Pod, supports_image_volumes: bool) -> Opti
         let reason = if volume.image.is_some() && !supports_image_volumes {
             "the container runtime does not support image volumes; they need containerd 2.1 or CRI-O 1.33".to_owned()
         } else {
-            let json = serde_json::to_value(volume).ok()?;
+            let json = kybern_json::to_value(volume).ok()?;
             let unsupported_field = json.as_object()?.keys().find(|k| !is_supported(k.as_str()))?;
             format!("no volume plugin matched: this node has none for {unsupported_field}")
         };
@@ -173,7 +173,7 @@ fn remove_pod_dir(paths: &Paths, uid: &str) -> Result<()> {
 mod tests {
     use super::files::ensure_mounted;
     use super::*;
-    use serde_json::json;
+    use kybern_json::json;
 
     #[test]
     fn unsupported_volumes_are_errors() {
@@ -197,7 +197,7 @@ mod tests {
             let mut volume = volume;
             volume["name"] = "v".into();
             let pod = json!({"metadata": {}, "spec": {"containers": [], "volumes": [volume]}});
-            let error = unsupported_volume_error(&serde_json::from_value(pod).unwrap(), false).map(|e| e.to_string());
+            let error = unsupported_volume_error(&kybern_json::from_value(pod).unwrap(), false).map(|e| e.to_string());
             assert_eq!(error, expected.map(|expected| format!("{prefix}{expected}")));
         }
     }

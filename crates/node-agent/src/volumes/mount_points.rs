@@ -49,7 +49,7 @@ fn normalize(path: &str) -> PathBuf {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use kybern_json::json;
 
     #[test]
     fn mounts_below_a_volume_get_a_directory() {
@@ -62,7 +62,7 @@ mod tests {
                 {"name": "x", "mountPath": "/etc/v/../../outside"}]}],
             "ephemeralContainers": [{"name": "e", "volumeMounts": [
                 {"name": "v", "mountPath": "/v"}, {"name": "w", "mountPath": "/v/late"}]}]}});
-        let pod: Pod = serde_json::from_value(pod).unwrap();
+        let pod: Pod = kybern_json::from_value(pod).unwrap();
         let dir = tempfile::tempdir().unwrap();
         let volume = dir.path().join("v");
         std::fs::create_dir(&volume).unwrap();

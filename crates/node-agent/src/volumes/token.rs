@@ -6,8 +6,8 @@ use k8s_openapi::api::authentication::v1::TokenRequest;
 use k8s_openapi::api::core::v1::{Pod, ServiceAccountTokenProjection};
 use kybern_client::transport::Resource;
 use kybern_client::write::{ObjectPath, WriteResponse, Writer};
+use kybern_json::json;
 use parking_lot::Mutex;
-use serde_json::json;
 use std::collections::HashMap;
 use std::time::Duration;
 
@@ -40,7 +40,7 @@ impl Token {
     /// # Errors
     /// When the response has no token.
     pub fn from_response(response: &WriteResponse, now: Timestamp) -> Result<Self> {
-        let response: TokenRequest = serde_json::from_slice(&response.bytes)
+        let response: TokenRequest = kybern_json::from_slice(&response.bytes)
             .map_err(|source| Error::Decode { target: "TokenRequest", source })?;
         let status = response.status.unwrap_or_default();
         let (Some(text), Some(expires)) = (status.token, status.expiration_timestamp) else {

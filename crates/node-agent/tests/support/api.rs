@@ -7,8 +7,8 @@ use futures::stream::BoxStream;
 use kybern_api::error::Status;
 use kybern_api::object::{EventType, Object};
 use kybern_client::transport::{List, Resource, Selection, Target, Transport, WatchEvent, Write};
+use kybern_json::{Value, json};
 use parking_lot::Mutex;
-use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -209,12 +209,12 @@ impl Transport for FakeApi {
         let key = (plural.clone(), target.namespace.clone(), target.name.clone());
         match write {
             Write::Create(body) if target.subresource == "token" => {
-                let mut response: Value = serde_json::from_slice(&body).expect("JSON");
+                let mut response: Value = kybern_json::from_slice(&body).expect("JSON");
                 response["status"] = json!({ "token": "a.b.c", "expirationTimestamp": "2100-01-01T00:00:00Z" });
                 return Ok(response.to_string().into());
             }
             Write::Create(body) | Write::Update(body) => {
-                self.put(plural, serde_json::from_slice(&body).expect("JSON"));
+                self.put(plural, kybern_json::from_slice(&body).expect("JSON"));
                 return Ok(body);
             }
             Write::Patch(_, patch) => {
@@ -226,7 +226,7 @@ impl Transport for FakeApi {
                     self.put(plural, object);
                     object = FakeApi::get(self, plural, &target.namespace, &target.name).unwrap_or_default();
                 }
-                let patch: Value = serde_json::from_slice(&patch).expect("JSON");
+                let patch: Value = kybern_json::from_slice(&patch).expect("JSON");
                 let expected_version = &patch["metadata"]["resourceVersion"];
                 if !expected_version.is_null() && *expected_version != object["metadata"]["resourceVersion"] {
                     return Err(Status::conflict("", plural, &target.name, "the object has been modified"));

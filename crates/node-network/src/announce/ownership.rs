@@ -54,7 +54,7 @@ pub(super) enum Connectivity {
 
 impl ClusterState {
     /// Applies a change to a Service.
-    pub(super) fn apply_service(&mut self, event: EventType, object: &Object) -> Result<(), serde_json::Error> {
+    pub(super) fn apply_service(&mut self, event: EventType, object: &Object) -> Result<(), kybern_json::Error> {
         let key = object.metadata.key();
         let view = (event != EventType::Deleted).then(|| object.deserialize::<ServiceView>()).transpose()?;
         let service = view.map(ServiceView::into_service).filter(|s| !s.addresses.is_empty());
@@ -63,7 +63,7 @@ impl ClusterState {
     }
 
     /// Applies a change to a node.
-    pub(super) fn apply_node(&mut self, event: EventType, object: &Object) -> Result<(), serde_json::Error> {
+    pub(super) fn apply_node(&mut self, event: EventType, object: &Object) -> Result<(), kybern_json::Error> {
         let name = object.metadata.name.to_string();
         let is_gone = event == EventType::Deleted || object.metadata.deletion_timestamp.is_some();
         let is_eligible = !is_gone && object.metadata.label(EXCLUDE_BALANCERS_LABEL).is_none();
@@ -73,7 +73,7 @@ impl ClusterState {
     }
 
     /// Applies a change to an EndpointSlice. Such changes matter only for Services with `externalTrafficPolicy: Local`.
-    pub(super) fn apply_slice(&mut self, object: &Object) -> Result<(), serde_json::Error> {
+    pub(super) fn apply_slice(&mut self, object: &Object) -> Result<(), kybern_json::Error> {
         let service =
             object.metadata.label(SERVICE_NAME_LABEL).map(|name| format!("{}/{name}", object.metadata.namespace));
         self.changed |= service.and_then(|key| self.services.get(&key)).is_some_and(|s| s.is_traffic_policy_local);
@@ -225,7 +225,7 @@ impl NodeView {
 mod tests {
     use super::*;
     use kybern_client::store::Item;
-    use serde_json::{Value, json};
+    use kybern_json::{Value, json};
 
     fn object(namespace: &str, name: &str, labels: Value, mut tree: Value) -> Object {
         tree["metadata"] = json!({"namespace": namespace, "name": name, "labels": labels});

@@ -145,10 +145,10 @@ pub fn install(dirs: &PluginDirs, program: &Path, conf: &NetConf) -> io::Result<
         std::os::unix::fs::symlink(program, &link)?;
     }
     write_atomically(&dirs.bin_dir.join("loopback"), LOOPBACK_PLUGIN, 0o755)?;
-    let mut plugin = serde_json::to_value(conf)?;
-    plugin["capabilities"] = serde_json::json!({ "bandwidth": true });
-    let list = serde_json::json!({ "cniVersion": conf.cni_version, "name": conf.name, "plugins": [plugin] });
-    write_atomically(&dirs.conf_dir.join(CONFIG_FILE), &serde_json::to_vec_pretty(&list)?, 0o644)
+    let mut plugin = kybern_json::to_value(conf)?;
+    plugin["capabilities"] = kybern_json::json!({ "bandwidth": true });
+    let list = kybern_json::json!({ "cniVersion": conf.cni_version, "name": conf.name, "plugins": [plugin] });
+    write_atomically(&dirs.conf_dir.join(CONFIG_FILE), &kybern_json::to_vec_pretty(&list)?, 0o644)
 }
 
 /// Replaces a file atomically, so that a partly written file is never read or executed.
@@ -171,7 +171,7 @@ pub fn read_installed(dirs: &PluginDirs) -> io::Result<NetConf> {
     struct List {
         plugins: Vec<NetConf>,
     }
-    let list: List = serde_json::from_slice(&std::fs::read(dirs.conf_dir.join(CONFIG_FILE))?)?;
+    let list: List = kybern_json::from_slice(&std::fs::read(dirs.conf_dir.join(CONFIG_FILE))?)?;
     list.plugins.into_iter().next().ok_or_else(|| io::ErrorKind::NotFound.into())
 }
 
@@ -185,7 +185,7 @@ mod tests {
     fn the_loopback_plugin_follows_the_specification() {
         let dir = tempfile::tempdir().unwrap();
         let plugin_dirs = PluginDirs { bin_dir: dir.path().join("bin"), conf_dir: dir.path().join("conf") };
-        let conf: NetConf = serde_json::from_value(serde_json::json!({
+        let conf: NetConf = kybern_json::from_value(kybern_json::json!({
             "cniVersion": "1.0.0", "type": "kybern", "podCIDR": "10.42.9.0/24", "dataDir": dir.path(),
         }))
         .unwrap();
@@ -203,14 +203,14 @@ mod tests {
             assert!(output.status.success());
             String::from_utf8(output.stdout).unwrap()
         };
-        let add_result: serde_json::Value = serde_json::from_str(&run_plugin("ADD")).unwrap();
+        let add_result: kybern_json::Value = kybern_json::from_str(&run_plugin("ADD")).unwrap();
         assert_eq!(
             (&add_result["interfaces"][0]["name"], &add_result["interfaces"][0]["sandbox"]),
             (&"lo".into(), &"/run/netns/x".into())
         );
         assert_eq!((add_result["ips"][0]["version"].as_str(), run_plugin("DEL").as_str()), (Some("4"), ""));
-        let version_result: serde_json::Value = serde_json::from_str(&run_plugin("VERSION")).unwrap();
-        assert_eq!(version_result["supportedVersions"], serde_json::json!(VERSIONS));
+        let version_result: kybern_json::Value = kybern_json::from_str(&run_plugin("VERSION")).unwrap();
+        assert_eq!(version_result["supportedVersions"], kybern_json::json!(VERSIONS));
         assert_eq!(read_installed(&plugin_dirs).unwrap(), conf);
     }
 
@@ -218,7 +218,7 @@ mod tests {
     fn a_pods_ipv4_and_ipv6_addresses_have_the_same_offset() {
         let text =
             r#"{"cniVersion": "1.0.0", "type": "kybern", "podCIDR": "10.42.7.0/24", "podCIDR6": "fd42:0:0:7::/64"}"#;
-        let conf: NetConf = serde_json::from_str(text).unwrap();
+        let conf: NetConf = kybern_json::from_str(text).unwrap();
         let addresses_of =
             |c: &NetConf| c.addresses([10, 42, 7, 200].into()).map(|a| a.to_string()).collect::<Vec<_>>();
         assert_eq!(addresses_of(&conf), ["10.42.7.200/24", "fd42:0:0:7::c8/64"]);

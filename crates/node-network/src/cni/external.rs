@@ -117,8 +117,8 @@ mod tests {
         let dirs_under =
             |name: &str| PluginDirs { bin_dir: dir.path().join(name).join("bin"), conf_dir: dir.path().join(name) };
         let (agent_dirs, runtime_dirs) = (dirs_under("agent"), dirs_under("runtime"));
-        let conf = serde_json::json!({"cniVersion": "1.0.0", "type": "kybern", "dataDir": dir.path().join("data")});
-        crate::cni::install(&agent_dirs, Path::new("/bin/true"), &serde_json::from_value(conf).unwrap()).unwrap();
+        let conf = kybern_json::json!({"cniVersion": "1.0.0", "type": "kybern", "dataDir": dir.path().join("data")});
+        crate::cni::install(&agent_dirs, Path::new("/bin/true"), &kybern_json::from_value(conf).unwrap()).unwrap();
         fs::create_dir_all(&runtime_dirs.bin_dir).unwrap();
         fs::write(runtime_dirs.bin_dir.join("loopback"), "the distribution's").unwrap();
         fs::write(runtime_dirs.conf_dir.join("10-other.conflist"), "{}").unwrap();

@@ -5,8 +5,8 @@ use super::ipam::{self, AddressStore};
 use crate::net::link::Links;
 use crate::net::netns;
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
+use kybern_json::{Value, json};
 use serde::Deserialize;
-use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::io::{self, Read, Write};
 use std::net::Ipv4Addr;
@@ -125,7 +125,7 @@ pub fn run(command: &str) -> u8 {
 
 /// Returns the CNI version that the configuration requests if it is supported, and otherwise the newest supported one.
 fn version(conf_json: &str) -> &'static str {
-    let conf: Value = serde_json::from_str(conf_json).unwrap_or_default();
+    let conf: Value = kybern_json::from_str(conf_json).unwrap_or_default();
     let requested = VERSIONS.iter().find(|version| conf["cniVersion"] == **version);
     requested.or(VERSIONS.last()).copied().unwrap_or_default()
 }
@@ -135,7 +135,7 @@ fn dispatch(command: &str, conf_json: &str, env_var: impl Fn(&str) -> String) ->
         return Ok(json!({ "cniVersion": version(conf_json), "supportedVersions": VERSIONS }));
     }
     let conf: NetConf =
-        serde_json::from_str(conf_json).map_err(|e| CniError::new(error_code::DECODE, e.to_string()))?;
+        kybern_json::from_str(conf_json).map_err(|e| CniError::new(error_code::DECODE, e.to_string()))?;
     if !VERSIONS.contains(&conf.cni_version.as_str()) {
         let message = format!("CNI version {} is not supported", conf.cni_version);
         return Err(CniError::new(error_code::INCOMPATIBLE_VERSION, message));
@@ -170,7 +170,7 @@ struct Attachment {
 /// one.
 fn collect_garbage(conf: &NetConf, conf_json: &str) -> Result<(), CniError> {
     let gc_args: GcArgs =
-        serde_json::from_str(conf_json).map_err(|e| CniError::new(error_code::DECODE, e.to_string()))?;
+        kybern_json::from_str(conf_json).map_err(|e| CniError::new(error_code::DECODE, e.to_string()))?;
     // Without a list, any attachment may be in use.
     let Some(attachments) = gc_args.attachments else { return Ok(()) };
     let valid_owners: BTreeSet<String> = attachments.iter().map(|a| owner(&a.container, &a.interface)).collect();

@@ -20,7 +20,7 @@ impl<T: DeserializeOwned> LazyObject<T> {
 
     /// Returns the decoded object, or None if it is malformed.
     pub(super) fn get(&self) -> Option<&T> {
-        self.decoded.get_or_init(|| serde_json::from_slice(&self.json).ok()).as_deref()
+        self.decoded.get_or_init(|| kybern_json::from_slice(&self.json).ok()).as_deref()
     }
 
     /// Returns true if the object has been decoded.

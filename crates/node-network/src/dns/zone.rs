@@ -150,7 +150,7 @@ impl Zone {
     ///
     /// # Errors
     /// When the object cannot be read as a Service. It is then ignored.
-    pub fn apply_service(&mut self, event: EventType, object: &Object) -> Result<(), serde_json::Error> {
+    pub fn apply_service(&mut self, event: EventType, object: &Object) -> Result<(), kybern_json::Error> {
         let service_key = format!("{}.{}", object.metadata.name, object.metadata.namespace);
         let old_service = self.services.remove(service_key.as_str());
         for ip in old_service.iter().filter_map(LazyObject::get).flat_map(|service| service.cluster_ips.iter()) {
@@ -173,7 +173,7 @@ impl Zone {
     ///
     /// # Errors
     /// When the object cannot be read as an EndpointSlice. It is then ignored.
-    pub fn apply_slice(&mut self, event: EventType, object: &Object) -> Result<(), serde_json::Error> {
+    pub fn apply_slice(&mut self, event: EventType, object: &Object) -> Result<(), kybern_json::Error> {
         self.slices.remove(&object.metadata);
         if event == EventType::Deleted || object.metadata.label(SERVICE_NAME_LABEL).is_none() {
             return Ok(());
@@ -355,7 +355,7 @@ pub(super) fn parse_reverse_name(name: &str) -> Option<IpAddr> {
 pub(super) mod tests {
     use super::*;
     use kybern_api::object::ObjectMeta;
-    use serde_json::{Value, json};
+    use kybern_json::{Value, json};
     use std::sync::Arc;
 
     pub(in crate::dns) fn object(name: &str, labels: &[(&str, &str)], body: &Value) -> Object {

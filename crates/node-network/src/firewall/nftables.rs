@@ -3,7 +3,7 @@
 use super::rules::{Chain, Field, Match, Pattern, Rule, Table, Verdict};
 use ipnet::IpNet;
 use kybern_api::net::IpFamily;
-use serde_json::Value;
+use kybern_json::Value;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
@@ -149,7 +149,7 @@ fn parse_field(left: &Value) -> (Option<Field>, Option<(Field, &str)>) {
         (Some("l4proto"), _) => Some(Field::Protocol),
         (Some("nfproto"), _) => Some(Field::Family),
         (_, Some("state" | "status")) => Some(Field::State),
-        _ if fib["result"] == "type" && (fib["flags"] == "daddr" || fib["flags"] == serde_json::json!(["daddr"])) => {
+        _ if fib["result"] == "type" && (fib["flags"] == "daddr" || fib["flags"] == kybern_json::json!(["daddr"])) => {
             Some(Field::DestinationType)
         }
         _ => None,

@@ -50,7 +50,7 @@ fn iptables(text: &str) -> Table {
 }
 
 fn nftables(text: &str) -> Table {
-    nftables::parse(&serde_json::from_str(text).unwrap()).unwrap()
+    nftables::parse(&kybern_json::from_str(text).unwrap()).unwrap()
 }
 
 /// Returns the traffic required by a node that also serves the API.

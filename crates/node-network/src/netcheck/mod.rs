@@ -13,7 +13,7 @@ use check::{NetworkCheck, Responder};
 use futures::{StreamExt, stream};
 use kybern_api::error::Status;
 use kybern_api::net::ClusterCidrs;
-use serde_json::{Value, json};
+use kybern_json::{Value, json};
 use std::io;
 use std::net::IpAddr;
 use std::path::PathBuf;

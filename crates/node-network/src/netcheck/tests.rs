@@ -111,8 +111,8 @@ fn a_blocking_firewall_is_reported_with_a_working_remedy() {
     let node = format!("kybern-fw-{}", std::process::id());
     netns::create(&node).unwrap();
     let dir = tempfile::tempdir().unwrap();
-    let conf = serde_json::json!({"cniVersion": "1.0.0", "type": "kybern", "podCIDR": "10.42.8.0/24"});
-    cni::install(&plugin_dirs_in(dir.path()), Path::new("/nonexistent"), &serde_json::from_value(conf).unwrap())
+    let conf = kybern_json::json!({"cniVersion": "1.0.0", "type": "kybern", "podCIDR": "10.42.8.0/24"});
+    cni::install(&plugin_dirs_in(dir.path()), Path::new("/nonexistent"), &kybern_json::from_value(conf).unwrap())
         .unwrap();
     let handler = NetCheck::new(NetCheckConfig {
         pod_cidrs: "10.42.0.0/16".parse().unwrap(),

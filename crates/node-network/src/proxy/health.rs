@@ -110,8 +110,8 @@ mod tests {
             response.starts_with("HTTP/1.1 200") && response.contains("x-load-balancing-endpoint-weight: 2"),
             "{response}"
         );
-        let body: serde_json::Value = serde_json::from_str(response.split("\r\n\r\n").nth(1).unwrap()).unwrap();
-        let expected = serde_json::json!({"service": {"namespace": "d", "name": "web"}, "localEndpoints": 2,
+        let body: kybern_json::Value = kybern_json::from_str(response.split("\r\n\r\n").nth(1).unwrap()).unwrap();
+        let expected = kybern_json::json!({"service": {"namespace": "d", "name": "web"}, "localEndpoints": 2,
             "serviceProxyHealthy": true});
         assert_eq!(body, expected);
         proxy_health.begin_update();

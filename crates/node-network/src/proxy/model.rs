@@ -131,7 +131,7 @@ impl Model {
     ///
     /// # Errors
     /// When the object cannot be read as a Service. It is then ignored.
-    pub fn apply_service(&mut self, event: EventType, object: &Object) -> Result<(), serde_json::Error> {
+    pub fn apply_service(&mut self, event: EventType, object: &Object) -> Result<(), kybern_json::Error> {
         let key = object.metadata.key();
         let is_proxied = event != EventType::Deleted && object.metadata.label(SERVICE_PROXY_NAME_LABEL).is_none();
         let new = is_proxied.then(|| object.deserialize::<Service>()).transpose()?;
@@ -150,7 +150,7 @@ impl Model {
     ///
     /// # Errors
     /// When the object cannot be read as an EndpointSlice. It is then ignored.
-    pub fn apply_slice(&mut self, event: EventType, object: &Object) -> Result<(), serde_json::Error> {
+    pub fn apply_slice(&mut self, event: EventType, object: &Object) -> Result<(), kybern_json::Error> {
         self.changed.extend(self.slices.remove(&object.metadata));
         let is_proxied = event != EventType::Deleted && object.metadata.label(HEADLESS_LABEL).is_none();
         if !is_proxied || object.metadata.label(SERVICE_NAME_LABEL).is_none() {
@@ -166,7 +166,7 @@ impl Model {
     ///
     /// # Errors
     /// When the object cannot be read as a Pod. It is then ignored.
-    pub fn apply_pod(&mut self, event: EventType, object: &Object) -> Result<(), serde_json::Error> {
+    pub fn apply_pod(&mut self, event: EventType, object: &Object) -> Result<(), kybern_json::Error> {
         let key = format!("{POD_KEY_PREFIX}{}", object.metadata.key());
         let pod = (event != EventType::Deleted).then(|| object.deserialize::<Pod>()).transpose()?;
         let new = pod.filter(|p| p.spec.node_name == self.topology.node && has_host_ports(p));
@@ -180,7 +180,7 @@ impl Model {
     ///
     /// # Errors
     /// Never fails. It returns a `Result` only to have the same signature as the other `apply_` methods.
-    pub fn apply_node(&mut self, event: EventType, object: &Object) -> Result<(), serde_json::Error> {
+    pub fn apply_node(&mut self, event: EventType, object: &Object) -> Result<(), kybern_json::Error> {
         let zone = object.metadata.label(ZONE_LABEL).filter(|_| event != EventType::Deleted).unwrap_or_default();
         if object.metadata.name == self.topology.node && zone != self.topology.zone {
             self.topology.zone = zone.to_owned();
@@ -256,12 +256,12 @@ impl Model {
 
     /// Returns the Service `key`. Decoding cannot fail, because malformed Services are never stored.
     fn decode_service(&self, key: &str) -> Option<Service> {
-        serde_json::from_slice(self.services.get(key)?).ok()
+        kybern_json::from_slice(self.services.get(key)?).ok()
     }
 
     /// Returns the slices of the Service `key`. Decoding cannot fail, because malformed slices are never stored.
     fn decode_slices(&self, key: &str) -> Vec<EndpointSlice> {
-        self.slices.for_service(key).filter_map(|json| serde_json::from_slice(json).ok()).collect()
+        self.slices.for_service(key).filter_map(|json| kybern_json::from_slice(json).ok()).collect()
     }
 
     fn service_port(
@@ -395,7 +395,7 @@ fn host_ports(key: &str, pod: &Pod, family: IpFamily) -> BTreeMap<String, Servic
 pub(super) mod tests {
     use super::*;
     use kybern_api::object::ObjectMeta;
-    use serde_json::{Value, json};
+    use kybern_json::{Value, json};
     use std::sync::Arc;
 
     pub(crate) fn object(namespace: &str, name: &str, labels: &[(&str, &str)], body: Value) -> Object {

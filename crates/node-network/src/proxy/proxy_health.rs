@@ -10,9 +10,9 @@ use kybern_api::net::IpFamily;
 use kybern_api::object::Object;
 use kybern_client::informer::Informer;
 use kybern_client::store::NamespacedName;
+use kybern_json::{Value, json};
 use parking_lot::Mutex;
 use serde::Deserialize;
-use serde_json::{Value, json};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -164,7 +164,7 @@ mod tests {
         let reply = health.respond(path, node);
         let code = reply.status().as_u16();
         let body = reply.into_body().collect().await.unwrap().to_bytes();
-        (code, serde_json::from_slice(&body).unwrap())
+        (code, kybern_json::from_slice(&body).unwrap())
     }
 
     #[tokio::test]

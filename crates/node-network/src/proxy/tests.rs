@@ -6,7 +6,7 @@ use crate::net::test_network::TestNetwork;
 use crate::proxy::model::tests::{object, slice, web};
 use crate::proxy::rules::tests::network;
 use kybern_api::object::EventType;
-use serde_json::json;
+use kybern_json::json;
 use std::io::ErrorKind;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::time::Duration;

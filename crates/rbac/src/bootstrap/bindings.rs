@@ -2,7 +2,7 @@
 
 use super::{binding, group, service_account, user};
 use kybern_api::certificates::EXPIRED_NODES_GROUP;
-use serde_json::Value;
+use kybern_json::Value;
 
 #[derive(Debug, Clone, Copy)]
 enum Subject {

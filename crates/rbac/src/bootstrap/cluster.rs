@@ -1,7 +1,7 @@
 //! The default ClusterRoles.
 
 use super::{CompactRule, NON_RESOURCE_URLS, cluster_role, metadata, rules, with_labels};
-use serde_json::{Value, json};
+use kybern_json::{Value, json};
 
 const READ: &str = "get list watch";
 const WRITE: &str = "create update patch delete deletecollection";

@@ -11,7 +11,7 @@ mod reconcile;
 pub use reconcile::reconciled;
 
 use crate::rules::Rule;
-use serde_json::{Map, Value, json};
+use kybern_json::{Map, Value, json};
 
 const GROUP_VERSION: &str = "rbac.authorization.k8s.io/v1";
 const CONTROLLER_PREFIX: &str = "system:controller:";
@@ -126,7 +126,7 @@ fn user(name: &str) -> Value {
 /// Adds labels to an object made by [`cluster_role`].
 fn with_labels(mut object: Value, labels: &[(&str, &str)]) -> Value {
     if let Some(existing) = object.pointer_mut("/metadata/labels").and_then(Value::as_object_mut) {
-        let added: Map<String, Value> = labels.iter().map(|(k, v)| ((*k).to_owned(), (*v).into())).collect();
+        let added: Map = labels.iter().map(|(k, v)| ((*k).to_owned(), (*v).into())).collect();
         existing.extend(added);
     }
     object

@@ -1,7 +1,7 @@
 //! The default Roles.
 
 use super::{CompactRule, GROUP_VERSION, metadata, rules};
-use serde_json::{Value, json};
+use kybern_json::{Value, json};
 
 /// Each entry has the namespace, the name and the rules of a Role.
 const ROLES: &[(&str, &str, &[CompactRule])] = &[

@@ -2,7 +2,7 @@
 
 use crate::escalation::uncovered;
 use crate::rules::rules_of;
-use serde_json::{Value, json};
+use kybern_json::{Value, json};
 
 /// Default objects are updated at every start unless this annotation is `false`.
 pub(super) const AUTOUPDATE: &str = "rbac.authorization.kubernetes.io/autoupdate";

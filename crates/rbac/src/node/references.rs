@@ -238,13 +238,13 @@ impl Container {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use kybern_json::json;
 
     #[test]
     fn a_pod_references_the_secrets_of_its_volume_drivers() {
         for driver in ["cephfs", "cinder", "flexVolume", "iscsi", "rbd", "scaleIO", "storageos"] {
             let pod = json!({"spec": {"volumes": [{"name": "v", driver: {"secretRef": {"name": "key"}}}]}});
-            let pod: PodView = serde_json::from_value(pod).expect("a pod");
+            let pod: PodView = kybern_json::from_value(pod).expect("a pod");
             assert!(pod.references(Referenced::Secret, "key"), "{driver}");
             assert!(!pod.references(Referenced::Secret, "other"), "{driver}");
         }

@@ -1,8 +1,8 @@
 //! Tests of roles and bindings.
 
 use crate::support::{FakeLister, LIST_CALLS, RBAC, attributes, binding, role, user};
+use kybern_json::json;
 use kybern_rbac::{Authorizer, Decision, UnionAuthorizer};
-use serde_json::json;
 
 fn is_allowed_for(authorizer: &UnionAuthorizer, lister: &FakeLister, username: &str, request: &str) -> bool {
     matches!(authorizer.authorize(&attributes(&user(username), request), lister), Decision::Allow(_))

@@ -2,9 +2,9 @@
 
 use crate::support::{FakeLister, attributes, user};
 use kybern_api::object::ObjectMeta;
+use kybern_json::{Value, json};
 use kybern_rbac::bootstrap::{ControllerRole, objects};
 use kybern_rbac::{Authorizer, Decision, Rule, UnionAuthorizer, aggregate, rules_of};
-use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
 fn deployment_controller_role() -> ControllerRole {

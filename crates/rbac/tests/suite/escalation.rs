@@ -2,8 +2,8 @@
 
 use crate::support::{FakeLister, RBAC, binding, role, user};
 use kybern_api::attributes::Attributes;
+use kybern_json::{Value, json};
 use kybern_rbac::{Authorizer, Decision, RoleWrite, Rule, UnionAuthorizer, uncovered};
-use serde_json::{Value, json};
 
 fn lister() -> FakeLister {
     let lister = FakeLister::default();

@@ -1,8 +1,8 @@
 //! Tests that a node may access its own objects, but not the objects of another node.
 
 use crate::support::{FakeLister, attributes, user};
+use kybern_json::{Value, json};
 use kybern_rbac::{Authorizer, Decision, UnionAuthorizer};
-use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
 fn pod(name: &str, node: &str, spec: Value) -> Value {

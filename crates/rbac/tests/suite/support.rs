@@ -3,7 +3,7 @@
 use kybern_api::attributes::{Attributes, UserInfo};
 use kybern_api::environment::Lister;
 use kybern_api::object::{Object, ObjectMeta};
-use serde_json::{Value, json};
+use kybern_json::{Value, json};
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -6,7 +6,7 @@ use kybern_api::environment::{FixedClock, SystemIdGenerator};
 use kybern_client::memory::MemoryApi;
 use kybern_client::typed;
 use kybern_client::write::ObjectPath;
-use serde_json::json;
+use kybern_json::json;
 
 async fn create(writer: &Writer, name: &str) {
     let resource = typed::resource::<ConfigMap>();

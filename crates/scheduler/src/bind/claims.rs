@@ -10,8 +10,8 @@ use kybern_api::error::{Reason, Status};
 use kybern_client::transport::MERGE_PATCH;
 use kybern_client::typed;
 use kybern_client::write::ObjectPath;
+use kybern_json::{Value, json};
 use kybern_reconcile::view::whole_seconds;
-use serde_json::{Value, json};
 use smol_str::SmolStr;
 use std::sync::Arc;
 

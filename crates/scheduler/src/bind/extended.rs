@@ -10,7 +10,7 @@ use kybern_api::error::{Reason, Status};
 use kybern_client::transport::MERGE_PATCH;
 use kybern_client::typed;
 use kybern_client::write::{DeleteOptions, ObjectPath};
-use serde_json::{Value, json};
+use kybern_json::{Value, json};
 use std::sync::Arc;
 
 /// Marks the claims that the scheduler creates for extended resources.

@@ -10,7 +10,7 @@ use k8s_openapi::api::resource::v1::{
 use kybern_api::meta::quantity::Quantity;
 use kybern_api::object::Object;
 use kybern_client::store::NamespacedName;
-use serde_json::{Value, json};
+use kybern_json::{Value, json};
 use smol_str::{SmolStr, format_smolstr};
 use std::sync::Arc;
 
@@ -83,7 +83,7 @@ pub(crate) struct ResourceClaim {
 
 impl ResourceClaim {
     /// Decodes a claim.
-    pub(crate) fn read(object: &Object) -> Result<Arc<Self>, serde_json::Error> {
+    pub(crate) fn read(object: &Object) -> Result<Arc<Self>, kybern_json::Error> {
         let claim: ApiClaim = object.deserialize()?;
         let metadata = &object.metadata;
         let (devices, status) = (claim.spec.devices.unwrap_or_default(), claim.status.unwrap_or_default());
@@ -180,7 +180,7 @@ pub(crate) struct DeviceClass {
 
 impl DeviceClass {
     /// Decodes a class.
-    pub(crate) fn read(object: &Object) -> Result<Self, serde_json::Error> {
+    pub(crate) fn read(object: &Object) -> Result<Self, kybern_json::Error> {
         let spec = object.deserialize::<ApiClass>()?.spec;
         let configuration = spec.config.into_iter().flatten().map(|config| json!(config.opaque)).collect();
         Ok(Self {

@@ -5,7 +5,7 @@ use super::claim::{DeviceClass, DeviceId, ResourceClaim};
 use super::slice::DeviceNodes;
 use crate::node::NodeInfo;
 use k8s_openapi::api::core::v1::{NodeSelectorRequirement, NodeSelectorTerm};
-use serde_json::{Value, json};
+use kybern_json::{Value, json};
 use smol_str::SmolStr;
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -10,8 +10,8 @@ use kybern_api::meta::quantity::Quantity;
 use kybern_api::object::Object;
 use kybern_api::tree;
 use kybern_cel::device::Device as SelectorInput;
+use kybern_json::Value;
 use serde::Deserialize;
-use serde_json::Value;
 use smol_str::{SmolStr, format_smolstr};
 use std::sync::Arc;
 
@@ -24,7 +24,7 @@ pub(crate) enum DeviceNodes {
 }
 
 impl DeviceNodes {
-    fn read(parent: &Value) -> Result<Self, serde_json::Error> {
+    fn read(parent: &Value) -> Result<Self, kybern_json::Error> {
         if let Some(name) = parent.get("nodeName").and_then(Value::as_str) {
             return Ok(Self::One(name.into()));
         }
@@ -56,8 +56,8 @@ pub(crate) struct Device {
 }
 
 impl Device {
-    fn read(id: DeviceId, nodes: DeviceNodes, device: &Value) -> Result<Self, serde_json::Error> {
-        let to_error = |error: String| <serde_json::Error as serde::de::Error>::custom(error);
+    fn read(id: DeviceId, nodes: DeviceNodes, device: &Value) -> Result<Self, kybern_json::Error> {
+        let to_error = |error: String| <kybern_json::Error as serde::de::Error>::custom(error);
         let qualify = |name: &String| match name.contains('/') {
             true => SmolStr::new(name),
             false => format_smolstr!("{}/{name}", id.driver),
@@ -118,7 +118,7 @@ pub(crate) struct Slice {
 
 impl Slice {
     /// Decodes a slice.
-    pub(crate) fn read(object: &Object) -> Result<Self, serde_json::Error> {
+    pub(crate) fn read(object: &Object) -> Result<Self, kybern_json::Error> {
         let slice = object.tree()?;
         let spec = slice.get("spec").unwrap_or(&tree::NULL);
         let driver = SmolStr::new(tree::text(spec, "driver"));

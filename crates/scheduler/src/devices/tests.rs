@@ -6,7 +6,7 @@ use super::slice::Slice;
 use crate::node::NodeInfo;
 use crate::testing;
 use kybern_client::store::NamespacedName;
-use serde_json::{Value, json};
+use kybern_json::{Value, json};
 
 /// Returns a slice with the devices of one node.
 fn slice(node: &str, devices: &Value) -> Value {

@@ -7,7 +7,7 @@ use crate::node::NodeInfo;
 use crate::pod::PodInfo;
 use crate::testing;
 use kybern_client::store::NamespacedName;
-use serde_json::{Value, json};
+use kybern_json::{Value, json};
 use std::sync::Arc;
 
 #[test]

@@ -6,7 +6,7 @@ use crate::framework::{Filter, PreFilterResult};
 use crate::pod::{ClaimRef, Disk, PodInfo};
 use crate::snapshot::Snapshot;
 use crate::volume::claim_not_found_message;
-use serde_json::Value;
+use kybern_json::Value;
 
 pub(super) struct VolumeRestrictions;
 

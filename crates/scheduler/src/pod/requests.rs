@@ -2,7 +2,7 @@
 
 use super::spec::{Container, ContainerStatus, Spec, Status};
 use kybern_api::meta::quantity::Quantity;
-use serde_json::Value;
+use kybern_json::Value;
 use smol_str::{SmolStr, format_smolstr};
 use std::collections::BTreeMap;
 
@@ -179,7 +179,7 @@ pub(super) fn ports(spec: &Spec) -> Vec<HostPort> {
 mod tests {
     use super::super::spec::PodView;
     use super::*;
-    use serde_json::json;
+    use kybern_json::json;
 
     #[test]
     fn a_pod_that_is_being_resized_uses_the_larger_of_its_actual_and_desired_requests() {
@@ -187,7 +187,7 @@ mod tests {
             "spec": {"resources": {"requests": {"cpu": "1", "memory": "2Gi"}}, "containers": [{"name": "a"}]},
             "status": {"resources": {"requests": {"cpu": "2"}}, "allocatedResources": {"cpu": "1", "memory": "1Gi"}},
         });
-        let PodView { spec, status } = serde_json::from_value(pod).unwrap();
+        let PodView { spec, status } = kybern_json::from_value(pod).unwrap();
         let used = requests(&spec, &status);
         assert_eq!((used[CPU], used[MEMORY]), (2000, 2 << 30));
     }
@@ -200,7 +200,7 @@ mod tests {
         };
         let init = [container("same", 2, ""), container("other", 1, ""), container("sidecar", 2, "Always")];
         let spec = json!({"initContainers": init, "containers": [container("main", 2, ""), container("none", 0, "")]});
-        let PodView { spec, .. } = serde_json::from_value(json!({ "spec": spec })).unwrap();
+        let PodView { spec, .. } = kybern_json::from_value(json!({ "spec": spec })).unwrap();
         let format_request = |r: ExtendedRequest| format!("{} {}={}", r.container, r.claim_request, r.count);
         let expected = [
             "main container-3-request-0=2",
@@ -219,7 +219,7 @@ mod tests {
                 "initContainers": [{"name": "init", "resources": {"requests": init}}],
                 "containers": [{"name": "main", "resources": {"requests": main}}],
             }});
-            let PodView { spec, status } = serde_json::from_value(pod).unwrap();
+            let PodView { spec, status } = kybern_json::from_value(pod).unwrap();
             let expected = cpu_and_memory(&peak_requests(&spec, &status, &DEFAULT_REQUESTS));
             assert_eq!(non_zero_requests(&spec, &status, &requests(&spec, &status)), expected, "{init} {main}");
         }

@@ -1,8 +1,8 @@
 //! The parts of a pod's JSON that the scheduler reads.
 
 use k8s_openapi::api::core::v1::{NodeAffinity, Toleration};
+use kybern_json::Value;
 use serde::Deserialize;
-use serde_json::Value;
 use smol_str::SmolStr;
 use std::collections::BTreeMap;
 

@@ -67,7 +67,7 @@ impl TemplateCache {
 mod tests {
     use super::*;
     use crate::testing;
-    use serde_json::json;
+    use kybern_json::json;
 
     fn pod(controller_uid: &str, cpu: &str) -> PodInfo {
         let owner = json!({"apiVersion": "v1", "kind": "K", "name": "o", "uid": controller_uid, "controller": true});

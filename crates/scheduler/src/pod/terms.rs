@@ -4,7 +4,7 @@
 use super::PodInfo;
 use super::spec::{PodAffinity, PodAffinityTerm, TopologySpreadConstraint, WeightedPodAffinityTerm};
 use kybern_api::meta::selector::{Labels, Operator, Requirement, Selector};
-use serde_json::Value;
+use kybern_json::Value;
 use smol_str::SmolStr;
 use std::sync::Arc;
 

@@ -2,7 +2,7 @@
 
 use super::{HOST, ZONE};
 use crate::driver::random_below;
-use serde_json::{Value, json};
+use kybern_json::{Value, json};
 
 /// A generator of random nodes and pods. The field is the state of its random number generator.
 pub(super) struct RandomCluster(pub(super) u64);

@@ -54,7 +54,7 @@ fn read_args(plugin: &str, args: &Field<'_, '_>, settings: &mut ProfileSettings,
         "PodTopologySpread" => settings.args.default_spread_constraints = read_default_constraints(args, out),
         "NodeAffinity" => {
             let added_affinity = args.field("addedAffinity");
-            match serde_json::from_value(added_affinity.value.clone()) {
+            match kybern_json::from_value(added_affinity.value.clone()) {
                 Ok(affinity) => settings.args.added_affinity = affinity,
                 Err(e) => added_affinity.invalid(&e.to_string(), out),
             }
@@ -162,7 +162,7 @@ fn read_default_constraints(args: &Field<'_, '_>, out: &mut Causes) -> Option<Ve
         if item.field("maxSkew").int().is_none_or(|n| n <= 0) {
             item.field("maxSkew").invalid("not in valid range 1 to 2147483647", out);
         }
-        match serde_json::from_value(item.value.clone()) {
+        match kybern_json::from_value(item.value.clone()) {
             Ok(constraint) => parsed_constraints.push(constraint),
             Err(e) => item.invalid(&e.to_string(), out),
         }

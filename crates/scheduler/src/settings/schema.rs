@@ -2,7 +2,7 @@
 
 use kybern_api::kind::Causes;
 use kybern_api::validate::Field;
-use serde_json::Value;
+use kybern_json::Value;
 
 /// The type of a field.
 pub(super) enum Shape {

@@ -5,7 +5,7 @@ use crate::paths::{list, text};
 use kybern_api::meta::quantity::Quantity;
 use kybern_api::quota::pod::peak_container_resources;
 use kybern_api::quota::{ResourceList, resource_list};
-use serde_json::Value;
+use kybern_json::Value;
 
 /// The resources whose pod-level amounts take precedence over the containers' amounts. As in Kubernetes' LimitRanger,
 /// this does not apply to huge pages.

@@ -3,7 +3,7 @@
 use super::NodeRequest;
 use crate::plugin::Operation;
 use kybern_api::error::Status;
-use serde_json::Value;
+use kybern_json::Value;
 
 /// The status fields that a node updates when it expands the file system on a claim's volume.
 const EXPANSION_FIELDS: [&str; 4] = ["capacity", "conditions", "allocatedResources", "allocatedResourceStatuses"];

@@ -3,7 +3,7 @@
 use super::{NodeRequest, text};
 use crate::plugin::Operation;
 use kybern_api::error::Status;
-use serde_json::{Map, Value};
+use kybern_json::{Map, Value};
 use std::collections::BTreeSet;
 
 /// Prefix of labels that only administrators may set. These labels are used to keep workloads on trusted nodes.
@@ -73,12 +73,12 @@ pub(super) fn differs(new: &Value, old: &Value, pointer: &str) -> bool {
 
 /// Returns the keys of labels that were added, changed or removed.
 pub(super) fn changed_labels<'a>(new: &'a Value, old: &'a Value) -> BTreeSet<&'a str> {
-    fn labels(tree: &Value) -> Option<&Map<String, Value>> {
+    fn labels(tree: &Value) -> Option<&Map> {
         tree.pointer("/metadata/labels").and_then(Value::as_object)
     }
     let (new, old) = (labels(new), labels(old));
     let keys = new.into_iter().chain(old).flat_map(|map| map.keys());
-    keys.filter(|key| new.and_then(|m| m.get(*key)) != old.and_then(|m| m.get(*key))).map(String::as_str).collect()
+    keys.filter(|key| new.and_then(|m| m.get(key)) != old.and_then(|m| m.get(key))).map(String::as_str).collect()
 }
 
 /// Returns true if a node may set the label: any label outside Kubernetes' domains, and only the allowed labels inside

@@ -4,7 +4,7 @@ use super::node::{changed_labels, differs, is_valid_mirror_pod_owner};
 use super::{NodeRequest, is_mirror_pod, list, text};
 use crate::plugin::Operation;
 use kybern_api::error::Status;
-use serde_json::Value;
+use kybern_json::Value;
 
 impl NodeRequest<'_> {
     pub(super) fn check_pod(&self, obj: Option<&Value>) -> Result<(), Status> {

@@ -3,7 +3,7 @@
 use super::{NodeRequest, list, text};
 use kybern_api::error::Status;
 use kybern_api::ingress::{NAMESPACE, SERVICE_ACCOUNT};
-use serde_json::Value;
+use kybern_json::Value;
 
 impl NodeRequest<'_> {
     pub(super) fn check_token_request(&self, obj: Option<&Value>) -> Result<(), Status> {

@@ -5,7 +5,7 @@ use super::pod::{
     APPARMOR_PREFIX, Pod, SECCOMP_CONTAINER_PREFIX, SECCOMP_POD_PREFIX, distinct, noun_with_names, quoted,
 };
 use crate::paths::{list, text};
-use serde_json::Value;
+use kybern_json::Value;
 
 /// Returns a finding whose detail is `details` joined by `separator`, or `None` if `details` is empty.
 pub(super) fn finding(reason: &'static str, details: Vec<String>, separator: &str) -> Option<Finding> {
@@ -167,7 +167,7 @@ fn check_se_linux(pod: &Pod<'_>, allowed_types: &[&str]) -> Option<Finding> {
             || !option(pod_or_container, "user").is_empty()
             || !option(pod_or_container, "role").is_empty()
     };
-    let pod_level = serde_json::json!({"securityContext": pod.at("/securityContext")});
+    let pod_level = kybern_json::json!({"securityContext": pod.at("/securityContext")});
     let names = pod.containers_where(is_forbidden);
     let mut offenders = Vec::new();
     if is_forbidden(&pod_level) {

@@ -2,7 +2,7 @@
 
 use crate::paths::{list, text};
 use kybern_api::tree;
-use serde_json::Value;
+use kybern_json::Value;
 
 /// Prefix of the legacy annotations that set a container's AppArmor profile.
 pub(super) const APPARMOR_PREFIX: &str = "container.apparmor.security.beta.kubernetes.io/";
@@ -22,7 +22,7 @@ impl<'a> Pod<'a> {
     }
     /// Returns the value at a JSON pointer within the spec.
     pub(super) fn at(&self, pointer: &str) -> Option<&'a Value> {
-        tree::pointer(self.spec, pointer).filter(|v| !v.is_null())
+        self.spec.pointer(pointer).filter(|v| !v.is_null())
     }
     pub(super) fn text(&self, pointer: &str) -> &'a str {
         text(self.spec, pointer)

@@ -3,7 +3,7 @@
 use kybern_api::kind::Causes;
 use kybern_api::object::Object;
 use kybern_api::validate::Field;
-use serde_json::{Map, Value};
+use kybern_json::{Map, Value};
 use std::collections::BTreeMap;
 use std::fmt;
 

@@ -4,7 +4,7 @@ use super::baseline::{container_details, disallowed_capabilities, finding, uncon
 use super::checks::Finding;
 use super::pod::{Pod, distinct, noun_with_names, quoted};
 use crate::paths::{list, text};
-use serde_json::Value;
+use kybern_json::Value;
 
 pub(super) fn privilege_escalation(pod: &Pod<'_>) -> Option<Finding> {
     let path = "/securityContext/allowPrivilegeEscalation";

@@ -3,8 +3,8 @@
 use super::policy::Policy;
 use crate::paths::text;
 use crate::plugin::Request;
+use kybern_json::Value;
 use serde::Deserialize;
-use serde_json::Value;
 use std::collections::BTreeMap;
 
 const API_VERSION_PREFIX: &str = "pod-security.admission.config.k8s.io/";

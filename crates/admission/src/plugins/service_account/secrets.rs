@@ -4,7 +4,7 @@ use super::AccountView;
 use crate::paths::{list, text};
 use crate::plugin::Request;
 use kybern_api::error::Status;
-use serde_json::Value;
+use kybern_json::Value;
 
 /// If a service account sets this annotation to true, its pods may only use the Secrets that the account lists.
 const ENFORCE_ANNOTATION: &str = "kubernetes.io/enforce-mountable-secrets";

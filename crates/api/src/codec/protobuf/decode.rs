@@ -8,7 +8,7 @@ use crate::meta::time;
 use crate::schema::{Definition, SchemaNode, Type};
 use base64::Engine as _;
 use jiff::Timestamp;
-use serde_json::{Map, Value};
+use kybern_json::{Map, Value};
 
 /// The envelope (`runtime.Unknown` in Kubernetes) that wraps the message in a protobuf body.
 #[derive(Debug, Default)]
@@ -84,7 +84,7 @@ impl Decoder {
         bytes: &[u8],
         message: &Message,
         definition: &Definition,
-        object: &mut Map<String, Value>,
+        object: &mut Map,
     ) -> Result<(), ProtobufError> {
         for field in Reader(bytes) {
             let (number, raw) = field?;
@@ -110,7 +110,7 @@ impl Decoder {
         raw: Raw<'_>,
         json_field: &JsonField,
         node: &SchemaNode,
-        object: &mut Map<String, Value>,
+        object: &mut Map,
     ) -> Result<(), ProtobufError> {
         let wrong_type = || ProtobufError::WrongWireType(json_field.name.to_owned());
         match &node.ty {
@@ -179,7 +179,7 @@ impl Decoder {
             Type::Time | Type::MicroTime => timestamp(bytes(raw)?, &node.ty)?,
             Type::Object(link) => self.decode_object(bytes(raw)?, link.definition())?,
             Type::List(item) => self.decode_wrapped_list(bytes(raw)?, item)?,
-            Type::Any => serde_json::from_slice(bytes(raw)?).map_err(|_| ProtobufError::Json)?,
+            Type::Any => kybern_json::from_slice(bytes(raw)?).map_err(|_| ProtobufError::Json)?,
             Type::Map(_) => return Err(ProtobufError::InvalidTag),
         })
     }

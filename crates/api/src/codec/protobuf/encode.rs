@@ -1,4 +1,4 @@
-//! Encodes JSON text directly into protobuf messages, without parsing it into a `serde_json::Value`.
+//! Encodes JSON text directly into protobuf messages, without parsing it into a `kybern_json::Value`.
 
 use super::table::{self, Layout, Member};
 use super::wire::Writer;

@@ -1,6 +1,6 @@
 //! Kubernetes' protobuf encoding: a fixed prefix, an envelope with the kind, and a proto2 message.
 //!
-//! A protobuf body is decoded into the same `serde_json::Value` as the equivalent JSON body, and is encoded from JSON
+//! A protobuf body is decoded into the same `kybern_json::Value` as the equivalent JSON body, and is encoded from JSON
 //! text. The OpenAPI schema defines a field's type, and the [`table`] defines its field number and what its absence
 //! means. No code in this module is specific to a kind.
 

@@ -6,7 +6,7 @@ use super::{ChunkedMessage, ProtobufError, decode_object};
 use crate::codec::{BodyType, ExpectedType, FieldValidation, decode_definition, to_protobuf, watch_frame};
 use crate::error::Status;
 use crate::schema::{self, Definition, SchemaNode, Type};
-use serde_json::{Map, Value, json};
+use kybern_json::{Map, Value, json};
 use std::collections::BTreeSet;
 
 /// Request bodies from kubectl 1.33 in hexadecimal, each followed by the same object in JSON.
@@ -16,7 +16,7 @@ fn kubectl_bodies() -> impl Iterator<Item = (Vec<u8>, Value)> {
     let lines: Vec<&str> = KUBECTL_BODIES.lines().filter(|l| !l.starts_with('#')).collect();
     let cases: Vec<_> = lines
         .chunks(2)
-        .map(|case| (hex::decode(case[0]).expect("hexadecimal digits"), serde_json::from_str(case[1]).expect("JSON")))
+        .map(|case| (hex::decode(case[0]).expect("hexadecimal digits"), kybern_json::from_str(case[1]).expect("JSON")))
         .collect();
     cases.into_iter()
 }
@@ -125,7 +125,7 @@ fn populated_object(definition: &Definition, depth: usize) -> Option<Value> {
     let numbered_fields = table::find(&definition.name).map(json_field_names).unwrap_or_default();
     let fields = definition.fields.iter().filter(|f| numbered_fields.contains(f.name.as_str()));
     let members = fields.filter_map(|f| Some((f.name.to_string(), populated(&f.node, depth)?)));
-    Some(Value::Object(members.collect::<Map<_, _>>()))
+    Some(Value::Object(members.collect::<Map>()))
 }
 
 fn encode_body(definition: &'static Definition, tree: &Value) -> Vec<u8> {

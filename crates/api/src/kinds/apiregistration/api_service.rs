@@ -6,7 +6,7 @@ use crate::kinds::cells;
 use crate::meta::{names, time};
 use crate::tree;
 use crate::validate::Field;
-use serde_json::{Value, json};
+use kybern_json::{Value, json};
 
 /// Status, reason and message of the `Available` condition for a group version that the API server serves itself.
 pub const LOCAL_API_SERVICE: (&str, &str, &str) = ("True", "Local", "Local APIServices are always available");

@@ -4,7 +4,7 @@ use crate::kind::{Causes, CellInput, Context, KindDef, Strategy};
 use crate::kinds::builder::{KindDefBuilder, age, computed, field, name};
 use crate::kinds::cells;
 use crate::validate::Field;
-use serde_json::Value;
+use kybern_json::Value;
 
 pub(super) fn kind_def() -> KindDef {
     KindDefBuilder::new("apps", "v1", "ControllerRevision", "controllerrevisions")

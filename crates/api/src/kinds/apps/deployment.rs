@@ -7,7 +7,7 @@ use crate::kinds::workload;
 use crate::tree;
 use crate::validate;
 use crate::validate::{Field, GoStruct, GoType, TemplateOwner};
-use serde_json::Value;
+use kybern_json::Value;
 
 pub(super) fn kind_def() -> KindDef {
     let [containers, images] = workload::container_columns();

@@ -8,7 +8,7 @@ use crate::meta::names;
 use crate::tree;
 use crate::validate;
 use crate::validate::{Field, GoStruct, GoType, TemplateOwner};
-use serde_json::{Value, json};
+use kybern_json::{Value, json};
 use std::collections::HashSet;
 
 pub(super) fn kind_def() -> KindDef {

@@ -6,7 +6,7 @@ use crate::kinds::builder::{KindDefBuilder, age, computed, field, name};
 use crate::kinds::cells;
 use crate::tree;
 use crate::validate::Field;
-use serde_json::{Value, json};
+use kybern_json::{Value, json};
 
 pub(super) fn kind_def() -> KindDef {
     KindDefBuilder::new("autoscaling", "v2", "HorizontalPodAutoscaler", "horizontalpodautoscalers")

@@ -2,7 +2,7 @@
 //! fields for, so v1 objects keep the other metrics, the conditions and `spec.behavior` in annotations.
 
 use crate::tree;
-use serde_json::{Value, json};
+use kybern_json::{Value, json};
 
 /// The annotations that hold the fields that v1 lacks, each with the field's path in v2.
 const ANNOTATION_FIELDS: [(&str, &str); 4] = [
@@ -35,7 +35,7 @@ pub(super) fn to_stored(obj: &mut Value) {
     for (annotation, path) in ANNOTATION_FIELDS {
         let annotation_value = tree::at_mut(obj, "metadata.annotations").and_then(|a| tree::remove(a, annotation));
         let Some(value) =
-            annotation_value.as_ref().and_then(Value::as_str).and_then(|t| serde_json::from_str::<Value>(t).ok())
+            annotation_value.as_ref().and_then(Value::as_str).and_then(|t| kybern_json::from_str::<Value>(t).ok())
         else {
             continue;
         };
@@ -45,7 +45,7 @@ pub(super) fn to_stored(obj: &mut Value) {
             tree::set_if_absent(parent, key, value);
         }
     }
-    if tree::at(obj, "metadata.annotations").and_then(Value::as_object).is_some_and(serde_json::Map::is_empty) {
+    if tree::at(obj, "metadata.annotations").and_then(Value::as_object).is_some_and(kybern_json::Map::is_empty) {
         tree::at_mut(obj, "metadata").and_then(|m| tree::remove(m, "annotations"));
     }
     cpu_field_to_metric(

@@ -12,7 +12,7 @@ use crate::table_cells::CellValue;
 use crate::tree;
 use crate::validate::Field;
 use crate::validate::selectors::{validate_label_selector, validate_template_labels};
-use serde_json::Value;
+use kybern_json::Value;
 
 pub(super) fn kind_def() -> KindDef {
     let [containers, images] = workload::container_columns();
@@ -160,7 +160,7 @@ fn validate_generated_selector(root: &Field<'_, '_>, out: &mut Causes) {
     let template = spec.field("template");
     let template_metadata = template.field("metadata");
     let labels = template_metadata.field("labels");
-    let mut expected_labels = serde_json::Map::new();
+    let mut expected_labels = kybern_json::Map::new();
     for (keys, value) in [(UID_LABELS, uid), (NAME_LABELS, name)] {
         for key in keys {
             let label = labels.entry(key);

@@ -4,7 +4,7 @@ use crate::completion_indexes::Indexes;
 use crate::kind::Causes;
 use crate::meta::names;
 use crate::validate::Field;
-use serde_json::Value;
+use kybern_json::Value;
 use std::collections::HashSet;
 
 /// Maximum number of rules in a policy, and of conditions in a rule.

@@ -5,7 +5,7 @@ use crate::kind::Causes;
 use crate::kinds::pod_defaults;
 use crate::tree;
 use crate::validate::{self, Field, GoStruct, GoType, TemplateOwner};
-use serde_json::Value;
+use kybern_json::Value;
 
 /// Maximum parallelism of an indexed job. With more pods, the index lists in its status could grow too long.
 const PARALLELISM_MAX: i64 = 100_000;

@@ -5,7 +5,7 @@ use super::job_spec::is_indexed;
 use crate::kind::Causes;
 use crate::tree;
 use crate::validate::Field;
-use serde_json::Value;
+use kybern_json::Value;
 
 /// The spec fields, besides the selector, that an update may never change.
 const IMMUTABLE_FIELDS: [&str; 5] =
@@ -47,7 +47,7 @@ fn old_template_with_allowed_changes(template: &Value, old: &Value) -> Value {
     if !tree::flag(old, "spec.suspend") || !never_started {
         return allowed_template;
     }
-    let empty = Value::Object(serde_json::Map::new());
+    let empty = Value::Object(kybern_json::Map::new());
     let (new_meta, new_spec) = (template.get("metadata").unwrap_or(&empty), template.get("spec").unwrap_or(&empty));
     if let Some(meta) = tree::object_or_insert(&mut allowed_template, "metadata") {
         ["labels", "annotations"].iter().for_each(|key| tree::copy(meta, new_meta, key));
@@ -74,7 +74,7 @@ fn copy_node_affinity(spec: &mut Value, new_spec: &Value) {
     if let Some(affinity) = spec.get_mut("affinity") {
         tree::remove(affinity, "nodeAffinity");
     }
-    let is_empty = |v: &Value| v.as_object().is_some_and(serde_json::Map::is_empty);
+    let is_empty = |v: &Value| v.as_object().is_some_and(kybern_json::Map::is_empty);
     if spec.get("affinity").is_some_and(is_empty) && new_spec.get("affinity").is_none() {
         tree::remove(spec, "affinity");
     }

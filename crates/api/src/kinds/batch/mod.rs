@@ -10,7 +10,7 @@ mod job_update;
 use crate::kind::KindDef;
 use crate::meta::names;
 use crate::tree;
-use serde_json::Value;
+use kybern_json::Value;
 
 pub(super) fn kind_defs() -> Vec<KindDef> {
     vec![cron_job::kind_def(), job::kind_def()]

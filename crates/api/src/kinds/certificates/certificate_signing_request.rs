@@ -11,7 +11,7 @@ use crate::validate::Field;
 use crate::validate::field::Unique;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use serde_json::{Value, json};
+use kybern_json::{Value, json};
 use std::collections::HashMap;
 
 pub(super) fn kind_def() -> KindDef {
@@ -101,7 +101,7 @@ impl Strategy for CertificateSigningRequest {
         ] {
             let is_empty = value.as_str().is_some_and(str::is_empty)
                 || value.as_array().is_some_and(Vec::is_empty)
-                || value.as_object().is_some_and(serde_json::Map::is_empty);
+                || value.as_object().is_some_and(kybern_json::Map::is_empty);
             if is_empty {
                 spec.remove(key)
             } else {

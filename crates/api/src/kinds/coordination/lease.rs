@@ -4,7 +4,7 @@ use crate::kind::{Causes, Context, KindDef, Strategy};
 use crate::kinds::builder::{KindDefBuilder, age, name, text};
 use crate::tree;
 use crate::validate::Field;
-use serde_json::Value;
+use kybern_json::Value;
 
 pub(super) fn kind_def() -> KindDef {
     KindDefBuilder::new("coordination.k8s.io", "v1", "Lease", "leases")

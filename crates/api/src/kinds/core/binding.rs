@@ -4,7 +4,7 @@ use crate::kind::{Causes, Context, KindDef, Strategy};
 use crate::kinds::builder::KindDefBuilder;
 use crate::tree;
 use crate::validate::Field;
-use serde_json::Value;
+use kybern_json::Value;
 
 pub(super) fn kind_def() -> KindDef {
     KindDefBuilder::new("", "v1", "Binding", "bindings").create_only().strategy(&Binding).build()

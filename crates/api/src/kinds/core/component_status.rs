@@ -3,7 +3,7 @@
 use crate::kind::KindDef;
 use crate::kinds::builder::{KindDefBuilder, computed, name};
 use crate::tree;
-use serde_json::Value;
+use kybern_json::Value;
 
 pub(super) fn kind_def() -> KindDef {
     KindDefBuilder::new("", "v1", "ComponentStatus", "componentstatuses")

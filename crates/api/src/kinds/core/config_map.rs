@@ -4,7 +4,7 @@ use crate::kind::{Causes, Context, KindDef, Strategy};
 use crate::kinds::builder::{KindDefBuilder, age, computed, name};
 use crate::kinds::cells;
 use crate::validate::{self, Encoding, Field};
-use serde_json::Value;
+use kybern_json::Value;
 
 pub(super) fn kind_def() -> KindDef {
     KindDefBuilder::new("", "v1", "ConfigMap", "configmaps")

@@ -7,7 +7,7 @@ use crate::meta::names;
 use crate::tree;
 use crate::validate;
 use crate::validate::Field;
-use serde_json::Value;
+use kybern_json::Value;
 
 pub(super) fn kind_def() -> KindDef {
     KindDefBuilder::new("", "v1", "Endpoints", "endpoints")

@@ -2,7 +2,7 @@
 //! their ports, and addresses are deduplicated and sorted.
 
 use crate::tree;
-use serde_json::{Map, Value};
+use kybern_json::{Map, Value};
 use std::collections::{BTreeMap, HashMap};
 
 /// The names of a subset's two address lists, each with a flag that is true if the list holds ready addresses.
@@ -95,7 +95,7 @@ fn build_subset(ports: &[&Value], addresses: &Addresses<'_>) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use kybern_json::json;
 
     #[test]
     fn repacking_merges_subsets_and_is_idempotent() {

@@ -6,7 +6,7 @@ use crate::kinds::builder::KindDefBuilder;
 use crate::meta::names;
 use crate::tree;
 use crate::validate::Field;
-use serde_json::Value;
+use kybern_json::Value;
 
 pub(super) fn kind_def() -> KindDef {
     let builder = KindDefBuilder::new("", "v1", "Event", "events")
@@ -155,7 +155,7 @@ fn validate_update(event: &Field<'_, '_>, old: &Field<'_, '_>, out: &mut Causes)
 mod tests {
     use super::*;
     use crate::kinds;
-    use serde_json::json;
+    use kybern_json::json;
 
     fn invalid_fields(group: &str, event: &Value, old: Option<&Value>) -> Vec<String> {
         let def = kinds::find(group, "events").expect("a built-in kind");

@@ -28,7 +28,7 @@ pub(super) fn validate_limits(list: &Field<'_, '_>, out: &mut Causes) {
 const RESOURCE_LISTS: [&str; 5] = ["max", "min", "default", "defaultRequest", "maxLimitRequestRatio"];
 
 fn resource_names<'v>(limit: &Field<'_, 'v>, list: &str) -> impl Iterator<Item = &'v str> + use<'v> {
-    limit.value.get(list).and_then(serde_json::Value::as_object).into_iter().flatten().map(|(key, _)| key.as_str())
+    limit.value.get(list).and_then(kybern_json::Value::as_object).into_iter().flatten().map(|(key, _)| key.as_str())
 }
 
 fn validate_limit_type(limit_type: &Field<'_, '_>, out: &mut Causes) {

@@ -30,7 +30,7 @@ pub(crate) mod storage_validation;
 
 use crate::kind::{CellInput, KindDef};
 use crate::tree;
-use serde_json::Value;
+use kybern_json::Value;
 
 pub(super) fn kind_defs() -> Vec<KindDef> {
     vec![

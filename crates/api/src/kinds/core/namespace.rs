@@ -6,7 +6,7 @@ use crate::kinds::builder::{KindDefBuilder, age, name, text};
 use crate::meta::{self, names};
 use crate::tree;
 use crate::validate::Field;
-use serde_json::Value;
+use kybern_json::Value;
 
 pub(super) fn kind_def() -> KindDef {
     KindDefBuilder::new("", "v1", "Namespace", "namespaces")
@@ -102,7 +102,7 @@ const UNDELETABLE_NAMESPACES: [&str; 3] = ["default", "kube-public", "kube-syste
 mod tests {
     use super::*;
     use crate::kinds;
-    use serde_json::json;
+    use kybern_json::json;
 
     #[test]
     fn spec_finalizers_block_deletion_until_finalized() {

@@ -7,7 +7,7 @@ use crate::meta::time;
 use crate::tree;
 use crate::validate;
 use crate::validate::Field;
-use serde_json::Value;
+use kybern_json::Value;
 use std::collections::{BTreeSet, HashMap};
 
 pub(super) fn kind_def() -> KindDef {
@@ -122,7 +122,7 @@ impl Strategy for Node {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use kybern_json::json;
 
     #[test]
     fn no_execute_taints_keep_their_original_time_added() {

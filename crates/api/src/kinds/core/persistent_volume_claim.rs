@@ -8,7 +8,7 @@ use crate::meta::quantity::Quantity;
 use crate::quota::{ResourceList, Scope};
 use crate::tree;
 use crate::validate::Field;
-use serde_json::Value;
+use kybern_json::Value;
 use smol_str::format_smolstr;
 
 /// The suffix that follows the storage class in quota resource names: `CLASS.storageclass.storage.k8s.io/RESOURCE`.

@@ -11,7 +11,7 @@ use crate::quota;
 use crate::table_cells::CellValue;
 use crate::tree;
 use crate::validate::{self, Field};
-use serde_json::{Value, json};
+use kybern_json::{Value, json};
 
 pub(super) fn kind_def() -> KindDef {
     KindDefBuilder::new("", "v1", "Pod", "pods")

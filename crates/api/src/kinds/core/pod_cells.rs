@@ -6,7 +6,7 @@ use crate::kinds::cells;
 use crate::meta::time;
 use crate::table_cells::CellValue;
 use crate::tree;
-use serde_json::Value;
+use kybern_json::Value;
 use std::collections::HashSet;
 
 // The positions in `columns()` of the columns that depend on the container statuses.
@@ -208,7 +208,7 @@ mod tests {
     use super::*;
     use crate::object::ObjectMeta;
     use jiff::Timestamp;
-    use serde_json::json;
+    use kybern_json::json;
 
     /// Returns the Ready, Status and Restarts cells for a pod with the given spec and status. The pod has one regular
     /// container, `c`.

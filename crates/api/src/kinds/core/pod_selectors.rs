@@ -1,7 +1,7 @@
 //! Merges the values of a pod's labels into its affinity and topology spread selectors.
 
 use crate::tree;
-use serde_json::{Map, Value, json};
+use kybern_json::{Map, Value, json};
 
 /// The lists of pod affinity terms. Each is paired with the name of the field that holds the term within a list item,
 /// which is empty if the item itself is the term.
@@ -38,7 +38,7 @@ pub(super) fn merge_label_keys(pod: &mut Value) {
 
 /// Adds the requirements from a term's `matchLabelKeys` and `mismatchLabelKeys` to its selector. A term without a
 /// selector is left unchanged, because it selects nothing regardless of those keys.
-fn merge_into_selector(term: &mut Value, labels: &Map<String, Value>) {
+fn merge_into_selector(term: &mut Value, labels: &Map) {
     let mut expressions = Vec::new();
     for (keys_field, operator) in [("matchLabelKeys", "In"), ("mismatchLabelKeys", "NotIn")] {
         for key in tree::list(term, keys_field).iter().filter_map(Value::as_str) {

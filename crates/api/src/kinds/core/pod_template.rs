@@ -8,7 +8,7 @@ use crate::tree;
 use crate::validate;
 use crate::validate::Field;
 use crate::validate::TemplateOwner;
-use serde_json::Value;
+use kybern_json::Value;
 
 pub(super) fn kind_def() -> KindDef {
     KindDefBuilder::new("", "v1", "PodTemplate", "podtemplates")

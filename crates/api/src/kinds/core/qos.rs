@@ -1,7 +1,7 @@
 //! The quality of service (QoS) class of a pod.
 
 use crate::tree;
-use serde_json::Value;
+use kybern_json::Value;
 
 /// The resources that determine the QoS class.
 const QOS_RESOURCES: [&str; 2] = ["cpu", "memory"];
@@ -38,7 +38,7 @@ fn amounts<'a>(resources: Option<&'a Value>, list: &str) -> impl Iterator<Item =
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use kybern_json::json;
 
     #[test]
     fn class_depends_on_requests_and_limits() {

@@ -8,7 +8,7 @@ use crate::kinds::pod_defaults::round_to_milli;
 use crate::quota::Quota;
 use crate::tree;
 use crate::validate::Field;
-use serde_json::Value;
+use kybern_json::Value;
 
 pub(super) fn kind_def() -> KindDef {
     KindDefBuilder::new("", "v1", "ResourceQuota", "resourcequotas")

@@ -3,7 +3,7 @@
 use crate::kind::Causes;
 use crate::validate::quantities::{non_negative_quantity, quantity, validate_resource_name};
 use crate::validate::{Field, field::Unique};
-use serde_json::Value;
+use kybern_json::Value;
 
 /// The resources whose objects a quota can count without the `count/` prefix.
 const OBJECT_COUNTS: [&str; 9] = [

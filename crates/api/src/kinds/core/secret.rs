@@ -7,7 +7,7 @@ use crate::tree;
 use crate::validate::{self, Encoding, Field};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use serde_json::Value;
+use kybern_json::Value;
 
 pub(super) fn kind_def() -> KindDef {
     KindDefBuilder::new("", "v1", "Secret", "secrets")
@@ -76,7 +76,7 @@ const JSON_KEYS: [(&str, &str); 2] =
     [("kubernetes.io/dockercfg", ".dockercfg"), ("kubernetes.io/dockerconfigjson", ".dockerconfigjson")];
 
 fn is_base64_json(encoded: &str) -> bool {
-    BASE64.decode(encoded).is_ok_and(|bytes| serde_json::from_slice::<serde::de::IgnoredAny>(&bytes).is_ok())
+    BASE64.decode(encoded).is_ok_and(|bytes| kybern_json::from_slice::<serde::de::IgnoredAny>(&bytes).is_ok())
 }
 
 /// The required keys, by Secret type.
@@ -90,7 +90,7 @@ const REQUIRED_KEYS: [(&str, &[&str]); 4] = [
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use kybern_json::json;
 
     #[test]
     fn string_data_is_encoded_and_overrides_data() {

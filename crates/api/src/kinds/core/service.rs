@@ -5,7 +5,7 @@ use crate::kind::{KindDef, NameRule};
 use crate::kinds::builder::{KindDefBuilder, age, computed, name, text};
 use crate::kinds::cells;
 use crate::tree;
-use serde_json::Value;
+use kybern_json::Value;
 
 pub(super) fn kind_def() -> KindDef {
     KindDefBuilder::new("", "v1", "Service", "services")

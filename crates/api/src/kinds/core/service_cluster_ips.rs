@@ -7,7 +7,7 @@ use crate::net::IpFamily;
 use crate::tree;
 use crate::validate::field::{Field, Unique};
 use crate::validate::validate_ip;
-use serde_json::Value;
+use kybern_json::Value;
 use std::net::IpAddr;
 
 const POLICY: &str = "ipFamilyPolicy";
@@ -232,7 +232,7 @@ pub(super) fn validate_update(spec: &Field<'_, '_>, old_spec: &Field<'_, '_>, ou
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use kybern_json::json;
 
     const BOTH_FAMILIES: [&str; 2] = ["IPv4", "IPv6"];
 

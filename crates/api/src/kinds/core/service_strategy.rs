@@ -9,7 +9,7 @@ use crate::quota::ResourceList;
 use crate::tree;
 use crate::validate::field::{Field, Unique};
 use crate::validate::{self, GoStruct, GoType, validate_ip};
-use serde_json::{Value, json};
+use kybern_json::{Value, json};
 use smol_str::format_smolstr;
 use std::collections::HashSet;
 
@@ -64,7 +64,7 @@ impl Strategy for Service {
             if was_load_balancer && !is_load_balancer {
                 tree::remove(status, "loadBalancer");
             }
-            tree::set_if_absent(status, "loadBalancer", serde_json::Map::new());
+            tree::set_if_absent(status, "loadBalancer", kybern_json::Map::new());
         }
     }
     fn usage(&self, def: &KindDef, obj: &Value) -> ResourceList {
@@ -346,7 +346,7 @@ fn validate_external_name(spec: &Field<'_, '_>, out: &mut Causes) {
 mod tests {
     use super::*;
     use crate::kinds;
-    use serde_json::json;
+    use kybern_json::json;
 
     fn new_service(spec: Value) -> Value {
         let def = kinds::find("", "services").expect("a built-in kind");

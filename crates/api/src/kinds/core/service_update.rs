@@ -6,7 +6,7 @@ use super::service_strategy::{HEALTH_CHECK_PORT, ServiceType, is_externally_acce
 use crate::kind::Causes;
 use crate::tree;
 use crate::validate::Field;
-use serde_json::Value;
+use kybern_json::Value;
 use std::collections::{HashMap, HashSet};
 
 /// Fields that only services with a cluster IP have.
@@ -129,7 +129,7 @@ pub(super) fn validate(new: &Field<'_, '_>, old: &Field<'_, '_>, out: &mut Cause
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use kybern_json::json;
 
     fn stored() -> Value {
         json!({"spec": {"type": "NodePort", "clusterIP": "10.43.0.9", "clusterIPs": ["10.43.0.9"], "ipFamilies": ["IPv4"],

@@ -8,7 +8,7 @@ use crate::tree;
 use crate::validate::quantities::{non_negative_quantity, quantity};
 use crate::validate::selectors::validate_label_selector;
 use crate::validate::{Field, node_selector, validate_host_path, validate_no_backsteps, validate_source_options};
-use serde_json::{Value, json};
+use kybern_json::{Value, json};
 
 const ACCESS_MODES: [&str; 4] = ["ReadOnlyMany", "ReadWriteMany", "ReadWriteOnce", "ReadWriteOncePod"];
 const VOLUME_MODES: [&str; 2] = ["Block", "Filesystem"];

@@ -7,7 +7,7 @@ use crate::meta::names;
 use crate::tree;
 use crate::validate::field::{Field, Unique};
 use crate::validate::validate_endpoint_ip;
-use serde_json::Value;
+use kybern_json::Value;
 use std::collections::HashSet;
 
 pub(super) fn kind_def() -> KindDef {

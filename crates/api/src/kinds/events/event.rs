@@ -4,7 +4,7 @@ use crate::kind::KindDef;
 use crate::kinds::builder::KindDefBuilder;
 use crate::kinds::core::event::{Event, SELECTABLE_REFERENCE_FIELDS};
 use crate::tree;
-use serde_json::Value;
+use kybern_json::Value;
 
 const CORE_GROUP: &str = "";
 
@@ -51,7 +51,7 @@ fn to_stored(obj: &mut Value) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use kybern_json::json;
 
     #[test]
     fn conversion_round_trips() {

@@ -8,7 +8,7 @@ use crate::kind::{CellInput, Column, KindDef};
 use crate::meta::time;
 use crate::table_cells::CellValue;
 use crate::tree;
-use serde_json::Value;
+use kybern_json::Value;
 
 /// How long an event is kept after its last update, in seconds.
 pub(super) const TTL_SECONDS: u64 = 3600;

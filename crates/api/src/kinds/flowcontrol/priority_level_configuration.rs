@@ -5,7 +5,7 @@ use crate::kinds::builder::{KindDefBuilder, age, name, text, text_or};
 use crate::kinds::cells;
 use crate::tree;
 use crate::validate::Field;
-use serde_json::Value;
+use kybern_json::Value;
 
 pub(super) fn kind_def() -> KindDef {
     const QUEUING: &str = "spec.limited.limitResponse.queuing";

@@ -6,7 +6,7 @@ use crate::kinds::cells;
 use crate::meta::names;
 use crate::tree;
 use crate::validate::{Field, MUST_BE_DNS_NAME, validate_load_balancer_status};
-use serde_json::Value;
+use kybern_json::Value;
 
 pub(super) fn kind_def() -> KindDef {
     KindDefBuilder::new("networking.k8s.io", "v1", "Ingress", "ingresses")
@@ -51,7 +51,7 @@ struct Ingress;
 impl Strategy for Ingress {
     fn prepare(&self, _ctx: &Context<'_>, obj: &mut Value, _old: Option<&Value>) {
         if let Some(status) = tree::object_or_insert(obj, "status") {
-            tree::set_if_absent(status, "loadBalancer", serde_json::Map::new());
+            tree::set_if_absent(status, "loadBalancer", kybern_json::Map::new());
         }
     }
     fn validate(&self, ctx: &Context<'_>, obj: &Value, old: Option<&Value>, out: &mut Causes) {

@@ -7,7 +7,7 @@ use crate::kinds::cells;
 use crate::meta::names;
 use crate::tree;
 use crate::validate::{Field, domain_prefixed_path};
-use serde_json::Value;
+use kybern_json::Value;
 
 pub(super) fn kind_def() -> KindDef {
     KindDefBuilder::new("networking.k8s.io", "v1", "IngressClass", "ingressclasses")

@@ -7,7 +7,7 @@ use crate::meta::names;
 use crate::tree;
 use crate::validate::field::IMMUTABLE;
 use crate::validate::{Field, GoStruct, GoType};
-use serde_json::Value;
+use kybern_json::Value;
 
 pub(super) fn kind_def() -> KindDef {
     KindDefBuilder::new("networking.k8s.io", "v1", "IPAddress", "ipaddresses")

@@ -6,7 +6,7 @@ use crate::kinds::cells;
 use crate::tree;
 use crate::validate::{self, Field, selectors::validate_label_selector};
 use ipnet::IpNet;
-use serde_json::Value;
+use kybern_json::Value;
 
 pub(super) fn kind_def() -> KindDef {
     KindDefBuilder::new("networking.k8s.io", "v1", "NetworkPolicy", "networkpolicies")

@@ -8,7 +8,7 @@ use crate::tree;
 use crate::validate::field::IMMUTABLE;
 use crate::validate::{Field, GoStruct, GoType, validate_cidr};
 use ipnet::IpNet;
-use serde_json::Value;
+use kybern_json::Value;
 
 pub(super) fn kind_def() -> KindDef {
     KindDefBuilder::new("networking.k8s.io", "v1", "ServiceCIDR", "servicecidrs")

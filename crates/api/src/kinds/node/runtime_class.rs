@@ -5,7 +5,7 @@ use crate::kinds::builder::{KindDefBuilder, age, name, text};
 use crate::meta::{self, names};
 use crate::validate;
 use crate::validate::Field;
-use serde_json::{Value, json};
+use kybern_json::{Value, json};
 
 pub(super) fn kind_def() -> KindDef {
     KindDefBuilder::new("node.k8s.io", "v1", "RuntimeClass", "runtimeclasses")

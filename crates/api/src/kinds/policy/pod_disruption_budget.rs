@@ -4,7 +4,7 @@ use crate::kind::{Causes, Context, KindDef, NameRule, Strategy};
 use crate::kinds::builder::{KindDefBuilder, age, computed, count, name};
 use crate::tree;
 use crate::validate::{self, Field, GoStruct, GoType, selectors::validate_label_selector};
-use serde_json::Value;
+use kybern_json::Value;
 
 pub(super) fn kind_def() -> KindDef {
     KindDefBuilder::new("policy", "v1", "PodDisruptionBudget", "poddisruptionbudgets")

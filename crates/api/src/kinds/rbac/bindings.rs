@@ -6,7 +6,7 @@ use crate::kinds::cells;
 use crate::meta::names;
 use crate::tree;
 use crate::validate::{Field, GoStruct, GoType};
-use serde_json::Value;
+use kybern_json::Value;
 
 /// Returns the columns for a binding. `kind_name`, such as `roleBinding`, is used in the column descriptions.
 pub(super) fn columns(kind_name: &str) -> [Column; 6] {

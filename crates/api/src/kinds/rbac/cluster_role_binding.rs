@@ -3,7 +3,7 @@
 use crate::kind::{Causes, Context, KindDef, NameRule, Strategy};
 use crate::kinds::builder::KindDefBuilder;
 use crate::validate::Field;
-use serde_json::Value;
+use kybern_json::Value;
 
 pub(super) fn kind_def() -> KindDef {
     KindDefBuilder::new("rbac.authorization.k8s.io", "v1", "ClusterRoleBinding", "clusterrolebindings")

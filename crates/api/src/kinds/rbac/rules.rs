@@ -2,7 +2,7 @@
 
 use crate::kind::Causes;
 use crate::validate::Field;
-use serde_json::Value;
+use kybern_json::Value;
 
 /// Replaces missing or empty rules with `rules: null`. For example, an aggregated ClusterRole has no rules until its
 /// controller populates it.

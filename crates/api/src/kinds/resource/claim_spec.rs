@@ -8,7 +8,7 @@ use crate::meta::names;
 use crate::tree;
 use crate::validate::Field;
 use crate::validate::field::{POSITIVE, Unique};
-use serde_json::Value;
+use kybern_json::Value;
 use std::collections::{HashMap, HashSet};
 
 const REQUESTS_MAX: usize = 32;

@@ -14,7 +14,7 @@ use crate::meta::names;
 use crate::tree;
 use crate::validate::field::Unique;
 use crate::validate::{Field, node_selector};
-use serde_json::Value;
+use kybern_json::Value;
 use std::collections::HashSet;
 
 const CONSUMERS_MAX: usize = 256;

@@ -8,7 +8,7 @@ use crate::kind::Causes;
 use crate::meta::names;
 use crate::validate::field::Unique;
 use crate::validate::{Field, node_selector};
-use serde_json::Value;
+use kybern_json::Value;
 
 const ATTRIBUTES_MAX: usize = 32;
 const ATTRIBUTE_LENGTH_MAX: usize = 64;

@@ -6,7 +6,7 @@ use super::configuration::{CONFIGURATIONS_MAX, validate_driver_configuration};
 use crate::kind::{Causes, Context, KindDef, Strategy};
 use crate::kinds::builder::{KindDefBuilder, age, name};
 use crate::validate::{Field, quantities};
-use serde_json::Value;
+use kybern_json::Value;
 
 pub(super) fn kind_def() -> KindDef {
     KindDefBuilder::new("resource.k8s.io", "v1", "DeviceClass", "deviceclasses")

@@ -8,7 +8,7 @@ use crate::meta::quantity::Quantity;
 use crate::quota::ResourceList;
 use crate::tree;
 use crate::validate::Field;
-use serde_json::Value;
+use kybern_json::Value;
 use smol_str::{SmolStr, format_smolstr};
 
 pub(super) fn kind_def() -> KindDef {
@@ -108,7 +108,7 @@ impl Strategy for ResourceClaim {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use kybern_json::json;
 
     #[test]
     fn quota_usage_sums_requests_and_counts_the_largest_subrequest_per_class() {

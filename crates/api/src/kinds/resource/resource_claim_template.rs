@@ -5,7 +5,7 @@ use crate::kind::{Causes, Context, KindDef, Strategy};
 use crate::kinds::builder::{KindDefBuilder, age, name};
 use crate::tree;
 use crate::validate::{Field, claim_template_metadata};
-use serde_json::Value;
+use kybern_json::Value;
 
 pub(super) fn kind_def() -> KindDef {
     KindDefBuilder::new("resource.k8s.io", "v1", "ResourceClaimTemplate", "resourceclaimtemplates")

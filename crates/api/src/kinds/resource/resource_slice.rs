@@ -10,7 +10,7 @@ use crate::meta::time;
 use crate::tree;
 use crate::validate::Field;
 use crate::validate::field::POSITIVE;
-use serde_json::Value;
+use kybern_json::Value;
 
 const DEVICES_MAX: usize = 128;
 /// Maximum number of devices in a slice if any of them has taints or consumes counters.

@@ -4,7 +4,7 @@ use crate::kind::{Causes, Context, KindDef, Strategy};
 use crate::kinds::builder::{KindDefBuilder, age, count, field, name, text};
 use crate::tree;
 use crate::validate::Field;
-use serde_json::Value;
+use kybern_json::Value;
 
 /// The priority classes for system pods, with their values.
 pub const SYSTEM_PRIORITIES: [(&str, i64); 2] =
@@ -75,7 +75,7 @@ fn check_system_class(name: &str, value: i64, is_global_default: bool) -> Result
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use kybern_json::json;
 
     #[test]
     fn system_names_and_values_are_reserved() {

@@ -8,7 +8,7 @@ use crate::meta::names;
 use crate::tree;
 use crate::validate::field::{IMMUTABLE, NOT_NEGATIVE, Unique};
 use crate::validate::{Field, GoStruct, GoType};
-use serde_json::Value;
+use kybern_json::Value;
 use std::collections::HashMap;
 
 pub(super) fn kind_def() -> KindDef {

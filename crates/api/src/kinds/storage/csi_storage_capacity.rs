@@ -6,7 +6,7 @@ use crate::meta::names;
 use crate::validate::Field;
 use crate::validate::quantities::non_negative_quantity;
 use crate::validate::selectors::validate_label_selector;
-use serde_json::Value;
+use kybern_json::Value;
 
 pub(super) fn kind_def() -> KindDef {
     KindDefBuilder::new("storage.k8s.io", "v1", "CSIStorageCapacity", "csistoragecapacities")

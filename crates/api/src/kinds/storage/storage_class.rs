@@ -5,7 +5,7 @@ use crate::kind::{Causes, Context, KindDef, Strategy};
 use crate::kinds::builder::{KindDefBuilder, age, field, text, text_or};
 use crate::tree;
 use crate::validate::Field;
-use serde_json::Value;
+use kybern_json::Value;
 
 pub(super) fn kind_def() -> KindDef {
     KindDefBuilder::new("storage.k8s.io", "v1", "StorageClass", "storageclasses")

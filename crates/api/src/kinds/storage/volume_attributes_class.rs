@@ -4,7 +4,7 @@ use super::validation;
 use crate::kind::{Causes, Context, KindDef, Strategy};
 use crate::kinds::builder::{KindDefBuilder, age, text};
 use crate::validate::Field;
-use serde_json::Value;
+use kybern_json::Value;
 
 pub(super) fn kind_def() -> KindDef {
     KindDefBuilder::new("storage.k8s.io", "v1", "VolumeAttributesClass", "volumeattributesclasses")

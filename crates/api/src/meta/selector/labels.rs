@@ -3,7 +3,7 @@
 use super::parse;
 use crate::object::ObjectMeta;
 use crate::tree;
-use serde_json::Value;
+use kybern_json::Value;
 use smol_str::SmolStr;
 use std::collections::BTreeMap;
 use std::fmt;
@@ -206,7 +206,7 @@ impl fmt::Display for Selector {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use kybern_json::json;
 
     #[test]
     fn matching_follows_each_operator() {

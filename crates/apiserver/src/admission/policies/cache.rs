@@ -4,8 +4,8 @@ use crate::registry::kinds::Kinds;
 use kybern_api::environment::Lister;
 use kybern_extensions::policy::{Binding, Policy};
 use kybern_extensions::webhook::GROUP;
+use kybern_json::Value;
 use parking_lot::Mutex;
-use serde_json::Value;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

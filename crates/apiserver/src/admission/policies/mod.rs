@@ -14,7 +14,7 @@ use kybern_api::environment::Lister;
 use kybern_api::object::Object;
 use kybern_extensions::policy::{Binding, ParamRef, Policy};
 use kybern_extensions::webhook::{MatchAttributes, MatchResources};
-use serde_json::Value;
+use kybern_json::Value;
 
 /// Resources whose objects are never stored.
 const UNSTORED_RESOURCES: [(&str, &str); 6] = [

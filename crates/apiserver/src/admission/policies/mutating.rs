@@ -19,7 +19,7 @@ use kybern_api::schema::{self, SchemaNode};
 use kybern_api::tree::text;
 use kybern_extensions::expression::ExpressionInputs;
 use kybern_extensions::policy::{MutatingPolicy, Mutation, Patch, Policy};
-use serde_json::Value;
+use kybern_json::Value;
 
 impl AdmissionPolicy for MutatingPolicy {
     const POLICIES: &'static str = "mutatingadmissionpolicies";

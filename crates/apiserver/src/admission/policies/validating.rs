@@ -10,7 +10,7 @@ use kybern_admission::Request;
 use kybern_api::error::{Cause, Reason, Status};
 use kybern_extensions::expression::ExpressionInputs;
 use kybern_extensions::policy::{Binding, Policy, PolicyDecision, ValidatingPolicy};
-use serde_json::{Value, json};
+use kybern_json::{Value, json};
 use std::collections::BTreeMap;
 
 /// The audit annotation that lists violations.

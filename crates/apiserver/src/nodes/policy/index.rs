@@ -71,17 +71,17 @@ struct Ip {
 
 impl PodFields {
     /// Decodes the fields that policies depend on, and skips the rest of the pod without parsing it.
-    fn read(object: &Object) -> Result<Self, serde_json::Error> {
-        let json = std::str::from_utf8(&object.bytes).map_err(<serde_json::Error as serde::de::Error>::custom)?;
+    fn read(object: &Object) -> Result<Self, kybern_json::Error> {
+        let json = std::str::from_utf8(&object.bytes).map_err(<kybern_json::Error as serde::de::Error>::custom)?;
         let (mut spec, mut status) = (Spec::default(), Status::default());
         for (section, field) in codec::nested_members(json) {
             match (&*section, &*field.name) {
-                ("spec", "nodeName") => spec.node_name = serde_json::from_str(field.value)?,
-                ("spec", "hostNetwork") => spec.host_network = serde_json::from_str(field.value)?,
-                ("spec", "initContainers") => spec.init_containers = serde_json::from_str(field.value)?,
-                ("spec", "containers") => spec.containers = serde_json::from_str(field.value)?,
-                ("status", "phase") => status.phase = serde_json::from_str(field.value)?,
-                ("status", "podIPs") => status.ips = serde_json::from_str(field.value)?,
+                ("spec", "nodeName") => spec.node_name = kybern_json::from_str(field.value)?,
+                ("spec", "hostNetwork") => spec.host_network = kybern_json::from_str(field.value)?,
+                ("spec", "initContainers") => spec.init_containers = kybern_json::from_str(field.value)?,
+                ("spec", "containers") => spec.containers = kybern_json::from_str(field.value)?,
+                ("status", "phase") => status.phase = kybern_json::from_str(field.value)?,
+                ("status", "podIPs") => status.ips = kybern_json::from_str(field.value)?,
                 _ => {}
             }
         }
@@ -91,7 +91,7 @@ impl PodFields {
 
 impl Pod {
     /// Decodes a pod. Returns `None` for host-network pods, to which policies do not apply.
-    fn read(object: &Object) -> Result<Option<Self>, serde_json::Error> {
+    fn read(object: &Object) -> Result<Option<Self>, kybern_json::Error> {
         let PodFields { spec, status } = PodFields::read(object)?;
         if spec.host_network {
             return Ok(None);
@@ -144,7 +144,7 @@ impl PolicyIndex {
         &mut self,
         object: &Object,
         is_deleted: bool,
-    ) -> (NodeNames, Result<(), serde_json::Error>) {
+    ) -> (NodeNames, Result<(), kybern_json::Error>) {
         let decoded = if is_deleted { Ok(None) } else { Pod::read(object) };
         let (new, result) = match decoded {
             Ok(pod) => (pod, Ok(())),

@@ -3,8 +3,8 @@
 use kybern_api::meta::selector::Selector;
 use kybern_api::object::Object;
 use kybern_api::tree;
+use kybern_json::Value;
 use kybern_wire::node::{PolicyBlock, PolicyPort, PolicyRule, PolicyRules};
-use serde_json::Value;
 use sha2::{Digest, Sha256};
 use smol_str::SmolStr;
 use std::collections::BTreeMap;

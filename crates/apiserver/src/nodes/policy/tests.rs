@@ -5,9 +5,9 @@
 use super::index::PolicyIndex;
 use super::view::NodePolicies;
 use kybern_api::object::{Object, ObjectMeta};
+use kybern_json::Value;
 use kybern_wire::node::{PolicyRule, PolicyUpdate, SetMember};
 use serde::Deserialize;
-use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
@@ -126,13 +126,13 @@ impl ReceivedState {
             true => Value::from(rules.iter().map(|r| self.format_rule(r)).collect::<Vec<_>>()),
             false => Value::Null,
         };
-        let mut out = serde_json::Map::new();
+        let mut out = kybern_json::Map::new();
         for (pod, policies) in &self.pods {
             out.insert(pod.clone(), policies.clone().into());
         }
         for policy in self.policies.values() {
             let (ingress, egress) = (rules(policy.ingress, &policy.from), rules(policy.egress, &policy.to));
-            let policy_rules = serde_json::json!({ "in": ingress, "out": egress });
+            let policy_rules = kybern_json::json!({ "in": ingress, "out": egress });
             out.insert(format!("policy {}", policy.name), policy_rules);
         }
         out.into()
@@ -183,10 +183,10 @@ fn network_policy_cases_from_yaml() {
 #[test]
 fn older_revision_of_a_policy_is_ignored() {
     let policy = |policy_type: &str| {
-        serde_json::json!({ "kind": "NetworkPolicy", "metadata": { "name": "p", "namespace": "a" },
+        kybern_json::json!({ "kind": "NetworkPolicy", "metadata": { "name": "p", "namespace": "a" },
         "spec": { "podSelector": {}, "policyTypes": [policy_type] } })
     };
-    let pod = serde_json::json!({ "kind": "Pod", "metadata": { "name": "x", "namespace": "a" },
+    let pod = kybern_json::json!({ "kind": "Pod", "metadata": { "name": "x", "namespace": "a" },
         "spec": { "nodeName": "n1" } });
     let mut index = PolicyIndex::default();
     apply_object(&mut index, &pod, false, 1);
@@ -199,7 +199,7 @@ fn older_revision_of_a_policy_is_ignored() {
 
 #[test]
 fn a_panic_while_indexing_an_object_is_counted_and_contained() {
-    let pod = object(&serde_json::json!({"metadata": {"name": "a", "namespace": "default"}}), 1);
+    let pod = object(&kybern_json::json!({"metadata": {"name": "a", "namespace": "default"}}), 1);
     let outcome: Option<()> = super::catch_index_panic(&pod, || panic!("injected"));
     assert!(outcome.is_none());
     assert_eq!(kybern_supervise::panics()["policy-index"], 1);

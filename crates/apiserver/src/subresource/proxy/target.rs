@@ -150,7 +150,7 @@ fn node_target(object: &Object, target: &SchemeNamePort<'_>) -> Result<ProxyTarg
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::{from_value, json};
+    use kybern_json::{from_value, json};
 
     #[test]
     fn names_may_carry_a_scheme_and_a_port() {

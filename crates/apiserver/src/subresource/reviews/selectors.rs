@@ -1,7 +1,7 @@
 //! Converts the selectors in a SubjectAccessReview to the string form that query parameters use.
 
 use kybern_api::error::Status;
-use serde_json::Value;
+use kybern_json::Value;
 
 /// Converts the `fieldSelector` in `resourceAttributes`. Requirements that a field selector cannot express (those with
 /// several values, `Exists` and `DoesNotExist`) are ignored, so the review checks a broader request.
@@ -80,7 +80,7 @@ fn selector_string(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use kybern_json::json;
 
     #[test]
     fn selectors_are_converted_to_their_query_form() {

@@ -4,8 +4,8 @@ use super::{create, create_namespace, next_event, run, type_and_name, wait_for_a
 use crate::helpers::{names, no_body};
 use crate::test_webhook::CONFIGURATIONS;
 use crate::three_servers::TestCluster;
+use kybern_json::{Value, json};
 use kybern_testkit::objects;
-use serde_json::{Value, json};
 
 /// Returns a policy's `matchConstraints` that select the Deployments in one namespace.
 fn match_deployments_in(namespace: &str) -> Value {

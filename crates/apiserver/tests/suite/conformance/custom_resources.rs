@@ -8,7 +8,7 @@ use super::{
 use crate::conversion_webhooks::{V1, V2, Webhook, v1, v2};
 use crate::helpers::{names, no_body};
 use crate::three_servers::TestCluster;
-use serde_json::{Value, json};
+use kybern_json::{Value, json};
 
 #[test]
 fn a_definition_is_created_and_deleted() {

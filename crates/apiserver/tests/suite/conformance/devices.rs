@@ -3,7 +3,7 @@
 use super::{APPLY_PATCH, create, create_namespace, next_event, run, type_and_name};
 use crate::helpers::{names, no_body};
 use crate::three_servers::TestCluster;
-use serde_json::{Value, json};
+use kybern_json::{Value, json};
 
 const API_PATH: &str = "/apis/resource.k8s.io/v1";
 

@@ -3,7 +3,7 @@
 use super::{any_fields_schema, create, create_crd, definition, run, wait_for_all_servers};
 use crate::helpers::names;
 use crate::three_servers::TestCluster;
-use serde_json::{Value, json};
+use kybern_json::{Value, json};
 
 /// The Accept header sent by conformance tests that request aggregated discovery without a client library.
 const RAW_ACCEPT: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";

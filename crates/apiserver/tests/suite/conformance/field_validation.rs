@@ -2,8 +2,8 @@
 
 use super::{APPLY_PATCH, any_fields_schema, create_crd, definition, run, thing, things_path};
 use crate::three_servers::{Reply, TestCluster};
+use kybern_json::{Value, json};
 use kybern_testkit::objects;
-use serde_json::{Value, json};
 
 const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/default/deployments?fieldValidation=Strict";
 

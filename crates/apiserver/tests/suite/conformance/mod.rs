@@ -17,7 +17,7 @@ use crate::helpers::wait_until;
 use crate::sockets::WatchLines;
 use crate::three_servers::TestCluster;
 use kybern_extensions::definition::names::calculate_names;
-use serde_json::{Value, json};
+use kybern_json::{Value, json};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 use tokio::runtime::{Builder, Runtime};

@@ -4,7 +4,7 @@
 use super::{JSON_PATCH, SERVER_COUNT, any_fields_schema, create_crd, definition, run, thing, things_path};
 use crate::helpers::wait_until;
 use crate::three_servers::TestCluster;
-use serde_json::{Value, json};
+use kybern_json::{Value, json};
 
 /// A schema with fields at several depths.
 fn nested_schema() -> Value {

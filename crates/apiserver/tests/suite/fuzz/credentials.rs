@@ -9,8 +9,8 @@ use kybern_authn::pki::{CertificateRequest, ClusterKeys, Usages, certificates, n
 use kybern_authn::{AuthOutcome, Authentication, Authenticator, Credentials, TokenConfig};
 use kybern_client::kubeconfig::Kubeconfig;
 use kybern_fuzz::{ExecutionGuard, Random, Run, Sample, mutate, result_text};
+use kybern_json::{Value, json};
 use kybern_testkit::{Builder, START};
-use serde_json::{Value, json};
 use std::sync::Arc;
 
 /// Number of inputs in a short run, that is, when `KYBERN_FUZZ_SECONDS` is not set.
@@ -125,7 +125,7 @@ fn forge_token(token: &[u8], random: &mut Random) -> Vec<u8> {
     let mut parts: Vec<String> = text.split('.').map(str::to_owned).collect();
     let index = random.below(parts.len().min(2));
     let decoded = base64url.decode(&parts[index]).unwrap_or_default();
-    let mut tree: Value = serde_json::from_slice(&decoded).unwrap_or_else(|_| json!({"alg": "none"}));
+    let mut tree: Value = kybern_json::from_slice(&decoded).unwrap_or_else(|_| json!({"alg": "none"}));
     mutate::tree(
         &mut tree,
         &json!({"alg": "none", "typ": "JWT", "sub": "system:serviceaccount:kube-system:x"}),

@@ -10,7 +10,7 @@ use kybern_api::meta::selector::{FieldSelector, Selector};
 use kybern_api::meta::time;
 use kybern_api::validate;
 use kybern_fuzz::{ExecutionGuard, Random, mutate};
-use serde_json::{Value, json};
+use kybern_json::{Value, json};
 
 /// Number of inputs in a short run, that is, when `KYBERN_FUZZ_SECONDS` is not set.
 const SHORT_RUN_INPUTS: u64 = 3_000;

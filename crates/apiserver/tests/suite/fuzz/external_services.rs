@@ -10,11 +10,11 @@ use kybern_authn::oidc::OidcAuthenticator;
 use kybern_authn::webhook::WebhookAuthenticator;
 use kybern_authn::{AuthOutcome, Authenticator, Credentials};
 use kybern_fuzz::{ExecutionGuard, Run, mutate};
+use kybern_json::{Value, json};
 use kybern_testkit::rbac::config::{AuthorizerKind, WebhookSettings};
 use kybern_testkit::rbac::{Authorizer, Decision, UnionAuthorizer, WebhookAuthorizer};
 use kybern_testkit::{Builder, START, TestServer, objects};
 use parking_lot::Mutex;
-use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -100,7 +100,7 @@ impl Fixture {
 
     /// Returns one valid response of each kind, as a starting point for mutations.
     fn seeds(&self) -> Vec<(ResponseKind, Value)> {
-        let page = |path: &str| serde_json::from_str(&self.issuer.pages.lock()[path].1).expect("JSON");
+        let page = |path: &str| kybern_json::from_str(&self.issuer.pages.lock()[path].1).expect("JSON");
         let user = json!({"username": "jane", "groups": ["devs"], "extra": {"a": ["b"]}});
         vec![
             (ResponseKind::Discovery, page(OIDC_DISCOVERY_PATH)),
@@ -187,7 +187,7 @@ impl Fixture {
         let decision = authorizer.authorize(&attributes, objects.as_ref());
         assert_ne!(decision, Decision::Pending, "every response leads to a decision");
         if matches!(decision, Decision::Allow(_)) {
-            let review: Review = serde_json::from_slice(bytes).expect("only a valid review can allow a request");
+            let review: Review = kybern_json::from_slice(bytes).expect("only a valid review can allow a request");
             assert!(review.status.allowed && review.status.denied != Some(true));
         }
         format!("{decision:?}")

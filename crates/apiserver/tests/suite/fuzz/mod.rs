@@ -12,7 +12,7 @@ mod requests;
 use kybern_api::kind::{KindDef, Support};
 use kybern_api::{codec, kinds};
 use kybern_fuzz::Run;
-use serde_json::Value;
+use kybern_json::Value;
 use std::path::Path;
 
 /// A fuzz input: an object of a known kind, as a JSON tree and as protobuf bytes.
@@ -71,7 +71,7 @@ fn seeds() -> Vec<Input> {
 
 fn input(def: &'static KindDef, mut tree: Value) -> Input {
     if tree.get("metadata").is_none() {
-        tree["metadata"] = serde_json::json!({"name": "a"});
+        tree["metadata"] = kybern_json::json!({"name": "a"});
     }
     let served_tree = codec::served_tree(def, &def.served[0], tree.clone());
     let bytes = codec::to_protobuf(served_tree.to_string().as_bytes()).ok().flatten().unwrap_or_default();

@@ -7,8 +7,8 @@ use crate::sockets::serve;
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
 use kybern_fuzz::{ExecutionGuard, Random, mutate};
+use kybern_json::{Value, json};
 use kybern_testkit::{TestServer, objects};
-use serde_json::{Value, json};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -166,7 +166,7 @@ fn check_response(code: u16, body: &[u8], method: &str, headers: &http::HeaderMa
     if code < 400 || method == "HEAD" {
         return code.to_string();
     }
-    let status: Value = serde_json::from_slice(body).unwrap_or_default();
+    let status: Value = kybern_json::from_slice(body).unwrap_or_default();
     let is_plain_text =
         headers.get("content-type").is_some_and(|t| t.to_str().unwrap_or_default().starts_with("text/plain"));
     let message = status["message"].as_str().unwrap_or_default();

@@ -3,7 +3,7 @@
 use super::TestCluster;
 use crate::conversion_webhooks::{DEFINITION, DEFINITIONS, V1, V2, Webhook, accepted_status, v1, v2};
 use crate::helpers::names;
-use serde_json::{Value, json};
+use kybern_json::{Value, json};
 
 #[tokio::test]
 async fn every_server_converts_objects_written_through_the_others() {

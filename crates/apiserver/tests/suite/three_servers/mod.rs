@@ -17,10 +17,10 @@ use http_body_util::{BodyExt, Full};
 use hyper_util::client::legacy::Client;
 use hyper_util::rt::TokioExecutor;
 use kybern_client::http::{Connector, tls_config};
+use kybern_json::Value;
 use kybern_raftstore::memory::MemoryStore;
 use kybern_raftstore::store::Store;
 use kybern_testkit::{Builder, TestServer, objects};
-use serde_json::Value;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -127,7 +127,7 @@ impl TestCluster {
         let response = self.send_to_next_server(method, path, headers, body).await;
         let (parts, body) = response.into_parts();
         let bytes = body.collect().await.expect("a body").to_bytes();
-        let json = serde_json::from_slice(&bytes).unwrap_or_default();
+        let json = kybern_json::from_slice(&bytes).unwrap_or_default();
         Reply { code: parts.status.as_u16(), headers: parts.headers, json }
     }
 

@@ -172,7 +172,7 @@ async fn pages_come_from_any_server_at_one_revision() {
         assert!(selected.json["metadata"]["continue"].is_string());
         assert!(selected.json["metadata"]["remainingItemCount"].is_null(), "there is no count with a selector");
         let empty = cluster.get(&format!("{CONFIG_MAPS}?labelSelector=none")).await;
-        assert_eq!(empty.json["items"], serde_json::json!([]), "`items` is never null");
+        assert_eq!(empty.json["items"], kybern_json::json!([]), "`items` is never null");
         cluster.shut_down().await;
     }
 }

@@ -1,7 +1,7 @@
 //! Tests watches on three servers: resource versions, initial events, bookmarks and timeouts.
 
 use super::{CONFIG_MAPS, TestCluster, no_body};
-use serde_json::{Value, json};
+use kybern_json::{Value, json};
 use std::time::Duration;
 
 fn describe(event: &Value) -> String {

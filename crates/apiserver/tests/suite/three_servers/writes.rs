@@ -1,8 +1,8 @@
 //! Tests writes on three servers: conflicts, preconditions, dry runs, deletion and generated names.
 
 use super::{CONFIG_MAPS, TestCluster, names, no_body};
+use kybern_json::{Value, json};
 use kybern_testkit::objects;
-use serde_json::{Value, json};
 
 const SERVICES: &str = "/api/v1/namespaces/default/services";
 const PODS: &str = "/api/v1/namespaces/default/pods";

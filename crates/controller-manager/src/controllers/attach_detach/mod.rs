@@ -23,6 +23,7 @@ use k8s_openapi::api::storage::v1::{CSIDriver, VolumeAttachment, VolumeAttachmen
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kybern_client::store::{Delta, Item, NamespacedName};
 use kybern_client::typed;
+use kybern_json::{Value, json};
 use kybern_reconcile::Error;
 use kybern_reconcile::def::{Access, ControllerDef, Key, Watch};
 use kybern_reconcile::plan::{
@@ -31,7 +32,6 @@ use kybern_reconcile::plan::{
 use kybern_reconcile::view::{PlanContext, View};
 use needed_volumes::{NeededVolume, must_be_attached, needed_volumes, nodes_using, uses_volumes};
 use problems::Problem;
-use serde_json::{Value, json};
 use smol_str::SmolStr;
 use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};

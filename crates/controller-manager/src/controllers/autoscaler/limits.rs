@@ -188,12 +188,12 @@ fn seconds(n: i32) -> Duration {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::{Value, json};
+    use kybern_json::{Value, json};
 
     /// Simulates one autoscaler and checks its replica count after each step. A step consists of the seconds since the
     /// previous step, the recommendation and the expected replica count.
     fn check_steps(behavior: Value, (min, max): (i32, i32), mut current: i32, steps: &[(i64, i32, i32)]) {
-        let behavior: Option<HorizontalPodAutoscalerBehavior> = serde_json::from_value(behavior).expect("a behavior");
+        let behavior: Option<HorizontalPodAutoscalerBehavior> = kybern_json::from_value(behavior).expect("a behavior");
         let bounds = Bounds { min_replicas: min, max_replicas: max, behavior: behavior.as_ref() };
         let mut history = ScalingHistory::default();
         let mut now = Timestamp::UNIX_EPOCH;

@@ -286,7 +286,7 @@ fn compute_external_metric(
     status: MetricStatus,
 ) -> Result<MetricProposal, String> {
     let metric = &source.metric;
-    let selector = metric.selector.as_ref().map_or_else(|| "nil".to_owned(), |s| serde_json::json!(s).to_string());
+    let selector = metric.selector.as_ref().map_or_else(|| "nil".to_owned(), |s| kybern_json::json!(s).to_string());
     let values =
         input.metrics.external_metric(&input.target.object.namespace, metric_selector(metric)).map_err(|e| {
             let text = format!(

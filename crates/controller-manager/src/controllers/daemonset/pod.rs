@@ -11,9 +11,9 @@ use kybern_api::object::Object;
 use kybern_api::placement::{NO_EXECUTE, NO_SCHEDULE};
 use kybern_client::transport::MERGE_PATCH;
 use kybern_client::typed;
+use kybern_json::json;
 use kybern_reconcile::Error;
 use kybern_reconcile::plan::{Action, ObjectRef};
-use serde_json::json;
 use smol_str::SmolStr;
 use std::collections::BTreeMap;
 

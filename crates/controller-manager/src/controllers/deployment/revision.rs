@@ -6,11 +6,11 @@ use crate::hash::short_hash;
 use k8s_openapi::api::apps::v1::{Deployment, DeploymentStatus, ReplicaSet, ReplicaSetSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kybern_client::transport::MERGE_PATCH;
+use kybern_json::json;
 use kybern_reconcile::Error;
 use kybern_reconcile::plan::{
     Action, ObjectRef, OutcomeEvents, Plan, controller_reference, create, patch_object, reference,
 };
-use serde_json::json;
 use std::collections::BTreeMap;
 
 impl Rollout<'_> {
@@ -125,6 +125,6 @@ impl Rollout<'_> {
 
 /// Returns a short hash of the current template and the collision count.
 fn template_hash(deployment: &Deployment) -> Result<String, Error> {
-    let template = serde_json::to_value(deployment.spec.as_ref().map(|s| &s.template)).map_err(Error::Encode)?;
+    let template = kybern_json::to_value(deployment.spec.as_ref().map(|s| &s.template)).map_err(Error::Encode)?;
     Ok(short_hash(&template, deployment.status.as_ref().and_then(|s| s.collision_count)))
 }

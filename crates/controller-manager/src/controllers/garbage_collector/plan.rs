@@ -10,11 +10,11 @@ use kybern_api::object::{Object, ObjectMeta, OwnerRef};
 use kybern_client::store::{Item, NamespacedName};
 use kybern_client::transport::{MERGE_PATCH, Resource};
 use kybern_client::write::{DeleteOptions, Propagation};
+use kybern_json::{Value, json};
 use kybern_reconcile::Error;
 use kybern_reconcile::def::Key;
 use kybern_reconcile::plan::{Action, EventRecord, ObjectRef, Plan, Precondition};
 use kybern_reconcile::view::{PlanContext, View};
-use serde_json::{Value, json};
 use smol_str::SmolStr;
 
 pub(super) fn plan(kinds: &ServedKinds, context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {

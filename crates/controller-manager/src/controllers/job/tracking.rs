@@ -16,8 +16,8 @@ use kybern_api::completion_indexes::Indexes;
 use kybern_api::object::Object;
 use kybern_client::transport::MERGE_PATCH;
 use kybern_client::typed;
+use kybern_json::json;
 use kybern_reconcile::plan::{Action, ObjectRef};
-use serde_json::json;
 use std::collections::HashSet;
 
 /// Maximum number of uncounted pods, which limits the size of the status.
@@ -175,10 +175,10 @@ mod tests {
     use super::*;
     use crate::cases::sources;
     use crate::kinds::ServedKinds;
+    use kybern_json::Value;
     use kybern_reconcile::def::Key;
     use kybern_reconcile::plan::PlanStep;
     use kybern_reconcile::view::{PlanContext, View};
-    use serde_json::Value;
 
     #[test]
     fn listed_pods_lose_their_finalizer_first_when_the_uncounted_list_is_full() {

@@ -184,8 +184,8 @@ fn count_early_failures(all_pods: &[OwnedPod<'_>]) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use kybern_json::{Value, json};
     use kybern_reconcile::view::View;
-    use serde_json::{Value, json};
 
     /// Returns a pod of the ReplicaSet `web` in which one field has the given value.
     fn pod_with(section: &str, field: &str, value: Value) -> Item {

@@ -48,7 +48,7 @@ pub(super) fn calculate_status<K: Kind>(
 
 fn template_selector(set: &ReplicaSetView) -> Selector {
     let template = set.spec.template.as_ref().and_then(|t| t.metadata.as_ref());
-    let labels = template.and_then(|m| m.labels.as_ref()).map(|l| serde_json::json!(l));
+    let labels = template.and_then(|m| m.labels.as_ref()).map(|l| kybern_json::json!(l));
     Selector::from_map(labels.as_ref())
 }
 

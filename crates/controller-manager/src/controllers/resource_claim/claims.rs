@@ -4,11 +4,11 @@ use crate::controllers::storage::remove_finalizer;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::resource::v1::{ResourceClaim, ResourceClaimConsumerReference};
 use kybern_client::typed;
+use kybern_json::json;
 use kybern_reconcile::Error;
 use kybern_reconcile::def::Key;
 use kybern_reconcile::plan::{ObjectRef, Plan, Precondition, delete, patch_status};
 use kybern_reconcile::view::{PlanContext, decode};
-use serde_json::json;
 
 /// The finalizer that protects a claim with allocated devices. The scheduler adds it before it allocates devices. It is
 /// only removed when the claim is deleted, because an earlier removal could race with the next allocation.

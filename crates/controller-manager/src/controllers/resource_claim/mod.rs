@@ -99,8 +99,8 @@ mod tests {
     use super::*;
     use kybern_client::store::Store;
     use kybern_client::typed;
+    use kybern_json::json;
     use kybern_reconcile::view::Source;
-    use serde_json::json;
 
     #[test]
     fn the_claim_for_extended_resources_is_released_when_its_pod_terminates() {
@@ -117,7 +117,7 @@ mod tests {
 
     #[test]
     fn a_new_template_requeues_pods_that_already_have_a_node() {
-        let parse = |name: &str, spec: serde_json::Value| {
+        let parse = |name: &str, spec: kybern_json::Value| {
             let tree = json!({"metadata": {"name": name, "namespace": "shop"}, "spec": spec});
             kybern_client::codec::parse_object(tree.to_string().as_bytes()).expect("an object")
         };

@@ -6,13 +6,13 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kybern_client::store::Item;
 use kybern_client::transport::STRATEGIC_MERGE_PATCH;
 use kybern_client::typed;
+use kybern_json::{Value, json};
 use kybern_reconcile::Error;
 use kybern_reconcile::def::Key;
 use kybern_reconcile::plan::{
     Action, EventRecord, ObjectRef, OutcomeEvents, Plan, controller_reference, create, patch_status, reference,
 };
 use kybern_reconcile::view::{PlanContext, decode};
-use serde_json::{Value, json};
 
 /// The annotation on a ResourceClaim that names the entry in the pod's `spec.resourceClaims` for which it was created.
 const POD_CLAIM_NAME_ANNOTATION: &str = "resource.kubernetes.io/pod-claim-name";

@@ -5,8 +5,8 @@ use k8s_openapi::api::core::v1::{PersistentVolumeClaimVolumeSource, Pod, PodTemp
 use kybern_api::object::Object;
 use kybern_client::transport::MERGE_PATCH;
 use kybern_client::typed;
+use kybern_json::json;
 use kybern_reconcile::plan::{Action, ObjectRef};
-use serde_json::json;
 use smol_str::SmolStr;
 use std::collections::BTreeMap;
 

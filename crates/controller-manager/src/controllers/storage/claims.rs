@@ -10,11 +10,11 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kybern_client::store::{Item, NamespacedName};
 use kybern_client::transport::MERGE_PATCH;
 use kybern_client::typed;
+use kybern_json::{Value, json};
 use kybern_reconcile::Error;
 use kybern_reconcile::def::Key;
 use kybern_reconcile::plan::{Action, EventRecord, ObjectRef, Plan, reference};
 use kybern_reconcile::view::{PlanContext, View, decode};
-use serde_json::{Value, json};
 use std::cmp::Reverse;
 
 /// Annotations that name the provisioner that must create the claim's volume.
@@ -121,7 +121,7 @@ impl<'a> ClaimSync<'a> {
         let claim: PersistentVolumeClaim = decode(self.item)?;
         let current_annotations = claim.metadata.annotations.unwrap_or_default();
         if PROVISIONER_ANNOTATIONS.iter().any(|key| current_annotations.get(*key).is_none_or(|p| p != provisioner)) {
-            let annotations: serde_json::Map<_, _> =
+            let annotations: kybern_json::Map =
                 PROVISIONER_ANNOTATIONS.iter().map(|key| ((*key).to_owned(), json!(provisioner))).collect();
             plan.add_action(merge_patch::<PersistentVolumeClaim>(
                 self.item,

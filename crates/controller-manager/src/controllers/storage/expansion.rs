@@ -5,11 +5,11 @@ use super::local_path::PROVISIONER;
 use super::{in_tree, merge_patch};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use kybern_client::store::{Delta, Item};
+use kybern_json::json;
 use kybern_reconcile::Error;
 use kybern_reconcile::def::{Access, ControllerDef, Key, Watch};
 use kybern_reconcile::plan::{EventRecord, Plan, reference};
 use kybern_reconcile::view::{PlanContext, View, decode};
-use serde_json::json;
 use std::sync::Arc;
 
 /// Annotation on a claim that names the driver that expands the claim's volume. It is needed for volumes that were

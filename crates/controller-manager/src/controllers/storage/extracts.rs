@@ -103,7 +103,7 @@ fn annotation(meta: &k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta,
 
 /// Wraps a parsed object as an extract. An object that cannot be decoded (a bug in the store) gets an empty extract, so
 /// the controllers ignore it.
-fn to_extract<T: Send + Sync + 'static>(object: &Object, parsed: Result<T, serde_json::Error>) -> Extract {
+fn to_extract<T: Send + Sync + 'static>(object: &Object, parsed: Result<T, kybern_json::Error>) -> Extract {
     match parsed {
         Ok(extract) => Arc::new(extract),
         Err(error) => {
@@ -155,9 +155,9 @@ pub(crate) fn claim_extract(object: &Object) -> Extract {
     to_extract(object, object.deserialize::<PersistentVolumeClaim>().and_then(parse_claim))
 }
 
-fn parse_claim(claim: PersistentVolumeClaim) -> Result<ClaimExtract, serde_json::Error> {
+fn parse_claim(claim: PersistentVolumeClaim) -> Result<ClaimExtract, kybern_json::Error> {
     let (spec, status) = (claim.spec.unwrap_or_default(), claim.status.unwrap_or_default());
-    let selector = spec.selector.map(serde_json::to_value).transpose()?;
+    let selector = spec.selector.map(kybern_json::to_value).transpose()?;
     let class = annotation(&claim.metadata, BETA_STORAGE_CLASS).or(spec.storage_class_name.map(SmolStr::from));
     let or_empty = |t: Option<String>| SmolStr::from(t.unwrap_or_default());
     let target_class = status.modify_volume_status.and_then(|s| s.target_volume_attributes_class_name);

@@ -13,11 +13,11 @@ use k8s_openapi::api::core::v1::{
 use k8s_openapi::api::storage::v1::StorageClass;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kybern_client::store::{Delta, Item};
+use kybern_json::{Value, json};
 use kybern_reconcile::Error;
 use kybern_reconcile::def::{Access, ControllerDef, Key, Watch};
 use kybern_reconcile::plan::{EventRecord, OutcomeEvents, Plan, create, reference};
 use kybern_reconcile::view::{PlanContext, View, decode};
-use serde_json::{Value, json};
 use smol_str::SmolStr;
 use std::collections::BTreeMap;
 use std::sync::Arc;

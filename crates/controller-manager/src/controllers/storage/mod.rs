@@ -26,10 +26,10 @@ use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
 use k8s_openapi::api::storage::v1::StorageClass;
 use kybern_client::store::{Delta, Item, NamespacedName};
 use kybern_client::transport::MERGE_PATCH;
+use kybern_json::{Value, json};
 use kybern_reconcile::def::{Access, ControllerDef, Key, Watch};
 use kybern_reconcile::plan::{Action, ObjectRef};
 use kybern_reconcile::view::View;
-use serde_json::{Value, json};
 use smol_str::SmolStr;
 use std::sync::Arc;
 

@@ -7,11 +7,11 @@ use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
 use k8s_openapi::api::storage::v1::VolumeAttributesClass;
 use kybern_client::store::{Delta, Item};
 use kybern_client::typed;
+use kybern_json::json;
 use kybern_reconcile::Error;
 use kybern_reconcile::def::{Access, ControllerDef, Key, Watch};
 use kybern_reconcile::plan::{Action, Plan, Precondition};
 use kybern_reconcile::view::{PlanContext, View};
-use serde_json::json;
 use smol_str::SmolStr;
 use std::sync::Arc;
 

@@ -11,11 +11,11 @@ use super::merge_patch;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume};
 use kybern_client::store::Item;
 use kybern_client::typed;
+use kybern_json::{Value, json};
 use kybern_reconcile::Error;
 use kybern_reconcile::def::Key;
 use kybern_reconcile::plan::{ObjectRef, Plan, Precondition, delete};
 use kybern_reconcile::view::{PlanContext, decode};
-use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
 /// Annotation on a volume that names the node that holds its files.

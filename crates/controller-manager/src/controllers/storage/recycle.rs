@@ -11,10 +11,10 @@ use k8s_openapi::api::core::v1::{
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kybern_client::store::Item;
 use kybern_client::typed;
+use kybern_json::json;
 use kybern_reconcile::Error;
 use kybern_reconcile::plan::{EventRecord, Plan, create, delete, reference};
 use kybern_reconcile::view::{PlanContext, decode};
-use serde_json::json;
 use std::time::Duration;
 
 /// Namespace of the recycler pods.

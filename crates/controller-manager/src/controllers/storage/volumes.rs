@@ -5,11 +5,11 @@ use super::{merge_patch, recycle};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use kybern_api::csi_migration::migrated_driver;
 use kybern_client::store::Item;
+use kybern_json::{Value, json};
 use kybern_reconcile::Error;
 use kybern_reconcile::def::Key;
 use kybern_reconcile::plan::{Action, EventRecord, ObjectRef, Plan, Precondition, reference};
 use kybern_reconcile::view::PlanContext;
-use serde_json::{Value, json};
 
 /// Updates a volume's phase according to its claim.
 pub(super) fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {

@@ -7,11 +7,11 @@ use kybern_api::environment::{Clock, SystemClock};
 use kybern_api::error::{Reason, Status};
 use kybern_client::transport::{MERGE_PATCH, Resource};
 use kybern_client::write::{ObjectPath, Writer};
+use kybern_json::{Value, json};
 use kybern_node_agent::node::capacity::Capacity;
 use kybern_node_agent::node::conditions::{NodeHealth, conditions};
 use kybern_node_agent::node::lease;
 use kybern_node_agent::node::status::resources;
-use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -56,7 +56,7 @@ impl Nodes {
             }
             response => response?,
         };
-        let node: Value = serde_json::from_slice(&response.bytes).map_err(|e| Status::internal(e.to_string()))?;
+        let node: Value = kybern_json::from_slice(&response.bytes).map_err(|e| Status::internal(e.to_string()))?;
         Ok(node["metadata"]["uid"].as_str().unwrap_or_default().to_owned())
     }
 

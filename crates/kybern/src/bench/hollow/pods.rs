@@ -159,7 +159,7 @@ impl PodTable {
 mod tests {
     use super::*;
     use kybern_client::codec;
-    use serde_json::{Value, json};
+    use kybern_json::{Value, json};
 
     fn pod(name: &str, uid: &str, fields: Value) -> Object {
         let mut pod = json!({"metadata": {"name": name, "namespace": "n", "uid": uid, "resourceVersion": "5"},

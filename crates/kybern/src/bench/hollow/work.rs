@@ -10,12 +10,12 @@ use kybern_client::store::NamespacedName;
 use kybern_client::transport::{MERGE_PATCH, Resource};
 use kybern_client::typed::{merge_diff, resource, to_value};
 use kybern_client::write::{DeleteOptions, ObjectPath, Writer};
+use kybern_json::{Value, json};
 use kybern_node_agent::pods::observe::{self, ObservedPod, RuntimeState, Sandbox};
 use kybern_node_agent::pods::plan::ContainerFlags;
 use kybern_node_agent::pods::resize::PodResourceState;
 use kybern_node_agent::pods::spec::is_sidecar;
 use kybern_node_agent::pods::status::{StatusContext, pod_status};
-use serde_json::{Value, json};
 use smol_str::SmolStr;
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -74,7 +74,7 @@ async fn retry_until_done(task: PodTask, writer: &Writer, pods: &Resource, clock
 async fn attempt(task: &PodTask, writer: &Writer, pods: &Resource, clock: &SystemClock) -> Result<(), Status> {
     match task {
         PodTask::ReportRunning { object, node_address, address } => {
-            let internal_error = |e: serde_json::Error| Status::internal(e.to_string());
+            let internal_error = |e: kybern_json::Error| Status::internal(e.to_string());
             let pod: Pod = object.deserialize().map_err(internal_error)?;
             let old = to_value(&pod.status.clone().unwrap_or_default()).map_err(internal_error)?;
             let new = running_status(&pod, *node_address, *address, clock).map_err(internal_error)?;
@@ -103,7 +103,7 @@ fn running_status(
     node_address: Ipv4Addr,
     address: Ipv4Addr,
     clock: &SystemClock,
-) -> Result<Value, serde_json::Error> {
+) -> Result<Value, kybern_json::Error> {
     let spec = pod.spec.clone().unwrap_or_default();
     let uid = pod.metadata.uid.as_deref().unwrap_or_default();
     let now = clock.now();
@@ -158,7 +158,7 @@ mod tests {
 
     #[test]
     fn every_container_runs_and_the_pod_is_ready() {
-        let pod: Pod = serde_json::from_value(json!({
+        let pod: Pod = kybern_json::from_value(json!({
             "metadata": {"name": "a", "namespace": "n", "uid": "u"},
             "spec": {
                 "initContainers": [{"name": "once", "image": "i"}, {"name": "side", "image": "i", "restartPolicy": "Always"}],

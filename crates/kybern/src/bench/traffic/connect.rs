@@ -3,8 +3,8 @@
 
 use super::quantile;
 use anyhow::Result;
+use kybern_json::json;
 use kybern_node_network::net::netns;
-use serde_json::json;
 use std::io::{self, BufRead, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::path::Path;

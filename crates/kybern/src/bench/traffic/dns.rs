@@ -2,8 +2,8 @@
 
 use super::{MEASUREMENT_DURATION, quantile};
 use anyhow::Result;
+use kybern_json::json;
 use kybern_node_network::net::netns;
-use serde_json::json;
 use std::io;
 use std::net::{SocketAddr, UdpSocket};
 use std::path::Path;

@@ -4,8 +4,8 @@
 use super::{MEASUREMENT_DURATION, quantile};
 use anyhow::Result;
 use futures::future::try_join_all;
+use kybern_json::json;
 use kybern_node_network::net::netns;
-use serde_json::json;
 use std::io;
 use std::net::SocketAddr;
 use std::path::Path;

@@ -2,10 +2,10 @@
 
 use super::MEASUREMENT_DURATION;
 use anyhow::{Result, anyhow};
+use kybern_json::json;
 use kybern_node_network::net::netns;
 use nix::sys::resource::{UsageWho, getrusage};
 use nix::sys::time::TimeValLike;
-use serde_json::json;
 use std::io::{self, Read, Write};
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream};
 use std::path::Path;

@@ -130,8 +130,8 @@ fn failure_is_reported_only_after_the_rollback() {
 fn ready_condition_must_be_newer_than_the_agent_start() {
     let node = |status: &str| {
         let time = "1970-01-01T00:01:00Z";
-        let ready = serde_json::json!({"type": "Ready", "status": status, "lastHeartbeatTime": time});
-        serde_json::json!({"status": {"conditions": [ready]}})
+        let ready = kybern_json::json!({"type": "Ready", "status": status, "lastHeartbeatTime": time});
+        kybern_json::json!({"status": {"conditions": [ready]}})
     };
     assert!(check_ready_since(&node("True"), 60).is_ok());
     assert!(check_ready_since(&node("True"), 61).unwrap_err().to_string().contains("since its restart"));

@@ -8,7 +8,7 @@ use kybern_api::error::{Reason, Status};
 use kybern_client::informer::Informer;
 use kybern_client::store::NamespacedName;
 use kybern_client::transport::{MERGE_PATCH, Target, Transport, Write};
-use serde_json::{Value, json};
+use kybern_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;

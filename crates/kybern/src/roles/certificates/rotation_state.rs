@@ -10,7 +10,7 @@ use kybern_api::object::Object;
 use kybern_authn::pki::ClusterKeys;
 use kybern_authn::seal::KeyRing;
 use kybern_client::transport::{Resource, Selection, Target};
-use serde_json::{Value, json};
+use kybern_json::{Value, json};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;

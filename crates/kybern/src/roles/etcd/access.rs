@@ -7,8 +7,8 @@ use kybern_apiserver::ApiServer;
 use kybern_authn::{AUTHENTICATED, AuthOutcome, Authenticator, Credentials, X509Authenticator};
 use kybern_client::transport::{Resource, Target, Transport, Write};
 use kybern_etcd::{Access, ClientCertificates, GROUP, Permission};
+use kybern_json::{Value, json};
 use parking_lot::Mutex;
-use serde_json::{Value, json};
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -76,7 +76,8 @@ impl ClusterAccess {
         });
         let target = collection_target("authorization.k8s.io", "subjectaccessreviews");
         let response = self.api.write(&target, Write::Create(review.to_string().into())).await?;
-        let response: Value = serde_json::from_slice(&response).map_err(|error| Status::internal(error.to_string()))?;
+        let response: Value =
+            kybern_json::from_slice(&response).map_err(|error| Status::internal(error.to_string()))?;
         Ok(response["status"]["allowed"] == true)
     }
 }

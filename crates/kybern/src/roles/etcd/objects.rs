@@ -103,8 +103,8 @@ impl Objects for StoredObjects {
 mod tests {
     use super::*;
     use kybern_authn::seal::KeyRing;
+    use kybern_json::{Value, json};
     use kybern_testkit::{Builder, TestServer};
-    use serde_json::{Value, json};
 
     async fn call(cluster: &TestServer, method: &str, path: &str, body: Value) {
         let response = cluster.call(method, path, &body).await;
@@ -155,7 +155,7 @@ mod tests {
             assert!(value.starts_with(b"k8s\0"), "{key}");
             assert!(value.windows(text.len()).any(|part| part == text.as_bytes()), "{key}");
         }
-        let widget: Value = serde_json::from_slice(&value("/registry/example.com/widgets/default/a")).unwrap();
+        let widget: Value = kybern_json::from_slice(&value("/registry/example.com/widgets/default/a")).unwrap();
         assert_eq!((&widget["apiVersion"], &widget["kind"]), (&json!("example.com/v1"), &json!("Widget")));
         assert_eq!(widget["metadata"]["name"], "a");
 

@@ -168,16 +168,16 @@ pub fn container_claims<'a>(claims: &'a Claims, pod: &Pod, container: &Container
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use kybern_json::json;
 
-    fn pod(status: serde_json::Value) -> Pod {
+    fn pod(status: kybern_json::Value) -> Pod {
         let template = json!({"name": "b", "resourceClaimTemplateName": "t"});
         let claims = json!([{"name": "a", "resourceClaimName": "shared"}, template]);
         let container_references = json!([{"name": "a", "request": "gpu"}, {"name": "b"}]);
         let container = json!({"name": "c", "resources": {"claims": container_references}});
         let metadata = json!({"name": "p", "namespace": "ns", "uid": "u"});
         let spec = json!({"containers": [container, {"name": "d"}], "resourceClaims": claims});
-        serde_json::from_value(json!({"metadata": metadata, "spec": spec, "status": status})).unwrap()
+        kybern_json::from_value(json!({"metadata": metadata, "spec": spec, "status": status})).unwrap()
     }
     fn device(name: &str, requests: &[&str]) -> PreparedDevice {
         let requests = requests.iter().map(|r| (*r).to_owned()).collect();
@@ -208,9 +208,9 @@ mod tests {
     fn a_pod_can_only_use_claims_that_are_reserved_for_it() {
         let pod = pod(json!({}));
         let pod_claim = |created_for_pod| PodClaim { name_in_pod: "b".into(), name: "p-b".into(), created_for_pod };
-        let drivers = |created_for_pod, metadata: serde_json::Value, status: serde_json::Value| {
+        let drivers = |created_for_pod, metadata: kybern_json::Value, status: kybern_json::Value| {
             let claim = json!({"metadata": metadata, "spec": {}, "status": status});
-            claim_drivers(&pod, &pod_claim(created_for_pod), &serde_json::from_value(claim).unwrap())
+            claim_drivers(&pod, &pod_claim(created_for_pod), &kybern_json::from_value(claim).unwrap())
         };
         let message = drivers(true, json!({}), json!({})).unwrap_err();
         assert_eq!(message, "ResourceClaim ns/p-b was not created for pod ns/p (pod is not owner)");

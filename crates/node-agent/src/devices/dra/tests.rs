@@ -13,9 +13,9 @@ use kybern_api::object::Object;
 use kybern_client::memory::MemoryApi;
 use kybern_client::transport::{List, Resource, Selection, Target, WatchEvent, Write};
 use kybern_client::write::{ObjectPath, Writer};
+use kybern_json::{Value, json};
 use kybern_wire::dra_health as health_pb;
 use pb::dra_plugin_server::{DraPlugin, DraPluginServer};
-use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 use tokio::net::UnixListener;
 use tokio::sync::{mpsc, watch};
@@ -197,7 +197,7 @@ async fn create_claim(api: &Arc<TestApi>, name: &str) {
 fn pod(uid: &str, claim: &str) -> Pod {
     let containers = json!([{"name": "c", "resources": {"claims": [{"name": "x"}]}}]);
     let spec = json!({"containers": containers, "resourceClaims": [{"name": "x", "resourceClaimName": claim}]});
-    serde_json::from_value(json!({"metadata": {"name": uid, "namespace": "ns", "uid": uid}, "spec": spec})).unwrap()
+    kybern_json::from_value(json!({"metadata": {"name": uid, "namespace": "ns", "uid": uid}, "spec": spec})).unwrap()
 }
 
 fn cdi_devices(manager: &ClaimManager, pod: &Pod) -> Vec<String> {

@@ -9,8 +9,8 @@ use kybern_api::object::Object;
 use kybern_client::informer::Informer;
 use kybern_client::transport::{MERGE_PATCH, Resource};
 use kybern_client::write::{ObjectPath, Writer};
+use kybern_json::json;
 use serde::Deserialize;
-use serde_json::json;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -130,7 +130,7 @@ impl Attachments {
         self.stored.send_modify(|stored| stored.pending_in_use = Some(volumes.clone()));
         let response = self.writer.patch(path, MERGE_PATCH, &patch).await?;
         let view: NodeView =
-            serde_json::from_slice(&response.bytes).map_err(|source| Error::Decode { target: "Node", source })?;
+            kybern_json::from_slice(&response.bytes).map_err(|source| Error::Decode { target: "Node", source })?;
         self.store(view, response.revision.unwrap_or_default());
         Ok(())
     }
@@ -207,6 +207,6 @@ mod tests {
         attachments.set_in_use(BTreeSet::new());
         tokio::time::sleep(Duration::from_secs(1)).await;
         assert_eq!(in_use(), json!([]));
-        assert_eq!(api.tree(&nodes, "", "n2").unwrap()["status"], serde_json::Value::Null);
+        assert_eq!(api.tree(&nodes, "", "n2").unwrap()["status"], kybern_json::Value::Null);
     }
 }

@@ -14,11 +14,11 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kybern_api::meta::time;
 use kybern_client::transport::{MERGE_PATCH, Resource};
 use kybern_client::write::ObjectPath;
+use kybern_json::{Value, json};
 use kybern_supervise as supervise;
 use kybern_wire::csi as pb;
 use pb::node_service_capability::rpc::Type as Capability;
 use serde::de::DeserializeOwned;
-use serde_json::{Value, json};
 use std::collections::HashMap;
 use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
@@ -334,7 +334,7 @@ mod tests {
             (json!({ "conditions": [{ "type": "Resizing", "status": "True" }] }), false),
         ] {
             let claim = json!({ "metadata": {}, "status": status });
-            assert_eq!(awaits_node_expansion(&serde_json::from_value(claim).unwrap()), expected, "{status}");
+            assert_eq!(awaits_node_expansion(&kybern_json::from_value(claim).unwrap()), expected, "{status}");
         }
     }
 }

@@ -7,7 +7,7 @@ use k8s_openapi::api::core::v1::{Secret, SecretReference, ServiceAccountTokenPro
 use k8s_openapi::api::storage::v1::CSIDriverSpec;
 use kybern_api::meta::time;
 use kybern_client::transport::Resource;
-use serde_json::{Value, json};
+use kybern_json::{Value, json};
 use std::collections::HashMap;
 
 /// The key under which the pod's tokens are passed to the driver.
@@ -55,7 +55,7 @@ impl CsiVolumes {
 
     /// Returns the pod's service account tokens for the driver as JSON, or `None` if the driver requests no tokens.
     async fn pod_tokens(&self, request: &VolumeRequest, spec: &CSIDriverSpec) -> Result<Option<String>> {
-        let mut tokens = serde_json::Map::new();
+        let mut tokens = kybern_json::Map::new();
         for token_request in spec.token_requests.iter().flatten() {
             let projection = ServiceAccountTokenProjection {
                 audience: Some(token_request.audience.clone()),

@@ -9,8 +9,8 @@ use crate::error::{Error, Result};
 use crate::mounts::{unmount_below, unmount_unused};
 use crate::private_file;
 use crate::volumes::files::remove_empty;
+use kybern_json::{Value, json};
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 use std::fs::{DirBuilder, File, OpenOptions};
@@ -350,13 +350,13 @@ impl RecordStore {
 /// Encodes a version of a record. The text starts with a line break, because the previous line may be incomplete.
 fn encode(record: &VolumeRecord) -> Result<String> {
     let text =
-        serde_json::to_string(record).map_err(|source| Error::Encode { target: "record of a volume", source })?;
+        kybern_json::to_string(record).map_err(|source| Error::Encode { target: "record of a volume", source })?;
     Ok(format!("\n{text}"))
 }
 
 /// Returns the last complete version in a record's file. A power failure may leave zeros in place of a line.
 fn last_version(text: &[u8]) -> Option<VolumeRecord> {
-    text.rsplit(|byte| matches!(*byte, b'\n' | 0)).find_map(|line| serde_json::from_slice(line).ok())
+    text.rsplit(|byte| matches!(*byte, b'\n' | 0)).find_map(|line| kybern_json::from_slice(line).ok())
 }
 
 /// Unmounts all recorded volumes without calling their drivers, which are no longer running, and removes their
@@ -447,7 +447,7 @@ pub(super) mod tests {
             } else {
                 std::fs::create_dir(&target).unwrap();
                 let data = std::fs::read(target.with_file_name(DATA_FILE)).unwrap();
-                let data: Value = serde_json::from_slice(&data).unwrap();
+                let data: Value = kybern_json::from_slice(&data).unwrap();
                 assert_eq!((&data["volumeHandle"], &data["specVolID"]), (&json!("h/1"), &json!("pvc-1")));
             }
             for _ in 0..2 {

@@ -23,9 +23,9 @@ use kybern_api::object::Object;
 use kybern_client::memory::MemoryApi;
 use kybern_client::transport::{List, MERGE_PATCH, Target, Transport, WatchEvent, Write};
 use kybern_client::write::ObjectPath;
+use kybern_json::{Value, json};
 use kybern_wire::csi as pb;
 use nix::sys::stat::{Mode, SFlag, mknod};
-use serde_json::{Value, json};
 use std::path::Path;
 use tempfile::TempDir;
 use tokio::sync::Notify;
@@ -261,7 +261,7 @@ fn pod(uid: &str, source: Value) -> Pod {
     volume["name"] = "data".into();
     let spec = json!({ "nodeName": "n1", "serviceAccountName": "web", "containers": [], "volumes": [volume] });
     let metadata = json!({ "name": "p", "namespace": "ns", "uid": uid });
-    serde_json::from_value(json!({ "metadata": metadata, "spec": spec })).unwrap()
+    kybern_json::from_value(json!({ "metadata": metadata, "spec": spec })).unwrap()
 }
 
 fn pod_with_claim(uid: &str, claim: &str) -> Pod {
@@ -468,7 +468,7 @@ async fn an_inline_volume_waits_for_its_driver_and_passes_pod_info_and_tokens() 
     }
     let tokens = &request.volume_context["csi.storage.k8s.io/serviceAccount.tokens"];
     let expected = json!({ "vault": { "token": "secret", "expirationTimestamp": "2026-01-01T01:00:00Z" } });
-    assert_eq!(serde_json::from_str::<Value>(tokens).unwrap(), expected);
+    assert_eq!(kybern_json::from_str::<Value>(tokens).unwrap(), expected);
     let later = now() + SignedDuration::from_secs(61);
     node.set_up_once(&pod, later).await.unwrap();
     let calls = node.driver.wait_for_calls(2).await;

@@ -76,7 +76,7 @@ fn a_pods_bandwidth_is_limited_in_both_directions() {
     let dir = tempfile::tempdir().unwrap();
     let mut conf = conf(dir.path());
     let limits = json!({"bandwidth": {"IngressRate": 8_000_000, "IngressBurst": u32::MAX, "egressRate": 16_000_000}});
-    conf.runtime_config = serde_json::from_value(limits).unwrap();
+    conf.runtime_config = kybern_json::from_value(limits).unwrap();
     let pod = cmd_args("a", &test_network.namespace("pod"));
     test_network.run("node", move || setup_veth_here(&conf, &pod)).unwrap();
     for (host, rate) in [("node", "rate 8Mbit"), ("pod", "rate 16Mbit")] {
@@ -100,7 +100,7 @@ fn results_have_the_format_of_the_requested_version() {
         let result = add_result(&conf, &cmd_args("a", "x"), [10, 42, 7, 2].into(), [0; 6]);
         assert_eq!(result["cniVersion"], version);
         assert_eq!(json!([result["ips"][0]["version"], result["ips"][1]["version"]]), families, "{version}");
-        assert_eq!(super::version(&serde_json::to_string(&conf).unwrap()), version);
+        assert_eq!(super::version(&kybern_json::to_string(&conf).unwrap()), version);
     }
     assert_eq!((version(""), version(r#"{"cniVersion": "9"}"#)), ("1.1.0", "1.1.0"));
 }
@@ -110,7 +110,7 @@ fn results_have_the_format_of_the_requested_version() {
 fn gc_removes_unused_attachments() {
     let test_network = TestNetwork::new("gc", &["node"]);
     let dir = tempfile::tempdir().unwrap();
-    let mut conf = serde_json::to_value(NetConf { cni_version: "1.1.0".into(), ..conf(dir.path()) }).unwrap();
+    let mut conf = kybern_json::to_value(NetConf { cni_version: "1.1.0".into(), ..conf(dir.path()) }).unwrap();
     let network = "10.42.7.0/24".parse().unwrap();
     let owners = || ipam::allocations(&ipam::store_dir(dir.path())).unwrap().into_values().map(|a| a.owner);
     for (container, pod) in [("a", "d/a"), ("b", "d/b"), ("check", ipam::NODE_PSEUDO_POD)] {

@@ -4,7 +4,7 @@ use super::super::zone::tests::{object, zone};
 use super::*;
 use hickory_proto::op::{Message, MessageType, Query};
 use kybern_api::object::EventType;
-use serde_json::{Value, json};
+use kybern_json::{Value, json};
 use tokio::sync::Notify;
 use tokio_util::sync::DropGuard;
 

@@ -5,8 +5,8 @@ use super::{hook_settings, register};
 use crate::helpers::{names, no_body};
 use crate::test_webhook::{Reply, Reviewer, configuration};
 use crate::three_servers::TestCluster;
+use kybern_json::{Value, json};
 use kybern_testkit::objects;
-use serde_json::{Value, json};
 
 /// Starts a webhook server that denies requests if `kind` is `Validating`, and mutates objects otherwise.
 async fn start_webhook(kind: &'static str) -> Reviewer {

@@ -5,8 +5,8 @@ use super::{hook_settings, register};
 use crate::helpers::no_body;
 use crate::test_webhook::{Reply, Reviewer};
 use crate::three_servers::Reply as Response;
+use kybern_json::{Value, json};
 use kybern_testkit::objects;
-use serde_json::{Value, json};
 use std::time::Duration;
 use tokio::net::TcpListener;
 

@@ -7,7 +7,7 @@ mod mutating;
 use super::{create, wait_for_all_servers};
 use crate::test_webhook::{Reply, Reviewer, configuration};
 use crate::three_servers::TestCluster;
-use serde_json::{Value, json};
+use kybern_json::{Value, json};
 
 /// Returns the settings for a webhook that reviews CREATE and UPDATE requests for `resources` in one namespace.
 fn hook_settings(namespace: &str, group: &str, resources: &[&str]) -> Value {

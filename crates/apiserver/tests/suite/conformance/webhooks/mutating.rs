@@ -4,8 +4,8 @@ use super::super::{JSON_PATCH, any_fields_schema, create, create_crd, create_nam
 use super::{hook_settings, register};
 use crate::test_webhook::{Reply, Reviewer};
 use crate::three_servers::TestCluster;
+use kybern_json::{Value, json};
 use kybern_testkit::objects;
-use serde_json::{Value, json};
 
 /// Starts two webhooks that each add a key to an object's `data`. The first adds `stage-1` if `start` is set, and the
 /// second adds `stage-2` if `stage-1` is set.

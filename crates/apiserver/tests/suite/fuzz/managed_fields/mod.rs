@@ -11,7 +11,7 @@ use kybern_api::kind::KindDef;
 use kybern_api::schema;
 use kybern_apiserver::managed_fields::{Writer, update_managers};
 use kybern_fuzz::{ExecutionGuard, Random, mutate};
-use serde_json::{Value, json};
+use kybern_json::{Value, json};
 
 /// Number of objects in a short run. A run with KYBERN_FUZZ_SECONDS=120 checks more than 100,000.
 const MIN_OBJECTS: u64 = 10_000;
@@ -55,7 +55,7 @@ fn decode(def: &KindDef, body: &Value) -> Option<Value> {
 /// Randomly sets `managedFields` in the body of an update. Usually nothing is set; otherwise the value is the stored
 /// entries, a mutation of them, or `[{}]`.
 fn add_managed_fields(new: &mut Value, stored: Option<&Bytes>, random: &mut Random) {
-    let Some(stored) = stored.and_then(|bytes| serde_json::from_slice::<Value>(bytes).ok()) else { return };
+    let Some(stored) = stored.and_then(|bytes| kybern_json::from_slice::<Value>(bytes).ok()) else { return };
     let mut entries = stored["metadata"]["managedFields"].clone();
     match random.below(8) {
         0 | 1 => {}

@@ -7,7 +7,7 @@ use kybern_api::meta::time;
 use kybern_api::schema::{ANY, ListType, SchemaNode};
 use kybern_api::tree;
 use kybern_apiserver::managed_fields::{Operation, OwnershipScope, Writer};
-use serde_json::{Map, Value};
+use kybern_json::{Map, Value};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
@@ -276,13 +276,13 @@ fn compute_changes(node: &SchemaNode, old: Option<&Value>, new: &Value, scope: O
     Changes { added_or_modified: FieldSet::from_map(diff.added_or_modified), removed: FieldSet::from_map(diff.removed) }
 }
 
-fn members(tree: Option<&Value>) -> Option<&Map<String, Value>> {
+fn members(tree: Option<&Value>) -> Option<&Map> {
     tree.and_then(Value::as_object)
 }
 
 /// Returns all keys of both maps, each once.
-fn keys<'a>(a: &'a Map<String, Value>, b: &'a Map<String, Value>) -> impl Iterator<Item = &'a str> {
-    let only_a = a.keys().filter(|k| !b.contains_key(*k));
+fn keys<'a>(a: &'a Map, b: &'a Map) -> impl Iterator<Item = &'a str> {
+    let only_a = a.keys().filter(|k| !b.contains_key(k));
     b.keys().chain(only_a).map(String::as_str)
 }
 
@@ -293,8 +293,8 @@ fn field(name: &str) -> String {
 
 #[derive(Default)]
 struct Diff {
-    added_or_modified: Map<String, Value>,
-    removed: Map<String, Value>,
+    added_or_modified: Map,
+    removed: Map,
 }
 
 impl Diff {
@@ -423,7 +423,7 @@ fn push_json(out: &mut String, value: &Value) {
 
 /// Adds the `.` key, which in FieldsV1 means that the path itself is in the set, and not only its children. A path
 /// without children is in the set anyway.
-fn with_self(mut children: Map<String, Value>) -> Value {
+fn with_self(mut children: Map) -> Value {
     if !children.is_empty() {
         children.insert(SELF_KEY.to_owned(), Value::Object(Map::new()));
     }
@@ -431,7 +431,7 @@ fn with_self(mut children: Map<String, Value>) -> Value {
 }
 
 /// Returns every path below a value; empty for atomic values.
-fn paths_below(node: &SchemaNode, value: &Value) -> Map<String, Value> {
+fn paths_below(node: &SchemaNode, value: &Value) -> Map {
     if node.is_atomic_for(value) {
         return Map::new();
     }
@@ -452,7 +452,7 @@ const SELF_KEY: &str = ".";
 
 /// A set of field paths.
 #[derive(Debug, Clone, Default, PartialEq)]
-struct FieldSet(Map<String, Value>);
+struct FieldSet(Map);
 
 impl FieldSet {
     /// Parses a value in the FieldsV1 format. Returns `None` if it is malformed.
@@ -471,7 +471,7 @@ impl FieldSet {
         self.0.is_empty()
     }
     /// Creates a set from a map of top-level path elements. An element without children is a member of the set.
-    fn from_map(map: Map<String, Value>) -> Self {
+    fn from_map(map: Map) -> Self {
         Self(map)
     }
     /// Adds all members of `other`.
@@ -484,7 +484,7 @@ impl FieldSet {
     }
 }
 
-fn is_well_formed(map: &Map<String, Value>) -> bool {
+fn is_well_formed(map: &Map) -> bool {
     map.iter().all(|(key, value)| match value {
         Value::Object(children) if key == SELF_KEY => children.is_empty(),
         Value::Object(children) => {
@@ -494,15 +494,15 @@ fn is_well_formed(map: &Map<String, Value>) -> bool {
     })
 }
 
-fn is_member(map: &Map<String, Value>) -> bool {
+fn is_member(map: &Map) -> bool {
     map.is_empty() || map.contains_key(SELF_KEY)
 }
 
-fn mark_as_member(map: &mut Map<String, Value>) {
+fn mark_as_member(map: &mut Map) {
     map.insert(SELF_KEY.to_owned(), Value::Object(Map::new()));
 }
 
-fn union_with(into: &mut Map<String, Value>, from: Map<String, Value>) {
+fn union_with(into: &mut Map, from: Map) {
     for (key, other_children) in from {
         match into.get_mut(&key).and_then(Value::as_object_mut) {
             None => {
@@ -520,7 +520,7 @@ fn union_with(into: &mut Map<String, Value>, from: Map<String, Value>) {
     }
 }
 
-fn subtract(from: &mut Map<String, Value>, other: &Map<String, Value>) {
+fn subtract(from: &mut Map, other: &Map) {
     for (key, other_children) in other {
         let (Some(children), Some(other_children)) =
             (from.get_mut(key).and_then(Value::as_object_mut), other_children.as_object())
