@@ -85,7 +85,7 @@ fn extract_descriptions(source: &str, text: &mut String) {
         } else if line.starts_with("pub struct ") && !in_struct {
             in_struct = true;
             push_entry(text, '=', name, &mut doc);
-        } else if let (true, Some(field)) = (in_struct, line.strip_prefix("pub ")) {
+        } else if in_struct && let Some(field) = line.strip_prefix("pub ") {
             let field = field.split(':').next().unwrap_or_default();
             push_entry(text, ' ', json_names.get(field).unwrap_or(&field), &mut doc);
         } else if in_struct && line == "}" {

@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn union_intersection_and_lookups() {
+    fn sets_can_be_combined_and_queried() {
         let set: Indexes = [7, 1, 0, 4].into_iter().collect();
         let other = Indexes::parse_stored("2,3,7-9", 20);
         assert_eq!(set.union(&other).to_string(), "0-4,7-9");

@@ -47,18 +47,20 @@ impl FixedClock {
     /// Advances both the wall clock and the monotonic clock by `duration`.
     pub fn advance(&self, duration: Duration) {
         let mut state = self.state.lock().unwrap_or_else(|e| e.into_inner());
-        state.1 += duration;
-        state.0 =
-            state.0.saturating_add(jiff::SignedDuration::try_from(duration).unwrap_or_default()).unwrap_or(state.0);
+        let (now, elapsed) = *state;
+        let step = jiff::SignedDuration::try_from(duration).unwrap_or_default();
+        *state = (now.saturating_add(step).unwrap_or(now), elapsed + duration);
     }
 }
 
 impl Clock for FixedClock {
     fn now(&self) -> jiff::Timestamp {
-        self.state.lock().unwrap_or_else(|e| e.into_inner()).0
+        let (now, _) = *self.state.lock().unwrap_or_else(|e| e.into_inner());
+        now
     }
     fn monotonic(&self) -> Instant {
-        self.start + self.state.lock().unwrap_or_else(|e| e.into_inner()).1
+        let (_, elapsed) = *self.state.lock().unwrap_or_else(|e| e.into_inner());
+        self.start + elapsed
     }
 }
 

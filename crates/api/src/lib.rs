@@ -1,14 +1,15 @@
 //! The Kubernetes API model: the definitions of all kinds, the codec, the rules for metadata, and API errors.
 //!
 //! This crate does not use tokio, perform IO or read the clock; code that needs the current time or other API objects
-//! gets them through [`environment`]. It depends on no other Kybern crate.
+//! gets them through [`environment`]. The only Kybern crate that it depends on is `kybern-json`.
 //!
 //! Entry points: [`kinds::table`] lists every built-in kind, and [`kinds::find`] returns the definition of a resource.
 //! [`codec`] decodes (parses, prunes and defaults) and encodes objects. [`object::Object`] holds an object's bytes and
 //! its parsed metadata, and [`error::Status`] is the error type. [`external`] gives access to services outside the
 //! cluster, and [`meta`] contains selectors, names, quantities and times.
 //!
-//! Invariants: parsed objects are never cached, and each kind is declared once, as one [`kind::KindDef`].
+//! Invariants: a stored object is kept as bytes and metadata, never as a whole parsed tree. Each kind is declared once,
+//! as one [`kind::KindDef`].
 
 pub mod attributes;
 pub mod certificates;

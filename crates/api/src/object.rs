@@ -1,5 +1,5 @@
-//! The in-memory form of an object: its bytes plus a small amount of parsed metadata. No other parsed form is ever
-//! cached.
+//! The in-memory form of an object: its bytes plus a small amount of parsed metadata. The rest is parsed only
+//! when it is needed.
 
 use crate::codec;
 use crate::table_cells::CachedRow;

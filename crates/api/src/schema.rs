@@ -315,7 +315,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn navigates_from_a_deployment_to_a_container_port() {
+    fn nested_fields_have_their_merge_rules_and_defaults() {
         let deployment = node("io.k8s.api.apps.v1.Deployment").unwrap();
         let containers = ["spec", "template", "spec", "containers"]
             .iter()

@@ -33,6 +33,10 @@ use tokio::time::Instant;
 const PODS: &str = "/api/v1/namespaces/default/pods";
 const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
 
+// The two forms in which a patch can keep the managed fields.
+const FIELDS_AS_TEXT: bool = true;
+const FIELDS_AS_TREES: bool = false;
+
 /// A pod of realistic size: about 2.9 KB with its managed fields.
 fn pod(name: &str) -> Value {
     let env: Vec<Value> = (0..8).map(|i| json!({"name": format!("VARIABLE_{i}"), "value": "a value"})).collect();
@@ -315,10 +319,10 @@ impl Stages {
         let track_fields = |stored: &Value, pod: &mut Value| {
             update_managers(self.def, &self.node, Some(stored), pod, &self.writer());
         };
-        measure_stage("patch: decode stored pod", bytes, |bytes| decode(bytes, true));
-        let stored = decode(bytes, true);
-        measure_stage("patch: apply and decode", &stored, |stored| self.patch_label(stored, true));
-        let patched = self.patch_label(&stored, true);
+        measure_stage("patch: decode stored pod", bytes, |bytes| decode(bytes, FIELDS_AS_TEXT));
+        let stored = decode(bytes, FIELDS_AS_TEXT);
+        measure_stage("patch: apply and decode", &stored, |stored| self.patch_label(stored, FIELDS_AS_TEXT));
+        let patched = self.patch_label(&stored, FIELDS_AS_TEXT);
         measure_stage("patch: managed fields", &patched, |pod| track_fields(&stored, pod));
         let patch = |bytes: &Bytes, fields_as_text: bool| {
             let stored = decode(bytes, fields_as_text);
@@ -329,9 +333,9 @@ impl Stages {
             }
             codec::encode(self.def, &pod).bytes
         };
-        assert_eq!(patch(bytes, true), patch(bytes, false));
-        measure_stage("patch: sum, fields as JSON", bytes, |bytes| patch(bytes, true));
-        measure_stage("patch: sum, fields as trees", bytes, |bytes| patch(bytes, false));
+        assert_eq!(patch(bytes, FIELDS_AS_TEXT), patch(bytes, FIELDS_AS_TREES));
+        measure_stage("patch: sum, fields as JSON", bytes, |bytes| patch(bytes, FIELDS_AS_TEXT));
+        measure_stage("patch: sum, fields as trees", bytes, |bytes| patch(bytes, FIELDS_AS_TREES));
     }
 
     /// Applies a merge patch that sets a label. `fields_as_text` is true if the managed fields are kept as JSON text.

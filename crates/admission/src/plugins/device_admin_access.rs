@@ -22,11 +22,11 @@ impl Plugin for DeviceAdminAccess {
         let is_claim = req.is(GROUP, "resourceclaims") || req.is(GROUP, "resourceclaimtemplates");
         let is_write = matches!(req.operation, Operation::Create | Operation::Update);
         let Some(obj) = obj.filter(|_| is_claim && is_write) else { return Ok(()) };
-        let Some(field) =
-            admin_access_field(obj).filter(|field| req.old.and_then(admin_access_field).as_ref() != Some(field))
-        else {
+        let Some(field) = admin_access_field(obj) else { return Ok(()) };
+        // Admin access that the stored object already has is not checked again.
+        if req.old.and_then(admin_access_field).as_ref() == Some(&field) {
             return Ok(());
-        };
+        }
         let namespace = ctx.objects.get("", "namespaces", "", req.namespace);
         if namespace
             .is_some_and(|n| n.metadata.labels.iter().any(|(key, value)| key == ADMIN_ACCESS_LABEL && value == "true"))

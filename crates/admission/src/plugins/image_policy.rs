@@ -25,8 +25,10 @@ pub struct ImagePolicySettings {
     pub kubeconfig: PathBuf,
     /// Delay before a failed request is retried.
     pub retry_backoff: Duration,
-    /// The cache lifetimes of "allow" and "deny" responses, in seconds.
-    ttl: (i64, i64),
+    /// How long a response that allows the images is cached.
+    allow_ttl_seconds: i64,
+    /// How long a response that denies the images is cached.
+    deny_ttl_seconds: i64,
     /// True if images are allowed when the webhook call fails.
     default_allow: bool,
 }
@@ -66,10 +68,8 @@ pub fn parse_image_policy_settings(configuration: &Value) -> Result<ImagePolicyS
     Ok(ImagePolicySettings {
         kubeconfig: raw.kube_config_file,
         retry_backoff: Duration::from_millis(retry_backoff.unsigned_abs()),
-        ttl: (
-            resolve("allowTTL", raw.allow_ttl, 300, MAX_TTL_SECONDS)?,
-            resolve("denyTTL", raw.deny_ttl, 30, MAX_TTL_SECONDS)?,
-        ),
+        allow_ttl_seconds: resolve("allowTTL", raw.allow_ttl, 300, MAX_TTL_SECONDS)?,
+        deny_ttl_seconds: resolve("denyTTL", raw.deny_ttl, 30, MAX_TTL_SECONDS)?,
         default_allow: raw.default_allow,
     })
 }
@@ -113,8 +113,8 @@ impl Webhook {
     async fn review_and_cache(&self, spec: &[u8], now: i64) {
         let (status, ttl_seconds) = match self.send_review(spec).await {
             Ok(status) => {
-                let (allow_ttl, deny_ttl) = self.settings.ttl;
-                let ttl_seconds = if status.allowed { allow_ttl } else { deny_ttl };
+                let ttl_seconds =
+                    if status.allowed { self.settings.allow_ttl_seconds } else { self.settings.deny_ttl_seconds };
                 (status, ttl_seconds)
             }
             Err(error) => {
@@ -228,14 +228,14 @@ mod tests {
         };
         let defaults = parse(json!({})).expect("valid settings");
         assert_eq!(
-            (defaults.ttl, defaults.retry_backoff, defaults.default_allow),
-            ((300, 30), Duration::from_millis(500), false)
+            (defaults.allow_ttl_seconds, defaults.deny_ttl_seconds, defaults.retry_backoff, defaults.default_allow),
+            (300, 30, Duration::from_millis(500), false)
         );
         let custom = json!({"allowTTL": 50, "denyTTL": -1, "retryBackoff": 20, "defaultAllow": true});
         let custom = parse(custom).expect("valid settings");
         assert_eq!(
-            (custom.ttl, custom.retry_backoff, custom.default_allow),
-            ((50, 0), Duration::from_millis(20), true)
+            (custom.allow_ttl_seconds, custom.deny_ttl_seconds, custom.retry_backoff, custom.default_allow),
+            (50, 0, Duration::from_millis(20), true)
         );
         for (overrides, field) in [
             (json!({"allowTTL": 1801}), "allowTTL"),

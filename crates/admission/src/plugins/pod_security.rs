@@ -152,34 +152,42 @@ fn audit_violations(standard: &Standard, pod: &Pod<'_>, ctx: &AdmissionContext<'
         .for_each(|message| (ctx.add_annotation)(format!("{ANNOTATION_PREFIX}audit-violations"), message));
 }
 
+/// Existing pods that have the same violations.
+struct PodGroup {
+    findings: Vec<String>,
+    /// The pod name that sorts first.
+    first_pod_name: String,
+    count: usize,
+}
+
 /// Warns about existing pods that violate `standard`. Pods with the same violations share one warning.
 fn warn_about_existing_pods(standard: &Standard, namespace: &str, ctx: &AdmissionContext<'_>) {
-    let mut groups: Vec<(Vec<String>, String, usize)> = Vec::new();
+    let mut groups: Vec<PodGroup> = Vec::new();
     for object in ctx.objects.list("", "pods", Some(namespace)).into_iter().take(MAX_EXISTING_PODS) {
         let Ok(tree) = object.tree() else { continue };
         let findings = checks::reasons(standard, &Pod::new(&tree));
         if findings.is_empty() {
             continue;
         }
-        match groups.iter_mut().find(|(group_findings, _, _)| *group_findings == findings) {
-            Some((_, first_pod_name, count)) => {
-                *count += 1;
-                let name = object.metadata.name.to_string();
-                if name < *first_pod_name {
-                    *first_pod_name = name;
+        let name = object.metadata.name.to_string();
+        match groups.iter_mut().find(|group| group.findings == findings) {
+            Some(group) => {
+                group.count += 1;
+                if name < group.first_pod_name {
+                    group.first_pod_name = name;
                 }
             }
-            None => groups.push((findings, object.metadata.name.to_string(), 1)),
+            None => groups.push(PodGroup { findings, first_pod_name: name, count: 1 }),
         }
     }
     if groups.is_empty() {
         return;
     }
-    groups.sort_by(|a, b| a.1.cmp(&b.1));
+    groups.sort_by(|a, b| a.first_pod_name.cmp(&b.first_pod_name));
     (ctx.warn)(format!(
         "existing pods in namespace \"{namespace}\" violate the new PodSecurity enforce level \"{standard}\""
     ));
-    for (findings, first_pod_name, count) in groups {
+    for PodGroup { findings, first_pod_name, count } in groups {
         let others = match count {
             1 => String::new(),
             2 => " (and 1 other pod)".to_owned(),

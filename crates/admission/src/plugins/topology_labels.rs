@@ -24,10 +24,10 @@ impl Plugin for PodTopologyLabels {
             "binding" if matches!(text(obj, "/target/kind"), "Node" | "") => text(obj, "/target/name"),
             _ => return Ok(()),
         };
-        let Some(node) = Some(node_name).filter(|n| !n.is_empty()).and_then(|n| ctx.objects.get("", "nodes", "", n))
-        else {
+        if node_name.is_empty() {
             return Ok(());
-        };
+        }
+        let Some(node) = ctx.objects.get("", "nodes", "", node_name) else { return Ok(()) };
         for (key, value) in node.metadata.labels.iter().filter(|(key, _)| LABELS.contains(&key.as_str())) {
             let Some(meta) = obj.get_mut("metadata") else { return Ok(()) };
             let Some(labels) = object_mut(meta, "labels") else { return Ok(()) };

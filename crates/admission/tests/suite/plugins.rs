@@ -253,7 +253,8 @@ fn cve_2020_8554_external_ips_are_denied() {
     assert!(send(Operation::Update, Some(service(&[])), service(&["1.2.3.4"])).is_err());
 }
 
-const CSR: (&str, &str) = ("certificates.k8s.io", "certificatesigningrequests");
+const CSR_GROUP: &str = "certificates.k8s.io";
+const CSR_RESOURCE: &str = "certificatesigningrequests";
 
 #[test]
 fn approving_and_signing_require_permission_on_the_signer() {
@@ -272,8 +273,8 @@ fn approving_and_signing_require_permission_on_the_signer() {
     ];
     for (subresource, status, permissions, allowed) in cases {
         let call = Call {
-            group: CSR.0,
-            resource: CSR.1,
+            group: CSR_GROUP,
+            resource: CSR_RESOURCE,
             subresource,
             namespace: "",
             operation: Operation::Update,
@@ -303,7 +304,8 @@ pub fn signing_request(subject: &str, signer: &str) -> Value {
 #[test]
 fn client_csr_for_the_masters_or_servers_group_is_rejected() {
     let send = |object| {
-        Call { group: CSR.0, resource: CSR.1, namespace: "", ..Call::default() }.send(&FakeLister::new(), object)
+        Call { group: CSR_GROUP, resource: CSR_RESOURCE, namespace: "", ..Call::default() }
+            .send(&FakeLister::new(), object)
     };
     let signer = "kube-apiserver-client";
     assert!(send(signing_request("/O=dev/CN=jane", signer)).is_ok());

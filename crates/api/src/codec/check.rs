@@ -134,7 +134,7 @@ impl SchemaSeed<'_> {
                     continue;
                 }
             };
-            let is_duplicate = seen.insert(index);
+            let is_duplicate = !seen.insert(index);
             if is_duplicate {
                 self.findings.duplicate_field(&field.name);
             }
@@ -245,17 +245,17 @@ impl<'de> Visitor<'de> for SchemaSeed<'_> {
     }
 }
 
-/// Bit set of the fields seen so far in an object. Kubernetes' largest object has fewer than 64 fields. Unlike
-/// `HashSet::insert`, its `insert` returns true if the field was already in the set.
+/// Bit set of the fields seen so far in an object. Kubernetes' largest object has fewer than 64 fields.
 #[derive(Default)]
 struct SeenFields(u64);
 
 impl SeenFields {
+    /// Adds a field. Returns true if it was not yet in the set.
     fn insert(&mut self, index: usize) -> bool {
         let bit = u32::try_from(index).ok().and_then(|i| 1u64.checked_shl(i)).unwrap_or(0);
-        let is_duplicate = self.0 & bit != 0;
+        let is_new = self.0 & bit == 0;
         self.0 |= bit;
-        is_duplicate
+        is_new
     }
 }
 

@@ -82,8 +82,12 @@ pub fn decode_body(
     served: &ServedVersion,
     validation: FieldValidation,
 ) -> Result<Decoded, Status> {
-    let with_shared_spec = (body_type == BodyType::Json).then(|| shared_spec::decode_body(bytes, def, served));
-    with_shared_spec.flatten().map_or_else(|| decode_whole_body(body_type, bytes, def, served, validation), Ok)
+    if body_type == BodyType::Json
+        && let Some(decoded) = shared_spec::decode_body(bytes, def, served)
+    {
+        return Ok(decoded);
+    }
+    decode_whole_body(body_type, bytes, def, served, validation)
 }
 
 /// Like [`decode_body`], but without the cache of specs.
@@ -189,7 +193,7 @@ pub fn decode_tree(
     let mut decoded = finish(tree, findings.problems, expected, validation, reject)?;
     match unchanged_spec {
         Some(spec) => {
-            // The null keeps `normalize` from building a zero spec.
+            // Without this null, `normalize` would build an empty spec that is replaced right away.
             decoded.tree["spec"] = Value::Null;
             zeros::normalize(&node, &mut decoded.tree);
             decoded.tree["spec"] = spec;

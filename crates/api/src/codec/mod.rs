@@ -1,11 +1,13 @@
 //! Decodes bytes into JSON trees and encodes them again, according to a schema.
 //!
-//! Inside the server, an object is handled as a "tree": a `kybern_json::Value` in the stored version, without `kind` and
-//! `apiVersion`, that is pruned, type-checked, canonical and defaulted. [`decode_body`] builds a tree from a request
-//! body, [`decode_tree`] from the result of a patch, and [`decode_stored`] from stored bytes; [`encode`] turns it into
-//! the bytes that are stored, listed and watched. Defaults are set here and nowhere else. [`decode_apply_config`] decodes the
-//! body of a server-side apply. Writes decode the stored object with [`decode_for_update`], which leaves the managed
-//! fields unparsed.
+//! Inside the server, an object is handled as a "tree": a `kybern_json::Value` in the stored version, without `kind`
+//! and `apiVersion`. A tree is always pruned, type-checked, canonical and defaulted. Defaults are set here and nowhere
+//! else.
+//!
+//! [`decode_body`] builds a tree from a request body, [`decode_tree`] from the result of a patch, and [`decode_stored`]
+//! from stored bytes. [`encode`] turns a tree into the bytes that are stored, listed and watched.
+//! [`decode_apply_config`] decodes the body of a server-side apply. Writes decode the stored object with
+//! [`decode_for_update`], which leaves the managed fields unparsed.
 
 mod apply_configuration;
 mod block;

@@ -5,7 +5,7 @@
 //! kinds whose spec can be decoded on its own (`Strategy::defaults_only_spec`).
 //!
 //! The functions here return `None` for all other kinds, and for any input that causes an error or a warning. The
-//! general path then decodes the object, so there is only one source of messages.
+//! general path then decodes the object, so that all errors and warnings come from one place.
 
 use super::decode::{self, BodyType, Decoded, ExpectedType};
 use super::findings::FieldValidation;
@@ -35,7 +35,7 @@ pub(super) fn decode_body(bytes: &[u8], def: &KindDef, served: &ServedVersion) -
         let decoded = decode::decode_whole_body(BodyType::Json, body.as_bytes(), def, served, FieldValidation::Strict);
         take_spec(decoded.ok()?.tree)
     })?;
-    complete(&mut decoded.tree, spec, served)?;
+    normalize_and_add_spec(&mut decoded.tree, spec, served)?;
     decoded.warnings.extend(dedup_owner_references(&mut decoded.tree));
     Some(decoded)
 }
@@ -50,12 +50,12 @@ pub(super) fn decode_stored(bytes: &[u8], def: &KindDef) -> Option<Value> {
     let spec = STORED_SPECS.get_or_compute(&def.stored_version().schema, spec_json.as_bytes(), || {
         take_spec(decode::decode_whole_stored(object_with_spec(spec_json).as_bytes(), def).ok()?)
     })?;
-    complete(&mut tree, spec, def.stored_version())?;
+    normalize_and_add_spec(&mut tree, spec, def.stored_version())?;
     Some(tree)
 }
 
-/// Splits an object into the object with a null spec, and the text of its spec. Returns `None` unless there is exactly
-/// one spec, and it is small enough to be cached.
+/// Returns two JSON texts: the object with its spec replaced by null, and the spec itself. Returns `None` unless the
+/// object has exactly one spec and that spec is small enough to be cached.
 ///
 /// The reader does not validate the JSON. That is safe because it reads valid JSON correctly, and because both parts
 /// are parsed afterwards: if they are valid, so is the whole.
@@ -85,7 +85,7 @@ fn take_spec(mut tree: Value) -> Option<Map> {
 }
 
 /// Normalises the zero values in the rest of an object, and then adds its spec.
-fn complete(tree: &mut Value, spec: Map, version: &ServedVersion) -> Option<()> {
+fn normalize_and_add_spec(tree: &mut Value, spec: Map, version: &ServedVersion) -> Option<()> {
     tree.as_object_mut()?.set("spec", Value::Null);
     zeros::normalize(&schema::node(&version.schema)?, tree);
     tree["spec"] = Value::Object(spec);

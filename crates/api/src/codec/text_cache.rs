@@ -9,7 +9,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 const GENERATION_BYTES: usize = 128 << 10;
 /// Maximum length of a text that is cached.
 pub(super) const MAX_TEXT_BYTES: usize = 32 << 10;
-/// The minimum size that an entry counts for, which also limits the number of entries.
+/// A shorter text is counted as this many bytes, which limits the number of entries.
 const MIN_ENTRY_BYTES: usize = 1 << 10;
 
 /// A cache of bounded size whose keys are a schema name and a JSON text.

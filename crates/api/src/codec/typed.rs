@@ -11,6 +11,10 @@ use std::fmt;
 /// Fields of a custom resource that `check_custom` skips, because they are checked when the body is read.
 const METADATA_FIELDS: [&str; 3] = ["apiVersion", "kind", "metadata"];
 
+// The values for the `is_index` parameter of `check_child`.
+const IS_LIST_ITEM: bool = true;
+const IS_FIELD: bool = false;
+
 /// Records all undeclared fields, values of the wrong type, and list items with missing or duplicate keys.
 pub(super) fn check(node: &SchemaNode, value: &Value, findings: &mut Findings) {
     match (&node.ty, value) {
@@ -20,7 +24,7 @@ pub(super) fn check(node: &SchemaNode, value: &Value, findings: &mut Findings) {
             let definition = definition_ref.definition();
             for (name, value) in fields {
                 match definition.field(name) {
-                    Some(field) => check_child(&field.node, value, name, false, findings),
+                    Some(field) => check_child(&field.node, value, name, IS_FIELD, findings),
                     None if definition.free_form => {}
                     None => findings.unknown_field(name),
                 }
@@ -28,13 +32,13 @@ pub(super) fn check(node: &SchemaNode, value: &Value, findings: &mut Findings) {
         }
         (Type::Map(values), Value::Object(fields)) => {
             for (key, value) in fields {
-                check_child(values, value, key, false, findings);
+                check_child(values, value, key, IS_FIELD, findings);
             }
         }
         (Type::List(item), Value::Array(items)) => {
             for (index, value) in items.iter().enumerate() {
                 let segment = list_keys::path_segment(node, value).unwrap_or_else(|| format!("[{index}]"));
-                check_child(item, value, &segment, true, findings);
+                check_child(item, value, &segment, IS_LIST_ITEM, findings);
             }
             list_keys::check(node, items, findings);
         }
@@ -51,7 +55,7 @@ pub(super) fn check_custom(node: &SchemaNode, object: &Value, findings: &mut Fin
     let fields = object.as_object().into_iter().flatten();
     for (name, value) in fields.filter(|(name, _)| !METADATA_FIELDS.contains(&name.as_str())) {
         if let Some(field) = node.member(name) {
-            check_child(field, value, name, false, findings);
+            check_child(field, value, name, IS_FIELD, findings);
         }
     }
 }

@@ -68,7 +68,10 @@ impl HostOwnership {
         if ingress.default.is_some() && ingress.rules.is_empty() {
             match &self.default_backend {
                 Some(owner) => accepted.conflicts.push(format!("the default backend belongs to Ingress {}", owner.key)),
-                None => (self.default_backend, accepted.is_default) = (Some(claimant), true),
+                None => {
+                    self.default_backend = Some(claimant);
+                    accepted.is_default = true;
+                }
             }
         }
         accepted.conflicts.sort();

@@ -1,6 +1,6 @@
 //! The table of built-in kinds. Each kind is defined in its own file.
 //!
-//! The table includes kinds that are not served ([`crate::kind::Support::NotServed`]). Callers that route
+//! The table may include kinds that are not served ([`crate::kind::Support::NotServed`]). Callers that route
 //! requests or list kinds for clients must skip them.
 
 mod admissionregistration;

@@ -9,12 +9,12 @@ use crate::validate::{self, Field};
 /// Returns the Containers and Images columns (`-o wide`) for a kind with a pod template in `spec.template`.
 pub(super) fn container_columns() -> [Column; 2] {
     [
-        computed("Containers", "Names of each container in the template.", |v| {
-            cells::join_field(tree::list(v.obj, "spec.template.spec.containers"), "name", "")
+        computed("Containers", "Names of each container in the template.", |input| {
+            cells::join_field(tree::list(input.obj, "spec.template.spec.containers"), "name", "")
         })
         .wide(),
-        computed("Images", "Images referenced by each container in the template.", |v| {
-            cells::join_field(tree::list(v.obj, "spec.template.spec.containers"), "image", "")
+        computed("Images", "Images referenced by each container in the template.", |input| {
+            cells::join_field(tree::list(input.obj, "spec.template.spec.containers"), "image", "")
         })
         .wide(),
     ]
@@ -27,15 +27,15 @@ pub(super) fn replica_columns() -> [Column; 3] {
 
 /// Returns the column with the ready and desired replicas.
 pub(super) fn ready_column() -> Column {
-    computed("Ready", "Number of the pod with ready state", |v| {
-        let number = |path: &str| tree::int(v.obj, path).unwrap_or_default();
+    computed("Ready", "Number of the pod with ready state", |input| {
+        let number = |path: &str| tree::int(input.obj, path).unwrap_or_default();
         format!("{}/{}", number("status.readyReplicas"), number("spec.replicas")).into()
     })
 }
 
 /// Returns the Selector column (`-o wide`), which shows the LabelSelector in `spec.selector`.
 pub(super) fn selector_column() -> Column {
-    computed("Selector", ".spec.selector", |v| cells::selector(tree::at(v.obj, "spec.selector"))).wide()
+    computed("Selector", ".spec.selector", |input| cells::selector(tree::at(input.obj, "spec.selector"))).wide()
 }
 
 /// Validates the status of a ReplicaSet or ReplicationController.

@@ -116,7 +116,7 @@ mod tests {
         assert_eq!(
             causes_for_controllers(30_000).len(),
             1,
-            "each cause quotes all references, so one reaches the size limit"
+            "each cause quotes all references, so the first cause already reaches the size limit"
         );
     }
 

@@ -63,9 +63,10 @@ struct StructDisplay<'v>(&'v Value, &'static GoStruct);
 
 impl Display for StructDisplay<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (index, (json_name, go_name, ty)) in self.1.0.iter().enumerate() {
+        let Self(object, GoStruct(fields)) = self;
+        for (index, (json_name, go_name, ty)) in fields.iter().enumerate() {
             write!(f, "{}\"{go_name}\":", if index == 0 { '{' } else { ',' })?;
-            let value = self.0.get(json_name).unwrap_or(&NULL);
+            let value = object.get(json_name).unwrap_or(&NULL);
             match ty {
                 GoType::Struct(layout) => StructDisplay(value, layout).fmt(f)?,
                 GoType::Text if value.is_null() => f.write_str("\"\"")?,
@@ -84,8 +85,9 @@ struct StructListDisplay<'v>(&'v Value, &'static GoStruct);
 
 impl Display for StructListDisplay<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Some(items) = self.0.as_array() else { return f.write_str("null") };
-        let items: Vec<String> = items.iter().map(|item| StructDisplay(item, self.1).to_string()).collect();
+        let Self(list, layout) = *self;
+        let Some(items) = list.as_array() else { return f.write_str("null") };
+        let items: Vec<String> = items.iter().map(|item| StructDisplay(item, layout).to_string()).collect();
         write!(f, "[{}]", items.join(","))
     }
 }

@@ -60,9 +60,8 @@ fn validate_container_limits(resources: &Field<'_, '_>, containers: &Field<'_, '
     let reported_path = resources.field("containers");
     for container in reported_path.with_value(containers.value).items() {
         for (name, limit) in container.field("resources").field("limits").entries() {
-            let pod_limit = quantity(&limits.entry(name));
-            if let Some(pod_limit) =
-                pod_limit.filter(|pod_limit| quantity(&limit).is_some_and(|amount| amount > *pod_limit))
+            if let Some(pod_limit) = quantity(&limits.entry(name))
+                && quantity(&limit).is_some_and(|amount| amount > pod_limit)
             {
                 let text = format!("must be less than or equal to pod limits of {pod_limit}");
                 container.entry(name).field("limits").invalid_value(limit.value, &text, out);

@@ -56,8 +56,8 @@ fn validate_handler(parent: &Field<'_, '_>, handler_types: &[&str], grace_period
         "tcpSocket" | "grpc" => port(&action.field("port"), out),
         "sleep" => {
             let seconds = action.field("seconds").or_zero();
-            if let Some(max_seconds) =
-                grace_period.filter(|max_seconds| !(0..=*max_seconds).contains(&seconds.int().unwrap_or_default()))
+            if let Some(max_seconds) = grace_period
+                && !(0..=max_seconds).contains(&seconds.int().unwrap_or_default())
             {
                 let text = format!("must be non-negative and less than terminationGracePeriodSeconds ({max_seconds})");
                 // Kubernetes reports the error on the action, not on `seconds`.

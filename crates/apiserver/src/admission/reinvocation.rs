@@ -7,7 +7,11 @@ use std::sync::Arc;
 
 /// Identifies a policy invocation across both rounds, by the names of the policy, the binding and the parameter.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct PolicyCall(pub(super) [String; 3]);
+pub(super) struct PolicyCall {
+    pub(super) policy: String,
+    pub(super) binding: String,
+    pub(super) parameter: String,
+}
 
 /// The state that is kept between the two rounds of mutating admission for one request.
 #[derive(Default)]

@@ -227,14 +227,14 @@ impl PatchBytes {
 }
 
 impl ReceivedResponse {
-    /// Validates an `admission.k8s.io/v1` response. `type_meta` holds the API version and kind of the review.
-    fn check(&self, uid: &str, type_meta: (String, String), may_patch: bool) -> Result<(), String> {
+    /// Validates an `admission.k8s.io/v1` response. `api_version` and `kind` come from the enclosing review.
+    fn check(&self, uid: &str, api_version: &str, kind: &str, may_patch: bool) -> Result<(), String> {
         if self.uid != uid {
             return Err(format!("expected response.uid={uid:?}, got {:?}", self.uid));
         }
-        if (type_meta.0.as_str(), type_meta.1.as_str()) != ("admission.k8s.io/v1", "AdmissionReview") {
+        if (api_version, kind) != ("admission.k8s.io/v1", "AdmissionReview") {
             let expected = "admission.k8s.io/v1, Kind=AdmissionReview";
-            return Err(format!("expected webhook response of {expected}, got {}, Kind={}", type_meta.0, type_meta.1));
+            return Err(format!("expected webhook response of {expected}, got {api_version}, Kind={kind}"));
         }
         let has_patch = self.patch.as_ref().is_some_and(|patch| !patch.is_empty());
         match (has_patch, self.patch_type.as_deref()) {
@@ -267,10 +267,9 @@ impl Response {
         let invalid = |cause: String| format!("received invalid webhook response: {cause}");
         let review: ReceivedReview = kybern_json::from_slice(body)
             .map_err(|e| format!("failed to call webhook: couldn't get version/kind; json parse error: {e}"))?;
-        let type_meta = (review.api_version, review.kind);
         let response = review.response.ok_or_else(|| invalid("webhook response was absent".into()))?;
         if version == "v1" {
-            response.check(uid, type_meta, may_patch).map_err(invalid)?;
+            response.check(uid, &review.api_version, &review.kind, may_patch).map_err(invalid)?;
         }
         let patch = response.patch.filter(|_| may_patch).map(read_patch).transpose();
         Ok(Self {

@@ -172,10 +172,8 @@ impl Check {
         // The informers must also end after a panic, because the next run starts its own.
         let _stop_guard = stop.clone().drop_guard();
         let Some(target) = self.target.clone() else { return self.mark_local_available().await };
-        let (by_name, by_label) = (true, false);
-        let services = self.start_informer(Resource::new("", "v1", "services"), &target, by_name, &stop);
-        let slice_resource = Resource::new("discovery.k8s.io", "v1", "endpointslices");
-        let slices = self.start_informer(slice_resource, &target, by_label, &stop);
+        let services = self.start_service_informer(&target, &stop);
+        let slices = self.start_slice_informer(&target, &stop);
         tokio::join!(services.wait_for_sync(), slices.wait_for_sync());
         let (mut service_changes, mut slice_changes) = (services.subscribe(), slices.subscribe());
         let mut failures = 0;
@@ -202,20 +200,19 @@ impl Check {
         }
     }
 
-    /// Starts an informer for the target's Service if `by_name` is true, or else for its EndpointSlices.
-    fn start_informer(
-        &self,
-        resource: Resource,
-        target: &ExtensionServer,
-        by_name: bool,
-        stop: &CancellationToken,
-    ) -> Arc<Informer> {
-        let namespace = target.namespace.clone();
-        let selection = if by_name {
-            Selection { namespace, fields: format!("metadata.name={}", target.service), ..Selection::default() }
-        } else {
-            Selection { namespace, labels: format!("{SERVICE_NAME_LABEL}={}", target.service), ..Selection::default() }
-        };
+    /// Starts an informer for the target's Service.
+    fn start_service_informer(&self, target: &ExtensionServer, stop: &CancellationToken) -> Arc<Informer> {
+        let resource = Resource::new("", "v1", "services");
+        let fields = format!("metadata.name={}", target.service);
+        let selection = Selection { namespace: target.namespace.clone(), fields, ..Selection::default() };
+        Informer::start(Arc::clone(&self.client), resource, selection, None, stop.clone())
+    }
+
+    /// Starts an informer for the EndpointSlices of the target's Service.
+    fn start_slice_informer(&self, target: &ExtensionServer, stop: &CancellationToken) -> Arc<Informer> {
+        let resource = Resource::new("discovery.k8s.io", "v1", "endpointslices");
+        let labels = format!("{SERVICE_NAME_LABEL}={}", target.service);
+        let selection = Selection { namespace: target.namespace.clone(), labels, ..Selection::default() };
         Informer::start(Arc::clone(&self.client), resource, selection, None, stop.clone())
     }
 

@@ -95,9 +95,8 @@ impl Registration<'_> {
         for version in served {
             self.register(version).await?;
         }
-        for item in
-            self.informer.list().iter().filter(|item| item.object.metadata.label(AUTOMANAGED_LABEL) == Some(self.label))
-        {
+        let items = self.informer.list();
+        for item in items.iter().filter(|item| item.object.metadata.label(AUTOMANAGED_LABEL) == Some(self.label)) {
             let (version, group) = item.object.metadata.name.split_once('.').unwrap_or_default();
             if !served.contains(&(group.to_owned(), version.to_owned())) {
                 self.delete(item).await?;

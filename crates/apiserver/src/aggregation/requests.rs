@@ -65,13 +65,12 @@ pub(crate) async fn send_request(
         Verb::Get => VerbOutput::Object(parse_object(&response)?, 200),
         Verb::List => {
             let page = parse_page(&response)?;
-            let (continue_token, remaining_item_count) =
-                (Some(page.continue_token).filter(|token| !token.is_empty()), None);
+            let continue_token = Some(page.continue_token).filter(|token| !token.is_empty());
             VerbOutput::List(ListPage {
                 revision: page.revision,
                 items: page.items,
                 continue_token,
-                remaining_item_count,
+                remaining_item_count: None,
             })
         }
         _ => {

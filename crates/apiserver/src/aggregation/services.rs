@@ -29,12 +29,19 @@ impl RemoteApi {
     }
 }
 
+/// The priorities that an APIService sets for its group and its version.
+struct Priorities {
+    group: String,
+    version: String,
+    group_priority: i32,
+    version_priority: i32,
+}
+
 /// The decoded APIServices.
 #[derive(Default)]
 pub(crate) struct ApiServices {
     revision: u64,
-    /// The group, version, group priority and version priority of each APIService.
-    priorities: Vec<(String, String, i32, i32)>,
+    priorities: Vec<Priorities>,
     /// The name of each APIService, and whether it is available.
     availability: Vec<(String, bool)>,
     remote: Vec<Arc<RemoteApi>>,
@@ -58,14 +65,14 @@ impl ApiServices {
 
     /// Returns the priority of a group, which is the highest priority among its APIServices.
     pub(super) fn group_priority(&self, group: &str) -> i32 {
-        let configured = self.priorities.iter().filter(|(name, ..)| name == group).map(|(_, _, priority, _)| *priority);
+        let configured = self.priorities.iter().filter(|entry| entry.group == group).map(|entry| entry.group_priority);
         configured.max().filter(|_| group != GROUP).unwrap_or_else(|| group_priority(group))
     }
 
     /// Returns the priority of a version in its group.
     pub(super) fn version_priority(&self, group: &str, version: &str) -> i32 {
-        let configured = self.priorities.iter().find(|(name, v, ..)| name == group && v == version);
-        configured.map_or_else(|| version_priority(group, version), |(_, _, _, priority)| *priority)
+        let configured = self.priorities.iter().find(|entry| entry.group == group && entry.version == version);
+        configured.map_or_else(|| version_priority(group, version), |entry| entry.version_priority)
     }
 
     fn read(kinds: &Kinds, revision: u64, previous: &Self) -> Self {
@@ -86,7 +93,12 @@ impl ApiServices {
         self.availability.push((api_service.metadata.name.unwrap_or_default(), is_available));
         let Some(spec) = api_service.spec else { return };
         let (group, version) = (spec.group.clone().unwrap_or_default(), spec.version.clone().unwrap_or_default());
-        self.priorities.push((group.clone(), version.clone(), spec.group_priority_minimum, spec.version_priority));
+        self.priorities.push(Priorities {
+            group: group.clone(),
+            version: version.clone(),
+            group_priority: spec.group_priority_minimum,
+            version_priority: spec.version_priority,
+        });
         // The core group and the APIService group are always served locally.
         let Some(server) = ExtensionServer::new(&spec).filter(|_| !group.is_empty() && group != GROUP) else { return };
         let reusable = previous.find(&group, &version).filter(|api| api.server.is_same(&server));

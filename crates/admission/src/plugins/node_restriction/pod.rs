@@ -70,8 +70,8 @@ impl NodeRequest<'_> {
     }
 }
 
-/// If the pod refers to other API objects, returns the words for the first one in the error message, such as "secrets".
-/// Any such reference would give the node access to the object.
+/// Finds the pod's first reference to another API object, and describes it for the error message, as in "secrets". Any
+/// such reference would give the node access to the object.
 fn forbidden_reference(pod: &Value) -> Option<&'static str> {
     if !text(pod, "/spec/serviceAccountName").is_empty() {
         return Some("a service account");

@@ -45,8 +45,8 @@ const ALLOWED_VOLUME_TYPES: [&str; 9] = [
 
 pub(super) fn volumes(pod: &Pod<'_>) -> Option<Finding> {
     let forbidden_type = |v: &Value| -> Option<String> {
-        let source = v.as_object()?.iter().find(|(key, value)| *key != "name" && !value.is_null())?;
-        (!ALLOWED_VOLUME_TYPES.contains(&source.0.as_str())).then(|| source.0.clone())
+        let (volume_type, _) = v.as_object()?.iter().find(|(key, value)| *key != "name" && !value.is_null())?;
+        (!ALLOWED_VOLUME_TYPES.contains(&volume_type.as_str())).then(|| volume_type.clone())
     };
     let forbidden_volumes: Vec<(&str, String)> =
         pod.list("/volumes").iter().filter_map(|v| Some((text(v, "/name"), forbidden_type(v)?))).collect();

@@ -62,7 +62,7 @@ fn mutated_pods_decode_as_in_the_general_path() {
 }
 
 #[test]
-fn bodies_that_cause_a_message_are_left_to_the_general_path() {
+fn bodies_that_cause_an_error_or_warning_are_left_to_the_general_path() {
     let bodies = [
         r#"{"spec":{"containers":[]},"spec":{}}"#,
         r#"{"spec":{"containers":[]},"sp\u0065c":null}"#,

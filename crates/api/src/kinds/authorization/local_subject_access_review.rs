@@ -20,7 +20,7 @@ impl Strategy for LocalSubjectAccessReview {
         let (spec, metadata) = (root.field("spec"), root.field("metadata"));
         super::validate_attributes(&spec, out);
         super::validate_subject(&spec, out);
-        super::forbid_metadata(&root, "namespace", "must be empty except for namespace", out);
+        super::forbid_metadata(&root, Some("namespace"), "must be empty except for namespace", out);
         let (resource, non_resource) = (spec.field("resourceAttributes"), spec.field("nonResourceAttributes"));
         let namespace = resource.field("namespace");
         if resource.is_present() && namespace.text() != metadata.field("namespace").text() {

@@ -45,10 +45,10 @@ fn validate_subject(spec: &Field<'_, '_>, out: &mut Causes) {
 }
 
 /// Reports an error if a review has metadata, because reviews are not stored. Only `managedFields` and the field named
-/// by `allowed_field`, if that is not empty, may be set.
-fn forbid_metadata(review: &Field<'_, '_>, allowed_field: &str, message: &str, out: &mut Causes) {
+/// by `allowed_field`, if any, may be set.
+fn forbid_metadata(review: &Field<'_, '_>, allowed_field: Option<&str>, message: &str, out: &mut Causes) {
     let metadata = review.field("metadata");
-    if metadata.entries().any(|(key, value)| value.is_set() && key != "managedFields" && key != allowed_field) {
+    if metadata.entries().any(|(key, value)| value.is_set() && key != "managedFields" && Some(key) != allowed_field) {
         metadata.invalid(message, out);
     }
 }

@@ -19,6 +19,6 @@ impl Strategy for SelfSubjectAccessReview {
     fn validate(&self, _ctx: &Context<'_>, obj: &Value, _old: Option<&Value>, out: &mut Causes) {
         let root = Field::root(obj);
         super::validate_attributes(&root.field("spec"), out);
-        super::forbid_metadata(&root, "", "must be empty", out);
+        super::forbid_metadata(&root, None, "must be empty", out);
     }
 }

@@ -21,6 +21,6 @@ impl Strategy for SubjectAccessReview {
         let spec = root.field("spec");
         super::validate_attributes(&spec, out);
         super::validate_subject(&spec, out);
-        super::forbid_metadata(&root, "", "must be empty", out);
+        super::forbid_metadata(&root, None, "must be empty", out);
     }
 }

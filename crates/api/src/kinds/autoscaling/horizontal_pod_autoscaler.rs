@@ -62,10 +62,8 @@ fn format_metric(metric: &Value, current: Option<&Value>) -> String {
     } else {
         String::new()
     };
-    let has_average_suffix = matches!(source_field, "external" | "object");
-    for (key, unit) in
-        [("averageUtilization", "%"), ("averageValue", if has_average_suffix { " (avg)" } else { "" }), ("value", "")]
-    {
+    let average_suffix = if matches!(source_field, "external" | "object") { " (avg)" } else { "" };
+    for (key, unit) in [("averageUtilization", "%"), ("averageValue", average_suffix), ("value", "")] {
         if let Some(target_value) = scalar_to_string(tree::at(metric, &format!("{source_field}.target.{key}"))) {
             let current_value =
                 current.and_then(|c| scalar_to_string(tree::at(c, &format!("{source_field}.current.{key}"))));

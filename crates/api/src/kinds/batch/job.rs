@@ -37,14 +37,15 @@ pub(super) fn kind_def() -> KindDef {
 
 fn status_cell(input: &CellInput<'_>) -> &'static str {
     let has_condition = |condition_type: &str| cells::condition_is_true(input.obj, condition_type);
-    match () {
-        () if has_condition("Complete") => "Complete",
-        () if has_condition("Failed") => "Failed",
-        () if input.metadata.deletion_timestamp.is_some() => "Terminating",
-        () if has_condition("Suspended") => "Suspended",
-        () if has_condition("FailureTarget") => "FailureTarget",
-        () if has_condition("SuccessCriteriaMet") => "SuccessCriteriaMet",
-        () => "Running",
+    if has_condition("Complete") {
+        "Complete"
+    } else if has_condition("Failed") {
+        "Failed"
+    } else if input.metadata.deletion_timestamp.is_some() {
+        "Terminating"
+    } else {
+        let interim_conditions = ["Suspended", "FailureTarget", "SuccessCriteriaMet"];
+        interim_conditions.into_iter().find(|&condition_type| has_condition(condition_type)).unwrap_or("Running")
     }
 }
 

@@ -54,20 +54,14 @@ struct CertificateSigningRequest;
 
 impl Strategy for CertificateSigningRequest {
     fn prepare(&self, ctx: &Context<'_>, obj: &mut Value, old: Option<&Value>) {
-        match old {
-            None => {}
-            Some(old) => {
-                // The spec is immutable. An update only changes metadata and status.
-                tree::copy(obj, old, "spec");
-                restore_read_only_fields(obj, old, ctx.subresource);
-                let (old_conditions, now) =
-                    (tree::index_by(tree::list(old, "status.conditions"), "type"), time::rfc3339(ctx.now));
-                if let Some(status) = obj.get_mut("status") {
-                    tree::for_each(status, "conditions", |condition| {
-                        set_condition_times(condition, &old_conditions, &now)
-                    });
-                }
-            }
+        let Some(old) = old else { return };
+        // The spec is immutable. An update only changes metadata and status.
+        tree::copy(obj, old, "spec");
+        restore_read_only_fields(obj, old, ctx.subresource);
+        let (old_conditions, now) =
+            (tree::index_by(tree::list(old, "status.conditions"), "type"), time::rfc3339(ctx.now));
+        if let Some(status) = obj.get_mut("status") {
+            tree::for_each(status, "conditions", |condition| set_condition_times(condition, &old_conditions, &now));
         }
     }
     fn validate(&self, _ctx: &Context<'_>, obj: &Value, old: Option<&Value>, out: &mut Causes) {
@@ -103,10 +97,10 @@ impl Strategy for CertificateSigningRequest {
                 || value.as_array().is_some_and(Vec::is_empty)
                 || value.as_object().is_some_and(kybern_json::Map::is_empty);
             if is_empty {
-                spec.remove(key)
+                spec.remove(key);
             } else {
-                spec.insert(key.to_owned(), value)
-            };
+                spec.insert(key.to_owned(), value);
+            }
         }
     }
     fn tracks_generation(&self, _def: &KindDef) -> bool {

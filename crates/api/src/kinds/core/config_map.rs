@@ -11,7 +11,7 @@ pub(super) fn kind_def() -> KindDef {
         .short_names(&["cm"])
         .columns([
             name(),
-            computed("Data", ".data", |v| (cells::size(v, "data") + cells::size(v, "binaryData")).into()),
+            computed("Data", ".data", |input| (cells::size(input, "data") + cells::size(input, "binaryData")).into()),
             age(),
         ])
         .strategy(&ConfigMap)

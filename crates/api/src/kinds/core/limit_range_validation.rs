@@ -72,17 +72,17 @@ fn validate_resource_bounds(limit: &Field<'_, '_>, resource: &str, out: &mut Cau
     let quantity_in = |list: &str| quantity(&limit.field(list).entry(resource));
     let (min, max, default, request) =
         (quantity_in("min"), quantity_in("max"), quantity_in("default"), quantity_in("defaultRequest"));
-    // Each rule has the list and the value that an error reports, then the names and values of two amounts. The first
-    // amount must not exceed the second.
+    // Each rule has three pairs: the list and the value that an error reports, the name and value of the lower amount,
+    // and the name and value of the upper amount.
     let rules = [
-        ("min", min, "min", min, "max", max),
-        ("defaultRequest", request, "min", min, "default request", request),
-        ("defaultRequest", request, "default request", request, "max", max),
-        ("defaultRequest", request, "default request", request, "default limit", default),
-        ("default", min, "min", min, "default", default),
-        ("default", max, "default", default, "max", max),
+        (("min", min), ("min", min), ("max", max)),
+        (("defaultRequest", request), ("min", min), ("default request", request)),
+        (("defaultRequest", request), ("default request", request), ("max", max)),
+        (("defaultRequest", request), ("default request", request), ("default limit", default)),
+        (("default", min), ("min", min), ("default", default)),
+        (("default", max), ("default", default), ("max", max)),
     ];
-    for (list, reported_value, lower_name, lower, upper_name, upper) in rules {
+    for ((list, reported_value), (lower_name, lower), (upper_name, upper)) in rules {
         if let (Some(lower), Some(upper), Some(reported_value)) = (lower, upper, reported_value)
             && lower > upper
         {

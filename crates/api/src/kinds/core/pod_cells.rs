@@ -162,8 +162,8 @@ impl Summary {
             }
         }
         if self.status == "Completed" && is_any_running {
-            let ready = cells::condition_is_true(pod, "Ready");
-            if ready { "Running" } else { "NotReady" }.clone_into(&mut self.status);
+            let status = if cells::condition_is_true(pod, "Ready") { "Running" } else { "NotReady" };
+            status.clone_into(&mut self.status);
         }
     }
 
@@ -210,6 +210,9 @@ mod tests {
     use jiff::Timestamp;
     use kybern_json::json;
 
+    const DELETING: bool = true;
+    const NOT_DELETING: bool = false;
+
     /// Returns the Ready, Status and Restarts cells for a pod with the given spec and status. The pod has one regular
     /// container, `c`.
     fn render_cells(spec: Value, status: Value, deleting: bool) -> String {
@@ -250,7 +253,7 @@ mod tests {
             (status("Running", json!([terminated(json!({"reason": "Completed"})), running(true)])), "1/1 NotReady 0"),
         ];
         for (status, expected) in cases {
-            assert_eq!(render_cells(json!({}), status.clone(), false), expected, "{status}");
+            assert_eq!(render_cells(json!({}), status.clone(), NOT_DELETING), expected, "{status}");
         }
     }
 
@@ -272,16 +275,16 @@ mod tests {
         ];
         for (statuses, expected) in cases {
             let status = json!({"phase": "Pending", "initContainerStatuses": statuses});
-            assert_eq!(render_cells(spec.clone(), status, false), expected, "{statuses}");
+            assert_eq!(render_cells(spec.clone(), status, NOT_DELETING), expected, "{statuses}");
         }
     }
 
     #[test]
     fn status_cell_reflects_deletion() {
         let status = |phase: &str, reason: &str| json!({"phase": phase, "reason": reason});
-        assert_eq!(render_cells(json!({}), status("Running", ""), true), "0/1 Terminating 0");
-        assert_eq!(render_cells(json!({}), status("Running", "NodeLost"), true), "0/1 Unknown 0");
-        assert_eq!(render_cells(json!({}), status("Succeeded", ""), true), "0/1 Succeeded 0");
+        assert_eq!(render_cells(json!({}), status("Running", ""), DELETING), "0/1 Terminating 0");
+        assert_eq!(render_cells(json!({}), status("Running", "NodeLost"), DELETING), "0/1 Unknown 0");
+        assert_eq!(render_cells(json!({}), status("Succeeded", ""), DELETING), "0/1 Succeeded 0");
     }
 
     #[test]

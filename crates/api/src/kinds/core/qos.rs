@@ -15,9 +15,10 @@ pub(super) fn class(pod: &Value) -> &'static str {
         Some(pod_resources) => vec![Some(pod_resources)],
         None => containers.map(|c| c.get("resources")).collect(),
     };
-    if resources.iter().all(|requirements| {
-        amounts(*requirements, "requests").chain(amounts(*requirements, "limits")).all(|a| a.is_none())
-    }) {
+    let is_best_effort = |requirements: &Option<&Value>| {
+        amounts(*requirements, "requests").chain(amounts(*requirements, "limits")).all(|amount| amount.is_none())
+    };
+    if resources.iter().all(is_best_effort) {
         return "BestEffort";
     }
     let is_guaranteed = |requirements: &Option<&Value>| {

@@ -235,6 +235,8 @@ mod tests {
     use kybern_json::json;
 
     const BOTH_FAMILIES: [&str; 2] = ["IPv4", "IPv6"];
+    const DUAL_STACK_CLUSTER: bool = true;
+    const IPV4_CLUSTER: bool = false;
 
     /// Returns the resulting spec, or the error messages.
     fn assign_and_validate(mut spec: Value, old_spec: Option<&Value>, dual_stack: bool) -> Result<Value, Vec<String>> {
@@ -252,22 +254,40 @@ mod tests {
     #[test]
     fn families_depend_on_the_policy_and_the_cluster_configuration() {
         let cases = [
-            (json!({}), false, "SingleStack", &BOTH_FAMILIES[..1], 1),
-            (json!({}), true, "SingleStack", &BOTH_FAMILIES[..1], 1),
-            (json!({"ipFamilyPolicy": "PreferDualStack"}), false, "PreferDualStack", &BOTH_FAMILIES[..1], 1),
-            (json!({"ipFamilyPolicy": "PreferDualStack"}), true, "PreferDualStack", &BOTH_FAMILIES[..], 2),
-            (json!({"ipFamilyPolicy": "RequireDualStack"}), true, "RequireDualStack", &BOTH_FAMILIES[..], 2),
-            (json!({"ipFamilies": ["IPv6"]}), true, "SingleStack", &BOTH_FAMILIES[1..], 1),
-            (json!({"clusterIP": "fd43::7"}), true, "SingleStack", &BOTH_FAMILIES[1..], 1),
+            (json!({}), IPV4_CLUSTER, "SingleStack", &BOTH_FAMILIES[..1], 1),
+            (json!({}), DUAL_STACK_CLUSTER, "SingleStack", &BOTH_FAMILIES[..1], 1),
+            (json!({"ipFamilyPolicy": "PreferDualStack"}), IPV4_CLUSTER, "PreferDualStack", &BOTH_FAMILIES[..1], 1),
             (
-                json!({"ipFamilyPolicy": "PreferDualStack", "clusterIPs": ["10.43.0.7", "fd43::7"]}),
-                true,
+                json!({"ipFamilyPolicy": "PreferDualStack"}),
+                DUAL_STACK_CLUSTER,
                 "PreferDualStack",
                 &BOTH_FAMILIES[..],
                 2,
             ),
-            (json!({"clusterIP": "None"}), false, "RequireDualStack", &BOTH_FAMILIES[..], 0),
-            (json!({"clusterIP": "None", "selector": {"a": "b"}}), true, "SingleStack", &BOTH_FAMILIES[..1], 0),
+            (
+                json!({"ipFamilyPolicy": "RequireDualStack"}),
+                DUAL_STACK_CLUSTER,
+                "RequireDualStack",
+                &BOTH_FAMILIES[..],
+                2,
+            ),
+            (json!({"ipFamilies": ["IPv6"]}), DUAL_STACK_CLUSTER, "SingleStack", &BOTH_FAMILIES[1..], 1),
+            (json!({"clusterIP": "fd43::7"}), DUAL_STACK_CLUSTER, "SingleStack", &BOTH_FAMILIES[1..], 1),
+            (
+                json!({"ipFamilyPolicy": "PreferDualStack", "clusterIPs": ["10.43.0.7", "fd43::7"]}),
+                DUAL_STACK_CLUSTER,
+                "PreferDualStack",
+                &BOTH_FAMILIES[..],
+                2,
+            ),
+            (json!({"clusterIP": "None"}), IPV4_CLUSTER, "RequireDualStack", &BOTH_FAMILIES[..], 0),
+            (
+                json!({"clusterIP": "None", "selector": {"a": "b"}}),
+                DUAL_STACK_CLUSTER,
+                "SingleStack",
+                &BOTH_FAMILIES[..1],
+                0,
+            ),
         ];
         for (spec, dual_stack, policy, families, request_count) in cases {
             let resolved =
@@ -280,13 +300,25 @@ mod tests {
     #[test]
     fn contradictory_and_unsupported_families_are_rejected() {
         let cases = [
-            (json!({"ipFamilyPolicy": "RequireDualStack"}), false, "this cluster is not configured for dual-stack"),
-            (json!({"ipFamilies": ["IPv6"]}), false, "ipFamilies[0]: Invalid value: \"IPv6\": not configured"),
-            (json!({"ipFamilies": BOTH_FAMILIES}), true, "when multiple IP families are specified"),
-            (json!({"clusterIPs": ["10.43.0.7", "10.43.0.8"]}), true, "no more than one IP for each IP family"),
-            (json!({"clusterIP": "10.43.0.7", "ipFamilies": ["IPv6"]}), true, "expected an IPv6 value"),
-            (json!({"ipFamilies": ["IPv5"]}), true, "Unsupported value: \"IPv5\""),
-            (json!({"ipFamilies": ["IPv4", "IPv4"], "ipFamilyPolicy": "PreferDualStack"}), true, "Duplicate value"),
+            (
+                json!({"ipFamilyPolicy": "RequireDualStack"}),
+                IPV4_CLUSTER,
+                "this cluster is not configured for dual-stack",
+            ),
+            (json!({"ipFamilies": ["IPv6"]}), IPV4_CLUSTER, "ipFamilies[0]: Invalid value: \"IPv6\": not configured"),
+            (json!({"ipFamilies": BOTH_FAMILIES}), DUAL_STACK_CLUSTER, "when multiple IP families are specified"),
+            (
+                json!({"clusterIPs": ["10.43.0.7", "10.43.0.8"]}),
+                DUAL_STACK_CLUSTER,
+                "no more than one IP for each IP family",
+            ),
+            (json!({"clusterIP": "10.43.0.7", "ipFamilies": ["IPv6"]}), DUAL_STACK_CLUSTER, "expected an IPv6 value"),
+            (json!({"ipFamilies": ["IPv5"]}), DUAL_STACK_CLUSTER, "Unsupported value: \"IPv5\""),
+            (
+                json!({"ipFamilies": ["IPv4", "IPv4"], "ipFamilyPolicy": "PreferDualStack"}),
+                DUAL_STACK_CLUSTER,
+                "Duplicate value",
+            ),
         ];
         for (spec, dual_stack, message) in cases {
             let errors = assign_and_validate(spec.clone(), None, dual_stack).expect_err(message);
@@ -303,9 +335,12 @@ mod tests {
             spec[key] = value;
             spec
         };
-        let upgraded =
-            assign_and_validate(with_field(&single_stack, POLICY, PREFER_DUAL_STACK.into()), Some(&single_stack), true)
-                .expect("switching to dual stack is valid");
+        let upgraded = assign_and_validate(
+            with_field(&single_stack, POLICY, PREFER_DUAL_STACK.into()),
+            Some(&single_stack),
+            DUAL_STACK_CLUSTER,
+        )
+        .expect("switching to dual stack is valid");
         assert_eq!(
             (cluster_ip_requests(&upgraded).len(), cluster_ip_requests(&upgraded)[1].value.as_deref()),
             (2, None)
@@ -314,7 +349,7 @@ mod tests {
         let downgraded = assign_and_validate(
             with_field(&dual_stack_spec, POLICY, SINGLE_STACK.into()),
             Some(&dual_stack_spec),
-            true,
+            DUAL_STACK_CLUSTER,
         )
         .expect("switching to single stack is valid");
         assert_eq!(
@@ -324,23 +359,24 @@ mod tests {
         let errors = assign_and_validate(
             with_field(&dual_stack_spec, CLUSTER_IPS, json!(["10.43.0.7"])),
             Some(&dual_stack_spec),
-            true,
+            DUAL_STACK_CLUSTER,
         )
         .expect_err("a removed secondary IP");
         assert!(errors[0].contains("must be 'SingleStack' to release the secondary cluster IP"), "{errors:?}");
         let changed_ip = with_field(&dual_stack_spec, CLUSTER_IPS, json!(["10.43.0.7", "fd43::8"]));
         assert!(
-            assign_and_validate(changed_ip, Some(&dual_stack_spec), true).expect_err("a changed secondary IP")[0]
+            assign_and_validate(changed_ip, Some(&dual_stack_spec), DUAL_STACK_CLUSTER)
+                .expect_err("a changed secondary IP")[0]
                 .contains("may not change once set")
         );
         // If the cluster loses or gains a family, the service does not change.
         assert_eq!(
-            assign_and_validate(dual_stack_spec.clone(), Some(&dual_stack_spec), false).as_ref(),
+            assign_and_validate(dual_stack_spec.clone(), Some(&dual_stack_spec), IPV4_CLUSTER).as_ref(),
             Ok(&dual_stack_spec)
         );
         let prefer_dual_stack = with_field(&single_stack, POLICY, PREFER_DUAL_STACK.into());
         assert_eq!(
-            assign_and_validate(prefer_dual_stack.clone(), Some(&prefer_dual_stack), true).as_ref(),
+            assign_and_validate(prefer_dual_stack.clone(), Some(&prefer_dual_stack), DUAL_STACK_CLUSTER).as_ref(),
             Ok(&prefer_dual_stack)
         );
     }

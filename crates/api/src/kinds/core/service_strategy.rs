@@ -331,8 +331,10 @@ fn validate_status(ingress: &Field<'_, '_>, service_type: &ServiceType, out: &mu
 
 fn validate_external_name(spec: &Field<'_, '_>, out: &mut Causes) {
     for key in ["clusterIP", "clusterIPs"] {
-        if spec.field(key).is_set() && !(spec.field(key).value.is_array() && spec.field(key).is_empty()) {
-            spec.field(key).forbidden("may not be set when `type` is 'ExternalName'", out);
+        let field = spec.field(key);
+        let is_empty_list = field.value.is_array() && field.is_empty();
+        if field.is_set() && !is_empty_list {
+            field.forbidden("may not be set when `type` is 'ExternalName'", out);
         }
     }
     let name = spec.field("externalName");

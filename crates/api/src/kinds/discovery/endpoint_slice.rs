@@ -15,8 +15,8 @@ pub(super) fn kind_def() -> KindDef {
         .columns([
             name(),
             text("AddressType", "addressType"),
-            computed("Ports", ".ports", |v| ports_cell(v.obj)),
-            computed("Endpoints", ".endpoints", |v| endpoints_cell(v.obj)),
+            computed("Ports", ".ports", |input| ports_cell(input.obj)),
+            computed("Endpoints", ".endpoints", |input| endpoints_cell(input.obj)),
             age(),
         ])
         .strategy(&EndpointSlice)

@@ -23,12 +23,12 @@ pub(super) fn columns() -> [Column; 10] {
         computed_with_age("Last Seen", ".lastTimestamp", last_seen_cell),
         text("Type", "type"),
         text("Reason", "reason"),
-        computed("Object", ".involvedObject", |v| object_cell(v.obj)),
+        computed("Object", ".involvedObject", |input| object_cell(input.obj)),
         text("Subobject", "involvedObject.fieldPath").wide(),
-        computed("Source", ".source", |v| source_cell(v.obj)).wide(),
-        computed("Message", ".message", |v| tree::text(v.obj, "message").trim().into()),
+        computed("Source", ".source", |input| source_cell(input.obj)).wide(),
+        computed("Message", ".message", |input| tree::text(input.obj, "message").trim().into()),
         computed_with_age("First Seen", ".firstTimestamp", first_seen_cell).wide(),
-        computed("Count", ".count", |v| count_cell(v.obj)).wide(),
+        computed("Count", ".count", |input| count_cell(input.obj)).wide(),
         name().wide(),
     ]
 }

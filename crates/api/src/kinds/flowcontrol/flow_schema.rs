@@ -19,8 +19,8 @@ pub(super) fn kind_def() -> KindDef {
             text_or("DistinguisherMethod", "spec.distinguisherMethod.type", cells::NONE)
                 .described(".spec.distinguisherMethod"),
             age(),
-            computed("MissingPL", "references a broken or non-existent PriorityLevelConfiguration", |v| {
-                cells::condition(v.obj, "Dangling").map_or("?", |c| tree::text(c, "status")).into()
+            computed("MissingPL", "references a broken or non-existent PriorityLevelConfiguration", |input| {
+                cells::condition(input.obj, "Dangling").map_or("?", |c| tree::text(c, "status")).into()
             }),
         ])
         .strategy(&FlowSchema)
@@ -152,13 +152,7 @@ fn validate_subject(subject: &Field<'_, '_>, out: &mut Causes) {
         let field = subject.field(key);
         if candidate_kind != kind.text() {
             if field.is_present() {
-                field.forbidden(
-                    &format!(
-                        "{field_name} is forbidden when subject kind is not '{candidate_kind}'",
-                        field_name = field_for_subject_kind(candidate_kind)
-                    ),
-                    out,
-                );
+                field.forbidden(&format!("{key} is forbidden when subject kind is not '{candidate_kind}'"), out);
             }
         } else if field.is_present() {
             field.field("name").require(out);
@@ -166,21 +160,7 @@ fn validate_subject(subject: &Field<'_, '_>, out: &mut Causes) {
                 field.field("namespace").require(out);
             }
         } else {
-            field.required(
-                &format!(
-                    "{} is required when subject kind is '{candidate_kind}'",
-                    field_for_subject_kind(candidate_kind)
-                ),
-                out,
-            );
+            field.required(&format!("{key} is required when subject kind is '{candidate_kind}'"), out);
         }
-    }
-}
-
-fn field_for_subject_kind(kind: &str) -> &'static str {
-    match kind {
-        "Group" => "group",
-        "User" => "user",
-        _ => "serviceAccount",
     }
 }

@@ -16,15 +16,17 @@ pub(super) fn kind_def() -> KindDef {
             name(),
             text_or("Class", "spec.ingressClassName", cells::NONE)
                 .described("The name of the IngressClass resource that should be used for additional configuration"),
-            computed("Hosts", "Hosts that incoming requests are matched against before the ingress rule", |v| {
-                hosts_cell(v.obj)
+            computed("Hosts", "Hosts that incoming requests are matched against before the ingress rule", |input| {
+                hosts_cell(input.obj)
             }),
-            computed("Address", "Address is a list containing ingress points for the load-balancer", |v| {
-                cells::joined(cells::ingress_addresses(v.obj), ",", "")
+            computed("Address", "Address is a list containing ingress points for the load-balancer", |input| {
+                cells::joined(cells::ingress_addresses(input.obj), ",", "")
             }),
-            computed("Ports", "Ports of TLS configurations that open", |v| match tree::list(v.obj, "spec.tls") {
-                [] => "80".into(),
-                _ => "80, 443".into(),
+            computed("Ports", "Ports of TLS configurations that open", |input| {
+                match tree::list(input.obj, "spec.tls") {
+                    [] => "80".into(),
+                    _ => "80, 443".into(),
+                }
             }),
             age(),
         ])

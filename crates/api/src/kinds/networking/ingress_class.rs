@@ -15,7 +15,9 @@ pub(super) fn kind_def() -> KindDef {
         .columns([
             name(),
             text("Controller", "spec.controller").described("Controller that is responsible for handling this class"),
-            computed("Parameters", "A reference to a resource with additional parameters", |v| parameters_cell(v.obj)),
+            computed("Parameters", "A reference to a resource with additional parameters", |input| {
+                parameters_cell(input.obj)
+            }),
             age(),
         ])
         .strategy(&IngressClass)

@@ -14,7 +14,7 @@ pub(super) fn kind_def() -> KindDef {
         .cluster_scoped()
         .short_names(&["ip"])
         .name_rule(NameRule::Custom(check_canonical_ip))
-        .columns([name(), computed("ParentRef", ".spec.parentRef", |v| parent_ref_cell(v.obj)), age()])
+        .columns([name(), computed("ParentRef", ".spec.parentRef", |input| parent_ref_cell(input.obj)), age()])
         .strategy(&IpAddress)
         .build()
 }

@@ -13,7 +13,9 @@ pub(super) fn kind_def() -> KindDef {
         .short_names(&["netpol"])
         .columns([
             name(),
-            computed("Pod-Selector", ".spec.podSelector", |v| cells::selector(tree::at(v.obj, "spec.podSelector"))),
+            computed("Pod-Selector", ".spec.podSelector", |input| {
+                cells::selector(tree::at(input.obj, "spec.podSelector"))
+            }),
             age(),
         ])
         .strategy(&NetworkPolicy)

@@ -16,7 +16,7 @@ pub(super) fn kind_def() -> KindDef {
         .status()
         .columns([
             name(),
-            computed("CIDRs", ".spec.cidrs", |v| cells::join_strings(tree::list(v.obj, "spec.cidrs"), "")),
+            computed("CIDRs", ".spec.cidrs", |input| cells::join_strings(tree::list(input.obj, "spec.cidrs"), "")),
             age(),
         ])
         .strategy(&ServiceCidr)

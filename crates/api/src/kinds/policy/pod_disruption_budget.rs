@@ -14,11 +14,11 @@ pub(super) fn kind_def() -> KindDef {
         .name_rule(NameRule::Path)
         .columns([
             name(),
-            computed("Min Available", "The minimum number of pods that must be available.", |v| {
-                int_or_percent_cell(tree::at(v.obj, "spec.minAvailable"))
+            computed("Min Available", "The minimum number of pods that must be available.", |input| {
+                int_or_percent_cell(tree::at(input.obj, "spec.minAvailable"))
             }),
-            computed("Max Unavailable", "The maximum number of pods that may be unavailable.", |v| {
-                int_or_percent_cell(tree::at(v.obj, "spec.maxUnavailable"))
+            computed("Max Unavailable", "The maximum number of pods that may be unavailable.", |input| {
+                int_or_percent_cell(tree::at(input.obj, "spec.maxUnavailable"))
             }),
             count("Allowed Disruptions", "status.disruptionsAllowed")
                 .described("Calculated number of pods that may be disrupted at this time."),

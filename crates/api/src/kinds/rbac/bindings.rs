@@ -12,14 +12,14 @@ use kybern_json::Value;
 pub(super) fn columns(kind_name: &str) -> [Column; 6] {
     [
         name(),
-        computed("Role", ".roleRef", |v| {
-            format!("{}/{}", tree::text(v.obj, "roleRef.kind"), tree::text(v.obj, "roleRef.name")).into()
+        computed("Role", ".roleRef", |input| {
+            format!("{}/{}", tree::text(input.obj, "roleRef.kind"), tree::text(input.obj, "roleRef.name")).into()
         }),
         age(),
-        computed("Users", &format!("Users in the {kind_name}"), |v| subject_names(v, "User")).wide(),
-        computed("Groups", &format!("Groups in the {kind_name}"), |v| subject_names(v, "Group")).wide(),
-        computed("ServiceAccounts", &format!("ServiceAccounts in the {kind_name}"), |v| {
-            subject_names(v, "ServiceAccount")
+        computed("Users", &format!("Users in the {kind_name}"), |input| subject_names(input, "User")).wide(),
+        computed("Groups", &format!("Groups in the {kind_name}"), |input| subject_names(input, "Group")).wide(),
+        computed("ServiceAccounts", &format!("ServiceAccounts in the {kind_name}"), |input| {
+            subject_names(input, "ServiceAccount")
         })
         .wide(),
     ]

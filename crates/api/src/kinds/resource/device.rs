@@ -108,7 +108,7 @@ pub(super) fn check_node_selection(device: &Field<'_, '_>, per_device: bool, out
     const KEYS: [&str; 3] = ["nodeName", "nodeSelector", "allNodes"];
     const EXACTLY_ONE_MESSAGE: &str = "exactly one of `nodeName`, `nodeSelector`, or `allNodes` is required when `perDeviceNodeSelection` is set to true in the ResourceSlice spec";
     if per_device {
-        return require_exactly_one_node_field(device, &KEYS, (EXACTLY_ONE_MESSAGE, EXACTLY_ONE_MESSAGE), out);
+        return require_exactly_one_node_field(device, &KEYS, EXACTLY_ONE_MESSAGE, EXACTLY_ONE_MESSAGE, out);
     }
     if KEYS.iter().any(|key| device.field(key).is_present()) {
         let message = "`nodeName`, `nodeSelector` and `allNodes` can only be set if `perDeviceNodeSelection` is set to true in the ResourceSlice spec";
@@ -116,12 +116,13 @@ pub(super) fn check_node_selection(device: &Field<'_, '_>, per_device: bool, out
     }
 }
 
-/// Requires exactly one of the node selection fields in `keys`, and validates its value. The first of `messages` is
-/// reported if none of them is set, the second if several are.
+/// Requires exactly one of the node selection fields in `keys`, and validates its value. Reports
+/// `missing_message` if none of the fields is set, and `multiple_message` if several are.
 pub(super) fn require_exactly_one_node_field(
     parent: &Field<'_, '_>,
     keys: &[&str],
-    messages: (&str, &str),
+    missing_message: &str,
+    multiple_message: &str,
     out: &mut Causes,
 ) {
     let mut set_fields = Vec::new();
@@ -147,9 +148,9 @@ pub(super) fn require_exactly_one_node_field(
         }
     }
     match set_fields.len() {
-        0 => parent.required(messages.0, out),
+        0 => parent.required(missing_message, out),
         1 => {}
-        _ => parent.invalid_value(&format!("{{{}}}", set_fields.join(", ")).into(), messages.1, out),
+        _ => parent.invalid_value(&format!("{{{}}}", set_fields.join(", ")).into(), multiple_message, out),
     }
 }
 

@@ -74,7 +74,8 @@ impl Strategy for ResourceSlice {
         device::require_exactly_one_node_field(
             &spec,
             &NODE_SELECTION_FIELDS,
-            (NO_NODE_FIELD_MESSAGE, MULTIPLE_NODE_FIELDS_MESSAGE),
+            NO_NODE_FIELD_MESSAGE,
+            MULTIPLE_NODE_FIELDS_MESSAGE,
             out,
         );
         let (devices, counter_sets) = (spec.field("devices"), spec.field("sharedCounters"));

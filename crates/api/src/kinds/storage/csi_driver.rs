@@ -19,12 +19,12 @@ pub(super) fn kind_def() -> KindDef {
             field("AttachRequired", "boolean", "spec.attachRequired", true),
             field("PodInfoOnMount", "boolean", "spec.podInfoOnMount", false),
             field("StorageCapacity", "boolean", "spec.storageCapacity", false),
-            computed("TokenRequests", ".spec.tokenRequests", |v| {
-                cells::join_field(tree::list(v.obj, "spec.tokenRequests"), "audience", cells::UNSET)
+            computed("TokenRequests", ".spec.tokenRequests", |input| {
+                cells::join_field(tree::list(input.obj, "spec.tokenRequests"), "audience", cells::UNSET)
             }),
             field("RequiresRepublish", "boolean", "spec.requiresRepublish", false),
-            computed("Modes", ".spec.volumeLifecycleModes", |v| {
-                cells::join_strings(tree::list(v.obj, "spec.volumeLifecycleModes"), cells::NONE)
+            computed("Modes", ".spec.volumeLifecycleModes", |input| {
+                cells::join_strings(tree::list(input.obj, "spec.volumeLifecycleModes"), cells::NONE)
             }),
             age(),
         ])

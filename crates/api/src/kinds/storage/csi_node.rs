@@ -17,8 +17,8 @@ pub(super) fn kind_def() -> KindDef {
         .requires_resource_version()
         .columns([
             name(),
-            computed("Drivers", "Drivers indicates the number of CSI drivers registered on the node", |v| {
-                cells::length(v, "spec.drivers")
+            computed("Drivers", "Drivers indicates the number of CSI drivers registered on the node", |input| {
+                cells::length(input, "spec.drivers")
             })
             .typed("integer"),
             age(),

@@ -30,11 +30,15 @@ pub const DEFAULT_CLASS_ANNOTATIONS: [&str; 2] =
 /// Returns a name column that appends "(default)" to the name of the default class.
 fn class_name_column() -> Column {
     Column {
-        cell: Cell::Computed(|v| {
-            let annotations = tree::at(v.obj, "metadata.annotations");
+        cell: Cell::Computed(|input| {
+            let annotations = tree::at(input.obj, "metadata.annotations");
             let is_true = |key: &&str| annotations.and_then(|a| a.get(*key)).is_some_and(|value| value == "true");
             let is_default = DEFAULT_CLASS_ANNOTATIONS.iter().any(is_true);
-            if is_default { format!("{} (default)", v.metadata.name).into() } else { v.metadata.name.as_str().into() }
+            if is_default {
+                format!("{} (default)", input.metadata.name).into()
+            } else {
+                input.metadata.name.as_str().into()
+            }
         }),
         ..name()
     }

@@ -6,7 +6,7 @@ use crate::validate::Field;
 use crate::validate::field::Unique;
 use std::collections::HashSet;
 
-/// Maximum number of entries in the `validate_parameters` of a StorageClass or VolumeAttributesClass.
+/// Maximum number of entries in the `parameters` of a StorageClass or VolumeAttributesClass.
 const PARAMETERS_MAX: usize = 512;
 /// Maximum total size of the parameters' keys and values, in bytes.
 const PARAMETERS_SIZE_MAX: usize = 256 * 1024;

@@ -140,14 +140,12 @@ fn check_key(key: &str) -> ParseResult<()> {
 }
 
 fn check_values(key: &str, operator: Operator, values: &[SmolStr]) -> ParseResult<()> {
-    match operator {
-        Operator::GreaterThan | Operator::LessThan if values.iter().any(|v| v.parse::<i64>().is_err()) => {
-            return Err(format!(
-                "values[0]: Invalid value: {:?}: for 'Gt', 'Lt' operators, the value must be an integer",
-                values[0]
-            ));
-        }
-        _ => {}
+    let needs_integer = matches!(operator, Operator::GreaterThan | Operator::LessThan);
+    if needs_integer && values.iter().any(|v| v.parse::<i64>().is_err()) {
+        return Err(format!(
+            "values[0]: Invalid value: {:?}: for 'Gt', 'Lt' operators, the value must be an integer",
+            values[0]
+        ));
     }
     values
         .iter()

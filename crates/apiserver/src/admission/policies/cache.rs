@@ -27,7 +27,7 @@ pub(super) struct BoundPolicy<P> {
     pub(super) bindings: Vec<Binding>,
 }
 
-/// The compiled policies, with the revisions of the policies and bindings that they were compiled from.
+/// The last revisions of the policy resource and the binding resource, and the policies that were compiled from them.
 type Compiled<P> = ((u64, u64), Arc<[BoundPolicy<P>]>);
 
 /// Caches the compiled policies of one kind, omitting those without bindings. Recompiles them when a policy or binding

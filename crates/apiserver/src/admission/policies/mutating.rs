@@ -36,7 +36,7 @@ impl AdmissionPolicy for MutatingPolicy {
 fn policy_call(invocation: &Invocation<'_, MutatingPolicy>) -> PolicyCall {
     let parameter_field = |field| text(&invocation.parameter, field);
     let parameter = format!("{}/{}", parameter_field("metadata.namespace"), parameter_field("metadata.name"));
-    PolicyCall([invocation.policy.policy.name.clone(), invocation.binding.name.clone(), parameter])
+    PolicyCall { policy: invocation.policy.policy.name.clone(), binding: invocation.binding.name.clone(), parameter }
 }
 
 /// The reason why a mutation was not applied.
