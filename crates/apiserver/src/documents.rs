@@ -219,7 +219,8 @@ fn with_etag(mut response: Response<Body>, etag: &str) -> Response<Body> {
 fn etag_matches(parts: &Parts, etag: &str) -> bool {
     header_text(parts, header::IF_NONE_MATCH)
         .split(',')
-        .any(|candidate| matches!(candidate.trim(), "*") || candidate.trim() == etag)
+        .map(str::trim)
+        .any(|candidate| candidate == "*" || candidate == etag)
 }
 
 /// Returns all values of a header, joined with commas.

@@ -2,6 +2,7 @@
 
 mod api_services;
 
+use crate::flowcontrol::LevelCounts;
 use crate::name_map::NameMap;
 use crate::request::info::RequestInfo;
 use crate::response::body::Body;
@@ -181,9 +182,9 @@ impl PriorityLevelMetrics {
         register_gauge("current_inqueue_requests", "Queued requests, by priority level.", &metrics.waiting);
         metrics
     }
-    fn set(&self, counts: Vec<(String, usize, usize, usize)>) {
+    fn set(&self, counts: Vec<LevelCounts>) {
         let mut last_levels = self.last_levels.lock();
-        let current: HashSet<String> = counts.iter().map(|(level, ..)| level.clone()).collect();
+        let current: HashSet<String> = counts.iter().map(|level_counts| level_counts.level.clone()).collect();
         for deleted in last_levels.difference(&current) {
             let label = LevelLabel { priority_level: deleted.clone() };
             for family in [&self.nominal, &self.executing, &self.waiting] {
@@ -191,9 +192,11 @@ impl PriorityLevelMetrics {
             }
         }
         *last_levels = current;
-        for (priority_level, nominal, executing, waiting) in counts {
-            let label = LevelLabel { priority_level };
-            for (family, count) in [(&self.nominal, nominal), (&self.executing, executing), (&self.waiting, waiting)] {
+        for LevelCounts { level, nominal_seats, running, waiting } in counts {
+            let label = LevelLabel { priority_level: level };
+            for (family, count) in
+                [(&self.nominal, nominal_seats), (&self.executing, running), (&self.waiting, waiting)]
+            {
                 family.get_or_create(&label).set(i64::try_from(count).unwrap_or(i64::MAX));
             }
         }
@@ -331,11 +334,7 @@ impl Metrics {
     /// Renders the metrics in the text format. `levels` is the state of the priority levels, from
     /// [`crate::flowcontrol::FlowController::counts`]. `api_services` holds each APIService's name and whether it is
     /// available.
-    pub(crate) fn render(
-        &self,
-        levels: Vec<(String, usize, usize, usize)>,
-        api_services: &[(String, bool)],
-    ) -> Response<Body> {
+    pub(crate) fn render(&self, levels: Vec<LevelCounts>, api_services: &[(String, bool)]) -> Response<Body> {
         self.levels.set(levels);
         self.api_services.set(api_services);
         render_registry(&self.registry)

@@ -130,5 +130,5 @@ async fn relay(io: DuplexStream, channel: Channel) {
         () = &mut outbound => inbound.await,
         () = &mut inbound => {}
     }
-    sender.close("");
+    sender.close(""); // An empty message means that there was no error.
 }

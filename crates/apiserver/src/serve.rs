@@ -157,9 +157,10 @@ fn wrap_body(body: Incoming) -> Body {
 /// Returns the settings for HTTP/1.1 and HTTP/2 connections.
 fn connection_builder() -> auto::Builder<TokioExecutor> {
     let mut builder = auto::Builder::new(TokioExecutor::new());
-    // `pipeline_flush` stays off: with it, hyper buffers whole bodies, no matter how slowly the client reads. hyper's
-    // header timeout includes the idle time between requests. `ClientState::wait_until_closing` limits the wait for the
-    // first request.
+    // `pipeline_flush` stays off: with it, hyper buffers whole bodies, no matter how slowly the client reads.
+    //
+    // hyper's header timeout includes the idle time between requests, so it is set to the idle timeout. The shorter
+    // limit for the first request is enforced by `ClientState::wait_until_closing`.
     builder.http1().timer(TokioTimer::new()).header_read_timeout(IDLE_TIMEOUT);
     builder
         .http2()

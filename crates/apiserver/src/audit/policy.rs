@@ -339,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn policy_cases_from_yaml() {
+    fn policies_are_validated_and_select_the_settings_for_each_request() {
         let cases: Vec<Case> = serde_saphyr::from_str(include_str!("../../cases/audit-policy.yaml")).expect("cases");
         for case in cases {
             let text = match case.policy.as_str() {

@@ -370,14 +370,16 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn after_a_panic_the_caches_are_reloaded_and_follow_the_store_again() {
-        let pods = reflect_pods(["good", "good"], true).await;
+        let should_panic = true;
+        let pods = reflect_pods(["good", "good"], should_panic).await;
         assert!(pods.get(b"default/a").is_some() && pods.get(b"default/b").is_some());
         assert_eq!(kybern_supervise::panics()["watch-cache"], 1);
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_panic_in_the_decoder_affects_only_its_object() {
-        let pods = reflect_pods(["bad", "good"], false).await;
+        let should_panic = false;
+        let pods = reflect_pods(["bad", "good"], should_panic).await;
         assert!(pods.snapshot(0).check_decodable("default/", Some("a")).is_err());
         assert!(pods.get(b"default/b").is_some());
     }

@@ -198,7 +198,8 @@ impl Watcher {
         if initial.next_suffix.is_some() {
             self.initial = Some(initial);
         } else if self.options.initial_events_end {
-            out.push(WatcherEvent::Bookmark(initial.snapshot.revision, true));
+            let ends_initial_events = true;
+            out.push(WatcherEvent::Bookmark(initial.snapshot.revision, ends_initial_events));
         }
     }
 
@@ -236,7 +237,8 @@ impl Watcher {
         self.final_bookmark_sent = self.next_bookmark_at >= final_bookmark_at;
         self.next_bookmark_at = (self.next_bookmark_at + BOOKMARK_INTERVAL).min(final_bookmark_at);
         if out.is_empty() {
-            out.push(WatcherEvent::Bookmark(applied_revision.max(self.delivered_revision), false));
+            let ends_initial_events = false;
+            out.push(WatcherEvent::Bookmark(applied_revision.max(self.delivered_revision), ends_initial_events));
         }
         Ok(())
     }

@@ -195,6 +195,6 @@ mod tests {
         let objects_per_call = |objects| split_into_calls(objects).iter().map(Vec::len).collect::<Vec<_>>();
         assert_eq!(objects_per_call(vec![object(10); 1001]), [500, 500, 1]);
         assert_eq!(objects_per_call(vec![object(MAX_BYTES), object(1), object(1), object(2 * MAX_BYTES)]), [1, 2, 1]);
-        assert_eq!(objects_per_call(Vec::new()), [0; 0]);
+        assert!(objects_per_call(Vec::new()).is_empty());
     }
 }

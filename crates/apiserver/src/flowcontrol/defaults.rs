@@ -19,6 +19,10 @@ const API_VERSION: &str = "flowcontrol.apiserver.k8s.io/v1";
 const COORDINATION_GROUP: &str = "coordination.k8s.io";
 const ELECTION_VERBS: [&str; 3] = ["get", "create", "update"];
 
+/// The values for a resource rule's `clusterScope`: whether it also matches requests without a namespace.
+const WITH_CLUSTER_SCOPE: bool = true;
+const NAMESPACED_ONLY: bool = false;
+
 /// Returns true for mandatory objects, which take effect even if they are deleted.
 pub(crate) fn is_mandatory(name: &str) -> bool {
     matches!(name, "exempt" | "catch-all")
@@ -86,14 +90,14 @@ fn resource_rule(verbs: &[&str], group: &str, resources: &[&str], namespaces: &[
 fn match_all_rule(subjects: Value) -> Value {
     json!({
         "subjects": subjects,
-        "resourceRules": [resource_rule(&["*"], "*", &["*"], &["*"], true)],
+        "resourceRules": [resource_rule(&["*"], "*", &["*"], &["*"], WITH_CLUSTER_SCOPE)],
         "nonResourceRules": [{"verbs": ["*"], "nonResourceURLs": ["*"]}],
     })
 }
 
 /// Returns a rule for the requests with which these subjects elect a leader.
 fn leader_election_rule(subjects: Value, namespaces: &[&str]) -> Value {
-    let rule = resource_rule(&ELECTION_VERBS, COORDINATION_GROUP, &["leases"], namespaces, false);
+    let rule = resource_rule(&ELECTION_VERBS, COORDINATION_GROUP, &["leases"], namespaces, NAMESPACED_ONLY);
     json!({"subjects": subjects, "resourceRules": [rule]})
 }
 
@@ -117,13 +121,13 @@ fn schemas() -> Vec<Value> {
     });
     let endpoints = json!({
         "subjects": service_account_subjects(&["endpoint-controller", "endpointslicemirroring-controller"]),
-        "resourceRules": [resource_rule(&ELECTION_VERBS, "", &["endpoints"], &["*"], false)],
+        "resourceRules": [resource_rule(&ELECTION_VERBS, "", &["endpoints"], &["*"], NAMESPACED_ONLY)],
     });
     let heartbeats = json!({
         "subjects": group_subjects(&["system:nodes"]),
         "resourceRules": [
-            resource_rule(&["*"], "", &["nodes", "nodes/status"], &[], true),
-            resource_rule(&["*"], COORDINATION_GROUP, &["leases"], &["*"], false),
+            resource_rule(&["*"], "", &["nodes", "nodes/status"], &[], WITH_CLUSTER_SCOPE),
+            resource_rule(&["*"], COORDINATION_GROUP, &["leases"], &["*"], NAMESPACED_ONLY),
         ],
     });
     let (controller_manager, scheduler) = ("system:kube-controller-manager", "system:kube-scheduler");

@@ -48,7 +48,7 @@ struct LevelShares {
 impl LevelShares {
     fn from_api(configuration: PriorityLevelConfiguration) -> Option<Self> {
         let spec = configuration.spec?;
-        let number = |n: Option<i32>, default: usize| n.and_then(|n| usize::try_from(n).ok()).unwrap_or(default);
+        let number_or = |n: Option<i32>, default: usize| n.and_then(|n| usize::try_from(n).ok()).unwrap_or(default);
         let mut level = PriorityLevel {
             name: configuration.metadata.name.unwrap_or_default(),
             uid: uid_header(configuration.metadata.uid.as_deref()),
@@ -58,23 +58,23 @@ impl LevelShares {
         if level.exempt {
             let exempt = spec.exempt.unwrap_or_default();
             let (shares, lendable_percent) =
-                (number(exempt.nominal_concurrency_shares, 0), number(exempt.lendable_percent, 0));
+                (number_or(exempt.nominal_concurrency_shares, 0), number_or(exempt.lendable_percent, 0));
             return Some(Self { level, shares, lendable_percent, borrowing_limit_percent: None });
         }
         let limited = spec.limited.unwrap_or_default();
         level.queuing = limited.limit_response.filter(|r| r.type_ == "Queue").map(|response| {
             let queuing = response.queuing.unwrap_or_default();
-            let queues = number(queuing.queues, 64).max(1);
+            let queues = number_or(queuing.queues, 64).max(1);
             Queuing {
                 queues,
-                hand_size: number(queuing.hand_size, 8).clamp(1, queues),
-                queue_length_limit: number(queuing.queue_length_limit, 50),
+                hand_size: number_or(queuing.hand_size, 8).clamp(1, queues),
+                queue_length_limit: number_or(queuing.queue_length_limit, 50),
             }
         });
         Some(Self {
             level,
-            shares: number(limited.nominal_concurrency_shares, 30),
-            lendable_percent: number(limited.lendable_percent, 0),
+            shares: number_or(limited.nominal_concurrency_shares, 30),
+            lendable_percent: number_or(limited.lendable_percent, 0),
             borrowing_limit_percent: limited.borrowing_limit_percent.and_then(|p| usize::try_from(p).ok()),
         })
     }

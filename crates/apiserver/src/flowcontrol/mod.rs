@@ -9,7 +9,7 @@ mod schema;
 mod seats;
 
 pub(crate) use defaults::{is_mandatory, objects as default_objects};
-pub(crate) use seats::Seat;
+pub(crate) use seats::{LevelCounts, Seat};
 
 use crate::config::Config;
 use http::{HeaderMap, HeaderName, HeaderValue};
@@ -176,7 +176,7 @@ impl FlowController {
     }
 
     /// Returns each priority level's name, nominal seats, and numbers of running and waiting requests.
-    pub(crate) fn counts(&self) -> Vec<(String, usize, usize, usize)> {
+    pub(crate) fn counts(&self) -> Vec<LevelCounts> {
         self.seats.counts()
     }
 }

@@ -9,6 +9,7 @@ use kybern_api::attributes::{Attributes, UserInfo};
 
 const WILDCARD: &str = "*";
 const SERVICE_ACCOUNT_PREFIX: &str = "system:serviceaccount:";
+const DEFAULT_PRECEDENCE: i32 = 1000;
 
 /// Sorts flow schemas in the order in which they are matched against requests.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -36,7 +37,7 @@ impl Schema {
         let spec = schema.spec?;
         Some(Self {
             sort_key: SortKey {
-                precedence: spec.matching_precedence.unwrap_or(1000),
+                precedence: spec.matching_precedence.unwrap_or(DEFAULT_PRECEDENCE),
                 name: schema.metadata.name.unwrap_or_default(),
             },
             uid: uid_header(schema.metadata.uid.as_deref()),

@@ -37,6 +37,15 @@ pub(super) enum SeatDecision {
     Reject(&'static str),
 }
 
+/// The seats and requests of one priority level, for metrics.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct LevelCounts {
+    pub(crate) level: String,
+    pub(crate) nominal_seats: usize,
+    pub(crate) running: usize,
+    pub(crate) waiting: usize,
+}
+
 /// All seats of the server.
 #[derive(Debug)]
 pub(super) struct Seats {
@@ -148,7 +157,9 @@ impl State {
         loop {
             let ready_levels = self.levels.values().filter(|set| set.waiting > 0 && self.can_take_seat(set, capacity));
             let rank = |set: &&QueueSet| {
-                (set.seats_in_use >= set.level.nominal_seats, set.seats_in_use * 1000 / set.level.nominal_seats.max(1))
+                let uses_all_nominal_seats = set.seats_in_use >= set.level.nominal_seats;
+                let utilization_permille = set.seats_in_use * 1000 / set.level.nominal_seats.max(1);
+                (uses_all_nominal_seats, utilization_permille)
             };
             let level = ready_levels.min_by_key(rank)?.level.name.clone();
             let queue_set = self.levels.get_mut(&level)?;
@@ -229,14 +240,19 @@ impl Seats {
         }
     }
 
-    /// Returns each priority level's name, nominal seats, and numbers of running and waiting requests, for metrics.
-    pub(super) fn counts(&self) -> Vec<(String, usize, usize, usize)> {
+    /// Returns the counts for each priority level.
+    pub(super) fn counts(&self) -> Vec<LevelCounts> {
         let mut state = self.state.lock();
         state.drop_removed_levels();
         state
             .levels
             .values()
-            .map(|set| (set.level.name.clone(), set.level.nominal_seats, set.seats_in_use, set.waiting))
+            .map(|set| LevelCounts {
+                level: set.level.name.clone(),
+                nominal_seats: set.level.nominal_seats,
+                running: set.seats_in_use,
+                waiting: set.waiting,
+            })
             .collect()
     }
 }
@@ -312,7 +328,7 @@ mod tests {
         drop(borrowed);
         drop(expect_seat(seats.request_seat("b", ("s", ""))));
         drop(seat_in_level_b);
-        assert!(seats.counts().iter().all(|(_, _, running, _)| *running == 0));
+        assert!(seats.counts().iter().all(|counts| counts.running == 0));
     }
 
     #[test]
@@ -365,7 +381,7 @@ mod tests {
         drop(first);
         drop(last.try_recv().expect("cancelled requests are skipped"));
         drop(expect_seat(seats.request_seat("a", ("s", "x"))));
-        assert_eq!(seats.counts(), [("a".into(), 1, 0, 0)]);
+        assert_eq!(seats.counts(), [LevelCounts { level: "a".into(), nominal_seats: 1, running: 0, waiting: 0 }]);
     }
 
     #[test]
@@ -378,7 +394,7 @@ mod tests {
             drop(expect_queued(seats.request_seat("a", ("s", "x"))));
         }
         let _waiting = expect_queued(seats.request_seat("a", ("s", "x")));
-        assert_eq!(seats.counts(), [("a".into(), 1, 1, 1)]);
+        assert_eq!(seats.counts(), [LevelCounts { level: "a".into(), nominal_seats: 1, running: 1, waiting: 1 }]);
     }
 
     #[test]
@@ -392,7 +408,7 @@ mod tests {
         assert!(matches!(seats.request_seat("c", ("s", "x")), SeatDecision::Reject(_)));
         drop(seat_in_level_a);
         let last = waiting.try_recv().expect("a request stays queued when its level is removed");
-        let levels = || seats.counts().into_iter().map(|counts| counts.0).collect::<BTreeSet<_>>();
+        let levels = || seats.counts().into_iter().map(|counts| counts.level).collect::<BTreeSet<_>>();
         assert!(levels().iter().eq(["a", "b"]));
         drop(last);
         assert!(levels().iter().eq(["b"]), "a removed level is dropped after its last request");

@@ -34,7 +34,7 @@ pub(crate) async fn handle(server: &ServerState, request: Request<Body>) -> Resp
 pub(crate) async fn handle_from_peer(server: &ServerState, peer: &Peer, request: Request<Body>) -> Response<Body> {
     let started = Instant::now();
     let in_flight = server.metrics.start_request();
-    // The pipeline borrows the head of the request. Each of its nested futures would otherwise have room for a copy.
+    // The pipeline borrows the request's head. Otherwise each of its nested futures would reserve memory for a copy.
     let (mut parts, body) = request.into_parts();
     let id = request_id(server, &parts.headers);
     let result = {

@@ -65,20 +65,15 @@ pub fn changes(node: &SchemaNode, old: Option<&Value>, new: &Value, scope: Owner
             for (key, old_value, new_value) in
                 paired_entries(old_value.iter(), new_value.iter()).filter(|(key, ..)| !UNTRACKED_METADATA.contains(key))
             {
-                walk.compare_element(
-                    Element::Field(key),
-                    node.member(key).unwrap_or(&ANY),
-                    old_value,
-                    new_value,
-                    false,
-                );
+                let (member_node, always_present) = (node.member(key).unwrap_or(&ANY), false);
+                walk.compare_element(Element::Field(key), member_node, old_value, new_value, always_present);
             }
             walk.end(start_positions);
             continue;
         }
         let compare =
             |walk: &mut Walk| walk.compare_element(Element::Field(key), node, old_value, new_value, always_present);
-        // Only a spec that the codec shares between objects has its JSON text at hand.
+        // The cache key is the spec's JSON text, which the codec keeps only for specs that several objects share.
         let shared_spec =
             new_object_type.filter(|_| key == "spec").and_then(|name| Some((name, as_map(new_value)?.kept_json()?)));
         match shared_spec {
@@ -143,7 +138,7 @@ impl Walk {
         Changes { touched: self.touched.finish(), removed: self.removed.finish() }
     }
 
-    /// Adds the changes that `compare` finds in the spec of a new object. It is called only if they are not cached.
+    /// Adds the changes in the spec of a new object. Takes them from the cache, or calls `compare` to find them.
     fn compare_cached(&mut self, type_name: &str, spec_json: &[u8], compare: &dyn Fn(&mut Walk)) {
         let changes = NEW_SPEC_CHANGES.get_or_compute(type_name, spec_json, || {
             let mut walk = Walk::default();
@@ -216,7 +211,8 @@ impl Walk {
                 let (old, new) = (items_by_key(node, old), items_by_key(node, new));
                 let [old_items, new_items] = [&old, &new].map(|items| items.iter().map(|(key, value)| (key, *value)));
                 for (key, old_value, new_value) in paired_entries(old_items, new_items) {
-                    self.compare_element(Element::Item(key), item_node, old_value, new_value, false);
+                    let always_present = false;
+                    self.compare_element(Element::Item(key), item_node, old_value, new_value, always_present);
                 }
                 true
             }

@@ -50,8 +50,11 @@ impl ApiServiceMetrics {
     /// Sets the current APIServices, as pairs of name and availability.
     pub(super) fn set(&self, services: &[(String, bool)]) {
         let current: HashSet<String> = services.iter().map(|(name, _)| name.clone()).collect();
-        // Removes the failure series of deleted APIServices. `remove` returns true if the series existed.
-        self.failure_series.lock().retain(|labels| current.contains(&labels.name) || !self.failures.remove(labels));
+        self.failure_series.lock().retain(|labels| {
+            let is_deleted = !current.contains(&labels.name);
+            let was_removed = is_deleted && self.failures.remove(labels);
+            !was_removed
+        });
         let mut last_names = self.last_names.lock();
         for name in last_names.difference(&current) {
             self.unavailable.remove(&NameLabel { name: name.clone() });

@@ -1,5 +1,9 @@
 use super::*;
 
+/// The values for the `is_protobuf` argument of [`OpenApi::v2`].
+const AS_JSON: bool = false;
+const AS_PROTOBUF: bool = true;
+
 fn served(def: KindDef) -> ServedKind {
     ServedKind { def: Arc::new(def), crd_identity: SmolStr::default() }
 }
@@ -77,7 +81,7 @@ fn v3_references_resolve_and_patches_are_described() {
 #[test]
 fn fields_have_descriptions_defaults_and_enums() {
     let openapi = openapi();
-    let (v2, v3) = (json_of(&openapi.v2(false)), json_of(&openapi.v3("api/v1").unwrap()));
+    let (v2, v3) = (json_of(&openapi.v2(AS_JSON)), json_of(&openapi.v3("api/v1").unwrap()));
     let core = |name: &str| format!("io.k8s.api.core.v1.{name}");
     let field = |name: &str, field: &str| {
         let mut found = v3["components"]["schemas"][core(name)]["properties"][field].clone();
@@ -140,7 +144,7 @@ fn metrics_kinds_have_definitions() {
 
 #[test]
 fn v2_has_valid_references_and_unique_operation_ids() {
-    let document = json_of(&openapi().v2(false));
+    let document = json_of(&openapi().v2(AS_JSON));
     check_references(&document, &document);
     let mut ids: Vec<&str> = Vec::new();
     for path in document["paths"].as_object().unwrap().values() {
@@ -158,7 +162,7 @@ fn v2_has_valid_references_and_unique_operation_ids() {
 /// Client generators derive function names from the operation IDs.
 #[test]
 fn operation_ids_match_kubernetes() {
-    let document = json_of(&openapi().v2(false));
+    let document = json_of(&openapi().v2(AS_JSON));
     let paths = document["paths"].as_object().unwrap();
     let format_line = |(path, item): (&String, &Value)| {
         let methods = item.as_object().unwrap().iter().filter(|(method, _)| *method != "parameters");
@@ -169,10 +173,10 @@ fn operation_ids_match_kubernetes() {
     let expected: Vec<&str> = include_str!("ids.txt").lines().filter(|l| !l.starts_with('#')).collect();
     let actual: Vec<String> = paths.iter().map(format_line).collect();
     let unexpected: Vec<&str> = actual.iter().map(String::as_str).filter(|line| !expected.contains(line)).collect();
-    assert_eq!(unexpected, [""; 0], "not in ids.txt");
+    assert!(unexpected.is_empty(), "not in ids.txt: {unexpected:?}");
     let missing: Vec<&&str> =
         expected.iter().filter(|line| !actual.iter().any(|actual_line| actual_line == *line)).collect();
-    assert_eq!(missing, [&""; 0], "only in ids.txt");
+    assert!(missing.is_empty(), "only in ids.txt: {missing:?}");
 }
 
 /// Decodes a message without its schema, into field numbers and payloads.
@@ -203,9 +207,10 @@ fn entry(message: &[u8], number: u32, name: &str) -> Vec<u8> {
     field_payload(&decode_fields(message).iter().find(has_name).unwrap().1, 2)
 }
 
+/// The field numbers in this test are those in the tables in `protobuf.rs`.
 #[test]
 fn the_protobuf_document_has_the_patch_parameters_and_merge_keys() {
-    let document = openapi().v2(true);
+    let document = openapi().v2(AS_PROTOBUF);
     assert_eq!(document.content_type, V2_PROTOBUF);
     assert!(wants_protobuf("application/com.github.proto-openapi.spec.v2@v1.0+protobuf"));
     assert!(!wants_protobuf("application/json"));
@@ -231,7 +236,7 @@ fn the_protobuf_document_has_the_patch_parameters_and_merge_keys() {
 fn a_custom_resource_is_in_all_documents() {
     let kinds = built_in_kinds().chain([custom_served_kind("foos", "1"), custom_served_kind("bars", "1")]).collect();
     let openapi = OpenApi::new(kinds, Arc::default());
-    let (v2, v3) = (json_of(&openapi.v2(false)), json_of(&openapi.v3("apis/example.com/v1").unwrap()));
+    let (v2, v3) = (json_of(&openapi.v2(AS_JSON)), json_of(&openapi.v3("apis/example.com/v1").unwrap()));
     for (document, definitions) in [(&v2, &v2["definitions"]), (&v3, &v3["components"]["schemas"])] {
         check_references(document, document);
         assert_eq!(definitions["com.example.v1.foo"]["properties"]["spec"]["properties"]["size"]["type"], "integer");
@@ -240,7 +245,7 @@ fn a_custom_resource_is_in_all_documents() {
         assert!(document["paths"]["/apis/example.com/v1/"]["get"].is_object());
     }
     assert!(v2["paths"]["/apis/example.com/"]["get"].is_object());
-    let protobuf = openapi.v2(true).plain();
+    let protobuf = openapi.v2(AS_PROTOBUF).plain();
     let numbers: Vec<u32> = decode_fields(&protobuf).into_iter().map(|(number, _)| number).collect();
     assert_eq!(numbers.iter().filter(|number| [8, 9].contains(number)).count(), 2, "{numbers:?}");
     entry(&field_payload(&protobuf, 8), 2, "/apis/example.com/v1/foos/{name}");
@@ -255,14 +260,14 @@ fn only_documents_of_changed_kinds_are_rebuilt() {
     let paths = ["api", "apis", "apis/example.com", "apis/example.com/v1", "apis/apps/v1", "version"];
     let documents = |openapi: &OpenApi| paths.map(|path| openapi.v3(path).unwrap());
     let before = openapi_with(vec![custom_served_kind("foos", "1")]);
-    let (old, v2) = (documents(&before), before.v2(false));
+    let (old, v2) = (documents(&before), before.v2(AS_JSON));
     let after = openapi_with(vec![custom_served_kind("foos", "2")]);
     after.drop_outdated();
     let new = documents(&after);
     let reused_paths: Vec<&str> =
         (0..paths.len()).filter(|i| Arc::ptr_eq(&old[*i], &new[*i])).map(|i| paths[i]).collect();
     assert_eq!(reused_paths, ["api", "apis", "apis/example.com", "apis/apps/v1", "version"]);
-    assert_ne!(after.v2(false).etag, v2.etag);
+    assert_ne!(after.v2(AS_JSON).etag, v2.etag);
     assert_eq!(cache.parts.lock().len(), 2, "the built-in kinds and the custom resource");
     openapi_with(Vec::new()).drop_outdated();
     assert_eq!((cache.parts.lock().len(), cache.documents.lock().len()), (1, 4));

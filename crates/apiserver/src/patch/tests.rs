@@ -19,7 +19,7 @@ struct StrategicCase {
 }
 
 #[test]
-fn strategic_merge() {
+fn strategic_merge_gives_the_expected_object_or_error() {
     let cases: Vec<StrategicCase> = serde_saphyr::from_str(include_str!("../../cases/strategic.yaml")).unwrap();
     for case in cases {
         let node = schema::node(&case.schema).unwrap();
@@ -47,7 +47,7 @@ struct ApplyCase {
 }
 
 #[test]
-fn server_side_apply() {
+fn apply_gives_the_expected_object_and_owners_and_is_idempotent() {
     let cases: Vec<ApplyCase> = serde_saphyr::from_str(include_str!("../../cases/apply.yaml")).unwrap();
     let (def, node) = deployment();
     for case in cases {

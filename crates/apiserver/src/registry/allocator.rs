@@ -131,7 +131,8 @@ pub fn imported_allocations(service: &Value, ids: &dyn IdGenerator, now: jiff::T
             Pool::NodePort => (node_port_key(&request, value), owner.namespaced_name().into(), None),
             Pool::ServiceAddress => {
                 let encoded = codec::encode(addresses, &owner.ip_address(&request, value, ids.uid(), now));
-                (Keys::new(GROUP, IP_ADDRESSES, false).object("", value), encoded.bytes, Some(encoded.revision_offset))
+                let key = Keys::new(GROUP, IP_ADDRESSES, addresses.namespaced()).object("", value);
+                (key, encoded.bytes, Some(encoded.revision_offset))
             }
         };
         Some(Op::Put { key, value, revision_offset, lease: 0, ttl: None })

@@ -154,6 +154,7 @@ pub fn restamp(object: &Object, revision: u64) -> Object {
 /// Removes the empty `resourceVersion` placeholder from an object that was encoded for the store.
 pub fn unstamped(encoded: &[u8]) -> Bytes {
     const OPENING: &[u8] = br#"{"metadata":{"#;
+    // The extra byte is the placeholder's closing quote.
     let rest = encoded.get(REVISION_PREFIX.len() + 1..).unwrap_or_default();
     Bytes::from([OPENING, rest.strip_prefix(b",").unwrap_or(rest)].concat())
 }

@@ -175,9 +175,8 @@ async fn update_service_cidr(server: &ServerState, client: &dyn Transport) -> Re
     let stored = client.get(&resource, "", net::DEFAULT_SERVICE_CIDR).await.map_err(to_error)?;
     let mut stored = stored.tree().map_err(|e| to_error(Status::internal(e.to_string())))?;
     let existing: Vec<&str> = tree::list(&stored, "spec.cidrs").iter().filter_map(Value::as_str).collect();
-    if configured.starts_with(&existing.iter().map(|r| (*r).to_owned()).collect::<Vec<_>>())
-        && existing.len() < configured.len()
-    {
+    let has_added_range = existing.len() < configured.len() && existing == configured[..existing.len()];
+    if has_added_range {
         stored["spec"]["cidrs"] = configured.into();
         ["apiVersion", "kind"].into_iter().for_each(|key| stored[key] = body[key].clone());
         let target = target_of(&resource, "", net::DEFAULT_SERVICE_CIDR);

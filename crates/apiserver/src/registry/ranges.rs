@@ -39,8 +39,8 @@ pub(super) enum ValueRange {
     Ports(u16, u16),
 }
 
-/// A range from which values may be allocated, and a guard that checks that this is still so when the transaction
-/// commits.
+/// A range from which values may be allocated. If the range comes from a ServiceCIDR, the guard checks that the
+/// ServiceCIDR is unchanged when the transaction commits.
 pub(super) type AllocatableRange = (ValueRange, Option<Guard>);
 
 impl ValueRange {

@@ -78,8 +78,8 @@ impl SystemObjects {
             let (resource, namespace, body) = (o.resource.clone(), o.namespace.clone(), o.body.clone());
             async move { create_if_missing(client, &resource, &namespace, body).await }
         };
-        for namespaced in [false, true] {
-            let batch = self.objects.iter().filter(|o| o.namespace.is_empty() != namespaced);
+        for is_cluster_scoped in [true, false] {
+            let batch = self.objects.iter().filter(|o| o.namespace.is_empty() == is_cluster_scoped);
             try_join_all(batch.filter(is_missing).map(create)).await?;
         }
         Ok(())

@@ -13,11 +13,11 @@ use kybern_api::error::Status;
 use kybern_json::Value;
 use kybern_raftstore::model::Op;
 
-/// The verb that the user must be allowed, in addition to `delete`.
+/// The user needs permission for this verb, in addition to `delete`.
 const UNSAFE_DELETE_VERB: &str = "unsafe-delete-ignore-read-errors";
 
 impl ObjectWriter<'_> {
-    /// Deletes the object and returns true if it cannot be decoded. Otherwise does nothing and returns false.
+    /// If the object cannot be decoded, deletes it and returns true. Otherwise does nothing and returns false.
     ///
     /// # Errors
     /// 403 if the user lacks the permission, and 400 if the options have a precondition.
@@ -50,11 +50,11 @@ impl ObjectWriter<'_> {
     }
 
     /// Returns the operations that subtract the object from the object counts of its namespace's quotas. The quota
-    /// controller may never have seen the object, in which case the deletion does not make it correct the counters.
+    /// controller may never have seen the object, and would then not correct the counters after the deletion.
     fn quota_release_ops(&self) -> Vec<Op> {
         let def = self.resource.def();
-        // The usage of such an object is unknown. The controller's status updates fail while the object exists, so the
-        // first update that succeeds corrects the counters.
+        // If the usage depends on the object's content, it is unknown. The quota controller's status updates fail while
+        // the object exists, so the first update that succeeds corrects the counters.
         if def.strategy.usage_varies() {
             return Vec::new();
         }

@@ -145,11 +145,9 @@ impl ObjectWriter<'_> {
         let def = self.resource.def();
         let name = metadata::text(obj, "name");
         let mut status = Status::already_exists(&def.group, &def.plural, name);
-        if self.server.storage.kinds.by_plural(&def.group, &def.plural).is_some_and(|kind| {
-            kind.cache
-                .get(kind.cache.keys().suffix(self.namespace, name).as_bytes())
-                .is_some_and(|o| o.metadata.deletion_timestamp.is_some())
-        }) {
+        let kind = self.server.storage.kinds.by_plural(&def.group, &def.plural);
+        let existing = kind.and_then(|kind| kind.cache.get(kind.cache.keys().suffix(self.namespace, name).as_bytes()));
+        if existing.is_some_and(|object| object.metadata.deletion_timestamp.is_some()) {
             status.message = format!("object is being deleted: {}", status.message);
         }
         status

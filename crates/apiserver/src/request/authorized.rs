@@ -51,7 +51,7 @@ pub struct AuthorizedRequest {
     /// of every change immediately. Second, custom resources that only a webhook can convert are returned as stored, so
     /// that components, which only read their metadata, keep working while the webhook is down.
     pub in_process: bool,
-    is_namespace_object: bool,
+    is_stored_without_namespace: bool,
     feedback: Feedback,
     audit: AuditDetails,
     _private: Private,
@@ -124,7 +124,7 @@ impl AuthorizedRequest {
 
     /// Returns the namespace in which the object is stored; empty for a Namespace object.
     pub fn namespace(&self) -> &str {
-        if self.is_namespace_object { "" } else { &self.attributes.namespace }
+        if self.is_stored_without_namespace { "" } else { &self.attributes.namespace }
     }
 
     /// Returns the object's name.
@@ -145,7 +145,7 @@ pub(super) async fn authorize(
     caller: Caller,
     record: Option<&mut AuditRecord>,
 ) -> Result<AuthorizedRequest, Status> {
-    let is_namespace_object = info.storage_namespace().is_empty();
+    let is_stored_without_namespace = info.storage_namespace().is_empty();
     let RequestInfo { verb, attributes, query, subpath } = info;
     // Health checks need no authorisation, and must work before the authoriser has any rules.
     let mut decision = if attributes.is_resource() || !is_health_path(&attributes.path) {
@@ -171,7 +171,7 @@ pub(super) async fn authorize(
         term: caller.term,
         now: clock.now(),
         in_process: caller.in_process,
-        is_namespace_object,
+        is_stored_without_namespace,
         feedback: Feedback::default(),
         audit: caller.audit,
         _private: Private,

@@ -221,9 +221,9 @@ impl ResourcePath {
     }
 
     fn verb(&self, method: &Method, query: &Query) -> Verb {
-        let wants_watch = self.watch || query.flag("watch");
+        let is_watch = self.watch || (self.name.is_empty() && query.flag("watch"));
         match *method {
-            Method::GET | Method::HEAD if self.watch || self.name.is_empty() && wants_watch => Verb::Watch,
+            Method::GET | Method::HEAD if is_watch => Verb::Watch,
             Method::GET | Method::HEAD if self.name.is_empty() => Verb::List,
             Method::GET | Method::HEAD => Verb::Get,
             Method::POST => Verb::Create,

@@ -119,6 +119,9 @@ async fn service_gets_an_address_for_each_requested_family() {
     );
 }
 
+const PRESENT: bool = true;
+const ABSENT: bool = false;
+
 /// Waits until a key exists in the store or, if `should_exist` is false, until it is gone.
 async fn wait_for_key(server: &TestServer, key: &[u8], should_exist: bool) {
     let mut watch = server.store.watch(Bytes::copy_from_slice(key), 0).expect("a watch");
@@ -143,15 +146,15 @@ async fn lost_and_leaked_allocations_are_repaired() {
     let ops = vec![put(LEAKED_PORT_KEY), Op::Delete(Bytes::from_static(ADDRESS_KEY))];
     server.store.txn(Txn { ops, ..Txn::default() }).await.expect("a write that corrupts the allocations");
     let listener = serve(&server).await;
-    wait_for_key(&server, LEAKED_PORT_KEY, false).await;
-    wait_for_key(&server, ADDRESS_KEY, true).await;
+    wait_for_key(&server, LEAKED_PORT_KEY, ABSENT).await;
+    wait_for_key(&server, ADDRESS_KEY, PRESENT).await;
     let uid = get(&server, &format!("{ADDRESSES}/10.43.0.77")).await["metadata"]["uid"].clone();
     assert_eq!(server.call("DELETE", &format!("{ADDRESSES}/10.43.0.77"), &Value::Null).await.code, 200);
-    wait_for_key(&server, ADDRESS_KEY, true).await;
+    wait_for_key(&server, ADDRESS_KEY, PRESENT).await;
     assert_ne!(get(&server, &format!("{ADDRESSES}/10.43.0.77")).await["metadata"]["uid"], uid);
     let mut leaked_address = get(&server, &format!("{ADDRESSES}/10.43.0.77")).await;
     leaked_address["metadata"] = json!({"name": "10.43.0.78", "labels": leaked_address["metadata"]["labels"]});
     assert_eq!(server.call("POST", ADDRESSES, &leaked_address).await.code, 201);
-    wait_for_key(&server, b"/registry/networking.k8s.io/ipaddresses/10.43.0.78", false).await;
+    wait_for_key(&server, b"/registry/networking.k8s.io/ipaddresses/10.43.0.78", ABSENT).await;
     listener.shut_down().await;
 }

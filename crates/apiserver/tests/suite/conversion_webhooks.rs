@@ -314,7 +314,7 @@ async fn list_watch_and_get_share_one_webhook_call() {
     for name in ["a", "b", "c"] {
         fixture.create(V1, &v1(name, "h:1")).await;
     }
-    assert_eq!(fixture.webhook.take_calls(), [0; 0], "the storage version needs no webhook");
+    assert!(fixture.webhook.take_calls().is_empty(), "the storage version needs no webhook");
     assert_eq!(names(&fixture.get(V2).await), ["a", "b", "c"]);
     let mut lines = fixture.watch(&format!("{V2}?watch=1&resourceVersion=0")).await;
     for name in ["a", "b", "c"] {

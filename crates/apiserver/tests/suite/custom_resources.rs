@@ -100,7 +100,7 @@ async fn custom_resource_is_validated_defaulted_and_stored() {
 }
 
 #[tokio::test]
-async fn status_scale_columns_and_selectors_work() {
+async fn status_and_scale_subresources_and_field_selectors_are_served() {
     let server = server_with_crontabs().await;
     server.call("POST", CRONTABS, &crontab("a", json!({"cronSpec": "*", "image": "x"}))).await;
     server.call("POST", CRONTABS, &crontab("b", json!({"cronSpec": "*", "image": "y"}))).await;

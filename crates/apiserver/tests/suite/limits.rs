@@ -92,6 +92,7 @@ async fn unread_list_response_is_not_buffered_in_the_connection() {
     }
     // A consistent list ensures that the cache holds all objects.
     assert_eq!(test_server.call("GET", &format!("{CONFIG_MAPS}?limit=1"), &no_body()).await.code, 200);
+    // A list response holds a reference to each object that it has not serialised yet.
     let reference_count = || {
         let last_config_map = test_server.server.lister().get("", "configmaps", "default", "m7").expect("it is cached");
         Arc::strong_count(&last_config_map.metadata)

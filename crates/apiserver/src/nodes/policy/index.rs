@@ -253,7 +253,8 @@ impl PolicyIndex {
         view.policies.insert(policy.rules.name.clone(), policy.rules.clone());
         for id in policy.sets.keys() {
             if let Some(set) = self.sets.get(id) {
-                view.sets.insert(id.clone(), (set.def.port.is_some(), set.members.clone()));
+                let with_ports = set.def.port.is_some();
+                view.sets.insert(id.clone(), (with_ports, set.members.clone()));
             }
         }
     }

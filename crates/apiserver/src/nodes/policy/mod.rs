@@ -94,7 +94,8 @@ impl PolicyDispatcher {
             self.handle_pod(&delta, lister.as_ref());
         }
         for policy in lister.list(GROUP, "networkpolicies", None) {
-            self.apply_policy(&policy, false);
+            let is_deleted = false;
+            self.apply_policy(&policy, is_deleted);
         }
         self.is_synced.send_replace(true);
         loop {
@@ -135,7 +136,8 @@ impl PolicyDispatcher {
         let Some(item) = delta.latest() else { return };
         if delta.old.is_none() && *self.is_synced.borrow() {
             for policy in lister.list(GROUP, "networkpolicies", Some(&item.object.metadata.namespace)) {
-                self.apply_policy(&policy, false);
+                let is_deleted = false;
+                self.apply_policy(&policy, is_deleted);
             }
         }
         let update = || self.index.lock().update_pod(&item.object, delta.new.is_none());
@@ -162,8 +164,10 @@ impl PolicyDispatcher {
             let view = self.index.lock().node_policies(&node);
             let update = match &sent_view {
                 Some(old) => view.diff(old),
-                None => Some(view.diff(&NodePolicies::default()).unwrap_or_default())
-                    .map(|u| PolicyUpdate { whole: true, ..u }),
+                None => {
+                    let first_update = view.diff(&NodePolicies::default()).unwrap_or_default();
+                    Some(PolicyUpdate { whole: true, ..first_update })
+                }
             };
             if let Some(update) = update
                 && out.send(update).await.is_err()

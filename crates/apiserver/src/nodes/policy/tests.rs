@@ -140,7 +140,7 @@ impl ReceivedState {
 }
 
 #[test]
-fn network_policy_cases_from_yaml() {
+fn incremental_updates_give_a_node_the_expected_view() {
     let text = include_str!("../../../cases/network-policy.yaml");
     let file: CaseFile = serde_saphyr::from_str(text).expect("cases");
     for case in file.cases {

@@ -149,6 +149,9 @@ fn a_mutating_policy_changes_deployments() {
     });
 }
 
+const WITH_STATUS: bool = true;
+const WITHOUT_STATUS: bool = false;
+
 /// Exercises every verb that a resource supports. `spec` must not affect the requests that other tests send.
 async fn check_verbs(cluster: &TestCluster, resource: &str, spec: Value, has_status: bool) {
     let discovery = cluster.get(CONFIGURATIONS).await.json;
@@ -205,7 +208,7 @@ fn validating_policies_support_all_verbs() {
     run(async |cluster| {
         let spec =
             json!({"matchConstraints": match_deployments_in("nowhere"), "validations": [{"expression": "true"}]});
-        check_verbs(cluster, "validatingadmissionpolicies", spec, true).await;
+        check_verbs(cluster, "validatingadmissionpolicies", spec, WITH_STATUS).await;
     });
 }
 
@@ -213,7 +216,7 @@ fn validating_policies_support_all_verbs() {
 fn validating_policy_bindings_support_all_verbs() {
     run(async |cluster| {
         let spec = json!({"policyName": "none", "validationActions": ["Deny"]});
-        check_verbs(cluster, "validatingadmissionpolicybindings", spec, false).await;
+        check_verbs(cluster, "validatingadmissionpolicybindings", spec, WITHOUT_STATUS).await;
     });
 }
 
@@ -223,13 +226,13 @@ fn mutating_policies_support_all_verbs() {
         let mutation = json!({"patchType": "ApplyConfiguration", "applyConfiguration": {"expression": "Object{}"}});
         let spec = json!({"matchConstraints": match_deployments_in("nowhere"), "reinvocationPolicy": "Never",
             "mutations": [mutation]});
-        check_verbs(cluster, "mutatingadmissionpolicies", spec, false).await;
+        check_verbs(cluster, "mutatingadmissionpolicies", spec, WITHOUT_STATUS).await;
     });
 }
 
 #[test]
 fn mutating_policy_bindings_support_all_verbs() {
     run(async |cluster| {
-        check_verbs(cluster, "mutatingadmissionpolicybindings", json!({"policyName": "none"}), false).await;
+        check_verbs(cluster, "mutatingadmissionpolicybindings", json!({"policyName": "none"}), WITHOUT_STATUS).await;
     });
 }

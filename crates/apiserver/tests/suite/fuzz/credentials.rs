@@ -204,5 +204,6 @@ async fn credentials_are_accepted_or_rejected() {
         let outcome = format!("{}: {outcome}", input.target_name);
         run.keep_if_new(input, &outcome);
     }
-    run.finish("credentials", 20);
+    let min_distinct_outcomes = 20;
+    run.finish("credentials", min_distinct_outcomes);
 }

@@ -214,5 +214,6 @@ async fn external_responses_always_lead_to_a_decision() {
         let kind_letter = char::from(b'a' + response_kind as u8);
         run.keep_if_new((response_kind, tree), &format!("{kind_letter}: {outcome}"));
     }
-    run.finish("external responses", 20);
+    let min_distinct_outcomes = 20;
+    run.finish("external responses", min_distinct_outcomes);
 }

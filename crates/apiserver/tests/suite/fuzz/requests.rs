@@ -216,7 +216,8 @@ async fn arbitrary_requests_get_a_valid_response() {
         drop(guard);
         run.keep_if_new(input, &outcome);
     }
-    run.finish("requests", 20);
+    let min_distinct_outcomes = 20;
+    run.finish("requests", min_distinct_outcomes);
     assert_eq!(test_server.call("GET", CONFIG_MAPS, &no_body()).await.code, 200, "the server still works");
 }
 
@@ -249,7 +250,8 @@ async fn malformed_http_ends_only_its_connection() {
         assert!(status_line == "closed" || status_line.starts_with("HTTP/1."), "{status_line}");
         run.keep_if_new(input, &status_line);
     }
-    run.finish("connections", 2);
+    let min_distinct_outcomes = 2;
+    run.finish("connections", min_distinct_outcomes);
     assert_eq!(server.call("GET", CONFIG_MAPS, &no_body()).await.code, 200, "the server still works");
     listener.shut_down().await;
 }

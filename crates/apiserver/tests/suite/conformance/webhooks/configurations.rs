@@ -17,6 +17,9 @@ async fn start_webhook(kind: &'static str) -> Reviewer {
     .await
 }
 
+const REVIEWED: bool = true;
+const NOT_REVIEWED: bool = false;
+
 /// Waits until every server calls the webhooks for new ConfigMaps or, if `should_review` is false, stops calling them.
 async fn wait_for_reviews(cluster: &TestCluster, namespace: &str, should_review: bool) {
     let config_maps = format!("/api/v1/namespaces/{namespace}/configmaps?dryRun=All");
@@ -36,17 +39,17 @@ fn check_updated_rules(kind: &'static str) {
         let hook = start_webhook(kind).await.hook("all", hook_settings(&name, "", &["configmaps"]));
         let (collection, body) = configuration(kind, &name, vec![hook]);
         create(cluster, &collection, &body).await;
-        wait_for_reviews(cluster, &name, true).await;
+        wait_for_reviews(cluster, &name, REVIEWED).await;
         let path = format!("{collection}/{name}");
         let mut changed = cluster.get(&path).await.json;
         changed["webhooks"][0]["rules"][0]["operations"] = json!(["UPDATE"]);
         let updated = cluster.put(&path, &changed).await;
         assert_eq!(updated.code, 200, "{}", updated.json);
-        wait_for_reviews(cluster, &name, false).await;
+        wait_for_reviews(cluster, &name, NOT_REVIEWED).await;
         let patch = json!([{"op": "replace", "path": "/webhooks/0/rules/0/operations", "value": ["CREATE"]}]);
         let patched = cluster.request("PATCH", &path, JSON_PATCH, patch.to_string()).await;
         assert_eq!(patched.code, 200, "{}", patched.json);
-        wait_for_reviews(cluster, &name, true).await;
+        wait_for_reviews(cluster, &name, REVIEWED).await;
     });
 }
 
@@ -75,11 +78,11 @@ fn check_collection(kind: &'static str) {
         }
         let selector_path = format!("{collection}?labelSelector=test%3D{namespace}");
         assert_eq!(names(&cluster.get(&selector_path).await.json).len(), 10);
-        wait_for_reviews(cluster, &namespace, true).await;
+        wait_for_reviews(cluster, &namespace, REVIEWED).await;
         let deleted = cluster.delete(&selector_path, &no_body()).await;
         assert_eq!(deleted.code, 200, "{}", deleted.json);
         assert!(names(&cluster.get(&selector_path).await.json).is_empty());
-        wait_for_reviews(cluster, &namespace, false).await;
+        wait_for_reviews(cluster, &namespace, NOT_REVIEWED).await;
     });
 }
 

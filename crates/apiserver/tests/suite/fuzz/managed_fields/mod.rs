@@ -42,7 +42,8 @@ fn managed_fields_match_the_reference_implementation() {
         let stored = stored.unwrap_or_default();
         run.keep_if_new(input, &String::from_utf8_lossy(&stored));
     }
-    run.finish("managed fields", 20);
+    let min_distinct_outcomes = 20;
+    run.finish("managed fields", min_distinct_outcomes);
 }
 
 /// Decodes a body into a tree in the stored version, if it is accepted.
