@@ -89,7 +89,8 @@ impl Authenticator for UnionAuthenticator {
         for member in &self.members {
             match member.authenticate(credentials, objects) {
                 AuthOutcome::Authenticated(mut user) => {
-                    // This copies a shared user, so cached users are already in the group.
+                    // Adding the group copies the user if it is shared. Authenticators that share cached users avoid
+                    // that copy by adding the group themselves.
                     if !user.is_in(AUTHENTICATED) {
                         Arc::make_mut(&mut user).groups.push(AUTHENTICATED.to_owned());
                     }

@@ -268,14 +268,15 @@ mod tests {
             ("2026-01-01T00:00:00Z".parse::<jiff::Timestamp>().expect("a time"), jiff::SignedDuration::from_hours(1));
         let keys = ClusterKeys::create(start).expect("keys");
         let x509 = X509Authenticator::new(&[keys.client_ca.der().clone()]).expect("an authenticator");
-        for (group_count, cache_size) in [(1, 1), (1_000, 1)] {
+        // Only the first certificate is small enough to be cached.
+        for group_count in [1, 1_000] {
             let groups: Vec<String> = (0..group_count).map(|i| format!("group-{i}")).collect();
             let groups: Vec<&str> = groups.iter().map(String::as_str).collect();
             let issued = keys.client_certificate("jane", &groups, start, hour).expect("issued");
             let chain: Vec<_> = certificates(&issued.chain).expect("valid PEM").iter().map(|c| c.to_vec()).collect();
             let credentials = Credentials { chain: &chain, now: start.as_second(), ..Credentials::default() };
             assert!(matches!(x509.authenticate(&credentials, &NoObjects), AuthOutcome::Authenticated(_)));
-            assert_eq!(x509.verified.read().len(), cache_size);
+            assert_eq!(x509.verified.read().len(), 1);
         }
     }
 

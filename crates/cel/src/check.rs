@@ -36,6 +36,15 @@ pub(crate) struct Checked {
     pub resolved: HashMap<ExprId, Resolved>,
 }
 
+/// The syntax of a call, which determines how an error message shows its signature.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum CallStyle {
+    /// `f(a, b)`
+    Function,
+    /// `a.f(b)`
+    Method,
+}
+
 struct Checker<'e> {
     environment: &'e Environment,
     offsets: &'e [usize],
@@ -67,7 +76,7 @@ pub(crate) fn check(parsed: &Parsed, environment: &Environment) -> Result<Checke
     };
     checker.check(&parsed.root);
     for index in 0..checker.types.len() {
-        checker.types[index] = checker.bindings.resolve(&checker.types[index], true);
+        checker.types[index] = checker.bindings.resolve_or_dyn(&checker.types[index]);
     }
     if checker.issues.is_empty() {
         checker.check_literal_item_types();
@@ -91,7 +100,7 @@ impl Checker<'_> {
     }
 
     fn ty(&self, id: ExprId) -> Type {
-        self.bindings.resolve(&self.types[id as usize], false)
+        self.bindings.resolve(&self.types[id as usize])
     }
 
     /// Checks an expression and returns its type.
@@ -158,7 +167,8 @@ impl Checker<'_> {
         {
             return ty;
         }
-        let ty = self.check_field_access(expr.id, operand, field, false);
+        let optional = false;
+        let ty = self.check_field_access(expr.id, operand, field, optional);
         if is_presence_test { Type::Bool } else { ty }
     }
 
@@ -209,7 +219,8 @@ impl Checker<'_> {
     fn check_call(&mut self, id: ExprId, function: &str, target: Option<&Expr>, arguments: &[Expr]) -> Type {
         if let ("_?._", [operand, Expr { kind: ExprKind::Literal(Literal::String(field)), .. }]) = (function, arguments)
         {
-            return self.check_field_access(id, operand, field, true);
+            let optional = true;
+            return self.check_field_access(id, operand, field, optional);
         }
         self.format_call_depth += u32::from(function == "format");
         for argument in arguments {
@@ -220,15 +231,18 @@ impl Checker<'_> {
             arguments.iter().for_each(|argument| self.expect_bool(argument));
             return Type::Bool;
         }
-        let Some(target) = target else { return self.resolve_overloads(id, function, None, arguments, false) };
-        if let Some(prefix) = self.qualified_prefix(target) {
+        if let Some(prefix) = target.and_then(|target| self.qualified_prefix(target)) {
             let name = format!("{prefix}.{function}");
             if !self.environment.overloads(&name).is_empty() {
-                return self.resolve_overloads(id, &name, None, arguments, true);
+                let namespaced = true;
+                return self.resolve_overloads(id, &name, None, arguments, namespaced);
             }
         }
-        self.check(target);
-        self.resolve_overloads(id, function, Some(target), arguments, false)
+        if let Some(target) = target {
+            self.check(target);
+        }
+        let namespaced = false;
+        self.resolve_overloads(id, function, target, arguments, namespaced)
     }
 
     /// Like [`Checker::qualified_name`], but also accepts a chain that starts with a loop variable, because a
@@ -271,7 +285,7 @@ impl Checker<'_> {
             candidate.is_method == target.is_some() && candidate.parameters.len() == argument_types.len()
         }) {
             let first_variable = self.next_type_variable;
-            // Reserves as many numbers as a signature can have type variables.
+            // Reserve a fresh number for every type variable that a signature can contain.
             self.next_type_variable += FIRST_FRESH_VARIABLE;
             let parameter_types: Vec<Type> =
                 overload.parameters.iter().map(|parameter| parameter.instantiate(first_variable)).collect();
@@ -280,25 +294,26 @@ impl Checker<'_> {
                 continue;
             }
             matching_overloads.push(overload);
-            let ty = self.bindings.resolve(&overload.result.instantiate(first_variable), false);
+            let ty = self.bindings.resolve(&overload.result.instantiate(first_variable));
             result = Some(match result {
                 Some(first) if first != ty => Type::Dyn,
                 _ => ty,
             });
         }
         let Some(result) = result else {
-            self.report_no_overload(id, function, target.is_some(), &argument_types);
+            let style = if target.is_some() { CallStyle::Method } else { CallStyle::Function };
+            self.report_no_overload(id, function, style, &argument_types);
             return Type::Error;
         };
         self.resolved.insert(id, Resolved::Call { overloads: matching_overloads, namespaced });
         result
     }
 
-    fn report_no_overload(&mut self, id: ExprId, function: &str, is_method: bool, argument_types: &[Type]) {
+    fn report_no_overload(&mut self, id: ExprId, function: &str, style: CallStyle, argument_types: &[Type]) {
         let type_names: Vec<String> =
-            argument_types.iter().map(|ty| self.bindings.resolve(ty, true).to_string()).collect();
+            argument_types.iter().map(|ty| self.bindings.resolve_or_dyn(ty).to_string()).collect();
         let signature = match &type_names[..] {
-            [target, arguments @ ..] if is_method => format!("{target}.({})", arguments.join(", ")),
+            [target, arguments @ ..] if style == CallStyle::Method => format!("{target}.({})", arguments.join(", ")),
             arguments => format!("({})", arguments.join(", ")),
         };
         self.report(id, format!("found no matching overload for '{function}' applied to '{signature}'"));
@@ -308,7 +323,7 @@ impl Checker<'_> {
     /// inside the optional.
     fn item_type(&mut self, value: &Expr, optional: bool) -> Type {
         let ty = self.check(value);
-        match self.bindings.resolve(&ty, false) {
+        match self.bindings.resolve(&ty) {
             Type::Optional(inner) if optional => (*inner).clone(),
             ty if optional && !ty.is_unchecked() => {
                 self.report(value.id, format!("expected type 'optional_type({ty})' but found '{ty}'"));
@@ -356,7 +371,7 @@ impl Checker<'_> {
         self.require_same_type(entries.iter().map(|entry| entry.key.id));
         self.require_same_type(entries.iter().filter(|entry| !entry.optional).map(|entry| entry.value.id));
         let key = common_key_type.unwrap_or_else(|| self.fresh_type_variable());
-        let key = match self.bindings.resolve(&key, false) {
+        let key = match self.bindings.resolve(&key) {
             // These types cannot be map keys, so they are replaced with `dyn`. Keeping them could also double the size
             // of the type with each level of nested maps.
             Type::List(_) | Type::Map(..) | Type::Optional(_) => Type::Dyn,
@@ -402,7 +417,7 @@ impl Checker<'_> {
     /// Returns the types of a loop's two variables. If the loop has only one variable, the second type is meaningless.
     fn loop_variable_types(&mut self, comprehension: &Comprehension) -> (Type, Type) {
         let range_type = self.check(&comprehension.range);
-        match self.bindings.resolve(&range_type, false) {
+        match self.bindings.resolve(&range_type) {
             Type::List(item) if comprehension.second.is_some() => (Type::Int, (*item).clone()),
             Type::List(item) => ((*item).clone(), Type::Error),
             Type::Map(key, value) => ((*key).clone(), (*value).clone()),
@@ -444,10 +459,10 @@ impl Checker<'_> {
     }
 
     fn check_map_entries_type(&mut self, id: ExprId, transformed_type: Type) -> Type {
-        let resolved = self.bindings.resolve(&transformed_type, false);
+        let resolved = self.bindings.resolve(&transformed_type);
         if !matches!(resolved, Type::Map(..)) && !resolved.is_unchecked() {
             let any_map = Type::map(Type::Dyn, Type::Dyn);
-            self.report_no_overload(id, "cel.@mapInsert", false, &[any_map, resolved]);
+            self.report_no_overload(id, "cel.@mapInsert", CallStyle::Function, &[any_map, resolved]);
         }
         transformed_type
     }
@@ -459,17 +474,22 @@ impl Checker<'_> {
         let ty = self.ty(condition.id);
         if !self.bindings.unify(&ty, &Type::Bool) {
             let accumulator_type = if kind == ComprehensionKind::ExistsOne { Type::Int } else { result.clone() };
-            self.report_no_overload(id, "_?_:_", false, &[ty, accumulator_type.clone(), accumulator_type]);
+            self.report_no_overload(
+                id,
+                "_?_:_",
+                CallStyle::Function,
+                &[ty, accumulator_type.clone(), accumulator_type],
+            );
         }
     }
 
     fn check_optional_map(&mut self, id: ExprId, optional_map: &OptionalMap) -> Type {
         let target_type = self.check(&optional_map.target);
-        let value = match self.bindings.resolve(&target_type, false) {
+        let value = match self.bindings.resolve(&target_type) {
             Type::Optional(value) => (*value).clone(),
             ty if ty.is_unchecked() => Type::Dyn,
             other => {
-                self.report_no_overload(id, "hasValue", true, &[other]);
+                self.report_no_overload(id, "hasValue", CallStyle::Method, &[other]);
                 Type::Error
             }
         };
@@ -478,9 +498,14 @@ impl Checker<'_> {
         if !optional_map.flat {
             return Type::optional(body_type);
         }
-        let body_type = self.bindings.resolve(&body_type, false);
+        let body_type = self.bindings.resolve(&body_type);
         if !matches!(body_type, Type::Optional(_)) && !body_type.is_unchecked() {
-            self.report_no_overload(id, "_?_:_", false, &[Type::Bool, body_type.clone(), Type::optional(Type::Dyn)]);
+            self.report_no_overload(
+                id,
+                "_?_:_",
+                CallStyle::Function,
+                &[Type::Bool, body_type.clone(), Type::optional(Type::Dyn)],
+            );
         }
         body_type
     }

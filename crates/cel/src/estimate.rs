@@ -252,12 +252,9 @@ impl<'s> Estimator<'s> {
             return self.build_estimate(expr, arguments_cost, None, SchemaPosition::Computed);
         };
         let size = operand.entries.map(|entries| entries.value);
-        self.build_estimate(
-            expr,
-            arguments_cost + Bounds::exactly(1),
-            size,
-            self.element_position(operand.position, false),
-        )
+        let is_key = false;
+        let position = self.element_position(operand.position, is_key);
+        self.build_estimate(expr, arguments_cost + Bounds::exactly(1), size, position)
     }
 
     fn estimate_list(&mut self, expr: &Expr, items: &[Element]) -> NodeEstimate<'s> {
@@ -307,7 +304,8 @@ impl<'s> Estimator<'s> {
             position: self.element_position(range.position, is_key),
         };
         let first_is_key = comprehension.second.is_some() || !is_list;
-        [variable(first_is_key), variable(false)]
+        let second_is_key = false;
+        [variable(first_is_key), variable(second_is_key)]
     }
 
     fn estimate_comprehension(&mut self, expr: &Expr, comprehension: &Comprehension) -> NodeEstimate<'s> {

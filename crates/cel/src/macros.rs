@@ -61,17 +61,22 @@ struct LoopForm {
 }
 
 fn loop_form(name: &str, argument_count: usize) -> Option<LoopForm> {
-    let form =
-        |kind, variable_count, condition, transform| Some(LoopForm { kind, variable_count, condition, transform });
+    let predicate_form =
+        |kind| Some(LoopForm { kind, variable_count: argument_count - 1, condition: true, transform: false });
+    let transform_form = |kind, variable_count: usize| {
+        // The condition is optional, and comes between the variables and the transform.
+        let condition = argument_count > variable_count + 1;
+        Some(LoopForm { kind, variable_count, condition, transform: true })
+    };
     match (name, argument_count) {
-        ("all", 2 | 3) => form(ComprehensionKind::All, argument_count - 1, true, false),
-        ("exists", 2 | 3) => form(ComprehensionKind::Exists, argument_count - 1, true, false),
-        ("exists_one" | "existsOne", 2 | 3) => form(ComprehensionKind::ExistsOne, argument_count - 1, true, false),
-        ("filter", 2) => form(ComprehensionKind::List, 1, true, false),
-        ("map", 2 | 3) => form(ComprehensionKind::List, 1, argument_count == 3, true),
-        ("transformList", 3 | 4) => form(ComprehensionKind::List, 2, argument_count == 4, true),
-        ("transformMap", 3 | 4) => form(ComprehensionKind::MapValues, 2, argument_count == 4, true),
-        ("transformMapEntry", 3 | 4) => form(ComprehensionKind::MapEntries, 2, argument_count == 4, true),
+        ("all", 2 | 3) => predicate_form(ComprehensionKind::All),
+        ("exists", 2 | 3) => predicate_form(ComprehensionKind::Exists),
+        ("exists_one" | "existsOne", 2 | 3) => predicate_form(ComprehensionKind::ExistsOne),
+        ("filter", 2) => predicate_form(ComprehensionKind::List),
+        ("map", 2 | 3) => transform_form(ComprehensionKind::List, 1),
+        ("transformList", 3 | 4) => transform_form(ComprehensionKind::List, 2),
+        ("transformMap", 3 | 4) => transform_form(ComprehensionKind::MapValues, 2),
+        ("transformMapEntry", 3 | 4) => transform_form(ComprehensionKind::MapEntries, 2),
         _ => None,
     }
 }

@@ -146,15 +146,23 @@ pub(crate) struct Bindings {
 }
 
 impl Bindings {
-    /// Replaces bound variables with their types. With `unbound_to_dyn`, unbound variables become `dyn`.
-    pub fn resolve(&self, ty: &Type, unbound_to_dyn: bool) -> Type {
+    /// Replaces bound variables with their types, and leaves unbound variables unchanged.
+    pub fn resolve(&self, ty: &Type) -> Type {
+        self.resolve_with(ty, Type::clone)
+    }
+
+    /// Replaces bound variables with their types, and unbound variables with `dyn`.
+    pub fn resolve_or_dyn(&self, ty: &Type) -> Type {
+        self.resolve_with(ty, |_| Type::Dyn)
+    }
+
+    fn resolve_with(&self, ty: &Type, replace_unbound: fn(&Type) -> Type) -> Type {
         match ty {
             Type::Variable(number) => match self.bound.get(number) {
-                Some(bound) => self.resolve(bound, unbound_to_dyn),
-                None if unbound_to_dyn => Type::Dyn,
-                None => ty.clone(),
+                Some(bound) => self.resolve_with(bound, replace_unbound),
+                None => replace_unbound(ty),
             },
-            other => other.with_parameters(|parameter| self.resolve(parameter, unbound_to_dyn)),
+            other => other.with_parameters(|parameter| self.resolve_with(parameter, replace_unbound)),
         }
     }
 
@@ -288,7 +296,7 @@ mod tests {
         let mut bindings = Bindings::default();
         assert!(bindings.unify_all(&[(&Type::Int, &variable), (&Type::Int, &variable)]));
         assert!(!bindings.unify(&Type::String, &variable));
-        assert_eq!(bindings.resolve(&Type::list(variable), false).to_string(), "list(int)");
+        assert_eq!(bindings.resolve(&Type::list(variable)).to_string(), "list(int)");
     }
 
     #[test]

@@ -279,7 +279,8 @@ impl<'a> Value<'a> {
 
     /// Writes a canonical encoding, which is the same for equal values, so that sets can be compared in one pass.
     fn write_canonical(&self, out: &mut Vec<u8>) -> Result<()> {
-        // The tag tells the kinds of values apart. Equal numbers of different types share a tag below 1e18.
+        // The tag identifies the kind of value. Integers share a tag with whole doubles whose magnitude is below 1e18,
+        // so that `1` and `1.0` have the same encoding.
         let mut write_tagged = |tag: u8, bytes: &[u8]| {
             out.push(tag);
             out.extend_from_slice(&(bytes.len() as u64).to_le_bytes());

@@ -188,7 +188,9 @@ impl HttpTransport {
         for attempt in 0..self.servers.len() {
             let index = (first_server + attempt) % self.servers.len();
             let result = self.client.request(self.build_request(&self.servers[index], call)?).await;
-            if !result.as_ref().is_ok_and(|response| response.status() != http::StatusCode::SERVICE_UNAVAILABLE) {
+            let is_available =
+                result.as_ref().is_ok_and(|response| response.status() != http::StatusCode::SERVICE_UNAVAILABLE);
+            if !is_available {
                 self.fail_over(index);
             }
             match result {

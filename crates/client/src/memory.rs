@@ -17,6 +17,13 @@ use tokio::sync::mpsc;
 /// The resource's cluster-wide URL path, the namespace and the name.
 type Key = (String, String, String);
 
+/// The way in which a request body changes an object.
+#[derive(Clone, Copy)]
+enum Modification {
+    Replace,
+    MergePatch,
+}
+
 /// An in-memory API server. Clones share its objects and watchers.
 #[derive(Clone, Default)]
 pub struct MemoryApi {
@@ -66,12 +73,12 @@ fn to_object(tree: &Value) -> Result<Object, Status> {
     codec::parse_object(tree.to_string().as_bytes()).map_err(|e| Status::internal(e.to_string()))
 }
 
-fn not_found(key: &Key) -> Status {
-    Status::not_found("", key.0.rsplit('/').next().unwrap_or_default(), &key.2)
+fn not_found((path, _, name): &Key) -> Status {
+    Status::not_found("", path.rsplit('/').next().unwrap_or_default(), name)
 }
 
-fn conflict(key: &Key) -> Status {
-    Status::conflict("", key.0.rsplit('/').next().unwrap_or_default(), &key.2, "the object has been modified")
+fn conflict((path, _, name): &Key) -> Status {
+    Status::conflict("", path.rsplit('/').next().unwrap_or_default(), name, "the object has been modified")
 }
 
 impl State {
@@ -107,8 +114,8 @@ impl State {
         self.commit(key, EventType::Added, tree)
     }
 
-    /// Replaces an object with `body` if `is_replacement` is true. Otherwise, applies `body` as a merge patch.
-    fn modify(&mut self, target: &Target, body: &Value, is_replacement: bool) -> Result<Value, Status> {
+    /// Replaces an object with `body`, or applies `body` as a merge patch.
+    fn modify(&mut self, target: &Target, body: &Value, modification: Modification) -> Result<Value, Status> {
         let key = key(&target.resource, &target.namespace, &target.name);
         let old = self.objects.get(&key).cloned().ok_or_else(|| not_found(&key))?;
         for precondition in ["resourceVersion", "uid"] {
@@ -119,9 +126,10 @@ impl State {
                 return Err(conflict(&key));
             }
         }
-        let mut new = if is_replacement { body.clone() } else { old.clone() };
-        if !is_replacement {
-            merge(&mut new, body);
+        let mut new = old.clone();
+        match modification {
+            Modification::Replace => new.clone_from(body),
+            Modification::MergePatch => merge(&mut new, body),
         }
         if new == old {
             return Ok(old);
@@ -155,7 +163,7 @@ impl State {
 
     fn bind(&mut self, target: &Target, binding: &Value) -> Result<Value, Status> {
         let patch = json!({"spec": {"nodeName": binding["target"]["name"]}});
-        self.modify(target, &patch, false)
+        self.modify(target, &patch, Modification::MergePatch)
     }
 }
 
@@ -230,8 +238,8 @@ impl Transport for MemoryApi {
         let result = match &write {
             Write::Create(body) if target.subresource == "binding" => state.bind(target, &parse(body)?),
             Write::Create(body) => state.create(target, parse(body)?),
-            Write::Update(body) => state.modify(target, &parse(body)?, true),
-            Write::Patch(_, body) => state.modify(target, &parse(body)?, false),
+            Write::Update(body) => state.modify(target, &parse(body)?, Modification::Replace),
+            Write::Patch(_, body) => state.modify(target, &parse(body)?, Modification::MergePatch),
             Write::Delete(body) => state.delete(target, &parse(body)?),
         };
         result.map(|tree| Bytes::from(tree.to_string()))

@@ -7,7 +7,7 @@ import { href, listPath } from './router.js';
 import { heading } from './ui.js';
 
 export async function showApis(main, { query }, signal) {
-  const resources = await allResources(true);
+  const resources = await allResources({ skipCache: true });
   if (signal.aborted) return;
   const view = tableView('Resources', ({ group, plural }) => `${group}/${plural}`, query.get('q') ?? '');
   const ns = query.get('ns');

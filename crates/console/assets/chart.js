@@ -7,32 +7,33 @@ import { INTERVAL, PERIOD } from './usage.js';
 const WIDTH = 600;
 const HEIGHT = 80;
 /** A longer gap between two samples breaks the line, because the page was hidden during that time. */
-const GAP = 3 * INTERVAL;
+const MAX_GAP = 3 * INTERVAL;
 
-/** Returns the data of an SVG path through `[time, value]` pairs, from an hour before `now` to `now`. */
+/** Returns the `d` attribute of an SVG path through `[time, value]` pairs. The x-axis covers the hour up to `now`. */
 export function linePath(points, highest, now) {
   let previous = -Infinity;
   return points.map(([time, value]) => {
     const x = (1 - (now - time) / PERIOD) * WIDTH;
     const y = HEIGHT - (Math.min(value, highest) / highest) * HEIGHT;
-    const command = time - previous > GAP ? 'M' : 'L';
+    const command = time - previous > MAX_GAP ? 'M' : 'L';
     previous = time;
     return `${command}${x.toFixed(1)} ${y.toFixed(1)}`;
   }).join('');
 }
 
-/** Returns CPU and memory charts, or none if there are no samples. The limits are in cores and bytes, or 0. */
-export function usageCharts(samples, cores, bytes) {
+/** Returns CPU and memory charts, or none if there are no samples. Limits are in cores and bytes; 0 means none. */
+export function usageCharts(samples, cpuLimit, memoryLimit) {
   if (samples.length === 0) return [];
-  const points = (index) => samples.map((sample) => [sample[0], sample[index]]);
+  const cpuPoints = samples.map(([time, cores]) => [time, cores]);
+  const memoryPoints = samples.map(([time, , bytes]) => [time, bytes]);
   return [
-    chart({ title: 'CPU', points: points(1), limit: cores, format: formatCores }),
-    chart({ title: 'Memory', points: points(2), limit: bytes, format: formatBytes }),
+    chart({ title: 'CPU', points: cpuPoints, limit: cpuLimit, format: formatCores }),
+    chart({ title: 'Memory', points: memoryPoints, limit: memoryLimit, format: formatBytes }),
   ];
 }
 
 /**
- * Returns a figure with the title, the current value and the line. `limit` is the height of the chart, if it is known;
+ * Returns a figure with the title, the current value and the line. `limit` is the top of the y-axis, if it is known;
  * `format(value)` returns the text of a value.
  */
 export function chart({ title, points, limit, format }, now = Date.now()) {

@@ -85,8 +85,8 @@ export function diff(from, to, context = 3) {
 }
 
 /** Adds the unchanged lines between two changes. Only the lines close to a change are shown. */
-function addContext(result, oldLines, from, to, context, isBetween) {
-  const first = isBetween ? Math.min(to, from + context) : from;
+function addContext(result, oldLines, from, to, context, followsChange) {
+  const first = followsChange ? Math.min(to, from + context) : from;
   const last = Math.max(first, to - context);
   result.push(...oldLines.slice(from, first).map((line) => [' ', line]));
   if (last > first) result.push(['…', '']);

@@ -7,7 +7,7 @@ import { el } from './dom.js';
 import { button, errorMessage } from './ui.js';
 
 const YAML = 'application/yaml';
-const MARKS = { '+': 'added', '-': 'removed' };
+const DIFF_CLASSES = { '+': 'added', '-': 'removed' };
 
 /** Removes the managed fields, which only the server changes. The server keeps them if an update omits them. */
 export function withoutManagedFields(yaml) {
@@ -37,8 +37,8 @@ export function showEditor({ main, apiResource, object, signal }) {
   });
   const message = el('div', { role: 'status' });
   const preview = el('pre', { class: 'diff', 'aria-label': 'Changes' });
-  const review = button('Review changes', () => run(check), { class: 'main' });
-  const save = button('Save', () => run(store), { class: 'main', hidden: true });
+  const review = button('Review changes', () => run(reviewChanges), { class: 'main' });
+  const save = button('Save', () => run(saveChanges), { class: 'main', hidden: true });
   /** The server's version of the text, on which the user's changes are based. */
   let base = '';
 
@@ -69,16 +69,17 @@ export function showEditor({ main, apiResource, object, signal }) {
     preview.replaceChildren();
     save.hidden = true;
   }
-  async function check() {
+  async function reviewChanges() {
     const response = await put('All');
     const result = withoutManagedFields(await response.text());
     const lines = diff(base, result);
-    preview.replaceChildren(...lines.map(([mark, line]) => el('span', { class: MARKS[mark] }, `${mark} ${line}\n`)));
+    const diffLine = ([mark, line]) => el('span', { class: DIFF_CLASSES[mark] }, `${mark} ${line}\n`);
+    preview.replaceChildren(...lines.map(diffLine));
     save.hidden = lines.length === 0;
     const acceptedText = 'The server accepts these changes. Nothing is stored yet.';
     showMessage(lines.length === 0 ? 'There is nothing to change.' : acceptedText, ...bulletList(warnings(response)));
   }
-  async function store() {
+  async function saveChanges() {
     const response = await put('');
     base = withoutManagedFields(await response.text());
     text.value = base;

@@ -15,7 +15,7 @@ export function lastSeen({ series, lastTimestamp, eventTime, firstTimestamp, met
   return series?.lastObservedTime || lastTimestamp || eventTime || firstTimestamp || metadata.creationTimestamp || '';
 }
 
-function columns(hasObject, hasNamespace) {
+function columns({ hasObject, hasNamespace }) {
   const objectName = ({ involvedObject: { kind = '', name = '' } }) => `${kind} ${name}`;
   return [
     {
@@ -43,7 +43,7 @@ function columns(hasObject, hasNamespace) {
 export function showEvents(main, { query }, signal) {
   const namespace = query.get('ns') ?? '';
   const view = tableView('Events', keyOf, query.get('q') ?? '');
-  view.table.setColumns(columns(true, !namespace));
+  view.table.setColumns(columns({ hasObject: true, hasNamespace: !namespace }));
   const list = followList(apiPath(EVENTS, namespace), { signal, onchange: throttle(() => view.update(list), 250) });
   main.append(heading('Events', ' ', view.count), view.toolbar, view.message, view.table.node);
 }
@@ -51,7 +51,7 @@ export function showEvents(main, { query }, signal) {
 /** Shows the events for an object. Events for cluster-scoped objects are in the `default` namespace. */
 export function showObjectEvents({ main, apiResource: { kind }, object: { metadata: { name, namespace } }, signal }) {
   const view = tableView('Events', keyOf, '');
-  view.table.setColumns(columns(false, false));
+  view.table.setColumns(columns({ hasObject: false, hasNamespace: false }));
   const fieldSelector = `involvedObject.kind=${kind},involvedObject.name=${name}`;
   const path = apiPath(EVENTS, namespace ?? 'default');
   const list = followList(path, { query: { fieldSelector }, signal, onchange: throttle(() => view.update(list), 250) });

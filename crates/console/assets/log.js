@@ -22,13 +22,13 @@ export function splitLine(line) {
 }
 
 /** Returns a timestamp whose fraction has nine digits, so that timestamps can be compared as strings. */
-function fullTime(time) {
+function padTimestamp(time) {
   return time.replace(/(\.\d+)?(Z|[+-]\d\d:\d\d)$/, (_, fraction = '.', zone) => fraction.padEnd(10, '0') + zone);
 }
 
 /** Drops the lines up to the time `last`, which the server repeats when the log is resumed from that time. */
 export function dropRepeatedLines(lines, last) {
-  const first = lines.findIndex(([time]) => fullTime(time) > fullTime(last));
+  const first = lines.findIndex(([time]) => padTimestamp(time) > padTimestamp(last));
   return first < 0 ? [] : lines.slice(first);
 }
 

@@ -11,15 +11,18 @@ const ACCOUNT_COMMANDS = [
   'kubectl create clusterrolebinding ACCOUNT --clusterrole=view --serviceaccount=default:ACCOUNT',
 ].join('\n');
 
-/** Shows the login page. `problem` is an error or null, `enter()` shows the console if the credentials are accepted. */
-export async function showLogin(main, problem, enter) {
+/**
+ * Shows the login page. `problem` is an error to display, or null. `startSession()` shows the console if the server
+ * accepts the credentials.
+ */
+export async function showLogin(main, problem, startSession) {
   const message = el('div', {}, problem && errorMessage(problem));
   const fail = (error) => message.replaceChildren(errorMessage(error));
   const token = el('input', { type: 'password', id: 'token', required: true, autocomplete: 'off' });
   const submit = (event) => {
     event.preventDefault();
     save({ token: token.value.trim() });
-    enter().catch((error) => {
+    startSession().catch((error) => {
       save(null);
       fail(error.code === 401 ? new Error('The cluster does not accept this token. It may have expired.') : error);
     });

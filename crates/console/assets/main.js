@@ -15,7 +15,7 @@ import { clearSamples, sampleNodes } from './usage.js';
 import { observeVisibility, watches } from './watch.js';
 import { showWorkloads } from './workloads.js';
 
-const TIME_INTERVAL = 10_000;
+const TIME_REFRESH_INTERVAL = 10_000;
 const MAX_NAMESPACES = 1000;
 /** The watch limit over HTTP/1.1, where browsers open only six connections per server and other requests need some. */
 const HTTP1_WATCH_LIMIT = 3;
@@ -85,7 +85,7 @@ async function suggestNamespaces() {
 }
 
 /** Shows the console if the server accepts the credentials. */
-async function enter() {
+async function startSession() {
   const review = { apiVersion: 'authentication.k8s.io/v1', kind: 'SelfSubjectReview' };
   const { status } = await sendJson('POST', '/apis/authentication.k8s.io/v1/selfsubjectreviews', review);
   session = new AbortController();
@@ -97,7 +97,7 @@ async function enter() {
 }
 
 /** Shows the login page. Credentials that were not rejected are kept, so that reloading the page is enough. */
-async function leave(problem, isRejected = true) {
+async function endSession(problem, isRejected = true) {
   session?.abort();
   session = null;
   view.abort();
@@ -105,7 +105,7 @@ async function leave(problem, isRejected = true) {
   clearSamples();
   document.body.classList.remove('inside');
   const { showLogin } = await import('./login.js');
-  await showLogin(page.main, problem, enter);
+  await showLogin(page.main, problem, startSession);
 }
 
 async function start() {
@@ -117,18 +117,18 @@ async function start() {
   addEventListener('hashchange', showView);
   page.namespace.addEventListener('change', chooseNamespace);
   page.namespace.addEventListener('focus', suggestNamespaces);
-  page.logout.addEventListener('click', () => leave(null));
-  onUnauthorized(() => session && leave(new Error('Your login has expired. Log in again.')));
-  setInterval(() => document.hidden || refreshTimes(), TIME_INTERVAL);
+  page.logout.addEventListener('click', () => endSession(null));
+  onUnauthorized(() => session && endSession(new Error('Your login has expired. Log in again.')));
+  setInterval(() => document.hidden || refreshTimes(), TIME_REFRESH_INTERVAL);
   try {
     if (new URLSearchParams(location.search).has('state')) {
       const { finish } = await import('./oidc.js');
       save(await finish());
     }
-    await enter();
+    await startSession();
   } catch (error) {
     const isRejected = error.code === 401;
-    await leave(isRejected ? null : error, isRejected);
+    await endSession(isRejected ? null : error, isRejected);
   }
 }
 

@@ -10,7 +10,10 @@ import { nodeSamples, onNodeSample } from './usage.js';
 import { followList, keyOf } from './watch.js';
 
 const NODES = { group: '', version: 'v1', plural: 'nodes' };
-const ROLE = 'node-role.kubernetes.io/';
+const ROLE_LABEL_PREFIX = 'node-role.kubernetes.io/';
+/** Positions of the values in a usage sample, which is `[time, cores, bytes]`. */
+const CPU_INDEX = 1;
+const MEMORY_INDEX = 2;
 
 export function showNodes(main, { query }, signal) {
   const view = tableView('Nodes', keyOf, query.get('q') ?? '');
@@ -22,8 +25,8 @@ export function showNodes(main, { query }, signal) {
       cell: (node) => toned(nodeState(node).text, nodeState(node).tone),
     },
     { title: 'Roles', text: roles, isMinor: true },
-    usageColumn('CPU', 'cpu', 1, formatCores),
-    usageColumn('Memory', 'memory', 2, formatBytes),
+    usageColumn('CPU', 'cpu', CPU_INDEX, formatCores),
+    usageColumn('Memory', 'memory', MEMORY_INDEX, formatBytes),
     { title: 'Version', text: ({ status }) => status?.nodeInfo?.kubeletVersion ?? '', isMinor: true },
     ageColumn(),
   ]);
@@ -33,8 +36,8 @@ export function showNodes(main, { query }, signal) {
 }
 
 function roles({ metadata }) {
-  const labels = Object.keys(metadata.labels ?? {}).filter((label) => label.startsWith(ROLE));
-  return labels.map((label) => label.slice(ROLE.length)).join(', ');
+  const labels = Object.keys(metadata.labels ?? {}).filter((label) => label.startsWith(ROLE_LABEL_PREFIX));
+  return labels.map((label) => label.slice(ROLE_LABEL_PREFIX.length)).join(', ');
 }
 
 /** Returns the column for the usage of a resource. `index` is the index of its value in a sample. */

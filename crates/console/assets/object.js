@@ -60,12 +60,12 @@ export async function showObject(main, { path }, signal) {
 
   let isDeleted = false;
   const onchange = (object) => {
-    const first = view.object;
-    isDeleted ||= first !== null && object?.metadata.uid !== first.metadata.uid;
+    const previous = view.object;
+    isDeleted ||= previous !== null && object?.metadata.uid !== previous.metadata.uid;
     if (!object) {
       banner.replaceChildren(errorMessage({ message: `This ${apiResource.kind} has been deleted.` }));
       actions.replaceChildren();
-    } else if (!first) {
+    } else if (!previous) {
       view.object = object;
       actions.replaceChildren(...actionButtons(apiResource, object, run, goToList));
       run(async () => (TABS[tab] ?? TABS['']).show(view));

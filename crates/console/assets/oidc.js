@@ -3,10 +3,10 @@
 
 import { base64url } from './format.js';
 
-const PENDING = 'kybern-login';
+const PENDING_LOGIN_KEY = 'kybern-login';
 const SCOPES = ['openid', 'profile', 'email', 'groups'];
 
-function random() {
+function randomString() {
   return base64url(crypto.getRandomValues(new Uint8Array(32)));
 }
 
@@ -36,8 +36,10 @@ function redirectUri() {
 /** Sends the browser to the issuer's login page. */
 export async function begin({ issuer, clientId }) {
   const discovery = await discover(issuer);
-  const login = { issuer, clientId, verifier: random(), state: random(), nonce: random(), view: location.hash };
-  sessionStorage.setItem(PENDING, JSON.stringify(login));
+  const login = {
+    issuer, clientId, verifier: randomString(), state: randomString(), nonce: randomString(), view: location.hash,
+  };
+  sessionStorage.setItem(PENDING_LOGIN_KEY, JSON.stringify(login));
   const supported = discovery.scopes_supported ?? SCOPES.slice(0, 3);
   const parameters = {
     response_type: 'code',
@@ -58,8 +60,8 @@ export async function begin({ issuer, clientId }) {
 /** Completes the login after the redirect back from the issuer. Returns the credentials. */
 export async function finish() {
   const parameters = new URLSearchParams(location.search);
-  const login = JSON.parse(sessionStorage.getItem(PENDING) ?? 'null');
-  sessionStorage.removeItem(PENDING);
+  const login = JSON.parse(sessionStorage.getItem(PENDING_LOGIN_KEY) ?? 'null');
+  sessionStorage.removeItem(PENDING_LOGIN_KEY);
   // Remove the authorization code from the URL.
   history.replaceState(null, '', `/console${login?.view ?? ''}`);
   if (login?.state !== parameters.get('state')) throw new Error('This login was not started here. Log in again.');

@@ -9,12 +9,12 @@ const KNOWN_GROUPS = ['', 'apps', 'batch'];
 
 let cachedResources = null;
 
-/** Returns all resources. With `isFresh`, bypasses the cache to include newly defined custom resources. */
-export function allResources(isFresh = false) {
-  if (isFresh || !cachedResources) {
+/** Returns all resources. `skipCache` repeats discovery, to include newly defined custom resources. */
+export function allResources({ skipCache = false } = {}) {
+  if (skipCache || !cachedResources) {
     const documents = ['/api', '/apis'].map((path) => getJson(path, { accept: AGGREGATED, cache: 'no-cache' }));
     cachedResources = Promise.all(documents).then((found) => parseDiscovery(found.flatMap(({ items }) => items)));
-    // The next call tries again.
+    // Do not cache a failure, so that the next call tries again.
     cachedResources.catch(() => { cachedResources = null; });
   }
   return cachedResources;
@@ -44,9 +44,9 @@ export function parseDiscovery(groups) {
   });
 }
 
-/** Returns the first resource that matches. Repeats discovery if there is none, because it may be new. */
+/** Returns the first resource that matches. If none does, repeats discovery, because the resource may be new. */
 async function find(matches) {
-  return (await allResources()).find(matches) ?? (await allResources(true)).find(matches);
+  return (await allResources()).find(matches) ?? (await allResources({ skipCache: true })).find(matches);
 }
 
 /** Returns a resource by group, version and plural name, or undefined if it is not served. */

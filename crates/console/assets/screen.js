@@ -4,7 +4,7 @@
 
 /** The maximum number of scrollback lines. */
 const MAX_SCROLLBACK = 2000;
-const TAB = 8;
+const TAB_WIDTH = 8;
 const MAX_PARAMETERS_LENGTH = 256;
 
 const PLAIN = Object.freeze({ fg: null, bg: null, flags: '' });
@@ -128,7 +128,9 @@ export class Screen {
       case '\r': cursor.column = 0; break;
       case '\n': case '\v': case '\f': this.#lineFeed(); break;
       case '\b': cursor.column = Math.max(0, cursor.column - 1); break;
-      case '\t': cursor.column = Math.min(this.columns - 1, (Math.floor(cursor.column / TAB) + 1) * TAB); break;
+      case '\t':
+        cursor.column = Math.min(this.columns - 1, (Math.floor(cursor.column / TAB_WIDTH) + 1) * TAB_WIDTH);
+        break;
       case '\x0e': this.isLineDrawing = true; return;
       case '\x0f': this.isLineDrawing = false; return;
       default: return;
@@ -204,7 +206,7 @@ export class Screen {
   }
 
   /** Moves the lines from `from` to the bottom margin up, or down for a negative count. */
-  #scroll(count, from = this.margins[0], isDeletion = false) {
+  #scroll(count, from = this.margins[0], { isDeletion = false } = {}) {
     const bottom = this.margins[1];
     const height = bottom - from + 1;
     const lines = Math.min(Math.abs(count), height);
@@ -324,7 +326,7 @@ export class Screen {
   #shiftLines(count) {
     const { cursor: { row }, margins: [top, bottom] } = this;
     if (row < top || row > bottom) return;
-    this.#scroll(count, row, true);
+    this.#scroll(count, row, { isDeletion: true });
     this.cursor.column = 0;
   }
 

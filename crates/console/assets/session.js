@@ -3,7 +3,7 @@
 
 const KEY = 'kybern-session';
 /** A token is renewed when it expires in less than this many milliseconds. */
-const RENEWAL_TIME = 30_000;
+const RENEWAL_MARGIN = 30_000;
 
 let session;
 let renewal = null;
@@ -35,7 +35,7 @@ export function save(credentials) {
  */
 export async function currentToken() {
   const previous = current();
-  if (previous?.refreshToken && previous.expires - Date.now() < RENEWAL_TIME) {
+  if (previous?.refreshToken && previous.expires - Date.now() < RENEWAL_MARGIN) {
     // The user may log out during the renewal. If the renewal fails, the server rejects the old token, and the user has
     // to log in again.
     const replace = (credentials) => current() === previous && save(credentials);

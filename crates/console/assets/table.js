@@ -5,7 +5,7 @@ import { el } from './dom.js';
 /** The number of extra rows that are rendered above and below the visible part. */
 const MARGIN = 10;
 /** The number of rows that are sampled to determine the column widths. */
-const SAMPLE = 200;
+const WIDTH_SAMPLE_SIZE = 200;
 const MIN_WIDTH = 5;
 const MAX_WIDTH = 60;
 
@@ -150,7 +150,7 @@ export class Table {
 
   /** Widens the columns to fit a sample of their texts. They never shrink, so that the layout stays stable. */
   #measure() {
-    const step = Math.max(1, Math.floor(this.#sorted.length / SAMPLE));
+    const step = Math.max(1, Math.floor(this.#sorted.length / WIDTH_SAMPLE_SIZE));
     for (let i = 0; i < this.#sorted.length; i += step) {
       this.#columns.forEach((column, index) => {
         this.#widths[index] = Math.max(this.#widths[index], String(column.text(this.#sorted[i])).length + 2);

@@ -30,7 +30,7 @@ export function frame(channel, text) {
   return message;
 }
 
-/** Returns how a command ended, from the Status in its last message. */
+/** Returns a sentence that says how a command ended. `text` is the Status from the error channel, as JSON. */
 export function endMessage(text) {
   const status = JSON.parse(text);
   if (status.status === 'Success') return 'The shell has ended.';
@@ -68,7 +68,7 @@ export function showTerminal({ main, object, signal }) {
   open();
 }
 
-/** Connects a view with a command until `signal` is aborted or the command ends. */
+/** Connects a view to a command in a container until `signal` is aborted or the command ends. */
 async function connect(path, view, signal) {
   const token = await currentToken();
   if (signal.aborted) return;
@@ -249,7 +249,7 @@ function styledSpan({ text, style: { fg, bg, flags }, isCursor }) {
   return span;
 }
 
-/** Converts an xterm palette index (0 to 255) to a CSS colour. Strings are returned unchanged. */
+/** Converts an xterm palette index (16 to 255) to a CSS colour. Strings are returned unchanged. */
 export function toCss(color) {
   if (typeof color === 'string') return color;
   if (color >= 232) return `rgb(${Array(3).fill(8 + (color - 232) * 10).join(' ')})`;

@@ -9,7 +9,7 @@ export function heading(text, ...more) {
   return el('h1', { tabindex: '-1' }, text, ...more);
 }
 
-/** Returns the message for an error, with the remedy if this page has one. */
+/** Returns an element that shows an error. If choosing a namespace may help, it says so. */
 export function errorMessage({ code, message }) {
   const needsNamespace = code === 403 && message.includes('at the cluster scope');
   const remedy = needsNamespace && ' Choose a namespace at the top of this page.';

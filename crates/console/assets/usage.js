@@ -16,7 +16,7 @@ const METRICS = '/apis/metrics.k8s.io/v1beta1';
 const STORAGE_KEY = 'kybern-usage';
 const MAX_STORED_LENGTH = 1_000_000;
 
-/** Samples of CPU cores and bytes of memory by name, as `[time, cores, bytes]`. */
+/** CPU and memory usage by node or pod name. Each sample is `[time, cores, bytes]`. */
 export class Samples {
   #series = new Map();
 

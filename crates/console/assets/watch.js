@@ -132,8 +132,8 @@ export function retryDelay(failures, random = Math.random()) {
  * Follows a list until `signal` is aborted.
  *
  * `source.list(signal)` reads the list and returns its version, or an empty string if it has none.
- * `source.watch(version, signal)` yields the version after each batch of events. `report(error)` is called with null
- * once it works again.
+ * `source.watch(version, signal)` yields the version after each batch of events. `report(error)` is called with each
+ * error that the user should see, and with null once the list works again.
  */
 export async function follow(source, report, signal, { pageVisibility = visibility, wait = pause } = {}) {
   let version = '';

@@ -107,7 +107,7 @@ async fn initial_events_for_a_future_revision_time_out() {
 }
 
 #[tokio::test]
-async fn every_event_comes_once_and_in_order() {
+async fn every_event_is_delivered_once_and_in_order() {
     let server = TestServer::start().await;
     let client = server.admin();
     let list = client.list(&config_maps(), &Selection::default()).await.expect("a list");

@@ -315,7 +315,7 @@ async fn namespace_of_a_cluster_scoped_object_is_cleared() {
 }
 
 #[tokio::test]
-async fn refused_requests_carry_their_warnings() {
+async fn rejected_requests_still_return_warnings() {
     let server = TestServer::start().await;
     let response = server.call("POST", CONFIG_MAPS, &json!({"metadata": {"name": "A"}, "bogus": 1})).await;
     assert_eq!((response.code, warnings(&response)), (422, vec![r#"299 - "unknown field \"bogus\"""#]));

@@ -320,16 +320,16 @@ async fn apply_to(server: &TestServer, uri: String, body: String) -> TestRespons
 #[tokio::test]
 async fn apply_conflicts_with_another_manager_unless_forced() {
     let server = TestServer::start().await;
-    let apply = async |manager: &str, force: bool, value: &str| {
+    let apply = async |query: &str, value: &str| {
         let body = format!("apiVersion: v1\nkind: ConfigMap\nmetadata:\n  name: owned\ndata:\n  key: {value}\n");
-        apply_to(&server, format!("{CONFIG_MAPS}/owned?fieldManager={manager}&force={force}"), body).await
+        apply_to(&server, format!("{CONFIG_MAPS}/owned?{query}"), body).await
     };
-    let created = apply("one", false, "a").await;
+    let created = apply("fieldManager=one&force=false", "a").await;
     assert_eq!(created.code, 201, "{}", created.text());
-    let conflict = apply("two", false, "b").await;
+    let conflict = apply("fieldManager=two&force=false", "b").await;
     assert_eq!(code_and_reason(&conflict), "409 Conflict");
     assert_eq!(conflict.json()["details"]["causes"][0]["reason"], "FieldManagerConflict");
-    let forced = apply("two", true, "b").await;
+    let forced = apply("fieldManager=two&force=true", "b").await;
     assert_eq!((forced.code, forced.json()["data"]["key"].clone()), (200, json!("b")));
 }
 

@@ -220,7 +220,8 @@ impl JwtAuthenticator {
         let requires_prefix = true;
         mappings.username.check(&format!("{field_path}.claimMappings.username"), requires_prefix)?;
         mappings.groups.check(&format!("{field_path}.claimMappings.groups"), requires_prefix)?;
-        mappings.uid.check(&format!("{field_path}.claimMappings.uid"), false)?;
+        let requires_prefix = false;
+        mappings.uid.check(&format!("{field_path}.claimMappings.uid"), requires_prefix)?;
         if mappings.uid.prefix.is_some() {
             return Err(format!("{field_path}.claimMappings.uid.prefix: can't be set"));
         }

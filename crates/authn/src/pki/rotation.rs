@@ -86,7 +86,7 @@ impl ClusterKeys {
             Ok::<_, Error>((trusting_both, PemPair::of(&new)))
         });
         let ((client_ca, client), (server_ca, server), (peer_ca, peer)) = (client?, server?, peer?);
-        let rotation = Rotation { request: request.to_owned(), ..self.next_rotation(false) };
+        let rotation = Rotation { request: request.to_owned(), ..self.next_rotation() };
         Ok(self.with_authorities([client_ca, server_ca, peer_ca], Some(Successors { client, server, peer }), rotation))
     }
 
@@ -96,7 +96,7 @@ impl ClusterKeys {
     /// If another rotation is in progress.
     pub fn announce_sealing_key(&self, request: &str) -> Result<Self> {
         self.require_phase(RotationPhase::Idle)?;
-        let rotation = Rotation { request: request.to_owned(), ..self.next_rotation(false) };
+        let rotation = Rotation { request: request.to_owned(), ..self.next_rotation() };
         Ok(Self { sealing: self.sealing.announced()?, ..self.with_rotation(rotation)? })
     }
 
@@ -106,7 +106,7 @@ impl ClusterKeys {
     /// If no new CAs or key were announced.
     pub fn switch(&self) -> Result<Self> {
         if self.sealing.phase() == RotationPhase::Announced {
-            return Ok(Self { sealing: self.sealing.switched(), ..self.with_rotation(self.next_rotation(false))? });
+            return Ok(Self { sealing: self.sealing.switched(), ..self.with_rotation(self.next_rotation())? });
         }
         let successors = self.successors.as_ref().ok_or_else(|| Error::Refused("no new CAs were announced".into()))?;
         let [client, server, peer] = [
@@ -115,7 +115,7 @@ impl ClusterKeys {
             (&self.peer_ca, &successors.peer),
         ]
         .map(|(old, new)| Authority::from_pem(&(new.certificate.clone() + &old.issuing_pem()), &new.key));
-        Ok(self.with_authorities([client?, server?, peer?], None, self.next_rotation(true)))
+        Ok(self.with_authorities([client?, server?, peer?], None, self.next_rotation_with_new_leaves()))
     }
 
     /// Third step of a rotation: the old CAs are no longer trusted, or the old encryption key is removed.
@@ -125,11 +125,11 @@ impl ClusterKeys {
     pub fn drop_old(&self) -> Result<Self> {
         self.require_phase(RotationPhase::Switched)?;
         if self.sealing.phase() == RotationPhase::Switched {
-            return Ok(Self { sealing: self.sealing.without_old(), ..self.with_rotation(self.next_rotation(false))? });
+            return Ok(Self { sealing: self.sealing.without_old(), ..self.with_rotation(self.next_rotation())? });
         }
         let [client, server, peer] =
             self.authorities().map(|(_, ca)| Authority::from_pem(&ca.issuing_pem(), &ca.key_pem()));
-        let mut rotation = self.next_rotation(false);
+        let mut rotation = self.next_rotation();
         rotation.retired.extend(self.server_ca.trusted().iter().skip(1).map(|old| fingerprint(old)));
         Ok(self.with_authorities([client?, server?, peer?], None, rotation))
     }
@@ -140,7 +140,7 @@ impl ClusterKeys {
     /// If a rotation is in progress. A CA rotation renews the leaf certificates anyway.
     pub fn renew_leaves(&self, request: &str) -> Result<Self> {
         self.require_phase(RotationPhase::Idle)?;
-        self.with_rotation(Rotation { request: request.to_owned(), ..self.next_rotation(true) })
+        self.with_rotation(Rotation { request: request.to_owned(), ..self.next_rotation_with_new_leaves() })
     }
 
     /// Returns the next client CA, if one has been announced.
@@ -192,12 +192,15 @@ impl ClusterKeys {
         }
     }
 
-    /// Returns the rotation state for the next generation. `renew_leaves` records that leaf certificates must be
-    /// reissued in it.
-    fn next_rotation(&self, renew_leaves: bool) -> Rotation {
-        let generation = self.rotation.generation + 1;
-        let leaves = if renew_leaves { generation } else { self.rotation.leaves };
-        Rotation { generation, leaves, ..self.rotation.clone() }
+    /// Returns the rotation state for the next generation.
+    fn next_rotation(&self) -> Rotation {
+        Rotation { generation: self.rotation.generation + 1, ..self.rotation.clone() }
+    }
+
+    /// Like [`Self::next_rotation`], but also records that leaf certificates must be reissued in that generation.
+    fn next_rotation_with_new_leaves(&self) -> Rotation {
+        let next = self.next_rotation();
+        Rotation { leaves: next.generation, ..next }
     }
 
     fn with_authorities(

@@ -81,7 +81,7 @@ impl Usages {
         }
     }
 
-    /// Returns the keyUsage bits. What RFC 5280 calls bit 0 is the most significant bit.
+    /// Returns the keyUsage bits. Bit 0 in RFC 5280 is the most significant bit here.
     pub(crate) fn key_usage_bits(&self) -> u16 {
         self.bits
     }

@@ -101,22 +101,27 @@ async fn peer_port_only_accepts_peer_certificates() {
     assert!(connect(client(Some(peer.clone())), server(), "10.9.9.9").await.is_err(), "another peer's address");
 }
 
+/// The TLS settings of one Raft peer.
+struct Peer {
+    identity: Arc<Identity>,
+    trust: Arc<TrustStore>,
+}
+
 #[tokio::test]
 async fn peers_can_connect_at_every_step_of_a_rotation() {
     let (old_keys, now) = create_keys();
     let sans = [San::host("127.0.0.1")];
     let issue = |keys: &ClusterKeys| keys.peer_certificate("s1", &sans, now).expect("issued");
-    let new_peer = |keys: &ClusterKeys| (identity(&issue(keys)), trust_store(&keys.peer_ca));
-    // Each peer is a pair: its identity (`.0`) and its trust store (`.1`).
+    let new_peer = |keys: &ClusterKeys| Peer { identity: identity(&issue(keys)), trust: trust_store(&keys.peer_ca) };
     let (local, remote) = (new_peer(&old_keys), new_peer(&old_keys));
     let handshake = || {
-        let client = tls::client(local.1.clone(), Some(local.0.clone())).expect("client");
-        let server = tls::peer_server(remote.0.clone(), remote.1.clone()).expect("server");
+        let client = tls::client(local.trust.clone(), Some(local.identity.clone())).expect("client");
+        let server = tls::peer_server(remote.identity.clone(), remote.trust.clone()).expect("server");
         connect(client, server, "127.0.0.1")
     };
-    let apply_step = |(identity, trust): &(Arc<Identity>, Arc<TrustStore>), keys: &ClusterKeys| {
-        trust.replace(keys.peer_ca.trusted()).expect("trust");
-        identity.replace(&issue(keys)).expect("identity");
+    let apply_step = |peer: &Peer, keys: &ClusterKeys| {
+        peer.trust.replace(keys.peer_ca.trusted()).expect("trust");
+        peer.identity.replace(&issue(keys)).expect("identity");
     };
     let old_leaf = issue(&old_keys);
     let announced = old_keys.announce("ca:1", now).expect("announced");
@@ -129,11 +134,11 @@ async fn peers_can_connect_at_every_step_of_a_rotation() {
         apply_step(&remote, step_keys);
         assert_eq!(handshake().await, Ok(2));
     }
-    let old_client = tls::client(local.1.clone(), Some(identity(&old_leaf))).expect("client");
-    let server = tls::peer_server(remote.0.clone(), remote.1.clone()).expect("server");
+    let old_client = tls::client(local.trust.clone(), Some(identity(&old_leaf))).expect("client");
+    let server = tls::peer_server(remote.identity.clone(), remote.trust.clone()).expect("server");
     assert!(connect(old_client, server, "127.0.0.1").await.is_err(), "the old client certificate is rejected");
-    let old_server = tls::peer_server(identity(&old_leaf), remote.1.clone()).expect("server");
-    let client = tls::client(local.1.clone(), Some(local.0.clone())).expect("client");
+    let old_server = tls::peer_server(identity(&old_leaf), remote.trust.clone()).expect("server");
+    let client = tls::client(local.trust.clone(), Some(local.identity.clone())).expect("client");
     assert!(connect(client, old_server, "127.0.0.1").await.is_err(), "the old server certificate is rejected");
 }
 

@@ -60,8 +60,8 @@ pub(super) const TABLE: &[OverloadSpec] = &[
     (".min(list(timestamp)) -> timestamp", Cost::Traverse, min),
     (".min(list(string)) -> string", Cost::Traverse, min),
     (".min(list(bytes)) -> bytes", Cost::Traverse, min),
-    (".indexOf(list(A), A) -> int", Cost::Traverse, |a| index_of(a, false)),
-    (".lastIndexOf(list(A), A) -> int", Cost::Traverse, |a| index_of(a, true)),
+    (".indexOf(list(A), A) -> int", Cost::Traverse, |a| index_of(a, Occurrence::First)),
+    (".lastIndexOf(list(A), A) -> int", Cost::Traverse, |a| index_of(a, Occurrence::Last)),
     (".slice(list(T), int, int) -> list(T)", Cost::Slice, slice),
     (".flatten(list(list(T))) -> list(T)", Cost::Flatten, flatten),
     (".flatten(list(dyn), int) -> list(dyn)", Cost::Flatten, flatten),
@@ -130,13 +130,20 @@ fn index_value<'a>(index: usize) -> Value<'a> {
     Value::Int(i64::try_from(index).unwrap_or(i64::MAX))
 }
 
-fn index_of<'a>(arguments: &[Value<'a>], find_last: bool) -> Result<Value<'a>> {
+/// The occurrence of an item that `index_of` looks for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Occurrence {
+    First,
+    Last,
+}
+
+fn index_of<'a>(arguments: &[Value<'a>], occurrence: Occurrence) -> Result<Value<'a>> {
     let [Value::List(list), target] = arguments else { return Err(EvalError::NoSuchOverload) };
     let mut found_index = Value::Int(-1);
     for (index, item) in list.iter().enumerate() {
         if item?.equals(target)? {
             found_index = index_value(index);
-            if !find_last {
+            if occurrence == Occurrence::First {
                 break;
             }
         }

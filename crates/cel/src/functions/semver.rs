@@ -122,11 +122,12 @@ fn strip_leading_zeros(part: &str) -> String {
 }
 
 fn parse(arguments: &[Value<'_>]) -> Result<std::result::Result<Version, String>> {
-    match arguments {
-        [Value::String(text)] => Ok(Version::parse(text, false)),
-        [Value::String(text), Value::Bool(lenient)] => Ok(Version::parse(text, *lenient)),
-        _ => Err(EvalError::NoSuchOverload),
-    }
+    let (text, lenient) = match arguments {
+        [Value::String(text)] => (text, false),
+        [Value::String(text), Value::Bool(lenient)] => (text, *lenient),
+        _ => return Err(EvalError::NoSuchOverload),
+    };
+    Ok(Version::parse(text, lenient))
 }
 
 fn semver<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {

@@ -97,6 +97,7 @@ async fn handlers_get_existing_objects_and_then_every_change() {
     fixture.wait_for_count(1).await;
     let (persistent_sender, mut persistent_receiver) = mpsc::unbounded_channel();
     let (one_shot_sender, mut one_shot_receiver) = mpsc::unbounded_channel();
+    // This handler returns false, and so unregisters itself, after it has sent one change.
     fixture
         .informer
         .add_handler(Box::new(move |delta| delta.is_none_or(|delta| one_shot_sender.send(delta.clone()).is_err())));

@@ -8,7 +8,7 @@ import { limitOf, podQuery } from '../../assets/object.js';
 import { parseDiscovery } from '../../assets/resources.js';
 import { href, objectPath, parseObjectPath, parseRoute } from '../../assets/router.js';
 
-test('durations and quantities', () => {
+test('durations and quantities are parsed and formatted', () => {
   assert.deepEqual([0, 119, 120, 7200, 172_800, 63_072_000].map(duration), ['0s', '119s', '2m', '2h', '2d', '2y']);
   const quantities = { '250m': 0.25, 5: 5, '4Ki': 4096, '1e3': 1000, '2E': 2e18, '1.5Gi': 1.5 * 2 ** 30 };
   for (const [text, value] of Object.entries(quantities)) assert.equal(parseQuantity(text), value, text);

@@ -57,7 +57,7 @@ test('leaving the alternate screen restores the normal screen', () => {
   assert.deepEqual(lines(screen), ['shell$', '']);
 });
 
-test('wide and combining characters', () => {
+test('wide characters take two columns, and combining characters take none', () => {
   assert.deepEqual(['a', 'é', '漢', '\u0301', '🙂'].map(widthOf), [1, 1, 2, 0, 2]);
   assert.deepEqual(show('漢e\u0301x'), ['漢e\u0301x', '', '', '']);
   assert.deepEqual(show('123漢', 4), ['123', '漢', '', '']);
@@ -66,7 +66,7 @@ test('wide and combining characters', () => {
   assert.ok(screen.lines[0].cells[0].text.length < 20);
 });
 
-test('styles', () => {
+test('style sequences set colours and flags', () => {
   const screen = new Screen(4, 1);
   screen.write('\x1b[1;31ma\x1b[22;48;5;200mb\x1b[38;2;1;2;255;49mc\x1b[md');
   assert.deepEqual(screen.lines[0].cells.map(({ style: { fg, bg, flags } }) => [fg, bg, flags]), [

@@ -38,7 +38,7 @@ test('table rows are treated as items', () => {
   assert.equal(items.get(keyOf(custom)), custom);
 });
 
-test('errors decide how to continue', () => {
+test('the error code determines whether to list again, poll, retry or stop', () => {
   const next = (code, isWatching) => afterError(new ApiError(code), isWatching);
   assert.deepEqual([410, 401, 403, 404, 405, 500, 0].map((code) => next(code, false)),
     ['list', 'stop', 'stop', 'stop', 'stop', 'retry', 'retry']);

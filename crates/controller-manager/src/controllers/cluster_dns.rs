@@ -18,6 +18,8 @@ use std::sync::Arc;
 
 /// Name of the controller.
 pub const NAME: &str = "cluster-dns-controller";
+const SERVICE_NAMESPACE: &str = SERVICE.0;
+const SERVICE_NAME: &str = SERVICE.1;
 /// Names and protocols of the ports, the same as in other Kubernetes clusters.
 const PORTS: [(&str, &str); 2] = [("dns", "UDP"), ("dns-tcp", "TCP")];
 const PORT: i32 = 53;
@@ -39,7 +41,7 @@ pub(crate) fn def(service_cidrs: ClusterCidrs) -> ControllerDef {
 }
 
 fn dns_service_key() -> Key {
-    Key::new(SERVICE.0, SERVICE.1)
+    Key::new(SERVICE_NAMESPACE, SERVICE_NAME)
 }
 
 fn keys_for_service(delta: &Delta, _: &View) -> Vec<Key> {
@@ -55,10 +57,10 @@ fn keys_for_node(delta: &Delta, _: &View) -> Vec<Key> {
 
 fn plan(context: &PlanContext<'_>, service_cidrs: ClusterCidrs) -> Result<Plan, Error> {
     let mut plan = Plan::none();
-    if context.view.get::<Service>(SERVICE.0, SERVICE.1).is_none() {
+    if context.view.get::<Service>(SERVICE_NAMESPACE, SERVICE_NAME).is_none() {
         plan.add_action(create(&service(service_cidrs), None)?);
     }
-    let old = context.view.find::<Endpoints>(SERVICE.0, SERVICE.1)?;
+    let old = context.view.find::<Endpoints>(SERVICE_NAMESPACE, SERVICE_NAME)?;
     let subsets = vec![node_endpoints(context.view)];
     plan.add_action(match old {
         Some(old) => patch_object(&old, &Endpoints { subsets: Some(subsets), ..old.clone() }, "")?,
@@ -73,8 +75,8 @@ fn metadata() -> ObjectMeta {
     let labels: BTreeMap<String, String> = labels.map(|(k, v)| (k.to_owned(), v.to_owned())).into();
     let owned_string = |s: &str| Some(s.to_owned());
     ObjectMeta {
-        namespace: owned_string(SERVICE.0),
-        name: owned_string(SERVICE.1),
+        namespace: owned_string(SERVICE_NAMESPACE),
+        name: owned_string(SERVICE_NAME),
         labels: Some(labels),
         ..ObjectMeta::default()
     }

@@ -11,7 +11,8 @@ use kybern_reconcile::view::{PlanContext, decode};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-const CONFIG_MAP: (&str, &str) = ("kube-public", "cluster-info");
+const CONFIG_MAP_NAMESPACE: &str = "kube-public";
+const CONFIG_MAP_NAME: &str = "cluster-info";
 /// The ConfigMap key whose value is signed.
 const KUBECONFIG_KEY: &str = "kubeconfig";
 /// Prefix of the keys that hold signatures. The token ID follows it.
@@ -19,13 +20,13 @@ const SIGNATURE_PREFIX: &str = "jws-kubeconfig-";
 
 /// Returns the controller's definition.
 pub(crate) fn def(signer: Arc<dyn CertificateSigner>) -> ControllerDef {
-    let key = || Key::new(CONFIG_MAP.0, CONFIG_MAP.1);
+    let key = || Key::new(CONFIG_MAP_NAMESPACE, CONFIG_MAP_NAME);
     ControllerDef {
         name: "bootstrap-signer",
         watches: vec![
             Watch::mapped::<ConfigMap>(move |delta, _| {
                 let is_cluster_info = |metadata: &kybern_api::object::ObjectMeta| {
-                    metadata.namespace == CONFIG_MAP.0 && metadata.name == CONFIG_MAP.1
+                    metadata.namespace == CONFIG_MAP_NAMESPACE && metadata.name == CONFIG_MAP_NAME
                 };
                 delta.new.iter().filter(|i| is_cluster_info(&i.object.metadata)).map(Key::of).collect()
             }),
@@ -33,7 +34,7 @@ pub(crate) fn def(signer: Arc<dyn CertificateSigner>) -> ControllerDef {
                 delta.latest().filter(|i| is_token(i)).map(|_| key()).into_iter().collect()
             }),
         ],
-        writes: vec![Access::to::<ConfigMap>(&["patch"]).named(&[CONFIG_MAP.1])],
+        writes: vec![Access::to::<ConfigMap>(&["patch"]).named(&[CONFIG_MAP_NAME])],
         initial_keys: Vec::new(),
         workers: 1,
         plan: Arc::new(move |context, _| plan(context, &*signer)),
@@ -42,7 +43,9 @@ pub(crate) fn def(signer: Arc<dyn CertificateSigner>) -> ControllerDef {
 
 fn plan(context: &PlanContext<'_>, signer: &dyn CertificateSigner) -> Result<Plan, Error> {
     let mut plan = Plan::none();
-    let Some(config_map) = context.view.find::<ConfigMap>(CONFIG_MAP.0, CONFIG_MAP.1)? else { return Ok(plan) };
+    let Some(config_map) = context.view.find::<ConfigMap>(CONFIG_MAP_NAMESPACE, CONFIG_MAP_NAME)? else {
+        return Ok(plan);
+    };
     let Some(kubeconfig) = config_map.data.as_ref().and_then(|d| d.get(KUBECONFIG_KEY)) else { return Ok(plan) };
     let mut signatures = BTreeMap::new();
     for item in context.view.of::<Secret>().in_namespace(NAMESPACE).filter(|i| is_token(i)) {

@@ -159,12 +159,8 @@ async fn pages_come_from_any_server_at_one_revision() {
             assert_eq!(reported_count.as_u64(), Some(remaining_count as u64));
             query = format!("limit=2&continue={continue_token}");
             // Changes made between requests do not appear in later pages.
-            cluster
-                .delete(
-                    &format!("{CONFIG_MAPS}/{}", all_names[all_names.len() - 1 - remaining_count % 2]),
-                    &super::no_body(),
-                )
-                .await;
+            let deleted_name = all_names[all_names.len() - 1 - remaining_count % 2];
+            cluster.delete(&format!("{CONFIG_MAPS}/{deleted_name}"), &super::no_body()).await;
             cluster.create_config_maps(&[&format!("aa{remaining_count}")]).await;
         }
         assert_eq!(listed_names, all_names);

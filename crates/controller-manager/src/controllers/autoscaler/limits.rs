@@ -125,15 +125,16 @@ fn limit_with_behavior(
     behavior: &HorizontalPodAutoscalerBehavior,
     history: &ScalingHistory,
 ) -> LimitedReplicas {
-    if desired > current {
-        let rate_limit = scale_limit(now, current, behavior.scale_up.as_ref(), true, history).max(current);
+    let is_scale_up = desired > current;
+    if is_scale_up {
+        let rate_limit = scale_limit(now, current, behavior.scale_up.as_ref(), is_scale_up, history).max(current);
         let (max, reason) =
             if bounds.max_replicas > rate_limit { (rate_limit, TOO_FAST_UP) } else { (bounds.max_replicas, TOO_MANY) };
         if desired > max {
             return LimitedReplicas::new(max, reason);
         }
     } else if desired < current {
-        let rate_limit = scale_limit(now, current, behavior.scale_down.as_ref(), false, history).min(current);
+        let rate_limit = scale_limit(now, current, behavior.scale_down.as_ref(), is_scale_up, history).min(current);
         let (min, reason) =
             if bounds.min_replicas < rate_limit { (rate_limit, TOO_FAST_DOWN) } else { (bounds.min_replicas, TOO_FEW) };
         if desired < min {

@@ -67,9 +67,8 @@ pub(super) fn jobs_over_limit<'c, 'a>(cron_job: &CronJob, children: &'c [ChildJo
         let mut finished_jobs: Vec<&ChildJob<'a>> =
             children.iter().filter(|c| c.finished_condition() == Some(condition)).collect();
         finished_jobs.sort_by_key(|c| Reverse(c.job.status.as_ref().and_then(|s| s.start_time.as_ref()).map(|t| t.0)));
-        let is_not_deleting = |c: &&&ChildJob<'a>| c.item.object.metadata.deletion_timestamp.is_none();
-        excess_jobs
-            .extend(finished_jobs.into_iter().skip(limit).collect::<Vec<_>>().iter().rev().filter(is_not_deleting));
+        let oldest_first = finished_jobs.into_iter().skip(limit).rev();
+        excess_jobs.extend(oldest_first.filter(|c| c.item.object.metadata.deletion_timestamp.is_none()));
     }
     excess_jobs
 }

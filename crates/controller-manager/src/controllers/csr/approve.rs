@@ -103,10 +103,10 @@ fn review_request(
     let username_matches = spec.username.as_deref() == Some(request.common_name.as_str());
     let is_own_request = username_matches && in_group("system:nodes");
     if spec.signer_name == NODE_CLIENT_SIGNER {
-        let is_renewal = is_own_request || username_matches && in_group(EXPIRED_NODES_GROUP);
-        let has_no_alt_names =
-            request.dns_names.is_empty() && request.addresses.is_empty() && !request.has_other_alt_names;
-        if !has_no_alt_names || !usages_are(spec, "client auth") {
+        let is_renewal = is_own_request || (username_matches && in_group(EXPIRED_NODES_GROUP));
+        let has_alt_names =
+            !request.dns_names.is_empty() || !request.addresses.is_empty() || request.has_other_alt_names;
+        if has_alt_names || !usages_are(spec, "client auth") {
             return Ok(Approval::Manual);
         }
         return Ok(match (is_renewal, in_group(BOOTSTRAP_GROUP)) {

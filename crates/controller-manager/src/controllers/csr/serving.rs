@@ -41,8 +41,9 @@ pub(super) fn find_owner(
     // Clients treat an IPv4-mapped IPv6 address as the IPv4 address itself.
     let addresses: Vec<String> = request.addresses.iter().map(|ip| ip.to_canonical().to_string()).collect();
     let is_own_name =
-        |name: &String| name == node || node_addresses.contains(name) && view.get::<Node>("", name).is_none();
-    let owns_all_hosts = !(request.dns_names.is_empty() && addresses.is_empty())
+        |name: &String| name == node || (node_addresses.contains(name) && view.get::<Node>("", name).is_none());
+    let has_hosts = !request.dns_names.is_empty() || !addresses.is_empty();
+    let owns_all_hosts = has_hosts
         && request.dns_names.iter().all(|name| is_own_name(name) && !is_service_name(name))
         && addresses.iter().all(|address| node_addresses.contains(address))
         && !request.addresses.iter().any(|ip| is_service_address(*ip, service_cidrs));

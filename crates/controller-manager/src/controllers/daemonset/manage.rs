@@ -48,7 +48,7 @@ impl<'a> DaemonSetSync<'a> {
                 continue;
             }
             if changes.create && creates.len() < BURST_REPLICAS {
-                creates.push(self.create(&node.node, 0)?);
+                creates.push(self.create(&node.node, changes.failures)?);
             }
             let remaining = BURST_REPLICAS.saturating_sub(deletes.len());
             deletes.extend(changes.delete.iter().take(remaining).map(|p| self.delete(p)));

@@ -91,7 +91,8 @@ impl<'a> DaemonSetSync<'a> {
         let remaining_surge = usize::try_from(self.max_surge()).unwrap_or(0).saturating_sub(surging_count);
         let nodes = unavailable_nodes.into_iter().chain(available_nodes.into_iter().take(remaining_surge));
         let mut plan = Plan::none();
-        plan.batch(nodes.map(|n| self.create(&n.node, 0)).collect::<Result<_, _>>()?);
+        let failures = 0;
+        plan.batch(nodes.map(|n| self.create(&n.node, failures)).collect::<Result<_, _>>()?);
         plan.batch(to_delete.into_iter().map(|p| self.delete(p)).collect());
         Ok(plan)
     }

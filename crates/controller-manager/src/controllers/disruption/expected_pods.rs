@@ -73,8 +73,8 @@ impl OwnerScale {
                 Some(owner) => {
                     let (uid, replicas) = owner_scale(kinds, view, &pod.object.metadata, owner)?;
                     // ReplicaSets of the same Deployment all yield the Deployment's scale, which must count only once.
-                    replicas_by_uid
-                        .insert(owner.uid.clone(), if replicas_by_uid.contains_key(&uid) { 0 } else { replicas });
+                    let is_counted = replicas_by_uid.contains_key(&uid);
+                    replicas_by_uid.insert(owner.uid.clone(), if is_counted { 0 } else { replicas });
                     replicas_by_uid.entry(uid).or_insert(0);
                 }
             }

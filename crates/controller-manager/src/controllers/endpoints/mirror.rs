@@ -45,7 +45,7 @@ pub(super) fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> 
             .for_each(|existing_slice| plan.add_action(delete_slice(existing_slice.item)));
         // Events are only recorded when something changes, so that they are not repeated.
         if !plan.is_empty() {
-            add_events(&mut plan, item, (mirror.invalid_count, mirror.skipped_count));
+            add_events(&mut plan, item, mirror.invalid_count, mirror.skipped_count);
         }
     } else {
         existing_slices
@@ -56,7 +56,7 @@ pub(super) fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> 
     Ok(plan)
 }
 
-fn add_events(plan: &mut Plan, item: &Item, (invalid_count, skipped_count): (usize, usize)) {
+fn add_events(plan: &mut Plan, item: &Item, invalid_count: usize, skipped_count: usize) {
     let mut warn = |reason: &str, message: String| {
         let involved_object = reference::<Endpoints>(&item.object);
         plan.add_event(EventRecord { involved_object, warning: true, reason: reason.into(), message });

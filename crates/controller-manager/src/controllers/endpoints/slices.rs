@@ -113,7 +113,10 @@ impl<'a> SliceWriter<'a> {
             existing.endpoints =
                 existing.slice.endpoints.iter().flatten().filter_map(|e| unassigned.remove(&endpoint_key(e))).collect();
         }
-        slices.sort_by_key(|s| (s.slice.endpoints.as_ref() == Some(&s.endpoints), s.endpoints.len()));
+        slices.sort_by_key(|s| {
+            let is_unchanged = s.slice.endpoints.as_ref() == Some(&s.endpoints);
+            (is_unchanged, s.endpoints.len())
+        });
         for existing in &mut slices {
             let free_slots = MAX_ENDPOINTS_PER_SLICE.saturating_sub(existing.endpoints.len());
             existing.endpoints.extend(std::iter::from_fn(|| unassigned.pop_first()).take(free_slots).map(|(_, e)| e));

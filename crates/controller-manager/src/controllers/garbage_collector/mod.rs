@@ -67,12 +67,8 @@ fn affected_keys(kinds: &ServedKinds, resource: &Resource, delta: &Delta, view: 
             if (owners_changed && !metadata.owner_references.is_empty()) || graph::has_gc_finalizer(metadata) {
                 keys.push(object_key(resource, new));
             }
-            if is_newly_deleting
-                || delta
-                    .old
-                    .as_ref()
-                    .is_some_and(|old| old.object.metadata.owner_references != metadata.owner_references)
-            {
+            let is_update = delta.old.is_some();
+            if is_newly_deleting || (is_update && owners_changed) {
                 keys.extend(graph::dependents(view, &metadata.uid).map(|(r, i)| object_key(r, i)));
                 keys.extend(delta.latest().into_iter().flat_map(|i| graph::owner_keys(kinds, view, i)));
                 keys.extend(delta.old.iter().flat_map(|i| graph::owner_keys(kinds, view, i)));

@@ -41,7 +41,7 @@ pub(super) fn is_orphan(pod: &Item, view: &View) -> bool {
 /// Removes the tracking finalizer if the pod's Job does not exist or has finished.
 pub(super) fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     let mut plan = Plan::none();
-    let Some(pod) = context.view.get::<Pod>(&key.namespace, &key.name).filter(|p| self::orphan_key(p).is_some()) else {
+    let Some(pod) = context.view.get::<Pod>(&key.namespace, &key.name).filter(|p| orphan_key(p).is_some()) else {
         return Ok(plan);
     };
     if is_orphan(pod, context.view) {

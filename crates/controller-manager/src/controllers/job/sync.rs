@@ -111,21 +111,18 @@ impl<'a> JobSync<'a> {
 
     fn suspend_or_resume(&mut self, events: &mut Vec<EventRecord>) {
         let now = whole_seconds(self.now);
-        let (condition_status, reason_and_message) = if self.spec.is_suspended() {
-            ("True", ("JobSuspended", "Job suspended"))
+        let is_suspended = self.spec.is_suspended();
+        let (condition_status, reason, message) = if is_suspended {
+            ("True", "JobSuspended", "Job suspended")
         } else {
-            ("False", ("JobResumed", "Job resumed"))
+            ("False", "JobResumed", "Job resumed")
         };
-        if !outcome::set_condition(&mut self.status, ("Suspended", condition_status), reason_and_message, now) {
+        if !outcome::set_condition(&mut self.status, ("Suspended", condition_status), (reason, message), now) {
             return;
         }
-        events.push(self.event(
-            NORMAL,
-            if condition_status == "True" { "Suspended" } else { "Resumed" },
-            reason_and_message.1,
-        ));
+        events.push(self.event(NORMAL, if is_suspended { "Suspended" } else { "Resumed" }, message));
         // Time spent suspended does not count towards the deadline.
-        self.status.start_time = (condition_status == "False").then_some(Time(now));
+        self.status.start_time = (!is_suspended).then_some(Time(now));
     }
 
     /// Updates the pod counts in the status. They include the planned changes, unless the previous plan failed.
