@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
 # Builds the image of the CSI driver, and prints the path of its archive (docker save format):
 #   crates/csi-example/image.sh PROGRAM SIDECARS
-# It contains PROGRAM and SIDECARS (tests/csi-sidecars) with their libraries, and Debian's static busybox for losetup.
+# The image contains PROGRAM and SIDECARS (tests/csi-sidecars) with their libraries, and Debian's static busybox for
+# losetup.
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 . "$here/../../deploy/env.sh"

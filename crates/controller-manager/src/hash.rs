@@ -3,6 +3,9 @@
 use kybern_api::environment::SUFFIX_ALPHABET;
 use kybern_json::Value;
 
+const FNV_OFFSET_BASIS: u32 = 0x811c_9dc5;
+const FNV_PRIME: u32 = 0x0100_0193;
+
 /// Returns a short name derived from a value and a collision count: the 32-bit FNV-1a hash of the value's JSON (with
 /// sorted keys), encoded with the alphabet that is used for generated names.
 pub(crate) fn short_hash(value: &Value, collision_count: Option<i32>) -> String {
@@ -11,7 +14,8 @@ pub(crate) fn short_hash(value: &Value, collision_count: Option<i32>) -> String 
         n => n.to_le_bytes().to_vec(),
     };
     let json = value.to_string();
-    let hash = json.bytes().chain(salt).fold(0x811c_9dc5_u32, |h, b| (h ^ u32::from(b)).wrapping_mul(0x0100_0193));
+    let hash =
+        json.bytes().chain(salt).fold(FNV_OFFSET_BASIS, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(FNV_PRIME));
     hash.to_string().bytes().map(|b| char::from(SUFFIX_ALPHABET[usize::from(b) % SUFFIX_ALPHABET.len()])).collect()
 }
 

@@ -175,7 +175,7 @@ pub async fn run(config: Config, cancel: CancellationToken) {
     };
     for def in base_definitions(settings).into_iter().filter(|def| !config.disabled.contains(&def.name)) {
         let (runtime, peer_ports, cancel) = (runtime.clone(), config.peer_ports.clone(), cancel.clone());
-        // All tasks must have the same output type, and `run_until_cancelled_owned` returns an `Option`.
+        // The task returns `None` to match the output type of the tasks that use `run_until_cancelled_owned`.
         tasks.spawn(async move {
             match def.name {
                 LOAD_BALANCERS => run_load_balancers(runtime, def, peer_ports, cancel).await,
@@ -185,10 +185,10 @@ pub async fn run(config: Config, cancel: CancellationToken) {
         });
     }
     let autoscaler = Autoscaler::new(config.metrics);
-    let generic_controllers =
+    let controllers_for_all_kinds =
         run_for_all_kinds(runtime, autoscaler, config.custom_kinds, config.aggregated_resources, cancel.clone());
     tasks.spawn(async move {
-        generic_controllers.await;
+        controllers_for_all_kinds.await;
         None
     });
     // This propagates a task's panic, so that the caller's supervisor counts it and restarts the controllers.

@@ -141,11 +141,10 @@ async fn a_job_counts_every_pod_once_even_if_its_controller_is_killed_repeatedly
     let mut pod_uids: BTreeSet<String> = BTreeSet::new();
     for round in 0..COMPLETIONS {
         let controllers = cluster.start_controllers();
-        // The number of yields below differs in each round, so the controllers are killed at a different point each
-        // time.
         let expected_active_pods = 4.min(COMPLETIONS - round);
         cluster.wait_until::<Pod>("the active pods", |s| count_active(s) == expected_active_pods).await;
         cluster.finish_pod("Succeeded").await;
+        // Each round yields more often, so that the controllers are killed at a different point in their work.
         for _ in 0..round * 3 {
             tokio::task::yield_now().await;
         }

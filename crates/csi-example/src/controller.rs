@@ -67,10 +67,11 @@ impl Controller for ControllerService {
         let request = request.into_inner();
         let detach = move |driver: &Driver| {
             let result = driver.store.update_volume(&request.volume_id, |volume| {
+                // An empty `node_id` detaches the volume from all nodes.
                 volume.nodes.retain(|node, _| !request.node_id.is_empty() && *node != request.node_id);
                 Ok(())
             });
-            // A deleted volume counts as detached. An empty `node_id` detaches the volume from all nodes.
+            // A deleted volume counts as detached.
             result.map(drop).or_else(|e| if e.code() == tonic::Code::NotFound { Ok(()) } else { Err(e) })?;
             Ok(pb::ControllerUnpublishVolumeResponse {})
         };

@@ -64,7 +64,7 @@ pub(crate) struct Lease {
 /// The database key under which one version of an etcd key is stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct VersionKey {
-    /// The revision, and the position of this change among the changes in that revision.
+    /// The revision (etcd's `main`), and the position of this change among the changes in that revision (`sub`).
     pub(crate) revision: (i64, i64),
     /// True if the version is a deletion.
     pub(crate) is_deleted: bool,
@@ -81,13 +81,13 @@ impl VersionKey {
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
-        let revision = (i64::from_be_bytes(read_array(bytes, 0)?), i64::from_be_bytes(read_array(bytes, 9)?));
+        let (main, sub) = (i64::from_be_bytes(read_array(bytes, 0)?), i64::from_be_bytes(read_array(bytes, 9)?));
         let is_deleted = match bytes.get(Self::SIZE..)? {
             b"" => false,
             b"t" => true,
             _ => return None,
         };
-        let is_valid = bytes[8] == b'_' && revision.0 > 0 && revision.1 >= 0;
-        is_valid.then_some(Self { revision, is_deleted })
+        let is_valid = bytes[8] == b'_' && main > 0 && sub >= 0;
+        is_valid.then_some(Self { revision: (main, sub), is_deleted })
     }
 }

@@ -144,14 +144,15 @@ fn bucket<F: Read + Seek>(pages: &mut Pages<F>, name: &str) -> Result<Walk, Read
 
 /// Returns the store's revision. It can be higher than every key's revision if the latest changes were compacted away.
 fn revision<F: Read + Seek>(pages: &mut Pages<F>) -> Result<i64, ReadError> {
-    let decode_version = |bytes: &[u8]| VersionKey::decode(bytes).ok_or(ReadError::Damaged);
+    let decode_revision = |bytes: &[u8]| {
+        VersionKey::decode(bytes).map(|VersionKey { revision: (main, _), .. }| main).ok_or(ReadError::Damaged)
+    };
     let last_element = bucket(pages, KEY_BUCKET)?.next(pages)?;
-    let mut revision =
-        last_element.map_or(Ok(0), |element| decode_version(&element.key).map(|version| version.revision.0))?;
+    let mut revision = last_element.map_or(Ok(0), |element| decode_revision(&element.key))?;
     let mut meta_walk = bucket(pages, META_BUCKET)?;
     while let Some(element) = meta_walk.next(pages)? {
         if COMPACTION_KEYS.iter().any(|name| element.key == name.as_bytes()) {
-            revision = revision.max(decode_version(&element.value)?.revision.0);
+            revision = revision.max(decode_revision(&element.value)?);
         }
     }
     Ok(revision)

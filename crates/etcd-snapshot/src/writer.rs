@@ -103,7 +103,8 @@ impl<F: Read + Write + Seek> SnapshotWriter<F> {
     /// # Errors
     /// `Order` if a key has a higher revision, or `Io`.
     pub fn finish(self, revision: i64) -> Result<F, WriteError> {
-        if revision < self.last_revision.0 {
+        let (last_key_revision, _) = self.last_revision;
+        if revision < last_key_revision {
             return Err(WriteError::Order);
         }
         let Self { mut pages, keys, leases, .. } = self;

@@ -27,6 +27,8 @@ const LEASE_INDEX: &[u8] = b"etcd/leased/";
 
 /// The key that holds the last compacted revision, as decimal text.
 pub(crate) const COMPACTED: &[u8] = b"etcd/compacted";
+/// The `limit` that reads all keys in a range.
+pub(crate) const NO_LIMIT: usize = 0;
 
 /// Returns the store key of a lease. The value stored there is the granted time to live in seconds.
 pub(crate) fn lease(id: i64) -> Bytes {
@@ -271,8 +273,7 @@ impl Keyspace {
 
     /// Returns the entries in a range, with `changes` applied.
     pub(crate) fn select_with_changes(&self, view: &dyn View, changes: &Changes, range: &KeyRange) -> Selection {
-        let no_limit = 0;
-        let stored_entries = self.select(view, range, no_limit).entries;
+        let stored_entries = self.select(view, range, NO_LIMIT).entries;
         let mut entries_by_key: BTreeMap<Bytes, Entry> =
             stored_entries.into_iter().map(|entry| (entry.key.clone(), entry)).collect();
         for (key, change) in changes.iter().filter(|(key, _)| range.contains(key)) {

@@ -21,6 +21,8 @@ const VERSION: &str = "3.5.16";
 
 /// Number of keys that are hashed at a time.
 const HASH_BATCH_SIZE: usize = 1_000;
+/// The number that stands for the store's current revision in a request.
+const CURRENT_REVISION: i64 = 0;
 
 impl Api {
     /// Returns the active alarms (full disk or damaged data) of the requested type; `AlarmType::None` selects all
@@ -124,7 +126,7 @@ impl wire::maintenance_server::Maintenance for Handler {
 
     async fn hash(&self, request: Request<wire::HashRequest>) -> Reply<wire::HashResponse> {
         self.0.check(&request, Permission::ReadCluster).await?;
-        let wire::HashKvResponse { header, hash, .. } = self.0.blocking(|api| api.hash_at(0)).await?;
+        let wire::HashKvResponse { header, hash, .. } = self.0.blocking(|api| api.hash_at(CURRENT_REVISION)).await?;
         Ok(Response::new(wire::HashResponse { header, hash }))
     }
 

@@ -1,7 +1,7 @@
 //! Serves range requests.
 
 use crate::api::{Api, without_value};
-use crate::keys::{Changes, Entry, KeyRange, Selection};
+use crate::keys::{Changes, Entry, KeyRange, NO_LIMIT, Selection};
 use bytes::Bytes;
 use kybern_raftstore::model::KeyValue;
 use kybern_raftstore::store::View;
@@ -45,7 +45,7 @@ impl Api {
         }
         let limit = usize::try_from(request.limit).unwrap_or_default();
         // Fetching one extra entry shows whether the limit truncates the result.
-        let fetch_limit = if limit == 0 || needs_all_keys(request) { 0 } else { limit + 1 };
+        let fetch_limit = if limit == NO_LIMIT || needs_all_keys(request) { NO_LIMIT } else { limit + 1 };
         let Selection { mut entries, count } = if changes.is_empty() {
             self.keyspace.select(view, &range, fetch_limit)
         } else {

@@ -1,7 +1,7 @@
 //! Snapshots of all keys in etcd's own format, for `etcdctl snapshot save`.
 
 use crate::api::Api;
-use crate::keys::{KeyRange, LEASE_PREFIX, lease_id};
+use crate::keys::{KeyRange, LEASE_PREFIX, NO_LIMIT, lease_id};
 use crate::lease::deadlines::granted_ttl;
 use bytes::Bytes;
 use futures::StreamExt;
@@ -48,14 +48,15 @@ fn write(api: &Api) -> Result<File, Status> {
     let view = api.store.view();
     let mut snapshot =
         SnapshotWriter::new(api.cluster.temporary_file().map_err(snapshot_error)?).map_err(snapshot_error)?;
-    let mut entries = api.keyspace.select(&*view, &KeyRange::all(), 0).entries;
+    let mut entries = api.keyspace.select(&*view, &KeyRange::all(), NO_LIMIT).entries;
     entries.sort_by_key(|entry| entry.kv.mod_revision);
     for entry in &entries {
         let wire::KeyValue { key, create_revision, mod_revision, version, value, lease } = api.to_wire(entry)?;
         let kv = KeyValue { key, create_revision, mod_revision, version, value, lease };
         snapshot.put(&kv).map_err(snapshot_error)?;
     }
-    for lease in view.range(LEASE_PREFIX, &prefix_end(LEASE_PREFIX), 0).0 {
+    let (leases, _) = view.range(LEASE_PREFIX, &prefix_end(LEASE_PREFIX), NO_LIMIT);
+    for lease in leases {
         if let (Some(id), Some(ttl)) = (lease_id(&lease.key), granted_ttl(&lease)) {
             snapshot.put_lease(id, ttl);
         }

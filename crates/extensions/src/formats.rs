@@ -95,7 +95,7 @@ fn is_hostname(text: &str) -> bool {
 fn parse_ipv4(text: &str) -> Option<Ipv4Addr> {
     let parts = text.split('.').map(|part| {
         let is_numeric = !part.is_empty() && part.bytes().all(|b| b.is_ascii_digit());
-        is_numeric.then(|| part.parse::<u8>().ok())?
+        if is_numeric { part.parse::<u8>().ok() } else { None }
     });
     let parts: [u8; 4] = parts.collect::<Option<Vec<_>>>()?.try_into().ok()?;
     Some(parts.into())

@@ -31,7 +31,7 @@ impl ObjectTypes {
         let declared = decl_type_of(schema, false, kind);
         let Some(Type::Object(declared)) = declared.as_deref().map(|decl_type| &decl_type.ty) else { return Type::Dyn };
         let metadata = node(crate::apply_schema::OBJECT_META).map_or(Type::Dyn, |node| self.node_type(&node));
-        let metadata = ("metadata".to_owned(), Arc::new(DeclType::simple(metadata, 0, 1)));
+        let metadata = ("metadata".to_owned(), field_type(metadata));
         let fields = declared.fields().map(|(_, field)| (field.json_name.to_string(), Arc::clone(&field.decl_type)));
         Type::Object(Arc::new(ObjectType::new(kind, fields.chain([metadata]))))
     }
@@ -62,11 +62,16 @@ impl ObjectTypes {
         // A recursive definition refers to itself before its type is complete, so such references become `dyn`.
         self.cache.insert(definition.name.clone(), Type::Dyn);
         let fields = definition.fields.iter();
-        let fields: Vec<_> = fields
-            .map(|field| (field.name.to_string(), Arc::new(DeclType::simple(self.node_type(&field.node), 0, 1))))
-            .collect();
+        let fields: Vec<_> =
+            fields.map(|field| (field.name.to_string(), field_type(self.node_type(&field.node)))).collect();
         let ty = Type::Object(Arc::new(ObjectType::new(definition.short_name(), fields)));
         self.cache.insert(definition.name.clone(), ty.clone());
         ty
     }
+}
+
+/// Returns the declared type of a field whose size is unknown.
+fn field_type(ty: Type) -> Arc<DeclType> {
+    let (max_elements, min_size) = (0, 1);
+    Arc::new(DeclType::simple(ty, max_elements, min_size))
 }

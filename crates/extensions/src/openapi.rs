@@ -22,7 +22,8 @@ pub fn published_schema(version: &Value, v3: bool) -> Value {
         return json!({"type": "object"});
     };
     let mut schema = convert_schema(schema, v3);
-    add_metadata(&mut schema, v3, false);
+    let is_embedded = false;
+    add_metadata(&mut schema, v3, is_embedded);
     let fields = list(version, "selectableFields").iter().map(|field| json!({"fieldPath": field["jsonPath"]}));
     let fields: Vec<Value> = fields.collect();
     if !fields.is_empty() {
@@ -79,8 +80,9 @@ fn convert_schema(schema: &Map, v3: bool) -> Map {
         };
         out.insert(key.clone(), value);
     }
-    if flag(schema, "x-kubernetes-embedded-resource") {
-        add_metadata(&mut out, v3, true);
+    let is_embedded = flag(schema, "x-kubernetes-embedded-resource");
+    if is_embedded {
+        add_metadata(&mut out, v3, is_embedded);
     }
     if v3 {
         if flag(schema, "x-kubernetes-int-or-string") && !schema.contains_key("anyOf") && !schema.contains_key("allOf")

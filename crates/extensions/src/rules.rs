@@ -50,7 +50,8 @@ pub struct CompiledRule {
 impl CompiledRule {
     pub(crate) fn new(rule: &Rule, schema: &Schema, decl_type: &Arc<DeclType>) -> Self {
         let old_self_type = if rule.optional_old_self {
-            Arc::new(DeclType::simple(CelType::optional(decl_type.ty.clone()), 0, 1))
+            let (max_elements, min_size) = (0, 1);
+            Arc::new(DeclType::simple(CelType::optional(decl_type.ty.clone()), max_elements, min_size))
         } else {
             Arc::clone(decl_type)
         };
@@ -127,7 +128,10 @@ impl Rules {
     /// Compiles the rules of a schema, or returns `None` if it has none. If `is_resource` is true, the rules can also
     /// read `apiVersion`, `kind`, `metadata.name` and `metadata.generateName`.
     pub fn compile(schema: &Schema, is_resource: bool) -> Option<Self> {
-        Self::compile_node(schema, schema.has_rules.then(|| decl_type_of(schema, is_resource, "self"))?.as_ref())
+        if !schema.has_rules {
+            return None;
+        }
+        Self::compile_node(schema, decl_type_of(schema, is_resource, "self").as_ref())
     }
 
     /// Compiles the rules of a node and its descendants. Returns `None` if there are none, or if the node has no CEL
@@ -432,6 +436,7 @@ mod tests {
     use super::*;
     use kybern_json::json;
 
+    /// Evaluates the rules of a schema. Returns the error messages and the number of warnings.
     fn run(
         schema: kybern_json::Value,
         new: kybern_json::Value,

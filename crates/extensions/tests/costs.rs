@@ -36,21 +36,22 @@ fn costs_match_kubernetes() {
     );
 }
 
+/// The actual cost of an expression (or the reason why it failed), and its estimated cost.
 type Costs = (Result<u64, String>, u64);
 
 fn describe_mismatch(
     expression: &str,
     found: &Result<Costs, String>,
-    expected: (Option<u64>, Option<u64>),
+    (expected_cost, expected_estimate): (Option<u64>, Option<u64>),
 ) -> Option<String> {
     match found {
         Err(error) => Some(format!("{expression}: {error}")),
-        Ok((Err(error), _)) if expected.0.is_some() => Some(format!("{expression}: {error}")),
-        Ok((Ok(actual), _)) if expected.0.is_some_and(|expected| expected != *actual) => {
-            Some(format!("{expression}: costs {actual}, not {:?}", expected.0))
+        Ok((Err(error), _)) if expected_cost.is_some() => Some(format!("{expression}: {error}")),
+        Ok((Ok(actual), _)) if expected_cost.is_some_and(|expected| expected != *actual) => {
+            Some(format!("{expression}: costs {actual}, not {expected_cost:?}"))
         }
-        Ok((_, estimated)) if expected.1.is_some_and(|expected| expected != *estimated) => {
-            Some(format!("{expression}: estimated {estimated}, not {:?}", expected.1))
+        Ok((_, estimated)) if expected_estimate.is_some_and(|expected| expected != *estimated) => {
+            Some(format!("{expression}: estimated {estimated}, not {expected_estimate:?}"))
         }
         Ok(_) => None,
     }

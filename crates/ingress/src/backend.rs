@@ -95,7 +95,8 @@ impl Backends {
         service: &'a str,
     ) -> impl Iterator<Item = (&'a ServiceRef, Arc<Backend>)> + 'a {
         let matching_backend = move |((ns, service_ref), backend): (&'a Key, &'a Weak<Backend>)| {
-            (ns == namespace && service_ref.service == service).then(|| Some((service_ref, backend.upgrade()?)))?
+            let is_match = ns == namespace && service_ref.service == service;
+            if is_match { Some((service_ref, backend.upgrade()?)) } else { None }
         };
         self.entries.iter().filter_map(matching_backend)
     }

@@ -116,8 +116,9 @@ impl Table {
     /// Looks up the route for a request. `host` must be in lower case and without a port, and `path` must be decoded.
     pub fn find(&self, host: &str, path: &str) -> RouteMatch<'_> {
         let host = self.hosts.get(host).or_else(|| self.hosts.get(&*wildcard(host)?)).unwrap_or(&self.catch_all);
-        if let Some((route, target)) = host.routes.iter().find_map(|r| r.matches(path).then_some((r, &r.target))) {
-            return target.as_ref().map_or(RouteMatch::NoService, |t| RouteMatch::Target(t, route.expression.as_ref()));
+        if let Some(route) = host.routes.iter().find(|route| route.matches(path)) {
+            let target = route.target.as_ref();
+            return target.map_or(RouteMatch::NoService, |t| RouteMatch::Target(t, route.expression.as_ref()));
         }
         let default = host.fallback.as_ref().or(self.default.as_ref());
         default.map_or(RouteMatch::NotFound, |t| RouteMatch::Target(t, None))

@@ -5,7 +5,7 @@
 
 use super::revoke::{Revocation, revoke};
 use crate::api::Api;
-use crate::keys::LEASE_PREFIX;
+use crate::keys::{LEASE_PREFIX, NO_LIMIT};
 use bytes::Bytes;
 use kybern_raftstore::model::{WatchItem, prefix_end};
 use kybern_raftstore::store::{Error, Watch};
@@ -27,8 +27,9 @@ const MAX_SLEEP: Duration = Duration::from_secs(3_600);
 
 /// Deletes leases as they expire, until the server or the store stops.
 pub(crate) async fn run(api: &Api) {
-    while let Ok(changes) = api.store.watch(Bytes::from_static(LEASE_PREFIX), 0) {
-        let (leases, _) = api.store.view().range(LEASE_PREFIX, &prefix_end(LEASE_PREFIX), 0);
+    let from_next_revision = 0;
+    while let Ok(changes) = api.store.watch(Bytes::from_static(LEASE_PREFIX), from_next_revision) {
+        let (leases, _) = api.store.view().range(LEASE_PREFIX, &prefix_end(LEASE_PREFIX), NO_LIMIT);
         api.deadlines.reset(&leases);
         if watch_leases(api, changes).await.is_break() {
             return;

@@ -9,7 +9,7 @@ mod revoke;
 use crate::access::{Permission, Permissions, client_certificates};
 use crate::api::Api;
 use crate::error::{self, from_store};
-use crate::keys::{self, LEASE_PREFIX};
+use crate::keys::{self, LEASE_PREFIX, NO_LIMIT};
 use crate::server::{Handler, Reply};
 use bytes::Bytes;
 use deadlines::granted_ttl;
@@ -128,7 +128,7 @@ impl wire::lease_server::Lease for Handler {
         request: Request<wire::LeaseTimeToLiveRequest>,
     ) -> Reply<wire::LeaseTimeToLiveResponse> {
         self.0.check(&request, Permission::ReadKeys).await?;
-        let wire::LeaseTimeToLiveRequest { id, keys } = request.into_inner();
+        let wire::LeaseTimeToLiveRequest { id, keys: wants_keys } = request.into_inner();
         let lease = self.0.find_lease(id).await?;
         let header = Some(self.0.current_header());
         let defaults = wire::LeaseTimeToLiveResponse::default();
@@ -136,7 +136,7 @@ impl wire::lease_server::Lease for Handler {
         if let Some(lease) = lease {
             response.ttl = self.0.deadlines.remaining(&lease).as_secs().cast_signed();
             response.granted_ttl = granted_ttl(&lease).unwrap_or_default();
-            response.keys = if keys { attached_keys(&*self.0.store.view(), id) } else { Vec::new() };
+            response.keys = if wants_keys { attached_keys(&*self.0.store.view(), id) } else { Vec::new() };
         }
         Ok(Response::new(response))
     }
@@ -144,7 +144,7 @@ impl wire::lease_server::Lease for Handler {
     async fn lease_leases(&self, request: Request<wire::LeaseLeasesRequest>) -> Reply<wire::LeaseLeasesResponse> {
         self.0.check(&request, Permission::ReadKeys).await?;
         self.0.read_barrier().await?;
-        let (mut entries, _) = self.0.store.view().range(LEASE_PREFIX, &prefix_end(LEASE_PREFIX), 0);
+        let (mut entries, _) = self.0.store.view().range(LEASE_PREFIX, &prefix_end(LEASE_PREFIX), NO_LIMIT);
         entries.sort_by_cached_key(|lease| self.0.deadlines.remaining(lease));
         let ids = entries.iter().filter_map(|lease| keys::lease_id(&lease.key));
         let leases = ids.map(|id| wire::LeaseStatus { id }).collect();

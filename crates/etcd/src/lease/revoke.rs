@@ -1,6 +1,6 @@
 //! Deletes leases together with their keys.
 
-use crate::keys::{self, Keyspace};
+use crate::keys::{self, Keyspace, NO_LIMIT};
 use crate::txn::lock;
 use bytes::Bytes;
 use kybern_raftstore::model::{Guard, KeyValue, Op, Revision, Txn, TxnOutcome, prefix_end};
@@ -71,6 +71,7 @@ impl Deletion {
             if lease.renewal_revision.is_some_and(|revision| revision != entry.mod_revision) {
                 continue;
             }
+            // The lease's key appears twice in the transaction: in the guard and in the deletion.
             if !deletion.reserve(2 * key.len()) {
                 break;
             }
@@ -111,7 +112,7 @@ impl Deletion {
 /// Returns the index entries of a lease as pairs of index key and client key.
 fn index_entries(view: &dyn View, id: i64) -> impl Iterator<Item = (Bytes, Bytes)> {
     let prefix = keys::lease_index_prefix(id);
-    let (entries, _) = view.range(&prefix, &prefix_end(&prefix), 0);
+    let (entries, _) = view.range(&prefix, &prefix_end(&prefix), NO_LIMIT);
     entries.into_iter().map(move |KeyValue { key, .. }| (key.clone(), key.slice(prefix.len()..)))
 }
 

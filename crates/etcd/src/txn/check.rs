@@ -64,7 +64,7 @@ impl WrittenKeys {
         if end <= start {
             return;
         }
-        // Merges the range with all overlapping or adjacent ranges.
+        // Merge the range with all overlapping or adjacent ranges.
         while let Some((other_start, other_end)) = self.deletes.range::<Bytes, _>(..=&end).next_back()
             && *other_end >= start
         {

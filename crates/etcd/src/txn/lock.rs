@@ -56,7 +56,8 @@ pub(crate) async fn acquire(store: &dyn Store) -> Result<Revision, Error> {
 /// Waits until the writer that took the lock at `lock_revision` has released it. After `MAX_HOLD_TIME`, assumes that
 /// the writer has failed and releases the lock on its behalf.
 pub(crate) async fn wait_for_release(store: &dyn Store, lock_revision: Revision) -> Result<(), Error> {
-    let mut changes = store.watch(key(), 0)?;
+    let from_next_revision = 0;
+    let mut changes = store.watch(key(), from_next_revision)?;
     let is_held = || store.get(LOCK_KEY).is_some_and(|kv| kv.mod_revision == lock_revision);
     let released = async { while is_held() && changes.next().await.is_ok() {} };
     if tokio::time::timeout(MAX_HOLD_TIME, released).await.is_err() {

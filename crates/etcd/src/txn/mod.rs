@@ -101,7 +101,7 @@ impl Api {
 
     /// Runs a transaction while no other transaction can write client keys.
     async fn run_exclusively(self: Arc<Self>, txn: Arc<TxnRequest>) -> Result<TxnResponse, Status> {
-        // Runs in a separate task so that the lock is released even if the client disconnects.
+        // Use a separate task, so that the lock is released even if the client disconnects.
         let task = tokio::spawn(async move { self.run_with_lock(&txn).await });
         task.await.unwrap_or_else(|error| Err(Status::internal(format!("the transaction failed: {error}"))))
     }
@@ -158,6 +158,7 @@ impl Api {
                 let respond = move |api: &Self| Results::applied(api, revision, changed, previous).respond(&branch);
                 self.blocking_if(is_long, respond).await.map(ProposalOutcome::Applied)
             }
+            // The guard at index 0 is `lock_precondition`.
             TxnOutcome::GuardFailed { index: 0, current: Some(lock), .. } if held_since.is_none() => {
                 Ok(ProposalOutcome::Locked(lock.mod_revision))
             }

@@ -5,7 +5,7 @@
 
 use crate::api::Api;
 use crate::error::{self, EtcdError};
-use crate::keys::{self, Entry, KeyRange, Keyspace};
+use crate::keys::{self, Entry, KeyRange, Keyspace, NO_LIMIT};
 use bytes::Bytes;
 use kybern_raftstore::model::{Guard, MAX_TXN_BYTES, Op};
 use kybern_raftstore::store::View;
@@ -177,7 +177,7 @@ impl Planner<'_> {
         }
         self.depends_on_range = true;
         let range = KeyRange::new(&request.key, &request.range_end);
-        let stored_entries = self.api.keyspace.select(self.view, &range, 0).entries;
+        let stored_entries = self.api.keyspace.select(self.view, &range, NO_LIMIT).entries;
         let mut keys_to_delete: BTreeSet<Bytes> = stored_entries.into_iter().map(|entry| entry.key).collect();
         for (key, exists) in self.written_keys.iter().filter(|(key, _)| range.contains(key)) {
             if *exists {
@@ -202,7 +202,7 @@ impl Planner<'_> {
     /// Returns the result of a comparison, and adds guards for the keys on which it depends.
     fn evaluate(&mut self, compare: &Compare) -> Result<bool, Status> {
         let range = KeyRange::new(&compare.key, &compare.range_end);
-        let entries = self.api.keyspace.select(self.view, &range, 0).entries;
+        let entries = self.api.keyspace.select(self.view, &range, NO_LIMIT).entries;
         if !compare.range_end.is_empty() {
             self.depends_on_range |= range.has_non_object_keys();
             self.compares_object_range |= range.has_objects();

@@ -1,7 +1,7 @@
 //! Serves all watches on one gRPC stream.
 
 use super::source::{Batch, EventSource};
-use super::watcher::{Watcher, filters};
+use super::watcher::{EventFilters, Watcher};
 use crate::access::ClientCertificates;
 use crate::api::Api;
 use crate::error::{self, from_store};
@@ -137,7 +137,7 @@ impl Session {
                     range,
                     start,
                     synced_revision: view.revision().min(start - 1),
-                    filters: filters(&request),
+                    filters: EventFilters::from_request(&request),
                     wants_previous: request.prev_kv,
                     wants_fragments: request.fragment,
                     wants_progress: request.progress_notify,

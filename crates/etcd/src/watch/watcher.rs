@@ -21,8 +21,7 @@ pub(super) struct Watcher {
     pub(super) start: Revision,
     /// The client has received all events up to this revision.
     pub(super) synced_revision: Revision,
-    /// Whether the client filters out puts (first element) and deletions (second element).
-    pub(super) filters: [bool; 2],
+    pub(super) filters: EventFilters,
     pub(super) wants_previous: bool,
     pub(super) wants_fragments: bool,
     pub(super) wants_progress: bool,
@@ -42,10 +41,17 @@ impl Drop for Watcher {
     }
 }
 
-/// Returns whether the request filters out puts (first element) and deletions (second element).
-pub(super) fn filters(request: &wire::WatchCreateRequest) -> [bool; 2] {
-    [FilterType::Noput, FilterType::Nodelete]
-        .map(|filter| request.filters().any(|requested_filter| requested_filter == filter))
+/// The types of events that a client has asked not to receive.
+pub(super) struct EventFilters {
+    omits_puts: bool,
+    omits_deletions: bool,
+}
+
+impl EventFilters {
+    pub(super) fn from_request(request: &wire::WatchCreateRequest) -> Self {
+        let has_filter = |filter: FilterType| request.filters().any(|requested| requested == filter);
+        Self { omits_puts: has_filter(FilterType::Noput), omits_deletions: has_filter(FilterType::Nodelete) }
+    }
 }
 
 impl Watcher {
@@ -61,8 +67,7 @@ impl Watcher {
 
     fn to_wire(&self, api: &Api, event: &Event) -> Result<Option<wire::Event>, Status> {
         let key = api.keyspace.client_key(&event.key).filter(|key| self.range.contains(key));
-        let [without_puts, without_deletions] = self.filters;
-        let is_filtered = if event.current.is_some() { without_puts } else { without_deletions };
+        let is_filtered = if event.current.is_some() { self.filters.omits_puts } else { self.filters.omits_deletions };
         let Some(key) = key.filter(|_| !is_filtered) else { return Ok(None) };
         let convert = |kv: &KeyValue| api.to_wire(&Entry { key: key.clone(), kv: kv.clone() });
         let (event_type, kv) = match &event.current {

@@ -63,11 +63,12 @@ async fn hash_depends_on_the_revision() {
         (response.hash, response.compact_revision)
     };
     let first_revision = server.put("a", "1").await;
-    let first_hash = hash(0).await;
-    assert_eq!(first_hash.1, -1, "nothing was compacted");
+    let (first_hash, compact_revision) = hash(0).await;
+    assert_eq!(compact_revision, -1, "nothing was compacted");
     server.put("a", "2").await;
-    assert_ne!(hash(0).await.0, first_hash.0);
-    assert_eq!(hash(first_revision).await, first_hash);
+    let (second_hash, _) = hash(0).await;
+    assert_ne!(second_hash, first_hash);
+    assert_eq!(hash(first_revision).await, (first_hash, compact_revision));
 }
 
 #[tokio::test]

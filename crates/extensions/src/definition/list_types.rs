@@ -61,15 +61,12 @@ pub(super) fn check_list_type(json: &Value, path: &Path<'_>, causes: &mut Vec<Ca
 
 fn check_set_items(items: &Value, path: &Path<'_>, causes: &mut Vec<Cause>) {
     let message = "must be atomic as item of a list with x-kubernetes-list-type=set";
-    let is_atomic = |field: &str, missing_is_atomic: bool| match items.get(field).and_then(Value::as_str) {
-        Some(merge_type) => merge_type == "atomic",
-        None => missing_is_atomic,
-    };
+    let merge_type = |field: &str| items.get(field).and_then(Value::as_str);
     match text(items, "type") {
-        "array" if !is_atomic("x-kubernetes-list-type", true) => {
+        "array" if merge_type("x-kubernetes-list-type").unwrap_or("atomic") != "atomic" => {
             causes.push(path.field("x-kubernetes-list-type").invalid(&items["x-kubernetes-list-type"], message));
         }
-        "object" if !is_atomic("x-kubernetes-map-type", false) => {
+        "object" if merge_type("x-kubernetes-map-type").unwrap_or("granular") != "atomic" => {
             causes.push(path.field("x-kubernetes-map-type").invalid(&items["x-kubernetes-map-type"], message));
         }
         _ => {}

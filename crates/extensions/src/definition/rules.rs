@@ -12,6 +12,10 @@ use std::fmt::Display;
 const RULE_COST_LIMIT: u64 = 10_000_000;
 /// Maximum total cost of a schema's rules.
 const SCHEMA_COST_LIMIT: u64 = 100_000_000;
+/// A rule counts as expensive if it uses at least 1% of the schema's limit.
+const EXPENSIVE_RULE_COST: u64 = SCHEMA_COST_LIMIT / 100;
+/// Maximum number of expensive rules that are reported when a schema exceeds its limit.
+const MAX_REPORTED_RULES: usize = 4;
 
 /// Validates a schema's rules and adds up their costs.
 struct RuleChecker<'c> {
@@ -40,7 +44,7 @@ pub(super) fn check_rules(schema: &Schema, rules: Option<&Rules>, path: &Path<'_
         let message =
             "Forbidden: contributed to estimated rule cost total exceeding cost limit for entire OpenAPIv3 schema";
         let reason = "FieldValueForbidden".to_owned();
-        let contributors = checker.expensive_rules.iter().take(4).map(|(_, field)| Cause {
+        let contributors = checker.expensive_rules.iter().take(MAX_REPORTED_RULES).map(|(_, field)| Cause {
             reason: reason.clone(),
             message: message.into(),
             field: field.clone(),
@@ -160,7 +164,7 @@ impl RuleChecker<'_> {
             self.causes.push(path.forbidden(cost_error_message(subject, cost, RULE_COST_LIMIT)));
         }
         self.total_cost = self.total_cost.saturating_add(cost);
-        if cost >= SCHEMA_COST_LIMIT / 100 {
+        if cost >= EXPENSIVE_RULE_COST {
             self.expensive_rules.push((cost, path.to_string()));
         }
     }

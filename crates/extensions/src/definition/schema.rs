@@ -102,8 +102,9 @@ pub(super) fn check_schema(
         return;
     }
     let schema = Schema::parse_with(json, patterns);
-    let rules = Rules::compile(&schema, true);
-    DefaultsValidator { remaining_cost: DEFAULTS_COST_BUDGET, causes }.check(&schema, rules.as_ref(), true, path);
+    let (is_resource, is_root) = (true, true);
+    let rules = Rules::compile(&schema, is_resource);
+    DefaultsValidator { remaining_cost: DEFAULTS_COST_BUDGET, causes }.check(&schema, rules.as_ref(), is_root, path);
     if causes.len() == previous_cause_count && schema.has_rules {
         check_rules(&schema, rules.as_ref(), path, causes);
     }
@@ -133,6 +134,13 @@ enum Level {
     Root,
     Item,
     Field,
+}
+
+/// Whether a nested schema may contain the `anyOf` that describes an int-or-string value.
+#[derive(Clone, Copy, PartialEq)]
+enum IntOrString {
+    Allowed,
+    Forbidden,
 }
 
 #[derive(Clone, Copy)]
@@ -288,22 +296,22 @@ impl SchemaNode<'_> {
                 continue;
             }
             for (index, schema) in schemas.iter().enumerate() {
-                let allows_int_or_string = name == "allOf" && index == 0;
-                self.check_nested_schema(schema, allows_int_or_string, path, &field_path.index(index), causes);
+                let int_or_string =
+                    if name == "allOf" && index == 0 { IntOrString::Allowed } else { IntOrString::Forbidden };
+                self.check_nested_schema(schema, int_or_string, path, &field_path.index(index), causes);
             }
         }
         if let Some(not) = non_null(self.json, "not") {
-            self.check_nested_schema(not, false, path, &path.field("not"), causes);
+            self.check_nested_schema(not, IntOrString::Forbidden, path, &path.field("not"), causes);
         }
     }
 
     /// Validates a schema inside this node's `allOf`, `anyOf`, `oneOf` or `not`. `node_path` is the path of this node,
-    /// and `path` is the path of the nested schema. If `allows_int_or_string` is true, the nested schema may contain
-    /// the `anyOf` that describes an int-or-string value.
+    /// and `path` is the path of the nested schema.
     fn check_nested_schema(
         self,
         json: &Value,
-        allows_int_or_string: bool,
+        int_or_string: IntOrString,
         node_path: &Path<'_>,
         path: &Path<'_>,
         causes: &mut Vec<Cause>,
@@ -319,7 +327,7 @@ impl SchemaNode<'_> {
                 }
                 Some(outer) => SchemaNode { json: outer, ..self }.check_nested_schema(
                     property,
-                    false,
+                    IntOrString::Forbidden,
                     &outer_path,
                     &field_path,
                     causes,
@@ -332,7 +340,7 @@ impl SchemaNode<'_> {
             match non_null(self.json, "items") {
                 Some(outer) => SchemaNode { json: outer, ..self }.check_nested_schema(
                     items,
-                    false,
+                    IntOrString::Forbidden,
                     &outer_path,
                     &field_path,
                     causes,
@@ -342,16 +350,16 @@ impl SchemaNode<'_> {
         }
         for name in ["allOf", "anyOf", "oneOf"] {
             let schemas = list(json, name);
-            if name == "anyOf" && allows_int_or_string && is_int_or_string(schemas) {
+            if name == "anyOf" && int_or_string == IntOrString::Allowed && is_int_or_string(schemas) {
                 continue;
             }
             let field_path = path.field(name);
             for (index, schema) in schemas.iter().enumerate() {
-                self.check_nested_schema(schema, false, node_path, &field_path.index(index), causes);
+                self.check_nested_schema(schema, IntOrString::Forbidden, node_path, &field_path.index(index), causes);
             }
         }
         if let Some(not) = non_null(json, "not") {
-            self.check_nested_schema(not, false, node_path, &path.field("not"), causes);
+            self.check_nested_schema(not, IntOrString::Forbidden, node_path, &path.field("not"), causes);
         }
     }
 }
@@ -410,14 +418,16 @@ impl DefaultsValidator<'_> {
         if let Some(default) = schema.default.as_deref() {
             self.check_default(schema, rules, default, &path.field("default"));
         }
+        let child_is_root = false;
         // Kubernetes does not validate defaults below `additionalProperties`.
         if let Some(items) = &schema.items {
-            self.check(items, rules.and_then(Rules::element), false, &path.field("items"));
+            self.check(items, rules.and_then(Rules::element), child_is_root, &path.field("items"));
         }
         let properties_path = path.field("properties");
         for (name, property) in &schema.properties {
             if !is_root || !TYPE_AND_METADATA.contains(&name.as_str()) {
-                self.check(property, rules.and_then(|rules| rules.property(name)), false, &properties_path.key(name));
+                let property_rules = rules.and_then(|rules| rules.property(name));
+                self.check(property, property_rules, child_is_root, &properties_path.key(name));
             }
         }
     }

@@ -44,8 +44,8 @@ pub(super) fn check(versions: &Value) -> Vec<Cause> {
 }
 
 /// Validates the schema, subresources, columns and selectable fields of each version. A field that is equal in all
-/// versions is validated only once. Its errors are then reported directly under `spec_path`, where the v1beta1 CRD API had
-/// that field.
+/// versions is validated only once. Its errors are then reported directly under `spec_path`, where the v1beta1 CRD API
+/// had that field.
 fn check_version_fields(versions: &[Value], spec_path: &Path<'_>, causes: &mut Vec<Cause>) {
     // The two values are the field to validate and the version that contains it.
     type Check<'c> = &'c dyn Fn(&Value, &Value, &Path<'_>, &mut Vec<Cause>);

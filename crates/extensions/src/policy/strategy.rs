@@ -357,14 +357,15 @@ mod tests {
     #[test]
     fn existing_errors_do_not_block_updates() {
         let invalid_policy = json!({"metadata": {"name": "p"}, "spec": {"validations": [{"expression": "nothing"}]}});
-        let def = kybern_api::kinds::find(GROUP, POLICY_STRATEGIES[0].1).expect("a built-in kind");
+        let (group, plural, strategy) = POLICY_STRATEGIES[0];
+        let def = kybern_api::kinds::find(group, plural).expect("a built-in kind");
         let context = Context { def, subresource: "", now: jiff::Timestamp::UNIX_EPOCH, dual_stack: false };
         let mut causes = Vec::new();
-        POLICY_STRATEGIES[0].2.validate(&context, &invalid_policy, Some(&invalid_policy), &mut causes);
+        strategy.validate(&context, &invalid_policy, Some(&invalid_policy), &mut causes);
         assert_eq!(causes, []);
         let mut updated = invalid_policy.clone();
         updated["spec"]["validations"] = json!([{"expression": "nothing"}, {"expression": "none"}]);
-        POLICY_STRATEGIES[0].2.validate(&context, &updated, Some(&invalid_policy), &mut causes);
+        strategy.validate(&context, &updated, Some(&invalid_policy), &mut causes);
         assert_eq!(fields(causes), ["spec.validations[1].expression"]);
     }
 

@@ -102,7 +102,8 @@ impl RuntimeClient {
         let (pod, paths, seccomp) = (self.pod(name)?, self.config.paths(), security::seccomp_supported());
         let (_, _, uid) = config::identity(&pod);
         let cgroup = self.cgroups.pod_cgroup(QosClass::BestEffort, uid);
-        let (sandbox_config, _) = config::sandbox_config(&self.config, &pod, 0, &cgroup, seccomp)?;
+        let attempt = 0;
+        let (sandbox_config, _) = config::sandbox_config(&self.config, &pod, attempt, &cgroup, seccomp)?;
         std::fs::create_dir_all(Path::new(&sandbox_config.log_directory).join("c"))?;
         std::fs::create_dir_all(paths.pod(uid))?;
         std::fs::write(paths.pod(uid).join("etc-hosts"), "")?;

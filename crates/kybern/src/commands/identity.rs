@@ -67,8 +67,9 @@ pub fn certificate(command: CertificateCommand) -> Result<()> {
             println!("{:<10} {:<26} {:<10} FINGERPRINT", "CA", "EXPIRES", "USE");
             for (name, ca) in keys.authorities() {
                 for (index, der) in ca.trusted().iter().enumerate() {
-                    let (expiry, usage) =
-                        (pki::validity(der)?.1.to_string(), if index == 0 { "signs" } else { "trusted" });
+                    let (_, not_after) = pki::validity(der)?;
+                    let expiry = not_after.to_string();
+                    let usage = if index == 0 { "signs" } else { "trusted" };
                     println!("{name:<10} {expiry:<26} {usage:<10} {}", pki::fingerprint(der));
                 }
             }
@@ -233,8 +234,9 @@ pub(super) fn is_allowed(
     verb: &str,
     resource: &str,
 ) -> Result<bool> {
-    Ok(review_access(kubeconfig, user, &[group.to_owned()], &access_attributes(verb, resource, "", "")?)?["allowed"]
-        == true)
+    let attributes = access_attributes(verb, resource, "", "")?;
+    let status = review_access(kubeconfig, user, &[group.to_owned()], &attributes)?;
+    Ok(status["allowed"] == true)
 }
 
 /// Lists all objects of the given resource type.

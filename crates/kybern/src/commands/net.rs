@@ -85,11 +85,12 @@ struct Check {
 /// checks could not be run at all.
 type Outcome = Result<Vec<Option<String>>, String>;
 
+/// Returns the name and the internal address of each node.
 fn list_node_addresses(kubeconfig: &KubeconfigPaths) -> Result<Vec<(String, String)>> {
     let text = |v: &Value| v.as_str().unwrap_or_default().to_owned();
     let address = |node: &Value| {
-        let addresses = node["status"]["addresses"].as_array().into_iter().flatten();
-        addresses.clone().find(|a| a["type"] == "InternalIP").map(|a| text(&a["address"])).unwrap_or_default()
+        let mut addresses = node["status"]["addresses"].as_array().into_iter().flatten();
+        addresses.find(|a| a["type"] == "InternalIP").map(|a| text(&a["address"])).unwrap_or_default()
     };
     let nodes = list(kubeconfig, &Resource::new("", "v1", "nodes"))?;
     Ok(nodes.iter().map(|n| (text(&n["metadata"]["name"]), address(n))).collect())

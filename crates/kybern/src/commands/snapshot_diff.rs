@@ -30,9 +30,11 @@ const MAX_QUEUED_CHUNKS: usize = 8;
 /// # Errors
 /// Fails if a snapshot or the running cluster cannot be read.
 pub fn run(args: SnapshotDiffArgs) -> Result<ExitCode> {
-    let (kind, name) = match args.object.as_deref().map(|object| object.split_once('/').ok_or(object)) {
-        Some(Ok((kind, name))) => (Some(kind), Some(name)),
-        Some(Err(kind)) => (Some(kind), None),
+    let (kind, name) = match args.object.as_deref() {
+        Some(object) => match object.split_once('/') {
+            Some((kind, name)) => (Some(kind), Some(name)),
+            None => (Some(object), None),
+        },
         None => (None, None),
     };
     let options = DiffOptions {

@@ -22,7 +22,7 @@ use std::time::Duration;
 use tar::{Builder, Header};
 use tokio::process::Command;
 
-/// The `kybern` commands whose output is included.
+/// The `kybern` commands whose output is included, as pairs of file name and arguments.
 const KYBERN_COMMANDS: [(&str, &[&str]); 5] = [
     ("version", &["version"]),
     ("status", &["status"]),
@@ -30,7 +30,7 @@ const KYBERN_COMMANDS: [(&str, &[&str]); 5] = [
     ("config", &["config", "show", "--all"]),
     ("check", &["check"]),
 ];
-/// The system commands whose output is included.
+/// The system commands whose output is included, as pairs of file name and command line.
 const SYSTEM_COMMANDS: [(&str, &[&str]); 9] = [
     ("kernel", &["uname", "-a"]),
     ("distribution", &["cat", "/etc/os-release"]),

@@ -282,9 +282,14 @@ mod tests {
         }
     }
 
+    fn remove_data_directory(directory: &Path) {
+        let is_run_dir = false;
+        remove_directory(directory, is_run_dir).unwrap();
+    }
+
     /// Removes Kybern's files from a data directory, and returns the names of the entries that are left.
     fn remove_and_list(directory: &Path) -> String {
-        remove_directory(directory, false).unwrap();
+        remove_data_directory(directory);
         let entries = fs::read_dir(directory).into_iter().flatten();
         let mut remaining: Vec<String> =
             entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
@@ -322,7 +327,8 @@ mod tests {
                 RUN_ENTRIES.record(&run_dir).unwrap();
                 create_files(&run_dir, &["containerd.toml", "certs.d/docker.io/hosts.toml"]);
             }
-            remove_directory(&run_dir, true).unwrap();
+            let is_run_dir = true;
+            remove_directory(&run_dir, is_run_dir).unwrap();
             assert!(foreign_files.iter().all(|file| run_dir.join(file).exists()));
             assert_eq!(fs::read_dir(&run_dir).unwrap().count(), foreign_files.len());
         }
@@ -368,8 +374,8 @@ mod tests {
         }
         // The second time, there is nothing left to remove.
         for _ in 0..2 {
-            remove_directory(&kybern_dir, false).unwrap();
-            remove_directory(&shared_dir, false).unwrap();
+            remove_data_directory(&kybern_dir);
+            remove_data_directory(&shared_dir);
         }
         assert!(!kybern_dir.exists());
         let remaining: Vec<_> = fs::read_dir(&shared_dir).unwrap().map(|entry| entry.unwrap().file_name()).collect();
@@ -387,13 +393,13 @@ mod tests {
             }
             fs::write(shared_dir.join("photo.jpg"), "").unwrap();
             std::os::unix::fs::symlink(target, &link).unwrap();
-            remove_directory(&link, false).unwrap();
+            remove_data_directory(&link);
             assert!(fs::symlink_metadata(&link).is_err(), "the link is gone");
             assert_eq!(fs::read_dir(home.path()).unwrap().count(), 1);
             assert_eq!(fs::read_dir(&shared_dir).unwrap().count(), 1, "only the photo is left");
         }
         std::os::unix::fs::symlink("/nonexistent", &link).unwrap();
-        remove_directory(&link, false).unwrap();
+        remove_data_directory(&link);
         assert!(fs::symlink_metadata(&link).is_err(), "a dangling link is removed too");
     }
 

@@ -40,12 +40,12 @@ pub(super) fn addresses(
     // A class's proxies only listen while an Ingress uses that class.
     let ingress_classes = ingress::classes_in_use(view);
     let (mut node_addresses, mut conflicting_ports) = (BTreeSet::new(), None::<[i32; 2]>);
-    for item in view.of::<Node>().iter() {
-        let metadata = &item.object.metadata;
+    for node_item in view.of::<Node>().iter() {
+        let metadata = &node_item.object.metadata;
         if endpoint_nodes.as_ref().is_some_and(|n| !n.contains(metadata.name.as_str())) {
             continue;
         }
-        let node: Node = decode(item)?;
+        let node: Node = decode(node_item)?;
         let proxy_ports = reserved_ports::ingress_ports(&node);
         let serves_ingress = ingress_classes.iter().any(|class| class.is_served_by(metadata));
         if serves_ingress && reserved_ports::uses_tcp_port(service, &proxy_ports) {

@@ -23,8 +23,9 @@ pub(super) fn reserved_port(view: &View, service: &Service, peer_ports: &[u16]) 
         tcp_ports.extend(kubelet_port(&decode::<Node>(item)?));
     }
     tcp_ports.extend(peer_ports.iter().copied().map(i32::from));
-    let is_reserved =
-        |port: &(i32, &str)| RESERVED_PORTS.contains(port) || (port.1 == "TCP" && tcp_ports.contains(&port.0));
+    let is_reserved = |&(port, protocol): &(i32, &str)| {
+        RESERVED_PORTS.contains(&(port, protocol)) || (protocol == "TCP" && tcp_ports.contains(&port))
+    };
     Ok(service_ports(service).find(is_reserved).map(|(port, protocol)| format!("{port}/{protocol}")))
 }
 

@@ -45,9 +45,9 @@ pub(super) fn discovery_failure(view: &View, aggregated_resources: &AggregatedRe
         *is_available && aggregated_resources.known_versions.contains(version)
     };
     let failing_versions: Vec<String> = versions.filter(|found| !is_known(found)).map(|(version, _)| version).collect();
-    let list: Vec<String> =
+    let failures: Vec<String> =
         failing_versions.iter().map(|version| format!("{version}: stale GroupVersion discovery: {version}")).collect();
-    let (count, list) = (failing_versions.len(), list.join(", "));
+    let (count, list) = (failing_versions.len(), failures.join(", "));
     let text = "unable to retrieve the complete list of server APIs";
     (count > 0).then(|| format!("Discovery failed for some groups, {count} failing: {text}: {list}"))
 }

@@ -19,12 +19,15 @@ const CONDITION_TAINTS: [(&str, &str); 4] = [
 const NO_SCHEDULE: &str = "NoSchedule";
 const NO_EXECUTE: &str = "NoExecute";
 
-/// Updates the taints on `node` to match the conditions in `updated_node`, which is a copy of `node` with the new
-/// status. Keeps unrelated taints. If the NoExecute taint is delayed by the eviction rate limit, returns the time at
-/// which the taint can be added.
-pub(super) fn update_taints(context: &PlanContext<'_>, updated_node: &Node, node: &mut Node) -> Option<Timestamp> {
+/// Updates the taints on `node` to match the conditions in `node_with_new_status`. Keeps unrelated taints. If the
+/// NoExecute taint is delayed by the eviction rate limit, returns the time at which the taint can be added.
+pub(super) fn update_taints(
+    context: &PlanContext<'_>,
+    node_with_new_status: &Node,
+    node: &mut Node,
+) -> Option<Timestamp> {
     let is_unschedulable = node.spec.as_ref().and_then(|s| s.unschedulable).unwrap_or(false);
-    let ready_status = health::ready_status(updated_node);
+    let ready_status = health::ready_status(node_with_new_status);
     let mut desired_taints: Vec<(&str, &str)> = Vec::new();
     let readiness_taint = match ready_status {
         ReadyStatus::True => None,
@@ -44,8 +47,9 @@ pub(super) fn update_taints(context: &PlanContext<'_>, updated_node: &Node, node
     if is_unschedulable {
         desired_taints.push((UNSCHEDULABLE, NO_SCHEDULE));
     }
-    let active_conditions =
-        CONDITION_TAINTS.iter().filter(|(type_, _)| condition(updated_node, type_).is_some_and(|c| c.status == "True"));
+    let active_conditions = CONDITION_TAINTS
+        .iter()
+        .filter(|(type_, _)| condition(node_with_new_status, type_).is_some_and(|c| c.status == "True"));
     desired_taints.extend(active_conditions.map(|(_, taint)| (*taint, NO_SCHEDULE)));
 
     let mut taints: Vec<Taint> = current_taints

@@ -19,8 +19,8 @@ const EVICTION_INTERVAL: Duration = Duration::from_secs(10);
 const SECONDARY_EVICTION_INTERVAL: Duration = Duration::from_secs(100);
 /// A zone counts as large if it has more nodes than this.
 const LARGE_ZONE_THRESHOLD: usize = 50;
-/// A zone only counts as mostly unhealthy if it has more unhealthy nodes than this.
-const MIN_UNHEALTHY_NODES: usize = 2;
+/// A zone only counts as mostly unhealthy if it has at least this many unhealthy nodes.
+const MIN_UNHEALTHY_NODES: usize = 3;
 /// A zone only counts as mostly unhealthy if at least this percentage of its nodes is unhealthy.
 const UNHEALTHY_ZONE_PERCENT: usize = 55;
 
@@ -53,7 +53,7 @@ pub(super) fn eviction_time(context: &PlanContext<'_>, node: &Node) -> EvictionT
     let unhealthy_count = zone_nodes.iter().filter(|(_, extract)| !extract.ready).count();
     let healthy_count = zone_nodes.len() - unhealthy_count;
     let is_mostly_unhealthy = healthy_count > 0
-        && unhealthy_count > MIN_UNHEALTHY_NODES
+        && unhealthy_count >= MIN_UNHEALTHY_NODES
         && unhealthy_count * 100 >= UNHEALTHY_ZONE_PERCENT * zone_nodes.len();
     let interval = match (is_mostly_unhealthy, zone_nodes.len() > LARGE_ZONE_THRESHOLD) {
         (false, _) => EVICTION_INTERVAL,

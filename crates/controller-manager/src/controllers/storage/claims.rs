@@ -23,6 +23,9 @@ const PROVISIONER_ANNOTATIONS: [&str; 2] =
 /// Annotation that is set on a volume whose device has been expanded but whose file system has not. It holds the size
 /// of the file system.
 const PRE_RESIZE_CAPACITY: &str = "volume.alpha.kubernetes.io/pre-resize-capacity";
+/// Values for the `is_warning` parameter of an event.
+const WARNING: bool = true;
+const NORMAL: bool = false;
 
 /// Binds a claim, or reports why it cannot be bound.
 pub(super) fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
@@ -81,19 +84,19 @@ impl<'a> ClaimSync<'a> {
         }
         if delays_binding && self.extract.selected_node.is_empty() {
             let (reason, text) = self.waiting_for_consumer_event();
-            return self.pending_with_event(false, reason, text);
+            return self.pending_with_event(NORMAL, reason, text);
         }
         if self.extract.class.is_empty() {
             let text = "no persistent volumes available for this claim and no storage class is set";
-            return self.pending_with_event(false, "FailedBinding", text);
+            return self.pending_with_event(NORMAL, "FailedBinding", text);
         }
         let Some(class) = class else {
             let text = format!("storageclass.storage.k8s.io {:?} not found", self.extract.class);
-            return self.pending_with_event(true, "ProvisioningFailed", text);
+            return self.pending_with_event(WARNING, "ProvisioningFailed", text);
         };
         match in_tree::external_provisioner(&class.provisioner) {
             Ok(provisioner) => self.request_volume(provisioner),
-            Err(message) => self.pending_with_event(true, "ProvisioningFailed", message),
+            Err(message) => self.pending_with_event(WARNING, "ProvisioningFailed", message),
         }
     }
 
@@ -128,7 +131,7 @@ impl<'a> ClaimSync<'a> {
                 "",
                 json!({"metadata": {"annotations": annotations}}),
             ));
-            plan.add_event(self.event(false, "ExternalProvisioning", format!("Waiting for a volume to be created either by the external provisioner '{provisioner}' or manually by the system administrator. If volume creation is delayed, please verify that the provisioner is running and correctly registered.")));
+            plan.add_event(self.event(NORMAL, "ExternalProvisioning", format!("Waiting for a volume to be created either by the external provisioner '{provisioner}' or manually by the system administrator. If volume creation is delayed, please verify that the provisioner is running and correctly registered.")));
         }
         Ok(plan)
     }
@@ -199,13 +202,13 @@ impl<'a> ClaimSync<'a> {
                 None => self.bind(volume, extract),
                 Some(reason) => {
                     let text = format!("Cannot bind to requested volume {:?}: {reason}", self.extract.volume);
-                    self.pending_with_event(true, "VolumeMismatch", text)
+                    self.pending_with_event(WARNING, "VolumeMismatch", text)
                 }
             },
             Some((claim, uid)) if *claim == claim_name && self.is_own_uid_or_empty(uid) => self.bind(volume, extract),
             Some(_) => {
                 let text = format!("volume {:?} already bound to a different claim.", self.extract.volume);
-                self.pending_with_event(true, "FailedBinding", text)
+                self.pending_with_event(WARNING, "FailedBinding", text)
             }
         }
     }
@@ -255,7 +258,7 @@ impl<'a> ClaimSync<'a> {
         let mark_lost = |reason: &str, text: &str| {
             let mut plan = self.set_phase("Lost")?;
             if !plan.is_empty() {
-                plan.add_event(self.event(true, reason, text));
+                plan.add_event(self.event(WARNING, reason, text));
             }
             Ok(plan)
         };

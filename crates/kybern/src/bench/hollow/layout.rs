@@ -49,25 +49,30 @@ impl Layout {
         (digits == node.to_string()).then_some(node)
     }
 
+    /// Returns the first address of a node's pod network, as a number.
+    fn network_address(self, node: u32) -> u32 {
+        self.base_address + (node << (32 - NODE_PREFIX_LEN))
+    }
+
     /// Returns a node's pod network.
     pub(super) fn pod_cidr(self, node: u32) -> String {
-        format!("{}/{NODE_PREFIX_LEN}", Ipv4Addr::from(self.base_address + (node << 8)))
+        format!("{}/{NODE_PREFIX_LEN}", Ipv4Addr::from(self.network_address(node)))
     }
 
     /// Returns the node's own address.
     pub(super) fn address(self, node: u32) -> Ipv4Addr {
-        Ipv4Addr::from(self.base_address + (node << 8) + 1)
+        Ipv4Addr::from(self.network_address(node) + 1)
     }
 
     /// Returns the pod address at `index` in a node's pod network.
     pub(super) fn pod_address(self, node: u32, index: u32) -> Ipv4Addr {
-        Ipv4Addr::from(self.base_address + (node << 8) + 2 + index)
+        Ipv4Addr::from(self.network_address(node) + 2 + index)
     }
 
     /// Returns the index of `address` among the node's pod addresses, or `None` if it is not one of them.
     pub(super) fn pod_index(self, node: u32, address: &str) -> Option<u32> {
         let address = u32::from(address.parse::<Ipv4Addr>().ok()?);
-        address.checked_sub(self.base_address + (node << 8) + 2).filter(|index| *index < PODS_PER_NODE)
+        address.checked_sub(self.network_address(node) + 2).filter(|index| *index < PODS_PER_NODE)
     }
 }
 

@@ -108,6 +108,7 @@ fn running_status(
     let uid = pod.metadata.uid.as_deref().unwrap_or_default();
     let now = clock.now();
     let init_containers = spec.init_containers.iter().flatten();
+    // Ordinary init containers have exited. Sidecars and app containers are still running.
     let containers = init_containers.map(|c| (c, !is_sidecar(c))).chain(spec.containers.iter().map(|c| (c, false)));
     let containers: Vec<_> = containers.map(|(c, has_exited)| observed_container(uid, c, has_exited, now)).collect();
     let all_ids = || containers.iter().map(|c| c.id.clone()).collect();

@@ -11,6 +11,7 @@ use std::path::Path;
 use std::time::Duration;
 use tokio::time::Instant;
 
+/// Number of connections whose latency is measured.
 const CONNECTIONS: usize = 500;
 /// Timeout for each attempt while waiting for the firewall rule. It is short, because an attempt made before the rule
 /// exists gets no response and must not delay the next one.

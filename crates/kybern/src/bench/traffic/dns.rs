@@ -23,8 +23,9 @@ pub(super) fn run(netns: &Path, server: SocketAddr, name: &str, rate: Option<u32
     })?;
     socket.set_read_timeout(Some(RECV_TIMEOUT))?;
     let query = build_query(name);
-    let (start, mut send_times, mut latencies) =
-        (Instant::now(), vec![Instant::now(); usize::from(u16::MAX) + 1], Vec::new());
+    let (start, mut latencies) = (Instant::now(), Vec::new());
+    // The time at which each query was sent, indexed by its transaction ID.
+    let mut send_times = vec![Instant::now(); usize::from(u16::MAX) + 1];
     let send_query = |id: u16, send_times: &mut Vec<Instant>| -> io::Result<()> {
         send_times[usize::from(id)] = Instant::now();
         socket.send(&[&id.to_be_bytes()[..], &query].concat()).map(drop)
@@ -44,7 +45,8 @@ pub(super) fn run(netns: &Path, server: SocketAddr, name: &str, rate: Option<u32
         }
         match socket.recv(&mut buffer) {
             Ok(_) => {
-                latencies.push(send_times[usize::from(u16::from_be_bytes([buffer[0], buffer[1]]))].elapsed());
+                let id = u16::from_be_bytes([buffer[0], buffer[1]]);
+                latencies.push(send_times[usize::from(id)].elapsed());
                 in_flight -= 1;
             }
             // All queries in flight are lost.

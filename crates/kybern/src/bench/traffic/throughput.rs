@@ -34,10 +34,8 @@ pub(super) fn run(from: &Path, to: &Path, address: IpAddr) -> Result<()> {
     drop(sender);
     let bytes = receiver.join().map_err(|_| anyhow!("the receiver panicked"))??;
     let (seconds, cpu_seconds_used) = (start.elapsed().as_secs_f64(), cpu_seconds()? - cpu_at_start);
-    println!(
-        "{}",
-        json!({ "gbit": bytes as f64 * 8e-9 / seconds, "gbit_per_cpu": bytes as f64 * 8e-9 / cpu_seconds_used })
-    );
+    let gigabits = bytes as f64 * 8e-9;
+    println!("{}", json!({ "gbit": gigabits / seconds, "gbit_per_cpu": gigabits / cpu_seconds_used }));
     Ok(())
 }
 
