@@ -1,6 +1,6 @@
 //! Configuration defaults, and values that cannot be configured.
 
-// Defaults that a library needs too are declared there.
+// These defaults are declared in the library crates that also need them.
 pub use kybern_node_agent::defaults::*;
 pub use kybern_rbac::config::{AUTHORIZED_TTL, UNAUTHORIZED_TTL};
 

@@ -288,9 +288,10 @@ impl Agent {
             streams,
             |(streams, api), cancel| async move { streams.run(&api, cancel).await },
         );
-        let api = KubeletApi::new(&self.config, Arc::new(components.api.fail_fast()), handlers, self.ids.clone());
-        if let Some(api) = api {
-            tasks.spawn_once("kubelet API", api.run(tasks.cancel.clone()));
+        let kubelet_api =
+            KubeletApi::new(&self.config, Arc::new(components.api.fail_fast()), handlers, self.ids.clone());
+        if let Some(kubelet_api) = kubelet_api {
+            tasks.spawn_once("kubelet API", kubelet_api.run(tasks.cancel.clone()));
         }
     }
 

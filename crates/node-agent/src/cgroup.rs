@@ -416,7 +416,7 @@ fn ensure_v2(mount: &Path, cgroup: &str, limits: &Limits) -> Result<()> {
         create_dir(&path)?;
     }
     if let Some(shares) = limits.shares {
-        // The kernel's documented conversion of [2, 262144] to [1, 10000].
+        // Map the range of CPU shares, [2, 262144], linearly to the range of weights, [1, 10000].
         write(path.join("cpu.weight"), 1 + (shares - 2) * 9999 / 262_142)?;
     }
     if let Some(quota) = limits.quota {

@@ -160,7 +160,7 @@ fn can_restart_offline(pod: &Pod, volumes: &BTreeMap<String, PersistentVolume>) 
     let is_terminated = pod.metadata.deletion_timestamp.is_some() || matches!(phase, Some("Succeeded" | "Failed"));
     let is_shared = |volume: &PersistentVolume| {
         let modes = volume.spec.as_ref().and_then(|s| s.access_modes.as_ref());
-        modes.is_some_and(|m| !m.is_empty() && m.iter().all(|m| m.ends_with("Many")))
+        modes.is_some_and(|modes| !modes.is_empty() && modes.iter().all(|mode| mode.ends_with("Many")))
     };
     !is_stateful && !is_terminated && claim_names(pod).iter().all(|c| volumes.get(c).is_some_and(is_shared))
 }

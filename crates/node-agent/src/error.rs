@@ -78,10 +78,10 @@ pub enum Error {
         /// The cause.
         reason: String,
     },
-    /// A settings file cannot be used.
+    /// A settings file or a flag cannot be used.
     #[error("{path}: {reason}")]
     Settings {
-        /// The file.
+        /// The file or the flag.
         path: String,
         /// The cause.
         reason: String,

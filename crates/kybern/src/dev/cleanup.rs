@@ -39,18 +39,13 @@ pub fn kill_processes(cluster: &Cluster) -> Result<()> {
 pub fn kill_orphans(cluster: &Cluster) -> Result<()> {
     let program = std::env::current_exe()?;
     let program_name = program.file_name().unwrap_or_default().to_os_string();
-    for _ in 0..MAX_ATTEMPTS {
+    let runs_this_program = |pid: &Pid| {
+        let Ok(exe) = std::fs::read_link(format!("/proc/{pid}/exe")) else { return false };
         // Compare only the prefix: if the binary has been replaced, the `exe` link ends with " (deleted)".
-        let orphans: Vec<Pid> = find_processes(cluster)
-            .into_iter()
-            .filter(|pid| {
-                std::fs::read_link(format!("/proc/{pid}/exe")).is_ok_and(|exe| {
-                    exe.file_name().is_some_and(|file_name| {
-                        file_name.to_string_lossy().starts_with(&*program_name.to_string_lossy())
-                    })
-                })
-            })
-            .collect();
+        exe.file_name().is_some_and(|name| name.to_string_lossy().starts_with(&*program_name.to_string_lossy()))
+    };
+    for _ in 0..MAX_ATTEMPTS {
+        let orphans: Vec<Pid> = find_processes(cluster).into_iter().filter(runs_this_program).collect();
         if orphans.is_empty() {
             return Ok(());
         }

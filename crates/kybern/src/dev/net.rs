@@ -113,16 +113,16 @@ fn attach(cluster: &Cluster, name: &str, host: Option<&Host>) -> Result<()> {
 
 /// Creates a veth pair in the bridge's namespace, and moves one end to the host.
 fn make_link(cluster: &Cluster, port: &str, host: Option<&Host>, host_link: &str) -> Result<()> {
-    let target = match host {
-        Some(host) => netns::path(&cluster.netns(host)),
-        None => "/proc/self/ns/net".into(),
+    let target_netns = match host {
+        Some(host) => {
+            let path = netns::path(&cluster.netns(host));
+            std::fs::canonicalize(&path).unwrap_or(path)
+        }
+        // The path is opened on a thread that has entered the bridge's namespace, so refer to the machine's namespace
+        // through this process's PID.
+        None => format!("/proc/{}/ns/net", std::process::id()).into(),
     };
     let (port, temporary_name, host_link) = (port.to_owned(), format!("t-{port}"), host_link.to_owned());
-    // The path is opened on a thread that has entered the bridge's namespace, so refer to the machine's namespace
-    // through this process's PID.
-    let resolved_target = std::fs::canonicalize(&target).unwrap_or(target);
-    let target_netns =
-        if host.is_none() { format!("/proc/{}/ns/net", std::process::id()).into() } else { resolved_target };
     in_netns(&cluster.bridge_netns(), move || async move {
         let links = Links::open()?;
         links.add_veth(&port, &temporary_name, MTU).await?;

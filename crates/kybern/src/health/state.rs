@@ -71,10 +71,11 @@ impl ClusterState {
     /// Fails if no server responds, or if the user is not an administrator.
     pub async fn load(connection: &HttpConfig) -> Result<Self> {
         let api = HttpTransport::new(connection.clone())?;
-        let (members, has_quorum) = match find_members(&api, false).await {
+        let (current, possibly_stale) = (ServersRequest::default(), ServersRequest { is_stale: true, remove: None });
+        let (members, has_quorum) = match find_members(&api, &current).await {
             Ok(members) => (members, true),
             // Without a quorum, a server can only return its possibly stale copy of the member list.
-            Err(error) => (find_members(&api, true).await.map_err(|_| error)?, false),
+            Err(error) => (find_members(&api, &possibly_stale).await.map_err(|_| error)?, false),
         };
         let servers = join_all(members.into_iter().map(|entry| load_server(connection, entry))).await;
         let mut state = Self { now: SystemClock::default().now(), servers, has_quorum, ..Self::default() };
@@ -101,8 +102,8 @@ impl ClusterState {
     async fn load_logs(&mut self, api: &HttpTransport) {
         let failed_containers = self.list("pods").iter().flat_map(|pod| {
             let statuses = ["initContainerStatuses", "containerStatuses"].map(|key| items(&pod["status"][key]));
-            let failed_containers = statuses.into_iter().flatten().filter(|status| last_failure(status).is_some());
-            failed_containers.map(move |status| (pod, text(&status["name"])))
+            let failed_statuses = statuses.into_iter().flatten().filter(|status| last_failure(status).is_some());
+            failed_statuses.map(move |status| (pod, text(&status["name"])))
         });
         let lines = join_all(failed_containers.take(MAX_LOGS).map(async |(pod, container)| {
             let path = format!(
@@ -141,9 +142,9 @@ pub(super) fn last_failure(status: &Value) -> Option<&Value> {
     (terminated["exitCode"] != 0 && !is_running).then_some(terminated)
 }
 
-async fn find_members(api: &HttpTransport, allow_stale: bool) -> Result<Vec<ServerEntry>> {
-    let request = kybern_json::to_vec(&ServersRequest { is_stale: allow_stale, ..ServersRequest::default() })?;
-    let members = api.post_raw(members::PATH, request.into()).await.context("cannot list the cluster's servers")?;
+async fn find_members(api: &HttpTransport, request: &ServersRequest) -> Result<Vec<ServerEntry>> {
+    let body = kybern_json::to_vec(request)?;
+    let members = api.post_raw(members::PATH, body.into()).await.context("cannot list the cluster's servers")?;
     kybern_json::from_slice(&members).context("cannot read the server's response")
 }
 

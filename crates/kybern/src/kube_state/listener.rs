@@ -37,8 +37,9 @@ const ACCESS_REVIEW_PATH: &str = "/apis/authorization.k8s.io/v1/selfsubjectacces
 const MAX_CONCURRENT_RESPONSES: usize = 8;
 /// A connection without an authorized request is closed once this many newer connections have been accepted.
 const MAX_UNAUTHORIZED_CONNECTIONS: usize = 64;
-/// Time limits for a TLS handshake and for the header of a request.
+/// Time limit for a TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Time limit for receiving a request's headers.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(90);
 /// Pause after a failed accept, which usually means that the process is out of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);

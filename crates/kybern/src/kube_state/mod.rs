@@ -63,11 +63,12 @@ fn encode_kind(kind: &KindMetrics, objects: &dyn Lister) -> Vec<String> {
 }
 
 fn add_object(kind: &KindMetrics, object: &Value, samples: &mut Samples) {
-    let text = |field: &str| text(&object["metadata"][field]);
-    let labels = [("namespace", text("namespace")), (kind.name_label, text("name")), ("uid", text("uid"))];
+    let metadata = |field: &str| text(&object["metadata"][field]);
+    let labels = [("namespace", metadata("namespace")), (kind.name_label, metadata("name")), ("uid", metadata("uid"))];
     let is_shown = |(name, value): &(&str, &str)| match *name {
         "uid" => kind.has_uid,
-        name => name != "namespace" || !value.is_empty(),
+        "namespace" => !value.is_empty(),
+        _ => true,
     };
     let labels: Vec<(&str, &str)> = labels.into_iter().filter(is_shown).collect();
     let mut samples = ObjectSamples::new(samples, &labels);

@@ -98,8 +98,8 @@ impl DirectoryContent {
                 if depth < MAX_DEPTH && !file_name.starts_with('.') {
                     self.add_directory(&path, &format!("{name}/"), depth + 1)?;
                 }
-            } else if let Some(is_chart) = classify_file(&path, file_name) {
-                self.add_file(name, path, is_chart)?;
+            } else if let Some(kind) = classify_file(&path, file_name) {
+                self.add_file(name, path, kind == FileKind::Chart)?;
             } else if !path.exists() {
                 // A dangling symlink. It may point to a directory on a disk that is not mounted yet.
                 self.skipped.insert(name);
@@ -152,17 +152,24 @@ fn contains_path_or_parent(names: &BTreeSet<String>, file: &str) -> bool {
     names.contains(file) || file.match_indices('/').any(|(end, _)| names.contains(&file[..end]))
 }
 
-/// Returns `Some(true)` for a chart, `Some(false)` for a manifest, and None for any other file.
-fn classify_file(path: &Path, name: &str) -> Option<bool> {
+/// The kinds of files that are applied to the cluster.
+#[derive(PartialEq, Eq)]
+enum FileKind {
+    Manifest,
+    Chart,
+}
+
+/// Returns the kind of a file, or None if it is neither a manifest nor a chart.
+fn classify_file(path: &Path, name: &str) -> Option<FileKind> {
     if name.starts_with('.') || name.ends_with(VALUES_SUFFIX) {
         return None;
     }
     if path.is_dir() {
-        return Some(true);
+        return Some(FileKind::Chart);
     }
     match path.extension()?.to_str()? {
-        "yaml" | "yml" | "json" => Some(false),
-        "tgz" => Some(true),
+        "yaml" | "yml" | "json" => Some(FileKind::Manifest),
+        "tgz" => Some(FileKind::Chart),
         _ => None,
     }
 }

@@ -2,8 +2,8 @@
 //! server that has the file writes an entry that describes its copy, and the server that applies the manifest writes
 //! the result.
 //!
-//! The servers use full permissions to delete the objects that a record lists, so only administrators must be able to
-//! change a record. That is why it is a Secret in kube-system, where nobody else can write Secrets.
+//! The servers use full permissions to delete the objects that a record lists, so ordinary users must not be able to
+//! change a record. That is why records are Secrets in kube-system, which only administrators can write.
 
 use super::objects::ObjectId;
 use base64::{Engine as _, engine::general_purpose::STANDARD};

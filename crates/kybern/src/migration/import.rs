@@ -197,10 +197,12 @@ impl<'a> Importer<'a> {
         Ok(())
     }
 
+    /// Reports a key of an unknown resource as skipped. The keys that belong to kube-apiserver itself are not reported.
     fn skip_unknown(&mut self, key: &str) {
-        let path = key.strip_prefix(etcd_keys::ROOT).and_then(|path| path.split_once('/'));
-        if let Some((resource, name)) = path.filter(|_| !INTERNAL_PREFIXES.iter().any(|prefix| key.starts_with(prefix)))
-        {
+        if INTERNAL_PREFIXES.iter().any(|prefix| key.starts_with(prefix)) {
+            return;
+        }
+        if let Some((resource, name)) = key.strip_prefix(etcd_keys::ROOT).and_then(|path| path.split_once('/')) {
             self.report.record_skipped(resource, name, "Kybern does not have this resource");
         }
     }

@@ -114,21 +114,19 @@ impl Selection {
             return self.prepare_core(plural, &key, object);
         }
         let label = |name: &str| object["metadata"]["labels"][name].as_str();
-        let reason = match label("kube-aggregator.kubernetes.io/automanaged") {
-            Some(_) => Some(RECREATED),
-            _ if (group, plural) == (GROUP, IP_ADDRESSES) && label(MANAGED_BY_LABEL) == Some(IP_ALLOCATOR) => {
-                Some("the new cluster records the addresses of Services itself")
-            }
-            _ if label("svccontroller.k3s.cattle.io/svcname").is_some() => Some(BUILT_IN),
-            _ if label("endpointslice.kubernetes.io/managed-by")
-                .is_some_and(|name| SLICE_CONTROLLERS.contains(&name)) =>
-            {
-                Some(RECREATED)
-            }
-            _ if plural == "endpointslices" && label(SERVICE_NAME_LABEL) == Some("kubernetes") => Some(RECREATED),
-            _ => None,
-        };
-        reason.map_or(Ok(()), Err)
+        if label("kube-aggregator.kubernetes.io/automanaged").is_some() {
+            return Err(RECREATED);
+        }
+        if (group, plural) == (GROUP, IP_ADDRESSES) && label(MANAGED_BY_LABEL) == Some(IP_ALLOCATOR) {
+            return Err("the new cluster records the addresses of Services itself");
+        }
+        if label("svccontroller.k3s.cattle.io/svcname").is_some() {
+            return Err(BUILT_IN);
+        }
+        let is_managed_slice =
+            label("endpointslice.kubernetes.io/managed-by").is_some_and(|name| SLICE_CONTROLLERS.contains(&name));
+        let is_api_server_slice = plural == "endpointslices" && label(SERVICE_NAME_LABEL) == Some("kubernetes");
+        if is_managed_slice || is_api_server_slice { Err(RECREATED) } else { Ok(()) }
     }
 
     fn prepare_core(&self, plural: &str, key: &str, object: &mut Value) -> Result<(), &'static str> {
@@ -206,7 +204,8 @@ mod tests {
     /// Prepares an object for migration, assuming that the old cluster has three Services: `manual`, `web` and
     /// `kubernetes`.
     fn prepare(direction: Direction, resource: (&str, &str), object: &Value) -> Result<Value, &'static str> {
-        let mut selection = Selection::new(direction, false);
+        let keeps_tokens = false;
+        let mut selection = Selection::new(direction, keeps_tokens);
         for (name, selector) in [("manual", json!(null)), ("web", json!({"app": "web"})), ("kubernetes", json!(null))] {
             let metadata = json!({"namespace": "default", "name": name});
             selection.add_service(&json!({"metadata": metadata, "spec": {"selector": selector}}));
@@ -286,7 +285,8 @@ mod tests {
         let without_token = prepare(Direction::Import, ("", "secrets"), &token).unwrap();
         assert_eq!(without_token["data"], json!({"namespace": "eA=="}));
         let mut prepared = token.clone();
-        Selection::new(Direction::Import, true).prepare("", "secrets", &mut prepared).unwrap();
+        let keeps_tokens = true;
+        Selection::new(Direction::Import, keeps_tokens).prepare("", "secrets", &mut prepared).unwrap();
         assert_eq!(prepared, token);
         assert!(prepare(Direction::Import, ("", "secrets"), &secret("bootstrap.kubernetes.io/token")).is_err());
         let other = secret("Opaque");

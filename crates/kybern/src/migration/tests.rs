@@ -118,7 +118,8 @@ async fn exported_objects_are_the_same_after_an_import() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("snapshot.db");
     let open = || open_checked(&sample.path, Some(&passphrase()));
-    let export_report = export(&open, &file, true).unwrap();
+    let include_secrets = true;
+    let export_report = export(&open, &file, include_secrets).unwrap();
     assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
     let (data_dir, imported) = import_file(&file, &ImportOptions::default());
     assert_eq!(imported.report.migrated(), export_report.migrated(), "{}\n{}", export_report, imported.report);
@@ -156,14 +157,16 @@ async fn secrets_are_exported_only_on_request() {
     let sample = Sample::of(&store, &keys);
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("snapshot.db");
-    let report = export(&|| open_checked(&sample.path, Some(&passphrase())), &file, false).unwrap().to_string();
+    let open = || open_checked(&sample.path, Some(&passphrase()));
+    let include_secrets = false;
+    let report = export(&open, &file, include_secrets).unwrap().to_string();
     assert!(report.contains("secrets (default/login): only --include-secrets"), "{report}");
     let content = fs::read(&file).unwrap();
     assert!(!content.windows(5).any(|part| part == b"xyzzy"));
     let mut snapshot = Snapshot::open(Cursor::new(content)).unwrap();
     let stored_keys: Vec<Bytes> = snapshot.latest_keys().unwrap().map(|kv| kv.unwrap().key).collect();
     assert!(stored_keys.iter().any(|key| key == "/registry/services/specs/default/web"), "{stored_keys:?}");
-    let failed_export = export(&|| open_checked(&file, Some(&passphrase())), &file, false);
+    let failed_export = export(&|| open_checked(&file, Some(&passphrase())), &file, include_secrets);
     assert!(failed_export.is_err());
     assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1, "no temporary file is left");
 }

@@ -81,7 +81,7 @@ fn webhook_client(path: &Path) -> Result<(String, Fetcher)> {
     let context = || path.display().to_string();
     let connection = Kubeconfig::load(path).and_then(|k| k.http_config()).with_context(context)?;
     let url = connection.servers.first().with_context(context)?.clone();
-    let token = connection.token.and_then(|token| token());
+    let token = connection.token.and_then(|read_token| read_token());
     Ok((url, Fetcher::new(connection.tls, token)))
 }
 

@@ -51,16 +51,17 @@ impl Reloader {
             Err(error) => return tracing::error!("cannot reload the configuration: {error:#}"),
         };
         let (role, record) = (&new_settings.role, new_settings.to_record());
-        let changes = compare(role, &self.in_use, &record);
-        let changed_keys = |is_reloadable: bool| {
-            let changed_keys =
-                changes.iter().filter(|change| change.is_reloadable == is_reloadable).map(|change| change.key.as_str());
-            changed_keys.collect::<Vec<_>>().join(", ")
-        };
-        tracing::info!(changed = changed_keys(true), "reloaded the configuration");
-        let keys_needing_restart = changed_keys(false);
+        let (mut reloaded_keys, mut keys_needing_restart) = (Vec::new(), Vec::new());
+        for change in compare(role, &self.in_use, &record) {
+            if change.is_reloadable {
+                reloaded_keys.push(change.key);
+            } else {
+                keys_needing_restart.push(change.key);
+            }
+        }
+        tracing::info!(changed = reloaded_keys.join(", "), "reloaded the configuration");
         if !keys_needing_restart.is_empty() {
-            tracing::warn!("restart the service to change these settings: {keys_needing_restart}");
+            tracing::warn!("restart the service to change these settings: {}", keys_needing_restart.join(", "));
         }
         self.in_use = after_reload(role, &self.in_use, &record);
         new_settings.save_record(&self.in_use);

@@ -99,9 +99,8 @@ async fn serve(
     let manager = server.cert_manager.clone();
     let renewal_task = supervise::spawn("certificate-renewal", &stop, move |stop| manager.clone().run_renewal(stop));
     let api_task = server.serve_api(listener, clients, &stop)?;
-    // Having no peers is not enough to mean that this server creates the cluster: that is also the case after `kybern
-    // server recover`. A recovered server's `--token` is the one that it once joined with, and must not be stored as a
-    // new cluster's token.
+    // Check `--server` too, because a server also has no peers after `kybern server recover`. A recovered server's
+    // `--token` is the one that it once joined with, and must not be stored as a new cluster's token.
     let creates_cluster = peers.is_none() && server.config.join_url.is_none();
     let leader_task = server.run_leader_tasks(creates_cluster, &stop)?;
     match stop.run_until_cancelled(ensure_member(&server.config, &server.store, peers.as_deref())).await {
@@ -246,6 +245,7 @@ impl Server {
     /// Returns the controller that applies the files in this server's manifests directory.
     fn manifest_controller(&self, stop: &CancellationToken) -> ManifestController {
         let api = self.transport.clone();
+        // Term 0 turns off the leader check, because every server applies manifests.
         let writer = Writer::new(api.clone(), manifests::MANAGER, 0);
         let (clock, ids) = (Arc::new(self.snapshots.clock), Arc::new(SystemIdGenerator));
         let data_dir = self.config.data_dir.clone();
@@ -453,6 +453,7 @@ fn grpc_peers(cert_manager: &CertificateManager, api: &ApiServer, store_id: u64)
 /// Returns the configuration for this server's certificates and the administrator's kubeconfig. The DNS names of the
 /// `kubernetes` Service are added when the serving certificate is issued.
 pub(super) fn certificate_config(config: &ServerConfig) -> certificates::CertificateConfig {
+    // The `kubernetes` Service has the first address in each Service range.
     let service_ips = config.service_cidr.addresses_at(1).map(|a| a.to_string());
     let own_names = [config.name.clone(), config.address.to_string()];
     let vip = config.vip.map(|a| a.to_string());

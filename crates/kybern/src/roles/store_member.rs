@@ -88,6 +88,7 @@ async fn start_store(
 struct Membership {
     /// ID of the cluster, if the server is creating or joining it now. None on a restart.
     cluster: Option<String>,
+    /// This server's member ID. None on a restart.
     member: Option<u64>,
     /// Members to join. None if this server creates (or has created) the cluster.
     peers: Option<Vec<String>>,
@@ -103,8 +104,8 @@ async fn resolve_membership(
     let dir = store_dir(config);
     let stored_identity = RaftStore::identity(&dir).map_err(|error| with_remedy(config, error))?;
     match (key_store.keys(), stored_identity, &config.join_url) {
-        (Some(keys), Some((cluster, member)), join) => {
-            if join.is_some() {
+        (Some(keys), Some((cluster, member)), join_url) => {
+            if join_url.is_some() {
                 check_same_cluster(config, &keys, &cluster)?;
             }
             let peers = (member != RaftStore::FIRST_MEMBER).then(|| join::load_peers(&config.data_dir));

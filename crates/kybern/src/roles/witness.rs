@@ -77,7 +77,7 @@ async fn receive_keys(
         let servers_changed = async { members.wait_for(|current| api_urls(current) != server_urls).await.is_ok() };
         tokio::select! {
             () = receive => return,
-            servers_changed = servers_changed => if !servers_changed { return },
+            is_channel_open = servers_changed => if !is_channel_open { return },
         }
     }
 }

@@ -137,7 +137,8 @@ fn fill(staging: &Path, mut reader: SnapshotReader, now: Timestamp) -> Result<Re
     let store_dir = staging.join("store");
     let mut builder = StoreBuilder::create(&store_dir, revision_raise(header.created, now))?;
     fs::set_permissions(&store_dir, Permissions::from_mode(0o700))?;
-    let node_keys = Keys::new("", "nodes", false);
+    let is_namespaced = false;
+    let node_keys = Keys::new("", "nodes", is_namespaced);
     let (mut key_count, mut old_servers) = (0, Vec::new());
     while let Some(chunk) = reader.next_chunk()? {
         for row in rows(&chunk) {

@@ -132,7 +132,8 @@ impl ProgramFiles {
     }
 
     fn save_record(&self, record: &TrialRecord) -> Result<()> {
-        Ok(write_private(&self.record_path(), &kybern_json::to_vec(record)?, false)?)
+        let restrict_dir = false;
+        Ok(write_private(&self.record_path(), &kybern_json::to_vec(record)?, restrict_dir)?)
     }
 
     /// Returns the state of the trial. None if there is no trial.
@@ -225,7 +226,8 @@ impl ProgramFiles {
     pub fn record_failure(&self, reason: &str, program: &Path) -> Result<()> {
         let program = FileHash::of_file(program).with_context(|| format!("cannot read {}", program.display()))?;
         let record = FailureRecord { reason: reason.to_owned(), program };
-        Ok(write_private(&self.failure_file(), &kybern_json::to_vec(&record)?, false)?)
+        let restrict_dir = false;
+        Ok(write_private(&self.failure_file(), &kybern_json::to_vec(&record)?, restrict_dir)?)
     }
 
     /// Returns why the last upgrade failed, or None if it did not fail.

@@ -1,6 +1,7 @@
 //! The `kybern` executable on this host: reports its status, installs a new version, and runs the new version's trial.
 //!
-//! A new version is on trial until `kybern upgrade` confirms that it works. Otherwise the host rolls back.
+//! A new version is on trial until `kybern upgrade` confirms that it works. Without that confirmation, the host rolls
+//! back.
 
 use super::files::{ProgramFiles, replace_program};
 use super::{FileHash, HostAction, HostStatus, NewVersion, decode};
@@ -30,8 +31,9 @@ pub const PROGRAM_VARIABLE: &str = "KYBERN_PROGRAM";
 pub const TRIAL_TIMEOUT: Duration = Duration::from_secs(600);
 /// Time after which the process kills itself if it has not shut down.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
-/// Timeouts for one run of the package manager, and for one check of the new program.
+/// Timeout for one run of the package manager.
 const PACKAGE_TIMEOUT: Duration = Duration::from_secs(900);
+/// Timeout for one check of the new program.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum time for an installation: three runs of the package manager, and two checks.
 pub const INSTALL_TIMEOUT: Duration = Duration::from_secs(3 * PACKAGE_TIMEOUT.as_secs() + 2 * CHECK_TIMEOUT.as_secs());

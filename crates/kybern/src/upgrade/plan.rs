@@ -27,7 +27,7 @@ pub struct Host {
     pub version: String,
     /// True if the host has the new version, or if it is a witness that can only be upgraded manually.
     pub is_done: bool,
-    /// True if it runs a new version that has not been confirmed yet. A host that is not confirmed soon rolls back.
+    /// True if it runs a new version that has not been confirmed yet. Without a timely confirmation, it rolls back.
     pub is_on_trial: bool,
     /// The problem that prevents its upgrade, and how to fix it. Empty if there is none.
     pub problem: String,

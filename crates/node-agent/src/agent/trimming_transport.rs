@@ -89,7 +89,7 @@ fn trim(object: Object, trim_fields: TrimFn) -> Object {
     trim_fields(&mut document);
     let Ok(json) = kybern_json::to_vec(&document) else { return object };
     let metadata = Arc::new(trim_metadata(&object.metadata));
-    // The copy has no spare capacity.
+    // Copy the JSON, so that the cache does not hold on to the vector's spare capacity.
     Object { metadata, revision: object.revision, bytes: Bytes::copy_from_slice(&json) }
 }
 

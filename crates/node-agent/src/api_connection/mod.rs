@@ -172,6 +172,7 @@ impl ApiConnection {
                 let server = wait_for_server(&mut self.state.connected_server.subscribe()).await;
                 let disconnect = last_disconnect_token.insert(server.disconnect);
                 match self.state.call(server.channel, request.clone()).await {
+                    // A server's rejection carries a Status in its details, so this is a connection error.
                     Err(e) if e.details().is_empty() => last_error = transport_error(&e),
                     Err(e) => return Err(grpc_error(&e)),
                     Ok(response) if (200..300).contains(&response.code) => return Ok(response.body),
@@ -269,6 +270,7 @@ impl ClusterConnection for ApiConnection {
         let request = self.state.request(PoliciesRequest {});
         let updates = client.policies(request).await.map_err(|e| grpc_error(&e))?.into_inner();
         let server_changed = async move { drop(connected_server.changed().await) };
+        // The stream ends at its first error, or when the connection moves to another server.
         Ok(updates.scan((), |(), update| std::future::ready(update.ok())).take_until(server_changed).boxed())
     }
 }

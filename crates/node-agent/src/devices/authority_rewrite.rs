@@ -42,7 +42,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 pub(super) async fn wait_until_free(socket: &Path) {
     let mut is_logged = false;
     while is_in_use(socket).await {
-        if !std::mem::replace(&mut is_logged, true) {
+        if !is_logged {
+            is_logged = true;
             tracing::error!(
                 socket = %socket.display(),
                 "another kubelet runs on this machine; stop it, or set --kubelet-root-dir to another directory"

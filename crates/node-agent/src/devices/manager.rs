@@ -56,7 +56,7 @@ pub struct DeviceManager {
     boot_id: String,
     state: Mutex<State>,
     counts: watch::Sender<DeviceCounts>,
-    pods: PodNotifier,
+    pod_notifier: PodNotifier,
 }
 
 /// A request for devices.
@@ -77,7 +77,7 @@ pub struct DeviceRequest<'a> {
 impl DeviceManager {
     /// Creates a manager and loads the allocations that were saved before the agent restarted. After a reboot, plugins
     /// have to prepare the devices again.
-    pub fn new(paths: Paths, file: StateFile, pods: PodNotifier) -> Self {
+    pub fn new(paths: Paths, file: StateFile, pod_notifier: PodNotifier) -> Self {
         let boot_id = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default().trim().to_owned();
         let mut saved: SavedState = file.load();
         if saved.boot_id != boot_id {
@@ -87,7 +87,7 @@ impl DeviceManager {
         let inventory = DeviceInventory { resources, allocations: saved.allocations };
         let counts = watch::Sender::new(inventory.counts());
         let state = Mutex::new(State { inventory, ..State::default() });
-        Self { paths, file, boot_id, state, counts, pods }
+        Self { paths, file, boot_id, state, counts, pod_notifier }
     }
 
     /// Subscribes to the device counts.
@@ -176,7 +176,7 @@ impl DeviceManager {
         if is_added_or_removed {
             self.save();
         }
-        self.pods.notify(affected_pods);
+        self.pod_notifier.notify(affected_pods);
     }
 
     fn publish_counts(&self, state: &State) {

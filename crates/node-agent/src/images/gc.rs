@@ -68,7 +68,8 @@ fn is_imported(image: &pb::Image) -> bool {
 /// Returns how many bytes must be freed to bring disk usage down to `low` percent, or 0 if usage does not exceed `high`
 /// percent.
 pub fn bytes_to_free(disk: FsStats, (high, low): (u8, u8)) -> i64 {
-    let (used, percent_of_disk) = (disk.size - disk.free, |percent: u8| disk.size / 100 * i64::from(percent));
+    let used = disk.size - disk.free;
+    let percent_of_disk = |percent: u8| disk.size / 100 * i64::from(percent);
     if used > percent_of_disk(high) { used - percent_of_disk(low) } else { 0 }
 }
 

@@ -1,5 +1,5 @@
-//! A registry mirror that serves image content from other nodes. Only this node's containerd uses the mirror, and tries
-//! it before any registry.
+//! A registry mirror that serves image content from other nodes. Its only client is this node's containerd, which tries
+//! the mirror before any registry.
 //!
 //! The mirror serves content by digest only, so the registry always resolves tags and authorises pulls. containerd
 //! verifies the digest of all content, and falls back to the registry for missing content.

@@ -119,6 +119,7 @@ enum PullState {
         message: String,
         at: Timestamp,
         backoff: SignedDuration,
+        /// True once the failure has been reported as `ErrImagePull`. From then on, the reason is `ImagePullBackOff`.
         reported: bool,
     },
 }

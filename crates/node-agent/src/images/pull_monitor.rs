@@ -65,7 +65,10 @@ impl PullActivity {
         // containerd names a download `TYPE-DIGEST`, for example `layer-sha256:...`.
         let is_referenced = |name: &str| name.split_once('-').is_some_and(|(_, digest)| referenced.contains(digest));
         self.downloads.retain(|name, _| leased.contains(name) || is_referenced(name));
-        if !self.downloads.is_empty() || referenced.is_empty() {
+        // After its last download, this pull may be waiting for another pull to unpack a shared layer. All layers that
+        // are being unpacked then count as this pull's activity.
+        let has_downloaded_everything = self.downloads.is_empty() && !referenced.is_empty();
+        if !has_downloaded_everything {
             self.layers.retain(|name, _| leased.contains(name));
         }
         Self { leased, ..self }

@@ -52,6 +52,7 @@ impl AllowedImages {
                 .then(|| Self::Prefix(prefix.into()))
                 .ok_or_else(|| format!("{text}: only the end can be *"));
         }
+        // `normalise` appends `:latest` only to a reference that has neither a tag nor a digest.
         let full = reference::normalise(text).filter(|full| full.ends_with(":latest") && !text.ends_with(":latest"));
         let full = full.ok_or_else(|| format!("{text}: must be an image without tag and digest, or end with /*"))?;
         Ok(Self::Repository(reference::repository(&full).to_owned()))
@@ -255,8 +256,9 @@ impl PullRecords {
         let running = self.running.lock();
         let expected_files: BTreeSet<String> = images.iter().map(|image| file_name(&image.id)).collect();
         for (_, file) in files(&self.records_dir).into_iter().filter(|(name, _)| !expected_files.contains(name)) {
-            let record = read_file::<PulledRecord>(&file);
-            if !record.is_ok_and(|r| r.is_some_and(|r| r.last_updated_time >= listed_at)) {
+            let record = read_file::<PulledRecord>(&file).ok().flatten();
+            let is_newer_than_list = record.is_some_and(|record| record.last_updated_time >= listed_at);
+            if !is_newer_than_list {
                 remove(&file);
             }
         }

@@ -13,10 +13,8 @@ pub fn normalise(text: &str) -> Option<String> {
         None => (rest, None),
     };
     let (registry, repository) = split_registry(path);
-    let is_valid = is_valid_repository(&repository)
-        && tag.is_none_or(is_valid_tag)
-        && digest
-            .is_none_or(|d| d.strip_prefix("sha256:").is_some_and(|h| h.len() == 64 && h.bytes().all(is_lower_hex)));
+    let is_valid =
+        is_valid_repository(&repository) && tag.is_none_or(is_valid_tag) && digest.is_none_or(is_valid_digest);
     if !is_valid {
         return None;
     }
@@ -60,6 +58,10 @@ fn split_registry(path: &str) -> (String, String) {
         Some(_) => ("docker.io".into(), path.into()),
         None => ("docker.io".into(), format!("library/{path}")),
     }
+}
+
+fn is_valid_digest(digest: &str) -> bool {
+    digest.strip_prefix("sha256:").is_some_and(|hash| hash.len() == 64 && hash.bytes().all(is_lower_hex))
 }
 
 fn is_lower_hex(b: u8) -> bool {

@@ -380,15 +380,20 @@ impl CertificateManager {
                 .run_until_cancelled(request_client_certificate(self.transport.clone(), &self.node, &*self.ids))
                 .await;
             let Some(result) = result else { return };
-            match result
-                .and_then(|renewed| self.store.save(&renewed).and_then(|()| on_renewed(&renewed)).map(|()| renewed))
-            {
+            let save_and_use = |renewed: Credential| -> Result<Credential> {
+                self.store.save(&renewed)?;
+                on_renewed(&renewed)?;
+                Ok(renewed)
+            };
+            match result.and_then(save_and_use) {
                 Ok(renewed) => {
                     credential = renewed;
                     renew_at = credential.renew_at();
                     CLIENT_CERTIFICATE.set_expiry(credential.expires_at());
-                    // The requester may have stopped waiting.
-                    request.map(|request| request.send(()).ok());
+                    if let Some(request) = request {
+                        // The requester may have stopped waiting.
+                        request.send(()).ok();
+                    }
                 }
                 Err(e) => {
                     tracing::warn!(error = %e, ?credential, "cannot renew the node's certificate");

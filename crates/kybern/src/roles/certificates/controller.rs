@@ -146,7 +146,7 @@ impl RotationController {
             RotationStep::Start(_) | RotationStep::Switch | RotationStep::DropOld => {
                 let Some(new_keys) = next_keys(&step, &keys, now)? else { return Ok(RETRY_DELAY) };
                 tracing::info!(?step, generation = new_keys.rotation.generation, "created a new set of keys");
-                self.write_keys(&new_keys, stored_keys.map(|w| w.object.revision)).await?;
+                self.write_keys(&new_keys, stored_keys.map(|secret| secret.object.revision)).await?;
                 return Ok(RETRY_DELAY);
             }
         };

@@ -155,7 +155,8 @@ impl CertificateManager {
 
     /// Returns the identity that this server presents to extension API servers.
     pub(in crate::roles) fn front_proxy(&self) -> FrontProxy {
-        FrontProxy { identity: self.front_proxy.0.clone(), authorities: self.front_proxy.1.subscribe() }
+        let (identity, authorities) = &self.front_proxy;
+        FrontProxy { identity: identity.clone(), authorities: authorities.subscribe() }
     }
 
     /// Returns a receiver that is notified of every new set of keys.
@@ -180,8 +181,10 @@ impl CertificateManager {
         if let Some(authenticator) = &*self.authenticator.lock() {
             authenticator.set_authorities(keys.client_ca.trusted())?;
         }
-        self.peer.1.replace(keys.peer_ca.trusted())?;
-        self.relay.1.replace(keys.server_ca.trusted())?;
+        let (_, peer_trust) = &self.peer;
+        let (_, relay_trust) = &self.relay;
+        peer_trust.replace(keys.peer_ca.trusted())?;
+        relay_trust.replace(keys.server_ca.trusted())?;
         self.replace_certificates(&leaves)?;
         let (generation, phase) = (keys.rotation.generation, keys.phase());
         self.current_keys.store(keys);
@@ -211,11 +214,14 @@ impl CertificateManager {
     }
 
     fn replace_certificates(&self, leaves: &LeafCertificates) -> Result<()> {
+        let (peer_identity, _) = &self.peer;
+        let (relay_identity, _) = &self.relay;
+        let (front_proxy_identity, client_authorities) = &self.front_proxy;
         self.serving.replace(&leaves.serving)?;
-        self.peer.0.replace(&leaves.peer)?;
-        self.relay.0.replace(&leaves.relay)?;
-        self.front_proxy.0.replace(&leaves.front_proxy)?;
-        self.front_proxy.1.send_replace(Arc::new(leaves.client_authorities.clone()));
+        peer_identity.replace(&leaves.peer)?;
+        relay_identity.replace(&leaves.relay)?;
+        front_proxy_identity.replace(&leaves.front_proxy)?;
+        client_authorities.send_replace(Arc::new(leaves.client_authorities.clone()));
         *self.issued_at.lock() = leaves.issued_at;
         Ok(())
     }

@@ -66,9 +66,9 @@ pub(super) fn next_step(input: &PlanInput<'_>) -> RotationStep {
         return requested_rotation.parse().map_or(RotationStep::Finish, RotationStep::Start);
     }
     let request = rotation.request.parse::<RotationRequest>();
-    // Nodes do not need the key that encrypts Secrets.
-    let nodes =
-        if request.as_ref().is_ok_and(|r| r.kind == RotationKind::Sealing) { Some(&[][..]) } else { input.nodes };
+    let is_sealing = request.as_ref().is_ok_and(|request| request.kind == RotationKind::Sealing);
+    // Nodes do not need the key that encrypts Secrets, so its rotation waits for none of them.
+    let nodes = if is_sealing { Some(&[][..]) } else { input.nodes };
     let Some(nodes) = nodes else { return RotationStep::WatchNodes };
     let lagging = nodes.iter().filter(|(_, installed)| *installed < rotation.generation).map(|(name, _)| name);
     if let Some(names) = join_names(lagging) {

@@ -43,6 +43,7 @@ impl RotationInformers {
             .unwrap_or_default()
     }
 
+    /// Returns the Secret that holds the keys, if it exists.
     pub(super) fn keys(&self) -> Option<kybern_client::store::Item> {
         self.secret.get(&namespaced_name(&secret_target()))
     }

@@ -150,6 +150,7 @@ pub(super) fn server_data(server: &str, generation: u64) -> Value {
 /// Returns a Secret that holds `keys` in encrypted form. `revision` becomes its `resourceVersion`.
 pub(super) fn keys_to_secret(keys: &ClusterKeys, revision: Option<u64>) -> Result<Value> {
     let sealed = keys.sealing.seal(keys.to_bundle()?.as_bytes(), SECRET_NAME.as_bytes())?;
+    // The stored value is base64 text. The second encoding is the one that all values in a Secret's `data` have.
     let mut secret = json!({
         "apiVersion": "v1", "kind": "Secret", "type": "kybern.io/cluster-keys",
         "metadata": { "name": SECRET_NAME, "namespace": NAMESPACE },

@@ -227,7 +227,7 @@ impl Bucket {
         let key = self.key(name);
         let request = S3Request { first_bytes: Some(MAX_PREAMBLE_BYTES), ..S3Request::new(Method::GET, &key, "") };
         let (mut body, mut preamble) = (self.request(request).await?.into_body(), Vec::new());
-        // Stop after `MAX_PREAMBLE_BYTES` bytes, because the service may ignore the `Range` header and send the whole file.
+        // Stop at `MAX_PREAMBLE_BYTES`, because the service may ignore the `Range` header and send the whole file.
         while preamble.len() < MAX_PREAMBLE_BYTES
             && let Some(frame) = tokio::time::timeout(RESPONSE_TIMEOUT, body.frame()).await?
         {

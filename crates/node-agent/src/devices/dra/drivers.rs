@@ -259,13 +259,14 @@ impl DriverMonitor {
             let Some(drivers) = self.drivers.upgrade() else { return };
             let expiry = drivers.state.lock().health.get(&self.name).and_then(DriverHealth::next_expiry);
             drop(drivers);
-            let far_future = Instant::now() + Duration::from_secs(3600);
+            // If there is no report that could expire, any long delay will do.
+            let wake_at = expiry.unwrap_or_else(|| Instant::now() + Duration::from_secs(3600));
             tokio::select! {
                 report = reports.message() => match report {
                     Ok(Some(report)) => self.change_health(|health| health.update(report.devices, Instant::now())),
                     Ok(None) | Err(_) => return,
                 },
-                () = tokio::time::sleep_until(expiry.unwrap_or(far_future)) => {
+                () = tokio::time::sleep_until(wake_at) => {
                     self.change_health(|health| health.expire(Instant::now()));
                 }
             }

@@ -47,9 +47,10 @@ impl DriverHealth {
             let expires_at =
                 now + timeout.map_or(DEFAULT_TIMEOUT, |seconds| Duration::from_secs(seconds.min(MAX_TIMEOUT_SECONDS)));
             let id = device.device.unwrap_or_default();
-            let (key, message) = ((id.pool_name, id.device_name), truncate_message(device.message));
-            let health = DeviceHealth { health, message };
-            if self.get(&key.0, &key.1) != health {
+            let health = DeviceHealth { health, message: truncate_message(device.message) };
+            let is_changed = self.get(&id.pool_name, &id.device_name) != health;
+            let key = (id.pool_name, id.device_name);
+            if is_changed {
                 changed_devices.push(key.clone());
             }
             self.0.insert(key, (health, expires_at));

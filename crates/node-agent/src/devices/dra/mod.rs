@@ -53,7 +53,9 @@ impl ClaimManager {
         let claims = Arc::new(Mutex::new(file.load::<Claims>()));
         let (shared_claims, notifier) = (claims.clone(), pod_notifier.clone());
         let on_health_change = move |driver: &str, devices: &[(String, String)]| {
-            let is_changed = |d: &PreparedDevice| devices.iter().any(|(p, n)| (p, n) == (&d.pool, &d.device));
+            let is_changed = |prepared: &PreparedDevice| {
+                devices.iter().any(|(pool, name)| *pool == prepared.pool && *name == prepared.device)
+            };
             let claims = shared_claims.lock();
             let affected_claims =
                 claims.values().filter(|c| c.drivers.get(driver).into_iter().flatten().any(is_changed));
@@ -85,9 +87,14 @@ impl ClaimManager {
         let pod_uid = pod.metadata.uid.clone().unwrap_or_default();
         let _locks = self.lock_claims(required_claims.keys().cloned().collect()).await;
         let mut batches: BTreeMap<&String, (&DriverClient, Vec<pb::Claim>)> = BTreeMap::new();
-        for claim in required_claims.values().filter(|claim| !self.add_consumer(claim, &pod_uid)) {
+        for claim in required_claims.values() {
+            let is_prepared = self.add_consumer(claim, &pod_uid);
+            if is_prepared {
+                continue;
+            }
             for (name, driver) in &claim.drivers {
-                batches.entry(name).or_insert((driver, Vec::new())).1.push(claim.request.clone());
+                let (_, requests) = batches.entry(name).or_insert((driver, Vec::new()));
+                requests.push(claim.request.clone());
             }
         }
         // Save first, so that the claims are unprepared later even if a driver fails halfway.
