@@ -120,9 +120,9 @@ impl ReferenceManager {
 
     fn start_watch(&self, key: ObjectKey) -> WatchedObject {
         let cancel = self.cancel.child_token();
-        let selection =
-            Selection { namespace: key.1.clone(), fields: format!("metadata.name={}", key.2), ..Selection::default() };
-        let resource = Resource::new("", "v1", key.0);
+        let (plural, namespace, name) = key.clone();
+        let selection = Selection { namespace, fields: format!("metadata.name={name}"), ..Selection::default() };
+        let resource = Resource::new("", "v1", plural);
         let informer = Informer::start(self.transport.clone(), resource, selection, None, cancel.clone());
         let entries = Arc::downgrade(&self.entries);
         informer.add_handler(Box::new(move |_| {

@@ -247,12 +247,8 @@ fn mirror_receives_rewritten_names_and_its_own_credentials() {
             let [credentials] = registries.credentials(&image).try_into().expect("the mirror's login");
             cri.pull(&image, Some(credentials)).await.unwrap_or_else(|e| panic!("{mirror}: {e}"));
             let pulled_image = cri.image(&image).await.expect("image").expect("the image exists");
-            assert!(
-                pulled_image
-                    .repo_digests
-                    .iter()
-                    .any(|name| name.split('@').next() == image.rsplit_once(':').map(|i| i.0))
-            );
+            let repository = image.rsplit_once(':').map(|(repository, _tag)| repository);
+            assert!(pulled_image.repo_digests.iter().any(|name| name.split('@').next() == repository));
             let served_paths = std::mem::take(&mut *registry.served_paths.lock().expect("lock"));
             assert!(served_paths.iter().any(|path| path == expected_path), "{mirror}: {served_paths:?}");
         }

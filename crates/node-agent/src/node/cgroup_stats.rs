@@ -249,7 +249,7 @@ impl CgroupFiles<'_> {
     /// Returns the total stall time in seconds, from a line such as `some avg10=0.00 avg60=0.00 avg300=0.00 total=123`.
     fn pressure(&self, file: &str, line_prefix: &str) -> Option<f64> {
         let text = self.read(file)?;
-        let total = text.lines().find(|text| text.starts_with(line_prefix))?.rsplit_once("total=")?.1;
+        let total = text.lines().find(|line| line.starts_with(line_prefix))?.rsplit_once("total=")?.1;
         Some(total.parse::<f64>().ok()? / MICROS_PER_SECOND)
     }
 }

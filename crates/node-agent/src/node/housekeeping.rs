@@ -97,11 +97,13 @@ impl Housekeeper {
         let timestamp = now.strftime("%Y%m%d-%H%M%S").to_string();
         log_failure("rotate container logs", log_rotation::rotate_logs(&*self.runtime, &self.paths, &timestamp).await);
         log_failure("set the CPU shares of the QoS classes", self.set_qos_shares());
-        log_failure("remove unused images", self.remove_unused_images(state, false).await);
+        let under_pressure = false;
+        log_failure("remove unused images", self.remove_unused_images(state, under_pressure).await);
         let mut shortages = self.find_shortages();
         if shortages.iter().any(|s| s.signal.pressure() == Pressure::Disk) {
             log_failure("remove the containers of ended pods", self.remove_ended_pods().await);
-            log_failure("remove unused images", self.remove_unused_images(state, true).await);
+            let under_pressure = true;
+            log_failure("remove unused images", self.remove_unused_images(state, under_pressure).await);
             shortages = self.find_shortages();
         }
         state.pressure_history.record(&shortages, now);
@@ -185,13 +187,13 @@ impl Housekeeper {
     async fn evict_pod(&self, shortage: &Shortage) -> Result<()> {
         let (summary, pods, signal) = (self.stats.summary().await?, self.active_pods(), shortage.signal);
         let (paths, cgroups) = (self.paths.clone(), self.cgroups.clone());
-        let measure = move || {
+        let measure_all = move || {
             let measure = |pod: &Pod| {
                 eviction_candidate(pod, pod_stats(&summary, pod).unwrap_or(&Value::Null), signal, &paths, &cgroups)
             };
             pods.iter().map(measure).collect()
         };
-        let candidates: Vec<EvictionCandidate> = tokio::task::spawn_blocking(measure).await.unwrap_or_default();
+        let candidates: Vec<EvictionCandidate> = tokio::task::spawn_blocking(measure_all).await.unwrap_or_default();
         let Some(victim) = pressure::select_victim(&candidates) else {
             tracing::warn!(
                 resource = shortage.signal.resource(),
@@ -391,7 +393,8 @@ fn directory_size_without(dir: &Path, excluded: &[&str]) -> i64 {
                 continue;
             }
             let Ok(meta) = entry.metadata() else { continue };
-            if meta.dev() != device || !meta.is_dir() && meta.nlink() > 1 && !seen_inodes.insert(meta.ino()) {
+            let is_hard_linked = !meta.is_dir() && meta.nlink() > 1;
+            if meta.dev() != device || (is_hard_linked && !seen_inodes.insert(meta.ino())) {
                 continue;
             }
             total += meta.blocks() * BLOCK_SIZE;

@@ -99,7 +99,8 @@ impl StatsProvider {
             let reference =
                 json!({ "name": label(POD_NAME), "namespace": label(POD_NAMESPACE), "uid": label(POD_UID) });
             let entry = self.container_stats(&label(CONTAINER_NAME), container, stats, now);
-            pods.entry(label(POD_UID)).or_insert_with(|| (reference, Vec::new())).1.push(entry);
+            let (_, containers) = pods.entry(label(POD_UID)).or_insert_with(|| (reference, Vec::new()));
+            containers.push(entry);
         }
         let ids: HashSet<&str> = running.iter().map(|(container, _)| container.id.as_str()).collect();
         self.samples.lock().retain(|id, _| id == NODE_KEY || ids.contains(id.as_str()));

@@ -10,11 +10,17 @@ use rustls::ClientConfig;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+/// The inputs from which the client configurations are built.
+struct TlsState {
+    /// The servers' CAs (PEM).
+    ca: String,
+    credential: Option<Credential>,
+}
+
 /// The node's TLS settings.
 pub struct NodeTls {
     ca_file: PathBuf,
-    /// The servers' CAs (PEM) and the node's credential.
-    state: Mutex<(String, Option<Credential>)>,
+    state: Mutex<TlsState>,
     client_config: ArcSwap<ClientConfig>,
     anonymous_config: ArcSwap<ClientConfig>,
 }
@@ -30,7 +36,7 @@ impl NodeTls {
             ca_file: ca_file.to_owned(),
             client_config: ArcSwap::from(tls_config(ca, credential)?),
             anonymous_config: ArcSwap::from(tls_config(ca, None)?),
-            state: Mutex::new((ca.to_owned(), credential.cloned())),
+            state: Mutex::new(TlsState { ca: ca.to_owned(), credential: credential.cloned() }),
         }))
     }
 
@@ -50,8 +56,8 @@ impl NodeTls {
     /// When the credential cannot be used. The previous credential then stays in use.
     pub fn set_credential(&self, credential: &Credential) -> Result<()> {
         let mut state = self.state.lock();
-        self.client_config.store(tls_config(&state.0, Some(credential))?);
-        state.1 = Some(credential.clone());
+        self.client_config.store(tls_config(&state.ca, Some(credential))?);
+        state.credential = Some(credential.clone());
         Ok(())
     }
 
@@ -62,18 +68,18 @@ impl NodeTls {
     /// the node off from its cluster permanently). After an error, the current CAs stay in use.
     pub fn set_ca(&self, ca: &str) -> Result<()> {
         let mut state = self.state.lock();
-        if state.0 == ca {
+        if state.ca == ca {
             return Ok(());
         }
-        let (old, new) = (parse_certificates(&state.0)?, parse_certificates(ca)?);
+        let (old, new) = (parse_certificates(&state.ca)?, parse_certificates(ca)?);
         if !new.iter().any(|c| old.contains(c)) {
             return Err(Error::Certificate("the published CAs include none of the trusted CAs".into()));
         }
-        let (client_config, anonymous_config) = (tls_config(ca, state.1.as_ref())?, tls_config(ca, None)?);
+        let (client_config, anonymous_config) = (tls_config(ca, state.credential.as_ref())?, tls_config(ca, None)?);
         private_file::replace(&self.ca_file, ca).map_err(Error::file("replace", &self.ca_file))?;
         self.client_config.store(client_config);
         self.anonymous_config.store(anonymous_config);
-        ca.clone_into(&mut state.0);
+        ca.clone_into(&mut state.ca);
         Ok(())
     }
 }

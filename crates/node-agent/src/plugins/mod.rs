@@ -128,7 +128,8 @@ impl PluginManager {
         // An event without a name means that the kernel's queue overflowed.
         let Some(name) = &event.name else { return self.rescan(events) };
         let Some(path) = self.directories.get(&event.wd).map(|dir| dir.join(name)) else { return };
-        match (event.mask.contains(AddWatchFlags::IN_ISDIR), event.mask.intersects(REMOVED)) {
+        let (is_dir, is_removed) = (event.mask.contains(AddWatchFlags::IN_ISDIR), event.mask.intersects(REMOVED));
+        match (is_dir, is_removed) {
             (true, true) => self.rescan(events),
             (true, false) => self.scan(events, path),
             (false, true) => self.remove(&path),

@@ -38,7 +38,8 @@ impl PodWorker {
                 || if self.is_static { None } else { admission_checks::node_state_rejection(pod, &state) };
             admission_checks::feature_rejection(pod, &ctx.features).or_else(node_state_rejection)
         };
-        let mut admission = if is_running { None } else { find_rejection() }.map_or(Ok(()), Err);
+        let rejection = if is_running { None } else { find_rejection() };
+        let mut admission = rejection.map_or(Ok(()), Err);
         if admission.is_ok() && !is_running {
             admission = tokio::select! {
                 allocated = ctx.resources.allocate(pod) => allocated,

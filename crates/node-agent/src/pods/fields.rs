@@ -100,7 +100,9 @@ pub fn resource_value(
         "cpu" => (amount.milli(), divisor.milli()),
         _ => (amount.value(), divisor.value()),
     };
-    Ok(amount.div_euclid(divisor.max(1)).saturating_add(i64::from(amount.rem_euclid(divisor.max(1)) > 0)).to_string())
+    let divisor = divisor.max(1);
+    let has_remainder = amount.rem_euclid(divisor) > 0;
+    Ok(amount.div_euclid(divisor).saturating_add(i64::from(has_remainder)).to_string())
 }
 
 #[cfg(test)]
@@ -133,15 +135,11 @@ mod tests {
         let context = FieldContext { cpu_milli: 2000, memory: 1 << 30, ..Default::default() };
         let value = |resource: &str, divisor: &str| {
             let selector = kybern_json::from_value(json!({"resource": resource, "divisor": divisor})).unwrap();
-            resource_of(&container, &context, &selector)
+            resource_value(&container, &context, &selector).unwrap()
         };
         assert_eq!(value("limits.cpu", "0"), "2");
         assert_eq!(value("limits.cpu", "1m"), "1500");
         assert_eq!(value("limits.memory", "1Mi"), "100");
         assert_eq!(value("requests.memory", "1"), (100 << 20).to_string());
-    }
-
-    fn resource_of(container: &Container, context: &FieldContext, selector: &ResourceFieldSelector) -> String {
-        resource_value(container, context, selector).unwrap()
     }
 }

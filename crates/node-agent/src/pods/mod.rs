@@ -183,7 +183,7 @@ impl PodWorkers {
                 Some(command) = commands.recv() => self.handle_command(command),
                 Some(event) = container_events.recv() => self.notify_worker(&event.id),
                 Some(result) = self.workers.join_next_with_id() => self.handle_worker_end(result),
-                Ok(()) = network_ready.changed() => self.notify_worker(""), // Notifies all workers.
+                Ok(()) = network_ready.changed() => self.notify_all_workers(),
                 _ = relist.tick() => self.relist_with_metrics().await,
             }
         }
@@ -194,8 +194,9 @@ impl PodWorkers {
     fn restore_pods(&mut self) {
         let pods = self.context.checkpoints.as_ref().map(|store| store.restore()).unwrap_or_default();
         tracing::info!(pods = pods.len(), "cannot reach any server; starting pods from their checkpoints");
+        let is_static = false;
         for pod in pods {
-            self.update_pod(pod, false);
+            self.update_pod(pod, is_static);
         }
     }
 
@@ -233,10 +234,14 @@ impl PodWorkers {
     /// Notifies the worker whose pod owns the exited container with this ID. An empty ID notifies all workers.
     fn notify_worker(&mut self, id: &str) {
         if id.is_empty() {
-            self.handles.values().for_each(|h| h.notify.notify_one());
+            self.notify_all_workers();
         } else if let Some(notify) = self.context.notifiers.lock().get(id).cloned() {
             tokio::spawn(notify_when_ended(self.context.runtime.clone(), id.to_owned(), notify));
         }
+    }
+
+    fn notify_all_workers(&self) {
+        self.handles.values().for_each(|handle| handle.notify.notify_one());
     }
 
     /// Handles a worker that has finished, either because its pod is gone or because it panicked and must be restarted.
@@ -296,15 +301,16 @@ impl PodWorkers {
     fn start_static_pods(&mut self) {
         for pod in self.static_pods.clone() {
             let new_pod = &pod.metadata;
-            let has_old = self.handles.iter().any(|(uid, handle)| {
+            let has_predecessor = self.handles.iter().any(|(uid, handle)| {
                 let old_pod = &handle.involved_object;
                 handle.is_static
                     && new_pod.uid != *uid
                     && new_pod.name == old_pod.name
                     && new_pod.namespace == old_pod.namespace
             });
-            if !has_old {
-                self.update_pod(pod, true);
+            if !has_predecessor {
+                let is_static = true;
+                self.update_pod(pod, is_static);
             }
         }
     }
@@ -340,7 +346,8 @@ impl PodWorkers {
             handle.pod.send_replace(None);
         }
         if let Some(new) = delta.new {
-            self.update_pod(new.object, false);
+            let is_static = false;
+            self.update_pod(new.object, is_static);
         }
     }
 

@@ -146,15 +146,15 @@ pub fn allocate_resources(
         }
         return None;
     }
-    let (pod_requests, available) = (resources::pod_requests(pod), available());
+    let ((cpu_request, memory_request), available) = (resources::pod_requests(pod), available());
     if let Some(policy) = available.static_policy.filter(|_| resources::qos_class(pod) == QosClass::Guaranteed) {
         let message = format!("Resize is infeasible for Guaranteed Pods alongside {policy}");
         return Some(PendingResize { reason: "Infeasible".into(), message });
     }
-    let amounts = [
-        ("cpu", pod_requests.0, available.allocatable.0, available.requested.0),
-        ("memory", pod_requests.1, available.allocatable.1, available.requested.1),
-    ];
+    let (cpu_capacity, memory_capacity) = available.allocatable;
+    let (cpu_used, memory_used) = available.requested;
+    let amounts =
+        [("cpu", cpu_request, cpu_capacity, cpu_used), ("memory", memory_request, memory_capacity, memory_used)];
     for (name, requested, capacity, _) in amounts {
         if requested > capacity {
             let message =

@@ -107,7 +107,7 @@ fn huge_page_limits(sizes: &[i64], requested: impl Fn(&str) -> i64) -> BTreeMap<
 }
 
 /// Returns the largest sum of `amount` over containers that run at the same time. An init container runs alongside the
-/// sidecars that are declared before it. Returns `None` if `amount` does so for any container.
+/// sidecars that are declared before it. Returns `None` if any container has no amount.
 fn peak_amount(spec: &PodSpec, amount: impl Fn(&Container) -> Option<Quantity>) -> Option<Quantity> {
     let (mut running_total, mut init_peak) = (Quantity::ZERO, Quantity::ZERO);
     for (container, container_type) in spec::non_ephemeral(spec) {

@@ -72,18 +72,18 @@ async fn run_sandbox(worker: &mut PodWorker, pod: &Pod, attempt: u32) -> Result<
     let log_dir = std::path::PathBuf::from(&sandbox_config.log_directory);
     std::fs::create_dir_all(&log_dir).map_err(Error::file("create", &log_dir))?;
     worker.acquire_start_permit().await;
-    let _creation = context.sandbox_creations.register();
+    let _creation_guard = context.sandbox_creations.register();
     if worker.is_termination_requested() {
         return Ok(false);
     }
     let creation = context.runtime.run_sandbox(sandbox_config, &handler);
     tokio::pin!(creation);
-    let creation = tokio::select! {
+    let result = tokio::select! {
         biased;
-        creation = &mut creation => creation,
+        result = &mut creation => result,
         () = set_up_volumes_early(worker, pod) => creation.await,
     };
-    creation?;
+    result?;
     if context.cgroups.uses_systemd() {
         context.cgroups.ensure(&cgroup, &limits)?;
     }

@@ -106,25 +106,26 @@ pub(super) async fn start_container(
         Err(StartError::Error(e)) => Err(e),
         Err(StartError::PodTerminating) => Ok(false),
         Err(StartError::Image { waiting_reason, retry_at, image }) => {
-            Ok(record_waiting(worker, pod, name, (waiting_reason, retry_at), &image))
+            record_waiting(worker, pod, name, (waiting_reason, retry_at), &image);
+            Ok(false)
         }
         Err(StartError::Waiting { waiting_reason, retry_at }) => {
             let image = container.image.as_deref().unwrap_or_default();
-            Ok(record_waiting(worker, pod, name, (waiting_reason, Some(retry_at)), image))
+            record_waiting(worker, pod, name, (waiting_reason, Some(retry_at)), image);
+            Ok(false)
         }
     }
 }
 
-/// Records that a container has to wait, and emits events if the reason is new. Always returns false, which
-/// `start_container` passes on. During a pull or while a volume is not mounted, the container's status keeps its
-/// previous waiting reason.
+/// Records that a container has to wait, and emits events if the reason is new. During a pull or while a volume is
+/// not mounted, the container's status keeps its previous waiting reason.
 fn record_waiting(
     worker: &mut PodWorker,
     pod: &Pod,
     name: &str,
     (waiting_reason, retry_at): (WaitingReason, Option<Timestamp>),
     image: &str,
-) -> bool {
+) {
     let previous = worker.waiting_containers.get(name);
     let is_new = previous.is_none_or(|waiting| waiting.waiting_reason != waiting_reason);
     let reported = match waiting_reason.reason.as_str() {
@@ -144,7 +145,6 @@ fn record_waiting(
         );
     }
     worker.waiting_containers.insert(name.to_owned(), WaitingContainer { reported, waiting_reason, retry_at });
-    false
 }
 
 /// Records the events for a container that has to wait.

@@ -396,16 +396,15 @@ fn container_states(
         }
         RuntimeState::Created => (default_waiting_state(ctx, c, container_type), None),
         RuntimeState::Unknown => (unobserved_exit_state(), None),
-        RuntimeState::Exited => match ctx.waiting.get(&c.name) {
-            Some(waiting)
-                if !(waiting.reason.is_empty()
-                    || ctx.finished
-                    || container_type == ContainerType::Init && latest.exit_code == 0) =>
-            {
-                (waiting_state(&waiting.reason, &waiting.message), Some(exited_container_state(ctx, latest)))
+        RuntimeState::Exited => {
+            let is_final = ctx.finished || (container_type == ContainerType::Init && latest.exit_code == 0);
+            match ctx.waiting.get(&c.name) {
+                Some(waiting) if !is_final && !waiting.reason.is_empty() => {
+                    (waiting_state(&waiting.reason, &waiting.message), Some(exited_container_state(ctx, latest)))
+                }
+                _ => (exited_container_state(ctx, latest), None),
             }
-            _ => (exited_container_state(ctx, latest), None),
-        },
+        }
     }
 }
 

@@ -37,7 +37,7 @@ pub(super) fn stop_container(worker: &mut PodWorker, pod: &Pod, observed: &Obser
     let found = pod.spec.as_ref().and_then(|s| spec::find(s, stop.name));
     let hook = found.as_ref().and_then(|(c, _)| c.lifecycle.as_ref()?.pre_stop.clone());
     let target = found.map(|(c, _)| start::handler_target(&worker.context, pod, observed, &c, stop.id));
-    let stop = StopTask {
+    let task = StopTask {
         runtime: worker.context.runtime.clone(),
         events: worker.context.events.clone(),
         event_object: worker.container_event_object(pod, stop.name),
@@ -47,9 +47,9 @@ pub(super) fn stop_container(worker: &mut PodWorker, pod: &Pod, observed: &Obser
         running_ids: worker.running_ids.subscribe(),
         grace: Duration::from_secs(stop.grace.max(0).unsigned_abs()),
     };
-    let (id, notify, flags) = (stop.id.clone(), worker.notify.clone(), worker.flags.clone());
+    let (id, notify, flags) = (task.id.clone(), worker.notify.clone(), worker.flags.clone());
     tokio::spawn(async move {
-        let reason = match catch_panic("container stop", stop.run()).await {
+        let reason = match catch_panic("container stop", task.run()).await {
             Some(Ok(())) => return notify.notify_one(),
             Some(Err(e)) => e.to_string(),
             None => "the task panicked".to_owned(),

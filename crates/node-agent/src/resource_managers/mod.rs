@@ -179,8 +179,8 @@ impl ResourceManagers {
         // A plugin may need minutes to reset a device, or may hang. So devices are prepared without holding
         // `alignment_lock`, to avoid delaying other pods.
         for request in requests {
-            for request in device_requests(uid, request) {
-                let result = self.devices.prepare(request).await;
+            for device_request in device_requests(uid, request) {
+                let result = self.devices.prepare(device_request).await;
                 result.map_err(|e| AllocationError::Unexpected(e.to_string()))?;
             }
         }
@@ -266,8 +266,8 @@ impl ResourceManagers {
         request: &ContainerRequest,
         nodes: Option<NodeMask>,
     ) -> std::result::Result<(), AllocationError> {
-        for request in device_requests(uid, request).filter(|request| self.devices.is_managed(request.resource)) {
-            let result = self.devices.reserve(request, nodes).await;
+        for device_request in device_requests(uid, request).filter(|r| self.devices.is_managed(r.resource)) {
+            let result = self.devices.reserve(device_request, nodes).await;
             result.map_err(|e| AllocationError::Unexpected(e.to_string()))?;
         }
         Ok(())
@@ -364,11 +364,12 @@ impl ResourceManagers {
         }
         let assignments = self.assignments.lock();
         let assignment = assignments.of_container(uid, &c.name);
-        let memory = assignment.iter().flat_map(|a| &a.memory).flat_map(|block| block.nodes.clone());
+        let memory_nodes = assignment.iter().flat_map(|a| &a.memory).flat_map(|block| block.nodes.clone());
         Ok(PreparedContainer {
             edits,
             cpus: self.cpus_of(&assignments, uid, &c.name).to_string(),
-            memory_nodes: memory.collect::<CpuSet>().to_string(),
+            // A list of NUMA nodes has the same format as a list of CPUs.
+            memory_nodes: memory_nodes.collect::<CpuSet>().to_string(),
             has_exclusive_cpus: assignment.is_some_and(|a| !a.cpus.is_empty()),
         })
     }

@@ -30,6 +30,10 @@ use tonic::transport::Channel;
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long containerd may take to exit after SIGTERM.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
+/// The first delay before containerd is restarted. It doubles with each restart.
+const MIN_BACKOFF: Duration = Duration::from_millis(100);
+/// The longest delay before a restart. The backoff is reset if containerd ran for longer than this.
+const MAX_BACKOFF: Duration = Duration::from_secs(30);
 /// The size in bytes above which the log is truncated.
 const MAX_LOG_BYTES: u64 = 64 << 20;
 /// The number of bytes to read from the end of the log to find its last line.
@@ -139,21 +143,21 @@ impl Containerd {
     /// ID is sent, which makes the agent check all containers.
     pub async fn supervise(&mut self, destinations: RuntimeEvents, cancel: CancellationToken) {
         self.is_in_use = true;
-        let mut backoff = Duration::from_millis(100);
+        let mut backoff = MIN_BACKOFF;
         loop {
             let start = tokio::time::Instant::now();
             tokio::select! {
                 () = cancel.cancelled() => return,
                 () = self.forward_events(&destinations) => {}
             }
-            if start.elapsed() > START_TIMEOUT {
-                backoff = Duration::from_millis(100);
+            if start.elapsed() > MAX_BACKOFF {
+                backoff = MIN_BACKOFF;
             }
             tokio::select! {
                 () = cancel.cancelled() => return,
                 () = tokio::time::sleep(backoff) => {}
             }
-            backoff = (backoff * 2).min(START_TIMEOUT);
+            backoff = (backoff * 2).min(MAX_BACKOFF);
             if let Err(e) = self.ensure_running().await {
                 tracing::error!(error = %e, "cannot restart containerd");
             }

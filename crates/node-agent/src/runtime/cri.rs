@@ -188,13 +188,15 @@ impl Runtime for CriClient {
         let result = with_timeout(CALL_TIMEOUT, "StopPodSandbox", self.runtime.clone().stop_pod_sandbox(request))
             .await
             .map(drop);
-        ignore_not_found(result, self.sandbox_status(id, false)).await
+        let verbose = false;
+        ignore_not_found(result, self.sandbox_status(id, verbose)).await
     }
     async fn remove_sandbox(&self, id: &str) -> Result<()> {
         let request = pb::RemovePodSandboxRequest { pod_sandbox_id: id.into() };
         let result =
             with_timeout(CALL_TIMEOUT, "RemovePodSandbox", self.runtime.clone().remove_pod_sandbox(request)).await;
-        ignore_not_found(result.map(drop), self.sandbox_status(id, false)).await
+        let verbose = false;
+        ignore_not_found(result.map(drop), self.sandbox_status(id, verbose)).await
     }
     async fn sandboxes(&self, pod_uid: Option<&str>) -> Result<Vec<pb::PodSandbox>> {
         let filter = pb::PodSandboxFilter { label_selector: pod_selector(pod_uid), ..Default::default() };

@@ -120,12 +120,13 @@ async fn read_until(channel: &mut Channel, stream: u32, suffix: &str) {
     }
 }
 
-fn logs_target(tail_lines: i64, follow: bool) -> StreamTarget {
+/// Returns a request that follows the container's log, starting with its last line.
+fn follow_log_target() -> StreamTarget {
     StreamTarget::Logs(pb::Logs {
         pod: "p".into(),
         container: "c".into(),
-        tail_lines: Some(tail_lines),
-        follow,
+        tail_lines: Some(1),
+        follow: true,
         stream: "All".into(),
         ..pb::Logs::default()
     })
@@ -140,15 +141,15 @@ async fn a_followed_log_ends_with_its_container() {
     write!(file, "{}{}", line("one"), line("two")).expect("write");
     let (handlers, container) = handlers(path);
     let (mut channel, pending, mut responses) = channel_pair();
-    let task = tokio::spawn(async move { handlers.serve(Some(logs_target(1, true)), pending).await });
+    let task = tokio::spawn(async move { handlers.serve(Some(follow_log_target()), pending).await });
     assert!(responses.recv().await.is_some());
-    read_until(&mut channel, 0, "two\n").await;
+    read_until(&mut channel, DATA_STREAM, "two\n").await;
     write!(file, "{}", line("three")).expect("write");
-    read_until(&mut channel, 0, "three\n").await;
+    read_until(&mut channel, DATA_STREAM, "three\n").await;
     write!(file, "{}", line("last line")).expect("write");
     container.running.store(false, std::sync::atomic::Ordering::SeqCst);
     drop(file);
-    read_until(&mut channel, 0, "last line\n").await;
+    read_until(&mut channel, DATA_STREAM, "last line\n").await;
     assert_eq!(channel.receiver.recv().await, Ok(None));
     task.await.expect("task");
 }
@@ -166,9 +167,9 @@ async fn a_followed_log_that_is_already_closed_ends_with_its_container() {
         std::fs::write(&path, "2024-05-01T10:00:00Z stdout F all\n").expect("write");
         let (handlers, container) = handlers(path);
         let (mut channel, pending, mut responses) = channel_pair();
-        let task = tokio::spawn(async move { handlers.serve(Some(logs_target(1, true)), pending).await });
+        let task = tokio::spawn(async move { handlers.serve(Some(follow_log_target()), pending).await });
         assert!(responses.recv().await.is_some());
-        read_until(&mut channel, 0, "all\n").await;
+        read_until(&mut channel, DATA_STREAM, "all\n").await;
         tokio::time::sleep(Duration::from_secs(60)).await;
         assert!(!task.is_finished(), "the container is still running");
         exit(&container);
@@ -244,10 +245,11 @@ async fn a_command_runs_through_the_runtimes_streaming_server() {
     let (mut channel, pending, mut responses) = channel_pair();
     let task = tokio::spawn(async move { command::relay_session(Ok(url), options, pending).await });
     assert!(responses.recv().await.is_some());
-    channel.sender.send(0, Bytes::from_static(b"hello")).await.expect("send");
-    read_until(&mut channel, 1, "HELLO").await;
-    channel.sender.end(0).expect("end");
-    read_until(&mut channel, 3, r#"{"exit":3}"#).await;
+    let (stdin, stdout, exit_status) = (0, 1, 3);
+    channel.sender.send(stdin, Bytes::from_static(b"hello")).await.expect("send");
+    read_until(&mut channel, stdout, "HELLO").await;
+    channel.sender.end(stdin).expect("end");
+    read_until(&mut channel, exit_status, r#"{"exit":3}"#).await;
     while channel.receiver.recv().await.expect("a clean close").is_some() {}
     task.await.expect("task");
 }
@@ -267,9 +269,9 @@ async fn a_port_is_reached_inside_the_pods_namespace() {
     let (mut channel, pending, _responses) = channel_pair();
     let target = StreamTarget::PortForward(pb::PortForward { port, ..pb::PortForward::default() });
     tokio::spawn(async move { handlers.serve(Some(target), pending).await });
-    channel.sender.send(0, Bytes::from_static(b"ping")).await.expect("send");
-    channel.sender.end(0).expect("end");
-    read_until(&mut channel, 0, "got ping").await;
+    channel.sender.send(DATA_STREAM, Bytes::from_static(b"ping")).await.expect("send");
+    channel.sender.end(DATA_STREAM).expect("end");
+    read_until(&mut channel, DATA_STREAM, "got ping").await;
     while channel.receiver.recv().await.expect("a clean close").is_some() {}
 }
 

@@ -139,11 +139,11 @@ fn to_object(value: &Value) -> Object {
     kybern_client::codec::parse_object(format!("{{\"metadata\":{metadata}{rest}}}").as_bytes()).expect("object")
 }
 
-fn selects(selection: &Selection, plural: &str, key: &Key) -> bool {
+fn selects(selection: &Selection, plural: &str, (resource, namespace, name): &Key) -> bool {
     let selected_name = selection.fields.strip_prefix("metadata.name=");
-    key.0 == plural
-        && (selection.namespace.is_empty() || selection.namespace == key.1)
-        && selected_name.is_none_or(|n| n == key.2)
+    resource == plural
+        && (selection.namespace.is_empty() || selection.namespace == *namespace)
+        && selected_name.is_none_or(|selected| selected == name.as_str())
 }
 
 fn merge(into: &mut Value, patch: &Value) {

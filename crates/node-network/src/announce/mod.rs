@@ -84,10 +84,11 @@ impl Announcer {
         }
         let mut deltas = [&services, &nodes, &slices].map(|i| i.subscribe());
         let mut cluster = ClusterState::default();
-        while let Ok(delta) = deltas[0].try_recv() {
+        let [service_deltas, node_deltas, _] = &mut deltas;
+        while let Ok(delta) = service_deltas.try_recv() {
             apply_delta(&delta, |event, object| cluster.apply_service(event, object));
         }
-        while let Ok(delta) = deltas[1].try_recv() {
+        while let Ok(delta) = node_deltas.try_recv() {
             apply_delta(&delta, |event, object| cluster.apply_node(event, object));
         }
         Self { address, api, slices, cluster, deltas }

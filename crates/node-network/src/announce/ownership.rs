@@ -111,14 +111,10 @@ impl ClusterState {
     /// Ranks the nodes for an address: ready nodes first, then by a hash of the address and the node's name. This
     /// spreads the addresses over the nodes, and when a node joins or leaves, only that node's addresses move.
     fn rank_nodes(&self, ip: IpAddr, names: BTreeSet<&str>) -> AnnouncedAddress {
-        let mut nodes: Vec<(bool, Vec<u8>, Node)> = Vec::new();
-        for name in names {
-            if let Some(node) = self.nodes.get(name) {
-                nodes.push((!node.ready, Sha256::digest(format!("{ip} {name}")).to_vec(), *node));
-            }
-        }
-        nodes.sort_by(|a, b| (a.0, &a.1).cmp(&(b.0, &b.1)));
-        AnnouncedAddress { ip, nodes: nodes.into_iter().map(|(.., node)| node).collect() }
+        let mut nodes: Vec<(&str, Node)> =
+            names.into_iter().filter_map(|name| Some((name, *self.nodes.get(name)?))).collect();
+        nodes.sort_by_cached_key(|(name, node)| (!node.ready, Sha256::digest(format!("{ip} {name}")).to_vec()));
+        AnnouncedAddress { ip, nodes: nodes.into_iter().map(|(_, node)| node).collect() }
     }
 }
 

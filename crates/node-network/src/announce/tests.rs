@@ -124,13 +124,13 @@ fn nodes_with_address(network: &TestNetwork) -> Vec<&'static str> {
 /// Waits until exactly one node has had the address for longer than it takes the nodes to detect each other. A shorter
 /// wait could return the wrong node, because at first each node assumes that it is alone.
 fn wait_for_single_owner(network: &TestNetwork) -> &'static str {
-    let (deadline, mut last_change) =
-        (Instant::now() + Duration::from_secs(30), (nodes_with_address(network), Instant::now()));
+    let deadline = Instant::now() + Duration::from_secs(30);
+    let (mut previous, mut changed_at) = (nodes_with_address(network), Instant::now());
     loop {
         let current = nodes_with_address(network);
         match current[..] {
-            [owner] if current == last_change.0 && last_change.1.elapsed() > 2 * super::NODE_TIMEOUT => return owner,
-            _ if current != last_change.0 => last_change = (current, Instant::now()),
+            [owner] if current == previous && changed_at.elapsed() > 2 * super::NODE_TIMEOUT => return owner,
+            _ if current != previous => (previous, changed_at) = (current, Instant::now()),
             _ => assert!(Instant::now() < deadline, "{current:?} have the address"),
         }
         std::thread::sleep(Duration::from_millis(50));

@@ -61,7 +61,8 @@ impl Cache {
 
     /// Stores an answer if it may be cached.
     pub(super) fn put(&self, key: CacheKey, reply: &DnsReply) {
-        let lifetime = ttl(&key.1, reply).min(MAX_TTL);
+        let (_, question) = &key;
+        let lifetime = ttl(question, reply).min(MAX_TTL);
         if lifetime.is_zero() {
             return;
         }

@@ -170,7 +170,8 @@ impl DnsServer {
         if let Some(cached) = self.cache.get(&key) {
             return cached;
         }
-        let Some(reply) = key.0.query(&key.1).await else { return DnsReply::with_code(ResponseCode::ServFail) };
+        let (upstream, question) = &key;
+        let Some(reply) = upstream.query(question).await else { return DnsReply::with_code(ResponseCode::ServFail) };
         self.cache.put(key, &reply);
         reply
     }

@@ -122,7 +122,7 @@ pub struct Zone {
     domain: String,
     services: HashMap<Box<str>, LazyObject<Service>>,
     slices: SliceIndex<LazyObject<Slice>>,
-    /// The keys of the headless Services, whose endpoints are found by reverse lookups.
+    /// The keys of the headless Services. A reverse lookup searches their endpoints.
     headless_services: HashSet<Box<str>>,
     /// Service keys (`name.namespace`) by cluster IP, for reverse lookups.
     service_by_ip: HashMap<IpAddr, Box<str>>,

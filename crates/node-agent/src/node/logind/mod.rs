@@ -31,9 +31,10 @@ pub(super) struct PendingShutdown {
 impl PendingShutdown {
     /// Releases the lock, so that the machine can shut down. Returns only if the shutdown is cancelled.
     pub(super) async fn release_lock(self) {
-        let Self { mut bus, inhibitor_lock: lock } = self;
-        drop(lock);
-        if let Err(e) = wait_for_signal(&mut bus, false).await {
+        let Self { mut bus, inhibitor_lock } = self;
+        drop(inhibitor_lock);
+        let shutting_down = false;
+        if let Err(e) = wait_for_signal(&mut bus, shutting_down).await {
             tracing::debug!(error = %e, "lost the connection to the system bus during the shutdown");
             std::future::pending().await
         }
@@ -59,7 +60,8 @@ pub(super) async fn wait_for_shutdown(
             "cannot extend logind's shutdown delay, so pods may be killed on shutdown: {e}; set InhibitDelayMaxSec={seconds} in logind.conf"
         );
     }
-    wait_for_signal(&mut bus, true).await?;
+    let shutting_down = true;
+    wait_for_signal(&mut bus, shutting_down).await?;
     Ok(PendingShutdown { bus, inhibitor_lock: lock })
 }
 

@@ -39,8 +39,9 @@ const NOT_REQUIRED_ANNOTATION: &str = "volume.kubernetes.io/node-expansion-not-r
 pub(super) struct Expansion {
     /// The claim that is being expanded.
     claim: PersistentVolumeClaim,
-    /// The new capacity, which `bytes` holds as a number.
+    /// The new capacity.
     capacity: Quantity,
+    /// The new capacity in bytes.
     bytes: i64,
     /// True if another node has already reported the new capacity.
     is_reported: bool,

@@ -153,8 +153,9 @@ impl VolumeState {
     /// name from the pod's [`PodRecord`].
     pub(super) fn add_removed_pod(&mut self, uid: &str, name: &str) {
         self.record.pods.insert(uid.to_owned(), PodRecord::new(name));
-        let published_mount = || PodMount::new(MountStatus::Idle, true);
-        self.mounts.entry(uid.to_owned()).or_insert_with(published_mount).cancel.cancel();
+        let is_published = true;
+        let new_mount = || PodMount::new(MountStatus::Idle, is_published);
+        self.mounts.entry(uid.to_owned()).or_insert_with(new_mount).cancel.cancel();
     }
 
     /// Checks that a pod may use the volume alongside the pods that already use it.

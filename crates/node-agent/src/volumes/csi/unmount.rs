@@ -96,7 +96,7 @@ impl CsiVolumes {
         run_blocking(move || record_copy.remove_target(&paths, &pod_uid_copy)).await.map_err(step_error)?;
         let may_mount_late = record.pods.get(pod_uid).is_some_and(|pod| pod.may_mount_late);
         if may_mount_late {
-            // This comes before the pod is removed from the volume's record, so that one of the two always lists it.
+            // Record the late mount first, so that the pod is always listed there or in the volume's record.
             self.record_late_mount(record.clone(), pod_uid.to_owned()).await;
         }
         if let Some(volume) = self.volumes.lock().get_mut(id) {

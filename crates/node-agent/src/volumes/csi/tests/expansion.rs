@@ -47,7 +47,7 @@ async fn a_pod_checks_its_mounted_volume_again_when_the_driver_registers() {
     let pod = pod_with_claim("u1", "v");
     node.mount(&pod).await;
     node.restart();
-    // Only the restarted agent knows this handle.
+    // Use a new `Notify`, so that only the restarted agent can notify it.
     node.notify = Arc::default();
     node.references = ReferenceManager::new(node.writer.transport().clone(), None, CancellationToken::new());
     node.set_up_once(&pod, now()).await.unwrap();
