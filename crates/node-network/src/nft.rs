@@ -201,9 +201,8 @@ mod tests {
         });
         netns::delete(&name).unwrap();
         let reported_by_step = outcome.unwrap();
-        assert!(
-            !reported_by_step[0].1 && reported_by_step[1..].iter().all(|(_, is_reported)| *is_reported),
-            "{reported_by_step:?}"
-        );
+        let ((_, is_own_change_reported), external_changes) = reported_by_step.split_first().unwrap();
+        assert!(!is_own_change_reported, "{reported_by_step:?}");
+        assert!(external_changes.iter().all(|(_, is_reported)| *is_reported), "{reported_by_step:?}");
     }
 }

@@ -1,6 +1,7 @@
 //! The rows that result from applying log entries: values, events and the `applied` record.
 //!
-//! Until they are written, they only refer to the events that the replay window and the watchers share.
+//! The rows are not encoded until they are written. Before that, they share their events with the replay window and the
+//! watchers, so nothing is copied.
 
 use crate::column_families::{Family, append_events_row, append_value_row, meta};
 use crate::model::{Event, KeyValue, Revision};

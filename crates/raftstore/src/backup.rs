@@ -234,7 +234,8 @@ mod tests {
             }
             assert!(rows(&chunk[..chunk.len() - 1]).any(|kv| kv.is_err()), "a truncated chunk is an error");
         }
-        assert_eq!((chunk_count > 1, keys), (true, 300));
+        assert!(chunk_count > 1);
+        assert_eq!(keys, 300);
         builder.finish("restored", snapshot.revision).unwrap();
         assert_eq!(RaftStore::identity(dir.path()).unwrap(), Some(("restored".to_owned(), FIRST_MEMBER)));
     }

@@ -68,8 +68,8 @@ impl ReadBarrier {
 /// Returns true if this member is the leader and the only voter, and has applied its whole log. No entry can be
 /// committed without being in the only voter's log. That includes a membership change, so no other member can be ahead.
 fn is_up_to_date_only_voter(context: &MemberContext) -> bool {
-    // The order matters: the voter is read after the applied index and before the end of the log, so it belongs to the
-    // last entry if the two indexes are equal.
+    // The order matters: `only_voter` is read after the applied index and before the appended index. If the two indexes
+    // are equal, `only_voter` therefore reflects the membership as of the last log entry.
     let applied_index = *context.applied.borrow();
     context.only_voter.load(Ordering::SeqCst) == context.id
         && context.appended_index.load(Ordering::SeqCst) == applied_index

@@ -121,7 +121,8 @@ pub(crate) fn open(path: &Path) -> Result<DB, rocksdb::Error> {
     let mut options = Options::default();
     options.create_if_missing(true);
     options.create_missing_column_families(true);
-    let buffers = WriteBufferManager::new_write_buffer_manager(WRITE_BUFFER_BYTES, false);
+    let allow_stall = false;
+    let buffers = WriteBufferManager::new_write_buffer_manager(WRITE_BUFFER_BYTES, allow_stall);
     options.set_write_buffer_manager(&buffers);
     // Families that skip the write-ahead log are only consistent if they are flushed together.
     options.set_atomic_flush(true);
@@ -153,7 +154,8 @@ pub(crate) fn open_read_only(path: &Path) -> Result<DB, rocksdb::Error> {
     // Open all files now, so that they stay readable if the member deletes them later.
     options.set_max_open_files(-1);
     let families = Family::ALL.map(|family| ColumnFamilyDescriptor::new(family.name(), Options::default()));
-    DB::open_cf_descriptors_read_only(&options, path, families, false)
+    let fail_if_log_exists = false;
+    DB::open_cf_descriptors_read_only(&options, path, families, fail_if_log_exists)
 }
 
 fn family_options(family: Family, cache: &Cache) -> Options {

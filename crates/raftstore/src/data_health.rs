@@ -160,7 +160,8 @@ pub(crate) async fn monitor_data(context: Arc<MemberContext>) {
     loop {
         tokio::time::sleep(COMPARE_INTERVAL).await;
         if !context.leads() {
-            context.data_health.update_damaged_metric(false);
+            let has_data_conflict = false;
+            context.data_health.update_damaged_metric(has_data_conflict);
         } else if let Err(error) = compare(&context).await {
             tracing::debug!(%error, "cannot compare the members' data");
         }
@@ -198,7 +199,8 @@ pub(crate) async fn compare(context: &MemberContext) -> Result<DataComparison, E
         });
     };
     context.reports.set_conflicting(Vec::new());
-    context.data_health.update_damaged_metric(false);
+    let has_data_conflict = false;
+    context.data_health.update_damaged_metric(has_data_conflict);
     let damaged: Vec<MemberId> =
         checksums.iter().filter(|(_, checksum)| *checksum != majority_checksum).map(|(id, _)| *id).collect();
     for member in other_servers.iter().filter(|member| damaged.contains(&member.id)) {
@@ -236,7 +238,8 @@ fn report_conflicting(context: &MemberContext, revision: Revision, checksums: &[
          save a snapshot on each with `kybern snapshot save --local FILE`, and compare them with `kybern snapshot diff`"
     );
     context.reports.set_conflicting(conflicting.clone());
-    context.data_health.update_damaged_metric(true);
+    let has_data_conflict = true;
+    context.data_health.update_damaged_metric(has_data_conflict);
     conflicting
 }
 
@@ -394,10 +397,8 @@ mod tests {
     fn applied_entries_are_compared_with_the_leaders_entries() {
         use LogComparison::{Different, Equal, Incomplete};
         // Pairs are (index, term). Entries 0 to 3 are purged, and entries up to 6 are applied.
-        let local_entry = |index: u64| {
-            [(3, 1), (4, 1), (5, 2), (6, 2), (7, 2)].into_iter().find(|(entry_index, _)| *entry_index == index)
-        };
-        let local_entry = |index| local_entry(index).map(|(index, term)| log_id(term, index));
+        let local_log = [(3, 1), (4, 1), (5, 2), (6, 2), (7, 2)].map(|(index, term)| log_id(term, index));
+        let local_entry = |index: u64| local_log.iter().find(|id| id.index == index).copied();
         let cases: [(&[(u64, u64)], LogComparison); 8] = [
             (&[], Incomplete),
             (&[(1, 1), (2, 1)], Incomplete),

@@ -25,8 +25,8 @@ use tokio::time::Instant;
 /// The rows of waiting jobs are merged into one database write until it reaches about this many bytes.
 const MAX_MERGED_BYTES: usize = 8 << 20;
 
-/// Once the held rows reach this many bytes, they follow the next synced job, which wakes the writer anyway. The limit
-/// is lower in tests, so that a simulation reaches it.
+/// Once the held rows reach this many bytes, they are queued behind the next synced job, which wakes the writer anyway.
+/// The limit is lower in tests, so that a simulation reaches it.
 const HELD_BYTES: usize = if cfg!(test) { 1 << 10 } else { 256 << 10 };
 
 /// Held rows of this many bytes are written without waiting for a synced job.

@@ -170,7 +170,7 @@ impl RaftStore {
     /// Returns true if this member has created or joined a cluster, in this run or an earlier one.
     ///
     /// # Errors
-    /// `Stopped`.
+    /// `Stopped` if this member has stopped.
     pub async fn is_initialized(&self) -> Result<bool, Error> {
         self.context.raft.is_initialized().await.map_err(|_| Error::Stopped)
     }
@@ -189,7 +189,8 @@ impl RaftStore {
                 let initial_members = BTreeMap::from([(self.context.id, self.advertise.clone())]);
                 let result = self.context.raft.initialize(initial_members).await;
                 result.map_err(|error| Error::NoLeader(error.to_string()))?;
-                self.context.raft.trigger().elect(false).await.map_err(|_| Error::Stopped)?;
+                let with_pre_vote = false;
+                self.context.raft.trigger().elect(with_pre_vote).await.map_err(|_| Error::Stopped)?;
             }
             self.catch_up().await
         })

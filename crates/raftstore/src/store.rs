@@ -77,7 +77,7 @@ pub trait Store: Send + Sync + 'static {
     /// recent events.
     ///
     /// # Errors
-    /// `Compacted` or `Future`.
+    /// `Compacted` if the revision is older than the replay window, `Future` if it does not exist yet.
     fn view_at(&self, revision: Revision) -> Result<Arc<dyn View>, Error>;
     /// Waits until this member has applied everything that was committed before the call (Raft's ReadIndex protocol),
     /// and returns the applied revision. Concurrent callers share one round trip to the leader.

@@ -1,8 +1,8 @@
 //! Runs openraft's timer only while an election may be needed.
 //!
-//! That timer ticks five times per heartbeat interval, which would be most of an idle server's CPU usage. A leader needs
-//! it only to send heartbeats, so this module sends them instead. A follower needs it only after the leader has gone
-//! silent.
+//! That timer ticks five times per heartbeat interval, which would be most of an idle server's CPU usage. A leader
+//! needs it only to send heartbeats, so this module sends them instead. A follower needs it only after the leader has
+//! gone silent.
 
 use crate::config::ElectionTiming;
 use crate::context::MemberContext;
@@ -20,7 +20,7 @@ enum Situation {
     Alone,
     /// This member is the leader of other members.
     Leading,
-    /// This member follows a leader. It cannot start an election within `quiet_time`.
+    /// This member follows a leader. No election can start until `quiet_time` has passed.
     Following { quiet_time: Duration },
     /// No leader is known, or the leader has been silent for the shortest election timeout.
     Leaderless,

@@ -89,8 +89,8 @@ impl RbacAuthorizer {
     }
 }
 
-/// The API server's authorizer. It allows everything for [`MASTERS_GROUP`], and otherwise calls the configured authorizers in
-/// order (by default Node, then RBAC).
+/// The API server's authorizer. It allows everything for [`MASTERS_GROUP`], and otherwise calls the configured
+/// authorizers in order (by default Node, then RBAC).
 #[derive(Debug)]
 pub struct UnionAuthorizer {
     node: NodeAuthorizer,

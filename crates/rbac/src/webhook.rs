@@ -137,9 +137,9 @@ fn review_spec(attributes: &Attributes) -> Vec<u8> {
     set("groups", json!(user.groups), !user.groups.is_empty());
     set("extra", json!(user.extra), !user.extra.is_empty());
     if attributes.is_resource() {
-        set("resourceAttributes", resource_attributes(attributes), true);
+        spec["resourceAttributes"] = resource_attributes(attributes);
     } else {
-        set("nonResourceAttributes", json!({ "path": attributes.path, "verb": attributes.verb }), true);
+        spec["nonResourceAttributes"] = json!({ "path": attributes.path, "verb": attributes.verb });
     }
     spec.to_string().into_bytes()
 }

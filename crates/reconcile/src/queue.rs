@@ -43,7 +43,7 @@ const MAX_OWN_REVISIONS: usize = 1024;
 const BURST: u32 = 100;
 /// Interval at which a token is added to the shared bucket, as in Kubernetes' controllers.
 const REFILL_INTERVAL: Duration = Duration::from_millis(100);
-/// Stands for the revision of a change if that revision is not known.
+/// Placeholder for a change whose revision is not known.
 pub(crate) const UNKNOWN_REVISION: u64 = 0;
 
 /// The result of processing a key, with the revisions of its writes.

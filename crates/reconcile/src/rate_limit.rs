@@ -22,6 +22,7 @@ pub(crate) struct TokenBucket {
     size: u32,
     /// Interval at which tokens are added.
     refill_interval: Duration,
+    /// The time at which the bucket is full again if no more tokens are taken.
     full_at: Instant,
 }
 
@@ -47,7 +48,7 @@ impl TokenBucket {
         self.full_at =
             (self.full_at.max(now) + self.refill_interval.saturating_mul(tokens.min(self.size))).min(full_at_if_empty);
     }
-    /// Returns tokens to the bucket.
+    /// Puts tokens back into the bucket.
     pub(crate) fn give_back(&mut self, tokens: u32, now: Instant) {
         self.full_at = self.full_at.checked_sub(self.refill_interval.saturating_mul(tokens)).unwrap_or(now);
     }

@@ -174,9 +174,9 @@ impl ClusterObjects {
         let mut combined_requirements: Vec<Requirement> = Vec::new();
         let mut add = |selector: &Selector| {
             let Selector::All(requirements) = selector else { return };
-            for r in requirements.iter().filter(|r| !combined_requirements.contains(r)).cloned().collect::<Vec<_>>() {
-                combined_requirements.push(r);
-            }
+            let new_requirements: Vec<Requirement> =
+                requirements.iter().filter(|r| !combined_requirements.contains(r)).cloned().collect();
+            combined_requirements.extend(new_requirements);
         };
         let service_selectors = self.service_selectors.get(&pod.name.namespace).into_iter().flat_map(HashMap::values);
         service_selectors.filter(|s| s.matches(&*pod.labels)).for_each(&mut add);

@@ -35,8 +35,8 @@ const MAX_BURST: usize = 64;
 
 /// The result of a task that carries out a decision.
 enum TaskResult {
-    /// The binding has finished. `retry` is `None` if the binding succeeded. Otherwise, it says whether to retry the
-    /// pod.
+    /// The binding has finished. `retry` is `None` after a success. After a failure, it is `Some(true)` if the pod
+    /// should be retried.
     Binding { uid: SmolStr, plan: BindPlan, claim_revisions: Vec<u64>, retry: Option<bool>, attempt: Attempt },
     /// A write whose result does not matter has finished, such as an update to a pod's status.
     Write,

@@ -178,19 +178,18 @@ impl Normalize {
     pub(crate) fn apply(self, scores: &mut [i64]) {
         let raw_scores = || scores.iter().copied().filter(|score| *score != UNSCORED);
         let (max, min) = (raw_scores().max().unwrap_or(0), raw_scores().min().unwrap_or(0));
-        let convert: &dyn Fn(i64) -> i64 = &match self {
-            Self::AsIs => return,
-            Self::HighestBest if max == 0 => return,
-            _ => |score: i64| match self {
-                Self::AsIs => score,
-                Self::HighestBest => 100 * score / max,
-                Self::LowestBest if max == 0 => 100,
-                Self::LowestBest => 100 - 100 * score / max,
-                Self::LowestBestRelative if max == 0 => 100,
-                Self::LowestBestRelative => 100 * (max + min - score) / max,
-                Self::MinMax if max == min => 0,
-                Self::MinMax => (100.0 * ((score - min) as f64 / (max - min) as f64)) as i64,
-            },
+        if self == Self::AsIs || (self == Self::HighestBest && max == 0) {
+            return;
+        }
+        let convert = |score: i64| match self {
+            Self::AsIs => score,
+            Self::HighestBest => 100 * score / max,
+            Self::LowestBest if max == 0 => 100,
+            Self::LowestBest => 100 - 100 * score / max,
+            Self::LowestBestRelative if max == 0 => 100,
+            Self::LowestBestRelative => 100 * (max + min - score) / max,
+            Self::MinMax if max == min => 0,
+            Self::MinMax => (100.0 * ((score - min) as f64 / (max - min) as f64)) as i64,
         };
         scores.iter_mut().for_each(|score| *score = if *score == UNSCORED { 0 } else { convert(*score) });
     }

@@ -60,11 +60,8 @@ impl<'a> Candidates<'a> {
     /// node or its zone.
     pub(super) fn cluster(&self) -> Vec<Endpoint> {
         let matches_hints = self.hint_matcher();
-        prefer_ready(
-            self.all.iter().filter(|c| {
-                !c.ready || matches_hints.is_none_or(|matches_hints| matches_hints(self.topology, c.hints))
-            }),
-        )
+        let is_allowed_by_hints = |hints: &Hints| matches_hints.is_none_or(|matches| matches(self.topology, hints));
+        prefer_ready(self.all.iter().filter(|c| !c.ready || is_allowed_by_hints(c.hints)))
     }
 
     /// Returns the endpoints on this node.
@@ -131,5 +128,6 @@ fn prefer_ready<'a>(candidates: impl Iterator<Item = &'a Candidate<'a>>) -> Vec<
             serving.insert(candidate.endpoint)
         };
     }
-    if ready.is_empty() { serving } else { ready }.into_iter().collect()
+    let endpoints = if ready.is_empty() { serving } else { ready };
+    endpoints.into_iter().collect()
 }

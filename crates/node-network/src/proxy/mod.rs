@@ -42,6 +42,7 @@ pub struct Proxy {
     committed: BTreeMap<String, Box<ServicePort>>,
     port_owners: PortOwners,
     shared_rules: SharedRules,
+    /// The keys of the Services and pods whose changes have not been written to the kernel yet.
     dirty: BTreeSet<String>,
     table: NftTable,
     has_base_rules: bool,

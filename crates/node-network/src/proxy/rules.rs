@@ -57,7 +57,7 @@ fn base_table(cidrs: &NetworkCidrs, family: IpFamily) -> Option<String> {
     // The DNS addresses are on the node's loopback link, but node ports and host ports do not apply to them.
     let skip_dns_rules: String = dns().map(|a| format!("    {nft_family} daddr {a} return\n")).collect();
     let own_cidr =
-        cidrs.own_pod_cidrs.and_then(|own_cidr| own_cidr.range(family)).filter(|own_cidr| is_private(*own_cidr));
+        cidrs.own_pod_cidrs.and_then(|own_cidrs| own_cidrs.range(family)).filter(|own_cidr| is_private(*own_cidr));
     let masquerade_outgoing = own_cidr.map_or_else(String::new, |own_cidr| {
         format!("    {nft_family} saddr {own_cidr} {nft_family} daddr != {pod_cidr} masquerade\n")
     });
@@ -267,7 +267,7 @@ pub(super) mod tests {
             |e: &[[u8; 4]]| ServicePort { frontends: vec![Frontend::ClusterIp([10, 43, 0, 7].into(), 80)], ..port(e) };
         let (cidrs, mut shared) = (network(), SharedRules::default());
         let mut apply = |key: &str, old: &[[u8; 4]], new: &[[u8; 4]]| {
-            let (old, new) = ([old, new]).map(|e| (!e.is_empty()).then(|| plain(e))).into();
+            let [old, new] = [old, new].map(|endpoints| (!endpoints.is_empty()).then(|| plain(endpoints)));
             transaction(&cidrs, &mut shared, &[PortChange { key: key.into(), old, new }])
         };
         assert!(apply("d/a:80/tcp", &[], &TWO_ENDPOINTS).contains("add chain ip kybern of-2"));

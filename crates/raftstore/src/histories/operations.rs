@@ -106,15 +106,15 @@ fn check_log(
 fn check_response(
     operation: &Operation,
     log: &Log,
-    applied: &BTreeMap<Marker, Revision>,
+    marker_revisions: &BTreeMap<Marker, Revision>,
 ) -> Result<Option<Position>, String> {
     match (&operation.request, &operation.response) {
         (Request::Write(txn), response) => {
-            let applied = marker(txn).and_then(|marker| applied.get(&marker)).copied();
+            let applied_at = marker(txn).and_then(|marker| marker_revisions.get(&marker)).copied();
             match response {
-                Some(Response::Written(response)) => check_write(txn, response, applied, log),
+                Some(Response::Written(response)) => check_write(txn, response, applied_at, log),
                 Some(Response::Keys(_)) => Err("linearizability: a write got the response of a read".to_owned()),
-                None => Ok(applied.map(Position::Write)),
+                None => Ok(applied_at.map(Position::Write)),
             }
         }
         (_, None) => Ok(None),

@@ -243,7 +243,8 @@ impl RaftNetworkV2<Types> for PeerLink {
     }
 
     async fn vote(&mut self, request: VoteRequest<Types>, _option: RPCOption) -> Result<VoteResponse<Types>, RpcError> {
-        self.request_vote(request, false).await
+        let is_pre_vote = false;
+        self.request_vote(request, is_pre_vote).await
     }
 
     async fn pre_vote(
@@ -251,7 +252,8 @@ impl RaftNetworkV2<Types> for PeerLink {
         request: VoteRequest<Types>,
         _option: RPCOption,
     ) -> Result<VoteResponse<Types>, RpcError> {
-        self.request_vote(request, true).await
+        let is_pre_vote = true;
+        self.request_vote(request, is_pre_vote).await
     }
 
     async fn full_snapshot(

@@ -135,7 +135,8 @@ impl Service {
         let can_help =
             if self.context.is_witness { purged <= last_log.index() } else { self.context.avoids_elections() };
         if can_help {
-            self.context.raft.trigger().elect(true).await.map_err(unavailable_status)?;
+            let with_pre_vote = true;
+            self.context.raft.trigger().elect(with_pre_vote).await.map_err(unavailable_status)?;
         }
         Ok(())
     }

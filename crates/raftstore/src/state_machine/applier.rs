@@ -242,7 +242,7 @@ impl RaftStateMachine<Types> for Applier {
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, state: State) -> io::Result<()> {
         let old_generation = self.applied.generation;
         assert!(old_generation == 0 || !is_on(KnownBug::SecondSnapshotPanics), "a second snapshot");
-        // Otherwise, an older `applied` record could be written after the snapshot's.
+        // Write the held rows first, so that their older `applied` record cannot overwrite the snapshot's record.
         self.disk.write_held_rows().await?;
         self.write_generation(&state, old_generation + 1).await?;
         self.applied = Applied {

@@ -222,7 +222,10 @@ async fn only_revisions_within_the_window_are_readable(fixture: TestStores) {
     assert_eq!(store.watch("k".into(), current + 2).err(), Some(Error::Future(current)));
     let mut watch = store.watch("k".into(), oldest).unwrap();
     let events = events_until(&mut watch, current).await;
-    assert_eq!(events.iter().map(|e| e.0).collect::<Vec<_>>(), (oldest..=current).collect::<Vec<_>>());
+    assert_eq!(
+        events.iter().map(|(revision, ..)| *revision).collect::<Vec<_>>(),
+        (oldest..=current).collect::<Vec<_>>()
+    );
 }
 
 fn put_with_ttl(key: &'static str, seconds: u64) -> Op {
@@ -360,7 +363,7 @@ async fn events_are_ordered_unique_and_complete(fixture: TestStores) {
     for watch in &mut watches {
         events_by_member.push(events_until(watch, start_revision + 120).await);
     }
-    let revisions: Vec<u64> = events_by_member[0].iter().map(|event| event.0).collect();
+    let revisions: Vec<u64> = events_by_member[0].iter().map(|(revision, ..)| *revision).collect();
     assert_eq!(revisions, (start_revision + 1..=start_revision + 120).collect::<Vec<_>>());
     assert!(
         events_by_member.iter().all(|events| *events == events_by_member[0]),
@@ -424,7 +427,8 @@ async fn only_events_under_the_prefix_are_delivered(fixture: TestStores) {
         last_revision = put(store, key, "1").await;
     }
     for (prefix, watch) in prefixes.iter().zip(&mut watches) {
-        let received: Vec<String> = events_until(watch, last_revision).await.into_iter().map(|event| event.1).collect();
+        let received: Vec<String> =
+            events_until(watch, last_revision).await.into_iter().map(|(_, key, _)| key).collect();
         let expected: Vec<&str> = keys.into_iter().filter(|key| key.starts_with(prefix)).collect();
         assert_eq!(received, expected, "prefix {prefix:?}");
     }
@@ -456,10 +460,16 @@ async fn no_event_precedes_the_start_revision(fixture: TestStores) {
     let second = put(store, "k", "2").await;
     let third = put(store, "k", "3").await;
     let mut watch = store.watch("k".into(), second).unwrap();
-    assert_eq!(events_until(&mut watch, third).await.iter().map(|e| e.0).collect::<Vec<_>>(), [second, third]);
+    assert_eq!(
+        events_until(&mut watch, third).await.iter().map(|(revision, ..)| *revision).collect::<Vec<_>>(),
+        [second, third]
+    );
     let mut live_watch = store.watch("k".into(), 0).unwrap();
     let fourth = put(store, "k", "4").await;
-    assert_eq!(events_until(&mut live_watch, fourth).await.iter().map(|e| e.0).collect::<Vec<_>>(), [fourth]);
+    assert_eq!(
+        events_until(&mut live_watch, fourth).await.iter().map(|(revision, ..)| *revision).collect::<Vec<_>>(),
+        [fourth]
+    );
 }
 
 async fn a_slow_watcher_gets_a_lagged_error(fixture: TestStores) {

@@ -35,7 +35,7 @@ async fn assert_same_data(cluster: &Cluster) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn acknowledged_writes_survive_a_kill() {
     let mut cluster = Cluster::new(1).await;
-    let before = {
+    let (last_revision, rewritten_key, oldest_revision) = {
         let member = store(&cluster.nodes[0]);
         for n in 0..50 {
             put(&member, &format!("k{n}"), "1").await;
@@ -49,12 +49,16 @@ async fn acknowledged_writes_survive_a_kill() {
     cluster.restart(dir, port).await;
     cluster.nodes[0].store.catch_up().await.unwrap();
     let member = store(&cluster.nodes[0]);
-    assert_eq!((member.view().revision(), member.get(b"k0"), member.oldest()), before);
+    assert_eq!(
+        (member.view().revision(), member.get(b"k0"), member.oldest()),
+        (last_revision, rewritten_key, oldest_revision)
+    );
     assert_eq!(member.view().count(b"k", b"l"), 50);
     let mut replay = member.watch("k0".into(), 2).unwrap();
-    let values: Vec<String> = events_until(&mut replay, before.0).await.into_iter().map(|event| event.2).collect();
+    let values: Vec<String> =
+        events_until(&mut replay, last_revision).await.into_iter().map(|(_, _, value)| value).collect();
     assert_eq!(values, ["1", "2"], "the window of replayable events is restored");
-    assert_eq!(put(&member, "k0", "3").await, before.0 + 1);
+    assert_eq!(put(&member, "k0", "3").await, last_revision + 1);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -285,7 +289,7 @@ async fn a_member_reads_without_a_quorum_check_only_while_it_is_the_only_voter()
     let first = store(&cluster.nodes[0]);
     put(&first, "k", "1").await;
     let revision = first.read_barrier().await.unwrap();
-    // The whole log is applied now. A round would need other tasks, so it could not complete in a single poll.
+    // The whole log is applied now. A quorum check needs other tasks, so it could not complete in a single poll.
     assert_eq!(first.read_barrier().now_or_never(), Some(Ok(revision)));
     cluster.add(|_| {}).await;
     put(&first, "k", "2").await;

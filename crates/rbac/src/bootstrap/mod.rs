@@ -17,7 +17,7 @@ const GROUP_VERSION: &str = "rbac.authorization.k8s.io/v1";
 const CONTROLLER_PREFIX: &str = "system:controller:";
 
 /// A rule in compact form: API groups, resources and verbs, each a space-separated list. `core` is the core group.
-/// `(PATHS, paths, verbs)` is a rule for non-resource URLs.
+/// `(NON_RESOURCE_URLS, paths, verbs)` is a rule for non-resource URLs.
 type CompactRule = (&'static str, &'static str, &'static str);
 
 /// Takes the place of the API groups in a [`CompactRule`] to mark it as a rule for non-resource URLs.

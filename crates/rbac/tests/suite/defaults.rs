@@ -220,7 +220,10 @@ fn aggregation_selects_by_labels() {
         Some(rules.iter().map(|r| r.resources[0].clone()).collect::<Vec<_>>().join(" "))
     };
     assert_eq!(select(json!({ "matchLabels": { "x": "1" } })).as_deref(), Some("pods"));
-    let expression = |operator: &str, values: &[&str]| json!({ "matchExpressions": [{ "key": "x", "operator": operator, "values": values }] });
+    let expression = |operator: &str, values: &[&str]| {
+        let requirement = json!({ "key": "x", "operator": operator, "values": values });
+        json!({ "matchExpressions": [requirement] })
+    };
     assert_eq!(select(expression("In", &["1", "2"])).as_deref(), Some("pods nodes"));
     assert_eq!(select(expression("NotIn", &["1"])).as_deref(), Some("nodes"));
     assert_eq!(select(expression("Exists", &[])).as_deref(), Some("pods nodes"));

@@ -1,6 +1,6 @@
 //! Tests every default ClusterRole with every verb and every served resource. The expected results are in
-//! `cases/user-roles.txt` (the user-facing roles) and `cases/system.txt` (all other roles). Both list the permissions that
-//! Kubernetes documents for its default roles.
+//! `cases/user-roles.txt` (the user-facing roles) and `cases/system.txt` (all other roles). Both list the permissions
+//! that Kubernetes documents for its default roles.
 
 use crate::support::{FakeLister, binding, user};
 use kybern_api::attributes::{Attributes, UserInfo};

@@ -45,7 +45,7 @@ impl Binder {
     }
 
     /// Writes the planned allocation and the reservation into one claim. On a conflict, retries with the claim's
-    /// current version. Returns its new revision.
+    /// current version. Returns the claim's new revision.
     async fn allocate_claim(&self, pod: &PodInfo, planned: &PlannedClaim) -> Result<u64, Status> {
         let mut claim = Arc::clone(&planned.claim);
         for _ in 1..MAX_ATTEMPTS {

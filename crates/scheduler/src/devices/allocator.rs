@@ -261,7 +261,7 @@ impl Search<'_, '_> {
         let allocator = self.allocator;
         let request = &allocator.requests[request_index];
         if count > MAX_DEVICES_PER_CLAIM
-            || count > 1 && !self.has_candidates(request, alternative, start_position, count)?
+            || (count > 1 && !self.has_candidates(request, alternative, start_position, count)?)
         {
             return Ok(false);
         }

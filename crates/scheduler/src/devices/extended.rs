@@ -49,12 +49,8 @@ impl DeviceObjects {
     /// claim does not exist in the API yet, so it has no UID.
     pub(super) fn extended_claim(&self, pod: &PodInfo, node: &NodeInfo) -> Option<Arc<ResourceClaim>> {
         let mut requests: Vec<Vec<DeviceRequest>> = Vec::new();
-        for extended_request in pod
-            .template
-            .extended_requests
-            .iter()
-            .filter(|extended_request| !has_device_plugin(node, &extended_request.resource))
-        {
+        let extended_requests = pod.template.extended_requests.iter();
+        for extended_request in extended_requests.filter(|request| !has_device_plugin(node, &request.resource)) {
             let Some(class) = self.class_for_extended_resource(&extended_request.resource) else { continue };
             let request = DeviceRequest {
                 name: extended_request.claim_request.clone(),

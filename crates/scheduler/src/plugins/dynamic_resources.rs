@@ -22,7 +22,7 @@ impl Filter for DynamicResources {
         match event {
             ClusterEvent::ResourceClaim { name, frees_devices } => {
                 let is_same_namespace = name.namespace == pod.name.namespace;
-                *frees_devices || is_same_namespace && pod.resource_claims.iter().any(|claim| claim.name == name.name)
+                *frees_devices || (is_same_namespace && pod.resource_claims.iter().any(|claim| claim.name == name.name))
             }
             ClusterEvent::NodeAdded(_) | ClusterEvent::NodeChanged(..) => event.node_differs(|n| n.labels.clone()),
             _ => true,

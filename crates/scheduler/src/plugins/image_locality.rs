@@ -40,8 +40,8 @@ impl Score for ImageLocality {
             let scaled_sizes = node_counts
                 .iter()
                 .filter_map(|(image, node_count)| Some(scaled_size(*node.images.get(*image)?, *node_count)));
-            100 * (scaled_sizes.fold(0_i64, i64::saturating_add).clamp(MIN_BYTES, max_bytes) - MIN_BYTES)
-                / (max_bytes - MIN_BYTES)
+            let total_bytes = scaled_sizes.fold(0_i64, i64::saturating_add).clamp(MIN_BYTES, max_bytes);
+            100 * (total_bytes - MIN_BYTES) / (max_bytes - MIN_BYTES)
         }))
     }
 }

@@ -100,7 +100,7 @@ impl Filter for InterPodAffinity {
             ClusterEvent::AssignedPodAdded(other) => matches_required_affinity(other),
             ClusterEvent::AssignedPodRemoved(other) => conflicts(other),
             ClusterEvent::AssignedPodChanged(old, new) => {
-                old.labels != new.labels && (matches_required_affinity(new) || conflicts(old) && !conflicts(new))
+                old.labels != new.labels && (matches_required_affinity(new) || (conflicts(old) && !conflicts(new)))
             }
             ClusterEvent::NodeAdded(_) | ClusterEvent::NodeChanged(..) => {
                 event.node_differs(|n: &NodeInfo| n.labels.clone())

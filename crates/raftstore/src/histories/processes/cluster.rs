@@ -253,7 +253,7 @@ impl Cluster {
     }
 
     /// Waits until all members have applied `last_revision` and hold the same data.
-    pub(super) async fn compare(&self, last_revision: Revision) -> Result<(), String> {
+    pub(super) async fn wait_for_identical_data(&self, last_revision: Revision) -> Result<(), String> {
         let deadline = Instant::now() + TIMEOUT;
         loop {
             let mut states = BTreeMap::new();

@@ -30,6 +30,8 @@ const MAX_PURGE_CHECKS: usize = 100;
 
 /// Free space left on a full disk, in bytes: less than the store wants to keep free, but enough for its log.
 const FULL_DISK_FREE_BYTES: u64 = 25 << 20;
+/// Tells [`partition`] to drop both the packets to a member and the packets from it.
+const BOTH_DIRECTIONS: (bool, bool) = (true, true);
 
 /// A kind of fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -118,7 +120,7 @@ async fn record_history(cluster: &mut Cluster, fault: Fault, injected_faults: &m
         }
     }
     let (history, last_revision) = session.finish().await?;
-    cluster.compare(last_revision).await?;
+    cluster.wait_for_identical_data(last_revision).await?;
     Ok(history)
 }
 
@@ -145,10 +147,10 @@ async fn inject(cluster: &mut Cluster, fault: Fault) -> Result<bool, String> {
             sleep_up_to(cluster, 4_000).await;
             cluster.signal(victim, Signal::SIGCONT);
         }
-        Fault::Partition => return Ok(partition(cluster, victim, &others, (true, true), 4_000).await),
+        Fault::Partition => return Ok(partition(cluster, victim, &others, BOTH_DIRECTIONS, 4_000).await),
         Fault::LeaderIsolated => {
             let others: Vec<MemberId> = ids.iter().copied().filter(|id| *id != leader).collect();
-            return Ok(partition(cluster, leader, &others, (true, true), 4_000).await);
+            return Ok(partition(cluster, leader, &others, BOTH_DIRECTIONS, 4_000).await);
         }
         Fault::OneWayPartition => {
             let blocks_incoming = cluster.random.one_in(2);
@@ -178,7 +180,8 @@ async fn inject(cluster: &mut Cluster, fault: Fault) -> Result<bool, String> {
             return Ok(cluster.power_off(&victims) > 0);
         }
         Fault::MemberReplaced => {
-            cluster.add(false).await?;
+            let has_small_disk = false;
+            cluster.add(has_small_disk).await?;
             return Ok(cluster.remove(victim).await);
         }
         Fault::SnapshotCatchUp => return force_snapshot(cluster, victim, &others).await,
