@@ -64,7 +64,7 @@ fetch() { # LOCATION NAME: copies or downloads a file into the working directory
 find_files() {
   files=
   if [ -z "$from" ]; then
-    # The script may also be piped into the shell.
+    # If the script is piped into the shell, $0 is not its path.
     case $0 in
       */install.sh | install.sh)
         from=$(cd "$(dirname "$0")" && pwd)
@@ -176,7 +176,7 @@ stage_files() {
   stage 644 "$work/list" "$file_list"
 }
 
-quote() { # VALUE: prints it if it is safe to put in a systemd environment file
+print_if_safe() { # VALUE: fails unless the value is safe to put in a systemd environment file
   case $1 in
     *\'* | *\"* | *\\* | *"$newline"*)
       die "a value with quotes, backslashes or line breaks cannot be a flag of the service; set it in $config/config.yaml"
@@ -188,7 +188,7 @@ quote() { # VALUE: prints it if it is safe to put in a systemd environment file
 write_settings() { # FLAGS...: writes them to the working directory
   flags=
   for flag; do
-    flag=$(quote "$flag")
+    flag=$(print_if_safe "$flag")
     flags="$flags'$flag' "
   done
   {
@@ -196,7 +196,7 @@ write_settings() { # FLAGS...: writes them to the working directory
     for name in KYBERN_URL KYBERN_TOKEN KYBERN_AGENT_TOKEN KYBERN_NODE_NAME KYBERN_CONFIG_FILE KYBERN_OTLP_ENDPOINT \
       KYBERN_LOG KYBERN_LOG_FORMAT; do
       eval "value=\${$name:-}"
-      value=$(quote "$value")
+      value=$(print_if_safe "$value")
       [ -z "$value" ] || printf '%s="%s"\n' "$name" "$value"
     done
     printf 'KYBERN_ARGS="%s"\n' "${flags% }"

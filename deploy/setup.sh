@@ -32,22 +32,24 @@ missing=$(missing_packages ca-certificates=/etc/ssl/certs/ca-certificates.crt cu
 # shellcheck disable=SC2086
 [ -z "$missing" ] || install_packages $missing
 
-kubectl=$("$(kubectl_path)" version --client 2>/dev/null | sed -n 's/.*v\(1\.[0-9]*\)\..*/\1/p' | head -n 1) || true
-if ! is_at_least "${kubectl:-0}" 1.33; then
-  say "kubectl ${kubectl:-} is too old for some commands and for the end-to-end tests; to install a newer one, run:"
+kubectl_version=$("$(kubectl_path)" version --client 2>/dev/null |
+  sed -n 's/.*v\(1\.[0-9]*\)\..*/\1/p' | head -n 1) || true
+if ! is_at_least "${kubectl_version:-0}" 1.33; then
+  say "kubectl ${kubectl_version:-} is too old for some commands and for the end-to-end tests;" \
+    "to install a newer one, run:"
   echo "  curl -fLo /usr/local/bin/kubectl https://dl.k8s.io/release/v1.36.0/bin/linux/$(architecture)/kubectl" \
     "&& chmod +x /usr/local/bin/kubectl"
 fi
 
-rust=$(sed -n 's/^channel = "\(.*\)"/\1/p' rust-toolchain.toml)
+rust_version=$(sed -n 's/^channel = "\(.*\)"/\1/p' rust-toolchain.toml)
 # Debian 13 and later package rustup.
 if ! command -v cargo >/dev/null && apt-cache show rustup >/dev/null 2>&1; then install_packages rustup; fi
-cargo=
-# With rustup, this installs the toolchain.
-if command -v cargo >/dev/null; then cargo=$(cargo --version | cut -d ' ' -f 2) || true; fi
-if ! is_at_least "${cargo:-0}" "$rust"; then
-  die "Rust $rust is missing; to install it, run this, and then $0 again:
-  curl --proto '=https' --tlsv1.2 -sSf https://sh.rustup.rs | sh -s -- -y --default-toolchain $rust"
+cargo_version=
+# With rustup, the first call to cargo installs the toolchain.
+if command -v cargo >/dev/null; then cargo_version=$(cargo --version | cut -d ' ' -f 2) || true; fi
+if ! is_at_least "${cargo_version:-0}" "$rust_version"; then
+  die "Rust $rust_version is missing; to install it, run this, and then $0 again:
+  curl --proto '=https' --tlsv1.2 -sSf https://sh.rustup.rs | sh -s -- -y --default-toolchain $rust_version"
 fi
 
 mkdir -p "$KYBERN_CACHE"

@@ -11,17 +11,17 @@ say "creating the cluster: three servers, two nodes"
 "$kybern" dev create --name "$name" --servers 3 --nodes 2
 KUBECONFIG=$("$kybern" dev kubeconfig --name "$name")
 export KUBECONFIG
-k() { "$(kubectl_path)" "$@"; }
+kube() { "$(kubectl_path)" "$@"; }
 
 say "importing a small web image"
 image=$("$here/web-image.sh")
 "$kybern" image import --name "$name" "$image"
 
 say "creating a Deployment with three replicas and a Service"
-k apply -f "$here/first.yaml"
-k rollout status deployment/web --timeout=120s
-k get nodes -o wide
-k get pods -o wide
+kube apply -f "$here/first.yaml"
+kube rollout status deployment/web --timeout=120s
+kube get nodes -o wide
+kube get pods -o wide
 cat <<M
 
 Kybern is up. Try:

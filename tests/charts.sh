@@ -30,18 +30,18 @@ remaining() {
 }
 
 step() { # HELM STEP ARGUMENT...
-  local helm=$1 step=$2 log=$logs/$(basename "$1")-$2 start=$SECONDS result=ok found='' duration
+  local helm=$1 step=$2 log=$logs/$(basename "$1")-$2 start=$SECONDS result=ok problems='' duration
   shift 2
   timeout 150 "$helm" "$step" "$name" "$@" --wait --timeout 90s >"$log" 2>&1 ||
     result="FAILED: $(grep -i '^error' "$log" | tail -n 1 | cut -c1-300)"
   duration=$((SECONDS - start))
   if [ "$result" = ok ] && [ "$step" = uninstall ]; then
-    found=$(remaining "$logs/manifest")
+    problems=$(remaining "$logs/manifest")
   elif [ "$result" = ok ]; then
     "$helm" get manifest "$name" >"$logs/manifest"
-    found=$(differences "$logs/manifest")
+    problems=$(differences "$logs/manifest")
   fi
-  [ -z "$found" ] || result="FAILED afterwards: $found"
+  [ -z "$problems" ] || result="FAILED afterwards: $problems"
   [ "$result" = ok ] || { failed=1; kubectl get pods,events >"$log.state" 2>&1; }
   printf '%-18s %-6s %-10s %3d s  %s\n' "$name" "$(basename "$helm")" "$step" "$duration" "$result"
 }

@@ -32,9 +32,9 @@ expect 'has the same time' kybern check agent --server https://10.0.0.2:6443 --t
 expect_failure 'rejected the token' kybern check agent --server https://10.0.0.2:6443 \
   --token "${token%.*}.0123456789abcdef"
 expect 'TCP 6443 for the API: used by Kybern itself' kybern check
-first=$(main_process kybern-server)
+old_pids=$(main_process kybern-server)
 expect 'Setting up kybern' dpkg --install /packages/kybern.deb
-[ "$first" != "$(main_process kybern-server)" ] || die "the upgrade has not restarted the server"
+[ "$old_pids" != "$(main_process kybern-server)" ] || die "the upgrade has not restarted the server"
 wait_for kybern token list
 expect_failure 'confirm it with --yes' kybern uninstall
 expect 'Kybern is removed' kybern uninstall --yes
@@ -58,13 +58,14 @@ PATH=/usr/sbin:/usr/bin:/sbin:/bin ./install.sh --with-agent server --tls-san 'k
 hash -r
 wait_for node_is_ready
 say "the first node is ready after $((($(date +%s%N) - start_time) / 1000000)) ms"
-first=$(main_process kybern-server kybern-agent)
+old_pids=$(main_process kybern-server kybern-agent)
 expect 'kybern-agent is running' ./install.sh
 mkdir /tmp/foreign
 cp -r systemd share /tmp/foreign
 install -m 755 /bin/false /tmp/foreign/kybern
 expect_failure 'does not run on this machine' ./install.sh --from /tmp/foreign
-[ "$first" = "$(main_process kybern-server kybern-agent)" ] || die "the second installation has restarted the services"
+[ "$old_pids" = "$(main_process kybern-server kybern-agent)" ] ||
+  die "the second installation has restarted the services"
 kybern kubectl create deployment web --image=kybern.local/pause:1 --replicas 2
 kybern kubectl rollout status deployment/web --timeout=30s || {
   kybern kubectl describe pods | tail -n 5

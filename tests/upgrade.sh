@@ -198,7 +198,7 @@ test_cluster() {
   write_on_each_server
   describe_cluster >"$work/expected"
 
-  # The old daemon can only start its own binary. The containers keep running meanwhile.
+  # The older release's dev daemon can only start its own binary, so replace the daemon. The containers keep running.
   say "restarting all hosts with the older release, under this release's daemon"
   "$old" dev stop --name $name
   for host in "${servers[@]}" "${nodes[@]}"; do install_old_program "$host"; done

@@ -1,5 +1,5 @@
-//! Checks README.md, CONTRIBUTING.md and docs/: links, the configuration reference, and messages that are quoted from the
-//! code.
+//! Checks README.md, CONTRIBUTING.md and docs/: links, the configuration reference, and messages that are quoted from
+//! the code.
 
 use crate::tidy;
 use anyhow::{Context, Result, bail};

@@ -185,7 +185,8 @@ impl Queue {
     /// [`Queue::finish_preemption`].
     pub(crate) fn begin_preemption(&mut self, uid: &str, plugins: UnschedulablePlugins, now: Instant) {
         self.add_unschedulable(uid, plugins, now);
-        self.set_state(uid, QueueState::Preempting(plugins, false));
+        let saw_event = false;
+        self.set_state(uid, QueueState::Preempting(plugins, saw_event));
     }
 
     /// Ends a preemption. `all_deleted` is true if all victims have been deleted.
@@ -484,7 +485,8 @@ mod tests {
         queue.begin_preemption("a", rejected_for_resources(&profiles), now);
         queue.handle_event(&ClusterEvent::AssignedPodRemoved(&pod("c", 0)), &profiles, now + SECOND);
         assert_eq!(pop(&mut queue, now + SECOND), None);
-        queue.finish_preemption("a", true, now + SECOND);
+        let all_deleted = true;
+        queue.finish_preemption("a", all_deleted, now + SECOND);
         assert_eq!(pop(&mut queue, now + SECOND).as_deref(), Some("a"));
     }
 

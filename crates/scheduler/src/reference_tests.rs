@@ -62,10 +62,10 @@ fn expression_matches(expression: &Value, value: Option<&Value>) -> bool {
 
 fn is_tolerated(pod: &Value, taint: &Value) -> bool {
     list(&pod["spec"]["tolerations"]).iter().any(|t| {
-        let effect = text(&t["effect"]).is_empty() || t["effect"] == taint["effect"];
-        let key = text(&t["key"]).is_empty() || t["key"] == taint["key"];
-        let value = text(&t["operator"]) == "Exists" || text(&t["value"]) == text(&taint["value"]);
-        effect && key && value
+        let effect_matches = text(&t["effect"]).is_empty() || t["effect"] == taint["effect"];
+        let key_matches = text(&t["key"]).is_empty() || t["key"] == taint["key"];
+        let value_matches = text(&t["operator"]) == "Exists" || text(&t["value"]) == text(&taint["value"]);
+        effect_matches && key_matches && value_matches
     })
 }
 fn is_hard_taint(taint: &Value) -> bool {
@@ -87,15 +87,21 @@ fn matches_node_affinity(pod: &Value, node: &Value) -> bool {
     matches_selector && (required.is_null() || list(&required["nodeSelectorTerms"]).iter().any(|t| term_fits(t, node)))
 }
 
-/// Returns a pod's requests as `[CPU in millicores, memory in bytes, GPUs]`. If `use_defaults` is true, missing
-/// requests are replaced by default values.
-fn pod_requests(pod: &Value, use_defaults: bool) -> [i64; 3] {
+/// The amount that a missing request counts as.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum IfMissing {
+    Zero,
+    UseDefault,
+}
+
+/// Returns a pod's requests as `[CPU in millicores, memory in bytes, GPUs]`.
+fn pod_requests(pod: &Value, if_missing: IfMissing) -> [i64; 3] {
     let mut sum = [0; 3];
     for container in list(&pod["spec"]["containers"]) {
         let requests = &container["resources"]["requests"];
         let request_or = |name: &str, default: i64, unit: i64| match requests.get(name) {
             Some(v) => number(v) * unit,
-            None if use_defaults => default,
+            None if if_missing == IfMissing::UseDefault => default,
             None => 0,
         };
         sum[0] += request_or("cpu", 100, 1000);
@@ -117,10 +123,10 @@ impl ReferenceScheduler {
     fn pods_on(&self, node: usize) -> impl Iterator<Item = &Value> {
         self.pods.iter().filter(move |(_, n)| *n == node).map(|(p, _)| p)
     }
-    fn used(&self, node: usize, use_defaults: bool) -> [i64; 3] {
+    fn used(&self, node: usize, if_missing: IfMissing) -> [i64; 3] {
         let mut sum = [0; 3];
         for pod in self.pods_on(node) {
-            sum.iter_mut().zip(pod_requests(pod, use_defaults)).for_each(|(s, n)| *s += n);
+            sum.iter_mut().zip(pod_requests(pod, if_missing)).for_each(|(s, n)| *s += n);
         }
         sum
     }
@@ -145,7 +151,8 @@ impl ReferenceScheduler {
     fn fits(&self, pod: &Value, node_index: usize) -> bool {
         let node = &self.nodes[node_index];
         let is_cordoned = node["spec"]["unschedulable"] == json!(true);
-        let (requested, used, capacity) = (pod_requests(pod, false), self.used(node_index, false), allocatable(node));
+        let (requested, used, capacity) =
+            (pod_requests(pod, IfMissing::Zero), self.used(node_index, IfMissing::Zero), allocatable(node));
         let has_resources = (0..3).all(|i| requested[i] == 0 || used[i] + requested[i] <= capacity[i])
             && i64::try_from(self.pods_on(node_index).count()).expect("a small count")
                 < number(&node["status"]["allocatable"]["pods"]);
@@ -264,8 +271,11 @@ impl ReferenceScheduler {
         raw_scores.iter().map(|s| if max == 0 { 0 } else { 100 * s / max }).collect()
     }
     fn least_allocated_score(&self, pod: &Value, node_index: usize) -> i64 {
-        let (requested, used, capacity) =
-            (pod_requests(pod, true), self.used(node_index, true), allocatable(&self.nodes[node_index]));
+        let (requested, used, capacity) = (
+            pod_requests(pod, IfMissing::UseDefault),
+            self.used(node_index, IfMissing::UseDefault),
+            allocatable(&self.nodes[node_index]),
+        );
         let free_percent = |i: usize| {
             let sum = requested[i] + used[i];
             if sum > capacity[i] { 0 } else { (capacity[i] - sum) * 100 / capacity[i] }
@@ -274,8 +284,11 @@ impl ReferenceScheduler {
     }
     #[expect(clippy::cast_possible_truncation, clippy::cast_precision_loss, reason = "as in Kubernetes")]
     fn balanced_allocation_score(&self, pod: &Value, node_index: usize) -> i64 {
-        let (requested, used, capacity) =
-            (pod_requests(pod, false), self.used(node_index, false), allocatable(&self.nodes[node_index]));
+        let (requested, used, capacity) = (
+            pod_requests(pod, IfMissing::Zero),
+            self.used(node_index, IfMissing::Zero),
+            allocatable(&self.nodes[node_index]),
+        );
         if requested[0] == 0 && requested[1] == 0 {
             return 0;
         }
@@ -353,7 +366,7 @@ impl ReferenceScheduler {
     fn pod_affinity_scores(&self, pod: &Value, candidates: &[usize]) -> Vec<i64> {
         let preferred = "preferredDuringSchedulingIgnoredDuringExecution";
         let required = "requiredDuringSchedulingIgnoredDuringExecution";
-        let raw = |n: &usize| {
+        let raw_score = |n: &usize| {
             let mut sum = 0;
             for (other, pod_node) in &self.pods {
                 for (affinity_field, sign) in [("podAffinity", 1), ("podAntiAffinity", -1)] {
@@ -372,10 +385,10 @@ impl ReferenceScheduler {
             }
             sum
         };
-        let raw: Vec<i64> = candidates.iter().map(raw).collect();
-        let (max, min) = (raw.iter().copied().max().unwrap_or(0), raw.iter().copied().min().unwrap_or(0));
+        let raw_scores: Vec<i64> = candidates.iter().map(raw_score).collect();
+        let (max, min) = (raw_scores.iter().copied().max().unwrap_or(0), raw_scores.iter().copied().min().unwrap_or(0));
         let scale = |s: &i64| (100.0 * ((s - min) as f64 / (max - min) as f64)) as i64;
-        raw.iter().map(|s| if max == min { 0 } else { scale(s) }).collect()
+        raw_scores.iter().map(|s| if max == min { 0 } else { scale(s) }).collect()
     }
     #[expect(clippy::cast_possible_truncation, clippy::cast_precision_loss, reason = "as in Kubernetes")]
     fn image_locality_score(&self, pod: &Value, node_index: usize) -> i64 {
@@ -435,7 +448,8 @@ impl Comparison {
     }
     fn place_pod(&mut self, pod: Value, node: usize) {
         let name = testing::node(&self.reference.nodes[node]).name;
-        self.snapshot.add_pod(testing::pod(&pod), &name, false);
+        let assumed = false;
+        self.snapshot.add_pod(testing::pod(&pod), &name, assumed);
         self.reference.pods.push((pod, node));
     }
     /// Asserts that both schedulers find the same feasible nodes and scores for a pod. Returns the feasible nodes.
@@ -481,13 +495,12 @@ fn decisions_match_the_reference_scheduler() {
             // Pods that are being deleted are not scheduled.
             pod["metadata"].as_object_mut().expect("metadata").remove("deletionTimestamp");
             let feasible_nodes = comparison.compare(&pod);
-            match feasible_nodes.is_empty() {
-                true => unschedulable += 1,
-                false => {
-                    feasible_somewhere += 1;
-                    let node = feasible_nodes[comparison.random.below(feasible_nodes.len())];
-                    comparison.place_pod(pod, node);
-                }
+            if feasible_nodes.is_empty() {
+                unschedulable += 1;
+            } else {
+                feasible_somewhere += 1;
+                let node = feasible_nodes[comparison.random.below(feasible_nodes.len())];
+                comparison.place_pod(pod, node);
             }
             comparison.mutate();
         }

@@ -454,6 +454,10 @@ mod tests {
     use crate::testing;
     use kybern_json::json;
 
+    /// The values for the `assumed` argument of `add_pod`.
+    const ASSUMED: bool = true;
+    const BOUND: bool = false;
+
     fn node(name: &str, cpu: i64) -> NodeInfo {
         NodeInfo { name: name.into(), allocatable: Amounts::from([("cpu".into(), cpu)]), ..NodeInfo::default() }
     }
@@ -471,11 +475,11 @@ mod tests {
     fn a_pod_is_counted_once_while_it_is_assumed_bound_and_updated() {
         let mut snapshot = Snapshot::default();
         snapshot.set_node(node("a", 1000));
-        assert!(matches!(snapshot.add_pod(pod("u", "300m"), &"a".into(), true), Placement::New));
-        assert!(matches!(snapshot.add_pod(pod("u", "300m"), &"a".into(), false), Placement::Same));
+        assert!(matches!(snapshot.add_pod(pod("u", "300m"), &"a".into(), ASSUMED), Placement::New));
+        assert!(matches!(snapshot.add_pod(pod("u", "300m"), &"a".into(), BOUND), Placement::Same));
         assert_eq!(used(&snapshot, "a"), Some(300));
         assert!(snapshot.forget("u").is_none(), "a bound pod is not assumed any more");
-        assert!(matches!(snapshot.add_pod(pod("u", "400m"), &"a".into(), false), Placement::Changed(_)));
+        assert!(matches!(snapshot.add_pod(pod("u", "400m"), &"a".into(), BOUND), Placement::Changed(_)));
         assert_eq!(used(&snapshot, "a"), Some(400));
         assert!(snapshot.remove_pod("u").is_some());
         assert_eq!((used(&snapshot, "a"), snapshot.pods(0).len()), (Some(0), 0));
@@ -486,7 +490,7 @@ mod tests {
         let mut snapshot = Snapshot::default();
         snapshot.set_node(node("a", 1000));
         for i in 0..3000 {
-            snapshot.add_pod(pod(&format!("u{i}"), "9223372036854775807"), &"a".into(), false);
+            snapshot.add_pod(pod(&format!("u{i}"), "9223372036854775807"), &"a".into(), BOUND);
         }
         for i in 0..3000 {
             snapshot.remove_pod(&format!("u{i}"));
@@ -497,7 +501,7 @@ mod tests {
     #[test]
     fn a_returning_node_gets_its_pods_back_and_slots_are_reused() {
         let mut snapshot = Snapshot::default();
-        snapshot.add_pod(pod("early", "100m"), &"a".into(), false);
+        snapshot.add_pod(pod("early", "100m"), &"a".into(), BOUND);
         snapshot.set_node(node("a", 1000));
         assert_eq!(used(&snapshot, "a"), Some(100));
         snapshot.remove_node("a");

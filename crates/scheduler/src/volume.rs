@@ -276,9 +276,9 @@ pub(crate) struct StorageObjects {
     claims: HashMap<NamespacedName, Arc<Claim>>,
     volumes: HashMap<SmolStr, Arc<Volume>>,
     volumes_by_class: HashMap<SmolStr, HashSet<SmolStr>>,
-    /// Decisions that are still being written to the API. This field has the claim chosen for each volume, and
-    /// `assumed_nodes` has the node chosen for each claim.
+    /// The claim chosen for each volume, while that decision is still being written to the API.
     assumed_bindings: HashMap<SmolStr, NamespacedName>,
+    /// The node chosen for each claim, while that decision is still being written to the API.
     assumed_nodes: HashMap<NamespacedName, SmolStr>,
 }
 

@@ -3,9 +3,9 @@
 use kybern_e2e::{Namespace, eventually};
 use std::time::{Duration, Instant};
 
-/// `BANDWIDTH` is the limit in bits per second. The command `SERVE_FILE` serves a file that takes two seconds to
-/// transfer at that limit.
+/// The limit in bits per second.
 const BANDWIDTH: &str = "8M";
+/// A shell command that serves a file which takes two seconds to transfer at that limit.
 const SERVE_FILE: &str = "dd if=/dev/zero of=/tmp/part bs=1M count=2 2>/dev/null; mv /tmp/part /tmp/zeros; \
     exec httpd -f -p 8080 -h /tmp";
 

@@ -69,6 +69,7 @@ fn etcd_bin_dir() -> Option<String> {
     bin_dir
 }
 
+/// Returns a client that runs etcdctl. `Kubectl` can run any command-line program.
 fn etcdctl(bin_dir: &str, flags: &[&str]) -> Kubectl {
     Kubectl::new().with_program(&format!("{bin_dir}/etcdctl")).with_args(flags).with_env("ETCDCTL_API", "3")
 }

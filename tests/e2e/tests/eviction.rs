@@ -28,6 +28,7 @@ fn pods_stay_on_a_tainted_node_as_long_as_they_tolerate_it() {
     let ns = Namespace::new("taint");
     let node = run(&["get", "nodes", "-o", "jsonpath={.items[0].metadata.name}"], None).unwrap();
     let key = format!("example.com/{}", ns.name());
+    // `seconds_field` is appended to the toleration. If it is `None`, the pod has no toleration.
     let create_pod = |name: &str, seconds_field: Option<&str>| {
         let toleration = seconds_field
             .map(|field| format!("  tolerations: [{{ key: {key}, operator: Exists, effect: NoExecute{field} }}]\n"));

@@ -267,12 +267,12 @@ impl PolicyMatrix {
 }
 
 #[test]
-fn ingress_policies() {
+fn ingress_policies_allow_only_the_selected_peers_and_ports() {
     PolicyMatrix::new("ingress").run();
 }
 
 #[test]
-fn egress_policies() {
+fn egress_policies_allow_only_the_selected_peers_and_ports() {
     PolicyMatrix::new("egress").run();
 }
 

@@ -95,10 +95,14 @@ impl Cluster {
         self.kybern(&["dev", verb, host, "--name", CLUSTER_NAME]).map(drop)
     }
 
-    /// Returns a host's data directory, and its run directory, which holds its sockets and mounts.
-    pub(crate) fn directories(host: &str) -> (PathBuf, PathBuf) {
-        let host_dir = |root: &str| PathBuf::from(root).join(CLUSTER_NAME).join(host);
-        (host_dir("/var/lib/kybern/dev"), host_dir("/run/kybern"))
+    /// Returns a host's data directory.
+    pub(crate) fn data_dir(host: &str) -> PathBuf {
+        Path::new("/var/lib/kybern/dev").join(CLUSTER_NAME).join(host)
+    }
+
+    /// Returns a host's run directory, which holds its sockets and mounts.
+    pub(crate) fn run_dir(host: &str) -> PathBuf {
+        Path::new("/run/kybern").join(CLUSTER_NAME).join(host)
     }
 
     /// Returns the name and process ID of each running host.

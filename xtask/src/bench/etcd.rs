@@ -21,8 +21,10 @@ use tokio::net::TcpStream;
 
 const CLIENTS: usize = 64;
 const VALUE_SIZE: usize = 1024;
-/// The puts and gets per second that etcd reaches with `CLIENTS` clients on the idle reference machine.
-const REFERENCE_RATES: (f64, f64) = (6_990.0, 10_000.0);
+/// The puts per second that etcd reaches with `CLIENTS` clients on the idle reference machine.
+const REFERENCE_PUT_RATE: f64 = 6_990.0;
+/// The gets per second under the same conditions.
+const REFERENCE_GET_RATE: f64 = 10_000.0;
 /// Client and peer ports of the members, on the loopback address.
 pub(super) const PORTS: [(u16, u16); 3] = [(23_791, 23_801), (23_792, 23_802), (23_793, 23_803)];
 const READY_TIMEOUT: Duration = Duration::from_secs(20);
@@ -85,17 +87,17 @@ pub(crate) async fn run(duration: Duration) -> Result<MachineSpeed> {
     wait_until_ready(open).await?;
     let put_rate = measure_rate(duration, "Put", |i| encode_request(i, VALUE_SIZE)).await?;
     let get_rate = measure_rate(duration, "Range", |i| encode_request(i % 1_000, 0)).await?;
-    let speed = MachineSpeed { writes: put_rate / REFERENCE_RATES.0, reads: get_rate / REFERENCE_RATES.1 };
+    let speed = MachineSpeed { writes: put_rate / REFERENCE_PUT_RATE, reads: get_rate / REFERENCE_GET_RATE };
     let comparison = |reference: f64, scale: f64| format!("{scale:.2} x the reference machine's {reference:.0}/s");
     print_row(
         "etcd 3.4: puts of 1 KB (64 clients)",
         format!("{put_rate:.0}/s"),
-        &comparison(REFERENCE_RATES.0, speed.writes),
+        &comparison(REFERENCE_PUT_RATE, speed.writes),
     );
     print_row(
         "etcd 3.4: gets of 1 KB (64 clients)",
         format!("{get_rate:.0}/s"),
-        &comparison(REFERENCE_RATES.1, speed.reads),
+        &comparison(REFERENCE_GET_RATE, speed.reads),
     );
     Ok(speed)
 }

@@ -12,17 +12,22 @@ use std::time::{Duration, Instant};
 
 /// Number of concurrent list requests whose clients stop reading after the first bytes.
 const STALLED_LISTS: usize = 32;
+/// Number of times that each list request with a selector is repeated.
 const SEARCHES: usize = 20;
+/// The name, media type and performance target of each list format.
 const FORMATS: [(&str, &str, &str); 3] = [
     ("JSON", "application/json", ">= 22/s of 10,000"),
     ("Table", "application/json;as=Table;v=v1;g=meta.k8s.io", ">= 40/s of 10,000"),
     ("protobuf", "application/vnd.kubernetes.protobuf", "no slower than JSON"),
 ];
 
-/// Lists all pods repeatedly with one client; returns the size of one list in JSON.
+/// Lists all pods repeatedly with one client, in each format. Returns the size of the largest list in bytes.
 pub(super) async fn measure_lists(cluster: &Cluster, api: &ApiClient, duration: Duration) -> Result<usize> {
-    let max_records_per_second =
-        tokio::task::spawn_blocking(|| machine_limits::max_deliveries(machine_limits::MAX_RECORD_SIZE, 8)).await??;
+    const RECORDS_PER_WRITE: usize = 8;
+    let max_records_per_second = tokio::task::spawn_blocking(|| {
+        machine_limits::max_deliveries(machine_limits::MAX_RECORD_SIZE, RECORDS_PER_WRITE)
+    })
+    .await??;
     let mut largest_size = 0;
     for (name, media_type, target) in FORMATS {
         let (rate, bytes, first_byte_ms) = list_repeatedly(api, media_type, duration).await?;

@@ -13,9 +13,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 const CLIENTS: usize = 64;
-/// The number of pods that exist while complete lists are measured. `SEARCHED_PODS` is the number that exist while
-/// lists with a selector are measured.
+/// The number of pods that exist while complete lists are measured.
 pub(super) const LISTED_PODS: usize = 10_000;
+/// The number of pods that exist while lists with a selector are measured.
 const SEARCHED_PODS: usize = 100_000;
 const APPLIES: usize = 1_000;
 pub(super) const PODS: &str = "/api/v1/namespaces/bench/pods";

@@ -5,7 +5,7 @@ use super::cluster::Cluster;
 use super::{print_row, process};
 use anyhow::{Context, Result};
 use serde_json::{Value, json};
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
@@ -53,7 +53,7 @@ pub(crate) fn run(runtime: &Runtime, cluster: &Cluster, api: &ApiClient) -> Resu
 /// call and for all of them together (key `whole`), and the pods started per second (key `rate`).
 fn measure_container_runtime(cluster: &Cluster) -> Result<HashMap<String, f64>> {
     cluster.run_dev_command("stop", NODE)?;
-    let socket = Cluster::directories(NODE).1.join("containerd.sock").display().to_string();
+    let socket = Cluster::run_dir(NODE).join("containerd.sock").display().to_string();
     let (sequential, concurrent) = (SEQUENTIAL_PODS.to_string(), CONCURRENT_PODS.to_string());
     let args = ["--socket", &socket, "--image", "kybern.local/web:1", "--alone", &sequential, "--many", &concurrent];
     let output = cluster.kybern(&[&["bench", "runtime"][..], &args].concat())?;
@@ -79,7 +79,7 @@ pub(super) fn pod(name: &str) -> Value {
 fn pod_directory(response: &[u8]) -> Result<PathBuf> {
     let response: Value = serde_json::from_slice(response)?;
     let uid = response["metadata"]["uid"].as_str().context("a uid")?;
-    Ok(Cluster::directories(NODE).0.join("pods").join(uid))
+    Ok(Cluster::data_dir(NODE).join("pods").join(uid))
 }
 
 pub(super) async fn watch_pods(api: &ApiClient) -> Result<Watch> {
@@ -127,11 +127,11 @@ async fn start_concurrently(api: &ApiClient) -> Result<f64> {
         let pod = pod(&format!("many-{i}")).to_string();
         connection.call("POST", PODS, "application/json", pod.into()).await?;
     }
-    let mut running_pods = HashMap::new();
+    let mut running_pods = HashSet::new();
     while running_pods.len() < CONCURRENT_PODS {
         let pod = events.next().await?["object"].take();
         if pod["status"]["phase"] == "Running" {
-            running_pods.insert(pod["metadata"]["name"].to_string(), ());
+            running_pods.insert(pod["metadata"]["name"].to_string());
         }
     }
     Ok(CONCURRENT_PODS as f64 / start_time.elapsed().as_secs_f64())

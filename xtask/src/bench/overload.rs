@@ -16,10 +16,12 @@ use std::time::{Duration, Instant};
 /// Number of simulated nodes, whose Leases are renewed every ten seconds.
 pub(super) const NODES: usize = 200;
 const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
-/// The number of ConfigMaps that every client lists, and the size of each in bytes.
-const OBJECTS: (usize, usize) = (500, 2_000);
-/// The number of clients for the baseline, and for the overload. The latter is ten times the API's concurrency limit.
-const CLIENT_COUNTS: (usize, usize) = (64, 6_000);
+/// The number of ConfigMaps that every client lists.
+const CONFIG_MAP_COUNT: usize = 500;
+const CONFIG_MAP_BYTES: usize = 2_000;
+const BASELINE_CLIENTS: usize = 64;
+/// Ten times the API's concurrency limit.
+const OVERLOAD_CLIENTS: usize = 6_000;
 const OVERLOAD_DURATION: Duration = Duration::from_secs(60);
 
 /// The results of the clients' requests.
@@ -40,9 +42,9 @@ struct LeaseStats {
 
 pub(super) async fn run(cluster: &Cluster, api: &ApiClient) -> Result<()> {
     let mut admin = api.connect(0).await?;
-    for i in 0..OBJECTS.0 {
+    for i in 0..CONFIG_MAP_COUNT {
         let config_map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": format!("load-{i}")},
-            "data": {"text": "x".repeat(OBJECTS.1)}});
+            "data": {"text": "x".repeat(CONFIG_MAP_BYTES)}});
         admin.call("POST", CONFIG_MAPS, "application/json", config_map.to_string().into()).await?;
     }
     let binding = json!({"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRoleBinding",
@@ -51,7 +53,7 @@ pub(super) async fn run(cluster: &Cluster, api: &ApiClient) -> Result<()> {
     let bindings = "/apis/rbac.authorization.k8s.io/v1/clusterrolebindings";
     admin.call("POST", bindings, "application/json", binding.to_string().into()).await?;
     let user = create_user(cluster, api)?;
-    run_clients(&user, CLIENT_COUNTS.0, Duration::from_secs(5)).await?;
+    run_clients(&user, BASELINE_CLIENTS, Duration::from_secs(5)).await?;
     let is_done = Arc::new(AtomicBool::new(false));
     // The watcher gets its own thread, so that the clients do not delay it.
     let (watcher_api, watcher_is_done) = (api.clone(), is_done.clone());
@@ -64,7 +66,7 @@ pub(super) async fn run(cluster: &Cluster, api: &ApiClient) -> Result<()> {
             .await
         })
     });
-    run_clients(&user, CLIENT_COUNTS.1, OVERLOAD_DURATION).await?;
+    run_clients(&user, OVERLOAD_CLIENTS, OVERLOAD_DURATION).await?;
     is_done.store(true, Ordering::Relaxed);
     let leases =
         tokio::task::spawn_blocking(|| watcher.join()).await?.map_err(|_| anyhow!("the watcher panicked"))??;
@@ -78,7 +80,7 @@ pub(super) async fn run(cluster: &Cluster, api: &ApiClient) -> Result<()> {
 
 /// Creates a user with read permission and no special priority in the API's queues, and returns its client.
 fn create_user(cluster: &Cluster, api: &ApiClient) -> Result<ApiClient> {
-    let (data_dir, _) = Cluster::directories("server-1");
+    let data_dir = Cluster::data_dir("server-1");
     let path = data_dir.join("load.yaml");
     let (data_dir, output_path) = (data_dir.to_string_lossy().into_owned(), path.to_string_lossy().into_owned());
     let kubeconfig = cluster.kubeconfig.to_string_lossy().into_owned();

@@ -36,6 +36,7 @@ pub(crate) fn cpu_seconds(pid: u32) -> f64 {
 pub(crate) fn age_seconds(pid: u32) -> Result<f64> {
     let uptime = std::fs::read_to_string("/proc/uptime")?;
     let uptime: f64 = uptime.split_whitespace().next().context("/proc/uptime is empty")?.parse()?;
+    // The field is `starttime`.
     let start_ticks = stat_fields(pid).get(19).copied().with_context(|| format!("process {pid} has ended"))?;
     Ok(uptime - start_ticks / TICKS_PER_SECOND)
 }

@@ -25,12 +25,14 @@ const MEASURED_PODS: usize = 10_000;
 const PODS_PER_NODE: usize = 110;
 /// Number of clients that create pods.
 const CLIENTS: usize = 32;
-/// The load under which scheduling latency is measured: pods created per second, and their total number.
-const STEADY_LOAD: (u32, usize) = (100, 1_000);
+/// Pods created per second while scheduling latency is measured.
+const STEADY_RATE: u32 = 100;
+/// Total number of pods that are created at that rate.
+const STEADY_PODS: usize = 1_000;
 
 /// Runs all measurements in order.
 pub(crate) async fn run(api: &ApiClient, speed: MachineSpeed, nodes: usize, pods: usize) -> Result<()> {
-    let (capacity, needed) = (nodes * PODS_PER_NODE, pods + 2 * MEASURED_PODS + STEADY_LOAD.1);
+    let (capacity, needed) = (nodes * PODS_PER_NODE, pods + 2 * MEASURED_PODS + STEADY_PODS);
     ensure!(
         capacity >= needed,
         "{nodes} nodes hold {capacity} pods, but {needed} are needed: use more --nodes or fewer --pods"
@@ -225,13 +227,12 @@ async fn measure_standalone_pods(api: &ApiClient, speed: MachineSpeed) -> Result
 }
 
 async fn measure_steady_load(api: &ApiClient) -> Result<()> {
-    let (rate, count) = STEADY_LOAD;
     let watch =
         Watch::open(api, &format!("{}?watch=1&labelSelector=app%3Dsingle&resourceVersion=0", pods_path())).await?;
-    let watcher = tokio::spawn(wait_until_bound(watch, MEASURED_PODS + count));
-    let mut ticker = tokio::time::interval(Duration::from_secs(1) / rate);
+    let watcher = tokio::spawn(wait_until_bound(watch, MEASURED_PODS + STEADY_PODS));
+    let mut ticker = tokio::time::interval(Duration::from_secs(1) / STEADY_RATE);
     let mut connection = api.connect(0).await?;
-    for i in 0..count {
+    for i in 0..STEADY_PODS {
         ticker.tick().await;
         connection.call("POST", &pods_path(), "application/json", pod(&format!("steady-{i}"))).await?;
     }
@@ -241,7 +242,7 @@ async fn measure_steady_load(api: &ApiClient) -> Result<()> {
         .filter_map(|(_, (first_seen, bound_at))| Some(bound_at.as_ref()?.duration_since(*first_seen)))
         .collect();
     print_row(
-        &format!("pod seen in a watch until seen as bound, at {rate}/s"),
+        &format!("pod seen in a watch until seen as bound, at {STEADY_RATE}/s"),
         format_quantiles(&times),
         "p99 <= 50 ms",
     );

@@ -82,7 +82,7 @@ async fn compare_watches(systems: &[System; 2]) -> Result<()> {
     let runs =
         measure_alternately(systems, async |system, run| watches::deliver(&system.api, &format!("run-{run}")).await)
             .await?;
-    let (watchers, events) = watches::DELIVERY_LOAD;
+    let watches::LoadSize { watchers, events } = watches::DELIVERY_LOAD;
     let [kybern, kubernetes] =
         medians(&runs, |deliveries| deliveries.events as f64 * 100.0 / (watchers * events) as f64);
     let details = format!("{kybern:.0} % vs. {kubernetes:.0} % of the events arrived");

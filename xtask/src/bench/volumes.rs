@@ -72,7 +72,7 @@ fn volume_name(number: usize) -> String {
 /// Creates a volume in the driver, along with a PersistentVolume and a claim for it.
 async fn create_volume(connection: &mut Connection, number: usize) -> Result<()> {
     let name = volume_name(number);
-    let plugin_dir = Cluster::directories(NODE).0.join("kubelet/plugins").join(DRIVER);
+    let plugin_dir = Cluster::data_dir(NODE).join("kubelet/plugins").join(DRIVER);
     let handle = csi_driver::create_volume(&plugin_dir.join("csi.sock"), &name)?;
     let (modes, size) = (json!(["ReadWriteOnce"]), json!({ "storage": "1Mi" }));
     let volume = json!({

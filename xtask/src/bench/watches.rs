@@ -15,10 +15,10 @@ use std::time::{Duration, Instant};
 use tokio::sync::Barrier;
 
 const CONFIG_MAPS: &str = "/api/v1/namespaces/bench-watch/configmaps";
-/// The number of watchers, and of events, when the delivery rate is measured.
-pub(super) const DELIVERY_LOAD: (usize, usize) = (500, 1_000);
-/// The number of watchers, and of events, when latency is measured.
-const LATENCY_LOAD: (usize, usize) = (1_000, 200);
+/// The load under which the delivery rate is measured.
+pub(super) const DELIVERY_LOAD: LoadSize = LoadSize { watchers: 500, events: 1_000 };
+/// The load under which latency is measured.
+const LATENCY_LOAD: LoadSize = LoadSize { watchers: 1_000, events: 200 };
 /// Pause between events when latency is measured.
 const PAUSE: Duration = Duration::from_millis(50);
 /// Number of clients that create the watched objects when the delivery rate is measured.
@@ -26,6 +26,13 @@ const WRITERS: usize = 8;
 const IDLE_WATCHES: usize = 10_000;
 /// Maximum number of connections that are opened concurrently.
 const MAX_CONCURRENT: usize = 32;
+
+/// The number of watchers in a load test, and the number of events that each of them receives.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct LoadSize {
+    pub(super) watchers: usize,
+    pub(super) events: usize,
+}
 
 /// Runs all measurements in order.
 pub(super) async fn run(cluster: &Cluster, api: &ApiClient) -> Result<()> {
@@ -65,8 +72,7 @@ pub(super) struct WatchLoad {
     pub(super) path: Arc<str>,
     /// The value of the label `for` on the created objects. No other objects may have it.
     pub(super) label: String,
-    /// Number of watchers, and of objects.
-    pub(super) size: (usize, usize),
+    pub(super) size: LoadSize,
 }
 
 /// Statistics about the delivered events.
@@ -89,7 +95,7 @@ impl WatchLoad {
     where
         F: Fn(usize) -> Bytes + Clone + Send + 'static,
     {
-        let (deliveries, expected) = (self.deliver(api, build_object).await?, self.size.0 * self.size.1);
+        let (deliveries, expected) = (self.deliver(api, build_object).await?, self.size.watchers * self.size.events);
         ensure!(deliveries.events == expected, "{} of {expected} events arrived", deliveries.events);
         Ok(deliveries)
     }
@@ -99,7 +105,7 @@ impl WatchLoad {
     where
         F: Fn(usize) -> Bytes + Clone + Send + 'static,
     {
-        let (watchers, events) = self.size;
+        let LoadSize { watchers, events } = self.size;
         let start_barrier = Arc::new(Barrier::new(watchers + 1));
         let watcher_tasks = (0..watchers).map(|i| {
             let (api, start_barrier, load) = (api.clone(), start_barrier.clone(), self.clone());
@@ -156,7 +162,7 @@ pub(super) async fn deliver(api: &ApiClient, label: &str) -> Result<Deliveries> 
 async fn measure_deliveries(api: &ApiClient) -> Result<()> {
     let load = WatchLoad { path: CONFIG_MAPS.into(), label: "crowd".into(), size: DELIVERY_LOAD };
     let Deliveries { rate, event_size, batch_size, .. } = load.run(api, |i| config_map("crowd", i)).await?;
-    let label = format!("watch: {} connections x {} creates", DELIVERY_LOAD.0, DELIVERY_LOAD.1);
+    let label = format!("watch: {} connections x {} creates", DELIVERY_LOAD.watchers, DELIVERY_LOAD.events);
     print_row(&label, format!("{rate:.0}/s"), ">= 400,000/s or 60 % of the machine's maximum");
     for (label, batch_size) in
         [("unbatched", 1), ("as measured", batch_size), ("16 KB writes", (16 << 10) / event_size)]
@@ -182,7 +188,7 @@ struct Arrival {
 }
 
 async fn measure_latency(api: &ApiClient) -> Result<()> {
-    let (watchers, events) = LATENCY_LOAD;
+    let LoadSize { watchers, events } = LATENCY_LOAD;
     let arrivals: Arc<Vec<Arrival>> = Arc::new((0..events).map(|_| Arrival::default()).collect());
     let (start_barrier, start_time) = (Arc::new(Barrier::new(watchers + 1)), Instant::now());
     let watcher_tasks = (0..watchers).map(|i| {

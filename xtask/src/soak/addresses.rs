@@ -53,7 +53,7 @@ pub(super) fn run() -> Result<()> {
     cluster.retry("the load balancer responds", || fetch_page(balancer_ip))?;
     for _ in 0..ROUNDS {
         // Retry, because the new owner takes the address a moment before the old one releases it.
-        let owner = cluster.retry("exactly one node has the address", || self::find_owner(balancer_ip))?;
+        let owner = cluster.retry("exactly one node has the address", || find_owner(balancer_ip))?;
         cluster.kybern(&["dev", "poweroff", owner])?;
         let powered_off_at = Instant::now();
         cluster.retry("another node responds", || fetch_page(balancer_ip))?;

@@ -54,7 +54,7 @@ impl Filter for VolumeLimits {
         let drivers: HashSet<SmolStr> = new_volumes.iter().map(|(driver, _)| driver.clone()).collect();
         PreFilterResult::test(move |slot, what_if, status| {
             let Some(node) = snapshot.node(slot) else { return };
-            let Some(limits) = limits.get(&node.name) else { return };
+            let Some(node_limits) = limits.get(&node.name) else { return };
             let remaining_pods = snapshot.pods(slot).iter().map(AsRef::as_ref).filter(|p| !what_if.is_removed(p));
             let pod_volumes =
                 remaining_pods.chain(what_if.added().iter().copied()).flat_map(|p| csi_volumes(p, snapshot));
@@ -63,7 +63,7 @@ impl Filter for VolumeLimits {
                 attached_volumes.filter_map(|name| snapshot.objects.storage.volume(name)?.csi.clone());
             let used_volumes: HashSet<(SmolStr, SmolStr)> = pod_volumes.chain(attached_volumes).collect();
             let exceeds_limit = |driver: &SmolStr| {
-                let Some(limit) = limits.0.get(driver) else { return false };
+                let Some(limit) = node_limits.0.get(driver) else { return false };
                 let count_for_driver =
                     |set: &HashSet<(SmolStr, SmolStr)>| set.iter().filter(|(d, _)| d == driver).count();
                 let additional_count = new_volumes.difference(&used_volumes).filter(|(d, _)| d == driver).count();

@@ -68,11 +68,11 @@ impl Filter for VolumeRestrictions {
             if has_collision || what_if.added().iter().any(|p| have_colliding_disks(pod, p)) {
                 return status.reject("node(s) had no available disk");
             }
-            let count_claims = |p: &PodInfo| {
-                let is_used_by_pod = |c: &&&ClaimRef| p.claims.iter().any(|o| o.name == c.name);
-                i64::try_from(exclusive_claims.iter().filter(is_used_by_pod).count()).unwrap_or(i64::MAX)
+            let count_shared_claims = |other: &PodInfo| {
+                let is_shared = |c: &&&ClaimRef| other.claims.iter().any(|o| o.name == c.name);
+                i64::try_from(exclusive_claims.iter().filter(is_shared).count()).unwrap_or(i64::MAX)
             };
-            if claims_in_use + what_if.pod_delta(count_claims) > 0 {
+            if claims_in_use + what_if.pod_delta(count_shared_claims) > 0 {
                 let reason =
                     "node has pod using PersistentVolumeClaim with the same name and ReadWriteOncePod access mode";
                 status.reject(reason);

@@ -20,14 +20,15 @@ pub(super) struct VolumeZone;
 
 /// One of a volume's topology labels, and the zones or regions that it allows.
 struct VolumeTopology<'a> {
-    /// The label's key, and its non-deprecated equivalent.
-    labels: (&'static str, &'static str),
+    key: &'static str,
+    /// The non-deprecated equivalent of `key`.
+    stable_key: &'static str,
     values: HashSet<&'a str>,
 }
 
 impl VolumeTopology<'_> {
     fn matches(&self, node: &NodeInfo) -> bool {
-        let value = node.label(self.labels.0).or_else(|| node.label(self.labels.1));
+        let value = node.label(self.key).or_else(|| node.label(self.stable_key));
         value.is_some_and(|v| self.values.contains(v))
     }
 }
@@ -54,10 +55,10 @@ fn volume_topologies<'a>(pod: &PodInfo, snapshot: &'a Snapshot) -> Result<Vec<Vo
         let Some(volume) = storage.volume(&claim.volume) else {
             return Err(format!("persistentvolume \"{}\" not found", claim.volume));
         };
-        for labels in TOPOLOGY_LABELS {
-            if let Some((_, value)) = volume.labels.iter().find(|(k, _)| k == labels.0) {
+        for (key, stable_key) in TOPOLOGY_LABELS {
+            if let Some((_, value)) = volume.labels.iter().find(|(k, _)| k == key) {
                 // A volume that spans several zones lists them in one value, separated by `__`.
-                topologies.push(VolumeTopology { labels, values: value.split("__").collect() });
+                topologies.push(VolumeTopology { key, stable_key, values: value.split("__").collect() });
             }
         }
     }

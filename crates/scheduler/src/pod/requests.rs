@@ -73,7 +73,7 @@ pub(super) fn requests(spec: &Spec, status: &Status) -> Amounts {
 }
 
 /// Returns the CPU (millicores) and memory (bytes) requests that are used to score nodes. Containers without requests
-/// are treated as requesting `DEFAULT_REQUESTS`. The `requests` argument must come from the function of the same name.
+/// are treated as requesting `DEFAULT_REQUESTS`. The `requests` argument must hold the pod's peak requests.
 pub(super) fn non_zero_requests(spec: &Spec, status: &Status, requests: &Amounts) -> (i64, i64) {
     let needs_no_defaults = |container: &Container| {
         DEFAULT_REQUESTS.iter().all(|(resource, _)| container.resources.requests.contains_key(*resource))

@@ -60,11 +60,13 @@ impl PodSelector {
     /// Selects the pods in `namespace` that match `selector` and are not being deleted.
     pub(crate) fn non_terminating(namespace: &SmolStr, selector: Selector) -> Self {
         let part = NamespacedSelector { namespaces: vec![namespace.clone()], namespace_selector: None, selector };
-        Self::new(vec![part], true)
+        let skip_terminating = true;
+        Self::new(vec![part], skip_terminating)
     }
     /// Selects the pods that match all of `terms`. An empty list selects no pods.
     pub(crate) fn all_of(terms: &[Term]) -> Self {
-        Self::new(terms.iter().flat_map(|t| t.selector.parts.iter().cloned()).collect(), false)
+        let skip_terminating = false;
+        Self::new(terms.iter().flat_map(|t| t.selector.parts.iter().cloned()).collect(), skip_terminating)
     }
     /// Returns true if the pod matches. `namespace_labels` are the labels of the pod's namespace.
     pub(crate) fn matches(&self, pod: &PodInfo, namespace_labels: Option<&LabelList>) -> bool {
@@ -138,7 +140,8 @@ fn term(api_term: PodAffinityTerm, namespace: &SmolStr) -> Term {
     namespaces.sort();
     let namespaced_selector =
         NamespacedSelector { namespaces, namespace_selector, selector: selector(api_term.label_selector.as_ref()) };
-    let pod_selector = PodSelector::new(vec![namespaced_selector], false);
+    let skip_terminating = false;
+    let pod_selector = PodSelector::new(vec![namespaced_selector], skip_terminating);
     Term {
         key: format!("{}@{}", pod_selector.key, api_term.topology_key).into(),
         selector: pod_selector,

@@ -130,7 +130,8 @@ impl codec::Decoder for Decoder {
                 buffer.advance(HEADER_LEN);
                 continue;
             }
-            if (word >> 16) as u16 & 0x7fff != VERSION {
+            let (version, frame_type) = ((word >> 16) as u16 & 0x7fff, (word & 0xffff) as u16);
+            if version != VERSION {
                 return Err(Error::Malformed("not SPDY/3"));
             }
             if length > MAX_CONTROL_FRAME_BYTES {
@@ -143,7 +144,7 @@ impl codec::Decoder for Decoder {
             buffer.advance(HEADER_LEN);
             let payload = buffer.split_to(length);
             // Unknown frame types are ignored, so that newer peers can use them.
-            if let Some(frame) = self.decode_control_frame((word & 0xffff) as u16, flags, &payload)? {
+            if let Some(frame) = self.decode_control_frame(frame_type, flags, &payload)? {
                 return Ok(Some(frame));
             }
         }

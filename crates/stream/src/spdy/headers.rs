@@ -9,6 +9,9 @@ use flate2::{Compress, Compression, Decompress, FlushCompress, FlushDecompress, 
 /// Maximum size of a decompressed block in bytes. Prevents decompression bombs.
 pub const MAX_BLOCK_BYTES: usize = 64 * 1024;
 
+/// SPDY uses the zlib format, not raw deflate.
+const WITH_ZLIB_HEADER: bool = true;
+
 /// The first part of SPDY/3's zlib dictionary. In the dictionary, each word is preceded by its length.
 const DICTIONARY_WORDS: &[&str] = &[
     "options",
@@ -167,7 +170,7 @@ impl Compressor {
     /// # Errors
     /// If zlib rejects the dictionary.
     pub fn new() -> Result<Self, Error> {
-        let mut zlib = Compress::new(Compression::fast(), true);
+        let mut zlib = Compress::new(Compression::fast(), WITH_ZLIB_HEADER);
         zlib.set_dictionary(&dictionary()).map_err(|_| Error::Malformed("zlib dictionary"))?;
         Ok(Self { zlib })
     }
@@ -203,7 +206,7 @@ pub struct Decompressor {
 
 impl Default for Decompressor {
     fn default() -> Self {
-        Self { zlib: Decompress::new(true) }
+        Self { zlib: Decompress::new(WITH_ZLIB_HEADER) }
     }
 }
 
@@ -287,7 +290,7 @@ mod tests {
 
     #[test]
     fn decompression_bomb_is_rejected() {
-        let mut zlib = Compress::new(Compression::best(), true);
+        let mut zlib = Compress::new(Compression::best(), WITH_ZLIB_HEADER);
         zlib.set_dictionary(&dictionary()).expect("dictionary");
         let mut out = Vec::with_capacity(100_000);
         zlib.compress_vec(&vec![b'a'; 10_000_000], &mut out, FlushCompress::Sync).expect("compress");

@@ -79,7 +79,8 @@ impl SendHalf {
             let reserved_bytes = self.window.take(bytes.len().min(MAX_DATA_FRAME_BYTES)).await?;
             let sendable_bytes = self.handle.shared.connection_window.take(reserved_bytes).await?;
             self.window.give_back(reserved_bytes - sendable_bytes);
-            self.send_frame(bytes.split_to(sendable_bytes), false).await?;
+            let fin = false;
+            self.send_frame(bytes.split_to(sendable_bytes), fin).await?;
         }
         Ok(())
     }
@@ -92,7 +93,8 @@ impl SendHalf {
             return Ok(());
         }
         self.ended = true;
-        self.send_frame(Bytes::new(), true).await?;
+        let fin = true;
+        self.send_frame(Bytes::new(), fin).await?;
         self.handle.shared.mark_finished(self.handle.id);
         Ok(())
     }

@@ -91,25 +91,25 @@ fn whole_units(quantity: &str) -> u64 {
 
 /// "DownwardAPI volume, CPU limits"
 #[test]
-fn downward_api_volume_with_cpu_limit() {
+fn downward_api_volume_exposes_the_cpu_limit() {
     DownwardApi.check_content(&resource_field("limits.cpu", "1"), &resources(), "2");
 }
 
 /// "DownwardAPI volume, CPU request"
 #[test]
-fn downward_api_volume_with_cpu_request() {
+fn downward_api_volume_exposes_the_cpu_request() {
     DownwardApi.check_content(&resource_field("requests.cpu", "1m"), &resources(), "250");
 }
 
 /// "DownwardAPI volume, memory limits"
 #[test]
-fn downward_api_volume_with_memory_limit() {
+fn downward_api_volume_exposes_the_memory_limit() {
     DownwardApi.check_content(&resource_field("limits.memory", "1"), &resources(), "67108864");
 }
 
 /// "DownwardAPI volume, memory request"
 #[test]
-fn downward_api_volume_with_memory_request() {
+fn downward_api_volume_exposes_the_memory_request() {
     DownwardApi.check_content(&resource_field("requests.memory", "1"), &resources(), "33554432");
 }
 
@@ -127,19 +127,19 @@ fn downward_api_memory_limit_defaults_to_node_allocatable() {
 
 /// "DownwardAPI volume, pod name"
 #[test]
-fn downward_api_volume_with_pod_name() {
+fn downward_api_volume_exposes_the_pod_name() {
     DownwardApi.check_content(&pod_field("metadata.name"), &json!({}), "p");
 }
 
 /// "DownwardAPI volume, volume mode 0400"
 #[test]
-fn downward_api_volume_with_default_mode() {
+fn downward_api_volume_applies_the_default_mode() {
     DownwardApi.check_mode(&pod_field("metadata.name"), Some(0o400));
 }
 
 /// "DownwardAPI volume, file mode 0400"
 #[test]
-fn downward_api_volume_with_file_mode() {
+fn downward_api_volume_applies_the_file_mode() {
     let mut item = pod_field("metadata.name");
     item["mode"] = json!(0o400);
     DownwardApi.check_mode(&item, None);
@@ -159,25 +159,25 @@ fn downward_api_volume_shows_updated_labels() {
 
 /// "Projected Volume, DownwardAPI, CPU limits"
 #[test]
-fn projected_volume_with_cpu_limit() {
+fn projected_volume_exposes_the_cpu_limit() {
     Projected.check_content(&resource_field("limits.cpu", "1"), &resources(), "2");
 }
 
 /// "Projected Volume, DownwardAPI, CPU request"
 #[test]
-fn projected_volume_with_cpu_request() {
+fn projected_volume_exposes_the_cpu_request() {
     Projected.check_content(&resource_field("requests.cpu", "1m"), &resources(), "250");
 }
 
 /// "Projected Volume, DownwardAPI, memory limits"
 #[test]
-fn projected_volume_with_memory_limit() {
+fn projected_volume_exposes_the_memory_limit() {
     Projected.check_content(&resource_field("limits.memory", "1"), &resources(), "67108864");
 }
 
 /// "Projected Volume, DownwardAPI, memory request"
 #[test]
-fn projected_volume_with_memory_request() {
+fn projected_volume_exposes_the_memory_request() {
     Projected.check_content(&resource_field("requests.memory", "1"), &resources(), "33554432");
 }
 
@@ -195,19 +195,19 @@ fn projected_memory_limit_defaults_to_node_allocatable() {
 
 /// "Projected Volume, DownwardAPI, pod name"
 #[test]
-fn projected_volume_with_pod_name() {
+fn projected_volume_exposes_the_pod_name() {
     Projected.check_content(&pod_field("metadata.name"), &json!({}), "p");
 }
 
 /// "Projected Volume, DownwardAPI, volume mode 0400"
 #[test]
-fn projected_volume_with_default_mode() {
+fn projected_volume_applies_the_default_mode() {
     Projected.check_mode(&pod_field("metadata.name"), Some(0o400));
 }
 
 /// "Projected Volume, DownwardAPI, volume mode 0400", for one file
 #[test]
-fn projected_volume_with_file_mode() {
+fn projected_volume_applies_the_file_mode() {
     let mut item = pod_field("metadata.name");
     item["mode"] = json!(0o400);
     Projected.check_mode(&item, None);

@@ -146,211 +146,211 @@ fn key_mapping_with_mode(mode: u32) -> Value {
 
 /// "ConfigMap Volume, without mapping"
 #[test]
-fn config_map_without_mapping() {
+fn config_map_is_mounted_without_mapping() {
     ConfigMap.check_file(&all_keys(), &as_root(), "644");
 }
 
 /// "ConfigMap Volume, without mapping, non-root user"
 #[test]
-fn config_map_without_mapping_as_non_root() {
+fn config_map_is_mounted_without_mapping_as_non_root() {
     ConfigMap.check_file(&all_keys(), &as_non_root(), "644");
 }
 
 /// "ConfigMap Volume, without mapping, volume mode set"
 #[test]
-fn config_map_with_default_mode() {
+fn config_map_is_mounted_with_default_mode() {
     ConfigMap.check_file(&all_keys_with_mode(0o400), &as_root(), "400");
 }
 
 /// "ConfigMap Volume, with mapping"
 #[test]
-fn config_map_with_mapping() {
+fn config_map_is_mounted_with_mapping() {
     ConfigMap.check_file(&key_mapping(), &as_root(), "644");
 }
 
 /// "ConfigMap Volume, with mapping, volume mode set"
 #[test]
-fn config_map_with_mapping_and_mode() {
+fn config_map_is_mounted_with_mapping_and_mode() {
     ConfigMap.check_file(&key_mapping_with_mode(0o400), &as_root(), "400");
 }
 
 /// "ConfigMap Volume, with mapping, non-root user"
 #[test]
-fn config_map_with_mapping_as_non_root() {
+fn config_map_is_mounted_with_mapping_as_non_root() {
     ConfigMap.check_file(&key_mapping(), &as_non_root(), "644");
 }
 
 /// "ConfigMap Volume, multiple volume maps"
 #[test]
-fn config_map_in_two_volumes() {
+fn config_map_is_mounted_in_two_volumes() {
     ConfigMap.check_two_volumes();
 }
 
 /// "ConfigMap Volume, update"
 #[test]
-fn config_map_update() {
+fn config_map_files_follow_an_update() {
     ConfigMap.check_update();
 }
 
 /// "ConfigMap Volume, create, update and delete"
 #[test]
-fn config_map_create_update_and_delete() {
+fn optional_config_map_files_follow_creation_update_and_deletion() {
     ConfigMap.check_optional();
 }
 
 /// "Secrets Volume, default"
 #[test]
-fn secret_without_mapping() {
+fn secret_is_mounted_without_mapping() {
     Secret.check_file(&all_keys(), &as_root(), "644");
 }
 
 /// "Secrets Volume, volume mode 0440, fsGroup 1001 and uid 1000"
 #[test]
-fn secret_with_default_mode_and_group() {
+fn secret_is_mounted_with_default_mode_and_group() {
     Secret.check_file(&all_keys_with_mode(0o440), &as_non_root_with_fs_group(), "440");
 }
 
 /// "Secrets Volume, volume mode 0400"
 #[test]
-fn secret_with_default_mode() {
+fn secret_is_mounted_with_default_mode() {
     Secret.check_file(&all_keys_with_mode(0o400), &as_root(), "400");
 }
 
 /// "Secrets Volume, mapping"
 #[test]
-fn secret_with_mapping() {
+fn secret_is_mounted_with_mapping() {
     Secret.check_file(&key_mapping(), &as_root(), "644");
 }
 
 /// "Secrets Volume, mapping, volume mode 0400"
 #[test]
-fn secret_with_mapping_and_mode() {
+fn secret_is_mounted_with_mapping_and_mode() {
     Secret.check_file(&key_mapping_with_mode(0o400), &as_root(), "400");
 }
 
 /// "Secrets Volume, mapping multiple volume paths"
 #[test]
-fn secret_in_two_volumes() {
+fn secret_is_mounted_in_two_volumes() {
     Secret.check_two_volumes();
 }
 
 /// "Secrets Volume, create, update and delete"
 #[test]
-fn secret_create_update_and_delete() {
+fn optional_secret_files_follow_creation_update_and_deletion() {
     Secret.check_optional();
 }
 
 /// "Projected Volume, ConfigMap, volume mode default"
 #[test]
-fn projected_config_map_without_mapping() {
+fn projected_config_map_is_mounted_without_mapping() {
     ProjectedConfigMap.check_file(&all_keys(), &as_root(), "644");
 }
 
 /// "Projected Volume, ConfigMap, non-root user"
 #[test]
-fn projected_config_map_as_non_root() {
+fn projected_config_map_is_mounted_as_non_root() {
     ProjectedConfigMap.check_file(&all_keys(), &as_non_root(), "644");
 }
 
 /// "Projected Volume, ConfigMap, volume mode 0400"
 #[test]
-fn projected_config_map_with_default_mode() {
+fn projected_config_map_is_mounted_with_default_mode() {
     ProjectedConfigMap.check_file(&all_keys_with_mode(0o400), &as_root(), "400");
 }
 
 /// "Projected Volume, ConfigMap, mapped"
 #[test]
-fn projected_config_map_with_mapping() {
+fn projected_config_map_is_mounted_with_mapping() {
     ProjectedConfigMap.check_file(&key_mapping(), &as_root(), "644");
 }
 
 /// "Projected Volume, ConfigMap, mapped, volume mode 0400"
 #[test]
-fn projected_config_map_with_mapping_and_mode() {
+fn projected_config_map_is_mounted_with_mapping_and_mode() {
     ProjectedConfigMap.check_file(&key_mapping_with_mode(0o400), &as_root(), "400");
 }
 
 /// "Projected Volume, ConfigMap, mapped, non-root user"
 #[test]
-fn projected_config_map_with_mapping_as_non_root() {
+fn projected_config_map_is_mounted_with_mapping_as_non_root() {
     ProjectedConfigMap.check_file(&key_mapping(), &as_non_root(), "644");
 }
 
 /// "Projected Volume, ConfigMap, multiple volume paths"
 #[test]
-fn projected_config_map_in_two_volumes() {
+fn projected_config_map_is_mounted_in_two_volumes() {
     ProjectedConfigMap.check_two_volumes();
 }
 
 /// "Projected Volume, ConfigMap, update"
 #[test]
-fn projected_config_map_update() {
+fn projected_config_map_files_follow_an_update() {
     ProjectedConfigMap.check_update();
 }
 
 /// "Projected Volume, ConfigMap, create, update and delete"
 #[test]
-fn projected_config_map_create_update_and_delete() {
+fn optional_projected_config_map_files_follow_creation_update_and_deletion() {
     ProjectedConfigMap.check_optional();
 }
 
 /// "Projected Volume, Secrets, volume mode default"
 #[test]
-fn projected_secret_without_mapping() {
+fn projected_secret_is_mounted_without_mapping() {
     ProjectedSecret.check_file(&all_keys(), &as_root(), "644");
 }
 
 /// "Project Volume, Secrets, non-root, custom fsGroup"
 #[test]
-fn projected_secret_with_default_mode_and_group() {
+fn projected_secret_is_mounted_with_default_mode_and_group() {
     ProjectedSecret.check_file(&all_keys_with_mode(0o440), &as_non_root_with_fs_group(), "440");
 }
 
 /// "Projected Volume, Secrets, volume mode 0400"
 #[test]
-fn projected_secret_with_default_mode() {
+fn projected_secret_is_mounted_with_default_mode() {
     ProjectedSecret.check_file(&all_keys_with_mode(0o400), &as_root(), "400");
 }
 
 /// "Projected Volume, Secrets, mapped"
 #[test]
-fn projected_secret_with_mapping() {
+fn projected_secret_is_mounted_with_mapping() {
     ProjectedSecret.check_file(&key_mapping(), &as_root(), "644");
 }
 
 /// "Projected Volume, Secrets, mapped, volume mode 0400"
 #[test]
-fn projected_secret_with_mapping_and_mode() {
+fn projected_secret_is_mounted_with_mapping_and_mode() {
     ProjectedSecret.check_file(&key_mapping_with_mode(0o400), &as_root(), "400");
 }
 
 /// "Projected Volume, Secrets, mapped, multiple paths"
 #[test]
-fn projected_secret_in_two_volumes() {
+fn projected_secret_is_mounted_in_two_volumes() {
     ProjectedSecret.check_two_volumes();
 }
 
 /// "Projected Volume, Secrets, create, update delete"
 #[test]
-fn projected_secret_create_update_and_delete() {
+fn optional_projected_secret_files_follow_creation_update_and_deletion() {
     ProjectedSecret.check_optional();
 }
 
 /// "ConfigMap Volume, immutability"
 #[test]
-fn config_map_that_is_immutable() {
+fn immutable_config_map_rejects_data_changes() {
     ConfigMap.check_immutable();
 }
 
 /// "Secrets Volume, immutability"
 #[test]
-fn secret_that_is_immutable() {
+fn immutable_secret_rejects_data_changes() {
     Secret.check_immutable();
 }
 
 /// "ConfigMap Volume, text data, binary data"
 #[test]
-fn config_map_with_text_and_binary_data() {
+fn config_map_is_mounted_with_text_and_binary_data() {
     let ns = namespace();
     let config_map = json!({
         "apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "keys"},
@@ -364,7 +364,7 @@ fn config_map_with_text_and_binary_data() {
 
 /// "Secrets Volume, volume mode default, secret with same name in different namespace"
 #[test]
-fn secret_with_the_same_name_in_another_namespace() {
+fn secret_with_the_same_name_in_another_namespace_is_ignored() {
     let (ns, other_ns) = (namespace(), namespace());
     Secret.create(&ns, "keys", "own");
     Secret.create(&other_ns, "keys", "other");
@@ -373,7 +373,7 @@ fn secret_with_the_same_name_in_another_namespace() {
 
 /// "Projected Volume, multiple projections"
 #[test]
-fn projected_volume_with_several_sources() {
+fn projected_volume_combines_several_sources() {
     let ns = namespace();
     ConfigMap.create(&ns, "map", "a");
     Secret.create(&ns, "secret", "b");
@@ -389,7 +389,7 @@ fn projected_volume_with_several_sources() {
 
 /// "EmptyDir Wrapper Volume, Secret and ConfigMap volumes, no conflict"
 #[test]
-fn secret_and_config_map_in_one_pod() {
+fn secret_and_config_map_do_not_conflict_in_one_pod() {
     let ns = namespace();
     ConfigMap.create(&ns, "map", "a");
     Secret.create(&ns, "secret", "b");
@@ -399,7 +399,7 @@ fn secret_and_config_map_in_one_pod() {
 
 /// "EmptyDir Wrapper Volume, ConfigMap volumes, no race"
 #[test]
-fn fifty_config_maps_in_each_of_five_pods() {
+fn fifty_config_maps_are_mounted_in_each_of_five_pods() {
     let ns = namespace();
     let name = |number: usize| format!("map-{number}");
     let map = |number| json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name(number)}, "data": {"data-1": "x"}});
@@ -423,7 +423,7 @@ fn read_sub_path(ns: &Namespace, volume: Value, file: &str, path: &str) -> Strin
 
 /// "SubPath: Reading content from a configmap volume."
 #[test]
-fn sub_path_of_a_config_map() {
+fn sub_path_of_a_config_map_is_readable() {
     let ns = namespace();
     ConfigMap.create(&ns, "keys", "value-1");
     assert_eq!(read_sub_path(&ns, ConfigMap.volume("keys", &json!({})), "data-1", "/new/file"), "value-1");
@@ -431,7 +431,7 @@ fn sub_path_of_a_config_map() {
 
 /// "SubPath: Reading content from a configmap volume.", where the mountPath is an existing file
 #[test]
-fn sub_path_of_a_config_map_mounted_over_an_existing_file() {
+fn sub_path_of_a_config_map_can_be_mounted_over_an_existing_file() {
     let ns = namespace();
     ConfigMap.create(&ns, "keys", "value-1");
     assert_eq!(read_sub_path(&ns, ConfigMap.volume("keys", &json!({})), "data-1", "/etc/passwd"), "value-1");
@@ -439,7 +439,7 @@ fn sub_path_of_a_config_map_mounted_over_an_existing_file() {
 
 /// "SubPath: Reading content from a secret volume."
 #[test]
-fn sub_path_of_a_secret() {
+fn sub_path_of_a_secret_is_readable() {
     let ns = namespace();
     Secret.create(&ns, "keys", "value-1");
     assert_eq!(read_sub_path(&ns, Secret.volume("keys", &json!({})), "data-1", "/new/file"), "value-1");
@@ -447,7 +447,7 @@ fn sub_path_of_a_secret() {
 
 /// "SubPath: Reading content from a projected volume."
 #[test]
-fn sub_path_of_a_projected_volume() {
+fn sub_path_of_a_projected_volume_is_readable() {
     let ns = namespace();
     ConfigMap.create(&ns, "keys", "value-1");
     assert_eq!(read_sub_path(&ns, ProjectedConfigMap.volume("keys", &json!({})), "data-1", "/new/file"), "value-1");
@@ -455,7 +455,7 @@ fn sub_path_of_a_projected_volume() {
 
 /// "SubPath: Reading content from a downwardAPI volume."
 #[test]
-fn sub_path_of_a_downward_api_volume() {
+fn sub_path_of_a_downward_api_volume_is_readable() {
     let item = json!({"path": "name", "fieldRef": {"fieldPath": "metadata.name"}});
     assert_eq!(read_sub_path(&namespace(), json!({"downwardAPI": {"items": [item]}}), "name", "/new/file"), "p");
 }

@@ -59,9 +59,10 @@ async fn measure_webhooks(cluster: &Cluster, api: &ApiClient, config_map: &Bytes
         RepeatedRequest { connection: webhook.connect().await?, path: "/review".into(), body: webhook.last_review() };
     let baseline = RepeatedRequest::dry_run(api, &config_maps_path(NAMESPACE), config_map.clone()).await?;
     let runs = measure([baseline, by_url, by_service, direct_call], REPETITIONS).await?;
-    let direct_time = median_of(&runs, |run| run[3]);
+    let (baseline_index, direct_index) = (0, 3);
+    let direct_time = median_of(&runs, |run| run[direct_index]);
     for (index, description) in [(1, "at a URL"), (2, "behind a Service (through a node)")] {
-        let added_ms = median_of(&runs, |run| run[index] - run[0] - run[3]) / 1e3;
+        let added_ms = median_of(&runs, |run| run[index] - run[baseline_index] - run[direct_index]) / 1e3;
         let target = format!("<= 0.3 ms on top of a direct HTTPS call of {direct_time:.0} us");
         print_row(&format!("a webhook {description} adds"), format!("{added_ms:.2} ms"), &target);
     }

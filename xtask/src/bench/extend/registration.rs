@@ -19,8 +19,9 @@ const NAMESPACE: &str = "definitions";
 const DEFINITION_COUNT: usize = 300;
 /// Number of definitions in one run.
 const BATCH_SIZE: usize = DEFINITION_COUNT / RUNS;
-/// The name of the server that is restarted, and its index in the cluster's list of addresses.
-const RESTARTED_SERVER: (&str, usize) = ("server-3", 2);
+const RESTARTED_SERVER: &str = "server-3";
+/// The index of `RESTARTED_SERVER` in the cluster's list of addresses.
+const RESTARTED_SERVER_INDEX: usize = 2;
 /// Time to wait for a server to release the memory that it needed only temporarily.
 const SETTLE_TIME: Duration = Duration::from_secs(3);
 /// Pause between requests to a server that is not ready.
@@ -85,13 +86,13 @@ struct Restart {
 async fn measure_restarts(cluster: &Cluster, api: &ApiClient, path: &str) -> Result<Vec<Restart>> {
     let mut runs = Vec::with_capacity(RUNS);
     for _ in 0..RUNS {
-        cluster.run_dev_command("stop", RESTARTED_SERVER.0)?;
-        cluster.run_dev_command("start", RESTARTED_SERVER.0)?;
+        cluster.run_dev_command("stop", RESTARTED_SERVER)?;
+        cluster.run_dev_command("start", RESTARTED_SERVER)?;
         let (pid, start_time) = (restarted_server_pid(cluster)?, Instant::now());
         let mut connection = loop {
             match connect_when_ready(api, path).await {
                 Ok(connection) => break connection,
-                Err(e) => ensure!(start_time.elapsed() < TIMEOUT, "{} is not ready: {e:#}", RESTARTED_SERVER.0),
+                Err(e) => ensure!(start_time.elapsed() < TIMEOUT, "{RESTARTED_SERVER} is not ready: {e:#}"),
             }
             tokio::time::sleep(READY_INTERVAL).await;
         };
@@ -105,7 +106,7 @@ async fn measure_restarts(cluster: &Cluster, api: &ApiClient, path: &str) -> Res
 }
 
 async fn connect_when_ready(api: &ApiClient, path: &str) -> Result<Connection> {
-    let mut connection = api.connect(RESTARTED_SERVER.1).await?;
+    let mut connection = api.connect(RESTARTED_SERVER_INDEX).await?;
     connection.call("GET", "/readyz", "", Bytes::new()).await?;
     connection.call("GET", &format!("{path}?limit=1"), "", Bytes::new()).await?;
     Ok(connection)
@@ -116,7 +117,7 @@ fn restarted_server_pid(cluster: &Cluster) -> Result<u32> {
     let processes = cluster.processes()?;
     processes
         .into_iter()
-        .find(|(host, _)| host == RESTARTED_SERVER.0)
+        .find(|(host, _)| host == RESTARTED_SERVER)
         .map(|(_, pid)| pid)
         .context("the server is not running")
 }
@@ -175,7 +176,7 @@ async fn apply_large_config_maps(api: &ApiClient, size: usize) -> Result<Vec<f64
 /// without the definitions and once with them. Then measures OpenAPI and discovery requests after one definition has
 /// changed.
 async fn measure_openapi(api: &ApiClient, [without_definitions, with_definitions]: [f64; 2]) -> Result<()> {
-    let mut connection = api.connect(RESTARTED_SERVER.1).await?;
+    let mut connection = api.connect(RESTARTED_SERVER_INDEX).await?;
     let (mut document, _) = openapi::get(&mut connection).await?;
     let (size, compression_ms) = openapi::time_compression(&document)?;
     let mut runs = Vec::with_capacity(RUNS);

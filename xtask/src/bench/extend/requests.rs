@@ -10,8 +10,10 @@ use super::{RUNS, median_of};
 use anyhow::Result;
 use std::time::Duration;
 
-/// Number of concurrent clients: the first value is for list requests, the second for all other requests.
-const CLIENTS: (usize, usize) = (4, 64);
+/// Number of concurrent clients for list requests.
+const LIST_CLIENTS: usize = 4;
+/// Number of concurrent clients for all other requests.
+const CLIENTS: usize = 64;
 
 /// Measures requests and watches, alternating between Gadgets and ConfigMaps. `duration` is the length of one run.
 pub(super) async fn run(
@@ -20,8 +22,8 @@ pub(super) async fn run(
     (gadgets, config_maps): (&Objects, &Objects),
     duration: Duration,
 ) -> Result<()> {
-    println!("\ncustom resources vs. ConfigMaps of the same size ({} B), {} clients", gadgets.size(), CLIENTS.1);
-    let list_description = format!("lists of {LIST_LIMIT}, {} clients", CLIENTS.0);
+    println!("\ncustom resources vs. ConfigMaps of the same size ({} B), {CLIENTS} clients", gadgets.size());
+    let list_description = format!("lists of {LIST_LIMIT}, {LIST_CLIENTS} clients");
     for (operation, description, target) in [
         (Operation::Create, "creates", ">= 70 %"),
         (Operation::Patch, "merge-patches", "no target"),
@@ -54,7 +56,7 @@ pub(super) async fn measure(
     operation: Operation,
     duration: Duration,
 ) -> Result<LoadResult> {
-    let clients = if operation == Operation::List { CLIENTS.0 } else { CLIENTS.1 };
+    let clients = if operation == Operation::List { LIST_CLIENTS } else { CLIENTS };
     let objects = objects.clone();
     Load { clients, duration }.run(&cluster.server_pids()?, api, move |i| objects.request(operation, i)).await
 }
@@ -73,7 +75,7 @@ async fn compare_watches(api: &ApiClient, gadgets: &Objects, config_maps: &Objec
     }
     let percentage = median_of(&runs, |rates| rates[0] / rates[1]) * 100.0;
     let [custom, built_in] = [0, 1].map(|kind| median_of(&runs, |rates| rates[kind]));
-    let description = format!("watch by {} connections, relative to ConfigMaps", DELIVERY_LOAD.0);
+    let description = format!("watch by {} connections, relative to ConfigMaps", DELIVERY_LOAD.watchers);
     print_row(&description, format!("{percentage:.0} %"), &format!(">= 95 %; {custom:.0}/s vs. {built_in:.0}/s"));
     Ok(())
 }

@@ -103,16 +103,17 @@ pub(super) async fn measure_ingress(cluster: &Cluster, api: &ApiClient, testbed:
     let backend_address = format!("{}:8080", testbed.same_node.address);
     let node_netns = Cluster::netns(super::testbed::NODE).display().to_string();
     // The address of the node under test ends in 21.
-    let proxy_address = format!("{}:80", cluster.servers[0].rsplit_once('.').map_or("", |(n, _)| n).to_owned() + ".21");
+    let network = cluster.servers[0].rsplit_once('.').map_or("", |(network, _)| network);
+    let proxy_address = format!("{network}.21:80");
     let get = |to: &str, extra_args: &[&str]| {
         run_traffic(cluster, &[&["get", &node_netns, to, "page.test"][..], extra_args].concat())
     };
-    let mut rates = (Vec::new(), Vec::new());
+    let (mut direct_rates, mut proxy_rates) = (Vec::new(), Vec::new());
     for _ in 0..ROUNDS {
-        rates.0.push(number_field(&get(&backend_address, &[])?, "rate"));
-        rates.1.push(number_field(&get(&proxy_address, &[])?, "rate"));
+        direct_rates.push(number_field(&get(&backend_address, &[])?, "rate"));
+        proxy_rates.push(number_field(&get(&proxy_address, &[])?, "rate"));
     }
-    let (direct_rate, proxy_rate) = (median(rates.0), median(rates.1));
+    let (direct_rate, proxy_rate) = (median(direct_rates), median(proxy_rates));
     print_row("pages through Ingress", format!("{proxy_rate:.0}/s"), &format!("the backend alone {direct_rate:.0}/s"));
     print_row("  relative to the backend alone", format!("{:.0} %", proxy_rate / direct_rate * 100.0), ">= 60 %");
     let single_connection = ["--connections", "1"];

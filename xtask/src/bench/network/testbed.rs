@@ -20,8 +20,9 @@ pub(super) struct Endpoint {
 }
 
 pub(super) struct Testbed {
-    /// A pod on the node under test. `same_node` is a second pod there.
+    /// A pod on the node under test.
     pub(super) client: Endpoint,
+    /// A second pod on the node under test.
     pub(super) same_node: Endpoint,
     /// A pod on another node.
     pub(super) other_node: Endpoint,
@@ -33,6 +34,7 @@ pub(super) struct Testbed {
 
 impl Testbed {
     pub(super) async fn create(cluster: &Cluster, api: &ApiClient) -> Result<Self> {
+        // The name, node and sleep duration of each pod. `find_pod_netns` recognises a pod by that duration.
         let pods = [("client", NODE, 87_001), ("near", NODE, 87_002), ("far", OTHER_NODE, 87_003)];
         let mut events = Watch::open(api, &format!("{PODS}?watch=1")).await?;
         let mut connection = api.connect(0).await?;

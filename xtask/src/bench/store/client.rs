@@ -29,8 +29,9 @@ pub(super) type Request = fn(usize) -> (&'static str, Bytes);
 pub(super) struct Speed {
     /// Requests per second.
     pub(super) rate: f64,
-    /// Median latency in milliseconds. `p99` is the 99th percentile.
+    /// Median latency in milliseconds.
     pub(super) p50: f64,
+    /// The 99th percentile of the latency, in milliseconds.
     pub(super) p99: f64,
 }
 

@@ -21,7 +21,7 @@ const LARGE_VALUES: usize = 1_000;
 /// Number of times that the leader is killed.
 const KILLS: usize = 10;
 /// The servers' longest election timeout, in milliseconds.
-const ELECTION_TIMEOUT: f64 = 750.0;
+const ELECTION_TIMEOUT_MS: f64 = 750.0;
 /// Timeout for a request to a server that may not be running.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long the idle servers' disk writes are measured.
@@ -45,16 +45,20 @@ pub(super) async fn run(cluster: &Cluster, api: &ApiClient, duration: Duration) 
 
     println!("\nthree servers and three members of etcd, all with TLS, medians of {RUNS} runs");
     let duration = duration / RUNS as u32;
-    for (label, clients, request, factor) in [
+    for (label, clients, request, target_speedup) in [
         ("puts of 1 KB, 1 client", 1, PUT, None),
         ("puts of 1 KB, 64 clients", 64, PUT, Some(3.0)),
         ("puts of 1 KB, 256 clients", 256, PUT, Some(3.0)),
         ("linearizable reads, 64 clients", 64, GET, Some(4.0)),
     ] {
         let [kybern_speed, etcd_speed] = compare([&kybern, &etcd_system], clients, duration, request).await?;
-        let target = match factor {
-            Some(factor) => {
-                format!(">= {:.0}/s ({factor} x), p99 <= {:.1} ms", etcd_speed.rate * factor, etcd_speed.p99)
+        let target = match target_speedup {
+            Some(target_speedup) => {
+                format!(
+                    ">= {:.0}/s ({target_speedup} x), p99 <= {:.1} ms",
+                    etcd_speed.rate * target_speedup,
+                    etcd_speed.p99
+                )
             }
             None => format!("p50 <= {:.2} ms (1.3 x sync and round trip)", write_time * 1.3),
         };
@@ -164,7 +168,7 @@ async fn measure_leader_failures(cluster: &Cluster, api: &ApiClient, system: &Sy
         outages.push(writer.await??.as_secs_f64() * 1e3);
     }
     let (longest, median_outage) = (outages.iter().copied().fold(0.0, f64::max), median(outages));
-    let target = format!("p50 <= {:.0} ms, longest <= {:.0} ms", 2.0 * ELECTION_TIMEOUT, 3.0 * ELECTION_TIMEOUT);
+    let target = format!("p50 <= {:.0} ms, longest <= {:.0} ms", 2.0 * ELECTION_TIMEOUT_MS, 3.0 * ELECTION_TIMEOUT_MS);
     let label = format!("leader killed until the next write, {KILLS} times");
     print_row(&label, format!("{median_outage:.0} ms"), &format!("{target}   longest {longest:.0} ms"));
     Ok(())

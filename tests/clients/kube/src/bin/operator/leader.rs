@@ -30,7 +30,12 @@ impl Election {
 
     /// Waits until this replica holds the Lease.
     pub async fn acquire(&mut self) {
-        while !self.try_acquire_or_renew().await.unwrap_or_else(|error| self.log_failure(&error)) {
+        loop {
+            match self.try_acquire_or_renew().await {
+                Ok(true) => return,
+                Ok(false) => {}
+                Err(error) => self.log_failure(&error),
+            }
             sleep(RETRY_PERIOD).await;
         }
     }
@@ -43,15 +48,13 @@ impl Election {
             match self.try_acquire_or_renew().await {
                 Ok(true) => last_renewal = Instant::now(),
                 Ok(false) => return,
-                Err(error) => _ = self.log_failure(&error),
+                Err(error) => self.log_failure(&error),
             }
         }
     }
 
-    /// Logs a failed attempt. Returns false, meaning that the attempt did not acquire the Lease.
-    fn log_failure(&self, error: &kube::Error) -> bool {
+    fn log_failure(&self, error: &kube::Error) {
         eprintln!("{} cannot take the Lease: {error}", self.replica);
-        false
     }
 
     /// Creates or renews the Lease, or takes it over if it is free. Returns whether this replica holds it.
