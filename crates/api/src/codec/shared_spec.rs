@@ -10,7 +10,7 @@
 use super::decode::{self, BodyType, Decoded, ExpectedType};
 use super::findings::FieldValidation;
 use super::json_reader::members;
-use super::text_cache::{MAX_TEXT_BYTES, TextCache};
+use super::text_cache::{MAX_WEIGHT, TextCache};
 use super::zeros;
 use crate::kind::{KindDef, ServedVersion};
 use crate::meta::owner_references::dedup_owner_references;
@@ -63,7 +63,7 @@ fn split_spec(bytes: &[u8]) -> Option<(String, &str)> {
     let json = str::from_utf8(bytes).ok()?;
     let mut specs = members(json).filter(|member| member.name == "spec");
     let spec = specs.next()?.value;
-    if specs.next().is_some() || !spec.starts_with('{') || spec.len() > MAX_TEXT_BYTES {
+    if specs.next().is_some() || !spec.starts_with('{') || spec.len() > MAX_WEIGHT {
         return None;
     }
     let start = spec.as_ptr().addr() - json.as_ptr().addr();

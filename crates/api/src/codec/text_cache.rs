@@ -4,13 +4,21 @@ use smol_str::SmolStr;
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// Maximum total length of the texts in one generation of a cache, in bytes. A decoded tree is several times as large
-/// as its text, so a cache of trees takes up to about 2 MB.
-const GENERATION_BYTES: usize = 128 << 10;
-/// Maximum length of a text that is cached.
-pub(super) const MAX_TEXT_BYTES: usize = 32 << 10;
-/// A shorter text is counted as this many bytes, which limits the number of entries.
-const MIN_ENTRY_BYTES: usize = 1 << 10;
+/// Maximum total [`weight`] of the entries in one generation of a cache. A decoded tree takes up to about ten bytes for
+/// each unit of weight, and about three for a typical pod.
+const GENERATION_WEIGHT: usize = 256 << 10;
+/// Maximum weight of an entry, and therefore also the maximum length of its text.
+pub(super) const MAX_WEIGHT: usize = 32 << 10;
+/// Minimum weight of an entry, which limits the number of entries.
+const MIN_WEIGHT: usize = 1 << 10;
+/// The weight of a JSON object in addition to its text. Defaults can turn an empty object into a large one.
+const OBJECT_WEIGHT: usize = 100;
+
+/// Returns a measure of the memory that the result for a text takes.
+fn weight(text: &[u8]) -> usize {
+    let object_count = text.iter().filter(|byte| **byte == b'{').count();
+    (text.len() + object_count * OBJECT_WEIGHT).max(MIN_WEIGHT)
+}
 
 /// A cache of bounded size whose keys are a schema name and a JSON text.
 #[derive(Debug)]
@@ -21,7 +29,7 @@ pub struct TextCache<T>(Mutex<Generations<T>>);
 #[derive(Debug)]
 struct Generations<T> {
     current: BTreeMap<u32, Entry<T>>,
-    current_bytes: usize,
+    current_weight: usize,
     previous: BTreeMap<u32, Entry<T>>,
 }
 
@@ -36,12 +44,12 @@ impl<T: Clone> TextCache<T> {
     /// Creates an empty cache.
     #[expect(clippy::new_without_default, reason = "caches are statics, which need a const constructor")]
     pub const fn new() -> Self {
-        Self(Mutex::new(Generations { current: BTreeMap::new(), current_bytes: 0, previous: BTreeMap::new() }))
+        Self(Mutex::new(Generations { current: BTreeMap::new(), current_weight: 0, previous: BTreeMap::new() }))
     }
 
     /// Returns the cached result for a text, or calls `compute` and caches its result unless that is `None`.
     pub fn get_or_compute(&self, schema: &str, text: &[u8], compute: impl FnOnce() -> Option<T>) -> Option<T> {
-        if text.len() > MAX_TEXT_BYTES {
+        if text.len() > MAX_WEIGHT {
             return compute();
         }
         let checksum = crc32fast::hash(text);
@@ -55,6 +63,7 @@ impl<T: Clone> TextCache<T> {
         };
         let entry = match old_entry.filter(is_match) {
             Some(entry) => entry,
+            None if weight(text) > MAX_WEIGHT => return compute(),
             None => Entry { schema: schema.into(), text: text.into(), result: compute()? },
         };
         let result = entry.result.clone();
@@ -71,10 +80,10 @@ impl<T: Clone> TextCache<T> {
 impl<T> Generations<T> {
     /// Adds an entry. Returns the generation that was evicted to make room for it, if any.
     fn insert(&mut self, checksum: u32, entry: Entry<T>) -> Option<BTreeMap<u32, Entry<T>>> {
-        self.current_bytes += entry.text.len().max(MIN_ENTRY_BYTES);
+        self.current_weight += weight(&entry.text);
         self.current.insert(checksum, entry);
-        (self.current_bytes >= GENERATION_BYTES).then(|| {
-            self.current_bytes = 0;
+        (self.current_weight >= GENERATION_WEIGHT).then(|| {
+            self.current_weight = 0;
             std::mem::replace(&mut self.previous, std::mem::take(&mut self.current))
         })
     }
@@ -98,6 +107,13 @@ mod tests {
     }
 
     #[test]
+    fn a_short_text_with_many_objects_is_not_cached() {
+        let (cache, text) = (TextCache::new(), "{},".repeat(1_000));
+        cache.get_or_compute("Pod", text.as_bytes(), || Some(1));
+        assert_eq!(cache.get_or_compute("Pod", text.as_bytes(), || Some(2)), Some(2));
+    }
+
+    #[test]
     fn unused_entries_are_evicted_and_used_ones_stay() {
         let cache = TextCache::new();
         cache.get_or_compute("Pod", b"unused", || Some(0));
@@ -107,6 +123,6 @@ mod tests {
         }
         assert_eq!(cache.get_or_compute("Pod", b"unused", || None), None);
         let generations = cache.lock();
-        assert!(generations.current.len() + generations.previous.len() <= 2 * GENERATION_BYTES / MIN_ENTRY_BYTES);
+        assert!(generations.current.len() + generations.previous.len() <= 2 * GENERATION_WEIGHT / MIN_WEIGHT);
     }
 }
