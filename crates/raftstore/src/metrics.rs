@@ -57,7 +57,11 @@ impl Metrics {
         );
         registry.register("proposals", "Transactions proposed by callers of this member", metrics.proposals.clone());
         registry.register("forwards", "Proposal groups forwarded to the leader", metrics.forwards.clone());
-        registry.register("read_barriers", "Rounds of the read barrier", metrics.barriers.clone());
+        registry.register(
+            "read_barriers",
+            "Read barriers, each of which may serve several reads",
+            metrics.barriers.clone(),
+        );
         registry.register("term", "Raft term", metrics.term.clone());
         registry.register("applied_index", "Index of the last applied log entry", metrics.applied.clone());
         registry.register("revision", "Revision of the applied state", metrics.revision.clone());

@@ -9,7 +9,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite, BufReader, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio_rustls::TlsAcceptor;
@@ -22,6 +22,9 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Delay after a failed attempt to accept a connection. The usual cause is a lack of file descriptors.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
+
+/// Size of a connection's read buffer. Without it, rustls would read only 4 KB per system call.
+const READ_BUFFER_BYTES: usize = 32 << 10;
 
 /// The settings that differ between listeners.
 #[derive(Debug, Clone, Copy)]
@@ -44,7 +47,7 @@ pub struct ClientCertificates(pub Arc<Vec<Vec<u8>>>);
 /// A TLS connection with the client's certificates.
 #[derive(Debug)]
 pub struct TlsConnection {
-    stream: TlsStream<TcpStream>,
+    stream: TlsStream<BufReader<TcpStream>>,
     certificates: ClientCertificates,
     /// Counts the connection towards [`ListenerConfig::max_connections`].
     _permit: OwnedSemaphorePermit,
@@ -100,7 +103,7 @@ async fn handshake(
     permits: Arc<Semaphore>,
 ) -> std::io::Result<TlsConnection> {
     stream.set_nodelay(true)?;
-    let stream = acceptor.accept(stream).await?;
+    let stream = acceptor.accept(BufReader::with_capacity(READ_BUFFER_BYTES, stream)).await?;
     // The permit is taken after the handshake, so that clients without a certificate cannot use up the connections.
     let permit = permits.try_acquire_owned().map_err(|_| std::io::Error::other("too many connections are open"))?;
     let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();

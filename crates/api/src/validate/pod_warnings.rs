@@ -169,13 +169,14 @@ fn warn_seccomp_annotation(pod_or_container: &Field<'_, '_>, annotation: &Field<
 }
 
 fn check_container(container: &Field<'_, '_>, annotations: &Field<'_, '_>, out: &mut Vec<String>) {
-    let annotation = format!("{CONTAINER_SECCOMP_PREFIX}{}", container.field("name").text());
+    let annotation = [CONTAINER_SECCOMP_PREFIX, container.field("name").text()].concat();
     warn_seccomp_annotation(container, &annotations.entry(&annotation), out);
     for list in ["limits", "requests"] {
         warn_fractional_bytes(&container.field("resources").field(list), out);
     }
-    let mut seen = HashSet::new();
-    for variable in container.field("env").items() {
+    let variables = container.field("env");
+    let mut seen = HashSet::with_capacity(variables.len());
+    for variable in variables.items() {
         let name = variable.field("name").text();
         if !seen.insert(name) && !extends_previous(&variable, name) {
             warn(

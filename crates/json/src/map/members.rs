@@ -33,15 +33,16 @@ impl Members {
     #[inline]
     pub(super) fn get(&self, key: &str) -> Option<(&String, &Value)> {
         match self {
-            // Most keys differ in length, so a linear search rarely has to read their bytes.
-            Self::Few(members) => members.iter().find(|(name, _)| name == key).map(|(name, value)| (name, value)),
+            Self::Few(members) => {
+                members.iter().find(|(name, _)| is_same_key(name, key)).map(|(name, value)| (name, value))
+            }
             Self::Many(members) => members.get_key_value(key),
         }
     }
 
     pub(super) fn get_mut(&mut self, key: &str) -> Option<&mut Value> {
         match self {
-            Self::Few(members) => members.iter_mut().find(|(name, _)| name == key).map(|(_, value)| value),
+            Self::Few(members) => members.iter_mut().find(|(name, _)| is_same_key(name, key)).map(|(_, value)| value),
             Self::Many(members) => members.get_mut(key),
         }
     }
@@ -69,7 +70,9 @@ impl Members {
 
     pub(super) fn remove(&mut self, key: &str) -> Option<(String, Value)> {
         match self {
-            Self::Few(members) => members.iter().position(|(name, _)| name == key).map(|index| members.remove(index)),
+            Self::Few(members) => {
+                members.iter().position(|(name, _)| is_same_key(name, key)).map(|index| members.remove(index))
+            }
             Self::Many(members) => members.remove_entry(key),
         }
     }
@@ -80,6 +83,13 @@ impl Members {
             Self::Many(members) => members.retain(keep),
         }
     }
+}
+
+/// Returns true if two keys are equal. Most keys differ in length, and nearly all others in their first byte, so a
+/// linear search calls `memcmp` only for the key that it finds.
+#[inline]
+fn is_same_key(left: &str, right: &str) -> bool {
+    left.len() == right.len() && left.as_bytes().first() == right.as_bytes().first() && left == right
 }
 
 /// Orders two keys like `str::cmp`. Most keys differ in their first byte, so comparing that first usually avoids a call

@@ -47,7 +47,8 @@ impl State {
     }
 
     fn iter<'a>(&'a self, start: &'a [u8], end: &'a [u8]) -> Box<dyn Iterator<Item = &'a Arc<KeyValue>> + 'a> {
-        if !end.is_empty() && start >= end {
+        // Looking up one key is much cheaper than creating an iterator, and many ranges are empty.
+        if self.map.get_next(start).is_none_or(|(first_key, _)| !end.is_empty() && &first_key[..] >= end) {
             return Box::new(std::iter::empty());
         }
         let upper = if end.is_empty() { Bound::Unbounded } else { Bound::Excluded(end) };
