@@ -3,6 +3,7 @@
 
 use crate::plugin::{AdmissionContext, Operation, Plugin, Request};
 use kybern_api::error::Status;
+use kybern_api::tree;
 use kybern_json::{Map, Value};
 
 #[derive(Debug)]
@@ -15,23 +16,55 @@ impl Plugin for AlwaysPullImages {
 
     fn mutate(&self, req: &Request<'_>, obj: Option<&mut Value>, _ctx: &AdmissionContext<'_>) -> Result<(), Status> {
         let Some(pod) = obj.filter(|pod| applies_to(req) && has_new_image(req, pod)) else { return Ok(()) };
-        let is_ephemeral_update = req.subresource == "ephemeralcontainers";
-        for list_name in
-            CONTAINER_LISTS.iter().filter(|list_name| !is_ephemeral_update || **list_name == "ephemeralContainers")
-        {
+        for list_name in changeable_lists(req) {
             for container in spec_list_items_mut(pod, list_name) {
                 container.insert("imagePullPolicy".into(), "Always".into());
             }
         }
-        let volumes = spec_list_items_mut(pod, "volumes").filter(|_| !is_ephemeral_update);
+        let volumes = spec_list_items_mut(pod, "volumes").filter(|_| !is_ephemeral_update(req));
         for image in volumes.filter_map(|volume| volume.get_mut("image")?.as_object_mut()) {
             image.insert("pullPolicy".into(), "Always".into());
+        }
+        Ok(())
+    }
+
+    /// Rejects a pod whose pull policies a later plugin or a mutating webhook has changed.
+    fn validate(&self, req: &Request<'_>, obj: Option<&Value>, _ctx: &AdmissionContext<'_>) -> Result<(), Status> {
+        let Some(pod) = obj.filter(|pod| applies_to(req) && has_new_image(req, pod)) else { return Ok(()) };
+        for list_name in changeable_lists(req) {
+            for (index, container) in tree::list(&pod["spec"], list_name).iter().enumerate() {
+                let path = format!("spec.{list_name}[{index}].imagePullPolicy");
+                require_always(req, &path, tree::text(container, "imagePullPolicy"))?;
+            }
+        }
+        for (index, volume) in tree::list(pod, "spec.volumes").iter().enumerate() {
+            if volume["image"].is_object() && !is_ephemeral_update(req) {
+                let path = format!("spec.volumes[{index}].image.pullPolicy");
+                require_always(req, &path, tree::text(volume, "image.pullPolicy"))?;
+            }
         }
         Ok(())
     }
 }
 
 const CONTAINER_LISTS: [&str; 3] = ["initContainers", "containers", "ephemeralContainers"];
+
+fn is_ephemeral_update(req: &Request<'_>) -> bool {
+    req.subresource == "ephemeralcontainers"
+}
+
+/// Returns the names of the container lists that the request can change.
+fn changeable_lists(req: &Request<'_>) -> &'static [&'static str] {
+    if is_ephemeral_update(req) { &["ephemeralContainers"] } else { &CONTAINER_LISTS }
+}
+
+/// Rejects the request unless `policy`, the value of the field at `path`, is `Always`.
+fn require_always(req: &Request<'_>, path: &str, policy: &str) -> Result<(), Status> {
+    if policy == "Always" {
+        return Ok(());
+    }
+    Err(req.forbidden(&format!("{path}: Unsupported value: {policy:?}: supported values: \"Always\"")))
+}
 
 fn spec_list_items_mut<'p>(pod: &'p mut Value, list_name: &str) -> impl Iterator<Item = &'p mut Map> {
     let entries = pod.get_mut("spec").and_then(|spec| spec.get_mut(list_name)).and_then(Value::as_array_mut);

@@ -171,3 +171,21 @@ fn only_new_images_change_the_pull_policy_of_an_existing_pod() {
         assert_eq!(stored["spec"]["volumes"][0]["image"]["pullPolicy"], policy);
     }
 }
+
+#[test]
+fn a_webhook_cannot_undo_always_pull_images() {
+    let pod = json!({ "spec": {
+        "containers": [{ "name": "c" }], "volumes": [{ "name": "v", "image": { "reference": "v" } }],
+    } });
+    for (pointer, path) in [
+        ("/spec/containers/0/imagePullPolicy", "spec.containers[0].imagePullPolicy"),
+        ("/spec/volumes/0/image/pullPolicy", "spec.volumes[0].image.pullPolicy"),
+    ] {
+        let webhook = |pod: &mut Value| *pod.pointer_mut(pointer).expect("a pull policy") = "Never".into();
+        let status = Call::default()
+            .send_with_webhook(&options_enabling("AlwaysPullImages"), pod.clone(), webhook)
+            .expect_err("rejected");
+        let expected = format!("{path}: Unsupported value: \"Never\": supported values: \"Always\"");
+        assert!(status.message.ends_with(&expected), "{}", status.message);
+    }
+}

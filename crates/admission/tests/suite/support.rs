@@ -143,6 +143,21 @@ impl Call<'_> {
         Ok(object)
     }
 
+    /// Sends the request through a chain with these options, and lets `webhook` change the object between the mutating
+    /// and the validating phase.
+    pub fn send_with_webhook(
+        &self,
+        options: &ChainOptions,
+        mut object: Value,
+        webhook: impl FnOnce(&mut Value),
+    ) -> Result<(), Status> {
+        self.with_context(&Chain::new(options).expect("a chain"), &FakeLister::new(), |chain, request, ctx| {
+            chain.mutate(request, Some(&mut object), ctx)?;
+            webhook(&mut object);
+            chain.validate(request, Some(&object), ctx)
+        })
+    }
+
     fn with_context<T>(
         &self,
         chain: &Chain,
