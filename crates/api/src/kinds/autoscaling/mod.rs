@@ -2,6 +2,7 @@
 
 mod horizontal_pod_autoscaler;
 mod v1;
+mod v1_annotations;
 mod validation;
 
 use crate::kind::KindDef;

@@ -1,27 +1,65 @@
 //! Converts HorizontalPodAutoscalers between autoscaling/v2 and v1. CPU utilization is the only metric that v1 has
 //! fields for, so v1 objects keep the other metrics, the conditions and `spec.behavior` in annotations.
 
+use super::v1_annotations::{behavior_to_v1, behavior_to_v2, metrics_to_v1, metrics_to_v2};
 use crate::tree;
 use kybern_json::{Value, json};
 
-/// The annotations that hold the fields that v1 lacks, each with the field's path in v2.
-const ANNOTATION_FIELDS: [(&str, &str); 4] = [
-    ("autoscaling.alpha.kubernetes.io/metrics", "spec.metrics"),
-    ("autoscaling.alpha.kubernetes.io/current-metrics", "status.currentMetrics"),
-    ("autoscaling.alpha.kubernetes.io/conditions", "status.conditions"),
-    ("autoscaling.alpha.kubernetes.io/behavior", "spec.behavior"),
+/// A field that v1 lacks, and keeps in an annotation.
+struct AnnotationField {
+    annotation: &'static str,
+    /// The field's path in v2.
+    path: &'static str,
+    to_v1: fn(&mut Value),
+    to_v2: fn(&mut Value),
+}
+
+const ANNOTATION_FIELDS: [AnnotationField; 4] = [
+    AnnotationField {
+        annotation: "autoscaling.alpha.kubernetes.io/metrics",
+        path: "spec.metrics",
+        to_v1: |metrics| metrics_to_v1(metrics, "target"),
+        to_v2: |metrics| metrics_to_v2(metrics, "target"),
+    },
+    AnnotationField {
+        annotation: "autoscaling.alpha.kubernetes.io/current-metrics",
+        path: "status.currentMetrics",
+        to_v1: |metrics| metrics_to_v1(metrics, "current"),
+        to_v2: |metrics| metrics_to_v2(metrics, "current"),
+    },
+    AnnotationField {
+        annotation: "autoscaling.alpha.kubernetes.io/conditions",
+        path: "status.conditions",
+        to_v1: |_| {},
+        to_v2: |_| {},
+    },
+    AnnotationField {
+        annotation: "autoscaling.alpha.kubernetes.io/behavior",
+        path: "spec.behavior",
+        to_v1: behavior_to_v1,
+        to_v2: behavior_to_v2,
+    },
 ];
 
 /// Converts v2 to v1.
 pub(super) fn from_stored(obj: &mut Value) {
-    cpu_metric_to_field(obj, "spec.metrics", "target", "spec", "targetCPUUtilizationPercentage");
-    cpu_metric_to_field(obj, "status.currentMetrics", "current", "status", "currentCPUUtilizationPercentage");
-    for (annotation, path) in ANNOTATION_FIELDS {
+    if let Some((index, utilization)) = find_cpu_utilization(tree::list(obj, "spec.metrics"), "target") {
+        obj["spec"]["targetCPUUtilizationPercentage"] = utilization.into();
+        if let Some(Value::Array(metrics)) = tree::at_mut(obj, "spec.metrics") {
+            metrics.remove(index);
+        }
+    }
+    // The status keeps its CPU metric in the annotation too, because the v1 field lacks the average value.
+    if let Some((_, utilization)) = find_cpu_utilization(tree::list(obj, "status.currentMetrics"), "current") {
+        obj["status"]["currentCPUUtilizationPercentage"] = utilization.into();
+    }
+    for AnnotationField { annotation, path, to_v1, .. } in ANNOTATION_FIELDS {
         let Some((parent, key)) = path.split_once('.') else { continue };
-        let Some(value) = tree::at_mut(obj, parent).and_then(|p| tree::remove(p, key)) else { continue };
+        let Some(mut value) = tree::at_mut(obj, parent).and_then(|p| tree::remove(p, key)) else { continue };
         if value.as_array().is_some_and(Vec::is_empty) {
             continue;
         }
+        to_v1(&mut value);
         if let Some(annotations) =
             tree::object_or_insert(obj, "metadata").and_then(|m| tree::object_or_insert(m, "annotations"))
         {
@@ -32,13 +70,14 @@ pub(super) fn from_stored(obj: &mut Value) {
 
 /// Converts v1 to v2.
 pub(super) fn to_stored(obj: &mut Value) {
-    for (annotation, path) in ANNOTATION_FIELDS {
+    for AnnotationField { annotation, path, to_v2, .. } in ANNOTATION_FIELDS {
         let annotation_value = tree::at_mut(obj, "metadata.annotations").and_then(|a| tree::remove(a, annotation));
-        let Some(value) =
+        let Some(mut value) =
             annotation_value.as_ref().and_then(Value::as_str).and_then(|t| kybern_json::from_str::<Value>(t).ok())
         else {
             continue;
         };
+        to_v2(&mut value);
         if let Some((parent, key)) = path.split_once('.')
             && let Some(parent) = tree::object_or_insert(obj, parent)
         {
@@ -48,55 +87,41 @@ pub(super) fn to_stored(obj: &mut Value) {
     if tree::at(obj, "metadata.annotations").and_then(Value::as_object).is_some_and(kybern_json::Map::is_empty) {
         tree::at_mut(obj, "metadata").and_then(|m| tree::remove(m, "annotations"));
     }
-    cpu_field_to_metric(
-        obj,
-        "spec",
-        "targetCPUUtilizationPercentage",
-        "metrics",
-        |utilization| json!({"type": "Utilization", "averageUtilization": utilization}),
-    );
-    cpu_field_to_metric(
-        obj,
-        "status",
-        "currentCPUUtilizationPercentage",
-        "currentMetrics",
-        |utilization| json!({"averageUtilization": utilization}),
-    );
+    if let Some(spec) = obj.get_mut("spec")
+        && let Some(utilization) = take_integer(spec, "targetCPUUtilizationPercentage")
+    {
+        let target = json!({"type": "Utilization", "averageUtilization": utilization});
+        append_resource_metric(spec, "metrics", json!({"name": "cpu", "target": target}));
+    }
+    if let Some(status) = obj.get_mut("status")
+        && let Some(utilization) = take_integer(status, "currentCPUUtilizationPercentage")
+        && find_cpu_utilization(tree::list(status, "currentMetrics"), "current").is_none()
+    {
+        let current = json!({"averageUtilization": utilization});
+        append_resource_metric(status, "currentMetrics", json!({"name": "cpu", "current": current}));
+    }
 }
 
-/// Returns the name of the field that holds a metric's utilization: `target` in the list `metrics`, and `current` in
-/// the list `currentMetrics`.
-fn utilization_field(list_name: &str) -> &'static str {
-    if list_name == "metrics" { "target" } else { "current" }
-}
-
-/// Moves the CPU utilization from the v2 metric list at `path` to the v1 field `key` in `parent`. `value_field` names
-/// the metric's field that holds the utilization.
-fn cpu_metric_to_field(obj: &mut Value, path: &str, value_field: &str, parent: &str, key: &str) {
+/// Returns the index and the percentage of the first CPU utilization in a list of v2 metrics. `value_field` names the
+/// metric's field that holds the utilization.
+fn find_cpu_utilization(metrics: &[Value], value_field: &str) -> Option<(usize, i64)> {
     let cpu_utilization = |metric: &Value| {
         let is_cpu = tree::text(metric, "type") == "Resource" && tree::text(metric, "resource.name") == "cpu";
         is_cpu.then(|| tree::int(metric, &format!("resource.{value_field}.averageUtilization"))).flatten()
     };
-    let Some(Value::Array(metrics)) = tree::at_mut(obj, path) else { return };
-    let Some((index, value)) = metrics.iter().enumerate().find_map(|(i, metric)| Some((i, cpu_utilization(metric)?)))
-    else {
-        return;
-    };
-    metrics.remove(index);
-    if let Some(parent) = tree::object_or_insert(obj, parent) {
-        tree::set_if_absent(parent, key, value);
-    }
+    metrics.iter().enumerate().find_map(|(index, metric)| Some((index, cpu_utilization(metric)?)))
 }
 
-/// Moves the CPU utilization from the v1 field `key` in `parent` to the start of the v2 metric list named `list_name`.
-/// `wrap` converts the percentage to the metric's `target` or `current` object.
-fn cpu_field_to_metric(obj: &mut Value, parent: &str, key: &str, list_name: &str, wrap: fn(i64) -> Value) {
-    let Some(parent) = tree::at_mut(obj, parent) else { return };
-    let Some(value) = tree::remove(parent, key).and_then(|v| v.as_i64()) else { return };
-    let metric = json!({"type": "Resource", "resource": {"name": "cpu", utilization_field(list_name): wrap(value)}});
+/// Removes a field, and returns its value if it is an integer.
+fn take_integer(parent: &mut Value, key: &str) -> Option<i64> {
+    tree::remove(parent, key)?.as_i64()
+}
+
+/// Appends a metric of the type `Resource` to the v2 list named `list_name`.
+fn append_resource_metric(parent: &mut Value, list_name: &str, source: Value) {
     tree::set_if_absent(parent, list_name, Value::Array(Vec::new()));
     if let Some(Value::Array(metrics)) = parent.get_mut(list_name) {
-        metrics.insert(0, metric);
+        metrics.push(json!({"type": "Resource", "resource": source}));
     }
 }
 
@@ -108,8 +133,9 @@ mod tests {
     fn conversion_round_trips() {
         let cpu = json!({"type": "Resource", "resource": {"name": "cpu", "target": {"type": "Utilization", "averageUtilization": 80}}});
         let pods = json!({"type": "Pods", "pods": {"metric": {"name": "q"}, "target": {"type": "AverageValue", "averageValue": "1"}}});
-        let current = json!({"type": "Resource", "resource": {"name": "cpu", "current": {"averageUtilization": 5}}});
-        for metrics in [vec![cpu.clone()], vec![cpu, pods.clone()], vec![pods]] {
+        let usage = json!({"averageUtilization": 5, "averageValue": "50m"});
+        let current = json!({"type": "Resource", "resource": {"name": "cpu", "current": usage}});
+        for metrics in [vec![cpu.clone()], vec![pods.clone(), cpu], vec![pods]] {
             let stored = json!({
                 "metadata": {"name": "h"},
                 "spec": {"maxReplicas": 3, "metrics": metrics, "behavior": {"scaleUp": {"selectPolicy": "Max"}}},
@@ -122,5 +148,14 @@ mod tests {
             to_stored(&mut v1);
             assert_eq!(v1, stored);
         }
+    }
+
+    #[test]
+    fn a_metrics_annotation_from_kubernetes_is_converted() {
+        let metrics = r#"[{"type":"Resource","resource":{"name":"memory","targetAverageValue":"1Gi"}}]"#;
+        let mut obj = json!({"metadata": {"annotations": {"autoscaling.alpha.kubernetes.io/metrics": metrics}}});
+        to_stored(&mut obj);
+        let target = json!({"type": "AverageValue", "averageValue": "1Gi"});
+        assert_eq!(obj["spec"]["metrics"][0]["resource"]["target"], target);
     }
 }
