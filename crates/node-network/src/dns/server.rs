@@ -7,7 +7,7 @@ use super::system_resolver::SystemResolver;
 use super::zone::{Answer, QueryType, Zone, parse_reverse_name};
 use arc_swap::ArcSwap;
 use hickory_proto::op::{Edns, Metadata, OpCode, ResponseCode};
-use hickory_proto::rr::rdata::{A, AAAA, CNAME, PTR, SOA, SRV};
+use hickory_proto::rr::rdata::{A, AAAA, CNAME, PTR, SOA, SRV, TXT};
 use hickory_proto::rr::{Name, RData, Record, RecordType};
 use hickory_server::Server;
 use hickory_server::net::runtime::Time;
@@ -88,6 +88,7 @@ impl DnsServer {
             RecordType::AAAA => QueryType::Address(IpFamily::V6),
             RecordType::SRV => QueryType::Srv,
             RecordType::PTR => QueryType::Ptr,
+            RecordType::TXT => QueryType::Txt,
             _ => QueryType::Other,
         };
         let record = |data| Record::from_rdata(name.clone(), TTL, data);
@@ -98,6 +99,7 @@ impl DnsServer {
             Answer::NoData => Vec::new(),
             Answer::Addresses(all) => all.into_iter().map(|a| record(address_record(a))).collect(),
             Answer::Cname(to) => parse_target(&to).map(|n| record(RData::CNAME(CNAME(n)))).into_iter().collect(),
+            Answer::Txt(text) => vec![record(RData::TXT(TXT::new(vec![text.to_owned()])))],
             Answer::Ptr(all) => {
                 all.iter().filter_map(|n| parse_target(n)).map(|n| record(RData::PTR(PTR(n)))).collect()
             }

@@ -10,6 +10,9 @@ use serde::Deserialize;
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
+/// The version of the Kubernetes DNS specification, which the `dns-version` TXT record reports.
+const SCHEMA_VERSION: &str = "1.1.0";
+
 /// The result of a lookup, before it is converted to records.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Answer {
@@ -21,6 +24,8 @@ pub enum Answer {
     Cname(String),
     /// The names that a reverse lookup found for an address.
     Ptr(Vec<String>),
+    /// The text of a TXT record.
+    Txt(&'static str),
     /// The name exists, but has no records of this type.
     NoData,
     /// The name does not exist in the cluster's domain.
@@ -38,6 +43,8 @@ pub enum QueryType {
     Srv,
     /// PTR.
     Ptr,
+    /// TXT.
+    Txt,
     /// Any other type.
     Other,
 }
@@ -198,7 +205,8 @@ impl Zone {
         };
         let labels: Vec<&str> = rest.split('.').collect();
         match labels.as_slice() {
-            ["svc" | "pod"] => Answer::NoData,
+            ["dns-version"] if query_type == QueryType::Txt => Answer::Txt(SCHEMA_VERSION),
+            ["svc" | "pod" | "dns-version"] => Answer::NoData,
             [.., "svc"] => self.lookup_in_services(&labels[..labels.len() - 1], query_type),
             [ip, namespace, "pod"] if !namespace.is_empty() => lookup_pod(ip, query_type),
             _ => Answer::NxDomain,
@@ -418,6 +426,7 @@ pub(super) mod tests {
             ("e.svc.cluster.local".into(), A, Answer::NxDomain),
             ("10-42-0-9.d.pod.cluster.local".into(), A, Answer::Addresses(vec![ip("10.42.0.9")])),
             ("cluster.local".into(), A, Answer::NoData),
+            ("dns-version.cluster.local".into(), A, Answer::NoData),
             ("notcluster.local".into(), A, Answer::OutOfZone),
             ("example.org".into(), A, Answer::OutOfZone),
             ("7.0.43.10.in-addr.arpa".into(), QueryType::Ptr, Answer::Ptr(vec![format!("web.{base}")])),

@@ -101,6 +101,13 @@ async fn queries_are_answered_over_the_wire() {
 }
 
 #[tokio::test]
+async fn the_schema_version_is_served_as_a_txt_record() {
+    let servers = TestServers::start(&[], &[]).await;
+    let version = servers.query("dns-version.cluster.local.", RecordType::TXT).await;
+    assert_eq!(version.answers[0].data, RData::TXT(TXT::new(vec!["1.1.0".to_owned()])));
+}
+
+#[tokio::test]
 async fn config_map_can_override_any_name_except_cluster_names() {
     let servers = TestServers::start(&[], &[]).await;
     let data = [
