@@ -131,12 +131,11 @@ fn add_container(status: &Value, metrics: &ContainerMetrics, samples: &mut Objec
     if let Some(reason) = state["waiting"]["reason"].as_str() {
         samples.add_info(metrics.waiting_reason, &[container_labels[0], ("reason", reason)]);
     }
-    if let Some(started_at) =
-        to_number(&state["running"]["startedAt"]).filter(|_| metrics.status_field == "containerStatuses")
-    {
+    let is_regular = metrics.status_field == "containerStatuses";
+    if is_regular && let Some(started_at) = to_number(&state["running"]["startedAt"]) {
         samples.add("kube_pod_container_state_started", &container_labels, started_at);
     }
-    if let Some(reason) = status["lastState"]["terminated"]["reason"].as_str() {
+    if is_regular && let Some(reason) = status["lastState"]["terminated"]["reason"].as_str() {
         let labels = [container_labels[0], ("reason", reason)];
         samples.add_info("kube_pod_container_status_last_terminated_reason", &labels);
     }
@@ -163,7 +162,7 @@ fn add_volumes(pod: &Value, samples: &mut ObjectSamples<'_>) {
 
 #[cfg(test)]
 mod tests {
-    use super::super::tests::assert_samples;
+    use super::super::tests::{assert_samples, encode};
     use kybern_json::json;
 
     #[test]
@@ -199,5 +198,12 @@ mod tests {
             resource("limits", "memory", "byte", "1024"),
         ];
         assert_samples("pods", &pod, &expected.each_ref().map(String::as_str));
+    }
+
+    #[test]
+    fn init_containers_do_not_appear_in_the_metrics_for_regular_containers() {
+        let container = json!({"name": "i", "lastState": {"terminated": {"reason": "Error"}}});
+        let text = encode("pods", &json!({"status": {"initContainerStatuses": [container]}}));
+        assert!(text.contains("kube_pod_init_container_info") && !text.contains("kube_pod_container_"), "{text}");
     }
 }
