@@ -99,7 +99,7 @@ fn last_index_of<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
         }
     }
     while !text.is_char_boundary(end) {
-        end += 1;
+        end -= 1;
     }
     let char_index = text[..end].rfind(&**part).map(|position| text[..position].chars().count());
     Ok(char_index.map_or(Value::Int(-1), index_value))
@@ -201,4 +201,17 @@ fn quote(text: &str) -> String {
     }
     quoted.push('"');
     quoted
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn last_index_of_ignores_matches_that_start_after_the_offset() {
+        for (from, expected) in [(0, -1), (1, 1)] {
+            let arguments = [Value::text("aé"), Value::text("é"), Value::Int(from)];
+            assert!(matches!(last_index_of(&arguments), Ok(Value::Int(index)) if index == expected), "{from}");
+        }
+    }
 }
