@@ -33,8 +33,8 @@ objects:
 cases:
   - {name: an approved node request is signed, key: node, want: [{patch: certificatesigningrequests.certificates.k8s.io node /status, with: {status: {certificate: a3ViZXJuZXRlcy5pby9rdWJlLWFwaXNlcnZlci1jbGllbnQta3ViZWxldCBmb3IgZGlnaXRhbCBzaWduYXR1cmUsIGNsaWVudCBhdXRo}}}]}
   - {name: an approved user request is signed, key: person, want: [{patch: certificatesigningrequests.certificates.k8s.io person /status}]}
-  - {name: a request for system:masters is not signed, key: masters, want: [{patch: certificatesigningrequests.certificates.k8s.io masters /status, with: {status: {conditions: [{type: Approved}, {type: Failed, status: "True", reason: SignerValidationFailed, message: "no certificate is issued for system:masters"}]}}}]}
-  - {name: a request for a server's identity is not signed, key: server, want: [{patch: certificatesigningrequests.certificates.k8s.io server /status, with: {status: {conditions: [{type: Approved}, {type: Failed, status: "True", reason: SignerValidationFailed, message: "no certificate is issued for kybern:servers"}]}}}]}
+  - {name: a request for system:masters is not signed, key: masters, want: [{patch: certificatesigningrequests.certificates.k8s.io masters /status, with: {status: {conditions: [{type: Approved}, {type: Failed, status: "True", reason: SignerValidationFailure, message: "no certificate is issued for system:masters"}]}}}]}
+  - {name: a request for a server's identity is not signed, key: server, want: [{patch: certificatesigningrequests.certificates.k8s.io server /status, with: {status: {conditions: [{type: Approved}, {type: Failed, status: "True", reason: SignerValidationFailure, message: "no certificate is issued for kybern:servers"}]}}}]}
   - {name: a request that does not fit its signer fails, key: misfit, want: [{patch: certificatesigningrequests.certificates.k8s.io misfit /status, with: {status: {conditions: [{type: Approved}, {type: Failed}]}}}]}
   - {name: requests for other signers are ignored, key: foreign, want: []}
   - {name: without approval nothing is signed, key: node, with: {CertificateSigningRequest node: {status: null}}, want: []}

@@ -51,7 +51,7 @@ fn plan(context: &PlanContext<'_>, key: &Key, signer: &dyn CertificateSigner) ->
     let mut updated = csr.clone();
     match sign(context, &csr.spec, signer) {
         Ok(chain) => updated.status.get_or_insert_default().certificate = Some(ByteString(chain.into_bytes())),
-        Err(message) => add_condition(context, &mut updated, "Failed", "SignerValidationFailed", &message),
+        Err(message) => add_condition(context, &mut updated, "Failed", "SignerValidationFailure", &message),
     }
     plan.add_action(patch_object(&csr, &updated, "status")?);
     Ok(plan)
