@@ -189,6 +189,20 @@ cases:
             conditions: [{}, {message: "the HPA was able to successfully calculate a replica count from external metric queue(nil)"}, {}]
       - {}
       - requeue: 15
+  - name: the reported average of an external metric is rounded up
+    key: shop/web
+    metrics: {external: {queue: [4000, 5001]}}
+    with:
+      HorizontalPodAutoscaler web:
+        spec:
+          metrics:
+            - {type: External, external: {metric: {name: queue}, target: {type: AverageValue, averageValue: "2500m"}}}
+    want:
+      - {patch: deployments.apps shop web /scale, with: {spec: {replicas: 4}}}
+      - patch: horizontalpodautoscalers.autoscaling shop web /status
+        with: {status: {currentMetrics: [{type: External, external: {metric: {name: queue}, current: {averageValue: 4501m}}}]}}
+      - {}
+      - requeue: 15
   - name: partial metrics are enough to scale up
     key: shop/web
     metrics: {pods: {qps: {a: 4000, b: 4000}}}

@@ -328,7 +328,9 @@ fn replicas_for_total(
     let desired = ratio(total, target_per_pod);
     let usage_ratio = desired / f64::from(current);
     let size = if current != 0 && tolerance.is_within(usage_ratio) { current } else { to_replicas(desired.ceil()) };
-    let average = if current == 0 { total } else { total.div_euclid(i64::from(current)) };
+    // As in Kubernetes, the average is rounded up.
+    let pod_count = i64::from(current.max(1));
+    let average = total.div_euclid(pod_count) + i64::from(total.rem_euclid(pod_count) != 0);
     Some((size, MetricValueStatus { average_value: Some(to_quantity(average)), ..MetricValueStatus::default() }))
 }
 
