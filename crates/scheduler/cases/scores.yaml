@@ -84,6 +84,16 @@
     - {metadata: {name: "y"}, spec: {nodeName: b, containers: [{resources: {requests: {cpu: "1", memory: "1"}}}]}}
   pod: {metadata: {name: p}, spec: {containers: [{}]}}
   chosen: [a, b]
+- name: balanced allocation prefers the node whose balance improves most
+  profile:
+    plugins: {score: {disabled: [{name: "*"}], enabled: [{name: NodeResourcesBalancedAllocation, weight: 1}]}}
+  nodes:
+    - {metadata: {name: a}, status: {allocatable: {cpu: "4", memory: 4Gi, pods: "10"}}}
+    - {metadata: {name: b}, status: {allocatable: {cpu: "4", memory: 4Gi, pods: "10"}}}
+  pods:
+    - {metadata: {name: x}, spec: {nodeName: b, containers: [{resources: {requests: {cpu: "3"}}}]}}
+  pod: {metadata: {name: p}, spec: {containers: [{resources: {requests: {memory: 1Gi}}}]}}
+  chosen: [b]
 - name: PreferNoSchedule taints are avoided
   nodes:
     - {metadata: {name: a}, spec: {taints: [{key: k, effect: PreferNoSchedule}]}, status: {allocatable: {cpu: "4", memory: 4Gi, pods: "10"}}}

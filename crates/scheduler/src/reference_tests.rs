@@ -292,8 +292,11 @@ impl ReferenceScheduler {
         if requested[0] == 0 && requested[1] == 0 {
             return 0;
         }
-        let share = |i: usize| ((requested[i] + used[i]) as f64 / capacity[i] as f64).min(1.0);
-        ((1.0 - ((share(0) - share(1)) / 2.0).abs()) * 100.0) as i64
+        let balance = |added: [i64; 2]| {
+            let share = |i: usize| ((added[i] + used[i]) as f64 / capacity[i] as f64).min(1.0);
+            ((1.0 - ((share(0) - share(1)) / 2.0).abs()) * 100.0) as i64
+        };
+        50 + (50 + balance([requested[0], requested[1]]) - balance([0, 0])) / 2
     }
     #[expect(clippy::cast_possible_truncation, clippy::cast_precision_loss, reason = "as in Kubernetes")]
     fn spread_scores(&self, pod: &Value, candidates: &[usize]) -> Vec<i64> {

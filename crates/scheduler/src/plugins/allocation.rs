@@ -25,7 +25,7 @@ pub(super) struct WeightedRequest<'a> {
     /// Picks this resource from a (CPU, memory) pair of "non-zero" requests, that is, requests in which missing values
     /// are replaced by defaults. If `None`, the actual requests are used.
     select_non_zero: Option<fn((i64, i64)) -> i64>,
-    requested: i64,
+    pub(super) requested: i64,
     pub(super) weight: i64,
 }
 

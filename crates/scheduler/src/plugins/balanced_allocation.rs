@@ -1,4 +1,4 @@
-//! Prefers nodes whose resources would be used evenly.
+//! Prefers nodes on which the pod makes the use of resources more even.
 
 use super::allocation::{ResourceWeight, WeightedRequest, weighted_requests};
 use crate::framework::{Normalize, Score, ScoreFn};
@@ -23,23 +23,42 @@ impl Score for BalancedAllocation {
         }
         let use_default_requests = false;
         let weighted_requests = weighted_requests(pod, snapshot, &self.resources, use_default_requests);
-        Some(Box::new(move |slot| balance_score(&weighted_requests, snapshot, slot)))
+        Some(Box::new(move |slot| {
+            let usages = weighted_requests.iter().filter_map(|request| Usage::of(request, snapshot, slot));
+            let balance_with_pod = balance(usages.clone().map(|usage| usage.with_pod));
+            let balance_without_pod = balance(usages.map(|usage| usage.without_pod));
+            // The difference is between -50 and 50. It is mapped to a score between 50 and 100.
+            50 + (50 + balance_with_pod - balance_without_pod) / 2
+        }))
     }
 }
 
+/// The fraction of a node's resource that is in use, from 0 to 1.
+struct Usage {
+    with_pod: f64,
+    without_pod: f64,
+}
+
+impl Usage {
+    /// Returns None if the node in `slot` lacks the resource.
+    #[expect(clippy::cast_precision_loss, reason = "a fraction needs no exact amounts")]
+    fn of(request: &WeightedRequest<'_>, snapshot: &Snapshot, slot: usize) -> Option<Self> {
+        let (used, allocatable) = request.usage_on(snapshot, slot)?;
+        let fraction = |amount: i64| (amount as f64 / allocatable as f64).min(1.0);
+        Some(Self { with_pod: fraction(used), without_pod: fraction(used.saturating_sub(request.requested)) })
+    }
+}
+
+/// Rates how close the fractions are to each other, from 50 to 100.
 #[expect(clippy::cast_possible_truncation, clippy::cast_precision_loss, reason = "a score of 0 to 100")]
-fn balance_score(weighted_requests: &[WeightedRequest<'_>], snapshot: &Snapshot, slot: usize) -> i64 {
-    let fractions = || {
-        let usages = weighted_requests.iter().filter_map(|request| request.usage_on(snapshot, slot));
-        usages.map(|(used, allocatable)| (used as f64 / allocatable as f64).min(1.0))
-    };
-    let deviation = match fractions().count() {
+fn balance(fractions: impl Iterator<Item = f64> + Clone) -> i64 {
+    let deviation = match fractions.clone().count() {
         0 | 1 => 0.0,
         // The standard deviation of two numbers is half their difference.
-        2 => fractions().reduce(|a, b| (a - b).abs() / 2.0).unwrap_or(0.0),
+        2 => fractions.reduce(|a, b| (a - b).abs() / 2.0).unwrap_or(0.0),
         count => {
-            let mean = fractions().sum::<f64>() / count as f64;
-            (fractions().map(|f| (f - mean) * (f - mean)).sum::<f64>() / count as f64).sqrt()
+            let mean = fractions.clone().sum::<f64>() / count as f64;
+            (fractions.map(|f| (f - mean) * (f - mean)).sum::<f64>() / count as f64).sqrt()
         }
     };
     ((1.0 - deviation) * 100.0) as i64
