@@ -27,6 +27,16 @@
     - {metadata: {name: b, labels: {disk: here}}, status: {allocatable: {pods: "10"}}}
   pod: {metadata: {name: p, namespace: d}, spec: {containers: [{}], volumes: [{name: v, persistentVolumeClaim: {claimName: c}}]}}
   chosen: [b]
+- name: no node matches a bound volume's node affinity
+  objects:
+    - {kind: PersistentVolumeClaim, metadata: {name: c, namespace: d, uid: c, annotations: {pv.kubernetes.io/bind-completed: "yes"}}, spec: {volumeName: v, accessModes: [ReadWriteOnce]}}
+    - kind: PersistentVolume
+      metadata: {name: v}
+      spec: {nodeAffinity: {required: {nodeSelectorTerms: [{matchExpressions: [{key: disk, operator: In, values: [here]}]}]}}}
+  nodes:
+    - {metadata: {name: a}, status: {allocatable: {pods: "10"}}}
+  pod: {metadata: {name: p, namespace: d}, spec: {containers: [{}], volumes: [{name: v, persistentVolumeClaim: {claimName: c}}]}}
+  refused: "0/1 nodes are available: 1 node(s) didn't match PersistentVolume's node affinity. preemption: 0/1 nodes are available: 1 Preemption is not helpful for scheduling."
 - name: a pod goes to the node of a matching pre-created volume
   objects:
     - {kind: PersistentVolumeClaim, metadata: {name: c, namespace: d, uid: c}, spec: {storageClassName: local, accessModes: [ReadWriteOnce], resources: {requests: {storage: 2Gi}}}}
@@ -157,7 +167,7 @@
   pods:
     - {metadata: {name: x, namespace: d}, spec: {nodeName: a, containers: [{}], volumes: [{name: v, persistentVolumeClaim: {claimName: c}}]}}
   pod: {metadata: {name: p, namespace: d}, spec: {priority: 3, containers: [{}], volumes: [{name: v, persistentVolumeClaim: {claimName: c}}]}}
-  refused: "0/2 nodes are available: 2 node has pod using PersistentVolumeClaim with the same name and ReadWriteOncePod access mode."
+  refused: "0/2 nodes are available: 2 node(s) unavailable due to PersistentVolumeClaim with ReadWriteOncePod access mode already in-use by another pod."
   victims: [a, [x]]
 - name: a pod that writes to an iSCSI disk cannot share a node with another user of it
   nodes:

@@ -375,7 +375,7 @@ impl StorageObjects {
         let mut reasons = Vec::new();
         let volumes = || claims.bound.iter().map(|c| self.volumes.get(&c.volume));
         if volumes().flatten().any(|v| !v.is_accessible_from(node)) {
-            reasons.push("node(s) had volume node affinity conflict");
+            reasons.push("node(s) didn't match PersistentVolume's node affinity");
         }
         let plan = self.plan_unbound_claims(&claims.unbound, node);
         if let Err(reason) = &plan {

@@ -73,8 +73,8 @@ impl Filter for VolumeRestrictions {
                 i64::try_from(exclusive_claims.iter().filter(is_shared).count()).unwrap_or(i64::MAX)
             };
             if claims_in_use + what_if.pod_delta(count_shared_claims) > 0 {
-                let reason =
-                    "node has pod using PersistentVolumeClaim with the same name and ReadWriteOncePod access mode";
+                let reason = "node(s) unavailable due to PersistentVolumeClaim with ReadWriteOncePod access mode \
+                              already in-use by another pod";
                 status.reject(reason);
             }
         })
