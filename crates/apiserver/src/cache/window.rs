@@ -20,7 +20,8 @@ pub struct Change {
     pub previous: Option<Object>,
     /// Revision of the change.
     pub revision: u64,
-    frames: Mutex<Vec<(FrameKey, Bytes)>>,
+    /// The cached frames, or `None` once the change is too old to cache any.
+    frames: Mutex<Option<Vec<(FrameKey, Bytes)>>>,
 }
 
 /// Identifies one way of encoding a change as a watch event (a frame).
@@ -40,13 +41,17 @@ pub struct FrameKey {
 impl Change {
     /// Creates a change that has not been encoded as a watch frame yet.
     pub fn new(suffix: Bytes, current: Option<Object>, previous: Option<Object>, revision: u64) -> Self {
-        Self { suffix, current, previous, revision, frames: Mutex::new(Vec::new()) }
+        Self { suffix, current, previous, revision, frames: Mutex::new(Some(Vec::new())) }
     }
 
     /// Returns the encoded watch frame for `key`. While the change is recent, its frames are cached, so `build` runs
     /// only once per key.
     pub fn frame(&self, key: FrameKey, build: impl FnOnce() -> Bytes) -> Bytes {
-        let mut frames = self.frames.lock();
+        let mut cache = self.frames.lock();
+        let Some(frames) = cache.as_mut() else {
+            drop(cache);
+            return build();
+        };
         if let Some((_, frame)) = frames.iter().find(|(k, _)| *k == key) {
             return frame.clone();
         }
@@ -56,7 +61,7 @@ impl Change {
     }
 
     fn drop_frames(&self) {
-        *self.frames.lock() = Vec::new();
+        *self.frames.lock() = None;
     }
 
     fn approximate_size(&self) -> usize {
@@ -207,5 +212,18 @@ mod tests {
         let key = FrameKey { kind: EventType::Added, resource: 0, version: 0, representation: 0 };
         let first = recent_change.frame(key, || Bytes::from_static(b"x"));
         assert_eq!(recent_change.frame(key, || unreachable!("already built")), first);
+    }
+
+    #[test]
+    fn frames_of_old_changes_are_not_cached() {
+        let mut window = Window::new(0, 0, Bounds::default());
+        for revision in 0..=MAX_CHANGES_WITH_FRAMES as u64 {
+            window.push(change(revision + 1), 0);
+        }
+        let oldest_change = &window.changes[0].1;
+        let key = FrameKey { kind: EventType::Added, resource: 0, version: 0, representation: 0 };
+        for frame in [Bytes::from_static(b"first"), Bytes::from_static(b"second")] {
+            assert_eq!(oldest_change.frame(key, || frame.clone()), frame);
+        }
     }
 }
