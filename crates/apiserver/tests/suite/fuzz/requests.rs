@@ -107,7 +107,7 @@ fn random_path(input: &Input, random: &mut Random) -> String {
         })
         .collect();
     if !parameters.is_empty() {
-        path = format!("{path}?{}", parameters.join("&").replace(' ', "%20").replace(['(', '!'], "%28"));
+        path = format!("{path}?{}", parameters.join("&").replace(' ', "%20").replace('(', "%28").replace('!', "%21"));
     }
     path
 }
