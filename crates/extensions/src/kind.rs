@@ -134,7 +134,8 @@ pub fn version_priority(version: &str) -> (Reverse<(u8, u32, u32)>, String) {
                 _ => return None,
             },
         };
-        let minor = if minor.is_empty() { "0" } else { minor };
+        // `parse` alone would accept a leading plus sign.
+        let minor = minor.bytes().all(|byte| byte.is_ascii_digit()).then_some(minor)?;
         Some((stability, major.parse().ok()?, minor.parse().ok()?))
     };
     match parse_priority() {
@@ -316,5 +317,12 @@ mod tests {
             assert_eq!(error, "field label not supported: size");
             assert_eq!(FieldSelector::parse(def, "color=red").is_ok(), selectable != json!([]));
         }
+    }
+
+    #[test]
+    fn alpha_and_beta_versions_without_a_number_sort_last() {
+        let mut versions = ["v2beta", "v1alpha1", "v2alpha", "foo", "v1beta1", "v1"];
+        versions.sort_by_key(|version| version_priority(version));
+        assert_eq!(versions, ["v1", "v1beta1", "v1alpha1", "foo", "v2alpha", "v2beta"]);
     }
 }
