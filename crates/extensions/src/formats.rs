@@ -42,7 +42,7 @@ const FORMATS: [NamedFormat; 26] = [
     ("isbn13", is_isbn13),
     ("creditcard", is_credit_card),
     ("ssn", |text| has_groups(text, &[3, 2, 4], |c| c.is_ascii_digit())),
-    ("hexcolor", |text| matches!(text.trim_start_matches('#').len(), 3 | 6) && is_hex(text.trim_start_matches('#'))),
+    ("hexcolor", is_hex_color),
     ("rgbcolor", is_rgb_color),
     ("byte", |text| base64::engine::general_purpose::STANDARD.decode(text).is_ok()),
     ("password", |_| true),
@@ -149,6 +149,11 @@ fn is_credit_card(text: &str) -> bool {
         && text.chars().all(|c| c.is_ascii_digit() || "- ".contains(c))
 }
 
+fn is_hex_color(text: &str) -> bool {
+    let digits = text.strip_prefix('#').unwrap_or(text);
+    matches!(digits.len(), 3 | 6) && is_hex(digits)
+}
+
 fn is_rgb_color(text: &str) -> bool {
     let Some(inside) = text.strip_prefix("rgb(").and_then(|rest| rest.strip_suffix(')')) else { return false };
     let parts: Vec<_> = inside.split(',').map(|part| part.trim().parse::<u8>()).collect();
@@ -195,6 +200,9 @@ mod tests {
             ("mac", "01:23:45:67:89:ab", true),
             ("hostname", "-a", false),
             ("email", "a@example.com", true),
+            ("hexcolor", "#fff", true),
+            ("hexcolor", "00ff00", true),
+            ("hexcolor", "##fff", false),
             ("unheard-of", "anything", true),
         ];
         for (format, text, expected) in cases {
