@@ -190,6 +190,25 @@ fn ops_for_quota_object(
     }
 }
 
+/// Returns the operations that delete the counters of the undecodable object at `key`, if it is a quota. Its UID is
+/// unknown, so they delete every counter in the namespace that belongs to no other quota.
+pub(super) fn ops_for_undecodable_quota(storage: &Storage, (def, namespace): (&KindDef, &str), key: &[u8]) -> Vec<Op> {
+    if !def.group.is_empty() || def.plural != QUOTAS {
+        return Vec::new();
+    }
+    let Some(quota_kind) = storage.kinds.by_plural("", QUOTAS) else { return Vec::new() };
+    let view = storage.store.view();
+    let prefix = format!("/quota/{namespace}/");
+    let (mut counters, _) = view.range(prefix.as_bytes(), &prefix_end(prefix.as_bytes()), 0);
+    for entry in entries_in_namespace(view.as_ref(), &quota_kind, namespace).iter().filter(|entry| entry.key != key) {
+        // Any counter may belong to a second undecodable quota. They are all deleted together with the last such quota.
+        let Ok(quota) = storage.quota_cache.read(&quota_kind, entry) else { return Vec::new() };
+        let used_prefix = counter_prefix(namespace, &quota);
+        counters.retain(|counter| !counter.key.starts_with(used_prefix.as_bytes()));
+    }
+    counters.into_iter().map(|counter| Op::Delete(counter.key)).collect()
+}
+
 /// Returns the operations that correct a quota's counters.
 fn correct_counters(storage: &Storage, namespace: &str, quota: &Quota) -> Result<Vec<Op>, Status> {
     let view = storage.store.view();

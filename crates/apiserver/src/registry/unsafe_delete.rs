@@ -5,7 +5,7 @@
 
 use crate::error::retry_later;
 use crate::registry::commit::{CommitOutcome, Expect, Mutation, Proposal, commit};
-use crate::registry::quota::QuotaDelta;
+use crate::registry::quota::{QuotaDelta, ops_for_undecodable_quota};
 use crate::registry::writer::ObjectWriter;
 use crate::request::write_options::DeleteOptions;
 use kybern_api::attributes::Attributes;
@@ -35,12 +35,14 @@ impl ObjectWriter<'_> {
         if options.dry_run {
             return Ok(true);
         }
+        let mut ops = self.quota_release_ops();
+        ops.extend(ops_for_undecodable_quota(storage, (self.resource.def(), self.namespace), &entry.key));
         let proposal = Proposal {
             key,
             expect: Expect::Revision(entry.mod_revision),
             change: Mutation::Delete,
             guards: Vec::new(),
-            ops: self.quota_release_ops(),
+            ops,
             term: self.auth.term,
         };
         match commit(storage, self.resource, proposal).await? {

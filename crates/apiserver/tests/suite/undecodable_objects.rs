@@ -148,6 +148,24 @@ async fn an_unsafe_deletion_releases_the_quota_of_the_object() {
 }
 
 #[tokio::test]
+async fn an_unsafe_deletion_of_a_quota_deletes_only_its_own_counters() {
+    let (server, _) = start().await;
+    let quotas = "/api/v1/namespaces/default/resourcequotas";
+    for (name, limit) in [("damaged", "9"), ("intact", "2")] {
+        let quota = json!({"metadata": {"name": name}, "spec": {"hard": {"secrets": limit}}});
+        assert_eq!(server.call("POST", quotas, &quota).await.code, 201);
+    }
+    let count_counters = || server.store.view().count(b"/quota/", b"/quota0");
+    assert_eq!(count_counters(), 2);
+    let key = "/registry/core/resourcequotas/default/damaged";
+    let put = Op::Put { key: key.into(), value: "not JSON".into(), revision_offset: None, lease: 0, ttl: None };
+    server.store.txn(Txn { ops: vec![put], ..Txn::default() }).await.expect("written");
+    assert_eq!(server.call("DELETE", &format!("{quotas}/damaged"), &json!({UNSAFE_OPTION: true})).await.code, 200);
+    assert_eq!(count_counters(), 1);
+    assert_eq!(server.call("POST", SECRETS, &objects::secret("c", "aGVsbG8=")).await.code, 403);
+}
+
+#[tokio::test]
 async fn the_unsafe_option_does_not_skip_the_finalizers_of_a_readable_object() {
     let (server, _) = start().await;
     let mut secret = objects::secret("c", "aGVsbG8=");
