@@ -29,6 +29,9 @@ const MAX_LONG_REQUESTS: usize = 8;
 /// `key` and `range_end`.
 const MAX_WATCHES: usize = 50_000;
 
+/// Maximum total size in bytes of the watch responses that clients have not read yet.
+const MAX_UNREAD_WATCH_BYTES: usize = 512 << 20;
+
 /// Provides Kubernetes objects in the format in which kube-apiserver stores them in etcd.
 pub trait Objects: Send + Sync + 'static {
     /// Returns the key prefixes of the built-in resources.
@@ -75,6 +78,8 @@ pub(crate) struct Api {
     pub(crate) snapshot_permit: Arc<Semaphore>,
     /// Limits the watches on all streams to [`MAX_WATCHES`].
     pub(crate) watch_permits: Arc<Semaphore>,
+    /// Limits the unread responses on all watch streams to [`MAX_UNREAD_WATCH_BYTES`].
+    pub(crate) watch_response_budget: Arc<Semaphore>,
     /// Cancelled to end all streams.
     pub(crate) stop: CancellationToken,
     objects: Arc<dyn Objects>,
@@ -94,6 +99,7 @@ impl Api {
             progress_interval: dependencies.progress_interval,
             snapshot_permit: Arc::new(Semaphore::new(1)),
             watch_permits: Arc::new(Semaphore::new(MAX_WATCHES)),
+            watch_response_budget: Arc::new(Semaphore::new(MAX_UNREAD_WATCH_BYTES)),
             stop,
             objects: dependencies.objects,
             long_request_permits: Arc::new(Semaphore::new(MAX_LONG_REQUESTS)),

@@ -2,6 +2,7 @@
 //!
 //! A single task serves all watches on a gRPC stream, so a progress notification cannot overtake an event.
 
+mod queue;
 mod session;
 mod source;
 mod watcher;
@@ -15,13 +16,9 @@ use kybern_raftstore::store::Leadership;
 use kybern_wire::etcd as wire;
 use session::Session;
 use std::time::Duration;
-use tokio::sync::{mpsc, watch};
-use tokio_stream::wrappers::ReceiverStream;
+use tokio::sync::watch;
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status, Streaming};
-
-/// Number of responses that are buffered for a slow client.
-const QUEUE_LENGTH: usize = 16;
 
 /// The header that clients set to get an error when there is no leader.
 const REQUIRE_LEADER_HEADER: &str = "hasleader";
@@ -42,21 +39,20 @@ impl wire::watch_server::Watch for Handler {
         if requires_leader && leadership.borrow().leader.is_none() {
             return Err(error::NO_LEADER.into());
         }
-        let (sender, receiver) = mpsc::channel(QUEUE_LENGTH);
+        let (sender, responses) = queue::channel(self.0.watch_response_budget.clone());
         let session = Session::new(self.0.clone(), client_certificates(&request), sender.clone());
         let requests = request.into_inner();
         tokio::spawn(async move {
             tokio::select! {
                 () = session.run(requests) => {}
                 () = wait_for_leader_loss(leadership), if requires_leader => {
-                    // This only fails if the client is gone or does not read.
-                    let _ = sender.try_send(Err(error::NO_LEADER.into()));
+                    sender.try_send_error(error::NO_LEADER.into());
                 }
             }
         });
         // The stream always ends with an error, because clients do not reconnect after a stream that ends cleanly.
         let final_error = stream::iter([Err(error::STOPPED.into())]);
-        Ok(Response::new(ReceiverStream::new(receiver).chain(final_error).boxed()))
+        Ok(Response::new(responses.chain(final_error).boxed()))
     }
 }
 

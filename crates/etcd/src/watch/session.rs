@@ -1,5 +1,6 @@
 //! Serves all watches on one gRPC stream.
 
+use super::queue::{ResponseSender, StreamClosed};
 use super::source::{Batch, EventSource};
 use super::watcher::{EventFilters, Watcher};
 use crate::access::ClientCertificates;
@@ -17,7 +18,7 @@ use kybern_wire::etcd::watch_request::Request as Command;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{OwnedSemaphorePermit, mpsc};
+use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 use tonic::{Status, Streaming};
 
@@ -36,14 +37,11 @@ const MAX_STREAM_WATCHES: usize = 10_000;
 /// A watch ID, its event source, and the result of reading one batch from that source.
 type CompletedRead = (i64, EventSource, Result<Batch, StoreError>);
 
-/// The error returned once the gRPC stream has ended.
-struct StreamClosed;
-
 /// All watches on one gRPC stream.
 pub(super) struct Session {
     api: Arc<Api>,
     client: ClientCertificates,
-    responses: mpsc::Sender<Result<wire::WatchResponse, Status>>,
+    responses: ResponseSender,
     watchers: HashMap<i64, Watcher>,
     /// One pending read for each watch.
     pending_reads: FuturesUnordered<Abortable<BoxFuture<'static, CompletedRead>>>,
@@ -54,11 +52,7 @@ pub(super) struct Session {
 }
 
 impl Session {
-    pub(super) fn new(
-        api: Arc<Api>,
-        client: ClientCertificates,
-        responses: mpsc::Sender<Result<wire::WatchResponse, Status>>,
-    ) -> Self {
+    pub(super) fn new(api: Arc<Api>, client: ClientCertificates, responses: ResponseSender) -> Self {
         let (watchers, pending_reads) = (HashMap::new(), FuturesUnordered::new());
         Self { api, client, responses, watchers, pending_reads, next_id: 0, progress_revision: None }
     }
@@ -248,8 +242,7 @@ impl Session {
     async fn cancel(&mut self, watch_id: i64, error: StoreError) -> Result<(), StreamClosed> {
         self.watchers.remove(&watch_id);
         let StoreError::Compacted(oldest_revision) = error else {
-            // This only fails if the client is gone.
-            let _ = self.responses.send(Err(from_store(error))).await;
+            self.responses.send_error(from_store(error)).await;
             return Err(StreamClosed);
         };
         let compact_revision = oldest_revision.cast_signed();
@@ -299,7 +292,7 @@ impl Session {
 
     async fn send(&mut self, response: wire::WatchResponse) -> Result<(), StreamClosed> {
         tokio::select! {
-            result = self.responses.send(Ok(response)) => result.map_err(|_| StreamClosed),
+            result = self.responses.send(response) => result,
             () = self.api.stop.cancelled() => Err(StreamClosed),
         }
     }
