@@ -132,6 +132,7 @@ fn remove_from_items(list: Option<&mut Value>, fields: &[&str]) {
 mod tests {
     use super::*;
     use kybern_client::codec::parse_object;
+    use kybern_client::memory::MemoryApi;
 
     fn trimmed(group: &str, plural: &str, tree: &Value) -> Object {
         let trim_fields = trim_function(&Resource::new(group, "v1", plural)).unwrap();
@@ -175,5 +176,30 @@ mod tests {
         assert_eq!(object.tree().unwrap(), json!({"metadata": {}, "endpoints": endpoints}));
         let label_keys: Vec<&str> = object.metadata.labels.iter().map(|(key, _)| key.as_str()).collect();
         assert_eq!(label_keys, [SERVICE_NAME_LABEL, "service.kubernetes.io/headless"]);
+    }
+
+    #[tokio::test]
+    async fn lists_and_watches_trim_services_but_not_other_resources() {
+        for (plural, is_trimmed) in [("services", true), ("replicationcontrollers", false)] {
+            let transport = TrimmingTransport(Arc::new(MemoryApi::default()));
+            let (resource, selection) = (Resource::new("", "v1", plural), Selection::default());
+            let mut events = transport.watch(&resource, &selection, 0).await.unwrap();
+            let target = Target {
+                resource: resource.clone(),
+                namespace: "d".into(),
+                name: String::new(),
+                subresource: String::new(),
+                query: Vec::new(),
+                term: 0,
+            };
+            let body = json!({"metadata": {"name": "web", "namespace": "d"}, "spec": {"selector": {"app": "web"}}});
+            transport.write(&target, Write::Create(body.to_string().into())).await.unwrap();
+            let list = transport.list(&resource, &selection).await.unwrap();
+            let Some(Ok(WatchEvent::Object(_, watched))) = events.next().await else { panic!("no event for {plural}") };
+            for object in [&list.items[0], &watched] {
+                assert_eq!(object.tree().unwrap()["spec"]["selector"].is_null(), is_trimmed, "{plural}");
+                assert_eq!((object.metadata.name.as_str(), object.revision), ("web", list.revision));
+            }
+        }
     }
 }
