@@ -25,14 +25,7 @@ pub fn pod_dns_config(config: &Config, pod: &Pod, spec: &PodSpec, node_resolv_co
     let mut dns = match spec.dns_policy.as_deref().unwrap_or("ClusterFirst") {
         "None" => pb::DnsConfig::default(),
         "ClusterFirst" if host_network(pod) => parse_resolv_conf(node_resolv_conf),
-        "ClusterFirst" | "ClusterFirstWithHostNet" => {
-            let domain = &config.cluster_domain;
-            pb::DnsConfig {
-                servers: config.cluster_dns.iter().map(ToString::to_string).collect(),
-                searches: vec![format!("{namespace}.svc.{domain}"), format!("svc.{domain}"), domain.clone()],
-                options: vec!["ndots:5".into()],
-            }
-        }
+        "ClusterFirst" | "ClusterFirstWithHostNet" => cluster_dns_config(config, namespace, node_resolv_conf),
         _ => parse_resolv_conf(node_resolv_conf),
     };
     if let Some(overrides) = spec.dns_config.clone() {
@@ -45,6 +38,19 @@ pub fn pod_dns_config(config: &Config, pod: &Pod, spec: &PodSpec, node_resolv_co
         }
     }
     apply_limits(dns)
+}
+
+/// Returns the configuration that uses the cluster's DNS server. The node's search domains follow the cluster's.
+fn cluster_dns_config(config: &Config, namespace: &str, node_resolv_conf: &str) -> pb::DnsConfig {
+    let domain = &config.cluster_domain;
+    let mut searches = vec![format!("{namespace}.svc.{domain}"), format!("svc.{domain}"), domain.clone()];
+    // Without upstream servers, queries in the node's domains are refused. Some resolvers then give up before they try
+    // the name itself.
+    if config.upstream_dns.as_ref().is_none_or(|servers| !servers.is_empty()) {
+        append_unique(&mut searches, parse_resolv_conf(node_resolv_conf).searches);
+    }
+    let servers = config.cluster_dns.iter().map(ToString::to_string).collect();
+    pb::DnsConfig { servers, searches, options: vec!["ndots:5".into()] }
 }
 
 fn append_unique(list: &mut Vec<String>, additions: Vec<String>) {
@@ -114,7 +120,7 @@ mod tests {
     fn dns_policy_and_dns_config_are_applied() {
         let cluster = dns_for(json!({})).config;
         assert_eq!(cluster.servers, ["10.43.0.10"]);
-        assert_eq!(cluster.searches, ["ns.svc.cluster.local", "svc.cluster.local", "cluster.local"]);
+        assert_eq!(cluster.searches, ["ns.svc.cluster.local", "svc.cluster.local", "cluster.local", "corp.example"]);
         assert_eq!(cluster.options, ["ndots:5"]);
         let node_dns = pb::DnsConfig {
             servers: vec!["192.0.2.53".into()],
@@ -132,6 +138,14 @@ mod tests {
         );
         let option = dns_for(json!({"dnsConfig": {"options": [{"name": "ndots", "value": "2"}, {"name": "edns0"}]}}));
         assert_eq!(option.config.options, ["ndots:2", "edns0"]);
+    }
+
+    #[test]
+    fn search_domains_of_the_node_are_omitted_without_upstream_servers() {
+        let mut config = Config::new("n1", Path::new("/d"), Path::new("/s"), [192, 0, 2, 1].into());
+        config.upstream_dns = Some(Vec::new());
+        let dns = cluster_dns_config(&config, "ns", NODE_RESOLV_CONF);
+        assert_eq!(dns.searches, ["ns.svc.cluster.local", "svc.cluster.local", "cluster.local"]);
     }
 
     #[test]
