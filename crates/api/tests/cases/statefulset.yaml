@@ -70,3 +70,10 @@ cases:
 - name: invalid service name
   set: [[/spec/serviceName, A_b]]
   expect: ["spec.serviceName: Invalid value: \"A_b\": ..."]
+- name: a claim template without access modes and size
+  set: [[/spec/volumeClaimTemplates/0/spec, {storageClassName: fast}]]
+  expect:
+  - "spec.volumeClaimTemplates[0].spec.accessModes: Required value: at least 1 access mode is required"
+  - "spec.volumeClaimTemplates[0].spec.resources[storage]: Required value"
+- name: two claim templates may have the same name
+  set: [[/spec/volumeClaimTemplates/1, {metadata: {name: data}, spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}}]]

@@ -2,6 +2,7 @@
 
 use crate::kind::{Causes, Context, KindDef, NameRule, Strategy};
 use crate::kinds::builder::{KindDefBuilder, age, name};
+use crate::kinds::core::storage_validation::validate_claim_spec;
 use crate::kinds::pod_defaults;
 use crate::kinds::workload;
 use crate::meta::names;
@@ -77,6 +78,10 @@ impl Strategy for StatefulSet {
         spec.field("ordinals").field("start").not_negative(out);
         if old.is_none() {
             spec.field("serviceName").valid_if_set(names::label, out);
+            // Claim templates are immutable, so rejecting one in an update would block all other changes.
+            for claim in spec.field("volumeClaimTemplates").items() {
+                validate_claim_spec(&claim.field("spec"), out);
+            }
         }
         validate::selectors::workload_selector(&spec, "statefulset", out);
         validate_template(&spec, out);
@@ -133,7 +138,10 @@ fn validate_template(spec: &Field<'_, '_>, out: &mut Causes) {
             // Claim templates replace volumes of the same name.
             let claim_names: HashSet<&str> = names.iter().copied().collect();
             volumes.retain(|v| !claim_names.contains(tree::text(v, "name")));
-            volumes.extend(names.iter().map(|n| json!({"name": n, "persistentVolumeClaim": {"claimName": n}})));
+            // Several claim templates with the same name result in one volume.
+            let mut seen_names = HashSet::new();
+            let unique_names = names.iter().filter(|name| seen_names.insert(**name));
+            volumes.extend(unique_names.map(|n| json!({"name": n, "persistentVolumeClaim": {"claimName": n}})));
         }
     }
     validate::template(
