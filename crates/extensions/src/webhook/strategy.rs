@@ -8,6 +8,8 @@ use kybern_api::error::Cause;
 use kybern_api::kind::{Causes, Context, KindDef, Strategy};
 use kybern_api::meta::names;
 use kybern_api::tree::{self, list, text};
+use kybern_api::validate::Field;
+use kybern_api::validate::selectors::validate_label_selector;
 use kybern_json::{Value, json};
 use std::collections::HashSet;
 
@@ -28,18 +30,18 @@ struct ConfigurationStrategy {
 impl Strategy for ConfigurationStrategy {
     fn set_defaults(&self, obj: &mut Value) {
         tree::for_each(obj, "webhooks", |hook| {
-            tree::set_default(hook, "failurePolicy", "Fail");
-            tree::set_default(hook, "matchPolicy", "Equivalent");
+            tree::set_if_absent(hook, "failurePolicy", "Fail");
+            tree::set_if_absent(hook, "matchPolicy", "Equivalent");
             tree::set_if_absent(hook, "namespaceSelector", json!({}));
             tree::set_if_absent(hook, "objectSelector", json!({}));
             tree::set_if_absent(hook, "timeoutSeconds", 10);
             if self.mutates {
-                tree::set_default(hook, "reinvocationPolicy", "Never");
+                tree::set_if_absent(hook, "reinvocationPolicy", "Never");
             }
             if let Some(service) = tree::at_mut(hook, "clientConfig.service") {
                 tree::set_if_absent(service, "port", 443);
             }
-            tree::for_each(hook, "rules", |rule| tree::set_default(rule, "scope", "*"));
+            tree::for_each(hook, "rules", |rule| tree::set_if_absent(rule, "scope", "*"));
         });
     }
 
@@ -87,6 +89,10 @@ fn check_webhook(hook: &Value, path: &Path<'_>, causes: &mut Vec<Cause>) {
         &versions_path,
         causes,
     );
+    check_optional_choice(hook, "failurePolicy", &["Fail", "Ignore"], path, causes);
+    check_optional_choice(hook, "matchPolicy", &["Equivalent", "Exact"], path, causes);
+    check_optional_choice(hook, "reinvocationPolicy", &["IfNeeded", "Never"], path, causes);
+    check_selectors(hook, path, causes);
     match text(hook, "sideEffects") {
         "None" | "NoneOnDryRun" => {}
         "" => causes.push(path.field("sideEffects").required("must specify one of None, NoneOnDryRun")),
@@ -131,11 +137,31 @@ fn check_rule(rule: &Value, path: &Path<'_>, causes: &mut Vec<Cause>) {
             causes.push(field_path.index(index).unsupported(format_args!("{operation:?}"), &supported));
         }
     }
-    let scope = text(rule, "scope");
-    if !matches!(scope, "" | "*" | "Cluster" | "Namespaced") {
-        let supported = ["\"*\"", "\"Cluster\"", "\"Namespaced\""];
-        causes.push(path.field("scope").unsupported(format_args!("{scope:?}"), &supported));
+    for name in ["apiVersions", "resources"] {
+        for (index, item) in list(rule, name).iter().enumerate() {
+            if tree::is_unset(Some(item)) {
+                causes.push(path.field(name).index(index).required(""));
+            }
+        }
     }
+    check_optional_choice(rule, "scope", &["*", "Cluster", "Namespaced"], path, causes);
+}
+
+/// Requires the field `name` to be absent or to have one of the `supported` values.
+fn check_optional_choice(parent: &Value, name: &str, supported: &[&str], path: &Path<'_>, causes: &mut Vec<Cause>) {
+    if let Some(value) = parent.get(name).and_then(Value::as_str).filter(|value| !supported.contains(value)) {
+        let quoted_values: Vec<String> = supported.iter().map(|choice| format!("{choice:?}")).collect();
+        causes.push(path.field(name).unsupported(format_args!("{value:?}"), &quoted_values));
+    }
+}
+
+/// Validates the namespace selector and the object selector of a webhook.
+fn check_selectors(hook: &Value, path: &Path<'_>, causes: &mut Vec<Cause>) {
+    let (root, mut selector_causes) = (Field::root(hook), Causes::new());
+    for name in ["namespaceSelector", "objectSelector"] {
+        validate_label_selector(&root.field(name), &mut selector_causes);
+    }
+    causes.extend(selector_causes.into_iter().map(|cause| Cause { field: format!("{path}.{}", cause.field), ..cause }));
 }
 
 #[cfg(test)]
@@ -157,6 +183,18 @@ mod tests {
         let cases = [
             (json!({"name": "short"}), "webhooks[0].name"),
             (json!({"sideEffects": "Some"}), "webhooks[0].sideEffects"),
+            (json!({"failurePolicy": "ignore"}), "webhooks[0].failurePolicy"),
+            (json!({"matchPolicy": ""}), "webhooks[0].matchPolicy"),
+            (json!({"reinvocationPolicy": "Always"}), "webhooks[0].reinvocationPolicy"),
+            (
+                json!({"namespaceSelector": {"matchExpressions": [{"key": "a", "operator": "notin"}]}}),
+                "webhooks[0].namespaceSelector.matchExpressions[0].operator",
+            ),
+            (json!({"objectSelector": {"matchLabels": {"a": "-"}}}), "webhooks[0].objectSelector.matchLabels"),
+            (
+                json!({"rules": [{"operations": ["*"], "apiGroups": [""], "apiVersions": [""], "resources": ["*"]}]}),
+                "webhooks[0].rules[0].apiVersions[0]",
+            ),
             (json!({"timeoutSeconds": 31}), "webhooks[0].timeoutSeconds"),
             (json!({"clientConfig": {}}), "webhooks[0].clientConfig"),
             (json!({"clientConfig": {"url": "http://x"}}), "webhooks[0].clientConfig.url"),
