@@ -534,3 +534,10 @@ cases:
   expect:
   - "spec.volumes[1].csi.driver: Invalid value: \"a_b\": a lowercase RFC 1123 subdomain..."
   - "spec.volumes[1].csi.nodePublishSecretRef.name: Required value"
+- name: invalid values in a status update
+  subresource: status
+  update: [[/status, {nominatedNodeName: A_b, observedGeneration: -1, podIP: pending}]]
+  expect:
+  - 'status.nominatedNodeName: Invalid value: "A_b": a lowercase RFC 1123 subdomain...'
+  - "status.observedGeneration: Invalid value: -1: must be a non-negative integer"
+  - 'status.podIPs[0]: Invalid value: "pending": must be a valid IP address...'

@@ -15,6 +15,7 @@ mod persistent_volume_claim;
 mod pod;
 mod pod_cells;
 mod pod_selectors;
+mod pod_status;
 mod pod_template;
 mod qos;
 mod replication_controller;

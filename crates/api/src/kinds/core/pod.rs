@@ -2,6 +2,7 @@
 
 use super::pod_cells;
 use super::pod_selectors;
+use super::pod_status;
 use super::qos;
 use crate::kind::{Causes, CellInput, Context, KindDef, Strategy};
 use crate::kinds::builder::KindDefBuilder;
@@ -58,7 +59,10 @@ impl Strategy for Pod {
     fn defaults_only_spec(&self) -> bool {
         true
     }
-    fn prepare(&self, _ctx: &Context<'_>, obj: &mut Value, old: Option<&Value>) {
+    fn prepare(&self, ctx: &Context<'_>, obj: &mut Value, old: Option<&Value>) {
+        if let Some(old_pod) = old.filter(|_| ctx.subresource == "status") {
+            pod_status::prepare(obj, old_pod);
+        }
         if old.is_none() {
             pod_selectors::merge_label_keys(obj);
             let status = json!({"phase": "Pending", "qosClass": qos::class(obj)});
@@ -84,7 +88,8 @@ impl Strategy for Pod {
             return root.forbidden(reason, out);
         }
         match ctx.subresource {
-            "status" | "binding" => {}
+            "status" => pod_status::validate(&root.field("status"), &old_root.field("status"), out),
+            "binding" => {}
             "ephemeralcontainers" => {
                 validate::pod(&spec, out);
                 validate::pod_ephemeral_containers(&spec, &old_spec, out);
