@@ -281,7 +281,7 @@ fn set_volume_defaults(volume: &mut Value) {
 
 fn set_projection_defaults(source: &mut Value) {
     if let Some(token) = source.get_mut("serviceAccountToken") {
-        set_default_if_zero(token, "expirationSeconds", 3600);
+        set_if_absent(token, "expirationSeconds", 3600);
     }
     if let Some(downward_api) = source.get_mut("downwardAPI") {
         for_each(downward_api, "items", set_field_ref_defaults);

@@ -541,3 +541,8 @@ cases:
   - 'status.nominatedNodeName: Invalid value: "A_b": a lowercase RFC 1123 subdomain...'
   - "status.observedGeneration: Invalid value: -1: must be a non-negative integer"
   - 'status.podIPs[0]: Invalid value: "pending": must be a valid IP address...'
+- name: a token expiration of zero is not replaced by the default
+  set:
+  - [/spec/volumes/1, {name: p, projected: {sources: [{serviceAccountToken: {path: t, expirationSeconds: 0}}]}}]
+  - [/spec/serviceAccountName, sa]
+  expect: ["spec.volumes[1].projected.sources[0].serviceAccountToken.expirationSeconds: Invalid value: 0: may not specify a duration less than 10 minutes"]
