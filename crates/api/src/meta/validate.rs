@@ -83,6 +83,16 @@ pub fn annotations(annotations: &Field<'_, '_>, out: &mut Causes) {
 /// The finalizers that need no domain prefix.
 const STANDARD_FINALIZERS: [&str; 3] = ["kubernetes", "orphan", "foregroundDeletion"];
 
+/// The built-in API groups that allow finalizers without a domain, as custom resources do.
+const GROUPS_WITH_UNQUALIFIED_FINALIZERS: [&str; 6] = [
+    "admissionregistration.k8s.io",
+    "apiextensions.k8s.io",
+    "apiregistration.k8s.io",
+    "coordination.k8s.io",
+    "node.k8s.io",
+    "policy",
+];
+
 /// Checks that a finalizer has a domain prefix, or is one of Kubernetes' own.
 pub(crate) fn validate_finalizer_domain(finalizer: &Field<'_, '_>, out: &mut Causes) {
     if !finalizer.text().contains('/') && !STANDARD_FINALIZERS.contains(&finalizer.text()) {
@@ -98,8 +108,7 @@ fn validate_finalizers(def: &KindDef, finalizers: &Field<'_, '_>, out: &mut Caus
     if has("orphan") && has("foregroundDeletion") {
         finalizers.invalid("finalizer orphan and foregroundDeletion cannot be both set", out);
     }
-    // Custom resources and CRDs have always allowed finalizers without a domain.
-    if !def.is_custom() && def.group != "apiextensions.k8s.io" {
+    if !def.is_custom() && !GROUPS_WITH_UNQUALIFIED_FINALIZERS.contains(&def.group.as_str()) {
         finalizers.items().for_each(|finalizer| validate_finalizer_domain(&finalizer, out));
     }
 }

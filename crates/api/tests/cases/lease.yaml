@@ -12,3 +12,5 @@ cases:
   - "spec.leaseTransitions: Invalid value: -1: must be greater than or equal to 0"
 - name: fields of coordinated leader election are dropped
   set: [[/spec, {strategy: Odd, preferredHolder: a}]]
+- name: a finalizer needs no domain
+  set: [[/metadata/finalizers, [cleanup]]]

@@ -31,3 +31,5 @@ cases:
   subresource: status
   update: [[/status, {currentHealthy: -1, desiredHealthy: 0, disruptionsAllowed: 0, expectedPods: 0}]]
   expect: ["status.currentHealthy: Invalid value: -1: must be greater than or equal to 0"]
+- name: a finalizer needs no domain
+  set: [[/metadata/finalizers, [cleanup]]]
