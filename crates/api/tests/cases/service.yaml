@@ -95,3 +95,7 @@ cases:
   subresource: status
   update: [[/status/loadBalancer/ingress, [{ip: 192.0.2.1}]]]
   expect: ["status.loadBalancer.ingress: Forbidden: may only be used when `spec.type` is 'LoadBalancer'"]
+- name: an update cannot require dual stack in a single-stack cluster
+  set: [[/spec/clusterIP, 10.43.0.7]]
+  update: [[/spec/ipFamilyPolicy, RequireDualStack]]
+  expect: ['spec.ipFamilyPolicy: Invalid value: "RequireDualStack": this cluster is not configured for dual-stack services']

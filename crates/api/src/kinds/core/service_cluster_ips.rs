@@ -150,13 +150,16 @@ pub(super) fn validate(spec: &Field<'_, '_>, old_spec: Option<&Value>, dual_stac
             policy.invalid(&format!("must be 'SingleStack' to release the secondary {description}"), out);
         }
     }
-    // Families that were assigned while the cluster was dual-stack remain valid.
-    let are_families_unchanged = old_spec.is_some_and(|o| o.get(FAMILIES) == spec.value.get(FAMILIES));
-    if dual_stack || are_families_unchanged || is_headless_without_selector(spec.value) {
+    if dual_stack || is_headless_without_selector(spec.value) {
         return;
     }
-    if policy.text() == REQUIRE_DUAL_STACK {
+    // A policy and families that were assigned while the cluster was dual-stack remain valid.
+    let is_unchanged = |key: &str| old_spec.is_some_and(|o| o.get(key) == spec.value.get(key));
+    if policy.text() == REQUIRE_DUAL_STACK && !(is_unchanged(POLICY) && is_unchanged(FAMILIES)) {
         policy.invalid("this cluster is not configured for dual-stack services", out);
+    }
+    if is_unchanged(FAMILIES) {
+        return;
     }
     for family in spec.field(FAMILIES).items().filter(|f| f.text() != IpFamily::V4.as_str()) {
         family.invalid("not configured on this cluster", out);
