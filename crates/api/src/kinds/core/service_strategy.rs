@@ -115,6 +115,9 @@ impl Strategy for Service {
             service_update::validate(&spec, &old.field("spec"), out);
         }
     }
+    fn warnings(&self, ctx: &Context<'_>, obj: &Value, _old: Option<&Value>) -> Vec<String> {
+        obj.get("spec").filter(|_| ctx.subresource.is_empty()).map(ignored_field_warnings).unwrap_or_default()
+    }
     fn allocation_requests(&self, obj: &Value) -> Vec<AllocationRequest> {
         let Some(spec) = obj.get("spec") else { return Vec::new() };
         let service_type = ServiceType::of(spec);
@@ -173,6 +176,26 @@ pub(super) fn is_externally_accessible(spec: &Value) -> bool {
 /// Returns true if the service needs a health check node port, which tells load balancers which nodes have endpoints.
 pub(super) fn needs_health_check(spec: &Value) -> bool {
     ServiceType::of(spec).is_load_balancer && tree::text(spec, "externalTrafficPolicy") == "Local"
+}
+
+/// Returns a warning for each field that has no effect on this type of service.
+fn ignored_field_warnings(spec: &Value) -> Vec<String> {
+    let is_set = |key: &str| !tree::is_unset(spec.get(key));
+    let is_headless = tree::text(spec, "clusterIP") == HEADLESS;
+    let is_external_name = tree::text(spec, "type") == "ExternalName";
+    let has_external_ips = !tree::list(spec, "externalIPs").is_empty();
+    let has_affinity = tree::text(spec, "sessionAffinity") == "ClientIP";
+    let warnings = [
+        (is_headless && is_set("loadBalancerIP"), "spec.loadBalancerIP is ignored for headless services"),
+        (is_headless && has_external_ips, "spec.externalIPs is ignored for headless services"),
+        (is_headless && has_affinity, "spec.SessionAffinity is ignored for headless services"),
+        (is_external_name && has_external_ips, r#"spec.externalIPs is ignored when spec.type is "ExternalName""#),
+        (
+            !is_external_name && is_set("externalName"),
+            r#"spec.externalName is ignored when spec.type is not "ExternalName""#,
+        ),
+    ];
+    warnings.into_iter().filter(|(applies, _)| *applies).map(|(_, text)| text.to_owned()).collect()
 }
 
 fn set_session_affinity_defaults(spec: &mut Value) {
@@ -411,6 +434,19 @@ mod tests {
             ),
             Vec::<String>::new()
         );
+    }
+
+    #[test]
+    fn ignored_fields_cause_warnings() {
+        let mut spec = json!({"type": "ClusterIP", "sessionAffinity": "ClientIP"});
+        assert_eq!(ignored_field_warnings(&spec), Vec::<String>::new());
+        spec["clusterIP"] = HEADLESS.into();
+        spec["externalName"] = "example.com".into();
+        let expected = [
+            "spec.SessionAffinity is ignored for headless services",
+            r#"spec.externalName is ignored when spec.type is not "ExternalName""#,
+        ];
+        assert_eq!(ignored_field_warnings(&spec), expected);
     }
 
     #[test]
