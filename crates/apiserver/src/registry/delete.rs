@@ -128,18 +128,20 @@ impl ObjectWriter<'_> {
     pub(crate) fn check_delete_preconditions(&self, stored: &Object, options: &DeleteOptions) -> Result<(), Status> {
         let def = self.resource.def();
         let meta = &stored.metadata;
-        let precondition_failed = |precondition: &str, field: &str, expected: &str, actual: &str| {
+        let precondition_failed = |field: &str, expected: &str, actual: &str, explanation: &str| {
             let message = format!(
-                "Precondition failed: {precondition} in precondition: {expected}, {field} in object meta: {actual}"
+                "the {field} in the precondition ({expected}) does not match the {field} in record ({actual}). \
+                 The object might have been {explanation}"
             );
-            Err(Status::conflict(&def.group, &def.plural, &meta.name, &message))
+            // Kubernetes names the kind in this error, not the resource.
+            Err(Status::conflict(&def.group, &def.kind, &meta.name, &message))
         };
         if let Some(uid) = options.uid.as_deref().filter(|u| *u != meta.uid) {
-            return precondition_failed("UID", "UID", uid, &meta.uid);
+            return precondition_failed("UID", uid, &meta.uid, "deleted and then recreated");
         }
         let actual = stored.revision.to_string();
         match options.revision.as_deref().filter(|r| *r != actual) {
-            Some(expected) => precondition_failed("ResourceVersion", "ResourceVersion", expected, &actual),
+            Some(expected) => precondition_failed("ResourceVersion", expected, &actual, "modified"),
             None => Ok(()),
         }
     }

@@ -94,8 +94,8 @@ async fn delete_checks_its_preconditions() {
         let uid = cluster.get(&path).await.json["metadata"]["uid"].clone();
         cluster.merge_patch(&path, &json!({"data": {"key": "2"}})).await;
         for (preconditions, message_part) in [
-            (json!({"uid": "other"}), "UID in precondition: other"),
-            (json!({"resourceVersion": old_revision.to_string()}), "ResourceVersion in precondition: "),
+            (json!({"uid": "other"}), "ConfigMap \"a\": the UID in the precondition (other) does not match"),
+            (json!({"resourceVersion": old_revision.to_string()}), "the ResourceVersion in the precondition ("),
         ] {
             let response = cluster.delete(&path, &json!({"preconditions": preconditions})).await;
             assert_eq!(response.code_and_reason(), "409 Conflict");
