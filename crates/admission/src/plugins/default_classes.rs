@@ -1,6 +1,6 @@
 //! DefaultStorageClass and DefaultIngressClass: set the default class on objects that do not specify a class.
 
-use crate::paths::{object_mut, text};
+use crate::paths::object_mut;
 use crate::plugin::{AdmissionContext, Operation, Plugin, Request};
 use kybern_api::error::Status;
 use kybern_api::kinds::DEFAULT_CLASS_ANNOTATIONS;
@@ -49,7 +49,7 @@ impl Plugin for DefaultIngressClass {
         let is_create = req.is_main_resource("networking.k8s.io", "ingresses", &[Operation::Create]);
         let Some(ingress) = obj.filter(|_| is_create) else { return Ok(()) };
         let has_class_annotation = ingress.pointer("/metadata/annotations/kubernetes.io~1ingress.class").is_some();
-        if has_class_annotation || !text(ingress, "/spec/ingressClassName").is_empty() {
+        if has_class_annotation || ingress.pointer("/spec/ingressClassName").is_some_and(Value::is_string) {
             return Ok(());
         }
         let default_classes =

@@ -74,6 +74,7 @@ fn an_ingress_without_a_class_gets_the_default() {
         |ingress: Value| call().send(&lister(), ingress).expect("admitted")["spec"]["ingressClassName"].clone();
     assert_eq!(admitted_class(json!({ "spec": {} })), json!("web"));
     assert_eq!(admitted_class(json!({ "spec": { "ingressClassName": "custom" } })), json!("custom"));
+    assert_eq!(admitted_class(json!({ "spec": { "ingressClassName": "" } })), json!(""));
     let annotated = json!({ "metadata": { "annotations": { "kubernetes.io/ingress.class": "old" } }, "spec": {} });
     assert_eq!(admitted_class(annotated), Value::Null);
     assert_eq!(call().send(&FakeLister::new(), json!({ "spec": {} })).expect("admitted"), json!({ "spec": {} }));
