@@ -9,10 +9,9 @@ use kybern_wire::raft as wire;
 use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
-/// Maximum number of groups in flight to the leader. The leader writes one log entry at a time, so one group can be in
-/// the entry being written while a second waits for the next entry. Proposals that arrive in the meantime form the next
-/// group.
-const MAX_IN_FLIGHT: usize = 2;
+/// Maximum number of groups in flight to the leader. Proposals that arrive in the meantime form the next group. A second
+/// group would only wait at the leader, which writes one log entry at a time, and it would double the requests.
+const MAX_IN_FLIGHT: usize = 1;
 
 /// Limits the number of groups in flight. Each term has its own slots, so requests to an unresponsive former leader do
 /// not delay requests to its successor.

@@ -20,6 +20,7 @@ mod barrier;
 mod batch;
 mod blocking;
 mod column_families;
+mod commit_delay;
 mod config;
 mod context;
 mod data_dir;

@@ -5,6 +5,7 @@
 //! claimed: marked as proposed in the leader's term. It is queued again only if the leader definitely refused it.
 
 use crate::batch::{Batch, ProposalId, append_proposal, estimated_size};
+use crate::commit_delay::LastCommit;
 use crate::context::{LEADER_TIMEOUT, MemberContext, Route};
 use crate::forward::{Forwarder, Slots};
 use crate::known_bugs::{KnownBug, is_on};
@@ -284,8 +285,17 @@ impl Proposal {
 pub(crate) async fn run(context: Arc<MemberContext>, mut queue: mpsc::Receiver<Proposal>) {
     let initial_term = 0;
     let mut slots = Slots::new(initial_term);
-    while let Some(group) = ProposalGroup::next(&mut queue).await {
+    let mut last_commit: Option<LastCommit> = None;
+    while let Some(mut group) = ProposalGroup::next(&mut queue).await {
+        let deadline = last_commit.and_then(|last| last.next_entry_at(group.len(), Instant::now()));
+        // If proposals are still queued, the group is full.
+        if let Some(deadline) = deadline.filter(|_| context.leads() && queue.is_empty()) {
+            tokio::time::sleep_until(deadline).await;
+            group.fill(&mut queue);
+        }
+        let (proposal_count, started_at) = (group.len(), Instant::now());
         propose_group(&context, &mut slots, &mut queue, group).await;
+        last_commit = Some(LastCommit { proposal_count, started_at, finished_at: Instant::now() });
     }
 }
 
