@@ -546,3 +546,17 @@ cases:
   - [/spec/volumes/1, {name: p, projected: {sources: [{serviceAccountToken: {path: t, expirationSeconds: 0}}]}}]
   - [/spec/serviceAccountName, sa]
   expect: ["spec.volumes[1].projected.sources[0].serviceAccountToken.expirationSeconds: Invalid value: 0: may not specify a duration less than 10 minutes"]
+- name: the QoS class is immutable
+  subresource: status
+  update: [[/status/qosClass, Guaranteed]]
+  expect: ['status.qosClass: Invalid value: "Guaranteed": field is immutable']
+- name: the QoS class of a mirror pod may change
+  set: [[/metadata/annotations, {kubernetes.io/config.mirror: hash}], [/spec/nodeName, node-1]]
+  subresource: status
+  update: [[/status/qosClass, Guaranteed]]
+- name: an invalid condition type and host IPs that contradict each other
+  subresource: status
+  update: [[/status, {conditions: [{type: a b, status: "True"}], hostIP: 192.0.2.1, hostIPs: [{ip: 192.0.2.2}]}]]
+  expect:
+  - 'status.conditions[0].Type: Invalid value: "a b": name part must consist of...'
+  - 'status.hostIPs[0].ip: Invalid value: "192.0.2.2": must be equal to `hostIP`'

@@ -88,7 +88,16 @@ impl Strategy for Pod {
             return root.forbidden(reason, out);
         }
         match ctx.subresource {
-            "status" => pod_status::validate(&root.field("status"), &old_root.field("status"), out),
+            "status" => {
+                let (status, old_status) = (root.field("status"), old_root.field("status"));
+                pod_status::validate(&status, &old_status, out);
+                // An agent reports the class of a static pod's manifest, but a LimitRange can give the mirror pod
+                // another class.
+                let old_class = old_status.field("qosClass");
+                if old_class.is_set() && !is_mirror_pod(old_pod) {
+                    status.field("qosClass").immutable(&old_class, out);
+                }
+            }
             "binding" => {}
             "ephemeralcontainers" => {
                 validate::pod(&spec, out);
@@ -159,10 +168,13 @@ fn validate_qos_class_unchanged(spec: &Field<'_, '_>, new_class: &str, obj: &Val
     }
 }
 
+fn is_mirror_pod(pod: &Value) -> bool {
+    tree::at(pod, "metadata.annotations").is_some_and(|annotations| annotations.get(MIRROR_ANNOTATION).is_some())
+}
+
 /// Returns the reason why this pod does not support the subresource, or `None` if it does.
 fn unsupported_subresource_reason(subresource: &str, pod: &Value) -> Option<&'static str> {
-    let is_static =
-        tree::at(pod, "metadata.annotations").is_some_and(|annotations| annotations.get(MIRROR_ANNOTATION).is_some());
+    let is_static = is_mirror_pod(pod);
     match subresource {
         "ephemeralcontainers" if is_static => Some("static pods do not support ephemeral containers"),
         "resize" if is_static => Some("static pods cannot be resized"),

@@ -5,6 +5,7 @@ use crate::meta::names;
 use crate::tree;
 use crate::validate::{Field, validate_ip};
 use kybern_json::{Value, json};
+use std::collections::HashSet;
 
 /// Keeps the stored QoS class if the update omits it, and makes `podIP` and `podIPs` agree. If they contradict each
 /// other, `podIP` takes precedence, because older clients set only that field.
@@ -46,6 +47,30 @@ pub(super) fn validate(status: &Field<'_, '_>, old_status: &Field<'_, '_>, out: 
         for entry in addresses.items() {
             // Kubernetes reports the error on the entry, not on its `ip` field.
             validate_ip(&entry.with_value(entry.field("ip").value), out);
+        }
+    }
+    if let Some(conditions) = changed_field("conditions") {
+        validate_new_condition_types(&conditions, &old_status.field("conditions"), out);
+    }
+    if changed_field("hostIPs").is_some() || status.field("hostIP").value != old_status.field("hostIP").value {
+        let host_ips = status.field("hostIPs");
+        for entry in host_ips.items().take(1) {
+            let address = entry.field("ip");
+            if address.text() != status.field("hostIP").text() {
+                address.or_empty().invalid("must be equal to `hostIP`", out);
+            }
+        }
+    }
+}
+
+fn validate_new_condition_types(conditions: &Field<'_, '_>, old_conditions: &Field<'_, '_>, out: &mut Causes) {
+    let old_types: HashSet<&str> = old_conditions.items().map(|old| tree::text(old.value, "type")).collect();
+    for condition in conditions.items() {
+        let condition_type = condition.field("type");
+        if !old_types.contains(condition_type.text()) {
+            // Kubernetes capitalises the field's name in this error.
+            let problems = names::qualified_name(condition_type.text());
+            condition.field("Type").with_value(condition_type.value).invalid_each(problems, out);
         }
     }
 }
