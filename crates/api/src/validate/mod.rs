@@ -42,6 +42,7 @@ pub(crate) use scheduling::node_selector;
 pub use scheduling::{taints, tolerations};
 pub use template::{TemplateOwner, template};
 pub(crate) use volumes::{claim_template_metadata, validate_host_path, validate_no_backsteps, validate_source_options};
+pub use windows::host_process;
 pub use workload::{
     collision_count, immutable_selector, int_or_percent, is_zero_int_or_percent, non_negative_counts,
     percent_up_to_100, reject_counts_above,

@@ -3,6 +3,8 @@
 use super::Field;
 use crate::kind::Causes;
 use crate::meta::names;
+use crate::tree;
+use kybern_json::Value;
 
 /// Maximum size of the credential spec for a group Managed Service Account (gMSA), in bytes.
 const CREDENTIAL_SPEC_MAX: usize = 64 * 1024;
@@ -80,6 +82,40 @@ fn forbid_in_containers(spec: &Field<'_, '_>, fields: &[&str], message: &str, ou
 fn forbid_fields(parent: &Field<'_, '_>, fields: &[&str], message: &str, out: &mut Causes) {
     for field in fields.iter().map(|key| parent.field(key)).filter(Field::is_present) {
         field.forbidden(message, out);
+    }
+}
+
+/// Checks that either all containers of a pod are HostProcess containers or none are, and that such containers use the
+/// host network.
+pub fn host_process(spec: &Field<'_, '_>, out: &mut Causes) {
+    let pod_setting = tree::at(spec.value, "securityContext.windowsOptions.hostProcess").and_then(Value::as_bool);
+    let (mut has_host_process, mut has_ordinary_container) = (false, false);
+    for list in ["initContainers", "containers"] {
+        let containers = spec.field(list);
+        for container in containers.items() {
+            let context = container.field("securityContext");
+            let windows_options = context.field("windowsOptions");
+            let field = windows_options.field("hostProcess");
+            let setting = field.value.as_bool();
+            if let Some(expected) = pod_setting.filter(|expected| setting.is_some_and(|actual| actual != *expected)) {
+                field.invalid(
+                    &format!("pod hostProcess value must be identical if both are specified, was {expected}"),
+                    out,
+                );
+            }
+            let is_host_process = setting.or(pod_setting).unwrap_or_default();
+            has_host_process |= is_host_process;
+            has_ordinary_container |= !is_host_process;
+        }
+    }
+    if has_host_process && has_ordinary_container {
+        let message = "If pod contains any hostProcess containers then all containers must be HostProcess containers";
+        spec.invalid_value(&Value::from(""), message, out);
+    }
+    let host_network = spec.field("hostNetwork");
+    if has_host_process && !host_network.flag() {
+        let message = "hostNetwork must be true if pod contains any hostProcess containers";
+        host_network.invalid_value(&Value::Bool(false), message, out);
     }
 }
 

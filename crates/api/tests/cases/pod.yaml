@@ -560,3 +560,10 @@ cases:
   expect:
   - 'status.conditions[0].Type: Invalid value: "a b": name part must consist of...'
   - 'status.hostIPs[0].ip: Invalid value: "192.0.2.2": must be equal to `hostIP`'
+- name: a HostProcess container beside an ordinary one, without the host network
+  set: [[/spec/containers/0/securityContext, {windowsOptions: {hostProcess: true}}]]
+  expect:
+  - 'spec: Invalid value: "": If pod contains any hostProcess containers then all containers must be HostProcess containers'
+  - "spec.hostNetwork: Invalid value: false: hostNetwork must be true if pod contains any hostProcess containers"
+- name: a HostProcess pod on the host network
+  set: [[/spec/securityContext, {windowsOptions: {hostProcess: true}}], [/spec/hostNetwork, true]]

@@ -185,6 +185,8 @@ fn unsupported_subresource_reason(subresource: &str, pod: &Value) -> Option<&'st
 
 fn validate_create(spec: &Field<'_, '_>, out: &mut Causes) {
     validate::pod(spec, out);
+    // These fields are immutable, so rejecting them in an update would block all other changes.
+    validate::host_process(spec, out);
     let ephemeral_containers = spec.field("ephemeralContainers");
     if !ephemeral_containers.is_empty() {
         ephemeral_containers.forbidden("cannot be set on create", out);
