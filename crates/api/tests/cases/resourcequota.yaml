@@ -41,3 +41,6 @@ cases:
 - name: hard limits may change, scopes may not
   update: [[/spec/hard/pods, "9"], [/spec/scopes, [Terminating]]]
   expect: ['spec.scopes: Invalid value: ["Terminating"]: field is immutable']
+- name: a fractional limit for an extended resource
+  set: [[/spec/hard, {example.com/device: 500m, requests.example.com/device: 500m}]]
+  expect: ['spec.hard[example.com/device]: Invalid value: "500m": must be an integer']

@@ -76,6 +76,8 @@ impl Strategy for ResourceQuota {
         }
         let spec = root.field("spec");
         validation::validate_resource_list(&spec.field("hard"), out);
+        let old_hard = old.and_then(|old| tree::at(old, "spec.hard"));
+        validation::validate_extended_resources(&spec.field("hard"), old_hard, out);
         validation::validate_scopes(&spec, out);
         let scopes = spec.field("scopes");
         if old.is_some_and(|old| {

@@ -1,7 +1,7 @@
 //! Validation of ResourceQuotas.
 
 use crate::kind::Causes;
-use crate::validate::quantities::{non_negative_quantity, quantity, validate_resource_name};
+use crate::validate::quantities::{is_extended_resource, non_negative_quantity, quantity, validate_resource_name};
 use crate::validate::{Field, field::Unique};
 use kybern_json::Value;
 
@@ -52,6 +52,21 @@ pub(super) fn validate_resource_list(list: &Field<'_, '_>, out: &mut Causes) {
         non_negative_quantity(&entry, out);
         let is_object_count = OBJECT_COUNTS.contains(&name) || name.starts_with("count/");
         if is_object_count && quantity(&entry).is_some_and(|q| !q.is_integer()) {
+            entry.invalid("must be an integer", out);
+        }
+    }
+}
+
+/// Rejects fractional limits for extended resources in `spec.hard`. Unchanged limits remain valid, because earlier
+/// releases stored such values.
+pub(super) fn validate_extended_resources(hard: &Field<'_, '_>, old_hard: Option<&Value>, out: &mut Causes) {
+    for (name, entry) in hard.entries() {
+        let is_unchanged = old_hard.and_then(|limits| limits.get(name)) == Some(entry.value);
+        // `validate_resource_list` checks the object counts.
+        if is_unchanged || name.starts_with("count/") {
+            continue;
+        }
+        if is_extended_resource(name) && quantity(&entry).is_some_and(|q| !q.is_integer()) {
             entry.invalid("must be an integer", out);
         }
     }
