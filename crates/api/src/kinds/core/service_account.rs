@@ -1,7 +1,9 @@
 //! ServiceAccount: an identity for pods.
 
-use crate::kind::{KindDef, Strategy};
+use crate::kind::{Context, KindDef, Strategy};
 use crate::kinds::builder::{KindDefBuilder, age, name};
+use crate::tree;
+use kybern_json::Value;
 
 pub(super) fn kind_def() -> KindDef {
     KindDefBuilder::new("", "v1", "ServiceAccount", "serviceaccounts")
@@ -15,6 +17,14 @@ pub(super) fn kind_def() -> KindDef {
 struct ServiceAccount;
 
 impl Strategy for ServiceAccount {
+    /// Keeps only the name of each reference to a Secret.
+    fn prepare(&self, _ctx: &Context<'_>, obj: &mut Value, _old: Option<&Value>) {
+        tree::for_each(obj, "secrets", |reference| {
+            for key in ["apiVersion", "fieldPath", "kind", "namespace", "resourceVersion", "uid"] {
+                tree::remove(reference, key);
+            }
+        });
+    }
     fn returns_deleted_object(&self) -> bool {
         true
     }
