@@ -19,7 +19,8 @@ pub enum TemplateOwner {
 
 /// Validates a pod template.
 pub fn template(template: &Field<'_, '_>, owner: TemplateOwner, out: &mut Causes) {
-    let metadata = template.field("metadata");
+    // Kubernetes omits `metadata` from the paths of these errors.
+    let metadata = template.with_value(template.field("metadata").value);
     meta::labels(&metadata.field("labels"), out);
     meta::annotations(&metadata.field("annotations"), out);
     let spec = template.field("spec");

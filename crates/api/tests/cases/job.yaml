@@ -69,8 +69,8 @@ cases:
 - name: a name too long for the label that pods get
   set: [[/metadata/name, aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa]]
   expect:
-  - "spec.template.metadata.labels: Invalid value: ..."
-  - "spec.template.metadata.labels: Invalid value: ..."
+  - "spec.template.labels: Invalid value: ..."
+  - "spec.template.labels: Invalid value: ..."
 - name: managedBy names another controller
   set: [[/spec/managedBy, example.com/mine]]
 - name: invalid managedBy

@@ -12,7 +12,7 @@ cases:
   expect: ["template.spec.containers: Required value"]
 - name: invalid labels
   set: [[/template/metadata, {labels: {a: "-"}}]]
-  expect: ['template.metadata.labels: Invalid value: "-": a valid label must be...']
+  expect: ['template.labels: Invalid value: "-": a valid label must be...']
 - name: ephemeral containers
   set: [[/template/spec/ephemeralContainers, [{name: e, image: "x:1"}]]]
   expect: ["template.spec.ephemeralContainers: Forbidden: ephemeral containers not allowed in pod template"]
