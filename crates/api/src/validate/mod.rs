@@ -22,6 +22,7 @@ mod security;
 mod security_profiles;
 pub mod selectors;
 mod template;
+mod volume_warnings;
 mod volumes;
 mod windows;
 mod workload;
@@ -41,6 +42,7 @@ pub use probes::port;
 pub(crate) use scheduling::node_selector;
 pub use scheduling::{taints, tolerations};
 pub use template::{TemplateOwner, template};
+pub use volume_warnings::volume_warnings;
 pub(crate) use volumes::{claim_template_metadata, validate_host_path, validate_no_backsteps, validate_source_options};
 pub use windows::host_process;
 pub use workload::{
@@ -65,6 +67,7 @@ pub fn warnings(ctx: &Context<'_>, obj: &Value, old: Option<&Value>) -> Vec<Stri
         && old.is_none_or(|old| strategy.spec_changed(obj, old))
     {
         let path = pointer.trim_start_matches('/').replace('/', ".");
+        messages.extend(volume_warnings(template));
         messages.extend(pod_warnings(template).iter().map(|text| format!("{path}.{text}")));
     }
     messages

@@ -186,6 +186,17 @@ fn check_container(container: &Field<'_, '_>, annotations: &Field<'_, '_>, out: 
             );
         }
     }
+    container.field("ports").items().for_each(|port| warn_host_ip_without_port(&port, out));
+}
+
+fn warn_host_ip_without_port(port: &Field<'_, '_>, out: &mut Vec<String>) {
+    if !port.field("hostIP").is_set() || port.field("hostPort").int().unwrap_or_default() != 0 {
+        return;
+    }
+    let [name, protocol, address] = ["name", "protocol", "hostIP"].map(|key| port.field(key).text());
+    let number = port.field("containerPort").int().unwrap_or_default();
+    let fields = format!("Name:{name} HostPort:0 ContainerPort:{number} Protocol:{protocol} HostIP:{address}");
+    warn(port, &format!("hostIP set without hostPort: {{{fields}}}"), out);
 }
 
 /// Returns true if a variable extends its previous value, as in `PATH=$(PATH):/more`.
@@ -223,6 +234,7 @@ mod tests {
                     "name": "c",
                     "env": [{"name": "A", "value": "1"}, {"name": "A", "value": "2"}, {"name": "A", "value": "$(A)3"}],
                     "resources": {"limits": {"memory": "1500m", "cpu": "1500m"}},
+                    "ports": [{"containerPort": 80, "protocol": "TCP", "hostIP": "192.0.2.1"}],
                 }],
             },
         });
@@ -236,9 +248,20 @@ mod tests {
             r#"metadata.annotations[seccomp.security.alpha.kubernetes.io/pod]: non-functional in v1.27+; use the "seccompProfile" field instead"#,
             r#"spec.containers[0].resources.limits[memory]: fractional byte value "1500m" is invalid, must be an integer"#,
             r#"spec.containers[0].env[1]: hides previous definition of "A", which may be dropped when using apply"#,
+            "spec.containers[0].ports[0]: hostIP set without hostPort: {Name: HostPort:0 ContainerPort:80 Protocol:TCP HostIP:192.0.2.1}",
             "spec.affinity.podAntiAffinity.requiredDuringSchedulingIgnoredDuringExecution[0].labelSelector: a null labelSelector results in matching no pod",
         ];
         assert_eq!(pod_warnings(&pod), expected);
+    }
+
+    #[test]
+    fn negative_history_limit_of_a_stateful_set_causes_a_warning() {
+        let def = crate::kinds::find("apps", "statefulsets").expect("a kind");
+        let ctx = Context { def, subresource: "", now: jiff::Timestamp::UNIX_EPOCH, dual_stack: false };
+        for (limit, warning_count) in [(-1, 1), (0, 0)] {
+            let stateful_set = json!({"spec": {"revisionHistoryLimit": limit}});
+            assert_eq!(super::super::warnings(&ctx, &stateful_set, None).len(), warning_count);
+        }
     }
 
     #[test]

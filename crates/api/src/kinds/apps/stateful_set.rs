@@ -89,6 +89,12 @@ impl Strategy for StatefulSet {
             validate_immutable_fields(&spec, old, out);
         }
     }
+    fn warnings(&self, ctx: &Context<'_>, obj: &Value, _old: Option<&Value>) -> Vec<String> {
+        let is_negative = tree::int(obj, "spec.revisionHistoryLimit").is_some_and(|limit| limit < 0);
+        let warning =
+            "spec.revisionHistoryLimit: a negative value retains all historical revisions; a value >= 0 is recommended";
+        if is_negative && ctx.subresource.is_empty() { vec![warning.to_owned()] } else { Vec::new() }
+    }
 }
 
 const UPDATE_STRATEGY_STRUCT: GoStruct = GoStruct(&[

@@ -118,7 +118,7 @@ impl Strategy for Pod {
     /// Returns warnings only on creation, as Kubernetes does, because updates are frequent and mostly come from
     /// controllers.
     fn warnings(&self, _ctx: &Context<'_>, obj: &Value, old: Option<&Value>) -> Vec<String> {
-        if old.is_none() { validate::pod_warnings(obj) } else { Vec::new() }
+        if old.is_none() { [validate::volume_warnings(obj), validate::pod_warnings(obj)].concat() } else { Vec::new() }
     }
     /// Ignores `nodeName`, so that binding a pod to a node does not change its generation.
     fn spec_changed(&self, new: &Value, old: &Value) -> bool {
