@@ -166,23 +166,6 @@ fn node_may_only_create_mirror_pods_without_references() {
         ("blockOwnerDeletion", |p| p["metadata"]["ownerReferences"][0]["blockOwnerDeletion"] = true.into(), false),
         ("a service account", |p| p["spec"]["serviceAccountName"] = "web".into(), false),
         ("a pull secret", |p| p["spec"]["imagePullSecrets"] = json!([{ "name": "s" }]), false),
-        (
-            "a secret volume",
-            |p| p["spec"]["volumes"] = json!([{ "name": "s", "secret": { "secretName": "s" } }]),
-            false,
-        ),
-        (
-            "a config map volume",
-            |p| p["spec"]["volumes"] = json!([{ "name": "s", "configMap": { "name": "s" } }]),
-            false,
-        ),
-        ("a projected volume", |p| p["spec"]["volumes"] = json!([{ "name": "s", "projected": {} }]), false),
-        (
-            "a claim",
-            |p| p["spec"]["volumes"] = json!([{ "name": "s", "persistentVolumeClaim": { "claimName": "c" } }]),
-            false,
-        ),
-        ("a volume of an unknown type", |p| p["spec"]["volumes"] = json!([{ "name": "s", "future": {} }]), false),
         ("a resource claim", |p| p["spec"]["resourceClaims"] = json!([{ "name": "r" }]), false),
         (
             "a variable from a secret",
@@ -211,6 +194,28 @@ fn node_may_only_create_mirror_pods_without_references() {
     ];
     for (case, change, allowed) in cases {
         assert_eq!(send(Call { name: "m", ..Call::default() }, mirror_pod(change)).is_ok(), *allowed, "{case}");
+    }
+}
+
+#[test]
+fn mirror_pods_may_only_have_volumes_without_references() {
+    let cases = [
+        (json!({ "name": "v", "secret": { "secretName": "s" } }), false),
+        (json!({ "name": "v", "configMap": { "name": "s" } }), false),
+        (json!({ "name": "v", "persistentVolumeClaim": { "claimName": "c" } }), false),
+        (json!({ "name": "v", "future": {} }), false),
+        (
+            json!({ "name": "v", "projected": { "sources": [{ "downwardAPI": {} }, { "serviceAccountToken": {} }] } }),
+            false,
+        ),
+        (json!({ "name": "v", "projected": { "sources": [{ "downwardAPI": {} }] } }), true),
+        (json!({ "name": "v", "nfs": { "server": "a", "path": "/" } }), true),
+        (json!({ "name": "v", "iscsi": { "secretRef": { "name": "s" } } }), false),
+    ];
+    for (volume, allowed) in cases {
+        let mut pod = mirror_pod(|_| {});
+        pod["spec"]["volumes"] = Value::Array(vec![volume.clone()]);
+        assert_eq!(send(Call { name: "m", ..Call::default() }, pod).is_ok(), allowed, "{volume}");
     }
 }
 

@@ -88,15 +88,43 @@ fn forbidden_reference(pod: &Value) -> Option<&'static str> {
     from_volume.or_else(|| containers.find_map(env_reference))
 }
 
-/// Describes the objects that a volume refers to, as in "config maps". Returns `None` if the volume only contains data
-/// that the node already has.
+/// The volume types that refer to no API object, unless they have a `secretRef`.
+const SELF_CONTAINED_VOLUME_TYPES: &[&str] = &[
+    "awsElasticBlockStore",
+    "azureDisk",
+    "cephfs",
+    "cinder",
+    "downwardAPI",
+    "emptyDir",
+    "fc",
+    "flexVolume",
+    "flocker",
+    "gcePersistentDisk",
+    "gitRepo",
+    "hostPath",
+    "image",
+    "iscsi",
+    "nfs",
+    "photonPersistentDisk",
+    "portworxVolume",
+    "quobyte",
+    "rbd",
+    "scaleIO",
+    "storageos",
+    "vsphereVolume",
+];
+
+/// Describes the objects that a volume or a projected source refers to, as in "config maps". Returns `None` if it
+/// refers to no API object. An unknown type counts as a reference.
 fn volume_reference(volume: &Value) -> Option<&'static str> {
-    let harmless_keys = ["name", "hostPath", "emptyDir", "downwardAPI", "image"];
-    let sources = volume.as_object()?.iter().filter(|(_, value)| !value.is_null());
-    sources.map(|(key, _)| key.as_str()).find(|key| !harmless_keys.contains(key)).map(|source| match source {
-        "persistentVolumeClaim" | "ephemeral" => "persistent volume claims",
-        "configMap" => "config maps",
-        _ => "secrets",
+    let mut sources = volume.as_object()?.iter().filter(|(_, settings)| !settings.is_null());
+    sources.find_map(|(key, settings)| match key.as_str() {
+        "name" => None,
+        "persistentVolumeClaim" | "ephemeral" => Some("persistent volume claims"),
+        "configMap" => Some("config maps"),
+        "projected" => list(settings, "/sources").iter().find_map(volume_reference),
+        other if SELF_CONTAINED_VOLUME_TYPES.contains(&other) => settings.get("secretRef").map(|_| "secrets"),
+        _ => Some("secrets"),
     })
 }
 
