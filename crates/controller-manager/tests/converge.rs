@@ -18,6 +18,7 @@ use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
 use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet, Deployment, ReplicaSet, StatefulSet};
+use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{ConfigMap, Endpoints, Namespace, Node, Pod, Service, ServiceAccount};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 
@@ -346,12 +347,13 @@ async fn a_load_balancer_gives_up_the_peer_port_of_a_server_that_joins_later() {
         "addresses": [{"type": "InternalIP", "address": "10.0.0.9"}],
         "conditions": [{"type": "Ready", "status": "True"}],
     });
+    cluster.create(&typed::resource::<Lease>(), "kube-node-lease", json!({"metadata": {"name": "n1"}})).await;
     cluster.create(&nodes, "", json!({"metadata": {"name": "n1"}, "status": status})).await;
     let spec = json!({"type": "LoadBalancer", "ports": [{"port": 2390, "protocol": "TCP"}]});
     cluster.create(&services, "default", json!({"metadata": {"name": "web"}, "spec": spec})).await;
     for (peer_ports, address) in [(vec![2380], json!("10.0.0.9")), (vec![2380, 2390], Value::Null)] {
         cluster.peer_ports.send_replace(peer_ports);
-        // The wait is short, because the node has no heartbeats and must still be ready at the end.
+        // The wait is short, because the node's Lease is never renewed and the node must still be ready at the end.
         tokio::time::sleep(Duration::from_secs(5)).await;
         let service = cluster.api.tree(&services, "default", "web").expect("the Service");
         assert_eq!(service["status"]["loadBalancer"]["ingress"][0]["ip"], address);
