@@ -551,7 +551,7 @@ async fn start_raft(
     let applier = Applier::new(disk, replica.clone(), pending.clone(), metrics.clone(), loaded, config.retention);
     let is_witness = identity.format == WITNESS_FORMAT;
     let applier = if is_witness { applier.into_witness() } else { applier };
-    let (applied, only_voter, appended_index) = (applier.index(), applier.only_voter(), log.appended_index());
+    let (applied, only_voter, appended_index) = (applier.applied_index(), applier.only_voter(), log.appended_index());
     let (peers, reports) = (Arc::new(peers), Arc::<Reports>::default());
     let raft_config = Arc::new(config.raft(&identity.cluster).map_err(StartError::Invalid)?);
     let disk_space =

@@ -18,8 +18,10 @@ pub(super) fn read_changed(
     findings: &mut Findings,
 ) -> Result<Value, kybern_json::Error> {
     let (definition, old, mut map) = match (&node.ty, old, new) {
-        (Type::Object(link), Value::Object(old), Value::Object(map)) if !link.definition().free_form => {
-            (link.definition(), old, map)
+        (Type::Object(definition_ref), Value::Object(old), Value::Object(map))
+            if !definition_ref.definition().free_form =>
+        {
+            (definition_ref.definition(), old, map)
         }
         (_, _, new) => return SchemaSeed { node, findings }.deserialize(&new),
     };
@@ -61,7 +63,9 @@ impl<'de> DeserializeSeed<'de> for SchemaSeed<'_> {
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Value, D::Error> {
         match &self.node.ty {
             Type::Any => serde::Deserialize::deserialize(deserializer),
-            Type::Object(link) if link.definition().is_any_value() => serde::Deserialize::deserialize(deserializer),
+            Type::Object(definition_ref) if definition_ref.definition().is_any_value() => {
+                serde::Deserialize::deserialize(deserializer)
+            }
             _ => deserializer.deserialize_any(self),
         }
     }
@@ -238,7 +242,7 @@ impl<'de> Visitor<'de> for SchemaSeed<'_> {
     fn visit_map<A: MapAccess<'de>>(self, access: A) -> Result<Value, A::Error> {
         let node = self.node;
         match &node.ty {
-            Type::Object(link) => self.read_object(link.definition(), access),
+            Type::Object(definition_ref) => self.read_object(definition_ref.definition(), access),
             Type::Map(value) => self.read_map(value, access),
             _ => self.type_error("object"),
         }
@@ -344,8 +348,8 @@ fn go_type(node: &SchemaNode) -> String {
         Type::Any => "interface {}".into(),
         Type::Map(value) => format!("map[string]{}", go_type(value)),
         Type::List(item) => format!("[]{}", go_type(item)),
-        Type::Object(link) => {
-            let name = &link.definition().name;
+        Type::Object(definition_ref) => {
+            let name = &definition_ref.definition().name;
             let version_start = name.rmatch_indices('.').nth(1).map_or(0, |(i, _)| i + 1);
             name[version_start..].to_owned()
         }

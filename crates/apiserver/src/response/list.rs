@@ -22,13 +22,14 @@ pub fn render_json(resource: &Resource, page: ListPage, negotiated: &Negotiated,
         || codec::list_header(def, served, page.revision, page.continue_token.as_deref(), page.remaining_item_count);
     match negotiated.representation {
         Representation::Table(include) => {
-            let table_writer = TableWriter { resource: resource.clone(), include, now, version: negotiated.meta };
+            let table_writer =
+                TableWriter { resource: resource.clone(), include, now, version: negotiated.meta_version };
             let with_columns = true;
             let header = table_writer.header(&metadata(&page), with_columns);
             ListBody::encoded(header, page.items, Box::new(move |o, out| table_writer.write(o, out)))
         }
         Representation::PartialObjectMetadata => {
-            let version = negotiated.meta;
+            let version = negotiated.meta_version;
             let write = move |o: &Object, out: &mut Vec<u8>| partial::write(o, version, out);
             ListBody::encoded(partial_header(&page, version), page.items, Box::new(write))
         }
@@ -69,7 +70,7 @@ pub async fn render_protobuf(
 ) -> Result<Vec<Bytes>, Status> {
     let (def, served) = (resource.def(), resource.served());
     let partial_version =
-        (negotiated.representation == Representation::PartialObjectMetadata).then_some(negotiated.meta);
+        (negotiated.representation == Representation::PartialObjectMetadata).then_some(negotiated.meta_version);
     let (message, header) = match partial_version {
         Some(version) => (ChunkedMessage::new(version.api_version(), PARTIAL_LIST), partial_header(&page, version)),
         None => (

@@ -97,7 +97,7 @@ pub struct Negotiated {
     /// The representation.
     pub representation: Representation,
     /// The version of `meta.k8s.io` for a Table or PartialObjectMetadata.
-    pub meta: MetaVersion,
+    pub meta_version: MetaVersion,
     /// True for indented output.
     pub pretty: bool,
     /// True when the client accepts gzip.
@@ -111,7 +111,7 @@ impl Default for Negotiated {
         Self {
             media: MediaType::Json,
             representation: Representation::Object,
-            meta: MetaVersion::V1,
+            meta_version: MetaVersion::V1,
             pretty: false,
             gzip: false,
             websocket: false,
@@ -226,7 +226,7 @@ impl<'a> Clause<'a> {
         if parameter("stream").is_some_and(|stream| stream != "watch" || media == MediaType::Yaml) {
             return None;
         }
-        let (representation, meta) = match (parameter("as"), parameter("g"), parameter("v")) {
+        let (representation, meta_version) = match (parameter("as"), parameter("g"), parameter("v")) {
             (None, None, None) => (Representation::Object, MetaVersion::V1),
             (Some(kind), Some(META_GROUP), Some(version)) if matches!(offer, Offer::Objects { .. }) => {
                 let representation = match kind {
@@ -248,7 +248,7 @@ impl<'a> Clause<'a> {
         Some(Negotiated {
             media,
             representation,
-            meta,
+            meta_version,
             pretty: parameter("pretty") == Some("1"),
             ..Negotiated::default()
         })
@@ -289,7 +289,9 @@ mod tests {
     fn negotiate_accept(accept: &str, offer: Offer) -> Result<(MediaType, Representation, MetaVersion), u16> {
         let mut headers = HeaderMap::new();
         headers.insert(header::ACCEPT, accept.parse().expect("a header"));
-        negotiate(&headers, &Query::default(), offer).map(|n| (n.media, n.representation, n.meta)).map_err(|s| s.code)
+        negotiate(&headers, &Query::default(), offer)
+            .map(|n| (n.media, n.representation, n.meta_version))
+            .map_err(|s| s.code)
     }
 
     #[test]

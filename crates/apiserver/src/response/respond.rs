@@ -40,7 +40,7 @@ pub async fn respond(
         VerbOutput::Tree(tree, _) => {
             let tree = match negotiated.representation {
                 Representation::Table(include) if tree["kind"] == "Scale" => {
-                    table::scale_table(&tree, include, clock.now(), negotiated.meta)
+                    table::scale_table(&tree, include, clock.now(), negotiated.meta_version)
                 }
                 Representation::Table(_) if code.is_success() && tree["kind"] != "Status" => {
                     return Err(table::not_convertible(&resource.def().group, &resource.def().plural));
@@ -54,7 +54,7 @@ pub async fn respond(
         }
         VerbOutput::List(page) if negotiated.media == MediaType::Protobuf => {
             let pieces = Box::pin(list::render_protobuf(resource, page, negotiated)).await?;
-            Ok(chunked_response(StatusCode::OK, pieces, negotiated))
+            Ok(encoded_response(StatusCode::OK, pieces, negotiated))
         }
         VerbOutput::List(page) => list_response(list::render_json(resource, page, negotiated, clock.now()), negotiated),
         VerbOutput::Watch(_) if negotiated.media == MediaType::Yaml => {
@@ -83,7 +83,7 @@ fn list_response(mut items: ListBody, negotiated: &Negotiated) -> Result<Respons
     }
     let first_chunk = items.next().transpose()?.unwrap_or_default();
     if items.is_finished() {
-        return Ok(chunked_response(StatusCode::OK, vec![first_chunk], negotiated));
+        return Ok(encoded_response(StatusCode::OK, vec![first_chunk], negotiated));
     }
     Ok(gzip_response(StatusCode::OK, std::iter::once(Ok(first_chunk)).chain(items), negotiated))
 }
@@ -132,10 +132,14 @@ fn render_object(
 ) -> Result<Bytes, Status> {
     match negotiated.representation {
         Representation::Object => codec::render(resource.def(), resource.served(), object),
-        Representation::PartialObjectMetadata => partial::render(object, negotiated.meta),
+        Representation::PartialObjectMetadata => partial::render(object, negotiated.meta_version),
         Representation::Table(include) => {
-            let table_writer =
-                table::TableWriter { resource: resource.clone(), include, now: clock.now(), version: negotiated.meta };
+            let table_writer = table::TableWriter {
+                resource: resource.clone(),
+                include,
+                now: clock.now(),
+                version: negotiated.meta_version,
+            };
             let with_columns = true;
             Ok(table_writer.table(object, with_columns)?.into())
         }
@@ -147,7 +151,7 @@ fn render_object(
 /// # Errors
 /// 500 when it cannot be converted.
 pub fn document_response(code: StatusCode, json: Bytes, negotiated: &Negotiated) -> Result<Response<Body>, Status> {
-    Ok(chunked_response(code, vec![encode(json, negotiated)?], negotiated))
+    Ok(encoded_response(code, vec![encode(json, negotiated)?], negotiated))
 }
 
 /// Returns a response with a Status. Its JSON ends in a line feed as in Kubernetes, because some clients compare the
@@ -161,7 +165,7 @@ fn status_response(code: StatusCode, mut json: Vec<u8>, negotiated: &Negotiated)
 
 /// Returns a response with an already encoded document, compressed if the client accepts gzip and the document is large
 /// enough.
-fn chunked_response(code: StatusCode, pieces: Vec<Bytes>, negotiated: &Negotiated) -> Response<Body> {
+fn encoded_response(code: StatusCode, pieces: Vec<Bytes>, negotiated: &Negotiated) -> Response<Body> {
     if negotiated.gzip && pieces.iter().map(Bytes::len).sum::<usize>() >= MIN_GZIP_SIZE {
         return gzip_response(code, pieces.into_iter().map(Ok), negotiated);
     }

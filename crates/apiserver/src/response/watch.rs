@@ -29,7 +29,7 @@ const LENGTH_PREFIX_BYTES: usize = 4;
 pub struct WatchEncoder {
     resource: Resource,
     representation: Representation,
-    meta: MetaVersion,
+    meta_version: MetaVersion,
     media: MediaType,
     clock: Arc<dyn Clock>,
     send_columns: bool,
@@ -56,7 +56,14 @@ impl WatchEncoder {
     pub fn new(resource: Resource, negotiated: &Negotiated, clock: Arc<dyn Clock>) -> Self {
         let representation = negotiated.representation;
         let send_columns = matches!(representation, Representation::Table(_));
-        Self { resource, representation, meta: negotiated.meta, media: negotiated.media, clock, send_columns }
+        Self {
+            resource,
+            representation,
+            meta_version: negotiated.meta_version,
+            media: negotiated.media,
+            clock,
+            send_columns,
+        }
     }
 
     fn encode_event(&mut self, event: &WatcherEvent) -> Bytes {
@@ -78,7 +85,7 @@ impl WatchEncoder {
     fn frame_key(&self, event_type: EventType) -> FrameKey {
         let version = u8::try_from(self.resource.version).unwrap_or(u8::MAX);
         let protobuf = if self.media == MediaType::Protobuf { PROTOBUF_FLAG } else { 0 };
-        let v1beta1 = if self.meta == MetaVersion::V1beta1 { V1BETA1_FLAG } else { 0 };
+        let v1beta1 = if self.meta_version == MetaVersion::V1beta1 { V1BETA1_FLAG } else { 0 };
         let representation = self.representation.code() | protobuf | v1beta1;
         FrameKey { kind: event_type, resource: self.resource.kind.number, version, representation }
     }
@@ -100,10 +107,14 @@ impl WatchEncoder {
                 return self.encode_frame(event_type.as_str(), &[prefix, after_opening_brace]);
             }
             Representation::Object => codec::render(self.resource.def(), self.resource.served(), object)?,
-            Representation::PartialObjectMetadata => partial::render(object, self.meta)?,
+            Representation::PartialObjectMetadata => partial::render(object, self.meta_version)?,
             Representation::Table(include) => {
-                let table_writer =
-                    TableWriter { resource: self.resource.clone(), include, now: self.clock.now(), version: self.meta };
+                let table_writer = TableWriter {
+                    resource: self.resource.clone(),
+                    include,
+                    now: self.clock.now(),
+                    version: self.meta_version,
+                };
                 table_writer.table(object, self.send_columns)?.into()
             }
         };
@@ -120,8 +131,10 @@ impl WatchEncoder {
                 let def = self.resource.def();
                 (def.kind.to_string(), def.api_version(self.resource.served()))
             }
-            Representation::PartialObjectMetadata => ("PartialObjectMetadata".into(), self.meta.api_version().into()),
-            Representation::Table(_) => ("Table".into(), self.meta.api_version().into()),
+            Representation::PartialObjectMetadata => {
+                ("PartialObjectMetadata".into(), self.meta_version.api_version().into())
+            }
+            Representation::Table(_) => ("Table".into(), self.meta_version.api_version().into()),
         };
         let body = json!({"kind": kind, "apiVersion": version, "metadata": metadata});
         self.encode_frame("BOOKMARK", &[body.to_string().as_bytes()])

@@ -88,7 +88,7 @@ impl Applier {
     }
 
     /// Returns the watch channel on which the index of the last applied entry is published.
-    pub(crate) fn index(&self) -> watch::Sender<u64> {
+    pub(crate) fn applied_index(&self) -> watch::Sender<u64> {
         self.applied_index.clone()
     }
 

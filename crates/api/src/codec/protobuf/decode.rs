@@ -177,7 +177,7 @@ impl Decoder {
             Type::Quantity => quantity(bytes(raw)?)?,
             Type::IntOrString => int_or_string(bytes(raw)?)?,
             Type::Time | Type::MicroTime => timestamp(bytes(raw)?, &node.ty)?,
-            Type::Object(link) => self.decode_object(bytes(raw)?, link.definition())?,
+            Type::Object(definition_ref) => self.decode_object(bytes(raw)?, definition_ref.definition())?,
             Type::List(item) => self.decode_wrapped_list(bytes(raw)?, item)?,
             Type::Any => kybern_json::from_slice(bytes(raw)?).map_err(|_| ProtobufError::Json)?,
             Type::Map(_) => return Err(ProtobufError::InvalidTag),

@@ -150,7 +150,7 @@ fn infallible_message(out: &mut Writer, field_number: u32, write: impl FnOnce(&m
 /// Writes the fields of an object's message.
 pub(super) fn write_object(out: &mut Writer, layout: &Layout, reader: &mut JsonReader<'_>) -> Result<(), ParseError> {
     match layout {
-        Layout::Nothing => reader.raw_value().map(drop),
+        Layout::Empty => reader.raw_value().map(drop),
         Layout::Fields(members) => write_fields(out, members, reader),
         Layout::OneOf(alternatives) => write_one_of(out, alternatives, reader),
     }
@@ -253,7 +253,9 @@ pub(super) fn write_value(
 ) -> Result<(), ParseError> {
     match &node.ty {
         Type::Any => out.bytes(field_number, reader.raw_value()?.as_bytes()),
-        Type::Object(link) => return out.message(field_number, |out| write_object(out, table::layout(link), reader)),
+        Type::Object(definition_ref) => {
+            return out.message(field_number, |out| write_object(out, table::layout(definition_ref), reader));
+        }
         Type::List(node) => return out.message(field_number, |out| write_items(out, number::ONLY_FIELD, node, reader)),
         Type::Map(node) => return write_map_entries(out, field_number, node, reader),
         Type::String => out.bytes(field_number, reader.string()?.as_bytes()),

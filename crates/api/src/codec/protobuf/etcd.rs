@@ -109,7 +109,7 @@ fn zero_json(json_field: &JsonField, ty: &Type) -> Option<&'static str> {
         Type::Boolean => Some("false"),
         Type::Int32 | Type::Int64 | Type::Number | Type::IntOrString => Some("0"),
         Type::Time | Type::MicroTime => Some(""),
-        Type::Object(link) if link.definition().free_form => Some(""),
+        Type::Object(definition_ref) if definition_ref.definition().free_form => Some(""),
         Type::Object(_) => Some("{}"),
     }
 }
@@ -134,7 +134,9 @@ fn write_value(
     reader: &mut JsonReader<'_>,
 ) -> Result<(), ParseError> {
     match &node.ty {
-        Type::Object(link) => out.message(field_number, |out| write_object(out, link.definition(), reader)),
+        Type::Object(definition_ref) => {
+            out.message(field_number, |out| write_object(out, definition_ref.definition(), reader))
+        }
         Type::List(item) => out.message(field_number, |out| write_items(out, number::ONLY_FIELD, item, reader)),
         Type::Map(node) => {
             let mut entries = read_members(reader)?;

@@ -63,7 +63,7 @@ impl Message {
 #[derive(Debug)]
 pub(in crate::codec) enum Layout {
     /// The definition has no protobuf message, or an empty one.
-    Nothing,
+    Empty,
     /// A message with these fields, sorted by name.
     Fields(Vec<Member>),
     /// The value has one of these alternative forms.
@@ -91,18 +91,18 @@ pub(in crate::codec) struct Member {
 /// The layouts of all built-in definitions, in the schema's order.
 static LAYOUTS: LazyLock<Vec<Layout>> = LazyLock::new(|| schema::all().iter().map(Layout::new).collect());
 
-/// Returns the layout for the definition that `link` refers to.
-pub(in crate::codec) fn layout(link: &DefinitionRef) -> &'static Layout {
-    match link {
+/// Returns the layout for the definition that `definition_ref` refers to.
+pub(in crate::codec) fn layout(definition_ref: &DefinitionRef) -> &'static Layout {
+    match definition_ref {
         DefinitionRef::Builtin(index) => &LAYOUTS[usize::from(*index)],
-        DefinitionRef::Custom(_) => &Layout::Nothing,
+        DefinitionRef::Custom(_) => &Layout::Empty,
     }
 }
 
 /// Returns the layout for the built-in definition with this name.
 pub(super) fn layout_by_name(definition: &str) -> &'static Layout {
     let found = schema::all().binary_search_by(|d| d.name.as_str().cmp(definition));
-    found.map_or(&Layout::Nothing, |index| &LAYOUTS[index])
+    found.map_or(&Layout::Empty, |index| &LAYOUTS[index])
 }
 
 impl Layout {
@@ -110,12 +110,12 @@ impl Layout {
     pub(super) fn member(&self, name: &str) -> Option<&Member> {
         match self {
             Self::Fields(members) => members.iter().find(|m| m.name == name),
-            Self::Nothing | Self::OneOf(_) => None,
+            Self::Empty | Self::OneOf(_) => None,
         }
     }
 
     fn new(definition: &'static Definition) -> Self {
-        let Some(message) = find(&definition.name) else { return Self::Nothing };
+        let Some(message) = find(&definition.name) else { return Self::Empty };
         if definition.free_form {
             let alternative = |message_field: &'static MessageField| match &message_field.kind {
                 FieldKind::Value(node) => Some(Member {

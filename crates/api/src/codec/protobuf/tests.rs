@@ -114,7 +114,7 @@ fn populated(node: &SchemaNode, depth: usize) -> Option<Value> {
         Type::MicroTime => "1969-12-31T23:59:58.000001Z".into(),
         Type::List(item) => Value::Array(vec![populated(item, depth)?, populated(item, depth)?]),
         Type::Map(value) => json!({"": populated(value, depth)?, "key": populated(value, depth)?}),
-        Type::Object(link) => return populated_object(link.definition(), depth.checked_sub(1)?),
+        Type::Object(definition_ref) => return populated_object(definition_ref.definition(), depth.checked_sub(1)?),
     })
 }
 

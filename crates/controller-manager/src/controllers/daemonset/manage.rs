@@ -35,7 +35,7 @@ struct NodeChanges<'a> {
 
 impl<'a> DaemonSetSync<'a> {
     /// Plans the creations and deletions for all nodes.
-    pub(super) fn manage(&self) -> Result<Plan, Error> {
+    pub(super) fn plan_node_pods(&self) -> Result<Plan, Error> {
         let (mut plan, mut creates, mut deletes) = (Plan::none(), Vec::new(), Vec::new());
         let mut replacements = Vec::new();
         for node in &self.node_pods {

@@ -144,10 +144,10 @@ impl<'a> DaemonSetSync<'a> {
         let mut plan = Plan::none();
         plan.add_action(update_status::<DaemonSet>(self.owner, self.set.status.as_ref(), &self.status())?);
         plan.extend(self.dedup_revisions());
-        let manage_plan = self.manage()?;
-        // A rolling update depends on the result of `manage`, so it waits until `manage` has nothing left to change.
-        let is_in_sync = manage_plan.is_empty();
-        plan.extend(manage_plan);
+        let node_pods_plan = self.plan_node_pods()?;
+        // A rolling update waits until no node lacks its pod or has one too many.
+        let is_in_sync = node_pods_plan.is_empty();
+        plan.extend(node_pods_plan);
         if is_in_sync && self.is_rolling() {
             plan.extend(self.rolling_step()?);
         }

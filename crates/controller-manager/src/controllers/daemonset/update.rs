@@ -30,7 +30,7 @@ impl<'a> DaemonSetSync<'a> {
         self.node_pods.iter().filter(|n| n.should_run || !n.pods.is_empty())
     }
 
-    /// Deletes as many old pods as `maxUnavailable` allows. `manage` creates their replacements.
+    /// Deletes as many old pods as `maxUnavailable` allows. A later sync creates their replacements.
     fn roll_by_deleting(&self) -> Plan {
         let (mut unavailable_count, mut unavailable_old_pods, mut available_old_pods) =
             (0_usize, Vec::new(), Vec::new());
