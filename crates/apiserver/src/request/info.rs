@@ -74,7 +74,7 @@ impl Verb {
 pub struct RequestInfo {
     /// The verb; unused for non-resource requests.
     pub verb: Verb,
-    /// The attributes for authorisation, which the audit record shares. The user is empty until [`Self::set_user`] is
+    /// The attributes for authorisation, which the audit record shares. The user is empty until `set_user` is
     /// called.
     pub attributes: Arc<Attributes>,
     /// The query parameters.
