@@ -2,7 +2,7 @@
 //!
 //! Each entry costs a sync on every member, a message to each follower and several wake-ups, whatever its size. The
 //! callers that the last entry has just answered are often about to send their next write. Without the delay, they would
-//! just miss the next entry. A few callers never wait, and neither does a cluster whose commits are very fast.
+//! just miss the next entry. There is no delay if only a few callers are writing, or if commits are very fast.
 
 use std::time::Duration;
 use tokio::time::Instant;
@@ -12,7 +12,7 @@ const MIN_PROPOSALS: usize = 8;
 /// The delay, as a percentage of the time that the last commit took.
 const DELAY_PERCENT: u32 = 40;
 const MAX_DELAY: Duration = Duration::from_millis(2);
-/// How late a timer fires on average, because Tokio rounds deadlines up to whole milliseconds.
+/// Average time by which a timer fires late, because Tokio rounds deadlines up to whole milliseconds.
 const TIMER_LATENESS: Duration = Duration::from_micros(500);
 
 /// The size and timing of the last commit.

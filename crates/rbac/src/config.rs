@@ -38,9 +38,9 @@ pub struct WebhookSettings {
     pub kubeconfig: PathBuf,
     /// Timeout for a call to the webhook.
     pub timeout: Duration,
-    /// How long a response that allows the request is cached.
+    /// Cache lifetime of a response that allows the request.
     pub authorized_ttl: Duration,
-    /// How long a response that does not allow the request is cached.
+    /// Cache lifetime of a response that does not allow the request.
     pub unauthorized_ttl: Duration,
     /// If true, requests are denied when the webhook fails. Otherwise the next authorizer decides.
     pub fails_closed: bool,

@@ -25,9 +25,9 @@ pub struct ImagePolicySettings {
     pub kubeconfig: PathBuf,
     /// Delay before a failed request is retried.
     pub retry_backoff: Duration,
-    /// How long a response that allows the images is cached.
+    /// Cache lifetime of a response that allows the images.
     allow_ttl_seconds: i64,
-    /// How long a response that denies the images is cached.
+    /// Cache lifetime of a response that denies the images.
     deny_ttl_seconds: i64,
     /// True if images are allowed when the webhook call fails.
     default_allow: bool,

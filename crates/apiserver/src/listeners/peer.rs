@@ -22,7 +22,7 @@ pub struct PeerAddress {
     pub is_local: bool,
 }
 
-/// Everything that the listener knows about the peer of a connection.
+/// The certificates and the address of a connection's peer.
 #[derive(Debug)]
 pub(crate) struct Peer {
     pub(crate) chain: PeerCertificates,

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// What the listener knows about the sender of a request, besides the user in the request's attributes.
+/// Details of the sender of a request. The user is not among them: it is in the request's attributes.
 #[derive(Debug, Clone, Default)]
 pub struct Caller {
     /// User-Agent, or the component's name.

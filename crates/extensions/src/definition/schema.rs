@@ -136,7 +136,7 @@ enum Level {
     Field,
 }
 
-/// Whether a nested schema may contain the `anyOf` that describes an int-or-string value.
+/// Says whether a nested schema may contain the `anyOf` that describes an int-or-string value.
 #[derive(Clone, Copy, PartialEq)]
 enum IntOrString {
     Allowed,

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How long to watch for a late mount after a pod has been removed. The period starts again when the agent restarts.
+/// Duration of the watch for a late mount after a pod has been removed. It starts again when the agent restarts.
 const WATCH_PERIOD: Duration = Duration::from_secs(3600);
 
 impl CsiVolumes {
