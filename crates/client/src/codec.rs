@@ -38,7 +38,7 @@ impl From<Error> for Status {
 /// The fields of `metadata` that become an [`ObjectMeta`].
 #[derive(Deserialize, Default)]
 #[serde(rename_all = "camelCase", default)]
-struct Meta {
+struct WireMetadata {
     name: SmolStr,
     namespace: SmolStr,
     uid: SmolStr,
@@ -51,7 +51,7 @@ struct Meta {
     resource_version: String,
 }
 
-impl Meta {
+impl WireMetadata {
     fn into_object_meta(self) -> ObjectMeta {
         ObjectMeta {
             name: self.name,
@@ -91,7 +91,7 @@ pub fn parse_object(json: &[u8]) -> Result<Object, Error> {
     bytes.extend_from_slice(METADATA_PREFIX);
     push_members(&mut bytes, metadata)?;
     bytes.push(b'}');
-    let meta: Meta = kybern_json::from_slice(&bytes[METADATA_PREFIX.len() - 1..])?;
+    let meta: WireMetadata = kybern_json::from_slice(&bytes[METADATA_PREFIX.len() - 1..])?;
     let revision = parse_revision(&meta.resource_version)?;
     if !members.is_empty() {
         bytes.push(b',');
@@ -151,13 +151,13 @@ pub fn parse_page(json: &[u8]) -> Result<Page, Error> {
         continue_token: String,
     }
     #[derive(Deserialize)]
-    struct Body<'a> {
+    struct ListBody<'a> {
         #[serde(default)]
         metadata: ListMeta,
         #[serde(borrow)]
         items: Option<Vec<&'a RawValue>>,
     }
-    let list: Body<'_> = kybern_json::from_slice(json)?;
+    let list: ListBody<'_> = kybern_json::from_slice(json)?;
     let items = list.items.unwrap_or_default();
     Ok(Page {
         revision: parse_revision(&list.metadata.resource_version)?,

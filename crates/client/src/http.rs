@@ -88,7 +88,7 @@ pub struct HttpTransport {
 }
 
 /// A request whose server has not been chosen yet.
-struct Call<'a> {
+struct ApiRequest<'a> {
     method: Method,
     path: &'a str,
     media_type: &'static str,
@@ -122,7 +122,7 @@ impl HttpTransport {
     /// # Errors
     /// The server's error Status, or a Status that describes a timeout or connection failure.
     pub async fn get_raw(&self, path: &str) -> Result<Bytes, Status> {
-        self.read(path).await
+        self.get_body(path).await
     }
 
     /// Sends JSON in a POST request to a path that is not a resource.
@@ -130,7 +130,7 @@ impl HttpTransport {
     /// # Errors
     /// The server's error Status, or a Status that describes a timeout or connection failure.
     pub async fn post_raw(&self, path: &str, body: Bytes) -> Result<Bytes, Status> {
-        self.execute(Call { method: Method::POST, path, media_type: "application/json", body }).await
+        self.execute(ApiRequest { method: Method::POST, path, media_type: "application/json", body }).await
     }
 
     /// Like [`Self::post_raw`], but streams the response body, which may have any size. If the server fails, the stream
@@ -143,18 +143,19 @@ impl HttpTransport {
         path: &str,
         body: Bytes,
     ) -> Result<BoxStream<'static, Result<Bytes, Status>>, Status> {
-        let body = self.open_stream(&Call { method: Method::POST, path, media_type: "application/json", body }).await?;
+        let body =
+            self.open_stream(&ApiRequest { method: Method::POST, path, media_type: "application/json", body }).await?;
         Ok(body.into_data_stream().map(|chunk| chunk.map_err(|e| connection_lost(&e))).boxed())
     }
 
-    async fn read(&self, path: &str) -> Result<Bytes, Status> {
-        self.execute(Call { method: Method::GET, path, media_type: "", body: Bytes::new() }).await
+    async fn get_body(&self, path: &str) -> Result<Bytes, Status> {
+        self.execute(ApiRequest { method: Method::GET, path, media_type: "", body: Bytes::new() }).await
     }
 
     /// Sends the request and reads the response, all within the timeout.
-    async fn execute(&self, call: Call<'_>) -> Result<Bytes, Status> {
+    async fn execute(&self, api_request: ApiRequest<'_>) -> Result<Bytes, Status> {
         let exchange = async {
-            let response = self.send(&call).await?;
+            let response = self.send(&api_request).await?;
             let code = response.status();
             let body = response.into_body().collect().await.map_err(|e| connection_lost(&e))?.to_bytes();
             if code.is_success() { Ok(body) } else { Err(status_error(code, &body)) }
@@ -165,9 +166,9 @@ impl HttpTransport {
 
     /// Sends the request and returns the response body as a stream. The timeout stops applying once a successful
     /// response starts.
-    async fn open_stream(&self, call: &Call<'_>) -> Result<Incoming, Status> {
+    async fn open_stream(&self, api_request: &ApiRequest<'_>) -> Result<Incoming, Status> {
         let exchange = async {
-            let response = self.send(call).await?;
+            let response = self.send(api_request).await?;
             let code = response.status();
             if code.is_success() {
                 return Ok(response.into_body());
@@ -181,13 +182,13 @@ impl HttpTransport {
 
     /// Tries the servers in turn. A write is only retried on the next server if it certainly did not reach the previous
     /// one. A read is also retried after a lost connection or a 503 response.
-    async fn send(&self, call: &Call<'_>) -> Result<Response<Incoming>, Status> {
+    async fn send(&self, api_request: &ApiRequest<'_>) -> Result<Response<Incoming>, Status> {
         let first_server = self.current_server.load(Ordering::Relaxed);
-        let is_read = call.method == Method::GET;
+        let is_read = api_request.method == Method::GET;
         let (mut last_error, mut unavailable_response) = (None, None);
         for attempt in 0..self.servers.len() {
             let index = (first_server + attempt) % self.servers.len();
-            let result = self.client.request(self.build_request(&self.servers[index], call)?).await;
+            let result = self.client.request(self.build_request(&self.servers[index], api_request)?).await;
             let is_available =
                 result.as_ref().is_ok_and(|response| response.status() != http::StatusCode::SERVICE_UNAVAILABLE);
             if !is_available {
@@ -220,20 +221,20 @@ impl HttpTransport {
         Status::new(Reason::Timeout, "the server did not respond in time")
     }
 
-    fn build_request(&self, server: &Uri, call: &Call<'_>) -> Result<Request<Full<Bytes>>, Status> {
+    fn build_request(&self, server: &Uri, api_request: &ApiRequest<'_>) -> Result<Request<Full<Bytes>>, Status> {
         let authority = server.authority().map_or("", |a| a.as_str());
         let mut request = Request::builder()
-            .method(call.method.clone())
-            .uri(format!("https://{authority}{}", call.path))
+            .method(api_request.method.clone())
+            .uri(format!("https://{authority}{}", api_request.path))
             .header(header::ACCEPT, "application/json")
             .header(header::USER_AGENT, &self.user_agent);
-        if !call.media_type.is_empty() {
-            request = request.header(header::CONTENT_TYPE, call.media_type);
+        if !api_request.media_type.is_empty() {
+            request = request.header(header::CONTENT_TYPE, api_request.media_type);
         }
         if let Some(token) = self.token.as_ref().and_then(|source| source()) {
             request = request.header(header::AUTHORIZATION, format!("Bearer {token}"));
         }
-        request.body(Full::new(call.body.clone())).map_err(|e| Status::bad_request(e.to_string()))
+        request.body(Full::new(api_request.body.clone())).map_err(|e| Status::bad_request(e.to_string()))
     }
 }
 
@@ -241,11 +242,11 @@ impl HttpTransport {
 impl Transport for HttpTransport {
     async fn get(&self, resource: &Resource, namespace: &str, name: &str) -> Result<Object, Status> {
         let path = object_path(resource, namespace, name, "");
-        Ok(codec::parse_object(&self.read(&path).await?)?)
+        Ok(codec::parse_object(&self.get_body(&path).await?)?)
     }
 
     async fn list(&self, resource: &Resource, selection: &Selection) -> Result<List, Status> {
-        list_pages(resource, selection, |path| async move { self.read(&path).await }).await
+        list_pages(resource, selection, |path| async move { self.get_body(&path).await }).await
     }
 
     async fn watch(
@@ -258,8 +259,8 @@ impl Transport for HttpTransport {
         let query =
             [("watch", "true"), ("allowWatchBookmarks", "true"), ("resourceVersion", resource_version.as_str())];
         let path = collection_path(resource, selection, &query);
-        let call = Call { method: Method::GET, path: &path, media_type: "", body: Bytes::new() };
-        Ok(watch_events(self.open_stream(&call).await?))
+        let api_request = ApiRequest { method: Method::GET, path: &path, media_type: "", body: Bytes::new() };
+        Ok(watch_events(self.open_stream(&api_request).await?))
     }
 
     async fn write(&self, target: &Target, write: Write) -> Result<Bytes, Status> {
@@ -271,7 +272,7 @@ impl Transport for HttpTransport {
         };
         let mut path = object_path(&target.resource, &target.namespace, &target.name, &target.subresource);
         push_query(&mut path, target.query.iter().map(|(k, v)| (k.as_str(), v.as_str())));
-        self.execute(Call { method, path: &path, media_type, body }).await
+        self.execute(ApiRequest { method, path: &path, media_type, body }).await
     }
 }
 

@@ -24,18 +24,18 @@ pub struct Informer {
     resource: Resource,
     extract: Option<ExtractFn>,
     filter: Option<FilterFn>,
-    shared: Mutex<Shared>,
+    state: Mutex<State>,
     /// Counts the lists and watch events that have been applied. It is 0 until the first list is complete.
     changes: watch::Sender<u64>,
     cancel: CancellationToken,
 }
 
 #[derive(Default)]
-struct Shared {
+struct State {
     store: Store,
     subscribers: Vec<mpsc::UnboundedSender<Delta>>,
     /// The channel to the task that calls the handlers. That task is started when the first handler is added.
-    handlers: Option<mpsc::UnboundedSender<Message>>,
+    handler_sender: Option<mpsc::UnboundedSender<HandlerMessage>>,
 }
 
 /// Returns true for the objects that an informer keeps.
@@ -46,7 +46,7 @@ pub type FilterFn = Box<dyn Fn(&Object) -> bool + Send + Sync>;
 pub type Handler = Box<dyn FnMut(Option<&Delta>) -> bool + Send>;
 
 /// A message to the task that calls the handlers.
-enum Message {
+enum HandlerMessage {
     /// A new handler, and a snapshot of the existing objects. The handler first receives these objects as additions.
     AddHandler(Handler, Store),
     Change(Delta),
@@ -58,12 +58,14 @@ fn call_handler(resource: &Resource, handler: &mut Handler, delta: Option<&Delta
     catch_unwind_with_span("informer-handler", || informer_span(resource), || handler(delta)).unwrap_or(true)
 }
 
-async fn call_handlers(resource: Resource, mut messages: mpsc::UnboundedReceiver<Message>) {
+async fn call_handlers(resource: Resource, mut messages: mpsc::UnboundedReceiver<HandlerMessage>) {
     let mut handlers: Vec<Handler> = Vec::new();
     while let Some(message) = messages.recv().await {
         match message {
-            Message::Change(delta) => handlers.retain_mut(|handler| call_handler(&resource, handler, Some(&delta))),
-            Message::AddHandler(mut handler, store) => {
+            HandlerMessage::Change(delta) => {
+                handlers.retain_mut(|handler| call_handler(&resource, handler, Some(&delta)))
+            }
+            HandlerMessage::AddHandler(mut handler, store) => {
                 // Remove the handlers whose owners, such as controllers, have stopped. Delivering a change removes such
                 // handlers too, but they would pile up if owners start and stop while no object changes.
                 handlers.retain_mut(|handler| call_handler(&resource, handler, None));
@@ -93,8 +95,8 @@ impl Informer {
         extract: Option<ExtractFn>,
         cancel: CancellationToken,
     ) -> Arc<Self> {
-        let (shared, changes) = (Mutex::default(), watch::Sender::new(0));
-        Self { resource, extract, filter: None, shared, changes, cancel }.spawn(transport, selection)
+        let (state, changes) = (Mutex::default(), watch::Sender::new(0));
+        Self { resource, extract, filter: None, state, changes, cancel }.spawn(transport, selection)
     }
     /// Starts an informer that keeps only the objects for which `filter` returns true, for conditions that selectors
     /// cannot express. An object that stops passing the filter counts as deleted.
@@ -104,8 +106,8 @@ impl Informer {
         filter: FilterFn,
         cancel: CancellationToken,
     ) -> Arc<Self> {
-        let (shared, changes) = (Mutex::default(), watch::Sender::new(0));
-        let informer = Self { resource, extract: None, filter: Some(filter), shared, changes, cancel };
+        let (state, changes) = (Mutex::default(), watch::Sender::new(0));
+        let informer = Self { resource, extract: None, filter: Some(filter), state, changes, cancel };
         informer.spawn(transport, Selection::default())
     }
     fn spawn(self, transport: Arc<dyn Transport>, selection: Selection) -> Arc<Self> {
@@ -119,22 +121,22 @@ impl Informer {
     pub fn resource(&self) -> &Resource {
         &self.resource
     }
-    /// Makes the store keep an index by owner, which speeds up [`Store::owned`] and [`Store::orphans`].
+    /// Makes the store keep an index by owner, which speeds up [`Store::owned_by`] and [`Store::orphans`].
     pub fn index_owners(&self) {
-        self.shared.lock().store.index_owners();
+        self.state.lock().store.index_owners();
     }
     /// Returns a snapshot of all objects.
     pub fn store(&self) -> Store {
-        self.shared.lock().store.clone()
+        self.state.lock().store.clone()
     }
     /// Calls `visit` for each object in a namespace, without taking a snapshot. The informer is locked meanwhile, so
     /// `visit` must be quick and must not use the informer.
     pub fn visit_namespace(&self, namespace: &str, visit: &mut dyn FnMut(&Item)) {
-        self.shared.lock().store.in_namespace(namespace).for_each(visit);
+        self.state.lock().store.in_namespace(namespace).for_each(visit);
     }
     /// Returns one object.
     pub fn get(&self, name: &NamespacedName) -> Option<Item> {
-        self.shared.lock().store.get(name).cloned()
+        self.state.lock().store.get(name).cloned()
     }
     /// Returns all objects.
     pub fn list(&self) -> Vec<Item> {
@@ -153,7 +155,7 @@ impl Informer {
         let mut changes = self.changes.subscribe();
         loop {
             let change_count = *changes.borrow_and_update();
-            if change_count > 0 && condition(&self.shared.lock().store) {
+            if change_count > 0 && condition(&self.state.lock().store) {
                 return;
             }
             // The sender is a field of self, so this cannot fail here.
@@ -166,28 +168,28 @@ impl Informer {
     /// change is missed or repeated.
     pub fn subscribe(&self) -> mpsc::UnboundedReceiver<Delta> {
         let (sender, receiver) = mpsc::unbounded_channel();
-        let mut shared = self.shared.lock();
-        for item in shared.store.iter() {
+        let mut state = self.state.lock();
+        for item in state.store.iter() {
             // The receiver exists, so this cannot fail.
             _ = sender.send(Delta { old: None, new: Some(item.clone()) });
         }
         // Remove closed subscribers. Publishing a change does so too, but they would pile up while nothing changes.
-        shared.subscribers.retain(|subscriber| !subscriber.is_closed());
-        shared.subscribers.push(sender);
+        state.subscribers.retain(|subscriber| !subscriber.is_closed());
+        state.subscribers.push(sender);
         receiver
     }
     /// Registers `handler` to be called with the changes that [`Self::subscribe`] would return. One task calls all of
     /// the informer's handlers, so a change wakes a single task instead of one per handler. Handlers must not block.
     pub fn add_handler(&self, handler: Handler) {
-        let mut shared = self.shared.lock();
-        let store = shared.store.clone();
-        let handlers = shared.handlers.get_or_insert_with(|| {
+        let mut state = self.state.lock();
+        let store = state.store.clone();
+        let handler_sender = state.handler_sender.get_or_insert_with(|| {
             let (sender, receiver) = mpsc::unbounded_channel();
             tokio::spawn(self.cancel.clone().run_until_cancelled_owned(call_handlers(self.resource.clone(), receiver)));
             sender
         });
         // Fails only after the informer was stopped.
-        _ = handlers.send(Message::AddHandler(handler, store));
+        _ = handler_sender.send(HandlerMessage::AddHandler(handler, store));
     }
 
     fn passes_filter(&self, object: &Object) -> bool {
@@ -201,26 +203,26 @@ impl Informer {
 
     /// Replaces the store's contents with a new list, and publishes the differences.
     fn replace(&self, list: List) {
-        let mut shared = self.shared.lock();
+        let mut state = self.state.lock();
         let mut deleted_names: std::collections::BTreeSet<NamespacedName> =
-            shared.store.iter().map(|i| NamespacedName::of(&i.object)).collect();
+            state.store.iter().map(|i| NamespacedName::of(&i.object)).collect();
         // All items are built before the store is changed, so that a panic in the extract function leaves it intact.
         let mut changed_items = Vec::new();
         for object in list.items.into_iter().filter(|object| self.passes_filter(object)) {
             let name = NamespacedName::of(&object);
             deleted_names.remove(&name);
-            if shared.store.get(&name).is_none_or(|i| i.object.revision != object.revision) {
+            if state.store.get(&name).is_none_or(|i| i.object.revision != object.revision) {
                 changed_items.push(self.build_item(object));
             }
         }
         for item in changed_items {
-            shared.insert_and_publish(item);
+            state.insert_and_publish(item);
         }
         for name in deleted_names {
-            shared.remove_and_publish(&name);
+            state.remove_and_publish(&name);
         }
-        shared.store.advance(list.revision);
-        drop(shared);
+        state.store.advance_revision(list.revision);
+        drop(state);
         self.count_change();
     }
 
@@ -235,24 +237,24 @@ impl Informer {
 
     /// Applies a watch event.
     fn apply(&self, event: WatchEvent) {
-        let mut shared = self.shared.lock();
+        let mut state = self.state.lock();
         match event {
-            WatchEvent::Bookmark(revision) => shared.store.advance(revision),
+            WatchEvent::Bookmark(revision) => state.store.advance_revision(revision),
             WatchEvent::Object(EventType::Added | EventType::Modified, object) if self.passes_filter(&object) => {
                 let new = self.build_item(object);
-                shared.insert_and_publish(new);
+                state.insert_and_publish(new);
             }
             WatchEvent::Object(_, object) => {
-                shared.remove_and_publish(&NamespacedName::of(&object));
-                shared.store.advance(object.revision);
+                state.remove_and_publish(&NamespacedName::of(&object));
+                state.store.advance_revision(object.revision);
             }
         }
-        drop(shared);
+        drop(state);
         self.count_change();
     }
 }
 
-impl Shared {
+impl State {
     fn insert_and_publish(&mut self, new: Item) {
         let old = self.store.insert(new.clone());
         self.publish(Delta { old, new: Some(new) });
@@ -264,9 +266,9 @@ impl Shared {
     }
     fn publish(&mut self, delta: Delta) {
         self.subscribers.retain(|s| s.send(delta.clone()).is_ok());
-        if let Some(handlers) = &self.handlers {
+        if let Some(handler_sender) = &self.handler_sender {
             // Fails only after the informer was stopped.
-            _ = handlers.send(Message::Change(delta));
+            _ = handler_sender.send(HandlerMessage::Change(delta));
         }
     }
 }
@@ -313,9 +315,9 @@ impl Reflector {
                 }
                 has_current_list = true;
             }
-            let revision = self.informer.shared.lock().store.revision();
+            let revision = self.informer.state.lock().store.revision();
             let end = self.watch(revision).await;
-            if self.informer.shared.lock().store.revision() > revision {
+            if self.informer.state.lock().store.revision() > revision {
                 (failures, expirations) = (0, 0);
             }
             expirations = if matches!(end, WatchEnd::Relist(_)) { expirations + 1 } else { 0 };

@@ -36,18 +36,18 @@ pub struct Kubeconfig {
     /// `Config`
     pub kind: String,
     /// Clusters by name.
-    pub clusters: Vec<Named<ClusterEntry>>,
+    pub clusters: Vec<NamedEntry<ClusterEntry>>,
     /// Users by name.
-    pub users: Vec<Named<UserEntry>>,
+    pub users: Vec<NamedEntry<UserEntry>>,
     /// Contexts by name.
-    pub contexts: Vec<Named<ContextEntry>>,
+    pub contexts: Vec<NamedEntry<ContextEntry>>,
     /// Name of the current context.
     pub current_context: String,
 }
 
 /// A named entry of `clusters`, `users` or `contexts`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Named<T> {
+pub struct NamedEntry<T> {
     /// Name.
     pub name: String,
     /// The entry, serialised under the key `cluster`, `user` or `context`.
@@ -142,9 +142,9 @@ impl Kubeconfig {
         Self {
             api_version: "v1".into(),
             kind: "Config".into(),
-            clusters: vec![Named { name: name.into(), entry: ClusterEntry { cluster } }],
-            users: vec![Named { name: name.into(), entry: UserEntry { user } }],
-            contexts: vec![Named { name: name.into(), entry: ContextEntry { context } }],
+            clusters: vec![NamedEntry { name: name.into(), entry: ClusterEntry { cluster } }],
+            users: vec![NamedEntry { name: name.into(), entry: UserEntry { user } }],
+            contexts: vec![NamedEntry { name: name.into(), entry: ContextEntry { context } }],
             current_context: name.into(),
         }
     }
@@ -175,16 +175,16 @@ impl Kubeconfig {
     /// Adds the entries of `other` that this kubeconfig lacks, the way kubectl merges the files in KUBECONFIG.
     #[must_use]
     pub fn merge(mut self, other: Self) -> Self {
-        fn add<T>(entries: &mut Vec<Named<T>>, additions: Vec<Named<T>>) {
+        fn add_missing<T>(entries: &mut Vec<NamedEntry<T>>, additions: Vec<NamedEntry<T>>) {
             for entry in additions {
                 if !entries.iter().any(|existing| existing.name == entry.name) {
                     entries.push(entry);
                 }
             }
         }
-        add(&mut self.clusters, other.clusters);
-        add(&mut self.users, other.users);
-        add(&mut self.contexts, other.contexts);
+        add_missing(&mut self.clusters, other.clusters);
+        add_missing(&mut self.users, other.users);
+        add_missing(&mut self.contexts, other.contexts);
         if self.current_context.is_empty() {
             self.current_context = other.current_context;
         }
@@ -219,7 +219,7 @@ impl Kubeconfig {
     }
 }
 
-fn find<'a, T>(entry_type: &'static str, entries: &'a [Named<T>], name: &str) -> Result<&'a T, Error> {
+fn find<'a, T>(entry_type: &'static str, entries: &'a [NamedEntry<T>], name: &str) -> Result<&'a T, Error> {
     entries.iter().find(|e| e.name == name).map(|e| &e.entry).ok_or_else(|| Error::Missing(entry_type, name.to_owned()))
 }
 

@@ -124,18 +124,18 @@ fn owned_entry(owner_uid: &SmolStr, metadata: &ObjectMeta) -> (SmolStr, Namespac
 struct Cursor<'a> {
     items: &'a OrdMap<NamespacedName, Item>,
     /// The entries after the one that was found last.
-    following: Option<RangedIter<'a, NamespacedName, Item, DefaultSharedPtr>>,
+    remaining_entries: Option<RangedIter<'a, NamespacedName, Item, DefaultSharedPtr>>,
 }
 
 impl<'a> Cursor<'a> {
     fn seek(&mut self, name: &NamespacedName) -> Option<&'a Item> {
-        if let Some((next_name, item)) = self.following.as_mut().and_then(Iterator::next)
+        if let Some((next_name, item)) = self.remaining_entries.as_mut().and_then(Iterator::next)
             && next_name == name
         {
             return Some(item);
         }
         let items = self.items;
-        let (found_name, item) = self.following.insert(items.range(name.clone()..)).next()?;
+        let (found_name, item) = self.remaining_entries.insert(items.range(name.clone()..)).next()?;
         (found_name == name).then_some(item)
     }
 }
@@ -168,7 +168,7 @@ impl Store {
     }
     /// Returns the objects with this UID in their ownerReferences, ordered by namespace and name. Without the owner
     /// index, this visits all objects.
-    pub fn owned<'a>(&'a self, uid: &str) -> Box<dyn Iterator<Item = &'a Item> + 'a> {
+    pub fn owned_by<'a>(&'a self, uid: &str) -> Box<dyn Iterator<Item = &'a Item> + 'a> {
         let uid = SmolStr::new(uid);
         let Some(index) = &self.owners else {
             let is_owned = move |item: &&Item| item.object.metadata.owner_references.iter().any(|o| o.uid == uid);
@@ -176,7 +176,7 @@ impl Store {
         };
         let start = (uid.clone(), NamespacedName::default());
         let entries = index.owned.range(start..).take_while(move |(owner_uid, _)| *owner_uid == uid);
-        let mut cursor = Cursor { items: &self.items, following: None };
+        let mut cursor = Cursor { items: &self.items, remaining_entries: None };
         Box::new(entries.filter_map(move |(_, name)| cursor.seek(name)))
     }
     /// Returns the objects in a namespace that have no controller reference, ordered by name. Without the owner index,
@@ -187,7 +187,7 @@ impl Store {
         };
         let namespace = SmolStr::new(namespace);
         let names = index.orphans.get(&namespace).into_iter().flatten();
-        let mut cursor = Cursor { items: &self.items, following: None };
+        let mut cursor = Cursor { items: &self.items, remaining_entries: None };
         Box::new(names.filter_map(move |name| cursor.seek(&NamespacedName::new(namespace.clone(), name.clone()))))
     }
 
@@ -226,7 +226,7 @@ impl Store {
         Some(old)
     }
     /// Records that the store is complete up to `revision`.
-    pub fn advance(&mut self, revision: u64) {
+    pub fn advance_revision(&mut self, revision: u64) {
         self.revision = self.revision.max(revision);
     }
 }
@@ -267,11 +267,11 @@ mod tests {
             .into_iter()
             .collect();
         assert_eq!(names(store.orphans("a")), ["a/p"]);
-        assert_eq!(names(store.owned("u1")), ["a/q", "b/p"]);
+        assert_eq!(names(store.owned_by("u1")), ["a/q", "b/p"]);
         store.insert(item("a", "p", 4, Some("u1")));
         store.insert(item("a", "q", 5, None));
         store.remove(&NamespacedName::new("b", "p"));
-        assert_eq!(names(store.owned("u1")), ["a/p"]);
+        assert_eq!(names(store.owned_by("u1")), ["a/p"]);
         assert_eq!(names(store.orphans("a")), ["a/q"]);
         assert_eq!(store.revision(), 5);
     }
@@ -306,9 +306,9 @@ mod tests {
         let mut indexed = unindexed.clone();
         indexed.index_owners();
         for store in [&unindexed, &indexed] {
-            assert_eq!(names(store.owned("u1")), ["a/r", "ab/r"]);
+            assert_eq!(names(store.owned_by("u1")), ["a/r", "ab/r"]);
             assert_eq!(names(store.orphans("a")), ["a/p", "a/s"]);
-            assert_eq!(store.owned("u").count() + store.orphans("b").count(), 0);
+            assert_eq!(store.owned_by("u").count() + store.orphans("b").count(), 0);
         }
     }
 
@@ -317,7 +317,7 @@ mod tests {
         let owners = [None, Some("u1"), Some("u2")];
         let store: Store = (0..200_usize).map(|i| item("a", &format!("p{i}"), 1, owners[i / 7 % 3])).collect();
         let unindexed = Store { owners: None, ..store.clone() };
-        assert_eq!(names(store.owned("u1")), names(unindexed.owned("u1")));
+        assert_eq!(names(store.owned_by("u1")), names(unindexed.owned_by("u1")));
         assert_eq!(names(store.orphans("a")), names(unindexed.orphans("a")));
     }
 }

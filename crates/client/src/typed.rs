@@ -22,7 +22,7 @@ pub fn to_value<K: Serialize>(object: &K) -> Result<Value, kybern_json::Error> {
 ///
 /// Objects are compared member by member, all other values as a whole. A member that `new` lacks becomes an
 /// explicit null.
-pub fn merge_diff(old: &Value, new: &Value) -> Option<Value> {
+pub fn create_merge_patch(old: &Value, new: &Value) -> Option<Value> {
     if old == new {
         return None;
     }
@@ -30,7 +30,7 @@ pub fn merge_diff(old: &Value, new: &Value) -> Option<Value> {
     let mut patch = kybern_json::Map::new();
     for (name, value) in after {
         match before.get(name) {
-            Some(old_value) => patch.extend(merge_diff(old_value, value).map(|p| (name.clone(), p))),
+            Some(old_value) => patch.extend(create_merge_patch(old_value, value).map(|p| (name.clone(), p))),
             None => _ = patch.insert(name.clone(), value.clone()),
         }
     }
@@ -53,7 +53,7 @@ mod tests {
     fn diff_contains_only_changed_fields() {
         let old = json!({"a": 1, "b": {"x": 1, "y": 2}, "l": [1], "gone": true});
         let new = json!({"a": 1, "b": {"x": 1, "y": 3}, "l": [1, 2]});
-        assert_eq!(merge_diff(&old, &new), Some(json!({"b": {"y": 3}, "l": [1, 2], "gone": null})));
-        assert_eq!(merge_diff(&new, &new), None);
+        assert_eq!(create_merge_patch(&old, &new), Some(json!({"b": {"y": 3}, "l": [1, 2], "gone": null})));
+        assert_eq!(create_merge_patch(&new, &new), None);
     }
 }

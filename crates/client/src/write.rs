@@ -25,7 +25,7 @@ pub struct DeleteOptions {
     /// Delete the object only if it has this revision.
     pub revision: Option<u64>,
     /// Grace period in seconds.
-    pub grace: Option<i64>,
+    pub grace_period_seconds: Option<i64>,
     /// The propagation policy for the object's dependents.
     pub propagation: Option<Propagation>,
 }
@@ -40,8 +40,8 @@ impl DeleteOptions {
             preconditions.extend(self.revision.iter().map(|r| ("resourceVersion".to_owned(), json!(r.to_string()))));
             options["preconditions"] = Value::Object(preconditions);
         }
-        if let Some(grace) = self.grace {
-            options["gracePeriodSeconds"] = json!(grace);
+        if let Some(grace_period_seconds) = self.grace_period_seconds {
+            options["gracePeriodSeconds"] = json!(grace_period_seconds);
         }
         if let Some(propagation) = self.propagation {
             options["propagationPolicy"] = json!(propagation);
@@ -76,15 +76,14 @@ pub struct WriteResponse {
 #[derive(Clone)]
 pub struct Writer {
     transport: Arc<dyn Transport>,
-    manager: String,
+    field_manager: String,
     term: u64,
 }
 
 impl Writer {
-    /// Creates a writer. `manager` is the field manager for its writes. Writes are rejected once the leader election
-    /// term `term` has ended (0 disables the check).
-    pub fn new(transport: Arc<dyn Transport>, manager: impl Into<String>, term: u64) -> Self {
-        Self { transport, manager: manager.into(), term }
+    /// Creates a writer. Its writes are rejected once the leader election term `term` has ended (0 disables the check).
+    pub fn new(transport: Arc<dyn Transport>, field_manager: impl Into<String>, term: u64) -> Self {
+        Self { transport, field_manager: field_manager.into(), term }
     }
     /// Returns the transport, for reads with the same identity.
     pub fn transport(&self) -> &Arc<dyn Transport> {
@@ -141,7 +140,7 @@ impl Writer {
     fn query(&self, write: &Write) -> Vec<(String, String)> {
         match write {
             Write::Delete(_) => Vec::new(),
-            _ => vec![("fieldManager".to_owned(), self.manager.clone())],
+            _ => vec![("fieldManager".to_owned(), self.field_manager.clone())],
         }
     }
 }
@@ -160,7 +159,7 @@ mod tests {
         let options = DeleteOptions {
             uid: Some("u".into()),
             revision: Some(4),
-            grace: Some(0),
+            grace_period_seconds: Some(0),
             propagation: Some(Propagation::Orphan),
         };
         let body = options.to_json();

@@ -31,7 +31,7 @@ pub(crate) fn claim_matching<'a, K: Kind, O: Kind>(
     let store = view.of::<K>();
     let mut plan = Plan::none();
     let mut controlled_items = Vec::new();
-    for item in store.owned(&owner.metadata.uid) {
+    for item in store.owned_by(&owner.metadata.uid) {
         if item.object.metadata.controller().is_none_or(|c| c.uid != owner.metadata.uid) {
             continue;
         }

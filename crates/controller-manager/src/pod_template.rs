@@ -29,8 +29,8 @@ pub(crate) fn pod_from_template<K: Kind>(owner: &Object, template: PodTemplateSp
 pub(crate) fn create_events<K: Kind>(owner: &Object) -> OutcomeEvents {
     OutcomeEvents {
         involved_object: reference::<K>(owner),
-        done: ("SuccessfulCreate", "Created pod: {}".into()),
-        failed: ("FailedCreate", "Error creating: ".into()),
+        on_success: ("SuccessfulCreate", "Created pod: {}".into()),
+        on_failure: ("FailedCreate", "Error creating: ".into()),
     }
 }
 
@@ -38,7 +38,7 @@ pub(crate) fn create_events<K: Kind>(owner: &Object) -> OutcomeEvents {
 pub(crate) fn delete_events<K: Kind>(owner: &Object) -> OutcomeEvents {
     OutcomeEvents {
         involved_object: reference::<K>(owner),
-        done: ("SuccessfulDelete", "Deleted pod: {}".into()),
-        failed: ("FailedDelete", "Error deleting: ".into()),
+        on_success: ("SuccessfulDelete", "Deleted pod: {}".into()),
+        on_failure: ("FailedDelete", "Error deleting: ".into()),
     }
 }

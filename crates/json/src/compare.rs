@@ -3,7 +3,7 @@
 use crate::Value;
 
 /// Implements `==` between `Value` and each type, in both directions. `$is_equal` compares `$value` with `$other`.
-macro_rules! comparable {
+macro_rules! impl_partial_eq {
     ($($ty:ty),+: |$value:ident, $other:ident| $is_equal:expr) => {$(
         impl PartialEq<$ty> for Value {
             fn eq(&self, $other: &$ty) -> bool {
@@ -21,7 +21,7 @@ macro_rules! comparable {
 }
 
 /// Implements `==` between `&Value` and each type.
-macro_rules! comparable_by_reference {
+macro_rules! impl_partial_eq_for_ref {
     ($($ty:ty),+) => {$(
         impl PartialEq<$ty> for &Value {
             fn eq(&self, other: &$ty) -> bool {
@@ -31,12 +31,12 @@ macro_rules! comparable_by_reference {
     )+};
 }
 
-comparable!(str, &str, String: |value, text| value.as_str() == Some(text));
-comparable!(bool: |value, flag| value.as_bool() == Some(*flag));
-comparable!(f64: |value, number| value.as_f64() == Some(*number));
-comparable!(i64: |value, number| value.as_i64() == Some(*number));
-comparable!(i32: |value, number| *value == i64::from(*number));
-comparable!(u64: |value, number| value.as_u64() == Some(*number));
-comparable!(u8, u16, u32: |value, number| *value == u64::from(*number));
-comparable!(usize: |value, number| *value == *number as u64);
-comparable_by_reference!(bool, f64, i32, i64, u8, u16, u32, u64, usize);
+impl_partial_eq!(str, &str, String: |value, text| value.as_str() == Some(text));
+impl_partial_eq!(bool: |value, flag| value.as_bool() == Some(*flag));
+impl_partial_eq!(f64: |value, number| value.as_f64() == Some(*number));
+impl_partial_eq!(i64: |value, number| value.as_i64() == Some(*number));
+impl_partial_eq!(i32: |value, number| *value == i64::from(*number));
+impl_partial_eq!(u64: |value, number| value.as_u64() == Some(*number));
+impl_partial_eq!(u8, u16, u32: |value, number| *value == u64::from(*number));
+impl_partial_eq!(usize: |value, number| *value == *number as u64);
+impl_partial_eq_for_ref!(bool, f64, i32, i64, u8, u16, u32, u64, usize);

@@ -4,7 +4,7 @@ use crate::{Map, Number, Value};
 use std::borrow::Cow;
 
 /// Implements `From` for each type. `$convert` turns `$input` into a `Value`.
-macro_rules! convertible {
+macro_rules! impl_from {
     ($($ty:ty),+: |$input:ident| $convert:expr) => {$(
         impl From<$ty> for Value {
             #[inline]
@@ -15,14 +15,14 @@ macro_rules! convertible {
     )+};
 }
 
-convertible!(bool: |flag| Value::Bool(flag));
-convertible!(i8, i16, i32, i64, isize, u8, u16, u32, u64, usize: |number| Value::Number(number.into()));
+impl_from!(bool: |flag| Value::Bool(flag));
+impl_from!(i8, i16, i32, i64, isize, u8, u16, u32, u64, usize: |number| Value::Number(number.into()));
 // JSON has no infinity or NaN.
-convertible!(f64: |number| Number::from_f64(number).map_or(Value::Null, Value::Number));
-convertible!(Number: |number| Value::Number(number));
-convertible!(String: |text| Value::String(text));
-convertible!(&str, Cow<'_, str>: |text| Value::String(text.into()));
-convertible!(Map: |map| Value::Object(map));
+impl_from!(f64: |number| Number::from_f64(number).map_or(Value::Null, Value::Number));
+impl_from!(Number: |number| Value::Number(number));
+impl_from!(String: |text| Value::String(text));
+impl_from!(&str, Cow<'_, str>: |text| Value::String(text.into()));
+impl_from!(Map: |map| Value::Object(map));
 
 impl<T: Into<Value>> From<Option<T>> for Value {
     fn from(option: Option<T>) -> Self {

@@ -103,7 +103,7 @@ impl<'de> IntoDeserializer<'de, Error> for Key<'de> {
     }
 }
 
-macro_rules! integer_keys {
+macro_rules! deserialize_integer_keys {
     ($($method:ident)+) => {$(
         fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
             self.0.parse::<Number>()?.deserialize_any(visitor)
@@ -131,7 +131,7 @@ impl<'de> Deserializer<'de> for Key<'de> {
         visitor.visit_enum(BorrowedStrDeserializer::new(self.0))
     }
 
-    integer_keys! {
+    deserialize_integer_keys! {
         deserialize_i8 deserialize_i16 deserialize_i32 deserialize_i64
         deserialize_u8 deserialize_u16 deserialize_u32 deserialize_u64
     }

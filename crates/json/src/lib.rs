@@ -5,7 +5,7 @@
 //! - A small map is a sorted vector. It takes a fraction of the memory of a B-tree node, and is faster to search.
 //! - Maps are copied on write. Cloning a tree takes constant time, and comparing a tree with a modified clone skips the
 //!   parts that they still share.
-//! - A map that many trees share can keep its JSON text ([`Map::keep_json`]), so that it is serialised only once.
+//! - A map that many trees share can keep its JSON text ([`Map::cache_json`]), so that it is serialised only once.
 
 mod compare;
 mod convert;

@@ -15,23 +15,23 @@ use std::sync::{Arc, OnceLock};
 
 /// The members of a JSON object, in key order. Clones share the members until one of them is modified.
 #[derive(Clone, Default)]
-pub struct Map(Option<Arc<Shared>>);
+pub struct Map(Option<Arc<SharedMembers>>);
 
 #[derive(Default)]
-struct Shared {
+struct SharedMembers {
     members: Members,
-    /// Present from a call to [`Map::keep_json`] until the next change. The text is written when it is first needed.
+    /// Present from a call to [`Map::cache_json`] until the next change. The text is written when it is first needed.
     json: Option<Box<OnceLock<Box<[u8]>>>>,
 }
 
 /// The members are only copied in order to be changed, so the copy needs no JSON text.
-impl Clone for Shared {
+impl Clone for SharedMembers {
     fn clone(&self) -> Self {
         Self { members: self.members.clone(), json: None }
     }
 }
 
-static NO_MEMBERS: Members = Members::Few(Vec::new());
+static NO_MEMBERS: Members = Members::Vector(Vec::new());
 
 impl Map {
     /// Creates an empty map, without allocating.
@@ -45,7 +45,7 @@ impl Map {
     }
 
     /// Prepares for a change: copies the members if they are shared, and discards the JSON text.
-    fn unshare(&mut self) -> &mut Shared {
+    fn unshare(&mut self) -> &mut SharedMembers {
         let shared = Arc::make_mut(self.0.get_or_insert_default());
         shared.json = None;
         shared
@@ -156,12 +156,12 @@ impl Map {
 
     /// Makes this map and its future clones keep their JSON text once it has been written. A change to one of these
     /// maps discards the text for that map only.
-    pub fn keep_json(&mut self) {
+    pub fn cache_json(&mut self) {
         self.unshare().json = Some(Box::default());
     }
 
-    /// Returns the map as compact JSON, if [`Self::keep_json`] was called and the map has not changed since.
-    pub fn kept_json(&self) -> Option<&[u8]> {
+    /// Returns the map as compact JSON, if [`Self::cache_json`] was called and the map has not changed since.
+    pub fn cached_json(&self) -> Option<&[u8]> {
         let json = self.0.as_ref()?.json.as_ref()?.get_or_init(|| {
             let mut json = Vec::new();
             write_object(&mut json, self);

@@ -14,7 +14,7 @@ pub fn to_value<T: Serialize>(value: T) -> Result<Value, Error> {
 struct TreeBuilder;
 
 /// Implements the methods of `Serializer` whose argument converts into a `Value`.
-macro_rules! scalars {
+macro_rules! serialize_scalars {
     ($($method:ident($ty:ty))+) => {$(
         fn $method(self, scalar: $ty) -> Result<Value, Error> {
             Ok(scalar.into())
@@ -33,7 +33,7 @@ impl ser::Serializer for TreeBuilder {
     type SerializeStruct = ObjectBuilder;
     type SerializeStructVariant = ObjectBuilder;
 
-    scalars! {
+    serialize_scalars! {
         serialize_bool(bool) serialize_i8(i8) serialize_i16(i16) serialize_i32(i32) serialize_i64(i64)
         serialize_u8(u8) serialize_u16(u16) serialize_u32(u32) serialize_u64(u64) serialize_f64(f64)
         serialize_str(&str) serialize_bytes(&[u8])
@@ -128,7 +128,7 @@ struct ArrayBuilder {
 }
 
 /// Implements serde's traits for sequences and tuples, which differ only in their names.
-macro_rules! array_traits {
+macro_rules! impl_array_traits {
     ($($name:ident::$add_item:ident)+) => {$(
         impl ser::$name for ArrayBuilder {
             type Ok = Value;
@@ -145,7 +145,7 @@ macro_rules! array_traits {
     )+};
 }
 
-array_traits! {
+impl_array_traits! {
     SerializeSeq::serialize_element SerializeTuple::serialize_element
     SerializeTupleStruct::serialize_field SerializeTupleVariant::serialize_field
 }
@@ -185,7 +185,7 @@ fn key_text(key: Value) -> Result<String, Error> {
 }
 
 /// Implements serde's traits for structs, which differ only in their names.
-macro_rules! struct_traits {
+macro_rules! impl_struct_traits {
     ($($name:ident)+) => {$(
         impl ser::$name for ObjectBuilder {
             type Ok = Value;
@@ -202,4 +202,4 @@ macro_rules! struct_traits {
     )+};
 }
 
-struct_traits!(SerializeStruct SerializeStructVariant);
+impl_struct_traits!(SerializeStruct SerializeStructVariant);

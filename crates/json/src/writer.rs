@@ -10,7 +10,7 @@ use crate::{Map, Value};
 pub fn write_value(out: &mut Vec<u8>, value: &Value) {
     match value {
         Value::String(text) => write_string(out, text),
-        Value::Object(map) => match map.kept_json() {
+        Value::Object(map) => match map.cached_json() {
             Some(json) => out.extend_from_slice(json),
             None => write_object(out, map),
         },
@@ -58,12 +58,12 @@ pub fn write_string(out: &mut Vec<u8>, text: &str) {
 /// Returns true if no byte needs an escape sequence.
 #[inline]
 pub fn needs_no_escapes(text: &[u8]) -> bool {
-    const WORD: usize = size_of::<u64>();
-    let Some(last_word) = text.last_chunk::<WORD>() else {
+    const WORD_SIZE: usize = size_of::<u64>();
+    let Some(last_word) = text.last_chunk::<WORD_SIZE>() else {
         return !text.iter().fold(false, |found, b| found | (*b < 0x20) | (*b == b'"') | (*b == b'\\'));
     };
     // The last word may overlap the one before it, so no bytes are left over.
-    let (words, _) = text.as_chunks::<WORD>();
+    let (words, _) = text.as_chunks::<WORD_SIZE>();
     words.iter().fold(escape_flags(*last_word), |flags, word| flags | escape_flags(*word)) == 0
 }
 
@@ -72,9 +72,11 @@ pub fn needs_no_escapes(text: &[u8]) -> bool {
 fn escape_flags(bytes: [u8; 8]) -> u64 {
     let in_each_byte = |byte: u8| u64::from_ne_bytes([byte; 8]);
     // Subtracting the limit sets the top bit of a smaller byte. Bytes whose top bit was already set are masked out.
-    let below = |word: u64, limit: u8| word.wrapping_sub(in_each_byte(limit)) & !word & in_each_byte(0x80);
+    let flag_bytes_below = |word: u64, limit: u8| word.wrapping_sub(in_each_byte(limit)) & !word & in_each_byte(0x80);
     let word = u64::from_ne_bytes(bytes);
-    below(word, 0x20) | below(word ^ in_each_byte(b'"'), 1) | below(word ^ in_each_byte(b'\\'), 1)
+    flag_bytes_below(word, 0x20)
+        | flag_bytes_below(word ^ in_each_byte(b'"'), 1)
+        | flag_bytes_below(word ^ in_each_byte(b'\\'), 1)
 }
 
 /// Appends a string or a number with serde_json. This cannot fail, because it writes to memory.

@@ -102,7 +102,7 @@ fn generated_documents_are_read_edited_and_written_as_by_serde_json() {
     for _ in 0..DOCUMENTS {
         let (mut original, original_reference) = parse_both(&random_json(&mut random, 3));
         if let Some(map) = original.as_object_mut().filter(|_| random.one_in(2)) {
-            map.keep_json();
+            map.cache_json();
         }
         assert_same(&original, &original_reference);
         let (mut value, mut reference) = (original.clone(), original_reference.clone());

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 /// Events are similar if they are about the same object and have the same reason and type. Once similar events reach
 /// this many distinct messages, those with new messages are combined into a single event.
-const MAX_SIMILAR: usize = 10;
+const MAX_SIMILAR_EVENTS: usize = 10;
 /// Maximum time between two similar events. After a longer gap, counting starts again.
 const MAX_GAP: Duration = Duration::from_secs(600);
 /// Number of events about one object that can be written in a burst.
@@ -95,7 +95,7 @@ struct SimilarEvents {
 /// The recent events of one component.
 #[derive(Default)]
 pub(crate) struct EventCorrelator {
-    similar: LruCache<SeriesKey, SimilarEvents>,
+    similar_events: LruCache<SeriesKey, SimilarEvents>,
     rate_limits: LruCache<Subject, TokenBucket>,
 }
 
@@ -105,16 +105,17 @@ impl EventCorrelator {
     pub(crate) fn aggregate(&mut self, event: &mut EventRecord, now: Instant) -> SeriesKey {
         let (subject, reason) = (Subject::of(event), event.reason.clone());
         let mut key = SeriesKey { subject, reason, warning: event.warning, message: None, field_path: None };
-        let similar =
-            self.similar.get_or_insert_with(key.clone(), || SimilarEvents { messages: HashSet::new(), last_seen: now });
-        if now.saturating_duration_since(similar.last_seen) > MAX_GAP {
-            similar.messages.clear();
+        let similar_events = self
+            .similar_events
+            .get_or_insert_with(key.clone(), || SimilarEvents { messages: HashSet::new(), last_seen: now });
+        if now.saturating_duration_since(similar_events.last_seen) > MAX_GAP {
+            similar_events.messages.clear();
         }
-        similar.last_seen = now;
-        if similar.messages.len() + 1 < MAX_SIMILAR {
-            similar.messages.insert(event.message.clone());
+        similar_events.last_seen = now;
+        if similar_events.messages.len() + 1 < MAX_SIMILAR_EVENTS {
+            similar_events.messages.insert(event.message.clone());
         }
-        if similar.messages.contains(&event.message) {
+        if similar_events.messages.contains(&event.message) {
             key.message = Some(event.message.clone());
             key.field_path = event.involved_object.field_path.clone();
         } else {
@@ -124,9 +125,9 @@ impl EventCorrelator {
     }
 
     /// Returns true if an event about this object may be written now, and counts it.
-    pub(crate) fn admit(&mut self, subject: Subject, now: Instant) -> bool {
+    pub(crate) fn take_token(&mut self, subject: Subject, now: Instant) -> bool {
         let bucket = self.rate_limits.get_or_insert_with(subject, || TokenBucket::new(BURST, REFILL_INTERVAL));
-        let is_allowed = bucket.tokens(now) > 0;
+        let is_allowed = bucket.available_tokens(now) > 0;
         if is_allowed {
             bucket.take(1, now);
         }
@@ -189,10 +190,10 @@ mod tests {
         let mut correlator = EventCorrelator::default();
         let subject = |name: &str| Subject { name: Some(name.into()), ..Subject::of(&event_record("")) };
         let count_admitted = |correlator: &mut EventCorrelator| {
-            (0..100).filter(|_| correlator.admit(subject("a"), Instant::now())).count()
+            (0..100).filter(|_| correlator.take_token(subject("a"), Instant::now())).count()
         };
         assert_eq!(count_admitted(&mut correlator), 25);
-        assert!(correlator.admit(subject("b"), Instant::now()));
+        assert!(correlator.take_token(subject("b"), Instant::now()));
         tokio::time::advance(REFILL_INTERVAL * 2).await;
         assert_eq!(count_admitted(&mut correlator), 2);
     }

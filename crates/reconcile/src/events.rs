@@ -139,7 +139,7 @@ impl EventSink {
                 pending.push(PendingEvent { series: series.clone(), key, record });
             }
         }
-        pending.retain(|event| self.correlator.admit(event.key.subject.clone(), now));
+        pending.retain(|event| self.correlator.take_token(event.key.subject.clone(), now));
         pending
     }
 

@@ -95,7 +95,7 @@ impl Executor {
         let mut outcome = PlanOutcome::default();
         for step in &plan.steps {
             let result = match step {
-                PlanStep::Do(action) => self.run_action(action).await.map(|e| outcome.expectations.extend(e)),
+                PlanStep::Action(action) => self.run_action(action).await.map(|e| outcome.expectations.extend(e)),
                 PlanStep::Batch(actions) => self.run_in_rounds(actions.chunks(1), &mut outcome.expectations).await,
                 PlanStep::Replace(_, groups) => {
                     self.run_in_rounds(groups.iter().map(Vec::as_slice), &mut outcome.expectations).await
@@ -243,7 +243,7 @@ impl Executor {
 
     fn record_outcome(&self, events: Option<&OutcomeEvents>, name: &str, error: Option<&Status>) {
         let Some(events) = events else { return };
-        let (reason, text) = if error.is_some() { &events.failed } else { &events.done };
+        let (reason, text) = if error.is_some() { &events.on_failure } else { &events.on_success };
         if reason.is_empty() {
             return;
         }
@@ -306,14 +306,14 @@ impl Executor {
 
 /// Waits until the informers have observed a plan's writes. There is deliberately no time limit: planning with a view
 /// that lacks the controller's own writes would create duplicates.
-pub async fn await_visible(expectations: &[Expectation], informers: &[Arc<Informer>]) {
+pub async fn wait_for_expectations(expectations: &[Expectation], informers: &[Arc<Informer>]) {
     for expectation in expectations {
         let Some(informer) = informers.iter().find(|i| i.resource() == expectation.resource()) else { continue };
-        let visible = informer.wait_until(|store| expectation.is_satisfied(store));
-        tokio::pin!(visible);
-        if tokio::time::timeout(SLOW_INFORMER_THRESHOLD, &mut visible).await.is_err() {
+        let observation = informer.wait_until(|store| expectation.is_satisfied(store));
+        tokio::pin!(observation);
+        if tokio::time::timeout(SLOW_INFORMER_THRESHOLD, &mut observation).await.is_err() {
             tracing::warn!(?expectation, "still waiting for an informer to observe a write");
-            visible.await;
+            observation.await;
         }
     }
 }

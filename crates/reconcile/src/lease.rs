@@ -23,14 +23,14 @@ const MAX_BACKOFF: Duration = Duration::from_secs(10);
 /// the API is ready.
 pub async fn acquire(writer: Writer, name: &'static str, holder_identity: String, clock: Arc<dyn Clock>) {
     let mut failures = 0;
-    while let Err(status) = take_over(&writer, "kube-system", name, &holder_identity, clock.now()).await {
+    while let Err(status) = take_over_lease(&writer, "kube-system", name, &holder_identity, clock.now()).await {
         tracing::debug!(error = %status, "cannot acquire the lease yet");
         failures += 1;
         tokio::time::sleep(backoff(failures, MIN_BACKOFF, MAX_BACKOFF)).await;
     }
 }
 
-async fn take_over(
+async fn take_over_lease(
     writer: &Writer,
     namespace: &str,
     name: &str,

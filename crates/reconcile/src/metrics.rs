@@ -64,7 +64,7 @@ impl ControllerMetrics {
         self.panics.get_or_create(&ControllerLabel { controller }).get()
     }
 
-    pub(crate) fn add_panic(&self, controller: &'static str) {
+    pub(crate) fn record_panic(&self, controller: &'static str) {
         self.panics.get_or_create(&ControllerLabel { controller }).inc();
     }
 
@@ -86,12 +86,12 @@ impl Default for QueueMetrics {
 }
 
 impl QueueMetrics {
-    pub(crate) fn add(&self) {
+    pub(crate) fn record_enqueue(&self) {
         self.adds.inc();
         self.depth.inc();
     }
 
-    pub(crate) fn take(&self, waited: Duration) {
+    pub(crate) fn record_dequeue(&self, waited: Duration) {
         self.depth.dec();
         self.queue_durations.observe(waited.as_secs_f64());
     }

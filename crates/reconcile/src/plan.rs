@@ -68,9 +68,9 @@ pub struct OutcomeEvents {
     /// The object that the events are about.
     pub involved_object: ObjectReference,
     /// Reason and message after success.
-    pub done: (&'static str, String),
+    pub on_success: (&'static str, String),
     /// Reason and message after a failure. The error is appended to the message.
-    pub failed: (&'static str, String),
+    pub on_failure: (&'static str, String),
 }
 
 /// A change to make.
@@ -158,24 +158,24 @@ pub enum Precondition {
 #[derive(Debug, Clone, PartialEq)]
 pub enum PlanStep {
     /// A single action.
-    Do(Action),
+    Action(Action),
     /// Independent actions. They run concurrently in rounds of 1, 2, 4, ... actions, and a failure ends the batch. If
     /// every action would fail with the same error, only the first is therefore attempted.
     Batch(Vec<Action>),
     /// Groups of actions, where each group replaces one failed object. The actions in a group run in order. The
     /// runtime's rate limit determines how many groups run now; the key is planned again later for the remaining
     /// groups.
-    Replace(Spacing, Vec<Vec<Action>>),
+    Replace(ReplacementBackoff, Vec<Vec<Action>>),
     /// Continue only if this condition holds. Otherwise the plan ends, and the key is retried soon.
     Require(Precondition),
 }
 
 /// Determines how repeated replacements of failed objects are delayed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Spacing {
+pub enum ReplacementBackoff {
     /// The runtime delays the replacements: each time a plan for the key replaces an object, the delay before the next
     /// replacement doubles.
-    ByKey,
+    PerKey,
     /// The plan function itself delays the replacements, based on when each of the failed objects was created.
     InPlan,
 }
@@ -196,18 +196,18 @@ impl Plan {
     }
     /// Appends an action.
     pub fn add_action(&mut self, action: impl Into<Option<Action>>) {
-        self.steps.extend(action.into().map(PlanStep::Do));
+        self.steps.extend(action.into().map(PlanStep::Action));
     }
     /// Appends a batch.
-    pub fn batch(&mut self, actions: Vec<Action>) {
+    pub fn add_batch(&mut self, actions: Vec<Action>) {
         if !actions.is_empty() {
             self.steps.push(PlanStep::Batch(actions));
         }
     }
     /// Appends replacements of failed objects.
-    pub fn replace(&mut self, spacing: Spacing, groups: Vec<Vec<Action>>) {
+    pub fn add_replacements(&mut self, replacement_backoff: ReplacementBackoff, groups: Vec<Vec<Action>>) {
         if !groups.is_empty() {
-            self.steps.push(PlanStep::Replace(spacing, groups));
+            self.steps.push(PlanStep::Replace(replacement_backoff, groups));
         }
     }
     /// Appends a condition on the server's state.
@@ -247,7 +247,7 @@ impl Plan {
             Action::Delete { .. } | Action::Event(_) => false,
         };
         self.steps.iter().any(|step| match step {
-            PlanStep::Do(action) => writes_secret(action),
+            PlanStep::Action(action) => writes_secret(action),
             PlanStep::Batch(actions) => actions.iter().any(writes_secret),
             PlanStep::Replace(_, groups) => groups.iter().flatten().any(writes_secret),
             PlanStep::Require(_) => false,
@@ -281,7 +281,7 @@ where
         return Ok(None);
     }
     let (before, after) = (typed::to_value(old).map_err(Error::Encode)?, typed::to_value(new).map_err(Error::Encode)?);
-    let Some(mut patch) = typed::merge_diff(&before, &after) else { return Ok(None) };
+    let Some(mut patch) = typed::create_merge_patch(&before, &after) else { return Ok(None) };
     let meta = old.metadata();
     patch["metadata"]["resourceVersion"] = json!(meta.resource_version);
     let to = ObjectRef::typed::<K>(meta.namespace.clone().unwrap_or_default(), meta.name.clone().unwrap_or_default());
@@ -300,7 +300,7 @@ pub fn update_status<K: k8s_openapi::Resource>(
 ) -> Result<Option<Action>, Error> {
     let before = old.map(kybern_json::to_value).transpose().map_err(Error::Encode)?;
     let after = kybern_json::to_value(new).map_err(Error::Encode)?;
-    let Some(diff) = typed::merge_diff(&before.unwrap_or_else(|| json!({})), &after) else { return Ok(None) };
+    let Some(diff) = typed::create_merge_patch(&before.unwrap_or_else(|| json!({})), &after) else { return Ok(None) };
     Ok(Some(patch_status::<K>(object, diff)))
 }
 
@@ -361,7 +361,7 @@ pub fn describe(plan: &Plan) -> Value {
         .steps
         .iter()
         .map(|step| match step {
-            PlanStep::Do(action) => describe_action(action),
+            PlanStep::Action(action) => describe_action(action),
             PlanStep::Batch(actions) => json!({"batch": actions.iter().map(describe_action).collect::<Vec<_>>()}),
             PlanStep::Replace(_, groups) => {
                 let groups = groups.iter().map(|group| group.iter().map(describe_action).collect::<Vec<_>>());
@@ -410,8 +410,8 @@ fn describe_action(action: &Action) -> Value {
             if let Some(uid) = &options.uid {
                 description["uid"] = json!(uid);
             }
-            if let Some(grace) = options.grace {
-                description["grace"] = json!(grace);
+            if let Some(grace_period_seconds) = options.grace_period_seconds {
+                description["grace"] = json!(grace_period_seconds);
             }
             if let Some(Propagation::Orphan | Propagation::Foreground) = options.propagation {
                 description["propagation"] = json!(options.propagation);

@@ -178,13 +178,13 @@ impl<K: Clone + Eq + Hash + Ord> WorkQueue<K> {
                 let mut state = self.state.lock();
                 let now = Instant::now();
                 state.enqueue_due(now);
-                if let Some(key) = state.take(now) {
+                if let Some(key) = state.dequeue(now) {
                     if !state.queued.is_empty() {
                         self.changed.notify_one();
                     }
                     return key;
                 }
-                state.next_wake(now)
+                state.next_wake_time(now)
             };
             match wake_at {
                 Some(at) => {
@@ -227,7 +227,7 @@ impl<K: Clone + Eq + Hash + Ord> State<K> {
         }
         if is_external_change {
             let retry_at = history.urgent_retry_at();
-            self.delay(key, retry_at);
+            self.enqueue_at(key, retry_at);
         }
         is_external_change
     }
@@ -236,7 +236,7 @@ impl<K: Clone + Eq + Hash + Ord> State<K> {
     fn enqueue(&mut self, key: K) -> bool {
         let Entry::Vacant(entry) = self.queued.entry(key.clone()) else { return false };
         entry.insert(Instant::now());
-        self.metrics.add();
+        self.metrics.record_enqueue();
         match self.histories.get(&key) {
             Some(history) if history.tokens > 0 && history.urgent => self.retries.push_front(key),
             Some(history) if history.tokens > 0 => self.retries.push_back(key),
@@ -245,22 +245,22 @@ impl<K: Clone + Eq + Hash + Ord> State<K> {
         true
     }
 
-    fn take(&mut self, now: Instant) -> Option<K> {
+    fn dequeue(&mut self, now: Instant) -> Option<K> {
         let pop_retry = |state: &mut Self| {
-            let has_token = state.bucket.tokens(now) > 0;
+            let has_token = state.bucket.available_tokens(now) > 0;
             if has_token { state.retries.pop_front() } else { None }
         };
         let key = self.ready.pop_front().or_else(|| pop_retry(self))?;
         if let Some(queued_at) = self.queued.remove(&key) {
-            self.metrics.take(now.saturating_duration_since(queued_at));
+            self.metrics.record_dequeue(now.saturating_duration_since(queued_at));
         }
         self.in_progress.insert(key.clone(), Vec::new());
         Some(key)
     }
 
-    fn next_wake(&self, now: Instant) -> Option<Instant> {
+    fn next_wake_time(&self, now: Instant) -> Option<Instant> {
         let next_due_at = self.delayed.first().map(|(at, _)| *at);
-        let next_token_at = (!self.retries.is_empty()).then(|| self.bucket.next_token(now));
+        let next_token_at = (!self.retries.is_empty()).then(|| self.bucket.next_token_at(now));
         next_due_at.into_iter().chain(next_token_at).min()
     }
 
@@ -269,7 +269,7 @@ impl<K: Clone + Eq + Hash + Ord> State<K> {
         let previous = self.histories.remove(key);
         let has_failed = matches!(result, WorkResult::Stale(_) | WorkResult::Failed(_));
         if !has_failed {
-            self.bucket.give_back(previous.as_ref().map_or(0, |history| history.tokens), now);
+            self.bucket.refund(previous.as_ref().map_or(0, |history| history.tokens), now);
         }
         if let Some(mut history) = self.next_history(previous, result, now) {
             if causes.iter().any(|cause| history.is_external_change(*cause)) {
@@ -280,13 +280,13 @@ impl<K: Clone + Eq + Hash + Ord> State<K> {
             self.histories.insert(key.clone(), history);
             if !retry_delay.is_zero() {
                 self.cancel_delay(key);
-                return self.delay(key.clone(), now + retry_delay);
+                return self.enqueue_at(key.clone(), now + retry_delay);
             }
         }
         if !causes.is_empty() || requeue_after.is_some_and(|delay| delay.is_zero()) {
             self.enqueue(key.clone());
         } else if let Some(delay) = requeue_after {
-            self.delay(key.clone(), now + delay);
+            self.enqueue_at(key.clone(), now + delay);
         }
     }
 
@@ -341,7 +341,7 @@ impl<K: Clone + Eq + Hash + Ord> State<K> {
     }
 
     /// Queues a key at the time `at`, unless it is already scheduled for an earlier time.
-    fn delay(&mut self, key: K, at: Instant) {
+    fn enqueue_at(&mut self, key: K, at: Instant) {
         if self.due_at_by_key.get(&key).is_some_and(|earlier| *earlier <= at) {
             return;
         }

@@ -5,7 +5,7 @@
 //! objects ([`ReplacementLimiter`]).
 
 use crate::def::Key;
-use crate::plan::{Plan, PlanStep, Spacing};
+use crate::plan::{Plan, PlanStep, ReplacementBackoff};
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::time::Duration;
@@ -19,7 +19,7 @@ pub(crate) fn backoff(failures: u32, initial: Duration, max: Duration) -> Durati
 /// A token bucket.
 #[derive(Debug, Clone)]
 pub(crate) struct TokenBucket {
-    size: u32,
+    capacity: u32,
     /// Interval at which tokens are added.
     refill_interval: Duration,
     /// The time at which the bucket is full again if no more tokens are taken.
@@ -28,28 +28,28 @@ pub(crate) struct TokenBucket {
 
 impl TokenBucket {
     /// Creates a full bucket.
-    pub(crate) fn new(size: u32, refill_interval: Duration) -> Self {
-        Self { size, refill_interval, full_at: Instant::now() }
+    pub(crate) fn new(capacity: u32, refill_interval: Duration) -> Self {
+        Self { capacity, refill_interval, full_at: Instant::now() }
     }
     /// Returns the number of available tokens.
-    pub(crate) fn tokens(&self, now: Instant) -> u32 {
+    pub(crate) fn available_tokens(&self, now: Instant) -> u32 {
         let time_until_full = self.full_at.saturating_duration_since(now);
         let missing_tokens = time_until_full.as_nanos().div_ceil(self.refill_interval.as_nanos().max(1));
-        self.size.saturating_sub(u32::try_from(missing_tokens).unwrap_or(u32::MAX))
+        self.capacity.saturating_sub(u32::try_from(missing_tokens).unwrap_or(u32::MAX))
     }
     /// Returns the earliest time, from `now` on, at which a token is available.
-    pub(crate) fn next_token(&self, now: Instant) -> Instant {
-        let refill_all_but_one = self.refill_interval.saturating_mul(self.size.saturating_sub(1));
+    pub(crate) fn next_token_at(&self, now: Instant) -> Instant {
+        let refill_all_but_one = self.refill_interval.saturating_mul(self.capacity.saturating_sub(1));
         self.full_at.checked_sub(refill_all_but_one).unwrap_or(now).max(now)
     }
     /// Takes `tokens` tokens, or as many as are available.
     pub(crate) fn take(&mut self, tokens: u32, now: Instant) {
-        let full_at_if_empty = now + self.refill_interval.saturating_mul(self.size);
-        self.full_at =
-            (self.full_at.max(now) + self.refill_interval.saturating_mul(tokens.min(self.size))).min(full_at_if_empty);
+        let full_at_if_empty = now + self.refill_interval.saturating_mul(self.capacity);
+        self.full_at = (self.full_at.max(now) + self.refill_interval.saturating_mul(tokens.min(self.capacity)))
+            .min(full_at_if_empty);
     }
     /// Puts tokens back into the bucket.
-    pub(crate) fn give_back(&mut self, tokens: u32, now: Instant) {
+    pub(crate) fn refund(&mut self, tokens: u32, now: Instant) {
         self.full_at = self.full_at.checked_sub(self.refill_interval.saturating_mul(tokens)).unwrap_or(now);
     }
 }
@@ -60,7 +60,7 @@ const MIN_BACKOFF: Duration = Duration::from_secs(1);
 /// Maximum delay between replacements for a key.
 const MAX_BACKOFF: Duration = Duration::from_secs(300);
 /// Maximum number of replacements in a single plan.
-const MAX_PER_PLAN: u32 = 25;
+const MAX_REPLACEMENTS_PER_PLAN: u32 = 25;
 /// Number of replacements that a controller can make in a burst, across all keys.
 const BURST: u32 = 100;
 /// Interval after which a controller may make one more replacement.
@@ -74,22 +74,22 @@ pub(crate) struct ReplacementLimiter(Mutex<LimiterState>);
 
 struct LimiterState {
     bucket: TokenBucket,
-    series_by_key: HashMap<Key, Series>,
+    series_by_key: HashMap<Key, ReplacementSeries>,
 }
 
 /// Consecutive replacements for one key.
 #[derive(Clone, Copy)]
-struct Series {
+struct ReplacementSeries {
     count: u32,
     last_replaced_at: Instant,
 }
 
-impl Series {
-    fn next_allowed(self) -> Instant {
+impl ReplacementSeries {
+    fn next_allowed_at(self) -> Instant {
         self.last_replaced_at + backoff(self.count, MIN_BACKOFF, MAX_BACKOFF)
     }
     /// Returns true if no object has failed for twice the maximum delay. The next failure then starts a new series.
-    fn is_over(self, now: Instant) -> bool {
+    fn is_expired(self, now: Instant) -> bool {
         now.saturating_duration_since(self.last_replaced_at) > MAX_BACKOFF * 2
     }
 }
@@ -106,28 +106,28 @@ impl Default for ReplacementLimiter {
 impl ReplacementLimiter {
     /// Removes from `plan` the replacements that are not allowed yet, and requeues the key so that they run later.
     /// Returns true if any were removed.
-    pub(crate) fn limit(&self, key: &Key, plan: &mut Plan) -> bool {
+    pub(crate) fn postpone_excess(&self, key: &Key, plan: &mut Plan) -> bool {
         if !plan.steps.iter().any(|step| matches!(step, PlanStep::Replace(..))) {
             return false;
         }
         let mut state = self.0.lock();
         let now = Instant::now();
-        state.series_by_key.retain(|_, series| !series.is_over(now));
-        let (mut spaced_replacements, mut requeue_at) = (0, None::<Instant>);
+        state.series_by_key.retain(|_, series| !series.is_expired(now));
+        let (mut per_key_replacements, mut requeue_at) = (0, None::<Instant>);
         let (next_allowed_at, tokens) =
-            (state.series_by_key.get(key).map(|s| s.next_allowed()), state.bucket.tokens(now));
-        let mut remaining_tokens = tokens.min(MAX_PER_PLAN);
+            (state.series_by_key.get(key).map(|s| s.next_allowed_at()), state.bucket.available_tokens(now));
+        let mut remaining_tokens = tokens.min(MAX_REPLACEMENTS_PER_PLAN);
         plan.steps.retain_mut(|step| {
-            let PlanStep::Replace(spacing, groups) = step else { return true };
-            let is_spaced_by_key = *spacing == Spacing::ByKey;
-            if let Some(next_allowed_at) = next_allowed_at.filter(|at| is_spaced_by_key && *at > now) {
+            let PlanStep::Replace(replacement_backoff, groups) = step else { return true };
+            let has_per_key_backoff = *replacement_backoff == ReplacementBackoff::PerKey;
+            if let Some(next_allowed_at) = next_allowed_at.filter(|at| has_per_key_backoff && *at > now) {
                 requeue_at = Some(requeue_at.map_or(next_allowed_at, |at| at.min(next_allowed_at)));
                 return false;
             }
             let requested = u32::try_from(groups.len()).unwrap_or(u32::MAX);
             let allowed = requested.min(remaining_tokens);
             remaining_tokens -= allowed;
-            spaced_replacements += if is_spaced_by_key { allowed } else { 0 };
+            per_key_replacements += if has_per_key_backoff { allowed } else { 0 };
             if allowed < requested {
                 groups.truncate(allowed as usize);
                 let retry_at = now + MIN_BACKOFF;
@@ -135,10 +135,10 @@ impl ReplacementLimiter {
             }
             !groups.is_empty()
         });
-        state.bucket.take(tokens.min(MAX_PER_PLAN) - remaining_tokens, now);
-        if spaced_replacements > 0 {
+        state.bucket.take(tokens.min(MAX_REPLACEMENTS_PER_PLAN) - remaining_tokens, now);
+        if per_key_replacements > 0 {
             let count = state.series_by_key.get(key).map_or(1, |s| s.count.saturating_add(1));
-            state.series_by_key.insert(key.clone(), Series { count, last_replaced_at: now });
+            state.series_by_key.insert(key.clone(), ReplacementSeries { count, last_replaced_at: now });
         }
         if let Some(at) = requeue_at {
             plan.requeue_after(at.saturating_duration_since(now));
@@ -158,19 +158,19 @@ mod tests {
     async fn token_bucket_empties_refills_and_accepts_returned_tokens() {
         let mut bucket = TokenBucket::new(3, SECOND);
         let now = Instant::now();
-        assert_eq!((bucket.tokens(now), bucket.next_token(now)), (3, now));
+        assert_eq!((bucket.available_tokens(now), bucket.next_token_at(now)), (3, now));
         bucket.take(2, now);
-        assert_eq!((bucket.tokens(now), bucket.next_token(now)), (1, now));
+        assert_eq!((bucket.available_tokens(now), bucket.next_token_at(now)), (1, now));
         bucket.take(9, now);
-        assert_eq!((bucket.tokens(now), bucket.next_token(now)), (0, now + SECOND));
-        assert_eq!(bucket.tokens(now + SECOND * 2), 2);
-        bucket.give_back(1, now);
-        assert_eq!(bucket.tokens(now), 1);
-        bucket.give_back(100, now);
-        assert_eq!(bucket.tokens(now), 3);
+        assert_eq!((bucket.available_tokens(now), bucket.next_token_at(now)), (0, now + SECOND));
+        assert_eq!(bucket.available_tokens(now + SECOND * 2), 2);
+        bucket.refund(1, now);
+        assert_eq!(bucket.available_tokens(now), 1);
+        bucket.refund(100, now);
+        assert_eq!(bucket.available_tokens(now), 3);
     }
 
-    fn replacement_plan(count: usize, spacing: Spacing) -> Plan {
+    fn replacement_plan(count: usize, replacement_backoff: ReplacementBackoff) -> Plan {
         let event = EventRecord {
             involved_object: Default::default(),
             warning: false,
@@ -178,14 +178,19 @@ mod tests {
             message: String::new(),
         };
         let mut plan = Plan::none();
-        plan.replace(spacing, vec![vec![Action::Event(event)]; count]);
+        plan.add_replacements(replacement_backoff, vec![vec![Action::Event(event)]; count]);
         plan
     }
 
     /// Returns the number of replacements left in a plan, and the seconds until the next plan.
-    fn apply_limit(limiter: &ReplacementLimiter, key: &str, count: usize, spacing: Spacing) -> (usize, Option<u64>) {
-        let mut plan = replacement_plan(count, spacing);
-        limiter.limit(&Key::new("n", key), &mut plan);
+    fn apply_limit(
+        limiter: &ReplacementLimiter,
+        key: &str,
+        count: usize,
+        replacement_backoff: ReplacementBackoff,
+    ) -> (usize, Option<u64>) {
+        let mut plan = replacement_plan(count, replacement_backoff);
+        limiter.postpone_excess(&Key::new("n", key), &mut plan);
         let counts =
             plan.steps.iter().map(|step| if let PlanStep::Replace(_, groups) = step { groups.len() } else { 0 });
         (counts.sum(), plan.requeue.map(|d| d.as_secs()))
@@ -196,25 +201,25 @@ mod tests {
         let limiter = ReplacementLimiter::default();
         let mut allowed_at = Vec::new();
         for second in 0..600 {
-            if apply_limit(&limiter, "a", 1, Spacing::ByKey).0 == 1 {
+            if apply_limit(&limiter, "a", 1, ReplacementBackoff::PerKey).0 == 1 {
                 allowed_at.push(second);
             }
             tokio::time::advance(SECOND).await;
         }
         assert_eq!(allowed_at, [0, 1, 3, 7, 15, 31, 63, 127, 255, 511]);
-        assert_eq!(apply_limit(&limiter, "b", 1, Spacing::ByKey), (1, None), "another key does not wait");
+        assert_eq!(apply_limit(&limiter, "b", 1, ReplacementBackoff::PerKey), (1, None), "another key does not wait");
         tokio::time::advance(MAX_BACKOFF * 3).await;
-        assert_eq!(apply_limit(&limiter, "a", 1, Spacing::ByKey), (1, None));
-        assert_eq!(apply_limit(&limiter, "a", 1, Spacing::ByKey), (0, Some(1)), "the backoff was reset");
+        assert_eq!(apply_limit(&limiter, "a", 1, ReplacementBackoff::PerKey), (1, None));
+        assert_eq!(apply_limit(&limiter, "a", 1, ReplacementBackoff::PerKey), (0, Some(1)), "the backoff was reset");
     }
 
     #[tokio::test(start_paused = true)]
     async fn replacements_across_keys_are_limited_by_the_token_bucket() {
         let limiter = ReplacementLimiter::default();
         let allowed_counts: Vec<usize> =
-            (0..6).map(|key| apply_limit(&limiter, &key.to_string(), 500, Spacing::InPlan).0).collect();
+            (0..6).map(|key| apply_limit(&limiter, &key.to_string(), 500, ReplacementBackoff::InPlan).0).collect();
         assert_eq!(allowed_counts, [25, 25, 25, 25, 0, 0]);
         tokio::time::advance(SECOND).await;
-        assert_eq!(apply_limit(&limiter, "0", 500, Spacing::InPlan), (10, Some(1)));
+        assert_eq!(apply_limit(&limiter, "0", 500, ReplacementBackoff::InPlan), (10, Some(1)));
     }
 }

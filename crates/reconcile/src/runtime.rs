@@ -2,7 +2,7 @@
 
 use crate::def::{ControllerDef, Key, KeyFn, Watch};
 use crate::events::EventRecorder;
-use crate::executor::{Executor, PlanFailure, PlanOutcome, await_visible};
+use crate::executor::{Executor, PlanFailure, PlanOutcome, wait_for_expectations};
 use crate::metrics::ControllerMetrics;
 use crate::plan::describe;
 use crate::queue::{UNKNOWN_REVISION, WorkQueue, WorkResult};
@@ -131,7 +131,7 @@ impl Runtime {
             informer.add_handler(Box::new(move |delta| {
                 let Some(controller) = controller.upgrade() else { return false };
                 if let Some(delta) = delta {
-                    controller.add_keys(&key_fn, delta);
+                    controller.enqueue_affected_keys(&key_fn, delta);
                 }
                 true
             }));
@@ -141,7 +141,8 @@ impl Runtime {
         controller.def.initial_keys.iter().cloned().for_each(|key| controller.queue.add(key));
         for _ in 0..controller.def.workers.max(1) {
             let span = tracing::info_span!("controller", name = controller.def.name);
-            tasks.spawn(cancel.clone().run_until_cancelled_owned(Arc::clone(&controller).work().instrument(span)));
+            tasks
+                .spawn(cancel.clone().run_until_cancelled_owned(Arc::clone(&controller).run_worker().instrument(span)));
         }
         tasks.join_all().await;
     }
@@ -163,7 +164,7 @@ struct Controller {
 
 impl Controller {
     /// Queues the keys that a change affects.
-    fn add_keys(&self, key_fn: &KeyFn, delta: &Delta) {
+    fn enqueue_affected_keys(&self, key_fn: &KeyFn, delta: &Delta) {
         // The revision of a deletion is unknown.
         let revision = delta.new.as_ref().map_or(UNKNOWN_REVISION, |item| item.object.revision);
         match catch_unwind(AssertUnwindSafe(|| key_fn(delta, &View::new(Arc::clone(&self.sources))))) {
@@ -185,7 +186,7 @@ impl Controller {
         }
     }
 
-    async fn work(self: Arc<Self>) {
+    async fn run_worker(self: Arc<Self>) {
         loop {
             let key = self.queue.next().await;
             let outcome = AssertUnwindSafe(self.reconcile(&key)).catch_unwind().await;
@@ -201,7 +202,7 @@ impl Controller {
     fn report_panic(&self, object: &str, panic: &(dyn Any + Send)) {
         let message = kybern_supervise::message(panic);
         tracing::error!(controller = self.def.name, object, panic = message, "panic during reconciliation");
-        self.metrics.add_panic(self.def.name);
+        self.metrics.record_panic(self.def.name);
     }
 
     /// Plans and executes the changes for a key. Returns the result, and when to plan the key again.
@@ -219,7 +220,7 @@ impl Controller {
                 return (WorkResult::Failed(Vec::new()), None);
             }
         };
-        let has_postponed_replacements = self.replacement_limiter.limit(key, &mut plan);
+        let has_postponed_replacements = self.replacement_limiter.postpone_excess(key, &mut plan);
         if plan.is_empty() {
             self.clear_failure(key, has_postponed_replacements);
             return (WorkResult::Idle, plan.requeue);
@@ -230,7 +231,7 @@ impl Controller {
             tracing::debug!(%key, plan = %describe(&plan), "executing the plan");
         }
         let outcome = self.executor.execute(&plan).await;
-        await_visible(&outcome.expectations, &self.informers).await;
+        wait_for_expectations(&outcome.expectations, &self.informers).await;
         (self.finish_plan(key, outcome, has_postponed_replacements), plan.requeue)
     }
 

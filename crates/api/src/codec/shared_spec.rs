@@ -79,8 +79,8 @@ fn object_with_spec(spec_json: &str) -> String {
 fn take_spec(mut tree: Value) -> Option<Map> {
     let Value::Object(mut spec) = tree::remove(&mut tree, "spec")? else { return None };
     let items = spec.values_mut().filter_map(Value::as_array_mut).flatten();
-    items.filter_map(Value::as_object_mut).for_each(Map::keep_json);
-    spec.keep_json();
+    items.filter_map(Value::as_object_mut).for_each(Map::cache_json);
+    spec.cache_json();
     Some(spec)
 }
 

@@ -75,7 +75,7 @@ pub fn changes(node: &SchemaNode, old: Option<&Value>, new: &Value, scope: Owner
             |walk: &mut Walk| walk.compare_element(Element::Field(key), node, old_value, new_value, always_present);
         // The cache key is the spec's JSON text, which the codec keeps only for specs that several objects share.
         let shared_spec =
-            new_object_type.filter(|_| key == "spec").and_then(|name| Some((name, as_map(new_value)?.kept_json()?)));
+            new_object_type.filter(|_| key == "spec").and_then(|name| Some((name, as_map(new_value)?.cached_json()?)));
         match shared_spec {
             Some((type_name, json)) => walk.compare_cached(type_name, json, &compare),
             None => compare(&mut walk),

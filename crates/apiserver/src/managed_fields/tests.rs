@@ -94,7 +94,7 @@ fn a_shared_spec_gives_a_new_object_the_same_fields_as_an_unshared_one() {
     for spec in specs.iter().chain(&specs) {
         let pod = json!({"metadata": {"labels": {"a": "b"}}, "spec": spec, "status": {"phase": "Pending"}});
         let mut shared_pod = pod.clone();
-        shared_pod["spec"].as_object_mut().expect("a spec").keep_json();
+        shared_pod["spec"].as_object_mut().expect("a spec").cache_json();
         for scope in [OwnershipScope::Whole, OwnershipScope::WithoutStatus, OwnershipScope::StatusOnly] {
             assert_eq!(changes(&node, None, &shared_pod, scope), changes(&node, None, &pod, scope), "{spec}");
         }

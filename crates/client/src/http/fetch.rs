@@ -28,7 +28,7 @@ pub struct Fetcher {
 }
 
 /// The error from a failed request, and whether a retry may succeed.
-struct Failure {
+struct FetchError {
     message: String,
     retryable: bool,
 }
@@ -65,7 +65,7 @@ impl Fetcher {
         let mut next_delay = self.retry_delay;
         for _ in 1..MAX_ATTEMPTS {
             match (self.send_once(method.clone(), url, token, body.clone()).await, next_delay) {
-                (Err(Failure { retryable: true, .. }), Some(delay)) => {
+                (Err(FetchError { retryable: true, .. }), Some(delay)) => {
                     tokio::time::sleep(delay).await;
                     next_delay = Some(delay + delay / 2);
                 }
@@ -75,9 +75,15 @@ impl Fetcher {
         self.send_once(method, url, token, body).await.map(Into::into).map_err(|f| f.message)
     }
 
-    async fn send_once(&self, method: Method, url: &str, token: Option<&str>, body: Bytes) -> Result<Bytes, Failure> {
-        let permanent = |message: String| Failure { message: format!("{url}: {message}"), retryable: false };
-        let transient = |message: String| Failure { message: format!("{url}: {message}"), retryable: true };
+    async fn send_once(
+        &self,
+        method: Method,
+        url: &str,
+        token: Option<&str>,
+        body: Bytes,
+    ) -> Result<Bytes, FetchError> {
+        let permanent_error = |message: String| FetchError { message: format!("{url}: {message}"), retryable: false };
+        let transient_error = |message: String| FetchError { message: format!("{url}: {message}"), retryable: true };
         // Accept any media type, because some OIDC issuers serve tokens as application/jwt, not as JSON.
         let mut request = Request::builder().method(method).uri(url).header(header::ACCEPT, "application/json, */*");
         if !body.is_empty() {
@@ -86,22 +92,22 @@ impl Fetcher {
         if let Some(token) = token {
             request = request.header(header::AUTHORIZATION, format!("Bearer {token}"));
         }
-        let request = request.body(Full::new(body)).map_err(|e| permanent(e.to_string()))?;
+        let request = request.body(Full::new(body)).map_err(|e| permanent_error(e.to_string()))?;
         let exchange = async {
-            let response = self.client.request(request).await.map_err(|e| transient(super::error_chain(&e)))?;
+            let response = self.client.request(request).await.map_err(|e| transient_error(super::error_chain(&e)))?;
             let status = response.status();
             if !status.is_success() {
                 let retryable = status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS;
-                return Err(Failure { retryable, ..permanent(format!("HTTP {status}")) });
+                return Err(FetchError { retryable, ..permanent_error(format!("HTTP {status}")) });
             }
             let body = Limited::new(response.into_body(), MAX_RESPONSE_SIZE)
                 .collect()
                 .await
-                .map_err(|e| permanent(e.to_string()))?;
+                .map_err(|e| permanent_error(e.to_string()))?;
             Ok(body.to_bytes())
         };
         let result = tokio::time::timeout(self.timeout, exchange).await;
-        result.unwrap_or_else(|_| Err(transient(format!("no response within {:?}", self.timeout))))
+        result.unwrap_or_else(|_| Err(transient_error(format!("no response within {:?}", self.timeout))))
     }
 }
 

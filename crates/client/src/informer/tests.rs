@@ -150,7 +150,7 @@ async fn closed_subscribers_are_removed_even_without_changes() {
     for _ in 0..100 {
         fixture.informer.subscribe();
     }
-    assert_eq!(fixture.informer.shared.lock().subscribers.len(), 1);
+    assert_eq!(fixture.informer.state.lock().subscribers.len(), 1);
 }
 
 #[tokio::test(start_paused = true)]

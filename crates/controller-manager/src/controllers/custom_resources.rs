@@ -165,7 +165,7 @@ fn plan_cleanup(context: &PlanContext<'_>, key: &Key, resources: &[Resource]) ->
                 item,
                 ("True", "InstanceDeletionInProgress", message),
             ));
-            plan.batch(deletions);
+            plan.add_batch(deletions);
             return Ok(plan);
         }
         plan.require(Precondition::Empty { resources: vec![resource], namespace: SmolStr::default() });

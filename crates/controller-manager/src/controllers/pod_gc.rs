@@ -115,8 +115,11 @@ fn plan(context: &PlanContext<'_>, key: &Key, missing_nodes: &MissingNodes) -> R
         plan.require(Precondition::Absent { object: ObjectRef::typed::<Node>("", node_name), uid: SmolStr::default() });
     }
     plan.extend(mark_failed(context, item, reason)?);
-    let options =
-        DeleteOptions { uid: Some(item.object.metadata.uid.to_string()), grace: Some(0), ..DeleteOptions::default() };
+    let options = DeleteOptions {
+        uid: Some(item.object.metadata.uid.to_string()),
+        grace_period_seconds: Some(0),
+        ..DeleteOptions::default()
+    };
     let to = ObjectRef::typed::<Pod>(key.namespace.clone(), key.name.clone());
     plan.add_action(Action::Delete { to, options, events: None });
     Ok(plan)
@@ -133,7 +136,7 @@ fn collect_terminated_pods(view: &View, limit: usize) -> Plan {
     let surplus = terminated_pods.len().saturating_sub(limit).min(MAX_DELETIONS_PER_PLAN);
     terminated_pods.sort_by_key(|i| (i.object.metadata.creation_timestamp, i.object.metadata.name.clone()));
     let resource = typed::resource::<Pod>();
-    plan.batch(terminated_pods.into_iter().take(surplus).map(|i| delete(&resource, &i.object, None)).collect());
+    plan.add_batch(terminated_pods.into_iter().take(surplus).map(|i| delete(&resource, &i.object, None)).collect());
     plan
 }
 

@@ -154,7 +154,7 @@ impl Sim {
     async fn execute(&self, plan: Plan, check: Check<'_>) {
         for step in plan.steps {
             let single_steps = match step {
-                PlanStep::Batch(actions) => actions.into_iter().map(PlanStep::Do).collect(),
+                PlanStep::Batch(actions) => actions.into_iter().map(PlanStep::Action).collect(),
                 other => vec![other],
             };
             for step in single_steps {

@@ -72,7 +72,7 @@ impl Cluster {
     async fn kill_pod(&self, name: &str) {
         let pods = typed::resource::<Pod>();
         let path = ObjectPath { resource: &pods, namespace: "default", name, subresource: "" };
-        let options = DeleteOptions { grace: Some(0), ..DeleteOptions::default() };
+        let options = DeleteOptions { grace_period_seconds: Some(0), ..DeleteOptions::default() };
         self.writer.delete(path, &options).await.expect("delete");
     }
     /// Creates two nodes and an exclusive (ReadWriteOnce) volume with its claim.

@@ -7,9 +7,9 @@ use std::{slice, vec};
 
 /// An iterator over either representation of the members.
 #[derive(Debug, Clone)]
-enum Either<F, M> {
-    Few(F),
-    Many(M),
+enum Either<V, T> {
+    Vector(V),
+    Tree(T),
 }
 
 /// An iterator over references to a map's members.
@@ -20,8 +20,8 @@ impl<'a> Iter<'a> {
     #[inline]
     pub(super) fn new(members: &'a Members) -> Self {
         Self(match members {
-            Members::Few(members) => Either::Few(members.iter()),
-            Members::Many(members) => Either::Many(members.iter()),
+            Members::Vector(members) => Either::Vector(members.iter()),
+            Members::Tree(members) => Either::Tree(members.iter()),
         })
     }
 }
@@ -32,15 +32,15 @@ impl<'a> Iterator for Iter<'a> {
     #[inline]
     fn next(&mut self) -> Option<Self::Item> {
         match &mut self.0 {
-            Either::Few(members) => members.next().map(|(key, value)| (key, value)),
-            Either::Many(members) => members.next(),
+            Either::Vector(members) => members.next().map(|(key, value)| (key, value)),
+            Either::Tree(members) => members.next(),
         }
     }
 
     fn size_hint(&self) -> (usize, Option<usize>) {
         match &self.0 {
-            Either::Few(members) => members.size_hint(),
-            Either::Many(members) => members.size_hint(),
+            Either::Vector(members) => members.size_hint(),
+            Either::Tree(members) => members.size_hint(),
         }
     }
 }
@@ -48,8 +48,8 @@ impl<'a> Iterator for Iter<'a> {
 impl DoubleEndedIterator for Iter<'_> {
     fn next_back(&mut self) -> Option<Self::Item> {
         match &mut self.0 {
-            Either::Few(members) => members.next_back().map(|(key, value)| (key, value)),
-            Either::Many(members) => members.next_back(),
+            Either::Vector(members) => members.next_back().map(|(key, value)| (key, value)),
+            Either::Tree(members) => members.next_back(),
         }
     }
 }
@@ -63,13 +63,13 @@ pub struct IterMut<'a>(Either<slice::IterMut<'a, (String, Value)>, btree_map::It
 impl<'a> IterMut<'a> {
     pub(super) fn new(members: &'a mut Members) -> Self {
         Self(match members {
-            Members::Few(members) => Either::Few(members.iter_mut()),
-            Members::Many(members) => Either::Many(members.iter_mut()),
+            Members::Vector(members) => Either::Vector(members.iter_mut()),
+            Members::Tree(members) => Either::Tree(members.iter_mut()),
         })
     }
 
     pub(super) fn empty() -> Self {
-        Self(Either::Few(slice::IterMut::default()))
+        Self(Either::Vector(slice::IterMut::default()))
     }
 }
 
@@ -79,8 +79,8 @@ impl<'a> Iterator for IterMut<'a> {
     #[inline]
     fn next(&mut self) -> Option<Self::Item> {
         match &mut self.0 {
-            Either::Few(members) => members.next().map(|(key, value)| (&*key, value)),
-            Either::Many(members) => members.next(),
+            Either::Vector(members) => members.next().map(|(key, value)| (&*key, value)),
+            Either::Tree(members) => members.next(),
         }
     }
 }
@@ -92,8 +92,8 @@ pub struct IntoIter(Either<vec::IntoIter<(String, Value)>, btree_map::IntoIter<S
 impl IntoIter {
     pub(super) fn new(members: Members) -> Self {
         Self(match members {
-            Members::Few(members) => Either::Few(members.into_iter()),
-            Members::Many(members) => Either::Many(members.into_iter()),
+            Members::Vector(members) => Either::Vector(members.into_iter()),
+            Members::Tree(members) => Either::Tree(members.into_iter()),
         })
     }
 }
@@ -103,8 +103,8 @@ impl Iterator for IntoIter {
 
     fn next(&mut self) -> Option<Self::Item> {
         match &mut self.0 {
-            Either::Few(members) => members.next(),
-            Either::Many(members) => members.next(),
+            Either::Vector(members) => members.next(),
+            Either::Tree(members) => members.next(),
         }
     }
 }

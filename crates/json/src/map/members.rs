@@ -6,18 +6,18 @@ use std::collections::BTreeMap;
 
 /// Maximum number of members in a vector. Inserting into a vector takes linear time, so building a large map in one
 /// would take quadratic time.
-const MAX_FEW: usize = 32;
+const MAX_VECTOR_LEN: usize = 32;
 
 /// A map's members, sorted by key.
 #[derive(Clone)]
 pub(super) enum Members {
-    Few(Vec<(String, Value)>),
-    Many(BTreeMap<String, Value>),
+    Vector(Vec<(String, Value)>),
+    Tree(BTreeMap<String, Value>),
 }
 
 impl Default for Members {
     fn default() -> Self {
-        Self::Few(Vec::new())
+        Self::Vector(Vec::new())
     }
 }
 
@@ -25,32 +25,34 @@ impl Members {
     #[inline]
     pub(super) fn len(&self) -> usize {
         match self {
-            Self::Few(members) => members.len(),
-            Self::Many(members) => members.len(),
+            Self::Vector(members) => members.len(),
+            Self::Tree(members) => members.len(),
         }
     }
 
     #[inline]
     pub(super) fn get(&self, key: &str) -> Option<(&String, &Value)> {
         match self {
-            Self::Few(members) => {
+            Self::Vector(members) => {
                 members.iter().find(|(name, _)| is_same_key(name, key)).map(|(name, value)| (name, value))
             }
-            Self::Many(members) => members.get_key_value(key),
+            Self::Tree(members) => members.get_key_value(key),
         }
     }
 
     pub(super) fn get_mut(&mut self, key: &str) -> Option<&mut Value> {
         match self {
-            Self::Few(members) => members.iter_mut().find(|(name, _)| is_same_key(name, key)).map(|(_, value)| value),
-            Self::Many(members) => members.get_mut(key),
+            Self::Vector(members) => {
+                members.iter_mut().find(|(name, _)| is_same_key(name, key)).map(|(_, value)| value)
+            }
+            Self::Tree(members) => members.get_mut(key),
         }
     }
 
     pub(super) fn insert(&mut self, key: String, value: Value) -> Option<Value> {
         let members = match self {
-            Self::Few(members) => members,
-            Self::Many(members) => return members.insert(key, value),
+            Self::Vector(members) => members,
+            Self::Tree(members) => return members.insert(key, value),
         };
         // The search starts at the end, because keys often arrive in order.
         let mut position = members.len();
@@ -62,25 +64,25 @@ impl Members {
             }
         }
         members.insert(position, (key, value));
-        if members.len() > MAX_FEW {
-            *self = Self::Many(std::mem::take(members).into_iter().collect());
+        if members.len() > MAX_VECTOR_LEN {
+            *self = Self::Tree(std::mem::take(members).into_iter().collect());
         }
         None
     }
 
     pub(super) fn remove(&mut self, key: &str) -> Option<(String, Value)> {
         match self {
-            Self::Few(members) => {
+            Self::Vector(members) => {
                 members.iter().position(|(name, _)| is_same_key(name, key)).map(|index| members.remove(index))
             }
-            Self::Many(members) => members.remove_entry(key),
+            Self::Tree(members) => members.remove_entry(key),
         }
     }
 
     pub(super) fn retain(&mut self, keep: &mut dyn FnMut(&String, &mut Value) -> bool) {
         match self {
-            Self::Few(members) => members.retain_mut(|(key, value)| keep(key, value)),
-            Self::Many(members) => members.retain(keep),
+            Self::Vector(members) => members.retain_mut(|(key, value)| keep(key, value)),
+            Self::Tree(members) => members.retain(keep),
         }
     }
 }

@@ -15,7 +15,7 @@ use kybern_api::environment::Clock;
 use kybern_api::error::Reason;
 use kybern_api::meta::quantity::Quantity;
 use kybern_client::transport::{MERGE_PATCH, Resource};
-use kybern_client::typed::merge_diff;
+use kybern_client::typed::create_merge_patch;
 use kybern_client::write::{ObjectPath, Writer};
 use kybern_json::{Value, json};
 use kybern_wire::cri as pb;
@@ -272,7 +272,7 @@ impl NodeStatusUpdater {
         new["declaredFeatures"] = self.declared_features().into();
         new["nodeInfo"] = node_info(&version);
         new["conditions"] = conditions(&old, health, self.clock.now());
-        let Some(diff) = merge_diff(&old, &new) else { return Ok(()) };
+        let Some(diff) = create_merge_patch(&old, &new) else { return Ok(()) };
         let path = ObjectPath { resource: &nodes, namespace: "", name: &self.config.name, subresource: "status" };
         self.writer.patch(path, MERGE_PATCH, &json!({ "status": diff })).await.map(drop).map_err(Into::into)
     }

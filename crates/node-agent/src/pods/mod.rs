@@ -448,7 +448,11 @@ async fn delete_mirror_pod(context: Arc<PodContext>, mirror: Object) {
         name: &mirror.metadata.name,
         subresource: "",
     };
-    let options = DeleteOptions { uid: Some(mirror.metadata.uid.to_string()), grace: Some(0), ..Default::default() };
+    let options = DeleteOptions {
+        uid: Some(mirror.metadata.uid.to_string()),
+        grace_period_seconds: Some(0),
+        ..Default::default()
+    };
     if let Err(e) = context.writer.delete(path, &options).await {
         tracing::debug!(pod = %mirror.metadata.key(), error = %e, "cannot delete a mirror pod");
     }

@@ -13,7 +13,7 @@ use crate::volumes;
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
 use kybern_api::error::{Reason, Status};
 use kybern_client::transport::MERGE_PATCH;
-use kybern_client::typed::merge_diff;
+use kybern_client::typed::create_merge_patch;
 use kybern_client::write::{DeleteOptions, ObjectPath};
 use kybern_json::{Value, json};
 use std::io::ErrorKind;
@@ -94,7 +94,9 @@ impl PodWorker {
             Some(reported) if self.last_report.revision > pod_revision => (self.last_report.revision, reported.clone()),
             _ => (pod_revision, encode_status(&pod.status.clone().unwrap_or_default())?),
         };
-        let Some(diff) = merge_diff(&old, &status).filter(|_| self.last_report.status.as_ref() != Some(&status)) else {
+        let Some(diff) =
+            create_merge_patch(&old, &status).filter(|_| self.last_report.status.as_ref() != Some(&status))
+        else {
             return Ok(());
         };
         // The patch replaces whole lists. The resource version keeps it from overwriting conditions that other clients
@@ -137,7 +139,7 @@ impl PodWorker {
             (Some(mirror_pod), _) if mirror_pod.metadata.deletion_timestamp.is_some() => {
                 let options = DeleteOptions {
                     uid: Some(mirror_pod.metadata.uid.to_string()),
-                    grace: Some(0),
+                    grace_period_seconds: Some(0),
                     ..Default::default()
                 };
                 self.context.status_writer.delete(path, &options).await.map(drop)
@@ -145,7 +147,7 @@ impl PodWorker {
             (Some(mirror_pod), _) => {
                 let tree: Value = mirror_pod.tree().map_err(|source| Error::Decode { target: "Pod", source })?;
                 let old = tree.get("status").cloned().unwrap_or_else(|| json!({}));
-                let Some(diff) = merge_diff(&old, &status) else { return Ok(()) };
+                let Some(diff) = create_merge_patch(&old, &status) else { return Ok(()) };
                 let patch = json!({ "metadata": { "uid": mirror_pod.metadata.uid }, "status": diff });
                 self.context
                     .status_writer
@@ -194,7 +196,7 @@ impl PodWorker {
             return Ok(SyncResult::Removed);
         }
         let path = ObjectPath { resource: &self.context.pod_resource, namespace, name, subresource: "" };
-        let options = DeleteOptions { uid: Some(uid.to_owned()), grace: Some(0), ..Default::default() };
+        let options = DeleteOptions { uid: Some(uid.to_owned()), grace_period_seconds: Some(0), ..Default::default() };
         match self.context.writer.delete(path, &options).await {
             Ok(_) => Ok(SyncResult::Wait(None)),
             Err(e) => ignore_if_gone(e, self.latest.clone()).await.map(|()| SyncResult::Removed),

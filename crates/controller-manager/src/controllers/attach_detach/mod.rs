@@ -157,7 +157,7 @@ fn plan(context: &PlanContext<'_>, key: &Key, histories: &Histories) -> Result<P
     // Do not attach to a node that does not exist: an exclusive volume would stay attached to it while the next pod
     // needs the volume elsewhere.
     if item.is_some() {
-        plan.batch(node.attach(volumes_to_attach, failures)?);
+        plan.add_batch(node.attach(volumes_to_attach, failures)?);
     }
     histories.set(&key.name, new_history);
     Ok(plan)
@@ -243,7 +243,7 @@ impl<'a> NodeVolumes<'a> {
         }
         self.update_status(&mountable_volumes, !to_detach.is_empty(), plan);
         let resource = typed::resource::<VolumeAttachment>();
-        plan.batch(to_detach.into_iter().map(|object| delete(&resource, object, None)).collect());
+        plan.add_batch(to_detach.into_iter().map(|object| delete(&resource, object, None)).collect());
     }
 
     /// Updates `status.volumesAttached` before volumes are detached, so that the node is no longer allowed to mount
@@ -312,8 +312,8 @@ impl<'a> NodeVolumes<'a> {
             let events = volume.pods.first().map(|pod| OutcomeEvents {
                 involved_object: reference::<Pod>(&pod.object),
                 // No event on success: `update_status` records one when the driver has attached the volume.
-                done: ("", String::new()),
-                failed: (FAILED_ATTACH, failure_prefix),
+                on_success: ("", String::new()),
+                on_failure: (FAILED_ATTACH, failure_prefix),
             });
             create(&attachment, events)
         };

@@ -232,8 +232,8 @@ impl<'a> CronJobSync<'a> {
     fn job_creation_events(&self) -> OutcomeEvents {
         OutcomeEvents {
             involved_object: reference::<CronJob>(self.owner),
-            done: ("SuccessfulCreate", "Created job {}".into()),
-            failed: ("FailedCreate", "Error creating job: ".into()),
+            on_success: ("SuccessfulCreate", "Created job {}".into()),
+            on_failure: ("FailedCreate", "Error creating job: ".into()),
         }
     }
 
@@ -242,8 +242,8 @@ impl<'a> CronJobSync<'a> {
             DeleteOptions { uid: Some(uid), propagation: Some(Propagation::Background), ..DeleteOptions::default() };
         let events = OutcomeEvents {
             involved_object: reference::<CronJob>(self.owner),
-            done: ("SuccessfulDelete", "Deleted job {}".into()),
-            failed: ("FailedDelete", "Deleted job: ".into()),
+            on_success: ("SuccessfulDelete", "Deleted job {}".into()),
+            on_failure: ("FailedDelete", "Deleted job: ".into()),
         };
         let to = ObjectRef {
             name: name.into(),

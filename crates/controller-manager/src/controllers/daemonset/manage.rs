@@ -12,7 +12,7 @@ use crate::pod_template::create_events;
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::DaemonSet;
 use kybern_reconcile::Error;
-use kybern_reconcile::plan::{Action, EventRecord, Plan, Spacing, create, reference, time_after};
+use kybern_reconcile::plan::{Action, EventRecord, Plan, ReplacementBackoff, create, reference, time_after};
 use std::time::Duration;
 
 /// Maximum number of pods that one reconciliation creates or deletes.
@@ -54,9 +54,9 @@ impl<'a> DaemonSetSync<'a> {
             deletes.extend(changes.delete.iter().take(remaining).map(|p| self.delete(p)));
             changes.events.into_iter().for_each(|event| plan.add_event(event));
         }
-        plan.batch(deletes);
-        plan.batch(creates);
-        plan.replace(Spacing::InPlan, replacements);
+        plan.add_batch(deletes);
+        plan.add_batch(creates);
+        plan.add_replacements(ReplacementBackoff::InPlan, replacements);
         Ok(plan)
     }
 

@@ -202,7 +202,7 @@ impl<'a> DaemonSetSync<'a> {
         for revision in self.history.duplicates() {
             let hash = revision.label(HASH_LABEL);
             let pods = self.pods.iter().filter(|p| p.label(HASH_LABEL) == hash && !p.is_deleting());
-            plan.batch(pods.map(|p| pod::relabel(p.object, self.hash)).collect());
+            plan.add_batch(pods.map(|p| pod::relabel(p.object, self.hash)).collect());
             plan.add_action(revisions::delete_revision(revision));
         }
         plan

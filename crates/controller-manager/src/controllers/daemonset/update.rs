@@ -47,7 +47,7 @@ impl<'a> DaemonSetSync<'a> {
         let limit = usize::try_from(self.max_unavailable()).unwrap_or(0);
         let allowed_deletions = limit.saturating_sub(unavailable_count + unavailable_old_pods.len());
         let mut plan = Plan::none();
-        plan.batch(
+        plan.add_batch(
             unavailable_old_pods
                 .into_iter()
                 .chain(available_old_pods.into_iter().take(allowed_deletions))
@@ -92,8 +92,8 @@ impl<'a> DaemonSetSync<'a> {
         let nodes = unavailable_nodes.into_iter().chain(available_nodes.into_iter().take(remaining_surge));
         let mut plan = Plan::none();
         let failures = 0;
-        plan.batch(nodes.map(|n| self.create(&n.node, failures)).collect::<Result<_, _>>()?);
-        plan.batch(to_delete.into_iter().map(|p| self.delete(p)).collect());
+        plan.add_batch(nodes.map(|n| self.create(&n.node, failures)).collect::<Result<_, _>>()?);
+        plan.add_batch(to_delete.into_iter().map(|p| self.delete(p)).collect());
         Ok(plan)
     }
 }

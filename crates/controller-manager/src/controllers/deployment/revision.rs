@@ -117,8 +117,8 @@ impl Rollout<'_> {
         OutcomeEvents {
             involved_object: reference::<Deployment>(&self.item.object),
             // Success needs no event of its own, because the first ScalingReplicaSet event reports the creation.
-            done: ("", String::new()),
-            failed: ("ReplicaSetCreateError", format!("Failed to create new replica set \"{name}\": ")),
+            on_success: ("", String::new()),
+            on_failure: ("ReplicaSetCreateError", format!("Failed to create new replica set \"{name}\": ")),
         }
     }
 }

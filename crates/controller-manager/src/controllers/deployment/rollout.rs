@@ -87,7 +87,7 @@ impl Rollout<'_> {
     fn has_old_pods(&self) -> bool {
         let pods = self.context.view.of::<Pod>();
         self.sets.old.iter().any(|set| {
-            pods.owned(&set.item.object.metadata.uid)
+            pods.owned_by(&set.item.object.metadata.uid)
                 .any(|p| p.extract::<PodExtract>().is_none_or(|extract| !extract.phase.is_terminal()))
         })
     }

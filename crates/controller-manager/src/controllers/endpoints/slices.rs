@@ -74,7 +74,7 @@ pub(super) fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> 
 
 /// Returns the EndpointSlices that this controller maintains for the Service.
 fn slices_of<'a>(view: &'a View, service: &'a Item) -> impl Iterator<Item = &'a Item> {
-    let owned = view.of::<EndpointSlice>().owned(&service.object.metadata.uid);
+    let owned = view.of::<EndpointSlice>().owned_by(&service.object.metadata.uid);
     owned.filter(|s| {
         s.object.metadata.label(MANAGED_BY_LABEL) == Some(CONTROLLER_NAME)
             && s.object.metadata.deletion_timestamp.is_none()

@@ -37,7 +37,7 @@ pub(super) fn waits_for_dependents(metadata: &ObjectMeta) -> bool {
 
 /// Returns all objects that have an owner reference with this UID.
 pub(super) fn dependents<'a>(view: &'a View, uid: &'a str) -> impl Iterator<Item = (&'a Resource, &'a Item)> {
-    view.all().flat_map(move |(resource, store)| store.owned(uid).map(move |item| (resource, item)))
+    view.all().flat_map(move |(resource, store)| store.owned_by(uid).map(move |item| (resource, item)))
 }
 
 /// Returns a reference to an owner. Cluster-scoped owners have no namespace.

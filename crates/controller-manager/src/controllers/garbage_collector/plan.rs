@@ -89,7 +89,7 @@ fn process_dependent(kinds: &ServedKinds, view: &View, resource: &Resource, item
         uid: Some(metadata.uid.to_string()),
         revision: Some(item.object.revision),
         propagation: Some(propagation),
-        grace: None,
+        grace_period_seconds: None,
     };
     plan.add_action(Action::Delete { to: ObjectRef::to(resource, &item.object), options, events: None });
     plan
@@ -138,7 +138,7 @@ fn process_deletion(view: &View, resource: &Resource, item: &Item) -> Plan {
     let dependents: Vec<(&Resource, &Item)> = graph::dependents(view, &metadata.uid).collect();
     let mut plan = Plan::none();
     if has_finalizer(ORPHAN_FINALIZER) {
-        plan.batch(dependents.iter().map(|(r, i)| remove_owner(r, i, &metadata.uid)).collect());
+        plan.add_batch(dependents.iter().map(|(r, i)| remove_owner(r, i, &metadata.uid)).collect());
         plan.add_action(remove_finalizer(resource, &item.object, ORPHAN_FINALIZER));
     } else if has_finalizer(FOREGROUND_FINALIZER) {
         let blocks_deletion = |i: &Item| {

@@ -48,7 +48,7 @@ pub(crate) fn def() -> ControllerDef {
 /// has finished, the finalizer must be removed from these pods.
 fn keys_for_job(delta: &Delta, view: &View) -> Vec<Key> {
     let Some(job) = delta.latest() else { return Vec::new() };
-    let pod_keys = view.of::<Pod>().owned(&job.object.metadata.uid).filter_map(orphan::orphan_key);
+    let pod_keys = view.of::<Pod>().owned_by(&job.object.metadata.uid).filter_map(orphan::orphan_key);
     std::iter::once(Key::of(job)).chain(pod_keys).collect()
 }
 
@@ -90,7 +90,7 @@ fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
 /// it from released pods.
 fn set_tracking_finalizers(view: &View, job_uid: &str, ownership_changes: &mut Plan) {
     for step in &mut ownership_changes.steps {
-        let PlanStep::Do(Action::Patch { to, patch, .. }) = step else { continue };
+        let PlanStep::Action(Action::Patch { to, patch, .. }) = step else { continue };
         let Some(pod) = view.get::<Pod>(&to.namespace, &to.name) else { continue };
         let owners = patch["metadata"]["ownerReferences"].as_array();
         let is_adoption = owners.is_some_and(|o| o.iter().any(|o| o["uid"] == job_uid));

@@ -41,9 +41,9 @@ impl PodChanges {
         self.ready_deleted
     }
     pub(super) fn add_to_plan(self, plan: &mut Plan) {
-        plan.batch(self.remove_finalizers);
-        plan.batch(self.delete);
-        plan.batch(self.create);
+        plan.add_batch(self.remove_finalizers);
+        plan.add_batch(self.delete);
+        plan.add_batch(self.create);
         if let Some((at, now)) = self.requeue_at {
             plan.requeue_at(at, now);
         }

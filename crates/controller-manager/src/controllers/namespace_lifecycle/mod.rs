@@ -103,9 +103,9 @@ fn plan(
     if has_contents {
         return Ok(plan);
     }
-    plan.batch(aggregated::delete_collections(&aggregated_resources.resources, &key.name));
+    plan.add_batch(aggregated::delete_collections(&aggregated_resources.resources, &key.name));
     if discovery_failure.is_none() {
-        plan.batch(aggregated::delete_collections(expiring_resources, &key.name));
+        plan.add_batch(aggregated::delete_collections(expiring_resources, &key.name));
         let resources = [namespaced_resources, &aggregated_resources.resources[..]].concat();
         plan.require(Precondition::Empty { resources, namespace: key.name.clone() });
         plan.add_action(finalize(namespace)?);
@@ -119,7 +119,7 @@ fn delete_contents<'a>(view: &View, namespace: &str, resources: impl Iterator<It
     for resource in resources {
         let is_not_deleting = |i: &&Item| i.object.metadata.deletion_timestamp.is_none();
         let items = view.store(&resource.group, &resource.plural).in_namespace(namespace).filter(is_not_deleting);
-        plan.batch(items.map(|i| delete(resource, &i.object, None)).collect());
+        plan.add_batch(items.map(|i| delete(resource, &i.object, None)).collect());
     }
     plan
 }

@@ -43,7 +43,7 @@ pub(super) fn mark_pods_not_ready(context: &PlanContext<'_>, node_name: &str) ->
             message: "Node is not ready".into(),
         });
     }
-    plan.batch(actions);
+    plan.add_batch(actions);
     events.into_iter().for_each(|event| plan.add_event(event));
     Ok(plan)
 }
@@ -120,8 +120,8 @@ fn evict_pod(context: &PlanContext<'_>, item: &Item, pod: &Pod) -> Result<Plan, 
     let message = format!("Marking for deletion Pod {}", item.object.metadata.key());
     let events = OutcomeEvents {
         involved_object: reference::<Pod>(&item.object),
-        done: ("TaintManagerEviction", message.clone()),
-        failed: ("TaintManagerEviction", format!("{message}: ")),
+        on_success: ("TaintManagerEviction", message.clone()),
+        on_failure: ("TaintManagerEviction", format!("{message}: ")),
     };
     plan.add_action(delete(&typed::resource::<Pod>(), &item.object, Some(events)));
     Ok(plan)

@@ -16,13 +16,13 @@ use std::collections::HashMap;
 pub(super) fn related_pods_by_node<'a>(view: &'a View, owner: &Object) -> HashMap<&'a SmolStr, usize> {
     let mut counts = HashMap::new();
     let mut count_pods_owned_by = |owner_uid: &str| {
-        for pod in view.of::<Pod>().owned(owner_uid).filter_map(OwnedPod::from_item).filter(OwnedPod::is_active) {
+        for pod in view.of::<Pod>().owned_by(owner_uid).filter_map(OwnedPod::from_item).filter(OwnedPod::is_active) {
             *counts.entry(&pod.extract.node).or_insert(0) += 1;
         }
     };
     match owner.metadata.controller() {
         Some(parent) => {
-            view.of::<ReplicaSet>().owned(&parent.uid).for_each(|set| count_pods_owned_by(&set.object.metadata.uid))
+            view.of::<ReplicaSet>().owned_by(&parent.uid).for_each(|set| count_pods_owned_by(&set.object.metadata.uid))
         }
         None => count_pods_owned_by(&owner.metadata.uid),
     }

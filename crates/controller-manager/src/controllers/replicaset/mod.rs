@@ -18,7 +18,7 @@ use kybern_client::store::{Delta, Item};
 use kybern_client::typed;
 use kybern_reconcile::Error;
 use kybern_reconcile::def::{Access, ControllerDef, Key, Watch};
-use kybern_reconcile::plan::{Action, Plan, Spacing, create, delete, update_status};
+use kybern_reconcile::plan::{Action, Plan, ReplacementBackoff, create, delete, update_status};
 use kybern_reconcile::view::{PlanContext, decode};
 use serde::Deserialize;
 use std::cmp::Reverse;
@@ -117,7 +117,7 @@ fn plan<K: Kind>(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     let status = status::calculate_status::<K>(context, owner, &set, &all_pods, &active_pods);
     plan.add_action(update_status::<K>(owner, set.status.as_ref(), &status)?);
     if owner.metadata.deletion_timestamp.is_none() {
-        plan.batch(delete_surplus_failures(&all_pods, set.desired_replicas().max(RETAINED_EARLY_FAILURES)));
+        plan.add_batch(delete_surplus_failures(&all_pods, set.desired_replicas().max(RETAINED_EARLY_FAILURES)));
         manage_replicas::<K>(context, owner, &set, (&all_pods, &active_pods), &mut plan)?;
     }
     if let Some(at) = next_available_time(active_pods.iter().copied(), set.spec.min_ready_seconds, context.now) {
@@ -141,8 +141,8 @@ fn manage_replicas<K: Kind>(
         let replacement_count = missing_count.min(count_early_failures(all_pods));
         let pod = pod_from_template::<K>(owner, set.spec.template.clone().unwrap_or_default());
         let create_pod = create(&pod, Some(create_events::<K>(owner)))?;
-        plan.batch(vec![create_pod.clone(); missing_count - replacement_count]);
-        plan.replace(Spacing::ByKey, vec![vec![create_pod]; replacement_count]);
+        plan.add_batch(vec![create_pod.clone(); missing_count - replacement_count]);
+        plan.add_replacements(ReplacementBackoff::PerKey, vec![vec![create_pod]; replacement_count]);
         return Ok(());
     }
     let surplus = (active_pods.len() - desired_count).min(BURST_REPLICAS);
@@ -154,7 +154,7 @@ fn manage_replicas<K: Kind>(
             &deletion_order::related_pods_by_node(context.view, owner),
             context.now,
         );
-        plan.batch(
+        plan.add_batch(
             pods_to_delete.iter().map(|p| delete(&resource, p.object, Some(delete_events::<K>(owner)))).collect(),
         );
     }

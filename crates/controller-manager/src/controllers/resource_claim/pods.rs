@@ -81,7 +81,7 @@ fn is_owned_by(claim: &Item, pod: &Item) -> bool {
 
 /// Returns the name of the ResourceClaim that was created for the entry `name` in the pod's `spec.resourceClaims`.
 fn find_created_claim(context: &PlanContext<'_>, pod: &Item, name: &str) -> Result<Option<String>, Error> {
-    for item in context.view.of::<ResourceClaim>().owned(&pod.object.metadata.uid) {
+    for item in context.view.of::<ResourceClaim>().owned_by(&pod.object.metadata.uid) {
         let claim: ResourceClaim = decode(item)?;
         let annotations = claim.metadata.annotations.unwrap_or_default();
         let is_deleting = item.object.metadata.deletion_timestamp.is_some();
@@ -124,9 +124,9 @@ fn create_claim(
         spec: claim_template.spec.spec,
         status: None,
     };
-    let failed = (FAILED_CREATION, format!("{prefix}create ResourceClaim: "));
+    let on_failure = (FAILED_CREATION, format!("{prefix}create ResourceClaim: "));
     // `done` has an empty reason, so no event is recorded on success.
-    let events = OutcomeEvents { involved_object, done: ("", String::new()), failed };
+    let events = OutcomeEvents { involved_object, on_success: ("", String::new()), on_failure };
     plan.add_action(create(&claim, Some(events))?);
     Ok(())
 }

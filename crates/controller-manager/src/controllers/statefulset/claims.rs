@@ -94,8 +94,8 @@ impl<'a> ClaimManager<'a> {
         let pod = pod_name(set_name, ordinal);
         OutcomeEvents {
             involved_object: reference::<StatefulSet>(self.owner),
-            done: ("SuccessfulCreate", format!("create Claim {{}} Pod {pod} in StatefulSet {set_name} success")),
-            failed: (
+            on_success: ("SuccessfulCreate", format!("create Claim {{}} Pod {pod} in StatefulSet {set_name} success")),
+            on_failure: (
                 "FailedCreate",
                 format!("create Claim {{}} for Pod {pod} in StatefulSet {set_name} failed error: "),
             ),

@@ -18,7 +18,7 @@ impl StatefulSetSync<'_> {
         let (unavailable, available): (Vec<_>, Vec<_>) =
             outdated.into_iter().partition(|(_, p)| self.is_unavailable(p));
         let pods_to_delete = unavailable.into_iter().chain(available.into_iter().take(budget));
-        plan.batch(pods_to_delete.map(|(ordinal, pod)| self.delete_pod(ordinal, pod)).collect());
+        plan.add_batch(pods_to_delete.map(|(ordinal, pod)| self.delete_pod(ordinal, pod)).collect());
         plan
     }
 

@@ -13,7 +13,7 @@ use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::Pod;
 use kybern_client::typed;
 use kybern_reconcile::Error;
-use kybern_reconcile::plan::{Action, EventRecord, OutcomeEvents, Plan, Spacing, create, delete, reference};
+use kybern_reconcile::plan::{Action, EventRecord, OutcomeEvents, Plan, ReplacementBackoff, create, delete, reference};
 
 /// Maximum number of pods that one plan creates.
 const MAX_CREATIONS_PER_PLAN: usize = 500;
@@ -69,7 +69,7 @@ impl<'a> StatefulSetSync<'a> {
         plan.extend(self.create_pods(&missing_ordinals)?);
         plan.extend(self.update_claim_owners_for_condemned());
         let pods_to_delete = self.condemned_pods().filter(|(_, p)| !p.is_deleting());
-        plan.batch(pods_to_delete.map(|(ordinal, pod)| self.delete_pod(ordinal, pod)).collect());
+        plan.add_batch(pods_to_delete.map(|(ordinal, pod)| self.delete_pod(ordinal, pod)).collect());
         plan.extend(self.replace_outdated_pods());
         Ok(plan)
     }
@@ -83,7 +83,7 @@ impl<'a> StatefulSetSync<'a> {
                 // Delay the replacement of a pod that failed immediately after starting. There is no delay if the
                 // template has changed, because the new pod may then succeed.
                 if pod.extract.failed_early && pod.label(identity::REVISION_LABEL) == self.revision_for(ordinal).name {
-                    plan.replace(Spacing::ByKey, vec![vec![delete]]);
+                    plan.add_replacements(ReplacementBackoff::PerKey, vec![vec![delete]]);
                 } else {
                     plan.add_action(delete);
                 }
@@ -94,13 +94,13 @@ impl<'a> StatefulSetSync<'a> {
             // `Blocked` is ignored: a claim that is being deleted only blocks the creation of a pod, and this pod
             // already exists.
             if let ClaimReadiness::Create(create_claim_actions) = self.claims().prepare_claims(ordinal)? {
-                plan.batch(create_claim_actions);
+                plan.add_batch(create_claim_actions);
             }
         }
         if !pod.is_deleting() {
             plan.add_action(identity::restore_labels(pod.object, &self.owner.metadata.name, ordinal));
             let in_range = true;
-            plan.batch(self.claims().update_owners(pod.object, ordinal, in_range));
+            plan.add_batch(self.claims().update_owners(pod.object, ordinal, in_range));
         }
         Ok(if self.is_unavailable(pod) { NextPod::Wait } else { NextPod::Proceed })
     }
@@ -125,8 +125,8 @@ impl<'a> StatefulSetSync<'a> {
                 }
             }
         }
-        plan.batch(claim_actions);
-        plan.batch(pod_actions);
+        plan.add_batch(claim_actions);
+        plan.add_batch(pod_actions);
         Ok(plan)
     }
 
@@ -150,7 +150,7 @@ impl<'a> StatefulSetSync<'a> {
         let mut plan = Plan::none();
         for (ordinal, pod) in self.condemned_pods() {
             let in_range = false;
-            plan.batch(self.claims().update_owners(pod.object, ordinal, in_range));
+            plan.add_batch(self.claims().update_owners(pod.object, ordinal, in_range));
         }
         plan
     }
@@ -165,8 +165,8 @@ impl<'a> StatefulSetSync<'a> {
             if verb == "create" { ("SuccessfulCreate", "FailedCreate") } else { ("SuccessfulDelete", "FailedDelete") };
         OutcomeEvents {
             involved_object: reference::<StatefulSet>(self.owner),
-            done: (done, format!("{text} successful")),
-            failed: (failed, format!("{text} failed error: ")),
+            on_success: (done, format!("{text} successful")),
+            on_failure: (failed, format!("{text} failed error: ")),
         }
     }
 

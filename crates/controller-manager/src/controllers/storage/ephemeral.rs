@@ -97,6 +97,10 @@ fn create_claim(
     // `done` has an empty reason, so no event is recorded on success.
     create(
         &claim,
-        Some(OutcomeEvents { involved_object, done: ("", String::new()), failed: (FAILED_BINDING, failure_prefix) }),
+        Some(OutcomeEvents {
+            involved_object,
+            on_success: ("", String::new()),
+            on_failure: (FAILED_BINDING, failure_prefix),
+        }),
     )
 }

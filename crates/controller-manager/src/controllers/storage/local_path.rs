@@ -238,7 +238,10 @@ fn new_volume(
 fn provisioning_events(claim: &Item) -> OutcomeEvents {
     OutcomeEvents {
         involved_object: reference::<PersistentVolumeClaim>(&claim.object),
-        done: ("ProvisioningSucceeded", format!("Successfully provisioned volume pvc-{}", claim.object.metadata.uid)),
-        failed: ("ProvisioningFailed", "failed to create the volume: ".into()),
+        on_success: (
+            "ProvisioningSucceeded",
+            format!("Successfully provisioned volume pvc-{}", claim.object.metadata.uid),
+        ),
+        on_failure: ("ProvisioningFailed", "failed to create the volume: ".into()),
     }
 }

@@ -8,7 +8,7 @@ use kybern_api::error::{Reason, Status};
 use kybern_api::object::Object;
 use kybern_client::store::NamespacedName;
 use kybern_client::transport::{MERGE_PATCH, Resource};
-use kybern_client::typed::{merge_diff, resource, to_value};
+use kybern_client::typed::{create_merge_patch, resource, to_value};
 use kybern_client::write::{DeleteOptions, ObjectPath, Writer};
 use kybern_json::{Value, json};
 use kybern_node_agent::pods::observe::{self, ObservedPod, RuntimeState, Sandbox};
@@ -78,7 +78,7 @@ async fn attempt(task: &PodTask, writer: &Writer, pods: &Resource, clock: &Syste
             let pod: Pod = object.deserialize().map_err(internal_error)?;
             let old = to_value(&pod.status.clone().unwrap_or_default()).map_err(internal_error)?;
             let new = running_status(&pod, *node_address, *address, clock).map_err(internal_error)?;
-            let Some(diff) = merge_diff(&old, &new) else { return Ok(()) };
+            let Some(diff) = create_merge_patch(&old, &new) else { return Ok(()) };
             let patch = json!({"metadata": {"uid": object.metadata.uid}, "status": diff});
             let metadata = &object.metadata;
             let path = ObjectPath {
@@ -91,7 +91,8 @@ async fn attempt(task: &PodTask, writer: &Writer, pods: &Resource, clock: &Syste
         }
         PodTask::Delete { name, uid } => {
             let path = ObjectPath { resource: pods, namespace: &name.namespace, name: &name.name, subresource: "" };
-            let options = DeleteOptions { uid: Some(uid.to_string()), grace: Some(0), ..DeleteOptions::default() };
+            let options =
+                DeleteOptions { uid: Some(uid.to_string()), grace_period_seconds: Some(0), ..DeleteOptions::default() };
             writer.delete(path, &options).await.map(drop)
         }
     }
