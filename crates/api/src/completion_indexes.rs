@@ -86,13 +86,13 @@ impl Indexes {
     }
 
     /// True when the index is in the set.
-    pub fn has(&self, index: u32) -> bool {
+    pub fn contains(&self, index: u32) -> bool {
         let position = self.0.partition_point(|(_, last)| *last < index);
         self.0.get(position).is_some_and(|(first, _)| *first <= index)
     }
 
     /// Returns the number of indexes.
-    pub fn total(&self) -> usize {
+    pub fn len(&self) -> usize {
         self.0.iter().map(|(first, last)| (last - first) as usize + 1).sum()
     }
 
@@ -186,7 +186,7 @@ mod tests {
         let other = Indexes::parse_stored("2,3,7-9", 20);
         assert_eq!(set.union(&other).to_string(), "0-4,7-9");
         assert_eq!(set.intersection(&other).to_string(), "7");
-        assert_eq!((set.total(), other.total(), set.has(4), set.has(5)), (4, 5, true, false));
+        assert_eq!((set.len(), other.len(), set.contains(4), set.contains(5)), (4, 5, true, false));
         assert_eq!(set.first_missing(3, 6), [2, 3, 5]);
         assert_eq!(set.first_missing(1, 6), [2]);
         assert_eq!(set.first_missing(9, 1), Vec::<u32>::new());

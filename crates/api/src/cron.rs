@@ -4,7 +4,7 @@
 //! ranges, steps and names, the descriptors `@hourly` to `@yearly`, and `@every DURATION`. Time zones come from the tz
 //! database that is compiled into the binary, so all servers use the same rules.
 
-use crate::meta::time::go_duration;
+use crate::meta::time::parse_go_duration;
 use jiff::civil::{Date, DateTime};
 use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp};
@@ -153,7 +153,7 @@ fn parse_descriptor(text: &str) -> Result<Schedule, String> {
             let Some(duration) = text.strip_prefix("@every ") else {
                 return Err(format!("unrecognized descriptor: {text}"));
             };
-            return go_duration(duration)
+            return parse_go_duration(duration)
                 .map(|nanoseconds| Schedule::Every((nanoseconds / 1_000_000_000).max(1)))
                 .map_err(|reason| format!("failed to parse duration {text}: {reason}"));
         }

@@ -21,7 +21,7 @@ pub trait CustomVersion: fmt::Debug + Send + Sync {
     /// Converts this version to the stored form.
     fn convert_to_stored(&self, obj: &mut Value);
     /// Updates a stored object so that it matches the current schema of the storage version.
-    fn refresh(&self, obj: &mut Value);
+    fn prune_and_default_stored(&self, obj: &mut Value);
     /// Returns the name of the stored version.
     fn stored_version(&self) -> &str;
     /// Returns the published schema: as OpenAPI v3 if `v3` is true, and otherwise as v2.

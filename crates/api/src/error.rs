@@ -270,7 +270,7 @@ struct ListMeta {
 
 /// Serialises a Status that is given as a JSON value, such as the response to a deletion, in Kubernetes' field order.
 /// Returns None for other kinds.
-pub fn status_text(tree: &kybern_json::Value) -> Option<Vec<u8>> {
+pub fn encode_status(tree: &kybern_json::Value) -> Option<Vec<u8>> {
     let document = WireStatus::deserialize(tree).ok().filter(|document| document.kind == KIND)?;
     kybern_json::to_vec(&document).ok()
 }
@@ -300,9 +300,9 @@ mod tests {
         let success = r#"{"kind":"Status","apiVersion":"v1","metadata":{},"status":"Success","details":{"name":"x","kind":"pods","uid":"u"}}"#;
         let tree = kybern_json::from_str(success).expect("JSON");
         assert_eq!(
-            status_text(&tree).map(|text| String::from_utf8_lossy(&text).into_owned()).as_deref(),
+            encode_status(&tree).map(|text| String::from_utf8_lossy(&text).into_owned()).as_deref(),
             Some(success)
         );
-        assert_eq!(status_text(&kybern_json::json!({"kind": "Pod"})), None);
+        assert_eq!(encode_status(&kybern_json::json!({"kind": "Pod"})), None);
     }
 }

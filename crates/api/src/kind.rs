@@ -122,20 +122,20 @@ pub struct Column {
     /// Heading.
     pub name: SmolStr,
     /// OpenAPI type: `string`, `integer`, `date`, ...
-    pub kind: SmolStr,
+    pub openapi_type: SmolStr,
     /// OpenAPI format; `name` for the name column.
     pub format: SmolStr,
     /// The description.
-    pub description: ColumnHelp,
+    pub description: ColumnDescription,
     /// Columns with priority 0 are shown by default, those with priority 1 only with `-o wide`.
     pub priority: i32,
     /// The source of the cell's value.
-    pub cell: Cell,
+    pub cell: CellSource,
 }
 
 /// The description of a column.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum ColumnHelp {
+pub enum ColumnDescription {
     /// A literal description.
     Text(SmolStr),
     /// The documentation of the field at this dotted path in the stored object.
@@ -144,19 +144,19 @@ pub enum ColumnHelp {
 
 /// The source of a cell's value.
 #[derive(Clone)]
-pub enum Cell {
+pub enum CellSource {
     /// metadata.name
     Name,
     /// The age of the object in human-readable form; depends on the clock.
     Age,
     /// metadata.creationTimestamp
-    Created,
+    CreationTimestamp,
     /// The value at a dotted path in the stored object, or a placeholder if there is none.
     Path {
         /// For example `spec.nodeName`.
         path: SmolStr,
         /// The placeholder that is shown if the value is absent, null or empty.
-        missing: Value,
+        placeholder: Value,
     },
     /// Computed from the object.
     Computed(fn(&CellInput<'_>) -> Value),
@@ -166,7 +166,7 @@ pub enum Cell {
     Custom(Arc<dyn Fn(&CellInput<'_>) -> CellValue + Send + Sync>),
 }
 
-impl Cell {
+impl CellSource {
     /// Computes the cell's value for one object.
     pub fn read(&self, input: &CellInput<'_>) -> CellValue {
         let value = match self {
@@ -174,10 +174,10 @@ impl Cell {
             Self::ComputedWithAge(compute) => return compute(input),
             Self::Custom(compute) => return compute(input),
             Self::Name => input.metadata.name.as_str().into(),
-            Self::Created => time::from_epoch_seconds(input.metadata.creation_timestamp).into(),
-            Self::Path { path, missing } => match tree::at(input.obj, path) {
-                None | Some(Value::Null) => missing.clone(),
-                Some(Value::String(s)) if s.is_empty() => missing.clone(),
+            Self::CreationTimestamp => time::format_epoch_seconds(input.metadata.creation_timestamp).into(),
+            Self::Path { path, placeholder } => match tree::at(input.obj, path) {
+                None | Some(Value::Null) => placeholder.clone(),
+                Some(Value::String(s)) if s.is_empty() => placeholder.clone(),
                 Some(found) => found.clone(),
             },
             Self::Computed(compute) => compute(input),
@@ -186,12 +186,12 @@ impl Cell {
     }
 }
 
-impl std::fmt::Debug for Cell {
+impl std::fmt::Debug for CellSource {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Name => f.write_str("Name"),
             Self::Age => f.write_str("Age"),
-            Self::Created => f.write_str("Created"),
+            Self::CreationTimestamp => f.write_str("CreationTimestamp"),
             Self::Path { path, .. } => write!(f, "Path({path})"),
             Self::Computed(_) => f.write_str("Computed"),
             Self::ComputedWithAge(_) => f.write_str("ComputedWithAge"),
@@ -221,7 +221,7 @@ pub struct SelectableField {
     /// Dotted path that is read when there is nothing at `source`.
     pub fallback: Option<SmolStr>,
     /// The value that selectors see if the field is absent. It is empty, except for booleans and counts.
-    pub missing: SmolStr,
+    pub default_value: SmolStr,
 }
 
 impl SelectableField {
@@ -229,7 +229,7 @@ impl SelectableField {
     pub fn value(&self, obj: &Value) -> SmolStr {
         let lookup = |path: &SmolStr| tree::at(obj, path).filter(|v| !tree::is_unset(Some(v)));
         match lookup(&self.source).or_else(|| self.fallback.as_ref().and_then(lookup)) {
-            None => self.missing.clone(),
+            None => self.default_value.clone(),
             Some(Value::String(s)) => SmolStr::new(s),
             Some(other) => smol_str::format_smolstr!("{other}"),
         }
@@ -289,7 +289,7 @@ pub struct KindDef {
     /// JSON pointer to the pod template in the kind's objects.
     pub pod_template: Option<&'static str>,
     /// The deprecation warning that is returned with every response.
-    pub deprecated: Option<SmolStr>,
+    pub deprecation_warning: Option<SmolStr>,
     /// True while this custom resource's CustomResourceDefinition is being deleted. No objects can be created then.
     pub terminating: bool,
     /// Field paths for the `scale` subresource. If None, the standard fields that built-in kinds have are used.

@@ -159,7 +159,7 @@ impl SchemaNode {
     pub fn element(&self) -> Option<&SchemaNode> {
         match &self.ty {
             Type::List(item) | Type::Map(item) => Some(item),
-            _ => self.is_unknown_field().then(unknown_field),
+            _ => self.is_unknown_field().then(unknown_field_node),
         }
     }
     /// Returns the schema for the member called `name` in an object or map; None when it is unknown or free-form.
@@ -168,13 +168,13 @@ impl SchemaNode {
             Type::Object(reference) => {
                 let definition = reference.definition();
                 let field = definition.field(name).map(|f| &f.node);
-                field.or_else(|| definition.preserves_unknown_fields().then(unknown_field))
+                field.or_else(|| definition.preserves_unknown_fields().then(unknown_field_node))
             }
             Type::Map(value) => Some(value),
-            _ => self.is_unknown_field().then(unknown_field),
+            _ => self.is_unknown_field().then(unknown_field_node),
         }
     }
-    /// True if this node stands for a field that a custom resource's schema does not declare ([`unknown_field`]).
+    /// True if this node stands for a field that a custom resource's schema does not declare ([`unknown_field_node`]).
     fn is_unknown_field(&self) -> bool {
         self.ty == Type::Any && self.rules().granular
     }
@@ -204,7 +204,7 @@ pub static ANY: SchemaNode = SchemaNode::from_type(Type::Any);
 
 /// Returns the node for an undeclared field that a custom resource preserves. Server-side apply merges such a field if
 /// its value is an object.
-pub fn unknown_field() -> &'static SchemaNode {
+pub fn unknown_field_node() -> &'static SchemaNode {
     static UNDECLARED: LazyLock<SchemaNode> =
         LazyLock::new(|| SchemaNode::new(Type::Any, Rules { granular: true, ..Rules::default() }));
     &UNDECLARED
@@ -302,8 +302,8 @@ pub fn find_kind(group: &str, version: &str, kind: &str) -> Option<&'static Defi
 }
 
 /// Parses a type in the notation of the built-in table, such as `s` (a string) or `[i` (a list of 32-bit integers).
-pub(crate) fn type_of(notation: &str) -> Type {
-    table::type_of(notation, &|name| definition_index(name))
+pub(crate) fn parse_type(notation: &str) -> Type {
+    table::parse_type(notation, &|name| definition_index(name))
 }
 
 fn definition_index(name: &str) -> Option<u16> {

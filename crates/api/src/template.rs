@@ -15,7 +15,7 @@ pub fn normalize(template: &mut Value) {
     if let Some(node) = schema::node(POD_TEMPLATE_SPEC) {
         codec::normalize_zeros(&node, template);
     }
-    pod_defaults::template(template);
+    pod_defaults::set_template_defaults(template);
 }
 
 #[cfg(test)]

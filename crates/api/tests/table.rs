@@ -67,7 +67,7 @@ fn columns_match_the_reference_data() {
         let (plural, group) = resource.split_once('@').expect("plural@group");
         let def = kinds::find(group, plural).expect(resource);
         let have: Vec<String> =
-            def.columns.iter().map(|c| format!("{}/{}/{}/{}", c.name, c.kind, c.format, c.priority)).collect();
+            def.columns.iter().map(|c| format!("{}/{}/{}/{}", c.name, c.openapi_type, c.format, c.priority)).collect();
         assert_eq!(have.join("; "), want, "{resource}");
     }
 }

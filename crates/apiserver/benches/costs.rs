@@ -300,7 +300,7 @@ impl Stages {
             store.txn(Txn { guards, ops: vec![put], term: 0 }).await.map_or(500, |_| 201)
         })
         .await;
-        let bytes = codec::stamp(&encoded, 1_000_000);
+        let bytes = codec::with_revision(&encoded, 1_000_000);
         let metadata_reader = ObjectMetaReader::new(Arc::new(self.def.clone()));
         measure_stage("each server: metadata", &bytes, |bytes| metadata_reader.read(bytes).expect("a pod"));
         let object = Object { metadata: Arc::new(encoded.metadata), revision: 1_000_000, bytes: bytes.clone() };

@@ -10,7 +10,7 @@ mod order;
 mod strategic;
 
 pub use json::patch_if_tests_pass;
-use kybern_api::codec::{self, Parsed};
+use kybern_api::codec::{self, ParsedJson};
 use kybern_api::error::{Reason, Status};
 use kybern_api::schema::SchemaNode;
 use kybern_json::{Map, Value};
@@ -93,7 +93,7 @@ pub fn apply_patch(patch_type: PatchType, current: Value, patch: &[u8], node: &S
     match patch_type {
         PatchType::Json => json::patch(current, patch),
         PatchType::Merge => {
-            let Parsed { value, duplicates } = parsed()?;
+            let ParsedJson { value, duplicates } = parsed()?;
             if value.is_null() {
                 return Err(Status::bad_request("Invalid JSON Patch"));
             }
@@ -102,7 +102,7 @@ pub fn apply_patch(patch_type: PatchType, current: Value, patch: &[u8], node: &S
             Ok(Patched { tree: merge::patch(current, Value::Object(patch)), strict_errors: duplicates })
         }
         PatchType::Strategic => {
-            let Parsed { value, duplicates } = parsed()?;
+            let ParsedJson { value, duplicates } = parsed()?;
             let mut patch = into_object(value).map_err(Status::bad_request)?;
             // Ignore the patch's `kind` and `apiVersion`, because the URL determines them. For example, clients may
             // send the kind of the scaled object when they patch `scale`.

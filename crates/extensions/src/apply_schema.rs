@@ -2,7 +2,9 @@
 
 use crate::normalize::TYPE_AND_METADATA;
 use crate::schema::{AdditionalProperties, Schema, Type};
-use kybern_api::schema::{self, Definition, DefinitionRef, Field, Rules, SchemaNode, Type as ApiType, unknown_field};
+use kybern_api::schema::{
+    self, Definition, DefinitionRef, Field, Rules, SchemaNode, Type as ApiType, unknown_field_node,
+};
 use kybern_json::Value;
 use std::sync::Arc;
 
@@ -23,12 +25,12 @@ pub fn schema_node(schema: &Schema, is_resource: bool) -> SchemaNode {
         (Some(Type::Array), Some(items)) => ApiType::List(Box::new(schema_node(items, items.embedded_resource))),
         (Some(Type::Object), _) => match object_type(schema, is_resource) {
             Some(ty) => ty,
-            None => return unknown_field().clone(),
+            None => return unknown_field_node().clone(),
         },
         (Some(Type::String), _) => ApiType::String,
         (Some(Type::Integer | Type::Number), _) => ApiType::Number,
         (Some(Type::Boolean), _) => ApiType::Boolean,
-        (None, _) if schema.preserve_unknown_fields => return unknown_field().clone(),
+        (None, _) if schema.preserve_unknown_fields => return unknown_field_node().clone(),
         _ => ApiType::Any,
     };
     SchemaNode::new(ty, rules)
@@ -41,7 +43,7 @@ fn object_type(schema: &Schema, is_resource: bool) -> Option<ApiType> {
             return Some(ApiType::Map(Box::new(schema_node(values, values.embedded_resource))));
         }
         AdditionalProperties::Any if schema.properties.is_empty() => {
-            return Some(ApiType::Map(Box::new(unknown_field().clone())));
+            return Some(ApiType::Map(Box::new(unknown_field_node().clone())));
         }
         AdditionalProperties::Any | AdditionalProperties::None => {}
     }

@@ -1,7 +1,7 @@
 //! The `kubectl get` columns of custom resources.
 
 use crate::jsonpath::JsonPath;
-use kybern_api::kind::{Cell, CellInput, Column, ColumnHelp};
+use kybern_api::kind::{CellInput, CellSource, Column, ColumnDescription};
 use kybern_api::meta::time;
 use kybern_api::table_cells::CellValue;
 use kybern_api::tree::{list, text};
@@ -12,22 +12,22 @@ use std::sync::Arc;
 pub fn columns(version: &Value) -> Vec<Column> {
     let name_column = Column {
         name: "Name".into(),
-        kind: "string".into(),
+        openapi_type: "string".into(),
         format: "name".into(),
-        description: ColumnHelp::Field("metadata.name".into()),
+        description: ColumnDescription::Field("metadata.name".into()),
         priority: 0,
-        cell: Cell::Name,
+        cell: CellSource::Name,
     };
     let declared_columns = list(version, "additionalPrinterColumns");
     let mut columns = vec![name_column];
     if declared_columns.is_empty() {
         columns.push(Column {
             name: "Age".into(),
-            kind: "date".into(),
+            openapi_type: "date".into(),
             format: "".into(),
-            description: ColumnHelp::Field("metadata.creationTimestamp".into()),
+            description: ColumnDescription::Field("metadata.creationTimestamp".into()),
             priority: 0,
-            cell: Cell::Age,
+            cell: CellSource::Age,
         });
     }
     columns.extend(declared_columns.iter().map(column));
@@ -43,14 +43,14 @@ fn column(declaration: &Value) -> Column {
     let (path, column_type) = (JsonPath::parse(json_path), text(declaration, "type").to_owned());
     Column {
         name: text(declaration, "name").into(),
-        kind: column_type.as_str().into(),
+        openapi_type: column_type.as_str().into(),
         format: text(declaration, "format").into(),
-        description: ColumnHelp::Text(description.into()),
+        description: ColumnDescription::Text(description.into()),
         priority: declaration["priority"]
             .as_i64()
             .and_then(|priority| i32::try_from(priority).ok())
             .unwrap_or_default(),
-        cell: Cell::Custom(Arc::new(move |input: &CellInput<'_>| cell(path.as_ref(), &column_type, input.obj))),
+        cell: CellSource::Custom(Arc::new(move |input: &CellInput<'_>| cell(path.as_ref(), &column_type, input.obj))),
     }
 }
 

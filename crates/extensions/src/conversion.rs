@@ -59,7 +59,7 @@ impl ConversionWebhook {
         let Some(version) = self.version(api_version) else {
             return Err(format!("request to convert CR from an invalid group/version: {api_version}"));
         };
-        version.refresh(object);
+        version.prune_and_default_stored(object);
         object["kind"] = self.kind.as_str().into();
         Ok(())
     }
@@ -180,7 +180,7 @@ impl ConversionWebhook {
             None => format!("returned invalid metadata: {reason}"),
         })?;
         if let Some(version) = self.version(api_version) {
-            version.refresh(&mut converted);
+            version.prune_and_default_stored(&mut converted);
         }
         Ok(converted)
     }
@@ -228,8 +228,8 @@ fn check_string_values(field: &str, entries: &Map) -> Result<(), String> {
 fn validate_metadata(object: &Value) -> Result<(), String> {
     let (root, mut causes) = (Field::root(object), Causes::new());
     let metadata = root.field("metadata");
-    meta::labels(&metadata.field("labels"), &mut causes);
-    meta::annotations(&metadata.field("annotations"), &mut causes);
+    meta::validate_labels(&metadata.field("labels"), &mut causes);
+    meta::validate_annotations(&metadata.field("annotations"), &mut causes);
     let messages: Vec<String> = causes.iter().map(|cause| format!("{}: {}", cause.field, cause.message)).collect();
     match messages.as_slice() {
         [] => Ok(()),

@@ -156,7 +156,7 @@ fn selectable_fields(versions: &[Value]) -> Vec<SelectableField> {
                 path,
                 alias: None,
                 fallback: None,
-                missing: SmolStr::default(),
+                default_value: SmolStr::default(),
             });
         }
     }
@@ -240,7 +240,7 @@ impl KindDefBuilder<'_> {
             create_on_update: false,
             requires_resource_version: true,
             pod_template: None,
-            deprecated: self.deprecation_warning(version_spec, &api_version, kind),
+            deprecation_warning: self.deprecation_warning(version_spec, &api_version, kind),
             terminating: !text(self.definition, "metadata.deletionTimestamp").is_empty(),
             scale: scale(version_spec),
             strategy: StrategyRef::Custom(Arc::new(strategy)),

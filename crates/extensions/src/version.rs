@@ -147,7 +147,7 @@ impl CustomVersion for Version {
             stored.prune(obj, &mut |_| {});
         }
     }
-    fn refresh(&self, obj: &mut Value) {
+    fn prune_and_default_stored(&self, obj: &mut Value) {
         let stored = self.storage_version.as_deref().unwrap_or(self);
         stored.prune(obj, &mut |_| {});
         stored.set_defaults(obj);

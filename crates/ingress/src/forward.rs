@@ -81,7 +81,7 @@ impl Upstream {
         let target = outgoing.target;
         let endpoints = target.backend.endpoints();
         let endpoint_count = endpoints.addresses.len();
-        let session_cookie_name = target.settings.sticky.then(|| cookie_name(target));
+        let session_cookie_name = target.settings.sticky_sessions.then(|| cookie_name(target));
         let session_cookie =
             session_cookie_name.as_ref().and_then(|name| headers::cookie(&outgoing.head.headers, name));
         let sticky_index =

@@ -153,7 +153,7 @@ impl Proxy {
         let upgrade = headers::upgrade(request.version(), request.headers());
         let upgrade = upgrade.map(|protocol| (protocol, hyper::upgrade::on(&mut request)));
         let (head, body) = request.into_parts();
-        let body = SharedBody::new(body, target.settings.body_size);
+        let body = SharedBody::new(body, target.settings.max_body_size);
         self.upstream
             .send(UpstreamRequest { target, head, host: requested_host.raw, path, body, client_info, upgrade })
             .await
@@ -206,7 +206,7 @@ fn request_host(request: &Request<Incoming>) -> Result<RequestHost, ErrorRespons
 fn check_content_length(request: &Request<Incoming>, target: &Target) -> Result<(), ErrorResponse> {
     let length =
         request.headers().get(CONTENT_LENGTH).and_then(|v| v.to_str().ok()).and_then(|v| v.parse::<u64>().ok());
-    match (length, target.settings.body_size) {
+    match (length, target.settings.max_body_size) {
         (Some(length), Some(limit)) if length > limit => Err(ErrorResponse::too_large()),
         _ => Ok(()),
     }
@@ -220,7 +220,7 @@ fn upstream_path(
     path_regex: Option<&Regex>,
 ) -> Result<PathAndQuery, ErrorResponse> {
     let original = || uri.path_and_query().cloned().unwrap_or_else(|| PathAndQuery::from_static("/"));
-    let Some(rewrite_target) = &target.settings.rewrite else { return Ok(original()) };
+    let Some(rewrite_target) = &target.settings.rewrite_target else { return Ok(original()) };
     let mut path = rewrite::rewrite_path(rewrite_target, path_regex, decoded_path);
     if let Some(query) = uri.query() {
         path.push(if path.contains('?') { '&' } else { '?' });

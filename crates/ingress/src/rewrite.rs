@@ -39,12 +39,12 @@ mod tests {
     const WITHOUT_REWRITE: bool = false;
 
     fn path(text: &str) -> Path {
-        Path { kind: PathType::ImplementationSpecific, path: text.into(), backend: None }
+        Path { path_type: PathType::ImplementationSpecific, path: text.into(), backend: None }
     }
 
     #[test]
     fn captures_are_substituted_into_the_target() {
-        let path_regex = path("/app(/|$)(.*)").expression(WITH_REWRITE).expect("expression");
+        let path_regex = path("/app(/|$)(.*)").compile_regex(WITH_REWRITE).expect("expression");
         let rewrite = |target: &str, path: &str| rewrite_path(target, path_regex.as_ref(), path);
         assert_eq!(rewrite("/$2", "/app/a/b"), "/a/b");
         assert_eq!(rewrite("/$2", "/app"), "/");
@@ -57,9 +57,9 @@ mod tests {
 
     #[test]
     fn path_is_a_regex_only_with_a_rewrite_target_and_special_characters() {
-        assert!(path("/a(.*)").expression(WITHOUT_REWRITE).expect("none").is_none());
-        assert!(path("/a.b").expression(WITH_REWRITE).expect("none").is_none());
-        assert!(path("/a(.*").expression(WITH_REWRITE).is_err());
-        assert!(path("/(a{1000}){1000}").expression(WITH_REWRITE).is_err(), "too large");
+        assert!(path("/a(.*)").compile_regex(WITHOUT_REWRITE).expect("none").is_none());
+        assert!(path("/a.b").compile_regex(WITH_REWRITE).expect("none").is_none());
+        assert!(path("/a(.*").compile_regex(WITH_REWRITE).is_err());
+        assert!(path("/(a{1000}){1000}").compile_regex(WITH_REWRITE).is_err(), "too large");
     }
 }

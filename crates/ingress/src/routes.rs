@@ -76,7 +76,7 @@ impl Table {
         let (mut table, mut ownership) = (Self::default(), HostOwnership::default());
         for ingress in ingresses {
             let assignment = ownership.assign(ingress);
-            let settings = Arc::new(Settings::read(&ingress.annotations).0);
+            let settings = Arc::new(Settings::from_annotations(&ingress.annotations).0);
             let key: Arc<str> = ingress.key().into();
             let mut target = |host: &str, path: &str, service_ref: &ServiceRef| {
                 let service = service_ref.service.as_str().into();
@@ -88,7 +88,7 @@ impl Table {
                     settings: settings.clone(),
                 })
             };
-            let default_target = ingress.default.as_ref().map(|service_ref| target("", "", service_ref));
+            let default_target = ingress.default_backend.as_ref().map(|service_ref| target("", "", service_ref));
             for (name, paths) in assignment.rules {
                 let host = table.host(name);
                 host.fallback = host.fallback.take().or_else(|| default_target.clone());
@@ -152,16 +152,16 @@ impl Route {
         target: &mut impl FnMut(&str, &ServiceRef) -> Arc<Target>,
     ) -> Option<Self> {
         let expression = path
-            .expression(settings.rewrite.is_some())
+            .compile_regex(settings.rewrite_target.is_some())
             .inspect_err(|e| tracing::warn!(ingress = %ingress.key(), path = path.path, "the path is not a valid regular expression; ignoring it: {e}"))
             .ok()?;
-        let match_path = match path.kind {
+        let match_path = match path.path_type {
             _ if expression.is_some() => path.path.clone(),
             PathType::Exact => normalize(&path.path).into_owned(),
             _ => normalize(&path.path).trim_end_matches('/').to_owned(),
         };
         let target = path.backend.as_ref().map(|service_ref| target(&path.path, service_ref));
-        Some(Self { kind: path.kind, path: match_path, expression, target })
+        Some(Self { kind: path.path_type, path: match_path, expression, target })
     }
 
     fn matches(&self, path: &str) -> bool {

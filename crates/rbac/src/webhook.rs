@@ -178,7 +178,7 @@ pub(crate) fn field_requirements(selector: &str) -> Vec<Value> {
 }
 
 pub(crate) fn label_requirements(selector: &str) -> Vec<Value> {
-    let Ok(Selector::All(requirements)) = Selector::parse(selector) else { return Vec::new() };
+    let Ok(Selector::Requirements(requirements)) = Selector::parse(selector) else { return Vec::new() };
     let as_json = requirements.iter().filter_map(|r| {
         let operator = match r.operator {
             Operator::In => "In",

@@ -173,7 +173,7 @@ impl ClusterObjects {
     pub(crate) fn default_selector(&self, pod: &PodInfo) -> Option<Selector> {
         let mut combined_requirements: Vec<Requirement> = Vec::new();
         let mut add = |selector: &Selector| {
-            let Selector::All(requirements) = selector else { return };
+            let Selector::Requirements(requirements) = selector else { return };
             let new_requirements: Vec<Requirement> =
                 requirements.iter().filter(|r| !combined_requirements.contains(r)).cloned().collect();
             combined_requirements.extend(new_requirements);
@@ -188,7 +188,7 @@ impl ClusterObjects {
             }
         }
         combined_requirements.sort_by(|a, b| (&a.key, &a.values).cmp(&(&b.key, &b.values)));
-        if combined_requirements.is_empty() { None } else { Some(Selector::All(combined_requirements)) }
+        if combined_requirements.is_empty() { None } else { Some(Selector::Requirements(combined_requirements)) }
     }
 
     /// Applies a change to an object. Calls `report` with each cluster event that may make rejected pods schedulable.

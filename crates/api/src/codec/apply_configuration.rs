@@ -2,7 +2,7 @@
 
 use super::check::SchemaSeed;
 use super::decode::{
-    BodyType, Decoded, ExpectedType, cannot_be_handled, finish, mismatch_text, prune, read_body, schema_node,
+    BodyType, DecodedBody, ExpectedType, decode_error, finish_decoding, mismatch_message, prune, read_body, schema_node,
 };
 use super::duplicate_keys::duplicate_keys;
 use super::findings::{FieldValidation, Findings, Problem};
@@ -34,7 +34,7 @@ pub fn decode_apply_config(
     def: &KindDef,
     served: &ServedVersion,
     validation: FieldValidation,
-) -> Result<Decoded, Status> {
+) -> Result<DecodedBody, Status> {
     let api_version = def.api_version(served);
     let expected = ExpectedType { definition: &served.schema, api_version: Some(&api_version), kind: &def.kind };
     // The media type is YAML, but most clients send JSON, so the JSON parser is used where possible.
@@ -50,10 +50,10 @@ pub fn decode_apply_config(
         typed::check_custom(custom.node(), &tree, &mut findings);
     }
     let (schema_violations, duplicates): (Vec<_>, Vec<_>) =
-        findings.problems.into_iter().partition(Problem::is_inapplicable);
-    // `lenient` keeps `finish` from rejecting duplicate fields, because they get their own error message below.
+        findings.problems.into_iter().partition(Problem::is_apply_error);
+    // `lenient` keeps `finish_decoding` from rejecting duplicate fields, which get their own error message below.
     let mut decoded =
-        finish(tree, duplicates, expected, validation.lenient(), |message| cannot_be_handled(expected, &message))?;
+        finish_decoding(tree, duplicates, expected, validation.lenient(), |message| decode_error(expected, &message))?;
     if !decoded.has_type_meta {
         return Err(Status::bad_request("error decoding YAML: the configuration must specify kind and apiVersion"));
     }
@@ -87,9 +87,9 @@ pub fn check_apply_config(
     let node = schema_node(definition, custom).map_err(|status| status.message)?;
     let mut findings = Findings { is_apply_config: true, ..Findings::default() };
     let result = SchemaSeed { node: &node, findings: &mut findings }.deserialize(&config);
-    let mut config = result.map_err(|e| findings.mismatch.as_ref().map_or_else(|| e.to_string(), mismatch_text))?;
+    let mut config = result.map_err(|e| findings.mismatch.as_ref().map_or_else(|| e.to_string(), mismatch_message))?;
     prune(custom, &mut config, &mut findings);
-    let problems: Vec<Problem> = findings.problems.into_iter().filter(Problem::is_inapplicable).collect();
+    let problems: Vec<Problem> = findings.problems.into_iter().filter(Problem::is_apply_error).collect();
     if problems.is_empty() { Ok(config) } else { Err(describe_problems(&problems)) }
 }
 

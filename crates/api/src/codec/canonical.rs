@@ -28,7 +28,7 @@ fn is_canonical_quantity(text: &str) -> bool {
 }
 
 /// Returns an RFC 3339 time in UTC, truncated to whole seconds; None for an invalid time.
-pub(super) fn seconds(text: &str) -> Option<Cow<'_, str>> {
+pub(super) fn time(text: &str) -> Option<Cow<'_, str>> {
     if has_shape(text, b"0000-00-00T00:00:00Z") && time::parse(text).is_some() {
         return Some(Cow::Borrowed(text));
     }
@@ -37,7 +37,7 @@ pub(super) fn seconds(text: &str) -> Option<Cow<'_, str>> {
 
 /// Returns an RFC 3339 time in UTC with microsecond precision. Returns None if the time is invalid or does not have
 /// exactly six fractional digits, which Kubernetes requires.
-pub(super) fn micros(text: &str) -> Option<Cow<'_, str>> {
+pub(super) fn micro_time(text: &str) -> Option<Cow<'_, str>> {
     let (date, zone) = text.split_at_checked(MICRO_TIME_SHAPE.len())?;
     if !has_shape(date, MICRO_TIME_SHAPE) || zone.starts_with(|c: char| c.is_ascii_digit()) {
         return None;
@@ -118,13 +118,13 @@ mod tests {
 
     #[test]
     fn times_are_canonicalised() {
-        assert_eq!(seconds("2026-01-02T03:04:05Z").as_deref(), Some("2026-01-02T03:04:05Z"));
-        assert_eq!(seconds("2026-01-02T03:04:05.9Z").as_deref(), Some("2026-01-02T03:04:05Z"));
-        assert_eq!(seconds("2026-01-02T05:04:05+02:00").as_deref(), Some("2026-01-02T03:04:05Z"));
-        assert_eq!(seconds("2026-13-02T03:04:05Z"), None);
-        assert_eq!(micros("2026-01-02T05:04:05.678901+02:00").as_deref(), Some("2026-01-02T03:04:05.678901Z"));
+        assert_eq!(time("2026-01-02T03:04:05Z").as_deref(), Some("2026-01-02T03:04:05Z"));
+        assert_eq!(time("2026-01-02T03:04:05.9Z").as_deref(), Some("2026-01-02T03:04:05Z"));
+        assert_eq!(time("2026-01-02T05:04:05+02:00").as_deref(), Some("2026-01-02T03:04:05Z"));
+        assert_eq!(time("2026-13-02T03:04:05Z"), None);
+        assert_eq!(micro_time("2026-01-02T05:04:05.678901+02:00").as_deref(), Some("2026-01-02T03:04:05.678901Z"));
         for invalid_time in ["2026-01-02T03:04:05Z", "2026-01-02T03:04:05.678Z", "2026-01-02T03:04:05.6789012Z", "x"] {
-            assert_eq!(micros(invalid_time), None, "{invalid_time}");
+            assert_eq!(micro_time(invalid_time), None, "{invalid_time}");
         }
     }
 

@@ -11,7 +11,7 @@ use std::borrow::Cow;
 use std::fmt;
 
 /// Decodes `new`, a modified copy of `old`. Since `old` has already been checked, unchanged parts are skipped.
-pub(super) fn read_changed(
+pub(super) fn decode_changed_fields(
     node: &SchemaNode,
     old: &Value,
     new: Value,
@@ -32,17 +32,17 @@ pub(super) fn read_changed(
             continue;
         }
         let Some(field) = definition.field(key) else {
-            findings.unknown_field(key);
+            findings.record_unknown_field(key);
             dropped_keys.push(key.clone());
             continue;
         };
         let first_problem = findings.problems.len();
         let result = match old_value {
-            Some(old_value) => read_changed(&field.node, old_value, value.take(), findings),
+            Some(old_value) => decode_changed_fields(&field.node, old_value, value.take(), findings),
             None => SchemaSeed { node: &field.node, findings }.deserialize(&*value),
         };
         *value = findings.add_location(first_problem, definition, field, result)?;
-        if !findings.keeps(definition, field, value) {
+        if !findings.should_keep_field(definition, field, value) {
             dropped_keys.push(key.clone());
         }
     }
@@ -78,16 +78,16 @@ impl SchemaSeed<'_> {
         Err(E::custom("type mismatch"))
     }
 
-    fn malformed<E: serde::de::Error>(self, text: String) -> Result<Value, E> {
-        self.findings.mismatch = Some(Mismatch { text: Some(text), ..Mismatch::default() });
+    fn malformed_value_error<E: serde::de::Error>(self, text: String) -> Result<Value, E> {
+        self.findings.mismatch = Some(Mismatch { message: Some(text), ..Mismatch::default() });
         Err(E::custom("malformed value"))
     }
 
     fn canonicalize<E: serde::de::Error>(self, text: Cow<'_, str>) -> Result<Value, E> {
         let canonical_text = match self.node.ty {
             Type::Quantity => canonical::quantity(&text),
-            Type::Time => canonical::seconds(&text),
-            Type::MicroTime => canonical::micros(&text),
+            Type::Time => canonical::time(&text),
+            Type::MicroTime => canonical::micro_time(&text),
             _ => canonical::base64(&text),
         };
         match canonical_text {
@@ -96,7 +96,7 @@ impl SchemaSeed<'_> {
             Some(Cow::Owned(rewritten)) => Ok(Value::String(rewritten)),
             None => {
                 let message = malformed_value_message(&self.node.ty, &text);
-                self.malformed(message)
+                self.malformed_value_error(message)
             }
         }
     }
@@ -133,19 +133,19 @@ impl SchemaSeed<'_> {
                     continue;
                 }
                 Key::Unknown(name) => {
-                    self.findings.unknown_field(&name);
+                    self.findings.record_unknown_field(&name);
                     access.next_value::<IgnoredAny>()?;
                     continue;
                 }
             };
             let is_duplicate = !seen.insert(index);
             if is_duplicate {
-                self.findings.duplicate_field(&field.name);
+                self.findings.record_duplicate_field(&field.name);
             }
             let first_problem = self.findings.problems.len();
             let result = access.next_value_seed(SchemaSeed { node: &field.node, findings: self.findings });
             let value = self.findings.add_location(first_problem, definition, field, result)?;
-            if self.findings.keeps(definition, field, &value) {
+            if self.findings.should_keep_field(definition, field, &value) {
                 map.insert(field.name.as_str().to_owned(), value);
             } else {
                 map.remove(field.name.as_str());
@@ -159,7 +159,7 @@ impl SchemaSeed<'_> {
         let mut map = Map::new();
         while let Some(key) = access.next_key::<String>()? {
             if map.contains_key(&key) {
-                self.findings.duplicate_field(&key);
+                self.findings.record_duplicate_field(&key);
             }
             let first_problem = self.findings.problems.len();
             let result = access.next_value_seed(SchemaSeed { node, findings: self.findings });

@@ -1,6 +1,6 @@
 //! Decodes request bodies, patch results and stored bytes into JSON trees (`kybern_json::Value`).
 
-use super::check::{SchemaSeed, read_changed};
+use super::check::{SchemaSeed, decode_changed_fields};
 use super::findings::{FieldValidation, Findings, Mismatch, Problem, problem_messages};
 use super::paths::PathSelection;
 use super::untyped;
@@ -48,7 +48,7 @@ pub enum BodyType {
 
 /// A decoded body.
 #[derive(Debug)]
-pub struct Decoded {
+pub struct DecodedBody {
     /// The tree, without `kind` and `apiVersion`.
     pub tree: Value,
     /// Messages for the Warning header.
@@ -81,7 +81,7 @@ pub fn decode_body(
     def: &KindDef,
     served: &ServedVersion,
     validation: FieldValidation,
-) -> Result<Decoded, Status> {
+) -> Result<DecodedBody, Status> {
     if body_type == BodyType::Json
         && let Some(decoded) = shared_spec::decode_body(bytes, def, served)
     {
@@ -97,7 +97,7 @@ pub(super) fn decode_whole_body(
     def: &KindDef,
     served: &ServedVersion,
     validation: FieldValidation,
-) -> Result<Decoded, Status> {
+) -> Result<DecodedBody, Status> {
     let api_version = def.api_version(served);
     let expected = ExpectedType { definition: &served.schema, api_version: Some(&api_version), kind: &def.kind };
     let mut decoded = decode_with_schema(body_type, bytes, expected, served.custom.as_deref(), validation)?;
@@ -115,7 +115,7 @@ pub fn decode_definition(
     bytes: &[u8],
     expected: ExpectedType<'_>,
     validation: FieldValidation,
-) -> Result<Decoded, Status> {
+) -> Result<DecodedBody, Status> {
     decode_with_schema(body_type, bytes, expected, None, validation)
 }
 
@@ -125,7 +125,7 @@ fn decode_with_schema(
     expected: ExpectedType<'_>,
     custom: Option<&dyn CustomVersion>,
     validation: FieldValidation,
-) -> Result<Decoded, Status> {
+) -> Result<DecodedBody, Status> {
     let node = schema_node(expected.definition, custom)?;
     if body_type == BodyType::Protobuf && !protobuf::has_protobuf(expected.definition) {
         let text = "the body of the request was in an unknown format - accepted media types include: application/json, application/yaml";
@@ -134,7 +134,7 @@ fn decode_with_schema(
     let mut findings = Findings::default();
     let mut tree = read_body(body_type, bytes, expected, &node, &mut findings)?;
     prune(custom, &mut tree, &mut findings);
-    finish(tree, findings.problems, expected, validation, |message| cannot_be_handled(expected, &message))
+    finish_decoding(tree, findings.problems, expected, validation, |message| decode_error(expected, &message))
 }
 
 /// Parses a body and checks it against the schema.
@@ -154,8 +154,8 @@ pub(super) fn read_body(
         BodyType::Protobuf => read_protobuf(bytes, expected, node, findings),
     };
     result.map_err(|parse_error| match &findings.mismatch {
-        Some(mismatch) => cannot_be_handled(expected, &mismatch_text(mismatch)),
-        None if body_type == BodyType::Protobuf => cannot_be_handled(expected, &parse_error),
+        Some(mismatch) => decode_error(expected, &mismatch_message(mismatch)),
+        None if body_type == BodyType::Protobuf => decode_error(expected, &parse_error),
         None => Status::bad_request(format!(
             "the object provided is unrecognized (must be of type {}): couldn't get version/kind; json parse error: {parse_error}",
             expected.kind
@@ -174,7 +174,7 @@ pub fn decode_tree(
     def: &KindDef,
     served: &ServedVersion,
     validation: FieldValidation,
-) -> Result<Decoded, Status> {
+) -> Result<DecodedBody, Status> {
     let api_version = def.api_version(served);
     let expected = ExpectedType { definition: &served.schema, api_version: Some(&api_version), kind: &def.kind };
     let name = tree::text(&tree, "metadata.name").to_owned();
@@ -184,13 +184,13 @@ pub fn decode_tree(
     let reject = |message: String| invalid_patch(def, &name, &message);
     let unchanged_spec = before.and_then(|before| take_unchanged_spec(def, &mut tree, before));
     let result = match before {
-        Some(before) => read_changed(&node, before, tree, &mut findings),
+        Some(before) => decode_changed_fields(&node, before, tree, &mut findings),
         None => SchemaSeed { node: &node, findings: &mut findings }.deserialize(&tree),
     };
     let mut tree =
-        result.map_err(|e| reject(findings.mismatch.as_ref().map_or_else(|| e.to_string(), mismatch_text)))?;
+        result.map_err(|e| reject(findings.mismatch.as_ref().map_or_else(|| e.to_string(), mismatch_message)))?;
     prune(custom, &mut tree, &mut findings);
-    let mut decoded = finish(tree, findings.problems, expected, validation, reject)?;
+    let mut decoded = finish_decoding(tree, findings.problems, expected, validation, reject)?;
     match unchanged_spec {
         Some(spec) => {
             // Without this null, `normalize` would build an empty spec that is replaced right away.
@@ -271,11 +271,11 @@ pub(super) fn schema_node(definition: &str, custom: Option<&dyn CustomVersion>) 
 /// Removes the fields that the schema of a custom resource does not declare.
 pub(super) fn prune(custom: Option<&dyn CustomVersion>, tree: &mut Value, findings: &mut Findings) {
     if let Some(custom) = custom {
-        custom.prune(tree, &mut |path| findings.unknown_field(path));
+        custom.prune(tree, &mut |path| findings.record_unknown_field(path));
     }
 }
 
-pub(super) fn to_stored(def: &KindDef, served: &ServedVersion, decoded: &mut Decoded) {
+pub(super) fn to_stored(def: &KindDef, served: &ServedVersion, decoded: &mut DecodedBody) {
     if let Some(custom) = &served.custom {
         custom.set_defaults(&mut decoded.tree);
     }
@@ -328,7 +328,7 @@ fn read_protobuf(
     node: &SchemaNode,
     findings: &mut Findings,
 ) -> Result<Value, String> {
-    let envelope = protobuf::Envelope::open(bytes).map_err(|e| e.to_string())?;
+    let envelope = protobuf::Envelope::decode(bytes).map_err(|e| e.to_string())?;
     let is_empty_or_equal = |actual: &str, expected: &str| actual.is_empty() || actual == expected;
     let is_expected = is_empty_or_equal(envelope.kind, expected.kind)
         && expected.api_version.is_none_or(|version| is_empty_or_equal(envelope.api_version, version));
@@ -344,18 +344,18 @@ fn read_protobuf(
 
 /// The last step in decoding: checks the nesting depth, checks and removes `kind` and `apiVersion`, and turns
 /// `problems` into warnings or an error, depending on `validation`.
-pub(super) fn finish(
+pub(super) fn finish_decoding(
     mut tree: Value,
     problems: Vec<Problem>,
     expected: ExpectedType<'_>,
     validation: FieldValidation,
     reject: impl FnOnce(String) -> Status,
-) -> Result<Decoded, Status> {
+) -> Result<DecodedBody, Status> {
     if depth(&tree) > MAX_DEPTH {
         return Err(reject(format!("it has more than {MAX_DEPTH} levels")));
     }
     let Some(object) = tree.as_object_mut() else {
-        return Err(cannot_be_handled(expected, "it is not an object"));
+        return Err(decode_error(expected, "it is not an object"));
     };
     let mut take = |key: &str| object.remove(key).and_then(|v| v.as_str().map(str::to_owned)).unwrap_or_default();
     let (kind, api_version) = (take("kind"), take("apiVersion"));
@@ -380,22 +380,22 @@ pub(super) fn finish(
         return Err(reject(format!("strict decoding error: {}", warnings.join(", "))));
     }
     let has_type_meta = !kind.is_empty() && !api_version.is_empty();
-    Ok(Decoded { tree, warnings, has_type_meta })
+    Ok(DecodedBody { tree, warnings, has_type_meta })
 }
 
-pub(super) fn cannot_be_handled(expected: ExpectedType<'_>, message: &str) -> Status {
+pub(super) fn decode_error(expected: ExpectedType<'_>, message: &str) -> Status {
     let version = expected.api_version.unwrap_or("v1").rsplit('/').next().unwrap_or_default();
     let kind = expected.kind;
     Status::bad_request(format!("{kind} in version \"{version}\" cannot be handled as a {kind}: {message}"))
 }
 
-pub(super) fn mismatch_text(mismatch: &Mismatch) -> String {
-    match &mismatch.text {
+pub(super) fn mismatch_message(mismatch: &Mismatch) -> String {
+    match &mismatch.message {
         Some(text) if mismatch.path.is_empty() => text.clone(),
         Some(text) => format!("{}: {text}", mismatch.path),
         None => format!(
             "json: cannot unmarshal {} into Go struct field {}.{} of type {}",
-            mismatch.found, mismatch.owner, mismatch.path, mismatch.expected
+            mismatch.found, mismatch.struct_name, mismatch.path, mismatch.expected
         ),
     }
 }

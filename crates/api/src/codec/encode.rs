@@ -16,7 +16,7 @@ pub(super) const STORED_PREFIX: &str = "{\"metadata\":{\"resourceVersion\":\"";
 
 /// A serialised object, ready for the store.
 #[derive(Debug, Clone)]
-pub struct Encoded {
+pub struct EncodedObject {
     /// JSON without `kind`, `apiVersion` and the digits of the revision.
     pub bytes: Bytes,
     /// Offset into `bytes` at which the digits of the revision are inserted.
@@ -25,14 +25,14 @@ pub struct Encoded {
     pub metadata: ObjectMeta,
 }
 
-/// Serialises an object for the store, leaving a gap for the revision, which [`stamp`] fills in.
-pub fn encode(def: &KindDef, tree: &Value) -> Encoded {
+/// Serialises an object for the store, leaving a gap for the revision, which [`with_revision`] fills in.
+pub fn encode(def: &KindDef, tree: &Value) -> EncodedObject {
     let metadata = object_meta(def, tree);
-    Encoded { bytes: stored_bytes(tree, ""), revision_offset: STORED_PREFIX.len() as u32, metadata }
+    EncodedObject { bytes: stored_bytes(tree, ""), revision_offset: STORED_PREFIX.len() as u32, metadata }
 }
 
 /// Returns the bytes with the revision inserted.
-pub fn stamp(encoded: &Encoded, revision: u64) -> Bytes {
+pub fn with_revision(encoded: &EncodedObject, revision: u64) -> Bytes {
     let digits = revision.to_string();
     let (before, after) = encoded.bytes.split_at(encoded.revision_offset as usize);
     Bytes::from([before, digits.as_bytes(), after].concat())

@@ -77,7 +77,7 @@ pub fn decode_etcd_value(def: &KindDef, value: &[u8]) -> Result<Value, Status> {
         api_version: String,
     }
     let (body_type, api_version) = if value.starts_with(protobuf::MAGIC) {
-        let envelope = Envelope::open(value).map_err(|e| Status::bad_request(e.to_string()))?;
+        let envelope = Envelope::decode(value).map_err(|e| Status::bad_request(e.to_string()))?;
         (BodyType::Protobuf, envelope.api_version.to_owned())
     } else {
         let meta: TypeMeta = kybern_json::from_slice(value).map_err(|e| Status::bad_request(e.to_string()))?;

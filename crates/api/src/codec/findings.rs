@@ -39,13 +39,13 @@ enum ProblemKind {
     UnknownField,
     DuplicateField,
     /// A problem that makes a server-side apply impossible. Holds the error message.
-    Inapplicable(Cow<'static, str>),
+    ApplyError(Cow<'static, str>),
 }
 
 impl Problem {
     /// True for problems that server-side apply rejects regardless of `fieldValidation`.
-    pub(super) fn is_inapplicable(&self) -> bool {
-        matches!(self.kind, ProblemKind::Inapplicable(_))
+    pub(super) fn is_apply_error(&self) -> bool {
+        matches!(self.kind, ProblemKind::ApplyError(_))
     }
 }
 
@@ -54,7 +54,7 @@ impl fmt::Display for Problem {
         match &self.kind {
             ProblemKind::UnknownField => write!(f, "unknown field \"{}\"", self.path),
             ProblemKind::DuplicateField => write!(f, "duplicate field \"{}\"", self.path),
-            ProblemKind::Inapplicable(message) => write!(f, ".{}: {message}", self.path),
+            ProblemKind::ApplyError(message) => write!(f, ".{}: {message}", self.path),
         }
     }
 }
@@ -67,11 +67,11 @@ pub(super) struct Mismatch {
     /// The Go type that the field has in Kubernetes, such as `int32` or `[]v1.Container`.
     pub(super) expected: String,
     /// The Go type of the innermost object that contains the field, such as `DeploymentSpec`.
-    pub(super) owner: String,
+    pub(super) struct_name: String,
     /// Path of the field without list indexes.
     pub(super) path: String,
     /// A message to use instead of the usual "cannot unmarshal" one, for invalid quantities, times and base64.
-    pub(super) text: Option<String>,
+    pub(super) message: Option<String>,
 }
 
 /// The problems that were found while decoding one body.
@@ -107,27 +107,27 @@ impl Findings {
         }
     }
 
-    pub(super) fn unknown_field(&mut self, name: &str) {
+    pub(super) fn record_unknown_field(&mut self, name: &str) {
         let kind = if self.is_apply_config {
-            ProblemKind::Inapplicable("field not declared in schema".into())
+            ProblemKind::ApplyError("field not declared in schema".into())
         } else {
             ProblemKind::UnknownField
         };
         self.record(kind, name);
     }
 
-    pub(super) fn duplicate_field(&mut self, name: &str) {
+    pub(super) fn record_duplicate_field(&mut self, name: &str) {
         self.record(ProblemKind::DuplicateField, name);
     }
 
     /// Records a problem with the current value that makes a server-side apply impossible.
-    pub(super) fn inapplicable(&mut self, message: String) {
-        self.record(ProblemKind::Inapplicable(message.into()), "");
+    pub(super) fn record_apply_error(&mut self, message: String) {
+        self.record(ProblemKind::ApplyError(message.into()), "");
     }
 
     /// Returns true if the field should be kept in the decoded object. Null counts as absent. Empty lists and maps are
     /// dropped as in Go, except in an apply configuration.
-    pub(super) fn keeps(&self, definition: &Definition, field: &Field, value: &Value) -> bool {
+    pub(super) fn should_keep_field(&self, definition: &Definition, field: &Field, value: &Value) -> bool {
         !value.is_null() && (self.is_apply_config || !definition.omits_empty(field, value))
     }
 
@@ -158,8 +158,8 @@ impl Findings {
         result: Result<T, E>,
     ) -> Result<T, E> {
         if self.problems.len() > first_problem || result.is_err() {
-            if let Some(mismatch) = self.mismatch.as_mut().filter(|mismatch| mismatch.owner.is_empty()) {
-                definition.short_name().clone_into(&mut mismatch.owner);
+            if let Some(mismatch) = self.mismatch.as_mut().filter(|mismatch| mismatch.struct_name.is_empty()) {
+                definition.short_name().clone_into(&mut mismatch.struct_name);
             }
             let is_index = false;
             self.prefix_paths(first_problem, &field.name, is_index);

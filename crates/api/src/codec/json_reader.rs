@@ -255,29 +255,33 @@ fn container_length(text: &[u8]) -> Option<usize> {
     let (mut depth, mut strings) = (0, StringTracker::default());
     block::find(text, |block| {
         let outside_strings = !strings.string_mask(block);
-        let opened = block.positions_of(opener) & outside_strings;
-        let closed = block.positions_of(closer) & outside_strings;
-        if (opened | closed) == 0 {
+        let opening_brackets = block.positions_of(opener) & outside_strings;
+        let closing_brackets = block.positions_of(closer) & outside_strings;
+        if (opening_brackets | closing_brackets) == 0 {
             return 0;
         }
-        let end = if depth > closed.count_ones() { 0 } else { outermost_close(depth, opened, closed) };
-        depth = (depth + opened.count_ones()).saturating_sub(closed.count_ones());
+        let end = if depth > closing_brackets.count_ones() {
+            0
+        } else {
+            outermost_closing_bracket(depth, opening_brackets, closing_brackets)
+        };
+        depth = (depth + opening_brackets.count_ones()).saturating_sub(closing_brackets.count_ones());
         end
     })
     .map(|end| end + 1)
 }
 
-/// Returns the bit in `closed` that closes the outermost value, or 0 if there is none. `opened` and `closed` mark the
-/// opening and closing brackets in a block, and `depth` is the nesting depth before that block.
-fn outermost_close(depth: u32, opened: u64, mut closed: u64) -> u64 {
-    let mut closed_count = 0;
-    while closed != 0 {
-        let lowest_bit = closed & closed.wrapping_neg();
-        closed_count += 1;
-        if depth + (opened & (lowest_bit - 1)).count_ones() == closed_count {
+/// Returns the bit in `closing_brackets` that closes the outermost value, or 0 if there is none. Both masks are for the
+/// same block, and `depth` is the nesting depth before that block.
+fn outermost_closing_bracket(depth: u32, opening_brackets: u64, mut closing_brackets: u64) -> u64 {
+    let mut closing_count = 0;
+    while closing_brackets != 0 {
+        let lowest_bit = closing_brackets & closing_brackets.wrapping_neg();
+        closing_count += 1;
+        if depth + (opening_brackets & (lowest_bit - 1)).count_ones() == closing_count {
             return lowest_bit;
         }
-        closed ^= lowest_bit;
+        closing_brackets ^= lowest_bit;
     }
     0
 }

@@ -35,14 +35,14 @@ pub(super) fn check(list: &SchemaNode, items: &[Value], findings: &mut Findings)
                 ListType::Map(keys) => keys.iter().map(|k| format!("{k:?}")).collect::<Vec<_>>().join(" "),
                 _ => String::new(),
             };
-            findings.inapplicable(format!(
+            findings.record_apply_error(format!(
                 "element {index}: associative list with keys has an element that omits all key fields [{keys}] \
                  (and doesn't have default values for any key fields)"
             ));
             return;
         };
         if let Some(segment) = seen.replace(segment) {
-            findings.inapplicable(format!("duplicate entries for key {segment}"));
+            findings.record_apply_error(format!("duplicate entries for key {segment}"));
         }
     }
 }

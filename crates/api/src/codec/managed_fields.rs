@@ -62,7 +62,7 @@ fn metadata_mut(tree: &mut Value) -> Option<&mut Map> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{encode, stamp};
+    use super::super::{encode, with_revision};
     use super::*;
     use crate::kinds;
     use kybern_json::json;
@@ -74,10 +74,10 @@ mod tests {
         let entry = json!({"manager": "m \"1\"", "operation": "Update", "apiVersion": "v1", "fieldsV1": fields});
         let list = json!([entry, {"manager": "n"}]);
         let object = json!({"metadata": {"name": "a", "managedFields": list, "labels": {}}, "data": {"a\"b\n": "1"}});
-        let bytes = stamp(&encode(def, &object), 7);
+        let bytes = with_revision(&encode(def, &object), 7);
         let tree = decode_for_update(&bytes, def).expect("an object");
         assert_eq!(tree["metadata"]["managedFields"], list.to_string());
-        assert_eq!(stamp(&encode(def, &tree), 7), bytes);
+        assert_eq!(with_revision(&encode(def, &tree), 7), bytes);
         let mut expanded = tree.clone();
         expand_managed_fields(&mut expanded);
         assert_eq!(expanded, decode_stored(&bytes, def).expect("an object"));
@@ -89,7 +89,7 @@ mod tests {
     fn objects_without_managed_fields_are_decoded_as_usual() {
         let def = kinds::find("", "configmaps").expect("a kind");
         for metadata in [json!({"name": "a"}), json!({"name": "a", "managedFields": []}), json!({}), json!(1)] {
-            let bytes = stamp(&encode(def, &json!({"metadata": metadata})), 7);
+            let bytes = with_revision(&encode(def, &json!({"metadata": metadata})), 7);
             let mut tree = decode_for_update(&bytes, def).expect("an object");
             assert_eq!(tree, decode_stored(&bytes, def).expect("an object"));
             expand_managed_fields(&mut tree);
@@ -102,7 +102,7 @@ mod tests {
     fn string_that_is_not_a_packed_list_is_stored_as_a_string() {
         let def = kinds::find("", "configmaps").expect("a kind");
         let object = json!({"metadata": {"managedFields": "],\"a\":[", "name": "[{"}});
-        let bytes = stamp(&encode(def, &object), 7);
+        let bytes = with_revision(&encode(def, &object), 7);
         let stored: Value = kybern_json::from_slice(&bytes).expect("JSON");
         assert_eq!(stored["metadata"]["managedFields"], object["metadata"]["managedFields"]);
         assert_eq!(stored["metadata"]["name"], "[{");

@@ -34,10 +34,10 @@ mod zeros;
 
 pub use apply_configuration::{check_apply_config, decode_apply_config};
 pub use decode::{
-    BodyType, Decoded, ExpectedType, MAX_DEPTH, decode_body, decode_definition, decode_stored, decode_tree, depth,
+    BodyType, DecodedBody, ExpectedType, MAX_DEPTH, decode_body, decode_definition, decode_stored, decode_tree, depth,
     keep_stored_template, reset_status,
 };
-pub use encode::{Encoded, encode, list_header, render, served_tree, stamp, to_yaml};
+pub use encode::{EncodedObject, encode, list_header, render, served_tree, to_yaml, with_revision};
 pub use etcd::{decode_etcd_value, etcd_value};
 pub use findings::{FieldValidation, MAX_PROBLEMS, Problem};
 pub(crate) use json_reader::without_managed_fields;
@@ -45,7 +45,7 @@ pub use json_reader::{Member, first_value, items, members, nested_members};
 pub use kybern_json::{needs_no_escapes, write_string};
 pub use managed_fields::{decode_for_update, expand_managed_fields, pack_managed_fields};
 pub use object_meta::{ObjectMetaReader, object_meta};
-pub use protobuf::{ChunkedMessage, MEDIA_TYPE as PROTOBUF, has_protobuf, to_protobuf, watch_frame};
+pub use protobuf::{ChunkedEncoder, MEDIA_TYPE as PROTOBUF, has_protobuf, to_protobuf, watch_frame};
 pub use text_cache::TextCache;
-pub use untyped::{Parsed, json_text, parse};
+pub use untyped::{ParsedJson, json_text, parse};
 pub use zeros::normalize as normalize_zeros;

@@ -58,7 +58,7 @@ impl<T: PartialEq> RecentLists<T> {
     }
 
     /// Returns a recent list that equals `items`, or else a new list.
-    fn share(&self, items: Vec<T>) -> Arc<[T]> {
+    fn intern(&self, items: Vec<T>) -> Arc<[T]> {
         if items.is_empty() {
             return Arc::default();
         }
@@ -130,8 +130,8 @@ impl ObjectMetaReader {
                 "generation" => meta.generation = reader.raw_value()?.parse().unwrap_or_default(),
                 "creationTimestamp" => meta.creation_timestamp = read_time(reader)?.unwrap_or_default(),
                 "deletionTimestamp" => meta.deletion_timestamp = read_time(reader)?,
-                "labels" => meta.labels = self.recent_labels.share(read_labels(reader)?),
-                "ownerReferences" => meta.owner_references = self.recent_owners.share(read_items(reader, read_owner)?),
+                "labels" => meta.labels = self.recent_labels.intern(read_labels(reader)?),
+                "ownerReferences" => meta.owner_references = self.recent_owners.intern(read_items(reader, read_owner)?),
                 "finalizers" => meta.finalizers = read_items(reader, read_text)?,
                 _ => drop(reader.raw_value()?),
             }
@@ -144,7 +144,7 @@ impl ObjectMetaReader {
 /// fallback, or an empty string for a path that does not exist.
 fn field_text<'a>(field: &'a SelectableField, candidates: &[&'a str]) -> Result<Cow<'a, str>, ParseError> {
     let Some(json) = candidates.iter().copied().find(|json| !matches!(*json, "" | "null" | "\"\"")) else {
-        return Ok(Cow::Borrowed(field.missing.as_str()));
+        return Ok(Cow::Borrowed(field.default_value.as_str()));
     };
     let mut reader = JsonReader::from_raw(json);
     match reader.peek() {

@@ -7,7 +7,7 @@
 //! The functions here return `None` for all other kinds, and for any input that causes an error or a warning. The
 //! general path then decodes the object, so that all errors and warnings come from one place.
 
-use super::decode::{self, BodyType, Decoded, ExpectedType};
+use super::decode::{self, BodyType, DecodedBody, ExpectedType};
 use super::findings::FieldValidation;
 use super::json_reader::members;
 use super::text_cache::{MAX_WEIGHT, TextCache};
@@ -21,7 +21,7 @@ static BODY_SPECS: TextCache<Map> = TextCache::new();
 static STORED_SPECS: TextCache<Map> = TextCache::new();
 
 /// Decodes a JSON request body, with the same result as [`decode::decode_whole_body`].
-pub(super) fn decode_body(bytes: &[u8], def: &KindDef, served: &ServedVersion) -> Option<Decoded> {
+pub(super) fn decode_body(bytes: &[u8], def: &KindDef, served: &ServedVersion) -> Option<DecodedBody> {
     if !def.strategy.defaults_only_spec() || !served.is_stored_form() {
         return None;
     }

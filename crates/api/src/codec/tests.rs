@@ -62,7 +62,7 @@ fn deployment_kind() -> KindDef {
     }
 }
 
-fn decode_json(validation: FieldValidation, text: &str) -> Result<Decoded, String> {
+fn decode_json(validation: FieldValidation, text: &str) -> Result<DecodedBody, String> {
     let def = deployment_kind();
     decode_body(BodyType::Json, text.as_bytes(), &def, &def.served[0], validation).map_err(|s| s.message)
 }
@@ -253,7 +253,7 @@ fn encoded_object_is_stamped_with_a_revision_and_rendered_with_its_kind() {
     assert_eq!(encoded.metadata.selectable_fields.get(0), Some("true"));
     assert_eq!(encoded.metadata.label("b"), Some("2"));
     assert_eq!(encoded.metadata.controller().map(|o| o.name.as_str()), Some("o"));
-    let bytes = stamp(&encoded, 17);
+    let bytes = with_revision(&encoded, 17);
     assert!(bytes.starts_with(br#"{"metadata":{"resourceVersion":"17",""#));
     let object = Object { metadata: Arc::new(encoded.metadata), revision: 17, bytes };
     let response = render(&def, &def.served[0], &object).unwrap();
@@ -271,7 +271,7 @@ fn template_stored_by_an_older_release_is_kept_until_it_changes() {
     let def = KindDef { pod_template: Some("/spec/template"), ..deployment_kind() };
     let template = json!({"metadata": {"labels": {"a": "b"}}, "spec": {"hostNetwork": false, "containers": [{"name": "c", "image": "i:1"}]}});
     let old = json!({"metadata": {"name": "a"}, "spec": {"replicas": 1, "template": template}});
-    let bytes = stamp(&encode(&def, &old), 7);
+    let bytes = with_revision(&encode(&def, &old), 7);
     let mut new = decode_stored(&bytes, &def).unwrap();
     crate::template::normalize(&mut new["spec"]["template"]);
     assert_eq!(new["spec"]["template"]["spec"].get("hostNetwork"), None);

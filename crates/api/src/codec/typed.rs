@@ -26,7 +26,7 @@ pub(super) fn check(node: &SchemaNode, value: &Value, findings: &mut Findings) {
                 match definition.field(name) {
                     Some(field) => check_child(&field.node, value, name, IS_FIELD, findings),
                     None if definition.free_form => {}
-                    None => findings.unknown_field(name),
+                    None => findings.record_unknown_field(name),
                 }
             }
         }
@@ -44,7 +44,7 @@ pub(super) fn check(node: &SchemaNode, value: &Value, findings: &mut Findings) {
         }
         (ty, value) => {
             if let Some(message) = type_mismatch_message(ty, value) {
-                findings.inapplicable(message);
+                findings.record_apply_error(message);
             }
         }
     }

@@ -8,7 +8,7 @@ use std::fmt;
 
 /// Parsed JSON.
 #[derive(Debug)]
-pub struct Parsed {
+pub struct ParsedJson {
     /// The value.
     pub value: Value,
     /// One message such as `duplicate field "data.a"` for each field that occurs more than once.
@@ -19,13 +19,13 @@ pub struct Parsed {
 ///
 /// # Errors
 /// The parser's error.
-pub fn parse(bytes: &[u8]) -> Result<Parsed, kybern_json::Error> {
+pub fn parse(bytes: &[u8]) -> Result<ParsedJson, kybern_json::Error> {
     let mut findings = Findings::default();
     let text = json_text(bytes);
     let mut parser = kybern_json::Deserializer::from_str(&text);
-    let value = Untyped(&mut findings).deserialize(&mut parser)?;
+    let value = UntypedSeed(&mut findings).deserialize(&mut parser)?;
     parser.end()?;
-    Ok(Parsed { value, duplicates: problem_messages(&findings.problems) })
+    Ok(ParsedJson { value, duplicates: problem_messages(&findings.problems) })
 }
 
 /// Returns a JSON body as text. Like Kubernetes, it replaces invalid UTF-8 with U+FFFD.
@@ -35,16 +35,16 @@ pub fn json_text(bytes: &[u8]) -> Cow<'_, str> {
 }
 
 /// A `DeserializeSeed` that reads any value and records its duplicate fields.
-pub(super) struct Untyped<'a>(pub(super) &'a mut Findings);
+pub(super) struct UntypedSeed<'a>(pub(super) &'a mut Findings);
 
-impl<'de> DeserializeSeed<'de> for Untyped<'_> {
+impl<'de> DeserializeSeed<'de> for UntypedSeed<'_> {
     type Value = Value;
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Value, D::Error> {
         deserializer.deserialize_any(self)
     }
 }
 
-impl<'de> Visitor<'de> for Untyped<'_> {
+impl<'de> Visitor<'de> for UntypedSeed<'_> {
     type Value = Value;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -81,7 +81,7 @@ impl<'de> Visitor<'de> for Untyped<'_> {
         let (findings, mut items) = (self.0, Vec::new());
         loop {
             let first_problem = findings.problems.len();
-            let item = access.next_element_seed(Untyped(findings))?;
+            let item = access.next_element_seed(UntypedSeed(findings))?;
             if findings.problems.len() > first_problem {
                 let is_index = true;
                 findings.prefix_paths(first_problem, &format!("[{}]", items.len()), is_index);
@@ -109,10 +109,10 @@ pub(super) fn read_member<'de, A: MapAccess<'de>>(
     access: &mut A,
 ) -> Result<(), A::Error> {
     if map.contains_key(&key) {
-        findings.duplicate_field(&key);
+        findings.record_duplicate_field(&key);
     }
     let first_problem = findings.problems.len();
-    let value = access.next_value_seed(Untyped(findings))?;
+    let value = access.next_value_seed(UntypedSeed(findings))?;
     if findings.problems.len() > first_problem {
         let is_index = false;
         findings.prefix_paths(first_problem, &key, is_index);

@@ -6,7 +6,7 @@ mod settings;
 mod view;
 
 pub use ownership::{AcceptedRules, HostOwnership, compare_age};
-pub use settings::{Protocol, REWRITE, Settings};
+pub use settings::{Protocol, REWRITE_TARGET, Settings};
 pub use view::{Backend, Ingress, Path, PathType, Port, Rule, Tls};
 
 use crate::meta::selector::Selector;
@@ -28,7 +28,7 @@ pub const NODE_LABEL: &str = "kybern.io/ingress";
 /// Node annotation in which an agent publishes its proxy's ports, as `HTTP,HTTPS`. Load balancers cannot use them.
 pub const PORTS_ANNOTATION: &str = "kybern.io/ingress-ports";
 /// IngressClass annotation with a label selector for the nodes that serve the class. By default, all nodes serve it.
-pub const NODE_SELECTOR: &str = "kybern.io/node-selector";
+pub const NODE_SELECTOR_ANNOTATION: &str = "kybern.io/node-selector";
 
 /// An IngressClass that Kybern serves.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -48,8 +48,8 @@ impl ServedClass {
         if view.spec.controller != CONTROLLER {
             return Ok(None);
         }
-        let node_selector = match view.metadata.annotations.unwrap_or_default().get(NODE_SELECTOR) {
-            Some(text) => Selector::parse(text).map_err(|e| format!("annotation {NODE_SELECTOR}: {e}"))?,
+        let node_selector = match view.metadata.annotations.unwrap_or_default().get(NODE_SELECTOR_ANNOTATION) {
+            Some(text) => Selector::parse(text).map_err(|e| format!("annotation {NODE_SELECTOR_ANNOTATION}: {e}"))?,
             None => Selector::everything(),
         };
         Ok(Some(Self { name: object.metadata.name.clone(), node_selector }))

@@ -39,7 +39,7 @@ pub struct AcceptedRules<'a> {
 
 /// Orders Ingresses by age, oldest first, then by namespace and name.
 pub fn compare_age(a: &Ingress, b: &Ingress) -> Ordering {
-    (a.created, &a.namespace, &a.name).cmp(&(b.created, &b.namespace, &b.name))
+    (a.creation_timestamp, &a.namespace, &a.name).cmp(&(b.creation_timestamp, &b.namespace, &b.name))
 }
 
 impl HostOwnership {
@@ -65,7 +65,7 @@ impl HostOwnership {
                 }
             }
         }
-        if ingress.default.is_some() && ingress.rules.is_empty() {
+        if ingress.default_backend.is_some() && ingress.rules.is_empty() {
             match &self.default_backend {
                 Some(owner) => accepted.conflicts.push(format!("the default backend belongs to Ingress {}", owner.key)),
                 None => {
@@ -91,7 +91,7 @@ impl HostOwnership {
     }
 
     fn claim_path(&mut self, host: &SmolStr, path: &Path, claimant: &Owner, conflicts: &mut Vec<String>) -> bool {
-        match self.paths.entry((host.clone(), path.kind, path.path.clone())) {
+        match self.paths.entry((host.clone(), path.path_type, path.path.clone())) {
             Entry::Vacant(entry) => {
                 entry.insert(claimant.clone());
                 true
@@ -117,7 +117,7 @@ mod tests {
 
     #[test]
     fn path_repeated_in_one_ingress_is_reported_as_a_duplicate() {
-        let path = Path { kind: PathType::Prefix, path: "/x".to_owned(), backend: None };
+        let path = Path { path_type: PathType::Prefix, path: "/x".to_owned(), backend: None };
         let rule = Rule { host: SmolStr::default(), paths: vec![path.clone(), path] };
         let ingress = Ingress { rules: vec![rule], ..Ingress::default() };
         let accepted = HostOwnership::default().assign(&ingress);

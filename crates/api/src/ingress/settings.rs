@@ -8,9 +8,9 @@ use std::time::Duration;
 const PREFIX: &str = "kybern.io/";
 const NGINX_PREFIX: &str = "nginx.ingress.kubernetes.io/";
 /// The name of the rewrite target annotation, without its prefix.
-pub const REWRITE: &str = "rewrite-target";
+pub const REWRITE_TARGET: &str = "rewrite-target";
 /// Annotations that are also accepted with the ingress-nginx prefix.
-const NGINX_COMPATIBLE: [&str; 4] = ["backend-protocol", "proxy-body-size", "ssl-redirect", REWRITE];
+const NGINX_COMPATIBLE: [&str; 4] = ["backend-protocol", "proxy-body-size", "ssl-redirect", REWRITE_TARGET];
 /// Default time within which a backend must start its response.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum configurable timeout.
@@ -22,12 +22,12 @@ pub struct Settings {
     /// True if plain HTTP is redirected to HTTPS when the host has a certificate.
     pub ssl_redirect: bool,
     /// Maximum size of a request's body in bytes; None means no limit.
-    pub body_size: Option<u64>,
+    pub max_body_size: Option<u64>,
     /// The rewrite target, which replaces the request path; `$1` to `$9` refer to the capture groups of the path's
     /// regular expression.
-    pub rewrite: Option<String>,
+    pub rewrite_target: Option<String>,
     /// True if a cookie keeps each client on the same endpoint.
-    pub sticky: bool,
+    pub sticky_sessions: bool,
     /// Time within which a backend must start its response.
     pub timeout: Duration,
     /// The protocol for connections to the backends. If None, the Service's port determines it.
@@ -63,9 +63,9 @@ impl Default for Settings {
     fn default() -> Self {
         Self {
             ssl_redirect: true,
-            body_size: None,
-            rewrite: None,
-            sticky: false,
+            max_body_size: None,
+            rewrite_target: None,
+            sticky_sessions: false,
             timeout: DEFAULT_TIMEOUT,
             protocol: None,
         }
@@ -74,7 +74,7 @@ impl Default for Settings {
 
 impl Settings {
     /// Parses the settings from annotations. Invalid annotations are ignored; the second return value describes them.
-    pub fn read(annotations: &BTreeMap<String, String>) -> (Self, Vec<String>) {
+    pub fn from_annotations(annotations: &BTreeMap<String, String>) -> (Self, Vec<String>) {
         let (mut settings, mut problems) = (Self::default(), Vec::new());
         // If an annotation is present with both prefixes, the one with Kybern's prefix takes precedence.
         let kybern_annotations = annotations.iter().filter_map(|(k, v)| Some((k, k.strip_prefix(PREFIX)?, v)));
@@ -92,11 +92,13 @@ impl Settings {
 
     fn set(&mut self, name: &str, value: &str) -> Result<(), String> {
         match name {
-            "proxy-body-size" => self.body_size = parse_size(value)?,
+            "proxy-body-size" => self.max_body_size = parse_size(value)?,
             "ssl-redirect" => self.ssl_redirect = parse_bool(value)?,
-            REWRITE if value.starts_with('/') || value.starts_with('$') => self.rewrite = Some(value.to_owned()),
-            REWRITE => return Err("must begin with / or a capture group reference such as $1".to_owned()),
-            "sticky-sessions" => self.sticky = parse_bool(value)?,
+            REWRITE_TARGET if value.starts_with('/') || value.starts_with('$') => {
+                self.rewrite_target = Some(value.to_owned())
+            }
+            REWRITE_TARGET => return Err("must begin with / or a capture group reference such as $1".to_owned()),
+            "sticky-sessions" => self.sticky_sessions = parse_bool(value)?,
             "proxy-timeout" => self.timeout = parse_timeout(value)?,
             "backend-protocol" => self.protocol = Some(parse_protocol(value)?),
             _ => return Err("there is no such Ingress annotation".to_owned()),
@@ -152,7 +154,7 @@ mod tests {
     use super::*;
 
     fn read(annotations: &[(&str, &str)]) -> (Settings, Vec<String>) {
-        Settings::read(&annotations.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect())
+        Settings::from_annotations(&annotations.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect())
     }
 
     #[test]
@@ -168,11 +170,17 @@ mod tests {
             ("nginx.ingress.kubernetes.io/configuration-snippet", "return 200;"),
             ("example.com/other", "x"),
         ]);
-        let rewrite = Some("/$2".to_owned());
+        let rewrite_target = Some("/$2".to_owned());
         let timeout = Duration::from_secs(5);
         let protocol = Some(Protocol::H2);
-        let expected =
-            Settings { body_size: Some(8 << 20), rewrite, sticky: true, timeout, protocol, ..Settings::default() };
+        let expected = Settings {
+            max_body_size: Some(8 << 20),
+            rewrite_target,
+            sticky_sessions: true,
+            timeout,
+            protocol,
+            ..Settings::default()
+        };
         assert_eq!(settings, expected);
         assert_eq!(problems, [""; 0]);
     }

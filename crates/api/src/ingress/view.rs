@@ -21,7 +21,7 @@ pub struct Ingress {
     /// Name.
     pub name: SmolStr,
     /// The creation time, in seconds since the epoch.
-    pub created: i64,
+    pub creation_timestamp: i64,
     /// The name of the IngressClass; empty if there is none.
     pub class: SmolStr,
     /// All annotations.
@@ -29,7 +29,7 @@ pub struct Ingress {
     /// Rules.
     pub rules: Vec<Rule>,
     /// The backend for requests that match no rule.
-    pub default: Option<Backend>,
+    pub default_backend: Option<Backend>,
     /// The entries in `spec.tls`.
     pub tls: Vec<Tls>,
 }
@@ -48,7 +48,7 @@ pub struct Rule {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Path {
     /// The type of match for the path.
-    pub kind: PathType,
+    pub path_type: PathType,
     /// The path; begins with a slash.
     pub path: String,
     /// The backend; None for a resource backend, which Kybern does not support.
@@ -62,8 +62,10 @@ impl Path {
     ///
     /// # Errors
     /// When the regular expression is malformed or too large.
-    pub fn expression(&self, has_rewrite_target: bool) -> Result<Option<Regex>, regex::Error> {
-        if !has_rewrite_target || self.kind != PathType::ImplementationSpecific || !self.path.contains(REGEX_CHARACTERS)
+    pub fn compile_regex(&self, has_rewrite_target: bool) -> Result<Option<Regex>, regex::Error> {
+        if !has_rewrite_target
+            || self.path_type != PathType::ImplementationSpecific
+            || !self.path.contains(REGEX_CHARACTERS)
         {
             return Ok(None);
         }
@@ -124,10 +126,10 @@ impl Ingress {
         Ok(Self {
             namespace: object.metadata.namespace.clone(),
             name: object.metadata.name.clone(),
-            created: object.metadata.creation_timestamp,
+            creation_timestamp: object.metadata.creation_timestamp,
             class: spec.ingress_class_name.filter(|c| !c.is_empty()).unwrap_or_else(legacy_class),
             rules: spec.rules.unwrap_or_default().into_iter().map(rule_from_view).collect(),
-            default: spec.default_backend.and_then(|b| b.into_backend()),
+            default_backend: spec.default_backend.and_then(|b| b.into_backend()),
             tls: spec.tls.unwrap_or_default().into_iter().map(tls_from_view).collect(),
             annotations,
         })
@@ -148,7 +150,7 @@ impl Ingress {
     /// Returns all backends.
     pub fn backends(&self) -> impl Iterator<Item = &Backend> {
         let paths = self.rules.iter().flat_map(|r| &r.paths).filter_map(|p| p.backend.as_ref());
-        paths.chain(&self.default)
+        paths.chain(&self.default_backend)
     }
     /// Returns the hosts that the certificate in `tls` is used for.
     pub fn certificate_hosts<'a>(&'a self, tls: &'a Tls) -> impl Iterator<Item = &'a SmolStr> {
@@ -236,7 +238,7 @@ impl BackendView {
 
 fn rule_from_view(view: RuleView) -> Rule {
     let paths = view.http.unwrap_or_default().paths.into_iter().map(|p| Path {
-        kind: p.path_type,
+        path_type: p.path_type,
         path: if p.path.is_empty() { "/".to_owned() } else { p.path },
         backend: p.backend.into_backend(),
     });

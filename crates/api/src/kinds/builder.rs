@@ -1,8 +1,8 @@
 //! Builds the definition of a kind, starting from defaults that suit most kinds.
 
 use crate::kind::{
-    Cell, Column, ColumnHelp, DefaultStrategy, KindDef, NameRule, Scope, SelectableField, ServedVersion, Strategy,
-    StrategyRef, Subresource, Support,
+    CellSource, Column, ColumnDescription, DefaultStrategy, KindDef, NameRule, Scope, SelectableField, ServedVersion,
+    Strategy, StrategyRef, Subresource, Support,
 };
 use crate::table_cells::CellValue;
 use kybern_json::Value;
@@ -42,7 +42,7 @@ impl KindDefBuilder {
             create_on_update: false,
             requires_resource_version: false,
             pod_template: None,
-            deprecated: None,
+            deprecation_warning: None,
             terminating: false,
             scale: None,
             strategy: StrategyRef::Builtin(&DefaultStrategy),
@@ -137,15 +137,15 @@ impl KindDefBuilder {
             alias: None,
             source: path.into(),
             fallback: None,
-            missing: default.into(),
+            default_value: default.into(),
         });
         self
     }
     /// Adds a selectable field that selectors call `path`, and whose value is read from `source` in the stored object.
     pub(crate) fn selectable_field_from(mut self, path: &str, source: &str) -> Self {
-        let missing = SmolStr::default();
+        let default_value = SmolStr::default();
         let (path, source) = (path.into(), source.into());
-        self.0.selectable_fields.push(SelectableField { path, alias: None, source, fallback: None, missing });
+        self.0.selectable_fields.push(SelectableField { path, alias: None, source, fallback: None, default_value });
         self
     }
     /// Gives the most recently added selectable field a fallback path, which is read if the field itself is empty.
@@ -188,7 +188,7 @@ impl KindDefBuilder {
     }
     /// Marks the kind as deprecated. Clients that use it get this warning.
     pub(crate) fn deprecated(mut self, warning: &'static str) -> Self {
-        self.0.deprecated = Some(SmolStr::new_static(warning));
+        self.0.deprecation_warning = Some(SmolStr::new_static(warning));
         self
     }
     pub(crate) fn ttl(mut self, seconds: u64) -> Self {
@@ -247,17 +247,17 @@ fn openapi_definition_name(group: &str, version: &str, kind: &str) -> SmolStr {
 
 /// Returns the name column, which comes first for nearly every kind.
 pub(crate) fn name() -> Column {
-    Column { format: "name".into(), ..column("Name", "string", ".metadata.name", Cell::Name) }
+    Column { format: "name".into(), ..column("Name", "string", ".metadata.name", CellSource::Name) }
 }
 
 /// Returns the age column.
 pub(crate) fn age() -> Column {
-    column("Age", "string", ".metadata.creationTimestamp", Cell::Age)
+    column("Age", "string", ".metadata.creationTimestamp", CellSource::Age)
 }
 
 /// Returns the creation time column, for kinds that define no columns.
 pub(crate) fn created() -> Column {
-    column("Created At", "date", ".metadata.creationTimestamp", Cell::Created)
+    column("Created At", "date", ".metadata.creationTimestamp", CellSource::CreationTimestamp)
 }
 
 /// Returns a string column that shows a field, or nothing if it is absent.
@@ -277,47 +277,47 @@ pub(crate) fn count(heading: &str, path: &str) -> Column {
 
 /// Returns a column of the given OpenAPI type that shows a field, or `placeholder` if the field is absent.
 pub(crate) fn field(heading: &str, openapi_type: &str, path: &str, placeholder: impl Into<Value>) -> Column {
-    let cell = Cell::Path { path: path.into(), missing: placeholder.into() };
+    let cell = CellSource::Path { path: path.into(), placeholder: placeholder.into() };
     column(heading, openapi_type, &format!(".{path}"), cell)
 }
 
-/// Returns a computed string column. `help` is its description, or a path such as `.spec.nodeName` to use the
-/// documentation of that field.
-pub(crate) fn computed(heading: &str, help: &str, compute: fn(&crate::kind::CellInput<'_>) -> Value) -> Column {
-    column(heading, "string", help, Cell::Computed(compute))
+/// Returns a computed string column. `description` is either literal text, or a path such as `.spec.nodeName` to use
+/// the documentation of that field.
+pub(crate) fn computed(heading: &str, description: &str, compute: fn(&crate::kind::CellInput<'_>) -> Value) -> Column {
+    column(heading, "string", description, CellSource::Computed(compute))
 }
 
 /// Returns a computed string column whose cells contain an age, and therefore depend on the current time.
 pub(crate) fn computed_with_age(
     heading: &str,
-    help: &str,
+    description: &str,
     compute: fn(&crate::kind::CellInput<'_>) -> CellValue,
 ) -> Column {
-    column(heading, "string", help, Cell::ComputedWithAge(compute))
+    column(heading, "string", description, CellSource::ComputedWithAge(compute))
 }
 
-fn column(heading: &str, openapi_type: &str, help: &str, cell: Cell) -> Column {
+fn column(heading: &str, openapi_type: &str, description: &str, cell: CellSource) -> Column {
     Column {
         name: heading.into(),
-        kind: openapi_type.into(),
+        openapi_type: openapi_type.into(),
         format: SmolStr::default(),
-        description: column_help(help),
+        description: column_description(description),
         priority: 0,
         cell,
     }
 }
 
-fn column_help(help: &str) -> ColumnHelp {
-    match help.strip_prefix('.') {
-        Some(path) => ColumnHelp::Field(path.into()),
-        None => ColumnHelp::Text(help.into()),
+fn column_description(description: &str) -> ColumnDescription {
+    match description.strip_prefix('.') {
+        Some(path) => ColumnDescription::Field(path.into()),
+        None => ColumnDescription::Text(description.into()),
     }
 }
 
 impl Column {
-    /// Replaces the column's description. `help` has the same meaning as in [`computed`].
-    pub(crate) fn described(mut self, help: &str) -> Self {
-        self.description = column_help(help);
+    /// Replaces the column's description. `description` has the same meaning as in [`computed`].
+    pub(crate) fn with_description(mut self, description: &str) -> Self {
+        self.description = column_description(description);
         self
     }
     /// Shows the column only with `-o wide`.
@@ -326,13 +326,13 @@ impl Column {
         self
     }
     /// Sets the OpenAPI format.
-    pub(crate) fn formatted(mut self, format: &str) -> Self {
+    pub(crate) fn with_format(mut self, format: &str) -> Self {
         self.format = format.into();
         self
     }
     /// Sets the OpenAPI type.
-    pub(crate) fn typed(mut self, openapi_type: &str) -> Self {
-        self.kind = openapi_type.into();
+    pub(crate) fn with_type(mut self, openapi_type: &str) -> Self {
+        self.openapi_type = openapi_type.into();
         self
     }
 }

@@ -15,7 +15,7 @@ pub(crate) const UNSET: &str = "<unset>";
 pub(crate) const UNKNOWN: &str = "<unknown>";
 
 /// Joins strings, or returns `placeholder` if the result is empty.
-pub(crate) fn joined<'a>(parts: impl IntoIterator<Item = &'a str>, separator: &str, placeholder: &str) -> Value {
+pub(crate) fn join<'a>(parts: impl IntoIterator<Item = &'a str>, separator: &str, placeholder: &str) -> Value {
     let mut out = String::new();
     for (i, part) in parts.into_iter().enumerate() {
         if i > 0 {
@@ -27,8 +27,8 @@ pub(crate) fn joined<'a>(parts: impl IntoIterator<Item = &'a str>, separator: &s
 }
 
 /// Joins the first three strings with commas, and appends ` + N more...` if there are others.
-pub(crate) fn first_three(parts: &[String], placeholder: &str) -> Value {
-    let cell = joined(parts.iter().take(3).map(String::as_str), ",", placeholder);
+pub(crate) fn join_first_three(parts: &[String], placeholder: &str) -> Value {
+    let cell = join(parts.iter().take(3).map(String::as_str), ",", placeholder);
     match (parts.len(), &cell) {
         (4.., Value::String(text)) => format!("{text} + {} more...", parts.len() - 3).into(),
         _ => cell,
@@ -37,23 +37,23 @@ pub(crate) fn first_three(parts: &[String], placeholder: &str) -> Value {
 
 /// Reads the field `key` from each list item, and joins the values with commas.
 pub(crate) fn join_field(list: &[Value], key: &str, placeholder: &str) -> Value {
-    joined(list.iter().map(|v| tree::text(v, key)), ",", placeholder)
+    join(list.iter().map(|v| tree::text(v, key)), ",", placeholder)
 }
 
 /// Joins a list of strings with commas.
 pub(crate) fn join_strings(list: &[Value], placeholder: &str) -> Value {
-    joined(list.iter().filter_map(Value::as_str), ",", placeholder)
+    join(list.iter().filter_map(Value::as_str), ",", placeholder)
 }
 
 /// Formats a map of strings as `k=v,...`.
-pub(crate) fn pairs(map: Option<&Value>) -> Value {
+pub(crate) fn format_map(map: Option<&Value>) -> Value {
     let entries: Vec<String> = map
         .and_then(Value::as_object)
         .into_iter()
         .flatten()
         .map(|(k, v)| format!("{k}={}", v.as_str().unwrap_or_default()))
         .collect();
-    joined(entries.iter().map(String::as_str), ",", NONE)
+    join(entries.iter().map(String::as_str), ",", NONE)
 }
 
 /// Formats a LabelSelector.
@@ -68,12 +68,12 @@ pub(crate) fn selector(label_selector: Option<&Value>) -> Value {
 }
 
 /// Returns the length of the list at `path`.
-pub(crate) fn length(input: &CellInput<'_>, path: &str) -> Value {
+pub(crate) fn list_length(input: &CellInput<'_>, path: &str) -> Value {
     tree::list(input.obj, path).len().into()
 }
 
 /// Returns the number of entries in the map at `path`.
-pub(crate) fn size(input: &CellInput<'_>, path: &str) -> usize {
+pub(crate) fn map_size(input: &CellInput<'_>, path: &str) -> usize {
     tree::entries(input.obj, path).count()
 }
 
@@ -97,7 +97,7 @@ pub(crate) fn access_modes(modes: &[Value]) -> Value {
     const ABBREVIATIONS: [(&str, &str); 4] =
         [("ReadWriteOnce", "RWO"), ("ReadOnlyMany", "ROX"), ("ReadWriteMany", "RWX"), ("ReadWriteOncePod", "RWOP")];
     let has_mode = |mode: &str| modes.iter().any(|m| m == mode);
-    joined(ABBREVIATIONS.iter().filter(|(mode, _)| has_mode(mode)).map(|(_, abbreviation)| *abbreviation), ",", "")
+    join(ABBREVIATIONS.iter().filter(|(mode, _)| has_mode(mode)).map(|(_, abbreviation)| *abbreviation), ",", "")
 }
 
 /// Returns the IP addresses and hostnames in `status.loadBalancer.ingress`, sorted and without duplicates.

@@ -62,7 +62,7 @@ pub fn definition(name: &str) -> Option<Definition> {
     let (_, field_types) = DEFINITIONS.iter().find(|(short_name, _)| *short_name == kind)?;
     let field = |(name, notation): &(&str, &str)| Field {
         name: (*name).into(),
-        node: SchemaNode::from_type(type_of(notation)),
+        node: SchemaNode::from_type(parse_type(notation)),
         required: false,
     };
     let gvk = || GroupVersionKind { group: GROUP.into(), version: VERSION.into(), kind: kind.into() };
@@ -76,10 +76,10 @@ pub fn definition(name: &str) -> Option<Definition> {
     })
 }
 
-fn type_of(notation: &str) -> Type {
+fn parse_type(notation: &str) -> Type {
     match definition(&format!("{PACKAGE}{notation}")) {
         Some(item) => Type::List(Box::new(SchemaNode::from_type(Type::Object(DefinitionRef::Custom(Arc::new(item)))))),
-        None => schema::type_of(notation),
+        None => schema::parse_type(notation),
     }
 }
 

@@ -14,14 +14,14 @@ const DEFAULT_FILE_MODE: i64 = 0o644;
 const CONTAINER_LISTS: [&str; 3] = ["initContainers", "containers", "ephemeralContainers"];
 
 /// Sets the defaults for a pod template, or any other object that has a pod spec in `spec`.
-pub(crate) fn template(template: &mut Value) {
+pub(crate) fn set_template_defaults(template: &mut Value) {
     if let Some(spec) = template.get_mut("spec") {
-        pod_spec(spec);
+        set_pod_spec_defaults(spec);
     }
 }
 
 /// Sets the defaults that apply to both pods and pod templates.
-pub(crate) fn pod_spec(spec: &mut Value) {
+pub(crate) fn set_pod_spec_defaults(spec: &mut Value) {
     drop_disabled_fields(spec);
     set_default(spec, "restartPolicy", "Always");
     set_default(spec, "dnsPolicy", "ClusterFirst");
@@ -380,9 +380,9 @@ mod tests {
                 "readinessProbe": {"httpGet": {"port": 80}, "periodSeconds": 5}}],
             "initContainers": [{"name": "i", "image": "web:1"}],
         });
-        pod_spec(&mut spec);
+        set_pod_spec_defaults(&mut spec);
         let first_result = spec.clone();
-        pod_spec(&mut spec);
+        set_pod_spec_defaults(&mut spec);
         assert_eq!(spec, first_result, "defaults are idempotent");
         assert_eq!(
             spec,

@@ -28,7 +28,7 @@ pub struct Quantity {
 pub enum ParseError {
     /// The string does not start with a number.
     #[error("quantities must match the regular expression '^([+-]?[0-9.]+)([eEinumkKMGTP]*[-+]?[0-9]*)$'")]
-    Form,
+    Number,
     /// The suffix is unknown.
     #[error("unable to parse quantity's suffix")]
     Suffix,
@@ -67,7 +67,7 @@ impl Quantity {
         match value {
             kybern_json::Value::String(s) => s.parse(),
             kybern_json::Value::Number(n) => n.to_string().parse(),
-            _ => Err(ParseError::Form),
+            _ => Err(ParseError::Number),
         }
     }
     /// Returns the amount in whole units, rounded up.
@@ -154,23 +154,23 @@ impl std::iter::Sum for Quantity {
 
 /// The meaning of a suffix: a power of two or ten.
 enum Scale {
-    Two(u32),
-    Ten(i32),
+    PowerOfTwo(u32),
+    PowerOfTen(i32),
 }
 
 fn parse_suffix(suffix: &str) -> Option<(Scale, Format)> {
     if let Some(i) = BINARY_SUFFIXES.iter().position(|s| *s == suffix) {
-        return Some((Scale::Two(10 * (i as u32 + 1)), Format::BinarySi));
+        return Some((Scale::PowerOfTwo(10 * (i as u32 + 1)), Format::BinarySi));
     }
     if let Some((_, power)) = DECIMAL_SUFFIXES.iter().find(|(s, _)| *s == suffix) {
-        return Some((Scale::Ten(*power), Format::DecimalSi));
+        return Some((Scale::PowerOfTen(*power), Format::DecimalSi));
     }
     let exponent: i32 = suffix.strip_prefix(['e', 'E'])?.parse().ok()?;
-    Some((Scale::Ten(exponent), Format::DecimalExponent))
+    Some((Scale::PowerOfTen(exponent), Format::DecimalExponent))
 }
 
 /// Splits a quantity into its sign (true if negative), integer digits, fraction digits and suffix.
-fn split(text: &str) -> Option<(bool, &str, &str, &str)> {
+fn split_quantity(text: &str) -> Option<(bool, &str, &str, &str)> {
     let (negative, rest) = match text.as_bytes().first()? {
         b'-' => (true, &text[1..]),
         b'+' => (false, &text[1..]),
@@ -189,8 +189,8 @@ fn split(text: &str) -> Option<(bool, &str, &str, &str)> {
 /// depends only on the number of digits, not on the exponent.
 fn to_nano(whole: &str, fraction: &str, scale: Scale) -> i128 {
     let (factor, exponent) = match scale {
-        Scale::Two(power) => (1_i128 << power, 0),
-        Scale::Ten(power) => (1, power as isize),
+        Scale::PowerOfTwo(power) => (1_i128 << power, 0),
+        Scale::PowerOfTen(power) => (1, power as isize),
     };
     let digits = || whole.bytes().chain(fraction.bytes()).map(|digit| i128::from(digit - b'0'));
     let digit_count = whole.len() + fraction.len();
@@ -213,7 +213,7 @@ impl FromStr for Quantity {
     type Err = ParseError;
 
     fn from_str(text: &str) -> Result<Self, ParseError> {
-        let (negative, whole, fraction, suffix) = split(text).ok_or(ParseError::Form)?;
+        let (negative, whole, fraction, suffix) = split_quantity(text).ok_or(ParseError::Number)?;
         let (scale, format) = parse_suffix(suffix).ok_or(ParseError::Suffix)?;
         let nano = to_nano(whole, fraction, scale);
         Ok(Self { nano: if negative { -nano } else { nano }, format })
@@ -295,7 +295,7 @@ mod tests {
     #[test]
     fn invalid_quantities_are_rejected() {
         for text in ["", "x", "-", ".", "Mi"] {
-            assert_eq!(text.parse::<Quantity>().unwrap_err(), ParseError::Form, "{text:?}");
+            assert_eq!(text.parse::<Quantity>().unwrap_err(), ParseError::Number, "{text:?}");
         }
         for text in ["1X", "1 ", "1kb", "1mi", "1e", "1..2"] {
             assert_eq!(text.parse::<Quantity>().unwrap_err(), ParseError::Suffix, "{text:?}");

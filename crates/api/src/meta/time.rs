@@ -3,13 +3,13 @@
 use jiff::Timestamp;
 
 /// Formats seconds since the epoch as RFC 3339 with whole seconds, `2026-01-02T03:04:05Z`.
-pub fn from_epoch_seconds(seconds: i64) -> String {
+pub fn format_epoch_seconds(seconds: i64) -> String {
     Timestamp::from_second(seconds).map(|t| t.to_string()).unwrap_or_default()
 }
 
 /// Formats a Kubernetes `Time`, which has whole seconds.
 pub fn rfc3339(at: Timestamp) -> String {
-    from_epoch_seconds(at.as_second())
+    format_epoch_seconds(at.as_second())
 }
 
 /// Formats a Kubernetes `MicroTime`, which has six decimal places.
@@ -83,7 +83,7 @@ const UNITS: [(&str, i128); 8] = [
 ///
 /// # Errors
 /// When `text` is not a valid duration. The message is the one that Go returns.
-pub fn go_duration(text: &str) -> Result<i64, String> {
+pub fn parse_go_duration(text: &str) -> Result<i64, String> {
     let invalid = || format!("time: invalid duration \"{text}\"");
     let mut rest = text.strip_prefix(['-', '+']).unwrap_or(text);
     if rest == "0" {
@@ -174,7 +174,7 @@ mod tests {
             ("99999999999999999999s", Err("time: invalid duration \"99999999999999999999s\"")),
         ];
         for (text, expected) in cases {
-            assert_eq!(go_duration(text), expected.map_err(str::to_owned), "{text}");
+            assert_eq!(parse_go_duration(text), expected.map_err(str::to_owned), "{text}");
         }
     }
 

@@ -18,8 +18,8 @@ pub fn validate(def: &KindDef, obj: &Value, old: Option<&Value>, out: &mut Cause
         validate_name(def, &meta, out);
         meta.field("generation").not_negative(out);
     }
-    labels(&meta.field("labels"), out);
-    annotations(&meta.field("annotations"), out);
+    validate_labels(&meta.field("labels"), out);
+    validate_annotations(&meta.field("annotations"), out);
     owner_references::validate(&meta.field("ownerReferences"), out);
     validate_finalizers(def, &meta.field("finalizers"), out);
     if let Some(old) = old {
@@ -54,7 +54,7 @@ fn validate_name(def: &KindDef, meta: &Field<'_, '_>, out: &mut Causes) {
 }
 
 /// Validates a map of labels.
-pub fn labels(labels: &Field<'_, '_>, out: &mut Causes) {
+pub fn validate_labels(labels: &Field<'_, '_>, out: &mut Causes) {
     for (key, value) in labels.entries() {
         let problems = names::qualified_name(key);
         if !problems.is_empty() {
@@ -68,7 +68,7 @@ pub fn labels(labels: &Field<'_, '_>, out: &mut Causes) {
 }
 
 /// Validates a map of annotations.
-pub fn annotations(annotations: &Field<'_, '_>, out: &mut Causes) {
+pub fn validate_annotations(annotations: &Field<'_, '_>, out: &mut Causes) {
     let mut size = 0;
     for (key, value) in annotations.entries() {
         size += key.len() + value.text().len();

@@ -8,22 +8,22 @@ use std::sync::LazyLock;
 static SCHEMA_TEXT: &str = include_str!("../../schema/v1.36.schema");
 
 /// The parsed table.
-pub(super) struct Builtin {
+pub(super) struct BuiltinTable {
     /// Sorted by name.
     pub(super) definitions: Vec<Definition>,
     /// The index of each definition, by name.
     pub(super) indexes: HashMap<&'static str, u16>,
 }
 
-static BUILTIN: LazyLock<Builtin> = LazyLock::new(|| parse(SCHEMA_TEXT));
+static BUILTIN: LazyLock<BuiltinTable> = LazyLock::new(|| parse(SCHEMA_TEXT));
 
-pub(super) fn builtin() -> &'static Builtin {
+pub(super) fn builtin() -> &'static BuiltinTable {
     &BUILTIN
 }
 
 /// Parses the table. The text is compiled into the binary, so errors in it are not reported at run time: unknown types
 /// become free-form values. The tests in [`super`] check the table instead.
-fn parse(text: &'static str) -> Builtin {
+fn parse(text: &'static str) -> BuiltinTable {
     let names: Vec<&'static str> =
         text.lines().filter_map(|l| l.strip_prefix('=')).filter_map(|l| l.split(' ').next()).collect();
     let mut definitions: Vec<Definition> = Vec::with_capacity(names.len());
@@ -37,7 +37,7 @@ fn parse(text: &'static str) -> Builtin {
         }
     }
     finish_definition(&mut definitions, &mut fields);
-    Builtin { definitions, indexes: names.into_iter().zip(0..=u16::MAX).collect() }
+    BuiltinTable { definitions, indexes: names.into_iter().zip(0..=u16::MAX).collect() }
 }
 
 fn finish_definition(definitions: &mut [Definition], fields: &mut Vec<Field>) {
@@ -76,7 +76,7 @@ fn parse_field(body: &'static str, names: &[&str]) -> Field {
     let mut words = body.split(' ');
     let name = SmolStr::new_static(words.next().unwrap_or_default());
     let find_definition = |name: &str| names.binary_search(&name).ok().and_then(|i| u16::try_from(i).ok());
-    let ty = type_of(words.next().unwrap_or_default(), &find_definition);
+    let ty = parse_type(words.next().unwrap_or_default(), &find_definition);
     let mut rules = Rules::default();
     let mut required = false;
     for word in words {
@@ -106,8 +106,8 @@ fn parse_field(body: &'static str, names: &[&str]) -> Field {
 }
 
 /// Parses a type in the table's notation; `find_definition` returns the index of a named definition.
-pub(super) fn type_of(notation: &str, find_definition: &dyn Fn(&str) -> Option<u16>) -> Type {
-    let element = |rest: &str| Box::new(SchemaNode::from_type(type_of(rest, find_definition)));
+pub(super) fn parse_type(notation: &str, find_definition: &dyn Fn(&str) -> Option<u16>) -> Type {
+    let element = |rest: &str| Box::new(SchemaNode::from_type(parse_type(rest, find_definition)));
     match notation.split_at_checked(1) {
         Some(("s", _)) => Type::String,
         Some(("i", _)) => Type::Int32,

@@ -1,6 +1,6 @@
 //! Validation of a container.
 
-use super::field::{Field, Unique};
+use super::field::{DuplicateChecker, Field};
 use super::volumes::Volumes;
 use super::{env, mounts, probes, quantities, resource_claims, restart, security};
 use crate::kind::Causes;
@@ -35,27 +35,27 @@ pub(super) struct PodContext<'v> {
 
 /// Validates a container, reporting errors in the same order as Kubernetes. `seen_names` collects the container names
 /// seen so far, to detect duplicates.
-pub(super) fn container<'v>(
+pub(super) fn validate_container<'v>(
     container: &Field<'_, 'v>,
     container_type: ContainerType,
     pod: &PodContext<'v>,
-    seen_names: &mut Unique<'v>,
+    seen_names: &mut DuplicateChecker<'v>,
     out: &mut Causes,
 ) {
     validate_common_fields(container, pod, out);
     match container_type {
         ContainerType::Regular => {
             seen_names.check(&container.field("name"), out);
-            probes::hooks_and_probes(container, pod.grace_period, out);
-            restart::restart_policy(container, out);
+            probes::validate_hooks_and_probes(container, pod.grace_period, out);
+            restart::validate_restart_policy(container, out);
         }
         ContainerType::Init => {
             let is_sidecar = container.field("restartPolicy").text() == "Always";
-            restart::restart_policy(container, out);
+            restart::validate_restart_policy(container, out);
             seen_names.check(&container.field("name"), out);
             validate_host_ports(container, &mut HashSet::new(), out);
             if is_sidecar {
-                return probes::hooks_and_probes(container, pod.grace_period, out);
+                return probes::validate_hooks_and_probes(container, pod.grace_period, out);
             }
             for key in ["lifecycle", "livenessProbe", "readinessProbe", "startupProbe"] {
                 if container.field(key).is_present() {
@@ -78,17 +78,17 @@ fn validate_common_fields(container: &Field<'_, '_>, pod: &PodContext<'_>, out: 
     container.field("image").require(out);
     container.field("terminationMessagePolicy").one_of(&["File", "FallbackToLogsOnError"], out);
     validate_ports(&container.field("ports"), out);
-    env::env(&container.field("env"), out);
-    env::env_from(&container.field("envFrom"), out);
-    mounts::mounts(container, &pod.volumes, out);
+    env::validate_env(&container.field("env"), out);
+    env::validate_env_from(&container.field("envFrom"), out);
+    mounts::validate_mounts(container, &pod.volumes, out);
     container.field("imagePullPolicy").one_of(&["Always", "IfNotPresent", "Never"], out);
     let resources = container.field("resources");
     quantities::container_resources(&resources, out);
-    resource_claims::container_claims(&resources.field("claims"), &pod.claims, out);
+    resource_claims::validate_container_claims(&resources.field("claims"), &pod.claims, out);
     validate_resize_policies(&container.field("resizePolicy"), pod.never_restarts, out);
     let security_context = container.field("securityContext");
     if security_context.is_present() {
-        security::container(&security_context, pod.host_users, out);
+        security::validate_container_context(&security_context, pod.host_users, out);
     }
 }
 
@@ -135,7 +135,7 @@ pub(super) fn validate_ephemeral(container: &Field<'_, '_>, targets: &HashSet<&s
 }
 
 fn validate_ports(ports: &Field<'_, '_>, out: &mut Causes) {
-    let mut names_seen = Unique::default();
+    let mut names_seen = DuplicateChecker::default();
     for port in ports.items() {
         let (name, container_port, host_port) =
             (port.field("name"), port.field("containerPort"), port.field("hostPort"));

@@ -5,7 +5,7 @@ use crate::kind::Causes;
 use crate::meta::names;
 
 /// Requires a name of the form `DOMAIN/PATH`.
-pub(crate) fn domain_prefixed_path(name: &Field<'_, '_>, out: &mut Causes) {
+pub(crate) fn validate_domain_prefixed_path(name: &Field<'_, '_>, out: &mut Causes) {
     if !name.require(out) {
         return;
     }

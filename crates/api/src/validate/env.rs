@@ -9,7 +9,7 @@ use crate::tree;
 use std::cell::LazyCell;
 
 /// Validates `env`.
-pub(super) fn env(env: &Field<'_, '_>, out: &mut Causes) {
+pub(super) fn validate_env(env: &Field<'_, '_>, out: &mut Causes) {
     for variable in env.items() {
         variable.field("name").require_valid(names::env_name, out);
         let source = variable.field("valueFrom");
@@ -55,9 +55,9 @@ fn validate_value_from(source: &Field<'_, '_>, has_value: bool, out: &mut Causes
 }
 
 /// Validates `envFrom`.
-pub(super) fn env_from(sources: &Field<'_, '_>, out: &mut Causes) {
+pub(super) fn validate_env_from(sources: &Field<'_, '_>, out: &mut Causes) {
     for source in sources.items() {
-        source.field("prefix").valid_if_present(names::env_name, out);
+        source.field("prefix").validate_if_present(names::env_name, out);
         let mut reference_count = 0;
         for key in ["configMapRef", "secretRef"] {
             let reference = source.field(key);
@@ -76,7 +76,7 @@ pub(super) fn env_from(sources: &Field<'_, '_>, out: &mut Causes) {
 }
 
 /// Checks that each variable that is read from a file (`fileKeyRef`) refers to an emptyDir volume.
-pub(super) fn env_file_volumes(spec: &Field<'_, '_>, out: &mut Causes) {
+pub(super) fn validate_env_file_volumes(spec: &Field<'_, '_>, out: &mut Causes) {
     let volumes = LazyCell::new(|| tree::index_by(tree::list(spec.value, "volumes"), "name"));
     for list in ["initContainers", "containers", "ephemeralContainers"] {
         let list = spec.field(list);

@@ -30,9 +30,9 @@ enum PathElement<'a> {
 /// The message for a change to an immutable field.
 pub const IMMUTABLE: &str = "field is immutable";
 /// The message for a negative number.
-pub const NOT_NEGATIVE: &str = "must be greater than or equal to 0";
+pub const MUST_BE_NON_NEGATIVE: &str = "must be greater than or equal to 0";
 /// The message for a number that is not positive.
-pub const POSITIVE: &str = "must be greater than zero";
+pub const MUST_BE_POSITIVE: &str = "must be greater than zero";
 
 /// Maximum number of causes in an error.
 const CAUSES_MAX: usize = 1000;
@@ -217,7 +217,7 @@ impl<'p, 'v> Field<'p, 'v> {
     /// Rejects negative numbers. The field may be missing.
     pub fn not_negative(&self, out: &mut Causes) {
         if self.int().is_some_and(|n| n < 0) {
-            self.invalid(NOT_NEGATIVE, out);
+            self.invalid(MUST_BE_NON_NEGATIVE, out);
         }
     }
     /// Rejects numbers outside a range. The field may be missing.
@@ -228,13 +228,13 @@ impl<'p, 'v> Field<'p, 'v> {
     }
     /// Checks a string with a function from [`crate::meta::names`] if the field is present. An empty string counts as
     /// present; [`Self::optional_one_of`] explains why.
-    pub fn valid_if_present(&self, check: fn(&str) -> Vec<String>, out: &mut Causes) {
+    pub fn validate_if_present(&self, check: fn(&str) -> Vec<String>, out: &mut Causes) {
         if self.is_present() {
             self.invalid_each(check(self.text()), out);
         }
     }
     /// Checks a string with a function from [`crate::meta::names`] unless it is empty.
-    pub fn valid_if_set(&self, check: fn(&str) -> Vec<String>, out: &mut Causes) {
+    pub fn validate_if_set(&self, check: fn(&str) -> Vec<String>, out: &mut Causes) {
         if self.is_set() {
             self.invalid_each(check(self.text()), out);
         }
@@ -275,11 +275,11 @@ impl fmt::Display for Field<'_, '_> {
 
 /// Collects strings and reports duplicates.
 #[derive(Default)]
-pub struct Unique<'v> {
+pub struct DuplicateChecker<'v> {
     seen: HashSet<&'v str>,
 }
 
-impl<'v> Unique<'v> {
+impl<'v> DuplicateChecker<'v> {
     /// Adds an error if the string has been seen before. Empty strings are ignored.
     pub fn check(&mut self, field: &Field<'_, 'v>, out: &mut Causes) {
         if field.is_set() && !self.seen.insert(field.text()) {

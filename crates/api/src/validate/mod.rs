@@ -32,18 +32,20 @@ pub use addresses::{
     validate_load_balancer_status,
 };
 pub use data::{Encoding, data_keys_and_size, immutable_data};
-pub(crate) use domain_path::domain_prefixed_path;
+pub(crate) use domain_path::validate_domain_prefixed_path;
 pub use field::Field;
 pub use go_struct::{GoStruct, GoType};
 pub use pod_spec::pod;
 pub use pod_update::{pod_ephemeral_containers, pod_resize, pod_update};
 pub use pod_warnings::pod_warnings;
 pub use probes::port;
-pub(crate) use scheduling::node_selector;
+pub(crate) use scheduling::validate_node_selector;
 pub use scheduling::{taints, tolerations};
 pub use template::{TemplateOwner, template};
 pub use volume_warnings::volume_warnings;
-pub(crate) use volumes::{claim_template_metadata, validate_host_path, validate_no_backsteps, validate_source_options};
+pub(crate) use volumes::{
+    validate_claim_template_metadata, validate_host_path, validate_no_backsteps, validate_source_options,
+};
 pub use windows::host_process;
 pub use workload::{
     collision_count, immutable_selector, int_or_percent, is_zero_int_or_percent, non_negative_counts,

@@ -7,7 +7,7 @@ use std::collections::HashSet;
 
 /// Validates `volumeMounts` and `volumeDevices`. The same volume cannot appear in both lists, and each path must be
 /// unique.
-pub(super) fn mounts(container: &Field<'_, '_>, volumes: &Volumes<'_>, out: &mut Causes) {
+pub(super) fn validate_mounts(container: &Field<'_, '_>, volumes: &Volumes<'_>, out: &mut Causes) {
     let (mounts, devices) = (container.field("volumeMounts"), container.field("volumeDevices"));
     let security_context = container.field("securityContext");
     let privileged = security_context.field("privileged").flag();

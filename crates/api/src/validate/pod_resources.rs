@@ -7,7 +7,7 @@ use crate::quota::{ResourceList, pod::peak_container_resources};
 use kybern_json::Value;
 
 /// Validates `spec.resources`, both on its own and against the containers' resources.
-pub(super) fn pod_resources(spec: &Field<'_, '_>, out: &mut Causes) {
+pub(super) fn validate_pod_resources(spec: &Field<'_, '_>, out: &mut Causes) {
     let resources = spec.field("resources");
     if !resources.is_present() {
         return;

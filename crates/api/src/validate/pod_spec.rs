@@ -1,8 +1,8 @@
 //! Validation of the pod spec in a pod or a pod template.
 
-use super::container::{self, ContainerType, PodContext, container};
-use super::field::{Field, Unique};
-use super::pod_resources::pod_resources;
+use super::container::{self, ContainerType, PodContext, validate_container};
+use super::field::{DuplicateChecker, Field};
+use super::pod_resources::validate_pod_resources;
 use super::{env, quantities, resource_claims, scheduling, security, validate_ip, volumes, windows};
 use crate::kind::Causes;
 use crate::meta::{self, names};
@@ -19,7 +19,7 @@ const HOSTNAME_MAX: usize = 64;
 /// Validates the spec of a pod. On update, [`super::pod_update()`] also checks which fields have changed.
 pub fn pod(spec: &Field<'_, '_>, out: &mut Causes) {
     let is_pod = true;
-    pod_spec(spec, is_pod, out);
+    validate_pod_spec(spec, is_pod, out);
     if !spec.field("serviceAccountName").is_set() {
         for volume in spec.field("volumes").items() {
             let projected = volume.field("projected");
@@ -37,47 +37,47 @@ pub fn pod(spec: &Field<'_, '_>, out: &mut Causes) {
 }
 
 /// Validates the spec of a pod (if `is_pod`) or of a template, reporting errors in the same order as Kubernetes.
-pub(super) fn pod_spec(spec: &Field<'_, '_>, is_pod: bool, out: &mut Causes) {
+pub(super) fn validate_pod_spec(spec: &Field<'_, '_>, is_pod: bool, out: &mut Causes) {
     validate_containers(spec, is_pod, out);
-    pod_resources(spec, out);
+    validate_pod_resources(spec, out);
     validate_host_network_ports(spec, is_pod, out);
     spec.field("restartPolicy").one_of(&["Always", "OnFailure", "Never"], out);
     spec.field("dnsPolicy").one_of(&["ClusterFirstWithHostNet", "ClusterFirst", "Default", "None"], out);
-    meta::labels(&spec.field("nodeSelector"), out);
-    security::pod(spec, out);
-    scheduling::affinity(&spec.field("affinity"), out);
+    meta::validate_labels(&spec.field("nodeSelector"), out);
+    security::validate_pod_context(spec, out);
+    scheduling::validate_affinity(&spec.field("affinity"), out);
     validate_dns(spec, out);
     for gate in spec.field("readinessGates").items() {
         let condition = gate.field("conditionType");
         condition.invalid_each(names::qualified_name(condition.text()), out);
     }
     validate_scheduling_gates(&spec.field("schedulingGates"), out);
-    scheduling::topology_spread_constraints(&spec.field("topologySpreadConstraints"), out);
-    security::user_namespace(spec, out);
+    scheduling::validate_topology_spread_constraints(&spec.field("topologySpreadConstraints"), out);
+    security::validate_user_namespace(spec, out);
     validate_hostname_override(spec, out);
-    spec.field("serviceAccountName").valid_if_present(names::subdomain, out);
-    spec.field("nodeName").valid_if_present(names::subdomain, out);
+    spec.field("serviceAccountName").validate_if_present(names::subdomain, out);
+    spec.field("nodeName").validate_if_present(names::subdomain, out);
     spec.field("activeDeadlineSeconds").in_range(1..=DEADLINE_MAX, out);
     for key in ["hostname", "subdomain"] {
-        spec.field(key).valid_if_present(names::label, out);
+        spec.field(key).validate_if_present(names::label, out);
     }
     scheduling::tolerations(&spec.field("tolerations"), out);
     validate_host_aliases(&spec.field("hostAliases"), out);
     // `schedulerName` is not checked, because it may have any value.
     for key in ["priorityClassName", "runtimeClassName"] {
-        spec.field(key).valid_if_present(names::subdomain, out);
+        spec.field(key).validate_if_present(names::subdomain, out);
     }
     spec.field("preemptionPolicy").optional_one_of(&["PreemptLowerPriority", "Never"], out);
-    quantities::pod_overhead(&spec.field("overhead"), out);
-    windows::operating_system(spec, out);
-    env::env_file_volumes(spec, out);
+    quantities::validate_pod_overhead(&spec.field("overhead"), out);
+    windows::validate_operating_system(spec, out);
+    env::validate_env_file_volumes(spec, out);
 }
 
 fn validate_containers(spec: &Field<'_, '_>, is_pod: bool, out: &mut Causes) {
     let (volume_list, claim_list) = (spec.field("volumes"), spec.field("resourceClaims"));
     let context = PodContext {
-        volumes: volumes::volumes(&volume_list, is_pod, out),
-        claims: resource_claims::pod_resource_claims(&claim_list, out),
+        volumes: volumes::validate_volumes(&volume_list, is_pod, out),
+        claims: resource_claims::validate_pod_claims(&claim_list, out),
         grace_period: spec.field("terminationGracePeriodSeconds").int(),
         never_restarts: spec.field("restartPolicy").text() == "Never",
         host_users: *spec.field("hostUsers").value != false,
@@ -86,13 +86,13 @@ fn validate_containers(spec: &Field<'_, '_>, is_pod: bool, out: &mut Causes) {
     if regular.is_empty() {
         regular.required("", out);
     }
-    let (mut seen_names, mut seen_host_ports) = (Unique::default(), HashSet::new());
-    regular.items().for_each(|c| container(&c, ContainerType::Regular, &context, &mut seen_names, out));
+    let (mut seen_names, mut seen_host_ports) = (DuplicateChecker::default(), HashSet::new());
+    regular.items().for_each(|c| validate_container(&c, ContainerType::Regular, &context, &mut seen_names, out));
     regular.items().for_each(|c| container::validate_host_ports(&c, &mut seen_host_ports, out));
-    init.items().for_each(|c| container(&c, ContainerType::Init, &context, &mut seen_names, out));
+    init.items().for_each(|c| validate_container(&c, ContainerType::Init, &context, &mut seen_names, out));
     let targets: HashSet<&str> = regular.items().chain(init.items()).map(|c| c.field("name").text()).collect();
     for c in ephemeral.items() {
-        container(&c, ContainerType::Ephemeral, &context, &mut seen_names, out);
+        validate_container(&c, ContainerType::Ephemeral, &context, &mut seen_names, out);
         container::validate_ephemeral(&c, &targets, out);
     }
 }
@@ -169,7 +169,7 @@ fn validate_hostname_override(spec: &Field<'_, '_>, out: &mut Causes) {
 }
 
 fn validate_scheduling_gates(gates: &Field<'_, '_>, out: &mut Causes) {
-    let mut seen = Unique::default();
+    let mut seen = DuplicateChecker::default();
     for gate in gates.items() {
         let name = gate.field("name");
         // Kubernetes reports the error on the gate, not on its name.

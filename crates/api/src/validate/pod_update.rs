@@ -64,11 +64,11 @@ fn validate_node_selector_update(new: &Field<'_, '_>, old: &Field<'_, '_>, out: 
     }
 }
 
-const NODE_SELECTOR_TERM: GoStruct = GoStruct(&[
-    ("matchExpressions", "MatchExpressions", GoType::List(&NODE_SELECTOR_REQUIREMENT)),
-    ("matchFields", "MatchFields", GoType::List(&NODE_SELECTOR_REQUIREMENT)),
+const NODE_SELECTOR_TERM_STRUCT: GoStruct = GoStruct(&[
+    ("matchExpressions", "MatchExpressions", GoType::List(&NODE_SELECTOR_REQUIREMENT_STRUCT)),
+    ("matchFields", "MatchFields", GoType::List(&NODE_SELECTOR_REQUIREMENT_STRUCT)),
 ]);
-const NODE_SELECTOR_REQUIREMENT: GoStruct = GoStruct(&[
+const NODE_SELECTOR_REQUIREMENT_STRUCT: GoStruct = GoStruct(&[
     ("key", "Key", GoType::Text),
     ("operator", "Operator", GoType::Text),
     ("values", "Values", GoType::Nullable),
@@ -87,7 +87,7 @@ fn validate_node_affinity_update(new: &Field<'_, '_>, old: &Field<'_, '_>, out: 
     let terms = required.field("nodeSelectorTerms");
     if terms.len() != old.len() {
         return terms.invalid_structs(
-            &NODE_SELECTOR_TERM,
+            &NODE_SELECTOR_TERM_STRUCT,
             "no additions/deletions to non-empty NodeSelectorTerms list are allowed",
             out,
         );
@@ -99,7 +99,11 @@ fn validate_node_affinity_update(new: &Field<'_, '_>, old: &Field<'_, '_>, out: 
         let was_empty = parts.iter().all(|(_, old)| old.is_empty());
         let is_narrower = parts.iter().all(|(new, old)| new.starts_with(old) && (!was_empty || new.is_empty()));
         if !is_narrower {
-            term.invalid_struct(&NODE_SELECTOR_TERM, "only additions are allowed (no mutations or deletions)", out);
+            term.invalid_struct(
+                &NODE_SELECTOR_TERM_STRUCT,
+                "only additions are allowed (no mutations or deletions)",
+                out,
+            );
         }
     }
 }

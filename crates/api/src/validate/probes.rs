@@ -5,7 +5,7 @@ use crate::kind::Causes;
 use crate::meta::names;
 
 /// Validates the hooks and probes of a container. `grace_period` is the pod's `terminationGracePeriodSeconds`.
-pub(super) fn hooks_and_probes(container: &Field<'_, '_>, grace_period: Option<i64>, out: &mut Causes) {
+pub(super) fn validate_hooks_and_probes(container: &Field<'_, '_>, grace_period: Option<i64>, out: &mut Causes) {
     let lifecycle = container.field("lifecycle");
     for hook in ["postStart", "preStop"] {
         let hook = lifecycle.field(hook);

@@ -1,7 +1,7 @@
 //! Validation of resource lists: requests, limits, capacities and quotas.
 
 use super::Field;
-use super::field::NOT_NEGATIVE;
+use super::field::MUST_BE_NON_NEGATIVE;
 use crate::kind::Causes;
 use crate::meta::names;
 use crate::meta::quantity::Quantity;
@@ -18,7 +18,7 @@ pub fn non_negative_quantity(field: &Field<'_, '_>, out: &mut Causes) {
     }
     match Quantity::from_value(field.value) {
         Err(e) => field.invalid(&e.to_string(), out),
-        Ok(q) if q.is_negative() => field.invalid(NOT_NEGATIVE, out),
+        Ok(q) if q.is_negative() => field.invalid(MUST_BE_NON_NEGATIVE, out),
         Ok(_) => {}
     }
 }
@@ -110,7 +110,7 @@ pub fn container_resources(resources: &Field<'_, '_>, out: &mut Causes) {
 }
 
 /// Validates a pod's `spec.overhead`. As in Kubernetes, errors are reported under `spec.overhead.limits`.
-pub(super) fn pod_overhead(overhead: &Field<'_, '_>, out: &mut Causes) {
+pub(super) fn validate_pod_overhead(overhead: &Field<'_, '_>, out: &mut Causes) {
     let limits = overhead.field("limits");
     for (name, entry) in limits.with_value(overhead.value).entries() {
         validate_container_resource(&entry, name, out);

@@ -1,21 +1,21 @@
 //! Validation of a pod's resource claims and their use in containers.
 
-use super::field::Unique;
+use super::field::DuplicateChecker;
 use super::{Field, GoStruct, GoType};
 use crate::kind::Causes;
 use crate::meta::names;
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::fmt;
 
-const POD_CLAIM: GoStruct = GoStruct(&[
+const POD_CLAIM_STRUCT: GoStruct = GoStruct(&[
     ("name", "Name", GoType::Text),
     ("resourceClaimName", "ResourceClaimName", GoType::Nullable),
     ("resourceClaimTemplateName", "ResourceClaimTemplateName", GoType::Nullable),
 ]);
 
 /// Validates `spec.resourceClaims` and returns the claims' names, which containers may use.
-pub(super) fn pod_resource_claims<'v>(claims: &Field<'_, 'v>, out: &mut Causes) -> BTreeSet<&'v str> {
-    let mut seen_names = Unique::default();
+pub(super) fn validate_pod_claims<'v>(claims: &Field<'_, 'v>, out: &mut Causes) -> BTreeSet<&'v str> {
+    let mut seen_names = DuplicateChecker::default();
     for claim in claims.items() {
         claim.field("name").require_valid(names::label, out);
         seen_names.check(&claim.field("name"), out);
@@ -23,22 +23,22 @@ pub(super) fn pod_resource_claims<'v>(claims: &Field<'_, 'v>, out: &mut Causes) 
         match sources.iter().filter(|source| source.is_present()).count() {
             0 => {
                 let text = "must specify one of: `resourceClaimName`, `resourceClaimTemplateName`";
-                claim.invalid_struct(&POD_CLAIM, text, out);
+                claim.invalid_struct(&POD_CLAIM_STRUCT, text, out);
             }
             1 => {}
             _ => {
                 let text = "at most one of `resourceClaimName` or `resourceClaimTemplateName` may be specified";
-                claim.invalid_struct(&POD_CLAIM, text, out);
+                claim.invalid_struct(&POD_CLAIM_STRUCT, text, out);
             }
         }
-        sources.iter().for_each(|source| source.valid_if_present(names::subdomain, out));
+        sources.iter().for_each(|source| source.validate_if_present(names::subdomain, out));
     }
     claims.items().map(|claim| claim.field("name").text()).filter(|name| !name.is_empty()).collect()
 }
 
 /// Validates a container's `resources.claims`. Each item must refer to one of the pod's claims or to a request in such
 /// a claim, and the items must not overlap.
-pub(super) fn container_claims(claims: &Field<'_, '_>, pod_claims: &BTreeSet<&str>, out: &mut Causes) {
+pub(super) fn validate_container_claims(claims: &Field<'_, '_>, pod_claims: &BTreeSet<&str>, out: &mut Causes) {
     let mut requests_by_claim: HashMap<&str, HashSet<&str>> = HashMap::new();
     for claim in claims.items() {
         let (name, request) = (claim.field("name").text(), claim.field("request"));
@@ -46,7 +46,7 @@ pub(super) fn container_claims(claims: &Field<'_, '_>, pod_claims: &BTreeSet<&st
             claim.required("", out);
             continue;
         }
-        request.valid_if_set(names::label, out);
+        request.validate_if_set(names::label, out);
         let request = request.text();
         let requests = requests_by_claim.entry(name).or_default();
         // An item without a `request` field refers to the whole claim, so it overlaps with every request in that claim.
@@ -83,7 +83,7 @@ mod tests {
     fn container_claims_must_exist_and_not_overlap() {
         let errors = |claims: kybern_json::Value| {
             let (pod_claims, mut out) = (BTreeSet::from(["a", "b"]), Causes::new());
-            container_claims(&Field::root(&claims), &pod_claims, &mut out);
+            validate_container_claims(&Field::root(&claims), &pod_claims, &mut out);
             out.into_iter().map(|cause| cause.message).collect::<Vec<_>>()
         };
         let claim = |name: &str, request: &str| json!({"name": name, "request": request});
@@ -108,7 +108,7 @@ mod tests {
         let pod_claims: BTreeSet<&str> = names.iter().map(String::as_str).collect();
         let claims = (0..20_000).map(|i| json!({"name": format!("other-{i}")})).collect();
         let mut out = Causes::new();
-        container_claims(&Field::root(&claims), &pod_claims, &mut out);
+        validate_container_claims(&Field::root(&claims), &pod_claims, &mut out);
         assert!((1..20).contains(&out.len()), "{}", out.len());
     }
 }

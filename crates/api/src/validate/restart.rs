@@ -9,7 +9,7 @@ const RULES_MAX: usize = 20;
 const EXIT_CODES_MAX: usize = 255;
 
 /// Validates a container's `restartPolicy` and `restartPolicyRules`.
-pub(super) fn restart_policy(container: &Field<'_, '_>, out: &mut Causes) {
+pub(super) fn validate_restart_policy(container: &Field<'_, '_>, out: &mut Causes) {
     let (policy, rules) = (container.field("restartPolicy"), container.field("restartPolicyRules"));
     if !policy.is_present() && !rules.is_empty() {
         policy.required("must specify restartPolicy when restart rules are used", out);

@@ -1,6 +1,6 @@
 //! Validation of scheduling rules: node selectors, affinity, tolerations and topology spread.
 
-use super::field::{Field, POSITIVE};
+use super::field::{Field, MUST_BE_POSITIVE};
 use super::go_struct::{GoStruct, GoType};
 use super::selectors;
 use crate::kind::Causes;
@@ -8,7 +8,7 @@ use crate::meta::names;
 use std::collections::{HashMap, HashSet};
 
 /// Validates node affinity, pod affinity and pod anti-affinity.
-pub(super) fn affinity(affinity: &Field<'_, '_>, out: &mut Causes) {
+pub(super) fn validate_affinity(affinity: &Field<'_, '_>, out: &mut Causes) {
     validate_node_affinity(&affinity.field("nodeAffinity"), out);
     for affinity_type in ["podAffinity", "podAntiAffinity"] {
         validate_pod_affinity(&affinity.field(affinity_type), out);
@@ -23,7 +23,7 @@ pub fn tolerations(list: &Field<'_, '_>, out: &mut Causes) {
 fn validate_node_affinity(affinity: &Field<'_, '_>, out: &mut Causes) {
     let required = affinity.field("requiredDuringSchedulingIgnoredDuringExecution");
     if required.is_present() {
-        node_selector(&required, out);
+        validate_node_selector(&required, out);
     }
     for preferred in affinity.field("preferredDuringSchedulingIgnoredDuringExecution").items() {
         validate_weight(&preferred.field("weight"), out);
@@ -32,7 +32,7 @@ fn validate_node_affinity(affinity: &Field<'_, '_>, out: &mut Causes) {
 }
 
 /// Validates a node selector.
-pub(crate) fn node_selector(selector: &Field<'_, '_>, out: &mut Causes) {
+pub(crate) fn validate_node_selector(selector: &Field<'_, '_>, out: &mut Causes) {
     let terms = selector.field("nodeSelectorTerms");
     if terms.is_empty() {
         terms.required("must have at least one node selector term", out);
@@ -120,7 +120,7 @@ const EFFECTS: [&str; 3] = ["NoSchedule", "PreferNoSchedule", "NoExecute"];
 
 fn check_toleration(toleration: &Field<'_, '_>, out: &mut Causes) {
     let (key, operator, effect) = (toleration.field("key"), toleration.field("operator"), toleration.field("effect"));
-    key.valid_if_present(names::qualified_name, out);
+    key.validate_if_present(names::qualified_name, out);
     if !key.is_set() && operator.text() != "Exists" {
         operator
             .or_empty()
@@ -148,7 +148,7 @@ fn check_toleration(toleration: &Field<'_, '_>, out: &mut Causes) {
     effect.optional_one_of(&EFFECTS, out);
 }
 
-const TAINT: GoStruct = GoStruct(&[
+const TAINT_STRUCT: GoStruct = GoStruct(&[
     ("key", "Key", GoType::Text),
     ("value", "Value", GoType::Text),
     ("effect", "Effect", GoType::Text),
@@ -161,16 +161,16 @@ pub fn taints(taints: &Field<'_, '_>, out: &mut Causes) {
     for taint in taints.items() {
         let (key, value, effect) = (taint.field("key"), taint.field("value"), taint.field("effect"));
         key.require_valid(names::qualified_name, out);
-        value.valid_if_present(names::label_value, out);
+        value.validate_if_present(names::label_value, out);
         effect.one_of(&EFFECTS, out);
         if !seen_keys_and_effects.insert((key.text(), effect.text())) {
-            taint.duplicate_struct(&TAINT, out);
+            taint.duplicate_struct(&TAINT_STRUCT, out);
         }
     }
 }
 
 /// Validates the topology spread constraints of a pod.
-pub(super) fn topology_spread_constraints(constraints: &Field<'_, '_>, out: &mut Causes) {
+pub(super) fn validate_topology_spread_constraints(constraints: &Field<'_, '_>, out: &mut Causes) {
     let identity =
         |c: &Field<'_, '_>| (c.field("topologyKey").text().to_owned(), c.field("whenUnsatisfiable").text().to_owned());
     let identities: Vec<(String, String)> = constraints.items().map(|constraint| identity(&constraint)).collect();
@@ -179,7 +179,7 @@ pub(super) fn topology_spread_constraints(constraints: &Field<'_, '_>, out: &mut
         let (key, when_unsatisfiable) = &identities[index];
         let skew = constraint.field("maxSkew");
         if skew.int().unwrap_or_default() <= 0 {
-            skew.or_zero().invalid(POSITIVE, out);
+            skew.or_zero().invalid(MUST_BE_POSITIVE, out);
         }
         if key.is_empty() {
             constraint.field("topologyKey").required("can not be empty", out);
@@ -193,7 +193,7 @@ pub(super) fn topology_spread_constraints(constraints: &Field<'_, '_>, out: &mut
         }
         let min_domains = constraint.field("minDomains");
         if min_domains.int().is_some_and(|n| n <= 0) {
-            min_domains.invalid(POSITIVE, out);
+            min_domains.invalid(MUST_BE_POSITIVE, out);
         }
         if min_domains.is_present() && when_unsatisfiable != "DoNotSchedule" {
             let text = format!("can only use minDomains if whenUnsatisfiable=DoNotSchedule, not {when_unsatisfiable}");

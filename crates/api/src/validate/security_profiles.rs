@@ -1,6 +1,6 @@
 //! Validation of security profiles and sysctls.
 
-use super::field::{Field, Unique};
+use super::field::{DuplicateChecker, Field};
 use super::volumes::validate_descending_path;
 use crate::kind::Causes;
 
@@ -12,7 +12,7 @@ const SYSCTL_NAME_MAX: usize = 253;
 const SYSCTL_FORMAT: &str = r"([a-z0-9]([-_a-z0-9]*[a-z0-9])?[\./])*([a-z0-9][-_a-z0-9]*)?[a-z0-9]";
 
 /// Validates the seccomp profile of a pod or container.
-pub(super) fn seccomp(context: &Field<'_, '_>, out: &mut Causes) {
+pub(super) fn validate_seccomp(context: &Field<'_, '_>, out: &mut Causes) {
     let seccomp = context.field("seccompProfile");
     if validate_profile(&seccomp, "seccompProfile", "seccomp", out).is_some() {
         validate_descending_path(&seccomp.field("localhostProfile"), out);
@@ -20,7 +20,7 @@ pub(super) fn seccomp(context: &Field<'_, '_>, out: &mut Causes) {
 }
 
 /// Validates the AppArmor profile of a pod or container.
-pub(super) fn app_armor(context: &Field<'_, '_>, out: &mut Causes) {
+pub(super) fn validate_app_armor(context: &Field<'_, '_>, out: &mut Causes) {
     let app_armor = context.field("appArmorProfile");
     if let Some(name) = validate_profile(&app_armor, "appArmorProfile", "AppArmor", out) {
         let profile = app_armor.field("localhostProfile");
@@ -63,8 +63,8 @@ fn validate_profile<'v>(
 
 /// Validates the sysctls of a pod. Network and IPC sysctls are rejected if the pod shares that namespace with the host,
 /// because they would change the host's settings.
-pub(super) fn sysctls(spec: &Field<'_, '_>, out: &mut Causes) {
-    let (context, mut seen_names) = (spec.field("securityContext"), Unique::default());
+pub(super) fn validate_sysctls(spec: &Field<'_, '_>, out: &mut Causes) {
+    let (context, mut seen_names) = (spec.field("securityContext"), DuplicateChecker::default());
     let list = context.field("sysctls");
     for sysctl in list.items() {
         let name = sysctl.field("name");

@@ -7,7 +7,7 @@ use kybern_json::Value;
 
 /// Validates a LabelSelector.
 pub fn validate_label_selector(selector: &Field<'_, '_>, out: &mut Causes) {
-    meta::labels(&selector.field("matchLabels"), out);
+    meta::validate_labels(&selector.field("matchLabels"), out);
     for expression in selector.field("matchExpressions").items() {
         validate_expression(&expression, out);
     }

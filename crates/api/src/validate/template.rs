@@ -1,7 +1,7 @@
 //! Validation of pod templates.
 
 use super::field::Field;
-use super::pod_spec::pod_spec;
+use super::pod_spec::validate_pod_spec;
 use crate::kind::Causes;
 use crate::meta;
 
@@ -21,11 +21,11 @@ pub enum TemplateOwner {
 pub fn template(template: &Field<'_, '_>, owner: TemplateOwner, out: &mut Causes) {
     // Kubernetes omits `metadata` from the paths of these errors.
     let metadata = template.with_value(template.field("metadata").value);
-    meta::labels(&metadata.field("labels"), out);
-    meta::annotations(&metadata.field("annotations"), out);
+    meta::validate_labels(&metadata.field("labels"), out);
+    meta::validate_annotations(&metadata.field("annotations"), out);
     let spec = template.field("spec");
     let is_pod = false;
-    pod_spec(&spec, is_pod, out);
+    validate_pod_spec(&spec, is_pod, out);
     let ephemeral = spec.field("ephemeralContainers");
     if !ephemeral.is_empty() {
         ephemeral.forbidden("ephemeral containers not allowed in pod template", out);

@@ -55,7 +55,7 @@ const SOURCES: [(&str, &[&str]); 30] = [
 ];
 
 /// Validates `spec.volumes` in a pod or a template, and returns the volumes that are valid.
-pub(super) fn volumes<'v>(volumes: &Field<'_, 'v>, is_pod: bool, out: &mut Causes) -> Volumes<'v> {
+pub(super) fn validate_volumes<'v>(volumes: &Field<'_, 'v>, is_pod: bool, out: &mut Causes) -> Volumes<'v> {
     let mut valid_volumes = HashMap::new();
     for volume in volumes.items() {
         let errors_before = out.len();
@@ -120,14 +120,14 @@ fn validate_ephemeral_volume(source: &Field<'_, '_>, out: &mut Causes) {
     if !template.is_present() {
         return template.required("", out);
     }
-    claim_template_metadata(&template.field("metadata"), out);
+    validate_claim_template_metadata(&template.field("metadata"), out);
     validate_claim_spec(&template.field("spec"), out);
 }
 
 /// Validates the metadata of a claim template. It may contain only labels and annotations.
-pub(crate) fn claim_template_metadata(metadata: &Field<'_, '_>, out: &mut Causes) {
-    meta::labels(&metadata.field("labels"), out);
-    meta::annotations(&metadata.field("annotations"), out);
+pub(crate) fn validate_claim_template_metadata(metadata: &Field<'_, '_>, out: &mut Causes) {
+    meta::validate_labels(&metadata.field("labels"), out);
+    meta::validate_annotations(&metadata.field("annotations"), out);
     let set_fields = metadata.value.as_object().into_iter().flatten().filter(|(_, value)| !value.is_null());
     for (name, _) in
         set_fields.filter(|(name, _)| !matches!(name.as_str(), "labels" | "annotations" | "creationTimestamp"))

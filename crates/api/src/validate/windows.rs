@@ -46,7 +46,7 @@ const NOT_IN_WINDOWS_CONTAINERS: [&str; 10] = [
 ];
 
 /// Validates `spec.os`, and rejects the fields that the pod's operating system does not support.
-pub(super) fn operating_system(spec: &Field<'_, '_>, out: &mut Causes) {
+pub(super) fn validate_operating_system(spec: &Field<'_, '_>, out: &mut Causes) {
     let os = spec.field("os");
     let name = os.field("name");
     match name.text() {
@@ -120,8 +120,8 @@ pub fn host_process(spec: &Field<'_, '_>, out: &mut Causes) {
 }
 
 /// Validates the `windowsOptions` of a pod or container.
-pub(super) fn options(options: &Field<'_, '_>, out: &mut Causes) {
-    options.field("gmsaCredentialSpecName").valid_if_present(names::subdomain, out);
+pub(super) fn validate_options(options: &Field<'_, '_>, out: &mut Causes) {
+    options.field("gmsaCredentialSpecName").validate_if_present(names::subdomain, out);
     let credential_spec = options.field("gmsaCredentialSpec");
     if credential_spec.is_present() && credential_spec.text().is_empty() {
         credential_spec.invalid("gmsaCredentialSpec cannot be an empty string", out);

@@ -1,6 +1,6 @@
 //! Validation rules shared by the workloads that have a template and a selector.
 
-use super::field::{Field, NOT_NEGATIVE};
+use super::field::{Field, MUST_BE_NON_NEGATIVE};
 use crate::kind::Causes;
 use crate::tree;
 use kybern_json::Value;
@@ -58,7 +58,7 @@ pub fn percent_up_to_100(field: &Field<'_, '_>, out: &mut Causes) {
 /// Validates a number or percentage of pods.
 pub fn int_or_percent(field: &Field<'_, '_>, out: &mut Causes) {
     match field.int() {
-        Some(n) if n < 0 => field.invalid(NOT_NEGATIVE, out),
+        Some(n) if n < 0 => field.invalid(MUST_BE_NON_NEGATIVE, out),
         Some(_) => {}
         None if parse_percent(field).is_some() => {}
         None => field.invalid("a valid percent string must be a numeric string followed by an ending '%' (e.g. '1%',  or '93%', regex used for validation is '[0-9]+%')", out),

@@ -159,7 +159,7 @@ impl Converter {
         let trees = self.convert_trees(conversion, &api_version, trees).await.map_err(conversion_error)?;
         let encoded = trees.iter().zip(objects).map(|(tree, object)| {
             let encoded = codec::encode(def, tree);
-            let bytes = codec::stamp(&encoded, object.revision);
+            let bytes = codec::with_revision(&encoded, object.revision);
             Object { metadata: Arc::new(encoded.metadata), revision: object.revision, bytes }
         });
         Ok(encoded.collect())

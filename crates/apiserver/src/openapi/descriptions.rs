@@ -2,7 +2,7 @@
 
 use super::common::OBJECT_META;
 use flate2::read::GzDecoder;
-use kybern_api::kind::{ColumnHelp, KindDef};
+use kybern_api::kind::{ColumnDescription, KindDef};
 use kybern_api::{kinds, schema};
 use smol_str::SmolStr;
 use std::collections::{BTreeMap, HashMap};
@@ -54,10 +54,10 @@ const SCALE_FIELDS: [(&str, &str); 2] =
     [("io.k8s.api.autoscaling.v1.ScaleSpec", "replicas"), ("io.k8s.api.autoscaling.v1.ScaleStatus", "replicas")];
 
 /// Returns the description of one of a kind's table columns.
-pub fn of_column<'a>(def: &KindDef, help: &'a ColumnHelp) -> &'a str {
+pub fn of_column<'a>(def: &KindDef, help: &'a ColumnDescription) -> &'a str {
     match help {
-        ColumnHelp::Text(text) => text,
-        ColumnHelp::Field(path) => find_field(def, path).map_or("", |field| cached_description(&field)),
+        ColumnDescription::Text(text) => text,
+        ColumnDescription::Field(path) => find_field(def, path).map_or("", |field| cached_description(&field)),
     }
 }
 
@@ -92,8 +92,8 @@ fn cached_description(field: &FieldId) -> &'static str {
     static COLUMN_FIELDS: LazyLock<HashMap<FieldId, Box<str>>> = LazyLock::new(|| {
         let column_fields = |def: &'static KindDef| {
             def.columns.iter().filter_map(|column| match &column.description {
-                ColumnHelp::Field(path) => find_field(def, path),
-                ColumnHelp::Text(_) => None,
+                ColumnDescription::Field(path) => find_field(def, path),
+                ColumnDescription::Text(_) => None,
             })
         };
         let scale_fields = SCALE_FIELDS.map(|(definition, field)| (definition.into(), field.into()));

@@ -4,7 +4,7 @@
 //! Limits prevent a small patch from building a huge object.
 
 use super::Patched;
-use kybern_api::codec::{self, MAX_DEPTH, MAX_PROBLEMS, Parsed, depth};
+use kybern_api::codec::{self, MAX_DEPTH, MAX_PROBLEMS, ParsedJson, depth};
 use kybern_api::error::{Reason, Status};
 use kybern_json::Value;
 use serde::Deserialize;
@@ -107,7 +107,7 @@ fn apply_all(tree: &mut Value, operations: Vec<Operation>) -> Result<(), (usize,
 /// Returns the operations, and the errors that strict validation finds in them.
 fn parse_operations(patch: &[u8]) -> Result<(Vec<Operation>, Vec<String>), Status> {
     let decode_error = |reason: String| Status::bad_request(format!("error decoding patch: {reason}"));
-    let Parsed { value, duplicates } = codec::parse(patch).map_err(|e| decode_error(e.to_string()))?;
+    let ParsedJson { value, duplicates } = codec::parse(patch).map_err(|e| decode_error(e.to_string()))?;
     let Value::Array(items) = value else {
         let found = super::type_name(&value);
         return Err(decode_error(format!(

@@ -6,7 +6,7 @@ use crate::registry::kinds::Resource;
 use crate::state::ServerState;
 use crate::storage::Storage;
 use bytes::Bytes;
-use kybern_api::codec::Encoded;
+use kybern_api::codec::EncodedObject;
 use kybern_api::error::Status;
 use kybern_raftstore::model::{Guard, KeyValue, Op, Txn, TxnOutcome};
 use kybern_raftstore::store::Error as StoreError;
@@ -24,7 +24,7 @@ pub enum Expect {
 #[derive(Debug)]
 pub enum Mutation {
     /// The object is created or replaced with this state. The parsed metadata is not used.
-    Put(Box<Encoded>),
+    Put(Box<EncodedObject>),
     /// The object is deleted.
     Delete,
 }

@@ -10,7 +10,7 @@ use crate::conversion::webhook::Conversion;
 use crate::managed_fields::{self, ManagedFieldsEntry, OwnershipScope};
 use crate::patch::apply::check_conflicts;
 use crate::registry::writer::{ObjectWriter, StoredObject};
-use kybern_api::codec::{self, Encoded};
+use kybern_api::codec::{self, EncodedObject};
 use kybern_api::custom::CustomVersion;
 use kybern_api::error::Status;
 use kybern_api::object::Object;
@@ -39,7 +39,7 @@ impl ObjectWriter<'_> {
     }
 
     /// Serialises an object for the store: in the storage version, unless its tree has another `apiVersion`.
-    pub(super) async fn encode(&self, obj: &Value) -> Result<Encoded, Status> {
+    pub(super) async fn encode(&self, obj: &Value) -> Result<EncodedObject, Status> {
         let kind = &self.resource.kind;
         let Some(storage) = kind.decoder.custom() else { return Ok(codec::encode(&kind.def, obj)) };
         let Some(conversion) = &kind.conversion else { return Ok(storage.encode(obj, storage.api_version())) };
@@ -65,7 +65,7 @@ impl ObjectWriter<'_> {
 
     /// Serialises the response to use for a write if the stored object cannot be converted back to the request's
     /// version. Returns `None` for kinds without a conversion webhook.
-    pub(super) fn encode_unconverted(&self, obj: &Value) -> Option<Encoded> {
+    pub(super) fn encode_unconverted(&self, obj: &Value) -> Option<EncodedObject> {
         self.resource.kind.conversion.as_ref()?;
         // If the object is still in another version, only its metadata is also valid in the version of the request.
         let metadata_only = obj.get("apiVersion").map(|_| json!({"metadata": obj["metadata"]}));
@@ -73,14 +73,14 @@ impl ObjectWriter<'_> {
     }
 
     /// Returns a stored object in the version of the request, or `unconverted` if the conversion fails.
-    pub(super) async fn convert_for_response(&self, object: Object, unconverted: Option<Encoded>) -> Object {
+    pub(super) async fn convert_for_response(&self, object: Object, unconverted: Option<EncodedObject>) -> Object {
         let Some(unconverted) = unconverted else { return object };
         let revision = object.revision;
         match self.server.converter.convert_object(self.resource, object).await {
             Ok(object) => object,
             Err(status) => {
                 tracing::warn!(error = status.message, "cannot convert the stored object for the response");
-                let bytes = codec::stamp(&unconverted, revision);
+                let bytes = codec::with_revision(&unconverted, revision);
                 Object { metadata: Arc::new(unconverted.metadata), revision, bytes }
             }
         }

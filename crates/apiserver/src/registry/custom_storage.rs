@@ -1,7 +1,7 @@
 //! Reads and writes the stored form of custom resources.
 
 use bytes::Bytes;
-use kybern_api::codec::{self, Encoded};
+use kybern_api::codec::{self, EncodedObject};
 use kybern_extensions::kind::StorageFormat;
 use kybern_extensions::stored_version::{api_version, with_api_version, without_api_version};
 use kybern_json::Value;
@@ -45,7 +45,7 @@ impl CustomStorage {
     }
 
     /// Serialises an object for the store in the given version.
-    pub(super) fn encode(&self, tree: &Value, version: &str) -> Encoded {
+    pub(super) fn encode(&self, tree: &Value, version: &str) -> EncodedObject {
         let mut encoded = codec::encode(&self.format.def, tree);
         if version != self.format.implicit_api_version {
             encoded.bytes = with_api_version(&encoded.bytes, version);
@@ -78,11 +78,11 @@ impl CustomStorage {
         };
         let stored: Value = kybern_json::from_slice(&entry.value).map_err(|e| e.to_string())?;
         let mut tree = stored.clone();
-        custom.refresh(&mut tree);
+        custom.prune_and_default_stored(&mut tree);
         if tree == stored {
             return Ok(self.strip_unneeded_version(&entry.value));
         }
-        let bytes = codec::stamp(&self.encode(&tree, &self.format.api_version), entry.mod_revision);
+        let bytes = codec::with_revision(&self.encode(&tree, &self.format.api_version), entry.mod_revision);
         Ok(self.strip_unneeded_version(&bytes))
     }
 }

@@ -76,7 +76,7 @@ fn corrected(def: &KindDef, default: &Value, mut stored: Value) -> Result<Option
     // An object without the annotation is auto-updated only if nobody has ever changed it.
     let auto_update = mandatory || auto_update_annotation(&stored).unwrap_or(stored["metadata"]["generation"] == 1);
     // Encoding and decoding brings the default into the same form as a stored object, so that they are comparable.
-    let mut desired = codec::decode_stored(&codec::stamp(&codec::encode(def, default), 0), def)?;
+    let mut desired = codec::decode_stored(&codec::with_revision(&codec::encode(def, default), 0), def)?;
     if desired["metadata"]["name"] == EXEMPT && stored["spec"]["exempt"].is_object() {
         desired["spec"]["exempt"] = stored["spec"]["exempt"].clone();
     }
@@ -115,7 +115,8 @@ mod tests {
             .iter()
             .find(|default| default["kind"] == *def.kind && default["metadata"]["name"] == name)
             .expect("a level");
-        let mut stored = codec::decode_stored(&codec::stamp(&codec::encode(def, default), 1), def).expect("an object");
+        let mut stored =
+            codec::decode_stored(&codec::with_revision(&codec::encode(def, default), 1), def).expect("an object");
         stored["metadata"]["generation"] = 2.into();
         change(&mut stored);
         corrected(def, default, stored).expect("a level")

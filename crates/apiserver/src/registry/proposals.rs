@@ -5,7 +5,7 @@ use crate::error::retry_later;
 use crate::registry::commit::{CommitOutcome, Expect, Mutation, Proposal, commit};
 use crate::registry::writer::{ObjectWriter, StoredObject, WriteAttempt, WriteOutcome, WrittenObject};
 use crate::registry::{allocator, metadata, quota};
-use kybern_api::codec::{self, Encoded};
+use kybern_api::codec::{self, EncodedObject};
 use kybern_api::error::Status;
 use kybern_api::object::Object;
 use kybern_json::Value;
@@ -151,7 +151,7 @@ impl ObjectWriter<'_> {
         drop((final_state, old.tree));
         match self.propose(&old.object, Mutation::Delete, Vec::new(), ops).await? {
             CommitOutcome::Applied { revision, .. } => {
-                let bytes = codec::stamp(&encoded, revision);
+                let bytes = codec::with_revision(&encoded, revision);
                 let object = Object { metadata: Arc::new(encoded.metadata), revision, bytes };
                 Ok(WriteAttempt::done(object, WriteOutcome::Deleted))
             }
@@ -199,7 +199,7 @@ impl ObjectWriter<'_> {
     /// Serialises an object for the store. If it would be too large, its managed fields are dropped, since they can be
     /// as large as the rest of the object. Server-side apply needs the managed fields, so an oversized apply fails
     /// instead, as in Kubernetes.
-    async fn encode_within_limit(&self, obj: &mut Value) -> Result<Encoded, Status> {
+    async fn encode_within_limit(&self, obj: &mut Value) -> Result<EncodedObject, Status> {
         let encoded = self.encode(obj).await?;
         let is_too_large = encoded.bytes.len() > MAX_BYTES_WITH_MANAGED_FIELDS && !self.options.is_apply;
         if is_too_large && metadata::fields_mut(obj).remove("managedFields").is_some() {
@@ -215,10 +215,10 @@ impl ObjectWriter<'_> {
 
     /// Returns an object for the response to a dry run. A stored object keeps its revision, a new one has none.
     fn dry_run_object(&self, obj: &Value, old: Option<&Object>) -> Object {
-        let encoded: Encoded = codec::encode(self.resource.def(), obj);
+        let encoded: EncodedObject = codec::encode(self.resource.def(), obj);
         let revision = old.map_or(0, |o| o.revision);
         let bytes = match old {
-            Some(_) => codec::stamp(&encoded, revision),
+            Some(_) => codec::with_revision(&encoded, revision),
             None => crate::registry::encryption::unstamped(&encoded.bytes),
         };
         Object { metadata: Arc::new(encoded.metadata), revision, bytes }

@@ -177,7 +177,7 @@ async fn run_verb(
     payload: RequestBody,
     mut record: Option<&mut AuditRecord>,
 ) -> Result<VerbOutput, Status> {
-    auth.warn(resource.def().deprecated.as_deref().map(str::to_owned));
+    auth.warn(resource.def().deprecation_warning.as_deref().map(str::to_owned));
     if let Some(record) = record.as_deref_mut().filter(|r| r.wants_request()) {
         record_request(record, resource, &payload);
     }

@@ -7,7 +7,7 @@ use crate::response::table::TableWriter;
 use crate::response::{ListPage, partial};
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
-use kybern_api::codec::{self, ChunkedMessage};
+use kybern_api::codec::{self, ChunkedEncoder};
 use kybern_api::error::{Reason, Status};
 use kybern_api::object::Object;
 use kybern_json::{Map, Value};
@@ -72,9 +72,9 @@ pub async fn render_protobuf(
     let partial_version =
         (negotiated.representation == Representation::PartialObjectMetadata).then_some(negotiated.meta_version);
     let (message, header) = match partial_version {
-        Some(version) => (ChunkedMessage::new(version.api_version(), PARTIAL_LIST), partial_header(&page, version)),
+        Some(version) => (ChunkedEncoder::new(version.api_version(), PARTIAL_LIST), partial_header(&page, version)),
         None => (
-            ChunkedMessage::new(&def.api_version(served), &def.list_kind),
+            ChunkedEncoder::new(&def.api_version(served), &def.list_kind),
             codec::list_header(def, served, page.revision, page.continue_token.as_deref(), page.remaining_item_count),
         ),
     };

@@ -11,7 +11,7 @@ use futures::StreamExt;
 use http::{HeaderValue, Response, StatusCode, header};
 use kybern_api::codec;
 use kybern_api::environment::Clock;
-use kybern_api::error::{Reason, Status, status_text};
+use kybern_api::error::{Reason, Status, encode_status};
 use kybern_api::object::Object;
 use std::sync::Arc;
 
@@ -47,7 +47,7 @@ pub async fn respond(
                 }
                 _ => tree,
             };
-            match status_text(&tree) {
+            match encode_status(&tree) {
                 Some(text) => status_response(code, text, negotiated),
                 None => document_response(code, tree.to_string().into(), negotiated),
             }

@@ -124,8 +124,9 @@ fn column_definitions(def: &KindDef) -> Value {
             column("Created At", "date", "", descriptions::of_metadata("creationTimestamp"), 0),
         ]);
     }
-    let definition =
-        |c: &Column| column(&c.name, &c.kind, &c.format, descriptions::of_column(def, &c.description), c.priority);
+    let definition = |c: &Column| {
+        column(&c.name, &c.openapi_type, &c.format, descriptions::of_column(def, &c.description), c.priority)
+    };
     def.columns.iter().map(definition).collect()
 }
 

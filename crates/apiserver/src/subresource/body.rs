@@ -9,7 +9,7 @@ use crate::request::body::RequestBody;
 use crate::request::info::Verb;
 use crate::request::write_options::WriteOptions;
 use crate::response::VerbOutput;
-use kybern_api::codec::{self, Decoded, ExpectedType};
+use kybern_api::codec::{self, DecodedBody, ExpectedType};
 use kybern_api::error::Status;
 use kybern_json::{Value, json};
 
@@ -22,7 +22,7 @@ pub(super) fn decode(resource: &Resource, auth: &AuthorizedRequest, payload: &Re
     let expected = ExpectedType { definition: &definition, api_version: Some(&api_version), kind: &subresource.kind };
     let options_kind = if auth.verb == Verb::Create { "CreateOptions" } else { "UpdateOptions" };
     let validation = WriteOptions::parse(&auth.query, &auth.user_agent, options_kind)?.field_validation;
-    let Decoded { mut tree, warnings, .. } =
+    let DecodedBody { mut tree, warnings, .. } =
         codec::decode_definition(payload.body_type()?, &payload.bytes, expected, validation)?;
     auth.warn(warnings);
     auth.add_audit_object(&tree);

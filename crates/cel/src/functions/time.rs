@@ -121,7 +121,7 @@ pub(crate) fn schema_timestamp<'a>(text: &str) -> Result<Value<'a>> {
 
 /// Parses a Go duration and returns it in nanoseconds.
 pub fn go_duration(text: &str) -> Option<i64> {
-    time::go_duration(text).ok()
+    time::parse_go_duration(text).ok()
 }
 
 /// Parses a field whose schema has `format: duration`. The value is either a Go duration or a number with a unit name,

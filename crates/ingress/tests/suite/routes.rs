@@ -29,8 +29,8 @@ struct Case {
 fn ingress(position: usize, ingress_json: &Value) -> Ingress {
     let object = kybern_client::codec::parse_object(ingress_json.to_string().as_bytes()).expect("an object");
     let mut ingress = Ingress::from_object(&object).expect("an Ingress");
-    if ingress.created == 0 {
-        ingress.created = i64::try_from(position).expect("small") + 1;
+    if ingress.creation_timestamp == 0 {
+        ingress.creation_timestamp = i64::try_from(position).expect("small") + 1;
     }
     ingress
 }

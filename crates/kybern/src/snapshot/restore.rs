@@ -185,7 +185,7 @@ fn reset_taint_times(mut row: KeyValue, now: Timestamp) -> KeyValue {
     }
     if let Some(def) = kinds::by_kind("", "Node") {
         let encoded = codec::encode(def, &node);
-        row.value = codec::stamp(&encoded, row.mod_revision);
+        row.value = codec::with_revision(&encoded, row.mod_revision);
         row.revision_offset = Some(encoded.revision_offset);
     }
     row

@@ -86,7 +86,7 @@ impl PodSelector {
             _ => None,
         };
         self.parts.iter().find_map(|p| match &p.selector {
-            Selector::All(requirements) => requirements.iter().find_map(required_label),
+            Selector::Requirements(requirements) => requirements.iter().find_map(required_label),
             Selector::Nothing => None,
         })
     }
@@ -186,7 +186,7 @@ pub(crate) fn spread_constraint(
     labels: &LabelList,
 ) -> SpreadConstraint {
     let mut label_selector = selector(constraint.label_selector.as_ref());
-    if let Selector::All(requirements) = &mut label_selector {
+    if let Selector::Requirements(requirements) = &mut label_selector {
         for key in &constraint.match_label_keys {
             let Some(value) = labels.value(key) else { continue };
             let requirement = Requirement { key: key.clone(), operator: Operator::In, values: vec![value.into()] };

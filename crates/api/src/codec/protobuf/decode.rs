@@ -1,7 +1,7 @@
 //! Decodes protobuf messages into JSON trees.
 
 use super::table::{self, FieldKind, JsonField, Message};
-use super::wire::{Raw, Reader};
+use super::wire::{Reader, WireValue};
 use super::{MAGIC, MAX_DEPTH, MEDIA_TYPE, ProtobufError, number};
 use crate::codec::zeros::is_zero;
 use crate::meta::time;
@@ -23,7 +23,7 @@ pub(in crate::codec) struct Envelope<'a> {
 
 impl<'a> Envelope<'a> {
     /// Decodes the envelope of a body.
-    pub(in crate::codec) fn open(bytes: &'a [u8]) -> Result<Self, ProtobufError> {
+    pub(in crate::codec) fn decode(bytes: &'a [u8]) -> Result<Self, ProtobufError> {
         let mut envelope = Self::default();
         for field in Reader(bytes.strip_prefix(MAGIC).ok_or(ProtobufError::NoPrefix)?) {
             let (number, raw) = field?;
@@ -107,7 +107,7 @@ impl Decoder {
 
     fn decode_field(
         self,
-        raw: Raw<'_>,
+        raw: WireValue<'_>,
         json_field: &JsonField,
         node: &SchemaNode,
         object: &mut Map,
@@ -138,12 +138,12 @@ impl Decoder {
     }
 
     /// Decodes one list item, or all the items in a packed repeated field.
-    fn decode_item(self, raw: Raw<'_>, node: &SchemaNode, list: &mut Vec<Value>) -> Result<(), ProtobufError> {
+    fn decode_item(self, raw: WireValue<'_>, node: &SchemaNode, list: &mut Vec<Value>) -> Result<(), ProtobufError> {
         match (&node.ty, raw) {
-            (Type::Int32 | Type::Int64 | Type::Boolean, Raw::Bytes(packed)) => {
+            (Type::Int32 | Type::Int64 | Type::Boolean, WireValue::Bytes(packed)) => {
                 let mut reader = Reader(packed);
                 while !reader.0.is_empty() {
-                    list.push(self.decode_value(Raw::Varint(reader.varint()?), node)?);
+                    list.push(self.decode_value(WireValue::Varint(reader.varint()?), node)?);
                 }
             }
             _ => list.push(self.decode_value(raw, node)?),
@@ -152,8 +152,8 @@ impl Decoder {
     }
 
     /// Decodes a map entry. A missing key or value decodes as the zero value of its type.
-    fn decode_map_entry(self, raw: Raw<'_>, node: &SchemaNode) -> Result<(String, Value), ProtobufError> {
-        let (mut key, mut value) = (String::new(), Raw::Bytes(&[]));
+    fn decode_map_entry(self, raw: WireValue<'_>, node: &SchemaNode) -> Result<(String, Value), ProtobufError> {
+        let (mut key, mut value) = (String::new(), WireValue::Bytes(&[]));
         for field in Reader(raw.bytes().ok_or(ProtobufError::InvalidTag)?) {
             match field? {
                 (number::KEY, raw) => key = text(raw)?,
@@ -164,7 +164,7 @@ impl Decoder {
         Ok((key, self.decode_value(value, node)?))
     }
 
-    fn decode_value(self, raw: Raw<'_>, node: &SchemaNode) -> Result<Value, ProtobufError> {
+    fn decode_value(self, raw: WireValue<'_>, node: &SchemaNode) -> Result<Value, ProtobufError> {
         let varint = || raw.varint().ok_or(ProtobufError::InvalidTag);
         Ok(match &node.ty {
             Type::String => text(raw)?.into(),
@@ -211,7 +211,7 @@ impl Decoder {
                     nested_decoder.decode_item(raw, item, &mut list)?;
                     value = Value::Array(list);
                 }
-                (Type::Any, _) if raw == Raw::Bytes(&[]) => {}
+                (Type::Any, _) if raw == WireValue::Bytes(&[]) => {}
                 (Type::Boolean, Value::Null) | (Type::Any | Type::Object(_), _) => {
                     value = nested_decoder.decode_value(raw, node)?
                 }
@@ -229,11 +229,11 @@ impl ProtobufError {
     }
 }
 
-fn bytes(raw: Raw<'_>) -> Result<&[u8], ProtobufError> {
+fn bytes(raw: WireValue<'_>) -> Result<&[u8], ProtobufError> {
     raw.bytes().ok_or(ProtobufError::InvalidTag)
 }
 
-fn text(raw: Raw<'_>) -> Result<String, ProtobufError> {
+fn text(raw: WireValue<'_>) -> Result<String, ProtobufError> {
     std::str::from_utf8(bytes(raw)?).map(str::to_owned).map_err(|_| ProtobufError::Utf8)
 }
 

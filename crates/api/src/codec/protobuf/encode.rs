@@ -26,7 +26,7 @@ pub fn has_protobuf(definition: &str) -> bool {
 pub fn to_protobuf(json: &[u8]) -> Result<Option<Vec<u8>>, Status> {
     let TypeMeta { kind, api_version } =
         TypeMeta::parse(json).map_err(|e| Status::internal(format!("cannot read kind and apiVersion: {e}")))?;
-    ChunkedMessage::new(&api_version, &kind).map(|encoder| encoder.message(json)).transpose()
+    ChunkedEncoder::new(&api_version, &kind).map(|encoder| encoder.message(json)).transpose()
 }
 
 /// The apiVersion and kind of an object.
@@ -56,13 +56,13 @@ impl<'a> TypeMeta<'a> {
 /// Encodes a message in chunks, which is needed for large lists. In protobuf, concatenating messages that each contain
 /// some of the fields is equivalent to one message with all of them.
 #[derive(Debug, Clone)]
-pub struct ChunkedMessage {
+pub struct ChunkedEncoder {
     pub(super) definition: &'static Definition,
     pub(super) api_version: SmolStr,
     pub(super) kind: SmolStr,
 }
 
-impl ChunkedMessage {
+impl ChunkedEncoder {
     /// Creates an encoder for a built-in kind. Returns None if the kind has no protobuf message.
     pub fn new(api_version: &str, kind: &str) -> Option<Self> {
         let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
@@ -119,7 +119,7 @@ impl ChunkedMessage {
     /// Returns the envelope bytes that go before and after the chunks. `length` is the total size of the chunks.
     pub fn envelope(&self, length: usize) -> [Vec<u8>; 2] {
         let (mut before, mut after) = (Writer(MAGIC.to_vec()), Writer::default());
-        infallible_message(&mut before, number::TYPE_META, |meta| {
+        write_infallible_message(&mut before, number::TYPE_META, |meta| {
             meta.bytes(number::API_VERSION, self.api_version.as_bytes());
             meta.bytes(number::KIND, self.kind.as_bytes());
         });
@@ -134,13 +134,13 @@ impl ChunkedMessage {
 pub fn watch_frame(event_type: &str, body: &[u8]) -> Vec<u8> {
     let mut out = Writer::default();
     out.bytes(number::EVENT_TYPE, event_type.as_bytes());
-    infallible_message(&mut out, number::EVENT_OBJECT, |object| object.bytes(number::ONLY_FIELD, body));
+    write_infallible_message(&mut out, number::EVENT_OBJECT, |object| object.bytes(number::ONLY_FIELD, body));
     let length = u32::try_from(out.0.len()).unwrap_or(u32::MAX);
     [&length.to_be_bytes()[..], &out.0].concat()
 }
 
 /// Writes a nested message whose content comes from `write`, which cannot fail.
-fn infallible_message(out: &mut Writer, field_number: u32, write: impl FnOnce(&mut Writer)) {
+fn write_infallible_message(out: &mut Writer, field_number: u32, write: impl FnOnce(&mut Writer)) {
     let Ok(()) = out.message::<Infallible>(field_number, |out| {
         write(out);
         Ok(())
@@ -161,7 +161,7 @@ fn write_fields(out: &mut Writer, members: &[Member], reader: &mut JsonReader<'_
     reader.begin_object()?;
     while let Some(name) = reader.next_key()? {
         match find_member(members, &mut next, &name) {
-            Some(member) => nested_message(out, &member.path, |out| write_field(out, member, reader))?,
+            Some(member) => write_nested_message(out, &member.path, |out| write_field(out, member, reader))?,
             None => drop(reader.raw_value()?),
         }
     }
@@ -193,14 +193,14 @@ fn write_one_of(out: &mut Writer, alternatives: &[Member], reader: &mut JsonRead
 
 /// Calls `write` inside the nested messages whose field numbers are in `path`. The same message may be opened again for
 /// each of its fields, because decoders merge repeated occurrences of a message.
-fn nested_message<E>(
+fn write_nested_message<E>(
     out: &mut Writer,
     path: &[u32],
     write: impl FnOnce(&mut Writer) -> Result<(), E>,
 ) -> Result<(), E> {
     match path {
         [] => write(out),
-        [outer, inner @ ..] => out.message(*outer, |out| nested_message(out, inner, write)),
+        [outer, inner @ ..] => out.message(*outer, |out| write_nested_message(out, inner, write)),
     }
 }
 
@@ -268,13 +268,13 @@ pub(super) fn write_value(
         }
         Type::Quantity => {
             let text = reader.string()?;
-            infallible_message(out, field_number, |quantity| quantity.bytes(number::ONLY_FIELD, text.as_bytes()));
+            write_infallible_message(out, field_number, |quantity| quantity.bytes(number::ONLY_FIELD, text.as_bytes()));
         }
         Type::IntOrString => {
             let is_string = reader.peek() == Some(b'"');
             let string = if is_string { reader.string()? } else { Cow::default() };
             let integer = if is_string { 0 } else { reader.scalar("an integer or a string")? };
-            infallible_message(out, field_number, |either| {
+            write_infallible_message(out, field_number, |either| {
                 either.varint(number::INT_OR_STRING_TYPE, is_string.into());
                 either.integer(number::INTEGER, integer);
                 either.bytes(number::STRING, string.as_bytes());
@@ -282,7 +282,7 @@ pub(super) fn write_value(
         }
         Type::Time | Type::MicroTime => {
             let time = time::parse(&reader.string()?).ok_or_else(|| reader.error("a time"))?;
-            infallible_message(out, field_number, |out| {
+            write_infallible_message(out, field_number, |out| {
                 out.integer(number::SECONDS, time.as_second());
                 out.integer(number::NANOS, time.subsec_nanosecond().into());
             });

@@ -4,7 +4,7 @@
 //! values, except for pointer fields. API responses need not match Go's bytes, so they use the cheaper
 //! [`super::encode`].
 
-use super::encode::{self, ChunkedMessage};
+use super::encode::{self, ChunkedEncoder};
 use super::number;
 use super::table::{self, FieldKind, JsonField, Message};
 use super::wire::Writer;
@@ -24,7 +24,7 @@ type Member<'a> = (Cow<'a, str>, &'a str);
 /// # Errors
 /// 500 when the object does not match its schema.
 pub(in crate::codec) fn etcd_message(api_version: &str, kind: &str, json: &[u8]) -> Result<Option<Vec<u8>>, Status> {
-    let Some(message) = ChunkedMessage::new(api_version, kind) else { return Ok(None) };
+    let Some(message) = ChunkedEncoder::new(api_version, kind) else { return Ok(None) };
     let mut out = Writer(Vec::with_capacity(json.len()));
     JsonReader::new(json)
         .and_then(|mut json| write_object(&mut out, message.definition, &mut json))

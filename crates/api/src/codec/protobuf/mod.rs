@@ -13,7 +13,7 @@ mod tests;
 mod wire;
 
 pub(super) use decode::{Envelope, decode_object};
-pub use encode::{ChunkedMessage, has_protobuf, to_protobuf, watch_frame};
+pub use encode::{ChunkedEncoder, has_protobuf, to_protobuf, watch_frame};
 pub(super) use etcd::etcd_message;
 pub(super) use table::{Layout, Member, layout};
 

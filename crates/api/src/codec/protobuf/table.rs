@@ -194,7 +194,7 @@ fn parse_field(line: &'static str) -> Option<MessageField> {
     let token = words.next()?;
     let kind = match token.split_at_checked(1) {
         Some((">", message)) => FieldKind::Inline(message),
-        Some(("=", ty)) => FieldKind::Value(SchemaNode::from_type(schema::type_of(ty))),
+        Some(("=", ty)) => FieldKind::Value(SchemaNode::from_type(schema::parse_type(ty))),
         _ => {
             let mut json_field = JsonField { name: token, omit_empty: false, always_in_json: false, wrapped: false };
             for word in words {

@@ -2,7 +2,7 @@
 //! that bodies sent by kubectl are decoded correctly.
 
 use super::table::{self, FieldKind};
-use super::{ChunkedMessage, ProtobufError, decode_object};
+use super::{ChunkedEncoder, ProtobufError, decode_object};
 use crate::codec::{BodyType, ExpectedType, FieldValidation, decode_definition, to_protobuf, watch_frame};
 use crate::error::Status;
 use crate::schema::{self, Definition, SchemaNode, Type};
@@ -129,7 +129,7 @@ fn populated_object(definition: &Definition, depth: usize) -> Option<Value> {
 }
 
 fn encode_body(definition: &'static Definition, tree: &Value) -> Vec<u8> {
-    ChunkedMessage { definition, api_version: "v1".into(), kind: "K".into() }
+    ChunkedEncoder { definition, api_version: "v1".into(), kind: "K".into() }
         .message(tree.to_string().as_bytes())
         .expect("a body")
 }
@@ -139,7 +139,7 @@ fn every_definition_round_trips() {
     for definition in schema::all().iter().filter(|d| table::find(&d.name).is_some()) {
         for tree in (0..3).filter_map(|depth| populated_object(definition, depth)) {
             let bytes = encode_body(definition, &tree);
-            let envelope = super::Envelope::open(&bytes).expect("an envelope");
+            let envelope = super::Envelope::decode(&bytes).expect("an envelope");
             assert_eq!((envelope.api_version, envelope.kind), ("v1", "K"));
             assert_eq!(decode_object(envelope.message, definition), Ok(tree), "{}", definition.name);
         }
@@ -197,7 +197,7 @@ fn free_form_values_round_trip_in_every_form() {
     ];
     for tree in trees {
         let bytes = encode_body(schema, &tree);
-        let envelope = super::Envelope::open(&bytes).expect("an envelope");
+        let envelope = super::Envelope::decode(&bytes).expect("an envelope");
         assert_eq!(decode_object(envelope.message, schema), Ok(tree));
     }
     // Go writes `allows` even when there is a schema.
@@ -270,7 +270,7 @@ fn watch_events_are_framed_with_their_length() {
 #[test]
 fn chunked_list_decodes_to_the_whole_list() {
     let named = |name: &str| json!({"metadata": {"name": name}});
-    let encoder = ChunkedMessage::new("v1", "PodList").expect("a kind with a message");
+    let encoder = ChunkedEncoder::new("v1", "PodList").expect("a kind with a message");
     let items = |names: &[&str]| {
         let items: Vec<_> = names.iter().map(|name| named(name).to_string().into()).collect();
         encoder.items(&items).expect("a chunk")
@@ -286,7 +286,7 @@ fn chunked_list_decodes_to_the_whole_list() {
 
 #[test]
 fn kinds_without_a_protobuf_message_are_not_encoded_or_decoded() {
-    let pod_encoder = ChunkedMessage::new("v1", "Pod").expect("a kind with a message");
+    let pod_encoder = ChunkedEncoder::new("v1", "Pod").expect("a kind with a message");
     assert_eq!(pod_encoder.items(&[]).map_err(|s| s.code), Err(500), "a Pod is not a list");
     for tree in
         [json!({"kind": "Table", "apiVersion": "meta.k8s.io/v1"}), json!({"kind": "Custom", "apiVersion": "a.b/v1"})]

@@ -9,13 +9,13 @@ const FIXED32: u64 = 5;
 
 /// A field's payload as it appears on the wire, before the schema gives it a type.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub(super) enum Raw<'a> {
+pub(super) enum WireValue<'a> {
     Varint(u64),
     Fixed(u64),
     Bytes(&'a [u8]),
 }
 
-impl<'a> Raw<'a> {
+impl<'a> WireValue<'a> {
     pub(super) fn varint(self) -> Option<u64> {
         match self {
             Self::Varint(v) => Some(v),
@@ -40,25 +40,25 @@ impl<'a> Raw<'a> {
 pub(super) struct Reader<'a>(pub(super) &'a [u8]);
 
 impl<'a> Iterator for Reader<'a> {
-    type Item = Result<(u32, Raw<'a>), ProtobufError>;
+    type Item = Result<(u32, WireValue<'a>), ProtobufError>;
     fn next(&mut self) -> Option<Self::Item> {
         (!self.0.is_empty()).then(|| self.field())
     }
 }
 
 impl<'a> Reader<'a> {
-    fn field(&mut self) -> Result<(u32, Raw<'a>), ProtobufError> {
+    fn field(&mut self) -> Result<(u32, WireValue<'a>), ProtobufError> {
         let tag = self.varint()?;
         let number = u32::try_from(tag >> 3).ok().filter(|n| *n > 0).ok_or(ProtobufError::InvalidTag)?;
         let raw = match tag & 7 {
-            VARINT => Raw::Varint(self.varint()?),
-            FIXED64 => Raw::Fixed(self.fixed::<8>().map(u64::from_le_bytes)?),
-            FIXED32 => Raw::Fixed(self.fixed::<4>().map(|b| u32::from_le_bytes(b).into())?),
+            VARINT => WireValue::Varint(self.varint()?),
+            FIXED64 => WireValue::Fixed(self.fixed::<8>().map(u64::from_le_bytes)?),
+            FIXED32 => WireValue::Fixed(self.fixed::<4>().map(|b| u32::from_le_bytes(b).into())?),
             LENGTH_DELIMITED => {
                 let length = usize::try_from(self.varint()?).map_err(|_| ProtobufError::Truncated)?;
                 let (taken, rest) = self.0.split_at_checked(length).ok_or(ProtobufError::Truncated)?;
                 self.0 = rest;
-                Raw::Bytes(taken)
+                WireValue::Bytes(taken)
             }
             _ => return Err(ProtobufError::InvalidTag),
         };

@@ -1,7 +1,7 @@
 //! Compares decoding with a shared spec to decoding the whole object.
 
 use super::*;
-use crate::codec::{encode, stamp};
+use crate::codec::{encode, with_revision};
 use crate::kinds;
 use kybern_fuzz::{Random, mutate};
 use kybern_json::json;
@@ -82,10 +82,10 @@ fn bodies_that_cause_an_error_or_warning_are_left_to_the_general_path() {
 fn changing_one_pod_does_not_affect_another_with_the_same_spec() {
     let (def, body) = (pods(), pod().to_string());
     let decode = || decode_body(body.as_bytes(), def, def.stored_version()).expect("a pod").tree;
-    let original_bytes = stamp(&encode(def, &decode()), 1);
+    let original_bytes = with_revision(&encode(def, &decode()), 1);
     let mut changed = decode();
     changed["spec"]["containers"][0]["image"] = "other".into();
     let changed: Value = kybern_json::from_slice(&encode(def, &changed).bytes).expect("JSON");
     assert_eq!(changed["spec"]["containers"][0]["image"], "other");
-    assert_eq!(stamp(&encode(def, &decode()), 1), original_bytes);
+    assert_eq!(with_revision(&encode(def, &decode()), 1), original_bytes);
 }

@@ -14,9 +14,9 @@ pub(super) fn kind_def() -> KindDef {
             computed(
                 "Mutations",
                 "Mutation indicates the number of mutations rules defined in this configuration",
-                |input| cells::length(input, "spec.mutations"),
+                |input| cells::list_length(input, "spec.mutations"),
             )
-            .typed("integer"),
+            .with_type("integer"),
             super::param_kind_column(),
             age(),
         ])

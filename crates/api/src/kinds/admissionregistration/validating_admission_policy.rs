@@ -20,9 +20,9 @@ pub(super) fn kind_def() -> KindDef {
         computed(
             "Validations",
             "Validations indicates the number of validation rules defined in this configuration",
-            |input| cells::length(input, "spec.validations"),
+            |input| cells::list_length(input, "spec.validations"),
         )
-        .typed("integer"),
+        .with_type("integer"),
         super::param_kind_column(),
         age(),
     ])

@@ -16,7 +16,7 @@ pub(super) fn kind_def() -> KindDef {
     .columns([
         name(),
         text("PolicyName", "spec.policyName")
-            .described("PolicyName indicates the policy definition which the policy binding binded to"),
+            .with_description("PolicyName indicates the policy definition which the policy binding binded to"),
         super::param_ref_column(),
         age(),
     ])

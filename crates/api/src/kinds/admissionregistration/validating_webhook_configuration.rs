@@ -17,9 +17,9 @@ pub(super) fn kind_def() -> KindDef {
     .columns([
         name(),
         computed("Webhooks", "Webhooks indicates the number of webhooks registered in this configuration", |input| {
-            cells::length(input, "webhooks")
+            cells::list_length(input, "webhooks")
         })
-        .typed("integer"),
+        .with_type("integer"),
         age(),
     ])
     .build()

@@ -104,7 +104,7 @@ fn validate_spec(root: &Field<'_, '_>, out: &mut Causes) {
     if group.text().is_empty() && version.text() != "v1" {
         group.required("only v1 may have an empty group and it better be legacy kube", out);
     }
-    group.valid_if_set(names::subdomain, out);
+    group.validate_if_set(names::subdomain, out);
     for problem in names::label_1035(version.text()) {
         version.invalid_value(&version.text().into(), &problem, out);
     }

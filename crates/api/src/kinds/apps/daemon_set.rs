@@ -26,7 +26,7 @@ pub(super) fn kind_def() -> KindDef {
             count("Up-to-date", "status.updatedNumberScheduled"),
             count("Available", "status.numberAvailable"),
             computed("Node Selector", ".spec.template.spec.nodeSelector", |input| {
-                cells::pairs(tree::at(input.obj, "spec.template.spec.nodeSelector"))
+                cells::format_map(tree::at(input.obj, "spec.template.spec.nodeSelector"))
             }),
             age(),
             containers,
@@ -56,7 +56,7 @@ impl Strategy for DaemonSet {
             }
         }
         if let Some(template) = spec.get_mut("template") {
-            pod_defaults::template(template);
+            pod_defaults::set_template_defaults(template);
         }
     }
     /// Updates the template generation annotation, which older clients read.

@@ -52,7 +52,7 @@ impl Strategy for Deployment {
             }
         }
         if let Some(template) = spec.get_mut("template") {
-            pod_defaults::template(template);
+            pod_defaults::set_template_defaults(template);
         }
     }
     fn validate(&self, ctx: &Context<'_>, obj: &Value, old: Option<&Value>, out: &mut Causes) {

@@ -30,7 +30,7 @@ impl Strategy for ReplicaSet {
         let Some(spec) = obj.get_mut("spec") else { return };
         tree::set_if_absent(spec, "replicas", 1);
         if let Some(template) = spec.get_mut("template") {
-            pod_defaults::template(template);
+            pod_defaults::set_template_defaults(template);
         }
     }
     fn validate(&self, ctx: &Context<'_>, obj: &Value, old: Option<&Value>, out: &mut Causes) {

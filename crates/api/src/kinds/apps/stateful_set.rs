@@ -43,7 +43,7 @@ impl Strategy for StatefulSet {
         }
         tree::for_each(spec, "volumeClaimTemplates", set_claim_template_defaults);
         if let Some(template) = spec.get_mut("template") {
-            pod_defaults::template(template);
+            pod_defaults::set_template_defaults(template);
         }
     }
     /// Drops `maxUnavailable` unless the stored object already has it. Kubernetes v1.36 does the same, because the
@@ -77,7 +77,7 @@ impl Strategy for StatefulSet {
         spec.field("minReadySeconds").not_negative(out);
         spec.field("ordinals").field("start").not_negative(out);
         if old.is_none() {
-            spec.field("serviceName").valid_if_set(names::label, out);
+            spec.field("serviceName").validate_if_set(names::label, out);
             // Claim templates are immutable, so rejecting one in an update would block all other changes.
             for claim in spec.field("volumeClaimTemplates").items() {
                 validate_claim_spec(&claim.field("spec"), out);

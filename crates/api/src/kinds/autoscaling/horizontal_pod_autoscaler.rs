@@ -38,7 +38,7 @@ fn targets_cell(obj: &Value) -> Value {
     let current_metrics = tree::list(obj, "status.currentMetrics");
     let descriptions: Vec<String> =
         metrics.iter().enumerate().map(|(i, m)| format_metric(m, current_metrics.get(i))).collect();
-    let cell = cells::joined(descriptions.iter().take(2).map(String::as_str), ", ", cells::NONE);
+    let cell = cells::join(descriptions.iter().take(2).map(String::as_str), ", ", cells::NONE);
     match (&cell, descriptions.len()) {
         (Value::String(text), 3..) => format!("{text} + {} more...", descriptions.len() - 2).into(),
         _ => cell,
@@ -98,7 +98,7 @@ impl Strategy for HorizontalPodAutoscaler {
             let is_target_type_unchanged = ["spec.scaleTargetRef.apiVersion", "spec.scaleTargetRef.kind"]
                 .into_iter()
                 .all(|path| old.is_some_and(|old| tree::text(old, path) == tree::text(obj, path)));
-            validation::spec(&root.field("spec"), is_target_type_unchanged, out);
+            validation::validate_spec(&root.field("spec"), is_target_type_unchanged, out);
         }
     }
     fn set_defaults(&self, obj: &mut Value) {

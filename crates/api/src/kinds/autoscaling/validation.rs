@@ -22,7 +22,7 @@ const METRIC_SOURCES: [(&str, &str); 5] = [
 
 /// Validates the spec. `is_target_type_unchanged` is true for an update that keeps the kind and API version of the
 /// scale target; the API version is then not checked.
-pub(super) fn spec(spec: &Field<'_, '_>, is_target_type_unchanged: bool, out: &mut Causes) {
+pub(super) fn validate_spec(spec: &Field<'_, '_>, is_target_type_unchanged: bool, out: &mut Causes) {
     let (min_replicas, max_replicas) = (spec.field("minReplicas"), spec.field("maxReplicas"));
     if min_replicas.int().is_some_and(|n| n < 1) {
         min_replicas.invalid("must be greater than or equal to 1", out);

@@ -27,8 +27,9 @@ pub(super) fn kind_def() -> KindDef {
                     Some(false) => "False".into(),
                 }
             })
-            .typed("boolean"),
-            computed("Active", ".status.active", |input| cells::length(input, "status.active")).typed("integer"),
+            .with_type("boolean"),
+            computed("Active", ".status.active", |input| cells::list_length(input, "status.active"))
+                .with_type("integer"),
             computed_with_age("Last Schedule", ".status.lastScheduleTime", |input| {
                 cells::age_at(input, "status.lastScheduleTime", cells::NONE)
             }),
@@ -60,7 +61,7 @@ impl Strategy for CronJob {
         tree::set_if_absent(spec, "successfulJobsHistoryLimit", 3);
         tree::set_if_absent(spec, "failedJobsHistoryLimit", 1);
         if let Some(template) = tree::at_mut(spec, "jobTemplate.spec.template") {
-            pod_defaults::template(template);
+            pod_defaults::set_template_defaults(template);
         }
     }
     fn validate(&self, ctx: &Context<'_>, obj: &Value, old: Option<&Value>, out: &mut Causes) {

@@ -121,7 +121,7 @@ fn validate_success_rule(rule: &Field<'_, '_>, completions: i64, out: &mut Cause
             indexes.too_long(SUCCEEDED_INDEXES_LENGTH_MAX, out);
         }
         match Indexes::parse(indexes.text(), completions) {
-            Ok(set) => index_count = i64::try_from(set.total()).unwrap_or(i64::MAX),
+            Ok(set) => index_count = i64::try_from(set.len()).unwrap_or(i64::MAX),
             Err(reason) => indexes.invalid(&format!("error parsing succeededIndexes: {reason}"), out),
         }
     }

@@ -41,7 +41,7 @@ pub(super) fn set_defaults(spec: &mut Value) {
         });
     }
     if let Some(template) = spec.get_mut("template") {
-        pod_defaults::template(template);
+        pod_defaults::set_template_defaults(template);
     }
 }
 
@@ -90,7 +90,7 @@ fn validate_managed_by(managed_by: &Field<'_, '_>, out: &mut Causes) {
     if !managed_by.is_present() {
         return;
     }
-    validate::domain_prefixed_path(managed_by, out);
+    validate::validate_domain_prefixed_path(managed_by, out);
     if managed_by.text().len() > MAX_MANAGED_BY_LENGTH {
         managed_by.too_long(MAX_MANAGED_BY_LENGTH, out);
     }

@@ -6,7 +6,7 @@ use crate::kind::Causes;
 use crate::kinds::cells::condition_is_true;
 use crate::meta::time;
 use crate::validate::Field;
-use crate::validate::field::Unique;
+use crate::validate::field::DuplicateChecker;
 
 /// Validates an update through `/status`.
 pub(super) fn validate(job: &Field<'_, '_>, out: &mut Causes) {
@@ -26,7 +26,7 @@ fn has_condition(job: &Field<'_, '_>, condition: &str) -> bool {
 }
 
 fn validate_uncounted_terminated_pods(pods: &Field<'_, '_>, out: &mut Causes) {
-    let mut seen = Unique::default();
+    let mut seen = DuplicateChecker::default();
     for list in [pods.field("succeeded"), pods.field("failed")] {
         for uid in list.items() {
             if uid.text().is_empty() {

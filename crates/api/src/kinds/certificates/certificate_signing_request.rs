@@ -8,7 +8,7 @@ use crate::meta::names;
 use crate::meta::time;
 use crate::tree;
 use crate::validate::Field;
-use crate::validate::field::Unique;
+use crate::validate::field::DuplicateChecker;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use kybern_json::{Value, json};
@@ -25,7 +25,7 @@ pub(super) fn kind_def() -> KindDef {
             name(),
             age(),
             text_or("SignerName", "spec.signerName", cells::NONE),
-            text("Requestor", "spec.username").described(".spec.request"),
+            text("Requestor", "spec.username").with_description(".spec.request"),
             computed("RequestedDuration", ".spec.expirationSeconds", |input| {
                 tree::int(input.obj, "spec.expirationSeconds")
                     .map_or(cells::NONE.into(), |seconds| time::human_duration(seconds).into())
@@ -148,7 +148,7 @@ fn validate_spec(spec: &Field<'_, '_>, out: &mut Causes) {
         let message = "PEM block type must be CERTIFICATE REQUEST";
         spec.field("request").invalid_value(&spec.field("request").text().into(), message, out);
     }
-    let (usages, mut seen) = (spec.field("usages"), Unique::default());
+    let (usages, mut seen) = (spec.field("usages"), DuplicateChecker::default());
     if usages.is_empty() {
         usages.required("", out);
     }

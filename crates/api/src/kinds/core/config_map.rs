@@ -11,7 +11,9 @@ pub(super) fn kind_def() -> KindDef {
         .short_names(&["cm"])
         .columns([
             name(),
-            computed("Data", ".data", |input| (cells::size(input, "data") + cells::size(input, "binaryData")).into()),
+            computed("Data", ".data", |input| {
+                (cells::map_size(input, "data") + cells::map_size(input, "binaryData")).into()
+            }),
             age(),
         ])
         .strategy(&ConfigMap)

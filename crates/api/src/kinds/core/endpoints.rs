@@ -32,7 +32,7 @@ fn endpoints_cell(obj: &Value) -> Value {
             }
         }
     }
-    cells::first_three(&endpoints, cells::NONE)
+    cells::join_first_three(&endpoints, cells::NONE)
 }
 
 fn host_port(ip: &str, port: i64) -> String {
@@ -66,10 +66,10 @@ impl Strategy for Endpoints {
                 if ports.len() > 1 && !name.is_set() {
                     name.required("", out);
                 }
-                name.valid_if_present(names::label, out);
+                name.validate_if_present(names::label, out);
                 number.or_zero().invalid_each(names::port_number(number.int().unwrap_or_default()), out);
                 port.field("protocol").one_of(&["SCTP", "TCP", "UDP"], out);
-                port.field("appProtocol").valid_if_present(names::qualified_name, out);
+                port.field("appProtocol").validate_if_present(names::qualified_name, out);
             }
         }
     }
@@ -77,7 +77,7 @@ impl Strategy for Endpoints {
 
 fn validate_address(address: &Field<'_, '_>, out: &mut Causes) {
     validate::validate_ip(&address.field("ip"), out);
-    address.field("hostname").valid_if_present(names::label, out);
-    address.field("nodeName").valid_if_present(names::subdomain, out);
+    address.field("hostname").validate_if_present(names::label, out);
+    address.field("nodeName").validate_if_present(names::subdomain, out);
     validate::validate_endpoint_ip(&address.field("ip"), out);
 }

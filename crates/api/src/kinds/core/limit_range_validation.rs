@@ -6,14 +6,14 @@ use crate::meta::quantity::Quantity;
 use crate::validate::quantities::{
     is_overcommit_allowed, quantity, validate_container_resource_name, validate_resource_name,
 };
-use crate::validate::{Field, field::Unique};
+use crate::validate::{Field, field::DuplicateChecker};
 use std::collections::BTreeSet;
 
 const STANDARD_LIMIT_TYPES: [&str; 3] = ["Container", "PersistentVolumeClaim", "Pod"];
 
 /// Validates `spec.limits`.
 pub(super) fn validate_limits(list: &Field<'_, '_>, out: &mut Causes) {
-    let mut seen_types = Unique::default();
+    let mut seen_types = DuplicateChecker::default();
     for limit in list.items() {
         let limit_type = limit.field("type");
         validate_limit_type(&limit_type, out);

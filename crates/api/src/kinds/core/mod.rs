@@ -56,7 +56,7 @@ pub(super) fn kind_defs() -> Vec<KindDef> {
 }
 
 /// Returns the phase of a volume or claim, or Terminating if it is being deleted.
-fn phase(input: &CellInput<'_>) -> Value {
+fn phase_cell(input: &CellInput<'_>) -> Value {
     if input.metadata.deletion_timestamp.is_some() {
         "Terminating".into()
     } else {
@@ -65,7 +65,7 @@ fn phase(input: &CellInput<'_>) -> Value {
 }
 
 /// Returns the storage class of a volume or claim. The legacy annotation takes precedence over the field.
-fn storage_class(input: &CellInput<'_>) -> Value {
+fn storage_class_cell(input: &CellInput<'_>) -> Value {
     let annotation =
         tree::at(input.obj, "metadata.annotations").and_then(|a| a.get("volume.beta.kubernetes.io/storage-class"));
     annotation.and_then(Value::as_str).unwrap_or_else(|| tree::text(input.obj, "spec.storageClassName")).into()

@@ -17,7 +17,7 @@ pub(super) fn kind_def() -> KindDef {
         .status()
         .name_rule(NameRule::Label)
         .selectable_field("status.phase")
-        .columns([name(), text("Status", "status.phase").described("The status of the namespace"), age()])
+        .columns([name(), text("Status", "status.phase").with_description("The status of the namespace"), age()])
         .strategy(&Namespace)
         .build()
 }

@@ -51,7 +51,7 @@ fn roles_cell(obj: &Value) -> Value {
     };
     let roles: BTreeSet<String> =
         tree::entries(obj, "metadata.labels").filter_map(role).filter(|r| !r.is_empty()).collect();
-    cells::joined(roles.iter().map(String::as_str), ",", cells::NONE)
+    cells::join(roles.iter().map(String::as_str), ",", cells::NONE)
 }
 
 fn address_cell(obj: &Value, address_type: &str) -> Value {
@@ -68,7 +68,7 @@ fn set_taint_times(ctx: &Context<'_>, obj: &mut Value, old: Option<&Value>) {
     tree::for_each(obj, "spec.taints", |taint| {
         if tree::text(taint, "effect") == "NoExecute" && tree::text(taint, "timeAdded").is_empty() {
             let time_added = old_times.get(&identity(taint)).map(|time_added| (*time_added).clone());
-            taint["timeAdded"] = time_added.unwrap_or_else(|| time::from_epoch_seconds(ctx.now.as_second()).into());
+            taint["timeAdded"] = time_added.unwrap_or_else(|| time::format_epoch_seconds(ctx.now.as_second()).into());
         }
     });
 }

@@ -16,21 +16,21 @@ pub(super) fn kind_def() -> KindDef {
         .status()
         .columns([
             name(),
-            text("Capacity", "spec.capacity.storage").described(".spec.capacity"),
+            text("Capacity", "spec.capacity.storage").with_description(".spec.capacity"),
             computed("Access Modes", ".spec.accessModes", |input| {
                 cells::access_modes(tree::list(input.obj, "spec.accessModes"))
             }),
             text("Reclaim Policy", "spec.persistentVolumeReclaimPolicy"),
-            computed("Status", ".status.phase", super::phase),
+            computed("Status", ".status.phase", super::phase_cell),
             computed("Claim", ".spec.claimRef", |input| match tree::at(input.obj, "spec.claimRef") {
                 Some(claim_ref) => {
                     format!("{}/{}", tree::text(claim_ref, "namespace"), tree::text(claim_ref, "name")).into()
                 }
                 None => "".into(),
             }),
-            computed("StorageClass", "StorageClass of the pv", super::storage_class),
+            computed("StorageClass", "StorageClass of the pv", super::storage_class_cell),
             text_or("VolumeAttributesClass", "spec.volumeAttributesClassName", cells::UNSET)
-                .described("VolumeAttributesClass of the pv"),
+                .with_description("VolumeAttributesClass of the pv"),
             text("Reason", "status.reason"),
             age(),
             text_or("VolumeMode", "spec.volumeMode", cells::UNSET).wide(),

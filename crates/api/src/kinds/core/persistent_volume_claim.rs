@@ -20,7 +20,7 @@ pub(super) fn kind_def() -> KindDef {
         .status()
         .columns([
             name(),
-            computed("Status", ".status.phase", super::phase),
+            computed("Status", ".status.phase", super::phase_cell),
             text("Volume", "spec.volumeName"),
             computed("Capacity", ".status.capacity", |input| match is_bound(input) {
                 true => tree::text(input.obj, "status.capacity.storage").into(),
@@ -30,9 +30,9 @@ pub(super) fn kind_def() -> KindDef {
                 true => cells::access_modes(tree::list(input.obj, "status.accessModes")),
                 false => "".into(),
             }),
-            computed("StorageClass", "StorageClass of the pvc", super::storage_class),
+            computed("StorageClass", "StorageClass of the pvc", super::storage_class_cell),
             text_or("VolumeAttributesClass", "spec.volumeAttributesClassName", cells::UNSET)
-                .described("VolumeAttributesClass of the pvc"),
+                .with_description("VolumeAttributesClass of the pvc"),
             age(),
             text_or("VolumeMode", "spec.volumeMode", cells::UNSET).wide(),
         ])

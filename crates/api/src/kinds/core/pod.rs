@@ -52,7 +52,7 @@ impl Strategy for Pod {
     }
     fn set_defaults(&self, obj: &mut Value) {
         if let Some(spec) = obj.get_mut("spec") {
-            pod_defaults::pod_spec(spec);
+            pod_defaults::set_pod_spec_defaults(spec);
             pod_defaults::set_pod_only_defaults(spec);
         }
     }

@@ -19,16 +19,16 @@ pub(super) fn columns() -> [Column; 9] {
     [
         name(),
         computed("Ready", "The aggregate readiness state of this pod for accepting traffic.", |input| {
-            Summary::of(input).ready_cell()
+            StatusSummary::of(input).ready_cell()
         }),
         computed("Status", "The aggregate status of the containers in this pod.", |input| {
-            Summary::of(input).status.into()
+            StatusSummary::of(input).status.into()
         }),
         computed_with_age(
             "Restarts",
             "The number of times the containers in this pod have been restarted and when the last container in this \
              pod has restarted.",
-            |input| Summary::of(input).restarts_cell(),
+            |input| StatusSummary::of(input).restarts_cell(),
         ),
         age(),
         computed("IP", ".status.podIP", |input| match tree::list(input.obj, "status.podIPs").first() {
@@ -38,13 +38,13 @@ pub(super) fn columns() -> [Column; 9] {
         .wide(),
         text_or("Node", "spec.nodeName", cells::NONE).wide(),
         text_or("Nominated Node", "status.nominatedNodeName", cells::NONE).wide(),
-        computed("Readiness Gates", ".spec.readinessGates", |input| count_readiness_gates(input.obj)).wide(),
+        computed("Readiness Gates", ".spec.readinessGates", |input| readiness_gates_cell(input.obj)).wide(),
     ]
 }
 
 /// Returns the cells of a row. Reads the container statuses only once for the three columns that depend on them.
 pub(super) fn cells(columns: &[Column], input: &CellInput<'_>) -> Vec<CellValue> {
-    let summary = Summary::of(input);
+    let summary = StatusSummary::of(input);
     let cell = |(i, column): (usize, &Column)| match i {
         READY_COLUMN => CellValue::Fixed(summary.ready_cell()),
         STATUS_COLUMN => CellValue::Fixed(summary.status.as_str().into()),
@@ -55,7 +55,7 @@ pub(super) fn cells(columns: &[Column], input: &CellInput<'_>) -> Vec<CellValue>
 }
 
 /// The values for the Ready, Status and Restarts columns, derived from the container statuses.
-struct Summary {
+struct StatusSummary {
     ready: usize,
     total: usize,
     status: String,
@@ -78,7 +78,7 @@ impl Restarts {
     }
 }
 
-impl Summary {
+impl StatusSummary {
     fn of(input: &CellInput<'_>) -> Self {
         let pod = input.obj;
         let phase = tree::text(pod, "status.phase");
@@ -190,7 +190,7 @@ fn termination_reason(terminated: &Value) -> String {
     }
 }
 
-fn count_readiness_gates(pod: &Value) -> Value {
+fn readiness_gates_cell(pod: &Value) -> Value {
     let gates = tree::list(pod, "spec.readinessGates");
     if gates.is_empty() {
         return cells::NONE.into();
@@ -291,7 +291,7 @@ mod tests {
     fn readiness_gates_are_counted() {
         let pod = json!({"spec": {"readinessGates": [{"conditionType": "a"}, {"conditionType": "b"}]},
             "status": {"conditions": [{"type": "a", "status": "True"}]}});
-        assert_eq!(count_readiness_gates(&pod), "1/2");
-        assert_eq!(count_readiness_gates(&json!({})), "<none>");
+        assert_eq!(readiness_gates_cell(&pod), "1/2");
+        assert_eq!(readiness_gates_cell(&json!({})), "<none>");
     }
 }

@@ -36,7 +36,7 @@ pub(super) fn validate(status: &Field<'_, '_>, old_status: &Field<'_, '_>, out: 
         Some(status.field(name)).filter(|field| field.is_present() && field.value != old_status.field(name).value)
     };
     if let Some(node_name) = changed_field("nominatedNodeName") {
-        node_name.valid_if_set(names::subdomain, out);
+        node_name.validate_if_set(names::subdomain, out);
     }
     if let Some(generation) = changed_field("observedGeneration")
         && generation.int().is_some_and(|number| number < 0)

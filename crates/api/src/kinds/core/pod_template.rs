@@ -22,7 +22,7 @@ pub(super) fn kind_def() -> KindDef {
                 cells::join_field(tree::list(input.obj, "template.spec.containers"), "image", "")
             }),
             computed("Pod Labels", "The labels for the pod template.", |input| {
-                cells::pairs(tree::at(input.obj, "template.metadata.labels"))
+                cells::format_map(tree::at(input.obj, "template.metadata.labels"))
             }),
         ])
         .strategy(&PodTemplate)
@@ -37,7 +37,7 @@ impl Strategy for PodTemplate {
     }
     fn set_defaults(&self, obj: &mut Value) {
         if let Some(template) = obj.get_mut("template") {
-            pod_defaults::template(template);
+            pod_defaults::set_template_defaults(template);
         }
     }
     fn validate(&self, _ctx: &Context<'_>, obj: &Value, _old: Option<&Value>, out: &mut Causes) {

@@ -31,7 +31,7 @@ pub(super) fn kind_def() -> KindDef {
             containers,
             images,
             computed("Selector", "Selector of the object's pods.", |input| {
-                cells::pairs(tree::at(input.obj, "spec.selector"))
+                cells::format_map(tree::at(input.obj, "spec.selector"))
             })
             .wide(),
         ])
@@ -51,7 +51,7 @@ impl Strategy for ReplicationController {
             tree::set_if_absent(spec, "selector", labels);
         }
         if let Some(template) = spec.get_mut("template") {
-            pod_defaults::template(template);
+            pod_defaults::set_template_defaults(template);
         }
     }
     fn validate(&self, ctx: &Context<'_>, obj: &Value, _old: Option<&Value>, out: &mut Causes) {

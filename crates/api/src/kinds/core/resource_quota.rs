@@ -50,7 +50,7 @@ fn usage_cell(obj: &Value, show_limits: bool) -> Value {
             format!("{name}: {used}/{}", hard.as_str().unwrap_or("0"))
         })
         .collect();
-    cells::joined(entries.iter().map(String::as_str), ", ", "")
+    cells::join(entries.iter().map(String::as_str), ", ", "")
 }
 
 struct ResourceQuota;

@@ -2,7 +2,7 @@
 
 use crate::kind::Causes;
 use crate::validate::quantities::{is_extended_resource, non_negative_quantity, quantity, validate_resource_name};
-use crate::validate::{Field, field::Unique};
+use crate::validate::{Field, field::DuplicateChecker};
 use kybern_json::Value;
 
 /// The resources whose objects a quota can count without the `count/` prefix.
@@ -137,7 +137,7 @@ fn validate_scope_operator(expression: &Field<'_, '_>, scope: &str, out: &mut Ca
         "In" | "NotIn" | "Exists" | "DoesNotExist" => {}
         _ => operator.or_empty().invalid("not a valid selector operator", out),
     }
-    let mut seen = Unique::default();
+    let mut seen = DuplicateChecker::default();
     values.items().for_each(|value| seen.check(&value, out));
 }
 

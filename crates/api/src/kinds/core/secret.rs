@@ -16,7 +16,7 @@ pub(super) fn kind_def() -> KindDef {
         .columns([
             name(),
             text("Type", "type"),
-            computed("Data", ".data", |input| cells::size(input, "data").into()),
+            computed("Data", ".data", |input| cells::map_size(input, "data").into()),
             age(),
         ])
         .strategy(&Secret)

@@ -25,7 +25,7 @@ pub(super) fn kind_def() -> KindDef {
             computed("Port(s)", ".spec.ports", |input| ports_cell(input.obj)),
             age(),
             computed("Selector", "Selector of the service's pods.", |input| {
-                cells::pairs(tree::at(input.obj, "spec.selector"))
+                cells::format_map(tree::at(input.obj, "spec.selector"))
             })
             .wide(),
         ])
@@ -42,10 +42,8 @@ fn cluster_ip_cell(obj: &Value) -> Value {
 fn external_ip_cell(obj: &Value) -> Value {
     let external_ips = tree::list(obj, "spec.externalIPs").iter().filter_map(Value::as_str);
     match tree::text(obj, "spec.type") {
-        "ClusterIP" | "NodePort" => cells::joined(external_ips, ",", cells::NONE),
-        "LoadBalancer" => {
-            cells::joined(cells::ingress_addresses(obj).into_iter().chain(external_ips), ",", "<pending>")
-        }
+        "ClusterIP" | "NodePort" => cells::join(external_ips, ",", cells::NONE),
+        "LoadBalancer" => cells::join(cells::ingress_addresses(obj).into_iter().chain(external_ips), ",", "<pending>"),
         "ExternalName" => tree::text(obj, "spec.externalName").into(),
         _ => cells::UNKNOWN.into(),
     }
@@ -60,5 +58,5 @@ fn ports_cell(obj: &Value) -> Value {
         }
     };
     let entries: Vec<String> = tree::list(obj, "spec.ports").iter().map(format_port).collect();
-    cells::joined(entries.iter().map(String::as_str), ",", cells::NONE)
+    cells::join(entries.iter().map(String::as_str), ",", cells::NONE)
 }

@@ -5,7 +5,7 @@ use super::service_strategy::{HEADLESS, ServiceType};
 use crate::kind::{AllocationRequest, Causes, Pool};
 use crate::net::IpFamily;
 use crate::tree;
-use crate::validate::field::{Field, Unique};
+use crate::validate::field::{DuplicateChecker, Field};
 use crate::validate::validate_ip;
 use kybern_json::Value;
 use std::net::IpAddr;
@@ -201,7 +201,7 @@ fn validate_cluster_ips(spec: &Field<'_, '_>, out: &mut Causes) {
 }
 
 fn validate_ip_families(spec: &Field<'_, '_>, out: &mut Causes) {
-    let (families, mut seen) = (spec.field(FAMILIES), Unique::default());
+    let (families, mut seen) = (spec.field(FAMILIES), DuplicateChecker::default());
     if families.len() > 2 {
         families.invalid("may only hold up to 2 values", out);
     }

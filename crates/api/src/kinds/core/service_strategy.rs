@@ -7,7 +7,7 @@ use crate::meta::quantity::Quantity;
 use crate::meta::{self, names};
 use crate::quota::ResourceList;
 use crate::tree;
-use crate::validate::field::{Field, Unique};
+use crate::validate::field::{DuplicateChecker, Field};
 use crate::validate::{self, GoStruct, GoType, validate_ip};
 use kybern_json::{Value, json};
 use smol_str::format_smolstr;
@@ -96,7 +96,7 @@ impl Strategy for Service {
             return validate_status(&root.field("status").field("loadBalancer").field("ingress"), &service_type, out);
         }
         spec.field("type").one_of(&SERVICE_TYPES, out);
-        meta::labels(&spec.field("selector"), out);
+        meta::validate_labels(&spec.field("selector"), out);
         validate_ports(&spec, &service_type, out);
         validate_traffic_policies(&spec, out);
         validate_external_fields(&spec, &service_type, out);
@@ -248,18 +248,19 @@ fn validate_ports(spec: &Field<'_, '_>, service_type: &ServiceType, out: &mut Ca
     if ports.is_empty() && service_type.has_cluster_ip && !headless {
         ports.required("", out);
     }
-    let (mut seen_names, mut seen_ports, mut seen_node_ports) = (Unique::default(), HashSet::new(), HashSet::new());
+    let (mut seen_names, mut seen_ports, mut seen_node_ports) =
+        (DuplicateChecker::default(), HashSet::new(), HashSet::new());
     for port in ports.items() {
         let (name, number, protocol) = (port.field("name"), port.field("port"), port.field("protocol"));
         if ports.len() > 1 {
             name.require(out);
         }
-        name.valid_if_present(names::label, out);
+        name.validate_if_present(names::label, out);
         seen_names.check(&name, out);
         number.or_zero().invalid_each(names::port_number(number.int().unwrap_or_default()), out);
         protocol.one_of(&["SCTP", "TCP", "UDP"], out);
         validate::port(&port.field("targetPort"), out);
-        port.field("appProtocol").valid_if_present(names::qualified_name, out);
+        port.field("appProtocol").validate_if_present(names::qualified_name, out);
         if !seen_ports.insert((protocol.text(), number.int())) {
             // Kubernetes prints only the two fields that it compares.
             let port_key = json!({"protocol": protocol.value, "port": number.value});
@@ -329,7 +330,7 @@ fn validate_external_fields(spec: &Field<'_, '_>, service_type: &ServiceType, ou
         }
     }
     if service_type.is_load_balancer {
-        spec.field("loadBalancerClass").valid_if_present(names::qualified_name, out);
+        spec.field("loadBalancerClass").validate_if_present(names::qualified_name, out);
     }
 }
 

@@ -7,7 +7,9 @@ use crate::meta::quantity::Quantity;
 use crate::tree;
 use crate::validate::quantities::{non_negative_quantity, quantity};
 use crate::validate::selectors::validate_label_selector;
-use crate::validate::{Field, node_selector, validate_host_path, validate_no_backsteps, validate_source_options};
+use crate::validate::{
+    Field, validate_host_path, validate_no_backsteps, validate_node_selector, validate_source_options,
+};
 use kybern_json::{Value, json};
 
 const ACCESS_MODES: [&str; 4] = ["ReadOnlyMany", "ReadWriteMany", "ReadWriteOnce", "ReadWriteOncePod"];
@@ -67,7 +69,7 @@ fn validate_storage_size(resource_list: &Field<'_, '_>, out: &mut Causes) {
     }
     non_negative_quantity(&amount, out);
     if quantity(&amount).is_some_and(|q| q == Quantity::from_int(0)) {
-        amount.invalid(crate::validate::field::POSITIVE, out);
+        amount.invalid(crate::validate::field::MUST_BE_POSITIVE, out);
     }
 }
 
@@ -83,7 +85,7 @@ pub(crate) fn validate_claim_spec(spec: &Field<'_, '_>, out: &mut Causes) {
     // Kubernetes reports errors in the size at `spec.resources[storage]`, although that path does not exist.
     let resources = spec.field("resources");
     validate_storage_size(&resources.with_value(resources.field("requests").value), out);
-    spec.field("storageClassName").valid_if_set(names::subdomain, out);
+    spec.field("storageClassName").validate_if_set(names::subdomain, out);
     spec.field("volumeMode").optional_one_of(&VOLUME_MODES, out);
     let (source, source_ref) = (spec.field("dataSource"), spec.field("dataSourceRef"));
     for source in [&source, &source_ref].into_iter().filter(|source| source.is_present()) {
@@ -94,7 +96,7 @@ pub(crate) fn validate_claim_spec(spec: &Field<'_, '_>, out: &mut Causes) {
     if source.is_present() && source_ref.is_present() && sources_differ {
         spec.invalid_value(&json!({}), "must match dataSourceRef", out);
     }
-    spec.field("volumeAttributesClassName").valid_if_set(names::subdomain, out);
+    spec.field("volumeAttributesClassName").validate_if_set(names::subdomain, out);
 }
 
 /// Validates a reference to the object that provides the initial content for a claim's volume.
@@ -167,12 +169,12 @@ pub(super) fn validate_volume_spec(spec: &Field<'_, '_>, out: &mut Causes) {
     }
     let reclaim_policy = spec.field("persistentVolumeReclaimPolicy");
     reclaim_policy.optional_one_of(&RECLAIM_POLICIES, out);
-    spec.field("storageClassName").valid_if_present(names::subdomain, out);
+    spec.field("storageClassName").validate_if_present(names::subdomain, out);
     spec.field("volumeMode").optional_one_of(&VOLUME_MODES, out);
     let affinity = spec.field("nodeAffinity");
     let required_selector = affinity.field("required");
     if required_selector.is_present() {
-        node_selector(&required_selector, out);
+        validate_node_selector(&required_selector, out);
     } else if affinity.is_present() {
         required_selector.required("must specify required node constraints", out);
     }

@@ -5,7 +5,7 @@ use crate::kinds::builder::{KindDefBuilder, age, computed, name, text};
 use crate::kinds::cells;
 use crate::meta::names;
 use crate::tree;
-use crate::validate::field::{Field, Unique};
+use crate::validate::field::{DuplicateChecker, Field};
 use crate::validate::validate_endpoint_ip;
 use kybern_json::Value;
 use std::collections::HashSet;
@@ -31,7 +31,7 @@ fn ports_cell(obj: &Value) -> Value {
         (None, name) => name.to_owned(),
     };
     let entries: Vec<String> = tree::list(obj, "ports").iter().map(format_port).collect();
-    cells::first_three(&entries, cells::UNSET)
+    cells::join_first_three(&entries, cells::UNSET)
 }
 
 fn endpoints_cell(obj: &Value) -> Value {
@@ -41,7 +41,7 @@ fn endpoints_cell(obj: &Value) -> Value {
         .filter_map(Value::as_str)
         .map(str::to_owned)
         .collect();
-    cells::first_three(&entries, cells::UNSET)
+    cells::join_first_three(&entries, cells::UNSET)
 }
 
 struct EndpointSlice;
@@ -95,8 +95,8 @@ fn validate_endpoints(endpoints: &Field<'_, '_>, address_type: &str, out: &mut C
             }
             validate_endpoint_ip(&address, out);
         }
-        endpoint.field("hostname").valid_if_present(names::label, out);
-        endpoint.field("nodeName").valid_if_present(names::subdomain, out);
+        endpoint.field("hostname").validate_if_present(names::label, out);
+        endpoint.field("nodeName").validate_if_present(names::subdomain, out);
         let hints = endpoint.field("hints");
         validate_hints(&hints.field("forZones"), names::label_value, out);
         validate_hints(&hints.field("forNodes"), names::subdomain, out);
@@ -109,7 +109,7 @@ fn validate_hints(hints: &Field<'_, '_>, check: fn(&str) -> Vec<String>, out: &m
     if hints.len() > HINTS_MAX {
         return hints.too_many(HINTS_MAX, out);
     }
-    let mut seen = Unique::default();
+    let mut seen = DuplicateChecker::default();
     for hint in hints.items() {
         let name = hint.field("name");
         name.invalid_each(check(name.text()), out);
@@ -128,8 +128,8 @@ fn validate_ports(ports: &Field<'_, '_>, out: &mut Causes) {
         if !seen.insert(name.text()) {
             name.duplicate(out);
         }
-        name.valid_if_set(names::label, out);
+        name.validate_if_set(names::label, out);
         port.field("protocol").one_of(&["SCTP", "TCP", "UDP"], out);
-        port.field("appProtocol").valid_if_present(names::qualified_name, out);
+        port.field("appProtocol").validate_if_present(names::qualified_name, out);
     }
 }

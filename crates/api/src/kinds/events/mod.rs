@@ -61,7 +61,7 @@ fn source_cell(obj: &Value) -> Value {
         text_or_fallback("source.component", "reportingComponent"),
         text_or_fallback("source.host", "reportingInstance"),
     ];
-    cells::joined(parts.iter().map(String::as_str).filter(|p| !p.is_empty()), ", ", "")
+    cells::join(parts.iter().map(String::as_str).filter(|p| !p.is_empty()), ", ", "")
 }
 
 fn count_cell(obj: &Value) -> Value {

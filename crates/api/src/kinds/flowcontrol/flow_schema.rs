@@ -17,7 +17,7 @@ pub(super) fn kind_def() -> KindDef {
             text("PriorityLevel", "spec.priorityLevelConfiguration.name"),
             field("MatchingPrecedence", "string", "spec.matchingPrecedence", 0),
             text_or("DistinguisherMethod", "spec.distinguisherMethod.type", cells::NONE)
-                .described(".spec.distinguisherMethod"),
+                .with_description(".spec.distinguisherMethod"),
             age(),
             computed("MissingPL", "references a broken or non-existent PriorityLevelConfiguration", |input| {
                 cells::condition(input.obj, "Dangling").map_or("?", |c| tree::text(c, "status")).into()
@@ -55,7 +55,7 @@ impl Strategy for FlowSchema {
             _ => {}
         }
         let level = spec.field("priorityLevelConfiguration");
-        level.field("name").valid_if_set(names::subdomain, out);
+        level.field("name").validate_if_set(names::subdomain, out);
         if !level.field("name").is_set() {
             level.field("name").required("must reference a priority level", out);
         }

@@ -14,13 +14,14 @@ pub(super) fn kind_def() -> KindDef {
         .status()
         .columns([
             name(),
-            text_or("Class", "spec.ingressClassName", cells::NONE)
-                .described("The name of the IngressClass resource that should be used for additional configuration"),
+            text_or("Class", "spec.ingressClassName", cells::NONE).with_description(
+                "The name of the IngressClass resource that should be used for additional configuration",
+            ),
             computed("Hosts", "Hosts that incoming requests are matched against before the ingress rule", |input| {
                 hosts_cell(input.obj)
             }),
             computed("Address", "Address is a list containing ingress points for the load-balancer", |input| {
-                cells::joined(cells::ingress_addresses(input.obj), ",", "")
+                cells::join(cells::ingress_addresses(input.obj), ",", "")
             }),
             computed("Ports", "Ports of TLS configurations that open", |input| {
                 match tree::list(input.obj, "spec.tls") {
@@ -37,7 +38,7 @@ pub(super) fn kind_def() -> KindDef {
 fn hosts_cell(obj: &Value) -> Value {
     let rules = tree::list(obj, "spec.rules");
     let first_hosts = rules.iter().map(|r| tree::text(r, "host")).filter(|h| !h.is_empty()).take(3);
-    match (rules.len(), cells::joined(first_hosts, ",", "*")) {
+    match (rules.len(), cells::join(first_hosts, ",", "*")) {
         (4.., Value::String(text)) => format!("{text} + {} more...", rules.len() - 3).into(),
         (_, cell) => cell,
     }
@@ -78,7 +79,7 @@ impl Strategy for Ingress {
             for host in tls.field("hosts").items() {
                 validate_host(&host, out);
             }
-            tls.field("secretName").valid_if_present(names::subdomain, out);
+            tls.field("secretName").validate_if_present(names::subdomain, out);
         }
         if class.is_present() {
             class.invalid_each(names::subdomain(class.text()), out);

@@ -6,7 +6,7 @@ use crate::kinds::builder::{KindDefBuilder, age, computed, name, text};
 use crate::kinds::cells;
 use crate::meta::names;
 use crate::tree;
-use crate::validate::{Field, domain_prefixed_path};
+use crate::validate::{Field, validate_domain_prefixed_path};
 use kybern_json::Value;
 
 pub(super) fn kind_def() -> KindDef {
@@ -14,7 +14,8 @@ pub(super) fn kind_def() -> KindDef {
         .cluster_scoped()
         .columns([
             name(),
-            text("Controller", "spec.controller").described("Controller that is responsible for handling this class"),
+            text("Controller", "spec.controller")
+                .with_description("Controller that is responsible for handling this class"),
             computed("Parameters", "A reference to a resource with additional parameters", |input| {
                 parameters_cell(input.obj)
             }),
@@ -51,7 +52,7 @@ impl Strategy for IngressClass {
         if controller.text().len() > CONTROLLER_LENGTH_MAX {
             controller.too_long(CONTROLLER_LENGTH_MAX, out);
         }
-        domain_prefixed_path(&controller, out);
+        validate_domain_prefixed_path(&controller, out);
         validate_parameters(&spec.field("parameters"), out);
         if let Some(old) = old {
             controller.immutable(&Field::root(old).field("spec").field("controller"), out);

@@ -34,7 +34,7 @@ fn parent_ref_cell(obj: &Value) -> Value {
         group => format!("{}.{group}", tree::text(parent, "resource")),
     };
     let parts = [resource.as_str(), tree::text(parent, "namespace"), tree::text(parent, "name")];
-    cells::joined(parts.into_iter().filter(|p| !p.is_empty()), "/", cells::NONE)
+    cells::join(parts.into_iter().filter(|p| !p.is_empty()), "/", cells::NONE)
 }
 
 const PARENT_REF_STRUCT: GoStruct = GoStruct(&[
@@ -54,10 +54,10 @@ impl Strategy for IpAddress {
         if !parent.is_present() {
             parent.required("", out);
         } else {
-            parent.field("group").valid_if_present(names::subdomain, out);
+            parent.field("group").validate_if_present(names::subdomain, out);
             parent.field("resource").require_valid(names::path_segment, out);
             parent.field("name").require_valid(names::path_segment, out);
-            parent.field("namespace").valid_if_present(names::path_segment, out);
+            parent.field("namespace").validate_if_present(names::path_segment, out);
         }
         if old.is_some_and(|old| tree::at(old, "spec.parentRef") != Some(parent.value)) {
             parent.invalid_struct(&PARENT_REF_STRUCT, IMMUTABLE, out);

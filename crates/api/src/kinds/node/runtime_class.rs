@@ -12,7 +12,7 @@ pub(super) fn kind_def() -> KindDef {
         .cluster_scoped()
         .create_on_update()
         .requires_resource_version()
-        .columns([name(), text("Handler", "handler").described(""), age()])
+        .columns([name(), text("Handler", "handler").with_description(""), age()])
         .strategy(&RuntimeClass)
         .build()
 }
@@ -28,7 +28,7 @@ impl Strategy for RuntimeClass {
         }
         validate_overhead(&root.field("overhead"), out);
         let scheduling = root.field("scheduling");
-        meta::labels(&scheduling.field("nodeSelector"), out);
+        meta::validate_labels(&scheduling.field("nodeSelector"), out);
         validate::tolerations(&scheduling.field("tolerations"), out);
         if let Some(old) = old {
             root.field("handler").immutable(&Field::root(old).field("handler"), out);

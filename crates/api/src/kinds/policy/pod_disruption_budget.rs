@@ -21,7 +21,7 @@ pub(super) fn kind_def() -> KindDef {
                 int_or_percent_cell(tree::at(input.obj, "spec.maxUnavailable"))
             }),
             count("Allowed Disruptions", "status.disruptionsAllowed")
-                .described("Calculated number of pods that may be disrupted at this time."),
+                .with_description("Calculated number of pods that may be disrupted at this time."),
             age(),
         ])
         .strategy(&PodDisruptionBudget)

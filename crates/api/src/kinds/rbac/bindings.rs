@@ -32,7 +32,7 @@ fn subject_names(input: &CellInput<'_>, kind: &str) -> Value {
     };
     let subjects = tree::list(input.obj, "subjects").iter().filter(|s| tree::text(s, "kind") == kind);
     let qualified_names: Vec<String> = subjects.map(name).collect();
-    cells::joined(qualified_names.iter().map(String::as_str), ", ", "")
+    cells::join(qualified_names.iter().map(String::as_str), ", ", "")
 }
 
 /// The `apiGroup` in references to roles, users and groups.
@@ -81,7 +81,7 @@ fn validate_subject(subject: &Field<'_, '_>, namespaced: bool, out: &mut Causes)
     }
     match kind.text() {
         "ServiceAccount" => {
-            name.valid_if_set(names::subdomain, out);
+            name.validate_if_set(names::subdomain, out);
             if group.is_set() {
                 group.unsupported(&[""], out);
             }

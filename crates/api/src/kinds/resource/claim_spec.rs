@@ -7,7 +7,7 @@ use crate::kind::Causes;
 use crate::meta::names;
 use crate::tree;
 use crate::validate::Field;
-use crate::validate::field::{POSITIVE, Unique};
+use crate::validate::field::{DuplicateChecker, MUST_BE_POSITIVE};
 use kybern_json::Value;
 use std::collections::{HashMap, HashSet};
 
@@ -75,7 +75,7 @@ impl<'v> RequestNames<'v> {
         if !check_max_items(list, REQUESTS_MAX, out) {
             return;
         }
-        let mut seen = Unique::default();
+        let mut seen = DuplicateChecker::default();
         for name in list.items() {
             self.check(&name, out);
             seen.check(&name, out);
@@ -111,7 +111,7 @@ pub(super) fn validate_named_items(
     if !check_max_items(list, max, out) {
         return;
     }
-    let mut seen = Unique::default();
+    let mut seen = DuplicateChecker::default();
     for item in list.items() {
         let name = item.field("name");
         name.require_valid(names::label, out);
@@ -141,7 +141,7 @@ fn check_device_request(request: &Field<'_, '_>, out: &mut Causes) {
             count.invalid("must not be specified when allocationMode is 'All'", out);
         }
         "All" => {}
-        EXACT_COUNT if count.int().unwrap_or_default() <= 0 => count.or_zero().invalid(POSITIVE, out),
+        EXACT_COUNT if count.int().unwrap_or_default() <= 0 => count.or_zero().invalid(MUST_BE_POSITIVE, out),
         EXACT_COUNT => {}
         _ => mode.unsupported(&["All", EXACT_COUNT], out),
     }

@@ -12,8 +12,8 @@ use crate::kind::Causes;
 use crate::kinds::storage::validation::validate_driver_name;
 use crate::meta::names;
 use crate::tree;
-use crate::validate::field::Unique;
-use crate::validate::{Field, node_selector};
+use crate::validate::field::DuplicateChecker;
+use crate::validate::{Field, validate_node_selector};
 use kybern_json::Value;
 use std::collections::HashSet;
 
@@ -43,7 +43,7 @@ fn check_consumers(claim: &Field<'_, '_>, old: &Value, out: &mut Causes) {
     if !check_max_items(&consumers, CONSUMERS_MAX, out) {
         return;
     }
-    let mut seen = Unique::default();
+    let mut seen = DuplicateChecker::default();
     for consumer in consumers.items() {
         ["resource", "name", "uid"].iter().for_each(|key| _ = consumer.field(key).require(out));
         seen.check(&consumer.with_value(consumer.field("uid").value), out);
@@ -76,7 +76,7 @@ fn check_allocation(allocation: &Field<'_, '_>, requests: &RequestNames<'_>, out
     }
     let selector = allocation.field("nodeSelector");
     if selector.is_present() {
-        node_selector(&selector, out);
+        validate_node_selector(&selector, out);
     }
 }
 
@@ -135,7 +135,7 @@ fn check_network_data(network: &Field<'_, '_>, out: &mut Causes) {
     if !check_max_items(&addresses, ADDRESSES_MAX, out) {
         return;
     }
-    let mut seen = Unique::default();
+    let mut seen = DuplicateChecker::default();
     for address in addresses.items() {
         if address.text().parse::<ipnet::IpNet>().is_err() {
             address.invalid("must be a valid address in CIDR form, (e.g. 10.9.8.7/24 or 2001:db8::1/64)", out);

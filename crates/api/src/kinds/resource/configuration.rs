@@ -6,7 +6,7 @@ use crate::kind::Causes;
 use crate::kinds::storage::validation::validate_driver_name;
 use crate::meta::names;
 use crate::validate::Field;
-use crate::validate::field::Unique;
+use crate::validate::field::DuplicateChecker;
 use std::collections::HashSet;
 
 /// Maximum number of entries in a list of configurations.
@@ -46,7 +46,7 @@ pub(super) fn validate_tolerations(list: &Field<'_, '_>, out: &mut Causes) {
         return;
     }
     for toleration in list.items() {
-        toleration.field("key").valid_if_set(names::qualified_name, out);
+        toleration.field("key").validate_if_set(names::qualified_name, out);
         let (operator, value) = (toleration.field("operator"), toleration.field("value"));
         match operator.text() {
             "Exists" if value.is_set() => value.invalid("must be empty for operator `Exists`", out),
@@ -66,7 +66,7 @@ pub(super) fn validate_binding_conditions(device: &Field<'_, '_>, out: &mut Caus
     let (conditions, failure_conditions) =
         (device.field("bindingConditions"), device.field("bindingFailureConditions"));
     for list in [&conditions, &failure_conditions] {
-        let mut seen = Unique::default();
+        let mut seen = DuplicateChecker::default();
         if check_max_items(list, BINDING_CONDITIONS_MAX, out) {
             list.items().for_each(|condition| condition.invalid_each(names::qualified_name(condition.text()), out));
         }

@@ -6,8 +6,8 @@ use super::device_capacity::check_capacities;
 use super::names::validate_qualified_name;
 use crate::kind::Causes;
 use crate::meta::names;
-use crate::validate::field::Unique;
-use crate::validate::{Field, node_selector};
+use crate::validate::field::DuplicateChecker;
+use crate::validate::{Field, validate_node_selector};
 use kybern_json::Value;
 
 const ATTRIBUTES_MAX: usize = 32;
@@ -32,7 +32,7 @@ pub(super) fn validate(device: &Field<'_, '_>, out: &mut Causes) {
     check_taints(&device.field("taints"), out);
     let counter_sets = device.field("consumesCounters");
     if check_max_items(&counter_sets, CONSUMED_COUNTER_SETS_MAX, out) {
-        let mut seen = Unique::default();
+        let mut seen = DuplicateChecker::default();
         for set in counter_sets.items() {
             let name = set.field("counterSet");
             name.require_valid(names::label, out);
@@ -85,7 +85,7 @@ fn check_taints(taints: &Field<'_, '_>, out: &mut Causes) {
     }
     for taint in taints.items() {
         taint.field("key").require_valid(names::qualified_name, out);
-        taint.field("value").valid_if_set(names::label_value, out);
+        taint.field("value").validate_if_set(names::label_value, out);
         taint.field("effect").one_of(&TAINT_EFFECTS, out);
     }
 }
@@ -155,7 +155,7 @@ pub(super) fn require_exactly_one_node_field(
 }
 
 fn check_node_selector(selector: &Field<'_, '_>, out: &mut Causes) {
-    node_selector(selector, out);
+    validate_node_selector(selector, out);
     let terms = selector.field("nodeSelectorTerms");
     // Allocation merges the node selectors of a claim's devices into one, which only works if each selector has a
     // single term.

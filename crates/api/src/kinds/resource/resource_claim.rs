@@ -16,14 +16,14 @@ pub(super) fn kind_def() -> KindDef {
         .status()
         .columns([
             name(),
-            computed("State", "A summary of the current state (allocated, pending, reserved, etc.).", allocation_state),
+            computed("State", "A summary of the current state (allocated, pending, reserved, etc.).", state_cell),
             age(),
         ])
         .strategy(&ResourceClaim)
         .build()
 }
 
-fn allocation_state(input: &CellInput<'_>) -> Value {
+fn state_cell(input: &CellInput<'_>) -> Value {
     let is_allocated = tree::at(input.obj, "status.allocation").is_some();
     let is_being_deleted = input.metadata.deletion_timestamp.is_some();
     let states = [
@@ -32,7 +32,7 @@ fn allocation_state(input: &CellInput<'_>) -> Value {
         (is_allocated, "allocated"),
         (!tree::list(input.obj, "status.reservedFor").is_empty(), "reserved"),
     ];
-    cells::joined(states.into_iter().filter(|(applies, _)| *applies).map(|(_, state)| state), ",", "")
+    cells::join(states.into_iter().filter(|(applies, _)| *applies).map(|(_, state)| state), ",", "")
 }
 
 /// The suffix in per-class quota resource names: `CLASS.deviceclass.resource.k8s.io/devices`.

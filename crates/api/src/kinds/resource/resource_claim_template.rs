@@ -4,7 +4,7 @@ use super::claim_spec;
 use crate::kind::{Causes, Context, KindDef, Strategy};
 use crate::kinds::builder::{KindDefBuilder, age, name};
 use crate::tree;
-use crate::validate::{Field, claim_template_metadata};
+use crate::validate::{Field, validate_claim_template_metadata};
 use kybern_json::Value;
 
 pub(super) fn kind_def() -> KindDef {
@@ -27,7 +27,7 @@ impl Strategy for ResourceClaimTemplate {
         let spec = root.field("spec");
         match old {
             None => {
-                claim_template_metadata(&spec.field("metadata"), out);
+                validate_claim_template_metadata(&spec.field("metadata"), out);
                 claim_spec::validate(&spec.field("spec"), out);
             }
             Some(old) => spec.immutable(&Field::root(old).field("spec"), out),

@@ -9,7 +9,7 @@ use crate::kinds::storage::validation::validate_driver_name;
 use crate::meta::time;
 use crate::tree;
 use crate::validate::Field;
-use crate::validate::field::POSITIVE;
+use crate::validate::field::MUST_BE_POSITIVE;
 use kybern_json::Value;
 
 const DEVICES_MAX: usize = 128;
@@ -49,7 +49,7 @@ impl Strategy for ResourceSlice {
         true
     }
     fn prepare(&self, ctx: &Context<'_>, obj: &mut Value, _old: Option<&Value>) {
-        let now = time::from_epoch_seconds(ctx.now.as_second());
+        let now = time::format_epoch_seconds(ctx.now.as_second());
         tree::for_each(obj, "spec.devices", |device| {
             tree::remove(device, ALPHA_DEVICE_FIELD);
             tree::for_each(device, "taints", |taint| tree::set_default(taint, "timeAdded", now.clone()));
@@ -104,7 +104,7 @@ fn check_pool(pool: &Field<'_, '_>, out: &mut Causes) {
     validate_pool_name(&pool.field("name"), out);
     let (count, generation) = (pool.field("resourceSliceCount"), pool.field("generation"));
     if count.int().unwrap_or_default() <= 0 {
-        count.or_zero().invalid(POSITIVE, out);
+        count.or_zero().invalid(MUST_BE_POSITIVE, out);
     }
     if generation.int().is_some_and(|generation| generation < 0) {
         generation.invalid("must be greater than or equal to zero", out);

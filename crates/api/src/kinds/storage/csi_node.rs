@@ -6,7 +6,7 @@ use crate::kinds::builder::{KindDefBuilder, age, computed, name};
 use crate::kinds::cells;
 use crate::meta::names;
 use crate::tree;
-use crate::validate::field::{IMMUTABLE, NOT_NEGATIVE, Unique};
+use crate::validate::field::{DuplicateChecker, IMMUTABLE, MUST_BE_NON_NEGATIVE};
 use crate::validate::{Field, GoStruct, GoType};
 use kybern_json::Value;
 use std::collections::HashMap;
@@ -18,9 +18,9 @@ pub(super) fn kind_def() -> KindDef {
         .columns([
             name(),
             computed("Drivers", "Drivers indicates the number of CSI drivers registered on the node", |input| {
-                cells::length(input, "spec.drivers")
+                cells::list_length(input, "spec.drivers")
             })
-            .typed("integer"),
+            .with_type("integer"),
             age(),
         ])
         .strategy(&CsiNode)
@@ -39,7 +39,7 @@ struct CsiNode;
 impl Strategy for CsiNode {
     fn validate(&self, _ctx: &Context<'_>, obj: &Value, old: Option<&Value>, out: &mut Causes) {
         let root = Field::root(obj);
-        let (spec, mut seen_names) = (root.field("spec"), Unique::default());
+        let (spec, mut seen_names) = (root.field("spec"), DuplicateChecker::default());
         let old_drivers = old.map_or(&[][..], |old| tree::list(old, "spec.drivers"));
         let old_drivers: HashMap<&str, &Value> =
             old_drivers.iter().map(|driver| (tree::text(driver, "name"), driver)).collect();
@@ -79,10 +79,10 @@ fn validate_driver(entry: &Field<'_, '_>, out: &mut Causes) {
     }
     let count = allocatable.field("count");
     if count.int().is_some_and(|n| n < 0) {
-        count.invalid(NOT_NEGATIVE, out);
+        count.invalid(MUST_BE_NON_NEGATIVE, out);
     }
     let keys = entry.field("topologyKeys");
-    let mut seen = Unique::default();
+    let mut seen = DuplicateChecker::default();
     for key in keys.items() {
         if !key.is_set() {
             keys.required("", out);

@@ -9,7 +9,7 @@ mod volume_attachment;
 mod volume_attributes_class;
 
 use super::builder::name;
-use crate::kind::{Cell, Column, KindDef};
+use crate::kind::{CellSource, Column, KindDef};
 use crate::tree;
 
 pub(super) fn kind_defs() -> Vec<KindDef> {
@@ -30,7 +30,7 @@ pub const DEFAULT_CLASS_ANNOTATIONS: [&str; 2] =
 /// Returns a name column that appends "(default)" to the name of the default class.
 fn class_name_column() -> Column {
     Column {
-        cell: Cell::Computed(|input| {
+        cell: CellSource::Computed(|input| {
             let annotations = tree::at(input.obj, "metadata.annotations");
             let is_true = |key: &&str| annotations.and_then(|a| a.get(*key)).is_some_and(|value| value == "true");
             let is_default = DEFAULT_CLASS_ANNOTATIONS.iter().any(is_true);

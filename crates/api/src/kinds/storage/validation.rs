@@ -3,7 +3,7 @@
 use crate::kind::Causes;
 use crate::meta::names;
 use crate::validate::Field;
-use crate::validate::field::Unique;
+use crate::validate::field::DuplicateChecker;
 use std::collections::HashSet;
 
 /// Maximum number of entries in the `parameters` of a StorageClass or VolumeAttributesClass.
@@ -69,13 +69,13 @@ pub(super) fn validate_allowed_topologies(terms: &Field<'_, '_>, out: &mut Cause
         if term_key.is_empty() || !terms_seen.insert(term_key) {
             expressions.with_value(&"".into()).duplicate(out);
         }
-        let mut seen_keys = Unique::default();
+        let mut seen_keys = DuplicateChecker::default();
         for requirement in term.field("matchLabelExpressions").items() {
             let (key, values) = (requirement.field("key"), requirement.field("values"));
             if values.is_empty() {
                 values.required("", out);
             }
-            let mut seen_values = Unique::default();
+            let mut seen_values = DuplicateChecker::default();
             values.items().for_each(|value| seen_values.check(&value, out));
             for problem in names::qualified_name(key.text()) {
                 key.invalid_value(&key.text().into(), &problem, out);

@@ -16,7 +16,7 @@ pub(super) fn kind_def() -> KindDef {
         .requires_resource_version()
         .columns([
             name(),
-            text("Attacher", "spec.attacher").formatted("name"),
+            text("Attacher", "spec.attacher").with_format("name"),
             text("PV", "spec.source.persistentVolumeName"),
             text("Node", "spec.nodeName"),
             field("Attached", "boolean", "status.attached", false),

@@ -85,17 +85,17 @@ impl FieldSelector {
     /// Returns the only name that can match (`metadata.name=x`). A list request with such a selector can be served like
     /// a get request.
     pub fn name(&self) -> Option<&str> {
-        self.required(MetadataField::Name)
+        self.required_value_for(MetadataField::Name)
     }
     /// Returns the only namespace that can match, if the selector requires one.
     pub fn namespace(&self) -> Option<&str> {
-        self.required(MetadataField::Namespace)
+        self.required_value_for(MetadataField::Namespace)
     }
     /// Returns the value that the selector requires for the kind's selectable field at `index`, if any.
     pub fn field(&self, index: usize) -> Option<&str> {
-        self.required(MetadataField::Selectable(index))
+        self.required_value_for(MetadataField::Selectable(index))
     }
-    fn required(&self, source: MetadataField) -> Option<&str> {
+    fn required_value_for(&self, source: MetadataField) -> Option<&str> {
         self.terms.iter().find(|t| t.equal && t.source == source).map(|t| t.value.as_str())
     }
 }

@@ -92,13 +92,13 @@ pub enum Selector {
     /// Selects no object (an absent LabelSelector).
     Nothing,
     /// Selects objects that satisfy all requirements; an empty list selects every object.
-    All(Vec<Requirement>),
+    Requirements(Vec<Requirement>),
 }
 
 impl Selector {
     /// Returns a selector that matches every object.
     pub fn everything() -> Self {
-        Self::All(Vec::new())
+        Self::Requirements(Vec::new())
     }
     /// Parses the text form, as in `labelSelector=app in (a,b),!old`.
     ///
@@ -129,22 +129,22 @@ impl Selector {
     }
     fn sorted(mut requirements: Vec<Requirement>) -> Self {
         requirements.sort_by(|a, b| a.key.cmp(&b.key));
-        Self::All(requirements)
+        Self::Requirements(requirements)
     }
     /// True when the labels match.
     pub fn matches<L: Labels + ?Sized>(&self, labels: &L) -> bool {
         match self {
             Self::Nothing => false,
-            Self::All(requirements) => requirements.iter().all(|r| r.matches(labels)),
+            Self::Requirements(requirements) => requirements.iter().all(|r| r.matches(labels)),
         }
     }
     /// True when the selector matches everything.
     pub fn is_everything(&self) -> bool {
-        matches!(self, Self::All(requirements) if requirements.is_empty())
+        matches!(self, Self::Requirements(requirements) if requirements.is_empty())
     }
     /// Returns the label keys and values that an object must have to match.
     pub fn required_labels(&self) -> impl Iterator<Item = (&str, &str)> {
-        let requirements: &[Requirement] = if let Self::All(requirements) = self { requirements } else { &[] };
+        let requirements: &[Requirement] = if let Self::Requirements(requirements) = self { requirements } else { &[] };
         requirements.iter().filter(|r| r.operator == Operator::In).filter_map(|r| match r.values.as_slice() {
             [value] => Some((r.key.as_str(), value.as_str())),
             _ => None,
@@ -192,7 +192,7 @@ impl fmt::Display for Selector {
     /// Writes the text form, which [`Selector::parse`] accepts. It is empty both for a selector that matches nothing
     /// and for one that matches everything.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self::All(requirements) = self else { return Ok(()) };
+        let Self::Requirements(requirements) = self else { return Ok(()) };
         for (i, requirement) in requirements.iter().enumerate() {
             if i > 0 {
                 f.write_str(",")?;

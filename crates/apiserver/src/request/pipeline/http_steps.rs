@@ -21,7 +21,7 @@ use crate::state::ServerState;
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, Uri, header};
 use kybern_api::error::Status;
-use kybern_api::meta::time::go_duration;
+use kybern_api::meta::time::parse_go_duration;
 use kybern_authn::Credentials;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -126,7 +126,7 @@ pub(super) fn time_limit(server: &ServerState, info: &RequestInfo) -> Result<Opt
     let config = &server.config;
     let is_local_write = info.verb.is_mutating() && extension_api(server, &info.attributes).is_none();
     let max_timeout = if is_local_write { config.write_timeout } else { config.request_timeout };
-    let requested = info.query.get("timeout").map(go_duration).transpose();
+    let requested = info.query.get("timeout").map(parse_go_duration).transpose();
     let invalid = |reason| Status::bad_request(format!("invalid timeout specified in the request URL - {reason}"));
     let requested = requested
         .map_err(invalid)?

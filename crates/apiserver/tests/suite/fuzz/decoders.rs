@@ -84,7 +84,7 @@ fn check_body(input: &Input, body_type: BodyType, bytes: &[u8]) -> String {
     drop(def.strategy.usage(def, &new));
     let encoded = codec::encode(def, &new);
     assert_eq!(def.strategy.cells(def, &new, &encoded.metadata).len(), def.columns.len());
-    let stored = codec::decode_stored(&codec::stamp(&encoded, 7), def).expect("the stored object decodes");
+    let stored = codec::decode_stored(&codec::with_revision(&encoded, 7), def).expect("the stored object decodes");
     def.strategy.set_defaults(&mut new);
     assert_eq!(stored.get("spec"), new.get("spec"), "the spec survives a round trip");
     check_protobuf_round_trip(input, &new);

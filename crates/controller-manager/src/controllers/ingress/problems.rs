@@ -12,7 +12,7 @@ type Problem = (&'static str, String);
 /// Returns true if the Ingresses share a host, both have rules without a host, or both have only a default backend.
 pub(super) fn share_host(a: &Ingress, b: &Ingress) -> bool {
     let has_hostless_rule = |i: &Ingress| i.rules.iter().any(|r| r.host.is_empty());
-    let has_only_default = |i: &Ingress| i.rules.is_empty() && i.default.is_some();
+    let has_only_default = |i: &Ingress| i.rules.is_empty() && i.default_backend.is_some();
     (has_hostless_rule(a) && has_hostless_rule(b))
         || (has_only_default(a) && has_only_default(b))
         || a.hosts().any(|host| b.hosts().any(|other| host == other))
@@ -34,10 +34,10 @@ pub(super) fn find_problems<'a>(
         ownership.assign(other);
     }
     problems.extend(ownership.assign(ingress).conflicts.into_iter().map(|message| ("Conflict", message)));
-    let (settings, errors) = Settings::read(&ingress.annotations);
+    let (settings, errors) = Settings::from_annotations(&ingress.annotations);
     problems.extend(errors.into_iter().map(|message| ("InvalidAnnotation", message)));
     for path in ingress.rules.iter().flat_map(|rule| &rule.paths) {
-        if let Err(e) = path.expression(settings.rewrite.is_some()) {
+        if let Err(e) = path.compile_regex(settings.rewrite_target.is_some()) {
             problems.push(("InvalidPath", format!("path {:?}: {e}", path.path)));
         }
         if path.backend.is_none() {

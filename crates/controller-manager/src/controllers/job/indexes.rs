@@ -88,7 +88,8 @@ fn retryable_pods<'a>(
     let active_indexes: Indexes = pods.iter().filter(|p| p.inner.is_active()).filter_map(|p| p.index(&spec)).collect();
     let mut last_failed_pods: HashMap<u32, TrackedPod<'a>> = HashMap::new();
     for pod in pods.iter().filter(|p| p.is_tracked() && p.has_failed(&spec)) {
-        let Some(index) = pod.index(&spec).filter(|i| !finished_indexes.has(*i) && !active_indexes.has(*i)) else {
+        let Some(index) = pod.index(&spec).filter(|i| !finished_indexes.contains(*i) && !active_indexes.contains(*i))
+        else {
             continue;
         };
         let failure_order = |p: &TrackedPod<'_>| (p.job_data.failures_of_index(), p.job_data.finish_time);

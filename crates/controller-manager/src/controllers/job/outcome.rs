@@ -133,13 +133,13 @@ fn check_active_deadline(sync: &JobSync<'_>) -> Option<JobOutcome> {
 }
 
 fn check_failed_indexes(sync: &JobSync<'_>) -> Option<JobOutcome> {
-    let failed_count = sync.indexes.failed.as_ref()?.total();
+    let failed_count = sync.indexes.failed.as_ref()?.len();
     let max_failed = sync.spec.0.max_failed_indexes.and_then(|n| usize::try_from(n).ok());
     if max_failed.is_some_and(|n| failed_count > n) {
         let text = "Job has exceeded the specified maximal number of failed indexes";
         return Some(JobOutcome::failure("MaxFailedIndexesExceeded", text));
     }
-    let all_finished = failed_count + sync.indexes.succeeded.total() >= sync.spec.index_count() as usize;
+    let all_finished = failed_count + sync.indexes.succeeded.len() >= sync.spec.index_count() as usize;
     (failed_count > 0 && all_finished).then(|| JobOutcome::failure("FailedIndexes", "Job has failed indexes"))
 }
 
@@ -156,10 +156,10 @@ fn matching_rule(policy: &SuccessPolicy, succeeded: &Indexes, completions: u32) 
         let required_count = rule.succeeded_count.and_then(|n| usize::try_from(n).ok());
         match (required_indexes, required_count) {
             (Some(required_indexes), required_count) => {
-                let matched = required_indexes.intersection(succeeded).total();
-                matched >= required_count.unwrap_or(required_indexes.total())
+                let matched = required_indexes.intersection(succeeded).len();
+                matched >= required_count.unwrap_or(required_indexes.len())
             }
-            (None, Some(required_count)) => succeeded.total() >= required_count,
+            (None, Some(required_count)) => succeeded.len() >= required_count,
             (None, None) => false,
         }
     })

@@ -197,7 +197,7 @@ fn count_finished_pods(
     });
     let to_i32 = |n: usize| i32::try_from(n).unwrap_or(i32::MAX);
     let succeeded = if spec.is_indexed() {
-        to_i32(indexes.succeeded.total())
+        to_i32(indexes.succeeded.len())
     } else {
         status.succeeded.unwrap_or(0) + succeeded + to_i32(uncounted.succeeded.len())
     };

@@ -127,7 +127,7 @@ impl StatusUpdate {
         if pod.has_succeeded() {
             match pod.index(&sync.spec) {
                 Some(index) if sync.spec.is_indexed() => {
-                    if !sync.indexes.succeeded_in_status.has(index) {
+                    if !sync.indexes.succeeded_in_status.contains(index) {
                         self.indexes.push(index);
                     }
                 }
@@ -151,7 +151,7 @@ impl StatusUpdate {
             return;
         }
         let completed_indexes = sync.indexes.succeeded_in_status.union(&self.indexes.into_iter().collect::<Indexes>());
-        status.succeeded = nonzero(i32::try_from(completed_indexes.total()).unwrap_or(i32::MAX));
+        status.succeeded = nonzero(i32::try_from(completed_indexes.len()).unwrap_or(i32::MAX));
         status.completed_indexes = Some(completed_indexes.to_string()).filter(|text| !text.is_empty());
         status.failed_indexes = sync.indexes.failed.as_ref().map(Indexes::to_string);
     }

@@ -78,7 +78,7 @@ fn write(def: &KindDef, stored: Option<&Bytes>, new: &Value, writer: &Writer<'_>
     let encode = |old: Option<Value>, update: &dyn Fn(Option<&Value>, &mut Value)| {
         let mut new = new.clone();
         update(old.as_ref(), &mut new);
-        codec::stamp(&codec::encode(def, &new), 7)
+        codec::with_revision(&codec::encode(def, &new), 7)
     };
     let old = stored.map(|bytes| codec::decode_stored(bytes, def).expect("a stored object"));
     let expected = encode(old, &|old, new| reference::update_managers(def, &schema_node, old, new, writer));
