@@ -370,7 +370,7 @@ async fn stages() {
     let path = directory.path().join("audit.log");
     let settings = LogSettings { path, max_size: 100 << 20, max_backups: 1, max_age: SignedDuration::from_hours(1) };
     let log = Log::open(settings, test_server.clock.clone(), &mut prometheus_client::registry::Registry::default());
-    let policy = Arc::new(Policy::standard().expect("a policy"));
+    let policy = Arc::new(Policy::built_in().expect("a policy"));
     let audited_server = Builder::default().audit(Audit { policy, sink: Arc::new(log.expect("a log")) }).start().await;
     for (label, test_server) in [("create pod", &test_server), ("create pod, audited", &audited_server)] {
         create_pods(label, test_server, env_number("COUNT", 20_000)).await;

@@ -60,7 +60,7 @@ pub struct ClientAuthorities {
     /// The CAs that sign the front proxy's certificate.
     pub front_proxy: String,
     /// True during a CA rotation, while some servers still use the front proxy's previous CAs.
-    pub is_switching: bool,
+    pub is_rotating: bool,
 }
 
 impl Config {

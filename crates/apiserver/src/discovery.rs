@@ -144,13 +144,13 @@ const TERMINATING_VERBS: [&str; 5] = ["delete", "deletecollection", "get", "list
 /// Returns a resource's verbs in the order in which Kubernetes lists them.
 fn verbs(def: &KindDef) -> Vec<&str> {
     if !def.is_custom() {
-        return sorted(&def.verbs);
+        return sorted_verbs(&def.verbs);
     }
     let verbs = def.verbs.iter().map(|verb| verb.as_str());
     verbs.filter(|verb| !def.terminating || TERMINATING_VERBS.contains(verb)).collect()
 }
 
-fn sorted<'a>(verbs: impl IntoIterator<Item = &'a smol_str::SmolStr>) -> Vec<&'a str> {
+fn sorted_verbs<'a>(verbs: impl IntoIterator<Item = &'a smol_str::SmolStr>) -> Vec<&'a str> {
     let mut verbs: Vec<&str> = verbs.into_iter().map(|v| v.as_str()).collect();
     verbs.sort_unstable();
     verbs
@@ -180,7 +180,7 @@ fn add_short_names_and_categories(body: &mut Value, def: &KindDef) {
 fn subresource_entry(def: &KindDef, served: &ServedVersion, sub: &Subresource) -> Value {
     let mut body = json!({
         "name": format!("{}/{}", def.plural, sub.name), "singularName": "", "namespaced": def.namespaced(),
-        "kind": sub.kind, "verbs": sorted(&sub.verbs),
+        "kind": sub.kind, "verbs": sorted_verbs(&sub.verbs),
     });
     if has_other_group_version(def, served, sub) {
         body["group"] = sub.group.as_str().into();
@@ -222,7 +222,7 @@ fn aggregated_resource(def: &KindDef, served: &ServedVersion) -> Value {
             json!({
                 "subresource": sub.name,
                 "responseKind": {"group": group, "version": version, "kind": sub.kind},
-                "verbs": sorted(&sub.verbs),
+                "verbs": sorted_verbs(&sub.verbs),
             })
         })
         .collect();

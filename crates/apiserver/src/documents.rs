@@ -72,7 +72,9 @@ pub(crate) async fn serve(
     if discovery::wants_aggregated(&header_text(parts, header::ACCEPT)) && matches!(path, "api" | "apis") {
         let mut body = discovery::aggregated(&kinds, path == "api");
         if path == "apis" {
-            body = aggregated::complete_aggregated(body, &services, |api| server.connections.aggregator.document(api));
+            body = aggregated::add_remote_groups_to_aggregated(body, &services, |api| {
+                server.connections.aggregator.document(api)
+            });
         }
         return Some(Ok(conditional_response(body.to_string(), AGGREGATED_CONTENT_TYPE, parts)));
     }
@@ -106,7 +108,7 @@ fn local_kinds(kinds: &Kinds, services: &ApiServices) -> impl Iterator<Item = Ar
 /// Returns a discovery document. `address` is the address of this server for clients outside of pods.
 fn discovery_body(kinds: &[&KindDef], services: &ApiServices, address: SocketAddr, path: &str) -> Option<Value> {
     let segments: Vec<&str> = path.split('/').collect();
-    let groups = || aggregated::complete_group_list(discovery::group_list(kinds), services);
+    let groups = || aggregated::add_remote_groups(discovery::group_list(kinds), services);
     match segments.as_slice() {
         [""] => Some(root_paths(kinds, services)),
         ["api"] => Some(discovery::core_versions(&address.to_string())),
@@ -131,7 +133,7 @@ fn root_paths(kinds: &[&KindDef], services: &ApiServices) -> Value {
             paths.extend([format!("/apis/{group}"), format!("/apis/{group}/{version}")]);
         }
     }
-    let remote_paths = services.remote().iter().map(|api| api.path());
+    let remote_paths = services.remote_apis().iter().map(|api| api.path());
     paths.extend(remote_paths.flat_map(|path| [path.rsplit_once('/').map_or("", |(group, _)| group).to_owned(), path]));
     paths.sort_unstable();
     paths.dedup();

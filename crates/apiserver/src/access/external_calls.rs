@@ -42,7 +42,7 @@ impl<'a> ExternalCalls<'a> {
     }
 
     /// Runs the pending calls; returns false when there were none.
-    async fn run(&self) -> bool {
+    async fn run_pending(&self) -> bool {
         let calls = std::mem::take(&mut *self.pending.lock());
         let had_calls = !calls.is_empty();
         for call in calls {
@@ -58,7 +58,7 @@ impl Access {
         let calls = ExternalCalls { access: self, pending: Mutex::default() };
         for _ in 0..MAX_EXTERNAL_CALLS {
             let outcome = decide(&calls);
-            if !calls.run().await {
+            if !calls.run_pending().await {
                 return outcome;
             }
         }

@@ -36,7 +36,7 @@ impl AdmissionPipeline<'_> {
     /// Returns the attributes that rules are matched against, as if the request had been made to `resource`.
     pub(super) fn match_attributes<'r>(&'r self, resource: &'r Resource, request: &Request<'r>) -> MatchAttributes<'r> {
         MatchAttributes {
-            operation: review::operation(request.operation),
+            operation: review::operation_name(request.operation),
             def: resource.def(),
             version: &resource.served().version,
             subresource: self.subresource,

@@ -35,7 +35,7 @@ fn to_review_object(resource: &Resource, subresource: &str, mut tree: Value) -> 
 
 impl AdmissionPipeline<'_> {
     /// Returns the conversion webhook for the objects under admission; `None` if they can be converted without one.
-    fn conversion(&self) -> Option<&Conversion> {
+    fn conversion_webhook(&self) -> Option<&Conversion> {
         self.resource
             .kind
             .conversion
@@ -43,61 +43,66 @@ impl AdmissionPipeline<'_> {
             .filter(|_| subresource_with_own_kind(self.def, self.subresource).is_none())
     }
 
-    /// Converts the new and the old object to `matched`, the version of the resource that a webhook or policy matches.
+    /// Converts the new and the old object to `matched_resource`, the version of the resource that a webhook or policy matches.
     /// A missing object becomes null.
     ///
     /// # Errors
     /// 500 if the objects cannot be converted.
     pub(super) async fn objects_for_review(
         &self,
-        matched: &Resource,
+        matched_resource: &Resource,
         objects: [Option<&Value>; 2],
     ) -> Result<[Value; 2], Status> {
-        let Some(conversion) = self.conversion() else {
-            let convert = |tree: &Value| to_review_object(matched, self.subresource, tree.clone());
+        let Some(conversion) = self.conversion_webhook() else {
+            let convert = |tree: &Value| to_review_object(matched_resource, self.subresource, tree.clone());
             return Ok(objects.map(|tree| tree.map(convert).unwrap_or_default()));
         };
         let request_version = self.resource.api_version();
         let complete_trees = objects.iter().flatten().map(|tree| conversion.complete(&request_version, tree));
         let complete_trees = complete_trees.collect::<Result<_, _>>().map_err(Status::internal)?;
-        let api_version = matched.api_version();
+        let api_version = matched_resource.api_version();
         let converted = Box::pin(self.server.converter.convert_trees(conversion, &api_version, complete_trees)).await;
         let mut converted = converted.map_err(Status::internal)?.into_iter();
         Ok(objects.map(|tree| tree.and_then(|_| converted.next()).unwrap_or_default()))
     }
 
     /// Applies a webhook's patch to the object that the webhook received.
-    pub(super) fn patch_object(&self, matched: &Resource, sent_object: Value, patch: &[u8]) -> Result<Value, Status> {
+    pub(super) fn patch_object(
+        &self,
+        matched_resource: &Resource,
+        sent_object: Value,
+        patch: &[u8],
+    ) -> Result<Value, Status> {
         let tree = apply_patch(PatchType::Json, sent_object, patch, &schema::ANY)?.tree;
-        self.decode_patched(matched, tree, FieldValidation::Ignore)
+        self.decode_patched(matched_resource, tree, FieldValidation::Ignore)
     }
 
-    /// Decodes a patched object and sets defaults. `matched` is the version of the resource that the object is in.
+    /// Decodes a patched object and sets defaults. `matched_resource` is the version of the resource that the object is in.
     pub(super) fn decode_patched(
         &self,
-        matched: &Resource,
+        matched_resource: &Resource,
         tree: Value,
         validation: FieldValidation,
     ) -> Result<Value, Status> {
-        let (def, served) = (matched.def(), matched.served());
+        let (def, served) = (matched_resource.def(), matched_resource.served());
         match subresource_with_own_kind(def, self.subresource) {
             Some(sub) => decode_subresource_object(sub, tree, validation),
             None => Ok(codec::decode_tree(tree, None, def, served, validation)?.tree),
         }
     }
 
-    /// Converts `patched` back from the version in `matched`, and replaces `obj` with the result. Returns false if the
+    /// Converts `patched` back from the version in `matched_resource`, and replaces `obj` with the result. Returns false if the
     /// object has not changed.
     ///
     /// # Errors
     /// 500 if the patched object cannot be converted.
     pub(super) async fn replace_object(
         &self,
-        matched: &Resource,
+        matched_resource: &Resource,
         obj: &mut Value,
         patched: Value,
     ) -> Result<bool, Status> {
-        let mut patched = self.convert_from_webhook(matched, patched).await?;
+        let mut patched = self.convert_from_webhook(matched_resource, patched).await?;
         self.restore_invalid_managed_fields(&mut patched, obj);
         if obj["metadata"]["managedFields"].is_string() {
             codec::pack_managed_fields(&mut patched);
@@ -108,9 +113,9 @@ impl AdmissionPipeline<'_> {
     }
 
     /// Converts a patched object back to the version of the request.
-    async fn convert_from_webhook(&self, matched: &Resource, tree: Value) -> Result<Value, Status> {
-        let (request_version, matched_version) = (self.resource.api_version(), matched.api_version());
-        let Some(conversion) = self.conversion().filter(|_| matched_version != request_version) else {
+    async fn convert_from_webhook(&self, matched_resource: &Resource, tree: Value) -> Result<Value, Status> {
+        let (request_version, matched_version) = (self.resource.api_version(), matched_resource.api_version());
+        let Some(conversion) = self.conversion_webhook().filter(|_| matched_version != request_version) else {
             return Ok(tree);
         };
         let complete_tree = conversion.complete(&matched_version, &tree).map_err(Status::internal)?;

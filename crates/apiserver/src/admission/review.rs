@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// Returns the name of an operation as it appears in an AdmissionReview.
-pub(super) fn operation(operation: Operation) -> &'static str {
+pub(super) fn operation_name(operation: Operation) -> &'static str {
     match operation {
         Operation::Create => "CREATE",
         Operation::Update => "UPDATE",
@@ -31,27 +31,27 @@ pub(super) struct ReviewRequest {
 }
 
 impl ReviewRequest {
-    /// Creates the request for a webhook or a policy that matches `matched`, a version of the request's resource.
+    /// Creates the request for a webhook or a policy that matches `matched_resource`, a version of the request's resource.
     ///
     /// # Errors
     /// 500 if the objects cannot be converted to that version.
     pub(super) async fn new(
         pipeline: &AdmissionPipeline<'_>,
-        matched: &Resource,
+        matched_resource: &Resource,
         request: &Request<'_>,
         obj: Option<&Value>,
     ) -> Result<Self, Status> {
-        let [object, old_object] = pipeline.objects_for_review(matched, [obj, request.old]).await?;
+        let [object, old_object] = pipeline.objects_for_review(matched_resource, [obj, request.old]).await?;
         let user = request.user;
         let mut attributes = json!({
-            "kind": group_version_kind(matched, pipeline.subresource),
-            "resource": group_version_resource(matched),
+            "kind": group_version_kind(matched_resource, pipeline.subresource),
+            "resource": group_version_resource(matched_resource),
             "requestKind": group_version_kind(pipeline.resource, pipeline.subresource),
             "requestResource": group_version_resource(pipeline.resource),
-            "operation": operation(request.operation),
+            "operation": operation_name(request.operation),
             "userInfo": {"username": user.name, "uid": user.uid, "groups": user.groups, "extra": user.extra},
             "dryRun": pipeline.dry_run,
-            "options": options(pipeline, request.operation),
+            "options": options_object(pipeline, request.operation),
         });
         for (key, text) in [
             ("name", request.name),
@@ -107,23 +107,25 @@ impl ReviewRequest {
 pub(crate) struct ReviewCache(Vec<(Resource, Arc<ReviewRequest>)>);
 
 impl ReviewCache {
-    /// Returns the review request for the version in `matched`, creating it on first use.
+    /// Returns the review request for the version in `matched_resource`, creating it on first use.
     ///
     /// # Errors
     /// 500 if the objects cannot be converted to that version.
     pub(super) async fn get_or_create(
         &mut self,
         pipeline: &AdmissionPipeline<'_>,
-        matched: &Resource,
+        matched_resource: &Resource,
         request: &Request<'_>,
         obj: Option<&Value>,
     ) -> Result<Arc<ReviewRequest>, Status> {
-        let is_same = |cached: &Resource| Arc::ptr_eq(&cached.kind, &matched.kind) && cached.version == matched.version;
+        let is_same = |cached: &Resource| {
+            Arc::ptr_eq(&cached.kind, &matched_resource.kind) && cached.version == matched_resource.version
+        };
         if let Some((_, review)) = self.0.iter().find(|(cached, _)| is_same(cached)) {
             return Ok(Arc::clone(review));
         }
-        let review = Arc::new(ReviewRequest::new(pipeline, matched, request, obj).await?);
-        self.0.push((matched.clone(), Arc::clone(&review)));
+        let review = Arc::new(ReviewRequest::new(pipeline, matched_resource, request, obj).await?);
+        self.0.push((matched_resource.clone(), Arc::clone(&review)));
         Ok(review)
     }
 }
@@ -141,7 +143,7 @@ fn group_version_resource(resource: &Resource) -> Value {
     json!({"group": def.group, "version": served.version, "resource": def.plural})
 }
 
-fn options(pipeline: &AdmissionPipeline<'_>, operation: Operation) -> Value {
+fn options_object(pipeline: &AdmissionPipeline<'_>, operation: Operation) -> Value {
     let kind = match operation {
         Operation::Create => "CreateOptions",
         Operation::Update => "UpdateOptions",
@@ -166,7 +168,7 @@ fn options(pipeline: &AdmissionPipeline<'_>, operation: Operation) -> Value {
 
 /// A validated webhook response.
 #[derive(Debug)]
-pub(super) struct Response {
+pub(super) struct WebhookResponse {
     allowed: bool,
     status: Value,
     /// A JSON patch with at least one operation.
@@ -258,7 +260,7 @@ fn read_patch(patch: PatchBytes) -> Result<Option<Value>, String> {
     Ok(operations.filter(|operations| !operations.is_empty()).map(Value::Array))
 }
 
-impl Response {
+impl WebhookResponse {
     /// Decodes and validates the response to the request with this `uid`.
     ///
     /// # Errors
@@ -311,9 +313,9 @@ mod tests {
     const MUTATING: bool = true;
     const VALIDATING: bool = false;
 
-    fn read(version: &str, response: Value, may_patch: bool) -> Result<Response, String> {
+    fn read(version: &str, response: Value, may_patch: bool) -> Result<WebhookResponse, String> {
         let review = json!({"kind": "AdmissionReview", "apiVersion": "admission.k8s.io/v1", "response": response});
-        Response::read(review.to_string().as_bytes(), "1", version, may_patch)
+        WebhookResponse::read(review.to_string().as_bytes(), "1", version, may_patch)
     }
 
     #[test]
@@ -322,7 +324,7 @@ mod tests {
         let error = read("v1", json!({"uid": "2", "allowed": true}), VALIDATING).expect_err("the uid does not match");
         assert_eq!(error, r#"received invalid webhook response: expected response.uid="1", got "2""#);
         assert!(read("v1beta1", json!({"allowed": true}), VALIDATING).is_ok());
-        assert!(Response::read(b"<html>", "1", "v1", VALIDATING).is_err());
+        assert!(WebhookResponse::read(b"<html>", "1", "v1", VALIDATING).is_err());
     }
 
     #[test]

@@ -58,12 +58,12 @@ impl AdmissionPipeline<'_> {
         match (obj, old) {
             (Some(obj), Some(old)) if self.subresource == "scale" => {
                 let (mut new_scale, old_scale) = (scale_from_tree(self.def, obj)?, scale_from_tree(self.def, old)?);
-                let request = self.request(operation, name, Some(&old_scale));
+                let request = self.admission_request(operation, name, Some(&old_scale));
                 let is_changed = self.mutate_object(&request, Some(&mut new_scale)).await?;
                 set_replicas(self.def, obj, &new_scale)?;
                 Ok(is_changed)
             }
-            (obj, old) => self.mutate_object(&self.request(operation, name, old), obj).await,
+            (obj, old) => self.mutate_object(&self.admission_request(operation, name, old), obj).await,
         }
     }
 
@@ -107,9 +107,9 @@ impl AdmissionPipeline<'_> {
         match (obj, old) {
             (Some(obj), Some(old)) if self.subresource == "scale" => {
                 let (new_scale, old_scale) = (scale_from_tree(self.def, obj)?, scale_from_tree(self.def, old)?);
-                self.validate_object(&self.request(operation, name, Some(&old_scale)), Some(&new_scale)).await
+                self.validate_object(&self.admission_request(operation, name, Some(&old_scale)), Some(&new_scale)).await
             }
-            (obj, old) => self.validate_object(&self.request(operation, name, old), obj).await,
+            (obj, old) => self.validate_object(&self.admission_request(operation, name, old), obj).await,
         }
     }
 
@@ -117,7 +117,7 @@ impl AdmissionPipeline<'_> {
         let is_connect = request.operation == Operation::Connect;
         self.run_plugins(|chain, env| chain.validate(request, obj.filter(|_| !is_connect), env)).await?;
         let (request, mut reviews) = (request_for_review(request), ReviewCache::default());
-        self.enforce_policies(&request, obj, &mut reviews).await?;
+        self.enforce_validating_policies(&request, obj, &mut reviews).await?;
         self.call_validating_webhooks(&request, obj, &mut reviews).await
     }
 
@@ -177,7 +177,7 @@ impl AdmissionPipeline<'_> {
         server.access.resolve_decision(decide).await
     }
 
-    fn request<'r>(&'r self, operation: Operation, name: &'r str, old: Option<&'r Value>) -> Request<'r> {
+    fn admission_request<'r>(&'r self, operation: Operation, name: &'r str, old: Option<&'r Value>) -> Request<'r> {
         Request {
             user: &self.auth.attributes.user,
             operation,

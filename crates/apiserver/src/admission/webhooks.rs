@@ -2,7 +2,7 @@
 
 use super::pipeline::AdmissionPipeline;
 use super::reinvocation::MutationRounds;
-use super::review::{Response, ReviewCache, ReviewRequest};
+use super::review::{ReviewCache, ReviewRequest, WebhookResponse};
 use super::webhook_cache::Webhook;
 use crate::audit::Level;
 use crate::registry::kinds::Resource;
@@ -18,7 +18,7 @@ const MUTATING_CONFIGURATIONS: &str = "mutatingwebhookconfigurations";
 const VALIDATING_CONFIGURATIONS: &str = "validatingwebhookconfigurations";
 
 /// One call to a webhook.
-struct Call<'a> {
+struct WebhookCall<'a> {
     webhook: &'a Webhook,
     /// The stage, as it is spelled in audit annotations: `mutation` or `validating`.
     stage: &'static str,
@@ -28,7 +28,7 @@ struct Call<'a> {
     index: usize,
 }
 
-impl Call<'_> {
+impl WebhookCall<'_> {
     /// Returns the key for an audit annotation about this call.
     fn annotation_key(&self, topic: &str) -> String {
         format!("{topic}.webhook.admission.k8s.io/round_{}_index_{}", self.round, self.index)
@@ -54,13 +54,15 @@ impl AdmissionPipeline<'_> {
             if !reinvocation.is_due(&index) {
                 continue;
             }
-            let Some(matched) = self.match_resource(&webhook.spec.matches, request, obj.as_deref()) else { continue };
-            let review = Box::pin(ReviewRequest::new(self, &matched, request, obj.as_deref())).await?;
+            let Some(matched_resource) = self.match_resource(&webhook.spec.matches, request, obj.as_deref()) else {
+                continue;
+            };
+            let review = Box::pin(ReviewRequest::new(self, &matched_resource, request, obj.as_deref())).await?;
             if !Box::pin(self.meets_conditions(webhook, &review)).await? {
                 continue;
             }
-            let call = Call { webhook, stage: "mutation", round: reinvocation.round(), index };
-            let changed = Box::pin(self.call_and_apply_patch(&call, &matched, review, obj)).await;
+            let call = WebhookCall { webhook, stage: "mutation", round: reinvocation.round(), index };
+            let changed = Box::pin(self.call_and_apply_patch(&call, &matched_resource, review, obj)).await;
             let (configuration, name) = (&webhook.spec.configuration, &webhook.spec.name);
             let mutated = matches!(changed, Ok(true));
             let annotation = json!({"configuration": configuration, "webhook": name, "mutated": mutated});
@@ -74,13 +76,13 @@ impl AdmissionPipeline<'_> {
     /// Calls a mutating webhook and applies its patch. Returns false if the object has not changed.
     async fn call_and_apply_patch(
         &self,
-        call: &Call<'_>,
-        matched: &Resource,
+        call: &WebhookCall<'_>,
+        matched_resource: &Resource,
         review: ReviewRequest,
         obj: &mut Option<&mut Value>,
     ) -> Result<bool, Status> {
         let started_at = Instant::now();
-        let response = self.call(call, &review).await;
+        let response = self.call_webhook(call, &review).await;
         self.auth.add_webhook_time(started_at.elapsed());
         let Some(patch) = response?.and_then(|response| response.patch) else { return Ok(false) };
         let spec = &call.webhook.spec;
@@ -89,9 +91,9 @@ impl AdmissionPipeline<'_> {
             return Err(Status::internal(format!("admission webhook {:?} {problem}", spec.name)));
         };
         let patched = self
-            .patch_object(matched, review.object, patch.to_string().as_bytes())
+            .patch_object(matched_resource, review.object, patch.to_string().as_bytes())
             .map_err(|status| Status::internal(format!("admission webhook {:?}: {}", spec.name, status.message)))?;
-        let changed = self.replace_object(matched, obj, patched).await?;
+        let changed = self.replace_object(matched_resource, obj, patched).await?;
         let (configuration, name) = (&spec.configuration, &spec.name);
         let annotation =
             json!({"configuration": configuration, "webhook": name, "patch": patch, "patchType": "JSONPatch"});
@@ -112,8 +114,8 @@ impl AdmissionPipeline<'_> {
         let webhooks = self.server.admission.webhooks.load(&self.server.storage.kinds, VALIDATING_CONFIGURATIONS);
         let mut matching_webhooks = Vec::new();
         for webhook in webhooks.iter() {
-            let Some(matched) = self.match_resource(&webhook.spec.matches, request, obj) else { continue };
-            let review = reviews.get_or_create(self, &matched, request, obj).await?;
+            let Some(matched_resource) = self.match_resource(&webhook.spec.matches, request, obj) else { continue };
+            let review = reviews.get_or_create(self, &matched_resource, request, obj).await?;
             if Box::pin(self.meets_conditions(webhook, &review)).await? {
                 matching_webhooks.push((webhook, review));
             }
@@ -122,7 +124,7 @@ impl AdmissionPipeline<'_> {
             return Ok(());
         }
         let calls = matching_webhooks.iter().enumerate().map(|(index, (webhook, review))| async move {
-            self.call(&Call { webhook, stage: "validating", round: 0, index }, review).await
+            self.call_webhook(&WebhookCall { webhook, stage: "validating", round: 0, index }, review).await
         });
         let mut calls: FuturesUnordered<_> = calls.collect();
         let (mut denial, started_at) = (None, Instant::now());
@@ -134,12 +136,16 @@ impl AdmissionPipeline<'_> {
     }
 
     /// Calls one webhook. Returns `None` if the call fails and the webhook's failure policy is Ignore.
-    async fn call(&self, call: &Call<'_>, review: &ReviewRequest) -> Result<Option<Response>, Status> {
+    async fn call_webhook(
+        &self,
+        call: &WebhookCall<'_>,
+        review: &ReviewRequest,
+    ) -> Result<Option<WebhookResponse>, Status> {
         let spec = &call.webhook.spec;
         if self.dry_run && !spec.supports_dry_run {
             return Err(Status::bad_request(format!("admission webhook {:?} does not support dry run", spec.name)));
         }
-        match self.send(call, review).await {
+        match self.send_review(call, review).await {
             Ok(response) => {
                 self.auth.warn(response.warnings.clone());
                 for (key, value) in &response.annotations {
@@ -167,7 +173,7 @@ impl AdmissionPipeline<'_> {
     }
 
     /// Sends a review and reads the response.
-    async fn send(&self, call: &Call<'_>, review: &ReviewRequest) -> Result<Response, String> {
+    async fn send_review(&self, call: &WebhookCall<'_>, review: &ReviewRequest) -> Result<WebhookResponse, String> {
         let spec = &call.webhook.spec;
         let call_error = |error: String| format!("failed to call webhook: {error}");
         let version = spec.review_version.ok_or(
@@ -178,6 +184,6 @@ impl AdmissionPipeline<'_> {
         let body = self.server.webhook_client.post(&call.webhook.connections, &spec.endpoint, body).await;
         let body = body.map_err(call_error)?;
         let may_patch = call.stage == "mutation";
-        Response::read(&body, &uid, version, may_patch)
+        WebhookResponse::read(&body, &uid, version, may_patch)
     }
 }

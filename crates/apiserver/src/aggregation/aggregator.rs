@@ -43,7 +43,7 @@ impl RemoteDocument {
     }
 
     /// Returns true if discovery lists the request's resource and subresource, or if it is a non-resource request.
-    pub(crate) fn lists(&self, request: &Attributes) -> bool {
+    pub(crate) fn lists_resource(&self, request: &Attributes) -> bool {
         let Some(resource) = self.resource(&request.resource) else { return !request.is_resource() };
         let mut subresources = resource["subresources"].as_array().into_iter().flatten();
         request.subresource.is_empty() || subresources.any(|entry| entry["subresource"] == request.subresource)
@@ -87,7 +87,7 @@ impl Aggregator {
 
     /// Returns the extension API servers' parts of the OpenAPI v2 document.
     pub(crate) fn specs(&self, services: &ApiServices) -> Vec<Arc<RemoteSpec>> {
-        services.remote().iter().filter_map(|api| self.document(api).spec.clone()).collect()
+        services.remote_apis().iter().filter_map(|api| self.document(api).spec.clone()).collect()
     }
 
     /// Returns a watch channel with the resources that extension API servers list in their discovery documents.

@@ -90,7 +90,7 @@ fn desired_data(authorities: &ClientAuthorities, stored: &BTreeMap<String, Strin
     let json_list = |name: &str| json!([name]).to_string();
     let mut front_proxy_cas = authorities.front_proxy.clone();
     // During a CA rotation, the CAs that were published before must stay trusted.
-    if authorities.is_switching {
+    if authorities.is_rotating {
         let previous = stored.get(FRONT_PROXY_CA_KEY).map(String::as_str).unwrap_or_default();
         let missing_cas = previous.split_inclusive(CERTIFICATE_END).filter(|ca| !authorities.front_proxy.contains(*ca));
         front_proxy_cas.extend(missing_cas);
@@ -114,8 +114,8 @@ mod tests {
     fn previous_cas_stay_published_during_rotation() {
         let ca = |name: &str| format!("-----BEGIN CERTIFICATE-----\n{name}\n{CERTIFICATE_END}");
         let stored = BTreeMap::from([(FRONT_PROXY_CA_KEY.to_owned(), ca("old") + &ca("new"))]);
-        let published = |is_switching| {
-            let authorities = ClientAuthorities { client: ca("users"), front_proxy: ca("new"), is_switching };
+        let published = |is_rotating| {
+            let authorities = ClientAuthorities { client: ca("users"), front_proxy: ca("new"), is_rotating };
             desired_data(&authorities, &stored)
         };
         assert_eq!(published(true)[FRONT_PROXY_CA_KEY], ca("new") + &ca("old"));

@@ -64,7 +64,7 @@ impl Availability {
 }
 
 /// A handle to the task that checks an APIService. Dropping it stops the task.
-struct RunningCheck {
+struct CheckerHandle {
     spec: APIServiceSpec,
     changed: Arc<Notify>,
     _stop: DropGuard,
@@ -73,7 +73,7 @@ struct RunningCheck {
 /// Runs a checking task for each APIService that needs one.
 pub(super) async fn run(server: &Arc<ServerState>, client: &Arc<dyn Transport>, informer: &Informer, term: u64) {
     let mut changes = informer.subscribe();
-    let mut checks: HashMap<SmolStr, RunningCheck> = HashMap::new();
+    let mut checks: HashMap<SmolStr, CheckerHandle> = HashMap::new();
     while let Some(delta) = changes.recv().await {
         let Some(name) = delta.latest().map(|item| item.object.metadata.name.clone()) else { continue };
         let api_service = delta.new.as_ref().and_then(|item| item.object.deserialize::<APIService>().ok());
@@ -85,7 +85,7 @@ pub(super) async fn run(server: &Arc<ServerState>, client: &Arc<dyn Transport>, 
             // The status updates that a check writes must not trigger another check.
             Some(_) if is_status_change(&delta) => {}
             Some(check) => check.changed.notify_one(),
-            None => _ = checks.insert(name.clone(), Check::start(server, client, name, spec, term)),
+            None => _ = checks.insert(name.clone(), AvailabilityChecker::start(server, client, name, spec, term)),
         }
     }
 }
@@ -127,7 +127,7 @@ fn discovery_path(spec: &APIServiceSpec) -> String {
     }
 }
 
-struct Check {
+struct AvailabilityChecker {
     server: Arc<ServerState>,
     client: Arc<dyn Transport>,
     /// Name of the APIService.
@@ -140,14 +140,14 @@ struct Check {
     changed: Arc<Notify>,
 }
 
-impl Check {
+impl AvailabilityChecker {
     fn start(
         server: &Arc<ServerState>,
         client: &Arc<dyn Transport>,
         name: SmolStr,
         spec: APIServiceSpec,
         term: u64,
-    ) -> RunningCheck {
+    ) -> CheckerHandle {
         let (stop, changed) = (CancellationToken::new(), Arc::new(Notify::new()));
         let check = Self {
             server: Arc::clone(server),
@@ -159,7 +159,7 @@ impl Check {
             changed: Arc::clone(&changed),
         };
         server.tasks.spawn(stop.clone().run_until_cancelled_owned(check.supervise(stop.clone())));
-        RunningCheck { spec, changed, _stop: stop.drop_guard() }
+        CheckerHandle { spec, changed, _stop: stop.drop_guard() }
     }
 
     /// Runs the check, and restarts it after a panic.
@@ -186,7 +186,7 @@ impl Check {
                 Some(problem) => problem,
                 None => self.probe(&target).await,
             };
-            let result = self.write(&availability).await;
+            let result = self.update_condition(&availability).await;
             if let Err(error) = &result {
                 tracing::debug!(name = %self.name, %error, "cannot update the status of the APIService; retrying");
             }
@@ -218,7 +218,7 @@ impl Check {
 
     async fn mark_local_available(&self) {
         let mut failures = 0;
-        while let Err(error) = self.write(&Availability::local()).await {
+        while let Err(error) = self.update_condition(&Availability::local()).await {
             tracing::debug!(name = %self.name, %error, "cannot update the status of the APIService");
             failures += 1;
             tokio::time::sleep(next_check_delay(failures)).await;
@@ -256,7 +256,7 @@ impl Check {
     }
 
     /// Updates the `Available` condition if it differs from `availability`. Keeps other conditions.
-    async fn write(&self, availability: &Availability) -> Result<(), Status> {
+    async fn update_condition(&self, availability: &Availability) -> Result<(), Status> {
         let Some(object) = self.server.storage.kinds.get(GROUP, PLURAL, "", &self.name) else { return Ok(()) };
         let stored_condition =
             object.deserialize::<APIService>().ok().and_then(|api_service| available_condition(&api_service));

@@ -81,7 +81,7 @@ struct Connection {
 }
 
 /// A response whose body has been read completely.
-pub(super) struct Document {
+pub(super) struct BufferedResponse {
     pub(super) status: StatusCode,
     pub(super) headers: HeaderMap,
     pub(super) body: Bytes,
@@ -157,7 +157,7 @@ impl ExtensionServer {
         path: &str,
         user: &UserInfo,
         headers: HeaderMap,
-    ) -> Result<Document, String> {
+    ) -> Result<BufferedResponse, String> {
         let mut request = Request::new(Body::empty());
         *request.uri_mut() = path.parse().map_err(|_| "invalid path")?;
         *request.headers_mut() = headers;
@@ -165,7 +165,7 @@ impl ExtensionServer {
         let exchange = async {
             let (parts, body) = self.send(connector, request).await?.into_parts();
             let body = Limited::new(body, MAX_DOCUMENT_BYTES).collect().await.map_err(|e| e.to_string())?.to_bytes();
-            Ok(Document { status: parts.status, headers: parts.headers, body })
+            Ok(BufferedResponse { status: parts.status, headers: parts.headers, body })
         };
         tokio::time::timeout(TIMEOUT, exchange).await.unwrap_or_else(|_| Err("context deadline exceeded".into()))
     }

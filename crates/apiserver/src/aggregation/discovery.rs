@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// Adds the groups that extension API servers serve to the `/apis` discovery document.
-pub(crate) fn complete_group_list(mut list: Value, services: &ApiServices) -> Value {
+pub(crate) fn add_remote_groups(mut list: Value, services: &ApiServices) -> Value {
     let new_group = |group: &str| json!({"name": group, "versions": []});
     let new_version =
         |api: &RemoteApi| json!({"groupVersion": group_version(&api.group, &api.version), "version": api.version});
@@ -36,7 +36,7 @@ pub(crate) fn find_group(mut list: Value, group: &str) -> Option<Value> {
 }
 
 /// Adds the groups that extension API servers serve to the `/apis` document in the aggregated discovery format.
-pub(crate) fn complete_aggregated(
+pub(crate) fn add_remote_groups_to_aggregated(
     mut document: Value,
     services: &ApiServices,
     remote_document: impl Fn(&RemoteApi) -> Arc<RemoteDocument>,
@@ -64,7 +64,7 @@ fn add_versions(
     new_version: impl Fn(&RemoteApi) -> Value,
 ) {
     let name_of = |group: &Value| group.pointer(name_pointer).and_then(Value::as_str).unwrap_or_default().to_owned();
-    for api in services.remote() {
+    for api in services.remote_apis() {
         let index = groups.iter().position(|group| name_of(group) == api.group).unwrap_or_else(|| {
             groups.push(new_group(&api.group));
             groups.len() - 1
@@ -162,7 +162,7 @@ pub(super) fn read_resources(body: &[u8]) -> Result<Vec<Value>, kybern_json::Err
 
 /// Returns the namespaced resources whose objects can be listed and deleted, each in its preferred version.
 pub(super) fn aggregated_resources(services: &ApiServices, documents: &RemoteDocuments) -> AggregatedResources {
-    let mut apis: Vec<&Arc<RemoteApi>> = services.remote().iter().collect();
+    let mut apis: Vec<&Arc<RemoteApi>> = services.remote_apis().iter().collect();
     apis.sort_by_cached_key(|api| {
         let priority = services.version_priority(&api.group, &api.version);
         (api.group.clone(), Reverse(priority), version_priority(&api.version))

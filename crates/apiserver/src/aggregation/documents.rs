@@ -2,7 +2,7 @@
 //! minute.
 
 use super::aggregator::{Aggregator, RemoteDocument, RemoteDocuments};
-use super::client::{Connector, Document, ExtensionServer};
+use super::client::{BufferedResponse, Connector, ExtensionServer};
 use super::services::{ApiServices, RemoteApi};
 use super::spec::RemoteSpec;
 use super::{aggregator_user, discovery};
@@ -27,15 +27,15 @@ pub(super) async fn run(aggregator: &Aggregator, kinds: &Kinds, informer: &Infor
         refresh(aggregator, &services).await;
         tokio::select! {
             changed = changes.recv() => if changed.is_none() { return },
-            () = tokio::time::sleep(REFRESH_INTERVAL), if !services.remote().is_empty() => {}
+            () = tokio::time::sleep(REFRESH_INTERVAL), if !services.remote_apis().is_empty() => {}
         }
     }
 }
 
 async fn refresh(aggregator: &Aggregator, services: &ApiServices) {
-    let fetches = services.remote().iter().map(|api| async {
+    let fetches = services.remote_apis().iter().map(|api| async {
         let previous = aggregator.document(api);
-        (api.path(), Arc::new(read(&aggregator.connector, api, &previous).await))
+        (api.path(), Arc::new(fetch_documents(&aggregator.connector, api, &previous).await))
     });
     let documents: RemoteDocuments = join_all(fetches).await.into_iter().collect();
     let resources = discovery::aggregated_resources(services, &documents);
@@ -43,15 +43,15 @@ async fn refresh(aggregator: &Aggregator, services: &ApiServices) {
 }
 
 /// Fetches the documents for a group version. If a request fails, the previous document is kept.
-async fn read(connector: &Connector, api: &RemoteApi, previous: &RemoteDocument) -> RemoteDocument {
+async fn fetch_documents(connector: &Connector, api: &RemoteApi, previous: &RemoteDocument) -> RemoteDocument {
     if !api.is_available {
         return RemoteDocument { is_current: false, ..previous.clone() };
     }
     let path = api.path();
     let (resources, spec, v3_url) = tokio::join!(
-        read_resources(connector, &api.server, &path),
-        read_spec(connector, &api.server, &path, previous),
-        read_v3_url(connector, &api.server, &path),
+        fetch_resources(connector, &api.server, &path),
+        fetch_spec(connector, &api.server, &path, previous),
+        fetch_v3_url(connector, &api.server, &path),
     );
     let is_current = resources.is_ok();
     let resources = resources.map(Some).unwrap_or_else(|error| {
@@ -71,12 +71,12 @@ async fn read(connector: &Connector, api: &RemoteApi, previous: &RemoteDocument)
 }
 
 /// Fetches a JSON document. Returns `None` if it does not exist, or if its ETag still equals `etag`.
-async fn get(
+async fn fetch_json(
     connector: &Connector,
     target: &ExtensionServer,
     path: &str,
     etag: Option<&HeaderValue>,
-) -> Result<Option<Document>, String> {
+) -> Result<Option<BufferedResponse>, String> {
     let mut headers = HeaderMap::new();
     headers.insert(header::ACCEPT, HeaderValue::from_static("application/json"));
     headers.extend(etag.map(|etag| (header::IF_NONE_MATCH, etag.clone())));
@@ -88,19 +88,19 @@ async fn get(
     }
 }
 
-async fn read_resources(connector: &Connector, target: &ExtensionServer, path: &str) -> Result<Vec<Value>, String> {
-    let document = get(connector, target, path, None).await?.ok_or("not found")?;
+async fn fetch_resources(connector: &Connector, target: &ExtensionServer, path: &str) -> Result<Vec<Value>, String> {
+    let document = fetch_json(connector, target, path, None).await?.ok_or("not found")?;
     discovery::read_resources(&document.body).map_err(|e| e.to_string())
 }
 
 /// Returns the group version's part of the OpenAPI v2 document, and the ETag of the whole document.
-async fn read_spec(
+async fn fetch_spec(
     connector: &Connector,
     target: &ExtensionServer,
     path: &str,
     previous: &RemoteDocument,
 ) -> Result<(Option<Arc<RemoteSpec>>, Option<HeaderValue>), String> {
-    let Some(document) = get(connector, target, "/openapi/v2", previous.spec_etag.as_ref()).await? else {
+    let Some(document) = fetch_json(connector, target, "/openapi/v2", previous.spec_etag.as_ref()).await? else {
         return Ok((previous.spec.clone(), previous.spec_etag.clone()));
     };
     let spec = RemoteSpec::read(&document.body, path).map_err(|e| e.to_string())?;
@@ -109,8 +109,8 @@ async fn read_spec(
     Ok((Some(unchanged_spec.unwrap_or_else(|| Arc::new(spec))), document.headers.get(header::ETAG).cloned()))
 }
 
-async fn read_v3_url(connector: &Connector, target: &ExtensionServer, path: &str) -> Result<Option<String>, String> {
-    let Some(document) = get(connector, target, "/openapi/v3", None).await? else { return Ok(None) };
+async fn fetch_v3_url(connector: &Connector, target: &ExtensionServer, path: &str) -> Result<Option<String>, String> {
+    let Some(document) = fetch_json(connector, target, "/openapi/v3", None).await? else { return Ok(None) };
     let index: Value = kybern_json::from_slice(&document.body).map_err(|e| e.to_string())?;
     Ok(index["paths"][path.trim_start_matches('/')]["serverRelativeURL"].as_str().map(str::to_owned))
 }

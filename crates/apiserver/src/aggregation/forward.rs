@@ -33,7 +33,7 @@ pub(crate) async fn forward(
         return text_response(StatusCode::SERVICE_UNAVAILABLE, "service unavailable\n");
     }
     let is_discovery = auth.attributes.path.trim_end_matches('/') == api.path();
-    let exchange = exchange(server, &api.server, auth, audit_id, request);
+    let exchange = proxy_request(server, &api.server, auth, audit_id, request);
     let result = if is_discovery {
         let result = tokio::time::timeout(DISCOVERY_TIMEOUT, exchange).await;
         result.unwrap_or_else(|_| Err("context deadline exceeded".into()))
@@ -46,7 +46,7 @@ pub(crate) async fn forward(
     })
 }
 
-async fn exchange(
+async fn proxy_request(
     server: &ServerState,
     target: &ExtensionServer,
     auth: &AuthorizedRequest,

@@ -2,7 +2,7 @@
 
 use super::aggregator::Aggregator;
 use super::aggregator_user;
-use super::client::Document;
+use super::client::BufferedResponse;
 use super::services::{ApiServices, RemoteApi};
 use super::spec::RemoteSpec;
 use crate::response::body::Body;
@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 /// Adds the documents of extension API servers to the index of `/openapi/v3`.
 pub(crate) fn add_remote_apis_to_index(mut index: Value, services: &ApiServices, aggregator: &Aggregator) -> Value {
-    for api in services.remote() {
+    for api in services.remote_apis() {
         let (document, path) = (aggregator.document(api), api.path());
         let converted_url = || Some(format!("/openapi/v3{path}?hash={}", document.spec.as_ref()?.hash));
         if let Some(url) = document.v3_url.clone().or_else(converted_url) {
@@ -48,7 +48,7 @@ pub(crate) async fn forward_v3(aggregator: &Aggregator, api: &RemoteApi, parts: 
     let headers = copy_headers(&parts.headers, &REQUEST_HEADERS);
     let path = parts.uri.path_and_query().map_or("/", |path| path.as_str());
     match api.server.get(&aggregator.connector, path, &aggregator_user(), headers).await {
-        Ok(Document { status, headers, body }) => {
+        Ok(BufferedResponse { status, headers, body }) => {
             let mut response = Response::new(Body::full(body));
             *response.status_mut() = status;
             *response.headers_mut() = copy_headers(&headers, &RESPONSE_HEADERS);

@@ -41,7 +41,7 @@ pub(super) async fn register_built_in(storage: &Storage, client: &dyn Transport,
         .filter(|def| def.group != GROUP && def.group != metrics::GROUP)
         .flat_map(|def| def.served.iter().map(|served| (def.group.to_string(), served.version.to_string())))
         .collect();
-    let registration = Registration { storage, client, informer, label: ON_START, term: 0 };
+    let registration = Registration { storage, client, informer, automanaged_value: ON_START, term: 0 };
     while let Err(error) = registration.sync(&served).await {
         tracing::debug!(%error, "cannot register the APIs of all built-in kinds; retrying");
         tokio::time::sleep(RETRY_DELAY).await;
@@ -51,7 +51,7 @@ pub(super) async fn register_built_in(storage: &Storage, client: &dyn Transport,
 /// Keeps the APIServices for custom resources in sync with their CRDs.
 pub(super) async fn run(storage: &Storage, client: &dyn Transport, informer: &Informer, term: u64) {
     let (mut kinds, mut changes) = (storage.custom_kinds.kinds.subscribe(), informer.subscribe());
-    let registration = Registration { storage, client, informer, label: ALWAYS, term };
+    let registration = Registration { storage, client, informer, automanaged_value: ALWAYS, term };
     loop {
         // Discard queued notifications, because the sync below covers all changes so far.
         kinds.borrow_and_update();
@@ -73,7 +73,7 @@ struct Registration<'a> {
     client: &'a dyn Transport,
     informer: &'a Informer,
     /// The value of the `automanaged` label on the APIServices that this registration manages.
-    label: &'static str,
+    automanaged_value: &'static str,
     /// The leader's Raft term, or 0 if the writes do not require leadership.
     term: u64,
 }
@@ -96,7 +96,9 @@ impl Registration<'_> {
             self.register(version).await?;
         }
         let items = self.informer.list();
-        for item in items.iter().filter(|item| item.object.metadata.label(AUTOMANAGED_LABEL) == Some(self.label)) {
+        for item in
+            items.iter().filter(|item| item.object.metadata.label(AUTOMANAGED_LABEL) == Some(self.automanaged_value))
+        {
             let (version, group) = item.object.metadata.name.split_once('.').unwrap_or_default();
             if !served.contains(&(group.to_owned(), version.to_owned())) {
                 self.delete(item).await?;
@@ -114,7 +116,7 @@ impl Registration<'_> {
         let Some(item) = self.informer.get(&NamespacedName::new("", name.as_str())) else {
             let body = json!({
                 "apiVersion": "apiregistration.k8s.io/v1", "kind": "APIService",
-                "metadata": {"name": name, "labels": {AUTOMANAGED_LABEL: self.label}}, "spec": spec,
+                "metadata": {"name": name, "labels": {AUTOMANAGED_LABEL: self.automanaged_value}}, "spec": spec,
             });
             let result = create_if_missing(self.client, &Resource::new(GROUP, "v1", PLURAL), "", body).await;
             return result.map_err(|error| Status::internal(error.to_string()));

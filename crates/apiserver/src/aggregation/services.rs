@@ -44,13 +44,13 @@ pub(crate) struct ApiServices {
     priorities: Vec<Priorities>,
     /// The name of each APIService, and whether it is available.
     availability: Vec<(String, bool)>,
-    remote: Vec<Arc<RemoteApi>>,
+    remote_apis: Vec<Arc<RemoteApi>>,
 }
 
 impl ApiServices {
     /// Returns the group versions that extension API servers serve.
-    pub(crate) fn remote(&self) -> &[Arc<RemoteApi>] {
-        &self.remote
+    pub(crate) fn remote_apis(&self) -> &[Arc<RemoteApi>] {
+        &self.remote_apis
     }
 
     /// Returns the name of each APIService, and whether it is available.
@@ -60,7 +60,7 @@ impl ApiServices {
 
     /// Returns the remote API for a group version, or `None` if no extension API server serves it.
     pub(crate) fn find(&self, group: &str, version: &str) -> Option<&Arc<RemoteApi>> {
-        self.remote.iter().find(|api| api.group == group && api.version == version)
+        self.remote_apis.iter().find(|api| api.group == group && api.version == version)
     }
 
     /// Returns the priority of a group, which is the highest priority among its APIServices.
@@ -103,7 +103,7 @@ impl ApiServices {
         let Some(server) = ExtensionServer::new(&spec).filter(|_| !group.is_empty() && group != GROUP) else { return };
         let reusable = previous.find(&group, &version).filter(|api| api.server.is_same(&server));
         let server = reusable.map_or_else(|| Arc::new(server), |api| Arc::clone(&api.server));
-        self.remote.push(Arc::new(RemoteApi { group, version, is_available, server }));
+        self.remote_apis.push(Arc::new(RemoteApi { group, version, is_available, server }));
     }
 }
 

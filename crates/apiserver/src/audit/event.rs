@@ -1,7 +1,7 @@
 //! An audit event and its encoding as a JSON line (`audit.k8s.io/v1` Event).
 
 use super::details::AuditDetails;
-use super::json_writer::{ObjectWriter, write_strings, write_value};
+use super::json_writer::{JsonObjectWriter, write_strings, write_value};
 use super::policy::{Level, Stage};
 use bytes::Bytes;
 use jiff::Timestamp;
@@ -80,7 +80,7 @@ impl Event {
             is_truncated |= object.is_none();
             object
         });
-        let mut event = ObjectWriter::new(out);
+        let mut event = JsonObjectWriter::new(out);
         self.write_annotations(&mut event, is_truncated);
         event.literal("apiVersion", "audit.k8s.io/v1");
         event.string("auditID", &self.id);
@@ -115,7 +115,7 @@ impl Event {
     }
 
     /// Writes the annotations from admission and authorization in the order of their keys, if there are any.
-    fn write_annotations(&self, event: &mut ObjectWriter<'_>, is_truncated: bool) {
+    fn write_annotations(&self, event: &mut JsonObjectWriter<'_>, is_truncated: bool) {
         let details = self.details.lock();
         let mut annotations: Vec<(&str, &str)> = Vec::new();
         if is_truncated {
@@ -134,7 +134,7 @@ impl Event {
         if annotations.is_empty() {
             return;
         }
-        let mut object = ObjectWriter::new(event.field("annotations"));
+        let mut object = JsonObjectWriter::new(event.field("annotations"));
         for (key, value) in annotations {
             write_string(object.entry(key), value);
         }
@@ -165,7 +165,7 @@ impl Event {
     fn write_object_reference(&self, out: &mut Vec<u8>) {
         let details = self.details.lock();
         let (attributes, identity) = (&self.attributes, &details.object);
-        let mut reference = ObjectWriter::new(out);
+        let mut reference = JsonObjectWriter::new(out);
         reference.optional_string("apiGroup", &attributes.group);
         reference.string("apiVersion", &attributes.version);
         reference.optional_string("name", if attributes.name.is_empty() { &identity.name } else { &attributes.name });
@@ -179,7 +179,7 @@ impl Event {
 
     fn write_status(&self, out: &mut Vec<u8>) {
         let Some(failure) = &self.failure else {
-            let mut status = ObjectWriter::new(out);
+            let mut status = JsonObjectWriter::new(out);
             write_value(status.field("code"), &self.code);
             status.field("metadata").extend_from_slice(b"{}");
             status.finish();
@@ -208,9 +208,9 @@ impl Event {
 }
 
 fn write_user(out: &mut Vec<u8>, user: &UserInfo) {
-    let mut object = ObjectWriter::new(out);
+    let mut object = JsonObjectWriter::new(out);
     if !user.extra.is_empty() {
-        let mut extra = ObjectWriter::new(object.field("extra"));
+        let mut extra = JsonObjectWriter::new(object.field("extra"));
         for (key, values) in &user.extra {
             write_strings(extra.entry(key), values);
         }

@@ -10,12 +10,12 @@ use serde::Serialize;
 static MICRO_TIME_PRINTER: DateTimePrinter = DateTimePrinter::new().precision(Some(6));
 
 /// Appends the members of a JSON object to a buffer.
-pub(super) struct ObjectWriter<'a> {
+pub(super) struct JsonObjectWriter<'a> {
     out: &'a mut Vec<u8>,
     is_empty: bool,
 }
 
-impl<'a> ObjectWriter<'a> {
+impl<'a> JsonObjectWriter<'a> {
     /// Starts an object. [`Self::finish`] must be called after its last member.
     pub(super) fn new(out: &'a mut Vec<u8>) -> Self {
         out.push(b'{');
@@ -112,7 +112,7 @@ mod tests {
         for character in ('\0'..='\u{100}').chain(['\u{2028}', '\u{1f600}']) {
             let text = format!("a{character}b");
             let mut out = Vec::new();
-            let mut object = ObjectWriter::new(&mut out);
+            let mut object = JsonObjectWriter::new(&mut out);
             write_strings(object.entry(&text), &[text.clone(), String::new()]);
             object.finish();
             assert_eq!(String::from_utf8_lossy(&out), json!({text.as_str(): [text.as_str(), ""]}).to_string());
@@ -124,7 +124,7 @@ mod tests {
         for text in ["1970-01-01T00:00:00Z", "2026-01-02T03:04:05.1Z", "2026-12-31T23:59:59.999999999Z"] {
             let time: Timestamp = text.parse().expect("a time");
             let mut out = Vec::new();
-            let mut object = ObjectWriter::new(&mut out);
+            let mut object = JsonObjectWriter::new(&mut out);
             object.timestamp("time", time);
             object.finish();
             let expected = json!({"time": kybern_api::meta::time::rfc3339_micro(time)});

@@ -155,7 +155,7 @@ fn write_until_closed(shared: &Shared, mut file: RotatingFile) {
         let (closed, event_count) = (queue.closed, std::mem::take(&mut queue.event_count));
         std::mem::swap(&mut queue.lines, &mut lines);
         drop(queue);
-        write(&lines, event_count, &mut file, &shared.metrics);
+        write_batch(&lines, event_count, &mut file, &shared.metrics);
         lines.clear();
         lines.shrink_to(RETAINED_BYTES);
         if closed {
@@ -164,7 +164,7 @@ fn write_until_closed(shared: &Shared, mut file: RotatingFile) {
     }
 }
 
-fn write(lines: &[u8], event_count: u64, file: &mut RotatingFile, metrics: &Metrics) {
+fn write_batch(lines: &[u8], event_count: u64, file: &mut RotatingFile, metrics: &Metrics) {
     // After a panic, only this batch is lost.
     let result = kybern_supervise::catch_unwind("audit-log", || file.append(lines));
     let result = result.unwrap_or_else(|| Err(io::Error::other("the writer panicked")));

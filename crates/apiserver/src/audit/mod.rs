@@ -17,7 +17,7 @@ pub(crate) use details::AuditDetails;
 pub use event::Event;
 pub use log::{Log, LogSettings};
 pub use policy::{Level, Policy, PolicyError, RequestAuditConfig, Stage};
-pub use webhook::{Sinks, Webhook};
+pub use webhook::{FanoutSink, Webhook};
 
 use crate::registry::kinds::Kinds;
 use bytes::Bytes;

@@ -167,7 +167,7 @@ impl Policy {
     ///
     /// # Errors
     /// Never: the policy is part of the program, and a test parses it.
-    pub fn standard() -> Result<Self, PolicyError> {
+    pub fn built_in() -> Result<Self, PolicyError> {
         Self::parse(include_str!("default-policy.yaml"))
     }
 

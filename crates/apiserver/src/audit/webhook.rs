@@ -149,9 +149,9 @@ impl Sink for Webhook {
 }
 
 /// Sends every event to several sinks.
-pub struct Sinks(pub Vec<Arc<dyn Sink>>);
+pub struct FanoutSink(pub Vec<Arc<dyn Sink>>);
 
-impl Sink for Sinks {
+impl Sink for FanoutSink {
     fn push(&self, event: &Event) {
         for sink in &self.0 {
             sink.push(event);

@@ -34,7 +34,7 @@ pub fn objects() -> Vec<Value> {
 }
 
 /// Returns the default objects in their typed form.
-pub(super) fn built_in() -> (Vec<PriorityLevelConfiguration>, Vec<FlowSchema>) {
+pub(super) fn typed_objects() -> (Vec<PriorityLevelConfiguration>, Vec<FlowSchema>) {
     let message = "the default objects are valid";
     let (levels, schemas) = (Value::Array(levels()), Value::Array(schemas()));
     (kybern_json::from_value(levels).expect(message), kybern_json::from_value(schemas).expect(message))
@@ -162,7 +162,7 @@ mod tests {
 
     #[test]
     fn requests_are_classified_as_in_kubernetes() {
-        let (configurations, schemas) = built_in();
+        let (configurations, schemas) = typed_objects();
         assert!(allocate_seats(configurations, 600).iter().all(|l| l.exempt || l.nominal_seats > 0));
         let mut schemas: Vec<Schema> = schemas.into_iter().filter_map(Schema::from_api).collect();
         schemas.sort_by(|a, b| a.sort_key.cmp(&b.sort_key));

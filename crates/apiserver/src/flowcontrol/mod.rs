@@ -35,7 +35,7 @@ static LEVEL_UID_HEADER: HeaderName = HeaderName::from_static("x-kubernetes-pf-p
 
 /// The priority levels and flow schemas at one revision.
 #[derive(Debug, Default)]
-struct Rules {
+struct FlowRules {
     /// The revisions at which the FlowSchemas and the PriorityLevelConfigurations last changed.
     revisions: (u64, u64),
     /// Ordered by precedence.
@@ -43,14 +43,14 @@ struct Rules {
     levels: Vec<PriorityLevel>,
 }
 
-impl Rules {
+impl FlowRules {
     fn read(lister: &dyn Lister, revisions: (u64, u64), capacity: usize) -> Self {
         let mut configurations: Vec<PriorityLevelConfiguration> = list_all(lister, LEVELS);
         let mut schemas: Vec<FlowSchema> = list_all(lister, SCHEMAS);
         // Use the built-in defaults until the server has written them to the store. The mandatory objects (`exempt` and
         // `catch-all`) apply even if they have been deleted.
         let is_uninitialized = configurations.is_empty() || schemas.is_empty();
-        let (default_levels, default_schemas) = defaults::built_in();
+        let (default_levels, default_schemas) = defaults::typed_objects();
         let needs_default =
             |name: &Option<String>| is_uninitialized || defaults::is_mandatory(name.as_deref().unwrap_or_default());
         for level in default_levels.into_iter().filter(|l| needs_default(&l.metadata.name)) {
@@ -113,13 +113,13 @@ impl Classification {
 
 /// The error for a request that cannot get a seat in time.
 #[derive(Debug)]
-pub(crate) struct Rejected;
+pub(crate) struct RequestRejected;
 
 /// Classifies requests and limits their concurrency.
 #[derive(Debug)]
 pub(crate) struct FlowController {
     capacity: usize,
-    rules: Mutex<Arc<Rules>>,
+    rules: Mutex<Arc<FlowRules>>,
     seats: Arc<Seats>,
 }
 
@@ -130,11 +130,11 @@ impl FlowController {
     }
 
     /// Returns the current priority levels and flow schemas.
-    fn rules(&self, lister: &dyn Lister) -> Arc<Rules> {
+    fn rules(&self, lister: &dyn Lister) -> Arc<FlowRules> {
         let revisions = (lister.last_revision(GROUP, SCHEMAS), lister.last_revision(GROUP, LEVELS));
         let mut rules = self.rules.lock();
         if rules.revisions != revisions || rules.levels.is_empty() {
-            *rules = Arc::new(Rules::read(lister, revisions, self.capacity));
+            *rules = Arc::new(FlowRules::read(lister, revisions, self.capacity));
             self.seats.configure_levels(&rules.levels);
         }
         rules.clone()
@@ -150,7 +150,7 @@ impl FlowController {
         lister: &dyn Lister,
         request: &Attributes,
         classification: &mut Classification,
-    ) -> Result<Option<Seat>, Rejected> {
+    ) -> Result<Option<Seat>, RequestRejected> {
         let (rules, user) = (self.rules(lister), request.user.as_ref());
         // The mandatory catch-all schema matches every request, so there is always a match.
         let Some((schema, level)) = rules.classify(user, request) else { return Ok(None) };
@@ -161,7 +161,7 @@ impl FlowController {
         }
         let reject = |reason: &str| {
             tracing::debug!(schema = schema.sort_key.name, level = level.name, reason, "request rejected");
-            Err(Rejected)
+            Err(RequestRejected)
         };
         match self.seats.request_seat(&level.name, (&schema.sort_key.name, schema.flow_distinguisher(user, request))) {
             SeatDecision::Run(seat) => Ok(Some(seat)),

@@ -92,7 +92,7 @@ async fn build_response(
             error_response
         }
     };
-    context.flow.add_headers(response.headers_mut());
+    context.classification.add_headers(response.headers_mut());
     if let Some(mut record) = context.record.take() {
         let code = response.status();
         let is_stream = context.long_running && !code.is_client_error() && !code.is_server_error();

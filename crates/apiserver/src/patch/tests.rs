@@ -145,7 +145,7 @@ fn json_patch_enforces_limits_and_reports_strict_errors() {
 }
 
 #[test]
-fn patches_that_may_depend_on_managed_fields_are_recognised() {
+fn patches_that_may_depend_on_managed_fields_are_recognized() {
     let cases = [
         (PatchType::Merge, r#"{"metadata":{"managedFields":[]}}"#, false),
         (PatchType::Strategic, r#"{"metadata":{"labels":{"a":""}}}"#, false),

@@ -19,7 +19,7 @@ use crate::audit::AuditRecord;
 use crate::component_status;
 use crate::console;
 use crate::error::{deadline_exceeded, no_such_path, not_allowed};
-use crate::flowcontrol::Rejected;
+use crate::flowcontrol::RequestRejected;
 use crate::metrics::RequestLabels;
 use crate::non_resource;
 use crate::registry::kinds::Resource;
@@ -72,10 +72,10 @@ pub(crate) async fn run_http(
         let caller = authenticate_caller(server, parts, subprotocol_token, &mut info, context).await?;
         let seat = match request_timeout {
             Some(_) => {
-                let (kinds, flow) = (server.storage.kinds.as_ref(), &mut context.flow);
-                match server.access.flow_controller.admit(kinds, &info.attributes, flow).await {
+                let (kinds, classification) = (server.storage.kinds.as_ref(), &mut context.classification);
+                match server.access.flow_controller.admit(kinds, &info.attributes, classification).await {
                     Ok(seat) => seat,
-                    Err(Rejected) => return Ok(too_many_requests(server, labels)),
+                    Err(RequestRejected) => return Ok(too_many_requests(server, labels)),
                 }
             }
             None => None,
@@ -91,7 +91,7 @@ pub(crate) async fn run_http(
                 // Only resources in the extension's discovery document become metric labels, to bound their
                 // cardinality.
                 let document = server.connections.aggregator.document(&api);
-                context.labels = Some(labels).filter(|_| document.lists(&auth.attributes));
+                context.labels = Some(labels).filter(|_| document.lists_resource(&auth.attributes));
                 Ok(response)
             }
             Route::Path => match path_handler(server, parts) {

@@ -282,7 +282,7 @@ async fn log_file_has_one_line_per_event_and_dropped_events_are_counted() {
     let clock = Arc::new(FixedClock::new("2026-01-02T03:04:05Z".parse().expect("a time")));
     let mut metrics = prometheus_client::registry::Registry::default();
     let log = Arc::new(Log::open(settings, clock, &mut metrics).expect("a log"));
-    let policy = Arc::new(Policy::standard().expect("a policy"));
+    let policy = Arc::new(Policy::built_in().expect("a policy"));
     let server = Builder::default().audit(Audit { policy, sink: log.clone() }).start().await;
     for name in ["a", "b"] {
         server.call("POST", CONFIG_MAPS, &objects::config_map(name, "x")).await;

@@ -85,11 +85,8 @@ impl ClusterCertificates {
         let now = system_time();
         let keys = ClusterKeys::create(now).expect("keys");
         let front_proxy_ca = keys.front_proxy_authorities().expect("a CA");
-        let authorities = ClientAuthorities {
-            client: keys.client_ca.trusted_pem(),
-            front_proxy: front_proxy_ca,
-            is_switching: false,
-        };
+        let authorities =
+            ClientAuthorities { client: keys.client_ca.trusted_pem(), front_proxy: front_proxy_ca, is_rotating: false };
         let authorities = watch::Sender::new(Arc::new(authorities));
         let identity = Identity::new(&keys.front_proxy_certificate(now).expect("issued")).expect("identity");
         let front_proxy = FrontProxy { identity, authorities: authorities.subscribe() };

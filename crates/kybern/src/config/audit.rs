@@ -10,7 +10,7 @@ use std::path::Path;
 /// number of backups cannot be set to 0, so the total size of the log is always bounded.
 pub(super) fn resolve(args: &ServerArgs, data_dir: &Path) -> Result<Option<(Policy, LogSettings)>> {
     let policy = match &args.audit_policy_file {
-        None => Policy::standard()?,
+        None => Policy::built_in()?,
         Some(path) => {
             let context = || format!("--audit-policy-file {}", path.display());
             Policy::parse(&std::fs::read_to_string(path).with_context(context)?).with_context(context)?

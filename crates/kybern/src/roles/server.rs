@@ -21,7 +21,7 @@ use crate::{reclaim, telemetry};
 use anyhow::{Context, Result, anyhow};
 use kybern_api::certificates::SERVERS_GROUP;
 use kybern_api::environment::{SystemClock, SystemIdGenerator};
-use kybern_apiserver::audit::{Audit, Log, Policy, Sink, Sinks, Webhook};
+use kybern_apiserver::audit::{Audit, FanoutSink, Log, Policy, Sink, Webhook};
 use kybern_apiserver::nodes::peers::GrpcPeers;
 use kybern_apiserver::{ApiServer, Dependencies, HealthStatus, PathHandler};
 use kybern_authn::join::{JoinToken, Role, SERVER_BUNDLE_PATH};
@@ -373,7 +373,7 @@ impl AuditOutputs {
     fn to_audit(&self) -> Option<Audit> {
         let (policy, log) = self.log.clone()?;
         let sink: Arc<dyn Sink> = match self.webhook.clone() {
-            Some(webhook) => Arc::new(Sinks(vec![webhook, log])),
+            Some(webhook) => Arc::new(FanoutSink(vec![webhook, log])),
             None => log,
         };
         Some(Audit { policy: Arc::new(policy), sink })

@@ -18,7 +18,7 @@ pub(crate) trait AdmissionPolicy {
     /// Compiles a policy.
     fn parse(policy: &Value) -> Self;
     /// Returns the fields that both kinds of policies have.
-    fn common(&self) -> &Policy;
+    fn common_fields(&self) -> &Policy;
 }
 
 /// A policy with its bindings.
@@ -28,11 +28,11 @@ pub(super) struct BoundPolicy<P> {
 }
 
 /// The last revisions of the policy resource and the binding resource, and the policies that were compiled from them.
-type Compiled<P> = ((u64, u64), Arc<[BoundPolicy<P>]>);
+type PoliciesAtRevisions<P> = ((u64, u64), Arc<[BoundPolicy<P>]>);
 
 /// Caches the compiled policies of one kind, omitting those without bindings. Recompiles them when a policy or binding
 /// changes.
-pub(crate) struct PolicyCache<P>(Mutex<Option<Compiled<P>>>);
+pub(crate) struct PolicyCache<P>(Mutex<Option<PoliciesAtRevisions<P>>>);
 
 impl<P> Default for PolicyCache<P> {
     fn default() -> Self {

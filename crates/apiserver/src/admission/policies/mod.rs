@@ -31,7 +31,7 @@ struct Invocation<'p, P> {
     policy: &'p P,
     binding: &'p Binding,
     /// The requested resource, in the version that the policy's rules match.
-    matched: Resource,
+    matched_resource: Resource,
     /// Null if the policy has no parameters.
     parameter: Value,
 }
@@ -62,8 +62,8 @@ impl AdmissionPipeline<'_> {
     ) -> Vec<Result<Invocation<'p, P>, ConfigurationError<'p>>> {
         let mut invocations = Vec::new();
         for BoundPolicy { policy, bindings } in bound_policies {
-            let common = policy.common();
-            let Some(matched) = self.match_resource(&common.matches, request, obj) else { continue };
+            let common = policy.common_fields();
+            let Some(matched_resource) = self.match_resource(&common.matches, request, obj) else { continue };
             if self.is_excluded(&common.matches, request) {
                 continue;
             }
@@ -84,7 +84,12 @@ impl AdmissionPipeline<'_> {
                 match parameters {
                     Ok(parameters) => {
                         for parameter in parameters {
-                            invocations.push(Ok(Invocation { policy, binding, matched: matched.clone(), parameter }));
+                            invocations.push(Ok(Invocation {
+                                policy,
+                                binding,
+                                matched_resource: matched_resource.clone(),
+                                parameter,
+                            }));
                         }
                     }
                     Err(cause) => {

@@ -27,7 +27,7 @@ impl AdmissionPolicy for MutatingPolicy {
     fn parse(policy: &Value) -> Self {
         Self::parse(policy)
     }
-    fn common(&self) -> &Policy {
+    fn common_fields(&self) -> &Policy {
         &self.policy
     }
 }
@@ -176,7 +176,7 @@ impl AdmissionPipeline<'_> {
         if !policy.has_conditions() {
             return Ok(true);
         }
-        let review = ReviewRequest::new(self, &invocation.matched, request, Some(obj)).await;
+        let review = ReviewRequest::new(self, &invocation.matched_resource, request, Some(obj)).await;
         let review = review.map_err(|status| status.message)?;
         let request_resource = self.request_resource(review.name());
         let variables = review.cel_variables(&invocation.parameter, namespace);
@@ -199,7 +199,7 @@ impl AdmissionPipeline<'_> {
         obj: &mut Value,
         namespace: &Value,
     ) -> Result<bool, MutationError> {
-        let resource = &invocation.matched;
+        let resource = &invocation.matched_resource;
         let review = ReviewRequest::new(self, resource, request, Some(obj)).await?;
         let schema = self.merge_schema(resource)?;
         let patched = match self.evaluate_mutation(invocation, mutation, &review, namespace).await? {

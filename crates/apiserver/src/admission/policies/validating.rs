@@ -24,14 +24,14 @@ impl AdmissionPolicy for ValidatingPolicy {
     fn parse(policy: &Value) -> Self {
         Self::parse(policy)
     }
-    fn common(&self) -> &Policy {
+    fn common_fields(&self) -> &Policy {
         &self.policy
     }
 }
 
 impl AdmissionPipeline<'_> {
     /// Rejects the request if it violates a policy.
-    pub(crate) async fn enforce_policies(
+    pub(crate) async fn enforce_validating_policies(
         &self,
         request: &Request<'_>,
         obj: Option<&Value>,
@@ -64,13 +64,13 @@ impl AdmissionPipeline<'_> {
         for invocation in &invocations {
             let invocation_denial = match invocation {
                 Err(error) => Some(report.configuration_denial(error)),
-                Ok(Invocation { policy, binding, matched, parameter }) => {
-                    let review = reviews.get_or_create(self, matched, request, obj).await?;
-                    let decision = match Box::pin(self.evaluate(policy, &review, parameter, &namespace)).await {
+                Ok(Invocation { policy, binding, matched_resource, parameter }) => {
+                    let review = reviews.get_or_create(self, matched_resource, request, obj).await?;
+                    let decision = match Box::pin(self.evaluate_policy(policy, &review, parameter, &namespace)).await {
                         Err(_) if policy.policy.ignores_failure => continue,
                         result => result.unwrap_or_else(PolicyDecision::failed),
                     };
-                    report.record(&policy.policy, binding, decision)
+                    report.record_decision(&policy.policy, binding, decision)
                 }
             };
             report.denial = report.denial.or(invocation_denial);
@@ -78,7 +78,7 @@ impl AdmissionPipeline<'_> {
         Ok(report)
     }
 
-    async fn evaluate(
+    async fn evaluate_policy(
         &self,
         policy: &ValidatingPolicy,
         review: &ReviewRequest,
@@ -127,7 +127,7 @@ impl<'a> PolicyReport<'a> {
     }
 
     /// Records the warnings and audit annotations of a policy's decision, and returns the first denial.
-    fn record(&mut self, policy: &Policy, binding: &Binding, decision: PolicyDecision) -> Option<Status> {
+    fn record_decision(&mut self, policy: &Policy, binding: &Binding, decision: PolicyDecision) -> Option<Status> {
         for (key, value) in decision.audit_annotations.into_iter().filter(|(_, value)| !value.is_empty()) {
             let values = self.annotations.entry(format!("{}/{key}", policy.name)).or_default();
             if !values.contains(&value) {
@@ -144,17 +144,24 @@ impl<'a> PolicyReport<'a> {
                     "expressionIndex": violation.index, "validationActions": actions,
                 }));
             }
-            let violation_denial = self.enforce(policy, binding, &violation.message, &violation.reason);
+            let violation_denial =
+                self.apply_validation_actions(policy, binding, &violation.message, &violation.reason);
             denial = denial.or(violation_denial);
         }
         denial.or_else(|| {
             let error = decision.annotation_errors.first()?;
-            Some(self.denial(&describe_policy(policy, binding), error, "Invalid"))
+            Some(self.denial_status(&describe_policy(policy, binding), error, "Invalid"))
         })
     }
 
     /// Applies the binding's actions to a violation. Returns the Status for the client if the request is denied.
-    fn enforce(&mut self, policy: &Policy, binding: &Binding, message: &str, reason: &str) -> Option<Status> {
+    fn apply_validation_actions(
+        &mut self,
+        policy: &Policy,
+        binding: &Binding,
+        message: &str,
+        reason: &str,
+    ) -> Option<Status> {
         let subject = describe_policy(policy, binding);
         if binding.warns {
             self.warnings.push(format!("Validation failed for {subject}: {message}"));
@@ -162,7 +169,7 @@ impl<'a> PolicyReport<'a> {
         if !binding.denies {
             return None;
         }
-        Some(self.denial(&subject, message, reason))
+        Some(self.denial_status(&subject, message, reason))
     }
 
     /// Returns the denial for a misconfigured policy or binding. It applies regardless of the binding's actions.
@@ -171,10 +178,10 @@ impl<'a> PolicyReport<'a> {
             Some(binding) => describe_policy(error.policy, binding),
             None => format!("ValidatingAdmissionPolicy '{}'", error.policy.name),
         };
-        self.denial(&subject, &error.message, "Invalid")
+        self.denial_status(&subject, &error.message, "Invalid")
     }
 
-    fn denial(&self, subject: &str, message: &str, reason: &str) -> Status {
+    fn denial_status(&self, subject: &str, message: &str, reason: &str) -> Status {
         let def = self.admission.def;
         let full_message = format!("{subject} denied request: {message}");
         let mut status = Status::forbidden(&def.group, &def.plural, self.name, &full_message);

@@ -37,7 +37,7 @@ pub(crate) struct RequestContext<'a> {
     /// True once the path has been parsed. Until then, an error is sent as JSON, whatever the client accepts.
     pub(crate) has_valid_path: bool,
     pub(crate) labels: Option<RequestLabels>,
-    pub(crate) flow: Classification,
+    pub(crate) classification: Classification,
     /// The request's audit ID.
     pub(crate) id: &'a str,
     /// The record for the audit log.
@@ -54,7 +54,7 @@ impl<'a> RequestContext<'a> {
             peer,
             has_valid_path: false,
             labels: None,
-            flow: Classification::default(),
+            classification: Classification::default(),
             id,
             record: None,
             feedback: None,
@@ -78,7 +78,7 @@ impl<'a> RequestContext<'a> {
 
     /// Returns the time that the request has spent waiting in a queue or for admission webhooks.
     pub(crate) fn wait_time(&self) -> Duration {
-        self.flow.queue_time + self.feedback.as_ref().map(Feedback::webhook_time).unwrap_or_default()
+        self.classification.queue_time + self.feedback.as_ref().map(Feedback::webhook_time).unwrap_or_default()
     }
 }
 

@@ -97,7 +97,7 @@ impl LeafCertificates {
             client_authorities: ClientAuthorities {
                 client: keys.client_ca.trusted_pem(),
                 front_proxy: keys.front_proxy_authorities()?,
-                is_switching: keys.phase() == RotationPhase::Switched,
+                is_rotating: keys.phase() == RotationPhase::Switched,
             },
         })
     }
