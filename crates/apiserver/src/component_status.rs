@@ -41,7 +41,7 @@ pub(crate) async fn run(
             let selector = Selector::parse(def, &attributes.label_selector, &attributes.field_selector)?;
             let items = all_statuses.into_iter().filter(|o| selector.matches(&o.metadata)).collect();
             Ok(VerbOutput::List(ListPage {
-                revision: storage.caches.applied(),
+                revision: storage.caches.applied_revision(),
                 items,
                 continue_token: None,
                 remaining_item_count: None,
@@ -68,7 +68,7 @@ fn check_leader(storage: &Storage, lease: &str) -> Result<(), String> {
     let leases = storage.kinds.by_plural("coordination.k8s.io", "leases");
     let lease_object = leases.and_then(|kind| {
         let keys = kind.cache.keys();
-        kind.cache.get(&keys.suffix_of(&keys.object("kube-system", lease)))
+        kind.cache.get(&keys.suffix_of(&keys.object_key("kube-system", lease)))
     });
     lease_object.map(drop).ok_or_else(|| format!("no server has taken the lease kube-system/{lease}"))
 }

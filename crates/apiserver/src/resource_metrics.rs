@@ -56,8 +56,10 @@ async fn get(server: &ServerState, resource: &Resource, auth: &AuthorizedRequest
     server.storage.cache_barrier().await?;
     let not_found = || Status::not_found(&def.group, &def.plural, &attributes.name);
     let keys = kind.cache.keys();
-    let object =
-        kind.cache.get(&keys.suffix_of(&keys.object(&attributes.namespace, &attributes.name))).ok_or_else(not_found)?;
+    let object = kind
+        .cache
+        .get(&keys.suffix_of(&keys.object_key(&attributes.namespace, &attributes.name)))
+        .ok_or_else(not_found)?;
     collect_metrics(server, &kind, vec![object]).await.pop().ok_or_else(not_found)
 }
 
@@ -66,9 +68,9 @@ async fn list(server: &ServerState, resource: &Resource, auth: &AuthorizedReques
     let (kind, attributes) = (measured_kind(&server.storage, resource)?, &auth.attributes);
     server.storage.cache_barrier().await?;
     let selector = Selector::parse(&kind.def, &attributes.label_selector, &attributes.field_selector)?;
-    let snapshot = kind.cache.snapshot(server.storage.caches.applied());
-    let prefix = kind.cache.keys().namespace(Some(auth.namespace()));
-    let items = collect_metrics(server, &kind, snapshot.selected(&prefix, &selector).cloned().collect()).await;
+    let snapshot = kind.cache.snapshot(server.storage.caches.applied_revision());
+    let prefix = kind.cache.keys().namespace_prefix(Some(auth.namespace()));
+    let items = collect_metrics(server, &kind, snapshot.matching_objects(&prefix, &selector).cloned().collect()).await;
     Ok(ListPage { revision: snapshot.revision, items, continue_token: None, remaining_item_count: None })
 }
 

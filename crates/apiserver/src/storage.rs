@@ -6,7 +6,7 @@ mod recovery;
 mod shared_barrier;
 
 use crate::cache::Caches;
-use crate::cache::window::Bounds;
+use crate::cache::window::WindowLimits;
 use crate::error::{from_store_error, retry_later};
 use crate::registry::encryption::Encryptor;
 use crate::registry::kinds::Kinds;
@@ -63,7 +63,7 @@ impl Storage {
         let caches = Arc::new(Caches::new(clock));
         Self {
             store,
-            kinds: Arc::new(Kinds::new(kinds, caches.clone(), encryptor, Bounds::default())),
+            kinds: Arc::new(Kinds::new(kinds, caches.clone(), encryptor, WindowLimits::default())),
             caches,
             custom_kinds: CustomKinds::default(),
             ranges,
@@ -137,7 +137,7 @@ impl Storage {
     pub(crate) async fn wait_for_definitions(&self) -> Result<(), Status> {
         self.cache_barrier().await?;
         let Some(definitions) = self.kinds.by_plural(GROUP, PLURAL) else { return Ok(()) };
-        let last_change = definitions.cache.changed_at();
+        let last_change = definitions.cache.last_change_revision();
         let mut served_revision = self.custom_kinds.revision.subscribe();
         // After a timeout, the request proceeds with the definitions that are already served.
         drop(

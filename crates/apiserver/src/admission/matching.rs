@@ -27,7 +27,8 @@ impl AdmissionPipeline<'_> {
         let matched_resource = if matches_rules(self.resource) {
             self.resource.clone()
         } else {
-            let equivalents = criteria.matches_equivalent.then(|| self.server.storage.kinds.equivalents(self.resource));
+            let equivalents =
+                criteria.matches_equivalent.then(|| self.server.storage.kinds.equivalent_resources(self.resource));
             equivalents?.into_iter().find(matches_rules)?
         };
         self.matches_selectors(criteria, request, obj).then_some(matched_resource)

@@ -43,8 +43,8 @@ impl AdmissionPipeline<'_> {
             .filter(|_| subresource_with_own_kind(self.def, self.subresource).is_none())
     }
 
-    /// Converts the new and the old object to `matched_resource`, the version of the resource that a webhook or policy matches.
-    /// A missing object becomes null.
+    /// Converts the new and the old object to `matched_resource`, the version of the resource that a webhook or policy
+    /// matches. A missing object becomes null.
     ///
     /// # Errors
     /// 500 if the objects cannot be converted.
@@ -58,7 +58,7 @@ impl AdmissionPipeline<'_> {
             return Ok(objects.map(|tree| tree.map(convert).unwrap_or_default()));
         };
         let request_version = self.resource.api_version();
-        let complete_trees = objects.iter().flatten().map(|tree| conversion.complete(&request_version, tree));
+        let complete_trees = objects.iter().flatten().map(|tree| conversion.prepare_for_review(&request_version, tree));
         let complete_trees = complete_trees.collect::<Result<_, _>>().map_err(Status::internal)?;
         let api_version = matched_resource.api_version();
         let converted = Box::pin(self.server.converter.convert_trees(conversion, &api_version, complete_trees)).await;
@@ -77,7 +77,8 @@ impl AdmissionPipeline<'_> {
         self.decode_patched(matched_resource, tree, FieldValidation::Ignore)
     }
 
-    /// Decodes a patched object and sets defaults. `matched_resource` is the version of the resource that the object is in.
+    /// Decodes a patched object and sets defaults. `matched_resource` is the version of the resource that the object is
+    /// in.
     pub(super) fn decode_patched(
         &self,
         matched_resource: &Resource,
@@ -91,8 +92,8 @@ impl AdmissionPipeline<'_> {
         }
     }
 
-    /// Converts `patched` back from the version in `matched_resource`, and replaces `obj` with the result. Returns false if the
-    /// object has not changed.
+    /// Converts `patched` back from the version in `matched_resource`, and replaces `obj` with the result. Returns
+    /// false if the object has not changed.
     ///
     /// # Errors
     /// 500 if the patched object cannot be converted.
@@ -118,7 +119,7 @@ impl AdmissionPipeline<'_> {
         let Some(conversion) = self.conversion_webhook().filter(|_| matched_version != request_version) else {
             return Ok(tree);
         };
-        let complete_tree = conversion.complete(&matched_version, &tree).map_err(Status::internal)?;
+        let complete_tree = conversion.prepare_for_review(&matched_version, &tree).map_err(Status::internal)?;
         let converted =
             Box::pin(self.server.converter.convert_trees(conversion, &request_version, vec![complete_tree])).await;
         let mut tree = converted.map_err(Status::internal)?.pop().unwrap_or_default();

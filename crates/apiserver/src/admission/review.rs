@@ -31,7 +31,8 @@ pub(super) struct ReviewRequest {
 }
 
 impl ReviewRequest {
-    /// Creates the request for a webhook or a policy that matches `matched_resource`, a version of the request's resource.
+    /// Creates the request for a webhook or a policy that matches `matched_resource`, a version of the request's
+    /// resource.
     ///
     /// # Errors
     /// 500 if the objects cannot be converted to that version.

@@ -6,7 +6,7 @@
 use crate::cache::notifier::WatchNotifier;
 use crate::cache::objects::Objects;
 use crate::cache::selector::Selector;
-use crate::cache::window::{Bounds, Change, Window};
+use crate::cache::window::{Change, Window, WindowLimits};
 use crate::registry::keys::Keys;
 use bytes::Bytes;
 use kybern_api::error::Status;
@@ -34,7 +34,7 @@ impl Snapshot {
     }
 
     /// Returns the objects whose key suffix starts with `prefix` and that match a selector.
-    pub fn selected<'a>(&'a self, prefix: &'a str, selector: &'a Selector) -> impl Iterator<Item = &'a Object> {
+    pub fn matching_objects<'a>(&'a self, prefix: &'a str, selector: &'a Selector) -> impl Iterator<Item = &'a Object> {
         let candidates = self.objects.candidates(prefix, None, selector).map(|(_, object)| object);
         candidates.filter(|object| selector.matches(&object.metadata))
     }
@@ -66,7 +66,7 @@ struct State {
     objects: Objects,
     window: Window,
     /// The revision at which the cache was last filled or reset.
-    filled_at: u64,
+    fill_revision: u64,
 }
 
 /// The cache for one stored kind. If several API groups serve the kind from the same storage keys, they share one
@@ -74,7 +74,7 @@ struct State {
 pub struct KindCache {
     keys: Keys,
     indexed_field: Option<usize>,
-    bounds: Bounds,
+    window_limits: WindowLimits,
     state: RwLock<State>,
     /// Revision of the last change. Written while `state` is locked, so that a reader never sees a state older than
     /// this revision.
@@ -94,12 +94,13 @@ impl std::fmt::Debug for KindCache {
 impl KindCache {
     /// Creates an empty cache for the objects under `keys`. `indexed_field` is the position of the selectable field to
     /// index.
-    pub fn new(keys: Keys, indexed_field: Option<usize>, bounds: Bounds) -> Self {
-        let state = State { objects: Objects::new(indexed_field), window: Window::new(0, 0, bounds), filled_at: 0 };
+    pub fn new(keys: Keys, indexed_field: Option<usize>, window_limits: WindowLimits) -> Self {
+        let state =
+            State { objects: Objects::new(indexed_field), window: Window::new(0, 0, window_limits), fill_revision: 0 };
         Self {
             keys,
             indexed_field,
-            bounds,
+            window_limits,
             state: RwLock::new(state),
             last_change_revision: AtomicU64::new(0),
             notifier: WatchNotifier::new(),
@@ -160,7 +161,7 @@ impl KindCache {
 
     fn replace_state(&self, state: &mut State, objects: Objects, revision: u64) {
         state.objects = objects;
-        state.filled_at = revision;
+        state.fill_revision = revision;
         self.restart_window(state, revision);
     }
 
@@ -168,8 +169,8 @@ impl KindCache {
     fn restart_window(&self, state: &mut State, revision: u64) {
         // The new window starts beyond the position of every open watcher, so that no watcher mistakes it for the old
         // window.
-        let first_index = state.window.end() + 1;
-        state.window = Window::new(revision, first_index, self.bounds);
+        let first_index = state.window.end_index() + 1;
+        state.window = Window::new(revision, first_index, self.window_limits);
         self.last_change_revision.store(revision, Ordering::Release);
     }
 
@@ -178,7 +179,7 @@ impl KindCache {
     /// A change to or from an undecodable state has no watch event, so it ends all watches, as in kube-apiserver.
     pub(super) fn apply(&self, changes: impl IntoIterator<Item = (Bytes, StoredValue)>, revision: u64, now: i64) {
         let mut state = self.state.write();
-        if revision <= state.filled_at {
+        if revision <= state.fill_revision {
             return;
         }
         let mut has_gap = false;
@@ -223,7 +224,7 @@ impl KindCache {
             state.objects.undecodable.remove(&suffix);
             state.objects.insert(suffix, object);
         }
-        self.restart_window(&mut state, revision.max(self.changed_at()));
+        self.restart_window(&mut state, revision.max(self.last_change_revision()));
         drop(state);
         self.notifier.notify_all();
     }
@@ -234,7 +235,7 @@ impl KindCache {
     }
 
     /// Returns the revision of the kind's last change.
-    pub fn changed_at(&self) -> u64 {
+    pub fn last_change_revision(&self) -> u64 {
         self.last_change_revision.load(Ordering::Acquire)
     }
 
@@ -247,14 +248,14 @@ impl KindCache {
     /// *before* this call, so that the state contains every change up to it, and possibly later changes to this kind.
     pub fn snapshot(&self, applied_revision: u64) -> Snapshot {
         let state = self.state.read();
-        Snapshot { revision: applied_revision.max(self.changed_at()), objects: state.objects.clone() }
+        Snapshot { revision: applied_revision.max(self.last_change_revision()), objects: state.objects.clone() }
     }
 
     /// Returns the state at an earlier revision, or `None` if the window of recent changes does not reach back that
     /// far.
     pub fn snapshot_at(&self, revision: u64) -> Option<Snapshot> {
         let state = self.state.read();
-        if revision < state.window.base() {
+        if revision < state.window.base_revision() {
             return None;
         }
         let mut objects = state.objects.clone();
@@ -268,8 +269,8 @@ impl KindCache {
     }
 
     /// Returns the oldest revision after which a watch may start.
-    pub fn oldest(&self) -> u64 {
-        self.state.read().window.base()
+    pub fn oldest_revision(&self) -> u64 {
+        self.state.read().window.base_revision()
     }
 
     /// Returns the position in the window of the first change after `revision`, or `None` if that change may have been
@@ -282,8 +283,8 @@ impl KindCache {
     pub(super) fn snapshot_and_position(&self, applied_revision: u64) -> (Snapshot, u64) {
         let state = self.state.read();
         (
-            Snapshot { revision: applied_revision.max(self.changed_at()), objects: state.objects.clone() },
-            state.window.end(),
+            Snapshot { revision: applied_revision.max(self.last_change_revision()), objects: state.objects.clone() },
+            state.window.end_index(),
         )
     }
 

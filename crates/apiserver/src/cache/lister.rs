@@ -12,12 +12,12 @@ impl Lister for Kinds {
 
     fn list(&self, group: &str, resource: &str, namespace: Option<&str>) -> Vec<Object> {
         let Some(kind) = self.by_plural(group, resource) else { return Vec::new() };
-        let prefix = kind.cache.keys().namespace(namespace);
+        let prefix = kind.cache.keys().namespace_prefix(namespace);
         // Only the objects are used, so the snapshot's revision does not matter.
         kind.cache.snapshot(0).range(&prefix, None).map(|(_, o)| o.clone()).collect()
     }
 
     fn last_revision(&self, group: &str, resource: &str) -> u64 {
-        self.changed_at(group, resource)
+        self.last_change_revision(group, resource)
     }
 }

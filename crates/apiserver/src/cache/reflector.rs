@@ -1,7 +1,7 @@
 //! A task that watches the store and keeps all caches up to date.
 
 use crate::cache::kind::{KindCache, StoredValue};
-use crate::cache::window::Bounds;
+use crate::cache::window::WindowLimits;
 use crate::registry::keys::{ROOT, resource_prefix};
 use arc_swap::ArcSwap;
 use bytes::Bytes;
@@ -41,7 +41,7 @@ impl PastRevisions {
     /// Records the revision at `now`. Returns the newest recorded revision that is older than the age limit for a
     /// cache's window of recent changes.
     fn add(&mut self, now: i64, revision: u64) -> Option<u64> {
-        let is_expired = |sample: &(i64, u64)| now - sample.0 > Bounds::default().max_age_seconds;
+        let is_expired = |sample: &(i64, u64)| now - sample.0 > WindowLimits::default().max_age_seconds;
         self.0.push_back((now, revision));
         while self.0.get(1).is_some_and(is_expired) {
             self.0.pop_front();
@@ -53,14 +53,14 @@ impl PastRevisions {
 /// The caches of all kinds, and the revision that all of them have reached.
 pub struct Caches {
     table: ArcSwap<CachesByPrefix>,
-    applied: watch::Sender<u64>,
+    applied_revision: watch::Sender<u64>,
     oldest_listable_revision: AtomicU64,
     clock: Arc<dyn Clock>,
 }
 
 impl std::fmt::Debug for Caches {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Caches").field("applied", &*self.applied.borrow()).finish_non_exhaustive()
+        f.debug_struct("Caches").field("applied", &*self.applied_revision.borrow()).finish_non_exhaustive()
     }
 }
 
@@ -69,7 +69,7 @@ impl Caches {
     pub fn new(clock: Arc<dyn Clock>) -> Self {
         Self {
             table: ArcSwap::default(),
-            applied: watch::Sender::new(0),
+            applied_revision: watch::Sender::new(0),
             oldest_listable_revision: AtomicU64::new(0),
             clock,
         }
@@ -107,8 +107,8 @@ impl Caches {
     }
 
     /// Returns the revision up to which all caches are complete.
-    pub fn applied(&self) -> u64 {
-        *self.applied.borrow()
+    pub fn applied_revision(&self) -> u64 {
+        *self.applied_revision.borrow()
     }
 
     /// Returns the oldest revision whose state may be listed. The cache of a kind that rarely changes could serve older
@@ -119,7 +119,7 @@ impl Caches {
 
     /// Waits until all caches are complete up to `revision`. Returns false if that takes longer than `timeout`.
     pub async fn wait_applied(&self, revision: u64, timeout: Duration) -> bool {
-        if self.applied() >= revision {
+        if self.applied_revision() >= revision {
             return true;
         }
         tokio::time::timeout(timeout, self.wait_until_applied(revision)).await.is_ok()
@@ -128,7 +128,7 @@ impl Caches {
     /// Waits until all caches are complete up to `revision`.
     pub async fn wait_until_applied(&self, revision: u64) {
         // The sender is a field of `self`, so this cannot fail.
-        self.applied.subscribe().wait_for(|r| *r >= revision).await.ok();
+        self.applied_revision.subscribe().wait_for(|r| *r >= revision).await.ok();
     }
 
     /// Applies all changes after the revision `loaded_revision` until the store stops. Reloads the caches if the watch
@@ -136,19 +136,19 @@ impl Caches {
     pub async fn run(&self, store: Arc<dyn Store>, loaded_revision: u64) {
         let (store, mut loaded_revision) = (store.as_ref(), Some(loaded_revision));
         let start = move || {
-            let start_revision = loaded_revision.take().unwrap_or_else(|| self.fill(store.view().as_ref()));
-            self.follow_until_stopped(store, start_revision)
+            let start_revision = loaded_revision.take().unwrap_or_else(|| self.fill_all(store.view().as_ref()));
+            self.apply_changes_until_stopped(store, start_revision)
         };
         restart_on_panic("watch-cache", start).await;
     }
 
-    async fn follow_until_stopped(&self, store: &dyn Store, mut start_revision: u64) {
+    async fn apply_changes_until_stopped(&self, store: &dyn Store, mut start_revision: u64) {
         loop {
-            match self.follow(store, start_revision).await {
+            match self.apply_changes(store, start_revision).await {
                 Error::Stopped => return,
                 error => tracing::debug!(%error, "the watch of the store fell behind; reloading the caches"),
             }
-            start_revision = self.fill(store.view().as_ref());
+            start_revision = self.fill_all(store.view().as_ref());
         }
     }
 
@@ -156,22 +156,22 @@ impl Caches {
     /// store's history, so that clients can resume their watches after a server restart. Falls back to the current
     /// revision if the oldest one is unavailable.
     pub fn load(&self, store: &dyn Store) -> u64 {
-        self.fill(store.view_at(store.oldest()).unwrap_or_else(|_| store.view()).as_ref())
+        self.fill_all(store.view_at(store.oldest()).unwrap_or_else(|_| store.view()).as_ref())
     }
 
     /// Fills all caches from a view of the store and returns the view's revision. After the reflector has fallen
     /// behind, pass the current view, not the oldest, for two reasons: under load, the next commit would drop the
     /// oldest revision, and clients have already been served newer state.
-    fn fill(&self, view: &dyn View) -> u64 {
+    fn fill_all(&self, view: &dyn View) -> u64 {
         let revision = view.revision();
         for entry in self.table.load().values() {
             entry.cache.reset(decoded_objects(&entry.cache, entry.decoder.as_ref(), view), revision);
         }
-        self.applied.send_replace(revision);
+        self.applied_revision.send_replace(revision);
         revision
     }
 
-    async fn follow(&self, store: &dyn Store, start_revision: u64) -> Error {
+    async fn apply_changes(&self, store: &dyn Store, start_revision: u64) -> Error {
         let mut watch = match store.watch(Bytes::from_static(ROOT), start_revision + 1) {
             Ok(w) => w,
             // There was no write after `start_revision`, so watch from the next write (which revision 0 requests). If a
@@ -208,7 +208,7 @@ impl Caches {
                 }
                 last_pruned = now;
             }
-            self.applied.send_if_modified(|applied_revision| {
+            self.applied_revision.send_if_modified(|applied_revision| {
                 let advanced = revision > *applied_revision;
                 *applied_revision = revision.max(*applied_revision);
                 advanced
@@ -303,18 +303,18 @@ mod tests {
         }
         let newest_revision = store.view().revision();
         let caches = Caches::new(Arc::new(SystemClock::default()));
-        let pods = Arc::new(KindCache::new(Keys::new("", "pods", true), None, Bounds::default()));
+        let pods = Arc::new(KindCache::new(Keys::new("", "pods", true), None, WindowLimits::default()));
         caches.add(pods.clone(), Arc::new(NoopDecoder));
         caches.load(store.as_ref());
-        assert!(pods.oldest() < newest_revision, "clients can resume their watches after a restart");
-        let mut applied = caches.applied.subscribe();
+        assert!(pods.oldest_revision() < newest_revision, "clients can resume their watches after a restart");
+        let mut applied = caches.applied_revision.subscribe();
         tokio::select! {
             biased;
             // The store has already dropped the changes that followed revision 1.
             () = caches.run(store.clone(), 1) => panic!("the store has not stopped"),
             changed = applied.changed() => changed.expect("the caches still exist"),
         }
-        assert_eq!((pods.oldest(), caches.applied()), (newest_revision, newest_revision));
+        assert_eq!((pods.oldest_revision(), caches.applied_revision()), (newest_revision, newest_revision));
     }
 
     /// Panics on the value `bad`.
@@ -348,13 +348,13 @@ mod tests {
     async fn reflect_pods(values: [&'static str; 2], should_panic: bool) -> Arc<KindCache> {
         let (store, clock) = (MemoryStore::with_retention(Retention::default()), Arc::new(PanickingClock::default()));
         let caches = Caches::new(clock.clone());
-        let pods = Arc::new(KindCache::new(Keys::new("", "pods", true), None, Bounds::default()));
+        let pods = Arc::new(KindCache::new(Keys::new("", "pods", true), None, WindowLimits::default()));
         caches.add(pods.clone(), Arc::new(PanickingDecoder));
         let loaded_revision = caches.load(store.as_ref());
         let write_pods = async {
             clock.should_panic.store(should_panic, Ordering::Relaxed);
             for (name, value) in ["a", "b"].into_iter().zip(values) {
-                let key = pods.keys().object("default", name);
+                let key = pods.keys().object_key("default", name);
                 let put = Op::Put { key, value: value.into(), revision_offset: None, lease: 0, ttl: None };
                 store.txn(Txn { ops: vec![put], ..Txn::default() }).await.expect("written");
                 caches.wait_until_applied(store.view().revision()).await;

@@ -70,7 +70,7 @@ pub struct Watcher {
     cache: Arc<KindCache>,
     subscription: Arc<Subscription>,
     options: WatcherOptions,
-    initial: Option<InitialObjects>,
+    initial_objects: Option<InitialObjects>,
     position: u64,
     start_revision: u64,
     delivered_revision: u64,
@@ -104,9 +104,9 @@ impl Watcher {
     /// Starts a watch on `cache`. If the start revision is older than the window, the first call to `next` fails.
     pub fn open(caches: Arc<Caches>, cache: Arc<KindCache>, start: WatchStart, options: WatcherOptions) -> Self {
         let mut start_error = None;
-        let (initial, position, start_revision) = match start {
+        let (initial_objects, position, start_revision) = match start {
             WatchStart::Snapshot(with_objects) => {
-                let (snapshot, position) = cache.snapshot_and_position(caches.applied());
+                let (snapshot, position) = cache.snapshot_and_position(caches.applied_revision());
                 let revision = snapshot.revision;
                 let next_suffix = Some(Bytes::copy_from_slice(options.prefix.as_bytes()));
                 (with_objects.then_some(InitialObjects { snapshot, next_suffix }), position, revision)
@@ -114,7 +114,7 @@ impl Watcher {
             WatchStart::After(revision) => {
                 let position = cache.position_after(revision);
                 if position.is_none() {
-                    start_error = Some(too_old(revision, cache.oldest()));
+                    start_error = Some(too_old(revision, cache.oldest_revision()));
                 }
                 (None, position.unwrap_or_default(), revision)
             }
@@ -126,7 +126,7 @@ impl Watcher {
             cache,
             subscription,
             options,
-            initial,
+            initial_objects,
             position,
             start_revision,
             delivered_revision: start_revision,
@@ -148,7 +148,7 @@ impl Watcher {
             return Err(status);
         }
         loop {
-            if self.initial.is_some() {
+            if self.initial_objects.is_some() {
                 self.take_initial(out);
                 return Ok(true);
             }
@@ -173,7 +173,7 @@ impl Watcher {
                 () = self.cache.closed() => return Ok(false),
                 () = timer.as_mut() => {
                     if wants_bookmark {
-                        self.bookmark(out)?;
+                        self.send_bookmark(out)?;
                     }
                     return Ok(wants_bookmark);
                 }
@@ -182,7 +182,7 @@ impl Watcher {
     }
 
     fn take_initial(&mut self, out: &mut Vec<WatcherEvent>) {
-        let Some(mut initial) = self.initial.take() else { return };
+        let Some(mut initial) = self.initial_objects.take() else { return };
         let start = initial.next_suffix.take();
         let WatcherOptions { prefix, selector, .. } = &self.options;
         let candidates = initial.snapshot.objects.candidates(prefix, start.as_deref(), selector);
@@ -196,7 +196,7 @@ impl Watcher {
             }
         }
         if initial.next_suffix.is_some() {
-            self.initial = Some(initial);
+            self.initial_objects = Some(initial);
         } else if self.options.initial_events_end {
             let ends_initial_events = true;
             out.push(WatcherEvent::Bookmark(initial.snapshot.revision, ends_initial_events));
@@ -207,7 +207,7 @@ impl Watcher {
         loop {
             let mut changes = std::mem::take(&mut self.change_buffer);
             if !self.cache.read(self.position, BATCH_SIZE, &mut changes) {
-                return Err(too_old(self.delivered_revision, self.cache.oldest()));
+                return Err(too_old(self.delivered_revision, self.cache.oldest_revision()));
             }
             let is_last_batch = changes.len() < BATCH_SIZE;
             self.position += changes.len() as u64;
@@ -230,8 +230,8 @@ impl Watcher {
 
     /// Delivers the pending changes, or, if there are none, a bookmark with the revision that all caches have reached.
     /// A bookmark is unnecessary after a change, which carries a revision too.
-    fn bookmark(&mut self, out: &mut Vec<WatcherEvent>) -> Result<(), Status> {
-        let applied_revision = self.caches.applied();
+    fn send_bookmark(&mut self, out: &mut Vec<WatcherEvent>) -> Result<(), Status> {
+        let applied_revision = self.caches.applied_revision();
         self.take_changes(out)?;
         let final_bookmark_at = self.options.deadline - FINAL_BOOKMARK_MARGIN;
         self.final_bookmark_sent = self.next_bookmark_at >= final_bookmark_at;

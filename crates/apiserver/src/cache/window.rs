@@ -28,9 +28,9 @@ pub struct Change {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FrameKey {
     /// The event type that the watcher sees.
-    pub kind: EventType,
+    pub event_type: EventType,
     /// Index of the requested resource (two API groups may share the same stored objects).
-    pub resource: u32,
+    pub kind_id: u32,
     /// Index of the served version.
     pub version: u8,
     /// The representation (object, Table or PartialObjectMetadata) and its media type, as numbered by the
@@ -73,14 +73,14 @@ impl Change {
 
 /// The size and age limits for a window of recent changes.
 #[derive(Debug, Clone, Copy)]
-pub struct Bounds {
+pub struct WindowLimits {
     /// Maximum total size of the changes in bytes.
     pub max_bytes: usize,
     /// Maximum age of a change in seconds.
     pub max_age_seconds: i64,
 }
 
-impl Default for Bounds {
+impl Default for WindowLimits {
     /// 32 MiB and five minutes, like the store's history.
     fn default() -> Self {
         Self { max_bytes: 32 << 20, max_age_seconds: 300 }
@@ -91,31 +91,32 @@ impl Default for Bounds {
 /// watchers encode the changes again. This avoids holding five minutes of changes in memory twice.
 const MAX_CHANGES_WITH_FRAMES: usize = 256;
 
-/// The changes after the revision `base`, oldest first. Each change has an index, and indexes are never reused.
+/// The changes after the revision `base_revision`, oldest first. Each change has an index, and indexes are never
+/// reused.
 #[derive(Debug)]
 pub struct Window {
     /// Each change with the time at which it was added, in seconds.
     changes: VecDeque<(i64, Arc<Change>)>,
     first_index: u64,
-    base: u64,
+    base_revision: u64,
     bytes: usize,
-    bounds: Bounds,
+    limits: WindowLimits,
 }
 
 impl Window {
-    /// Creates an empty window that starts at the revision `base`. `first_index` is the index that its first change
-    /// will get.
-    pub fn new(base: u64, first_index: u64, bounds: Bounds) -> Self {
-        Self { changes: VecDeque::new(), first_index, base, bytes: 0, bounds }
+    /// Creates an empty window that starts at the revision `base_revision`. `first_index` is the index that its first
+    /// change will get.
+    pub fn new(base_revision: u64, first_index: u64, limits: WindowLimits) -> Self {
+        Self { changes: VecDeque::new(), first_index, base_revision, bytes: 0, limits }
     }
 
     /// Returns the revision after which all changes are in the window.
-    pub fn base(&self) -> u64 {
-        self.base
+    pub fn base_revision(&self) -> u64 {
+        self.base_revision
     }
 
     /// Returns the index that the next change will get.
-    pub fn end(&self) -> u64 {
+    pub fn end_index(&self) -> u64 {
         self.first_index + self.changes.len() as u64
     }
 
@@ -133,11 +134,11 @@ impl Window {
     /// Drops the oldest changes until the window is within its limits.
     pub fn drop_old_changes(&mut self, now: i64) {
         while let Some((added_at, oldest)) = self.changes.front() {
-            if self.bytes <= self.bounds.max_bytes && now - added_at <= self.bounds.max_age_seconds {
+            if self.bytes <= self.limits.max_bytes && now - added_at <= self.limits.max_age_seconds {
                 break;
             }
             self.bytes -= oldest.approximate_size();
-            self.base = oldest.revision;
+            self.base_revision = oldest.revision;
             self.changes.pop_front();
             self.first_index += 1;
         }
@@ -145,7 +146,7 @@ impl Window {
 
     /// Returns the index of the first change after `revision`, or `None` if it may have been dropped.
     pub fn index_after(&self, revision: u64) -> Option<u64> {
-        (revision >= self.base)
+        (revision >= self.base_revision)
             .then(|| self.first_index + self.changes.partition_point(|(_, c)| c.revision <= revision) as u64)
     }
 
@@ -172,11 +173,11 @@ mod tests {
 
     #[test]
     fn drops_changes_by_age_and_reports_them_as_gone() {
-        let mut window = Window::new(10, 0, Bounds { max_bytes: 1 << 20, max_age_seconds: 300 });
+        let mut window = Window::new(10, 0, WindowLimits { max_bytes: 1 << 20, max_age_seconds: 300 });
         for (revision, now) in [(11, 0), (15, 100), (20, 350)] {
             window.push(change(revision), now);
         }
-        assert_eq!(window.base(), 11, "the change at second 0 is too old at second 350");
+        assert_eq!(window.base_revision(), 11, "the change at second 0 is too old at second 350");
         assert_eq!(window.index_after(10), None);
         assert_eq!(window.index_after(11), Some(1));
         assert_eq!(window.index_after(15), Some(2));
@@ -189,39 +190,39 @@ mod tests {
 
     #[test]
     fn drops_old_changes_without_a_new_change() {
-        let mut window = Window::new(10, 0, Bounds { max_bytes: 1 << 20, max_age_seconds: 300 });
+        let mut window = Window::new(10, 0, WindowLimits { max_bytes: 1 << 20, max_age_seconds: 300 });
         window.push(change(11), 0);
         window.drop_old_changes(300);
-        assert_eq!(window.base(), 10);
+        assert_eq!(window.base_revision(), 10);
         window.drop_old_changes(301);
-        assert_eq!((window.base(), window.end(), window.index_after(11)), (11, 1, Some(1)));
+        assert_eq!((window.base_revision(), window.end_index(), window.index_after(11)), (11, 1, Some(1)));
     }
 
     #[test]
     fn drops_changes_by_size() {
-        let mut window = Window::new(0, 0, Bounds { max_bytes: 600, max_age_seconds: 300 });
+        let mut window = Window::new(0, 0, WindowLimits { max_bytes: 600, max_age_seconds: 300 });
         for revision in 1..=5 {
             window.push(change(revision), 0);
         }
-        assert_eq!((window.base(), window.end()), (3, 5));
+        assert_eq!((window.base_revision(), window.end_index()), (3, 5));
     }
 
     #[test]
     fn a_frame_is_built_once() {
         let recent_change = change(1);
-        let key = FrameKey { kind: EventType::Added, resource: 0, version: 0, representation: 0 };
+        let key = FrameKey { event_type: EventType::Added, kind_id: 0, version: 0, representation: 0 };
         let first = recent_change.frame(key, || Bytes::from_static(b"x"));
         assert_eq!(recent_change.frame(key, || unreachable!("already built")), first);
     }
 
     #[test]
     fn frames_of_old_changes_are_not_cached() {
-        let mut window = Window::new(0, 0, Bounds::default());
+        let mut window = Window::new(0, 0, WindowLimits::default());
         for revision in 0..=MAX_CHANGES_WITH_FRAMES as u64 {
             window.push(change(revision + 1), 0);
         }
         let oldest_change = &window.changes[0].1;
-        let key = FrameKey { kind: EventType::Added, resource: 0, version: 0, representation: 0 };
+        let key = FrameKey { event_type: EventType::Added, kind_id: 0, version: 0, representation: 0 };
         for frame in [Bytes::from_static(b"first"), Bytes::from_static(b"second")] {
             assert_eq!(oldest_change.frame(key, || frame.clone()), frame);
         }

@@ -19,14 +19,14 @@ const OVERHEAD: usize = 512;
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) struct Key {
     /// The unique number that this server has assigned to the kind. It changes when the kind's definition changes.
-    kind: u32,
+    kind_id: u32,
     revision: u64,
     uid: SmolStr,
 }
 
 impl Key {
     pub(super) fn new(resource: &Resource, object: &Object) -> Self {
-        Self { kind: resource.kind.number, revision: object.revision, uid: object.metadata.uid.clone() }
+        Self { kind_id: resource.kind.id, revision: object.revision, uid: object.metadata.uid.clone() }
     }
 }
 
@@ -39,7 +39,7 @@ struct State {
     recent: HashMap<Key, Object>,
     recent_bytes: usize,
     older: HashMap<Key, Object>,
-    pending: HashMap<Key, Arc<Call>>,
+    pending: HashMap<Key, Arc<PendingConversion>>,
 }
 
 impl State {
@@ -64,12 +64,12 @@ impl State {
 
 /// A conversion in progress, which other requests may wait for.
 #[derive(Debug, Default)]
-pub(super) struct Call {
+pub(super) struct PendingConversion {
     done: CancellationToken,
     failure: OnceLock<Status>,
 }
 
-impl Call {
+impl PendingConversion {
     /// Waits for the call to finish. Its objects are then in the cache, unless they have already been evicted.
     ///
     /// # Errors
@@ -84,16 +84,16 @@ impl Call {
 /// waiting requests convert the objects themselves.
 pub(super) struct Claim<'c> {
     cache: &'c ConversionCache,
-    call: Arc<Call>,
+    call: Arc<PendingConversion>,
     keys: Vec<Key>,
     indexes: Vec<usize>,
-    other_call: Option<Arc<Call>>,
+    other_call: Option<Arc<PendingConversion>>,
 }
 
 impl ConversionCache {
     /// Fills `converted` from the cache, and claims the missing objects that no other request is converting.
     pub(super) fn claim(&self, keys: &[Key], converted: &mut [Option<Object>]) -> Claim<'_> {
-        let call = Arc::<Call>::default();
+        let call = Arc::<PendingConversion>::default();
         let mut claim = Claim { cache: self, call, keys: Vec::new(), indexes: Vec::new(), other_call: None };
         let mut state = self.0.lock();
         for (index, (key, slot)) in keys.iter().zip(converted).enumerate().filter(|(_, (_, slot))| slot.is_none()) {
@@ -122,7 +122,7 @@ impl Claim<'_> {
     }
 
     /// Returns another request's call that converts some of the remaining objects.
-    pub(super) fn other_call(&self) -> Option<Arc<Call>> {
+    pub(super) fn other_call(&self) -> Option<Arc<PendingConversion>> {
         self.other_call.clone()
     }
 
@@ -162,7 +162,7 @@ mod tests {
     use bytes::Bytes;
 
     fn key(revision: u64) -> Key {
-        Key { kind: 1, revision, uid: "u".into() }
+        Key { kind_id: 1, revision, uid: "u".into() }
     }
 
     fn object(revision: u64, size: usize) -> Object {

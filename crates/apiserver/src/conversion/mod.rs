@@ -101,7 +101,8 @@ impl Converter {
         resource: &Resource,
         objects: Vec<Object>,
     ) -> Result<Vec<Object>, Status> {
-        let (Some(conversion), Some(storage)) = (&resource.kind.conversion, resource.kind.decoder.custom()) else {
+        let (Some(conversion), Some(storage)) = (&resource.kind.conversion, resource.kind.decoder.custom_storage())
+        else {
             return Ok(objects);
         };
         let is_storage_version = resource.api_version() == storage.api_version();

@@ -78,7 +78,7 @@ impl WatchConversion {
             return Ok(());
         }
         let mut converted = self.converter.convert_objects(&self.resource, stored_objects).await?.into_iter();
-        let selected = std::mem::take(events).into_iter().filter_map(|event| self.select(event, &mut converted));
+        let selected = std::mem::take(events).into_iter().filter_map(|event| self.filter_event(event, &mut converted));
         *events = selected.collect();
         Ok(())
     }
@@ -96,7 +96,7 @@ impl WatchConversion {
 
     /// Returns the event for this watch, or `None` if it does not match. Takes the event's objects from
     /// `converted`.
-    fn select(&self, event: WatcherEvent, converted: &mut impl Iterator<Item = Object>) -> Option<WatcherEvent> {
+    fn filter_event(&self, event: WatcherEvent, converted: &mut impl Iterator<Item = Object>) -> Option<WatcherEvent> {
         match event {
             WatcherEvent::Initial(_) => {
                 converted.next().filter(|object| self.selector.matches(&object.metadata)).map(WatcherEvent::Initial)

@@ -35,7 +35,7 @@ impl Conversion {
     ///
     /// # Errors
     /// If the CRD no longer declares the object's version.
-    pub(crate) fn complete(&self, api_version: &str, tree: &Value) -> Result<Value, String> {
+    pub(crate) fn prepare_for_review(&self, api_version: &str, tree: &Value) -> Result<Value, String> {
         let mut tree = tree.clone();
         codec::expand_managed_fields(&mut tree);
         if tree.get("apiVersion").is_none() {

@@ -63,8 +63,8 @@ fn endpoint_slices(kinds: &Kinds, service: &Object) -> Result<Vec<EndpointSlice>
     let labels = format!("{SERVICE_NAME_LABEL}={}", service.metadata.name);
     let selector = Selector::parse(&kind.def, &labels, "")?;
     let snapshot = kind.cache.snapshot(0);
-    let prefix = kind.cache.keys().namespace(Some(&service.metadata.namespace));
-    snapshot.selected(&prefix, &selector).map(deserialize_object).collect()
+    let prefix = kind.cache.keys().namespace_prefix(Some(&service.metadata.namespace));
+    snapshot.matching_objects(&prefix, &selector).map(deserialize_object).collect()
 }
 
 /// Returns the name of the requested port, because EndpointSlices identify ports by name.

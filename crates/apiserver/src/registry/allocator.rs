@@ -61,12 +61,17 @@ impl<'a> Owner<'a> {
     ///
     /// # Errors
     /// When the IPAddress resource is not served.
-    pub(super) fn key(&self, storage: &Storage, request: &AllocationRequest, value: &str) -> Result<Bytes, Status> {
+    pub(super) fn allocation_key(
+        &self,
+        storage: &Storage,
+        request: &AllocationRequest,
+        value: &str,
+    ) -> Result<Bytes, Status> {
         match request.pool {
             Pool::NodePort => Ok(node_port_key(request, value)),
             Pool::ServiceAddress => {
                 let kind = storage.kinds.by_plural(GROUP, IP_ADDRESSES);
-                kind.map(|k| k.cache.keys().object("", value)).ok_or_else(ip_addresses_not_served)
+                kind.map(|k| k.cache.keys().object_key("", value)).ok_or_else(ip_addresses_not_served)
             }
         }
     }
@@ -75,13 +80,13 @@ impl<'a> Owner<'a> {
     ///
     /// # Errors
     /// When the IPAddress resource is not served.
-    pub(super) fn allocate(
+    pub(super) fn allocation_op(
         &self,
         server: &ServerState,
         request: &AllocationRequest,
         value: &str,
     ) -> Result<Op, Status> {
-        let key = self.key(&server.storage, request, value)?;
+        let key = self.allocation_key(&server.storage, request, value)?;
         if request.pool == Pool::NodePort {
             return Ok(Op::Put {
                 key,
@@ -112,7 +117,7 @@ impl<'a> Owner<'a> {
     fn allocated_keys(&self, storage: &Storage, requests: &[AllocationRequest]) -> Vec<Bytes> {
         let view = storage.store.view();
         let owned_key = |request: &AllocationRequest| {
-            let key = self.key(storage, request, request.value.as_ref()?).ok()?;
+            let key = self.allocation_key(storage, request, request.value.as_ref()?).ok()?;
             view.get(&key).filter(|entry| self.owns(request.pool, entry)).map(|_| key)
         };
         requests.iter().filter_map(owned_key).collect()
@@ -131,7 +136,7 @@ pub fn imported_allocations(service: &Value, ids: &dyn IdGenerator, now: jiff::T
             Pool::NodePort => (node_port_key(&request, value), owner.namespaced_name().into(), None),
             Pool::ServiceAddress => {
                 let encoded = codec::encode(addresses, &owner.ip_address(&request, value, ids.uid(), now));
-                let key = Keys::new(GROUP, IP_ADDRESSES, addresses.namespaced()).object("", value);
+                let key = Keys::new(GROUP, IP_ADDRESSES, addresses.namespaced()).object_key("", value);
                 (key, encoded.bytes, Some(encoded.revision_offset))
             }
         };
@@ -152,8 +157,8 @@ fn ip_addresses_not_served() -> Status {
 #[derive(Debug)]
 pub struct Allocations<'a> {
     owner: Owner<'a>,
-    allocate: Vec<AllocationRequest>,
-    release: Vec<Bytes>,
+    to_allocate: Vec<AllocationRequest>,
+    to_release: Vec<Bytes>,
 }
 
 impl<'a> Allocations<'a> {
@@ -165,27 +170,27 @@ impl<'a> Allocations<'a> {
     /// Returns the allocations and releases for an update from `old` to `obj`.
     pub fn for_update(storage: &Storage, def: &'a KindDef, obj: &Value, old: &Value) -> Self {
         let owner = Owner::of(def, obj);
-        let (mut old_requests, mut allocate) =
+        let (mut old_requests, mut to_allocate) =
             (def.strategy.allocation_requests(old), def.strategy.allocation_requests(obj));
         let is_same =
             |a: &AllocationRequest, b: &AllocationRequest| a.pool == b.pool && a.class == b.class && a.value == b.value;
         let unchanged: Vec<AllocationRequest> = old_requests
-            .extract_if(.., |old_request| allocate.iter().any(|new_request| is_same(old_request, new_request)))
+            .extract_if(.., |old_request| to_allocate.iter().any(|new_request| is_same(old_request, new_request)))
             .collect();
-        allocate.retain(|new_request| {
+        to_allocate.retain(|new_request| {
             new_request.value.is_none() || !unchanged.iter().any(|kept| is_same(kept, new_request))
         });
-        let release = owner.allocated_keys(storage, &old_requests);
-        Self { owner, allocate, release }
+        let to_release = owner.allocated_keys(storage, &old_requests);
+        Self { owner, to_allocate, to_release }
     }
 
     /// Returns true if the write allocates no value, so `assign_values` would leave the object unchanged.
     pub fn allocates_nothing(&self) -> bool {
-        self.allocate.is_empty()
+        self.to_allocate.is_empty()
     }
 
     /// Returns the operations that release everything a deleted object holds.
-    pub fn release(storage: &Storage, def: &KindDef, old: &Value) -> Vec<Op> {
+    pub fn release_ops(storage: &Storage, def: &KindDef, old: &Value) -> Vec<Op> {
         let requests = def.strategy.allocation_requests(old);
         Owner::of(def, old).allocated_keys(storage, &requests).into_iter().map(Op::Delete).collect()
     }
@@ -208,7 +213,7 @@ impl<'a> Allocations<'a> {
     ///
     /// # Errors
     /// The same errors as [`Self::assign_values`], and 422 if the object requests a value that is already allocated.
-    pub async fn preview(&self, server: &ServerState, obj: &mut Value) -> Result<(), Status> {
+    pub async fn preview_values(&self, server: &ServerState, obj: &mut Value) -> Result<(), Status> {
         let (guards, _) = self.assign_values(server, obj).await?;
         if self.check_not_allocated(server, &guards, obj).is_err() {
             // Another server may have just released the value, so catch up with the cluster and check again.
@@ -232,19 +237,19 @@ impl<'a> Allocations<'a> {
 
     fn choose_values(&self, server: &ServerState, obj: &mut Value) -> Result<(Vec<Guard>, Vec<Op>), Status> {
         let view = server.storage.store.view();
-        let (mut guards, mut range_guards) = (Vec::with_capacity(self.allocate.len()), Vec::new());
-        let mut ops: Vec<Op> = self.release.iter().cloned().map(Op::Delete).collect();
-        for request in &self.allocate {
+        let (mut guards, mut range_guards) = (Vec::with_capacity(self.to_allocate.len()), Vec::new());
+        let mut ops: Vec<Op> = self.to_release.iter().cloned().map(Op::Delete).collect();
+        for request in &self.to_allocate {
             let allocatable_ranges =
                 ranges::allocatable_ranges(&server.storage.ranges, &server.storage.kinds, view.as_ref(), request);
             let (value, guard) = match &request.value {
                 Some(value) => (value.clone(), self.range_guard_for(&allocatable_ranges, request, value, obj)?),
-                None => self.find_free(server, view.as_ref(), allocatable_ranges, request, &guards)?,
+                None => self.find_free_value(server, view.as_ref(), allocatable_ranges, request, &guards)?,
             };
-            guards.push(Guard::Absent(self.owner.key(&server.storage, request, &value)?));
+            guards.push(Guard::Absent(self.owner.allocation_key(&server.storage, request, &value)?));
             range_guards.extend(guard);
             set_value(obj, request, &value);
-            ops.push(self.owner.allocate(server, request, &value)?);
+            ops.push(self.owner.allocation_op(server, request, &value)?);
         }
         // The guards on the ranges come last, so that every other guard has the same index as its request.
         guards.append(&mut range_guards);
@@ -258,7 +263,7 @@ impl<'a> Allocations<'a> {
     /// 422 if the object requested this value.
     pub fn handle_failed_guard(&self, index: usize, obj: &Value) -> Result<(), Status> {
         let Some((request, value)) =
-            self.allocate.get(index).and_then(|request| Some((request, request.value.as_ref()?)))
+            self.to_allocate.get(index).and_then(|request| Some((request, request.value.as_ref()?)))
         else {
             return Ok(());
         };
@@ -266,7 +271,7 @@ impl<'a> Allocations<'a> {
             Pool::NodePort => "port",
             Pool::ServiceAddress => "IP",
         };
-        Err(self.invalid(request, value, obj, &format!("provided {value_kind} is already allocated")))
+        Err(self.invalid_value_error(request, value, obj, &format!("provided {value_kind} is already allocated")))
     }
 
     fn range_guard_for(
@@ -285,12 +290,12 @@ impl<'a> Allocations<'a> {
             }
             _ => "the provided network does not match the current range".to_owned(),
         };
-        Err(self.invalid(request, value, obj, &reason))
+        Err(self.invalid_value_error(request, value, obj, &reason))
     }
 
     /// Returns a free value. In each range, the search starts at a random position in the part for dynamic allocation,
     /// and then moves on to the part that is reserved for explicitly requested values.
-    fn find_free(
+    fn find_free_value(
         &self,
         server: &ServerState,
         view: &dyn View,
@@ -299,13 +304,13 @@ impl<'a> Allocations<'a> {
         already_chosen: &[Guard],
     ) -> Result<(SmolStr, Option<Guard>), Status> {
         for (range, guard) in allocatable_ranges {
-            let reserved_size = range.reserved();
+            let reserved_size = range.reserved_size();
             let dynamic_size = range.size() - reserved_size;
             let start = random_below(server, dynamic_size);
             let candidates =
                 (0..dynamic_size).map(|i| reserved_size + (start + i) % dynamic_size).chain((0..reserved_size).rev());
-            for value in candidates.map(|index| range.value(index)) {
-                let key = self.owner.key(&server.storage, request, &value)?;
+            for value in candidates.map(|index| range.value_at(index)) {
+                let key = self.owner.allocation_key(&server.storage, request, &value)?;
                 if view.get(&key).is_none() && !already_chosen.iter().any(|g| *g.key() == key) {
                     return Ok((value, guard));
                 }
@@ -320,7 +325,7 @@ impl<'a> Allocations<'a> {
 
     /// Returns the 422 error for a requested value that cannot be allocated. For an address, the error shows the whole
     /// list of addresses in `obj`, as Kubernetes does.
-    fn invalid(&self, request: &AllocationRequest, value: &str, obj: &Value, reason: &str) -> Status {
+    fn invalid_value_error(&self, request: &AllocationRequest, value: &str, obj: &Value, reason: &str) -> Status {
         let pointer = request.pointers.last().map(String::as_str).unwrap_or_default();
         let (pointer, reason) = match request.pool {
             Pool::NodePort => (pointer, reason.to_owned()),

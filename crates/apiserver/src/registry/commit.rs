@@ -13,7 +13,7 @@ use kybern_raftstore::store::Error as StoreError;
 
 /// The precondition of a write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Expect {
+pub enum Precondition {
     /// The key does not exist.
     Absent,
     /// The object still has the revision that was read.
@@ -35,7 +35,7 @@ pub struct Proposal {
     /// The object's key.
     pub key: Bytes,
     /// The precondition for the object's key.
-    pub expect: Expect,
+    pub precondition: Precondition,
     /// The change.
     pub change: Mutation,
     /// Additional guards.
@@ -65,10 +65,10 @@ pub enum CommitOutcome {
 /// Proposes the change and waits until it is durable and applied on this server.
 pub async fn commit(storage: &Storage, resource: &Resource, proposal: Proposal) -> Result<CommitOutcome, Status> {
     let def = resource.def();
-    let Proposal { key, expect, change, guards: extra_guards, ops: extra_ops, term } = proposal;
-    let object_guard = match expect {
-        Expect::Absent => Guard::Absent(key.clone()),
-        Expect::Revision(revision) => Guard::Revision(key.clone(), revision),
+    let Proposal { key, precondition, change, guards: extra_guards, ops: extra_ops, term } = proposal;
+    let object_guard = match precondition {
+        Precondition::Absent => Guard::Absent(key.clone()),
+        Precondition::Revision(revision) => Guard::Revision(key.clone(), revision),
     };
     let object_op = match change {
         Mutation::Delete => Op::Delete(key.clone()),

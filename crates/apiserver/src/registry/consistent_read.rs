@@ -57,7 +57,7 @@ impl ObjectWriter<'_> {
             Some(entry) if entry.mod_revision == old.revision => {
                 Ok(WriteAttempt::done(old.clone(), WriteOutcome::Updated))
             }
-            _ if has_revision_precondition => Err(self.conflict(old)),
+            _ if has_revision_precondition => Err(self.conflict_error(old)),
             current => Ok(WriteAttempt::Conflict(current)),
         }
     }

@@ -22,7 +22,7 @@ impl ObjectWriter<'_> {
     /// a webhook can convert the object.
     pub(super) fn stored_tree(&self, object: &Object) -> Result<Value, Status> {
         let kind = &self.resource.kind;
-        match (&kind.conversion, kind.decoder.custom()) {
+        match (&kind.conversion, kind.decoder.custom_storage()) {
             (Some(conversion), Some(storage)) => conversion.stored_tree(storage, object),
             _ => codec::decode_for_update(&object.bytes, self.resource.def()),
         }
@@ -41,7 +41,7 @@ impl ObjectWriter<'_> {
     /// Serialises an object for the store: in the storage version, unless its tree has another `apiVersion`.
     pub(super) async fn encode(&self, obj: &Value) -> Result<Encoded, Status> {
         let kind = &self.resource.kind;
-        let Some(storage) = kind.decoder.custom() else { return Ok(codec::encode(&kind.def, obj)) };
+        let Some(storage) = kind.decoder.custom_storage() else { return Ok(codec::encode(&kind.def, obj)) };
         let Some(conversion) = &kind.conversion else { return Ok(storage.encode(obj, storage.api_version())) };
         if let Some(version) = obj["apiVersion"].as_str() {
             return Ok(storage.encode(obj, version));
@@ -59,7 +59,8 @@ impl ObjectWriter<'_> {
         objects: &[&Value],
     ) -> Result<Vec<Value>, String> {
         let request_version = self.resource.api_version();
-        let trees = objects.iter().map(|obj| conversion.complete(&request_version, obj)).collect::<Result<_, _>>()?;
+        let trees =
+            objects.iter().map(|obj| conversion.prepare_for_review(&request_version, obj)).collect::<Result<_, _>>()?;
         Box::pin(self.server.converter.convert_trees(conversion, api_version, trees)).await
     }
 

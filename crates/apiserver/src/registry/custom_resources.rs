@@ -176,7 +176,7 @@ impl DefinitionWatcher {
         });
         let schemaless_def = Arc::new(schemaless_def(storage_def));
         let crd_identity = format_smolstr!("{}/{}", metadata.uid, metadata.generation);
-        self.kinds.replace(kind, &crd_identity, objects_unaffected, self.store.as_ref());
+        self.kinds.replace_custom_kind(kind, &crd_identity, objects_unaffected, self.store.as_ref());
         let served = ServedDefinition {
             revision: object.revision,
             uid: metadata.uid.clone(),
@@ -189,7 +189,7 @@ impl DefinitionWatcher {
 
     fn remove_definition(&mut self, name: &str) {
         if let Some(served) = self.served.remove(name) {
-            self.kinds.remove(&served.schemaless_def.group, &served.schemaless_def.plural);
+            self.kinds.remove_custom_kind(&served.schemaless_def.group, &served.schemaless_def.plural);
         }
     }
 

@@ -86,7 +86,8 @@ impl ObjectWriter<'_> {
     fn plan_deletion(&self, stored: &Value, options: &DeleteOptions) -> Result<DeletionPlan, Status> {
         let strategy = &self.resource.def().strategy;
         let old_finalizers = metadata::finalizers(stored);
-        let has_gc_finalizer = old_finalizers.iter().any(|f| *f == metadata::FOREGROUND || *f == metadata::ORPHAN);
+        let has_gc_finalizer =
+            old_finalizers.iter().any(|f| *f == metadata::FOREGROUND_FINALIZER || *f == metadata::ORPHAN_FINALIZER);
         let policy = options
             .propagation_policy
             .as_deref()

@@ -76,7 +76,7 @@ impl ObjectDecoder {
     }
 
     /// Returns the custom resource's storage, or `None` for a built-in kind.
-    pub(crate) fn custom(&self) -> Option<&CustomStorage> {
+    pub(crate) fn custom_storage(&self) -> Option<&CustomStorage> {
         self.custom.as_ref()
     }
 
@@ -88,7 +88,7 @@ impl ObjectDecoder {
     }
 
     /// Returns the JSON of the object in a store entry, with the revision as its `resourceVersion`.
-    pub fn bytes(&self, entry: &KeyValue) -> Result<Bytes, String> {
+    pub fn object_json(&self, entry: &KeyValue) -> Result<Bytes, String> {
         if let Some(custom) = &self.custom {
             return custom.read(entry);
         }
@@ -96,7 +96,7 @@ impl ObjectDecoder {
             return Ok(entry.value.clone());
         }
         let plain = self.encryptor.decrypt(&entry.key, &entry.value)?;
-        Ok(stamp(&plain, entry.mod_revision))
+        Ok(insert_revision(&plain, entry.mod_revision))
     }
 
     /// Returns true if the entry was encrypted with an old key, or is not in the storage version.
@@ -119,7 +119,7 @@ impl ObjectDecoder {
 
 impl Decoder for ObjectDecoder {
     fn decode(&self, entry: &KeyValue) -> Option<Object> {
-        let result = self.bytes(entry).and_then(|json| {
+        let result = self.object_json(entry).and_then(|json| {
             self.metadata_reader.read(&json).map(|metadata| (metadata, json)).map_err(|e| e.to_string())
         });
         match result {
@@ -137,14 +137,14 @@ impl Decoder for ObjectDecoder {
 pub const REVISION_PREFIX: &[u8] = br#"{"metadata":{"resourceVersion":""#;
 
 /// Inserts the revision into an object that was encoded without it.
-pub fn stamp(plain: &[u8], revision: u64) -> Bytes {
+pub fn insert_revision(plain: &[u8], revision: u64) -> Bytes {
     let revision_offset = REVISION_PREFIX.len().min(plain.len());
     Bytes::from([&plain[..revision_offset], revision.to_string().as_bytes(), &plain[revision_offset..]].concat())
 }
 
 /// Returns a copy of the object with another revision. For example, a deleted object is reported with the revision of
 /// its deletion.
-pub fn restamp(object: &Object, revision: u64) -> Object {
+pub fn with_revision(object: &Object, revision: u64) -> Object {
     let rest = object.bytes.get(REVISION_PREFIX.len()..).unwrap_or_default();
     let digit_count = rest.iter().take_while(|b| b.is_ascii_digit()).count();
     let bytes = [REVISION_PREFIX, revision.to_string().as_bytes(), &rest[digit_count..]].concat();
@@ -152,7 +152,7 @@ pub fn restamp(object: &Object, revision: u64) -> Object {
 }
 
 /// Removes the empty `resourceVersion` placeholder from an object that was encoded for the store.
-pub fn unstamped(encoded: &[u8]) -> Bytes {
+pub fn without_revision_placeholder(encoded: &[u8]) -> Bytes {
     const OPENING: &[u8] = br#"{"metadata":{"#;
     // The extra byte is the placeholder's closing quote.
     let rest = encoded.get(REVISION_PREFIX.len() + 1..).unwrap_or_default();
@@ -165,10 +165,10 @@ mod tests {
 
     #[test]
     fn revision_is_inserted_and_replaced() {
-        let bytes = stamp(br#"{"metadata":{"resourceVersion":"","name":"a"}}"#, 42);
+        let bytes = insert_revision(br#"{"metadata":{"resourceVersion":"","name":"a"}}"#, 42);
         assert_eq!(bytes, r#"{"metadata":{"resourceVersion":"42","name":"a"}}"#);
         let object = Object { metadata: Arc::default(), revision: 42, bytes };
-        let restamped = restamp(&object, 1042);
+        let restamped = with_revision(&object, 1042);
         assert_eq!(
             (restamped.revision, restamped.bytes.as_ref()),
             (1042, br#"{"metadata":{"resourceVersion":"1042","name":"a"}}"#.as_ref())

@@ -61,7 +61,7 @@ fn restoring_writes(kind: &Kind, defaults: &[Value]) -> Vec<(String, Write)> {
         let default =
             defaults.iter().find(|default| default["kind"] == *kind.def.kind && default["metadata"]["name"] == name);
         let write = match default {
-            Some(default) => Write::Update(corrected(&kind.def, default, stored).ok()??.to_string().into()),
+            Some(default) => Write::Update(corrected_object(&kind.def, default, stored).ok()??.to_string().into()),
             None if auto_update_annotation(&stored) == Some(true) => Write::Delete(Bytes::new()),
             None => return None,
         };
@@ -71,7 +71,7 @@ fn restoring_writes(kind: &Kind, defaults: &[Value]) -> Vec<(String, Write)> {
 }
 
 /// Returns `stored` with its spec and auto-update annotation corrected, or `None` if it needs no change.
-fn corrected(def: &KindDef, default: &Value, mut stored: Value) -> Result<Option<Value>, Status> {
+fn corrected_object(def: &KindDef, default: &Value, mut stored: Value) -> Result<Option<Value>, Status> {
     let mandatory = is_mandatory(default["metadata"]["name"].as_str().unwrap_or_default());
     // An object without the annotation is auto-updated only if nobody has ever changed it.
     let auto_update = mandatory || auto_update_annotation(&stored).unwrap_or(stored["metadata"]["generation"] == 1);
@@ -118,7 +118,7 @@ mod tests {
         let mut stored = codec::decode_stored(&codec::stamp(&codec::encode(def, default), 1), def).expect("an object");
         stored["metadata"]["generation"] = 2.into();
         change(&mut stored);
-        corrected(def, default, stored).expect("a level")
+        corrected_object(def, default, stored).expect("a level")
     }
 
     #[test]

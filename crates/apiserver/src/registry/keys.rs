@@ -29,7 +29,7 @@ impl Keys {
     }
 
     /// Returns the key of one object.
-    pub fn object(&self, namespace: &str, name: &str) -> Bytes {
+    pub fn object_key(&self, namespace: &str, name: &str) -> Bytes {
         let (namespace, separator) = if self.namespaced { (namespace, "/") } else { ("", "") };
         Bytes::from([&self.prefix, namespace.as_bytes(), separator.as_bytes(), name.as_bytes()].concat())
     }
@@ -46,7 +46,7 @@ impl Keys {
 
     /// Returns `namespace/`, which starts the key suffix of every object in that namespace. The result is empty if no
     /// namespace is given or the resource is cluster-scoped.
-    pub fn namespace(&self, namespace: Option<&str>) -> String {
+    pub fn namespace_prefix(&self, namespace: Option<&str>) -> String {
         match namespace {
             Some(ns) if self.namespaced && !ns.is_empty() => format!("{ns}/"),
             _ => String::new(),
@@ -77,19 +77,19 @@ mod tests {
     #[test]
     fn key_prefix_of_one_resource_never_matches_another() {
         let pods = Keys::new("", "pods", true);
-        assert!(!Keys::new("", "pods2", true).object("a", "b").starts_with(pods.prefix()));
-        assert!(!Keys::new("a.b", "x", true).object("n", "o").starts_with(Keys::new("a", "x", true).prefix()));
-        assert!(!pods.suffix("a", "b").starts_with(&pods.namespace(Some("a.b"))));
+        assert!(!Keys::new("", "pods2", true).object_key("a", "b").starts_with(pods.prefix()));
+        assert!(!Keys::new("a.b", "x", true).object_key("n", "o").starts_with(Keys::new("a", "x", true).prefix()));
+        assert!(!pods.suffix("a", "b").starts_with(&pods.namespace_prefix(Some("a.b"))));
     }
 
     #[test]
     fn key_is_parsed_into_resource_and_suffix() {
         let keys = Keys::new("apps", "deployments", true);
-        let key = keys.object("default", "web");
+        let key = keys.object_key("default", "web");
         assert_eq!(resource_prefix(&key), Some(keys.prefix().as_ref()));
         assert_eq!(keys.suffix_of(&key), "default/web");
         assert_eq!(parse_object_key(&key), Some(("apps", "deployments", "default/web")));
-        assert_eq!(parse_object_key(&Keys::new("", "nodes", false).object("", "a")), Some(("", "nodes", "a")));
+        assert_eq!(parse_object_key(&Keys::new("", "nodes", false).object_key("", "a")), Some(("", "nodes", "a")));
         assert_eq!(parse_object_key(b"/registry/core/nodes"), None);
         assert_eq!(resource_prefix(b"/other/x/y/z"), None);
         assert_eq!(resource_prefix(b"/registry/core"), None);

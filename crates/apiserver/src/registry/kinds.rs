@@ -2,7 +2,7 @@
 
 use crate::cache::kind::KindCache;
 use crate::cache::reflector::{Caches, Decoder};
-use crate::cache::window::Bounds;
+use crate::cache::window::WindowLimits;
 use crate::conversion::webhook::Conversion;
 use crate::name_map::NameMap;
 use crate::registry::encryption::{Encryptor, ObjectDecoder};
@@ -29,7 +29,7 @@ pub struct Kind {
     /// Converts the kind's objects between versions if that requires a webhook.
     pub(crate) conversion: Option<Arc<Conversion>>,
     /// A unique number that distinguishes the encoded watch frames of kinds that share a cache.
-    pub number: u32,
+    pub id: u32,
     /// The UID and generation of the CustomResourceDefinition that declares the kind; empty for a built-in kind.
     pub crd_identity: SmolStr,
 }
@@ -110,8 +110,8 @@ pub struct Kinds {
     table: ArcSwap<Table>,
     caches: Arc<Caches>,
     encryptor: Arc<dyn Encryptor>,
-    bounds: Bounds,
-    next_number: AtomicU32,
+    window_limits: WindowLimits,
+    next_id: AtomicU32,
 }
 
 impl std::fmt::Debug for Kinds {
@@ -122,8 +122,13 @@ impl std::fmt::Debug for Kinds {
 
 impl Kinds {
     /// Creates the set of kinds, leaving out those that are marked `NotServed`.
-    pub fn new(defs: Vec<Arc<KindDef>>, caches: Arc<Caches>, encryptor: Arc<dyn Encryptor>, bounds: Bounds) -> Self {
-        let kinds = Self { table: ArcSwap::default(), caches, encryptor, bounds, next_number: AtomicU32::new(0) };
+    pub fn new(
+        defs: Vec<Arc<KindDef>>,
+        caches: Arc<Caches>,
+        encryptor: Arc<dyn Encryptor>,
+        window_limits: WindowLimits,
+    ) -> Self {
+        let kinds = Self { table: ArcSwap::default(), caches, encryptor, window_limits, next_id: AtomicU32::new(0) };
         // Kinds with their own storage are added first, because the kinds that share storage reuse their caches.
         let (with_own_storage, with_shared_storage): (Vec<_>, Vec<_>) =
             defs.into_iter().partition(|def| def.storage_resource.is_none());
@@ -139,27 +144,27 @@ impl Kinds {
         let keys = Keys::new(&group, &plural, def.namespaced());
         let decoder = Arc::new(ObjectDecoder::new(def.clone(), self.encryptor.clone()));
         let cache = self.caches.find(keys.prefix()).unwrap_or_else(|| {
-            let cache = Arc::new(KindCache::new(keys, def.indexed_field, self.bounds));
+            let cache = Arc::new(KindCache::new(keys, def.indexed_field, self.window_limits));
             self.caches.add(cache.clone(), decoder.clone());
             cache
         });
-        let number = self.next_number();
+        let id = self.next_id();
         self.table.rcu(|table| {
             let mut table = Table::clone(table);
             let (def, cache, decoder) = (def.clone(), cache.clone(), decoder.clone());
-            table.add(Kind { def, cache, decoder, conversion: None, number, crd_identity: SmolStr::default() });
+            table.add(Kind { def, cache, decoder, conversion: None, id, crd_identity: SmolStr::default() });
             table
         });
     }
 
-    fn next_number(&self) -> u32 {
-        self.next_number.fetch_add(1, Ordering::Relaxed)
+    fn next_id(&self) -> u32 {
+        self.next_id.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Replaces the served versions of a custom resource with the versions of `kind`, preferred first. `crd_identity` is
-    /// [`Kind::crd_identity`]. If `objects_unaffected` is true, the change to the definition does not affect stored
+    /// Replaces the served versions of a custom resource with the versions of `kind`, preferred first. `crd_identity`
+    /// is [`Kind::crd_identity`]. If `objects_unaffected` is true, the change to the definition does not affect stored
     /// objects: they are decoded as before, and watches continue.
-    pub(crate) fn replace(
+    pub(crate) fn replace_custom_kind(
         &self,
         kind: CustomKind,
         crd_identity: &SmolStr,
@@ -183,19 +188,19 @@ impl Kinds {
                 let (encryptor, revision) = (self.encryptor.clone(), store.view().revision());
                 let decoder = Arc::new(ObjectDecoder::for_custom(storage, encryptor, revision));
                 let keys = Keys::new(&preferred_def.group, &preferred_def.plural, preferred_def.namespaced());
-                let cache = Arc::new(KindCache::new(keys, None, self.bounds));
+                let cache = Arc::new(KindCache::new(keys, None, self.window_limits));
                 self.caches.add_filled(cache.clone(), decoder.clone(), store);
                 (cache, decoder)
             }
         };
-        let numbered_defs: Vec<_> = defs.iter().map(|def| (def, self.next_number())).collect();
+        let defs_with_ids: Vec<_> = defs.iter().map(|def| (def, self.next_id())).collect();
         self.table.rcu(|table| {
             let mut table = Table::clone(table);
             table.remove(&preferred_def.group, &preferred_def.plural);
-            for (def, number) in &numbered_defs {
+            for (def, id) in &defs_with_ids {
                 let (def, cache, decoder) = (Arc::clone(def), cache.clone(), decoder.clone());
-                let (conversion, number, crd_identity) = (conversion.clone(), *number, crd_identity.clone());
-                table.add(Kind { def, cache, decoder, conversion, number, crd_identity });
+                let (conversion, id, crd_identity) = (conversion.clone(), *id, crd_identity.clone());
+                table.add(Kind { def, cache, decoder, conversion, id, crd_identity });
             }
             table
         });
@@ -205,7 +210,7 @@ impl Kinds {
     }
 
     /// Removes a custom resource.
-    pub(crate) fn remove(&self, group: &str, plural: &str) {
+    pub(crate) fn remove_custom_kind(&self, group: &str, plural: &str) {
         let Some(kind) = self.by_plural(group, plural) else { return };
         self.table.rcu(|table| {
             let mut table = Table::clone(table);
@@ -243,14 +248,14 @@ impl Kinds {
 
     /// Returns the revision of the last change to a kind's objects; 0 for an unknown kind. This is on the hot path of
     /// requests.
-    pub fn changed_at(&self, group: &str, plural: &str) -> u64 {
+    pub fn last_change_revision(&self, group: &str, plural: &str) -> u64 {
         let table = self.table.load();
         let kind = table.by_group.get(group).and_then(|kinds| kinds.get(plural)?.first());
-        kind.map_or(0, |kind| kind.cache.changed_at())
+        kind.map_or(0, |kind| kind.cache.last_change_revision())
     }
 
     /// Returns the resources in other groups and versions that serve the same objects.
-    pub(crate) fn equivalents(&self, resource: &Resource) -> Vec<Resource> {
+    pub(crate) fn equivalent_resources(&self, resource: &Resource) -> Vec<Resource> {
         let table = self.table.load();
         let same_storage = table.all.iter().filter(|kind| Arc::ptr_eq(&kind.cache, &resource.kind.cache));
         let versions = same_storage

@@ -144,15 +144,15 @@ fn system_objects(server: &ServerState) -> Vec<Value> {
 
 fn object_key(server: &ServerState, group: &str, plural: &str) -> bytes::Bytes {
     let kind = server.storage.kinds.by_plural(group, plural);
-    kind.map(|kind| kind.cache.keys().object(NAMESPACE, NAME)).unwrap_or_default()
+    kind.map(|kind| kind.cache.keys().object_key(NAMESPACE, NAME)).unwrap_or_default()
 }
 
 async fn write_endpoints(client: &dyn Transport, live_servers: &BTreeMap<SocketAddr, u64>) -> Result<(), Error> {
     // Pods cannot reach this server at addresses that are local to a machine, such as loopback.
     let addresses: Vec<SocketAddr> =
         live_servers.keys().filter(|a| endpoint_ip_error(a.ip()).is_none()).copied().collect();
-    write(client, &Resource::new("", "v1", "endpoints"), endpoints(&addresses)).await?;
-    write(client, &Resource::new(GROUP, "v1", ENDPOINT_SLICES), endpoint_slice(&addresses)).await
+    update_or_create(client, &Resource::new("", "v1", "endpoints"), endpoints(&addresses)).await?;
+    update_or_create(client, &Resource::new(GROUP, "v1", ENDPOINT_SLICES), endpoint_slice(&addresses)).await
 }
 
 /// Returns the addresses and member IDs of the live servers.
@@ -245,7 +245,7 @@ fn endpoint_slice(addresses: &[SocketAddr]) -> Value {
 }
 
 /// Replaces an object, or creates it if it is missing.
-async fn write(client: &dyn Transport, resource: &Resource, body: Value) -> Result<(), Error> {
+async fn update_or_create(client: &dyn Transport, resource: &Resource, body: Value) -> Result<(), Error> {
     let target = target_of(resource, NAMESPACE, NAME);
     match client.write(&target, Write::Update(body.to_string().into())).await {
         Ok(_) => Ok(()),

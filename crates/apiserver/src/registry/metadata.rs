@@ -6,9 +6,9 @@ use kybern_api::kind::KindDef;
 use kybern_json::{Map, Value, json};
 
 /// The finalizer for foreground deletion.
-pub const FOREGROUND: &str = "foregroundDeletion";
+pub const FOREGROUND_FINALIZER: &str = "foregroundDeletion";
 /// The finalizer for a deletion that orphans dependents.
-pub const ORPHAN: &str = "orphan";
+pub const ORPHAN_FINALIZER: &str = "orphan";
 
 /// Returns the metadata in an object's JSON tree. Absent or malformed metadata is replaced with an empty object.
 pub fn fields_mut(tree: &mut Value) -> &mut Map {
@@ -65,7 +65,7 @@ pub fn fill_system_fields(tree: &mut Value, uid: String, now: jiff::Timestamp, t
         meta.remove(key);
     }
     meta.insert("uid".into(), uid.into());
-    meta.insert("creationTimestamp".into(), time(now).into());
+    meta.insert("creationTimestamp".into(), format_time(now).into());
     if tracks_generation {
         meta.insert("generation".into(), 1.into());
     }
@@ -97,7 +97,7 @@ pub fn mark_deleting(tree: &mut Value, now: jiff::Timestamp, grace: i64, bump_ge
     let deletion_time = now.saturating_add(jiff::SignedDuration::from_secs(grace)).unwrap_or(now);
     let generation = number(tree, "generation").filter(|_| bump_generation);
     let meta = fields_mut(tree);
-    meta.insert("deletionTimestamp".into(), time(deletion_time).into());
+    meta.insert("deletionTimestamp".into(), format_time(deletion_time).into());
     meta.insert("deletionGracePeriodSeconds".into(), grace.into());
     if let Some(generation) = generation {
         meta.insert("generation".into(), (generation + 1).into());
@@ -105,7 +105,7 @@ pub fn mark_deleting(tree: &mut Value, now: jiff::Timestamp, grace: i64, bump_ge
 }
 
 /// Formats a time as RFC 3339 in whole seconds.
-pub fn time(at: jiff::Timestamp) -> String {
+pub fn format_time(at: jiff::Timestamp) -> String {
     kybern_api::meta::time::rfc3339(at)
 }
 
@@ -173,10 +173,10 @@ pub fn reject_uid_of_missing_object(def: &KindDef, body: &Value, name: &str) -> 
 /// Returns the object's finalizers after a deletion with this propagation policy, or `None` if there is no policy.
 pub fn finalizers_for(policy: Option<&str>, tree: &Value) -> Option<Vec<String>> {
     let policy_finalizer = match policy? {
-        "Foreground" => Some(FOREGROUND),
-        "Orphan" => Some(ORPHAN),
+        "Foreground" => Some(FOREGROUND_FINALIZER),
+        "Orphan" => Some(ORPHAN_FINALIZER),
         _ => None,
     };
-    let others = finalizers(tree).into_iter().filter(|f| *f != FOREGROUND && *f != ORPHAN);
+    let others = finalizers(tree).into_iter().filter(|f| *f != FOREGROUND_FINALIZER && *f != ORPHAN_FINALIZER);
     Some(others.chain(policy_finalizer).map(str::to_owned).collect())
 }

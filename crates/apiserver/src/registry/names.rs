@@ -15,7 +15,7 @@ const MAX_PREFIX_LENGTH: usize = 58;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NameOrigin {
     /// The client chose it.
-    Given,
+    Explicit,
     /// Generated from `metadata.generateName`. After a conflict, a new name is generated.
     Generated,
 }
@@ -26,7 +26,7 @@ pub enum NameOrigin {
 /// 422 when there is neither a name nor a prefix.
 pub fn assign_name(def: &KindDef, tree: &mut Value, ids: &dyn IdGenerator) -> Result<NameOrigin, Status> {
     if !metadata::text(tree, "name").is_empty() {
-        return Ok(NameOrigin::Given);
+        return Ok(NameOrigin::Explicit);
     }
     if metadata::text(tree, "generateName").is_empty() {
         let cause = Cause {

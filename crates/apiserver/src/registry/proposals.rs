@@ -2,7 +2,7 @@
 //! allocations and quota charges.
 
 use crate::error::retry_later;
-use crate::registry::commit::{CommitOutcome, Expect, Mutation, Proposal, commit};
+use crate::registry::commit::{CommitOutcome, Mutation, Precondition, Proposal, commit};
 use crate::registry::writer::{ObjectWriter, StoredObject, WriteAttempt, WriteOutcome, WrittenObject};
 use crate::registry::{allocator, metadata, quota};
 use kybern_api::codec::{self, Encoded};
@@ -28,7 +28,7 @@ impl ObjectWriter<'_> {
         let charges = self.quota_delta(&name, Some(obj), None).await?;
         let allocations = allocator::Allocations::for_create(&self.server.storage, self.resource.def(), obj);
         if self.options.dry_run {
-            allocations.preview(self.server, obj).await?;
+            allocations.preview_values(self.server, obj).await?;
             self.encode(obj).await?;
             return Ok(Some(WrittenObject { object: self.dry_run_object(obj, None), outcome: WriteOutcome::Created }));
         }
@@ -47,7 +47,7 @@ impl ObjectWriter<'_> {
             }
             let proposal = Proposal {
                 key: key.clone(),
-                expect: Expect::Absent,
+                precondition: Precondition::Absent,
                 change: Mutation::Put(Box::new(encoded)),
                 guards,
                 ops,
@@ -68,7 +68,7 @@ impl ObjectWriter<'_> {
                 }
                 CommitOutcome::Conflict(_) => return Ok(None),
                 CommitOutcome::GuardFailed(index) if index >= first_quota_index => {
-                    return Err(charges.exceeded_status(
+                    return Err(charges.exceeded_error_at(
                         &self.server.storage,
                         index - first_quota_index,
                         self.resource.def(),
@@ -98,7 +98,7 @@ impl ObjectWriter<'_> {
         drop(old.tree);
         let old = old.object;
         if self.options.dry_run {
-            allocations.preview(self.server, &mut obj).await?;
+            allocations.preview_values(self.server, &mut obj).await?;
             self.encode(&obj).await?;
             return Ok(WriteAttempt::done(self.dry_run_object(&obj, Some(&old)), WriteOutcome::Updated));
         }
@@ -110,7 +110,7 @@ impl ObjectWriter<'_> {
                 obj = Value::Null;
             }
             let meta = Arc::new(std::mem::take(&mut encoded.metadata));
-            match self.propose(&old, Mutation::Put(Box::new(encoded)), guards, ops).await? {
+            match self.propose_change(&old, Mutation::Put(Box::new(encoded)), guards, ops).await? {
                 CommitOutcome::Applied { entry: Some(entry), .. } => {
                     let object = self.convert_for_response(self.object_from_entry(&entry, meta)?, unconverted).await;
                     return Ok(WriteAttempt::done(object, WriteOutcome::Updated));
@@ -118,10 +118,10 @@ impl ObjectWriter<'_> {
                 CommitOutcome::Applied { entry: None, .. } => {
                     return Err(Status::internal("the store returned no object after a write"));
                 }
-                CommitOutcome::Conflict(_) if has_revision_precondition => return Err(self.conflict(&old)),
+                CommitOutcome::Conflict(_) if has_revision_precondition => return Err(self.conflict_error(&old)),
                 CommitOutcome::Conflict(current) => return Ok(WriteAttempt::Conflict(current)),
                 CommitOutcome::GuardFailed(index) if index >= first_quota_index => {
-                    return Err(charges.exceeded_status(
+                    return Err(charges.exceeded_error_at(
                         &self.server.storage,
                         index - first_quota_index,
                         self.resource.def(),
@@ -145,11 +145,11 @@ impl ObjectWriter<'_> {
         if self.options.dry_run {
             return Ok(WriteAttempt::done(self.dry_run_object(obj, Some(&old.object)), WriteOutcome::Deleted));
         }
-        let mut ops = allocator::Allocations::release(&self.server.storage, self.resource.def(), &old.tree);
+        let mut ops = allocator::Allocations::release_ops(&self.server.storage, self.resource.def(), &old.tree);
         ops.extend(quota::QuotaDelta::of(self.server, self.kind_and_namespace(), None, Some(&old.tree))?.ops());
         let encoded = codec::encode(self.resource.def(), obj);
         drop((final_state, old.tree));
-        match self.propose(&old.object, Mutation::Delete, Vec::new(), ops).await? {
+        match self.propose_change(&old.object, Mutation::Delete, Vec::new(), ops).await? {
             CommitOutcome::Applied { revision, .. } => {
                 let bytes = codec::stamp(&encoded, revision);
                 let object = Object { metadata: Arc::new(encoded.metadata), revision, bytes };
@@ -183,7 +183,7 @@ impl ObjectWriter<'_> {
         Ok(charges)
     }
 
-    async fn propose(
+    async fn propose_change(
         &self,
         old: &Object,
         change: Mutation,
@@ -191,9 +191,13 @@ impl ObjectWriter<'_> {
         ops: Vec<Op>,
     ) -> Result<CommitOutcome, Status> {
         let key = self.key(&old.metadata.name);
-        let expect = Expect::Revision(old.revision);
-        commit(&self.server.storage, self.resource, Proposal { key, expect, change, guards, ops, term: self.auth.term })
-            .await
+        let precondition = Precondition::Revision(old.revision);
+        commit(
+            &self.server.storage,
+            self.resource,
+            Proposal { key, precondition, change, guards, ops, term: self.auth.term },
+        )
+        .await
     }
 
     /// Serialises an object for the store. If it would be too large, its managed fields are dropped, since they can be
@@ -209,7 +213,7 @@ impl ObjectWriter<'_> {
     }
 
     fn object_from_entry(&self, entry: &KeyValue, meta: Arc<kybern_api::object::ObjectMeta>) -> Result<Object, Status> {
-        let bytes = self.resource.kind.decoder.bytes(entry).map_err(Status::internal)?;
+        let bytes = self.resource.kind.decoder.object_json(entry).map_err(Status::internal)?;
         Ok(Object { metadata: meta, revision: entry.mod_revision, bytes })
     }
 
@@ -219,7 +223,7 @@ impl ObjectWriter<'_> {
         let revision = old.map_or(0, |o| o.revision);
         let bytes = match old {
             Some(_) => codec::stamp(&encoded, revision),
-            None => crate::registry::encryption::unstamped(&encoded.bytes),
+            None => crate::registry::encryption::without_revision_placeholder(&encoded.bytes),
         };
         Object { metadata: Arc::new(encoded.metadata), revision, bytes }
     }

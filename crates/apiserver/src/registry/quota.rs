@@ -128,22 +128,22 @@ impl QuotaDelta {
         let is_over_limit =
             |c: &&CounterChange| c.delta > 0 && read_counter(view.as_ref(), &c.key).saturating_add(c.delta) > c.max;
         match self.changes.iter().find(is_over_limit) {
-            Some(change) => Err(self.exceeded(view.as_ref(), change, def, name)),
+            Some(change) => Err(self.exceeded_error(view.as_ref(), change, def, name)),
             None => Ok(()),
         }
     }
 
     /// Returns the error to report when the operation at `index` in [`QuotaDelta::ops`] has exceeded its limit.
-    pub fn exceeded_status(&self, storage: &Storage, index: usize, def: &KindDef, name: &str) -> Status {
+    pub fn exceeded_error_at(&self, storage: &Storage, index: usize, def: &KindDef, name: &str) -> Status {
         match self.changes.get(index) {
-            Some(change) => self.exceeded(storage.store.view().as_ref(), change, def, name),
+            Some(change) => self.exceeded_error(storage.store.view().as_ref(), change, def, name),
             None => crate::error::retry_later(),
         }
     }
 
     /// Returns the error for the quota that `change` exceeds. It lists the limit that `change` is charged against, and
     /// every other exceeded limit in that quota.
-    fn exceeded(&self, view: &dyn View, change: &CounterChange, def: &KindDef, name: &str) -> Status {
+    fn exceeded_error(&self, view: &dyn View, change: &CounterChange, def: &KindDef, name: &str) -> Status {
         let quota = &self.quotas[change.quota_index];
         let is_reported = |c: &&CounterChange| {
             let exceeds = c.delta > 0 && read_counter(view, &c.key).saturating_add(c.delta) > c.max;
@@ -239,7 +239,7 @@ fn count_usage(storage: &Storage, view: &dyn View, namespace: &str, quota: &Quot
             }
         } else if quota.scopes.is_empty() {
             // Each object counts as one, so there is no need to decode it.
-            let prefix = kind.cache.keys().object(namespace, "");
+            let prefix = kind.cache.keys().object_key(namespace, "");
             let object_count = i64::try_from(view.count(&prefix, &prefix_end(&prefix))).unwrap_or(i64::MAX);
             let names = quota::usage(&kind.def, &Value::Null).into_keys().filter(|n| limited_resources.contains(n));
             used.extend(names.map(|n| (n, Quantity::from_int(object_count))));
@@ -250,6 +250,6 @@ fn count_usage(storage: &Storage, view: &dyn View, namespace: &str, quota: &Quot
 
 /// Returns a kind's entries in one namespace.
 fn entries_in_namespace(view: &dyn View, kind: &Kind, namespace: &str) -> Vec<KeyValue> {
-    let prefix = kind.cache.keys().object(namespace, "");
+    let prefix = kind.cache.keys().object_key(namespace, "");
     view.range(&prefix, &prefix_end(&prefix), 0).0
 }

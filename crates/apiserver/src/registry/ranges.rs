@@ -54,7 +54,7 @@ impl ValueRange {
     }
 
     /// Returns the size of the lower part of the range, which is reserved for explicitly requested values.
-    pub(super) fn reserved(self) -> u64 {
+    pub(super) fn reserved_size(self) -> u64 {
         let size = self.size();
         match self {
             Self::Addresses(_) => (size / 16).clamp(16, 256).min(size / 2),
@@ -62,7 +62,7 @@ impl ValueRange {
         }
     }
 
-    pub(super) fn value(self, index: u64) -> SmolStr {
+    pub(super) fn value_at(self, index: u64) -> SmolStr {
         match self {
             Self::Addresses(IpNet::V4(net)) => {
                 let offset = u32::try_from(index + 1).unwrap_or(u32::MAX);
@@ -148,12 +148,12 @@ mod tests {
         ];
         for (range, first, last) in ranges {
             let end = range.size() - 1;
-            assert_eq!((range.value(0).as_str(), range.value(end).as_str()), (first, last));
+            assert_eq!((range.value_at(0).as_str(), range.value_at(end).as_str()), (first, last));
             assert!(
-                range.contains(first) && range.contains(last) && !range.contains(&range.value(end + 1)),
+                range.contains(first) && range.contains(last) && !range.contains(&range.value_at(end + 1)),
                 "{range:?}"
             );
-            assert!(range.reserved() < range.size());
+            assert!(range.reserved_size() < range.size());
         }
         assert!(!net("10.43.0.0/16").contains("10.43.0.0") && !net("10.43.0.0/16").contains("fd43::1"));
         assert_eq!(net("fd43::/48").size(), (1 << 63) - 1);

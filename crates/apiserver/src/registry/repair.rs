@@ -36,21 +36,21 @@ const COMPONENT: &str = "ipallocator-repair-controller";
 pub(crate) async fn run(server: Arc<ServerState>, client: Arc<dyn Transport>) {
     let mut leadership = server.storage.store.leadership();
     while let Ok(term) = leadership.wait_for(|l| l.leading).await.map(|l| l.term) {
-        let repair = Repair { server: &server, client: client.as_ref(), term };
+        let repairer = AllocationRepairer { server: &server, client: client.as_ref(), term };
         tokio::select! {
-            () = repair.run() => {}
+            () = repairer.run() => {}
             _ = leadership.wait_for(|l| !l.leading || l.term != term) => {}
         }
     }
 }
 
-struct Repair<'a> {
+struct AllocationRepairer<'a> {
     server: &'a ServerState,
     client: &'a dyn Transport,
     term: u64,
 }
 
-impl Repair<'_> {
+impl AllocationRepairer<'_> {
     async fn run(&self) {
         while let Err(error) = self.watch_addresses().await {
             tracing::debug!(%error, "cannot check the addresses and ports of services; retrying");
@@ -99,7 +99,7 @@ impl Repair<'_> {
             (Some(address), _) => self.release_if_leaked(address).await,
             (None, Some(deleted)) => {
                 let service = owning_service(deleted)
-                    .and_then(|owner| self.service(self.storage().store.view().as_ref(), &owner).ok()?.1);
+                    .and_then(|owner| self.read_service(self.storage().store.view().as_ref(), &owner).ok()?.1);
                 match service {
                     Some(service) => self.allocate_missing(&service).await,
                     None => Ok(()),
@@ -113,11 +113,11 @@ impl Repair<'_> {
     async fn release_if_leaked(&self, entry: &KeyValue) -> Result<(), Status> {
         let Some(owner) = owning_service(entry) else { return Ok(()) };
         let view = self.storage().store.view();
-        let (key, service) = self.service(view.as_ref(), &owner)?;
+        let (key, service) = self.read_service(view.as_ref(), &owner)?;
         let uses_entry = |(service_owner, requests): &(Owner<'_>, Vec<AllocationRequest>)| {
             requests.iter().any(|request| {
                 service_owner
-                    .key(self.storage(), request, request.value.as_deref().unwrap_or_default())
+                    .allocation_key(self.storage(), request, request.value.as_deref().unwrap_or_default())
                     .is_ok_and(|k| k == entry.key)
             })
         };
@@ -144,14 +144,14 @@ impl Repair<'_> {
         };
         for request in requests {
             let Some(value) = &request.value else { continue };
-            let key = owner.key(storage, &request, value)?;
+            let key = owner.allocation_key(storage, &request, value)?;
             let problem = match view.get(&key) {
                 Some(entry) if owner.owns(request.pool, &entry) => continue,
                 Some(_) => AllocationError::AlreadyAllocated,
                 None if !is_allocatable(&request, value) => AllocationError::OutOfRange,
                 None => {
                     let guards = vec![Guard::Revision(service.key.clone(), service.mod_revision), Guard::Absent(key)];
-                    if !self.commit_repair(guards, owner.allocate(self.server, &request, value)?).await? {
+                    if !self.commit_repair(guards, owner.allocation_op(self.server, &request, value)?).await? {
                         continue;
                     }
                     AllocationError::NotAllocated
@@ -173,7 +173,7 @@ impl Repair<'_> {
         let (namespace, name) = (&owner.namespace, &owner.name);
         tracing::warn!(service = %format!("{namespace}/{name}"), "{message}");
         let uid = kybern_json::from_slice::<Value>(&service.value).map(|s| tree::text(&s, "metadata.uid").to_owned());
-        let now = super::metadata::time(self.server.clock.now());
+        let now = super::metadata::format_time(self.server.clock.now());
         let event = json!({
             "apiVersion": "v1", "kind": "Event",
             "metadata": {"generateName": format!("{name}."), "namespace": namespace},
@@ -197,8 +197,12 @@ impl Repair<'_> {
     }
 
     /// Returns the key of a Service and its stored entry.
-    fn service(&self, view: &dyn View, [namespace, name]: &[String; 2]) -> Result<(Bytes, Option<KeyValue>), Status> {
-        let key = self.kind("", "services")?.cache.keys().object(namespace, name);
+    fn read_service(
+        &self,
+        view: &dyn View,
+        [namespace, name]: &[String; 2],
+    ) -> Result<(Bytes, Option<KeyValue>), Status> {
+        let key = self.kind("", "services")?.cache.keys().object_key(namespace, name);
         let entry = view.get(&key);
         Ok((key, entry))
     }

@@ -35,7 +35,7 @@ impl SystemObject {
             return Err(Error::Bootstrap { object_name: text("/metadata/name"), source });
         };
         let namespace = text("/metadata/namespace");
-        let key = served_kind.cache.keys().object(&namespace, &text("/metadata/name"));
+        let key = served_kind.cache.keys().object_key(&namespace, &text("/metadata/name"));
         Ok(Self { resource: Resource::new(group, version, &served_kind.def.plural), namespace, key, body })
     }
 

@@ -4,7 +4,7 @@
 //! As in Kubernetes, this skips admission and finalizers, so it needs an additional permission.
 
 use crate::error::retry_later;
-use crate::registry::commit::{CommitOutcome, Expect, Mutation, Proposal, commit};
+use crate::registry::commit::{CommitOutcome, Mutation, Precondition, Proposal, commit};
 use crate::registry::quota::{QuotaDelta, ops_for_undecodable_quota};
 use crate::registry::writer::ObjectWriter;
 use crate::request::write_options::DeleteOptions;
@@ -39,7 +39,7 @@ impl ObjectWriter<'_> {
         ops.extend(ops_for_undecodable_quota(storage, (self.resource.def(), self.namespace), &entry.key));
         let proposal = Proposal {
             key,
-            expect: Expect::Revision(entry.mod_revision),
+            precondition: Precondition::Revision(entry.mod_revision),
             change: Mutation::Delete,
             guards: Vec::new(),
             ops,

@@ -12,7 +12,7 @@ use kybern_rbac::RoleWrite;
 impl ObjectWriter<'_> {
     /// Returns the admission pipeline, or `None` if the request has already passed admission.
     pub(super) fn admission(&self) -> Option<AdmissionPipeline<'_>> {
-        (!self.admitted).then(|| AdmissionPipeline {
+        (!self.skips_admission).then(|| AdmissionPipeline {
             server: self.server,
             auth: self.auth,
             resource: self.resource,
@@ -25,7 +25,7 @@ impl ObjectWriter<'_> {
     }
 
     /// Runs mutating admission. Returns true if a webhook or a policy has changed the object.
-    pub(super) async fn mutate(
+    pub(super) async fn run_mutating_admission(
         &self,
         operation: Operation,
         obj: &mut Value,
@@ -73,7 +73,7 @@ impl ObjectWriter<'_> {
 
     pub(super) fn validate(&self, obj: &Value, old: Option<&Value>) -> Result<(), Status> {
         let def = self.resource.def();
-        let context = self.context();
+        let context = self.strategy_context();
         let mut causes = Vec::new();
         kybern_api::validate::metadata(&context, obj, old, &mut causes);
         let warnings = def.strategy.validate_and_warn(&context, obj, old, &mut causes);

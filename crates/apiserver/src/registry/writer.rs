@@ -78,7 +78,7 @@ pub struct ObjectWriter<'a> {
     pub raw_options: &'a Value,
     /// True if the request has already passed admission in the form in which it was sent (a Binding or an
     /// Eviction).
-    pub admitted: bool,
+    pub skips_admission: bool,
 }
 
 impl ObjectWriter<'_> {
@@ -99,7 +99,7 @@ impl ObjectWriter<'_> {
         let origin = names::assign_name(def, &mut obj, self.server.ids.as_ref())?;
         let result = self.create_named(&mut obj, origin).await;
         match origin {
-            names::NameOrigin::Given => result,
+            names::NameOrigin::Explicit => result,
             names::NameOrigin::Generated => {
                 result.map_err(|status| names::replace_generated_name(status, metadata::text(&obj, "generateName")))
             }
@@ -119,12 +119,12 @@ impl ObjectWriter<'_> {
         let def = self.resource.def();
         let uid = metadata::text(obj, "uid").to_owned();
         self.update_managed_fields(obj, None)?;
-        if self.mutate(Operation::Create, obj, None).await? {
+        if self.run_mutating_admission(Operation::Create, obj, None).await? {
             metadata::check_and_set_namespace(obj, self.namespace)?;
             self.set_system_fields(obj, uid);
         }
         def.strategy.set_creator(obj, &self.auth.attributes.user);
-        def.strategy.prepare(&self.context(), obj, None);
+        def.strategy.prepare(&self.strategy_context(), obj, None);
         self.validate(obj, None)?;
         self.check_escalation(obj, None).await?;
         self.check_parameter_access(obj, None).await?;
@@ -133,15 +133,15 @@ impl ObjectWriter<'_> {
             if let Some(written) = self.propose_new(obj).await? {
                 return Ok(written);
             }
-            if origin == names::NameOrigin::Given {
-                return Err(self.already_exists(obj));
+            if origin == names::NameOrigin::Explicit {
+                return Err(self.already_exists_error(obj));
             }
             names::generate(obj, self.server.ids.as_ref());
         }
         Err(names::no_unique_name(def, metadata::text(obj, "name")))
     }
 
-    fn already_exists(&self, obj: &Value) -> Status {
+    fn already_exists_error(&self, obj: &Value) -> Status {
         let def = self.resource.def();
         let name = metadata::text(obj, "name");
         let mut status = Status::already_exists(&def.group, &def.plural, name);
@@ -201,12 +201,12 @@ impl ObjectWriter<'_> {
         reset_fields(def, self.subresource, &mut obj, &old.tree);
         self.update_managed_fields(&mut obj, Some(&old.tree))?;
         self.update_managers_of_other_versions(&mut obj, &old.tree).await?;
-        let changed_by_admission = self.mutate(Operation::Update, &mut obj, Some(&old.tree)).await?;
+        let changed_by_admission = self.run_mutating_admission(Operation::Update, &mut obj, Some(&old.tree)).await?;
         metadata::keep_system_fields(&mut obj, &old.tree);
         if changed_by_admission {
             reset_fields(def, self.subresource, &mut obj, &old.tree);
         }
-        def.strategy.prepare(&self.context(), &mut obj, Some(&old.tree));
+        def.strategy.prepare(&self.strategy_context(), &mut obj, Some(&old.tree));
         self.validate(&obj, Some(&old.tree))?;
         self.check_escalation(&obj, Some(&old.tree)).await?;
         self.check_parameter_access(&obj, Some(&old.tree)).await?;
@@ -256,18 +256,18 @@ impl ObjectWriter<'_> {
             revision => revision.parse().map_err(|_| parse_error(revision))?,
         };
         if revision != 0 && revision != old.revision {
-            return Err(self.conflict(old));
+            return Err(self.conflict_error(old));
         }
         Ok(revision != 0)
     }
 
-    pub(super) fn conflict(&self, old: &Object) -> Status {
+    pub(super) fn conflict_error(&self, old: &Object) -> Status {
         let def = self.resource.def();
         let message = "the object has been modified; please apply your changes to the latest version and try again";
         Status::conflict(&def.group, &def.plural, &old.metadata.name, message)
     }
 
-    pub(super) fn context(&self) -> Context<'_> {
+    pub(super) fn strategy_context(&self) -> Context<'_> {
         let dual_stack = self.server.storage.ranges.services.v6.is_some();
         Context { def: self.resource.def(), subresource: self.subresource, now: self.auth.now, dual_stack }
     }
@@ -286,7 +286,7 @@ impl ObjectWriter<'_> {
     }
 
     pub(super) fn key(&self, name: &str) -> bytes::Bytes {
-        self.resource.kind.cache.keys().object(self.namespace, name)
+        self.resource.kind.cache.keys().object_key(self.namespace, name)
     }
 
     pub(super) fn decode_entry(&self, entry: &KeyValue) -> Result<StoredObject, Status> {

@@ -4,7 +4,7 @@
 use crate::cache::window::FrameKey;
 use crate::cache::{Change, WatcherEvent};
 use crate::conversion::watch::ResourceWatcher;
-use crate::registry::encryption::restamp;
+use crate::registry::encryption::with_revision;
 use crate::registry::kinds::Resource;
 use crate::response::negotiate::{MediaType, MetaVersion, Negotiated, Representation};
 use crate::response::partial;
@@ -45,7 +45,7 @@ impl std::fmt::Debug for WatchEncoder {
 /// this is the previous state with the revision of the change.
 pub fn event_object(event_type: EventType, change: &Change) -> Option<Object> {
     match (event_type, &change.current, &change.previous) {
-        (EventType::Deleted, _, Some(previous)) => Some(restamp(previous, change.revision)),
+        (EventType::Deleted, _, Some(previous)) => Some(with_revision(previous, change.revision)),
         (_, Some(current), _) => Some(current.clone()),
         _ => None,
     }
@@ -87,7 +87,7 @@ impl WatchEncoder {
         let protobuf = if self.media == MediaType::Protobuf { PROTOBUF_FLAG } else { 0 };
         let v1beta1 = if self.meta_version == MetaVersion::V1beta1 { V1BETA1_FLAG } else { 0 };
         let representation = self.representation.code() | protobuf | v1beta1;
-        FrameKey { kind: event_type, resource: self.resource.kind.number, version, representation }
+        FrameKey { event_type, kind_id: self.resource.kind.id, version, representation }
     }
 
     fn encode_change(&self, event_type: EventType, change: &Change) -> Result<Bytes, Status> {

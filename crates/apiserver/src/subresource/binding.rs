@@ -57,7 +57,7 @@ pub(crate) async fn bind(
         }
         Ok(apply_binding(stored, binding, node, auth.now))
     };
-    let writer = ObjectWriter { admitted: true, ..object_writer(server, auth, resource, &options) };
+    let writer = ObjectWriter { skips_admission: true, ..object_writer(server, auth, resource, &options) };
     writer.update(name, &mut change).await?;
     Ok(body::created())
 }
@@ -134,7 +134,8 @@ pub(crate) fn set_condition(
     let Some(object_status) = tree::object_or_insert(obj, "status") else { return };
     tree::set_if_absent(object_status, "conditions", Vec::<Value>::new());
     let Some(conditions) = object_status["conditions"].as_array_mut() else { return };
-    let mut condition = json!({"type": condition_type, "status": status, "lastTransitionTime": metadata::time(now)});
+    let mut condition =
+        json!({"type": condition_type, "status": status, "lastTransitionTime": metadata::format_time(now)});
     if let Some(generation) = generation {
         condition["observedGeneration"] = generation.into();
     }

@@ -46,7 +46,8 @@ pub(crate) async fn run(
         |eviction: &Value| DeleteOptions::parse(&auth.query, eviction.get("deleteOptions").cloned());
     let dry_run = parse_delete_options(&eviction)?.dry_run;
     let write_options = WriteOptions { dry_run, field_manager: "kybern-eviction".into(), ..WriteOptions::default() };
-    let writer = ObjectWriter { admitted: true, ..create::object_writer(server, &auth, resource, &write_options) };
+    let writer =
+        ObjectWriter { skips_admission: true, ..create::object_writer(server, &auth, resource, &write_options) };
     // Catch up with the other servers, so that a budget that one of them has just written is respected.
     server.storage.cache_barrier().await?;
     for _ in 0..MAX_ATTEMPTS {
@@ -200,7 +201,7 @@ async fn check_budgets(writer: &ObjectWriter<'_>, pod: &StoredObject) -> Result<
     let name = &budget.metadata.name;
     let budget_writer = ObjectWriter {
         subresource: "status",
-        admitted: true,
+        skips_admission: true,
         ..create::object_writer(server, auth, &resource, writer.options)
     };
     let stored_budget = budget_writer.read_existing(name).await?;
@@ -266,7 +267,7 @@ fn check_and_decrement(budget: &Value, pod_name: &str, now: jiff::Timestamp) -> 
     // No precondition: on a conflict, the writer reads the budget again and retries.
     tree::remove(&mut updated["metadata"], "resourceVersion");
     updated["status"]["disruptionsAllowed"] = (disruptions_allowed - 1).into();
-    updated["status"]["disruptedPods"][pod_name] = metadata::time(now).into();
+    updated["status"]["disruptedPods"][pod_name] = metadata::format_time(now).into();
     if disruptions_allowed == 1 {
         set_condition(
             &mut updated,

@@ -68,7 +68,7 @@ pub(crate) async fn run(
         server.access.run_authenticators(&credentials).await;
     }
     obj["status"] = server.access.resolve_decision(|calls| handler(calls, &auth, &obj)).await?;
-    obj["metadata"]["creationTimestamp"] = metadata::time(auth.now).into();
+    obj["metadata"]["creationTimestamp"] = metadata::format_time(auth.now).into();
     Ok(VerbOutput::Tree(codec::served_tree(def, resource.served(), obj), 201))
 }
 

@@ -63,9 +63,10 @@ pub(crate) async fn run(
         request["spec"]["audiences"] = json!(issuer.audiences());
     }
     request["spec"]["expirationSeconds"] = expiration_seconds.into();
-    request["status"] = json!({"token": minted.token, "expirationTimestamp": metadata::time(minted.expires)});
-    request["metadata"] =
-        json!({"name": auth.name(), "namespace": auth.namespace(), "creationTimestamp": metadata::time(auth.now)});
+    request["status"] = json!({"token": minted.token, "expirationTimestamp": metadata::format_time(minted.expires)});
+    request["metadata"] = json!({
+        "name": auth.name(), "namespace": auth.namespace(), "creationTimestamp": metadata::format_time(auth.now),
+    });
     request["kind"] = "TokenRequest".into();
     request["apiVersion"] = "authentication.k8s.io/v1".into();
     Ok(VerbOutput::Tree(request, 201))

@@ -63,6 +63,6 @@ pub(crate) fn object_writer<'a>(
         namespace: auth.namespace(),
         options,
         raw_options: &Value::Null,
-        admitted: false,
+        skips_admission: false,
     }
 }

@@ -67,7 +67,7 @@ pub(crate) fn object_writer<'a>(
         namespace: auth.namespace(),
         options: write_options,
         raw_options: &options.raw,
-        admitted: is_definition_cleanup(server, auth, resource),
+        skips_admission: is_definition_cleanup(server, auth, resource),
     }
 }
 

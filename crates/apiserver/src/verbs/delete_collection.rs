@@ -35,7 +35,7 @@ pub async fn run(
                 namespace: &object.metadata.namespace,
                 options: &write_options,
                 raw_options: &options.raw,
-                admitted: false,
+                skips_admission: false,
             };
             let options = &options;
             async move {

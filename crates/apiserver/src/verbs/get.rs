@@ -43,7 +43,7 @@ pub async fn run(server: &ServerState, resource: &Resource, auth: AuthorizedRequ
 /// the store.
 fn read_cached(storage: &Storage, resource: &Resource, namespace: &str, name: &str, revision: u64) -> Option<Object> {
     // The cache of a custom resource stops following the store when the definition changes.
-    if resource.def().is_custom() || storage.caches.applied() < revision {
+    if resource.def().is_custom() || storage.caches.applied_revision() < revision {
         return None;
     }
     let cache = &resource.kind.cache;
@@ -56,7 +56,7 @@ fn read_cached(storage: &Storage, resource: &Resource, namespace: &str, name: &s
 /// Returns the object from this server's copy of the store, without waiting for that copy to catch up (no read
 /// barrier). If converting the object needs a webhook, it is returned in its stored version.
 pub fn read_current(storage: &Storage, resource: &Resource, namespace: &str, name: &str) -> Result<Object, Status> {
-    let (def, key) = (resource.def(), resource.kind.cache.keys().object(namespace, name));
+    let (def, key) = (resource.def(), resource.kind.cache.keys().object_key(namespace, name));
     let entry = storage.store.get(&key).ok_or_else(|| Status::not_found(&def.group, &def.plural, name))?;
     resource.decode(&entry)
 }

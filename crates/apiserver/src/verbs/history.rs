@@ -5,7 +5,7 @@
 
 use crate::cache::watcher::{WatchStart, WatcherOptions, too_old};
 use crate::cache::{Selector, Watcher, WatcherEvent};
-use crate::registry::encryption::restamp;
+use crate::registry::encryption::with_revision;
 use crate::registry::kinds::Resource;
 use crate::request::authorized::AuthorizedRequest;
 use crate::request::query;
@@ -45,7 +45,7 @@ pub(crate) async fn run(
     let current_revision = server.storage.cache_barrier().await?;
     if !auth.in_process {
         let cache = &resource.kind.cache;
-        let prefix = cache.keys().namespace(Some(auth.namespace()));
+        let prefix = cache.keys().namespace_prefix(Some(auth.namespace()));
         cache.snapshot(current_revision).check_decodable(&prefix, Some(auth.name()))?;
     }
     let mut states = past_states(server, resource, &auth)?;
@@ -57,7 +57,7 @@ pub(crate) async fn run(
         let next_revision = query::parse_revision(continue_token)?;
         states.retain(|(_, object)| object.revision <= next_revision);
         if states.is_empty() {
-            return Err(too_old(next_revision, resource.kind.cache.oldest()));
+            return Err(too_old(next_revision, resource.kind.cache.oldest_revision()));
         }
     }
     let mut total_bytes = 0;
@@ -107,7 +107,7 @@ fn past_states(server: &ServerState, resource: &Resource, auth: &AuthorizedReque
         let WatcherEvent::Change(event_type, change) = event else { return None };
         let deleted_object = change.previous.as_ref().filter(|_| event_type == EventType::Deleted);
         let object =
-            deleted_object.map(|previous| restamp(previous, change.revision)).or_else(|| change.current.clone());
+            deleted_object.map(|previous| with_revision(previous, change.revision)).or_else(|| change.current.clone());
         Some((Some(event_type), object?))
     });
     Ok(states.chain(oldest_state.map(|object| (None, object))).collect())
@@ -118,7 +118,7 @@ fn changes(server: &ServerState, resource: &Resource, auth: &AuthorizedRequest) 
     let cache = &resource.kind.cache;
     let options = WatcherOptions {
         selector: Selector::parse(resource.def(), "", &FieldSelector::name_selector(auth.name()))?,
-        prefix: cache.keys().namespace(Some(auth.namespace())),
+        prefix: cache.keys().namespace_prefix(Some(auth.namespace())),
         bookmarks: false,
         initial_events_end: false,
         immediate: true,
@@ -126,7 +126,7 @@ fn changes(server: &ServerState, resource: &Resource, auth: &AuthorizedRequest) 
         deadline: Instant::now() + Duration::from_secs(60),
         stop: CancellationToken::new(),
     };
-    let start = WatchStart::After(cache.oldest());
+    let start = WatchStart::After(cache.oldest_revision());
     let mut watcher = Watcher::open(server.storage.caches.clone(), cache.clone(), start, options);
     let (mut events, mut batch) = (Vec::new(), Vec::new());
     while let Some(is_open) = watcher.next(&mut batch).now_or_never() {

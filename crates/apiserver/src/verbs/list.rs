@@ -21,7 +21,7 @@ pub async fn run(server: &ServerState, resource: &Resource, auth: AuthorizedRequ
 /// Returns the requested page.
 pub async fn list(server: &ServerState, resource: &Resource, auth: &AuthorizedRequest) -> Result<ListPage, Status> {
     let attributes = &auth.attributes;
-    let prefix = resource.kind.cache.keys().namespace(Some(auth.namespace()));
+    let prefix = resource.kind.cache.keys().namespace_prefix(Some(auth.namespace()));
     let options = ListOptions::parse(&auth.query, &prefix)?;
     let selector = Selector::parse(resource.def(), &attributes.label_selector, &attributes.field_selector)?;
     let snapshot = snapshot(&server.storage, resource, options.version_match, options.start.as_deref()).await?;
@@ -54,7 +54,7 @@ async fn snapshot(
             return found.ok_or_else(|| expired_error(start_key));
         }
     }
-    Ok(cache.snapshot(storage.caches.applied()))
+    Ok(cache.snapshot(storage.caches.applied_revision()))
 }
 
 /// Waits until the caches have reached `revision`.
@@ -65,7 +65,7 @@ pub(crate) async fn wait_for_caches(storage: &Storage, revision: u64) -> Result<
     if storage.caches.wait_applied(revision, REVISION_TIMEOUT).await {
         return Ok(());
     }
-    Err(too_large_revision(revision, storage.caches.applied()))
+    Err(too_large_revision(revision, storage.caches.applied_revision()))
 }
 
 /// Returns 410 Expired. A client that is paging also gets a token with which it can continue at the newest revision.

@@ -35,7 +35,7 @@ pub async fn run(server: &ServerState, resource: &Resource, auth: AuthorizedRequ
         }
         ResourceVersionMatch::Exact(revision) => WatchStart::After(revision),
     };
-    let prefix = resource.kind.cache.keys().namespace(Some(auth.namespace()));
+    let prefix = resource.kind.cache.keys().namespace_prefix(Some(auth.namespace()));
     let name = selector.name().map(str::to_owned);
     let stop = server.storage.quorum.stream_token()?;
     let needs_conversion = resource.kind.conversion.is_some() && !auth.in_process;

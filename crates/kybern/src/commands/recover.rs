@@ -169,7 +169,7 @@ mod tests {
         let leases = [("a", "2026-01-01T00:00:00.5Z"), ("b", "2026-01-02T02:57:00Z"), ("c", "2030-01-01T00:00:00Z")];
         for (name, renew_time) in leases {
             let lease = json!({"metadata": {"name": name}, "spec": {"renewTime": renew_time}});
-            let key = keys.object("kube-node-lease", name);
+            let key = keys.object_key("kube-node-lease", name);
             put_json(&store, std::str::from_utf8(&key).unwrap(), &lease).await;
         }
         let renew_time = last_renewal(&*store.view(), now);

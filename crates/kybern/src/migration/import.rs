@@ -234,7 +234,8 @@ impl<'a> Importer<'a> {
             encoded.bytes = with_api_version(&encoded.bytes, version);
         }
         let text = |path: &str| tree::text(&object, path);
-        let key = Keys::new(group, plural, def.namespaced()).object(text("metadata.namespace"), text("metadata.name"));
+        let key =
+            Keys::new(group, plural, def.namespaced()).object_key(text("metadata.namespace"), text("metadata.name"));
         let entry = if def.encrypted {
             store_entry(kv, key.clone(), self.keys.sealing.seal(&encoded.bytes, &key)?.into(), None)?
         } else {

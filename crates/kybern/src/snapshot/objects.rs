@@ -104,11 +104,11 @@ pub fn find_object(reader: &mut SnapshotReader, id: ObjectId<'_>) -> Result<Foun
     let (group, plural) = storage_resource(id.group, id.plural);
     // Look up both the namespaced and the cluster-scoped key; at most one of them exists.
     let [namespaced, cluster_scoped] =
-        [true, false].map(|is_namespaced| Keys::new(group, plural, is_namespaced).object(id.namespace, id.name));
+        [true, false].map(|is_namespaced| Keys::new(group, plural, is_namespaced).object_key(id.namespace, id.name));
     let is_namespaced = false;
     let crd_keys = Keys::new("apiextensions.k8s.io", "customresourcedefinitions", is_namespaced);
-    let crd = crd_keys.object("", &format!("{}.{}", id.plural, id.group));
-    let kube_system = Keys::new("", "namespaces", is_namespaced).object("", "kube-system");
+    let crd = crd_keys.object_key("", &format!("{}.{}", id.plural, id.group));
+    let kube_system = Keys::new("", "namespaces", is_namespaced).object_key("", "kube-system");
     let [namespaced, cluster_scoped, crd, kube_system] =
         find_rows(reader, [namespaced, cluster_scoped, crd, kube_system])?;
 

@@ -62,7 +62,7 @@ pub async fn existing(api: &dyn Transport) -> Result<Option<SnapshotSecret>> {
 /// Fails if the Secret cannot be decrypted or is malformed.
 pub fn from_member_data(data: &MemberData, keys: &ClusterKeys) -> Result<Option<SnapshotSecret>> {
     let is_namespaced = true;
-    let store_key = Keys::new("", "secrets", is_namespaced).object(NAMESPACE, NAME);
+    let store_key = Keys::new("", "secrets", is_namespaced).object_key(NAMESPACE, NAME);
     let Some(row) = data.get(&store_key) else { return Ok(None) };
     let key = read_field(&decode(&row, kinds::find("", "secrets"), keys)?)?;
     Ok(Some(SnapshotSecret::Key(key.into_bytes())))

@@ -127,7 +127,8 @@ impl AdmissionPipeline<'_> {
     ) -> bool {
         let holds = |resource: &Resource| predicate(criteria, &self.match_attributes(resource, request));
         holds(self.resource)
-            || (criteria.matches_equivalent && self.server.storage.kinds.equivalents(self.resource).iter().any(holds))
+            || (criteria.matches_equivalent
+                && self.server.storage.kinds.equivalent_resources(self.resource).iter().any(holds))
     }
 
     /// Returns the Namespace object for the request, without managed fields and owner references; null for
