@@ -19,7 +19,7 @@ use kybern_api::object::Object;
 use kybern_api::schema::{self, SchemaNode};
 use kybern_api::{kinds, validate};
 use kybern_apiserver::audit::{Audit, Log, LogSettings, Policy};
-use kybern_apiserver::managed_fields::{Writer, update_managers};
+use kybern_apiserver::managed_fields::{WriterInfo, update_managers};
 use kybern_apiserver::patch::{self, PatchType};
 use kybern_json::{Value, json};
 use kybern_raftstore::memory::MemoryStore;
@@ -213,8 +213,8 @@ struct Stages {
 }
 
 impl Stages {
-    fn writer(&self) -> Writer<'static> {
-        Writer { manager: "bench", subresource: "", api_version: "v1", now: self.now }
+    fn writer(&self) -> WriterInfo<'static> {
+        WriterInfo { manager: "bench", subresource: "", api_version: "v1", now: self.now }
     }
 
     /// Measures the steps from the request body to an object that is ready for admission, and returns the object.

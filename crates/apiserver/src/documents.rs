@@ -28,7 +28,7 @@ const JSON: &str = "application/json";
 fn openapi(server: &ServerState, services: &ApiServices) -> OpenApi {
     let served = |kind: Arc<Kind>| ServedKind { def: kind.def.clone(), crd_identity: kind.crd_identity.clone() };
     let kinds = local_kinds(&server.storage.kinds, services).map(served).collect();
-    OpenApi::new(kinds, server.documents.clone()).with_remote(server.connections.aggregator.specs(services))
+    OpenApi::new(kinds, server.openapi_cache.clone()).with_remote(server.connections.aggregator.specs(services))
 }
 
 /// Drops the cached OpenAPI documents for kinds that have changed or are no longer served.
@@ -189,7 +189,7 @@ fn document_response(document: &Document, parts: &Parts) -> Response<Body> {
         return with_etag(response(StatusCode::NOT_MODIFIED, document.content_type, Body::empty()), &document.etag);
     }
     if !accepts_gzip(&parts.headers) {
-        let response = response(StatusCode::OK, document.content_type, Body::full(document.plain()));
+        let response = response(StatusCode::OK, document.content_type, Body::full(document.uncompressed()));
         return with_etag(response, &document.etag);
     }
     let mut response =

@@ -33,7 +33,7 @@ const ENTRY_CAPACITY: usize = 192;
 
 /// The manager, subresource, version and time of a write.
 #[derive(Debug, Clone, Copy)]
-pub struct Writer<'a> {
+pub struct WriterInfo<'a> {
     /// The manager's name: the fieldManager parameter or the first part of the user agent.
     pub manager: &'a str,
     /// The subresource being written, or empty.
@@ -72,7 +72,7 @@ pub struct ManagedFieldsEntry {
 
 impl ManagedFieldsEntry {
     /// Creates an entry for this writer.
-    pub fn new(writer: &Writer<'_>, operation: Operation, fields: FieldSet) -> Self {
+    pub fn new(writer: &WriterInfo<'_>, operation: Operation, fields: FieldSet) -> Self {
         Self {
             manager: writer.manager.to_owned(),
             operation,
@@ -85,7 +85,7 @@ impl ManagedFieldsEntry {
 
     /// True if `operation` by `writer` updates this entry. An Apply entry matches in every API version, because a
     /// manager has only one applied configuration.
-    pub fn belongs_to(&self, writer: &Writer<'_>, operation: Operation) -> bool {
+    pub fn belongs_to(&self, writer: &WriterInfo<'_>, operation: Operation) -> bool {
         self.operation == operation
             && self.manager == writer.manager
             && self.subresource == writer.subresource
@@ -238,7 +238,13 @@ pub fn put_entries(tree: &mut Value, mut entries: Vec<ManagedFieldsEntry>) {
 /// Both trees are in the request's API version. `new` may carry the client's managedFields: valid entries are used,
 /// `[{}]` stops tracking, and anything else is replaced by the stored entries. Writes to subresources always use the
 /// stored entries. An object without entries stays untracked until the next server-side apply.
-pub fn update_managers(def: &KindDef, node: &SchemaNode, old: Option<&Value>, new: &mut Value, writer: &Writer<'_>) {
+pub fn update_managers(
+    def: &KindDef,
+    node: &SchemaNode,
+    old: Option<&Value>,
+    new: &mut Value,
+    writer: &WriterInfo<'_>,
+) {
     if old.is_some() && writer.subresource.is_empty() && requests_tracking_reset(new) {
         put_entries(new, Vec::new());
         return;
@@ -265,23 +271,23 @@ fn requests_tracking_reset(tree: &Value) -> bool {
 }
 
 /// Assigns the added and modified fields to the writer alone, and drops the removed fields from every entry.
-fn update_ownership(entries: &mut Vec<ManagedFieldsEntry>, changes: Changes, writer: &Writer<'_>) {
+fn update_ownership(entries: &mut Vec<ManagedFieldsEntry>, changes: Changes, writer: &WriterInfo<'_>) {
     let mut writer_index = None;
     for (index, entry) in entries.iter_mut().enumerate() {
         if entry.belongs_to(writer, Operation::Update) {
             writer_index = Some(index);
         } else {
-            entry.fields.subtract(&changes.touched);
+            entry.fields.subtract(&changes.added_or_modified);
         }
         entry.fields.subtract(&changes.removed);
     }
     match writer_index {
-        Some(index) if !changes.touched.is_empty() => {
+        Some(index) if !changes.added_or_modified.is_empty() => {
             let entry = &mut entries[index];
-            entry.fields.unite(&changes.touched);
+            entry.fields.union_with(&changes.added_or_modified);
             entry.time = time::rfc3339(writer.now);
         }
-        None => entries.push(ManagedFieldsEntry::new(writer, Operation::Update, changes.touched)),
+        None => entries.push(ManagedFieldsEntry::new(writer, Operation::Update, changes.added_or_modified)),
         Some(_) => {}
     }
 }
@@ -304,7 +310,7 @@ fn cap_update_entries(entries: &mut Vec<ManagedFieldsEntry>) {
         });
         match ancient {
             Some(ancient) => {
-                ancient.fields.unite(&oldest_entry.fields);
+                ancient.fields.union_with(&oldest_entry.fields);
                 ancient.time = ancient.time.clone().max(oldest_entry.time);
             }
             // Renaming the entry does not reduce the count yet, but later iterations can merge into it.

@@ -20,7 +20,7 @@ use crate::discovery::group_versions;
 use bytes::Bytes;
 use common::{SpecVersion, bearer_token, built_in_versions, group_version_path, groups, info};
 use flate2::read::GzDecoder;
-use gzip::Stream;
+use gzip::GzipBuilder;
 use kybern_api::kind::KindDef;
 use kybern_json::{Map, Value, json};
 use operations::Paths;
@@ -58,7 +58,7 @@ pub struct Document {
 
 impl Document {
     /// Returns the uncompressed body, for clients that do not accept gzip.
-    pub fn plain(&self) -> Bytes {
+    pub fn uncompressed(&self) -> Bytes {
         decompress(&self.gzip)
     }
 }
@@ -105,7 +105,7 @@ pub struct DocumentCache {
     parts: Mutex<HashMap<(String, Format), Arc<Part>>>,
     /// Held while a document is built, so that it is built only once when many clients request it after the kinds
     /// change.
-    building: Mutex<()>,
+    build_lock: Mutex<()>,
 }
 
 /// The OpenAPI documents that describe a set of kinds.
@@ -133,10 +133,11 @@ impl OpenApi {
         if self.cache.documents.lock().is_empty() && self.cache.parts.lock().is_empty() {
             return;
         }
-        let (kinds, current_hashes) = (self.defs(), Hashes::new(&self.kinds, &self.remote));
+        let (kinds, current_hashes) = (self.defs(), DocumentHashes::new(&self.kinds, &self.remote));
         let mut current_keys: HashSet<String> = v3_paths(&kinds).into_iter().map(|(path, _)| path).collect();
         current_keys.extend([Format::Json, Format::Protobuf].map(|format| cache_key(format).to_owned()));
-        let is_current = |key: &str, etag: &str| current_keys.contains(key) && etag == quoted(&current_hashes.get(key));
+        let is_current =
+            |key: &str, etag: &str| current_keys.contains(key) && etag == to_etag(&current_hashes.get(key));
         self.cache.documents.lock().retain(|key, document| is_current(key, &document.etag));
         let custom = self.kinds.iter().filter(|kind| kind.def.is_custom());
         let identities: HashSet<String> = custom.map(ServedKind::identity).collect();
@@ -147,7 +148,7 @@ impl OpenApi {
     pub fn v2(&self, is_protobuf: bool) -> Arc<Document> {
         let (format, media) =
             if is_protobuf { (Format::Protobuf, V2_PROTOBUF) } else { (Format::Json, "application/json") };
-        self.cached(cache_key(format), media, || {
+        self.get_or_build_document(cache_key(format), media, || {
             let mut parts = self.parts(format);
             if !self.remote.is_empty() {
                 let local_json = match format {
@@ -166,15 +167,17 @@ impl OpenApi {
         let [built_in, custom_defs] =
             [&built_in, &custom].map(|kinds| kinds.iter().map(|kind| &*kind.def).collect::<Vec<_>>());
         let mut parts = vec![
-            self.part(String::new(), format, || Part::for_built_in(&built_in, format)),
+            self.get_or_build_part(String::new(), format, || Part::for_built_in(&built_in, format)),
             Arc::new(Part::for_custom_groups(&built_in, &custom_defs, format)),
         ];
-        let part = |kind: &&ServedKind| self.part(kind.identity(), format, || Part::for_custom(&kind.def, format));
+        let part = |kind: &&ServedKind| {
+            self.get_or_build_part(kind.identity(), format, || Part::for_custom(&kind.def, format))
+        };
         parts.extend(custom.iter().map(part));
         parts
     }
 
-    fn part(&self, identity: String, format: Format, build: impl FnOnce() -> Part) -> Arc<Part> {
+    fn get_or_build_part(&self, identity: String, format: Format, build: impl FnOnce() -> Part) -> Arc<Part> {
         let key = (identity, format);
         if let Some(part) = self.cache.parts.lock().get(&key) {
             return part.clone();
@@ -186,7 +189,7 @@ impl OpenApi {
 
     /// Returns the document at `/openapi/v3`, which lists the other documents.
     pub fn v3_index(&self) -> Value {
-        let hashes = Hashes::new(&self.kinds, &self.remote);
+        let hashes = DocumentHashes::new(&self.kinds, &self.remote);
         let entry = |(path, _): (String, _)| {
             let url = format!("/openapi/v3/{path}?hash={}", hashes.get(&path));
             (path, json!({"serverRelativeURL": url}))
@@ -201,7 +204,7 @@ impl OpenApi {
     pub fn v3(&self, path: &str) -> Option<Arc<Document>> {
         let kinds = self.defs();
         let (_, subject) = v3_paths(&kinds).into_iter().find(|(served_path, _)| served_path == path)?;
-        Some(self.cached(path, "application/json", || {
+        Some(self.get_or_build_document(path, "application/json", || {
             let (mut paths, mut custom_definitions) = (Paths::new(SpecVersion::V3), Map::new());
             match subject {
                 DocumentSubject::Version(group, version) => {
@@ -215,28 +218,33 @@ impl OpenApi {
                     paths.add(discovery_path, std::slice::from_ref(&*operation))
                 }
             }
-            let mut stream = Stream::new();
-            stream.add(v3_tree(&kinds, paths, custom_definitions).to_string().as_bytes());
+            let mut stream = GzipBuilder::new();
+            stream.push_text(v3_tree(&kinds, paths, custom_definitions).to_string().as_bytes());
             stream.finish()
         }))
     }
 
     /// Returns the hash of a document's inputs without building the document.
     pub fn hash(&self, key: &str) -> String {
-        Hashes::new(&self.kinds, &self.remote).get(key)
+        DocumentHashes::new(&self.kinds, &self.remote).get(key)
     }
 
     fn defs(&self) -> Vec<&KindDef> {
         self.kinds.iter().map(|kind| &*kind.def).collect()
     }
 
-    fn cached(&self, key: &str, content_type: &'static str, build: impl FnOnce() -> Vec<Bytes>) -> Arc<Document> {
-        let etag = quoted(&self.hash(key));
+    fn get_or_build_document(
+        &self,
+        key: &str,
+        content_type: &'static str,
+        build: impl FnOnce() -> Vec<Bytes>,
+    ) -> Arc<Document> {
+        let etag = to_etag(&self.hash(key));
         let find = || self.cache.documents.lock().get(key).filter(|document| document.etag == etag).cloned();
         if let Some(document) = find() {
             return document;
         }
-        let _building = self.cache.building.lock();
+        let _build_guard = self.cache.build_lock.lock();
         find().unwrap_or_else(|| {
             let document = Arc::new(Document { gzip: build(), content_type, etag: etag.clone() });
             self.cache.documents.lock().insert(key.to_owned(), document.clone());
@@ -246,7 +254,7 @@ impl OpenApi {
 }
 
 /// Computes the hashes of documents.
-struct Hashes<'a> {
+struct DocumentHashes<'a> {
     /// The hash of all built-in kinds. Every document depends on it, because shared definitions such as DeleteOptions
     /// list all built-in group versions.
     built_in: Sha256,
@@ -254,7 +262,7 @@ struct Hashes<'a> {
     remote: &'a [Arc<RemoteSpec>],
 }
 
-impl<'a> Hashes<'a> {
+impl<'a> DocumentHashes<'a> {
     fn new(kinds: &'a [ServedKind], remote: &'a [Arc<RemoteSpec>]) -> Self {
         let (custom, built_in): (Vec<&ServedKind>, _) = kinds.iter().partition(|kind| kind.def.is_custom());
         let mut hasher = Sha256::new_with_prefix(env!("KYBERN_OPENAPI_BUILD"));
@@ -286,7 +294,7 @@ fn cache_key(format: Format) -> &'static str {
     }
 }
 
-fn quoted(hash: &str) -> String {
+fn to_etag(hash: &str) -> String {
     format!("\"{hash}\"")
 }
 
@@ -322,7 +330,12 @@ fn v3_tree(kinds: &[&KindDef], paths: Paths, custom: Map) -> Value {
         "security": [{"BearerToken": []}],
     });
     tree["paths"] = paths.items.into();
-    let definitions = definitions::with_references(paths.roots, SpecVersion::V3, &built_in_versions(kinds), custom);
+    let definitions = definitions::collect_with_references(
+        paths.referenced_definitions,
+        SpecVersion::V3,
+        &built_in_versions(kinds),
+        custom,
+    );
     tree["components"]["schemas"] = definitions.into();
     tree
 }

@@ -76,7 +76,7 @@ impl PatchType {
 
 /// A patched object.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Patched {
+pub struct PatchOutput {
     /// The object, in the request's API version. It still has to be decoded.
     pub tree: Value,
     /// Errors that strict field validation has found in the patch itself, such as duplicate fields.
@@ -88,7 +88,12 @@ pub struct Patched {
 ///
 /// # Errors
 /// 400 for a malformed patch, 413 if it is too large, 422 if it does not fit the object.
-pub fn apply_patch(patch_type: PatchType, current: Value, patch: &[u8], node: &SchemaNode) -> Result<Patched, Status> {
+pub fn apply_patch(
+    patch_type: PatchType,
+    current: Value,
+    patch: &[u8],
+    node: &SchemaNode,
+) -> Result<PatchOutput, Status> {
     let parsed = || codec::parse(patch).map_err(|e| Status::bad_request(format!("error decoding patch: {e}")));
     match patch_type {
         PatchType::Json => json::patch(current, patch),
@@ -99,7 +104,7 @@ pub fn apply_patch(patch_type: PatchType, current: Value, patch: &[u8], node: &S
             }
             let patch =
                 into_object(value).map_err(|reason| Status::bad_request(format!("error decoding patch: {reason}")))?;
-            Ok(Patched { tree: merge::patch(current, Value::Object(patch)), strict_errors: duplicates })
+            Ok(PatchOutput { tree: merge::patch(current, Value::Object(patch)), strict_errors: duplicates })
         }
         PatchType::Strategic => {
             let Parsed { value, duplicates } = parsed()?;
@@ -107,7 +112,7 @@ pub fn apply_patch(patch_type: PatchType, current: Value, patch: &[u8], node: &S
             // Ignore the patch's `kind` and `apiVersion`, because the URL determines them. For example, clients may
             // send the kind of the scaled object when they patch `scale`.
             patch.retain(|key, value| !matches!(key.as_str(), "kind" | "apiVersion") || !value.is_string());
-            Ok(Patched { tree: strategic::patch(current, patch, node)?, strict_errors: duplicates })
+            Ok(PatchOutput { tree: strategic::patch(current, patch, node)?, strict_errors: duplicates })
         }
         PatchType::Apply => Err(Status::internal("server-side apply must go through patch::apply::apply")),
     }

@@ -145,7 +145,7 @@ impl ApiServer {
             path_handlers: dependencies.path_handlers,
             health_checks: dependencies.health_checks,
             metrics: Metrics::new(dependencies.metrics),
-            documents: Arc::default(),
+            openapi_cache: Arc::default(),
             tasks,
         }));
         let state = &server.0;

@@ -34,7 +34,7 @@ pub(crate) struct ServerState {
     pub(crate) health_checks: Vec<(&'static str, HealthStatus)>,
     pub(crate) metrics: Metrics,
     /// The cache of the OpenAPI documents that have been built.
-    pub(crate) documents: Arc<DocumentCache>,
+    pub(crate) openapi_cache: Arc<DocumentCache>,
     pub(crate) tasks: Tasks,
 }
 

@@ -27,13 +27,13 @@ const UNTRACKED_METADATA: &[&str] = &[
 const KEY_CAPACITY: usize = 48;
 
 /// The changes that creating an object with a given spec makes. All pods of a template have the same spec.
-static NEW_SPEC_CHANGES: TextCache<Arc<Changes>> = TextCache::new();
+static NEW_SPEC_CHANGES_CACHE: TextCache<Arc<Changes>> = TextCache::new();
 
 /// The difference between two trees.
 #[derive(Debug, Default, PartialEq)]
 pub struct Changes {
     /// Fields that were added or modified.
-    pub touched: FieldSet,
+    pub added_or_modified: FieldSet,
     /// Fields that were removed.
     pub removed: FieldSet,
 }
@@ -41,7 +41,7 @@ pub struct Changes {
 impl Changes {
     /// True when the tracked fields of both trees are equal.
     pub fn is_empty(&self) -> bool {
-        self.touched.is_empty() && self.removed.is_empty()
+        self.added_or_modified.is_empty() && self.removed.is_empty()
     }
 }
 
@@ -52,7 +52,7 @@ pub fn changes(node: &SchemaNode, old: Option<&Value>, new: &Value, scope: Owner
     if old.is_none() {
         codec::normalize_zeros(node, &mut empty_object);
     }
-    let mut walk = Walk::default();
+    let mut collector = ChangeCollector::default();
     let empty_map = Map::new();
     let (old, new) =
         (as_map(Some(old.unwrap_or(&empty_object))).unwrap_or(&empty_map), as_map(Some(new)).unwrap_or(&empty_map));
@@ -61,34 +61,35 @@ pub fn changes(node: &SchemaNode, old: Option<&Value>, new: &Value, scope: Owner
         if key == "metadata" {
             let (old_value, new_value) =
                 (as_map(old_value).unwrap_or(&empty_map), as_map(new_value).unwrap_or(&empty_map));
-            let start_positions = walk.begin(Element::Field(key));
+            let start_positions = collector.begin(Element::Field(key));
             for (key, old_value, new_value) in
                 paired_entries(old_value.iter(), new_value.iter()).filter(|(key, ..)| !UNTRACKED_METADATA.contains(key))
             {
                 let (member_node, always_present) = (node.member(key).unwrap_or(&ANY), false);
-                walk.compare_element(Element::Field(key), member_node, old_value, new_value, always_present);
+                collector.compare_element(Element::Field(key), member_node, old_value, new_value, always_present);
             }
-            walk.end(start_positions);
+            collector.end(start_positions);
             continue;
         }
-        let compare =
-            |walk: &mut Walk| walk.compare_element(Element::Field(key), node, old_value, new_value, always_present);
+        let compare = |collector: &mut ChangeCollector| {
+            collector.compare_element(Element::Field(key), node, old_value, new_value, always_present)
+        };
         // The cache key is the spec's JSON text, which the codec keeps only for specs that several objects share.
         let shared_spec =
             new_object_type.filter(|_| key == "spec").and_then(|name| Some((name, as_map(new_value)?.kept_json()?)));
         match shared_spec {
-            Some((type_name, json)) => walk.compare_cached(type_name, json, &compare),
-            None => compare(&mut walk),
+            Some((type_name, json)) => collector.compare_cached(type_name, json, &compare),
+            None => compare(&mut collector),
         }
     }
-    walk.finish()
+    collector.finish()
 }
 
 /// Returns the fields that an applied configuration owns.
 pub fn claimed_fields(node: &SchemaNode, config: &Value, scope: OwnershipScope) -> FieldSet {
     let mut set = Map::new();
     for (key, value) in config.as_object().into_iter().flatten().filter(|(key, _)| scope.covers(key)) {
-        let Some(mut children) = claimed_below(node.member(key).unwrap_or(&ANY), value) else { continue };
+        let Some(mut children) = claimed_paths_below(node.member(key).unwrap_or(&ANY), value) else { continue };
         if key == "metadata" {
             children.retain(|k, _| !UNTRACKED_METADATA.iter().any(|name| k.strip_prefix("f:") == Some(*name)));
             if children.is_empty() {
@@ -128,37 +129,37 @@ fn field_element(name: &str) -> String {
 
 /// Collects the changes in key order, which is the order that field sets require.
 #[derive(Default)]
-struct Walk {
-    touched: FieldSetBuilder,
+struct ChangeCollector {
+    added_or_modified: FieldSetBuilder,
     removed: FieldSetBuilder,
 }
 
-impl Walk {
+impl ChangeCollector {
     fn finish(self) -> Changes {
-        Changes { touched: self.touched.finish(), removed: self.removed.finish() }
+        Changes { added_or_modified: self.added_or_modified.finish(), removed: self.removed.finish() }
     }
 
     /// Adds the changes in the spec of a new object. Takes them from the cache, or calls `compare` to find them.
-    fn compare_cached(&mut self, type_name: &str, spec_json: &[u8], compare: &dyn Fn(&mut Walk)) {
-        let changes = NEW_SPEC_CHANGES.get_or_compute(type_name, spec_json, || {
-            let mut walk = Walk::default();
-            compare(&mut walk);
-            Some(Arc::new(walk.finish()))
+    fn compare_cached(&mut self, type_name: &str, spec_json: &[u8], compare: &dyn Fn(&mut ChangeCollector)) {
+        let changes = NEW_SPEC_CHANGES_CACHE.get_or_compute(type_name, spec_json, || {
+            let mut collector = ChangeCollector::default();
+            compare(&mut collector);
+            Some(Arc::new(collector.finish()))
         });
         if let Some(changes) = changes {
-            self.touched.add_all(&changes.touched);
+            self.added_or_modified.add_all(&changes.added_or_modified);
             self.removed.add_all(&changes.removed);
         }
     }
 
     /// Begins an element in both sets, so that changes to its members can be added.
     fn begin(&mut self, element: Element<'_>) -> (usize, usize) {
-        (self.touched.begin(element), self.removed.begin(element))
+        (self.added_or_modified.begin(element), self.removed.begin(element))
     }
 
-    fn end(&mut self, (touched, removed): (usize, usize)) {
-        self.touched.end_non_member(touched);
-        self.removed.end_non_member(removed);
+    fn end(&mut self, (added_or_modified_start, removed_start): (usize, usize)) {
+        self.added_or_modified.end_non_member(added_or_modified_start);
+        self.removed.end_non_member(removed_start);
     }
 
     /// Compares the old and new value of one element. `always_present` marks structs that are not optional in
@@ -173,11 +174,11 @@ impl Walk {
     ) {
         match (old, new) {
             (None, Some(new)) if always_present => {
-                self.touched.begin(element);
-                add_paths_below(&mut self.touched, node, new);
-                self.touched.end();
+                self.added_or_modified.begin(element);
+                add_paths_below(&mut self.added_or_modified, node, new);
+                self.added_or_modified.end();
             }
-            (None, Some(new)) => add_paths(&mut self.touched, element, node, new),
+            (None, Some(new)) => add_paths(&mut self.added_or_modified, element, node, new),
             (Some(old), None) => add_paths(&mut self.removed, element, node, old),
             (Some(old), Some(new)) if old != new => {
                 let start_positions = self.begin(element);
@@ -185,7 +186,7 @@ impl Walk {
                     self.end(start_positions);
                 } else {
                     // An atomic value has changed, so the element itself counts as modified.
-                    self.touched.end();
+                    self.added_or_modified.end();
                     self.removed.end_non_member(start_positions.1);
                 }
             }
@@ -326,14 +327,14 @@ fn add_paths_below(set: &mut FieldSetBuilder, node: &SchemaNode, value: &Value) 
 /// Returns the paths that a manager owns below a value that it has applied. The manager owns each list item and map
 /// entry itself. For a struct field, it owns only the contents, not the field. Returns `None` if nothing is owned, for
 /// example for an empty list that is not atomic.
-fn claimed_below(node: &SchemaNode, value: &Value) -> Option<Map> {
+fn claimed_paths_below(node: &SchemaNode, value: &Value) -> Option<Map> {
     if node.is_atomic_for(value) {
         return Some(Map::new());
     }
     let children: Map = match value {
         Value::Object(map) if !map.is_empty() => {
             let claimed_entry = |key: &str, value: &Value| {
-                let children = claimed_below(member_schema(node, key).0, value);
+                let children = claimed_paths_below(member_schema(node, key).0, value);
                 if matches!(node.ty, Type::Map(_)) {
                     Some(with_self(children.unwrap_or_default()))
                 } else {
@@ -344,7 +345,7 @@ fn claimed_below(node: &SchemaNode, value: &Value) -> Option<Map> {
         }
         Value::Array(items) => {
             let item_node = node.element().unwrap_or(&ANY);
-            let claimed_entry = |value: &Value| with_self(claimed_below(item_node, value).unwrap_or_default());
+            let claimed_entry = |value: &Value| with_self(claimed_paths_below(item_node, value).unwrap_or_default());
             items.iter().map(|value| (item_key(node, value), claimed_entry(value))).collect()
         }
         _ => return Some(Map::new()),

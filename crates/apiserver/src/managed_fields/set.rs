@@ -56,12 +56,12 @@ impl FieldSet {
         self.0 == EMPTY
     }
     /// Adds all members of `other`.
-    pub fn unite(&mut self, other: &Self) {
+    pub fn union_with(&mut self, other: &Self) {
         if other.is_empty() {
             return;
         }
         let mut union_json = String::with_capacity(self.0.len() + other.0.len());
-        unite(&mut union_json, &self.0, &other.0, has_self(&self.0) || has_self(&other.0));
+        write_union(&mut union_json, &self.0, &other.0, has_self(&self.0) || has_self(&other.0));
         self.0 = union_json;
     }
     /// Removes all members of `other`.
@@ -70,7 +70,7 @@ impl FieldSet {
             return;
         }
         let mut difference_json = String::with_capacity(self.0.len());
-        subtract(&mut difference_json, &self.0, &other.0, has_self(&self.0));
+        write_difference(&mut difference_json, &self.0, &other.0, has_self(&self.0));
         self.0 = difference_json;
     }
     /// Returns the paths that are members of both sets, such as `.spec.replicas` or
@@ -120,7 +120,7 @@ fn paired_children<'a>(a: &'a str, b: &'a str) -> impl Iterator<Item = (Option<M
 }
 
 /// Appends an element with the children of both `a` and `b`, and with `.` if `is_member` is set.
-fn unite(out: &mut String, a: &str, b: &str, is_member: bool) {
+fn write_union(out: &mut String, a: &str, b: &str, is_member: bool) {
     out.push('{');
     if is_member {
         out.push_str(SELF_ELEMENT);
@@ -130,7 +130,7 @@ fn unite(out: &mut String, a: &str, b: &str, is_member: bool) {
             (Some(a), Some(b)) => {
                 push_name(out, &a);
                 let has_children = a.value != EMPTY || b.value != EMPTY;
-                unite(out, a.value, b.value, has_children && (is_set_member(a.value) || is_set_member(b.value)));
+                write_union(out, a.value, b.value, has_children && (is_set_member(a.value) || is_set_member(b.value)));
             }
             (Some(child), None) | (None, Some(child)) => {
                 push_comma(out);
@@ -143,7 +143,7 @@ fn unite(out: &mut String, a: &str, b: &str, is_member: bool) {
 }
 
 /// Appends an element with the children of `a` minus those of `b`, and with `.` if `is_member` is set.
-fn subtract(out: &mut String, a: &str, b: &str, is_member: bool) {
+fn write_difference(out: &mut String, a: &str, b: &str, is_member: bool) {
     out.push('{');
     if is_member {
         out.push_str(SELF_ELEMENT);
@@ -154,7 +154,7 @@ fn subtract(out: &mut String, a: &str, b: &str, is_member: bool) {
                 let start = out.len();
                 push_name(out, &a);
                 let value_start = out.len();
-                subtract(out, a.value, b.value, is_set_member(a.value) && !is_set_member(b.value));
+                write_difference(out, a.value, b.value, is_set_member(a.value) && !is_set_member(b.value));
                 if out[value_start..] == *EMPTY {
                     out.truncate(start);
                 } else if out[value_start..] == *ONLY_SELF {
@@ -342,7 +342,7 @@ mod tests {
         ];
         for (a, b, expected_union, expected_difference) in cases {
             let (mut actual_union, mut actual_difference) = (set(&a), set(&a));
-            actual_union.unite(&set(&b));
+            actual_union.union_with(&set(&b));
             actual_difference.subtract(&set(&b));
             assert_eq!(
                 (actual_union.as_json(), actual_difference.as_json()),

@@ -40,7 +40,7 @@ fn writes_transfer_field_ownership() {
     let cases: Vec<Case> = serde_saphyr::from_str(include_str!("../../cases/managed.yaml")).unwrap();
     let (def, node) = deployment();
     for mut case in cases {
-        let writer = Writer {
+        let writer = WriterInfo {
             manager: &case.writer,
             subresource: &case.subresource,
             api_version: "apps/v1",
@@ -60,7 +60,7 @@ fn oldest_update_entries_are_merged_and_entries_are_sorted_by_time() {
         tree["metadata"]["annotations"][format!("a{round}")] = "x".into();
         let now = jiff::Timestamp::from_second(i64::from(round)).unwrap();
         let manager = format!("m{round}");
-        let writer = Writer { manager: &manager, subresource: "", api_version: "apps/v1", now };
+        let writer = WriterInfo { manager: &manager, subresource: "", api_version: "apps/v1", now };
         update_managers(def, &node, old.as_ref(), &mut tree, &writer);
     }
     let entries = read_entries(&tree);
@@ -73,7 +73,7 @@ fn oldest_update_entries_are_merged_and_entries_are_sorted_by_time() {
 #[test]
 fn an_unchanged_object_keeps_its_managed_fields() {
     let (def, node) = deployment();
-    let writer = |unix_time| Writer {
+    let writer = |unix_time| WriterInfo {
         manager: "m",
         subresource: "",
         api_version: "apps/v1",

@@ -25,7 +25,7 @@ const LIST: &str = "io.k8s.List";
 
 /// Returns `custom` (the definitions for custom kinds), plus the definitions named in `roots` and everything they refer
 /// to. `versions` are the group versions under which the `SHARED_KINDS` are listed.
-pub(super) fn with_references(
+pub(super) fn collect_with_references(
     roots: Vec<String>,
     spec_version: SpecVersion,
     versions: &[(&str, &str)],
@@ -62,7 +62,7 @@ pub(super) fn with_references(
 pub(super) fn custom_resource(def: &KindDef, spec_version: SpecVersion) -> Map {
     let served = &def.served[0];
     let schema = served.custom.as_ref().map(|custom| custom.openapi(spec_version == SpecVersion::V3));
-    let refer = |name: &str| {
+    let reference_to = |name: &str| {
         let reference = spec_version.reference(name);
         if spec_version == SpecVersion::V3 { json!({"allOf": [reference]}) } else { reference }
     };
@@ -71,8 +71,8 @@ pub(super) fn custom_resource(def: &KindDef, spec_version: SpecVersion) -> Map {
         "description": format!("{} is a list of {}", def.list_kind, def.kind),
         "required": ["items"],
         "properties": {
-            "apiVersion": {"type": "string"}, "kind": {"type": "string"}, "metadata": refer(LIST_META),
-            "items": {"type": "array", "items": refer(&served.schema), "description": "The objects."},
+            "apiVersion": {"type": "string"}, "kind": {"type": "string"}, "metadata": reference_to(LIST_META),
+            "items": {"type": "array", "items": reference_to(&served.schema), "description": "The objects."},
         },
     });
     let with_kind = |mut body: Value, kind: &str| {
@@ -232,7 +232,7 @@ fn property(field: &Field, values: FieldValues, spec_version: SpecVersion, pendi
 }
 
 fn type_schema(node: &SchemaNode, spec_version: SpecVersion, pending: &mut Vec<String>) -> Value {
-    let mut refer = |name: &str| {
+    let mut reference_to = |name: &str| {
         pending.push(name.to_owned());
         spec_version.reference(name)
     };
@@ -244,11 +244,11 @@ fn type_schema(node: &SchemaNode, spec_version: SpecVersion, pending: &mut Vec<S
         Type::Number => json!({"type": "number", "format": "double"}),
         Type::Boolean => json!({"type": "boolean"}),
         Type::Bytes => json!({"type": "string", "format": "byte"}),
-        Type::IntOrString => refer(INT_OR_STRING),
-        Type::Quantity => refer(QUANTITY),
-        Type::Time => refer(TIME),
-        Type::MicroTime => refer(MICRO_TIME),
-        Type::Object(link) => refer(&link.definition().name),
+        Type::IntOrString => reference_to(INT_OR_STRING),
+        Type::Quantity => reference_to(QUANTITY),
+        Type::Time => reference_to(TIME),
+        Type::MicroTime => reference_to(MICRO_TIME),
+        Type::Object(object_type) => reference_to(&object_type.definition().name),
         Type::Map(inner) => {
             json!({"type": "object", "additionalProperties": type_schema(inner, spec_version, pending)})
         }

@@ -14,12 +14,12 @@ const FINAL_BLOCK: [u8; 2] = [3, 0];
 /// A compressed piece of a document. It contains no back-references beyond its start and ends on a byte boundary, so it
 /// can be joined with other pieces.
 #[derive(Debug)]
-pub(super) struct Piece {
+pub(super) struct DeflatedPiece {
     deflated: Bytes,
     checksum: Crc,
 }
 
-impl Piece {
+impl DeflatedPiece {
     pub(super) fn new(text: &[u8]) -> Self {
         let with_zlib_header = false;
         let mut encoder = Compress::new(Compression::default(), with_zlib_header);
@@ -47,28 +47,28 @@ impl Piece {
 }
 
 /// A gzip stream under construction.
-pub(super) struct Stream {
+pub(super) struct GzipBuilder {
     chunks: Vec<Bytes>,
     checksum: Crc,
 }
 
-impl Stream {
+impl GzipBuilder {
     pub(super) fn new() -> Self {
         Self { chunks: vec![Bytes::from_static(HEADER)], checksum: Crc::new() }
     }
 
-    pub(super) fn push(&mut self, piece: &Piece) {
+    pub(super) fn push(&mut self, piece: &DeflatedPiece) {
         self.chunks.push(piece.deflated.clone());
         self.checksum.combine(&piece.checksum);
     }
 
     /// Compresses and adds text that is not reused in other documents.
-    pub(super) fn add(&mut self, text: &[u8]) {
-        self.push(&Piece::new(text));
+    pub(super) fn push_text(&mut self, text: &[u8]) {
+        self.push(&DeflatedPiece::new(text));
     }
 
     /// Adds pieces with a separator between them.
-    pub(super) fn join(&mut self, pieces: &[&Piece], separator: Option<&Piece>) {
+    pub(super) fn push_all(&mut self, pieces: &[&DeflatedPiece], separator: Option<&DeflatedPiece>) {
         for (index, piece) in pieces.iter().enumerate() {
             if let Some(separator) = separator.filter(|_| index > 0) {
                 self.push(separator);
@@ -105,8 +105,8 @@ mod tests {
     }
 
     fn assert_round_trip(texts: &[String]) -> Vec<u8> {
-        let mut stream = Stream::new();
-        texts.iter().for_each(|text| stream.push(&Piece::new(text.as_bytes())));
+        let mut stream = GzipBuilder::new();
+        texts.iter().for_each(|text| stream.push(&DeflatedPiece::new(text.as_bytes())));
         let gzip = stream.finish().concat();
         let mut text = String::new();
         // Reads one gzip member and verifies its length and checksum.

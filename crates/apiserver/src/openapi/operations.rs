@@ -51,18 +51,18 @@ pub(super) struct Paths {
     /// The Path Item object for each path, which holds its operations.
     pub(super) items: Map,
     /// The names of the definitions that the paths refer to directly.
-    pub(super) roots: Vec<String>,
+    pub(super) referenced_definitions: Vec<String>,
 }
 
 impl Paths {
     pub(super) fn new(spec_version: SpecVersion) -> Self {
-        Self { spec_version, items: Map::new(), roots: Vec::new() }
+        Self { spec_version, items: Map::new(), referenced_definitions: Vec::new() }
     }
 
     /// Adds a path unless it has no operations.
     pub(super) fn add(&mut self, path: String, operations: &[Operation]) {
         if !operations.is_empty() {
-            let item = path_item(&path, operations, self.spec_version, &mut self.roots);
+            let item = path_item(&path, operations, self.spec_version, &mut self.referenced_definitions);
             self.items.insert(path, item);
         }
     }

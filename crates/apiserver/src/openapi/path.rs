@@ -83,12 +83,13 @@ impl Operation {
     }
 }
 
-/// Builds the Path Item object for a path, and adds the names of the definitions that it references to `roots`.
+/// Builds the Path Item object for a path, and adds the names of the definitions that it references to
+/// `referenced_definitions`.
 pub(super) fn path_item(
     path: &str,
     operations: &[Operation],
     spec_version: SpecVersion,
-    roots: &mut Vec<String>,
+    referenced_definitions: &mut Vec<String>,
 ) -> Value {
     let path_parameters = path.split('/').filter_map(|part| part.strip_prefix('{')?.strip_suffix('}'));
     let mut parameters: Vec<Value> = path_parameters
@@ -102,7 +103,7 @@ pub(super) fn path_item(
         item.insert("parameters".into(), parameters.into());
     }
     for operation in operations {
-        roots.extend(operation.body.iter().chain(&operation.response).cloned());
+        referenced_definitions.extend(operation.body.iter().chain(&operation.response).cloned());
         item.insert(operation.method.into(), render_operation(operation, spec_version));
     }
     Value::Object(item)

@@ -30,7 +30,7 @@ fn custom_served_kind(plural: &str, crd_identity: &str) -> ServedKind {
 }
 
 fn json_of(document: &Document) -> Value {
-    kybern_json::from_slice(&document.plain()).unwrap()
+    kybern_json::from_slice(&document.uncompressed()).unwrap()
 }
 
 /// Checks that every `$ref` in `value` points to something in `document`.
@@ -214,7 +214,7 @@ fn the_protobuf_document_has_the_patch_parameters_and_merge_keys() {
     assert_eq!(document.content_type, V2_PROTOBUF);
     assert!(wants_protobuf("application/com.github.proto-openapi.spec.v2@v1.0+protobuf"));
     assert!(!wants_protobuf("application/json"));
-    let document = document.plain();
+    let document = document.uncompressed();
     assert_eq!(field_payload(&document, 1), b"2.0");
     let item = entry(&field_payload(&document, 8), 2, "/api/v1/namespaces/{namespace}/pods/{name}");
     let patch = field_payload(&item, 8);
@@ -245,7 +245,7 @@ fn a_custom_resource_is_in_all_documents() {
         assert!(document["paths"]["/apis/example.com/v1/"]["get"].is_object());
     }
     assert!(v2["paths"]["/apis/example.com/"]["get"].is_object());
-    let protobuf = openapi.v2(AS_PROTOBUF).plain();
+    let protobuf = openapi.v2(AS_PROTOBUF).uncompressed();
     let numbers: Vec<u32> = decode_fields(&protobuf).into_iter().map(|(number, _)| number).collect();
     assert_eq!(numbers.iter().filter(|number| [8, 9].contains(number)).count(), 2, "{numbers:?}");
     entry(&field_payload(&protobuf, 8), 2, "/apis/example.com/v1/foos/{name}");

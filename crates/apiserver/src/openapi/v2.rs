@@ -1,7 +1,7 @@
 //! The OpenAPI v2 document, assembled from parts: one for all built-in kinds, and one for each custom resource.
 
 use super::common::{SpecVersion, bearer_token, built_in_versions, groups, info};
-use super::gzip::{Piece, Stream};
+use super::gzip::{DeflatedPiece, GzipBuilder};
 use super::operations::{self, Paths};
 use super::{definitions, protobuf};
 use crate::aggregation::spec::RemoteSpec;
@@ -22,8 +22,8 @@ pub(super) enum Format {
 /// Some of the document's paths, and the definitions that they refer to.
 #[derive(Debug)]
 pub(super) struct Part {
-    paths: Piece,
-    definitions: Piece,
+    paths: DeflatedPiece,
+    definitions: DeflatedPiece,
 }
 
 impl Part {
@@ -31,10 +31,10 @@ impl Part {
         let (paths, definitions) = (Value::from(paths), Value::from(definitions));
         let [paths, definitions] = match format {
             Format::Json => {
-                [paths, definitions].map(|entries| Piece::new(strip_braces(&entries.to_string()).as_bytes()))
+                [paths, definitions].map(|entries| DeflatedPiece::new(strip_braces(&entries.to_string()).as_bytes()))
             }
             Format::Protobuf => [("paths", paths), ("definitions", definitions)]
-                .map(|(field, entries)| Piece::new(&protobuf::encode_map_entries(field, &entries))),
+                .map(|(field, entries)| DeflatedPiece::new(&protobuf::encode_map_entries(field, &entries))),
         };
         Self { paths, definitions }
     }
@@ -48,8 +48,12 @@ impl Part {
         for (path, operation) in operations::discovery(&groups(kinds)) {
             paths.add(path, &[operation]);
         }
-        let definitions =
-            definitions::with_references(paths.roots, SpecVersion::V2, &built_in_versions(kinds), Map::new());
+        let definitions = definitions::collect_with_references(
+            paths.referenced_definitions,
+            SpecVersion::V2,
+            &built_in_versions(kinds),
+            Map::new(),
+        );
         Self::new(paths.items, definitions, format)
     }
 
@@ -104,23 +108,24 @@ pub(super) fn document(parts: &[Arc<Part>], format: Format) -> Vec<Bytes> {
         "security": [{"BearerToken": []}],
         "securityDefinitions": {"BearerToken": bearer_token()},
     });
-    let paths: Vec<&Piece> = parts.iter().map(|part| &part.paths).filter(|piece| piece.len() > 0).collect();
-    let definitions: Vec<&Piece> = parts.iter().map(|part| &part.definitions).filter(|piece| piece.len() > 0).collect();
-    let mut stream = Stream::new();
+    let paths: Vec<&DeflatedPiece> = parts.iter().map(|part| &part.paths).filter(|piece| piece.len() > 0).collect();
+    let definitions: Vec<&DeflatedPiece> =
+        parts.iter().map(|part| &part.definitions).filter(|piece| piece.len() > 0).collect();
+    let mut stream = GzipBuilder::new();
     match format {
         Format::Json => {
-            let comma = Piece::new(b",");
-            stream.add(format!("{{{},\"paths\":{{", strip_braces(&top_level_fields.to_string())).as_bytes());
-            stream.join(&paths, Some(&comma));
-            stream.add(b"},\"definitions\":{");
-            stream.join(&definitions, Some(&comma));
-            stream.add(b"}}");
+            let comma = DeflatedPiece::new(b",");
+            stream.push_text(format!("{{{},\"paths\":{{", strip_braces(&top_level_fields.to_string())).as_bytes());
+            stream.push_all(&paths, Some(&comma));
+            stream.push_text(b"},\"definitions\":{");
+            stream.push_all(&definitions, Some(&comma));
+            stream.push_text(b"}}");
         }
         Format::Protobuf => {
-            stream.add(&protobuf::document(&top_level_fields));
+            stream.push_text(&protobuf::document(&top_level_fields));
             for (field, pieces) in [("paths", paths), ("definitions", definitions)] {
-                stream.add(&protobuf::map_header(field, pieces.iter().map(|piece| piece.len()).sum()));
-                stream.join(&pieces, None);
+                stream.push_text(&protobuf::map_header(field, pieces.iter().map(|piece| piece.len()).sum()));
+                stream.push_all(&pieces, None);
             }
         }
     }

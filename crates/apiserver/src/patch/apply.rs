@@ -3,7 +3,9 @@
 
 use super::last_applied;
 use super::order::order_for_apply;
-use crate::managed_fields::{self, Changes, FieldSet, ManagedFieldsEntry, Operation, OwnershipScope, Writer, item_key};
+use crate::managed_fields::{
+    self, Changes, FieldSet, ManagedFieldsEntry, Operation, OwnershipScope, WriterInfo, item_key,
+};
 use kybern_api::error::{Cause, Details, Reason, Status};
 use kybern_api::kind::KindDef;
 use kybern_api::schema::{ANY, SchemaNode, Type};
@@ -25,7 +27,7 @@ pub fn apply(
     node: &SchemaNode,
     live: Option<&Value>,
     config: Value,
-    writer: &Writer<'_>,
+    writer: &WriterInfo<'_>,
     force: bool,
 ) -> Result<Value, Status> {
     if config.pointer("/metadata/managedFields").is_some() {
@@ -38,7 +40,7 @@ pub fn apply(
         entries.into_iter().partition(|e| e.belongs_to(writer, Operation::Apply));
     // The manager has one entry for each version in which it has applied the object.
     let previous_entry = own_entries.into_iter().reduce(|mut merged_entry, entry| {
-        merged_entry.fields.unite(&entry.fields);
+        merged_entry.fields.union_with(&entry.fields);
         merged_entry
     });
 
@@ -62,15 +64,15 @@ fn live_entries(
     node: &SchemaNode,
     live: &Value,
     scope: OwnershipScope,
-    writer: &Writer<'_>,
+    writer: &WriterInfo<'_>,
 ) -> Vec<ManagedFieldsEntry> {
     let entries = managed_fields::read_entries(live);
     if !entries.is_empty() {
         return entries;
     }
-    let existing_fields = managed_fields::changes(node, None, live, scope).touched;
+    let existing_fields = managed_fields::changes(node, None, live, scope).added_or_modified;
     vec![ManagedFieldsEntry::new(
-        &Writer { manager: BEFORE_FIRST_APPLY, ..*writer },
+        &WriterInfo { manager: BEFORE_FIRST_APPLY, ..*writer },
         Operation::Update,
         existing_fields,
     )]
@@ -79,7 +81,7 @@ fn live_entries(
 /// Returns the writer's new entry. It carries the time of the last apply that changed the object, so that repeating an
 /// apply writes nothing. If the manager has never changed the object, the entry has no time.
 fn applied_entry(
-    writer: &Writer<'_>,
+    writer: &WriterInfo<'_>,
     claimed_fields: FieldSet,
     previous_entry: Option<ManagedFieldsEntry>,
     changes: &Changes,
@@ -99,13 +101,13 @@ fn resolve_conflicts(
     force: bool,
     exempt_fields: impl FnOnce() -> Option<FieldSet>,
 ) -> Result<(), Status> {
-    if !force && !conflicts(other_entries, &changes.touched).is_empty() {
-        let mut contested_fields = changes.touched.clone();
+    if !force && !conflicts(other_entries, &changes.added_or_modified).is_empty() {
+        let mut contested_fields = changes.added_or_modified.clone();
         contested_fields.subtract(&exempt_fields().unwrap_or_default());
         check_conflicts(other_entries, &contested_fields)?;
     }
     for entry in other_entries {
-        entry.fields.subtract(&changes.touched);
+        entry.fields.subtract(&changes.added_or_modified);
         entry.fields.subtract(&changes.removed);
     }
     Ok(())
@@ -240,7 +242,7 @@ fn prune(
     }
     let mut still_owned = claimed_fields.clone();
     for other in other_entries {
-        still_owned.unite(&other.fields);
+        still_owned.union_with(&other.fields);
     }
     let (previous, still_owned) = (previous.fields.to_value(), still_owned.to_value());
     if let (Some(root), Some(previous)) = (merged.as_object_mut(), previous.as_object()) {

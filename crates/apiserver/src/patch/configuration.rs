@@ -12,7 +12,7 @@ use kybern_json::Value;
 /// silently discard its other contents.
 pub fn merge_configuration(node: &SchemaNode, live: Value, config: Value) -> Result<Value, String> {
     let mut atomic_paths = Vec::new();
-    find_atomic(node, &config, "", &mut atomic_paths);
+    find_atomic_paths(node, &config, "", &mut atomic_paths);
     if !atomic_paths.is_empty() {
         let paths = atomic_paths.join(", ");
         return Err(format!("invalid ApplyConfiguration: may not mutate atomic arrays, maps or structs: {paths}"));
@@ -20,7 +20,7 @@ pub fn merge_configuration(node: &SchemaNode, live: Value, config: Value) -> Res
     Ok(merge(node, Some(live), config))
 }
 
-fn find_atomic(node: &SchemaNode, value: &Value, path: &str, atomic_paths: &mut Vec<String>) {
+fn find_atomic_paths(node: &SchemaNode, value: &Value, path: &str, atomic_paths: &mut Vec<String>) {
     if (value.is_object() || value.is_array()) && node.is_atomic_for(value) {
         atomic_paths.push(path.to_owned());
     }
@@ -28,13 +28,13 @@ fn find_atomic(node: &SchemaNode, value: &Value, path: &str, atomic_paths: &mut 
         (Value::Object(fields), Type::Object(object_type)) => {
             for (name, value) in fields {
                 if let Some(field) = object_type.definition().field(name) {
-                    find_atomic(&field.node, value, &format!("{path}.{name}"), atomic_paths);
+                    find_atomic_paths(&field.node, value, &format!("{path}.{name}"), atomic_paths);
                 }
             }
         }
         (Value::Array(items), Type::List(item_schema)) => {
             for (index, value) in items.iter().enumerate() {
-                find_atomic(item_schema, value, &format!("{path}[{index}]"), atomic_paths);
+                find_atomic_paths(item_schema, value, &format!("{path}[{index}]"), atomic_paths);
             }
         }
         _ => {}

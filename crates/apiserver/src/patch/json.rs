@@ -3,7 +3,7 @@
 //!
 //! Limits prevent a small patch from building a huge object.
 
-use super::Patched;
+use super::PatchOutput;
 use kybern_api::codec::{self, MAX_DEPTH, MAX_PROBLEMS, Parsed, depth};
 use kybern_api::error::{Reason, Status};
 use kybern_json::Value;
@@ -53,18 +53,18 @@ impl DepthEstimate {
 }
 
 /// The reason why an operation was not applied.
-enum Failure {
+enum OperationError {
     /// A `test` found a different value.
-    Test,
+    TestFailed,
     /// The operation is unknown, its path does not exist, or its result is too large.
     Inapplicable,
 }
 
 /// Applies the patch.
-pub(super) fn patch(mut tree: Value, patch: &[u8]) -> Result<Patched, Status> {
+pub(super) fn patch(mut tree: Value, patch: &[u8]) -> Result<PatchOutput, Status> {
     let (operations, strict_errors) = parse_operations(patch)?;
-    apply_all(&mut tree, operations).map_err(|_| unprocessable())?;
-    Ok(Patched { tree, strict_errors })
+    apply_all(&mut tree, operations).map_err(|_| unprocessable_error())?;
+    Ok(PatchOutput { tree, strict_errors })
 }
 
 /// Applies a patch from an admission policy. Returns `None` if a `test` operation fails, in which case the object is to
@@ -76,8 +76,8 @@ pub fn patch_if_tests_pass(mut tree: Value, patch: &Value) -> Result<Option<Valu
     let (operations, _) = parse_operations(patch.to_string().as_bytes()).map_err(|status| status.message)?;
     match apply_all(&mut tree, operations) {
         Ok(()) => Ok(Some(tree)),
-        Err((_, Failure::Test)) => Ok(None),
-        Err((index, Failure::Inapplicable)) => {
+        Err((_, OperationError::TestFailed)) => Ok(None),
+        Err((index, OperationError::Inapplicable)) => {
             let operation_field = |key: &str| patch[index][key].as_str().unwrap_or_default();
             Err(format!(
                 "{} operation does not apply: doc is missing path: {:?}: missing path",
@@ -89,16 +89,17 @@ pub fn patch_if_tests_pass(mut tree: Value, patch: &Value) -> Result<Option<Valu
 }
 
 /// Applies the operations in order. Stops at the first failure, and returns it with the operation's index.
-fn apply_all(tree: &mut Value, operations: Vec<Operation>) -> Result<(), (usize, Failure)> {
+fn apply_all(tree: &mut Value, operations: Vec<Operation>) -> Result<(), (usize, OperationError)> {
     let (mut copied_bytes, mut depth_estimate) = (0, DepthEstimate(depth(tree)));
     for (index, operation) in operations.into_iter().enumerate() {
         depth_estimate.add(&operation);
-        let passed = apply(tree, operation, &mut copied_bytes).ok_or((index, Failure::Inapplicable))?;
+        let passed =
+            apply_operation(tree, operation, &mut copied_bytes).ok_or((index, OperationError::Inapplicable))?;
         if !passed {
-            return Err((index, Failure::Test));
+            return Err((index, OperationError::TestFailed));
         }
         if !depth_estimate.is_within_limit(tree) {
-            return Err((index, Failure::Inapplicable));
+            return Err((index, OperationError::Inapplicable));
         }
     }
     Ok(())
@@ -131,13 +132,13 @@ fn parse_operations(patch: &[u8]) -> Result<(Vec<Operation>, Vec<String>), Statu
 }
 
 /// Returns the error for a failed test, an unknown operation, or a path that does not exist.
-fn unprocessable() -> Status {
+fn unprocessable_error() -> Status {
     Status::new(Reason::Invalid, "the server rejected our request due to an error in our request")
 }
 
 /// Applies one operation. Returns `None` if it cannot be applied, and false if it is a failed `test`. `copied_bytes` is
 /// the number of bytes that copy operations have added so far.
-fn apply(tree: &mut Value, operation: Operation, copied_bytes: &mut usize) -> Option<bool> {
+fn apply_operation(tree: &mut Value, operation: Operation, copied_bytes: &mut usize) -> Option<bool> {
     let Operation { op, path, from, value } = operation;
     let result = match op?.as_str() {
         "add" => insert(tree, &path?, value),
@@ -148,8 +149,8 @@ fn apply(tree: &mut Value, operation: Operation, copied_bytes: &mut usize) -> Op
             insert(tree, &path?, moved)
         }
         "copy" => {
-            let value = read(tree, &from?)?.cloned().unwrap_or_default();
-            *copied_bytes += size(&value);
+            let value = value_at(tree, &from?)?.cloned().unwrap_or_default();
+            *copied_bytes += approximate_size(&value);
             if *copied_bytes > MAX_COPIED_BYTES {
                 return None;
             }
@@ -157,7 +158,7 @@ fn apply(tree: &mut Value, operation: Operation, copied_bytes: &mut usize) -> Op
         }
         "test" => {
             let path = path?;
-            let found = if path.is_empty() { &*tree } else { read(tree, &path)?.unwrap_or(&Value::Null) };
+            let found = if path.is_empty() { &*tree } else { value_at(tree, &path)?.unwrap_or(&Value::Null) };
             return Some(*found == value);
         }
         _ => None,
@@ -197,7 +198,7 @@ fn list_index(key: &str, len: usize) -> Option<usize> {
 
 /// Returns the value at a path. Returns `Some(None)` if only the last key is missing from its object, and `None` if the
 /// path does not exist for any other reason.
-fn read<'t>(tree: &'t mut Value, path: &str) -> Option<Option<&'t Value>> {
+fn value_at<'t>(tree: &'t mut Value, path: &str) -> Option<Option<&'t Value>> {
     match find_parent(tree, path)? {
         (Value::Object(map), key) => Some(map.get(&key)),
         (Value::Array(items), key) => Some(Some(&items[list_index(&key, items.len())?])),
@@ -240,11 +241,11 @@ fn remove(tree: &mut Value, path: &str) -> Option<Value> {
 }
 
 /// Returns the approximate size of a value in JSON, in bytes.
-fn size(value: &Value) -> usize {
+fn approximate_size(value: &Value) -> usize {
     // The small constants count quotes, colons, commas and brackets. A number, boolean or null counts as 8 bytes.
     match value {
-        Value::Object(map) => map.iter().map(|(k, v)| k.len() + 4 + size(v)).sum::<usize>() + 2,
-        Value::Array(items) => items.iter().map(|v| size(v) + 1).sum::<usize>() + 2,
+        Value::Object(map) => map.iter().map(|(k, v)| k.len() + 4 + approximate_size(v)).sum::<usize>() + 2,
+        Value::Array(items) => items.iter().map(|v| approximate_size(v) + 1).sum::<usize>() + 2,
         Value::String(text) => text.len() + 2,
         _ => 8,
     }

@@ -5,7 +5,7 @@
 //! would conflict with itself, so that first apply may take over the fields that kubectl applied client-side, unless
 //! another manager has changed them since.
 
-use crate::managed_fields::{self, FieldSet, OwnershipScope, Writer};
+use crate::managed_fields::{self, FieldSet, OwnershipScope, WriterInfo};
 use kybern_api::codec::{self, FieldValidation};
 use kybern_api::kind::KindDef;
 use kybern_api::meta::ANNOTATIONS_BYTES_MAX;
@@ -16,7 +16,7 @@ const ANNOTATION: &str = "kubectl.kubernetes.io/last-applied-configuration";
 
 /// Returns true if the writer is kubectl's default field manager. Any other manager name opts out of the migration to
 /// server-side apply.
-pub(super) fn is_kubectl_apply(writer: &Writer<'_>) -> bool {
+pub(super) fn is_kubectl_apply(writer: &WriterInfo<'_>) -> bool {
     writer.manager == "kubectl" && writer.subresource.is_empty()
 }
 
@@ -26,7 +26,7 @@ pub(super) fn unchanged_fields(
     def: &KindDef,
     node: &SchemaNode,
     live: Option<&Value>,
-    writer: &Writer<'_>,
+    writer: &WriterInfo<'_>,
 ) -> Option<FieldSet> {
     let live = live.filter(|_| is_kubectl_apply(writer))?;
     let text = live["metadata"]["annotations"][ANNOTATION].as_str()?;
@@ -35,14 +35,14 @@ pub(super) fn unchanged_fields(
     let scope = OwnershipScope::of(def, writer.subresource);
     let mut fields = managed_fields::claimed_fields(node, &last_applied, scope);
     let later_changes = managed_fields::changes(node, Some(&last_applied), live, scope);
-    fields.subtract(&later_changes.touched);
+    fields.subtract(&later_changes.added_or_modified);
     fields.subtract(&later_changes.removed);
     Some(fields)
 }
 
 /// Updates the annotation if it exists, so that the next client-side apply removes the right fields. Removes the
 /// annotation if the update would exceed the size limit for annotations.
-pub(super) fn update_annotation(def: &KindDef, writer: &Writer<'_>, mut config: Value, merged: &mut Value) {
+pub(super) fn update_annotation(def: &KindDef, writer: &WriterInfo<'_>, mut config: Value, merged: &mut Value) {
     let annotations = merged.pointer_mut("/metadata/annotations").and_then(Value::as_object_mut);
     let Some(annotations) = annotations.filter(|a| a.get(ANNOTATION).is_some_and(|text| text != "")) else { return };
     if let Some(Value::Object(config_annotations)) = config.pointer_mut("/metadata/annotations") {

@@ -22,17 +22,17 @@ pub(super) fn patch(current: Value, patch: Map, node: &SchemaNode) -> Result<Val
 }
 
 /// Returns the error for a malformed patch.
-fn malformed(directive_name: &str) -> Status {
+fn malformed_patch_error(directive_name: &str) -> Status {
     Status::bad_request(format!("invalid patch format of {directive_name}"))
 }
 
 /// Returns the error for a patch that cannot be merged. Kubernetes returns 500 without a reason.
-fn unmergeable(message: String) -> Status {
+fn merge_error(message: String) -> Status {
     Status::new(Reason::Unknown, message)
 }
 
 fn unknown_directive(directive: &Value, patch: Map) -> Status {
-    unmergeable(format!(
+    merge_error(format!(
         "unknown patch type: {} in map: {}",
         format_like_go(directive),
         format_like_go(&Value::Object(patch))
@@ -76,7 +76,7 @@ fn merge_object(mut current: Map, mut patch: Map, node: &SchemaNode) -> Result<M
 /// Removes the members that `$retainKeys` does not list. The patch must not set any such member.
 fn retain_keys(current: &mut Map, patch: &mut Map) -> Result<(), Status> {
     let Some(retained_keys) = patch.remove(RETAIN_KEYS) else { return Ok(()) };
-    let retained_keys = retained_keys.as_array().ok_or_else(|| malformed("retainKeys"))?;
+    let retained_keys = retained_keys.as_array().ok_or_else(|| malformed_patch_error("retainKeys"))?;
     let retained_keys: HashSet<&str> = retained_keys.iter().filter_map(Value::as_str).collect();
     let is_list_directive =
         |key: &str| key.starts_with(SET_ELEMENT_ORDER) || key.starts_with(DELETE_FROM_PRIMITIVE_LIST);
@@ -84,7 +84,7 @@ fn retain_keys(current: &mut Map, patch: &mut Map) -> Result<(), Status> {
         .iter()
         .any(|(key, value)| !value.is_null() && !is_list_directive(key) && !retained_keys.contains(key.as_str()))
     {
-        return Err(malformed("retainKeys"));
+        return Err(malformed_patch_error("retainKeys"));
     }
     current.retain(|key, _| retained_keys.contains(key.as_str()));
     Ok(())
@@ -159,7 +159,7 @@ fn check_order(patch_ids: &[String], order: &[String]) -> Result<(), Status> {
     }
     let (patch_ids, order) = (patch_ids.join(" "), order.join(" "));
     let text = format!("The order in patch list:\n[{patch_ids}]\n doesn't match $setElementOrder list:\n[{order}]\n");
-    Err(unmergeable(text))
+    Err(merge_error(text))
 }
 
 /// Returns the items of both lists, without duplicates.
@@ -177,8 +177,8 @@ fn merge_items(mut old: Vec<Value>, patch: Vec<Value>, key: &str, node: &SchemaN
         match item[PATCH_DIRECTIVE].as_str() {
             Some("replace") => old.clear(),
             Some("delete") => drop(deleted_ids.insert(merge_key_of(&item, key)?)),
-            Some("merge") => return Err(unmergeable("merging lists cannot yet be specified in the patch".into())),
-            _ => return Err(unmergeable(format!("unknown patch type: {}", format_like_go(&item[PATCH_DIRECTIVE])))),
+            Some("merge") => return Err(merge_error("merging lists cannot yet be specified in the patch".into())),
+            _ => return Err(merge_error(format!("unknown patch type: {}", format_like_go(&item[PATCH_DIRECTIVE])))),
         }
     }
     let is_deleted = |item: &Value| item.get(key).is_some_and(|id| deleted_ids.contains(id));
@@ -206,7 +206,7 @@ fn merge_items(mut old: Vec<Value>, patch: Vec<Value>, key: &str, node: &SchemaN
 }
 
 fn merge_key_of(item: &Value, key: &str) -> Result<Value, Status> {
-    let missing = || unmergeable(format!("map: {} does not contain declared merge key: {key}", format_like_go(item)));
+    let missing = || merge_error(format!("map: {} does not contain declared merge key: {key}", format_like_go(item)));
     item.get(key).cloned().ok_or_else(missing)
 }
 
@@ -235,7 +235,7 @@ fn take_list_directives(
         .filter_map(|key| Some((key[prefix.len()..].to_owned(), patch.remove(&key)?)))
         .map(|(field, value)| match value {
             Value::Array(items) => Ok((field, items)),
-            _ => Err(malformed(directive_name)),
+            _ => Err(malformed_patch_error(directive_name)),
         })
         .collect()
 }

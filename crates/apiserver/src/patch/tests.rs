@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::managed_fields::tests::{NOW, deployment, summary};
-use crate::managed_fields::{Writer, put_entries};
+use crate::managed_fields::{WriterInfo, put_entries};
 use kybern_api::schema;
 use kybern_json::json;
 use serde::Deserialize;
@@ -52,7 +52,7 @@ fn apply_gives_the_expected_object_and_owners_and_is_idempotent() {
     let (def, node) = deployment();
     for case in cases {
         let manager = case.manager.as_deref().unwrap_or("me");
-        let writer = Writer { manager, subresource: "", api_version: "apps/v1", now: NOW.parse().unwrap() };
+        let writer = WriterInfo { manager, subresource: "", api_version: "apps/v1", now: NOW.parse().unwrap() };
         match (apply::apply(def, &node, case.live.as_ref(), case.config.clone(), &writer, case.force), case.error) {
             (Ok(mut tree), None) => {
                 assert_eq!(Some(summary(&tree)), case.entries, "{}", case.name);
@@ -82,7 +82,7 @@ fn merge_patch_follows_the_rfc() {
     }
 }
 
-fn json_patch(tree: Value, patch: &Value) -> Result<Patched, Status> {
+fn json_patch(tree: Value, patch: &Value) -> Result<PatchOutput, Status> {
     apply_patch(PatchType::Json, tree, patch.to_string().as_bytes(), &schema::ANY)
 }
 

@@ -134,10 +134,10 @@ impl ObjectWriter<'_> {
         let (mut in_version, others): (Vec<_>, Vec<_>) =
             std::mem::take(entries).into_iter().partition(|entry| entry.api_version == version);
         if self.options.is_apply && self.options.force != Some(true) {
-            check_conflicts(&in_version, &changes.touched)?;
+            check_conflicts(&in_version, &changes.added_or_modified)?;
         }
         for entry in &mut in_version {
-            entry.fields.subtract(&changes.touched);
+            entry.fields.subtract(&changes.added_or_modified);
             entry.fields.subtract(&changes.removed);
         }
         entries.extend(in_version.into_iter().chain(others));

@@ -1,6 +1,6 @@
 //! Tracks field ownership in stored objects, and detects writes that change nothing.
 
-use crate::managed_fields::{self, Writer};
+use crate::managed_fields::{self, WriterInfo};
 use crate::registry::kinds::Resource;
 use crate::registry::schemas::stored_schema;
 use kybern_api::codec;
@@ -22,7 +22,7 @@ pub fn update_managed_fields(
 ) -> Result<(), Status> {
     let def = resource.def();
     let api_version = def.api_version(def.stored_version());
-    let writer = Writer { manager, subresource, api_version: &api_version, now };
+    let writer = WriterInfo { manager, subresource, api_version: &api_version, now };
     managed_fields::update_managers(def, &stored_schema(resource)?, old, obj, &writer);
     Ok(())
 }

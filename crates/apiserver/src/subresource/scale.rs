@@ -2,8 +2,8 @@
 
 use super::body::decode;
 use crate::error::not_allowed;
-use crate::managed_fields::Writer;
-use crate::patch::{PatchType, Patched, apply, apply_patch};
+use crate::managed_fields::WriterInfo;
+use crate::patch::{PatchOutput, PatchType, apply, apply_patch};
 use crate::registry::kinds::Resource;
 use crate::registry::metadata;
 use crate::registry::scale::{scale_from_tree, scale_paths, set_at, validate_replicas};
@@ -111,7 +111,7 @@ fn patch_scale(
     let scale_schema = schema::node(SCALE.definition).ok_or_else(|| Status::internal("no schema for Scale"))?;
     let mut current = scale_from_object(def, &stored.object)?;
     tree::remove(&mut current["metadata"], "resourceVersion");
-    let Patched { tree, strict_errors } = apply_patch(patch_type, current, &payload.bytes, &scale_schema)?;
+    let PatchOutput { tree, strict_errors } = apply_patch(patch_type, current, &payload.bytes, &scale_schema)?;
     let bytes = tree.to_string();
     let decoded = codec::decode_definition(BodyType::Json, bytes.as_bytes(), SCALE, validation.lenient())
         .map_err(|status| patch::invalid_patch(&status.message))?;
@@ -132,7 +132,7 @@ fn apply_scale(
     if let Some(replicas) = scale["spec"].get("replicas") {
         set_at(&mut config, &scale_paths(def).spec, replicas.clone());
     }
-    let writer = Writer {
+    let writer = WriterInfo {
         manager: &options.field_manager,
         subresource: &auth.attributes.subresource,
         api_version: &def.api_version(def.stored_version()),

@@ -1,7 +1,7 @@
 //! Handles PATCH requests for objects and their subresources.
 
-use crate::managed_fields::Writer;
-use crate::patch::{self, PatchType, Patched};
+use crate::managed_fields::WriterInfo;
+use crate::patch::{self, PatchOutput, PatchType};
 use crate::registry::field_ownership::preserve_managed_fields_reset;
 use crate::registry::kinds::Resource;
 use crate::registry::metadata;
@@ -88,7 +88,7 @@ fn patch_object(
     }
     let current = codec::served_tree(def, served, current);
     let schema = served_schema(resource)?;
-    let Patched { mut tree, strict_errors } = patch::apply_patch(patch_type, current, &payload.bytes, &schema)?;
+    let PatchOutput { mut tree, strict_errors } = patch::apply_patch(patch_type, current, &payload.bytes, &schema)?;
     preserve_managed_fields_reset(&mut tree);
     let stored_tree = resource.is_stored_form().then_some(&stored.tree);
     // Errors in the patch and in its result are reported together, so decoding must not fail on them.
@@ -151,7 +151,7 @@ fn apply(
         metadata::fields_mut(&mut live).extend(managed_fields);
         live
     });
-    let writer = Writer {
+    let writer = WriterInfo {
         manager: &options.field_manager,
         subresource: &auth.attributes.subresource,
         api_version: &api_version,

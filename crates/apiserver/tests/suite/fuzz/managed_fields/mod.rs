@@ -9,7 +9,7 @@ use jiff::Timestamp;
 use kybern_api::codec::{self, BodyType, FieldValidation};
 use kybern_api::kind::KindDef;
 use kybern_api::schema;
-use kybern_apiserver::managed_fields::{Writer, update_managers};
+use kybern_apiserver::managed_fields::{WriterInfo, update_managers};
 use kybern_fuzz::{ExecutionGuard, Random, mutate};
 use kybern_json::{Value, json};
 
@@ -36,7 +36,7 @@ fn managed_fields_match_the_reference_implementation() {
             let subresource = *run.random.choose(&["", "", "status"]);
             let api_version = *run.random.choose(&["v1", "v1", "apps/v1"]);
             let now = Timestamp::from_second(write_index).expect("a time");
-            let writer = Writer { manager, subresource, api_version, now };
+            let writer = WriterInfo { manager, subresource, api_version, now };
             stored = Some(write(def, stored.as_ref(), &new, &writer));
         }
         let stored = stored.unwrap_or_default();
@@ -71,7 +71,7 @@ fn add_managed_fields(new: &mut Value, stored: Option<&Bytes>, random: &mut Rand
 }
 
 /// Writes an object with both implementations, checks that they agree, and returns the stored bytes.
-fn write(def: &KindDef, stored: Option<&Bytes>, new: &Value, writer: &Writer<'_>) -> Bytes {
+fn write(def: &KindDef, stored: Option<&Bytes>, new: &Value, writer: &WriterInfo<'_>) -> Bytes {
     let text = new.to_string();
     let _guard = ExecutionGuard::new(&def.kind, text.as_bytes());
     let schema_node = schema::node(&def.stored_version().schema).expect("a schema");

@@ -6,7 +6,7 @@ use kybern_api::kind::KindDef;
 use kybern_api::meta::time;
 use kybern_api::schema::{ANY, ListType, SchemaNode};
 use kybern_api::tree;
-use kybern_apiserver::managed_fields::{Operation, OwnershipScope, Writer};
+use kybern_apiserver::managed_fields::{Operation, OwnershipScope, WriterInfo};
 use kybern_json::{Map, Value};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -37,7 +37,7 @@ struct ManagedFieldsEntry {
 
 impl ManagedFieldsEntry {
     /// Creates an entry for this writer.
-    fn new(writer: &Writer<'_>, operation: Operation, fields: FieldSet) -> Self {
+    fn new(writer: &WriterInfo<'_>, operation: Operation, fields: FieldSet) -> Self {
         Self {
             manager: writer.manager.to_owned(),
             operation,
@@ -50,7 +50,7 @@ impl ManagedFieldsEntry {
 
     /// Returns true if this entry records `operation` by `writer`. An Apply entry matches in every API version, since a
     /// manager has only one applied configuration.
-    fn belongs_to(&self, writer: &Writer<'_>, operation: Operation) -> bool {
+    fn belongs_to(&self, writer: &WriterInfo<'_>, operation: Operation) -> bool {
         self.operation == operation
             && self.manager == writer.manager
             && self.subresource == writer.subresource
@@ -136,7 +136,7 @@ pub(super) fn update_managers(
     node: &SchemaNode,
     old: Option<&Value>,
     new: &mut Value,
-    writer: &Writer<'_>,
+    writer: &WriterInfo<'_>,
 ) {
     if old.is_some() && writer.subresource.is_empty() && ends_tracking(new) {
         put_entries(new, Vec::new());
@@ -164,7 +164,7 @@ fn ends_tracking(tree: &Value) -> bool {
 }
 
 /// Makes the writer the only owner of the added and modified fields, and drops the removed fields from all entries.
-fn update_ownership(entries: &mut Vec<ManagedFieldsEntry>, changes: Changes, writer: &Writer<'_>) {
+fn update_ownership(entries: &mut Vec<ManagedFieldsEntry>, changes: Changes, writer: &WriterInfo<'_>) {
     let mut writer_index = None;
     for (index, entry) in entries.iter_mut().enumerate() {
         if entry.belongs_to(writer, Operation::Update) {
