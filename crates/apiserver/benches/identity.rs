@@ -10,7 +10,7 @@ use kybern_authn::tls::{self, Identity, TrustStore};
 use kybern_authn::{AuthOutcome, Authentication, Authenticator, Credentials, TokenConfig};
 use kybern_json::{Value, json};
 use kybern_testkit::rbac::{Authorizer, Decision, UnionAuthorizer};
-use kybern_testkit::{Builder, START, TestServer, objects};
+use kybern_testkit::{Builder, START_TIME, TestServer, objects};
 use nix::sys::resource::{UsageWho, getrusage};
 use rustls::client::Resumption;
 use std::hint::black_box;
@@ -93,7 +93,7 @@ fn binding(name: &str, user: &str) -> Value {
 
 impl Fixture {
     async fn new() -> Self {
-        let start: jiff::Timestamp = START.parse().expect("a time");
+        let start: jiff::Timestamp = START_TIME.parse().expect("a time");
         let keys = ClusterKeys::create(start).expect("keys");
         let authentication =
             Authentication::new(&keys, &TokenConfig::for_domain("cluster.local")).expect("an authenticator");
@@ -125,7 +125,7 @@ impl Fixture {
     }
 
     fn bench_requests(&self) {
-        let (start, authorizer) = (START.parse().expect("a time"), UnionAuthorizer::new());
+        let (start, authorizer) = (START_TIME.parse().expect("a time"), UnionAuthorizer::new());
         let hour = jiff::SignedDuration::from_hours(1);
         let certificate = self.keys.client_certificate("jane", &["devs"], start, hour).expect("issued");
         let chain: Vec<Vec<u8>> =

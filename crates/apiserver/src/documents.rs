@@ -9,7 +9,7 @@ use crate::registry::kinds::{Kind, Kinds};
 use crate::request::query::Query;
 use crate::response::body::Body;
 use crate::response::negotiate::accepts_gzip;
-use crate::response::negotiate::{MediaType, Negotiated, Offer, negotiate};
+use crate::response::negotiate::{MediaType, OfferedFormats, ResponseFormat, negotiate};
 use crate::response::respond::{encode, response};
 use crate::state::ServerState;
 use bytes::Bytes;
@@ -80,22 +80,23 @@ pub(crate) async fn serve(
     }
     let body = discovery_body(&kinds, &services, server.config.advertise_address, path)?;
     // The document at `/` is always pretty-printed JSON.
-    let negotiated = match path {
-        "" => Ok(Negotiated { pretty: true, ..Negotiated::default() }),
-        _ => negotiate(&parts.headers, query, Offer::Document),
+    let format = match path {
+        "" => Ok(ResponseFormat { pretty: true, ..ResponseFormat::default() }),
+        _ => negotiate(&parts.headers, query, OfferedFormats::Document),
     };
-    Some(negotiated.and_then(|negotiated_format| {
-        Ok(conditional_response(encode_document(body, &negotiated_format)?, negotiated_format.media.as_str(), parts))
-    }))
+    Some(
+        format
+            .and_then(|format| Ok(conditional_response(encode_document(body, &format)?, format.media.as_str(), parts))),
+    )
 }
 
 /// Encodes a document in the negotiated format.
-fn encode_document(mut body: Value, negotiated: &Negotiated) -> Result<Bytes, Status> {
+fn encode_document(mut body: Value, format: &ResponseFormat) -> Result<Bytes, Status> {
     // The Protobuf message type is looked up by `apiVersion`, which some documents lack.
-    if negotiated.media == MediaType::Protobuf && body.get("apiVersion").is_none() {
+    if format.media == MediaType::Protobuf && body.get("apiVersion").is_none() {
         body["apiVersion"] = "v1".into();
     }
-    encode(body.to_string().into(), negotiated)
+    encode(body.to_string().into(), format)
 }
 
 /// Returns the kinds that this server serves itself, as opposed to those served by extension API servers.
@@ -193,7 +194,7 @@ fn document_response(document: &Document, parts: &Parts) -> Response<Body> {
         return with_etag(response, &document.etag);
     }
     let mut response =
-        response(StatusCode::OK, document.content_type, Body::frames(stream::iter(document.gzip.clone()).boxed()));
+        response(StatusCode::OK, document.content_type, Body::from_stream(stream::iter(document.gzip.clone()).boxed()));
     response.headers_mut().insert(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"));
     with_etag(response, &document.etag)
 }

@@ -243,9 +243,9 @@ impl std::fmt::Debug for Metrics {
 
 /// A guard that counts a request as in flight until the guard is dropped.
 #[derive(Debug)]
-pub struct InFlight<'a>(&'a Gauge);
+pub struct InFlightGuard<'a>(&'a Gauge);
 
-impl Drop for InFlight<'_> {
+impl Drop for InFlightGuard<'_> {
     fn drop(&mut self) {
         self.0.dec();
     }
@@ -294,9 +294,9 @@ impl Metrics {
     }
 
     /// Records the start of a request.
-    pub fn start_request(&self) -> InFlight<'_> {
+    pub fn start_request(&self) -> InFlightGuard<'_> {
         self.inflight.inc();
-        InFlight(&self.inflight)
+        InFlightGuard(&self.inflight)
     }
 
     /// Records a completed request. `wait_time` is the time that it spent in queues and admission webhooks.

@@ -3,7 +3,7 @@
 use crate::request::authorized::AuthorizedRequest;
 use crate::request::query::Query;
 use crate::response::body::Body;
-use crate::response::negotiate::{Negotiated, Offer, negotiate};
+use crate::response::negotiate::{OfferedFormats, ResponseFormat, negotiate};
 use crate::response::respond;
 use crate::state::ServerState;
 use crate::{documents, health};
@@ -88,7 +88,7 @@ fn serve_issuer(server: &ServerState, path: &str) -> Result<Option<Response<Body
 
 /// Returns the version as indented JSON, whatever format the client prefers.
 fn version(headers: &HeaderMap, query: &Query) -> Result<Response<Body>, Status> {
-    negotiate(headers, query, Offer::Json)?;
+    negotiate(headers, query, OfferedFormats::Json)?;
     let (major, minor, git_version) = VERSION;
     let body = json!({
         "major": major, "minor": minor, "gitVersion": git_version, "gitCommit": "", "gitTreeState": "clean",
@@ -99,7 +99,7 @@ fn version(headers: &HeaderMap, query: &Query) -> Result<Response<Body>, Status>
     respond::document_response(
         StatusCode::OK,
         body.to_string().into(),
-        &Negotiated { pretty: true, ..Negotiated::default() },
+        &ResponseFormat { pretty: true, ..ResponseFormat::default() },
     )
 }
 

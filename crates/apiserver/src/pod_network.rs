@@ -53,8 +53,8 @@ impl PodNetwork {
     /// 503 when it cannot be reached.
     pub(crate) async fn connect(&self, address: &Address) -> Result<Box<dyn Io>, Status> {
         let dial = pb::Dial { ip: address.ip.to_string(), port: address.port.into() };
-        let opened = self.nodes.open(&address.node, StreamTarget::Dial(dial)).await;
-        let channel = opened.map_err(|status| unreachable_error(status.message))?.channel;
+        let open_result = self.nodes.open(&address.node, StreamTarget::Dial(dial)).await;
+        let channel = open_result.map_err(|status| unreachable_error(status.message))?.channel;
         let (client_end, relay_end) = tokio::io::duplex(BUFFER_SIZE);
         self.tasks.spawn(relay(relay_end, channel));
         if !address.tls {

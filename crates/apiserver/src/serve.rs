@@ -130,7 +130,7 @@ impl ConnectionState {
         self: Arc<Self>,
         mut request: Request<Incoming>,
     ) -> BoxFuture<'static, Result<Response<Body>, Infallible>> {
-        self.client.has_requested.store(true, Ordering::Relaxed);
+        self.client.has_sent_request.store(true, Ordering::Relaxed);
         let is_http2 = request.version() == http::Version::HTTP_2;
         let is_anonymous = self.peer.chain.0.is_empty() && !bearer::has_credentials(request.headers());
         if grpc::is_node_protocol(request.uri().path()) {
@@ -217,7 +217,7 @@ where
 #[derive(Default)]
 struct ClientState {
     /// The client has sent a request.
-    has_requested: AtomicBool,
+    has_sent_request: AtomicBool,
     /// One of its requests was authenticated.
     authenticated: AtomicBool,
     /// The client is not authenticated, and has sent the one HTTP/2 request that it is allowed per connection.
@@ -249,7 +249,7 @@ impl ClientState {
     async fn wait_until_closing(&self, header_timeout: Duration) {
         let no_request_timeout = async {
             tokio::time::sleep(header_timeout).await;
-            if self.has_requested.load(Ordering::Relaxed) {
+            if self.has_sent_request.load(Ordering::Relaxed) {
                 std::future::pending::<()>().await;
             }
         };

@@ -97,7 +97,7 @@ impl std::fmt::Debug for ApiServer {
 }
 
 /// Returns a background task that calls `run`, and calls it again after a panic.
-fn supervised<F: Future<Output = ()> + Send + 'static>(
+fn supervised_task<F: Future<Output = ()> + Send + 'static>(
     task: &'static str,
     state: &Arc<ServerState>,
     client: &Arc<dyn Transport>,
@@ -182,9 +182,9 @@ impl ApiServer {
         Box::pin(async move {
             let state = &self.0;
             let client: Arc<dyn Transport> = Arc::new(self.loopback_transport());
-            state.tasks.spawn(supervised("kubernetes-service", state, &client, kubernetes_service::run));
-            state.tasks.spawn_until_stop(supervised("service-repair", state, &client, repair::run));
-            state.tasks.spawn_until_stop(supervised("aggregation", state, &client, aggregation::tasks::run));
+            state.tasks.spawn(supervised_task("kubernetes-service", state, &client, kubernetes_service::run));
+            state.tasks.spawn_until_stop(supervised_task("service-repair", state, &client, repair::run));
+            state.tasks.spawn_until_stop(supervised_task("aggregation", state, &client, aggregation::tasks::run));
             accept_connections(state, listener, tls, shutdown).await;
             self.stop().await;
         })
@@ -254,7 +254,7 @@ impl ApiServer {
     /// Ends open streams, and waits up to the drain timeout for the server's tasks to finish.
     pub fn stop(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            if !self.0.tasks.end(self.0.config.drain_timeout).await {
+            if !self.0.tasks.shut_down(self.0.config.drain_timeout).await {
                 tracing::warn!("some requests did not end in time");
             }
         })

@@ -51,7 +51,7 @@ impl Tasks {
     }
 
     /// Ends all tasks. Returns false if some are still running after the timeout.
-    pub(crate) async fn end(&self, timeout: Duration) -> bool {
+    pub(crate) async fn shut_down(&self, timeout: Duration) -> bool {
         self.cancel();
         self.tracker.close();
         tokio::time::timeout(timeout, self.tracker.wait()).await.is_ok()

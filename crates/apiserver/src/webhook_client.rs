@@ -44,25 +44,25 @@ impl WebhookClient {
     pub(crate) async fn post(
         &self,
         connections: &WebhookConnections,
-        hook: &WebhookEndpoint,
+        endpoint: &WebhookEndpoint,
         body: Vec<u8>,
     ) -> Result<Bytes, String> {
-        let timeout_error = |_| format!("Post {:?}: context deadline exceeded", hook.url());
-        tokio::time::timeout(hook.timeout, self.exchange(connections, hook, body))
+        let timeout_error = |_| format!("Post {:?}: context deadline exceeded", endpoint.url());
+        tokio::time::timeout(endpoint.timeout, self.post_without_timeout(connections, endpoint, body))
             .await
             .map_err(timeout_error)
             .flatten()
     }
 
-    async fn exchange(
+    async fn post_without_timeout(
         &self,
         connections: &WebhookConnections,
-        hook: &WebhookEndpoint,
+        endpoint: &WebhookEndpoint,
         body: Vec<u8>,
     ) -> Result<Bytes, String> {
-        let post_error = |cause: String| format!("Post {:?}: {cause}", hook.url());
-        let request = build_request(hook, body).map_err(post_error)?;
-        let (sender, response) = self.send(connections, hook, request).await.map_err(post_error)?;
+        let post_error = |cause: String| format!("Post {:?}: {cause}", endpoint.url());
+        let request = build_request(endpoint, body).map_err(post_error)?;
+        let (sender, response) = self.send(connections, endpoint, request).await.map_err(post_error)?;
         let status = response.status();
         let collected = Limited::new(response.into_body(), MAX_RESPONSE_BYTES).collect().await;
         let collected = collected.map_err(|e| post_error(e.to_string()))?;
@@ -78,7 +78,7 @@ impl WebhookClient {
     async fn send(
         &self,
         connections: &WebhookConnections,
-        hook: &WebhookEndpoint,
+        endpoint: &WebhookEndpoint,
         mut request: Request<Full<Bytes>>,
     ) -> Result<(Sender, Response<Incoming>), String> {
         while let Some(mut sender) = connections.take_idle(self.clock.monotonic()) {
@@ -91,19 +91,19 @@ impl WebhookClient {
             };
             request = error.take_message().ok_or_else(|| error.error().to_string())?;
         }
-        let mut sender = self.connect(connections, hook).await?;
+        let mut sender = self.connect(connections, endpoint).await?;
         let response = sender.send_request(request).await.map_err(|e| e.to_string())?;
         Ok((sender, response))
     }
 
-    async fn connect(&self, connections: &WebhookConnections, hook: &WebhookEndpoint) -> Result<Sender, String> {
-        let connector = TlsConnector::from(connections.tls_config(hook)?);
-        let (host, _) = host_and_path(&hook.client);
+    async fn connect(&self, connections: &WebhookConnections, endpoint: &WebhookEndpoint) -> Result<Sender, String> {
+        let connector = TlsConnector::from(connections.tls_config(endpoint)?);
+        let (host, _) = host_and_path(&endpoint.client);
         // In an IPv6 address without a port, such as `[fd00::1]`, the last colon does not start a port.
         let name_and_port = host.rsplit_once(':').filter(|(_, port)| !port.ends_with(']'));
         let name = name_and_port.map_or(host.as_str(), |(name, _)| name).to_owned();
         let name = ServerName::try_from(name.trim_matches(['[', ']']).to_owned()).map_err(|e| e.to_string())?;
-        let io = match &hook.client {
+        let io = match &endpoint.client {
             WebhookClientConfig::Service { namespace, name: service, port, .. } => {
                 let io = self.network.connect_to_service(namespace, service, *port).await;
                 let io = io.map_err(|status| status.message)?;
@@ -127,9 +127,9 @@ impl WebhookClient {
     }
 }
 
-fn build_request(hook: &WebhookEndpoint, body: Vec<u8>) -> Result<Request<Full<Bytes>>, String> {
-    let (host, path) = host_and_path(&hook.client);
-    Request::post(format!("{path}?timeout={}s", hook.timeout.as_secs()))
+fn build_request(endpoint: &WebhookEndpoint, body: Vec<u8>) -> Result<Request<Full<Bytes>>, String> {
+    let (host, path) = host_and_path(&endpoint.client);
+    Request::post(format!("{path}?timeout={}s", endpoint.timeout.as_secs()))
         .header(header::HOST, host)
         .header(header::CONTENT_TYPE, "application/json")
         .header(header::ACCEPT, "application/json")

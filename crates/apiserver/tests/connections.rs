@@ -8,7 +8,7 @@ use hyper_util::rt::TokioIo;
 use kybern_api::attributes::UserInfo;
 use kybern_api::certificates::SERVERS_GROUP;
 use kybern_api::environment::Lister;
-use kybern_apiserver::nodes::peers::{Connect, GrpcPeers};
+use kybern_apiserver::nodes::peers::{ConnectFn, GrpcPeers};
 use kybern_authn::{AuthOutcome, Authenticator, Credentials};
 use kybern_client::transport::{MERGE_PATCH, Resource, Target, Transport, Write};
 use kybern_json::json;
@@ -362,7 +362,7 @@ async fn a_response_that_the_node_interrupts_ends_with_an_error() {
     let nodes = Target { resource: Resource::new("", "v1", "nodes"), namespace: String::new(), ..pod_target("") };
     admin(&api_server.test_server).write(&nodes, Write::Create(node.to_string().into())).await.expect("a node");
     connect_node(&api_server).await;
-    while api_server.test_server.server.nodes().connected().is_empty() {
+    while api_server.test_server.server.nodes().connected_names().is_empty() {
         tokio::time::sleep(std::time::Duration::from_millis(5)).await;
     }
     let request = http::Request::get("/api/v1/nodes/n1/proxy/logs/unreadable").body(Empty::<Bytes>::new());
@@ -465,7 +465,7 @@ async fn exec_is_relayed_through_the_server_connected_to_the_node() {
         .test_server
         .server
         .publish_servers(vec![peer, pb::Server { id: 2, address: without_node.address.to_string() }]);
-    let connect: Connect = Arc::new(|address| {
+    let connect: ConnectFn = Arc::new(|address| {
         tonic::transport::Endpoint::from_shared(format!("http://{address}")).expect("endpoint").connect_lazy()
     });
     let peers = GrpcPeers::new(2, without_node.test_server.server.servers(), connect);
@@ -573,7 +573,7 @@ async fn node_metrics_and_proxied_paths_are_served_by_the_node() {
     let metrics = Resource::new("metrics.k8s.io", "v1beta1", "nodes");
     // The node counts as connected only once the server has read its first frame.
     let deadline = tokio::time::Instant::now() + std::time::Duration::from_secs(5);
-    while api_server.test_server.server.nodes().connected().is_empty() {
+    while api_server.test_server.server.nodes().connected_names().is_empty() {
         assert!(tokio::time::Instant::now() < deadline, "the node did not connect");
         tokio::time::sleep(std::time::Duration::from_millis(5)).await;
     }

@@ -10,9 +10,9 @@ use std::sync::Arc;
 /// Uses the bearer token as the username. The user `admin` is in the group `system:masters`, and `system:node:NAME` is
 /// in `system:nodes`.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct BearerIsUser;
+pub struct TokenAsUsername;
 
-impl Authenticator for BearerIsUser {
+impl Authenticator for TokenAsUsername {
     fn authenticate(&self, credentials: &Credentials<'_>, _objects: &dyn Lister) -> AuthOutcome {
         let Some(name) = credentials.bearer else { return AuthOutcome::NoOpinion };
         let mut groups = vec!["system:authenticated".to_owned()];

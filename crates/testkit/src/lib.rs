@@ -11,7 +11,7 @@ pub use kybern_rbac as rbac;
 
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
-use identity::{AllowAll, BearerIsUser};
+use identity::{AllowAll, TokenAsUsername};
 use kybern_admission::{Chain, ChainOptions};
 use kybern_api::attributes::UserInfo;
 use kybern_api::environment::{Clock, FixedClock, IdGenerator, SystemIdGenerator};
@@ -51,7 +51,7 @@ impl std::fmt::Debug for Builder {
 impl Default for Builder {
     fn default() -> Self {
         Self {
-            authenticator: Arc::new(BearerIsUser),
+            authenticator: Arc::new(TokenAsUsername),
             authorizer: Arc::new(AllowAll),
             // Lets tests create pods without creating a service account first.
             admission: ChainOptions { disable: vec!["ServiceAccount".to_owned()], ..ChainOptions::default() },
@@ -119,7 +119,7 @@ impl Builder {
         self
     }
     /// Adds a readiness check.
-    pub fn check(mut self, name: &'static str, status: HealthStatus) -> Self {
+    pub fn readiness_check(mut self, name: &'static str, status: HealthStatus) -> Self {
         self.readiness_checks.push((name, status));
         self
     }
@@ -133,7 +133,7 @@ impl Builder {
     /// # Panics
     /// If the configuration is invalid, which fails the test.
     pub async fn start(self) -> TestServer {
-        let clock = Arc::new(FixedClock::new(START.parse().expect("a timestamp")));
+        let clock = Arc::new(FixedClock::new(START_TIME.parse().expect("a timestamp")));
         let store = self.store.unwrap_or_else(MemoryStore::new);
         let server = ApiServer::new(Dependencies {
             config: self.config,
@@ -160,7 +160,7 @@ impl Builder {
 }
 
 /// The initial time of the server's clock.
-pub const START: &str = "2026-01-02T03:04:05Z";
+pub const START_TIME: &str = "2026-01-02T03:04:05Z";
 
 /// A running API server with its store and clock.
 #[derive(Clone)]

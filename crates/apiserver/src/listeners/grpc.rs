@@ -6,7 +6,7 @@ use crate::listeners::http::handle;
 use crate::listeners::local::LocalTransport;
 use crate::listeners::peer::{CertificateExpiry, PeerAddress, PeerCertificates};
 use crate::listeners::relay::RelayService;
-use crate::nodes::{NodeLink, Nodes};
+use crate::nodes::{NodeStream, Nodes};
 use crate::response::body::Body;
 use crate::state::ServerState;
 use bytes::Bytes;
@@ -96,12 +96,12 @@ where
 struct DetachGuard {
     nodes: Arc<Nodes>,
     node: String,
-    link: Arc<NodeLink>,
+    node_stream: Arc<NodeStream>,
 }
 
 impl Drop for DetachGuard {
     fn drop(&mut self) {
-        self.nodes.detach(&self.node, &self.link);
+        self.nodes.detach(&self.node, &self.node_stream);
     }
 }
 
@@ -191,11 +191,11 @@ impl Node for NodeService {
                 ));
             }
         }
-        let (link, queue) = self.0.connections.nodes.attach(&node);
-        let guard = DetachGuard { nodes: self.0.connections.nodes.clone(), node, link };
+        let (node_stream, queue) = self.0.connections.nodes.attach(&node);
+        let guard = DetachGuard { nodes: self.0.connections.nodes.clone(), node, node_stream };
         self.spawn(async move {
             while let Ok(Some(frame)) = frames.message().await {
-                guard.link.deliver(frame);
+                guard.node_stream.deliver(frame);
             }
         });
         let drained = self.0.tasks.drain.clone().cancelled_owned();
@@ -221,8 +221,8 @@ impl Node for NodeService {
             .open(&node, open::StreamTarget::Blob(Blob { digest, offset }))
             .await
             .map_err(to_grpc)?;
-        let size_chunk = BlobChunk { size: channel.opened.length, bytes: Bytes::new() };
-        let data_chunks = channel.bytes().map(|bytes| match bytes {
+        let size_chunk = BlobChunk { size: channel.open_response.length, bytes: Bytes::new() };
+        let data_chunks = channel.into_byte_stream().map(|bytes| match bytes {
             Ok(bytes) => Ok(BlobChunk { size: 0, bytes }),
             Err(e) => Err(tonic::Status::unavailable(e.to_string())),
         });

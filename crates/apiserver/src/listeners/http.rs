@@ -7,7 +7,7 @@ use crate::metrics::RequestLabels;
 use crate::request::pipeline::http_steps::{RequestContext, add_warnings};
 use crate::request::pipeline::run_http;
 use crate::response::body::Body;
-use crate::response::negotiate::Negotiated;
+use crate::response::negotiate::ResponseFormat;
 use crate::response::respond;
 use crate::state::ServerState;
 use ::http::request::Parts;
@@ -46,7 +46,7 @@ pub(crate) async fn handle_from_peer(server: &ServerState, peer: &Peer, request:
     let (mut response, observation) = result.unwrap_or_else(|panic| {
         tracing::error_span!("request", %method, audit_id = %id).in_scope(|| supervise::record("request", &*panic));
         let failure = Status::internal("the request could not be served");
-        (respond::error_response(&failure, &Negotiated::default()), None)
+        (respond::error_response(&failure, &ResponseFormat::default()), None)
     });
     if let Some((labels, wait_time)) = observation {
         server.metrics.observe_request(labels, response.status().as_u16(), started.elapsed(), wait_time);

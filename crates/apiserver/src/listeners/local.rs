@@ -72,7 +72,7 @@ impl LocalTransport {
         let metadata =
             RequestMetadata { user_agent: user_agent.clone(), details: details.clone(), ..RequestMetadata::default() };
         let mut record = self.server.access.auditor.start_record(metadata, &info.attributes);
-        let caller = Caller { user_agent, term, in_process: true, audit: details };
+        let caller = Caller { user_agent, term, in_process: true, audit_details: details };
         let result = run_in_process(&self.server, info, caller, payload, record.as_mut()).await;
         if let Some(record) = &mut record {
             match &result {

@@ -46,17 +46,19 @@ impl Relay for RelayService {
                 return Ok(Response::new(UnboundedReceiverStream::new(queue).map(Ok).boxed()));
             }
         };
-        out.send(FromNode { channel: channel_id, frame: Some(from_node::Frame::Opened(node_channel.opened)) }).ok();
-        let link = Link::new(Box::new(move |channel_id, body| out.send(message_from_node(channel_id, body)).is_ok()));
+        out.send(FromNode { channel: channel_id, frame: Some(from_node::Frame::Opened(node_channel.open_response)) })
+            .ok();
+        let multiplexer =
+            Link::new(Box::new(move |channel_id, body| out.send(message_from_node(channel_id, body)).is_ok()));
         let peer_channel =
-            link.register(channel_id).ok_or_else(|| tonic::Status::internal("cannot open the channel"))?;
+            multiplexer.register(channel_id).ok_or_else(|| tonic::Status::internal("cannot open the channel"))?;
         let read_frames = async move {
             while let Ok(Some(frame)) = frames.message().await {
                 if let Some(body) = frame.frame.and_then(|f| f.frame).and_then(to_mux_body) {
-                    link.deliver(channel_id, body);
+                    multiplexer.deliver(channel_id, body);
                 }
             }
-            link.close();
+            multiplexer.close();
         };
         self.0.spawn(async move {
             let spliced = splice(peer_channel, node_channel.channel);

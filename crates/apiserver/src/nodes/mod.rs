@@ -32,7 +32,7 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(30);
 #[derive(Debug)]
 pub struct NodeChannel {
     /// The node's response to the request to open the channel.
-    pub opened: Opened,
+    pub open_response: Opened,
     /// The channel's data streams.
     pub channel: Channel,
 }
@@ -40,7 +40,7 @@ pub struct NodeChannel {
 impl NodeChannel {
     /// Returns the bytes that arrive on a channel with a single data stream. The returned stream ends after the first
     /// error.
-    pub(crate) fn bytes(self) -> impl Stream<Item = Result<Bytes, ChannelError>> + Send + 'static {
+    pub(crate) fn into_byte_stream(self) -> impl Stream<Item = Result<Bytes, ChannelError>> + Send + 'static {
         // Keep the whole channel, not just its receiver, because dropping its sender would close the channel.
         futures::stream::unfold(Some(self.channel), |channel| async move {
             let mut channel = channel?;
@@ -59,20 +59,20 @@ impl NodeChannel {
 /// The nodes that this server can reach.
 #[derive(Default)]
 pub struct Nodes {
-    links: Mutex<HashMap<String, Arc<NodeLink>>>,
+    streams: Mutex<HashMap<String, Arc<NodeStream>>>,
     peers: OnceLock<Arc<dyn Peers>>,
 }
 
 impl std::fmt::Debug for Nodes {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Nodes").field("connected", &self.connected()).finish_non_exhaustive()
+        f.debug_struct("Nodes").field("connected", &self.connected_names()).finish_non_exhaustive()
     }
 }
 
 /// One node's reverse stream, over which this server opens channels to the node.
 #[derive(Debug)]
-pub struct NodeLink {
-    link: Arc<Link>,
+pub struct NodeStream {
+    multiplexer: Arc<Link>,
     out: mpsc::UnboundedSender<ToNode>,
     next_channel_id: AtomicU64,
     /// Channels that the node has not accepted or rejected yet.
@@ -90,30 +90,30 @@ impl Nodes {
         self.peers.set(peers).ok();
     }
     /// Returns the sorted names of the connected nodes.
-    pub fn connected(&self) -> Vec<String> {
-        let mut names: Vec<String> = self.links.lock().keys().cloned().collect();
+    pub fn connected_names(&self) -> Vec<String> {
+        let mut names: Vec<String> = self.streams.lock().keys().cloned().collect();
         names.sort();
         names
     }
     /// Registers a node's new stream, which replaces its previous stream. The caller must send the messages from the
-    /// returned receiver to the node, pass the node's messages to [`NodeLink::deliver`], and call [`Nodes::detach`]
+    /// returned receiver to the node, pass the node's messages to [`NodeStream::deliver`], and call [`Nodes::detach`]
     /// when the stream ends.
-    pub fn attach(&self, node: &str) -> (Arc<NodeLink>, mpsc::UnboundedReceiver<ToNode>) {
+    pub fn attach(&self, node: &str) -> (Arc<NodeStream>, mpsc::UnboundedReceiver<ToNode>) {
         let (out, queue) = mpsc::unbounded_channel();
-        let link = NodeLink::new(out);
-        let previous = self.links.lock().insert(node.to_owned(), link.clone());
+        let node_stream = NodeStream::new(out);
+        let previous = self.streams.lock().insert(node.to_owned(), node_stream.clone());
         if let Some(previous) = previous {
             previous.close();
         }
         tracing::info!(node, "node connected");
-        (link, queue)
+        (node_stream, queue)
     }
     /// Removes a stream that has ended, unless the node has a newer one.
-    pub fn detach(&self, node: &str, link: &Arc<NodeLink>) {
-        link.close();
-        let mut links = self.links.lock();
-        if links.get(node).is_some_and(|l| Arc::ptr_eq(l, link)) {
-            links.remove(node);
+    pub fn detach(&self, node: &str, node_stream: &Arc<NodeStream>) {
+        node_stream.close();
+        let mut streams = self.streams.lock();
+        if streams.get(node).is_some_and(|current| Arc::ptr_eq(current, node_stream)) {
+            streams.remove(node);
             tracing::info!(node, "node disconnected");
         }
     }
@@ -138,8 +138,8 @@ impl Nodes {
     /// # Errors
     /// The node's error.
     pub async fn open_local(&self, node: &str, target: open::StreamTarget) -> Result<Option<NodeChannel>, Status> {
-        let Some(link) = self.links.lock().get(node).cloned() else { return Ok(None) };
-        match link.open(target).await {
+        let Some(node_stream) = self.streams.lock().get(node).cloned() else { return Ok(None) };
+        match node_stream.open(target).await {
             Ok(channel) => Ok(Some(channel)),
             Err(OpenError::Lost) => Ok(None),
             Err(OpenError::Rejected(status)) => Err(status),
@@ -160,23 +160,23 @@ pub(crate) enum OpenError {
     TimedOut,
 }
 
-impl NodeLink {
+impl NodeStream {
     fn new(out: mpsc::UnboundedSender<ToNode>) -> Arc<Self> {
-        let link = Link::new(out.clone().into_frame_sink());
-        Arc::new(Self { link, out, next_channel_id: AtomicU64::new(1), pending: Mutex::new(HashMap::new()) })
+        let multiplexer = Link::new(out.clone().into_frame_sink());
+        Arc::new(Self { multiplexer, out, next_channel_id: AtomicU64::new(1), pending: Mutex::new(HashMap::new()) })
     }
     /// Handles a frame from the node.
     pub fn deliver(&self, frame: FromNode) {
         let id = frame.channel;
         match frame.frame {
-            Some(from_node::Frame::Opened(opened)) => self.complete_open(id, Ok(opened)),
+            Some(from_node::Frame::Opened(open_response)) => self.complete_open(id, Ok(open_response)),
             Some(from_node::Frame::Close(close)) => {
                 self.complete_open(id, Err(ChannelError::Remote(close.error.clone())));
-                self.link.deliver(id, FrameBody::Close(close.error));
+                self.multiplexer.deliver(id, FrameBody::Close(close.error));
             }
             Some(frame) => {
                 if let Some(body) = to_frame_body(frame) {
-                    self.link.deliver(id, body);
+                    self.multiplexer.deliver(id, body);
                 }
             }
             None => {}
@@ -190,23 +190,23 @@ impl NodeLink {
     }
 
     pub(crate) fn close(&self) {
-        self.link.close();
+        self.multiplexer.close();
         self.pending.lock().clear();
     }
     /// Opens a channel and waits for the node's response.
     pub(crate) async fn open(&self, target: open::StreamTarget) -> Result<NodeChannel, OpenError> {
         let id = self.next_channel_id.fetch_add(1, Ordering::Relaxed);
-        let channel = self.link.register(id).ok_or(OpenError::Lost)?;
+        let channel = self.multiplexer.register(id).ok_or(OpenError::Lost)?;
         let (sender, receiver) = oneshot::channel();
         self.pending.lock().insert(id, sender);
         let frame = ToNode { channel: id, frame: Some(to_node::Frame::Open(Open { stream_target: Some(target) })) };
-        let is_sent = self.out.send(frame).is_ok() && !self.link.is_closed();
+        let is_sent = self.out.send(frame).is_ok() && !self.multiplexer.is_closed();
         let result =
             if is_sent { tokio::time::timeout(OPEN_TIMEOUT, receiver).await } else { Ok(Ok(Err(ChannelError::Lost))) };
         self.pending.lock().remove(&id);
         // The nested results are, from the outside in: the timeout, the oneshot channel, and the node's response.
         match result {
-            Ok(Ok(Ok(opened))) => Ok(NodeChannel { opened, channel }),
+            Ok(Ok(Ok(open_response))) => Ok(NodeChannel { open_response, channel }),
             Ok(Ok(Err(ChannelError::Remote(text)))) => Err(OpenError::Rejected(parse_close_reason(&text))),
             Ok(_) => Err(OpenError::Lost),
             Err(_) => Err(OpenError::TimedOut),

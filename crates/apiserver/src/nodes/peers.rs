@@ -1,6 +1,6 @@
 //! Opens channels to nodes through other servers. A channel carries one request, such as an exec or a log read.
 
-use super::{NodeChannel, NodeLink, OpenError};
+use super::{NodeChannel, NodeStream, OpenError};
 use kybern_api::error::{Reason, Status};
 use kybern_wire::node::relay_client::RelayClient;
 use kybern_wire::node::{RelayFrame, Server, open};
@@ -13,7 +13,7 @@ use tokio_stream::StreamExt;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::transport::Channel;
 
-/// Timeout for opening a channel through another server. [`Connect`] has its own timeout for the connection.
+/// Timeout for opening a channel through another server. [`ConnectFn`] has its own timeout for the connection.
 const PEER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Other servers that may have a stream to a node.
@@ -25,19 +25,19 @@ pub trait Peers: Send + Sync {
 
 /// A function that returns a lazily opened gRPC connection to another server's API address. The connection
 /// authenticates with this server's certificate.
-pub type Connect = Arc<dyn Fn(&str) -> Channel + Send + Sync>;
+pub type ConnectFn = Arc<dyn Fn(&str) -> Channel + Send + Sync>;
 
 /// Reaches nodes through the gRPC `Relay` service on other servers.
 pub struct GrpcPeers {
     own_id: u64,
     servers: watch::Receiver<Vec<Server>>,
-    connect: Connect,
+    connect: ConnectFn,
     connections: Mutex<HashMap<String, Channel>>,
 }
 
 impl GrpcPeers {
     /// Creates a client for the other servers. `own_id` is this server's ID in `servers`.
-    pub fn new(own_id: u64, servers: watch::Receiver<Vec<Server>>, connect: Connect) -> Self {
+    pub fn new(own_id: u64, servers: watch::Receiver<Vec<Server>>, connect: ConnectFn) -> Self {
         Self { own_id, servers, connect, connections: Mutex::new(HashMap::new()) }
     }
 
@@ -74,32 +74,32 @@ impl Peers for GrpcPeers {
     }
 }
 
-/// Opens a channel to a node through another server. Each relayed channel has its own gRPC call and `NodeLink`.
+/// Opens a channel to a node through another server. Each relayed channel has its own gRPC call and `NodeStream`.
 async fn relay(connection: Channel, node: &str, target: open::StreamTarget) -> Result<Option<NodeChannel>, Status> {
     let (out, queue) = mpsc::unbounded_channel();
-    let link = NodeLink::new(out);
+    let node_stream = NodeStream::new(out);
     let mut name_for_first_frame = Some(node.to_owned());
     let frames = UnboundedReceiverStream::new(queue)
         .map(move |frame| RelayFrame { node: name_for_first_frame.take().unwrap_or_default(), frame: Some(frame) });
-    let open_channel = link.open(target);
+    let open_channel = node_stream.open(target);
     let call_relay = async {
         match RelayClient::new(connection).open(frames).await {
             Ok(response) => {
-                let (mut response, link) = (response.into_inner(), link.clone());
+                let (mut response, node_stream) = (response.into_inner(), node_stream.clone());
                 // The task ends when the channel closes, because the other server then ends its response, or when the
                 // connection to that server is lost.
                 tokio::spawn(async move {
                     while let Ok(Some(frame)) = response.message().await {
-                        link.deliver(frame);
+                        node_stream.deliver(frame);
                     }
-                    link.close();
+                    node_stream.close();
                 });
             }
             Err(status) => {
                 if status.code() != tonic::Code::NotFound {
                     tracing::debug!(node, %status, "the other server cannot relay the channel");
                 }
-                link.close();
+                node_stream.close();
             }
         }
     };

@@ -8,9 +8,9 @@ fn dial_target() -> open::StreamTarget {
 }
 
 /// A fake node that accepts every channel, echoes the data on stream 0, and closes the channel when that stream ends.
-async fn echo_node(link: Arc<NodeLink>, mut queue: mpsc::UnboundedReceiver<ToNode>) {
+async fn echo_node(node_stream: Arc<NodeStream>, mut queue: mpsc::UnboundedReceiver<ToNode>) {
     while let Some(ToNode { channel, frame }) = queue.recv().await {
-        let reply = |frame| link.deliver(FromNode { channel, frame: Some(frame) });
+        let reply = |frame| node_stream.deliver(FromNode { channel, frame: Some(frame) });
         match frame {
             Some(to_node::Frame::Open(_)) => reply(from_node::Frame::Opened(Opened { code: 200, ..Opened::default() })),
             Some(to_node::Frame::Data(d)) if d.end => reply(from_node::Frame::Close(pb::Close::default())),
@@ -23,8 +23,8 @@ async fn echo_node(link: Arc<NodeLink>, mut queue: mpsc::UnboundedReceiver<ToNod
 #[tokio::test]
 async fn channel_carries_data_to_the_node_and_back() {
     let nodes = Nodes::new();
-    let (link, queue) = nodes.attach("n1");
-    tokio::spawn(echo_node(link, queue));
+    let (node_stream, queue) = nodes.attach("n1");
+    tokio::spawn(echo_node(node_stream, queue));
     let mut channel = nodes.open("n1", dial_target()).await.expect("open").channel;
     channel.sender.send(0, Bytes::from("hello")).await.expect("send");
     let received = channel.receiver.recv().await.expect("recv");
@@ -42,12 +42,12 @@ async fn unknown_node_returns_503_with_its_name() {
 #[tokio::test]
 async fn rejected_channel_returns_the_status_from_the_node() {
     let nodes = Nodes::new();
-    let (link, mut queue) = nodes.attach("n1");
+    let (node_stream, mut queue) = nodes.attach("n1");
     tokio::spawn(async move {
         let rejection = Status::bad_request("container \"c\" is waiting to start");
         while let Some(ToNode { channel, .. }) = queue.recv().await {
             let error = String::from_utf8(rejection.to_json()).expect("text");
-            link.deliver(FromNode { channel, frame: Some(from_node::Frame::Close(pb::Close { error })) });
+            node_stream.deliver(FromNode { channel, frame: Some(from_node::Frame::Close(pb::Close { error })) });
         }
     });
     let status = nodes.open("n1", dial_target()).await.expect_err("rejected");
@@ -63,7 +63,7 @@ async fn new_stream_replaces_the_old_stream() {
     let (_new, _queue) = nodes.attach("n1");
     assert_eq!(channel.receiver.recv().await, Err(ChannelError::Lost));
     nodes.detach("n1", &old);
-    assert_eq!(nodes.connected(), ["n1"], "detaching the old stream keeps the new stream");
+    assert_eq!(nodes.connected_names(), ["n1"], "detaching the old stream keeps the new stream");
     echo.abort();
 }
 

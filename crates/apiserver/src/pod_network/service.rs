@@ -42,7 +42,7 @@ pub(super) fn find_endpoint(
     }
     let (endpoint, port) = ready_endpoints.swap_remove(rand::random_range(0..ready_endpoints.len()));
     // An endpoint without a node name can be reached through any node.
-    let any_node = || nodes.connected().into_iter().next();
+    let any_node = || nodes.connected_names().into_iter().next();
     let node = Some(endpoint.node_name.clone()).filter(|n| !n.is_empty()).or_else(any_node);
     let node = node.ok_or_else(|| unavailable("no node is connected to this server".into()))?;
     let ip = proxyable_address(endpoint.addresses.first().map(String::as_str).unwrap_or_default())?;

@@ -27,7 +27,7 @@ pub struct Caller {
     /// See [`AuthorizedRequest::in_process`].
     pub in_process: bool,
     /// Annotations and the object's identity, for the request's audit events.
-    pub(crate) audit: AuditDetails,
+    pub(crate) audit_details: AuditDetails,
 }
 
 /// An authorised request.
@@ -53,7 +53,7 @@ pub struct AuthorizedRequest {
     pub in_process: bool,
     is_stored_without_namespace: bool,
     feedback: Feedback,
-    audit: AuditDetails,
+    audit_details: AuditDetails,
     _private: Private,
 }
 
@@ -109,12 +109,12 @@ impl AuthorizedRequest {
 
     /// Adds an annotation to audit events of this level and above.
     pub(crate) fn add_audit_annotation_at(&self, level: Level, key: String, value: String) {
-        self.audit.annotate(level, key, value);
+        self.audit_details.annotate(level, key, value);
     }
 
     /// Adds the identity of the object in the body to the audit event.
     pub(crate) fn add_audit_object(&self, object: &Value) {
-        self.audit.set_object(object);
+        self.audit_details.set_object(object);
     }
 
     /// Returns the warnings and the webhook time, which the listener reads after the request.
@@ -173,7 +173,7 @@ pub(super) async fn authorize(
         in_process: caller.in_process,
         is_stored_without_namespace,
         feedback: Feedback::default(),
-        audit: caller.audit,
+        audit_details: caller.audit_details,
         _private: Private,
     })
 }

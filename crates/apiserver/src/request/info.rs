@@ -170,7 +170,7 @@ struct ResourcePath {
     name: String,
     subresource: String,
     subpath: String,
-    watch: bool,
+    has_watch_prefix: bool,
 }
 
 impl ResourcePath {
@@ -188,7 +188,7 @@ impl ResourcePath {
         }
         let Some(version) = segments.next() else { return Ok(None) };
         parsed.version = decode_segment(version)?;
-        parsed.watch = segments.next_if_eq(&"watch").is_some();
+        parsed.has_watch_prefix = segments.next_if_eq(&"watch").is_some();
         let Some(first) = segments.next() else { return Ok(None) };
         let first = decode_segment(first)?;
         if first == NAMESPACES {
@@ -221,7 +221,7 @@ impl ResourcePath {
     }
 
     fn verb(&self, method: &Method, query: &Query) -> Verb {
-        let is_watch = self.watch || (self.name.is_empty() && query.flag("watch"));
+        let is_watch = self.has_watch_prefix || (self.name.is_empty() && query.flag("watch"));
         match *method {
             Method::GET | Method::HEAD if is_watch => Verb::Watch,
             Method::GET | Method::HEAD if self.name.is_empty() => Verb::List,

@@ -94,7 +94,7 @@ pub(crate) async fn run_http(
                 context.labels = Some(labels).filter(|_| document.lists_resource(&auth.attributes));
                 Ok(response)
             }
-            Route::Path => match path_handler(server, parts) {
+            Route::NonResource => match path_handler(server, parts) {
                 Some(handler) => Box::pin(call_path_handler(server, handler.as_ref(), &auth, body)).await,
                 None => Box::pin(non_resource::serve(server, auth, parts)).await,
             },
@@ -132,7 +132,7 @@ pub(crate) async fn run_in_process(
             let output = run_verb(server, &resource, auth, payload, record).await?;
             Ok((output, Some(resource)))
         }
-        Route::Path => Err(no_such_path()),
+        Route::NonResource => Err(no_such_path()),
     }
 }
 
@@ -153,16 +153,16 @@ async fn serve_resource(
         let request = Request::from_parts(parts.clone(), body);
         return Box::pin(subresource::connect(server, resource, auth, request)).await;
     }
-    let negotiated = negotiate_response(parts, context.peer, &auth.query, &resource.served().schema)?;
-    let is_websocket_watch = auth.verb == Verb::Watch && negotiated.websocket;
+    let response_format = negotiate_response(parts, context.peer, &auth.query, &resource.served().schema)?;
+    let is_websocket_watch = auth.verb == Verb::Watch && response_format.websocket;
     let upgrade_headers = is_websocket_watch.then(|| kybern_stream::negotiate::watch(&parts.headers)).transpose();
     let upgrade_headers = upgrade_headers.map_err(websocket::not_upgradable)?;
     let payload = read_payload(server, &parts.headers, &auth, body).await?;
     let output = run_verb(server, resource, auth, payload, context.record.as_mut()).await?;
-    let mut response = respond::respond(output, resource, &negotiated, &server.clock).await?;
+    let mut response = respond::respond(output, resource, &response_format, &server.clock).await?;
     add_warnings(response.headers_mut(), &context.take_warnings());
     let Some(headers) = upgrade_headers else { return Ok(response) };
-    let format = if negotiated.media == MediaType::Protobuf { Format::Binary } else { Format::Text };
+    let format = if response_format.media == MediaType::Protobuf { Format::Binary } else { Format::Text };
     Ok(websocket::stream(server, Request::from_parts(parts.clone(), ()), headers, format, response.into_body()))
 }
 

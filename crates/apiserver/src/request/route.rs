@@ -18,7 +18,7 @@ pub(crate) enum Route {
     /// A resource that this server serves itself.
     Resource(Resource),
     /// A path that names no resource.
-    Path,
+    NonResource,
 }
 
 /// Finds the destination of a request.
@@ -30,7 +30,7 @@ pub(super) async fn route(server: &ServerState, auth: &AuthorizedRequest) -> Res
         return Ok(Route::Extension(api));
     }
     if !auth.attributes.is_resource() {
-        return Ok(Route::Path);
+        return Ok(Route::NonResource);
     }
     find_resource(&server.storage, auth).await.map(Route::Resource)
 }
@@ -48,13 +48,13 @@ pub(super) fn extension_api(server: &ServerState, attributes: &Attributes) -> Op
 /// because its definition may just have been created through another server.
 ///
 /// # Errors
-/// See [`resolve`].
+/// See [`lookup_resource`].
 async fn find_resource(storage: &Storage, auth: &AuthorizedRequest) -> Result<Resource, Status> {
-    match resolve(&storage.kinds, auth) {
+    match lookup_resource(&storage.kinds, auth) {
         // The group of a custom resource always contains a dot.
         Err(error) if error.reason == Reason::NotFound && auth.attributes.group.contains('.') => {
             Box::pin(storage.wait_for_definitions()).await?;
-            resolve(&storage.kinds, auth)
+            lookup_resource(&storage.kinds, auth)
         }
         found => found,
     }
@@ -64,7 +64,7 @@ async fn find_resource(storage: &Storage, auth: &AuthorizedRequest) -> Result<Re
 ///
 /// # Errors
 /// 404 if the resource is not served, 405 if it does not support the verb.
-fn resolve(kinds: &Kinds, auth: &AuthorizedRequest) -> Result<Resource, Status> {
+fn lookup_resource(kinds: &Kinds, auth: &AuthorizedRequest) -> Result<Resource, Status> {
     let attributes = &auth.attributes;
     let resource = kinds.find(&attributes.group, &attributes.version, &attributes.resource).ok_or_else(no_such_path)?;
     let def = resource.def();

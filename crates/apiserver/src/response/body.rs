@@ -41,9 +41,9 @@ pub struct Body {
 
 enum BodyKind {
     Full(Option<Bytes>),
-    Items(Box<ListBody>),
+    List(Box<ListBody>),
     Gzip(Box<GzipStream>),
-    Frames(BoxStream<'static, Bytes>),
+    Chunks(BoxStream<'static, Bytes>),
     Other(Pin<Box<dyn http_body::Body<Data = Bytes, Error = BoxError> + Send>>),
 }
 
@@ -51,9 +51,9 @@ impl std::fmt::Debug for Body {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match &self.kind {
             BodyKind::Full(_) => "Body::Full",
-            BodyKind::Items(_) => "Body::Items",
+            BodyKind::List(_) => "Body::List",
             BodyKind::Gzip(_) => "Body::Gzip",
-            BodyKind::Frames(_) => "Body::Frames",
+            BodyKind::Chunks(_) => "Body::Chunks",
             BodyKind::Other(_) => "Body::Other",
         })
     }
@@ -72,8 +72,8 @@ impl Body {
         Self::from_kind(BodyKind::Full(Some(bytes.into())))
     }
     /// Creates a body from a list, encoded as it is read.
-    pub fn items(items: ListBody) -> Self {
-        Self::from_kind(BodyKind::Items(Box::new(items)))
+    pub fn list(items: ListBody) -> Self {
+        Self::from_kind(BodyKind::List(Box::new(items)))
     }
     /// Creates a gzip body that compresses its chunks as they are read.
     pub fn gzip(pieces: impl Iterator<Item = Result<Bytes, Status>> + Send + 'static) -> Self {
@@ -85,8 +85,8 @@ impl Body {
         })))
     }
     /// Creates a body from a stream of chunks.
-    pub fn frames(stream: BoxStream<'static, Bytes>) -> Self {
-        Self::from_kind(BodyKind::Frames(stream))
+    pub fn from_stream(stream: BoxStream<'static, Bytes>) -> Self {
+        Self::from_kind(BodyKind::Chunks(stream))
     }
     /// Wraps another body.
     pub fn from_body<B>(body: B) -> Self
@@ -106,7 +106,7 @@ impl Body {
     /// since a client may stop reading.
     pub(crate) fn with_seat(self, seat: Option<Seat>, timeout: Duration) -> Self {
         let is_long = match &self.kind {
-            BodyKind::Items(items) => items.is_long(),
+            BodyKind::List(items) => items.is_long(),
             kind => matches!(kind, BodyKind::Gzip(_)),
         };
         let Some(seat) = seat.filter(|_| is_long) else { return self };
@@ -137,18 +137,18 @@ pub struct ListBody {
 
 impl ListBody {
     /// Creates a list that copies the stored bytes of each item without re-encoding them.
-    pub fn stored(header: String, items: Vec<Object>) -> Self {
+    pub fn from_stored(header: String, items: Vec<Object>) -> Self {
         let commas = items.len().saturating_sub(1);
         let total_bytes = header.len() + items.iter().map(|o| o.bytes.len()).sum::<usize>() + commas + LIST_END.len();
         let write = |o: &Object, out: &mut Vec<u8>| {
             out.extend_from_slice(&o.bytes);
             Ok(())
         };
-        Self { remaining_bytes: Some(total_bytes as u64), ..Self::encoded(header, items, Box::new(write)) }
+        Self { remaining_bytes: Some(total_bytes as u64), ..Self::with_encoder(header, items, Box::new(write)) }
     }
 
     /// Creates a list that encodes each item with `write`.
-    pub fn encoded(header: String, items: Vec<Object>, write: WriteItem) -> Self {
+    pub fn with_encoder(header: String, items: Vec<Object>, write: WriteItem) -> Self {
         Self {
             header: Some(header),
             items: items.into_iter(),
@@ -262,14 +262,14 @@ impl http_body::Body for Body {
         };
         self.must_yield = match &self.kind {
             // Yield after chunks that are expensive to produce. Stored bytes are only copied, which is cheap.
-            BodyKind::Items(items) => items.remaining_bytes.is_none(),
+            BodyKind::List(items) => items.remaining_bytes.is_none(),
             kind => matches!(kind, BodyKind::Gzip(_)),
         };
         match &mut self.kind {
             BodyKind::Full(bytes) => Poll::Ready(bytes.take().map(|b| Ok(Frame::data(b)))),
-            BodyKind::Items(items) => to_frame(items.produce_chunk()),
+            BodyKind::List(items) => to_frame(items.produce_chunk()),
             BodyKind::Gzip(gzip) => to_frame(gzip.produce_chunk()),
-            BodyKind::Frames(stream) => stream.as_mut().poll_next(cx).map(|b| b.map(|b| Ok(Frame::data(b)))),
+            BodyKind::Chunks(stream) => stream.as_mut().poll_next(cx).map(|b| b.map(|b| Ok(Frame::data(b)))),
             BodyKind::Other(body) => body.as_mut().poll_frame(cx),
         }
     }
@@ -277,9 +277,9 @@ impl http_body::Body for Body {
     fn is_end_stream(&self) -> bool {
         match &self.kind {
             BodyKind::Full(bytes) => bytes.is_none(),
-            BodyKind::Items(items) => items.ended,
+            BodyKind::List(items) => items.ended,
             BodyKind::Gzip(gzip) => gzip.encoder.is_none(),
-            BodyKind::Frames(_) => false,
+            BodyKind::Chunks(_) => false,
             BodyKind::Other(body) => body.is_end_stream(),
         }
     }
@@ -287,8 +287,8 @@ impl http_body::Body for Body {
     fn size_hint(&self) -> SizeHint {
         match &self.kind {
             BodyKind::Full(bytes) => SizeHint::with_exact(bytes.as_ref().map_or(0, Bytes::len) as u64),
-            BodyKind::Items(items) => items.remaining_bytes.map_or_else(SizeHint::default, SizeHint::with_exact),
-            BodyKind::Frames(_) | BodyKind::Gzip(_) => SizeHint::default(),
+            BodyKind::List(items) => items.remaining_bytes.map_or_else(SizeHint::default, SizeHint::with_exact),
+            BodyKind::Chunks(_) | BodyKind::Gzip(_) => SizeHint::default(),
             BodyKind::Other(body) => body.size_hint(),
         }
     }
@@ -308,7 +308,7 @@ mod tests {
     #[tokio::test]
     async fn size_hint_of_a_stored_list_is_exact() {
         for (count, size) in [(0, 0), (1, 10), (5, 100_000), (400, 1_000)] {
-            let body = Body::items(ListBody::stored("{\"items\":[".into(), vec![object(size); count]));
+            let body = Body::list(ListBody::from_stored("{\"items\":[".into(), vec![object(size); count]));
             let announced_size = http_body::Body::size_hint(&body).exact();
             let bytes = body.collect().await.expect("no errors").to_bytes();
             assert_eq!(announced_size, Some(bytes.len() as u64));
@@ -320,7 +320,7 @@ mod tests {
     #[tokio::test]
     async fn gzip_list_is_sent_in_chunks_and_decompresses_completely() {
         let (mut decompressed, mut compressed, mut pieces) = (Vec::new(), Vec::new(), 0);
-        let items = || ListBody::stored("{\"items\":[".into(), (0..3_000).map(|i| object(i % 2_000)).collect());
+        let items = || ListBody::from_stored("{\"items\":[".into(), (0..3_000).map(|i| object(i % 2_000)).collect());
         let mut response = Body::gzip(items());
         while let Some(frame) = response.frame().await {
             compressed.extend(frame.expect("no errors").into_data().expect("data"));

@@ -2,7 +2,7 @@
 
 use crate::registry::kinds::Resource;
 use crate::response::body::ListBody;
-use crate::response::negotiate::{MetaVersion, NO_PROTOBUF, Negotiated, Representation};
+use crate::response::negotiate::{MetaVersion, NO_PROTOBUF, Representation, ResponseFormat};
 use crate::response::table::TableWriter;
 use crate::response::{ListPage, partial};
 use bytes::Bytes;
@@ -16,22 +16,21 @@ use std::num::NonZeroUsize;
 const PARTIAL_LIST: &str = "PartialObjectMetadataList";
 
 /// Returns a page as a JSON body that is encoded as it is read.
-pub fn render_json(resource: &Resource, page: ListPage, negotiated: &Negotiated, now: jiff::Timestamp) -> ListBody {
+pub fn render_json(resource: &Resource, page: ListPage, format: &ResponseFormat, now: jiff::Timestamp) -> ListBody {
     let (def, served) = (resource.def(), resource.served());
     let header =
         || codec::list_header(def, served, page.revision, page.continue_token.as_deref(), page.remaining_item_count);
-    match negotiated.representation {
+    match format.representation {
         Representation::Table(include) => {
-            let table_writer =
-                TableWriter { resource: resource.clone(), include, now, version: negotiated.meta_version };
+            let table_writer = TableWriter { resource: resource.clone(), include, now, version: format.meta_version };
             let with_columns = true;
             let header = table_writer.header(&metadata(&page), with_columns);
-            ListBody::encoded(header, page.items, Box::new(move |o, out| table_writer.write(o, out)))
+            ListBody::with_encoder(header, page.items, Box::new(move |o, out| table_writer.write(o, out)))
         }
         Representation::PartialObjectMetadata => {
-            let version = negotiated.meta_version;
+            let version = format.meta_version;
             let write = move |o: &Object, out: &mut Vec<u8>| partial::write(o, version, out);
-            ListBody::encoded(partial_header(&page, version), page.items, Box::new(write))
+            ListBody::with_encoder(partial_header(&page, version), page.items, Box::new(write))
         }
         Representation::Object => object_list_body(resource, header(), page.items),
     }
@@ -40,10 +39,10 @@ pub fn render_json(resource: &Resource, page: ListPage, negotiated: &Negotiated,
 /// Returns a list body with `header` and the objects, which are written without `kind` and `apiVersion`.
 fn object_list_body(resource: &Resource, header: String, items: Vec<Object>) -> ListBody {
     if resource.is_stored_form() {
-        return ListBody::stored(header, items);
+        return ListBody::from_stored(header, items);
     }
     let resource = resource.clone();
-    ListBody::encoded(header, items, Box::new(move |o, out| write_item(&resource, o, out)))
+    ListBody::with_encoder(header, items, Box::new(move |o, out| write_item(&resource, o, out)))
 }
 
 /// Appends an object in the requested version, without `kind` and `apiVersion`.
@@ -66,11 +65,11 @@ const BATCH_SIZE: usize = 64;
 pub async fn render_protobuf(
     resource: &Resource,
     page: ListPage,
-    negotiated: &Negotiated,
+    format: &ResponseFormat,
 ) -> Result<Vec<Bytes>, Status> {
     let (def, served) = (resource.def(), resource.served());
     let partial_version =
-        (negotiated.representation == Representation::PartialObjectMetadata).then_some(negotiated.meta_version);
+        (format.representation == Representation::PartialObjectMetadata).then_some(format.meta_version);
     let (message, header) = match partial_version {
         Some(version) => (ChunkedMessage::new(version.api_version(), PARTIAL_LIST), partial_header(&page, version)),
         None => (
@@ -79,7 +78,7 @@ pub async fn render_protobuf(
         ),
     };
     let message = message.ok_or_else(|| Status::new(Reason::NotAcceptable, NO_PROTOBUF))?;
-    let header = message.chunk(&ListBody::stored(header, Vec::new()).into_bytes()?)?;
+    let header = message.chunk(&ListBody::from_stored(header, Vec::new()).into_bytes()?)?;
     let mut items = page.items.into_iter();
     let batches = std::iter::from_fn(|| {
         let batch: Vec<_> = items.by_ref().take(BATCH_SIZE).collect();

@@ -10,7 +10,7 @@ pub mod watch;
 pub(crate) mod websocket;
 
 pub use body::Body;
-pub use negotiate::{MediaType, Negotiated, Representation};
+pub use negotiate::{MediaType, Representation, ResponseFormat};
 
 use crate::conversion::watch::ResourceWatcher;
 use kybern_api::object::Object;

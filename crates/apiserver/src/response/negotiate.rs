@@ -51,7 +51,7 @@ pub enum Representation {
 
 impl Representation {
     /// Returns the number that identifies the representation in a `FrameKey`, the cache key for encoded watch events.
-    pub fn code(self) -> u8 {
+    pub fn frame_key_bits(self) -> u8 {
         match self {
             Self::Object => 0,
             Self::Table(IncludeObjectPolicy::Metadata) => 1,
@@ -91,7 +91,7 @@ impl MetaVersion {
 
 /// The result of the negotiation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Negotiated {
+pub struct ResponseFormat {
     /// The media type.
     pub media: MediaType,
     /// The representation.
@@ -106,7 +106,7 @@ pub struct Negotiated {
     pub websocket: bool,
 }
 
-impl Default for Negotiated {
+impl Default for ResponseFormat {
     fn default() -> Self {
         Self {
             media: MediaType::Json,
@@ -127,7 +127,7 @@ const META_GROUP: &str = "meta.k8s.io";
 
 /// The formats that an endpoint offers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Offer {
+pub enum OfferedFormats {
     /// Objects of one kind, which can also be sent as a Table or as PartialObjectMetadata.
     Objects {
         /// True if the kind has a protobuf encoding.
@@ -143,14 +143,19 @@ pub enum Offer {
 ///
 /// # Errors
 /// 406 if no clause can be served, 422 for an unknown `includeObject`.
-pub fn negotiate(headers: &HeaderMap, query: &Query, offer: Offer) -> Result<Negotiated, Status> {
+pub fn negotiate(
+    headers: &HeaderMap,
+    query: &Query,
+    offered_formats: OfferedFormats,
+) -> Result<ResponseFormat, Status> {
     // A header that is not ASCII becomes `?`, which matches no media type.
     let accept = headers.get(header::ACCEPT).map(|value| value.to_str().unwrap_or("?")).unwrap_or_default();
-    let chosen = if accept.is_empty() { Some(Negotiated::default()) } else { select_clause(accept, offer) };
-    let not_acceptable_message = match offer {
-        Offer::Objects { protobuf: false } => NO_PROTOBUF,
-        Offer::Objects { protobuf: true } | Offer::Document => NOT_ACCEPTABLE_MESSAGE,
-        Offer::Json => "only the following media types are accepted: application/json",
+    let chosen =
+        if accept.is_empty() { Some(ResponseFormat::default()) } else { select_clause(accept, offered_formats) };
+    let not_acceptable_message = match offered_formats {
+        OfferedFormats::Objects { protobuf: false } => NO_PROTOBUF,
+        OfferedFormats::Objects { protobuf: true } | OfferedFormats::Document => NOT_ACCEPTABLE_MESSAGE,
+        OfferedFormats::Json => "only the following media types are accepted: application/json",
     };
     let mut chosen = chosen.ok_or_else(|| Status::new(Reason::NotAcceptable, not_acceptable_message))?;
     if let Representation::Table(include) = &mut chosen.representation {
@@ -167,18 +172,18 @@ pub fn negotiate(headers: &HeaderMap, query: &Query, offer: Offer) -> Result<Neg
 ///
 /// # Errors
 /// See [`negotiate`].
-pub(crate) fn negotiate_for_schema(headers: &HeaderMap, query: &Query, schema: &str) -> Result<Negotiated, Status> {
-    match negotiate(headers, query, Offer::Objects { protobuf: true }) {
-        Ok(negotiated) if negotiated.media != MediaType::Protobuf => Ok(negotiated),
+pub(crate) fn negotiate_for_schema(headers: &HeaderMap, query: &Query, schema: &str) -> Result<ResponseFormat, Status> {
+    match negotiate(headers, query, OfferedFormats::Objects { protobuf: true }) {
+        Ok(format) if format.media != MediaType::Protobuf => Ok(format),
         result if codec::has_protobuf(schema) => result,
-        _ => negotiate(headers, query, Offer::Objects { protobuf: false }),
+        _ => negotiate(headers, query, OfferedFormats::Objects { protobuf: false }),
     }
 }
 
 /// The media types of responses, in the order in which wildcards select them.
 const MEDIA_TYPES: [MediaType; 3] = [MediaType::Json, MediaType::Yaml, MediaType::Protobuf];
 
-fn select_clause(accept: &str, offer: Offer) -> Option<Negotiated> {
+fn select_clause(accept: &str, offered_formats: OfferedFormats) -> Option<ResponseFormat> {
     let mut clauses: Vec<Clause<'_>> = accept.split(',').map(Clause::new).collect();
     // The only wildcard that Kubernetes' router accepts is `*/*`, so `application/*` counts only if the header also
     // lists a supported type.
@@ -187,7 +192,7 @@ fn select_clause(accept: &str, offer: Offer) -> Option<Negotiated> {
     }
     // The sort is stable: the first of several equal clauses wins.
     clauses.sort_by_key(|clause| (std::cmp::Reverse(clause.quality), clause.media.contains('*')));
-    clauses.iter().find_map(|clause| MEDIA_TYPES.into_iter().find_map(|media| clause.negotiate(media, offer)))
+    clauses.iter().find_map(|clause| MEDIA_TYPES.into_iter().find_map(|media| clause.negotiate(media, offered_formats)))
 }
 
 /// One clause of an Accept header.
@@ -217,9 +222,9 @@ impl<'a> Clause<'a> {
     }
 
     /// Returns the result for `media`, if this clause accepts it and the endpoint offers it.
-    fn negotiate(&self, media: MediaType, offer: Offer) -> Option<Negotiated> {
+    fn negotiate(&self, media: MediaType, offered_formats: OfferedFormats) -> Option<ResponseFormat> {
         let is_accepted = self.is_exactly(media) || matches!(self.media, "*/*" | "application/*");
-        if !is_accepted || offer == Offer::Json && media != MediaType::Json {
+        if !is_accepted || offered_formats == OfferedFormats::Json && media != MediaType::Json {
             return None;
         }
         let parameter = |name: &str| self.parameters.iter().find(|(key, _)| *key == name).map(|(_, value)| *value);
@@ -228,7 +233,9 @@ impl<'a> Clause<'a> {
         }
         let (representation, meta_version) = match (parameter("as"), parameter("g"), parameter("v")) {
             (None, None, None) => (Representation::Object, MetaVersion::V1),
-            (Some(kind), Some(META_GROUP), Some(version)) if matches!(offer, Offer::Objects { .. }) => {
+            (Some(kind), Some(META_GROUP), Some(version))
+                if matches!(offered_formats, OfferedFormats::Objects { .. }) =>
+            {
                 let representation = match kind {
                     "Table" if media != MediaType::Protobuf => Representation::Table(IncludeObjectPolicy::Metadata),
                     "PartialObjectMetadata" | "PartialObjectMetadataList" => Representation::PartialObjectMetadata,
@@ -240,17 +247,17 @@ impl<'a> Clause<'a> {
         };
         // Only full objects need the kind's own protobuf message. PartialObjectMetadata has one for every kind.
         if media == MediaType::Protobuf
-            && offer == (Offer::Objects { protobuf: false })
+            && offered_formats == (OfferedFormats::Objects { protobuf: false })
             && representation == Representation::Object
         {
             return None;
         }
-        Some(Negotiated {
+        Some(ResponseFormat {
             media,
             representation,
             meta_version,
             pretty: parameter("pretty") == Some("1"),
-            ..Negotiated::default()
+            ..ResponseFormat::default()
         })
     }
 }
@@ -286,10 +293,13 @@ pub(crate) fn accepts_gzip(headers: &HeaderMap) -> bool {
 mod tests {
     use super::*;
 
-    fn negotiate_accept(accept: &str, offer: Offer) -> Result<(MediaType, Representation, MetaVersion), u16> {
+    fn negotiate_accept(
+        accept: &str,
+        offered_formats: OfferedFormats,
+    ) -> Result<(MediaType, Representation, MetaVersion), u16> {
         let mut headers = HeaderMap::new();
         headers.insert(header::ACCEPT, accept.parse().expect("a header"));
-        negotiate(&headers, &Query::default(), offer)
+        negotiate(&headers, &Query::default(), offered_formats)
             .map(|n| (n.media, n.representation, n.meta_version))
             .map_err(|s| s.code)
     }
@@ -324,27 +334,31 @@ mod tests {
             ("text/html", Err(406)),
         ];
         for (accept, expected) in cases {
-            assert_eq!(negotiate_accept(accept, Offer::Objects { protobuf: true }), expected, "{accept}");
+            assert_eq!(negotiate_accept(accept, OfferedFormats::Objects { protobuf: true }), expected, "{accept}");
         }
     }
 
     #[test]
     fn endpoints_serve_only_the_formats_they_offer() {
         use {MediaType::*, MetaVersion::V1, Representation::*};
-        let no_protobuf = Offer::Objects { protobuf: false };
+        let no_protobuf = OfferedFormats::Objects { protobuf: false };
         let partial = "application/vnd.kubernetes.protobuf;as=PartialObjectMetadata;g=meta.k8s.io;v=v1";
         let cases = [
             ("application/vnd.kubernetes.protobuf", no_protobuf, Err(406)),
             ("application/vnd.kubernetes.protobuf,application/json", no_protobuf, Ok((Json, Object, V1))),
             (partial, no_protobuf, Ok((Protobuf, PartialObjectMetadata, V1))),
-            (partial, Offer::Document, Err(406)),
-            ("application/json;as=Table;v=v1;g=meta.k8s.io,application/json", Offer::Document, Ok((Json, Object, V1))),
-            ("application/vnd.kubernetes.protobuf", Offer::Document, Ok((Protobuf, Object, V1))),
-            ("application/yaml", Offer::Json, Err(406)),
-            ("application/yaml,*/*", Offer::Json, Ok((Json, Object, V1))),
+            (partial, OfferedFormats::Document, Err(406)),
+            (
+                "application/json;as=Table;v=v1;g=meta.k8s.io,application/json",
+                OfferedFormats::Document,
+                Ok((Json, Object, V1)),
+            ),
+            ("application/vnd.kubernetes.protobuf", OfferedFormats::Document, Ok((Protobuf, Object, V1))),
+            ("application/yaml", OfferedFormats::Json, Err(406)),
+            ("application/yaml,*/*", OfferedFormats::Json, Ok((Json, Object, V1))),
         ];
-        for (accept, offer, expected) in cases {
-            assert_eq!(negotiate_accept(accept, offer), expected, "{accept} {offer:?}");
+        for (accept, offered_formats, expected) in cases {
+            assert_eq!(negotiate_accept(accept, offered_formats), expected, "{accept} {offered_formats:?}");
         }
     }
 
@@ -374,7 +388,7 @@ mod tests {
         for (schema, protobuf) in [("io.k8s.api.core.v1.Pod", true), ("com.example.v1.Widget", false)] {
             for accept in accept_headers {
                 let headers = HeaderMap::from_iter([(header::ACCEPT, http::HeaderValue::from_static(accept))]);
-                let expected = negotiate(&headers, &query, Offer::Objects { protobuf });
+                let expected = negotiate(&headers, &query, OfferedFormats::Objects { protobuf });
                 assert_eq!(negotiate_for_schema(&headers, &query, schema), expected, "{schema} {accept}");
             }
         }

@@ -8,7 +8,7 @@ use kybern_api::object::Object;
 use kybern_json::{Value, json};
 
 /// Returns the JSON text that precedes the metadata value.
-fn opening(version: MetaVersion) -> &'static str {
+fn json_prefix(version: MetaVersion) -> &'static str {
     match version {
         MetaVersion::V1 => r#"{"kind":"PartialObjectMetadata","apiVersion":"meta.k8s.io/v1","metadata":"#,
         MetaVersion::V1beta1 => r#"{"kind":"PartialObjectMetadata","apiVersion":"meta.k8s.io/v1beta1","metadata":"#,
@@ -41,7 +41,7 @@ pub fn write(object: &Object, version: MetaVersion, out: &mut Vec<u8>) -> Result
 
 /// Appends the object as PartialObjectMetadata. `length` is the size of its metadata's JSON, in bytes.
 pub fn write_with_length(object: &Object, length: usize, version: MetaVersion, out: &mut Vec<u8>) {
-    out.extend_from_slice(opening(version).as_bytes());
+    out.extend_from_slice(json_prefix(version).as_bytes());
     out.extend_from_slice(metadata_bytes(object).get(..length).unwrap_or_default());
     out.push(b'}');
 }

@@ -3,7 +3,7 @@
 use crate::registry::kinds::Resource;
 use crate::response::body::{Body, ListBody};
 use crate::response::list;
-use crate::response::negotiate::{MediaType, NO_PROTOBUF, Negotiated, Representation};
+use crate::response::negotiate::{MediaType, NO_PROTOBUF, Representation, ResponseFormat};
 use crate::response::watch::{self, WatchEncoder};
 use crate::response::{VerbOutput, partial, table};
 use bytes::Bytes;
@@ -29,18 +29,18 @@ const WATCH_NOT_ACCEPTABLE_MESSAGE: &str = "only the following media types are a
 pub async fn respond(
     output: VerbOutput,
     resource: &Resource,
-    negotiated: &Negotiated,
+    format: &ResponseFormat,
     clock: &Arc<dyn Clock>,
 ) -> Result<Response<Body>, Status> {
     let code = StatusCode::from_u16(output.code()).unwrap_or(StatusCode::OK);
     match output {
         VerbOutput::Object(object, _) => {
-            document_response(code, render_object(&object, resource, negotiated, clock)?, negotiated)
+            document_response(code, render_object(&object, resource, format, clock)?, format)
         }
         VerbOutput::Tree(tree, _) => {
-            let tree = match negotiated.representation {
+            let tree = match format.representation {
                 Representation::Table(include) if tree["kind"] == "Scale" => {
-                    table::scale_table(&tree, include, clock.now(), negotiated.meta_version)
+                    table::scale_table(&tree, include, clock.now(), format.meta_version)
                 }
                 Representation::Table(_) if code.is_success() && tree["kind"] != "Status" => {
                     return Err(table::not_convertible(&resource.def().group, &resource.def().plural));
@@ -48,44 +48,44 @@ pub async fn respond(
                 _ => tree,
             };
             match status_text(&tree) {
-                Some(text) => status_response(code, text, negotiated),
-                None => document_response(code, tree.to_string().into(), negotiated),
+                Some(text) => status_response(code, text, format),
+                None => document_response(code, tree.to_string().into(), format),
             }
         }
-        VerbOutput::List(page) if negotiated.media == MediaType::Protobuf => {
-            let pieces = Box::pin(list::render_protobuf(resource, page, negotiated)).await?;
-            Ok(encoded_response(StatusCode::OK, pieces, negotiated))
+        VerbOutput::List(page) if format.media == MediaType::Protobuf => {
+            let pieces = Box::pin(list::render_protobuf(resource, page, format)).await?;
+            Ok(encoded_response(StatusCode::OK, pieces, format))
         }
-        VerbOutput::List(page) => list_response(list::render_json(resource, page, negotiated, clock.now()), negotiated),
-        VerbOutput::Watch(_) if negotiated.media == MediaType::Yaml => {
+        VerbOutput::List(page) => list_response(list::render_json(resource, page, format, clock.now()), format),
+        VerbOutput::Watch(_) if format.media == MediaType::Yaml => {
             Err(Status::new(Reason::NotAcceptable, WATCH_NOT_ACCEPTABLE_MESSAGE))
         }
         VerbOutput::Watch(watcher) => {
-            let media = if negotiated.media == MediaType::Protobuf { WATCH_PROTOBUF } else { MediaType::Json.as_str() };
-            let encoder = WatchEncoder::new(resource.clone(), negotiated, clock.clone());
-            let events = if negotiated.websocket {
+            let media = if format.media == MediaType::Protobuf { WATCH_PROTOBUF } else { MediaType::Json.as_str() };
+            let encoder = WatchEncoder::new(resource.clone(), format, clock.clone());
+            let events = if format.websocket {
                 watch::message_stream(*watcher, encoder)
             } else {
                 watch::stream(*watcher, encoder)
             };
-            Ok(response(StatusCode::OK, media, Body::frames(events)))
+            Ok(response(StatusCode::OK, media, Body::from_stream(events)))
         }
     }
 }
 
 /// Returns a list in JSON or YAML. Where possible, it is streamed as the client reads it.
-fn list_response(mut items: ListBody, negotiated: &Negotiated) -> Result<Response<Body>, Status> {
-    if negotiated.media != MediaType::Json || negotiated.pretty {
-        return document_response(StatusCode::OK, items.into_bytes()?.into(), negotiated);
+fn list_response(mut items: ListBody, format: &ResponseFormat) -> Result<Response<Body>, Status> {
+    if format.media != MediaType::Json || format.pretty {
+        return document_response(StatusCode::OK, items.into_bytes()?.into(), format);
     }
-    if !negotiated.gzip {
-        return Ok(response(StatusCode::OK, MediaType::Json.as_str(), Body::items(items)));
+    if !format.gzip {
+        return Ok(response(StatusCode::OK, MediaType::Json.as_str(), Body::list(items)));
     }
     let first_chunk = items.next().transpose()?.unwrap_or_default();
     if items.is_finished() {
-        return Ok(encoded_response(StatusCode::OK, vec![first_chunk], negotiated));
+        return Ok(encoded_response(StatusCode::OK, vec![first_chunk], format));
     }
-    Ok(gzip_response(StatusCode::OK, std::iter::once(Ok(first_chunk)).chain(items), negotiated))
+    Ok(gzip_response(StatusCode::OK, std::iter::once(Ok(first_chunk)).chain(items), format))
 }
 
 /// Maximum total size of a list's items, in bytes, for the list to be included in the audit log. Larger lists are not
@@ -127,18 +127,18 @@ pub fn audit_object(output: &VerbOutput, resource: &Resource) -> Result<Option<B
 fn render_object(
     object: &Object,
     resource: &Resource,
-    negotiated: &Negotiated,
+    format: &ResponseFormat,
     clock: &Arc<dyn Clock>,
 ) -> Result<Bytes, Status> {
-    match negotiated.representation {
+    match format.representation {
         Representation::Object => codec::render(resource.def(), resource.served(), object),
-        Representation::PartialObjectMetadata => partial::render(object, negotiated.meta_version),
+        Representation::PartialObjectMetadata => partial::render(object, format.meta_version),
         Representation::Table(include) => {
             let table_writer = table::TableWriter {
                 resource: resource.clone(),
                 include,
                 now: clock.now(),
-                version: negotiated.meta_version,
+                version: format.meta_version,
             };
             let with_columns = true;
             Ok(table_writer.table(object, with_columns)?.into())
@@ -150,37 +150,37 @@ fn render_object(
 ///
 /// # Errors
 /// 500 when it cannot be converted.
-pub fn document_response(code: StatusCode, json: Bytes, negotiated: &Negotiated) -> Result<Response<Body>, Status> {
-    Ok(encoded_response(code, vec![encode(json, negotiated)?], negotiated))
+pub fn document_response(code: StatusCode, json: Bytes, format: &ResponseFormat) -> Result<Response<Body>, Status> {
+    Ok(encoded_response(code, vec![encode(json, format)?], format))
 }
 
 /// Returns a response with a Status. Its JSON ends in a line feed as in Kubernetes, because some clients compare the
 /// body exactly.
-fn status_response(code: StatusCode, mut json: Vec<u8>, negotiated: &Negotiated) -> Result<Response<Body>, Status> {
-    if negotiated.media == MediaType::Json && !negotiated.pretty {
+fn status_response(code: StatusCode, mut json: Vec<u8>, format: &ResponseFormat) -> Result<Response<Body>, Status> {
+    if format.media == MediaType::Json && !format.pretty {
         json.push(b'\n');
     }
-    document_response(code, json.into(), negotiated)
+    document_response(code, json.into(), format)
 }
 
 /// Returns a response with an already encoded document, compressed if the client accepts gzip and the document is large
 /// enough.
-fn encoded_response(code: StatusCode, pieces: Vec<Bytes>, negotiated: &Negotiated) -> Response<Body> {
-    if negotiated.gzip && pieces.iter().map(Bytes::len).sum::<usize>() >= MIN_GZIP_SIZE {
-        return gzip_response(code, pieces.into_iter().map(Ok), negotiated);
+fn encoded_response(code: StatusCode, pieces: Vec<Bytes>, format: &ResponseFormat) -> Response<Body> {
+    if format.gzip && pieces.iter().map(Bytes::len).sum::<usize>() >= MIN_GZIP_SIZE {
+        return gzip_response(code, pieces.into_iter().map(Ok), format);
     }
     let body = match <[Bytes; 1]>::try_from(pieces) {
         Ok([piece]) => Body::full(piece),
-        Err(pieces) => Body::frames(futures::stream::iter(pieces).boxed()),
+        Err(pieces) => Body::from_stream(futures::stream::iter(pieces).boxed()),
     };
-    response(code, negotiated.media.as_str(), body)
+    response(code, format.media.as_str(), body)
 }
 
-fn gzip_response<I>(code: StatusCode, pieces: I, negotiated: &Negotiated) -> Response<Body>
+fn gzip_response<I>(code: StatusCode, pieces: I, format: &ResponseFormat) -> Response<Body>
 where
     I: Iterator<Item = Result<Bytes, Status>> + Send + 'static,
 {
-    let mut http_response = response(code, negotiated.media.as_str(), Body::gzip(pieces));
+    let mut http_response = response(code, format.media.as_str(), Body::gzip(pieces));
     http_response.headers_mut().insert(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"));
     http_response.headers_mut().insert(header::VARY, HeaderValue::from_static("Accept-Encoding"));
     http_response
@@ -190,15 +190,15 @@ where
 ///
 /// # Errors
 /// 406 if protobuf was requested and the document has no protobuf encoding.
-pub(crate) fn encode(json: Bytes, negotiated: &Negotiated) -> Result<Bytes, Status> {
-    if negotiated.media == MediaType::Json && !negotiated.pretty {
+pub(crate) fn encode(json: Bytes, format: &ResponseFormat) -> Result<Bytes, Status> {
+    if format.media == MediaType::Json && !format.pretty {
         return Ok(json);
     }
-    if negotiated.media == MediaType::Protobuf {
+    if format.media == MediaType::Protobuf {
         let message = codec::to_protobuf(&json)?;
         return message.map(Bytes::from).ok_or_else(|| Status::new(Reason::NotAcceptable, NO_PROTOBUF));
     }
-    if negotiated.media == MediaType::Json {
+    if format.media == MediaType::Json {
         return Ok(pretty_print(&json).into());
     }
     let tree: kybern_json::Value = kybern_json::from_slice(&json).map_err(|e| Status::internal(e.to_string()))?;
@@ -268,10 +268,10 @@ pub(crate) fn page_not_found() -> Response<Body> {
 }
 
 /// Returns the response to a failed request.
-pub fn error_response(status: &Status, negotiated: &Negotiated) -> Response<Body> {
+pub fn error_response(status: &Status, format: &ResponseFormat) -> Response<Body> {
     let code = StatusCode::from_u16(status.code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     let json = status.to_json();
-    let mut http_response = status_response(code, json.clone(), negotiated)
+    let mut http_response = status_response(code, json.clone(), format)
         .unwrap_or_else(|_| response(code, MediaType::Json.as_str(), Body::full(json)));
     if let Some(seconds) = status.details.as_ref().and_then(|d| d.retry_after_seconds) {
         http_response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from(seconds));

@@ -6,7 +6,7 @@ use crate::cache::{Change, WatcherEvent};
 use crate::conversion::watch::ResourceWatcher;
 use crate::registry::encryption::with_revision;
 use crate::registry::kinds::Resource;
-use crate::response::negotiate::{MediaType, MetaVersion, Negotiated, Representation};
+use crate::response::negotiate::{MediaType, MetaVersion, Representation, ResponseFormat};
 use crate::response::partial;
 use crate::response::table::TableWriter;
 use bytes::{Bytes, BytesMut};
@@ -18,7 +18,7 @@ use kybern_api::object::{EventType, Object};
 use kybern_json::json;
 use std::sync::Arc;
 
-/// Flags in [`FrameKey::representation`], which are combined with [`Representation::code`].
+/// Flags in [`FrameKey::representation`], which are combined with [`Representation::frame_key_bits`].
 const PROTOBUF_FLAG: u8 = 1 << 6;
 const V1BETA1_FLAG: u8 = 1 << 7;
 
@@ -53,17 +53,10 @@ pub fn event_object(event_type: EventType, change: &Change) -> Option<Object> {
 
 impl WatchEncoder {
     /// Creates an encoder for a watch of `resource`.
-    pub fn new(resource: Resource, negotiated: &Negotiated, clock: Arc<dyn Clock>) -> Self {
-        let representation = negotiated.representation;
+    pub fn new(resource: Resource, format: &ResponseFormat, clock: Arc<dyn Clock>) -> Self {
+        let representation = format.representation;
         let send_columns = matches!(representation, Representation::Table(_));
-        Self {
-            resource,
-            representation,
-            meta_version: negotiated.meta_version,
-            media: negotiated.media,
-            clock,
-            send_columns,
-        }
+        Self { resource, representation, meta_version: format.meta_version, media: format.media, clock, send_columns }
     }
 
     fn encode_event(&mut self, event: &WatcherEvent) -> Bytes {
@@ -86,7 +79,7 @@ impl WatchEncoder {
         let version = u8::try_from(self.resource.version).unwrap_or(u8::MAX);
         let protobuf = if self.media == MediaType::Protobuf { PROTOBUF_FLAG } else { 0 };
         let v1beta1 = if self.meta_version == MetaVersion::V1beta1 { V1BETA1_FLAG } else { 0 };
-        let representation = self.representation.code() | protobuf | v1beta1;
+        let representation = self.representation.frame_key_bits() | protobuf | v1beta1;
         FrameKey { event_type, kind_id: self.resource.kind.id, version, representation }
     }
 
@@ -183,7 +176,7 @@ struct StreamState {
 pub fn stream(watcher: ResourceWatcher, encoder: WatchEncoder) -> BoxStream<'static, Bytes> {
     futures::stream::unfold(StreamState::new(watcher, encoder), |mut state| async move {
         let bytes = match state.next_events().await? {
-            Ok(()) => state.frames(),
+            Ok(()) => state.encode_batch(),
             Err(error_frame) => error_frame,
         };
         Some((bytes, state))
@@ -229,7 +222,7 @@ impl StreamState {
         None
     }
 
-    fn frames(&mut self) -> Bytes {
+    fn encode_batch(&mut self) -> Bytes {
         let mut events = std::mem::take(&mut self.events);
         let bytes = if let [single] = events.as_slice() {
             self.encoder.encode_event(single)

@@ -59,7 +59,7 @@ pub(crate) async fn bind(
     };
     let writer = ObjectWriter { skips_admission: true, ..object_writer(server, auth, resource, &options) };
     writer.update(name, &mut change).await?;
-    Ok(body::created())
+    Ok(body::created_status())
 }
 
 fn validate_binding<'b>(

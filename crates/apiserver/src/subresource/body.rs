@@ -31,7 +31,7 @@ pub(super) fn decode(resource: &Resource, auth: &AuthorizedRequest, payload: &Re
 }
 
 /// Returns the response to a successful Binding or Eviction.
-pub(super) fn created() -> VerbOutput {
+pub(super) fn created_status() -> VerbOutput {
     let status = json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success", "code": 201});
     VerbOutput::Tree(status, 201)
 }

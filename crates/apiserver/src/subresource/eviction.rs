@@ -61,10 +61,10 @@ pub(crate) async fn run(
         let writer = ObjectWriter { options: &write_options, ..writer };
         writer.check_delete_preconditions(&pod.object, &options)?;
         match evict(&writer, pod, &options).await {
-            Ok(()) => return Ok(body::created()),
+            Ok(()) => return Ok(body::created_status()),
             // The pod changed after the check, so it is checked again in its new state.
-            Err(EvictionError::Changed(None)) if options.revision.is_none() => {}
-            Err(EvictionError::Changed(Some(budget_name))) if options.revision.is_none() => {
+            Err(EvictionError::PodChanged(None)) if options.revision.is_none() => {}
+            Err(EvictionError::PodChanged(Some(budget_name))) if options.revision.is_none() => {
                 return Err(budget_pending_error(&budget_name));
             }
             Err(error) => return Err(error.into_status(&writer, auth.name())),
@@ -78,7 +78,7 @@ enum EvictionError {
     Status(Status),
     /// The pod changed after its budgets were checked. If the pod was going to be evicted because it was unhealthy,
     /// this variant holds the name of the budget that allowed the eviction.
-    Changed(Option<String>),
+    PodChanged(Option<String>),
 }
 
 impl From<Status> for EvictionError {
@@ -92,7 +92,7 @@ impl EvictionError {
         let def = writer.resource.def();
         match self {
             Self::Status(status) => status,
-            Self::Changed(_) => Status::conflict(&def.group, &def.plural, name, "the object has been modified"),
+            Self::PodChanged(_) => Status::conflict(&def.group, &def.plural, name, "the object has been modified"),
         }
     }
 }
@@ -110,7 +110,7 @@ enum BudgetDecision {
 async fn evict(writer: &ObjectWriter<'_>, pod: StoredObject, options: &DeleteOptions) -> Result<(), EvictionError> {
     let decision = match budget_exemption(&pod.tree) {
         Some(BudgetExemption::Terminating) => BudgetDecision::Allowed,
-        Some(BudgetExemption::WhilePending) => BudgetDecision::AllowedIfUnchanged(None),
+        Some(BudgetExemption::Pending) => BudgetDecision::AllowedIfUnchanged(None),
         None => check_budgets(writer, &pod).await?,
     };
     // Delete only the pod that was checked, not a new pod with the same name.
@@ -128,7 +128,7 @@ async fn evict(writer: &ObjectWriter<'_>, pod: StoredObject, options: &DeleteOpt
             let has_revision_precondition = false;
             match writer.commit_update(marked_pod, pod, has_revision_precondition).await? {
                 WriteAttempt::Done(written) => written.object.revision,
-                WriteAttempt::Conflict(_) => return Err(EvictionError::Changed(budget.clone())),
+                WriteAttempt::Conflict(_) => return Err(EvictionError::PodChanged(budget.clone())),
             }
         }
     };
@@ -140,7 +140,7 @@ async fn evict(writer: &ObjectWriter<'_>, pod: StoredObject, options: &DeleteOpt
     }
     match writer.delete(name, &options).await {
         Err(e) if e.reason == Reason::Conflict => match decision {
-            BudgetDecision::AllowedIfUnchanged(budget) => Err(EvictionError::Changed(budget)),
+            BudgetDecision::AllowedIfUnchanged(budget) => Err(EvictionError::PodChanged(budget)),
             BudgetDecision::Allowed => Err(e.into()),
         },
         result => Ok(result.map(drop)?),
@@ -152,14 +152,14 @@ enum BudgetExemption {
     /// The pod has finished or is being deleted.
     Terminating,
     /// The pod is not running yet, but may start at any moment.
-    WhilePending,
+    Pending,
 }
 
 fn budget_exemption(pod: &Value) -> Option<BudgetExemption> {
     match tree::text(pod, "status.phase") {
         "Succeeded" | "Failed" => Some(BudgetExemption::Terminating),
         _ if metadata::is_deleting(pod) => Some(BudgetExemption::Terminating),
-        "Pending" => Some(BudgetExemption::WhilePending),
+        "Pending" => Some(BudgetExemption::Pending),
         _ => None,
     }
 }

@@ -89,7 +89,7 @@ fn requested_streams(query: &Query) -> Result<StreamOptions, Status> {
 /// to the client.
 async fn relay_streams(session: Session, channel: NodeChannel) {
     let uses_plain_text = session.sender.uses_plain_text_status();
-    let encode_status = move |status: Bytes| if uses_plain_text { plain_text(&status) } else { status };
+    let encode_status = move |status: Bytes| if uses_plain_text { status_to_plain_text(&status) } else { status };
     let (mut session, failure) = relay::remote_command(session, channel.channel, encode_status).await;
     if let Some(error) = failure {
         let status = Status::from_json(500, error.to_string().as_bytes())
@@ -101,7 +101,7 @@ async fn relay_streams(session: Session, channel: NodeChannel) {
 }
 
 /// Converts the final status to the plain text that the oldest protocols use. The text is empty on success.
-fn plain_text(status: &[u8]) -> Bytes {
+fn status_to_plain_text(status: &[u8]) -> Bytes {
     #[derive(serde::Deserialize)]
     struct FinalStatus {
         #[serde(default)]
@@ -134,7 +134,7 @@ mod tests {
 
     #[test]
     fn old_protocols_get_a_plain_text_status() {
-        assert_eq!(plain_text(br#"{"status":"Success"}"#), "");
-        assert_eq!(plain_text(br#"{"status":"Failure","message":"exit code 1"}"#), "exit code 1");
+        assert_eq!(status_to_plain_text(br#"{"status":"Success"}"#), "");
+        assert_eq!(status_to_plain_text(br#"{"status":"Failure","message":"exit code 1"}"#), "exit code 1");
     }
 }

@@ -29,11 +29,11 @@ pub(crate) async fn run(
     let websocket_format = websocket_format.transpose().map_err(not_upgradable)?;
     let log = open_log(server, resource, auth).await?;
     let Some((format, headers)) = websocket_format else {
-        return Ok(text_response(log.map_or_else(Body::empty, Body::frames)));
+        return Ok(text_response(log.map_or_else(Body::empty, Body::from_stream)));
     };
     // An empty first message tells the client that the connection is established.
     let chunks = stream::iter([Bytes::new()]).chain(stream::iter(log).flatten());
-    Ok(websocket::stream(server, request, headers, format, Body::frames(chunks.boxed())))
+    Ok(websocket::stream(server, request, headers, format, Body::from_stream(chunks.boxed())))
 }
 
 /// Opens the container's log. Returns `None` if the pod has not been scheduled.
@@ -52,7 +52,7 @@ async fn open_log(
     }
     let channel = server.connections.nodes.open(&pod.node, StreamTarget::Logs(options)).await?;
     let drain = server.tasks.drain.clone().cancelled_owned();
-    let chunks = channel.bytes().filter_map(async |bytes| {
+    let chunks = channel.into_byte_stream().filter_map(async |bytes| {
         bytes.inspect_err(|error| tracing::debug!(%error, "the log stream was interrupted")).ok()
     });
     Ok(Some(chunks.take_until(drain).boxed()))

@@ -103,7 +103,7 @@ async fn forward_connection(mut connection: ForwardedConnection, nodes: Arc<Node
         port: connection.port.into(),
     });
     match nodes.open(&pod.node, request).await {
-        Ok(opened) => relay_streams(connection, opened.channel).await,
+        Ok(node_channel) => relay_streams(connection, node_channel.channel).await,
         Err(status) => {
             let text = format!("error forwarding port {} to pod {}: {}", connection.port, pod.name, status.message);
             connection.error.send.send(text.into()).await.ok();

@@ -31,9 +31,10 @@ impl WebhookConnections {
     ///
     /// # Errors
     /// If the webhook's CA bundle is invalid.
-    pub(super) fn tls_config(&self, hook: &WebhookEndpoint) -> Result<Arc<ClientConfig>, String> {
+    pub(super) fn tls_config(&self, endpoint: &WebhookEndpoint) -> Result<Arc<ClientConfig>, String> {
         let config = self.tls.get_or_init(|| {
-            let trust = if hook.ca_bundle.is_empty() { TrustSource::System } else { TrustSource::Pem(&hook.ca_bundle) };
+            let trust =
+                if endpoint.ca_bundle.is_empty() { TrustSource::System } else { TrustSource::Pem(&endpoint.ca_bundle) };
             tls_config_with_trust(trust, &[b"http/1.1"]).map_err(|e| e.to_string())
         });
         config.clone()

@@ -7,7 +7,7 @@ use kybern_authn::oidc::{AuthenticationConfiguration, OidcAuthenticator};
 use kybern_authn::pki::{ClusterKeys, new_key_pem};
 use kybern_authn::{AnonymousAuthenticator, UnionAuthenticator};
 use kybern_json::{Value, json};
-use kybern_testkit::{Builder, START, TestServer};
+use kybern_testkit::{Builder, START_TIME, TestServer};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -57,7 +57,7 @@ impl Issuer {
 
     /// Returns the claims of a token that expires one hour after the test server's start time.
     pub fn claims(&self, subject: &str) -> Value {
-        let now = START.parse::<jiff::Timestamp>().expect("a time").as_second();
+        let now = START_TIME.parse::<jiff::Timestamp>().expect("a time").as_second();
         json!({"iss": self.url, "aud": "kybern", "sub": subject, "groups": ["devs"], "exp": now + 3600})
     }
 

@@ -15,7 +15,7 @@ use kybern_json::{Value, json};
 use kybern_raftstore::memory::MemoryStore;
 use kybern_raftstore::model::{Revision, Txn, TxnOutcome};
 use kybern_raftstore::store::{Error, Leadership, Store, View, Watch};
-use kybern_testkit::{Builder, START, TestServer};
+use kybern_testkit::{Builder, START_TIME, TestServer};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -85,7 +85,7 @@ impl Store for CountingStore {
 }
 
 fn new_authentication() -> Authentication {
-    let keys = ClusterKeys::create(START.parse().expect("a time")).expect("keys");
+    let keys = ClusterKeys::create(START_TIME.parse().expect("a time")).expect("keys");
     Authentication::new(&keys, &TokenConfig::for_domain("cluster.local")).expect("an authenticator")
 }
 
@@ -105,8 +105,11 @@ async fn unauthenticated_clients_share_read_barriers() {
         node: None,
     };
     let spec = TokenSpec { claim, audiences: &[], lifetime: jiff::SignedDuration::from_hours(1) };
-    let forged_token =
-        other_cluster.issuer.mint(&spec, &SystemIdGenerator, START.parse().expect("a time")).expect("minted").token;
+    let forged_token = other_cluster
+        .issuer
+        .mint(&spec, &SystemIdGenerator, START_TIME.parse().expect("a time"))
+        .expect("minted")
+        .token;
     let server = Builder::default().store(store.clone()).authenticator(this_cluster.authenticator).start().await;
     let initial_barrier_count = store.barriers.load(Ordering::Relaxed);
     for token in ["nonsense", &forged_token, "a.b.c", "abcdef.0123"] {
@@ -338,7 +341,7 @@ async fn server_without_quorum_closes_its_watches() {
 #[tokio::test]
 async fn readiness_includes_additional_checks() {
     let kms_health = tokio::sync::watch::Sender::new(Ok(()));
-    let server = Builder::default().check("kms-providers", kms_health.subscribe()).start().await;
+    let server = Builder::default().readiness_check("kms-providers", kms_health.subscribe()).start().await;
     let get = async |path: &str| server.call("GET", path, &no_body()).await;
     assert!(get("/readyz?verbose").await.text().contains("[+]kms-providers ok"));
     kms_health.send(Err("it is sealed".into())).expect("the server holds the receiver");

@@ -4,11 +4,11 @@ use kybern_authn::pki::ClusterKeys;
 use kybern_authn::{Authentication, TokenConfig};
 use kybern_client::transport::{Resource, Target, Transport, Write};
 use kybern_json::{Value, json};
-use kybern_testkit::{Builder, START, TestServer};
+use kybern_testkit::{Builder, START_TIME, TestServer};
 use std::sync::Arc;
 
 async fn server_with_token_issuer() -> TestServer {
-    let keys = ClusterKeys::create(START.parse().expect("a time")).expect("keys");
+    let keys = ClusterKeys::create(START_TIME.parse().expect("a time")).expect("keys");
     let authentication =
         Authentication::new(&keys, &TokenConfig::for_domain("cluster.local")).expect("an authenticator");
     Builder::default().authenticator(authentication.authenticator).issuer(authentication.issuer).start().await

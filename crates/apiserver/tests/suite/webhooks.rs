@@ -7,7 +7,7 @@ use kybern_api::environment::FixedClock;
 use kybern_json::{Value, json};
 use kybern_testkit::rbac::config::{AuthorizerKind, WebhookSettings};
 use kybern_testkit::rbac::{UnionAuthorizer, WebhookAuthorizer};
-use kybern_testkit::{Builder, START, TestServer, objects};
+use kybern_testkit::{Builder, START_TIME, TestServer, objects};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ async fn server_with_webhook(
     responder: impl Fn(&Value) -> Value + Send + Sync + 'static,
 ) -> (TestServer, ReceivedReviews, Arc<FixedClock>) {
     let (https_server, reviews) = HttpsServer::webhook(responder).await;
-    let clock = Arc::new(FixedClock::new(START.parse().expect("a time")));
+    let clock = Arc::new(FixedClock::new(START_TIME.parse().expect("a time")));
     let webhook = WebhookAuthorizer::new(
         WebhookSettings::new("hook", "".into()),
         &https_server.url,
@@ -99,7 +99,7 @@ async fn failing_webhook_denies_or_defers_to_the_next_authoriser() {
     let silent_webhook = HttpsServer::silent().await;
     for (fails_closed, code) in [(true, 403), (false, 200)] {
         for https_server in [&contradictory_webhook, &silent_webhook] {
-            let clock = Arc::new(FixedClock::new(START.parse().expect("a time")));
+            let clock = Arc::new(FixedClock::new(START_TIME.parse().expect("a time")));
             let settings = WebhookSettings { fails_closed, ..WebhookSettings::new("hook", "".into()) };
             let webhook = AuthorizerKind::Webhook(WebhookAuthorizer::new(
                 settings,

@@ -293,7 +293,8 @@ async fn system_metadata_cannot_be_changed_by_updates() {
     map["metadata"] = json!({"name": "m", "generation": 9, "generateName": "m-"});
     let updated = server.call("PUT", &format!("{CONFIG_MAPS}/m"), &map).await.json();
     assert_eq!((&updated["metadata"]["generation"], &updated["metadata"]["generateName"]), (&json!(7), &json!("m-")));
-    for (key, value) in [("deletionTimestamp", json!(kybern_testkit::START)), ("deletionGracePeriodSeconds", json!(5))]
+    for (key, value) in
+        [("deletionTimestamp", json!(kybern_testkit::START_TIME)), ("deletionGracePeriodSeconds", json!(5))]
     {
         map["metadata"] = json!({"name": "m", key: value});
         let response = server.call("PUT", &format!("{CONFIG_MAPS}/m"), &map).await;

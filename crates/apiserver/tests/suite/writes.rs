@@ -13,7 +13,7 @@ async fn object_is_created_read_updated_and_deleted() {
     let created = server.call("POST", CONFIG_MAPS, &objects::config_map("a", "1")).await;
     assert_eq!(created.code, 201, "{}", created.text());
     let object = created.json();
-    assert_eq!(object["metadata"]["creationTimestamp"], kybern_testkit::START);
+    assert_eq!(object["metadata"]["creationTimestamp"], kybern_testkit::START_TIME);
     assert_eq!((&object["kind"], &object["apiVersion"]), (&json!("ConfigMap"), &json!("v1")));
     assert!(object["metadata"]["uid"].as_str().is_some_and(|u| u.len() == 36));
     assert_eq!(object["metadata"]["managedFields"][0]["operation"], "Update");
@@ -87,7 +87,7 @@ async fn finalizers_block_deletion_until_they_are_removed() {
     server.call("POST", CONFIG_MAPS, &body).await;
     let path = format!("{CONFIG_MAPS}/held");
     let terminating = server.call("DELETE", &path, &no_body()).await.json();
-    assert_eq!(terminating["metadata"]["deletionTimestamp"], kybern_testkit::START);
+    assert_eq!(terminating["metadata"]["deletionTimestamp"], kybern_testkit::START_TIME);
     assert_eq!(terminating["metadata"]["deletionGracePeriodSeconds"], 0);
     let add_finalizer = json!({"metadata": {"finalizers": ["example.org/hold", "example.org/more"]}});
     assert_eq!(code_and_reason(&server.call("PATCH", &path, &add_finalizer).await), "422 Invalid");

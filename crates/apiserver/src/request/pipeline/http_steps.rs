@@ -15,7 +15,7 @@ use crate::request::info::RequestInfo;
 use crate::request::query::Query;
 use crate::request::route::extension_api;
 use crate::response::body::Body;
-use crate::response::negotiate::{Negotiated, Offer, negotiate, negotiate_for_schema};
+use crate::response::negotiate::{OfferedFormats, ResponseFormat, negotiate, negotiate_for_schema};
 use crate::response::respond;
 use crate::state::ServerState;
 use http::request::Parts;
@@ -63,12 +63,15 @@ impl<'a> RequestContext<'a> {
     }
 
     /// Returns the format of an error response.
-    pub(crate) fn error_format(&self, parts: &Parts) -> Negotiated {
+    pub(crate) fn error_format(&self, parts: &Parts) -> ResponseFormat {
         if !self.has_valid_path {
-            return Negotiated::default();
+            return ResponseFormat::default();
         }
         let query = Query::parse(parts.uri.query());
-        Negotiated { gzip: false, ..negotiate(&parts.headers, &query, Offer::Document).unwrap_or_default() }
+        ResponseFormat {
+            gzip: false,
+            ..negotiate(&parts.headers, &query, OfferedFormats::Document).unwrap_or_default()
+        }
     }
 
     /// Removes and returns the warnings for the client.
@@ -111,9 +114,9 @@ pub(super) async fn call_path_handler(
 ) -> Result<Response<Body>, Status> {
     let body = read_body(body, server.config.max_body_bytes).await?;
     match handler.post(&auth.attributes.user, body).await? {
-        PathResponse::Json(json) => respond::document_response(StatusCode::OK, json, &Negotiated::default()),
+        PathResponse::Json(json) => respond::document_response(StatusCode::OK, json, &ResponseFormat::default()),
         PathResponse::Stream(chunks) => {
-            Ok(respond::response(StatusCode::OK, "application/octet-stream", Body::frames(chunks)))
+            Ok(respond::response(StatusCode::OK, "application/octet-stream", Body::from_stream(chunks)))
         }
     }
 }
@@ -190,7 +193,7 @@ pub(super) async fn authenticate_caller(
         }
         info.set_user(user);
     }
-    Ok(Caller { user_agent: agent.to_owned(), term: 0, in_process: false, audit: details })
+    Ok(Caller { user_agent: agent.to_owned(), term: 0, in_process: false, audit_details: details })
 }
 
 pub(super) async fn read_payload(
@@ -214,11 +217,11 @@ pub(super) fn negotiate_response(
     peer: &Peer,
     query: &Query,
     schema: &str,
-) -> Result<Negotiated, Status> {
-    let negotiated = negotiate_for_schema(&parts.headers, query, schema)?;
+) -> Result<ResponseFormat, Status> {
+    let response_format = negotiate_for_schema(&parts.headers, query, schema)?;
     let is_local = peer.address.is_some_and(|a| a.is_local);
     let is_relayed = parts.headers.contains_key(&FORWARDED_FOR);
-    Ok(Negotiated { gzip: negotiated.gzip && (!is_local || is_relayed), ..negotiated })
+    Ok(ResponseFormat { gzip: response_format.gzip && (!is_local || is_relayed), ..response_format })
 }
 
 /// Returns the path and query of a request as they were sent.

@@ -10,7 +10,7 @@ use hyper::body::Incoming;
 
 /// Returns a body that streams the data from a node's channel. Reading the body fails if the channel is interrupted.
 pub(super) fn from_channel(channel: NodeChannel) -> Body {
-    Body::from_body(StreamBody::new(channel.bytes().map(|chunk| chunk.map(Frame::data))))
+    Body::from_body(StreamBody::new(channel.into_byte_stream().map(|chunk| chunk.map(Frame::data))))
 }
 
 /// Reads a body to its end, or until more than `limit` bytes have been read. In the second case, also returns the

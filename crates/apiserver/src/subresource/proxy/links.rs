@@ -24,26 +24,26 @@ const URL_ATTRIBUTES: [&[u8]; 15] = [
 /// Elements whose content is not markup.
 const RAW_TEXT_ELEMENTS: [&[u8]; 2] = [b"script", b"style"];
 
-/// Rewrites a link so that it goes through the proxy. `base` is the proxy's own path, and `authority` is the host and
-/// port of the proxied target. Returns `None` if the link needs no rewriting because it is relative, points to another
-/// host, or already goes through the proxy.
-pub(super) fn rewrite_link(link: &str, base: &str, authority: &str) -> Option<String> {
+/// Rewrites a link so that it goes through the proxy. `proxy_path` is the proxy's own path, and `authority` is the host
+/// and port of the proxied target. Returns `None` if the link needs no rewriting because it is relative, points to
+/// another host, or already goes through the proxy.
+pub(super) fn rewrite_link(link: &str, proxy_path: &str, authority: &str) -> Option<String> {
     let path = ["http://", "https://"]
         .iter()
         .find_map(|scheme| link.strip_prefix(scheme)?.strip_prefix(authority))
         .or_else(|| Some(link).filter(|l| l.starts_with('/') && !l.starts_with("//")))?;
     let is_same_authority = path.is_empty() || path.starts_with(['/', '?', '#']);
-    (is_same_authority && !path.starts_with(base)).then(|| format!("{base}{path}"))
+    (is_same_authority && !path.starts_with(proxy_path)).then(|| format!("{proxy_path}{path}"))
 }
 
 /// Returns the page with its links rewritten and everything else unchanged.
-pub(super) fn rewrite_page(page: &[u8], base: &str, authority: &str) -> Vec<u8> {
+pub(super) fn rewrite_page(page: &[u8], proxy_path: &str, authority: &str) -> Vec<u8> {
     let mut scanner = HtmlScanner { page, offset: 0, copied: 0, out: Vec::with_capacity(page.len() + page.len() / 8) };
     while let Some(name) = scanner.next_tag() {
         while let Some((attribute, from, to)) = scanner.next_attribute() {
             let is_link = URL_ATTRIBUTES.iter().any(|known| attribute.eq_ignore_ascii_case(known));
             let text = std::str::from_utf8(&page[from..to]).ok().filter(|_| is_link);
-            if let Some(link) = text.and_then(|t| rewrite_link(t, base, authority)) {
+            if let Some(link) = text.and_then(|t| rewrite_link(t, proxy_path, authority)) {
                 scanner.replace(from, to, link.as_bytes());
             }
         }

@@ -36,11 +36,11 @@ pub(crate) async fn run(
         return redirect(&with_trailing_slash(request.uri()));
     }
     let path = request.uri().path();
-    let base = path.strip_suffix(&auth.subpath).unwrap_or(path).to_owned();
+    let proxy_path = path.strip_suffix(&auth.subpath).unwrap_or(path).to_owned();
     match target::find_target(server, resource, auth).await? {
         ProxyTarget::Kubelet(node) => proxy_to_kubelet(server, &node, auth, request).await,
         ProxyTarget::Address(address) => {
-            ProxyRequest { server, base, subpath: &auth.subpath, address }.run(request).await
+            ProxyRequest { server, proxy_path, subpath: &auth.subpath, address }.run(request).await
         }
     }
 }
@@ -74,11 +74,11 @@ async fn proxy_to_kubelet(
         body: read_body(body, server.config.max_body_bytes).await?,
     };
     let channel = server.connections.nodes.open(node, StreamTarget::Http(node_request)).await?;
-    if let Some(location) = &channel.opened.location {
+    if let Some(location) = &channel.open_response.location {
         return redirect(location);
     }
-    let code = u16::try_from(channel.opened.code).ok().and_then(|c| StatusCode::from_u16(c).ok());
-    let content_type = HeaderValue::try_from(channel.opened.content_type.as_str());
+    let code = u16::try_from(channel.open_response.code).ok().and_then(|c| StatusCode::from_u16(c).ok());
+    let content_type = HeaderValue::try_from(channel.open_response.content_type.as_str());
     let mut response = Response::new(body::from_channel(channel));
     *response.status_mut() = code.unwrap_or(StatusCode::BAD_GATEWAY);
     if let Ok(content_type) = content_type {
@@ -91,7 +91,7 @@ async fn proxy_to_kubelet(
 struct ProxyRequest<'a> {
     server: &'a ServerState,
     /// The path of the `proxy` subresource: the request's path without `subpath`.
-    base: String,
+    proxy_path: String,
     /// The path to request from the target.
     subpath: &'a str,
     address: Address,
@@ -113,7 +113,7 @@ impl ProxyRequest<'_> {
         });
         let upgrade_protocol = request.headers().get(header::UPGRADE).cloned();
         let client_upgrade = upgrade_protocol.is_some().then(|| hyper::upgrade::on(&mut request));
-        self.prepare(&mut request, upgrade_protocol)?;
+        self.rewrite_request(&mut request, upgrade_protocol)?;
         let mut response = sender.send_request(request).await.map_err(unreachable_error)?;
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
             let Some(client_upgrade) = client_upgrade else {
@@ -127,7 +127,11 @@ impl ProxyRequest<'_> {
     }
 
     /// Rewrites the request's URI and headers for the target.
-    fn prepare(&self, request: &mut Request<Body>, upgrade_protocol: Option<HeaderValue>) -> Result<(), Status> {
+    fn rewrite_request(
+        &self,
+        request: &mut Request<Body>,
+        upgrade_protocol: Option<HeaderValue>,
+    ) -> Result<(), Status> {
         let bad_request = |e: &dyn std::fmt::Display| Status::bad_request(e.to_string());
         let (path, query) = (request.uri().path().to_owned(), request.uri().query().map(str::to_owned));
         let host = request.headers().get(header::HOST).cloned();
@@ -165,7 +169,7 @@ impl ProxyRequest<'_> {
     /// Rewrites redirects and HTML links to go through the proxy.
     async fn rewrite_response(&self, mut response: Response<hyper::body::Incoming>) -> Result<Response<Body>, Status> {
         if let Some(location) = response.headers().get(header::LOCATION).and_then(|l| l.to_str().ok()) {
-            let rewritten = links::rewrite_link(location, &self.base, &self.address.authority());
+            let rewritten = links::rewrite_link(location, &self.proxy_path, &self.address.authority());
             if let Some(Ok(rewritten)) = rewritten.map(HeaderValue::try_from) {
                 response.headers_mut().insert(header::LOCATION, rewritten);
             }
@@ -183,7 +187,7 @@ impl ProxyRequest<'_> {
         // A page that exceeds the size limit is forwarded unchanged.
         let body = match rest {
             Some(rest) => body::resume_body(prefix, rest),
-            None => Body::full(links::rewrite_page(&prefix, &self.base, &self.address.authority())),
+            None => Body::full(links::rewrite_page(&prefix, &self.proxy_path, &self.address.authority())),
         };
         parts.headers.remove(header::CONTENT_LENGTH);
         Ok(Response::from_parts(parts, body))

@@ -10,7 +10,7 @@ use kybern_authn::{AuthOutcome, Authentication, Authenticator, Credentials, Toke
 use kybern_client::kubeconfig::Kubeconfig;
 use kybern_fuzz::{ExecutionGuard, Random, Run, Sample, mutate, result_text};
 use kybern_json::{Value, json};
-use kybern_testkit::{Builder, START};
+use kybern_testkit::{Builder, START_TIME};
 use std::sync::Arc;
 
 /// Number of inputs in a short run, that is, when `KYBERN_FUZZ_SECONDS` is not set.
@@ -39,7 +39,7 @@ fn check_certificate_request(fixture: &Fixture, parsed: kybern_authn::Result<Cer
         description += &result_text(signer.check(&request, &usages));
         description += &format!("{:?}", signer.approval(&request, &usages, &node));
     }
-    let (start, lifetime) = (START.parse().expect("a time"), jiff::SignedDuration::from_hours(1));
+    let (start, lifetime) = (START_TIME.parse().expect("a time"), jiff::SignedDuration::from_hours(1));
     let usages = Usages::parse(&usages).expect("usages");
     if let Ok(signed) = request.sign(&fixture.keys.client_ca, &usages, start, lifetime) {
         let chain: Vec<Vec<u8>> = certificates(&signed).expect("a valid chain").iter().map(|c| c.to_vec()).collect();
@@ -136,7 +136,7 @@ fn forge_token(token: &[u8], random: &mut Random) -> Vec<u8> {
 }
 
 async fn set_up() -> (Fixture, Vec<Sample<Reader>>) {
-    let start: jiff::Timestamp = START.parse().expect("a time");
+    let start: jiff::Timestamp = START_TIME.parse().expect("a time");
     let keys = ClusterKeys::create(start).expect("keys");
     let authentication =
         Authentication::new(&keys, &TokenConfig::for_domain("cluster.local")).expect("an authenticator");

@@ -13,7 +13,7 @@ use kybern_fuzz::{ExecutionGuard, Run, mutate};
 use kybern_json::{Value, json};
 use kybern_testkit::rbac::config::{AuthorizerKind, WebhookSettings};
 use kybern_testkit::rbac::{Authorizer, Decision, UnionAuthorizer, WebhookAuthorizer};
-use kybern_testkit::{Builder, START, TestServer, objects};
+use kybern_testkit::{Builder, START_TIME, TestServer, objects};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -94,7 +94,7 @@ impl Fixture {
             test_server: server,
             external_server,
             issuer,
-            now: START.parse::<jiff::Timestamp>().expect("a time").as_second(),
+            now: START_TIME.parse::<jiff::Timestamp>().expect("a time").as_second(),
         }
     }
 
@@ -173,7 +173,7 @@ impl Fixture {
 
     async fn authorize_by_webhook(&self, bytes: &[u8]) -> String {
         self.external_server.set_response("/access", bytes);
-        let clock = Arc::new(FixedClock::new(START.parse().expect("a time")));
+        let clock = Arc::new(FixedClock::new(START_TIME.parse().expect("a time")));
         let settings = WebhookSettings { fails_closed: true, ..WebhookSettings::new("hook", "".into()) };
         let webhook =
             WebhookAuthorizer::new(settings, "https://hook.example/access", self.external_server.clone(), clock);
