@@ -19,7 +19,7 @@ use kybern_api::object::Object;
 use kybern_api::schema::{self, SchemaNode};
 use kybern_api::{kinds, validate};
 use kybern_apiserver::audit::{Audit, Log, LogSettings, Policy};
-use kybern_apiserver::managed_fields::{Writer, update_managers};
+use kybern_apiserver::managed_fields::{WriterInfo, update_managers};
 use kybern_apiserver::patch::{self, PatchType};
 use kybern_json::{Value, json};
 use kybern_raftstore::memory::MemoryStore;
@@ -213,8 +213,8 @@ struct Stages {
 }
 
 impl Stages {
-    fn writer(&self) -> Writer<'static> {
-        Writer { manager: "bench", subresource: "", api_version: "v1", now: self.now }
+    fn writer(&self) -> WriterInfo<'static> {
+        WriterInfo { manager: "bench", subresource: "", api_version: "v1", now: self.now }
     }
 
     /// Measures the steps from the request body to an object that is ready for admission, and returns the object.
@@ -370,7 +370,7 @@ async fn stages() {
     let path = directory.path().join("audit.log");
     let settings = LogSettings { path, max_size: 100 << 20, max_backups: 1, max_age: SignedDuration::from_hours(1) };
     let log = Log::open(settings, test_server.clock.clone(), &mut prometheus_client::registry::Registry::default());
-    let policy = Arc::new(Policy::standard().expect("a policy"));
+    let policy = Arc::new(Policy::built_in().expect("a policy"));
     let audited_server = Builder::default().audit(Audit { policy, sink: Arc::new(log.expect("a log")) }).start().await;
     for (label, test_server) in [("create pod", &test_server), ("create pod, audited", &audited_server)] {
         create_pods(label, test_server, env_number("COUNT", 20_000)).await;

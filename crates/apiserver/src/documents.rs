@@ -9,7 +9,7 @@ use crate::registry::kinds::{Kind, Kinds};
 use crate::request::query::Query;
 use crate::response::body::Body;
 use crate::response::negotiate::accepts_gzip;
-use crate::response::negotiate::{MediaType, Negotiated, Offer, negotiate};
+use crate::response::negotiate::{MediaType, OfferedFormats, ResponseFormat, negotiate};
 use crate::response::respond::{encode, response};
 use crate::state::ServerState;
 use bytes::Bytes;
@@ -28,7 +28,7 @@ const JSON: &str = "application/json";
 fn openapi(server: &ServerState, services: &ApiServices) -> OpenApi {
     let served = |kind: Arc<Kind>| ServedKind { def: kind.def.clone(), crd_identity: kind.crd_identity.clone() };
     let kinds = local_kinds(&server.storage.kinds, services).map(served).collect();
-    OpenApi::new(kinds, server.documents.clone()).with_remote(server.connections.aggregator.specs(services))
+    OpenApi::new(kinds, server.openapi_cache.clone()).with_remote(server.connections.aggregator.specs(services))
 }
 
 /// Drops the cached OpenAPI documents for kinds that have changed or are no longer served.
@@ -72,28 +72,31 @@ pub(crate) async fn serve(
     if discovery::wants_aggregated(&header_text(parts, header::ACCEPT)) && matches!(path, "api" | "apis") {
         let mut body = discovery::aggregated(&kinds, path == "api");
         if path == "apis" {
-            body = aggregated::complete_aggregated(body, &services, |api| server.connections.aggregator.document(api));
+            body = aggregated::add_remote_groups_to_aggregated(body, &services, |api| {
+                server.connections.aggregator.document(api)
+            });
         }
         return Some(Ok(conditional_response(body.to_string(), AGGREGATED_CONTENT_TYPE, parts)));
     }
     let body = discovery_body(&kinds, &services, server.config.advertise_address, path)?;
     // The document at `/` is always pretty-printed JSON.
-    let negotiated = match path {
-        "" => Ok(Negotiated { pretty: true, ..Negotiated::default() }),
-        _ => negotiate(&parts.headers, query, Offer::Document),
+    let format = match path {
+        "" => Ok(ResponseFormat { pretty: true, ..ResponseFormat::default() }),
+        _ => negotiate(&parts.headers, query, OfferedFormats::Document),
     };
-    Some(negotiated.and_then(|negotiated_format| {
-        Ok(conditional_response(encode_document(body, &negotiated_format)?, negotiated_format.media.as_str(), parts))
-    }))
+    Some(
+        format
+            .and_then(|format| Ok(conditional_response(encode_document(body, &format)?, format.media.as_str(), parts))),
+    )
 }
 
 /// Encodes a document in the negotiated format.
-fn encode_document(mut body: Value, negotiated: &Negotiated) -> Result<Bytes, Status> {
+fn encode_document(mut body: Value, format: &ResponseFormat) -> Result<Bytes, Status> {
     // The Protobuf message type is looked up by `apiVersion`, which some documents lack.
-    if negotiated.media == MediaType::Protobuf && body.get("apiVersion").is_none() {
+    if format.media == MediaType::Protobuf && body.get("apiVersion").is_none() {
         body["apiVersion"] = "v1".into();
     }
-    encode(body.to_string().into(), negotiated)
+    encode(body.to_string().into(), format)
 }
 
 /// Returns the kinds that this server serves itself, as opposed to those served by extension API servers.
@@ -106,7 +109,7 @@ fn local_kinds(kinds: &Kinds, services: &ApiServices) -> impl Iterator<Item = Ar
 /// Returns a discovery document. `address` is the address of this server for clients outside of pods.
 fn discovery_body(kinds: &[&KindDef], services: &ApiServices, address: SocketAddr, path: &str) -> Option<Value> {
     let segments: Vec<&str> = path.split('/').collect();
-    let groups = || aggregated::complete_group_list(discovery::group_list(kinds), services);
+    let groups = || aggregated::add_remote_groups(discovery::group_list(kinds), services);
     match segments.as_slice() {
         [""] => Some(root_paths(kinds, services)),
         ["api"] => Some(discovery::core_versions(&address.to_string())),
@@ -131,7 +134,7 @@ fn root_paths(kinds: &[&KindDef], services: &ApiServices) -> Value {
             paths.extend([format!("/apis/{group}"), format!("/apis/{group}/{version}")]);
         }
     }
-    let remote_paths = services.remote().iter().map(|api| api.path());
+    let remote_paths = services.remote_apis().iter().map(|api| api.path());
     paths.extend(remote_paths.flat_map(|path| [path.rsplit_once('/').map_or("", |(group, _)| group).to_owned(), path]));
     paths.sort_unstable();
     paths.dedup();
@@ -187,11 +190,11 @@ fn document_response(document: &Document, parts: &Parts) -> Response<Body> {
         return with_etag(response(StatusCode::NOT_MODIFIED, document.content_type, Body::empty()), &document.etag);
     }
     if !accepts_gzip(&parts.headers) {
-        let response = response(StatusCode::OK, document.content_type, Body::full(document.plain()));
+        let response = response(StatusCode::OK, document.content_type, Body::full(document.uncompressed()));
         return with_etag(response, &document.etag);
     }
     let mut response =
-        response(StatusCode::OK, document.content_type, Body::frames(stream::iter(document.gzip.clone()).boxed()));
+        response(StatusCode::OK, document.content_type, Body::from_stream(stream::iter(document.gzip.clone()).boxed()));
     response.headers_mut().insert(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"));
     with_etag(response, &document.etag)
 }

@@ -27,7 +27,8 @@ impl AdmissionPipeline<'_> {
         let matched_resource = if matches_rules(self.resource) {
             self.resource.clone()
         } else {
-            let equivalents = criteria.matches_equivalent.then(|| self.server.storage.kinds.equivalents(self.resource));
+            let equivalents =
+                criteria.matches_equivalent.then(|| self.server.storage.kinds.equivalent_resources(self.resource));
             equivalents?.into_iter().find(matches_rules)?
         };
         self.matches_selectors(criteria, request, obj).then_some(matched_resource)
@@ -36,7 +37,7 @@ impl AdmissionPipeline<'_> {
     /// Returns the attributes that rules are matched against, as if the request had been made to `resource`.
     pub(super) fn match_attributes<'r>(&'r self, resource: &'r Resource, request: &Request<'r>) -> MatchAttributes<'r> {
         MatchAttributes {
-            operation: review::operation(request.operation),
+            operation: review::operation_name(request.operation),
             def: resource.def(),
             version: &resource.served().version,
             subresource: self.subresource,

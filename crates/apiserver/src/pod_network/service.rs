@@ -42,7 +42,7 @@ pub(super) fn find_endpoint(
     }
     let (endpoint, port) = ready_endpoints.swap_remove(rand::random_range(0..ready_endpoints.len()));
     // An endpoint without a node name can be reached through any node.
-    let any_node = || nodes.connected().into_iter().next();
+    let any_node = || nodes.connected_names().into_iter().next();
     let node = Some(endpoint.node_name.clone()).filter(|n| !n.is_empty()).or_else(any_node);
     let node = node.ok_or_else(|| unavailable("no node is connected to this server".into()))?;
     let ip = proxyable_address(endpoint.addresses.first().map(String::as_str).unwrap_or_default())?;
@@ -63,8 +63,8 @@ fn endpoint_slices(kinds: &Kinds, service: &Object) -> Result<Vec<EndpointSlice>
     let labels = format!("{SERVICE_NAME_LABEL}={}", service.metadata.name);
     let selector = Selector::parse(&kind.def, &labels, "")?;
     let snapshot = kind.cache.snapshot(0);
-    let prefix = kind.cache.keys().namespace(Some(&service.metadata.namespace));
-    snapshot.selected(&prefix, &selector).map(deserialize_object).collect()
+    let prefix = kind.cache.keys().namespace_prefix(Some(&service.metadata.namespace));
+    snapshot.matching_objects(&prefix, &selector).map(deserialize_object).collect()
 }
 
 /// Returns the name of the requested port, because EndpointSlices identify ports by name.

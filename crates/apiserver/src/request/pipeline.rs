@@ -19,7 +19,7 @@ use crate::audit::AuditRecord;
 use crate::component_status;
 use crate::console;
 use crate::error::{deadline_exceeded, no_such_path, not_allowed};
-use crate::flowcontrol::Rejected;
+use crate::flowcontrol::RequestRejected;
 use crate::metrics::RequestLabels;
 use crate::non_resource;
 use crate::registry::kinds::Resource;
@@ -72,10 +72,10 @@ pub(crate) async fn run_http(
         let caller = authenticate_caller(server, parts, subprotocol_token, &mut info, context).await?;
         let seat = match request_timeout {
             Some(_) => {
-                let (kinds, flow) = (server.storage.kinds.as_ref(), &mut context.flow);
-                match server.access.flow_controller.admit(kinds, &info.attributes, flow).await {
+                let (kinds, classification) = (server.storage.kinds.as_ref(), &mut context.classification);
+                match server.access.flow_controller.admit(kinds, &info.attributes, classification).await {
                     Ok(seat) => seat,
-                    Err(Rejected) => return Ok(too_many_requests(server, labels)),
+                    Err(RequestRejected) => return Ok(too_many_requests(server, labels)),
                 }
             }
             None => None,
@@ -91,10 +91,10 @@ pub(crate) async fn run_http(
                 // Only resources in the extension's discovery document become metric labels, to bound their
                 // cardinality.
                 let document = server.connections.aggregator.document(&api);
-                context.labels = Some(labels).filter(|_| document.lists(&auth.attributes));
+                context.labels = Some(labels).filter(|_| document.lists_resource(&auth.attributes));
                 Ok(response)
             }
-            Route::Path => match path_handler(server, parts) {
+            Route::NonResource => match path_handler(server, parts) {
                 Some(handler) => Box::pin(call_path_handler(server, handler.as_ref(), &auth, body)).await,
                 None => Box::pin(non_resource::serve(server, auth, parts)).await,
             },
@@ -132,7 +132,7 @@ pub(crate) async fn run_in_process(
             let output = run_verb(server, &resource, auth, payload, record).await?;
             Ok((output, Some(resource)))
         }
-        Route::Path => Err(no_such_path()),
+        Route::NonResource => Err(no_such_path()),
     }
 }
 
@@ -153,16 +153,16 @@ async fn serve_resource(
         let request = Request::from_parts(parts.clone(), body);
         return Box::pin(subresource::connect(server, resource, auth, request)).await;
     }
-    let negotiated = negotiate_response(parts, context.peer, &auth.query, &resource.served().schema)?;
-    let is_websocket_watch = auth.verb == Verb::Watch && negotiated.websocket;
+    let response_format = negotiate_response(parts, context.peer, &auth.query, &resource.served().schema)?;
+    let is_websocket_watch = auth.verb == Verb::Watch && response_format.websocket;
     let upgrade_headers = is_websocket_watch.then(|| kybern_stream::negotiate::watch(&parts.headers)).transpose();
     let upgrade_headers = upgrade_headers.map_err(websocket::not_upgradable)?;
     let payload = read_payload(server, &parts.headers, &auth, body).await?;
     let output = run_verb(server, resource, auth, payload, context.record.as_mut()).await?;
-    let mut response = respond::respond(output, resource, &negotiated, &server.clock).await?;
+    let mut response = respond::respond(output, resource, &response_format, &server.clock).await?;
     add_warnings(response.headers_mut(), &context.take_warnings());
     let Some(headers) = upgrade_headers else { return Ok(response) };
-    let format = if negotiated.media == MediaType::Protobuf { Format::Binary } else { Format::Text };
+    let format = if response_format.media == MediaType::Protobuf { Format::Binary } else { Format::Text };
     Ok(websocket::stream(server, Request::from_parts(parts.clone(), ()), headers, format, response.into_body()))
 }
 

@@ -46,7 +46,8 @@ pub(crate) async fn run(
         |eviction: &Value| DeleteOptions::parse(&auth.query, eviction.get("deleteOptions").cloned());
     let dry_run = parse_delete_options(&eviction)?.dry_run;
     let write_options = WriteOptions { dry_run, field_manager: "kybern-eviction".into(), ..WriteOptions::default() };
-    let writer = ObjectWriter { admitted: true, ..create::object_writer(server, &auth, resource, &write_options) };
+    let writer =
+        ObjectWriter { skips_admission: true, ..create::object_writer(server, &auth, resource, &write_options) };
     // Catch up with the other servers, so that a budget that one of them has just written is respected.
     server.storage.cache_barrier().await?;
     for _ in 0..MAX_ATTEMPTS {
@@ -60,10 +61,10 @@ pub(crate) async fn run(
         let writer = ObjectWriter { options: &write_options, ..writer };
         writer.check_delete_preconditions(&pod.object, &options)?;
         match evict(&writer, pod, &options).await {
-            Ok(()) => return Ok(body::created()),
+            Ok(()) => return Ok(body::created_status()),
             // The pod changed after the check, so it is checked again in its new state.
-            Err(EvictionError::Changed(None)) if options.revision.is_none() => {}
-            Err(EvictionError::Changed(Some(budget_name))) if options.revision.is_none() => {
+            Err(EvictionError::PodChanged(None)) if options.revision.is_none() => {}
+            Err(EvictionError::PodChanged(Some(budget_name))) if options.revision.is_none() => {
                 return Err(budget_pending_error(&budget_name));
             }
             Err(error) => return Err(error.into_status(&writer, auth.name())),
@@ -77,7 +78,7 @@ enum EvictionError {
     Status(Status),
     /// The pod changed after its budgets were checked. If the pod was going to be evicted because it was unhealthy,
     /// this variant holds the name of the budget that allowed the eviction.
-    Changed(Option<String>),
+    PodChanged(Option<String>),
 }
 
 impl From<Status> for EvictionError {
@@ -91,7 +92,7 @@ impl EvictionError {
         let def = writer.resource.def();
         match self {
             Self::Status(status) => status,
-            Self::Changed(_) => Status::conflict(&def.group, &def.plural, name, "the object has been modified"),
+            Self::PodChanged(_) => Status::conflict(&def.group, &def.plural, name, "the object has been modified"),
         }
     }
 }
@@ -109,7 +110,7 @@ enum BudgetDecision {
 async fn evict(writer: &ObjectWriter<'_>, pod: StoredObject, options: &DeleteOptions) -> Result<(), EvictionError> {
     let decision = match budget_exemption(&pod.tree) {
         Some(BudgetExemption::Terminating) => BudgetDecision::Allowed,
-        Some(BudgetExemption::WhilePending) => BudgetDecision::AllowedIfUnchanged(None),
+        Some(BudgetExemption::Pending) => BudgetDecision::AllowedIfUnchanged(None),
         None => check_budgets(writer, &pod).await?,
     };
     // Delete only the pod that was checked, not a new pod with the same name.
@@ -127,7 +128,7 @@ async fn evict(writer: &ObjectWriter<'_>, pod: StoredObject, options: &DeleteOpt
             let has_revision_precondition = false;
             match writer.commit_update(marked_pod, pod, has_revision_precondition).await? {
                 WriteAttempt::Done(written) => written.object.revision,
-                WriteAttempt::Conflict(_) => return Err(EvictionError::Changed(budget.clone())),
+                WriteAttempt::Conflict(_) => return Err(EvictionError::PodChanged(budget.clone())),
             }
         }
     };
@@ -139,7 +140,7 @@ async fn evict(writer: &ObjectWriter<'_>, pod: StoredObject, options: &DeleteOpt
     }
     match writer.delete(name, &options).await {
         Err(e) if e.reason == Reason::Conflict => match decision {
-            BudgetDecision::AllowedIfUnchanged(budget) => Err(EvictionError::Changed(budget)),
+            BudgetDecision::AllowedIfUnchanged(budget) => Err(EvictionError::PodChanged(budget)),
             BudgetDecision::Allowed => Err(e.into()),
         },
         result => Ok(result.map(drop)?),
@@ -151,14 +152,14 @@ enum BudgetExemption {
     /// The pod has finished or is being deleted.
     Terminating,
     /// The pod is not running yet, but may start at any moment.
-    WhilePending,
+    Pending,
 }
 
 fn budget_exemption(pod: &Value) -> Option<BudgetExemption> {
     match tree::text(pod, "status.phase") {
         "Succeeded" | "Failed" => Some(BudgetExemption::Terminating),
         _ if metadata::is_deleting(pod) => Some(BudgetExemption::Terminating),
-        "Pending" => Some(BudgetExemption::WhilePending),
+        "Pending" => Some(BudgetExemption::Pending),
         _ => None,
     }
 }
@@ -200,7 +201,7 @@ async fn check_budgets(writer: &ObjectWriter<'_>, pod: &StoredObject) -> Result<
     let name = &budget.metadata.name;
     let budget_writer = ObjectWriter {
         subresource: "status",
-        admitted: true,
+        skips_admission: true,
         ..create::object_writer(server, auth, &resource, writer.options)
     };
     let stored_budget = budget_writer.read_existing(name).await?;
@@ -266,7 +267,7 @@ fn check_and_decrement(budget: &Value, pod_name: &str, now: jiff::Timestamp) -> 
     // No precondition: on a conflict, the writer reads the budget again and retries.
     tree::remove(&mut updated["metadata"], "resourceVersion");
     updated["status"]["disruptionsAllowed"] = (disruptions_allowed - 1).into();
-    updated["status"]["disruptedPods"][pod_name] = metadata::time(now).into();
+    updated["status"]["disruptedPods"][pod_name] = metadata::format_time(now).into();
     if disruptions_allowed == 1 {
         set_condition(
             &mut updated,
