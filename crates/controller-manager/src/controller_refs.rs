@@ -49,7 +49,7 @@ pub(crate) fn claim_matching<'a, K: Kind, O: Kind>(
             plan.add_action(set_owners::<K>(&item.object, other_owners));
         }
     }
-    let adoptions = adopt::<K, O>(view, owner, matches);
+    let adoptions = adopt_orphans::<K, O>(view, owner, matches);
     if !adoptions.is_empty() {
         plan.require(Precondition::Alive {
             object: ObjectRef::typed::<O>(owner.metadata.namespace.clone(), owner.metadata.name.clone()),
@@ -60,7 +60,7 @@ pub(crate) fn claim_matching<'a, K: Kind, O: Kind>(
     (controlled_items, plan)
 }
 
-fn adopt<K: Kind, O: Kind>(view: &View, owner: &Object, matches: impl Fn(&Object) -> bool) -> Vec<Action> {
+fn adopt_orphans<K: Kind, O: Kind>(view: &View, owner: &Object, matches: impl Fn(&Object) -> bool) -> Vec<Action> {
     if owner.metadata.deletion_timestamp.is_some() {
         return Vec::new();
     }

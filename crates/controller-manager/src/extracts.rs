@@ -126,7 +126,7 @@ pub struct JobPodExtract {
 
 impl JobPodExtract {
     /// Returns the number of failures of earlier pods with this index, including ignored ones.
-    pub fn failures_of_index(&self) -> i32 {
+    pub fn total_index_failures(&self) -> i32 {
         self.index_failures.0.saturating_add(self.index_failures.1)
     }
     fn from_object(object: &Object, meta: &MetadataView, status: &PodStatusView) -> Option<Box<Self>> {

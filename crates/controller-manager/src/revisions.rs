@@ -74,9 +74,9 @@ impl Revision<'_> {
 pub(crate) struct RevisionHistory<'a> {
     /// Revisions sorted by number, oldest first.
     revisions: Vec<Revision<'a>>,
-    latest: usize,
+    latest_index: usize,
     /// Other revisions with the current template, which were adopted and are not needed.
-    duplicates: Vec<usize>,
+    duplicate_indexes: Vec<usize>,
 }
 
 /// The result of syncing a history.
@@ -127,22 +127,22 @@ fn sync_revisions<'a, O: Kind>(view: &'a View, set: &RevisionedSet<'a>) -> Resul
         let others = revisions.iter().enumerate().filter(|(i, _)| !excluded_indexes.contains(i));
         others.map(|(_, r)| r.number()).max().unwrap_or(0).saturating_add(1)
     };
-    let Some(latest) = matching_indexes.pop() else {
+    let Some(latest_index) = matching_indexes.pop() else {
         return create_revision::<O>(view, set, data, next_number(&[])).map(HistoryState::Pending);
     };
-    let number = next_number(&[&matching_indexes[..], &[latest]].concat());
-    if revisions[latest].number() < number {
+    let number = next_number(&[&matching_indexes[..], &[latest_index]].concat());
+    if revisions[latest_index].number() < number {
         let mut plan = Plan::none();
-        plan.add_action(update_revision_number(revisions[latest].item, number));
+        plan.add_action(update_revision_number(revisions[latest_index].item, number));
         return Ok(HistoryState::Pending(plan));
     }
-    Ok(HistoryState::Ready(RevisionHistory { revisions, latest, duplicates: matching_indexes }))
+    Ok(HistoryState::Ready(RevisionHistory { revisions, latest_index, duplicate_indexes: matching_indexes }))
 }
 
 impl<'a> RevisionHistory<'a> {
     /// Returns the revision with the current template.
     pub(crate) fn latest(&self) -> &Revision<'a> {
-        &self.revisions[self.latest]
+        &self.revisions[self.latest_index]
     }
     /// Returns a revision by name.
     pub(crate) fn find(&self, name: &str) -> Option<&Revision<'a>> {
@@ -150,11 +150,11 @@ impl<'a> RevisionHistory<'a> {
     }
     /// Returns the other revisions with the current template.
     pub(crate) fn duplicates(&self) -> impl Iterator<Item = &Revision<'a>> {
-        self.duplicates.iter().map(|i| &self.revisions[*i])
+        self.duplicate_indexes.iter().map(|i| &self.revisions[*i])
     }
     /// Returns all revisions except the latest one, oldest first.
     pub(crate) fn previous(&self) -> impl Iterator<Item = &Revision<'a>> {
-        self.revisions.iter().enumerate().filter(|(i, _)| *i != self.latest).map(|(_, r)| r)
+        self.revisions.iter().enumerate().filter(|(i, _)| *i != self.latest_index).map(|(_, r)| r)
     }
 }
 

@@ -78,7 +78,7 @@ fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
         }
         sync.cleanup_finished_jobs();
     }
-    sync.finish(context.failure.is_some())
+    sync.into_plan(context.failure.is_some())
 }
 
 impl<'a> CronJobSync<'a> {
@@ -165,7 +165,7 @@ impl<'a> CronJobSync<'a> {
             Ok(None) => {}
             Ok(Some(due)) => self.start_job(context, &cron_schedule, &due)?,
         }
-        self.requeue_at = cron_schedule.next(self.now);
+        self.requeue_at = cron_schedule.next_schedule_time(self.now);
         Ok(())
     }
 
@@ -263,7 +263,7 @@ impl<'a> CronJobSync<'a> {
 
     /// Builds the plan. Normally, Jobs are created and deleted before the status is updated. If the previous plan
     /// failed, the status is updated first, so that a Job that cannot be created does not block the update.
-    fn finish(mut self, previous_plan_failed: bool) -> Result<Plan, Error> {
+    fn into_plan(mut self, previous_plan_failed: bool) -> Result<Plan, Error> {
         let mut plan = Plan::none();
         if !previous_plan_failed {
             self.actions.drain(..).for_each(|action| plan.add_action(action));

@@ -88,7 +88,7 @@ impl CronJobSchedule {
     }
 
     /// Returns the next scheduled time.
-    pub(super) fn next(&self, now: Timestamp) -> Option<Timestamp> {
+    pub(super) fn next_schedule_time(&self, now: Timestamp) -> Option<Timestamp> {
         let last =
             self.most_recent_time(self.earliest_time, now).ok().flatten().map_or(self.earliest_time, |due| due.at);
         // The intervals in some schedules vary so much that `most_recent_time`, which relies on an estimate, finds no

@@ -1,14 +1,14 @@
 //! The DaemonSet controller, which runs one pod on each node that the pod template allows.
 //!
 //! `nodes` determines which nodes need a pod; `pod` builds the pod for a node, with an affinity that makes the
-//! scheduler bind it there; `manage` creates and deletes pods; `update` replaces pods that have an outdated template;
-//! `status` calculates the status. The history of templates is in [`crate::revisions`].
+//! scheduler bind it there; `pod_changes` creates and deletes pods; `rolling_update` replaces pods that have an
+//! outdated template; `status` calculates the status. The history of templates is in [`crate::revisions`].
 
-mod manage;
 mod nodes;
 mod pod;
+mod pod_changes;
+mod rolling_update;
 mod status;
-mod update;
 
 use crate::controller_refs::{claim_objects, watch_claimed};
 use crate::extracts::{NodeExtract, SelectorExtract};
@@ -148,7 +148,7 @@ impl<'a> DaemonSetSync<'a> {
         // A rolling update waits until no node lacks its pod or has one too many.
         let is_in_sync = node_pods_plan.is_empty();
         plan.extend(node_pods_plan);
-        if is_in_sync && self.is_rolling() {
+        if is_in_sync && self.uses_rolling_update() {
             plan.extend(self.rolling_step()?);
         }
         plan.extend(self.cleanup_history());
@@ -167,7 +167,7 @@ impl<'a> DaemonSetSync<'a> {
     fn is_updated(&self, pod: &OwnedPod<'_>) -> bool {
         pod.label(HASH_LABEL) == self.hash
     }
-    fn is_rolling(&self) -> bool {
+    fn uses_rolling_update(&self) -> bool {
         let strategy = self.set.spec.as_ref().and_then(|s| s.update_strategy.as_ref());
         strategy.and_then(|s| s.type_.as_deref()) != Some("OnDelete")
     }
@@ -190,7 +190,7 @@ impl<'a> DaemonSetSync<'a> {
         let limit = limit.map_or(1, |v| scaled_value(v, self.desired_number_scheduled(), Rounding::Up));
         if limit == 0 && self.max_surge() == 0 { 1 } else { limit }
     }
-    fn delete(&self, pod: &OwnedPod<'_>) -> Action {
+    fn delete_pod(&self, pod: &OwnedPod<'_>) -> Action {
         let events = crate::pod_template::delete_events::<DaemonSet>(self.owner);
         delete(&typed::resource::<Pod>(), pod.object, Some(events))
     }

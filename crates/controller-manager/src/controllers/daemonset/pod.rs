@@ -101,7 +101,7 @@ pub(super) fn target_node(daemon_pod: &OwnedPod<'_>) -> Result<SmolStr, Error> {
     if !daemon_pod.extract.node.is_empty() {
         return Ok(daemon_pod.extract.node.clone());
     }
-    let pod = decode(daemon_pod)?;
+    let pod = decode_pod(daemon_pod)?;
     let required_terms = pod
         .spec
         .and_then(|s| s.affinity?.node_affinity?.required_during_scheduling_ignored_during_execution)
@@ -115,11 +115,11 @@ pub(super) fn target_node(daemon_pod: &OwnedPod<'_>) -> Result<SmolStr, Error> {
 
 /// Returns how many of the DaemonSet's pods failed in a row on the node before this pod was created.
 pub(super) fn previous_failures(daemon_pod: &OwnedPod<'_>) -> Result<u32, Error> {
-    let annotations = decode(daemon_pod)?.metadata.annotations.unwrap_or_default();
+    let annotations = decode_pod(daemon_pod)?.metadata.annotations.unwrap_or_default();
     Ok(annotations.get(FAILURES_ANNOTATION).and_then(|n| n.parse().ok()).unwrap_or(0))
 }
 
-fn decode(daemon_pod: &OwnedPod<'_>) -> Result<Pod, Error> {
+fn decode_pod(daemon_pod: &OwnedPod<'_>) -> Result<Pod, Error> {
     daemon_pod.object.deserialize().map_err(|e| Error::Decode(daemon_pod.object.metadata.key(), e))
 }
 

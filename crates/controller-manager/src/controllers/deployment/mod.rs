@@ -100,7 +100,7 @@ impl Rollout<'_> {
         let mut plan = self.update_new_set()?;
         if !plan.is_empty() {
             // Scaling happens in a later reconciliation, once the cache contains the updated ReplicaSet.
-            plan.extend(self.update_status(&status::Progress::Found)?);
+            plan.extend(self.update_status(&status::Progress::FoundNewSet)?);
             plan.extend(self.update_revision());
             return Ok(plan);
         }
@@ -143,7 +143,7 @@ impl Rollout<'_> {
     }
 
     /// Scales a ReplicaSet, stores the Deployment's size in its annotations, and records an event.
-    fn scale(&self, set: &DecodedSet<'_>, replicas: i32) -> Result<Plan, Error> {
+    fn scale_set(&self, set: &DecodedSet<'_>, replicas: i32) -> Result<Plan, Error> {
         let mut plan = Plan::none();
         let mut updated = set.object.clone();
         if let Some(spec) = updated.spec.as_mut() {

@@ -12,7 +12,7 @@ impl Rollout<'_> {
         let active_sets: Vec<&DecodedSet<'_>> = self.sets.all().filter(|s| s.replicas() > 0).collect();
         if active_sets.len() <= 1 {
             let single_set = active_sets.first().copied().or(self.sets.new.as_ref()).or(self.sets.old.last());
-            return single_set.map_or(Ok(Plan::none()), |set| self.scale(set, self.desired_replicas()));
+            return single_set.map_or(Ok(Plan::none()), |set| self.scale_set(set, self.desired_replicas()));
         }
         if self.is_saturated() {
             return self.scale_sets(self.sets.old.iter().filter(|s| s.replicas() > 0).map(|s| (s, 0)));

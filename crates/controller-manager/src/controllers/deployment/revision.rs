@@ -32,7 +32,7 @@ impl Rollout<'_> {
             plan.add_event(self.scaling_event(&name, 0, size));
         }
         if self.context.failure.is_none() {
-            plan.extend(self.update_status(&Progress::Created(name))?);
+            plan.extend(self.update_status(&Progress::CreatedNewSet(name))?);
         }
         plan.extend(self.patch_revision(self.sets.max_old_revision() + 1));
         Ok(plan)

@@ -68,7 +68,7 @@ impl Rollout<'_> {
         }
         match &self.sets.new {
             Some(new) if !self.has_old_pods() && new.replicas() != self.desired_replicas() => {
-                self.scale(new, self.desired_replicas())
+                self.scale_set(new, self.desired_replicas())
             }
             _ => Ok(Plan::none()),
         }
@@ -99,7 +99,7 @@ impl Rollout<'_> {
         let size =
             if new.replicas() > self.desired_replicas() { self.desired_replicas() } else { self.new_set_replicas() };
         if size != new.replicas() {
-            return self.scale(new, size);
+            return self.scale_set(new, size);
         }
         self.scale_sets(self.scaled_down_old_sets(new).into_iter())
     }
@@ -134,7 +134,7 @@ impl Rollout<'_> {
     pub(super) fn scale_sets<'s>(&self, sizes: impl Iterator<Item = (&'s DecodedSet<'s>, i32)>) -> Result<Plan, Error> {
         let mut plan = Plan::none();
         for (set, size) in sizes {
-            plan.extend(self.scale(set, size)?);
+            plan.extend(self.scale_set(set, size)?);
         }
         Ok(plan)
     }

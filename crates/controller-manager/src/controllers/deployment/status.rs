@@ -22,9 +22,9 @@ pub(super) enum Progress {
     /// No progress.
     Unchanged,
     /// An existing ReplicaSet has the current template.
-    Found,
+    FoundNewSet,
     /// The new ReplicaSet with this name is being created.
-    Created(String),
+    CreatedNewSet(String),
     /// The new ReplicaSet could not be created. Holds its name and the error.
     CreateFailed(String, String),
     /// Pods are moving from old ReplicaSets to the new one.
@@ -106,7 +106,7 @@ impl Rollout<'_> {
         }
         match progress {
             Progress::Unchanged => None,
-            Progress::Created(name) => Some(self.condition(
+            Progress::CreatedNewSet(name) => Some(self.condition(
                 PROGRESSING,
                 "True",
                 "NewReplicaSetCreated",
@@ -118,11 +118,11 @@ impl Rollout<'_> {
                 "ReplicaSetCreateError",
                 format!("Failed to create new replica set \"{name}\": {error}"),
             )),
-            Progress::Found if current.is_none() => {
+            Progress::FoundNewSet if current.is_none() => {
                 let message = format!("Found new replica set \"{}\"", self.new_set_name());
                 Some(self.condition(PROGRESSING, "True", "FoundNewReplicaSet", message))
             }
-            Progress::Found | Progress::Rolling => self.rolling_condition(status, current),
+            Progress::FoundNewSet | Progress::Rolling => self.rolling_condition(status, current),
         }
     }
 

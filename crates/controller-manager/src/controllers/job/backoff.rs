@@ -39,7 +39,7 @@ pub(super) fn job_backoff(spec: JobSpecView<'_>, pods: &[TrackedPod<'_>], now: T
 /// there is no need to wait.
 pub(super) fn index_backoff(last_failed_pod: Option<&TrackedPod<'_>>, now: Timestamp) -> Option<Timestamp> {
     let pod = last_failed_pod?;
-    backoff_end(pod.job_data.failures_of_index() + 1, pod.job_data.finish_time).filter(|at| *at > now)
+    backoff_end(pod.job_data.total_index_failures() + 1, pod.job_data.finish_time).filter(|at| *at > now)
 }
 
 #[cfg(test)]

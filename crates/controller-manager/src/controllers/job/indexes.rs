@@ -91,7 +91,7 @@ fn retryable_pods<'a>(
         let Some(index) = pod.index(&spec).filter(|i| !finished_indexes.has(*i) && !active_indexes.has(*i)) else {
             continue;
         };
-        let failure_order = |p: &TrackedPod<'_>| (p.job_data.failures_of_index(), p.job_data.finish_time);
+        let failure_order = |p: &TrackedPod<'_>| (p.job_data.total_index_failures(), p.job_data.finish_time);
         if last_failed_pods.get(&index).is_none_or(|latest| failure_order(latest) <= failure_order(pod)) {
             last_failed_pods.insert(index, *pod);
         }

@@ -20,10 +20,10 @@ const MAX_CHANGES_PER_PLAN: usize = 500;
 /// Pods to create and to delete, and when to reconcile the Job again.
 #[derive(Default)]
 pub(super) struct PodChanges {
-    create: Vec<Action>,
+    create_actions: Vec<Action>,
     /// Actions that remove the tracking finalizer from pods that are deleted without being counted as failed.
-    remove_finalizers: Vec<Action>,
-    delete: Vec<Action>,
+    finalizer_removals: Vec<Action>,
+    delete_actions: Vec<Action>,
     /// Number of pods to delete that are ready.
     ready_deleted: i32,
     /// When to reconcile the Job again, and the current time.
@@ -32,18 +32,18 @@ pub(super) struct PodChanges {
 
 impl PodChanges {
     pub(super) fn created_count(&self) -> i32 {
-        i32::try_from(self.create.len()).unwrap_or(i32::MAX)
+        i32::try_from(self.create_actions.len()).unwrap_or(i32::MAX)
     }
     pub(super) fn deleted_count(&self) -> i32 {
-        i32::try_from(self.delete.len()).unwrap_or(i32::MAX)
+        i32::try_from(self.delete_actions.len()).unwrap_or(i32::MAX)
     }
     pub(super) fn ready_deleted_count(&self) -> i32 {
         self.ready_deleted
     }
     pub(super) fn add_to_plan(self, plan: &mut Plan) {
-        plan.batch(self.remove_finalizers);
-        plan.batch(self.delete);
-        plan.batch(self.create);
+        plan.batch(self.finalizer_removals);
+        plan.batch(self.delete_actions);
+        plan.batch(self.create_actions);
         if let Some((at, now)) = self.requeue_at {
             plan.requeue_at(at, now);
         }
@@ -54,11 +54,11 @@ impl PodChanges {
 /// finalizers is left to the `tracking` module.
 pub(super) fn delete_active_pods(sync: &JobSync<'_>) -> PodChanges {
     let active: Vec<TrackedPod<'_>> = active_pods(sync).collect();
-    PodChanges { remove_finalizers: Vec::new(), ..delete_pods(sync, &active) }
+    PodChanges { finalizer_removals: Vec::new(), ..delete_pods(sync, &active) }
 }
 
 /// Creates missing pods or deletes surplus ones, but never both in one reconciliation.
-pub(super) fn manage_pods(sync: &JobSync<'_>) -> Result<PodChanges, Error> {
+pub(super) fn scale_pods(sync: &JobSync<'_>) -> Result<PodChanges, Error> {
     let active: Vec<TrackedPod<'_>> = active_pods(sync).collect();
     let desired = if sync.spec.is_suspended() { 0 } else { desired_active(sync, to_i32(active.len())) };
     let surplus = usize::try_from(to_i32(active.len()) - desired).unwrap_or(0);
@@ -140,12 +140,12 @@ fn delete_pods(sync: &JobSync<'_>, victims: &[TrackedPod<'_>]) -> PodChanges {
     let resource = typed::resource::<k8s_openapi::api::core::v1::Pod>();
     let events = || Some(delete_events::<Job>(sync.owner));
     PodChanges {
-        remove_finalizers: victims
+        finalizer_removals: victims
             .iter()
             .filter(|p| p.is_tracked())
             .map(|p| tracking::remove_finalizer(p.inner.object))
             .collect(),
-        delete: victims.iter().map(|p| delete(&resource, p.inner.object, events())).collect(),
+        delete_actions: victims.iter().map(|p| delete(&resource, p.inner.object, events())).collect(),
         ready_deleted: count(victims, |p| p.inner.extract.ready),
         ..PodChanges::default()
     }
@@ -160,7 +160,7 @@ fn create_pods(sync: &JobSync<'_>, missing_count: usize) -> Result<PodChanges, E
     }
     if !sync.spec.is_indexed() {
         let action = template::create_pod(sync, None)?;
-        return Ok(PodChanges { create: vec![action; missing_count], ..PodChanges::default() });
+        return Ok(PodChanges { create_actions: vec![action; missing_count], ..PodChanges::default() });
     }
     let mut indexes = sync.indexes.indexes_needing_pods(sync.spec, &sync.pods, missing_count);
     let mut next_retry: Option<Timestamp> = None;
@@ -173,5 +173,9 @@ fn create_pods(sync: &JobSync<'_>, missing_count: usize) -> Result<PodChanges, E
     }
     let create_actions: Result<Vec<Action>, Error> =
         indexes.into_iter().map(|i| template::create_pod(sync, Some(i))).collect();
-    Ok(PodChanges { create: create_actions?, requeue_at: next_retry.map(|at| (at, sync.now)), ..PodChanges::default() })
+    Ok(PodChanges {
+        create_actions: create_actions?,
+        requeue_at: next_retry.map(|at| (at, sync.now)),
+        ..PodChanges::default()
+    })
 }

@@ -46,7 +46,7 @@ impl<'a> TrackedPod<'a> {
         self.job_data.index.filter(|i| *i < spec.index_count())
     }
     /// Returns true if the pod counts towards the Job's status. In an Indexed Job, pods without a valid index do not.
-    pub(super) fn is_valid(&self, spec: &JobSpecView<'_>) -> bool {
+    pub(super) fn counts_toward_status(&self, spec: &JobSpecView<'_>) -> bool {
         !spec.is_indexed() || self.index(spec).is_some()
     }
 }

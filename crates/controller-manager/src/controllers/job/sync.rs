@@ -94,7 +94,7 @@ impl<'a> JobSync<'a> {
         events: &mut Vec<EventRecord>,
     ) -> Result<PodChanges, Error> {
         let is_deleting = self.owner.metadata.deletion_timestamp.is_some();
-        let changes = if is_deleting { PodChanges::default() } else { pod_changes::manage_pods(self)? };
+        let changes = if is_deleting { PodChanges::default() } else { pod_changes::scale_pods(self)? };
         let active_count = self.active_count() + changes.created_count() - changes.deleted_count();
         let is_complete = match self.spec.completions() {
             // A single success is sufficient. The Job then waits for the pods that are still running.
@@ -189,7 +189,7 @@ fn count_finished_pods(
     indexes: &IndexState<'_>,
 ) -> (i32, i32) {
     let uncounted = tracking::UncountedPods::from_status(status);
-    let is_countable = |p: &&TrackedPod<'_>| p.is_tracked() && p.is_valid(&spec);
+    let is_countable = |p: &&TrackedPod<'_>| p.is_tracked() && p.counts_toward_status(&spec);
     let succeeded =
         count(pods.iter().filter(is_countable), |p| p.has_succeeded() && !uncounted.succeeded.contains(p.uid()));
     let failed = count(pods.iter().filter(is_countable), |p| {

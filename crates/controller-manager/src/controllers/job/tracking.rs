@@ -68,7 +68,7 @@ pub(super) fn track_finished_pods(sync: &mut JobSync<'_>, outcome: Option<&JobOu
         }
         finalizer_removals.push(remove_finalizer(pod.inner.object));
     }
-    status_update.store(&mut status, sync);
+    status_update.apply_to_status(&mut status, sync);
     sync.status = status;
     finalizer_removals
 }
@@ -120,7 +120,7 @@ impl StatusUpdate {
 
     /// Adds a finished pod.
     fn add_pod(&mut self, sync: &JobSync<'_>, pod: &TrackedPod<'_>, outcome: Option<&JobOutcome>) {
-        if !pod.is_valid(&sync.spec) {
+        if !pod.counts_toward_status(&sync.spec) {
             return;
         }
         let uid = pod.uid();
@@ -142,7 +142,7 @@ impl StatusUpdate {
         }
     }
 
-    fn store(self, status: &mut JobStatus, sync: &JobSync<'_>) {
+    fn apply_to_status(self, status: &mut JobStatus, sync: &JobSync<'_>) {
         let non_empty = |uids: Vec<String>| (!uids.is_empty()).then_some(uids);
         let uncounted =
             UncountedTerminatedPods { succeeded: non_empty(self.succeeded), failed: non_empty(self.failed) };

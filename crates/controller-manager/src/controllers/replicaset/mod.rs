@@ -60,14 +60,14 @@ fn controller_for<K: Kind + 'static>(name: &'static str) -> ControllerDef {
 fn pod_watch<K: Kind>() -> Watch {
     let owner_watch = watch_claimed::<Pod, K>();
     Watch::mapped::<Pod>(move |delta: &Delta, view| match (&delta.old, &delta.new) {
-        (Some(old), Some(new)) if counts_the_same(old, new) => Vec::new(),
+        (Some(old), Some(new)) if has_same_effect_on_counts(old, new) => Vec::new(),
         _ => (owner_watch.keys)(delta, view),
     })
 }
 
 /// Returns true if two versions of a pod count the same toward the replicas and the status. Other fields, such as the
 /// node, affect only which pods are deleted, not how many.
-fn counts_the_same(old: &Item, new: &Item) -> bool {
+fn has_same_effect_on_counts(old: &Item, new: &Item) -> bool {
     let state =
         |item: &Item| item.extract::<PodExtract>().map(|pod| (pod.phase, pod.failed_early, pod.ready, pod.ready_since));
     let (before, after) = (&old.object.metadata, &new.object.metadata);
@@ -117,7 +117,7 @@ fn plan<K: Kind>(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     let status = status::calculate_status::<K>(context, owner, &set, &all_pods, &active_pods);
     plan.add_action(update_status::<K>(owner, set.status.as_ref(), &status)?);
     if owner.metadata.deletion_timestamp.is_none() {
-        plan.batch(delete_surplus_failures(&all_pods, set.desired_replicas().max(RETAINED_EARLY_FAILURES)));
+        plan.batch(delete_surplus_failed_pods(&all_pods, set.desired_replicas().max(RETAINED_EARLY_FAILURES)));
         manage_replicas::<K>(context, owner, &set, (&all_pods, &active_pods), &mut plan)?;
     }
     if let Some(at) = next_available_time(active_pods.iter().copied(), set.spec.min_ready_seconds, context.now) {
@@ -163,7 +163,7 @@ fn manage_replicas<K: Kind>(
 
 /// Deletes the pods that failed immediately after starting, except for the newest `limit` of them. If they were left to
 /// the pod garbage collector, thousands would pile up.
-fn delete_surplus_failures(all_pods: &[OwnedPod<'_>], limit: usize) -> Vec<Action> {
+fn delete_surplus_failed_pods(all_pods: &[OwnedPod<'_>], limit: usize) -> Vec<Action> {
     let mut failed_pods: Vec<_> = all_pods.iter().filter(|p| p.extract.failed_early && !p.is_deleting()).collect();
     failed_pods.sort_by_key(|p| Reverse((p.object.metadata.creation_timestamp, p.object.metadata.name.clone())));
     let resource = typed::resource::<Pod>();

@@ -24,7 +24,7 @@ pub(super) struct ClaimManager<'a> {
 /// The state of the claims that a new pod needs.
 pub(super) enum ClaimReadiness {
     /// The pod can be created after these actions have created its missing claims.
-    Create(Vec<Action>),
+    Ready(Vec<Action>),
     /// The pod cannot be created yet, because one of its claims is being deleted. Holds the message for the event.
     Blocked(String),
 }
@@ -57,7 +57,7 @@ impl<'a> ClaimManager<'a> {
                 Some(_) => {}
             }
         }
-        Ok(ClaimReadiness::Create(create_actions))
+        Ok(ClaimReadiness::Ready(create_actions))
     }
 
     /// Returns true if the claim is owned by an earlier pod with this ordinal, so the garbage collector will delete it.

@@ -161,7 +161,7 @@ impl<'a> StatefulSetSync<'a> {
         let mut plan = Plan::none();
         plan.add_action(update_status::<StatefulSet>(self.owner, self.set.status.as_ref(), &self.status())?);
         if self.owner.metadata.deletion_timestamp.is_none() {
-            plan.extend(self.scale()?);
+            plan.extend(self.scale_pods()?);
         }
         plan.extend(self.truncate_history());
         if let Some(at) = next_available_time(self.pods.values().copied(), self.min_ready_seconds(), self.context.now) {
@@ -193,7 +193,7 @@ impl<'a> StatefulSetSync<'a> {
     fn is_ordered(&self) -> bool {
         self.set.spec.as_ref().and_then(|s| s.pod_management_policy.as_deref()) != Some("Parallel")
     }
-    fn is_rolling(&self) -> bool {
+    fn uses_rolling_update(&self) -> bool {
         let strategy = self.set.spec.as_ref().and_then(|s| s.update_strategy.as_ref());
         strategy.and_then(|s| s.type_.as_deref()) != Some("OnDelete")
     }
@@ -207,7 +207,7 @@ impl<'a> StatefulSetSync<'a> {
         let is_available = pod.is_running_and_ready() && pod.is_available(self.min_ready_seconds(), self.context.now);
         !is_available || pod.is_deleting()
     }
-    fn claims(&self) -> ClaimManager<'a> {
+    fn claim_manager(&self) -> ClaimManager<'a> {
         ClaimManager { context: self.context, owner: self.owner, set: self.set }
     }
 

@@ -9,7 +9,7 @@ impl StatefulSetSync<'_> {
     /// Deletes outdated pods, highest ordinal first, as many as `maxUnavailable` allows.
     pub(super) fn replace_outdated_pods(&self) -> Plan {
         let mut plan = Plan::none();
-        if !self.is_rolling() {
+        if !self.uses_rolling_update() {
             return plan;
         }
         let (outdated, budget) = (self.outdated_pods(), self.allowed_disruptions());

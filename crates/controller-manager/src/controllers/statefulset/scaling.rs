@@ -27,7 +27,7 @@ enum NextPod {
 
 impl<'a> StatefulSetSync<'a> {
     /// Plans the next steps of scaling.
-    pub(super) fn scale(&self) -> Result<Plan, Error> {
+    pub(super) fn scale_pods(&self) -> Result<Plan, Error> {
         if self.is_ordered() { self.scale_in_order() } else { self.scale_in_parallel() }
     }
 
@@ -93,14 +93,14 @@ impl<'a> StatefulSetSync<'a> {
         if pod.extract.phase == Phase::Pending && !pod.is_deleting() {
             // `Blocked` is ignored: a claim that is being deleted only blocks the creation of a pod, and this pod
             // already exists.
-            if let ClaimReadiness::Create(create_claim_actions) = self.claims().prepare_claims(ordinal)? {
+            if let ClaimReadiness::Ready(create_claim_actions) = self.claim_manager().prepare_claims(ordinal)? {
                 plan.batch(create_claim_actions);
             }
         }
         if !pod.is_deleting() {
             plan.add_action(identity::restore_labels(pod.object, &self.owner.metadata.name, ordinal));
             let in_range = true;
-            plan.batch(self.claims().update_owners(pod.object, ordinal, in_range));
+            plan.batch(self.claim_manager().update_owners(pod.object, ordinal, in_range));
         }
         Ok(if self.is_unavailable(pod) { NextPod::Wait } else { NextPod::Proceed })
     }
@@ -114,9 +114,9 @@ impl<'a> StatefulSetSync<'a> {
                 plan.add_event(self.failed_create_event(*ordinal, &format!("pods \"{name}\" already exists")));
                 continue;
             }
-            match self.claims().prepare_claims(*ordinal)? {
+            match self.claim_manager().prepare_claims(*ordinal)? {
                 ClaimReadiness::Blocked(cause) => plan.add_event(self.failed_create_event(*ordinal, &cause)),
-                ClaimReadiness::Create(create_claim_actions) => {
+                ClaimReadiness::Ready(create_claim_actions) => {
                     let revision = self.revision_for(*ordinal);
                     let template = revision.template.clone();
                     let pod = identity::new_pod(self.owner, self.set, *ordinal, &revision.name, template);
@@ -134,7 +134,7 @@ impl<'a> StatefulSetSync<'a> {
     fn revision_for(&self, ordinal: i64) -> &RevisionTemplate {
         let current_count = match self.rolling_update() {
             Some(_) => self.partition(),
-            None if self.is_rolling() => self.current_replicas(),
+            None if self.uses_rolling_update() => self.current_replicas(),
             None => 0,
         };
         if ordinal < self.start_ordinal() + current_count { &self.current_revision } else { &self.update_revision }
@@ -150,7 +150,7 @@ impl<'a> StatefulSetSync<'a> {
         let mut plan = Plan::none();
         for (ordinal, pod) in self.condemned_pods() {
             let in_range = false;
-            plan.batch(self.claims().update_owners(pod.object, ordinal, in_range));
+            plan.batch(self.claim_manager().update_owners(pod.object, ordinal, in_range));
         }
         plan
     }

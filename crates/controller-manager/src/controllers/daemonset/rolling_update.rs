@@ -51,7 +51,7 @@ impl<'a> DaemonSetSync<'a> {
             unavailable_old_pods
                 .into_iter()
                 .chain(available_old_pods.into_iter().take(allowed_deletions))
-                .map(|p| self.delete(p))
+                .map(|p| self.delete_pod(p))
                 .collect(),
         );
         plan
@@ -92,8 +92,8 @@ impl<'a> DaemonSetSync<'a> {
         let nodes = unavailable_nodes.into_iter().chain(available_nodes.into_iter().take(remaining_surge));
         let mut plan = Plan::none();
         let failures = 0;
-        plan.batch(nodes.map(|n| self.create(&n.node, failures)).collect::<Result<_, _>>()?);
-        plan.batch(to_delete.into_iter().map(|p| self.delete(p)).collect());
+        plan.batch(nodes.map(|n| self.create_pod(&n.node, failures)).collect::<Result<_, _>>()?);
+        plan.batch(to_delete.into_iter().map(|p| self.delete_pod(p)).collect());
         Ok(plan)
     }
 }

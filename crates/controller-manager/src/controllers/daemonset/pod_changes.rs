@@ -1,5 +1,5 @@
 //! Creates a DaemonSet's missing pods and deletes its unwanted ones. Replacing pods that have an outdated template is
-//! left to the `update` module.
+//! left to the `rolling_update` module.
 //!
 //! The first failed pod on a node is replaced immediately, and later ones after a delay that doubles each time.
 //! Otherwise a node that rejects the pod would get an endless series of pods.
@@ -25,10 +25,10 @@ const FAILURE_RESET_SECONDS: i64 = 2 * 15 * 60;
 /// The changes for one node.
 #[derive(Default)]
 struct NodeChanges<'a> {
-    create: bool,
+    should_create_pod: bool,
     /// Number of consecutive failures on the node, to be recorded on the new pod.
     failures: u32,
-    delete: Vec<OwnedPod<'a>>,
+    pods_to_delete: Vec<OwnedPod<'a>>,
     events: Vec<EventRecord>,
     requeue_at: Option<Timestamp>,
 }
@@ -47,11 +47,11 @@ impl<'a> DaemonSetSync<'a> {
                 replacements.push(self.replacement_actions(node, changes)?);
                 continue;
             }
-            if changes.create && creates.len() < BURST_REPLICAS {
-                creates.push(self.create(&node.node, changes.failures)?);
+            if changes.should_create_pod && creates.len() < BURST_REPLICAS {
+                creates.push(self.create_pod(&node.node, changes.failures)?);
             }
             let remaining = BURST_REPLICAS.saturating_sub(deletes.len());
-            deletes.extend(changes.delete.iter().take(remaining).map(|p| self.delete(p)));
+            deletes.extend(changes.pods_to_delete.iter().take(remaining).map(|p| self.delete_pod(p)));
             changes.events.into_iter().for_each(|event| plan.add_event(event));
         }
         plan.batch(deletes);
@@ -64,15 +64,15 @@ impl<'a> DaemonSetSync<'a> {
     /// on the failed pod and would be lost if that pod were deleted without a replacement.
     fn replacement_actions(&self, node: &NodePods<'a>, changes: NodeChanges<'a>) -> Result<Vec<Action>, Error> {
         let mut actions: Vec<Action> = changes.events.into_iter().map(Action::Event).collect();
-        actions.extend(changes.delete.iter().map(|p| self.delete(p)));
-        if changes.create {
-            actions.push(self.create(&node.node, changes.failures)?);
+        actions.extend(changes.pods_to_delete.iter().map(|p| self.delete_pod(p)));
+        if changes.should_create_pod {
+            actions.push(self.create_pod(&node.node, changes.failures)?);
         }
         Ok(actions)
     }
 
     /// Creates the pod for a node on which `failures` pods have failed in a row.
-    pub(super) fn create(&self, node: &str, failures: u32) -> Result<Action, Error> {
+    pub(super) fn create_pod(&self, node: &str, failures: u32) -> Result<Action, Error> {
         let pod = pod::new_pod(self.owner, self.template, self.hash, node, failures);
         create(&pod, Some(create_events::<DaemonSet>(self.owner)))
     }
@@ -82,14 +82,14 @@ impl<'a> DaemonSetSync<'a> {
         if !node.exists {
             // Delete unscheduled pods whose target node no longer exists. Pods that were already bound to the node are
             // deleted by the pod garbage collector.
-            changes.delete =
+            changes.pods_to_delete =
                 node.pods.iter().copied().filter(|p| p.extract.node.is_empty() && !p.is_deleting()).collect();
         } else if node.should_run && node.pods.is_empty() {
-            changes.create = true;
+            changes.should_create_pod = true;
         } else if node.should_continue {
             self.plan_existing_pods(node, &mut changes)?;
         } else {
-            changes.delete = node.pods.iter().copied().filter(|p| !p.is_deleting()).collect();
+            changes.pods_to_delete = node.pods.iter().copied().filter(|p| !p.is_deleting()).collect();
         }
         Ok(changes)
     }
@@ -99,25 +99,26 @@ impl<'a> DaemonSetSync<'a> {
         let mut running_pods = Vec::new();
         for daemon_pod in node.pods.iter().filter(|p| !p.is_deleting()) {
             match daemon_pod.extract.phase {
-                Phase::Failed => self.replace_failed(node, daemon_pod, changes)?,
+                Phase::Failed => self.replace_failed_pod(node, daemon_pod, changes)?,
                 Phase::Succeeded => {
                     changes.events.push(self.terminated_pod_event("succeeded", "delete", node, daemon_pod));
-                    changes.delete.push(*daemon_pod);
+                    changes.pods_to_delete.push(*daemon_pod);
                 }
                 _ => running_pods.push(*daemon_pod),
             }
         }
         if self.max_surge() == 0 {
-            changes.delete.extend(running_pods.into_iter().skip(1));
+            changes.pods_to_delete.extend(running_pods.into_iter().skip(1));
         } else {
-            changes.delete.extend(self.surplus_pods(&running_pods));
+            changes.pods_to_delete.extend(self.surplus_pods(&running_pods));
         }
         // Only create a replacement if all of the node's pods are deleted now. Otherwise it would be a surplus pod.
-        changes.create = changes.create && node.should_run && changes.delete.len() == node.pods.len();
+        changes.should_create_pod =
+            changes.should_create_pod && node.should_run && changes.pods_to_delete.len() == node.pods.len();
         Ok(())
     }
 
-    fn replace_failed(
+    fn replace_failed_pod(
         &self,
         node: &NodePods<'a>,
         daemon_pod: &OwnedPod<'a>,
@@ -133,8 +134,8 @@ impl<'a> DaemonSetSync<'a> {
             return Ok(());
         }
         changes.events.push(self.terminated_pod_event("failed", "kill", node, daemon_pod));
-        changes.delete.push(*daemon_pod);
-        changes.create = true;
+        changes.pods_to_delete.push(*daemon_pod);
+        changes.should_create_pod = true;
         changes.failures = failures.saturating_add(1);
         Ok(())
     }
