@@ -12,7 +12,7 @@ pub(super) struct NodeHistory {
     /// For each attached volume that no pod needs, the monotonic time at which it was first seen to be unneeded.
     pub(super) unneeded_since: BTreeMap<SmolStr, Timestamp>,
     /// For each needed volume that has a problem, the ID of the problem that was last reported.
-    pub(super) reported: BTreeMap<SmolStr, String>,
+    pub(super) reported_problems: BTreeMap<SmolStr, String>,
     /// Number of consecutive failed attempts to reconcile the node.
     pub(super) failures: usize,
 }

@@ -145,7 +145,7 @@ fn plan(context: &PlanContext<'_>, key: &Key, histories: &Histories) -> Result<P
         name: &key.name,
         item,
         extract,
-        needed: needed_volumes(context.view, &key.name)?,
+        needed_volumes: needed_volumes(context.view, &key.name)?,
         attachments: Attachment::of_node(context.view, &key.name, extract),
     };
     let old_history = histories.get(&key.name);
@@ -153,11 +153,11 @@ fn plan(context: &PlanContext<'_>, key: &Key, histories: &Histories) -> Result<P
     let mut new_history = NodeHistory { failures, ..NodeHistory::default() };
     let mut plan = Plan::none();
     let volumes_to_attach = node.report_problems(context, (&old_history, &mut new_history), &mut plan);
-    node.detach(context, (&old_history, &mut new_history), &mut plan);
+    node.detach_unneeded_volumes(context, (&old_history, &mut new_history), &mut plan);
     // Do not attach to a node that does not exist: an exclusive volume would stay attached to it while the next pod
     // needs the volume elsewhere.
     if item.is_some() {
-        plan.batch(node.attach(volumes_to_attach, failures)?);
+        plan.batch(node.attach_volumes(volumes_to_attach, failures)?);
     }
     histories.set(&key.name, new_history);
     Ok(plan)
@@ -170,7 +170,7 @@ struct NodeVolumes<'a> {
     item: Option<&'a Item>,
     extract: Option<&'a NodeExtract>,
     /// Keyed by VolumeAttachment name.
-    needed: BTreeMap<SmolStr, NeededVolume<'a>>,
+    needed_volumes: BTreeMap<SmolStr, NeededVolume<'a>>,
     attachments: Vec<Attachment<'a>>,
 }
 
@@ -185,17 +185,17 @@ impl<'a> NodeVolumes<'a> {
     ) -> Vec<(&SmolStr, &NeededVolume<'a>)> {
         let attachments_elsewhere = LazyCell::new(|| problems::attachments_on_other_nodes(context.view, self.name));
         let mut volumes_to_attach = Vec::new();
-        for (name, volume) in &self.needed {
+        for (name, volume) in &self.needed_volumes {
             let problem = match self.attachments.iter().find(|attachment| attachment.name() == name) {
                 Some(attachment) if attachment.is_deleting() => None,
-                Some(attachment) if attachment.extract.is_attached => problems::multi_attach(
+                Some(attachment) if attachment.extract.is_attached => problems::multi_attach_problem(
                     context.view,
                     volume,
                     &problems::conflicting_attachments(context.view, attachment),
                 ),
                 Some(attachment) => problems::attach_failure(volume, attachment, context.now, plan),
-                None => match (!volume.is_shared).then(|| attachments_elsewhere.get(volume.csi)).flatten() {
-                    Some(attachments) => problems::multi_attach(context.view, volume, attachments),
+                None => match (!volume.allows_multi_attach).then(|| attachments_elsewhere.get(volume.csi)).flatten() {
+                    Some(attachments) => problems::multi_attach_problem(context.view, volume, attachments),
                     None => {
                         volumes_to_attach.push((name, volume));
                         None
@@ -203,16 +203,16 @@ impl<'a> NodeVolumes<'a> {
                 },
             };
             let Some(Problem { id, events }) = problem else { continue };
-            if old_history.reported.get(name) != Some(&id) {
+            if old_history.reported_problems.get(name) != Some(&id) {
                 events.into_iter().for_each(|event| plan.add_event(event));
             }
-            new_history.reported.insert(name.clone(), id);
+            new_history.reported_problems.insert(name.clone(), id);
         }
         volumes_to_attach
     }
 
     /// Detaches the volumes that no pod needs, and updates the Node's list of attached volumes.
-    fn detach(
+    fn detach_unneeded_volumes(
         &self,
         context: &PlanContext<'_>,
         (old_history, new_history): (&NodeHistory, &mut NodeHistory),
@@ -221,7 +221,7 @@ impl<'a> NodeVolumes<'a> {
         let (mut to_detach, mut mountable_volumes) = (Vec::new(), BTreeMap::new());
         for attachment in self.attachments.iter().filter(|attachment| !attachment.is_deleting()) {
             let (name, volume) = (attachment.name(), attachment.unique_name());
-            if !self.needed.contains_key(name) {
+            if !self.needed_volumes.contains_key(name) {
                 let since = old_history.unneeded_since.get(name).copied().unwrap_or(context.steady_now);
                 // Record this even if the volume is detached now, so that a failed write does not restart the timer.
                 new_history.unneeded_since.insert(name.clone(), since);
@@ -271,7 +271,7 @@ impl<'a> NodeVolumes<'a> {
         }
         plan.add_action(patch_status::<Node>(&item.object, status));
         for (_, name) in mountable_volumes.iter().filter(|(volume, _)| !listed_volumes.contains(volume.as_str())) {
-            let Some(volume) = self.needed.get(*name) else { continue };
+            let Some(volume) = self.needed_volumes.get(*name) else { continue };
             // Kubernetes' message has the trailing space too.
             let message = format!("AttachVolume.Attach succeeded for volume {:?} ", volume.name);
             for pod in &volume.pods {
@@ -287,7 +287,7 @@ impl<'a> NodeVolumes<'a> {
 
     /// Returns the actions that attach volumes. After each failure a different volume goes first, so that a volume
     /// whose VolumeAttachment is rejected does not block the others.
-    fn attach(
+    fn attach_volumes(
         &self,
         mut volumes_to_attach: Vec<(&SmolStr, &NeededVolume<'a>)>,
         failures: usize,

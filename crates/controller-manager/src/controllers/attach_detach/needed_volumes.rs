@@ -16,7 +16,7 @@ pub(super) struct NeededVolume<'a> {
     pub(super) name: &'a SmolStr,
     pub(super) csi: &'a CsiVolume,
     /// True if the volume can be attached to several nodes at the same time.
-    pub(super) is_shared: bool,
+    pub(super) allows_multi_attach: bool,
     pub(super) pods: Vec<&'a Item>,
 }
 
@@ -33,7 +33,7 @@ pub(super) fn needed_volumes<'a>(view: &'a View, node: &str) -> Result<BTreeMap<
             let entry = needed.entry(csi.attachment_name(node)).or_insert_with(|| NeededVolume {
                 name: &item.object.metadata.name,
                 csi,
-                is_shared: volume.is_shared,
+                allows_multi_attach: volume.allows_multi_attach,
                 pods: Vec::new(),
             });
             // A pod may use the same claim twice.

@@ -58,7 +58,7 @@ pub(super) fn attachments_on_other_nodes<'a>(view: &'a View, node: &str) -> Atta
 /// arise if the outcome of one write was still unknown when the next write was planned.
 pub(super) fn conflicting_attachments<'a>(view: &'a View, attachment: &Attachment<'_>) -> Vec<&'a Item> {
     let volume = view.get::<PersistentVolume>("", &attachment.extract.volume).and_then(Item::extract::<VolumeExtract>);
-    let Some(csi) = volume.filter(|v| !v.is_shared).and_then(|v| v.csi.as_ref()) else { return Vec::new() };
+    let Some(csi) = volume.filter(|v| !v.allows_multi_attach).and_then(|v| v.csi.as_ref()) else { return Vec::new() };
     let name = csi.unique_name();
     let may_mount = |extract: &AttachmentExtract| {
         let node = view.get::<Node>("", &extract.node).and_then(Item::extract::<NodeExtract>);
@@ -74,7 +74,11 @@ pub(super) fn conflicting_attachments<'a>(view: &'a View, attachment: &Attachmen
 
 /// Returns the Multi-Attach problem for an exclusive volume. `other_attachments` are the volume's VolumeAttachments on
 /// other nodes. Returns `None` if there are none, or if all of them are being deleted.
-pub(super) fn multi_attach(view: &View, volume: &NeededVolume<'_>, other_attachments: &[&Item]) -> Option<Problem> {
+pub(super) fn multi_attach_problem(
+    view: &View,
+    volume: &NeededVolume<'_>,
+    other_attachments: &[&Item],
+) -> Option<Problem> {
     if other_attachments.iter().all(|item| item.object.metadata.deletion_timestamp.is_some()) {
         return None;
     }

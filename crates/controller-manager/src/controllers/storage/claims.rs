@@ -37,7 +37,7 @@ pub(super) fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> 
     match (extract.is_bound, extract.volume.is_empty()) {
         (false, _) if item.object.metadata.deletion_timestamp.is_some() => Ok(Plan::none()),
         (false, true) => claim.sync_unbound(),
-        (false, false) => claim.bind_named_volume(),
+        (false, false) => claim.bind_requested_volume(),
         (true, _) => claim.sync_bound(),
     }
 }
@@ -63,7 +63,12 @@ impl<'a> ClaimSync<'a> {
     }
     /// Sets the phase to Pending and records an event, whose type is Warning if `is_warning` is true and Normal
     /// otherwise.
-    fn pending_with_event(&self, is_warning: bool, reason: &str, message: impl Into<String>) -> Result<Plan, Error> {
+    fn set_pending_with_event(
+        &self,
+        is_warning: bool,
+        reason: &str,
+        message: impl Into<String>,
+    ) -> Result<Plan, Error> {
         let mut plan = self.set_phase("Pending")?;
         plan.add_event(self.event(is_warning, reason, message));
         Ok(plan)
@@ -74,7 +79,7 @@ impl<'a> ClaimSync<'a> {
         let class = self.class();
         let delays_binding = class.is_some_and(|c| c.waits_for_first_consumer);
         if let Some((volume, extract)) = self.find_best_match(delays_binding) {
-            return self.bind(volume, extract);
+            return self.bind_to_volume(volume, extract);
         }
         if let Some(class) = self.default_class() {
             let mut plan = Plan::none();
@@ -84,19 +89,19 @@ impl<'a> ClaimSync<'a> {
         }
         if delays_binding && self.extract.selected_node.is_empty() {
             let (reason, text) = self.waiting_for_consumer_event();
-            return self.pending_with_event(NORMAL, reason, text);
+            return self.set_pending_with_event(NORMAL, reason, text);
         }
         if self.extract.class.is_empty() {
             let text = "no persistent volumes available for this claim and no storage class is set";
-            return self.pending_with_event(NORMAL, "FailedBinding", text);
+            return self.set_pending_with_event(NORMAL, "FailedBinding", text);
         }
         let Some(class) = class else {
             let text = format!("storageclass.storage.k8s.io {:?} not found", self.extract.class);
-            return self.pending_with_event(WARNING, "ProvisioningFailed", text);
+            return self.set_pending_with_event(WARNING, "ProvisioningFailed", text);
         };
         match in_tree::external_provisioner(&class.provisioner) {
             Ok(provisioner) => self.request_volume(provisioner),
-            Err(message) => self.pending_with_event(WARNING, "ProvisioningFailed", message),
+            Err(message) => self.set_pending_with_event(WARNING, "ProvisioningFailed", message),
         }
     }
 
@@ -172,9 +177,9 @@ impl<'a> ClaimSync<'a> {
     }
 
     /// Returns the reason why a volume does not match the claim. The claim's selector is ignored if the claim or the
-    /// volume refers to the other by name (`is_named`). A volume that is reserved for the claim may have a different
-    /// class.
-    fn mismatch_reason(&self, item: &Item, volume: &VolumeExtract, is_named: bool) -> Option<&'static str> {
+    /// volume refers to the other by name (`is_pre_bound`). A volume that is reserved for the claim may have a
+    /// different class.
+    fn mismatch_reason(&self, item: &Item, volume: &VolumeExtract, is_pre_bound: bool) -> Option<&'static str> {
         let claim = self.extract;
         match () {
             () if item.object.metadata.deletion_timestamp.is_some() => Some("requested PV is being deleted"),
@@ -185,7 +190,7 @@ impl<'a> ClaimSync<'a> {
             () if claim.access_modes.iter().any(|m| !volume.access_modes.contains(m)) => {
                 Some("incompatible accessMode")
             }
-            () if !is_named && claim.selector.as_ref().is_some_and(|s| !s.matches(&*item.object.metadata)) => {
+            () if !is_pre_bound && claim.selector.as_ref().is_some_and(|s| !s.matches(&*item.object.metadata)) => {
                 Some("labels do not match")
             }
             () => None,
@@ -193,22 +198,24 @@ impl<'a> ClaimSync<'a> {
     }
 
     /// Binds a claim to the volume that its `spec.volumeName` names.
-    fn bind_named_volume(&self) -> Result<Plan, Error> {
+    fn bind_requested_volume(&self) -> Result<Plan, Error> {
         let Some((volume, extract)) = self.volume() else { return self.set_phase("Pending") };
         let claim_name = NamespacedName::of(&self.item.object);
-        let is_named = true;
+        let is_pre_bound = true;
         match &extract.claim {
-            None => match self.mismatch_reason(volume, extract, is_named) {
-                None => self.bind(volume, extract),
+            None => match self.mismatch_reason(volume, extract, is_pre_bound) {
+                None => self.bind_to_volume(volume, extract),
                 Some(reason) => {
                     let text = format!("Cannot bind to requested volume {:?}: {reason}", self.extract.volume);
-                    self.pending_with_event(WARNING, "VolumeMismatch", text)
+                    self.set_pending_with_event(WARNING, "VolumeMismatch", text)
                 }
             },
-            Some((claim, uid)) if *claim == claim_name && self.is_own_uid_or_empty(uid) => self.bind(volume, extract),
+            Some((claim, uid)) if *claim == claim_name && self.is_own_uid_or_empty(uid) => {
+                self.bind_to_volume(volume, extract)
+            }
             Some(_) => {
                 let text = format!("volume {:?} already bound to a different claim.", self.extract.volume);
-                self.pending_with_event(WARNING, "FailedBinding", text)
+                self.set_pending_with_event(WARNING, "FailedBinding", text)
             }
         }
     }
@@ -216,7 +223,7 @@ impl<'a> ClaimSync<'a> {
     /// Makes the volume and the claim refer to each other. The volume is written first, because its `claimRef` is
     /// authoritative, and because its Bound phase, which protects it from deletion, must be set before the claim can be
     /// used.
-    fn bind(&self, item: &Item, volume: &VolumeExtract) -> Result<Plan, Error> {
+    fn bind_to_volume(&self, item: &Item, volume: &VolumeExtract) -> Result<Plan, Error> {
         let mut plan = Plan::none();
         let metadata = &self.item.object.metadata;
         if volume.claim.as_ref().is_none_or(|(_, uid)| *uid != metadata.uid) {
@@ -272,10 +279,10 @@ impl<'a> ClaimSync<'a> {
             return mark_lost("ClaimLost", "Bound claim has lost its PersistentVolume. Data on the volume is lost!");
         };
         match &extract.claim {
-            None => self.bind(volume, extract),
+            None => self.bind_to_volume(volume, extract),
             Some((_, uid)) if *uid == self.item.object.metadata.uid => self.update_status(volume),
             Some((claim, uid)) if *claim == NamespacedName::of(&self.item.object) && uid.is_empty() => {
-                self.bind(volume, extract)
+                self.bind_to_volume(volume, extract)
             }
             Some(_) => {
                 mark_lost("ClaimMisbound", "Two claims are bound to the same volume, this one is bound incorrectly")

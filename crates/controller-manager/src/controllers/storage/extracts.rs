@@ -53,7 +53,7 @@ pub(crate) struct VolumeExtract {
     /// The CSI driver and volume handle. Also set for in-tree volumes that have been migrated to a CSI driver.
     pub(crate) csi: Option<CsiVolume>,
     /// True if the volume can be attached to several nodes at the same time.
-    pub(crate) is_shared: bool,
+    pub(crate) allows_multi_attach: bool,
 }
 
 /// The fields of a PersistentVolumeClaim that the controllers use.
@@ -140,13 +140,15 @@ fn parse_volume(volume: &PersistentVolume) -> VolumeExtract {
         provisioner: annotation(&volume.metadata, PROVISIONED_BY).unwrap_or_default(),
         migrated_to: annotation(&volume.metadata, MIGRATED_TO).unwrap_or_default(),
         csi: csi.map(|csi| CsiVolume { driver: (&csi.driver).into(), handle: (&csi.volume_handle).into() }),
-        is_shared: effective_spec.and_then(|spec| spec.access_modes.as_deref()).is_none_or(allows_several_nodes),
+        allows_multi_attach: effective_spec
+            .and_then(|spec| spec.access_modes.as_deref())
+            .is_none_or(is_multi_attach_allowed),
     }
 }
 
 /// Returns true if the access modes allow several nodes. Also returns true if there are no access modes, which leaves
 /// the decision to the driver.
-fn allows_several_nodes(modes: &[String]) -> bool {
+fn is_multi_attach_allowed(modes: &[String]) -> bool {
     modes.is_empty() || modes.iter().any(|mode| matches!(mode.as_str(), "ReadWriteMany" | "ReadOnlyMany"))
 }
 

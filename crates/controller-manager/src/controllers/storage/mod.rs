@@ -15,10 +15,7 @@ pub(crate) use ephemeral::def as ephemeral;
 pub(crate) use expansion::def as expansion;
 pub(crate) use extracts::{ClaimExtract, CsiVolume, VolumeExtract, claim_extract, class_extract, volume_extract};
 pub(crate) use local_path::def as local_path;
-pub(crate) use protection::{
-    attributes_class_protection as protect_attributes_classes, claim_protection as protect_claims, remove_finalizer,
-    volume_protection as protect_volumes,
-};
+pub(crate) use protection::{attributes_class_protection, claim_protection, remove_finalizer, volume_protection};
 
 use crate::extracts::PodExtract;
 use extracts::StorageClassExtract;
