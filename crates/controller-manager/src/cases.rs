@@ -1,7 +1,7 @@
 //! Runs the test cases in `cases/*.yaml`. Each case has input objects, the key to reconcile, and the steps that the
 //! controller is expected to plan for that key. Each file names the controller that it tests.
 
-use crate::controllers::{Autoscaler, Settings, all};
+use crate::controllers::{Autoscaler, Settings, all_definitions};
 use crate::kinds::ServedKinds;
 use crate::metrics::{MetricSelector, MetricsClient, NoMetrics, Sample};
 use crate::{CertificateSigner, ServiceAccountTokenRequest, extracts};
@@ -128,7 +128,7 @@ impl CertificateSigner for FakeSigner {
     fn sign_jws(&self, id: &str, secret: &str, text: &str) -> Option<String> {
         Some(format!("{text} by {id}.{secret}"))
     }
-    fn is_server_elsewhere(&self, host: &str, node: &str) -> bool {
+    fn is_server_on_other_machine(&self, host: &str, node: &str) -> bool {
         self.servers.get(host).is_some_and(|server| server != node)
     }
 }
@@ -151,7 +151,7 @@ fn controllers(
         signer: Arc::new(FakeSigner { servers: servers.clone() }),
         custom_kinds: tokio::sync::watch::channel(Arc::default()).1,
     };
-    all(settings, &Autoscaler::new(Arc::new(FakeMetrics(metrics.clone()))), kinds)
+    all_definitions(settings, &Autoscaler::new(Arc::new(FakeMetrics(metrics.clone()))), kinds)
 }
 
 /// Returns the kinds that are served in all cases of a file.
@@ -175,7 +175,7 @@ pub(crate) fn sources(kinds: &ServedKinds, objects: &[Value]) -> Arc<[Source]> {
     let mut stores: BTreeMap<(String, String), (Resource, Store)> = BTreeMap::new();
     for tree in objects {
         let (api_version, kind) = (tree["apiVersion"].as_str().unwrap_or("v1"), tree["kind"].as_str().expect("kind"));
-        let resource = kinds.by_owner(api_version, kind).expect("a known kind").resource;
+        let resource = kinds.collection_for_kind(api_version, kind).expect("a known kind").resource;
         let object = kybern_client::codec::parse_object(tree.to_string().as_bytes()).expect("object");
         let extract = extract_fns.get(&resource).map(|extract_fn| extract_fn(&object));
         let store_key = (resource.group.clone(), resource.plural.clone());

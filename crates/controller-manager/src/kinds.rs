@@ -25,7 +25,7 @@ impl ServedKinds {
     }
 
     /// Returns the resources of extension API servers, which may not support watches.
-    pub(crate) fn aggregated(&self) -> Arc<AggregatedResources> {
+    pub(crate) fn aggregated_resources(&self) -> Arc<AggregatedResources> {
         Arc::clone(&self.aggregated)
     }
 
@@ -40,13 +40,13 @@ impl ServedKinds {
     }
 
     /// Returns the namespaced resources whose objects expire. Controllers do not watch them.
-    pub(crate) fn expiring(&self) -> Vec<Resource> {
+    pub(crate) fn expiring_resources(&self) -> Vec<Resource> {
         let is_expiring = |def: &&KindDef| def.ttl.is_some() && def.storage_resource.is_none() && def.namespaced();
         self.all().filter(is_expiring).filter_map(resource).collect()
     }
 
     /// Returns the collection for the kind in an owner reference, or None if the kind is not served.
-    pub(crate) fn by_owner(&self, api_version: &str, kind: &str) -> Option<Collection> {
+    pub(crate) fn collection_for_kind(&self, api_version: &str, kind: &str) -> Option<Collection> {
         let group = api_version.split_once('/').map_or("", |(group, _)| group);
         let custom = || self.custom.iter().map(Arc::as_ref).find(|def| def.group == group && def.kind == kind);
         kybern_api::kinds::by_kind(group, kind).or_else(custom).and_then(collection)
@@ -59,17 +59,17 @@ impl ServedKinds {
     }
 
     /// Returns the definition of a resource if it has the scale subresource.
-    pub(crate) fn scalable(&self, resource: &Resource) -> Option<&KindDef> {
+    pub(crate) fn find_scalable(&self, resource: &Resource) -> Option<&KindDef> {
         self.find(resource).filter(|def| is_scalable(def))
     }
 
     /// Returns every resource that has the scale subresource.
-    pub(crate) fn all_scalable(&self) -> Vec<Resource> {
+    pub(crate) fn scalable_resources(&self) -> Vec<Resource> {
         self.all().filter(|def| is_scalable(def) && def.support != Support::NotServed).filter_map(resource).collect()
     }
 
     /// Returns the custom resources.
-    pub(crate) fn custom(&self) -> impl Iterator<Item = Collection> {
+    pub(crate) fn custom_collections(&self) -> impl Iterator<Item = Collection> {
         self.custom.iter().filter_map(|def| collection(def))
     }
 
@@ -80,8 +80,8 @@ impl ServedKinds {
 }
 
 /// Returns the collection for a built-in kind in an owner reference, or None if the kind is not served.
-pub(crate) fn by_owner(api_version: &str, kind: &str) -> Option<Collection> {
-    ServedKinds::default().by_owner(api_version, kind)
+pub(crate) fn collection_for_kind(api_version: &str, kind: &str) -> Option<Collection> {
+    ServedKinds::default().collection_for_kind(api_version, kind)
 }
 
 fn is_scalable(def: &KindDef) -> bool {

@@ -27,7 +27,7 @@ mod scale;
 mod cases;
 
 pub use controllers::{AUTOSCALER, CLUSTER_DNS, LOAD_BALANCERS};
-use controllers::{Autoscaler, Settings, all, base_definitions, for_all_kinds};
+use controllers::{Autoscaler, Settings, all_definitions, base_definitions, kind_dependent_definitions};
 pub use extracts::extract_fns;
 use kinds::ServedKinds;
 use kybern_api::environment::{Clock, IdGenerator};
@@ -95,7 +95,7 @@ pub trait CertificateSigner: Send + Sync {
     }
     /// Returns true if `host` is the name or address of a server and `node` does not run on that server's machine. A
     /// node that shares a machine with a server has the server's name.
-    fn is_server_elsewhere(&self, _host: &str, _node: &str) -> bool {
+    fn is_server_on_other_machine(&self, _host: &str, _node: &str) -> bool {
         false
     }
 }
@@ -185,10 +185,15 @@ pub async fn run(config: Config, cancel: CancellationToken) {
         });
     }
     let autoscaler = Autoscaler::new(config.metrics);
-    let controllers_for_all_kinds =
-        run_for_all_kinds(runtime, autoscaler, config.custom_kinds, config.aggregated_resources, cancel.clone());
+    let kind_dependent_controllers = run_kind_dependent_controllers(
+        runtime,
+        autoscaler,
+        config.custom_kinds,
+        config.aggregated_resources,
+        cancel.clone(),
+    );
     tasks.spawn(async move {
-        controllers_for_all_kinds.await;
+        kind_dependent_controllers.await;
         None
     });
     // This propagates a task's panic, so that the caller's supervisor counts it and restarts the controllers.
@@ -217,7 +222,7 @@ async fn run_load_balancers(
 
 /// Runs the controllers that also process custom resources. Restarts them when custom resource kinds are added, changed
 /// or removed, or when the discovered resources of extension API servers change.
-async fn run_for_all_kinds(
+async fn run_kind_dependent_controllers(
     runtime: Runtime,
     autoscaler: Autoscaler,
     mut custom_kinds_watch: watch::Receiver<Arc<[Arc<KindDef>]>>,
@@ -232,7 +237,7 @@ async fn run_for_all_kinds(
         let aggregated_resources = aggregated_resources_watch.borrow_and_update().clone();
         let (kinds, stop) = (ServedKinds::new(custom_kinds, aggregated_resources), cancel.child_token());
         let mut tasks = JoinSet::new();
-        for def in for_all_kinds(&kinds, &autoscaler) {
+        for def in kind_dependent_definitions(&kinds, &autoscaler) {
             let (runtime, stop) = (runtime.clone(), stop.clone());
             tasks.spawn(async move { runtime.run(def, stop).await });
         }
@@ -292,7 +297,7 @@ pub fn definitions() -> Vec<ControllerDef> {
         signer: Arc::new(NoSigner),
         custom_kinds: watch::channel(Arc::default()).1,
     };
-    all(settings, &Autoscaler::new(Arc::new(metrics::NoMetrics)), &ServedKinds::default())
+    all_definitions(settings, &Autoscaler::new(Arc::new(metrics::NoMetrics)), &ServedKinds::default())
 }
 
 /// Returns the permissions of each controller. The shared informers and the lease use the default ClusterRole

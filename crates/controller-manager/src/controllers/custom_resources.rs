@@ -113,7 +113,7 @@ fn plan_names(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
 /// definition's finalizer.
 pub(crate) fn finalizing_controller(kinds: &ServedKinds) -> ControllerDef {
     let mut watches = vec![Watch::primary::<CustomResourceDefinition>()];
-    watches.extend(kinds.custom().map(|kind| {
+    watches.extend(kinds.custom_collections().map(|kind| {
         let name = SmolStr::from(format!("{}.{}", kind.resource.plural, kind.resource.group));
         let keys = move |delta: &Delta, view: &View| {
             let definition = view.get::<CustomResourceDefinition>("", &name);
@@ -123,7 +123,7 @@ pub(crate) fn finalizing_controller(kinds: &ServedKinds) -> ControllerDef {
         };
         Watch { resource: kind.resource, keys: Arc::new(keys) }
     }));
-    let resources: Arc<[Resource]> = kinds.custom().map(|kind| kind.resource).collect();
+    let resources: Arc<[Resource]> = kinds.custom_collections().map(|kind| kind.resource).collect();
     ControllerDef {
         name: "crd-finalizer",
         watches,

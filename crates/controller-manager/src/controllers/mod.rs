@@ -57,15 +57,15 @@ pub(crate) struct Settings {
 }
 
 /// Returns all controllers.
-pub(crate) fn all(settings: Settings, autoscaler: &Autoscaler, kinds: &ServedKinds) -> Vec<ControllerDef> {
+pub(crate) fn all_definitions(settings: Settings, autoscaler: &Autoscaler, kinds: &ServedKinds) -> Vec<ControllerDef> {
     let mut all = base_definitions(settings);
-    all.extend(for_all_kinds(kinds, autoscaler));
+    all.extend(kind_dependent_definitions(kinds, autoscaler));
     all
 }
 
 /// Returns the controllers that also process custom resources. They are restarted when custom resource kinds are added,
 /// changed or removed.
-pub(crate) fn for_all_kinds(kinds: &ServedKinds, autoscaler: &Autoscaler) -> Vec<ControllerDef> {
+pub(crate) fn kind_dependent_definitions(kinds: &ServedKinds, autoscaler: &Autoscaler) -> Vec<ControllerDef> {
     vec![
         namespace_lifecycle::def(kinds),
         resource_quota::def(kinds),
@@ -76,7 +76,8 @@ pub(crate) fn for_all_kinds(kinds: &ServedKinds, autoscaler: &Autoscaler) -> Vec
     ]
 }
 
-/// Returns the controllers that are not in `for_all_kinds`, and so keep running when custom resource kinds change.
+/// Returns the controllers that are not in `kind_dependent_definitions`, and so keep running when custom resource kinds
+/// change.
 pub(crate) fn base_definitions(settings: Settings) -> Vec<ControllerDef> {
     vec![
         custom_resources::naming_controller(),
@@ -91,9 +92,9 @@ pub(crate) fn base_definitions(settings: Settings) -> Vec<ControllerDef> {
         job::def(),
         job::ttl::def(),
         cron_job::def(),
-        endpoints::slices(),
-        endpoints::endpoints(),
-        endpoints::mirroring(),
+        endpoints::slice_controller(),
+        endpoints::endpoints_controller(),
+        endpoints::mirroring_controller(),
         load_balancer::def(settings.peer_ports),
         cluster_dns::def(settings.service_cidr),
         flow_schemas::def(),

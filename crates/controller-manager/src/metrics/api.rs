@@ -120,7 +120,7 @@ fn pod_usage(pod: &PodMetrics, resource: &str, container: Option<&str>) -> Resul
 }
 
 impl MetricsClient for MetricsApi {
-    fn prepare(&self, namespace: &str) -> bool {
+    fn ensure_cached(&self, namespace: &str) -> bool {
         let now = self.clock.now();
         let mut cache_by_namespace = self.cache_by_namespace.lock();
         let is_fresh = |entry: &CachedMetrics| {

@@ -39,7 +39,7 @@ pub struct MetricSelector<'a> {
 pub trait MetricsClient: Send + Sync + 'static {
     /// Returns true if the metrics of this namespace's pods are available. Otherwise starts to fetch them; the caller
     /// must retry soon.
-    fn prepare(&self, _namespace: &str) -> bool {
+    fn ensure_cached(&self, _namespace: &str) -> bool {
         true
     }
     /// Returns how much of a resource each selected pod in a namespace uses. If `container` is set, only that container

@@ -62,7 +62,7 @@ impl CertificateSigner for ClusterSigner {
         Some(kybern_authn::detached_signature(id, secret, text))
     }
 
-    fn is_server_elsewhere(&self, host: &str, node: &str) -> bool {
+    fn is_server_on_other_machine(&self, host: &str, node: &str) -> bool {
         is_server_elsewhere(&self.members.borrow(), self.cert_manager.serves(host), host, node)
     }
 }

@@ -23,7 +23,7 @@ impl ScalingHistory {
         self.pending_resize = Some((from, to));
     }
     /// Records the scale target's current size. A requested change is added to `changes` once the new size is observed.
-    pub(super) fn observe(&mut self, now: Timestamp, replicas: i32) {
+    pub(super) fn observe_replicas(&mut self, now: Timestamp, replicas: i32) {
         if let Some((from, _)) = self.pending_resize.take_if(|(_, to)| *to == replicas) {
             self.changes.push((now, replicas.saturating_sub(from)));
         }

@@ -24,11 +24,13 @@ struct LimitedReplicas {
     message: &'static str,
 }
 
-const TOO_MANY: (&str, &str) = ("TooManyReplicas", "the desired replica count is more than the maximum replica count");
-const TOO_FEW: (&str, &str) = ("TooFewReplicas", "the desired replica count is less than the minimum replica count");
-const TOO_FAST_UP: (&str, &str) =
+const TOO_MANY_REPLICAS: (&str, &str) =
+    ("TooManyReplicas", "the desired replica count is more than the maximum replica count");
+const TOO_FEW_REPLICAS: (&str, &str) =
+    ("TooFewReplicas", "the desired replica count is less than the minimum replica count");
+const SCALE_UP_LIMIT: (&str, &str) =
     ("ScaleUpLimit", "the desired replica count is increasing faster than the maximum scale rate");
-const TOO_FAST_DOWN: (&str, &str) =
+const SCALE_DOWN_LIMIT: (&str, &str) =
     ("ScaleDownLimit", "the desired replica count is decreasing faster than the maximum scale rate");
 const WITHIN_RANGE: (&str, &str) = ("DesiredWithinRange", "the desired count is within the acceptable range");
 const SCALE_UP_STABILIZED: (&str, &str) = (
@@ -86,10 +88,13 @@ fn stabilize(now: Timestamp, proposed: i32, history: &ScalingHistory) -> Limited
 fn limit_replicas(current: i32, desired: i32, bounds: &Bounds<'_>) -> LimitedReplicas {
     // At most double the size in one step, but always allow four replicas.
     let rate_limit = current.saturating_mul(2).max(4);
-    let (max, reason) =
-        if bounds.max_replicas > rate_limit { (rate_limit, TOO_FAST_UP) } else { (bounds.max_replicas, TOO_MANY) };
+    let (max, reason) = if bounds.max_replicas > rate_limit {
+        (rate_limit, SCALE_UP_LIMIT)
+    } else {
+        (bounds.max_replicas, TOO_MANY_REPLICAS)
+    };
     if desired < bounds.min_replicas {
-        LimitedReplicas::new(bounds.min_replicas, TOO_FEW)
+        LimitedReplicas::new(bounds.min_replicas, TOO_FEW_REPLICAS)
     } else if desired > max {
         LimitedReplicas::new(max, reason)
     } else {
@@ -128,15 +133,21 @@ fn limit_with_behavior(
     let is_scale_up = desired > current;
     if is_scale_up {
         let rate_limit = scale_limit(now, current, behavior.scale_up.as_ref(), is_scale_up, history).max(current);
-        let (max, reason) =
-            if bounds.max_replicas > rate_limit { (rate_limit, TOO_FAST_UP) } else { (bounds.max_replicas, TOO_MANY) };
+        let (max, reason) = if bounds.max_replicas > rate_limit {
+            (rate_limit, SCALE_UP_LIMIT)
+        } else {
+            (bounds.max_replicas, TOO_MANY_REPLICAS)
+        };
         if desired > max {
             return LimitedReplicas::new(max, reason);
         }
     } else if desired < current {
         let rate_limit = scale_limit(now, current, behavior.scale_down.as_ref(), is_scale_up, history).min(current);
-        let (min, reason) =
-            if bounds.min_replicas < rate_limit { (rate_limit, TOO_FAST_DOWN) } else { (bounds.min_replicas, TOO_FEW) };
+        let (min, reason) = if bounds.min_replicas < rate_limit {
+            (rate_limit, SCALE_DOWN_LIMIT)
+        } else {
+            (bounds.min_replicas, TOO_FEW_REPLICAS)
+        };
         if desired < min {
             return LimitedReplicas::new(min, reason);
         }
@@ -200,7 +211,7 @@ mod tests {
         let mut now = Timestamp::UNIX_EPOCH;
         for (step, (elapsed_seconds, proposed, expected)) in steps.iter().enumerate() {
             now = now.saturating_add(jiff::SignedDuration::from_secs(*elapsed_seconds)).expect("a time");
-            history.observe(now, current);
+            history.observe_replicas(now, current);
             let view = kybern_reconcile::view::View::new([].into());
             let context = kybern_reconcile::view::PlanContext { view: &view, now, steady_now: now, failure: None };
             let mut status = StatusBuilder::from_stored(&context, &Default::default());

@@ -54,7 +54,7 @@ impl Autoscaler {
     /// Returns the controller's definition.
     pub(crate) fn def(&self, kinds: &ServedKinds) -> ControllerDef {
         let mut watches = vec![Watch::primary::<HorizontalPodAutoscaler>(), Watch::read_only::<Pod>()];
-        let scalable_resources = kinds.all_scalable().into_iter();
+        let scalable_resources = kinds.scalable_resources().into_iter();
         watches.extend(scalable_resources.map(|resource| Watch { resource, keys: Arc::new(keys_for_target) }));
         let access = |group: &str, resource: &str, verbs: &'static [&'static str]| Access {
             group: group.into(),
@@ -83,7 +83,7 @@ impl Autoscaler {
             histories().remove(key);
             return Ok(Plan::none());
         };
-        if !self.metrics.prepare(&key.namespace) {
+        if !self.metrics.ensure_cached(&key.namespace) {
             let mut plan = Plan::none();
             plan.requeue_after(METRICS_RETRY_DELAY);
             return Ok(plan);
@@ -163,7 +163,7 @@ fn desired_replicas(
     let text = "the HPA controller was able to get the target's current scale";
     status.set_condition("AbleToScale", true, "SucceededGetScale", text.into());
     let (now, current) = (input.context.now, input.target.scale.replicas);
-    history.observe(now, current);
+    history.observe_replicas(now, current);
     status.set_current_replicas(current);
     let spec = &input.autoscaler.spec;
     let (min, max) = (spec.min_replicas.unwrap_or(1), spec.max_replicas);

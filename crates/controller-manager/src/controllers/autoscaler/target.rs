@@ -25,10 +25,10 @@ impl Target {
         let api_version = target_ref.api_version.unwrap_or_default();
         let group = api_version.split_once('/').map_or("", |(g, _)| g);
         let no_match = || format!("no matches for kind {:?} in group {group:?}", target_ref.kind);
-        let resource = kinds.by_owner(&api_version, &target_ref.kind).ok_or_else(no_match)?.resource;
+        let resource = kinds.collection_for_kind(&api_version, &target_ref.kind).ok_or_else(no_match)?.resource;
         let group_resource = kybern_api::error::group_resource(&resource.group, &resource.plural);
         let not_found = || format!("{group_resource} {:?} not found", target_ref.name);
-        let def = kinds.scalable(&resource).ok_or("the server could not find the requested resource")?;
+        let def = kinds.find_scalable(&resource).ok_or("the server could not find the requested resource")?;
         let namespace = autoscaler.metadata.namespace.clone().unwrap_or_default();
         let store = view.store(&resource.group, &resource.plural);
         let item = store.get(&NamespacedName::new(namespace.clone(), target_ref.name.clone())).ok_or_else(not_found)?;
@@ -46,10 +46,10 @@ pub(super) fn target_name(autoscaler: &Item) -> Option<SmolStr> {
     #[derive(Deserialize)]
     #[serde(rename_all = "camelCase")]
     struct SpecView {
-        scale_target_ref: Named,
+        scale_target_ref: TargetRefView,
     }
     #[derive(Deserialize)]
-    struct Named {
+    struct TargetRefView {
         name: SmolStr,
     }
     autoscaler.object.deserialize::<AutoscalerView>().ok().map(|view| view.spec.scale_target_ref.name)

@@ -1,6 +1,6 @@
 //! Approves the CertificateSigningRequests that nodes create for their own certificates.
 
-use super::request::{CertificateRequest, usages_are};
+use super::request::{CertificateRequest, has_exact_usages};
 use super::serving::{Owner, find_owner, frees_address};
 use super::{NODE_CLIENT_SIGNER, NODE_SERVING_SIGNER, add_condition, has_condition};
 use crate::CertificateSigner;
@@ -106,7 +106,7 @@ fn review_request(
         let is_renewal = is_own_request || (username_matches && in_group(EXPIRED_NODES_GROUP));
         let has_alt_names =
             !request.dns_names.is_empty() || !request.addresses.is_empty() || request.has_other_alt_names;
-        if has_alt_names || !usages_are(spec, "client auth") {
+        if has_alt_names || !has_exact_usages(spec, "client auth") {
             return Ok(Approval::Manual);
         }
         return Ok(match (is_renewal, in_group(BOOTSTRAP_GROUP)) {
@@ -124,7 +124,7 @@ fn review_request(
             (false, false) => Approval::Manual,
         });
     }
-    if !is_own_request || request.has_other_alt_names || !usages_are(spec, "server auth") {
+    if !is_own_request || request.has_other_alt_names || !has_exact_usages(spec, "server auth") {
         return Ok(Approval::Manual);
     }
     Ok(match find_owner(view, node, &request, service_cidrs, signer)? {

@@ -69,7 +69,7 @@ fn parse_address(bytes: &[u8]) -> Option<IpAddr> {
 
 /// Returns true if the usages are exactly "digital signature" and `purpose`, plus optionally "key encipherment" (for
 /// RSA keys).
-pub(super) fn usages_are(spec: &CertificateSigningRequestSpec, purpose: &str) -> bool {
+pub(super) fn has_exact_usages(spec: &CertificateSigningRequestSpec, purpose: &str) -> bool {
     let usages: Vec<&str> = spec.usages.iter().flatten().map(String::as_str).collect();
     let has = |u: &str| usages.contains(&u);
     let is_allowed = |u: &&str| ["digital signature", "key encipherment", purpose].contains(u);

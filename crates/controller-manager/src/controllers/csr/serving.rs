@@ -51,7 +51,7 @@ pub(super) fn find_owner(
         return Ok(Owner::Other);
     }
     for host in request.dns_names.iter().chain(&addresses) {
-        if signer.is_server_elsewhere(host, node) {
+        if signer.is_server_on_other_machine(host, node) {
             return Ok(Owner::Ambiguous(format!(
                 "A server has the address {host}, but not the name {node}: \
                  approve this request only if the node runs on that server's machine"

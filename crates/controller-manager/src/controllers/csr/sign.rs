@@ -1,6 +1,6 @@
 //! Signs approved CertificateSigningRequests.
 
-use super::request::{CertificateRequest, usages_are};
+use super::request::{CertificateRequest, has_exact_usages};
 use super::{CLIENT_SIGNER, NODE_CLIENT_SIGNER, NODE_SERVING_SIGNER, add_condition, has_condition};
 use crate::CertificateSigner;
 use k8s_openapi::ByteString;
@@ -65,9 +65,9 @@ fn sign(
 ) -> Result<String, String> {
     let request = CertificateRequest::parse(&spec.request.0).map_err(|e| e.to_string())?;
     let is_valid = match spec.signer_name.as_str() {
-        NODE_CLIENT_SIGNER => request.node_name().is_some() && usages_are(spec, "client auth"),
-        NODE_SERVING_SIGNER => request.node_name().is_some() && usages_are(spec, "server auth"),
-        _ => usages_are_for_clients(spec),
+        NODE_CLIENT_SIGNER => request.node_name().is_some() && has_exact_usages(spec, "client auth"),
+        NODE_SERVING_SIGNER => request.node_name().is_some() && has_exact_usages(spec, "server auth"),
+        _ => has_client_usages(spec),
     };
     if !is_valid {
         return Err(format!("the request does not meet the requirements of the signer {}", spec.signer_name));
@@ -81,7 +81,7 @@ fn sign(
     signer.sign(&spec.signer_name, pem, &usages, expiration_seconds, context.now)
 }
 
-fn usages_are_for_clients(spec: &CertificateSigningRequestSpec) -> bool {
+fn has_client_usages(spec: &CertificateSigningRequestSpec) -> bool {
     let usages: Vec<&str> = spec.usages.iter().flatten().map(String::as_str).collect();
     usages.contains(&"client auth")
         && usages.iter().all(|u| ["digital signature", "key encipherment", "client auth"].contains(u))

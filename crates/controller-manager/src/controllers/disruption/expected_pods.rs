@@ -2,7 +2,7 @@
 //! healthy.
 
 use crate::int_or_percent::{Rounding, scaled_value};
-use crate::kinds::{ServedKinds, by_owner};
+use crate::kinds::{ServedKinds, collection_for_kind};
 use crate::scale::Scale;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
@@ -88,15 +88,15 @@ impl OwnerScale {
 /// scalable object of a built-in kind, such as a Deployment, returns that object's UID and replica count instead.
 fn owner_scale(kinds: &ServedKinds, view: &View, pod: &ObjectMeta, owner: &OwnerRef) -> Result<(SmolStr, i32), String> {
     let not_found_error = || format!("found no controllers for pod {:?}", pod.name.as_str());
-    let resource = kinds.by_owner(&owner.api_version, &owner.kind).ok_or_else(not_found_error)?.resource;
-    let Some(kind_def) = kinds.scalable(&resource) else {
+    let resource = kinds.collection_for_kind(&owner.api_version, &owner.kind).ok_or_else(not_found_error)?.resource;
+    let Some(kind_def) = kinds.find_scalable(&resource) else {
         let name = group_resource(&resource.group, &resource.plural);
         return Err(format!("{name} does not implement the scale subresource"));
     };
     let item = find_owner(view, &resource, &pod.namespace, owner).ok_or_else(not_found_error)?;
     let parent = item.object.metadata.controller().and_then(|parent| {
-        let resource = by_owner(&parent.api_version, &parent.kind)?.resource;
-        Some((kinds.scalable(&resource)?, resource, parent))
+        let resource = collection_for_kind(&parent.api_version, &parent.kind)?.resource;
+        Some((kinds.find_scalable(&resource)?, resource, parent))
     });
     let (kind_def, item) = match parent {
         Some((kind_def, resource, parent)) => {

@@ -30,7 +30,7 @@ const POD_KEY_KIND: &str = "pod";
 /// Returns the controller's definition.
 pub(crate) fn def(kinds: &ServedKinds) -> ControllerDef {
     let mut watches = vec![Watch::primary::<PodDisruptionBudget>(), Watch::mapped::<Pod>(keys_for_pod)];
-    let scalable = kinds.all_scalable().into_iter();
+    let scalable = kinds.scalable_resources().into_iter();
     watches.extend(scalable.map(|resource| Watch { resource, keys: Arc::new(keys_for_scale) }));
     let kinds = kinds.clone();
     ControllerDef {

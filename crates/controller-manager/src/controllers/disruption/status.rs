@@ -67,7 +67,7 @@ pub(super) fn update_status(
             if let Some(at) = pending.next_timeout {
                 plan.requeue_at(at, context.now);
             }
-            pending.overdue.iter().for_each(|pod| plan.add_event(not_deleted_event(item, pod)));
+            pending.overdue_pods.iter().for_each(|pod| plan.add_event(not_deleted_event(item, pod)));
         }
     }
     // Events are only recorded when the status changes, so that they are not repeated.
@@ -89,7 +89,7 @@ struct PendingDisruptions<'a> {
     pods: BTreeMap<String, Time>,
     /// The next time at which one of the evictions in `pods` times out.
     next_timeout: Option<Timestamp>,
-    overdue: Vec<&'a Item>,
+    overdue_pods: Vec<&'a Item>,
 }
 
 impl<'a> PendingDisruptions<'a> {
@@ -100,7 +100,7 @@ impl<'a> PendingDisruptions<'a> {
             let Some(evicted_at) = disrupted_pods.get(pod.object.metadata.name.as_str()) else { continue };
             let timeout_at = time_after(evicted_at.0, DELETION_TIMEOUT);
             if timeout_at <= context.now {
-                pending.overdue.push(pod);
+                pending.overdue_pods.push(pod);
             } else {
                 pending.next_timeout = Some(pending.next_timeout.map_or(timeout_at, |n| n.min(timeout_at)));
                 pending.pods.insert(pod.object.metadata.name.to_string(), evicted_at.clone());

@@ -126,10 +126,10 @@ struct MirroredEndpoints {
 impl MirroredEndpoints {
     fn from_endpoints(endpoints: &Endpoints) -> Self {
         let mut mirror = Self::default();
-        endpoints.subsets.iter().flatten().for_each(|subset| mirror.add(subset));
+        endpoints.subsets.iter().flatten().for_each(|subset| mirror.add_subset(subset));
         mirror
     }
-    fn add(&mut self, subset: &EndpointSubset) {
+    fn add_subset(&mut self, subset: &EndpointSubset) {
         let mut ports: Vec<Port> = subset.ports.iter().flatten().map(to_backend_port).collect();
         ports.sort();
         let mut free_slots = MAX_ADDRESSES_PER_SUBSET;

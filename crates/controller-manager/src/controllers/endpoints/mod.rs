@@ -23,7 +23,7 @@ use std::sync::Arc;
 const HEADLESS_LABEL: &str = "service.kubernetes.io/headless";
 
 /// The EndpointSlice controller.
-pub(crate) fn slices() -> ControllerDef {
+pub(crate) fn slice_controller() -> ControllerDef {
     ControllerDef {
         name: "endpointslice-controller",
         watches: vec![
@@ -43,7 +43,7 @@ pub(crate) fn slices() -> ControllerDef {
 }
 
 /// The Endpoints controller.
-pub(crate) fn endpoints() -> ControllerDef {
+pub(crate) fn endpoints_controller() -> ControllerDef {
     ControllerDef {
         name: "endpoint-controller",
         watches: vec![Watch::primary::<Service>(), Watch::mapped::<Pod>(keys_for_pod), Watch::primary::<Endpoints>()],
@@ -55,7 +55,7 @@ pub(crate) fn endpoints() -> ControllerDef {
 }
 
 /// The EndpointSlice mirroring controller.
-pub(crate) fn mirroring() -> ControllerDef {
+pub(crate) fn mirroring_controller() -> ControllerDef {
     ControllerDef {
         name: "endpointslicemirroring-controller",
         watches: vec![

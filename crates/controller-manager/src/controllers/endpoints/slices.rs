@@ -133,12 +133,16 @@ impl<'a> SliceWriter<'a> {
         for (i, existing) in slices.into_iter().enumerate() {
             // Delete empty slices, but keep one if the group has no endpoints at all.
             let is_superfluous = existing.endpoints.is_empty() && (has_endpoints || i > 0);
-            plan.add_action(if is_superfluous { Some(delete_slice(existing.item)) } else { self.update(existing)? });
+            plan.add_action(if is_superfluous {
+                Some(delete_slice(existing.item))
+            } else {
+                self.update_slice(existing)?
+            });
         }
         Ok(plan)
     }
 
-    fn update(&self, mut existing: ExistingSlice<'_>) -> Result<Option<Action>, Error> {
+    fn update_slice(&self, mut existing: ExistingSlice<'_>) -> Result<Option<Action>, Error> {
         // A missing list of endpoints equals an empty one.
         existing.slice.endpoints.get_or_insert_default();
         let mut updated = existing.slice.clone();

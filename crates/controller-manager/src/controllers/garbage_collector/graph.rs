@@ -42,13 +42,13 @@ pub(super) fn dependents<'a>(view: &'a View, uid: &'a str) -> impl Iterator<Item
 
 /// Returns a reference to an owner. Cluster-scoped owners have no namespace.
 fn owner_object_ref(kinds: &ServedKinds, owner: &OwnerRef, namespace: &SmolStr) -> Option<ObjectRef> {
-    let owner_kind = kinds.by_owner(&owner.api_version, &owner.kind)?;
+    let owner_kind = kinds.collection_for_kind(&owner.api_version, &owner.kind)?;
     let namespace = if owner_kind.namespaced { namespace.clone() } else { SmolStr::default() };
     Some(ObjectRef { resource: owner_kind.resource, namespace, name: owner.name.clone() })
 }
 
 fn is_namespaced(kinds: &ServedKinds, owner: &OwnerRef) -> bool {
-    kinds.by_owner(&owner.api_version, &owner.kind).is_some_and(|c| c.namespaced)
+    kinds.collection_for_kind(&owner.api_version, &owner.kind).is_some_and(|c| c.namespaced)
 }
 
 /// Returns the state of `owner`. `namespace` is the dependent's namespace.
@@ -79,7 +79,7 @@ pub(super) fn owner_state(kinds: &ServedKinds, view: &View, owner: &OwnerRef, na
 
 /// Returns the keys of those owners of `item` that are being deleted and still have the `foregroundDeletion` or
 /// `orphan` finalizer.
-pub(super) fn owner_keys(kinds: &ServedKinds, view: &View, item: &Item) -> Vec<Key> {
+pub(super) fn deleting_owner_keys(kinds: &ServedKinds, view: &View, item: &Item) -> Vec<Key> {
     let metadata = &item.object.metadata;
     let waiting_owner_key = |owner: &OwnerRef| {
         let object_ref = owner_object_ref(kinds, owner, &metadata.namespace)?;

@@ -70,13 +70,13 @@ fn affected_keys(kinds: &ServedKinds, resource: &Resource, delta: &Delta, view: 
             let is_update = delta.old.is_some();
             if is_newly_deleting || (is_update && owners_changed) {
                 keys.extend(graph::dependents(view, &metadata.uid).map(|(r, i)| object_key(r, i)));
-                keys.extend(delta.latest().into_iter().flat_map(|i| graph::owner_keys(kinds, view, i)));
-                keys.extend(delta.old.iter().flat_map(|i| graph::owner_keys(kinds, view, i)));
+                keys.extend(delta.latest().into_iter().flat_map(|i| graph::deleting_owner_keys(kinds, view, i)));
+                keys.extend(delta.old.iter().flat_map(|i| graph::deleting_owner_keys(kinds, view, i)));
             }
         }
         (Some(old), None) => {
             keys.extend(graph::dependents(view, &old.object.metadata.uid).map(|(r, i)| object_key(r, i)));
-            keys.extend(graph::owner_keys(kinds, view, old));
+            keys.extend(graph::deleting_owner_keys(kinds, view, old));
         }
         (None, None) => {}
     }

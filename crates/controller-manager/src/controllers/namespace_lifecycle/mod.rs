@@ -23,7 +23,7 @@ const FINALIZER: &str = "kubernetes";
 pub(crate) fn def(kinds: &ServedKinds) -> ControllerDef {
     let namespaced_resources = kinds.collections().into_iter().filter(|k| k.namespaced);
     let namespaced_resources: Arc<[Resource]> = namespaced_resources.map(|k| k.resource).collect();
-    let (aggregated_resources, expiring_resources) = (kinds.aggregated(), kinds.expiring());
+    let (aggregated_resources, expiring_resources) = (kinds.aggregated_resources(), kinds.expiring_resources());
     let mut watches =
         vec![Watch::primary::<Namespace>(), Watch::mapped::<APIService>(aggregated::keys_for_api_service)];
     watches.extend(namespaced_resources.iter().map(|r| Watch { resource: r.clone(), keys: Arc::new(keys_for_object) }));

@@ -60,7 +60,7 @@ fn may_still_use_claim(
         plan.require(Precondition::Absent { object, uid: consumer.uid.clone().into() });
         return false;
     };
-    pod.object.metadata.uid == consumer.uid && !super::is_done(pod)
+    pod.object.metadata.uid == consumer.uid && !super::is_pod_done(pod)
 }
 
 /// Returns true if the claim was created for a pod that no longer needs it. Returns false if the pod no longer exists,
@@ -68,5 +68,5 @@ fn may_still_use_claim(
 fn is_owner_pod_done(context: &PlanContext<'_>, key: &Key, claim: &kybern_client::store::Item) -> bool {
     let Some(owner) = claim.object.metadata.controller().filter(|owner| owner.kind == "Pod") else { return false };
     let pod = context.view.get::<Pod>(&key.namespace, &owner.name);
-    pod.is_some_and(|pod| pod.object.metadata.uid != owner.uid || super::is_done(pod))
+    pod.is_some_and(|pod| pod.object.metadata.uid != owner.uid || super::is_pod_done(pod))
 }

@@ -43,7 +43,7 @@ fn pod_key(namespace: &str, name: &str) -> Key {
 }
 
 /// Returns true if a pod will never run (again), so that it needs no devices.
-fn is_done(pod: &Item) -> bool {
+fn is_pod_done(pod: &Item) -> bool {
     pod.extract::<PodExtract>().is_some_and(|extract| {
         extract.phase.is_terminal() || pod.object.metadata.deletion_timestamp.is_some() && extract.node.is_empty()
     })
@@ -57,7 +57,7 @@ fn keys_for_pod(delta: &Delta, _: &View) -> Vec<Key> {
     let uses_claims = |extract: &&PodExtract| extract.has_resource_claims || !extract.resource_claims.is_empty();
     let Some(extract) = latest.extract::<PodExtract>().filter(uses_claims) else { return Vec::new() };
     let (namespace, name) = (&latest.object.metadata.namespace, &latest.object.metadata.name);
-    if delta.new.is_none() || is_done(latest) {
+    if delta.new.is_none() || is_pod_done(latest) {
         return extract.resource_claims.iter().map(|claim| Key::new(namespace.clone(), claim.clone())).collect();
     }
     let old_extract = delta.old.as_ref().and_then(|old| old.extract::<PodExtract>());
@@ -89,7 +89,8 @@ fn keys_for_claim(delta: &Delta, view: &View) -> Vec<Key> {
 fn keys_for_template(delta: &Delta, view: &View) -> Vec<Key> {
     let Some(template) = delta.new.as_ref().filter(|_| delta.old.is_none()) else { return Vec::new() };
     let namespace = &template.object.metadata.namespace;
-    let is_waiting = |pod: &&Item| pod.extract::<PodExtract>().is_some_and(|e| e.has_resource_claims) && !is_done(pod);
+    let is_waiting =
+        |pod: &&Item| pod.extract::<PodExtract>().is_some_and(|e| e.has_resource_claims) && !is_pod_done(pod);
     let pods = view.of::<Pod>().in_namespace(namespace).filter(is_waiting);
     pods.map(|pod| pod_key(namespace, &pod.object.metadata.name)).collect()
 }

@@ -33,7 +33,7 @@ enum PodClaimStatus<'a> {
 pub(super) fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     let mut plan = Plan::none();
     let Some(item) = context.view.get::<Pod>(&key.namespace, &key.name) else { return Ok(plan) };
-    if item.object.metadata.deletion_timestamp.is_some() || super::is_done(item) {
+    if item.object.metadata.deletion_timestamp.is_some() || super::is_pod_done(item) {
         return Ok(plan);
     }
     let pod: Pod = decode(item)?;
