@@ -52,10 +52,10 @@ fn cluster(cpu_per_node: &str) -> Simulation {
 fn decision_rate(simulation: &mut Simulation, pods: &[SimulatedPod]) -> f64 {
     let start = Instant::now();
     for pod in pods {
-        let ScheduleResult::Place(node) = simulation.decide(pod) else {
-            panic!("no node for a pod: {:?}", simulation.decide(pod))
+        let ScheduleResult::Scheduled(node) = simulation.schedule_pod(pod) else {
+            panic!("no node for a pod: {:?}", simulation.schedule_pod(pod))
         };
-        simulation.place(pod, &node);
+        simulation.assign_pod(pod, &node);
     }
     pods.len() as f64 / start.elapsed().as_secs_f64()
 }
@@ -99,7 +99,7 @@ fn preemption_time(extra_spec: &Value) -> Duration {
         let containers = json!([{"name": "c", "resources": {"requests": {"cpu": "1", "memory": "1Gi"}}}]);
         let spec = json!({"containers": containers, "priority": i % 7});
         let running_pod = workload_pod(&format!("r{i}"), i % 50, &spec);
-        simulation.place(&running_pod, &format!("node-{}", i % NODES));
+        simulation.assign_pod(&running_pod, &format!("node-{}", i % NODES));
     }
     let mut spec = json!({"containers": [{"name": "c", "resources": {"requests": {"cpu": "2", "memory": "1Gi"}}}],
         "priority": 1000});
@@ -109,13 +109,13 @@ fn preemption_time(extra_spec: &Value) -> Duration {
     let preemptor = workload_pod("important", 1, &spec);
     // The first search is not timed: it computes cached pod counts that later searches reuse.
     assert!(
-        matches!(simulation.decide(&preemptor), ScheduleResult::Preempt(_, 2)),
+        matches!(simulation.schedule_pod(&preemptor), ScheduleResult::Preempt(_, 2)),
         "{:?}",
-        simulation.decide(&preemptor)
+        simulation.schedule_pod(&preemptor)
     );
     let start = Instant::now();
     for _ in 0..PREEMPTION_SEARCHES {
-        std::hint::black_box(simulation.decide(&preemptor));
+        std::hint::black_box(simulation.schedule_pod(&preemptor));
     }
     start.elapsed() / u32::try_from(PREEMPTION_SEARCHES).expect("a small count")
 }
@@ -149,8 +149,8 @@ fn device_allocation_time() -> Duration {
     }
     let start = Instant::now();
     for pod in &pods {
-        assert_eq!(simulation.decide(pod), ScheduleResult::Place("n".into()));
-        simulation.place(pod, "n");
+        assert_eq!(simulation.schedule_pod(pod), ScheduleResult::Scheduled("n".into()));
+        simulation.assign_pod(pod, "n");
     }
     start.elapsed()
 }

@@ -14,7 +14,7 @@ use std::sync::Arc;
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Decision {
     /// The pod goes to this node.
-    Place(SmolStr),
+    Scheduled(SmolStr),
     /// No node fits.
     Unschedulable(FitError),
 }
@@ -42,7 +42,7 @@ pub(crate) enum Nomination {
 
 /// The result of filtering the nodes.
 #[derive(Default)]
-struct FeasibleNodes {
+struct FilterResult {
     candidates: Vec<usize>,
     reasons: ReasonCounts,
     rejected_by: UnschedulablePlugins,
@@ -53,7 +53,7 @@ struct FeasibleNodes {
 }
 
 /// Decides on a node for a pod.
-pub(crate) fn decide(
+pub(crate) fn schedule_pod(
     pod: &PodInfo,
     profile: &Profile,
     snapshot: &mut Snapshot,
@@ -68,13 +68,18 @@ pub(crate) fn decide(
         });
     }
     snapshot.refresh(pod, &profile.default_topology_keys);
-    let (decision, examined_slots) = evaluate(pod, profile, snapshot, random_below);
+    let (decision, examined_slots) = filter_and_score(pod, profile, snapshot, random_below);
     snapshot.next_start_slot = (snapshot.next_start_slot + examined_slots) % snapshot.slot_count();
     decision
 }
 
 /// Returns the decision and the number of slots that were examined.
-fn evaluate(pod: &PodInfo, profile: &Profile, snapshot: &Snapshot, random_below: RandomBelow<'_>) -> (Decision, usize) {
+fn filter_and_score(
+    pod: &PodInfo,
+    profile: &Profile,
+    snapshot: &Snapshot,
+    random_below: RandomBelow<'_>,
+) -> (Decision, usize) {
     let filters = match PreparedFilters::new(profile, pod, snapshot) {
         Ok(filters) => filters,
         Err((filter_index, reason)) => {
@@ -86,7 +91,7 @@ fn evaluate(pod: &PodInfo, profile: &Profile, snapshot: &Snapshot, random_below:
         return (rejected_by_all_nodes(pod, profile, snapshot, &filters, &result, random_below), result.examined_slots);
     }
     let best_slot = select_host(pod, profile, snapshot, &result.candidates, random_below);
-    (Decision::Place(snapshot.node(best_slot).map(|n| n.name.clone()).unwrap_or_default()), result.examined_slots)
+    (Decision::Scheduled(snapshot.node(best_slot).map(|n| n.name.clone()).unwrap_or_default()), result.examined_slots)
 }
 
 fn find_feasible_nodes(
@@ -94,11 +99,11 @@ fn find_feasible_nodes(
     profile: &Profile,
     snapshot: &Snapshot,
     filters: &PreparedFilters<'_>,
-) -> FeasibleNodes {
-    let mut result = FeasibleNodes::default();
+) -> FilterResult {
+    let mut result = FilterResult::default();
     let nominated_node = snapshot.nominations.node_of(&pod.uid).unwrap_or(&pod.nominated_node);
     if let Some(slot) = snapshot.slot(nominated_node) {
-        let mut nominated_only = FeasibleNodes::default();
+        let mut nominated_only = FilterResult::default();
         nominated_only.filter_node(slot, filters, &mut FilterStatus::default());
         if !nominated_only.candidates.is_empty() {
             return nominated_only;
@@ -131,7 +136,7 @@ fn find_feasible_nodes(
     result
 }
 
-impl FeasibleNodes {
+impl FilterResult {
     fn filter_node(&mut self, slot: usize, filters: &PreparedFilters<'_>, status: &mut FilterStatus) {
         status.clear();
         match filters.run_with_nominated_pods(slot, &mut WhatIf::default(), status) {
@@ -178,12 +183,12 @@ fn rejected_by_all_nodes(
     profile: &Profile,
     snapshot: &Snapshot,
     filters: &PreparedFilters<'_>,
-    result: &FeasibleNodes,
+    result: &FilterResult,
     random_below: RandomBelow<'_>,
 ) -> Decision {
     let mut message = result.reasons.message(snapshot.len());
     let outcome = profile.preemption.map(|preemption| {
-        preempt::search(pod, preemption, snapshot, filters, &result.preemption_candidates, random_below)
+        preempt::find_node_and_victims(pod, preemption, snapshot, filters, &result.preemption_candidates, random_below)
     });
     let mut nomination = Nomination::Keep;
     match outcome {
@@ -225,7 +230,7 @@ pub(crate) fn total_scores(pod: &PodInfo, profile: &Profile, snapshot: &Snapshot
         let Some(score) = plugin.pre_score(pod, snapshot, candidates) else { continue };
         scores.clear();
         scores.extend(candidates.iter().map(|slot| score(*slot)));
-        plugin.normalize().apply(&mut scores);
+        plugin.normalization().apply(&mut scores);
         tracing::trace!(plugin = plugin.name(), ?scores, "scored the nodes");
         totals.iter_mut().zip(&scores).for_each(|(total, score)| *total += score * weight);
     }
@@ -234,7 +239,7 @@ pub(crate) fn total_scores(pod: &PodInfo, profile: &Profile, snapshot: &Snapshot
 
 /// Returns the feasible nodes, for tests that compare them.
 #[cfg(test)]
-pub(crate) fn feasible(pod: &PodInfo, profile: &Profile, snapshot: &mut Snapshot) -> Vec<usize> {
+pub(crate) fn feasible_slots(pod: &PodInfo, profile: &Profile, snapshot: &mut Snapshot) -> Vec<usize> {
     snapshot.refresh(pod, &profile.default_topology_keys);
     match PreparedFilters::new(profile, pod, snapshot) {
         Ok(filters) => find_feasible_nodes(pod, profile, snapshot, &filters).candidates,

@@ -68,8 +68,8 @@ fn check(case: &Case) {
     let mut chosen_nodes = BTreeSet::new();
     for random_number in 0..case.nodes.len().max(1) {
         snapshot.next_start_slot = 0;
-        match decide(&pod, &profile, &mut snapshot, &mut |bound| random_number % bound) {
-            Decision::Place(node) => _ = chosen_nodes.insert(node.to_string()),
+        match schedule_pod(&pod, &profile, &mut snapshot, &mut |bound| random_number % bound) {
+            Decision::Scheduled(node) => _ = chosen_nodes.insert(node.to_string()),
             Decision::Unschedulable(fit_error) => return check_fit_error(case, &fit_error),
         }
     }
@@ -109,7 +109,8 @@ fn yaml_cases_give_the_expected_decisions() {
 #[test]
 fn empty_cluster_reports_no_nodes_available() {
     let pod = testing::pod(&json!({"metadata": {"name": "p"}, "spec": {}}));
-    let Decision::Unschedulable(fit_error) = decide(&pod, &profile(&Value::Null), &mut Snapshot::default(), &mut |_| 0)
+    let Decision::Unschedulable(fit_error) =
+        schedule_pod(&pod, &profile(&Value::Null), &mut Snapshot::default(), &mut |_| 0)
     else {
         panic!("the pod was placed in an empty cluster")
     };
@@ -128,7 +129,7 @@ fn a_large_cluster_is_sampled_round_robin() {
     // The default share of nodes is (50 - 1000 / 125) %, which is 42 %.
     assert_eq!(profile.feasible_nodes_to_find(1000), 420);
     let pod = testing::pod(&json!({"metadata": {"name": "p"}, "spec": {"containers": [{}]}}));
-    assert_eq!(feasible(&pod, &profile, &mut snapshot).len(), 420);
-    decide(&pod, &profile, &mut snapshot, &mut |_| 0);
+    assert_eq!(feasible_slots(&pod, &profile, &mut snapshot).len(), 420);
+    schedule_pod(&pod, &profile, &mut snapshot, &mut |_| 0);
     assert_eq!(snapshot.next_start_slot, 420, "the next cycle begins where this one ended");
 }

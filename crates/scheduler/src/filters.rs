@@ -47,8 +47,8 @@ impl<'a> PreparedFilters<'a> {
         for (index, filter) in profile.filters.iter().enumerate() {
             match filter.pre_filter(pod, snapshot) {
                 PreFilterResult::Skip => {}
-                PreFilterResult::Test(filter_fn) => prepared.filter_fns.push((index, filter_fn)),
-                PreFilterResult::Narrow(names, filter_fn) => {
+                PreFilterResult::Filter(filter_fn) => prepared.filter_fns.push((index, filter_fn)),
+                PreFilterResult::FilterSubset(names, filter_fn) => {
                     prepared.filter_fns.push((index, filter_fn));
                     prepared.node_names = Some((names, index));
                 }
@@ -88,7 +88,7 @@ impl<'a> PreparedFilters<'a> {
     fn first_rejecting_filter(&self, slot: usize, what_if: &WhatIf<'_>, status: &mut FilterStatus) -> Option<usize> {
         self.filter_fns.iter().find_map(|(index, filter_fn)| {
             filter_fn(slot, what_if, status);
-            (!status.is_empty()).then_some(*index)
+            (!status.is_success()).then_some(*index)
         })
     }
 }

@@ -30,7 +30,7 @@ impl FilterStatus {
         self.unresolvable = true;
     }
     /// Returns true if no filter has rejected the node.
-    pub(crate) fn is_empty(&self) -> bool {
+    pub(crate) fn is_success(&self) -> bool {
         self.reasons.is_empty()
     }
     /// Clears the status for the next node.
@@ -113,34 +113,34 @@ pub(crate) enum PreFilterResult<'a> {
     /// The filter does not apply; every node fits.
     Skip,
     /// Each node must be tested.
-    Test(FilterFn<'a>),
+    Filter(FilterFn<'a>),
     /// Only the nodes with these names are eligible, and each of them must still be tested.
-    Narrow(HashSet<SmolStr>, FilterFn<'a>),
+    FilterSubset(HashSet<SmolStr>, FilterFn<'a>),
     /// No node fits, for this reason.
     Reject(String),
 }
 
 impl<'a> PreFilterResult<'a> {
     /// Returns a result that tests each node.
-    pub(crate) fn test(test: impl Fn(usize, &WhatIf<'_>, &mut FilterStatus) + 'a) -> Self {
-        Self::Test(Box::new(test))
+    pub(crate) fn filter(filter_fn: impl Fn(usize, &WhatIf<'_>, &mut FilterStatus) + 'a) -> Self {
+        Self::Filter(Box::new(filter_fn))
     }
 }
 
-/// Scores one node; higher is better. [`Normalize`] converts the scores of all candidates to 0..=100.
+/// Scores one node; higher is better. [`Normalization`] converts the scores of all candidates to 0..=100.
 pub(crate) type ScoreFn<'a> = Box<dyn Fn(usize) -> i64 + 'a>;
 
 /// The raw score that a plugin returns for a node that it ignores. It is normalized to 0.
 pub(crate) const UNSCORED: i64 = i64::MIN;
 
 /// A plugin that excludes nodes.
-pub(crate) trait Filter: Send + Sync {
+pub(crate) trait FilterPlugin: Send + Sync {
     /// Returns the plugin's name, as in Kubernetes.
     fn name(&self) -> &'static str;
     /// Returns the kinds of events that may make a pod schedulable after this plugin has rejected it.
-    fn events(&self) -> EventKinds;
+    fn relevant_events(&self) -> EventKinds;
     /// Returns true if an event may make the rejected pod schedulable. Only called for the kinds of events in
-    /// [`Filter::events`].
+    /// [`FilterPlugin::relevant_events`].
     fn is_schedulable_after(&self, pod: &PodInfo, event: &ClusterEvent<'_>) -> bool;
     /// Examines a pod, and prepares the closure that tests each node for it.
     fn pre_filter<'a>(&'a self, pod: &'a PodInfo, snapshot: &'a Snapshot) -> PreFilterResult<'a>;
@@ -148,46 +148,46 @@ pub(crate) trait Filter: Send + Sync {
 
 /// The conversion of raw scores to 0..=100.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Normalize {
+pub(crate) enum Normalization {
     /// The scores are already in that range.
-    AsIs,
+    Identity,
     /// The highest score becomes 100, and zero stays zero.
-    HighestBest,
+    HigherIsBetter,
     /// The highest score becomes 0, and zero becomes 100.
-    LowestBest,
+    LowerIsBetter,
     /// The lowest score becomes 100. Any other score becomes `100 - 100 * (score - lowest) / highest`.
-    LowestBestRelative,
+    LowerIsBetterRelative,
     /// The lowest score becomes 0, and the highest becomes 100.
     MinMax,
 }
 
 /// A plugin that scores nodes.
-pub(crate) trait Score: Send + Sync {
+pub(crate) trait ScorePlugin: Send + Sync {
     /// Returns the plugin's name, as in Kubernetes.
     fn name(&self) -> &'static str;
     /// Returns how raw scores are converted to 0..=100.
-    fn normalize(&self) -> Normalize;
+    fn normalization(&self) -> Normalization;
     /// Prepares the closure that scores each node for a pod. Returns None if all nodes would get the same score.
     /// `candidates` are the slots of the nodes that have passed every filter.
     fn pre_score<'a>(&'a self, pod: &'a PodInfo, snapshot: &'a Snapshot, candidates: &[usize]) -> Option<ScoreFn<'a>>;
 }
 
-impl Normalize {
+impl Normalization {
     /// Converts raw scores to 0..=100.
     #[expect(clippy::cast_possible_truncation, clippy::cast_precision_loss, reason = "a score of 0 to 100")]
     pub(crate) fn apply(self, scores: &mut [i64]) {
         let raw_scores = || scores.iter().copied().filter(|score| *score != UNSCORED);
         let (max, min) = (raw_scores().max().unwrap_or(0), raw_scores().min().unwrap_or(0));
-        if self == Self::AsIs || (self == Self::HighestBest && max == 0) {
+        if self == Self::Identity || (self == Self::HigherIsBetter && max == 0) {
             return;
         }
         let convert = |score: i64| match self {
-            Self::AsIs => score,
-            Self::HighestBest => 100 * score / max,
-            Self::LowestBest if max == 0 => 100,
-            Self::LowestBest => 100 - 100 * score / max,
-            Self::LowestBestRelative if max == 0 => 100,
-            Self::LowestBestRelative => 100 * (max + min - score) / max,
+            Self::Identity => score,
+            Self::HigherIsBetter => 100 * score / max,
+            Self::LowerIsBetter if max == 0 => 100,
+            Self::LowerIsBetter => 100 - 100 * score / max,
+            Self::LowerIsBetterRelative if max == 0 => 100,
+            Self::LowerIsBetterRelative => 100 * (max + min - score) / max,
             Self::MinMax if max == min => 0,
             Self::MinMax => (100.0 * ((score - min) as f64 / (max - min) as f64)) as i64,
         };

@@ -11,7 +11,7 @@
 //! per topology domain; `framework` has the extension points, and `plugins` has one file for each plugin; `profile`
 //! combines plugins, and `filters` runs a profile's filters; `cycle` and `preempt` make decisions, without IO; `queue`
 //! has the pending pods, and `cluster_event` has the events that may make them schedulable; `bind` does all the IO;
-//! `driver` turns events into decisions.
+//! `event_loop` turns events into decisions.
 //!
 //! Invariants: a decision depends only on the pod, the profile, the snapshot and random numbers; a pod is in at most
 //! one scheduling cycle at a time; after the decision, the pod is assumed to be on its node until the binding fails or
@@ -23,7 +23,7 @@ mod cluster_event;
 mod cluster_objects;
 mod cycle;
 mod devices;
-mod driver;
+mod event_loop;
 mod existing_terms;
 mod filters;
 mod framework;
@@ -51,7 +51,7 @@ pub use metrics::SchedulerMetrics;
 pub use settings::{InvalidSettings, Settings};
 
 use cluster_objects::{WatchedKind, watched_kinds};
-use driver::{DeltaReceivers, Scheduler};
+use event_loop::{DeltaReceivers, Scheduler};
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
 use kybern_api::environment::{Clock, IdGenerator};
 use kybern_api::object::Object;
@@ -117,8 +117,8 @@ pub async fn run(config: Config, cancel: CancellationToken) {
         nodes: informers.all(&typed::resource::<Node>()),
     };
     let binder = bind::Binder::new(writer, recorders, Arc::clone(&config.clock), volume_informers);
-    let driver = Scheduler::new(binder, profiles, config.settings.backoff, &*config.ids, config.metrics);
-    cancel.run_until_cancelled(futures::future::join(lease, driver.run(receivers))).await;
+    let scheduler = Scheduler::new(binder, profiles, config.settings.backoff, &*config.ids, config.metrics);
+    cancel.run_until_cancelled(futures::future::join(lease, scheduler.run(receivers))).await;
 }
 
 /// Returns a filter that rejects the pending pods of other schedulers. Such a pod matters only once it has a node.
@@ -153,13 +153,13 @@ async fn subscribe_to_informers(
             // This cannot fail, because `receiver` has not been dropped.
             _ = sender.send((kind, delta));
         }
-        tokio::spawn(cancel.clone().run_until_cancelled_owned(forward(kind, deltas, sender)));
+        tokio::spawn(cancel.clone().run_until_cancelled_owned(forward_deltas(kind, deltas, sender)));
     }
-    DeltaReceivers { nodes: nodes.subscribe(), pods: pods.subscribe(), others: receiver }
+    DeltaReceivers { nodes: nodes.subscribe(), pods: pods.subscribe(), other_objects: receiver }
 }
 
 /// Forwards the changes to objects of one kind until the scheduler stops.
-async fn forward(
+async fn forward_deltas(
     kind: WatchedKind,
     mut deltas: mpsc::UnboundedReceiver<kybern_client::store::Delta>,
     sender: mpsc::UnboundedSender<(WatchedKind, kybern_client::store::Delta)>,

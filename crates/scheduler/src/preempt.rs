@@ -36,7 +36,7 @@ struct Candidate {
 }
 
 /// Searches for victims. `potential_nodes` are the slots of the nodes on which removing pods might help.
-pub(crate) fn search(
+pub(crate) fn find_node_and_victims(
     pod: &PodInfo,
     args: PreemptionArgs,
     snapshot: &Snapshot,
@@ -83,7 +83,8 @@ fn find_candidates(
     random_below: RandomBelow<'_>,
     reasons: &mut ReasonCounts,
 ) -> Vec<Candidate> {
-    let candidates_to_find = (potential_nodes.len() * args.percentage / 100).max(args.absolute);
+    let candidates_to_find =
+        (potential_nodes.len() * args.min_candidate_nodes_percentage / 100).max(args.min_candidate_nodes_absolute);
     let offset = if potential_nodes.is_empty() { 0 } else { random_below(potential_nodes.len()) };
     let mut candidates: Vec<Candidate> = Vec::new();
     let mut has_non_violating = false;
@@ -122,7 +123,7 @@ fn select_victims(
     let mut what_if = WhatIf::default();
     lower_priority_pods.iter().for_each(|p| what_if.remove(p));
     filters.run_with_nominated_pods(slot, &mut what_if, status);
-    if !status.is_empty() {
+    if !status.is_success() {
         return None;
     }
     lower_priority_pods.sort_by(|a, b| importance(a).cmp(&importance(b)));
@@ -134,7 +135,7 @@ fn select_victims(
             what_if.reprieve(potential_victim);
             status.clear();
             filters.run_with_nominated_pods(slot, &mut what_if, status);
-            if !status.is_empty() {
+            if !status.is_success() {
                 what_if.remove(potential_victim);
                 victims.push(Arc::clone(potential_victim));
                 budget_violations += usize::from(violates_budget);

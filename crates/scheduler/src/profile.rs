@@ -1,7 +1,7 @@
 //! A scheduling profile: the plugins that schedule the pods with a given `schedulerName`.
 
 use crate::cluster_event::{ClusterEvent, EventKinds};
-use crate::framework::{Filter, Score};
+use crate::framework::{FilterPlugin, ScorePlugin};
 use crate::plugins::{PLUGINS, PluginArgs, default_topology_keys};
 use crate::pod::PodInfo;
 use smol_str::SmolStr;
@@ -31,13 +31,13 @@ impl UnschedulablePlugins {
 /// preemption might help, or `absolute` nodes, whichever is more.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct PreemptionArgs {
-    pub(crate) percentage: usize,
-    pub(crate) absolute: usize,
+    pub(crate) min_candidate_nodes_percentage: usize,
+    pub(crate) min_candidate_nodes_absolute: usize,
 }
 
 impl Default for PreemptionArgs {
     fn default() -> Self {
-        Self { percentage: 10, absolute: 100 }
+        Self { min_candidate_nodes_percentage: 10, min_candidate_nodes_absolute: 100 }
     }
 }
 
@@ -53,7 +53,7 @@ pub(crate) struct ProfileSettings {
     pub(crate) preemption: PreemptionArgs,
     /// Filtering stops once this percentage of all nodes has been found feasible (`percentageOfNodesToScore`). If 0,
     /// the percentage is derived from the size of the cluster.
-    pub(crate) percentage: usize,
+    pub(crate) percentage_of_nodes_to_score: usize,
     /// Maximum time that a binding waits for volumes.
     pub(crate) bind_timeout: std::time::Duration,
 }
@@ -68,7 +68,7 @@ impl ProfileSettings {
             may_preempt: true,
             args: PluginArgs::default(),
             preemption: PreemptionArgs::default(),
-            percentage: 0,
+            percentage_of_nodes_to_score: 0,
             bind_timeout: std::time::Duration::from_secs(600),
         }
     }
@@ -76,14 +76,14 @@ impl ProfileSettings {
 
 /// A profile with its plugins instantiated.
 pub(crate) struct Profile {
-    pub(crate) filters: Vec<Box<dyn Filter>>,
-    pub(crate) scores: Vec<(Box<dyn Score>, i64)>,
+    pub(crate) filters: Vec<Box<dyn FilterPlugin>>,
+    pub(crate) scores: Vec<(Box<dyn ScorePlugin>, i64)>,
     /// None if preemption is disabled in this profile.
     pub(crate) preemption: Option<PreemptionArgs>,
     /// Topology keys of the default spread constraints.
     pub(crate) default_topology_keys: Vec<SmolStr>,
     pub(crate) bind_timeout: std::time::Duration,
-    percentage: usize,
+    percentage_of_nodes_to_score: usize,
 }
 
 impl Profile {
@@ -99,7 +99,7 @@ impl Profile {
             preemption: settings.may_preempt.then_some(settings.preemption),
             default_topology_keys: default_topology_keys(args.default_spread_constraints.as_deref()),
             bind_timeout: settings.bind_timeout,
-            percentage: settings.percentage,
+            percentage_of_nodes_to_score: settings.percentage_of_nodes_to_score,
         }
     }
     /// Returns the number of feasible nodes after which filtering stops, for a cluster of `node_count` nodes.
@@ -107,7 +107,7 @@ impl Profile {
         if node_count < MIN_FEASIBLE_NODES {
             return node_count;
         }
-        let percentage = match self.percentage {
+        let percentage = match self.percentage_of_nodes_to_score {
             // Kubernetes' formula: 50%, minus one percentage point per 125 nodes, but at least 5%.
             0 => 50_usize.saturating_sub(node_count / 125).max(5),
             configured => configured,
@@ -129,14 +129,14 @@ impl Profile {
         let mut filters = self.filters.iter().enumerate().filter(|(i, _)| rejected_by.has(*i)).map(|(_, f)| f);
         self.is_event_relevant(rejected_by, event.kind())
             && (rejected_by == UnschedulablePlugins::NO_NODES
-                || filters.any(|f| f.events().intersects(event.kind()) && f.is_schedulable_after(pod, event)))
+                || filters.any(|f| f.relevant_events().intersects(event.kind()) && f.is_schedulable_after(pod, event)))
     }
     /// Returns true if this kind of event is relevant to pods that the filters in `rejected_by` have rejected.
     pub(crate) fn is_event_relevant(&self, rejected_by: UnschedulablePlugins, kind: EventKinds) -> bool {
         if rejected_by == UnschedulablePlugins::NO_NODES {
             return kind.intersects(EventKinds::NODE_ADDED);
         }
-        self.filters.iter().enumerate().any(|(i, f)| rejected_by.has(i) && f.events().intersects(kind))
+        self.filters.iter().enumerate().any(|(i, f)| rejected_by.has(i) && f.relevant_events().intersects(kind))
     }
 }
 

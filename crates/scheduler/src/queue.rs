@@ -36,7 +36,7 @@ impl Default for Backoff {
 }
 
 impl Backoff {
-    fn after(self, attempts: u32) -> Duration {
+    fn delay_after(self, attempts: u32) -> Duration {
         self.initial.saturating_mul(1 << attempts.saturating_sub(1).min(10)).min(self.max)
     }
 }
@@ -45,7 +45,7 @@ impl Backoff {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum QueueState {
     /// Ready for a decision, at this position in the queue.
-    Active(Position),
+    Active(QueuePosition),
     /// Ready at this time, or earlier if no other pod is ready.
     Backoff(Instant),
     /// Ready at this time, after an error.
@@ -61,7 +61,7 @@ enum QueueState {
 }
 
 /// A pod's position in the queue: higher priority first, then earlier arrival.
-type Position = (Reverse<i32>, u64);
+type QueuePosition = (Reverse<i32>, u64);
 
 struct QueuedPodInfo {
     pod: Arc<PodInfo>,
@@ -88,7 +88,7 @@ type RejectionGroup = (SmolStr, UnschedulablePlugins);
 pub(crate) struct Queue {
     backoff: Backoff,
     entries: HashMap<SmolStr, QueuedPodInfo>,
-    active: BTreeSet<(Position, SmolStr)>,
+    active: BTreeSet<(QueuePosition, SmolStr)>,
     by_deadline: BTreeSet<(Instant, SmolStr)>,
     may_skip_backoff: BTreeSet<(Instant, SmolStr)>,
     unschedulable: HashMap<RejectionGroup, HashSet<SmolStr>>,
@@ -168,7 +168,7 @@ impl Queue {
     }
 
     /// Returns the current attempt to schedule a pod.
-    pub(crate) fn attempt(&self, pod: &PodInfo, started_at: Instant) -> Attempt {
+    pub(crate) fn current_attempt(&self, pod: &PodInfo, started_at: Instant) -> Attempt {
         let entry = self.entries.get(&pod.uid);
         let (queued_at, number) = entry.map_or((started_at, 1), |entry| (entry.queued_at, entry.attempts));
         Attempt { profile: pod.scheduler.clone(), started_at, queued_at, number }
@@ -195,7 +195,7 @@ impl Queue {
         match (all_deleted, saw_event) {
             (true, false) => self.set_state(uid, QueueState::Unschedulable(plugins, now + MAX_UNSCHEDULABLE_DURATION)),
             (true, true) => self.requeue(uid, now),
-            (false, _) => self.retry(uid, now),
+            (false, _) => self.retry_after_error(uid, now),
         }
     }
 
@@ -212,7 +212,7 @@ impl Queue {
     }
 
     /// Retries a pod after a backoff. Used when its binding or preemption has failed.
-    pub(crate) fn retry(&mut self, uid: &str, now: Instant) {
+    pub(crate) fn retry_after_error(&mut self, uid: &str, now: Instant) {
         if let Some(at) = self.start_backoff(uid, now) {
             self.set_state(uid, QueueState::ErrorBackoff(at));
         }
@@ -224,7 +224,7 @@ impl Queue {
         self.arrival_counter += 1;
         let entry = self.entries.get_mut(uid)?;
         entry.arrival = self.arrival_counter;
-        entry.backoff_until = now + self.backoff.after(entry.attempts);
+        entry.backoff_until = now + self.backoff.delay_after(entry.attempts);
         Some(entry.backoff_until)
     }
 
@@ -283,7 +283,7 @@ impl Queue {
     }
 
     /// Returns the earliest time at which a pod's backoff ends or an unschedulable pod is due for a retry.
-    pub(crate) fn next_wake(&self) -> Option<Instant> {
+    pub(crate) fn next_deadline(&self) -> Option<Instant> {
         self.by_deadline.first().map(|(at, _)| *at)
     }
 
@@ -434,7 +434,7 @@ mod tests {
         queue.add_unschedulable("a", rejected_for_resources(&profiles), now);
         queue.add(pod("b", 0), now);
         queue.handle_event(&ClusterEvent::AssignedPodRemoved(&pod("c", 0)), &profiles, now);
-        assert_eq!(queue.next_wake(), Some(now + SECOND));
+        assert_eq!(queue.next_deadline(), Some(now + SECOND));
         assert_eq!(pop(&mut queue, now).as_deref(), Some("b"));
         assert_eq!(pop(&mut queue, now).as_deref(), Some("a"));
     }
@@ -509,12 +509,12 @@ mod tests {
         let (mut queue, now) = (Queue::default(), Instant::now());
         queue.add(pod("a", 0), now);
         pop(&mut queue, now);
-        queue.retry("a", now);
+        queue.retry_after_error("a", now);
         assert_eq!(pop(&mut queue, now), None);
         assert_eq!(pop(&mut queue, now + SECOND).as_deref(), Some("a"));
-        queue.retry("a", now + SECOND);
-        assert_eq!(queue.next_wake(), Some(now + 3 * SECOND));
+        queue.retry_after_error("a", now + SECOND);
+        assert_eq!(queue.next_deadline(), Some(now + 3 * SECOND));
         queue.remove("a");
-        assert_eq!((queue.next_wake(), pop(&mut queue, now + 60 * SECOND)), (None, None));
+        assert_eq!((queue.next_deadline(), pop(&mut queue, now + 60 * SECOND)), (None, None));
     }
 }

@@ -3,7 +3,7 @@
 
 mod random_cluster;
 
-use crate::cycle::{feasible, total_scores};
+use crate::cycle::{feasible_slots, total_scores};
 use crate::pod::PodInfo;
 use crate::profile::{Profile, ProfileSettings};
 use crate::snapshot::Snapshot;
@@ -458,7 +458,7 @@ impl Comparison {
     /// Asserts that both schedulers find the same feasible nodes and scores for a pod. Returns the feasible nodes.
     fn compare(&mut self, pod: &Value) -> Vec<usize> {
         let info: Arc<PodInfo> = testing::pod(pod);
-        let mut feasible_nodes: Vec<usize> = feasible(&info, &self.profile, &mut self.snapshot);
+        let mut feasible_nodes: Vec<usize> = feasible_slots(&info, &self.profile, &mut self.snapshot);
         feasible_nodes.sort_unstable();
         let expected: Vec<usize> = (0..self.reference.nodes.len()).filter(|n| self.reference.fits(pod, *n)).collect();
         assert_eq!(feasible_nodes, expected, "feasible nodes for {pod:#}");

@@ -85,7 +85,7 @@ impl Settings {
         }
         if profiles.is_empty() {
             profiles = Self::default().profiles;
-            profiles.iter_mut().for_each(|p| p.percentage = percentage_of_nodes_to_score(&root, 0));
+            profiles.iter_mut().for_each(|p| p.percentage_of_nodes_to_score = percentage_of_nodes_to_score(&root, 0));
         }
         if out.is_empty() { Ok(Self { profiles, backoff }) } else { Err(InvalidSettings(out)) }
     }
@@ -120,7 +120,7 @@ fn read_profile(field: &Field<'_, '_>, root: &Field<'_, '_>, out: &mut Causes) -
     let name = field.field("schedulerName");
     let mut settings = ProfileSettings::defaults(if name.is_set() { name.text() } else { crate::SCHEDULER_NAME });
     field.field("percentageOfNodesToScore").in_range(0..=100, out);
-    settings.percentage = percentage_of_nodes_to_score(field, percentage_of_nodes_to_score(root, 0));
+    settings.percentage_of_nodes_to_score = percentage_of_nodes_to_score(field, percentage_of_nodes_to_score(root, 0));
     let plugins = field.field("plugins");
     for point in EXTENSION_POINTS {
         check_plugins(&plugins.field(point), out);

@@ -55,8 +55,11 @@ fn arguments_are_passed_to_their_plugins() {
     ]}));
     assert_eq!(settings.args.fit.strategy, ScoringStrategy::RequestedToCapacityRatio(vec![(0, 0), (100, 100)]));
     assert_eq!(settings.args.default_spread_constraints.as_ref().map(|s| s[0].max_skew), Some(2));
-    assert_eq!((settings.preemption.absolute, settings.preemption.percentage), (5, 10));
-    assert_eq!((settings.args.affinity.hard_weight, settings.bind_timeout), (40, Duration::from_secs(3)));
+    assert_eq!(
+        (settings.preemption.min_candidate_nodes_absolute, settings.preemption.min_candidate_nodes_percentage),
+        (5, 10)
+    );
+    assert_eq!((settings.args.affinity.hard_pod_affinity_weight, settings.bind_timeout), (40, Duration::from_secs(3)));
 }
 
 #[test]

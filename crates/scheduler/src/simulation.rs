@@ -1,7 +1,7 @@
 //! Scheduling decisions without IO, on a snapshot that the caller fills. Used by benchmarks and comparisons.
 
-use crate::cycle::{Decision, Nomination, decide};
-use crate::driver::random_below;
+use crate::cycle::{Decision, Nomination, schedule_pod};
+use crate::event_loop::random_below;
 use crate::node::NodeInfo;
 use crate::pod::PodInfo;
 use crate::profile::{Profile, ProfileSettings};
@@ -28,7 +28,7 @@ impl SimulatedPod {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ScheduleResult {
     /// The pod goes to this node.
-    Place(String),
+    Scheduled(String),
     /// The pod goes to this node once this many other pods have been preempted.
     Preempt(String, usize),
     /// No node fits, for these reasons.
@@ -85,7 +85,7 @@ impl Simulation {
         Ok(())
     }
     /// Assigns a pod to a node, and allocates devices for its claims.
-    pub fn place(&mut self, pod: &SimulatedPod, node: &str) {
+    pub fn assign_pod(&mut self, pod: &SimulatedPod, node: &str) {
         let node_info = self.snapshot.slot(node).and_then(|slot| self.snapshot.node(slot));
         if let Some(node_info) = node_info.filter(|_| pod.0.needs_devices()) {
             let plan = self.snapshot.objects.devices.plan(&pod.0, node_info);
@@ -95,14 +95,14 @@ impl Simulation {
         self.snapshot.add_pod(Arc::clone(&pod.0), &SmolStr::new(node), assumed);
     }
     /// Removes a pod from its node.
-    pub fn remove(&mut self, pod: &SimulatedPod) {
+    pub fn remove_pod(&mut self, pod: &SimulatedPod) {
         self.snapshot.remove_pod(&pod.0.uid);
     }
     /// Makes a decision for a pod.
-    pub fn decide(&mut self, pod: &SimulatedPod) -> ScheduleResult {
+    pub fn schedule_pod(&mut self, pod: &SimulatedPod) -> ScheduleResult {
         let random_state = &mut self.random_state;
-        match decide(&pod.0, &self.profile, &mut self.snapshot, &mut |bound| random_below(random_state, bound)) {
-            Decision::Place(node) => ScheduleResult::Place(node.to_string()),
+        match schedule_pod(&pod.0, &self.profile, &mut self.snapshot, &mut |bound| random_below(random_state, bound)) {
+            Decision::Scheduled(node) => ScheduleResult::Scheduled(node.to_string()),
             Decision::Unschedulable(fit_error) => match fit_error.nomination {
                 Nomination::Node(node, victims) => ScheduleResult::Preempt(node.to_string(), victims.len()),
                 Nomination::Keep | Nomination::Clear => ScheduleResult::Unschedulable(fit_error.message),

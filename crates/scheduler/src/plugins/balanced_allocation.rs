@@ -1,7 +1,7 @@
 //! Prefers nodes on which the pod makes the use of resources more even.
 
-use super::allocation::{ResourceWeight, WeightedRequest, weighted_requests};
-use crate::framework::{Normalize, Score, ScoreFn};
+use super::utilization::{ResourceWeight, WeightedRequest, weighted_requests};
+use crate::framework::{Normalization, ScoreFn, ScorePlugin};
 use crate::pod::PodInfo;
 use crate::snapshot::Snapshot;
 
@@ -9,12 +9,12 @@ pub(super) struct BalancedAllocation {
     pub(super) resources: Vec<ResourceWeight>,
 }
 
-impl Score for BalancedAllocation {
+impl ScorePlugin for BalancedAllocation {
     fn name(&self) -> &'static str {
         "NodeResourcesBalancedAllocation"
     }
-    fn normalize(&self) -> Normalize {
-        Normalize::AsIs
+    fn normalization(&self) -> Normalization {
+        Normalization::Identity
     }
     fn pre_score<'a>(&'a self, pod: &'a PodInfo, snapshot: &'a Snapshot, _: &[usize]) -> Option<ScoreFn<'a>> {
         // Skip pods without requests. They do not change the balance, so the same node would win every time.

@@ -2,7 +2,7 @@
 //! remaining claims can be allocated.
 
 use crate::cluster_event::{ClusterEvent, EventKinds};
-use crate::framework::{Filter, PreFilterResult};
+use crate::framework::{FilterPlugin, PreFilterResult};
 use crate::pod::PodInfo;
 use crate::snapshot::Snapshot;
 
@@ -11,11 +11,11 @@ pub(crate) const NAME: &str = "DynamicResources";
 
 pub(super) struct DynamicResources;
 
-impl Filter for DynamicResources {
+impl FilterPlugin for DynamicResources {
     fn name(&self) -> &'static str {
         NAME
     }
-    fn events(&self) -> EventKinds {
+    fn relevant_events(&self) -> EventKinds {
         EventKinds::NODE_ADDED_OR_CHANGED.union(EventKinds::RESOURCE_CLAIM).union(EventKinds::DEVICES)
     }
     fn is_schedulable_after(&self, pod: &PodInfo, event: &ClusterEvent<'_>) -> bool {
@@ -41,7 +41,7 @@ impl Filter for DynamicResources {
         if allocator.needs_no_devices() {
             return PreFilterResult::Skip;
         }
-        PreFilterResult::test(move |slot, _, status| {
+        PreFilterResult::filter(move |slot, _, status| {
             let Some(node) = snapshot.node(slot) else { return };
             let mut allocations = claims.iter().filter_map(|claim| claim.allocation.as_ref());
             if !allocations.all(|allocation| allocation.is_accessible_from(node)) {

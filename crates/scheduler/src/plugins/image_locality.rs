@@ -1,7 +1,7 @@
 //! Prefers nodes that already have the pod's images. An image counts for more the larger it is and the more nodes have
 //! it. The second factor keeps the only node with an image from attracting every pod.
 
-use crate::framework::{Normalize, Score, ScoreFn};
+use crate::framework::{Normalization, ScoreFn, ScorePlugin};
 use crate::pod::PodInfo;
 use crate::snapshot::Snapshot;
 
@@ -12,12 +12,12 @@ const MAX_BYTES_PER_CONTAINER: i64 = 1000 << 20;
 
 pub(super) struct ImageLocality;
 
-impl Score for ImageLocality {
+impl ScorePlugin for ImageLocality {
     fn name(&self) -> &'static str {
         "ImageLocality"
     }
-    fn normalize(&self) -> Normalize {
-        Normalize::AsIs
+    fn normalization(&self) -> Normalization {
+        Normalization::Identity
     }
     fn pre_score<'a>(&'a self, pod: &'a PodInfo, snapshot: &'a Snapshot, _: &[usize]) -> Option<ScoreFn<'a>> {
         let container_count = i64::try_from(pod.template.images.len()).ok().filter(|n| *n > 0)?;

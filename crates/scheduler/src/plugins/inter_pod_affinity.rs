@@ -2,7 +2,7 @@
 
 use crate::cluster_event::{ClusterEvent, EventKinds};
 use crate::existing_terms::{ExistingTerm, TermKind};
-use crate::framework::{Filter, Normalize, PreFilterResult, Score, ScoreFn, WhatIf};
+use crate::framework::{FilterPlugin, Normalization, PreFilterResult, ScoreFn, ScorePlugin, WhatIf};
 use crate::node::NodeInfo;
 use crate::pod::PodInfo;
 use crate::pod::terms::{PodSelector, Term};
@@ -16,14 +16,14 @@ use std::sync::Arc;
 pub(crate) struct AffinityArgs {
     /// The amount added to the score if an existing pod has required affinity to the incoming pod
     /// (`hardPodAffinityWeight`).
-    pub(crate) hard_weight: i64,
+    pub(crate) hard_pod_affinity_weight: i64,
     /// If true, the terms of existing pods affect the score only if the incoming pod has preferred terms of its own.
     pub(crate) ignore_existing_preferred: bool,
 }
 
 impl Default for AffinityArgs {
     fn default() -> Self {
-        Self { hard_weight: 1, ignore_existing_preferred: false }
+        Self { hard_pod_affinity_weight: 1, ignore_existing_preferred: false }
     }
 }
 
@@ -79,11 +79,11 @@ fn anti_affinity_count(pod: &PodInfo, existing: &ExistingTerm) -> i64 {
         .unwrap_or(i64::MAX)
 }
 
-impl Filter for InterPodAffinity {
+impl FilterPlugin for InterPodAffinity {
     fn name(&self) -> &'static str {
         "InterPodAffinity"
     }
-    fn events(&self) -> EventKinds {
+    fn relevant_events(&self) -> EventKinds {
         let pod_events = EventKinds::ASSIGNED_POD_ADDED
             .union(EventKinds::ASSIGNED_POD_CHANGED)
             .union(EventKinds::ASSIGNED_POD_REMOVED);
@@ -132,7 +132,7 @@ impl Filter for InterPodAffinity {
             return PreFilterResult::Skip;
         }
         let matches_self = snapshot.matches(&combined_selector, pod);
-        PreFilterResult::test(move |slot, what_if, status| {
+        PreFilterResult::filter(move |slot, what_if, status| {
             if !affinity_counts.is_empty()
                 && !satisfies_affinity(slot, what_if, &combined_selector, &affinity_counts, matches_self, snapshot)
             {
@@ -178,12 +178,12 @@ enum ScoreSource<'a> {
     Existing(&'a ExistingTerm, i64),
 }
 
-impl Score for InterPodAffinity {
+impl ScorePlugin for InterPodAffinity {
     fn name(&self) -> &'static str {
         "InterPodAffinity"
     }
-    fn normalize(&self) -> Normalize {
-        Normalize::MinMax
+    fn normalization(&self) -> Normalization {
+        Normalization::MinMax
     }
     fn pre_score<'a>(&'a self, pod: &'a PodInfo, snapshot: &'a Snapshot, _: &[usize]) -> Option<ScoreFn<'a>> {
         let affinity = &pod.template.affinity;
@@ -200,7 +200,7 @@ impl Score for InterPodAffinity {
         let existing_sources = snapshot.existing_terms_for(pod).filter_map(|existing| {
             let factor = match existing.kind {
                 TermKind::RequiredAntiAffinity => return None,
-                TermKind::RequiredAffinity => self.args.hard_weight,
+                TermKind::RequiredAffinity => self.args.hard_pod_affinity_weight,
                 TermKind::Preferred => 1,
             };
             Some((snapshot.topology(&existing.term.topology_key)?, ScoreSource::Existing(existing, factor)))

@@ -1,7 +1,6 @@
 //! The scheduler's plugins. Each has its own file and an entry in `PLUGINS`. Filters run in the order of that table;
 //! the first filter that rejects a node provides the reasons that are reported.
 
-mod allocation;
 mod balanced_allocation;
 pub(crate) mod dynamic_resources;
 mod image_locality;
@@ -14,17 +13,18 @@ mod node_unschedulable;
 mod resources_fit;
 mod taint_toleration;
 mod topology_spread;
+mod utilization;
 mod volume_binding;
 mod volume_limits;
 mod volume_restrictions;
 mod volume_zone;
 
-pub(crate) use allocation::ResourceWeight;
 pub(crate) use inter_pod_affinity::AffinityArgs;
 pub(crate) use resources_fit::{FitArgs, ScoringStrategy};
 pub(crate) use topology_spread::default_topology_keys;
+pub(crate) use utilization::ResourceWeight;
 
-use crate::framework::{Filter, Score};
+use crate::framework::{FilterPlugin, ScorePlugin};
 use crate::pod::spec::TopologySpreadConstraint;
 use k8s_openapi::api::core::v1::NodeAffinity;
 
@@ -54,8 +54,8 @@ impl Default for PluginArgs {
 #[cfg(test)]
 mod tests;
 
-type MakeFilter = fn(&PluginArgs) -> Box<dyn Filter>;
-type MakeScore = fn(&PluginArgs) -> Box<dyn Score>;
+type MakeFilter = fn(&PluginArgs) -> Box<dyn FilterPlugin>;
+type MakeScore = fn(&PluginArgs) -> Box<dyn ScorePlugin>;
 
 /// One plugin.
 pub(crate) struct Plugin {

@@ -1,7 +1,7 @@
 //! Filters and scores nodes by a pod's nodeSelector and its required and preferred node affinity.
 
 use crate::cluster_event::{ClusterEvent, EventKinds};
-use crate::framework::{Filter, FilterFn, Normalize, PreFilterResult, Score, ScoreFn};
+use crate::framework::{FilterFn, FilterPlugin, Normalization, PreFilterResult, ScoreFn, ScorePlugin};
 use crate::node::NodeInfo;
 use crate::node_selector::{any_term_matches, term_matches};
 use crate::pod::PodInfo;
@@ -30,11 +30,11 @@ impl NodeAffinityPlugin {
     }
 }
 
-impl Filter for NodeAffinityPlugin {
+impl FilterPlugin for NodeAffinityPlugin {
     fn name(&self) -> &'static str {
         "NodeAffinity"
     }
-    fn events(&self) -> EventKinds {
+    fn relevant_events(&self) -> EventKinds {
         EventKinds::NODE_ADDED_OR_CHANGED
     }
     fn is_schedulable_after(&self, pod: &PodInfo, event: &ClusterEvent<'_>) -> bool {
@@ -58,18 +58,18 @@ impl Filter for NodeAffinityPlugin {
         });
         match pod.template.required_node_affinity.as_ref().and_then(|affinity| affinity.eligible_node_names()) {
             Some(names) if names.is_empty() => PreFilterResult::Reject("pod affinity terms conflict".into()),
-            Some(names) => PreFilterResult::Narrow(names, filter),
-            None => PreFilterResult::Test(filter),
+            Some(names) => PreFilterResult::FilterSubset(names, filter),
+            None => PreFilterResult::Filter(filter),
         }
     }
 }
 
-impl Score for NodeAffinityPlugin {
+impl ScorePlugin for NodeAffinityPlugin {
     fn name(&self) -> &'static str {
         "NodeAffinity"
     }
-    fn normalize(&self) -> Normalize {
-        Normalize::HighestBest
+    fn normalization(&self) -> Normalization {
+        Normalization::HigherIsBetter
     }
     fn pre_score<'a>(&'a self, pod: &'a PodInfo, snapshot: &'a Snapshot, _: &[usize]) -> Option<ScoreFn<'a>> {
         let preferred_terms = || pod.template.preferred_node_affinity.iter().chain(&self.added_preferred);

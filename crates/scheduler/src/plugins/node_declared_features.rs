@@ -1,7 +1,7 @@
 //! A node must have declared the features that a pod needs.
 
 use crate::cluster_event::{ClusterEvent, EventKinds};
-use crate::framework::{Filter, PreFilterResult};
+use crate::framework::{FilterPlugin, PreFilterResult};
 use crate::node::NodeInfo;
 use crate::pod::PodInfo;
 use crate::snapshot::Snapshot;
@@ -15,11 +15,11 @@ fn has_features(node: &NodeInfo, pod: &PodInfo) -> bool {
         || pod.template.required_features.iter().all(|needed| declared_features.iter().any(|name| name == needed))
 }
 
-impl Filter for NodeDeclaredFeatures {
+impl FilterPlugin for NodeDeclaredFeatures {
     fn name(&self) -> &'static str {
         "NodeDeclaredFeatures"
     }
-    fn events(&self) -> EventKinds {
+    fn relevant_events(&self) -> EventKinds {
         EventKinds::NODE_ADDED_OR_CHANGED
     }
     fn is_schedulable_after(&self, pod: &PodInfo, event: &ClusterEvent<'_>) -> bool {
@@ -30,7 +30,7 @@ impl Filter for NodeDeclaredFeatures {
         if pod.template.required_features.is_empty() {
             return PreFilterResult::Skip;
         }
-        PreFilterResult::test(move |slot, _, status| {
+        PreFilterResult::filter(move |slot, _, status| {
             if !snapshot.node(slot).is_some_and(|node| has_features(node, pod)) {
                 status.reject_unresolvable("node(s) didn't match Pod's required features");
             }

@@ -1,17 +1,17 @@
 //! A pod with `spec.nodeName` fits only on that node.
 
 use crate::cluster_event::{ClusterEvent, EventKinds};
-use crate::framework::{Filter, PreFilterResult};
+use crate::framework::{FilterPlugin, PreFilterResult};
 use crate::pod::PodInfo;
 use crate::snapshot::Snapshot;
 
 pub(super) struct NodeName;
 
-impl Filter for NodeName {
+impl FilterPlugin for NodeName {
     fn name(&self) -> &'static str {
         "NodeName"
     }
-    fn events(&self) -> EventKinds {
+    fn relevant_events(&self) -> EventKinds {
         EventKinds::NODE_ADDED
     }
     fn is_schedulable_after(&self, pod: &PodInfo, event: &ClusterEvent<'_>) -> bool {
@@ -21,7 +21,7 @@ impl Filter for NodeName {
         if pod.node.is_empty() {
             return PreFilterResult::Skip;
         }
-        PreFilterResult::test(move |slot, _, status| {
+        PreFilterResult::filter(move |slot, _, status| {
             if snapshot.node(slot).is_none_or(|n| n.name != pod.node) {
                 status.reject_unresolvable("node(s) didn't match the requested node name");
             }

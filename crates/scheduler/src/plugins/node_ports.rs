@@ -1,7 +1,7 @@
 //! Only one pod per node can use a given host port.
 
 use crate::cluster_event::{ClusterEvent, EventKinds};
-use crate::framework::{Filter, PreFilterResult};
+use crate::framework::{FilterPlugin, PreFilterResult};
 use crate::pod::PodInfo;
 use crate::snapshot::Snapshot;
 
@@ -11,11 +11,11 @@ fn have_colliding_ports(a: &PodInfo, b: &PodInfo) -> bool {
     a.template.ports.iter().any(|p| b.template.ports.iter().any(|q| p.collides(q)))
 }
 
-impl Filter for NodePorts {
+impl FilterPlugin for NodePorts {
     fn name(&self) -> &'static str {
         "NodePorts"
     }
-    fn events(&self) -> EventKinds {
+    fn relevant_events(&self) -> EventKinds {
         EventKinds::NODE_ADDED.union(EventKinds::ASSIGNED_POD_REMOVED)
     }
     fn is_schedulable_after(&self, pod: &PodInfo, event: &ClusterEvent<'_>) -> bool {
@@ -28,7 +28,7 @@ impl Filter for NodePorts {
         if pod.template.ports.is_empty() {
             return PreFilterResult::Skip;
         }
-        PreFilterResult::test(move |slot, what_if, status| {
+        PreFilterResult::filter(move |slot, what_if, status| {
             let has_collision =
                 snapshot.pods(slot).iter().any(|p| have_colliding_ports(pod, p) && !what_if.is_removed(p));
             if has_collision || what_if.added().iter().any(|p| have_colliding_ports(pod, p)) {

@@ -1,7 +1,7 @@
 //! Unschedulable nodes accept only pods that tolerate the corresponding taint.
 
 use crate::cluster_event::{ClusterEvent, EventKinds};
-use crate::framework::{Filter, PreFilterResult};
+use crate::framework::{FilterPlugin, PreFilterResult};
 use crate::pod::PodInfo;
 use crate::snapshot::Snapshot;
 use k8s_openapi::api::core::v1::Taint;
@@ -9,11 +9,11 @@ use kybern_api::placement::tolerates;
 
 pub(super) struct NodeUnschedulable;
 
-impl Filter for NodeUnschedulable {
+impl FilterPlugin for NodeUnschedulable {
     fn name(&self) -> &'static str {
         "NodeUnschedulable"
     }
-    fn events(&self) -> EventKinds {
+    fn relevant_events(&self) -> EventKinds {
         EventKinds::NODE_ADDED_OR_CHANGED
     }
     fn is_schedulable_after(&self, _: &PodInfo, event: &ClusterEvent<'_>) -> bool {
@@ -25,7 +25,7 @@ impl Filter for NodeUnschedulable {
         if snapshot.flag_counts().unschedulable == 0 || pod.template.tolerations.iter().any(|t| tolerates(t, &taint)) {
             return PreFilterResult::Skip;
         }
-        PreFilterResult::test(move |slot, _, status| {
+        PreFilterResult::filter(move |slot, _, status| {
             if snapshot.flags(slot).unschedulable {
                 status.reject_unresolvable("node(s) were unschedulable");
             }

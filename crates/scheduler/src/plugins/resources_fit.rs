@@ -1,9 +1,9 @@
 //! The pod's requests must fit into the node's free resources. Nodes are scored by their utilization, according to a
 //! configurable strategy.
 
-use super::allocation::{ResourceWeight, weighted_requests};
+use super::utilization::{ResourceWeight, weighted_requests};
 use crate::cluster_event::{ClusterEvent, EventKinds};
-use crate::framework::{Filter, Normalize, PreFilterResult, Reason, Score, ScoreFn};
+use crate::framework::{FilterPlugin, Normalization, PreFilterResult, Reason, ScoreFn, ScorePlugin};
 use crate::node::NodeInfo;
 use crate::pod::PodInfo;
 use crate::pod::requests::{Amounts, PODS};
@@ -53,7 +53,7 @@ impl ResourcesFit {
         let group = resource.split_once('/').map(|(group, _)| group);
         let is_ignored = self.args.ignored_resources.contains(resource)
             || group.is_some_and(|g| self.args.ignored_groups.iter().any(|i| i == g));
-        !(is_ignored && super::allocation::is_extended(resource))
+        !(is_ignored && super::utilization::is_scalar_resource(resource))
     }
 }
 
@@ -68,11 +68,11 @@ struct ResourceRequest<'a> {
     is_claimable: bool,
 }
 
-impl Filter for ResourcesFit {
+impl FilterPlugin for ResourcesFit {
     fn name(&self) -> &'static str {
         "NodeResourcesFit"
     }
-    fn events(&self) -> EventKinds {
+    fn relevant_events(&self) -> EventKinds {
         let pod_events = EventKinds::ASSIGNED_POD_REMOVED.union(EventKinds::ASSIGNED_POD_CHANGED);
         EventKinds::NODE_ADDED_OR_CHANGED.union(pod_events).union(EventKinds::DEVICES)
     }
@@ -109,7 +109,7 @@ impl Filter for ResourcesFit {
         };
         let requests: Vec<ResourceRequest<'a>> =
             pod.template.requests.iter().filter(|(name, _)| self.is_checked(name)).map(request).collect();
-        PreFilterResult::test(move |slot, what_if, status| {
+        PreFilterResult::filter(move |slot, what_if, status| {
             for request in &requests {
                 let (allocatable, used) = request.column.map_or((0, 0), |c| (c.allocatable[slot], c.used(slot)));
                 if request.is_claimable && allocatable == 0 {
@@ -130,12 +130,12 @@ impl Filter for ResourcesFit {
     }
 }
 
-impl Score for ResourcesFit {
+impl ScorePlugin for ResourcesFit {
     fn name(&self) -> &'static str {
         "NodeResourcesFit"
     }
-    fn normalize(&self) -> Normalize {
-        Normalize::AsIs
+    fn normalization(&self) -> Normalization {
+        Normalization::Identity
     }
     fn pre_score<'a>(&'a self, pod: &'a PodInfo, snapshot: &'a Snapshot, _: &[usize]) -> Option<ScoreFn<'a>> {
         let use_defaults = true;

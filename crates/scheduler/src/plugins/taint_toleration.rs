@@ -1,7 +1,7 @@
 //! Taints exclude pods that do not tolerate them. The effect PreferNoSchedule only lowers the score.
 
 use crate::cluster_event::{ClusterEvent, EventKinds};
-use crate::framework::{Filter, Normalize, PreFilterResult, Score, ScoreFn};
+use crate::framework::{FilterPlugin, Normalization, PreFilterResult, ScoreFn, ScorePlugin};
 use crate::node::NodeInfo;
 use crate::pod::PodInfo;
 use crate::snapshot::Snapshot;
@@ -19,11 +19,11 @@ pub(super) fn tolerates_node(tolerations: &[Toleration], node: &NodeInfo) -> boo
     node.no_schedule_taints().all(|t| is_tolerated(tolerations, t))
 }
 
-impl Filter for TaintToleration {
+impl FilterPlugin for TaintToleration {
     fn name(&self) -> &'static str {
         "TaintToleration"
     }
-    fn events(&self) -> EventKinds {
+    fn relevant_events(&self) -> EventKinds {
         EventKinds::NODE_ADDED_OR_CHANGED
     }
     fn is_schedulable_after(&self, pod: &PodInfo, event: &ClusterEvent<'_>) -> bool {
@@ -34,7 +34,7 @@ impl Filter for TaintToleration {
         if snapshot.flag_counts().no_schedule == 0 {
             return PreFilterResult::Skip;
         }
-        PreFilterResult::test(move |slot, _, status| {
+        PreFilterResult::filter(move |slot, _, status| {
             if snapshot.flags(slot).no_schedule
                 && !snapshot.node(slot).is_some_and(|n| tolerates_node(&pod.template.tolerations, n))
             {
@@ -44,12 +44,12 @@ impl Filter for TaintToleration {
     }
 }
 
-impl Score for TaintToleration {
+impl ScorePlugin for TaintToleration {
     fn name(&self) -> &'static str {
         "TaintToleration"
     }
-    fn normalize(&self) -> Normalize {
-        Normalize::LowestBest
+    fn normalization(&self) -> Normalization {
+        Normalization::LowerIsBetter
     }
     fn pre_score<'a>(&'a self, pod: &'a PodInfo, snapshot: &'a Snapshot, _: &[usize]) -> Option<ScoreFn<'a>> {
         if snapshot.flag_counts().prefer_no_schedule == 0 {

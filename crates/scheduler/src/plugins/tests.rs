@@ -47,7 +47,7 @@ fn pod(name: &str, spec: Value) -> Arc<PodInfo> {
 fn requeues(filter: &str, pod: &PodInfo, event: &ClusterEvent<'_>) -> bool {
     let plugin = PLUGINS.iter().find(|p| p.name == filter).expect("a plugin");
     let filter = plugin.filter.expect("a filter")(&PluginArgs::default());
-    filter.events().intersects(event.kind()) && filter.is_schedulable_after(pod, event)
+    filter.relevant_events().intersects(event.kind()) && filter.is_schedulable_after(pod, event)
 }
 
 #[test]

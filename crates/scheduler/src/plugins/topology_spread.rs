@@ -3,7 +3,7 @@
 
 use super::taint_toleration::tolerates_node;
 use crate::cluster_event::{ClusterEvent, EventKinds};
-use crate::framework::{Filter, Normalize, PreFilterResult, Score, ScoreFn, UNSCORED};
+use crate::framework::{FilterPlugin, Normalization, PreFilterResult, ScoreFn, ScorePlugin, UNSCORED};
 use crate::node::NodeInfo;
 use crate::pod::PodInfo;
 use crate::pod::spec::TopologySpreadConstraint;
@@ -113,11 +113,11 @@ impl HardConstraint<'_> {
     }
 }
 
-impl Filter for TopologySpread {
+impl FilterPlugin for TopologySpread {
     fn name(&self) -> &'static str {
         "PodTopologySpread"
     }
-    fn events(&self) -> EventKinds {
+    fn relevant_events(&self) -> EventKinds {
         let pod_events = EventKinds::ASSIGNED_POD_ADDED
             .union(EventKinds::ASSIGNED_POD_CHANGED)
             .union(EventKinds::ASSIGNED_POD_REMOVED);
@@ -163,7 +163,7 @@ impl Filter for TopologySpread {
         if hard_constraints.is_empty() {
             return PreFilterResult::Skip;
         }
-        PreFilterResult::test(move |slot, what_if, status| {
+        PreFilterResult::filter(move |slot, what_if, status| {
             for hard_constraint in &hard_constraints {
                 let domain = hard_constraint.topology.domain_of(slot);
                 if domain == NO_DOMAIN {
@@ -198,12 +198,12 @@ enum PodCounts {
     Domains(Arc<DomainCounts>),
 }
 
-impl Score for TopologySpread {
+impl ScorePlugin for TopologySpread {
     fn name(&self) -> &'static str {
         "PodTopologySpread"
     }
-    fn normalize(&self) -> Normalize {
-        Normalize::LowestBestRelative
+    fn normalization(&self) -> Normalization {
+        Normalization::LowerIsBetterRelative
     }
     #[expect(clippy::cast_possible_truncation, clippy::cast_precision_loss, reason = "pod counts for a score")]
     fn pre_score<'a>(&'a self, pod: &'a PodInfo, snapshot: &'a Snapshot, candidates: &[usize]) -> Option<ScoreFn<'a>> {

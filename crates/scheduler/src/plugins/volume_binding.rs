@@ -2,17 +2,17 @@
 //! it must be possible to provision one.
 
 use crate::cluster_event::{ClusterEvent, EventKinds};
-use crate::framework::{Filter, PreFilterResult};
+use crate::framework::{FilterPlugin, PreFilterResult};
 use crate::pod::PodInfo;
 use crate::snapshot::Snapshot;
 
 pub(super) struct VolumeBinding;
 
-impl Filter for VolumeBinding {
+impl FilterPlugin for VolumeBinding {
     fn name(&self) -> &'static str {
         "VolumeBinding"
     }
-    fn events(&self) -> EventKinds {
+    fn relevant_events(&self) -> EventKinds {
         EventKinds::NODE_ADDED_OR_CHANGED
             .union(EventKinds::VOLUME_CLAIM)
             .union(EventKinds::VOLUME)
@@ -34,7 +34,7 @@ impl Filter for VolumeBinding {
             Ok(claims) => claims,
             Err(reason) => return PreFilterResult::Reject(reason),
         };
-        PreFilterResult::test(move |slot, _, status| {
+        PreFilterResult::filter(move |slot, _, status| {
             let Some(node) = snapshot.node(slot) else { return };
             if let Err(reasons) = storage.plan(&claims, node) {
                 reasons.into_iter().for_each(|r| status.reject_unresolvable(r));

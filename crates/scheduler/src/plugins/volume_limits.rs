@@ -1,7 +1,7 @@
 //! For each CSI driver, only a limited number of volumes can be attached to a node.
 
 use crate::cluster_event::{ClusterEvent, EventKinds};
-use crate::framework::{Filter, PreFilterResult};
+use crate::framework::{FilterPlugin, PreFilterResult};
 use crate::pod::PodInfo;
 use crate::snapshot::Snapshot;
 use kybern_api::csi_migration::migrated_driver;
@@ -30,11 +30,11 @@ fn csi_volumes(pod: &PodInfo, snapshot: &Snapshot) -> Vec<(SmolStr, SmolStr)> {
     pod.claims.iter().filter_map(volume).collect()
 }
 
-impl Filter for VolumeLimits {
+impl FilterPlugin for VolumeLimits {
     fn name(&self) -> &'static str {
         "NodeVolumeLimits"
     }
-    fn events(&self) -> EventKinds {
+    fn relevant_events(&self) -> EventKinds {
         let volume_events = EventKinds::VOLUME_CLAIM.union(EventKinds::VOLUME);
         EventKinds::CSI_NODE.union(EventKinds::NODE_ADDED).union(EventKinds::ASSIGNED_POD_REMOVED).union(volume_events)
     }
@@ -52,7 +52,7 @@ impl Filter for VolumeLimits {
             return PreFilterResult::Skip;
         }
         let drivers: HashSet<SmolStr> = new_volumes.iter().map(|(driver, _)| driver.clone()).collect();
-        PreFilterResult::test(move |slot, what_if, status| {
+        PreFilterResult::filter(move |slot, what_if, status| {
             let Some(node) = snapshot.node(slot) else { return };
             let Some(node_limits) = limits.get(&node.name) else { return };
             let remaining_pods = snapshot.pods(slot).iter().map(AsRef::as_ref).filter(|p| !what_if.is_removed(p));

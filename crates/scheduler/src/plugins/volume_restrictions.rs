@@ -2,7 +2,7 @@
 //! inline disks.
 
 use crate::cluster_event::{ClusterEvent, EventKinds};
-use crate::framework::{Filter, PreFilterResult};
+use crate::framework::{FilterPlugin, PreFilterResult};
 use crate::pod::{ClaimRef, Disk, PodInfo};
 use crate::snapshot::Snapshot;
 use crate::volume::claim_not_found_message;
@@ -31,11 +31,11 @@ fn have_colliding_disks(a: &PodInfo, b: &PodInfo) -> bool {
     a.template.disks.iter().any(|d| b.template.disks.iter().any(|e| disks_collide(d, e)))
 }
 
-impl Filter for VolumeRestrictions {
+impl FilterPlugin for VolumeRestrictions {
     fn name(&self) -> &'static str {
         "VolumeRestrictions"
     }
-    fn events(&self) -> EventKinds {
+    fn relevant_events(&self) -> EventKinds {
         EventKinds::NODE_ADDED.union(EventKinds::ASSIGNED_POD_REMOVED).union(EventKinds::VOLUME_CLAIM)
     }
     fn is_schedulable_after(&self, pod: &PodInfo, event: &ClusterEvent<'_>) -> bool {
@@ -62,7 +62,7 @@ impl Filter for VolumeRestrictions {
         if pod.template.disks.is_empty() && exclusive_claims.is_empty() {
             return PreFilterResult::Skip;
         }
-        PreFilterResult::test(move |slot, what_if, status| {
+        PreFilterResult::filter(move |slot, what_if, status| {
             let has_collision =
                 snapshot.pods(slot).iter().any(|p| have_colliding_disks(pod, p) && !what_if.is_removed(p));
             if has_collision || what_if.added().iter().any(|p| have_colliding_disks(pod, p)) {

@@ -1,7 +1,7 @@
 //! A volume with a zone or region label can only be used in that zone or region.
 
 use crate::cluster_event::{ClusterEvent, EventKinds};
-use crate::framework::{Filter, PreFilterResult};
+use crate::framework::{FilterPlugin, PreFilterResult};
 use crate::node::NodeInfo;
 use crate::pod::PodInfo;
 use crate::snapshot::Snapshot;
@@ -65,11 +65,11 @@ fn volume_topologies<'a>(pod: &PodInfo, snapshot: &'a Snapshot) -> Result<Vec<Vo
     Ok(topologies)
 }
 
-impl Filter for VolumeZone {
+impl FilterPlugin for VolumeZone {
     fn name(&self) -> &'static str {
         "VolumeZone"
     }
-    fn events(&self) -> EventKinds {
+    fn relevant_events(&self) -> EventKinds {
         EventKinds::NODE_ADDED_OR_CHANGED
             .union(EventKinds::VOLUME_CLAIM)
             .union(EventKinds::VOLUME)
@@ -88,7 +88,7 @@ impl Filter for VolumeZone {
             Ok(topologies) => topologies,
             Err(reason) => return PreFilterResult::Reject(reason),
         };
-        PreFilterResult::test(move |slot, _, status| {
+        PreFilterResult::filter(move |slot, _, status| {
             let Some(node) = snapshot.node(slot) else { return };
             // In a single-zone cluster, nodes do not need topology labels.
             let has_topology_labels = TOPOLOGY_LABELS.iter().any(|(label, _)| node.label(label).is_some());

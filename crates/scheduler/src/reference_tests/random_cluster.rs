@@ -1,7 +1,7 @@
 //! Generates random nodes and pods as JSON.
 
 use super::{HOST, ZONE};
-use crate::driver::random_below;
+use crate::event_loop::random_below;
 use kybern_json::{Value, json};
 
 /// A generator of random nodes and pods. The field is the state of its random number generator.

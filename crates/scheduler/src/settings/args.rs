@@ -20,12 +20,12 @@ pub(super) fn read(config: &Field<'_, '_>, settings: &mut ProfileSettings, out: 
             name.duplicate(out);
         }
         seen_names.push(name.text());
-        let Some(shape) = schema::arguments(name.text()) else {
+        let Some(args_type) = schema::plugin_args_type(name.text()) else {
             name.invalid("the plugin takes no arguments", out);
             continue;
         };
         let args = item.field("args");
-        schema::check(&args, &shape, out);
+        schema::check(&args, &args_type, out);
         let kind = format!("{}Args", name.text());
         args.field("kind").optional_one_of(&[&kind], out);
         args.field("apiVersion").optional_one_of(&[super::API_VERSION], out);
@@ -47,7 +47,7 @@ fn read_args(plugin: &str, args: &Field<'_, '_>, settings: &mut ProfileSettings,
             let weight = args.field("hardPodAffinityWeight");
             weight.in_range(0..=100, out);
             settings.args.affinity = AffinityArgs {
-                hard_weight: weight.int().unwrap_or(1),
+                hard_pod_affinity_weight: weight.int().unwrap_or(1),
                 ignore_existing_preferred: args.field("ignorePreferredTermsOfExistingPods").flag(),
             };
         }
@@ -74,9 +74,12 @@ fn read_args(plugin: &str, args: &Field<'_, '_>, settings: &mut ProfileSettings,
             absolute.not_negative(out);
             let defaults = settings.preemption;
             let int_or = |f: &Field<'_, '_>, default| f.int().and_then(|n| n.try_into().ok()).unwrap_or(default);
-            settings.preemption.percentage = int_or(&percentage, defaults.percentage);
-            settings.preemption.absolute = int_or(&absolute, defaults.absolute);
-            if settings.preemption.percentage == 0 && settings.preemption.absolute == 0 {
+            settings.preemption.min_candidate_nodes_percentage =
+                int_or(&percentage, defaults.min_candidate_nodes_percentage);
+            settings.preemption.min_candidate_nodes_absolute = int_or(&absolute, defaults.min_candidate_nodes_absolute);
+            if settings.preemption.min_candidate_nodes_percentage == 0
+                && settings.preemption.min_candidate_nodes_absolute == 0
+            {
                 absolute.invalid("cannot be 0 together with minCandidateNodesPercentage", out);
             }
         }

@@ -5,28 +5,28 @@ use kybern_api::validate::Field;
 use kybern_json::Value;
 
 /// The type of a field.
-pub(super) enum Shape {
+pub(super) enum FieldType {
     Str,
     Integer,
     Bool,
     /// A list of objects with these fields.
-    List(&'static [(&'static str, Shape)]),
+    List(&'static [(&'static str, FieldType)]),
     /// A list of strings.
     StrList,
     /// An object with these fields.
-    Object(&'static [(&'static str, Shape)]),
+    Object(&'static [(&'static str, FieldType)]),
     /// Validated elsewhere.
     Any,
 }
 
-use Shape::{Any, Bool, Integer, List, Object, Str, StrList};
+use FieldType::{Any, Bool, Integer, List, Object, Str, StrList};
 
-const PLUGIN_SET: Shape = Object(&[
+const PLUGIN_SET: FieldType = Object(&[
     ("enabled", List(&[("name", Str), ("weight", Integer)])),
     ("disabled", List(&[("name", Str), ("weight", Integer)])),
 ]);
 
-const LEADER_ELECTION: &[(&str, Shape)] = &[
+const LEADER_ELECTION: &[(&str, FieldType)] = &[
     ("leaderElect", Bool),
     ("leaseDuration", Str),
     ("renewDeadline", Str),
@@ -36,10 +36,10 @@ const LEADER_ELECTION: &[(&str, Shape)] = &[
     ("resourceNamespace", Str),
 ];
 
-const CLIENT_CONNECTION: &[(&str, Shape)] =
+const CLIENT_CONNECTION: &[(&str, FieldType)] =
     &[("kubeconfig", Str), ("acceptContentTypes", Str), ("contentType", Str), ("qps", Any), ("burst", Integer)];
 
-const PROFILE: &[(&str, Shape)] = &[
+const PROFILE: &[(&str, FieldType)] = &[
     ("schedulerName", Str),
     ("percentageOfNodesToScore", Integer),
     (
@@ -65,7 +65,7 @@ const PROFILE: &[(&str, Shape)] = &[
 
 /// The whole configuration. The fields for leader election, the client connection and parallelism are validated, but
 /// have no effect.
-pub(super) const CONFIGURATION: Shape = Object(&[
+pub(super) const CONFIGURATION: FieldType = Object(&[
     ("apiVersion", Str),
     ("kind", Str),
     ("parallelism", Integer),
@@ -81,10 +81,10 @@ pub(super) const CONFIGURATION: Shape = Object(&[
     ("delayCacheUntilActive", Bool),
 ]);
 
-const RESOURCES: Shape = List(&[("name", Str), ("weight", Integer)]);
+const RESOURCES: FieldType = List(&[("name", Str), ("weight", Integer)]);
 
 /// Returns the shape of a plugin's arguments, or `None` if the plugin takes no arguments.
-pub(super) fn arguments(plugin: &str) -> Option<Shape> {
+pub(super) fn plugin_args_type(plugin: &str) -> Option<FieldType> {
     Some(match plugin {
         "NodeResourcesFit" => Object(&[
             ("apiVersion", Str),
@@ -128,11 +128,11 @@ pub(super) fn arguments(plugin: &str) -> Option<Shape> {
 }
 
 /// Reports unknown fields and values of the wrong type.
-pub(super) fn check(field: &Field<'_, '_>, shape: &Shape, out: &mut Causes) {
+pub(super) fn check(field: &Field<'_, '_>, field_type: &FieldType, out: &mut Causes) {
     if !field.is_present() {
         return;
     }
-    let (has_type, message) = match (shape, field.value) {
+    let (has_type, message) = match (field_type, field.value) {
         (Any, _) => return,
         (Str, v) => (v.is_string(), "must be a string"),
         (Integer, v) => (v.is_i64() || v.is_u64(), "must be an integer"),
@@ -143,7 +143,7 @@ pub(super) fn check(field: &Field<'_, '_>, shape: &Shape, out: &mut Causes) {
     if !has_type {
         return field.invalid(message, out);
     }
-    match shape {
+    match field_type {
         Object(fields) => check_fields(field, fields, out),
         List(fields) => {
             for item in field.items() {
@@ -159,12 +159,12 @@ pub(super) fn check(field: &Field<'_, '_>, shape: &Shape, out: &mut Causes) {
     }
 }
 
-fn check_fields(field: &Field<'_, '_>, fields: &[(&str, Shape)], out: &mut Causes) {
+fn check_fields(field: &Field<'_, '_>, fields: &[(&str, FieldType)], out: &mut Causes) {
     let Value::Object(object) = field.value else { return };
     for name in object.keys().filter(|n| !fields.iter().any(|(f, _)| f == n)) {
         field.field(name).forbidden("unknown field", out);
     }
-    for (name, shape) in fields {
-        check(&field.field(name), shape, out);
+    for (name, field_type) in fields {
+        check(&field.field(name), field_type, out);
     }
 }

@@ -4,7 +4,7 @@
 use crate::bind::Binder;
 use crate::cluster_event::ClusterEvent;
 use crate::cluster_objects::WatchedKind;
-use crate::cycle::{Decision, FitError, Nomination, decide};
+use crate::cycle::{Decision, FitError, Nomination, schedule_pod};
 use crate::devices::ClaimPlan;
 use crate::metrics::{Attempt, SchedulerMetrics};
 use crate::node::NodeInfo;
@@ -56,7 +56,7 @@ struct BindPlan {
 pub(crate) struct DeltaReceivers {
     pub(crate) nodes: mpsc::UnboundedReceiver<Delta>,
     pub(crate) pods: mpsc::UnboundedReceiver<Delta>,
-    pub(crate) others: mpsc::UnboundedReceiver<(WatchedKind, Delta)>,
+    pub(crate) other_objects: mpsc::UnboundedReceiver<(WatchedKind, Delta)>,
 }
 
 /// The scheduler's state.
@@ -100,7 +100,7 @@ impl Scheduler {
     pub(crate) async fn run(mut self, mut receivers: DeltaReceivers) {
         loop {
             // Process all pending events before the next decision.
-            while let Ok((kind, delta)) = receivers.others.try_recv() {
+            while let Ok((kind, delta)) = receivers.other_objects.try_recv() {
                 self.handle_other_object(kind, &delta);
             }
             while let Ok(delta) = receivers.nodes.try_recv() {
@@ -116,9 +116,9 @@ impl Scheduler {
                 tokio::task::yield_now().await;
                 continue;
             }
-            let wake_at = self.queue.next_wake();
+            let wake_at = self.queue.next_deadline();
             tokio::select! {
-                Some((kind, delta)) = receivers.others.recv() => self.handle_other_object(kind, &delta),
+                Some((kind, delta)) = receivers.other_objects.recv() => self.handle_other_object(kind, &delta),
                 Some(delta) = receivers.nodes.recv() => self.handle_node(&delta),
                 Some(delta) = receivers.pods.recv() => self.handle_pod(&delta),
                 Some(join_result) = self.tasks.join_next() => self.handle_finished_task(join_result),
@@ -132,21 +132,21 @@ impl Scheduler {
     fn schedule_burst(&mut self) -> bool {
         for _ in 0..MAX_BURST {
             let Some(pod) = self.queue.pop(Instant::now()) else { return false };
-            self.decide(pod);
+            self.schedule_one(pod);
         }
         true
     }
 
-    fn decide(&mut self, pod: Arc<PodInfo>) {
+    fn schedule_one(&mut self, pod: Arc<PodInfo>) {
         let Some(profile) = self.profiles.get(&pod.scheduler) else { return };
         let random_state = &mut self.random_state;
-        let attempt = self.queue.attempt(&pod, Instant::now());
-        let decision = decide(&pod, profile, &mut self.snapshot, &mut |bound| random_below(random_state, bound));
+        let attempt = self.queue.current_attempt(&pod, Instant::now());
+        let decision = schedule_pod(&pod, profile, &mut self.snapshot, &mut |bound| random_below(random_state, bound));
         self.metrics.record_decision(attempt.started_at);
         match decision {
-            Decision::Place(node) => {
+            Decision::Scheduled(node) => {
                 tracing::debug!(pod = %pod.name.name, %node, "scheduled the pod");
-                let plan = self.plan(&pod, &node);
+                let plan = self.plan_binding(&pod, &node);
                 self.snapshot.objects.storage.assume(&plan.volumes, &node);
                 self.snapshot.objects.devices.assume(&plan.claims);
                 let is_assumed = true;
@@ -163,7 +163,7 @@ impl Scheduler {
     }
 
     /// Returns the plan for the pod's volumes and devices on a node that has passed the volume and device filters.
-    fn plan(&self, pod: &PodInfo, node: &str) -> BindPlan {
+    fn plan_binding(&self, pod: &PodInfo, node: &str) -> BindPlan {
         let mut plan = BindPlan::default();
         let objects = &self.snapshot.objects;
         let Some(node) = self.snapshot.slot(node).and_then(|slot| self.snapshot.node(slot)) else { return plan };
@@ -220,12 +220,12 @@ impl Scheduler {
     fn nominate(&mut self, pod: &Arc<PodInfo>, node: &SmolStr) {
         let lower_priority_pods = self.snapshot.nominations.pods_on(node).iter().filter(|p| p.priority < pod.priority);
         let lower_priority_pods: Vec<Arc<PodInfo>> = lower_priority_pods.cloned().collect();
-        for displaced in lower_priority_pods {
-            self.snapshot.nominations.remove(&displaced.uid);
-            self.queue.requeue(&displaced.uid, Instant::now());
+        for displaced_pod in lower_priority_pods {
+            self.snapshot.nominations.remove(&displaced_pod.uid);
+            self.queue.requeue(&displaced_pod.uid, Instant::now());
             let binder = self.binder.clone();
             self.tasks.spawn(async move {
-                binder.clear_nomination(&displaced).await;
+                binder.clear_nomination(&displaced_pod).await;
                 TaskResult::Write
             });
         }
@@ -319,7 +319,7 @@ impl Scheduler {
                 let Some(should_retry) = retry else { return };
                 let freed_pod = self.snapshot.forget(&uid);
                 if should_retry {
-                    self.queue.retry(&uid, now);
+                    self.queue.retry_after_error(&uid, now);
                 } else {
                     self.queue.remove(&uid);
                 }

@@ -63,7 +63,7 @@ pub(super) fn weighted_requests<'a>(
             |select_non_zero| select_non_zero(pod.template.non_zero_requests),
         );
         // Extended resources count only for pods that request them.
-        if requested == 0 && is_extended(&resource_weight.resource) {
+        if requested == 0 && is_scalar_resource(&resource_weight.resource) {
             return None;
         }
         Some(WeightedRequest {
@@ -77,6 +77,6 @@ pub(super) fn weighted_requests<'a>(
 }
 
 /// Returns true for resources that only some nodes have: extended resources, huge pages and attachable volumes.
-pub(super) fn is_extended(resource: &str) -> bool {
+pub(super) fn is_scalar_resource(resource: &str) -> bool {
     resource.contains('/') || resource.starts_with("hugepages-") || resource.starts_with("attachable-volumes-")
 }
