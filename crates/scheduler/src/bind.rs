@@ -40,7 +40,7 @@ pub(crate) struct Binder {
     recorders: Arc<HashMap<SmolStr, EventRecorder>>,
     clock: Arc<dyn Clock>,
     informers: VolumeInformers,
-    pods: Resource,
+    pod_resource: Resource,
 }
 
 /// The informers that are used to wait for volumes to be bound.
@@ -61,11 +61,11 @@ impl Binder {
         clock: Arc<dyn Clock>,
         informers: VolumeInformers,
     ) -> Self {
-        Self { writer, recorders: Arc::new(recorders), clock, informers, pods: typed::resource::<Pod>() }
+        Self { writer, recorders: Arc::new(recorders), clock, informers, pod_resource: typed::resource::<Pod>() }
     }
 
     fn pod_path<'a>(&'a self, pod: &'a PodInfo, subresource: &'a str) -> ObjectPath<'a> {
-        ObjectPath { resource: &self.pods, namespace: &pod.name.namespace, name: &pod.name.name, subresource }
+        ObjectPath { resource: &self.pod_resource, namespace: &pod.name.namespace, name: &pod.name.name, subresource }
     }
 
     /// Binds a pod's claims to their volumes, then binds the pod to `node`.
@@ -127,7 +127,7 @@ impl Binder {
     /// Called after a binding request has timed out. Returns `Ok` if the pod is bound to `node` anyway, otherwise
     /// `timeout_error`.
     async fn confirm_bound(&self, pod: &PodInfo, node: &SmolStr, timeout_error: Status) -> Result<(), Status> {
-        let stored_pod = self.writer.transport().get(&self.pods, &pod.name.namespace, &pod.name.name).await?;
+        let stored_pod = self.writer.transport().get(&self.pod_resource, &pod.name.namespace, &pod.name.name).await?;
         let is_bound = PodInfo::read(&stored_pod).is_ok_and(|p| p.uid == pod.uid && p.node == *node);
         if is_bound { Ok(()) } else { Err(timeout_error) }
     }
@@ -137,10 +137,10 @@ impl Binder {
         if plan.is_empty() {
             return Ok(());
         }
-        for (volume, claim) in &plan.bind {
+        for (volume, claim) in &plan.static_bindings {
             self.bind_volume(volume, claim).await?;
         }
-        for claim in plan.provision.iter().filter(|c| c.selected_node.is_empty()) {
+        for claim in plan.dynamic_provisions.iter().filter(|c| c.selected_node.is_empty()) {
             self.select_node(claim, node).await?;
         }
         let wait_result = tokio::time::timeout(bind_timeout, self.wait_for_volumes(node, plan)).await;
@@ -247,7 +247,7 @@ impl Binder {
     /// # Errors
     /// Returns the server's Status.
     pub(crate) async fn delete_victim(&self, victim: &PodInfo, pod: &PodInfo, node: &SmolStr) -> Result<(), Status> {
-        let message = format!("{}: preempting to accommodate a higher priority pod", pod.scheduler);
+        let message = format!("{}: preempting to accommodate a higher priority pod", pod.scheduler_name);
         let condition = self.condition(victim, ("DisruptionTarget", "True"), "PreemptionByScheduler", &message);
         let patch = json!({"metadata": {"uid": victim.uid}, "status": {"conditions": [condition]}});
         let patch_result =
@@ -260,7 +260,7 @@ impl Binder {
         match delete_result {
             Ok(()) => {
                 let message = format!("Preempted by pod {} on node {node}", pod.uid);
-                self.record_event_as(&pod.scheduler, victim, NORMAL_EVENT, "Preempted", message);
+                self.record_event_as(&pod.scheduler_name, victim, NORMAL_EVENT, "Preempted", message);
                 Ok(())
             }
             Err(status) if status.reason == Reason::NotFound => Ok(()),
@@ -269,7 +269,7 @@ impl Binder {
     }
 
     fn record_event(&self, pod: &PodInfo, warning: bool, reason: &str, message: String) {
-        self.record_event_as(&pod.scheduler, pod, warning, reason, message);
+        self.record_event_as(&pod.scheduler_name, pod, warning, reason, message);
     }
 
     fn record_event_as(&self, scheduler: &str, pod: &PodInfo, warning: bool, reason: &str, message: String) {
@@ -318,10 +318,10 @@ fn are_claims_bound(plan: &VolumePlan, node: &SmolStr, store: &Store) -> Result<
         current_claim.ok_or_else(|| binding_error(crate::volume::claim_not_found_message(&claim.name.name)))
     };
     let mut all_bound = true;
-    for (_, claim) in &plan.bind {
+    for (_, claim) in &plan.static_bindings {
         all_bound &= read_claim(claim)?.bound;
     }
-    for claim in &plan.provision {
+    for claim in &plan.dynamic_provisions {
         let current = read_claim(claim)?;
         // At the revision on which the plan was based, the claim has no selected node yet. The binder sets the node in
         // the next revision, so only newer revisions can show that the provisioner has cleared it.

@@ -64,7 +64,7 @@ pub(crate) enum ClusterEvent<'a> {
     /// An assigned pod was removed.
     AssignedPodRemoved(&'a PodInfo),
     /// A PersistentVolumeClaim was added or changed.
-    Claim(&'a NamespacedName),
+    VolumeClaim(&'a NamespacedName),
     /// A ResourceClaim was added, changed or removed.
     ResourceClaim {
         name: &'a NamespacedName,
@@ -93,7 +93,7 @@ impl ClusterEvent<'_> {
             Self::AssignedPodAdded(_) => EventKinds::ASSIGNED_POD_ADDED,
             Self::AssignedPodChanged(..) => EventKinds::ASSIGNED_POD_CHANGED,
             Self::AssignedPodRemoved(_) => EventKinds::ASSIGNED_POD_REMOVED,
-            Self::Claim(_) => EventKinds::VOLUME_CLAIM,
+            Self::VolumeClaim(_) => EventKinds::VOLUME_CLAIM,
             Self::ResourceClaim { .. } => EventKinds::RESOURCE_CLAIM,
             Self::Devices => EventKinds::DEVICES,
             Self::Volume => EventKinds::VOLUME,

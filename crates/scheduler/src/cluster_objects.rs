@@ -8,7 +8,7 @@ use crate::devices::claim::{DeviceClass, ResourceClaim};
 use crate::devices::slice::Slice;
 use crate::pod::PodInfo;
 use crate::pod::terms::LabelList;
-use crate::volume::{Capacity, Claim, Class, Limits, StorageObjects, Volume};
+use crate::volume::{AttachLimits, Claim, StorageCapacity, StorageClassInfo, StorageObjects, Volume};
 use k8s_openapi::api::apps::v1::{ReplicaSet, StatefulSet};
 use k8s_openapi::api::core::v1::{Namespace, PersistentVolume, PersistentVolumeClaim, ReplicationController, Service};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
@@ -81,20 +81,20 @@ pub(crate) fn watched_kinds() -> Vec<(WatchedKind, Resource)> {
 
 /// A PodDisruptionBudget.
 #[derive(Debug, Clone)]
-pub(crate) struct Budget {
+pub(crate) struct DisruptionBudget {
     selector: Selector,
     /// Number of pods that may be evicted (`disruptionsAllowed`).
-    pub(crate) allowed: i64,
+    pub(crate) disruptions_allowed: i64,
     /// Names of the pods whose eviction has already been allowed (`disruptedPods`).
     disrupted_pod_names: Vec<SmolStr>,
 }
 
-impl Budget {
+impl DisruptionBudget {
     fn read(object: &Object) -> Result<Self, kybern_json::Error> {
         let SelectorAndStatus { spec, status } = read_selector_and_status(object)?;
         let disrupted_pod_names = status.disrupted_pods.into_keys().collect();
         let selector = label_selector(spec.selector.as_ref());
-        Ok(Self { selector, allowed: status.disruptions_allowed, disrupted_pod_names })
+        Ok(Self { selector, disruptions_allowed: status.disruptions_allowed, disrupted_pod_names })
     }
 
     /// Returns true if the budget selects the pod, and the pod is not being evicted yet.
@@ -135,11 +135,11 @@ pub(crate) struct ClusterObjects {
     namespace_labels: HashMap<SmolStr, LabelList>,
     service_selectors: HashMap<SmolStr, HashMap<SmolStr, Selector>>,
     workload_selectors: HashMap<(&'static str, NamespacedName), Selector>,
-    budgets: HashMap<SmolStr, HashMap<SmolStr, Budget>>,
+    budgets: HashMap<SmolStr, HashMap<SmolStr, DisruptionBudget>>,
 }
 
 /// Sets the value for a key, or removes the key if `value` is `None`. Returns the previous value.
-fn set<K: std::hash::Hash + Eq, V>(map: &mut HashMap<K, V>, key: K, value: Option<V>) -> Option<V> {
+fn set_or_remove<K: std::hash::Hash + Eq, V>(map: &mut HashMap<K, V>, key: K, value: Option<V>) -> Option<V> {
     match value {
         Some(value) => map.insert(key, value),
         None => map.remove(&key),
@@ -149,7 +149,7 @@ fn set<K: std::hash::Hash + Eq, V>(map: &mut HashMap<K, V>, key: K, value: Optio
 /// Sets or removes the value for a namespaced object.
 fn set_namespaced<V>(map: &mut HashMap<SmolStr, HashMap<SmolStr, V>>, name: NamespacedName, value: Option<V>) {
     let values_by_name = map.entry(name.namespace.clone()).or_default();
-    set(values_by_name, name.name, value);
+    set_or_remove(values_by_name, name.name, value);
     if values_by_name.is_empty() {
         map.remove(&name.namespace);
     }
@@ -157,11 +157,11 @@ fn set_namespaced<V>(map: &mut HashMap<SmolStr, HashMap<SmolStr, V>>, name: Name
 
 impl ClusterObjects {
     /// Returns a namespace's labels.
-    pub(crate) fn namespace(&self, name: &str) -> Option<&LabelList> {
+    pub(crate) fn namespace_labels(&self, name: &str) -> Option<&LabelList> {
         self.namespace_labels.get(name)
     }
     /// Returns the disruption budgets in a namespace.
-    pub(crate) fn budgets(&self, namespace: &str) -> impl Iterator<Item = &Budget> {
+    pub(crate) fn budgets(&self, namespace: &str) -> impl Iterator<Item = &DisruptionBudget> {
         self.budgets.get(namespace).into_iter().flat_map(HashMap::values)
     }
     /// Returns true if there is any disruption budget.
@@ -195,7 +195,7 @@ impl ClusterObjects {
     ///
     /// # Errors
     /// Fails if the object cannot be decoded. Nothing is changed in this case.
-    pub(crate) fn apply(
+    pub(crate) fn apply_delta(
         &mut self,
         kind: WatchedKind,
         delta: &Delta,
@@ -207,7 +207,7 @@ impl ClusterObjects {
         match kind {
             WatchedKind::Namespace => {
                 let labels = new.map(|o| o.metadata.labels.clone());
-                if set(&mut self.namespace_labels, name.name, labels.clone()) != labels {
+                if set_or_remove(&mut self.namespace_labels, name.name, labels.clone()) != labels {
                     report(&ClusterEvent::Namespace);
                 }
             }
@@ -217,12 +217,12 @@ impl ClusterObjects {
                 set_namespaced(&mut self.service_selectors, name, selector.filter(|s| *s != Selector::Nothing));
             }
             WatchedKind::ReplicationController => {
-                self.set_workload("ReplicationController", name, new, Selector::from_map)?;
+                self.set_workload_selector("ReplicationController", name, new, Selector::from_map)?;
             }
-            WatchedKind::ReplicaSet => self.set_workload("ReplicaSet", name, new, label_selector)?,
-            WatchedKind::StatefulSet => self.set_workload("StatefulSet", name, new, label_selector)?,
+            WatchedKind::ReplicaSet => self.set_workload_selector("ReplicaSet", name, new, label_selector)?,
+            WatchedKind::StatefulSet => self.set_workload_selector("StatefulSet", name, new, label_selector)?,
             WatchedKind::PodDisruptionBudget => {
-                set_namespaced(&mut self.budgets, name, new.map(Budget::read).transpose()?);
+                set_namespaced(&mut self.budgets, name, new.map(DisruptionBudget::read).transpose()?);
             }
             WatchedKind::VolumeAttachment => {
                 if self.attachments.set(&name.name, new.map(Attachment::read).transpose()?) {
@@ -246,27 +246,27 @@ impl ClusterObjects {
         Ok(match kind {
             StorageKind::PersistentVolumeClaim => {
                 storage.set_claim(name.clone(), new.map(Claim::read).transpose()?);
-                ClusterEvent::Claim(name)
+                ClusterEvent::VolumeClaim(name)
             }
             StorageKind::PersistentVolume => {
                 storage.set_volume(name.name.clone(), new.map(Volume::read).transpose()?);
                 ClusterEvent::Volume
             }
             StorageKind::StorageClass => {
-                set(&mut storage.classes, name.name.clone(), new.map(Class::read).transpose()?);
+                set_or_remove(&mut storage.classes, name.name.clone(), new.map(StorageClassInfo::read).transpose()?);
                 ClusterEvent::Storage
             }
             StorageKind::CsiNode => {
-                set(&mut storage.limits, name.name.clone(), new.map(Limits::read).transpose()?);
+                set_or_remove(&mut storage.attach_limits, name.name.clone(), new.map(AttachLimits::read).transpose()?);
                 ClusterEvent::CsiNode
             }
             StorageKind::CsiDriver => {
                 let tracks_capacity = new.map(crate::volume::tracks_capacity).transpose()?;
-                set(&mut storage.capacity_tracking, name.name.clone(), tracks_capacity);
+                set_or_remove(&mut storage.capacity_tracking, name.name.clone(), tracks_capacity);
                 ClusterEvent::Storage
             }
             StorageKind::CsiStorageCapacity => {
-                set(&mut storage.capacities, name.clone(), new.map(Capacity::read).transpose()?);
+                set_or_remove(&mut storage.capacities, name.clone(), new.map(StorageCapacity::read).transpose()?);
                 ClusterEvent::Storage
             }
         })
@@ -295,7 +295,7 @@ impl ClusterObjects {
         })
     }
 
-    fn set_workload(
+    fn set_workload_selector(
         &mut self,
         kind: &'static str,
         name: NamespacedName,
@@ -304,7 +304,7 @@ impl ClusterObjects {
     ) -> Result<(), kybern_json::Error> {
         let selector =
             new.map(|o| Ok(parse_selector(read_selector_and_status(o)?.spec.selector.as_ref()))).transpose()?;
-        set(&mut self.workload_selectors, (kind, name), selector);
+        set_or_remove(&mut self.workload_selectors, (kind, name), selector);
         Ok(())
     }
 }

@@ -59,7 +59,7 @@ pub(crate) fn schedule_pod(
     snapshot: &mut Snapshot,
     random_below: RandomBelow<'_>,
 ) -> Decision {
-    if snapshot.len() == 0 {
+    if snapshot.node_count() == 0 {
         let message = "no nodes available to schedule pods".into();
         return Decision::Unschedulable(FitError {
             message,
@@ -67,7 +67,7 @@ pub(crate) fn schedule_pod(
             nomination: Nomination::Clear,
         });
     }
-    snapshot.refresh(pod, &profile.default_topology_keys);
+    snapshot.prepare_for_pod(pod, &profile.default_topology_keys);
     let (decision, examined_slots) = filter_and_score(pod, profile, snapshot, random_below);
     snapshot.next_start_slot = (snapshot.next_start_slot + examined_slots) % snapshot.slot_count();
     decision
@@ -112,7 +112,7 @@ fn find_feasible_nodes(
     let mut status = FilterStatus::default();
     if let Some((names, filter_index)) = &filters.node_names {
         let named_slots: Vec<usize> = names.iter().filter_map(|n| snapshot.slot(n)).collect();
-        let excluded_count = snapshot.len() - named_slots.len();
+        let excluded_count = snapshot.node_count() - named_slots.len();
         named_slots.into_iter().for_each(|slot| result.filter_node(slot, filters, &mut status));
         if excluded_count > 0 {
             let name = profile.filters[*filter_index].name();
@@ -121,7 +121,7 @@ fn find_feasible_nodes(
         }
         return result;
     }
-    let (slot_count, nodes_to_find) = (snapshot.slot_count(), profile.feasible_nodes_to_find(snapshot.len()));
+    let (slot_count, nodes_to_find) = (snapshot.slot_count(), profile.feasible_nodes_to_find(snapshot.node_count()));
     let start_slot = snapshot.next_start_slot.min(slot_count);
     for slot in (start_slot..slot_count).chain(0..start_slot) {
         result.examined_slots += 1;
@@ -161,7 +161,7 @@ fn rejected_by_pre_filter(
 ) -> Decision {
     let mut rejected_by = UnschedulablePlugins::default();
     rejected_by.add(filter_index);
-    let node_count = snapshot.len();
+    let node_count = snapshot.node_count();
     let mut message = format!("0/{node_count} nodes are available: {reason}.");
     let mut nomination = Nomination::Clear;
     if profile.preemption.is_some() {
@@ -186,7 +186,7 @@ fn rejected_by_all_nodes(
     result: &FilterResult,
     random_below: RandomBelow<'_>,
 ) -> Decision {
-    let mut message = result.reasons.message(snapshot.len());
+    let mut message = result.reasons.message(snapshot.node_count());
     let outcome = profile.preemption.map(|preemption| {
         preempt::find_node_and_victims(pod, preemption, snapshot, filters, &result.preemption_candidates, random_below)
     });
@@ -240,7 +240,7 @@ pub(crate) fn total_scores(pod: &PodInfo, profile: &Profile, snapshot: &Snapshot
 /// Returns the feasible nodes, for tests that compare them.
 #[cfg(test)]
 pub(crate) fn feasible_slots(pod: &PodInfo, profile: &Profile, snapshot: &mut Snapshot) -> Vec<usize> {
-    snapshot.refresh(pod, &profile.default_topology_keys);
+    snapshot.prepare_for_pod(pod, &profile.default_topology_keys);
     match PreparedFilters::new(profile, pod, snapshot) {
         Ok(filters) => find_feasible_nodes(pod, profile, snapshot, &filters).candidates,
         Err(_) => Vec::new(),

@@ -55,7 +55,7 @@ fn snapshot(case: &Case) -> Snapshot {
         let is_assumed = false;
         match pod.node.is_empty() {
             false => _ = snapshot.add_pod(Arc::clone(&pod), &pod.node, is_assumed),
-            true => snapshot.nominations.put(Arc::clone(&pod), pod.nominated_node.clone()),
+            true => snapshot.nominations.add(Arc::clone(&pod), pod.nominated_node.clone()),
         }
     }
     snapshot

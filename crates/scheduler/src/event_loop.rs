@@ -13,7 +13,7 @@ use crate::pod::PodInfo;
 use crate::pod::template::TemplateCache;
 use crate::profile::{Profiles, UnschedulablePlugins};
 use crate::queue::{Backoff, Queue};
-use crate::snapshot::{Placement, Snapshot};
+use crate::snapshot::{AddPodResult, Snapshot};
 use crate::volume::VolumePlan;
 use futures::FutureExt;
 use kybern_api::environment::IdGenerator;
@@ -138,7 +138,7 @@ impl Scheduler {
     }
 
     fn schedule_one(&mut self, pod: Arc<PodInfo>) {
-        let Some(profile) = self.profiles.get(&pod.scheduler) else { return };
+        let Some(profile) = self.profiles.get(&pod.scheduler_name) else { return };
         let random_state = &mut self.random_state;
         let attempt = self.queue.current_attempt(&pod, Instant::now());
         let decision = schedule_pod(&pod, profile, &mut self.snapshot, &mut |bound| random_below(random_state, bound));
@@ -169,7 +169,8 @@ impl Scheduler {
         let Some(node) = self.snapshot.slot(node).and_then(|slot| self.snapshot.node(slot)) else { return plan };
         if !pod.claims.is_empty() {
             let claims = objects.storage.claims_of(pod).ok();
-            plan.volumes = claims.and_then(|claims| objects.storage.plan(&claims, node).ok()).unwrap_or_default();
+            plan.volumes =
+                claims.and_then(|claims| objects.storage.plan_volumes(&claims, node).ok()).unwrap_or_default();
         }
         if pod.needs_devices() {
             plan.claims = objects.devices.plan(pod, node);
@@ -202,7 +203,7 @@ impl Scheduler {
 
     /// Deallocates a claim that only this pod uses, if its devices may be what prevents the pod from fitting elsewhere.
     fn free_stranded_claim(&mut self, pod: &PodInfo, rejected_by: UnschedulablePlugins) {
-        let profile = self.profiles.get(&pod.scheduler);
+        let profile = self.profiles.get(&pod.scheduler_name);
         if !profile.is_some_and(|profile| profile.is_rejecting_filter(rejected_by, dynamic_resources::NAME)) {
             return;
         }
@@ -229,12 +230,12 @@ impl Scheduler {
                 TaskResult::Write
             });
         }
-        self.snapshot.nominations.put(Arc::clone(pod), node.clone());
+        self.snapshot.nominations.add(Arc::clone(pod), node.clone());
     }
 
     fn spawn_bind(&mut self, pod: Arc<PodInfo>, node: SmolStr, plan: BindPlan, attempt: Attempt) {
         let (binder, write_permits) = (self.binder.clone(), Arc::clone(&self.write_permits));
-        let bind_timeout = self.profiles.get(&pod.scheduler).map(|p| p.bind_timeout).unwrap_or_default();
+        let bind_timeout = self.profiles.get(&pod.scheduler_name).map(|p| p.bind_timeout).unwrap_or_default();
         self.tasks.spawn(async move {
             // A task that binds volumes takes no permit: it is slow, and holding a permit would delay other writes.
             // Acquiring a permit cannot fail, because the semaphore is never closed.
@@ -317,7 +318,7 @@ impl Scheduler {
                 self.snapshot.objects.storage.forget(&plan.volumes);
                 self.snapshot.objects.devices.finish(&plan.claims, &claim_revisions);
                 let Some(should_retry) = retry else { return };
-                let freed_pod = self.snapshot.forget(&uid);
+                let freed_pod = self.snapshot.forget_pod(&uid);
                 if should_retry {
                     self.queue.retry_after_error(&uid, now);
                 } else {
@@ -336,7 +337,7 @@ impl Scheduler {
     fn handle_other_object(&mut self, kind: WatchedKind, delta: &Delta) {
         let (queue, profiles, now) = (&mut self.queue, &self.profiles, Instant::now());
         let mut namespace_labels_changed = false;
-        let result = self.snapshot.objects.apply(kind, delta, &mut |event| {
+        let result = self.snapshot.objects.apply_delta(kind, delta, &mut |event| {
             namespace_labels_changed |= matches!(event, ClusterEvent::Namespace);
             queue.handle_event(event, profiles, now);
         });
@@ -389,11 +390,11 @@ impl Scheduler {
             let was_assumed = self.snapshot.node_of_pod(&pod.uid).is_some();
             let is_assumed = false;
             match self.snapshot.add_pod(Arc::clone(&pod), &pod.node, is_assumed) {
-                Placement::New if !was_assumed => self.handle_event(&ClusterEvent::AssignedPodAdded(&pod)),
-                Placement::Changed(old) => self.handle_event(&ClusterEvent::AssignedPodChanged(&old, &pod)),
-                Placement::New | Placement::Same => {}
+                AddPodResult::Added if !was_assumed => self.handle_event(&ClusterEvent::AssignedPodAdded(&pod)),
+                AddPodResult::Changed(old) => self.handle_event(&ClusterEvent::AssignedPodChanged(&old, &pod)),
+                AddPodResult::Added | AddPodResult::Unchanged => {}
             }
-        } else if pod.needs_scheduling() && self.profiles.contains_key(&pod.scheduler) {
+        } else if pod.needs_scheduling() && self.profiles.contains_key(&pod.scheduler_name) {
             let pod = self.templates.deduplicate(pod);
             self.enqueue(Arc::new(pod));
         } else {
@@ -410,7 +411,7 @@ impl Scheduler {
         let has_nomination = self.snapshot.nominations.node_of(&pod.uid).is_some();
         if !has_nomination && !pod.nominated_node.is_empty() && self.queue.is_new(&pod.uid) {
             // The pod was nominated by a previous instance of the scheduler.
-            self.snapshot.nominations.put(Arc::clone(&pod), pod.nominated_node.clone());
+            self.snapshot.nominations.add(Arc::clone(&pod), pod.nominated_node.clone());
         }
         self.queue.add(pod, Instant::now());
     }

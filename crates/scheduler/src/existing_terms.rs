@@ -3,7 +3,7 @@
 //! entry.
 
 use crate::pod::PodInfo;
-use crate::pod::terms::{LabelList, Term};
+use crate::pod::terms::{AffinityTerm, LabelList};
 use crate::pod_counts::LabelIndex;
 use crate::topology::{NO_DOMAIN, Topology};
 use std::collections::HashMap;
@@ -23,7 +23,7 @@ pub(crate) enum TermKind {
 /// One distinct term.
 #[derive(Debug)]
 pub(crate) struct ExistingTerm {
-    pub(crate) term: Term,
+    pub(crate) term: AffinityTerm,
     pub(crate) kind: TermKind,
     weight_by_slot: HashMap<usize, i64>,
     /// Number of pods that have the term.
@@ -47,11 +47,11 @@ impl ExistingTerm {
         if self.weight_by_domain.is_empty() {
             return self.recompute_domain_weights(topology);
         }
-        self.weight_by_domain.resize(topology.len(), 0);
+        self.weight_by_domain.resize(topology.domain_count(), 0);
         add_to_domain(&mut self.weight_by_domain, topology.domain_of(slot), weight);
     }
     fn recompute_domain_weights(&mut self, topology: &Topology) {
-        self.weight_by_domain = vec![0; topology.len()];
+        self.weight_by_domain = vec![0; topology.domain_count()];
         for (slot, weight) in &self.weight_by_slot {
             add_to_domain(&mut self.weight_by_domain, topology.domain_of(*slot), *weight);
         }
@@ -68,7 +68,7 @@ fn add_to_domain(weight_by_domain: &mut [i64], domain: u32, weight: i64) {
 }
 
 /// Returns a pod's affinity and anti-affinity terms, each with its kind and weight.
-pub(crate) fn terms_of(pod: &PodInfo) -> impl Iterator<Item = (TermKind, i64, &Term)> {
+pub(crate) fn terms_of(pod: &PodInfo) -> impl Iterator<Item = (TermKind, i64, &AffinityTerm)> {
     let affinity = &pod.template.affinity;
     let required_anti = affinity.required_anti_affinity.iter().map(|t| (TermKind::RequiredAntiAffinity, 1, t));
     let required = affinity.required_affinity.iter().map(|t| (TermKind::RequiredAffinity, 1, t));
@@ -77,7 +77,7 @@ pub(crate) fn terms_of(pod: &PodInfo) -> impl Iterator<Item = (TermKind, i64, &T
     required_anti.chain(required).chain(preferred).chain(preferred_anti)
 }
 
-fn key_of(kind: TermKind, weight: i64, term: &Term) -> Arc<str> {
+fn key_of(kind: TermKind, weight: i64, term: &AffinityTerm) -> Arc<str> {
     match kind {
         TermKind::RequiredAntiAffinity => format!("!{}", term.key).into(),
         TermKind::RequiredAffinity => format!("={}", term.key).into(),
@@ -127,16 +127,16 @@ impl ExistingTerms {
     }
     /// Recomputes the weights after nodes have changed.
     pub(crate) fn recompute_weights<'t>(&mut self, topology: impl Fn(&str) -> Option<&'t Topology>) {
-        for existing in self.by_key.values_mut() {
-            match topology(&existing.term.topology_key) {
-                Some(topology) => existing.recompute_domain_weights(topology),
-                None => existing.weight_by_domain.clear(),
+        for existing_term in self.by_key.values_mut() {
+            match topology(&existing_term.term.topology_key) {
+                Some(topology) => existing_term.recompute_domain_weights(topology),
+                None => existing_term.weight_by_domain.clear(),
             }
         }
     }
     /// Returns the topology keys of all terms.
     pub(crate) fn topology_keys(&self) -> impl Iterator<Item = &smol_str::SmolStr> {
-        self.by_key.values().map(|existing| &existing.term.topology_key)
+        self.by_key.values().map(|existing_term| &existing_term.term.topology_key)
     }
     /// Returns the terms that select a pod.
     pub(crate) fn matching<'a>(
@@ -144,7 +144,8 @@ impl ExistingTerms {
         pod: &'a PodInfo,
         namespace_labels: Option<&'a LabelList>,
     ) -> impl Iterator<Item = &'a ExistingTerm> {
-        let selects_pod = move |existing: &&ExistingTerm| existing.term.selector.matches(pod, namespace_labels);
+        let selects_pod =
+            move |existing_term: &&ExistingTerm| existing_term.term.selector.matches(pod, namespace_labels);
         self.index.candidates(&pod.labels).filter_map(|key| self.by_key.get(key)).filter(selects_pod)
     }
 }

@@ -72,7 +72,7 @@ impl<'a> PreparedFilters<'a> {
             && let Some(node) = self.snapshot.node(slot)
         {
             let snapshot: &'a Snapshot = self.snapshot;
-            let nominated_pods = snapshot.nominations.ahead_of(self.pod, &node.name);
+            let nominated_pods = snapshot.nominations.pods_ahead_of(self.pod, &node.name);
             nominated_pods.for_each(|p| what_if.add(p));
             if !what_if.added().is_empty() {
                 let rejected_by = self.first_rejecting_filter(slot, what_if, status);

@@ -15,7 +15,7 @@ pub(crate) struct Nominations {
 
 impl Nominations {
     /// Nominates a node for a pod.
-    pub(crate) fn put(&mut self, pod: Arc<PodInfo>, node: SmolStr) {
+    pub(crate) fn add(&mut self, pod: Arc<PodInfo>, node: SmolStr) {
         self.remove(&pod.uid);
         self.node_by_uid.insert(pod.uid.clone(), node.clone());
         self.by_node.entry(node).or_default().push(pod);
@@ -39,7 +39,7 @@ impl Nominations {
         self.node_by_uid.is_empty()
     }
     /// Returns the other pods that are nominated for a node and whose priority is at least as high as that of `pod`.
-    pub(crate) fn ahead_of<'a>(&'a self, pod: &'a PodInfo, node: &str) -> impl Iterator<Item = &'a Arc<PodInfo>> {
+    pub(crate) fn pods_ahead_of<'a>(&'a self, pod: &'a PodInfo, node: &str) -> impl Iterator<Item = &'a Arc<PodInfo>> {
         self.pods_on(node).iter().filter(|p| p.priority >= pod.priority && p.uid != pod.uid)
     }
     /// Returns the pods nominated for a node.

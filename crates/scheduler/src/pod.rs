@@ -57,7 +57,7 @@ pub(crate) struct PodInfo {
     pub(crate) may_preempt: bool,
     /// `spec.nodeName`, or empty.
     pub(crate) node: SmolStr,
-    pub(crate) scheduler: SmolStr,
+    pub(crate) scheduler_name: SmolStr,
     pub(crate) claims: Vec<ClaimRef>,
     /// The pod's ResourceClaims, except those that its status marks as not needed.
     pub(crate) resource_claims: Vec<ResourceClaimRef>,
@@ -121,7 +121,7 @@ impl PodInfo {
             priority: spec.priority,
             may_preempt: spec.preemption_policy != "Never",
             node: spec.node_name,
-            scheduler: spec.scheduler_name,
+            scheduler_name: spec.scheduler_name,
             claims,
             // A pod whose claims have not yet been created from their templates also counts as gated, so that it waits
             // without a FailedScheduling event.
@@ -261,7 +261,10 @@ mod tests {
             let selectable_fields = kind.selectable_fields.iter().map(|field| field.value(&pod_json)).collect();
             let metadata = ObjectMeta { selectable_fields, ..ObjectMeta::default() };
             let pod = testing::pod(&pod_json);
-            assert_eq!(scheduler_name_if_unassigned(&metadata), pod.node.is_empty().then_some(pod.scheduler.as_str()));
+            assert_eq!(
+                scheduler_name_if_unassigned(&metadata),
+                pod.node.is_empty().then_some(pod.scheduler_name.as_str())
+            );
             assert_eq!(scheduler_name_if_unassigned(&testing::object(&pod_json).metadata), None);
         }
     }

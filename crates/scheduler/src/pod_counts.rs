@@ -53,7 +53,7 @@ impl LabelIndex {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct DomainCounts {
     /// The domain of each node, by its slot in the snapshot; [`NO_DOMAIN`] for nodes that are not eligible.
-    domain: Vec<u32>,
+    domain_by_slot: Vec<u32>,
     /// The number of matching pods, by domain.
     counts: Vec<i64>,
     nodes_by_domain: Vec<u32>,
@@ -67,12 +67,12 @@ pub(crate) struct DomainCounts {
 impl DomainCounts {
     fn new(by_slot: &[i64], topology: &Topology, eligible: impl Fn(usize) -> bool) -> Self {
         let slots = by_slot.len();
-        let domain: Vec<u32> =
+        let domain_by_slot: Vec<u32> =
             (0..slots).map(|s| if eligible(s) { topology.domain_of(s) } else { NO_DOMAIN }).collect();
         let mut domains = Self {
-            counts: vec![0; topology.len()],
-            nodes_by_domain: vec![0; topology.len()],
-            domain,
+            counts: vec![0; topology.domain_count()],
+            nodes_by_domain: vec![0; topology.domain_count()],
+            domain_by_slot,
             ..Self::default()
         };
         for (slot, count) in by_slot.iter().enumerate() {
@@ -89,7 +89,7 @@ impl DomainCounts {
         domains
     }
     fn domain_index(&self, slot: usize) -> Option<usize> {
-        let domain = *self.domain.get(slot)?;
+        let domain = *self.domain_by_slot.get(slot)?;
         if domain == NO_DOMAIN { None } else { usize::try_from(domain).ok() }
     }
     fn add(&mut self, slot: usize, change: i64) {
@@ -106,7 +106,7 @@ impl DomainCounts {
         *self.domains_by_count.entry(old + change).or_insert(0) += 1;
     }
     /// Returns true if the node in a slot is eligible.
-    pub(crate) fn includes(&self, slot: usize) -> bool {
+    pub(crate) fn is_eligible(&self, slot: usize) -> bool {
         self.domain_index(slot).is_some()
     }
     /// Returns the number of matching pods in a domain.
@@ -122,7 +122,7 @@ impl DomainCounts {
         self.domain_count
     }
     /// Returns the lowest pod count in any domain, as if `change` pods were added to the node in `slot`.
-    pub(crate) fn lowest(&self, slot: usize, change: i64) -> i64 {
+    pub(crate) fn min_count(&self, slot: usize, change: i64) -> i64 {
         let mut domains_by_count = self.domains_by_count.iter();
         let Some((lowest, domains_at_lowest)) = domains_by_count.next() else { return 0 };
         let Some(index) = self.domain_index(slot).filter(|_| change != 0) else { return *lowest };
@@ -138,7 +138,7 @@ impl DomainCounts {
 
 /// The number of matching pods on each node.
 #[derive(Debug)]
-struct PodCount {
+struct SelectorCounts {
     selector: PodSelector,
     by_slot: Arc<Vec<i64>>,
     /// The counts per domain, by topology key and eligibility key (see `matching_pods_by_domain`).
@@ -149,7 +149,7 @@ struct PodCount {
 /// The cached counts of all selectors.
 #[derive(Debug, Default)]
 pub(crate) struct PodCountCache {
-    by_key: HashMap<Arc<str>, PodCount>,
+    by_key: HashMap<Arc<str>, SelectorCounts>,
     index: LabelIndex,
     use_counter: u64,
 }
@@ -202,13 +202,13 @@ impl PodCountCache {
             .or_insert_with(|| Arc::new(DomainCounts::new(by_slot, topology, eligible)));
         Arc::clone(counts)
     }
-    fn get_or_compute(&mut self, selector: &PodSelector, count: impl FnOnce() -> Vec<i64>) -> &mut PodCount {
+    fn get_or_compute(&mut self, selector: &PodSelector, count: impl FnOnce() -> Vec<i64>) -> &mut SelectorCounts {
         self.use_counter += 1;
         if !self.by_key.contains_key(&selector.key) {
             self.evict_if_full();
             self.index.insert(selector, Arc::clone(&selector.key));
         }
-        let pod_count = self.by_key.entry(Arc::clone(&selector.key)).or_insert_with(|| PodCount {
+        let pod_count = self.by_key.entry(Arc::clone(&selector.key)).or_insert_with(|| SelectorCounts {
             selector: selector.clone(),
             by_slot: Arc::new(count()),
             domains: HashMap::new(),
@@ -251,12 +251,12 @@ mod tests {
             total: 6,
             domain_count: 3,
         };
-        assert_eq!(domains.lowest(0, 0), 1);
-        assert_eq!(domains.lowest(0, -3), 0);
-        assert_eq!(domains.lowest(1, 5), 2, "another domain then has the lowest count");
-        assert_eq!(domains.lowest(3, 9), 1, "an ineligible node has no effect");
+        assert_eq!(domains.min_count(0, 0), 1);
+        assert_eq!(domains.min_count(0, -3), 0);
+        assert_eq!(domains.min_count(1, 5), 2, "another domain then has the lowest count");
+        assert_eq!(domains.min_count(3, 9), 1, "an ineligible node has no effect");
         domains.add(1, 2);
-        assert_eq!((domains.lowest(0, 0), domains.total()), (2, 8));
+        assert_eq!((domains.min_count(0, 0), domains.total()), (2, 8));
     }
 
     #[test]

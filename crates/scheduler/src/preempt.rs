@@ -1,7 +1,7 @@
 //! Finds the pods to preempt in favour of a higher-priority pod: first the smallest possible set of victims on each
 //! node, then the node whose victims are least costly to evict. This module does no IO; `bind` deletes the victims.
 
-use crate::cluster_objects::Budget;
+use crate::cluster_objects::DisruptionBudget;
 use crate::filters::{PreparedFilters, ReasonCounts};
 use crate::framework::{FilterStatus, WhatIf};
 use crate::pod::PodInfo;
@@ -59,9 +59,9 @@ pub(crate) fn find_node_and_victims(
             PreemptionOutcome::Victims(node, best.victims)
         }
         None => {
-            let unresolvable_nodes = snapshot.len() - potential_nodes.len();
+            let unresolvable_nodes = snapshot.node_count() - potential_nodes.len();
             reasons.add(&"Preemption is not helpful for scheduling".into(), unresolvable_nodes);
-            PreemptionOutcome::NotHelpful(format!("preemption: {}", reasons.message(snapshot.len())))
+            PreemptionOutcome::NotHelpful(format!("preemption: {}", reasons.message(snapshot.node_count())))
         }
     }
 }
@@ -161,12 +161,12 @@ fn split_by_budget_violation<'a>(
     if !snapshot.objects.has_budgets() {
         return (Vec::new(), pods.to_vec());
     }
-    let mut remaining_disruptions: Vec<(*const Budget, i64)> = Vec::new();
+    let mut remaining_disruptions: Vec<(*const DisruptionBudget, i64)> = Vec::new();
     let mut violates_budget = |pod: &PodInfo| {
         let mut is_violated = false;
         for budget in snapshot.objects.budgets(&pod.name.namespace).filter(|b| b.protects(pod)) {
             let index = remaining_disruptions.iter().position(|(b, _)| std::ptr::eq(*b, budget)).unwrap_or_else(|| {
-                remaining_disruptions.push((budget, budget.allowed));
+                remaining_disruptions.push((budget, budget.disruptions_allowed));
                 remaining_disruptions.len() - 1
             });
             remaining_disruptions[index].1 -= 1;

@@ -171,7 +171,7 @@ impl Queue {
     pub(crate) fn current_attempt(&self, pod: &PodInfo, started_at: Instant) -> Attempt {
         let entry = self.entries.get(&pod.uid);
         let (queued_at, number) = entry.map_or((started_at, 1), |entry| (entry.queued_at, entry.attempts));
-        Attempt { profile: pod.scheduler.clone(), started_at, queued_at, number }
+        Attempt { profile: pod.scheduler_name.clone(), started_at, queued_at, number }
     }
 
     /// Marks a pod as unschedulable until a relevant event occurs.
@@ -230,7 +230,7 @@ impl Queue {
 
     /// Requeues the unschedulable pods that an event may help. They become ready after their backoff.
     pub(crate) fn handle_event(&mut self, event: &ClusterEvent<'_>, profiles: &Profiles, now: Instant) {
-        if let ClusterEvent::Claim(claim) = event {
+        if let ClusterEvent::VolumeClaim(claim) = event {
             self.renew_eager_attempts(claim);
         }
         let mut affected_uids: Vec<SmolStr> = Vec::new();
@@ -322,7 +322,7 @@ impl Queue {
             QueueState::Preempting(..) | QueueState::Gated | QueueState::InFlight => {}
         }
         if let QueueState::Unschedulable(plugins, _) | QueueState::Preempting(plugins, _) = entry.state {
-            self.unschedulable.entry((entry.pod.scheduler.clone(), plugins)).or_default().insert(uid.clone());
+            self.unschedulable.entry((entry.pod.scheduler_name.clone(), plugins)).or_default().insert(uid.clone());
         }
         self.entries.insert(uid, entry);
     }
@@ -341,7 +341,7 @@ impl Queue {
             QueueState::Preempting(..) | QueueState::Gated | QueueState::InFlight => {}
         }
         if let QueueState::Unschedulable(plugins, _) | QueueState::Preempting(plugins, _) = entry.state {
-            let group = (entry.pod.scheduler.clone(), plugins);
+            let group = (entry.pod.scheduler_name.clone(), plugins);
             if let Some(uids) = self.unschedulable.get_mut(&group) {
                 uids.remove(&uid);
                 if uids.is_empty() {
@@ -469,9 +469,9 @@ mod tests {
                 queue.add_unschedulable("a", rejected_by(&profiles, "VolumeBinding"), now);
                 queue.handle_event(&ClusterEvent::Volume, &profiles, now);
             }
-            queue.handle_event(&ClusterEvent::Claim(&NamespacedName::new("d", "another")), &profiles, now);
+            queue.handle_event(&ClusterEvent::VolumeClaim(&NamespacedName::new("d", "another")), &profiles, now);
             assert_eq!(pop(&mut queue, now), None);
-            queue.handle_event(&ClusterEvent::Claim(&NamespacedName::new("d", "mine")), &profiles, now);
+            queue.handle_event(&ClusterEvent::VolumeClaim(&NamespacedName::new("d", "mine")), &profiles, now);
         }
         queue.remove("a");
         assert!(queue.by_claim.is_empty() && queue.may_skip_backoff.is_empty());

@@ -18,12 +18,12 @@ use std::sync::Arc;
 
 /// The allocatable and used amounts of one resource, by node slot.
 #[derive(Debug, Default)]
-pub(crate) struct Column {
+pub(crate) struct ResourceColumn {
     pub(crate) allocatable: Vec<i64>,
     used: Vec<i64>,
 }
 
-impl Column {
+impl ResourceColumn {
     /// Returns the amount in use on a node. A negative sum indicates an overflow, and is treated as the maximum.
     pub(crate) fn used(&self, slot: usize) -> i64 {
         if self.used[slot] < 0 { i64::MAX } else { self.used[slot] }
@@ -61,13 +61,13 @@ struct PlacedPod {
 
 /// The result of [`Snapshot::add_pod`].
 #[derive(Debug)]
-pub(crate) enum Placement {
+pub(crate) enum AddPodResult {
     /// The pod is new on this node.
-    New,
+    Added,
     /// The pod was already on this node. Contains its previous version.
     Changed(Arc<PodInfo>),
     /// Nothing relevant has changed.
-    Same,
+    Unchanged,
 }
 
 /// Nodes by slot, and their pods. Slots of removed nodes are reused.
@@ -85,19 +85,19 @@ pub(crate) struct Snapshot {
     flag_counts: NodeFlagCounts,
     slots: HashMap<SmolStr, usize>,
     free_slots: Vec<usize>,
-    columns: HashMap<SmolStr, Column>,
+    columns: HashMap<SmolStr, ResourceColumn>,
     /// The requested CPU (millicores) and memory (bytes), by slot. Containers without requests are treated as
     /// requesting default amounts.
     non_zero_requested: Vec<(i64, i64)>,
     /// The pods on each node, by slot.
     pods: Vec<Vec<Arc<PodInfo>>>,
-    placed: HashMap<SmolStr, PlacedPod>,
+    placed_pods: HashMap<SmolStr, PlacedPod>,
     /// Pods whose node does not exist yet, or no longer exists, by node name.
     orphaned_pods: HashMap<SmolStr, Vec<Arc<PodInfo>>>,
     /// For each image, the number of nodes that have it.
-    images: HashMap<SmolStr, u32>,
+    node_counts_by_image: HashMap<SmolStr, u32>,
     /// For each PersistentVolumeClaim, the number of placed pods that use it.
-    claims: HashMap<NamespacedName, u32>,
+    claim_user_counts: HashMap<NamespacedName, u32>,
     topologies: Topologies,
     existing_terms: ExistingTerms,
     /// Caches how many pods match each selector. Derived from the other fields.
@@ -108,7 +108,7 @@ pub(crate) struct Snapshot {
 
 impl Snapshot {
     /// Returns the number of nodes.
-    pub(crate) fn len(&self) -> usize {
+    pub(crate) fn node_count(&self) -> usize {
         self.slots.len()
     }
     /// Returns the number of slots, including unused ones.
@@ -136,7 +136,7 @@ impl Snapshot {
         self.flag_counts
     }
     /// Returns a resource's column, or `None` if no node or placed pod has ever listed the resource.
-    pub(crate) fn column(&self, resource: &str) -> Option<&Column> {
+    pub(crate) fn column(&self, resource: &str) -> Option<&ResourceColumn> {
         self.columns.get(resource)
     }
     /// Returns the CPU (millicores) and memory (bytes) requested on a node. Containers without requests are treated as
@@ -152,31 +152,31 @@ impl Snapshot {
     }
     /// Returns the node that a pod is bound to, or assumed to be on.
     pub(crate) fn node_of_pod(&self, uid: &str) -> Option<&SmolStr> {
-        self.placed.get(uid).map(|p| &p.node)
+        self.placed_pods.get(uid).map(|p| &p.node)
     }
     /// Returns the number of nodes that have an image.
     pub(crate) fn count_nodes_with_image(&self, image: &str) -> u32 {
-        self.images.get(image).copied().unwrap_or(0)
+        self.node_counts_by_image.get(image).copied().unwrap_or(0)
     }
     /// Returns the number of placed pods that use a claim.
     pub(crate) fn count_claim_users(&self, claim: &NamespacedName) -> u32 {
-        self.claims.get(claim).copied().unwrap_or(0)
+        self.claim_user_counts.get(claim).copied().unwrap_or(0)
     }
-    /// Returns a topology that [`Snapshot::refresh`] has prepared.
+    /// Returns a topology that [`Snapshot::prepare_for_pod`] has prepared.
     pub(crate) fn topology(&self, key: &str) -> Option<&Topology> {
         self.topologies.get(key)
     }
     /// Returns the placed pods' affinity and anti-affinity terms that select `pod`.
     pub(crate) fn existing_terms_for<'a>(&'a self, pod: &'a PodInfo) -> impl Iterator<Item = &'a ExistingTerm> {
-        self.existing_terms.matching(pod, self.objects.namespace(&pod.name.namespace))
+        self.existing_terms.matching(pod, self.objects.namespace_labels(&pod.name.namespace))
     }
     /// Returns true if `selector` selects a pod.
     pub(crate) fn matches(&self, selector: &PodSelector, pod: &PodInfo) -> bool {
-        selector.matches(pod, self.objects.namespace(&pod.name.namespace))
+        selector.matches(pod, self.objects.namespace_labels(&pod.name.namespace))
     }
     /// Returns the number of pods that `selector` selects in each domain of a topology. Only nodes for which `eligible`
     /// returns true are counted; `eligibility_key` identifies that predicate in the cache. Returns None if
-    /// [`Snapshot::refresh`] has not prepared the topology.
+    /// [`Snapshot::prepare_for_pod`] has not prepared the topology.
     pub(crate) fn matching_pods_by_domain(
         &self,
         selector: &PodSelector,
@@ -205,7 +205,7 @@ impl Snapshot {
 
     /// Prepares the data for a decision about a pod: builds the topologies that the pod's terms and constraints use,
     /// and recomputes the weights in `existing_terms` if nodes have changed.
-    pub(crate) fn refresh(&mut self, pod: &PodInfo, default_topology_keys: &[SmolStr]) {
+    pub(crate) fn prepare_for_pod(&mut self, pod: &PodInfo, default_topology_keys: &[SmolStr]) {
         if pod.needs_devices() {
             self.objects.devices.refresh();
         }
@@ -230,7 +230,7 @@ impl Snapshot {
         let name = info.name.clone();
         let (slot, is_new) = match self.slots.get(&name) {
             Some(slot) => (*slot, false),
-            None => (self.take_slot(&name), true),
+            None => (self.allocate_slot(&name), true),
         };
         for column in self.columns.values_mut() {
             column.allocatable[slot] = 0;
@@ -242,7 +242,7 @@ impl Snapshot {
             (info.no_schedule_taints().next().is_some(), info.prefer_no_schedule_taints().next().is_some());
         self.set_flags(slot, NodeFlags { unschedulable: info.unschedulable, no_schedule, prefer_no_schedule });
         for image in info.images.keys() {
-            *self.images.entry(image.clone()).or_insert(0) += 1;
+            *self.node_counts_by_image.entry(image.clone()).or_insert(0) += 1;
         }
         let is_topology_unchanged = self.nodes[slot].as_ref().is_some_and(|old| old.has_same_labels_and_taints(&info));
         let old = self.nodes[slot].replace(info);
@@ -287,17 +287,17 @@ impl Snapshot {
         self.pod_counts.get_mut().clear();
     }
     /// Adds a pod to a node, or updates it. `assumed` is true if its binding has not been observed yet.
-    pub(crate) fn add_pod(&mut self, pod: Arc<PodInfo>, node: &SmolStr, assumed: bool) -> Placement {
+    pub(crate) fn add_pod(&mut self, pod: Arc<PodInfo>, node: &SmolStr, assumed: bool) -> AddPodResult {
         self.nominations.remove(&pod.uid);
-        let placed = PlacedPod { node: node.clone(), pod: Arc::clone(&pod), assumed };
-        let Some(old) = self.placed.insert(pod.uid.clone(), placed) else {
+        let placed_pod = PlacedPod { node: node.clone(), pod: Arc::clone(&pod), assumed };
+        let Some(old) = self.placed_pods.insert(pod.uid.clone(), placed_pod) else {
             self.add_to_node(node, &pod);
-            return Placement::New;
+            return AddPodResult::Added;
         };
         if old.node != *node {
             self.remove_from_node(&old);
             self.add_to_node(node, &pod);
-            return Placement::New;
+            return AddPodResult::Added;
         }
         if has_same_effect_on_counts(&old.pod, &pod) {
             let node_pods = match self.slot(node) {
@@ -307,27 +307,27 @@ impl Snapshot {
             if let Some(existing) = node_pods.and_then(|pods| pods.iter_mut().find(|p| p.uid == pod.uid)) {
                 *existing = pod;
             }
-            return Placement::Same;
+            return AddPodResult::Unchanged;
         }
         self.remove_from_node(&old);
         self.add_to_node(node, &pod);
-        Placement::Changed(old.pod)
+        AddPodResult::Changed(old.pod)
     }
     /// Removes a pod from its node. Returns the pod if it was on one.
     pub(crate) fn remove_pod(&mut self, uid: &str) -> Option<Arc<PodInfo>> {
-        let placed = self.placed.remove(uid)?;
-        self.remove_from_node(&placed);
-        Some(placed.pod)
+        let placed_pod = self.placed_pods.remove(uid)?;
+        self.remove_from_node(&placed_pod);
+        Some(placed_pod.pod)
     }
     /// Removes an assumed pod after its binding has failed.
-    pub(crate) fn forget(&mut self, uid: &str) -> Option<Arc<PodInfo>> {
-        if self.placed.get(uid).is_some_and(|p| p.assumed) { self.remove_pod(uid) } else { None }
+    pub(crate) fn forget_pod(&mut self, uid: &str) -> Option<Arc<PodInfo>> {
+        if self.placed_pods.get(uid).is_some_and(|p| p.assumed) { self.remove_pod(uid) } else { None }
     }
     /// Marks a placed pod as preempted without waiting for the corresponding watch event.
     pub(crate) fn mark_preempted(&mut self, uid: &str) {
-        let Some(placed) = self.placed.get(uid).cloned() else { return };
-        let victim = PodInfo { deleting: true, preempted: true, ..PodInfo::clone(&placed.pod) };
-        self.add_pod(Arc::new(victim), &placed.node, placed.assumed);
+        let Some(placed_pod) = self.placed_pods.get(uid).cloned() else { return };
+        let victim = PodInfo { deleting: true, preempted: true, ..PodInfo::clone(&placed_pod.pod) };
+        self.add_pod(Arc::new(victim), &placed_pod.node, placed_pod.assumed);
     }
 
     /// Invalidates everything that depends on the labels and taints of the node in a slot.
@@ -352,14 +352,14 @@ impl Snapshot {
     }
     fn forget_images(&mut self, node: &NodeInfo) {
         for image in node.images.keys() {
-            let Some(n) = self.images.get_mut(image) else { continue };
+            let Some(n) = self.node_counts_by_image.get_mut(image) else { continue };
             *n -= 1;
             if *n == 0 {
-                self.images.remove(image);
+                self.node_counts_by_image.remove(image);
             }
         }
     }
-    fn take_slot(&mut self, name: &SmolStr) -> usize {
+    fn allocate_slot(&mut self, name: &SmolStr) -> usize {
         let slot = self.free_slots.pop().unwrap_or_else(|| {
             self.nodes.push(None);
             self.flags.push(NodeFlags::default());
@@ -374,10 +374,10 @@ impl Snapshot {
         self.slots.insert(name.clone(), slot);
         slot
     }
-    fn column_mut(&mut self, resource: &SmolStr) -> &mut Column {
+    fn column_mut(&mut self, resource: &SmolStr) -> &mut ResourceColumn {
         let len = self.nodes.len();
         if !self.columns.contains_key(resource) {
-            self.columns.insert(resource.clone(), Column { allocatable: vec![0; len], used: vec![0; len] });
+            self.columns.insert(resource.clone(), ResourceColumn { allocatable: vec![0; len], used: vec![0; len] });
         }
         self.columns.entry(resource.clone()).or_default()
     }
@@ -387,14 +387,14 @@ impl Snapshot {
             None => self.orphaned_pods.entry(node.clone()).or_default().push(Arc::clone(pod)),
         }
     }
-    fn remove_from_node(&mut self, placed: &PlacedPod) {
-        if let Some(slot) = self.slot(&placed.node) {
-            return self.account_for_pod(slot, &placed.pod, -1);
+    fn remove_from_node(&mut self, placed_pod: &PlacedPod) {
+        if let Some(slot) = self.slot(&placed_pod.node) {
+            return self.account_for_pod(slot, &placed_pod.pod, -1);
         }
-        if let Some(pods) = self.orphaned_pods.get_mut(&placed.node) {
-            pods.retain(|p| p.uid != placed.pod.uid);
+        if let Some(pods) = self.orphaned_pods.get_mut(&placed_pod.node) {
+            pods.retain(|p| p.uid != placed_pod.pod.uid);
             if pods.is_empty() {
-                self.orphaned_pods.remove(&placed.node);
+                self.orphaned_pods.remove(&placed_pod.node);
             }
         }
     }
@@ -417,13 +417,13 @@ impl Snapshot {
             self.pods[slot].retain(|p| p.uid != pod.uid);
         }
         for claim in &pod.claims {
-            let users = self.claims.entry(claim.name.clone()).or_insert(0);
+            let users = self.claim_user_counts.entry(claim.name.clone()).or_insert(0);
             *users = if sign > 0 { *users + 1 } else { users.saturating_sub(1) };
             if *users == 0 {
-                self.claims.remove(&claim.name);
+                self.claim_user_counts.remove(&claim.name);
             }
         }
-        let namespace_labels = self.objects.namespace(&pod.name.namespace);
+        let namespace_labels = self.objects.namespace_labels(&pod.name.namespace);
         self.pod_counts.get_mut().count_pod(pod, namespace_labels, slot, sign);
         if !pod.template.affinity.is_empty() {
             let nodes = &self.nodes;
@@ -475,11 +475,11 @@ mod tests {
     fn a_pod_is_counted_once_while_it_is_assumed_bound_and_updated() {
         let mut snapshot = Snapshot::default();
         snapshot.set_node(node("a", 1000));
-        assert!(matches!(snapshot.add_pod(pod("u", "300m"), &"a".into(), ASSUMED), Placement::New));
-        assert!(matches!(snapshot.add_pod(pod("u", "300m"), &"a".into(), BOUND), Placement::Same));
+        assert!(matches!(snapshot.add_pod(pod("u", "300m"), &"a".into(), ASSUMED), AddPodResult::Added));
+        assert!(matches!(snapshot.add_pod(pod("u", "300m"), &"a".into(), BOUND), AddPodResult::Unchanged));
         assert_eq!(used(&snapshot, "a"), Some(300));
-        assert!(snapshot.forget("u").is_none(), "a bound pod is not assumed any more");
-        assert!(matches!(snapshot.add_pod(pod("u", "400m"), &"a".into(), BOUND), Placement::Changed(_)));
+        assert!(snapshot.forget_pod("u").is_none(), "a bound pod is not assumed any more");
+        assert!(matches!(snapshot.add_pod(pod("u", "400m"), &"a".into(), BOUND), AddPodResult::Changed(_)));
         assert_eq!(used(&snapshot, "a"), Some(400));
         assert!(snapshot.remove_pod("u").is_some());
         assert_eq!((used(&snapshot, "a"), snapshot.pods(0).len()), (Some(0), 0));
@@ -506,7 +506,7 @@ mod tests {
         assert_eq!(used(&snapshot, "a"), Some(100));
         snapshot.remove_node("a");
         snapshot.set_node(node("b", 500));
-        assert_eq!((used(&snapshot, "b"), snapshot.len(), snapshot.slot_count()), (Some(0), 1, 1));
+        assert_eq!((used(&snapshot, "b"), snapshot.node_count(), snapshot.slot_count()), (Some(0), 1, 1));
         snapshot.set_node(node("a", 1000));
         assert_eq!((used(&snapshot, "a"), snapshot.pods(1).len()), (Some(100), 1));
     }

@@ -43,5 +43,5 @@ pub(crate) fn add(snapshot: &mut Snapshot, tree: &Value) {
         other => panic!("not a watched kind: {other:?}"),
     };
     let delta = Delta { old: None, new: Some(Item { object: object(tree), extract: None }) };
-    snapshot.objects.apply(kind, &delta, &mut |_| {}).expect("a readable object");
+    snapshot.objects.apply_delta(kind, &delta, &mut |_| {}).expect("a readable object");
 }

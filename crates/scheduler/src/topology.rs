@@ -12,27 +12,27 @@ pub(crate) const NO_DOMAIN: u32 = u32::MAX;
 #[derive(Debug, Default)]
 pub(crate) struct Topology {
     /// The domain of each node, indexed by the node's slot (its position in the snapshot).
-    domains: Vec<u32>,
+    domain_by_slot: Vec<u32>,
     /// The number assigned to each domain, by label value.
-    numbers: HashMap<SmolStr, u32>,
+    domain_by_value: HashMap<SmolStr, u32>,
 }
 
 impl Topology {
     /// Returns the domain of the node in a slot.
     pub(crate) fn domain_of(&self, slot: usize) -> u32 {
-        self.domains.get(slot).copied().unwrap_or(NO_DOMAIN)
+        self.domain_by_slot.get(slot).copied().unwrap_or(NO_DOMAIN)
     }
     /// Returns the number of domains, including those that no longer have nodes.
-    pub(crate) fn len(&self) -> usize {
-        self.numbers.len()
+    pub(crate) fn domain_count(&self) -> usize {
+        self.domain_by_value.len()
     }
     fn set(&mut self, slot: usize, value: Option<&str>) {
-        if self.domains.len() <= slot {
-            self.domains.resize(slot + 1, NO_DOMAIN);
+        if self.domain_by_slot.len() <= slot {
+            self.domain_by_slot.resize(slot + 1, NO_DOMAIN);
         }
-        self.domains[slot] = value.map_or(NO_DOMAIN, |v| {
-            let next = u32::try_from(self.numbers.len()).unwrap_or(NO_DOMAIN);
-            *self.numbers.entry(v.into()).or_insert(next)
+        self.domain_by_slot[slot] = value.map_or(NO_DOMAIN, |v| {
+            let next = u32::try_from(self.domain_by_value.len()).unwrap_or(NO_DOMAIN);
+            *self.domain_by_value.entry(v.into()).or_insert(next)
         });
     }
 }
@@ -61,7 +61,7 @@ impl Topologies {
     /// number of nodes. A topology that has accumulated many empty domains is dropped, and recreated when it is next
     /// used.
     pub(crate) fn update_node(&mut self, slot: usize, node: Option<&NodeInfo>, node_count: usize) {
-        self.by_key.retain(|_, t| t.len() <= 2 * node_count + 64);
+        self.by_key.retain(|_, t| t.domain_count() <= 2 * node_count + 64);
         for (key, topology) in &mut self.by_key {
             topology.set(slot, node.and_then(|n| n.label(key)));
         }

@@ -43,7 +43,7 @@ pub(crate) struct Claim {
     /// The node for which the claim's volume will be provisioned, or empty.
     pub(crate) selected_node: SmolStr,
     /// True for the access mode ReadWriteOncePod.
-    pub(crate) exclusive: bool,
+    pub(crate) is_read_write_once_pod: bool,
     attributes_class: Option<String>,
     access_modes: Vec<String>,
     is_block: bool,
@@ -80,7 +80,7 @@ impl Claim {
             lost: claim.status.and_then(|s| s.phase).as_deref() == Some("Lost"),
             deleting: object.metadata.deletion_timestamp.is_some(),
             selected_node: annotation(SELECTED_NODE).unwrap_or_default().into(),
-            exclusive: access_modes.iter().any(|m| m == "ReadWriteOncePod"),
+            is_read_write_once_pod: access_modes.iter().any(|m| m == "ReadWriteOncePod"),
             attributes_class: attributes_class(spec.volume_attributes_class_name),
             access_modes,
             is_block: is_block(spec.volume_mode.as_deref()),
@@ -165,14 +165,14 @@ impl Volume {
 
 /// A StorageClass.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct Class {
+pub(crate) struct StorageClassInfo {
     pub(crate) provisioner: SmolStr,
     /// True for the binding mode WaitForFirstConsumer.
     pub(crate) wait_for_first_consumer: bool,
     topologies: Vec<TopologySelectorTerm>,
 }
 
-impl Class {
+impl StorageClassInfo {
     /// Reads a class.
     pub(crate) fn read(object: &Object) -> Result<Self, kybern_json::Error> {
         let class: StorageClass = object.deserialize()?;
@@ -193,9 +193,9 @@ impl Class {
 
 /// The maximum number of volumes that can be attached to a node, by CSI driver.
 #[derive(Debug, Clone, PartialEq, Default)]
-pub(crate) struct Limits(pub(crate) HashMap<SmolStr, i64>);
+pub(crate) struct AttachLimits(pub(crate) HashMap<SmolStr, i64>);
 
-impl Limits {
+impl AttachLimits {
     /// Reads a CSINode.
     pub(crate) fn read(object: &Object) -> Result<Self, kybern_json::Error> {
         let node: CSINode = object.deserialize()?;
@@ -212,13 +212,13 @@ pub(crate) fn tracks_capacity(object: &Object) -> Result<bool, kybern_json::Erro
 
 /// The capacity that is available for a StorageClass in some part of the cluster.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct Capacity {
+pub(crate) struct StorageCapacity {
     class: SmolStr,
     nodes: Option<Selector>,
     max_volume_size: i64,
 }
 
-impl Capacity {
+impl StorageCapacity {
     /// Reads a CSIStorageCapacity.
     pub(crate) fn read(object: &Object) -> Result<Self, kybern_json::Error> {
         let capacity: CSIStorageCapacity = object.deserialize()?;
@@ -242,19 +242,19 @@ impl Labels for NodeInfo {
 #[derive(Debug, Clone, PartialEq, Default)]
 pub(crate) struct VolumePlan {
     /// Volumes to bind to claims.
-    pub(crate) bind: Vec<(Arc<Volume>, Arc<Claim>)>,
+    pub(crate) static_bindings: Vec<(Arc<Volume>, Arc<Claim>)>,
     /// Claims whose volumes must be provisioned for the node.
-    pub(crate) provision: Vec<Arc<Claim>>,
+    pub(crate) dynamic_provisions: Vec<Arc<Claim>>,
 }
 
 impl VolumePlan {
     /// Returns true if no changes are required.
     pub(crate) fn is_empty(&self) -> bool {
-        self.bind.is_empty() && self.provision.is_empty()
+        self.static_bindings.is_empty() && self.dynamic_provisions.is_empty()
     }
     /// Returns the claims that are not bound yet.
     pub(crate) fn claims(&self) -> impl Iterator<Item = &Arc<Claim>> {
-        self.bind.iter().map(|(_, claim)| claim).chain(&self.provision)
+        self.static_bindings.iter().map(|(_, claim)| claim).chain(&self.dynamic_provisions)
     }
 }
 
@@ -268,11 +268,11 @@ pub(crate) struct PodClaims {
 /// All storage objects.
 #[derive(Debug, Default)]
 pub(crate) struct StorageObjects {
-    pub(crate) classes: HashMap<SmolStr, Class>,
-    pub(crate) limits: HashMap<SmolStr, Limits>,
+    pub(crate) classes: HashMap<SmolStr, StorageClassInfo>,
+    pub(crate) attach_limits: HashMap<SmolStr, AttachLimits>,
     /// Whether each CSI driver reports its storage capacity.
     pub(crate) capacity_tracking: HashMap<SmolStr, bool>,
-    pub(crate) capacities: HashMap<NamespacedName, Capacity>,
+    pub(crate) capacities: HashMap<NamespacedName, StorageCapacity>,
     claims: HashMap<NamespacedName, Arc<Claim>>,
     volumes: HashMap<SmolStr, Arc<Volume>>,
     volumes_by_class: HashMap<SmolStr, HashSet<SmolStr>>,
@@ -312,17 +312,17 @@ impl StorageObjects {
     }
     /// Reserves the volumes and claims in a plan while the plan is being carried out.
     pub(crate) fn assume(&mut self, plan: &VolumePlan, node: &SmolStr) {
-        for (volume, claim) in &plan.bind {
+        for (volume, claim) in &plan.static_bindings {
             self.assumed_bindings.insert(volume.name.clone(), claim.name.clone());
         }
-        for claim in &plan.provision {
+        for claim in &plan.dynamic_provisions {
             self.assumed_nodes.insert(claim.name.clone(), node.clone());
         }
     }
     /// Releases a plan's reservations after the plan has been carried out or has failed.
     pub(crate) fn forget(&mut self, plan: &VolumePlan) {
-        plan.bind.iter().for_each(|(volume, _)| _ = self.assumed_bindings.remove(&volume.name));
-        plan.provision.iter().for_each(|claim| _ = self.assumed_nodes.remove(&claim.name));
+        plan.static_bindings.iter().for_each(|(volume, _)| _ = self.assumed_bindings.remove(&volume.name));
+        plan.dynamic_provisions.iter().for_each(|claim| _ = self.assumed_nodes.remove(&claim.name));
     }
 
     /// Returns the pod's claims, or the reason why no node fits now.
@@ -371,7 +371,7 @@ impl StorageObjects {
 
     /// Returns the volumes to bind and to provision if the pod runs on this node, or the reasons why it cannot run
     /// there.
-    pub(crate) fn plan(&self, claims: &PodClaims, node: &NodeInfo) -> Result<VolumePlan, Vec<&'static str>> {
+    pub(crate) fn plan_volumes(&self, claims: &PodClaims, node: &NodeInfo) -> Result<VolumePlan, Vec<&'static str>> {
         let mut reasons = Vec::new();
         let volumes = || claims.bound.iter().map(|c| self.volumes.get(&c.volume));
         if volumes().flatten().any(|v| !v.is_accessible_from(node)) {
@@ -398,7 +398,7 @@ impl StorageObjects {
             if selected_node.is_empty() {
                 claims_without_node.push(claim);
             } else if *selected_node == node.name {
-                plan.provision.push(Arc::clone(claim));
+                plan.dynamic_provisions.push(Arc::clone(claim));
             } else {
                 return Err(NO_VOLUME);
             }
@@ -407,11 +407,11 @@ impl StorageObjects {
         claims_without_node.sort_by_key(|c| c.size);
         for claim in claims_without_node {
             match self.best_volume(claim, node, &plan) {
-                Some(volume) => plan.bind.push((Arc::clone(volume), Arc::clone(claim))),
-                None => plan.provision.push(Arc::clone(claim)),
+                Some(volume) => plan.static_bindings.push((Arc::clone(volume), Arc::clone(claim))),
+                None => plan.dynamic_provisions.push(Arc::clone(claim)),
             }
         }
-        for claim in &plan.provision {
+        for claim in &plan.dynamic_provisions {
             let class = self.classes.get(&claim.class).filter(|c| c.provisioner != NO_PROVISIONER && c.allows(node));
             let Some(class) = class else { return Err(NO_VOLUME) };
             if !self.has_capacity(claim, class, node) {
@@ -428,7 +428,7 @@ impl StorageObjects {
         // If a volume is reserved for the claim, the claim will be bound to it, so no other volume can be used.
         let has_reserved = volumes().any(|v| v.is_reserved_for(claim));
         let is_free = |v: &&Arc<Volume>| {
-            let is_taken = plan.bind.iter().any(|(other, _)| other.name == v.name);
+            let is_taken = plan.static_bindings.iter().any(|(other, _)| other.name == v.name);
             !is_taken && self.assumed_bindings.get(&v.name).is_none_or(|c| *c == claim.name)
         };
         let candidates = volumes()
@@ -436,7 +436,7 @@ impl StorageObjects {
             .filter(is_free);
         candidates.min_by(|a, b| (a.size, &a.name).cmp(&(b.size, &b.name)))
     }
-    fn has_capacity(&self, claim: &Claim, class: &Class, node: &NodeInfo) -> bool {
+    fn has_capacity(&self, claim: &Claim, class: &StorageClassInfo, node: &NodeInfo) -> bool {
         if !self.capacity_tracking.get(&class.provisioner).copied().unwrap_or(false) {
             return true;
         }

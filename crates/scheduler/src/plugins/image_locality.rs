@@ -33,8 +33,9 @@ impl ScorePlugin for ImageLocality {
         }
         let max_bytes = MAX_BYTES_PER_CONTAINER * container_count;
         #[expect(clippy::cast_possible_truncation, clippy::cast_precision_loss, reason = "sizes for a score")]
-        let scaled_size =
-            move |size: i64, node_count: u32| (size as f64 * (f64::from(node_count) / snapshot.len() as f64)) as i64;
+        let scaled_size = move |size: i64, node_count: u32| {
+            (size as f64 * (f64::from(node_count) / snapshot.node_count() as f64)) as i64
+        };
         Some(Box::new(move |slot| {
             let Some(node) = snapshot.node(slot) else { return 0 };
             let scaled_sizes = node_counts

@@ -5,7 +5,7 @@ use crate::existing_terms::{ExistingTerm, TermKind};
 use crate::framework::{FilterPlugin, Normalization, PreFilterResult, ScoreFn, ScorePlugin, WhatIf};
 use crate::node::NodeInfo;
 use crate::pod::PodInfo;
-use crate::pod::terms::{PodSelector, Term};
+use crate::pod::terms::{AffinityTerm, PodSelector};
 use crate::pod_counts::DomainCounts;
 use crate::snapshot::Snapshot;
 use crate::topology::{NO_DOMAIN, Topology};
@@ -33,17 +33,18 @@ pub(super) struct InterPodAffinity {
 
 /// The number of matching pods in each topology domain, for one affinity term.
 struct TermCounts<'a> {
-    term: &'a Term,
+    term: &'a AffinityTerm,
     topology: &'a Topology,
-    domains: Arc<DomainCounts>,
+    domain_counts: Arc<DomainCounts>,
 }
 
 impl<'a> TermCounts<'a> {
     /// Counts the pods that `selector` selects, in each domain of the term's topology key.
-    fn new(selector: &PodSelector, term: &'a Term, snapshot: &'a Snapshot) -> Option<Self> {
+    fn new(selector: &PodSelector, term: &'a AffinityTerm, snapshot: &'a Snapshot) -> Option<Self> {
         let (eligibility_key, every_node) = (Arc::<str>::from(""), |_: &NodeInfo| true);
-        let domains = snapshot.matching_pods_by_domain(selector, &term.topology_key, &eligibility_key, every_node)?;
-        Some(Self { term, topology: snapshot.topology(&term.topology_key)?, domains })
+        let domain_counts =
+            snapshot.matching_pods_by_domain(selector, &term.topology_key, &eligibility_key, every_node)?;
+        Some(Self { term, topology: snapshot.topology(&term.topology_key)?, domain_counts })
     }
 }
 
@@ -65,17 +66,17 @@ fn satisfies_affinity(
         return false;
     }
     let delta = count_delta(what_if, combined_selector, snapshot);
-    if affinity_counts.iter().all(|counts| counts.domains.count(counts.topology.domain_of(slot)) + delta > 0) {
+    if affinity_counts.iter().all(|counts| counts.domain_counts.count(counts.topology.domain_of(slot)) + delta > 0) {
         return true;
     }
     // In a group of pods with affinity to each other, the first pod to be scheduled has no match yet, so it may go
     // anywhere.
-    matches_self && affinity_counts.iter().all(|counts| counts.domains.total() + delta <= 0)
+    matches_self && affinity_counts.iter().all(|counts| counts.domain_counts.total() + delta <= 0)
 }
 
-/// Returns how many of a pod's required anti-affinity terms are equal to `existing`.
-fn anti_affinity_count(pod: &PodInfo, existing: &ExistingTerm) -> i64 {
-    i64::try_from(pod.template.affinity.required_anti_affinity.iter().filter(|t| **t == existing.term).count())
+/// Returns how many of a pod's required anti-affinity terms are equal to `existing_term`.
+fn anti_affinity_count(pod: &PodInfo, existing_term: &ExistingTerm) -> i64 {
+    i64::try_from(pod.template.affinity.required_anti_affinity.iter().filter(|t| **t == existing_term.term).count())
         .unwrap_or(i64::MAX)
 }
 
@@ -111,8 +112,8 @@ impl FilterPlugin for InterPodAffinity {
     fn pre_filter<'a>(&'a self, pod: &'a PodInfo, snapshot: &'a Snapshot) -> PreFilterResult<'a> {
         let existing_anti_affinity: Vec<(&ExistingTerm, &Topology)> = snapshot
             .existing_terms_for(pod)
-            .filter(|existing| existing.kind == TermKind::RequiredAntiAffinity)
-            .filter_map(|existing| Some((existing, snapshot.topology(&existing.term.topology_key)?)))
+            .filter(|existing_term| existing_term.kind == TermKind::RequiredAntiAffinity)
+            .filter_map(|existing_term| Some((existing_term, snapshot.topology(&existing_term.term.topology_key)?)))
             .collect();
         let affinity = &pod.template.affinity;
         let combined_selector = PodSelector::all_of(&affinity.required_affinity);
@@ -141,16 +142,16 @@ impl FilterPlugin for InterPodAffinity {
             let has_match_in_domain = |counts: &TermCounts<'_>| {
                 let domain = counts.topology.domain_of(slot);
                 domain != NO_DOMAIN
-                    && counts.domains.count(domain) + count_delta(what_if, &counts.term.selector, snapshot) > 0
+                    && counts.domain_counts.count(domain) + count_delta(what_if, &counts.term.selector, snapshot) > 0
             };
             if anti_affinity_counts.iter().any(has_match_in_domain) {
                 return status.reject("node(s) didn't match pod anti-affinity rules");
             }
-            let excludes_pod = |(existing, topology): &(&ExistingTerm, &Topology)| {
+            let excludes_pod = |(existing_term, topology): &(&ExistingTerm, &Topology)| {
                 let domain = topology.domain_of(slot);
                 let delta =
-                    if what_if.is_empty() { 0 } else { what_if.pod_delta(|p| anti_affinity_count(p, existing)) };
-                domain != NO_DOMAIN && existing.weight(domain) + delta > 0
+                    if what_if.is_empty() { 0 } else { what_if.pod_delta(|p| anti_affinity_count(p, existing_term)) };
+                domain != NO_DOMAIN && existing_term.weight(domain) + delta > 0
             };
             if existing_anti_affinity.iter().any(excludes_pod)
                 || is_excluded_by_added_pods(what_if, pod, slot, snapshot)
@@ -163,7 +164,7 @@ impl FilterPlugin for InterPodAffinity {
 
 /// Returns true if one of the pods that `what_if` adds to the node has required anti-affinity to `pod`.
 fn is_excluded_by_added_pods(what_if: &WhatIf<'_>, pod: &PodInfo, slot: usize, snapshot: &Snapshot) -> bool {
-    let excludes_pod = |term: &Term| {
+    let excludes_pod = |term: &AffinityTerm| {
         let has_topology_label = snapshot.node(slot).is_some_and(|n| n.label(&term.topology_key).is_some());
         has_topology_label && snapshot.matches(&term.selector, pod)
     };
@@ -173,9 +174,9 @@ fn is_excluded_by_added_pods(what_if: &WhatIf<'_>, pod: &PodInfo, slot: usize, s
 /// A contribution to a node's score.
 enum ScoreSource<'a> {
     /// The existing pods that one of the incoming pod's preferred terms selects, and the weight of that term.
-    Pods(Arc<DomainCounts>, i64),
+    IncomingTerm(Arc<DomainCounts>, i64),
     /// A term of existing pods that selects the incoming pod, and the factor by which its weight is multiplied.
-    Existing(&'a ExistingTerm, i64),
+    ExistingTerm(&'a ExistingTerm, i64),
 }
 
 impl ScorePlugin for InterPodAffinity {
@@ -194,16 +195,19 @@ impl ScorePlugin for InterPodAffinity {
             .chain(affinity.preferred_anti_affinity.iter().map(|(weight, term)| (-weight, term)));
         let incoming_sources = incoming_terms.filter_map(|(weight, term)| {
             let counts = TermCounts::new(&term.selector, term, snapshot)?;
-            Some((counts.topology, ScoreSource::Pods(counts.domains, weight)))
+            Some((counts.topology, ScoreSource::IncomingTerm(counts.domain_counts, weight)))
         });
         let has_preferences = !affinity.preferred_affinity.is_empty() || !affinity.preferred_anti_affinity.is_empty();
-        let existing_sources = snapshot.existing_terms_for(pod).filter_map(|existing| {
-            let factor = match existing.kind {
+        let existing_sources = snapshot.existing_terms_for(pod).filter_map(|existing_term| {
+            let factor = match existing_term.kind {
                 TermKind::RequiredAntiAffinity => return None,
                 TermKind::RequiredAffinity => self.args.hard_pod_affinity_weight,
                 TermKind::Preferred => 1,
             };
-            Some((snapshot.topology(&existing.term.topology_key)?, ScoreSource::Existing(existing, factor)))
+            Some((
+                snapshot.topology(&existing_term.term.topology_key)?,
+                ScoreSource::ExistingTerm(existing_term, factor),
+            ))
         });
         let existing_sources = existing_sources.filter(|_| has_preferences || !self.args.ignore_existing_preferred);
         let sources: Vec<(&Topology, ScoreSource<'a>)> = incoming_sources.chain(existing_sources).collect();
@@ -212,8 +216,12 @@ impl ScorePlugin for InterPodAffinity {
         }
         Some(Box::new(move |slot| {
             let contribution = |(topology, source): &(&Topology, ScoreSource<'_>)| match source {
-                ScoreSource::Pods(domains, weight) => domains.count(topology.domain_of(slot)) * weight,
-                ScoreSource::Existing(existing, factor) => existing.weight(topology.domain_of(slot)) * factor,
+                ScoreSource::IncomingTerm(domain_counts, weight) => {
+                    domain_counts.count(topology.domain_of(slot)) * weight
+                }
+                ScoreSource::ExistingTerm(existing_term, factor) => {
+                    existing_term.weight(topology.domain_of(slot)) * factor
+                }
             };
             sources.iter().map(contribution).sum()
         }))

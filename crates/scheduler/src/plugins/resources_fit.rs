@@ -7,7 +7,7 @@ use crate::framework::{FilterPlugin, Normalization, PreFilterResult, Reason, Sco
 use crate::node::NodeInfo;
 use crate::pod::PodInfo;
 use crate::pod::requests::{Amounts, PODS};
-use crate::snapshot::{Column, Snapshot};
+use crate::snapshot::{ResourceColumn, Snapshot};
 use smol_str::SmolStr;
 
 /// The strategy for scoring a node's utilization.
@@ -60,7 +60,7 @@ impl ResourcesFit {
 /// One resource that the pod requests.
 struct ResourceRequest<'a> {
     name: &'a SmolStr,
-    column: Option<&'a Column>,
+    column: Option<&'a ResourceColumn>,
     amount: i64,
     reason: Reason,
     /// True if a DeviceClass backs the resource. A node that does not list it as allocatable may then provide it

@@ -138,8 +138,17 @@ fn claim_events_requeue_only_pods_that_use_the_claim() {
     let volume = json!({"name": "v", "persistentVolumeClaim": {"claimName": "mine"}});
     let claim_user = pod("p", json!({"containers": [{}], "volumes": [volume]}));
     for filter in ["VolumeBinding", "VolumeZone", "VolumeRestrictions", "NodeVolumeLimits"] {
-        assert!(requeues(filter, &claim_user, &ClusterEvent::Claim(&NamespacedName::new("d", "mine"))), "{filter}");
-        assert!(!requeues(filter, &claim_user, &ClusterEvent::Claim(&NamespacedName::new("d", "other"))), "{filter}");
-        assert!(!requeues(filter, &claim_user, &ClusterEvent::Claim(&NamespacedName::new("e", "mine"))), "{filter}");
+        assert!(
+            requeues(filter, &claim_user, &ClusterEvent::VolumeClaim(&NamespacedName::new("d", "mine"))),
+            "{filter}"
+        );
+        assert!(
+            !requeues(filter, &claim_user, &ClusterEvent::VolumeClaim(&NamespacedName::new("d", "other"))),
+            "{filter}"
+        );
+        assert!(
+            !requeues(filter, &claim_user, &ClusterEvent::VolumeClaim(&NamespacedName::new("e", "mine"))),
+            "{filter}"
+        );
     }
 }

@@ -98,7 +98,7 @@ fn count_pods_by_domain(
 struct HardConstraint<'a> {
     spread: SpreadConstraint,
     topology: &'a Topology,
-    domains: Arc<DomainCounts>,
+    domain_counts: Arc<DomainCounts>,
     /// 1 if the constraint selects the pod itself, otherwise 0.
     self_match: i64,
     lowest_count: i64,
@@ -106,10 +106,10 @@ struct HardConstraint<'a> {
 
 impl HardConstraint<'_> {
     fn lowest_count(&self, slot: usize, delta: i64) -> i64 {
-        if self.domains.domain_count() < self.spread.min_domains {
+        if self.domain_counts.domain_count() < self.spread.min_domains {
             return 0;
         }
-        if delta == 0 { self.lowest_count } else { self.domains.lowest(slot, delta) }
+        if delta == 0 { self.lowest_count } else { self.domain_counts.min_count(slot, delta) }
     }
 }
 
@@ -147,14 +147,14 @@ impl FilterPlugin for TopologySpread {
         let (is_hard, require_all_keys) = (true, true);
         let constraints = self.constraints(pod, snapshot, is_hard);
         let hard_constraint = |spread: &SpreadConstraint| {
-            let domains = count_pods_by_domain(spread, &constraints, require_all_keys, pod, snapshot)?;
+            let domain_counts = count_pods_by_domain(spread, &constraints, require_all_keys, pod, snapshot)?;
             let self_match = i64::from(snapshot.matches(&spread.selector, pod));
             // The change is 0 pods, so the slot does not matter.
-            let lowest_count = domains.lowest(0, 0);
+            let lowest_count = domain_counts.min_count(0, 0);
             Some(HardConstraint {
                 spread: spread.clone(),
                 topology: snapshot.topology(&spread.topology_key)?,
-                domains,
+                domain_counts,
                 self_match,
                 lowest_count,
             })
@@ -170,12 +170,12 @@ impl FilterPlugin for TopologySpread {
                     let reason = "node(s) didn't match pod topology spread constraints (missing required label)";
                     return status.reject_unresolvable(reason);
                 }
-                let delta = if what_if.is_empty() || !hard_constraint.domains.includes(slot) {
+                let delta = if what_if.is_empty() || !hard_constraint.domain_counts.is_eligible(slot) {
                     0
                 } else {
                     what_if.pod_delta(|p| i64::from(snapshot.matches(&hard_constraint.spread.selector, p)))
                 };
-                let pods_in_domain = hard_constraint.domains.count(domain) + delta + hard_constraint.self_match;
+                let pods_in_domain = hard_constraint.domain_counts.count(domain) + delta + hard_constraint.self_match;
                 if pods_in_domain - hard_constraint.lowest_count(slot, delta) > hard_constraint.spread.max_skew {
                     return status.reject("node(s) didn't match pod topology spread constraints");
                 }
@@ -250,7 +250,7 @@ impl ScorePlugin for TopologySpread {
                 }
                 let count = match &constraint.pod_counts {
                     PodCounts::Nodes(by_slot) => by_slot.get(slot).copied().unwrap_or(0),
-                    PodCounts::Domains(domains) => domains.count(domain),
+                    PodCounts::Domains(domain_counts) => domain_counts.count(domain),
                 };
                 score += count as f64 * constraint.weight + constraint.max_skew_minus_one as f64;
             }
@@ -262,9 +262,9 @@ impl ScorePlugin for TopologySpread {
 /// Returns the number of domains that the nodes in `slots` belong to. All nodes without the topology label count as one
 /// additional domain.
 fn count_domains(slots: impl Iterator<Item = usize>, topology: &Topology) -> usize {
-    let mut seen = vec![false; topology.len() + 1];
+    let mut seen = vec![false; topology.domain_count() + 1];
     for slot in slots {
-        let domain = usize::try_from(topology.domain_of(slot)).unwrap_or(usize::MAX).min(topology.len());
+        let domain = usize::try_from(topology.domain_of(slot)).unwrap_or(usize::MAX).min(topology.domain_count());
         seen[domain] = true;
     }
     seen.into_iter().filter(|s| *s).count()

@@ -2,7 +2,7 @@
 
 use crate::pod::PodInfo;
 use crate::pod::requests::{CPU, MEMORY};
-use crate::snapshot::{Column, Snapshot};
+use crate::snapshot::{ResourceColumn, Snapshot};
 use smol_str::SmolStr;
 
 /// A resource and its weight in the score.
@@ -21,7 +21,7 @@ impl ResourceWeight {
 
 /// A pod's request for one resource, and the weight of that resource in the score.
 pub(super) struct WeightedRequest<'a> {
-    column: &'a Column,
+    column: &'a ResourceColumn,
     /// Picks this resource from a (CPU, memory) pair of "non-zero" requests, that is, requests in which missing values
     /// are replaced by defaults. If `None`, the actual requests are used.
     select_non_zero: Option<fn((i64, i64)) -> i64>,

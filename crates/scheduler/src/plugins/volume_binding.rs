@@ -20,7 +20,7 @@ impl FilterPlugin for VolumeBinding {
     }
     fn is_schedulable_after(&self, pod: &PodInfo, event: &ClusterEvent<'_>) -> bool {
         match event {
-            ClusterEvent::Claim(name) => pod.claims.iter().any(|c| c.name == **name),
+            ClusterEvent::VolumeClaim(name) => pod.claims.iter().any(|c| c.name == **name),
             ClusterEvent::NodeAdded(_) | ClusterEvent::NodeChanged(..) => event.node_differs(|n| n.labels.clone()),
             _ => true,
         }
@@ -36,7 +36,7 @@ impl FilterPlugin for VolumeBinding {
         };
         PreFilterResult::filter(move |slot, _, status| {
             let Some(node) = snapshot.node(slot) else { return };
-            if let Err(reasons) = storage.plan(&claims, node) {
+            if let Err(reasons) = storage.plan_volumes(&claims, node) {
                 reasons.into_iter().for_each(|r| status.reject_unresolvable(r));
             }
         })

@@ -41,12 +41,12 @@ impl FilterPlugin for VolumeLimits {
     fn is_schedulable_after(&self, pod: &PodInfo, event: &ClusterEvent<'_>) -> bool {
         match event {
             ClusterEvent::AssignedPodRemoved(removed) => !removed.claims.is_empty(),
-            ClusterEvent::Claim(name) => pod.claims.iter().any(|c| c.name == **name),
+            ClusterEvent::VolumeClaim(name) => pod.claims.iter().any(|c| c.name == **name),
             _ => true,
         }
     }
     fn pre_filter<'a>(&'a self, pod: &'a PodInfo, snapshot: &'a Snapshot) -> PreFilterResult<'a> {
-        let limits = &snapshot.objects.storage.limits;
+        let limits = &snapshot.objects.storage.attach_limits;
         let new_volumes: HashSet<(SmolStr, SmolStr)> = csi_volumes(pod, snapshot).into_iter().collect();
         if new_volumes.is_empty() || limits.is_empty() {
             return PreFilterResult::Skip;

@@ -44,7 +44,7 @@ impl FilterPlugin for VolumeRestrictions {
             ClusterEvent::AssignedPodRemoved(removed) => {
                 have_colliding_disks(pod, removed) || removed.claims.iter().any(is_used_by_pod)
             }
-            ClusterEvent::Claim(name) => pod.claims.iter().any(|c| c.name == **name),
+            ClusterEvent::VolumeClaim(name) => pod.claims.iter().any(|c| c.name == **name),
             _ => true,
         }
     }
@@ -53,7 +53,7 @@ impl FilterPlugin for VolumeRestrictions {
         for claim_ref in pod.claims.iter().filter(|c| !c.ephemeral) {
             match snapshot.objects.storage.claim(&claim_ref.name) {
                 None => return PreFilterResult::Reject(claim_not_found_message(&claim_ref.name.name)),
-                Some(claim) if claim.exclusive => exclusive_claims.push(claim_ref),
+                Some(claim) if claim.is_read_write_once_pod => exclusive_claims.push(claim_ref),
                 Some(_) => {}
             }
         }

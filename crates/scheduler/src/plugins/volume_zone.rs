@@ -77,7 +77,7 @@ impl FilterPlugin for VolumeZone {
     }
     fn is_schedulable_after(&self, pod: &PodInfo, event: &ClusterEvent<'_>) -> bool {
         match event {
-            ClusterEvent::Claim(name) => pod.claims.iter().any(|c| c.name == **name),
+            ClusterEvent::VolumeClaim(name) => pod.claims.iter().any(|c| c.name == **name),
             ClusterEvent::NodeAdded(_) | ClusterEvent::NodeChanged(..) => event.node_differs(|n| n.labels.clone()),
             _ => true,
         }

@@ -36,12 +36,12 @@ impl std::fmt::Display for NamespacedSelector {
     }
 }
 
-/// Selects the pods that match every selector in `parts`.
+/// Selects the pods that match every selector in `selectors`.
 #[derive(Debug, Clone)]
 pub(crate) struct PodSelector {
     /// Identifies the selector.
     pub(crate) key: Arc<str>,
-    parts: Vec<NamespacedSelector>,
+    selectors: Vec<NamespacedSelector>,
     /// True if pods that are being deleted are not selected.
     skip_terminating: bool,
 }
@@ -53,31 +53,32 @@ impl PartialEq for PodSelector {
 }
 
 impl PodSelector {
-    fn new(parts: Vec<NamespacedSelector>, skip_terminating: bool) -> Self {
-        let texts: Vec<String> = parts.iter().map(NamespacedSelector::to_string).collect();
-        Self { key: format!("{skip_terminating} {}", texts.join(" & ")).into(), parts, skip_terminating }
+    fn new(selectors: Vec<NamespacedSelector>, skip_terminating: bool) -> Self {
+        let texts: Vec<String> = selectors.iter().map(NamespacedSelector::to_string).collect();
+        Self { key: format!("{skip_terminating} {}", texts.join(" & ")).into(), selectors, skip_terminating }
     }
     /// Selects the pods in `namespace` that match `selector` and are not being deleted.
     pub(crate) fn non_terminating(namespace: &SmolStr, selector: Selector) -> Self {
-        let part = NamespacedSelector { namespaces: vec![namespace.clone()], namespace_selector: None, selector };
+        let namespaced_selector =
+            NamespacedSelector { namespaces: vec![namespace.clone()], namespace_selector: None, selector };
         let skip_terminating = true;
-        Self::new(vec![part], skip_terminating)
+        Self::new(vec![namespaced_selector], skip_terminating)
     }
     /// Selects the pods that match all of `terms`. An empty list selects no pods.
-    pub(crate) fn all_of(terms: &[Term]) -> Self {
+    pub(crate) fn all_of(terms: &[AffinityTerm]) -> Self {
         let skip_terminating = false;
-        Self::new(terms.iter().flat_map(|t| t.selector.parts.iter().cloned()).collect(), skip_terminating)
+        Self::new(terms.iter().flat_map(|t| t.selector.selectors.iter().cloned()).collect(), skip_terminating)
     }
     /// Returns true if the pod matches. `namespace_labels` are the labels of the pod's namespace.
     pub(crate) fn matches(&self, pod: &PodInfo, namespace_labels: Option<&LabelList>) -> bool {
-        let ruled_out = self.parts.is_empty() || self.skip_terminating && pod.deleting;
-        !ruled_out && self.parts.iter().all(|p| p.matches(pod, namespace_labels))
+        let ruled_out = self.selectors.is_empty() || self.skip_terminating && pod.deleting;
+        !ruled_out && self.selectors.iter().all(|p| p.matches(pod, namespace_labels))
     }
     /// Returns true if the pod may match. Assumes that every namespace selector matches the pod's namespace.
     pub(crate) fn may_match(&self, pod: &PodInfo) -> bool {
         let in_namespace =
             |p: &NamespacedSelector| p.namespaces.contains(&pod.name.namespace) || p.namespace_selector.is_some();
-        !self.parts.is_empty() && self.parts.iter().all(|p| in_namespace(p) && p.selector.matches(&*pod.labels))
+        !self.selectors.is_empty() && self.selectors.iter().all(|p| in_namespace(p) && p.selector.matches(&*pod.labels))
     }
     /// Returns a label (key and value) that all matching pods must have. The selector can be indexed under this label.
     pub(crate) fn index_label(&self) -> Option<(SmolStr, SmolStr)> {
@@ -85,7 +86,7 @@ impl PodSelector {
             (Operator::In, [value]) => Some((r.key.clone(), value.clone())),
             _ => None,
         };
-        self.parts.iter().find_map(|p| match &p.selector {
+        self.selectors.iter().find_map(|p| match &p.selector {
             Selector::All(requirements) => requirements.iter().find_map(required_label),
             Selector::Nothing => None,
         })
@@ -94,14 +95,14 @@ impl PodSelector {
 
 /// A pod affinity or anti-affinity term.
 #[derive(Debug, Clone)]
-pub(crate) struct Term {
+pub(crate) struct AffinityTerm {
     /// Identifies the term by its selector and topology key.
     pub(crate) key: Arc<str>,
     pub(crate) selector: PodSelector,
     pub(crate) topology_key: SmolStr,
 }
 
-impl PartialEq for Term {
+impl PartialEq for AffinityTerm {
     fn eq(&self, other: &Self) -> bool {
         self.key == other.key
     }
@@ -110,10 +111,10 @@ impl PartialEq for Term {
 /// The affinity and anti-affinity terms of a pod.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub(crate) struct AffinityTerms {
-    pub(crate) required_affinity: Vec<Term>,
-    pub(crate) required_anti_affinity: Vec<Term>,
-    pub(crate) preferred_affinity: Vec<(i64, Term)>,
-    pub(crate) preferred_anti_affinity: Vec<(i64, Term)>,
+    pub(crate) required_affinity: Vec<AffinityTerm>,
+    pub(crate) required_anti_affinity: Vec<AffinityTerm>,
+    pub(crate) preferred_affinity: Vec<(i64, AffinityTerm)>,
+    pub(crate) preferred_anti_affinity: Vec<(i64, AffinityTerm)>,
 }
 
 impl AffinityTerms {
@@ -131,7 +132,7 @@ fn selector(value: Option<&Value>) -> Selector {
     Selector::from_object(value).unwrap_or(Selector::Nothing)
 }
 
-fn term(api_term: PodAffinityTerm, namespace: &SmolStr) -> Term {
+fn term(api_term: PodAffinityTerm, namespace: &SmolStr) -> AffinityTerm {
     let namespace_selector = api_term.namespace_selector.as_ref().filter(|v| !v.is_null()).map(|v| selector(Some(v)));
     let mut namespaces = api_term.namespaces;
     if namespaces.is_empty() && namespace_selector.is_none() {
@@ -142,21 +143,21 @@ fn term(api_term: PodAffinityTerm, namespace: &SmolStr) -> Term {
         NamespacedSelector { namespaces, namespace_selector, selector: selector(api_term.label_selector.as_ref()) };
     let skip_terminating = false;
     let pod_selector = PodSelector::new(vec![namespaced_selector], skip_terminating);
-    Term {
+    AffinityTerm {
         key: format!("{}@{}", pod_selector.key, api_term.topology_key).into(),
         selector: pod_selector,
         topology_key: api_term.topology_key,
     }
 }
 
-fn weighted_terms(api_terms: Vec<WeightedPodAffinityTerm>, namespace: &SmolStr) -> Vec<(i64, Term)> {
+fn weighted_terms(api_terms: Vec<WeightedPodAffinityTerm>, namespace: &SmolStr) -> Vec<(i64, AffinityTerm)> {
     api_terms.into_iter().map(|w| (w.weight, term(w.pod_affinity_term, namespace))).collect()
 }
 
 /// Reads a pod's affinity and anti-affinity terms. `namespace` is the pod's namespace.
 pub(super) fn affinity_terms(affinity: PodAffinity, anti_affinity: PodAffinity, namespace: &SmolStr) -> AffinityTerms {
     let required = |api_terms: Vec<PodAffinityTerm>| {
-        api_terms.into_iter().map(|api_term| term(api_term, namespace)).collect::<Vec<Term>>()
+        api_terms.into_iter().map(|api_term| term(api_term, namespace)).collect::<Vec<AffinityTerm>>()
     };
     AffinityTerms {
         required_affinity: required(affinity.required),
