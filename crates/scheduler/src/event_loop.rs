@@ -173,7 +173,7 @@ impl Scheduler {
                 claims.and_then(|claims| objects.storage.plan_volumes(&claims, node).ok()).unwrap_or_default();
         }
         if pod.needs_devices() {
-            plan.claims = objects.devices.plan(pod, node);
+            plan.claims = objects.devices.plan_claims(pod, node);
         }
         plan
     }
@@ -316,7 +316,7 @@ impl Scheduler {
             TaskResult::Binding { uid, plan, claim_revisions, retry, attempt } => {
                 self.metrics.record_attempt(&attempt, if retry.is_none() { "scheduled" } else { "error" });
                 self.snapshot.objects.storage.forget(&plan.volumes);
-                self.snapshot.objects.devices.finish(&plan.claims, &claim_revisions);
+                self.snapshot.objects.devices.finish_allocation(&plan.claims, &claim_revisions);
                 let Some(should_retry) = retry else { return };
                 let freed_pod = self.snapshot.forget_pod(&uid);
                 if should_retry {

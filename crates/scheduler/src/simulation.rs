@@ -88,7 +88,7 @@ impl Simulation {
     pub fn assign_pod(&mut self, pod: &SimulatedPod, node: &str) {
         let node_info = self.snapshot.slot(node).and_then(|slot| self.snapshot.node(slot));
         if let Some(node_info) = node_info.filter(|_| pod.0.needs_devices()) {
-            let plan = self.snapshot.objects.devices.plan(&pod.0, node_info);
+            let plan = self.snapshot.objects.devices.plan_claims(&pod.0, node_info);
             self.snapshot.objects.devices.assume(&plan);
         }
         let assumed = false;

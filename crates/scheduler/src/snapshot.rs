@@ -207,7 +207,7 @@ impl Snapshot {
     /// and recomputes the weights in `existing_terms` if nodes have changed.
     pub(crate) fn prepare_for_pod(&mut self, pod: &PodInfo, default_topology_keys: &[SmolStr]) {
         if pod.needs_devices() {
-            self.objects.devices.refresh();
+            self.objects.devices.rebuild_inventory_if_stale();
         }
         let term_keys = terms_of(pod).map(|(_, _, t)| &t.topology_key);
         let spread_keys = pod.template.spread_constraints.iter().map(|s| &s.topology_key).chain(default_topology_keys);

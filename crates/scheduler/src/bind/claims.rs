@@ -25,9 +25,9 @@ impl Binder {
     /// claims that were updated, even if a later claim fails.
     pub(crate) async fn allocate_claims(&self, pod: &PodInfo, plan: &ClaimPlan) -> (Vec<u64>, Result<(), Status>) {
         let mut revisions = Vec::new();
-        for planned in &plan.0 {
-            let result = match self.ensure_claim_exists(pod, planned).await {
-                Ok(planned) => self.allocate_claim(pod, &planned).await.map_err(dependency_error),
+        for planned_claim in &plan.0 {
+            let result = match self.ensure_claim_exists(pod, planned_claim).await {
+                Ok(planned_claim) => self.allocate_claim(pod, &planned_claim).await.map_err(dependency_error),
                 Err(status) => Err(status),
             };
             match result {
@@ -46,25 +46,25 @@ impl Binder {
 
     /// Writes the planned allocation and the reservation into one claim. On a conflict, retries with the claim's
     /// current version. Returns the claim's new revision.
-    async fn allocate_claim(&self, pod: &PodInfo, planned: &PlannedClaim) -> Result<u64, Status> {
-        let mut claim = Arc::clone(&planned.claim);
+    async fn allocate_claim(&self, pod: &PodInfo, planned_claim: &PlannedClaim) -> Result<u64, Status> {
+        let mut claim = Arc::clone(&planned_claim.claim);
         for _ in 1..MAX_ATTEMPTS {
-            match self.try_allocate_claim(pod, planned, &claim).await {
-                Err(status) if status.reason == Reason::Conflict => claim = self.current_claim(planned).await?,
+            match self.try_allocate_claim(pod, planned_claim, &claim).await {
+                Err(status) if status.reason == Reason::Conflict => claim = self.current_claim(planned_claim).await?,
                 result => return result,
             }
         }
-        self.try_allocate_claim(pod, planned, &claim).await
+        self.try_allocate_claim(pod, planned_claim, &claim).await
     }
 
     /// Returns the current version of a claim. Fails with a Conflict if the claim has changed in a way that invalidates
     /// the plan.
-    async fn current_claim(&self, planned: &PlannedClaim) -> Result<Arc<ResourceClaim>, Status> {
-        let (old, resource) = (&planned.claim, typed::resource::<ApiClaim>());
+    async fn current_claim(&self, planned_claim: &PlannedClaim) -> Result<Arc<ResourceClaim>, Status> {
+        let (old, resource) = (&planned_claim.claim, typed::resource::<ApiClaim>());
         let (namespace, name) = (&old.name.namespace, &old.name.name);
         let stored_claim = self.writer.transport().get(&resource, namespace, name).await?;
         let claim = ResourceClaim::read(&stored_claim).map_err(|e| Status::internal(e.to_string()))?;
-        let change = match &planned.allocation {
+        let change = match &planned_claim.allocation {
             _ if claim.deleting || claim.uid != old.uid => "deleted",
             Some(_) if claim.allocation.is_some() => "allocated elsewhere",
             None if claim.allocation.is_none() || !claim.devices_in_use().eq(old.devices_in_use()) => "deallocated",
@@ -76,7 +76,7 @@ impl Binder {
     async fn try_allocate_claim(
         &self,
         pod: &PodInfo,
-        planned: &PlannedClaim,
+        planned_claim: &PlannedClaim,
         claim: &ResourceClaim,
     ) -> Result<u64, Status> {
         let mut consumers = claim.reserved_for.clone();
@@ -90,7 +90,7 @@ impl Binder {
         }
         let mut status = json!({ "reservedFor": consumers });
         let mut revision = claim.revision;
-        if let Some(allocation) = &planned.allocation {
+        if let Some(allocation) = &planned_claim.allocation {
             status["allocation"] = allocation.clone();
             status["allocation"]["allocationTimestamp"] = json!(Time(whole_seconds(self.clock.now())));
             if !claim.finalizers.iter().any(|finalizer| finalizer == FINALIZER) {

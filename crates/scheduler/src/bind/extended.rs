@@ -22,12 +22,12 @@ impl Binder {
     pub(super) async fn ensure_claim_exists(
         &self,
         pod: &PodInfo,
-        planned: &PlannedClaim,
+        planned_claim: &PlannedClaim,
     ) -> Result<PlannedClaim, Status> {
-        if !planned.claim.uid.is_empty() {
-            return Ok(planned.clone());
+        if !planned_claim.claim.uid.is_empty() {
+            return Ok(planned_claim.clone());
         }
-        let (desired, resource) = (&planned.claim, typed::resource::<ApiClaim>());
+        let (desired, resource) = (&planned_claim.claim, typed::resource::<ApiClaim>());
         let (namespace, name) = (&desired.name.namespace, &desired.name.name);
         let path = ObjectPath { resource: &resource, namespace, name: "", subresource: "" };
         match self.writer.create(path, &new_claim(pod, desired)).await {
@@ -48,7 +48,7 @@ impl Binder {
         let status = json!({"extendedResourceClaimStatus": extended_claim_status(pod, desired)});
         let patch = json!({"metadata": {"uid": pod.uid}, "status": status});
         self.writer.patch(self.pod_path(pod, "status"), MERGE_PATCH, &patch).await?;
-        Ok(PlannedClaim { claim, ..planned.clone() })
+        Ok(PlannedClaim { claim, ..planned_claim.clone() })
     }
 }
 

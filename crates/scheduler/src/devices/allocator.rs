@@ -89,7 +89,7 @@ impl<'a> Allocator<'a> {
     /// # Errors
     /// The reason why the claims cannot be allocated on the node.
     pub(crate) fn allocate(&self, node: &NodeInfo) -> Result<Vec<Choice>, String> {
-        let mut search = Search { allocator: self, node, choices: Vec::new(), steps: 0 };
+        let mut search = AllocationSearch { allocator: self, node, choices: Vec::new(), steps: 0 };
         for request in &self.requests {
             if !search.may_succeed(request)? {
                 return Err(CANNOT_ALLOCATE_MESSAGE.into());
@@ -99,14 +99,14 @@ impl<'a> Allocator<'a> {
     }
 }
 
-struct Search<'s, 'a> {
+struct AllocationSearch<'s, 'a> {
     allocator: &'s Allocator<'a>,
     node: &'s NodeInfo,
     choices: Vec<Choice>,
     steps: usize,
 }
 
-impl Search<'_, '_> {
+impl AllocationSearch<'_, '_> {
     /// Returns the devices that the node may be able to access, skipping the first `start_position` of them. Each item
     /// is `(position among these devices, index in the inventory)`.
     fn candidate_devices(&self, start_position: usize) -> impl Iterator<Item = (usize, usize)> + use<'_> {
@@ -171,14 +171,14 @@ impl Search<'_, '_> {
     /// Returns true if a device can be chosen in addition to the current choices.
     fn is_available(&self, choice: Choice) -> bool {
         let spec = self.allocator.request(choice);
-        let is_taken = !spec.admin_access && self.allocator.inventory.is_taken(choice.device);
+        let is_in_use = !spec.admin_access && self.allocator.inventory.is_in_use(choice.device);
         let conflicts = |other: &Choice| {
             let is_same_request = || (other.claim, other.request) == (choice.claim, choice.request);
             let is_exclusive = || !spec.admin_access && !self.allocator.request(*other).admin_access;
             other.device == choice.device && (is_same_request() || is_exclusive())
         };
-        !is_taken
-            && self.allocator.inventory.device(choice.device).admits(spec)
+        !is_in_use
+            && self.allocator.inventory.device(choice.device).is_usable_for(spec)
             && !self.choices.iter().any(conflicts)
             && self.allocator.claims[choice.claim].constraints.iter().all(|c| self.satisfies(c, choice))
     }
@@ -216,8 +216,8 @@ impl Search<'_, '_> {
         let mut attribute_names = constraints.flat_map(|c| c.match_attribute.iter().chain(&c.distinct_attribute));
         let is_usable = |request: &PreparedRequest, alternative: usize, device: usize| {
             let choice = self.choice(request, alternative, device);
-            let is_admitted = inventory.device(device).admits(self.allocator.request(choice));
-            self.matches(request, choice).map(|matches| matches && is_admitted)
+            let is_device_usable = inventory.device(device).is_usable_for(self.allocator.request(choice));
+            self.matches(request, choice).map(|matches| matches && is_device_usable)
         };
         let are_equally_usable = |request: &PreparedRequest| {
             (0..request.selectors.len()).all(|alternative| {
@@ -225,7 +225,7 @@ impl Search<'_, '_> {
                 matches!(results, (Ok(a), Ok(b)) if a == b)
             })
         };
-        inventory.is_taken(a) == inventory.is_taken(b)
+        inventory.is_in_use(a) == inventory.is_in_use(b)
             && attribute_names.all(has_same_value)
             && self.allocator.requests.iter().all(are_equally_usable)
     }
@@ -236,8 +236,8 @@ impl Search<'_, '_> {
         let Some(request) = allocator.requests.get(request_index) else { return Ok(true) };
         for alternative in 0..request.selectors.len() {
             let is_allocated = match self.device_request(request, alternative).count {
-                Some(count) => self.choose(request_index, alternative, 0, count)?,
-                None => self.choose_all(request_index, alternative)?,
+                Some(count) => self.choose_devices(request_index, alternative, 0, count)?,
+                None => self.choose_all_devices(request_index, alternative)?,
             };
             if is_allocated {
                 return Ok(true);
@@ -248,7 +248,7 @@ impl Search<'_, '_> {
 
     /// Chooses `count` more devices for the request at `request_index`, skipping the node's first `start_position`
     /// candidate devices. Then continues with the next request.
-    fn choose(
+    fn choose_devices(
         &mut self,
         request_index: usize,
         alternative: usize,
@@ -275,10 +275,10 @@ impl Search<'_, '_> {
             if failed_devices.iter().any(|failed_device| self.is_interchangeable(*failed_device, device)) {
                 continue;
             }
-            if !self.push(choice)? {
+            if !self.push_choice(choice)? {
                 return Ok(false);
             }
-            if self.choose(request_index, alternative, position + 1, count - 1)? {
+            if self.choose_devices(request_index, alternative, position + 1, count - 1)? {
                 return Ok(true);
             }
             self.choices.pop();
@@ -288,7 +288,7 @@ impl Search<'_, '_> {
     }
 
     /// Chooses all devices that match the request at `request_index`, then continues with the next request.
-    fn choose_all(&mut self, request_index: usize, alternative: usize) -> Result<bool, String> {
+    fn choose_all_devices(&mut self, request_index: usize, alternative: usize) -> Result<bool, String> {
         let allocator = self.allocator;
         let request = &allocator.requests[request_index];
         let initial_len = self.choices.len();
@@ -297,7 +297,7 @@ impl Search<'_, '_> {
         for device in local.iter().chain(shared).copied() {
             let choice = self.choice(request, alternative, device);
             if is_complete && self.matches(request, choice)? {
-                is_complete = self.is_available(choice) && self.push(choice)?;
+                is_complete = self.is_available(choice) && self.push_choice(choice)?;
             }
         }
         if is_complete && self.choices.len() > initial_len && self.allocate_from(request_index + 1)? {
@@ -308,7 +308,7 @@ impl Search<'_, '_> {
     }
 
     /// Adds a choice. Returns false if the maximum number of devices is reached.
-    fn push(&mut self, choice: Choice) -> Result<bool, String> {
+    fn push_choice(&mut self, choice: Choice) -> Result<bool, String> {
         self.steps += 1;
         if self.steps > MAX_STEPS {
             return Err(TIMED_OUT_MESSAGE.into());

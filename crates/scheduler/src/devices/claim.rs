@@ -41,7 +41,7 @@ pub(crate) struct DeviceRequest {
 /// A configuration for drivers, with the requests that it applies to. If `requests` is empty, it applies to all
 /// requests.
 #[derive(Debug, Clone)]
-pub(crate) struct Configuration {
+pub(crate) struct DeviceConfig {
     pub(crate) requests: Vec<String>,
     pub(crate) opaque: Value,
 }
@@ -74,7 +74,7 @@ pub(crate) struct ResourceClaim {
     /// For each request, its alternatives in order of preference.
     pub(crate) requests: Vec<Vec<DeviceRequest>>,
     pub(crate) constraints: Vec<DeviceConstraint>,
-    pub(crate) configuration: Vec<Configuration>,
+    pub(crate) configuration: Vec<DeviceConfig>,
     pub(crate) allocation: Option<Allocation>,
     /// The UIDs in `reserved_for`.
     pub(crate) consumer_uids: Vec<SmolStr>,
@@ -97,10 +97,11 @@ impl ResourceClaim {
             };
             Allocation { devices: exclusive_results.map(device_id).collect(), nodes: allocation.node_selector }
         });
-        let configuration = devices.config.into_iter().flatten().map(|config| Configuration {
-            requests: config.requests.unwrap_or_default(),
-            opaque: json!(config.opaque),
-        });
+        let configuration = devices
+            .config
+            .into_iter()
+            .flatten()
+            .map(|config| DeviceConfig { requests: config.requests.unwrap_or_default(), opaque: json!(config.opaque) });
         let reserved_for = status.reserved_for.unwrap_or_default();
         Ok(Arc::new(Self {
             name: NamespacedName::of(object),

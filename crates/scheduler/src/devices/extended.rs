@@ -134,7 +134,7 @@ impl NodeAllocator<'_> {
     ///
     /// # Errors
     /// The reason why the allocation fails.
-    pub(crate) fn check(&self, node: &NodeInfo) -> Result<(), String> {
+    pub(crate) fn check_node(&self, node: &NodeInfo) -> Result<(), String> {
         let device_plugin_count =
             self.class_backed_resources.iter().filter(|resource| has_device_plugin(node, resource)).count();
         let result = match &self.without_extended {

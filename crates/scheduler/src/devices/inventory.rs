@@ -44,7 +44,7 @@ pub(crate) struct Inventory {
     shared: Vec<usize>,
     /// The nodes that can access a pool whose ResourceSlices are being updated.
     nodes_with_changing_pools: Vec<DeviceNodes>,
-    taken: Vec<bool>,
+    in_use: Vec<bool>,
     /// Number of claims that use each device.
     use_counts: HashMap<DeviceId, u32>,
     selectors: Mutex<HashMap<Arc<str>, Arc<Selector>>>,
@@ -72,24 +72,24 @@ impl Inventory {
                 continue;
             }
             devices.sort_by(|a, b| a.id.device.cmp(&b.id.device));
-            devices.into_iter().for_each(|device| self.add(device));
+            devices.into_iter().for_each(|device| self.add_device(device));
         }
     }
-    fn add(&mut self, device: &Arc<Device>) {
+    fn add_device(&mut self, device: &Arc<Device>) {
         let position = self.devices.len();
         match &device.nodes {
             DeviceNodes::One(node) => self.by_node.entry(node.clone()).or_default().push(position),
             DeviceNodes::Selected(_) | DeviceNodes::All => self.shared.push(position),
         }
-        self.taken.push(self.use_counts.contains_key(&device.id));
+        self.in_use.push(self.use_counts.contains_key(&device.id));
         self.positions.insert(device.id.clone(), position);
         self.devices.push(Arc::clone(device));
     }
 
     /// Increments the use count of a device.
-    pub(crate) fn take(&mut self, id: &DeviceId) {
+    pub(crate) fn acquire(&mut self, id: &DeviceId) {
         *self.use_counts.entry(id.clone()).or_default() += 1;
-        self.set_taken(id, true);
+        self.set_in_use(id, true);
     }
     /// Decrements the use count of a device.
     pub(crate) fn release(&mut self, id: &DeviceId) {
@@ -97,17 +97,17 @@ impl Inventory {
         *count -= 1;
         if *count == 0 {
             self.use_counts.remove(id);
-            self.set_taken(id, false);
+            self.set_in_use(id, false);
         }
     }
-    fn set_taken(&mut self, id: &DeviceId, taken: bool) {
+    fn set_in_use(&mut self, id: &DeviceId, in_use: bool) {
         if let Some(position) = self.positions.get(id) {
-            self.taken[*position] = taken;
+            self.in_use[*position] = in_use;
         }
     }
     /// Returns true if a device is in use.
-    pub(crate) fn is_taken(&self, position: usize) -> bool {
-        self.taken[position]
+    pub(crate) fn is_in_use(&self, position: usize) -> bool {
+        self.in_use[position]
     }
     /// Returns the device at this position.
     pub(crate) fn device(&self, position: usize) -> &Device {

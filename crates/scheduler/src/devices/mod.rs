@@ -42,7 +42,7 @@ pub(crate) struct DeviceObjects {
     classes: HashMap<SmolStr, DeviceClass>,
     claims: HashMap<NamespacedName, Arc<ResourceClaim>>,
     slices: HashMap<SmolStr, Slice>,
-    pending: HashMap<NamespacedName, PendingAllocation>,
+    pending_allocations: HashMap<NamespacedName, PendingAllocation>,
     inventory: Inventory,
     /// True if slices have changed since the inventory was built.
     is_inventory_stale: bool,
@@ -69,7 +69,7 @@ impl DeviceObjects {
         let has_devices = claim.as_ref().is_some_and(|claim| claim.allocation.is_some());
         let is_deleted = claim.is_none();
         let revision = claim.as_ref().map_or(u64::MAX, |claim| claim.revision);
-        claim.iter().flat_map(|claim| claim.devices_in_use()).for_each(|id| self.inventory.take(id));
+        claim.iter().flat_map(|claim| claim.devices_in_use()).for_each(|id| self.inventory.acquire(id));
         let old = match claim {
             Some(claim) => self.claims.insert(name.clone(), claim),
             None => self.claims.remove(&name),
@@ -77,18 +77,18 @@ impl DeviceObjects {
         old.iter().flat_map(|claim| claim.devices_in_use()).for_each(|id| self.inventory.release(id));
         let is_observed =
             |p: &PendingAllocation| p.written_revision.is_some_and(|written_revision| revision >= written_revision);
-        if is_deleted || self.pending.get(&name).is_some_and(is_observed) {
-            self.drop_pending(&name);
+        if is_deleted || self.pending_allocations.get(&name).is_some_and(is_observed) {
+            self.drop_pending_allocation(&name);
         }
         !has_devices && old.is_some_and(|old| old.allocation.is_some())
     }
-    fn drop_pending(&mut self, name: &NamespacedName) {
-        let pending = self.pending.remove(name);
+    fn drop_pending_allocation(&mut self, name: &NamespacedName) {
+        let pending = self.pending_allocations.remove(name);
         pending.iter().flat_map(|pending| &pending.devices).for_each(|id| self.inventory.release(id));
     }
 
     /// Rebuilds the inventory if slices have changed. Called before a scheduling decision.
-    pub(crate) fn refresh(&mut self) {
+    pub(crate) fn rebuild_inventory_if_stale(&mut self) {
         if std::mem::take(&mut self.is_inventory_stale) {
             self.inventory.rebuild(self.slices.values());
         }
@@ -124,7 +124,7 @@ impl DeviceObjects {
                 claim_ref.name
             ));
         }
-        if claim.allocation.is_none() && self.pending.contains_key(&name) {
+        if claim.allocation.is_none() && self.pending_allocations.contains_key(&name) {
             return Err(format!("resource claim {namespace}/{} is in the process of being allocated", claim_ref.name));
         }
         if claim.allocation.is_some()
@@ -143,7 +143,7 @@ impl DeviceObjects {
     }
 
     /// Returns the claim updates that are necessary before the pod can be bound to this node.
-    pub(crate) fn plan(&self, pod: &PodInfo, node: &NodeInfo) -> ClaimPlan {
+    pub(crate) fn plan_claims(&self, pod: &PodInfo, node: &NodeInfo) -> ClaimPlan {
         let mut claims = self.claims_of(pod).unwrap_or_default();
         claims.extend(self.extended_claim(pod, node));
         let Ok(allocator) = self.allocator(&claims) else { return ClaimPlan::default() };
@@ -156,29 +156,31 @@ impl DeviceObjects {
     }
     /// Marks a plan's devices as in use before the plan is written, by recording them as pending allocations.
     pub(crate) fn assume(&mut self, plan: &ClaimPlan) {
-        for planned in plan.0.iter().filter(|planned| planned.allocation.is_some()) {
-            planned.devices.iter().for_each(|id| self.inventory.take(id));
-            let pending = PendingAllocation { devices: planned.devices.clone(), written_revision: None };
-            self.pending.insert(planned.claim.name.clone(), pending);
+        for planned_claim in plan.0.iter().filter(|planned_claim| planned_claim.allocation.is_some()) {
+            planned_claim.devices.iter().for_each(|id| self.inventory.acquire(id));
+            let pending = PendingAllocation { devices: planned_claim.devices.clone(), written_revision: None };
+            self.pending_allocations.insert(planned_claim.claim.name.clone(), pending);
         }
     }
     /// Records the outcome of writing a plan. `revisions` has the revisions of the updated claims, in the order of the
     /// plan. The allocations that were not written are released.
-    pub(crate) fn finish(&mut self, plan: &ClaimPlan, revisions: &[u64]) {
-        for (index, planned) in plan.0.iter().enumerate().filter(|(_, planned)| planned.allocation.is_some()) {
-            let name = &planned.claim.name;
+    pub(crate) fn finish_allocation(&mut self, plan: &ClaimPlan, revisions: &[u64]) {
+        for (index, planned_claim) in
+            plan.0.iter().enumerate().filter(|(_, planned_claim)| planned_claim.allocation.is_some())
+        {
+            let name = &planned_claim.claim.name;
             // If the claim is not among the observed claims, it has normally been deleted. The exception is a planned
             // claim without a UID: the scheduler has only just created it, so its first watch event may not have
             // arrived yet.
-            let revision_if_missing = if planned.claim.uid.is_empty() { 0 } else { u64::MAX };
+            let revision_if_missing = if planned_claim.claim.uid.is_empty() { 0 } else { u64::MAX };
             let observed_revision = self.claims.get(name).map_or(revision_if_missing, |claim| claim.revision);
             match revisions.get(index) {
                 Some(revision) if *revision > observed_revision => {
-                    if let Some(pending) = self.pending.get_mut(name) {
+                    if let Some(pending) = self.pending_allocations.get_mut(name) {
                         pending.written_revision = Some(*revision);
                     }
                 }
-                _ => self.drop_pending(name),
+                _ => self.drop_pending_allocation(name),
             }
         }
     }

@@ -78,7 +78,7 @@ impl Device {
     }
     /// Returns true if the scheduler supports the device's features and the request tolerates its taints. Does not
     /// check whether the device is free.
-    pub(crate) fn admits(&self, request: &DeviceRequest) -> bool {
+    pub(crate) fn is_usable_for(&self, request: &DeviceRequest) -> bool {
         let blocks_scheduling = |taint: &&DeviceTaint| matches!(taint.effect.as_str(), "NoSchedule" | "NoExecute");
         let is_tolerated = |taint: &DeviceTaint| request.tolerations.iter().any(|t| tolerates(t, taint));
         self.is_supported && self.taints.iter().filter(blocks_scheduling).all(is_tolerated)

@@ -47,7 +47,7 @@ fn two_node_cluster() -> DeviceObjects {
     let node_devices = [device("d0", "old", 0), device("d1", "new", 0), device("d2", "new", 1), device("d3", "old", 1)];
     add_slice(&mut devices, &slice("a", &json!(node_devices)));
     add_slice(&mut devices, &slice("b", &json!([device("d0", "old", 0)])));
-    devices.refresh();
+    devices.rebuild_inventory_if_stale();
     devices
 }
 
@@ -202,7 +202,7 @@ fn interchangeable_devices_are_not_tried_in_every_order() {
     let mut devices = two_node_cluster();
     let node_devices: Vec<Value> = (0..12).map(|n| device(&format!("d{n:02}"), "new", n % 2)).collect();
     add_slice(&mut devices, &slice("c", &json!(node_devices)));
-    devices.refresh();
+    devices.rebuild_inventory_if_stale();
     let names: Vec<String> = (0..13).map(|n| format!("c{n}")).collect();
     let single_device = json!({"requests": [exact_request("r", json!({}))]});
     names.iter().for_each(|name| add_claim(&mut devices, name, 1, &single_device, &json!({})));
@@ -248,12 +248,12 @@ fn only_complete_pools_and_devices_with_tolerated_taints_are_allocated() {
     let mut tainted_device = device("d0", "old", 0);
     tainted_device["taints"] = json!([{"key": "broken", "effect": "NoSchedule"}]);
     add_slice(&mut devices, &slice("b", &json!([tainted_device])));
-    devices.refresh();
+    devices.rebuild_inventory_if_stale();
     assert!(allocate(&devices, &["c"], "b").is_err() && allocate(&devices, &["tolerant"], "b").is_ok());
     let mut incomplete_pool = slice("b", &json!([device("d0", "old", 0)]));
     incomplete_pool["spec"]["pool"] = json!({"name": "b", "generation": 2, "resourceSliceCount": 2});
     add_slice(&mut devices, &incomplete_pool);
-    devices.refresh();
+    devices.rebuild_inventory_if_stale();
     assert!(allocate(&devices, &["c"], "b").is_err());
 }
 
@@ -264,7 +264,7 @@ fn plan_reserves_its_devices_until_the_updated_claim_is_observed() {
         "config": [{"requests": ["r"], "opaque": {"driver": "gpu.example.com", "parameters": {"origin": "claim"}}}]});
     add_claim(&mut devices, "first", 1, &spec, &json!({}));
     add_claim(&mut devices, "second", 1, &spec, &json!({}));
-    let plan = devices.plan(&pod(&["first"]), &node("b"));
+    let plan = devices.plan_claims(&pod(&["first"]), &node("b"));
     let allocation = plan.0[0].allocation.clone().expect("an allocation");
     let result = json!({"request": "r", "driver": "gpu.example.com", "pool": "b", "device": "d0"});
     assert_eq!(allocation["devices"]["results"], json!([result]));
@@ -278,7 +278,7 @@ fn plan_reserves_its_devices_until_the_updated_claim_is_observed() {
     assert!(!is_free(&devices));
     let reason = devices.claims_of(&pod(&["first"])).expect_err("the claim is being allocated");
     assert_eq!(reason, "resource claim ml/first is in the process of being allocated");
-    devices.finish(&plan, &[3]);
+    devices.finish_allocation(&plan, &[3]);
     add_claim(&mut devices, "first", 2, &spec, &json!({}));
     assert!(!is_free(&devices), "the observed claim is older than the allocation");
     add_claim(&mut devices, "first", 3, &spec, &json!({ "allocation": allocation }));
@@ -286,9 +286,9 @@ fn plan_reserves_its_devices_until_the_updated_claim_is_observed() {
     add_claim(&mut devices, "first", 4, &spec, &json!({}));
     assert!(is_free(&devices));
 
-    let plan = devices.plan(&pod(&["first"]), &node("b"));
+    let plan = devices.plan_claims(&pod(&["first"]), &node("b"));
     devices.assume(&plan);
-    devices.finish(&plan, &[]);
+    devices.finish_allocation(&plan, &[]);
     assert!(is_free(&devices), "a failed write releases the devices");
 }
 
@@ -327,7 +327,7 @@ fn extended_resources_are_allocated_as_devices_of_their_class() {
     ] {
         let claim = devices.extended_claim(&pod, &node);
         assert_eq!(claim.as_ref().map(|claim| claim.requests.len()), request_count);
-        assert_eq!(allocator.check(&node), expected, "{node:?}");
+        assert_eq!(allocator.check_node(&node), expected, "{node:?}");
         assert!(claim.is_none_or(|claim| claim.name.name == "p-extended-resources-1"));
     }
 }

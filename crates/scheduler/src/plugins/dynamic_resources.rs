@@ -46,7 +46,7 @@ impl FilterPlugin for DynamicResources {
             let mut allocations = claims.iter().filter_map(|claim| claim.allocation.as_ref());
             if !allocations.all(|allocation| allocation.is_accessible_from(node)) {
                 status.reject_unresolvable("resourceclaim not available on the node");
-            } else if let Err(reason) = allocator.check(node) {
+            } else if let Err(reason) = allocator.check_node(node) {
                 status.reject_unresolvable(reason);
             }
         })
