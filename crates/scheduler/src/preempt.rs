@@ -1,7 +1,7 @@
 //! Finds the pods to preempt in favour of a higher-priority pod: first the smallest possible set of victims on each
 //! node, then the node whose victims are least costly to evict. This module does no IO; `bind` deletes the victims.
 
-use crate::cluster_objects::Budget;
+use crate::cluster_objects::DisruptionBudget;
 use crate::filters::{PreparedFilters, ReasonCounts};
 use crate::framework::{FilterStatus, WhatIf};
 use crate::pod::PodInfo;
@@ -36,7 +36,7 @@ struct Candidate {
 }
 
 /// Searches for victims. `potential_nodes` are the slots of the nodes on which removing pods might help.
-pub(crate) fn search(
+pub(crate) fn find_node_and_victims(
     pod: &PodInfo,
     args: PreemptionArgs,
     snapshot: &Snapshot,
@@ -59,9 +59,9 @@ pub(crate) fn search(
             PreemptionOutcome::Victims(node, best.victims)
         }
         None => {
-            let unresolvable_nodes = snapshot.len() - potential_nodes.len();
+            let unresolvable_nodes = snapshot.node_count() - potential_nodes.len();
             reasons.add(&"Preemption is not helpful for scheduling".into(), unresolvable_nodes);
-            PreemptionOutcome::NotHelpful(format!("preemption: {}", reasons.message(snapshot.len())))
+            PreemptionOutcome::NotHelpful(format!("preemption: {}", reasons.message(snapshot.node_count())))
         }
     }
 }
@@ -83,7 +83,8 @@ fn find_candidates(
     random_below: RandomBelow<'_>,
     reasons: &mut ReasonCounts,
 ) -> Vec<Candidate> {
-    let candidates_to_find = (potential_nodes.len() * args.percentage / 100).max(args.absolute);
+    let candidates_to_find =
+        (potential_nodes.len() * args.min_candidate_nodes_percentage / 100).max(args.min_candidate_nodes_absolute);
     let offset = if potential_nodes.is_empty() { 0 } else { random_below(potential_nodes.len()) };
     let mut candidates: Vec<Candidate> = Vec::new();
     let mut has_non_violating = false;
@@ -122,7 +123,7 @@ fn select_victims(
     let mut what_if = WhatIf::default();
     lower_priority_pods.iter().for_each(|p| what_if.remove(p));
     filters.run_with_nominated_pods(slot, &mut what_if, status);
-    if !status.is_empty() {
+    if !status.is_success() {
         return None;
     }
     lower_priority_pods.sort_by(|a, b| importance(a).cmp(&importance(b)));
@@ -134,7 +135,7 @@ fn select_victims(
             what_if.reprieve(potential_victim);
             status.clear();
             filters.run_with_nominated_pods(slot, &mut what_if, status);
-            if !status.is_empty() {
+            if !status.is_success() {
                 what_if.remove(potential_victim);
                 victims.push(Arc::clone(potential_victim));
                 budget_violations += usize::from(violates_budget);
@@ -160,12 +161,12 @@ fn split_by_budget_violation<'a>(
     if !snapshot.objects.has_budgets() {
         return (Vec::new(), pods.to_vec());
     }
-    let mut remaining_disruptions: Vec<(*const Budget, i64)> = Vec::new();
+    let mut remaining_disruptions: Vec<(*const DisruptionBudget, i64)> = Vec::new();
     let mut violates_budget = |pod: &PodInfo| {
         let mut is_violated = false;
         for budget in snapshot.objects.budgets(&pod.name.namespace).filter(|b| b.protects(pod)) {
             let index = remaining_disruptions.iter().position(|(b, _)| std::ptr::eq(*b, budget)).unwrap_or_else(|| {
-                remaining_disruptions.push((budget, budget.allowed));
+                remaining_disruptions.push((budget, budget.disruptions_allowed));
                 remaining_disruptions.len() - 1
             });
             remaining_disruptions[index].1 -= 1;

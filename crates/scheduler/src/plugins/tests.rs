@@ -47,7 +47,7 @@ fn pod(name: &str, spec: Value) -> Arc<PodInfo> {
 fn requeues(filter: &str, pod: &PodInfo, event: &ClusterEvent<'_>) -> bool {
     let plugin = PLUGINS.iter().find(|p| p.name == filter).expect("a plugin");
     let filter = plugin.filter.expect("a filter")(&PluginArgs::default());
-    filter.events().intersects(event.kind()) && filter.is_schedulable_after(pod, event)
+    filter.relevant_events().intersects(event.kind()) && filter.is_schedulable_after(pod, event)
 }
 
 #[test]
@@ -138,8 +138,17 @@ fn claim_events_requeue_only_pods_that_use_the_claim() {
     let volume = json!({"name": "v", "persistentVolumeClaim": {"claimName": "mine"}});
     let claim_user = pod("p", json!({"containers": [{}], "volumes": [volume]}));
     for filter in ["VolumeBinding", "VolumeZone", "VolumeRestrictions", "NodeVolumeLimits"] {
-        assert!(requeues(filter, &claim_user, &ClusterEvent::Claim(&NamespacedName::new("d", "mine"))), "{filter}");
-        assert!(!requeues(filter, &claim_user, &ClusterEvent::Claim(&NamespacedName::new("d", "other"))), "{filter}");
-        assert!(!requeues(filter, &claim_user, &ClusterEvent::Claim(&NamespacedName::new("e", "mine"))), "{filter}");
+        assert!(
+            requeues(filter, &claim_user, &ClusterEvent::VolumeClaim(&NamespacedName::new("d", "mine"))),
+            "{filter}"
+        );
+        assert!(
+            !requeues(filter, &claim_user, &ClusterEvent::VolumeClaim(&NamespacedName::new("d", "other"))),
+            "{filter}"
+        );
+        assert!(
+            !requeues(filter, &claim_user, &ClusterEvent::VolumeClaim(&NamespacedName::new("e", "mine"))),
+            "{filter}"
+        );
     }
 }

@@ -92,7 +92,7 @@ fn retryable_pods<'a>(
         else {
             continue;
         };
-        let failure_order = |p: &TrackedPod<'_>| (p.job_data.failures_of_index(), p.job_data.finish_time);
+        let failure_order = |p: &TrackedPod<'_>| (p.job_data.total_index_failures(), p.job_data.finish_time);
         if last_failed_pods.get(&index).is_none_or(|latest| failure_order(latest) <= failure_order(pod)) {
             last_failed_pods.insert(index, *pod);
         }

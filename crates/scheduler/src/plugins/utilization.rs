@@ -2,7 +2,7 @@
 
 use crate::pod::PodInfo;
 use crate::pod::requests::{CPU, MEMORY};
-use crate::snapshot::{Column, Snapshot};
+use crate::snapshot::{ResourceColumn, Snapshot};
 use smol_str::SmolStr;
 
 /// A resource and its weight in the score.
@@ -21,7 +21,7 @@ impl ResourceWeight {
 
 /// A pod's request for one resource, and the weight of that resource in the score.
 pub(super) struct WeightedRequest<'a> {
-    column: &'a Column,
+    column: &'a ResourceColumn,
     /// Picks this resource from a (CPU, memory) pair of "non-zero" requests, that is, requests in which missing values
     /// are replaced by defaults. If `None`, the actual requests are used.
     select_non_zero: Option<fn((i64, i64)) -> i64>,
@@ -63,7 +63,7 @@ pub(super) fn weighted_requests<'a>(
             |select_non_zero| select_non_zero(pod.template.non_zero_requests),
         );
         // Extended resources count only for pods that request them.
-        if requested == 0 && is_extended(&resource_weight.resource) {
+        if requested == 0 && is_scalar_resource(&resource_weight.resource) {
             return None;
         }
         Some(WeightedRequest {
@@ -77,6 +77,6 @@ pub(super) fn weighted_requests<'a>(
 }
 
 /// Returns true for resources that only some nodes have: extended resources, huge pages and attachable volumes.
-pub(super) fn is_extended(resource: &str) -> bool {
+pub(super) fn is_scalar_resource(resource: &str) -> bool {
     resource.contains('/') || resource.starts_with("hugepages-") || resource.starts_with("attachable-volumes-")
 }

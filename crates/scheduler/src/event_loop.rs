@@ -4,7 +4,7 @@
 use crate::bind::Binder;
 use crate::cluster_event::ClusterEvent;
 use crate::cluster_objects::WatchedKind;
-use crate::cycle::{Decision, FitError, Nomination, decide};
+use crate::cycle::{Decision, FitError, Nomination, schedule_pod};
 use crate::devices::ClaimPlan;
 use crate::metrics::{Attempt, SchedulerMetrics};
 use crate::node::NodeInfo;
@@ -13,7 +13,7 @@ use crate::pod::PodInfo;
 use crate::pod::template::TemplateCache;
 use crate::profile::{Profiles, UnschedulablePlugins};
 use crate::queue::{Backoff, Queue};
-use crate::snapshot::{Placement, Snapshot};
+use crate::snapshot::{AddPodResult, Snapshot};
 use crate::volume::VolumePlan;
 use futures::FutureExt;
 use kybern_api::environment::IdGenerator;
@@ -56,7 +56,7 @@ struct BindPlan {
 pub(crate) struct DeltaReceivers {
     pub(crate) nodes: mpsc::UnboundedReceiver<Delta>,
     pub(crate) pods: mpsc::UnboundedReceiver<Delta>,
-    pub(crate) others: mpsc::UnboundedReceiver<(WatchedKind, Delta)>,
+    pub(crate) other_objects: mpsc::UnboundedReceiver<(WatchedKind, Delta)>,
 }
 
 /// The scheduler's state.
@@ -100,7 +100,7 @@ impl Scheduler {
     pub(crate) async fn run(mut self, mut receivers: DeltaReceivers) {
         loop {
             // Process all pending events before the next decision.
-            while let Ok((kind, delta)) = receivers.others.try_recv() {
+            while let Ok((kind, delta)) = receivers.other_objects.try_recv() {
                 self.handle_other_object(kind, &delta);
             }
             while let Ok(delta) = receivers.nodes.try_recv() {
@@ -116,9 +116,9 @@ impl Scheduler {
                 tokio::task::yield_now().await;
                 continue;
             }
-            let wake_at = self.queue.next_wake();
+            let wake_at = self.queue.next_deadline();
             tokio::select! {
-                Some((kind, delta)) = receivers.others.recv() => self.handle_other_object(kind, &delta),
+                Some((kind, delta)) = receivers.other_objects.recv() => self.handle_other_object(kind, &delta),
                 Some(delta) = receivers.nodes.recv() => self.handle_node(&delta),
                 Some(delta) = receivers.pods.recv() => self.handle_pod(&delta),
                 Some(join_result) = self.tasks.join_next() => self.handle_finished_task(join_result),
@@ -132,21 +132,21 @@ impl Scheduler {
     fn schedule_burst(&mut self) -> bool {
         for _ in 0..MAX_BURST {
             let Some(pod) = self.queue.pop(Instant::now()) else { return false };
-            self.decide(pod);
+            self.schedule_one(pod);
         }
         true
     }
 
-    fn decide(&mut self, pod: Arc<PodInfo>) {
-        let Some(profile) = self.profiles.get(&pod.scheduler) else { return };
+    fn schedule_one(&mut self, pod: Arc<PodInfo>) {
+        let Some(profile) = self.profiles.get(&pod.scheduler_name) else { return };
         let random_state = &mut self.random_state;
-        let attempt = self.queue.attempt(&pod, Instant::now());
-        let decision = decide(&pod, profile, &mut self.snapshot, &mut |bound| random_below(random_state, bound));
+        let attempt = self.queue.current_attempt(&pod, Instant::now());
+        let decision = schedule_pod(&pod, profile, &mut self.snapshot, &mut |bound| random_below(random_state, bound));
         self.metrics.record_decision(attempt.started_at);
         match decision {
-            Decision::Place(node) => {
+            Decision::Scheduled(node) => {
                 tracing::debug!(pod = %pod.name.name, %node, "scheduled the pod");
-                let plan = self.plan(&pod, &node);
+                let plan = self.plan_binding(&pod, &node);
                 self.snapshot.objects.storage.assume(&plan.volumes, &node);
                 self.snapshot.objects.devices.assume(&plan.claims);
                 let is_assumed = true;
@@ -163,16 +163,17 @@ impl Scheduler {
     }
 
     /// Returns the plan for the pod's volumes and devices on a node that has passed the volume and device filters.
-    fn plan(&self, pod: &PodInfo, node: &str) -> BindPlan {
+    fn plan_binding(&self, pod: &PodInfo, node: &str) -> BindPlan {
         let mut plan = BindPlan::default();
         let objects = &self.snapshot.objects;
         let Some(node) = self.snapshot.slot(node).and_then(|slot| self.snapshot.node(slot)) else { return plan };
         if !pod.claims.is_empty() {
             let claims = objects.storage.claims_of(pod).ok();
-            plan.volumes = claims.and_then(|claims| objects.storage.plan(&claims, node).ok()).unwrap_or_default();
+            plan.volumes =
+                claims.and_then(|claims| objects.storage.plan_volumes(&claims, node).ok()).unwrap_or_default();
         }
         if pod.needs_devices() {
-            plan.claims = objects.devices.plan(pod, node);
+            plan.claims = objects.devices.plan_claims(pod, node);
         }
         plan
     }
@@ -202,7 +203,7 @@ impl Scheduler {
 
     /// Deallocates a claim that only this pod uses, if its devices may be what prevents the pod from fitting elsewhere.
     fn free_stranded_claim(&mut self, pod: &PodInfo, rejected_by: UnschedulablePlugins) {
-        let profile = self.profiles.get(&pod.scheduler);
+        let profile = self.profiles.get(&pod.scheduler_name);
         if !profile.is_some_and(|profile| profile.is_rejecting_filter(rejected_by, dynamic_resources::NAME)) {
             return;
         }
@@ -220,21 +221,21 @@ impl Scheduler {
     fn nominate(&mut self, pod: &Arc<PodInfo>, node: &SmolStr) {
         let lower_priority_pods = self.snapshot.nominations.pods_on(node).iter().filter(|p| p.priority < pod.priority);
         let lower_priority_pods: Vec<Arc<PodInfo>> = lower_priority_pods.cloned().collect();
-        for displaced in lower_priority_pods {
-            self.snapshot.nominations.remove(&displaced.uid);
-            self.queue.requeue(&displaced.uid, Instant::now());
+        for displaced_pod in lower_priority_pods {
+            self.snapshot.nominations.remove(&displaced_pod.uid);
+            self.queue.requeue(&displaced_pod.uid, Instant::now());
             let binder = self.binder.clone();
             self.tasks.spawn(async move {
-                binder.clear_nomination(&displaced).await;
+                binder.clear_nomination(&displaced_pod).await;
                 TaskResult::Write
             });
         }
-        self.snapshot.nominations.put(Arc::clone(pod), node.clone());
+        self.snapshot.nominations.add(Arc::clone(pod), node.clone());
     }
 
     fn spawn_bind(&mut self, pod: Arc<PodInfo>, node: SmolStr, plan: BindPlan, attempt: Attempt) {
         let (binder, write_permits) = (self.binder.clone(), Arc::clone(&self.write_permits));
-        let bind_timeout = self.profiles.get(&pod.scheduler).map(|p| p.bind_timeout).unwrap_or_default();
+        let bind_timeout = self.profiles.get(&pod.scheduler_name).map(|p| p.bind_timeout).unwrap_or_default();
         self.tasks.spawn(async move {
             // A task that binds volumes takes no permit: it is slow, and holding a permit would delay other writes.
             // Acquiring a permit cannot fail, because the semaphore is never closed.
@@ -315,11 +316,11 @@ impl Scheduler {
             TaskResult::Binding { uid, plan, claim_revisions, retry, attempt } => {
                 self.metrics.record_attempt(&attempt, if retry.is_none() { "scheduled" } else { "error" });
                 self.snapshot.objects.storage.forget(&plan.volumes);
-                self.snapshot.objects.devices.finish(&plan.claims, &claim_revisions);
+                self.snapshot.objects.devices.finish_allocation(&plan.claims, &claim_revisions);
                 let Some(should_retry) = retry else { return };
-                let freed_pod = self.snapshot.forget(&uid);
+                let freed_pod = self.snapshot.forget_pod(&uid);
                 if should_retry {
-                    self.queue.retry(&uid, now);
+                    self.queue.retry_after_error(&uid, now);
                 } else {
                     self.queue.remove(&uid);
                 }
@@ -336,7 +337,7 @@ impl Scheduler {
     fn handle_other_object(&mut self, kind: WatchedKind, delta: &Delta) {
         let (queue, profiles, now) = (&mut self.queue, &self.profiles, Instant::now());
         let mut namespace_labels_changed = false;
-        let result = self.snapshot.objects.apply(kind, delta, &mut |event| {
+        let result = self.snapshot.objects.apply_delta(kind, delta, &mut |event| {
             namespace_labels_changed |= matches!(event, ClusterEvent::Namespace);
             queue.handle_event(event, profiles, now);
         });
@@ -389,11 +390,11 @@ impl Scheduler {
             let was_assumed = self.snapshot.node_of_pod(&pod.uid).is_some();
             let is_assumed = false;
             match self.snapshot.add_pod(Arc::clone(&pod), &pod.node, is_assumed) {
-                Placement::New if !was_assumed => self.handle_event(&ClusterEvent::AssignedPodAdded(&pod)),
-                Placement::Changed(old) => self.handle_event(&ClusterEvent::AssignedPodChanged(&old, &pod)),
-                Placement::New | Placement::Same => {}
+                AddPodResult::Added if !was_assumed => self.handle_event(&ClusterEvent::AssignedPodAdded(&pod)),
+                AddPodResult::Changed(old) => self.handle_event(&ClusterEvent::AssignedPodChanged(&old, &pod)),
+                AddPodResult::Added | AddPodResult::Unchanged => {}
             }
-        } else if pod.needs_scheduling() && self.profiles.contains_key(&pod.scheduler) {
+        } else if pod.needs_scheduling() && self.profiles.contains_key(&pod.scheduler_name) {
             let pod = self.templates.deduplicate(pod);
             self.enqueue(Arc::new(pod));
         } else {
@@ -410,7 +411,7 @@ impl Scheduler {
         let has_nomination = self.snapshot.nominations.node_of(&pod.uid).is_some();
         if !has_nomination && !pod.nominated_node.is_empty() && self.queue.is_new(&pod.uid) {
             // The pod was nominated by a previous instance of the scheduler.
-            self.snapshot.nominations.put(Arc::clone(&pod), pod.nominated_node.clone());
+            self.snapshot.nominations.add(Arc::clone(&pod), pod.nominated_node.clone());
         }
         self.queue.add(pod, Instant::now());
     }
