@@ -32,14 +32,14 @@ pub fn from_store_error(error: StoreError) -> Status {
         StoreError::NoLeader(_) | StoreError::Stopped | StoreError::Lagged => retry_later(),
         // The write may have been applied, so the client must read the object before it retries. The server never
         // proposes the write again.
-        StoreError::Unknown(_) => Status::new(
+        StoreError::UnknownOutcome(_) => Status::new(
             Reason::Timeout,
             "Timeout: the outcome of the request is unknown: it may or may not have been carried out",
         ),
         StoreError::Compacted(_) => {
             Status::new(Reason::Expired, "The resourceVersion for the provided list is too old.")
         }
-        StoreError::Future(revision) => too_large_revision(0, revision),
+        StoreError::FutureRevision(revision) => too_large_revision(0, revision),
         StoreError::StaleTerm => Status::new(Reason::Conflict, "the writer has lost leadership: its term has ended"),
         StoreError::TooLarge(_) => too_large(MAX_TXN_BYTES),
         StoreError::NoSpace => Status::internal(

@@ -71,9 +71,9 @@ impl From<EtcdError> for Status {
 pub(crate) fn from_store(error: StoreError) -> Status {
     let etcd_error = match error {
         StoreError::Compacted(_) => COMPACTED,
-        StoreError::Future(_) => FUTURE_REVISION,
+        StoreError::FutureRevision(_) => FUTURE_REVISION,
         StoreError::NoLeader(_) => NO_LEADER,
-        StoreError::Unknown(_) => TIMEOUT,
+        StoreError::UnknownOutcome(_) => TIMEOUT,
         StoreError::StaleTerm | StoreError::Lagged => LEADER_CHANGED,
         StoreError::TooLarge(_) => REQUEST_TOO_LARGE,
         StoreError::NoSpace => NO_SPACE,

@@ -7,7 +7,7 @@
 
 pub use crate::data_dir::MemberData;
 
-use crate::column_families::{self, Applied, FORMAT, Family, Identity, encode, encode_value, meta, state_key};
+use crate::column_families::{self, AppliedRecord, FORMAT, Family, Identity, encode, encode_value, meta, state_key};
 use crate::model::{KeyValue, Revision};
 use crate::state_machine::snapshot::{chunk_rows, snapshot_chunks};
 use crate::state_machine::state::State;
@@ -43,8 +43,8 @@ pub enum Error {
 pub struct StoreSnapshot {
     /// The revision.
     pub revision: Revision,
-    /// The key-value pairs, sorted by key, in chunks of about 256 KiB that [`rows`] decodes. Chunks are encoded on
-    /// demand.
+    /// The key-value pairs, sorted by key, in chunks of about 256 KiB that [`decode_rows`] decodes. Chunks are encoded
+    /// on demand.
     pub chunks: Box<dyn Iterator<Item = Bytes> + Send>,
 }
 
@@ -55,7 +55,7 @@ impl StoreSnapshot {
 }
 
 /// Decodes the key-value pairs in a chunk.
-pub fn rows(chunk: &[u8]) -> impl Iterator<Item = Result<KeyValue, Error>> {
+pub fn decode_rows(chunk: &[u8]) -> impl Iterator<Item = Result<KeyValue, Error>> {
     chunk_rows(chunk).map(|row| row.map_err(|_| Error::Damaged))
 }
 
@@ -106,7 +106,7 @@ impl StoreBuilder {
         // This cannot fail: all column families are created when the database is opened.
         let Some(state) = self.db.cf_handle(Family::State.name()) else { return Err(Error::Damaged) };
         self.batch.put_cf(state, state_key(self.generation, &kv.key), row);
-        if self.batch_bytes >= BATCH_BYTES { self.write() } else { Ok(()) }
+        if self.batch_bytes >= BATCH_BYTES { self.write_batch() } else { Ok(()) }
     }
 
     /// Finishes the restore and syncs the data to disk. `revision` is the snapshot's revision. `cluster` is the new
@@ -121,7 +121,7 @@ impl StoreBuilder {
         // The member's address is not known yet. The member updates its own membership record when it starts.
         let voter = openraft::Membership::new_with_defaults(vec![[FIRST_MEMBER].into()], []);
         let membership = Membership::new(Some(last_log_id), voter);
-        let applied = Applied { last: Some(last_log_id), membership, revision, generation: self.generation };
+        let applied = AppliedRecord { last: Some(last_log_id), membership, revision, generation: self.generation };
         let vote = Vote { leader_id: RaftLeaderId::new(FIRST_TERM, FIRST_MEMBER), committed: true };
         let identity = Identity { format: FORMAT, cluster: cluster.to_owned(), member: FIRST_MEMBER, runs: 0 };
         self.batch.put(meta::APPLIED, encode(&applied));
@@ -129,7 +129,7 @@ impl StoreBuilder {
         self.batch.put(meta::VOTE, encode(&vote));
         self.batch.put(meta::IDENTITY, encode(&identity));
         self.remove_old_data();
-        self.write()?;
+        self.write_batch()?;
         let families: Vec<_> = Family::ALL.iter().filter_map(|family| self.db.cf_handle(family.name())).collect();
         self.db.flush_cfs_opt(&families, &FlushOptions::default()).map_err(|error| self.write_error(&error))
     }
@@ -151,7 +151,7 @@ impl StoreBuilder {
         }
     }
 
-    fn write(&mut self) -> Result<(), Error> {
+    fn write_batch(&mut self) -> Result<(), Error> {
         // An interrupted restore starts over, so nothing has to survive a crash before the final flush.
         let mut options = WriteOptions::default();
         options.disable_wal(true);
@@ -228,11 +228,11 @@ mod tests {
         let (mut chunk_count, mut keys) = (0, 0);
         for chunk in snapshot.chunks {
             chunk_count += 1;
-            for kv in rows(&chunk) {
+            for kv in decode_rows(&chunk) {
                 builder.add(kv.unwrap()).unwrap();
                 keys += 1;
             }
-            assert!(rows(&chunk[..chunk.len() - 1]).any(|kv| kv.is_err()), "a truncated chunk is an error");
+            assert!(decode_rows(&chunk[..chunk.len() - 1]).any(|kv| kv.is_err()), "a truncated chunk is an error");
         }
         assert!(chunk_count > 1);
         assert_eq!(keys, 300);

@@ -70,10 +70,10 @@ impl ReadBarrier {
 fn is_up_to_date_only_voter(context: &MemberContext) -> bool {
     // The order matters: `only_voter` is read after the applied index and before the appended index. If the two indexes
     // are equal, `only_voter` therefore reflects the membership as of the last log entry.
-    let applied_index = *context.applied.borrow();
+    let applied_index = *context.applied_index.borrow();
     context.only_voter.load(Ordering::SeqCst) == context.id
         && context.appended_index.load(Ordering::SeqCst) == applied_index
-        && context.leads()
+        && context.is_serving_leader()
 }
 
 /// Returns the applied revision, and makes idle watchers report it because the caller is about to rely on it.
@@ -108,7 +108,7 @@ pub(crate) async fn run(context: Arc<MemberContext>, mut callers: mpsc::Unbounde
 async fn run_round(context: &MemberContext, stream: &mut LeaderStream) -> Result<Revision, Error> {
     context.data_health.check()?;
     let index = read_index(context, stream).await?;
-    let mut applied = context.applied.subscribe();
+    let mut applied = context.applied_index.subscribe();
     let wait_result =
         tokio::time::timeout(APPLY_TIMEOUT, applied.wait_for(|applied_index| *applied_index >= index)).await;
     match wait_result {
@@ -124,7 +124,7 @@ async fn run_round(context: &MemberContext, stream: &mut LeaderStream) -> Result
 async fn read_index(context: &MemberContext, stream: &mut LeaderStream) -> Result<u64, Error> {
     let deadline = Instant::now() + LEADER_TIMEOUT;
     loop {
-        let result = match context.leader(deadline).await? {
+        let result = match context.wait_for_leader(deadline).await? {
             Route::Local(_) => confirmed_read_index(context).await,
             Route::Remote(leader) => remote_read_index(context, &leader, stream).await,
         };
@@ -159,9 +159,9 @@ async fn remote_read_index(context: &MemberContext, leader: &Leader, stream: &mu
             let wire::ReadIndexResponse {
                 full_disks: members, refuses_data, damaged, conflicting, witness_log, ..
             } = response;
-            context.disk_space.update(FullDisks { members, refuses_data });
+            context.disk_space.set_full_disks(FullDisks { members, refuses_data });
             let witness_log = witness_log.map(WitnessLog::from);
-            context.reports.update(MemberReports { damaged, conflicting, witness_log });
+            context.reports.set_cluster_reports(MemberReports { damaged, conflicting, witness_log });
             Ok(response.index)
         }
         Ok(Ok(_)) => Err("the member is not the leader".into()),

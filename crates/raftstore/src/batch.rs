@@ -36,7 +36,7 @@ impl std::fmt::Display for Batch {
 /// The error for a log entry that cannot be decoded, because a newer version wrote it or it is damaged.
 #[derive(Debug, thiserror::Error)]
 #[error("log entry cannot be decoded: {0}")]
-pub(crate) struct Undecodable(#[from] postcard::Error);
+pub(crate) struct UndecodableEntry(#[from] postcard::Error);
 
 /// The bytes that usually suffice for the header of a proposal, or for a guard or operation without its key and value.
 const OVERHEAD_BYTES: usize = 24;
@@ -48,14 +48,14 @@ pub(crate) fn estimated_size(txn: &Txn) -> usize {
 
 /// Appends one encoded proposal to a batch.
 pub(crate) fn append_proposal(batch: &mut Vec<u8>, id: ProposalId, txn: &Txn) {
-    let wire = WireProposal {
+    let proposal = EncodedProposal {
         id,
         term: txn.term,
-        guards: txn.guards.iter().map(WireGuard::from).collect(),
-        ops: txn.ops.iter().map(WireOp::from).collect(),
+        guards: txn.guards.iter().map(EncodedGuard::from).collect(),
+        ops: txn.ops.iter().map(EncodedOp::from).collect(),
     };
     // Encoding into memory cannot fail in practice: the data would have to be larger than any machine's memory.
-    *batch = postcard::to_extend(&wire, std::mem::take(batch)).unwrap_or_default();
+    *batch = postcard::to_extend(&proposal, std::mem::take(batch)).unwrap_or_default();
 }
 
 /// Encodes one proposal.
@@ -68,15 +68,15 @@ pub(crate) fn encode(id: ProposalId, txn: &Txn) -> Bytes {
 
 impl Batch {
     /// Returns the proposals in the batch. Keys and values are slices of the batch.
-    pub(crate) fn decode(&self) -> Result<Vec<(ProposalId, Txn)>, Undecodable> {
+    pub(crate) fn decode(&self) -> Result<Vec<(ProposalId, Txn)>, UndecodableEntry> {
         let mut proposals = Vec::new();
         let mut rest: &[u8] = &self.0;
         while !rest.is_empty() {
-            let (wire, remainder) = postcard::take_from_bytes::<WireProposal<'_>>(rest)?;
+            let (proposal, remainder) = postcard::take_from_bytes::<EncodedProposal<'_>>(rest)?;
             rest = remainder;
-            let guards = wire.guards.iter().map(|guard| guard.to_guard(&self.0)).collect();
-            let ops = wire.ops.iter().map(|op| op.to_op(&self.0)).collect();
-            proposals.push((wire.id, Txn { guards, ops, term: wire.term }));
+            let guards = proposal.guards.iter().map(|guard| guard.to_guard(&self.0)).collect();
+            let ops = proposal.ops.iter().map(|op| op.to_op(&self.0)).collect();
+            proposals.push((proposal.id, Txn { guards, ops, term: proposal.term }));
         }
         Ok(proposals)
     }
@@ -92,14 +92,14 @@ impl Batch {
 // appended.
 
 #[derive(Serialize, Deserialize)]
-struct WireProposal<'a> {
+struct EncodedProposal<'a> {
     /// The proposal's ID.
     id: ProposalId,
     term: u64,
     #[serde(borrow)]
-    guards: Vec<WireGuard<'a>>,
+    guards: Vec<EncodedGuard<'a>>,
     #[serde(borrow)]
-    ops: Vec<WireOp<'a>>,
+    ops: Vec<EncodedOp<'a>>,
 }
 
 /// A byte slice that is serialized as a whole rather than byte by byte, and deserialized without a copy.
@@ -118,15 +118,16 @@ impl<'de: 'a, 'a> Deserialize<'de> for RawBytes<'a> {
 }
 
 #[derive(Serialize, Deserialize)]
-enum WireGuard<'a> {
+enum EncodedGuard<'a> {
     Absent(#[serde(borrow)] RawBytes<'a>),
     Revision(RawBytes<'a>, Revision),
     Present(RawBytes<'a>),
-    Below(RawBytes<'a>, i64, i64),
+    #[serde(rename = "Below")]
+    CounterAtMost(RawBytes<'a>, i64, i64),
 }
 
 #[derive(Serialize, Deserialize)]
-enum WireOp<'a> {
+enum EncodedOp<'a> {
     Put {
         #[serde(borrow)]
         key: RawBytes<'a>,
@@ -144,29 +145,29 @@ enum WireOp<'a> {
     },
 }
 
-impl<'a> From<&'a Guard> for WireGuard<'a> {
+impl<'a> From<&'a Guard> for EncodedGuard<'a> {
     fn from(guard: &'a Guard) -> Self {
         match guard {
             Guard::Absent(key) => Self::Absent(RawBytes(key)),
             Guard::Revision(key, revision) => Self::Revision(RawBytes(key), *revision),
             Guard::Present(key) => Self::Present(RawBytes(key)),
-            Guard::Below(key, delta, max) => Self::Below(RawBytes(key), *delta, *max),
+            Guard::CounterAtMost(key, delta, max) => Self::CounterAtMost(RawBytes(key), *delta, *max),
         }
     }
 }
 
-impl WireGuard<'_> {
+impl EncodedGuard<'_> {
     fn to_guard(&self, source: &Bytes) -> Guard {
         match self {
             Self::Absent(key) => Guard::Absent(source.slice_ref(key.0)),
             Self::Revision(key, revision) => Guard::Revision(source.slice_ref(key.0), *revision),
             Self::Present(key) => Guard::Present(source.slice_ref(key.0)),
-            Self::Below(key, delta, max) => Guard::Below(source.slice_ref(key.0), *delta, *max),
+            Self::CounterAtMost(key, delta, max) => Guard::CounterAtMost(source.slice_ref(key.0), *delta, *max),
         }
     }
 }
 
-impl<'a> From<&'a Op> for WireOp<'a> {
+impl<'a> From<&'a Op> for EncodedOp<'a> {
     fn from(op: &'a Op) -> Self {
         match op {
             Op::Put { key, value, revision_offset, lease, ttl } => Self::Put {
@@ -182,7 +183,7 @@ impl<'a> From<&'a Op> for WireOp<'a> {
     }
 }
 
-impl WireOp<'_> {
+impl EncodedOp<'_> {
     fn to_op(&self, source: &Bytes) -> Op {
         match self {
             Self::Put { key, value, revision_offset, lease, ttl } => Op::Put {
@@ -204,7 +205,7 @@ mod tests {
 
     fn txn(key: &'static str) -> Txn {
         Txn {
-            guards: vec![Guard::Absent(key.into()), Guard::Below("n".into(), 1, 9)],
+            guards: vec![Guard::Absent(key.into()), Guard::CounterAtMost("n".into(), 1, 9)],
             ops: vec![
                 Op::Put { key: key.into(), value: "{}".into(), revision_offset: Some(1), lease: 0, ttl: Some(5) },
                 Op::Add { key: "n".into(), delta: -1, max: 9 },

@@ -75,7 +75,7 @@ pub(crate) mod meta {
     pub(crate) const VOTE: &[u8] = b"vote";
     /// The last purged log ID.
     pub(crate) const PURGED: &[u8] = b"purged";
-    /// Holds the [`super::Applied`] record.
+    /// Holds the [`super::AppliedRecord`] record.
     pub(crate) const APPLIED: &[u8] = b"applied";
     /// The reason why the state must not be used. Absent on healthy members.
     pub(crate) const DAMAGED: &[u8] = b"damaged";
@@ -95,7 +95,7 @@ pub(crate) struct Identity {
 
 /// Progress of the state machine, written in one batch with the state's changes.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub(crate) struct Applied {
+pub(crate) struct AppliedRecord {
     pub(crate) last: Option<LogId>,
     pub(crate) membership: Membership,
     pub(crate) revision: Revision,
@@ -228,7 +228,7 @@ fn encoded_length<T: Serialize>(record: &T) -> usize {
 }
 
 /// Appends a record's encoding to a row.
-fn append<T: Serialize>(row: &mut Vec<u8>, record: &T) {
+fn append_record<T: Serialize>(row: &mut Vec<u8>, record: &T) {
     *row = postcard::to_extend(record, std::mem::take(row)).unwrap_or_default();
 }
 
@@ -237,7 +237,7 @@ fn value_row_length(kv: &KeyValue) -> usize {
 }
 
 pub(crate) fn append_value_row(row: &mut Vec<u8>, kv: &KeyValue) {
-    append(row, &ValueHeader::from(kv));
+    append_record(row, &ValueHeader::from(kv));
     row.extend_from_slice(&kv.value);
 }
 
@@ -277,9 +277,9 @@ fn change_header(event: &Event) -> (&Bytes, Option<usize>) {
 
 /// Appends the events, encoded like a `Vec<Change>`, but copies each previous value only once.
 pub(crate) fn append_events_row(row: &mut Vec<u8>, events: &[Event]) {
-    append(row, &events.len());
+    append_record(row, &events.len());
     for event in events {
-        append(row, &change_header(event));
+        append_record(row, &change_header(event));
         if let Some(previous) = &event.previous {
             append_value_row(row, previous);
         }

@@ -141,7 +141,7 @@ pub enum StartError {
     },
     /// A configuration value is invalid.
     #[error("invalid configuration: {0}")]
-    Invalid(String),
+    InvalidConfig(String),
     /// The data on disk is damaged.
     #[error("the store in {path} is damaged: {reason}")]
     Damaged {
@@ -154,7 +154,7 @@ pub enum StartError {
 
 impl Config {
     /// Returns the equivalent openraft configuration.
-    pub(crate) fn raft(&self, cluster: &str) -> Result<openraft::Config, String> {
+    pub(crate) fn to_raft_config(&self, cluster: &str) -> Result<openraft::Config, String> {
         let millis = |duration: Duration| duration.as_millis() as u64;
         let raft = openraft::Config {
             cluster_name: cluster.to_owned(),

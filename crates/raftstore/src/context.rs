@@ -4,7 +4,7 @@ use crate::data_health::DataHealth;
 use crate::disk_space::DiskSpace;
 use crate::metrics::Metrics;
 use crate::net::peers::Peers;
-use crate::pending::Pending;
+use crate::pending::PendingProposals;
 use crate::propose::ProposalQueue;
 use crate::replica::Replica;
 use crate::reports::Reports;
@@ -47,11 +47,11 @@ pub(crate) struct MemberContext {
     pub(crate) cluster: String,
     pub(crate) raft: Raft,
     pub(crate) replica: Arc<Replica>,
-    pub(crate) pending: Arc<Pending>,
+    pub(crate) pending: Arc<PendingProposals>,
     pub(crate) peers: Arc<Peers>,
     pub(crate) queue: ProposalQueue,
     /// Index of the last applied entry.
-    pub(crate) applied: watch::Sender<u64>,
+    pub(crate) applied_index: watch::Sender<u64>,
     /// Index of the last entry that was appended to the log.
     pub(crate) appended_index: Arc<AtomicU64>,
     /// The ID of the only voter in the applied membership, or 0 if there is not exactly one.
@@ -84,7 +84,7 @@ impl MemberContext {
 
     /// Returns true if this member is the leader and serves other members' requests. Always false on a witness, which
     /// leads only until it can transfer leadership.
-    pub(crate) fn leads(&self) -> bool {
+    pub(crate) fn is_serving_leader(&self) -> bool {
         self.leadership.borrow().leading && !self.is_witness
     }
 
@@ -99,7 +99,7 @@ impl MemberContext {
     }
 
     /// Returns the route to the leader, if the leader is known.
-    pub(crate) fn route(&self) -> Option<Route> {
+    pub(crate) fn leader_route(&self) -> Option<Route> {
         let leadership = *self.leadership.borrow();
         if leadership.leading {
             return Some(Route::Local(leadership.term));
@@ -113,11 +113,11 @@ impl MemberContext {
     ///
     /// # Errors
     /// `NoLeader` if there is still no leader at the deadline.
-    pub(crate) async fn leader(&self, deadline: Instant) -> Result<Route, Error> {
+    pub(crate) async fn wait_for_leader(&self, deadline: Instant) -> Result<Route, Error> {
         let mut changes = self.leadership.subscribe();
         loop {
             changes.borrow_and_update();
-            if let Some(route) = self.route() {
+            if let Some(route) = self.leader_route() {
                 return Ok(route);
             }
             match tokio::time::timeout_at(deadline, changes.changed()).await {

@@ -4,7 +4,7 @@
 use crate::backup::StoreSnapshot;
 use crate::column_families::{Identity, WITNESS_FORMAT, open_read_only};
 use crate::config::StartError;
-use crate::data_health::recorded_difference;
+use crate::data_health::recorded_damage;
 use crate::model::KeyValue;
 use crate::node::{damaged_error, read_identity};
 use crate::state_machine::load::{apply_log, load_state};
@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 
 /// Number of attempts to read the directory. An attempt fails if a running member replaces files before they are opened
 /// here; the next attempt then finds the new files.
-const ATTEMPTS: usize = 5;
+const READ_ATTEMPTS: usize = 5;
 
 /// All keys that one member stores, together with its addresses and the ID of its cluster.
 pub struct MemberData {
@@ -44,7 +44,7 @@ impl MemberData {
     /// keys).
     pub fn read(data_dir: &Path) -> Result<Option<Self>, StartError> {
         let mut result = read_once(data_dir);
-        for _ in 1..ATTEMPTS {
+        for _ in 1..READ_ATTEMPTS {
             if result.is_ok() {
                 break;
             }
@@ -71,7 +71,7 @@ fn read_once(data_dir: &Path) -> Result<Option<MemberData>, StartError> {
     }
     let db = open_with_all_rows(data_dir, open_read_only)?;
     let Some(identity) = read_server_identity(&db, data_dir)? else { return Ok(None) };
-    let damage = recorded_difference(&db).map_err(|error| damaged_error(data_dir, error))?;
+    let damage = recorded_damage(&db).map_err(|error| damaged_error(data_dir, error))?;
     let (state, membership) = read_state(&db).map_err(|error| damaged_error(data_dir, error))?;
     let member = membership.get_node(&identity.member).cloned().unwrap_or_default();
     Ok(Some(MemberData { cluster: identity.cluster, member, damage, state }))

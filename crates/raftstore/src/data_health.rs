@@ -26,7 +26,7 @@ use crate::model::Revision;
 use crate::net::peers::ChannelKind;
 use crate::reports;
 use crate::store::Error;
-use crate::types::{LogId, MemberId, MemberInfo, Types};
+use crate::types::{LogId, MemberId, MemberInfo, TypeConfig};
 use bytes::Bytes;
 use kybern_wire::raft as wire;
 use openraft::raft::AppendEntriesRequest;
@@ -75,7 +75,7 @@ pub(crate) struct DataHealth {
 impl DataHealth {
     /// Loads the damage, if any, that was recorded before the last restart.
     pub(crate) fn load(disk: &Arc<Database>, metrics: Metrics) -> io::Result<Self> {
-        let difference = recorded_difference(disk.db())?;
+        let difference = recorded_damage(disk.db())?;
         metrics.damaged.set(i64::from(difference.is_some()));
         let health = watch::Sender::new(difference.clone().map_or(Ok(()), Err));
         let (disk, difference) = (Arc::downgrade(disk), watch::Sender::new(difference));
@@ -98,7 +98,7 @@ impl DataHealth {
     }
 
     /// Waits until this member's data is found to differ, and returns the reason why requests are refused.
-    pub(crate) async fn wait_for_difference(&self) -> String {
+    pub(crate) async fn wait_for_damage(&self) -> String {
         let mut difference = self.difference.subscribe();
         // This fails only if the sender is dropped, and `self` owns the sender.
         let reason = difference.wait_for(Option::is_some).await.map(|reason| reason.clone());
@@ -115,7 +115,7 @@ impl DataHealth {
         }
         if let Some(disk) = self.disk.upgrade() {
             let row = RowChange::Put(Family::Meta, Bytes::from_static(meta::DAMAGED), reason.clone().into());
-            if let Err(error) = disk.sync(vec![row]).await {
+            if let Err(error) = disk.write_and_sync(vec![row]).await {
                 tracing::warn!(%error, "cannot record that the data is damaged");
             }
         }
@@ -130,7 +130,7 @@ impl DataHealth {
         // Reading takes a long time and keeps the database open, so it must stop when this task is aborted.
         let stop = CancellationToken::new();
         let _stop_on_drop = stop.clone().drop_guard();
-        if let Ok(Err(error)) = run_blocking(move || disk.verify(|| stop.is_cancelled())).await {
+        if let Ok(Err(error)) = run_blocking(move || disk.verify_checksums(|| stop.is_cancelled())).await {
             tracing::error!(%error, "the store's disk returns damaged data: save a snapshot, then replace the disk");
             self.report_damage(format!("the store's disk returns damaged data: {error}"));
         }
@@ -149,7 +149,7 @@ impl DataHealth {
 }
 
 /// Returns the reason why the member that owns this database refuses all requests, if it has recorded one.
-pub(crate) fn recorded_difference(db: &DB) -> io::Result<Option<String>> {
+pub(crate) fn recorded_damage(db: &DB) -> io::Result<Option<String>> {
     let row = db.get(meta::DAMAGED).map_err(io::Error::other)?;
     Ok(row.map(|text| String::from_utf8_lossy(&text).into_owned()))
 }
@@ -159,10 +159,10 @@ pub(crate) async fn monitor_data(context: Arc<MemberContext>) {
     let mut next_verification = Instant::now() + VERIFY_DISK_INTERVAL;
     loop {
         tokio::time::sleep(COMPARE_INTERVAL).await;
-        if !context.leads() {
+        if !context.is_serving_leader() {
             let has_data_conflict = false;
             context.data_health.update_damaged_metric(has_data_conflict);
-        } else if let Err(error) = compare(&context).await {
+        } else if let Err(error) = compare_data(&context).await {
             tracing::debug!(%error, "cannot compare the members' data");
         }
         if Instant::now() >= next_verification {
@@ -177,8 +177,8 @@ pub(crate) async fn monitor_data(context: Arc<MemberContext>) {
 ///
 /// # Errors
 /// `NoLeader` if this member is not the leader, or if its own data is known to be damaged.
-pub(crate) async fn compare(context: &MemberContext) -> Result<DataComparison, Error> {
-    if !context.leads() {
+pub(crate) async fn compare_data(context: &MemberContext) -> Result<DataComparison, Error> {
+    if !context.is_serving_leader() {
         return Err(Error::NoLeader("only the leader compares the members' data".into()));
     }
     context.data_health.check()?;
@@ -268,7 +268,7 @@ fn describe_difference(revision: Revision) -> String {
 
 /// Compares this member's applied entries with the leader's entries, once for each leader. If they differ, this member
 /// refuses all requests from now on.
-pub(crate) async fn check_log(context: &MemberContext, request: &AppendEntriesRequest<Types>) {
+pub(crate) async fn check_log(context: &MemberContext, request: &AppendEntriesRequest<TypeConfig>) {
     let (leader, compared_term) = (request.vote.leader_id, &context.data_health.compared_term);
     // A witness has no applied state to compare.
     if context.is_witness || compared_term.load(Ordering::Relaxed) >= leader.term {

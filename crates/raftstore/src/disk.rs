@@ -78,14 +78,14 @@ pub(crate) enum Durability {
     /// With the next synced job: the rows are written to the write-ahead log, but not synced.
     Logged,
     /// With the next flush: the rows result from applying log entries, and skip the write-ahead log.
-    Applied,
+    Unlogged,
 }
 
 /// Rows that are written together.
 pub(crate) struct WriteJob {
     pub(crate) rows: Vec<RowChange>,
     pub(crate) durability: Durability,
-    done: Option<Callback>,
+    on_written: Option<Callback>,
 }
 
 /// Passes jobs to the writer.
@@ -154,20 +154,20 @@ impl Database {
         family.handle(&self.db)
     }
 
-    /// Queues rows to be synced. `done` runs afterwards on the writer thread.
-    pub(crate) fn write_synced(&self, rows: Vec<RowChange>, done: impl FnOnce() + Send + 'static) {
-        self.queue(WriteJob { rows, durability: Durability::Synced, done: Some(Box::new(done)) });
+    /// Queues rows to be synced. `on_written` runs afterwards on the writer thread.
+    pub(crate) fn write_synced(&self, rows: Vec<RowChange>, on_written: impl FnOnce() + Send + 'static) {
+        self.queue_job(WriteJob { rows, durability: Durability::Synced, on_written: Some(Box::new(on_written)) });
         self.queue_held_rows(HELD_BYTES);
     }
 
     /// Writes rows and waits until they are synced.
-    pub(crate) async fn sync(&self, rows: Vec<RowChange>) -> std::io::Result<()> {
+    pub(crate) async fn write_and_sync(&self, rows: Vec<RowChange>) -> std::io::Result<()> {
         self.write_and_wait(rows, Durability::Synced).await
     }
 
     /// Queues rows without a sync. They become durable with the next synced job.
     pub(crate) fn write_unsynced(&self, rows: Vec<RowChange>) {
-        self.queue(WriteJob { rows, durability: Durability::Logged, done: None });
+        self.queue_job(WriteJob { rows, durability: Durability::Logged, on_written: None });
     }
 
     /// Accepts state machine rows, which can be derived from log entries that were queued earlier. They may be held
@@ -183,16 +183,16 @@ impl Database {
     /// Writes all rows that were passed to [`Self::write_applied`], and waits until the next flush would include them.
     pub(crate) async fn write_held_rows(&self) -> std::io::Result<()> {
         self.queue_held_rows(0);
-        self.write_and_wait(Vec::new(), Durability::Applied).await
+        self.write_and_wait(Vec::new(), Durability::Unlogged).await
     }
 
     async fn write_and_wait(&self, rows: Vec<RowChange>, durability: Durability) -> std::io::Result<()> {
         let (sender, receiver) = oneshot::channel();
-        let done = move || {
+        let on_written = move || {
             // The caller may be gone.
             let _ = sender.send(());
         };
-        self.queue(WriteJob { rows, durability, done: Some(Box::new(done)) });
+        self.queue_job(WriteJob { rows, durability, on_written: Some(Box::new(on_written)) });
         receiver.await.map_err(|_| std::io::Error::other("the store's writer has stopped"))
     }
 
@@ -211,7 +211,7 @@ impl Database {
 
     /// Reads every row, so that RocksDB verifies all checksums. Blocks until that is done or until `is_stopped`, which
     /// is called before each row, returns true.
-    pub(crate) fn verify(&self, mut is_stopped: impl FnMut() -> bool) -> std::io::Result<()> {
+    pub(crate) fn verify_checksums(&self, mut is_stopped: impl FnMut() -> bool) -> std::io::Result<()> {
         for family in Family::ALL {
             let mut options = ReadOptions::default();
             options.fill_cache(false);
@@ -243,10 +243,10 @@ impl Database {
         let last_expired_key = applied_rows.last_expired_revision.map(|revision| revision.to_be_bytes());
         let mut rows = vec![RowChange::PutApplied(applied_rows)];
         rows.extend(last_expired_key.map(|key| RowChange::DropUpTo(Family::Events, Bytes::copy_from_slice(&key))));
-        self.queue(WriteJob { rows, durability: Durability::Applied, done: None });
+        self.queue_job(WriteJob { rows, durability: Durability::Unlogged, on_written: None });
     }
 
-    fn queue(&self, job: WriteJob) {
+    fn queue_job(&self, job: WriteJob) {
         if let Some(jobs) = &self.jobs {
             jobs(job);
         }
@@ -280,7 +280,7 @@ impl Writer {
         let mut next = Some(first);
         while let Some(job) = next.take() {
             must_sync |= job.durability == Durability::Synced;
-            let merged = if job.durability == Durability::Applied { &mut applied } else { &mut logged };
+            let merged = if job.durability == Durability::Unlogged { &mut applied } else { &mut logged };
             merged.add(job);
             if logged.bytes + applied.bytes < MAX_MERGED_BYTES {
                 next = next_job();
@@ -291,7 +291,7 @@ impl Writer {
             let started = Instant::now();
             let mut options = WriteOptions::default();
             options.set_sync(must_sync);
-            write(&self.db, batch, &options);
+            write_or_abort(&self.db, batch, &options);
             if must_sync {
                 self.metrics.record_sync(started.elapsed());
                 self.pending_drops.delete_sst_files(&self.db);
@@ -304,7 +304,7 @@ impl Writer {
             let batch = self.build_batch(&applied);
             let mut options = WriteOptions::default();
             options.disable_wal(true);
-            write(&self.db, batch, &options);
+            write_or_abort(&self.db, batch, &options);
         }
         applied.run_callbacks();
     }
@@ -362,11 +362,11 @@ impl MergedJobs {
     }
 
     fn run_callbacks(self) {
-        self.jobs.into_iter().filter_map(|job| job.done).for_each(|callback| callback());
+        self.jobs.into_iter().filter_map(|job| job.on_written).for_each(|callback| callback());
     }
 }
 
-fn write(db: &DB, batch: WriteBatch, options: &WriteOptions) {
+fn write_or_abort(db: &DB, batch: WriteBatch, options: &WriteOptions) {
     if let Err(error) = db.write_opt(batch, options) {
         abort_process(&error);
     }

@@ -10,7 +10,7 @@
 //! true of a member with damaged data, and of a witness (a member that votes but stores no objects).
 
 use crate::context::MemberContext;
-use crate::leadership::{DEAD_AFTER, transfer_leadership};
+use crate::leadership::{LIVENESS_TIMEOUT, transfer_leadership};
 use crate::metrics::Metrics;
 use crate::types::MemberId;
 use crate::witness;
@@ -58,7 +58,7 @@ impl DiskReserve {
 
     /// Returns the number of bytes that other files may use on the store's disk. Twice the reserve is left for the
     /// store: the reserve itself, and the same amount again for new data.
-    pub fn spare(self, disk: DiskUsage) -> u64 {
+    pub fn spare_bytes(self, disk: DiskUsage) -> u64 {
         disk.available.saturating_sub(self.size(disk).saturating_mul(2))
     }
 
@@ -183,7 +183,7 @@ impl DiskSpace {
     }
 
     /// Stores which members' disks are full. The leader determines this itself; the others receive it from the leader.
-    pub(crate) fn update(&self, full_disks: FullDisks) {
+    pub(crate) fn set_full_disks(&self, full_disks: FullDisks) {
         self.full_disks.send_if_modified(|current| std::mem::replace(current, full_disks.clone()) != full_disks);
         // If the whole cluster refuses new data, this member is no worse than any other, so it counts as healthy: it
         // still serves reads and deletions.
@@ -198,7 +198,7 @@ impl DiskSpace {
     /// Updates this member's health from its own disk and the leader's last report.
     fn refresh_health(&self) {
         let full_disks = self.full_disks.borrow().clone();
-        self.update(full_disks);
+        self.set_full_disks(full_disks);
     }
 
     fn measure(&self) {
@@ -223,16 +223,19 @@ impl DiskSpace {
     /// an election, a member that has not reported yet counts as free.
     fn disk_state(&self, member: MemberId, time_as_leader: Duration) -> DiskState {
         match self.reports.lock().get(&member) {
-            Some((reported_at, true)) if reported_at.elapsed() < DEAD_AFTER => DiskState::Full,
-            Some((reported_at, false)) if reported_at.elapsed() < DEAD_AFTER => DiskState::Free,
-            _ if time_as_leader < DEAD_AFTER => DiskState::Free,
+            Some((reported_at, true)) if reported_at.elapsed() < LIVENESS_TIMEOUT => DiskState::Full,
+            Some((reported_at, false)) if reported_at.elapsed() < LIVENESS_TIMEOUT => DiskState::Free,
+            _ if time_as_leader < LIVENESS_TIMEOUT => DiskState::Free,
             _ => DiskState::Unreachable,
         }
     }
 
     /// Returns true if the member recently reported free space.
     fn is_known_free(&self, member: MemberId) -> bool {
-        self.reports.lock().get(&member).is_some_and(|(reported_at, full)| !full && reported_at.elapsed() < DEAD_AFTER)
+        self.reports
+            .lock()
+            .get(&member)
+            .is_some_and(|(reported_at, full)| !full && reported_at.elapsed() < LIVENESS_TIMEOUT)
     }
 }
 
@@ -279,7 +282,7 @@ async fn decide_as_leader(context: &MemberContext, time_as_leader: Duration) {
             "most disks are full: the cluster refuses new data until there is free space"
         );
     }
-    disk_space.update(full_disks);
+    disk_space.set_full_disks(full_disks);
     if context.data_health.is_damaged() {
         transfer_leadership(context, |_| true).await;
     } else if own_state == DiskState::Full {
@@ -336,7 +339,7 @@ mod tests {
     #[test]
     fn spare_space_excludes_twice_the_reserve() {
         let reserve = DiskReserve { bytes: 800, percent: 10 };
-        let spare = |total, available| reserve.spare(DiskUsage { total, available });
+        let spare = |total, available| reserve.spare_bytes(DiskUsage { total, available });
         assert_eq!((spare(100_000, 5_000), spare(1_000, 500), spare(1_000, 150)), (3_400, 300, 0));
     }
 }

@@ -146,7 +146,7 @@ async fn propose_due<S: Store>(store: &S, deadlines: &Deadlines, term: u64) -> R
         // The keys must also be put back after a panic. Otherwise they would never expire.
         let first_error = match catch_panic("expiry", futures::future::join_all(proposals)).await {
             Some(results) => results.into_iter().find_map(Result::err),
-            None => Some(Error::Unknown("a deletion panicked".into())),
+            None => Some(Error::UnknownOutcome("a deletion panicked".into())),
         };
         if let Some(error) = first_error {
             // Keys whose deletion succeeded are no longer in the view, and are skipped at the next attempt.
@@ -216,8 +216,8 @@ mod tests {
         fn watch(&self, prefix: Bytes, from: Revision) -> Result<Box<dyn Watch>, Error> {
             self.0.watch(prefix, from)
         }
-        fn oldest(&self) -> Revision {
-            self.0.oldest()
+        fn oldest_revision(&self) -> Revision {
+            self.0.oldest_revision()
         }
         fn shrink_replay_window(&self) {}
         fn leadership(&self) -> tokio::sync::watch::Receiver<Leadership> {
@@ -234,7 +234,7 @@ mod tests {
         deadlines.put_back(vec![("a".into(), store.view().revision())], Instant::now());
 
         let result = propose_due(&PanickingStore(store.clone()), &deadlines, 0).await;
-        assert!(matches!(result, Err(Error::Unknown(_))), "{result:?}");
+        assert!(matches!(result, Err(Error::UnknownOutcome(_))), "{result:?}");
         tokio::time::sleep(RETRY_DELAY).await;
         propose_due(&*store, &deadlines, 0).await.unwrap();
         assert!(store.get(b"a").is_none());

@@ -9,18 +9,18 @@ use kybern_wire::raft as wire;
 use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
-/// Maximum number of groups in flight to the leader. Proposals that arrive in the meantime form the next group. A second
-/// group would only wait at the leader, which writes one log entry at a time, and it would double the requests.
+/// Maximum number of groups in flight to the leader. Proposals that arrive in the meantime form the next group. A
+/// second group would only wait at the leader, which writes one log entry at a time, and it would double the requests.
 const MAX_IN_FLIGHT: usize = 1;
 
 /// Limits the number of groups in flight. Each term has its own slots, so requests to an unresponsive former leader do
 /// not delay requests to its successor.
-pub(crate) struct Slots {
+pub(crate) struct InFlightSlots {
     term: u64,
     semaphore: Arc<Semaphore>,
 }
 
-impl Slots {
+impl InFlightSlots {
     pub(crate) fn new(term: u64) -> Self {
         Self { term, semaphore: Arc::new(Semaphore::new(MAX_IN_FLIGHT)) }
     }
@@ -118,7 +118,7 @@ mod tests {
     #[tokio::test]
     async fn requests_to_a_former_leader_do_not_occupy_the_slots_of_the_next_term() {
         let leadership = watch::Sender::new(Leadership { term: 1, ..Leadership::default() });
-        let mut slots = Slots::new(1);
+        let mut slots = InFlightSlots::new(1);
         let mut permits = Vec::new();
         for _ in 0..MAX_IN_FLIGHT {
             permits.push(slots.acquire(1, leadership.subscribe()).await.unwrap());

@@ -3,7 +3,7 @@
 use crate::context::MemberContext;
 use crate::membership::members;
 use crate::store::Leadership;
-use crate::types::{MemberId, MemberInfo, Types};
+use crate::types::{MemberId, MemberInfo, TypeConfig};
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::Fatal;
 use openraft::metrics::{RaftDataMetrics, RaftServerMetrics};
@@ -14,7 +14,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 /// A member that has acknowledged nothing for this long counts as dead.
-pub(crate) const DEAD_AFTER: Duration = Duration::from_secs(3);
+pub(crate) const LIVENESS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Resets the leadership if its task panics. Otherwise a deposed leader would still count as the leader until the task
 /// is restarted.
@@ -36,14 +36,14 @@ pub(crate) async fn watch_leadership(
     lease: Duration,
 ) {
     let _reset_guard = ResetOnPanic(&context.leadership);
-    // `roles` changes whenever the vote, this member's role or the membership changes. `progress` changes with every
-    // log entry, and is never older than `roles`.
-    let (mut roles, mut progress) = (context.raft.server_metrics(), context.raft.data_metrics());
-    let mut config = roles.borrow_watched().membership_config.clone();
+    // `server_metrics` changes whenever the vote, this member's role or the membership changes. `data_metrics` changes
+    // with every log entry, and is never older than `server_metrics`.
+    let (mut server_metrics, mut data_metrics) = (context.raft.server_metrics(), context.raft.data_metrics());
+    let mut config = server_metrics.borrow_watched().membership_config.clone();
     publish_members(&context, &members_sender);
     loop {
         let (leadership, lease_expiry) =
-            leadership_from_metrics(&roles.borrow_and_update(), &progress.borrow_and_update(), lease);
+            leadership_from_metrics(&server_metrics.borrow_and_update(), &data_metrics.borrow_and_update(), lease);
         // True if this member has been elected but does not count as the leader yet, or has lost its lease. The next
         // entry or heartbeat may change that.
         let is_unconfirmed_leader = !leadership.leading && leadership.leader == Some(context.id);
@@ -59,7 +59,7 @@ pub(crate) async fn watch_leadership(
                 "leadership changed"
             );
         }
-        let new_config = roles.borrow_watched().membership_config.clone();
+        let new_config = server_metrics.borrow_watched().membership_config.clone();
         if !Arc::ptr_eq(&config, &new_config) {
             config = new_config;
             publish_members(&context, &members_sender);
@@ -73,8 +73,8 @@ pub(crate) async fn watch_leadership(
             }
         };
         tokio::select! {
-            changed = roles.changed() => if changed.is_err() { break },
-            changed = progress.changed(), if is_unconfirmed_leader => if changed.is_err() { break },
+            changed = server_metrics.changed() => if changed.is_err() { break },
+            changed = data_metrics.changed(), if is_unconfirmed_leader => if changed.is_err() { break },
             () = lease_expired => {}
         }
     }
@@ -96,10 +96,10 @@ async fn abort_if_raft_failed(context: &MemberContext) {
 
 /// Returns true if member `id` has recently acknowledged the leader, or is the leader itself. `metrics` must be the
 /// leader's.
-pub(crate) fn is_alive(metrics: &RaftMetrics<Types>, id: MemberId) -> bool {
+pub(crate) fn is_alive(metrics: &RaftMetrics<TypeConfig>, id: MemberId) -> bool {
     let since_last_ack =
         metrics.heartbeat.as_ref().and_then(|heartbeats| heartbeats.get(&id)?.as_ref().map(|at| at.elapsed()));
-    id == metrics.id || since_last_ack.is_some_and(|elapsed| elapsed < DEAD_AFTER)
+    id == metrics.id || since_last_ack.is_some_and(|elapsed| elapsed < LIVENESS_TIMEOUT)
 }
 
 /// Transfers leadership to the most up-to-date live voter that is not a witness and for which `is_eligible` returns
@@ -137,18 +137,19 @@ fn publish_members(context: &MemberContext, members_sender: &watch::Sender<Arc<V
 /// A member counts as the leader if its vote is committed, the first entry of its term is committed (so it has applied
 /// all earlier entries), and a quorum has acknowledged it within the lease.
 fn leadership_from_metrics(
-    roles: &RaftServerMetrics<Types>,
-    progress: &RaftDataMetrics<Types>,
+    server_metrics: &RaftServerMetrics<TypeConfig>,
+    data_metrics: &RaftDataMetrics<TypeConfig>,
     lease: Duration,
 ) -> (Leadership, Option<Instant>) {
-    let vote = roles.vote;
+    let vote = server_metrics.vote;
     let term = vote.leader_id.term;
-    let leader = vote.committed.then_some(vote.leader_id.voted_for).filter(|_| roles.current_leader.is_some());
-    let is_first_entry_committed = progress.cluster_committed.is_some_and(|id| id.leader_id.term == term);
-    let is_only_voter = roles.membership_config.voter_ids().eq([roles.id]);
-    let remaining_lease = progress.last_quorum_acked.and_then(|acked| lease.checked_sub(acked.elapsed()));
+    let leader = vote.committed.then_some(vote.leader_id.voted_for).filter(|_| server_metrics.current_leader.is_some());
+    let is_first_entry_committed = data_metrics.cluster_committed.is_some_and(|id| id.leader_id.term == term);
+    let is_only_voter = server_metrics.membership_config.voter_ids().eq([server_metrics.id]);
+    let remaining_lease = data_metrics.last_quorum_acked.and_then(|acked| lease.checked_sub(acked.elapsed()));
     let has_lease = is_only_voter || remaining_lease.is_some_and(|remaining_time| !remaining_time.is_zero());
-    let leading = leader == Some(roles.id) && roles.state.is_leader() && is_first_entry_committed && has_lease;
+    let leading =
+        leader == Some(server_metrics.id) && server_metrics.state.is_leader() && is_first_entry_committed && has_lease;
     let lease_expiry =
         remaining_lease.filter(|_| leading && !is_only_voter).map(|remaining_time| Instant::now() + remaining_time);
     (Leadership { term, leading, leader }, lease_expiry)

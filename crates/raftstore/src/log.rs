@@ -5,7 +5,7 @@ use crate::column_families::{CorruptRow, Family, decode, decode_entry, encode, e
 use crate::config::LogLimits;
 use crate::disk::{Database, RowChange};
 use crate::known_bugs::{KnownBug, is_on};
-use crate::types::{Entry, LogId, Types, Vote};
+use crate::types::{Entry, LogId, TypeConfig, Vote};
 use bytes::Bytes;
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{OptionalSend, RaftLogReader};
@@ -83,12 +83,12 @@ impl Log {
     }
 
     /// Returns the log's size limit: how many bytes of entries are kept on disk for members that fall behind.
-    pub(crate) fn limit(&self) -> u64 {
+    pub(crate) fn size_limit(&self) -> u64 {
         self.limits.bytes
     }
 
     /// Returns the index of the last purged entry.
-    pub(crate) fn purged(&self) -> Option<u64> {
+    pub(crate) fn purged_index(&self) -> Option<u64> {
         self.state.lock().purged.map(|id| id.index)
     }
 
@@ -203,7 +203,7 @@ fn to_half_open_range(range: &impl RangeBounds<u64>) -> (u64, u64) {
     (start, end)
 }
 
-impl RaftLogReader<Types> for Log {
+impl RaftLogReader<TypeConfig> for Log {
     async fn try_get_log_entries<R>(&mut self, range: R) -> io::Result<Vec<Entry>>
     where
         R: RangeBounds<u64> + Clone + Debug + OptionalSend,
@@ -220,10 +220,10 @@ impl RaftLogReader<Types> for Log {
     }
 }
 
-impl RaftLogStorage<Types> for Log {
+impl RaftLogStorage<TypeConfig> for Log {
     type LogReader = Self;
 
-    async fn get_log_state(&mut self) -> io::Result<LogState<Types>> {
+    async fn get_log_state(&mut self) -> io::Result<LogState<TypeConfig>> {
         let state = self.state.lock();
         Ok(LogState { last_purged_log_id: state.purged, last_log_id: state.last })
     }
@@ -237,13 +237,13 @@ impl RaftLogStorage<Types> for Log {
         if is_on(KnownBug::VoteNotSynced) {
             self.disk.write_unsynced(vec![row]);
         } else {
-            self.disk.sync(vec![row]).await?;
+            self.disk.write_and_sync(vec![row]).await?;
         }
         self.state.lock().vote = Some(*vote);
         Ok(())
     }
 
-    async fn append<I>(&mut self, entries: I, callback: IOFlushed<Types>) -> io::Result<()>
+    async fn append<I>(&mut self, entries: I, callback: IOFlushed<TypeConfig>) -> io::Result<()>
     where
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
@@ -283,7 +283,7 @@ impl RaftLogStorage<Types> for Log {
     async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
         let first_removed = last.map_or(0, |id| id.index + 1);
         self.disk
-            .sync(vec![RowChange::DeleteRange(Family::Log, index_key(first_removed), index_key(u64::MAX))])
+            .write_and_sync(vec![RowChange::DeleteRange(Family::Log, index_key(first_removed), index_key(u64::MAX))])
             .await?;
         let mut state = self.state.lock();
         state.remove_entries(|index| index >= first_removed);

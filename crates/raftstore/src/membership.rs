@@ -8,7 +8,7 @@ use crate::net::peers::{ChannelKind, Peers};
 use crate::propose::propose;
 use crate::reports::Reports;
 use crate::store::Error;
-use crate::types::{FIRST_MEMBER, Member, MemberId, MemberInfo, Membership, Types};
+use crate::types::{FIRST_MEMBER, Member, MemberId, MemberInfo, Membership, TypeConfig};
 use crate::witness;
 use bytes::Bytes;
 use kybern_wire::raft as wire;
@@ -21,7 +21,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// The key under which the number of members added after the first one is stored. It sorts before all user keys.
-pub(crate) const ALLOCATED_KEY: &[u8] = b"\0store/members-allocated";
+pub(crate) const MEMBER_COUNTER_KEY: &[u8] = b"\0store/members-allocated";
 
 /// Prefix of the keys that mark removed members. Each key ends with the member's ID.
 const REMOVED_PREFIX: &str = "\0store/members-removed/";
@@ -34,7 +34,7 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long a member keeps trying to reach the leader.
-pub(crate) const RPC_TIMEOUT: Duration = Duration::from_secs(20);
+pub(crate) const LEADER_REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Timeout for asking a member for its run ID, a random number that changes each time the member starts.
 const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(2);
@@ -53,7 +53,7 @@ pub(crate) enum JoinError {
     Removed,
     /// Two machines use the same member ID because one is a copy of the other. If admitted, both would vote.
     #[error("another machine runs as this member: one of them is a copy of the other")]
-    Copied,
+    DuplicateMember,
     /// The request was refused for now, and the member may retry.
     #[error("{0}")]
     Refused(String),
@@ -81,24 +81,24 @@ pub(crate) fn members_of(config: &Membership) -> Vec<MemberInfo> {
 
 /// Allocates an ID that no member has or ever had.
 pub(crate) async fn allocate_id(context: &MemberContext) -> Result<MemberId, Error> {
-    let increment = Op::Add { key: Bytes::from_static(ALLOCATED_KEY), delta: 1, max: i64::MAX };
+    let increment = Op::Add { key: Bytes::from_static(MEMBER_COUNTER_KEY), delta: 1, max: i64::MAX };
     match propose(context, Txn { ops: vec![increment], ..Txn::default() }).await? {
         crate::model::TxnOutcome::Applied { changed, .. } => {
             let count = changed.into_iter().flatten().next().and_then(|kv| String::from_utf8(kv.value.into()).ok());
             let count = count.and_then(|text| text.parse::<u64>().ok());
-            count.map(|n| FIRST_MEMBER + n).ok_or_else(|| Error::Unknown("the member counter is damaged".into()))
+            count.map(|n| FIRST_MEMBER + n).ok_or_else(|| Error::UnknownOutcome("the member counter is damaged".into()))
         }
-        crate::model::TxnOutcome::GuardFailed { .. } => Err(Error::Unknown("the member counter is full".into())),
+        crate::model::TxnOutcome::GuardFailed { .. } => Err(Error::UnknownOutcome("the member counter is full".into())),
     }
 }
 
 /// Checks that no other process is running under the ID of the member that wants to join. `run` is the run ID of the
 /// joining process; old versions send 0.
-pub(crate) async fn check_not_copied(context: &MemberContext, id: MemberId, run: u64) -> Result<(), JoinError> {
+pub(crate) async fn check_not_duplicate(context: &MemberContext, id: MemberId, run: u64) -> Result<(), JoinError> {
     let Some(member) = context.member(id).filter(|_| run != 0) else { return Ok(()) };
     let active_run =
-        if id == context.id { Some(context.pending.run()) } else { request_run_id(context, id, &member.peer).await };
-    if active_run.is_some_and(|active_run| active_run != run) { Err(JoinError::Copied) } else { Ok(()) }
+        if id == context.id { Some(context.pending.run_id()) } else { request_run_id(context, id, &member.peer).await };
+    if active_run.is_some_and(|active_run| active_run != run) { Err(JoinError::DuplicateMember) } else { Ok(()) }
 }
 
 /// Returns the run ID of the member at an address, or `None` if it does not respond or does not support the request.
@@ -158,7 +158,7 @@ pub(crate) async fn add_member(context: &MemberContext, id: MemberId, member: Me
 /// Fails if the servers (the members that are not witnesses) have different data, and no majority decides which copy is
 /// right. A new server could then receive a damaged copy.
 fn check_servers_agree(context: &MemberContext, joining: &Member) -> Result<(), String> {
-    if joining.is_witness() || context.reports.conflicting(|id| context.has_member(id)).is_empty() {
+    if joining.is_witness() || context.reports.conflicting_servers(|id| context.has_member(id)).is_empty() {
         return Ok(());
     }
     Err("the servers' data differs, and it is unknown which copy is damaged; run `kybern doctor` on a server".into())
@@ -180,7 +180,7 @@ fn removed_key(id: MemberId) -> Bytes {
 /// Waits until a member has the log up to `index`, so that it can safely become a voter. A new voter counts towards the
 /// quorum immediately, so a small cluster would stall permanently if the leader could not reach that voter.
 async fn wait_for_log(context: &MemberContext, id: MemberId, member: &Member, index: u64) -> Result<(), String> {
-    let is_caught_up = |metrics: &RaftMetrics<Types>| has_log(metrics, &context.reports, id, index);
+    let is_caught_up = |metrics: &RaftMetrics<TypeConfig>| has_log(metrics, &context.reports, id, index);
     let wait_result = context.raft.wait(Some(CATCH_UP_TIMEOUT)).metrics(is_caught_up, "a new member to catch up").await;
     let address = &member.peer;
     let timeout_error = |_| format!("member {id} is still catching up, or the leader cannot reach it at {address}");
@@ -189,7 +189,7 @@ async fn wait_for_log(context: &MemberContext, id: MemberId, member: &Member, in
 
 /// Returns true if a new member has the log up to `index`, and also every entry that a witness may have dropped: if the
 /// leader were lost, the witness could not send those entries to the new member.
-fn has_log(metrics: &RaftMetrics<Types>, reports: &Reports, id: MemberId, index: u64) -> bool {
+fn has_log(metrics: &RaftMetrics<TypeConfig>, reports: &Reports, id: MemberId, index: u64) -> bool {
     let required_index = index.max(reports.replicated_index().unwrap_or_default());
     // Without replication metrics this member is no longer the leader. Stop waiting: the next membership change will
     // fail.
@@ -207,7 +207,7 @@ pub(crate) async fn remove_member(context: &MemberContext, id: MemberId) -> Resu
 }
 
 /// Checks that a quorum of the remaining members is alive, and that one of them has the cluster's data.
-fn check_removal(metrics: &RaftMetrics<Types>, id: MemberId) -> Result<(), String> {
+fn check_removal(metrics: &RaftMetrics<TypeConfig>, id: MemberId) -> Result<(), String> {
     let config = &metrics.membership_config;
     let remaining_voters: Vec<MemberId> = config.voter_ids().filter(|other| *other != id).collect();
     let live_voters: Vec<MemberId> =
@@ -225,7 +225,7 @@ async fn remove_known_member(context: &MemberContext, member: &MemberInfo) -> Re
     let id = member.id;
     let ids = BTreeSet::from([id]);
     if member.voter {
-        let is_allowed = |metrics: &RaftMetrics<Types>| check_removal(metrics, id).is_ok();
+        let is_allowed = |metrics: &RaftMetrics<TypeConfig>| check_removal(metrics, id).is_ok();
         let wait_result =
             context.raft.wait(Some(FIRST_HEARTBEATS_TIMEOUT)).metrics(is_allowed, "the other members").await;
         if wait_result.is_err() {
@@ -273,7 +273,7 @@ pub(crate) async fn complete_interrupted_changes(context: Arc<MemberContext>) {
     let mut leadership = context.leadership.subscribe();
     loop {
         leadership.mark_unchanged();
-        if context.leads()
+        if context.is_serving_leader()
             && new_voters(&context).is_some()
             && let Err(reason) = complete_change(&context).await
         {
@@ -295,7 +295,7 @@ async fn complete_change(context: &MemberContext) -> Result<(), String> {
         // If the leader removed itself, all writes would wait for an election.
         transfer_leadership(context, |id| voters.contains(&id)).await;
     }
-    if context.leads() {
+    if context.is_serving_leader() {
         // A change that adds no voters makes openraft take the second step.
         change_members(context, || ChangeMembers::AddVoterIds(BTreeSet::new())).await?;
         tracing::info!(?voters, "completed an interrupted voter change");
@@ -312,7 +312,7 @@ fn new_voters(context: &MemberContext) -> Option<BTreeSet<MemberId>> {
     }
 }
 
-type ChangeError = openraft::errors::RaftError<Types, openraft::errors::ClientWriteError<Types>>;
+type ChangeError = openraft::errors::RaftError<TypeConfig, openraft::errors::ClientWriteError<TypeConfig>>;
 
 fn is_change_in_progress(error: &ChangeError) -> bool {
     use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
@@ -326,7 +326,7 @@ fn is_change_in_progress(error: &ChangeError) -> bool {
 
 /// Returns the leader's ID and address, to redirect a caller that contacted a member other than the leader.
 pub(crate) fn leader_hint(context: &MemberContext) -> wire::Elsewhere {
-    match context.route() {
+    match context.leader_route() {
         Some(Route::Remote(leader)) => wire::Elsewhere { leader: leader.id, address: leader.address },
         Some(Route::Local(_)) | None => wire::Elsewhere::default(),
     }
@@ -358,7 +358,7 @@ pub(crate) async fn join(
         cluster: context.cluster.clone(),
         id: context.id,
         member: Some(wire::Member { peer: member.peer.clone(), meta: member.meta.clone().into_iter().collect() }),
-        run: context.pending.run(),
+        run: context.pending.run_id(),
     };
     let send = |address: String| {
         let request = request.clone();
@@ -390,7 +390,7 @@ pub(crate) async fn request_removal(peers: &Peers, id: MemberId, addresses: &[St
             LeaderResponse::Refused(response.refused)
         })
     };
-    send_to_leader(addresses, RPC_TIMEOUT, send).await
+    send_to_leader(addresses, LEADER_REQUEST_TIMEOUT, send).await
 }
 
 /// Sends a request to each address in turn, following leader hints, until the leader responds. Gives up after
@@ -475,7 +475,7 @@ mod tests {
         let voters = BTreeSet::from([FIRST_MEMBER]);
         let first_step = openraft::Membership::new(vec![voters.clone(), voters], nodes).unwrap();
         let first_step_id = raft.append_membership(first_step, EntryPayload::Blank, []).await.unwrap().log_id;
-        let is_complete = |metrics: &RaftMetrics<Types>| {
+        let is_complete = |metrics: &RaftMetrics<TypeConfig>| {
             let config = &metrics.membership_config;
             config.log_id().is_some_and(|id| id > first_step_id) && config.get_joint_config().len() == 1
         };
@@ -487,7 +487,7 @@ mod tests {
     async fn a_redirect_loop_ends_with_an_error() {
         let send =
             |address: String| async move { Ok(LeaderResponse::Redirect(wire::Elsewhere { leader: 1, address })) };
-        let result = send_to_leader(&["10.0.0.1:2380".to_owned()], RPC_TIMEOUT, send).await;
+        let result = send_to_leader(&["10.0.0.1:2380".to_owned()], LEADER_REQUEST_TIMEOUT, send).await;
         assert!(matches!(&result, Err(Error::NoLeader(reason)) if reason.contains("not at the address")), "{result:?}");
     }
 

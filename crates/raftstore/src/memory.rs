@@ -115,8 +115,8 @@ impl Store for MemoryStore {
         self.replica.watch(prefix, from)
     }
 
-    fn oldest(&self) -> Revision {
-        self.replica.oldest()
+    fn oldest_revision(&self) -> Revision {
+        self.replica.oldest_revision()
     }
 
     fn shrink_replay_window(&self) {

@@ -17,7 +17,7 @@ pub(crate) struct Metrics {
     /// The current term.
     pub(crate) term: Gauge,
     /// Index of the last applied log entry.
-    pub(crate) applied: Gauge,
+    pub(crate) applied_index: Gauge,
     /// The current revision.
     pub(crate) revision: Gauge,
     /// 1 while this member is the leader.
@@ -41,7 +41,7 @@ impl Metrics {
             forwards: Counter::default(),
             barriers: Counter::default(),
             term: Gauge::default(),
-            applied: Gauge::default(),
+            applied_index: Gauge::default(),
             revision: Gauge::default(),
             leading: Gauge::default(),
             disk_full: Gauge::default(),
@@ -63,7 +63,7 @@ impl Metrics {
             metrics.barriers.clone(),
         );
         registry.register("term", "Raft term", metrics.term.clone());
-        registry.register("applied_index", "Index of the last applied log entry", metrics.applied.clone());
+        registry.register("applied_index", "Index of the last applied log entry", metrics.applied_index.clone());
         registry.register("revision", "Revision of the applied state", metrics.revision.clone());
         registry.register("leading", "1 while this member is the leader", metrics.leading.clone());
         let disk_full_help = "1 while the store's disk is full; this member then avoids being the leader";

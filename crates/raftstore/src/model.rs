@@ -49,9 +49,10 @@ pub enum Guard {
     Revision(Bytes, Revision),
     /// The key must exist.
     Present(Bytes),
-    /// `Below(key, delta, max)`: the counter stored under `key` (decimal text, 0 if absent) plus `delta` must not
-    /// exceed `max`. The counter is written by [`Op::Add`].
-    Below(Bytes, i64, i64),
+    /// `CounterAtMost(key, delta, max)`: the counter stored under `key` (decimal text, 0 if absent) plus `delta` must
+    /// not exceed `max`. The counter is written by [`Op::Add`].
+    #[serde(rename = "Below")]
+    CounterAtMost(Bytes, i64, i64),
 }
 
 /// An operation in a transaction: a change to one key.
@@ -151,7 +152,7 @@ impl Guard {
     /// Returns the guard's key.
     pub fn key(&self) -> &Bytes {
         match self {
-            Guard::Absent(key) | Guard::Present(key) | Guard::Revision(key, _) | Guard::Below(key, _, _) => key,
+            Guard::Absent(key) | Guard::Present(key) | Guard::Revision(key, _) | Guard::CounterAtMost(key, _, _) => key,
         }
     }
 }

@@ -12,7 +12,7 @@
 
 mod status;
 
-pub use status::Progress;
+pub use status::LogProgress;
 
 use crate::backup::StoreSnapshot;
 use crate::barrier::{self, ReadBarrier, read_barrier};
@@ -28,13 +28,13 @@ use crate::log::Log;
 use crate::membership;
 use crate::metrics::Metrics;
 use crate::model::{Revision, Txn, TxnOutcome};
-use crate::net::client::Network;
-use crate::net::connect::{Connection, Connector, TlsConnections};
+use crate::net::client::NetworkFactory;
+use crate::net::connect::{Connection, Connector, PeerTlsConnector};
 use crate::net::listen::accept;
 use crate::net::peers::Peers;
 use crate::net::server;
-use crate::pending::{Pending, new_run_id};
-use crate::propose::{self, ProposalQueue, propose, queue};
+use crate::pending::{PendingProposals, new_run_id};
+use crate::propose::{self, ProposalQueue, proposal_queue, propose};
 use crate::purge;
 use crate::replica::Replica;
 use crate::reports::{self, MemberReports, Reports};
@@ -101,7 +101,7 @@ impl RaftStore {
         if !data_dir.join("CURRENT").exists() {
             return if has_data(data_dir) { Err(damaged_error(data_dir, "CURRENT is missing")) } else { Ok(None) };
         }
-        let db = open(data_dir)?;
+        let db = open_database(data_dir)?;
         Ok(read_identity(&db, data_dir)?.map(|identity| (identity.cluster, identity.member)))
     }
 
@@ -116,8 +116,8 @@ impl RaftStore {
             let listener = TcpListener::bind(&config.listen).await.map_err(listen_error)?;
             let address = listener.local_addr().map_err(listen_error)?;
             let metrics = Metrics::new(registry);
-            let disk = open_disk(&config, &metrics)?;
-            let connector = Arc::new(TlsConnections::new(&config.tls_client));
+            let disk = start_database(&config, &metrics)?;
+            let connector = Arc::new(PeerTlsConnector::new(&config.tls_client));
             let tls = config.tls_server.clone();
             let accept = move || accept(listener, &tls);
             Self::start_on(Platform { disk, metrics, connector, address, accept }, config).await
@@ -133,9 +133,9 @@ impl RaftStore {
     {
         let Platform { disk, metrics, connector, address, accept } = platform;
         let identity = load_identity(&config, &disk).await?;
-        let (proposals, proposal_receiver) = queue();
+        let (proposals, proposal_receiver) = proposal_queue();
         let log = Log::open(disk.clone(), config.log).map_err(|error| damaged_error(&config.data_dir, error))?;
-        let peers = Peers::new(connector, &identity.cluster, identity.member).map_err(StartError::Invalid)?;
+        let peers = Peers::new(connector, &identity.cluster, identity.member).map_err(StartError::InvalidConfig)?;
         let context = Arc::new(start_raft(&config, identity, (disk, log.clone()), metrics, (proposals, peers)).await?);
         let (barrier, barrier_receiver) = read_barrier();
         let members_sender = watch::Sender::new(Arc::new(membership::members(&context)));
@@ -146,21 +146,21 @@ impl RaftStore {
         tasks.spawn(abort_on_panic("proposals", propose::run(context.clone(), proposal_receiver)));
         tasks.spawn(barrier::run(context.clone(), barrier_receiver));
         let timing = config.timing;
-        tasks.spawn(supervised("raft-timer", &context, move |context| timer::run(context, timing)));
-        tasks.spawn(supervised("leadership", &context, move |context| {
+        tasks.spawn(supervised_task("raft-timer", &context, move |context| timer::run(context, timing)));
+        tasks.spawn(supervised_task("leadership", &context, move |context| {
             leadership::watch_leadership(context, members_sender.clone(), timing.election_max)
         }));
-        tasks.spawn(supervised("membership", &context, membership::complete_interrupted_changes));
-        tasks.spawn(supervised("disk-space", &context, disk_space::monitor_disks));
-        tasks.spawn(supervised("log-purge", &context, move |context| purge::run(context, log.clone())));
-        tasks.spawn(supervised("data-health", &context, data_health::monitor_data));
+        tasks.spawn(supervised_task("membership", &context, membership::complete_interrupted_changes));
+        tasks.spawn(supervised_task("disk-space", &context, disk_space::monitor_disks));
+        tasks.spawn(supervised_task("log-purge", &context, move |context| purge::run(context, log.clone())));
+        tasks.spawn(supervised_task("data-health", &context, data_health::monitor_data));
         if context.is_witness {
-            tasks.spawn(supervised("witness", &context, witness::hand_over_leadership));
+            tasks.spawn(supervised_task("witness", &context, witness::hand_over_leadership));
         }
         let (advertise, tasks) = (config.advertise.with_features(), Mutex::new(tasks));
         let store = Arc::new(Self { context, barrier, members, advertise, address, stop, tasks });
         let weak_store = Arc::downgrade(&store);
-        let expiry = supervised("expiry", &store.context, move |context| {
+        let expiry = supervised_task("expiry", &store.context, move |context| {
             expire::run(weak_store.clone(), context.replica.deadlines().clone(), context.leadership.subscribe())
         });
         store.tasks.lock().spawn(expiry);
@@ -204,7 +204,7 @@ impl RaftStore {
     /// `NoLeader`, with the reason, if no leader admitted this member in time.
     pub fn join<'a>(&'a self, addresses: &'a [String]) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
-            self.request_join(addresses, membership::RPC_TIMEOUT).await?;
+            self.request_join(addresses, membership::LEADER_REQUEST_TIMEOUT).await?;
             self.catch_up().await
         })
     }
@@ -212,7 +212,7 @@ impl RaftStore {
     async fn request_join(&self, addresses: &[String], timeout: Duration) -> Result<(), Error> {
         let context = &self.context;
         context.is_removed.store(false, Ordering::Relaxed);
-        if context.leads() {
+        if context.is_serving_leader() {
             let result = membership::add_member(context, context.id, self.advertise.clone()).await;
             return result.map_err(|error| Error::NoLeader(error.to_string()));
         }
@@ -285,7 +285,7 @@ impl RaftStore {
             if id == self.context.id {
                 leadership::transfer_leadership(&self.context, |_| true).await;
             }
-            if self.context.leads() {
+            if self.context.is_serving_leader() {
                 return membership::remove_member(&self.context, id).await.map_err(Error::NoLeader);
             }
             let addresses: Vec<String> = self.members().iter().map(|m| m.member.peer.clone()).collect();
@@ -328,7 +328,7 @@ impl RaftStore {
     /// Waits until this member's data is found to differ from the other members' data, and returns the reason. From
     /// then on all requests are refused, even after a restart.
     pub async fn wait_for_damage(&self) -> String {
-        self.context.data_health.wait_for_difference().await
+        self.context.data_health.wait_for_damage().await
     }
 
     /// Compares the data of all servers now. The leader also does this periodically.
@@ -336,7 +336,7 @@ impl RaftStore {
     /// # Errors
     /// `NoLeader` if this member is not the leader.
     pub fn compare_data(&self) -> BoxFuture<'_, Result<DataComparison, Error>> {
-        Box::pin(data_health::compare(&self.context))
+        Box::pin(data_health::compare_data(&self.context))
     }
 
     /// Returns this member's ID.
@@ -386,7 +386,7 @@ impl RaftStore {
 }
 
 /// Returns a task that calls `run`, and calls it again with backoff after a panic.
-fn supervised<F: Future<Output = ()> + Send + 'static>(
+fn supervised_task<F: Future<Output = ()> + Send + 'static>(
     task: &'static str,
     context: &Arc<MemberContext>,
     mut run: impl FnMut(Arc<MemberContext>) -> F + Send + 'static,
@@ -402,7 +402,7 @@ fn supervised_peer_server<C: Connection + Connected + 'static>(
     stop: CancellationToken,
 ) -> BoxFuture<'static, ()> {
     let shared_connections = Arc::new(Mutex::new(Box::pin(connections)));
-    supervised("peer-server", context, move |context| {
+    supervised_task("peer-server", context, move |context| {
         let shared_connections = shared_connections.clone();
         let connections = futures::stream::poll_fn(move |cx| shared_connections.lock().as_mut().poll_next(cx));
         server::serve(context, connections, stop.clone())
@@ -443,8 +443,8 @@ impl Store for RaftStore {
         self.context.replica.watch(prefix, from)
     }
 
-    fn oldest(&self) -> Revision {
-        self.context.replica.oldest()
+    fn oldest_revision(&self) -> Revision {
+        self.context.replica.oldest_revision()
     }
 
     fn shrink_replay_window(&self) {
@@ -456,7 +456,7 @@ impl Store for RaftStore {
     }
 }
 
-pub(crate) fn open(data_dir: &Path) -> Result<rocksdb::DB, StartError> {
+pub(crate) fn open_database(data_dir: &Path) -> Result<rocksdb::DB, StartError> {
     let open_error = |reason: String| StartError::Open { path: data_dir.to_owned(), reason };
     std::fs::create_dir_all(data_dir).map_err(|error| open_error(error.to_string()))?;
     column_families::open(data_dir).map_err(|error| match error.kind() {
@@ -481,8 +481,8 @@ fn has_data(data_dir: &Path) -> bool {
     names.into_iter().any(|name| name.ends_with(".sst") || name.ends_with(".log"))
 }
 
-fn open_disk(config: &Config, metrics: &Metrics) -> Result<Arc<Database>, StartError> {
-    let disk = Database::start(open(&config.data_dir)?, metrics.clone());
+fn start_database(config: &Config, metrics: &Metrics) -> Result<Arc<Database>, StartError> {
+    let disk = Database::start(open_database(&config.data_dir)?, metrics.clone());
     let open_error =
         |error: std::io::Error| StartError::Open { path: config.data_dir.clone(), reason: error.to_string() };
     disk.map(Arc::new).map_err(open_error)
@@ -525,12 +525,12 @@ async fn load_identity(config: &Config, disk: &Database) -> Result<Identity, Sta
         (None, _, _) => return Err(StartError::Uninitialized(config.data_dir.clone())),
     };
     if identity.member == 0 || identity.member > u64::from(u32::MAX) {
-        return Err(StartError::Invalid(format!("{} is not a member id", identity.member)));
+        return Err(StartError::InvalidConfig(format!("{} is not a member id", identity.member)));
     }
     identity.runs = identity.runs.wrapping_add(1);
     let row =
         RowChange::Put(Family::Meta, Bytes::from_static(meta::IDENTITY), column_families::encode(&identity).into());
-    let result = disk.sync(vec![row]).await;
+    let result = disk.write_and_sync(vec![row]).await;
     result.map_err(|error| StartError::Open { path: config.data_dir.clone(), reason: error.to_string() })?;
     Ok(identity)
 }
@@ -546,17 +546,18 @@ async fn start_raft(
     let dir = &config.data_dir;
     let loaded = load(&disk, config.retention.bytes).map_err(|error| damaged_error(dir, error))?;
     let replica = Arc::new(Replica::new(loaded.state.clone(), &loaded.commits, config.retention));
-    let pending = Arc::new(Pending::new(new_run_id()));
+    let pending = Arc::new(PendingProposals::new(new_run_id()));
     let data_health = Arc::new(DataHealth::load(&disk, metrics.clone()).map_err(|error| damaged_error(dir, error))?);
     let applier = Applier::new(disk, replica.clone(), pending.clone(), metrics.clone(), loaded, config.retention);
     let is_witness = identity.format == WITNESS_FORMAT;
     let applier = if is_witness { applier.into_witness() } else { applier };
-    let (applied, only_voter, appended_index) = (applier.applied_index(), applier.only_voter(), log.appended_index());
+    let (applied_index, only_voter, appended_index) =
+        (applier.applied_index(), applier.only_voter(), log.appended_index());
     let (peers, reports) = (Arc::new(peers), Arc::<Reports>::default());
-    let raft_config = Arc::new(config.raft(&identity.cluster).map_err(StartError::Invalid)?);
+    let raft_config = Arc::new(config.to_raft_config(&identity.cluster).map_err(StartError::InvalidConfig)?);
     let disk_space =
         Arc::new(DiskSpace::new(&config.data_dir, config.reserve, config.disk_probe.clone(), metrics.clone()));
-    let network = Network {
+    let network = NetworkFactory {
         peers: peers.clone(),
         disk_space: disk_space.clone(),
         reports: reports.clone(),
@@ -572,7 +573,7 @@ async fn start_raft(
         pending,
         peers,
         queue,
-        applied,
+        applied_index,
         appended_index,
         only_voter,
         leadership: watch::Sender::new(Leadership::default()),

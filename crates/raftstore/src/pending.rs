@@ -21,8 +21,8 @@ struct PendingProposal {
 }
 
 /// The callers that are waiting for a result in the current run of this member (from its start to its stop).
-pub(crate) struct Pending {
-    run: u64,
+pub(crate) struct PendingProposals {
+    run_id: u64,
     inner: Mutex<Inner>,
 }
 
@@ -41,15 +41,15 @@ pub(crate) fn new_run_id() -> u64 {
     RandomState::new().hash_one(0_u8).max(1)
 }
 
-impl Pending {
-    /// Creates an empty set of waiting callers. The run ID `run` must be different for every start of every member.
-    pub(crate) fn new(run: u64) -> Self {
-        Self { run, inner: Mutex::default() }
+impl PendingProposals {
+    /// Creates an empty set of waiting callers. The run ID `run_id` must be different for every start of every member.
+    pub(crate) fn new(run_id: u64) -> Self {
+        Self { run_id, inner: Mutex::default() }
     }
 
     /// Returns the ID of this run.
-    pub(crate) fn run(&self) -> u64 {
-        self.run
+    pub(crate) fn run_id(&self) -> u64 {
+        self.run_id
     }
 
     /// Registers a caller. Returns a new proposal ID and a receiver for the result.
@@ -59,12 +59,12 @@ impl Pending {
         let number = inner.next_sequence_number;
         inner.next_sequence_number += 1;
         inner.waiting.insert(number, PendingProposal { sender, term: None });
-        (ProposalId { run: self.run, number }, receiver)
+        (ProposalId { run: self.run_id, number }, receiver)
     }
 
     /// Returns true if this member issued the ID in this run.
     pub(crate) fn is_from_this_run(&self, id: ProposalId) -> bool {
-        id.run == self.run
+        id.run == self.run_id
     }
 
     /// Marks the transaction with this sequence number as proposed in `term`; from then on, it may be applied. Returns
@@ -91,7 +91,7 @@ impl Pending {
 
     /// Returns an error to a caller whose transaction was not proposed.
     pub(crate) fn fail(&self, number: u64, error: Error) {
-        self.resolve(ProposalId { run: self.run, number }, Err(error));
+        self.resolve(ProposalId { run: self.run_id, number }, Err(error));
     }
 
     /// Sends a result to a caller. Has no effect if the caller already has a result or has given up.
@@ -117,12 +117,12 @@ impl Pending {
         }
     }
 
-    /// Fails all proposed transactions with `Unknown`. Called after a snapshot has replaced the state, because the new
-    /// state may or may not include their changes.
+    /// Fails all proposed transactions with `UnknownOutcome`. Called after a snapshot has replaced the state, because
+    /// the new state may or may not include their changes.
     pub(crate) fn fail_proposed(&self) {
         let mut inner = self.inner.lock();
         for (_, proposal) in inner.waiting.extract_if(|_, proposal| proposal.term.is_some()) {
-            let _ = proposal.sender.send(Err(Error::Unknown("the state was replaced by a snapshot".into())));
+            let _ = proposal.sender.send(Err(Error::UnknownOutcome("the state was replaced by a snapshot".into())));
         }
     }
 
@@ -134,7 +134,7 @@ impl Pending {
     /// Fails all pending transactions because the member is stopping.
     pub(crate) fn stop(&self) {
         for (_, proposal) in self.inner.lock().waiting.drain() {
-            let error = if proposal.term.is_some() { Error::Unknown("stopped".into()) } else { Error::Stopped };
+            let error = if proposal.term.is_some() { Error::UnknownOutcome("stopped".into()) } else { Error::Stopped };
             let _ = proposal.sender.send(Err(error));
         }
     }

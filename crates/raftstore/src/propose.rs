@@ -7,11 +7,11 @@
 use crate::batch::{Batch, ProposalId, append_proposal, estimated_size};
 use crate::commit_delay::LastCommit;
 use crate::context::{LEADER_TIMEOUT, MemberContext, Route};
-use crate::forward::{Forwarder, Slots};
+use crate::forward::{Forwarder, InFlightSlots};
 use crate::known_bugs::{KnownBug, is_on};
 use crate::model::{MAX_TXN_BYTES, Txn, TxnOutcome};
 use crate::net::codec::committed_leader;
-use crate::pending::Pending;
+use crate::pending::PendingProposals;
 use crate::store::Error;
 use bytes::Bytes;
 use openraft::errors::ClientWriteError;
@@ -39,10 +39,10 @@ pub(crate) struct Proposal {
 
 enum Origin {
     /// A local caller's transaction. It is encoded only when its group is complete, which saves a copy.
-    Caller(ProposalId, Txn),
+    Local(ProposalId, Txn),
     /// Proposals that another member forwarded, valid only in `term`. `reply` receives true if they were committed, and
     /// false if they were not proposed.
-    Member { batch: Bytes, term: u64, reply: oneshot::Sender<bool> },
+    Forwarded { batch: Bytes, term: u64, reply: oneshot::Sender<bool> },
 }
 
 /// Handle for queueing a member's proposals.
@@ -50,7 +50,7 @@ enum Origin {
 pub(crate) struct ProposalQueue(mpsc::Sender<Proposal>);
 
 /// Creates a proposal queue and the receiver for [`run`].
-pub(crate) fn queue() -> (ProposalQueue, mpsc::Receiver<Proposal>) {
+pub(crate) fn proposal_queue() -> (ProposalQueue, mpsc::Receiver<Proposal>) {
     let (sender, receiver) = mpsc::channel(QUEUE_CAPACITY);
     (ProposalQueue(sender), receiver)
 }
@@ -79,14 +79,14 @@ impl ProposalQueue {
     /// definitely not proposed, and an error if the outcome is unknown.
     pub(crate) async fn push_forwarded(&self, batch: Bytes, term: u64) -> Result<bool, Error> {
         let (reply, receiver) = oneshot::channel();
-        self.push(Proposal { queued_at: Instant::now(), origin: Origin::Member { batch, term, reply } }).await?;
-        receiver.await.map_err(|_| Error::Unknown("the leader changed".into()))
+        self.push(Proposal { queued_at: Instant::now(), origin: Origin::Forwarded { batch, term, reply } }).await?;
+        receiver.await.map_err(|_| Error::UnknownOutcome("the leader changed".into()))
     }
 }
 
 /// Removes a proposal from the pending set when the caller's future is dropped.
 struct CancelOnDrop<'a> {
-    pending: &'a Pending,
+    pending: &'a PendingProposals,
     id: ProposalId,
 }
 
@@ -113,13 +113,13 @@ pub(crate) async fn propose(context: &MemberContext, txn: Txn) -> Result<TxnOutc
     let (id, receiver) = context.pending.register();
     let guard = CancelOnDrop { pending: &context.pending, id };
     let queued_at = Instant::now();
-    context.queue.push_with_timeout(Proposal { queued_at, origin: Origin::Caller(id, txn) }).await?;
+    context.queue.push_with_timeout(Proposal { queued_at, origin: Origin::Local(id, txn) }).await?;
     match tokio::time::timeout_at(queued_at + RESULT_TIMEOUT, receiver).await {
         // Reached only with `KnownBug::RefusedWriteApplied`. Otherwise, the function has already returned for a refused
         // write.
         Ok(_) if is_refused => Err(Error::NoSpace),
         Ok(result) => result.unwrap_or(Err(Error::Stopped)),
-        Err(_) if guard.pending.cancel(id) => Err(Error::Unknown("no response in time".into())),
+        Err(_) if guard.pending.cancel(id) => Err(Error::UnknownOutcome("no response in time".into())),
         Err(_) => Err(Error::NoLeader("not proposed in time".into())),
     }
 }
@@ -155,14 +155,14 @@ impl ProposalGroup {
 
     /// Returns the payload of the log entry.
     pub(crate) fn batch(&self) -> Bytes {
-        if let [Proposal { origin: Origin::Member { batch, .. }, .. }] = &self.items[..] {
+        if let [Proposal { origin: Origin::Forwarded { batch, .. }, .. }] = &self.items[..] {
             return batch.clone();
         }
         let mut payload = Vec::with_capacity(self.items.iter().map(Proposal::size).sum());
         for item in &self.items {
             match &item.origin {
-                Origin::Caller(id, txn) => append_proposal(&mut payload, *id, txn),
-                Origin::Member { batch, .. } => payload.extend_from_slice(batch),
+                Origin::Local(id, txn) => append_proposal(&mut payload, *id, txn),
+                Origin::Forwarded { batch, .. } => payload.extend_from_slice(batch),
             }
         }
         payload.into()
@@ -170,10 +170,10 @@ impl ProposalGroup {
 
     /// Claims the group, that is, marks it as proposed in `term`. Drops proposals whose caller has given up, and those
     /// forwarded for another term. Returns `None` if nothing is left.
-    pub(crate) fn claim(mut self, pending: &Pending, term: u64) -> Option<Self> {
+    pub(crate) fn claim(mut self, pending: &PendingProposals, term: u64) -> Option<Self> {
         self.items.retain(|item| match &item.origin {
-            Origin::Caller(id, _) => pending.mark_proposed(id.number, term),
-            Origin::Member { .. } => true,
+            Origin::Local(id, _) => pending.mark_proposed(id.number, term),
+            Origin::Forwarded { .. } => true,
         });
         self.refuse_unless(|item| item.is_for_term(term))
     }
@@ -181,7 +181,7 @@ impl ProposalGroup {
     /// Keeps only the proposals from local callers. Forwarded proposals are refused, because they are never forwarded a
     /// second time.
     fn retain_local(self) -> Option<Self> {
-        self.refuse_unless(|item| matches!(item.origin, Origin::Caller(..)))
+        self.refuse_unless(|item| matches!(item.origin, Origin::Local(..)))
     }
 
     /// Refuses the proposals for which `is_kept` returns false. Returns `None` if nothing is left.
@@ -194,7 +194,7 @@ impl ProposalGroup {
     /// is applied.
     fn notify_committed(self) {
         for item in self.items {
-            if let Origin::Member { reply, .. } = item.origin {
+            if let Origin::Forwarded { reply, .. } = item.origin {
                 let _ = reply.send(true);
             }
         }
@@ -202,7 +202,7 @@ impl ProposalGroup {
 
     /// Handles a group that was definitely not proposed: notifies the forwarding members and returns the local
     /// proposals for another attempt.
-    pub(crate) fn unclaim(self, pending: &Pending) -> Option<Self> {
+    pub(crate) fn unclaim(self, pending: &PendingProposals) -> Option<Self> {
         let local_group = self.retain_local()?;
         pending.mark_unproposed(local_group.sequence_numbers());
         Some(local_group)
@@ -210,19 +210,19 @@ impl ProposalGroup {
 
     /// Handles a group that could not be sent. Keeps only the proposals whose callers are still waiting: the others
     /// would be queued again and again while there is no leader.
-    pub(crate) fn retain_waiting(self, pending: &Pending, term: u64) -> Option<Self> {
+    pub(crate) fn retain_waiting(self, pending: &PendingProposals, term: u64) -> Option<Self> {
         self.claim(pending, term)?.unclaim(pending)
     }
 
     /// Called when the disks are full. Fails the proposals that add data, and returns the others for another attempt.
-    pub(crate) fn reject_new_data(self, pending: &Pending) -> Option<Self> {
+    pub(crate) fn reject_new_data(self, pending: &PendingProposals) -> Option<Self> {
         let (data_proposals, others): (Vec<_>, Vec<_>) = self.items.into_iter().partition(Proposal::adds_data);
         Self { items: data_proposals }.fail(pending, &Error::NoSpace);
         (!others.is_empty()).then_some(Self { items: others })
     }
 
     /// Fails the proposals that have waited for `LEADER_TIMEOUT` or longer, and returns the others for another attempt.
-    pub(crate) fn fail_overdue(self, pending: &Pending) -> Option<Self> {
+    pub(crate) fn fail_overdue(self, pending: &PendingProposals) -> Option<Self> {
         let (overdue, others): (Vec<_>, Vec<_>) =
             self.items.into_iter().partition(|item| item.queued_at.elapsed() >= LEADER_TIMEOUT);
         Self { items: overdue }.fail(pending, &Error::NoLeader("no leader accepts proposals".into()));
@@ -230,19 +230,19 @@ impl ProposalGroup {
     }
 
     /// Fails all proposals in a group that was definitely not proposed.
-    fn fail(self, pending: &Pending, error: &Error) {
+    fn fail(self, pending: &PendingProposals, error: &Error) {
         for item in self.items {
             match item.origin {
-                Origin::Caller(id, _) => pending.fail(id.number, error.clone()),
-                Origin::Member { .. } => item.refuse(),
+                Origin::Local(id, _) => pending.fail(id.number, error.clone()),
+                Origin::Forwarded { .. } => item.refuse(),
             }
         }
     }
 
     fn sequence_numbers(&self) -> impl Iterator<Item = u64> + '_ {
         self.items.iter().filter_map(|item| match item.origin {
-            Origin::Caller(id, _) => Some(id.number),
-            Origin::Member { .. } => None,
+            Origin::Local(id, _) => Some(id.number),
+            Origin::Forwarded { .. } => None,
         })
     }
 
@@ -255,27 +255,27 @@ impl Proposal {
     /// Returns the approximate size of the encoded proposal in bytes.
     fn size(&self) -> usize {
         match &self.origin {
-            Origin::Caller(_, txn) => estimated_size(txn),
-            Origin::Member { batch, .. } => batch.len(),
+            Origin::Local(_, txn) => estimated_size(txn),
+            Origin::Forwarded { batch, .. } => batch.len(),
         }
     }
 
     fn adds_data(&self) -> bool {
         match &self.origin {
-            Origin::Caller(_, txn) => txn.adds_data(),
-            Origin::Member { batch, .. } => Batch(batch.clone()).adds_data(),
+            Origin::Local(_, txn) => txn.adds_data(),
+            Origin::Forwarded { batch, .. } => Batch(batch.clone()).adds_data(),
         }
     }
 
     fn is_for_term(&self, leader_term: u64) -> bool {
         match self.origin {
-            Origin::Caller(..) => true,
-            Origin::Member { term, .. } => term == leader_term,
+            Origin::Local(..) => true,
+            Origin::Forwarded { term, .. } => term == leader_term,
         }
     }
 
     fn refuse(self) {
-        if let Origin::Member { reply, .. } = self.origin {
+        if let Origin::Forwarded { reply, .. } = self.origin {
             let _ = reply.send(false);
         }
     }
@@ -284,12 +284,12 @@ impl Proposal {
 /// Proposes groups until every [`ProposalQueue`] is dropped or the member stops.
 pub(crate) async fn run(context: Arc<MemberContext>, mut queue: mpsc::Receiver<Proposal>) {
     let initial_term = 0;
-    let mut slots = Slots::new(initial_term);
+    let mut slots = InFlightSlots::new(initial_term);
     let mut last_commit: Option<LastCommit> = None;
     while let Some(mut group) = ProposalGroup::next(&mut queue).await {
         let deadline = last_commit.and_then(|last| last.next_entry_at(group.len(), Instant::now()));
         // If proposals are still queued, the group is full.
-        if let Some(deadline) = deadline.filter(|_| context.leads() && queue.is_empty()) {
+        if let Some(deadline) = deadline.filter(|_| context.is_serving_leader() && queue.is_empty()) {
             tokio::time::sleep_until(deadline).await;
             group.fill(&mut queue);
         }
@@ -303,14 +303,14 @@ pub(crate) async fn run(context: Arc<MemberContext>, mut queue: mpsc::Receiver<P
 /// no leader accepts it in time.
 async fn propose_group(
     context: &Arc<MemberContext>,
-    slots: &mut Slots,
+    slots: &mut InFlightSlots,
     queue: &mut mpsc::Receiver<Proposal>,
     group: ProposalGroup,
 ) {
     let deadline = group.deadline();
     let mut group = Some(group);
     while let Some(mut current_group) = group.take() {
-        match context.leader(deadline).await {
+        match context.wait_for_leader(deadline).await {
             Ok(Route::Local(term)) => group = propose_locally(context, current_group, term).await,
             Ok(Route::Remote(leader)) => {
                 let Some(slot) = slots.acquire(leader.term, context.leadership.subscribe()).await else {
@@ -365,14 +365,14 @@ mod tests {
     use crate::batch::encode;
 
     fn proposal(number: u64) -> Proposal {
-        Proposal { queued_at: Instant::now(), origin: Origin::Caller(ProposalId { run: 1, number }, Txn::default()) }
+        Proposal { queued_at: Instant::now(), origin: Origin::Local(ProposalId { run: 1, number }, Txn::default()) }
     }
 
     #[test]
     fn a_batch_holds_local_and_forwarded_proposals_in_order() {
         let (id, txn) = (ProposalId { run: 2, number: 7 }, Txn { term: 3, ..Txn::default() });
         let forwarded = || {
-            let origin = Origin::Member { batch: encode(id, &txn), term: 3, reply: oneshot::channel().0 };
+            let origin = Origin::Forwarded { batch: encode(id, &txn), term: 3, reply: oneshot::channel().0 };
             Proposal { queued_at: Instant::now(), origin }
         };
         let local = |number| (ProposalId { run: 1, number }, Txn::default());
@@ -383,7 +383,7 @@ mod tests {
 
     #[test]
     fn abandoned_proposals_are_not_retried() {
-        let pending = Pending::new(1);
+        let pending = PendingProposals::new(1);
         let ((waiting_id, _receiver), (cancelled_id, _)) = (pending.register(), pending.register());
         pending.cancel(cancelled_id);
         let items = [waiting_id, cancelled_id].map(|id| proposal(id.number)).into();
@@ -395,7 +395,7 @@ mod tests {
 
     #[tokio::test]
     async fn fill_adds_later_proposals_up_to_the_group_limit() {
-        let (queue, mut receiver) = queue();
+        let (queue, mut receiver) = proposal_queue();
         queue.push(proposal(0)).await.unwrap();
         let mut group = ProposalGroup::next(&mut receiver).await.unwrap();
         for number in 1..=MAX_GROUP_PROPOSALS as u64 {
@@ -408,7 +408,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_proposal_times_out_if_the_queue_stays_full() {
-        let (queue, _receiver) = queue();
+        let (queue, _receiver) = proposal_queue();
         for number in 0..QUEUE_CAPACITY as u64 {
             queue.push(proposal(number)).await.unwrap();
         }

@@ -2,7 +2,7 @@
 //! because entry sizes differ by a factor of more than a thousand.
 
 use crate::blocking::run_blocking;
-use crate::column_families::{Applied, Family, decode, meta, parse_index};
+use crate::column_families::{AppliedRecord, Family, decode, meta, parse_index};
 use crate::context::MemberContext;
 use crate::disk::Database;
 use crate::log::Log;
@@ -50,12 +50,12 @@ async fn purge(context: &MemberContext, log: &Log, flushed_index: &mut Option<u6
     let (disk, previous_index) = (log.disk(), flushed_index.filter(|_| !context.is_witness));
     disk.write_held_rows().await?;
     *flushed_index = run_blocking(move || ensure_flushed(&disk, previous_index)).await??;
-    let (disk, limit) = (log.disk(), log.limit());
+    let (disk, limit) = (log.disk(), log.size_limit());
     let replicated_index = context.reports.replicated_index().filter(|_| context.is_witness);
     let purgeable_index = run_blocking(move || last_purgeable_index(&disk, limit, replicated_index)).await??;
-    let upto = purgeable_index.filter(|upto| Some(*upto) > log.purged());
+    let upto = purgeable_index.filter(|upto| Some(*upto) > log.purged_index());
     if context.is_witness {
-        let (disk, purged_index) = (log.disk(), upto.max(log.purged()));
+        let (disk, purged_index) = (log.disk(), upto.max(log.purged_index()));
         let log_bytes = run_blocking(move || kept_bytes(&disk, purged_index)).await??;
         context.reports.set_witness_log_size(log_bytes, limit);
     }
@@ -82,7 +82,7 @@ pub(crate) fn ensure_flushed(disk: &Database, previous_index: Option<u64>) -> io
 /// Returns the index of the last applied entry whose changes would survive a crash.
 fn persisted_index(disk: &Database) -> io::Result<Option<u64>> {
     let Some(row) = disk.read_persisted(meta::APPLIED)? else { return Ok(None) };
-    Ok(decode::<Applied>(&row, "meta")?.last.index())
+    Ok(decode::<AppliedRecord>(&row, "meta")?.last.index())
 }
 
 /// Returns the index up to which the log can be purged: far enough for the log to fit in `limit` bytes (or in the size

@@ -8,12 +8,12 @@
 use crate::backup::{self, StoreBuilder};
 use crate::config::StartError;
 use crate::data_dir::read_server_identity;
-use crate::data_health::recorded_difference;
+use crate::data_health::recorded_damage;
 use crate::disk::Database;
 use crate::membership::members_of;
 use crate::metrics::Metrics;
 use crate::model::{KeyValue, Revision};
-use crate::node::{RaftStore, damaged_error, open};
+use crate::node::{RaftStore, damaged_error, open_database};
 use crate::state_machine::load::{LoadedState, apply_log, load};
 use crate::state_machine::state::State;
 use crate::store::View;
@@ -51,11 +51,11 @@ impl StoppedMember {
     /// If there is no data, if the data is damaged or belongs to a witness, or if a running member is using it.
     pub fn open(data_dir: &Path) -> Result<Self, StartError> {
         let uninitialized = || StartError::Uninitialized(data_dir.to_owned());
-        // Check that there is a database first, because `open` would create one.
+        // Check that there is a database first, because `open_database` would create one.
         RaftStore::identity(data_dir)?.ok_or_else(uninitialized)?;
-        let db = open(data_dir)?;
+        let db = open_database(data_dir)?;
         let identity = read_server_identity(&db, data_dir)?.ok_or_else(uninitialized)?;
-        let damage = recorded_difference(&db).map_err(|error| damaged_error(data_dir, error))?;
+        let damage = recorded_damage(&db).map_err(|error| damaged_error(data_dir, error))?;
         let disk = Database::start(db, Metrics::new(&mut Registry::default()));
         let disk = disk.map_err(|error| damaged_error(data_dir, error))?;
         let replay_window_bytes = 0;

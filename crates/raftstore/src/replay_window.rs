@@ -33,7 +33,7 @@ const SHRUNK_WINDOW_BYTES: usize = 8 << 20;
 
 /// Bytes counted for each event in addition to its previous value. They cover the event itself, its key and the
 /// window's bookkeeping.
-const EVENT_OVERHEAD: usize = 300;
+const EVENT_OVERHEAD_BYTES: usize = 300;
 
 /// Number of revisions between the states that are cached for `view_at`. States in between are rebuilt by undoing
 /// events.
@@ -50,26 +50,26 @@ struct WindowEntry {
 }
 
 /// The events of the most recent consecutive revisions, and cached states for some of them.
-pub(crate) struct History {
+pub(crate) struct ReplayWindow {
     retention: Retention,
     /// One element for each revision, without gaps. The newest is the current revision.
-    window: VecDeque<WindowEntry>,
+    entries: VecDeque<WindowEntry>,
     bytes: usize,
     current: Arc<State>,
-    states: BTreeMap<Revision, Arc<State>>,
+    cached_states: BTreeMap<Revision, Arc<State>>,
 }
 
-impl History {
+impl ReplayWindow {
     /// Creates a history that begins at a state.
     pub(crate) fn new(current: Arc<State>, retention: Retention) -> Self {
-        Self { retention, window: VecDeque::new(), bytes: 0, current, states: BTreeMap::new() }
+        Self { retention, entries: VecDeque::new(), bytes: 0, current, cached_states: BTreeMap::new() }
     }
 
     /// Creates a history from the commits that led to a state.
     pub(crate) fn with_commits(current: Arc<State>, commits: &[Commit], retention: Retention) -> Self {
-        let mut history = Self::new(current.clone(), retention);
-        history.push(current, commits);
-        history
+        let mut window = Self::new(current.clone(), retention);
+        window.push(current, commits);
+        window
     }
 
     /// Appends the commits that led from the current state to `state`.
@@ -78,9 +78,9 @@ impl History {
         for commit in commits {
             let bytes = commit.events.iter().map(event_size).sum();
             self.bytes += bytes;
-            self.window.push_back(WindowEntry { commit: commit.clone(), added_at, bytes });
+            self.entries.push_back(WindowEntry { commit: commit.clone(), added_at, bytes });
         }
-        let last_cached_revision = self.states.keys().next_back().copied().unwrap_or(0);
+        let last_cached_revision = self.cached_states.keys().next_back().copied().unwrap_or(0);
         if state.revision >= last_cached_revision + STATE_CACHE_INTERVAL {
             self.cache_state(state.clone());
         }
@@ -101,50 +101,50 @@ impl History {
 
     /// Returns the oldest revision with events in the window, or the current revision plus one if the window is
     /// empty.
-    pub(crate) fn oldest(&mut self) -> Revision {
+    pub(crate) fn oldest_revision(&mut self) -> Revision {
         self.evict();
-        self.window.front().map_or(self.current.revision + 1, |entry| entry.commit.revision)
+        self.entries.front().map_or(self.current.revision + 1, |entry| entry.commit.revision)
     }
 
     /// Returns the commits starting at revision `from`.
     ///
     /// # Errors
-    /// `Compacted` if `from` is older than the window, `Future` if it is later than the next revision.
-    pub(crate) fn since(&mut self, from: Revision) -> Result<impl Iterator<Item = &Commit>, Error> {
-        let oldest = self.oldest();
+    /// `Compacted` if `from` is older than the window, `FutureRevision` if it is later than the next revision.
+    pub(crate) fn commits_since(&mut self, from: Revision) -> Result<impl Iterator<Item = &Commit>, Error> {
+        let oldest = self.oldest_revision();
         if from < oldest {
             return Err(Error::Compacted(oldest));
         }
         if from > self.current.revision + 1 {
-            return Err(Error::Future(self.current.revision));
+            return Err(Error::FutureRevision(self.current.revision));
         }
         let is_deletion = |entry: &WindowEntry| entry.commit.events.iter().any(|event| event.current.is_none());
         let skips_first_commit =
-            is_on(KnownBug::CompactionDropsDeletion) && from == oldest && self.window.front().is_some_and(is_deletion);
-        Ok(self.window.range((from - oldest) as usize + usize::from(skips_first_commit)..).map(|entry| &entry.commit))
+            is_on(KnownBug::CompactionDropsDeletion) && from == oldest && self.entries.front().is_some_and(is_deletion);
+        Ok(self.entries.range((from - oldest) as usize + usize::from(skips_first_commit)..).map(|entry| &entry.commit))
     }
 
     /// Returns the state at a revision by taking the nearest later cached state and undoing the events in between.
     ///
     /// # Errors
-    /// `Compacted` if the window does not reach back far enough to rebuild the revision, `Future` if the revision is
-    /// later than the current one.
+    /// `Compacted` if the window does not reach back far enough to rebuild the revision, `FutureRevision` if the
+    /// revision is later than the current one.
     pub(crate) fn state_at(&mut self, revision: Revision) -> Result<Arc<State>, Error> {
         if revision > self.current.revision {
-            return Err(Error::Future(self.current.revision));
+            return Err(Error::FutureRevision(self.current.revision));
         }
-        let oldest = self.oldest();
+        let oldest = self.oldest_revision();
         if revision + 1 < oldest {
             return Err(Error::Compacted(oldest - 1));
         }
-        let nearest = self.states.range(revision..).next().map_or(&self.current, |(_, state)| state);
+        let nearest = self.cached_states.range(revision..).next().map_or(&self.current, |(_, state)| state);
         if nearest.revision == revision {
             return Ok(nearest.clone());
         }
         let mut state = State::clone(nearest);
         while state.revision > revision {
             let index = (state.revision - oldest) as usize;
-            state.undo(&self.window[index].commit.events);
+            state.undo(&self.entries[index].commit.events);
         }
         let state = Arc::new(state);
         self.cache_state(state.clone());
@@ -152,11 +152,11 @@ impl History {
     }
 
     fn cache_state(&mut self, state: Arc<State>) {
-        self.states.insert(state.revision, state);
-        if self.states.len() > MAX_CACHED_STATES {
+        self.cached_states.insert(state.revision, state);
+        if self.cached_states.len() > MAX_CACHED_STATES {
             // Drop every second state, so that the remaining ones are still spread over the window.
             let mut is_kept = false;
-            self.states.retain(|_, _| {
+            self.cached_states.retain(|_, _| {
                 is_kept = !is_kept;
                 is_kept
             });
@@ -165,28 +165,25 @@ impl History {
 
     fn evict(&mut self) {
         let now = Instant::now();
-        let is_over_limit = |history: &Self| {
-            history.bytes > history.retention.bytes
-                || history
-                    .window
-                    .front()
-                    .is_some_and(|entry| now.duration_since(entry.added_at) > history.retention.age)
+        let is_over_limit = |window: &Self| {
+            window.bytes > window.retention.bytes
+                || window.entries.front().is_some_and(|entry| now.duration_since(entry.added_at) > window.retention.age)
         };
         let mut evicted = false;
         while is_over_limit(self) {
-            let Some(entry) = self.window.pop_front() else { break };
+            let Some(entry) = self.entries.pop_front() else { break };
             self.bytes -= entry.bytes;
             evicted = true;
         }
         if evicted {
             let oldest_rebuildable_revision =
-                self.window.front().map_or(self.current.revision, |entry| entry.commit.revision - 1);
-            self.states = self.states.split_off(&oldest_rebuildable_revision);
+                self.entries.front().map_or(self.current.revision, |entry| entry.commit.revision - 1);
+            self.cached_states = self.cached_states.split_off(&oldest_rebuildable_revision);
         }
     }
 }
 
 /// Returns the number of bytes that an event counts towards the window's size limit.
 pub(crate) fn event_size(event: &Event) -> usize {
-    EVENT_OVERHEAD + event.previous.as_ref().map_or(0, |kv| kv.value.len())
+    EVENT_OVERHEAD_BYTES + event.previous.as_ref().map_or(0, |kv| kv.value.len())
 }

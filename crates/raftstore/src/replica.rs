@@ -92,8 +92,8 @@ impl Replica {
     }
 
     /// Returns the oldest revision from which a watch may start.
-    pub(crate) fn oldest(&self) -> Revision {
-        self.hub.oldest()
+    pub(crate) fn oldest_revision(&self) -> Revision {
+        self.hub.oldest_revision()
     }
 
     /// See [`crate::store::Store::shrink_replay_window`].
@@ -109,7 +109,7 @@ impl Replica {
     /// Waits until at least `revision` is applied.
     ///
     /// # Errors
-    /// `Future` with the current revision if the timeout expires.
+    /// `FutureRevision` with the current revision if the timeout expires.
     pub(crate) async fn wait_for(&self, revision: Revision, timeout: Duration) -> Result<(), Error> {
         let mut revisions = self.revision.subscribe();
         let wait_result = tokio::time::timeout(timeout, revisions.wait_for(|current| *current >= revision)).await;
@@ -117,7 +117,7 @@ impl Replica {
         match wait_result {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(_)) => Err(Error::Stopped),
-            Err(_) => Err(Error::Future(self.state().revision)),
+            Err(_) => Err(Error::FutureRevision(self.state().revision)),
         }
     }
 }

@@ -50,14 +50,14 @@ pub(crate) struct Reports {
     /// conflicting servers until it has compared the data itself.
     cluster_reports: Mutex<MemberReports>,
     /// Every server has the log up to this index. 0 means that the index is unknown.
-    replicated: AtomicU64,
+    replicated_index: AtomicU64,
     /// On a witness: the size of the log and its limit, in bytes.
     witness_log_size: Mutex<Option<(u64, u64)>>,
 }
 
 impl Reports {
     /// Stores a member's report, which it sent with a response.
-    pub(crate) fn record(&self, member: MemberId, response: &wire::AppendResponse) {
+    pub(crate) fn record_report(&self, member: MemberId, response: &wire::AppendResponse) {
         let witness_log = response.witness_log.map(WitnessLog::from);
         let report = MemberReport { is_damaged: response.damaged, witness_log };
         let mut received = self.received.lock();
@@ -69,7 +69,7 @@ impl Reports {
     }
 
     /// Stores the reports of all members, as received from the leader.
-    pub(crate) fn update(&self, reports: MemberReports) {
+    pub(crate) fn set_cluster_reports(&self, reports: MemberReports) {
         *self.cluster_reports.lock() = reports;
     }
 
@@ -80,7 +80,7 @@ impl Reports {
 
     /// Returns the conflicting servers that are still members. If only one is left, the conflict is resolved and the
     /// result is empty.
-    pub(crate) fn conflicting(&self, is_member: impl Fn(MemberId) -> bool) -> Vec<MemberId> {
+    pub(crate) fn conflicting_servers(&self, is_member: impl Fn(MemberId) -> bool) -> Vec<MemberId> {
         let mut servers = self.cluster_reports.lock().conflicting.clone();
         servers.retain(|id| is_member(*id));
         if servers.len() > 1 { servers } else { Vec::new() }
@@ -88,12 +88,12 @@ impl Reports {
 
     /// Returns the index up to which every server has the log, as far as it is known.
     pub(crate) fn replicated_index(&self) -> Option<u64> {
-        Some(self.replicated.load(Ordering::Relaxed)).filter(|replicated| *replicated > 0)
+        Some(self.replicated_index.load(Ordering::Relaxed)).filter(|replicated| *replicated > 0)
     }
 
     /// Records that every server has the log up to an index. The recorded index never decreases.
     pub(crate) fn raise_replicated_index(&self, index: u64) {
-        self.replicated.fetch_max(index, Ordering::Relaxed);
+        self.replicated_index.fetch_max(index, Ordering::Relaxed);
     }
 
     /// Stores the size of this witness's log and its limit, in bytes.
@@ -112,10 +112,10 @@ impl Reports {
 
 /// Returns the reports of all members. On a follower, they date from its last read barrier.
 pub(crate) fn current(context: &MemberContext) -> MemberReports {
-    if !context.leads() {
+    if !context.is_serving_leader() {
         return context.reports.cluster_reports.lock().clone();
     }
-    let conflicting = context.reports.conflicting(|id| context.has_member(id));
+    let conflicting = context.reports.conflicting_servers(|id| context.has_member(id));
     let mut reports_by_member = context.reports.received.lock().clone();
     reports_by_member.retain(|id, _| context.has_member(*id));
     if context.data_health.is_damaged() {
@@ -148,9 +148,9 @@ mod tests {
     fn removing_all_but_one_conflicting_server_resolves_the_conflict() {
         let reports = Reports::default();
         reports.set_conflicting(vec![1, 2, 4]);
-        assert_eq!(reports.conflicting(|_| true), [1, 2, 4]);
-        assert_eq!(reports.conflicting(|id| id != 2), [1, 4]);
-        assert!(reports.conflicting(|id| id == 1).is_empty());
+        assert_eq!(reports.conflicting_servers(|_| true), [1, 2, 4]);
+        assert_eq!(reports.conflicting_servers(|id| id != 2), [1, 4]);
+        assert!(reports.conflicting_servers(|id| id == 1).is_empty());
     }
 
     #[test]

@@ -7,13 +7,13 @@ use crate::disk::{Database, RowChange};
 use crate::log::Log;
 use crate::metrics::Metrics;
 use crate::model::{Op, Txn};
-use crate::pending::Pending;
+use crate::pending::PendingProposals;
 use crate::purge::{ensure_flushed, last_purgeable_index};
 use crate::replay_window::Retention;
 use crate::replica::Replica;
 use crate::state_machine::applier::Applier;
 use crate::state_machine::load::load;
-use crate::types::{Entry, Types, Vote, log_id};
+use crate::types::{Entry, TypeConfig, Vote, log_id};
 use bytes::Bytes;
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt, RaftStateMachine};
 use openraft::testing::log::{StoreBuilder, Suite};
@@ -33,13 +33,13 @@ fn open(path: &Path) -> (Log, Applier) {
     let loaded = load(&disk, usize::MAX).unwrap();
     let replica = Arc::new(Replica::new(loaded.state.clone(), &loaded.commits, Retention::default()));
     let log = Log::open(disk.clone(), LogLimits::default()).unwrap();
-    (log, Applier::new(disk, replica, Arc::new(Pending::new(1)), metrics, loaded, Retention::default()))
+    (log, Applier::new(disk, replica, Arc::new(PendingProposals::new(1)), metrics, loaded, Retention::default()))
 }
 
 struct Builder;
 
-impl StoreBuilder<Types, Log, Applier, TempDir> for Builder {
-    async fn build(&self) -> Result<(TempDir, Log, Applier), StorageError<Types>> {
+impl StoreBuilder<TypeConfig, Log, Applier, TempDir> for Builder {
+    async fn build(&self) -> Result<(TempDir, Log, Applier), StorageError<TypeConfig>> {
         let dir = TempDir::new().unwrap();
         let (log, applier) = open(dir.path());
         Ok((dir, log, applier))
@@ -48,7 +48,7 @@ impl StoreBuilder<Types, Log, Applier, TempDir> for Builder {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn openraft_storage_suite() {
-    Suite::<Types, Log, Applier, Builder, TempDir>::test_all(Builder).await.unwrap();
+    Suite::<TypeConfig, Log, Applier, Builder, TempDir>::test_all(Builder).await.unwrap();
 }
 
 fn blank_entry(term: u64, index: u64) -> Entry {
@@ -261,13 +261,13 @@ async fn sst_files_of_dropped_rows_are_deleted_at_the_next_sync() {
     let table_count = || db.live_files().unwrap().iter().filter(|f| f.column_family_name == Family::Log.name()).count();
     for from in [0, 100, 200] {
         let rows = (from..from + 100).map(|index| RowChange::Put(Family::Log, key(index), vec![7; 100].into()));
-        disk.sync(rows.collect()).await.unwrap();
+        disk.write_and_sync(rows.collect()).await.unwrap();
         db.flush_cf(family).unwrap();
         db.compact_range_cf(family, Some(key(from)), Some(key(from + 99)));
     }
     assert_eq!(table_count(), 3);
     disk.write_unsynced(vec![RowChange::DropUpTo(Family::Log, key(150))]);
-    disk.sync(Vec::new()).await.unwrap();
+    disk.write_and_sync(Vec::new()).await.unwrap();
     // `sync` returns only after the files have been deleted.
     assert_eq!(table_count(), 2, "only the file without needed rows is deleted");
 }
@@ -341,15 +341,15 @@ async fn verify_finds_damage_in_rows_that_startup_does_not_read() {
         let row = |index: u64| {
             RowChange::Put(Family::Log, Bytes::copy_from_slice(&index.to_be_bytes()), vec![index as u8; 100].into())
         };
-        disk.sync((0..100).map(row).collect()).await.unwrap();
+        disk.write_and_sync((0..100).map(row).collect()).await.unwrap();
         disk.flush().unwrap();
-        disk.verify(|| false).unwrap();
+        disk.verify_checksums(|| false).unwrap();
         let mut calls = 0;
         let is_stopped = || {
             calls += 1;
             calls == 3
         };
-        disk.verify(is_stopped).unwrap();
+        disk.verify_checksums(is_stopped).unwrap();
         assert_eq!(calls, 3, "verification ends when the member stops");
     }
     let files = std::fs::read_dir(dir.path()).unwrap().map(|entry| entry.unwrap().path());
@@ -360,7 +360,7 @@ async fn verify_finds_damage_in_rows_that_startup_does_not_read() {
         std::fs::write(table, bytes).unwrap();
     }
     assert!(!tables.is_empty());
-    assert!(open().verify(|| false).is_err());
+    assert!(open().verify_checksums(|| false).is_err());
 }
 
 #[tokio::test]

@@ -13,13 +13,13 @@ pub enum Error {
     Compacted(Revision),
     /// The revision is in the future. Contains the current revision.
     #[error("required revision is a future revision (current is {0})")]
-    Future(Revision),
+    FutureRevision(Revision),
     /// No leader was reached. The write was definitely not applied.
     #[error("no leader: {0}")]
     NoLeader(String),
     /// The outcome is unknown: the write may or may not have been applied. The server never retries it.
     #[error("outcome unknown: {0}")]
-    Unknown(String),
+    UnknownOutcome(String),
     /// The term given in the transaction is over: the member that sent it is no longer the leader.
     #[error("the writer's term as leader has ended")]
     StaleTerm,
@@ -77,7 +77,7 @@ pub trait Store: Send + Sync + 'static {
     /// recent events.
     ///
     /// # Errors
-    /// `Compacted` if the revision is older than the replay window, `Future` if it does not exist yet.
+    /// `Compacted` if the revision is older than the replay window, `FutureRevision` if it does not exist yet.
     fn view_at(&self, revision: Revision) -> Result<Arc<dyn View>, Error>;
     /// Waits until this member has applied everything that was committed before the call (Raft's ReadIndex protocol),
     /// and returns the applied revision. Concurrent callers share one round trip to the leader.
@@ -91,10 +91,10 @@ pub trait Store: Send + Sync + 'static {
     /// revision). Events that have already happened come from the replay window.
     ///
     /// # Errors
-    /// `Compacted` if `from` is older than the replay window, `Future` if it is in the future.
+    /// `Compacted` if `from` is older than the replay window, `FutureRevision` if it is in the future.
     fn watch(&self, prefix: Bytes, from: Revision) -> Result<Box<dyn Watch>, Error>;
     /// Returns the oldest revision from which a watch may start.
-    fn oldest(&self) -> Revision;
+    fn oldest_revision(&self) -> Revision;
     /// Shrinks the replay window in memory to the size that a slow watcher needs. Call it once the long-lived watchers
     /// have read the past events at startup. The copy on disk, which is loaded after a restart, keeps its size.
     fn shrink_replay_window(&self);

@@ -6,7 +6,7 @@
 
 use crate::config::ElectionTiming;
 use crate::context::MemberContext;
-use crate::types::{Raft, Types};
+use crate::types::{Raft, TypeConfig};
 use openraft::Instant as _;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::Fatal;
@@ -15,13 +15,13 @@ use std::time::Duration;
 
 /// The member's situation, as far as timers are concerned.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Situation {
+enum TimerMode {
     /// This member is the leader, and there are no other members.
-    Alone,
+    SoleMember,
     /// This member is the leader of other members.
-    Leading,
-    /// This member follows a leader. No election can start until `quiet_time` has passed.
-    Following { quiet_time: Duration },
+    Leader,
+    /// This member follows a leader. No election can start until `time_until_election` has passed.
+    Follower { time_until_election: Duration },
     /// No leader is known, or the leader has been silent for the shortest election timeout.
     Leaderless,
 }
@@ -47,23 +47,23 @@ pub(crate) async fn run(context: Arc<MemberContext>, timing: ElectionTiming) {
             let has_leader = server_metrics.current_leader.is_some_and(|leader| leader != server_metrics.id);
             (server_metrics.state.is_leader(), has_leader, members.nodes().count(), members.voter_ids().count())
         };
-        let situation = if is_leader {
-            if member_count == 1 { Situation::Alone } else { Situation::Leading }
+        let mode = if is_leader {
+            if member_count == 1 { TimerMode::SoleMember } else { TimerMode::Leader }
         } else if has_leader && voter_count > 1 {
-            let Ok(situation) = follower_situation(raft, timing.election_min).await else { return };
-            situation
+            let Ok(mode) = follower_mode(raft, timing.election_min).await else { return };
+            mode
         } else {
             // This includes a cluster's only voter, which elects itself at the next tick without waiting for a lease.
-            Situation::Leaderless
+            TimerMode::Leaderless
         };
-        raft.runtime_config().tick(situation == Situation::Leaderless);
-        if situation == Situation::Leading && raft.trigger().heartbeat().await.is_err() {
+        raft.runtime_config().tick(mode == TimerMode::Leaderless);
+        if mode == TimerMode::Leader && raft.trigger().heartbeat().await.is_err() {
             return;
         }
-        let next_check = match situation {
-            Situation::Alone => Duration::MAX,
-            Situation::Following { quiet_time } => quiet_time,
-            Situation::Leading | Situation::Leaderless => timing.heartbeat,
+        let next_check = match mode {
+            TimerMode::SoleMember => Duration::MAX,
+            TimerMode::Follower { time_until_election } => time_until_election,
+            TimerMode::Leader | TimerMode::Leaderless => timing.heartbeat,
         };
         if let Ok(Err(_)) = tokio::time::timeout(next_check, server_metrics.changed()).await {
             return;
@@ -73,8 +73,10 @@ pub(crate) async fn run(context: Arc<MemberContext>, timing: ElectionTiming) {
 
 /// Returns the situation of a follower, which depends on when it last heard from the leader. The leader's lease is
 /// not added to `election_min`, because openraft cancels the lease at startup and during a leadership transfer.
-async fn follower_situation(raft: &Raft, election_min: Duration) -> Result<Situation, Fatal<Types>> {
+async fn follower_mode(raft: &Raft, election_min: Duration) -> Result<TimerMode, Fatal<TypeConfig>> {
     let last_contact = raft.with_raft_state(|state| state.vote_last_modified()).await?;
-    let quiet_time = last_contact.and_then(|at| election_min.checked_sub(at.elapsed())).filter(|time| !time.is_zero());
-    Ok(quiet_time.map_or(Situation::Leaderless, |quiet_time| Situation::Following { quiet_time }))
+    let time_until_election =
+        last_contact.and_then(|at| election_min.checked_sub(at.elapsed())).filter(|time| !time.is_zero());
+    Ok(time_until_election
+        .map_or(TimerMode::Leaderless, |time_until_election| TimerMode::Follower { time_until_election }))
 }

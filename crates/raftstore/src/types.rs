@@ -73,7 +73,7 @@ pub struct MemberInfo {
 
 openraft::declare_raft_types!(
     /// The concrete types that this store plugs into openraft.
-    pub(crate) Types:
+    pub(crate) TypeConfig:
         D = Batch,
         R = (),
         NodeId = MemberId,
@@ -81,13 +81,13 @@ openraft::declare_raft_types!(
         LeaderId = LeaderId<u64, u64>,
 );
 
-pub(crate) type Raft = openraft::Raft<Types, crate::state_machine::applier::Applier>;
-pub(crate) type Entry = openraft::alias::EntryOf<Types>;
-pub(crate) type LogId = openraft::alias::LogIdOf<Types>;
-pub(crate) type Vote = openraft::alias::VoteOf<Types>;
-pub(crate) type Membership = openraft::alias::StoredMembershipOf<Types>;
-pub(crate) type SnapshotMeta = openraft::alias::SnapshotMetaOf<Types>;
-pub(crate) type CommittedLeader = openraft::alias::CommittedLeaderIdOf<Types>;
+pub(crate) type Raft = openraft::Raft<TypeConfig, crate::state_machine::applier::Applier>;
+pub(crate) type Entry = openraft::alias::EntryOf<TypeConfig>;
+pub(crate) type LogId = openraft::alias::LogIdOf<TypeConfig>;
+pub(crate) type Vote = openraft::alias::VoteOf<TypeConfig>;
+pub(crate) type Membership = openraft::alias::StoredMembershipOf<TypeConfig>;
+pub(crate) type SnapshotMeta = openraft::alias::SnapshotMetaOf<TypeConfig>;
+pub(crate) type CommittedLeader = openraft::alias::CommittedLeaderIdOf<TypeConfig>;
 
 /// Returns the ID of the log entry that the leader of `term` wrote at `index`.
 pub(crate) fn log_id(term: u64, index: u64) -> LogId {

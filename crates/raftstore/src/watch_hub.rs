@@ -11,7 +11,7 @@
 
 use crate::known_bugs::{KnownBug, is_on};
 use crate::model::{Event, Revision, WatchItem};
-use crate::replay_window::{History, Retention};
+use crate::replay_window::{ReplayWindow, Retention};
 use crate::state_machine::apply::Commit;
 use crate::state_machine::state::State;
 use crate::store::{Error, Watch};
@@ -44,7 +44,7 @@ pub(crate) struct WatchHub {
 }
 
 struct Inner {
-    history: History,
+    replay_window: ReplayWindow,
     watchers: BTreeMap<Bytes, Vec<Arc<Queue>>>,
     stopped: bool,
 }
@@ -54,8 +54,8 @@ impl WatchHub {
     pub(crate) fn new(state: Arc<State>, commits: &[Commit], retention: Retention) -> Arc<Self> {
         let published = AtomicU64::new(state.revision);
         let notified_revision = AtomicU64::new(state.revision);
-        let history = History::with_commits(state, commits, retention);
-        let inner = Inner { history, watchers: BTreeMap::new(), stopped: false };
+        let replay_window = ReplayWindow::with_commits(state, commits, retention);
+        let inner = Inner { replay_window, watchers: BTreeMap::new(), stopped: false };
         Arc::new(Self {
             inner: Mutex::new(inner),
             published,
@@ -72,7 +72,7 @@ impl WatchHub {
         let revision = state.revision;
         {
             let mut inner = self.inner.lock();
-            inner.history.push(state, commits);
+            inner.replay_window.push(state, commits);
             for commit in commits {
                 inner.fan_out(commit);
             }
@@ -86,7 +86,7 @@ impl WatchHub {
     pub(crate) fn reset(&self, state: Arc<State>) {
         let revision = state.revision;
         let mut inner = self.inner.lock();
-        inner.history.reset(state);
+        inner.replay_window.reset(state);
         if !is_on(KnownBug::WatchOutlivesSnapshot) {
             inner.end_all(&Error::Lagged);
         }
@@ -128,18 +128,18 @@ impl WatchHub {
     }
 
     /// Returns the oldest revision from which a watch may start.
-    pub(crate) fn oldest(&self) -> Revision {
-        self.inner.lock().history.oldest()
+    pub(crate) fn oldest_revision(&self) -> Revision {
+        self.inner.lock().replay_window.oldest_revision()
     }
 
     /// Keeps only the newest part of the history from now on.
     pub(crate) fn shrink_replay_window(&self) {
-        self.inner.lock().history.shrink();
+        self.inner.lock().replay_window.shrink();
     }
 
     /// Returns the state at a revision.
     pub(crate) fn state_at(&self, revision: Revision) -> Result<Arc<State>, Error> {
-        self.inner.lock().history.state_at(revision)
+        self.inner.lock().replay_window.state_at(revision)
     }
 
     /// Starts watching a prefix. The new watch's queue already contains the past events from revision `from` on, or no
@@ -153,7 +153,7 @@ impl WatchHub {
         let starts_too_early = is_on(KnownBug::FutureWatchBeginsEarly) && from > published_revision;
         let from = if from == 0 || starts_too_early { published_revision + 1 } else { from };
         let mut items = VecDeque::new();
-        for commit in inner.history.since(from)? {
+        for commit in inner.replay_window.commits_since(from)? {
             items.extend(events_under_prefix(commit, &prefix).map(|events| (commit.revision, events)));
         }
         let limit = items.len() + QUEUE_LIMIT;

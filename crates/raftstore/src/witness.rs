@@ -12,7 +12,7 @@
 //! witness keeps all later entries, unless its log reaches the size limit.
 
 use crate::context::MemberContext;
-use crate::types::{Member, MemberId, MemberInfo, Types, WITNESS_FEATURE};
+use crate::types::{Member, MemberId, MemberInfo, TypeConfig, WITNESS_FEATURE};
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::{LogIdOptionExt, RaftMetrics};
 use std::collections::BTreeSet;
@@ -71,7 +71,7 @@ pub(crate) fn record_replicated_index(context: &MemberContext) {
 
 /// Returns the index of the last committed entry that every server has. Returns `None` if that is unknown, or if the
 /// cluster has no witness.
-fn replicated_to_servers(metrics: &RaftMetrics<Types>) -> Option<u64> {
+fn replicated_to_servers(metrics: &RaftMetrics<TypeConfig>) -> Option<u64> {
     let config = &metrics.membership_config;
     if !config.nodes().any(|(_, member)| member.is_witness()) {
         return None;
@@ -123,7 +123,7 @@ pub(crate) async fn hand_over_leadership(context: Arc<MemberContext>) {
 }
 
 /// Returns a voting server that has every entry in this leader's log.
-fn find_caught_up_server(metrics: &RaftMetrics<Types>) -> Option<MemberId> {
+fn find_caught_up_server(metrics: &RaftMetrics<TypeConfig>) -> Option<MemberId> {
     let (config, replicated_log_ids) = (&metrics.membership_config, metrics.replication.as_ref()?);
     let is_server = |id: &MemberId| config.get_node(id).is_some_and(|member| !member.is_witness());
     let is_caught_up = |id: &MemberId| replicated_log_ids.get(id).copied().flatten().index() == metrics.last_log_index;
@@ -172,7 +172,7 @@ mod tests {
 
     /// Returns a leader's metrics for a cluster with three voters (the third is a witness) and one learner.
     /// `last_indexes` holds the index of the last entry that each of them has.
-    fn metrics(last_indexes: [Option<u64>; 4]) -> RaftMetrics<Types> {
+    fn metrics(last_indexes: [Option<u64>; 4]) -> RaftMetrics<TypeConfig> {
         let mut nodes: BTreeMap<MemberId, Member> = (1..=4).map(|id| (id, Member::default())).collect();
         nodes.insert(3, Member::default().into_witness());
         let membership = openraft::Membership::new(vec![[1, 2, 3].into()], nodes).unwrap();

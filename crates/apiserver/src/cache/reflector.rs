@@ -156,7 +156,7 @@ impl Caches {
     /// store's history, so that clients can resume their watches after a server restart. Falls back to the current
     /// revision if the oldest one is unavailable.
     pub fn load(&self, store: &dyn Store) -> u64 {
-        self.fill(store.view_at(store.oldest()).unwrap_or_else(|_| store.view()).as_ref())
+        self.fill(store.view_at(store.oldest_revision()).unwrap_or_else(|_| store.view()).as_ref())
     }
 
     /// Fills all caches from a view of the store and returns the view's revision. After the reflector has fallen
@@ -176,7 +176,7 @@ impl Caches {
             Ok(w) => w,
             // There was no write after `start_revision`, so watch from the next write (which revision 0 requests). If a
             // write has happened in the meantime, the watch would miss it, so the caches must be reloaded.
-            Err(Error::Future(_)) => match store.watch(Bytes::from_static(ROOT), 0) {
+            Err(Error::FutureRevision(_)) => match store.watch(Bytes::from_static(ROOT), 0) {
                 Ok(_) if store.view().revision() > start_revision => return Error::Lagged,
                 Ok(w) => w,
                 Err(e) => return e,

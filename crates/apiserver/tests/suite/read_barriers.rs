@@ -73,8 +73,8 @@ impl Store for CountingStore {
     fn watch(&self, prefix: Bytes, from: Revision) -> Result<Box<dyn Watch>, Error> {
         self.store.watch(prefix, from)
     }
-    fn oldest(&self) -> Revision {
-        self.store.oldest()
+    fn oldest_revision(&self) -> Revision {
+        self.store.oldest_revision()
     }
     fn shrink_replay_window(&self) {
         self.store.shrink_replay_window();

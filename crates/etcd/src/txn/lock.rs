@@ -25,7 +25,7 @@ fn key() -> Bytes {
 /// Returns a guard that passes while the lock is free, for writers that do not hold the lock.
 pub(crate) fn is_free() -> Guard {
     let (delta, max) = (0, 0);
-    Guard::Below(key(), delta, max)
+    Guard::CounterAtMost(key(), delta, max)
 }
 
 /// Returns a guard that passes while the lock is still held by the writer that took it at `revision`.

@@ -39,7 +39,7 @@ impl EventSource {
         loop {
             let (watch, synced_revision) = match store.watch(prefix.clone(), from) {
                 Ok(watch) => (watch, from - 1),
-                Err(Error::Future(current)) => (store.watch(prefix.clone(), 0)?, current),
+                Err(Error::FutureRevision(current)) => (store.watch(prefix.clone(), 0)?, current),
                 Err(error) => return Err(error),
             };
             // If `from` was in the future, the watch started at the current revision instead. Retry if the store has

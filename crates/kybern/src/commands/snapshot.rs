@@ -21,7 +21,7 @@ use futures::StreamExt;
 use kybern_api::environment::{Clock, SystemClock};
 use kybern_api::error::{Reason, Status};
 use kybern_api::meta::time::rfc3339;
-use kybern_raftstore::backup::rows;
+use kybern_raftstore::backup::decode_rows;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -222,7 +222,7 @@ fn verify(file: &Path, secret: Option<&SnapshotSecret>) -> Result<String> {
     let mut reader = SnapshotFile::open(file)?.decrypt(secret)?;
     let mut key_count = 0;
     while let Some(chunk) = reader.next_chunk()? {
-        for row in rows(&chunk) {
+        for row in decode_rows(&chunk) {
             row?;
             key_count += 1;
         }

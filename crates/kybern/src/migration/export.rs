@@ -14,7 +14,7 @@ use kybern_etcd_snapshot::{KeyValue as EtcdKeyValue, SnapshotWriter};
 use kybern_extensions::definition as custom_resources;
 use kybern_extensions::kind::{StorageFormat, custom_kind};
 use kybern_extensions::stored_version;
-use kybern_raftstore::backup::rows;
+use kybern_raftstore::backup::decode_rows;
 use kybern_raftstore::model::KeyValue;
 use prost::Message;
 use std::collections::HashMap;
@@ -60,7 +60,7 @@ fn for_each_row(
     mut visit: impl FnMut(&ClusterKeys, &KeyValue) -> Result<()>,
 ) -> Result<()> {
     while let Some(chunk) = reader.next_chunk()? {
-        for row in rows(&chunk) {
+        for row in decode_rows(&chunk) {
             let row = row?;
             let result = visit(&reader.keys, &row);
             result.with_context(|| format!("cannot export {}", String::from_utf8_lossy(&row.key)))?;

@@ -8,7 +8,7 @@ use anyhow::Result;
 use kybern_api::{codec, kinds, tree};
 use kybern_apiserver::registry::keys::ROOT;
 use kybern_json::Value;
-use kybern_raftstore::backup::{Error, rows};
+use kybern_raftstore::backup::{Error, decode_rows};
 use kybern_raftstore::model::KeyValue;
 use std::cmp::Ordering;
 
@@ -133,7 +133,7 @@ impl ObjectReader {
                 }
             }
             let Some(chunk) = self.reader.next_chunk()? else { return Ok(None) };
-            self.rows = rows(&chunk).collect::<Vec<_>>().into_iter();
+            self.rows = decode_rows(&chunk).collect::<Vec<_>>().into_iter();
         }
     }
 

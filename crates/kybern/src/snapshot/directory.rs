@@ -36,7 +36,7 @@ pub fn new_name(prefix: &str, header: &Header) -> String {
 /// Fails if the disk cannot be measured.
 pub fn spare_space(dir: &Path) -> Result<u64> {
     let disk = disk_usage(dir).with_context(|| format!("cannot measure the disk of {}", dir.display()))?;
-    Ok(DiskReserve::default().spare(disk))
+    Ok(DiskReserve::default().spare_bytes(disk))
 }
 
 /// Creates `dir` so that only its owner can read it. Does nothing if it already exists.

@@ -338,14 +338,14 @@ fn read_exact(input: &mut impl Read, buffer: &mut [u8]) -> Result<()> {
 mod tests {
     use super::super::testing::{PASSPHRASE, Sample, passphrase};
     use super::*;
-    use kybern_raftstore::backup::rows;
+    use kybern_raftstore::backup::decode_rows;
 
     /// Reads a snapshot file to its end, and returns the number of rows in it.
     fn read_all(path: &Path, secret: &SnapshotSecret) -> Result<usize> {
         let mut reader = SnapshotFile::open(path)?.decrypt(secret)?;
         let mut count = 0;
         while let Some(chunk) = reader.next_chunk()? {
-            count += rows(&chunk).collect::<Result<Vec<_>, _>>()?.len();
+            count += decode_rows(&chunk).collect::<Result<Vec<_>, _>>()?.len();
         }
         Ok(count)
     }

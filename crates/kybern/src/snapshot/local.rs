@@ -69,7 +69,7 @@ mod tests {
     use super::super::testing::{Sample, cluster_keys, now, passphrase};
     use super::*;
     use kybern_raftstore::Retention;
-    use kybern_raftstore::backup::rows;
+    use kybern_raftstore::backup::decode_rows;
     use kybern_raftstore::memory::MemoryStore;
     use kybern_testkit::Builder;
     use std::sync::Arc;
@@ -97,7 +97,7 @@ mod tests {
         assert!(reader.header().without_quorum && reader.header().revision > sample.revision);
         let mut key_count = 0;
         while let Some(chunk) = reader.next_chunk().unwrap() {
-            key_count += rows(&chunk).filter(|row| row.is_ok()).count();
+            key_count += decode_rows(&chunk).filter(|row| row.is_ok()).count();
         }
         assert_eq!(key_count, restored.keys);
     }

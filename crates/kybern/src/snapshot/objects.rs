@@ -10,7 +10,7 @@ use kybern_authn::pki::ClusterKeys;
 use kybern_extensions::kind::custom_kind;
 use kybern_extensions::stored_version;
 use kybern_json::Value;
-use kybern_raftstore::backup::rows;
+use kybern_raftstore::backup::decode_rows;
 use kybern_raftstore::model::KeyValue;
 use std::fmt;
 
@@ -126,7 +126,7 @@ pub fn find_object(reader: &mut SnapshotReader, id: ObjectId<'_>) -> Result<Foun
 fn find_rows<const N: usize>(reader: &mut SnapshotReader, keys: [Bytes; N]) -> Result<[Option<KeyValue>; N]> {
     let mut found: [Option<KeyValue>; N] = std::array::from_fn(|_| None);
     while let Some(chunk) = reader.next_chunk()? {
-        for row in rows(&chunk) {
+        for row in decode_rows(&chunk) {
             let row = row?;
             if let Some(index) = keys.iter().position(|key| *key == row.key) {
                 found[index] = Some(row);

@@ -12,7 +12,7 @@ use kybern_api::{codec, tree};
 use kybern_apiserver::SERVER_LEASES;
 use kybern_apiserver::registry::keys::Keys;
 use kybern_json::Value;
-use kybern_raftstore::backup::{StoreBuilder, rows};
+use kybern_raftstore::backup::{StoreBuilder, decode_rows};
 use kybern_raftstore::model::KeyValue;
 use std::fs::{self, File, Permissions, TryLockError};
 use std::io::ErrorKind;
@@ -141,7 +141,7 @@ fn fill(staging: &Path, mut reader: SnapshotReader, now: Timestamp) -> Result<Re
     let node_keys = Keys::new("", "nodes", is_namespaced);
     let (mut key_count, mut old_servers) = (0, Vec::new());
     while let Some(chunk) = reader.next_chunk()? {
-        for row in rows(&chunk) {
+        for row in decode_rows(&chunk) {
             let row = row?;
             // Skip the old servers' leases. Otherwise those servers would count as live until the leases expire.
             if let Some(address) = row.key.strip_prefix(SERVER_LEASES) {

@@ -60,7 +60,7 @@ fn summary(history: &History) -> Summary {
     for operation in &history.operations {
         match (&operation.request, &operation.response) {
             (_, Some(Response::Written(Ok(_)))) => summary.writes += 1,
-            (Request::Write(_), None | Some(Response::Written(Err(Error::Unknown(_))))) => summary.unknown += 1,
+            (Request::Write(_), None | Some(Response::Written(Err(Error::UnknownOutcome(_))))) => summary.unknown += 1,
             (_, Some(Response::Keys(Ok(_)))) => summary.reads += 1,
             _ => {}
         }

@@ -48,7 +48,7 @@ fn step(operation: &Operation, keys: &Keys, revision: Revision) -> Option<(Keys,
             Some(Response::Written(Ok(TxnOutcome::GuardFailed { index, revision: reported_revision, .. }))),
             Err(failed_index),
         ) => (*reported_revision == revision && *index == failed_index).then(unchanged).flatten(),
-        (None | Some(Response::Written(Err(Error::Unknown(_)))), next_keys) => {
+        (None | Some(Response::Written(Err(Error::UnknownOutcome(_)))), next_keys) => {
             next_keys.ok().map(|next_keys| (next_keys, revision + 1))
         }
         (Some(Response::Written(Err(_))), _) => unchanged(),

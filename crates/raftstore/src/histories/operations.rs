@@ -154,7 +154,7 @@ fn check_write(
             }
             Ok(Some(Position::Read(*revision)))
         }
-        Err(Error::Unknown(_)) => Ok(applied_at.map(Position::Write)),
+        Err(Error::UnknownOutcome(_)) => Ok(applied_at.map(Position::Write)),
         Err(_) if applied_at.is_some() => {
             Err(format!("atomicity: a write that definitely failed was applied at {applied_at:?}"))
         }
@@ -179,7 +179,7 @@ fn check_read(request: &Request, response: &Result<Listing, Error>, log: &Log) -
         (Err(Error::Compacted(oldest)), Some(requested_revision)) if *oldest <= requested_revision => {
             return Err("compaction: the revision was not compacted".to_owned());
         }
-        (Err(Error::Future(current)), Some(requested_revision)) if *current >= requested_revision => {
+        (Err(Error::FutureRevision(current)), Some(requested_revision)) if *current >= requested_revision => {
             return Err("compaction: the revision exists".to_owned());
         }
         (Err(_), _) => return Ok(None),
@@ -220,7 +220,7 @@ fn check_order(positions: &[(&Operation, Position)], violations: &mut Vec<String
 
 /// Returns true if the client received a definite outcome for the operation.
 pub(super) fn has_ended(operation: &Operation) -> bool {
-    !matches!(operation.response, None | Some(Response::Written(Err(Error::Unknown(_)))))
+    !matches!(operation.response, None | Some(Response::Written(Err(Error::UnknownOutcome(_)))))
 }
 
 /// Checks that no member returns an older state than it did before, even after a restart.

@@ -112,7 +112,7 @@ pub(super) fn apply(keys: &Keys, txn: &Txn, revision: Revision) -> Result<Keys, 
         Guard::Revision(key, expected_revision) => {
             keys.get(key).is_some_and(|kv| kv.mod_revision == *expected_revision)
         }
-        Guard::Below(..) => unreachable!("clients have no counters"),
+        Guard::CounterAtMost(..) => unreachable!("clients have no counters"),
     };
     if let Some(failed_index) = txn.guards.iter().position(|guard| !holds(guard)) {
         return Err(failed_index);

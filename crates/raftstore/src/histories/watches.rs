@@ -22,7 +22,7 @@ fn check_watch(watch: &WatchRecord, log: &Log) -> Result<(), String> {
         Some(Error::Compacted(oldest)) if *oldest <= watch.from => {
             return Err(format!("compaction: {oldest} is the oldest revision"));
         }
-        Some(Error::Future(current)) if *current + 1 >= watch.from => {
+        Some(Error::FutureRevision(current)) if *current + 1 >= watch.from => {
             return Err(format!("compaction: {current} is the current revision"));
         }
         _ => {}

@@ -4,7 +4,7 @@ use super::codec::{
     append_response_from_wire, append_to_wire, log_id_to_wire, vote_from_wire, vote_request_to_wire,
     vote_response_from_wire, vote_to_wire,
 };
-use super::peers::{ChannelKind, Client, NotConnected, Peers};
+use super::peers::{ChannelKind, Client, ConnectError, Peers};
 use super::request_stream::RequestStream;
 use crate::blocking::run_blocking;
 use crate::column_families::encode;
@@ -14,7 +14,7 @@ use crate::reports::Reports;
 use crate::state_machine::applier::Snapshot;
 use crate::state_machine::snapshot::snapshot_chunks;
 use crate::state_machine::state::State;
-use crate::types::{Member, MemberId, Types, Vote};
+use crate::types::{Member, MemberId, TypeConfig, Vote};
 use futures::stream::BoxStream;
 use futures::{Stream, StreamExt};
 use kybern_wire::raft as wire;
@@ -32,12 +32,12 @@ use std::time::Duration;
 /// Timeout for opening a replication stream. openraft's own timeout is only one heartbeat interval.
 const OPEN_STREAM_TIMEOUT: Duration = Duration::from_secs(2);
 
-type RpcError = RPCError<Types>;
+type RpcError = RPCError<TypeConfig>;
 type BoxFuture<'a, T> = futures::future::BoxFuture<'a, T>;
-type AppendResult = Result<StreamAppendResult<Types>, RpcError>;
+type AppendResult = Result<StreamAppendResult<TypeConfig>, RpcError>;
 
 /// Creates connections to members for openraft.
-pub(crate) struct Network {
+pub(crate) struct NetworkFactory {
     pub(crate) peers: Arc<Peers>,
     pub(crate) disk_space: Arc<DiskSpace>,
     pub(crate) reports: Arc<Reports>,
@@ -46,26 +46,26 @@ pub(crate) struct Network {
     pub(crate) is_witness: bool,
 }
 
-impl RaftNetworkFactory<Types> for Network {
-    type Network = PeerLink;
+impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
+    type Network = RaftClient;
 
-    async fn new_client(&mut self, target: MemberId, node: &Member) -> PeerLink {
-        self.link(target, node, ChannelKind::Bulk)
+    async fn new_client(&mut self, target: MemberId, node: &Member) -> RaftClient {
+        self.raft_client(target, node, ChannelKind::Bulk)
     }
 
-    async fn new_heartbeat_client(&mut self, target: MemberId, node: &Member) -> PeerLink {
-        self.link(target, node, ChannelKind::Control)
+    async fn new_heartbeat_client(&mut self, target: MemberId, node: &Member) -> RaftClient {
+        self.raft_client(target, node, ChannelKind::Control)
     }
 }
 
-impl Network {
-    fn link(&self, target: MemberId, node: &Member, channel_kind: ChannelKind) -> PeerLink {
+impl NetworkFactory {
+    fn raft_client(&self, target: MemberId, node: &Member, channel_kind: ChannelKind) -> RaftClient {
         let snapshot_content = match (self.is_witness, node.is_witness()) {
-            (true, _) => SnapshotContent::Nothing,
-            (false, true) => SnapshotContent::Position,
+            (true, _) => SnapshotContent::Unavailable,
+            (false, true) => SnapshotContent::MetadataOnly,
             (false, false) => SnapshotContent::State,
         };
-        PeerLink {
+        RaftClient {
             peers: self.peers.clone(),
             disk_space: self.disk_space.clone(),
             reports: self.reports.clone(),
@@ -84,13 +84,13 @@ impl Network {
 enum SnapshotContent {
     State,
     /// Only the log position and the membership, because the target is a witness, which has no keys.
-    Position,
+    MetadataOnly,
     /// This member is a witness, so it has nothing to send. The target must wait for a snapshot from a server.
-    Nothing,
+    Unavailable,
 }
 
 /// A connection to one member.
-pub(crate) struct PeerLink {
+pub(crate) struct RaftClient {
     peers: Arc<Peers>,
     disk_space: Arc<DiskSpace>,
     reports: Arc<Reports>,
@@ -103,7 +103,7 @@ pub(crate) struct PeerLink {
     single_requests: RequestStream<wire::AppendRequest, wire::AppendResponse>,
 }
 
-fn unreachable_error(error: &NotConnected) -> RpcError {
+fn unreachable_error(error: &ConnectError) -> RpcError {
     RPCError::Unreachable(Unreachable::new(error))
 }
 
@@ -111,13 +111,13 @@ fn network_error(error: &(impl std::error::Error + 'static)) -> RpcError {
     RPCError::Network(NetworkError::new(error))
 }
 
-impl PeerLink {
+impl RaftClient {
     /// Returns the member's current address. It may have changed since openraft created this link.
     fn address(&self) -> String {
         self.peers.address_of(self.target).unwrap_or_else(|| self.address.clone())
     }
 
-    async fn connect(&self, channel_kind: ChannelKind) -> Result<Client, NotConnected> {
+    async fn connect(&self, channel_kind: ChannelKind) -> Result<Client, ConnectError> {
         self.peers.client(&self.address(), channel_kind, Some(self.target)).await
     }
 
@@ -136,7 +136,7 @@ impl PeerLink {
         }
     }
 
-    async fn append_one(&self, request: AppendEntriesRequest<Types>) -> AppendResult {
+    async fn append_one(&self, request: AppendEntriesRequest<TypeConfig>) -> AppendResult {
         let replicated = self.reports.replicated_index().unwrap_or_default();
         let request = wire::AppendRequest { replicated, ..append_to_wire(request) };
         let call = self
@@ -147,14 +147,14 @@ impl PeerLink {
 
     fn handle_append_response(&self, response: wire::AppendResponse) -> AppendResult {
         self.disk_space.record_report(self.target, response.disk_full);
-        self.reports.record(self.target, &response);
+        self.reports.record_report(self.target, &response);
         append_response_from_wire(response).map_err(|e| network_error(&e))
     }
 
     /// Sends many requests on one stream. The responses arrive in order.
     async fn replicate<'s, S>(&'s self, input: S) -> Result<BoxStream<'s, AppendResult>, RpcError>
     where
-        S: Stream<Item = AppendEntriesRequest<Types>> + Send + 'static,
+        S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + 'static,
     {
         let mut client = self.client(self.channel_kind).await?;
         let open_stream = client.replicate(input.map(append_to_wire));
@@ -172,9 +172,9 @@ impl PeerLink {
 
     async fn request_vote(
         &self,
-        request: VoteRequest<Types>,
+        request: VoteRequest<TypeConfig>,
         is_pre_vote: bool,
-    ) -> Result<VoteResponse<Types>, RpcError> {
+    ) -> Result<VoteResponse<TypeConfig>, RpcError> {
         let mut client = self.client(ChannelKind::Control).await?;
         let response = client
             .vote(vote_request_to_wire(&request, is_pre_vote))
@@ -183,7 +183,7 @@ impl PeerLink {
         vote_response_from_wire(&response.into_inner()).map_err(|e| network_error(&e))
     }
 
-    async fn send_snapshot(&self, vote: Vote, snapshot: Snapshot) -> Result<SnapshotResponse<Types>, RpcError> {
+    async fn send_snapshot(&self, vote: Vote, snapshot: Snapshot) -> Result<SnapshotResponse<TypeConfig>, RpcError> {
         let mut client = self.client(ChannelKind::Bulk).await?;
         let header = wire::SnapshotHeader {
             vote: Some(vote_to_wire(&vote)),
@@ -212,14 +212,14 @@ async fn checksum(state: Option<State>) -> Option<u32> {
     run_blocking(move || state.checksum()).await.ok()
 }
 
-impl RaftNetworkV2<Types> for PeerLink {
+impl RaftNetworkV2<TypeConfig> for RaftClient {
     type SnapshotData = State;
 
     async fn append_entries(
         &mut self,
-        request: AppendEntriesRequest<Types>,
+        request: AppendEntriesRequest<TypeConfig>,
         _option: RPCOption,
-    ) -> Result<AppendEntriesResponse<Types>, RpcError> {
+    ) -> Result<AppendEntriesResponse<TypeConfig>, RpcError> {
         self.append_one(request).await.map(AppendEntriesResponse::from)
     }
 
@@ -229,29 +229,33 @@ impl RaftNetworkV2<Types> for PeerLink {
         _option: RPCOption,
     ) -> BoxFuture<'s, Result<BoxStream<'s, AppendResult>, RpcError>>
     where
-        S: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
+        S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
-        let link: &'s Self = self;
+        let raft_client: &'s Self = self;
         Box::pin(async move {
-            match link.channel_kind {
+            match raft_client.channel_kind {
                 // Heartbeats share one stream. openraft would open a new stream for each heartbeat, which costs more
                 // than the heartbeat itself.
-                ChannelKind::Control => Ok(input.then(|request| link.append_one(request)).boxed()),
-                ChannelKind::Bulk => link.replicate(input).await,
+                ChannelKind::Control => Ok(input.then(|request| raft_client.append_one(request)).boxed()),
+                ChannelKind::Bulk => raft_client.replicate(input).await,
             }
         })
     }
 
-    async fn vote(&mut self, request: VoteRequest<Types>, _option: RPCOption) -> Result<VoteResponse<Types>, RpcError> {
+    async fn vote(
+        &mut self,
+        request: VoteRequest<TypeConfig>,
+        _option: RPCOption,
+    ) -> Result<VoteResponse<TypeConfig>, RpcError> {
         let is_pre_vote = false;
         self.request_vote(request, is_pre_vote).await
     }
 
     async fn pre_vote(
         &mut self,
-        request: VoteRequest<Types>,
+        request: VoteRequest<TypeConfig>,
         _option: RPCOption,
-    ) -> Result<VoteResponse<Types>, RpcError> {
+    ) -> Result<VoteResponse<TypeConfig>, RpcError> {
         let is_pre_vote = true;
         self.request_vote(request, is_pre_vote).await
     }
@@ -262,14 +266,15 @@ impl RaftNetworkV2<Types> for PeerLink {
         snapshot: Snapshot,
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
-    ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
+    ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         // Data that may be damaged must not be copied: the copy would count towards the majority the next time the
         // servers compare their data.
-        let has_data_conflict = || !self.reports.conflicting(|id| self.peers.address_of(id).is_some()).is_empty();
+        let has_data_conflict =
+            || !self.reports.conflicting_servers(|id| self.peers.address_of(id).is_some()).is_empty();
         let has_valid_state = match self.snapshot_content {
             SnapshotContent::State => !self.data_health.is_damaged() && !has_data_conflict(),
-            SnapshotContent::Position => !self.data_health.is_damaged(),
-            SnapshotContent::Nothing => false,
+            SnapshotContent::MetadataOnly => !self.data_health.is_damaged(),
+            SnapshotContent::Unavailable => false,
         };
         if !has_valid_state {
             return Err(StreamingError::Unreachable(Unreachable::from_string(
@@ -285,9 +290,9 @@ impl RaftNetworkV2<Types> for PeerLink {
 
     async fn transfer_leader(
         &mut self,
-        request: TransferLeaderRequest<Types>,
+        request: TransferLeaderRequest<TypeConfig>,
         _option: RPCOption,
-    ) -> Result<TransferLeaderResponse<Types>, RpcError> {
+    ) -> Result<TransferLeaderResponse<TypeConfig>, RpcError> {
         let mut client = self.client(ChannelKind::Control).await?;
         let message = wire::TransferRequest {
             vote: Some(vote_to_wire(request.from_leader())),

@@ -2,7 +2,7 @@
 
 use crate::batch::Batch;
 use crate::column_families::{decode, encode};
-use crate::types::{CommittedLeader, Entry, LogId, Types, Vote, log_id};
+use crate::types::{CommittedLeader, Entry, LogId, TypeConfig, Vote, log_id};
 use kybern_wire::raft as wire;
 use openraft::EntryPayload;
 use openraft::alias::LeaderIdOf;
@@ -12,10 +12,10 @@ use openraft::vote::RaftLeaderId;
 /// A message that lacks a required field or has an invalid one.
 #[derive(Debug, thiserror::Error)]
 #[error("malformed message: {0}")]
-pub(crate) struct Malformed(&'static str);
+pub(crate) struct MalformedMessage(&'static str);
 
-impl From<Malformed> for tonic::Status {
-    fn from(malformed: Malformed) -> Self {
+impl From<MalformedMessage> for tonic::Status {
+    fn from(malformed: MalformedMessage) -> Self {
         tonic::Status::invalid_argument(malformed.to_string())
     }
 }
@@ -24,9 +24,9 @@ pub(crate) fn vote_to_wire(vote: &Vote) -> wire::Ballot {
     wire::Ballot { term: vote.leader_id.term, candidate: vote.leader_id.voted_for, committed: vote.committed }
 }
 
-pub(crate) fn vote_from_wire(ballot: Option<wire::Ballot>) -> Result<Vote, Malformed> {
-    let ballot = ballot.ok_or(Malformed("no vote"))?;
-    let leader_id = LeaderIdOf::<Types>::new(ballot.term, ballot.candidate);
+pub(crate) fn vote_from_wire(ballot: Option<wire::Ballot>) -> Result<Vote, MalformedMessage> {
+    let ballot = ballot.ok_or(MalformedMessage("no vote"))?;
+    let leader_id = LeaderIdOf::<TypeConfig>::new(ballot.term, ballot.candidate);
     Ok(Vote { leader_id, committed: ballot.committed })
 }
 
@@ -47,19 +47,19 @@ fn entry_to_wire(entry: Entry) -> wire::Entry {
     wire::Entry { id: Some(log_id_to_wire(&entry.log_id)), payload: Some(payload) }
 }
 
-fn entry_from_wire(entry: wire::Entry) -> Result<Entry, Malformed> {
-    let id = entry.id.as_ref().map(log_id_from_wire).ok_or(Malformed("entry without id"))?;
-    let payload = match entry.payload.ok_or(Malformed("entry without payload"))? {
+fn entry_from_wire(entry: wire::Entry) -> Result<Entry, MalformedMessage> {
+    let id = entry.id.as_ref().map(log_id_from_wire).ok_or(MalformedMessage("entry without id"))?;
+    let payload = match entry.payload.ok_or(MalformedMessage("entry without payload"))? {
         wire::entry::Payload::Blank(_) => EntryPayload::Blank,
         wire::entry::Payload::Batch(bytes) => EntryPayload::Normal(Batch(bytes)),
         wire::entry::Payload::Membership(bytes) => {
-            EntryPayload::Membership(decode(&bytes, "membership").map_err(|_| Malformed("membership"))?)
+            EntryPayload::Membership(decode(&bytes, "membership").map_err(|_| MalformedMessage("membership"))?)
         }
     };
     Ok(Entry { log_id: id, payload })
 }
 
-pub(crate) fn append_to_wire(request: AppendEntriesRequest<Types>) -> wire::AppendRequest {
+pub(crate) fn append_to_wire(request: AppendEntriesRequest<TypeConfig>) -> wire::AppendRequest {
     wire::AppendRequest {
         vote: Some(vote_to_wire(&request.vote)),
         previous: request.prev_log_id.as_ref().map(log_id_to_wire),
@@ -69,7 +69,9 @@ pub(crate) fn append_to_wire(request: AppendEntriesRequest<Types>) -> wire::Appe
     }
 }
 
-pub(crate) fn append_from_wire(request: wire::AppendRequest) -> Result<AppendEntriesRequest<Types>, Malformed> {
+pub(crate) fn append_from_wire(
+    request: wire::AppendRequest,
+) -> Result<AppendEntriesRequest<TypeConfig>, MalformedMessage> {
     Ok(AppendEntriesRequest {
         vote: vote_from_wire(request.vote)?,
         prev_log_id: request.previous.as_ref().map(log_id_from_wire),
@@ -79,7 +81,7 @@ pub(crate) fn append_from_wire(request: wire::AppendRequest) -> Result<AppendEnt
 }
 
 /// Converts the result of an append to a response. `disk_full` is true if this member's disk is full.
-pub(crate) fn append_response_to_wire(result: StreamAppendResult<Types>, disk_full: bool) -> wire::AppendResponse {
+pub(crate) fn append_response_to_wire(result: StreamAppendResult<TypeConfig>, disk_full: bool) -> wire::AppendResponse {
     use wire::append_response::Result as Wire;
     let result = match result {
         Ok(id) => Wire::Matched(wire::Matched { id: id.as_ref().map(log_id_to_wire) }),
@@ -91,16 +93,16 @@ pub(crate) fn append_response_to_wire(result: StreamAppendResult<Types>, disk_fu
 
 pub(crate) fn append_response_from_wire(
     response: wire::AppendResponse,
-) -> Result<StreamAppendResult<Types>, Malformed> {
+) -> Result<StreamAppendResult<TypeConfig>, MalformedMessage> {
     use wire::append_response::Result as Wire;
-    Ok(match response.result.ok_or(Malformed("append without result"))? {
+    Ok(match response.result.ok_or(MalformedMessage("append without result"))? {
         Wire::Matched(matched) => Ok(matched.id.as_ref().map(log_id_from_wire)),
         Wire::Conflict(id) => Err(StreamAppendError::Conflict(log_id_from_wire(&id))),
         Wire::HigherVote(vote) => Err(StreamAppendError::HigherVote(vote_from_wire(Some(vote))?)),
     })
 }
 
-pub(crate) fn vote_request_to_wire(request: &VoteRequest<Types>, is_pre_vote: bool) -> wire::VoteRequest {
+pub(crate) fn vote_request_to_wire(request: &VoteRequest<TypeConfig>, is_pre_vote: bool) -> wire::VoteRequest {
     wire::VoteRequest {
         vote: Some(vote_to_wire(&request.vote)),
         last_log: request.last_log_id.as_ref().map(log_id_to_wire),
@@ -109,7 +111,7 @@ pub(crate) fn vote_request_to_wire(request: &VoteRequest<Types>, is_pre_vote: bo
     }
 }
 
-pub(crate) fn vote_request_from_wire(request: &wire::VoteRequest) -> Result<VoteRequest<Types>, Malformed> {
+pub(crate) fn vote_request_from_wire(request: &wire::VoteRequest) -> Result<VoteRequest<TypeConfig>, MalformedMessage> {
     Ok(VoteRequest {
         vote: vote_from_wire(request.vote)?,
         last_log_id: request.last_log.as_ref().map(log_id_from_wire),
@@ -117,7 +119,7 @@ pub(crate) fn vote_request_from_wire(request: &wire::VoteRequest) -> Result<Vote
     })
 }
 
-pub(crate) fn vote_response_to_wire(response: &VoteResponse<Types>) -> wire::VoteResponse {
+pub(crate) fn vote_response_to_wire(response: &VoteResponse<TypeConfig>) -> wire::VoteResponse {
     wire::VoteResponse {
         vote: Some(vote_to_wire(&response.vote)),
         last_log: response.last_log_id.as_ref().map(log_id_to_wire),
@@ -125,7 +127,9 @@ pub(crate) fn vote_response_to_wire(response: &VoteResponse<Types>) -> wire::Vot
     }
 }
 
-pub(crate) fn vote_response_from_wire(response: &wire::VoteResponse) -> Result<VoteResponse<Types>, Malformed> {
+pub(crate) fn vote_response_from_wire(
+    response: &wire::VoteResponse,
+) -> Result<VoteResponse<TypeConfig>, MalformedMessage> {
     Ok(VoteResponse {
         vote: vote_from_wire(response.vote)?,
         last_log_id: response.last_log.as_ref().map(log_id_from_wire),

@@ -21,9 +21,9 @@ pub(crate) trait Connector: Send + Sync {
 }
 
 /// Opens TLS connections, and presents this member's certificate.
-pub(crate) struct TlsConnections(TlsConnector);
+pub(crate) struct PeerTlsConnector(TlsConnector);
 
-impl TlsConnections {
+impl PeerTlsConnector {
     pub(crate) fn new(tls: &rustls::ClientConfig) -> Self {
         let mut tls = tls.clone();
         tls.alpn_protocols = vec![b"h2".to_vec()];
@@ -32,7 +32,7 @@ impl TlsConnections {
 }
 
 #[async_trait::async_trait]
-impl Connector for TlsConnections {
+impl Connector for PeerTlsConnector {
     async fn connect(&self, address: &Uri) -> io::Result<Box<dyn Connection>> {
         let invalid_address = || io::Error::new(io::ErrorKind::InvalidInput, "not a host and port");
         let host = address.host().ok_or_else(invalid_address)?;

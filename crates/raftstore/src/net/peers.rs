@@ -43,13 +43,13 @@ pub(crate) enum ChannelKind {
 /// The connection could not be opened, so nothing was sent.
 #[derive(Debug, Clone, thiserror::Error)]
 #[error("cannot connect to {address}: {reason}")]
-pub(crate) struct NotConnected {
+pub(crate) struct ConnectError {
     address: String,
     reason: String,
 }
 
-impl From<NotConnected> for tonic::Status {
-    fn from(error: NotConnected) -> Self {
+impl From<ConnectError> for tonic::Status {
+    fn from(error: ConnectError) -> Self {
         Self::unavailable(error.to_string())
     }
 }
@@ -119,7 +119,7 @@ impl Peers {
         address: &str,
         kind: ChannelKind,
         target: Option<MemberId>,
-    ) -> Result<Client, NotConnected> {
+    ) -> Result<Client, ConnectError> {
         let channel = self.channel(address, kind).await?;
         let (cluster, caller) = (self.cluster.clone(), self.caller.clone());
         let metadata = RequestMetadata { cluster, caller, target: target.map(MetadataValue::from) };
@@ -132,13 +132,13 @@ impl Peers {
         self.channels.lock().remove(&(address.to_owned(), kind));
     }
 
-    async fn channel(&self, address: &str, kind: ChannelKind) -> Result<Channel, NotConnected> {
+    async fn channel(&self, address: &str, kind: ChannelKind) -> Result<Channel, ConnectError> {
         let key = (address.to_owned(), kind);
         if let Some(channel) = self.channels.lock().get(&key) {
             return Ok(channel.clone());
         }
-        let not_connected = |reason: String| NotConnected { address: address.to_owned(), reason };
-        let channel = self.connect(address).await.map_err(not_connected)?;
+        let connect_error = |reason: String| ConnectError { address: address.to_owned(), reason };
+        let channel = self.connect(address).await.map_err(connect_error)?;
         Ok(self.channels.lock().entry(key).or_insert(channel).clone())
     }
 

@@ -14,12 +14,12 @@ use crate::context::MemberContext;
 use crate::data_health::{check_log, check_majority_checksum, checksum_at};
 use crate::disk_space::FullDisks;
 use crate::leadership::transfer_leadership;
-use crate::membership::{JoinError, add_member, check_not_copied, leader_hint, remove_member};
+use crate::membership::{JoinError, add_member, check_not_duplicate, leader_hint, remove_member};
 use crate::reports::{self, MemberReports};
 use crate::state_machine::applier::Snapshot;
 use crate::state_machine::snapshot::SnapshotAssembler;
 use crate::state_machine::state::State;
-use crate::types::{LogId, Member, SnapshotMeta, Types, Vote};
+use crate::types::{LogId, Member, SnapshotMeta, TypeConfig, Vote};
 use crate::witness_messages;
 use futures::stream::BoxStream;
 use futures::{Stream, StreamExt};
@@ -103,7 +103,7 @@ impl Service {
     /// Returns true if this member is the leader and the caller is a member. A member that was removed while running is
     /// unaware of its removal and no longer receives the log, so its requests must not be served.
     fn is_leader_for(&self, caller: Option<u64>) -> bool {
-        self.context.leads() && caller.is_none_or(|id| self.context.has_member(id))
+        self.context.is_serving_leader() && caller.is_none_or(|id| self.context.has_member(id))
     }
 
     /// Returns the read index (the log index that a linearizable read must wait for) if this member is the caller's
@@ -145,7 +145,7 @@ impl Service {
     /// the transfer request. Without those entries, this member would not stand for election, and the cluster would
     /// have no leader for a while.
     async fn wait_for_log(&self, last: Option<&LogId>) {
-        let is_caught_up = |metrics: &RaftMetrics<Types>| metrics.last_log_index >= last.map(|id| id.index);
+        let is_caught_up = |metrics: &RaftMetrics<TypeConfig>| metrics.last_log_index >= last.map(|id| id.index);
         let wait_result =
             self.context.raft.wait(Some(TRANSFER_WAIT)).metrics(is_caught_up, "the leader's last entry").await;
         if let Err(error) = wait_result {
@@ -293,8 +293,8 @@ impl Peer for Service {
             return Ok(Response::new(wire::JoinResponse { elsewhere: Some(elsewhere) }));
         }
         let member = Member { peer: member.peer, meta: member.meta.into_iter().collect() };
-        let result = match check_not_copied(&self.context, request.id, request.run).await {
-            Ok(()) if !self.context.leads() => {
+        let result = match check_not_duplicate(&self.context, request.id, request.run).await {
+            Ok(()) if !self.context.is_serving_leader() => {
                 // Use the caller's new address right away: electing a leader may need its vote, and only a leader can
                 // record the address in the log.
                 self.context.peers.set_address(request.id, &member.peer);
@@ -311,7 +311,7 @@ impl Peer for Service {
     }
 
     async fn identify(&self, _: Request<wire::IdentifyRequest>) -> Reply<wire::IdentifyResponse> {
-        Ok(Response::new(wire::IdentifyResponse { run: self.context.pending.run() }))
+        Ok(Response::new(wire::IdentifyResponse { run: self.context.pending.run_id() }))
     }
 
     async fn remove(&self, request: Request<wire::RemoveRequest>) -> Reply<wire::RemoveResponse> {
@@ -320,7 +320,7 @@ impl Peer for Service {
         if id == self.context.id {
             transfer_leadership(&self.context, |_| true).await;
         }
-        if !self.context.leads() {
+        if !self.context.is_serving_leader() {
             let elsewhere = Some(leader_hint(&self.context));
             return Ok(Response::new(wire::RemoveResponse { elsewhere, refused: String::new() }));
         }

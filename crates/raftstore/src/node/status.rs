@@ -8,7 +8,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 
 /// The progress of a member in the Raft log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Progress {
+pub struct LogProgress {
     /// Index of the last entry that this member knows to be committed.
     pub committed: u64,
     /// Index of the last applied entry.
@@ -17,10 +17,10 @@ pub struct Progress {
 
 impl RaftStore {
     /// Returns this member's progress.
-    pub fn progress(&self) -> Progress {
-        let applied = *self.context.applied.borrow();
+    pub fn progress(&self) -> LogProgress {
+        let applied = *self.context.applied_index.borrow();
         let committed = self.context.raft.data_metrics().borrow_watched().cluster_committed;
-        Progress { committed: committed.map_or(0, |id| id.index).max(applied), applied }
+        LogProgress { committed: committed.map_or(0, |id| id.index).max(applied), applied }
     }
 
     /// Transfers leadership to the voter `to`, and waits for the transfer. Returns false if this member is still the

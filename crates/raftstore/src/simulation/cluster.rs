@@ -61,7 +61,7 @@ impl Run {
 
     /// Returns true for a server that is the leader. Always false for a witness.
     pub(super) fn leads(&self) -> bool {
-        self.store.context.leads()
+        self.store.context.is_serving_leader()
     }
 }
 

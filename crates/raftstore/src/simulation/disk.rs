@@ -3,7 +3,7 @@
 //! unsynced rows.
 
 use super::invariants::Invariants;
-use crate::column_families::{self, Applied, Family, decode, encode_entry, meta};
+use crate::column_families::{self, AppliedRecord, Family, decode, encode_entry, meta};
 use crate::disk::{Database, Durability, RowChange, WriteJob};
 use crate::metrics::Metrics;
 use crate::types::{LogId, MemberId, Vote};
@@ -77,7 +77,7 @@ impl Rows {
 
     /// Returns the ID of the last applied entry.
     pub(super) fn applied(&self) -> Option<LogId> {
-        self.meta_record::<Applied>(meta::APPLIED)?.last
+        self.meta_record::<AppliedRecord>(meta::APPLIED)?.last
     }
 
     /// Returns the term of a log entry, if it is in the log or is the last purged entry.
@@ -179,7 +179,7 @@ impl Disk {
         }
         let mut state = self.state.lock();
         let (state_jobs, write_ahead_log_jobs): (Vec<_>, Vec<_>) =
-            group.iter().partition(|job| job.durability == Durability::Applied);
+            group.iter().partition(|job| job.durability == Durability::Unlogged);
         for change in write_ahead_log_jobs.iter().flat_map(|job| &job.rows) {
             self.invariants.lock().check_write(self.member, &state.written, change);
             state.written.apply(change);

@@ -4,7 +4,7 @@ use super::disk::{Disk, Rows};
 use crate::column_families::{Family, decode, decode_entry, encode_entry, meta, parse_index};
 use crate::disk::RowChange;
 use crate::model::Revision;
-use crate::types::{Entry, LogId, MemberId, Types, Vote, log_id};
+use crate::types::{Entry, LogId, MemberId, TypeConfig, Vote, log_id};
 use bytes::Bytes;
 use openraft::RaftMetrics;
 use openraft::raft::{AppendEntriesRequest, VoteRequest};
@@ -84,7 +84,7 @@ impl Invariants {
     }
 
     /// Checks the Raft metrics of a running member.
-    pub(super) fn check_metrics(&mut self, metrics: &RaftMetrics<Types>, disks: &Disks) {
+    pub(super) fn check_metrics(&mut self, metrics: &RaftMetrics<TypeConfig>, disks: &Disks) {
         let (member, term) = (metrics.id, metrics.current_term);
         let Some(disk) = disks.get(&member) else { return };
         let durable_rows = disk.durable();
@@ -127,7 +127,7 @@ impl Invariants {
     }
 
     /// Checks that committed entries never change, and are on the disks of a quorum.
-    fn check_commit(&mut self, committed: LogId, metrics: &RaftMetrics<Types>, disks: &Disks) {
+    fn check_commit(&mut self, committed: LogId, metrics: &RaftMetrics<TypeConfig>, disks: &Disks) {
         let (index, term) = (committed.index, committed.leader_id.term);
         match self.committed.insert(index, term) {
             Some(other_term) if other_term != term => {
@@ -160,7 +160,7 @@ impl Invariants {
 
     /// Returns an append request that the leader of `term` could have sent and a slow network could deliver now. The
     /// request contains up to `max_entries` entries from that term.
-    pub(super) fn old_append(&self, term: u64, max_entries: usize) -> Option<AppendEntriesRequest<Types>> {
+    pub(super) fn old_append(&self, term: u64, max_entries: usize) -> Option<AppendEntriesRequest<TypeConfig>> {
         let leader = *self.leaders.get(&term)?;
         let mut entries =
             self.entries.range((term, 0)..(term + 1, 0)).filter(|(_, entry)| entry.previous_term.is_some());
@@ -176,7 +176,7 @@ impl Invariants {
     }
 
     /// Returns the vote request with which the leader of `term` was elected.
-    pub(super) fn old_vote(&self, term: u64) -> Option<VoteRequest<Types>> {
+    pub(super) fn old_vote(&self, term: u64) -> Option<VoteRequest<TypeConfig>> {
         let leader = *self.leaders.get(&term)?;
         let ((_, first_index), entry) = self.entries.range((term, 0)..(term + 1, 0)).next()?;
         Some(VoteRequest {

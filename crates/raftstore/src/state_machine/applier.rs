@@ -12,16 +12,16 @@ use super::load::LoadedState;
 use super::state::State;
 use crate::applied_rows::AppliedRows;
 use crate::batch::ProposalId;
-use crate::column_families::{Applied, Family, encode, encode_value, meta, state_key};
+use crate::column_families::{AppliedRecord, Family, encode, encode_value, meta, state_key};
 use crate::disk::{Database, RowChange};
 use crate::known_bugs::{KnownBug, is_on};
 use crate::metrics::Metrics;
 use crate::model::{Guard, Revision, Txn, TxnOutcome};
-use crate::pending::Pending;
+use crate::pending::PendingProposals;
 use crate::replay_window::Retention;
 use crate::replica::Replica;
 use crate::store::Error;
-use crate::types::{Entry, LogId, MemberId, Membership, SnapshotMeta, Types};
+use crate::types::{Entry, LogId, MemberId, Membership, SnapshotMeta, TypeConfig};
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
 use openraft::storage::{ApplyResponder, EntryResponder, RaftStateMachine};
@@ -37,20 +37,20 @@ const MAX_ROUND_COMMITS: usize = 1_024;
 /// Rows of an installed snapshot are written in batches of about this many bytes.
 const INSTALL_BATCH_BYTES: usize = 1 << 20;
 
-pub(crate) type Snapshot = openraft::alias::SnapshotOf<Types, State>;
+pub(crate) type Snapshot = openraft::alias::SnapshotOf<TypeConfig, State>;
 
 /// The state machine of one member.
 pub(crate) struct Applier {
     disk: Arc<Database>,
     replica: Arc<Replica>,
-    pending: Arc<Pending>,
+    pending: Arc<PendingProposals>,
     /// Index of the last applied entry.
     applied_index: watch::Sender<u64>,
     /// The ID of the only voter in the applied membership, or 0 if there is not exactly one.
     only_voter: Arc<AtomicU64>,
     metrics: Metrics,
     state: State,
-    applied: Applied,
+    applied: AppliedRecord,
     event_retention: EventRetention,
     /// True on a witness, which stores no keys: it only tracks the log position and the membership.
     is_witness: bool,
@@ -61,7 +61,7 @@ pub(crate) struct Applier {
 struct Round {
     commits: Vec<Commit>,
     outcomes: Vec<(ProposalId, Result<TxnOutcome, Error>)>,
-    responders: Vec<ApplyResponder<Types>>,
+    responders: Vec<ApplyResponder<TypeConfig>>,
 }
 
 impl Applier {
@@ -69,7 +69,7 @@ impl Applier {
     pub(crate) fn new(
         disk: Arc<Database>,
         replica: Arc<Replica>,
-        pending: Arc<Pending>,
+        pending: Arc<PendingProposals>,
         metrics: Metrics,
         loaded: LoadedState,
         retention: Retention,
@@ -133,7 +133,7 @@ impl Applier {
     fn has_compacted_guard(&self, txn: &Txn) -> bool {
         txn.guards
             .iter()
-            .any(|guard| matches!(guard, Guard::Revision(_, revision) if *revision < self.replica.oldest()))
+            .any(|guard| matches!(guard, Guard::Revision(_, revision) if *revision < self.replica.oldest_revision()))
     }
 
     #[tracing::instrument(name = "apply", level = "debug", skip_all, fields(commits = round.commits.len()))]
@@ -161,7 +161,7 @@ impl Applier {
 
     fn publish_index(&self, last_log_id: LogId) {
         self.applied_index.send_replace(last_log_id.index);
-        self.metrics.applied.set(last_log_id.index as i64);
+        self.metrics.applied_index.set(last_log_id.index as i64);
         self.metrics.revision.set(self.state.revision as i64);
     }
 
@@ -194,10 +194,10 @@ impl Applier {
             bytes += kv.value.len();
             if bytes >= INSTALL_BATCH_BYTES {
                 bytes = 0;
-                self.disk.sync(std::mem::take(&mut rows)).await?;
+                self.disk.write_and_sync(std::mem::take(&mut rows)).await?;
             }
         }
-        self.disk.sync(rows).await
+        self.disk.write_and_sync(rows).await
     }
 }
 
@@ -210,9 +210,9 @@ fn revision_key(revision: Revision) -> Bytes {
     Bytes::copy_from_slice(&revision.to_be_bytes())
 }
 
-impl RaftStateMachine<Types> for Applier {
+impl RaftStateMachine<TypeConfig> for Applier {
     type SnapshotData = State;
-    type SnapshotBuilder = Builder;
+    type SnapshotBuilder = SnapshotBuilder;
 
     async fn applied_state(&mut self) -> io::Result<(Option<LogId>, Membership)> {
         Ok((self.applied.last, self.applied.membership.clone()))
@@ -220,7 +220,7 @@ impl RaftStateMachine<Types> for Applier {
 
     async fn apply<S>(&mut self, mut entries: S) -> io::Result<()>
     where
-        S: Stream<Item = io::Result<EntryResponder<Types>>> + Unpin + OptionalSend,
+        S: Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin + OptionalSend,
     {
         let mut round = Round::default();
         while let Some(item) = entries.next().await {
@@ -235,8 +235,8 @@ impl RaftStateMachine<Types> for Applier {
         Ok(())
     }
 
-    async fn get_snapshot_builder(&mut self) -> Builder {
-        Builder(self.snapshot())
+    async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
+        SnapshotBuilder(self.snapshot())
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, state: State) -> io::Result<()> {
@@ -245,7 +245,7 @@ impl RaftStateMachine<Types> for Applier {
         // Write the held rows first, so that their older `applied` record cannot overwrite the snapshot's record.
         self.disk.write_held_rows().await?;
         self.write_generation(&state, old_generation + 1).await?;
-        self.applied = Applied {
+        self.applied = AppliedRecord {
             last: meta.last_log_id,
             membership: meta.last_membership.clone(),
             revision: state.revision,
@@ -256,7 +256,7 @@ impl RaftStateMachine<Types> for Applier {
             RowChange::DeleteRange(Family::State, state_key(0, b""), state_key(old_generation + 1, b"")),
             RowChange::DeleteRange(Family::Events, revision_key(0), revision_key(Revision::MAX)),
         ];
-        self.disk.sync(rows).await?;
+        self.disk.write_and_sync(rows).await?;
         self.event_retention.clear();
         self.publish_only_voter();
         tracing::info!(revision = state.revision, keys = state.map.len(), "installed a snapshot");
@@ -277,9 +277,9 @@ impl RaftStateMachine<Types> for Applier {
 
 /// Builds a snapshot. The snapshot shares its data with the state as it was when the builder was created, so nothing is
 /// copied.
-pub(crate) struct Builder(Snapshot);
+pub(crate) struct SnapshotBuilder(Snapshot);
 
-impl RaftSnapshotBuilder<Types> for Builder {
+impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
     type SnapshotData = State;
 
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {

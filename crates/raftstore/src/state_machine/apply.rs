@@ -28,17 +28,18 @@ pub(crate) fn apply(state: &mut State, txn: &Txn, leader_term: u64) -> (Result<T
         return (Ok(guard_failed_outcome(state, index, txn.guards[index].key())), None);
     }
     let (staged, positions) = (Vec::new(), BTreeMap::new());
-    let mut draft = Draft { map: &state.map, revision: state.revision + 1, modified: false, staged, positions };
+    let mut staged_txn =
+        StagedTxn { map: &state.map, revision: state.revision + 1, modified: false, staged, positions };
     let mut changed = Vec::with_capacity(txn.ops.len());
     let mut previous = Vec::with_capacity(txn.ops.len());
     for (index, op) in txn.ops.iter().enumerate() {
-        let Ok((before, after)) = draft.stage_op(op) else {
+        let Ok((before, after)) = staged_txn.stage_op(op) else {
             return (Ok(guard_failed_outcome(state, txn.guards.len() + index, op_key(op))), None);
         };
         previous.push(before.map(|kv| KeyValue::clone(&kv)));
         changed.push(after.map(|kv| KeyValue::clone(&kv)));
     }
-    let commit = draft.modified.then(|| draft.into_staged()).map(|staged| commit(state, staged));
+    let commit = staged_txn.modified.then(|| staged_txn.into_staged()).map(|staged| commit(state, staged));
     (Ok(TxnOutcome::Applied { revision: state.revision, changed, previous }), commit)
 }
 
@@ -76,7 +77,7 @@ fn guard_holds(map: &OrdMap<Bytes, Arc<KeyValue>>, guard: &Guard) -> bool {
         Guard::Absent(key) => !map.contains_key(key),
         Guard::Present(key) => map.contains_key(key),
         Guard::Revision(key, revision) => map.get(key).is_some_and(|kv| kv.mod_revision == *revision),
-        Guard::Below(key, delta, max) => {
+        Guard::CounterAtMost(key, delta, max) => {
             counter_value(map.get(key)).and_then(|n| n.checked_add(*delta)).is_some_and(|sum| sum <= *max)
         }
     }
@@ -105,7 +106,7 @@ struct StagedChange {
 const MAX_LINEAR_SEARCH: usize = 16;
 
 /// A transaction's staged changes.
-struct Draft<'a> {
+struct StagedTxn<'a> {
     map: &'a OrdMap<Bytes, Arc<KeyValue>>,
     revision: Revision,
     modified: bool,
@@ -114,7 +115,7 @@ struct Draft<'a> {
     positions: BTreeMap<Bytes, usize>,
 }
 
-impl Draft<'_> {
+impl StagedTxn<'_> {
     fn into_staged(self) -> Vec<StagedChange> {
         self.staged
     }

@@ -6,7 +6,7 @@
 use super::apply::{Commit, apply};
 use super::state::{FIRST_REVISION, State};
 use crate::column_families::{
-    Applied, Family, KeyChange, decode, decode_entry, decode_events, decode_value, meta, parse_index, state_key,
+    AppliedRecord, Family, KeyChange, decode, decode_entry, decode_events, decode_value, meta, parse_index, state_key,
 };
 use crate::disk::{Database, RowChange};
 use crate::model::{Event, KeyValue, Revision};
@@ -21,7 +21,7 @@ use std::sync::Arc;
 /// The state on disk.
 pub(crate) struct LoadedState {
     pub(crate) state: State,
-    pub(crate) applied: Applied,
+    pub(crate) applied: AppliedRecord,
     /// The most recent consecutive commits, up to the size limit passed to `load`, ending with the state's revision.
     pub(crate) commits: Vec<Commit>,
 }
@@ -38,9 +38,9 @@ pub(crate) fn load(disk: &Database, window_bytes: usize) -> io::Result<LoadedSta
 }
 
 /// Loads the state of the valid generation.
-pub(crate) fn load_state(db: &DB) -> io::Result<(State, Applied)> {
+pub(crate) fn load_state(db: &DB) -> io::Result<(State, AppliedRecord)> {
     let row = db.get(meta::APPLIED).map_err(io::Error::other)?;
-    let mut applied: Applied = row.map(|row| decode(&row, "meta")).transpose()?.unwrap_or_default();
+    let mut applied: AppliedRecord = row.map(|row| decode(&row, "meta")).transpose()?.unwrap_or_default();
     applied.revision = applied.revision.max(FIRST_REVISION);
     let state = State { revision: applied.revision, map: load_map(db, applied.generation)? };
     Ok((state, applied))
@@ -48,7 +48,11 @@ pub(crate) fn load_state(db: &DB) -> io::Result<(State, Applied)> {
 
 /// Applies the log entries after `applied` to a loaded state, as if all of them were committed. Returns the state, the
 /// membership and the ID of the last entry.
-pub(crate) fn apply_log(db: &DB, mut state: State, applied: Applied) -> io::Result<(State, Membership, Option<LogId>)> {
+pub(crate) fn apply_log(
+    db: &DB,
+    mut state: State,
+    applied: AppliedRecord,
+) -> io::Result<(State, Membership, Option<LogId>)> {
     let (mut membership, mut last_log_id) = (applied.membership, applied.last);
     let from = last_log_id.next_index().to_be_bytes();
     for row in db.iterator_cf(Family::Log.handle(db)?, IteratorMode::From(&from, Direction::Forward)) {

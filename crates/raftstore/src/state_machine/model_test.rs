@@ -16,7 +16,7 @@ fn holds(model: &Model, guard: &Guard) -> bool {
         Guard::Absent(_) => entry.is_none(),
         Guard::Present(_) => entry.is_some(),
         Guard::Revision(_, revision) => entry.is_some_and(|(_, _, mod_revision, _)| mod_revision == revision),
-        Guard::Below(_, delta, max) => {
+        Guard::CounterAtMost(_, delta, max) => {
             let count = entry.map_or(Ok(0), |(value, ..)| value.parse::<i64>());
             count.is_ok_and(|n| n + delta <= *max)
         }
@@ -67,7 +67,7 @@ fn guard() -> impl Strategy<Value = Guard> {
         key().prop_map(Guard::Absent),
         key().prop_map(Guard::Present),
         (key(), 1u64..12).prop_map(|(key, revision)| Guard::Revision(key, revision)),
-        (key(), -3i64..4, 0i64..6).prop_map(|(key, delta, max)| Guard::Below(key, delta, max)),
+        (key(), -3i64..4, 0i64..6).prop_map(|(key, delta, max)| Guard::CounterAtMost(key, delta, max)),
     ]
 }
 

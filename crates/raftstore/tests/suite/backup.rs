@@ -1,7 +1,7 @@
 //! Tests of restoring a snapshot as a new cluster.
 
 use crate::common::{Cluster, Node, TIMEOUT, config, delete, free_port, put, unguarded_txn};
-use kybern_raftstore::backup::{MemberData, StoreBuilder, rows};
+use kybern_raftstore::backup::{MemberData, StoreBuilder, decode_rows};
 use kybern_raftstore::model::{KeyValue, Op, Revision};
 use kybern_raftstore::node::RaftStore;
 use kybern_raftstore::store::{Error, Store, View};
@@ -34,7 +34,7 @@ async fn a_snapshot_becomes_a_new_cluster_that_others_join() {
     let dir = Arc::new(TempDir::new().unwrap());
     let mut builder = StoreBuilder::create(dir.path(), REVISION_BUMP).unwrap();
     for chunk in snapshot.chunks {
-        rows(&chunk).for_each(|kv| builder.add(kv.unwrap()).unwrap());
+        decode_rows(&chunk).for_each(|kv| builder.add(kv.unwrap()).unwrap());
     }
     builder.finish("restored", snapshot.revision).unwrap();
     assert_eq!(RaftStore::identity(dir.path()).unwrap(), Some(("restored".to_owned(), RaftStore::FIRST_MEMBER)));
@@ -109,7 +109,7 @@ async fn the_data_of_one_member_can_be_read_without_a_quorum() {
         assert_eq!((data.cluster.as_str(), &data.member.peer, data.get(b"k7")), ("test-cluster", &peer, None));
         let (revision, mut stored_keys) = (data.snapshot().revision, Vec::new());
         for chunk in data.snapshot().chunks {
-            stored_keys.extend(rows(&chunk).map(|kv| kv.unwrap()).filter(|kv| kv.key[..] >= b"a"[..]));
+            stored_keys.extend(decode_rows(&chunk).map(|kv| kv.unwrap()).filter(|kv| kv.key[..] >= b"a"[..]));
         }
         assert_eq!((revision, stored_keys), (expected_view.revision(), contents(expected_view.as_ref())));
     };

@@ -211,15 +211,15 @@ async fn only_revisions_within_the_window_are_readable(fixture: TestStores) {
         put(store, "k", &n.to_string()).await;
     }
     let current = store.view().revision();
-    let oldest = store.oldest();
+    let oldest = store.oldest_revision();
     assert!(oldest > first_revision && oldest < current, "expected {first_revision} < oldest {oldest} < {current}");
     for revision in oldest - 1..=current {
         assert_eq!(store.view_at(revision).unwrap().get(b"k").unwrap().mod_revision, revision);
     }
     assert_eq!(store.view_at(oldest - 2).err(), Some(Error::Compacted(oldest - 1)));
-    assert_eq!(store.view_at(current + 1).err(), Some(Error::Future(current)));
+    assert_eq!(store.view_at(current + 1).err(), Some(Error::FutureRevision(current)));
     assert_eq!(store.watch("k".into(), oldest - 1).err(), Some(Error::Compacted(oldest)));
-    assert_eq!(store.watch("k".into(), current + 2).err(), Some(Error::Future(current)));
+    assert_eq!(store.watch("k".into(), current + 2).err(), Some(Error::FutureRevision(current)));
     let mut watch = store.watch("k".into(), oldest).unwrap();
     let events = events_until(&mut watch, current).await;
     assert_eq!(
@@ -269,8 +269,8 @@ async fn guards_are_evaluated_and_failures_are_reported(fixture: TestStores) {
         (Guard::Revision("k".into(), write_revision), true),
         (Guard::Revision("k".into(), write_revision - 1), false),
         (Guard::Revision("other".into(), 0), false),
-        (Guard::Below("count".into(), 3, 3), true),
-        (Guard::Below("count".into(), 4, 3), false),
+        (Guard::CounterAtMost("count".into(), 3, 3), true),
+        (Guard::CounterAtMost("count".into(), 4, 3), false),
     ];
     for (guard, holds) in cases {
         let revision_before = store.view().revision();
@@ -505,12 +505,12 @@ async fn old_events_are_evicted_from_the_window() {
     let old_revision = put(store, "k", "1").await;
     tokio::time::advance(Duration::from_secs(200)).await;
     let recent_revision = put(store, "k", "2").await;
-    assert_eq!(store.oldest(), old_revision);
+    assert_eq!(store.oldest_revision(), old_revision);
     tokio::time::advance(Duration::from_secs(101)).await;
-    assert_eq!(store.oldest(), recent_revision);
+    assert_eq!(store.oldest_revision(), recent_revision);
     assert_eq!(store.view_at(old_revision).unwrap().get(b"k").unwrap().value, "1", "the window starts from this state");
     tokio::time::advance(Duration::from_secs(200)).await;
-    assert_eq!(store.oldest(), recent_revision + 1);
+    assert_eq!(store.oldest_revision(), recent_revision + 1);
     assert_eq!(store.watch("k".into(), recent_revision).err(), Some(Error::Compacted(recent_revision + 1)));
     assert_eq!(
         store.view_at(recent_revision).unwrap().revision(),

@@ -41,7 +41,7 @@ async fn acknowledged_writes_survive_a_kill() {
             put(&member, &format!("k{n}"), "1").await;
         }
         put(&member, "k0", "2").await;
-        (member.view().revision(), member.get(b"k0"), member.oldest())
+        (member.view().revision(), member.get(b"k0"), member.oldest_revision())
     };
     let node = cluster.nodes.remove(0);
     let port = node.port;
@@ -50,7 +50,7 @@ async fn acknowledged_writes_survive_a_kill() {
     cluster.nodes[0].store.catch_up().await.unwrap();
     let member = store(&cluster.nodes[0]);
     assert_eq!(
-        (member.view().revision(), member.get(b"k0"), member.oldest()),
+        (member.view().revision(), member.get(b"k0"), member.oldest_revision()),
         (last_revision, rewritten_key, oldest_revision)
     );
     assert_eq!(member.view().count(b"k", b"l"), 50);
@@ -117,7 +117,7 @@ async fn killing_the_leader_loses_no_acknowledged_write() {
                     match store.txn(unguarded_txn(vec![put_op(&key, "1")])).await {
                         Ok(TxnOutcome::Applied { revision, .. }) => drop(definite_outcomes.insert(key, revision)),
                         Ok(refused) => panic!("{refused:?}"),
-                        Err(Error::Unknown(_)) => unknown_keys.push(key),
+                        Err(Error::UnknownOutcome(_)) => unknown_keys.push(key),
                         Err(Error::NoLeader(_)) => drop(definite_outcomes.insert(key, 0)),
                         Err(other) => panic!("{other}"),
                     }
@@ -305,7 +305,7 @@ async fn a_member_without_quorum_refuses_writes_and_consistent_reads() {
     put(&survivor, "k", "1").await;
     cluster.nodes.truncate(1);
     let (write, read) = tokio::join!(survivor.txn(unguarded_txn(vec![put_op("k", "2")])), survivor.read_barrier());
-    assert!(matches!(write, Err(Error::NoLeader(_) | Error::Unknown(_))), "{write:?}");
+    assert!(matches!(write, Err(Error::NoLeader(_) | Error::UnknownOutcome(_))), "{write:?}");
     assert!(matches!(read, Err(Error::NoLeader(_))), "{read:?}");
     assert_eq!(survivor.get(b"k").unwrap().value, "1");
     assert!(!survivor.leadership().borrow().leading);

@@ -141,7 +141,7 @@ async fn write_with_retries(store: &Arc<dyn Store>, key: &str) -> Revision {
                 Ok(TxnOutcome::Applied { revision, .. }) => return revision,
                 // An earlier attempt, whose outcome was unknown, was applied.
                 Ok(TxnOutcome::GuardFailed { current: Some(kv), .. }) => return kv.mod_revision,
-                Err(Error::NoLeader(reason) | Error::Unknown(reason)) => println!("{key}: {reason}"),
+                Err(Error::NoLeader(reason) | Error::UnknownOutcome(reason)) => println!("{key}: {reason}"),
                 other => panic!("{key}: {other:?}"),
             }
         }

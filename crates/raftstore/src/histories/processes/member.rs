@@ -139,7 +139,12 @@ async fn handle(store: &RaftStore, command: Command) -> Vec<u8> {
         Command::Remove(id) => encode(&store.remove_member(id).await),
         Command::Status => {
             let (revision, checksum) = store.checksum();
-            encode(&Status { leads: store.leadership().borrow().leading, revision, checksum, oldest: store.oldest() })
+            encode(&Status {
+                leads: store.leadership().borrow().leading,
+                revision,
+                checksum,
+                oldest: store.oldest_revision(),
+            })
         }
         Command::LogRange => {
             let metrics = store.context.raft.metrics().borrow_watched().clone();
