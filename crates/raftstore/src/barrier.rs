@@ -155,7 +155,7 @@ async fn remote_read_index(context: &MemberContext, leader: &Leader, stream: &mu
     let result = tokio::time::timeout(READ_INDEX_TIMEOUT, call).await;
     let disconnect = || context.peers.disconnect(&leader.address, ChannelKind::Control);
     match result {
-        Ok(Ok(response)) if response.leads => {
+        Ok(Ok(response)) if response.is_leader => {
             let wire::ReadIndexResponse {
                 full_disks: members, refuses_data, damaged, conflicting, witness_log, ..
             } = response;

@@ -354,7 +354,7 @@ async fn request_checksum(
 ) -> Option<u32> {
     let call = async {
         let mut client = context.peers.client(&member.member.peer, ChannelKind::Bulk, Some(member.id)).await?;
-        client.checksum(wire::ChecksumRequest { revision, agreed: majority_checksum }).await
+        client.checksum(wire::ChecksumRequest { revision, majority_checksum }).await
     };
     match tokio::time::timeout(CHECKSUM_TIMEOUT, call).await {
         Ok(Ok(response)) => Some(response.into_inner().checksum),

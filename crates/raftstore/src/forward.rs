@@ -88,7 +88,7 @@ impl Forwarder {
             let request = wire::ProposeRequest { term: leader.term, batch: group.batch() };
             match client.propose(request).await {
                 Ok(response) if response.get_ref().proposed => return None,
-                Ok(response) if response.get_ref().full => {
+                Ok(response) if response.get_ref().no_space => {
                     group = group.unclaim(&context.pending)?.reject_new_data(&context.pending)?;
                 }
                 Ok(_) => return group.unclaim(&context.pending),

@@ -90,7 +90,8 @@ fn seeds() -> Vec<Sample<Reader>> {
         entries: vec![entry.clone()],
         leader_commit: Some(log_id(3, 3)),
     });
-    let vote_request = wire::VoteRequest { vote: Some(ballot), last_log: None, transfer: false, pre: true };
+    let vote_request =
+        wire::VoteRequest { vote: Some(ballot), last_log: None, leadership_transfer: false, pre_vote: true };
     let matched = wire::append_response::Result::Matched(wire::Matched { id: Some(wire::LogId { term: 3, index: 4 }) });
     let header = Some(wire::SnapshotHeader::default());
     let chunk = wire::SnapshotChunk { header, rows, last: true, checksum: Some(1) };

@@ -92,13 +92,13 @@ pub(crate) async fn allocate_id(context: &MemberContext) -> Result<MemberId, Err
     }
 }
 
-/// Checks that no other process is running under the ID of the member that wants to join. `run` is the run ID of the
+/// Checks that no other process is running under the ID of the member that wants to join. `run_id` is the run ID of the
 /// joining process; old versions send 0.
-pub(crate) async fn check_not_duplicate(context: &MemberContext, id: MemberId, run: u64) -> Result<(), JoinError> {
-    let Some(member) = context.member(id).filter(|_| run != 0) else { return Ok(()) };
+pub(crate) async fn check_not_duplicate(context: &MemberContext, id: MemberId, run_id: u64) -> Result<(), JoinError> {
+    let Some(member) = context.member(id).filter(|_| run_id != 0) else { return Ok(()) };
     let active_run =
         if id == context.id { Some(context.pending.run_id()) } else { request_run_id(context, id, &member.peer).await };
-    if active_run.is_some_and(|active_run| active_run != run) { Err(JoinError::DuplicateMember) } else { Ok(()) }
+    if active_run.is_some_and(|active_run| active_run != run_id) { Err(JoinError::DuplicateMember) } else { Ok(()) }
 }
 
 /// Returns the run ID of the member at an address, or `None` if it does not respond or does not support the request.
@@ -108,7 +108,7 @@ async fn request_run_id(context: &MemberContext, id: MemberId, address: &str) ->
         client.identify(wire::IdentifyRequest {}).await
     };
     match tokio::time::timeout(IDENTIFY_TIMEOUT, call).await {
-        Ok(Ok(response)) => Some(response.into_inner().run),
+        Ok(Ok(response)) => Some(response.into_inner().run_id),
         Ok(Err(_)) | Err(_) => {
             context.peers.disconnect(address, ChannelKind::Control);
             None
@@ -325,10 +325,10 @@ fn is_change_in_progress(error: &ChangeError) -> bool {
 }
 
 /// Returns the leader's ID and address, to redirect a caller that contacted a member other than the leader.
-pub(crate) fn leader_hint(context: &MemberContext) -> wire::Elsewhere {
+pub(crate) fn leader_hint(context: &MemberContext) -> wire::LeaderHint {
     match context.leader_route() {
-        Some(Route::Remote(leader)) => wire::Elsewhere { leader: leader.id, address: leader.address },
-        Some(Route::Local(_)) | None => wire::Elsewhere::default(),
+        Some(Route::Remote(leader)) => wire::LeaderHint { leader: leader.id, address: leader.address },
+        Some(Route::Local(_)) | None => wire::LeaderHint::default(),
     }
 }
 
@@ -336,13 +336,13 @@ pub(crate) fn leader_hint(context: &MemberContext) -> wire::Elsewhere {
 enum LeaderResponse {
     Done,
     /// The request must be sent to this member instead.
-    Redirect(wire::Elsewhere),
+    Redirect(wire::LeaderHint),
     /// The leader refuses the request.
     Refused(String),
 }
 
-impl From<Option<wire::Elsewhere>> for LeaderResponse {
-    fn from(hint: Option<wire::Elsewhere>) -> Self {
+impl From<Option<wire::LeaderHint>> for LeaderResponse {
+    fn from(hint: Option<wire::LeaderHint>) -> Self {
         hint.map_or(Self::Done, Self::Redirect)
     }
 }
@@ -358,7 +358,7 @@ pub(crate) async fn join(
         cluster: context.cluster.clone(),
         id: context.id,
         member: Some(wire::Member { peer: member.peer.clone(), meta: member.meta.clone().into_iter().collect() }),
-        run: context.pending.run_id(),
+        run_id: context.pending.run_id(),
     };
     let send = |address: String| {
         let request = request.clone();
@@ -366,7 +366,7 @@ pub(crate) async fn join(
             let mut client =
                 context.peers.client(&address, ChannelKind::Bulk, None).await.map_err(|e| e.to_string())?;
             match client.join(request).await {
-                Ok(response) => Ok(response.into_inner().elsewhere.into()),
+                Ok(response) => Ok(response.into_inner().redirect.into()),
                 Err(status) if status.code() == tonic::Code::PermissionDenied => {
                     context.is_removed.store(true, Ordering::Relaxed);
                     Ok(LeaderResponse::Refused(status.message().to_owned()))
@@ -384,10 +384,10 @@ pub(crate) async fn request_removal(peers: &Peers, id: MemberId, addresses: &[St
         let mut client = peers.client(&address, ChannelKind::Bulk, None).await.map_err(|e| e.to_string())?;
         let response = client.remove(wire::RemoveRequest { id }).await.map_err(|status| status.message().to_owned())?;
         let response = response.into_inner();
-        Ok(if response.refused.is_empty() {
-            response.elsewhere.into()
+        Ok(if response.refusal_reason.is_empty() {
+            response.redirect.into()
         } else {
-            LeaderResponse::Refused(response.refused)
+            LeaderResponse::Refused(response.refusal_reason)
         })
     };
     send_to_leader(addresses, LEADER_REQUEST_TIMEOUT, send).await
@@ -486,7 +486,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_redirect_loop_ends_with_an_error() {
         let send =
-            |address: String| async move { Ok(LeaderResponse::Redirect(wire::Elsewhere { leader: 1, address })) };
+            |address: String| async move { Ok(LeaderResponse::Redirect(wire::LeaderHint { leader: 1, address })) };
         let result = send_to_leader(&["10.0.0.1:2380".to_owned()], LEADER_REQUEST_TIMEOUT, send).await;
         assert!(matches!(&result, Err(Error::NoLeader(reason)) if reason.contains("not at the address")), "{result:?}");
     }

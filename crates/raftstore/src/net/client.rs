@@ -137,8 +137,8 @@ impl RaftClient {
     }
 
     async fn append_one(&self, request: AppendEntriesRequest<TypeConfig>) -> AppendResult {
-        let replicated = self.reports.replicated_index().unwrap_or_default();
-        let request = wire::AppendRequest { replicated, ..append_to_wire(request) };
+        let replicated_index = self.reports.replicated_index().unwrap_or_default();
+        let request = wire::AppendRequest { replicated_index, ..append_to_wire(request) };
         let call = self
             .single_requests
             .send(request, |requests| async { self.connect(self.channel_kind).await?.replicate(requests).await });
@@ -304,10 +304,10 @@ impl RaftNetworkV2<TypeConfig> for RaftClient {
             .await
             .map_err(|status| self.handle_failure(ChannelKind::Control, &status))?
             .into_inner();
-        if response.refused.is_empty() {
+        if response.refusal_reason.is_empty() {
             return Ok(Ok(()));
         }
-        tracing::info!(reason = response.refused, "a member refused to take part in a leadership transfer");
+        tracing::info!(reason = response.refusal_reason, "a member refused to take part in a leadership transfer");
         let expected = request.last_log_id().copied();
         Ok(Err(TransferLeaderError::LogNotFlushed { expected, actual: None }))
     }

@@ -65,7 +65,7 @@ pub(crate) fn append_to_wire(request: AppendEntriesRequest<TypeConfig>) -> wire:
         previous: request.prev_log_id.as_ref().map(log_id_to_wire),
         entries: request.entries.into_iter().map(entry_to_wire).collect(),
         committed: request.leader_commit.as_ref().map(log_id_to_wire),
-        replicated: 0,
+        replicated_index: 0,
     }
 }
 
@@ -106,8 +106,8 @@ pub(crate) fn vote_request_to_wire(request: &VoteRequest<TypeConfig>, is_pre_vot
     wire::VoteRequest {
         vote: Some(vote_to_wire(&request.vote)),
         last_log: request.last_log_id.as_ref().map(log_id_to_wire),
-        transfer: request.leadership_transfer,
-        pre: is_pre_vote,
+        leadership_transfer: request.leadership_transfer,
+        pre_vote: is_pre_vote,
     }
 }
 
@@ -115,7 +115,7 @@ pub(crate) fn vote_request_from_wire(request: &wire::VoteRequest) -> Result<Vote
     Ok(VoteRequest {
         vote: vote_from_wire(request.vote)?,
         last_log_id: request.last_log.as_ref().map(log_id_from_wire),
-        leadership_transfer: request.transfer,
+        leadership_transfer: request.leadership_transfer,
     })
 }
 

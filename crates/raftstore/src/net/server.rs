@@ -116,7 +116,7 @@ impl Service {
         let FullDisks { members, refuses_data } = self.context.disk_space.full_disks().borrow().clone();
         let MemberReports { damaged, conflicting, witness_log } = reports::current(&self.context);
         Ok(wire::ReadIndexResponse {
-            leads: true,
+            is_leader: true,
             index,
             full_disks: members,
             refuses_data,
@@ -199,7 +199,7 @@ impl Peer for Service {
         let reports = self.context.reports.clone();
         let decode_request = move |message: Result<wire::AppendRequest, Status>| {
             let message = message.ok()?;
-            reports.raise_replicated_index(message.replicated);
+            reports.raise_replicated_index(message.replicated_index);
             append_from_wire(message).ok()
         };
         let requests = request.into_inner().scan((), move |(), message| std::future::ready(decode_request(message)));
@@ -230,7 +230,7 @@ impl Peer for Service {
         let vote_request = vote_request_from_wire(&request)?;
         let raft = &self.context.raft;
         let last_log = vote_request.last_log_id;
-        let response = if request.pre { raft.pre_vote(vote_request).await } else { raft.vote(vote_request).await };
+        let response = if request.pre_vote { raft.pre_vote(vote_request).await } else { raft.vote(vote_request).await };
         let response = response.map_err(unavailable_status)?;
         if !response.vote_granted && response.last_log_id > last_log {
             self.help_candidate(last_log).await?;
@@ -252,8 +252,8 @@ impl Peer for Service {
         }
         let transfer = TransferLeaderRequest::new(vote_from_wire(request.vote)?, request.to, last_log);
         let result = self.context.raft.handle_transfer_leader(transfer).await.map_err(unavailable_status)?;
-        let refused = result.err().map(|error| error.to_string()).unwrap_or_default();
-        Ok(Response::new(wire::TransferResponse { refused }))
+        let refusal_reason = result.err().map(|error| error.to_string()).unwrap_or_default();
+        Ok(Response::new(wire::TransferResponse { refusal_reason }))
     }
 
     async fn read_index(&self, request: Request<Streaming<wire::ReadIndexRequest>>) -> Reply<Self::ReadIndexStream> {
@@ -272,14 +272,14 @@ impl Peer for Service {
         let is_callers_leader = self.is_leader_for(caller_id(request.metadata()));
         let request = request.into_inner();
         if !is_callers_leader {
-            return Ok(Response::new(wire::ProposeResponse { proposed: false, full: false }));
+            return Ok(Response::new(wire::ProposeResponse { proposed: false, no_space: false }));
         }
         if self.context.disk_space.refuses_data() && Batch(request.batch.clone()).adds_data() {
-            return Ok(Response::new(wire::ProposeResponse { proposed: false, full: true }));
+            return Ok(Response::new(wire::ProposeResponse { proposed: false, no_space: true }));
         }
         let proposed =
             self.context.queue.push_forwarded(request.batch, request.term).await.map_err(unavailable_status)?;
-        Ok(Response::new(wire::ProposeResponse { proposed, full: false }))
+        Ok(Response::new(wire::ProposeResponse { proposed, no_space: false }))
     }
 
     async fn join(&self, request: Request<wire::JoinRequest>) -> Reply<wire::JoinResponse> {
@@ -288,30 +288,30 @@ impl Peer for Service {
         if request.cluster != self.context.cluster {
             return Err(Status::failed_precondition("the caller belongs to another cluster"));
         }
-        let elsewhere = leader_hint(&self.context);
-        if elsewhere.leader != 0 {
-            return Ok(Response::new(wire::JoinResponse { elsewhere: Some(elsewhere) }));
+        let redirect = leader_hint(&self.context);
+        if redirect.leader != 0 {
+            return Ok(Response::new(wire::JoinResponse { redirect: Some(redirect) }));
         }
         let member = Member { peer: member.peer, meta: member.meta.into_iter().collect() };
-        let result = match check_not_duplicate(&self.context, request.id, request.run).await {
+        let result = match check_not_duplicate(&self.context, request.id, request.run_id).await {
             Ok(()) if !self.context.is_serving_leader() => {
                 // Use the caller's new address right away: electing a leader may need its vote, and only a leader can
                 // record the address in the log.
                 self.context.peers.set_address(request.id, &member.peer);
-                return Ok(Response::new(wire::JoinResponse { elsewhere: Some(elsewhere) }));
+                return Ok(Response::new(wire::JoinResponse { redirect: Some(redirect) }));
             }
             Ok(()) => add_member(&self.context, request.id, member).await,
             Err(error) => Err(error),
         };
         match result {
-            Ok(()) => Ok(Response::new(wire::JoinResponse { elsewhere: None })),
+            Ok(()) => Ok(Response::new(wire::JoinResponse { redirect: None })),
             Err(JoinError::Refused(reason)) => Err(Status::unavailable(reason)),
             Err(error) => Err(Status::permission_denied(error.to_string())),
         }
     }
 
     async fn identify(&self, _: Request<wire::IdentifyRequest>) -> Reply<wire::IdentifyResponse> {
-        Ok(Response::new(wire::IdentifyResponse { run: self.context.pending.run_id() }))
+        Ok(Response::new(wire::IdentifyResponse { run_id: self.context.pending.run_id() }))
     }
 
     async fn remove(&self, request: Request<wire::RemoveRequest>) -> Reply<wire::RemoveResponse> {
@@ -321,18 +321,18 @@ impl Peer for Service {
             transfer_leadership(&self.context, |_| true).await;
         }
         if !self.context.is_serving_leader() {
-            let elsewhere = Some(leader_hint(&self.context));
-            return Ok(Response::new(wire::RemoveResponse { elsewhere, refused: String::new() }));
+            let redirect = Some(leader_hint(&self.context));
+            return Ok(Response::new(wire::RemoveResponse { redirect, refusal_reason: String::new() }));
         }
-        let refused = remove_member(&self.context, id).await.err().unwrap_or_default();
-        Ok(Response::new(wire::RemoveResponse { elsewhere: None, refused }))
+        let refusal_reason = remove_member(&self.context, id).await.err().unwrap_or_default();
+        Ok(Response::new(wire::RemoveResponse { redirect: None, refusal_reason }))
     }
 
     async fn checksum(&self, request: Request<wire::ChecksumRequest>) -> Reply<wire::ChecksumResponse> {
-        let wire::ChecksumRequest { revision, agreed } = request.into_inner();
+        let wire::ChecksumRequest { revision, majority_checksum } = request.into_inner();
         let checksum = checksum_at(&self.context, revision).await.map_err(unavailable_status)?;
-        if let Some(agreed) = agreed {
-            check_majority_checksum(&self.context, revision, checksum, agreed).await;
+        if let Some(majority_checksum) = majority_checksum {
+            check_majority_checksum(&self.context, revision, checksum, majority_checksum).await;
         }
         Ok(Response::new(wire::ChecksumResponse { checksum }))
     }
