@@ -634,12 +634,12 @@ async fn node_receives_only_the_policies_for_its_own_pods() {
         subscribe_to_policies(&api_server, "n2").await.expect("a stream"),
     );
     let first = n1.message().await.expect("a message").expect("an update");
-    assert!(first.whole && first.policies.is_empty());
+    assert!(first.is_full_update && first.policies.is_empty());
     assert_eq!(first.pods, [pb::PolicyPod { name: "default/web".into(), policies: Vec::new() }]);
     let n2_update = n2.message().await.expect("a message").expect("an update");
     assert_eq!(
         n2_update,
-        pb::PolicyUpdate { whole: true, ..Default::default() },
+        pb::PolicyUpdate { is_full_update: true, ..Default::default() },
         "n2 has no pods, so its update is empty"
     );
 
@@ -650,9 +650,9 @@ async fn node_receives_only_the_policies_for_its_own_pods() {
     let create = Write::Create(policy.to_string().into());
     admin.write(&resource_target("networkpolicies", "", ""), create).await.expect("a policy");
     let update = n1.message().await.expect("a message").expect("an update");
-    assert!(!update.whole && update.policies[0].ingress && !update.policies[0].egress);
+    assert!(!update.is_full_update && update.policies[0].ingress && !update.policies[0].egress);
     assert_eq!(update.pods[0].policies, ["default/p"]);
-    assert!(update.sets[0].fresh && update.sets[0].add.is_empty(), "no client yet: {update:?}");
+    assert!(update.sets[0].is_new && update.sets[0].add.is_empty(), "no client yet: {update:?}");
 
     let mut client_pod = objects::pod("client");
     client_pod["metadata"]["labels"] = json!({ "role": "client" });

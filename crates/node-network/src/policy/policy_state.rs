@@ -30,12 +30,12 @@ pub(super) struct PolicyState {
 impl PolicyState {
     /// Applies an update.
     pub(super) fn apply(&mut self, update: PolicyUpdate) {
-        if update.whole {
+        if update.is_full_update {
             *self = Self { has_received_update: true, ..Self::default() };
         }
-        update.gone_pods.iter().for_each(|name| drop(self.pods.remove(name)));
-        update.gone_policies.iter().for_each(|name| drop(self.policies.remove(name)));
-        update.gone_sets.iter().for_each(|id| drop(self.sets.remove(id)));
+        update.removed_pods.iter().for_each(|name| drop(self.pods.remove(name)));
+        update.removed_policies.iter().for_each(|name| drop(self.policies.remove(name)));
+        update.removed_sets.iter().for_each(|id| drop(self.sets.remove(id)));
         self.pods.extend(update.pods.into_iter().map(|p| (p.name, p.policies)));
         self.policies.extend(update.policies.into_iter().map(|p| (p.name.clone(), p)));
         // A set's ID becomes part of an nftables set name, so sets whose ID is not hexadecimal are ignored.

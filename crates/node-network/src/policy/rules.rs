@@ -23,7 +23,7 @@ pub(super) fn rule_lines(direction: Direction, family: IpFamily, rule: &PolicyRu
 
 fn peer_matches(direction: Direction, family: IpFamily, rule: &PolicyRule, sets: &Sets) -> Vec<String> {
     let blocks = effective_blocks(family, &rule.blocks);
-    if rule.anybody || blocks.first().is_some_and(|b| b.prefix_len() == 0) {
+    if rule.any_peer || blocks.first().is_some_and(|b| b.prefix_len() == 0) {
         return vec![String::new()];
     }
     let peer_address = direction.peer_address(family);
@@ -161,7 +161,7 @@ mod tests {
         };
         assert!(ingress_lines(&rule).is_empty());
         let ports = vec![port_numbers("ICMP", 1, 1), port_numbers("TCP", 70_000, 70_000)];
-        assert!(ingress_lines(&PolicyRule { anybody: true, ports, ..PolicyRule::default() }).is_empty());
+        assert!(ingress_lines(&PolicyRule { any_peer: true, ports, ..PolicyRule::default() }).is_empty());
     }
 
     #[test]

@@ -32,7 +32,7 @@ async fn wait_for_rules(description: &str, condition: impl Fn(&str) -> bool) -> 
 
 fn full_update() -> PolicyUpdate {
     let pods = vec![PolicyPod { name: "d/p".into(), policies: Vec::new() }];
-    PolicyUpdate { whole: true, pods, ..PolicyUpdate::default() }
+    PolicyUpdate { is_full_update: true, pods, ..PolicyUpdate::default() }
 }
 
 async fn check_rules_follow_allocations(directory: &Path) -> io::Result<()> {

@@ -166,7 +166,7 @@ impl PolicyDispatcher {
                 Some(old) => view.diff(old),
                 None => {
                     let first_update = view.diff(&NodePolicies::default()).unwrap_or_default();
-                    Some(PolicyUpdate { whole: true, ..first_update })
+                    Some(PolicyUpdate { is_full_update: true, ..first_update })
                 }
             };
             if let Some(update) = update

@@ -122,7 +122,7 @@ impl PolicyParser {
     fn parse_rule(&mut self, rule: &Value, peers_field: &str, out: &mut Vec<PolicyRule>) -> Result<(), String> {
         let mut parsed_rule = PolicyRule { any_port: tree::list(rule, "ports").is_empty(), ..PolicyRule::default() };
         let peers = tree::list(rule, peers_field);
-        parsed_rule.anybody = peers.is_empty();
+        parsed_rule.any_peer = peers.is_empty();
         let mut pod_peers = Vec::new();
         for peer in peers {
             match tree::at(peer, "ipBlock").filter(|b| !b.is_null()) {
@@ -166,10 +166,10 @@ impl PolicyParser {
             pods: Selector::everything(),
             port: None,
         };
-        let peers = if rule.anybody { std::slice::from_ref(&all_pods) } else { pod_peers };
+        let peers = if rule.any_peer { std::slice::from_ref(&all_pods) } else { pod_peers };
         let ports: Vec<_> =
             peers.iter().map(|peer| self.add_named_port(SetDef { port: Some(port.clone()), ..peer.clone() })).collect();
-        (!ports.is_empty()).then(|| PolicyRule { anybody: true, ports, ..PolicyRule::default() })
+        (!ports.is_empty()).then(|| PolicyRule { any_peer: true, ports, ..PolicyRule::default() })
     }
 
     fn parse_peer(&self, peer: &Value) -> Result<SetDef, String> {

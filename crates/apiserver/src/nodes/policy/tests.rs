@@ -72,13 +72,13 @@ struct ReceivedState {
 
 impl ReceivedState {
     fn apply(&mut self, update: PolicyUpdate) {
-        update.gone_pods.iter().for_each(|n| drop(self.pods.remove(n).expect("a known pod")));
-        update.gone_policies.iter().for_each(|n| drop(self.policies.remove(n).expect("a known policy")));
-        update.gone_sets.iter().for_each(|n| drop(self.sets.remove(n).expect("a known set")));
+        update.removed_pods.iter().for_each(|n| drop(self.pods.remove(n).expect("a known pod")));
+        update.removed_policies.iter().for_each(|n| drop(self.policies.remove(n).expect("a known policy")));
+        update.removed_sets.iter().for_each(|n| drop(self.sets.remove(n).expect("a known set")));
         self.pods.extend(update.pods.into_iter().map(|p| (p.name, p.policies)));
         self.policies.extend(update.policies.into_iter().map(|p| (p.name.clone(), p)));
         for set in update.sets {
-            assert_eq!(set.fresh, !self.sets.contains_key(&set.id));
+            assert_eq!(set.is_new, !self.sets.contains_key(&set.id));
             let members = self.sets.entry(set.id).or_default();
             let member = |m: &SetMember| match <[u8; 16]>::try_from(m.address6.as_ref()) {
                 Ok(octets) => (IpAddr::from(octets), m.port),
@@ -104,7 +104,7 @@ impl ReceivedState {
             true => b.cidr.clone(),
             false => format!("{} but {}", b.cidr, b.except.join(" ")),
         }));
-        if rule.anybody {
+        if rule.any_peer {
             words.push("anybody".into());
         }
         let ports: Vec<String> = rule

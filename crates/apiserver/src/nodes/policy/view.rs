@@ -24,9 +24,9 @@ impl NodePolicies {
     /// Returns the update that changes `old` to `self`, or `None` if they are equal.
     pub(super) fn diff(&self, old: &Self) -> Option<PolicyUpdate> {
         let mut update = PolicyUpdate {
-            gone_pods: removed_keys(&old.pods, &self.pods),
-            gone_policies: removed_keys(&old.policies, &self.policies),
-            gone_sets: removed_keys(&old.sets, &self.sets),
+            removed_pods: removed_keys(&old.pods, &self.pods),
+            removed_policies: removed_keys(&old.policies, &self.policies),
+            removed_sets: removed_keys(&old.sets, &self.sets),
             ..PolicyUpdate::default()
         };
         for (name, policies) in changed_entries(&old.pods, &self.pods) {
@@ -67,7 +67,7 @@ fn diff_set(id: &str, with_ports: bool, old: Option<&Members>, new: &Members) ->
     AddressSet {
         id: id.to_owned(),
         with_ports,
-        fresh: old.is_none(),
+        is_new: old.is_none(),
         add: new.difference(old_members).map(member).collect(),
         remove: old_members.difference(new).map(member).collect(),
     }

@@ -36,7 +36,7 @@ fn set(id: &str, with_ports: bool, members: &[(Ipv4Addr, u32)]) -> AddressSet {
         .iter()
         .map(|(a, port)| SetMember { address: u32::from(*a), port: *port, ..SetMember::default() })
         .collect();
-    AddressSet { id: id.into(), with_ports, fresh: true, add, remove: Vec::new() }
+    AddressSet { id: id.into(), with_ports, is_new: true, add, remove: Vec::new() }
 }
 
 fn port_numbers(protocol: &str, first: u32, last: u32) -> PolicyPort {
@@ -61,7 +61,7 @@ fn state_with_rule(rule: Option<PolicyRule>, sets: Vec<AddressSet>) -> PolicySta
         ..PolicyRules::default()
     }];
     state.apply(PolicyUpdate {
-        whole: true,
+        is_full_update: true,
         pods: vec![pod("d/a", &[]), pod("d/b", &["d/p"])],
         policies,
         sets,
@@ -73,7 +73,7 @@ fn state_with_rule(rule: Option<PolicyRule>, sets: Vec<AddressSet>) -> PolicySta
 #[test]
 fn unknown_pods_and_unknown_policies_deny_all_traffic() {
     let mut state = PolicyState::default();
-    state.apply(PolicyUpdate { whole: true, pods: vec![pod("d/a", &["d/lost"])], ..PolicyUpdate::default() });
+    state.apply(PolicyUpdate { is_full_update: true, pods: vec![pod("d/a", &["d/lost"])], ..PolicyUpdate::default() });
     let rules = ipv4_ruleset(&state, &allocations());
     assert_eq!(rules.verdicts.keys().map(|(_, a)| *a).collect::<Vec<_>>(), [POD_A, POD_A]);
     let net_check_allocations =
@@ -91,7 +91,7 @@ fn a_new_set_member_adds_a_single_element() {
     let mut state = state_with_rule(Some(selector_rule), vec![set("aa", false, &[(POD_A, 0)])]);
     let before = ipv4_ruleset(&state, &allocations());
     state.apply(PolicyUpdate {
-        sets: vec![AddressSet { fresh: false, ..set("aa", false, &[(Ipv4Addr::new(10, 42, 9, 9), 0)]) }],
+        sets: vec![AddressSet { is_new: false, ..set("aa", false, &[(Ipv4Addr::new(10, 42, 9, 9), 0)]) }],
         ..PolicyUpdate::default()
     });
     let after = ipv4_ruleset(&state, &allocations());
@@ -147,7 +147,7 @@ fn rules_apply_to_new_and_existing_connections() {
     assert!(!node.reaches("a", direct), "denied before the first update");
     assert!(node.reaches("n", direct), "the node itself always reaches its pods");
 
-    let allow_all = PolicyRule { anybody: true, any_port: true, ..PolicyRule::default() };
+    let allow_all = PolicyRule { any_peer: true, any_port: true, ..PolicyRule::default() };
     sync(&state_with_rule(Some(allow_all), Vec::new()), &allocations());
     assert!(node.reaches("a", direct) && node.reaches("a", service), "all peers are allowed");
     let mut client = node.run("a", move || TcpStream::connect(service)).unwrap();
@@ -181,7 +181,7 @@ fn rules_apply_to_new_and_existing_connections() {
     sync(&state_with_rule(Some(ip_block_rule), Vec::new()), &allocations());
     assert!(!node.reaches("a", direct), "an address in the block's `except` is denied");
     let port_range_rule =
-        PolicyRule { anybody: true, ports: vec![port_numbers("TCP", 8000, 8079)], ..PolicyRule::default() };
+        PolicyRule { any_peer: true, ports: vec![port_numbers("TCP", 8000, 8079)], ..PolicyRule::default() };
     sync(&state_with_rule(Some(port_range_rule.clone()), Vec::new()), &allocations());
     assert!(!node.reaches("a", direct), "a port outside the range");
     let port_range_rule =
@@ -207,7 +207,7 @@ fn rules_apply_to_new_and_existing_connections() {
     sync(&PolicyState::default(), &BTreeMap::new());
 
     sync(
-        &state_with_rule(Some(PolicyRule { anybody: true, any_port: true, ..PolicyRule::default() }), Vec::new()),
+        &state_with_rule(Some(PolicyRule { any_peer: true, any_port: true, ..PolicyRule::default() }), Vec::new()),
         &allocations(),
     );
     a.send_to(b"1", (POD_B, 5000)).unwrap();
@@ -245,7 +245,7 @@ fn packets_over_ipv6_follow_the_same_rules() {
     let server = SocketAddr::from((b, 8080));
     assert!(!node.reaches("a", server), "denied before the first update");
     assert!(node.reaches("n", server), "the node itself always reaches its pods");
-    sync(&state_with_rule(Some(PolicyRule { anybody: true, any_port: true, ..PolicyRule::default() }), Vec::new()));
+    sync(&state_with_rule(Some(PolicyRule { any_peer: true, any_port: true, ..PolicyRule::default() }), Vec::new()));
     assert!(node.reaches("a", server), "all peers are allowed");
     sync(&state_with_rule(None, Vec::new()));
     assert!(!node.reaches("a", server), "denied");
@@ -263,7 +263,7 @@ fn packets_over_ipv6_follow_the_same_rules() {
     ));
     assert!(!node.reaches("a", server), "an address in the block's `except` is denied");
 
-    sync(&state_with_rule(Some(PolicyRule { anybody: true, any_port: true, ..PolicyRule::default() }), Vec::new()));
+    sync(&state_with_rule(Some(PolicyRule { any_peer: true, any_port: true, ..PolicyRule::default() }), Vec::new()));
     node.run_ip("a", &format!("addr add {forged_ip}/64 dev eth0 nodad"));
     let receiver = node.run("b", move || UdpSocket::bind((b, 5000))).unwrap();
     receiver.set_read_timeout(Some(Duration::from_millis(300))).unwrap();
