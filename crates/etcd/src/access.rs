@@ -34,7 +34,7 @@ pub enum Permission {
 
 impl Permission {
     /// Returns the verb and the resource that an RBAC rule must name to grant this permission.
-    pub fn rule(self) -> (&'static str, &'static str) {
+    pub fn verb_and_resource(self) -> (&'static str, &'static str) {
         match self {
             Self::ReadObjects => ("get", "objects"),
             Self::ReadSecrets => ("get", "secrets"),
@@ -75,7 +75,7 @@ impl Api {
     ///
     /// # Errors
     /// `Unauthenticated`.
-    pub(crate) fn user<T>(&self, request: &Request<T>) -> Result<UserInfo, Status> {
+    pub(crate) fn authenticate_request<T>(&self, request: &Request<T>) -> Result<UserInfo, Status> {
         self.authenticate(&client_certificates(request))
     }
 
@@ -92,7 +92,7 @@ impl Api {
     /// `PermissionDenied`, or `Unavailable` if the API server cannot check the permissions.
     pub(crate) async fn authorize(&self, user: &UserInfo, needed: Permissions) -> Result<(), Status> {
         for permission in needed {
-            let (verb, resource) = permission.rule();
+            let (verb, resource) = permission.verb_and_resource();
             match self.access.is_allowed(user, permission).await {
                 Ok(true) => {}
                 Ok(false) => {
@@ -111,17 +111,25 @@ impl Api {
     /// Checks that the user who sent a request has a permission.
     ///
     /// # Errors
-    /// See [`Self::user`] and [`Self::authorize`].
-    pub(crate) async fn check<T>(&self, request: &Request<T>, permission: Permission) -> Result<(), Status> {
+    /// See [`Self::authenticate_request`] and [`Self::authorize`].
+    pub(crate) async fn authorize_request<T>(
+        &self,
+        request: &Request<T>,
+        permission: Permission,
+    ) -> Result<(), Status> {
         let client = client_certificates(request);
-        self.check_client(&client, Permissions::from([permission])).await
+        self.authorize_client(&client, Permissions::from([permission])).await
     }
 
     /// Checks a client's certificate and permissions.
     ///
     /// # Errors
-    /// See [`Self::check`].
-    pub(crate) async fn check_client(&self, client: &ClientCertificates, needed: Permissions) -> Result<(), Status> {
+    /// See [`Self::authorize_request`].
+    pub(crate) async fn authorize_client(
+        &self,
+        client: &ClientCertificates,
+        needed: Permissions,
+    ) -> Result<(), Status> {
         let user = self.authenticate(client)?;
         self.authorize(&user, needed).await
     }
@@ -136,7 +144,7 @@ impl Api {
         client: &ClientCertificates,
         needed: Permissions,
     ) -> Result<(), Status> {
-        match self.check_client(client, needed).await {
+        match self.authorize_client(client, needed).await {
             Err(status) if status.code() == Code::Unavailable => Ok(()),
             result => result,
         }
@@ -180,7 +188,7 @@ impl Keyspace {
 fn permissions_to_write(range: &KeyRange, prev_kv: bool) -> Result<Permissions, Status> {
     if range.has_objects() {
         let reason = "keys under /registry/ are Kubernetes' objects; change them through the Kubernetes API";
-        return Err(error::PERMISSION_DENIED.because(reason));
+        return Err(error::PERMISSION_DENIED.with_reason(reason));
     }
     let read_permission = prev_kv.then_some(Permission::ReadKeys);
     Ok(std::iter::once(Permission::WriteKeys).chain(read_permission).collect())

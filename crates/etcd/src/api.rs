@@ -33,7 +33,7 @@ const MAX_WATCHES: usize = 50_000;
 const MAX_UNREAD_WATCH_BYTES: usize = 512 << 20;
 
 /// Provides Kubernetes objects in the format in which kube-apiserver stores them in etcd.
-pub trait Objects: Send + Sync + 'static {
+pub trait ObjectEncoder: Send + Sync + 'static {
     /// Returns the key prefixes of the built-in resources.
     fn resources(&self) -> Vec<ResourceKeys>;
 
@@ -51,7 +51,7 @@ pub struct Dependencies {
     /// The cluster and its members.
     pub cluster: Arc<dyn Cluster>,
     /// Encodes Kubernetes objects.
-    pub objects: Arc<dyn Objects>,
+    pub objects: Arc<dyn ObjectEncoder>,
     /// Authentication and authorization.
     pub access: Arc<dyn Access>,
     /// Generates lease IDs.
@@ -62,7 +62,7 @@ pub struct Dependencies {
 
 impl Dependencies {
     /// etcd's default for [`Self::progress_interval`].
-    pub const PROGRESS_INTERVAL: Duration = Duration::from_secs(600);
+    pub const DEFAULT_PROGRESS_INTERVAL: Duration = Duration::from_secs(600);
 }
 
 /// The state that all services share.
@@ -82,7 +82,7 @@ pub(crate) struct Api {
     pub(crate) watch_response_budget: Arc<Semaphore>,
     /// Cancelled to end all streams.
     pub(crate) stop: CancellationToken,
-    objects: Arc<dyn Objects>,
+    objects: Arc<dyn ObjectEncoder>,
     /// Limits how many blocking threads long requests use, because the Kubernetes API shares the thread pool.
     long_request_permits: Arc<Semaphore>,
 }
@@ -149,7 +149,7 @@ impl Api {
     ///
     /// # Errors
     /// Any error that `work` returns.
-    pub(crate) async fn blocking<T: Send + 'static>(
+    pub(crate) async fn run_blocking<T: Send + 'static>(
         self: &Arc<Self>,
         work: impl FnOnce(&Self) -> Result<T, Status> + Send + 'static,
     ) -> Result<T, Status> {
@@ -158,15 +158,15 @@ impl Api {
             let _permit = permit;
             work(api)
         };
-        self.blocking_unthrottled(work).await
+        self.run_blocking_unthrottled(work).await
     }
 
-    /// Like [`Self::blocking`], but does not wait for other long requests. The caller must limit how many of these
+    /// Like [`Self::run_blocking`], but does not wait for other long requests. The caller must limit how many of these
     /// calls run at once.
     ///
     /// # Errors
     /// Any error that `work` returns.
-    pub(crate) async fn blocking_unthrottled<T: Send + 'static>(
+    pub(crate) async fn run_blocking_unthrottled<T: Send + 'static>(
         self: &Arc<Self>,
         work: impl FnOnce(&Self) -> Result<T, Status> + Send + 'static,
     ) -> Result<T, Status> {
@@ -179,7 +179,7 @@ impl Api {
     ///
     /// # Errors
     /// `Internal` if an object cannot be decoded.
-    pub(crate) fn value(&self, entry: &Entry) -> Result<Bytes, Status> {
+    pub(crate) fn client_value(&self, entry: &Entry) -> Result<Bytes, Status> {
         if !entry.is_object() {
             return Ok(entry.kv.value.clone());
         }
@@ -193,9 +193,9 @@ impl Api {
     /// Returns an entry as clients see it.
     ///
     /// # Errors
-    /// See [`Self::value`].
+    /// See [`Self::client_value`].
     pub(crate) fn to_wire(&self, entry: &Entry) -> Result<wire::KeyValue, Status> {
-        Ok(wire::KeyValue { value: self.value(entry)?, ..without_value(entry) })
+        Ok(wire::KeyValue { value: self.client_value(entry)?, ..without_value(entry) })
     }
 }
 

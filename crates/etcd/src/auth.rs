@@ -15,22 +15,22 @@ const AUTH_REVISION: u64 = 1;
 impl Handler {
     /// Rejects a request with `error`.
     async fn reject<T, R>(&self, request: Request<T>, error: EtcdError) -> Reply<R> {
-        self.0.check(&request, Permission::ReadCluster).await?;
+        self.0.authorize_request(&request, Permission::ReadCluster).await?;
         Err(error.into())
     }
 
     /// Rejects a request to create a user or role.
     async fn reject_creation<T, R>(&self, request: Request<T>) -> Reply<R> {
-        self.0.check(&request, Permission::ReadCluster).await?;
+        self.0.authorize_request(&request, Permission::ReadCluster).await?;
         let reason = "users have certificates of the cluster, and ClusterRoles grant permissions";
-        Err(error::PERMISSION_DENIED.because(reason))
+        Err(error::PERMISSION_DENIED.with_reason(reason))
     }
 }
 
 #[tonic::async_trait]
 impl wire::auth_server::Auth for Handler {
     async fn auth_status(&self, request: Request<wire::AuthStatusRequest>) -> Reply<wire::AuthStatusResponse> {
-        self.0.check(&request, Permission::ReadCluster).await?;
+        self.0.authorize_request(&request, Permission::ReadCluster).await?;
         let header = Some(self.0.current_header());
         Ok(Response::new(wire::AuthStatusResponse { header, enabled: false, auth_revision: AUTH_REVISION }))
     }
@@ -40,7 +40,7 @@ impl wire::auth_server::Auth for Handler {
     }
 
     async fn auth_disable(&self, request: Request<wire::AuthDisableRequest>) -> Reply<wire::AuthDisableResponse> {
-        self.0.check(&request, Permission::ReadCluster).await?;
+        self.0.authorize_request(&request, Permission::ReadCluster).await?;
         Ok(Response::new(wire::AuthDisableResponse { header: Some(self.0.current_header()) }))
     }
 
@@ -57,7 +57,7 @@ impl wire::auth_server::Auth for Handler {
     }
 
     async fn user_list(&self, request: Request<wire::AuthUserListRequest>) -> Reply<wire::AuthUserListResponse> {
-        self.0.check(&request, Permission::ReadCluster).await?;
+        self.0.authorize_request(&request, Permission::ReadCluster).await?;
         let header = Some(self.0.current_header());
         Ok(Response::new(wire::AuthUserListResponse { header, users: Vec::new() }))
     }
@@ -96,7 +96,7 @@ impl wire::auth_server::Auth for Handler {
     }
 
     async fn role_list(&self, request: Request<wire::AuthRoleListRequest>) -> Reply<wire::AuthRoleListResponse> {
-        self.0.check(&request, Permission::ReadCluster).await?;
+        self.0.authorize_request(&request, Permission::ReadCluster).await?;
         let header = Some(self.0.current_header());
         Ok(Response::new(wire::AuthRoleListResponse { header, roles: Vec::new() }))
     }

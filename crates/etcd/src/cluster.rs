@@ -78,16 +78,16 @@ impl From<Member> for wire::Member {
 impl Handler {
     /// Rejects a membership change.
     async fn reject_membership_change<T, R>(&self, request: Request<T>) -> Reply<R> {
-        self.0.check(&request, Permission::ReadCluster).await?;
+        self.0.authorize_request(&request, Permission::ReadCluster).await?;
         let reason = "servers join with `kybern server --server` and leave with `kybern server remove`";
-        Err(error::PERMISSION_DENIED.because(reason))
+        Err(error::PERMISSION_DENIED.with_reason(reason))
     }
 }
 
 #[tonic::async_trait]
 impl wire::cluster_server::Cluster for Handler {
     async fn member_list(&self, request: Request<wire::MemberListRequest>) -> Reply<wire::MemberListResponse> {
-        self.0.check(&request, Permission::ReadCluster).await?;
+        self.0.authorize_request(&request, Permission::ReadCluster).await?;
         if request.get_ref().linearizable {
             self.0.read_barrier().await?;
         }

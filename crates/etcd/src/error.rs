@@ -50,7 +50,7 @@ pub(crate) const NO_DOWNGRADE: EtcdError = error(Code::FailedPrecondition, "no i
 
 impl EtcdError {
     /// Returns the error with an explanation appended. Used when rejecting a request that etcd itself would accept.
-    pub(crate) fn because(self, reason: &str) -> Status {
+    pub(crate) fn with_reason(self, reason: &str) -> Status {
         Status::new(self.code, format!("{self}: {reason}"))
     }
 }

@@ -23,15 +23,15 @@ const NON_OBJECT_PREFIX: &[u8] = b"etcd/keys/";
 pub(crate) const LEASE_PREFIX: &[u8] = b"etcd/leases/";
 
 /// Prefix of the index that lists the keys attached to each lease.
-const LEASE_INDEX: &[u8] = b"etcd/leased/";
+const LEASE_INDEX_PREFIX: &[u8] = b"etcd/leased/";
 
 /// The key that holds the last compacted revision, as decimal text.
-pub(crate) const COMPACTED: &[u8] = b"etcd/compacted";
+pub(crate) const COMPACTED_REVISION_KEY: &[u8] = b"etcd/compacted";
 /// The `limit` that reads all keys in a range.
 pub(crate) const NO_LIMIT: usize = 0;
 
 /// Returns the store key of a lease. The value stored there is the granted time to live in seconds.
-pub(crate) fn lease(id: i64) -> Bytes {
+pub(crate) fn lease_key(id: i64) -> Bytes {
     join(LEASE_PREFIX, format!("{id:016x}").as_bytes())
 }
 
@@ -44,7 +44,7 @@ pub(crate) fn lease_id(key: &[u8]) -> Option<i64> {
 /// Returns the prefix of the index entries that list the keys attached to a lease. An entry can be stale: the lease ID
 /// stored with the attached key is authoritative.
 pub(crate) fn lease_index_prefix(id: i64) -> Bytes {
-    join(LEASE_INDEX, format!("{id:016x}/").as_bytes())
+    join(LEASE_INDEX_PREFIX, format!("{id:016x}/").as_bytes())
 }
 
 /// Returns the key of the index entry that attaches `key` to a lease.
@@ -54,7 +54,7 @@ pub(crate) fn lease_index_key(id: i64, key: &[u8]) -> Bytes {
 
 /// Returns the last compacted revision, or -1 before the first compaction.
 pub(crate) fn compacted_revision(view: &dyn View) -> i64 {
-    let kv = view.get(COMPACTED);
+    let kv = view.get(COMPACTED_REVISION_KEY);
     kv.and_then(|kv| std::str::from_utf8(&kv.value).ok()?.parse().ok()).unwrap_or(-1)
 }
 
@@ -235,7 +235,7 @@ impl Keyspace {
 
     /// Splits a range by section. Returns, in order, each section with the store keys at which its part of the range
     /// starts and ends.
-    fn parts(&self, range: &KeyRange) -> impl Iterator<Item = (&Section, Bytes, Bytes)> {
+    fn store_ranges(&self, range: &KeyRange) -> impl Iterator<Item = (&Section, Bytes, Bytes)> {
         let is_before = |section: &Section| !section.keys.end.is_empty() && section.keys.end <= range.start;
         let first = self.sections.partition_point(is_before);
         let starts_before_end = move |section: &&Section| range.end.is_empty() || section.keys.start < range.end;
@@ -248,7 +248,7 @@ impl Keyspace {
     /// Returns the prefix to watch in the store: one that all store keys for the range have in common.
     pub(crate) fn watch_prefix(&self, range: &KeyRange) -> Bytes {
         let mut prefix: Option<Bytes> = None;
-        for bound in self.parts(range).flat_map(|(_, start, end)| [start, end]) {
+        for bound in self.store_ranges(range).flat_map(|(_, start, end)| [start, end]) {
             let candidate = prefix.get_or_insert_with(|| bound.clone());
             let common_length = candidate.iter().zip(&bound).take_while(|(a, b)| a == b).count();
             candidate.truncate(common_length);
@@ -259,7 +259,7 @@ impl Keyspace {
     /// Returns up to `limit` entries in a range, read from `view`. A `limit` of 0 means no limit.
     pub(crate) fn select(&self, view: &dyn View, range: &KeyRange, limit: usize) -> Selection {
         let mut selection = Selection::default();
-        for (section, start, end) in self.parts(range) {
+        for (section, start, end) in self.store_ranges(range) {
             if limit > 0 && selection.entries.len() >= limit {
                 selection.count += view.count(&start, &end);
                 continue;
@@ -288,13 +288,13 @@ impl Keyspace {
 
     /// Returns the number of keys in a range.
     pub(crate) fn count(&self, view: &dyn View, range: &KeyRange) -> usize {
-        self.parts(range).map(|(_, start, end)| view.count(&start, &end)).sum()
+        self.store_ranges(range).map(|(_, start, end)| view.count(&start, &end)).sum()
     }
 
     /// Returns the store key for a client key, whether or not the key exists. Returns `None` if the key is hidden from
     /// clients.
     pub(crate) fn stored_key(&self, key: &Bytes) -> Option<Bytes> {
-        self.parts(&KeyRange::new(key, &Bytes::new())).next().map(|(_, start, _)| start)
+        self.store_ranges(&KeyRange::new(key, &Bytes::new())).next().map(|(_, start, _)| start)
     }
 
     /// Returns true if the range can contain objects that are encrypted at rest.
@@ -383,7 +383,8 @@ mod tests {
     #[test]
     fn ranges_cover_all_sections_in_client_key_order() {
         let keyspace = keyspace();
-        let starts = |range: &KeyRange| -> Vec<Bytes> { keyspace.parts(range).map(|(_, start, _)| start).collect() };
+        let starts =
+            |range: &KeyRange| -> Vec<Bytes> { keyspace.store_ranges(range).map(|(_, start, _)| start).collect() };
         assert_eq!(starts(&range(b"/registry/pods/", b"/registry/pods0")), ["/registry/core/pods/"]);
         assert_eq!(starts(&range(b"/registry/pods/b", b"/registry/pods/c")), ["/registry/core/pods/b"]);
         assert_eq!(starts(&range(b"a", b"b")), ["etcd/keys/a"]);
@@ -430,7 +431,7 @@ mod tests {
     #[test]
     fn lease_ids_round_trip_through_keys() {
         for id in [1, i64::MAX, -1, i64::MIN] {
-            assert_eq!(lease_id(&lease(id)), Some(id));
+            assert_eq!(lease_id(&lease_key(id)), Some(id));
         }
         assert_eq!(lease_id(b"etcd/leases/x"), None);
     }

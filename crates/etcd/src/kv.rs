@@ -20,10 +20,10 @@ impl Handler {
         request: Request<T>,
         operation: fn(T) -> Operation,
     ) -> Result<OperationResponse, Status> {
-        let user = self.0.user(&request)?;
+        let user = self.0.authenticate_request(&request)?;
         let operation = wire::RequestOp { request: Some(operation(request.into_inner())) };
         let txn = wire::TxnRequest { success: vec![operation], ..wire::TxnRequest::default() };
-        let wire::TxnResponse { header, responses, .. } = self.0.run(&user, txn).await?;
+        let wire::TxnResponse { header, responses, .. } = self.0.run_txn(&user, txn).await?;
         let first_response = responses.into_iter().next().and_then(|response| response.response);
         match first_response.ok_or_else(unexpected_response)? {
             OperationResponse::Put(put) => Ok(OperationResponse::Put(wire::PutResponse { header, ..put })),
@@ -42,7 +42,7 @@ fn unexpected_response() -> Status {
 #[tonic::async_trait]
 impl wire::kv_server::Kv for Handler {
     async fn range(&self, request: Request<wire::RangeRequest>) -> Reply<wire::RangeResponse> {
-        let user = self.0.user(&request)?;
+        let user = self.0.authenticate_request(&request)?;
         let request = request.into_inner();
         check_key(&request.key)?;
         let range = KeyRange::new(&request.key, &request.range_end);
@@ -54,7 +54,7 @@ impl wire::kv_server::Kv for Handler {
             return self.0.serve_range(&request).map(Response::new);
         }
         // Reading many keys or a past revision can be slow, and must not block other requests.
-        self.0.blocking(move |api| api.serve_range(&request)).await.map(Response::new)
+        self.0.run_blocking(move |api| api.serve_range(&request)).await.map(Response::new)
     }
 
     async fn put(&self, request: Request<wire::PutRequest>) -> Reply<wire::PutResponse> {
@@ -72,12 +72,12 @@ impl wire::kv_server::Kv for Handler {
     }
 
     async fn txn(&self, request: Request<wire::TxnRequest>) -> Reply<wire::TxnResponse> {
-        let user = self.0.user(&request)?;
-        self.0.run(&user, request.into_inner()).await.map(Response::new)
+        let user = self.0.authenticate_request(&request)?;
+        self.0.run_txn(&user, request.into_inner()).await.map(Response::new)
     }
 
     async fn compact(&self, request: Request<wire::CompactionRequest>) -> Reply<wire::CompactionResponse> {
-        self.0.check(&request, Permission::ManageCluster).await?;
+        self.0.authorize_request(&request, Permission::ManageCluster).await?;
         self.0.compact(request.into_inner().revision).await?;
         Ok(Response::new(wire::CompactionResponse { header: Some(self.0.current_header()) }))
     }
@@ -99,7 +99,7 @@ impl Api {
             if revision > view.revision().cast_signed() {
                 return Err(error::FUTURE_REVISION.into());
             }
-            let key = Bytes::from_static(keys::COMPACTED);
+            let key = Bytes::from_static(keys::COMPACTED_REVISION_KEY);
             let guard = match view.get(&key) {
                 Some(kv) => Guard::Revision(key.clone(), kv.mod_revision),
                 None => Guard::Absent(key.clone()),

@@ -4,7 +4,7 @@
 //! Clients can read and write all other keys. Responses, limits and error messages match etcd 3.5.
 //!
 //! Entry points: [`serve`] runs the API, and [`accept`] supplies it with TLS connections. The `kybern` binary
-//! implements [`Objects`], [`Cluster`] and [`Access`].
+//! implements [`ObjectEncoder`], [`Cluster`] and [`Access`].
 //!
 //! Invariants:
 //! - Every call checks the client's certificate and permissions.
@@ -29,7 +29,7 @@ mod txn;
 mod watch;
 
 pub use access::{Access, ClientCertificates, GROUP, Permission};
-pub use api::{Dependencies, Objects};
+pub use api::{Dependencies, ObjectEncoder};
 pub use cluster::{Cluster, Member, MemberStatus};
 pub use connection::accept;
 pub use keys::ResourceKeys;

@@ -51,7 +51,7 @@ impl CallLimits {
     }
 
     /// Applies the limits to the calls of a service.
-    pub(crate) fn apply<S>(&self, service: S) -> LimitedService<S> {
+    pub(crate) fn wrap<S>(&self, service: S) -> LimitedService<S> {
         LimitedService { service, limits: self.clone() }
     }
 

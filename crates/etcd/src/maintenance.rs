@@ -79,7 +79,7 @@ impl wire::maintenance_server::Maintenance for Handler {
             AlarmAction::Get => Permission::ReadCluster,
             AlarmAction::Activate | AlarmAction::Deactivate => Permission::ManageCluster,
         };
-        self.0.check(&request, permission).await?;
+        self.0.authorize_request(&request, permission).await?;
         let request = request.into_inner();
         let alarms = self.0.alarms(request.alarm());
         let is_active = alarms.iter().any(|alarm| alarm.member_id == request.member_id);
@@ -95,7 +95,7 @@ impl wire::maintenance_server::Maintenance for Handler {
     }
 
     async fn status(&self, request: Request<wire::StatusRequest>) -> Reply<wire::StatusResponse> {
-        self.0.check(&request, Permission::ReadCluster).await?;
+        self.0.authorize_request(&request, Permission::ReadCluster).await?;
         let (api, status) = (&self.0, self.0.cluster.status());
         let header = api.current_header();
         let leader = api.store.leadership().borrow().leader;
@@ -119,35 +119,36 @@ impl wire::maintenance_server::Maintenance for Handler {
     }
 
     async fn defragment(&self, request: Request<wire::DefragmentRequest>) -> Reply<wire::DefragmentResponse> {
-        self.0.check(&request, Permission::ManageCluster).await?;
+        self.0.authorize_request(&request, Permission::ManageCluster).await?;
         tracing::info!("ignored an etcd client's request to defragment: the store reclaims space automatically");
         Ok(Response::new(wire::DefragmentResponse { header: None }))
     }
 
     async fn hash(&self, request: Request<wire::HashRequest>) -> Reply<wire::HashResponse> {
-        self.0.check(&request, Permission::ReadCluster).await?;
-        let wire::HashKvResponse { header, hash, .. } = self.0.blocking(|api| api.hash_at(CURRENT_REVISION)).await?;
+        self.0.authorize_request(&request, Permission::ReadCluster).await?;
+        let wire::HashKvResponse { header, hash, .. } =
+            self.0.run_blocking(|api| api.hash_at(CURRENT_REVISION)).await?;
         Ok(Response::new(wire::HashResponse { header, hash }))
     }
 
     async fn hash_kv(&self, request: Request<wire::HashKvRequest>) -> Reply<wire::HashKvResponse> {
-        self.0.check(&request, Permission::ReadCluster).await?;
+        self.0.authorize_request(&request, Permission::ReadCluster).await?;
         let revision = request.into_inner().revision;
-        self.0.blocking(move |api| api.hash_at(revision)).await.map(Response::new)
+        self.0.run_blocking(move |api| api.hash_at(revision)).await.map(Response::new)
     }
 
     async fn snapshot(&self, request: Request<wire::SnapshotRequest>) -> Reply<Self::SnapshotStream> {
-        let user = self.0.user(&request)?;
+        let user = self.0.authenticate_request(&request)?;
         self.0.authorize(&user, self.0.keyspace.permissions_to_read(&KeyRange::all())).await?;
         let Ok(permit) = self.0.snapshot_permit.clone().try_acquire_owned() else {
-            return Err(error::TOO_MANY_REQUESTS.because("another snapshot is being sent"));
+            return Err(error::TOO_MANY_REQUESTS.with_reason("another snapshot is being sent"));
         };
         tracing::info!(user = %user.name, "sending a snapshot in etcd's format");
         Ok(Response::new(snapshot::stream(self.0.clone(), permit)))
     }
 
     async fn move_leader(&self, request: Request<wire::MoveLeaderRequest>) -> Reply<wire::MoveLeaderResponse> {
-        self.0.check(&request, Permission::ManageCluster).await?;
+        self.0.authorize_request(&request, Permission::ManageCluster).await?;
         let (cluster, target) = (&self.0.cluster, request.into_inner().target_id);
         if self.0.store.leadership().borrow().leader != Some(cluster.member_id()) {
             return Err(error::NOT_LEADER.into());
@@ -163,7 +164,7 @@ impl wire::maintenance_server::Maintenance for Handler {
     }
 
     async fn downgrade(&self, request: Request<wire::DowngradeRequest>) -> Reply<wire::DowngradeResponse> {
-        self.0.check(&request, Permission::ManageCluster).await?;
+        self.0.authorize_request(&request, Permission::ManageCluster).await?;
         Err(match request.get_ref().action() {
             DowngradeAction::Cancel => error::NO_DOWNGRADE.into(),
             DowngradeAction::Validate | DowngradeAction::Enable => error::INVALID_DOWNGRADE.into(),

@@ -23,7 +23,7 @@ impl Api {
             let current_revision = view.revision();
             (view, current_revision)
         };
-        let response = self.range(request, &*view, &Changes::new())?;
+        let response = self.evaluate_range(request, &*view, &Changes::new())?;
         Ok(wire::RangeResponse { header: Some(self.header(current_revision)), ..response })
     }
 
@@ -32,7 +32,7 @@ impl Api {
     ///
     /// # Errors
     /// `Internal` if an object cannot be decoded.
-    pub(crate) fn range(
+    pub(crate) fn evaluate_range(
         &self,
         request: &wire::RangeRequest,
         view: &dyn View,
@@ -56,7 +56,7 @@ impl Api {
             return Ok(wire::RangeResponse { count, ..wire::RangeResponse::default() });
         }
         entries.retain(|entry| matches_revision_filters(request, &entry.kv));
-        self.sort(request, &mut entries)?;
+        self.sort_entries(request, &mut entries)?;
         let more = limit > 0 && entries.len() > limit;
         if more {
             entries.truncate(limit);
@@ -67,7 +67,7 @@ impl Api {
     }
 
     /// Sorts entries as the request specifies. The input must be in key order.
-    fn sort(&self, request: &wire::RangeRequest, entries: &mut Vec<Entry>) -> Result<(), Status> {
+    fn sort_entries(&self, request: &wire::RangeRequest, entries: &mut Vec<Entry>) -> Result<(), Status> {
         let (order, target) = (request.sort_order(), request.sort_target());
         let apply_order = |ordering: Ordering| if order == SortOrder::Descend { ordering.reverse() } else { ordering };
         let sort_key: fn(&KeyValue) -> u64 = match target {
@@ -77,7 +77,8 @@ impl Api {
             }
             SortTarget::Key => return Ok(()),
             SortTarget::Value => {
-                let values = entries.iter().map(|entry| self.value(entry)).collect::<Result<Vec<Bytes>, Status>>()?;
+                let values =
+                    entries.iter().map(|entry| self.client_value(entry)).collect::<Result<Vec<Bytes>, Status>>()?;
                 let mut pairs: Vec<(Bytes, Entry)> = values.into_iter().zip(std::mem::take(entries)).collect();
                 pairs.sort_by(|(a, _), (b, _)| apply_order(a.cmp(b)));
                 entries.extend(pairs.into_iter().map(|(_, entry)| entry));

@@ -72,14 +72,14 @@ where
         .initial_connection_window_size(4 << 20)
         .http2_keepalive_interval(Some(KEEP_ALIVE_INTERVAL))
         .http2_keepalive_timeout(Some(KEEP_ALIVE_TIMEOUT))
-        .add_service(limits.apply(KvService::new(handler.clone())))
-        .add_service(limits.apply(WatchServer::new(handler.clone()).max_decoding_message_size(MAX_MESSAGE_SIZE)))
-        .add_service(limits.apply(LeaseServer::new(handler.clone())))
+        .add_service(limits.wrap(KvService::new(handler.clone())))
+        .add_service(limits.wrap(WatchServer::new(handler.clone()).max_decoding_message_size(MAX_MESSAGE_SIZE)))
+        .add_service(limits.wrap(LeaseServer::new(handler.clone())))
         .add_service(
-            limits.apply(ClusterServer::new(handler.clone()).max_decoding_message_size(MAX_CLUSTER_MESSAGE_SIZE)),
+            limits.wrap(ClusterServer::new(handler.clone()).max_decoding_message_size(MAX_CLUSTER_MESSAGE_SIZE)),
         )
-        .add_service(limits.apply(MaintenanceServer::new(handler.clone())))
-        .add_service(limits.apply(AuthServer::new(handler)))
+        .add_service(limits.wrap(MaintenanceServer::new(handler.clone())))
+        .add_service(limits.wrap(AuthServer::new(handler)))
         .serve_with_incoming_shutdown(connections, stop.cancelled());
     let drain_timeout = async {
         stop.cancelled().await;

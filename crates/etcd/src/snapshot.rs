@@ -29,7 +29,7 @@ pub(crate) fn stream(api: Arc<Api>, permit: OwnedSemaphorePermit) -> BoxStream<'
     let (sender, receiver) = mpsc::channel(QUEUE_LENGTH);
     tokio::task::spawn_blocking(move || {
         let _permit = permit;
-        let result = write(&api).and_then(|file| send(file, &sender));
+        let result = write_file(&api).and_then(|file| send_file(file, &sender));
         if let Err(status) = result {
             tracing::warn!(error = status.message(), "cannot create a snapshot in etcd's format");
             // This only fails if the client is gone.
@@ -44,7 +44,7 @@ fn snapshot_error(error: impl std::fmt::Display) -> Status {
 }
 
 /// Writes a temporary file with the latest versions of all keys.
-fn write(api: &Api) -> Result<File, Status> {
+fn write_file(api: &Api) -> Result<File, Status> {
     let view = api.store.view();
     let mut snapshot =
         SnapshotWriter::new(api.cluster.temporary_file().map_err(snapshot_error)?).map_err(snapshot_error)?;
@@ -65,7 +65,7 @@ fn write(api: &Api) -> Result<File, Status> {
 }
 
 /// Sends a file from its beginning. Stops if the client is gone.
-fn send(mut file: File, sender: &mpsc::Sender<ChunkResult>) -> Result<(), Status> {
+fn send_file(mut file: File, sender: &mpsc::Sender<ChunkResult>) -> Result<(), Status> {
     let mut remaining_bytes = file.seek(SeekFrom::End(0)).map_err(snapshot_error)?;
     file.seek(SeekFrom::Start(0)).map_err(snapshot_error)?;
     while remaining_bytes > 0 {

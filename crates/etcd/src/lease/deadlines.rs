@@ -70,7 +70,7 @@ impl Deadlines {
     }
 
     /// Returns the earliest deadline.
-    pub(super) fn next(&self) -> Option<Instant> {
+    pub(super) fn earliest(&self) -> Option<Instant> {
         self.0.lock().by_time.first().map(|(at, _)| *at)
     }
 
@@ -114,7 +114,7 @@ mod tests {
 
     fn lease(id: i64, ttl: i64, revision: Revision) -> KeyValue {
         KeyValue {
-            key: keys::lease(id),
+            key: keys::lease_key(id),
             value: ttl.to_string().into(),
             create_revision: 1,
             mod_revision: revision,
@@ -132,7 +132,7 @@ mod tests {
         deadlines.renew(&lease(1, 10, 5));
         deadlines.renew(&lease(2, 20, 6));
         deadlines.renew(&lease(3, i64::MAX, 6));
-        assert_eq!(deadlines.next(), Some(start + seconds(10)));
+        assert_eq!(deadlines.earliest(), Some(start + seconds(10)));
         tokio::time::advance(seconds(4)).await;
         deadlines.renew(&lease(1, 10, 5));
         assert_eq!(deadlines.remaining(&lease(1, 10, 5)), seconds(6), "the same write does not count twice");
@@ -146,7 +146,7 @@ mod tests {
         assert_eq!(deadlines.expired(seconds(3), 9), [(1, 7)]);
         deadlines.reset(&[lease(2, 20, 6), lease(4, 30, 8)]);
         assert_eq!(deadlines.expired(seconds(0), 9), [(2, 6)], "the reset keeps the deadline");
-        deadlines.remove(&keys::lease(2));
-        assert_eq!(deadlines.next(), Some(start + seconds(50)));
+        deadlines.remove(&keys::lease_key(2));
+        assert_eq!(deadlines.earliest(), Some(start + seconds(50)));
     }
 }

@@ -44,7 +44,8 @@ async fn watch_leases(api: &Api, mut changes: Box<dyn Watch>) -> ControlFlow<()>
     let mut earliest_attempt_at = Instant::now();
     loop {
         let delay = if leadership.borrow_and_update().leading { Duration::ZERO } else { FOLLOWER_DELAY };
-        let delete_at = api.deadlines.next().and_then(|at| at.checked_add(delay)).map(|at| at.max(earliest_attempt_at));
+        let delete_at =
+            api.deadlines.earliest().and_then(|at| at.checked_add(delay)).map(|at| at.max(earliest_attempt_at));
         let wake_at = delete_at.unwrap_or_else(|| Instant::now() + MAX_SLEEP);
         tokio::select! {
             item = changes.next() => match item {

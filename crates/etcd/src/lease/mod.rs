@@ -25,9 +25,9 @@ const MIN_TTL: i64 = 2;
 const MAX_TTL: i64 = 9_000_000_000;
 
 /// Returns the operation that grants or renews a lease.
-fn put_lease(id: i64, ttl: i64) -> Op {
+fn put_lease_op(id: i64, ttl: i64) -> Op {
     let value = Bytes::from(ttl.to_string());
-    Op::Put { key: keys::lease(id), value, revision_offset: None, lease: 0, ttl: None }
+    Op::Put { key: keys::lease_key(id), value, revision_offset: None, lease: 0, ttl: None }
 }
 
 impl Api {
@@ -41,18 +41,18 @@ impl Api {
     /// Reads a lease linearizably.
     async fn find_lease(&self, id: i64) -> Result<Option<KeyValue>, Status> {
         self.read_barrier().await?;
-        Ok(self.store.get(&keys::lease(id)))
+        Ok(self.store.get(&keys::lease_key(id)))
     }
 
     /// Renews a lease and returns its time to live, which is 0 if there is no such lease.
-    async fn renew(&self, id: i64) -> Result<i64, Status> {
-        let key = keys::lease(id);
+    async fn renew_lease(&self, id: i64) -> Result<i64, Status> {
+        let key = keys::lease_key(id);
         let lease = match self.store.get(&key) {
             Some(lease) => Some(lease),
             None => self.find_lease(id).await?,
         };
         let Some(ttl) = lease.as_ref().and_then(granted_ttl) else { return Ok(0) };
-        let txn = Txn { guards: vec![Guard::Present(key)], ops: vec![put_lease(id, ttl)], term: 0 };
+        let txn = Txn { guards: vec![Guard::Present(key)], ops: vec![put_lease_op(id, ttl)], term: 0 };
         match self.store.txn(txn).await.map_err(from_store)? {
             TxnOutcome::Applied { .. } => Ok(ttl),
             TxnOutcome::GuardFailed { .. } => Ok(0),
@@ -63,7 +63,7 @@ impl Api {
         // Create the header first: its revision must not be newer than the renewal, because the lease may be revoked
         // immediately afterwards.
         let header = Some(self.current_header());
-        Ok(wire::LeaseKeepAliveResponse { header, id, ttl: self.renew(id).await? })
+        Ok(wire::LeaseKeepAliveResponse { header, id, ttl: self.renew_lease(id).await? })
     }
 }
 
@@ -73,7 +73,7 @@ impl wire::lease_server::Lease for Handler {
 
     async fn lease_grant(&self, request: Request<wire::LeaseGrantRequest>) -> Reply<wire::LeaseGrantResponse> {
         let api = &self.0;
-        api.check(&request, Permission::WriteKeys).await?;
+        api.authorize_request(&request, Permission::WriteKeys).await?;
         let wire::LeaseGrantRequest { ttl, id: requested_id } = request.into_inner();
         if ttl > MAX_TTL {
             return Err(error::LEASE_TTL_TOO_LARGE.into());
@@ -81,7 +81,8 @@ impl wire::lease_server::Lease for Handler {
         let ttl = ttl.max(MIN_TTL);
         loop {
             let id = if requested_id == 0 { api.new_lease_id() } else { requested_id };
-            let txn = Txn { guards: vec![Guard::Absent(keys::lease(id))], ops: vec![put_lease(id, ttl)], term: 0 };
+            let txn =
+                Txn { guards: vec![Guard::Absent(keys::lease_key(id))], ops: vec![put_lease_op(id, ttl)], term: 0 };
             match api.store.txn(txn).await.map_err(from_store)? {
                 TxnOutcome::Applied { revision, .. } => {
                     let header = Some(api.header(revision));
@@ -94,7 +95,7 @@ impl wire::lease_server::Lease for Handler {
     }
 
     async fn lease_revoke(&self, request: Request<wire::LeaseRevokeRequest>) -> Reply<wire::LeaseRevokeResponse> {
-        self.0.check(&request, Permission::WriteKeys).await?;
+        self.0.authorize_request(&request, Permission::WriteKeys).await?;
         let id = request.into_inner().id;
         self.0.find_lease(id).await?.ok_or(error::LEASE_NOT_FOUND)?;
         let api = self.0.clone();
@@ -111,7 +112,7 @@ impl wire::lease_server::Lease for Handler {
         request: Request<Streaming<wire::LeaseKeepAliveRequest>>,
     ) -> Reply<Self::LeaseKeepAliveStream> {
         let (api, certificates) = (self.0.clone(), client_certificates(&request));
-        api.check_client(&certificates, Permissions::from([Permission::WriteKeys])).await?;
+        api.authorize_client(&certificates, Permissions::from([Permission::WriteKeys])).await?;
         let responses = request.into_inner().then(move |request| {
             let (api, certificates) = (api.clone(), certificates.clone());
             async move {
@@ -127,7 +128,7 @@ impl wire::lease_server::Lease for Handler {
         &self,
         request: Request<wire::LeaseTimeToLiveRequest>,
     ) -> Reply<wire::LeaseTimeToLiveResponse> {
-        self.0.check(&request, Permission::ReadKeys).await?;
+        self.0.authorize_request(&request, Permission::ReadKeys).await?;
         let wire::LeaseTimeToLiveRequest { id, keys: wants_keys } = request.into_inner();
         let lease = self.0.find_lease(id).await?;
         let header = Some(self.0.current_header());
@@ -142,7 +143,7 @@ impl wire::lease_server::Lease for Handler {
     }
 
     async fn lease_leases(&self, request: Request<wire::LeaseLeasesRequest>) -> Reply<wire::LeaseLeasesResponse> {
-        self.0.check(&request, Permission::ReadKeys).await?;
+        self.0.authorize_request(&request, Permission::ReadKeys).await?;
         self.0.read_barrier().await?;
         let (mut entries, _) = self.0.store.view().range(LEASE_PREFIX, &prefix_end(LEASE_PREFIX), NO_LIMIT);
         entries.sort_by_cached_key(|lease| self.0.deadlines.remaining(lease));

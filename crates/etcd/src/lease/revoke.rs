@@ -44,8 +44,8 @@ pub(super) async fn revoke(store: &dyn Store, leases: &[Revocation]) -> Result<R
 async fn revoke_once(store: &dyn Store, leases: &mut [Revocation]) -> Result<Option<Revision>, Error> {
     let lock_revision = lock::acquire(store).await?;
     let Deletion { mut guards, mut ops, is_partial, partial_lease, .. } = Deletion::plan(&*store.view(), leases);
-    guards.push(lock::is_held_since(lock_revision));
-    ops.push(lock::release());
+    guards.push(lock::holder_guard(lock_revision));
+    ops.push(lock::release_op());
     match store.txn(Txn { guards, ops, term: 0 }).await? {
         TxnOutcome::Applied { revision, .. } if !is_partial => return Ok(Some(revision)),
         TxnOutcome::Applied { .. } => {
@@ -66,7 +66,7 @@ impl Deletion {
     fn plan(view: &dyn View, leases: &[Revocation]) -> Self {
         let mut deletion = Self::default();
         for lease in leases {
-            let key = keys::lease(lease.id);
+            let key = keys::lease_key(lease.id);
             let Some(entry) = view.get(&key) else { continue };
             if lease.renewal_revision.is_some_and(|revision| revision != entry.mod_revision) {
                 continue;
@@ -134,19 +134,19 @@ mod tests {
             let op = Op::Put { key, value: "60".into(), revision_offset: None, lease, ttl: None };
             store.txn(Txn { ops: vec![op], ..Txn::default() })
         };
-        write(keys::lease(1), 0).await.unwrap();
+        write(keys::lease_key(1), 0).await.unwrap();
         for first_letter in ["a", "b"] {
             let key = format!("{first_letter}{}", "x".repeat(600_000));
             write(keys::lease_index_key(1, key.as_bytes()), 0).await.unwrap();
             write(Keyspace::non_object_key(key.as_bytes()), 1).await.unwrap();
         }
-        let renewal_revision = store.get(&keys::lease(1)).map(|lease| lease.mod_revision);
+        let renewal_revision = store.get(&keys::lease_key(1)).map(|lease| lease.mod_revision);
         let mut leases = [Revocation { id: 1, renewal_revision }];
         assert_eq!(revoke_once(&*store, &mut leases).await.unwrap(), None);
         assert_eq!(attached_keys(&*store.view(), 1).len(), 1);
-        write(keys::lease(1), 0).await.unwrap();
+        write(keys::lease_key(1), 0).await.unwrap();
         revoke(&*store, &leases).await.unwrap();
         assert!(attached_keys(&*store.view(), 1).is_empty());
-        assert_eq!(store.get(&keys::lease(1)), None);
+        assert_eq!(store.get(&keys::lease_key(1)), None);
     }
 }

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 const MAX_OPS: usize = 128;
 
 /// Checks that a transaction is well-formed, stays within the limits and writes no key twice.
-pub(super) fn check(txn: &TxnRequest) -> Result<(), EtcdError> {
+pub(super) fn check_txn(txn: &TxnRequest) -> Result<(), EtcdError> {
     check_operations(txn, MAX_OPS)?;
     written_keys(&txn.success)?;
     written_keys(&txn.failure).map(drop)
@@ -60,7 +60,7 @@ struct WrittenKeys {
 }
 
 impl WrittenKeys {
-    fn delete(&mut self, mut start: Bytes, mut end: Bytes) {
+    fn add_deleted_range(&mut self, mut start: Bytes, mut end: Bytes) {
         if end <= start {
             return;
         }
@@ -92,9 +92,9 @@ fn written_keys(operations: &[RequestOp]) -> Result<WrittenKeys, EtcdError> {
             // As in etcd, deletions without an upper bound are not checked.
             Operation::DeleteRange(delete) if delete.range_end == b"\0"[..] => {}
             Operation::DeleteRange(delete) if delete.range_end.is_empty() => {
-                written.delete(delete.key.clone(), Bytes::from([&delete.key[..], b"\0"].concat()));
+                written.add_deleted_range(delete.key.clone(), Bytes::from([&delete.key[..], b"\0"].concat()));
             }
-            Operation::DeleteRange(delete) => written.delete(delete.key.clone(), delete.range_end.clone()),
+            Operation::DeleteRange(delete) => written.add_deleted_range(delete.key.clone(), delete.range_end.clone()),
             _ => {}
         }
     }
@@ -106,7 +106,7 @@ fn written_keys(operations: &[RequestOp]) -> Result<WrittenKeys, EtcdError> {
         }
         for branch in branches {
             written.puts.extend(branch.puts);
-            branch.deletes.into_iter().for_each(|(start, end)| written.delete(start, end));
+            branch.deletes.into_iter().for_each(|(start, end)| written.add_deleted_range(start, end));
         }
     }
     for request in requests() {
@@ -142,7 +142,7 @@ mod tests {
     }
 
     fn check_success_branch(success: Vec<RequestOp>) -> Result<(), EtcdError> {
-        check(&TxnRequest { compare: Vec::new(), success, failure: Vec::new() })
+        check_txn(&TxnRequest { compare: Vec::new(), success, failure: Vec::new() })
     }
 
     #[test]
@@ -182,7 +182,7 @@ mod tests {
         assert_eq!(check_success_branch(vec![nested(ranges(MAX_OPS), vec![])]), Err(error::TOO_MANY_OPS));
         let compare = vec![Compare { key: "a".into(), ..Compare::default() }; MAX_OPS + 1];
         let txn = TxnRequest { compare, ..TxnRequest::default() };
-        assert_eq!(check(&txn), Err(error::TOO_MANY_OPS));
+        assert_eq!(check_txn(&txn), Err(error::TOO_MANY_OPS));
     }
 
     #[test]
@@ -197,6 +197,6 @@ mod tests {
         let with_lease = PutRequest { key: key(), lease: 1, ignore_lease: true, ..PutRequest::default() };
         assert_eq!(check_single_put(with_lease), Err(error::LEASE_PROVIDED));
         let compare = TxnRequest { compare: vec![Compare::default()], ..TxnRequest::default() };
-        assert_eq!(check(&compare), Err(error::EMPTY_KEY));
+        assert_eq!(check_txn(&compare), Err(error::EMPTY_KEY));
     }
 }

@@ -119,12 +119,12 @@ impl Decoder for TxnCodec {
         let message = buffer.copy_to_bytes(length);
         let (depth, mut count) = (0, 0);
         count_operations(&message, depth, &mut count)?;
-        <TxnRequest as Message>::decode(message).map(Some).map_err(malformed)
+        <TxnRequest as Message>::decode(message).map(Some).map_err(malformed_error)
     }
 }
 
 /// Returns the same error as tonic's default codec.
-fn malformed(error: DecodeError) -> Status {
+fn malformed_error(error: DecodeError) -> Status {
     Status::internal(error.to_string())
 }
 
@@ -151,11 +151,11 @@ fn count_operations(txn: &[u8], depth: usize, count: &mut usize) -> Result<(), S
 /// Calls `visit` with the number and the content of each length-delimited field of a message.
 fn visit_fields(mut message: &[u8], mut visit: impl FnMut(u32, &[u8]) -> Result<(), Status>) -> Result<(), Status> {
     while !message.is_empty() {
-        let (number, wire_type) = decode_key(&mut message).map_err(malformed)?;
+        let (number, wire_type) = decode_key(&mut message).map_err(malformed_error)?;
         let mut field = message;
-        skip_field(wire_type, number, &mut message, DecodeContext::default()).map_err(malformed)?;
+        skip_field(wire_type, number, &mut message, DecodeContext::default()).map_err(malformed_error)?;
         if wire_type == WireType::LengthDelimited {
-            decode_varint(&mut field).map_err(malformed)?;
+            decode_varint(&mut field).map_err(malformed_error)?;
             visit(number, &field[..field.len() - message.len()])?;
         }
     }

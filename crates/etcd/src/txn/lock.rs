@@ -23,18 +23,18 @@ fn key() -> Bytes {
 }
 
 /// Returns a guard that passes while the lock is free, for writers that do not hold the lock.
-pub(crate) fn is_free() -> Guard {
+pub(crate) fn free_guard() -> Guard {
     let (delta, max) = (0, 0);
     Guard::CounterAtMost(key(), delta, max)
 }
 
 /// Returns a guard that passes while the lock is still held by the writer that took it at `revision`.
-pub(crate) fn is_held_since(revision: Revision) -> Guard {
+pub(crate) fn holder_guard(revision: Revision) -> Guard {
     Guard::Revision(key(), revision)
 }
 
 /// Returns the operation that releases the lock. It must be part of the holder's transaction.
-pub(crate) fn release() -> Op {
+pub(crate) fn release_op() -> Op {
     Op::Delete(key())
 }
 
@@ -69,7 +69,7 @@ pub(crate) async fn wait_for_release(store: &dyn Store, lock_revision: Revision)
 
 /// Releases the lock without applying the holder's transaction. Has no effect if the holder has lost the lock.
 pub(crate) async fn abandon(store: &dyn Store, lock_revision: Revision) -> Result<(), Error> {
-    let txn = Txn { guards: vec![is_held_since(lock_revision)], ops: vec![release()], term: 0 };
+    let txn = Txn { guards: vec![holder_guard(lock_revision)], ops: vec![release_op()], term: 0 };
     store.txn(txn).await.map(drop)
 }
 
@@ -86,10 +86,10 @@ mod tests {
             store.txn(Txn { guards: vec![guard], ops: vec![op], term: 0 })
         };
         let is_applied = |outcome| matches!(outcome, Ok(TxnOutcome::Applied { .. }));
-        assert!(is_applied(put_with_guard(is_free()).await));
+        assert!(is_applied(put_with_guard(free_guard()).await));
         let first = acquire(&*store).await.unwrap();
-        assert!(!is_applied(put_with_guard(is_free()).await));
-        assert!(is_applied(put_with_guard(is_held_since(first)).await));
+        assert!(!is_applied(put_with_guard(free_guard()).await));
+        assert!(is_applied(put_with_guard(holder_guard(first)).await));
         let mut second = std::pin::pin!(acquire(&*store));
         assert!(futures::poll!(second.as_mut()).is_pending());
         abandon(&*store, first).await.unwrap();
@@ -97,7 +97,7 @@ mod tests {
         assert!(second > first);
         // The second holder fails. Tokio's paused clock advances automatically when all tasks are idle.
         let third = acquire(&*store).await.unwrap();
-        assert!(!is_applied(put_with_guard(is_held_since(second)).await));
-        assert!(is_applied(put_with_guard(is_held_since(third)).await));
+        assert!(!is_applied(put_with_guard(holder_guard(second)).await));
+        assert!(is_applied(put_with_guard(holder_guard(third)).await));
     }
 }

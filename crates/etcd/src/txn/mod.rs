@@ -22,7 +22,7 @@ use kybern_wire::etcd::request_op::Request as Operation;
 use kybern_wire::etcd::{RequestOp, TxnRequest, TxnResponse};
 use plan::{Plan, PlanError, plan};
 use prost::Message;
-use response::Results;
+use response::ResponseBuilder;
 use std::sync::Arc;
 use tokio::time::Instant;
 use tonic::Status;
@@ -41,9 +41,9 @@ impl Api {
     ///
     /// # Errors
     /// The errors that etcd returns for the same request.
-    pub(crate) async fn run(self: &Arc<Self>, user: &UserInfo, txn: TxnRequest) -> Result<TxnResponse, Status> {
+    pub(crate) async fn run_txn(self: &Arc<Self>, user: &UserInfo, txn: TxnRequest) -> Result<TxnResponse, Status> {
         // As in etcd, the limits are checked before the permissions.
-        check::check(&txn)?;
+        check::check_txn(&txn)?;
         self.authorize(user, self.keyspace.permissions_to_run(&txn)?).await?;
         if txn.encoded_len() > MAX_REQUEST_SIZE {
             return Err(error::REQUEST_TOO_LARGE.into());
@@ -65,9 +65,9 @@ impl Api {
                 let result = plan(api, &*view, &request, has_lock);
                 Ok((view, result))
             };
-            let (view, result) = self.blocking_if(is_long, make_plan).await?;
+            let (view, result) = self.run_blocking_if(is_long, make_plan).await?;
             match result {
-                Ok(plan) if !plan.ops.is_empty() => match self.propose(plan, None, is_long).await? {
+                Ok(plan) if !plan.ops.is_empty() => match self.propose_plan(plan, None, is_long).await? {
                     ProposalOutcome::Applied(response) => return Ok(response),
                     ProposalOutcome::Outdated => is_fresh_enough = true,
                     ProposalOutcome::Locked(held_since) => {
@@ -75,8 +75,8 @@ impl Api {
                     }
                 },
                 Ok(plan) if is_fresh_enough => {
-                    let respond = move |api: &Self| Results::unchanged(api, view).respond(&plan.branch);
-                    return self.blocking_if(is_long, respond).await;
+                    let respond = move |api: &Self| ResponseBuilder::unchanged(api, view).build(&plan.branch);
+                    return self.run_blocking_if(is_long, respond).await;
                 }
                 Err(PlanError::Rejected(status)) if is_fresh_enough => return Err(status),
                 Err(PlanError::NeedsLock) => return self.clone().run_exclusively(txn).await,
@@ -91,12 +91,12 @@ impl Api {
 
     /// Runs `work` on a blocking thread if `is_long` is true, where it counts towards the limit on long requests.
     /// Otherwise runs it inline.
-    async fn blocking_if<T: Send + 'static>(
+    async fn run_blocking_if<T: Send + 'static>(
         self: &Arc<Self>,
         is_long: bool,
         work: impl FnOnce(&Self) -> Result<T, Status> + Send + 'static,
     ) -> Result<T, Status> {
-        if is_long { self.blocking(work).await } else { work(self) }
+        if is_long { self.run_blocking(work).await } else { work(self) }
     }
 
     /// Runs a transaction while no other transaction can write client keys.
@@ -110,7 +110,7 @@ impl Api {
         let deadline = Instant::now() + REQUEST_TIMEOUT;
         while Instant::now() < deadline {
             let held_since = lock::acquire(&*self.store).await.map_err(from_store)?;
-            let result = self.run_once(txn.clone(), held_since).await;
+            let result = self.attempt_with_lock(txn.clone(), held_since).await;
             if let Ok(Some(response)) = result {
                 return Ok(response);
             }
@@ -122,7 +122,7 @@ impl Api {
 
     /// Makes one attempt to run a transaction while holding the lock, which was taken at revision `held_since`. Returns
     /// `None` if an object or lease that the transaction depends on has changed.
-    async fn run_once(
+    async fn attempt_with_lock(
         self: &Arc<Self>,
         txn: Arc<TxnRequest>,
         held_since: Revision,
@@ -130,12 +130,12 @@ impl Api {
         let (has_lock, is_long) = (true, true);
         // All writers wait for the lock holder, so the holder must not queue behind long reads.
         let make_plan = move |api: &Self| Ok(plan(api, &*api.store.view(), &txn, has_lock));
-        let plan = match self.blocking_unthrottled(make_plan).await? {
+        let plan = match self.run_blocking_unthrottled(make_plan).await? {
             Ok(plan) => plan,
             Err(PlanError::Rejected(status)) => return Err(status),
             Err(PlanError::NeedsLock) => return Ok(None),
         };
-        match self.propose(plan, Some(held_since), is_long).await? {
+        match self.propose_plan(plan, Some(held_since), is_long).await? {
             ProposalOutcome::Applied(response) => Ok(Some(response)),
             ProposalOutcome::Outdated | ProposalOutcome::Locked(_) => Ok(None),
         }
@@ -143,20 +143,21 @@ impl Api {
 
     /// Proposes a plan to the store, without retrying. If the caller holds the lock, `held_since` is the revision at
     /// which it took the lock.
-    async fn propose(
+    async fn propose_plan(
         self: &Arc<Self>,
         plan: Plan,
         held_since: Option<Revision>,
         is_long: bool,
     ) -> Result<ProposalOutcome, Status> {
         let Plan { guards, mut ops, branch } = plan;
-        let lock_precondition = held_since.map_or_else(lock::is_free, lock::is_held_since);
+        let lock_precondition = held_since.map_or_else(lock::free_guard, lock::holder_guard);
         let guards = std::iter::once(lock_precondition).chain(guards).collect();
-        ops.extend(held_since.map(|_| lock::release()));
+        ops.extend(held_since.map(|_| lock::release_op()));
         match self.store.txn(Txn { guards, ops, term: 0 }).await.map_err(from_store)? {
             TxnOutcome::Applied { revision, changed, previous } => {
-                let respond = move |api: &Self| Results::applied(api, revision, changed, previous).respond(&branch);
-                self.blocking_if(is_long, respond).await.map(ProposalOutcome::Applied)
+                let respond =
+                    move |api: &Self| ResponseBuilder::applied(api, revision, changed, previous).build(&branch);
+                self.run_blocking_if(is_long, respond).await.map(ProposalOutcome::Applied)
             }
             // The guard at index 0 is `lock_precondition`.
             TxnOutcome::GuardFailed { index: 0, current: Some(lock), .. } if held_since.is_none() => {

@@ -112,7 +112,7 @@ impl Planner<'_> {
     fn plan_branch(&mut self, txn: &TxnRequest) -> Result<Branch, PlanError> {
         let mut succeeded = true;
         for compare in &txn.compare {
-            if !self.evaluate(compare)? {
+            if !self.evaluate_comparison(compare)? {
                 succeeded = false;
                 break;
             }
@@ -129,14 +129,14 @@ impl Planner<'_> {
                 let past_view = (request.revision > 0).then(|| self.api.view_at(request.revision)).transpose()?;
                 Step::Range { request: request.clone(), past_view }
             }
-            Operation::Put(put) => Step::Put { op: self.put(put)?, prev_kv: put.prev_kv },
-            Operation::DeleteRange(delete) => Step::Delete { ops: self.delete(delete), prev_kv: delete.prev_kv },
+            Operation::Put(put) => Step::Put { op: self.plan_put(put)?, prev_kv: put.prev_kv },
+            Operation::DeleteRange(delete) => Step::Delete { ops: self.plan_delete(delete), prev_kv: delete.prev_kv },
             Operation::Txn(nested) => Step::Txn(self.plan_branch(nested)?),
         })
     }
 
     /// Plans a put and returns the index of its operation.
-    fn put(&mut self, request: &PutRequest) -> Result<usize, EtcdError> {
+    fn plan_put(&mut self, request: &PutRequest) -> Result<usize, EtcdError> {
         let key = Keyspace::non_object_key(&request.key);
         let old = self.view.get(&key);
         let (mut value, mut lease) = (request.value.clone(), request.lease);
@@ -155,23 +155,23 @@ impl Planner<'_> {
             if 2 * request.key.len() + LEASED_KEY_OVERHEAD > MAX_TXN_BYTES {
                 return Err(error::REQUEST_TOO_LARGE);
             }
-            let lease_key = keys::lease(lease);
+            let lease_key = keys::lease_key(lease);
             if self.view.get(&lease_key).is_none() {
                 return Err(error::LEASE_NOT_FOUND);
             }
             self.guards.push(Guard::Present(lease_key));
-            self.ops.push(put(keys::lease_index_key(lease, &request.key), Bytes::new(), 0));
+            self.ops.push(put_op(keys::lease_index_key(lease, &request.key), Bytes::new(), 0));
         }
         if let Some(old) = old.filter(|old| old.lease != 0 && old.lease != lease) {
             self.ops.push(Op::Delete(keys::lease_index_key(old.lease, &request.key)));
         }
         self.written_keys.insert(request.key.clone(), true);
-        self.ops.push(put(key, value, lease));
+        self.ops.push(put_op(key, value, lease));
         Ok(self.ops.len() - 1)
     }
 
     /// Plans a deletion and returns the indexes of its operations.
-    fn delete(&mut self, request: &DeleteRangeRequest) -> Vec<usize> {
+    fn plan_delete(&mut self, request: &DeleteRangeRequest) -> Vec<usize> {
         if request.range_end.is_empty() {
             return vec![self.delete_key(&request.key)];
         }
@@ -200,7 +200,7 @@ impl Planner<'_> {
     }
 
     /// Returns the result of a comparison, and adds guards for the keys on which it depends.
-    fn evaluate(&mut self, compare: &Compare) -> Result<bool, Status> {
+    fn evaluate_comparison(&mut self, compare: &Compare) -> Result<bool, Status> {
         let range = KeyRange::new(&compare.key, &compare.range_end);
         let entries = self.api.keyspace.select(self.view, &range, NO_LIMIT).entries;
         if !compare.range_end.is_empty() {
@@ -217,7 +217,7 @@ impl Planner<'_> {
             return Ok(has_property && satisfies(compare, 0_i64.cmp(&expected_number(compare))));
         }
         for entry in &entries {
-            if !satisfies(compare, self.compare(compare, entry)?) {
+            if !satisfies(compare, self.compare_entry(compare, entry)?) {
                 return Ok(false);
             }
         }
@@ -225,14 +225,14 @@ impl Planner<'_> {
     }
 
     /// Compares the entry's version, revision, lease or value, whichever `compare` targets, with the expected one.
-    fn compare(&self, compare: &Compare, entry: &Entry) -> Result<std::cmp::Ordering, Status> {
+    fn compare_entry(&self, compare: &Compare, entry: &Entry) -> Result<std::cmp::Ordering, Status> {
         let number = match compare.target() {
             CompareTarget::Version => entry.kv.version.cast_signed(),
             CompareTarget::Create => entry.kv.create_revision.cast_signed(),
             CompareTarget::Mod => entry.kv.mod_revision.cast_signed(),
             CompareTarget::Lease => entry.kv.lease,
             CompareTarget::Value => {
-                let value = self.api.value(entry)?;
+                let value = self.api.client_value(entry)?;
                 return Ok(match &compare.target_union {
                     Some(TargetUnion::Value(expected)) => value.cmp(expected),
                     _ => value.cmp(&Bytes::new()),
@@ -263,6 +263,6 @@ fn satisfies(compare: &Compare, ordering: std::cmp::Ordering) -> bool {
     }
 }
 
-fn put(key: Bytes, value: Bytes, lease: i64) -> Op {
+fn put_op(key: Bytes, value: Bytes, lease: i64) -> Op {
     Op::Put { key, value, revision_offset: None, lease, ttl: None }
 }

@@ -18,7 +18,7 @@ use tonic::Status;
 const MAX_READ_BYTES: usize = 256 << 20;
 
 /// The results of a transaction's operations.
-pub(super) struct Results<'a> {
+pub(super) struct ResponseBuilder<'a> {
     api: &'a Api,
     /// Revision of the transaction.
     revision: Revision,
@@ -35,12 +35,12 @@ pub(super) struct Results<'a> {
     read_bytes: usize,
 }
 
-impl<'a> Results<'a> {
+impl<'a> ResponseBuilder<'a> {
     /// Returns the results of a transaction that wrote nothing and reads from `view`.
     pub(super) fn unchanged(api: &'a Api, view: Arc<dyn View>) -> Self {
         let revision = view.revision();
-        let results = Self::applied(api, revision, Vec::new(), Vec::new());
-        Self { view: Some(view), ..results }
+        let builder = Self::applied(api, revision, Vec::new(), Vec::new());
+        Self { view: Some(view), ..builder }
     }
 
     /// Returns the results of operations that the store has applied.
@@ -60,7 +60,7 @@ impl<'a> Results<'a> {
     /// # Errors
     /// If a key that the transaction reads is no longer available or cannot be decoded, or if the range results are too
     /// large. The transaction remains applied.
-    pub(super) fn respond(mut self, branch: &Branch) -> Result<wire::TxnResponse, Status> {
+    pub(super) fn build(mut self, branch: &Branch) -> Result<wire::TxnResponse, Status> {
         let responses = self.responses(branch)?;
         let header = Some(self.api.header(self.revision));
         Ok(wire::TxnResponse { header, succeeded: branch.succeeded, responses })
@@ -74,8 +74,8 @@ impl<'a> Results<'a> {
         Ok(match step {
             Step::Range { request, past_view } => {
                 let response = match past_view {
-                    Some(past_view) => self.api.range(request, &**past_view, &Changes::new())?,
-                    None => self.api.range(request, &*self.view()?, &self.changes)?,
+                    Some(past_view) => self.api.evaluate_range(request, &**past_view, &Changes::new())?,
+                    None => self.api.evaluate_range(request, &*self.view()?, &self.changes)?,
                 };
                 self.read_bytes += response.encoded_len();
                 if self.read_bytes > MAX_READ_BYTES {
@@ -88,12 +88,12 @@ impl<'a> Results<'a> {
                 OperationResponse::Range(wire::RangeResponse { header: self.header(), ..response })
             }
             Step::Put { op, prev_kv } => {
-                let previous = self.record(*op).filter(|_| *prev_kv);
+                let previous = self.record_change(*op).filter(|_| *prev_kv);
                 let prev_kv = previous.map(|entry| self.api.to_wire(&entry)).transpose()?;
                 OperationResponse::Put(wire::PutResponse { header: self.header(), prev_kv })
             }
             Step::Delete { ops, prev_kv } => {
-                let deleted: Vec<Entry> = ops.iter().filter_map(|op| self.record(*op)).collect();
+                let deleted: Vec<Entry> = ops.iter().filter_map(|op| self.record_change(*op)).collect();
                 let returned_entries: &[Entry] = if *prev_kv { &deleted } else { &[] };
                 let prev_kvs =
                     returned_entries.iter().map(|entry| self.api.to_wire(entry)).collect::<Result<_, _>>()?;
@@ -111,7 +111,7 @@ impl<'a> Results<'a> {
 
     /// Records the change that an operation made, so that later requests in the transaction see it. Returns the
     /// previous entry.
-    fn record(&mut self, op: usize) -> Option<Entry> {
+    fn record_change(&mut self, op: usize) -> Option<Entry> {
         let take_entry = |results: &mut [Option<KeyValue>]| {
             let kv = results.get_mut(op)?.take()?;
             Some(Entry { key: self.api.keyspace.client_key(&kv.key)?, kv })

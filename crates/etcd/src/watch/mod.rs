@@ -33,7 +33,7 @@ impl wire::watch_server::Watch for Handler {
 
     async fn watch(&self, request: Request<Streaming<wire::WatchRequest>>) -> Reply<Self::WatchStream> {
         // This only authenticates the client. Permissions are checked for each watch.
-        self.0.user(&request)?;
+        self.0.authenticate_request(&request)?;
         let requires_leader = requires_leader(request.metadata());
         let leadership = self.0.store.leadership();
         if requires_leader && leadership.borrow().leader.is_none() {

@@ -66,7 +66,7 @@ impl Session {
         loop {
             let result = tokio::select! {
                 request = requests.next(), if is_client_sending => match request {
-                    Some(Ok(request)) => self.handle(request).await,
+                    Some(Ok(request)) => self.handle_request(request).await,
                     Some(Err(_)) => return,
                     None => {
                         // A client may stop sending and still read.
@@ -74,7 +74,7 @@ impl Session {
                         Ok(())
                     }
                 },
-                Some(read) = self.pending_reads.next() => self.deliver(read).await,
+                Some(read) = self.pending_reads.next() => self.deliver_events(read).await,
                 _ = progress_timer.tick() => self.notify_idle_watches().await,
                 () = self.responses.closed() => return,
                 () = stop.cancelled() => return,
@@ -85,9 +85,9 @@ impl Session {
         }
     }
 
-    async fn handle(&mut self, request: wire::WatchRequest) -> Result<(), StreamClosed> {
+    async fn handle_request(&mut self, request: wire::WatchRequest) -> Result<(), StreamClosed> {
         match request.request {
-            Some(Command::Create(request)) => self.create(request).await,
+            Some(Command::Create(request)) => self.create_watch(request).await,
             Some(Command::Cancel(wire::WatchCancelRequest { watch_id })) => match self.watchers.remove(&watch_id) {
                 Some(_) => self.send(wire::WatchResponse { watch_id, canceled: true, ..self.empty_response() }).await,
                 None => Ok(()),
@@ -100,12 +100,12 @@ impl Session {
         }
     }
 
-    async fn create(&mut self, request: wire::WatchCreateRequest) -> Result<(), StreamClosed> {
+    async fn create_watch(&mut self, request: wire::WatchCreateRequest) -> Result<(), StreamClosed> {
         // The keys are copied, because a slice would keep the buffer of the whole message alive.
         let key = if request.key.is_empty() { Bytes::from_static(b"\0") } else { Bytes::copy_from_slice(&request.key) };
         let range = KeyRange::new(&key, &Bytes::copy_from_slice(&request.range_end));
         let created = wire::WatchResponse { created: true, ..self.empty_response() };
-        let permit = match self.admit(&request, &range).await {
+        let permit = match self.admit_watch(&request, &range).await {
             Ok(permit) => permit,
             Err(cancel_reason) => {
                 let rejection = wire::WatchResponse { watch_id: NO_WATCH, canceled: true, cancel_reason, ..created };
@@ -114,28 +114,30 @@ impl Session {
         };
         let watch_id = if request.watch_id == 0 { self.unused_id() } else { request.watch_id };
         let view = self.api.store.view();
-        let start = Revision::try_from(request.start_revision).ok().filter(|start| *start > 0);
-        let start = start.map_or_else(|| view.revision() + 1, |start| start.max(FIRST_CHANGE_REVISION));
+        let start_revision =
+            Revision::try_from(request.start_revision).ok().filter(|start_revision| *start_revision > 0);
+        let start_revision = start_revision
+            .map_or_else(|| view.revision() + 1, |start_revision| start_revision.max(FIRST_CHANGE_REVISION));
         let header = Some(self.api.header(view.revision()));
         self.send(wire::WatchResponse { header, watch_id, ..created }).await?;
         let oldest_revision = Revision::try_from(compacted_revision(&*view)).unwrap_or_default();
-        let source = if start < oldest_revision {
+        let source = if start_revision < oldest_revision {
             Err(StoreError::Compacted(oldest_revision))
         } else {
-            EventSource::new(self.api.store.clone(), self.api.keyspace.watch_prefix(&range), start)
+            EventSource::new(self.api.store.clone(), self.api.keyspace.watch_prefix(&range), start_revision)
         };
         match source {
             Ok(source) => {
                 let pending_read = self.start_read(watch_id, source);
                 let watcher = Watcher {
                     range,
-                    start,
-                    synced_revision: view.revision().min(start - 1),
+                    start_revision,
+                    synced_revision: view.revision().min(start_revision - 1),
                     filters: EventFilters::from_request(&request),
                     wants_previous: request.prev_kv,
                     wants_fragments: request.fragment,
                     wants_progress: request.progress_notify,
-                    is_active: false,
+                    has_recent_events: false,
                     permissions_checked_at: Instant::now(),
                     pending_read,
                     _permit: permit,
@@ -143,7 +145,7 @@ impl Session {
                 self.watchers.insert(watch_id, watcher);
                 Ok(())
             }
-            Err(error) => self.cancel(watch_id, error).await,
+            Err(error) => self.handle_store_error(watch_id, error).await,
         }
     }
 
@@ -151,7 +153,7 @@ impl Session {
     ///
     /// # Errors
     /// The cancel reason to send to the client.
-    async fn admit(
+    async fn admit_watch(
         &mut self,
         request: &wire::WatchCreateRequest,
         range: &KeyRange,
@@ -162,7 +164,7 @@ impl Session {
         if self.watchers.contains_key(&request.watch_id) && request.watch_id != 0 {
             return Err("mvcc: duplicate watch ID provided on the WatchStream".to_owned());
         }
-        let authorization = self.api.check_client(&self.client, self.api.keyspace.permissions_to_read(range)).await;
+        let authorization = self.api.authorize_client(&self.client, self.api.keyspace.permissions_to_read(range)).await;
         // The format in which Go's gRPC library prints an error.
         authorization.map_err(|status| format!("rpc error: code = {:?} desc = {}", status.code(), status.message()))?;
         // A watch counts once, plus once for each KiB of its keys.
@@ -203,15 +205,15 @@ impl Session {
     }
 
     /// Sends the events from a completed read to the client, and starts the next read.
-    async fn deliver(&mut self, read: Result<CompletedRead, Aborted>) -> Result<(), StreamClosed> {
+    async fn deliver_events(&mut self, read: Result<CompletedRead, Aborted>) -> Result<(), StreamClosed> {
         let Ok((id, source, batch)) = read else { return Ok(()) };
         let batch = match batch {
             Ok(batch) => batch,
-            Err(error) => return self.cancel(id, error).await,
+            Err(error) => return self.handle_store_error(id, error).await,
         };
         let authorization = self.recheck_permissions(id).await;
         let Some(watcher) = self.watchers.get(&id) else { return Ok(()) };
-        let events = match authorization.and_then(|()| watcher.select(&self.api, &batch)) {
+        let events = match authorization.and_then(|()| watcher.select_events(&self.api, &batch)) {
             Ok(events) => events,
             Err(status) => {
                 self.watchers.remove(&id);
@@ -232,14 +234,14 @@ impl Session {
         let pending_read = self.start_read(id, source);
         if let Some(watcher) = self.watchers.get_mut(&id) {
             watcher.synced_revision = batch.synced_revision;
-            watcher.is_active |= has_events;
+            watcher.has_recent_events |= has_events;
             watcher.pending_read = pending_read;
         }
         self.answer_progress_request().await
     }
 
     /// Handles a store error for a watch. `Compacted` cancels only this watch; any other error ends the stream.
-    async fn cancel(&mut self, watch_id: i64, error: StoreError) -> Result<(), StreamClosed> {
+    async fn handle_store_error(&mut self, watch_id: i64, error: StoreError) -> Result<(), StreamClosed> {
         self.watchers.remove(&watch_id);
         let StoreError::Compacted(oldest_revision) = error else {
             self.responses.send_error(from_store(error)).await;
@@ -260,7 +262,9 @@ impl Session {
         };
         // A client that reconnects resumes all its watches just after the reported revision. The answer must therefore
         // wait as long as any watch has a later start revision, or that watch would resume too early.
-        if min_revision < progress_revision || self.watchers.values().any(|watcher| watcher.start > min_revision + 1) {
+        if min_revision < progress_revision
+            || self.watchers.values().any(|watcher| watcher.start_revision > min_revision + 1)
+        {
             return Ok(());
         }
         self.progress_revision = None;
@@ -273,8 +277,8 @@ impl Session {
     async fn notify_idle_watches(&mut self) -> Result<(), StreamClosed> {
         let mut idle_watches = Vec::new();
         for (id, watcher) in self.watchers.iter_mut().filter(|(_, watcher)| watcher.wants_progress) {
-            let was_active = std::mem::take(&mut watcher.is_active);
-            if !was_active && watcher.start <= watcher.synced_revision + 1 {
+            let had_recent_events = std::mem::take(&mut watcher.has_recent_events);
+            if !had_recent_events && watcher.start_revision <= watcher.synced_revision + 1 {
                 idle_watches.push((*id, watcher.synced_revision));
             }
         }

@@ -18,7 +18,7 @@ use tonic::Status;
 pub(super) struct Watcher {
     pub(super) range: KeyRange,
     /// The first revision whose events are sent.
-    pub(super) start: Revision,
+    pub(super) start_revision: Revision,
     /// The client has received all events up to this revision.
     pub(super) synced_revision: Revision,
     pub(super) filters: EventFilters,
@@ -26,7 +26,7 @@ pub(super) struct Watcher {
     pub(super) wants_fragments: bool,
     pub(super) wants_progress: bool,
     /// True if this watch has sent events during the current progress notification interval.
-    pub(super) is_active: bool,
+    pub(super) has_recent_events: bool,
     /// When the client's permission to read the range was last checked.
     pub(super) permissions_checked_at: Instant,
     /// Aborts the pending read from the store.
@@ -59,9 +59,9 @@ impl Watcher {
     ///
     /// # Errors
     /// If an object cannot be decoded.
-    pub(super) fn select(&self, api: &Api, batch: &Batch) -> Result<Vec<wire::Event>, Status> {
+    pub(super) fn select_events(&self, api: &Api, batch: &Batch) -> Result<Vec<wire::Event>, Status> {
         let events = batch.revisions.iter().flat_map(|events| events.iter());
-        let events = events.filter(|event| event.revision >= self.start);
+        let events = events.filter(|event| event.revision >= self.start_revision);
         events.filter_map(|event| self.to_wire(api, event).transpose()).collect()
     }
 

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use futures::StreamExt;
 use kybern_api::attributes::UserInfo;
 use kybern_api::environment::SystemIdGenerator;
-use kybern_etcd::{Access, ClientCertificates, Cluster, Member, MemberStatus, Objects, Permission, ResourceKeys};
+use kybern_etcd::{Access, ClientCertificates, Cluster, Member, MemberStatus, ObjectEncoder, Permission, ResourceKeys};
 use kybern_raftstore::memory::MemoryStore;
 use kybern_raftstore::model::KeyValue;
 use kybern_raftstore::store::Store;
@@ -120,15 +120,15 @@ impl Cluster for TestCluster {
     }
 }
 
-/// A fake `Objects` that knows only pods and Secrets. Encoding a value just prepends the magic bytes of Kubernetes'
-/// protobuf format.
+/// A fake `ObjectEncoder` that knows only pods and Secrets. Encoding a value just prepends the magic bytes of
+/// Kubernetes' protobuf format.
 #[derive(Default)]
 struct TestObjects {
     /// The thread on which each object was encoded.
     threads: Mutex<Vec<ThreadId>>,
 }
 
-impl Objects for TestObjects {
+impl ObjectEncoder for TestObjects {
     fn resources(&self) -> Vec<ResourceKeys> {
         let resource = |name: &str, is_confidential| ResourceKeys {
             etcd: format!("/registry/{name}/").into(),

@@ -65,7 +65,7 @@ impl ClusterAccess {
     /// Sends a SubjectAccessReview to the API server. The API server answers only once its store has caught up with the
     /// cluster.
     async fn review(&self, user: &UserInfo, permission: Permission) -> Result<bool, Status> {
-        let (verb, resource) = permission.rule();
+        let (verb, resource) = permission.verb_and_resource();
         let review = json!({
             "apiVersion": "authorization.k8s.io/v1",
             "kind": "SubjectAccessReview",

@@ -76,7 +76,7 @@ impl EtcdServer {
             objects: Arc::new(StoredObjects::new(cert_manager, api.lister())),
             access: Arc::new(ClusterAccess::new(client_ca.certificates.clone(), &api, clock)),
             ids: Arc::new(SystemIdGenerator),
-            progress_interval: Dependencies::PROGRESS_INTERVAL,
+            progress_interval: Dependencies::DEFAULT_PROGRESS_INTERVAL,
         };
         let shutdown = stop.clone();
         let serve = async move {

@@ -6,7 +6,7 @@ use kybern_api::kind::KindDef;
 use kybern_api::{codec, etcd_keys, kinds};
 use kybern_apiserver::Encryptor;
 use kybern_apiserver::registry::keys::{Keys, parse_object_key};
-use kybern_etcd::{Objects, ResourceKeys};
+use kybern_etcd::{ObjectEncoder, ResourceKeys};
 use kybern_extensions::definition as custom_resources;
 use kybern_extensions::kind::custom_kind;
 use kybern_extensions::stored_version::api_version;
@@ -65,7 +65,7 @@ fn is_stored(def: &KindDef) -> bool {
     def.storage_resource.is_none() && def.verbs.iter().any(|verb| verb == "watch")
 }
 
-impl Objects for StoredObjects {
+impl ObjectEncoder for StoredObjects {
     fn resources(&self) -> Vec<ResourceKeys> {
         let stored = kinds::table().iter().filter(|def| is_stored(def));
         let keys = stored.map(|def| ResourceKeys {
