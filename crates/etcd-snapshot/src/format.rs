@@ -59,8 +59,8 @@ pub(crate) struct Meta {
     /// The ID of the page that holds the list of free pages.
     pub(crate) freelist: u64,
     /// The number of pages in the database.
-    pub(crate) pages: u64,
-    pub(crate) transaction: u64,
+    pub(crate) page_count: u64,
+    pub(crate) transaction_id: u64,
 }
 
 impl Meta {
@@ -69,7 +69,7 @@ impl Meta {
         // The zero is the flags field.
         bytes.extend([MAGIC, VERSION, self.page_size, 0].into_iter().flat_map(u32::to_le_bytes));
         // The zero is the root bucket's sequence number.
-        let numbers = [self.root, 0, self.freelist, self.pages, self.transaction];
+        let numbers = [self.root, 0, self.freelist, self.page_count, self.transaction_id];
         bytes.extend(numbers.into_iter().flat_map(u64::to_le_bytes));
         bytes.extend(fnv1a(&bytes).to_le_bytes());
         bytes
@@ -84,8 +84,8 @@ impl Meta {
             page_size: read_u32(8)?,
             root: read_u64(16)?,
             freelist: read_u64(32)?,
-            pages: read_u64(40)?,
-            transaction: read_u64(48)?,
+            page_count: read_u64(40)?,
+            transaction_id: read_u64(48)?,
         };
         Some(meta).filter(|_| is_valid)
     }
@@ -109,7 +109,7 @@ mod tests {
     fn meta_pages_have_a_checksum() {
         // A test vector published by the algorithm's authors.
         assert_eq!(fnv1a(b"foobar"), 0x8594_4171_F739_67E8);
-        let meta = Meta { page_size: 4096, root: 3, freelist: 2, pages: 4, transaction: 1 };
+        let meta = Meta { page_size: 4096, root: 3, freelist: 2, page_count: 4, transaction_id: 1 };
         let mut bytes = meta.encode();
         assert_eq!(Meta::decode(&bytes), Some(meta));
         for at in 0..bytes.len() {

@@ -1,6 +1,6 @@
 //! Reads the pages of a database file, and iterates over the elements of a bucket in reverse order.
 //!
-//! No number in the file is trusted. A walk through a bucket never reads outside the file, reads at most as many pages
+//! No number in the file is trusted. A cursor over a bucket never reads outside the file, reads at most as many pages
 //! as the file has, and keeps a bounded number of pages in memory.
 
 use crate::ReadError;
@@ -47,39 +47,39 @@ impl<F: Read + Seek> Pages<F> {
             file.read_exact(&mut page)?;
             let meta = Meta::decode(&page[HEADER_SIZE..]);
             let meta = meta.filter(|meta| offset == 0 || offset == u64::from(meta.page_size));
-            newest_meta = newest_meta.into_iter().chain(meta).max_by_key(|meta| meta.transaction);
+            newest_meta = newest_meta.into_iter().chain(meta).max_by_key(|meta| meta.transaction_id);
         }
         let meta = newest_meta.filter(|meta| PAGE_SIZES.contains(&meta.page_size)).ok_or(ReadError::NotDatabase)?;
         let page_size = u64::from(meta.page_size);
-        if meta.pages > size / page_size {
+        if meta.page_count > size / page_size {
             return Err(ReadError::Incomplete);
         }
-        Ok(Self { file, page_size, count: meta.pages, root: meta.root })
+        Ok(Self { file, page_size, count: meta.page_count, root: meta.root })
     }
 
-    /// Returns a walk through the root bucket.
-    pub(crate) fn root(&mut self) -> Result<Walk, ReadError> {
-        self.walk(self.root)
+    /// Returns a cursor over the root bucket.
+    pub(crate) fn root_cursor(&mut self) -> Result<ReverseCursor, ReadError> {
+        self.cursor_at(self.root)
     }
 
-    /// Returns a walk through a bucket. `value` is the value of the bucket's entry in its parent bucket.
-    pub(crate) fn bucket(&mut self, value: &Bytes) -> Result<Walk, ReadError> {
+    /// Returns a cursor over a bucket. `value` is the value of the bucket's entry in its parent bucket.
+    pub(crate) fn bucket_cursor(&mut self, value: &Bytes) -> Result<ReverseCursor, ReadError> {
         let root = read_array(value, 0).map(u64::from_le_bytes).ok_or(ReadError::Damaged)?;
         if root != 0 || value.len() < BUCKET_HEADER_SIZE {
-            return self.walk(root);
+            return self.cursor_at(root);
         }
         // A small bucket is stored inline: its value contains its only page.
         let page = Page::new(value.slice(BUCKET_HEADER_SIZE..))?;
-        Ok(Walk { levels: vec![Level::new(page)], remaining_pages: 0 })
+        Ok(ReverseCursor { levels: vec![Level::new(page)], remaining_pages: 0 })
     }
 
-    fn walk(&mut self, root: u64) -> Result<Walk, ReadError> {
-        let mut walk = Walk { levels: Vec::new(), remaining_pages: self.count };
-        walk.enter(self, root)?;
-        Ok(walk)
+    fn cursor_at(&mut self, root: u64) -> Result<ReverseCursor, ReadError> {
+        let mut cursor = ReverseCursor { levels: Vec::new(), remaining_pages: self.count };
+        cursor.descend(self, root)?;
+        Ok(cursor)
     }
 
-    fn read(&mut self, id: u64) -> Result<Page, ReadError> {
+    fn read_page(&mut self, id: u64) -> Result<Page, ReadError> {
         if !(META_PAGES..self.count).contains(&id) {
             return Err(ReadError::Damaged);
         }
@@ -146,8 +146,8 @@ impl Page {
     }
 }
 
-/// A walk through the elements of a bucket, from the last to the first.
-pub(crate) struct Walk {
+/// A cursor over the elements of a bucket, from the last to the first.
+pub(crate) struct ReverseCursor {
     levels: Vec<Level>,
     /// The number of pages that may still be read. This detects cycles: a valid tree contains each page once.
     remaining_pages: u64,
@@ -156,33 +156,33 @@ pub(crate) struct Walk {
 struct Level {
     page: Page,
     /// The number of entries that have not been visited yet.
-    unvisited: usize,
+    unvisited_count: usize,
 }
 
 impl Level {
     fn new(page: Page) -> Self {
-        Self { unvisited: page.header.count.into(), page }
+        Self { unvisited_count: page.header.count.into(), page }
     }
 }
 
-impl Walk {
+impl ReverseCursor {
     pub(crate) fn next<F: Read + Seek>(&mut self, pages: &mut Pages<F>) -> Result<Option<Element>, ReadError> {
         while let Some(level) = self.levels.last_mut() {
-            let Some(index) = level.unvisited.checked_sub(1) else {
+            let Some(index) = level.unvisited_count.checked_sub(1) else {
                 self.levels.pop();
                 continue;
             };
-            level.unvisited = index;
+            level.unvisited_count = index;
             match level.page.entry(index).ok_or(ReadError::Damaged)? {
                 Entry::Element(element) => return Ok(Some(element)),
-                Entry::Page(id) => self.enter(pages, id)?,
+                Entry::Page(id) => self.descend(pages, id)?,
             }
         }
         Ok(None)
     }
 
-    fn enter<F: Read + Seek>(&mut self, pages: &mut Pages<F>, id: u64) -> Result<(), ReadError> {
-        let page = pages.read(id)?;
+    fn descend<F: Read + Seek>(&mut self, pages: &mut Pages<F>, id: u64) -> Result<(), ReadError> {
+        let page = pages.read_page(id)?;
         let page_count = 1 + u64::from(page.header.overflow);
         self.remaining_pages = self.remaining_pages.checked_sub(page_count).ok_or(ReadError::Damaged)?;
         if self.levels.len() == MAX_DEPTH {

@@ -1,7 +1,7 @@
 //! Reads snapshots.
 
 use crate::model::{COMPACTION_KEYS, KEY_BUCKET, KeyValue, META_BUCKET, VersionKey};
-use crate::pages::{Pages, Walk};
+use crate::pages::{Pages, ReverseCursor};
 use prost::Message;
 use sha2::{Digest, Sha256};
 use std::collections::HashSet;
@@ -26,7 +26,7 @@ pub enum ReadError {
     Incomplete,
     /// The checksum at the end is wrong.
     #[error("it is damaged: its SHA-256 is wrong")]
-    Checksum,
+    ChecksumMismatch,
     /// The content of the database is invalid.
     #[error("it is damaged, or was copied while etcd was running: use \"etcdctl snapshot save\" instead")]
     Damaged,
@@ -63,7 +63,7 @@ impl<F: Read + Seek> Snapshot<F> {
             _ => return Err(ReadError::Incomplete),
         }
         let mut pages = Pages::open(file, database_size)?;
-        let revision = revision(&mut pages)?;
+        let revision = read_revision(&mut pages)?;
         Ok(Self { pages, revision })
     }
 
@@ -78,15 +78,15 @@ impl<F: Read + Seek> Snapshot<F> {
     /// # Errors
     /// `Damaged`, `Incomplete` or `Io`. The iterator can yield the same errors, and ends after the first one.
     pub fn latest_keys(&mut self) -> Result<LatestKeys<'_, F>, ReadError> {
-        let walk = bucket(&mut self.pages, KEY_BUCKET)?;
-        Ok(LatestKeys { pages: &mut self.pages, walk, seen_key_hashes: HashSet::new(), previous_version: None })
+        let cursor = open_bucket(&mut self.pages, KEY_BUCKET)?;
+        Ok(LatestKeys { pages: &mut self.pages, cursor, seen_key_hashes: HashSet::new(), previous_version: None })
     }
 }
 
 /// The result of [`Snapshot::latest_keys`].
 pub struct LatestKeys<'a, F> {
     pages: &'a mut Pages<F>,
-    walk: Walk,
+    cursor: ReverseCursor,
     /// The first half of the SHA-256 of each key seen so far. These 16 bytes usually take less memory than the key
     /// itself.
     seen_key_hashes: HashSet<[u8; 16]>,
@@ -94,8 +94,8 @@ pub struct LatestKeys<'a, F> {
 }
 
 impl<F: Read + Seek> LatestKeys<'_, F> {
-    fn read(&mut self) -> Result<Option<KeyValue>, ReadError> {
-        while let Some(element) = self.walk.next(self.pages)? {
+    fn read_next(&mut self) -> Result<Option<KeyValue>, ReadError> {
+        while let Some(element) = self.cursor.next(self.pages)? {
             let version = VersionKey::decode(&element.key).ok_or(ReadError::Damaged)?;
             let is_earlier = self.previous_version.is_none_or(|previous| version.revision < previous.revision);
             let kv = KeyValue::decode(element.value).ok().filter(|_| is_earlier).ok_or(ReadError::Damaged)?;
@@ -114,9 +114,9 @@ impl<F: Read + Seek> Iterator for LatestKeys<'_, F> {
     type Item = Result<KeyValue, ReadError>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        let result = self.read();
+        let result = self.read_next();
         if result.is_err() {
-            self.walk.skip_to_end();
+            self.cursor.skip_to_end();
         }
         result.transpose()
     }
@@ -128,29 +128,29 @@ fn verify_checksum<F: Read + Seek>(file: &mut F, size: u64) -> Result<(), ReadEr
     io::copy(&mut file.by_ref().take(size), &mut checksum)?;
     let mut stored_checksum = [0; CHECKSUM_SIZE as usize];
     file.read_exact(&mut stored_checksum)?;
-    if checksum.finalize()[..] == stored_checksum { Ok(()) } else { Err(ReadError::Checksum) }
+    if checksum.finalize()[..] == stored_checksum { Ok(()) } else { Err(ReadError::ChecksumMismatch) }
 }
 
-/// Returns a walk through the bucket called `name`.
-fn bucket<F: Read + Seek>(pages: &mut Pages<F>, name: &str) -> Result<Walk, ReadError> {
-    let mut root_walk = pages.root()?;
-    while let Some(element) = root_walk.next(pages)? {
+/// Returns a cursor over the bucket called `name`.
+fn open_bucket<F: Read + Seek>(pages: &mut Pages<F>, name: &str) -> Result<ReverseCursor, ReadError> {
+    let mut root_cursor = pages.root_cursor()?;
+    while let Some(element) = root_cursor.next(pages)? {
         if element.is_bucket && element.key == name.as_bytes() {
-            return pages.bucket(&element.value);
+            return pages.bucket_cursor(&element.value);
         }
     }
     Err(ReadError::NotEtcd)
 }
 
 /// Returns the store's revision. It can be higher than every key's revision if the latest changes were compacted away.
-fn revision<F: Read + Seek>(pages: &mut Pages<F>) -> Result<i64, ReadError> {
+fn read_revision<F: Read + Seek>(pages: &mut Pages<F>) -> Result<i64, ReadError> {
     let decode_revision = |bytes: &[u8]| {
         VersionKey::decode(bytes).map(|VersionKey { revision: (main, _), .. }| main).ok_or(ReadError::Damaged)
     };
-    let last_element = bucket(pages, KEY_BUCKET)?.next(pages)?;
+    let last_element = open_bucket(pages, KEY_BUCKET)?.next(pages)?;
     let mut revision = last_element.map_or(Ok(0), |element| decode_revision(&element.key))?;
-    let mut meta_walk = bucket(pages, META_BUCKET)?;
-    while let Some(element) = meta_walk.next(pages)? {
+    let mut meta_cursor = open_bucket(pages, META_BUCKET)?;
+    while let Some(element) = meta_cursor.next(pages)? {
         if COMPACTION_KEYS.iter().any(|name| element.key == name.as_bytes()) {
             revision = revision.max(decode_revision(&element.value)?);
         }

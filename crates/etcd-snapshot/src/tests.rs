@@ -84,7 +84,7 @@ fn a_snapshot_contains_the_latest_version_of_each_key() {
 fn a_snapshot_has_all_buckets_in_order() {
     let file = snapshot(&[], 0);
     let mut pages = Pages::open(Cursor::new(&file), (file.len() - CHECKSUM_SIZE) as u64).unwrap();
-    let (mut root, mut names) = (pages.root().unwrap(), Vec::new());
+    let (mut root, mut names) = (pages.root_cursor().unwrap(), Vec::new());
     while let Some(bucket) = root.next(&mut pages).unwrap() {
         assert!(bucket.is_bucket);
         names.push(String::from_utf8(bucket.key.to_vec()).unwrap());
@@ -115,10 +115,10 @@ fn deleted_keys_are_omitted() {
 #[test]
 fn keys_must_be_written_in_order() {
     let mut writer = SnapshotWriter::new(Cursor::new(Vec::<u8>::new())).unwrap();
-    assert!(matches!(writer.put(&kv("a", b"", 0)), Err(WriteError::Order)));
+    assert!(matches!(writer.put(&kv("a", b"", 0)), Err(WriteError::OutOfOrder)));
     writer.put(&kv("a", b"", 5)).unwrap();
-    assert!(matches!(writer.put(&kv("a", b"", 4)), Err(WriteError::Order)));
-    assert!(matches!(writer.finish(4), Err(WriteError::Order)));
+    assert!(matches!(writer.put(&kv("a", b"", 4)), Err(WriteError::OutOfOrder)));
+    assert!(matches!(writer.finish(4), Err(WriteError::OutOfOrder)));
     let unordered = database(&[(3, 0, kv("a", b"", 3)), (2, 0, kv("b", b"", 2))]);
     assert!(matches!(read(&unordered), Err(ReadError::Damaged)));
 }
@@ -160,7 +160,7 @@ fn an_incomplete_snapshot_is_refused() {
 /// Returns a database whose root (page 2) is a branch that points to the pages in `entries`. Page 3 is an empty leaf.
 fn database_with_root(entries: &[u64]) -> Vec<u8> {
     let header = |id, page_type, count| PageHeader { id, page_type, count, overflow: 0 };
-    let meta = Meta { page_size: PAGE_SIZE as u32, root: 2, freelist: u64::MAX, pages: 4, transaction: 1 };
+    let meta = Meta { page_size: PAGE_SIZE as u32, root: 2, freelist: u64::MAX, page_count: 4, transaction_id: 1 };
     let branches = entries.iter().flat_map(|page| [[0; 8], page.to_le_bytes()].concat()).collect();
     let pages = [
         (header(0, page_type::META, 0), meta.encode()),

@@ -30,7 +30,8 @@ impl<F: Read + Write + Seek> PageWriter<F> {
         // The first two pages are the meta pages.
         for id in [0, 1] {
             let page_size = PAGE_SIZE as u32;
-            let meta = Meta { page_size, root, freelist: FREELIST_PAGE, pages: self.next_page_id, transaction: id };
+            let meta =
+                Meta { page_size, root, freelist: FREELIST_PAGE, page_count: self.next_page_id, transaction_id: id };
             let header = PageHeader { id, page_type: page_type::META, count: 0, overflow: 0 };
             self.write_page(&header, &meta.encode())?;
         }
@@ -71,11 +72,11 @@ struct Element {
     /// Offset of the key in the node's data. The value follows it.
     start: usize,
     key_size: usize,
-    target: Target,
+    content: ElementContent,
 }
 
 #[derive(Clone, Copy)]
-enum Target {
+enum ElementContent {
     Value { flags: u32, size: usize },
     Page(u64),
 }
@@ -87,7 +88,7 @@ impl Node {
     }
 
     fn header(&self, id: u64) -> PageHeader {
-        let is_branch = self.elements.first().is_some_and(|first| matches!(first.target, Target::Page(_)));
+        let is_branch = self.elements.first().is_some_and(|first| matches!(first.content, ElementContent::Page(_)));
         let page_type = if is_branch { page_type::BRANCH } else { page_type::LEAF };
         PageHeader { id, page_type, count: self.elements.len() as u16, overflow: 0 }
     }
@@ -99,11 +100,11 @@ impl Node {
             // The key's offset, relative to the element's header.
             let position = ((self.elements.len() - index) * HEADER_SIZE + element.start) as u32;
             let key_size = element.key_size as u32;
-            match element.target {
-                Target::Value { flags, size } => {
+            match element.content {
+                ElementContent::Value { flags, size } => {
                     body.extend([flags, position, key_size, size as u32].into_iter().flat_map(u32::to_le_bytes));
                 }
-                Target::Page(id) => {
+                ElementContent::Page(id) => {
                     body.extend([position, key_size].into_iter().flat_map(u32::to_le_bytes));
                     body.extend(id.to_le_bytes());
                 }
@@ -113,8 +114,8 @@ impl Node {
         body
     }
 
-    fn push(&mut self, key: &[u8], value: &[u8], target: Target) {
-        self.elements.push(Element { start: self.data.len(), key_size: key.len(), target });
+    fn push(&mut self, key: &[u8], value: &[u8], content: ElementContent) {
+        self.elements.push(Element { start: self.data.len(), key_size: key.len(), content });
         self.data.extend_from_slice(key);
         self.data.extend_from_slice(value);
     }
@@ -139,22 +140,22 @@ impl Tree {
         value: &[u8],
         flags: u32,
     ) -> io::Result<()> {
-        self.add(pages, 0, key, value, Target::Value { flags, size: value.len() })
+        self.insert_at_level(pages, 0, key, value, ElementContent::Value { flags, size: value.len() })
     }
 
-    fn add<F: Write>(
+    fn insert_at_level<F: Write>(
         &mut self,
         pages: &mut PageWriter<F>,
         level: usize,
         key: &[u8],
         value: &[u8],
-        target: Target,
+        content: ElementContent,
     ) -> io::Result<()> {
         let node = &self.levels[level];
         if !node.elements.is_empty() && node.size() + HEADER_SIZE + key.len() + value.len() > PAGE_SIZE {
             self.flush_node(pages, level)?;
         }
-        self.levels[level].push(key, value, target);
+        self.levels[level].push(key, value, content);
         Ok(())
     }
 
@@ -166,7 +167,7 @@ impl Tree {
         if level + 1 == self.levels.len() {
             self.levels.push(Node::default());
         }
-        self.add(pages, level + 1, &node.data[..first_key_size], &[], Target::Page(id))
+        self.insert_at_level(pages, level + 1, &node.data[..first_key_size], &[], ElementContent::Page(id))
     }
 
     /// Writes the rest of the tree and returns its root page.

@@ -26,7 +26,7 @@ const RAFT_POSITION: u64 = 1;
 pub enum WriteError {
     /// A key's revision is not positive, or is lower than the previous key's revision.
     #[error("the keys of an etcd snapshot must be written in the order of their revisions")]
-    Order,
+    OutOfOrder,
     /// A value is too large for the format.
     #[error("a value is too large for an etcd snapshot")]
     TooLarge,
@@ -77,13 +77,13 @@ impl<F: Read + Write + Seek> SnapshotWriter<F> {
     /// Adds the latest version of a key. Keys must be sorted by `mod_revision`; several keys can share a revision.
     ///
     /// # Errors
-    /// `Order`, `TooLarge` or `Io`.
+    /// `OutOfOrder`, `TooLarge` or `Io`.
     pub fn put(&mut self, kv: &KeyValue) -> Result<(), WriteError> {
         let (revision, position) = self.last_revision;
         self.last_revision = match kv.mod_revision.cmp(&revision) {
             Ordering::Greater => (kv.mod_revision, 0),
             Ordering::Equal if revision > 0 => (revision, position + 1),
-            _ => return Err(WriteError::Order),
+            _ => return Err(WriteError::OutOfOrder),
         };
         if kv.key.len().saturating_add(kv.value.len()) > MAX_KEY_VALUE_SIZE {
             return Err(WriteError::TooLarge);
@@ -101,11 +101,11 @@ impl<F: Read + Write + Seek> SnapshotWriter<F> {
     /// Returns the file, positioned at its end and not yet synced.
     ///
     /// # Errors
-    /// `Order` if a key has a higher revision, or `Io`.
+    /// `OutOfOrder` if a key has a higher revision, or `Io`.
     pub fn finish(self, revision: i64) -> Result<F, WriteError> {
         let (last_key_revision, _) = self.last_revision;
         if revision < last_key_revision {
-            return Err(WriteError::Order);
+            return Err(WriteError::OutOfOrder);
         }
         let Self { mut pages, keys, leases, .. } = self;
         let mut lease_tree = Tree::new();
