@@ -11,7 +11,7 @@ pub enum Error {
     Malformed(&'static str),
     /// The peer exceeded a limit.
     #[error("limit exceeded: {0}")]
-    Limit(&'static str),
+    LimitExceeded(&'static str),
     /// The WebSocket layer failed.
     #[error("websocket failed")]
     WebSocket(#[from] Box<tokio_tungstenite::tungstenite::Error>),

@@ -2,8 +2,8 @@
 //! a node opens to its server, so that the server can send it requests. Each channel carries numbered byte streams. The
 //! transport must deliver whole frames in order.
 //!
-//! A sender may send at most [`CREDIT`] bytes that the receiver has not read yet. This bounds the queues, and a slow
-//! channel never blocks the shared transport.
+//! A sender may send at most [`INITIAL_CREDIT_BYTES`] bytes that the receiver has not read yet. This bounds the queues,
+//! and a slow channel never blocks the shared transport.
 
 use bytes::Bytes;
 use std::collections::HashMap;
@@ -11,14 +11,14 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use tokio::sync::{Semaphore, mpsc};
 
 /// Maximum number of unread bytes for each channel and direction. Both sides must use the same value.
-pub const CREDIT: u32 = 256 * 1024;
+pub const INITIAL_CREDIT_BYTES: u32 = 256 * 1024;
 /// Maximum number of open channels on one `Link`.
 pub const MAX_CHANNELS: usize = 4096;
 /// Maximum size of a frame in bytes.
 const MAX_FRAME_BYTES: usize = 32 * 1024;
-/// Maximum number of frames queued at the receiver. It equals `CREDIT`, because each frame may carry just a single
-/// byte, such as a keystroke. It also limits the empty frames that end a stream, which use no credit.
-const MAX_QUEUED_FRAMES: usize = CREDIT as usize;
+/// Maximum number of frames queued at the receiver. It equals `INITIAL_CREDIT_BYTES`, because each frame may carry just
+/// a single byte, such as a keystroke. It also limits the empty frames that end a stream, which use no credit.
+const MAX_QUEUED_FRAMES: usize = INITIAL_CREDIT_BYTES as usize;
 
 /// The contents of a frame.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -140,8 +140,8 @@ impl Link {
     /// the ID is in use.
     pub fn register(self: &Arc<Self>, id: u64) -> Option<Channel> {
         let (inbound, queue) = mpsc::channel(MAX_QUEUED_FRAMES);
-        let credit = Arc::new(Semaphore::new(CREDIT as usize));
-        let peer_credit = Arc::new(Mutex::new(i64::from(CREDIT)));
+        let credit = Arc::new(Semaphore::new(INITIAL_CREDIT_BYTES as usize));
+        let peer_credit = Arc::new(Mutex::new(i64::from(INITIAL_CREDIT_BYTES)));
         let error = Arc::new(OnceLock::new());
         {
             let mut channels = lock(&self.channels);
@@ -169,13 +169,13 @@ impl Link {
                 FrameBody::Credit(amount) => state.add_credit(amount),
                 FrameBody::Close(text) => {
                     drop(channels);
-                    return self.end(id, (!text.is_empty()).then_some(ChannelError::Remote(text)));
+                    return self.end_channel(id, (!text.is_empty()).then_some(ChannelError::Remote(text)));
                 }
             }
         };
         if let Err(reason) = result {
             (self.frame_sink)(id, FrameBody::Close(format!("protocol error: {reason}")));
-            self.end(id, Some(ChannelError::Protocol(reason)));
+            self.end_channel(id, Some(ChannelError::Protocol(reason)));
         }
     }
     /// Ends every channel. Called when the transport has closed. No channel can be added afterwards.
@@ -194,7 +194,7 @@ impl Link {
         lock(&self.channels).as_mut()?.remove(&id)
     }
 
-    fn end(&self, id: u64, error: Option<ChannelError>) {
+    fn end_channel(&self, id: u64, error: Option<ChannelError>) {
         if let Some(state) = self.remove_channel(id) {
             state.finish(error);
         }
@@ -218,7 +218,7 @@ impl ChannelState {
     }
 
     fn add_credit(&self, amount: u32) -> Result<(), &'static str> {
-        if self.credit.available_permits() + amount as usize > 2 * CREDIT as usize {
+        if self.credit.available_permits() + amount as usize > 2 * INITIAL_CREDIT_BYTES as usize {
             return Err("more credit than can be used");
         }
         self.credit.add_permits(amount as usize);
@@ -299,7 +299,7 @@ impl Receiver {
 
     fn return_credit(&mut self, bytes: u32) {
         self.consumed_bytes += bytes;
-        if self.consumed_bytes >= CREDIT / 2 {
+        if self.consumed_bytes >= INITIAL_CREDIT_BYTES / 2 {
             let amount = std::mem::take(&mut self.consumed_bytes);
             *lock(&self.peer_credit) += i64::from(amount);
             (self.handle.link.frame_sink)(self.handle.id, FrameBody::Credit(amount));
@@ -374,14 +374,14 @@ pub(crate) mod tests {
         let (a, b) = pair();
         let (slow_local, mut slow_remote) = (a.register(1).expect("a"), b.register(1).expect("b"));
         let (quick_local, mut quick_remote) = (a.register(2).expect("a"), b.register(2).expect("b"));
-        let payload = Bytes::from(vec![1_u8; 3 * CREDIT as usize]);
+        let payload = Bytes::from(vec![1_u8; 3 * INITIAL_CREDIT_BYTES as usize]);
         let sender = slow_local.sender.clone();
         let send_task = tokio::spawn(async move { sender.send(0, payload).await });
         quick_local.sender.send(0, Bytes::from("quick")).await.expect("send");
         assert!(quick_remote.receiver.recv().await.expect("recv").is_some());
         assert!(!send_task.is_finished());
         let mut received = 0;
-        while received < 3 * CREDIT as usize {
+        while received < 3 * INITIAL_CREDIT_BYTES as usize {
             received += slow_remote.receiver.recv().await.expect("recv").map_or(0, |d| d.bytes.len());
         }
         assert_eq!(send_task.await.expect("task"), Ok(()));
@@ -440,7 +440,11 @@ pub(crate) mod tests {
         let (frame_sink, mut frames) = mpsc::unbounded_channel();
         let link = link(frame_sink);
         let mut channel = link.register(1).expect("channel");
-        let flood = FrameBody::Data(Data { stream: 0, bytes: Bytes::from(vec![0; CREDIT as usize + 1]), end: false });
+        let flood = FrameBody::Data(Data {
+            stream: 0,
+            bytes: Bytes::from(vec![0; INITIAL_CREDIT_BYTES as usize + 1]),
+            end: false,
+        });
         link.deliver(1, flood);
         assert!(matches!(channel.receiver.recv().await, Err(ChannelError::Protocol(_))));
         assert!(matches!(frames.recv().now_or_never(), Some(Some((1, FrameBody::Close(_))))));

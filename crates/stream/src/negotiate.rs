@@ -12,9 +12,9 @@ use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
 
 /// The header that negotiates the protocol spoken over the SPDY streams. The client sends the versions that it
 /// supports, and the server responds with the version that it selected.
-pub const STREAM_VERSION: HeaderName = HeaderName::from_static("x-stream-protocol-version");
+pub const STREAM_VERSION_HEADER: HeaderName = HeaderName::from_static("x-stream-protocol-version");
 /// The header that lists the versions that the server supports. It is sent when an upgrade is rejected.
-pub const ACCEPTED_VERSIONS: HeaderName = HeaderName::from_static("x-accepted-stream-protocol-versions");
+pub const ACCEPTED_VERSIONS_HEADER: HeaderName = HeaderName::from_static("x-accepted-stream-protocol-versions");
 /// The version of the remote command protocol whose final status is JSON.
 pub const REMOTE_COMMAND_V4: &str = "v4.channel.k8s.io";
 /// Port-forward over SPDY.
@@ -52,7 +52,7 @@ pub struct Upgrade {
 /// [`Error::Negotiation`] with a message for the client.
 pub fn remote_command(request: &HeaderMap) -> Result<Upgrade, Error> {
     if is_websocket(request) {
-        let offered: Vec<&str> = tokens(request, &SEC_WEBSOCKET_PROTOCOL).collect();
+        let offered: Vec<&str> = header_tokens(request, &SEC_WEBSOCKET_PROTOCOL).collect();
         // A client that names no subprotocol gets the oldest one, as in Kubernetes.
         let selected = if offered.is_empty() {
             Some(Subprotocol::V1)
@@ -76,7 +76,7 @@ pub fn remote_command(request: &HeaderMap) -> Result<Upgrade, Error> {
 /// [`Error::Negotiation`] with a message for the client.
 pub fn port_forward(request: &HeaderMap) -> Result<Upgrade, Error> {
     if is_websocket(request) {
-        let offered: Vec<&str> = tokens(request, &SEC_WEBSOCKET_PROTOCOL).collect();
+        let offered: Vec<&str> = header_tokens(request, &SEC_WEBSOCKET_PROTOCOL).collect();
         if offered.contains(&SPDY_PORT_FORWARD) {
             let headers = websocket_response(request, Some(SPDY_PORT_FORWARD))?;
             return Ok(Upgrade { framing: Framing::SpdyInWebSocket, headers });
@@ -105,7 +105,7 @@ pub fn port_forward(request: &HeaderMap) -> Result<Upgrade, Error> {
 /// # Errors
 /// [`Error::Negotiation`] with a message for the client.
 pub fn log(request: &HeaderMap) -> Result<(Format, HeaderMap), Error> {
-    let offered: Vec<&str> = tokens(request, &SEC_WEBSOCKET_PROTOCOL).collect();
+    let offered: Vec<&str> = header_tokens(request, &SEC_WEBSOCKET_PROTOCOL).collect();
     if offered.is_empty() {
         return Ok((Format::Binary, websocket_response(request, None)?));
     }
@@ -121,13 +121,13 @@ pub fn log(request: &HeaderMap) -> Result<(Format, HeaderMap), Error> {
 /// # Errors
 /// [`Error::Negotiation`] with a message for the client.
 pub fn watch(request: &HeaderMap) -> Result<HeaderMap, Error> {
-    websocket_response(request, tokens(request, &SEC_WEBSOCKET_PROTOCOL).next())
+    websocket_response(request, header_tokens(request, &SEC_WEBSOCKET_PROTOCOL).next())
 }
 
 /// Returns the headers of a SPDY upgrade request.
 pub fn spdy_request(version: &'static str) -> HeaderMap {
     let mut headers = upgrade_headers(SPDY);
-    headers.insert(STREAM_VERSION, HeaderValue::from_static(version));
+    headers.insert(STREAM_VERSION_HEADER, HeaderValue::from_static(version));
     headers
 }
 
@@ -139,7 +139,7 @@ pub fn check_spdy_response(status: StatusCode, headers: &HeaderMap, version: &st
     if status != StatusCode::SWITCHING_PROTOCOLS {
         return Err(Error::Negotiation(format!("upgrade refused with status {status}")));
     }
-    if !has_token(headers, &UPGRADE, SPDY) || !has_token(headers, &STREAM_VERSION, version) {
+    if !has_token(headers, &UPGRADE, SPDY) || !has_token(headers, &STREAM_VERSION_HEADER, version) {
         return Err(Error::Negotiation("the server switched to another protocol".into()));
     }
     Ok(())
@@ -155,13 +155,13 @@ pub fn is_websocket(headers: &HeaderMap) -> bool {
 }
 
 /// Returns the comma-separated values of all headers with this name.
-fn tokens<'a>(headers: &'a HeaderMap, name: &HeaderName) -> impl Iterator<Item = &'a str> {
+fn header_tokens<'a>(headers: &'a HeaderMap, name: &HeaderName) -> impl Iterator<Item = &'a str> {
     let values = headers.get_all(name).into_iter().filter_map(|v| v.to_str().ok());
     values.flat_map(|v| v.split(',')).map(str::trim).filter(|t| !t.is_empty())
 }
 
 fn has_token(headers: &HeaderMap, name: &HeaderName, token: &str) -> bool {
-    tokens(headers, name).any(|t| t.eq_ignore_ascii_case(token))
+    header_tokens(headers, name).any(|t| t.eq_ignore_ascii_case(token))
 }
 
 fn upgrade_headers(protocol: &'static str) -> HeaderMap {
@@ -175,12 +175,12 @@ fn spdy_response(request: &HeaderMap, version: &'static str) -> Result<HeaderMap
     if !has_token(request, &CONNECTION, "upgrade") || !has_token(request, &UPGRADE, SPDY) {
         return Err(Error::Negotiation("Upgrade request required".into()));
     }
-    let offered: Vec<&str> = tokens(request, &STREAM_VERSION).collect();
+    let offered: Vec<&str> = header_tokens(request, &STREAM_VERSION_HEADER).collect();
     if !offered.contains(&version) {
         return Err(unsupported_protocols_error(&offered, version));
     }
     let mut headers = upgrade_headers(SPDY);
-    headers.insert(STREAM_VERSION, HeaderValue::from_static(version));
+    headers.insert(STREAM_VERSION_HEADER, HeaderValue::from_static(version));
     Ok(headers)
 }
 

@@ -97,23 +97,23 @@ pub struct Session {
 }
 
 /// The sending half of a session.
-pub struct Sender(Outgoing);
+pub struct Sender(SendTransport);
 
 /// The receiving half of a session.
-pub struct Receiver(Incoming);
+pub struct Receiver(RecvTransport);
 
-enum Outgoing {
+enum SendTransport {
     Spdy { connection: Connection, streams: Vec<(Channel, SendHalf)> },
     WebSocket { sink: MessageSink, protocol: Subprotocol, role: Role },
 }
 
-enum Incoming {
-    Spdy { streams: SelectAll<BoxStream<'static, Chunk>>, connection_closed: CancellationToken, role: Role },
+enum RecvTransport {
+    Spdy { streams: SelectAll<BoxStream<'static, ReadResult>>, connection_closed: CancellationToken, role: Role },
     WebSocket { stream: MessageStream, protocol: Subprotocol, role: Role },
 }
 
 /// The result of one read from a stream: bytes, the end of the stream (`None`), or the error that interrupted it.
-type Chunk = (Channel, Result<Option<Bytes>, Error>);
+type ReadResult = (Channel, Result<Option<Bytes>, Error>);
 
 impl Session {
     /// Starts the server's side of a session on an upgraded transport. Waits for the client to open its streams.
@@ -184,41 +184,41 @@ impl Session {
         let mut outgoing = Vec::new();
         for (channel, send, recv) in streams {
             outgoing.push((channel, send));
-            incoming.push(chunks(channel, recv));
+            incoming.push(read_results(channel, recv));
         }
         let connection_closed = connection.closed();
-        let sender = Sender(Outgoing::Spdy { connection, streams: outgoing });
-        Self { sender, receiver: Receiver(Incoming::Spdy { streams: incoming, connection_closed, role }) }
+        let sender = Sender(SendTransport::Spdy { connection, streams: outgoing });
+        Self { sender, receiver: Receiver(RecvTransport::Spdy { streams: incoming, connection_closed, role }) }
     }
 
     fn over_websocket<T: Io>(socket: WebSocketStream<T>, protocol: Subprotocol, role: Role) -> Self {
         let (sink, stream) = websocket::split(socket);
         Self {
-            sender: Sender(Outgoing::WebSocket { sink, protocol, role }),
-            receiver: Receiver(Incoming::WebSocket { stream, protocol, role }),
+            sender: Sender(SendTransport::WebSocket { sink, protocol, role }),
+            receiver: Receiver(RecvTransport::WebSocket { stream, protocol, role }),
         }
     }
     /// Ends every stream, closes the connection gracefully, and waits for the peer to close, within a time
     /// limit.
     pub async fn close(self) {
         match (self.sender.0, self.receiver.0) {
-            (Outgoing::Spdy { connection, mut streams }, incoming) => {
+            (SendTransport::Spdy { connection, mut streams }, incoming) => {
                 for (_, stream) in &mut streams {
                     stream.end().await.ok();
                 }
                 drop(incoming);
                 connection.close().await;
             }
-            (Outgoing::WebSocket { mut sink, role, .. }, Incoming::WebSocket { mut stream, .. }) => {
+            (SendTransport::WebSocket { mut sink, role, .. }, RecvTransport::WebSocket { mut stream, .. }) => {
                 websocket::close(&mut sink, &mut stream, role).await;
             }
-            (Outgoing::WebSocket { .. }, Incoming::Spdy { .. }) => {}
+            (SendTransport::WebSocket { .. }, RecvTransport::Spdy { .. }) => {}
         }
     }
 }
 
 /// Returns a stream's chunks up to and including its end or error.
-fn chunks(channel: Channel, recv: RecvHalf) -> BoxStream<'static, Chunk> {
+fn read_results(channel: Channel, recv: RecvHalf) -> BoxStream<'static, ReadResult> {
     futures::stream::unfold(Some(recv), move |recv| async move {
         let mut recv = recv?;
         let item = recv.recv().await;
@@ -236,12 +236,12 @@ impl Sender {
     /// If the stream or the connection has ended.
     pub async fn send(&mut self, channel: Channel, bytes: Bytes) -> Result<(), Error> {
         match &mut self.0 {
-            Outgoing::Spdy { streams, .. } => match streams.iter_mut().find(|(c, _)| *c == channel) {
+            SendTransport::Spdy { streams, .. } => match streams.iter_mut().find(|(c, _)| *c == channel) {
                 Some((_, stream)) => stream.send(bytes).await,
                 None => Ok(()),
             },
-            Outgoing::WebSocket { sink, protocol, .. } => {
-                sink.send(protocol.data(channel.number(), &bytes)).await.map_err(websocket::convert_error)
+            SendTransport::WebSocket { sink, protocol, .. } => {
+                sink.send(protocol.data_message(channel.number(), &bytes)).await.map_err(websocket::convert_error)
             }
         }
     }
@@ -251,21 +251,23 @@ impl Sender {
     /// If the connection has ended.
     pub async fn end(&mut self, channel: Channel) -> Result<(), Error> {
         match &mut self.0 {
-            Outgoing::Spdy { streams, .. } => match streams.iter_mut().find(|(c, _)| *c == channel) {
+            SendTransport::Spdy { streams, .. } => match streams.iter_mut().find(|(c, _)| *c == channel) {
                 Some((_, stream)) => stream.end().await,
                 None => Ok(()),
             },
-            Outgoing::WebSocket { sink, protocol, role: Role::Client } => match protocol.end(channel.number()) {
-                Some(message) => sink.send(message).await.map_err(websocket::convert_error),
-                None => Ok(()),
-            },
-            Outgoing::WebSocket { .. } => Ok(()),
+            SendTransport::WebSocket { sink, protocol, role: Role::Client } => {
+                match protocol.half_close_message(channel.number()) {
+                    Some(message) => sink.send(message).await.map_err(websocket::convert_error),
+                    None => Ok(()),
+                }
+            }
+            SendTransport::WebSocket { .. } => Ok(()),
         }
     }
     /// Returns true if the peer expects the final status as plain text instead of JSON. Such a peer expects no status
     /// at all if the command succeeds.
     pub fn uses_plain_text_status(&self) -> bool {
-        matches!(&self.0, Outgoing::WebSocket { protocol, .. } if protocol.uses_plain_text_status())
+        matches!(&self.0, SendTransport::WebSocket { protocol, .. } if protocol.uses_plain_text_status())
     }
 }
 
@@ -276,7 +278,7 @@ impl Receiver {
     /// If the peer sent malformed data.
     pub async fn next(&mut self) -> Result<Option<StreamEvent>, Error> {
         match &mut self.0 {
-            Incoming::Spdy { streams, connection_closed, role } => {
+            RecvTransport::Spdy { streams, connection_closed, role } => {
                 while let Some((channel, item)) = streams.next().await {
                     let is_inbound = channel.is_read_by(*role);
                     match item {
@@ -294,7 +296,7 @@ impl Receiver {
                 }
                 Ok(None)
             }
-            Incoming::WebSocket { stream, protocol, role } => {
+            RecvTransport::WebSocket { stream, protocol, role } => {
                 while let Some(message) = stream.next().await {
                     let parsed = match message {
                         Ok(message) => protocol.parse(message)?,

@@ -27,7 +27,7 @@ fn frames_without_headers_have_the_expected_encoding() {
     let cases: &[(Frame, &str)] = &[
         (Frame::RstStream { id: 5, status: 3 }, "80030003000000080000000500000003"),
         (Frame::Ping(7), "800300060000000400000007"),
-        (Frame::GoAway { last: 9, status: 0 }, "80030007000000080000000900000000"),
+        (Frame::GoAway { last_stream_id: 9, status: 0 }, "80030007000000080000000900000000"),
         (Frame::WindowUpdate { id: 1, delta: 65536 }, "80030009000000080000000100010000"),
         (Frame::Settings(vec![(7, 262_144)]), "800300040000000c000000010000000700040000"),
         (Frame::Data { id: 3, fin: false, bytes: Bytes::from("hi") }, "00000003000000026869"),
@@ -121,7 +121,7 @@ fn random_and_mutated_bytes_never_panic() {
         Frame::Settings(vec![(7, 1)]),
         Frame::SynStream { id: 1, fin: false, unidirectional: false, headers: Headers::new([("streamtype", "data")]) },
         Frame::Data { id: 1, fin: true, bytes: Bytes::from("payload") },
-        Frame::GoAway { last: 0, status: 1 },
+        Frame::GoAway { last_stream_id: 0, status: 1 },
     ]);
     let mut state = 0x9e37_79b9_7f4a_7c15_u64;
     let mut next_random = || {

@@ -1,7 +1,7 @@
 //! Port-forward over WebSocket channels: the `i`-th port in the request uses channel `2i` for data and `2i + 1` for
 //! errors. The first message on each channel is the port number in two bytes, little endian.
 
-use super::{ForwardedConnection, Incoming, Outgoing, Receiver, Sender, Stream};
+use super::{ForwardedConnection, Receiver, RecvTransport, SendTransport, Sender, Stream};
 use crate::websocket::channels::{ChannelMessage, Subprotocol};
 use crate::websocket::{self, MessageSink, MessageStream};
 use crate::{Error, Io, Role};
@@ -17,7 +17,7 @@ use tokio::sync::{Mutex, mpsc};
 const QUEUE_CAPACITY: usize = 4;
 
 /// The server's side of a port-forward over WebSocket channels.
-pub(super) struct Channels {
+pub(super) struct ChannelForwarder {
     protocol: Subprotocol,
     sink: Arc<Mutex<MessageSink>>,
     stream: MessageStream,
@@ -39,12 +39,12 @@ pub(super) struct ChannelSender {
 
 impl ChannelSender {
     pub(super) async fn send(&self, bytes: &[u8]) -> Result<(), Error> {
-        let message = self.protocol.data(self.number, bytes);
+        let message = self.protocol.data_message(self.number, bytes);
         self.sink.lock().await.send(message).await.map_err(websocket::convert_error)
     }
 }
 
-impl Channels {
+impl ChannelForwarder {
     pub(super) async fn open<T: Io>(io: T, protocol: Subprotocol, ports: &[u16]) -> Result<Self, Error> {
         let (sink, stream) = websocket::split(websocket::open(io, Role::Server).await);
         let sink = Arc::new(Mutex::new(sink));
@@ -59,12 +59,12 @@ impl Channels {
             error.send(&port.to_le_bytes()).await?;
             let (from_client, queue) = mpsc::channel(QUEUE_CAPACITY);
             inbound_queues.push(from_client);
-            let stream = |send, recv| Stream { send: Sender(Outgoing::Channel(send)), recv: Receiver(recv) };
+            let stream = |send, recv| Stream { send: Sender(SendTransport::Channel(send)), recv: Receiver(recv) };
             // The client sends nothing on an error channel, so use a queue that is already closed.
-            let error = stream(error, Incoming::Channel(mpsc::channel(1).1));
+            let error = stream(error, RecvTransport::Channel(mpsc::channel(1).1));
             unaccepted_connections.push_back(ForwardedConnection {
                 port,
-                data: stream(data, Incoming::Channel(queue)),
+                data: stream(data, RecvTransport::Channel(queue)),
                 error,
             });
         }

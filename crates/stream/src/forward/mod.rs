@@ -9,7 +9,7 @@ use crate::websocket::channels::Subprotocol;
 use crate::websocket::{self, Tunnel};
 use crate::{Error, Io, Role};
 use bytes::Bytes;
-use channels::{ChannelSender, Channels};
+use channels::{ChannelForwarder, ChannelSender};
 use pairs::StreamPairs;
 use tokio::sync::mpsc;
 
@@ -32,24 +32,24 @@ pub struct Stream {
 }
 
 /// The sending half of a stream.
-pub struct Sender(Outgoing);
+pub struct Sender(SendTransport);
 
 /// The receiving half of a stream.
-pub struct Receiver(Incoming);
+pub struct Receiver(RecvTransport);
 
-enum Outgoing {
+enum SendTransport {
     Spdy(spdy::SendHalf),
     Channel(ChannelSender),
 }
 
-enum Incoming {
+enum RecvTransport {
     Spdy(spdy::RecvHalf),
     Channel(mpsc::Receiver<Bytes>),
 }
 
 impl From<spdy::Stream> for Stream {
     fn from(stream: spdy::Stream) -> Self {
-        Self { send: Sender(Outgoing::Spdy(stream.send)), recv: Receiver(Incoming::Spdy(stream.recv)) }
+        Self { send: Sender(SendTransport::Spdy(stream.send)), recv: Receiver(RecvTransport::Spdy(stream.recv)) }
     }
 }
 
@@ -60,10 +60,10 @@ impl Sender {
     /// If the stream or the connection has ended.
     pub async fn send(&mut self, bytes: Bytes) -> Result<(), Error> {
         match &mut self.0 {
-            Outgoing::Spdy(half) => half.send(bytes).await,
+            SendTransport::Spdy(half) => half.send(bytes).await,
             // The Python client treats any message on an error channel as an error, even an empty one.
-            Outgoing::Channel(_) if bytes.is_empty() => Ok(()),
-            Outgoing::Channel(channel) => channel.send(&bytes).await,
+            SendTransport::Channel(_) if bytes.is_empty() => Ok(()),
+            SendTransport::Channel(channel) => channel.send(&bytes).await,
         }
     }
 
@@ -74,8 +74,8 @@ impl Sender {
     /// If the connection has ended.
     pub async fn end(&mut self) -> Result<(), Error> {
         match &mut self.0 {
-            Outgoing::Spdy(half) => half.end().await,
-            Outgoing::Channel(_) => Ok(()),
+            SendTransport::Spdy(half) => half.end().await,
+            SendTransport::Channel(_) => Ok(()),
         }
     }
 }
@@ -87,8 +87,8 @@ impl Receiver {
     /// If the stream was interrupted before its end.
     pub async fn recv(&mut self) -> Result<Option<Bytes>, Error> {
         match &mut self.0 {
-            Incoming::Spdy(half) => half.recv().await,
-            Incoming::Channel(queue) => Ok(queue.recv().await),
+            RecvTransport::Spdy(half) => half.recv().await,
+            RecvTransport::Channel(queue) => Ok(queue.recv().await),
         }
     }
 }
@@ -99,7 +99,7 @@ pub struct Forwarder(ForwardTransport);
 
 enum ForwardTransport {
     Spdy(StreamPairs),
-    Channels(Channels),
+    Channels(ChannelForwarder),
 }
 
 impl Forwarder {
@@ -124,7 +124,7 @@ impl Forwarder {
     /// # Errors
     /// If the client has already disconnected.
     pub async fn for_ports<T: Io>(io: T, protocol: Subprotocol, ports: &[u16]) -> Result<Self, Error> {
-        Ok(Self(ForwardTransport::Channels(Channels::open(io, protocol, ports).await?)))
+        Ok(Self(ForwardTransport::Channels(ChannelForwarder::open(io, protocol, ports).await?)))
     }
 
     /// Returns the next connection that the client requests. Returns `None` if the client has disconnected, or if all

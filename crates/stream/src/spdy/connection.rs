@@ -1,7 +1,7 @@
 //! A SPDY connection. One task reads frames and forwards them to their streams, and another task writes frames.
 
 use super::frame::{Decoder, Encoder, Frame, INITIAL_WINDOW_SIZE};
-use super::stream::{Inbound, Stream};
+use super::stream::{InboundItem, Stream};
 use super::window::Window;
 use super::{Headers, status};
 use crate::{Error, Io, Role};
@@ -45,7 +45,7 @@ impl Default for Limits {
 }
 
 /// An item in the writer task's data queue.
-pub(super) enum Outgoing {
+pub(super) enum WriterCommand {
     Frame(Frame),
     /// No more frames will follow: flush, and shut down the write side of the transport.
     Finish,
@@ -53,7 +53,7 @@ pub(super) enum Outgoing {
 
 /// State that the reader, the connection's owner and the streams share.
 pub(super) struct Shared {
-    pub(super) data: mpsc::Sender<Outgoing>,
+    pub(super) data: mpsc::Sender<WriterCommand>,
     pub(super) control: mpsc::Sender<Frame>,
     /// The connection's send window, which all streams share.
     pub(super) connection_window: Window,
@@ -80,7 +80,7 @@ struct StreamTable {
 }
 
 struct StreamEntry {
-    inbound: Option<mpsc::Sender<Inbound>>,
+    inbound: Option<mpsc::Sender<InboundItem>>,
     /// Notified when the peer accepts the stream, and dropped if it does not.
     reply: Option<oneshot::Sender<()>>,
     window: Arc<Window>,
@@ -97,7 +97,7 @@ impl Shared {
         !matches!(self.control.try_send(frame), Err(mpsc::error::TrySendError::Full(_)))
     }
     /// Records that this side has ended the stream.
-    pub(super) fn mark_finished(&self, id: u32) {
+    pub(super) fn mark_fin_sent(&self, id: u32) {
         if let Some(entry) = self.lock().entries.get_mut(&id) {
             entry.sent_fin = true;
         }
@@ -105,14 +105,14 @@ impl Shared {
     /// Removes a stream after both of its halves were dropped. Data that still arrives for it is discarded. If no FIN
     /// was sent, a reset notifies the peer. After a FIN there is no reset, because it could overtake data that is still
     /// queued.
-    pub(super) fn release(&self, id: u32) {
+    pub(super) fn release_stream(&self, id: u32) {
         let entry = self.lock().entries.remove(&id);
         if entry.is_some_and(|e| !e.sent_fin) {
             self.send_control(Frame::RstStream { id, status: status::CANCEL });
         }
     }
 
-    fn register(
+    fn register_stream(
         self: &Arc<Self>,
         streams: &mut StreamTable,
         id: u32,
@@ -188,7 +188,7 @@ impl Connection {
         let (accept_queue, incoming) = mpsc::channel(ACCEPT_QUEUE_CAPACITY);
         let (read, write) = tokio::io::split(io);
         let sink = FramedWrite::new(write, Encoder::new()?);
-        let reader = Reader { shared: shared.clone(), accept_queue, role, received: 0 };
+        let reader = Reader { shared: shared.clone(), accept_queue, role, received_bytes: 0 };
         let source = FramedRead::with_capacity(read, Decoder::default(), 32 * 1024);
         Ok(Self {
             incoming,
@@ -209,7 +209,7 @@ impl Connection {
             let _open_guard = self.open_lock.lock().await;
             let stream = self.register_local_stream(&headers, reply)?;
             let frame = Frame::SynStream { id: stream.id, fin: false, unidirectional: false, headers };
-            self.shared.data.send(Outgoing::Frame(frame)).await.map_err(|_| Error::Closed)?;
+            self.shared.data.send(WriterCommand::Frame(frame)).await.map_err(|_| Error::Closed)?;
             stream
         };
         match tokio::time::timeout(self.shared.limits.open_timeout, replied).await {
@@ -225,11 +225,11 @@ impl Connection {
             return Err(Error::Closed);
         }
         if streams.entries.len() >= self.shared.limits.max_streams || streams.next_local_id > i32::MAX as u32 - 2 {
-            return Err(Error::Limit("streams"));
+            return Err(Error::LimitExceeded("streams"));
         }
         let id = streams.next_local_id;
         streams.next_local_id += 2;
-        Ok(self.shared.register(&mut streams, id, headers.clone(), Some(reply)))
+        Ok(self.shared.register_stream(&mut streams, id, headers.clone(), Some(reply)))
     }
     /// Accepts and returns the next stream that the peer opens. Returns `None` once the connection has ended
     /// gracefully.
@@ -240,7 +240,11 @@ impl Connection {
         // Reserve queue space for the reply first, so that cancelling this call does not lose a stream.
         let permit = self.shared.data.reserve().await.map_err(|_| Error::Closed);
         if let Some(stream) = self.incoming.recv().await {
-            permit?.send(Outgoing::Frame(Frame::SynReply { id: stream.id, fin: false, headers: Headers::default() }));
+            permit?.send(WriterCommand::Frame(Frame::SynReply {
+                id: stream.id,
+                fin: false,
+                headers: Headers::default(),
+            }));
             return Ok(Some(stream));
         }
         match self.reader.take() {
@@ -260,10 +264,10 @@ impl Connection {
     pub async fn close(mut self) {
         self.incoming.close();
         let timeouts = self.role.close_timeouts();
-        let last = self.shared.lock().last_peer_id;
+        let last_stream_id = self.shared.lock().last_peer_id;
         let flush = async {
-            self.shared.data.send(Outgoing::Frame(Frame::GoAway { last, status: 0 })).await.ok()?;
-            self.shared.data.send(Outgoing::Finish).await.ok()?;
+            self.shared.data.send(WriterCommand::Frame(Frame::GoAway { last_stream_id, status: 0 })).await.ok()?;
+            self.shared.data.send(WriterCommand::Finish).await.ok()?;
             (&mut self.writer).await.ok()
         };
         let flushed = tokio::time::timeout(timeouts.flush, flush).await.is_ok();
@@ -283,24 +287,24 @@ impl Drop for Connection {
     }
 }
 
-/// Writes queued frames, control frames first, until it receives `Outgoing::Finish` or the transport fails.
+/// Writes queued frames, control frames first, until it receives `WriterCommand::Finish` or the transport fails.
 async fn write_frames<W: tokio::io::AsyncWrite + Unpin>(
     mut sink: FramedWrite<W, Encoder>,
     mut control: mpsc::Receiver<Frame>,
-    mut data: mpsc::Receiver<Outgoing>,
+    mut data: mpsc::Receiver<WriterCommand>,
     shared: Arc<Shared>,
 ) {
     let result: Result<(), Error> = async {
         loop {
             let next = tokio::select! {
                 biased;
-                Some(frame) = control.recv() => Outgoing::Frame(frame),
+                Some(frame) = control.recv() => WriterCommand::Frame(frame),
                 Some(out) = data.recv() => out,
-                else => Outgoing::Finish,
+                else => WriterCommand::Finish,
             };
             match next {
-                Outgoing::Frame(frame) => sink.feed(frame).await?,
-                Outgoing::Finish => return SinkExt::<Frame>::close(&mut sink).await,
+                WriterCommand::Frame(frame) => sink.feed(frame).await?,
+                WriterCommand::Finish => return SinkExt::<Frame>::close(&mut sink).await,
             }
             if control.is_empty() && data.is_empty() {
                 SinkExt::<Frame>::flush(&mut sink).await?;
@@ -322,7 +326,7 @@ struct Reader {
     accept_queue: mpsc::Sender<Stream>,
     role: Role,
     /// Number of bytes received since the last update of the connection's window.
-    received: u32,
+    received_bytes: u32,
 }
 
 impl Reader {
@@ -330,8 +334,8 @@ impl Reader {
         let result = self.read_frames(&mut source).await;
         if let Err(error) = &result {
             tracing::debug!(%error, "cannot read frames");
-            let last = self.shared.lock().last_peer_id;
-            self.shared.send_control(Frame::GoAway { last, status: status::PROTOCOL_ERROR });
+            let last_stream_id = self.shared.lock().last_peer_id;
+            self.shared.send_control(Frame::GoAway { last_stream_id, status: status::PROTOCOL_ERROR });
         }
         self.shared.close();
         result
@@ -347,7 +351,7 @@ impl Reader {
                 Frame::SynReply { id, fin, .. } => self.handle_syn_reply(id, fin).await,
                 Frame::Data { id, fin, bytes } => self.handle_data(id, fin, bytes).await?,
                 Frame::RstStream { id, status } => self.handle_reset(id, status).await,
-                Frame::Headers { id, fin: true, .. } => self.deliver(id, Inbound::End).await,
+                Frame::Headers { id, fin: true, .. } => self.deliver(id, InboundItem::End).await,
                 Frame::Headers { .. } | Frame::GoAway { .. } => {}
                 Frame::Ping(id) => self.handle_ping(id)?,
                 Frame::Settings(entries) => self.handle_settings(&entries),
@@ -361,8 +365,8 @@ impl Reader {
         (id % 2 == 1) == (self.role == Role::Server)
     }
 
-    fn reply(&self, frame: Frame) -> Result<(), Error> {
-        if self.shared.send_control(frame) { Ok(()) } else { Err(Error::Limit("unread responses")) }
+    fn send_response(&self, frame: Frame) -> Result<(), Error> {
+        if self.shared.send_control(frame) { Ok(()) } else { Err(Error::LimitExceeded("unread responses")) }
     }
 
     async fn handle_syn_stream(&self, id: u32, fin: bool, headers: Headers) -> Result<(), Error> {
@@ -373,13 +377,13 @@ impl Reader {
             }
             streams.last_peer_id = id;
             let has_room = streams.entries.len() < self.shared.limits.max_streams && !self.accept_queue.is_closed();
-            has_room.then(|| self.shared.register(&mut streams, id, headers, None))
+            has_room.then(|| self.shared.register_stream(&mut streams, id, headers, None))
         };
         let Some(stream) = stream else {
-            return self.reply(Frame::RstStream { id, status: status::REFUSED_STREAM });
+            return self.send_response(Frame::RstStream { id, status: status::REFUSED_STREAM });
         };
         if fin {
-            self.deliver(id, Inbound::End).await;
+            self.deliver(id, InboundItem::End).await;
         }
         // If the queue is closed, the stream is dropped, which resets it.
         self.accept_queue.send(stream).await.ok();
@@ -392,27 +396,27 @@ impl Reader {
             reply.send(()).ok();
         }
         if fin {
-            self.deliver(id, Inbound::End).await;
+            self.deliver(id, InboundItem::End).await;
         }
     }
 
     async fn handle_data(&mut self, id: u32, fin: bool, bytes: Bytes) -> Result<(), Error> {
         if !self.was_opened(id) {
-            return self.reply(Frame::RstStream { id, status: status::INVALID_STREAM });
+            return self.send_response(Frame::RstStream { id, status: status::INVALID_STREAM });
         }
         let length = bytes.len() as u32;
         if length > 0 {
-            self.deliver(id, Inbound::Data(bytes)).await;
+            self.deliver(id, InboundItem::Data(bytes)).await;
             // The connection's window is renewed without waiting for the data to be read, so only each stream's own
             // window and queue limit the peer.
-            self.received = self.received.saturating_add(length);
-            if self.shared.receive_window.is_some() && self.received >= CONNECTION_WINDOW / 2 {
-                let delta = std::mem::take(&mut self.received);
-                self.reply(Frame::WindowUpdate { id: 0, delta })?;
+            self.received_bytes = self.received_bytes.saturating_add(length);
+            if self.shared.receive_window.is_some() && self.received_bytes >= CONNECTION_WINDOW / 2 {
+                let delta = std::mem::take(&mut self.received_bytes);
+                self.send_response(Frame::WindowUpdate { id: 0, delta })?;
             }
         }
         if fin {
-            self.deliver(id, Inbound::End).await;
+            self.deliver(id, InboundItem::End).await;
         }
         Ok(())
     }
@@ -422,8 +426,8 @@ impl Reader {
         if self.is_peer_initiated(id) { id <= streams.last_peer_id } else { id < streams.next_local_id && id != 0 }
     }
     /// Forwards an item to a stream and waits while its queue is full. Items for dropped streams are discarded.
-    async fn deliver(&self, id: u32, inbound: Inbound) {
-        let is_last = matches!(inbound, Inbound::End | Inbound::Reset(_));
+    async fn deliver(&self, id: u32, inbound: InboundItem) {
+        let is_last = matches!(inbound, InboundItem::End | InboundItem::Reset(_));
         let queue = {
             let mut streams = self.shared.lock();
             let entry = streams.entries.get_mut(&id);
@@ -435,11 +439,11 @@ impl Reader {
     }
 
     async fn handle_reset(&self, id: u32, status: u32) {
-        self.deliver(id, Inbound::Reset(status)).await;
+        self.deliver(id, InboundItem::Reset(status)).await;
         if let Some(entry) = self.shared.lock().entries.get_mut(&id) {
             entry.reply = None;
             entry.window.close();
-            // The stream is already reset, so `release` must not send another reset.
+            // The stream is already reset, so `release_stream` must not send another reset.
             entry.sent_fin = true;
         }
     }
@@ -447,7 +451,7 @@ impl Reader {
     fn handle_ping(&self, id: u32) -> Result<(), Error> {
         // Clients use odd ping IDs and servers even ones. This side sends no pings of its own, so it only echoes the
         // peer's.
-        if self.is_peer_initiated(id) { self.reply(Frame::Ping(id)) } else { Ok(()) }
+        if self.is_peer_initiated(id) { self.send_response(Frame::Ping(id)) } else { Ok(()) }
     }
 
     fn handle_settings(&self, entries: &[(u32, u32)]) {

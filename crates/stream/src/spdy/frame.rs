@@ -66,7 +66,7 @@ pub enum Frame {
     /// No further streams are accepted.
     GoAway {
         /// The ID of the last stream that was processed.
-        last: u32,
+        last_stream_id: u32,
         /// 0 for a graceful end.
         status: u32,
     },
@@ -100,7 +100,7 @@ pub enum Frame {
 /// Decodes frames.
 #[derive(Default)]
 pub struct Decoder {
-    headers: Decompressor,
+    decompressor: Decompressor,
     /// The data frame whose payload is still being received.
     partial_frame: Option<PartialDataFrame>,
 }
@@ -135,7 +135,7 @@ impl codec::Decoder for Decoder {
                 return Err(Error::Malformed("not SPDY/3"));
             }
             if length > MAX_CONTROL_FRAME_BYTES {
-                return Err(Error::Limit("control frame"));
+                return Err(Error::LimitExceeded("control frame"));
             }
             if buffer.len() < HEADER_LEN + length {
                 buffer.reserve(HEADER_LEN + length - buffer.len());
@@ -172,11 +172,11 @@ impl Decoder {
             kind::SYN_STREAM => {
                 let (fixed, block) = payload.split_first_chunk::<10>().ok_or(Error::Malformed("SYN_STREAM"))?;
                 let (id, unidirectional) = (u32_at(fixed, 0)? & ID_MASK, flags & FLAG_UNIDIRECTIONAL != 0);
-                Frame::SynStream { id, fin, unidirectional, headers: self.headers.decompress(block)? }
+                Frame::SynStream { id, fin, unidirectional, headers: self.decompressor.decompress(block)? }
             }
             kind::SYN_REPLY | kind::HEADERS => {
                 let (fixed, block) = payload.split_first_chunk::<4>().ok_or(Error::Malformed("SYN_REPLY"))?;
-                let (id, headers) = (u32::from_be_bytes(*fixed) & ID_MASK, self.headers.decompress(block)?);
+                let (id, headers) = (u32::from_be_bytes(*fixed) & ID_MASK, self.decompressor.decompress(block)?);
                 if kind == kind::SYN_REPLY {
                     Frame::SynReply { id, fin, headers }
                 } else {
@@ -188,8 +188,8 @@ impl Decoder {
                 Frame::RstStream { id, status }
             }
             kind::GOAWAY => {
-                let (last, status) = read_pair(payload, "GOAWAY")?;
-                Frame::GoAway { last, status }
+                let (last_stream_id, status) = read_pair(payload, "GOAWAY")?;
+                Frame::GoAway { last_stream_id, status }
             }
             kind::WINDOW_UPDATE => {
                 let (id, delta) = read_pair(payload, "WINDOW_UPDATE")?;
@@ -229,7 +229,7 @@ fn decode_settings(payload: &[u8]) -> Result<Frame, Error> {
 
 /// Encodes frames.
 pub struct Encoder {
-    headers: Compressor,
+    compressor: Compressor,
 }
 
 impl Encoder {
@@ -238,7 +238,7 @@ impl Encoder {
     /// # Errors
     /// If zlib rejects the dictionary.
     pub fn new() -> Result<Self, Error> {
-        Ok(Self { headers: Compressor::new()? })
+        Ok(Self { compressor: Compressor::new()? })
     }
 }
 
@@ -248,7 +248,7 @@ impl codec::Encoder<Frame> for Encoder {
     fn encode(&mut self, frame: Frame, out: &mut BytesMut) -> Result<(), Error> {
         match frame {
             Frame::SynStream { id, fin, unidirectional, headers } => {
-                let block = self.headers.compress(&headers)?;
+                let block = self.compressor.compress(&headers)?;
                 let flags = fin_flag(fin) | if unidirectional { FLAG_UNIDIRECTIONAL } else { 0 };
                 put_control_header(out, kind::SYN_STREAM, flags, 10 + block.len())?;
                 out.put_u32(id);
@@ -263,7 +263,7 @@ impl codec::Encoder<Frame> for Encoder {
                 self.put_frame_with_headers(out, kind::HEADERS, id, fin, &headers)?
             }
             Frame::RstStream { id, status } => put_pair(out, kind::RST_STREAM, id, status)?,
-            Frame::GoAway { last, status } => put_pair(out, kind::GOAWAY, last, status)?,
+            Frame::GoAway { last_stream_id, status } => put_pair(out, kind::GOAWAY, last_stream_id, status)?,
             Frame::WindowUpdate { id, delta } => put_pair(out, kind::WINDOW_UPDATE, id, delta)?,
             Frame::Ping(id) => {
                 put_control_header(out, kind::PING, 0, 4)?;
@@ -279,7 +279,7 @@ impl codec::Encoder<Frame> for Encoder {
             }
             Frame::Data { id, fin, bytes } => {
                 if bytes.len() > MAX_DATA_FRAME_BYTES {
-                    return Err(Error::Limit("data frame"));
+                    return Err(Error::LimitExceeded("data frame"));
                 }
                 out.reserve(HEADER_LEN + bytes.len());
                 out.put_u32(id & ID_MASK);
@@ -300,7 +300,7 @@ impl Encoder {
         fin: bool,
         headers: &Headers,
     ) -> Result<(), Error> {
-        let block = self.headers.compress(headers)?;
+        let block = self.compressor.compress(headers)?;
         put_control_header(out, kind, fin_flag(fin), 4 + block.len())?;
         out.put_u32(id);
         out.put_slice(&block);
@@ -321,7 +321,7 @@ fn put_pair(out: &mut BytesMut, kind: u16, first: u32, second: u32) -> Result<()
 
 fn put_control_header(out: &mut BytesMut, kind: u16, flags: u8, length: usize) -> Result<(), Error> {
     if length > MAX_CONTROL_FRAME_BYTES {
-        return Err(Error::Limit("control frame"));
+        return Err(Error::LimitExceeded("control frame"));
     }
     out.reserve(HEADER_LEN + length);
     out.put_u16(0x8000 | VERSION);

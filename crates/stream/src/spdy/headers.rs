@@ -181,7 +181,7 @@ impl Compressor {
     pub fn compress(&mut self, headers: &Headers) -> Result<Vec<u8>, Error> {
         let block = headers.to_block();
         if block.len() > MAX_BLOCK_BYTES {
-            return Err(Error::Limit("header block"));
+            return Err(Error::LimitExceeded("header block"));
         }
         let (mut input, mut out) = (block.as_slice(), Vec::with_capacity(block.len() / 2 + 64));
         loop {
@@ -236,7 +236,7 @@ impl Decompressor {
             let consumed_bytes = (self.zlib.total_in() - read_before) as usize;
             input = &input[consumed_bytes..];
             if out.len() > MAX_BLOCK_BYTES {
-                return Err(Error::Limit("header block"));
+                return Err(Error::LimitExceeded("header block"));
             }
             if out.len() == out.capacity() {
                 out.reserve(out.capacity());
@@ -295,7 +295,7 @@ mod tests {
         let mut out = Vec::with_capacity(100_000);
         zlib.compress_vec(&vec![b'a'; 10_000_000], &mut out, FlushCompress::Sync).expect("compress");
         assert!(out.len() < 40_000);
-        assert!(matches!(Decompressor::default().decompress(&out), Err(Error::Limit(_))));
+        assert!(matches!(Decompressor::default().decompress(&out), Err(Error::LimitExceeded(_))));
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! A SPDY stream, which consists of a sending and a receiving half that share state.
 
 use super::Headers;
-use super::connection::{Outgoing, Shared};
+use super::connection::{Shared, WriterCommand};
 use super::frame::{Frame, MAX_DATA_FRAME_BYTES};
 use super::window::Window;
 use crate::Error;
@@ -11,7 +11,7 @@ use tokio::sync::mpsc;
 
 /// Items that the connection's reader forwards to a stream.
 #[derive(Debug)]
-pub(super) enum Inbound {
+pub(super) enum InboundItem {
     Data(Bytes),
     End,
     Reset(u32),
@@ -35,7 +35,7 @@ impl Stream {
         headers: Headers,
         shared: Arc<Shared>,
         window: Arc<Window>,
-        inbound: mpsc::Receiver<Inbound>,
+        inbound: mpsc::Receiver<InboundItem>,
     ) -> Self {
         let handle = Arc::new(StreamHandle { id, shared });
         Self {
@@ -55,7 +55,7 @@ struct StreamHandle {
 
 impl Drop for StreamHandle {
     fn drop(&mut self) {
-        self.shared.release(self.id);
+        self.shared.release_stream(self.id);
     }
 }
 
@@ -95,20 +95,20 @@ impl SendHalf {
         self.ended = true;
         let fin = true;
         self.send_frame(Bytes::new(), fin).await?;
-        self.handle.shared.mark_finished(self.handle.id);
+        self.handle.shared.mark_fin_sent(self.handle.id);
         Ok(())
     }
 
     async fn send_frame(&self, bytes: Bytes, fin: bool) -> Result<(), Error> {
         let frame = Frame::Data { id: self.handle.id, fin, bytes };
-        self.handle.shared.data.send(Outgoing::Frame(frame)).await.map_err(|_| Error::Closed)
+        self.handle.shared.data.send(WriterCommand::Frame(frame)).await.map_err(|_| Error::Closed)
     }
 }
 
 /// The receiving half of a stream.
 pub struct RecvHalf {
     handle: Arc<StreamHandle>,
-    inbound: mpsc::Receiver<Inbound>,
+    inbound: mpsc::Receiver<InboundItem>,
     /// Number of bytes read since the last window update.
     consumed_bytes: u32,
     ended: bool,
@@ -125,15 +125,15 @@ impl RecvHalf {
             return Ok(None);
         }
         match self.inbound.recv().await {
-            Some(Inbound::Data(bytes)) => {
+            Some(InboundItem::Data(bytes)) => {
                 self.update_window(bytes.len() as u32);
                 Ok(Some(bytes))
             }
-            Some(Inbound::End) => {
+            Some(InboundItem::End) => {
                 self.ended = true;
                 Ok(None)
             }
-            Some(Inbound::Reset(status)) => Err(Error::Reset(status)),
+            Some(InboundItem::Reset(status)) => Err(Error::Reset(status)),
             None => Err(Error::Closed),
         }
     }

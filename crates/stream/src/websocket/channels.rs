@@ -69,7 +69,7 @@ impl Subprotocol {
     }
 
     /// Returns the message that carries `bytes` on a channel.
-    pub(crate) fn data(self, channel: u8, bytes: &[u8]) -> Message {
+    pub(crate) fn data_message(self, channel: u8, bytes: &[u8]) -> Message {
         if self.is_base64() {
             let mut text = String::with_capacity(1 + bytes.len().div_ceil(3) * 4);
             text.push((b'0' + channel) as char);
@@ -82,7 +82,7 @@ impl Subprotocol {
         Message::Binary(message.into())
     }
     /// Returns the message that half-closes a channel, if the protocol has one.
-    pub(crate) fn end(self, channel: u8) -> Option<Message> {
+    pub(crate) fn half_close_message(self, channel: u8) -> Option<Message> {
         (self == Self::V5).then(|| Message::Binary(Bytes::copy_from_slice(&[HALF_CLOSE_CHANNEL, channel])))
     }
 
@@ -142,14 +142,14 @@ mod tests {
             assert_eq!(Subprotocol::by_name(name), Some(*protocol));
             assert_eq!(protocol.name(), *name);
             assert_eq!(
-                protocol.parse(protocol.data(2, b"oops")).ok(),
+                protocol.parse(protocol.data_message(2, b"oops")).ok(),
                 Some(ChannelMessage::Data(2, Bytes::from("oops"))),
                 "{name}"
             );
-            if let Some(end) = protocol.end(1) {
+            if let Some(end) = protocol.half_close_message(1) {
                 assert_eq!(protocol.parse(end).ok(), Some(ChannelMessage::End(1)));
             }
         }
-        assert_eq!(Subprotocol::V4.end(0), None);
+        assert_eq!(Subprotocol::V4.half_close_message(0), None);
     }
 }

@@ -21,7 +21,7 @@ pub enum Format {
 }
 
 impl Format {
-    fn message(self, chunk: Bytes) -> Message {
+    fn to_message(self, chunk: Bytes) -> Message {
         match self {
             Self::Binary => Message::Binary(chunk),
             Self::Text => Utf8Bytes::try_from(chunk.clone()).map_or(Message::Binary(chunk), Message::Text),
@@ -38,7 +38,7 @@ pub async fn send_all<T: Io>(io: T, format: Format, chunks: impl Stream<Item = B
         let send_chunks = async {
             let mut chunks = pin!(chunks);
             while let Some(chunk) = chunks.next().await {
-                if sink.send(format.message(chunk)).await.is_err() {
+                if sink.send(format.to_message(chunk)).await.is_err() {
                     break;
                 }
             }
