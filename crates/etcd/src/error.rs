@@ -50,7 +50,7 @@ pub(crate) const NO_DOWNGRADE: EtcdError = error(Code::FailedPrecondition, "no i
 
 impl EtcdError {
     /// Returns the error with an explanation appended. Used when rejecting a request that etcd itself would accept.
-    pub(crate) fn because(self, reason: &str) -> Status {
+    pub(crate) fn with_reason(self, reason: &str) -> Status {
         Status::new(self.code, format!("{self}: {reason}"))
     }
 }
@@ -71,9 +71,9 @@ impl From<EtcdError> for Status {
 pub(crate) fn from_store(error: StoreError) -> Status {
     let etcd_error = match error {
         StoreError::Compacted(_) => COMPACTED,
-        StoreError::Future(_) => FUTURE_REVISION,
+        StoreError::FutureRevision(_) => FUTURE_REVISION,
         StoreError::NoLeader(_) => NO_LEADER,
-        StoreError::Unknown(_) => TIMEOUT,
+        StoreError::UnknownOutcome(_) => TIMEOUT,
         StoreError::StaleTerm | StoreError::Lagged => LEADER_CHANGED,
         StoreError::TooLarge(_) => REQUEST_TOO_LARGE,
         StoreError::NoSpace => NO_SPACE,
