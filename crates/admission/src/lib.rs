@@ -10,7 +10,7 @@
 //! will be stored.
 
 mod chain;
-mod paths;
+mod json_fields;
 mod plugin;
 mod plugins;
 mod view_cache;

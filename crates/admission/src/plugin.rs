@@ -45,12 +45,12 @@ pub struct Request<'a> {
 
 impl Request<'_> {
     /// Returns true if the request is for the resource that `group` and `plural` name, or for one of its subresources.
-    pub fn is(&self, group: &str, plural: &str) -> bool {
+    pub fn is_for(&self, group: &str, plural: &str) -> bool {
         self.def.group == group && self.def.plural == plural
     }
     /// Returns true if the request is for the main resource (not for a subresource) and performs one of `operations`.
     pub fn is_main_resource(&self, group: &str, plural: &str, operations: &[Operation]) -> bool {
-        self.subresource.is_empty() && self.is(group, plural) && operations.contains(&self.operation)
+        self.subresource.is_empty() && self.is_for(group, plural) && operations.contains(&self.operation)
     }
     /// Returns a 403 error for this request.
     pub fn forbidden(&self, reason: &str) -> Status {

@@ -14,10 +14,10 @@ const MAX_VIEWS: usize = 256;
 /// Views are keyed by the memory address of the object's bytes, which differs for each revision of the object. The
 /// cache holds a reference to the bytes, so the address cannot be reused.
 #[derive(Debug)]
-pub(crate) struct ViewCache<T>(Mutex<HashMap<Identity, Entry<T>>>);
+pub(crate) struct ViewCache<T>(Mutex<HashMap<BytesAddress, Entry<T>>>);
 
 /// Address and length of an object's bytes.
-type Identity = (usize, usize);
+type BytesAddress = (usize, usize);
 
 #[derive(Debug)]
 struct Entry<T> {
@@ -37,9 +37,9 @@ impl<T: DeserializeOwned> ViewCache<T> {
     ///
     /// # Errors
     /// If the object cannot be deserialised as `T`.
-    pub(crate) fn read(&self, object: &Object) -> Result<Arc<T>, kybern_json::Error> {
-        let identity = (object.bytes.as_ptr() as usize, object.bytes.len());
-        if let Some(Entry { view, .. }) = self.0.lock().get(&identity) {
+    pub(crate) fn get_or_decode(&self, object: &Object) -> Result<Arc<T>, kybern_json::Error> {
+        let address = (object.bytes.as_ptr() as usize, object.bytes.len());
+        if let Some(Entry { view, .. }) = self.0.lock().get(&address) {
             return Ok(Arc::clone(view));
         }
         let view = Arc::new(object.deserialize::<T>()?);
@@ -47,7 +47,7 @@ impl<T: DeserializeOwned> ViewCache<T> {
         if views.len() >= MAX_VIEWS {
             views.clear();
         }
-        views.insert(identity, Entry { view: Arc::clone(&view), _object: object.clone() });
+        views.insert(address, Entry { view: Arc::clone(&view), _object: object.clone() });
         Ok(view)
     }
 }
@@ -64,13 +64,13 @@ mod tests {
     fn each_revision_of_an_object_is_decoded_once() {
         let cache = ViewCache::<Vec<usize>>::default();
         let first = object("[1]".into());
-        let view = cache.read(&first).expect("a list");
-        assert!(Arc::ptr_eq(&view, &cache.read(&first.clone()).expect("a list")));
+        let view = cache.get_or_decode(&first).expect("a list");
+        assert!(Arc::ptr_eq(&view, &cache.get_or_decode(&first.clone()).expect("a list")));
         // All objects have the same revision, so only the bytes distinguish them.
         for i in 0..2 * MAX_VIEWS {
-            assert_eq!(*cache.read(&object(format!("[{i}]"))).expect("a list"), [i]);
+            assert_eq!(*cache.get_or_decode(&object(format!("[{i}]"))).expect("a list"), [i]);
         }
         assert!(cache.0.lock().len() <= MAX_VIEWS);
-        assert!(cache.read(&object("{}".into())).is_err());
+        assert!(cache.get_or_decode(&object("{}".into())).is_err());
     }
 }

@@ -73,7 +73,7 @@ fn spec_list_items_mut<'p>(pod: &'p mut Value, list_name: &str) -> impl Iterator
 
 /// Returns true if the request creates or updates a pod or its ephemeral containers.
 fn applies_to(req: &Request<'_>) -> bool {
-    req.is("", "pods")
+    req.is_for("", "pods")
         && ["", "ephemeralcontainers"].contains(&req.subresource)
         && matches!(req.operation, Operation::Create | Operation::Update)
 }

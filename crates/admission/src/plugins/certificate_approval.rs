@@ -14,7 +14,7 @@ impl Plugin for CertificateApproval {
     }
 
     fn validate(&self, req: &Request<'_>, _obj: Option<&Value>, ctx: &AdmissionContext<'_>) -> Result<(), Status> {
-        let applies = req.is("certificates.k8s.io", "certificatesigningrequests")
+        let applies = req.is_for("certificates.k8s.io", "certificatesigningrequests")
             && req.operation == Operation::Update
             && req.subresource == "approval";
         if applies { authorize_for_signer(req, "approve", ctx) } else { Ok(()) }

@@ -1,6 +1,6 @@
 //! CertificateSigning: setting the certificate of a CSR requires the verb `sign` on its signer.
 
-use crate::paths::text;
+use crate::json_fields::text;
 use crate::plugin::{AdmissionContext, Operation, Plugin, Request};
 use kybern_api::attributes::Attributes;
 use kybern_api::error::Status;
@@ -17,7 +17,7 @@ impl Plugin for CertificateSigning {
     }
 
     fn validate(&self, req: &Request<'_>, obj: Option<&Value>, ctx: &AdmissionContext<'_>) -> Result<(), Status> {
-        let applies = req.is(GROUP, "certificatesigningrequests")
+        let applies = req.is_for(GROUP, "certificatesigningrequests")
             && req.operation == Operation::Update
             && req.subresource == "status";
         let (Some(new), Some(old)) = (obj.filter(|_| applies), req.old) else { return Ok(()) };

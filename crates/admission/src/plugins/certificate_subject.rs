@@ -1,7 +1,7 @@
 //! CertificateSubjectRestriction: rejects CSRs that request a client certificate for a group that bypasses
 //! authorization.
 
-use crate::paths::text;
+use crate::json_fields::text;
 use crate::plugin::{AdmissionContext, Operation, Plugin, Request};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use kybern_api::certificates::FORBIDDEN_GROUPS;

@@ -1,6 +1,6 @@
 //! PersistentVolumeClaimResize: only allows the expansion of claims whose storage class supports it.
 
-use crate::paths::text;
+use crate::json_fields::text;
 use crate::plugin::{AdmissionContext, Operation, Plugin, Request};
 use kybern_api::error::Status;
 use kybern_api::meta::quantity::Quantity;

@@ -1,6 +1,6 @@
 //! DefaultStorageClass and DefaultIngressClass: set the default class on objects that do not specify a class.
 
-use crate::paths::object_mut;
+use crate::json_fields::object_mut;
 use crate::plugin::{AdmissionContext, Operation, Plugin, Request};
 use kybern_api::error::Status;
 use kybern_api::kinds::DEFAULT_CLASS_ANNOTATIONS;

@@ -1,6 +1,6 @@
 //! DefaultTolerationSeconds: makes pods tolerate a not-ready or unreachable node for five minutes.
 
-use crate::paths::{list, list_mut, object_mut, text};
+use crate::json_fields::{list, list_mut, object_mut, text};
 use crate::plugin::{AdmissionContext, Operation, Plugin, Request};
 use kybern_api::error::Status;
 use kybern_json::{Value, json};

@@ -2,7 +2,7 @@
 //! label, because such access includes devices that pods in other namespaces use. Kubernetes makes this check in the
 //! resource's REST storage code, not in an admission plugin.
 
-use crate::paths::{list, text};
+use crate::json_fields::{list, text};
 use crate::plugin::{AdmissionContext, Operation, Plugin, Request};
 use kybern_api::error::{Cause, Status};
 use kybern_json::Value;
@@ -19,7 +19,7 @@ impl Plugin for DeviceAdminAccess {
     }
 
     fn validate(&self, req: &Request<'_>, obj: Option<&Value>, ctx: &AdmissionContext<'_>) -> Result<(), Status> {
-        let is_claim = req.is(GROUP, "resourceclaims") || req.is(GROUP, "resourceclaimtemplates");
+        let is_claim = req.is_for(GROUP, "resourceclaims") || req.is_for(GROUP, "resourceclaimtemplates");
         let is_write = matches!(req.operation, Operation::Create | Operation::Update);
         let Some(obj) = obj.filter(|_| is_claim && is_write) else { return Ok(()) };
         let Some(field) = admin_access_field(obj) else { return Ok(()) };
@@ -44,13 +44,13 @@ impl Plugin for DeviceAdminAccess {
 
 /// Returns the path of the first field that requests or grants admin access.
 fn admin_access_field(claim: &Value) -> Option<String> {
-    const LISTS_AND_FLAGS: [(&str, &str); 3] = [
+    const ADMIN_ACCESS_POINTERS: [(&str, &str); 3] = [
         ("/spec/devices/requests", "/exactly/adminAccess"),
         ("/spec/spec/devices/requests", "/exactly/adminAccess"),
         ("/status/allocation/devices/results", "/adminAccess"),
     ];
     let to_field_path = |pointer: &str| pointer.trim_start_matches('/').replace('/', ".");
-    LISTS_AND_FLAGS.iter().rev().find_map(|(list_pointer, flag_pointer)| {
+    ADMIN_ACCESS_POINTERS.iter().rev().find_map(|(list_pointer, flag_pointer)| {
         let index =
             list(claim, list_pointer).iter().position(|item| item.pointer(flag_pointer) == Some(&Value::Bool(true)))?;
         Some(format!("{}[{index}].{}", to_field_path(list_pointer), to_field_path(flag_pointer)))

@@ -1,7 +1,7 @@
 //! EventRateLimit: rejects events above a configured rate with 429, so that a component that repeats the same event
 //! does not fill the store. Disabled by default; needs a configuration.
 
-use crate::paths::text;
+use crate::json_fields::text;
 use crate::plugin::{AdmissionContext, Operation, Plugin, Request};
 use jiff::Timestamp;
 use kybern_api::error::{Reason, Status};

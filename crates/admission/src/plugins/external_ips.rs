@@ -1,7 +1,7 @@
 //! DenyServiceExternalIPs: rejects new external IPs on Services, because they can be used to intercept other workloads'
 //! traffic (CVE-2020-8554). Enabled by default, unlike in Kubernetes.
 
-use crate::paths::list;
+use crate::json_fields::list;
 use crate::plugin::{AdmissionContext, Operation, Plugin, Request};
 use kybern_api::error::Status;
 use kybern_json::Value;

@@ -1,6 +1,6 @@
 //! ImagePolicyWebhook: a webhook decides which images may run. Disabled by default; needs a configuration.
 
-use crate::paths::{list, text};
+use crate::json_fields::{list, text};
 use crate::plugin::{AdmissionContext, Operation, Plugin, Request};
 use kybern_api::error::Status;
 use kybern_api::external::{ExpiringCache, HttpClient};
@@ -58,18 +58,18 @@ pub fn parse_image_policy_settings(configuration: &Value) -> Result<ImagePolicyS
     }
     let Configuration { image_policy: raw } = Configuration::deserialize(configuration).map_err(|e| e.to_string())?;
     // 0 selects Kubernetes' default. For the two TTLs, -1 disables caching.
-    let resolve = |field: &str, value: i64, default: i64, max: i64| match value {
+    let value_or_default = |field: &str, value: i64, default: i64, max: i64| match value {
         -1 if field != "retryBackoff" => Ok(0),
         0 => Ok(default),
         n if (1..=max).contains(&n) => Ok(n),
         n => Err(format!("imagePolicy.{field}: {n} must be between 1 and {max}")),
     };
-    let retry_backoff = resolve("retryBackoff", raw.retry_backoff, 500, 5 * 60 * 1000)?;
+    let retry_backoff = value_or_default("retryBackoff", raw.retry_backoff, 500, 5 * 60 * 1000)?;
     Ok(ImagePolicySettings {
         kubeconfig: raw.kube_config_file,
         retry_backoff: Duration::from_millis(retry_backoff.unsigned_abs()),
-        allow_ttl_seconds: resolve("allowTTL", raw.allow_ttl, 300, MAX_TTL_SECONDS)?,
-        deny_ttl_seconds: resolve("denyTTL", raw.deny_ttl, 30, MAX_TTL_SECONDS)?,
+        allow_ttl_seconds: value_or_default("allowTTL", raw.allow_ttl, 300, MAX_TTL_SECONDS)?,
+        deny_ttl_seconds: value_or_default("denyTTL", raw.deny_ttl, 30, MAX_TTL_SECONDS)?,
         default_allow: raw.default_allow,
     })
 }
@@ -174,7 +174,7 @@ impl Plugin for ImagePolicyWebhook {
     }
 
     fn validate(&self, req: &Request<'_>, obj: Option<&Value>, ctx: &AdmissionContext<'_>) -> Result<(), Status> {
-        let applies = req.is("", "pods")
+        let applies = req.is_for("", "pods")
             && ["", "ephemeralcontainers"].contains(&req.subresource)
             && matches!(req.operation, Operation::Create | Operation::Update);
         let (Some(pod), Some(ImagePolicy(webhook))) = (obj.filter(|_| applies), &self.0) else { return Ok(()) };

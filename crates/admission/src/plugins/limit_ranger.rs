@@ -1,7 +1,7 @@
 //! LimitRanger: applies the default requests and limits from a namespace's LimitRanges to containers, and enforces the
 //! minimums and maximums in those LimitRanges.
 
-use crate::paths::{list, object_mut, text};
+use crate::json_fields::{list, object_mut, text};
 use crate::plugin::{AdmissionContext, Operation, Plugin, Request};
 use kybern_api::error::Status;
 use kybern_json::{Map, Value};
@@ -29,7 +29,7 @@ impl Plugin for LimitRanger {
 
     fn validate(&self, req: &Request<'_>, obj: Option<&Value>, ctx: &AdmissionContext<'_>) -> Result<(), Status> {
         let is_pod = req.is_main_resource("", "pods", &[Operation::Create])
-            || (req.is("", "pods") && req.subresource == "resize" && req.operation == Operation::Update);
+            || (req.is_for("", "pods") && req.subresource == "resize" && req.operation == Operation::Update);
         let is_claim = req.is_main_resource("", "persistentvolumeclaims", &[Operation::Create, Operation::Update]);
         let Some(object) = obj.filter(|_| is_pod || is_claim) else { return Ok(()) };
         // It must be possible to remove the finalizers from an object that is being deleted, even if the LimitRange has
@@ -37,11 +37,11 @@ impl Plugin for LimitRanger {
         if req.old.is_some_and(|old| !text(old, "/metadata/deletionTimestamp").is_empty()) {
             return Ok(());
         }
-        let check_bounds = if is_pod { bounds::pod_violations } else { bounds::claim_violations };
+        let find_violations = if is_pod { bounds::pod_violations } else { bounds::claim_violations };
         // As in Kubernetes, only the first LimitRange that the object violates is reported.
         for range in limit_ranges(req, ctx) {
             let mut violations: Vec<String> =
-                list(&range, "/spec/limits").iter().flat_map(|limit| check_bounds(object, limit)).collect();
+                list(&range, "/spec/limits").iter().flat_map(|limit| find_violations(object, limit)).collect();
             // The messages do not name the container, so several containers can cause the same message.
             let mut seen = HashSet::new();
             violations.retain(|violation| seen.insert(violation.clone()));

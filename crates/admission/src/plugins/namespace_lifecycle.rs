@@ -22,7 +22,7 @@ impl Plugin for NamespaceLifecycle {
             return Err(req.forbidden("this namespace may not be deleted"));
         }
         let is_write = matches!(req.operation, Operation::Create | Operation::Update);
-        if !is_write || !req.def.namespaced() || req.is("authorization.k8s.io", "localsubjectaccessreviews") {
+        if !is_write || !req.def.namespaced() || req.is_for("authorization.k8s.io", "localsubjectaccessreviews") {
             return Ok(());
         }
         let Some(namespace) = ctx.objects.get("", "namespaces", "", req.namespace) else {

@@ -1,7 +1,7 @@
 //! NodeDeclaredFeatureValidator: rejects an update to a running pod if the update needs a feature that the pod's node
 //! lacks.
 
-use crate::paths::{list, text};
+use crate::json_fields::{list, text};
 use crate::plugin::{AdmissionContext, Operation, Plugin, Request};
 use kybern_api::error::Status;
 use kybern_api::meta::quantity::Quantity;
@@ -9,10 +9,10 @@ use kybern_api::tree;
 use kybern_json::Value;
 
 /// Takes the old and the new pod, and returns true if the update needs the feature.
-type IsNeeded = fn(&Value, &Value) -> bool;
+type FeaturePredicate = fn(&Value, &Value) -> bool;
 
 /// The node features in Kubernetes v1.36 that a pod update can need.
-const FEATURES: [(&str, IsNeeded); 3] = [
+const FEATURES: [(&str, FeaturePredicate); 3] = [
     ("GuaranteedQoSPodCPUResize", resizes_guaranteed_cpu),
     ("InPlacePodLevelResourcesVerticalScaling", resizes_pod_level_resources),
     ("InPlacePodVerticalScalingInitContainers", resizes_init_container),
@@ -27,7 +27,7 @@ impl Plugin for NodeDeclaredFeatureValidator {
     }
 
     fn validate(&self, req: &Request<'_>, obj: Option<&Value>, ctx: &AdmissionContext<'_>) -> Result<(), Status> {
-        let is_pod_update = req.is("", "pods") && req.operation == Operation::Update;
+        let is_pod_update = req.is_for("", "pods") && req.operation == Operation::Update;
         let applies = is_pod_update && matches!(req.subresource, "" | "resize");
         let (Some(pod), Some(old)) = (obj.filter(|_| applies), req.old) else { return Ok(()) };
         if text(pod, "/spec/nodeName").is_empty() {

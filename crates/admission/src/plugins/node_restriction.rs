@@ -1,7 +1,7 @@
 //! NodeRestriction: a node may only write to its own Node and Lease and to the pods that are bound to it, and may only
 //! change certain fields.
 
-use crate::paths::{is_mirror_pod, list, text};
+use crate::json_fields::{is_mirror_pod, list, text};
 use crate::plugin::{AdmissionContext, Operation, Plugin, Request};
 use crate::plugins::certificate_subject::parse_subject;
 use kybern_api::error::Status;
@@ -41,19 +41,19 @@ impl Plugin for NodeRestriction {
             )));
         };
         let node_request = NodeRequest { req, ctx, node };
-        if req.is("", "pods") {
+        if req.is_for("", "pods") {
             node_request.check_pod(obj)
-        } else if req.is("", "nodes") {
+        } else if req.is_for("", "nodes") {
             node_request.check_node(obj)
-        } else if req.is("", "serviceaccounts") && req.subresource == "token" {
+        } else if req.is_for("", "serviceaccounts") && req.subresource == "token" {
             node_request.check_token_request(obj)
-        } else if req.is("coordination.k8s.io", "leases") {
+        } else if req.is_for("coordination.k8s.io", "leases") {
             node_request.check_lease(obj)
-        } else if req.is("storage.k8s.io", "csinodes") {
+        } else if req.is_for("storage.k8s.io", "csinodes") {
             node_request.require_own_name(obj, "CSINode")
-        } else if req.is("certificates.k8s.io", "certificatesigningrequests") {
+        } else if req.is_for("certificates.k8s.io", "certificatesigningrequests") {
             node_request.check_certificate_request(obj)
-        } else if req.is("", "persistentvolumeclaims") {
+        } else if req.is_for("", "persistentvolumeclaims") {
             node_request.check_claim(obj)
         } else {
             Ok(())

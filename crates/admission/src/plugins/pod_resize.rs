@@ -1,7 +1,7 @@
 //! PodResizeValidator: rejects a pod resize that exceeds the node's allocatable resources.
 
 use super::node_declared_features::node_of;
-use crate::paths::text;
+use crate::json_fields::text;
 use crate::plugin::{AdmissionContext, Operation, Plugin, Request};
 use kybern_api::error::{Cause, Status};
 use kybern_api::meta::quantity::Quantity;
@@ -22,7 +22,7 @@ impl Plugin for PodResizeValidator {
     }
 
     fn validate(&self, req: &Request<'_>, obj: Option<&Value>, ctx: &AdmissionContext<'_>) -> Result<(), Status> {
-        let is_resize = req.is("", "pods") && req.subresource == "resize" && req.operation == Operation::Update;
+        let is_resize = req.is_for("", "pods") && req.subresource == "resize" && req.operation == Operation::Update;
         let (Some(pod), Some(old)) = (obj.filter(|_| is_resize), req.old) else { return Ok(()) };
         if text(pod, "/spec/nodeName").is_empty() || pod["spec"] == old["spec"] {
             return Ok(());

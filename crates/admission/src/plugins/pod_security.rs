@@ -14,9 +14,9 @@ mod settings;
 
 pub use settings::{PodSecuritySettings, parse_pod_security_settings};
 
-use crate::paths::text;
+use crate::json_fields::text;
 use crate::plugin::{AdmissionContext, Operation, Plugin, Request};
-use checks::evaluate;
+use checks::violation_messages;
 use kybern_api::error::Status;
 use kybern_api::validate::Field;
 use kybern_json::Value;
@@ -41,10 +41,10 @@ impl Plugin for PodSecurity {
         let Some(object) = obj.filter(|_| matches!(req.operation, Operation::Create | Operation::Update)) else {
             return Ok(());
         };
-        if req.is("", "namespaces") {
+        if req.is_for("", "namespaces") {
             return if req.subresource.is_empty() { self.check_namespace(req, object, ctx) } else { Ok(()) };
         }
-        if req.is("", "pods") {
+        if req.is_for("", "pods") {
             return if needs_check(req, object) { self.check_pod(req, object, ctx) } else { Ok(()) };
         }
         if req.subresource.is_empty()
@@ -71,10 +71,10 @@ fn needs_check(req: &Request<'_>, pod: &Value) -> bool {
 /// privileges.
 fn evaluated_fields(pod: &Value) -> impl Iterator<Item = (&String, &Value)> {
     const IGNORED: [&str; 3] = ["tolerations", "activeDeadlineSeconds", "terminationGracePeriodSeconds"];
-    let members = |pointer: &str| pod.pointer(pointer).and_then(Value::as_object).into_iter().flatten();
-    let spec = members("/spec").filter(|(key, _)| !IGNORED.contains(&key.as_str()));
+    let fields_at = |pointer: &str| pod.pointer(pointer).and_then(Value::as_object).into_iter().flatten();
+    let spec = fields_at("/spec").filter(|(key, _)| !IGNORED.contains(&key.as_str()));
     let is_profile = |key: &str| key.starts_with(pod::APPARMOR_PREFIX) || key.starts_with(pod::SECCOMP_POD_PREFIX);
-    spec.chain(members("/metadata/annotations").filter(move |(key, _)| is_profile(key)))
+    spec.chain(fields_at("/metadata/annotations").filter(move |(key, _)| is_profile(key)))
 }
 
 impl PodSecurity {
@@ -95,7 +95,7 @@ impl PodSecurity {
         let pod = Pod::new(object);
         (ctx.add_annotation)(format!("{ANNOTATION_PREFIX}enforce-policy"), policy.enforce.to_string());
         audit_violations(&policy.audit, &pod, ctx);
-        let findings = evaluate(&policy.enforce, &pod);
+        let findings = violation_messages(&policy.enforce, &pod);
         if !findings.is_empty() {
             let message = format!("violates PodSecurity \"{}\": {}", policy.enforce, findings.join(", "));
             return Err(req.forbidden(&message));
@@ -138,7 +138,7 @@ impl PodSecurity {
 
 /// Returns a message that lists a pod's violations, or `None` if it has none.
 fn describe_violations(standard: &Standard, pod: &Pod<'_>) -> Option<String> {
-    let findings = evaluate(standard, pod);
+    let findings = violation_messages(standard, pod);
     (!findings.is_empty()).then(|| format!("would violate PodSecurity \"{standard}\": {}", findings.join(", ")))
 }
 
@@ -153,7 +153,7 @@ fn audit_violations(standard: &Standard, pod: &Pod<'_>, ctx: &AdmissionContext<'
 }
 
 /// Existing pods that have the same violations.
-struct PodGroup {
+struct ViolatingPods {
     findings: Vec<String>,
     /// The pod name that sorts first.
     first_pod_name: String,
@@ -162,10 +162,10 @@ struct PodGroup {
 
 /// Warns about existing pods that violate `standard`. Pods with the same violations share one warning.
 fn warn_about_existing_pods(standard: &Standard, namespace: &str, ctx: &AdmissionContext<'_>) {
-    let mut groups: Vec<PodGroup> = Vec::new();
+    let mut groups: Vec<ViolatingPods> = Vec::new();
     for object in ctx.objects.list("", "pods", Some(namespace)).into_iter().take(MAX_EXISTING_PODS) {
         let Ok(tree) = object.tree() else { continue };
-        let findings = checks::reasons(standard, &Pod::new(&tree));
+        let findings = checks::violation_reasons(standard, &Pod::new(&tree));
         if findings.is_empty() {
             continue;
         }
@@ -177,7 +177,7 @@ fn warn_about_existing_pods(standard: &Standard, namespace: &str, ctx: &Admissio
                     group.first_pod_name = name;
                 }
             }
-            None => groups.push(PodGroup { findings, first_pod_name: name, count: 1 }),
+            None => groups.push(ViolatingPods { findings, first_pod_name: name, count: 1 }),
         }
     }
     if groups.is_empty() {
@@ -187,7 +187,7 @@ fn warn_about_existing_pods(standard: &Standard, namespace: &str, ctx: &Admissio
     (ctx.warn)(format!(
         "existing pods in namespace \"{namespace}\" violate the new PodSecurity enforce level \"{standard}\""
     ));
-    for PodGroup { findings, first_pod_name, count } in groups {
+    for ViolatingPods { findings, first_pod_name, count } in groups {
         let others = match count {
             1 => String::new(),
             2 => " (and 1 other pod)".to_owned(),

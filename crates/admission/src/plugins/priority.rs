@@ -1,6 +1,6 @@
 //! Priority: sets a pod's priority from its PriorityClass.
 
-use crate::paths::{is_mirror_pod, object_mut, text};
+use crate::json_fields::{is_mirror_pod, object_mut, text};
 use crate::plugin::{AdmissionContext, Operation, Plugin, Request};
 use crate::view_cache::ViewCache;
 use kybern_api::error::Status;
@@ -15,7 +15,7 @@ const DEFAULT_PREEMPTION_POLICY: &str = "PreemptLowerPriority";
 
 #[derive(Debug, Default)]
 pub(crate) struct Priority {
-    classes: ViewCache<ClassView>,
+    class_views: ViewCache<ClassView>,
 }
 
 #[derive(Debug, Deserialize, Default)]
@@ -39,7 +39,7 @@ impl Plugin for Priority {
     }
 
     fn mutate(&self, req: &Request<'_>, obj: Option<&mut Value>, ctx: &AdmissionContext<'_>) -> Result<(), Status> {
-        let Some(pod) = obj.filter(|_| req.is("", "pods") && req.subresource.is_empty()) else { return Ok(()) };
+        let Some(pod) = obj.filter(|_| req.is_for("", "pods") && req.subresource.is_empty()) else { return Ok(()) };
         match (req.operation, req.old) {
             (Operation::Create, _) => self.assign_priority(req, pod, ctx),
             (Operation::Update, Some(old)) => {
@@ -59,7 +59,7 @@ impl Plugin for Priority {
         let Some(class) = obj.filter(|_| req.is_main_resource(GROUP, "priorityclasses", &operations)) else {
             return Ok(());
         };
-        if !is_default(class) {
+        if !is_global_default(class) {
             return Ok(());
         }
         let classes = ctx.objects.list(GROUP, "priorityclasses", None);
@@ -76,7 +76,7 @@ impl Plugin for Priority {
     }
 }
 
-fn is_default(class: &Value) -> bool {
+fn is_global_default(class: &Value) -> bool {
     class.get("globalDefault").and_then(Value::as_bool).unwrap_or_default()
 }
 
@@ -129,7 +129,7 @@ impl Priority {
     }
 
     fn read_class(&self, object: &Object) -> Option<ResolvedPriority> {
-        let view = self.classes.read(object).ok()?;
+        let view = self.class_views.get_or_decode(object).ok()?;
         let policy = view.preemption_policy.as_deref().unwrap_or(DEFAULT_PREEMPTION_POLICY).to_owned();
         Some(ResolvedPriority { name: object.metadata.name.to_string(), value: view.value, policy })
     }
@@ -154,7 +154,7 @@ impl Priority {
         let classes = ctx.objects.list(GROUP, "priorityclasses", None);
         classes
             .iter()
-            .filter(|class| self.classes.read(class).is_ok_and(|view| view.global_default))
+            .filter(|class| self.class_views.get_or_decode(class).is_ok_and(|view| view.global_default))
             .filter_map(|class| self.read_class(class))
             .min_by(|a, b| a.value.cmp(&b.value))
             .unwrap_or_else(|| ResolvedPriority {

@@ -1,6 +1,6 @@
 //! RuntimeClass: adds the overhead and the scheduling rules of a pod's runtime class to the pod.
 
-use crate::paths::{list_mut, object_mut, text};
+use crate::json_fields::{list_mut, object_mut, text};
 use crate::plugin::{AdmissionContext, Operation, Plugin, Request};
 use kybern_api::error::Status;
 use kybern_json::{Map, Value};

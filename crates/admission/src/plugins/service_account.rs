@@ -3,7 +3,7 @@
 
 mod secrets;
 
-use crate::paths::{is_mirror_pod, list, list_mut, object_mut, text};
+use crate::json_fields::{is_mirror_pod, list, list_mut, object_mut, text};
 use crate::plugin::{AdmissionContext, Operation, Plugin, Request};
 use crate::view_cache::ViewCache;
 use kybern_api::error::Status;
@@ -22,7 +22,7 @@ const DEFAULT_ACCOUNT: &str = "default";
 
 #[derive(Debug, Default)]
 pub(crate) struct ServiceAccount {
-    accounts: ViewCache<AccountView>,
+    account_views: ViewCache<AccountView>,
 }
 
 #[derive(Debug, Deserialize, Default)]
@@ -71,7 +71,7 @@ impl Plugin for ServiceAccount {
 
     fn validate(&self, req: &Request<'_>, obj: Option<&Value>, ctx: &AdmissionContext<'_>) -> Result<(), Status> {
         let is_ephemeral_update =
-            req.is("", "pods") && req.subresource == "ephemeralcontainers" && req.operation == Operation::Update;
+            req.is_for("", "pods") && req.subresource == "ephemeralcontainers" && req.operation == Operation::Update;
         let applies = is_ephemeral_update || req.is_main_resource("", "pods", &[Operation::Create]);
         let Some(pod) = obj.filter(|_| applies) else { return Ok(()) };
         let name = text(pod, "/spec/serviceAccountName");
@@ -80,7 +80,7 @@ impl Plugin for ServiceAccount {
         }
         if is_ephemeral_update || !is_mirror_pod(pod) {
             let account = self.find_account(req, name, ctx)?;
-            return secrets::check(req, pod, name, &account);
+            return secrets::check_secret_references(req, pod, name, &account);
         }
         if !name.is_empty() {
             return Err(req.forbidden("a mirror pod may not reference service accounts"));
@@ -111,7 +111,7 @@ impl ServiceAccount {
             }
             return Err(lookup_error(&format!("serviceaccount \"{name}\" not found")));
         };
-        self.accounts.read(&account).map_err(|e| lookup_error(&e.to_string()))
+        self.account_views.get_or_decode(&account).map_err(|e| lookup_error(&e.to_string()))
     }
 }
 

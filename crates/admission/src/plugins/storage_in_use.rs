@@ -1,7 +1,7 @@
 //! StorageObjectInUseProtection: adds a finalizer to claims, volumes and volume attributes classes, so that
 //! they are only deleted when they are no longer in use.
 
-use crate::paths::{list_mut, object_mut};
+use crate::json_fields::{list_mut, object_mut};
 use crate::plugin::{AdmissionContext, Operation, Plugin, Request};
 use kybern_api::error::Status;
 use kybern_json::Value;

@@ -1,7 +1,7 @@
 //! PodTopologyLabels: copies a node's zone and region labels to the pods that are bound to it, so that their containers
 //! can read the labels through the downward API.
 
-use crate::paths::{object_mut, text};
+use crate::json_fields::{object_mut, text};
 use crate::plugin::{AdmissionContext, Operation, Plugin, Request};
 use kybern_api::error::Status;
 use kybern_json::Value;
@@ -17,7 +17,9 @@ impl Plugin for PodTopologyLabels {
     }
 
     fn mutate(&self, req: &Request<'_>, obj: Option<&mut Value>, ctx: &AdmissionContext<'_>) -> Result<(), Status> {
-        let Some(obj) = obj.filter(|_| req.is("", "pods") && req.operation == Operation::Create) else { return Ok(()) };
+        let Some(obj) = obj.filter(|_| req.is_for("", "pods") && req.operation == Operation::Create) else {
+            return Ok(());
+        };
         let node_name = match req.subresource {
             "" => text(obj, "/spec/nodeName"),
             // The plugin labels the scheduler's Binding, whose labels are then copied to the pod.

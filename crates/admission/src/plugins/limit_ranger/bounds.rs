@@ -1,7 +1,7 @@
 //! Checks requests and limits against the bounds in a LimitRange: the minimum, the maximum and the maximum
 //! limit-to-request ratio.
 
-use crate::paths::{list, text};
+use crate::json_fields::{list, text};
 use kybern_api::meta::quantity::Quantity;
 use kybern_api::quota::pod::peak_container_resources;
 use kybern_api::quota::{ResourceList, resource_list};
@@ -13,14 +13,14 @@ const POD_LEVEL_RESOURCES: [&str; 2] = ["cpu", "memory"];
 
 /// The requests and limits of a container or pod.
 #[derive(Debug, Default)]
-struct Usage {
+struct ResourceRequirements {
     requests: ResourceList,
     limits: ResourceList,
 }
 
-impl Usage {
+impl ResourceRequirements {
     fn from_resources(resources: &Value) -> Self {
-        Self { requests: amounts(resources, "/requests"), limits: amounts(resources, "/limits") }
+        Self { requests: quantities_at(resources, "/requests"), limits: quantities_at(resources, "/limits") }
     }
 }
 
@@ -32,11 +32,15 @@ pub(super) fn pod_violations(pod: &Value, limit: &Value) -> Vec<String> {
                 ["containers", "initContainers"].iter().flat_map(|list_name| list(pod, &format!("/spec/{list_name}")));
             containers
                 .flat_map(|c| {
-                    check_bounds(&Usage::from_resources(c.get("resources").unwrap_or(&Value::Null)), limit, "Container")
+                    bound_violations(
+                        &ResourceRequirements::from_resources(c.get("resources").unwrap_or(&Value::Null)),
+                        limit,
+                        "Container",
+                    )
                 })
                 .collect()
         }
-        "Pod" => check_bounds(&pod_usage(pod), limit, "Pod"),
+        "Pod" => bound_violations(&pod_requirements(pod), limit, "Pod"),
         _ => Vec::new(),
     }
 }
@@ -48,41 +52,53 @@ pub(super) fn claim_violations(claim: &Value, limit: &Value) -> Vec<String> {
         return Vec::new();
     }
     // As in Kubernetes, only a claim's requests are checked. Its limits and the limit-to-request ratio are ignored.
-    let usage = Usage { requests: amounts(claim, "/spec/resources/requests"), limits: ResourceList::new() };
-    let min_violations =
-        amounts(limit, "/min").into_iter().filter_map(|(r, bound)| below_min(&usage, &r, bound, limit_type));
-    let max_violations =
-        amounts(limit, "/max").into_iter().filter_map(|(r, bound)| request_above_max(&usage, &r, bound, limit_type));
+    let requirements = ResourceRequirements {
+        requests: quantities_at(claim, "/spec/resources/requests"),
+        limits: ResourceList::new(),
+    };
+    let min_violations = quantities_at(limit, "/min")
+        .into_iter()
+        .filter_map(|(r, bound)| min_violation(&requirements, &r, bound, limit_type));
+    let max_violations = quantities_at(limit, "/max")
+        .into_iter()
+        .filter_map(|(r, bound)| max_request_violation(&requirements, &r, bound, limit_type));
     min_violations.chain(max_violations).collect()
 }
 
 /// Returns a pod's effective resources: the pod-level amounts where they are set, and otherwise the most that its
 /// containers need at the same time. Unlike in ResourceQuota accounting, the pod's overhead does not count.
-fn pod_usage(pod: &Value) -> Usage {
+fn pod_requirements(pod: &Value) -> ResourceRequirements {
     let effective_amounts = |list_name: &str| {
-        let mut pod_level = amounts(pod, &format!("/spec/resources/{list_name}"));
+        let mut pod_level = quantities_at(pod, &format!("/spec/resources/{list_name}"));
         pod_level.retain(|resource, _| POD_LEVEL_RESOURCES.contains(&resource.as_str()));
         let mut effective = peak_container_resources(&pod["spec"], list_name);
         effective.extend(pod_level);
         effective
     };
-    Usage { requests: effective_amounts("requests"), limits: effective_amounts("limits") }
+    ResourceRequirements { requests: effective_amounts("requests"), limits: effective_amounts("limits") }
 }
 
-fn check_bounds(usage: &Usage, limit: &Value, limit_type: &str) -> Vec<String> {
-    let min_violations =
-        amounts(limit, "/min").into_iter().filter_map(|(r, bound)| below_min(usage, &r, bound, limit_type));
-    let max_violations =
-        amounts(limit, "/max").into_iter().filter_map(|(r, bound)| above_max(usage, &r, bound, limit_type));
-    let ratio_violations = amounts(limit, "/maxLimitRequestRatio")
+fn bound_violations(requirements: &ResourceRequirements, limit: &Value, limit_type: &str) -> Vec<String> {
+    let min_violations = quantities_at(limit, "/min")
         .into_iter()
-        .filter_map(|(r, bound)| above_ratio(usage, &r, bound, limit_type));
+        .filter_map(|(r, bound)| min_violation(requirements, &r, bound, limit_type));
+    let max_violations = quantities_at(limit, "/max")
+        .into_iter()
+        .filter_map(|(r, bound)| max_violation(requirements, &r, bound, limit_type));
+    let ratio_violations = quantities_at(limit, "/maxLimitRequestRatio")
+        .into_iter()
+        .filter_map(|(r, bound)| ratio_violation(requirements, &r, bound, limit_type));
     min_violations.chain(max_violations).chain(ratio_violations).collect()
 }
 
-fn below_min(usage: &Usage, resource: &str, bound: Quantity, limit_type: &str) -> Option<String> {
+fn min_violation(
+    requirements: &ResourceRequirements,
+    resource: &str,
+    bound: Quantity,
+    limit_type: &str,
+) -> Option<String> {
     let rule = format!("minimum {resource} usage per {limit_type} is {bound}");
-    match (usage.requests.get(resource), usage.limits.get(resource)) {
+    match (requirements.requests.get(resource), requirements.limits.get(resource)) {
         (None, _) => Some(format!("{rule}.  No request is specified")),
         (Some(request), _) if *request < bound => Some(format!("{rule}, but request is {request}")),
         (_, Some(limit)) if *limit < bound => Some(format!("{rule}, but limit is {limit}")),
@@ -90,9 +106,14 @@ fn below_min(usage: &Usage, resource: &str, bound: Quantity, limit_type: &str) -
     }
 }
 
-fn above_max(usage: &Usage, resource: &str, bound: Quantity, limit_type: &str) -> Option<String> {
+fn max_violation(
+    requirements: &ResourceRequirements,
+    resource: &str,
+    bound: Quantity,
+    limit_type: &str,
+) -> Option<String> {
     let rule = format!("maximum {resource} usage per {limit_type} is {bound}");
-    match (usage.limits.get(resource), usage.requests.get(resource)) {
+    match (requirements.limits.get(resource), requirements.requests.get(resource)) {
         (None, _) => Some(format!("{rule}.  No limit is specified")),
         (Some(limit), _) if *limit > bound => Some(format!("{rule}, but limit is {limit}")),
         (_, Some(request)) if *request > bound => Some(format!("{rule}, but request is {request}")),
@@ -100,21 +121,31 @@ fn above_max(usage: &Usage, resource: &str, bound: Quantity, limit_type: &str) -
     }
 }
 
-fn request_above_max(usage: &Usage, resource: &str, bound: Quantity, limit_type: &str) -> Option<String> {
+fn max_request_violation(
+    requirements: &ResourceRequirements,
+    resource: &str,
+    bound: Quantity,
+    limit_type: &str,
+) -> Option<String> {
     let rule = format!("maximum {resource} usage per {limit_type} is {bound}");
-    match usage.requests.get(resource) {
+    match requirements.requests.get(resource) {
         None => Some(format!("{rule}.  No request is specified")),
         Some(request) if *request > bound => Some(format!("{rule}, but request is {request}")),
         Some(_) => None,
     }
 }
 
-fn above_ratio(usage: &Usage, resource: &str, bound: Quantity, limit_type: &str) -> Option<String> {
+fn ratio_violation(
+    requirements: &ResourceRequirements,
+    resource: &str,
+    bound: Quantity,
+    limit_type: &str,
+) -> Option<String> {
     let rule = format!("{resource} max limit to request ratio per {limit_type} is {bound}");
-    let Some(request) = usage.requests.get(resource).filter(|request| !request.is_zero()) else {
+    let Some(request) = requirements.requests.get(resource).filter(|request| !request.is_zero()) else {
         return Some(format!("{rule}, but no request is specified or request is 0"));
     };
-    let Some(limit) = usage.limits.get(resource).filter(|limit| !limit.is_zero()) else {
+    let Some(limit) = requirements.limits.get(resource).filter(|limit| !limit.is_zero()) else {
         return Some(format!("{rule}, but no limit is specified or limit is 0"));
     };
     let ratio = limit.milli() as f64 / request.milli() as f64;
@@ -122,6 +153,6 @@ fn above_ratio(usage: &Usage, resource: &str, bound: Quantity, limit_type: &str)
 }
 
 /// Returns the quantities at `pointer`. Skips invalid quantities, because the object's validation rejects them.
-fn amounts(tree: &Value, pointer: &str) -> ResourceList {
+fn quantities_at(tree: &Value, pointer: &str) -> ResourceList {
     resource_list(tree.pointer(pointer))
 }

@@ -42,11 +42,11 @@ impl NodeRequest<'_> {
             return Ok(());
         }
         // If a node could remove its taints, it would receive pods that must not run on it.
-        if differs(new, old, "/spec/taints") {
+        if field_differs(new, old, "/spec/taints") {
             return self.deny("is not allowed to modify taints");
         }
         // By setting a nonexistent owner, a node could make the garbage collector delete its Node (CVE-2025-5187).
-        if differs(new, old, "/metadata/ownerReferences") {
+        if field_differs(new, old, "/metadata/ownerReferences") {
             return self.deny("is not allowed to modify ownerReferences");
         }
         Ok(())
@@ -63,7 +63,7 @@ impl NodeRequest<'_> {
 }
 
 /// Returns true if the field at `pointer` differs. An absent field, null and an empty list count as equal.
-pub(super) fn differs(new: &Value, old: &Value, pointer: &str) -> bool {
+pub(super) fn field_differs(new: &Value, old: &Value, pointer: &str) -> bool {
     let field_value = |tree: &Value| {
         let found = tree.pointer(pointer).cloned().unwrap_or(Value::Null);
         if found.as_array().is_some_and(Vec::is_empty) { Value::Null } else { found }
@@ -96,7 +96,7 @@ fn may_set_label(label: &str) -> bool {
 }
 
 /// Returns the uid of the requesting node's stored Node object.
-pub(super) fn stored_uid(node_request: &NodeRequest<'_>) -> Option<String> {
+pub(super) fn stored_node_uid(node_request: &NodeRequest<'_>) -> Option<String> {
     node_request.ctx.objects.get("", "nodes", "", node_request.node).map(|node| node.metadata.uid.to_string())
 }
 
@@ -107,7 +107,7 @@ pub(super) fn is_valid_mirror_pod_owner(node_request: &NodeRequest<'_>, owner: &
     text(owner, "/apiVersion") == "v1"
         && text(owner, "/kind") == "Node"
         && text(owner, "/name") == node_request.node
-        && stored_uid(node_request).is_some_and(|uid| uid == text(owner, "/uid"))
+        && stored_node_uid(node_request).is_some_and(|uid| uid == text(owner, "/uid"))
         && flag("controller")
         && !flag("blockOwnerDeletion")
 }

@@ -1,6 +1,6 @@
 //! Restricts which pods a node may create, update and delete.
 
-use super::node::{changed_labels, differs, is_valid_mirror_pod_owner};
+use super::node::{changed_labels, field_differs, is_valid_mirror_pod_owner};
 use super::{NodeRequest, is_mirror_pod, list, text};
 use crate::plugin::Operation;
 use kybern_api::error::Status;
@@ -56,14 +56,14 @@ impl NodeRequest<'_> {
         if !changed_labels(pod, old).is_empty() {
             return self.deny("cannot update labels through pod status");
         }
-        if differs(pod, old, "/metadata/ownerReferences") {
+        if field_differs(pod, old, "/metadata/ownerReferences") {
             return self.deny("cannot update ownerReferences through pod status");
         }
         // By adding a ResourceClaim to the status, the node would gain access to that claim (CVE-2025-4563).
-        if differs(pod, old, "/status/resourceClaimStatuses") {
+        if field_differs(pod, old, "/status/resourceClaimStatuses") {
             return self.deny("cannot update resource claim statuses");
         }
-        if differs(pod, old, "/status/extendedResourceClaimStatus") {
+        if field_differs(pod, old, "/status/extendedResourceClaimStatus") {
             return self.deny("cannot update extended resource claim status");
         }
         Ok(())

@@ -2,9 +2,9 @@
 
 use super::checks::Finding;
 use super::pod::{
-    APPARMOR_PREFIX, Pod, SECCOMP_CONTAINER_PREFIX, SECCOMP_POD_PREFIX, distinct, noun_with_names, quoted,
+    APPARMOR_PREFIX, Pod, SECCOMP_CONTAINER_PREFIX, SECCOMP_POD_PREFIX, noun_with_names, quote_and_join, sorted_unique,
 };
-use crate::paths::{list, text};
+use crate::json_fields::{list, text};
 use kybern_json::Value;
 
 /// Returns a finding whose detail is `details` joined by `separator`, or `None` if `details` is empty.
@@ -58,8 +58,9 @@ pub(super) fn disallowed_capabilities(pod: &Pod<'_>, allowed: &[&str]) -> Vec<St
         let added = list(c, "/securityContext/capabilities/add").iter().filter_map(Value::as_str);
         added.filter(|a| !allowed.contains(a)).map(str::to_owned).collect()
     };
-    let capabilities = distinct(pod.containers().flat_map(disallowed_in).collect());
-    let requirement = format!("must not include {} in securityContext.capabilities.add", quoted(capabilities.iter()));
+    let capabilities = sorted_unique(pod.containers().flat_map(disallowed_in).collect());
+    let requirement =
+        format!("must not include {} in securityContext.capabilities.add", quote_and_join(capabilities.iter()));
     container_details(pod, &requirement, |c| !disallowed_in(c).is_empty())
 }
 
@@ -75,7 +76,7 @@ pub(super) fn host_ports(pod: &Pod<'_>) -> Option<Finding> {
         let ports = list(c, "/ports").iter().filter_map(|p| p.get("hostPort")?.as_u64());
         ports.filter(|p| *p != 0).collect()
     };
-    let all_ports = distinct(pod.containers().flat_map(ports).collect());
+    let all_ports = sorted_unique(pod.containers().flat_map(ports).collect());
     let names = pod.containers_where(|c| !ports(c).is_empty());
     let port_list = all_ports.iter().map(u64::to_string).collect::<Vec<_>>().join(", ");
     let verb = if names.len() == 1 { "uses" } else { "use" };
@@ -106,7 +107,7 @@ pub(super) fn probe_hosts(pod: &Pod<'_>) -> Option<Finding> {
     let hosts = |c: &Value| -> Vec<String> {
         PROBE_HOSTS.iter().map(|p| text(c, p)).filter(|h| !h.is_empty()).map(str::to_owned).collect()
     };
-    let all_hosts = distinct(pod.containers().flat_map(hosts).collect());
+    let all_hosts = sorted_unique(pod.containers().flat_map(hosts).collect());
     let names = pod.containers_where(|c| !hosts(c).is_empty());
     let verb = if names.len() == 1 { "uses" } else { "use" };
     let noun = if all_hosts.len() == 1 { "host" } else { "hosts" };
@@ -114,7 +115,7 @@ pub(super) fn probe_hosts(pod: &Pod<'_>) -> Option<Finding> {
         format!(
             "{} {verb} probe or lifecycle {noun} {}",
             noun_with_names("container", &names),
-            quoted(all_hosts.iter())
+            quote_and_join(all_hosts.iter())
         )
     };
     let details = if names.is_empty() { Vec::new() } else { vec![message()] };
@@ -146,8 +147,8 @@ pub(super) fn app_armor(pod: &Pod<'_>) -> Option<Finding> {
 pub(super) fn proc_mount(pod: &Pod<'_>) -> Option<Finding> {
     let mount_type = |c: &Value| text(c, "/securityContext/procMount").to_owned();
     let is_forbidden = |value: &String| !value.is_empty() && value != "Default";
-    let forbidden_types = distinct(pod.containers().map(mount_type).filter(is_forbidden).collect());
-    let requirement = format!("must not set securityContext.procMount to {}", quoted(forbidden_types.iter()));
+    let forbidden_types = sorted_unique(pod.containers().map(mount_type).filter(is_forbidden).collect());
+    let requirement = format!("must not set securityContext.procMount to {}", quote_and_join(forbidden_types.iter()));
     finding("procMount", container_details(pod, &requirement, |c| is_forbidden(&mount_type(c))), "")
 }
 
@@ -180,7 +181,7 @@ fn check_se_linux(pod: &Pod<'_>, allowed_types: &[&str]) -> Option<Finding> {
         return None;
     }
     let pod_and_containers = || std::iter::once(&pod_level).chain(pod.containers());
-    let forbidden_types: Vec<String> = distinct(
+    let forbidden_types: Vec<String> = sorted_unique(
         pod_and_containers()
             .map(|pod_or_container| option(pod_or_container, "type"))
             .filter(|t| !allowed_types.contains(&t.as_str()))
@@ -191,7 +192,7 @@ fn check_se_linux(pod: &Pod<'_>, allowed_types: &[&str]) -> Option<Finding> {
         options.push(format!(
             "type{} {}",
             if forbidden_types.len() == 1 { "" } else { "s" },
-            quoted(forbidden_types.iter())
+            quote_and_join(forbidden_types.iter())
         ));
     }
     for key in ["user", "role"] {

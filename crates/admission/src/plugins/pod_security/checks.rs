@@ -72,7 +72,7 @@ fn variant_for_version(versions: &[(u32, CheckFn)], minor: u32) -> Option<CheckF
 }
 
 fn findings<'a>(standard: &'a Standard, pod: &'a Pod<'_>) -> impl Iterator<Item = Finding> + 'a {
-    let (level, minor) = (standard.level, standard.minor());
+    let (level, minor) = (standard.level, standard.minor_version());
     CHECKS
         .iter()
         .filter(move |check| check.level <= level && level != Level::Privileged)
@@ -84,13 +84,13 @@ fn findings<'a>(standard: &'a Standard, pod: &'a Pod<'_>) -> impl Iterator<Item 
 }
 
 /// Returns each of the pod's violations as `reason (detail)`.
-pub(super) fn evaluate(standard: &Standard, pod: &Pod<'_>) -> Vec<String> {
+pub(super) fn violation_messages(standard: &Standard, pod: &Pod<'_>) -> Vec<String> {
     let describe =
         |f: Finding| if f.detail.is_empty() { f.reason.to_owned() } else { format!("{} ({})", f.reason, f.detail) };
     findings(standard, pod).map(describe).collect()
 }
 
 /// Returns only the reason for each of the pod's violations, without the details.
-pub(super) fn reasons(standard: &Standard, pod: &Pod<'_>) -> Vec<String> {
+pub(super) fn violation_reasons(standard: &Standard, pod: &Pod<'_>) -> Vec<String> {
     findings(standard, pod).map(|f| f.reason.to_owned()).collect()
 }

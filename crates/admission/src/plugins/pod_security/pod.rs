@@ -1,6 +1,6 @@
 //! Helpers that the Pod Security checks use to read a pod's fields and to format their findings.
 
-use crate::paths::{list, text};
+use crate::json_fields::{list, text};
 use kybern_api::tree;
 use kybern_json::Value;
 
@@ -58,16 +58,16 @@ impl<'a> Pod<'a> {
 
 /// Returns the noun followed by the quoted names, such as `container "a"` or `containers "a", "b"`.
 pub(super) fn noun_with_names(noun: &str, names: &[&str]) -> String {
-    format!("{noun}{} {}", if names.len() == 1 { "" } else { "s" }, quoted(names.iter()))
+    format!("{noun}{} {}", if names.len() == 1 { "" } else { "s" }, quote_and_join(names.iter()))
 }
 
 /// Quotes and joins the words, as in `"a", "b"`.
-pub(super) fn quoted<T: std::fmt::Display>(words: impl Iterator<Item = T>) -> String {
+pub(super) fn quote_and_join<T: std::fmt::Display>(words: impl Iterator<Item = T>) -> String {
     words.map(|w| format!("\"{w}\"")).collect::<Vec<_>>().join(", ")
 }
 
 /// Sorts the values and removes duplicates.
-pub(super) fn distinct<T: Ord>(mut values: Vec<T>) -> Vec<T> {
+pub(super) fn sorted_unique<T: Ord>(mut values: Vec<T>) -> Vec<T> {
     values.sort();
     values.dedup();
     values

@@ -53,7 +53,7 @@ pub(super) struct Standard {
 
 impl Standard {
     /// Returns the minor version whose checks apply.
-    pub(super) fn minor(&self) -> u32 {
+    pub(super) fn minor_version(&self) -> u32 {
         self.version.unwrap_or(LATEST_MINOR_VERSION)
     }
 }
@@ -135,9 +135,9 @@ impl Policy {
     /// are none.
     pub(super) fn describe(&self, labels: Option<&Value>) -> String {
         let standards = [self.enforce, self.audit, self.warn];
-        let is_labelled = |mode: &str| [mode, &format!("{mode}-version")].iter().any(|m| label(labels, m).is_some());
+        let is_labeled = |mode: &str| [mode, &format!("{mode}-version")].iter().any(|m| label(labels, m).is_some());
         let selected_standards =
-            MODES.iter().zip(standards).filter(|(mode, s)| s.level != Level::Privileged && is_labelled(mode));
+            MODES.iter().zip(standards).filter(|(mode, s)| s.level != Level::Privileged && is_labeled(mode));
         selected_standards.map(|(mode, standard)| format!("{mode}={standard}")).collect::<Vec<_>>().join(", ")
     }
 }

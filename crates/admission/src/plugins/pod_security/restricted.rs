@@ -2,8 +2,8 @@
 
 use super::baseline::{container_details, disallowed_capabilities, finding, unconfined_seccomp_details};
 use super::checks::Finding;
-use super::pod::{Pod, distinct, noun_with_names, quoted};
-use crate::paths::{list, text};
+use super::pod::{Pod, noun_with_names, quote_and_join, sorted_unique};
+use crate::json_fields::{list, text};
 use kybern_json::Value;
 
 pub(super) fn privilege_escalation(pod: &Pod<'_>) -> Option<Finding> {
@@ -54,13 +54,13 @@ pub(super) fn volumes(pod: &Pod<'_>) -> Option<Finding> {
         return None;
     }
     let names: Vec<&str> = forbidden_volumes.iter().map(|(name, _)| *name).collect();
-    let volume_types = distinct(forbidden_volumes.iter().map(|(_, volume_type)| volume_type.as_str()).collect());
+    let volume_types = sorted_unique(forbidden_volumes.iter().map(|(_, volume_type)| volume_type.as_str()).collect());
     let verb = if names.len() == 1 { "uses" } else { "use" };
     let noun = if volume_types.len() == 1 { "type" } else { "types" };
     let detail = format!(
         "{} {verb} restricted volume {noun} {}",
         noun_with_names("volume", &names),
-        quoted(volume_types.iter())
+        quote_and_join(volume_types.iter())
     );
     Some(Finding { reason: "restricted volume types", detail })
 }

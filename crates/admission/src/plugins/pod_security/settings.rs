@@ -1,7 +1,7 @@
 //! The cluster-wide settings for the PodSecurity plugin, read from a PodSecurityConfiguration as in Kubernetes.
 
 use super::policy::Policy;
-use crate::paths::text;
+use crate::json_fields::text;
 use crate::plugin::Request;
 use kybern_json::Value;
 use serde::Deserialize;

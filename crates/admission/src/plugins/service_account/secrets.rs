@@ -1,7 +1,7 @@
 //! Restricts which Secrets a pod may use if its service account has the `enforce-mountable-secrets` annotation.
 
 use super::AccountView;
-use crate::paths::{list, text};
+use crate::json_fields::{list, text};
 use crate::plugin::Request;
 use kybern_api::error::Status;
 use kybern_json::Value;
@@ -11,7 +11,12 @@ const ENFORCE_ANNOTATION: &str = "kubernetes.io/enforce-mountable-secrets";
 
 /// Checks every reference to a Secret in a pod, including ephemeral containers (CVE-2023-2728) and `envFrom`
 /// (CVE-2024-3177).
-pub(super) fn check(req: &Request<'_>, pod: &Value, account_name: &str, account: &AccountView) -> Result<(), Status> {
+pub(super) fn check_secret_references(
+    req: &Request<'_>,
+    pod: &Value,
+    account_name: &str,
+    account: &AccountView,
+) -> Result<(), Status> {
     if !account
         .metadata
         .annotations
