@@ -11,12 +11,12 @@ use std::collections::BTreeMap;
 #[serde(rename_all = "camelCase", default)]
 struct Selector {
     match_labels: Option<BTreeMap<String, String>>,
-    match_expressions: Option<Vec<Expression>>,
+    match_expressions: Option<Vec<SelectorRequirement>>,
 }
 
 #[derive(Deserialize, Default)]
 #[serde(default)]
-struct Expression {
+struct SelectorRequirement {
     key: String,
     operator: String,
     values: Option<Vec<String>>,
@@ -29,7 +29,7 @@ impl Selector {
     }
 }
 
-impl Expression {
+impl SelectorRequirement {
     fn matches(&self, metadata: &ObjectMeta) -> bool {
         let label_value = metadata.label(&self.key);
         let is_listed = || label_value.is_some_and(|v| self.values.iter().flatten().any(|value| value == v));
@@ -46,7 +46,7 @@ impl Expression {
 /// Returns the rules of the aggregated ClusterRole `role`, which is called `role_name`: the rules of all other
 /// ClusterRoles that match one of its selectors, ordered by role name and without duplicates. Returns `None` if the
 /// role has no aggregation rule.
-pub fn aggregate(role: &Value, role_name: &str, others: &[(&ObjectMeta, Value)]) -> Option<Vec<Rule>> {
+pub fn aggregate_rules(role: &Value, role_name: &str, others: &[(&ObjectMeta, Value)]) -> Option<Vec<Rule>> {
     let selectors = role.pointer("/aggregationRule/clusterRoleSelectors")?;
     let selectors = Vec::<Selector>::deserialize(selectors).ok()?;
     let mut matching_roles: Vec<&(&ObjectMeta, Value)> = others

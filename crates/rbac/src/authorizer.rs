@@ -69,7 +69,7 @@ impl RbacAuthorizer {
     /// Returns all rules that apply to `user` in `namespace`, or only the cluster-wide rules if `namespace` is empty.
     pub fn rules(&self, user: &UserInfo, namespace: &str, objects: &dyn Lister) -> Vec<Rule> {
         let mut rules = Vec::new();
-        let _: ControlFlow<()> = self.index.visit(user, namespace, objects, |grant| {
+        let _: ControlFlow<()> = self.index.visit_grants(user, namespace, objects, |grant| {
             rules.extend(grant.rules.iter().cloned());
             ControlFlow::Continue(())
         });
@@ -78,9 +78,9 @@ impl RbacAuthorizer {
 
     /// Returns a description of the binding that allows the request, or `None` if no binding allows it.
     fn allow_reason(&self, attributes: &Attributes, objects: &dyn Lister) -> Option<String> {
-        let found = self.index.visit(&attributes.user, &attributes.namespace, objects, |grant| {
+        let found = self.index.visit_grants(&attributes.user, &attributes.namespace, objects, |grant| {
             if grant.rules.iter().any(|rule| rule.covers(attributes)) {
-                ControlFlow::Break(grant.explain())
+                ControlFlow::Break(grant.allow_reason())
             } else {
                 ControlFlow::Continue(())
             }
@@ -100,7 +100,7 @@ pub struct UnionAuthorizer {
 
 impl Default for UnionAuthorizer {
     fn default() -> Self {
-        Self::with(vec![AuthorizerKind::Node, AuthorizerKind::Rbac])
+        Self::with_authorizers(vec![AuthorizerKind::Node, AuthorizerKind::Rbac])
     }
 }
 
@@ -110,7 +110,7 @@ impl UnionAuthorizer {
         Self::default()
     }
     /// Creates an authorizer that calls the given authorizers in order.
-    pub fn with(authorizers: Vec<AuthorizerKind<WebhookAuthorizer>>) -> Self {
+    pub fn with_authorizers(authorizers: Vec<AuthorizerKind<WebhookAuthorizer>>) -> Self {
         Self { node: NodeAuthorizer::default(), rbac: RbacAuthorizer::default(), authorizers }
     }
     /// Returns the RBAC authorizer.
@@ -170,7 +170,7 @@ impl Authorizer for UnionAuthorizer {
     fn resolve_pending<'a>(&'a self, attributes: &'a Attributes, objects: &'a dyn Lister) -> ExternalCall<'a> {
         match self.decide(attributes, objects) {
             Ok(_) => Box::pin(std::future::ready(())),
-            Err(webhook) => Box::pin(webhook.review(attributes)),
+            Err(webhook) => Box::pin(webhook.review_and_cache(attributes)),
         }
     }
 

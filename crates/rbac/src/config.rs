@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
-const VERSIONS: [&str; 2] = ["apiserver.config.k8s.io/v1", "apiserver.config.k8s.io/v1beta1"];
+const API_VERSIONS: [&str; 2] = ["apiserver.config.k8s.io/v1", "apiserver.config.k8s.io/v1beta1"];
 /// Maximum number of webhooks. There is a limit because a request may have to wait for each webhook in turn.
 pub const MAX_WEBHOOKS: usize = 8;
 /// How long a webhook's response that allows a request is cached by default.
@@ -123,8 +123,8 @@ impl AuthorizationConfiguration {
     /// # Errors
     /// The first validation error, prefixed with the path of the invalid field.
     pub fn authorizers(self) -> Result<Vec<AuthorizerKind<WebhookSettings>>, String> {
-        if !VERSIONS.contains(&self.api_version.as_str()) || self.kind != "AuthorizationConfiguration" {
-            return Err(format!("must have kind AuthorizationConfiguration and apiVersion {}", VERSIONS[0]));
+        if !API_VERSIONS.contains(&self.api_version.as_str()) || self.kind != "AuthorizationConfiguration" {
+            return Err(format!("must have kind AuthorizationConfiguration and apiVersion {}", API_VERSIONS[0]));
         }
         let mut names = BTreeSet::new();
         let mut authorizers = Vec::new();
@@ -232,7 +232,8 @@ mod tests {
     use kybern_json::{Value, json};
 
     fn parse_authorizers(authorizers: Value) -> Result<Vec<AuthorizerKind<WebhookSettings>>, String> {
-        let file = json!({"apiVersion": VERSIONS[0], "kind": "AuthorizationConfiguration", "authorizers": authorizers});
+        let file =
+            json!({"apiVersion": API_VERSIONS[0], "kind": "AuthorizationConfiguration", "authorizers": authorizers});
         kybern_json::from_value::<AuthorizationConfiguration>(file).map_err(|e| e.to_string())?.authorizers()
     }
 

@@ -80,7 +80,7 @@ impl EscalationCheck<'_> {
                 self.describe_user()
             ));
         }
-        self.require_held(&rules_of(new))
+        self.require_rules_held(&rules_of(new))
     }
 
     fn check_binding(&self) -> Result<(), String> {
@@ -91,7 +91,7 @@ impl EscalationCheck<'_> {
         }
         let namespace = if resource == "roles" { namespace } else { "" };
         match self.objects.get(GROUP, resource, namespace, &name).and_then(|role| role.tree().ok()) {
-            Some(role) => self.require_held(&rules_of(&role)),
+            Some(role) => self.require_rules_held(&rules_of(&role)),
             // The binding is refused, because the role could be created later with any rules.
             None => Err(format!("{}cannot bind {resource} \"{name}\", which does not exist", self.describe_user())),
         }
@@ -107,7 +107,7 @@ impl EscalationCheck<'_> {
         (self.is_allowed)(&self.write.attributes(verb, resource, name))
     }
 
-    fn require_held(&self, granted: &[Rule]) -> Result<(), String> {
+    fn require_rules_held(&self, granted: &[Rule]) -> Result<(), String> {
         self.missing_rules(granted).map_or(Ok(()), |missing_list| {
             Err(format!(
                 "{}is attempting to grant RBAC permissions not currently held:\n{missing_list}",
@@ -119,7 +119,7 @@ impl EscalationCheck<'_> {
     /// Returns the rules in `granted` that the user lacks, one per line, or `None` if the user holds them all.
     fn missing_rules(&self, granted: &[Rule]) -> Option<String> {
         let (held, _) = self.authorizer.held_rules(self.write.user, self.write.namespace, self.objects);
-        let lines: Vec<String> = uncovered(granted, &held).iter().map(format_rule).collect();
+        let lines: Vec<String> = uncovered_rules(granted, &held).iter().map(format_rule).collect();
         (!lines.is_empty()).then(|| lines.join("\n"))
     }
 
@@ -178,7 +178,7 @@ fn format_rule(rule: &Rule) -> String {
 }
 
 /// Returns the parts of `granted` that `held` does not cover, split into single permissions.
-pub fn uncovered(granted: &[Rule], held: &[Rule]) -> Vec<Rule> {
+pub fn uncovered_rules(granted: &[Rule], held: &[Rule]) -> Vec<Rule> {
     let mut missing: Vec<Rule> = granted
         .iter()
         .flat_map(single_permissions)

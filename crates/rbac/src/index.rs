@@ -27,13 +27,13 @@ pub(crate) struct Grant {
 
 impl Grant {
     /// Returns the reason for allowing a request, for the audit log.
-    pub(crate) fn explain(&self) -> String {
+    pub(crate) fn allow_reason(&self) -> String {
         let binding = &self.binding;
         let (kind, name) = match binding.namespace.is_empty() {
             true => ("ClusterRoleBinding", binding.name.clone()),
             false => ("RoleBinding", format_smolstr!("{}/{}", binding.name, binding.namespace)),
         };
-        let (role_kind, role_name) = (binding.role.kind.as_str(), binding.role.name.as_str());
+        let (role_kind, role_name) = (binding.role_ref.kind.as_str(), binding.role_ref.name.as_str());
         ["RBAC: allowed by ", kind, " \"", name.as_str(), "\" of ", role_kind, " \"", role_name, "\""].concat()
     }
 }
@@ -41,16 +41,16 @@ impl Grant {
 /// The index. It is updated lazily, on the first query after a change.
 #[derive(Debug, Default)]
 pub(crate) struct Index {
-    current: ArcSwapOption<Snapshot>,
-    parsed: Mutex<ParsedObjects>,
+    current_snapshot: ArcSwapOption<Snapshot>,
+    parsed_objects: Mutex<ParsedObjects>,
 }
 
 #[derive(Debug, Default)]
 struct Snapshot {
     /// The last revision of each resource in `RESOURCES`.
     revisions: [u64; 4],
-    cluster: Arc<Grants>,
-    namespaces: imbl::HashMap<SmolStr, Arc<Grants>>,
+    cluster_grants: Arc<Grants>,
+    namespace_grants: imbl::HashMap<SmolStr, Arc<Grants>>,
 }
 
 #[derive(Debug, Default)]
@@ -62,7 +62,7 @@ struct Grants {
 impl Index {
     /// Calls `callback` for every grant that applies to `user` in `namespace`. If `namespace` is empty, only
     /// cluster-wide grants are visited.
-    pub(crate) fn visit<B>(
+    pub(crate) fn visit_grants<B>(
         &self,
         user: &UserInfo,
         namespace: &str,
@@ -70,28 +70,29 @@ impl Index {
         mut callback: impl FnMut(&Grant) -> ControlFlow<B>,
     ) -> ControlFlow<B> {
         let snapshot = self.snapshot(objects);
-        snapshot.cluster.visit(user, &mut callback)?;
-        match snapshot.namespaces.get(namespace) {
-            Some(grants) if !namespace.is_empty() => grants.visit(user, &mut callback),
+        snapshot.cluster_grants.visit_grants(user, &mut callback)?;
+        match snapshot.namespace_grants.get(namespace) {
+            Some(grants) if !namespace.is_empty() => grants.visit_grants(user, &mut callback),
             _ => ControlFlow::Continue(()),
         }
     }
 
     fn snapshot(&self, objects: &dyn Lister) -> Arc<Snapshot> {
-        let snapshot_if_current = |revisions: &[u64; 4]| self.current.load_full().filter(|s| s.revisions == *revisions);
+        let snapshot_if_current =
+            |revisions: &[u64; 4]| self.current_snapshot.load_full().filter(|s| s.revisions == *revisions);
         if let Some(current_snapshot) = snapshot_if_current(&revisions(objects)) {
             return current_snapshot;
         }
-        let mut parsed_objects = self.parsed.lock();
+        let mut parsed_objects = self.parsed_objects.lock();
         // The revisions are read before the objects, so a concurrent change is never missed: at worst, it causes
         // another rebuild.
         let revisions = revisions(objects);
         if let Some(current_snapshot) = snapshot_if_current(&revisions) {
             return current_snapshot;
         }
-        let previous = self.current.load_full();
-        let new_snapshot = Arc::new(parsed_objects.build(revisions, previous.as_deref(), objects));
-        self.current.store(Some(new_snapshot.clone()));
+        let previous = self.current_snapshot.load_full();
+        let new_snapshot = Arc::new(parsed_objects.build_snapshot(revisions, previous.as_deref(), objects));
+        self.current_snapshot.store(Some(new_snapshot.clone()));
         new_snapshot
     }
 }
@@ -105,7 +106,7 @@ impl Grants {
         self.users.is_empty() && self.groups.is_empty()
     }
 
-    fn visit<B>(&self, user: &UserInfo, callback: &mut impl FnMut(&Grant) -> ControlFlow<B>) -> ControlFlow<B> {
+    fn visit_grants<B>(&self, user: &UserInfo, callback: &mut impl FnMut(&Grant) -> ControlFlow<B>) -> ControlFlow<B> {
         let by_user = self.users.get(user.name.as_str()).into_iter();
         let by_group = user.groups.iter().filter_map(|group| self.groups.get(group.as_str()));
         by_user.chain(by_group).flatten().try_for_each(callback)
@@ -138,27 +139,27 @@ type Cache<T> = BTreeMap<(SmolStr, SmolStr), (u64, Arc<T>)>;
 
 impl ParsedObjects {
     /// Builds a new snapshot by applying the changes that were made since `previous` was built.
-    fn build(&mut self, revisions: [u64; 4], previous: Option<&Snapshot>, objects: &dyn Lister) -> Snapshot {
+    fn build_snapshot(&mut self, revisions: [u64; 4], previous: Option<&Snapshot>, objects: &dyn Lister) -> Snapshot {
         // `i` is an index into `RESOURCES`.
         let list_if_changed = |i: usize| {
             let has_changed = previous.is_none_or(|previous| previous.revisions[i] != revisions[i]);
             has_changed.then(|| objects.list(GROUP, RESOURCES[i], None))
         };
-        let changed_cluster_roles = refresh(&mut self.cluster_roles, list_if_changed(0), Role::parse);
-        let changed_cluster_bindings = refresh(&mut self.cluster_bindings, list_if_changed(1), Binding::parse);
-        let mut changed_namespaces = refresh(&mut self.roles, list_if_changed(2), Role::parse);
-        changed_namespaces.append(&mut refresh(&mut self.bindings, list_if_changed(3), Binding::parse));
+        let changed_cluster_roles = refresh_cache(&mut self.cluster_roles, list_if_changed(0), Role::parse);
+        let changed_cluster_bindings = refresh_cache(&mut self.cluster_bindings, list_if_changed(1), Binding::parse);
+        let mut changed_namespaces = refresh_cache(&mut self.roles, list_if_changed(2), Role::parse);
+        changed_namespaces.append(&mut refresh_cache(&mut self.bindings, list_if_changed(3), Binding::parse));
         let mut snapshot = Snapshot { revisions, ..Snapshot::default() };
         // Any binding may refer to a ClusterRole, so if a ClusterRole has changed, all grants are rebuilt.
         match previous.filter(|_| changed_cluster_roles.is_empty()) {
             Some(previous) => {
-                snapshot.cluster = previous.cluster.clone();
-                snapshot.namespaces = previous.namespaces.clone();
+                snapshot.cluster_grants = previous.cluster_grants.clone();
+                snapshot.namespace_grants = previous.namespace_grants.clone();
             }
             None => changed_namespaces.extend(self.bindings.keys().map(|(namespace, _)| namespace.clone())),
         }
         if !changed_cluster_roles.is_empty() || !changed_cluster_bindings.is_empty() {
-            snapshot.cluster = Arc::new(self.grants(self.cluster_bindings.values()));
+            snapshot.cluster_grants = Arc::new(self.grants(self.cluster_bindings.values()));
         }
         for namespace in changed_namespaces {
             let first_key = (namespace.clone(), SmolStr::default());
@@ -168,9 +169,9 @@ impl ParsedObjects {
                 .take_while(|((binding_namespace, _), _)| *binding_namespace == namespace);
             let grants = self.grants(in_namespace.map(|(_, binding)| binding));
             if grants.is_empty() {
-                snapshot.namespaces.remove(&namespace);
+                snapshot.namespace_grants.remove(&namespace);
             } else {
-                snapshot.namespaces.insert(namespace, Arc::new(grants));
+                snapshot.namespace_grants.insert(namespace, Arc::new(grants));
             }
         }
         snapshot
@@ -186,19 +187,23 @@ impl ParsedObjects {
 
     /// Returns the binding with the rules of its role, or `None` if the role does not exist.
     fn grant(&self, binding: &Arc<Binding>) -> Option<Grant> {
-        let (cache, namespace) = match binding.role.kind.as_str() {
+        let (cache, namespace) = match binding.role_ref.kind.as_str() {
             "ClusterRole" => (&self.cluster_roles, SmolStr::default()),
             "Role" if !binding.namespace.is_empty() => (&self.roles, binding.namespace.clone()),
             _ => return None,
         };
-        let (_, role) = cache.get(&(namespace, binding.role.name.clone()))?;
+        let (_, role) = cache.get(&(namespace, binding.role_ref.name.clone()))?;
         Some(Grant { rules: role.rules.clone(), binding: binding.clone() })
     }
 }
 
 /// Updates a cache from the listed objects, or does nothing if `objects` is `None`. Only new and changed objects are
 /// parsed. Returns the namespaces with new, changed or deleted objects; the empty string stands for cluster scope.
-fn refresh<T>(cache: &mut Cache<T>, objects: Option<Vec<Object>>, parse: impl Fn(&Object) -> T) -> BTreeSet<SmolStr> {
+fn refresh_cache<T>(
+    cache: &mut Cache<T>,
+    objects: Option<Vec<Object>>,
+    parse: impl Fn(&Object) -> T,
+) -> BTreeSet<SmolStr> {
     let mut changed_namespaces = BTreeSet::new();
     let Some(objects) = objects else { return changed_namespaces };
     let mut old_cache = std::mem::take(cache);
@@ -237,7 +242,7 @@ impl Role {
 struct Binding {
     namespace: SmolStr,
     name: SmolStr,
-    role: RoleRef,
+    role_ref: RoleRef,
     subjects: Vec<Subject>,
 }
 
@@ -273,7 +278,7 @@ impl Binding {
             subjects: subjects.filter_map(|subject| subject.resolve(&namespace)).collect(),
             namespace,
             name: object.metadata.name.clone(),
-            role: fields.role_ref,
+            role_ref: fields.role_ref,
         }
     }
 }

@@ -8,7 +8,7 @@
 //!   calls the Node, RBAC and webhook authorizers in the order given by its [`config`].
 //! - [`Authorizer::check_escalation`]: checks writes of roles and bindings.
 //! - [`bootstrap`]: the default roles and bindings.
-//! - [`aggregate`]: aggregation of ClusterRoles.
+//! - [`aggregate_rules`]: aggregation of ClusterRoles.
 //!
 //! Invariants: a request is denied unless a rule allows it. A decision always reflects all roles and bindings that the
 //! lister returns at the time of the request.
@@ -24,9 +24,9 @@ mod node;
 mod rules;
 mod webhook;
 
-pub use aggregate::aggregate;
+pub use aggregate::aggregate_rules;
 pub use authorizer::{AccessCheck, Authorizer, Decision, MASTERS_GROUP, RbacAuthorizer, UnionAuthorizer};
-pub use escalation::{RoleWrite, uncovered};
+pub use escalation::{RoleWrite, uncovered_rules};
 pub use node::NodeAuthorizer;
 pub use rules::{Rule, rules_of};
 pub use webhook::WebhookAuthorizer;

@@ -39,14 +39,14 @@ pub struct NodeAuthorizer {
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 struct CacheKey {
     node: SmolStr,
-    kind: Referenced,
+    kind: ReferencedKind,
     namespace: SmolStr,
     name: SmolStr,
 }
 
 /// Kinds of objects that pods reference.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(super) enum Referenced {
+pub(super) enum ReferencedKind {
     Secret,
     ConfigMap,
     ServiceAccount,
@@ -57,7 +57,7 @@ pub(super) enum Referenced {
 /// A pod on the node that references the requested object.
 #[derive(Debug, Clone)]
 struct ReferencingPod {
-    pod: SmolStr,
+    name: SmolStr,
     uid: SmolStr,
 }
 
@@ -66,7 +66,7 @@ struct ReferencingPod {
 enum Scope {
     /// Objects that the node's pods reference, or that the node itself needs. The node may get them, or list or watch a
     /// single object by name.
-    Referenced(Referenced),
+    Referenced(ReferencedKind),
     /// A PersistentVolume that is bound to a claim that one of the node's pods references.
     Volume,
     /// Pods bound to the node.
@@ -86,12 +86,12 @@ enum Scope {
 /// The resources for which a node may access only some objects, as `(group, resource, subresource, scope)`. For all
 /// other resources, only [`node_rules`] applies.
 static SCOPED_RESOURCES: &[(&str, &str, &str, Scope)] = &[
-    ("", "secrets", "", Scope::Referenced(Referenced::Secret)),
-    ("", "configmaps", "", Scope::Referenced(Referenced::ConfigMap)),
-    ("", "serviceaccounts", "", Scope::Referenced(Referenced::ServiceAccount)),
+    ("", "secrets", "", Scope::Referenced(ReferencedKind::Secret)),
+    ("", "configmaps", "", Scope::Referenced(ReferencedKind::ConfigMap)),
+    ("", "serviceaccounts", "", Scope::Referenced(ReferencedKind::ServiceAccount)),
     ("", "serviceaccounts", "token", Scope::Token),
-    ("", "persistentvolumeclaims", "", Scope::Referenced(Referenced::Claim)),
-    ("", "persistentvolumeclaims", "status", Scope::Referenced(Referenced::Claim)),
+    ("", "persistentvolumeclaims", "", Scope::Referenced(ReferencedKind::Claim)),
+    ("", "persistentvolumeclaims", "status", Scope::Referenced(ReferencedKind::Claim)),
     ("", "persistentvolumes", "", Scope::Volume),
     ("", "pods", "", Scope::Pods),
     ("", "pods", "status", Scope::Pods),
@@ -101,11 +101,11 @@ static SCOPED_RESOURCES: &[(&str, &str, &str, Scope)] = &[
     ("storage.k8s.io", "csinodes", "", Scope::OwnObject),
     ("storage.k8s.io", "volumeattachments", "", Scope::Attachment),
     ("coordination.k8s.io", "leases", "", Scope::Lease),
-    ("resource.k8s.io", "resourceclaims", "", Scope::Referenced(Referenced::ResourceClaim)),
+    ("resource.k8s.io", "resourceclaims", "", Scope::Referenced(ReferencedKind::ResourceClaim)),
     ("resource.k8s.io", "resourceslices", "", Scope::ResourceSlices),
 ];
 
-static RULES: LazyLock<Vec<Rule>> = LazyLock::new(node_rules);
+static NODE_RULES: LazyLock<Vec<Rule>> = LazyLock::new(node_rules);
 
 impl NodeAuthorizer {
     /// Returns the decision for a request. Returns no opinion for users that are not nodes.
@@ -113,7 +113,7 @@ impl NodeAuthorizer {
         let Some(node) = request.user.node_name().filter(|node| !node.is_empty()) else {
             return Decision::NoOpinion(String::new());
         };
-        if !RULES.iter().any(|rule| rule.covers(request)) {
+        if !NODE_RULES.iter().any(|rule| rule.covers(request)) {
             return Decision::NoOpinion(String::new());
         }
         let scope = SCOPED_RESOURCES.iter().find(|(group, resource, subresource, _)| {
@@ -134,16 +134,21 @@ impl NodeAuthorizer {
         let is_related = match scope {
             Scope::Referenced(kind) => {
                 let name = &*requested_name(request, "metadata.name")?;
-                self.references(node, kind, &request.namespace, name, objects)
-                    || (kind == Referenced::Secret && self.needs_secret(node, &request.namespace, name, objects))
-                    || (kind == Referenced::ConfigMap && (request.namespace.as_str(), name) == CUSTOM_CONFIG_MAP)
+                self.is_referenced_by_pod(node, kind, &request.namespace, name, objects)
+                    || (kind == ReferencedKind::Secret && self.needs_secret(node, &request.namespace, name, objects))
+                    || (kind == ReferencedKind::ConfigMap && (request.namespace.as_str(), name) == CUSTOM_CONFIG_MAP)
             }
             Scope::Token => {
-                self.references(node, Referenced::ServiceAccount, &request.namespace, &request.name, objects)
-                    || ingress::may_use_proxy_account(node, &request.namespace, &request.name, objects)
+                self.is_referenced_by_pod(
+                    node,
+                    ReferencedKind::ServiceAccount,
+                    &request.namespace,
+                    &request.name,
+                    objects,
+                ) || ingress::may_use_proxy_account(node, &request.namespace, &request.name, objects)
             }
             Scope::Volume => claim_bound_to(objects, &request.name).is_some_and(|(namespace, claim)| {
-                self.references(node, Referenced::Claim, &namespace, &claim, objects)
+                self.is_referenced_by_pod(node, ReferencedKind::Claim, &namespace, &claim, objects)
             }),
             Scope::Pods => return check_pods(node, request, objects),
             Scope::OwnObject => return check_own_object(node, request),
@@ -163,26 +168,33 @@ impl NodeAuthorizer {
     /// Returns true if the node needs a Secret for an Ingress that it serves, or to mount a volume for one of its pods.
     fn needs_secret(&self, node: &str, namespace: &str, name: &str, objects: &dyn Lister) -> bool {
         let is_used_on_node = |claim: &volumes::Reference| {
-            self.references(node, Referenced::Claim, &claim.namespace, &claim.name, objects)
+            self.is_referenced_by_pod(node, ReferencedKind::Claim, &claim.namespace, &claim.name, objects)
         };
-        ingress::references_certificate(node, namespace, name, objects)
+        ingress::references_tls_secret(node, namespace, name, objects)
             || volumes::claims_with_secret(objects, namespace, name).iter().any(is_used_on_node)
     }
 
     /// Returns true if a pod on the node references the object.
-    fn references(&self, node: &str, kind: Referenced, namespace: &str, name: &str, objects: &dyn Lister) -> bool {
+    fn is_referenced_by_pod(
+        &self,
+        node: &str,
+        kind: ReferencedKind,
+        namespace: &str,
+        name: &str,
+        objects: &dyn Lister,
+    ) -> bool {
         if namespace.is_empty() || name.is_empty() {
             return false;
         }
         let key = CacheKey { node: node.into(), kind, namespace: namespace.into(), name: name.into() };
         let cached = self.referencing_pods.read().get(&key).cloned();
         if let Some(cached) = cached
-            && objects.get("", "pods", namespace, &cached.pod).is_some_and(|pod| pod.metadata.uid == cached.uid)
+            && objects.get("", "pods", namespace, &cached.name).is_some_and(|pod| pod.metadata.uid == cached.uid)
         {
             return true;
         }
         let referencing_pod =
-            pods_on(objects, node, namespace).find(|(_, view)| view.references(kind, name)).map(|(pod, _)| pod);
+            pods_on_node(objects, node, namespace).find(|(_, view)| view.references(kind, name)).map(|(pod, _)| pod);
         let mut cache = self.referencing_pods.write();
         let Some(pod) = referencing_pod else {
             cache.remove(&key);
@@ -191,13 +203,13 @@ impl NodeAuthorizer {
         if cache.len() >= CACHE_LIMIT {
             cache.clear();
         }
-        cache.insert(key, ReferencingPod { pod: pod.metadata.name.clone(), uid: pod.metadata.uid.clone() });
+        cache.insert(key, ReferencingPod { name: pod.metadata.name.clone(), uid: pod.metadata.uid.clone() });
         true
     }
 }
 
 /// Returns the pods in a namespace that are bound to the node.
-fn pods_on<'a>(
+fn pods_on_node<'a>(
     objects: &dyn Lister,
     node: &'a str,
     namespace: &str,

@@ -4,7 +4,7 @@ use kybern_api::attributes::Attributes;
 use serde::{Deserialize, Serialize};
 
 /// The wildcard.
-const ALL: &str = "*";
+const WILDCARD: &str = "*";
 
 /// A PolicyRule.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -47,23 +47,25 @@ pub fn rules_of(role: &kybern_json::Value) -> Vec<Rule> {
 }
 
 pub(crate) fn covers_value(list: &[String], value: &str) -> bool {
-    list.iter().any(|item| item == ALL || item == value)
+    list.iter().any(|item| item == WILDCARD || item == value)
 }
 
 pub(crate) fn covers_path(pattern: &str, path: &str) -> bool {
-    match pattern.strip_suffix(ALL) {
+    match pattern.strip_suffix(WILDCARD) {
         Some(prefix) => path.starts_with(prefix),
         None => pattern == path,
     }
 }
 
 pub(crate) fn covers_resource(pattern: &str, resource: &str, subresource: &str) -> bool {
-    if pattern == ALL {
+    if pattern == WILDCARD {
         return true;
     }
     match pattern.split_once('/') {
         None => subresource.is_empty() && pattern == resource,
-        Some((parent, sub)) => !subresource.is_empty() && sub == subresource && (parent == ALL || parent == resource),
+        Some((parent, sub)) => {
+            !subresource.is_empty() && sub == subresource && (parent == WILDCARD || parent == resource)
+        }
     }
 }
 

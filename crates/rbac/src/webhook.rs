@@ -81,7 +81,7 @@ impl WebhookAuthorizer {
     }
 
     /// Calls the webhook and caches its decision.
-    pub(crate) async fn review(&self, attributes: &Attributes) {
+    pub(crate) async fn review_and_cache(&self, attributes: &Attributes) {
         let spec = review_spec(attributes);
         let (decision, ttl) = match self.send_review(&spec).await {
             Ok(decision @ Decision::Allow(_)) => (decision, self.settings.authorized_ttl),

@@ -24,8 +24,11 @@ async fn server_with_webhook(
         https_server.client(),
         clock.clone(),
     );
-    let authorizer =
-        UnionAuthorizer::with(vec![AuthorizerKind::Node, AuthorizerKind::Rbac, AuthorizerKind::Webhook(webhook)]);
+    let authorizer = UnionAuthorizer::with_authorizers(vec![
+        AuthorizerKind::Node,
+        AuthorizerKind::Rbac,
+        AuthorizerKind::Webhook(webhook),
+    ]);
     (Builder::default().authorizer(Arc::new(authorizer)).start().await, reviews, clock)
 }
 
@@ -107,7 +110,8 @@ async fn failing_webhook_denies_or_defers_to_the_next_authoriser() {
                 https_server.client(),
                 clock,
             ));
-            let authorizer = UnionAuthorizer::with(vec![webhook, AuthorizerKind::Node, AuthorizerKind::Rbac]);
+            let authorizer =
+                UnionAuthorizer::with_authorizers(vec![webhook, AuthorizerKind::Node, AuthorizerKind::Rbac]);
             let server = Builder::default().authorizer(Arc::new(authorizer)).start().await;
             const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1";
             let rules = json!([{"apiGroups": [""], "resources": ["configmaps"], "verbs": ["list"]}]);

@@ -11,7 +11,7 @@ use kybern_authn::join::{JoinToken, Role};
 use kybern_client::transport::{MERGE_PATCH, Resource, Selection, Target, Transport, Write};
 use kybern_json::{Value, json};
 use kybern_rbac::Rule;
-use kybern_rbac::bootstrap::{ControllerRole, objects, reconciled};
+use kybern_rbac::bootstrap::{ControllerRole, objects, reconciled_object};
 
 /// Returns the roles of the controllers.
 fn controller_roles() -> Vec<ControllerRole> {
@@ -156,7 +156,7 @@ async fn create_or_update(api: &dyn Transport, desired: Value) -> Result<(), Sta
         }
         Err(status) => return Err(status),
     };
-    let Some(mut updated) = reconciled(&stored, &desired) else { return Ok(()) };
+    let Some(mut updated) = reconciled_object(&stored, &desired) else { return Ok(()) };
     updated["apiVersion"] = desired["apiVersion"].clone();
     updated["kind"] = desired["kind"].clone();
     write(api, resource, namespace, name, Write::Update(updated.to_string().into())).await

@@ -53,7 +53,7 @@ pub(super) fn authorizer(config: &ExternalConfig, clock: Arc<dyn Clock>) -> Resu
         AuthorizerKind::Rbac => Ok(AuthorizerKind::Rbac),
         AuthorizerKind::Webhook(settings) => build_webhook(settings).map(AuthorizerKind::Webhook),
     };
-    Ok(UnionAuthorizer::with(config.authorizers.iter().map(build).collect::<Result<_>>()?))
+    Ok(UnionAuthorizer::with_authorizers(config.authorizers.iter().map(build).collect::<Result<_>>()?))
 }
 
 /// Returns the image policy webhook.

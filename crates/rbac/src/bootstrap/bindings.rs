@@ -118,14 +118,14 @@ fn subjects(list: &[Subject]) -> Vec<Value> {
     list.iter().map(subject).collect()
 }
 
-pub(super) fn cluster() -> Vec<Value> {
+pub(super) fn cluster_role_bindings() -> Vec<Value> {
     CLUSTER_ROLE_BINDINGS
         .iter()
         .map(|(name, role, subject_list)| binding("", name, "ClusterRole", role, &subjects(subject_list)))
         .collect()
 }
 
-pub(super) fn namespaced() -> Vec<Value> {
+pub(super) fn role_bindings() -> Vec<Value> {
     ROLE_BINDINGS
         .iter()
         .map(|(ns, name, role, subject_list)| binding(ns, name, "Role", role, &subjects(subject_list)))

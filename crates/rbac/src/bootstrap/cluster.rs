@@ -1,6 +1,6 @@
 //! The default ClusterRoles.
 
-use super::{CompactRule, NON_RESOURCE_URLS, cluster_role, metadata, rules, with_labels};
+use super::{CompactRule, NON_RESOURCE_URLS, cluster_role, expand_rules, metadata, with_labels};
 use kybern_json::{Value, json};
 
 const READ: &str = "get list watch";
@@ -265,7 +265,7 @@ const USER_FACING_ROLES: [(&str, &[CompactRule], Option<&str>); 3] =
     [("view", VIEW, Some("edit")), ("edit", EDIT, Some("admin")), ("admin", ADMIN, None)];
 
 pub(super) fn roles() -> Vec<Value> {
-    let plain = PLAIN_ROLES.iter().map(|(name, compact_rules)| cluster_role(name, &rules(compact_rules)));
+    let plain = PLAIN_ROLES.iter().map(|(name, compact_rules)| cluster_role(name, &expand_rules(compact_rules)));
     let user_facing = USER_FACING_ROLES
         .iter()
         .flat_map(|(name, compact_rules, parent)| aggregated_role(name, compact_rules, *parent));
@@ -277,7 +277,7 @@ pub(super) fn roles() -> Vec<Value> {
 fn metrics_reader() -> Value {
     let labels = ["view", "edit", "admin"].map(|role| format!("rbac.authorization.k8s.io/aggregate-to-{role}"));
     let labels: Vec<(&str, &str)> = labels.iter().map(|key| (key.as_str(), "true")).collect();
-    with_labels(cluster_role("kybern:metrics-reader", &rules(METRICS)), &labels)
+    with_labels(cluster_role("kybern:metrics-reader", &expand_rules(METRICS)), &labels)
 }
 
 /// Returns two ClusterRoles: `system:aggregate-to-NAME`, which holds `compact_rules`, and `NAME`, which aggregates all
@@ -287,7 +287,7 @@ fn aggregated_role(name: &str, compact_rules: &[CompactRule], parent: Option<&st
     let label_key = |role: &str| format!("rbac.authorization.k8s.io/aggregate-to-{role}");
     let selector_key = label_key(name);
     let source_role = with_labels(
-        cluster_role(&format!("system:aggregate-to-{name}"), &rules(compact_rules)),
+        cluster_role(&format!("system:aggregate-to-{name}"), &expand_rules(compact_rules)),
         &[(&selector_key, "true")],
     );
     let mut aggregating_role = json!({
@@ -295,7 +295,7 @@ fn aggregated_role(name: &str, compact_rules: &[CompactRule], parent: Option<&st
         "kind": "ClusterRole",
         "metadata": metadata("", name),
         "aggregationRule": { "clusterRoleSelectors": [{ "matchLabels": { &selector_key: "true" } }] },
-        "rules": rules(&aggregated_rules(name)),
+        "rules": expand_rules(&aggregated_rules(name)),
     });
     if let Some(parent) = parent {
         aggregating_role = with_labels(aggregating_role, &[(&label_key(parent), "true")]);

@@ -8,7 +8,7 @@ mod cluster;
 mod namespaced;
 mod reconcile;
 
-pub use reconcile::reconciled;
+pub use reconcile::reconciled_object;
 
 use crate::rules::Rule;
 use kybern_json::{Map, Value, json};
@@ -37,23 +37,23 @@ pub fn objects(controllers: &[ControllerRole]) -> Vec<Value> {
     let mut default_objects = cluster::roles();
     default_objects.extend(controllers.iter().map(controller_role));
     default_objects.extend(namespaced::roles());
-    default_objects.extend(bindings::cluster());
+    default_objects.extend(bindings::cluster_role_bindings());
     default_objects.extend(controllers.iter().map(controller_binding));
-    default_objects.extend(bindings::namespaced());
+    default_objects.extend(bindings::role_bindings());
     default_objects
 }
 
 /// Returns the rules that apply to every node. The Node authorizer restricts them to each node's own objects.
 pub(crate) fn node_rules() -> Vec<Rule> {
-    rules(&[cluster::NODE, cluster::NODE_WATCHES].concat())
+    expand_rules(&[cluster::NODE, cluster::NODE_WATCHES].concat())
 }
 
-fn rules(compact_rules: &[CompactRule]) -> Vec<Rule> {
-    compact_rules.iter().map(rule).collect()
+fn expand_rules(compact_rules: &[CompactRule]) -> Vec<Rule> {
+    compact_rules.iter().map(expand_rule).collect()
 }
 
 /// Expands a compact rule. A resource may be followed by an object name, as in `configmaps=cluster-info`.
-fn rule((groups, resources, verbs): &CompactRule) -> Rule {
+fn expand_rule((groups, resources, verbs): &CompactRule) -> Rule {
     let words = |text: &str| text.split_whitespace().map(str::to_owned).collect::<Vec<_>>();
     if *groups == NON_RESOURCE_URLS {
         return Rule { verbs: words(verbs), non_resource_urls: words(resources), ..Rule::default() };
@@ -79,7 +79,7 @@ fn metadata(namespace: &str, name: &str) -> Value {
     let mut metadata = json!({
         "name": name,
         "labels": { "kubernetes.io/bootstrapping": "rbac-defaults" },
-        "annotations": { reconcile::AUTOUPDATE: "true" },
+        "annotations": { reconcile::AUTOUPDATE_ANNOTATION: "true" },
     });
     if !namespace.is_empty() {
         metadata["namespace"] = namespace.into();

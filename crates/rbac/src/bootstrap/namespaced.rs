@@ -1,6 +1,6 @@
 //! The default Roles.
 
-use super::{CompactRule, GROUP_VERSION, metadata, rules};
+use super::{CompactRule, GROUP_VERSION, expand_rules, metadata};
 use kybern_json::{Value, json};
 
 /// Each entry has the namespace, the name and the rules of a Role.
@@ -60,7 +60,7 @@ pub(super) fn roles() -> Vec<Value> {
                 "apiVersion": GROUP_VERSION,
                 "kind": "Role",
                 "metadata": metadata(namespace, name),
-                "rules": rules(compact_rules),
+                "rules": expand_rules(compact_rules),
             })
         })
         .collect()

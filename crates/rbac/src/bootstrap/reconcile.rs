@@ -1,19 +1,19 @@
 //! Brings the stored default roles and bindings up to date if they were changed, or were created by an older release.
 
-use crate::escalation::uncovered;
+use crate::escalation::uncovered_rules;
 use crate::rules::rules_of;
 use kybern_json::{Value, json};
 
 /// Default objects are updated at every start unless this annotation is `false`.
-pub(super) const AUTOUPDATE: &str = "rbac.authorization.kubernetes.io/autoupdate";
+pub(super) const AUTOUPDATE_ANNOTATION: &str = "rbac.authorization.kubernetes.io/autoupdate";
 
 /// Returns `stored` updated to include `desired`, or `None` if it needs no change.
 ///
 /// As in Kubernetes, user additions are kept: only missing rules, subjects and labels are added. A binding's `roleRef`
 /// is immutable, so if the result has a different `roleRef`, the caller must delete the binding and create it again.
-pub fn reconciled(stored: &Value, desired: &Value) -> Option<Value> {
+pub fn reconciled_object(stored: &Value, desired: &Value) -> Option<Value> {
     // In a JSON pointer, `~1` stands for `/`.
-    let annotation = format!("/metadata/annotations/{}", AUTOUPDATE.replace('/', "~1"));
+    let annotation = format!("/metadata/annotations/{}", AUTOUPDATE_ANNOTATION.replace('/', "~1"));
     if stored.pointer(&annotation).and_then(Value::as_str) == Some("false") {
         return None;
     }
@@ -28,7 +28,7 @@ pub fn reconciled(stored: &Value, desired: &Value) -> Option<Value> {
         // The aggregation controller manages the rules of this role.
         result["aggregationRule"] = desired["aggregationRule"].clone();
     } else if desired.get("rules").is_some() {
-        let missing = uncovered(&rules_of(desired), &rules_of(stored));
+        let missing = uncovered_rules(&rules_of(desired), &rules_of(stored));
         merge_list(&mut result, "rules", missing.iter().map(|rule| json!(rule)));
     }
     if let Some(subjects) = desired.get("subjects").and_then(Value::as_array) {
@@ -72,7 +72,7 @@ mod tests {
     #[test]
     fn unchanged_defaults_need_no_update() {
         for object in objects(&[]) {
-            assert_eq!(reconciled(&object, &object), None, "{}", object["metadata"]["name"]);
+            assert_eq!(reconciled_object(&object, &object), None, "{}", object["metadata"]["name"]);
         }
     }
 
@@ -82,12 +82,12 @@ mod tests {
         let mut stored = desired.clone();
         stored["rules"] = json!([{ "verbs": ["get"], "apiGroups": ["x"], "resources": ["y"] }]);
         stored["metadata"]["labels"] = json!({ "custom": "label" });
-        let result = reconciled(&stored, &desired).expect("a change");
+        let result = reconciled_object(&stored, &desired).expect("a change");
         assert_eq!(result["metadata"]["labels"]["custom"], "label");
         assert_eq!(result["metadata"]["labels"]["kubernetes.io/bootstrapping"], "rbac-defaults");
         let rules = rules_of(&result);
-        assert!(uncovered(&rules_of(&desired), &rules).is_empty() && rules.contains(&rules_of(&stored)[0]));
-        assert_eq!(reconciled(&result, &desired), None);
+        assert!(uncovered_rules(&rules_of(&desired), &rules).is_empty() && rules.contains(&rules_of(&stored)[0]));
+        assert_eq!(reconciled_object(&result, &desired), None);
     }
 
     #[test]
@@ -95,10 +95,10 @@ mod tests {
         let desired = default_object("ClusterRoleBinding", "system:basic-user");
         let mut stored = desired.clone();
         stored["subjects"] = json!([{ "kind": "User", "name": "jane" }]);
-        let result = reconciled(&stored, &desired).expect("a change");
+        let result = reconciled_object(&stored, &desired).expect("a change");
         assert_eq!(result["subjects"].as_array().map(Vec::len), Some(2));
-        stored["metadata"]["annotations"][AUTOUPDATE] = "false".into();
-        assert_eq!(reconciled(&stored, &desired), None);
+        stored["metadata"]["annotations"][AUTOUPDATE_ANNOTATION] = "false".into();
+        assert_eq!(reconciled_object(&stored, &desired), None);
     }
 
     #[test]
@@ -106,7 +106,7 @@ mod tests {
         let desired = default_object("ClusterRoleBinding", "cluster-admin");
         let mut stored = desired.clone();
         stored["roleRef"]["name"] = "view".into();
-        assert_eq!(reconciled(&stored, &desired), Some(desired));
+        assert_eq!(reconciled_object(&stored, &desired), Some(desired));
     }
 
     #[test]
@@ -114,8 +114,11 @@ mod tests {
         let desired = default_object("ClusterRole", "view");
         let mut stored = desired.clone();
         stored["rules"] = json!([]);
-        assert_eq!(reconciled(&stored, &desired), None);
+        assert_eq!(reconciled_object(&stored, &desired), None);
         stored["aggregationRule"] = json!({});
-        assert_eq!(reconciled(&stored, &desired).expect("a change")["aggregationRule"], desired["aggregationRule"]);
+        assert_eq!(
+            reconciled_object(&stored, &desired).expect("a change")["aggregationRule"],
+            desired["aggregationRule"]
+        );
     }
 }

@@ -22,7 +22,7 @@ fn serves_ingresses(node: &ObjectMeta) -> bool {
 }
 
 /// Returns true if an Ingress that the node serves refers to the TLS Secret `namespace/name`.
-pub(super) fn references_certificate(node: &str, namespace: &str, name: &str, objects: &dyn Lister) -> bool {
+pub(super) fn references_tls_secret(node: &str, namespace: &str, name: &str, objects: &dyn Lister) -> bool {
     if namespace.is_empty() || name.is_empty() {
         return false;
     }

@@ -1,6 +1,6 @@
 //! The objects that a pod references.
 
-use super::Referenced;
+use super::ReferencedKind;
 use serde::Deserialize;
 
 /// The fields of a pod that contain references.
@@ -160,26 +160,26 @@ impl PodView {
 
     /// Returns true if the pod references the object with this kind and name in the pod's namespace. Always false for a
     /// mirror pod: the node creates such pods itself, so they must not grant it access.
-    pub(super) fn references(&self, kind: Referenced, name: &str) -> bool {
+    pub(super) fn references(&self, kind: ReferencedKind, name: &str) -> bool {
         if self.metadata.annotations.as_ref().is_some_and(|a| a.mirror.is_some()) {
             return false;
         }
         match kind {
-            Referenced::ServiceAccount => self.spec.service_account_name == name,
-            Referenced::Claim => self.spec.volumes.iter().any(|v| v.uses_claim(&self.metadata.name, name)),
-            Referenced::ResourceClaim => {
+            ReferencedKind::ServiceAccount => self.spec.service_account_name == name,
+            ReferencedKind::Claim => self.spec.volumes.iter().any(|v| v.uses_claim(&self.metadata.name, name)),
+            ReferencedKind::ResourceClaim => {
                 let status = &self.status;
                 let created_claims =
                     status.resource_claim_statuses.iter().chain(&status.extended_resource_claim_status);
                 let mut claims = self.spec.resource_claims.iter().chain(created_claims);
                 claims.any(|c| c.resource_claim_name.as_deref() == Some(name))
             }
-            Referenced::Secret => {
+            ReferencedKind::Secret => {
                 self.spec.image_pull_secrets.iter().any(|s| s.name == name)
                     || self.spec.volumes.iter().any(|v| v.uses_secret(name))
                     || self.containers().any(|c| c.uses_secret(name))
             }
-            Referenced::ConfigMap => {
+            ReferencedKind::ConfigMap => {
                 self.spec.volumes.iter().any(|v| v.uses_config_map(name))
                     || self.containers().any(|c| c.uses_config_map(name))
             }
@@ -245,8 +245,8 @@ mod tests {
         for driver in ["cephfs", "cinder", "flexVolume", "iscsi", "rbd", "scaleIO", "storageos"] {
             let pod = json!({"spec": {"volumes": [{"name": "v", driver: {"secretRef": {"name": "key"}}}]}});
             let pod: PodView = kybern_json::from_value(pod).expect("a pod");
-            assert!(pod.references(Referenced::Secret, "key"), "{driver}");
-            assert!(!pod.references(Referenced::Secret, "other"), "{driver}");
+            assert!(pod.references(ReferencedKind::Secret, "key"), "{driver}");
+            assert!(!pod.references(ReferencedKind::Secret, "other"), "{driver}");
         }
     }
 }

@@ -4,7 +4,7 @@ use crate::support::{FakeLister, attributes, user};
 use kybern_api::object::ObjectMeta;
 use kybern_json::{Value, json};
 use kybern_rbac::bootstrap::{ControllerRole, objects};
-use kybern_rbac::{Authorizer, Decision, Rule, UnionAuthorizer, aggregate, rules_of};
+use kybern_rbac::{Authorizer, Decision, Rule, UnionAuthorizer, aggregate_rules, rules_of};
 use std::collections::BTreeSet;
 
 fn deployment_controller_role() -> ControllerRole {
@@ -195,7 +195,7 @@ fn default_aggregated_roles_already_contain_their_aggregated_rules() {
         roles.iter().map(|(metadata, tree)| (metadata, tree.clone())).collect();
     for name in ["view", "edit", "admin"] {
         let (_, role) = roles.iter().find(|(metadata, _)| metadata.name == name).expect("a role");
-        let mut computed_rules = aggregate(role, name, &cluster_roles).expect("an aggregated role");
+        let mut computed_rules = aggregate_rules(role, name, &cluster_roles).expect("an aggregated role");
         let mut stored_rules = rules_of(role);
         computed_rules.sort();
         stored_rules.sort();
@@ -216,7 +216,7 @@ fn aggregation_selects_by_labels() {
         metadata.iter().zip(["pods", "nodes", "secrets"]).map(|(meta, r)| (meta, role(r))).collect();
     let select = |selector: Value| {
         let aggregated = json!({ "aggregationRule": { "clusterRoleSelectors": [selector] } });
-        let rules = aggregate(&aggregated, "self", &cluster_roles)?;
+        let rules = aggregate_rules(&aggregated, "self", &cluster_roles)?;
         Some(rules.iter().map(|r| r.resources[0].clone()).collect::<Vec<_>>().join(" "))
     };
     assert_eq!(select(json!({ "matchLabels": { "x": "1" } })).as_deref(), Some("pods"));
@@ -228,5 +228,5 @@ fn aggregation_selects_by_labels() {
     assert_eq!(select(expression("NotIn", &["1"])).as_deref(), Some("nodes"));
     assert_eq!(select(expression("Exists", &[])).as_deref(), Some("pods nodes"));
     assert_eq!(select(expression("DoesNotExist", &[])).as_deref(), Some(""));
-    assert_eq!(aggregate(&json!({}), "self", &cluster_roles), None);
+    assert_eq!(aggregate_rules(&json!({}), "self", &cluster_roles), None);
 }

@@ -3,7 +3,7 @@
 use crate::support::{FakeLister, RBAC, binding, role, user};
 use kybern_api::attributes::Attributes;
 use kybern_json::{Value, json};
-use kybern_rbac::{Authorizer, Decision, RoleWrite, Rule, UnionAuthorizer, uncovered};
+use kybern_rbac::{Authorizer, Decision, RoleWrite, Rule, UnionAuthorizer, uncovered_rules};
 
 fn lister() -> FakeLister {
     let lister = FakeLister::default();
@@ -157,7 +157,7 @@ fn coverage_is_checked_for_each_permission() {
         |url: &str| Rule { verbs: vec!["get".into()], non_resource_urls: vec![url.into()], ..Rule::default() };
     // Two held rules together cover one requested rule.
     let held = [rule(&["get"], &["pods"], &[]), rule(&["list"], &["pods"], &[])];
-    assert!(uncovered(&[rule(&["get", "list"], &["pods"], &[])], &held).is_empty());
+    assert!(uncovered_rules(&[rule(&["get", "list"], &["pods"], &[])], &held).is_empty());
     let cases = [
         (rule(&["get"], &["pods"], &["a"]), rule(&["get"], &["pods"], &[]), true),
         (rule(&["get"], &["pods"], &[]), rule(&["get"], &["pods"], &["a"]), false),
@@ -172,7 +172,7 @@ fn coverage_is_checked_for_each_permission() {
     ];
     for (requested, held, covered) in cases {
         assert_eq!(
-            uncovered(std::slice::from_ref(&requested), std::slice::from_ref(&held)).is_empty(),
+            uncovered_rules(std::slice::from_ref(&requested), std::slice::from_ref(&held)).is_empty(),
             covered,
             "requested {requested:?}, held {held:?}"
         );

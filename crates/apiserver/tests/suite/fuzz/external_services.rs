@@ -177,7 +177,7 @@ impl Fixture {
         let settings = WebhookSettings { fails_closed: true, ..WebhookSettings::new("hook", "".into()) };
         let webhook =
             WebhookAuthorizer::new(settings, "https://hook.example/access", self.external_server.clone(), clock);
-        let authorizer = UnionAuthorizer::with(vec![AuthorizerKind::Webhook(webhook)]);
+        let authorizer = UnionAuthorizer::with_authorizers(vec![AuthorizerKind::Webhook(webhook)]);
         let user = UserInfo { name: "jane".into(), ..UserInfo::default() };
         let attributes =
             Attributes { user: user.into(), verb: "get".into(), path: "/x".into(), ..Attributes::default() };
