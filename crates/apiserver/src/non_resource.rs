@@ -78,9 +78,10 @@ fn serve_issuer(server: &ServerState, path: &str) -> Result<Option<Response<Body
     let Some(issuer) = &server.access.issuer else { return Ok(None) };
     let (tree, media) = match path {
         JWKS_PATH => (issuer.jwks().map_err(|e| Status::internal(e.to_string()))?, "application/jwk-set+json"),
-        "/.well-known/openid-configuration" => {
-            (issuer.discovery(&format!("https://{}{JWKS_PATH}", server.config.advertise_address)), "application/json")
-        }
+        "/.well-known/openid-configuration" => (
+            issuer.discovery_document(&format!("https://{}{JWKS_PATH}", server.config.advertise_address)),
+            "application/json",
+        ),
         _ => return Ok(None),
     };
     Ok(Some(respond::response(StatusCode::OK, media, Body::full(tree.to_string()))))

@@ -36,7 +36,7 @@ pub struct Authentication {
     /// Authenticates client certificates. Its CAs can be replaced.
     pub x509: Arc<X509Authenticator>,
     /// Authenticates service account tokens, both in requests and in TokenReviews.
-    pub tokens: Arc<ServiceAccountAuthenticator>,
+    pub service_account: Arc<ServiceAccountAuthenticator>,
     /// Issues service account tokens and publishes their keys.
     pub issuer: Arc<Issuer>,
 }
@@ -61,22 +61,22 @@ impl Authentication {
     ) -> Result<Self> {
         let issuer = Arc::new(Issuer::new(&config.issuer, &config.audiences, &keys.service_account.0)?);
         let x509 = Arc::new(X509Authenticator::new(keys.client_ca.trusted())?);
-        let tokens = Arc::new(ServiceAccountAuthenticator::new(&issuer)?);
+        let service_account = Arc::new(ServiceAccountAuthenticator::new(&issuer)?);
         let mut members: Vec<Box<dyn Authenticator>> = vec![
-            Box::new(Shared(x509.clone())),
-            Box::new(Shared(tokens.clone())),
+            Box::new(SharedAuthenticator(x509.clone())),
+            Box::new(SharedAuthenticator(service_account.clone())),
             Box::new(BootstrapTokenAuthenticator),
         ];
         members.extend(external);
         let authenticator = Arc::new(UnionAuthenticator::new(members, Box::new(AnonymousAuthenticator)));
-        Ok(Self { authenticator, x509, tokens, issuer })
+        Ok(Self { authenticator, x509, service_account, issuer })
     }
 }
 
 /// Wraps an `Arc`, so that an authenticator can be a member of the union and also be used on its own.
-struct Shared<A>(Arc<A>);
+struct SharedAuthenticator<A>(Arc<A>);
 
-impl<A: Authenticator> Authenticator for Shared<A> {
+impl<A: Authenticator> Authenticator for SharedAuthenticator<A> {
     fn authenticate(&self, credentials: &Credentials<'_>, objects: &dyn Lister) -> AuthOutcome {
         self.0.authenticate(credentials, objects)
     }

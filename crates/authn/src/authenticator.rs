@@ -6,7 +6,7 @@ use kybern_api::external::ExternalCall;
 use std::sync::Arc;
 
 /// The group of all authenticated users.
-pub const AUTHENTICATED: &str = "system:authenticated";
+pub const AUTHENTICATED_GROUP: &str = "system:authenticated";
 
 /// The credentials of a request.
 #[derive(Debug, Clone, Copy, Default)]
@@ -60,7 +60,7 @@ pub trait Authenticator: Send + Sync {
 }
 
 /// Tries a list of authenticators (its members) in order until one of them authenticates the user, and then adds the
-/// user to the group [`AUTHENTICATED`].
+/// user to the group [`AUTHENTICATED_GROUP`].
 ///
 /// A rejection by one member does not stop the others from being tried, because a client may send a valid token
 /// together with a certificate from another cluster. If a request has credentials and no member accepts them, it is
@@ -91,8 +91,8 @@ impl Authenticator for UnionAuthenticator {
                 AuthOutcome::Authenticated(mut user) => {
                     // Adding the group copies the user if it is shared. Authenticators that share cached users avoid
                     // that copy by adding the group themselves.
-                    if !user.is_in(AUTHENTICATED) {
-                        Arc::make_mut(&mut user).groups.push(AUTHENTICATED.to_owned());
+                    if !user.is_in(AUTHENTICATED_GROUP) {
+                        Arc::make_mut(&mut user).groups.push(AUTHENTICATED_GROUP.to_owned());
                     }
                     return AuthOutcome::Authenticated(user);
                 }

@@ -61,7 +61,7 @@ pub(crate) fn split_token(token: &str) -> Option<(&str, &str)> {
 #[derive(Deserialize)]
 struct SecretView {
     #[serde(rename = "type", default)]
-    kind: String,
+    secret_type: String,
     #[serde(default)]
     data: HashMap<String, String>,
 }
@@ -77,7 +77,7 @@ fn verify_against_secret(object: &Object, id: &str, secret: &str, now: i64) -> R
         return Err("it is being deleted");
     }
     let contents: SecretView = object.deserialize().map_err(|_| "its Secret is malformed")?;
-    if contents.kind != SECRET_TYPE || contents.decoded_value("token-id").as_deref() != Some(id) {
+    if contents.secret_type != SECRET_TYPE || contents.decoded_value("token-id").as_deref() != Some(id) {
         return Err("its Secret has the wrong type or token ID");
     }
     let stored_secret = contents.decoded_value("token-secret").unwrap_or_default();

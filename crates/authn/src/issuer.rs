@@ -266,7 +266,7 @@ impl Issuer {
     }
 
     /// Returns the discovery document that is served at `/.well-known/openid-configuration`.
-    pub fn discovery(&self, jwks_uri: &str) -> kybern_json::Value {
+    pub fn discovery_document(&self, jwks_uri: &str) -> kybern_json::Value {
         let mut algorithms: Vec<String> = self.keys.iter().map(|k| format!("{:?}", k.algorithm)).collect();
         algorithms.sort();
         algorithms.dedup();

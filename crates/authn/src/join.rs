@@ -19,7 +19,7 @@ use std::str::FromStr;
 /// request. The default RBAC roles only allow this for the user group of [`Role::Server`].
 pub const SERVER_BUNDLE_PATH: &str = "/kybern/v1/server-bundle";
 
-const PREFIX: &str = "K10";
+const TOKEN_PREFIX: &str = "K10";
 
 /// The role of a machine that joins with a token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,7 +40,7 @@ impl Role {
     }
 
     /// Returns the role of a user who was authenticated by a join token.
-    pub fn of(user: &UserInfo) -> Option<Self> {
+    pub fn from_user(user: &UserInfo) -> Option<Self> {
         [Self::Server, Self::Agent].into_iter().find(|role| user.is_in(BOOTSTRAP_GROUP) && user.is_in(role.group()))
     }
 }
@@ -61,7 +61,7 @@ impl JoinToken {
     /// If the random number generator fails.
     pub fn generate(server_ca: &[u8]) -> Result<Self> {
         Ok(Self {
-            ca_hash: hash(server_ca),
+            ca_hash: hash_ca_certificate(server_ca),
             id: random_alphanumeric(ID_LENGTH)?,
             secret: random_alphanumeric(SECRET_LENGTH)?,
         })
@@ -74,7 +74,7 @@ impl JoinToken {
     /// If `text` is in neither form.
     pub fn parse_for_cluster(text: &str, server_ca: &[u8]) -> Result<Self> {
         let text = text.trim();
-        if text.starts_with(PREFIX) {
+        if text.starts_with(TOKEN_PREFIX) {
             return text.parse();
         }
         let malformed = || {
@@ -82,7 +82,7 @@ impl JoinToken {
             Error::malformed("join token", reason)
         };
         let (id, secret) = split_token(text).ok_or_else(malformed)?;
-        Ok(Self { ca_hash: hash(server_ca), id: id.to_owned(), secret: secret.to_owned() })
+        Ok(Self { ca_hash: hash_ca_certificate(server_ca), id: id.to_owned(), secret: secret.to_owned() })
     }
 
     /// Returns the token's public ID.
@@ -124,7 +124,7 @@ impl FromStr for JoinToken {
 
     fn from_str(text: &str) -> Result<Self> {
         let malformed = |reason: &str| Error::malformed("join token", reason);
-        let rest = text.trim().strip_prefix(PREFIX).ok_or_else(|| malformed("it must start with K10"))?;
+        let rest = text.trim().strip_prefix(TOKEN_PREFIX).ok_or_else(|| malformed("it must start with K10"))?;
         let (hash, bearer) =
             rest.split_once("::").ok_or_else(|| malformed("it must have :: between the CA's hash and the secret"))?;
         let ca_hash = hex::decode(hash)
@@ -138,7 +138,7 @@ impl FromStr for JoinToken {
 
 impl fmt::Display for JoinToken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{PREFIX}{}::{}.{}", hex::encode(self.ca_hash), self.id, self.secret)
+        write!(f, "{TOKEN_PREFIX}{}::{}.{}", hex::encode(self.ca_hash), self.id, self.secret)
     }
 }
 
@@ -148,7 +148,7 @@ impl fmt::Debug for JoinToken {
     }
 }
 
-fn hash(server_ca: &[u8]) -> [u8; 32] {
+fn hash_ca_certificate(server_ca: &[u8]) -> [u8; 32] {
     let mut hash = [0; 32];
     hash.copy_from_slice(aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, server_ca).as_ref());
     hash

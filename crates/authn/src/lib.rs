@@ -42,7 +42,7 @@ mod x509;
 
 pub use anonymous::{AnonymousAuthenticator, HEALTH_PATHS, is_health_path};
 pub use authentication::{Authentication, TokenConfig};
-pub use authenticator::{AUTHENTICATED, AuthOutcome, Authenticator, Credentials, UnionAuthenticator};
+pub use authenticator::{AUTHENTICATED_GROUP, AuthOutcome, Authenticator, Credentials, UnionAuthenticator};
 pub use bootstrap_token::{BootstrapTokenAuthenticator, detached_signature};
 pub use error::{Error, Result};
 pub use service_account::{ServiceAccountAuthenticator, TokenError, TokenIdentity};

@@ -31,7 +31,7 @@ struct ConfigMapView {
 
 impl RevocationList {
     /// Returns the reason why a certificate was revoked, or `None` if it was not.
-    pub(crate) fn reason(&self, fingerprint: &str, objects: &dyn Lister) -> Option<String> {
+    pub(crate) fn revocation_reason(&self, fingerprint: &str, objects: &dyn Lister) -> Option<String> {
         let config_map = objects.get("", "configmaps", NAMESPACE, CONFIG_MAP)?;
         let mut parsed = self.0.load_full();
         if parsed.revision != config_map.revision {

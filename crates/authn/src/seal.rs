@@ -76,7 +76,7 @@ impl KeyRing {
     ///
     /// # Errors
     /// If the random number generator fails.
-    pub fn announced(&self) -> Result<Self> {
+    pub fn with_new_key(&self) -> Result<Self> {
         let id = self.keys.iter().map(|k| k.id).max().unwrap_or(0) + 1;
         let new_key = Key { id, secret: random_key()? };
         Ok(Self { keys: self.keys.iter().cloned().chain([new_key]).collect() })
@@ -84,19 +84,19 @@ impl KeyRing {
 
     /// Returns the ring with encryption switched to the newest key. Values that were encrypted with older keys stay
     /// readable until those keys are removed.
-    pub fn switched(&self) -> Self {
+    pub fn with_newest_key_first(&self) -> Self {
         let mut keys = self.keys.clone();
         keys.sort_by_key(|k| std::cmp::Reverse(k.id));
         Self { keys }
     }
 
     /// Returns the ring with only its first key. All values must have been re-encrypted with that key.
-    pub fn without_old(&self) -> Self {
+    pub fn without_old_keys(&self) -> Self {
         Self { keys: self.keys.iter().take(1).cloned().collect() }
     }
 
     /// Returns true if the value was encrypted with the current key.
-    pub fn is_current(&self, sealed: &[u8]) -> bool {
+    pub fn is_sealed_with_current_key(&self, sealed: &[u8]) -> bool {
         self.keys.first().is_some_and(|k| key_id(sealed) == Some(k.id))
     }
 
@@ -211,13 +211,13 @@ mod tests {
     fn rotation_keeps_old_values_readable_until_dropped() {
         let initial = KeyRing::create().expect("a ring");
         let old = initial.seal(b"x", b"").expect("sealed");
-        let announced = initial.announced().expect("announced");
-        assert!(announced.is_current(&old), "the new key does not seal yet");
-        let switched = announced.switched();
+        let announced = initial.with_new_key().expect("announced");
+        assert!(announced.is_sealed_with_current_key(&old), "the new key does not seal yet");
+        let switched = announced.with_newest_key_first();
         let new = switched.seal(b"x", b"").expect("sealed");
-        assert!(!switched.is_current(&old) && switched.is_current(&new));
+        assert!(!switched.is_sealed_with_current_key(&old) && switched.is_sealed_with_current_key(&new));
         assert_eq!(announced.open(&new, b"").expect("opened with the keys of the previous step"), b"x");
-        let dropped = KeyRing::from_json(&switched.without_old().to_json().expect("json")).expect("ring");
+        let dropped = KeyRing::from_json(&switched.without_old_keys().to_json().expect("json")).expect("ring");
         let phases = [&initial, &announced, &switched, &dropped].map(KeyRing::phase);
         assert_eq!(
             phases,

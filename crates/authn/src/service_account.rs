@@ -30,20 +30,20 @@ const EXTRA_PREFIX: &str = "authentication.kubernetes.io/";
 
 /// Authenticates the service account tokens that an [`Issuer`] has issued.
 pub struct ServiceAccountAuthenticator {
-    keys: ArcSwap<Keys>,
+    keys: ArcSwap<IssuerKeys>,
     /// The tokens whose signatures have been verified. Keyed by the token's SHA-256, so that the map contains no usable
     /// token.
-    verified: RwLock<HashMap<[u8; 32], Arc<VerifiedToken>>>,
+    verified_tokens: RwLock<HashMap<[u8; 32], Arc<VerifiedToken>>>,
 }
 
-struct Keys {
+struct IssuerKeys {
     generation: u64,
     issuer: String,
     audiences: Vec<String>,
     keys: Vec<VerifyingKey>,
 }
 
-impl Keys {
+impl IssuerKeys {
     /// Returns the requested audiences, or the API server's audiences if none are requested.
     fn accepted_audiences<'a>(&'a self, requested: &'a [String]) -> &'a [String] {
         if requested.is_empty() { &self.audiences } else { requested }
@@ -90,7 +90,7 @@ impl ServiceAccountAuthenticator {
     /// # Errors
     /// If a key cannot verify signatures.
     pub fn new(issuer: &Issuer) -> Result<Self> {
-        Ok(Self { keys: ArcSwap::from_pointee(load_keys(issuer, 0)?), verified: RwLock::default() })
+        Ok(Self { keys: ArcSwap::from_pointee(load_keys(issuer, 0)?), verified_tokens: RwLock::default() })
     }
 
     /// Replaces the issuer and clears the cache.
@@ -100,7 +100,7 @@ impl ServiceAccountAuthenticator {
     pub fn set_issuer(&self, issuer: &Issuer) -> Result<()> {
         let generation = self.keys.load().generation + 1;
         self.keys.store(Arc::new(load_keys(issuer, generation)?));
-        self.verified.write().clear();
+        self.verified_tokens.write().clear();
         Ok(())
     }
 
@@ -126,7 +126,7 @@ impl ServiceAccountAuthenticator {
     /// Checks the signature, validity period, audiences and bound objects of a token.
     fn check_token(
         &self,
-        keys: &Keys,
+        keys: &IssuerKeys,
         token: &str,
         audiences: &[String],
         now: i64,
@@ -143,7 +143,7 @@ impl ServiceAccountAuthenticator {
 
     fn verified_token(
         &self,
-        keys: &Keys,
+        keys: &IssuerKeys,
         token: &str,
         now: i64,
     ) -> std::result::Result<Arc<VerifiedToken>, TokenError> {
@@ -152,7 +152,7 @@ impl ServiceAccountAuthenticator {
         }
         let mut hash = [0; 32];
         hash.copy_from_slice(aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, token.as_bytes()).as_ref());
-        if let Some(cached) = self.verified.read().get(&hash)
+        if let Some(cached) = self.verified_tokens.read().get(&hash)
             && cached.generation == keys.generation
         {
             return Ok(Arc::clone(cached));
@@ -161,20 +161,21 @@ impl ServiceAccountAuthenticator {
             return Err(TokenError::OtherIssuer);
         }
         let claims = match unverified_issuer(token) {
-            Some(issuer) if issuer == keys.issuer => verify::<Claims>(keys, token),
+            Some(issuer) if issuer == keys.issuer => verify_signature::<Claims>(keys, token),
             Some(issuer) if issuer == legacy_token::ISSUER => {
-                verify::<LegacyClaims>(keys, token).map(|claims| claims.into_claims(&keys.audiences))
+                verify_signature::<LegacyClaims>(keys, token).map(|claims| claims.into_claims(&keys.audiences))
             }
             _ => return Err(TokenError::OtherIssuer),
         };
         let claims = claims.map_err(TokenError::Invalid)?;
-        let verified = Arc::new(VerifiedToken { generation: keys.generation, user: Arc::new(user(&claims)), claims });
+        let verified =
+            Arc::new(VerifiedToken { generation: keys.generation, user: Arc::new(user_from_claims(&claims)), claims });
         self.add_to_cache(hash, Arc::clone(&verified), now);
         Ok(verified)
     }
 
     fn add_to_cache(&self, hash: [u8; 32], entry: Arc<VerifiedToken>, now: i64) {
-        let mut verified = self.verified.write();
+        let mut verified = self.verified_tokens.write();
         if verified.len() >= CACHE_LIMIT {
             verified.retain(|_, v| v.claims.exp > now);
             if verified.len() >= CACHE_LIMIT {
@@ -197,8 +198,8 @@ impl Authenticator for ServiceAccountAuthenticator {
     }
 }
 
-fn load_keys(issuer: &Issuer, generation: u64) -> Result<Keys> {
-    Ok(Keys {
+fn load_keys(issuer: &Issuer, generation: u64) -> Result<IssuerKeys> {
+    Ok(IssuerKeys {
         generation,
         issuer: issuer.url().to_owned(),
         audiences: issuer.audiences().to_vec(),
@@ -218,7 +219,7 @@ pub(crate) fn unverified_issuer(token: &str) -> Option<String> {
 
 /// Verifies the signature with the key that the header names, or tries every key if the header has no key ID. Always
 /// uses the key's algorithm, regardless of the header.
-fn verify<C: DeserializeOwned>(keys: &Keys, token: &str) -> std::result::Result<C, String> {
+fn verify_signature<C: DeserializeOwned>(keys: &IssuerKeys, token: &str) -> std::result::Result<C, String> {
     let header = jsonwebtoken::decode_header(token).map_err(|e| e.to_string())?;
     let mut last_error = "signed with an unknown key".to_owned();
     for key in keys.keys.iter().filter(|k| header.kid.as_ref().is_none_or(|id| *id == k.id)) {
@@ -292,7 +293,7 @@ fn check_bound_object(
     if is_deleted { Err(TokenError::Invalid(message())) } else { Ok(()) }
 }
 
-fn user(claims: &Claims) -> UserInfo {
+fn user_from_claims(claims: &Claims) -> UserInfo {
     let bindings = &claims.kubernetes;
     let mut extra = BTreeMap::new();
     let mut add = |key: &str, value: &str| {

@@ -139,7 +139,7 @@ struct Verifiers {
 
 impl Verifiers {
     fn new(authorities: &[CertificateDer<'static>]) -> Result<Arc<Self>> {
-        let roots = Arc::new(roots(authorities)?);
+        let roots = Arc::new(root_store(authorities)?);
         let server_verifier = WebPkiServerVerifier::builder_with_provider(roots.clone(), provider());
         let client_verifier = WebPkiClientVerifier::builder_with_provider(roots, provider());
         Ok(Arc::new(Self {
@@ -284,7 +284,7 @@ pub fn pinned_client(ca_hash: [u8; 32]) -> Result<ClientConfig> {
         .with_no_client_auth())
 }
 
-fn roots(authorities: &[CertificateDer<'static>]) -> Result<RootCertStore> {
+fn root_store(authorities: &[CertificateDer<'static>]) -> Result<RootCertStore> {
     let mut store = RootCertStore::empty();
     for der in authorities {
         store.add(der.clone()).map_err(Error::Tls)?;
@@ -313,7 +313,7 @@ impl ServerCertVerifier for PinnedCaVerifier {
             .iter()
             .find(|der| has_hash(der, self.0))
             .ok_or(rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer))?;
-        let store = roots(&[pinned_ca.clone().into_owned()])
+        let store = root_store(&[pinned_ca.clone().into_owned()])
             .map_err(|_| rustls::Error::InvalidCertificate(CertificateError::BadEncoding))?;
         WebPkiServerVerifier::builder_with_provider(Arc::new(store), provider())
             .build()

@@ -8,7 +8,7 @@
 //! An expired certificate is accepted in one case: a node that has sent no heartbeat since the expiry, for example
 //! because it was powered off for a long time, may use it to request a new certificate (see `expired_node`).
 
-use crate::authenticator::{AUTHENTICATED, AuthOutcome, Authenticator, Credentials};
+use crate::authenticator::{AUTHENTICATED_GROUP, AuthOutcome, Authenticator, Credentials};
 use crate::error::{Error, Result};
 use crate::pki::fingerprint;
 use crate::revocation::RevocationList;
@@ -40,10 +40,10 @@ const CACHE_KEY_LENGTH: usize = 16;
 /// Authenticates client certificates.
 #[derive(Debug)]
 pub struct X509Authenticator {
-    trust: ArcSwap<CaSet>,
+    trusted_cas: ArcSwap<CaSet>,
     /// The verified certificates, by [`cache_key`].
-    verified: RwLock<HashMap<Vec<u8>, VerifiedCertificate>>,
-    revoked: RevocationList,
+    verified_certificates: RwLock<HashMap<Vec<u8>, VerifiedCertificate>>,
+    revocation_list: RevocationList,
 }
 
 /// A snapshot of the trusted CAs. Replacing them starts a new generation, which invalidates all cached results.
@@ -61,7 +61,7 @@ struct ValidityPeriod {
 }
 
 impl ValidityPeriod {
-    fn of(certificate: &X509Certificate<'_>) -> Self {
+    fn from_certificate(certificate: &X509Certificate<'_>) -> Self {
         let validity = certificate.validity();
         Self { start: validity.not_before.timestamp(), end: validity.not_after.timestamp() }
     }
@@ -89,11 +89,11 @@ impl X509Authenticator {
     /// # Errors
     /// If a certificate is not a valid CA certificate.
     pub fn new(authorities: &[CertificateDer<'_>]) -> Result<Self> {
-        let trust = CaSet { generation: 0, anchors: parse_trust_anchors(authorities)? };
+        let trusted_cas = CaSet { generation: 0, anchors: parse_trust_anchors(authorities)? };
         Ok(Self {
-            trust: ArcSwap::from_pointee(trust),
-            verified: RwLock::default(),
-            revoked: RevocationList::default(),
+            trusted_cas: ArcSwap::from_pointee(trusted_cas),
+            verified_certificates: RwLock::default(),
+            revocation_list: RevocationList::default(),
         })
     }
 
@@ -103,14 +103,14 @@ impl X509Authenticator {
     /// If a certificate is not a valid CA certificate. The previous CAs then stay in use.
     pub fn set_authorities(&self, authorities: &[CertificateDer<'_>]) -> Result<()> {
         let anchors = parse_trust_anchors(authorities)?;
-        self.trust.rcu(|old| Arc::new(CaSet { generation: old.generation + 1, anchors: anchors.clone() }));
-        self.verified.write().clear();
+        self.trusted_cas.rcu(|old| Arc::new(CaSet { generation: old.generation + 1, anchors: anchors.clone() }));
+        self.verified_certificates.write().clear();
         Ok(())
     }
 
     /// Returns the cached user if the CAs are unchanged and the certificate is still valid.
     fn cached_user(&self, leaf: &[u8], generation: u64, now: i64) -> Option<Arc<UserInfo>> {
-        let cache = self.verified.read();
+        let cache = self.verified_certificates.read();
         let entry = cache.get(cache_key(leaf)).filter(|entry| entry.leaf == leaf)?;
         (entry.generation == generation && entry.period.contains(now)).then(|| entry.user.clone())
     }
@@ -118,7 +118,7 @@ impl X509Authenticator {
     fn check_revocation(&self, user: Arc<UserInfo>, objects: &dyn Lister) -> AuthOutcome {
         let credential_id = user.extra.get(CREDENTIAL_ID_KEY).and_then(|ids| ids.first());
         let fingerprint = credential_id.and_then(|id| id.strip_prefix(FINGERPRINT_PREFIX)).unwrap_or_default();
-        match self.revoked.reason(fingerprint, objects) {
+        match self.revocation_list.revocation_reason(fingerprint, objects) {
             Some(reason) => AuthOutcome::Rejected(format!("client certificate {fingerprint}: revoked: {reason}")),
             None => AuthOutcome::Authenticated(user),
         }
@@ -128,7 +128,7 @@ impl X509Authenticator {
         if leaf.len() > MAX_CACHED_SIZE {
             return;
         }
-        let mut cache = self.verified.write();
+        let mut cache = self.verified_certificates.write();
         if cache.len() >= MAX_CACHED_CERTIFICATES {
             cache.retain(|_, cached| cached.generation == entry.generation && cached.period.contains(now));
             if cache.len() >= MAX_CACHED_CERTIFICATES {
@@ -142,17 +142,17 @@ impl X509Authenticator {
 impl Authenticator for X509Authenticator {
     fn authenticate(&self, credentials: &Credentials<'_>, objects: &dyn Lister) -> AuthOutcome {
         let Some((leaf, chain_rest)) = credentials.chain.split_first() else { return AuthOutcome::NoOpinion };
-        let trust = self.trust.load();
-        if let Some(user) = self.cached_user(leaf, trust.generation, credentials.now) {
+        let trusted_cas = self.trusted_cas.load();
+        if let Some(user) = self.cached_user(leaf, trusted_cas.generation, credentials.now) {
             return self.check_revocation(user, objects);
         }
-        match verify_chain(&trust, leaf, chain_rest, credentials.now, credentials.now) {
+        match verify_chain(&trusted_cas, leaf, chain_rest, credentials.now, credentials.now) {
             Ok(verified) => {
                 let user = verified.user.clone();
                 self.add_to_cache(leaf, verified, credentials.now);
                 self.check_revocation(user, objects)
             }
-            Err(reason) => match verify_expired(&trust, leaf, chain_rest, credentials.now) {
+            Err(reason) => match verify_expired(&trusted_cas, leaf, chain_rest, credentials.now) {
                 Some((user, expired_at)) => {
                     match crate::expired_node::authenticate_expired_node(user, expired_at, objects) {
                         AuthOutcome::Authenticated(user) => self.check_revocation(user, objects),
@@ -177,39 +177,44 @@ fn parse_trust_anchors(authorities: &[CertificateDer<'_>]) -> Result<Vec<(TrustA
         .map(|der| {
             let anchor = webpki::anchor_from_trusted_cert(der).map_err(|e| Error::malformed("CA certificate", e))?;
             let (_, parsed) = X509Certificate::from_der(der).map_err(|e| Error::malformed("CA certificate", e))?;
-            Ok((anchor.to_owned(), ValidityPeriod::of(&parsed)))
+            Ok((anchor.to_owned(), ValidityPeriod::from_certificate(&parsed)))
         })
         .collect()
 }
 
 /// Returns the user and the expiration time of a certificate that has expired but is otherwise valid.
-fn verify_expired(trust: &CaSet, leaf: &[u8], chain_rest: &[Vec<u8>], now: i64) -> Option<(UserInfo, i64)> {
+fn verify_expired(trusted_cas: &CaSet, leaf: &[u8], chain_rest: &[Vec<u8>], now: i64) -> Option<(UserInfo, i64)> {
     let (_, parsed) = X509Certificate::from_der(leaf).ok()?;
-    let expired_at = ValidityPeriod::of(&parsed).end;
-    let verified = (expired_at < now).then(|| verify_chain(trust, leaf, chain_rest, expired_at, now).ok()).flatten()?;
+    let expired_at = ValidityPeriod::from_certificate(&parsed).end;
+    let verified =
+        (expired_at < now).then(|| verify_chain(trusted_cas, leaf, chain_rest, expired_at, now).ok()).flatten()?;
     Some((Arc::unwrap_or_clone(verified.user), expired_at))
 }
 
 /// Verifies a chain as of `verify_at`, using the CAs that are valid at `now`.
 fn verify_chain(
-    trust: &CaSet,
+    trusted_cas: &CaSet,
     leaf: &[u8],
     chain_rest: &[Vec<u8>],
     verify_at: i64,
     now: i64,
 ) -> std::result::Result<VerifiedCertificate, String> {
     let (_, parsed) = X509Certificate::from_der(leaf).map_err(|e| e.to_string())?;
-    let mut period = ValidityPeriod::of(&parsed);
+    let mut period = ValidityPeriod::from_certificate(&parsed);
     let intermediates: Vec<CertificateDer<'_>> =
         chain_rest.iter().map(|der| CertificateDer::from(der.as_slice())).collect();
     for der in &intermediates {
         let (_, parsed) = X509Certificate::from_der(der).map_err(|e| e.to_string())?;
         // Every certificate that the client sends narrows the validity period, even if it is not part of the verified
         // path. For example, the client may also send the CA's own certificate.
-        period = period.intersect(ValidityPeriod::of(&parsed));
+        period = period.intersect(ValidityPeriod::from_certificate(&parsed));
     }
-    let valid_anchors: Vec<TrustAnchor<'_>> =
-        trust.anchors.iter().filter(|(_, validity)| validity.contains(now)).map(|(anchor, _)| anchor.clone()).collect();
+    let valid_anchors: Vec<TrustAnchor<'_>> = trusted_cas
+        .anchors
+        .iter()
+        .filter(|(_, validity)| validity.contains(now))
+        .map(|(anchor, _)| anchor.clone())
+        .collect();
     let der = CertificateDer::from(leaf);
     let end_entity = EndEntityCert::try_from(&der).map_err(|e| e.to_string())?;
     let time = u64::try_from(verify_at).map_err(|_| "a time before 1970".to_owned())?;
@@ -225,13 +230,13 @@ fn verify_chain(
         )
         .map_err(|e| e.to_string())?;
     let anchor_validity =
-        trust.anchors.iter().find(|(anchor, _)| anchor == path.anchor()).map(|(_, validity)| *validity);
+        trusted_cas.anchors.iter().find(|(anchor, _)| anchor == path.anchor()).map(|(_, validity)| *validity);
     if let Some(validity) = anchor_validity {
         period = period.intersect(validity);
     }
     let mut user = user_from_subject(&parsed, leaf)?;
-    user.add_group(AUTHENTICATED);
-    Ok(VerifiedCertificate { leaf: leaf.to_vec(), generation: trust.generation, period, user: Arc::new(user) })
+    user.add_group(AUTHENTICATED_GROUP);
+    Ok(VerifiedCertificate { leaf: leaf.to_vec(), generation: trusted_cas.generation, period, user: Arc::new(user) })
 }
 
 /// Returns the user that a certificate identifies: the common name is the username, and each organization is a group.
@@ -276,7 +281,7 @@ mod tests {
             let chain: Vec<_> = certificates(&issued.chain).expect("valid PEM").iter().map(|c| c.to_vec()).collect();
             let credentials = Credentials { chain: &chain, now: start.as_second(), ..Credentials::default() };
             assert!(matches!(x509.authenticate(&credentials, &NoObjects), AuthOutcome::Authenticated(_)));
-            assert_eq!(x509.verified.read().len(), 1);
+            assert_eq!(x509.verified_certificates.read().len(), 1);
         }
     }
 
@@ -296,7 +301,7 @@ mod tests {
         };
         let (verified_user, cached_user) = (authenticate(), authenticate());
         assert!(Arc::ptr_eq(&verified_user, &cached_user));
-        assert_eq!(cached_user.groups, ["dev", AUTHENTICATED]);
+        assert_eq!(cached_user.groups, ["dev", AUTHENTICATED_GROUP]);
     }
 
     #[test]

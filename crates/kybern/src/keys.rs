@@ -99,7 +99,7 @@ impl KeyStore {
 
     /// Returns the address of the key management service, or None if the keys are not encrypted.
     pub fn endpoint(&self) -> Option<String> {
-        self.saved.lock().envelope.as_ref().map(|stored_envelope| stored_envelope.wrapped.endpoint.clone())
+        self.saved.lock().envelope.as_ref().map(|stored_envelope| stored_envelope.wrapped_key.endpoint.clone())
     }
 
     /// Encrypts the stored keys with the current key of `kms`, unless they are already encrypted with that key.
@@ -109,7 +109,8 @@ impl KeyStore {
     pub async fn encrypt(&self, kms: &Kms) -> Result<()> {
         let current_key_id = kms.key_id().await?;
         let is_current = |stored_envelope: &Envelope| {
-            stored_envelope.wrapped.endpoint == kms.endpoint() && stored_envelope.wrapped.key_id == current_key_id
+            stored_envelope.wrapped_key.endpoint == kms.endpoint()
+                && stored_envelope.wrapped_key.key_id == current_key_id
         };
         if self.saved.lock().envelope.as_ref().is_some_and(is_current) {
             return Ok(());
@@ -117,7 +118,7 @@ impl KeyStore {
         let envelope = kms.new_envelope().await?;
         tracing::info!(
             endpoint = kms.endpoint(),
-            key = envelope.wrapped.key_id,
+            key = envelope.wrapped_key.key_id,
             "encrypted the cluster's keys with the key management service"
         );
         self.rewrite(Some(envelope))

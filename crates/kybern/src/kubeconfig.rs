@@ -185,7 +185,7 @@ fn update_config(config: &mut Value, keys: &ClusterKeys, now: Timestamp) -> Resu
     let Some(user) = named_entry(config, "users", &text(&context["user"])) else { return Ok(changed) };
     if let Some(chain) = decode_base64(&user["user"]["client-certificate-data"])
         && needs_renewal(&chain, keys, now)
-        && let Some(issued) = keys.reissue(&chain, now)?
+        && let Some(issued) = keys.reissue_client_certificate(&chain, now)?
     {
         user["user"]["client-certificate-data"] = STANDARD.encode(&issued.chain).into();
         user["user"]["client-key-data"] = STANDARD.encode(&issued.key).into();
@@ -249,17 +249,17 @@ mod tests {
         let second = read_ca_and_client_certificate(&path);
         assert!(second.0 == first.0 && second.1 != first.1);
         assert_eq!(Kubeconfig::load(&path).unwrap().clusters[0].entry.cluster.server, "https://10.0.0.1:6443");
-        let announced_keys = keys.announce("a", at(2 * YEAR)).unwrap();
+        let announced_keys = keys.announce_new_cas("a", at(2 * YEAR)).unwrap();
         assert!(renew(&path, &announced_keys, at(2 * YEAR)).unwrap());
         assert_eq!(
             read_ca_and_client_certificate(&path),
             (announced_keys.server_ca.trusted_pem(), second.1.clone()),
             "both CAs are trusted, and the client certificate is unchanged"
         );
-        let switched_keys = announced_keys.switch().unwrap();
+        let switched_keys = announced_keys.switch_to_new_keys().unwrap();
         assert!(renew(&path, &switched_keys, at(2 * YEAR)).unwrap());
         assert_ne!(read_ca_and_client_certificate(&path).1, second.1);
-        let final_keys = switched_keys.drop_old().unwrap();
+        let final_keys = switched_keys.drop_old_keys().unwrap();
         assert!(renew(&path, &final_keys, at(2 * YEAR)).unwrap() && !renew(&path, &final_keys, at(2 * YEAR)).unwrap());
         assert_eq!(read_ca_and_client_certificate(&path).0, final_keys.server_ca.trusted_pem());
         Kubeconfig::load(&path).unwrap().http_config().expect("a usable connection");

@@ -52,7 +52,7 @@ impl Encryptor for kybern_authn::seal::KeyRing {
         Self::open(self, encrypted, storage_key).map_err(|e| e.to_string())
     }
     fn is_stale(&self, encrypted: &[u8]) -> bool {
-        !self.is_current(encrypted)
+        !self.is_sealed_with_current_key(encrypted)
     }
 }
 

@@ -307,12 +307,12 @@ async fn no_op_write_re_encrypts_a_secret_with_the_new_key() {
     };
     let first_revision = write_and_get_revision().await;
     assert_eq!(write_and_get_revision().await, first_revision, "a no-op write stores nothing");
-    let rotated_ring = ring.announced().expect("announced").switched();
+    let rotated_ring = ring.with_new_key().expect("announced").with_newest_key_first();
     *encryptor.0.lock() = rotated_ring.clone();
     let second_revision = write_and_get_revision().await;
     assert_ne!(second_revision, first_revision);
     assert_eq!(write_and_get_revision().await, second_revision, "the secret is re-encrypted only once");
-    *encryptor.0.lock() = rotated_ring.without_old();
+    *encryptor.0.lock() = rotated_ring.without_old_keys();
     let stored = server.store.get(b"/registry/core/secrets/default/s").expect("it is stored");
     assert!(encryptor.decrypt(b"/registry/core/secrets/default/s", &stored.value).is_ok(), "the old key is not needed");
 }

@@ -11,7 +11,12 @@ use std::collections::BTreeMap;
 const CLOCK_SKEW: i64 = 300;
 
 /// Checks a token's times, issuer and audience.
-pub(super) fn check(issuer: &str, accepted_audiences: &[String], claims: &Map, now: i64) -> Result<(), String> {
+pub(super) fn check_standard_claims(
+    issuer: &str,
+    accepted_audiences: &[String],
+    claims: &Map,
+    now: i64,
+) -> Result<(), String> {
     check_times(claims, now)?;
     if claims.get("iss").and_then(Value::as_str) != Some(issuer) {
         return Err("the token has the wrong issuer".into());
@@ -23,8 +28,13 @@ pub(super) fn check(issuer: &str, accepted_audiences: &[String], claims: &Map, n
     Ok(())
 }
 
-/// Maps the claims of a token that has passed `check` to a user, if they satisfy the configured validation rules.
-pub(super) fn user(config: &JwtAuthenticator, expressions: &Expressions, claims: &Map) -> Result<UserInfo, String> {
+/// Maps the claims of a token that has passed `check_standard_claims` to a user, if they satisfy the configured
+/// validation rules.
+pub(super) fn map_to_user(
+    config: &JwtAuthenticator,
+    expressions: &Expressions,
+    claims: &Map,
+) -> Result<UserInfo, String> {
     for rule in config.claim_validation_rules.iter().filter(|rule| !rule.claim.is_empty()) {
         let actual_value = claims.get(&rule.claim).and_then(Value::as_str);
         if actual_value != Some(rule.required_value.as_str()) {
@@ -35,10 +45,10 @@ pub(super) fn user(config: &JwtAuthenticator, expressions: &Expressions, claims:
     expressions.check_claims(&document)?;
     let mappings = &config.claim_mappings;
     let user = UserInfo {
-        name: username(&mappings.username, expressions, claims, &document)?,
-        groups: groups(&mappings.groups, expressions, claims, &document)?,
-        uid: uid(&mappings.uid, expressions, claims, &document)?,
-        extra: extra(expressions, claims, &document)?,
+        name: map_username(&mappings.username, expressions, claims, &document)?,
+        groups: map_groups(&mappings.groups, expressions, claims, &document)?,
+        uid: map_uid(&mappings.uid, expressions, claims, &document)?,
+        extra: map_extra(expressions, claims, &document)?,
     };
     expressions.check_user(&user)?;
     Ok(user)
@@ -58,7 +68,7 @@ fn check_times(claims: &Map, now: i64) -> Result<(), String> {
     Ok(())
 }
 
-fn username(
+fn map_username(
     mapping: &ClaimOrExpression,
     expressions: &Expressions,
     claims: &Map,
@@ -79,7 +89,7 @@ fn username(
     Ok(format!("{}{name}", mapping.prefix()))
 }
 
-fn groups(
+fn map_groups(
     mapping: &ClaimOrExpression,
     expressions: &Expressions,
     claims: &Map,
@@ -98,7 +108,7 @@ fn groups(
     Ok(groups.into_iter().map(|group| format!("{}{group}", mapping.prefix())).collect())
 }
 
-fn uid(
+fn map_uid(
     mapping: &ClaimOrExpression,
     expressions: &Expressions,
     claims: &Map,
@@ -114,7 +124,7 @@ fn uid(
     uid.map(str::to_owned).ok_or_else(|| "the uid claim is missing or not a string".into())
 }
 
-fn extra(
+fn map_extra(
     expressions: &Expressions,
     claims: &Map,
     document: &Document,

@@ -13,11 +13,11 @@ use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::Semaphore;
 
 /// How long a fetched claim is cached, in seconds, as in kube-apiserver.
-const TTL: i64 = 10;
+const CLAIM_TTL: i64 = 10;
 /// How long a failure is cached for a token, in seconds.
 const FAILURE_TTL: i64 = 1;
 /// Maximum number of concurrent requests.
-const MAX_CONCURRENT: usize = 32;
+const MAX_CONCURRENT_REQUESTS: usize = 32;
 /// Maximum number of cached issuers of distributed claims.
 const MAX_ISSUERS: usize = 16;
 
@@ -48,37 +48,42 @@ pub(super) struct DistributedClaims {
     client: Arc<dyn HttpClient>,
     issuers: Mutex<BTreeMap<String, Arc<Issuer>>>,
     /// The fetched claim or the error, keyed by the user's token.
-    values: ExpiringCache<Result<Value, String>>,
+    cache: ExpiringCache<Result<Value, String>>,
     permits: Semaphore,
 }
 
 impl DistributedClaims {
     pub(super) fn new(client: Arc<dyn HttpClient>) -> Self {
-        let (issuers, values) = (Mutex::default(), ExpiringCache::default());
-        Self { client, issuers, values, permits: Semaphore::new(MAX_CONCURRENT) }
+        let (issuers, cache) = (Mutex::default(), ExpiringCache::default());
+        Self { client, issuers, cache, permits: Semaphore::new(MAX_CONCURRENT_REQUESTS) }
     }
 
     /// Returns the cached value or error for a token, or `None` if the claim must be fetched.
-    pub(super) fn value(&self, token: &str, now: i64) -> Option<Result<Value, String>> {
-        self.values.get(token.as_bytes(), now)
+    pub(super) fn cached_claim(&self, token: &str, now: i64) -> Option<Result<Value, String>> {
+        self.cache.get(token.as_bytes(), now)
     }
 
     /// Fetches the groups claim for a user's token from `source`, and caches the value or the error.
     pub(super) async fn fetch(&self, config: &JwtAuthenticator, token: &str, source: &ClaimSource, now: i64) {
         // The semaphore is never closed, so this cannot fail. Another task may fetch the value while this one waits.
         let Ok(_permit) = self.permits.acquire().await else { return };
-        if self.value(token, now).is_some() {
+        if self.cached_claim(token, now).is_some() {
             return;
         }
-        let value = self.resolve(config, source, now).await;
+        let value = self.fetch_and_verify(config, source, now).await;
         if let Err(error) = &value {
             tracing::warn!(endpoint = source.endpoint, error, "cannot fetch the groups of a user");
         }
-        let ttl = if value.is_ok() { TTL } else { FAILURE_TTL };
-        self.values.insert(token.as_bytes(), value, now, ttl);
+        let ttl = if value.is_ok() { CLAIM_TTL } else { FAILURE_TTL };
+        self.cache.insert(token.as_bytes(), value, now, ttl);
     }
 
-    async fn resolve(&self, config: &JwtAuthenticator, source: &ClaimSource, now: i64) -> Result<Value, String> {
+    async fn fetch_and_verify(
+        &self,
+        config: &JwtAuthenticator,
+        source: &ClaimSource,
+        now: i64,
+    ) -> Result<Value, String> {
         if !source.endpoint.starts_with("https://") {
             return Err("the source must use https".into());
         }
@@ -86,11 +91,11 @@ impl DistributedClaims {
         let token = String::from_utf8(response).map_err(|_| "the source's response is not a token")?;
         let token = token.trim();
         let issuer = self.issuer(&unverified_issuer(token).ok_or("the source's response is not a token")?)?;
-        if !issuer.is_fresh(now) || issuer.verify(token)?.is_none() {
+        if !issuer.has_fresh_keys(now) || issuer.verify(token)?.is_none() {
             issuer.refresh_keys(now).await;
         }
         let mut source_claims = issuer.verify(token)?.ok_or("the source's token is signed with an unknown key")?;
-        claims::check(issuer.url(), &config.issuer.audiences, &source_claims, now)?;
+        claims::check_standard_claims(issuer.url(), &config.issuer.audiences, &source_claims, now)?;
         let claim = &config.claim_mappings.groups.claim;
         source_claims.remove(claim).ok_or_else(|| format!("the source's token has no claim {claim}"))
     }

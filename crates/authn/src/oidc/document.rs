@@ -24,7 +24,7 @@ pub(super) struct Fields(Vec<(String, Document)>);
 
 impl Document {
     /// Returns the document in the form that the CEL evaluator reads.
-    pub(super) fn json(&self) -> Json<'_> {
+    pub(super) fn as_json(&self) -> Json<'_> {
         match self {
             Self::Null => Json::Null,
             Self::Bool(flag) => Json::Bool(*flag),
@@ -60,7 +60,7 @@ impl JsonList for Items {
         self.0.len()
     }
     fn item(&self, index: usize) -> Option<Json<'_>> {
-        self.0.get(index).map(Document::json)
+        self.0.get(index).map(Document::as_json)
     }
 }
 
@@ -72,9 +72,9 @@ impl JsonObject for Fields {
         let matches_when_escaped =
             |field: &str| name.contains("__") && escape(field).is_some_and(|escaped| escaped == name);
         let found = self.0.iter().find(|(field, _)| field == name || matches_when_escaped(field));
-        found.map(|(_, value)| value.json())
+        found.map(|(_, value)| value.as_json())
     }
     fn fields(&self) -> Box<dyn Iterator<Item = (&str, Json<'_>)> + '_> {
-        Box::new(self.0.iter().map(|(name, value)| (name.as_str(), value.json())))
+        Box::new(self.0.iter().map(|(name, value)| (name.as_str(), value.as_json())))
     }
 }

@@ -68,7 +68,7 @@ impl Expressions {
 
 impl Rule {
     fn check(&self, document: &Document) -> Result<(), String> {
-        match self.expression.evaluate(&[Value::dynamic(document.json())])? {
+        match self.expression.evaluate(&[Value::dynamic(document.as_json())])? {
             Value::Bool(true) => Ok(()),
             Value::Bool(false) => {
                 Err(format!("validation expression '{}' failed: {}", self.expression.source, self.message))
@@ -108,7 +108,7 @@ fn claims_environment() -> Environment {
 
 /// Returns the string result of a mapping.
 pub(super) fn evaluate_string(mapping: &Expression, claims: &Document) -> Result<String, String> {
-    match mapping.evaluate(&[Value::dynamic(claims.json())])? {
+    match mapping.evaluate(&[Value::dynamic(claims.as_json())])? {
         Value::String(text) => Ok(text.to_string()),
         _ => Err(format!("expression '{}' must return a string", mapping.source)),
     }
@@ -117,7 +117,7 @@ pub(super) fn evaluate_string(mapping: &Expression, claims: &Document) -> Result
 /// Returns the non-empty strings that a mapping evaluates to. Null counts as an empty list.
 pub(super) fn evaluate_string_list(mapping: &Expression, claims: &Document) -> Result<Vec<String>, String> {
     let type_error = || format!("expression '{}' must return a string or a list of strings", mapping.source);
-    let mut strings = match mapping.evaluate(&[Value::dynamic(claims.json())])? {
+    let mut strings = match mapping.evaluate(&[Value::dynamic(claims.as_json())])? {
         Value::Null => Vec::new(),
         Value::String(text) => vec![text.to_string()],
         Value::List(list) => {

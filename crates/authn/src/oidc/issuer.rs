@@ -62,7 +62,7 @@ impl Issuer {
         let key_set = self.keys.load();
         let mut last_error = None;
         for key in key_set.keys.iter().filter(|key| header.matches(key)) {
-            match key.claims(token, &header) {
+            match key.verify_token(token, &header) {
                 Ok(claims) => return Ok(Some(claims)),
                 Err(error) => last_error = Some(error),
             }
@@ -76,7 +76,7 @@ impl Issuer {
     }
 
     /// Returns true if the keys were fetched recently.
-    pub(super) fn is_fresh(&self, now: i64) -> bool {
+    pub(super) fn has_fresh_keys(&self, now: i64) -> bool {
         now.saturating_sub(self.keys.load().fetched_at) < REFRESH_INTERVAL
     }
 

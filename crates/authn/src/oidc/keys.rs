@@ -14,8 +14,8 @@ const P521_COORDINATE_SIZE: usize = 66;
 
 /// Accepted signature algorithms, for RSA and elliptic curve keys. They are all asymmetric; algorithms with shared
 /// secrets are rejected.
-const RSA: [&str; 6] = ["RS256", "RS384", "RS512", "PS256", "PS384", "PS512"];
-const EC: [(EllipticCurve, &str); 3] =
+const RSA_ALGORITHMS: [&str; 6] = ["RS256", "RS384", "RS512", "PS256", "PS384", "PS512"];
+const EC_ALGORITHMS: [(EllipticCurve, &str); 3] =
     [(EllipticCurve::P256, "ES256"), (EllipticCurve::P384, "ES384"), (EllipticCurve::P521, ES512)];
 const ES512: &str = "ES512";
 
@@ -23,7 +23,7 @@ const ES512: &str = "ES512";
 pub(super) struct Key {
     id: Option<String>,
     algorithms: Vec<&'static str>,
-    public: PublicKey,
+    public_key: PublicKey,
 }
 
 enum PublicKey {
@@ -49,7 +49,8 @@ impl Header {
     pub(super) fn from_token(token: &str) -> Result<Self, String> {
         let json = URL_SAFE_NO_PAD.decode(token.split('.').next().unwrap_or_default()).map_err(|e| e.to_string())?;
         let header: Self = kybern_json::from_slice(&json).map_err(|e| format!("invalid token header: {e}"))?;
-        let is_accepted = RSA.into_iter().chain(EC.map(|(_, name)| name)).any(|name| name == header.algorithm);
+        let is_accepted =
+            RSA_ALGORITHMS.into_iter().chain(EC_ALGORITHMS.map(|(_, name)| name)).any(|name| name == header.algorithm);
         if !is_accepted {
             return Err(format!("signature algorithm {:?} is not accepted", header.algorithm));
         }
@@ -69,8 +70,8 @@ impl Header {
 
 impl Key {
     /// Verifies that a token was signed with this key, and returns its claims.
-    pub(super) fn claims(&self, token: &str, header: &Header) -> Result<Map, String> {
-        match &self.public {
+    pub(super) fn verify_token(&self, token: &str, header: &Header) -> Result<Map, String> {
+        match &self.public_key {
             PublicKey::Supported(key) => {
                 let algorithm: Algorithm = header.algorithm.parse().map_err(|_| "unknown signature algorithm")?;
                 let mut validation = Validation::new(algorithm);
@@ -130,13 +131,13 @@ fn parse_key(mut value: Value) -> Option<Key> {
         return None;
     }
     let compatible_algorithms: Vec<&'static str> = match &jwk.algorithm {
-        AlgorithmParameters::RSA(_) => RSA.to_vec(),
+        AlgorithmParameters::RSA(_) => RSA_ALGORITHMS.to_vec(),
         AlgorithmParameters::EllipticCurve(ec) => {
-            EC.into_iter().filter(|(curve, _)| *curve == ec.curve).map(|(_, name)| name).collect()
+            EC_ALGORITHMS.into_iter().filter(|(curve, _)| *curve == ec.curve).map(|(_, name)| name).collect()
         }
         _ => return None,
     };
-    let public = match &jwk.algorithm {
+    let public_key = match &jwk.algorithm {
         AlgorithmParameters::EllipticCurve(ec) if ec.curve == EllipticCurve::P521 => {
             // The leading 4 marks an uncompressed point: both coordinates follow.
             PublicKey::P521([vec![4], decode_coordinate(&ec.x)?, decode_coordinate(&ec.y)?].concat())
@@ -145,7 +146,7 @@ fn parse_key(mut value: Value) -> Option<Key> {
     };
     let algorithms =
         compatible_algorithms.into_iter().filter(|name| declared_alg.as_ref().is_none_or(|alg| alg == name)).collect();
-    Some(Key { id: jwk.common.key_id, algorithms, public })
+    Some(Key { id: jwk.common.key_id, algorithms, public_key })
 }
 
 /// Decodes a P-521 coordinate from base64, and pads it with leading zeros to its full length.

@@ -34,7 +34,7 @@ struct Provider {
     config: JwtAuthenticator,
     expressions: Expressions,
     issuer: Issuer,
-    distributed: DistributedClaims,
+    distributed_claims: DistributedClaims,
 }
 
 /// Authenticates OpenID Connect tokens.
@@ -62,7 +62,7 @@ impl OidcAuthenticator {
             let client = new_client(&config.issuer.certificate_authority)?;
             let issuer = Issuer::new(&config.issuer.url, &config.issuer.discovery_url, client.clone());
             let expressions = Expressions::compile(&config);
-            Ok(Provider { config, expressions, issuer, distributed: DistributedClaims::new(client) })
+            Ok(Provider { config, expressions, issuer, distributed_claims: DistributedClaims::new(client) })
         };
         Ok(Self { providers: config.jwt.into_iter().map(new_provider).collect::<Result<_, E>>()? })
     }
@@ -94,24 +94,24 @@ impl Provider {
     }
 
     fn map_to_user(&self, token: &str, mut claims: Map, now: i64) -> Result<TokenOutcome, String> {
-        claims::check(self.issuer.url(), &self.config.issuer.audiences, &claims, now)?;
+        claims::check_standard_claims(self.issuer.url(), &self.config.issuer.audiences, &claims, now)?;
         let groups_claim = &self.config.claim_mappings.groups.claim;
         if let Some(source) = distributed::claim_source(&claims, groups_claim)? {
-            let Some(value) = self.distributed.value(token, now) else {
+            let Some(value) = self.distributed_claims.cached_claim(token, now) else {
                 return Ok(TokenOutcome::MissingGroups(source));
             };
             claims.insert(groups_claim.to_owned(), value?);
         }
-        claims::user(&self.config, &self.expressions, &claims).map(TokenOutcome::Authenticated)
+        claims::map_to_user(&self.config, &self.expressions, &claims).map(TokenOutcome::Authenticated)
     }
 
     /// Fetches whatever is missing to authenticate a token: the issuer's keys, the user's groups, or both.
     async fn fetch_missing(&self, token: &str, now: i64) {
-        if !self.issuer.is_fresh(now) || matches!(self.verify_token(token, now), TokenOutcome::UnknownKey) {
+        if !self.issuer.has_fresh_keys(now) || matches!(self.verify_token(token, now), TokenOutcome::UnknownKey) {
             self.issuer.refresh_keys(now).await;
         }
         if let TokenOutcome::MissingGroups(source) = self.verify_token(token, now) {
-            self.distributed.fetch(&self.config, token, &source, now).await;
+            self.distributed_claims.fetch(&self.config, token, &source, now).await;
         }
     }
 }
@@ -124,7 +124,7 @@ impl Authenticator for OidcAuthenticator {
             return AuthOutcome::NoOpinion;
         }
         let now = credentials.now;
-        if !provider.issuer.is_fresh(now) && provider.issuer.may_refresh(now) {
+        if !provider.issuer.has_fresh_keys(now) && provider.issuer.may_refresh(now) {
             return AuthOutcome::Pending;
         }
         match provider.verify_token(token, now) {

@@ -3,7 +3,7 @@
 use super::certificate::{Leaf, sign, subject_name};
 use super::san::San;
 use super::usage::Usages;
-use super::{certificates, fingerprint, pem};
+use super::{certificates, encode_pem, fingerprint};
 use crate::error::{Error, Result};
 use jiff::{SignedDuration, Timestamp};
 use kybern_api::certificates::renew_at;
@@ -52,9 +52,9 @@ pub struct Subject<'a> {
     /// Subject alternative names. Required for server certificates.
     pub sans: &'a [San],
     /// True for server certificates.
-    pub server: bool,
+    pub server_auth: bool,
     /// True for client certificates.
-    pub client: bool,
+    pub client_auth: bool,
 }
 
 /// Returns a new ECDSA P-256 private key as PKCS #8 PEM.
@@ -90,7 +90,7 @@ impl Authority {
         params.not_before = to_date_time(now.saturating_sub(super::BACKDATE))?;
         params.not_after = to_date_time(now.saturating_add(lifetime))?;
         let certificate = params.self_signed(&key).map_err(Error::key("a CA"))?;
-        Self::assemble(vec![certificate.der().clone()], key)
+        Self::from_parts(vec![certificate.der().clone()], key)
     }
 
     /// Loads a CA. The first certificate in the PEM is the issuing certificate; the others are trusted, but not used
@@ -99,10 +99,10 @@ impl Authority {
     /// # Errors
     /// If the PEM is malformed, or the key does not belong to the first certificate.
     pub fn from_pem(certificates_pem: &str, key: &str) -> Result<Self> {
-        Self::assemble(certificates(certificates_pem)?, KeyPair::from_pem(key).map_err(Error::key("a CA"))?)
+        Self::from_parts(certificates(certificates_pem)?, KeyPair::from_pem(key).map_err(Error::key("a CA"))?)
     }
 
-    fn assemble(trusted: Vec<CertificateDer<'static>>, key: KeyPair) -> Result<Self> {
+    fn from_parts(trusted: Vec<CertificateDer<'static>>, key: KeyPair) -> Result<Self> {
         let issuing_der = trusted.first().ok_or_else(|| Error::malformed("CA certificate", "empty"))?;
         let (_, parsed) = X509Certificate::from_der(issuing_der).map_err(|e| Error::malformed("CA certificate", e))?;
         if parsed.public_key().raw != key.subject_public_key_info() {
@@ -124,8 +124,8 @@ impl Authority {
     pub fn issue(&self, subject: &Subject<'_>, now: Timestamp, lifetime: SignedDuration) -> Result<IssuedCertificate> {
         let key = KeyPair::generate().map_err(Error::key("a certificate"))?;
         let mut usages = vec!["digital signature", "key encipherment"];
-        usages.extend(subject.server.then_some("server auth"));
-        usages.extend(subject.client.then_some("client auth"));
+        usages.extend(subject.server_auth.then_some("server auth"));
+        usages.extend(subject.client_auth.then_some("client auth"));
         let leaf = Leaf {
             subject: &subject_name(subject.common_name, subject.organizations),
             public_key: &key.subject_public_key_info(),
@@ -134,13 +134,13 @@ impl Authority {
             lifetime,
         };
         let certificate = sign(&leaf, self, now)?;
-        let chain = pem("CERTIFICATE", &certificate) + &pem("CERTIFICATE", self.der());
+        let chain = encode_pem("CERTIFICATE", &certificate) + &encode_pem("CERTIFICATE", self.der());
         Ok(IssuedCertificate { chain, key: key.serialize_pem() })
     }
 
     /// Returns the issuing certificate in DER.
     pub fn der(&self) -> &CertificateDer<'static> {
-        // `assemble` rejects an empty list.
+        // `from_parts` rejects an empty list.
         &self.trusted[0]
     }
     /// Returns all trusted certificates, starting with the issuing one.
@@ -149,11 +149,11 @@ impl Authority {
     }
     /// Returns the issuing certificate in PEM.
     pub fn issuing_pem(&self) -> String {
-        pem("CERTIFICATE", self.der())
+        encode_pem("CERTIFICATE", self.der())
     }
     /// Returns all trusted certificates in PEM.
     pub fn trusted_pem(&self) -> String {
-        self.trusted.iter().map(|c| pem("CERTIFICATE", c)).collect()
+        self.trusted.iter().map(|c| encode_pem("CERTIFICATE", c)).collect()
     }
     /// Returns the private key in PKCS #8 PEM.
     pub fn key_pem(&self) -> String {

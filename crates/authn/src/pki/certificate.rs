@@ -45,7 +45,7 @@ pub(crate) fn sign(leaf: &Leaf<'_>, authority: &Authority, now: Timestamp) -> Re
     let algorithm = signature_algorithm(authority)?;
     let to_be_signed = der::sequence(&[
         &[0xa0, 3, der::INTEGER, 1, 2], // version 3
-        &der::integer(&serial(leaf, now)),
+        &der::integer(&serial_number(leaf, now)),
         algorithm,
         authority.subject(),
         &der::sequence(&[&der::time(not_before), &der::time(not_after)]),
@@ -58,7 +58,7 @@ pub(crate) fn sign(leaf: &Leaf<'_>, authority: &Authority, now: Timestamp) -> Re
 }
 
 /// Returns a 159-bit serial number that differs for every key, subject and time.
-fn serial(leaf: &Leaf<'_>, now: Timestamp) -> Vec<u8> {
+fn serial_number(leaf: &Leaf<'_>, now: Timestamp) -> Vec<u8> {
     let seed = [leaf.public_key, leaf.subject, &now.as_nanosecond().to_be_bytes()].concat();
     let mut serial = digest(&SHA256, &seed).as_ref()[..20].to_vec();
     serial[0] &= 0x7f; // A set top bit would need a 21st byte in DER, and RFC 5280 allows 20.

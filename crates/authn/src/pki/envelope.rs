@@ -31,7 +31,7 @@ pub struct WrappedKey {
 pub struct Envelope {
     ring: KeyRing,
     /// The encrypted data key, as stored on disk.
-    pub wrapped: WrappedKey,
+    pub wrapped_key: WrappedKey,
 }
 
 /// The cluster's keys as stored on disk.
@@ -54,20 +54,20 @@ pub struct EncryptedKeys {
 
 impl Envelope {
     /// Creates an envelope from a data key and the KMS-encrypted copy of that key.
-    pub fn new(data_key: [u8; 32], wrapped: WrappedKey) -> Self {
-        Self { ring: KeyRing::from_key(data_key), wrapped }
+    pub fn new(data_key: [u8; 32], wrapped_key: WrappedKey) -> Self {
+        Self { ring: KeyRing::from_key(data_key), wrapped_key }
     }
 
     pub(super) fn encrypt(&self, bundle: &str) -> Result<String> {
         let keys = STANDARD.encode(self.ring.seal(bundle.as_bytes(), ASSOCIATED_DATA)?);
-        let encrypted = EncryptedKeys { wrapped_key: self.wrapped.clone(), keys };
+        let encrypted = EncryptedKeys { wrapped_key: self.wrapped_key.clone(), keys };
         kybern_json::to_string(&encrypted).map_err(|e| Error::malformed("encrypted keys", e))
     }
 }
 
 impl EncryptedKeys {
     /// Parses encrypted keys. Returns `None` if the text has another format, such as that of unencrypted keys.
-    pub(super) fn read(text: &str) -> Option<Self> {
+    pub(super) fn parse(text: &str) -> Option<Self> {
         kybern_json::from_str(text).ok()
     }
 

@@ -16,7 +16,7 @@ pub const PRIVATE_FILE_MODE: u32 = 0o600;
 /// # Errors
 /// If the file cannot be written.
 pub fn write_private(path: &Path, content: &[u8], restrict_dir: bool) -> Result<()> {
-    write(path, content, restrict_dir).map_err(|source| Error::Write { path: path.to_owned(), source })
+    write_atomically(path, content, restrict_dir).map_err(|source| Error::Write { path: path.to_owned(), source })
 }
 
 /// Reads a private file.
@@ -27,7 +27,7 @@ pub fn read_private(path: &Path) -> Result<String> {
     fs::read_to_string(path).map_err(|source| Error::Read { path: path.to_owned(), source })
 }
 
-fn write(path: &Path, content: &[u8], restrict_dir: bool) -> std::io::Result<()> {
+fn write_atomically(path: &Path, content: &[u8], restrict_dir: bool) -> std::io::Result<()> {
     let dir = path.parent().ok_or_else(|| std::io::Error::other("the path has no directory"))?;
     DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
     if restrict_dir {

@@ -27,7 +27,11 @@ impl ClusterKeys {
     /// If a key cannot be derived.
     pub fn front_proxy_authorities(&self) -> Result<String> {
         let next = self.next_client_ca()?;
-        [Some(&self.client_ca), next.as_ref()].into_iter().flatten().map(|ca| Ok(derive(ca)?.issuing_pem())).collect()
+        [Some(&self.client_ca), next.as_ref()]
+            .into_iter()
+            .flatten()
+            .map(|ca| Ok(derive_front_proxy_ca(ca)?.issuing_pem()))
+            .collect()
     }
 
     /// Issues the client certificate that a server presents to extension API servers.
@@ -35,14 +39,14 @@ impl ClusterKeys {
     /// # Errors
     /// If a key cannot be created or used.
     pub fn front_proxy_certificate(&self, now: Timestamp) -> Result<IssuedCertificate> {
-        let subject = Subject { common_name: FRONT_PROXY_CLIENT, client: true, ..Subject::default() };
-        derive(&self.client_ca)?.issue(&subject, now, LEAF_LIFETIME)
+        let subject = Subject { common_name: FRONT_PROXY_CLIENT, client_auth: true, ..Subject::default() };
+        derive_front_proxy_ca(&self.client_ca)?.issue(&subject, now, LEAF_LIFETIME)
     }
 }
 
 /// Derives the front-proxy CA from a client CA. Ed25519 signatures are deterministic, so all servers create the same
 /// certificate.
-fn derive(client_ca: &Authority) -> Result<Authority> {
+fn derive_front_proxy_ca(client_ca: &Authority) -> Result<Authority> {
     let mut seed = [0; 32];
     let secret = Salt::new(HKDF_SHA256, &[]).extract(client_ca.key().serialized_der());
     let info = [KEY_INFO];
@@ -93,12 +97,15 @@ mod tests {
     #[test]
     fn the_next_ca_is_trusted_before_it_signs() {
         let keys = ClusterKeys::create(at(0)).unwrap();
-        let announced = keys.announce("ca:1", at(10)).unwrap();
+        let announced = keys.announce_new_cas("ca:1", at(10)).unwrap();
         let both_cas = announced.front_proxy_authorities().unwrap();
-        let switched = announced.switch().unwrap();
+        let switched = announced.switch_to_new_keys().unwrap();
         assert!(is_trusted(&announced, &both_cas) && is_trusted(&switched, &both_cas));
         assert!(!is_trusted(&switched, &keys.front_proxy_authorities().unwrap()));
         assert_eq!(certificates(&both_cas).unwrap().len(), 2);
-        assert_eq!(certificates(&switched.drop_old().unwrap().front_proxy_authorities().unwrap()).unwrap().len(), 1);
+        assert_eq!(
+            certificates(&switched.drop_old_keys().unwrap().front_proxy_authorities().unwrap()).unwrap().len(),
+            1
+        );
     }
 }

@@ -29,7 +29,7 @@ pub struct ClusterKeys {
     /// Signs the certificates of Raft peers.
     pub peer_ca: Authority,
     /// Private keys for service account tokens, in PEM. The first key signs tokens; all keys verify them.
-    pub service_account: PrivatePems,
+    pub service_account: PrivateKeyPems,
     /// Keys for encryption at rest (also called sealing).
     pub sealing: KeyRing,
     /// The state of the current or most recent rotation.
@@ -41,9 +41,9 @@ pub struct ClusterKeys {
 /// Private keys in PEM. `Debug` only prints how many there are.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
-pub struct PrivatePems(pub Vec<String>);
+pub struct PrivateKeyPems(pub Vec<String>);
 
-impl std::fmt::Debug for PrivatePems {
+impl std::fmt::Debug for PrivateKeyPems {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "[{} keys]", self.0.len())
     }
@@ -57,7 +57,7 @@ struct Bundle {
     client_ca: PemPair,
     server_ca: PemPair,
     peer_ca: PemPair,
-    service_account_keys: PrivatePems,
+    service_account_keys: PrivateKeyPems,
     sealing_keys: KeyRing,
     #[serde(default)]
     rotation: Rotation,
@@ -74,10 +74,10 @@ pub(super) struct PemPair {
 }
 
 impl PemPair {
-    pub(super) fn of(ca: &Authority) -> Self {
+    pub(super) fn from_authority(ca: &Authority) -> Self {
         Self { certificate: ca.trusted_pem(), key: ca.key_pem() }
     }
-    pub(super) fn load(&self) -> Result<Authority> {
+    pub(super) fn to_authority(&self) -> Result<Authority> {
         Authority::from_pem(&self.certificate, &self.key)
     }
 }
@@ -92,7 +92,7 @@ impl ClusterKeys {
             client_ca: new_authority("client", now)?,
             server_ca: new_authority("server", now)?,
             peer_ca: new_authority("peer", now)?,
-            service_account: PrivatePems(vec![new_key_pem()?]),
+            service_account: PrivateKeyPems(vec![new_key_pem()?]),
             sealing: KeyRing::create()?,
             rotation: Rotation::default(),
             successors: None,
@@ -105,9 +105,9 @@ impl ClusterKeys {
     /// Never in practice, but the serialiser returns a result.
     pub fn to_bundle(&self) -> Result<String> {
         let bundle = Bundle {
-            client_ca: PemPair::of(&self.client_ca),
-            server_ca: PemPair::of(&self.server_ca),
-            peer_ca: PemPair::of(&self.peer_ca),
+            client_ca: PemPair::from_authority(&self.client_ca),
+            server_ca: PemPair::from_authority(&self.server_ca),
+            peer_ca: PemPair::from_authority(&self.peer_ca),
             service_account_keys: self.service_account.clone(),
             sealing_keys: self.sealing.clone(),
             rotation: self.rotation.clone(),
@@ -128,9 +128,9 @@ impl ClusterKeys {
             return Err(Error::malformed("server bundle", "a key is missing"));
         }
         Ok(Self {
-            client_ca: bundle.client_ca.load()?,
-            server_ca: bundle.server_ca.load()?,
-            peer_ca: bundle.peer_ca.load()?,
+            client_ca: bundle.client_ca.to_authority()?,
+            server_ca: bundle.server_ca.to_authority()?,
+            peer_ca: bundle.peer_ca.to_authority()?,
             service_account: bundle.service_account_keys,
             sealing: bundle.sealing_keys,
             rotation: bundle.rotation,
@@ -165,7 +165,7 @@ impl ClusterKeys {
             return Ok(None);
         }
         let text = read_private(&file)?;
-        Ok(Some(match EncryptedKeys::read(&text) {
+        Ok(Some(match EncryptedKeys::parse(&text) {
             Some(encrypted) => StoredKeys::Encrypted(encrypted),
             None => StoredKeys::Plaintext(Box::new(Self::from_bundle(&text)?)),
         }))
@@ -197,7 +197,7 @@ impl ClusterKeys {
         sans.extend_from_slice(names);
         sans.sort();
         sans.dedup();
-        let subject = Subject { common_name: node_name, sans: &sans, server: true, ..Subject::default() };
+        let subject = Subject { common_name: node_name, sans: &sans, server_auth: true, ..Subject::default() };
         self.server_ca.issue(&subject, now, LEAF_LIFETIME)
     }
 
@@ -206,7 +206,8 @@ impl ClusterKeys {
     /// # Errors
     /// If the key cannot be created or used.
     pub fn peer_certificate(&self, node_name: &str, names: &[San], now: Timestamp) -> Result<IssuedCertificate> {
-        let subject = Subject { common_name: node_name, sans: names, server: true, client: true, ..Subject::default() };
+        let subject =
+            Subject { common_name: node_name, sans: names, server_auth: true, client_auth: true, ..Subject::default() };
         self.peer_ca.issue(&subject, now, LEAF_LIFETIME)
     }
 
@@ -221,7 +222,7 @@ impl ClusterKeys {
         now: Timestamp,
         lifetime: SignedDuration,
     ) -> Result<IssuedCertificate> {
-        let subject = Subject { common_name: user, organizations: groups, client: true, ..Subject::default() };
+        let subject = Subject { common_name: user, organizations: groups, client_auth: true, ..Subject::default() };
         self.client_ca.issue(&subject, now, lifetime)
     }
 

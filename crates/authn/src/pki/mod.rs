@@ -47,7 +47,7 @@ pub fn certificates(pem: &str) -> Result<Vec<CertificateDer<'static>>> {
 }
 
 /// Encodes a DER block as PEM.
-pub(crate) fn pem(label: &str, der: &[u8]) -> String {
+pub(crate) fn encode_pem(label: &str, der: &[u8]) -> String {
     use base64::Engine as _;
     let text = base64::engine::general_purpose::STANDARD.encode(der);
     let mut out = format!("-----BEGIN {label}-----\n");
@@ -61,7 +61,7 @@ pub(crate) fn pem(label: &str, der: &[u8]) -> String {
 
 /// Encodes a DER certificate as PEM.
 pub fn certificate_pem(der: &[u8]) -> String {
-    pem("CERTIFICATE", der)
+    encode_pem("CERTIFICATE", der)
 }
 
 /// Returns the `notBefore` and `notAfter` times of a DER certificate.

@@ -2,7 +2,7 @@
 
 use super::authority::Authority;
 use super::certificate::{Leaf, sign};
-use super::pem;
+use super::encode_pem;
 use super::san::San;
 use super::usage::Usages;
 use crate::error::{Error, Result};
@@ -77,7 +77,7 @@ impl CertificateRequest {
         lifetime: SignedDuration,
     ) -> Result<String> {
         let leaf = Leaf { subject: &self.subject, public_key: &self.public_key, sans: &self.sans, usages, lifetime };
-        Ok(pem("CERTIFICATE", &sign(&leaf, authority, now)?))
+        Ok(encode_pem("CERTIFICATE", &sign(&leaf, authority, now)?))
     }
 }
 
@@ -101,7 +101,7 @@ fn requested_names(request: &X509CertificationRequest<'_>) -> Result<Vec<San>> {
         match extension {
             ParsedExtension::SubjectAlternativeName(list) => {
                 for name in &list.general_names {
-                    names.push(San::from_general(name)?);
+                    names.push(San::from_general_name(name)?);
                 }
             }
             ParsedExtension::BasicConstraints(constraints) if constraints.ca => {

@@ -22,12 +22,14 @@ pub struct Rotation {
     /// generation than its current set.
     pub generation: u64,
     /// The most recent generation in which leaf certificates had to be reissued.
-    pub leaves: u64,
+    #[serde(rename = "leaves")]
+    pub leaf_generation: u64,
     /// Identifies the rotation request that started the current or most recent rotation. It is kept so that a new
     /// request can be told apart from one that has already been handled.
     pub request: String,
     /// The SHA-256 fingerprints of former server CAs. Join tokens may still contain them.
-    pub retired: Vec<String>,
+    #[serde(rename = "retired")]
+    pub former_server_cas: Vec<String>,
 }
 
 /// The phase of a rotation.
@@ -78,12 +80,12 @@ impl ClusterKeys {
     ///
     /// # Errors
     /// If another rotation is in progress.
-    pub fn announce(&self, request: &str, now: Timestamp) -> Result<Self> {
+    pub fn announce_new_cas(&self, request: &str, now: Timestamp) -> Result<Self> {
         self.require_phase(RotationPhase::Idle)?;
         let [client, server, peer] = self.authorities().map(|(purpose, old)| {
             let new = new_authority(purpose, now)?;
             let trusting_both = Authority::from_pem(&(old.issuing_pem() + &new.issuing_pem()), &old.key_pem())?;
-            Ok::<_, Error>((trusting_both, PemPair::of(&new)))
+            Ok::<_, Error>((trusting_both, PemPair::from_authority(&new)))
         });
         let ((client_ca, client), (server_ca, server), (peer_ca, peer)) = (client?, server?, peer?);
         let rotation = Rotation { request: request.to_owned(), ..self.next_rotation() };
@@ -97,16 +99,19 @@ impl ClusterKeys {
     pub fn announce_sealing_key(&self, request: &str) -> Result<Self> {
         self.require_phase(RotationPhase::Idle)?;
         let rotation = Rotation { request: request.to_owned(), ..self.next_rotation() };
-        Ok(Self { sealing: self.sealing.announced()?, ..self.with_rotation(rotation)? })
+        Ok(Self { sealing: self.sealing.with_new_key()?, ..self.with_rotation(rotation)? })
     }
 
     /// Second step of a rotation: the new CAs start signing, or the new encryption key starts encrypting.
     ///
     /// # Errors
     /// If no new CAs or key were announced.
-    pub fn switch(&self) -> Result<Self> {
+    pub fn switch_to_new_keys(&self) -> Result<Self> {
         if self.sealing.phase() == RotationPhase::Announced {
-            return Ok(Self { sealing: self.sealing.switched(), ..self.with_rotation(self.next_rotation())? });
+            return Ok(Self {
+                sealing: self.sealing.with_newest_key_first(),
+                ..self.with_rotation(self.next_rotation())?
+            });
         }
         let successors = self.successors.as_ref().ok_or_else(|| Error::Refused("no new CAs were announced".into()))?;
         let [client, server, peer] = [
@@ -122,15 +127,15 @@ impl ClusterKeys {
     ///
     /// # Errors
     /// If the switch to the new CAs or key has not happened yet.
-    pub fn drop_old(&self) -> Result<Self> {
+    pub fn drop_old_keys(&self) -> Result<Self> {
         self.require_phase(RotationPhase::Switched)?;
         if self.sealing.phase() == RotationPhase::Switched {
-            return Ok(Self { sealing: self.sealing.without_old(), ..self.with_rotation(self.next_rotation())? });
+            return Ok(Self { sealing: self.sealing.without_old_keys(), ..self.with_rotation(self.next_rotation())? });
         }
         let [client, server, peer] =
             self.authorities().map(|(_, ca)| Authority::from_pem(&ca.issuing_pem(), &ca.key_pem()));
         let mut rotation = self.next_rotation();
-        rotation.retired.extend(self.server_ca.trusted().iter().skip(1).map(|old| fingerprint(old)));
+        rotation.former_server_cas.extend(self.server_ca.trusted().iter().skip(1).map(|old| fingerprint(old)));
         Ok(self.with_authorities([client?, server?, peer?], None, rotation))
     }
 
@@ -138,26 +143,26 @@ impl ClusterKeys {
     ///
     /// # Errors
     /// If a rotation is in progress. A CA rotation renews the leaf certificates anyway.
-    pub fn renew_leaves(&self, request: &str) -> Result<Self> {
+    pub fn renew_leaf_certificates(&self, request: &str) -> Result<Self> {
         self.require_phase(RotationPhase::Idle)?;
         self.with_rotation(Rotation { request: request.to_owned(), ..self.next_rotation_with_new_leaves() })
     }
 
     /// Returns the next client CA, if one has been announced.
     pub(super) fn next_client_ca(&self) -> Result<Option<Authority>> {
-        self.successors.as_ref().map(|next| next.client.load()).transpose()
+        self.successors.as_ref().map(|next| next.client.to_authority()).transpose()
     }
 
     /// Returns the same keys with a different rotation state.
     fn with_rotation(&self, rotation: Rotation) -> Result<Self> {
-        let [client, server, peer] = self.authorities().map(|(_, ca)| PemPair::of(ca).load());
+        let [client, server, peer] = self.authorities().map(|(_, ca)| PemPair::from_authority(ca).to_authority());
         Ok(self.with_authorities([client?, server?, peer?], None, rotation))
     }
 
     /// Returns true if `hash` is the SHA-256 fingerprint of a current or former server CA of the cluster.
     pub fn is_current_or_former_server_ca(&self, hash: &str) -> bool {
         let is_current = self.server_ca.trusted().iter().any(|ca| fingerprint(ca) == hash);
-        is_current || self.rotation.retired.iter().any(|old| old == hash)
+        is_current || self.rotation.former_server_cas.iter().any(|old| old == hash)
     }
 
     /// Reissues a client certificate (PEM) for the same user and with the same lifetime (at most one year), even if it
@@ -165,7 +170,7 @@ impl ClusterKeys {
     ///
     /// # Errors
     /// If the PEM is malformed, or signing fails.
-    pub fn reissue(&self, chain: &str, now: Timestamp) -> Result<Option<IssuedCertificate>> {
+    pub fn reissue_client_certificate(&self, chain: &str, now: Timestamp) -> Result<Option<IssuedCertificate>> {
         let malformed = |e| Error::malformed("client certificate", e);
         let chain_der = certificates(chain)?;
         let Some(der) = chain_der.first() else { return Ok(None) };
@@ -200,7 +205,7 @@ impl ClusterKeys {
     /// Like [`Self::next_rotation`], but also records that leaf certificates must be reissued in that generation.
     fn next_rotation_with_new_leaves(&self) -> Rotation {
         let next = self.next_rotation();
-        Rotation { leaves: next.generation, ..next }
+        Rotation { leaf_generation: next.generation, ..next }
     }
 
     fn with_authorities(

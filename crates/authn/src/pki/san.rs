@@ -39,7 +39,7 @@ impl San {
     ///
     /// # Errors
     /// If the type of the name is not supported, or an address has the wrong length.
-    pub(crate) fn from_general(name: &GeneralName<'_>) -> Result<Self> {
+    pub(crate) fn from_general_name(name: &GeneralName<'_>) -> Result<Self> {
         Ok(match name {
             GeneralName::DNSName(text) => Self::Dns((*text).to_owned()),
             GeneralName::RFC822Name(text) => Self::Email((*text).to_owned()),

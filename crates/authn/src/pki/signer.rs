@@ -87,7 +87,7 @@ impl Signer {
 
     /// Returns the type of node request, which determines the permission that the requester needs for automatic
     /// approval. Returns `None` if the request must be approved manually.
-    pub fn approval(
+    pub fn auto_approval(
         self,
         request: &CertificateRequest,
         usages: &[String],

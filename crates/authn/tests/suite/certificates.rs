@@ -70,7 +70,7 @@ fn certificates_from_other_cas_or_with_an_invalid_usage_or_name_are_rejected() {
     let cluster = Cluster::new();
     let other_cluster = ClusterKeys::create(at(0)).expect("keys");
     let sans = [San::host("10.0.0.1")];
-    let server_subject = Subject { common_name: "system:admin", sans: &sans, server: true, ..Subject::default() };
+    let server_subject = Subject { common_name: "system:admin", sans: &sans, server_auth: true, ..Subject::default() };
     let cases = [
         ("another cluster's client CA", other_cluster.admin_certificate(at(0)).expect("issued").chain),
         ("our server CA", cluster.keys.serving_certificate("s1", &sans, "cluster.local", at(0)).expect("issued").chain),
@@ -162,7 +162,7 @@ fn envelope_encrypted_keys_can_only_be_decrypted_with_their_data_key() {
     assert!(encrypted().decrypt(&[8; 32]).is_err() && encrypted().decrypt(&[7; 31]).is_err());
     let (decrypted, envelope) = encrypted().decrypt(&[7; 32]).expect("opened");
     assert_eq!(
-        (decrypted.to_bundle().expect("bundle"), envelope.wrapped),
+        (decrypted.to_bundle().expect("bundle"), envelope.wrapped_key),
         (keys.to_bundle().expect("bundle"), wrapped)
     );
 }
@@ -407,7 +407,7 @@ fn each_signer_accepts_and_approves_only_requests_that_meet_its_rules() {
         let groups = if requester.starts_with("system:node:") { vec!["system:nodes".to_owned()] } else { Vec::new() };
         let requester = UserInfo { name: (*requester).to_owned(), groups, ..UserInfo::default() };
         assert_eq!(signer.check(&request, &usages).is_ok(), *is_accepted, "{case:?}");
-        assert_eq!(signer.approval(&request, &usages, &requester), *approval, "{case:?}");
+        assert_eq!(signer.auto_approval(&request, &usages, &requester), *approval, "{case:?}");
     }
     assert_eq!(Signer::from_name("example.com/custom"), None);
 }

@@ -124,9 +124,9 @@ async fn peers_can_connect_at_every_step_of_a_rotation() {
         peer.identity.replace(&issue(keys)).expect("identity");
     };
     let old_leaf = issue(&old_keys);
-    let announced = old_keys.announce("ca:1", now).expect("announced");
-    let switched = announced.switch().expect("switched");
-    let dropped = switched.drop_old().expect("dropped");
+    let announced = old_keys.announce_new_cas("ca:1", now).expect("announced");
+    let switched = announced.switch_to_new_keys().expect("switched");
+    let dropped = switched.drop_old_keys().expect("dropped");
     // The peers take each step one after the other, and must be able to connect in between.
     for step_keys in [&announced, &switched, &dropped] {
         apply_step(&local, step_keys);
@@ -164,7 +164,7 @@ async fn pinned_client_only_trusts_the_ca_whose_hash_is_in_the_join_token() {
     assert!(connect(pinned_client(&cluster), impostor, "localhost").await.is_err());
     // A certificate that only allows client authentication, such as a node's, cannot be used as a serving certificate.
     let sans = [San::host("localhost")];
-    let subject = Subject { common_name: "system:node:n1", sans: &sans, client: true, ..Subject::default() };
+    let subject = Subject { common_name: "system:node:n1", sans: &sans, client_auth: true, ..Subject::default() };
     let client_only = cluster.server_ca.issue(&subject, now, jiff::SignedDuration::from_hours(1)).expect("issued");
     let misconfigured_server = tls::api_server(identity(&client_only)).expect("server");
     assert!(connect(pinned_client(&cluster), misconfigured_server, "localhost").await.is_err());

@@ -17,9 +17,9 @@ struct RotationSteps {
 
 fn rotation_steps() -> RotationSteps {
     let initial = ClusterKeys::create(at(0)).expect("keys");
-    let announced = initial.announce("ca:1", at(10)).expect("announced");
-    let switched = announced.switch().expect("switched");
-    let dropped = switched.drop_old().expect("dropped");
+    let announced = initial.announce_new_cas("ca:1", at(10)).expect("announced");
+    let switched = announced.switch_to_new_keys().expect("switched");
+    let dropped = switched.drop_old_keys().expect("dropped");
     RotationSteps { initial, announced, switched, dropped }
 }
 
@@ -32,7 +32,7 @@ fn each_ca_is_replaced_and_the_old_ca_is_dropped_in_the_last_step() {
         [RotationPhase::Idle, RotationPhase::Announced, RotationPhase::Switched, RotationPhase::Idle]
     );
     assert_eq!(all.map(|k| k.rotation.generation), [0, 1, 2, 3]);
-    assert_eq!(all.map(|k| k.rotation.leaves), [0, 0, 2, 2], "the new CA issues new leaf certificates");
+    assert_eq!(all.map(|k| k.rotation.leaf_generation), [0, 0, 2, 2], "the new CA issues new leaf certificates");
     for ca_index in 0..3 {
         let trusted_cas = |keys: &ClusterKeys| keys.authorities()[ca_index].1.trusted().to_vec();
         let (old, new) = (trusted_cas(&steps.initial)[0].clone(), trusted_cas(&steps.dropped)[0].clone());
@@ -41,7 +41,7 @@ fn each_ca_is_replaced_and_the_old_ca_is_dropped_in_the_last_step() {
         assert_eq!(trusted_cas(&steps.switched), [new.clone(), old.clone()], "the new CA signs, both are trusted");
         assert_eq!(trusted_cas(&steps.dropped), [new]);
     }
-    assert_eq!(steps.dropped.rotation.retired, [steps.initial.server_ca.fingerprint()]);
+    assert_eq!(steps.dropped.rotation.former_server_cas, [steps.initial.server_ca.fingerprint()]);
     assert!(
         steps.dropped.is_current_or_former_server_ca(&steps.initial.server_ca.fingerprint()),
         "join tokens may still contain the old CA's hash"
@@ -52,13 +52,17 @@ fn each_ca_is_replaced_and_the_old_ca_is_dropped_in_the_last_step() {
 #[test]
 fn steps_out_of_order_are_refused() {
     let steps = rotation_steps();
-    assert!(steps.initial.switch().is_err() && steps.initial.drop_old().is_err());
-    assert!(steps.announced.announce("ca:2", at(11)).is_err() && steps.announced.drop_old().is_err());
-    assert!(steps.announced.renew_leaves("leaves:2").is_err());
-    assert!(steps.switched.announce("ca:2", at(11)).is_err() && steps.switched.switch().is_err());
-    let second_rotation =
-        steps.dropped.announce("ca:2", at(DAY)).expect("a second rotation").switch().expect("switched");
-    assert_eq!(second_rotation.drop_old().expect("dropped").rotation.retired.len(), 2);
+    assert!(steps.initial.switch_to_new_keys().is_err() && steps.initial.drop_old_keys().is_err());
+    assert!(steps.announced.announce_new_cas("ca:2", at(11)).is_err() && steps.announced.drop_old_keys().is_err());
+    assert!(steps.announced.renew_leaf_certificates("leaves:2").is_err());
+    assert!(steps.switched.announce_new_cas("ca:2", at(11)).is_err() && steps.switched.switch_to_new_keys().is_err());
+    let second_rotation = steps
+        .dropped
+        .announce_new_cas("ca:2", at(DAY))
+        .expect("a second rotation")
+        .switch_to_new_keys()
+        .expect("switched");
+    assert_eq!(second_rotation.drop_old_keys().expect("dropped").rotation.former_server_cas.len(), 2);
 }
 
 #[test]
@@ -66,14 +70,15 @@ fn encryption_key_is_rotated_in_the_same_three_steps() {
     let steps = rotation_steps();
     let announced = steps.initial.announce_sealing_key("sealing/a/0").expect("announced");
     assert!(
-        announced.announce("ca:1", at(10)).is_err() && steps.announced.announce_sealing_key("sealing/a/0").is_err()
+        announced.announce_new_cas("ca:1", at(10)).is_err()
+            && steps.announced.announce_sealing_key("sealing/a/0").is_err()
     );
-    let switched = announced.switch().expect("switched");
-    let dropped = switched.drop_old().expect("dropped");
+    let switched = announced.switch_to_new_keys().expect("switched");
+    let dropped = switched.drop_old_keys().expect("dropped");
     let all = [&announced, &switched, &dropped];
     assert_eq!(all.map(|k| k.phase()), [RotationPhase::Announced, RotationPhase::Switched, RotationPhase::Idle]);
     assert_eq!(
-        all.map(|k| (k.rotation.generation, k.rotation.leaves)),
+        all.map(|k| (k.rotation.generation, k.rotation.leaf_generation)),
         [(1, 0), (2, 0), (3, 0)],
         "no new leaf certificates"
     );
@@ -94,7 +99,7 @@ fn keys_round_trip_through_disk_and_a_json_bundle_after_every_step() {
     }
     // Another server that takes over during the rotation continues with the same new CAs.
     steps.announced.save(dir.path(), None).expect("saved");
-    let other = load_keys(dir.path()).switch().expect("switched");
+    let other = load_keys(dir.path()).switch_to_new_keys().expect("switched");
     assert_eq!(other.to_bundle().expect("bundle"), steps.switched.to_bundle().expect("bundle"));
     assert!(!format!("{:?}", steps.announced).contains("PRIVATE"), "debug output contains no key");
 }
@@ -114,7 +119,7 @@ fn old_certificates_work_until_the_last_step_and_reissued_ones_afterwards() {
         steps.initial.client_certificate("jane", &["devs", "ops"], at(0), SignedDuration::from_hours(48)).expect("old");
     for keys in [&steps.initial, &steps.announced, &steps.switched] {
         cluster.authentication.x509.set_authorities(keys.client_ca.trusted()).expect("set");
-        let renewed = keys.reissue(&old.chain, at(20)).expect("reissued").expect("a trusted CA");
+        let renewed = keys.reissue_client_certificate(&old.chain, at(20)).expect("reissued").expect("a trusted CA");
         for chain in [&old.chain, &renewed.chain] {
             let user = expect_user(cluster.authenticate_certificate(chain, 20));
             assert_eq!((user.name.as_str(), &user.groups[..2]), ("jane", &["devs".to_owned(), "ops".to_owned()][..]));
@@ -122,17 +127,18 @@ fn old_certificates_work_until_the_last_step_and_reissued_ones_afterwards() {
         expect_user(cluster.authenticate_certificate(&renewed.chain, 20 + 2 * DAY));
         expect_rejection(cluster.authenticate_certificate(&renewed.chain, 21 + 2 * DAY));
     }
-    let renewed = steps.switched.reissue(&old.chain, at(20)).expect("reissued").expect("a trusted CA");
+    let renewed =
+        steps.switched.reissue_client_certificate(&old.chain, at(20)).expect("reissued").expect("a trusted CA");
     cluster.authentication.x509.set_authorities(steps.dropped.client_ca.trusted()).expect("set");
     expect_user(cluster.authenticate_certificate(&renewed.chain, 21));
     expect_rejection(cluster.authenticate_certificate(&old.chain, 21));
     assert!(
-        steps.dropped.reissue(&old.chain, at(30)).expect("the chain can be read").is_none(),
+        steps.dropped.reissue_client_certificate(&old.chain, at(30)).expect("the chain can be read").is_none(),
         "certificates from the old CA are not renewed"
     );
     let untrusted = ClusterKeys::create(at(0)).expect("keys").admin_certificate(at(0)).expect("issued");
     assert!(
-        steps.initial.reissue(&untrusted.chain, at(1)).expect("the chain can be read").is_none(),
+        steps.initial.reissue_client_certificate(&untrusted.chain, at(1)).expect("the chain can be read").is_none(),
         "certificates from another cluster are not renewed"
     );
 }
@@ -143,8 +149,9 @@ fn certificate_from_a_retired_ca_is_rejected_even_if_the_new_ca_has_the_same_nam
     // them.
     let initial = ClusterKeys::create(at(0)).expect("keys");
     let old = initial.admin_certificate(at(0)).expect("issued");
-    let same_second = initial.announce("ca:1", at(0)).expect("announced").switch().expect("switched");
-    let dropped = same_second.drop_old().expect("dropped");
+    let same_second =
+        initial.announce_new_cas("ca:1", at(0)).expect("announced").switch_to_new_keys().expect("switched");
+    let dropped = same_second.drop_old_keys().expect("dropped");
     let cluster = Cluster::new();
     cluster.authentication.x509.set_authorities(dropped.client_ca.trusted()).expect("set");
     expect_rejection(cluster.authenticate_certificate(&old.chain, 1));

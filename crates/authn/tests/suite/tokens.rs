@@ -144,7 +144,7 @@ fn pod_token_stays_valid_after_its_node_is_deleted() {
 #[test]
 fn review_returns_only_the_matching_audiences() {
     let cluster = cluster_with_bound_objects();
-    let tokens = &cluster.authentication.tokens;
+    let tokens = &cluster.authentication.service_account;
     let vault = ["vault".to_owned()];
     let token = mint(&cluster.authentication.issuer, &vault, HOUR);
     assert!(expect_rejection(cluster.authenticate_token(&token, 1)).contains("audience"));
@@ -242,7 +242,7 @@ fn keys_can_be_rotated_at_runtime_and_rsa_keys_are_supported() {
     let rsa_key = String::from_utf8(rsa_key.stdout).expect("PEM");
     let both_keys = [rsa_key.clone(), cluster.keys.service_account.0[0].clone()];
     let two_key_issuer = Issuer::new(&config.issuer, &config.audiences, &both_keys).expect("issuer");
-    cluster.authentication.tokens.set_issuer(&two_key_issuer).expect("set");
+    cluster.authentication.service_account.set_issuer(&two_key_issuer).expect("set");
     let new_token = mint(&two_key_issuer, &[], HOUR);
     expect_user(cluster.authenticate_token(&old_token, 1));
     expect_user(cluster.authenticate_token(&new_token, 1));
@@ -251,7 +251,7 @@ fn keys_can_be_rotated_at_runtime_and_rsa_keys_are_supported() {
         keys["keys"].as_array().expect("keys").iter().filter_map(|k| k["kty"].as_str()).collect();
     assert_eq!(key_types, ["RSA", "EC"]);
     let rsa_only_issuer = Issuer::new(&config.issuer, &config.audiences, &[rsa_key]).expect("issuer");
-    cluster.authentication.tokens.set_issuer(&rsa_only_issuer).expect("set");
+    cluster.authentication.service_account.set_issuer(&rsa_only_issuer).expect("set");
     expect_rejection(cluster.authenticate_token(&old_token, 1));
     expect_user(cluster.authenticate_token(&new_token, 1));
 }
@@ -270,7 +270,7 @@ fn published_keys_verify_issued_tokens() {
     validation.set_audience(&["https://kubernetes.default.svc.cluster.local"]);
     let claims: Value = jsonwebtoken::decode(&token, &key, &validation).expect("verified").claims;
     assert_eq!(claims["sub"], "system:serviceaccount:ns:web");
-    let discovery = cluster.authentication.issuer.discovery("https://10.0.0.1:6443/openid/v1/jwks");
+    let discovery = cluster.authentication.issuer.discovery_document("https://10.0.0.1:6443/openid/v1/jwks");
     assert_eq!(discovery["issuer"], claims["iss"]);
     assert_eq!(discovery["id_token_signing_alg_values_supported"], json!(["ES256"]));
 }
@@ -360,12 +360,12 @@ fn join_token_carries_the_ca_hash_the_role_and_an_expiration() {
         let name = secret["metadata"]["name"].as_str().expect("name").to_owned();
         cluster.lister.put("secrets", "kube-system", &name, "u", None, &secret.to_string());
         let user = expect_user(cluster.authenticate_token(&token.bearer(), 1));
-        assert_eq!(Role::of(&user), Some(role));
+        assert_eq!(Role::from_user(&user), Some(role));
         assert!(!user.is_in(other_role.group()));
         expect_rejection(cluster.authenticate_token(&token.bearer(), 3600));
     }
     let impostor = UserInfo { groups: vec![Role::Server.group().into()], ..UserInfo::default() };
-    assert_eq!(Role::of(&impostor), None, "the user must also be in system:bootstrappers");
+    assert_eq!(Role::from_user(&impostor), None, "the user must also be in system:bootstrappers");
 }
 
 #[test]

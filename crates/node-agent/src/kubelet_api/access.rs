@@ -4,7 +4,7 @@
 use kybern_api::attributes::UserInfo;
 use kybern_api::environment::{Clock, Lister};
 use kybern_api::error::Status;
-use kybern_authn::{AUTHENTICATED, AuthOutcome, Authenticator, Credentials, X509Authenticator, pki};
+use kybern_authn::{AUTHENTICATED_GROUP, AuthOutcome, Authenticator, Credentials, X509Authenticator, pki};
 use kybern_client::transport::{Resource, Transport};
 use kybern_client::write::{ObjectPath, Writer};
 use kybern_json::{Value, json};
@@ -83,7 +83,7 @@ impl AccessChecker {
         match self.certificates.authenticate(&credentials, &*self.revoked_certificates) {
             AuthOutcome::Authenticated(user) => {
                 let mut user = Arc::unwrap_or_clone(user);
-                user.add_group(AUTHENTICATED);
+                user.add_group(AUTHENTICATED_GROUP);
                 Some(user)
             }
             AuthOutcome::Rejected(reason) | AuthOutcome::NotFound(reason) => {

@@ -37,7 +37,7 @@ fn check_certificate_request(fixture: &Fixture, parsed: kybern_authn::Result<Cer
     for name in ["kube-apiserver-client", "kube-apiserver-client-kubelet", "kubelet-serving", "legacy-unknown"] {
         let signer = Signer::from_name(&format!("kubernetes.io/{name}")).expect("a signer");
         description += &result_text(signer.check(&request, &usages));
-        description += &format!("{:?}", signer.approval(&request, &usages, &node));
+        description += &format!("{:?}", signer.auto_approval(&request, &usages, &node));
     }
     let (start, lifetime) = (START.parse().expect("a time"), jiff::SignedDuration::from_hours(1));
     let usages = Usages::parse(&usages).expect("usages");

@@ -93,12 +93,12 @@ pub(super) fn next_keys(
 ) -> kybern_authn::Result<Option<ClusterKeys>> {
     match step {
         RotationStep::Start(request) => match request.kind {
-            RotationKind::Leaves => keys.renew_leaves(&request.to_string()),
-            RotationKind::Authorities => keys.announce(&request.to_string(), now),
+            RotationKind::Leaves => keys.renew_leaf_certificates(&request.to_string()),
+            RotationKind::Authorities => keys.announce_new_cas(&request.to_string(), now),
             RotationKind::Sealing => keys.announce_sealing_key(&request.to_string()),
         },
-        RotationStep::Switch => keys.switch(),
-        RotationStep::DropOld => keys.drop_old(),
+        RotationStep::Switch => keys.switch_to_new_keys(),
+        RotationStep::DropOld => keys.drop_old_keys(),
         _ => return Ok(None),
     }
     .map(Some)
@@ -219,7 +219,7 @@ mod tests {
         cluster.expect_and_apply(&RotationStep::Publish);
         cluster.state.request = "leaves/a".into();
         cluster.expect_and_apply(&RotationStep::Start("leaves/a".parse().unwrap()));
-        assert_eq!((cluster.keys.rotation.generation, cluster.keys.rotation.leaves), (1, 1));
+        assert_eq!((cluster.keys.rotation.generation, cluster.keys.rotation.leaf_generation), (1, 1));
         cluster.install_everywhere();
         cluster.expect_and_apply(&RotationStep::Finish);
         assert!(matches!(cluster.plan(), RotationStep::Idle(_)));

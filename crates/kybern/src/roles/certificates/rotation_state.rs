@@ -125,7 +125,7 @@ pub(super) fn published_data(keys: &ClusterKeys, now: Timestamp) -> Value {
     json!({
         CA_KEY: keys.server_ca.trusted_pem(),
         GENERATION_KEY: keys.rotation.generation.to_string(),
-        MIN_GENERATION_KEY: keys.rotation.leaves.to_string(),
+        MIN_GENERATION_KEY: keys.rotation.leaf_generation.to_string(),
         SINCE_KEY: now.to_string(),
     })
 }

@@ -4,7 +4,7 @@ use kybern_api::attributes::UserInfo;
 use kybern_api::environment::{Clock, Lister, SystemClock};
 use kybern_api::error::Status;
 use kybern_apiserver::ApiServer;
-use kybern_authn::{AUTHENTICATED, AuthOutcome, Authenticator, Credentials, X509Authenticator};
+use kybern_authn::{AUTHENTICATED_GROUP, AuthOutcome, Authenticator, Credentials, X509Authenticator};
 use kybern_client::transport::{Resource, Target, Transport, Write};
 use kybern_etcd::{Access, ClientCertificates, GROUP, Permission};
 use kybern_json::{Value, json};
@@ -102,7 +102,7 @@ impl Access for ClusterAccess {
         match self.certificates.authenticate(&credentials, &*self.lister) {
             AuthOutcome::Authenticated(user) => {
                 let mut user = Arc::unwrap_or_clone(user);
-                user.add_group(AUTHENTICATED);
+                user.add_group(AUTHENTICATED_GROUP);
                 Ok(user)
             }
             AuthOutcome::Rejected(reason) | AuthOutcome::NotFound(reason) => Err(reason),
