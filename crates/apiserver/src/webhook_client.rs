@@ -98,12 +98,12 @@ impl WebhookClient {
 
     async fn connect(&self, connections: &WebhookConnections, hook: &WebhookEndpoint) -> Result<Sender, String> {
         let connector = TlsConnector::from(connections.tls_config(hook)?);
-        let (host, _) = host_and_path(&hook.client);
+        let (host, _) = host_and_path(&hook.client_config);
         // In an IPv6 address without a port, such as `[fd00::1]`, the last colon does not start a port.
         let name_and_port = host.rsplit_once(':').filter(|(_, port)| !port.ends_with(']'));
         let name = name_and_port.map_or(host.as_str(), |(name, _)| name).to_owned();
         let name = ServerName::try_from(name.trim_matches(['[', ']']).to_owned()).map_err(|e| e.to_string())?;
-        let io = match &hook.client {
+        let io = match &hook.client_config {
             WebhookClientConfig::Service { namespace, name: service, port, .. } => {
                 let io = self.network.connect_to_service(namespace, service, *port).await;
                 let io = io.map_err(|status| status.message)?;
@@ -128,7 +128,7 @@ impl WebhookClient {
 }
 
 fn build_request(hook: &WebhookEndpoint, body: Vec<u8>) -> Result<Request<Full<Bytes>>, String> {
-    let (host, path) = host_and_path(&hook.client);
+    let (host, path) = host_and_path(&hook.client_config);
     Request::post(format!("{path}?timeout={}s", hook.timeout.as_secs()))
         .header(header::HOST, host)
         .header(header::CONTENT_TYPE, "application/json")

@@ -117,7 +117,7 @@ pub(crate) struct Comprehension {
     /// variable, it holds the list index or map key.
     pub variable: Arc<str>,
     /// The second loop variable: the list item or map value.
-    pub second: Option<Arc<str>>,
+    pub second_variable: Option<Arc<str>>,
     /// The predicate. It is required for `all`, `exists`, `exists_one` and `filter`, and optional for the other macros.
     pub condition: Option<Expr>,
     /// The expression that `map` and the `transform*` macros compute for each item.

@@ -6,14 +6,14 @@ use crate::ast::{
 use crate::environment::Environment;
 use crate::functions::{Overload, type_named};
 use crate::issues::Issue;
-use crate::parser::Parsed;
-use crate::types::{Bindings, FIRST_FRESH_VARIABLE, Type, more_general};
+use crate::parser::ParsedExpr;
+use crate::types::{FIRST_FRESH_VARIABLE, Type, TypeBindings, more_general};
 use std::collections::HashMap;
 use std::sync::Arc;
 
 /// The declaration that a name or a call resolves to.
 #[derive(Debug, Clone)]
-pub(crate) enum Resolved {
+pub(crate) enum Resolution {
     /// A variable declared in the environment, by its index.
     Variable(usize),
     /// A local variable (from a loop or another macro), by its index on the stack of locals.
@@ -31,9 +31,9 @@ pub(crate) enum Resolved {
 
 /// The results of type checking, indexed by expression ID.
 #[derive(Debug)]
-pub(crate) struct Checked {
+pub(crate) struct CheckedExpr {
     pub types: Vec<Type>,
-    pub resolved: HashMap<ExprId, Resolved>,
+    pub resolutions: HashMap<ExprId, Resolution>,
 }
 
 /// The syntax of a call, which determines how an error message shows its signature.
@@ -49,8 +49,8 @@ struct Checker<'e> {
     environment: &'e Environment,
     offsets: &'e [usize],
     types: Vec<Type>,
-    resolved: HashMap<ExprId, Resolved>,
-    bindings: Bindings,
+    resolutions: HashMap<ExprId, Resolution>,
+    bindings: TypeBindings,
     next_type_variable: u32,
     locals: Vec<(Arc<str>, Type)>,
     issues: Vec<Issue>,
@@ -61,13 +61,13 @@ struct Checker<'e> {
 }
 
 /// Type-checks an expression.
-pub(crate) fn check(parsed: &Parsed, environment: &Environment) -> Result<Checked, Vec<Issue>> {
+pub(crate) fn check(parsed: &ParsedExpr, environment: &Environment) -> Result<CheckedExpr, Vec<Issue>> {
     let mut checker = Checker {
         environment,
         offsets: &parsed.offsets,
         types: vec![Type::Error; parsed.offsets.len()],
-        resolved: HashMap::new(),
-        bindings: Bindings::default(),
+        resolutions: HashMap::new(),
+        bindings: TypeBindings::default(),
         next_type_variable: FIRST_FRESH_VARIABLE,
         locals: Vec::new(),
         issues: Vec::new(),
@@ -82,7 +82,7 @@ pub(crate) fn check(parsed: &Parsed, environment: &Environment) -> Result<Checke
         checker.check_literal_item_types();
     }
     if checker.issues.is_empty() {
-        Ok(Checked { types: checker.types, resolved: checker.resolved })
+        Ok(CheckedExpr { types: checker.types, resolutions: checker.resolutions })
     } else {
         Err(checker.issues)
     }
@@ -142,7 +142,7 @@ impl Checker<'_> {
 
     fn check_ident(&mut self, id: ExprId, name: &str) -> Type {
         if let Some(index) = self.locals.iter().rposition(|(local, _)| **local == *name) {
-            self.resolved.insert(id, Resolved::Local(index));
+            self.resolutions.insert(id, Resolution::Local(index));
             return self.locals[index].1.clone();
         }
         self.resolve_global(id, name.trim_start_matches('.')).unwrap_or_else(|| {
@@ -152,12 +152,12 @@ impl Checker<'_> {
     }
 
     fn resolve_global(&mut self, id: ExprId, name: &str) -> Option<Type> {
-        if let Some((index, variable)) = self.environment.find(name) {
-            self.resolved.insert(id, Resolved::Variable(index));
+        if let Some((index, variable)) = self.environment.find_variable(name) {
+            self.resolutions.insert(id, Resolution::Variable(index));
             return Some(variable.decl_type.ty.clone());
         }
         let ty = type_named(name)?;
-        self.resolved.insert(id, Resolved::Type(ty.clone()));
+        self.resolutions.insert(id, Resolution::Type(ty.clone()));
         Some(Type::Type(Arc::new(ty)))
     }
 
@@ -207,7 +207,7 @@ impl Checker<'_> {
                 Type::Dyn
             }
             other => {
-                if !other.is_unchecked() {
+                if !other.is_dyn_or_error() {
                     self.report(id, format!("type '{other}' does not support field selection"));
                 }
                 Type::Dyn
@@ -305,7 +305,7 @@ impl Checker<'_> {
             self.report_no_overload(id, function, style, &argument_types);
             return Type::Error;
         };
-        self.resolved.insert(id, Resolved::Call { overloads: matching_overloads, namespaced });
+        self.resolutions.insert(id, Resolution::Call { overloads: matching_overloads, namespaced });
         result
     }
 
@@ -325,7 +325,7 @@ impl Checker<'_> {
         let ty = self.check(value);
         match self.bindings.resolve(&ty) {
             Type::Optional(inner) if optional => (*inner).clone(),
-            ty if optional && !ty.is_unchecked() => {
+            ty if optional && !ty.is_dyn_or_error() => {
                 self.report(value.id, format!("expected type 'optional_type({ty})' but found '{ty}'"));
                 Type::Error
             }
@@ -418,7 +418,7 @@ impl Checker<'_> {
     fn loop_variable_types(&mut self, comprehension: &Comprehension) -> (Type, Type) {
         let range_type = self.check(&comprehension.range);
         match self.bindings.resolve(&range_type) {
-            Type::List(item) if comprehension.second.is_some() => (Type::Int, (*item).clone()),
+            Type::List(item) if comprehension.second_variable.is_some() => (Type::Int, (*item).clone()),
             Type::List(item) => ((*item).clone(), Type::Error),
             Type::Map(key, value) => ((*key).clone(), (*value).clone()),
             ty @ (Type::Dyn | Type::Error | Type::Variable(_)) => {
@@ -437,7 +437,7 @@ impl Checker<'_> {
         let (first_type, second_type) = self.loop_variable_types(comprehension);
         let item_type = first_type.clone();
         // No identifier starts with `#`, so an expression cannot refer to this placeholder.
-        let second_name = comprehension.second.clone().unwrap_or_else(|| "#unused".into());
+        let second_name = comprehension.second_variable.clone().unwrap_or_else(|| "#unused".into());
         let locals = [(Arc::clone(&comprehension.variable), first_type.clone()), (second_name, second_type)];
         self.with_locals(locals, |checker| {
             if let Some(condition) = &comprehension.condition {
@@ -460,7 +460,7 @@ impl Checker<'_> {
 
     fn check_map_entries_type(&mut self, id: ExprId, transformed_type: Type) -> Type {
         let resolved = self.bindings.resolve(&transformed_type);
-        if !matches!(resolved, Type::Map(..)) && !resolved.is_unchecked() {
+        if !matches!(resolved, Type::Map(..)) && !resolved.is_dyn_or_error() {
             let any_map = Type::map(Type::Dyn, Type::Dyn);
             self.report_no_overload(id, "cel.@mapInsert", CallStyle::Function, &[any_map, resolved]);
         }
@@ -487,7 +487,7 @@ impl Checker<'_> {
         let target_type = self.check(&optional_map.target);
         let value = match self.bindings.resolve(&target_type) {
             Type::Optional(value) => (*value).clone(),
-            ty if ty.is_unchecked() => Type::Dyn,
+            ty if ty.is_dyn_or_error() => Type::Dyn,
             other => {
                 self.report_no_overload(id, "hasValue", CallStyle::Method, &[other]);
                 Type::Error
@@ -499,7 +499,7 @@ impl Checker<'_> {
             return Type::optional(body_type);
         }
         let body_type = self.bindings.resolve(&body_type);
-        if !matches!(body_type, Type::Optional(_)) && !body_type.is_unchecked() {
+        if !matches!(body_type, Type::Optional(_)) && !body_type.is_dyn_or_error() {
             self.report_no_overload(
                 id,
                 "_?_:_",

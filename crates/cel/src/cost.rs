@@ -3,7 +3,7 @@
 //!
 //! Both must match Kubernetes exactly, since the estimate decides whether a CustomResourceDefinition is accepted.
 
-use crate::size::{Argument, Bounds, scaled};
+use crate::size::{Argument, Bounds, scaled_ceil};
 use crate::types::Type;
 use crate::value::Value;
 
@@ -19,7 +19,7 @@ pub(crate) enum Cost {
     /// One pass over the first argument; the result has the same length.
     Transform,
     /// `startsWith`, `endsWith`: one pass over the prefix or suffix.
-    Affix,
+    PrefixOrSuffix,
     Contains,
     Replace,
     Split,
@@ -44,17 +44,17 @@ pub(crate) enum Cost {
     /// Creates a list of the same length as the first argument.
     Reverse,
     /// `sort`, `distinct`: compares every pair of items.
-    SelfCompare,
+    CompareAllPairs,
     /// Compares every item in one list with every item in the other. The field is the cost of each comparison.
-    Sets(f64),
+    SetOperation(f64),
     ContainsIp,
     ContainsCidr,
     /// `validate` on a named format, such as `format.uuid()`.
-    Validate,
+    ValidateFormat,
     /// Parses a label or field selector.
-    Selector,
+    ParseSelector,
     /// `&&`, `||`: costs at most as much as both operands.
-    Logic,
+    AndOr,
     /// `?:`: costs at most as much as the condition plus the more expensive branch.
     Conditional,
 }
@@ -64,11 +64,11 @@ const TRAVERSAL_FACTOR: f64 = 0.1;
 /// Cost of one character in a regular expression.
 const PATTERN_FACTOR: f64 = 0.25;
 /// Cost of creating a list.
-pub(crate) const LIST: u64 = 10;
+pub(crate) const LIST_CREATION: u64 = 10;
 /// Cost of creating a map.
-pub(crate) const MAP: u64 = 30;
+pub(crate) const MAP_CREATION: u64 = 30;
 /// Cost of creating an object.
-pub(crate) const OBJECT: u64 = 40;
+pub(crate) const OBJECT_CREATION: u64 = 40;
 /// The regular expression length that estimates assume for a named format, such as `format.uuid()`.
 const FORMAT_PATTERN_LENGTH: f64 = 128.0;
 
@@ -82,48 +82,50 @@ impl Cost {
 /// Returns the actual cost of a call.
 pub(crate) fn call_cost(cost: Cost, arguments: &[Value<'_>], result: &Value<'_>) -> u64 {
     let size = |index: usize| arguments.get(index).map_or(1, Value::cost_size);
-    let scan = |index| scaled(size(index), TRAVERSAL_FACTOR);
-    let list_creation_cost = |items: u64, factor: f64| scaled(items, factor).saturating_add(1 + LIST);
+    let scan = |index| scaled_ceil(size(index), TRAVERSAL_FACTOR);
+    let list_creation_cost = |items: u64, factor: f64| scaled_ceil(items, factor).saturating_add(1 + LIST_CREATION);
     match cost {
         Cost::Fixed(cost) => cost,
         Cost::Scan | Cost::Transform | Cost::TextToBytes | Cost::BytesToText => scan(0),
-        Cost::Affix => scan(1),
+        Cost::PrefixOrSuffix => scan(1),
         Cost::Quote | Cost::FormatText => scan(0),
-        Cost::ScanTwice | Cost::Replace | Cost::Split => scaled(size(0), 2.0 * TRAVERSAL_FACTOR),
-        Cost::Join => scaled(result.cost_size(), 2.0 * TRAVERSAL_FACTOR),
+        Cost::ScanTwice | Cost::Replace | Cost::Split => scaled_ceil(size(0), 2.0 * TRAVERSAL_FACTOR),
+        Cost::Join => scaled_ceil(result.cost_size(), 2.0 * TRAVERSAL_FACTOR),
         Cost::Contains => scan(0).saturating_mul(scan(1)),
-        Cost::RegexSearch => scaled(size(0) + 1, TRAVERSAL_FACTOR).saturating_mul(scaled(size(1), PATTERN_FACTOR)),
+        Cost::RegexSearch => {
+            scaled_ceil(size(0) + 1, TRAVERSAL_FACTOR).saturating_mul(scaled_ceil(size(1), PATTERN_FACTOR))
+        }
         Cost::Traverse => arguments.first().map_or(0, traversal_cost),
         Cost::Compare => match arguments.first() {
             Some(Value::Ip(_) | Value::Cidr(_)) => 1,
-            _ => scaled(size(0).min(size(1)), TRAVERSAL_FACTOR),
+            _ => scaled_ceil(size(0).min(size(1)), TRAVERSAL_FACTOR),
         },
         Cost::Membership => size(1),
-        Cost::AddText => scaled(size(0) + size(1), TRAVERSAL_FACTOR),
-        Cost::AddList | Cost::Logic | Cost::Conditional => 1,
+        Cost::AddText => scaled_ceil(size(0) + size(1), TRAVERSAL_FACTOR),
+        Cost::AddList | Cost::AndOr | Cost::Conditional => 1,
         Cost::Slice | Cost::Range | Cost::Reverse => list_creation_cost(result.cost_size(), 1.0),
         Cost::Flatten => {
             let depth =
                 if let Some(Value::Int(depth)) = arguments.get(1) { u64::try_from(*depth).unwrap_or(0) } else { 1 };
-            size(0).saturating_mul(depth).saturating_add(1 + LIST)
+            size(0).saturating_mul(depth).saturating_add(1 + LIST_CREATION)
         }
-        Cost::SelfCompare => self_compare_cost(arguments.last()),
-        Cost::Sets(factor) => scaled(size(0).saturating_mul(size(1)), factor).saturating_add(1),
-        Cost::ContainsIp => scaled(2 * size(0), TRAVERSAL_FACTOR) + parse_cost(arguments),
-        Cost::ContainsCidr => scaled(2 * size(0), TRAVERSAL_FACTOR) + scan(0) + 1 + parse_cost(arguments),
-        Cost::Validate => {
+        Cost::CompareAllPairs => compare_all_pairs_cost(arguments.last()),
+        Cost::SetOperation(factor) => scaled_ceil(size(0).saturating_mul(size(1)), factor).saturating_add(1),
+        Cost::ContainsIp => scaled_ceil(2 * size(0), TRAVERSAL_FACTOR) + parse_cost(arguments),
+        Cost::ContainsCidr => scaled_ceil(2 * size(0), TRAVERSAL_FACTOR) + scan(0) + 1 + parse_cost(arguments),
+        Cost::ValidateFormat => {
             let pattern_length =
                 if let Some(Value::Format(format)) = arguments.first() { format.pattern_length } else { 0 };
-            scaled(size(1) + 1, TRAVERSAL_FACTOR).saturating_mul(scaled(pattern_length, PATTERN_FACTOR))
+            scaled_ceil(size(1) + 1, TRAVERSAL_FACTOR).saturating_mul(scaled_ceil(pattern_length, PATTERN_FACTOR))
         }
-        Cost::Selector => selector_cost(Bounds::exactly(size(1))).max,
+        Cost::ParseSelector => selector_cost(Bounds::exactly(size(1))).max,
     }
 }
 
 /// Returns the cost of parsing the second argument, an IP address or CIDR, if it is a string.
 fn parse_cost(arguments: &[Value<'_>]) -> u64 {
     match arguments.get(1) {
-        Some(Value::String(text)) => scaled(text.chars().count() as u64, TRAVERSAL_FACTOR),
+        Some(Value::String(text)) => scaled_ceil(text.chars().count() as u64, TRAVERSAL_FACTOR),
         _ => 0,
     }
 }
@@ -147,14 +149,14 @@ fn traversal_cost(value: &Value<'_>) -> u64 {
     }
 }
 
-fn self_compare_cost(list: Option<&Value<'_>>) -> u64 {
+fn compare_all_pairs_cost(list: Option<&Value<'_>>) -> u64 {
     let Some(Value::List(list)) = list else { return 1 };
     let size = list.len() as u64;
     let factor = match list.get(0) {
         Ok(Value::String(_) | Value::Bytes(_)) => 2.0 + TRAVERSAL_FACTOR,
         _ => 2.0,
     };
-    scaled_floor(size.saturating_mul(size), factor).saturating_add(1 + LIST)
+    scaled_floor(size.saturating_mul(size), factor).saturating_add(1 + LIST_CREATION)
 }
 
 #[expect(
@@ -172,10 +174,10 @@ fn scaled_floor(size: u64, factor: f64) -> u64 {
 fn selector_cost(length: Bounds) -> Bounds {
     let requirements_cost = |size: u64| {
         #[expect(clippy::cast_precision_loss, reason = "the sum of two small constants")]
-        let per_item = (LIST + OBJECT) as f64;
-        scaled(scaled(size, 0.5), per_item)
+        let per_item = (LIST_CREATION + OBJECT_CREATION) as f64;
+        scaled_ceil(scaled_ceil(size, 0.5), per_item)
     };
-    Bounds::exactly(LIST) + length.scaled(TRAVERSAL_FACTOR) + length.map(requirements_cost)
+    Bounds::exactly(LIST_CREATION) + length.scaled(TRAVERSAL_FACTOR) + length.map(requirements_cost)
 }
 
 /// The estimate for a call: its cost, excluding the cost of its arguments, and the size of its result, if known.
@@ -190,7 +192,7 @@ pub(crate) fn estimate_call_cost(cost: Cost, arguments: &[Argument<'_>]) -> Esti
         Cost::Scan => (scan(0), None),
         Cost::ScanTwice => (size(0).scaled(2.0 * TRAVERSAL_FACTOR), None),
         Cost::Transform => (scan(0), Some(size(0))),
-        Cost::Affix => (scan(1), None),
+        Cost::PrefixOrSuffix => (scan(1), None),
         Cost::Contains => (scan(0) * scan(1), None),
         Cost::Replace => (size(0).scaled(2.0 * TRAVERSAL_FACTOR), Some(replace_length(size(0), size(1), size(2)))),
         Cost::Split => {
@@ -222,14 +224,14 @@ pub(crate) fn estimate_call_cost(cost: Cost, arguments: &[Argument<'_>]) -> Esti
         Cost::Reverse => estimate_list_creation(size(0), 1.0),
         Cost::Flatten => {
             let depth = if arguments.len() > 1 { arguments[1].literal().unwrap_or(u64::MAX) } else { 1 };
-            (size(0) * Bounds::exactly(depth) + Bounds::exactly(1 + LIST), Some(size(0)))
+            (size(0) * Bounds::exactly(depth) + Bounds::exactly(1 + LIST_CREATION), Some(size(0)))
         }
-        Cost::SelfCompare => estimate_self_compare(arguments),
-        Cost::Sets(factor) => ((size(0) * size(1)).scaled(factor) + Bounds::exactly(1), None),
+        Cost::CompareAllPairs => estimate_compare_all_pairs(arguments),
+        Cost::SetOperation(factor) => ((size(0) * size(1)).scaled(factor) + Bounds::exactly(1), None),
         Cost::ContainsIp | Cost::ContainsCidr => (estimate_cidr_contains(cost, arguments), None),
-        Cost::Validate => (scan(1).scaled(FORMAT_PATTERN_LENGTH * PATTERN_FACTOR), None),
-        Cost::Selector => (selector_cost(size(1)), None),
-        Cost::Logic | Cost::Conditional => (Bounds::exactly(0), None),
+        Cost::ValidateFormat => (scan(1).scaled(FORMAT_PATTERN_LENGTH * PATTERN_FACTOR), None),
+        Cost::ParseSelector => (selector_cost(size(1)), None),
+        Cost::AndOr | Cost::Conditional => (Bounds::exactly(0), None),
     }
 }
 
@@ -239,11 +241,11 @@ fn argument_size(arguments: &[Argument<'_>], index: usize) -> Bounds {
 
 /// Estimates a call that creates a list with `items` items, at a cost of `factor` per item.
 fn estimate_list_creation(items: Bounds, factor: f64) -> Estimate {
-    (items.scaled(factor) + Bounds::exactly(1 + LIST), Some(items))
+    (items.scaled(factor) + Bounds::exactly(1 + LIST_CREATION), Some(items))
 }
 
 /// Estimates a call that compares every pair of items in its last argument.
-fn estimate_self_compare(arguments: &[Argument<'_>]) -> Estimate {
+fn estimate_compare_all_pairs(arguments: &[Argument<'_>]) -> Estimate {
     let last = arguments.len().saturating_sub(1);
     let size = argument_size(arguments, last);
     let has_strings = arguments.get(last).is_some_and(|list| matches!(list.element_type(), Type::String | Type::Bytes));
@@ -253,7 +255,7 @@ fn estimate_self_compare(arguments: &[Argument<'_>]) -> Estimate {
 /// Returns the bounds on the length of the result of `join`.
 fn join_length(arguments: &[Argument<'_>]) -> Bounds {
     let items = argument_size(arguments, 0);
-    let length = arguments.first().and_then(Argument::element).map_or(Bounds::exactly(0), |item| items * item);
+    let length = arguments.first().and_then(Argument::element_size).map_or(Bounds::exactly(0), |item| items * item);
     if arguments.len() > 1 {
         length + argument_size(arguments, 1) * items.map(|items| items.saturating_sub(1))
     } else {
@@ -292,7 +294,7 @@ fn estimate_traversal(arguments: &[Argument<'_>]) -> Bounds {
     }
     let mut per_item = Bounds::exactly(1);
     if matches!(first.element_type(), Type::String | Type::Bytes) {
-        per_item = per_item + first.element().unwrap_or(Bounds::ANY).scaled(TRAVERSAL_FACTOR);
+        per_item = per_item + first.element_size().unwrap_or(Bounds::ANY).scaled(TRAVERSAL_FACTOR);
     }
     first.size() * per_item
 }

@@ -29,12 +29,12 @@ pub struct DeclType {
     /// Minimum size as JSON, in bytes.
     pub min_serialized_size: u64,
     /// The node's items, values or fields.
-    pub inner: Inner,
+    pub contents: Contents,
 }
 
 /// The content of a [`DeclType`]: items, values, fields or nothing.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Inner {
+pub enum Contents {
     /// No contents: a scalar, or data without a schema.
     None,
     /// Items of a list.
@@ -48,13 +48,18 @@ pub enum Inner {
 impl DeclType {
     /// Returns the type of a value without inner structure.
     pub fn simple(ty: Type, max_elements: u64, min_size: u64) -> Self {
-        Self { ty, max_elements, min_serialized_size: min_size, inner: Inner::None }
+        Self { ty, max_elements, min_serialized_size: min_size, contents: Contents::None }
     }
     /// Returns the type of a list. `max_items` defaults to the number of items that fit in a request.
     pub fn list(item: Arc<Self>, kind: ListKind, max_items: Option<u64>) -> Self {
         // The brackets take 2 bytes, and each item needs 1 more for its comma.
         let max_elements = max_items.unwrap_or((MAX_REQUEST_BYTES - 2) / (item.min_serialized_size + 1));
-        Self { ty: Type::list(item.ty.clone()), max_elements, min_serialized_size: 2, inner: Inner::Items(item, kind) }
+        Self {
+            ty: Type::list(item.ty.clone()),
+            max_elements,
+            min_serialized_size: 2,
+            contents: Contents::Items(item, kind),
+        }
     }
     /// Returns the type of a map with string keys. `max_properties` defaults to the number of entries that fit in a
     /// request.
@@ -62,7 +67,7 @@ impl DeclType {
         // The braces take 2 bytes, and 6 more are counted for each entry's quoted key, colon and comma.
         let max_elements = max_properties.unwrap_or((MAX_REQUEST_BYTES - 2) / (value.min_serialized_size + 6));
         let ty = Type::map(Type::String, value.ty.clone());
-        Self { ty, max_elements, min_serialized_size: 2, inner: Inner::Values(value) }
+        Self { ty, max_elements, min_serialized_size: 2, contents: Contents::Values(value) }
     }
     /// Returns the type of an object.
     pub fn object(object: ObjectType, min_size: u64) -> Self {
@@ -70,7 +75,7 @@ impl DeclType {
             ty: Type::Object(Arc::new(object)),
             max_elements: 0,
             min_serialized_size: min_size,
-            inner: Inner::Fields,
+            contents: Contents::Fields,
         }
     }
     /// Returns the type of a declared field.
@@ -82,10 +87,10 @@ impl DeclType {
     }
     /// Returns the type of a list's items or a map's values.
     pub fn element(&self) -> Option<&Arc<Self>> {
-        match &self.inner {
-            Inner::Items(item, _) => Some(item),
-            Inner::Values(value) => Some(value),
-            Inner::None | Inner::Fields => None,
+        match &self.contents {
+            Contents::Items(item, _) => Some(item),
+            Contents::Values(value) => Some(value),
+            Contents::None | Contents::Fields => None,
         }
     }
 }

@@ -52,7 +52,7 @@ impl DeviceSelector {
     /// If the expression does not compile, or if its result is not a `bool`. The message is the same as in Kubernetes.
     pub fn compile(source: &str) -> Result<Self, String> {
         let program = Program::compile(source, &ENVIRONMENT).map_err(|error| format!("compilation failed: {error}"))?;
-        match program.output() {
+        match program.output_type() {
             Type::Bool | Type::Dyn => Ok(Self(program)),
             other => Err(format!("must evaluate to bool or the unknown type, not {other}")),
         }
@@ -91,7 +91,7 @@ impl Device {
     ///
     /// # Errors
     /// If an attribute has no value, or a capacity is not a quantity.
-    pub fn read(driver: &str, device: Json<'_>) -> Result<Self, String> {
+    pub fn from_json(driver: &str, device: Json<'_>) -> Result<Self, String> {
         let attributes = Arc::new(group_by_domain(driver, device.get("attributes"), read_attribute)?);
         let capacity = Arc::new(group_by_domain(driver, device.get("capacity"), read_capacity)?);
         let is_shared = matches!(device.get("allowMultipleAllocations"), Some(Json::Bool(true)));
@@ -179,7 +179,7 @@ mod tests {
                            "cores": {"int": 8}, "driverVersion": {"version": "1.10.0"}},
             "capacity": {"memory": {"value": "40Gi"}},
         });
-        Device::read("gpu.example.com", Json::from(&tree)).expect("a device")
+        Device::from_json("gpu.example.com", Json::from(&tree)).expect("a device")
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! The variables, types and functions that are available to expressions.
 
-use crate::check::{Checked, Resolved};
+use crate::check::{CheckedExpr, Resolution};
 use crate::decl_type::{DeclType, ObjectType};
 use crate::functions::{Overload, overloads};
 use crate::patch_types;
@@ -26,7 +26,7 @@ pub struct Variable {
 pub struct Environment {
     variables: Vec<Variable>,
     /// Maps each name to its index in `variables`.
-    names: HashMap<Arc<str>, usize>,
+    index_by_name: HashMap<Arc<str>, usize>,
     has_patch_types: bool,
     pub(crate) has_bind: bool,
 }
@@ -42,8 +42,8 @@ impl Environment {
     pub fn new() -> Self {
         Self::default()
     }
-    fn add(mut self, variable: Variable) -> Self {
-        self.names.insert(Arc::clone(&variable.name), self.variables.len());
+    fn add_variable(mut self, variable: Variable) -> Self {
+        self.index_by_name.insert(Arc::clone(&variable.name), self.variables.len());
         self.variables.push(variable);
         self
     }
@@ -51,7 +51,7 @@ impl Environment {
     /// added.
     #[must_use]
     pub fn with_variable(self, name: impl Into<Arc<str>>, decl_type: Arc<DeclType>) -> Self {
-        self.add(Variable { name: name.into(), decl_type, height: 0 })
+        self.add_variable(Variable { name: name.into(), decl_type, height: 0 })
     }
     /// Adds a variable without a schema.
     #[must_use]
@@ -62,7 +62,7 @@ impl Environment {
     /// (maximum evaluation depth) of `program` counts towards the height of every expression that uses the variable.
     #[must_use]
     pub fn with_computed_variable(self, name: impl Into<Arc<str>>, ty: Type, program: &Program) -> Self {
-        self.add(Variable {
+        self.add_variable(Variable {
             name: name.into(),
             decl_type: Arc::new(DeclType::simple(ty, 0, 1)),
             height: program.height(),
@@ -76,7 +76,7 @@ impl Environment {
     /// Hides a variable. The indexes of the other variables do not change.
     #[must_use]
     pub fn without_variable(mut self, name: &str) -> Self {
-        self.names.remove(name);
+        self.index_by_name.remove(name);
         self
     }
     /// Adds the types `Object` and `JSONPatch` and the function `jsonpatch.escapeKey`, which the expressions of a
@@ -86,29 +86,29 @@ impl Environment {
         self.has_patch_types = true;
         self
     }
-    pub(crate) fn find(&self, name: &str) -> Option<(usize, &Variable)> {
-        let index = *self.names.get(name)?;
+    pub(crate) fn find_variable(&self, name: &str) -> Option<(usize, &Variable)> {
+        let index = *self.index_by_name.get(name)?;
         Some((index, &self.variables[index]))
     }
     pub(crate) fn variable(&self, index: usize) -> Option<&Variable> {
         self.variables.get(index)
     }
     /// Returns the variables that an expression uses, once for each use.
-    fn used_variables<'e>(&'e self, checked: &'e Checked) -> impl Iterator<Item = &'e Variable> {
-        checked.resolved.values().filter_map(|resolved| match resolved {
-            Resolved::Variable(index) => self.variable(*index),
+    fn used_variables<'e>(&'e self, checked: &'e CheckedExpr) -> impl Iterator<Item = &'e Variable> {
+        checked.resolutions.values().filter_map(|resolved| match resolved {
+            Resolution::Variable(index) => self.variable(*index),
             _ => None,
         })
     }
     /// Returns the names of the variables that an expression uses.
-    pub(crate) fn used_names(&self, checked: &Checked) -> Vec<Arc<str>> {
+    pub(crate) fn used_variable_names(&self, checked: &CheckedExpr) -> Vec<Arc<str>> {
         let mut names: Vec<_> = self.used_variables(checked).map(|variable| Arc::clone(&variable.name)).collect();
         names.sort_unstable();
         names.dedup();
         names
     }
     /// Returns the maximum height of the variables that an expression uses.
-    pub(crate) fn max_variable_height(&self, checked: &Checked) -> u32 {
+    pub(crate) fn max_variable_height(&self, checked: &CheckedExpr) -> u32 {
         self.used_variables(checked).map(|variable| variable.height).max().unwrap_or_default()
     }
     pub(crate) fn object_type(&self, name: &str) -> Option<Arc<ObjectType>> {

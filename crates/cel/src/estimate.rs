@@ -4,9 +4,9 @@
 //! accepts must be accepted here too.
 
 use crate::ast::{Comprehension, ComprehensionKind, Element, Entry, Expr, ExprKind, Literal, OptionalMap};
-use crate::check::{Checked, Resolved};
+use crate::check::{CheckedExpr, Resolution};
 use crate::cost::{self, Cost, estimate_call_cost};
-use crate::decl_type::{DeclType, Inner};
+use crate::decl_type::{Contents, DeclType};
 use crate::size::{Argument, Bounds};
 use crate::types::Type;
 use std::sync::Arc;
@@ -14,14 +14,14 @@ use std::sync::Arc;
 /// The declared type of a map's keys. Kubernetes assumes that keys are empty strings, so validation rules on keys get a
 /// low estimate.
 static MAP_KEY_TYPE: DeclType =
-    DeclType { ty: Type::String, max_elements: 0, min_serialized_size: 2, inner: Inner::None };
+    DeclType { ty: Type::String, max_elements: 0, min_serialized_size: 2, contents: Contents::None };
 
 /// The position of a value in the schema.
 #[derive(Clone, Copy)]
 enum SchemaPosition<'s> {
     /// The value is computed by the expression, so it has no node in the schema.
     Computed,
-    At(&'s DeclType),
+    Node(&'s DeclType),
     /// The value comes from a part of the object that the schema does not describe.
     Unknown,
 }
@@ -50,14 +50,14 @@ struct NodeEstimate<'s> {
 }
 
 struct Estimator<'s> {
-    checked: &'s Checked,
+    checked: &'s CheckedExpr,
     /// The schema's root. Kubernetes also uses the root's size for the items in computed lists, which have no schema.
     root: &'s DeclType,
     locals: Vec<(Arc<str>, NodeEstimate<'s>)>,
 }
 
 /// Returns the maximum cost of an expression whose variables have the declared type `root`.
-pub(crate) fn estimate(checked: &Checked, expr: &Expr, root: &DeclType) -> u64 {
+pub(crate) fn estimate(checked: &CheckedExpr, expr: &Expr, root: &DeclType) -> u64 {
     Estimator { checked, root, locals: Vec::new() }.estimate_node(expr).cost.max
 }
 
@@ -76,7 +76,7 @@ impl<'s> Estimator<'s> {
         position: SchemaPosition<'s>,
     ) -> NodeEstimate<'s> {
         let declared_size = match position {
-            SchemaPosition::At(decl_type) => Some(Bounds { min: 0, max: decl_type.max_elements }),
+            SchemaPosition::Node(decl_type) => Some(Bounds { min: 0, max: decl_type.max_elements }),
             SchemaPosition::Computed | SchemaPosition::Unknown => None,
         };
         let scalar_size = || self.ty(expr).is_scalar().then(|| Bounds::exactly(1));
@@ -87,12 +87,12 @@ impl<'s> Estimator<'s> {
     /// keys.
     fn element_position(&self, position: SchemaPosition<'s>, is_key: bool) -> SchemaPosition<'s> {
         match position {
-            SchemaPosition::Computed => SchemaPosition::At(self.root),
-            SchemaPosition::At(decl_type) if !is_key => {
-                decl_type.element().map_or(SchemaPosition::Unknown, |element| SchemaPosition::At(element))
+            SchemaPosition::Computed => SchemaPosition::Node(self.root),
+            SchemaPosition::Node(decl_type) if !is_key => {
+                decl_type.element().map_or(SchemaPosition::Unknown, |element| SchemaPosition::Node(element))
             }
-            SchemaPosition::At(DeclType { inner: Inner::Values(_), .. }) => SchemaPosition::At(&MAP_KEY_TYPE),
-            SchemaPosition::At(_) | SchemaPosition::Unknown => SchemaPosition::Unknown,
+            SchemaPosition::Node(DeclType { contents: Contents::Values(_), .. }) => SchemaPosition::Node(&MAP_KEY_TYPE),
+            SchemaPosition::Node(_) | SchemaPosition::Unknown => SchemaPosition::Unknown,
         }
     }
 
@@ -105,8 +105,8 @@ impl<'s> Estimator<'s> {
                 SchemaPosition::Computed,
             ),
             ExprKind::Ident(name) => self.estimate_ident(expr, name),
-            ExprKind::Select { .. } if self.checked.resolved.contains_key(&expr.id) => {
-                self.build_estimate(expr, Bounds::exactly(1), None, SchemaPosition::At(self.root))
+            ExprKind::Select { .. } if self.checked.resolutions.contains_key(&expr.id) => {
+                self.build_estimate(expr, Bounds::exactly(1), None, SchemaPosition::Node(self.root))
             }
             ExprKind::Select { operand, is_presence_test: true, .. } => {
                 let cost = self.estimate_node(operand).cost;
@@ -120,14 +120,14 @@ impl<'s> Estimator<'s> {
             ExprKind::Map(entries) => self.estimate_map(expr, entries),
             ExprKind::Object { fields, .. } => {
                 let parts = fields.iter().map(|field| self.estimate_node(&field.value).cost);
-                let cost = parts.fold(Bounds::exactly(cost::OBJECT), |sum, part| sum + part);
+                let cost = parts.fold(Bounds::exactly(cost::OBJECT_CREATION), |sum, part| sum + part);
                 self.build_estimate(expr, cost, None, SchemaPosition::Computed)
             }
             ExprKind::Comprehension(inner) => self.estimate_comprehension(expr, inner),
             ExprKind::Bind { variable, value, body } => {
                 let value = self.estimate_node(value);
                 // Kubernetes implements the binding as a loop over an empty list, and charges for creating that list.
-                let binding_cost = value.cost + Bounds::exactly(cost::LIST);
+                let binding_cost = value.cost + Bounds::exactly(cost::LIST_CREATION);
                 let body = self.with_local(variable, value, |estimator| estimator.estimate_node(body));
                 NodeEstimate { cost: binding_cost + body.cost, position: SchemaPosition::Computed, ..body }
             }
@@ -144,7 +144,7 @@ impl<'s> Estimator<'s> {
 
     fn estimate_ident(&self, expr: &Expr, name: &str) -> NodeEstimate<'s> {
         let local = self.locals.iter().rfind(|(local, _)| **local == *name);
-        let position = local.map_or(SchemaPosition::At(self.root), |(_, value)| value.position);
+        let position = local.map_or(SchemaPosition::Node(self.root), |(_, value)| value.position);
         let mut result = self.build_estimate(expr, Bounds::exactly(1), None, position);
         if let Some((_, value)) = local {
             result.size = result.size.or(value.size);
@@ -156,9 +156,9 @@ impl<'s> Estimator<'s> {
     fn estimate_select(&mut self, expr: &Expr, operand: &Expr, field: &str) -> NodeEstimate<'s> {
         let operand_estimate = self.estimate_node(operand);
         let position = match operand_estimate.position {
-            SchemaPosition::Computed => SchemaPosition::At(self.root),
-            SchemaPosition::At(decl_type) => {
-                decl_type.field(field).map_or(SchemaPosition::Unknown, |field| SchemaPosition::At(field))
+            SchemaPosition::Computed => SchemaPosition::Node(self.root),
+            SchemaPosition::Node(decl_type) => {
+                decl_type.field(field).map_or(SchemaPosition::Unknown, |field| SchemaPosition::Node(field))
             }
             SchemaPosition::Unknown => SchemaPosition::Unknown,
         };
@@ -173,8 +173,8 @@ impl<'s> Estimator<'s> {
         target: Option<&Expr>,
         arguments: &[Expr],
     ) -> NodeEstimate<'s> {
-        let (candidates, namespaced) = match self.checked.resolved.get(&expr.id) {
-            Some(Resolved::Call { overloads, namespaced }) => (&overloads[..], *namespaced),
+        let (candidates, namespaced) = match self.checked.resolutions.get(&expr.id) {
+            Some(Resolution::Call { overloads, namespaced }) => (&overloads[..], *namespaced),
             _ => (&[][..], false),
         };
         let exprs: Vec<&Expr> = target.filter(|_| !namespaced).into_iter().chain(arguments).collect();
@@ -233,7 +233,8 @@ impl<'s> Estimator<'s> {
             ExprKind::Literal(Literal::Int(int)) => u64::try_from(*int).ok(),
             _ => None,
         };
-        let decl_type = if let SchemaPosition::At(decl_type) = node_estimate.position { Some(decl_type) } else { None };
+        let decl_type =
+            if let SchemaPosition::Node(decl_type) = node_estimate.position { Some(decl_type) } else { None };
         Argument { ty: self.ty(expr), size: node_estimate.size, decl_type, literal }
     }
 
@@ -258,7 +259,7 @@ impl<'s> Estimator<'s> {
     }
 
     fn estimate_list(&mut self, expr: &Expr, items: &[Element]) -> NodeEstimate<'s> {
-        let mut cost = Bounds::exactly(cost::LIST);
+        let mut cost = Bounds::exactly(cost::LIST_CREATION);
         let mut value: Option<Bounds> = None;
         for item in items {
             let node_estimate = self.estimate_node(&item.value);
@@ -273,7 +274,7 @@ impl<'s> Estimator<'s> {
     }
 
     fn estimate_map(&mut self, expr: &Expr, entries: &[Entry]) -> NodeEstimate<'s> {
-        let mut cost = Bounds::exactly(cost::MAP);
+        let mut cost = Bounds::exactly(cost::MAP_CREATION);
         let mut sizes: Option<(Bounds, Bounds)> = None;
         for entry in entries {
             let (key, value) = (self.estimate_node(&entry.key), self.estimate_node(&entry.value));
@@ -303,7 +304,7 @@ impl<'s> Estimator<'s> {
             entries: None,
             position: self.element_position(range.position, is_key),
         };
-        let first_is_key = comprehension.second.is_some() || !is_list;
+        let first_is_key = comprehension.second_variable.is_some() || !is_list;
         let second_is_key = false;
         [variable(first_is_key), variable(second_is_key)]
     }
@@ -312,7 +313,7 @@ impl<'s> Estimator<'s> {
         let range = self.estimate_node(&comprehension.range);
         let [first, second] = self.loop_variable_estimates(comprehension, &range);
         let unused: Arc<str> = "#unused".into();
-        let second_name = comprehension.second.as_ref().unwrap_or(&unused);
+        let second_name = comprehension.second_variable.as_ref().unwrap_or(&unused);
         let (condition, transformed) = self.with_local(&comprehension.variable, first, |estimator| {
             estimator.with_local(second_name, second, |estimator| {
                 let condition =
@@ -340,7 +341,8 @@ impl<'s> Estimator<'s> {
         let value = NodeEstimate { size: None, entries: None, position: SchemaPosition::Computed, ..target };
         let body =
             self.with_local(&optional_map.variable, value, |estimator| estimator.estimate_node(&optional_map.body));
-        let present_cost = Bounds::exactly(cost::LIST + 1 + u64::from(!optional_map.flat)) + target.cost + body.cost;
+        let present_cost =
+            Bounds::exactly(cost::LIST_CREATION + 1 + u64::from(!optional_map.flat)) + target.cost + body.cost;
         let cost = target.cost + Bounds::exactly(1) + present_cost.union(Bounds::exactly(1));
         self.build_estimate(expr, cost, None, SchemaPosition::Computed)
     }
@@ -369,9 +371,9 @@ fn loop_costs(kind: ComprehensionKind, condition: Option<Bounds>, transform_cost
         ComprehensionKind::All => (0, all_or_exists_step(2), 1),
         ComprehensionKind::Exists => (0, all_or_exists_step(3), 1),
         ComprehensionKind::ExistsOne => (0, step(exactly(2)), 2),
-        ComprehensionKind::List => (cost::LIST, step(transform_cost + exactly(2 + cost::LIST)), 1),
-        ComprehensionKind::MapValues => (cost::MAP, step(transform_cost + exactly(3)), 1),
-        ComprehensionKind::MapEntries => (cost::MAP, step(transform_cost + exactly(2)), 1),
+        ComprehensionKind::List => (cost::LIST_CREATION, step(transform_cost + exactly(2 + cost::LIST_CREATION)), 1),
+        ComprehensionKind::MapValues => (cost::MAP_CREATION, step(transform_cost + exactly(3)), 1),
+        ComprehensionKind::MapEntries => (cost::MAP_CREATION, step(transform_cost + exactly(2)), 1),
     };
     LoopCosts { start: exactly(start), step, end: exactly(end) }
 }

@@ -116,12 +116,12 @@ impl<'a, 'v> Evaluation<'a, 'v> {
                     return Ok(value);
                 }
                 let key = Key::String(Text::Borrowed(name));
-                self.select(operand, key, *optional)
+                self.select_key(operand, key, *optional)
             }
             Node::Index { operand, index, optional } => {
                 let operand = self.run_without_root_cost(operand)?;
                 let index = self.run_without_root_cost(index)?;
-                self.index(operand, index, *optional)
+                self.select_index(operand, index, *optional)
             }
             other => self.run(other),
         }
@@ -136,7 +136,7 @@ impl<'a, 'v> Evaluation<'a, 'v> {
     }
 
     /// Returns the value for a key in a map or object.
-    fn select(&mut self, operand: Value<'a>, key: Key<'a>, optional: bool) -> Result<Value<'a>> {
+    fn select_key(&mut self, operand: Value<'a>, key: Key<'a>, optional: bool) -> Result<Value<'a>> {
         let (map, was_optional) = match operand {
             Value::Map(map) => (map, false),
             Value::Optional(None) => return Ok(Value::Optional(None)),
@@ -159,14 +159,14 @@ impl<'a, 'v> Evaluation<'a, 'v> {
         }
     }
 
-    fn index(&mut self, operand: Value<'a>, index: Value<'a>, optional: bool) -> Result<Value<'a>> {
+    fn select_index(&mut self, operand: Value<'a>, index: Value<'a>, optional: bool) -> Result<Value<'a>> {
         let (list, was_optional) = match &operand {
             Value::List(list) => (list, false),
             Value::Optional(Some(value)) => match &**value {
                 Value::List(list) => (list, true),
-                _ => return self.select(operand, Key::new(index)?, optional),
+                _ => return self.select_key(operand, Key::new(index)?, optional),
             },
-            _ => return self.select(operand, Key::new(index)?, optional),
+            _ => return self.select_key(operand, Key::new(index)?, optional),
         };
         let position = match &index {
             Value::Int(position) => usize::try_from(*position).ok(),
@@ -263,7 +263,7 @@ impl<'a, 'v> Evaluation<'a, 'v> {
         if let Some(error) = error {
             return Err(error);
         }
-        let result = (overload.run)(values);
+        let result = (overload.implementation)(values);
         if needs_result {
             self.charge(call_cost(overload.cost, values, result.as_ref().unwrap_or(&Value::Null)))?;
         }
@@ -276,7 +276,7 @@ impl<'a, 'v> Evaluation<'a, 'v> {
             let value = self.run(node)?;
             values.extend(if *optional { unwrap_optional(value)? } else { Some(value) });
         }
-        self.charge(cost::LIST)?;
+        self.charge(cost::LIST_CREATION)?;
         Ok(Value::list(values))
     }
 
@@ -288,7 +288,7 @@ impl<'a, 'v> Evaluation<'a, 'v> {
             let value = if *optional { unwrap_optional(value)? } else { Some(value) };
             evaluated_entries.extend(value.map(|value| Ok((key, value))));
         }
-        self.charge(cost::MAP)?;
+        self.charge(cost::MAP_CREATION)?;
         Value::map(evaluated_entries)
     }
 
@@ -299,7 +299,7 @@ impl<'a, 'v> Evaluation<'a, 'v> {
             let value = if *optional { unwrap_optional(value)? } else { Some(value) };
             evaluated_fields.extend(value.map(|value| (Key::String(Text::Borrowed(name)), value)));
         }
-        self.charge(cost::OBJECT)?;
+        self.charge(cost::OBJECT_CREATION)?;
         Ok(Value::Map(Map::Object(type_name, Arc::new(evaluated_fields))))
     }
 
@@ -521,7 +521,7 @@ impl<'a> ComprehensionState<'a> {
                 self.entries.extend(map.entries()?.into_iter().map(Ok));
             }
             _ => {
-                evaluation.charge(2 + cost::LIST)?;
+                evaluation.charge(2 + cost::LIST_CREATION)?;
                 self.items.push(transformed);
             }
         }

@@ -36,7 +36,7 @@ impl Expression {
     /// `program`.
     pub fn compile(source: &str, environment: &Environment, (types, description): ResultTypes) -> Self {
         let program = Program::compile(source, environment).map_err(|error| format!("compilation failed: {error}"));
-        let program = program.and_then(|program| match program.output() {
+        let program = program.and_then(|program| match program.output_type() {
             output if types.is_empty() || types.contains(&&*output.to_string()) => Ok(program),
             output => Err(format!("must evaluate to {description} but got {output}")),
         });
@@ -58,10 +58,10 @@ impl Expression {
 /// and `has(claims.email)` do.
 pub fn selects_field(source: &str, variable: &str, field: &str) -> bool {
     let has_bind = false;
-    parse(source, has_bind).is_ok_and(|parsed| selects(&parsed.root, variable, field))
+    parse(source, has_bind).is_ok_and(|parsed| expr_selects_field(&parsed.root, variable, field))
 }
 
-fn selects(expression: &Expr, variable: &str, field: &str) -> bool {
+fn expr_selects_field(expression: &Expr, variable: &str, field: &str) -> bool {
     let is_variable = |operand: &Expr| matches!(&operand.kind, ExprKind::Ident(name) if **name == *variable);
     let is_field = |name: &Expr| matches!(&name.kind, ExprKind::Literal(Literal::String(name)) if **name == *field);
     let mut is_selected = match &expression.kind {
@@ -71,7 +71,7 @@ fn selects(expression: &Expr, variable: &str, field: &str) -> bool {
         }
         _ => false,
     };
-    expression.kind.for_each_child(|child| is_selected = is_selected || selects(child, variable, field));
+    expression.kind.for_each_child(|child| is_selected = is_selected || expr_selects_field(child, variable, field));
     is_selected
 }
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 pub(crate) enum Token {
     Ident(Arc<str>),
     /// A field name in backquotes.
-    Quoted(Arc<str>),
+    QuotedIdent(Arc<str>),
     Int(String),
     Uint(String),
     Double(String),
@@ -107,7 +107,7 @@ impl Lexer<'_> {
             Some(name) if !name.is_empty() && name.chars().all(is_allowed) => {
                 let name = name.into();
                 self.take(length.unwrap_or_default());
-                Ok(Token::Quoted(name))
+                Ok(Token::QuotedIdent(name))
             }
             _ => Err(self.issue("Syntax error: token recognition error at: '`'")),
         }
@@ -273,7 +273,7 @@ mod tests {
         assert_eq!(first_token(".5e-3"), Token::Double(".5e-3".into()));
         assert_eq!(first_token("12.a"), Token::Int("12".into()));
         assert_eq!(first_token("b1"), Token::Ident("b1".into()));
-        assert_eq!(first_token("`a.b-c`"), Token::Quoted("a.b-c".into()));
+        assert_eq!(first_token("`a.b-c`"), Token::QuotedIdent("a.b-c".into()));
         assert_eq!(tokenize("a // comment\n + b").expect("tokens").len(), 4);
     }
 }

@@ -18,14 +18,14 @@ pub(crate) fn expand(
     arguments: Vec<Expr>,
 ) -> Result<Expr, Issue> {
     match (&**function, target, arguments.len()) {
-        ("has", None, 1) => has(parser, offset, arguments),
-        ("optMap" | "optFlatMap", Some(target), 2) => opt_map(parser, offset, function, target, arguments),
+        ("has", None, 1) => expand_has(parser, offset, arguments),
+        ("optMap" | "optFlatMap", Some(target), 2) => expand_opt_map(parser, offset, function, target, arguments),
         ("bind", Some(Expr { kind: ExprKind::Ident(library), .. }), 3) if parser.has_bind && *library == *"cel" => {
-            bind(parser, offset, arguments)
+            expand_bind(parser, offset, arguments)
         }
-        ("sortBy", Some(target), 2) => sort_by(parser, offset, target, arguments),
+        ("sortBy", Some(target), 2) => expand_sort_by(parser, offset, target, arguments),
         (name, Some(target), count) => match loop_form(name, count) {
-            Some(form) => make_loop(parser, offset, form, target, arguments),
+            Some(form) => expand_loop(parser, offset, form, target, arguments),
             None => {
                 let kind = ExprKind::Call { function: Arc::clone(function), target: Some(Box::new(target)), arguments };
                 Ok(parser.new_expr(offset, kind))
@@ -37,7 +37,7 @@ pub(crate) fn expand(
     }
 }
 
-fn has(parser: &mut Parser, offset: usize, mut arguments: Vec<Expr>) -> Result<Expr, Issue> {
+fn expand_has(parser: &mut Parser, offset: usize, mut arguments: Vec<Expr>) -> Result<Expr, Issue> {
     match arguments.pop() {
         Some(Expr { kind: ExprKind::Select { operand, field, is_presence_test: false }, .. }) => {
             Ok(parser.new_expr(offset, ExprKind::Select { operand, field, is_presence_test: true }))
@@ -81,7 +81,7 @@ fn loop_form(name: &str, argument_count: usize) -> Option<LoopForm> {
     }
 }
 
-fn make_loop(
+fn expand_loop(
     parser: &mut Parser,
     offset: usize,
     form: LoopForm,
@@ -104,16 +104,17 @@ fn make_loop(
         }
     };
     let (first, _) = next_variable()?;
-    let second = if form.variable_count == 2 { Some(next_variable()?) } else { None };
-    if let Some((second, id)) = &second
-        && *second == first
+    let second_variable = if form.variable_count == 2 { Some(next_variable()?) } else { None };
+    if let Some((second_variable, id)) = &second_variable
+        && *second_variable == first
     {
         return Err(issue(parser, Some(*id), &format!("duplicate variable name: {first}")));
     }
     let condition = if form.condition { arguments.next() } else { None };
     let transform = if form.transform { arguments.next() } else { None };
-    let second = second.map(|(name, _)| name);
-    let comprehension = Comprehension { kind: form.kind, range, variable: first, second, condition, transform };
+    let second_variable = second_variable.map(|(name, _)| name);
+    let comprehension =
+        Comprehension { kind: form.kind, range, variable: first, second_variable, condition, transform };
     Ok(parser.new_expr(offset, ExprKind::Comprehension(Box::new(comprehension))))
 }
 
@@ -122,7 +123,7 @@ fn member_call(parser: &mut Parser, offset: usize, function: &str, target: Expr,
 }
 
 /// Expands `x.optMap(v, e)`. If the optional `x` has a value, it computes `e` with `v` bound to that value.
-fn opt_map(
+fn expand_opt_map(
     parser: &mut Parser,
     offset: usize,
     function: &str,
@@ -139,7 +140,7 @@ fn opt_map(
 }
 
 /// `cel.bind(v, x, e)` computes `e` with `v` bound to `x`.
-fn bind(parser: &mut Parser, offset: usize, mut arguments: Vec<Expr>) -> Result<Expr, Issue> {
+fn expand_bind(parser: &mut Parser, offset: usize, mut arguments: Vec<Expr>) -> Result<Expr, Issue> {
     let (body, value) = (arguments.pop(), arguments.pop());
     match (arguments.pop(), value, body) {
         (Some(Expr { kind: ExprKind::Ident(variable), .. }), Some(value), Some(body)) => {
@@ -150,7 +151,7 @@ fn bind(parser: &mut Parser, offset: usize, mut arguments: Vec<Expr>) -> Result<
 }
 
 /// `x.sortBy(v, e)` sorts `x` by the list `x.map(v, e)`.
-fn sort_by(parser: &mut Parser, offset: usize, target: Expr, arguments: Vec<Expr>) -> Result<Expr, Issue> {
+fn expand_sort_by(parser: &mut Parser, offset: usize, target: Expr, arguments: Vec<Expr>) -> Result<Expr, Issue> {
     if !matches!(
         target.kind,
         ExprKind::List(_)
@@ -167,7 +168,7 @@ fn sort_by(parser: &mut Parser, offset: usize, target: Expr, arguments: Vec<Expr
     let variable: Arc<str> = "@__sortBy_input__".into();
     let range = parser.new_expr(offset, ExprKind::Ident(Arc::clone(&variable)));
     let form = LoopForm { kind: ComprehensionKind::List, variable_count: 1, condition: false, transform: true };
-    let keys = make_loop(parser, offset, form, range, arguments)?;
+    let keys = expand_loop(parser, offset, form, range, arguments)?;
     let input = parser.new_expr(offset, ExprKind::Ident(Arc::clone(&variable)));
     let sorted = member_call(parser, offset, "@sortByAssociatedKeys", input, vec![keys]);
     Ok(parser.new_expr(offset, ExprKind::Bind { variable, value: Box::new(target), body: Box::new(sorted) }))

@@ -20,7 +20,7 @@ const EXPRESSION_START_TOKENS: &str = "{'[', '{', '(', '.', '-', '!', 'true', 'f
 
 /// A parsed expression, with the positions of its parts.
 #[derive(Debug, Clone)]
-pub(crate) struct Parsed {
+pub(crate) struct ParsedExpr {
     pub root: Expr,
     /// Height of the tree.
     pub height: u32,
@@ -34,7 +34,7 @@ pub(crate) struct Parser {
     offsets: Vec<usize>,
     /// Height of the subtree of each expression, by ID.
     heights: Vec<u32>,
-    /// Current nesting depth for each grammar rule, indexed by `Rule`.
+    /// Current nesting depth for each grammar rule, indexed by `GrammarRule`.
     depth: [usize; 4],
     /// True if `cel.bind()` is available.
     pub has_bind: bool,
@@ -44,15 +44,15 @@ type ParseResult<T> = Result<T, Issue>;
 
 /// The grammar rules whose nesting depth is counted separately.
 #[derive(Clone, Copy)]
-enum Rule {
+enum GrammarRule {
     Expression,
     Relation,
-    Sum,
+    Arithmetic,
     Member,
 }
 
 /// Parses an expression.
-pub(crate) fn parse(source: &str, has_bind: bool) -> Result<Parsed, CompileError> {
+pub(crate) fn parse(source: &str, has_bind: bool) -> Result<ParsedExpr, CompileError> {
     let size = source.chars().count();
     let parsed = if size > MAX_EXPRESSION_LENGTH {
         let message = format!("expression code point size exceeds limit: size: {size}, limit {MAX_EXPRESSION_LENGTH}");
@@ -63,7 +63,7 @@ pub(crate) fn parse(source: &str, has_bind: bool) -> Result<Parsed, CompileError
             let mut parser = Parser { tokens, next_token_index: 0, offsets, heights, depth: [0; 4], has_bind };
             let root = parser.parse_expression()?;
             parser.expect_end()?;
-            Ok(Parsed { height: parser.height(&root), root, offsets: parser.offsets })
+            Ok(ParsedExpr { height: parser.height(&root), root, offsets: parser.offsets })
         })
     };
     parsed.map_err(|issue| CompileError::new(source, vec![issue]))
@@ -116,16 +116,16 @@ impl Parser {
         })
     }
     fn expect(&mut self, expected: &str) -> ParseResult<usize> {
-        self.take_symbol(expected).ok_or_else(|| self.unexpected(&format!("'{expected}'")))
+        self.take_symbol(expected).ok_or_else(|| self.unexpected_token(&format!("'{expected}'")))
     }
     fn expect_end(&self) -> ParseResult<()> {
-        if self.peek().token == Token::End { Ok(()) } else { Err(self.unexpected("<EOF>")) }
+        if self.peek().token == Token::End { Ok(()) } else { Err(self.unexpected_token("<EOF>")) }
     }
-    fn unexpected(&self, expecting: &str) -> Issue {
+    fn unexpected_token(&self, expecting: &str) -> Issue {
         let PositionedToken { token, offset } = self.peek();
         let token_text = match token {
             Token::End => "<EOF>",
-            Token::Ident(name) | Token::Quoted(name) => name,
+            Token::Ident(name) | Token::QuotedIdent(name) => name,
             Token::Int(text) | Token::Uint(text) | Token::Double(text) => text,
             Token::String(text) => text,
             Token::Bytes(_) => "b'...'",
@@ -136,7 +136,7 @@ impl Parser {
             message: format!("Syntax error: mismatched input '{token_text}' expecting {expecting}"),
         }
     }
-    fn enter(&mut self, rule: Rule) -> ParseResult<()> {
+    fn enter_rule(&mut self, rule: GrammarRule) -> ParseResult<()> {
         self.depth[rule as usize] += 1;
         if self.depth[rule as usize] > MAX_DEPTH {
             return Err(too_deep(self.peek().offset));
@@ -145,16 +145,16 @@ impl Parser {
     }
 
     fn parse_expression(&mut self) -> ParseResult<Expr> {
-        self.enter(Rule::Expression)?;
+        self.enter_rule(GrammarRule::Expression)?;
         let condition = self.parse_binary(0)?;
         let Some(offset) = self.take_symbol("?") else {
-            self.depth[Rule::Expression as usize] -= 1;
+            self.depth[GrammarRule::Expression as usize] -= 1;
             return Ok(condition);
         };
         let if_true = self.parse_binary(0)?;
         self.expect(":")?;
         let if_false = self.parse_expression()?;
-        self.depth[Rule::Expression as usize] -= 1;
+        self.depth[GrammarRule::Expression as usize] -= 1;
         Ok(self.new_call(offset, "_?_:_", vec![condition, if_true, if_false]))
     }
 
@@ -173,9 +173,9 @@ impl Parser {
                 // `||` and `&&`.
                 0 | 1 => {}
                 // Comparisons and `in`.
-                2 => self.enter(Rule::Relation)?,
+                2 => self.enter_rule(GrammarRule::Relation)?,
                 // Arithmetic operators.
-                _ => self.enter(Rule::Sum)?,
+                _ => self.enter_rule(GrammarRule::Arithmetic)?,
             }
             let offset = self.advance().offset;
             let right = self.parse_binary(precedence + 1)?;
@@ -252,10 +252,10 @@ impl Parser {
         let outer_depth = self.depth;
         loop {
             if let Some(offset) = self.take_symbol(".") {
-                self.enter(Rule::Member)?;
+                self.enter_rule(GrammarRule::Member)?;
                 operand = self.parse_selection(operand, offset)?;
             } else if let Some(offset) = self.take_symbol("[") {
-                self.enter(Rule::Member)?;
+                self.enter_rule(GrammarRule::Member)?;
                 let function = if self.take_symbol("?").is_some() { "_[?_]" } else { "_[_]" };
                 let index = self.parse_expression()?;
                 self.expect("]")?;
@@ -291,8 +291,10 @@ impl Parser {
                 self.next_token_index += 1;
                 Ok(name)
             }
-            Token::Quoted(_) => Err(Issue { offset: self.peek().offset, message: "unsupported syntax: '`'".into() }),
-            _ => Err(self.unexpected("IDENTIFIER")),
+            Token::QuotedIdent(_) => {
+                Err(Issue { offset: self.peek().offset, message: "unsupported syntax: '`'".into() })
+            }
+            _ => Err(self.unexpected_token("IDENTIFIER")),
         }
     }
 
@@ -328,7 +330,7 @@ impl Parser {
             }
             Token::Symbol("[") => return self.parse_list(),
             Token::Symbol("{") => return self.parse_map(),
-            _ => return Err(self.unexpected(EXPRESSION_START_TOKENS)),
+            _ => return Err(self.unexpected_token(EXPRESSION_START_TOKENS)),
         };
         self.next_token_index += 1;
         Ok(self.new_expr(offset, ExprKind::Literal(literal)))
@@ -356,7 +358,7 @@ impl Parser {
                 }
                 Literal::Double(value)
             }
-            _ => return Err(self.unexpected(EXPRESSION_START_TOKENS)),
+            _ => return Err(self.unexpected_token(EXPRESSION_START_TOKENS)),
         };
         Ok(self.new_expr(offset, ExprKind::Literal(literal)))
     }
@@ -424,7 +426,7 @@ impl Parser {
     /// Consumes the comma between items, which is optional before the closing bracket.
     fn parse_separator(&mut self, closing: &'static str) -> ParseResult<()> {
         if self.take_symbol(",").is_none() && self.peek().token != Token::Symbol(closing) {
-            return Err(self.unexpected(&format!("{{',', '{closing}'}}")));
+            return Err(self.unexpected_token(&format!("{{',', '{closing}'}}")));
         }
         Ok(())
     }

@@ -3,14 +3,14 @@
 use crate::ast::{
     Comprehension, ComprehensionKind, Element, Entry, Expr, ExprId, ExprKind, Literal, ObjectField, OptionalMap,
 };
-use crate::check::{Checked, Resolved};
+use crate::check::{CheckedExpr, Resolution};
 use crate::error::EvalError;
 use crate::eval::accepts_arguments;
 use crate::functions::convert::CONVERSION_FUNCTIONS;
 use crate::functions::regex::{PATTERN_FUNCTIONS, compile_literal};
 use crate::functions::{Overload, overloads};
 use crate::types::Type;
-use crate::value::{Constants, Key, Value};
+use crate::value::{ConstantSet, Key, Value};
 use std::sync::Arc;
 
 /// A node of the executable tree.
@@ -54,7 +54,7 @@ pub(crate) enum Node {
     /// `item in [...]` with constant items. Kubernetes charges nothing for it.
     InConstantList {
         item: Box<Node>,
-        constants: Constants,
+        constants: ConstantSet,
     },
     /// The items, each with a flag that is true if it is optional (`?x`). `Map` and `Object` have the same flag.
     List(Vec<(Node, bool)>),
@@ -92,14 +92,14 @@ pub(crate) struct BadLiteral {
 type PlanResult<T> = std::result::Result<T, BadLiteral>;
 
 /// Converts an expression to an executable tree.
-pub(crate) fn plan(checked: &Checked, expr: &Expr) -> PlanResult<Node> {
+pub(crate) fn plan(checked: &CheckedExpr, expr: &Expr) -> PlanResult<Node> {
     let plan_boxed = |expr: &Expr| plan(checked, expr).map(Box::new);
     match &expr.kind {
         ExprKind::Literal(literal) => Ok(Node::Constant(constant(literal))),
         ExprKind::Ident(_) | ExprKind::Select { is_presence_test: false, .. }
-            if checked.resolved.contains_key(&expr.id) =>
+            if checked.resolutions.contains_key(&expr.id) =>
         {
-            Ok(plan_name(&checked.resolved[&expr.id]))
+            Ok(plan_name(&checked.resolutions[&expr.id]))
         }
         // Unreachable: the type checker rejects unknown names.
         ExprKind::Ident(_) => Ok(Node::Constant(Value::Null)),
@@ -128,7 +128,7 @@ pub(crate) fn plan(checked: &Checked, expr: &Expr) -> PlanResult<Node> {
 }
 
 /// Returns the index of `field` in the type of `operand`, or 0 if that is unknown.
-fn field_index(checked: &Checked, operand: &Expr, field: &str) -> usize {
+fn field_index(checked: &CheckedExpr, operand: &Expr, field: &str) -> usize {
     match checked.types.get(operand.id as usize) {
         Some(Type::Object(object)) => object.field_index(field).unwrap_or_default(),
         _ => 0,
@@ -147,21 +147,21 @@ fn constant(literal: &Literal) -> Value<'static> {
     }
 }
 
-fn plan_name(resolved: &Resolved) -> Node {
+fn plan_name(resolved: &Resolution) -> Node {
     match resolved {
-        Resolved::Variable(index) => Node::Variable(*index),
-        Resolved::Local(index) => Node::Local(*index),
-        Resolved::Type(ty) => Node::Constant(Value::Type(ty.clone())),
-        Resolved::Call { .. } => Node::Constant(Value::Null),
+        Resolution::Variable(index) => Node::Variable(*index),
+        Resolution::Local(index) => Node::Local(*index),
+        Resolution::Type(ty) => Node::Constant(Value::Type(ty.clone())),
+        Resolution::Call { .. } => Node::Constant(Value::Null),
     }
 }
 
-fn plan_all(checked: &Checked, exprs: &[Expr]) -> PlanResult<Vec<Node>> {
+fn plan_all(checked: &CheckedExpr, exprs: &[Expr]) -> PlanResult<Vec<Node>> {
     exprs.iter().map(|expr| plan(checked, expr)).collect()
 }
 
 fn plan_call(
-    checked: &Checked,
+    checked: &CheckedExpr,
     id: ExprId,
     function: &str,
     target: Option<&Expr>,
@@ -180,8 +180,8 @@ fn plan_call(
     if let Some(node) = and_or_node {
         return Ok(node);
     }
-    let (overloads, namespaced) = match checked.resolved.get(&id) {
-        Some(Resolved::Call { overloads, namespaced }) => (overloads.clone(), *namespaced),
+    let (overloads, namespaced) = match checked.resolutions.get(&id) {
+        Some(Resolution::Call { overloads, namespaced }) => (overloads.clone(), *namespaced),
         _ => (overloads(function).iter().collect(), false),
     };
     if let Some(target) = target.filter(|_| !namespaced) {
@@ -211,7 +211,7 @@ fn plan_special_form(function: &str, mut nodes: Vec<Node>) -> std::result::Resul
         }),
         ("@in", 2) => {
             let constants =
-                if let [_, Node::Constant(Value::List(list))] = &nodes[..] { Constants::new(list) } else { None };
+                if let [_, Node::Constant(Value::List(list))] = &nodes[..] { ConstantSet::new(list) } else { None };
             let Some(constants) = constants else { return Err(nodes) };
             let item = Box::new(nodes.swap_remove(0));
             Ok(Node::InConstantList { item, constants })
@@ -246,14 +246,15 @@ fn fold_constants(
     };
     let overload =
         overloads.iter().find(|overload| overloads.len() == 1 || accepts_arguments(overload, constant_arguments));
-    let result = overload.map_or(Err(EvalError::NoSuchOverload), |overload| (overload.run)(constant_arguments));
+    let result =
+        overload.map_or(Err(EvalError::NoSuchOverload), |overload| (overload.implementation)(constant_arguments));
     result.map(Node::Constant).map_err(|_| BadLiteral {
         id: exprs.first().map_or(0, |argument| argument.id),
         message: format!("invalid {function} argument"),
     })
 }
 
-fn plan_list(checked: &Checked, items: &[Element]) -> PlanResult<Node> {
+fn plan_list(checked: &CheckedExpr, items: &[Element]) -> PlanResult<Node> {
     let plan_item = |item: &Element| Ok((plan(checked, &item.value)?, item.optional));
     let items = items.iter().map(plan_item).collect::<PlanResult<Vec<_>>>()?;
     let constants = items.iter().map(|(node, optional)| match node {
@@ -266,7 +267,7 @@ fn plan_list(checked: &Checked, items: &[Element]) -> PlanResult<Node> {
     })
 }
 
-fn plan_map(checked: &Checked, entries: &[Entry]) -> PlanResult<Node> {
+fn plan_map(checked: &CheckedExpr, entries: &[Entry]) -> PlanResult<Node> {
     let plan_entry = |entry: &Entry| Ok((plan(checked, &entry.key)?, plan(checked, &entry.value)?, entry.optional));
     let entries = entries.iter().map(plan_entry).collect::<PlanResult<Vec<_>>>()?;
     let constants = entries.iter().map(|entry| match entry {
@@ -279,17 +280,17 @@ fn plan_map(checked: &Checked, entries: &[Entry]) -> PlanResult<Node> {
     Ok(if let Some(Ok(value)) = constant_map { Node::Constant(value) } else { Node::Map(entries) })
 }
 
-fn plan_object(checked: &Checked, name: &Arc<str>, fields: &[ObjectField]) -> PlanResult<Node> {
+fn plan_object(checked: &CheckedExpr, name: &Arc<str>, fields: &[ObjectField]) -> PlanResult<Node> {
     let plan_field = |field: &ObjectField| Ok((Arc::clone(&field.name), plan(checked, &field.value)?, field.optional));
     Ok(Node::Object(Arc::clone(name), fields.iter().map(plan_field).collect::<PlanResult<_>>()?))
 }
 
-fn plan_comprehension(checked: &Checked, comprehension: &Comprehension) -> PlanResult<Node> {
+fn plan_comprehension(checked: &CheckedExpr, comprehension: &Comprehension) -> PlanResult<Node> {
     let plan_if_present = |expr: &Option<Expr>| expr.as_ref().map(|expr| plan(checked, expr)).transpose();
     Ok(Node::Comprehension(Box::new(ComprehensionNode {
         kind: comprehension.kind,
         range: plan(checked, &comprehension.range)?,
-        has_two_variables: comprehension.second.is_some(),
+        has_two_variables: comprehension.second_variable.is_some(),
         condition: plan_if_present(&comprehension.condition)?,
         transform: plan_if_present(&comprehension.transform)?,
     })))

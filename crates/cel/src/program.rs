@@ -17,7 +17,7 @@ use std::sync::Arc;
 /// A compiled expression. Threads can share it.
 pub struct Program {
     root: Node,
-    output: Type,
+    output_type: Type,
     used_variables: Vec<Arc<str>>,
     height: u32,
     max_cost: u64,
@@ -26,7 +26,7 @@ pub struct Program {
 impl fmt::Debug for Program {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Program")
-            .field("output", &self.output)
+            .field("output", &self.output_type)
             .field("max_cost", &self.max_cost)
             .finish_non_exhaustive()
     }
@@ -61,18 +61,18 @@ impl Program {
         let first_variable_type = environment.variable(0).map_or(&dyn_type, |variable| &variable.decl_type);
         Ok(Self {
             root,
-            output: checked.types[parsed.root.id as usize].clone(),
-            used_variables: environment.used_names(&checked),
+            output_type: checked.types[parsed.root.id as usize].clone(),
+            used_variables: environment.used_variable_names(&checked),
             height,
             max_cost: estimate(&checked, &parsed.root, first_variable_type),
         })
     }
     /// Returns the type of the result.
-    pub fn output(&self) -> &Type {
-        &self.output
+    pub fn output_type(&self) -> &Type {
+        &self.output_type
     }
     /// Returns true if the expression uses the variable called `variable`.
-    pub fn uses(&self, variable: &str) -> bool {
+    pub fn uses_variable(&self, variable: &str) -> bool {
         self.used_variables.iter().any(|used| **used == *variable)
     }
     /// Returns the maximum recursion depth of an evaluation, including the programs that compute the variables it uses.

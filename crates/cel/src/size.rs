@@ -11,7 +11,7 @@ use std::ops::{Add, Mul};
     clippy::cast_sign_loss,
     reason = "costs are counted in doubles and rounded up, as Kubernetes does; casts of doubles saturate"
 )]
-pub(crate) fn scaled(size: u64, factor: f64) -> u64 {
+pub(crate) fn scaled_ceil(size: u64, factor: f64) -> u64 {
     (size as f64 * factor).ceil() as u64
 }
 
@@ -34,7 +34,7 @@ impl Bounds {
         Self { min: self.min.min(other.min), max: self.max.max(other.max) }
     }
     pub fn scaled(self, factor: f64) -> Self {
-        self.map(|size| scaled(size, factor))
+        self.map(|size| scaled_ceil(size, factor))
     }
     pub fn map(self, change: impl Fn(u64) -> u64) -> Self {
         Self { min: change(self.min), max: change(self.max) }
@@ -80,7 +80,7 @@ impl Argument<'_> {
         if let Type::List(item) = self.ty { item } else { &Type::Dyn }
     }
     /// Returns the size of each item, if the argument is a list.
-    pub fn element(&self) -> Option<Bounds> {
+    pub fn element_size(&self) -> Option<Bounds> {
         let Type::List(_) = self.ty else { return None };
         let item_type = self.decl_type.and_then(DeclType::element);
         Some(item_type.map_or(Bounds::ANY, |item| Bounds { min: 0, max: item.max_elements }))

@@ -64,7 +64,7 @@ impl Type {
         Self::Optional(Arc::new(value))
     }
     /// Returns true for `Dyn` and `Error`, the two types that pass every type check.
-    pub(crate) fn is_unchecked(&self) -> bool {
+    pub(crate) fn is_dyn_or_error(&self) -> bool {
         matches!(self, Self::Dyn | Self::Error)
     }
     /// Returns true for types whose values have constant size.
@@ -138,14 +138,14 @@ impl fmt::Display for Type {
 
 /// The types that type variables are bound to while an expression is checked.
 #[derive(Debug, Default)]
-pub(crate) struct Bindings {
+pub(crate) struct TypeBindings {
     bound: HashMap<u32, Type>,
     /// The variables that the current call to `unify_all` has bound, with their previous types, so that the bindings
     /// can be undone if the call fails.
     undo_log: Vec<(u32, Option<Type>)>,
 }
 
-impl Bindings {
+impl TypeBindings {
     /// Replaces bound variables with their types, and leaves unbound variables unchanged.
     pub fn resolve(&self, ty: &Type) -> Type {
         self.resolve_with(ty, Type::clone)
@@ -172,7 +172,7 @@ impl Bindings {
         self.unify_all(&[(actual, expected)])
     }
 
-    /// Like [`Bindings::unify`], for all arguments of a call together.
+    /// Like [`TypeBindings::unify`], for all arguments of a call together.
     pub fn unify_all(&mut self, pairs: &[(&Type, &Type)]) -> bool {
         self.undo_log.clear();
         let is_assignable = pairs.iter().all(|(actual, expected)| self.assignable(actual, expected));
@@ -203,7 +203,7 @@ impl Bindings {
         if let Type::Variable(number) = left {
             return matches!(self.substitute(right, *number), Substitution::Compatible);
         }
-        if left.is_unchecked() || right.is_unchecked() {
+        if left.is_dyn_or_error() || right.is_dyn_or_error() {
             return true;
         }
         if matches!(left, Type::Null) || matches!(right, Type::Null) {
@@ -293,7 +293,7 @@ mod tests {
     #[test]
     fn type_variable_is_bound_to_the_same_type_for_all_arguments() {
         let variable = Type::Variable(0);
-        let mut bindings = Bindings::default();
+        let mut bindings = TypeBindings::default();
         assert!(bindings.unify_all(&[(&Type::Int, &variable), (&Type::Int, &variable)]));
         assert!(!bindings.unify(&Type::String, &variable));
         assert_eq!(bindings.resolve(&Type::list(variable)).to_string(), "list(int)");
@@ -301,14 +301,14 @@ mod tests {
 
     #[test]
     fn type_variable_cannot_be_bound_to_a_type_that_contains_it() {
-        let mut bindings = Bindings::default();
+        let mut bindings = TypeBindings::default();
         let variable = Type::Variable(0);
         assert!(!bindings.unify(&Type::list(variable.clone()), &variable));
     }
 
     #[test]
     fn null_is_assignable_only_to_nullable_types() {
-        let mut bindings = Bindings::default();
+        let mut bindings = TypeBindings::default();
         assert!(bindings.unify(&Type::Null, &Type::Duration));
         assert!(!bindings.unify(&Type::Null, &Type::Int));
     }

@@ -24,7 +24,7 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 pub use collections::{Key, List, Map};
-pub(crate) use constants::Constants;
+pub(crate) use constants::ConstantSet;
 
 /// A CEL value. It may borrow from the JSON document that the expression reads, from its schema and from the program,
 /// all for the lifetime `'a`.
@@ -71,7 +71,7 @@ pub enum Value<'a> {
     /// `kubernetes.NamedFormat`
     Format(&'static Format),
     /// An access check that an expression is building with `authorizer`, or its result.
-    Check(Arc<AuthorizerValue<'a>>),
+    Authorizer(Arc<AuthorizerValue<'a>>),
 }
 
 /// A string that is either borrowed (from the JSON document or the program) or computed.
@@ -138,7 +138,7 @@ impl<'a> Value<'a> {
     ///
     /// # Errors
     /// When the data does not have the declared type.
-    pub fn read(json: Json<'a>, decl_type: Option<&'a DeclType>) -> Result<Self> {
+    pub fn from_json(json: Json<'a>, decl_type: Option<&'a DeclType>) -> Result<Self> {
         let Some(decl_type) = decl_type else { return Ok(Self::dynamic(json)) };
         let value = match (&decl_type.ty, json) {
             (_, Json::Null) => Self::Null,
@@ -152,8 +152,8 @@ impl<'a> Value<'a> {
             (Type::Int, Json::Float(float)) if float.fract() == 0.0 => Self::Int(float as i64),
             (Type::String, Json::String(text)) => Self::String(Text::Borrowed(text)),
             (Type::Bytes, Json::String(text)) => crate::functions::convert::from_base64(text)?,
-            (Type::Duration, Json::String(text)) => crate::functions::time::schema_duration(text)?,
-            (Type::Timestamp, Json::String(text)) => crate::functions::time::schema_timestamp(text)?,
+            (Type::Duration, Json::String(text)) => crate::functions::time::parse_schema_duration(text)?,
+            (Type::Timestamp, Json::String(text)) => crate::functions::time::parse_schema_timestamp(text)?,
             (Type::List(_), Json::List(list)) => Self::List(List::Json(list, Some(decl_type))),
             (Type::Map(..) | Type::Object(_), Json::Object(object)) => Self::Map(Map::Json(object, Some(decl_type))),
             (Type::Bool, Json::Bool(_)) | (Type::Int, Json::Int(_)) | (Type::Double, Json::Float(_)) => {
@@ -188,7 +188,7 @@ impl<'a> Value<'a> {
             Self::Url(_) => Type::Opaque("kubernetes.URL"),
             Self::Semver(_) => Type::Opaque("kubernetes.Semver"),
             Self::Format(_) => Type::Opaque("kubernetes.NamedFormat"),
-            Self::Check(check) => Type::Opaque(check.type_name()),
+            Self::Authorizer(check) => Type::Opaque(check.type_name()),
         }
     }
 

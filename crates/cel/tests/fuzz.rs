@@ -63,10 +63,10 @@ fn describe_outcome(source: &str, environment: &Environment, document: Json<'_>)
         Ok(program) => program,
         Err(error) => return error.to_string(),
     };
-    let variables = [Value::read(document, None).expect("a document")];
+    let variables = [Value::from_json(document, None).expect("a document")];
     let outcome = program.evaluate(&variables, Limits { cost: COST_LIMIT, interrupted: None });
     match outcome.result {
-        Ok(value) => format!("{:?} of {:?}", value.type_of(), program.output()),
+        Ok(value) => format!("{:?} of {:?}", value.type_of(), program.output_type()),
         Err(error) => error.to_string(),
     }
 }
@@ -101,7 +101,7 @@ fn oversized_results_exceed_the_cost_limit() {
     ];
     for expression in expressions {
         let program = Program::compile(expression, &environment).expect(expression);
-        let variables = [Value::read(Json::from(&document), None).expect("a document")];
+        let variables = [Value::from_json(Json::from(&document), None).expect("a document")];
         let result = program.evaluate(&variables, Limits { cost: 10_000_000, interrupted: None }).result;
         assert!(matches!(result, Err(EvalError::CostLimit)), "{expression}");
     }

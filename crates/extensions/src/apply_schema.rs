@@ -15,7 +15,7 @@ pub fn schema_node(schema: &Schema, is_resource: bool) -> SchemaNode {
     let rules = Rules {
         list_type: schema.list_type.as_deref().cloned().unwrap_or_default(),
         is_list_type_explicit: schema.list_type.is_some(),
-        atomic: schema.atomic,
+        atomic: schema.is_atomic_map,
         default: schema.default.as_deref().and_then(Value::as_str).map(Into::into),
         ..Rules::default()
     };

@@ -62,7 +62,7 @@ fn cell(path: Option<&JsonPath>, column_type: &str, object: &Value) -> CellValue
     let cell_value = match (column_type, value) {
         ("string", Value::String(text)) => text.as_str().into(),
         ("string", other) => other.to_string().into(),
-        ("integer", Value::Number(number)) => truncate(number),
+        ("integer", Value::Number(number)) => truncate_to_integer(number),
         ("number", Value::Number(_)) | ("boolean", Value::Bool(_)) => value.clone(),
         ("date", Value::String(text)) => match time::parse(text) {
             Some(timestamp) => return CellValue::age(timestamp.as_second()),
@@ -74,7 +74,7 @@ fn cell(path: Option<&JsonPath>, column_type: &str, object: &Value) -> CellValue
 }
 
 #[expect(clippy::cast_possible_truncation, reason = "an integer column drops the fraction")]
-fn truncate(number: &kybern_json::Number) -> Value {
+fn truncate_to_integer(number: &kybern_json::Number) -> Value {
     number.as_i64().or_else(|| number.as_f64().map(|float| float as i64)).into()
 }
 

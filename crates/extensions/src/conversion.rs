@@ -54,7 +54,7 @@ impl ConversionWebhook {
     ///
     /// # Errors
     /// If the object's version is no longer declared.
-    pub fn complete(&self, object: &mut Value) -> Result<(), String> {
+    pub fn prepare_object(&self, object: &mut Value) -> Result<(), String> {
         let api_version = object["apiVersion"].as_str().unwrap_or_default();
         let Some(version) = self.version(api_version) else {
             return Err(format!("request to convert CR from an invalid group/version: {api_version}"));
@@ -65,7 +65,7 @@ impl ConversionWebhook {
     }
 
     /// Returns the JSON for a ConversionReview that asks the webhook to convert `objects` to `api_version`.
-    pub fn write_review(&self, uid: &str, api_version: &str, objects: &[Value]) -> Vec<u8> {
+    pub fn encode_review(&self, uid: &str, api_version: &str, objects: &[Value]) -> Vec<u8> {
         let serialized_objects: Vec<String> = objects.iter().map(Value::to_string).collect();
         let (uid, version) = (Value::from(uid), Value::from(api_version));
         // Kubernetes includes an empty `response` in the request too.
@@ -83,14 +83,14 @@ impl ConversionWebhook {
     ///
     /// # Errors
     /// If the response reports a failure or does not match the request.
-    pub fn read_response(
+    pub fn parse_response(
         &self,
         body: &[u8],
         uid: &str,
         api_version: &str,
         objects: &[Value],
     ) -> Result<Vec<Value>, String> {
-        let converted = self.converted_objects(body, uid).map_err(|reason| self.failure(objects, &reason))?;
+        let converted = self.converted_objects(body, uid).map_err(|reason| self.failure_message(objects, &reason))?;
         if converted.len() != objects.len() {
             let counts = format!("returned {} objects, expected {}", converted.len(), objects.len());
             return Err(self.error_message(objects, &counts));
@@ -104,7 +104,7 @@ impl ConversionWebhook {
     }
 
     /// Returns the error message for a failed webhook call.
-    pub fn failure(&self, objects: &[Value], reason: &str) -> String {
+    pub fn failure_message(&self, objects: &[Value], reason: &str) -> String {
         self.error_message(objects, &format!("failed: {reason}"))
     }
 
@@ -284,7 +284,7 @@ mod tests {
             [(json!(["v2", "v1beta1", "v1"]), "v1beta1"), (json!(["v1", "v1beta1"]), "v1")]
         {
             let webhook = webhook(review_versions);
-            let review = webhook.write_review("1", "example.com/v2", &[object("v1", "a")]);
+            let review = webhook.encode_review("1", "example.com/v2", &[object("v1", "a")]);
             let review: Value = kybern_json::from_slice(&review).expect("JSON");
             assert_eq!(review["apiVersion"], format!("apiextensions.k8s.io/{expected_version}"));
             let expected = json!({"uid": "1", "desiredAPIVersion": "example.com/v2", "objects": [object("v1", "a")]});
@@ -302,7 +302,7 @@ mod tests {
         let body =
             response("v1", &json!({"uid": "1", "result": {"status": "Success"}, "convertedObjects": [converted]}));
         let webhook = webhook(json!(["v1"]));
-        let objects = webhook.read_response(&body, "1", "example.com/v2", &[object("v1", "a")]).expect("an object");
+        let objects = webhook.parse_response(&body, "1", "example.com/v2", &[object("v1", "a")]).expect("an object");
         let mut expected = object("v2", "a");
         expected["metadata"]["labels"] = json!({"a": "b"});
         expected["size"] = 1.into();
@@ -345,14 +345,14 @@ mod tests {
         ];
         let webhook = webhook(json!(["v1"]));
         for (body, expected) in cases {
-            let result = webhook.read_response(&response("v1", &body), "1", "example.com/v2", &[object("v1", "a")]);
+            let result = webhook.parse_response(&response("v1", &body), "1", "example.com/v2", &[object("v1", "a")]);
             let expected = format!("conversion webhook for example.com/v1, Kind=Foo {expected}");
             assert_eq!(result.expect_err(&expected), expected);
         }
         let two_objects = success(json!([object("v2", "a"), object("v2", "a")]));
         let objects = [object("v1", "a"), object("v1", "b")];
         let error = webhook
-            .read_response(&response("v1", &two_objects), "1", "example.com/v2", &objects)
+            .parse_response(&response("v1", &two_objects), "1", "example.com/v2", &objects)
             .expect_err("an error");
         let expected = "returned invalid converted object at index 1: must have the same name: b != a";
         assert_eq!(error, format!("conversion webhook for example.com/v1, Kind=Foo {expected}"));
@@ -363,10 +363,10 @@ mod tests {
         let body = json!({"response": {"result": {"status": "Success"}, "convertedObjects": [object("v2", "a")]}});
         let body = body.to_string().into_bytes();
         let objects = [object("v1", "a")];
-        let lenient_result = webhook(json!(["v1beta1"])).read_response(&body, "1", "example.com/v2", &objects);
+        let lenient_result = webhook(json!(["v1beta1"])).parse_response(&body, "1", "example.com/v2", &objects);
         assert!(lenient_result.is_ok(), "{lenient_result:?}");
         let strict_error =
-            webhook(json!(["v1"])).read_response(&body, "1", "example.com/v2", &objects).expect_err("an error");
+            webhook(json!(["v1"])).parse_response(&body, "1", "example.com/v2", &objects).expect_err("an error");
         assert!(strict_error.ends_with("got /, Kind="), "{strict_error}");
     }
 }

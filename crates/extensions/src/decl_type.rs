@@ -37,7 +37,7 @@ pub fn decl_type_of(schema: &Schema, is_resource: bool, name: &str) -> Option<Ar
                 Some(ApiListKind::Map(keys)) => ListKind::Map(keys.iter().map(ToString::to_string).collect()),
                 _ => ListKind::Atomic,
             };
-            DeclType::list(item, list_kind, schema.value_validation().and_then(|checks| checks.items.max))
+            DeclType::list(item, list_kind, schema.value_validation().and_then(|checks| checks.item_count.max))
         }
         JsonType::Object => object_type(schema, is_resource, name)?,
     };
@@ -66,7 +66,7 @@ fn string_type(schema: &Schema, max_length: Option<u64>) -> DeclType {
 fn object_type(schema: &Schema, is_resource: bool, name: &str) -> Option<DeclType> {
     if let AdditionalProperties::Schema(values) = &schema.additional_properties {
         let value = decl_type_of(values, values.embedded_resource, &format!("{name}.@elem"))?;
-        return Some(DeclType::map(value, schema.value_validation().and_then(|checks| checks.properties.max)));
+        return Some(DeclType::map(value, schema.value_validation().and_then(|checks| checks.property_count.max)));
     }
     let mut fields = Vec::with_capacity(schema.properties.len());
     let mut min_size = DELIMITER_BYTES;

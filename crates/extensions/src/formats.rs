@@ -3,7 +3,7 @@
 
 use base64::Engine;
 use kybern_api::meta::names;
-use kybern_cel::go_duration;
+use kybern_cel::parse_go_duration;
 use std::net::{Ipv4Addr, Ipv6Addr};
 
 /// Returns true if `text` is valid for `format`, or if the format is unknown. The caller must remove dashes from the
@@ -84,11 +84,11 @@ fn is_email(text: &str) -> bool {
 }
 
 fn is_hostname(text: &str) -> bool {
-    let label = |label: &str| {
+    let is_valid_label = |label: &str| {
         let has_valid_chars = label.chars().all(|c| c.is_alphanumeric() || c == '-' || c == '_');
         !label.is_empty() && label.len() <= 63 && has_valid_chars && !label.starts_with('-') && !label.ends_with('-')
     };
-    text.len() <= 255 && text.strip_suffix('.').unwrap_or(text).split('.').all(label)
+    text.len() <= 255 && text.strip_suffix('.').unwrap_or(text).split('.').all(is_valid_label)
 }
 
 /// Parses an IPv4 address. Unlike the standard parser, it accepts leading zeros.
@@ -167,7 +167,7 @@ fn is_duration(text: &str) -> bool {
         let is_known_unit = matches!(unit, "second" | "sec" | "minute" | "min" | "hour" | "hr" | "day" | "week");
         (is_known_unit && number.parse::<i64>().is_ok()).then_some(())
     };
-    go_duration(text).is_some() || parse_words().is_some()
+    parse_go_duration(text).is_some() || parse_words().is_some()
 }
 
 fn is_date_time(text: &str) -> bool {

@@ -65,7 +65,7 @@ impl JsonPath {
 
     /// Returns the first value at the path.
     pub fn first<'v>(&self, value: &'v Value) -> Option<&'v Value> {
-        first(&self.0, value)
+        first_match(&self.0, value)
     }
 }
 
@@ -149,21 +149,21 @@ impl Segment {
     }
 }
 
-fn first<'v>(segments: &[Segment], value: &'v Value) -> Option<&'v Value> {
+fn first_match<'v>(segments: &[Segment], value: &'v Value) -> Option<&'v Value> {
     let Some((segment, rest)) = segments.split_first() else { return Some(value) };
     match (segment, value) {
-        (Segment::Field(name), Value::Object(fields)) => first(rest, fields.get(name)?),
+        (Segment::Field(name), Value::Object(fields)) => first_match(rest, fields.get(name)?),
         (Segment::Index(index), Value::Array(items)) => {
             let length = i64::try_from(items.len()).ok()?;
             let index = if *index < 0 { index + length } else { *index };
-            first(rest, items.get(usize::try_from(index).ok()?)?)
+            first_match(rest, items.get(usize::try_from(index).ok()?)?)
         }
-        (Segment::Wildcard, Value::Array(items)) => items.iter().find_map(|item| first(rest, item)),
-        (Segment::Wildcard, Value::Object(fields)) => fields.values().find_map(|field| first(rest, field)),
+        (Segment::Wildcard, Value::Array(items)) => items.iter().find_map(|item| first_match(rest, item)),
+        (Segment::Wildcard, Value::Object(fields)) => fields.values().find_map(|field| first_match(rest, field)),
         (Segment::Filter(path, condition), Value::Array(items)) => items
             .iter()
             .filter(|item| matches_filter(path.first(item), condition.as_ref()))
-            .find_map(|item| first(rest, item)),
+            .find_map(|item| first_match(rest, item)),
         _ => None,
     }
 }

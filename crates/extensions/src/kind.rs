@@ -6,7 +6,7 @@ use crate::conversion::ConversionWebhook;
 use crate::definition::{DEFINITION_STRATEGY, is_condition_true};
 use crate::device_selectors::SELECTOR_STRATEGIES;
 use crate::policy::POLICY_STRATEGIES;
-use crate::resource::{CustomResource, replicas_paths};
+use crate::resource::{CustomResourceStrategy, replicas_paths};
 use crate::stored_version::{first_storage_version, has_conversion_webhook};
 use crate::version::Version;
 use crate::webhook::CONFIGURATION_STRATEGIES;
@@ -37,7 +37,7 @@ const STRATEGIES: [(&str, &str, &dyn Strategy); 10] = [
 ];
 
 /// Replaces the strategy of a built-in kind if this crate defines one for it.
-pub fn with_strategy(def: Arc<KindDef>) -> Arc<KindDef> {
+pub fn with_extension_strategy(def: Arc<KindDef>) -> Arc<KindDef> {
     let entry = STRATEGIES.iter().find(|(group, plural, _)| def.group == *group && def.plural == *plural);
     match entry {
         Some((_, _, strategy)) => {
@@ -115,7 +115,8 @@ pub fn custom_kind(bytes: &Bytes) -> Result<Option<CustomKind>, kybern_json::Err
         implicit_api_version: format!("{group}/{}", first_storage_version(&definition)),
         has_webhook,
     };
-    let conversion = has_webhook.then(|| ConversionWebhook::parse(&definition, builder.name("kind"), all_versions));
+    let conversion =
+        has_webhook.then(|| ConversionWebhook::parse(&definition, builder.accepted_name("kind"), all_versions));
     Ok(Some(CustomKind { defs, storage, conversion }))
 }
 
@@ -174,7 +175,7 @@ struct KindDefBuilder<'d> {
 impl KindDefBuilder<'_> {
     /// Returns one of the CRD's names, such as `plural`: the accepted value, or the requested one if none is accepted
     /// yet.
-    fn name(&self, field: &str) -> &str {
+    fn accepted_name(&self, field: &str) -> &str {
         match text(self.definition, &format!("status.acceptedNames.{field}")) {
             "" => text(self.definition, &format!("spec.names.{field}")),
             name => name,
@@ -199,10 +200,10 @@ impl KindDefBuilder<'_> {
             version_spec.map(std::slice::from_ref).filter(|_| self.has_webhook).unwrap_or(versions);
         let version_spec = version_spec.unwrap_or(&Value::Null);
         let is_main = self.main_version(version.stored_version()) == Some(version.name());
-        let (group, kind) = (text(self.definition, "spec.group"), self.name("kind"));
+        let (group, kind) = (text(self.definition, "spec.group"), self.accepted_name("kind"));
         let api_version = format!("{group}/{}", version.name());
         let storage_version = version.storage_version().unwrap_or(version);
-        let strategy = CustomResource {
+        let strategy = CustomResourceStrategy {
             version: Arc::clone(version),
             storage_version: Arc::clone(storage_version),
             api_version: api_version.clone(),
@@ -212,9 +213,9 @@ impl KindDefBuilder<'_> {
         KindDef {
             group: group.into(),
             kind: kind.into(),
-            list_kind: self.name("listKind").into(),
-            plural: self.name("plural").into(),
-            singular: self.name("singular").into(),
+            list_kind: self.accepted_name("listKind").into(),
+            plural: self.accepted_name("plural").into(),
+            singular: self.accepted_name("singular").into(),
             short_names: self.accepted_names("shortNames"),
             categories: self.accepted_names("categories"),
             scope: if text(self.definition, "spec.scope") == "Cluster" { Scope::Cluster } else { Scope::Namespaced },
@@ -229,7 +230,7 @@ impl KindDefBuilder<'_> {
                 custom: Some(Arc::clone(version) as Arc<dyn CustomVersion>),
             }],
             storage_version: 0,
-            storage_resource: (!is_main).then(|| (group.into(), self.name("plural").into())),
+            storage_resource: (!is_main).then(|| (group.into(), self.accepted_name("plural").into())),
             selectable_fields: selectable_fields(compatible_versions),
             indexed_field: None,
             columns: columns(version_spec),
@@ -242,7 +243,7 @@ impl KindDefBuilder<'_> {
             pod_template: None,
             deprecated: self.deprecation_warning(version_spec, &api_version, kind),
             terminating: !text(self.definition, "metadata.deletionTimestamp").is_empty(),
-            scale: scale(version_spec),
+            scale: scale_paths(version_spec),
             strategy: StrategyRef::Custom(Arc::new(strategy)),
         }
     }
@@ -287,7 +288,7 @@ fn subresources(version_spec: &Value, group: &str, version: &str, kind: &str) ->
     status.into_iter().chain(scale).collect()
 }
 
-fn scale(version_spec: &Value) -> Option<ScalePaths> {
+fn scale_paths(version_spec: &Value) -> Option<ScalePaths> {
     let scale = version_spec.pointer("/subresources/scale").filter(|scale| scale.is_object())?;
     let path = |name: &str| SmolStr::new(text(scale, name).trim_start_matches('.'));
     Some(ScalePaths {

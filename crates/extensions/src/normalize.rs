@@ -3,7 +3,7 @@
 use crate::apply_schema::OBJECT_META;
 use crate::path::Path;
 use crate::schema::{AdditionalProperties, Schema};
-use crate::validation::MAX_ERROR_TEXT;
+use crate::validation::MAX_ERROR_BYTES;
 use kybern_api::schema::{self, SchemaNode};
 use kybern_json::Value;
 
@@ -16,7 +16,7 @@ pub fn prune(schema: &Schema, value: &mut Value, is_resource: bool, report: &mut
     let context = PruneContext { schema: Some(schema), is_resource, preserve_unknown: false };
     let mut reported_bytes = 0;
     prune_value(&context, value, &Path::ROOT, &mut |path| {
-        if reported_bytes <= MAX_ERROR_TEXT {
+        if reported_bytes <= MAX_ERROR_BYTES {
             let path = path.to_string();
             reported_bytes += path.len();
             report(&path);

@@ -15,15 +15,15 @@ const V3_ONLY_KEYWORDS: [&str; 6] = ["default", "allOf", "anyOf", "oneOf", "not"
 /// Returns the schema to publish for one version of a CRD, in OpenAPI v3 or v2. A version without a schema is published
 /// as a plain object with no properties, since clients would reject any field that is missing from a list of
 /// properties.
-pub fn published_schema(version: &Value, v3: bool) -> Value {
+pub fn published_schema(version: &Value, is_v3: bool) -> Value {
     let declared = version.pointer("/schema/openAPIV3Schema").and_then(Value::as_object);
     let keeps_unknown = |schema: &Map| flag(schema, "x-kubernetes-preserve-unknown-fields");
-    let Some(schema) = declared.filter(|schema| !schema.is_empty() && (v3 || !keeps_unknown(schema))) else {
+    let Some(schema) = declared.filter(|schema| !schema.is_empty() && (is_v3 || !keeps_unknown(schema))) else {
         return json!({"type": "object"});
     };
-    let mut schema = convert_schema(schema, v3);
+    let mut schema = convert_schema(schema, is_v3);
     let is_embedded = false;
-    add_metadata(&mut schema, v3, is_embedded);
+    add_metadata(&mut schema, is_v3, is_embedded);
     let fields = list(version, "selectableFields").iter().map(|field| json!({"fieldPath": field["jsonPath"]}));
     let fields: Vec<Value> = fields.collect();
     if !fields.is_empty() {
@@ -37,8 +37,8 @@ fn flag(schema: &Map, name: &str) -> bool {
 }
 
 /// Adds the fields that every resource has.
-fn add_metadata(schema: &mut Map, v3: bool, is_embedded: bool) {
-    let reference = if v3 {
+fn add_metadata(schema: &mut Map, is_v3: bool, is_embedded: bool) {
+    let reference = if is_v3 {
         json!({"allOf": [{"$ref": format!("#/components/schemas/{OBJECT_META}")}]})
     } else {
         json!({"$ref": format!("#/definitions/{OBJECT_META}")})
@@ -62,29 +62,29 @@ fn add_metadata(schema: &mut Map, v3: bool, is_embedded: bool) {
     }
 }
 
-fn convert_schema(schema: &Map, v3: bool) -> Map {
+fn convert_schema(schema: &Map, is_v3: bool) -> Map {
     let mut out = Map::new();
     for (key, value) in schema {
-        if !v3 && V3_ONLY_KEYWORDS.contains(&key.as_str()) {
+        if !is_v3 && V3_ONLY_KEYWORDS.contains(&key.as_str()) {
             continue;
         }
         let value = match (key.as_str(), value) {
             ("properties", Value::Object(fields)) => {
                 let fields = fields
                     .iter()
-                    .filter_map(|(name, field)| Some((name.clone(), convert_schema(field.as_object()?, v3))));
+                    .filter_map(|(name, field)| Some((name.clone(), convert_schema(field.as_object()?, is_v3))));
                 fields.map(|(name, field)| (name, Value::Object(field))).collect()
             }
-            ("items" | "additionalProperties", Value::Object(inner)) => Value::Object(convert_schema(inner, v3)),
+            ("items" | "additionalProperties", Value::Object(inner)) => Value::Object(convert_schema(inner, is_v3)),
             _ => value.clone(),
         };
         out.insert(key.clone(), value);
     }
     let is_embedded = flag(schema, "x-kubernetes-embedded-resource");
     if is_embedded {
-        add_metadata(&mut out, v3, is_embedded);
+        add_metadata(&mut out, is_v3, is_embedded);
     }
-    if v3 {
+    if is_v3 {
         if flag(schema, "x-kubernetes-int-or-string") && !schema.contains_key("anyOf") && !schema.contains_key("allOf")
         {
             out.insert("anyOf".into(), json!([{"type": "integer"}, {"type": "string"}]));

@@ -38,9 +38,9 @@ impl Pattern {
 
 /// A cache of patterns. Schemas often repeat a pattern, and the cache ensures that it is compiled only once.
 #[derive(Debug, Default)]
-pub(crate) struct Patterns(RefCell<HashMap<SmolStr, Pattern>>);
+pub(crate) struct PatternCache(RefCell<HashMap<SmolStr, Pattern>>);
 
-impl Patterns {
+impl PatternCache {
     /// Returns the pattern for `source`, and adds it to the cache if it is new.
     pub fn get(&self, source: &str) -> Pattern {
         if let Some(existing) = self.0.borrow().get(source) {
@@ -65,7 +65,7 @@ mod tests {
 
     #[test]
     fn equal_patterns_are_compiled_once() {
-        let patterns = Patterns::default();
+        let patterns = PatternCache::default();
         let (first, second) = (patterns.get("^a+$"), patterns.get("^a+$"));
         assert!(first.matches("aa") && !first.matches("b"));
         assert!(std::ptr::eq(first.compiled().expect("it compiles"), second.compiled().expect("it compiles")));

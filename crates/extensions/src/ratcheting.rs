@@ -6,7 +6,7 @@ use kybern_json::Value;
 use std::collections::HashSet;
 
 /// Returns the errors that `check` finds in `new` but not in `old`, which is the value that `new` replaces.
-pub(crate) fn new_causes(new: &Value, old: Option<&Value>, check: impl Fn(&Value) -> Vec<Cause>) -> Vec<Cause> {
+pub(crate) fn ratcheted_causes(new: &Value, old: Option<&Value>, check: impl Fn(&Value) -> Vec<Cause>) -> Vec<Cause> {
     if old == Some(new) {
         return Vec::new();
     }

@@ -16,7 +16,7 @@ const RULES_SKIPPED_MESSAGE: &str = "some validation rules were not checked beca
 
 /// The strategy for one version of a custom resource.
 #[derive(Debug)]
-pub struct CustomResource {
+pub struct CustomResourceStrategy {
     pub(crate) version: Arc<Version>,
     /// The version whose defaults are applied to stored objects.
     pub(crate) storage_version: Arc<Version>,
@@ -52,7 +52,7 @@ impl JsonObject for ObjectWithTypeMeta<'_> {
     }
 }
 
-impl CustomResource {
+impl CustomResourceStrategy {
     fn with_type_meta<'a>(&'a self, obj: &'a Value) -> Option<ObjectWithTypeMeta<'a>> {
         Some(ObjectWithTypeMeta { fields: obj.as_object()?, api_version: &self.api_version, kind: &self.kind })
     }
@@ -71,7 +71,7 @@ impl CustomResource {
     }
 }
 
-impl Strategy for CustomResource {
+impl Strategy for CustomResourceStrategy {
     fn metadata_kept_by_status(&self) -> &'static [&'static str] {
         &CLIENT_WRITABLE_METADATA
     }

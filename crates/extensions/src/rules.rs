@@ -3,7 +3,7 @@
 use crate::decl_type::decl_type_of;
 use crate::path::Path;
 use crate::schema::{AdditionalProperties, Rule, Schema, Type};
-use crate::validation::{KeyedItems, MAX_ERROR_TEXT};
+use crate::validation::{KeyedItems, MAX_ERROR_BYTES};
 use kybern_api::error::Cause;
 use kybern_api::json::Json;
 use kybern_api::schema::ListType;
@@ -31,7 +31,7 @@ pub struct Rules {
     values: Option<Box<Rules>>,
     items: Option<Box<Rules>>,
     /// The `x-kubernetes-list-map-keys` of a list. They are used to match an item to its old value.
-    keys: Option<Box<[SmolStr]>>,
+    list_map_keys: Option<Box<[SmolStr]>>,
 }
 
 /// A rule with its compiled CEL expressions.
@@ -42,7 +42,7 @@ pub struct CompiledRule {
     /// The compiled expression, or the compilation error.
     pub program: Result<Program, String>,
     /// The compiled `messageExpression`, if there is one.
-    pub message: Option<Result<Program, String>>,
+    pub message_program: Option<Result<Program, String>>,
     /// The rule's `fieldPath` as errors show it, or `None` if it is unset or invalid.
     field_path: Option<String>,
 }
@@ -60,19 +60,24 @@ impl CompiledRule {
         let compile = |source: &str, result_type: &CelType, error_prefix: &str, type_error: &str| {
             let program =
                 Program::compile(source, &environment).map_err(|e| format!("{error_prefix}compilation failed: {e}"))?;
-            if program.output() == result_type { Ok(program) } else { Err(type_error.to_owned()) }
+            if program.output_type() == result_type { Ok(program) } else { Err(type_error.to_owned()) }
         };
-        let message = (!rule.message_expression.is_empty()).then(|| {
+        let message_program = (!rule.message_expression.is_empty()).then(|| {
             let type_error = "messageExpression must evaluate to a string";
             compile(&rule.message_expression, &CelType::String, "messageExpression ", type_error)
         });
         let type_error = "cel expression must evaluate to a bool";
         let field_path = resolve_field_path(schema, &rule.field_path);
-        Self { rule: rule.clone(), program: compile(&rule.rule, &CelType::Bool, "", type_error), message, field_path }
+        Self {
+            rule: rule.clone(),
+            program: compile(&rule.rule, &CelType::Bool, "", type_error),
+            message_program,
+            field_path,
+        }
     }
     /// Returns true if the rule uses the old value.
     pub fn uses_old_self(&self) -> bool {
-        self.program.as_ref().is_ok_and(|program| program.uses("oldSelf"))
+        self.program.as_ref().is_ok_and(|program| program.uses_variable("oldSelf"))
     }
     fn message_or_source(&self) -> &str {
         let text = if self.rule.message.is_empty() { &self.rule.rule } else { &self.rule.message };
@@ -159,7 +164,7 @@ impl Rules {
                 None
             },
             items: schema.items.as_deref().and_then(compile_element),
-            keys: match schema.list_type.as_deref() {
+            list_map_keys: match schema.list_type.as_deref() {
                 Some(ListType::Map(keys)) => Some(keys.clone()),
                 _ => None,
             },
@@ -249,7 +254,7 @@ impl RulesEvaluation<'_> {
             }
             Json::List(list) => {
                 let Some(items) = &rules.items else { return Ok(()) };
-                let old = KeyedItems::new(old, rules.keys.as_deref());
+                let old = KeyedItems::new(old, rules.list_map_keys.as_deref());
                 for index in 0..list.len() {
                     let Some(item) = list.item(index) else { continue };
                     let old = old.as_ref().and_then(|old| old.find(index, item));
@@ -269,16 +274,16 @@ impl RulesEvaluation<'_> {
         unchanged: bool,
         path: &Path<'_>,
     ) -> Result<(), LimitReached> {
-        let read = |json| Value::read(json, Some(&*rules.decl_type));
+        let read = |json| Value::from_json(json, Some(&*rules.decl_type));
         for compiled in &rules.node_rules {
             let Ok(program) = &compiled.program else { continue };
-            let uses_old = program.uses("oldSelf");
+            let uses_old = program.uses_variable("oldSelf");
             if uses_old && old.is_none() && !compiled.rule.optional_old_self {
                 continue;
             }
             let variables = [read(value), self.old_self(old.filter(|_| uses_old), compiled, &read)];
             let Some(variables) = self.unwrap_variables(variables, rules, compiled, path)? else { continue };
-            let passed = self.evaluate(program, &variables, rules, compiled, path)?;
+            let passed = self.evaluate_rule(program, &variables, rules, compiled, path)?;
             if passed != Some(false) {
                 continue;
             }
@@ -335,12 +340,12 @@ impl RulesEvaluation<'_> {
     fn add_cause(&mut self, cause: Cause) -> Result<(), LimitReached> {
         self.error_bytes += cause.field.len() + cause.message.len();
         self.outcome.causes.push(cause);
-        if self.error_bytes > MAX_ERROR_TEXT { Err(LimitReached) } else { Ok(()) }
+        if self.error_bytes > MAX_ERROR_BYTES { Err(LimitReached) } else { Ok(()) }
     }
 
     /// Records a warning, unless the warnings have reached the size limit.
     fn warn(&mut self, cause: &Cause) {
-        if self.warning_bytes <= MAX_ERROR_TEXT {
+        if self.warning_bytes <= MAX_ERROR_BYTES {
             let warning = format!("{}: {}", cause.field, cause.message);
             self.warning_bytes += warning.len();
             self.outcome.warnings.push(warning);
@@ -359,7 +364,7 @@ impl RulesEvaluation<'_> {
     }
 
     /// Returns the result of a rule. If the evaluation fails, records the error and returns `None`.
-    fn evaluate<'a>(
+    fn evaluate_rule<'a>(
         &mut self,
         program: &'a Program,
         variables: &[Value<'a>; 2],
@@ -400,7 +405,7 @@ impl RulesEvaluation<'_> {
         path: &Path<'_>,
     ) -> Result<Cause, LimitReached> {
         let mut message = None;
-        if let Some(Ok(program)) = &compiled.message {
+        if let Some(Ok(program)) = &compiled.message_program {
             let outcome = program.evaluate(variables, Limits { cost: EXPRESSION_COST_LIMIT, interrupted: None });
             self.charge(outcome.cost, rules, path)?;
             if let Ok(Value::String(text)) = outcome.result {

@@ -3,7 +3,7 @@
 //! It contains only the parts that are needed to read and validate objects. Descriptions are left out, and remain in
 //! the stored CRD.
 
-use crate::pattern::{Pattern, Patterns};
+use crate::pattern::{Pattern, PatternCache};
 use kybern_api::schema::ListType;
 use kybern_api::tree::{flag, list, text};
 use kybern_json::Value;
@@ -73,7 +73,7 @@ pub struct Schema {
     /// `x-kubernetes-embedded-resource`
     pub embedded_resource: bool,
     /// `x-kubernetes-map-type: atomic`
-    pub atomic: bool,
+    pub is_atomic_map: bool,
     /// `x-kubernetes-list-type` and its keys.
     pub list_type: Option<Box<ListType>>,
     /// Declared fields, sorted by name.
@@ -110,9 +110,9 @@ pub struct ValueValidation {
     /// Bounds on a string's length in characters.
     pub length: Bounds,
     /// Bounds on the number of items.
-    pub items: Bounds,
+    pub item_count: Bounds,
     /// Bounds on the number of fields.
-    pub properties: Bounds,
+    pub property_count: Bounds,
     /// Required fields.
     pub required: Box<[SmolStr]>,
     /// All of these schemas must match.
@@ -154,11 +154,11 @@ pub struct Rule {
 impl Schema {
     /// Compiles an `openAPIV3Schema` from a CRD. Invalid parts are skipped.
     pub fn parse(json: &Value) -> Self {
-        Self::parse_with(json, &Patterns::default())
+        Self::parse_with(json, &PatternCache::default())
     }
 
     /// Like [`Schema::parse`], but reuses the regular expressions in `patterns`.
-    pub(crate) fn parse_with(json: &Value, patterns: &Patterns) -> Self {
+    pub(crate) fn parse_with(json: &Value, patterns: &PatternCache) -> Self {
         let parse_child = |json: &Value| Box::new(Self::parse_with(json, patterns));
         let fields = json.get("properties").and_then(Value::as_object).into_iter().flatten();
         let mut properties: Vec<(SmolStr, Self)> =
@@ -181,7 +181,7 @@ impl Schema {
             int_or_string: flag(json, "x-kubernetes-int-or-string"),
             preserve_unknown_fields: flag(json, "x-kubernetes-preserve-unknown-fields"),
             embedded_resource: flag(json, "x-kubernetes-embedded-resource"),
-            atomic: text(json, "x-kubernetes-map-type") == "atomic",
+            is_atomic_map: text(json, "x-kubernetes-map-type") == "atomic",
             list_type: list_type(json).map(Box::new),
             properties: properties.into(),
             additional_properties: additional,
@@ -225,7 +225,7 @@ fn list_type(json: &Value) -> Option<ListType> {
 }
 
 impl ValueValidation {
-    fn parse(json: &Value, patterns: &Patterns) -> Option<Self> {
+    fn parse(json: &Value, patterns: &PatternCache) -> Option<Self> {
         let number = |name: &str| json.get(name).and_then(Value::as_f64);
         let bounds = |min: &str, max: &str| Bounds {
             min: json.get(min).and_then(Value::as_u64),
@@ -243,8 +243,8 @@ impl ValueValidation {
             maximum: number("maximum").map(|bound| (bound, flag(json, "exclusiveMaximum"))),
             multiple_of: number("multipleOf"),
             length: bounds("minLength", "maxLength"),
-            items: bounds("minItems", "maxItems"),
-            properties: bounds("minProperties", "maxProperties"),
+            item_count: bounds("minItems", "maxItems"),
+            property_count: bounds("minProperties", "maxProperties"),
             required: string_list(json, "required"),
             all_of: schemas("allOf"),
             any_of: schemas("anyOf"),
@@ -255,8 +255,9 @@ impl ValueValidation {
     }
 
     fn is_empty(&self) -> bool {
-        let no_bounds =
-            self.length == Bounds::default() && self.items == Bounds::default() && self.properties == Bounds::default();
+        let no_bounds = self.length == Bounds::default()
+            && self.item_count == Bounds::default()
+            && self.property_count == Bounds::default();
         let no_optional_checks = self.format.is_none()
             && self.enum_values.is_none()
             && self.pattern.is_none()

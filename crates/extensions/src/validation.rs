@@ -16,7 +16,7 @@ use std::fmt;
 
 /// Validation stops once an object's errors reach this total size in bytes. Without a limit, every item in a list could
 /// add an error with a long path.
-pub(crate) const MAX_ERROR_TEXT: usize = 1 << 20;
+pub(crate) const MAX_ERROR_BYTES: usize = 1 << 20;
 /// Marks an error that prevents the evaluation of the object's CEL rules.
 const BLOCKS_RULES: bool = true;
 /// Marks an error after which the object's CEL rules can still be evaluated.
@@ -35,7 +35,7 @@ pub struct ValidationErrors {
 
 impl Default for ValidationErrors {
     fn default() -> Self {
-        Self::with_size_limit(MAX_ERROR_TEXT)
+        Self::with_size_limit(MAX_ERROR_BYTES)
     }
 }
 
@@ -140,8 +140,8 @@ fn check_value(
     }
     match value {
         Json::String(text) => check_string(checks, text, path, out),
-        Json::Object(object) => check_count(object.len(), checks.properties, "properties", value, path, out),
-        Json::List(list) => check_count(list.len(), checks.items, "items", value, path, out),
+        Json::Object(object) => check_count(object.len(), checks.property_count, "properties", value, path, out),
+        Json::List(list) => check_count(list.len(), checks.item_count, "items", value, path, out),
         _ => {
             if let Some(number) = value.as_f64() {
                 check_number(schema, checks, number, value, path, out);
@@ -349,9 +349,9 @@ impl<'a, 'k> KeyedItems<'a, 'k> {
         }
         let indexes = self.indexes.get_or_init(|| {
             let items = (0..self.list.len()).rev().filter_map(|position| Some((position, self.list.item(position)?)));
-            items.map(|(position, item)| (identity(item, self.keys), position)).collect()
+            items.map(|(position, item)| (item_identity(item, self.keys), position)).collect()
         });
-        self.list.item(*indexes.get(&identity(new_item, self.keys))?)
+        self.list.item(*indexes.get(&item_identity(new_item, self.keys))?)
     }
 }
 
@@ -402,7 +402,7 @@ fn find_duplicate_items(
 ) {
     let identity_of = |item: Json<'_>| match list_type {
         Some(ListType::Set) => Some(to_json_text(item)),
-        Some(ListType::Map(keys)) => Some(identity(item, keys)),
+        Some(ListType::Map(keys)) => Some(item_identity(item, keys)),
         _ => None,
     };
     let mut seen = HashSet::new();
@@ -416,7 +416,7 @@ fn find_duplicate_items(
 }
 
 /// Returns a string that identifies a list item: a JSON object with only its key fields.
-fn identity(item: Json<'_>, keys: &[SmolStr]) -> String {
+fn item_identity(item: Json<'_>, keys: &[SmolStr]) -> String {
     let parts = keys.iter().filter_map(|key| Some(format!("{key:?}:{}", to_json_text(item.get(key)?))));
     format!("{{{}}}", parts.collect::<Vec<_>>().join(","))
 }

@@ -155,7 +155,7 @@ impl CustomVersion for Version {
     fn stored_version(&self) -> &str {
         &self.storage_version_name
     }
-    fn openapi(&self, v3: bool) -> Value {
-        published_schema(&self.version_spec(), v3)
+    fn openapi(&self, is_v3: bool) -> Value {
+        published_schema(&self.version_spec(), is_v3)
     }
 }

@@ -62,7 +62,7 @@ fn costs(schema: &kybern_json::Value, object: &kybern_json::Value, expression: &
     let decl_type = decl_type_of(&Schema::parse(schema), true, "self").ok_or("no CEL type")?;
     let environment = Environment::new().with_variable("self", decl_type.clone());
     let program = Program::compile(expression, &environment).map_err(|e| e.to_string())?;
-    let self_value = Value::read(Json::from(object), Some(&decl_type)).map_err(|e| e.to_string())?;
+    let self_value = Value::from_json(Json::from(object), Some(&decl_type)).map_err(|e| e.to_string())?;
     let variables = [self_value];
     let outcome = program.evaluate(&variables, Limits { cost: 1_000_000, interrupted: None });
     let actual = match outcome.result {

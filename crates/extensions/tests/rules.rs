@@ -59,7 +59,7 @@ impl TestedRule {
 
     /// Evaluates the rule on a new value and its old value. Returns the result and the cost.
     fn evaluate(&self, new: &Value, old: Option<&Value>) -> Result<(bool, u64), String> {
-        let read = |value| CelValue::read(Json::from(value), Some(&*self.decl_type)).map_err(|e| e.to_string());
+        let read = |value| CelValue::from_json(Json::from(value), Some(&*self.decl_type)).map_err(|e| e.to_string());
         let old = match (old.map(read).transpose()?, self.compiled().rule.optional_old_self) {
             (Some(old), true) => CelValue::some(old),
             (Some(old), false) => old,

@@ -16,13 +16,13 @@ impl AdmissionPipeline<'_> {
     /// request, or skips the webhook if its failure policy is Ignore.
     pub(super) async fn meets_conditions(&self, webhook: &Webhook, review: &ReviewRequest) -> Result<bool, Status> {
         let spec = &webhook.spec;
-        if spec.conditions.is_empty() {
+        if spec.match_conditions.is_empty() {
             return Ok(true);
         }
         let (name, variables) = (review.name(), review.cel_variables(&Value::Null, &Value::Null));
         let request_resource = self.request_resource(name);
         let decide = |calls: &ExternalCalls<'_>| {
-            spec.conditions.all_match(&ExpressionInputs::new(
+            spec.match_conditions.all_match(&ExpressionInputs::new(
                 variables,
                 &RequestAuthorizer { admission: self, calls },
                 &request_resource,

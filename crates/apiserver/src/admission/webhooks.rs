@@ -54,14 +54,16 @@ impl AdmissionPipeline<'_> {
             if !reinvocation.is_due(&index) {
                 continue;
             }
-            let Some(matched) = self.match_resource(&webhook.spec.matches, request, obj.as_deref()) else { continue };
+            let Some(matched) = self.match_resource(&webhook.spec.match_resources, request, obj.as_deref()) else {
+                continue;
+            };
             let review = Box::pin(ReviewRequest::new(self, &matched, request, obj.as_deref())).await?;
             if !Box::pin(self.meets_conditions(webhook, &review)).await? {
                 continue;
             }
             let call = Call { webhook, stage: "mutation", round: reinvocation.round(), index };
             let changed = Box::pin(self.call_and_apply_patch(&call, &matched, review, obj)).await;
-            let (configuration, name) = (&webhook.spec.configuration, &webhook.spec.name);
+            let (configuration, name) = (&webhook.spec.configuration_name, &webhook.spec.name);
             let mutated = matches!(changed, Ok(true));
             let annotation = json!({"configuration": configuration, "webhook": name, "mutated": mutated});
             self.auth.add_audit_annotation(call.annotation_key("mutation"), annotation.to_string());
@@ -92,7 +94,7 @@ impl AdmissionPipeline<'_> {
             .patch_object(matched, review.object, patch.to_string().as_bytes())
             .map_err(|status| Status::internal(format!("admission webhook {:?}: {}", spec.name, status.message)))?;
         let changed = self.replace_object(matched, obj, patched).await?;
-        let (configuration, name) = (&spec.configuration, &spec.name);
+        let (configuration, name) = (&spec.configuration_name, &spec.name);
         let annotation =
             json!({"configuration": configuration, "webhook": name, "patch": patch, "patchType": "JSONPatch"});
         self.auth.add_audit_annotation_at(Level::Request, call.annotation_key("patch"), annotation.to_string());
@@ -112,7 +114,7 @@ impl AdmissionPipeline<'_> {
         let webhooks = self.server.admission.webhooks.load(&self.server.storage.kinds, VALIDATING_CONFIGURATIONS);
         let mut matching_webhooks = Vec::new();
         for webhook in webhooks.iter() {
-            let Some(matched) = self.match_resource(&webhook.spec.matches, request, obj) else { continue };
+            let Some(matched) = self.match_resource(&webhook.spec.match_resources, request, obj) else { continue };
             let review = reviews.get_or_create(self, &matched, request, obj).await?;
             if Box::pin(self.meets_conditions(webhook, &review)).await? {
                 matching_webhooks.push((webhook, review));

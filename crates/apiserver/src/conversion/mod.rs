@@ -69,10 +69,10 @@ impl Converter {
         }
         let inputs: Vec<Value> = indexes.iter().map(|index| objects[*index].take()).collect();
         let (webhook, uid) = (conversion.webhook(), self.ids.uid());
-        let review = webhook.write_review(&uid, api_version, &inputs);
+        let review = webhook.encode_review(&uid, api_version, &inputs);
         let body = self.client.post(conversion.connections(), &webhook.endpoint, review).await;
-        let body = body.map_err(|error| webhook.failure(&inputs, &error))?;
-        let converted = webhook.read_response(&body, &uid, api_version, &inputs)?;
+        let body = body.map_err(|error| webhook.failure_message(&inputs, &error))?;
+        let converted = webhook.parse_response(&body, &uid, api_version, &inputs)?;
         for (index, object) in indexes.into_iter().zip(converted) {
             objects[index] = object;
         }
@@ -152,7 +152,7 @@ impl Converter {
         let mut trees = Vec::with_capacity(objects.len());
         for object in &objects {
             let mut tree = conversion.stored_tree(storage, object)?;
-            conversion.webhook().complete(&mut tree).map_err(conversion_error)?;
+            conversion.webhook().prepare_object(&mut tree).map_err(conversion_error)?;
             trees.push(tree);
         }
         let api_version = resource.api_version();

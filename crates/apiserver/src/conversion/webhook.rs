@@ -41,7 +41,7 @@ impl Conversion {
         if tree.get("apiVersion").is_none() {
             tree["apiVersion"] = api_version.into();
         }
-        self.webhook.complete(&mut tree)?;
+        self.webhook.prepare_object(&mut tree)?;
         Ok(tree)
     }
 

@@ -11,7 +11,7 @@ use arc_swap::ArcSwap;
 use kybern_api::error::Status;
 use kybern_api::kind::{KindDef, ServedVersion, Support};
 use kybern_api::object::Object;
-use kybern_extensions::kind::{CustomKind, with_strategy};
+use kybern_extensions::kind::{CustomKind, with_extension_strategy};
 use kybern_raftstore::model::KeyValue;
 use kybern_raftstore::store::Store;
 use smol_str::SmolStr;
@@ -128,7 +128,7 @@ impl Kinds {
         let (with_own_storage, with_shared_storage): (Vec<_>, Vec<_>) =
             defs.into_iter().partition(|def| def.storage_resource.is_none());
         for def in with_own_storage.into_iter().chain(with_shared_storage).filter(|d| d.support != Support::NotServed) {
-            kinds.add(with_strategy(def));
+            kinds.add(with_extension_strategy(def));
         }
         kinds
     }

@@ -52,7 +52,7 @@ pub struct Decision {
 #[derive(Clone)]
 pub enum AuthorizerValue<'a> {
     /// The variable `authorizer`.
-    Start(&'a dyn Authorizer, AccessAttributes),
+    Authorizer(&'a dyn Authorizer, AccessAttributes),
     /// After `path()`.
     Path(&'a dyn Authorizer, AccessAttributes),
     /// After `group()`.
@@ -72,7 +72,7 @@ impl fmt::Debug for AuthorizerValue<'_> {
 impl AuthorizerValue<'_> {
     pub(crate) fn type_name(&self) -> &'static str {
         match self {
-            Self::Start(..) => "kubernetes.authorization.Authorizer",
+            Self::Authorizer(..) => "kubernetes.authorization.Authorizer",
             Self::Path(..) => "kubernetes.authorization.PathCheck",
             Self::Group(..) => "kubernetes.authorization.GroupCheck",
             Self::Resource(..) => "kubernetes.authorization.ResourceCheck",
@@ -100,10 +100,10 @@ pub(super) const TABLE: &[OverloadSpec] = &[
     (".name(ResourceCheck, string) -> ResourceCheck", Cost::Fixed(1), |a| {
         set_attribute(a, |attributes, text| attributes.name = text)
     }),
-    (".fieldSelector(ResourceCheck, string) -> ResourceCheck", Cost::Selector, |a| {
+    (".fieldSelector(ResourceCheck, string) -> ResourceCheck", Cost::ParseSelector, |a| {
         set_attribute(a, |attributes, text| attributes.field_selector = text)
     }),
-    (".labelSelector(ResourceCheck, string) -> ResourceCheck", Cost::Selector, |a| {
+    (".labelSelector(ResourceCheck, string) -> ResourceCheck", Cost::ParseSelector, |a| {
         set_attribute(a, |attributes, text| attributes.label_selector = text)
     }),
     (".check(PathCheck, string) -> Decision", Cost::Fixed(CHECK_COST), check),
@@ -122,27 +122,27 @@ pub(super) const TABLE: &[OverloadSpec] = &[
 const CHECK_COST: u64 = 350_000;
 
 fn to_cel_value<'a>(value: AuthorizerValue<'a>) -> Result<Value<'a>> {
-    Ok(Value::Check(Arc::new(value)))
+    Ok(Value::Authorizer(Arc::new(value)))
 }
 
 fn as_authorizer_value<'v, 'a>(value: &'v Value<'a>) -> Result<&'v AuthorizerValue<'a>> {
-    if let Value::Check(check) = value { Ok(check) } else { Err(EvalError::NoSuchOverload) }
+    if let Value::Authorizer(check) = value { Ok(check) } else { Err(EvalError::NoSuchOverload) }
 }
 
 fn path<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
     arguments!(arguments, receiver, Value::String(path) => match as_authorizer_value(receiver)? {
-        AuthorizerValue::Start(authorizer, attributes) if !path.is_empty() => {
+        AuthorizerValue::Authorizer(authorizer, attributes) if !path.is_empty() => {
             let attributes = AccessAttributes { path: Some(path.to_string()), ..attributes.clone() };
             to_cel_value(AuthorizerValue::Path(*authorizer, attributes))
         }
-        AuthorizerValue::Start(..) => Err(EvalError::new("path must not be empty")),
+        AuthorizerValue::Authorizer(..) => Err(EvalError::new("path must not be empty")),
         _ => Err(EvalError::NoSuchOverload),
     })
 }
 
 fn group<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
     arguments!(arguments, receiver, Value::String(group) => match as_authorizer_value(receiver)? {
-        AuthorizerValue::Start(authorizer, attributes) => {
+        AuthorizerValue::Authorizer(authorizer, attributes) => {
             let attributes = AccessAttributes { group: group.to_string(), ..attributes.clone() };
             to_cel_value(AuthorizerValue::Group(*authorizer, attributes))
         }
@@ -154,7 +154,7 @@ fn service_account<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
     let [receiver, Value::String(namespace), Value::String(name)] = arguments else {
         return Err(EvalError::NoSuchOverload);
     };
-    let AuthorizerValue::Start(authorizer, attributes) = as_authorizer_value(receiver)? else {
+    let AuthorizerValue::Authorizer(authorizer, attributes) = as_authorizer_value(receiver)? else {
         return Err(EvalError::NoSuchOverload);
     };
     for (field, text) in [("namespace", namespace), ("name", name)] {
@@ -163,7 +163,7 @@ fn service_account<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
         }
     }
     let service_account = Some((namespace.to_string(), name.to_string()));
-    to_cel_value(AuthorizerValue::Start(*authorizer, AccessAttributes { service_account, ..attributes.clone() }))
+    to_cel_value(AuthorizerValue::Authorizer(*authorizer, AccessAttributes { service_account, ..attributes.clone() }))
 }
 
 fn resource<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {

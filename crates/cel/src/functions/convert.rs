@@ -153,13 +153,13 @@ pub(crate) fn to_string<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
         [Value::Bool(flag)] => Value::text(flag.to_string()),
         [Value::Int(int)] => Value::text(int.to_string()),
         [Value::Uint(uint)] => Value::text(uint.to_string()),
-        [Value::Double(double)] => Value::text(double_text(*double)),
+        [Value::Double(double)] => Value::text(format_double(*double)),
         [Value::Bytes(bytes)] => {
             let text = std::str::from_utf8(bytes);
             Value::text(text.map_err(|_| EvalError::new("invalid UTF-8 in bytes, cannot convert to string"))?)
         }
-        [Value::Duration(nanoseconds)] => Value::text(time::seconds_text(*nanoseconds)),
-        [Value::Timestamp(timestamp, offset)] => Value::text(time::timestamp_text(*timestamp, *offset)),
+        [Value::Duration(nanoseconds)] => Value::text(time::format_duration(*nanoseconds)),
+        [Value::Timestamp(timestamp, offset)] => Value::text(time::format_timestamp(*timestamp, *offset)),
         [Value::Ip(address)] => Value::text(address.to_string()),
         [Value::Cidr(cidr)] => Value::text(cidr.to_string()),
         _ => return Err(EvalError::NoSuchOverload),
@@ -167,7 +167,7 @@ pub(crate) fn to_string<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
 }
 
 /// Formats a double like Go's `%g`, with the fewest digits that represent it exactly.
-pub(super) fn double_text(double: f64) -> String {
+pub(super) fn format_double(double: f64) -> String {
     if double.is_nan() {
         return "NaN".into();
     }

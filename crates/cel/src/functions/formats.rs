@@ -90,7 +90,7 @@ fn builtin_format<'a>(name: &str) -> Result<Value<'a>> {
 }
 
 pub(super) const TABLE: &[OverloadSpec] = &[
-    (".validate(NamedFormat, string) -> optional(list(string))", Cost::Validate, |a| {
+    (".validate(NamedFormat, string) -> optional(list(string))", Cost::ValidateFormat, |a| {
         arguments!(a, Value::Format(format), Value::String(text) => {
             let problems: Vec<_> = (format.validate)(text).into_iter().map(Value::text).collect();
             Ok(if problems.is_empty() { Value::Optional(None) } else { Value::some(Value::list(problems)) })

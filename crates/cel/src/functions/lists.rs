@@ -27,17 +27,21 @@ macro_rules! overloads_for_ordered_types {
 pub(super) const IS_SORTED: &[OverloadSpec] =
     overloads_for_ordered_types!(".isSorted(list(", ")) -> bool", Cost::Traverse, is_sorted);
 pub(super) const SORT: &[OverloadSpec] = &[
-    (".sort(list(int)) -> list(int)", Cost::SelfCompare, sort),
-    (".sort(list(uint)) -> list(uint)", Cost::SelfCompare, sort),
-    (".sort(list(double)) -> list(double)", Cost::SelfCompare, sort),
-    (".sort(list(bool)) -> list(bool)", Cost::SelfCompare, sort),
-    (".sort(list(duration)) -> list(duration)", Cost::SelfCompare, sort),
-    (".sort(list(timestamp)) -> list(timestamp)", Cost::SelfCompare, sort),
-    (".sort(list(string)) -> list(string)", Cost::SelfCompare, sort),
-    (".sort(list(bytes)) -> list(bytes)", Cost::SelfCompare, sort),
+    (".sort(list(int)) -> list(int)", Cost::CompareAllPairs, sort),
+    (".sort(list(uint)) -> list(uint)", Cost::CompareAllPairs, sort),
+    (".sort(list(double)) -> list(double)", Cost::CompareAllPairs, sort),
+    (".sort(list(bool)) -> list(bool)", Cost::CompareAllPairs, sort),
+    (".sort(list(duration)) -> list(duration)", Cost::CompareAllPairs, sort),
+    (".sort(list(timestamp)) -> list(timestamp)", Cost::CompareAllPairs, sort),
+    (".sort(list(string)) -> list(string)", Cost::CompareAllPairs, sort),
+    (".sort(list(bytes)) -> list(bytes)", Cost::CompareAllPairs, sort),
 ];
-pub(super) const SORT_BY: &[OverloadSpec] =
-    overloads_for_ordered_types!(".@sortByAssociatedKeys(list(T), list(", ")) -> list(T)", Cost::SelfCompare, sort_by);
+pub(super) const SORT_BY: &[OverloadSpec] = overloads_for_ordered_types!(
+    ".@sortByAssociatedKeys(list(T), list(",
+    ")) -> list(T)",
+    Cost::CompareAllPairs,
+    sort_by
+);
 
 pub(super) const TABLE: &[OverloadSpec] = &[
     (".sum(list(int)) -> int", Cost::Traverse, |a| sum(a, Value::Int(0))),
@@ -65,7 +69,7 @@ pub(super) const TABLE: &[OverloadSpec] = &[
     (".slice(list(T), int, int) -> list(T)", Cost::Slice, slice),
     (".flatten(list(list(T))) -> list(T)", Cost::Flatten, flatten),
     (".flatten(list(dyn), int) -> list(dyn)", Cost::Flatten, flatten),
-    (".distinct(list(T)) -> list(T)", Cost::SelfCompare, distinct),
+    (".distinct(list(T)) -> list(T)", Cost::CompareAllPairs, distinct),
     (".reverse(list(T)) -> list(T)", Cost::Reverse, reverse),
     ("lists.range(int) -> list(int)", Cost::Range, range),
     (".first(list(T)) -> optional(T)", Cost::Fixed(1), |a| arguments!(a, Value::List(list) => optional_item(list, 0))),
@@ -76,18 +80,18 @@ pub(super) const TABLE: &[OverloadSpec] = &[
     ),
     (
         "sets.contains(list(T), list(T)) -> bool",
-        Cost::Sets(1.0),
+        Cost::SetOperation(1.0),
         |a| arguments!(a, Value::List(list), Value::List(sublist) => contains_all(list, sublist).map(Value::Bool)),
     ),
-    ("sets.equivalent(list(T), list(T)) -> bool", Cost::Sets(2.0), |a| {
+    ("sets.equivalent(list(T), list(T)) -> bool", Cost::SetOperation(2.0), |a| {
         arguments!(a, Value::List(left), Value::List(right) => {
             Ok(Value::Bool(contains_all(left, right)? && contains_all(right, left)?))
         })
     }),
-    ("sets.intersects(list(T), list(T)) -> bool", Cost::Sets(1.0), intersects),
+    ("sets.intersects(list(T), list(T)) -> bool", Cost::SetOperation(1.0), intersects),
 ];
 
-fn items<'a>(arguments: &[Value<'a>]) -> Result<Vec<Value<'a>>> {
+fn list_items<'a>(arguments: &[Value<'a>]) -> Result<Vec<Value<'a>>> {
     match arguments.first() {
         Some(Value::List(list)) => list.iter().collect(),
         _ => Err(EvalError::NoSuchOverload),
@@ -95,7 +99,7 @@ fn items<'a>(arguments: &[Value<'a>]) -> Result<Vec<Value<'a>>> {
 }
 
 fn is_sorted<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
-    for pair in items(arguments)?.windows(2) {
+    for pair in list_items(arguments)?.windows(2) {
         if pair[0].compare(&pair[1])? == Some(Ordering::Greater) {
             return Ok(Value::Bool(false));
         }
@@ -104,7 +108,7 @@ fn is_sorted<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
 }
 
 fn sum<'a>(arguments: &[Value<'a>], zero: Value<'a>) -> Result<Value<'a>> {
-    items(arguments)?.into_iter().try_fold(zero, |sum, item| add(&[sum, item]))
+    list_items(arguments)?.into_iter().try_fold(zero, |sum, item| add(&[sum, item]))
 }
 
 fn max<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
@@ -116,7 +120,7 @@ fn min<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
 }
 
 fn min_or_max<'a>(arguments: &[Value<'a>], function: &str, replace_best_if: Ordering) -> Result<Value<'a>> {
-    let mut items = items(arguments)?.into_iter();
+    let mut items = list_items(arguments)?.into_iter();
     let mut best = items.next().ok_or_else(|| EvalError::new(format!("{function} called on empty list")))?;
     for item in items {
         if best.compare(&item)? == Some(replace_best_if) {
@@ -192,13 +196,13 @@ fn flatten_into<'a>(list: &List<'a>, depth: u64, out: &mut Vec<Value<'a>>) -> Re
 }
 
 fn sort<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
-    let items = items(arguments)?;
+    let items = list_items(arguments)?;
     sorted_by_keys(items.clone(), items)
 }
 
 fn sort_by<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
     match arguments {
-        [Value::List(_), keys] => sorted_by_keys(items(arguments)?, items(std::slice::from_ref(keys))?),
+        [Value::List(_), keys] => sorted_by_keys(list_items(arguments)?, list_items(std::slice::from_ref(keys))?),
         _ => Err(EvalError::NoSuchOverload),
     }
 }
@@ -220,7 +224,7 @@ fn sorted_by_keys<'a>(items: Vec<Value<'a>>, keys: Vec<Value<'a>>) -> Result<Val
 
 fn distinct<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
     let mut unique_items: Vec<Value<'a>> = Vec::new();
-    for item in items(arguments)? {
+    for item in list_items(arguments)? {
         let mut is_duplicate = false;
         for other in &unique_items {
             is_duplicate = is_duplicate || item.equals(other)?;
@@ -233,7 +237,7 @@ fn distinct<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
 }
 
 fn reverse<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
-    let mut items = items(arguments)?;
+    let mut items = list_items(arguments)?;
     items.reverse();
     Ok(Value::list(items))
 }

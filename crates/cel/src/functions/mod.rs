@@ -38,7 +38,7 @@ pub(crate) struct Overload {
     pub parameters: Vec<Type>,
     pub result: Type,
     pub cost: Cost,
-    pub run: Implementation,
+    pub implementation: Implementation,
 }
 
 static TABLE: LazyLock<HashMap<&'static str, Vec<Overload>>> = LazyLock::new(|| {
@@ -78,14 +78,14 @@ pub(crate) fn overloads(name: &str) -> &'static [Overload] {
 }
 
 fn parse_spec(spec: &'static OverloadSpec) -> Overload {
-    let (signature, cost, run) = *spec;
+    let (signature, cost, implementation) = *spec;
     let mut parts = signature.splitn(2, " -> ");
     let (call, result) = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
     let (name, parameters) = call.split_once('(').unwrap_or((call, ")"));
     let parameters = parse_types(parameters.strip_suffix(')').unwrap_or_default());
     let result = parse_type(result);
     let (function, is_method) = name.strip_prefix('.').map_or((name, false), |function| (function, true));
-    Overload { function, is_method, parameters, result, cost, run }
+    Overload { function, is_method, parameters, result, cost, implementation }
 }
 
 fn parse_types(text: &'static str) -> Vec<Type> {

@@ -25,11 +25,11 @@ pub(super) const TABLE: &[OverloadSpec] = &[
         Cost::Fixed(1),
         |a| arguments!(a, Value::Ip(ip) => Ok(Value::Int(if ip.is_ipv4() { 4 } else { 6 }))),
     ),
-    (".isUnspecified(IP) -> bool", Cost::Fixed(1), |a| check_address(a, IpAddr::is_unspecified)),
-    (".isLoopback(IP) -> bool", Cost::Fixed(1), |a| check_address(a, IpAddr::is_loopback)),
-    (".isLinkLocalMulticast(IP) -> bool", Cost::Fixed(1), |a| check_address(a, is_link_local_multicast)),
-    (".isLinkLocalUnicast(IP) -> bool", Cost::Fixed(1), |a| check_address(a, is_link_local_unicast)),
-    (".isGlobalUnicast(IP) -> bool", Cost::Fixed(1), |a| check_address(a, is_global_unicast)),
+    (".isUnspecified(IP) -> bool", Cost::Fixed(1), |a| address_matches(a, IpAddr::is_unspecified)),
+    (".isLoopback(IP) -> bool", Cost::Fixed(1), |a| address_matches(a, IpAddr::is_loopback)),
+    (".isLinkLocalMulticast(IP) -> bool", Cost::Fixed(1), |a| address_matches(a, is_link_local_multicast)),
+    (".isLinkLocalUnicast(IP) -> bool", Cost::Fixed(1), |a| address_matches(a, is_link_local_unicast)),
+    (".isGlobalUnicast(IP) -> bool", Cost::Fixed(1), |a| address_matches(a, is_global_unicast)),
     ("cidr(string) -> CIDR", Cost::Scan, |a| arguments!(a, Value::String(text) => parse_cidr(text).map(Value::Cidr))),
     (
         "isCIDR(string) -> bool",
@@ -70,7 +70,7 @@ impl fmt::Display for Cidr {
     }
 }
 
-fn check_address<'a>(arguments: &[Value<'a>], predicate: fn(&IpAddr) -> bool) -> Result<Value<'a>> {
+fn address_matches<'a>(arguments: &[Value<'a>], predicate: fn(&IpAddr) -> bool) -> Result<Value<'a>> {
     arguments!(arguments, Value::Ip(ip) => Ok(Value::Bool(predicate(ip))))
 }
 

@@ -11,8 +11,8 @@ use std::cmp::Ordering;
 
 pub(super) const TABLE: &[OverloadSpec] = &[
     ("_?_:_(bool, A, A) -> A", Cost::Conditional, handled_in_eval),
-    ("_&&_(bool, bool) -> bool", Cost::Logic, handled_in_eval),
-    ("_||_(bool, bool) -> bool", Cost::Logic, handled_in_eval),
+    ("_&&_(bool, bool) -> bool", Cost::AndOr, handled_in_eval),
+    ("_||_(bool, bool) -> bool", Cost::AndOr, handled_in_eval),
     ("_[_](list(A), int) -> A", Cost::Fixed(1), handled_in_eval),
     ("_[_](map(A, B), A) -> B", Cost::Fixed(1), handled_in_eval),
     ("_[_](optional(list(A)), int) -> optional(A)", Cost::Fixed(1), handled_in_eval),
@@ -58,7 +58,7 @@ pub(super) const TABLE: &[OverloadSpec] = &[
 ];
 
 /// Generates the table entries for a comparison operator, such as `<`.
-macro_rules! comparison {
+macro_rules! comparison_overloads {
     ($operator:literal, $test:expr) => {
         &[
             (concat!($operator, "(bool, bool) -> bool"), Cost::Fixed(1), |a| compare_with(a, $test)),
@@ -79,17 +79,17 @@ macro_rules! comparison {
     };
 }
 
-pub(super) const LESS: &[OverloadSpec] = comparison!("_<_", Ordering::is_lt);
-pub(super) const LESS_OR_EQUAL: &[OverloadSpec] = comparison!("_<=_", Ordering::is_le);
-pub(super) const GREATER: &[OverloadSpec] = comparison!("_>_", Ordering::is_gt);
-pub(super) const GREATER_OR_EQUAL: &[OverloadSpec] = comparison!("_>=_", Ordering::is_ge);
+pub(super) const LESS: &[OverloadSpec] = comparison_overloads!("_<_", Ordering::is_lt);
+pub(super) const LESS_OR_EQUAL: &[OverloadSpec] = comparison_overloads!("_<=_", Ordering::is_le);
+pub(super) const GREATER: &[OverloadSpec] = comparison_overloads!("_>_", Ordering::is_gt);
+pub(super) const GREATER_OR_EQUAL: &[OverloadSpec] = comparison_overloads!("_>=_", Ordering::is_ge);
 
 /// A placeholder implementation for the operators that `eval` evaluates itself.
 fn handled_in_eval<'a>(_: &[Value<'a>]) -> Result<Value<'a>> {
     Err(EvalError::NoSuchOverload)
 }
 
-fn overflow(type_name: &str) -> EvalError {
+fn overflow_error(type_name: &str) -> EvalError {
     EvalError::new(format!("{type_name} overflow"))
 }
 
@@ -110,8 +110,10 @@ fn is_in<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
 
 pub(super) fn add<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
     Ok(match arguments {
-        [Value::Int(a), Value::Int(b)] => Value::Int(a.checked_add(*b).ok_or_else(|| overflow("integer"))?),
-        [Value::Uint(a), Value::Uint(b)] => Value::Uint(a.checked_add(*b).ok_or_else(|| overflow("unsigned integer"))?),
+        [Value::Int(a), Value::Int(b)] => Value::Int(a.checked_add(*b).ok_or_else(|| overflow_error("integer"))?),
+        [Value::Uint(a), Value::Uint(b)] => {
+            Value::Uint(a.checked_add(*b).ok_or_else(|| overflow_error("unsigned integer"))?)
+        }
         [Value::Double(a), Value::Double(b)] => Value::Double(a + b),
         [Value::String(a), Value::String(b)] => {
             let mut joined = String::with_capacity(a.len() + b.len());
@@ -120,9 +122,9 @@ pub(super) fn add<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
             Value::text(joined)
         }
         [Value::Bytes(a), Value::Bytes(b)] => Value::Bytes(a.iter().chain(b.iter()).copied().collect()),
-        [Value::List(a), Value::List(b)] => a.join(b)?,
+        [Value::List(a), Value::List(b)] => a.concat(b)?,
         [Value::Duration(a), Value::Duration(b)] => {
-            Value::Duration(a.checked_add(*b).ok_or_else(|| overflow("duration"))?)
+            Value::Duration(a.checked_add(*b).ok_or_else(|| overflow_error("duration"))?)
         }
         [Value::Timestamp(timestamp, offset), Value::Duration(duration)]
         | [Value::Duration(duration), Value::Timestamp(timestamp, offset)] => {
@@ -136,23 +138,25 @@ fn add_duration<'a>(timestamp: jiff::Timestamp, offset: Offset, duration: Signed
     timestamp
         .checked_add(duration)
         .map(|timestamp| Value::Timestamp(timestamp, offset))
-        .map_err(|_| overflow("timestamp"))
+        .map_err(|_| overflow_error("timestamp"))
 }
 
 fn subtract<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
     Ok(match arguments {
-        [Value::Int(a), Value::Int(b)] => Value::Int(a.checked_sub(*b).ok_or_else(|| overflow("integer"))?),
-        [Value::Uint(a), Value::Uint(b)] => Value::Uint(a.checked_sub(*b).ok_or_else(|| overflow("unsigned integer"))?),
+        [Value::Int(a), Value::Int(b)] => Value::Int(a.checked_sub(*b).ok_or_else(|| overflow_error("integer"))?),
+        [Value::Uint(a), Value::Uint(b)] => {
+            Value::Uint(a.checked_sub(*b).ok_or_else(|| overflow_error("unsigned integer"))?)
+        }
         [Value::Double(a), Value::Double(b)] => Value::Double(a - b),
         [Value::Duration(a), Value::Duration(b)] => {
-            Value::Duration(a.checked_sub(*b).ok_or_else(|| overflow("duration"))?)
+            Value::Duration(a.checked_sub(*b).ok_or_else(|| overflow_error("duration"))?)
         }
         [Value::Timestamp(timestamp, offset), Value::Duration(duration)] => {
             add_duration(*timestamp, *offset, -SignedDuration::from_nanos(*duration))?
         }
         [Value::Timestamp(a, _), Value::Timestamp(b, _)] => {
             let nanoseconds = a.as_nanosecond() - b.as_nanosecond();
-            Value::Duration(i64::try_from(nanoseconds).map_err(|_| overflow("duration"))?)
+            Value::Duration(i64::try_from(nanoseconds).map_err(|_| overflow_error("duration"))?)
         }
         _ => return Err(EvalError::NoSuchOverload),
     })
@@ -160,8 +164,10 @@ fn subtract<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
 
 fn multiply<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
     Ok(match arguments {
-        [Value::Int(a), Value::Int(b)] => Value::Int(a.checked_mul(*b).ok_or_else(|| overflow("integer"))?),
-        [Value::Uint(a), Value::Uint(b)] => Value::Uint(a.checked_mul(*b).ok_or_else(|| overflow("unsigned integer"))?),
+        [Value::Int(a), Value::Int(b)] => Value::Int(a.checked_mul(*b).ok_or_else(|| overflow_error("integer"))?),
+        [Value::Uint(a), Value::Uint(b)] => {
+            Value::Uint(a.checked_mul(*b).ok_or_else(|| overflow_error("unsigned integer"))?)
+        }
         [Value::Double(a), Value::Double(b)] => Value::Double(a * b),
         _ => return Err(EvalError::NoSuchOverload),
     })
@@ -172,7 +178,7 @@ fn divide<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
         [Value::Int(_), Value::Int(0)] | [Value::Uint(_), Value::Uint(0)] => {
             return Err(EvalError::new("division by zero"));
         }
-        [Value::Int(a), Value::Int(b)] => Value::Int(a.checked_div(*b).ok_or_else(|| overflow("integer"))?),
+        [Value::Int(a), Value::Int(b)] => Value::Int(a.checked_div(*b).ok_or_else(|| overflow_error("integer"))?),
         [Value::Uint(a), Value::Uint(b)] => Value::Uint(a / b),
         [Value::Double(a), Value::Double(b)] => Value::Double(a / b),
         _ => return Err(EvalError::NoSuchOverload),
@@ -184,7 +190,7 @@ fn modulo<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
         [Value::Int(_), Value::Int(0)] | [Value::Uint(_), Value::Uint(0)] => {
             return Err(EvalError::new("modulus by zero"));
         }
-        [Value::Int(a), Value::Int(b)] => Value::Int(a.checked_rem(*b).ok_or_else(|| overflow("integer"))?),
+        [Value::Int(a), Value::Int(b)] => Value::Int(a.checked_rem(*b).ok_or_else(|| overflow_error("integer"))?),
         [Value::Uint(a), Value::Uint(b)] => Value::Uint(a % b),
         _ => return Err(EvalError::NoSuchOverload),
     })
@@ -192,7 +198,7 @@ fn modulo<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
 
 fn negate<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
     Ok(match arguments {
-        [Value::Int(a)] => Value::Int(a.checked_neg().ok_or_else(|| overflow("integer"))?),
+        [Value::Int(a)] => Value::Int(a.checked_neg().ok_or_else(|| overflow_error("integer"))?),
         [Value::Double(a)] => Value::Double(-a),
         _ => return Err(EvalError::NoSuchOverload),
     })

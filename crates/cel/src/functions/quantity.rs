@@ -41,10 +41,10 @@ pub(super) const TABLE: &[OverloadSpec] = &[
         Cost::Fixed(1),
         |a| arguments!(a, Value::Quantity(q) => Ok(Value::Bool(q.is_integer()))),
     ),
-    (".add(Quantity, Quantity) -> Quantity", Cost::Fixed(1), |a| combine(a, |left, right| left + right)),
-    (".add(Quantity, int) -> Quantity", Cost::Fixed(1), |a| combine(a, |left, right| left + right)),
-    (".sub(Quantity, Quantity) -> Quantity", Cost::Fixed(1), |a| combine(a, |left, right| left - right)),
-    (".sub(Quantity, int) -> Quantity", Cost::Fixed(1), |a| combine(a, |left, right| left - right)),
+    (".add(Quantity, Quantity) -> Quantity", Cost::Fixed(1), |a| apply_arithmetic(a, |left, right| left + right)),
+    (".add(Quantity, int) -> Quantity", Cost::Fixed(1), |a| apply_arithmetic(a, |left, right| left + right)),
+    (".sub(Quantity, Quantity) -> Quantity", Cost::Fixed(1), |a| apply_arithmetic(a, |left, right| left - right)),
+    (".sub(Quantity, int) -> Quantity", Cost::Fixed(1), |a| apply_arithmetic(a, |left, right| left - right)),
 ];
 
 fn quantity<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
@@ -57,7 +57,7 @@ fn compare(arguments: &[Value<'_>]) -> Result<Ordering> {
     arguments!(arguments, Value::Quantity(a), Value::Quantity(b) => Ok(a.cmp(b)))
 }
 
-fn combine<'a>(arguments: &[Value<'a>], operation: fn(Quantity, Quantity) -> Quantity) -> Result<Value<'a>> {
+fn apply_arithmetic<'a>(arguments: &[Value<'a>], operation: fn(Quantity, Quantity) -> Quantity) -> Result<Value<'a>> {
     let (a, b) = match arguments {
         [Value::Quantity(a), Value::Quantity(b)] => (**a, **b),
         [Value::Quantity(a), Value::Int(b)] => (**a, Quantity::from_int(*b)),

@@ -30,8 +30,8 @@ pub struct Version {
 /// A pre-release identifier. Numeric identifiers sort before alphanumeric ones.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum Identifier {
-    Number(u64),
-    Word(String),
+    Numeric(u64),
+    Alphanumeric(String),
 }
 
 impl Ord for Version {
@@ -97,9 +97,9 @@ fn parse_identifier(part: &str) -> std::result::Result<Identifier, String> {
         return Err(format!("Invalid character(s) found in prerelease {part:?}"));
     }
     if part.bytes().all(|b| b.is_ascii_digit()) {
-        return parse_number(part).map(Identifier::Number);
+        return parse_number(part).map(Identifier::Numeric);
     }
-    Ok(Identifier::Word(part.to_owned()))
+    Ok(Identifier::Alphanumeric(part.to_owned()))
 }
 
 fn normalize(text: &str) -> std::result::Result<String, String> {

@@ -8,8 +8,12 @@ use crate::value::Value;
 
 pub(super) const TABLE: &[OverloadSpec] = &[
     (".contains(string, string) -> bool", Cost::Contains, |a| binary_predicate(a, |text, part| text.contains(part))),
-    (".startsWith(string, string) -> bool", Cost::Affix, |a| binary_predicate(a, |text, part| text.starts_with(part))),
-    (".endsWith(string, string) -> bool", Cost::Affix, |a| binary_predicate(a, |text, part| text.ends_with(part))),
+    (".startsWith(string, string) -> bool", Cost::PrefixOrSuffix, |a| {
+        binary_predicate(a, |text, part| text.starts_with(part))
+    }),
+    (".endsWith(string, string) -> bool", Cost::PrefixOrSuffix, |a| {
+        binary_predicate(a, |text, part| text.ends_with(part))
+    }),
     (".charAt(string, int) -> string", Cost::Fixed(1), char_at),
     (".indexOf(string, string) -> int", Cost::Traverse, index_of),
     (".indexOf(string, string, int) -> int", Cost::Traverse, index_of),
@@ -119,7 +123,7 @@ fn substring<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
 }
 
 /// Converts a count argument to a limit. A negative count means no limit.
-fn limit(count: i64) -> usize {
+fn count_to_limit(count: i64) -> usize {
     usize::try_from(count).unwrap_or(usize::MAX)
 }
 
@@ -127,7 +131,7 @@ fn replace<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
     let (text, old, new, max_count) = match arguments {
         [Value::String(text), Value::String(old), Value::String(new)] => (text, old, new, usize::MAX),
         [Value::String(text), Value::String(old), Value::String(new), Value::Int(count)] => {
-            (text, old, new, limit(*count))
+            (text, old, new, count_to_limit(*count))
         }
         _ => return Err(EvalError::NoSuchOverload),
     };
@@ -139,7 +143,7 @@ fn replace<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
 fn split<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
     let (text, separator, max_parts) = match arguments {
         [Value::String(text), Value::String(separator)] => (text, separator, usize::MAX),
-        [Value::String(text), Value::String(separator), Value::Int(count)] => (text, separator, limit(*count)),
+        [Value::String(text), Value::String(separator), Value::Int(count)] => (text, separator, count_to_limit(*count)),
         _ => return Err(EvalError::NoSuchOverload),
     };
     if max_parts == 0 {

@@ -1,8 +1,8 @@
 //! The `format` method on strings, with the format specifiers (which CEL calls clauses) `%s %d %f %e %b %x %X %o %%`.
 
 use super::check_string_length;
-use super::convert::double_text;
-use super::time::{seconds_text, timestamp_text};
+use super::convert::format_double;
+use super::time::{format_duration, format_timestamp};
 use crate::error::{EvalError, Result};
 use crate::value::{Key, Value};
 
@@ -63,7 +63,7 @@ fn write_clause(out: &mut String, clause: char, precision: usize, value: &Value<
         ('d', Value::Uint(uint)) => uint.to_string(),
         ('f', Value::Double(double)) if double.is_finite() => group_thousands(&format!("{double:.precision$}")),
         ('e', Value::Double(double)) if double.is_finite() => format_scientific(*double, precision),
-        ('f' | 'e', Value::Double(double)) => double_text(*double),
+        ('f' | 'e', Value::Double(double)) => format_double(*double),
         ('b', Value::Int(int)) => format_signed(*int, |n| format!("{n:b}")),
         ('b', Value::Uint(uint)) => format!("{uint:b}"),
         ('b', Value::Bool(flag)) => u8::from(*flag).to_string(),
@@ -71,8 +71,8 @@ fn write_clause(out: &mut String, clause: char, precision: usize, value: &Value<
         ('o', Value::Uint(uint)) => format!("{uint:o}"),
         ('x' | 'X', Value::Int(int)) => format_signed(*int, |n| format!("{n:x}")),
         ('x' | 'X', Value::Uint(uint)) => format!("{uint:x}"),
-        ('x' | 'X', Value::String(text)) => hexadecimal(text.as_bytes()),
-        ('x' | 'X', Value::Bytes(bytes)) => hexadecimal(bytes),
+        ('x' | 'X', Value::String(text)) => format_hex(text.as_bytes()),
+        ('x' | 'X', Value::Bytes(bytes)) => format_hex(bytes),
         _ => return Err(clause_error()),
     };
     if clause == 'X' {
@@ -87,7 +87,7 @@ fn format_signed(int: i64, format_digits: fn(u64) -> String) -> String {
     format!("{}{}", if int < 0 { "-" } else { "" }, format_digits(int.unsigned_abs()))
 }
 
-fn hexadecimal(bytes: &[u8]) -> String {
+fn format_hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
@@ -125,9 +125,9 @@ fn format_scientific(double: f64, precision: usize) -> String {
 fn format_as_string(value: &Value<'_>) -> Result<String> {
     Ok(match value {
         Value::Null => "null".into(),
-        Value::Double(double) => double_text(*double),
+        Value::Double(double) => format_double(*double),
         Value::Bytes(bytes) => String::from_utf8_lossy(bytes).into_owned(),
-        Value::Duration(nanoseconds) => seconds_text(*nanoseconds),
+        Value::Duration(nanoseconds) => format_duration(*nanoseconds),
         Value::Type(ty) => ty.to_string().split('(').next().unwrap_or_default().to_owned(),
         Value::List(list) => {
             let items = collect_within_limit(list.iter().map(|item| format_nested(&item?)))?;
@@ -159,7 +159,7 @@ fn format_scalar(value: &Value<'_>) -> Result<String> {
         Value::Bool(flag) => flag.to_string(),
         Value::Int(int) => int.to_string(),
         Value::Uint(uint) => uint.to_string(),
-        Value::Timestamp(timestamp, offset) => timestamp_text(*timestamp, *offset),
+        Value::Timestamp(timestamp, offset) => format_timestamp(*timestamp, *offset),
         other => {
             let text = "string clause can only be used on strings, bools, bytes, ints, doubles, maps, lists, types, \
                         durations, and timestamps";
@@ -178,9 +178,9 @@ fn format_nested(value: &Value<'_>) -> Result<String> {
         Value::String(text) => format!("{:?}", &**text),
         Value::Bytes(bytes) => format!("b{:?}", String::from_utf8_lossy(bytes)),
         Value::Double(double) if double.is_finite() => format!("{double:.DEFAULT_PRECISION$}"),
-        Value::Double(double) => format!("{:?}", double_text(*double)),
-        Value::Timestamp(timestamp, offset) => format!("timestamp({:?})", timestamp_text(*timestamp, *offset)),
-        Value::Duration(nanoseconds) => format!("duration({:?})", seconds_text(*nanoseconds)),
+        Value::Double(double) => format!("{:?}", format_double(*double)),
+        Value::Timestamp(timestamp, offset) => format!("timestamp({:?})", format_timestamp(*timestamp, *offset)),
+        Value::Duration(nanoseconds) => format!("duration({:?})", format_duration(*nanoseconds)),
         other => format_as_string(other)?,
     })
 }

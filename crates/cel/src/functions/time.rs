@@ -50,12 +50,12 @@ fn date_part<'a>(arguments: &[Value<'a>], extract: fn(&Zoned) -> i64) -> Result<
 
 /// Returns a time zone by its name, or by an offset such as `-08:00`.
 fn time_zone(name: &str) -> Result<TimeZone> {
-    let zone = if name.contains(':') { fixed_offset(name).map(TimeZone::fixed) } else { TimeZone::get(name).ok() };
+    let zone = if name.contains(':') { parse_offset(name).map(TimeZone::fixed) } else { TimeZone::get(name).ok() };
     zone.ok_or_else(|| EvalError::new(format!("unknown time zone {name}")))
 }
 
 /// Parses `-08:00` or `08:00`.
-fn fixed_offset(text: &str) -> Option<Offset> {
+fn parse_offset(text: &str) -> Option<Offset> {
     let (hours, minutes) = text.split_once(':')?;
     let parse_below_60 = |text: &str| text.parse::<i32>().ok().filter(|number| (0..60).contains(number));
     let seconds = (parse_below_60(hours.trim_start_matches(['+', '-']))? * 60 + parse_below_60(minutes)?) * 60;
@@ -69,7 +69,7 @@ fn whole_units<'a>(arguments: &[Value<'a>], nanoseconds_per_unit: i64) -> Result
 pub(super) fn to_duration<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
     match arguments {
         [Value::Duration(nanoseconds)] => Ok(Value::Duration(*nanoseconds)),
-        [Value::String(text)] => match go_duration(text) {
+        [Value::String(text)] => match parse_go_duration(text) {
             Some(nanoseconds) => Ok(Value::Duration(nanoseconds)),
             None => Err(EvalError::new(format!("time: invalid duration {:?}", &**text))),
         },
@@ -99,19 +99,19 @@ fn parse_rfc3339(text: &str) -> Option<(Timestamp, Offset)> {
     // jiff accepts more forms than RFC 3339 does, so check for the `T` between the date and the time.
     text.as_bytes().get(10).filter(|c| matches!(c, b'T' | b't'))?;
     let offset = match text.split_at_checked(text.len().checked_sub("+HH:MM".len())?) {
-        Some((_, offset)) if offset.starts_with(['+', '-']) => fixed_offset(offset)?,
+        Some((_, offset)) if offset.starts_with(['+', '-']) => parse_offset(offset)?,
         _ => Offset::UTC,
     };
     Some((text.parse().ok()?, offset))
 }
 
 /// Formats a timestamp like CEL's `string()`.
-pub(super) fn timestamp_text(timestamp: Timestamp, offset: Offset) -> String {
+pub(super) fn format_timestamp(timestamp: Timestamp, offset: Offset) -> String {
     if offset == Offset::UTC { timestamp.to_string() } else { timestamp.display_with_offset(offset).to_string() }
 }
 
 /// Parses a field whose schema has `format: date` or `format: date-time`.
-pub(crate) fn schema_timestamp<'a>(text: &str) -> Result<Value<'a>> {
+pub(crate) fn parse_schema_timestamp<'a>(text: &str) -> Result<Value<'a>> {
     let is_date_only = text.len() == "YYYY-MM-DD".len();
     let parsed = if is_date_only { parse_rfc3339(&format!("{text}T00:00:00Z")) } else { parse_rfc3339(text) };
     parsed
@@ -120,13 +120,13 @@ pub(crate) fn schema_timestamp<'a>(text: &str) -> Result<Value<'a>> {
 }
 
 /// Parses a Go duration and returns it in nanoseconds.
-pub fn go_duration(text: &str) -> Option<i64> {
+pub fn parse_go_duration(text: &str) -> Option<i64> {
     time::go_duration(text).ok()
 }
 
 /// Parses a field whose schema has `format: duration`. The value is either a Go duration or a number with a unit name,
 /// such as `3 days`.
-pub(crate) fn schema_duration<'a>(text: &str) -> Result<Value<'a>> {
+pub(crate) fn parse_schema_duration<'a>(text: &str) -> Result<Value<'a>> {
     let parse_with_unit_name = || {
         let (number, unit) = text.trim().split_once(' ')?;
         let seconds = match unit.trim().trim_end_matches('s') {
@@ -139,14 +139,14 @@ pub(crate) fn schema_duration<'a>(text: &str) -> Result<Value<'a>> {
         };
         number.parse::<i64>().ok()?.checked_mul(seconds)?.checked_mul(1_000_000_000)
     };
-    go_duration(text)
+    parse_go_duration(text)
         .or_else(parse_with_unit_name)
         .map(Value::Duration)
         .ok_or_else(|| EvalError::new(format!("Invalid duration {text}: unable to parse")))
 }
 
 /// Formats a duration in seconds, like CEL's `string()`.
-pub(super) fn seconds_text(nanoseconds: i64) -> String {
+pub(super) fn format_duration(nanoseconds: i64) -> String {
     let duration = SignedDuration::from_nanos(nanoseconds);
     let fraction = duration.subsec_nanos().unsigned_abs();
     let sign = if nanoseconds < 0 { "-" } else { "" };
@@ -163,6 +163,6 @@ mod tests {
 
     #[test]
     fn durations_are_shown_in_seconds() {
-        assert_eq!(seconds_text(3_723_004_000_000), "3723.004s");
+        assert_eq!(format_duration(3_723_004_000_000), "3723.004s");
     }
 }

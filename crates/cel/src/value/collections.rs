@@ -1,7 +1,7 @@
 //! Lists and maps of values.
 
 use super::{Text, Value};
-use crate::decl_type::{DeclField, DeclType, Inner};
+use crate::decl_type::{Contents, DeclField, DeclType};
 use crate::error::{EvalError, Result};
 use crate::types::Type;
 use kybern_api::json::{Json, JsonList, JsonObject};
@@ -19,7 +19,7 @@ pub enum List<'a> {
     Computed(Arc<Vec<Value<'a>>>, Option<&'a DeclType>),
     /// The concatenation of two lists, and its length. The items are not copied: CEL charges a fixed cost for
     /// concatenation, so it must be fast even for long lists.
-    Joined(Arc<[Self; 2]>, usize),
+    Concatenated(Arc<[Self; 2]>, usize),
 }
 
 /// A map that is either read from a JSON document or computed by the expression.
@@ -41,7 +41,7 @@ impl<'a> List<'a> {
         match self {
             Self::Json(list, _) => list.len(),
             Self::Computed(items, _) => items.len(),
-            Self::Joined(_, count) => *count,
+            Self::Concatenated(_, count) => *count,
         }
     }
     /// Returns true for an empty list.
@@ -57,10 +57,10 @@ impl<'a> List<'a> {
         match self {
             Self::Json(list, decl_type) => {
                 let item = list.item(index).ok_or_else(out_of_bounds)?;
-                Value::read(item, decl_type.and_then(DeclType::element).map(|item| &**item))
+                Value::from_json(item, decl_type.and_then(DeclType::element).map(|item| &**item))
             }
             Self::Computed(items, _) => items.get(index).cloned().ok_or_else(out_of_bounds),
-            Self::Joined(lists, _) => {
+            Self::Concatenated(lists, _) => {
                 let [first, second] = &**lists;
                 if index < first.len() { first.get(index) } else { second.get(index - first.len()) }
             }
@@ -90,8 +90,8 @@ impl<'a> List<'a> {
     /// set.
     fn key_fields(&self) -> Option<&'a [String]> {
         match self {
-            Self::Json(_, Some(DeclType { inner: Inner::Items(_, kind), .. }))
-            | Self::Computed(_, Some(DeclType { inner: Inner::Items(_, kind), .. })) => match kind {
+            Self::Json(_, Some(DeclType { contents: Contents::Items(_, kind), .. }))
+            | Self::Computed(_, Some(DeclType { contents: Contents::Items(_, kind), .. })) => match kind {
                 crate::decl_type::ListKind::Atomic => None,
                 crate::decl_type::ListKind::Set => Some(&[]),
                 crate::decl_type::ListKind::Map(keys) => Some(keys),
@@ -111,7 +111,7 @@ impl<'a> List<'a> {
             }
             return Ok(true);
         };
-        let (own_items, other_items) = (self.by_identity(key_fields)?, other.by_identity(key_fields)?);
+        let (own_items, other_items) = (self.items_by_identity(key_fields)?, other.items_by_identity(key_fields)?);
         for (identity, item) in &own_items {
             match other_items.get(identity) {
                 Some(other) if item.equals(other)? => {}
@@ -120,18 +120,18 @@ impl<'a> List<'a> {
         }
         Ok(own_items.len() == other_items.len())
     }
-    fn by_identity(&self, key_fields: &[String]) -> Result<BTreeMap<Vec<u8>, Value<'a>>> {
+    fn items_by_identity(&self, key_fields: &[String]) -> Result<BTreeMap<Vec<u8>, Value<'a>>> {
         self.iter().map(|item| item.and_then(|item| Ok((identity_of(&item, key_fields)?, item)))).collect()
     }
     /// Joins two lists: sets form a union, lists of type `map` are merged by key, and other lists are concatenated.
     ///
     /// # Errors
     /// When an item does not have its declared type.
-    pub fn join(&self, other: &Self) -> Result<Value<'a>> {
+    pub fn concat(&self, other: &Self) -> Result<Value<'a>> {
         let Some(key_fields) = self.key_fields() else {
             let count = self.len() + other.len();
             crate::functions::check_list_length(count)?;
-            return Ok(Value::List(Self::Joined(Arc::new([self.clone(), other.clone()]), count)));
+            return Ok(Value::List(Self::Concatenated(Arc::new([self.clone(), other.clone()]), count)));
         };
         let mut joined = self.iter().collect::<Result<Vec<_>>>()?;
         let mut index_by_identity = BTreeMap::new();
@@ -150,7 +150,7 @@ impl<'a> List<'a> {
         }
         let decl_type = match self {
             Self::Json(_, decl_type) | Self::Computed(_, decl_type) => *decl_type,
-            Self::Joined(..) => None,
+            Self::Concatenated(..) => None,
         };
         Ok(Value::List(Self::Computed(Arc::new(joined), decl_type)))
     }
@@ -312,14 +312,14 @@ impl<'a> Map<'a> {
                     let field = escaped.as_deref().and_then(|escaped| object_type.field(escaped));
                     match (escaped, field) {
                         (Some(escaped), Some(field)) if !matches!(json, Json::Null) => {
-                            (Text::Shared(escaped.into()), Value::read(json, Some(&field.decl_type))?)
+                            (Text::Shared(escaped.into()), Value::from_json(json, Some(&field.decl_type))?)
                         }
                         _ => continue,
                     }
                 }
                 decl_type => {
                     let value_type = decl_type.and_then(DeclType::element).map(|value| &**value);
-                    (Text::Borrowed(name), Value::read(json, value_type)?)
+                    (Text::Borrowed(name), Value::from_json(json, value_type)?)
                 }
             };
             entries.push((Key::String(key), value));
@@ -354,7 +354,7 @@ fn find_field<'a>(
 ) -> Result<Option<Value<'a>>> {
     let Some(DeclType { ty: Type::Object(object_type), .. }) = decl_type else {
         let value_type = decl_type.and_then(DeclType::element).map(|value| &**value);
-        return object.field(name).map(|json| Value::read(json, value_type)).transpose();
+        return object.field(name).map(|json| Value::from_json(json, value_type)).transpose();
     };
     object_type.field(name).map_or(Ok(None), |field| read_field(object, field))
 }
@@ -362,7 +362,7 @@ fn find_field<'a>(
 fn read_field<'a>(object: &'a dyn JsonObject, field: &'a DeclField) -> Result<Option<Value<'a>>> {
     match object.field(&field.json_name) {
         None | Some(Json::Null) => Ok(None),
-        Some(json) => Value::read(json, Some(&field.decl_type)).map(Some),
+        Some(json) => Value::from_json(json, Some(&field.decl_type)).map(Some),
     }
 }
 
@@ -373,7 +373,7 @@ mod tests {
     #[test]
     fn joined_lists_have_the_items_of_both() {
         let list = |items: std::ops::Range<i64>| List::Computed(Arc::new(items.map(Value::Int).collect()), None);
-        let join = |a: &List<'static>, b: &List<'static>| match a.join(b) {
+        let join = |a: &List<'static>, b: &List<'static>| match a.concat(b) {
             Ok(Value::List(joined)) => joined,
             _ => panic!("a list"),
         };

@@ -6,7 +6,7 @@ use std::sync::Arc;
 /// The constants in a list, sorted for binary search. The lookup has a CEL cost of 0, so it must be fast even for a
 /// long list.
 #[derive(Clone)]
-pub(crate) struct Constants {
+pub(crate) struct ConstantSet {
     texts: Box<[Arc<str>]>,
     scalars: Box<[Scalar]>,
 }
@@ -39,7 +39,7 @@ impl Scalar {
     }
 }
 
-impl Constants {
+impl ConstantSet {
     /// Returns `None` if the list contains anything but strings, numbers, bools and null.
     pub(crate) fn new(list: &List<'static>) -> Option<Self> {
         let (mut texts, mut scalars) = (Vec::new(), Vec::new());
@@ -108,13 +108,13 @@ mod tests {
             let Value::List(list) = Value::list(vec![Value::text("other"), constant.clone(), Value::Int(7)]) else {
                 panic!("a list")
             };
-            let constants = Constants::new(&list).expect("primitive values");
+            let constants = ConstantSet::new(&list).expect("primitive values");
             for value in &values {
                 let expected = list.contains(value).unwrap_or_default();
                 assert_eq!(constants.contains(value), expected, "{:?}", (constant.type_of(), value.type_of()));
             }
         }
         let Value::List(nested) = Value::list(vec![Value::list(Vec::new())]) else { panic!("a list") };
-        assert!(Constants::new(&nested).is_none());
+        assert!(ConstantSet::new(&nested).is_none());
     }
 }

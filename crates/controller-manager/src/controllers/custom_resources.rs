@@ -95,8 +95,8 @@ fn plan_names(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     let others: Vec<Value> = others.map(decode_without_schemas).collect::<Result<_, _>>()?;
     let decision = calculate_names(&definition, others.iter(), &time::rfc3339(context.now));
     let status = &definition["status"];
-    if status["acceptedNames"] != decision.accepted || status["conditions"] != json!(decision.conditions) {
-        let mut accepted_names = decision.accepted;
+    if status["acceptedNames"] != decision.accepted_names || status["conditions"] != json!(decision.conditions) {
+        let mut accepted_names = decision.accepted_names;
         // A merge patch only removes a field that is set to null, so do that for the names that are no longer accepted.
         for name in status["acceptedNames"].as_object().into_iter().flat_map(|old| old.keys()) {
             if accepted_names.get(name).is_none() {

@@ -12,7 +12,7 @@ mod versions;
 pub use strategy::{DEFINITION_STRATEGY, FINALIZER, GROUP, PLURAL};
 
 use crate::path::Path;
-use crate::ratcheting::new_causes;
+use crate::ratcheting::ratcheted_causes;
 use kybern_api::error::Cause;
 use kybern_api::meta::names as syntax;
 use kybern_api::tree::{list, text};
@@ -25,9 +25,9 @@ const APPROVAL_ANNOTATION: &str = "api-approved.kubernetes.io";
 
 /// Validates a definition. Errors that the old definition already had are not reported (ratcheting).
 pub fn validate(new: &Value, old: Option<&Value>) -> Vec<Cause> {
-    let mut causes = new_causes(new, old, check);
+    let mut causes = ratcheted_causes(new, old, check_except_versions);
     // Versions are ratcheted separately: validating their schemas is slow, and most updates do not change them.
-    causes.extend(new_causes(&new["spec"]["versions"], old.map(|old| &old["spec"]["versions"]), versions::check));
+    causes.extend(ratcheted_causes(&new["spec"]["versions"], old.map(|old| &old["spec"]["versions"]), versions::check));
     if let Some(old) = old {
         check_update(new, old, &mut causes);
     }
@@ -41,7 +41,7 @@ pub fn is_condition_true(definition: &Value, condition: &str) -> bool {
 }
 
 /// Validates everything in a definition except its versions.
-fn check(definition: &Value) -> Vec<Cause> {
+fn check_except_versions(definition: &Value) -> Vec<Cause> {
     let mut causes = Vec::new();
     let spec_path = Path::ROOT.field("spec");
     let (group, plural) = (text(definition, "spec.group"), text(definition, "spec.names.plural"));
@@ -121,7 +121,7 @@ pub fn is_protected_group(group: &str) -> bool {
 }
 
 /// Returns the value of a definition's approval annotation.
-pub fn approval(definition: &Value) -> Option<&str> {
+pub fn approval_annotation(definition: &Value) -> Option<&str> {
     definition.pointer("/metadata/annotations")?.get(APPROVAL_ANNOTATION)?.as_str()
 }
 
@@ -138,7 +138,7 @@ fn check_approval(definition: &Value, group: &str, causes: &mut Vec<Cause>) {
     let annotations_path = metadata_path.field("annotations");
     let path = annotations_path.key(APPROVAL_ANNOTATION);
     let hint = "see https://github.com/kubernetes/enhancements/pull/1111";
-    match approval(definition).unwrap_or_default() {
+    match approval_annotation(definition).unwrap_or_default() {
         "" => {
             causes.push(
                 path.required(&format!(

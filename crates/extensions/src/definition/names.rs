@@ -1,6 +1,6 @@
 //! Determines the accepted names and the conditions of a CustomResourceDefinition.
 
-use super::{approval, ca_bundle, is_condition_true, is_protected_group, is_url};
+use super::{approval_annotation, ca_bundle, is_condition_true, is_protected_group, is_url};
 use kybern_api::tree::{list, text};
 use kybern_json::{Map, Value, json};
 
@@ -8,7 +8,7 @@ use kybern_json::{Map, Value, json};
 #[derive(Debug, PartialEq)]
 pub struct NamesAndConditions {
     /// `status.acceptedNames`
-    pub accepted: Value,
+    pub accepted_names: Value,
     /// `status.conditions`
     pub conditions: Vec<Value>,
 }
@@ -50,7 +50,7 @@ pub fn calculate_names<'v>(
     if let Some(approval_state) = approval_condition(definition) {
         set_condition(&mut conditions, "KubernetesAPIApprovalPolicyConformant", approval_state, now);
     }
-    NamesAndConditions { accepted: accepted.into(), conditions }
+    NamesAndConditions { accepted_names: accepted.into(), conditions }
 }
 
 /// Copies each requested name to `accepted`, unless another definition uses it. If there are conflicts, returns the
@@ -101,7 +101,7 @@ fn approval_condition(definition: &Value) -> Option<(&'static str, &'static str,
         return None;
     }
     let name = super::APPROVAL_ANNOTATION;
-    Some(match approval(definition).unwrap_or_default() {
+    Some(match approval_annotation(definition).unwrap_or_default() {
         "" => {
             let hint = "see https://github.com/kubernetes/enhancements/pull/1111";
             let message = format!("protected groups must have approval annotation {name:?}, {hint}");
@@ -151,11 +151,11 @@ mod tests {
     #[test]
     fn unused_names_are_accepted_and_conflicts_are_reported() {
         let first = calculate_names(&definition("foos", "Foo", &json!({})), std::iter::empty(), "T1");
-        assert_eq!(first.accepted["shortNames"], json!(["f"]));
+        assert_eq!(first.accepted_names["shortNames"], json!(["f"]));
         assert_eq!(first.conditions.iter().filter(|c| c["status"] == "True").count(), 2);
-        let other = definition("foos", "Foo", &first.accepted);
+        let other = definition("foos", "Foo", &first.accepted_names);
         let second = calculate_names(&definition("bars", "Foo", &json!({})), std::iter::once(&other), "T1");
-        assert_eq!(second.accepted, json!({"plural": "bars"}));
+        assert_eq!(second.accepted_names, json!({"plural": "bars"}));
         assert_eq!(second.conditions[0]["reason"], "ListKindConflict");
         assert_eq!(second.conditions[1]["reason"], "NotAccepted");
         let third = calculate_names(&definition("bars", "Bar", &json!({})), std::iter::once(&other), "T1");

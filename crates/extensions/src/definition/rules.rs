@@ -82,7 +82,7 @@ impl RuleChecker<'_> {
         if let Some(items) = &schema.items {
             let has_keys = matches!(schema.list_type.as_deref(), Some(ListType::Map(_)));
             let uncorrelated_list = parent.uncorrelated_list.or((!has_keys).then_some(path));
-            let count = cardinality(checks.and_then(|checks| checks.items.max));
+            let count = cardinality(checks.and_then(|checks| checks.item_count.max));
             self.check_node(
                 items,
                 element_rules,
@@ -91,7 +91,7 @@ impl RuleChecker<'_> {
             );
         }
         if let AdditionalProperties::Schema(values) = &schema.additional_properties {
-            let count = cardinality(checks.and_then(|checks| checks.properties.max));
+            let count = cardinality(checks.and_then(|checks| checks.property_count.max));
             self.check_node(
                 values,
                 element_rules,
@@ -139,7 +139,7 @@ impl RuleChecker<'_> {
             }
         }
         let field_path = path.field("messageExpression");
-        match &compiled.message {
+        match &compiled.message_program {
             Some(Err(error)) => self.add_invalid(&field_path, quoted_rule(), error),
             Some(Ok(program)) => self.add_cost("estimated messageExpression cost", program.max_cost(), &field_path),
             None => {}

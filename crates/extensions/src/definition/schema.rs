@@ -5,7 +5,7 @@ use super::list_types::check_list_type;
 use super::rules::check_rules;
 use crate::normalize::prune;
 use crate::path::Path;
-use crate::pattern::Patterns;
+use crate::pattern::PatternCache;
 use crate::rules::Rules;
 use crate::schema::{Schema, Type};
 use crate::validation::{ValidationErrors, validate};
@@ -76,7 +76,7 @@ const FORBIDDEN_IN_COMBINATIONS: [(&str, &str); 13] = [
 pub(super) fn check_schema(
     json: &Value,
     has_status: bool,
-    patterns: &Patterns,
+    patterns: &PatternCache,
     path: &Path<'_>,
     causes: &mut Vec<Cause>,
 ) {
@@ -138,7 +138,7 @@ enum Level {
 
 /// Says whether a nested schema may contain the `anyOf` that describes an int-or-string value.
 #[derive(Clone, Copy, PartialEq)]
-enum IntOrString {
+enum IntOrStringAnyOf {
     Allowed,
     Forbidden,
 }
@@ -149,7 +149,7 @@ struct SchemaNode<'j> {
     level: Level,
     /// True inside the root's `apiVersion`, `kind` or `metadata`, where embedded resources are forbidden.
     in_metadata: bool,
-    patterns: &'j Patterns,
+    patterns: &'j PatternCache,
 }
 
 /// Returns true for values that are equivalent to an absent value.
@@ -172,7 +172,7 @@ impl SchemaNode<'_> {
             return;
         }
         let json = self.json;
-        self.check_supported(path, causes);
+        self.check_unsupported_keywords(path, causes);
         self.check_type(path, causes);
         self.check_extensions(path, causes);
         check_list_type(json, path, causes);
@@ -208,7 +208,7 @@ impl SchemaNode<'_> {
         }
     }
 
-    fn check_supported(self, path: &Path<'_>, causes: &mut Vec<Cause>) {
+    fn check_unsupported_keywords(self, path: &Path<'_>, causes: &mut Vec<Cause>) {
         for name in UNSUPPORTED_KEYWORDS {
             if non_null(self.json, name).is_some_and(|value| value != "") {
                 causes.push(path.field(name).forbidden(format_args!("{name} is not supported")));
@@ -297,12 +297,12 @@ impl SchemaNode<'_> {
             }
             for (index, schema) in schemas.iter().enumerate() {
                 let int_or_string =
-                    if name == "allOf" && index == 0 { IntOrString::Allowed } else { IntOrString::Forbidden };
+                    if name == "allOf" && index == 0 { IntOrStringAnyOf::Allowed } else { IntOrStringAnyOf::Forbidden };
                 self.check_nested_schema(schema, int_or_string, path, &field_path.index(index), causes);
             }
         }
         if let Some(not) = non_null(self.json, "not") {
-            self.check_nested_schema(not, IntOrString::Forbidden, path, &path.field("not"), causes);
+            self.check_nested_schema(not, IntOrStringAnyOf::Forbidden, path, &path.field("not"), causes);
         }
     }
 
@@ -311,7 +311,7 @@ impl SchemaNode<'_> {
     fn check_nested_schema(
         self,
         json: &Value,
-        int_or_string: IntOrString,
+        int_or_string: IntOrStringAnyOf,
         node_path: &Path<'_>,
         path: &Path<'_>,
         causes: &mut Vec<Cause>,
@@ -327,7 +327,7 @@ impl SchemaNode<'_> {
                 }
                 Some(outer) => SchemaNode { json: outer, ..self }.check_nested_schema(
                     property,
-                    IntOrString::Forbidden,
+                    IntOrStringAnyOf::Forbidden,
                     &outer_path,
                     &field_path,
                     causes,
@@ -340,7 +340,7 @@ impl SchemaNode<'_> {
             match non_null(self.json, "items") {
                 Some(outer) => SchemaNode { json: outer, ..self }.check_nested_schema(
                     items,
-                    IntOrString::Forbidden,
+                    IntOrStringAnyOf::Forbidden,
                     &outer_path,
                     &field_path,
                     causes,
@@ -350,21 +350,27 @@ impl SchemaNode<'_> {
         }
         for name in ["allOf", "anyOf", "oneOf"] {
             let schemas = list(json, name);
-            if name == "anyOf" && int_or_string == IntOrString::Allowed && is_int_or_string(schemas) {
+            if name == "anyOf" && int_or_string == IntOrStringAnyOf::Allowed && is_int_or_string(schemas) {
                 continue;
             }
             let field_path = path.field(name);
             for (index, schema) in schemas.iter().enumerate() {
-                self.check_nested_schema(schema, IntOrString::Forbidden, node_path, &field_path.index(index), causes);
+                self.check_nested_schema(
+                    schema,
+                    IntOrStringAnyOf::Forbidden,
+                    node_path,
+                    &field_path.index(index),
+                    causes,
+                );
             }
         }
         if let Some(not) = non_null(json, "not") {
-            self.check_nested_schema(not, IntOrString::Forbidden, node_path, &path.field("not"), causes);
+            self.check_nested_schema(not, IntOrStringAnyOf::Forbidden, node_path, &path.field("not"), causes);
         }
     }
 }
 
-fn check_pattern(json: &Value, patterns: &Patterns, path: &Path<'_>, causes: &mut Vec<Cause>) {
+fn check_pattern(json: &Value, patterns: &PatternCache, path: &Path<'_>, causes: &mut Vec<Cause>) {
     let source = text(json, "pattern");
     if source.is_empty() {
         return;
@@ -460,7 +466,7 @@ mod tests {
 
     fn error_messages(schema: &Value) -> Vec<String> {
         let mut causes = Vec::new();
-        check_schema(schema, false, &Patterns::default(), &Path::ROOT.field("s"), &mut causes);
+        check_schema(schema, false, &PatternCache::default(), &Path::ROOT.field("s"), &mut causes);
         causes.into_iter().map(|cause| format!("{}: {}", cause.field, cause.message)).collect()
     }
 
@@ -499,7 +505,7 @@ mod tests {
     fn each_distinct_pattern_is_compiled_once() {
         let schema = json!({"type": "object", "properties": {"a": {"type": "string"},
             "b": {"type": "string", "pattern": "^b+$"}, "c": {"type": "string", "pattern": "^b+$"}}});
-        let (patterns, mut causes) = (Patterns::default(), Vec::new());
+        let (patterns, mut causes) = (PatternCache::default(), Vec::new());
         check_schema(&schema, false, &patterns, &Path::ROOT, &mut causes);
         assert_eq!((causes, patterns.sources()), (Vec::new(), vec!["^b+$".into()]));
     }

@@ -2,7 +2,7 @@
 
 use super::schema::check_schema;
 use crate::path::Path;
-use crate::pattern::Patterns;
+use crate::pattern::PatternCache;
 use crate::schema::{Schema, Type};
 use kybern_api::error::Cause;
 use kybern_api::meta::names as syntax;
@@ -49,7 +49,7 @@ pub(super) fn check(versions: &Value) -> Vec<Cause> {
 fn check_version_fields(versions: &[Value], spec_path: &Path<'_>, causes: &mut Vec<Cause>) {
     // The two values are the field to validate and the version that contains it.
     type Check<'c> = &'c dyn Fn(&Value, &Value, &Path<'_>, &mut Vec<Cause>);
-    let patterns = Patterns::default();
+    let patterns = PatternCache::default();
     let check_with_patterns = |part: &Value, version: &Value, path: &Path<'_>, causes: &mut Vec<Cause>| {
         check_version_schema(part, version, &patterns, path, causes);
     };
@@ -96,7 +96,7 @@ fn check_deprecation(version: &Value, path: &Path<'_>, causes: &mut Vec<Cause>) 
 fn check_version_schema(
     validation: &Value,
     version: &Value,
-    patterns: &Patterns,
+    patterns: &PatternCache,
     path: &Path<'_>,
     causes: &mut Vec<Cause>,
 ) {

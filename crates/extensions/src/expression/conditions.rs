@@ -17,9 +17,9 @@ const MAX_CONDITIONS: u64 = 64;
 
 /// The compiled conditions of a webhook or policy.
 #[derive(Debug, Default)]
-pub struct Conditions(Vec<Expression>);
+pub struct MatchConditions(Vec<Expression>);
 
-impl Conditions {
+impl MatchConditions {
     /// Compiles conditions. They can use the `params` variable only if `has_params` is true.
     pub(crate) fn parse(conditions: &[JsonValue], has_params: bool) -> Self {
         if conditions.is_empty() {
@@ -60,7 +60,7 @@ pub(crate) fn check_conditions(conditions: &[JsonValue], has_params: bool, path:
         return causes.push(path.too_many(conditions.len(), MAX_CONDITIONS));
     }
     let mut seen = HashSet::new();
-    for (index, compiled) in Conditions::parse(conditions, has_params).0.iter().enumerate() {
+    for (index, compiled) in MatchConditions::parse(conditions, has_params).0.iter().enumerate() {
         let (path, name) = (path.index(index), text(&conditions[index], "name"));
         check_expression(compiled, &path.field("expression"), "", causes);
         let name_path = path.field("name");
@@ -96,7 +96,7 @@ mod tests {
             let (object, request, null) =
                 (json!({"metadata": {"name": "a"}}), json!({"operation": "CREATE"}), JsonValue::Null);
             let attributes = AccessAttributes { resource: "pods".into(), ..AccessAttributes::default() };
-            let conditions = Conditions::parse(&conditions, false);
+            let conditions = MatchConditions::parse(&conditions, false);
             conditions.all_match(&ExpressionInputs::new(
                 [&object, &null, &request, &null, &null],
                 &AllowGetPods,

@@ -44,7 +44,7 @@ pub(crate) fn compile_variables(variables: &[JsonValue], mut env: Environment) -
         let name = format!("variables.{}", text(variable, "name"));
         let previous_env = std::mem::take(&mut env);
         env = match &compiled.program {
-            Ok(program) => previous_env.with_computed_variable(name, variable_type(program.output()), program),
+            Ok(program) => previous_env.with_computed_variable(name, variable_type(program.output_type()), program),
             Err(_) => previous_env.with_schemaless_variable(name, Type::Dyn),
         };
         compiled
@@ -65,7 +65,7 @@ fn variable_type(output: &Type) -> Type {
 }
 
 /// The value of an expression, or its error message.
-pub type Evaluated<'a> = Result<Value<'a>, String>;
+pub type ExpressionResult<'a> = Result<Value<'a>, String>;
 
 /// The values that expressions can use.
 pub struct ExpressionInputs<'a> {
@@ -74,9 +74,9 @@ pub struct ExpressionInputs<'a> {
     request_resource: &'a AccessAttributes,
     /// The policy's own variables, each evaluated when it is first used.
     variables: &'a [Expression],
-    values: Vec<OnceCell<Result<Value<'a>, EvalError>>>,
+    variable_values: Vec<OnceCell<Result<Value<'a>, EvalError>>>,
     /// The remaining cost budget; `None` if it was exceeded.
-    budget: Cell<Option<u64>>,
+    remaining_budget: Cell<Option<u64>>,
 }
 
 impl<'a> ExpressionInputs<'a> {
@@ -88,48 +88,56 @@ impl<'a> ExpressionInputs<'a> {
         authorizer: &'a dyn Authorizer,
         request_resource: &'a AccessAttributes,
     ) -> Self {
-        Self { documents, authorizer, request_resource, variables: &[], values: Vec::new(), budget: Cell::new(Some(0)) }
+        Self {
+            documents,
+            authorizer,
+            request_resource,
+            variables: &[],
+            variable_values: Vec::new(),
+            remaining_budget: Cell::new(Some(0)),
+        }
     }
 
     pub(crate) fn with_variables(self, variables: &'a [Expression]) -> Self {
-        Self { variables, values: variables.iter().map(|_| OnceCell::new()).collect(), ..self }
+        Self { variables, variable_values: variables.iter().map(|_| OnceCell::new()).collect(), ..self }
     }
 
     /// Sets the cost budget that all subsequent evaluations share.
     pub(crate) fn set_budget(&self, cost: u64) {
-        self.budget.set(Some(cost));
+        self.remaining_budget.set(Some(cost));
     }
 
     /// Evaluates an expression. The cost of a policy variable is charged to the first expression that uses it.
     ///
     /// # Errors
     /// If the budget is exhausted, after which no other expression may be evaluated.
-    pub(crate) fn evaluate(&self, expression: &'a Expression) -> Result<Evaluated<'a>, String> {
+    pub(crate) fn evaluate(&self, expression: &'a Expression) -> Result<ExpressionResult<'a>, String> {
         let value = match &expression.program {
             Ok(program) => self
-                .run(program)
+                .run_program(program)
                 .map_err(|error| format!("expression '{}' resulted in error: {error}", expression.source.trim())),
             Err(error) => Err(format!("compilation error: {error}")),
         };
         let exhausted_message =
             "validation failed due to running out of cost budget, no further validation rules will be run";
-        self.budget.get().map(|_| value).ok_or_else(|| exhausted_message.to_owned())
+        self.remaining_budget.get().map(|_| value).ok_or_else(|| exhausted_message.to_owned())
     }
 
-    fn run(&self, program: &'a Program) -> Result<Value<'a>, EvalError> {
-        let cost = MAX_COST.min(self.budget.get().unwrap_or_default());
+    fn run_program(&self, program: &'a Program) -> Result<Value<'a>, EvalError> {
+        let cost = MAX_COST.min(self.remaining_budget.get().unwrap_or_default());
         let outcome = program.evaluate(self, Limits { cost, interrupted: None });
-        self.budget.set(self.budget.get().and_then(|remaining| remaining.checked_sub(outcome.cost)));
+        self.remaining_budget
+            .set(self.remaining_budget.get().and_then(|remaining| remaining.checked_sub(outcome.cost)));
         outcome.result
     }
 
     fn policy_variable(&self, index: usize) -> Result<Value<'a>, EvalError> {
         let variable = self.variables.get(index).ok_or_else(no_such_attribute)?;
-        let value = self.values.get(index).ok_or_else(no_such_attribute)?;
+        let value = self.variable_values.get(index).ok_or_else(no_such_attribute)?;
         // The recursion is bounded: a variable can only use earlier variables, and the compiler limits the length of
         // such chains.
         let compute = || match &variable.program {
-            Ok(program) => self.run(program),
+            Ok(program) => self.run_program(program),
             Err(error) => Err(EvalError::new(error.clone())),
         };
         value.get_or_init(compute).clone()
@@ -143,12 +151,14 @@ fn no_such_attribute() -> EvalError {
 impl<'a> Variables<'a> for ExpressionInputs<'a> {
     fn value(&self, index: usize) -> Result<Value<'a>, EvalError> {
         match index {
-            AUTHORIZER_INDEX => {
-                Ok(Value::Check(Arc::new(AuthorizerValue::Start(self.authorizer, AccessAttributes::default()))))
-            }
-            REQUEST_RESOURCE_INDEX => {
-                Ok(Value::Check(Arc::new(AuthorizerValue::Resource(self.authorizer, self.request_resource.clone()))))
-            }
+            AUTHORIZER_INDEX => Ok(Value::Authorizer(Arc::new(AuthorizerValue::Authorizer(
+                self.authorizer,
+                AccessAttributes::default(),
+            )))),
+            REQUEST_RESOURCE_INDEX => Ok(Value::Authorizer(Arc::new(AuthorizerValue::Resource(
+                self.authorizer,
+                self.request_resource.clone(),
+            )))),
             index if index >= FIRST_POLICY_VARIABLE_INDEX => self.policy_variable(index - FIRST_POLICY_VARIABLE_INDEX),
             document_index => self
                 .documents

@@ -4,9 +4,9 @@ mod conditions;
 mod inputs;
 mod types;
 
-pub use conditions::Conditions;
+pub use conditions::MatchConditions;
 pub(crate) use conditions::check_conditions;
-pub use inputs::{Evaluated, ExpressionInputs};
+pub use inputs::{ExpressionInputs, ExpressionResult};
 pub(crate) use inputs::{compile_variables, environment};
 pub use kybern_cel::expression::Expression;
 pub(crate) use kybern_cel::expression::{ANY_TYPE, BOOL, ResultTypes, STRING, STRING_OR_NULL};

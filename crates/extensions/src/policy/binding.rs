@@ -12,9 +12,9 @@ pub struct Binding {
     /// The binding's name.
     pub name: String,
     /// The name of the policy that it binds.
-    pub policy: String,
+    pub policy_name: String,
     /// Further restricts which of the requests that the policy matches are subject to this binding.
-    pub matches: Option<MatchResources>,
+    pub match_resources: Option<MatchResources>,
     /// True if violations deny the request.
     pub denies: bool,
     /// True if violations are returned as warnings.
@@ -47,8 +47,9 @@ impl Binding {
         let object_field = |name: &str| spec.get(name).filter(|value| value.is_object());
         Self {
             name: text(binding, "metadata.name").to_owned(),
-            policy: text(spec, "policyName").to_owned(),
-            matches: object_field("matchResources").map(|matches| MatchResources::parse(matches, "resourceRules")),
+            policy_name: text(spec, "policyName").to_owned(),
+            match_resources: object_field("matchResources")
+                .map(|matches| MatchResources::parse(matches, "resourceRules")),
             denies: has_action("Deny"),
             warns: has_action("Warn"),
             audits: has_action("Audit"),

@@ -12,7 +12,7 @@ pub use strategy::POLICY_STRATEGIES;
 pub use type_check::{ExpressionWarning, type_check};
 pub use validating::{PolicyDecision, ValidatingPolicy, Violation};
 
-use crate::expression::{Conditions, Expression, ExpressionInputs, compile_variables, environment};
+use crate::expression::{Expression, ExpressionInputs, MatchConditions, compile_variables, environment};
 use crate::webhook::MatchResources;
 use kybern_api::tree::{list, text};
 use kybern_cel::{Environment, Type};
@@ -28,12 +28,12 @@ pub struct Policy {
     /// The policy's name.
     pub name: String,
     /// The requests that the policy applies to.
-    pub matches: MatchResources,
+    pub match_constraints: MatchResources,
     /// True if `failurePolicy` is `Ignore`, so that evaluation errors do not reject the request.
     pub ignores_failure: bool,
     /// The API version and kind of the policy's parameter objects.
     pub param_kind: Option<(String, String)>,
-    match_conditions: Conditions,
+    match_conditions: MatchConditions,
     variables: Vec<Expression>,
 }
 
@@ -46,10 +46,10 @@ impl Policy {
         let (variables, env) = compile_variables(list(spec, "variables"), env);
         let policy = Self {
             name: name.to_owned(),
-            matches: MatchResources::parse(&spec["matchConstraints"], "resourceRules"),
+            match_constraints: MatchResources::parse(&spec["matchConstraints"], "resourceRules"),
             ignores_failure: spec["failurePolicy"] == "Ignore",
             param_kind: param_kind.map(|kind| (text(kind, "apiVersion").to_owned(), text(kind, "kind").to_owned())),
-            match_conditions: Conditions::parse(list(spec, "matchConditions"), param_kind.is_some()),
+            match_conditions: MatchConditions::parse(list(spec, "matchConditions"), param_kind.is_some()),
             variables,
         };
         (policy, env)

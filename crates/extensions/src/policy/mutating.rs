@@ -28,9 +28,9 @@ pub struct Mutation {
 #[derive(Debug, PartialEq)]
 pub enum Patch {
     /// Fields to merge into the object as server-side apply does.
-    Configuration(JsonValue),
+    ApplyConfiguration(JsonValue),
     /// The operations of a JSON patch.
-    Operations(JsonValue),
+    JsonPatch(JsonValue),
 }
 
 impl MutatingPolicy {
@@ -68,7 +68,7 @@ impl MutatingPolicy {
 
 fn to_apply_configuration(value: &Value<'_>) -> Result<Patch, String> {
     check_type_names(value)?;
-    value.to_json().map(Patch::Configuration).map_err(|e| format!("invalid return type: {e}"))
+    value.to_json().map(Patch::ApplyConfiguration).map_err(|e| format!("invalid return type: {e}"))
 }
 
 fn to_json_patch(value: &Value<'_>) -> Result<Patch, String> {
@@ -83,7 +83,7 @@ fn to_json_patch(value: &Value<'_>) -> Result<Patch, String> {
         }
     }
     let marshal_error = |e| format!("JSONPath valueExpression evaluated to a type that could not marshal to JSON: {e}");
-    value.to_json().map(Patch::Operations).map_err(marshal_error)
+    value.to_json().map(Patch::JsonPatch).map_err(marshal_error)
 }
 
 fn check_type_names(value: &Value<'_>) -> Result<(), String> {
@@ -120,9 +120,9 @@ mod tests {
     #[test]
     fn expressions_return_apply_configurations_or_json_patches() {
         let patch = evaluate("ApplyConfiguration", "Object{spec: Object.spec{replicas: variables.twice}}");
-        assert_eq!(patch, Ok(Patch::Configuration(json!({"spec": {"replicas": 4}}))));
+        assert_eq!(patch, Ok(Patch::ApplyConfiguration(json!({"spec": {"replicas": 4}}))));
         let patch = evaluate("JSONPatch", "[JSONPatch{op: 'add', path: '/a', value: object.spec.selector}]");
-        assert_eq!(patch, Ok(Patch::Operations(json!([{"op": "add", "path": "/a", "value": {"a": "b"}}]))));
+        assert_eq!(patch, Ok(Patch::JsonPatch(json!([{"op": "add", "path": "/a", "value": {"a": "b"}}]))));
     }
 
     #[test]

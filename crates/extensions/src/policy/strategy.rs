@@ -3,7 +3,7 @@
 use super::{MutatingPolicy, Mutation, Policy, ValidatingPolicy};
 use crate::expression::{check_conditions, check_expression};
 use crate::path::Path;
-use crate::ratcheting::new_causes;
+use crate::ratcheting::ratcheted_causes;
 use crate::webhook::GROUP;
 use kybern_api::error::Cause;
 use kybern_api::kind::{CLIENT_WRITABLE_METADATA, Causes, Context, KindDef, Strategy};
@@ -66,7 +66,7 @@ impl Strategy for PolicyStrategy {
     fn validate(&self, ctx: &Context<'_>, obj: &Value, old: Option<&Value>, causes: &mut Causes) {
         if ctx.subresource != "status" {
             let name = text(obj, "metadata.name");
-            causes.extend(new_causes(&obj["spec"], old.map(|old| &old["spec"]), |spec| (self.check)(name, spec)));
+            causes.extend(ratcheted_causes(&obj["spec"], old.map(|old| &old["spec"]), |spec| (self.check)(name, spec)));
         }
     }
     fn tracks_generation(&self, _def: &KindDef) -> bool {
@@ -81,7 +81,7 @@ impl Strategy for BindingStrategy {
         }
     }
     fn validate(&self, _ctx: &Context<'_>, obj: &Value, old: Option<&Value>, causes: &mut Causes) {
-        causes.extend(new_causes(&obj["spec"], old.map(|old| &old["spec"]), self.check));
+        causes.extend(ratcheted_causes(&obj["spec"], old.map(|old| &old["spec"]), self.check));
     }
     fn tracks_generation(&self, _def: &KindDef) -> bool {
         true

@@ -1,7 +1,7 @@
 //! ValidatingAdmissionPolicies: CEL expressions that validate requests.
 
 use super::{POLICY_COST_BUDGET, Policy};
-use crate::expression::{BOOL, Evaluated, Expression, ExpressionInputs, STRING, STRING_OR_NULL};
+use crate::expression::{BOOL, Expression, ExpressionInputs, ExpressionResult, STRING, STRING_OR_NULL};
 use crate::rules::usable_message;
 use kybern_api::tree::{list, text};
 use kybern_cel::value::Value;
@@ -137,7 +137,7 @@ impl ValidatingPolicy {
 impl Validation {
     /// Returns the message to report when this validation fails.
     fn message<'a>(&'a self, inputs: &ExpressionInputs<'a>) -> Result<String, String> {
-        let computed: Option<Evaluated<'a>> =
+        let computed: Option<ExpressionResult<'a>> =
             self.message_expression.as_ref().map(|expression| inputs.evaluate(expression)).transpose()?;
         if let Some(Ok(Value::String(text))) = &computed
             && let Some(text) = usable_message(text)

@@ -1,7 +1,7 @@
 //! Parses the webhooks in a MutatingWebhookConfiguration or ValidatingWebhookConfiguration.
 
-use super::matches::MatchResources;
-use crate::expression::Conditions;
+use super::match_resources::MatchResources;
+use crate::expression::MatchConditions;
 use base64::Engine;
 use kybern_api::tree::{list, text};
 use kybern_json::Value;
@@ -34,7 +34,7 @@ pub enum WebhookClientConfig {
 #[derive(Debug)]
 pub struct WebhookEndpoint {
     /// The address.
-    pub client: WebhookClientConfig,
+    pub client_config: WebhookClientConfig,
     /// CA certificates in PEM. If empty, the system's trust roots are used.
     pub ca_bundle: Vec<u8>,
     /// Timeout for one call.
@@ -46,7 +46,7 @@ impl WebhookEndpoint {
     pub(crate) fn parse(webhook: &Value, timeout: Duration) -> Self {
         let bundle = text(webhook, "clientConfig.caBundle");
         Self {
-            client: parse_client_config(webhook),
+            client_config: parse_client_config(webhook),
             ca_bundle: base64::engine::general_purpose::STANDARD.decode(bundle).unwrap_or_default(),
             timeout,
         }
@@ -55,7 +55,7 @@ impl WebhookEndpoint {
     /// Returns the webhook's URL as it appears in error messages.
     pub fn url(&self) -> String {
         let seconds = self.timeout.as_secs();
-        match &self.client {
+        match &self.client_config {
             WebhookClientConfig::Url(url) => format!("{url}?timeout={seconds}s"),
             WebhookClientConfig::Service { namespace, name, port, path } => {
                 format!("https://{name}.{namespace}.svc:{port}{path}?timeout={seconds}s")
@@ -68,7 +68,7 @@ impl WebhookEndpoint {
 #[derive(Debug)]
 pub struct WebhookSpec {
     /// The name of the configuration that declares the webhook.
-    pub configuration: String,
+    pub configuration_name: String,
     /// The webhook's name.
     pub name: String,
     /// The endpoint.
@@ -79,13 +79,13 @@ pub struct WebhookSpec {
     /// True if failed calls are ignored.
     pub ignores_failure: bool,
     /// The requests that the webhook applies to.
-    pub matches: MatchResources,
+    pub match_resources: MatchResources,
     /// True if the webhook is called again when the object changes after the first call.
     pub reinvoke_if_needed: bool,
     /// True if the webhook may be called for dry-run requests.
     pub supports_dry_run: bool,
     /// The match conditions.
-    pub conditions: Conditions,
+    pub match_conditions: MatchConditions,
 }
 
 /// Returns the webhooks that a configuration declares.
@@ -99,15 +99,15 @@ impl WebhookSpec {
         let seconds = hook["timeoutSeconds"].as_u64().unwrap_or(DEFAULT_TIMEOUT_SECONDS);
         let has_params = false;
         Self {
-            configuration: configuration.to_owned(),
+            configuration_name: configuration.to_owned(),
             name: text(hook, "name").to_owned(),
             endpoint: WebhookEndpoint::parse(hook, Duration::from_secs(seconds)),
             review_version: review_version(list(hook, "admissionReviewVersions")),
             ignores_failure: hook["failurePolicy"] == "Ignore",
-            matches: MatchResources::parse(hook, "rules"),
+            match_resources: MatchResources::parse(hook, "rules"),
             reinvoke_if_needed: hook["reinvocationPolicy"] == "IfNeeded",
             supports_dry_run: matches!(text(hook, "sideEffects"), "None" | "NoneOnDryRun"),
-            conditions: Conditions::parse(list(hook, "matchConditions"), has_params),
+            match_conditions: MatchConditions::parse(list(hook, "matchConditions"), has_params),
         }
     }
 }
@@ -145,9 +145,9 @@ mod tests {
         let hook = &hooks[0];
         assert_eq!(hook.endpoint.url(), "https://s.n.svc:443/?timeout=10s");
         assert_eq!(hook.review_version, Some("v1beta1"));
-        let labelled = json!({"metadata": {"labels": {"a": "b"}}});
-        let matches = &hook.matches;
-        assert!(matches.matches_objects(&Value::Null, &labelled));
+        let labeled = json!({"metadata": {"labels": {"a": "b"}}});
+        let matches = &hook.match_resources;
+        assert!(matches.matches_objects(&Value::Null, &labeled));
         assert!(!matches.matches_objects(&json!({"metadata": {}}), &Value::Null));
         assert!(matches.matches_namespace(Some(&Value::Null)) && !hook.ignores_failure);
     }

@@ -1,15 +1,15 @@
 //! Admission webhooks: their configurations, and the requests that they match.
 
-mod client;
+mod client_config;
 mod configuration;
-mod matches;
+mod match_resources;
 mod rule;
 mod strategy;
 
-pub(crate) use client::{check_client_config, check_review_versions};
+pub(crate) use client_config::{check_client_config, check_review_versions};
 pub(crate) use configuration::review_version;
 pub use configuration::{WebhookClientConfig, WebhookEndpoint, WebhookSpec, parse_webhooks};
-pub use matches::MatchResources;
+pub use match_resources::MatchResources;
 pub use rule::MatchAttributes;
 pub use strategy::CONFIGURATION_STRATEGIES;
 

@@ -3,7 +3,7 @@
 use super::{GROUP, check_client_config, check_review_versions};
 use crate::expression::check_conditions;
 use crate::path::Path;
-use crate::ratcheting::new_causes;
+use crate::ratcheting::ratcheted_causes;
 use kybern_api::error::Cause;
 use kybern_api::kind::{Causes, Context, KindDef, Strategy};
 use kybern_api::meta::names;
@@ -15,8 +15,8 @@ use std::collections::HashSet;
 
 /// The API group, plural and strategy for each of the two kinds of webhook configuration.
 pub const CONFIGURATION_STRATEGIES: [(&str, &str, &dyn Strategy); 2] = [
-    (GROUP, "mutatingwebhookconfigurations", &ConfigurationStrategy { mutates: true }),
-    (GROUP, "validatingwebhookconfigurations", &ConfigurationStrategy { mutates: false }),
+    (GROUP, "mutatingwebhookconfigurations", &ConfigurationStrategy { is_mutating: true }),
+    (GROUP, "validatingwebhookconfigurations", &ConfigurationStrategy { is_mutating: false }),
 ];
 
 const OPERATIONS: [&str; 5] = ["*", "CONNECT", "CREATE", "DELETE", "UPDATE"];
@@ -24,7 +24,7 @@ const OPERATIONS: [&str; 5] = ["*", "CONNECT", "CREATE", "DELETE", "UPDATE"];
 /// Implements defaulting and validation for mutating or validating webhook configurations.
 #[derive(Debug)]
 struct ConfigurationStrategy {
-    mutates: bool,
+    is_mutating: bool,
 }
 
 impl Strategy for ConfigurationStrategy {
@@ -35,7 +35,7 @@ impl Strategy for ConfigurationStrategy {
             tree::set_if_absent(hook, "namespaceSelector", json!({}));
             tree::set_if_absent(hook, "objectSelector", json!({}));
             tree::set_if_absent(hook, "timeoutSeconds", 10);
-            if self.mutates {
+            if self.is_mutating {
                 tree::set_if_absent(hook, "reinvocationPolicy", "Never");
             }
             if let Some(service) = tree::at_mut(hook, "clientConfig.service") {
@@ -46,7 +46,7 @@ impl Strategy for ConfigurationStrategy {
     }
 
     fn validate(&self, _ctx: &Context<'_>, obj: &Value, old: Option<&Value>, causes: &mut Causes) {
-        causes.extend(new_causes(&obj["webhooks"], old.map(|old| &old["webhooks"]), check_webhooks));
+        causes.extend(ratcheted_causes(&obj["webhooks"], old.map(|old| &old["webhooks"]), check_webhooks));
     }
 
     fn tracks_generation(&self, _def: &KindDef) -> bool {

@@ -67,7 +67,7 @@ impl Device {
         let has_items = |key: &str| !tree::list(device, key).is_empty();
         Ok(Self {
             capacity: capacity.collect(),
-            selector_input: SelectorInput::read(&id.driver, Json::from(device)).map_err(to_error)?,
+            selector_input: SelectorInput::from_json(&id.driver, Json::from(device)).map_err(to_error)?,
             taints: device.get("taints").map_or(Ok(Vec::new()), Vec::deserialize)?,
             is_supported: !has_items("consumesCounters")
                 && !has_items("bindingConditions")

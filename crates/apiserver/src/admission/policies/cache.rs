@@ -52,7 +52,7 @@ impl<P: AdmissionPolicy> PolicyCache<P> {
         let trees = |plural| kinds.list(GROUP, plural, None).into_iter().filter_map(|object| object.tree().ok());
         let mut bindings: BTreeMap<String, Vec<Binding>> = BTreeMap::new();
         for binding in trees(P::BINDINGS).map(|tree| Binding::parse(&tree)) {
-            bindings.entry(binding.policy.clone()).or_default().push(binding);
+            bindings.entry(binding.policy_name.clone()).or_default().push(binding);
         }
         let bound_policies = trees(P::POLICIES).filter_map(|tree| {
             let bindings = bindings.remove(tree["metadata"]["name"].as_str().unwrap_or_default())?;

@@ -63,8 +63,8 @@ impl AdmissionPipeline<'_> {
         let mut invocations = Vec::new();
         for BoundPolicy { policy, bindings } in bound_policies {
             let common = policy.common();
-            let Some(matched) = self.match_resource(&common.matches, request, obj) else { continue };
-            if self.is_excluded(&common.matches, request) {
+            let Some(matched) = self.match_resource(&common.match_constraints, request, obj) else { continue };
+            if self.is_excluded(&common.match_constraints, request) {
                 continue;
             }
             let param_resource = match common.param_kind.as_ref().map(|kind| self.parameter_resource(kind)).transpose()
@@ -101,7 +101,7 @@ impl AdmissionPipeline<'_> {
     /// Returns true if the binding applies the policy to the request. The binding's rules and the policy's rules may
     /// match different versions of the resource.
     fn binding_matches(&self, binding: &Binding, request: &Request<'_>, obj: Option<&Value>) -> bool {
-        let Some(criteria) = &binding.matches else { return true };
+        let Some(criteria) = &binding.match_resources else { return true };
         let is_covered =
             criteria.has_no_rules() || self.matches_any_version(criteria, request, MatchResources::matches);
         is_covered && !self.is_excluded(criteria, request) && self.matches_selectors(criteria, request, obj)

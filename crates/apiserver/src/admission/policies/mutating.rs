@@ -203,7 +203,7 @@ impl AdmissionPipeline<'_> {
         let review = ReviewRequest::new(self, resource, request, Some(obj)).await?;
         let schema = self.merge_schema(resource)?;
         let patched = match self.evaluate_mutation(invocation, mutation, &review, namespace).await? {
-            Patch::Configuration(config) => {
+            Patch::ApplyConfiguration(config) => {
                 let custom = resource.served().custom.as_deref();
                 let config = check_apply_config(config, &schema.definition, custom).map_err(|error| {
                     format!("error applying patch: failed to convert patch object to typed object: {error}")
@@ -212,7 +212,7 @@ impl AdmissionPipeline<'_> {
                     .map_err(|error| format!("error applying patch: {error}"))?;
                 self.decode_patched(resource, merged, FieldValidation::Ignore)?
             }
-            Patch::Operations(operations) => {
+            Patch::JsonPatch(operations) => {
                 let patched =
                     patch_if_tests_pass(review.object, &operations).map_err(|error| format!("JSON Patch: {error}"))?;
                 let Some(patched) = patched else { return Ok(false) };

@@ -148,7 +148,7 @@ async fn create_crd(cluster: &TestCluster, definition: &Value) -> String {
     let others = definitions["items"].as_array().expect("definitions").iter().filter(is_other_in_group);
     let decision = calculate_names(&created, others, "2026-01-01T00:00:00Z");
     let path = format!("{DEFINITIONS}/{name}");
-    let status = json!({"status": {"acceptedNames": decision.accepted, "conditions": decision.conditions}});
+    let status = json!({"status": {"acceptedNames": decision.accepted_names, "conditions": decision.conditions}});
     let accepted = cluster.merge_patch(&format!("{path}/status"), &status).await;
     assert_eq!(accepted.code, 200, "{}", accepted.json);
     path
