@@ -10,7 +10,7 @@ fn claim(admin_access: bool) -> Value {
 }
 
 #[test]
-fn claims_with_admin_access_require_a_labelled_namespace() {
+fn claims_with_admin_access_require_a_labeled_namespace() {
     let mut lister = FakeLister::new();
     let label = json!({"resource.kubernetes.io/admin-access": "true"});
     lister.put("", "namespaces", "", "admins", json!({"metadata": {"labels": label}}));
@@ -28,7 +28,7 @@ fn claims_with_admin_access_require_a_labelled_namespace() {
 }
 
 #[test]
-fn an_allocation_grants_admin_access_in_labelled_namespaces_only() {
+fn an_allocation_grants_admin_access_in_labeled_namespaces_only() {
     let mut allocated_claim = claim(false);
     allocated_claim["status"] = json!({"allocation": {"devices": {"results": [{"device": "d", "adminAccess": true}]}}});
     let is_admitted_after = |old: Value| {

@@ -76,8 +76,8 @@ fn node_may_only_set_allowed_labels() {
         ("x.k8s.io/anything", false),
     ] {
         let bare = json!({ "metadata": { "name": "n1" } });
-        let labelled = |value: &str| json!({ "metadata": { "name": "n1", "labels": { label: value } } });
-        let (label_is_1, label_is_2) = (labelled("1"), labelled("2"));
+        let labeled = |value: &str| json!({ "metadata": { "name": "n1", "labels": { label: value } } });
+        let (label_is_1, label_is_2) = (labeled("1"), labeled("2"));
         for (case, operation, new, old) in [
             ("create", Create, &label_is_1, &Value::Null),
             ("add", Update, &label_is_1, &bare),

@@ -113,16 +113,16 @@ fn updating_a_role_or_binding_requires_all_of_its_permissions() {
 
 #[test]
 fn adding_an_aggregation_label_to_a_role_requires_holding_its_permissions() {
-    let labelled_role = |rule: &str| {
+    let labeled_role = |rule: &str| {
         let mut role = role("", "r", rule);
         role["metadata"]["labels"] = json!({ "rbac.authorization.k8s.io/aggregate-to-view": "true" });
         role
     };
     let secrets_rule = "get|core|secrets";
-    assert!(check_escalation_as("reader", &labelled_role(secrets_rule), Some(&role("", "r", secrets_rule))).is_err());
-    assert!(check_escalation_as("escalator", &labelled_role(secrets_rule), Some(&role("", "r", secrets_rule))).is_ok());
+    assert!(check_escalation_as("reader", &labeled_role(secrets_rule), Some(&role("", "r", secrets_rule))).is_err());
+    assert!(check_escalation_as("escalator", &labeled_role(secrets_rule), Some(&role("", "r", secrets_rule))).is_ok());
     let held_rule = "get|core|pods";
-    assert!(check_escalation_as("reader", &labelled_role(held_rule), Some(&role("", "r", held_rule))).is_ok());
+    assert!(check_escalation_as("reader", &labeled_role(held_rule), Some(&role("", "r", held_rule))).is_ok());
 }
 
 #[test]
@@ -130,10 +130,10 @@ fn aggregation_rule_requires_cluster_admin() {
     let plain_role = role("", "r", "get|core|pods");
     let mut aggregated_role = plain_role.clone();
     aggregated_role["aggregationRule"] = json!({ "clusterRoleSelectors": [{ "matchLabels": { "x": "y" } }] });
-    let mut relabelled_role = aggregated_role.clone();
-    relabelled_role["metadata"]["labels"] = json!({ "a": "b" });
+    let mut relabeled_role = aggregated_role.clone();
+    relabeled_role["metadata"]["labels"] = json!({ "a": "b" });
     for (new, old) in
-        [(&aggregated_role, None), (&relabelled_role, Some(&aggregated_role)), (&plain_role, Some(&aggregated_role))]
+        [(&aggregated_role, None), (&relabeled_role, Some(&aggregated_role)), (&plain_role, Some(&aggregated_role))]
     {
         assert!(check_escalation_as("reader", new, old).is_err(), "{new}");
         assert!(check_escalation_as("escalator", new, old).is_ok(), "{new}");
