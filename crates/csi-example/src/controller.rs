@@ -1,6 +1,6 @@
 //! The CSI Controller service, which manages volumes and snapshots.
 
-use crate::driver::{Driver, RpcResult, io_error, is_block, require};
+use crate::driver::{Driver, RpcResult, io_error, is_block, require_field};
 use crate::store::{Snapshot, Source, Volume};
 use kybern_wire::csi as pb;
 use nix::sys::statvfs::statvfs;
@@ -46,7 +46,7 @@ impl Controller for ControllerService {
     async fn delete_volume(&self, request: Request<pb::DeleteVolumeRequest>) -> RpcResult<pb::DeleteVolumeResponse> {
         let id = request.into_inner().volume_id;
         let delete = move |driver: &Driver| {
-            require("volume_id", &id)?;
+            require_field("volume_id", &id)?;
             driver.store.delete_volume(&id).map(|()| pb::DeleteVolumeResponse {})
         };
         self.0.handle("DeleteVolume", delete).await
@@ -93,10 +93,7 @@ impl Controller for ControllerService {
             let entry = |(id, volume): (String, Volume)| {
                 let published_node_ids = volume.nodes.keys().cloned().collect();
                 let status = list_volumes_response::VolumeStatus { published_node_ids, volume_condition: None };
-                list_volumes_response::Entry {
-                    volume: Some(describe_volume(driver, &id, &volume)),
-                    status: Some(status),
-                }
+                list_volumes_response::Entry { volume: Some(to_csi_volume(driver, &id, &volume)), status: Some(status) }
             };
             Ok(pb::ListVolumesResponse { entries: volumes.into_iter().map(entry).collect(), next_token })
         };
@@ -130,10 +127,10 @@ impl Controller for ControllerService {
     ) -> RpcResult<pb::CreateSnapshotResponse> {
         let request = request.into_inner();
         let create = move |driver: &Driver| {
-            require("name", &request.name)?;
-            require("source_volume_id", &request.source_volume_id)?;
+            require_field("name", &request.name)?;
+            require_field("source_volume_id", &request.source_volume_id)?;
             let (id, snapshot) = driver.store.create_snapshot(&request.name, &request.source_volume_id)?;
-            Ok(pb::CreateSnapshotResponse { snapshot: Some(describe_snapshot(driver, id, snapshot)?) })
+            Ok(pb::CreateSnapshotResponse { snapshot: Some(to_csi_snapshot(driver, id, snapshot)?) })
         };
         self.0.handle("CreateSnapshot", create).await
     }
@@ -144,7 +141,7 @@ impl Controller for ControllerService {
     ) -> RpcResult<pb::DeleteSnapshotResponse> {
         let id = request.into_inner().snapshot_id;
         let delete = move |driver: &Driver| {
-            require("snapshot_id", &id)?;
+            require_field("snapshot_id", &id)?;
             driver.store.delete_snapshot(&id).map(|()| pb::DeleteSnapshotResponse {})
         };
         self.0.handle("DeleteSnapshot", delete).await
@@ -181,7 +178,7 @@ impl Controller for ControllerService {
             let published_node_ids = volume.nodes.keys().cloned().collect();
             let status = controller_get_volume_response::VolumeStatus { published_node_ids, volume_condition: None };
             Ok(pb::ControllerGetVolumeResponse {
-                volume: Some(describe_volume(driver, &id, &volume)),
+                volume: Some(to_csi_volume(driver, &id, &volume)),
                 status: Some(status),
             })
         };
@@ -206,7 +203,7 @@ impl Controller for ControllerService {
 }
 
 fn create_volume(driver: &Driver, request: pb::CreateVolumeRequest) -> Result<pb::CreateVolumeResponse, Status> {
-    require("name", &request.name)?;
+    require_field("name", &request.name)?;
     let block = is_block(request.volume_capabilities.first())?;
     let source = request.volume_content_source.and_then(|source| source.r#type).map(|source| match source {
         ContentSource::Snapshot(snapshot) => Source::Snapshot(snapshot.snapshot_id),
@@ -224,7 +221,7 @@ fn create_volume(driver: &Driver, request: pb::CreateVolumeRequest) -> Result<pb
     if range.is_some_and(|range| range.limit_bytes > 0 && volume.capacity > range.limit_bytes) {
         return Err(Status::already_exists("the volume exists and is larger than the limit"));
     }
-    Ok(pb::CreateVolumeResponse { volume: Some(describe_volume(driver, &id, &volume)) })
+    Ok(pb::CreateVolumeResponse { volume: Some(to_csi_volume(driver, &id, &volume)) })
 }
 
 /// Returns the size, in bytes, to give a volume for a requested capacity range.
@@ -243,8 +240,8 @@ fn attach(
     driver: &Driver,
     request: &pb::ControllerPublishVolumeRequest,
 ) -> Result<pb::ControllerPublishVolumeResponse, Status> {
-    require("volume_id", &request.volume_id)?;
-    require("node_id", &request.node_id)?;
+    require_field("volume_id", &request.volume_id)?;
+    require_field("node_id", &request.node_id)?;
     let capability = request.volume_capability.as_ref();
     is_block(capability)?; // Only checks that the capability has an access type.
     let mode = capability.and_then(|c| c.access_mode.as_ref()).map(|m| m.mode()).unwrap_or_default();
@@ -289,7 +286,7 @@ fn list_snapshots(driver: &Driver, request: &pb::ListSnapshotsRequest) -> Result
     });
     let (snapshots, next_token) = paginate(snapshots, &request.starting_token, request.max_entries);
     let entry = |(id, snapshot): (String, Snapshot)| {
-        let snapshot = Some(describe_snapshot(driver, id, snapshot)?);
+        let snapshot = Some(to_csi_snapshot(driver, id, snapshot)?);
         Ok(list_snapshots_response::Entry { snapshot })
     };
     let entries: Result<_, Status> = snapshots.into_iter().map(entry).collect();
@@ -306,7 +303,7 @@ pub fn paginate<T>(entries_by_id: BTreeMap<String, T>, token: &str, max: i32) ->
     (page, next_token.unwrap_or_default())
 }
 
-fn describe_volume(driver: &Driver, id: &str, volume: &Volume) -> pb::Volume {
+fn to_csi_volume(driver: &Driver, id: &str, volume: &Volume) -> pb::Volume {
     let source = volume.source.clone().map(|source| match source {
         Source::Snapshot(snapshot_id) => ContentSource::Snapshot(SnapshotSource { snapshot_id }),
         Source::Volume(volume_id) => ContentSource::Volume(VolumeSource { volume_id }),
@@ -320,7 +317,7 @@ fn describe_volume(driver: &Driver, id: &str, volume: &Volume) -> pb::Volume {
     }
 }
 
-fn describe_snapshot(driver: &Driver, id: String, snapshot: Snapshot) -> Result<pb::Snapshot, Status> {
+fn to_csi_snapshot(driver: &Driver, id: String, snapshot: Snapshot) -> Result<pb::Snapshot, Status> {
     Ok(pb::Snapshot {
         size_bytes: snapshot.capacity,
         creation_time: Some(driver.store.snapshot_time(&id)?.into()),

@@ -96,7 +96,7 @@ pub fn is_block(capability: Option<&pb::VolumeCapability>) -> Result<bool, Statu
 }
 
 /// Returns an `InvalidArgument` error if a required field of a request is empty.
-pub fn require(field: &str, value: &str) -> Result<(), Status> {
+pub fn require_field(field: &str, value: &str) -> Result<(), Status> {
     if value.is_empty() { Err(Status::invalid_argument(format!("{field} is missing"))) } else { Ok(()) }
 }
 

@@ -5,11 +5,11 @@ use std::process::Command;
 use tonic::Status;
 
 /// Number of attempts to attach a file to a free loop device. Another process may take the device first.
-const ATTEMPTS: usize = 5;
+const MAX_ATTEMPTS: usize = 5;
 
 /// Returns the loop device to which a volume's file is attached. The kernel reports the file's path as seen by the
 /// process that attached it, so only the last two components are compared: the volume's directory and the file's name.
-fn device_of(file: &Path) -> Option<PathBuf> {
+fn find_device(file: &Path) -> Option<PathBuf> {
     let suffix: PathBuf = [file.parent()?.file_name()?, file.file_name()?].iter().collect();
     let devices = std::fs::read_dir("/sys/block").into_iter().flatten().flatten();
     let is_backed_by_file = |device: &PathBuf| {
@@ -37,15 +37,15 @@ fn losetup(arguments: &[&Path]) -> Result<String, Status> {
 /// When the kernel has no loop devices.
 pub fn attach(file: &Path) -> Result<PathBuf, Status> {
     let mut result = Ok(String::new());
-    for _ in 0..ATTEMPTS {
-        if let Some(device) = device_of(file) {
+    for _ in 0..MAX_ATTEMPTS {
+        if let Some(device) = find_device(file) {
             return Ok(device);
         }
         let free_device = losetup(&[Path::new("-f")])?; // `-f` prints the first unused device.
         result = losetup(&[Path::new(&free_device), file]);
     }
     let no_device_error = || Status::internal(format!("{} has no device", file.display()));
-    result.and_then(|_| device_of(file).ok_or_else(no_device_error))
+    result.and_then(|_| find_device(file).ok_or_else(no_device_error))
 }
 
 /// Updates the size of a volume's loop device to match its file.
@@ -53,7 +53,7 @@ pub fn attach(file: &Path) -> Result<PathBuf, Status> {
 /// # Errors
 /// When `losetup` fails.
 pub fn refresh_size(file: &Path) -> Result<(), Status> {
-    device_of(file).map_or(Ok(()), |device| losetup(&[Path::new("-c"), &device]).map(drop))
+    find_device(file).map_or(Ok(()), |device| losetup(&[Path::new("-c"), &device]).map(drop))
 }
 
 /// Detaches a volume's file from its loop device, if it is attached.
@@ -61,5 +61,5 @@ pub fn refresh_size(file: &Path) -> Result<(), Status> {
 /// # Errors
 /// When the device is in use.
 pub fn detach(file: &Path) -> Result<(), Status> {
-    device_of(file).map_or(Ok(()), |device| losetup(&[Path::new("-d"), &device]).map(drop))
+    find_device(file).map_or(Ok(()), |device| losetup(&[Path::new("-d"), &device]).map(drop))
 }

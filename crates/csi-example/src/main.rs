@@ -108,13 +108,13 @@ async fn serve(arguments: &Arguments) -> Result<()> {
     let mut sigterm = signal(SignalKind::terminate())?;
     tracing::info!(name = arguments.name, socket = %arguments.socket.display(), "serving");
     tokio::select! {
-        served = services => served?,
-        registered = registration => registered?,
+        result = services => result?,
+        result = registration => result?,
         _ = sigterm.recv() => {}
     }
     // Removing the registration socket unregisters the driver from the node.
     let Some(dir) = &arguments.registration_dir else { return Ok(()) };
-    let socket = registration::socket(dir, &arguments.name);
+    let socket = registration::socket_path(dir, &arguments.name);
     let context = || format!("cannot remove {}", socket.display());
     match std::fs::remove_file(&socket) {
         Err(e) if e.kind() != ErrorKind::NotFound => Err(e).with_context(context),

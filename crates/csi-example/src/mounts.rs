@@ -35,7 +35,7 @@ pub fn unmount(path: &Path) -> io::Result<()> {
 ///
 /// # Errors
 /// When the mount is in use.
-pub fn remove(path: &Path) -> io::Result<()> {
+pub fn remove_mount_point(path: &Path) -> io::Result<()> {
     unmount(path)?;
     let result = match std::fs::remove_dir(path) {
         Err(e) if e.kind() == ErrorKind::NotADirectory => std::fs::remove_file(path),

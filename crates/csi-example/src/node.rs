@@ -1,7 +1,7 @@
 //! The CSI Node service, which mounts volumes on the driver's node.
 
-use crate::driver::{Driver, RpcResult, io_error, is_block, require};
-use crate::store::{Volume, id_of};
+use crate::driver::{Driver, RpcResult, io_error, is_block, require_field};
+use crate::store::{Volume, id_for_name};
 use crate::{loop_devices, mounts};
 use kybern_wire::csi as pb;
 use nix::sys::statvfs::statvfs;
@@ -43,7 +43,7 @@ impl Node for NodeService {
         let request = request.into_inner();
         let unstage = move |driver: &Driver| {
             let staging_path = Path::new(&request.staging_target_path);
-            require("staging_target_path", &request.staging_target_path)?;
+            require_field("staging_target_path", &request.staging_target_path)?;
             mounts::unmount(staging_path).map_err(io_error("unmount", staging_path))?;
             if let Ok(content) = driver.store.content_path(&request.volume_id) {
                 loop_devices::detach(&content)?;
@@ -68,11 +68,11 @@ impl Node for NodeService {
         let request = request.into_inner();
         let unpublish = move |driver: &Driver| {
             let target = Path::new(&request.target_path);
-            require("target_path", &request.target_path)?;
-            mounts::remove(target).map_err(io_error("unmount", target))?;
+            require_field("target_path", &request.target_path)?;
+            mounts::remove_mount_point(target).map_err(io_error("unmount", target))?;
             // An inline volume is deleted with its pod. It was created with `volume_id` as its name, so its ID in the
             // store is the hash of `volume_id`. For any other volume, the store has no such ID, so this is a no-op.
-            driver.store.delete_volume(&id_of(&request.volume_id))?;
+            driver.store.delete_volume(&id_for_name(&request.volume_id))?;
             Ok(pb::NodeUnpublishVolumeResponse {})
         };
         self.0.handle("NodeUnpublishVolume", unpublish).await
@@ -83,7 +83,7 @@ impl Node for NodeService {
         request: Request<pb::NodeGetVolumeStatsRequest>,
     ) -> RpcResult<pb::NodeGetVolumeStatsResponse> {
         let request = request.into_inner();
-        self.0.handle("NodeGetVolumeStats", move |driver| stats(driver, &request)).await
+        self.0.handle("NodeGetVolumeStats", move |driver| volume_stats(driver, &request)).await
     }
 
     async fn node_expand_volume(
@@ -122,8 +122,8 @@ impl Node for NodeService {
 
 /// Mounts a volume at its staging path. A raw block volume is attached to a loop device instead of being mounted.
 fn stage(driver: &Driver, request: &pb::NodeStageVolumeRequest) -> Result<pb::NodeStageVolumeResponse, Status> {
-    require("staging_target_path", &request.staging_target_path)?;
-    let content = content_path(driver, &request.volume_id, request.volume_capability.as_ref())?;
+    require_field("staging_target_path", &request.staging_target_path)?;
+    let content = checked_content_path(driver, &request.volume_id, request.volume_capability.as_ref())?;
     if is_block(request.volume_capability.as_ref())? {
         loop_devices::attach(&content)?;
     } else {
@@ -135,7 +135,11 @@ fn stage(driver: &Driver, request: &pb::NodeStageVolumeRequest) -> Result<pb::No
 }
 
 /// Returns the path of a volume's data, after checking that the requested access type matches the volume.
-fn content_path(driver: &Driver, id: &str, capability: Option<&pb::VolumeCapability>) -> Result<PathBuf, Status> {
+fn checked_content_path(
+    driver: &Driver,
+    id: &str,
+    capability: Option<&pb::VolumeCapability>,
+) -> Result<PathBuf, Status> {
     let (volume, block) = (driver.store.volume(id)?, is_block(capability)?);
     if volume.block != block {
         return Err(Status::invalid_argument("the requested access type (block or mount) does not match the volume"));
@@ -145,17 +149,17 @@ fn content_path(driver: &Driver, id: &str, capability: Option<&pb::VolumeCapabil
 
 /// Mounts a volume for a pod.
 fn publish(driver: &Driver, request: &pb::NodePublishVolumeRequest) -> Result<pb::NodePublishVolumeResponse, Status> {
-    require("target_path", &request.target_path)?;
+    require_field("target_path", &request.target_path)?;
     let (capability, target) = (request.volume_capability.as_ref(), Path::new(&request.target_path));
     let is_inline = request.volume_context.get("csi.storage.k8s.io/ephemeral").is_some_and(|value| value == "true");
     let source = if is_inline {
         let (id, _) = driver.store.create_volume(&request.volume_id, Volume::default())?;
         driver.store.content_path(&id)?
     } else if is_block(capability)? {
-        loop_devices::attach(&content_path(driver, &request.volume_id, capability)?)?
+        loop_devices::attach(&checked_content_path(driver, &request.volume_id, capability)?)?
     } else {
-        require("staging_target_path", &request.staging_target_path)?;
-        content_path(driver, &request.volume_id, capability)?; // Only validates the request.
+        require_field("staging_target_path", &request.staging_target_path)?;
+        checked_content_path(driver, &request.volume_id, capability)?; // Only validates the request.
         let staging_path = PathBuf::from(&request.staging_target_path);
         if !mounts::is_mounted(&staging_path).map_err(io_error("find the mount on", &staging_path))? {
             return Err(Status::failed_precondition("the volume is not staged"));
@@ -172,7 +176,10 @@ fn publish(driver: &Driver, request: &pb::NodePublishVolumeRequest) -> Result<pb
 }
 
 /// Returns the usage and condition of a mounted volume.
-fn stats(driver: &Driver, request: &pb::NodeGetVolumeStatsRequest) -> Result<pb::NodeGetVolumeStatsResponse, Status> {
+fn volume_stats(
+    driver: &Driver,
+    request: &pb::NodeGetVolumeStatsRequest,
+) -> Result<pb::NodeGetVolumeStatsResponse, Status> {
     let path = Path::new(&request.volume_path);
     if !mounts::is_mounted(path).map_err(io_error("find the mount on", path))? {
         return Err(Status::not_found(format!("nothing is mounted on {}", path.display())));

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 /// Returns the path of a driver's registration socket.
-pub fn socket(dir: &Path, name: &str) -> PathBuf {
+pub fn socket_path(dir: &Path, name: &str) -> PathBuf {
     dir.join(format!("{name}-reg.sock"))
 }
 
@@ -19,5 +19,5 @@ pub async fn serve(dir: &Path, name: &str, node_socket: &Path) -> Result<()> {
         endpoint: node_socket.display().to_string(),
         supported_versions: vec!["1.0.0".into()],
     };
-    register(&socket(dir, name), info, Arc::default()).await
+    register(&socket_path(dir, name), info, Arc::default()).await
 }

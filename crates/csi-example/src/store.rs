@@ -19,7 +19,7 @@ use tonic::Status;
 
 /// The length of a volume or snapshot ID, in hex digits.
 const ID_LENGTH: usize = 32;
-const PROPERTIES: &str = "properties.json";
+const PROPERTIES_FILE: &str = "properties.json";
 const CONTENT: &str = "content";
 
 /// The source of a new volume's content.
@@ -69,7 +69,7 @@ pub struct Store {
 }
 
 /// Returns the ID of the volume or snapshot called `name`.
-pub fn id_of(name: &str) -> String {
+pub fn id_for_name(name: &str) -> String {
     let mut id = hex::encode(Sha256::digest(name));
     id.truncate(ID_LENGTH);
     id
@@ -101,8 +101,8 @@ impl Store {
         is_valid.then(|| self.dir.join(subdir).join(id)).ok_or_else(not_found)
     }
 
-    fn read<T: DeserializeOwned>(&self, subdir: &str, id: &str) -> Result<T, Status> {
-        let file = self.item_dir(subdir, id)?.join(PROPERTIES);
+    fn read_properties<T: DeserializeOwned>(&self, subdir: &str, id: &str) -> Result<T, Status> {
+        let file = self.item_dir(subdir, id)?.join(PROPERTIES_FILE);
         let text = std::fs::read(&file).map_err(|e| match e.kind() {
             ErrorKind::NotFound => Status::not_found(format!("{id:?} was not found in {subdir}")),
             _ => io_error("read", &file)(e),
@@ -110,8 +110,8 @@ impl Store {
         serde_json::from_slice(&text).map_err(|e| io_error("read", &file)(e.into()))
     }
 
-    fn write<T: Serialize>(dir: &Path, properties: &T) -> Result<(), Status> {
-        let (file, temp_file) = (dir.join(PROPERTIES), dir.join("properties.new"));
+    fn write_properties<T: Serialize>(dir: &Path, properties: &T) -> Result<(), Status> {
+        let (file, temp_file) = (dir.join(PROPERTIES_FILE), dir.join("properties.new"));
         let text = serde_json::to_vec(properties).map_err(|e| io_error("write", &file)(e.into()))?;
         std::fs::write(&temp_file, text)
             .and_then(|()| std::fs::rename(&temp_file, &file))
@@ -124,24 +124,24 @@ impl Store {
         let entries = std::fs::read_dir(&dir).map_err(io_error("list", &dir))?;
         let ids = entries.flatten().map(|entry| entry.file_name().to_string_lossy().into_owned());
         // Unreadable entries are incomplete or have just been deleted.
-        Ok(ids.filter_map(|id| Some((id.clone(), self.read(subdir, &id).ok()?))).collect())
+        Ok(ids.filter_map(|id| Some((id.clone(), self.read_properties(subdir, &id).ok()?))).collect())
     }
 
-    /// Creates a volume or snapshot, calling `fill` to write its content. The volume or snapshot appears either
-    /// completely or not at all, even if the driver crashes.
+    /// Creates a volume or snapshot, calling `write_content` to write its content. The volume or snapshot appears
+    /// either completely or not at all, even if the driver crashes.
     fn create<T: Serialize>(
         &self,
         subdir: &str,
         id: &str,
         properties: &T,
-        fill: impl FnOnce(&Path) -> io::Result<()>,
+        write_content: impl FnOnce(&Path) -> io::Result<()>,
     ) -> Result<(), Status> {
         let (dir, temp_dir) = (self.item_dir(subdir, id)?, self.dir.join(subdir).join(format!("{id}.new")));
-        remove(&temp_dir)?;
+        remove_dir_if_exists(&temp_dir)?;
         create_dir_all(&temp_dir)
-            .and_then(|()| fill(&temp_dir.join(CONTENT)))
+            .and_then(|()| write_content(&temp_dir.join(CONTENT)))
             .map_err(io_error("create", &temp_dir))?;
-        Self::write(&temp_dir, properties)?;
+        Self::write_properties(&temp_dir, properties)?;
         std::fs::rename(&temp_dir, &dir).map_err(io_error("create", &dir))
     }
 
@@ -150,7 +150,7 @@ impl Store {
     /// # Errors
     /// When there is no such volume.
     pub fn volume(&self, id: &str) -> Result<Volume, Status> {
-        self.read("volumes", id)
+        self.read_properties("volumes", id)
     }
 
     /// Returns the path of a volume's data.
@@ -174,7 +174,7 @@ impl Store {
     /// # Errors
     /// When the existing volume has different properties, or the source is too large or has a different volume mode.
     pub fn create_volume(&self, name: &str, desired: Volume) -> Result<(String, Volume), Status> {
-        let (id, _guard) = (id_of(name), self.change_lock.lock());
+        let (id, _guard) = (id_for_name(name), self.change_lock.lock());
         if let Ok(existing) = self.volume(&id) {
             let has_same_mode_and_source = existing.block == desired.block && existing.source == desired.source;
             if has_same_mode_and_source && existing.capacity >= desired.capacity {
@@ -184,7 +184,7 @@ impl Store {
                 "the volume {name:?} already exists with different properties"
             )));
         }
-        let source = self.source(&desired)?;
+        let source = self.source_content_path(&desired)?;
         self.create("volumes", &id, &desired, |content| {
             if let Some(source) = source {
                 copy(&source, content)?;
@@ -198,7 +198,7 @@ impl Store {
     }
 
     /// Returns the path of the data to copy into a new volume, if it has a source.
-    fn source(&self, desired: &Volume) -> Result<Option<PathBuf>, Status> {
+    fn source_content_path(&self, desired: &Volume) -> Result<Option<PathBuf>, Status> {
         let (subdir, id, capacity, block) = match &desired.source {
             None => return Ok(None),
             Some(Source::Volume(id)) => {
@@ -235,7 +235,7 @@ impl Store {
             let content = dir.join(CONTENT);
             resize(&content, volume.capacity).map_err(io_error("resize", &content))?;
         }
-        Self::write(&dir, &volume)?;
+        Self::write_properties(&dir, &volume)?;
         Ok(volume)
     }
 
@@ -249,7 +249,7 @@ impl Store {
         if let Some(node) = volume.nodes.keys().next() {
             return Err(Status::failed_precondition(format!("the volume is attached to the node {node}")));
         }
-        remove(&self.item_dir("volumes", id)?)
+        remove_dir_if_exists(&self.item_dir("volumes", id)?)
     }
 
     /// Returns a snapshot.
@@ -257,7 +257,7 @@ impl Store {
     /// # Errors
     /// When there is no such snapshot.
     pub fn snapshot(&self, id: &str) -> Result<Snapshot, Status> {
-        self.read("snapshots", id)
+        self.read_properties("snapshots", id)
     }
 
     /// Returns all snapshots by ID.
@@ -273,7 +273,7 @@ impl Store {
     /// # Errors
     /// When the existing snapshot belongs to another volume.
     pub fn create_snapshot(&self, name: &str, volume_id: &str) -> Result<(String, Snapshot), Status> {
-        let (id, _guard) = (id_of(name), self.change_lock.lock());
+        let (id, _guard) = (id_for_name(name), self.change_lock.lock());
         match self.snapshot(&id) {
             Ok(existing) if existing.volume == volume_id => return Ok((id, existing)),
             Ok(_) => return Err(Status::already_exists(format!("the snapshot {name:?} belongs to another volume"))),
@@ -291,7 +291,7 @@ impl Store {
     /// # Errors
     /// When its directory cannot be read.
     pub fn snapshot_time(&self, id: &str) -> Result<SystemTime, Status> {
-        let file = self.item_dir("snapshots", id)?.join(PROPERTIES);
+        let file = self.item_dir("snapshots", id)?.join(PROPERTIES_FILE);
         file.metadata().and_then(|m| m.modified()).map_err(io_error("read", &file))
     }
 
@@ -301,7 +301,7 @@ impl Store {
     /// When its files cannot be removed.
     pub fn delete_snapshot(&self, id: &str) -> Result<(), Status> {
         let _guard = self.change_lock.lock();
-        self.item_dir("snapshots", id).map_or(Ok(()), |dir| remove(&dir))
+        self.item_dir("snapshots", id).map_or(Ok(()), |dir| remove_dir_if_exists(&dir))
     }
 }
 
@@ -312,7 +312,7 @@ fn resize(file: &Path, bytes: i64) -> io::Result<()> {
 }
 
 /// Removes a directory with its content, if it exists.
-fn remove(dir: &Path) -> Result<(), Status> {
+fn remove_dir_if_exists(dir: &Path) -> Result<(), Status> {
     match std::fs::remove_dir_all(dir) {
         Err(e) if e.kind() != ErrorKind::NotFound => Err(io_error("remove", dir)(e)),
         _ => Ok(()),
