@@ -25,8 +25,8 @@ pub struct Run<I> {
     /// The source of all random choices.
     pub random: Random,
     seeds: Vec<I>,
-    discovered: Vec<I>,
-    shapes: BTreeSet<String>,
+    discovered_inputs: Vec<I>,
+    result_shapes: BTreeSet<String>,
     executions: u64,
     min_executions: u64,
     deadline: Instant,
@@ -41,8 +41,8 @@ impl<I: Clone> Run<I> {
         Self {
             random: Random::new(env_number("KYBERN_FUZZ_SEED").unwrap_or(1)),
             seeds,
-            discovered: Vec::new(),
-            shapes: BTreeSet::new(),
+            discovered_inputs: Vec::new(),
+            result_shapes: BTreeSet::new(),
             executions: 0,
             min_executions,
             deadline: now() + Duration::from_secs(seconds),
@@ -62,7 +62,11 @@ impl<I: Clone> Run<I> {
     /// # Panics
     /// If there are no seeds.
     pub fn pick(&mut self) -> I {
-        let pool = if self.discovered.is_empty() || self.random.one_in(3) { &self.seeds } else { &self.discovered };
+        let pool = if self.discovered_inputs.is_empty() || self.random.one_in(3) {
+            &self.seeds
+        } else {
+            &self.discovered_inputs
+        };
         self.random.choose(pool).clone()
     }
 
@@ -70,8 +74,8 @@ impl<I: Clone> Run<I> {
     /// quoted parts. The corpus is limited because some results echo their input, so a long run would otherwise exhaust
     /// memory.
     pub fn keep_if_new(&mut self, input: I, result: &str) {
-        if self.discovered.len() < MAX_DISCOVERED_INPUTS && self.shapes.insert(shape(result)) {
-            self.discovered.push(input);
+        if self.discovered_inputs.len() < MAX_DISCOVERED_INPUTS && self.result_shapes.insert(result_shape(result)) {
+            self.discovered_inputs.push(input);
         }
     }
 
@@ -84,13 +88,13 @@ impl<I: Clone> Run<I> {
         println!(
             "fuzz {target_name}: {} executions, corpus of {} ({} seeds, {} kept), {} MiB more memory",
             self.executions,
-            self.seeds.len() + self.discovered.len(),
+            self.seeds.len() + self.discovered_inputs.len(),
             self.seeds.len(),
-            self.discovered.len(),
+            self.discovered_inputs.len(),
             growth >> 20
         );
         assert!(growth < MAX_MEMORY_GROWTH, "grew by {growth} bytes");
-        assert!(self.shapes.len() >= min_shapes, "too few distinct results: {:?}", self.shapes);
+        assert!(self.result_shapes.len() >= min_shapes, "too few distinct results: {:?}", self.result_shapes);
     }
 }
 
@@ -148,7 +152,7 @@ fn now() -> Instant {
 }
 
 /// Normalises a result: replaces digits with 0 and removes quoted text.
-fn shape(result: &str) -> String {
+fn result_shape(result: &str) -> String {
     let mut out = String::new();
     let mut in_quotes = false;
     for c in result.chars().take(400) {
@@ -184,9 +188,9 @@ mod tests {
                 .map_or("no equals sign", |(key, _)| if key.is_empty() { "no key" } else { "fine" });
             run.keep_if_new(input, result);
         }
-        assert_eq!((run.executions, run.discovered.len()), (200, run.shapes.len()));
+        assert_eq!((run.executions, run.discovered_inputs.len()), (200, run.result_shapes.len()));
         run.finish("the test", 2);
-        assert_eq!(shape("line 12 of \"x y\" is 3"), "line 00 of  is 0");
+        assert_eq!(result_shape("line 12 of \"x y\" is 3"), "line 00 of  is 0");
     }
 
     #[test]
@@ -195,6 +199,9 @@ mod tests {
         for character in ('\u{4e00}'..).take(2 * MAX_DISCOVERED_INPUTS) {
             run.keep_if_new(character, &character.to_string());
         }
-        assert_eq!((run.discovered.len(), run.shapes.len()), (MAX_DISCOVERED_INPUTS, MAX_DISCOVERED_INPUTS));
+        assert_eq!(
+            (run.discovered_inputs.len(), run.result_shapes.len()),
+            (MAX_DISCOVERED_INPUTS, MAX_DISCOVERED_INPUTS)
+        );
     }
 }
