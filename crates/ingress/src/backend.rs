@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 
 /// Returns the protocol for a port's `appProtocol`.
-fn protocol(app_protocol: &str) -> Protocol {
+fn parse_app_protocol(app_protocol: &str) -> Protocol {
     match app_protocol {
         "kubernetes.io/h2c" | "grpc" | "h2c" => Protocol::H2c,
         _ => Protocol::Http1,
@@ -47,13 +47,13 @@ impl Backend {
         self.endpoints.load_full()
     }
     /// Replaces the endpoints.
-    pub fn set(&self, endpoints: Endpoints) {
+    pub fn set_endpoints(&self, endpoints: Endpoints) {
         if **self.endpoints.load() != endpoints {
             self.endpoints.store(Arc::new(endpoints));
         }
     }
     /// Returns the index of the endpoint to use next, out of `count` endpoints (round robin).
-    pub fn next(&self, count: usize) -> usize {
+    pub fn next_endpoint_index(&self, count: usize) -> usize {
         self.next_index.fetch_add(1, Ordering::Relaxed).checked_rem(count).unwrap_or_default()
     }
 }
@@ -64,18 +64,18 @@ pub fn cookie_value(endpoint: &SocketAddr) -> String {
 }
 
 /// The namespace, and the Service's name and port.
-type Key = (SmolStr, ServiceRef);
+type BackendKey = (SmolStr, ServiceRef);
 
 /// The backends in use. They are held weakly, so a backend is dropped once no routing table refers to it.
 #[derive(Debug, Default)]
 pub struct Backends {
-    entries: HashMap<Key, Weak<Backend>>,
+    entries: HashMap<BackendKey, Weak<Backend>>,
 }
 
 impl Backends {
     /// Returns the backend for a Service port, creating it if needed. The `bool` is true if the backend was just
     /// created, in which case the caller must load its endpoints.
-    pub fn get(&mut self, namespace: &SmolStr, service_ref: &ServiceRef) -> (Arc<Backend>, bool) {
+    pub fn get_or_create(&mut self, namespace: &SmolStr, service_ref: &ServiceRef) -> (Arc<Backend>, bool) {
         let key = (namespace.clone(), service_ref.clone());
         if let Some(backend) = self.entries.get(&key).and_then(Weak::upgrade) {
             return (backend, false);
@@ -94,7 +94,7 @@ impl Backends {
         namespace: &'a str,
         service: &'a str,
     ) -> impl Iterator<Item = (&'a ServiceRef, Arc<Backend>)> + 'a {
-        let matching_backend = move |((ns, service_ref), backend): (&'a Key, &'a Weak<Backend>)| {
+        let matching_backend = move |((ns, service_ref), backend): (&'a BackendKey, &'a Weak<Backend>)| {
             let is_match = ns == namespace && service_ref.service == service;
             if is_match { Some((service_ref, backend.upgrade()?)) } else { None }
         };
@@ -135,7 +135,7 @@ struct ServicePort {
 ///
 /// # Errors
 /// If the Service or a slice cannot be decoded.
-pub fn endpoints<'a>(
+pub fn select_endpoints<'a>(
     service: &Object,
     port_ref: &Port,
     slices: impl Iterator<Item = &'a Object>,
@@ -167,7 +167,7 @@ pub fn endpoints<'a>(
         }
     }
     let addresses = if ready_addresses.is_empty() { terminating_addresses } else { ready_addresses };
-    Ok(Endpoints { addresses: addresses.into_iter().collect(), protocol: protocol(&port.app_protocol) })
+    Ok(Endpoints { addresses: addresses.into_iter().collect(), protocol: parse_app_protocol(&port.app_protocol) })
 }
 
 #[cfg(test)]
@@ -186,7 +186,7 @@ mod tests {
         ] } }));
         let slice = object(json!({ "endpoints": endpoints, "ports": [
             { "name": "http", "port": 8080 }, { "name": "grpc", "port": 9090 } ] }));
-        let resolved = super::endpoints(&service, port, [&slice].into_iter()).expect("endpoints");
+        let resolved = super::select_endpoints(&service, port, [&slice].into_iter()).expect("endpoints");
         (resolved.addresses.iter().map(ToString::to_string).collect(), resolved.protocol)
     }
 
@@ -211,8 +211,8 @@ mod tests {
     fn unused_backend_is_dropped() {
         let mut backends = Backends::default();
         let service_ref = ServiceRef { service: "web".into(), port: Port::Number(80) };
-        let (first, is_new) = backends.get(&"ns".into(), &service_ref);
-        assert!(is_new && !backends.get(&"ns".into(), &service_ref).1);
+        let (first, is_new) = backends.get_or_create(&"ns".into(), &service_ref);
+        assert!(is_new && !backends.get_or_create(&"ns".into(), &service_ref).1);
         assert_eq!((backends.for_service("ns", "web").count(), backends.for_service("other", "web").count()), (1, 0));
         drop(first);
         backends.remove_unused();

@@ -32,7 +32,7 @@ pub struct Sources {
     pub proxy_client: Arc<dyn Transport>,
     /// The client for Secrets. It uses the node's identity, which may read the Secrets that the Ingresses on this node
     /// refer to.
-    pub node: Arc<dyn Transport>,
+    pub node_client: Arc<dyn Transport>,
     /// All nodes.
     pub nodes: Arc<Informer>,
     /// All Services.
@@ -62,7 +62,7 @@ impl Ingress {
     /// If TLS cannot be configured.
     pub async fn run(self, cancel: CancellationToken) -> Result<(), rustls::Error> {
         let certificates = Arc::new(Certificates::default());
-        let tls = tls::server(certificates.clone(), self.provider.clone())?;
+        let tls = tls::server_config(certificates.clone(), self.provider.clone())?;
         let start_informer = |plural| {
             let resource = Resource::new("networking.k8s.io", "v1", plural);
             Informer::start(self.sources.proxy_client.clone(), resource, Selection::default(), None, cancel.clone())
@@ -75,7 +75,7 @@ impl Ingress {
                 self.metrics,
                 cancel.child_token(),
             )),
-            secrets: SecretWatches::new(self.sources.node, self.provider, cancel.child_token()),
+            secrets: SecretWatches::new(self.sources.node_client, self.provider, cancel.child_token()),
             certificates,
             tls,
             node: NamespacedName::new("", self.node),
@@ -135,7 +135,7 @@ enum PendingUpdate {
     /// The endpoints of a Service, by namespace and name.
     Endpoints(NamespacedName),
     /// The change does not concern the proxy.
-    Nothing,
+    NotNeeded,
 }
 
 impl Controller {
@@ -158,7 +158,7 @@ impl Controller {
                 }
                 PendingUpdate::Certificates => self.update_certificates(),
                 PendingUpdate::Endpoints(service) => self.update_endpoints(&service),
-                PendingUpdate::Nothing => {}
+                PendingUpdate::NotNeeded => {}
             }
             update = tokio::select! {
                 Some(_) = ingresses.recv() => PendingUpdate::Routes,
@@ -177,7 +177,7 @@ impl Controller {
         if is_this_node && labels(&delta.old) != labels(&delta.new) {
             PendingUpdate::Routes
         } else {
-            PendingUpdate::Nothing
+            PendingUpdate::NotNeeded
         }
     }
 
@@ -212,7 +212,7 @@ impl Controller {
         let mut new_backends = Vec::new();
         let backends = &mut self.backends;
         let table = Table::new(&ingresses, |namespace, service_ref| {
-            let (backend, is_new) = backends.get(namespace, service_ref);
+            let (backend, is_new) = backends.get_or_create(namespace, service_ref);
             if is_new {
                 new_backends.push((namespace.clone(), service_ref.clone(), backend.clone()));
             }
@@ -222,7 +222,7 @@ impl Controller {
             self.load_endpoints(&namespace, &service_ref, &backend);
         }
         self.tls_secrets = table
-            .certificates
+            .tls_secrets
             .iter()
             .map(|(host, namespace, secret_name)| {
                 (host.clone(), NamespacedName::new(namespace.clone(), secret_name.clone()))
@@ -236,11 +236,11 @@ impl Controller {
 
     fn start_listening(&self) -> ServingState {
         let cancel = CancellationToken::new();
-        let listening = listen(self.config, self.proxy.clone(), self.tls.clone(), cancel.clone());
+        let listen_future = listen(self.config, self.proxy.clone(), self.tls.clone(), cancel.clone());
         ServingState {
             services: self.services.subscribe(),
             slices: self.slices.subscribe(),
-            accept_task: Some(self.tracker.spawn(listening)),
+            accept_task: Some(self.tracker.spawn(listen_future)),
             _listeners_guard: cancel.drop_guard(),
         }
     }
@@ -264,11 +264,11 @@ impl Controller {
         let service_slices = slices.in_namespace(namespace).map(|i| &i.object);
         let service_slices = service_slices.filter(|o| service_of(o) == Some(service_ref.service.as_str()));
         let decoded_endpoints = match self.services.get(&name) {
-            Some(service) => backend::endpoints(&service.object, &service_ref.port, service_slices),
+            Some(service) => backend::select_endpoints(&service.object, &service_ref.port, service_slices),
             None => Ok(Endpoints::default()),
         };
         match decoded_endpoints {
-            Ok(endpoints) => backend.set(endpoints),
+            Ok(endpoints) => backend.set_endpoints(endpoints),
             // Keep the previous endpoints, which may still work.
             Err(e) => {
                 tracing::warn!(service = %format!("{namespace}/{}", name.name), "cannot decode the Service or its endpoints: {e}")
@@ -290,7 +290,7 @@ async fn next_endpoints_update(serving: &mut Option<ServingState>) -> PendingUpd
         delta = serving.slices.recv() => delta.and_then(|d| slice_service_name(&d)),
         () = propagate_panic(&mut serving.accept_task) => None,
     };
-    service.map_or(PendingUpdate::Nothing, PendingUpdate::Endpoints)
+    service.map_or(PendingUpdate::NotNeeded, PendingUpdate::Endpoints)
 }
 
 /// Waits until a task ends. If it panicked, resumes the panic in the caller, so that the node agent restarts the proxy.

@@ -4,7 +4,7 @@ use crate::backend::{Protocol, cookie_value};
 use crate::body::SharedBody;
 use crate::headers::{self, ClientInfo};
 use crate::http2::Http2Pool;
-use crate::proxy::{ErrorResponse, ResponseBody, streamed};
+use crate::proxy::{ErrorResponse, ResponseBody, streamed_body};
 use crate::routes::Target;
 use http::header::{HOST, SET_COOKIE};
 use http::uri::{Authority, PathAndQuery, Scheme};
@@ -76,23 +76,23 @@ impl Upstream {
     /// If the request cannot be forwarded. The error is the response to send to the client.
     pub(crate) async fn send(
         &self,
-        mut outgoing: UpstreamRequest<'_>,
+        mut upstream_request: UpstreamRequest<'_>,
     ) -> Result<Response<ResponseBody>, ErrorResponse> {
-        let target = outgoing.target;
+        let target = upstream_request.target;
         let endpoints = target.backend.endpoints();
         let endpoint_count = endpoints.addresses.len();
         let session_cookie_name = target.settings.sticky.then(|| cookie_name(target));
         let session_cookie =
-            session_cookie_name.as_ref().and_then(|name| headers::cookie(&outgoing.head.headers, name));
+            session_cookie_name.as_ref().and_then(|name| headers::cookie(&upstream_request.head.headers, name));
         let sticky_index =
             session_cookie.and_then(|value| endpoints.addresses.iter().position(|a| self::cookie_value(a) == value));
-        let first_index = sticky_index.unwrap_or_else(|| target.backend.next(endpoint_count));
+        let first_index = sticky_index.unwrap_or_else(|| target.backend.next_endpoint_index(endpoint_count));
         let protocol = target.settings.protocol.unwrap_or(endpoints.protocol);
-        let upgrade_protocol = outgoing.upgrade.as_ref().map(|(protocol, _)| protocol.clone());
+        let upgrade_protocol = upstream_request.upgrade.as_ref().map(|(protocol, _)| protocol.clone());
         headers::prepare_request(
-            &mut outgoing.head,
-            outgoing.host.as_ref(),
-            outgoing.client_info,
+            &mut upstream_request.head,
+            upstream_request.host.as_ref(),
+            upstream_request.client_info,
             upgrade_protocol.as_ref(),
         );
         let mut error_response =
@@ -100,18 +100,23 @@ impl Upstream {
         let attempts = if endpoint_count == 0 { 0 } else { endpoint_count.clamp(*ATTEMPTS.start(), *ATTEMPTS.end()) };
         for attempt in 0..attempts {
             let endpoint = endpoints.addresses[(first_index + attempt) % endpoint_count];
-            match self.attempt(&outgoing, endpoint, protocol).await {
+            match self.send_to_endpoint(&upstream_request, endpoint, protocol).await {
                 Ok(mut response) => {
                     let has_valid_cookie = sticky_index.is_some() && attempt == 0;
                     if let Some(name) = session_cookie_name.filter(|_| !has_valid_cookie) {
-                        set_session_cookie(&mut response, &name, &endpoint, outgoing.client_info.connection.tls);
+                        set_session_cookie(
+                            &mut response,
+                            &name,
+                            &endpoint,
+                            upstream_request.client_info.connection.tls,
+                        );
                     }
-                    return Ok(self.response_for_client(response, outgoing.upgrade));
+                    return Ok(self.response_for_client(response, upstream_request.upgrade));
                 }
                 Err(failure) => {
-                    let can_retry = failure.unsent || outgoing.head.method.is_idempotent();
+                    let can_retry = failure.unsent || upstream_request.head.method.is_idempotent();
                     error_response = failure.error_response;
-                    if failure.is_fatal || !can_retry || !outgoing.body.is_replayable() {
+                    if failure.is_fatal || !can_retry || !upstream_request.body.is_replayable() {
                         break;
                     }
                 }
@@ -120,32 +125,36 @@ impl Upstream {
         Err(error_response)
     }
 
-    async fn attempt(
+    async fn send_to_endpoint(
         &self,
-        outgoing: &UpstreamRequest<'_>,
+        upstream_request: &UpstreamRequest<'_>,
         endpoint: SocketAddr,
         protocol: Protocol,
-    ) -> Result<Response<Incoming>, Failure> {
-        let request =
-            outgoing.request(endpoint, protocol).map_err(|e| Failure::fatal(ErrorResponse::unsendable(&e)))?;
-        let sending = async {
+    ) -> Result<Response<Incoming>, AttemptError> {
+        let request = upstream_request
+            .build_for_endpoint(endpoint, protocol)
+            .map_err(|e| AttemptError::fatal(ErrorResponse::unsendable(&e)))?;
+        let response_future = async {
             match protocol {
                 Protocol::Http1 => {
-                    self.http1.request(request).await.map_err(|e| Failure::retryable(&e, e.is_connect()))
+                    self.http1.request(request).await.map_err(|e| AttemptError::retryable(&e, e.is_connect()))
                 }
                 Protocol::Https => {
-                    self.https.request(request).await.map_err(|e| Failure::retryable(&e, e.is_connect()))
+                    self.https.request(request).await.map_err(|e| AttemptError::retryable(&e, e.is_connect()))
                 }
                 Protocol::H2c | Protocol::H2 => {
-                    let sent = self.http2.send(endpoint, protocol.is_tls(), request).await;
-                    sent.map_err(|e| Failure::retryable(&e, e.is_unsent()))
+                    let result = self.http2.send(endpoint, protocol.is_tls(), request).await;
+                    result.map_err(|e| AttemptError::retryable(&e, e.is_unsent()))
                 }
             }
         };
-        match with_idle_timeout(sending, outgoing.target.settings.timeout, &outgoing.body).await {
-            Some(Err(_)) if outgoing.body.is_too_large() => Err(Failure::fatal(ErrorResponse::too_large())),
+        match with_idle_timeout(response_future, upstream_request.target.settings.timeout, &upstream_request.body).await
+        {
+            Some(Err(_)) if upstream_request.body.is_too_large() => {
+                Err(AttemptError::fatal(ErrorResponse::too_large()))
+            }
             Some(result) => result,
-            None => Err(Failure::fatal(ErrorResponse::new(
+            None => Err(AttemptError::fatal(ErrorResponse::new(
                 StatusCode::GATEWAY_TIMEOUT,
                 "the backend did not respond in time",
             ))),
@@ -161,7 +170,7 @@ impl Upstream {
         if response.status() != StatusCode::SWITCHING_PROTOCOLS {
             headers::strip_hop_by_hop(response.headers_mut());
             *response.version_mut() = Version::default();
-            return response.map(streamed);
+            return response.map(streamed_body);
         }
         let Some((_, client)) = upgrade else {
             return ErrorResponse::new(StatusCode::BAD_GATEWAY, "the backend switched protocols unexpectedly").into();
@@ -180,12 +189,12 @@ impl Upstream {
                 tracing::debug!("an upgraded connection failed: {e}");
             }
         });
-        response.map(streamed)
+        response.map(streamed_body)
     }
 }
 
 impl UpstreamRequest<'_> {
-    fn request(&self, endpoint: SocketAddr, protocol: Protocol) -> Result<Request<SharedBody>, http::Error> {
+    fn build_for_endpoint(&self, endpoint: SocketAddr, protocol: Protocol) -> Result<Request<SharedBody>, http::Error> {
         let (is_http2, scheme) = (protocol.is_http2(), if protocol.is_tls() { Scheme::HTTPS } else { Scheme::HTTP });
         // In HTTP/2, the URI's authority is the host that the client requested, not the endpoint's address.
         let authority = match self.host.as_ref().filter(|_| is_http2) {
@@ -205,7 +214,7 @@ impl UpstreamRequest<'_> {
 }
 
 /// A failed attempt.
-struct Failure {
+struct AttemptError {
     error_response: ErrorResponse,
     /// True if nothing reached the backend.
     unsent: bool,
@@ -213,7 +222,7 @@ struct Failure {
     is_fatal: bool,
 }
 
-impl Failure {
+impl AttemptError {
     fn fatal(error_response: ErrorResponse) -> Self {
         Self { error_response, unsent: false, is_fatal: true }
     }
@@ -224,17 +233,17 @@ impl Failure {
     }
 }
 
-/// Awaits `sending`. Returns `None` if `idle_timeout` passes without a response and without progress in sending the
-/// body.
+/// Awaits `response_future`. Returns `None` if `idle_timeout` passes without a response and without progress in
+/// sending the body.
 async fn with_idle_timeout<T>(
-    sending: impl Future<Output = T>,
+    response_future: impl Future<Output = T>,
     idle_timeout: Duration,
     body: &SharedBody,
 ) -> Option<T> {
-    let mut sending = pin!(sending);
+    let mut response_future = pin!(response_future);
     loop {
         tokio::select! {
-            result = &mut sending => return Some(result),
+            result = &mut response_future => return Some(result),
             () = tokio::time::sleep(idle_timeout) => if !body.take_progress() {
                 return None;
             },

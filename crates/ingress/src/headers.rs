@@ -53,7 +53,7 @@ impl ClientInfo {
 }
 
 /// Returns the protocol that a request wants to upgrade to, if it is a valid HTTP/1.1 upgrade request.
-pub(crate) fn upgrade(version: Version, headers: &HeaderMap) -> Option<HeaderValue> {
+pub(crate) fn requested_upgrade(version: Version, headers: &HeaderMap) -> Option<HeaderValue> {
     let has_upgrade_token = comma_separated_values(headers, &CONNECTION).any(|t| t.eq_ignore_ascii_case("upgrade"));
     headers.get(UPGRADE).filter(|_| has_upgrade_token && version == Version::HTTP_11).cloned()
 }
@@ -172,9 +172,9 @@ mod tests {
     #[test]
     fn upgrade_requires_connection_and_upgrade_headers() {
         let with_connection = |value: &str| head(&[("upgrade", "websocket"), ("connection", value)]);
-        assert!(upgrade(Version::HTTP_11, &with_connection("keep-alive, Upgrade").headers).is_some());
-        assert!(upgrade(Version::HTTP_11, &with_connection("keep-alive").headers).is_none());
-        assert!(upgrade(Version::HTTP_10, &with_connection("upgrade").headers).is_none());
+        assert!(requested_upgrade(Version::HTTP_11, &with_connection("keep-alive, Upgrade").headers).is_some());
+        assert!(requested_upgrade(Version::HTTP_11, &with_connection("keep-alive").headers).is_none());
+        assert!(requested_upgrade(Version::HTTP_10, &with_connection("upgrade").headers).is_none());
     }
 
     #[test]

@@ -85,7 +85,7 @@ impl Http2Pool {
     }
 
     async fn connect(&self, endpoint: SocketAddr, tls: bool) -> Result<SendRequest<SharedBody>, Error> {
-        let connecting = async {
+        let connect_future = async {
             let stream = TcpStream::connect(endpoint).await?;
             stream.set_nodelay(true)?;
             if !tls {
@@ -97,7 +97,8 @@ impl Http2Pool {
             }
             self.handshake(endpoint, stream).await
         };
-        let sender = tokio::time::timeout(self.connect_timeout, connecting).await.map_err(std::io::Error::from)??;
+        let sender =
+            tokio::time::timeout(self.connect_timeout, connect_future).await.map_err(std::io::Error::from)??;
         let mut connections = self.connections.lock();
         connections.retain(|_, s| !s.is_closed());
         connections.insert((endpoint, tls), sender.clone());

@@ -28,4 +28,4 @@ pub mod tls;
 
 pub use controller::{Ingress, Sources};
 pub use listeners::{Config, Listeners};
-pub use metrics::{Metrics, Route as RouteLabels};
+pub use metrics::{Metrics, RouteLabels};

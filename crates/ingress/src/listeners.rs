@@ -82,10 +82,13 @@ impl Listeners {
             tracker: TaskTracker::new(),
             cancel: cancel.clone(),
         };
-        let accepting = async {
-            tokio::join!(server.accept(&self.http, None), server.accept(&self.https, Some(TlsAcceptor::from(tls))));
+        let accept_loops = async {
+            tokio::join!(
+                server.accept_connections(&self.http, None),
+                server.accept_connections(&self.https, Some(TlsAcceptor::from(tls)))
+            );
         };
-        cancel.run_until_cancelled(accepting).await;
+        cancel.run_until_cancelled(accept_loops).await;
         drop((self.http, self.https));
         server.tracker.close();
         server.tracker.wait().await;
@@ -101,7 +104,7 @@ struct ConnectionServer {
 }
 
 impl ConnectionServer {
-    async fn accept(&self, listener: &TcpListener, tls: Option<TlsAcceptor>) {
+    async fn accept_connections(&self, listener: &TcpListener, tls: Option<TlsAcceptor>) {
         let port = listener.local_addr().map_or(0, |a| a.port());
         loop {
             // The semaphore is never closed.
@@ -130,21 +133,21 @@ impl ConnectionServer {
         if let Err(e) = stream.set_nodelay(true) {
             tracing::debug!(client = %client_connection.client, "cannot set TCP_NODELAY: {e}");
         }
-        let Some(tls) = tls else { return self.http1(stream, client_connection).await };
+        let Some(tls) = tls else { return self.serve_http1(stream, client_connection).await };
         let handshake =
             self.cancel.run_until_cancelled(tokio::time::timeout(HANDSHAKE_TIMEOUT, tls.accept(stream))).await;
         match handshake {
             Some(Ok(Ok(stream))) if stream.get_ref().1.alpn_protocol() == Some(b"h2") => {
-                self.http2(stream, client_connection).await
+                self.serve_http2(stream, client_connection).await
             }
-            Some(Ok(Ok(stream))) => self.http1(stream, client_connection).await,
+            Some(Ok(Ok(stream))) => self.serve_http1(stream, client_connection).await,
             Some(Ok(Err(e))) => tracing::debug!(client = %client_connection.client, "the TLS handshake failed: {e}"),
             Some(Err(_)) => tracing::debug!(client = %client_connection.client, "the TLS handshake timed out"),
             None => {}
         }
     }
 
-    async fn http1(
+    async fn serve_http1(
         self,
         stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
         client_connection: ClientConnection,
@@ -156,7 +159,7 @@ impl ConnectionServer {
         self.serve_connection(connection, client_connection, |c| c.graceful_shutdown()).await;
     }
 
-    async fn http2(
+    async fn serve_http2(
         self,
         stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
         client_connection: ClientConnection,

@@ -14,7 +14,7 @@ use std::time::Duration;
 /// The metric labels for a route, which is one path under one host in an Ingress. All fields are empty for requests
 /// without a route.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, EncodeLabelSet)]
-pub struct Route {
+pub struct RouteLabels {
     /// `namespace/name` of the Ingress.
     pub ingress: Arc<str>,
     /// The rule's host. Empty for a default backend.
@@ -35,8 +35,8 @@ struct RequestLabels {
 }
 
 impl RequestLabels {
-    fn for_route(route: &Route, code: u16) -> Self {
-        let Route { ingress, host, path, service } = route.clone();
+    fn for_route(route: &RouteLabels, code: u16) -> Self {
+        let RouteLabels { ingress, host, path, service } = route.clone();
         Self { ingress, host, path, service, code }
     }
 }
@@ -61,14 +61,14 @@ fn histogram() -> Histogram {
 pub struct Metrics {
     registry: Registry,
     requests: Family<RequestLabels, Counter>,
-    durations: Family<Route, Histogram, fn() -> Histogram>,
+    durations: Family<RouteLabels, Histogram, fn() -> Histogram>,
 }
 
 impl Default for Metrics {
     fn default() -> Self {
         let mut registry = Registry::default();
         let requests = Family::<RequestLabels, Counter>::default();
-        let durations = Family::<Route, Histogram, fn() -> Histogram>::new_with_constructor(histogram);
+        let durations = Family::<RouteLabels, Histogram, fn() -> Histogram>::new_with_constructor(histogram);
         registry.register("kybern_ingress_requests", "Requests handled, by route and status", requests.clone());
         registry.register(
             "kybern_ingress_request_duration_seconds",
@@ -81,7 +81,7 @@ impl Default for Metrics {
 
 impl Metrics {
     /// Counts a request and its duration. `series` must not be used for any other route.
-    pub(crate) fn observe(&self, route: &Route, series: &RouteSeries, code: u16, duration: Duration) {
+    pub(crate) fn observe(&self, route: &RouteLabels, series: &RouteSeries, code: u16, duration: Duration) {
         series.durations.get_or_init(|| self.durations.get_or_create_owned(route)).observe(duration.as_secs_f64());
         let mut counters = series.requests.lock();
         let index = counters.iter().position(|(known_code, _)| *known_code == code).unwrap_or(counters.len());
@@ -92,7 +92,11 @@ impl Metrics {
     }
 
     /// Removes the metrics for routes that are in `old` but not in `new`.
-    pub(crate) fn remove_stale_routes<'a>(&self, old: impl Iterator<Item = &'a Route>, new: &HashSet<&Route>) {
+    pub(crate) fn remove_stale_routes<'a>(
+        &self,
+        old: impl Iterator<Item = &'a RouteLabels>,
+        new: &HashSet<&RouteLabels>,
+    ) {
         for route in old.filter(|route| !new.contains(*route)) {
             self.durations.remove(route);
             for code in 100..600 {
@@ -119,10 +123,14 @@ mod tests {
     #[test]
     fn routes_are_counted_and_stale_routes_are_removed() {
         let metrics = Metrics::default();
-        let route =
-            |path: &str| Route { ingress: "n/a".into(), host: "h".into(), path: path.into(), service: "s".into() };
+        let route = |path: &str| RouteLabels {
+            ingress: "n/a".into(),
+            host: "h".into(),
+            path: path.into(),
+            service: "s".into(),
+        };
         let (old, new) = (route("/old"), route("/new"));
-        for (route, code) in [(&old, 200), (&old, 404), (&new, 200), (&Route::default(), 404)] {
+        for (route, code) in [(&old, 200), (&old, 404), (&new, 200), (&RouteLabels::default(), 404)] {
             metrics.observe(route, &RouteSeries::default(), code, Duration::from_millis(3));
         }
         let text = metrics.text().unwrap();

@@ -3,7 +3,7 @@
 use crate::body::SharedBody;
 use crate::forward::{Upstream, UpstreamRequest};
 use crate::headers::{self, ClientInfo};
-use crate::metrics::{Metrics, Route, RouteSeries};
+use crate::metrics::{Metrics, RouteLabels, RouteSeries};
 use crate::path;
 use crate::rewrite;
 use crate::routes::{RouteMatch, Table, Target};
@@ -24,7 +24,7 @@ pub use crate::headers::ClientConnection;
 /// The body of a response: either a backend's body or a short message from the proxy.
 pub(crate) type ResponseBody = Either<Incoming, Full<Bytes>>;
 
-pub(crate) fn streamed(body: Incoming) -> ResponseBody {
+pub(crate) fn streamed_body(body: Incoming) -> ResponseBody {
     Either::Left(body)
 }
 
@@ -90,7 +90,7 @@ impl Proxy {
     /// Replaces the routes.
     pub fn set_routes(&self, table: Table) {
         let old_table = self.table.swap(Arc::new(table));
-        self.metrics.remove_stale_routes(old_table.routes(), &self.table.load().routes().collect());
+        self.metrics.remove_stale_routes(old_table.route_labels(), &self.table.load().route_labels().collect());
     }
 
     /// Handles a request.
@@ -107,7 +107,7 @@ impl Proxy {
         let (status, took) = (response.status().as_u16(), started_at.elapsed());
         match target {
             Some(target) => self.metrics.observe(&target.route, &target.series, status, took),
-            None => self.metrics.observe(&Route::default(), &RouteSeries::default(), status, took),
+            None => self.metrics.observe(&RouteLabels::default(), &RouteSeries::default(), status, took),
         }
         if let Some((method, uri, host)) = access_log {
             let client = client_info.connection.client;
@@ -146,11 +146,11 @@ impl Proxy {
             && target.settings.ssl_redirect
             && self.certificates.find(&requested_host.host).is_some()
         {
-            return self.redirect(&requested_host, request.uri());
+            return self.redirect_to_https(&requested_host, request.uri());
         }
         check_content_length(&request, target)?;
         let path = upstream_path(request.uri(), &decoded_path, target, path_regex)?;
-        let upgrade = headers::upgrade(request.version(), request.headers());
+        let upgrade = headers::requested_upgrade(request.version(), request.headers());
         let upgrade = upgrade.map(|protocol| (protocol, hyper::upgrade::on(&mut request)));
         let (head, body) = request.into_parts();
         let body = SharedBody::new(body, target.settings.body_size);
@@ -159,7 +159,11 @@ impl Proxy {
             .await
     }
 
-    fn redirect(&self, requested_host: &RequestHost, uri: &Uri) -> Result<Response<ResponseBody>, ErrorResponse> {
+    fn redirect_to_https(
+        &self,
+        requested_host: &RequestHost,
+        uri: &Uri,
+    ) -> Result<Response<ResponseBody>, ErrorResponse> {
         let port = if self.tls_port == 443 { String::new() } else { format!(":{}", self.tls_port) };
         let path = uri.path_and_query().map_or("/", PathAndQuery::as_str);
         let location = HeaderValue::try_from(format!("https://{}{port}{path}", requested_host.host));

@@ -19,7 +19,7 @@ use std::sync::Arc;
 #[derive(Debug)]
 pub struct Target {
     /// The route's metric labels.
-    pub route: metrics::Route,
+    pub route: metrics::RouteLabels,
     /// The route's time series.
     pub(crate) series: metrics::RouteSeries,
     /// The Service and port.
@@ -36,7 +36,7 @@ pub struct Route {
     kind: PathType,
     /// The decoded path. A trailing slash is removed unless the type is Exact.
     path: String,
-    expression: Option<Regex>,
+    regex: Option<Regex>,
     target: Option<Arc<Target>>,
 }
 
@@ -52,21 +52,21 @@ pub enum RouteMatch<'a> {
 }
 
 #[derive(Debug, Default)]
-struct Host {
+struct HostRoutes {
     routes: Vec<Route>,
-    fallback: Option<Arc<Target>>,
+    default_target: Option<Arc<Target>>,
 }
 
 /// All routes.
 #[derive(Debug, Default)]
 pub struct Table {
     /// The rules by host name. Wildcard names include their `*.`.
-    hosts: HashMap<SmolStr, Host>,
+    hosts: HashMap<SmolStr, HostRoutes>,
     /// Rules without a host.
-    catch_all: Host,
-    default: Option<Arc<Target>>,
+    catch_all: HostRoutes,
+    default_target: Option<Arc<Target>>,
     /// The Secret that contains each host's certificate, as `(host, namespace, secret)`.
-    pub certificates: Vec<(SmolStr, SmolStr, SmolStr)>,
+    pub tls_secrets: Vec<(SmolStr, SmolStr, SmolStr)>,
 }
 
 impl Table {
@@ -81,7 +81,7 @@ impl Table {
             let mut target = |host: &str, path: &str, service_ref: &ServiceRef| {
                 let service = service_ref.service.as_str().into();
                 Arc::new(Target {
-                    route: metrics::Route { ingress: key.clone(), host: host.into(), path: path.into(), service },
+                    route: metrics::RouteLabels { ingress: key.clone(), host: host.into(), path: path.into(), service },
                     series: metrics::RouteSeries::default(),
                     service: service_ref.clone(),
                     backend: backend_for(&ingress.namespace, service_ref),
@@ -90,18 +90,18 @@ impl Table {
             };
             let default_target = ingress.default.as_ref().map(|service_ref| target("", "", service_ref));
             for (name, paths) in assignment.rules {
-                let host = table.host(name);
-                host.fallback = host.fallback.take().or_else(|| default_target.clone());
+                let host = table.host_routes_mut(name);
+                host.default_target = host.default_target.take().or_else(|| default_target.clone());
                 let mut target = |path: &str, service_ref: &ServiceRef| target(name, path, service_ref);
                 host.routes.extend(paths.into_iter().filter_map(|p| Route::new(p, ingress, &settings, &mut target)));
             }
             if assignment.is_default {
-                table.default = default_target;
+                table.default_target = default_target;
             }
             let namespace = &ingress.namespace;
             let with_namespace =
                 |(host, secret): (&SmolStr, &SmolStr)| (host.clone(), namespace.clone(), secret.clone());
-            table.certificates.extend(assignment.certificates.into_iter().map(with_namespace));
+            table.tls_secrets.extend(assignment.certificates.into_iter().map(with_namespace));
         }
         for host in table.hosts.values_mut().chain([&mut table.catch_all]) {
             host.routes.sort_by_key(|r| (Reverse(r.path.trim_end_matches('/').len()), r.kind));
@@ -109,36 +109,36 @@ impl Table {
         table
     }
 
-    fn host(&mut self, name: &SmolStr) -> &mut Host {
+    fn host_routes_mut(&mut self, name: &SmolStr) -> &mut HostRoutes {
         if name.is_empty() { &mut self.catch_all } else { self.hosts.entry(name.clone()).or_default() }
     }
 
     /// Looks up the route for a request. `host` must be in lower case and without a port, and `path` must be decoded.
     pub fn find(&self, host: &str, path: &str) -> RouteMatch<'_> {
-        let host = self.hosts.get(host).or_else(|| self.hosts.get(&*wildcard(host)?)).unwrap_or(&self.catch_all);
+        let host = self.hosts.get(host).or_else(|| self.hosts.get(&*wildcard_for(host)?)).unwrap_or(&self.catch_all);
         if let Some(route) = host.routes.iter().find(|route| route.matches(path)) {
             let target = route.target.as_ref();
-            return target.map_or(RouteMatch::NoService, |t| RouteMatch::Target(t, route.expression.as_ref()));
+            return target.map_or(RouteMatch::NoService, |t| RouteMatch::Target(t, route.regex.as_ref()));
         }
-        let default = host.fallback.as_ref().or(self.default.as_ref());
+        let default = host.default_target.as_ref().or(self.default_target.as_ref());
         default.map_or(RouteMatch::NotFound, |t| RouteMatch::Target(t, None))
     }
 
     /// Returns the metric labels of all routes.
-    pub(crate) fn routes(&self) -> impl Iterator<Item = &metrics::Route> {
+    pub(crate) fn route_labels(&self) -> impl Iterator<Item = &metrics::RouteLabels> {
         let hosts = self.hosts.values().chain([&self.catch_all]);
-        let targets = hosts.flat_map(|h| h.routes.iter().filter_map(|r| r.target.as_ref()).chain(&h.fallback));
-        targets.chain(&self.default).map(|t| &t.route)
+        let targets = hosts.flat_map(|h| h.routes.iter().filter_map(|r| r.target.as_ref()).chain(&h.default_target));
+        targets.chain(&self.default_target).map(|t| &t.route)
     }
 
     /// Returns true if there are no routes.
     pub fn is_empty(&self) -> bool {
-        self.hosts.is_empty() && self.catch_all.routes.is_empty() && self.default.is_none()
+        self.hosts.is_empty() && self.catch_all.routes.is_empty() && self.default_target.is_none()
     }
 }
 
 /// Returns the wildcard that matches a host, such as `*.example.com` for `a.example.com`.
-pub(crate) fn wildcard(host: &str) -> Option<String> {
+pub(crate) fn wildcard_for(host: &str) -> Option<String> {
     let (first_label, rest) = host.split_once('.')?;
     (!first_label.is_empty()).then(|| format!("*.{rest}"))
 }
@@ -151,22 +151,22 @@ impl Route {
         settings: &Settings,
         target: &mut impl FnMut(&str, &ServiceRef) -> Arc<Target>,
     ) -> Option<Self> {
-        let expression = path
+        let regex = path
             .expression(settings.rewrite.is_some())
             .inspect_err(|e| tracing::warn!(ingress = %ingress.key(), path = path.path, "the path is not a valid regular expression; ignoring it: {e}"))
             .ok()?;
         let match_path = match path.kind {
-            _ if expression.is_some() => path.path.clone(),
+            _ if regex.is_some() => path.path.clone(),
             PathType::Exact => normalize(&path.path).into_owned(),
             _ => normalize(&path.path).trim_end_matches('/').to_owned(),
         };
         let target = path.backend.as_ref().map(|service_ref| target(&path.path, service_ref));
-        Some(Self { kind: path.kind, path: match_path, expression, target })
+        Some(Self { kind: path.kind, path: match_path, regex, target })
     }
 
     fn matches(&self, path: &str) -> bool {
-        if let Some(expression) = &self.expression {
-            return expression.is_match(path);
+        if let Some(regex) = &self.regex {
+            return regex.is_match(path);
         }
         match self.kind {
             PathType::Exact => path == self.path,

@@ -17,18 +17,18 @@ pub(crate) struct SecretWatches {
     transport: Arc<dyn Transport>,
     provider: Arc<CryptoProvider>,
     cancel: CancellationToken,
-    entries: HashMap<NamespacedName, Entry>,
+    entries: HashMap<NamespacedName, SecretWatch>,
     changed: Arc<Notify>,
 }
 
-struct Entry {
+struct SecretWatch {
     informer: Arc<Informer>,
     /// The Secret's revision when it was last decoded.
     decoded_revision: u64,
     /// The newest valid certificate.
     certificate: Option<Arc<CertifiedKey>>,
     /// Ends the watch when the entry is dropped.
-    _watch: DropGuard,
+    _cancel_guard: DropGuard,
 }
 
 impl SecretWatches {
@@ -45,13 +45,13 @@ impl SecretWatches {
         self.entries.retain(|name, _| names.contains(name));
         for name in names {
             if !self.entries.contains_key(&name) {
-                let entry = self.start(&name);
+                let entry = self.start_watch(&name);
                 self.entries.insert(name, entry);
             }
         }
     }
 
-    fn start(&self, name: &NamespacedName) -> Entry {
+    fn start_watch(&self, name: &NamespacedName) -> SecretWatch {
         let cancel = self.cancel.child_token();
         let selection = Selection {
             namespace: name.namespace.to_string(),
@@ -65,7 +65,7 @@ impl SecretWatches {
             changed.notify_one();
             true // Keeps this handler registered.
         }));
-        Entry { informer, decoded_revision: 0, certificate: None, _watch: cancel.drop_guard() }
+        SecretWatch { informer, decoded_revision: 0, certificate: None, _cancel_guard: cancel.drop_guard() }
     }
 
     /// Returns the certificate in a Secret. If the Secret's current contents are invalid, returns its last valid
@@ -84,9 +84,9 @@ impl SecretWatches {
     }
 }
 
-impl Entry {
+impl SecretWatch {
     fn load_certificate(&mut self, secret: &Object, provider: &CryptoProvider) {
-        match tls::certificate(secret, provider) {
+        match tls::parse_certificate(secret, provider) {
             Ok(certificate) => self.certificate = Some(Arc::new(certificate)),
             Err(e) => {
                 let keeps_previous = self.certificate.is_some();

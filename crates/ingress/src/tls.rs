@@ -1,6 +1,6 @@
 //! Selects the certificate for the requested host. Certificates can be replaced while connections are open.
 
-use crate::routes::wildcard;
+use crate::routes::wildcard_for;
 use arc_swap::ArcSwap;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -51,7 +51,7 @@ struct Secret {
 ///
 /// # Errors
 /// If the Secret does not contain a usable certificate and a matching private key.
-pub fn certificate(secret: &Object, provider: &CryptoProvider) -> Result<CertifiedKey, Error> {
+pub fn parse_certificate(secret: &Object, provider: &CryptoProvider) -> Result<CertifiedKey, Error> {
     let secret: Secret = secret.deserialize()?;
     let pem = |key: &'static str| {
         let text = secret.data.get(key).ok_or(Error::Missing(key))?;
@@ -82,7 +82,7 @@ impl Certificates {
     /// Returns the certificate for a host.
     pub fn find(&self, host: &str) -> Option<Arc<CertifiedKey>> {
         let by_host = self.by_host.load();
-        by_host.get(host).or_else(|| by_host.get(&*wildcard(host)?)).cloned()
+        by_host.get(host).or_else(|| by_host.get(&*wildcard_for(host)?)).cloned()
     }
 }
 
@@ -96,7 +96,7 @@ impl ResolvesServerCert for Certificates {
 ///
 /// # Errors
 /// If the provider does not support those TLS versions.
-pub fn server(
+pub fn server_config(
     certificates: Arc<Certificates>,
     provider: Arc<CryptoProvider>,
 ) -> Result<Arc<ServerConfig>, rustls::Error> {

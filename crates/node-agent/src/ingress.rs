@@ -68,7 +68,7 @@ impl IngressRunner {
             config: self.config,
             sources: Sources {
                 proxy_client: Arc::new(proxy_api.clone()),
-                node: Arc::new(self.api.clone()),
+                node_client: Arc::new(self.api.clone()),
                 nodes: self.nodes(),
                 services: informer("", "v1", "services"),
                 slices: informer("discovery.k8s.io", "v1", "endpointslices"),

@@ -42,7 +42,7 @@ impl Cluster {
             config: Config { http, https },
             sources: Sources {
                 proxy_client: transport.clone(),
-                node: transport.clone(),
+                node_client: transport.clone(),
                 nodes: watch_all("nodes"),
                 services: watch_all("services"),
                 slices: watch_all("endpointslices"),

@@ -71,7 +71,7 @@ fn check(case: &Case) {
     assert_eq!(refused, case.refused, "{}", case.name);
     if let Some(expected) = &case.certificates {
         let actual: BTreeMap<String, String> =
-            table.certificates.iter().map(|(host, ns, secret)| (host.to_string(), format!("{ns}/{secret}"))).collect();
+            table.tls_secrets.iter().map(|(host, ns, secret)| (host.to_string(), format!("{ns}/{secret}"))).collect();
         assert_eq!(&actual, expected, "{}", case.name);
     }
 }

@@ -77,7 +77,7 @@ impl TestProxy {
         let metrics = Arc::new(Metrics::default());
         let proxy = Arc::new(Proxy::new(certificates.clone(), https.port(), metrics.clone(), cancel.child_token()));
         proxy.set_routes(table);
-        let config = tls::server(certificates.clone(), provider()).expect("TLS");
+        let config = tls::server_config(certificates.clone(), provider()).expect("TLS");
         let serving = tokio::spawn(listeners.serve(proxy, config, cancel.clone()));
         Self { http, https, certificates, metrics, serving, _guard: cancel.clone().drop_guard(), cancel }
     }
@@ -233,7 +233,7 @@ pub fn certificate(host: &str) -> (Value, CertificateDer<'static>) {
 /// Returns the certificate and key in a Secret, in the form that the proxy uses.
 pub fn certified_key(secret: &Value) -> Arc<rustls::sign::CertifiedKey> {
     let object = kybern_client::codec::parse_object(secret.to_string().as_bytes()).expect("object");
-    Arc::new(tls::certificate(&object, &provider()).expect("a certificate"))
+    Arc::new(tls::parse_certificate(&object, &provider()).expect("a certificate"))
 }
 
 /// Opens a TLS connection that trusts only the certificate `trusted`.
