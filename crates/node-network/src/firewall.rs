@@ -45,18 +45,18 @@ pub async fn accept_pod_traffic(pod_cidrs: ClusterCidrs) {
         Err(e) => return tracing::error!("cannot watch the firewalls on this node: {e}"),
     };
     loop {
-        accept_pod_cidrs(&table, pod_cidrs).await;
+        ensure_accept_rules(&table, pod_cidrs).await;
         table.wait_for_change().await;
         tokio::time::sleep(DEBOUNCE_DELAY).await;
     }
 }
 
-async fn accept_pod_cidrs(table: &nft::NftTable, pod_cidrs: ClusterCidrs) {
+async fn ensure_accept_rules(table: &nft::NftTable, pod_cidrs: ClusterCidrs) {
     for range in pod_cidrs.ranges() {
         let family = IpFamily::of(range.addr());
         let has_chain = table.has_chain(family.table_family(), FORWARD_CHAIN).await.unwrap_or(false);
         for program in iptables_programs(family, has_chain) {
-            match accept_range(program.as_ref(), range).await {
+            match add_accept_rules(program.as_ref(), range).await {
                 Ok(true) => tracing::info!(%range, program, "added rules to the FORWARD chain to accept pod traffic"),
                 Ok(false) => {}
                 Err(e) => tracing::warn!(%range, program, "cannot accept pod traffic in the node's firewall: {e}"),
@@ -101,7 +101,7 @@ pub(crate) async fn stop_accepting_pod_traffic() -> io::Result<()> {
             Err(e) if e.kind() == io::ErrorKind::NotFound => continue,
             listing => listing?,
         };
-        for deletion in own_rule_deletions(&String::from_utf8_lossy(&listing.stdout)) {
+        for deletion in delete_rule_commands(&String::from_utf8_lossy(&listing.stdout)) {
             let output = run_iptables(program.as_ref(), &deletion).await?;
             if !output.status.success() {
                 return Err(error_from_output(&output));
@@ -112,7 +112,7 @@ pub(crate) async fn stop_accepting_pod_traffic() -> io::Result<()> {
 }
 
 /// Given the output of `iptables -S`, returns the iptables arguments that delete each of Kybern's rules.
-fn own_rule_deletions(listing: &str) -> Vec<Vec<&str>> {
+fn delete_rule_commands(listing: &str) -> Vec<Vec<&str>> {
     let rules = listing.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
     let own_rules = rules.filter(|words| words.windows(2).any(|pair| pair == ["--comment", KYBERN_MARKER]));
     let delete = |words: Vec<_>| std::iter::once("-D").chain(words.into_iter().skip(1)).collect();
@@ -186,7 +186,7 @@ fn drops_by_default(table: &Table) -> bool {
 
 /// Adds rules that accept packets from and to `range` if the firewall drops packets by default. Returns true if any
 /// rule was added.
-async fn accept_range(program: &Path, range: IpNet) -> io::Result<bool> {
+async fn add_accept_rules(program: &Path, range: IpNet) -> io::Result<bool> {
     let listing = match run_iptables(program, &["-S"]).await {
         Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(false),
         listing => listing?,

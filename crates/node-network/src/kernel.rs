@@ -35,7 +35,7 @@ fn sysctls(dual_stack: bool) -> impl Iterator<Item = (&'static str, &'static str
 }
 
 /// Returns the required sysctls that currently have a different value.
-pub(crate) fn wrong_sysctls(dual_stack: bool) -> impl Iterator<Item = (&'static str, &'static str)> {
+pub(crate) fn misconfigured_sysctls(dual_stack: bool) -> impl Iterator<Item = (&'static str, &'static str)> {
     sysctls(dual_stack).filter(|(name, value)| {
         let current = std::fs::read_to_string(Path::new("/proc/sys").join(name)).unwrap_or_default();
         // Disabling reverse path filtering is also fine.

@@ -12,7 +12,7 @@ use crate::net::link::Links;
 use crate::netcheck::NetCheck;
 use crate::nft::NftTable;
 use crate::policy;
-use crate::proxy::{self, HealthChecks, Model, NetworkCidrs, Proxy, ProxyHealth};
+use crate::proxy::{self, HealthCheckServers, Model, NetworkCidrs, Proxy, ProxyHealth};
 use futures::future::select_all;
 use kybern_api::dns::CUSTOM_CONFIG_MAP;
 use kybern_api::net::ClusterCidrs;
@@ -189,18 +189,19 @@ async fn watch_pod_cidr(nodes: Arc<Informer>, config: NetworkConfig, own_node_tx
         nodes.wait_until(|store| store.get(&name).is_some_and(|i| PeerNode::from_node(&i.object).is_some()));
     tokio::pin!(pod_cidr_assigned);
     if tokio::time::timeout(API_TIMEOUT, &mut pod_cidr_assigned).await.is_err() {
-        if let Some(pods) = load_pod_cidr(&config.pod_cidr_file) {
-            tracing::info!(%pods, "cannot reach the API; using the stored pod network");
-            own_node_tx.send_replace(Some(PeerNode { pods, address: config.address }));
+        if let Some(pod_cidrs) = load_pod_cidr(&config.pod_cidr_file) {
+            tracing::info!(pods = %pod_cidrs, "cannot reach the API; using the stored pod network");
+            own_node_tx.send_replace(Some(PeerNode { pod_cidrs, address: config.address }));
         }
         pod_cidr_assigned.await;
     }
     let Some(own_node) = read_node(&name) else { return };
-    if let Err(e) = save_pod_cidr(&config.pod_cidr_file, own_node.pods) {
+    if let Err(e) = save_pod_cidr(&config.pod_cidr_file, own_node.pod_cidrs) {
         tracing::warn!("cannot store the podCIDR, which is needed to start while the API is down: {e}");
     }
-    let update_own_node =
-        |current: &mut Option<PeerNode>| current.replace(own_node).is_none_or(|old| old.pods != own_node.pods);
+    let update_own_node = |current: &mut Option<PeerNode>| {
+        current.replace(own_node).is_none_or(|old| old.pod_cidrs != own_node.pod_cidrs)
+    };
     own_node_tx.send_if_modified(update_own_node);
 }
 
@@ -236,7 +237,7 @@ async fn run_overlay(config: NetworkConfig, nodes: Arc<Informer>, mut own_node: 
             tokio::time::sleep(RETRY_INTERVAL).await;
         };
         ready.send_replace(true);
-        tracing::info!(pods = %this_node.pods, "the pod network is up");
+        tracing::info!(pods = %this_node.pod_cidrs, "the pod network is up");
         // The cleanup and the firewall check run concurrently with the route updates, so that the routes are not
         // delayed.
         let check = async {
@@ -306,7 +307,7 @@ async fn run_policies(config: NetworkConfig, mut network_ready: watch::Receiver<
     let directory = cni::ipam::store_dir(&config.data_dir);
     while let Some(this_node) = wait_for_own_node(&mut own_node).await {
         tokio::select! {
-            () = policy::run(&*config.api, this_node.pods, &directory) => return,
+            () = policy::run(&*config.api, this_node.pod_cidrs, &directory) => return,
             // The tables depend on the podCIDRs, so start again when these change.
             Ok(()) = own_node.changed() => {}
         }
@@ -315,14 +316,14 @@ async fn run_policies(config: NetworkConfig, mut network_ready: watch::Receiver<
 
 async fn set_up_network(config: &NetworkConfig, this_node: PeerNode) -> io::Result<Overlay> {
     let underlay = Links::open()?.find_by_address(IpAddr::V4(config.address)).await?;
-    policy::install_default_deny(this_node.pods).await.map_err(io::Error::other)?;
+    policy::install_default_deny(this_node.pod_cidrs).await.map_err(io::Error::other)?;
     let overlay = Overlay::start(PeerNode { address: config.address, ..this_node }, config.backend).await?;
     let conf = NetConf {
         cni_version: "1.0.0".into(),
         name: "kybern".into(),
         plugin: "kybern".into(),
-        pod_cidr: this_node.pods.v4,
-        pod_cidr6: this_node.pods.v6,
+        pod_cidr: this_node.pod_cidrs.v4,
+        pod_cidr6: this_node.pod_cidrs.v6,
         mtu: Overlay::pod_mtu(underlay.mtu, config.backend),
         data_dir: config.data_dir.clone(),
         runtime_config: RuntimeConfig::default(),
@@ -350,30 +351,30 @@ async fn run_proxy(config: NetworkConfig, informers: NetworkInformers, mut own_n
         (informers.node_pods, Model::apply_pod),
         (informers.nodes, Model::apply_node),
     ];
-    let own_pod_cidrs = wait_for_own_node(&mut own_node).await.map(|p| p.pods);
+    let own_pod_cidrs = wait_for_own_node(&mut own_node).await.map(|p| p.pod_cidrs);
     let network = NetworkCidrs {
         pod_cidrs: config.cluster_cidr,
         own_pod_cidrs,
         service_cidrs: config.service_cidr,
         dns: config.dns,
     };
-    let table = open_table().await;
+    let table = open_proxy_table().await;
     let mut proxy = Proxy::new(&config.node, network, table);
-    let mut health_checks = HealthChecks::new(config.proxy_health.clone());
+    let mut health_checks = HealthCheckServers::new(config.proxy_health.clone());
     let mut unreachable_servers = config.api.unreachable_servers();
     for (informer, _) in &sources {
         informer.wait_for_sync().await;
     }
-    let mut deltas = sources.map(|(informer, update)| (informer.subscribe(), update));
+    let mut deltas = sources.map(|(informer, apply_event)| (informer.subscribe(), apply_event));
     loop {
-        for (deltas, update) in &mut deltas {
+        for (deltas, apply_event) in &mut deltas {
             while let Ok(delta) = deltas.try_recv() {
-                apply_delta(&delta, |event, object| update(proxy.model(), event, object));
+                apply_delta(&delta, |event, object| apply_event(proxy.model(), event, object));
             }
         }
         let servers = unreachable_servers.borrow_and_update().clone();
         proxy.model().set_unreachable_servers(servers);
-        proxy.set_own_pod_cidrs(own_node.borrow_and_update().map(|node| node.pods));
+        proxy.set_own_pod_cidrs(own_node.borrow_and_update().map(|node| node.pod_cidrs));
         config.proxy_health.begin_update();
         match proxy.sync().await {
             Ok(changed) => {
@@ -386,10 +387,11 @@ async fn run_proxy(config: NetworkConfig, informers: NetworkInformers, mut own_n
                 continue;
             }
         }
-        let next_deltas = deltas.iter_mut().map(|(deltas, update)| Box::pin(async { (deltas.recv().await, *update) }));
+        let next_deltas =
+            deltas.iter_mut().map(|(deltas, apply_event)| Box::pin(async { (deltas.recv().await, *apply_event) }));
         tokio::select! {
-            ((delta, update), ..) = select_all(next_deltas) => match delta {
-                Some(delta) => apply_delta(&delta, |event, object| update(proxy.model(), event, object)),
+            ((delta, apply_event), ..) = select_all(next_deltas) => match delta {
+                Some(delta) => apply_delta(&delta, |event, object| apply_event(proxy.model(), event, object)),
                 None => return,
             },
             () = proxy.wait_for_external_change() => proxy.invalidate(),
@@ -401,7 +403,7 @@ async fn run_proxy(config: NetworkConfig, informers: NetworkInformers, mut own_n
 }
 
 /// Opens the proxy's table, and retries until that succeeds.
-async fn open_table() -> NftTable {
+async fn open_proxy_table() -> NftTable {
     loop {
         match NftTable::open(proxy::TABLE) {
             Ok(table) => return table,

@@ -32,7 +32,7 @@ pub enum NftError {
     Run(#[source] io::Error),
     /// The kernel or `nft` rejected the transaction. Nothing has changed.
     #[error("nft rejected the rules: {0}")]
-    Refused(String),
+    Rejected(String),
 }
 
 /// A handle to all tables with a given name, in any family, in this process's network namespace.
@@ -80,7 +80,7 @@ impl NftTable {
             return Ok(());
         }
         let stderr = String::from_utf8_lossy(&output.stderr);
-        Err(NftError::Refused(stderr.lines().next().unwrap_or("no reason given").to_owned()))
+        Err(NftError::Rejected(stderr.lines().next().unwrap_or("no reason given").to_owned()))
     }
 
     /// Returns true if the table in `family` (such as `ip`) contains `chain`.

@@ -33,7 +33,7 @@ pub async fn find_blocked_traffic(machine: &PlannedMachine) -> io::Result<Vec<St
     let link = links.find_by_address(machine.address).await?;
     let peer = match machine.peer.filter(|peer| *peer != machine.address) {
         Some(peer) => Some(peer),
-        None => find_neighbour(machine.address, &links.addresses(link.index).await?),
+        None => example_peer_address(machine.address, &links.addresses(link.index).await?),
     };
     let pod_cidrs = machine.pod_cidrs.unwrap_or_default();
     let traffic = RequiredTraffic {
@@ -53,11 +53,11 @@ pub async fn find_blocked_traffic(machine: &PlannedMachine) -> io::Result<Vec<St
         Some(_) => traffic.report_blocked(&tables),
         None => traffic.report_blocked_api(&tables),
     };
-    Ok(blocked.into_iter().map(|line| explain_example(line, machine.peer, peer)).collect())
+    Ok(blocked.into_iter().map(|line| append_example_note(line, machine.peer, peer)).collect())
 }
 
 /// Appends a note to `line` if it contains an example address, which is used when no other machine is known.
-fn explain_example(line: String, known_peer: Option<IpAddr>, used_peer: Option<IpAddr>) -> String {
+fn append_example_note(line: String, known_peer: Option<IpAddr>, used_peer: Option<IpAddr>) -> String {
     match used_peer.filter(|used_peer| known_peer != Some(*used_peer)).map(|used_peer| used_peer.to_string()) {
         Some(used_peer) if line.contains(&used_peer) => {
             format!("{line} (with each other machine's address instead of {used_peer})")
@@ -67,7 +67,7 @@ fn explain_example(line: String, known_peer: Option<IpAddr>, used_peer: Option<I
 }
 
 /// Returns another address in this machine's subnet, to stand in for the other machines.
-fn find_neighbour(machine_ip: IpAddr, networks: &[IpNet]) -> Option<IpAddr> {
+fn example_peer_address(machine_ip: IpAddr, networks: &[IpNet]) -> Option<IpAddr> {
     let network = networks.iter().find(|network| network.addr() == machine_ip)?;
     let candidates = [1, 2].map(|offset| address_at(*network, offset));
     candidates.into_iter().find(|address| *address != machine_ip && network.contains(address))
@@ -89,7 +89,7 @@ mod tests {
         for (machine_ip, expected) in
             [("10.0.0.1", Some("10.0.0.2")), ("10.1.0.7", Some("10.1.0.1")), ("192.0.2.1", None)]
         {
-            let found = find_neighbour(machine_ip.parse().unwrap(), &networks);
+            let found = example_peer_address(machine_ip.parse().unwrap(), &networks);
             assert_eq!(found, expected.map(|address| address.parse().unwrap()), "{machine_ip}");
         }
     }
@@ -98,9 +98,9 @@ mod tests {
     fn an_example_address_is_marked_as_such() {
         let (known, example) = (IpAddr::from([10, 0, 0, 2]), IpAddr::from([10, 0, 0, 3]));
         let line = || "run: ufw allow from 10.0.0.3".to_owned();
-        assert!(explain_example(line(), Some(known), Some(example)).ends_with("instead of 10.0.0.3)"));
-        assert_eq!(explain_example(line(), Some(example), Some(example)), line());
-        assert_eq!(explain_example(line(), None, None), line());
+        assert!(append_example_note(line(), Some(known), Some(example)).ends_with("instead of 10.0.0.3)"));
+        assert_eq!(append_example_note(line(), Some(example), Some(example)), line());
+        assert_eq!(append_example_note(line(), None, None), line());
     }
 
     #[test]

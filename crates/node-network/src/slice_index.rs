@@ -13,7 +13,7 @@ pub(crate) struct SliceIndex<T> {
     /// nested map.
     by_service: HashMap<Box<str>, Vec<(SliceKey, T)>>,
     /// The indexed version of each slice. Its label names the Service to remove it from, even after the label changes.
-    indexed: HashSet<SliceKey>,
+    indexed_slices: HashSet<SliceKey>,
 }
 
 /// A slice's metadata, compared by namespace and name. Sharing it with the informer saves a copy of the names.
@@ -47,7 +47,7 @@ impl Hash for SliceKey {
 
 impl<T> Default for SliceIndex<T> {
     fn default() -> Self {
-        Self { by_service: HashMap::new(), indexed: HashSet::new() }
+        Self { by_service: HashMap::new(), indexed_slices: HashSet::new() }
     }
 }
 
@@ -59,13 +59,13 @@ impl<T> SliceIndex<T> {
         let service_key = slice_key.service_key()?;
         let entries = self.by_service.entry(service_key.as_str().into()).or_insert_with(|| Vec::with_capacity(1));
         entries.push((slice_key.clone(), value));
-        self.indexed.insert(slice_key);
+        self.indexed_slices.insert(slice_key);
         Some(service_key)
     }
 
     /// Removes any version of a slice. Returns the key of that version's Service, or None if the slice is unknown.
     pub(crate) fn remove(&mut self, slice: &Arc<ObjectMeta>) -> Option<String> {
-        let slice_key = self.indexed.take(&SliceKey(Arc::clone(slice)))?;
+        let slice_key = self.indexed_slices.take(&SliceKey(Arc::clone(slice)))?;
         let service_key = slice_key.service_key()?;
         if let Some(entries) = self.by_service.get_mut(service_key.as_str()) {
             entries.retain(|(key, _)| *key != slice_key);
@@ -100,11 +100,11 @@ mod tests {
         assert_eq!(index.remove(&slice("web-a", "web")), None);
         assert_eq!(index.for_service("d/web").copied().collect::<Vec<u8>>(), [2]);
         index.remove(&slice("web-b", "web"));
-        assert!(index.by_service.is_empty() && index.indexed.is_empty(), "{index:?}");
+        assert!(index.by_service.is_empty() && index.indexed_slices.is_empty(), "{index:?}");
     }
 
     #[test]
-    fn a_relabelled_slice_is_removed_from_its_previous_service() {
+    fn a_relabeled_slice_is_removed_from_its_previous_service() {
         let mut index = SliceIndex::<u8>::default();
         index.insert(&slice("manual", "web"), 1);
         assert_eq!(index.remove(&slice("manual", "db")).as_deref(), Some("d/web"));

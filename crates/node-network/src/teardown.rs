@@ -12,7 +12,7 @@ use tokio::process::Command;
 /// The names of Kybern's nftables tables.
 const TABLES: [&str; 2] = [proxy::TABLE, policy::TABLE];
 /// The directory in which container runtimes cache CNI results, and the file name prefix for Kybern's results.
-const CNI_RESULTS: &str = "/var/lib/cni/results";
+const CNI_RESULTS_DIR: &str = "/var/lib/cni/results";
 const CNI_RESULT_PREFIX: &str = "kybern-";
 /// The number of hexadecimal digits in the name of a pod's link.
 const LINK_ID_LENGTH: usize = 10;
@@ -24,7 +24,7 @@ const LINK_ID_LENGTH: usize = 10;
 /// Returns the first error. The remaining steps still run.
 pub async fn remove_network(dns: &[IpAddr]) -> io::Result<()> {
     let result = remove_rules_and_links(dns).await;
-    result.and(remove_check_namespaces()).and(remove_cni_results(Path::new(CNI_RESULTS)))
+    result.and(remove_check_namespaces()).and(remove_cni_results(Path::new(CNI_RESULTS_DIR)))
 }
 
 /// Removes the tables, firewall rules, links and DNS addresses in the calling thread's network namespace.

@@ -18,7 +18,7 @@ const ICMPV6: u8 = 58;
 /// The hop limit that RFC 4861 requires for neighbour discovery.
 const HOP_LIMIT: u8 = 255;
 /// The ICMPv6 message type of a neighbour advertisement.
-const NEIGHBOUR_ADVERTISEMENT: u8 = 136;
+const NEIGHBOR_ADVERTISEMENT: u8 = 136;
 /// The flag that makes an advertisement replace existing neighbour cache entries.
 const OVERRIDE_FLAG: u8 = 0x20;
 
@@ -72,17 +72,17 @@ impl GratuitousArp {
 pub(crate) fn announcement_frame(address: IpAddr, mac: Mac) -> Vec<u8> {
     match address {
         IpAddr::V4(address) => GratuitousArp { address, mac, operation: ArpOperation::Request }.encode(),
-        IpAddr::V6(address) => neighbour_advertisement(address, mac),
+        IpAddr::V6(address) => neighbor_advertisement(address, mac),
     }
 }
 
-fn neighbour_advertisement(address: Ipv6Addr, mac: Mac) -> Vec<u8> {
+fn neighbor_advertisement(address: Ipv6Addr, mac: Mac) -> Vec<u8> {
     let all_nodes = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1).octets();
     let ip = address.octets();
     // The type and the length (in units of 8 bytes) of the "target link-layer address" option.
     let option_header = [2, 1];
     let mut message =
-        [&[NEIGHBOUR_ADVERTISEMENT, 0, 0, 0, OVERRIDE_FLAG, 0, 0, 0][..], &ip, &option_header, &mac].concat();
+        [&[NEIGHBOR_ADVERTISEMENT, 0, 0, 0, OVERRIDE_FLAG, 0, 0, 0][..], &ip, &option_header, &mac].concat();
     let length = u8::try_from(message.len()).unwrap_or_default();
     let sum = checksum(&[&ip[..], &all_nodes, &[0, 0, 0, length, 0, 0, 0, ICMPV6], &message].concat());
     message[2..4].copy_from_slice(&sum.to_be_bytes());

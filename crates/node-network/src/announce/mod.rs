@@ -49,9 +49,9 @@ pub(crate) struct Announcer {
 
 /// The other nodes on the link, each with the time of its last heartbeat and its connectivity.
 #[derive(Debug, Default)]
-struct Neighbours(HashMap<Ipv4Addr, (Instant, Connectivity)>);
+struct Neighbors(HashMap<Ipv4Addr, (Instant, Connectivity)>);
 
-impl Neighbours {
+impl Neighbors {
     /// Records a heartbeat. Returns true if it is the first from that node within [`NODE_TIMEOUT`].
     fn observe(&mut self, heartbeat: GratuitousArp, now: Instant) -> bool {
         let connectivity = if heartbeat.operation == ArpOperation::Request {
@@ -135,15 +135,15 @@ impl Announcer {
         }
         let mut virtual_ips = VirtualIps::open(self.address.into()).await?;
         let receiver = ArpReceiver::open(virtual_ips.link())?;
-        let mut neighbours = Neighbours::default();
+        let mut neighbors = Neighbors::default();
         let (started_at, mut last_connected) = (Instant::now(), Instant::now());
         let mut addresses = self.local_addresses(&virtual_ips).await?;
-        let already_assigned = virtual_ips.already_assigned(&addresses.iter().map(|a| a.ip).collect()).await?;
+        let assigned_addresses = virtual_ips.assigned_addresses(&addresses.iter().map(|a| a.ip).collect()).await?;
         let mut refresh_ticker = tokio::time::interval(REFRESH_INTERVAL);
         refresh_ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tokio::select! {
-                arp = receiver.recv() => handle_arp(arp?, &addresses, &mut neighbours, &mut virtual_ips),
+                arp = receiver.recv() => handle_arp(arp?, &addresses, &mut neighbors, &mut virtual_ips),
                 change = self.wait_for_change() => match change {
                     Some(()) => addresses = self.local_addresses(&virtual_ips).await?,
                     None => return Ok(()),
@@ -159,19 +159,19 @@ impl Announcer {
                         Connectivity::Disconnected
                     };
                     let connectivity_of =
-                        |a| if a == self.address { Some(own_connectivity) } else { neighbours.connectivity(a, now) };
+                        |a| if a == self.address { Some(own_connectivity) } else { neighbors.connectivity(a, now) };
                     let owned_ips =
                         addresses.iter().filter(|a| a.owner(connectivity_of) == Some(self.address)).map(|a| a.ip);
                     let has_listened_long_enough = now - started_at >= NODE_TIMEOUT;
                     let desired_ips: BTreeSet<IpAddr> =
-                        owned_ips.filter(|a| has_listened_long_enough || already_assigned.contains(a)).collect();
+                        owned_ips.filter(|a| has_listened_long_enough || assigned_addresses.contains(a)).collect();
                     virtual_ips.set_addresses(&desired_ips).await?;
                     if addresses.is_empty() {
                         return Ok(());
                     }
                     // Send no heartbeats until this node is ready to take addresses. Otherwise the other nodes would
                     // give up addresses that this node does not answer for yet.
-                    if has_listened_long_enough || !already_assigned.is_empty() {
+                    if has_listened_long_enough || !assigned_addresses.is_empty() {
                         self.send_heartbeat(&virtual_ips, own_connectivity)?;
                     }
                 }
@@ -193,7 +193,7 @@ impl Announcer {
 fn handle_arp(
     arp: GratuitousArp,
     addresses: &[AnnouncedAddress],
-    neighbours: &mut Neighbours,
+    neighbors: &mut Neighbors,
     virtual_ips: &mut VirtualIps,
 ) {
     if arp.mac == virtual_ips.link().mac {
@@ -207,7 +207,7 @@ fn handle_arp(
     } else {
         // If this node has been missing the sender's heartbeats, the sender may have been missing ours too, and may
         // have taken over this node's addresses.
-        neighbours.observe(arp, Instant::now())
+        neighbors.observe(arp, Instant::now())
     };
     if must_reannounce {
         virtual_ips.reannounce();

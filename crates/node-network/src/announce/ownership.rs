@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 
 /// The label that excludes a node from load balancers.
-const EXCLUDE_BALANCERS_LABEL: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
+const EXCLUDE_FROM_LOAD_BALANCERS_LABEL: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 
 /// The Services and nodes that determine which node owns each address.
 #[derive(Debug, Default)]
@@ -66,7 +66,7 @@ impl ClusterState {
     pub(super) fn apply_node(&mut self, event: EventType, object: &Object) -> Result<(), kybern_json::Error> {
         let name = object.metadata.name.to_string();
         let is_gone = event == EventType::Deleted || object.metadata.deletion_timestamp.is_some();
-        let is_eligible = !is_gone && object.metadata.label(EXCLUDE_BALANCERS_LABEL).is_none();
+        let is_eligible = !is_gone && object.metadata.label(EXCLUDE_FROM_LOAD_BALANCERS_LABEL).is_none();
         let view = is_eligible.then(|| object.deserialize::<NodeView>()).transpose()?;
         self.changed |= replace_entry(&mut self.nodes, &name, view.and_then(|v| v.to_node()));
         Ok(())
@@ -154,13 +154,13 @@ struct SpecView {
 #[derive(Deserialize, Default)]
 #[serde(rename_all = "camelCase", default)]
 struct StatusView {
-    load_balancer: BalancerView,
+    load_balancer: LoadBalancerView,
     conditions: Vec<Condition>,
 }
 
 #[derive(Deserialize, Default)]
 #[serde(default)]
-struct BalancerView {
+struct LoadBalancerView {
     ingress: Vec<IngressView>,
 }
 

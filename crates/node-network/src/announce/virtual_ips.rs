@@ -98,7 +98,7 @@ impl VirtualIps {
     }
 
     /// Returns the `candidates` that are still assigned to the link from an earlier run.
-    pub(super) async fn already_assigned(&self, candidates: &BTreeSet<IpAddr>) -> io::Result<BTreeSet<IpAddr>> {
+    pub(super) async fn assigned_addresses(&self, candidates: &BTreeSet<IpAddr>) -> io::Result<BTreeSet<IpAddr>> {
         let link_addresses = self.links.addresses(self.link.index).await?;
         Ok(link_addresses.iter().map(IpNet::addr).filter(|a| candidates.contains(a)).collect())
     }

@@ -17,12 +17,12 @@ pub const HOST_LINK_PREFIX: &str = "ky";
 
 /// Returns the name of the host end of a pod's veth pair. It is derived from `owner` (the container ID and interface
 /// name), so that the CNI command DEL can find the link.
-pub(super) fn host_link(owner: &str) -> String {
+pub(super) fn host_link_name(owner: &str) -> String {
     format!("{HOST_LINK_PREFIX}{}", hex::encode(&Sha256::digest(owner.as_bytes())[..5]))
 }
 
 /// The supported versions of the CNI specification, oldest first.
-pub const VERSIONS: &[&str] = &["0.3.1", "0.4.0", "1.0.0", "1.1.0"];
+pub const SUPPORTED_VERSIONS: &[&str] = &["0.3.1", "0.4.0", "1.0.0", "1.1.0"];
 
 /// The plugin's configuration, as the runtime passes it on standard input.
 #[derive(Debug, Clone, Serialize, Deserialize, PartialEq, Eq)]
@@ -153,13 +153,13 @@ pub fn install(dirs: &PluginDirs, program: &Path, conf: &NetConf) -> io::Result<
 
 /// Replaces a file atomically, so that a partly written file is never read or executed.
 fn write_atomically(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
-    let partial = path.with_extension("partial");
+    let temp_file = path.with_extension("partial");
     // Remove any leftover temporary file first. If it were a link to the Kybern binary, the write would overwrite the
     // binary.
-    let _ = std::fs::remove_file(&partial);
-    std::fs::write(&partial, content)?;
-    std::fs::set_permissions(&partial, std::fs::Permissions::from_mode(mode))?;
-    std::fs::rename(&partial, path)
+    let _ = std::fs::remove_file(&temp_file);
+    std::fs::write(&temp_file, content)?;
+    std::fs::set_permissions(&temp_file, std::fs::Permissions::from_mode(mode))?;
+    std::fs::rename(&temp_file, path)
 }
 
 /// Returns the installed configuration.
@@ -210,7 +210,7 @@ mod tests {
         );
         assert_eq!((add_result["ips"][0]["version"].as_str(), run_plugin("DEL").as_str()), (Some("4"), ""));
         let version_result: kybern_json::Value = kybern_json::from_str(&run_plugin("VERSION")).unwrap();
-        assert_eq!(version_result["supportedVersions"], kybern_json::json!(VERSIONS));
+        assert_eq!(version_result["supportedVersions"], kybern_json::json!(SUPPORTED_VERSIONS));
         assert_eq!(read_installed(&plugin_dirs).unwrap(), conf);
     }
 

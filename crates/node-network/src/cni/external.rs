@@ -75,15 +75,15 @@ fn copy_network_config(from: &PluginDirs, to: &PluginDirs) -> io::Result<()> {
         let target = to.bin_dir.join(plugin.file_name().unwrap_or_default());
         match std::fs::read_link(&plugin) {
             // Kybern's own plugin is a link to the Kybern binary, whose path may have changed.
-            Ok(program) => write_atomically(&target, |partial| symlink(&program, partial))?,
+            Ok(program) => write_atomically(&target, |temp_file| symlink(&program, temp_file))?,
             // Existing plugins with the same names are kept.
             Err(_) if target.exists() => {}
-            Err(_) => write_atomically(&target, |partial| std::fs::copy(&plugin, partial).map(drop))?,
+            Err(_) => write_atomically(&target, |temp_file| std::fs::copy(&plugin, temp_file).map(drop))?,
         }
     }
     let configs = list_dir(&from.conf_dir)?.into_iter().filter(|file| file.extension() == Some(OsStr::new("conflist")));
     for file in configs {
-        write_atomically(&to.conf_dir.join(CONFIG_FILE), |partial| std::fs::copy(&file, partial).map(drop))?;
+        write_atomically(&to.conf_dir.join(CONFIG_FILE), |temp_file| std::fs::copy(&file, temp_file).map(drop))?;
     }
     Ok(())
 }
@@ -95,10 +95,10 @@ fn list_dir(dir: &Path) -> io::Result<Vec<PathBuf>> {
 
 /// Creates a temporary file next to `target` and renames it to `target`, so that no runtime reads a partial file.
 fn write_atomically(target: &Path, create: impl FnOnce(&Path) -> io::Result<()>) -> io::Result<()> {
-    let partial = target.with_extension("partial");
+    let temp_file = target.with_extension("partial");
     // An interrupted write may have left this file behind.
-    let _ = std::fs::remove_file(&partial);
-    create(&partial).and_then(|()| std::fs::rename(&partial, target)).map_err(file_error("write", target))
+    let _ = std::fs::remove_file(&temp_file);
+    create(&temp_file).and_then(|()| std::fs::rename(&temp_file, target)).map_err(file_error("write", target))
 }
 
 /// Adds the failed action and the file to an error.

@@ -2,7 +2,7 @@
 //! interface name) and its pod. A lock protects these files, and they survive restarts. Allocation continues after the
 //! last allocated address, so a released address is not reused immediately.
 
-use super::config::host_link;
+use super::config::host_link_name;
 use ipnet::Ipv4Net;
 use nix::fcntl::{Flock, FlockArg};
 use std::collections::BTreeMap;
@@ -113,8 +113,8 @@ pub struct Allocation {
 
 impl Allocation {
     /// Returns the name of the host end of the owner's veth pair.
-    pub fn host_link(&self) -> String {
-        host_link(&self.owner)
+    pub fn host_link_name(&self) -> String {
+        host_link_name(&self.owner)
     }
 }
 

@@ -1,6 +1,6 @@
 //! The plugin's commands (CNI specification 1.1.0): ADD, DEL, CHECK, GC, STATUS, VERSION. Each is idempotent.
 
-use super::config::{BRIDGE, NetConf, VERSIONS, host_link};
+use super::config::{BRIDGE, NetConf, SUPPORTED_VERSIONS, host_link_name};
 use super::ipam::{self, AddressStore};
 use crate::net::link::Links;
 use crate::net::netns;
@@ -85,8 +85,8 @@ impl CmdArgs {
         owner(&self.container, &self.interface)
     }
 
-    fn host_link(&self) -> String {
-        host_link(&self.owner())
+    fn host_link_name(&self) -> String {
+        host_link_name(&self.owner())
     }
 }
 
@@ -114,8 +114,9 @@ pub fn run(command: &str) -> u8 {
     let env_var = |name: &str| std::env::var(name).unwrap_or_default();
     let result = read_result.map_err(CniError::from).and_then(|_| dispatch(command, &conf_json, env_var));
     let failed = result.is_err();
-    let result = result
-        .unwrap_or_else(|error| json!({ "cniVersion": version(&conf_json), "code": error.code, "msg": error.message }));
+    let result = result.unwrap_or_else(
+        |error| json!({ "cniVersion": result_version(&conf_json), "code": error.code, "msg": error.message }),
+    );
     // If the result cannot be written, the runtime must see the command as failed.
     if !result.is_null() && writeln!(io::stdout(), "{result}").is_err() {
         return 1;
@@ -124,19 +125,19 @@ pub fn run(command: &str) -> u8 {
 }
 
 /// Returns the CNI version that the configuration requests if it is supported, and otherwise the newest supported one.
-fn version(conf_json: &str) -> &'static str {
+fn result_version(conf_json: &str) -> &'static str {
     let conf: Value = kybern_json::from_str(conf_json).unwrap_or_default();
-    let requested = VERSIONS.iter().find(|version| conf["cniVersion"] == **version);
-    requested.or(VERSIONS.last()).copied().unwrap_or_default()
+    let requested = SUPPORTED_VERSIONS.iter().find(|version| conf["cniVersion"] == **version);
+    requested.or(SUPPORTED_VERSIONS.last()).copied().unwrap_or_default()
 }
 
 fn dispatch(command: &str, conf_json: &str, env_var: impl Fn(&str) -> String) -> Result<Value, CniError> {
     if command == "VERSION" {
-        return Ok(json!({ "cniVersion": version(conf_json), "supportedVersions": VERSIONS }));
+        return Ok(json!({ "cniVersion": result_version(conf_json), "supportedVersions": SUPPORTED_VERSIONS }));
     }
     let conf: NetConf =
         kybern_json::from_str(conf_json).map_err(|e| CniError::new(error_code::DECODE, e.to_string()))?;
-    if !VERSIONS.contains(&conf.cni_version.as_str()) {
+    if !SUPPORTED_VERSIONS.contains(&conf.cni_version.as_str()) {
         let message = format!("CNI version {} is not supported", conf.cni_version);
         return Err(CniError::new(error_code::INCOMPATIBLE_VERSION, message));
     }
@@ -242,7 +243,7 @@ pub fn detach(conf: &NetConf, container: &str) -> io::Result<()> {
 /// # Errors
 /// When the link or the address cannot be removed.
 pub fn remove_attachment(conf: &NetConf, owner: &str) -> io::Result<()> {
-    let host_end = host_link(owner);
+    let host_end = host_link_name(owner);
     netns::run_in_async(
         "/proc/thread-self/ns/net".as_ref(),
         move || async move { Links::open()?.delete(&host_end).await },
@@ -268,7 +269,7 @@ fn add_result(conf: &NetConf, args: &CmdArgs, address: Ipv4Addr, mac: [u8; 6]) -
         "cniVersion": conf.cni_version,
         "interfaces": [
             { "name": BRIDGE },
-            { "name": args.host_link() },
+            { "name": args.host_link_name() },
             { "name": args.interface, "mac": mac, "sandbox": args.netns },
         ],
         "ips": addresses_and_gateways.iter().map(ip).collect::<Vec<_>>(),
@@ -298,7 +299,7 @@ fn setup_veth_in(
     address: Ipv4Addr,
 ) -> io::Result<[u8; 6]> {
     let (node_conf, mtu, limits) = (conf.clone(), conf.mtu(), conf.runtime_config.bandwidth);
-    let host_end = args.host_link();
+    let host_end = args.host_link_name();
     let (pod_netns, pod_end) = (sandbox_netns.to_path_buf(), args.interface.clone());
     netns::run_in_async(node_netns, move || async move {
         let links = Links::open()?;
@@ -355,7 +356,7 @@ fn check(conf: &NetConf, args: &CmdArgs) -> Result<(), CniError> {
     if AddressStore::open(&conf.data_dir, conf.pod_cidr)?.find(&args.owner())?.is_none() {
         return Err(check_failed(format!("container {} has no address", args.container)));
     }
-    let (host_link_name, pod_link) = (args.host_link(), args.interface.clone());
+    let (host_link_name, pod_link) = (args.host_link_name(), args.interface.clone());
     let name_to_find = host_link_name.clone();
     let host_end = netns::run_in_async("/proc/thread-self/ns/net".as_ref(), move || async move {
         Links::open()?.find(&name_to_find).await

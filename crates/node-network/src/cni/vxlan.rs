@@ -2,7 +2,7 @@
 //! objects, so it needs no MAC learning or flooding. Nodes on the same layer 2 network may use plain routes instead
 //! (`host-gw`).
 
-use crate::net::link::{Link, Links, VxlanConfig, destination};
+use crate::net::link::{Link, Links, VxlanConfig, route_destination};
 use crate::net::route_monitor::{RouteEvent, RouteMonitor};
 use kybern_api::net::ClusterCidrs;
 use kybern_api::object::Object;
@@ -40,7 +40,7 @@ pub enum Backend {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PeerNode {
     /// The node's podCIDRs.
-    pub pods: ClusterCidrs,
+    pub pod_cidrs: ClusterCidrs,
     /// The node's address.
     pub address: Ipv4Addr,
 }
@@ -81,7 +81,7 @@ impl PeerNode {
         let view: Node = node.deserialize().ok()?;
         let address = view.status.addresses.iter().find(|a| a.kind == "InternalIP")?.address.parse().ok()?;
         let v6 = view.spec.pod_cidrs.iter().find_map(|range| range.parse().ok());
-        Some(Self { pods: ClusterCidrs { v4: view.spec.pod_cidr.parse().ok()?, v6 }, address })
+        Some(Self { pod_cidrs: ClusterCidrs { v4: view.spec.pod_cidr.parse().ok()?, v6 }, address })
     }
 
     /// Returns the MAC address of the node's overlay device. It is derived from the node's address, so it need not be
@@ -94,7 +94,7 @@ impl PeerNode {
 
     /// Returns the overlay device's IPv4 address: the network address of the podCIDR.
     fn overlay_address(&self) -> Ipv4Addr {
-        self.pods.v4.network()
+        self.pod_cidrs.v4.network()
     }
 
     /// Returns the next hop for IPv6 routes to the node's pods, with either backend. It is a link-local address derived
@@ -105,7 +105,7 @@ impl PeerNode {
     }
 
     fn overlaps(&self, other: &Self) -> bool {
-        let mut pairs = self.pods.ranges().flat_map(|a| other.pods.ranges().map(move |b| (a, b)));
+        let mut pairs = self.pod_cidrs.ranges().flat_map(|a| other.pod_cidrs.ranges().map(move |b| (a, b)));
         pairs.any(|(a, b)| a.contains(&b) || b.contains(&a))
     }
 }
@@ -122,7 +122,7 @@ pub struct Overlay {
     peers: BTreeMap<String, PeerNode>,
     /// The changes still to be applied, by node name: routes that could not be added or removed, and routes that may
     /// have been lost. None means that the node's routes must be removed.
-    pending: BTreeMap<String, Option<PeerNode>>,
+    pending_changes: BTreeMap<String, Option<PeerNode>>,
     retry_timer: Interval,
 }
 
@@ -163,8 +163,17 @@ impl Overlay {
     fn with_device(links: Links, device: Link, this_node: PeerNode, backend: Backend) -> io::Result<Self> {
         let mut retry_timer = interval(RETRY_INTERVAL);
         retry_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let (peers, pending) = (BTreeMap::new(), BTreeMap::new());
-        Ok(Self { links, monitor: RouteMonitor::open()?, backend, this_node, device, peers, pending, retry_timer })
+        let (peers, pending_changes) = (BTreeMap::new(), BTreeMap::new());
+        Ok(Self {
+            links,
+            monitor: RouteMonitor::open()?,
+            backend,
+            this_node,
+            device,
+            peers,
+            pending_changes,
+            retry_timer,
+        })
     }
 
     /// Assigns the device's own addresses.
@@ -172,7 +181,7 @@ impl Overlay {
         if self.backend == Backend::Vxlan {
             self.links.add_address(&self.device.name, IpAddr::V4(self.this_node.overlay_address()), 32).await?;
         }
-        if self.this_node.pods.v6.is_some() {
+        if self.this_node.pod_cidrs.v6.is_some() {
             self.links.add_address(&self.device.name, IpAddr::V6(self.this_node.link_local_address()), 64).await?;
         }
         Ok(())
@@ -190,10 +199,10 @@ impl Overlay {
     /// # Errors
     /// Returns `InvalidInput` for an overlap (the node stays unreachable), or a netlink failure.
     pub async fn set_peer(&mut self, name: &str, peer: Option<PeerNode>) -> io::Result<()> {
-        if self.peers.get(name).copied() == peer && !self.pending.contains_key(name) {
+        if self.peers.get(name).copied() == peer && !self.pending_changes.contains_key(name) {
             return Ok(());
         }
-        self.pending.insert(name.to_owned(), peer);
+        self.pending_changes.insert(name.to_owned(), peer);
         if let Some(old_peer) = self.peers.get(name).copied().filter(|old_peer| Some(*old_peer) != peer) {
             self.remove_routes(old_peer).await?;
             self.peers.remove(name);
@@ -201,14 +210,14 @@ impl Overlay {
         if let Some(new_peer) = peer {
             let others = self.peers.iter().filter(|(other, _)| *other != name).map(|(_, peer)| peer);
             if let Some(other) = others.chain([&self.this_node]).find(|o| o.overlaps(&new_peer)) {
-                let (pods, other_pods, other_ip) = (new_peer.pods, other.pods, other.address);
-                let text = format!("pod network {pods} of node {name} overlaps {other_pods} of {other_ip}");
+                let (pod_cidrs, other_cidrs, other_ip) = (new_peer.pod_cidrs, other.pod_cidrs, other.address);
+                let text = format!("pod network {pod_cidrs} of node {name} overlaps {other_cidrs} of {other_ip}");
                 return Err(io::Error::new(io::ErrorKind::InvalidInput, text));
             }
             self.peers.insert(name.to_owned(), new_peer);
             self.add_routes(new_peer).await?;
         }
-        self.pending.remove(name);
+        self.pending_changes.remove(name);
         Ok(())
     }
 
@@ -223,7 +232,7 @@ impl Overlay {
         }
         let other_nodes = || nodes.iter().filter(|peer| peer.address != self.this_node.address);
         for range in self.links.static_routes(&self.device.name).await? {
-            if !other_nodes().flat_map(|peer| peer.pods.ranges()).any(|pods| pods == range) {
+            if !other_nodes().flat_map(|peer| peer.pod_cidrs.ranges()).any(|pod_cidrs| pod_cidrs == range) {
                 self.links.delete_route(range, &self.device.name).await?;
             }
         }
@@ -231,12 +240,12 @@ impl Overlay {
     }
 
     async fn remove_routes(&self, peer: PeerNode) -> io::Result<()> {
-        for range in peer.pods.ranges() {
+        for range in peer.pod_cidrs.ranges() {
             self.links.delete_route(range, &self.device.name).await?;
         }
         match self.backend {
             Backend::HostGw => Ok(()),
-            Backend::Vxlan => self.links.delete_neighbours(&self.device.name, peer.mac()).await,
+            Backend::Vxlan => self.links.delete_neighbors(&self.device.name, peer.mac()).await,
         }
     }
 
@@ -246,17 +255,17 @@ impl Overlay {
         let next_hop = match self.backend {
             Backend::HostGw => IpAddr::V4(peer.address),
             Backend::Vxlan => {
-                self.links.add_neighbour(device, overlay_ip, peer.mac()).await?;
+                self.links.add_neighbor(device, overlay_ip, peer.mac()).await?;
                 self.links.add_fdb_entry(device, peer.mac(), IpAddr::V4(peer.address)).await?;
                 overlay_ip
             }
         };
         let onlink = true;
-        self.links.add_route(peer.pods.v4.into(), Some(next_hop), device, onlink).await?;
+        self.links.add_route(peer.pod_cidrs.v4.into(), Some(next_hop), device, onlink).await?;
         // If this node has no IPv6 podCIDR, it needs no IPv6 routes to other nodes.
-        let Some(range) = peer.pods.v6.filter(|_| self.this_node.pods.v6.is_some()) else { return Ok(()) };
+        let Some(range) = peer.pod_cidrs.v6.filter(|_| self.this_node.pod_cidrs.v6.is_some()) else { return Ok(()) };
         if self.backend == Backend::Vxlan {
-            self.links.add_neighbour(device, link_local_ip, peer.mac()).await?;
+            self.links.add_neighbor(device, link_local_ip, peer.mac()).await?;
         }
         // A link-local next hop is always directly reachable, so it does not need the flag.
         let onlink = false;
@@ -268,7 +277,7 @@ impl Overlay {
         loop {
             let event = tokio::select! {
                 // When many routes are lost at once, each causes an event. The timer lets them be repaired together.
-                _ = self.retry_timer.tick(), if !self.pending.is_empty() => return,
+                _ = self.retry_timer.tick(), if !self.pending_changes.is_empty() => return,
                 event = self.monitor.next() => event,
             };
             let may_have_lost_routes = match &event {
@@ -276,7 +285,7 @@ impl Overlay {
                 RouteEvent::Overrun => true,
             };
             for (name, peer) in self.peers.iter().filter(|_| may_have_lost_routes) {
-                self.pending.entry(name.clone()).or_insert(Some(*peer));
+                self.pending_changes.entry(name.clone()).or_insert(Some(*peer));
             }
         }
     }
@@ -291,8 +300,8 @@ impl Overlay {
             RouteNetlinkMessage::DelLink(link) => link.header.index == self.device.index,
             RouteNetlinkMessage::DelAddress(address) => address.header.index == self.device.index,
             RouteNetlinkMessage::DelRoute(route) => {
-                let deleted_range = destination(route);
-                self.peers.values().flat_map(|peer| peer.pods.ranges()).any(|range| Some(range) == deleted_range)
+                let deleted_range = route_destination(route);
+                self.peers.values().flat_map(|peer| peer.pod_cidrs.ranges()).any(|range| Some(range) == deleted_range)
             }
             _ => false,
         }
@@ -310,12 +319,12 @@ impl Overlay {
             tracing::debug!("cannot assign the overlay's addresses yet: {e}");
             return Ok(());
         }
-        for (node, peer) in self.pending.clone() {
+        for (node, peer) in self.pending_changes.clone() {
             if let Err(e) = self.set_peer(&node, peer).await {
                 tracing::debug!(node, "cannot update the routes to a node's pods yet: {e}");
             }
         }
-        if self.pending.is_empty() {
+        if self.pending_changes.is_empty() {
             tracing::info!("restored the routes to the other nodes' pods");
         }
         Ok(())

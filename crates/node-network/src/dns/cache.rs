@@ -62,7 +62,7 @@ impl Cache {
     /// Stores an answer if it may be cached.
     pub(super) fn put(&self, key: CacheKey, reply: &DnsReply) {
         let (_, question) = &key;
-        let lifetime = ttl(question, reply).min(MAX_TTL);
+        let lifetime = cache_lifetime(question, reply).min(MAX_TTL);
         if lifetime.is_zero() {
             return;
         }
@@ -77,7 +77,7 @@ impl Cache {
 
 /// Returns the time for which an answer may be cached: the shortest TTL of its records. For a negative answer, the SOA
 /// record's TTL and its `minimum` field count too.
-fn ttl(question: &Question, reply: &DnsReply) -> Duration {
+fn cache_lifetime(question: &Question, reply: &DnsReply) -> Duration {
     if reply.truncated || !matches!(reply.code, ResponseCode::NoError | ResponseCode::NXDomain) {
         return Duration::ZERO;
     }
@@ -139,7 +139,7 @@ mod tests {
             ("a failure", negative_reply(ResponseCode::ServFail, soa(60, 20)), 0),
             ("truncated", DnsReply { truncated: true, ..reply_with_ttl(60) }, 0),
         ] {
-            assert_eq!(ttl(&cache_key("w.example.").1, &reply), Duration::from_secs(seconds), "{case}");
+            assert_eq!(cache_lifetime(&cache_key("w.example.").1, &reply), Duration::from_secs(seconds), "{case}");
         }
     }
 

@@ -96,7 +96,7 @@ impl CustomConfig {
         for directive in directives {
             let result = match directive.args.as_slice() {
                 ["forward", from, to @ ..] => self.apply_forward(zones, from, to),
-                ["hosts"] => directive.block.iter().try_for_each(|l| self.apply_host(&l.args)),
+                ["hosts"] => directive.block.iter().try_for_each(|l| self.apply_hosts_entry(&l.args)),
                 ["hosts", ..] => Err("hosts from files are not supported".to_owned()),
                 [word, ..] if IGNORED_PLUGINS.contains(word) => Ok(()),
                 words => Err(format!("{} is not supported", words.join(" "))),
@@ -122,7 +122,7 @@ impl CustomConfig {
         Ok(())
     }
 
-    fn apply_host(&mut self, words: &[&str]) -> Result<(), String> {
+    fn apply_hosts_entry(&mut self, words: &[&str]) -> Result<(), String> {
         let [first, names @ ..] = words else { return Ok(()) };
         if HOSTS_OPTIONS.contains(first) {
             return Ok(());

@@ -26,7 +26,7 @@ pub(super) struct Question {
 impl Question {
     /// Builds the query message, with a new ID. The client's ID is not used, because the answer is cached for all
     /// clients.
-    fn message(&self) -> Message {
+    fn to_message(&self) -> Message {
         let mut message = Message::query();
         message.metadata.recursion_desired = true;
         message.metadata.checking_disabled = self.checking_disabled;
@@ -101,7 +101,7 @@ impl Upstream {
     /// Asks the servers in turn and returns the first answer, or None if no server answers.
     pub(super) async fn query(&self, question: &Question) -> Option<DnsReply> {
         for server in &self.servers {
-            let query = question.message();
+            let query = question.to_message();
             let Ok(Ok(udp_response)) = timeout(TIMEOUT, query_udp(*server, &query)).await else { continue };
             if !udp_response.metadata.truncation {
                 return Some(udp_response.into());

@@ -107,14 +107,14 @@ fn parse_verdict_map(body: &Value, sets: &Sets<'_>, earlier_matches: &[Option<Ma
     };
     let named_map = body["data"].as_str().and_then(|name| sets.get(name.strip_prefix('@')?).copied());
     let elements = named_map.unwrap_or(&body["data"]["set"]).as_array();
-    let all: Option<Vec<Rule>> = elements.and_then(|all| all.iter().map(rule_for_element).collect());
-    all.unwrap_or_else(|| vec![Rule { matches: [earlier_matches, &[None]].concat(), verdict: Verdict::Accept }])
+    let rules: Option<Vec<Rule>> = elements.and_then(|elements| elements.iter().map(rule_for_element).collect());
+    rules.unwrap_or_else(|| vec![Rule { matches: [earlier_matches, &[None]].concat(), verdict: Verdict::Accept }])
 }
 
 /// Adds a condition, preceded by the condition that it implies. For example, a match on a TCP port implies TCP.
 fn add_condition(left: &Value, right: &Value, negated: bool, sets: &Sets<'_>, matches: &mut Matches) {
-    let (field, implied) = parse_field(left);
-    matches.extend(implied.map(|(field, word)| {
+    let (field, implied_condition) = parse_field(left);
+    matches.extend(implied_condition.map(|(field, word)| {
         let patterns = vec![Pattern::Word(word.to_owned())];
         Some(Match { field, patterns, negated: false })
     }));
@@ -125,7 +125,7 @@ fn add_condition(left: &Value, right: &Value, negated: bool, sets: &Sets<'_>, ma
 /// Returns the field that a condition tests (None if unsupported), and any other condition that it implies.
 fn parse_field(left: &Value) -> (Option<Field>, Option<(Field, &str)>) {
     if let Some(payload) = left.get("payload") {
-        let implied = match payload["protocol"].as_str() {
+        let implied_condition = match payload["protocol"].as_str() {
             Some("ip") => Some((Field::Family, "ipv4")),
             Some("ip6") => Some((Field::Family, "ipv6")),
             // `th` is the transport header of any protocol.
@@ -140,7 +140,7 @@ fn parse_field(left: &Value) -> (Option<Field>, Option<(Field, &str)>) {
             Some("protocol" | "nexthdr") => Some(Field::Protocol),
             _ => None,
         };
-        return (field, implied);
+        return (field, implied_condition);
     }
     let fib = &left["fib"];
     let field = match (left["meta"]["key"].as_str(), left["ct"]["key"].as_str()) {

@@ -49,31 +49,31 @@ fn base_chain(path: PacketPath) -> &'static str {
     }
 }
 
-fn ufw_command(path: PacketPath, allow: &AllowRule) -> String {
+fn ufw_command(path: PacketPath, allow_rule: &AllowRule) -> String {
     let verb = match path {
         PacketPath::Input => "allow",
         PacketPath::Forward => "route allow",
         PacketPath::Output => "allow out",
     };
-    let protocol = allow.port.map_or_else(String::new, |(protocol, _)| format!(" proto {protocol}"));
-    let port = allow.port.map_or_else(String::new, |(_, port)| format!(" port {port}"));
-    let address = format_range(allow.range);
+    let protocol = allow_rule.port.map_or_else(String::new, |(protocol, _)| format!(" proto {protocol}"));
+    let port = allow_rule.port.map_or_else(String::new, |(_, port)| format!(" port {port}"));
+    let address = format_range(allow_rule.range);
     match path {
         PacketPath::Output => format!("ufw {verb}{protocol} to {address}{port}"),
-        _ if allow.port.is_some() => format!("ufw {verb}{protocol} from {address} to any{port}"),
+        _ if allow_rule.port.is_some() => format!("ufw {verb}{protocol} from {address} to any{port}"),
         _ => format!("ufw {verb} from {address}"),
     }
 }
 
 /// Returns the `firewall-cmd` command. If the rule has no port, the command adds its range to the zone `trusted`, which
 /// accepts everything.
-fn firewalld_command(family: IpFamily, path: PacketPath, allow: &AllowRule) -> String {
+fn firewalld_command(family: IpFamily, path: PacketPath, allow_rule: &AllowRule) -> String {
     if path == PacketPath::Output {
         // Outgoing traffic is only blocked by a policy that the administrator has created.
         return "firewall-cmd --list-all-policies".into();
     }
-    let address = format_range(allow.range);
-    let setting = match allow.port {
+    let address = format_range(allow_rule.range);
+    let setting = match allow_rule.port {
         Some((protocol, port)) => format!(
             "--add-rich-rule='rule family={} source address={address} port port={port} protocol={protocol} accept'",
             family.as_str().to_lowercase()
@@ -83,14 +83,14 @@ fn firewalld_command(family: IpFamily, path: PacketPath, allow: &AllowRule) -> S
     format!("firewall-cmd --permanent {setting} && firewall-cmd --reload")
 }
 
-fn iptables_rule(path: PacketPath, allow: &AllowRule) -> String {
+fn iptables_rule(path: PacketPath, allow_rule: &AllowRule) -> String {
     let address_flag = if path == PacketPath::Output { "-d" } else { "-s" };
-    let port = allow.port.map_or_else(String::new, |(protocol, port)| format!(" -p {protocol} --dport {port}"));
-    format!("{address_flag} {}{port} -j ACCEPT", format_range(allow.range))
+    let port = allow_rule.port.map_or_else(String::new, |(protocol, port)| format!(" -p {protocol} --dport {port}"));
+    format!("{address_flag} {}{port} -j ACCEPT", format_range(allow_rule.range))
 }
 
-fn nftables_rule(family: IpFamily, path: PacketPath, allow: &AllowRule) -> String {
+fn nftables_rule(family: IpFamily, path: PacketPath, allow_rule: &AllowRule) -> String {
     let address_field = if path == PacketPath::Output { "daddr" } else { "saddr" };
-    let port = allow.port.map_or_else(String::new, |(protocol, port)| format!(" {protocol} dport {port}"));
-    format!("{} {address_field} {}{port} accept", family.table_family(), format_range(allow.range))
+    let port = allow_rule.port.map_or_else(String::new, |(protocol, port)| format!(" {protocol} dport {port}"));
+    format!("{} {address_field} {}{port} accept", family.table_family(), format_range(allow_rule.range))
 }

@@ -119,7 +119,7 @@ enum FieldValue<'a> {
 
 /// The possible outcomes for a packet in a chain. Unsupported conditions can make several outcomes possible.
 #[derive(Debug, Default)]
-struct Outcomes<'a> {
+struct ChainOutcomes<'a> {
     accepted: bool,
     /// The chain that drops the packet.
     dropped_by: Option<&'a str>,
@@ -226,8 +226,8 @@ impl Table {
         packet: &Packet<'_>,
         unsupported: UnsupportedCondition,
         depth: usize,
-    ) -> Outcomes<'_> {
-        let mut outcomes = Outcomes::default();
+    ) -> ChainOutcomes<'_> {
+        let mut outcomes = ChainOutcomes::default();
         // A jump target that is not a chain is an iptables action such as LOG. It has no rules, so the packet falls
         // through.
         let chain_entry = self.chains.get_key_value(chain).filter(|_| depth <= MAX_DEPTH);
@@ -237,11 +237,11 @@ impl Table {
                 continue;
             }
             let rule_outcomes = match &rule.verdict {
-                Verdict::Accept => Outcomes { accepted: true, ..Outcomes::default() },
+                Verdict::Accept => ChainOutcomes { accepted: true, ..ChainOutcomes::default() },
                 Verdict::Drop => {
-                    Outcomes { dropped_by: chain_entry.map(|(name, _)| name.as_str()), ..Outcomes::default() }
+                    ChainOutcomes { dropped_by: chain_entry.map(|(name, _)| name.as_str()), ..ChainOutcomes::default() }
                 }
-                Verdict::Return => Outcomes { fell_through: true, ..Outcomes::default() },
+                Verdict::Return => ChainOutcomes { fell_through: true, ..ChainOutcomes::default() },
                 Verdict::Jump(to) | Verdict::Goto(to) => self.evaluate_chain(to, packet, unsupported, depth + 1),
             };
             let continues_with_next_rule = rule_outcomes.fell_through && matches!(rule.verdict, Verdict::Jump(_));

@@ -76,7 +76,7 @@ fn only_kyberns_own_rules_are_deleted() {
 -A FORWARD -i docker0 -j ACCEPT
 ";
     let deletion = "-D FORWARD -s 10.42.0.0/16 -m comment --comment kybern -j ACCEPT";
-    assert_eq!(own_rule_deletions(listing), [deletion.split(' ').collect::<Vec<_>>()]);
+    assert_eq!(delete_rule_commands(listing), [deletion.split(' ').collect::<Vec<_>>()]);
 }
 
 #[test]
@@ -248,12 +248,13 @@ fn iptables_legacy_rules_are_supported() {
             async || Ok::<_, io::Error>(list_tables().await?.iter().map(drops_by_default).collect::<Vec<_>>());
         let before = drops_per_table().await?;
         let pods: IpNet = "10.42.0.0/16".parse().map_err(io::Error::other)?;
-        accept_pod_cidrs(
+        ensure_accept_rules(
             &nft::NftTable::open(TABLE)?,
             ClusterCidrs::from_str("10.42.0.0/16").map_err(io::Error::other)?,
         )
         .await;
-        let already_accepts = async |program: &str| accept_range(program.as_ref(), pods).await.map(|changed| !changed);
+        let already_accepts =
+            async |program: &str| add_accept_rules(program.as_ref(), pods).await.map(|changed| !changed);
         Ok((before, already_accepts("iptables").await?, already_accepts("iptables-legacy").await?))
     });
     // The three tables are the rules of iptables, the rules of iptables-legacy, and nft's view of the iptables rules.
@@ -280,12 +281,15 @@ async fn accept_rules_are_added_only_if_the_firewall_drops_by_default() {
     let (policy, rules) = (iptables.with_extension("policy"), iptables.with_extension("rules"));
     let pods: IpNet = "10.42.0.0/16".parse().unwrap();
 
-    assert!(!accept_range(&dir.path().join("none"), pods).await.unwrap(), "without the program there is no firewall");
+    assert!(
+        !add_accept_rules(&dir.path().join("none"), pods).await.unwrap(),
+        "without the program there is no firewall"
+    );
     std::fs::write(&policy, "-P FORWARD ACCEPT\n").unwrap();
-    assert!(!accept_range(&iptables, pods).await.unwrap() && !rules.exists());
+    assert!(!add_accept_rules(&iptables, pods).await.unwrap() && !rules.exists());
     std::fs::write(&policy, "-P FORWARD DROP\n-A FORWARD -j DOCKER-USER\n").unwrap();
-    assert!(accept_range(&iptables, pods).await.unwrap());
-    assert!(!accept_range(&iptables, pods).await.unwrap(), "the rules are added only once");
+    assert!(add_accept_rules(&iptables, pods).await.unwrap());
+    assert!(!add_accept_rules(&iptables, pods).await.unwrap(), "the rules are added only once");
     let accept_rules = ["-s", "-d"].map(|side| format!("{side} 10.42.0.0/16 -m comment --comment kybern -j ACCEPT\n"));
     assert_eq!(std::fs::read_to_string(&rules).unwrap(), accept_rules.concat());
 }

@@ -38,7 +38,7 @@ struct RequiredPacket<'a> {
     client: &'static str,
     target: String,
     packet: Packet<'a>,
-    allow: AllowRule,
+    allow_rule: AllowRule,
 }
 
 /// Returns the API server's port if one of the `servers` (`host:port`) has this address.
@@ -51,31 +51,31 @@ impl RequiredTraffic {
     /// Reports the required traffic that these tables block. Each line says who cannot reach what, why, and how to fix
     /// it.
     pub(crate) fn report_blocked(&self, tables: &[Table]) -> Vec<String> {
-        self.report(&self.required_packets(), tables)
+        self.report_blocked_packets(&self.required_packets(), tables)
     }
 
     /// Like `report_blocked`, but checks only that the other machines can reach the API on this one.
     pub(crate) fn report_blocked_api(&self, tables: &[Table]) -> Vec<String> {
         let packets: Vec<_> = self.peers.iter().filter_map(|peer| self.api_packet(*peer)).collect();
-        self.report(&packets, tables)
+        self.report_blocked_packets(&packets, tables)
     }
 
-    fn report(&self, packets: &[RequiredPacket<'_>], tables: &[Table]) -> Vec<String> {
+    fn report_blocked_packets(&self, packets: &[RequiredPacket<'_>], tables: &[Table]) -> Vec<String> {
         let mut targets_by_cause: BTreeMap<(&str, String), Vec<String>> = BTreeMap::new();
         let mut reported_pairs = BTreeSet::new();
-        for required in packets {
+        for required_packet in packets {
             let blocker = tables
                 .iter()
-                .find_map(|t| Some((t, t.blocking_chain(&required.packet, UnsupportedCondition::MayMatch)?)));
+                .find_map(|t| Some((t, t.blocking_chain(&required_packet.packet, UnsupportedCondition::MayMatch)?)));
             let Some((table, chain)) = blocker else { continue };
-            if reported_pairs.insert((required.client, required.target.clone())) {
-                let (cause, command) = remedy(table, chain, required.packet.path, &required.allow);
-                let is_per_peer = required.allow.port.is_some() && self.peers.len() > 1;
+            if reported_pairs.insert((required_packet.client, required_packet.target.clone())) {
+                let (cause, command) = remedy(table, chain, required_packet.packet.path, &required_packet.allow_rule);
+                let is_per_peer = required_packet.allow_rule.port.is_some() && self.peers.len() > 1;
                 let instruction = if is_per_peer { "run for each other node" } else { "run" };
                 targets_by_cause
-                    .entry((required.client, format!("{cause}; {instruction}: {command}")))
+                    .entry((required_packet.client, format!("{cause}; {instruction}: {command}")))
                     .or_default()
-                    .push(required.target.clone());
+                    .push(required_packet.target.clone());
             }
         }
         targets_by_cause
@@ -93,26 +93,30 @@ impl RequiredTraffic {
     /// Returns the packets that must get through for the pods in `node_cidr`. `cluster_cidr` is the range for all pods.
     fn pod_packets(&self, node_cidr: IpNet, cluster_cidr: IpNet) -> Vec<RequiredPacket<'_>> {
         let [gateway, pod, other_pod] = [1, 2, 3].map(|offset| address_at(node_cidr, offset));
-        let allow = AllowRule { range: cluster_cidr, port: None };
-        let required = |target: String, packet| RequiredPacket { client: "pods", target, packet, allow: allow.clone() };
+        let allow_rule = AllowRule { range: cluster_cidr, port: None };
+        let required_packet =
+            |target: String, packet| RequiredPacket { client: "pods", target, packet, allow_rule: allow_rule.clone() };
         let to_node = |to, port| packet((PacketPath::Input, BRIDGE, ""), (pod, to), port);
-        let forwarded = |input, output, from, to| packet((PacketPath::Forward, input, output), (from, to), POD_PORT);
-        let mut packets = vec![required("pods of the same node".into(), forwarded(BRIDGE, BRIDGE, pod, other_pod))];
+        let forwarded_packet =
+            |input, output, from, to| packet((PacketPath::Forward, input, output), (from, to), POD_PORT);
+        let mut packets =
+            vec![required_packet("pods of the same node".into(), forwarded_packet(BRIDGE, BRIDGE, pod, other_pod))];
         if let Some(remote_pod) = self.remote_pod_address(node_cidr, cluster_cidr) {
             let target = || "pods of other nodes".to_owned();
-            packets.push(required(target(), forwarded(BRIDGE, self.peer_link(), pod, remote_pod)));
-            packets.push(required(target(), forwarded(self.peer_link(), BRIDGE, remote_pod, pod)));
+            packets.push(required_packet(target(), forwarded_packet(BRIDGE, self.peer_link(), pod, remote_pod)));
+            packets.push(required_packet(target(), forwarded_packet(self.peer_link(), BRIDGE, remote_pod, pod)));
         }
         for dns in self.dns.iter().filter(|dns| dns.is_ipv4() == pod.is_ipv4()) {
             let target = || format!("the cluster's DNS ({dns})");
-            packets.extend(["udp", "tcp"].map(|protocol| required(target(), to_node(*dns, (protocol, DNS_PORT)))));
+            packets
+                .extend(["udp", "tcp"].map(|protocol| required_packet(target(), to_node(*dns, (protocol, DNS_PORT)))));
         }
         if let Some(port) = self.api_port.filter(|_| pod.is_ipv4() == self.address.is_ipv4()) {
             let packet = Packet { is_dnat: true, ..to_node(self.address, ("tcp", port)) };
-            packets.push(required("the API on this node".into(), packet));
+            packets.push(required_packet("the API on this node".into(), packet));
         }
         let probe = packet((PacketPath::Output, "", BRIDGE), (gateway, pod), POD_PORT);
-        packets.push(RequiredPacket { client: "probes", ..required("pods of this node".into(), probe) });
+        packets.push(RequiredPacket { client: "probes", ..required_packet("pods of this node".into(), probe) });
         packets
     }
 
@@ -159,7 +163,7 @@ fn required_peer_packet<'a>(
 ) -> RequiredPacket<'a> {
     let port = (packet.protocol, packet.port);
     let target = format!("{target} ({} port {})", port.0.to_uppercase(), port.1);
-    RequiredPacket { client, target, packet, allow: AllowRule { range: peer.into(), port: Some(port) } }
+    RequiredPacket { client, target, packet, allow_rule: AllowRule { range: peer.into(), port: Some(port) } }
 }
 
 fn packet<'a>(

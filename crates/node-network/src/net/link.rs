@@ -65,11 +65,11 @@ pub(super) fn ignore_errors(result: Result<(), rtnetlink::Error>, ignored_codes:
     match result {
         Ok(()) => Ok(()),
         Err(rtnetlink::Error::NetlinkError(e)) if ignored_codes.contains(&e.raw_code().abs()) => Ok(()),
-        Err(e) => Err(to_io(e)),
+        Err(e) => Err(to_io_error(e)),
     }
 }
 
-pub(super) fn to_io(e: rtnetlink::Error) -> io::Error {
+pub(super) fn to_io_error(e: rtnetlink::Error) -> io::Error {
     match e {
         rtnetlink::Error::NetlinkError(m) => m.to_io(),
         other => io::Error::other(other),
@@ -105,7 +105,7 @@ impl Links {
         match self.handle.link().get().match_name(name).execute().try_next().await {
             Ok(found) => Ok(found),
             Err(rtnetlink::Error::NetlinkError(e)) if e.raw_code().abs() == ENODEV => Ok(None),
-            Err(e) => Err(to_io(e)),
+            Err(e) => Err(to_io_error(e)),
         }
     }
 
@@ -122,7 +122,7 @@ impl Links {
     /// # Errors
     /// On a netlink failure.
     pub async fn list(&self) -> io::Result<Vec<Link>> {
-        let messages: Vec<LinkMessage> = self.handle.link().get().execute().try_collect().await.map_err(to_io)?;
+        let messages: Vec<LinkMessage> = self.handle.link().get().execute().try_collect().await.map_err(to_io_error)?;
         Ok(messages.iter().map(to_link).collect())
     }
 
@@ -132,11 +132,11 @@ impl Links {
     /// Returns `NotFound` if no link has it, or a netlink failure.
     pub async fn find_by_address(&self, address: IpAddr) -> io::Result<Link> {
         let mut addresses = self.handle.address().get().set_address_filter(address).execute();
-        let Some(message) = addresses.try_next().await.map_err(to_io)? else {
+        let Some(message) = addresses.try_next().await.map_err(to_io_error)? else {
             return Err(io::Error::new(io::ErrorKind::NotFound, format!("no link has the address {address}")));
         };
         let mut links = self.handle.link().get().match_index(message.header.index).execute();
-        let link = links.try_next().await.map_err(to_io)?;
+        let link = links.try_next().await.map_err(to_io_error)?;
         link.map(|m| to_link(&m)).ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "the link was deleted"))
     }
 
@@ -183,7 +183,7 @@ impl Links {
             .controller(bridge)
             .up()
             .set_info_data(InfoData::Veth(InfoVeth::Peer(peer_end)));
-        self.handle.link().add(pair.build()).execute().await.map_err(to_io)
+        self.handle.link().add(pair.build()).execute().await.map_err(to_io_error)
     }
 
     /// Creates a VXLAN device with MAC learning disabled, and brings it up.
@@ -257,7 +257,7 @@ impl Links {
     pub async fn set_hairpin(&self, name: &str) -> io::Result<()> {
         let index = self.get(name).await?.index;
         let message = LinkBridgePort::new(index).hairpin(true).build();
-        self.handle.link().set_port(message).execute().await.map_err(to_io)
+        self.handle.link().set_port(message).execute().await.map_err(to_io_error)
     }
 
     /// Renames a link, which must be down.
@@ -328,10 +328,10 @@ impl Links {
         for family in [AddressFamily::Inet, AddressFamily::Inet6] {
             let mut request = RouteMessage::default();
             request.header.address_family = family;
-            let routes: Vec<_> = self.handle.route().get(request).execute().try_collect().await.map_err(to_io)?;
+            let routes: Vec<_> = self.handle.route().get(request).execute().try_collect().await.map_err(to_io_error)?;
             let static_routes = routes.iter().filter(|r| r.header.protocol == RouteProtocol::Static);
             let via_device = static_routes.filter(|r| r.attributes.contains(&RouteAttribute::Oif(index)));
-            destinations.extend(via_device.filter_map(destination));
+            destinations.extend(via_device.filter_map(route_destination));
         }
         Ok(destinations)
     }
@@ -350,7 +350,7 @@ impl Links {
     ///
     /// # Errors
     /// On a netlink failure.
-    pub async fn add_neighbour(&self, device: &str, address: IpAddr, mac: [u8; 6]) -> io::Result<()> {
+    pub async fn add_neighbor(&self, device: &str, address: IpAddr, mac: [u8; 6]) -> io::Result<()> {
         let index = self.get(device).await?.index;
         let request = self
             .handle
@@ -383,15 +383,15 @@ impl Links {
     ///
     /// # Errors
     /// On a netlink failure.
-    pub async fn delete_neighbours(&self, device: &str, mac: [u8; 6]) -> io::Result<()> {
+    pub async fn delete_neighbors(&self, device: &str, mac: [u8; 6]) -> io::Result<()> {
         let index = self.get(device).await?.index;
         for family in [AddressFamily::Inet, AddressFamily::Inet6, AddressFamily::Bridge] {
             let request = self.handle.neighbours().get().set_address_family(family);
-            let neighbours: Vec<_> = request.execute().try_collect().await.map_err(to_io)?;
-            for neighbour in
-                neighbours.into_iter().filter(|neighbour| neighbour.header.ifindex == index && has_mac(neighbour, mac))
+            let neighbors: Vec<_> = request.execute().try_collect().await.map_err(to_io_error)?;
+            for neighbor in
+                neighbors.into_iter().filter(|neighbor| neighbor.header.ifindex == index && has_mac(neighbor, mac))
             {
-                ignore_errors(self.handle.neighbours().del(neighbour).execute().await, &[ENOENT, ESRCH])?;
+                ignore_errors(self.handle.neighbours().del(neighbor).execute().await, &[ENOENT, ESRCH])?;
             }
         }
         Ok(())
@@ -403,7 +403,7 @@ impl Links {
     {
         let index = self.get(name).await?.index;
         let message = edit(LinkUnspec::new_with_index(index)).build();
-        self.handle.link().change(message).execute().await.map_err(to_io)
+        self.handle.link().change(message).execute().await.map_err(to_io_error)
     }
 }
 
@@ -413,7 +413,7 @@ fn route_builder(to: IpNet, device_index: u32) -> io::Result<RouteMessageBuilder
 }
 
 /// Returns a route's destination.
-pub(crate) fn destination(route: &RouteMessage) -> Option<IpNet> {
+pub(crate) fn route_destination(route: &RouteMessage) -> Option<IpNet> {
     let address = route.attributes.iter().find_map(|a| match a {
         RouteAttribute::Destination(RouteAddress::Inet(v4)) => Some(IpAddr::V4(*v4)),
         RouteAttribute::Destination(RouteAddress::Inet6(v6)) => Some(IpAddr::V6(*v6)),
@@ -422,8 +422,8 @@ pub(crate) fn destination(route: &RouteMessage) -> Option<IpNet> {
     IpNet::new(address?, route.header.destination_prefix_length).ok()
 }
 
-fn has_mac(neighbour: &netlink_packet_route::neighbour::NeighbourMessage, mac: [u8; 6]) -> bool {
-    neighbour.attributes.iter().any(|a| matches!(a, NeighbourAttribute::LinkLayerAddress(l) if l.as_slice() == mac))
+fn has_mac(neighbor: &netlink_packet_route::neighbour::NeighbourMessage, mac: [u8; 6]) -> bool {
+    neighbor.attributes.iter().any(|a| matches!(a, NeighbourAttribute::LinkLayerAddress(l) if l.as_slice() == mac))
 }
 
 /// Returns the settings of a VXLAN device. Empty for other links.
@@ -500,7 +500,7 @@ mod tests {
                 mtu: 1400,
             };
             let device = links.add_vxlan(&vxlan).await?;
-            links.add_neighbour("vx0", "10.8.0.0".parse().unwrap(), mac).await?;
+            links.add_neighbor("vx0", "10.8.0.0".parse().unwrap(), mac).await?;
             links.add_fdb_entry("vx0", mac, "10.9.0.2".parse().unwrap()).await?;
             links.delete_route("10.8.0.0/24".parse().unwrap(), "br0").await?;
             links.delete_route("10.8.0.0/24".parse().unwrap(), "br0").await?;

@@ -1,6 +1,6 @@
 //! Limits the rate at which a link sends, using the kernel's token bucket filter (`tbf`).
 
-use super::link::{Links, to_io};
+use super::link::{Links, to_io_error};
 use futures::StreamExt;
 use netlink_packet_route::RouteNetlinkMessage;
 use netlink_packet_route::tc::{TcAttribute, TcHandle, TcMessage, TcOption};
@@ -36,7 +36,7 @@ impl Links {
             vec![TcAttribute::Kind("tbf".into()), TcAttribute::Options(tbf_options(bits_per_second / 8))];
         let mut request = NetlinkMessage::from(RouteNetlinkMessage::NewQueueDiscipline(message));
         request.header.flags = NLM_F_REQUEST | NLM_F_ACK | NLM_F_CREATE | NLM_F_REPLACE;
-        let mut responses = self.handle.clone().request(request).map_err(to_io)?;
+        let mut responses = self.handle.clone().request(request).map_err(to_io_error)?;
         while let Some(response) = responses.next().await {
             if let NetlinkPayload::Error(e) = response.payload {
                 let text = format!("cannot limit bandwidth; the kernel module sch_tbf may be missing: {}", e.to_io());

@@ -1,7 +1,7 @@
 //! Addresses with a lifetime. The kernel removes them unless they are renewed, so a machine stops answering for them if
 //! the program that manages them dies.
 
-use super::link::{Links, ignore_errors, to_io};
+use super::link::{Links, ignore_errors, to_io_error};
 use futures::TryStreamExt;
 use ipnet::IpNet;
 use netlink_packet_route::address::{AddressAttribute, AddressFlags, CacheInfo};
@@ -37,7 +37,7 @@ impl Links {
     pub async fn remove_address(&self, link_index: u32, address: IpAddr) -> io::Result<()> {
         let messages =
             self.handle.address().get().set_link_index_filter(link_index).set_address_filter(address).execute();
-        let messages: Vec<_> = messages.try_collect().await.map_err(to_io)?;
+        let messages: Vec<_> = messages.try_collect().await.map_err(to_io_error)?;
         for message in messages {
             ignore_errors(self.handle.address().del(message).execute().await, &[EADDRNOTAVAIL])?;
         }
@@ -50,7 +50,7 @@ impl Links {
     /// On a netlink failure.
     pub async fn addresses(&self, link_index: u32) -> io::Result<Vec<IpNet>> {
         let messages = self.handle.address().get().set_link_index_filter(link_index).execute();
-        let messages: Vec<_> = messages.try_collect().await.map_err(to_io)?;
+        let messages: Vec<_> = messages.try_collect().await.map_err(to_io_error)?;
         let to_cidr = |message: &netlink_packet_route::address::AddressMessage| {
             let ip = message.attributes.iter().find_map(|a| match a {
                 AddressAttribute::Address(address) => Some(*address),

@@ -25,7 +25,7 @@ pub(super) struct NetworkCheck {
     kind: CheckKind,
     /// The name of the node that must answer, the DNS name to resolve, or just a label for a port check.
     name: String,
-    to: SocketAddr,
+    target: SocketAddr,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -42,14 +42,14 @@ impl NetworkCheck {
     /// Parses `pod,n2,10.42.1.7:10999`, `port,kubernetes,10.43.0.1:443` or `dns,a.example,10.43.0.10:53`.
     pub(super) fn parse(text: &str) -> Option<Self> {
         let (kind, rest) = text.split_once(',')?;
-        let (name, to) = rest.rsplit_once(',')?;
+        let (name, target) = rest.rsplit_once(',')?;
         let kind = match kind {
             "pod" => CheckKind::Pod,
             "port" => CheckKind::Port,
             "dns" => CheckKind::Dns,
             _ => return None,
         };
-        Some(Self { kind, name: name.into(), to: to.parse().ok()? })
+        Some(Self { kind, name: name.into(), target: target.parse().ok()? })
     }
 
     /// Runs the check in a network namespace. Returns a description of the problem, or None if the check passed.
@@ -71,7 +71,7 @@ impl NetworkCheck {
     }
 
     fn connect(&self) -> Result<TcpStream, String> {
-        TcpStream::connect_timeout(&self.to, TIMEOUT).map_err(|e| describe_error("TCP", &e))
+        TcpStream::connect_timeout(&self.target, TIMEOUT).map_err(|e| describe_error("TCP", &e))
     }
 
     fn check_tcp(&self) -> Result<(), String> {
@@ -79,7 +79,7 @@ impl NetworkCheck {
         let mut payload = Vec::new();
         let read_result = stream.set_read_timeout(Some(TIMEOUT)).and_then(|()| stream.read_to_end(&mut payload));
         match read_result {
-            Ok(_) if payload.len() == TCP_PAYLOAD_LEN && payload.starts_with(&greeting(&self.name)) => Ok(()),
+            Ok(_) if payload.len() == TCP_PAYLOAD_LEN && payload.starts_with(&identity_line(&self.name)) => Ok(()),
             Ok(_) => Err("TCP: another host answers".into()),
             Err(e) if is_timeout(&e) => {
                 Err(format!("TCP: received only {} of {TCP_PAYLOAD_LEN} bytes; check the MTU", payload.len()))
@@ -89,8 +89,8 @@ impl NetworkCheck {
     }
 
     fn check_udp(&self) -> Result<(), String> {
-        let response = query_udp(self.to, b"who?").map_err(|e| describe_error("UDP", &e))?;
-        if response == greeting(&self.name) { Ok(()) } else { Err("UDP: another host answers".into()) }
+        let response = query_udp(self.target, b"who?").map_err(|e| describe_error("UDP", &e))?;
+        if response == identity_line(&self.name) { Ok(()) } else { Err("UDP: another host answers".into()) }
     }
 
     fn check_dns(&self) -> Result<(), String> {
@@ -99,7 +99,7 @@ impl NetworkCheck {
         query.metadata.recursion_desired = true;
         query.add_query(Query::query(name, RecordType::A));
         let query = query.to_vec().map_err(|e| e.to_string())?;
-        let response = query_udp(self.to, &query).map_err(|e| describe_error("DNS", &e))?;
+        let response = query_udp(self.target, &query).map_err(|e| describe_error("DNS", &e))?;
         let response = Message::from_vec(&response).map_err(|e| format!("DNS: {e}"))?;
         match response.metadata.response_code {
             ResponseCode::NoError if !response.answers.is_empty() => Ok(()),
@@ -109,7 +109,7 @@ impl NetworkCheck {
     }
 }
 
-fn greeting(node: &str) -> Vec<u8> {
+fn identity_line(node: &str) -> Vec<u8> {
     format!("{node}\n").into_bytes()
 }
 
@@ -129,11 +129,11 @@ fn describe_error(protocol: &str, e: &io::Error) -> String {
     }
 }
 
-fn query_udp(to: SocketAddr, payload: &[u8]) -> io::Result<Vec<u8>> {
+fn query_udp(target: SocketAddr, payload: &[u8]) -> io::Result<Vec<u8>> {
     let unspecified_address: IpAddr =
-        if to.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+        if target.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
     let socket = UdpSocket::bind((unspecified_address, 0))?;
-    socket.connect(to)?;
+    socket.connect(target)?;
     socket.set_read_timeout(Some(TIMEOUT / 2))?;
     let mut buffer = [0; 2048];
     for attempt in 1.. {
@@ -157,7 +157,7 @@ impl Responder {
         let bind_task = tokio::task::spawn_blocking(move || bind(&netns, (address, PORT).into()));
         let (tcp, udp) = bind_task.await.map_err(io::Error::other)??;
         let (tcp, udp) = (tokio::net::TcpListener::from_std(tcp)?, tokio::net::UdpSocket::from_std(udp)?);
-        let udp_reply = greeting(node);
+        let udp_reply = identity_line(node);
         let mut payload = udp_reply.clone();
         payload.resize(TCP_PAYLOAD_LEN, b'.');
         let serve_tcp = async move {

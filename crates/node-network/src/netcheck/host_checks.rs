@@ -6,14 +6,14 @@ use std::io::ErrorKind::NotFound;
 
 /// Returns one line per problem, which says what fails, why, and how to fix it.
 pub(super) async fn find_problems(traffic: &RequiredTraffic) -> Vec<String> {
-    let wrong_sysctls = kernel::wrong_sysctls(traffic.pod_cidrs.v6.is_some());
+    let misconfigured_sysctls = kernel::misconfigured_sysctls(traffic.pod_cidrs.v6.is_some());
     let describe = |(name, value): (&str, &str)| {
         let modprobe_prefix = if name.contains("bridge") { "modprobe br_netfilter && " } else { "" };
         format!(
             "the kernel may drop pods' packets: {name} is not {value}; run: {modprobe_prefix}sysctl -w {name}={value}"
         )
     };
-    let mut problems: Vec<String> = wrong_sysctls.map(describe).collect();
+    let mut problems: Vec<String> = misconfigured_sysctls.map(describe).collect();
     match firewall::list_tables().await {
         Ok(tables) => problems.extend(traffic.report_blocked(&tables)),
         Err(e) => {

@@ -110,7 +110,7 @@ impl NetCheck {
         }
     }
 
-    fn netns(&self) -> String {
+    fn netns_name(&self) -> String {
         format!("{NETNS_PREFIX}{}", self.config.node)
     }
 
@@ -135,7 +135,7 @@ impl NetCheck {
             namespace._expiry = self.schedule_removal();
             return Ok(namespace.addresses.clone());
         }
-        let (conf, name) = (cni::read_installed(&self.config.plugin_dirs)?, self.netns());
+        let (conf, name) = (cni::read_installed(&self.config.plugin_dirs)?, self.netns_name());
         let path = netns::path(&name);
         let attach_task = tokio::task::spawn_blocking(move || {
             netns::create(&name)?;
@@ -182,7 +182,7 @@ impl NetCheck {
     }
 
     async fn remove_namespace(&self) -> io::Result<()> {
-        let (conf, name) = (cni::read_installed(&self.config.plugin_dirs)?, self.netns());
+        let (conf, name) = (cni::read_installed(&self.config.plugin_dirs)?, self.netns_name());
         let removal = tokio::task::spawn_blocking(move || {
             cni::detach(&conf, CONTAINER_ID)?;
             netns::delete(&name)
@@ -192,7 +192,7 @@ impl NetCheck {
 
     /// Runs the checks, and returns one result per check: an error message, or null if it passed.
     async fn run_checks(&self, checks: Vec<NetworkCheck>) -> Vec<Value> {
-        let path: PathBuf = netns::path(&self.netns());
+        let path: PathBuf = netns::path(&self.netns_name());
         let results = stream::iter(checks).map(|check| check.run_in(path.clone()));
         results.buffered(MAX_CONCURRENT_CHECKS).map(Value::from).collect().await
     }

@@ -99,7 +99,7 @@ fn a_restarted_agent_removes_the_namespace_left_by_an_interrupted_check() {
         killed_agent.remove_leftovers().await?;
         let while_check_runs = allocations()?;
         next_agent.remove_leftovers().await?;
-        Ok((after_begin, while_check_runs, allocations()?, netns::exists(&next_agent.netns())))
+        Ok((after_begin, while_check_runs, allocations()?, netns::exists(&next_agent.netns_name())))
     });
     netns::delete(&node).unwrap();
     assert_eq!(outcome.unwrap(), (1, 1, 0, false));

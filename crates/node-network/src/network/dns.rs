@@ -48,7 +48,7 @@ impl NetworkTasks<'_> {
                 let is_cluster_ip = false;
                 let serve = |address| serve_dns(dns.clone(), address, is_cluster_ip, (synced.clone(), cancel.clone()));
                 while let Some(node) = super::wait_for_own_node(&mut own_node).await {
-                    let servers = join_all(node.pods.addresses_at(1).map(serve));
+                    let servers = join_all(node.pod_cidrs.addresses_at(1).map(serve));
                     tokio::select! {
                         _ = servers => return,
                         // The addresses are in the node's podCIDRs, so the servers restart when these change.

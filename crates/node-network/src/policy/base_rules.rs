@@ -106,7 +106,7 @@ fn family_table(version_chain: &str, pod_cidr: IpNet) -> String {
     );
     // IPv6 neighbour discovery uses ICMPv6, so it must be allowed explicitly. IPv4 uses ARP, which this table does not
     // see.
-    let neighbour_discovery_rule = match family {
+    let neighbor_discovery_rule = match family {
         IpFamily::V4 => "",
         IpFamily::V6 => "    icmpv6 type { nd-neighbor-solicit, nd-neighbor-advert } accept\n",
     };
@@ -116,7 +116,7 @@ fn family_table(version_chain: &str, pod_cidr: IpNet) -> String {
         let _ = write!(
             out,
             "  chain {map}-door {{ type filter hook forward priority {priority};\n\
-             {neighbour_discovery_rule}\
+             {neighbor_discovery_rule}\
              \x20   ct state invalid,untracked {nft_family} saddr {pod_cidr} drop\n\
              \x20   ct state invalid,untracked {nft_family} daddr {pod_cidr} drop\n\
              \x20   ct state invalid,untracked accept\n\

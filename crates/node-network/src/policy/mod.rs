@@ -112,7 +112,7 @@ struct Enforcer<'a> {
     /// yet.
     has_old_rules: bool,
     /// The rules in the kernel, one `Ruleset` per family. None if unknown.
-    committed: Option<Vec<Ruleset>>,
+    committed_rulesets: Option<Vec<Ruleset>>,
 }
 
 impl<'a> Enforcer<'a> {
@@ -136,7 +136,7 @@ impl<'a> Enforcer<'a> {
             links: Links::open()?,
             allocations,
             has_old_rules,
-            committed: None,
+            committed_rulesets: None,
         })
     }
 
@@ -151,7 +151,9 @@ impl<'a> Enforcer<'a> {
                 changed = self.file_events.next() => if let Err(e) = changed {
                     return e;
                 },
-                () = self.table.wait_for_external_change() => (self.has_old_rules, self.committed) = (false, None),
+                () = self.table.wait_for_external_change() => {
+                    (self.has_old_rules, self.committed_rulesets) = (false, None);
+                }
             }
             while let Ok(update) = updates.try_recv() {
                 state.apply(update);
@@ -164,7 +166,7 @@ impl<'a> Enforcer<'a> {
     async fn read_allocations(&mut self) -> io::Result<()> {
         let mut allocations = ipam::allocations(self.address_dir)?;
         for (address, allocation) in &self.allocations {
-            if allocations.contains_key(address) || self.links.find(&allocation.host_link()).await?.is_none() {
+            if allocations.contains_key(address) || self.links.find(&allocation.host_link_name()).await?.is_none() {
                 continue;
             }
             if ipam::restore(self.address_dir, *address, allocation)? {
@@ -195,7 +197,7 @@ impl<'a> Enforcer<'a> {
             families.iter().map(|f| Ruleset::from_state(*f, state, &self.family_allocations(*f))).collect();
         let deny_all: Vec<Ruleset> = families.into_iter().map(Ruleset::deny_all).collect();
         let diff_from = |old: &[Ruleset]| desired.iter().zip(old).map(|(new, old)| new.diff(old)).collect::<String>();
-        let transaction = match &self.committed {
+        let transaction = match &self.committed_rulesets {
             Some(old) => diff_from(old),
             None if self.has_old_rules => diff_from(&deny_all),
             None => {
@@ -206,7 +208,7 @@ impl<'a> Enforcer<'a> {
         if !transaction.is_empty() {
             self.table.apply(&transaction).await.map_err(io::Error::other)?;
         }
-        self.committed = (!self.has_old_rules).then_some(desired);
+        self.committed_rulesets = (!self.has_old_rules).then_some(desired);
         Ok(())
     }
 }

@@ -60,7 +60,7 @@ impl Ruleset {
             }
         }
         for (address, allocation) in allocations {
-            rules.allowed_sources.insert((allocation.host_link(), *address));
+            rules.allowed_sources.insert((allocation.host_link_name(), *address));
             let no_policies = Vec::new();
             let pod_policies =
                 state.pods.get(&allocation.pod).or_else(|| (allocation.pod == NODE_PSEUDO_POD).then_some(&no_policies));
@@ -140,8 +140,10 @@ impl Ruleset {
         self.diff_verdicts(old, &mut out);
         old.allowed_sources
             .difference(&self.allowed_sources)
-            .for_each(|source| write_source(&mut out, "delete", source));
-        self.allowed_sources.difference(&old.allowed_sources).for_each(|source| write_source(&mut out, "add", source));
+            .for_each(|source| write_allowed_source(&mut out, "delete", source));
+        self.allowed_sources
+            .difference(&old.allowed_sources)
+            .for_each(|source| write_allowed_source(&mut out, "add", source));
         let removed_chains: Vec<&String> = old.chains.keys().filter(|name| !self.chains.contains_key(*name)).collect();
         for verb in ["flush", "delete"] {
             for name in &removed_chains {
@@ -182,7 +184,7 @@ impl Ruleset {
 }
 
 /// Writes the commands that add or delete (depending on `verb`) a source address that a link may use.
-fn write_source(out: &mut String, verb: &str, (link, address): &(String, IpAddr)) {
+fn write_allowed_source(out: &mut String, verb: &str, (link, address): &(String, IpAddr)) {
     let set = source_set(IpFamily::of(*address));
     let _ = writeln!(out, "{verb} element bridge {TABLE} {set} {{ \"{link}\" . {address} }}");
     if let IpAddr::V6(address) = address {

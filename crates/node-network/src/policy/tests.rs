@@ -38,7 +38,7 @@ fn full_update() -> PolicyUpdate {
 async fn check_rules_follow_allocations(directory: &Path) -> io::Result<()> {
     let addresses = AddressStore::open(directory, pod_cidrs().v4)?;
     let store_dir = ipam::store_dir(directory);
-    let link = Allocation { owner: "c1\neth0".into(), ..Allocation::default() }.host_link();
+    let link = Allocation { owner: "c1\neth0".into(), ..Allocation::default() }.host_link_name();
     install_default_deny(pod_cidrs()).await.map_err(io::Error::other)?;
     let (sender, mut updates) = mpsc::channel(QUEUE_LENGTH);
     let steps = async {

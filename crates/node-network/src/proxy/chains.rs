@@ -8,7 +8,7 @@
 //! - `ep-` leads to one endpoint, and the set `aff-` contains the clients with affinity to that endpoint.
 
 use super::endpoints::Endpoint;
-use super::model::{ExternalTraffic, Frontend, ServicePort};
+use super::model::{ExternalTrafficPolicy, Frontend, ServicePort};
 use super::rules::NetworkCidrs;
 use crate::net::nft_family::NftFamily;
 use kybern_api::net::IpFamily;
@@ -120,16 +120,16 @@ impl PortRules {
         }
         let (nft_family, mut rules) = (port.family.table_family(), Vec::new());
         match port.external_traffic {
-            ExternalTraffic::Cluster => {
+            ExternalTrafficPolicy::Cluster => {
                 rules.push(masquerade_rule());
                 rules.extend(dispatch_rules(key, port, &port.cluster_endpoints));
             }
-            ExternalTraffic::Pod => {
+            ExternalTrafficPolicy::Pod => {
                 // Masquerade clients on the node's loopback address, because the pod could not reply to that address.
                 rules.push(format!("{nft_family} saddr {} {}", port.family.loopback(), masquerade_rule()));
                 rules.extend(dispatch_rules(key, port, &port.cluster_endpoints));
             }
-            ExternalTraffic::Local => {
+            ExternalTrafficPolicy::Local => {
                 // Clients inside the cluster reach all endpoints, as in kube-proxy.
                 let all_chain = chain_name("all", key);
                 rules.extend(

@@ -56,9 +56,9 @@ struct Flow<'a> {
     /// The source of the replies.
     reply_source: AddressPort,
     seen_reply: bool,
-    udp: bool,
+    is_udp: bool,
     /// The attributes that identify the entry.
-    original: &'a [u8],
+    original_tuple: &'a [u8],
     id: &'a [u8],
 }
 
@@ -89,7 +89,7 @@ pub(super) async fn clean_stale_entries(
     if criteria.ports.is_empty() && new_service_cidrs.is_none() {
         return;
     }
-    let outcome = tokio::task::spawn_blocking(move || criteria.clean()).await.map_err(io::Error::other);
+    let outcome = tokio::task::spawn_blocking(move || criteria.delete_stale_flows()).await.map_err(io::Error::other);
     if let Err(e) = outcome.and_then(|o| o) {
         tracing::warn!("cannot remove stale connection tracking entries: {e}");
     }
@@ -142,7 +142,7 @@ impl StaleFlowCriteria {
         let is_untranslated = !flow.seen_reply
             && flow.reply_source == flow.destination
             && range.is_some_and(|r| r.contains(&flow.destination.0));
-        is_untranslated || (flow.udp && self.ports.iter().any(|port| port.is_stale(flow, node_ips)))
+        is_untranslated || (flow.is_udp && self.ports.iter().any(|port| port.is_stale(flow, node_ips)))
     }
 
     /// Returns the addresses on which node ports and host ports are served.
@@ -155,7 +155,7 @@ impl StaleFlowCriteria {
         Ok(node_ips.filter(|address| !self.dns.contains(address)).collect())
     }
 
-    fn clean(&self) -> io::Result<()> {
+    fn delete_stale_flows(&self) -> io::Result<()> {
         let (list_socket, delete_socket, node_ips) = (Socket::open()?, Socket::open()?, self.node_addresses()?);
         // If only one IP family is affected, list only its entries. Otherwise list those of both families.
         let only_family = self.ports.first().map(|p| p.family).filter(|f| self.ports.iter().all(|p| p.family == *f));
@@ -165,9 +165,9 @@ impl StaleFlowCriteria {
             only_family.filter(|_| self.new_service_cidrs.is_none()),
             &[],
         )?;
-        receive(&list_socket, |entry| {
+        read_response(&list_socket, |entry| {
             let Some(flow) = parse_flow(entry).filter(|flow| self.is_stale(flow, &node_ips)) else { return Ok(()) };
-            let mut identity = encode_attribute(CTA_TUPLE_ORIG | NESTED, flow.original);
+            let mut identity = encode_attribute(CTA_TUPLE_ORIG | NESTED, flow.original_tuple);
             identity.extend(encode_attribute(CTA_ID, flow.id));
             delete_socket.send(
                 IPCTNL_MSG_CT_DELETE,
@@ -175,7 +175,7 @@ impl StaleFlowCriteria {
                 Some(IpFamily::of(flow.destination.0)),
                 &identity,
             )?;
-            match receive(&delete_socket, |_| Ok(())) {
+            match read_response(&delete_socket, |_| Ok(())) {
                 // The entry has expired in the meantime.
                 Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(()),
                 other => other,
@@ -185,7 +185,7 @@ impl StaleFlowCriteria {
 }
 
 /// Passes each message's attributes to `on_message` until the response is complete.
-fn receive(socket: &Socket, mut on_message: impl FnMut(&[u8]) -> io::Result<()>) -> io::Result<()> {
+fn read_response(socket: &Socket, mut on_message: impl FnMut(&[u8]) -> io::Result<()>) -> io::Result<()> {
     let mut buffer = vec![0; 64 * 1024];
     loop {
         for message in messages(socket.receive(&mut buffer)?) {
@@ -200,10 +200,10 @@ fn receive(socket: &Socket, mut on_message: impl FnMut(&[u8]) -> io::Result<()>)
 
 /// Parses an entry. Returns None if its protocol has no ports.
 fn parse_flow(entry: &[u8]) -> Option<Flow<'_>> {
-    let (original, reply) = (find_attribute(entry, CTA_TUPLE_ORIG)?, find_attribute(entry, CTA_TUPLE_REPLY)?);
-    let protocol = *find_attribute(find_attribute(original, CTA_TUPLE_PROTO)?, CTA_PROTO_NUM)?.first()?;
+    let (original_tuple, reply) = (find_attribute(entry, CTA_TUPLE_ORIG)?, find_attribute(entry, CTA_TUPLE_REPLY)?);
+    let protocol = *find_attribute(find_attribute(original_tuple, CTA_TUPLE_PROTO)?, CTA_PROTO_NUM)?.first()?;
     let (destination, reply_source) = (
-        parse_address_port(original, DESTINATION_ATTRIBUTES, CTA_PROTO_DST_PORT)?,
+        parse_address_port(original_tuple, DESTINATION_ATTRIBUTES, CTA_PROTO_DST_PORT)?,
         parse_address_port(reply, SOURCE_ATTRIBUTES, CTA_PROTO_SRC_PORT)?,
     );
     let status = find_attribute(entry, CTA_STATUS)
@@ -213,8 +213,8 @@ fn parse_flow(entry: &[u8]) -> Option<Flow<'_>> {
         destination,
         reply_source,
         seen_reply: status & IPS_SEEN_REPLY != 0,
-        udp: protocol == UDP,
-        original,
+        is_udp: protocol == UDP,
+        original_tuple,
         id: find_attribute(entry, CTA_ID)?,
     })
 }
@@ -296,8 +296,8 @@ mod tests {
                 destination: port_53(destination),
                 reply_source: port_53(reply_source),
                 seen_reply: true,
-                udp: true,
-                original: &[],
+                is_udp: true,
+                original_tuple: &[],
                 id: &[],
             };
             assert_eq!(criteria.is_stale(&flow, &node_ips), is_stale, "{destination}");

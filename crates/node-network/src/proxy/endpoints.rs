@@ -58,26 +58,26 @@ impl<'a> Candidates<'a> {
 
     /// Returns the endpoints in the whole cluster. If topology hints apply, returns only the endpoints hinted for this
     /// node or its zone.
-    pub(super) fn cluster(&self) -> Vec<Endpoint> {
+    pub(super) fn cluster_endpoints(&self) -> Vec<Endpoint> {
         let matches_hints = self.hint_matcher();
         let is_allowed_by_hints = |hints: &Hints| matches_hints.is_none_or(|matches| matches(self.topology, hints));
         prefer_ready(self.all.iter().filter(|c| !c.ready || is_allowed_by_hints(c.hints)))
     }
 
     /// Returns the endpoints on this node.
-    pub(super) fn local(&self) -> Vec<Endpoint> {
+    pub(super) fn local_endpoints(&self) -> Vec<Endpoint> {
         prefer_ready(self.all.iter().filter(|c| c.endpoint.local))
     }
 
     /// Returns the addresses of the ready pods on this node, for load balancers' health checks.
-    pub(super) fn ready_local(&self) -> impl Iterator<Item = IpAddr> {
+    pub(super) fn ready_local_ips(&self) -> impl Iterator<Item = IpAddr> {
         self.all.iter().filter(|c| c.ready && c.endpoint.local).map(|c| c.endpoint.ip)
     }
 
     /// Returns the function that tests whether an endpoint's hints name this node (or its zone), or None if hints do
     /// not apply. Hints only apply if every ready endpoint has them, and at least one is for this node or zone.
-    fn hint_matcher(&self) -> Option<MatchesHints> {
-        let hint_types: [(HasHints, MatchesHints); 2] =
+    fn hint_matcher(&self) -> Option<HintMatcherFn> {
+        let hint_types: [(HintPresenceFn, HintMatcherFn); 2] =
             [(|h| !h.for_nodes.is_empty(), is_for_node), (|h| !h.for_zones.is_empty(), is_for_zone)];
         let ready = || self.all.iter().filter(|c| c.ready);
         hint_types
@@ -90,9 +90,9 @@ impl<'a> Candidates<'a> {
 }
 
 /// A function that tests whether an endpoint has one type of hint: node hints or zone hints.
-type HasHints = fn(&Hints) -> bool;
+type HintPresenceFn = fn(&Hints) -> bool;
 /// A function that tests whether an endpoint's hints name this node or its zone.
-type MatchesHints = fn(&NodeTopology, &Hints) -> bool;
+type HintMatcherFn = fn(&NodeTopology, &Hints) -> bool;
 
 fn is_for_node(topology: &NodeTopology, hints: &Hints) -> bool {
     hints.for_nodes.iter().any(|n| n.name == topology.node)

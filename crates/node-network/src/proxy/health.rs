@@ -15,7 +15,7 @@ const WEIGHT_HEADER: HeaderName = HeaderName::from_static("x-load-balancing-endp
 
 /// The health checks on this node, by Service.
 #[derive(Debug)]
-pub struct HealthChecks {
+pub struct HealthCheckServers {
     servers: BTreeMap<String, HealthServer>,
     proxy_health: Arc<ProxyHealth>,
 }
@@ -28,7 +28,7 @@ struct HealthServer {
     _stop_guard: DropGuard,
 }
 
-impl HealthChecks {
+impl HealthCheckServers {
     /// Creates an empty set of health checks. All of them fail while the service proxy is unhealthy.
     pub fn new(proxy_health: Arc<ProxyHealth>) -> Self {
         Self { servers: BTreeMap::new(), proxy_health }
@@ -98,7 +98,7 @@ mod tests {
         let port = 31_799;
         let clock = Arc::new(FixedClock::new("2026-01-01T00:00:00Z".parse().unwrap()));
         let proxy_health = ProxyHealth::new(None, false, clock.clone());
-        let mut checks = HealthChecks::new(proxy_health.clone());
+        let mut checks = HealthCheckServers::new(proxy_health.clone());
         checks.set("d/web", Some(HealthCheck { port, local_endpoints: 2 }));
         let response = loop {
             match get_healthz(port).await {

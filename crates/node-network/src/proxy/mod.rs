@@ -14,7 +14,7 @@ mod rules;
 mod shared_rules;
 mod view;
 
-pub use health::HealthChecks;
+pub use health::HealthCheckServers;
 pub use model::Model;
 pub use proxy_health::ProxyHealth;
 pub use rules::NetworkCidrs;
@@ -36,30 +36,31 @@ pub const TABLE: &str = "kybern";
 #[derive(Debug)]
 pub struct Proxy {
     model: Model,
-    network: NetworkCidrs,
+    cidrs: NetworkCidrs,
     /// The Service ports whose rules are in the kernel, by port key. They are boxed because the map's nodes are often
     /// half empty.
-    committed: BTreeMap<String, Box<ServicePort>>,
+    committed_ports: BTreeMap<String, Box<ServicePort>>,
     port_owners: PortOwners,
     shared_rules: SharedRules,
     /// The keys of the Services and pods whose changes have not been written to the kernel yet.
-    dirty: BTreeSet<String>,
+    dirty_keys: BTreeSet<String>,
     table: NftTable,
     has_base_rules: bool,
 }
 
 impl Proxy {
     /// Creates a proxy for the node called `node`. `table` must have been opened with the name [`TABLE`].
-    pub fn new(node: &str, network: NetworkCidrs, table: NftTable) -> Self {
-        let model = Model::new(node, network.pod_cidrs.v6.is_some(), &network.dns);
-        let (committed, port_owners, shared_rules) = (BTreeMap::new(), PortOwners::default(), SharedRules::default());
+    pub fn new(node: &str, cidrs: NetworkCidrs, table: NftTable) -> Self {
+        let model = Model::new(node, cidrs.pod_cidrs.v6.is_some(), &cidrs.dns);
+        let (committed_ports, port_owners, shared_rules) =
+            (BTreeMap::new(), PortOwners::default(), SharedRules::default());
         Self {
             model,
-            network,
-            committed,
+            cidrs,
+            committed_ports,
             port_owners,
             shared_rules,
-            dirty: BTreeSet::new(),
+            dirty_keys: BTreeSet::new(),
             table,
             has_base_rules: false,
         }
@@ -76,37 +77,37 @@ impl Proxy {
     /// # Errors
     /// When `nft` rejects the transaction.
     pub async fn sync(&mut self) -> Result<BTreeSet<String>, NftError> {
-        self.dirty.append(&mut self.model.take_changed());
+        self.dirty_keys.append(&mut self.model.take_changed());
         let mut port_owners = std::mem::take(&mut self.port_owners);
         let changes = self.compute_changes(&mut port_owners);
         self.port_owners = port_owners;
-        let base_tables = if self.has_base_rules { String::new() } else { rules::base_tables(&self.network) };
-        let transaction_text = base_tables + &rules::transaction(&self.network, &mut self.shared_rules, &changes);
+        let base_tables = if self.has_base_rules { String::new() } else { rules::base_tables(&self.cidrs) };
+        let transaction_text = base_tables + &rules::transaction(&self.cidrs, &mut self.shared_rules, &changes);
         if !transaction_text.is_empty()
             && let Err(e) = self.table.apply(&transaction_text).await
         {
             self.invalidate();
             return Err(e);
         }
-        let new_service_cidrs = (!self.has_base_rules).then_some(self.network.service_cidrs);
+        let new_service_cidrs = (!self.has_base_rules).then_some(self.cidrs.service_cidrs);
         self.has_base_rules = true;
-        conntrack::clean_stale_entries(&changes, new_service_cidrs, &self.network.dns).await;
+        conntrack::clean_stale_entries(&changes, new_service_cidrs, &self.cidrs.dns).await;
         for change in changes {
             match change.new {
                 Some(mut port) => {
                     port.shrink_to_fit();
-                    self.committed.insert(change.key, Box::new(port))
+                    self.committed_ports.insert(change.key, Box::new(port))
                 }
-                None => self.committed.remove(&change.key),
+                None => self.committed_ports.remove(&change.key),
             };
         }
-        Ok(std::mem::take(&mut self.dirty))
+        Ok(std::mem::take(&mut self.dirty_keys))
     }
 
     /// Sets the node's podCIDRs. If they have changed, the next [`Proxy::sync`] writes the whole table again.
     pub fn set_own_pod_cidrs(&mut self, cidrs: Option<ClusterCidrs>) {
-        if self.network.own_pod_cidrs != cidrs {
-            self.network.own_pod_cidrs = cidrs;
+        if self.cidrs.own_pod_cidrs != cidrs {
+            self.cidrs.own_pod_cidrs = cidrs;
             self.invalidate();
         }
     }
@@ -119,21 +120,21 @@ impl Proxy {
     /// Discards the committed state, so that the next [`Proxy::sync`] writes the whole table again.
     pub fn invalidate(&mut self) {
         self.has_base_rules = false;
-        self.committed.clear();
+        self.committed_ports.clear();
         (self.port_owners, self.shared_rules) = (PortOwners::default(), SharedRules::default());
         // Deleted Services are not in the model, but must stay dirty so that their health-check ports get closed.
-        self.dirty.extend(self.model.keys());
+        self.dirty_keys.extend(self.model.keys());
     }
 
     /// Computes the port changes that bring the kernel in line with the model. If two Services or pods request the same
     /// address and port, the current owner keeps them, and the other gets them once they are released.
     fn compute_changes(&self, port_owners: &mut PortOwners) -> Vec<PortChange> {
         let mut desired: BTreeMap<String, ServicePort> = BTreeMap::new();
-        let mut affected_keys = self.dirty.clone();
+        let mut affected_keys = self.dirty_keys.clone();
         let mut pending_keys = affected_keys.clone();
         while !pending_keys.is_empty() {
             let ports: BTreeMap<String, ServicePort> = pending_keys.iter().flat_map(|k| self.model.ports(k)).collect();
-            let old_ports = pending_keys.iter().flat_map(|k| self.committed_ports(k));
+            let old_ports = pending_keys.iter().flat_map(|k| self.committed_ports_of(k));
             let waiting_port_keys: BTreeSet<String> =
                 old_ports.flat_map(|(key, old_port)| port_owners.release(old_port, ports.get(key))).collect();
             desired.extend(ports);
@@ -145,12 +146,12 @@ impl Proxy {
             affected_keys.extend(pending_keys.iter().cloned());
         }
         let removed_ports =
-            affected_keys.iter().flat_map(|k| self.committed_ports(k)).filter(|(k, _)| !desired.contains_key(*k));
+            affected_keys.iter().flat_map(|k| self.committed_ports_of(k)).filter(|(k, _)| !desired.contains_key(*k));
         let mut changes: Vec<PortChange> =
             removed_ports.map(|(k, old)| PortChange { key: k.clone(), old: Some(old.clone()), new: None }).collect();
         for (key, mut port) in desired {
             port_owners.claim(&key, &mut port);
-            let old = self.committed.get(&key).map(Box::as_ref).cloned();
+            let old = self.committed_ports.get(&key).map(Box::as_ref).cloned();
             if old.as_ref() != Some(&port) {
                 changes.push(PortChange { key, old, new: Some(port) });
             }
@@ -159,9 +160,9 @@ impl Proxy {
     }
 
     /// Returns the committed ports of a Service or pod.
-    fn committed_ports<'a>(&'a self, key: &str) -> impl Iterator<Item = (&'a String, &'a ServicePort)> + use<'a> {
+    fn committed_ports_of<'a>(&'a self, key: &str) -> impl Iterator<Item = (&'a String, &'a ServicePort)> + use<'a> {
         let prefix = format!("{key}:");
-        let ports = self.committed.range(prefix.clone()..).take_while(move |(k, _)| k.starts_with(&prefix));
+        let ports = self.committed_ports.range(prefix.clone()..).take_while(move |(k, _)| k.starts_with(&prefix));
         ports.map(|(port_key, port)| (port_key, &**port))
     }
 }

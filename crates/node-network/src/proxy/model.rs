@@ -2,7 +2,7 @@
 //! computed from Services, EndpointSlices and pods.
 
 use super::endpoints::{Candidates, Endpoint, NodeTopology};
-use super::view::{Pod, PodSpec, Port, Service, addresses, protocol};
+use super::view::{Pod, PodSpec, Port, Service, nft_protocol, parse_addresses};
 use crate::slice_index::SliceIndex;
 use hyper::body::Bytes;
 use ipnet::IpNet;
@@ -30,7 +30,7 @@ pub enum Frontend {
 
 /// The routing policy for traffic from outside the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ExternalTraffic {
+pub enum ExternalTrafficPolicy {
     /// Goes to any endpoint, with the node's address as the source.
     Cluster,
     /// Goes to endpoints on this node, and keeps the client's address (`externalTrafficPolicy: Local`).
@@ -55,7 +55,7 @@ pub struct ServicePort {
     /// True for `internalTrafficPolicy: Local`.
     pub internal_policy_local: bool,
     /// The routing policy for traffic from outside the cluster.
-    pub external_traffic: ExternalTraffic,
+    pub external_traffic: ExternalTrafficPolicy,
     /// The session affinity timeout in seconds. None if there is no affinity.
     pub affinity_seconds: Option<u32>,
     /// The source ranges that may use the load balancer. If `None`, all sources are allowed.
@@ -95,7 +95,7 @@ pub struct Model {
     slices: SliceIndex<Bytes>,
     /// Pods with host ports.
     pods: BTreeMap<String, Pod>,
-    changed: BTreeSet<String>,
+    changed_keys: BTreeSet<String>,
     /// Servers that this node cannot reach.
     unreachable_servers: BTreeSet<IpAddr>,
 }
@@ -136,7 +136,7 @@ impl Model {
         let is_proxied = event != EventType::Deleted && object.metadata.label(SERVICE_PROXY_NAME_LABEL).is_none();
         let new = is_proxied.then(|| object.deserialize::<Service>()).transpose()?;
         if self.decode_service(&key) != new {
-            self.changed.insert(key.clone());
+            self.changed_keys.insert(key.clone());
         }
         // An equivalent object is replaced too, so that the memory of the old one is released.
         match new {
@@ -151,14 +151,14 @@ impl Model {
     /// # Errors
     /// When the object cannot be read as an EndpointSlice. It is then ignored.
     pub fn apply_slice(&mut self, event: EventType, object: &Object) -> Result<(), kybern_json::Error> {
-        self.changed.extend(self.slices.remove(&object.metadata));
+        self.changed_keys.extend(self.slices.remove(&object.metadata));
         let is_proxied = event != EventType::Deleted && object.metadata.label(HEADLESS_LABEL).is_none();
         if !is_proxied || object.metadata.label(SERVICE_NAME_LABEL).is_none() {
             return Ok(());
         }
         // Decode the slice once now, so that a malformed one is reported to the caller.
         object.deserialize::<EndpointSlice>()?;
-        self.changed.extend(self.slices.insert(&object.metadata, object.bytes.clone()));
+        self.changed_keys.extend(self.slices.insert(&object.metadata, object.bytes.clone()));
         Ok(())
     }
 
@@ -171,7 +171,7 @@ impl Model {
         let pod = (event != EventType::Deleted).then(|| object.deserialize::<Pod>()).transpose()?;
         let new = pod.filter(|p| p.spec.node_name == self.topology.node && has_host_ports(p));
         if replace_entry(&mut self.pods, &key, new) {
-            self.changed.insert(key);
+            self.changed_keys.insert(key);
         }
         Ok(())
     }
@@ -184,7 +184,7 @@ impl Model {
         let zone = object.metadata.label(ZONE_LABEL).filter(|_| event != EventType::Deleted).unwrap_or_default();
         if object.metadata.name == self.topology.node && zone != self.topology.zone {
             self.topology.zone = zone.to_owned();
-            self.changed.extend(self.services.keys().map(ToString::to_string));
+            self.changed_keys.extend(self.services.keys().map(ToString::to_string));
         }
         Ok(())
     }
@@ -194,13 +194,13 @@ impl Model {
     pub fn set_unreachable_servers(&mut self, servers: BTreeSet<IpAddr>) {
         if self.unreachable_servers != servers {
             self.unreachable_servers = servers;
-            self.changed.insert(API_SERVICE.into());
+            self.changed_keys.insert(API_SERVICE.into());
         }
     }
 
     /// Returns the Services and pods that changed since the last call.
     pub fn take_changed(&mut self) -> BTreeSet<String> {
-        std::mem::take(&mut self.changed)
+        std::mem::take(&mut self.changed_keys)
     }
 
     /// Returns the keys of all Services and of the pods with host ports.
@@ -219,14 +219,14 @@ impl Model {
         let slices = LazyCell::new(|| self.decode_slices(key));
         let mut ports = BTreeMap::new();
         for family in self.families() {
-            let cluster_ips = cluster_addresses(&service, *family);
+            let cluster_ips = cluster_ips_in_family(&service, *family);
             if cluster_ips.is_empty() {
                 continue;
             }
             let is_served_by_node =
                 |spec_port: &&Port| spec_port.port == DNS_PORT && cluster_ips.iter().any(|a| self.dns.contains(a));
             for spec_port in service.spec.ports.iter().filter(|spec_port| !is_served_by_node(spec_port)) {
-                let Some(protocol) = protocol(&spec_port.protocol) else { continue };
+                let Some(protocol) = nft_protocol(&spec_port.protocol) else { continue };
                 let candidates = Candidates::for_port(&self.topology, slices.iter(), spec_port, *family);
                 let port = self.service_port(key, &service, spec_port, (protocol, *family), &cluster_ips, &candidates);
                 ports.insert(port_key(key, &spec_port.port.to_string(), protocol, *family), port);
@@ -249,7 +249,7 @@ impl Model {
         let mut ready_ips: BTreeSet<IpAddr> = BTreeSet::new();
         for port in &spec.ports {
             let candidates = Candidates::for_port(&self.topology, slices.iter(), port, family);
-            ready_ips.extend(candidates.ready_local());
+            ready_ips.extend(candidates.ready_local_ips());
         }
         Some(HealthCheck { port: spec.health_check_node_port, local_endpoints: ready_ips.len() })
     }
@@ -278,7 +278,7 @@ impl Model {
             (spec.internal_traffic_policy == "Local", spec.external_traffic_policy == "Local");
         let ranges = &spec.load_balancer_source_ranges;
         let seconds = spec.session_affinity_config.client_ip.timeout_seconds.unwrap_or(DEFAULT_AFFINITY_SECONDS);
-        let mut endpoints = candidates.cluster();
+        let mut endpoints = candidates.cluster_endpoints();
         let is_unreachable = |e: &Endpoint| self.unreachable_servers.contains(&e.ip);
         if key == API_SERVICE && !endpoints.iter().all(is_unreachable) {
             endpoints.retain(|e| !is_unreachable(e));
@@ -289,9 +289,13 @@ impl Model {
             protocol,
             frontends: frontends(service, port, family, cluster_ips),
             cluster_endpoints: endpoints,
-            local_endpoints: if internal_local || external_local { candidates.local() } else { Vec::new() },
+            local_endpoints: if internal_local || external_local { candidates.local_endpoints() } else { Vec::new() },
             internal_policy_local: internal_local,
-            external_traffic: if external_local { ExternalTraffic::Local } else { ExternalTraffic::Cluster },
+            external_traffic: if external_local {
+                ExternalTrafficPolicy::Local
+            } else {
+                ExternalTrafficPolicy::Cluster
+            },
             affinity_seconds: (spec.session_affinity == "ClientIP").then_some(seconds),
             // If all ranges belong to the other IP family, the list is empty, so no client in this family is allowed.
             source_ranges: (!ranges.is_empty())
@@ -319,11 +323,11 @@ fn port_key(key: &str, port: &str, protocol: &str, family: IpFamily) -> String {
     format!("{key}:{port}/{protocol}{suffix}")
 }
 
-fn cluster_addresses(service: &Service, family: IpFamily) -> Vec<IpAddr> {
+fn cluster_ips_in_family(service: &Service, family: IpFamily) -> Vec<IpAddr> {
     if service.spec.kind == "ExternalName" {
         return Vec::new();
     }
-    addresses(family, service.spec.cluster_ips.iter().map(String::as_str))
+    parse_addresses(family, service.spec.cluster_ips.iter().map(String::as_str))
 }
 
 fn frontends(service: &Service, port: &Port, family: IpFamily, cluster_ips: &[IpAddr]) -> Vec<Frontend> {
@@ -333,10 +337,10 @@ fn frontends(service: &Service, port: &Port, family: IpFamily, cluster_ips: &[Ip
     if spec.kind == "LoadBalancer" {
         // With `ipMode: Proxy`, traffic must go through the load balancer itself.
         let ingress = service.status.load_balancer.ingress.iter().filter(|i| i.ip_mode != "Proxy");
-        let ingress = addresses(family, ingress.map(|i| i.ip.as_str()));
+        let ingress = parse_addresses(family, ingress.map(|i| i.ip.as_str()));
         frontends.extend(ingress.into_iter().map(|a| Frontend::LoadBalancerIp(a, port.port)));
     }
-    let external = addresses(family, spec.external_ips.iter().map(String::as_str));
+    let external = parse_addresses(family, spec.external_ips.iter().map(String::as_str));
     frontends.extend(external.into_iter().map(|a| Frontend::ExternalIp(a, port.port)));
     if port.node_port != 0 {
         frontends.push(Frontend::NodePort(port.node_port));
@@ -357,12 +361,12 @@ fn published_ports(spec: &PodSpec) -> impl Iterator<Item = &super::view::Contain
 }
 
 fn host_ports(key: &str, pod: &Pod, family: IpFamily) -> BTreeMap<String, ServicePort> {
-    let Some(ip) = addresses(family, pod.status.pod_ips.iter().map(|i| i.ip.as_str())).first().copied() else {
+    let Some(ip) = parse_addresses(family, pod.status.pod_ips.iter().map(|i| i.ip.as_str())).first().copied() else {
         return BTreeMap::new();
     };
     published_ports(&pod.spec)
         .filter_map(|container_port| {
-            let protocol = protocol(&container_port.protocol)?;
+            let protocol = nft_protocol(&container_port.protocol)?;
             let host_ip: Option<IpAddr> =
                 if container_port.host_ip.is_empty() { None } else { Some(container_port.host_ip.parse().ok()?) };
             if host_ip.is_some_and(|a| IpFamily::of(a) != family) {
@@ -379,7 +383,7 @@ fn host_ports(key: &str, pod: &Pod, family: IpFamily) -> BTreeMap<String, Servic
                 cluster_endpoints: vec![Endpoint { ip, port: container_port.container_port, local: true }],
                 local_endpoints: Vec::new(),
                 internal_policy_local: false,
-                external_traffic: ExternalTraffic::Pod,
+                external_traffic: ExternalTrafficPolicy::Pod,
                 affinity_seconds: None,
                 source_ranges: None,
             };
@@ -486,11 +490,11 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn service_has_no_rules_while_it_is_labelled_for_another_proxy() {
+    fn service_has_no_rules_while_it_is_labeled_for_another_proxy() {
         let mut model = Model::new("n1", false, &[]);
         let service = web("d", "10.43.0.7", 0);
-        let labelled_service = with_empty_label(service.clone(), SERVICE_PROXY_NAME_LABEL);
-        for (version, port_count) in [(&service, 1), (&labelled_service, 0), (&service, 1)] {
+        let labeled_service = with_empty_label(service.clone(), SERVICE_PROXY_NAME_LABEL);
+        for (version, port_count) in [(&service, 1), (&labeled_service, 0), (&service, 1)] {
             model.apply_service(EventType::Modified, version).unwrap();
             assert!(model.take_changed().contains("d/web"));
             assert_eq!(model.ports("d/web").len(), port_count);
@@ -498,12 +502,12 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn slice_is_ignored_while_it_is_labelled_as_headless() {
+    fn slice_is_ignored_while_it_is_labeled_as_headless() {
         let mut model = Model::new("n1", false, &[]);
         model.apply_service(EventType::Added, &web("d", "10.43.0.7", 0)).unwrap();
         let endpoint_slice = slice("d", &[("10.42.0.2", "n1", Some(true))]);
-        let labelled_slice = with_empty_label(endpoint_slice.clone(), HEADLESS_LABEL);
-        for (version, endpoint_count) in [(&endpoint_slice, 1), (&labelled_slice, 0), (&endpoint_slice, 1)] {
+        let labeled_slice = with_empty_label(endpoint_slice.clone(), HEADLESS_LABEL);
+        for (version, endpoint_count) in [(&endpoint_slice, 1), (&labeled_slice, 0), (&endpoint_slice, 1)] {
             model.apply_slice(EventType::Modified, version).unwrap();
             assert!(model.take_changed().contains("d/web"));
             assert_eq!(model.ports("d/web")["d/web:80/tcp"].cluster_endpoints.len(), endpoint_count);

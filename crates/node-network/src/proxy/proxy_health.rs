@@ -30,11 +30,11 @@ pub struct ProxyHealth {
     address: Option<SocketAddr>,
     families: &'static [IpFamily],
     clock: Arc<dyn Clock>,
-    updates: Mutex<Updates>,
+    updates: Mutex<UpdateTimes>,
 }
 
 #[derive(Debug, Default)]
-struct Updates {
+struct UpdateTimes {
     /// When the last update finished, in RFC 3339 format.
     last_finished: Option<String>,
     /// When the oldest unfinished update began.
@@ -61,7 +61,7 @@ impl ProxyHealth {
 
     /// Records that the rules are up to date.
     pub(crate) fn finish_update(&self) {
-        *self.updates.lock() = Updates { last_finished: Some(self.clock.now().to_string()), pending_since: None };
+        *self.updates.lock() = UpdateTimes { last_finished: Some(self.clock.now().to_string()), pending_since: None };
     }
 
     /// Returns false if an update of the rules is overdue.

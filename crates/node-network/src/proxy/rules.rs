@@ -111,12 +111,12 @@ fn is_private(pod_cidr: IpNet) -> bool {
     }
 }
 
-/// Returns the transaction for these changes, which is empty if there are none. Updates `shared` to the state after the
-/// transaction.
+/// Returns the transaction for these changes, which is empty if there are none. Updates `shared_rules` to the state
+/// after the transaction.
 ///
 /// Old elements are deleted first, so that a frontend can move to another Service or pod in one transaction. Unused
 /// chains and sets are deleted last.
-pub fn transaction(cidrs: &NetworkCidrs, shared: &mut SharedRules, changes: &[PortChange]) -> String {
+pub fn transaction(cidrs: &NetworkCidrs, shared_rules: &mut SharedRules, changes: &[PortChange]) -> String {
     let rules_for = |port: &Option<ServicePort>, key: &str| {
         port.as_ref().map(|p| PortRules::for_port(cidrs, key, p)).unwrap_or_default()
     };
@@ -127,14 +127,14 @@ pub fn transaction(cidrs: &NetworkCidrs, shared: &mut SharedRules, changes: &[Po
     let removed_elements = changed_rules.iter().flat_map(|(f, old, new)| element_diff(*f, old, new));
     write_elements(&mut out, "delete", removed_elements, |e| e.key.clone());
     for (family, old, new) in &changed_rules {
-        shared.acquire(&mut out, cidrs, *family, new);
+        shared_rules.acquire(&mut out, cidrs, *family, new);
         write_chains(&mut out, *family, old, new);
     }
     let added_elements = changed_rules.iter().flat_map(|(f, old, new)| element_diff(*f, new, old));
     write_elements(&mut out, "add", added_elements, |e| format!("{} : {}", e.key, e.value));
     for (family, old, new) in &changed_rules {
         remove_unused(&mut out, family.table_family(), old, new);
-        shared.release(&mut out, *family, old);
+        shared_rules.release(&mut out, *family, old);
     }
     out
 }
@@ -201,7 +201,7 @@ fn remove_unused(out: &mut String, nft_family: &str, old: &PortRules, new: &Port
 pub(super) mod tests {
     use super::*;
     use crate::proxy::endpoints::Endpoint;
-    use crate::proxy::model::{ExternalTraffic, Frontend};
+    use crate::proxy::model::{ExternalTrafficPolicy, Frontend};
 
     pub(crate) fn network() -> NetworkCidrs {
         NetworkCidrs {
@@ -222,16 +222,16 @@ pub(super) mod tests {
             local_endpoints: all.iter().filter(|e| e.local).copied().collect(),
             cluster_endpoints: all,
             internal_policy_local: false,
-            external_traffic: ExternalTraffic::Cluster,
+            external_traffic: ExternalTrafficPolicy::Cluster,
             affinity_seconds: None,
             source_ranges: None,
         }
     }
 
     fn transaction_for(old: Option<ServicePort>, new: Option<ServicePort>) -> String {
-        let (cidrs, mut shared, key) = (network(), SharedRules::default(), "d/web:80/tcp".to_owned());
-        transaction(&cidrs, &mut shared, &[PortChange { key: key.clone(), old: None, new: old.clone() }]);
-        transaction(&cidrs, &mut shared, &[PortChange { key, old, new }])
+        let (cidrs, mut shared_rules, key) = (network(), SharedRules::default(), "d/web:80/tcp".to_owned());
+        transaction(&cidrs, &mut shared_rules, &[PortChange { key: key.clone(), old: None, new: old.clone() }]);
+        transaction(&cidrs, &mut shared_rules, &[PortChange { key, old, new }])
     }
 
     const TWO_ENDPOINTS: [[u8; 4]; 2] = [[10, 42, 1, 2], [10, 42, 2, 2]];
@@ -265,10 +265,10 @@ pub(super) mod tests {
     fn a_plain_service_only_needs_elements_in_shared_maps() {
         let plain =
             |e: &[[u8; 4]]| ServicePort { frontends: vec![Frontend::ClusterIp([10, 43, 0, 7].into(), 80)], ..port(e) };
-        let (cidrs, mut shared) = (network(), SharedRules::default());
+        let (cidrs, mut shared_rules) = (network(), SharedRules::default());
         let mut apply = |key: &str, old: &[[u8; 4]], new: &[[u8; 4]]| {
             let [old, new] = [old, new].map(|endpoints| (!endpoints.is_empty()).then(|| plain(endpoints)));
-            transaction(&cidrs, &mut shared, &[PortChange { key: key.into(), old, new }])
+            transaction(&cidrs, &mut shared_rules, &[PortChange { key: key.into(), old, new }])
         };
         assert!(apply("d/a:80/tcp", &[], &TWO_ENDPOINTS).contains("add chain ip kybern of-2"));
         let second = apply("d/b:80/tcp", &[], &TWO_ENDPOINTS);
@@ -302,7 +302,7 @@ pub(super) mod tests {
 
     #[test]
     fn local_traffic_policy_preserves_the_source_address_or_drops_the_packet() {
-        let local = |e: &[[u8; 4]]| ServicePort { external_traffic: ExternalTraffic::Local, ..port(e) };
+        let local = |e: &[[u8; 4]]| ServicePort { external_traffic: ExternalTrafficPolicy::Local, ..port(e) };
         let text = transaction_for(None, Some(local(&TWO_ENDPOINTS)));
         let ext: Vec<&str> = text.lines().filter(|l| l.starts_with("add rule ip kybern ext-")).collect();
         assert!(ext[0].contains("ip saddr 10.42.0.0/16 goto all-"), "pods use all endpoints: {ext:?}");

@@ -26,20 +26,20 @@ impl<K> Default for RefCounts<K> {
 impl<K: Ord> RefCounts<K> {
     /// Adds a reference. Returns true if it is the first one.
     fn acquire(&mut self, key: K) -> bool {
-        let users = self.0.entry(key).or_default();
-        *users += 1;
-        *users == 1
+        let count = self.0.entry(key).or_default();
+        *count += 1;
+        *count == 1
     }
 
     /// Removes a reference. Returns true if it was the last one.
     fn release(&mut self, key: &K) -> bool {
-        let Some(users) = self.0.get_mut(key) else { return false };
-        *users -= 1;
-        let last = *users == 0;
-        if last {
+        let Some(count) = self.0.get_mut(key) else { return false };
+        *count -= 1;
+        let is_last = *count == 0;
+        if is_last {
             self.0.remove(key);
         }
-        last
+        is_last
     }
 }
 
@@ -63,7 +63,7 @@ impl SharedRules {
     pub(super) fn acquire(&mut self, out: &mut String, cidrs: &NetworkCidrs, family: IpFamily, port_rules: &PortRules) {
         let nft_family = family.table_family();
         if let Some(count) = port_rules.endpoint_count {
-            (self.max_endpoints(family)..count).for_each(|i| write_endpoint_chain(out, cidrs, family, i));
+            (self.max_endpoints(family)..count).for_each(|i| write_pick_chain(out, cidrs, family, i));
             if self.endpoint_counts.acquire((family, count)) && count > 1 {
                 let choices: Vec<String> = (0..count).map(|i| format!("{i} : goto pick-{i}")).collect();
                 let rule = format!("numgen random mod {count} vmap {{ {} }}", choices.join(", "));
@@ -108,7 +108,7 @@ impl SharedRules {
 }
 
 /// Writes the chain `pick-I` for endpoint index `i`, and the map `endpoints-I` that it uses.
-fn write_endpoint_chain(out: &mut String, cidrs: &NetworkCidrs, family: IpFamily, i: usize) {
+fn write_pick_chain(out: &mut String, cidrs: &NetworkCidrs, family: IpFamily, i: usize) {
     let (nft_family, address_type) = (family.table_family(), family.address_type());
     let _ = writeln!(
         out,

@@ -121,12 +121,12 @@ pub(super) struct PodIp {
 }
 
 /// Parses the strings as IP addresses, and returns the valid ones that belong to `family`.
-pub(super) fn addresses<'a>(family: IpFamily, texts: impl IntoIterator<Item = &'a str>) -> Vec<IpAddr> {
+pub(super) fn parse_addresses<'a>(family: IpFamily, texts: impl IntoIterator<Item = &'a str>) -> Vec<IpAddr> {
     texts.into_iter().filter_map(|t| t.parse().ok()).filter(|a| IpFamily::of(*a) == family).collect()
 }
 
 /// Returns nftables' name for a protocol.
-pub(super) fn protocol(text: &str) -> Option<&'static str> {
+pub(super) fn nft_protocol(text: &str) -> Option<&'static str> {
     match text {
         "" | "TCP" => Some("tcp"),
         "UDP" => Some("udp"),

@@ -100,9 +100,9 @@ fn results_have_the_format_of_the_requested_version() {
         let result = add_result(&conf, &cmd_args("a", "x"), [10, 42, 7, 2].into(), [0; 6]);
         assert_eq!(result["cniVersion"], version);
         assert_eq!(json!([result["ips"][0]["version"], result["ips"][1]["version"]]), families, "{version}");
-        assert_eq!(super::version(&kybern_json::to_string(&conf).unwrap()), version);
+        assert_eq!(super::result_version(&kybern_json::to_string(&conf).unwrap()), version);
     }
-    assert_eq!((version(""), version(r#"{"cniVersion": "9"}"#)), ("1.1.0", "1.1.0"));
+    assert_eq!((result_version(""), result_version(r#"{"cniVersion": "9"}"#)), ("1.1.0", "1.1.0"));
 }
 
 /// Also covers STATUS. Unlike ADD, GC and STATUS need no container in the environment variables.
@@ -148,7 +148,7 @@ fn host_link_names_fit_15_bytes_and_differ_by_interface() {
     let a = cmd_args("0123456789abcdef0123456789abcdef", "x");
     let mut b = cmd_args("0123456789abcdef0123456789abcdef", "x");
     b.interface = "eth1".into();
-    assert!(a.host_link().len() <= 15);
-    assert_ne!(a.host_link(), b.host_link());
-    assert_eq!(a.host_link(), cmd_args("0123456789abcdef0123456789abcdef", "y").host_link());
+    assert!(a.host_link_name().len() <= 15);
+    assert_ne!(a.host_link_name(), b.host_link_name());
+    assert_eq!(a.host_link_name(), cmd_args("0123456789abcdef0123456789abcdef", "y").host_link_name());
 }

@@ -7,8 +7,8 @@ use std::path::PathBuf;
 use std::process::Command;
 
 fn peer(i: u8) -> PeerNode {
-    let pods = format!("10.42.{i}.0/24,fd42:0:0:{i}::/64").parse().unwrap();
-    PeerNode { pods, address: [10, 89, 240, i].into() }
+    let pod_cidrs = format!("10.42.{i}.0/24,fd42:0:0:{i}::/64").parse().unwrap();
+    PeerNode { pod_cidrs, address: [10, 89, 240, i].into() }
 }
 
 /// Creates two network namespaces that act as nodes, connected by a veth pair. To simulate a pod, each has addresses
@@ -35,7 +35,7 @@ fn two_nodes(tag: &str) -> [String; 2] {
             links.set_up("lo").await?;
             links.set_up("eth0").await?;
             links.add_address("eth0", IpAddr::V4(this_node.address), 24).await?;
-            for (address, prefix) in this_node.pods.addresses_at(1).zip([32, 128]) {
+            for (address, prefix) in this_node.pod_cidrs.addresses_at(1).zip([32, 128]) {
                 links.add_address("lo", address, prefix).await?;
             }
             std::fs::write("/proc/sys/net/ipv6/conf/all/forwarding", "1")
@@ -58,7 +58,7 @@ fn wait_until_connected(try_connections: impl Fn() -> Vec<bool>) -> Vec<bool> {
 
 /// Starts listeners on the second node's pod addresses. Returns the addresses and the listeners.
 fn listen(node: &str) -> (Vec<SocketAddr>, Vec<TcpListener>) {
-    let targets: Vec<SocketAddr> = peer(2).pods.addresses_at(1).map(|a| (a, 7070).into()).collect();
+    let targets: Vec<SocketAddr> = peer(2).pod_cidrs.addresses_at(1).map(|a| (a, 7070).into()).collect();
     let bind = |to: SocketAddr| netns::run_in(&netns::path(node), move || TcpListener::bind(to)).unwrap();
     (targets.clone(), targets.into_iter().map(bind).collect())
 }
@@ -135,7 +135,7 @@ fn pods_reach_other_nodes_while_the_agent_restarts() {
     let reachable_after_restart = wait_until_connected(try_connections);
     let second_index = restart(peer(1), vec![peer(1)]);
     let reachable_after_deletion = try_connections();
-    let index_with_new_cidr = restart(PeerNode { pods: peer(3).pods, ..peer(1) }, Vec::new());
+    let index_with_new_cidr = restart(PeerNode { pod_cidrs: peer(3).pod_cidrs, ..peer(1) }, Vec::new());
     drop(listeners);
     for namespace in &namespaces {
         netns::delete(namespace).unwrap();

@@ -115,7 +115,7 @@ fn node_with_two_pods() -> TestNetwork {
     network.run_ip("n", &format!("addr add 10.42.1.1/24 dev {BRIDGE}"));
     network.run_ip("n", &format!("link set {BRIDGE} up"));
     for (host, address) in [("a", POD_A), ("b", POD_B)] {
-        let link = allocation(host).host_link();
+        let link = allocation(host).host_link_name();
         network.connect(host, &format!("{address}/24"), "n", &link);
         network.run_ip("n", &format!("link set {link} master {BRIDGE}"));
         network.run_ip(host, "route add default via 10.42.1.1");
