@@ -4,7 +4,7 @@ use anyhow::{Context, Result, bail};
 use std::process::Command;
 
 /// The licences that linked packages may have. Where an SPDX expression has an OR, one allowed alternative is enough.
-const LICENCES: &[&str] = &[
+const ALLOWED_LICENSES: &[&str] = &[
     "MIT",
     "MIT-0",
     "Apache-2.0",
@@ -26,7 +26,7 @@ const LICENCES: &[&str] = &[
 ];
 
 /// Banned crates, each with the reason and the crate to use instead.
-const BANNED: &[(&str, &str)] = &[
+const BANNED_CRATES: &[(&str, &str)] = &[
     ("openssl", "one TLS stack: rustls"),
     ("openssl-sys", "one TLS stack: rustls"),
     ("native-tls", "one TLS stack: rustls"),
@@ -44,13 +44,13 @@ const BANNED: &[(&str, &str)] = &[
 pub fn check() -> Result<()> {
     let tree = linked_packages()?;
     let mut problems = Vec::new();
-    for (name, licence) in tree.lines().filter_map(|l| l.split_once('|')) {
+    for (name, license) in tree.lines().filter_map(|l| l.split_once('|')) {
         let name = name.split(' ').next().unwrap_or_default();
-        if let Some((_, reason)) = BANNED.iter().find(|(b, _)| *b == name) {
+        if let Some((_, reason)) = BANNED_CRATES.iter().find(|(b, _)| *b == name) {
             problems.push(format!("{name} is banned ({reason})"));
         }
-        if !is_allowed_licence(licence.trim_end_matches(" (*)")) {
-            problems.push(format!("{name} has licence {licence:?}"));
+        if !is_allowed_license(license.trim_end_matches(" (*)")) {
+            problems.push(format!("{name} has licence {license:?}"));
         }
     }
     problems.sort();
@@ -82,16 +82,16 @@ fn linked_packages() -> Result<String> {
     Ok(String::from_utf8_lossy(&out.stdout).into_owned())
 }
 
-fn is_allowed_licence(expression: &str) -> bool {
-    let normalised = expression.replace('/', " OR ").replace(['(', ')'], " ");
-    normalised
-        .split(" AND ")
-        .all(|part| part.split(" OR ").any(|l| LICENCES.contains(&l.trim().trim_end_matches(" WITH LLVM-exception"))))
+fn is_allowed_license(expression: &str) -> bool {
+    let normalized = expression.replace('/', " OR ").replace(['(', ')'], " ");
+    normalized.split(" AND ").all(|part| {
+        part.split(" OR ").any(|l| ALLOWED_LICENSES.contains(&l.trim().trim_end_matches(" WITH LLVM-exception")))
+    })
 }
 
 #[cfg(test)]
 mod tests {
-    use super::is_allowed_licence;
+    use super::is_allowed_license;
 
     #[test]
     fn spdx_expressions_are_evaluated() {
@@ -102,10 +102,10 @@ mod tests {
             "(MIT OR Apache-2.0) AND Unicode-3.0",
             "Apache-2.0 WITH LLVM-exception",
         ] {
-            assert!(is_allowed_licence(good), "{good}");
+            assert!(is_allowed_license(good), "{good}");
         }
         for bad in ["GPL-3.0", "", "MIT AND GPL-2.0", "BUSL-1.1"] {
-            assert!(!is_allowed_licence(bad), "{bad}");
+            assert!(!is_allowed_license(bad), "{bad}");
         }
     }
 }

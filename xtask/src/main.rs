@@ -98,7 +98,7 @@ fn main() -> anyhow::Result<()> {
     let task = Cli::parse().task;
     if let Task::Bench { case, program: Some(program), .. } = &task {
         anyhow::ensure!(*case != bench::Case::Identity, "--program: the identity benchmark does not run a program");
-        bench::use_program(program)?;
+        bench::set_program(program)?;
     }
     match task {
         Task::Verify { no_tests } => verify::run(!no_tests),

@@ -35,7 +35,7 @@ pub fn check() -> Result<()> {
     problems.extend(
         missing_names(&read(RELEASED_NAMES)?, &reference).map(|name| format!("{CONFIG_REFERENCE}: lacks {name}")),
     );
-    let (page, sources) = (read(TROUBLESHOOTING)?, sources()?);
+    let (page, sources) = (read(TROUBLESHOOTING)?, read_all_source_code()?);
     let messages = missing_messages(&page, &sources);
     problems.extend(messages.map(|text| format!("{TROUBLESHOOTING}: no source file has the message {text:?}")));
     if !problems.is_empty() {
@@ -50,7 +50,7 @@ fn read(path: &str) -> Result<String> {
 }
 
 /// Returns the lines outside code blocks.
-fn prose(text: &str) -> impl Iterator<Item = &str> {
+fn prose_lines(text: &str) -> impl Iterator<Item = &str> {
     let mut is_code = false;
     text.lines().filter(move |line| {
         let is_fence = line.trim_start().starts_with("```");
@@ -62,7 +62,7 @@ fn prose(text: &str) -> impl Iterator<Item = &str> {
 /// Returns the anchors of a page's headings, as GitHub generates them.
 fn anchors(text: &str) -> BTreeSet<String> {
     let mut anchors = BTreeSet::new();
-    for heading in prose(text).filter(|line| line.starts_with('#')) {
+    for heading in prose_lines(text).filter(|line| line.starts_with('#')) {
         let title = heading.trim_start_matches('#').trim().to_lowercase().replace(' ', "-");
         let anchor: String = title.chars().filter(|c| c.is_alphanumeric() || ['-', '_'].contains(c)).collect();
         let numbered_anchors = (1..).map(|n| format!("{anchor}-{n}"));
@@ -79,7 +79,7 @@ fn links(line: &str) -> impl Iterator<Item = (&str, &str)> {
 
 fn check_links(page: &str, text: &str, problems: &mut Vec<String>) {
     let directory = Path::new(page).parent().unwrap_or(Path::new(""));
-    for (target, following_text) in prose(text).flat_map(links).filter(|(target, _)| !target.contains("://")) {
+    for (target, following_text) in prose_lines(text).flat_map(links).filter(|(target, _)| !target.contains("://")) {
         let (path, anchor) = target.split_once('#').unwrap_or((target, ""));
         let file = if path.is_empty() { Path::new(page).to_owned() } else { directory.join(path) };
         if !file.exists() {
@@ -114,9 +114,9 @@ fn missing_names<'a>(released: &'a str, reference: &'a str) -> impl Iterator<Ite
 
 /// Returns the Rust code of all crates as one string. String literals that are continued with a backslash are joined
 /// into one line.
-fn sources() -> Result<String> {
+fn read_all_source_code() -> Result<String> {
     let mut text = String::new();
-    for file in tidy::sources(&["crates"])? {
+    for file in tidy::rust_files(&["crates"])? {
         let source = std::fs::read_to_string(&file).with_context(|| file.display().to_string())?;
         for line in source.lines() {
             match line.strip_suffix('\\') {
@@ -131,7 +131,7 @@ fn sources() -> Result<String> {
 /// Finds the messages that `page` quotes as code in the first column of a table. In a message, `…` stands for any text.
 /// Returns those of the remaining parts that `sources` does not contain.
 fn missing_messages<'a>(page: &'a str, sources: &'a str) -> impl Iterator<Item = &'a str> {
-    let cells = prose(page).filter_map(|line| Some(line.strip_prefix("| `")?.split_once("` |")?.0));
+    let cells = prose_lines(page).filter_map(|line| Some(line.strip_prefix("| `")?.split_once("` |")?.0));
     let messages = cells.filter(|cell| !cell.contains('`'));
     let parts = messages.flat_map(|message| message.split('…').map(str::trim));
     parts.filter(|part| part.len() >= MIN_QUOTE_LENGTH && !sources.contains(part))

@@ -18,7 +18,7 @@ use std::fmt::Write as _;
 use std::path::Path;
 
 /// Each repository's directory, and the prefix that the names of its definitions have in the schema table.
-const ROOTS: &[(&str, &str)] = &[
+const REPOSITORIES: &[(&str, &str)] = &[
     ("api", "io.k8s.api"),
     ("apimachinery", "io.k8s.apimachinery"),
     ("apiextensions-apiserver", "io.k8s.apiextensions-apiserver"),
@@ -29,7 +29,7 @@ const ROOTS: &[(&str, &str)] = &[
 struct TaggedField {
     number: u32,
     /// The field's name in JSON, or `None` if JSON omits the field (`-`, or no tag).
-    json: Option<String>,
+    json_name: Option<String>,
     go_type: String,
     inline: bool,
     omit_empty: bool,
@@ -40,7 +40,7 @@ struct TaggedField {
 struct GoTypes {
     structs: BTreeMap<String, Vec<TaggedField>>,
     /// Named Go slice types that protobuf wraps in a message of their own.
-    wrappers: BTreeSet<String>,
+    wrapped_slices: BTreeSet<String>,
 }
 
 /// The schema table: for each definition, the names and types of its fields.
@@ -51,7 +51,7 @@ pub(crate) fn generate(sources: &Path, schema: &Path, out: &Path) -> Result<()> 
     let text = std::fs::read_to_string(schema).with_context(|| format!("reading {}", schema.display()))?;
     let schema = parse_schema(&text);
     let mut go_types = GoTypes::default();
-    for (directory, package) in ROOTS {
+    for (directory, package) in REPOSITORIES {
         go_types.read_directory(&sources.join(directory), package)?;
     }
     let mut table =
@@ -101,7 +101,7 @@ impl GoTypes {
                 let name = format!("{package}.{}", words.next().unwrap_or_default());
                 let underlying_type = words.next().unwrap_or_default();
                 if std::mem::take(&mut is_nullable) && underlying_type.starts_with("[]") {
-                    self.wrappers.insert(name);
+                    self.wrapped_slices.insert(name);
                 } else if underlying_type == "struct" {
                     current_struct = Some((name, Vec::new()));
                 }
@@ -131,7 +131,7 @@ fn parse_field(line: &str) -> Result<Option<TaggedField>> {
     let (name, options) = json.split_once(',').unwrap_or((json, ""));
     Ok(Some(TaggedField {
         number,
-        json: Some(name).filter(|n| !matches!(*n, "-" | "")).map(str::to_owned),
+        json_name: Some(name).filter(|n| !matches!(*n, "-" | "")).map(str::to_owned),
         go_type: declaration.split_whitespace().last().unwrap_or_default().to_owned(),
         inline: options == "inline",
         omit_empty: options.contains("omitempty"),
@@ -143,8 +143,8 @@ fn parse_field(line: &str) -> Result<Option<TaggedField>> {
 /// struct that is inlined in one.
 fn messages(schema: &Schema<'_>, go_types: &GoTypes) -> Result<BTreeMap<String, String>> {
     let mut messages = BTreeMap::new();
-    let mut todo: Vec<(String, &str)> = schema.keys().map(|name| ((*name).to_owned(), *name)).collect();
-    while let Some((name, definition)) = todo.pop() {
+    let mut worklist: Vec<(String, &str)> = schema.keys().map(|name| ((*name).to_owned(), *name)).collect();
+    while let Some((name, definition)) = worklist.pop() {
         if messages.contains_key(&name) {
             continue;
         }
@@ -155,7 +155,7 @@ fn messages(schema: &Schema<'_>, go_types: &GoTypes) -> Result<BTreeMap<String, 
                 if field.inline {
                     let inlined_type = format!("{package}.{}", field.go_type);
                     lines.insert(field.number, format!(">{inlined_type}"));
-                    todo.push((inlined_type, definition));
+                    worklist.push((inlined_type, definition));
                 } else if let Some(line) = field_line(field, package, &schema[definition], go_types)? {
                     lines.insert(field.number, line);
                 }
@@ -174,7 +174,7 @@ fn field_line(
     definition: &BTreeMap<&str, &str>,
     go_types: &GoTypes,
 ) -> Result<Option<String>> {
-    let Some(name) = &field.json else {
+    let Some(name) = &field.json_name else {
         return free_form_field(&field.go_type, package).map(Some);
     };
     let Some(type_code) = definition.get(name.as_str()) else {
@@ -182,7 +182,7 @@ fn field_line(
     };
     let mut line = name.clone();
     let element = field.go_type.trim_start_matches("map[string]").trim_start_matches('*');
-    if go_types.wrappers.contains(&format!("{package}.{element}")) {
+    if go_types.wrapped_slices.contains(&format!("{package}.{element}")) {
         line.push_str(" w");
     } else if !field.go_type.starts_with('*') {
         // `omitempty` never omits a struct. These type codes from the schema table are structs in Go: another

@@ -45,7 +45,7 @@ pub(crate) fn generate(openapi: &Path, out: &Path) -> Result<()> {
     };
     let definitions = document["definitions"].as_object().context("no definitions")?;
     let mut text = String::from("# Kubernetes v1.36 schema table; made by `cargo xtask schema`, do not edit.\n");
-    for name in reachable(definitions) {
+    for name in reachable_definitions(definitions) {
         if SCALARS.iter().all(|(n, _)| *n != name) {
             write_definition(&mut text, &name, &definitions[&name])?;
         }
@@ -54,20 +54,20 @@ pub(crate) fn generate(openapi: &Path, out: &Path) -> Result<()> {
 }
 
 /// Returns the generally available definitions, and all definitions that they refer to, directly or indirectly.
-fn reachable(definitions: &Map<String, Value>) -> BTreeSet<String> {
+fn reachable_definitions(definitions: &Map<String, Value>) -> BTreeSet<String> {
     let is_stable = |name: &str| {
         let version = name.rsplit('.').nth(1).unwrap_or_default();
         !version.contains("alpha") && !version.contains("beta")
     };
-    let mut seen = BTreeSet::new();
-    let mut todo: Vec<String> = definitions.keys().filter(|n| is_stable(n)).cloned().collect();
-    while let Some(name) = todo.pop() {
-        if let Some(schema) = definitions.get(&name).filter(|_| !seen.contains(&name)) {
-            collect_refs(schema, &mut todo);
-            seen.insert(name);
+    let mut visited = BTreeSet::new();
+    let mut worklist: Vec<String> = definitions.keys().filter(|n| is_stable(n)).cloned().collect();
+    while let Some(name) = worklist.pop() {
+        if let Some(schema) = definitions.get(&name).filter(|_| !visited.contains(&name)) {
+            collect_refs(schema, &mut worklist);
+            visited.insert(name);
         }
     }
-    seen
+    visited
 }
 
 fn collect_refs(schema: &Value, references: &mut Vec<String>) {
@@ -103,7 +103,7 @@ fn write_definition(text: &mut String, name: &str, schema: &Value) -> Result<()>
         schema["required"].as_array().into_iter().flatten().filter_map(Value::as_str).collect();
     let sorted_fields: BTreeMap<_, _> = fields.iter().collect();
     for (field, schema) in sorted_fields {
-        write!(text, " {field} {}", type_of(schema))?;
+        write!(text, " {field} {}", type_code(schema))?;
         if required.contains(field.as_str()) {
             text.push_str(" !");
         }
@@ -131,7 +131,7 @@ fn is_free_form(name: &str) -> bool {
     name.rsplit('.').next().is_some_and(|last| FREE_FORM_TYPES.contains(&last))
 }
 
-fn type_of(schema: &Value) -> String {
+fn type_code(schema: &Value) -> String {
     if let Some(target) = schema["$ref"].as_str() {
         let target = target.trim_start_matches("#/definitions/");
         return match SCALARS.iter().find(|(n, _)| *n == target) {
@@ -148,9 +148,9 @@ fn type_of(schema: &Value) -> String {
         (Some("integer"), _) => "l".into(),
         (Some("number"), _) => "n".into(),
         (Some("boolean"), _) => "b".into(),
-        (Some("array"), _) => format!("[{}", type_of(&schema["items"])),
+        (Some("array"), _) => format!("[{}", type_code(&schema["items"])),
         (Some("object"), _) if schema["additionalProperties"].is_object() => {
-            format!("{{{}", type_of(&schema["additionalProperties"]))
+            format!("{{{}", type_code(&schema["additionalProperties"]))
         }
         _ => "*".into(),
     }

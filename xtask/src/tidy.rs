@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 const MAX_FILE_LINES: usize = 700;
 
 /// Patterns that are forbidden in code, each with advice on what to do instead.
-const FORBIDDEN: &[(&str, &str)] = &[
+const FORBIDDEN_PATTERNS: &[(&str, &str)] = &[
     ("todo!(", "build it, or say in docs what is missing"),
     ("unimplemented!(", "build it, or say in docs what is missing"),
     ("#![allow", "give the item its own #[expect(.., reason)]"),
@@ -27,7 +27,7 @@ const KIND_PLURALS: &[&str] =
 /// Fails with a list of all violations and their locations.
 pub fn check() -> Result<()> {
     let mut violations = Vec::new();
-    for file in sources(&["crates", "xtask/src", "tests"])? {
+    for file in rust_files(&["crates", "xtask/src", "tests"])? {
         let text = std::fs::read_to_string(&file).with_context(|| file.display().to_string())?;
         check_file(&file.display().to_string(), &text, &mut violations);
     }
@@ -41,7 +41,7 @@ pub fn check() -> Result<()> {
 ///
 /// # Errors
 /// Fails if a directory cannot be read.
-pub fn sources(roots: &[&str]) -> Result<Vec<PathBuf>> {
+pub fn rust_files(roots: &[&str]) -> Result<Vec<PathBuf>> {
     let mut files = Vec::new();
     for root in roots {
         collect_files(Path::new(root), &mut files)?;
@@ -61,9 +61,9 @@ fn check_file(file: &str, text: &str, violations: &mut Vec<String>) {
         if code.starts_with("//") || file.ends_with("tidy.rs") {
             continue;
         }
-        for (forbidden, advice) in FORBIDDEN {
-            if code.contains(forbidden) {
-                violations.push(format!("{file}:{}: {forbidden}: {advice}", i + 1));
+        for (pattern, advice) in FORBIDDEN_PATTERNS {
+            if code.contains(pattern) {
+                violations.push(format!("{file}:{}: {pattern}: {advice}", i + 1));
             }
         }
         if is_outside_kind_table

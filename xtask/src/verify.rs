@@ -38,8 +38,8 @@ pub fn run(with_tests: bool) -> Result<()> {
 /// larger stack frames, so the tests get larger stacks.
 fn run_tests() -> Result<()> {
     let members = deps::members()?;
-    let unoptimised = members.iter().map(|name| format!("profile.release.package.{name}.opt-level=0"));
-    let settings: Vec<String> = unoptimised.flat_map(|setting| ["--config".to_owned(), setting]).collect();
+    let opt_level_settings = members.iter().map(|name| format!("profile.release.package.{name}.opt-level=0"));
+    let settings: Vec<String> = opt_level_settings.flat_map(|setting| ["--config".to_owned(), setting]).collect();
     let mut args = vec!["test", "--release", "--workspace", "--exclude", "kybern-e2e"];
     args.extend(settings.iter().map(String::as_str));
     // The command-line tests for `kybern` also build its binary. Move the optimised binary aside, or the unoptimised

@@ -69,7 +69,7 @@ impl ApiClient {
     }
 
     /// Returns the client's TLS configuration with `protocol` as the ALPN protocol, such as `h2` for the etcd API.
-    pub(crate) fn tls(&self, protocol: &[u8]) -> rustls::ClientConfig {
+    pub(crate) fn tls_config_for(&self, protocol: &[u8]) -> rustls::ClientConfig {
         let mut tls = (*self.tls).clone();
         tls.alpn_protocols = vec![protocol.to_vec()];
         tls
@@ -135,17 +135,23 @@ impl Connection {
     /// response.
     pub(crate) async fn get_compressed(&mut self, path: &str, media_type: &str) -> Result<Bytes> {
         let headers = [("accept", media_type), ("accept-encoding", "gzip")];
-        Ok(self.exchange("GET", path, &headers, Bytes::new()).await?.collect().await?.to_bytes())
+        Ok(self.send_with_headers("GET", path, &headers, Bytes::new()).await?.collect().await?.to_bytes())
     }
 
     /// Sends a request and returns the response's body as a stream. `media_type` is as for `call`. If it is empty, the
     /// header is omitted.
     pub(crate) async fn send(&mut self, method: &str, path: &str, media_type: &str, body: Bytes) -> Result<Incoming> {
         let header = [(if method == "GET" { "accept" } else { "content-type" }, media_type)];
-        self.exchange(method, path, if media_type.is_empty() { &header[..0] } else { &header[..] }, body).await
+        self.send_with_headers(method, path, if media_type.is_empty() { &header[..0] } else { &header[..] }, body).await
     }
 
-    async fn exchange(&mut self, method: &str, path: &str, headers: &[(&str, &str)], body: Bytes) -> Result<Incoming> {
+    async fn send_with_headers(
+        &mut self,
+        method: &str,
+        path: &str,
+        headers: &[(&str, &str)],
+        body: Bytes,
+    ) -> Result<Incoming> {
         self.sender.ready().await?;
         let mut request = http::Request::builder().method(method).uri(path).header("host", &self.host);
         for (name, value) in headers {

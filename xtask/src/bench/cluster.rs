@@ -17,7 +17,7 @@ static PROGRAM: OnceLock<PathBuf> = OnceLock::new();
 ///
 /// # Errors
 /// Fails if the program does not exist.
-pub(crate) fn use_program(path: &Path) -> Result<()> {
+pub(crate) fn set_program(path: &Path) -> Result<()> {
     let program = path.canonicalize().with_context(|| format!("--program {}", path.display()))?;
     PROGRAM.get_or_init(|| program);
     Ok(())
@@ -81,7 +81,7 @@ impl Cluster {
     }
 
     /// Returns a command for `kybern`, so that the caller can run it concurrently with the benchmark.
-    pub(crate) fn program(&self) -> Command {
+    pub(crate) fn kybern_command(&self) -> Command {
         Command::new(&self.program)
     }
 

@@ -75,8 +75,8 @@ impl Drop for Members {
 
 /// Measures etcd and derives this machine's speed from the result. If etcd is not available, assumes that this machine
 /// is as fast as the reference machine.
-pub(crate) async fn run(duration: Duration) -> Result<MachineSpeed> {
-    let program = match program() {
+pub(crate) async fn measure_machine_speed(duration: Duration) -> Result<MachineSpeed> {
+    let program = match program_path() {
         Ok(program) => program,
         Err(e) => {
             print_row("etcd (the reference)", "not measured", &format!("{e:#}"));
@@ -84,7 +84,7 @@ pub(crate) async fn run(duration: Duration) -> Result<MachineSpeed> {
         }
     };
     let _members = start(&program, None)?;
-    wait_until_ready(open).await?;
+    wait_until_ready(connect).await?;
     let put_rate = measure_rate(duration, "Put", |i| encode_request(i, VALUE_SIZE)).await?;
     let get_rate = measure_rate(duration, "Range", |i| encode_request(i % 1_000, 0)).await?;
     let speed = MachineSpeed { writes: put_rate / REFERENCE_PUT_RATE, reads: get_rate / REFERENCE_GET_RATE };
@@ -103,17 +103,17 @@ pub(crate) async fn run(duration: Duration) -> Result<MachineSpeed> {
 }
 
 /// Returns the path of etcd. On first use, downloads Debian's package and unpacks it in `KYBERN_CACHE`.
-pub(super) fn program() -> Result<PathBuf> {
+pub(super) fn program_path() -> Result<PathBuf> {
     let cache = std::env::var("KYBERN_CACHE").context("KYBERN_CACHE is not set: run through deploy/env.sh")?;
     let dir = Path::new(&cache).join("etcd");
-    let unpacked = dir.join("usr/bin/etcd");
-    if !unpacked.exists() {
+    let program = dir.join("usr/bin/etcd");
+    if !program.exists() {
         std::fs::create_dir_all(&dir)?;
         let script = "apt-get download etcd-server && dpkg -x etcd-server_*.deb . && rm -f ./*.deb";
         let output = Command::new("sh").args(["-c", script]).current_dir(&dir).output()?;
         ensure!(output.status.success(), "cannot download Debian's etcd-server package");
     }
-    Ok(unpacked)
+    Ok(program)
 }
 
 /// Starts three members. If a self-signed certificate is given, the members and their clients use TLS.
@@ -171,11 +171,11 @@ pub(super) fn client_tls(certificate: &CertifiedKey<KeyPair>) -> Result<rustls::
     Ok(tls)
 }
 
-/// Waits until every member accepts writes. `open` opens a connection to a member.
-pub(super) async fn wait_until_ready(open: impl AsyncFn(usize) -> Result<Connection>) -> Result<()> {
+/// Waits until every member accepts writes. `connect` opens a connection to a member.
+pub(super) async fn wait_until_ready(connect: impl AsyncFn(usize) -> Result<Connection>) -> Result<()> {
     let start_time = Instant::now();
     for member in 0..PORTS.len() {
-        while let Err(e) = try_put(open(member).await).await {
+        while let Err(e) = try_put(connect(member).await).await {
             ensure!(
                 start_time.elapsed() < READY_TIMEOUT,
                 "etcd is not ready after {} s: {e:#}",
@@ -198,7 +198,7 @@ async fn measure_rate(duration: Duration, method: &'static str, build_request: f
     let start_time = Instant::now();
     let clients = (0..CLIENTS).map(|client| {
         tokio::spawn(async move {
-            let mut connection = open(client).await?;
+            let mut connection = connect(client).await?;
             let mut count = 0u32;
             while start_time.elapsed() < duration {
                 call(&mut connection, method, build_request(NEXT_KEY.fetch_add(1, Ordering::Relaxed))).await?;
@@ -216,7 +216,7 @@ async fn measure_rate(duration: Duration, method: &'static str, build_request: f
 
 pub(super) type Connection = SendRequest<Full<Bytes>>;
 
-async fn open(client: usize) -> Result<Connection> {
+async fn connect(client: usize) -> Result<Connection> {
     let (port, _) = PORTS[client % PORTS.len()];
     let stream = TcpStream::connect(("127.0.0.1", port)).await?;
     stream.set_nodelay(true)?;
@@ -253,10 +253,10 @@ fn encode_request(key: u64, value_size: usize) -> Bytes {
         fields.put_u8((bytes.len() >> 7) as u8);
         fields.put_slice(&bytes);
     }
-    let mut framed = BytesMut::with_capacity(fields.len() + 5);
+    let mut frame = BytesMut::with_capacity(fields.len() + 5);
     // The frame header: one byte that means "not compressed", and four bytes for the length.
-    framed.put_u8(0);
-    framed.put_u32(u32::try_from(fields.len()).unwrap_or(u32::MAX));
-    framed.put(fields);
-    framed.freeze()
+    frame.put_u8(0);
+    frame.put_u32(u32::try_from(fields.len()).unwrap_or(u32::MAX));
+    frame.put(fields);
+    frame.freeze()
 }

@@ -3,7 +3,7 @@
 
 use super::client::ApiClient;
 use super::cluster::Cluster;
-use super::load::{LISTED_PODS, PODS};
+use super::load::{LISTED_PODS, PODS_PATH};
 use super::{machine_limits, print_row, process};
 use anyhow::Result;
 use bytes::Bytes;
@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 /// Number of concurrent list requests whose clients stop reading after the first bytes.
 const STALLED_LISTS: usize = 32;
 /// Number of times that each list request with a selector is repeated.
-const SEARCHES: usize = 20;
+const SELECTOR_LIST_REPETITIONS: usize = 20;
 /// The name, media type and performance target of each list format.
 const FORMATS: [(&str, &str, &str); 3] = [
     ("JSON", "application/json", ">= 22/s of 10,000"),
@@ -25,7 +25,7 @@ const FORMATS: [(&str, &str, &str); 3] = [
 pub(super) async fn measure_lists(cluster: &Cluster, api: &ApiClient, duration: Duration) -> Result<usize> {
     const RECORDS_PER_WRITE: usize = 8;
     let max_records_per_second = tokio::task::spawn_blocking(|| {
-        machine_limits::max_deliveries(machine_limits::MAX_RECORD_SIZE, RECORDS_PER_WRITE)
+        machine_limits::max_delivery_rate(machine_limits::MAX_RECORD_SIZE, RECORDS_PER_WRITE)
     })
     .await??;
     let mut largest_size = 0;
@@ -50,7 +50,8 @@ async fn list_repeatedly(api: &ApiClient, media_type: &str, duration: Duration) 
         (Instant::now(), 0u32, 0, Duration::ZERO);
     while start_time.elapsed() < duration {
         let sent_at = Instant::now();
-        let mut body = connection.send("GET", &format!("{PODS}?limit={LISTED_PODS}"), media_type, Bytes::new()).await?;
+        let mut body =
+            connection.send("GET", &format!("{PODS_PATH}?limit={LISTED_PODS}"), media_type, Bytes::new()).await?;
         size = 0;
         while let Some(frame) = body.frame().await {
             if size == 0 {
@@ -69,7 +70,7 @@ async fn measure_stalled_lists(cluster: &Cluster, api: &ApiClient) -> Result<()>
     let mut stalled_lists = Vec::with_capacity(STALLED_LISTS);
     for _ in 0..STALLED_LISTS {
         let mut connection = api.connect(0).await?;
-        let mut body = connection.send("GET", PODS, "", Bytes::new()).await?;
+        let mut body = connection.send("GET", PODS_PATH, "", Bytes::new()).await?;
         body.frame().await.transpose()?;
         stalled_lists.push((connection, body));
     }
@@ -81,20 +82,20 @@ async fn measure_stalled_lists(cluster: &Cluster, api: &ApiClient) -> Result<()>
 }
 
 /// Measures list requests whose selector matches none of the `pod_count` pods.
-pub(super) async fn measure_searches(api: &ApiClient, pod_count: usize) -> Result<()> {
+pub(super) async fn measure_selector_lists(api: &ApiClient, pod_count: usize) -> Result<()> {
     let mut connection = api.connect(0).await?;
     for (label, selector, target) in [
         ("by label", "labelSelector=app%3Dnone", "<= 30 ms"),
         ("by an indexed field", "fieldSelector=spec.nodeName%3Dnone", "<= 2 ms"),
     ] {
-        let mut times = Vec::with_capacity(SEARCHES);
-        for _ in 0..SEARCHES {
+        let mut times = Vec::with_capacity(SELECTOR_LIST_REPETITIONS);
+        for _ in 0..SELECTOR_LIST_REPETITIONS {
             let sent_at = Instant::now();
-            connection.call("GET", &format!("{PODS}?{selector}"), "", Bytes::new()).await?;
+            connection.call("GET", &format!("{PODS_PATH}?{selector}"), "", Bytes::new()).await?;
             times.push(sent_at.elapsed());
         }
         times.sort_unstable();
-        let median = times[SEARCHES / 2].as_secs_f64() * 1e3;
+        let median = times[SELECTOR_LIST_REPETITIONS / 2].as_secs_f64() * 1e3;
         print_row(&format!("list without matches among {pod_count} pods, {label}"), format!("{median:.1} ms"), target);
     }
     Ok(())

@@ -16,9 +16,9 @@ const CLIENTS: usize = 64;
 /// The number of pods that exist while complete lists are measured.
 pub(super) const LISTED_PODS: usize = 10_000;
 /// The number of pods that exist while lists with a selector are measured.
-const SEARCHED_PODS: usize = 100_000;
-const APPLIES: usize = 1_000;
-pub(super) const PODS: &str = "/api/v1/namespaces/bench/pods";
+const SELECTOR_LIST_PODS: usize = 100_000;
+const APPLY_COUNT: usize = 1_000;
+pub(super) const PODS_PATH: &str = "/api/v1/namespaces/bench/pods";
 
 /// Runs all measurements in order.
 pub(crate) async fn run(cluster: &Cluster, api: &ApiClient, speed: MachineSpeed, duration: Duration) -> Result<()> {
@@ -34,12 +34,12 @@ pub(crate) async fn run(cluster: &Cluster, api: &ApiClient, speed: MachineSpeed,
     create_pods_up_to(api, &created_count, LISTED_PODS).await?;
     let list_size = lists::measure_lists(cluster, api, duration).await?;
     watches::run(cluster, api).await?;
-    create_pods_up_to(api, &created_count, SEARCHED_PODS).await?;
-    lists::measure_searches(api, SEARCHED_PODS).await?;
-    let stored_mb = list_size as f64 / 1e6 * (SEARCHED_PODS / LISTED_PODS) as f64;
+    create_pods_up_to(api, &created_count, SELECTOR_LIST_PODS).await?;
+    lists::measure_selector_lists(api, SELECTOR_LIST_PODS).await?;
+    let stored_mb = list_size as f64 / 1e6 * (SELECTOR_LIST_PODS / LISTED_PODS) as f64;
     let target = format!("<= {:.0} MB (1.5 x {stored_mb:.0} MB of objects + 60 MB)", stored_mb * 1.5 + 60.0);
     for (host, pid) in cluster.processes()?.into_iter().filter(|(host, _)| host.starts_with("server")) {
-        process::print_process_memory(&format!("{host} with {SEARCHED_PODS} pods"), pid, &target);
+        process::print_process_memory(&format!("{host} with {SELECTOR_LIST_PODS} pods"), pid, &target);
     }
     Ok(())
 }
@@ -71,21 +71,21 @@ pub(super) async fn measure_pods(
     duration: Duration,
     created_count: &Arc<AtomicUsize>,
 ) -> Result<[LoadResult; 3]> {
-    let load = Load { clients: CLIENTS, duration };
+    let load = LoadTest { clients: CLIENTS, duration };
     let counter = created_count.clone();
     let create = move |_: usize| {
         let i = counter.fetch_add(1, Ordering::Relaxed);
-        ("POST", PODS.to_owned(), "application/json", pod(i))
+        ("POST", PODS_PATH.to_owned(), "application/json", pod(i))
     };
     let creates = load.run(pids, api, create).await?;
     let pod_count = created_count.load(Ordering::Relaxed).max(1);
-    let get = move |i: usize| ("GET", format!("{PODS}/p{}", i % pod_count), "", Bytes::new());
+    let get = move |i: usize| ("GET", format!("{PODS_PATH}/p{}", i % pod_count), "", Bytes::new());
     let gets = load.run(pids, api, get).await?;
     // The annotation includes the pod count, which differs between runs, so that every patch changes something. The
     // server would skip the write for a patch that changes nothing.
     let patch = move |i: usize| {
         let patch = format!(r#"{{"metadata":{{"annotations":{{"bench":"{pod_count}-{i}"}}}}}}"#);
-        ("PATCH", format!("{PODS}/p{}", i % pod_count), "application/merge-patch+json", Bytes::from(patch))
+        ("PATCH", format!("{PODS_PATH}/p{}", i % pod_count), "application/merge-patch+json", Bytes::from(patch))
     };
     Ok([creates, gets, load.run(pids, api, patch).await?])
 }
@@ -105,7 +105,7 @@ async fn measure_applies(cluster: &Cluster, api: &ApiClient) -> Result<()> {
 async fn cpu_per_apply(cluster: &Cluster, api: &ApiClient, path: &str) -> Result<f64> {
     let mut connection = api.connect(0).await?;
     let cpu_before = process::servers_cpu_seconds(cluster)?;
-    for i in 0..APPLIES {
+    for i in 0..APPLY_COUNT {
         let fields: Vec<String> =
             (0..100).map(|f| format!(r#""field-{f}":"{}""#, if f == i % 100 { i } else { f })).collect();
         let fields = fields.join(",");
@@ -113,15 +113,15 @@ async fn cpu_per_apply(cluster: &Cluster, api: &ApiClient, path: &str) -> Result
             format!(r#"{{"apiVersion":"v1","kind":"ConfigMap","metadata":{{"name":"applied"}},"data":{{{fields}}}}}"#);
         connection.call("PATCH", path, "application/apply-patch+yaml", config_map.into()).await?;
     }
-    Ok((process::servers_cpu_seconds(cluster)? - cpu_before) * 1e3 / APPLIES as f64)
+    Ok((process::servers_cpu_seconds(cluster)? - cpu_before) * 1e3 / APPLY_COUNT as f64)
 }
 
 /// Method, path, media type and body of a request.
-pub(super) type Call = (&'static str, String, &'static str, Bytes);
+pub(super) type RequestSpec = (&'static str, String, &'static str, Bytes);
 
 /// A load test: for `duration`, each client sends its next request as soon as it has the previous response.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Load {
+pub(super) struct LoadTest {
     pub(super) clients: usize,
     pub(super) duration: Duration,
 }
@@ -134,15 +134,15 @@ pub(super) struct LoadResult {
     /// CPU time per request in microseconds, summed over all server processes.
     pub(super) cpu_time: f64,
     /// The duration of each request, sorted.
-    times: Vec<Duration>,
+    latencies: Vec<Duration>,
 }
 
-impl Load {
+impl LoadTest {
     /// Sends the requests that `build_request` returns for 0, 1, 2 and so on. `pids` are the server processes whose CPU
     /// time is measured.
     pub(super) async fn run<F>(self, pids: &[u32], api: &ApiClient, build_request: F) -> Result<LoadResult>
     where
-        F: Fn(usize) -> Call + Clone + Send + 'static,
+        F: Fn(usize) -> RequestSpec + Clone + Send + 'static,
     {
         let counter = Arc::new(AtomicUsize::new(0));
         let cpu_seconds = || pids.iter().copied().map(process::cpu_seconds).sum::<f64>();
@@ -152,32 +152,34 @@ impl Load {
             let (api, build_request, counter) = (api.clone(), build_request.clone(), counter.clone());
             tokio::spawn(async move {
                 let mut connection = api.connect(client).await?;
-                let mut times = Vec::new();
+                let mut latencies = Vec::new();
                 while start_time.elapsed() < self.duration {
                     let (method, path, media_type, body) = build_request(counter.fetch_add(1, Ordering::Relaxed));
                     let sent_at = Instant::now();
                     connection.call_and_discard(method, &path, media_type, body).await?;
-                    times.push(sent_at.elapsed());
+                    latencies.push(sent_at.elapsed());
                 }
-                anyhow::Ok(times)
+                anyhow::Ok(latencies)
             })
         });
-        let mut times = Vec::new();
+        let mut latencies = Vec::new();
         for client_times in try_join_all(clients).await? {
-            times.extend(client_times?);
+            latencies.extend(client_times?);
         }
         let seconds = start_time.elapsed().as_secs_f64();
         let cpu = cpu_seconds() - cpu_before;
-        times.sort_unstable();
-        let count = times.len().max(1) as f64;
-        Ok(LoadResult { rate: count / seconds, cpu_time: cpu * 1e6 / count, times })
+        latencies.sort_unstable();
+        let count = latencies.len().max(1) as f64;
+        Ok(LoadResult { rate: count / seconds, cpu_time: cpu * 1e6 / count, latencies })
     }
 }
 
 impl LoadResult {
     /// Returns a quantile of the request latencies, in milliseconds.
     pub(super) fn latency_ms(&self, quantile: f64) -> f64 {
-        self.times.get((self.times.len() as f64 * quantile) as usize).map_or(0.0, |time| time.as_secs_f64() * 1e3)
+        self.latencies
+            .get((self.latencies.len() as f64 * quantile) as usize)
+            .map_or(0.0, |time| time.as_secs_f64() * 1e3)
     }
 
     fn print(&self, label: &str, target: &str) {
@@ -201,7 +203,7 @@ pub(super) async fn create_pods_up_to(api: &ApiClient, created_count: &Arc<Atomi
                     created_count.fetch_sub(1, Ordering::Relaxed);
                     return anyhow::Ok(());
                 }
-                connection.call("POST", PODS, "application/json", pod(i)).await?;
+                connection.call("POST", PODS_PATH, "application/json", pod(i)).await?;
             }
         })
     });

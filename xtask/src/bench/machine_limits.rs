@@ -112,11 +112,11 @@ impl Cipher {
     }
 }
 
-fn encrypt_record(encrypter: &mut dyn MessageEncrypter, plain: &[u8], sequence: u64) -> Result<Vec<u8>> {
+fn encrypt_record(encrypter: &mut dyn MessageEncrypter, plaintext: &[u8], sequence: u64) -> Result<Vec<u8>> {
     let message = OutboundPlainMessage {
         typ: rustls::ContentType::ApplicationData,
         version: rustls::ProtocolVersion::TLSv1_3,
-        payload: OutboundChunks::Single(plain),
+        payload: OutboundChunks::Single(plaintext),
     };
     Ok(encrypter.encrypt(message, sequence)?.encode())
 }
@@ -124,12 +124,12 @@ fn encrypt_record(encrypter: &mut dyn MessageEncrypter, plain: &[u8], sequence: 
 /// Measures AES-256-GCM on 16 KB records, as in TLS.
 fn measure_encryption() -> Result<()> {
     let mut encrypter = Cipher::new()?.encrypter();
-    let plain = vec![0u8; MAX_RECORD_SIZE];
+    let plaintext = vec![0u8; MAX_RECORD_SIZE];
     let (start_time, mut bytes, mut sequence) = (Instant::now(), 0usize, 0);
     while start_time.elapsed() < DURATION {
-        std::hint::black_box(encrypt_record(encrypter.as_mut(), &plain, sequence)?);
+        std::hint::black_box(encrypt_record(encrypter.as_mut(), &plaintext, sequence)?);
         sequence += 1;
-        bytes += plain.len();
+        bytes += plaintext.len();
     }
     let rate = bytes as f64 / start_time.elapsed().as_secs_f64() / 1e9;
     print_row("TLS record encryption (AES-256-GCM)", format!("{rate:.2} GB/s"), "");
@@ -141,7 +141,7 @@ pub(crate) const MAX_RECORD_SIZE: usize = 16 << 10;
 
 /// Returns how many watch events per second this machine could deliver if each event only had to be copied, encrypted,
 /// sent over loopback, received and decrypted. `event_size` is in bytes, and `events_per_write` must be at least 1.
-pub(crate) fn max_deliveries(event_size: usize, events_per_write: usize) -> Result<f64> {
+pub(crate) fn max_delivery_rate(event_size: usize, events_per_write: usize) -> Result<f64> {
     let (size, cipher) = (event_size * events_per_write, Cipher::new()?);
     let listener = TcpListener::bind("127.0.0.1:0")?;
     let mut outgoing = TcpStream::connect(listener.local_addr()?)?;
@@ -160,8 +160,8 @@ pub(crate) fn max_deliveries(event_size: usize, events_per_write: usize) -> Resu
             while let Some(length) = complete_record_length(&buffer[offset..filled]) {
                 let (typ, version) = (rustls::ContentType::ApplicationData, rustls::ProtocolVersion::TLSv1_2);
                 let payload = &mut buffer[offset + RECORD_HEADER_SIZE..offset + length];
-                let plain = decrypter.decrypt(InboundOpaqueMessage::new(typ, version, payload), sequence)?;
-                bytes += plain.payload.len();
+                let plaintext = decrypter.decrypt(InboundOpaqueMessage::new(typ, version, payload), sequence)?;
+                bytes += plaintext.payload.len();
                 sequence += 1;
                 offset += length;
             }
@@ -174,8 +174,8 @@ pub(crate) fn max_deliveries(event_size: usize, events_per_write: usize) -> Resu
     while start_time.elapsed() < DURATION {
         let copy = std::hint::black_box(events.clone());
         let mut records = Vec::with_capacity(size + 256);
-        for plain in copy.chunks(MAX_RECORD_SIZE) {
-            records.extend_from_slice(&encrypt_record(encrypter.as_mut(), plain, sequence)?);
+        for plaintext in copy.chunks(MAX_RECORD_SIZE) {
+            records.extend_from_slice(&encrypt_record(encrypter.as_mut(), plaintext, sequence)?);
             sequence += 1;
         }
         outgoing.write_all(&records)?;

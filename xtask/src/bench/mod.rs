@@ -24,7 +24,7 @@ use crate::csi_driver;
 use anyhow::{Context, Result};
 use client::ApiClient;
 use cluster::Cluster;
-pub(crate) use cluster::use_program;
+pub(crate) use cluster::set_program;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -83,7 +83,7 @@ pub fn api(seconds: u64) -> Result<()> {
     let duration = Duration::from_secs(seconds);
     println!("current limits of this machine");
     runtime.block_on(machine_limits::run())?;
-    let speed = runtime.block_on(etcd::run(duration))?;
+    let speed = runtime.block_on(etcd::measure_machine_speed(duration))?;
     println!("\nstartup and memory");
     let cluster = Cluster::create(3, 2)?;
     let api = ApiClient::from_cluster(&cluster)?;
@@ -148,7 +148,7 @@ pub fn network() -> Result<()> {
 /// Fails if the cluster cannot be created or a request is rejected.
 pub fn scale(nodes: usize, pods: usize) -> Result<()> {
     let runtime = runtime()?;
-    let speed = runtime.block_on(etcd::run(Duration::from_secs(5)))?;
+    let speed = runtime.block_on(etcd::measure_machine_speed(Duration::from_secs(5)))?;
     let cluster = Cluster::create(3, 0)?;
     let hollow_nodes = cluster.start_hollow_nodes(nodes)?;
     let api = ApiClient::from_cluster(&cluster)?;
@@ -203,6 +203,6 @@ pub fn store(seconds: u64) -> Result<()> {
 /// Fails if one of the programs cannot be started, or a request is rejected.
 pub fn versus(kube_apiserver: Option<PathBuf>, etcd: Option<PathBuf>, seconds: u64) -> Result<()> {
     let kube_apiserver = kube_apiserver.context("the path of kube-apiserver is missing: add --kube-apiserver PATH")?;
-    let etcd = etcd.map_or_else(etcd::program, Ok)?;
+    let etcd = etcd.map_or_else(etcd::program_path, Ok)?;
     runtime()?.block_on(versus::run(&kube_apiserver, &etcd, Duration::from_secs(seconds)))
 }

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
 
 pub(super) const NODE: &str = "node-1";
-pub(super) const PODS: &str = "/api/v1/namespaces/default/pods";
+pub(super) const PODS_PATH: &str = "/api/v1/namespaces/default/pods";
 /// Number of pods that are started one after the other.
 const SEQUENTIAL_PODS: usize = 40;
 /// Number of pods that are started together.
@@ -83,7 +83,7 @@ fn pod_directory(response: &[u8]) -> Result<PathBuf> {
 }
 
 pub(super) async fn watch_pods(api: &ApiClient) -> Result<Watch> {
-    Watch::open(api, &format!("{PODS}?watch=1&labelSelector=app%3Dbench")).await
+    Watch::open(api, &format!("{PODS_PATH}?watch=1&labelSelector=app%3Dbench")).await
 }
 
 /// Starts pods one by one; each is created once the node has cleaned up the previous one.
@@ -106,11 +106,12 @@ pub(super) async fn measure_pod_start(
     pod: &Value,
 ) -> Result<Duration> {
     let start_time = Instant::now();
-    let directory = pod_directory(&connection.call("POST", PODS, "application/json", pod.to_string().into()).await?)?;
+    let directory =
+        pod_directory(&connection.call("POST", PODS_PATH, "application/json", pod.to_string().into()).await?)?;
     while events.next().await?["object"]["status"]["phase"] != "Running" {}
     let time = start_time.elapsed();
     let name = pod["metadata"]["name"].as_str().unwrap_or_default();
-    connection.call("DELETE", &format!("{PODS}/{name}"), "", Vec::new().into()).await?;
+    connection.call("DELETE", &format!("{PODS_PATH}/{name}"), "", Vec::new().into()).await?;
     while events.next().await?["type"] != "DELETED" {}
     while directory.exists() {
         tokio::time::sleep(Duration::from_millis(10)).await;
@@ -125,7 +126,7 @@ async fn start_concurrently(api: &ApiClient) -> Result<f64> {
     let start_time = Instant::now();
     for i in 0..CONCURRENT_PODS {
         let pod = pod(&format!("many-{i}")).to_string();
-        connection.call("POST", PODS, "application/json", pod.into()).await?;
+        connection.call("POST", PODS_PATH, "application/json", pod.into()).await?;
     }
     let mut running_pods = HashSet::new();
     while running_pods.len() < CONCURRENT_PODS {
@@ -148,7 +149,7 @@ async fn measure_config_map(api: &ApiClient) -> Result<Vec<Duration>> {
     reader["spec"]["volumes"] = json!([{ "name": "v", "configMap": { "name": "bench" } }]);
     reader["spec"]["containers"][0]["volumeMounts"] = json!([{ "name": "v", "mountPath": "/v" }]);
     let mut events = watch_pods(api).await?;
-    let response = connection.call("POST", PODS, "application/json", reader.to_string().into()).await?;
+    let response = connection.call("POST", PODS_PATH, "application/json", reader.to_string().into()).await?;
     loop {
         let pod = events.next().await?["object"].take();
         if pod["metadata"]["name"] == "reader" && pod["status"]["phase"] == "Running" {

@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 
 /// Number of simulated nodes, whose Leases are renewed every ten seconds.
 pub(super) const NODES: usize = 200;
-const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
+const CONFIG_MAPS_PATH: &str = "/api/v1/namespaces/default/configmaps";
 /// The number of ConfigMaps that every client lists.
 const CONFIG_MAP_COUNT: usize = 500;
 const CONFIG_MAP_BYTES: usize = 2_000;
@@ -45,7 +45,7 @@ pub(super) async fn run(cluster: &Cluster, api: &ApiClient) -> Result<()> {
     for i in 0..CONFIG_MAP_COUNT {
         let config_map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": format!("load-{i}")},
             "data": {"text": "x".repeat(CONFIG_MAP_BYTES)}});
-        admin.call("POST", CONFIG_MAPS, "application/json", config_map.to_string().into()).await?;
+        admin.call("POST", CONFIG_MAPS_PATH, "application/json", config_map.to_string().into()).await?;
     }
     let binding = json!({"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRoleBinding",
         "metadata": {"name": "load"}, "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "view"},
@@ -115,7 +115,7 @@ async fn run_clients(user: &ApiClient, clients: usize, duration: Duration) -> Re
                     continue;
                 };
                 // Rejected clients retry immediately, which sustains the overload.
-                match open_connection.call("GET", CONFIG_MAPS, "", Bytes::new()).await {
+                match open_connection.call("GET", CONFIG_MAPS_PATH, "", Bytes::new()).await {
                     Ok(_) => counts.succeeded.fetch_add(1, Ordering::Relaxed),
                     Err(_) => counts.rejected.fetch_add(1, Ordering::Relaxed),
                 };

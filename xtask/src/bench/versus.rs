@@ -4,7 +4,7 @@
 use super::client::ApiClient;
 use super::cluster::Cluster;
 use super::kubernetes::Kubernetes;
-use super::load::{self, LISTED_PODS, Load, LoadResult, PODS};
+use super::load::{self, LISTED_PODS, LoadResult, LoadTest, PODS_PATH};
 use super::{RUNS, median_of, print_row, process, watches};
 use anyhow::Result;
 use bytes::Bytes;
@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 
 const LIST_CLIENTS: usize = 4;
 /// How long both systems run before their idle memory is measured.
-const WARM_UP: Duration = Duration::from_secs(20);
+const WARM_UP_TIME: Duration = Duration::from_secs(20);
 
 /// One of the two systems that are compared: Kybern, or kube-apiserver with etcd.
 struct System {
@@ -41,7 +41,7 @@ pub(super) async fn run(kube_apiserver: &Path, etcd: &Path, duration: Duration) 
         system("the servers", ApiClient::from_cluster(&cluster)?, cluster.server_pids()?),
         system("etcd and kube-apiserver", kubernetes.api.clone(), kubernetes.pids()),
     ];
-    tokio::time::sleep(WARM_UP).await;
+    tokio::time::sleep(WARM_UP_TIME).await;
     print_memory(&systems, "idle");
     for system in &systems {
         load::create_namespace(&system.api, "bench").await?;
@@ -69,20 +69,21 @@ async fn create_service_account(api: &ApiClient) -> Result<()> {
 }
 
 async fn compare_lists(systems: &[System; 2], duration: Duration) -> Result<()> {
-    let load = Load { clients: LIST_CLIENTS, duration };
-    let list = |_| ("GET", PODS.to_owned(), "application/json", Bytes::new());
+    let load = LoadTest { clients: LIST_CLIENTS, duration };
+    let list = |_| ("GET", PODS_PATH.to_owned(), "application/json", Bytes::new());
     let runs = measure_alternately(systems, async |system, _| load.run(&system.pids, &system.api, list).await).await?;
-    print_loads(&format!("lists of {LISTED_PODS} pods, {LIST_CLIENTS} clients"), &runs, |result| result);
+    print_load_results(&format!("lists of {LISTED_PODS} pods, {LIST_CLIENTS} clients"), &runs, |result| result);
     Ok(())
 }
 
 /// Compares the rate at which events reach watchers. kube-apiserver disconnects slow watchers, so the percentage of
 /// events that arrive is printed too.
 async fn compare_watches(systems: &[System; 2]) -> Result<()> {
-    let runs =
-        measure_alternately(systems, async |system, run| watches::deliver(&system.api, &format!("run-{run}")).await)
-            .await?;
-    let watches::LoadSize { watchers, events } = watches::DELIVERY_LOAD;
+    let runs = measure_alternately(systems, async |system, run| {
+        watches::deliver_config_maps(&system.api, &format!("run-{run}")).await
+    })
+    .await?;
+    let watches::WatchLoadSize { watchers, events } = watches::DELIVERY_LOAD;
     let [kybern, kubernetes] =
         medians(&runs, |deliveries| deliveries.events as f64 * 100.0 / (watchers * events) as f64);
     let details = format!("{kybern:.0} % vs. {kubernetes:.0} % of the events arrived");
@@ -95,7 +96,7 @@ async fn compare_requests(systems: &[System; 2], duration: Duration) -> Result<(
         async |system: &System, _| load::measure_pods(&system.pids, &system.api, duration, &system.pod_count).await;
     let runs = measure_alternately(systems, measure).await?;
     for (i, label) in ["creates", "gets", "merge patches"].into_iter().enumerate() {
-        print_loads(&format!("{label}, 64 clients"), &runs, |results| &results[i]);
+        print_load_results(&format!("{label}, 64 clients"), &runs, |results| &results[i]);
     }
     Ok(())
 }
@@ -118,7 +119,7 @@ fn medians<R>(runs: &[Vec<R>; 2], metric: impl Fn(&R) -> f64) -> [f64; 2] {
     runs.each_ref().map(|runs| median_of(runs, &metric))
 }
 
-fn print_loads<R>(label: &str, runs: &[Vec<R>; 2], select_result: impl Fn(&R) -> &LoadResult) {
+fn print_load_results<R>(label: &str, runs: &[Vec<R>; 2], select_result: impl Fn(&R) -> &LoadResult) {
     let [our_cpu, their_cpu] = medians(runs, |run| select_result(run).cpu_time);
     let [our_p99, their_p99] = medians(runs, |run| select_result(run).latency_ms(0.99));
     let details = format!("p99 {our_p99:.0} vs. {their_p99:.0} ms, CPU {our_cpu:.0} vs. {their_cpu:.0} us");

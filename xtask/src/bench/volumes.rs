@@ -2,7 +2,7 @@
 
 use super::client::{ApiClient, Connection};
 use super::cluster::Cluster;
-use super::node::{NODE, PODS, measure_pod_start, pod, quantile_ms, watch_pods};
+use super::node::{NODE, PODS_PATH, measure_pod_start, pod, quantile_ms, watch_pods};
 use super::{median, print_row, process};
 use crate::csi_driver;
 use anyhow::{Context, Result, ensure};
@@ -11,9 +11,9 @@ use std::time::Duration;
 
 const DRIVER: &str = "example.csi.kybern.io";
 const MANIFEST: &str = include_str!("../../../crates/csi-example/deploy.yaml");
-const STORAGE: &str = "/apis/storage.k8s.io/v1";
+const STORAGE_API: &str = "/apis/storage.k8s.io/v1";
 /// Number of pairs of pods that are started: one with a volume and one without.
-const PAIRS: usize = 20;
+const POD_PAIRS: usize = 20;
 /// Number of volumes in the pod that is used to measure the agent's memory.
 const VOLUMES: usize = 100;
 /// Interval between polling requests.
@@ -53,12 +53,12 @@ async fn install_driver(connection: &mut Connection) -> Result<()> {
     for mut object in documents {
         if object["kind"] == "CSIDriver" {
             object["spec"]["attachRequired"] = true.into();
-            post(connection, &format!("{STORAGE}/csidrivers"), &object).await?;
+            post(connection, &format!("{STORAGE_API}/csidrivers"), &object).await?;
         } else {
             post(connection, "/apis/apps/v1/namespaces/default/daemonsets", &object).await?;
         }
     }
-    let csi_node_path = format!("{STORAGE}/csinodes/{NODE}");
+    let csi_node_path = format!("{STORAGE_API}/csinodes/{NODE}");
     while !get(connection, &csi_node_path).await.is_ok_and(|node| node["spec"]["drivers"][0].is_object()) {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
@@ -111,8 +111,8 @@ fn claim_volume(number: usize) -> Value {
 }
 
 /// Stands in for the external-attacher sidecar: marks VolumeAttachments as attached until `count` attachments exist.
-async fn attach(connection: &mut Connection, count: usize) -> Result<()> {
-    let path = format!("{STORAGE}/volumeattachments");
+async fn mark_attached(connection: &mut Connection, count: usize) -> Result<()> {
+    let path = format!("{STORAGE_API}/volumeattachments");
     let status = json!({ "status": { "attached": true } }).to_string();
     let mut attachment_count = 0;
     while attachment_count < count {
@@ -130,7 +130,7 @@ async fn attach(connection: &mut Connection, count: usize) -> Result<()> {
 }
 
 async fn wait_until_running(connection: &mut Connection, name: &str) -> Result<()> {
-    while get(connection, &format!("{PODS}/{name}")).await?["status"]["phase"] != "Running" {
+    while get(connection, &format!("{PODS_PATH}/{name}")).await?["status"]["phase"] != "Running" {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     Ok(())
@@ -140,12 +140,12 @@ async fn wait_until_running(connection: &mut Connection, name: &str) -> Result<(
 async fn measure_start(api: &ApiClient, connection: &mut Connection) -> Result<()> {
     let mut holder = pod_with_volumes("holder", [claim_volume(0)].into_iter());
     holder["metadata"]["labels"]["app"] = "holder".into();
-    post(connection, PODS, &holder).await?;
-    attach(connection, 1).await?;
+    post(connection, PODS_PATH, &holder).await?;
+    mark_attached(connection, 1).await?;
     wait_until_running(connection, "holder").await?;
 
     let (mut events, mut without_volume, mut with_volume) = (watch_pods(api).await?, Vec::new(), Vec::new());
-    for pair in 0..PAIRS {
+    for pair in 0..POD_PAIRS {
         without_volume.push(measure_pod_start(connection, &mut events, &pod(&format!("without-{pair}"))).await?);
         let pod = pod_with_volumes(&format!("with-{pair}"), [claim_volume(0)].into_iter());
         with_volume.push(measure_pod_start(connection, &mut events, &pod).await?);
@@ -155,7 +155,7 @@ async fn measure_start(api: &ApiClient, connection: &mut Connection) -> Result<(
         .iter()
         .zip(&with_volume)
         .map(|(without_volume, with_volume)| milliseconds(with_volume) - milliseconds(without_volume));
-    let (extra_time, driver_ms) = (median(extra_time.collect()), driver_time(connection).await?);
+    let (extra_time, driver_ms) = (median(extra_time.collect()), driver_publish_ms(connection).await?);
     let row = |label: &str, time: f64, target: &str| print_row(label, format!("{time:.1} ms"), target);
     row("pod without a volume to Running, p50", quantile_ms(&without_volume, 0.5), "");
     row("pod with an attached CSI volume, p50", quantile_ms(&with_volume, 0.5), "");
@@ -166,10 +166,10 @@ async fn measure_start(api: &ApiClient, connection: &mut Connection) -> Result<(
 
 /// Reads from the driver's log how long the driver takes to mount a volume for a pod. Returns the median in
 /// milliseconds.
-async fn driver_time(connection: &mut Connection) -> Result<f64> {
-    let pods = get(connection, &format!("{PODS}?labelSelector=app%3Dcsi-example")).await?;
+async fn driver_publish_ms(connection: &mut Connection) -> Result<f64> {
+    let pods = get(connection, &format!("{PODS_PATH}?labelSelector=app%3Dcsi-example")).await?;
     let name = pods["items"][0]["metadata"]["name"].as_str().context("the driver's pod")?;
-    let log = connection.call("GET", &format!("{PODS}/{name}/log"), "", Vec::new().into()).await?;
+    let log = connection.call("GET", &format!("{PODS_PATH}/{name}/log"), "", Vec::new().into()).await?;
     let log = String::from_utf8_lossy(&log);
     let calls = log.lines().filter(|line| line.contains("NodePublishVolume"));
     let times = calls.filter_map(|line| line.rsplit_once("microseconds=")?.1.trim().parse::<f64>().ok());
@@ -186,10 +186,10 @@ async fn measure_memory(cluster: &Cluster, connection: &mut Connection, is_csi: 
     let name = if is_csi { "csi" } else { "empty" };
     tokio::time::sleep(SETTLE_TIME).await;
     let memory_before = process::anonymous_bytes(agent_pid)?;
-    post(connection, PODS, &pod_with_volumes(name, (1..=VOLUMES).map(volume))).await?;
+    post(connection, PODS_PATH, &pod_with_volumes(name, (1..=VOLUMES).map(volume))).await?;
     if is_csi {
         // The extra attachment belongs to the `holder` pod that `measure_start` has left running.
-        attach(connection, VOLUMES + 1).await?;
+        mark_attached(connection, VOLUMES + 1).await?;
     }
     wait_until_running(connection, name).await?;
     tokio::time::sleep(SETTLE_TIME).await;

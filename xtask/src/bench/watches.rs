@@ -14,22 +14,22 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 use tokio::sync::Barrier;
 
-const CONFIG_MAPS: &str = "/api/v1/namespaces/bench-watch/configmaps";
+const CONFIG_MAPS_PATH: &str = "/api/v1/namespaces/bench-watch/configmaps";
 /// The load under which the delivery rate is measured.
-pub(super) const DELIVERY_LOAD: LoadSize = LoadSize { watchers: 500, events: 1_000 };
+pub(super) const DELIVERY_LOAD: WatchLoadSize = WatchLoadSize { watchers: 500, events: 1_000 };
 /// The load under which latency is measured.
-const LATENCY_LOAD: LoadSize = LoadSize { watchers: 1_000, events: 200 };
+const LATENCY_LOAD: WatchLoadSize = WatchLoadSize { watchers: 1_000, events: 200 };
 /// Pause between events when latency is measured.
-const PAUSE: Duration = Duration::from_millis(50);
+const EVENT_INTERVAL: Duration = Duration::from_millis(50);
 /// Number of clients that create the watched objects when the delivery rate is measured.
 const WRITERS: usize = 8;
 const IDLE_WATCHES: usize = 10_000;
 /// Maximum number of connections that are opened concurrently.
-const MAX_CONCURRENT: usize = 32;
+const MAX_CONCURRENT_CONNECTS: usize = 32;
 
 /// The number of watchers in a load test, and the number of events that each of them receives.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct LoadSize {
+pub(super) struct WatchLoadSize {
     pub(super) watchers: usize,
     pub(super) events: usize,
 }
@@ -43,7 +43,7 @@ pub(super) async fn run(cluster: &Cluster, api: &ApiClient) -> Result<()> {
 
 /// Opens a watch on the objects at `path` that have the label `for=<label>`. `i` selects the server. The returned
 /// connection must be kept for as long as the watch is read.
-async fn open(api: &ApiClient, i: usize, path: &str, label: &str) -> Result<(Connection, Incoming)> {
+async fn open_watch(api: &ApiClient, i: usize, path: &str, label: &str) -> Result<(Connection, Incoming)> {
     let mut connection = api.connect(i).await?;
     let url = format!("{path}?watch=1&labelSelector=for%3D{label}");
     let body = connection.send("GET", &url, "", Bytes::new()).await?;
@@ -72,12 +72,12 @@ pub(super) struct WatchLoad {
     pub(super) path: Arc<str>,
     /// The value of the label `for` on the created objects. No other objects may have it.
     pub(super) label: String,
-    pub(super) size: LoadSize,
+    pub(super) size: WatchLoadSize,
 }
 
 /// Statistics about the delivered events.
 #[derive(Debug)]
-pub(super) struct Deliveries {
+pub(super) struct DeliveryStats {
     /// Events per second.
     pub(super) rate: f64,
     /// Number of events that arrived, summed over all watchers.
@@ -91,26 +91,27 @@ pub(super) struct Deliveries {
 impl WatchLoad {
     /// Creates the objects that `build_object` returns for successive numbers, and waits until every watcher has
     /// received all of them.
-    pub(super) async fn run<F>(&self, api: &ApiClient, build_object: F) -> Result<Deliveries>
+    pub(super) async fn run<F>(&self, api: &ApiClient, build_object: F) -> Result<DeliveryStats>
     where
         F: Fn(usize) -> Bytes + Clone + Send + 'static,
     {
-        let (deliveries, expected) = (self.deliver(api, build_object).await?, self.size.watchers * self.size.events);
+        let (deliveries, expected) =
+            (self.run_allowing_loss(api, build_object).await?, self.size.watchers * self.size.events);
         ensure!(deliveries.events == expected, "{} of {expected} events arrived", deliveries.events);
         Ok(deliveries)
     }
 
     /// Like [`Self::run`], but does not fail if the server ends a watch before all events have arrived.
-    async fn deliver<F>(&self, api: &ApiClient, build_object: F) -> Result<Deliveries>
+    async fn run_allowing_loss<F>(&self, api: &ApiClient, build_object: F) -> Result<DeliveryStats>
     where
         F: Fn(usize) -> Bytes + Clone + Send + 'static,
     {
-        let LoadSize { watchers, events } = self.size;
+        let WatchLoadSize { watchers, events } = self.size;
         let start_barrier = Arc::new(Barrier::new(watchers + 1));
         let watcher_tasks = (0..watchers).map(|i| {
             let (api, start_barrier, load) = (api.clone(), start_barrier.clone(), self.clone());
             tokio::spawn(async move {
-                let (_connection, mut body) = open(&api, i, &load.path, &load.label).await?;
+                let (_connection, mut body) = open_watch(&api, i, &load.path, &load.label).await?;
                 start_barrier.wait().await;
                 let (mut received, mut bytes, mut chunks) = (0, 0, 0);
                 while received < events {
@@ -142,7 +143,7 @@ impl WatchLoad {
             (received, bytes, chunks) = (received + task_received, bytes + task_bytes, chunks + task_chunks);
         }
         let rate = received as f64 / start_time.elapsed().as_secs_f64();
-        Ok(Deliveries {
+        Ok(DeliveryStats {
             rate,
             events: received,
             event_size: bytes / received.max(1),
@@ -153,22 +154,23 @@ impl WatchLoad {
 
 /// Creates ConfigMaps with the label `for=<label>` while many clients watch them. No existing object may have that
 /// label. Does not fail if the server ends a watch early.
-pub(super) async fn deliver(api: &ApiClient, label: &str) -> Result<Deliveries> {
-    let load = WatchLoad { path: CONFIG_MAPS.into(), label: label.into(), size: DELIVERY_LOAD };
+pub(super) async fn deliver_config_maps(api: &ApiClient, label: &str) -> Result<DeliveryStats> {
+    let load = WatchLoad { path: CONFIG_MAPS_PATH.into(), label: label.into(), size: DELIVERY_LOAD };
     let label = label.to_owned();
-    load.deliver(api, move |i| config_map(&label, i)).await
+    load.run_allowing_loss(api, move |i| config_map(&label, i)).await
 }
 
 async fn measure_deliveries(api: &ApiClient) -> Result<()> {
-    let load = WatchLoad { path: CONFIG_MAPS.into(), label: "crowd".into(), size: DELIVERY_LOAD };
-    let Deliveries { rate, event_size, batch_size, .. } = load.run(api, |i| config_map("crowd", i)).await?;
+    let load = WatchLoad { path: CONFIG_MAPS_PATH.into(), label: "crowd".into(), size: DELIVERY_LOAD };
+    let DeliveryStats { rate, event_size, batch_size, .. } = load.run(api, |i| config_map("crowd", i)).await?;
     let label = format!("watch: {} connections x {} creates", DELIVERY_LOAD.watchers, DELIVERY_LOAD.events);
     print_row(&label, format!("{rate:.0}/s"), ">= 400,000/s or 60 % of the machine's maximum");
     for (label, batch_size) in
         [("unbatched", 1), ("as measured", batch_size), ("16 KB writes", (16 << 10) / event_size)]
     {
-        let limit = tokio::task::spawn_blocking(move || machine_limits::max_deliveries(event_size, batch_size.max(1)))
-            .await??;
+        let limit =
+            tokio::task::spawn_blocking(move || machine_limits::max_delivery_rate(event_size, batch_size.max(1)))
+                .await??;
         let details = format!("{:.0} % reached", rate / limit * 100.0);
         print_row(
             &format!("  maximum: events of {event_size} B, {batch_size} per write ({label})"),
@@ -188,13 +190,13 @@ struct Arrival {
 }
 
 async fn measure_latency(api: &ApiClient) -> Result<()> {
-    let LoadSize { watchers, events } = LATENCY_LOAD;
+    let WatchLoadSize { watchers, events } = LATENCY_LOAD;
     let arrivals: Arc<Vec<Arrival>> = Arc::new((0..events).map(|_| Arrival::default()).collect());
     let (start_barrier, start_time) = (Arc::new(Barrier::new(watchers + 1)), Instant::now());
     let watcher_tasks = (0..watchers).map(|i| {
         let (api, start_barrier, arrivals) = (api.clone(), start_barrier.clone(), arrivals.clone());
         tokio::spawn(async move {
-            let (_connection, mut body) = open(&api, i, CONFIG_MAPS, "last").await?;
+            let (_connection, mut body) = open_watch(&api, i, CONFIG_MAPS_PATH, "last").await?;
             start_barrier.wait().await;
             let mut pending_arrivals = arrivals.iter();
             while !pending_arrivals.as_slice().is_empty() {
@@ -212,9 +214,9 @@ async fn measure_latency(api: &ApiClient) -> Result<()> {
     start_barrier.wait().await;
     let (mut connection, mut commit_times) = (api.connect(0).await?, Vec::with_capacity(events));
     for i in 0..events {
-        connection.call("POST", CONFIG_MAPS, "application/json", config_map("last", i)).await?;
+        connection.call("POST", CONFIG_MAPS_PATH, "application/json", config_map("last", i)).await?;
         commit_times.push(u64::try_from(start_time.elapsed().as_micros())?);
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(EVENT_INTERVAL).await;
     }
     for result in try_join_all(watcher_tasks).await? {
         result?;
@@ -234,12 +236,12 @@ async fn measure_latency(api: &ApiClient) -> Result<()> {
 
 async fn measure_idle_memory(cluster: &Cluster, api: &ApiClient) -> Result<()> {
     let memory_before = process::servers_rss_mb(cluster)?;
-    let tasks = (0..MAX_CONCURRENT).map(|first| {
+    let tasks = (0..MAX_CONCURRENT_CONNECTS).map(|first| {
         let api = api.clone();
         tokio::spawn(async move {
-            let mut watches = Vec::with_capacity(IDLE_WATCHES / MAX_CONCURRENT + 1);
-            for i in (first..IDLE_WATCHES).step_by(MAX_CONCURRENT) {
-                watches.push(open(&api, i, CONFIG_MAPS, "nobody").await?);
+            let mut watches = Vec::with_capacity(IDLE_WATCHES / MAX_CONCURRENT_CONNECTS + 1);
+            for i in (first..IDLE_WATCHES).step_by(MAX_CONCURRENT_CONNECTS) {
+                watches.push(open_watch(&api, i, CONFIG_MAPS_PATH, "nobody").await?);
             }
             anyhow::Ok(watches)
         })

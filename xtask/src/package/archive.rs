@@ -16,13 +16,13 @@ pub(super) struct File {
 
 /// The files in a package, keyed by relative path.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct Tree {
+pub(super) struct FileTree {
     pub(super) files: BTreeMap<String, File>,
     /// Directories that only root can read.
     pub(super) private_directories: Vec<String>,
 }
 
-impl Tree {
+impl FileTree {
     /// Adds a file that everybody can read.
     pub(super) fn add(&mut self, path: impl Into<String>, content: impl Into<Vec<u8>>) {
         self.files.insert(path.into(), File { mode: 0o644, content: content.into() });
@@ -92,7 +92,7 @@ fn header(kind: EntryType, mode: u32, size: usize, mtime: u64) -> Result<Header>
 }
 
 /// Returns a Debian package in the format described in deb(5).
-pub(super) fn debian_package(control: &Tree, data: &Tree, mtime: u64) -> Result<Vec<u8>> {
+pub(super) fn debian_package(control: &FileTree, data: &FileTree, mtime: u64) -> Result<Vec<u8>> {
     let members = [
         ("debian-binary", b"2.0\n".to_vec()),
         ("control.tar.gz", control.to_tar_gz(mtime)?),

@@ -1,7 +1,7 @@
 //! Defines which files go into each package.
 
 use super::Program;
-use super::archive::Tree;
+use super::archive::FileTree;
 use anyhow::{Context, Result};
 use flate2::Compression;
 use flate2::write::GzEncoder;
@@ -45,7 +45,7 @@ impl Sources {
 }
 
 /// Returns the files in the Debian package.
-pub(super) fn debian_files(program: &Program, sources: &Sources) -> Result<Tree> {
+pub(super) fn debian_files(program: &Program, sources: &Sources) -> Result<FileTree> {
     let mut tree = shared_files(program, "vendor-completions")?.with_prefix("usr/share");
     tree.add_program("usr/bin/kybern", program.binary.clone());
     for unit in UNITS {
@@ -57,8 +57,8 @@ pub(super) fn debian_files(program: &Program, sources: &Sources) -> Result<Tree>
 }
 
 /// Returns the files in the image's upper layer.
-pub(super) fn image_files(program: &Program, sources: &Sources) -> Tree {
-    let mut tree = Tree::default();
+pub(super) fn image_files(program: &Program, sources: &Sources) -> FileTree {
+    let mut tree = FileTree::default();
     tree.add_program("usr/bin/kybern", program.binary.clone());
     tree.add_program("usr/libexec/kybern-entrypoint", sources.get(ENTRYPOINT));
     add_config_and_copyright(&mut tree, sources);
@@ -66,7 +66,7 @@ pub(super) fn image_files(program: &Program, sources: &Sources) -> Tree {
 }
 
 /// Adds the configuration file and the copyright notice.
-fn add_config_and_copyright(tree: &mut Tree, sources: &Sources) {
+fn add_config_and_copyright(tree: &mut FileTree, sources: &Sources) {
     tree.add("usr/share/doc/kybern/copyright", sources.get("deploy/debian/copyright"));
     // The configuration file may contain a token, so only root can read it.
     tree.add(CONFIG_FILE, sources.get("deploy/debian/config.yaml"));
@@ -75,7 +75,7 @@ fn add_config_and_copyright(tree: &mut Tree, sources: &Sources) {
 }
 
 /// Returns the files in the tar archive. `install.sh` copies the contents of `share` to `/usr/local/share`.
-pub(super) fn archive_files(program: &Program, sources: &Sources) -> Result<Tree> {
+pub(super) fn archive_files(program: &Program, sources: &Sources) -> Result<FileTree> {
     let mut tree = shared_files(program, "site-functions")?.with_prefix("share");
     tree.add_program("kybern", program.binary.clone());
     tree.add_program("install.sh", sources.get(INSTALL_SCRIPT));
@@ -88,8 +88,8 @@ pub(super) fn archive_files(program: &Program, sources: &Sources) -> Result<Tree
 
 /// Returns the completion scripts and man pages, with paths relative to `share`. `zsh_directory` varies because zsh
 /// keeps completions from distribution packages apart from locally installed ones.
-fn shared_files(program: &Program, zsh_directory: &str) -> Result<Tree> {
-    let mut tree = Tree::default();
+fn shared_files(program: &Program, zsh_directory: &str) -> Result<FileTree> {
+    let mut tree = FileTree::default();
     for (shell, script) in &program.completions {
         let path = match *shell {
             "bash" => "bash-completion/completions/kybern".to_owned(),

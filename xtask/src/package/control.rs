@@ -1,7 +1,7 @@
 //! The control files of the Debian package.
 
 use super::Program;
-use super::archive::Tree;
+use super::archive::FileTree;
 use super::contents::{CONFIG_FILE, MAINTAINER_SCRIPTS, Sources};
 use memchr::memmem;
 
@@ -15,8 +15,8 @@ const DEPENDS: &str = "containerd (>= 1.6) | containerd.io (>= 1.6), runc | cont
     iproute2, kmod, ca-certificates";
 
 /// Returns the control files.
-pub(super) fn control_files(program: &Program, sources: &Sources, data: &Tree) -> Tree {
-    let mut tree = Tree::default();
+pub(super) fn control_files(program: &Program, sources: &Sources, data: &FileTree) -> FileTree {
+    let mut tree = FileTree::default();
     tree.add("control", control_text(program, data));
     tree.add("conffiles", format!("/{CONFIG_FILE}\n"));
     for script in MAINTAINER_SCRIPTS {
@@ -25,7 +25,7 @@ pub(super) fn control_files(program: &Program, sources: &Sources, data: &Tree) -
     tree
 }
 
-fn control_text(program: &Program, data: &Tree) -> String {
+fn control_text(program: &Program, data: &FileTree) -> String {
     let bytes: usize = data.files.values().map(|file| file.content.len()).sum();
     format!(
         "Package: kybern\n\

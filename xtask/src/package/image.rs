@@ -4,7 +4,7 @@
 //! The archive follows the OCI image layout, and also contains the `manifest.json` that Docker needs before version 25.
 
 use super::Program;
-use super::archive::Tree;
+use super::archive::FileTree;
 use super::contents::{Sources, image_files};
 use anyhow::{Context, Result};
 use flate2::read::MultiGzDecoder;
@@ -17,10 +17,10 @@ const LAYER_MEDIA_TYPE: &str = "application/vnd.oci.image.layer.v1.tar+gzip";
 const MANIFEST_MEDIA_TYPE: &str = "application/vnd.oci.image.manifest.v1+json";
 
 /// Returns the image `kybern:VERSION` as a tar archive. `base` is the lower layer, a compressed tar archive.
-pub(super) fn build(program: &Program, sources: &Sources, base: Vec<u8>, time: u64) -> Result<Vec<u8>> {
-    let layers = [base, image_files(program, sources).to_tar_gz(time)?];
-    let config = config(program, &layers, time)?;
-    let mut archive = Tree::default();
+pub(super) fn build(program: &Program, sources: &Sources, base: Vec<u8>, mtime: u64) -> Result<Vec<u8>> {
+    let layers = [base, image_files(program, sources).to_tar_gz(mtime)?];
+    let config = config(program, &layers, mtime)?;
+    let mut archive = FileTree::default();
     let config = add_blob(&mut archive, CONFIG_MEDIA_TYPE, serde_json::to_vec(&config)?);
     let layers = layers.map(|layer| add_blob(&mut archive, LAYER_MEDIA_TYPE, layer));
     let name = format!("kybern:{}", program.version);
@@ -39,13 +39,13 @@ pub(super) fn build(program: &Program, sources: &Sources, base: Vec<u8>, time: u
     archive.add("index.json", serde_json::to_vec(&index)?);
     archive.add("manifest.json", serde_json::to_vec(&docker_manifest)?);
     archive.add("oci-layout", r#"{"imageLayoutVersion":"1.0.0"}"#);
-    archive.to_tar(time)
+    archive.to_tar(mtime)
 }
 
 /// Returns the image's configuration.
-fn config(program: &Program, layers: &[Vec<u8>], time: u64) -> Result<Value> {
+fn config(program: &Program, layers: &[Vec<u8>], mtime: u64) -> Result<Value> {
     let diff_ids = layers.iter().map(|layer| uncompressed_digest(layer)).collect::<Result<Vec<_>>>()?;
-    let created = jiff::Timestamp::from_second(i64::try_from(time)?)?.to_string();
+    let created = jiff::Timestamp::from_second(i64::try_from(mtime)?)?.to_string();
     Ok(json!({
         "architecture": program.architecture,
         "os": "linux",
@@ -71,7 +71,7 @@ fn uncompressed_digest(layer: &[u8]) -> Result<String> {
 }
 
 /// Adds a blob to the archive, and returns its descriptor.
-fn add_blob(archive: &mut Tree, media_type: &str, content: Vec<u8>) -> Value {
+fn add_blob(archive: &mut FileTree, media_type: &str, content: Vec<u8>) -> Value {
     let digest = format!("sha256:{}", hex::encode(Sha256::digest(&content)));
     let descriptor = json!({"mediaType": media_type, "digest": digest, "size": content.len()});
     archive.add(blob_path(&descriptor), content);

@@ -20,7 +20,7 @@ use std::process::{Command, Stdio};
 /// The cargo profile for building the packaged binary.
 const PROFILE: &str = "dist";
 /// The script that builds the image's lower layer and prints its path.
-const BASE_SCRIPT: &str = "deploy/image/base.sh";
+const BASE_LAYER_SCRIPT: &str = "deploy/image/base.sh";
 /// The shells that get completion scripts, named as `kybern completion` expects.
 const SHELLS: [&str; 3] = ["bash", "fish", "zsh"];
 
@@ -38,7 +38,7 @@ struct Program {
 
 /// A kind of package.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum Kind {
+enum PackageKind {
     /// The Debian package
     Deb,
     /// The archive with install.sh for other distributions
@@ -52,7 +52,7 @@ enum Kind {
 pub struct PackageArgs {
     /// The packages to build [default: all]
     #[arg(value_enum)]
-    kinds: Vec<Kind>,
+    kinds: Vec<PackageKind>,
     /// Package this binary instead of building one with the profile `dist`
     #[arg(long)]
     binary: Option<PathBuf>,
@@ -74,20 +74,20 @@ pub fn run(args: PackageArgs) -> Result<()> {
         Path::new(metadata["target_directory"].as_str().context("cargo metadata has no target directory")?);
     let binary = match args.binary {
         Some(binary) => std::path::absolute(binary)?,
-        None => build(target_dir)?,
+        None => build_binary(target_dir)?,
     };
     let out = args.out.unwrap_or_else(|| target_dir.join("package"));
     let program = Program::inspect(&binary)?;
     println!("{} ({:.1} MB)", binary.display(), megabytes(&program.binary));
     std::fs::create_dir_all(&out).with_context(|| out.display().to_string())?;
-    let (sources, time) = (contents::Sources::read(Path::new("."))?, source_date()?);
-    let kinds = if args.kinds.is_empty() { Kind::value_variants() } else { args.kinds.as_slice() };
+    let (sources, mtime) = (contents::Sources::read(Path::new("."))?, source_date()?);
+    let kinds = if args.kinds.is_empty() { PackageKind::value_variants() } else { args.kinds.as_slice() };
     let mut checksums = BTreeMap::new();
     for kind in kinds {
         let (name, content) = match kind {
-            Kind::Deb => debian_package(&program, &sources, time)?,
-            Kind::Archive => archive_package(&program, &sources, time)?,
-            Kind::Image => image_package(&program, &sources, read_base(args.base.as_deref())?, time)?,
+            PackageKind::Deb => debian_package(&program, &sources, mtime)?,
+            PackageKind::Archive => archive_package(&program, &sources, mtime)?,
+            PackageKind::Image => image_package(&program, &sources, read_base_layer(args.base.as_deref())?, mtime)?,
         };
         std::fs::write(out.join(&name), &content).with_context(|| out.join(&name).display().to_string())?;
         println!("{} ({:.1} MB)", out.join(&name).display(), megabytes(&content));
@@ -116,18 +116,18 @@ fn write_checksums(path: &Path, mut checksums: BTreeMap<String, String>, version
 }
 
 /// Returns the name and content of the Debian package.
-fn debian_package(program: &Program, sources: &contents::Sources, time: u64) -> Result<(String, Vec<u8>)> {
+fn debian_package(program: &Program, sources: &contents::Sources, mtime: u64) -> Result<(String, Vec<u8>)> {
     let data = contents::debian_files(program, sources)?;
     let control = control::control_files(program, sources, &data);
     let name = format!("kybern_{}_{}.deb", program.version, program.architecture);
-    Ok((name, archive::debian_package(&control, &data, time)?))
+    Ok((name, archive::debian_package(&control, &data, mtime)?))
 }
 
 /// Returns the name and content of the archive with `install.sh`.
-fn archive_package(program: &Program, sources: &contents::Sources, time: u64) -> Result<(String, Vec<u8>)> {
+fn archive_package(program: &Program, sources: &contents::Sources, mtime: u64) -> Result<(String, Vec<u8>)> {
     let top_directory = format!("kybern-{}", program.version);
     let name = format!("{top_directory}-linux-{}.tar.gz", program.architecture);
-    Ok((name, contents::archive_files(program, sources)?.with_prefix(&top_directory).to_tar_gz(time)?))
+    Ok((name, contents::archive_files(program, sources)?.with_prefix(&top_directory).to_tar_gz(mtime)?))
 }
 
 /// Returns the name and content of the image's archive.
@@ -135,18 +135,20 @@ fn image_package(
     program: &Program,
     sources: &contents::Sources,
     base: Vec<u8>,
-    time: u64,
+    mtime: u64,
 ) -> Result<(String, Vec<u8>)> {
     let name = format!("kybern-{}-image-{}.tar", program.version, program.architecture);
-    Ok((name, image::build(program, sources, base, time)?))
+    Ok((name, image::build(program, sources, base, mtime)?))
 }
 
-/// Returns the image's lower layer. If no file is given, `BASE_SCRIPT` builds the layer or reuses an earlier build.
-fn read_base(file: Option<&Path>) -> Result<Vec<u8>> {
+/// Returns the image's lower layer. If no file is given, `BASE_LAYER_SCRIPT` builds the layer or reuses an earlier
+/// build.
+fn read_base_layer(file: Option<&Path>) -> Result<Vec<u8>> {
     let file = match file {
         Some(file) => file.to_owned(),
         None => {
-            let script_output = Command::new(BASE_SCRIPT).stderr(Stdio::inherit()).output().context(BASE_SCRIPT)?;
+            let script_output =
+                Command::new(BASE_LAYER_SCRIPT).stderr(Stdio::inherit()).output().context(BASE_LAYER_SCRIPT)?;
             if !script_output.status.success() {
                 bail!("cannot make the image's lower layer; `cargo xtask package deb archive` leaves the image out");
             }
@@ -156,7 +158,7 @@ fn read_base(file: Option<&Path>) -> Result<Vec<u8>> {
     std::fs::read(&file).with_context(|| file.display().to_string())
 }
 
-fn build(target_dir: &Path) -> Result<PathBuf> {
+fn build_binary(target_dir: &Path) -> Result<PathBuf> {
     let arguments = ["build", "--locked", "--package", "kybern", "--profile", PROFILE];
     let status = Command::new("cargo").args(arguments).status().context("cannot run cargo")?;
     if !status.success() {
@@ -172,7 +174,9 @@ fn build(target_dir: &Path) -> Result<PathBuf> {
 fn source_date() -> Result<u64> {
     let text = match std::env::var("SOURCE_DATE_EPOCH") {
         Ok(text) => text,
-        Err(_) => output(Command::new("git").args(["log", "-1", "--format=%ct"])).context("set SOURCE_DATE_EPOCH")?,
+        Err(_) => {
+            command_stdout(Command::new("git").args(["log", "-1", "--format=%ct"])).context("set SOURCE_DATE_EPOCH")?
+        }
     };
     text.trim().parse().with_context(|| format!("SOURCE_DATE_EPOCH={text}"))
 }
@@ -180,7 +184,7 @@ fn source_date() -> Result<u64> {
 impl Program {
     /// Runs the program to get its version, completion scripts and man pages.
     fn inspect(binary: &Path) -> Result<Self> {
-        let run = |arguments: &[&str]| output(Command::new(binary).args(arguments));
+        let run = |arguments: &[&str]| command_stdout(Command::new(binary).args(arguments));
         let version = run(&["--version"])?;
         let version = version.trim().strip_prefix("kybern ").context("the program is not kybern")?.to_owned();
         let completions = SHELLS.map(|shell| Ok((shell, run(&["completion", shell])?.into_bytes())));
@@ -213,7 +217,7 @@ fn read_directory(directory: &Path) -> Result<BTreeMap<String, Vec<u8>>> {
 }
 
 /// Runs a command and returns its standard output.
-fn output(command: &mut Command) -> Result<String> {
+fn command_stdout(command: &mut Command) -> Result<String> {
     let name = command.get_program().to_string_lossy().into_owned();
     let result = command.output().with_context(|| format!("cannot run {name}"))?;
     if !result.status.success() {

@@ -1,7 +1,7 @@
 //! Tests the contents of the packages, with a small script in place of `kybern`. `tests/package.sh` installs real
 //! packages.
 
-use super::archive::Tree;
+use super::archive::FileTree;
 use super::contents::{Sources, archive_files, debian_files};
 use super::control::control_files;
 use super::*;
@@ -118,7 +118,7 @@ fn packages_are_reproducible_and_well_formed() {
 /// Docker reads manifest.json, while containerd and other runtimes read index.json.
 #[test]
 fn both_image_manifests_refer_to_the_same_blobs() {
-    let mut base = Tree::default();
+    let mut base = FileTree::default();
     base.add("etc/debian_version", "12\n");
     let base = base.to_tar_gz(TIME).unwrap();
     let (name, image) = image_package(&program(), &sources(), base.clone(), TIME).unwrap();
@@ -182,7 +182,7 @@ fn archive_contains_everything_that_install_sh_copies() {
 
 #[test]
 fn directories_come_before_their_content() {
-    let mut tree = Tree::default();
+    let mut tree = FileTree::default();
     for path in ["a-b/c", "a/b/c", "a/d"] {
         tree.add(path, path);
     }

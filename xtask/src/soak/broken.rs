@@ -17,7 +17,7 @@ const COPIES: usize = 5;
 const NO_PODS_NAMESPACE: &str = "no-pods";
 const MINUTE: Duration = Duration::from_secs(60);
 /// Number of times that pods are listed each minute. The median time is reported.
-const LISTS: usize = 5;
+const LIST_REPETITIONS: usize = 5;
 const TABLE_HEADER: &str =
     "    minute  writes/s    to disk  server CPU  agent CPU  server RSS  agent RSS    store  events   pods  get pods";
 
@@ -79,7 +79,7 @@ impl Interrupts {
 
 /// The counters at one point in time.
 struct Sample {
-    at: Instant,
+    taken_at: Instant,
     revision: u64,
     written_kb: f64,
     server_cpu: f64,
@@ -91,7 +91,7 @@ impl Sample {
         let list: Value = serde_json::from_str(&cluster.kubectl(&["get", "--raw", "/api/v1/namespaces?limit=1"])?)?;
         let revision = list["metadata"]["resourceVersion"].as_str().context("the list has no resourceVersion")?;
         Ok(Self {
-            at: Instant::now(),
+            taken_at: Instant::now(),
             revision: revision.parse()?,
             written_kb: written_kb(cluster.process_id("server-1")?),
             server_cpu: cpu_seconds(cluster.process_id("server-1")?),
@@ -117,12 +117,12 @@ struct MinuteStats {
 
 impl MinuteStats {
     fn new(previous: &Sample, now: &Sample, cluster: &Cluster) -> Result<Self> {
-        let seconds = (now.at - previous.at).as_secs_f64();
+        let seconds = (now.taken_at - previous.taken_at).as_secs_f64();
         let count_objects = |resource| {
             Ok::<_, anyhow::Error>(cluster.kubectl(&["get", resource, "-A", "--no-headers"])?.lines().count())
         };
         let mut times = Vec::new();
-        for _ in 0..LISTS {
+        for _ in 0..LIST_REPETITIONS {
             let start_time = Instant::now();
             count_objects("pods")?;
             times.push(start_time.elapsed());
@@ -138,7 +138,7 @@ impl MinuteStats {
             store_mb: store_mb(cluster)?,
             events: count_objects("events")?,
             pods: count_objects("pods")?,
-            list_pods_time: times[LISTS / 2],
+            list_pods_time: times[LIST_REPETITIONS / 2],
         })
     }
 

@@ -33,7 +33,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_list_without_tests_is_recognised() {
+    fn a_list_without_tests_is_recognized() {
         assert!(contains_test("simulation::tests::many_seeds: test\n\n1 test, 0 benchmarks\n"));
         assert!(!contains_test("0 tests, 0 benchmarks\n"));
     }

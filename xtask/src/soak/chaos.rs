@@ -75,7 +75,7 @@ pub(super) fn run(options: SoakOptions) -> Result<()> {
         expected_state.round,
         expected_state.config_maps.len()
     );
-    check(&cluster, &expected_state, &watch)?;
+    wait_for_expected_state(&cluster, &expected_state, &watch)?;
     delete_all(&cluster, &idle_resources)?;
     drop(watch);
     drop(cluster);
@@ -85,7 +85,7 @@ pub(super) fn run(options: SoakOptions) -> Result<()> {
 fn start_fault(cluster: &Cluster, host: &str, fault: Fault) -> Result<()> {
     match fault {
         Fault::Kill => cluster.kybern(&["dev", "kill", host]).map(drop),
-        Fault::Pause => signal(cluster, host, "-STOP"),
+        Fault::Pause => send_signal(cluster, host, "-STOP"),
         Fault::Disconnect => cluster.kybern(&["dev", "cut", host]).map(drop),
         Fault::PowerOff => cluster.kybern(&["dev", "poweroff", host]).map(drop),
     }
@@ -95,13 +95,13 @@ fn end_fault(cluster: &Cluster, host: &str, fault: Fault) -> Result<()> {
     match fault {
         // A killed program is restarted automatically.
         Fault::Kill => Ok(()),
-        Fault::Pause => signal(cluster, host, "-CONT"),
+        Fault::Pause => send_signal(cluster, host, "-CONT"),
         Fault::Disconnect => cluster.kybern(&["dev", "heal", host]).map(drop),
         Fault::PowerOff => cluster.kybern(&["dev", "start", host]).map(drop),
     }
 }
 
-fn signal(cluster: &Cluster, host: &str, signal: &str) -> Result<()> {
+fn send_signal(cluster: &Cluster, host: &str, signal: &str) -> Result<()> {
     // Retry, because a program that has just been killed has no process until it is restarted.
     let pid = cluster.retry("the program", || cluster.process_id(host))?;
     let status = Command::new("kill").args([signal, &pid.to_string()]).status().context("kill")?;
@@ -224,10 +224,10 @@ spec:
 }
 
 /// Waits until the running workloads are exactly the declared ones. On timeout, fails with a list of the differences.
-fn check(cluster: &Cluster, expected_state: &ExpectedState, watch: &Watch) -> Result<()> {
+fn wait_for_expected_state(cluster: &Cluster, expected_state: &ExpectedState, watch: &Watch) -> Result<()> {
     let healed_at = Instant::now();
     cluster.retry("the declared workloads run", || {
-        let differences = differences(cluster, expected_state, watch)?;
+        let differences = find_differences(cluster, expected_state, watch)?;
         ensure!(differences.is_empty(), "{} differences:\n  {}", differences.len(), differences.join("\n  "));
         Ok(())
     })?;
@@ -238,7 +238,7 @@ fn check(cluster: &Cluster, expected_state: &ExpectedState, watch: &Watch) -> Re
     Ok(())
 }
 
-fn differences(cluster: &Cluster, expected_state: &ExpectedState, watch: &Watch) -> Result<Vec<String>> {
+fn find_differences(cluster: &Cluster, expected_state: &ExpectedState, watch: &Watch) -> Result<Vec<String>> {
     let mut differences = Vec::new();
     let nodes = cluster.get(&["nodes", REQUEST_TIMEOUT])?;
     let is_ready = |node: &&Value| {

@@ -29,10 +29,10 @@ pub(super) fn run() -> Result<()> {
     ensure!(now()? + offset < new_year, TOO_LATE_MESSAGE);
     check_new_year(&cluster)?;
     println!("    the year ended: the yearly job ran once");
-    cluster.move_clock(SERVER, &format_offset(offset + 35 * 60))?;
+    cluster.restart_with_clock_offset(SERVER, &format_offset(offset + 35 * 60))?;
     check_after_half_an_hour(&cluster)?;
     println!("    after half an hour: a missed schedule runs once, or not at all if its deadline has passed");
-    cluster.move_clock(SERVER, &format_offset(offset + 4 * 3600))?;
+    cluster.restart_with_clock_offset(SERVER, &format_offset(offset + 4 * 3600))?;
     check_after_hours(&cluster)?;
     println!("    hours later: too many missed schedules are reported, the last one runs, old jobs are gone");
     drop(cluster);
@@ -57,20 +57,20 @@ pub(super) fn build_with_shiftable_clock() -> Result<PathBuf> {
 }
 
 /// Runs `date` and returns its output as a number.
-fn date(args: &[&str]) -> Result<i64> {
+fn run_date(args: &[&str]) -> Result<i64> {
     let date = Command::new("date").arg("-u").args(args).output().context("date")?;
     Ok(String::from_utf8(date.stdout)?.trim().parse()?)
 }
 
 /// Returns the machine's own time, in seconds since the epoch.
 fn now() -> Result<i64> {
-    date(&["+%s"])
+    run_date(&["+%s"])
 }
 
 /// Returns the start of next year, in seconds since the epoch. A later year would be beyond the lifetime of the
 /// cluster's certificates.
 fn new_year() -> Result<i64> {
-    date(&["-d", &format!("{}-01-01", date(&["+%Y"])? + 1), "+%s"])
+    run_date(&["-d", &format!("{}-01-01", run_date(&["+%Y"])? + 1), "+%s"])
 }
 
 fn format_offset(offset: i64) -> String {

@@ -31,14 +31,14 @@ pub(super) struct ClusterConfig {
     pub(super) servers: u32,
     pub(super) nodes: u32,
     /// Additional arguments for `kybern dev create`.
-    pub(super) arguments: &'static [&'static str],
+    pub(super) extra_create_args: &'static [&'static str],
 }
 
 impl ClusterConfig {
     /// Returns a configuration with one server and one node that run the regular program.
     pub(super) fn new(name: &'static str) -> Result<Self> {
         let program = program_path("kybern")?;
-        Ok(Self { name, program, clock_offset: String::new(), servers: 1, nodes: 1, arguments: &[] })
+        Ok(Self { name, program, clock_offset: String::new(), servers: 1, nodes: 1, extra_create_args: &[] })
     }
 }
 
@@ -50,10 +50,10 @@ impl Cluster {
 
     /// Creates a cluster with this configuration.
     pub(super) fn create_with(config: ClusterConfig) -> Result<Self> {
-        let ClusterConfig { name, program, clock_offset, servers, nodes, arguments } = config;
+        let ClusterConfig { name, program, clock_offset, servers, nodes, extra_create_args } = config;
         let (servers, nodes) = (servers.to_string(), nodes.to_string());
         let create = ["dev", "create", "--servers", &servers, "--nodes", &nodes];
-        let create_args = [&create[..], arguments].concat().into_iter().map(str::to_owned).collect();
+        let create_args = [&create[..], extra_create_args].concat().into_iter().map(str::to_owned).collect();
         let mut cluster = Self { name, program, kubeconfig: String::new(), clock_offset, create_args };
         cluster.kybern(&["dev", "delete"])?;
         cluster.start()?;
@@ -70,11 +70,11 @@ impl Cluster {
         if !self.clock_offset.is_empty() {
             command.env("KYBERN_CLOCK_OFFSET", &self.clock_offset);
         }
-        run(&mut command, args)
+        command_stdout(&mut command, args)
     }
 
     /// Restarts a server with its clock shifted by `clock_offset`.
-    pub(super) fn move_clock(&mut self, server: &str, clock_offset: &str) -> Result<()> {
+    pub(super) fn restart_with_clock_offset(&mut self, server: &str, clock_offset: &str) -> Result<()> {
         clock_offset.clone_into(&mut self.clock_offset);
         self.kybern(&["dev", "stop", server])?;
         self.kybern(&["dev", "start", server]).map(|_| ())
@@ -96,7 +96,7 @@ impl Cluster {
     /// Runs kubectl on this cluster and returns its output.
     pub(super) fn kubectl(&self, args: &[&str]) -> Result<String> {
         let program = std::env::var("KUBECTL").unwrap_or_else(|_| "kubectl".into());
-        run(Command::new(program).env("KUBECONFIG", &self.kubeconfig).args(args), args)
+        command_stdout(Command::new(program).env("KUBECONFIG", &self.kubeconfig).args(args), args)
     }
 
     /// Returns the data directory of a host, which is a server or a node.
@@ -106,7 +106,7 @@ impl Cluster {
 
     /// Returns the process ID of a host's program.
     pub(super) fn process_id(&self, host: &str) -> Result<u32> {
-        let clusters = run(Command::new(&self.program).args(["dev", "list"]), &["dev", "list"])?;
+        let clusters = command_stdout(Command::new(&self.program).args(["dev", "list"]), &["dev", "list"])?;
         let line = find_host_line(&clusters, self.name, host).with_context(|| format!("no {host}"))?;
         let pid = line.split_whitespace().last().unwrap_or_default();
         pid.parse().with_context(|| format!("{host} is not running: {line}"))
@@ -170,7 +170,7 @@ fn find_host_line<'a>(list: &'a str, cluster: &str, host: &str) -> Option<&'a st
     following_lines.take_while(|line| line.starts_with(' ')).find(|line| line.split_whitespace().next() == Some(host))
 }
 
-fn run(command: &mut Command, args: &[&str]) -> Result<String> {
+fn command_stdout(command: &mut Command, args: &[&str]) -> Result<String> {
     let out = command.output().with_context(|| format!("cannot run {:?}", command.get_program()))?;
     if !out.status.success() {
         bail!("{}: {}", args.join(" "), String::from_utf8_lossy(&out.stderr).trim());

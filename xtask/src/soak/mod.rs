@@ -20,65 +20,65 @@ mod workloads;
 use anyhow::{Result, bail};
 
 /// A soak test.
-struct Soak {
+struct SoakTest {
     name: &'static str,
     about: &'static str,
     run: fn() -> Result<()>,
 }
 
 /// The soak tests that take no options. To add one, give it its own module and an entry here.
-const SOAKS: &[Soak] = &[
-    Soak {
+const SOAK_TESTS: &[SoakTest] = &[
+    SoakTest {
         name: "updown",
         about: "runs up.sh twice, kills everything, runs up.sh and down.sh; nothing may be left (about 3 minutes)",
         run: updown::run,
     },
-    Soak {
+    SoakTest {
         name: "workloads",
         about: "Jobs and rollouts while leaders and agents are killed; each pod is counted once (about 2 minutes)",
         run: workloads::run,
     },
-    Soak {
+    SoakTest {
         name: "addresses",
         about: "machines lose power: how long until load balancers and the API respond again (about 2 minutes)",
         run: addresses::run,
     },
-    Soak {
+    SoakTest {
         name: "rules",
         about: "a node's service rules after kills, a deleted table and a network partition (about 2 minutes)",
         run: service_rules::run,
     },
-    Soak {
+    SoakTest {
         name: "clock",
         about: "CronJobs and Job TTLs with a shifted clock, on a running cluster (2 minutes to build, 1 to run)",
         run: clock::run,
     },
-    Soak {
+    SoakTest {
         name: "offline",
         about: "a node loses power and restarts without a server; pods that need none must start (about 2 minutes)",
         run: offline::run,
     },
-    Soak {
+    SoakTest {
         name: "power-off",
         about: "the cluster is off until its certificates expire, then recovers (2 minutes to build, 1 to run)",
         run: power_off::run,
     },
-    Soak {
+    SoakTest {
         name: "pods",
         about: "1,000 pods come and go, 200 more while agent, containerd and shims are killed (about 15 minutes)",
         run: pods::run,
     },
-    Soak {
+    SoakTest {
         name: "volumes",
         about: "agent, CSI driver, node and leader die while volumes are in each lifecycle step (10 minutes)",
         run: volumes::run,
     },
-    Soak {
+    SoakTest {
         name: "broken",
         about: "200 workloads that can't work, and their cost per minute; MINUTES sets the duration (10 minutes)",
         run: broken::run,
     },
-    Soak {
+    SoakTest {
         name: "fuzz",
         about: "fuzzes decoders and requests; KYBERN_FUZZ_SECONDS sets the time per fuzzer (6 minutes in total)",
         run: fuzz::run,
@@ -106,34 +106,34 @@ impl SoakOptions {
 }
 
 /// A soak test with random faults.
-struct RandomSoak {
+struct RandomFaultTest {
     name: &'static str,
     about: &'static str,
     run: fn(SoakOptions) -> Result<()>,
 }
 
-const RANDOM_SOAKS: &[RandomSoak] = &[
-    RandomSoak {
+const RANDOM_FAULT_TESTS: &[RandomFaultTest] = &[
+    RandomFaultTest {
         name: "store",
         about: "members of the store under random faults; every response and event is checked (--minutes)",
         run: store::histories,
     },
-    RandomSoak {
+    RandomFaultTest {
         name: "power-loss",
         about: "50 runs in which members lose power; no acknowledged write may be lost (about 10 minutes)",
         run: store::power_losses,
     },
-    RandomSoak {
+    RandomFaultTest {
         name: "simulation",
         about: "runs a simulation of the store with one seed after another (--minutes)",
         run: store::simulation,
     },
-    RandomSoak {
+    RandomFaultTest {
         name: "known-bugs",
         about: "injects bugs known from other stores; how many simulations does it take to find each? (5 minutes)",
         run: store::known_bugs,
     },
-    RandomSoak {
+    RandomFaultTest {
         name: "chaos",
         about: "servers and nodes fail at random while workloads change; then everything declared must run (--minutes)",
         run: chaos::run,
@@ -145,12 +145,13 @@ const RANDOM_SOAKS: &[RandomSoak] = &[
 /// # Errors
 /// Fails if the test fails, or if the name is unknown, in which case the message lists all names.
 pub(crate) fn run(name: &str, options: SoakOptions) -> Result<()> {
-    if let Some(soak) = RANDOM_SOAKS.iter().find(|s| s.name == name) {
+    if let Some(soak) = RANDOM_FAULT_TESTS.iter().find(|s| s.name == name) {
         println!("==> {}: {}", soak.name, soak.about);
         return (soak.run)(options);
     }
-    let Some(soak) = SOAKS.iter().find(|s| s.name == name) else {
-        let all_soaks = SOAKS.iter().map(|s| (s.name, s.about)).chain(RANDOM_SOAKS.iter().map(|s| (s.name, s.about)));
+    let Some(soak) = SOAK_TESTS.iter().find(|s| s.name == name) else {
+        let all_soaks =
+            SOAK_TESTS.iter().map(|s| (s.name, s.about)).chain(RANDOM_FAULT_TESTS.iter().map(|s| (s.name, s.about)));
         let lines: Vec<String> = all_soaks.map(|(name, about)| format!("  {name}: {about}")).collect();
         bail!("there is no soak test {name:?}; the tests are:\n{}", lines.join("\n"));
     };

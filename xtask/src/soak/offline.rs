@@ -64,7 +64,7 @@ const START_WAIT: Duration = Duration::from_secs(20);
 pub(super) fn run() -> Result<()> {
     let inventory = Inventory::take()?;
     let cluster = Cluster::create_with(ClusterConfig {
-        arguments: &["--node-arg=--offline-restart"],
+        extra_create_args: &["--node-arg=--offline-restart"],
         ..ClusterConfig::new("alone")?
     })?;
     std::fs::write(cluster.host_dir("node-1").join("pod-manifests/alone.yaml"), STATIC_POD)?;

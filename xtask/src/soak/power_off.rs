@@ -29,7 +29,7 @@ pub(super) fn run() -> Result<()> {
         let no_credentials =
             ["--kubeconfig=/dev/null", "--insecure-skip-tls-verify", "--server", &server_url(&cluster)?];
         let whoami = cluster.kubectl(&[&["auth", "whoami", "--token", token.trim()], &no_credentials[..]].concat())?;
-        ensure!(whoami.contains(ACCOUNT), "{whoami}");
+        ensure!(whoami.contains(SERVICE_ACCOUNT_USER), "{whoami}");
         Ok(())
     })?;
     println!("    the pod's new token authenticates its service account; {}", run_load(&cluster)?);
@@ -43,7 +43,7 @@ const ROUNDS: usize = 25;
 
 /// Repeats reads, writes and `kubectl exec`, which goes through a node. Returns a summary.
 fn run_load(cluster: &Cluster) -> Result<String> {
-    let work = |worker: usize| {
+    let run_worker = |worker: usize| {
         let config_map = format!("w{worker}");
         let calls: [&[&str]; 4] = [
             &["get", "pods"],
@@ -55,14 +55,14 @@ fn run_load(cluster: &Cluster) -> Result<String> {
         all_calls.filter_map(|call| cluster.kubectl(call).err()).map(|e| format!("{e:#}")).collect::<Vec<_>>()
     };
     let errors: Vec<String> = std::thread::scope(|threads| {
-        let workers: Vec<_> = (0..WORKERS).map(|worker| threads.spawn(move || work(worker))).collect();
+        let workers: Vec<_> = (0..WORKERS).map(|worker| threads.spawn(move || run_worker(worker))).collect();
         workers.into_iter().flat_map(|w| w.join().unwrap_or_else(|_| vec!["a worker panicked".into()])).collect()
     });
     ensure!(errors.is_empty(), "{} requests failed: {errors:#?}", errors.len());
     Ok(format!("{} requests, none failed", WORKERS * ROUNDS * 4))
 }
 
-const ACCOUNT: &str = "system:serviceaccount:default:default";
+const SERVICE_ACCOUNT_USER: &str = "system:serviceaccount:default:default";
 const TOKEN_PATH: &str = "/var/run/secrets/kubernetes.io/serviceaccount/token";
 
 const POD: &str = "

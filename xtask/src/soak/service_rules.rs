@@ -15,7 +15,7 @@ const NODE: &str = "node-1";
 const SERVICES: usize = 300;
 const KILLS: usize = 5;
 /// How long the node stays disconnected: long enough for it to notice that no server is reachable.
-const CUT_OFF_TIME: Duration = Duration::from_secs(15);
+const DISCONNECT_TIME: Duration = Duration::from_secs(15);
 
 pub(super) fn run() -> Result<()> {
     let inventory = Inventory::take()?;
@@ -29,7 +29,7 @@ pub(super) fn run() -> Result<()> {
     wait_until_converged(&cluster, "the table was deleted")?;
     cluster.kybern(&["dev", "cut", NODE])?;
     replace_services(&cluster, KILLS)?;
-    std::thread::sleep(CUT_OFF_TIME);
+    std::thread::sleep(DISCONNECT_TIME);
     cluster.kybern(&["dev", "heal", NODE])?;
     wait_until_converged(&cluster, "the node was disconnected during changes")?;
     drop(cluster);

@@ -12,7 +12,7 @@ const JOBS: usize = 6;
 const COMPLETIONS: u64 = 8;
 const KILLS: usize = 12;
 /// Pause between two kills: long enough for pods to start, short enough to interrupt them in every state.
-const PAUSE: Duration = Duration::from_millis(1700);
+const KILL_INTERVAL: Duration = Duration::from_millis(1700);
 
 pub(super) fn run() -> Result<()> {
     let inventory = Inventory::take()?;
@@ -22,7 +22,7 @@ pub(super) fn run() -> Result<()> {
     }
     cluster.apply(&deployment(0))?;
     for kill in 0..KILLS {
-        std::thread::sleep(PAUSE);
+        std::thread::sleep(KILL_INTERVAL);
         let victim = match kill % 3 {
             0 => cluster.leader()?,
             1 => "node-1".to_owned(),

@@ -5,7 +5,7 @@ use super::super::cluster::Cluster;
 use super::super::load::create_namespace;
 use super::super::print_row;
 use super::latency::{RepeatedRequest, measure};
-use super::objects::{Objects, config_maps_path};
+use super::objects::{ObjectGenerator, config_maps_path};
 use super::webhook::Webhook;
 use super::{NAMESPACE, median_of};
 use anyhow::{Context, Result};
@@ -18,7 +18,7 @@ const POLICIES: usize = 10;
 const REPETITIONS: usize = 1_000;
 
 /// Runs all measurements in order.
-pub(super) async fn run(cluster: &Cluster, api: &ApiClient, config_maps: &Objects) -> Result<()> {
+pub(super) async fn run(cluster: &Cluster, api: &ApiClient, config_maps: &ObjectGenerator) -> Result<()> {
     let config_map = config_maps.object("reviewed", "none");
     measure_webhooks(cluster, api, &config_map).await?;
     measure_policies(api, &config_map).await
@@ -101,8 +101,8 @@ async fn register_webhook(
     let configuration = json!({"apiVersion": "admissionregistration.k8s.io/v1", "webhooks": [hook],
         "kind": "ValidatingWebhookConfiguration", "metadata": {"name": namespace}});
     post(api, &format!("{ADMISSION_API}/validatingwebhookconfigurations"), configuration).await?;
-    let previous_count = webhook.count();
-    request.repeat_until(|result| result.is_ok() && webhook.count() > previous_count).await?;
+    let previous_count = webhook.review_count();
+    request.repeat_until(|result| result.is_ok() && webhook.review_count() > previous_count).await?;
     Ok(request)
 }
 
@@ -124,13 +124,16 @@ async fn measure_policies(api: &ApiClient, config_map: &Bytes) -> Result<()> {
     // Wait until the last validating policy denies the ConfigMap below, and the last mutating policy adds its label to
     // the response to `mutated_request`. Only then are those policies known to be in effect.
     let last = POLICIES - 1;
-    let refused = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "refused"},
+    let denied_config_map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "refused"},
         "data": {format!("refused-{last}"): "yes"}});
-    let mut refused = RepeatedRequest::dry_run(api, &config_maps_path("validated"), refused.to_string().into()).await?;
-    refused.repeat_until(|result| result.as_ref().is_err_and(|e| e.to_string().contains("AdmissionPolicy"))).await?;
+    let mut denied_request =
+        RepeatedRequest::dry_run(api, &config_maps_path("validated"), denied_config_map.to_string().into()).await?;
+    denied_request
+        .repeat_until(|result| result.as_ref().is_err_and(|e| e.to_string().contains("AdmissionPolicy")))
+        .await?;
     let label = format!("policy-{last}");
-    let is_labelled = |object: &Bytes| String::from_utf8_lossy(object).contains(&label);
-    mutated_request.repeat_until(|result| result.as_ref().is_ok_and(is_labelled)).await?;
+    let has_label = |object: &Bytes| String::from_utf8_lossy(object).contains(&label);
+    mutated_request.repeat_until(|result| result.as_ref().is_ok_and(has_label)).await?;
 
     let baseline = RepeatedRequest::dry_run(api, &config_maps_path(NAMESPACE), config_map.clone()).await?;
     let runs = measure([baseline, validated_request, mutated_request], REPETITIONS).await?;

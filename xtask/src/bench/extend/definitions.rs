@@ -10,11 +10,11 @@ use std::collections::HashSet;
 use std::time::Instant;
 
 /// The API path of the CustomResourceDefinition collection.
-pub(super) const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
+pub(super) const DEFINITIONS_PATH: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 /// The media type for server-side apply.
 pub(super) const APPLY_MEDIA_TYPE: &str = "application/apply-patch+yaml";
 /// Approximate size of a generated definition in bytes.
-const SIZE: usize = 140_000;
+const DEFINITION_SIZE: usize = 140_000;
 /// Number of generated kinds in an API group.
 const KINDS_PER_GROUP: usize = 10;
 const COMPONENTS: [&str; 12] = [
@@ -46,8 +46,8 @@ impl Generator {
     pub(super) fn definition(&self, number: usize) -> Value {
         let version_names: &[&str] = if number.is_multiple_of(5) { &["v1", "v1beta1"] } else { &["v1"] };
         let (plural, kind) = (plural(number), format!("Application{number}"));
-        let schema_size = SIZE / version_names.len();
-        let mut words = Words::new(number as u64);
+        let schema_size = DEFINITION_SIZE / version_names.len();
+        let mut sentences = SentenceGenerator::new(number as u64);
         let version = |name: &&str| {
             let ready_path = r#".status.conditions[?(@.type=="Ready")].status"#;
             json!({
@@ -56,7 +56,7 @@ impl Generator {
                     {"name": "Ready", "type": "string", "jsonPath": ready_path},
                     {"name": "Age", "type": "date", "jsonPath": ".metadata.creationTimestamp"},
                 ],
-                "schema": {"openAPIV3Schema": self.schema(schema_size, number.is_multiple_of(3), &mut words)},
+                "schema": {"openAPIV3Schema": self.schema(schema_size, number.is_multiple_of(3), &mut sentences)},
             })
         };
         let versions: Vec<Value> = version_names.iter().map(version).collect();
@@ -74,14 +74,14 @@ impl Generator {
     }
 
     /// Returns a schema of about `size` bytes.
-    fn schema(&self, size: usize, has_rules: bool, words: &mut Words) -> Value {
+    fn schema(&self, size: usize, has_rules: bool, sentences: &mut SentenceGenerator) -> Value {
         let (mut components, mut length) = (Map::new(), 0);
         for name in COMPONENTS {
             let mut component = self.component.clone();
             if !has_rules {
                 remove_rules(&mut component);
             }
-            add_descriptions(&mut component, words);
+            add_descriptions(&mut component, sentences);
             let component_length = component.to_string().len();
             if length + component_length / 2 > size {
                 break;
@@ -93,7 +93,7 @@ impl Generator {
             "type": "object",
             "properties": {"spec": {"type": "object", "properties": components}, "status": self.status},
         });
-        add_descriptions(&mut schema["properties"]["status"], words);
+        add_descriptions(&mut schema["properties"]["status"], sentences);
         schema
     }
 }
@@ -124,26 +124,26 @@ pub(super) fn remove_rules(schema: &mut Value) {
 }
 
 /// Adds a description to every field in a schema, recursively.
-fn add_descriptions(schema: &mut Value, words: &mut Words) {
+fn add_descriptions(schema: &mut Value, sentences: &mut SentenceGenerator) {
     for keyword in ["items", "additionalProperties"] {
         if let Some(schema) = schema.get_mut(keyword) {
-            add_descriptions(schema, words);
+            add_descriptions(schema, sentences);
         }
     }
     let fields = schema.get_mut("properties").and_then(Value::as_object_mut);
     for field in fields.into_iter().flat_map(Map::values_mut) {
-        field["description"] = words.sentence().into();
-        add_descriptions(field, words);
+        field["description"] = sentences.sentence().into();
+        add_descriptions(field, sentences);
     }
 }
 
 /// A pseudo-random sequence of words that depends only on the seed.
-struct Words {
+struct SentenceGenerator {
     state: u64,
     vocabulary: Vec<&'static str>,
 }
 
-impl Words {
+impl SentenceGenerator {
     fn new(state: u64) -> Self {
         Self { state, vocabulary: WORDS.split(' ').collect() }
     }
@@ -169,10 +169,10 @@ pub(super) async fn apply(api: &ApiClient, set_name: &str, definitions: Vec<Valu
     let build_request = |mut definition: Value| {
         definition["metadata"]["labels"] = json!({"set": set_name});
         let name = definition["metadata"]["name"].as_str().unwrap_or_default();
-        (format!("{DEFINITIONS}/{name}?fieldManager=bench"), Bytes::from(definition.to_string()))
+        (format!("{DEFINITIONS_PATH}/{name}?fieldManager=bench"), Bytes::from(definition.to_string()))
     };
     let requests: Vec<(String, Bytes)> = definitions.into_iter().map(build_request).collect();
-    let watch = Watch::open(api, &format!("{DEFINITIONS}?watch=1&labelSelector=set%3D{set_name}")).await?;
+    let watch = Watch::open(api, &format!("{DEFINITIONS_PATH}?watch=1&labelSelector=set%3D{set_name}")).await?;
     let watch_task = tokio::spawn(wait_until_established(watch, count));
     let mut connection = api.connect(0).await?;
     let start_time = Instant::now();
@@ -196,7 +196,7 @@ async fn wait_until_established(mut watch: Watch, count: usize) -> Result<()> {
 
 /// Deletes the `count` definitions that have the label `set=<set_name>`, and waits until they are gone.
 pub(super) async fn delete(api: &ApiClient, set_name: &str, count: usize) -> Result<()> {
-    let path = format!("{DEFINITIONS}?labelSelector=set%3D{set_name}");
+    let path = format!("{DEFINITIONS_PATH}?labelSelector=set%3D{set_name}");
     let mut watch = Watch::open(api, &format!("{path}&watch=1")).await?;
     api.connect(0).await?.call("DELETE", &path, "", Bytes::new()).await?;
     let deletions = async {
@@ -221,7 +221,7 @@ mod tests {
         assert_eq!([&first, &second].map(|d| d["spec"]["versions"].as_array().map(Vec::len)), [Some(2), Some(1)]);
         for definition in [first, second] {
             let size = definition.to_string().len();
-            assert!((SIZE * 9 / 10..SIZE * 11 / 10).contains(&size), "{size} bytes");
+            assert!((DEFINITION_SIZE * 9 / 10..DEFINITION_SIZE * 11 / 10).contains(&size), "{size} bytes");
         }
     }
 }

@@ -17,7 +17,7 @@ use super::cluster::Cluster;
 use super::load::create_namespace;
 use super::{RUNS, median_of};
 use anyhow::{Result, anyhow};
-use objects::Objects;
+use objects::ObjectGenerator;
 use serde_json::Value;
 use std::time::Duration;
 
@@ -31,7 +31,7 @@ pub(crate) async fn run(cluster: &Cluster, api: &ApiClient, duration: Duration) 
     create_namespace(api, NAMESPACE).await?;
     let duration = duration / RUNS as u32;
     registration::run(cluster, api, duration).await?;
-    let (definition, gadgets, config_maps) = Objects::comparable_pair(NAMESPACE)?;
+    let (definition, gadgets, config_maps) = ObjectGenerator::comparable_pair(NAMESPACE)?;
     definitions::apply(api, "gadgets", vec![definition.clone()]).await?;
     requests::run(cluster, api, (&gadgets, &config_maps), duration).await?;
     println!("\nadmission: one client, requests that store nothing (dry run)");

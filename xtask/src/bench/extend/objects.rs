@@ -1,7 +1,7 @@
 //! The objects that are compared: a custom resource called Gadget, and a ConfigMap with the same number of fields and
 //! bytes.
 
-use super::super::load::Call;
+use super::super::load::RequestSpec;
 use super::parse_documents;
 use anyhow::Result;
 use bytes::Bytes;
@@ -24,18 +24,18 @@ pub(super) enum Operation {
 
 /// Generates objects of one kind, and requests for them. The objects differ only in their names and labels.
 #[derive(Debug, Clone)]
-pub(super) struct Objects {
+pub(super) struct ObjectGenerator {
     /// Path of the collection.
     pub(super) path: Arc<str>,
     /// An object in JSON with the placeholders `NAME` and `LABEL`.
     template: Arc<str>,
     /// Builds a merge patch that sets the field `revision` to the given number.
-    patch: fn(usize) -> String,
+    build_patch: fn(usize) -> String,
     created_count: Arc<AtomicUsize>,
     patch_count: Arc<AtomicUsize>,
 }
 
-impl Objects {
+impl ObjectGenerator {
     /// Returns the CustomResourceDefinition for Gadgets, and the generators for Gadgets and ConfigMaps in `namespace`.
     pub(super) fn comparable_pair(namespace: &str) -> Result<(Value, Self, Self)> {
         let [definition, mut gadget] = parse_documents(include_str!("gadget.yaml"))?;
@@ -54,11 +54,11 @@ impl Objects {
         Ok((definition, gadgets, config_maps))
     }
 
-    fn new(path: String, object: &Value, patch: fn(usize) -> String) -> Self {
+    fn new(path: String, object: &Value, build_patch: fn(usize) -> String) -> Self {
         Self {
             path: path.into(),
             template: object.to_string().into(),
-            patch,
+            build_patch,
             created_count: Arc::default(),
             patch_count: Arc::default(),
         }
@@ -75,7 +75,7 @@ impl Objects {
     }
 
     /// Returns the `i`th request of a run. Patches, gets and lists only work after some objects have been created.
-    pub(super) fn request(&self, operation: Operation, i: usize) -> Call {
+    pub(super) fn request(&self, operation: Operation, i: usize) -> RequestSpec {
         let object_count = self.created_count.load(Ordering::Relaxed).max(1);
         match operation {
             Operation::Create => {
@@ -86,7 +86,7 @@ impl Objects {
                 // The counter continues across runs, so that every patch changes something.
                 let number = self.patch_count.fetch_add(1, Ordering::Relaxed) + 2;
                 let path = format!("{}/o{}", self.path, number % object_count);
-                ("PATCH", path, "application/merge-patch+json", (self.patch)(number).into())
+                ("PATCH", path, "application/merge-patch+json", (self.build_patch)(number).into())
             }
             Operation::Get => ("GET", format!("{}/o{}", self.path, i % object_count), "", Bytes::new()),
             Operation::List => ("GET", format!("{}?limit={LIST_LIMIT}", self.path), "", Bytes::new()),
@@ -118,7 +118,7 @@ mod tests {
 
     #[test]
     fn both_kinds_have_objects_of_the_same_size() {
-        let (definition, gadgets, config_maps) = Objects::comparable_pair("a").expect("the objects");
+        let (definition, gadgets, config_maps) = ObjectGenerator::comparable_pair("a").expect("the objects");
         assert_eq!(gadgets.size(), config_maps.size());
         let rules =
             definition.pointer("/spec/versions/0/schema/openAPIV3Schema/properties/spec/x-kubernetes-validations");

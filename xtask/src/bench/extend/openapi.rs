@@ -21,7 +21,7 @@ pub(super) async fn time_discovery(connection: &mut Connection) -> Result<f64> {
 }
 
 /// Returns the gzipped OpenAPI document, and the request's latency in milliseconds.
-pub(super) async fn get(connection: &mut Connection) -> Result<(Bytes, f64)> {
+pub(super) async fn fetch_document(connection: &mut Connection) -> Result<(Bytes, f64)> {
     let sent_at = Instant::now();
     let document = connection.get_compressed("/openapi/v2", OPENAPI_MEDIA_TYPE).await?;
     Ok((document, sent_at.elapsed().as_secs_f64() * 1e3))
@@ -29,10 +29,10 @@ pub(super) async fn get(connection: &mut Connection) -> Result<(Bytes, f64)> {
 
 /// Requests the OpenAPI document until it differs from `old`. Returns the new document, and the last request's latency
 /// in milliseconds.
-pub(super) async fn get_changed(connection: &mut Connection, old: &Bytes) -> Result<(Bytes, f64)> {
+pub(super) async fn fetch_changed_document(connection: &mut Connection, old: &Bytes) -> Result<(Bytes, f64)> {
     let start_time = Instant::now();
     loop {
-        let (document, milliseconds) = get(connection).await?;
+        let (document, milliseconds) = fetch_document(connection).await?;
         if document != *old {
             return Ok((document, milliseconds));
         }

@@ -5,8 +5,8 @@ use super::super::client::{ApiClient, Connection};
 use super::super::cluster::Cluster;
 use super::super::load::{LoadResult, create_namespace};
 use super::super::{print_row, process};
-use super::definitions::{self, APPLY_MEDIA_TYPE, DEFINITIONS, Generator, objects_path};
-use super::objects::{Objects, Operation, config_maps_path};
+use super::definitions::{self, APPLY_MEDIA_TYPE, DEFINITIONS_PATH, Generator, objects_path};
+use super::objects::{ObjectGenerator, Operation, config_maps_path};
 use super::{RUNS, TIMEOUT, median_of, openapi, requests};
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
@@ -25,7 +25,7 @@ const RESTARTED_SERVER_INDEX: usize = 2;
 /// Time to wait for a server to release the memory that it needed only temporarily.
 const SETTLE_TIME: Duration = Duration::from_secs(3);
 /// Pause between requests to a server that is not ready.
-const READY_INTERVAL: Duration = Duration::from_millis(5);
+const READY_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Runs all measurements in order, then deletes the definitions. `duration` is the length of each throughput run.
 pub(super) async fn run(cluster: &Cluster, api: &ApiClient, duration: Duration) -> Result<()> {
@@ -73,7 +73,7 @@ pub(super) async fn run(cluster: &Cluster, api: &ApiClient, duration: Duration) 
 }
 
 /// The measurements from one restart of a server.
-struct Restart {
+struct RestartStats {
     /// Seconds from the start of the process until the server is ready and responds to a list request.
     seconds_to_ready: f64,
     /// Memory in bytes.
@@ -83,7 +83,7 @@ struct Restart {
 }
 
 /// Restarts a server once per run. The server counts as ready when it can list the objects at `path`.
-async fn measure_restarts(cluster: &Cluster, api: &ApiClient, path: &str) -> Result<Vec<Restart>> {
+async fn measure_restarts(cluster: &Cluster, api: &ApiClient, path: &str) -> Result<Vec<RestartStats>> {
     let mut runs = Vec::with_capacity(RUNS);
     for _ in 0..RUNS {
         cluster.run_dev_command("stop", RESTARTED_SERVER)?;
@@ -94,13 +94,13 @@ async fn measure_restarts(cluster: &Cluster, api: &ApiClient, path: &str) -> Res
                 Ok(connection) => break connection,
                 Err(e) => ensure!(start_time.elapsed() < TIMEOUT, "{RESTARTED_SERVER} is not ready: {e:#}"),
             }
-            tokio::time::sleep(READY_INTERVAL).await;
+            tokio::time::sleep(READY_POLL_INTERVAL).await;
         };
         let seconds_to_ready = process::age_seconds(pid)?;
         tokio::time::sleep(SETTLE_TIME).await;
         let memory = process::anonymous_bytes(pid)?;
-        let (_, openapi_ms) = openapi::get(&mut connection).await?;
-        runs.push(Restart { seconds_to_ready, memory, openapi_ms });
+        let (_, openapi_ms) = openapi::fetch_document(&mut connection).await?;
+        runs.push(RestartStats { seconds_to_ready, memory, openapi_ms });
     }
     Ok(runs)
 }
@@ -146,7 +146,8 @@ async fn apply_definitions(api: &ApiClient) -> Result<Vec<f64>> {
 
 /// Returns the mean size of a stored definition in bytes.
 async fn mean_size(api: &ApiClient) -> Result<f64> {
-    let list = api.connect(0).await?.call("GET", &format!("{DEFINITIONS}?labelSelector=set"), "", Bytes::new()).await?;
+    let list =
+        api.connect(0).await?.call("GET", &format!("{DEFINITIONS_PATH}?labelSelector=set"), "", Bytes::new()).await?;
     Ok(list.len() as f64 / DEFINITION_COUNT as f64)
 }
 
@@ -177,7 +178,7 @@ async fn apply_large_config_maps(api: &ApiClient, size: usize) -> Result<Vec<f64
 /// changed.
 async fn measure_openapi(api: &ApiClient, [without_definitions, with_definitions]: [f64; 2]) -> Result<()> {
     let mut connection = api.connect(RESTARTED_SERVER_INDEX).await?;
-    let (mut document, _) = openapi::get(&mut connection).await?;
+    let (mut document, _) = openapi::fetch_document(&mut connection).await?;
     let (size, compression_ms) = openapi::time_compression(&document)?;
     let mut runs = Vec::with_capacity(RUNS);
     for run in 0..RUNS {
@@ -185,13 +186,18 @@ async fn measure_openapi(api: &ApiClient, [without_definitions, with_definitions
         let patch = json!([{"op": "add", "path": path, "value": format!("Changed in run {run}")}]);
         let name = definitions::name(run);
         connection
-            .call("PATCH", &format!("{DEFINITIONS}/{name}"), "application/json-patch+json", patch.to_string().into())
+            .call(
+                "PATCH",
+                &format!("{DEFINITIONS_PATH}/{name}"),
+                "application/json-patch+json",
+                patch.to_string().into(),
+            )
             .await?;
-        let (new_document, changed_ms) = openapi::get_changed(&mut connection, &document).await?;
+        let (new_document, changed_ms) = openapi::fetch_changed_document(&mut connection, &document).await?;
         document = new_document;
         let discovery =
             [openapi::time_discovery(&mut connection).await?, openapi::time_discovery(&mut connection).await?];
-        runs.push([changed_ms, openapi::get(&mut connection).await?.1, discovery[0], discovery[1]]);
+        runs.push([changed_ms, openapi::fetch_document(&mut connection).await?.1, discovery[0], discovery[1]]);
     }
     let label = format!("first /openapi/v2 of a server ({:.0} MB)", size as f64 / 1e6);
     let comparison = format!(
@@ -208,7 +214,7 @@ async fn measure_openapi(api: &ApiClient, [without_definitions, with_definitions
 
 /// Measures requests for ConfigMaps, first with the definitions, then without them.
 async fn measure_other_kinds(cluster: &Cluster, api: &ApiClient, duration: Duration) -> Result<()> {
-    let (_, _, config_maps) = Objects::comparable_pair(NAMESPACE)?;
+    let (_, _, config_maps) = ObjectGenerator::comparable_pair(NAMESPACE)?;
     let with_definitions = measure_config_maps(cluster, api, &config_maps, duration).await?;
     for run in 0..RUNS {
         definitions::delete(api, &batch_label(run), BATCH_SIZE).await?;
@@ -231,7 +237,7 @@ async fn measure_other_kinds(cluster: &Cluster, api: &ApiClient, duration: Durat
 async fn measure_config_maps(
     cluster: &Cluster,
     api: &ApiClient,
-    config_maps: &Objects,
+    config_maps: &ObjectGenerator,
     duration: Duration,
 ) -> Result<[Vec<LoadResult>; 2]> {
     // Wait for the controllers that watch every kind, which are busy after definitions are added or removed.

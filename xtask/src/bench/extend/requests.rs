@@ -2,10 +2,10 @@
 
 use super::super::client::ApiClient;
 use super::super::cluster::Cluster;
-use super::super::load::{Load, LoadResult};
+use super::super::load::{LoadResult, LoadTest};
 use super::super::print_row;
 use super::super::watches::{DELIVERY_LOAD, WatchLoad};
-use super::objects::{LIST_LIMIT, Objects, Operation};
+use super::objects::{LIST_LIMIT, ObjectGenerator, Operation};
 use super::{RUNS, median_of};
 use anyhow::Result;
 use std::time::Duration;
@@ -19,7 +19,7 @@ const CLIENTS: usize = 64;
 pub(super) async fn run(
     cluster: &Cluster,
     api: &ApiClient,
-    (gadgets, config_maps): (&Objects, &Objects),
+    (gadgets, config_maps): (&ObjectGenerator, &ObjectGenerator),
     duration: Duration,
 ) -> Result<()> {
     println!("\ncustom resources vs. ConfigMaps of the same size ({} B), {CLIENTS} clients", gadgets.size());
@@ -52,16 +52,16 @@ pub(super) async fn run(
 pub(super) async fn measure(
     cluster: &Cluster,
     api: &ApiClient,
-    objects: &Objects,
+    objects: &ObjectGenerator,
     operation: Operation,
     duration: Duration,
 ) -> Result<LoadResult> {
     let clients = if operation == Operation::List { LIST_CLIENTS } else { CLIENTS };
     let objects = objects.clone();
-    Load { clients, duration }.run(&cluster.server_pids()?, api, move |i| objects.request(operation, i)).await
+    LoadTest { clients, duration }.run(&cluster.server_pids()?, api, move |i| objects.request(operation, i)).await
 }
 
-async fn compare_watches(api: &ApiClient, gadgets: &Objects, config_maps: &Objects) -> Result<()> {
+async fn compare_watches(api: &ApiClient, gadgets: &ObjectGenerator, config_maps: &ObjectGenerator) -> Result<()> {
     let mut runs = Vec::with_capacity(RUNS);
     for run in 0..RUNS {
         let mut rates = [0.0; 2];

@@ -3,7 +3,7 @@
 use super::super::client::ApiClient;
 use super::super::print_row;
 use super::latency::{RepeatedRequest, measure};
-use super::objects::Objects;
+use super::objects::ObjectGenerator;
 use super::{NAMESPACE, definitions, median_of};
 use anyhow::{Context, Result};
 use serde_json::{Value, json};
@@ -16,7 +16,7 @@ const REPETITIONS: usize = 200;
 
 /// Measures create requests for objects that are validated in three ways: by a schema and CEL rules (the kind `Ruled`),
 /// by the schema alone (`Typed`), and not at all (`Loose`).
-pub(super) async fn run(api: &ApiClient, definition: &Value, gadgets: &Objects) -> Result<()> {
+pub(super) async fn run(api: &ApiClient, definition: &Value, gadgets: &ObjectGenerator) -> Result<()> {
     let gadget_schema = definition.pointer("/spec/versions/0/schema/openAPIV3Schema/properties/spec");
     let with_rules = gadget_schema.context("the schema of a gadget")?.clone();
     let mut without_rules = with_rules.clone();
@@ -25,8 +25,8 @@ pub(super) async fn run(api: &ApiClient, definition: &Value, gadgets: &Objects) 
         let items = json!({"type": "array", "maxItems": ITEMS, "items": item_schema});
         json!({"type": "object", "properties": {"items": items}})
     };
-    let unchecked = json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true});
-    let kinds = [("Ruled", list_schema(with_rules)), ("Typed", list_schema(without_rules)), ("Loose", unchecked)];
+    let open_schema = json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true});
+    let kinds = [("Ruled", list_schema(with_rules)), ("Typed", list_schema(without_rules)), ("Loose", open_schema)];
     let crds = kinds.iter().map(|(kind, spec)| definition_with_spec(kind, spec)).collect();
     definitions::apply(api, "schemas", crds).await?;
 

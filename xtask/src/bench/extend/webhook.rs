@@ -56,7 +56,7 @@ impl Webhook {
     }
 
     /// Returns the number of AdmissionReviews received so far.
-    pub(super) fn count(&self) -> usize {
+    pub(super) fn review_count(&self) -> usize {
         self.reviews.borrow().0
     }
 
@@ -91,14 +91,14 @@ async fn serve(listener: TcpListener, tls: TlsAcceptor, reviews: Reviews) {
         tokio::spawn(async move {
             stream.set_nodelay(true)?;
             let stream = tls.accept(stream).await?;
-            let service = service_fn(|request| review(request, &reviews));
+            let service = service_fn(|request| handle_review(request, &reviews));
             hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(stream), service).await?;
             anyhow::Ok(())
         });
     }
 }
 
-async fn review(request: Request<Incoming>, reviews: &Reviews) -> Result<Response<Full<Bytes>>> {
+async fn handle_review(request: Request<Incoming>, reviews: &Reviews) -> Result<Response<Full<Bytes>>> {
     let body = request.into_body().collect().await?.to_bytes();
     let review: Value = serde_json::from_slice(&body)?;
     let response = json!({"uid": review["request"]["uid"], "allowed": true});

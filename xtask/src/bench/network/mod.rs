@@ -20,8 +20,8 @@ pub(crate) fn run(runtime: &Runtime, cluster: &Cluster, api: &ApiClient) -> Resu
     println!("\npod traffic vs. plain links (ratios by CPU time)");
     speed::measure_pods(cluster, &testbed)?;
     runtime.block_on(speed::measure_policies(cluster, api, &testbed))?;
-    let mut web_server = cluster.program();
-    web_server.args(["bench", "traffic", "page", &testbed.same_node.netns, "0.0.0.0:8080"]);
+    let mut web_server = cluster.kybern_command();
+    web_server.args(["bench", "traffic", "page", &testbed.same_node_pod.netns, "0.0.0.0:8080"]);
     let _web_server = spawn(web_server)?;
     println!("\nService rules in one node's kernel");
     services::run(runtime, cluster, api, &testbed)?;

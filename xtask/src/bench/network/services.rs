@@ -17,9 +17,9 @@ use tokio::runtime::Runtime;
 const SERVICE_COUNT: usize = 10_000;
 const CLIENTS: usize = 8;
 /// Number of Services that are created one at a time, to measure how soon a client can reach each of them.
-const CHANGES: usize = 100;
-const SERVICES: &str = "/api/v1/namespaces/default/services";
-const SLICES: &str = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices";
+const CHANGE_COUNT: usize = 100;
+const SERVICES_PATH: &str = "/api/v1/namespaces/default/services";
+const SLICES_PATH: &str = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices";
 
 /// A process that connects to Services from a pod's network namespace. For each address on its standard input, it
 /// prints one line once it has connected, and a second line with the latency of further connections.
@@ -31,7 +31,7 @@ struct Client {
 
 impl Client {
     fn start(cluster: &Cluster, netns: &str) -> Result<Self> {
-        let mut command = cluster.program();
+        let mut command = cluster.kybern_command();
         command.args(["bench", "traffic", "reach", netns]);
         let mut child = spawn(command)?;
         let input = child.0.stdin.take().context("the client's stdin")?;
@@ -67,17 +67,17 @@ fn service_with_slice(name: &str, addresses: &[&str]) -> [(&'static str, Value);
         "metadata": {"name": name, "labels": labels}, "ports": [{"port": 8080}], "endpoints": endpoints});
     let spec = json!({"ports": [{"port": 80, "targetPort": 8080}]});
     let service = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": name}, "spec": spec});
-    [(SLICES, slice), (SERVICES, service)]
+    [(SLICES_PATH, slice), (SERVICES_PATH, service)]
 }
 
 /// Creates a Service and returns its address.
 async fn create_service(connection: &mut Connection, name: &str, addresses: &[&str]) -> Result<String> {
-    let mut created = Value::Null;
+    let mut created_object = Value::Null;
     for (path, object) in service_with_slice(name, addresses) {
         let response = connection.call("POST", path, "application/json", object.to_string().into()).await?;
-        created = serde_json::from_slice(&response)?;
+        created_object = serde_json::from_slice(&response)?;
     }
-    Ok(format!("{}:80", created["spec"]["clusterIP"].as_str().context("an address")?))
+    Ok(format!("{}:80", created_object["spec"]["clusterIP"].as_str().context("an address")?))
 }
 
 async fn create_many_services(api: &ApiClient, testbed: &Testbed) -> Result<()> {
@@ -87,7 +87,7 @@ async fn create_many_services(api: &ApiClient, testbed: &Testbed) -> Result<()> 
             create_service(
                 &mut connection,
                 &format!("s{i}"),
-                &[&testbed.same_node.address, &testbed.other_node.address],
+                &[&testbed.same_node_pod.address, &testbed.other_node_pod.address],
             )
             .await?;
         }
@@ -99,13 +99,13 @@ async fn create_many_services(api: &ApiClient, testbed: &Testbed) -> Result<()> 
 pub(super) fn run(runtime: &Runtime, cluster: &Cluster, api: &ApiClient, testbed: &Testbed) -> Result<()> {
     let mut client = Client::start(cluster, &testbed.client.netns)?;
     let mut connection = runtime.block_on(api.connect(0))?;
-    let page_address = runtime.block_on(create_service(&mut connection, "page", &[&testbed.same_node.address]))?;
+    let page_address = runtime.block_on(create_service(&mut connection, "page", &[&testbed.same_node_pod.address]))?;
     let baseline = client.measure_connect_time(&page_address)?;
     let (pid, memory_before) = (agent_pid(cluster)?, process::rss_mb(agent_pid(cluster)?));
     runtime.block_on(create_many_services(api, testbed))?;
     // The server has closed the idle connection by now.
     let mut connection = runtime.block_on(api.connect(0))?;
-    let last_address = runtime.block_on(create_service(&mut connection, "last", &[&testbed.same_node.address]))?;
+    let last_address = runtime.block_on(create_service(&mut connection, "last", &[&testbed.same_node_pod.address]))?;
     client.measure_connect_time(&last_address)?;
     let kb_per_service = (process::rss_mb(pid) - memory_before) * 1024.0 / SERVICE_COUNT as f64;
     print_row(
@@ -128,9 +128,9 @@ fn measure_changes(
 ) -> Result<()> {
     let mut times = Vec::new();
     let (_, cpu_seconds) = with_agent_cpu_time(cluster, || {
-        for i in 0..CHANGES {
+        for i in 0..CHANGE_COUNT {
             let address =
-                runtime.block_on(create_service(connection, &format!("new-{i}"), &[&testbed.same_node.address]))?;
+                runtime.block_on(create_service(connection, &format!("new-{i}"), &[&testbed.same_node_pod.address]))?;
             let committed_at = Instant::now();
             client.request_connection(&address)?;
             client.read_line()?;
@@ -141,13 +141,13 @@ fn measure_changes(
     })?;
     times.sort_unstable();
     let ms = |d: Duration| d.as_secs_f64() * 1e3;
-    let (p50, p99) = (ms(times[CHANGES / 2]), ms(times[CHANGES * 99 / 100]));
+    let (p50, p99) = (ms(times[CHANGE_COUNT / 2]), ms(times[CHANGE_COUNT * 99 / 100]));
     print_row(
         "Service committed until its rule is in effect, p99",
         format!("{p99:.1} ms"),
         &format!("<= 50 ms (p50 {p50:.1} ms)"),
     );
-    print_row("  CPU time of the agent per change", format!("{:.1} ms", cpu_seconds * 1e3 / CHANGES as f64), "");
+    print_row("  CPU time of the agent per change", format!("{:.1} ms", cpu_seconds * 1e3 / CHANGE_COUNT as f64), "");
     Ok(())
 }
 

@@ -25,11 +25,16 @@ fn measure_throughput(cluster: &Cluster, from: &Endpoint, to: &Endpoint) -> Resu
 
 /// Prints the throughput between two pods, and its ratio to that of a plain link outside the pod network. The two are
 /// measured alternately.
-fn compare(cluster: &Cluster, label: &str, pods: (&Endpoint, &Endpoint), plain: (&Endpoint, &Endpoint)) -> Result<()> {
+fn compare_throughput(
+    cluster: &Cluster,
+    label: &str,
+    pods: (&Endpoint, &Endpoint),
+    plain_link: (&Endpoint, &Endpoint),
+) -> Result<()> {
     let (mut pod_results, mut plain_results) = (Vec::new(), Vec::new());
     for _ in 0..ROUNDS {
         pod_results.push(measure_throughput(cluster, pods.0, pods.1)?);
-        plain_results.push(measure_throughput(cluster, plain.0, plain.1)?);
+        plain_results.push(measure_throughput(cluster, plain_link.0, plain_link.1)?);
     }
     let median_at = |results: &[[f64; 2]], i: usize| median(results.iter().map(|result| result[i]).collect());
     print_row(
@@ -43,9 +48,9 @@ fn compare(cluster: &Cluster, label: &str, pods: (&Endpoint, &Endpoint), plain: 
 }
 
 pub(super) fn measure_pods(cluster: &Cluster, testbed: &Testbed) -> Result<()> {
-    let Testbed { client, same_node, other_node, tunnel, veth } = testbed;
-    compare(cluster, "pod to pod on one node", (client, same_node), (&veth[0], &veth[1]))?;
-    compare(cluster, "pod to pod over VXLAN", (client, other_node), (&tunnel[0], &tunnel[1]))
+    let Testbed { client, same_node_pod, other_node_pod, tunnel, veth } = testbed;
+    compare_throughput(cluster, "pod to pod on one node", (client, same_node_pod), (&veth[0], &veth[1]))?;
+    compare_throughput(cluster, "pod to pod over VXLAN", (client, other_node_pod), (&tunnel[0], &tunnel[1]))
 }
 
 /// Measures the throughput between two pods, before and after applying a NetworkPolicy that has many rules and selects
@@ -53,7 +58,7 @@ pub(super) fn measure_pods(cluster: &Cluster, testbed: &Testbed) -> Result<()> {
 pub(super) async fn measure_policies(cluster: &Cluster, api: &ApiClient, testbed: &Testbed) -> Result<()> {
     let measure = || -> Result<f64> {
         let results = (0..ROUNDS)
-            .map(|_| measure_throughput(cluster, &testbed.client, &testbed.same_node))
+            .map(|_| measure_throughput(cluster, &testbed.client, &testbed.same_node_pod))
             .collect::<Result<Vec<_>>>()?;
         Ok(median(results.iter().map(|[_, gbit_per_cpu]| *gbit_per_cpu).collect()))
     };
@@ -100,7 +105,7 @@ pub(super) async fn measure_ingress(cluster: &Cluster, api: &ApiClient, testbed:
     let ingresses = "/apis/networking.k8s.io/v1/namespaces/default/ingresses";
     connection.call("POST", ingresses, "application/json", ingress.to_string().into()).await?;
     tokio::time::sleep(SYNC_WAIT).await;
-    let backend_address = format!("{}:8080", testbed.same_node.address);
+    let backend_address = format!("{}:8080", testbed.same_node_pod.address);
     let node_netns = Cluster::netns(super::testbed::NODE).display().to_string();
     // The address of the node under test ends in 21.
     let network = cluster.servers[0].rsplit_once('.').map_or("", |(network, _)| network);

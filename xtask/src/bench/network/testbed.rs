@@ -10,7 +10,7 @@ use std::process::Command;
 /// The node under test.
 pub(super) const NODE: &str = "node-1";
 const OTHER_NODE: &str = "node-2";
-const PODS: &str = "/api/v1/namespaces/default/pods";
+const PODS_PATH: &str = "/api/v1/namespaces/default/pods";
 
 /// A network namespace and its IP address.
 #[derive(Debug, Clone)]
@@ -23,9 +23,9 @@ pub(super) struct Testbed {
     /// A pod on the node under test.
     pub(super) client: Endpoint,
     /// A second pod on the node under test.
-    pub(super) same_node: Endpoint,
+    pub(super) same_node_pod: Endpoint,
     /// A pod on another node.
-    pub(super) other_node: Endpoint,
+    pub(super) other_node_pod: Endpoint,
     /// The two nodes' own network namespaces, joined by a VXLAN that does not belong to the cluster.
     pub(super) tunnel: [Endpoint; 2],
     /// Two network namespaces joined by a veth pair.
@@ -36,7 +36,7 @@ impl Testbed {
     pub(super) async fn create(cluster: &Cluster, api: &ApiClient) -> Result<Self> {
         // The name, node and sleep duration of each pod. `find_pod_netns` recognises a pod by that duration.
         let pods = [("client", NODE, 87_001), ("near", NODE, 87_002), ("far", OTHER_NODE, 87_003)];
-        let mut events = Watch::open(api, &format!("{PODS}?watch=1")).await?;
+        let mut events = Watch::open(api, &format!("{PODS_PATH}?watch=1")).await?;
         let mut connection = api.connect(0).await?;
         for (name, node, seconds) in pods {
             let container =
@@ -44,7 +44,7 @@ impl Testbed {
             let spec = json!({"nodeName": node, "terminationGracePeriodSeconds": 0, "containers": [container]});
             let metadata = json!({"name": name, "labels": {"app": name}});
             let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec});
-            connection.call("POST", PODS, "application/json", pod.to_string().into()).await?;
+            connection.call("POST", PODS_PATH, "application/json", pod.to_string().into()).await?;
         }
         let mut pod_ips: HashMap<String, String> = HashMap::new();
         while pod_ips.len() < pods.len() {
@@ -57,8 +57,8 @@ impl Testbed {
         let endpoint = |(name, _, seconds): (&str, &str, u32)| -> Result<Endpoint> {
             Ok(Endpoint { netns: find_pod_netns(seconds)?, address: pod_ips[name].clone() })
         };
-        let [client, same_node, other_node] = [endpoint(pods[0])?, endpoint(pods[1])?, endpoint(pods[2])?];
-        Ok(Self { client, same_node, other_node, tunnel: create_tunnel(cluster)?, veth: create_veth()? })
+        let [client, same_node_pod, other_node_pod] = [endpoint(pods[0])?, endpoint(pods[1])?, endpoint(pods[2])?];
+        Ok(Self { client, same_node_pod, other_node_pod, tunnel: create_tunnel(cluster)?, veth: create_veth()? })
     }
 }
 

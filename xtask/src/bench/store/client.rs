@@ -16,17 +16,17 @@ use tokio_rustls::TlsConnector;
 
 /// The system under test, either Kybern's store or etcd: its members' addresses, and the TLS configuration for them.
 #[derive(Clone)]
-pub(super) struct System {
+pub(super) struct SystemUnderTest {
     pub(super) members: Vec<(String, u16)>,
     pub(super) tls: Arc<rustls::ClientConfig>,
 }
 
 /// Builds the gRPC method and body of a request for the key with the given number.
-pub(super) type Request = fn(usize) -> (&'static str, Bytes);
+pub(super) type RequestBuilder = fn(usize) -> (&'static str, Bytes);
 
 /// The speed of a system under load.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Speed {
+pub(super) struct LoadResult {
     /// Requests per second.
     pub(super) rate: f64,
     /// Median latency in milliseconds.
@@ -35,9 +35,9 @@ pub(super) struct Speed {
     pub(super) p99: f64,
 }
 
-impl System {
+impl SystemUnderTest {
     /// Opens a connection to member number `client`, modulo the number of members.
-    pub(super) async fn open(&self, client: usize) -> Result<Connection> {
+    pub(super) async fn connect(&self, client: usize) -> Result<Connection> {
         let (host, port) = &self.members[client % self.members.len()];
         let stream = TcpStream::connect((host.as_str(), *port)).await?;
         stream.set_nodelay(true)?;
@@ -49,17 +49,27 @@ impl System {
 
     /// Sends requests from several clients for `duration`. Each client sends its next request as soon as it has a
     /// response.
-    pub(super) async fn load(&self, clients: usize, duration: Duration, request: Request) -> Result<Speed> {
+    pub(super) async fn run_load(
+        &self,
+        clients: usize,
+        duration: Duration,
+        request: RequestBuilder,
+    ) -> Result<LoadResult> {
         let start_time = Instant::now();
-        self.send(clients, request, move |_| start_time.elapsed() < duration).await
+        self.send_while(clients, request, move |_| start_time.elapsed() < duration).await
     }
 
     /// Sends `count` requests, spread over several clients.
-    pub(super) async fn fill(&self, clients: usize, count: usize, request: Request) -> Result<Speed> {
-        self.send(clients, request, move |number| number < count).await
+    pub(super) async fn send_requests(
+        &self,
+        clients: usize,
+        count: usize,
+        request: RequestBuilder,
+    ) -> Result<LoadResult> {
+        self.send_while(clients, request, move |number| number < count).await
     }
 
-    async fn send<F>(&self, clients: usize, request: Request, should_continue: F) -> Result<Speed>
+    async fn send_while<F>(&self, clients: usize, request: RequestBuilder, should_continue: F) -> Result<LoadResult>
     where
         F: Fn(usize) -> bool + Clone + Send + 'static,
     {
@@ -67,7 +77,7 @@ impl System {
         let clients = (0..clients).map(|client| {
             let (system, next_number, should_continue) = (self.clone(), next_number.clone(), should_continue.clone());
             tokio::spawn(async move {
-                let mut connection = system.open(client).await?;
+                let mut connection = system.connect(client).await?;
                 let mut times = Vec::new();
                 loop {
                     let number = next_number.fetch_add(1, Ordering::Relaxed);
@@ -88,7 +98,7 @@ impl System {
         let rate = times.len() as f64 / start_time.elapsed().as_secs_f64();
         times.sort_unstable_by(f64::total_cmp);
         let quantile = |fraction: f64| times.get((times.len() as f64 * fraction) as usize).copied().unwrap_or_default();
-        Ok(Speed { rate, p50: quantile(0.5), p99: quantile(0.99) })
+        Ok(LoadResult { rate, p50: quantile(0.5), p99: quantile(0.99) })
     }
 }
 
@@ -122,12 +132,12 @@ fn grpc_frame(fields: &[(u8, &[u8])]) -> Bytes {
         message.put_u8(length as u8);
         message.put_slice(bytes);
     }
-    let mut framed = BytesMut::with_capacity(message.len() + 5);
+    let mut frame = BytesMut::with_capacity(message.len() + 5);
     // The frame header: one byte that means "not compressed", and four bytes for the length.
-    framed.put_u8(0);
-    framed.put_u32(message.len() as u32);
-    framed.put(message);
-    framed.freeze()
+    frame.put_u8(0);
+    frame.put_u32(message.len() as u32);
+    frame.put(message);
+    frame.freeze()
 }
 
 #[cfg(test)]
@@ -136,8 +146,8 @@ mod tests {
 
     #[test]
     fn lengths_above_127_use_multibyte_varints() {
-        let framed = grpc_frame(&[(1, b"k"), (2, &[7; 300])]);
-        assert_eq!(framed[..5], [0, 0, 0, 1, 50]);
-        assert_eq!(framed[5..12], [0x0a, 1, b'k', 0x12, 0xac, 0x02, 7]);
+        let frame = grpc_frame(&[(1, b"k"), (2, &[7; 300])]);
+        assert_eq!(frame[..5], [0, 0, 0, 1, 50]);
+        assert_eq!(frame[5..12], [0x0a, 1, b'k', 0x12, 0xac, 0x02, 7]);
     }
 }

@@ -9,7 +9,7 @@ use super::cluster::Cluster;
 use super::{RUNS, etcd, machine_limits, median, print_row, process};
 use anyhow::{Context, Result};
 use bytes::Bytes;
-use client::{Request, Speed, System, get, put};
+use client::{LoadResult, RequestBuilder, SystemUnderTest, get, put};
 use serde_json::Value;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -19,7 +19,7 @@ const KEYS: usize = 100_000;
 /// Number of 1 MiB values in the store when the snapshot is taken.
 const LARGE_VALUES: usize = 1_000;
 /// Number of times that the leader is killed.
-const KILLS: usize = 10;
+const LEADER_KILLS: usize = 10;
 /// The servers' longest election timeout, in milliseconds.
 const ELECTION_TIMEOUT_MS: f64 = 750.0;
 /// Timeout for a request to a server that may not be running.
@@ -27,21 +27,21 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long the idle servers' disk writes are measured.
 const IDLE_TIME: Duration = Duration::from_secs(30);
 
-const PUT: Request = |number| put(number % KEYS, 1_024);
-const GET: Request = |number| get(number % 1_000);
+const PUT: RequestBuilder = |number| put(number % KEYS, 1_024);
+const GET: RequestBuilder = |number| get(number % 1_000);
 
 pub(super) async fn run(cluster: &Cluster, api: &ApiClient, duration: Duration) -> Result<()> {
     measure_idle_writes(cluster).await?;
     println!("\ncurrent limits of this machine");
     let write_time = machine_limits::min_write_time_ms().await?;
-    let program = etcd::program()?;
+    let program = etcd::program_path()?;
     let certificate = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()])?;
     let members = etcd::start(&program, Some(&certificate))?;
     let addresses = etcd::PORTS.map(|(port, _)| ("127.0.0.1".to_owned(), port)).into();
-    let etcd_system = System { members: addresses, tls: Arc::new(etcd::client_tls(&certificate)?) };
-    etcd::wait_until_ready(async |member| etcd_system.open(member).await).await?;
+    let etcd_system = SystemUnderTest { members: addresses, tls: Arc::new(etcd::client_tls(&certificate)?) };
+    etcd::wait_until_ready(async |member| etcd_system.connect(member).await).await?;
     let addresses = cluster.servers.iter().map(|address| (address.clone(), 2_379)).collect();
-    let kybern = System { members: addresses, tls: Arc::new(api.tls(b"h2")) };
+    let kybern = SystemUnderTest { members: addresses, tls: Arc::new(api.tls_config_for(b"h2")) };
 
     println!("\nthree servers and three members of etcd, all with TLS, medians of {RUNS} runs");
     let duration = duration / RUNS as u32;
@@ -51,7 +51,7 @@ pub(super) async fn run(cluster: &Cluster, api: &ApiClient, duration: Duration) 
         ("puts of 1 KB, 256 clients", 256, PUT, Some(3.0)),
         ("linearizable reads, 64 clients", 64, GET, Some(4.0)),
     ] {
-        let [kybern_speed, etcd_speed] = compare([&kybern, &etcd_system], clients, duration, request).await?;
+        let [kybern_speed, etcd_speed] = compare_systems([&kybern, &etcd_system], clients, duration, request).await?;
         let target = match target_speedup {
             Some(target_speedup) => {
                 format!(
@@ -70,8 +70,8 @@ pub(super) async fn run(cluster: &Cluster, api: &ApiClient, duration: Duration) 
         print_row("  etcd", format!("{:.0}/s", etcd_speed.rate), &format_latency(etcd_speed));
     }
 
-    kybern.fill(64, KEYS, PUT).await?;
-    etcd_system.fill(64, KEYS, PUT).await?;
+    kybern.send_requests(64, KEYS, PUT).await?;
+    etcd_system.send_requests(64, KEYS, PUT).await?;
     let etcd_memory = members.pids().into_iter().map(process::rss_mb).fold(0.0, f64::max);
     let servers = cluster.processes()?;
     let kybern_memory = servers.iter().map(|(_, pid)| process::rss_mb(*pid)).fold(0.0, f64::max);
@@ -98,20 +98,25 @@ async fn measure_idle_writes(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-fn format_latency(speed: Speed) -> String {
+fn format_latency(speed: LoadResult) -> String {
     format!("p50 {:.2} ms, p99 {:.1} ms", speed.p50, speed.p99)
 }
 
 /// Measures both systems alternately, and returns the median speed of each.
-async fn compare(systems: [&System; 2], clients: usize, duration: Duration, request: Request) -> Result<[Speed; 2]> {
-    let mut runs: [Vec<Speed>; 2] = Default::default();
+async fn compare_systems(
+    systems: [&SystemUnderTest; 2],
+    clients: usize,
+    duration: Duration,
+    request: RequestBuilder,
+) -> Result<[LoadResult; 2]> {
+    let mut runs: [Vec<LoadResult>; 2] = Default::default();
     for _ in 0..RUNS {
         for (system, runs) in systems.iter().zip(&mut runs) {
-            runs.push(system.load(clients, duration, request).await?);
+            runs.push(system.run_load(clients, duration, request).await?);
         }
     }
-    let field_median = |runs: &[Speed], field: fn(&Speed) -> f64| median(runs.iter().map(field).collect());
-    Ok(runs.map(|runs| Speed {
+    let field_median = |runs: &[LoadResult], field: fn(&LoadResult) -> f64| median(runs.iter().map(field).collect());
+    Ok(runs.map(|runs| LoadResult {
         rate: field_median(&runs, |s| s.rate),
         p50: field_median(&runs, |s| s.p50),
         p99: field_median(&runs, |s| s.p99),
@@ -119,13 +124,13 @@ async fn compare(systems: [&System; 2], clients: usize, duration: Duration, requ
 }
 
 /// Sends a request on a new connection, with a timeout.
-async fn try_once(system: &System, member: usize, (method, body): (&'static str, Bytes)) -> Result<()> {
-    let request = async { etcd::call(&mut system.open(member).await?, method, body).await };
+async fn try_once(system: &SystemUnderTest, member: usize, (method, body): (&'static str, Bytes)) -> Result<()> {
+    let request = async { etcd::call(&mut system.connect(member).await?, method, body).await };
     tokio::time::timeout(ATTEMPT_TIMEOUT, request).await?
 }
 
 /// Measures the time from the start of a server to its first linearizable read.
-async fn measure_restarts(cluster: &Cluster, system: &System) -> Result<()> {
+async fn measure_restarts(cluster: &Cluster, system: &SystemUnderTest) -> Result<()> {
     let mut times = Vec::new();
     for _ in 0..RUNS {
         cluster.run_dev_command("stop", "server-2")?;
@@ -141,9 +146,9 @@ async fn measure_restarts(cluster: &Cluster, system: &System) -> Result<()> {
 }
 
 /// Measures how long writes are unavailable after the leader is killed.
-async fn measure_leader_failures(cluster: &Cluster, api: &ApiClient, system: &System) -> Result<()> {
+async fn measure_leader_failures(cluster: &Cluster, api: &ApiClient, system: &SystemUnderTest) -> Result<()> {
     let mut outages = Vec::new();
-    for _ in 0..KILLS {
+    for _ in 0..LEADER_KILLS {
         let leader = find_leader(api).await?;
         // The index of a server that is not the leader: 1 if `server-1` leads, otherwise 0.
         let other_server = usize::from(leader == "server-1");
@@ -152,7 +157,7 @@ async fn measure_leader_failures(cluster: &Cluster, api: &ApiClient, system: &Sy
             let system = system.clone();
             async move {
                 let (start_time, mut last_write, mut longest) = (Instant::now(), Instant::now(), Duration::ZERO);
-                let mut connection = system.open(other_server).await?;
+                let mut connection = system.connect(other_server).await?;
                 while start_time.elapsed() < Duration::from_secs(5) {
                     let (method, body) = put(0, 1_024);
                     if etcd::call(&mut connection, method, body).await.is_ok() {
@@ -169,7 +174,7 @@ async fn measure_leader_failures(cluster: &Cluster, api: &ApiClient, system: &Sy
     }
     let (longest, median_outage) = (outages.iter().copied().fold(0.0, f64::max), median(outages));
     let target = format!("p50 <= {:.0} ms, longest <= {:.0} ms", 2.0 * ELECTION_TIMEOUT_MS, 3.0 * ELECTION_TIMEOUT_MS);
-    let label = format!("leader killed until the next write, {KILLS} times");
+    let label = format!("leader killed until the next write, {LEADER_KILLS} times");
     print_row(&label, format!("{median_outage:.0} ms"), &format!("{target}   longest {longest:.0} ms"));
     Ok(())
 }
@@ -196,10 +201,10 @@ async fn find_leader(api: &ApiClient) -> Result<String> {
 }
 
 /// Measures a snapshot of 1 GB, and the latency of puts before and during it.
-async fn measure_snapshot(cluster: &Cluster, system: &System) -> Result<()> {
-    system.fill(4, LARGE_VALUES, |number| put(KEYS + number, 1 << 20)).await?;
-    let baseline = system.load(16, Duration::from_secs(3), PUT).await?;
-    let (mut command, file) = (cluster.program(), std::env::temp_dir().join("kybern-bench.snapshot"));
+async fn measure_snapshot(cluster: &Cluster, system: &SystemUnderTest) -> Result<()> {
+    system.send_requests(4, LARGE_VALUES, |number| put(KEYS + number, 1 << 20)).await?;
+    let baseline = system.run_load(16, Duration::from_secs(3), PUT).await?;
+    let (mut command, file) = (cluster.kybern_command(), std::env::temp_dir().join("kybern-bench.snapshot"));
     command.args(["snapshot", "save"]).arg(&file).env("KUBECONFIG", &cluster.kubeconfig);
     let save_task = tokio::task::spawn_blocking(move || {
         let start_time = Instant::now();
@@ -207,7 +212,7 @@ async fn measure_snapshot(cluster: &Cluster, system: &System) -> Result<()> {
         anyhow::ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
         anyhow::Ok(start_time.elapsed())
     });
-    let during_snapshot = system.load(16, Duration::from_secs(3), PUT).await?;
+    let during_snapshot = system.run_load(16, Duration::from_secs(3), PUT).await?;
     let time = save_task.await??;
     std::fs::remove_file(&file)?;
     print_row("snapshot of 1 GB", format!("{:.1} s", time.as_secs_f64()), "<= 10 s");

@@ -42,9 +42,9 @@ impl Driver {
         Ok(Self { data_dir })
     }
 
-    /// Makes the driver delay its responses to the CSI method `call` from now on.
-    pub(super) fn delay(&self, call: &str) -> Result<()> {
-        let (file, list) = (self.fault_file(call), self.delayed_calls_file(call));
+    /// Makes the driver delay its responses to the CSI method `csi_method` from now on.
+    pub(super) fn start_delaying(&self, csi_method: &str) -> Result<()> {
+        let (file, list) = (self.fault_file(csi_method), self.delayed_calls_file(csi_method));
         std::fs::create_dir_all(self.data_dir.join("faults"))?;
         if list.exists() {
             std::fs::remove_file(&list).with_context(|| format!("cannot remove {}", list.display()))?;
@@ -53,22 +53,22 @@ impl Driver {
     }
 
     /// Returns the number of delayed responses to a call.
-    pub(super) fn count_delayed(&self, call: &str) -> usize {
-        std::fs::read_to_string(self.delayed_calls_file(call)).map_or(0, |list| list.lines().count())
+    pub(super) fn count_delayed(&self, csi_method: &str) -> usize {
+        std::fs::read_to_string(self.delayed_calls_file(csi_method)).map_or(0, |list| list.lines().count())
     }
 
     /// Stops delaying the responses to a call.
-    pub(super) fn stop_delaying(&self, call: &str) -> Result<()> {
-        let file = self.fault_file(call);
+    pub(super) fn stop_delaying(&self, csi_method: &str) -> Result<()> {
+        let file = self.fault_file(csi_method);
         std::fs::remove_file(&file).with_context(|| format!("cannot remove {}", file.display()))
     }
 
-    fn fault_file(&self, call: &str) -> PathBuf {
-        self.data_dir.join("faults").join(call)
+    fn fault_file(&self, csi_method: &str) -> PathBuf {
+        self.data_dir.join("faults").join(csi_method)
     }
 
-    fn delayed_calls_file(&self, call: &str) -> PathBuf {
-        self.data_dir.join("faults").join(format!("{call}.delayed"))
+    fn delayed_calls_file(&self, csi_method: &str) -> PathBuf {
+        self.data_dir.join("faults").join(format!("{csi_method}.delayed"))
     }
 }
 

@@ -24,10 +24,10 @@ const CLUSTER: &str = "volumes";
 const NODES: [&str; 2] = ["node-1", "node-2"];
 
 /// A step in the lifecycle of a volume.
-struct Step {
+struct LifecycleStep {
     name: &'static str,
     /// The CSI call whose response is delayed. Empty if the volume is simply in use.
-    call: &'static str,
+    csi_method: &'static str,
     trigger: Trigger,
 }
 
@@ -35,29 +35,29 @@ struct Step {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Trigger {
     /// The claim and its first pod are created.
-    FirstPod,
+    CreatePod,
     /// No change: the pod keeps running.
-    Nothing,
+    KeepRunning,
     /// The claim requests more space.
-    LargerClaim,
-    DeletedPod,
-    DeletedClaim,
+    ExpandClaim,
+    DeletePod,
+    DeleteClaim,
 }
 
 /// All steps in lifecycle order. The test sets them up in reverse order, because delaying a step's responses blocks
 /// every volume that still has to pass through that step.
-static STEPS: [Step; 11] = [
-    Step { name: "provision", call: "CreateVolume", trigger: Trigger::FirstPod },
-    Step { name: "attach", call: "ControllerPublishVolume", trigger: Trigger::FirstPod },
-    Step { name: "stage", call: "NodeStageVolume", trigger: Trigger::FirstPod },
-    Step { name: "publish", call: "NodePublishVolume", trigger: Trigger::FirstPod },
-    Step { name: "running", call: "", trigger: Trigger::Nothing },
-    Step { name: "expand", call: "ControllerExpandVolume", trigger: Trigger::LargerClaim },
-    Step { name: "expand on node", call: "NodeExpandVolume", trigger: Trigger::LargerClaim },
-    Step { name: "unpublish", call: "NodeUnpublishVolume", trigger: Trigger::DeletedPod },
-    Step { name: "unstage", call: "NodeUnstageVolume", trigger: Trigger::DeletedPod },
-    Step { name: "detach", call: "ControllerUnpublishVolume", trigger: Trigger::DeletedPod },
-    Step { name: "delete", call: "DeleteVolume", trigger: Trigger::DeletedClaim },
+static LIFECYCLE_STEPS: [LifecycleStep; 11] = [
+    LifecycleStep { name: "provision", csi_method: "CreateVolume", trigger: Trigger::CreatePod },
+    LifecycleStep { name: "attach", csi_method: "ControllerPublishVolume", trigger: Trigger::CreatePod },
+    LifecycleStep { name: "stage", csi_method: "NodeStageVolume", trigger: Trigger::CreatePod },
+    LifecycleStep { name: "publish", csi_method: "NodePublishVolume", trigger: Trigger::CreatePod },
+    LifecycleStep { name: "running", csi_method: "", trigger: Trigger::KeepRunning },
+    LifecycleStep { name: "expand", csi_method: "ControllerExpandVolume", trigger: Trigger::ExpandClaim },
+    LifecycleStep { name: "expand on node", csi_method: "NodeExpandVolume", trigger: Trigger::ExpandClaim },
+    LifecycleStep { name: "unpublish", csi_method: "NodeUnpublishVolume", trigger: Trigger::DeletePod },
+    LifecycleStep { name: "unstage", csi_method: "NodeUnstageVolume", trigger: Trigger::DeletePod },
+    LifecycleStep { name: "detach", csi_method: "ControllerUnpublishVolume", trigger: Trigger::DeletePod },
+    LifecycleStep { name: "delete", csi_method: "DeleteVolume", trigger: Trigger::DeleteClaim },
 ];
 
 /// The process or machine that is killed.
@@ -76,7 +76,7 @@ const VICTIMS: [(Victim, &str); 4] =
     [(Victim::Agent, "agent"), (Victim::Driver, "driver"), (Victim::Node, "node"), (Victim::Leader, "leader")];
 
 /// The results for one victim.
-struct Round {
+struct RoundResult {
     victim: &'static str,
     /// The recovery time for each step, or `None` if a volume in that step did not recover.
     recovery_times: Vec<Option<Duration>>,
@@ -94,10 +94,10 @@ pub(super) fn run() -> Result<()> {
     }
     let mut rounds = Vec::new();
     for (victim, name) in VICTIMS {
-        let is_device_values: &[bool] = if has_loop_devices { &[false, true] } else { &[false] };
-        let volumes = STEPS
+        let is_block_values: &[bool] = if has_loop_devices { &[false, true] } else { &[false] };
+        let volumes = LIFECYCLE_STEPS
             .iter()
-            .flat_map(|step| is_device_values.iter().map(move |is_device| Volume::new(name, step, *is_device)));
+            .flat_map(|step| is_block_values.iter().map(move |is_block| Volume::new(name, step, *is_block)));
         let start_time = Instant::now();
         let round = run_round(&cluster, &driver, (victim, name), volumes.collect());
         let round = round.inspect_err(|_| print_table(&rounds))?;
@@ -119,33 +119,33 @@ fn run_round(
     driver: &Driver,
     (victim, name): (Victim, &'static str),
     mut volumes: Vec<Volume>,
-) -> Result<Round> {
+) -> Result<RoundResult> {
     let old_leftovers = leftovers::list(cluster, &driver.data_dir)?;
     start_all_steps(cluster, driver, &mut volumes)?;
     let killed_at = Instant::now();
     victim.kill(cluster)?;
-    for step in STEPS.iter().filter(|step| !step.call.is_empty()) {
-        driver.stop_delaying(step.call)?;
+    for step in LIFECYCLE_STEPS.iter().filter(|step| !step.csi_method.is_empty()) {
+        driver.stop_delaying(step.csi_method)?;
     }
     wait_for_goals(cluster, &mut volumes, killed_at, Volume::goal_after_step);
-    let recovery_times = STEPS.iter().map(|step| recovery_time(&volumes, step)).collect();
+    let recovery_times = LIFECYCLE_STEPS.iter().map(|step| recovery_time(&volumes, step)).collect();
 
-    delete(cluster, "pods")?;
-    let should_move = |volume: &&Volume| volume.problem.is_none() && volume.step.trigger != Trigger::DeletedClaim;
+    delete_test_objects(cluster, "pods")?;
+    let should_move = |volume: &&Volume| volume.failure.is_none() && volume.step.trigger != Trigger::DeleteClaim;
     let readers = volumes.iter().filter(should_move).map(|volume| volume.pod(&volume.reader_pod_name(), NODES[1]));
     let readers: String = readers.collect();
     if !readers.is_empty() {
         cluster.apply(&readers)?;
     }
     wait_for_goals(cluster, &mut volumes, Instant::now(), |volume| match volume.step.trigger {
-        Trigger::DeletedClaim => Goal::Deleted,
+        Trigger::DeleteClaim => Goal::Deleted,
         _ => Goal::InUse(volume.reader_pod_name()),
     });
-    delete(cluster, "pods,persistentvolumeclaims")?;
+    delete_test_objects(cluster, "pods,persistentvolumeclaims")?;
     wait_for_goals(cluster, &mut volumes, Instant::now(), |_| Goal::Deleted);
 
-    let problem = |volume: &Volume| Some(format!("{}: {}", volume.name, volume.problem.as_ref()?));
-    let mut problems: Vec<String> = volumes.iter().filter_map(problem).collect();
+    let failure = |volume: &Volume| Some(format!("{}: {}", volume.name, volume.failure.as_ref()?));
+    let mut problems: Vec<String> = volumes.iter().filter_map(failure).collect();
     let cleanup = cluster.retry("nothing is left", || {
         let all_leftovers = leftovers::list(cluster, &driver.data_dir)?;
         let new_leftovers: Vec<&str> = all_leftovers.difference(&old_leftovers).map(String::as_str).collect();
@@ -153,30 +153,30 @@ fn run_round(
         Ok(())
     });
     problems.extend(cleanup.err().map(|error| format!("{name}: {error:#}")));
-    Ok(Round { victim: name, recovery_times, problems })
+    Ok(RoundResult { victim: name, recovery_times, problems })
 }
 
 /// Brings each volume to its assigned step, and holds it there by delaying the driver's response.
 fn start_all_steps(cluster: &Cluster, driver: &Driver, volumes: &mut [Volume]) -> Result<()> {
-    let starts_in_use = |volume: &Volume| volume.step.trigger != Trigger::FirstPod;
+    let starts_in_use = |volume: &Volume| volume.step.trigger != Trigger::CreatePod;
     let manifests = volumes.iter().filter(|volume| starts_in_use(volume)).map(Volume::manifest);
     cluster.apply(&manifests.collect::<String>())?;
     let running_volumes = volumes.iter_mut().filter(|volume| starts_in_use(volume));
     wait_for_goals(cluster, running_volumes, Instant::now(), |volume| Goal::InUse(volume.name.clone()));
-    if let Some(problem) = volumes.iter().find_map(|volume| volume.problem.as_ref()) {
-        bail!("a new volume cannot be used: {problem}");
+    if let Some(failure) = volumes.iter().find_map(|volume| volume.failure.as_ref()) {
+        bail!("a new volume cannot be used: {failure}");
     }
-    for step in STEPS.iter().rev().filter(|step| !step.call.is_empty()) {
+    for step in LIFECYCLE_STEPS.iter().rev().filter(|step| !step.csi_method.is_empty()) {
         let step_volumes: Vec<&Volume> = volumes.iter().filter(|volume| volume.step.name == step.name).collect();
-        driver.delay(step.call)?;
+        driver.start_delaying(step.csi_method)?;
         step.trigger.apply(cluster, &step_volumes)?;
         cluster.retry(step.name, || {
-            let delayed_count = driver.count_delayed(step.call);
+            let delayed_count = driver.count_delayed(step.csi_method);
             ensure!(
                 delayed_count >= step_volumes.len(),
                 "{delayed_count} of {} volumes have reached {}",
                 step_volumes.len(),
-                step.call
+                step.csi_method
             );
             Ok(())
         })?;
@@ -194,14 +194,14 @@ impl Trigger {
             cluster.kubectl(&[&["delete", "--wait=false"][..], &names[..]].concat()).map(drop)
         };
         match self {
-            Self::Nothing => Ok(()),
-            Self::FirstPod => cluster.apply(&volumes.iter().map(|volume| volume.manifest()).collect::<String>()),
-            Self::LargerClaim => volumes.iter().try_for_each(|volume| {
+            Self::KeepRunning => Ok(()),
+            Self::CreatePod => cluster.apply(&volumes.iter().map(|volume| volume.manifest()).collect::<String>()),
+            Self::ExpandClaim => volumes.iter().try_for_each(|volume| {
                 let patch = r#"{"spec": {"resources": {"requests": {"storage": "2Mi"}}}}"#;
                 cluster.kubectl(&["patch", "persistentvolumeclaim", &volume.name, "-p", patch]).map(drop)
             }),
-            Self::DeletedPod => delete(&["pod"]),
-            Self::DeletedClaim => delete(&["pod", "persistentvolumeclaim"]),
+            Self::DeletePod => delete(&["pod"]),
+            Self::DeleteClaim => delete(&["pod", "persistentvolumeclaim"]),
         }
     }
 }
@@ -224,25 +224,25 @@ impl Victim {
 }
 
 /// Deletes the test's objects of these kinds.
-fn delete(cluster: &Cluster, kinds: &str) -> Result<()> {
+fn delete_test_objects(cluster: &Cluster, kinds: &str) -> Result<()> {
     cluster.kubectl(&["delete", kinds, "--selector", LABEL, "--wait=false"]).map(drop)
 }
 
 /// Returns how long it took until all volumes in a step had recovered, or `None` if any of them did not.
-fn recovery_time(volumes: &[Volume], step: &Step) -> Option<Duration> {
+fn recovery_time(volumes: &[Volume], step: &LifecycleStep) -> Option<Duration> {
     let step_volumes = volumes.iter().filter(|volume| volume.step.name == step.name);
     let times: Option<Vec<Duration>> =
-        step_volumes.map(|volume| volume.problem.is_none().then_some(volume.time_to_goal)).collect();
+        step_volumes.map(|volume| volume.failure.is_none().then_some(volume.time_to_goal)).collect();
     times?.into_iter().max()
 }
 
 /// Prints how long the volumes in each step took to recover, for each victim.
-fn print_table(rounds: &[Round]) {
+fn print_table(rounds: &[RoundResult]) {
     let print_row = |name: &str, cells: Vec<String>| {
         println!("    {name:<16}{}", cells.iter().map(|cell| format!("{cell:>10}")).collect::<String>());
     };
     print_row("killed during", rounds.iter().map(|round| round.victim.to_owned()).collect());
-    for (index, step) in STEPS.iter().enumerate() {
+    for (index, step) in LIFECYCLE_STEPS.iter().enumerate() {
         let cell = |time: Duration| format!("{:.1} s", time.as_secs_f64());
         let cells = rounds.iter().map(|round| round.recovery_times[index].map_or_else(|| "FAILED".to_owned(), cell));
         print_row(step.name, cells.collect());

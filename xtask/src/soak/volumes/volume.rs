@@ -1,6 +1,6 @@
 //! The test's volumes, and the states that they must reach.
 
-use super::{NODES, Step, Trigger};
+use super::{LifecycleStep, NODES, Trigger};
 use crate::soak::cluster::Cluster;
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
@@ -17,9 +17,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 pub(super) struct Volume {
     pub(super) name: String,
     /// The lifecycle step that this volume is in when the victim (agent, driver, node or leader) is killed.
-    pub(super) step: &'static Step,
+    pub(super) step: &'static LifecycleStep,
     /// True for a raw block device.
-    is_device: bool,
+    is_block: bool,
     /// The name of the PersistentVolume, once it is known.
     persistent_volume: String,
     /// True once a pod has written `name` to the volume.
@@ -27,7 +27,7 @@ pub(super) struct Volume {
     /// The time that it took to reach the last goal.
     pub(super) time_to_goal: Duration,
     /// Why the volume failed to reach a goal, or `None` if it has not failed.
-    pub(super) problem: Option<String>,
+    pub(super) failure: Option<String>,
 }
 
 /// The state that a volume must reach.
@@ -41,16 +41,16 @@ pub(super) enum Goal {
 }
 
 impl Volume {
-    pub(super) fn new(victim: &str, step: &'static Step, is_device: bool) -> Self {
-        let suffix = if is_device { "device" } else { "files" };
+    pub(super) fn new(victim: &str, step: &'static LifecycleStep, is_block: bool) -> Self {
+        let suffix = if is_block { "device" } else { "files" };
         Self {
             name: format!("{victim}-{}-{suffix}", step.name.replace(' ', "-")),
             step,
-            is_device,
+            is_block,
             persistent_volume: String::new(),
             is_written: false,
             time_to_goal: Duration::ZERO,
-            problem: None,
+            failure: None,
         }
     }
 
@@ -62,15 +62,15 @@ impl Volume {
     /// Returns the state that the volume must reach once its interrupted step has been retried or completed.
     pub(super) fn goal_after_step(&self) -> Goal {
         match self.step.trigger {
-            Trigger::FirstPod | Trigger::Nothing | Trigger::LargerClaim => Goal::InUse(self.name.clone()),
-            Trigger::DeletedPod => Goal::Detached,
-            Trigger::DeletedClaim => Goal::Deleted,
+            Trigger::CreatePod | Trigger::KeepRunning | Trigger::ExpandClaim => Goal::InUse(self.name.clone()),
+            Trigger::DeletePod => Goal::Detached,
+            Trigger::DeleteClaim => Goal::Deleted,
         }
     }
 
     /// Returns the claim and its first pod.
     pub(super) fn manifest(&self) -> String {
-        let mode = if self.is_device { "Block" } else { "Filesystem" };
+        let mode = if self.is_block { "Block" } else { "Filesystem" };
         let claim = format!(
             r#"
 apiVersion: v1
@@ -89,7 +89,7 @@ spec:
 
     /// Returns a pod that uses the volume.
     pub(super) fn pod(&self, name: &str, node: &str) -> String {
-        let mount = match self.is_device {
+        let mount = match self.is_block {
             true => "volumeDevices: [{ name: data, devicePath: /dev/data }]",
             false => "volumeMounts: [{ name: data, mountPath: /data }]",
         };
@@ -112,7 +112,7 @@ spec:
         )
     }
 
-    fn check(&mut self, goal: &Goal, cluster: &Cluster, objects: &Objects) -> Result<()> {
+    fn check(&mut self, goal: &Goal, cluster: &Cluster, objects: &ObjectSnapshot) -> Result<()> {
         if let Goal::InUse(pod) = goal {
             return self.check_in_use(pod, cluster, objects);
         }
@@ -133,7 +133,7 @@ spec:
     }
 
     /// Checks that the pod is ready and can read the volume, and that the volume has the size that its claim requests.
-    fn check_in_use(&mut self, pod: &str, cluster: &Cluster, objects: &Objects) -> Result<()> {
+    fn check_in_use(&mut self, pod: &str, cluster: &Cluster, objects: &ObjectSnapshot) -> Result<()> {
         let status = &objects.find("Pod", pod).context("there is no pod")?["status"];
         let mut conditions = status["conditions"].as_array().into_iter().flatten();
         let is_ready = conditions.any(|c| c["type"] == "Ready" && c["status"] == "True");
@@ -143,7 +143,7 @@ spec:
         ensure!(requested == actual, "the claim requests {requested}, and the volume has {actual}");
         claim["spec"]["volumeName"].as_str().unwrap_or_default().clone_into(&mut self.persistent_volume);
 
-        let path = if self.is_device { "/dev/data" } else { "/data/file" };
+        let path = if self.is_block { "/dev/data" } else { "/data/file" };
         if !self.is_written {
             let script = format!("echo {} > {path}", self.name);
             cluster.kubectl(&["exec", pod, "--", "sh", "-c", &script])?;
@@ -163,9 +163,9 @@ pub(super) fn wait_for_goals<'a>(
     since: Instant,
     goal: impl Fn(&Volume) -> Goal,
 ) {
-    let mut pending_volumes: Vec<&mut Volume> = volumes.into_iter().filter(|volume| volume.problem.is_none()).collect();
+    let mut pending_volumes: Vec<&mut Volume> = volumes.into_iter().filter(|volume| volume.failure.is_none()).collect();
     loop {
-        let objects = Objects::read(cluster);
+        let objects = ObjectSnapshot::read(cluster);
         pending_volumes.retain_mut(|volume| {
             let goal = goal(volume);
             let result = match &objects {
@@ -174,9 +174,9 @@ pub(super) fn wait_for_goals<'a>(
             };
             volume.time_to_goal = since.elapsed();
             if volume.time_to_goal > TIMEOUT {
-                volume.problem = result.as_ref().err().cloned();
+                volume.failure = result.as_ref().err().cloned();
             }
-            result.is_err() && volume.problem.is_none()
+            result.is_err() && volume.failure.is_none()
         });
         if pending_volumes.is_empty() {
             return;
@@ -186,9 +186,9 @@ pub(super) fn wait_for_goals<'a>(
 }
 
 /// The pods, claims, PersistentVolumes and VolumeAttachments at one point in time.
-struct Objects(Vec<Value>);
+struct ObjectSnapshot(Vec<Value>);
 
-impl Objects {
+impl ObjectSnapshot {
     fn read(cluster: &Cluster) -> Result<Self> {
         let kinds = "pods,persistentvolumeclaims,persistentvolumes,volumeattachments";
         let mut list = cluster.get(&[kinds, "--request-timeout=10s"])?;
