@@ -109,8 +109,8 @@ impl Agent {
         let registries = Registries::load(&self.config.registries_file)?;
         let mirror = if self.config.share_images { Some(PeerMirror::bind(self.ids.uid()).await?) } else { None };
         let rewriter = Rewriter::bind(&registries).await?;
-        let registries =
-            registries.with_servers(mirror.as_ref().map(PeerMirror::endpoint), rewriter.as_ref().map(Rewriter::url));
+        let registries = registries
+            .with_local_mirrors(mirror.as_ref().map(PeerMirror::endpoint), rewriter.as_ref().map(Rewriter::url));
         let startup = async {
             tokio::try_join!(
                 self.load_or_request_credential(&cancel),
@@ -320,7 +320,7 @@ impl Agent {
             clock: self.clock.clone(),
             ids: self.ids.clone(),
         };
-        let (renew, renewal_requests) = mpsc::channel(1);
+        let (renewal_sender, renewal_requests) = mpsc::channel(1);
         tasks.spawn_once(
             "certificate-renewal",
             certificate_manager.run(credential, on_renewed, renewal_requests, tasks.cancel.clone()),
@@ -329,7 +329,7 @@ impl Agent {
             node: self.config.name.clone(),
             writer: Writer::new(transport, "kubelet", 0),
             node_tls: node_tls.clone(),
-            renew,
+            renewal_sender,
         };
         tasks.spawn("certificate-rotation", rotation, CertificateRotation::run);
     }

@@ -259,16 +259,16 @@ impl Cgroups {
 
     /// Returns the memory limit of a cgroup in bytes. None means unlimited.
     pub fn memory_limit(&self, cgroup: &str) -> Option<i64> {
-        self.read_bytes(cgroup, "memory.max", "memory.limit_in_bytes").filter(|limit| *limit < UNLIMITED_THRESHOLD)
+        self.read_byte_count(cgroup, "memory.max", "memory.limit_in_bytes").filter(|limit| *limit < UNLIMITED_THRESHOLD)
     }
 
     /// Returns the memory usage of a cgroup in bytes, including the page cache. None if the kernel does not report it.
     pub fn memory_usage(&self, cgroup: &str) -> Option<i64> {
-        self.read_bytes(cgroup, "memory.current", "memory.usage_in_bytes")
+        self.read_byte_count(cgroup, "memory.current", "memory.usage_in_bytes")
     }
 
     /// Like `read`, but parses the file's content as a number of bytes.
-    fn read_bytes(&self, cgroup: &str, v2_file: &str, v1_file: &str) -> Option<i64> {
+    fn read_byte_count(&self, cgroup: &str, v2_file: &str, v1_file: &str) -> Option<i64> {
         self.read(cgroup, v2_file, v1_file)?.trim().parse().ok()
     }
 

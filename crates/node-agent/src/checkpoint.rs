@@ -34,7 +34,7 @@ pub struct RestoredPod {
     /// The pod.
     pub pod: Object,
     /// The ConfigMaps and Secrets that it refers to.
-    pub referenced: Vec<ReferencedObject>,
+    pub referenced_objects: Vec<ReferencedObject>,
     /// The bound volumes by claim name.
     pub volumes: BTreeMap<String, PersistentVolume>,
 }
@@ -49,13 +49,13 @@ pub struct CheckpointStore {
     dir: PathBuf,
     fingerprints: Mutex<HashMap<String, Fingerprint>>,
     /// The pods that were started from a checkpoint, by uid.
-    restored: Mutex<HashMap<String, RestoredPod>>,
+    restored_pods: Mutex<HashMap<String, RestoredPod>>,
 }
 
 impl CheckpointStore {
     /// Creates a store in this directory.
     pub fn new(dir: &Path) -> Self {
-        Self { dir: dir.into(), fingerprints: Mutex::default(), restored: Mutex::default() }
+        Self { dir: dir.into(), fingerprints: Mutex::default(), restored_pods: Mutex::default() }
     }
 
     /// If the pod may restart offline, saves it with everything that it refers to. Otherwise, removes its checkpoint.
@@ -66,7 +66,7 @@ impl CheckpointStore {
         &self,
         object: &Object,
         pod: &Pod,
-        referenced: &[ReferencedObject],
+        referenced_objects: &[ReferencedObject],
         volumes: BTreeMap<String, PersistentVolume>,
     ) -> Result<()> {
         let uid = object.metadata.uid.as_str();
@@ -74,12 +74,13 @@ impl CheckpointStore {
             return self.remove(uid);
         }
         let phase = pod.status.as_ref().and_then(|s| s.phase.clone()).unwrap_or_default();
-        let fingerprint = (object.metadata.generation, phase, referenced.iter().map(|(_, o)| o.revision).collect());
+        let fingerprint =
+            (object.metadata.generation, phase, referenced_objects.iter().map(|(_, o)| o.revision).collect());
         if self.fingerprints.lock().get(uid) == Some(&fingerprint) {
             return Ok(());
         }
         let encode_all = |resource: &str| {
-            let objects = referenced.iter().filter(|(r, _)| *r == resource);
+            let objects = referenced_objects.iter().filter(|(r, _)| *r == resource);
             objects.map(|(_, o)| raw_json(o)).collect::<Result<Vec<_>>>()
         };
         let checkpoint = PodCheckpoint {
@@ -101,7 +102,7 @@ impl CheckpointStore {
     /// When its file cannot be removed.
     pub fn remove(&self, uid: &str) -> Result<()> {
         self.fingerprints.lock().remove(uid);
-        self.restored.lock().remove(uid);
+        self.restored_pods.lock().remove(uid);
         let file = self.file(uid);
         private_file::remove(&file).map_err(Error::file("remove", &file))
     }
@@ -116,35 +117,35 @@ impl CheckpointStore {
                 |error: String| tracing::warn!(file = %file.display(), error, "cannot read a pod's checkpoint");
             std::fs::read(&file).map_err(|e| e.to_string()).and_then(|text| parse(&text)).map_err(log_error).ok()
         });
-        let mut restored = self.restored.lock();
-        *restored = pods.map(|restored_pod| (restored_pod.pod.metadata.uid.to_string(), restored_pod)).collect();
-        restored.values().map(|restored_pod| restored_pod.pod.clone()).collect()
+        let mut restored_pods = self.restored_pods.lock();
+        *restored_pods = pods.map(|restored_pod| (restored_pod.pod.metadata.uid.to_string(), restored_pod)).collect();
+        restored_pods.values().map(|restored_pod| restored_pod.pod.clone()).collect()
     }
 
     /// Returns the UIDs of the pods that were started from a checkpoint, and clears the list. Called once the API is
     /// reachable.
-    pub fn take_restored(&self) -> Vec<String> {
-        self.restored.lock().drain().map(|(uid, _)| uid).collect()
+    pub fn take_restored_uids(&self) -> Vec<String> {
+        self.restored_pods.lock().drain().map(|(uid, _)| uid).collect()
     }
 
     /// Returns true if the pod was started from a checkpoint and the API has not been reachable since.
     pub fn is_restored(&self, uid: &str) -> bool {
-        self.restored.lock().contains_key(uid)
+        self.restored_pods.lock().contains_key(uid)
     }
 
     /// Returns an object that a restored pod refers to.
     pub fn referenced_object(&self, resource: &str, namespace: &str, name: &str) -> Option<Object> {
-        let restored = self.restored.lock();
-        let mut referenced = restored.values().flat_map(|restored_pod| &restored_pod.referenced);
+        let restored_pods = self.restored_pods.lock();
+        let mut referenced_objects = restored_pods.values().flat_map(|restored_pod| &restored_pod.referenced_objects);
         let is_match = |(object_resource, object): &&ReferencedObject| {
             *object_resource == resource && object.metadata.namespace == namespace && object.metadata.name == name
         };
-        referenced.find(is_match).map(|(_, object)| object.clone())
+        referenced_objects.find(is_match).map(|(_, object)| object.clone())
     }
 
     /// Returns the PersistentVolume that is bound to one of a restored pod's claims.
     pub fn bound_volume(&self, uid: &str, claim: &str) -> Option<PersistentVolume> {
-        self.restored.lock().get(uid)?.volumes.get(claim).cloned()
+        self.restored_pods.lock().get(uid)?.volumes.get(claim).cloned()
     }
 
     fn file(&self, uid: &str) -> PathBuf {
@@ -186,8 +187,8 @@ fn parse(text: &[u8]) -> std::result::Result<RestoredPod, String> {
     let object = |raw: &RawValue| codec::parse_object(raw.get().as_bytes()).map_err(|e| e.to_string());
     let config_maps = checkpoint.config_maps.iter().map(|o| Ok(("configmaps", object(o)?)));
     let secrets = checkpoint.secrets.iter().map(|o| Ok(("secrets", object(o)?)));
-    let referenced = config_maps.chain(secrets).collect::<std::result::Result<_, String>>()?;
-    Ok(RestoredPod { pod: object(&checkpoint.pod)?, referenced, volumes: checkpoint.volumes })
+    let referenced_objects = config_maps.chain(secrets).collect::<std::result::Result<_, String>>()?;
+    Ok(RestoredPod { pod: object(&checkpoint.pod)?, referenced_objects, volumes: checkpoint.volumes })
 }
 
 #[cfg(test)]
@@ -239,7 +240,7 @@ mod tests {
             reopened_store.referenced_object("configmaps", "n", "s").is_none()
                 && reopened_store.referenced_object("secrets", "m", "s").is_none()
         );
-        assert_eq!(reopened_store.take_restored(), ["u1"]);
+        assert_eq!(reopened_store.take_restored_uids(), ["u1"]);
         assert!(!reopened_store.is_restored("u1") && reopened_store.referenced_object("secrets", "n", "s").is_none());
         reopened_store.remove("u1").unwrap();
         assert!(!file.exists() && reopened_store.remove("u1").is_ok());

@@ -184,7 +184,7 @@ impl Paths {
     }
     /// Translates a path that a pod or a plugin uses to the path on this machine. The two differ under [`KUBELET_DIR`]
     /// and `CDI_DIR` if this node has relocated those directories.
-    pub fn on_machine(&self, path: &Path) -> PathBuf {
+    pub fn to_host_path(&self, path: &Path) -> PathBuf {
         let mappings = [(KUBELET_DIR, Some(&self.kubelet_dir)), (CDI_DIR, self.own_cdi_dir.as_ref())];
         let relocated =
             mappings.into_iter().find_map(|(pod_dir, host_dir)| Some((path.strip_prefix(pod_dir).ok()?, host_dir?)));
@@ -221,7 +221,7 @@ impl Paths {
     }
     /// The file that records what the agent has mounted on the kubelet's directory. Neither the file nor the mount
     /// survives a reboot.
-    pub fn kubelet_mount(&self) -> PathBuf {
+    pub fn kubelet_mount_count_file(&self) -> PathBuf {
         self.state_dir.join("kubelet-mount")
     }
     /// The file that records which device-plugin devices are allocated to containers.
@@ -307,7 +307,7 @@ impl Paths {
     }
     /// The directory with one entry for each persistent volume on this node's disk, named after the volume. It contains
     /// nothing else.
-    pub fn storage(&self) -> PathBuf {
+    pub fn local_volumes(&self) -> PathBuf {
         self.data_dir.join("storage")
     }
     /// The records of the volumes that CSI drivers have mounted.
@@ -367,15 +367,15 @@ mod tests {
             ("/var/lib/kubelet-2", "/var/lib/kubelet-2"),
             ("", ""),
         ] {
-            assert_eq!(relocated_paths.on_machine(Path::new(path)).to_str(), Some(expected));
-            assert_eq!(paths.on_machine(Path::new(path)).to_str(), Some(path));
+            assert_eq!(relocated_paths.to_host_path(Path::new(path)).to_str(), Some(expected));
+            assert_eq!(paths.to_host_path(Path::new(path)).to_str(), Some(path));
         }
     }
 
     #[test]
     fn nodes_that_share_a_machine_have_separate_cdi_directories() {
         let mut config = Config::new("n1", Path::new("/d"), Path::new("/s"), [192, 0, 2, 1].into());
-        let file = |config: &Config| config.paths().on_machine(Path::new("/var/run/cdi/gpu.json"));
+        let file = |config: &Config| config.paths().to_host_path(Path::new("/var/run/cdi/gpu.json"));
         assert_eq!(file(&config), Path::new("/var/run/cdi/gpu.json"));
         config.kubelet_dir = "/d/kubelet".into();
         assert_eq!(file(&config), Path::new("/s/cdi/gpu.json"));

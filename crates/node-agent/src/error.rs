@@ -162,7 +162,7 @@ impl Error {
         matches!(self, Self::Runtime { code: tonic::Code::Unavailable, .. })
     }
     /// Returns true if a volume is still being mounted.
-    pub fn is_pending(&self) -> bool {
+    pub fn is_volume_pending(&self) -> bool {
         matches!(self, Self::VolumePending)
     }
     /// Returns true if the error means that an API object, a file or an object in the runtime does not exist.

@@ -17,7 +17,7 @@ pub(crate) fn read_mount_table() -> Result<String> {
 /// When the mount table cannot be read. The caller must then not remove any files, because they could be on a mounted
 /// file system.
 pub fn mounts_below(dirs: &[&Path]) -> Result<Vec<PathBuf>> {
-    let dirs: Vec<PathBuf> = dirs.iter().map(|dir| resolve(dir)).collect();
+    let dirs: Vec<PathBuf> = dirs.iter().map(|dir| canonicalize_parent(dir)).collect();
     let table = read_mount_table()?;
     // The mount point is the fifth field of each line.
     let points = table.lines().filter_map(|l| l.split(' ').nth(4)).map(|p| PathBuf::from(unescape(p)));
@@ -32,12 +32,12 @@ pub fn mounts_below(dirs: &[&Path]) -> Result<Vec<PathBuf>> {
 /// # Errors
 /// When the mount table cannot be read.
 pub(crate) fn is_mount_point(dir: &Path) -> Result<bool> {
-    Ok(mounts_below(&[dir])?.contains(&resolve(dir)))
+    Ok(mounts_below(&[dir])?.contains(&canonicalize_parent(dir)))
 }
 
 /// Returns a path in the form that the mount table uses, with the parent's symbolic links resolved. Does not access the
 /// directory itself, because that could block on an unresponsive file server.
-fn resolve(dir: &Path) -> PathBuf {
+fn canonicalize_parent(dir: &Path) -> PathBuf {
     let parent = dir.parent().and_then(|parent| parent.canonicalize().ok());
     parent.zip(dir.file_name()).map_or_else(|| dir.to_owned(), |(parent, name)| parent.join(name))
 }

@@ -15,7 +15,7 @@ pub(crate) fn replace(file: &Path, content: impl AsRef<[u8]>) -> io::Result<()> 
 }
 
 /// Replaces a file whose content is only valid until the machine reboots. The file is not synced to disk, so a power
-/// failure may lose its content: see [`is_lost`].
+/// failure may lose its content: see [`is_content_lost`].
 ///
 /// # Errors
 /// When the new content cannot be written. The old content then remains.
@@ -35,7 +35,7 @@ pub(crate) fn remove(file: &Path) -> io::Result<()> {
 }
 
 /// Returns true if a file's content is empty or all zeros, which is how a power failure can leave an unsynced file.
-pub(crate) fn is_lost(content: &[u8]) -> bool {
+pub(crate) fn is_content_lost(content: &[u8]) -> bool {
     content.iter().all(|byte| *byte == 0)
 }
 

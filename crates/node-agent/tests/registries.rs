@@ -186,7 +186,7 @@ fn a_stalled_pull_fails_until_the_registry_recovers() {
         let cri = containerd.cri();
         let pull = async |image: &str| {
             let [credentials] = registries.credentials(image).try_into().expect("the mirror's login");
-            cri.pull(image, Some(credentials)).await
+            cri.pull_image(image, Some(credentials)).await
         };
         // The second image has the same content as the first, so only its manifest is requested.
         for (fault, image) in
@@ -237,15 +237,15 @@ fn mirror_receives_rewritten_names_and_its_own_credentials() {
         ] {
             let registries = settings(&paths, &registry, mirror);
             let rewriter = Rewriter::bind(&registries).await.expect("port");
-            let registries = registries.with_servers(None, rewriter.as_ref().map(Rewriter::url));
+            let registries = registries.with_local_mirrors(None, rewriter.as_ref().map(Rewriter::url));
             if let Some(rewriter) = rewriter {
                 tokio::spawn(rewriter.run(cancel.clone()));
             }
             // containerd needs no restart, because it reads these files on every pull.
-            registries.write(&paths.registry_hosts()).expect("hosts");
+            registries.write_hosts_dir(&paths.registry_hosts()).expect("hosts");
             let image = format!("127.0.0.1:9/{image}");
             let [credentials] = registries.credentials(&image).try_into().expect("the mirror's login");
-            cri.pull(&image, Some(credentials)).await.unwrap_or_else(|e| panic!("{mirror}: {e}"));
+            cri.pull_image(&image, Some(credentials)).await.unwrap_or_else(|e| panic!("{mirror}: {e}"));
             let pulled_image = cri.image(&image).await.expect("image").expect("the image exists");
             let repository = image.rsplit_once(':').map(|(repository, _tag)| repository);
             assert!(pulled_image.repo_digests.iter().any(|name| name.split('@').next() == repository));

@@ -150,7 +150,7 @@ async fn remove(images: &[String], nodes: &[Node]) -> Result<()> {
         let cri = cri_client(node)?;
         let node_images = cri.images().await.with_context(error_context(node))?;
         for requested in images {
-            let full_name = reference::normalise(requested).map(|name| reference::listed_name(&name));
+            let full_name = reference::normalize(requested).map(|name| reference::listed_name(&name));
             let is_requested = |n: &String| full_name.as_ref() == Some(n);
             let matches = node_images.iter().filter(|image| {
                 image.repo_tags.iter().chain(&image.repo_digests).any(is_requested)

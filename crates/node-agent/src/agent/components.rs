@@ -267,7 +267,7 @@ impl Agent {
             network_ready: node.network_ready.clone(),
             pressures: node.managers.pressures.clone(),
             shutting_down: node.managers.shutting_down.clone(),
-            images: runtime_events.images_changed.clone(),
+            images_changed: runtime_events.images_changed.clone(),
             devices: node.resources.devices.counts(),
             features: components.features.clone(),
             warning: node.warning(),
@@ -278,7 +278,7 @@ impl Agent {
             "node-status",
             (status_updater, lease_args, uid_sender),
             |(status_updater, lease_args, uid_sender), cancel| {
-                register_and_report(status_updater, lease_args, uid_sender, cancel)
+                register_node_and_report_status(status_updater, lease_args, uid_sender, cancel)
             },
         );
         let nodes = node.informers.all(&Resource::new("", "v1", "nodes"));
@@ -430,7 +430,7 @@ pub(super) async fn wait_for_runtime_status(runtime: &dyn Runtime) -> Result<Sta
 
 /// Registers the node, then keeps its status and its lease up to date. Static pods start without waiting for the
 /// registration.
-async fn register_and_report(
+async fn register_node_and_report_status(
     status_updater: NodeStatusUpdater,
     (writer, name, clock): (Writer, String, Arc<dyn Clock>),
     uid_sender: watch::Sender<Option<String>>,

@@ -2,7 +2,7 @@
 
 use super::tasks::AgentTasks;
 use super::{Agent, Components};
-use crate::devices::dra::{ClaimManager, DriverHandler};
+use crate::devices::dra::{ClaimManager, DraDriverHandler};
 use crate::devices::manager::DeviceManager;
 use crate::devices::notifier::PodNotifier;
 use crate::devices::pod_resources::PodResourcesServer;
@@ -65,6 +65,6 @@ impl Agent {
         tasks.spawn("cpu-manager", state, |(managers, runtime), cancel| managers.run(runtime, cancel));
         let state = (server, paths.pod_resources_socket());
         tasks.spawn("pod-resources", state, |(server, socket), cancel| server.run(socket, cancel));
-        (managers, vec![Arc::new(DevicePluginHandler(devices)), Arc::new(DriverHandler(claims))])
+        (managers, vec![Arc::new(DevicePluginHandler(devices)), Arc::new(DraDriverHandler(claims))])
     }
 }

@@ -98,7 +98,7 @@ impl AsyncRead for ClientStream {
             if received.filled().is_empty() {
                 return Poll::Ready(Ok(()));
             }
-            this.rewriter.receive(received.filled(), &mut this.unread_bytes);
+            this.rewriter.rewrite(received.filled(), &mut this.unread_bytes);
         }
         buf.put_slice(&this.unread_bytes.split_to(this.unread_bytes.len().min(buf.remaining())));
         Poll::Ready(Ok(()))
@@ -144,7 +144,7 @@ impl Default for AuthorityRewriter {
 
 impl AuthorityRewriter {
     /// Appends received bytes to `output`. A HEADERS frame is held back until it is complete.
-    fn receive(&mut self, mut received: &[u8], output: &mut BytesMut) {
+    fn rewrite(&mut self, mut received: &[u8], output: &mut BytesMut) {
         while !received.is_empty() {
             let needed_bytes = if self.pass_through_bytes > 0 { self.pass_through_bytes } else { self.missing_bytes() };
             let (next, rest) = received.split_at(needed_bytes.min(received.len()));
@@ -291,7 +291,7 @@ pub(super) mod tests {
         let sent_bytes = requests(&[0x41, 0x83, 1, 2, 3]);
         for size in [1, 7, sent_bytes.len()] {
             let (mut rewriter, mut output) = (AuthorityRewriter::default(), BytesMut::new());
-            sent_bytes.chunks(size).for_each(|part| rewriter.receive(part, &mut output));
+            sent_bytes.chunks(size).for_each(|part| rewriter.rewrite(part, &mut output));
             assert_eq!(output, requests(&header(1, "aaa")), "{size}");
         }
     }

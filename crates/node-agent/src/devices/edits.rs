@@ -47,7 +47,7 @@ pub struct ContainerEdits {
 impl ContainerEdits {
     /// Converts a device plugin's response to an Allocate call.
     pub fn from_response(response: device_plugin::ContainerAllocateResponse, paths: &Paths) -> Self {
-        let to_machine_path = |path: &str| paths.on_machine(Path::new(path)).display().to_string();
+        let to_machine_path = |path: &str| paths.to_host_path(Path::new(path)).display().to_string();
         let mounts = response.mounts.into_iter().map(|mount| MountEdit {
             host_path: to_machine_path(&mount.host_path),
             container_path: mount.container_path,

@@ -52,9 +52,9 @@ pub struct DeviceInventory {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct DeviceChoice {
     /// The devices that the container gets regardless of the plugin's preference.
-    pub fixed: DeviceIds,
+    pub must_include: DeviceIds,
     /// The number of devices still to choose.
-    pub missing: usize,
+    pub missing_count: usize,
     /// The devices to choose from, best first.
     pub candidates: Vec<String>,
 }
@@ -91,7 +91,7 @@ impl DeviceInventory {
     }
 
     /// Returns how many of a resource's devices are allocated to pods.
-    pub fn in_use(&self, resource: &str) -> usize {
+    pub fn allocated_count(&self, resource: &str) -> usize {
         self.used_devices(resource).len()
     }
 
@@ -142,24 +142,25 @@ impl DeviceInventory {
         nodes: Option<NodeMask>,
     ) -> Result<DeviceChoice, String> {
         self.check_health(resource, &DeviceIds::new())?;
-        let mut fixed: DeviceIds = self.reusable_devices(pod_uid, resource).into_iter().take(count).collect();
-        let (free, missing) = (self.free_devices(resource), count - fixed.len());
-        if free.len() < missing {
+        let mut must_include: DeviceIds = self.reusable_devices(pod_uid, resource).into_iter().take(count).collect();
+        let (free, missing_count) = (self.free_devices(resource), count - must_include.len());
+        if free.len() < missing_count {
             let available = free.len();
             return Err(format!(
-                "requested number of devices unavailable for {resource}. Requested: {missing}, Available: {available}"
+                "requested number of devices unavailable for {resource}. Requested: {missing_count}, \
+                 Available: {available}"
             ));
         }
         let is_local = |d: &Device| nodes.is_some_and(|nodes| d.nodes.intersects(nodes));
         let (local, mut others): (Vec<_>, Vec<_>) = free.into_iter().partition(|(_, d)| is_local(d));
         // Devices on other NUMA nodes come before devices without NUMA affinity.
         others.sort_by_key(|(_, d)| d.nodes.count() == 0);
-        if missing < local.len() {
-            return Ok(DeviceChoice { fixed, missing, candidates: device_ids(local) });
+        if missing_count < local.len() {
+            return Ok(DeviceChoice { must_include, missing_count, candidates: device_ids(local) });
         }
-        let missing = missing - local.len();
-        fixed.extend(device_ids(local));
-        Ok(DeviceChoice { fixed, missing, candidates: device_ids(others) })
+        let missing_count = missing_count - local.len();
+        must_include.extend(device_ids(local));
+        Ok(DeviceChoice { must_include, missing_count, candidates: device_ids(others) })
     }
 
     /// Checks that a resource has a plugin with healthy devices, and that all `required` devices are healthy.
@@ -184,7 +185,12 @@ impl DeviceInventory {
     /// Returns the health of a container's devices by resource. `reported` is the health in the container's current
     /// status. The reported health is returned unchanged for a resource whose plugin has not registered again since the
     /// agent started.
-    pub fn statuses(&self, pod_uid: &str, container: &str, reported: &[ResourceStatus]) -> Vec<ResourceStatus> {
+    pub fn resource_statuses(
+        &self,
+        pod_uid: &str,
+        container: &str,
+        reported: &[ResourceStatus],
+    ) -> Vec<ResourceStatus> {
         let status = |allocation: &DeviceAllocation| {
             let name = &allocation.resource;
             let devices = self.resources.get(name);
@@ -215,8 +221,8 @@ impl DeviceChoice {
     /// Returns the final set of devices, picking the plugin's preferred candidates first.
     pub fn select(self, preferred: &[String]) -> DeviceIds {
         let (favorites, others): (Vec<_>, Vec<_>) = self.candidates.into_iter().partition(|id| preferred.contains(id));
-        let mut chosen = self.fixed;
-        chosen.extend(favorites.into_iter().chain(others).take(self.missing));
+        let mut chosen = self.must_include;
+        chosen.extend(favorites.into_iter().chain(others).take(self.missing_count));
         chosen
     }
 }
@@ -275,7 +281,7 @@ mod tests {
         allocate(&mut inventory, "other", "x", false, &["a0", "c1"]);
         let too_few = "requested number of devices unavailable for example.com/gpu. Requested: 4, Available: 3";
         assert_eq!(choose(&inventory, 4, None, &[]), Err(too_few.into()));
-        assert_eq!((inventory.in_use(GPU), inventory.is_managed("other.com/x")), (2, false));
+        assert_eq!((inventory.allocated_count(GPU), inventory.is_managed("other.com/x")), (2, false));
     }
 
     #[test]
@@ -284,7 +290,7 @@ mod tests {
         allocate(&mut inventory, "p", "init", true, &["d1", "e"]);
         allocate(&mut inventory, "p", "sidecar", false, &["e"]);
         let choice = inventory.choose("p", GPU, 2, None).unwrap();
-        assert_eq!((&choice.fixed, choice.missing), (&ids(&["d1"]), 1));
+        assert_eq!((&choice.must_include, choice.missing_count), (&ids(&["d1"]), 1));
         assert_eq!(choice.select(&[]), ids(&["a0", "d1"]));
         assert_eq!(inventory.choose("q", GPU, 3, None).unwrap().select(&[]), ids(&["a0", "b0", "c1"]));
     }
@@ -309,14 +315,17 @@ mod tests {
             let devices = status.iter().flat_map(|s| s.resources.iter().flatten());
             devices.map(|d| format!("{} {}", d.resource_id, d.health.as_deref().unwrap())).collect::<Vec<_>>()
         };
-        let current = inventory.statuses("p", "c", &[]);
+        let current = inventory.resource_statuses("p", "c", &[]);
         assert_eq!(summary(&current), ["a0 Healthy", "f0 Unhealthy", "gone Unknown"]);
-        assert!(current[0].name == GPU && inventory.statuses("p", "other", &[]).is_empty());
+        assert!(current[0].name == GPU && inventory.resource_statuses("p", "other", &[]).is_empty());
         inventory.resources.insert(GPU.into(), BTreeMap::new());
-        assert_eq!(inventory.statuses("p", "c", &current), current, "the plugin has not registered again");
-        assert_eq!(summary(&inventory.statuses("p", "c", &[])), ["a0 Unknown", "f0 Unknown", "gone Unknown"]);
+        assert_eq!(inventory.resource_statuses("p", "c", &current), current, "the plugin has not registered again");
+        assert_eq!(summary(&inventory.resource_statuses("p", "c", &[])), ["a0 Unknown", "f0 Unknown", "gone Unknown"]);
         inventory.resources.clear();
-        assert_eq!(summary(&inventory.statuses("p", "c", &current)), ["a0 Unknown", "f0 Unknown", "gone Unknown"]);
+        assert_eq!(
+            summary(&inventory.resource_statuses("p", "c", &current)),
+            ["a0 Unknown", "f0 Unknown", "gone Unknown"]
+        );
     }
 
     #[test]

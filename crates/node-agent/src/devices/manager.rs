@@ -100,7 +100,7 @@ impl DeviceManager {
     pub fn allocatable(&self) -> Vec<(String, i64)> {
         let state = self.state.lock();
         let amount = |(resource, (_, healthy)): (String, (usize, usize))| {
-            let amount = healthy.max(state.inventory.in_use(&resource));
+            let amount = healthy.max(state.inventory.allocated_count(&resource));
             (resource, i64::try_from(amount).unwrap_or(i64::MAX))
         };
         state.inventory.counts().into_iter().map(amount).collect()
@@ -238,7 +238,7 @@ impl DeviceManager {
     /// Closes the connection to a plugin that has deregistered, unless another plugin has replaced it.
     pub(super) fn disconnect(&self, plugin: &Plugin) {
         let state = self.state.lock();
-        let connection = state.plugins.get(&plugin.name).filter(|current| current.registration == plugin.socket);
+        let connection = state.plugins.get(&plugin.name).filter(|current| current.registration_socket == plugin.socket);
         if let Some(connection) = connection {
             connection.deregistered.cancel();
         }
@@ -289,11 +289,11 @@ impl DeviceManager {
             return Ok(false);
         }
         let choice = self.state.lock().inventory.choose(uid, resource, count, nodes).map_err(Error::Pod)?;
-        let plugin = self.plugin(resource)?;
-        let preferred = if choice.missing > 0 {
-            let fixed: Vec<String> = choice.fixed.iter().cloned().collect();
-            let available = fixed.iter().chain(&choice.candidates).cloned().collect();
-            plugin.preferred_devices(available, fixed, count).await?
+        let plugin = self.plugin_client(resource)?;
+        let preferred = if choice.missing_count > 0 {
+            let must_include: Vec<String> = choice.must_include.iter().cloned().collect();
+            let available = must_include.iter().chain(&choice.candidates).cloned().collect();
+            plugin.preferred_devices(available, must_include, count).await?
         } else {
             Vec::new()
         };
@@ -320,7 +320,7 @@ impl DeviceManager {
             state.inventory.check_health(resource, &allocation.devices).map_err(Error::Pod)?;
             allocation.devices.clone()
         };
-        self.call_allocate(&self.plugin(resource)?, request, devices).await
+        self.call_allocate(&self.plugin_client(resource)?, request, devices).await
     }
 
     async fn call_allocate(&self, plugin: &PluginClient, request: DeviceRequest<'_>, devices: DeviceIds) -> Result<()> {
@@ -340,7 +340,7 @@ impl DeviceManager {
         Ok(())
     }
 
-    fn plugin(&self, resource: &str) -> Result<PluginClient> {
+    fn plugin_client(&self, resource: &str) -> Result<PluginClient> {
         let state = self.state.lock();
         let plugin = state.plugins.get(resource).map(|plugin| plugin.client.clone());
         plugin.ok_or_else(|| Error::Pod(format!("unknown Device Plugin {resource}")))
@@ -360,16 +360,16 @@ impl DeviceManager {
             };
             let plugin = self.state.lock().plugins.get(resource).map(|plugin| plugin.client.clone());
             if let Some(plugin) = plugin {
-                plugin.prepare_start(allocation.devices.into_iter().collect()).await?;
+                plugin.pre_start_container(allocation.devices.into_iter().collect()).await?;
             }
             edits.merge(allocation.edits.unwrap_or_default());
         }
         Ok(edits)
     }
 
-    /// Returns the health of a container's devices for the pod's status. See [`DeviceInventory::statuses`].
-    pub fn statuses(&self, uid: &str, container: &str, reported: &[ResourceStatus]) -> Vec<ResourceStatus> {
-        self.state.lock().inventory.statuses(uid, container, reported)
+    /// Returns the health of a container's devices for the pod's status. See [`DeviceInventory::resource_statuses`].
+    pub fn resource_statuses(&self, uid: &str, container: &str, reported: &[ResourceStatus]) -> Vec<ResourceStatus> {
+        self.state.lock().inventory.resource_statuses(uid, container, reported)
     }
 
     /// Releases the devices of a pod.

@@ -41,7 +41,7 @@ pub(super) struct PluginConnection {
     pub(super) id: u64,
     pub(super) client: PluginClient,
     /// The plugin's registration socket.
-    pub(super) registration: PathBuf,
+    pub(super) registration_socket: PathBuf,
     /// Cancelled when the plugin has removed its registration.
     pub(super) deregistered: CancellationToken,
     /// The task that watches the plugin's devices.
@@ -75,7 +75,7 @@ impl PluginClient {
     pub(super) async fn preferred_devices(
         &self,
         available: Vec<String>,
-        fixed: Vec<String>,
+        must_include: Vec<String>,
         count: usize,
     ) -> Result<Vec<String>> {
         if !self.options.get_preferred_allocation_available {
@@ -83,7 +83,7 @@ impl PluginClient {
         }
         let request = pb::ContainerPreferredAllocationRequest {
             available_device_ids: available,
-            must_include_device_ids: fixed,
+            must_include_device_ids: must_include,
             allocation_size: i32::try_from(count).unwrap_or(i32::MAX),
         };
         let request = pb::PreferredAllocationRequest { container_requests: vec![request] };
@@ -114,7 +114,7 @@ impl PluginClient {
     }
 
     /// Calls `PreStartContainer` for a container that is about to start, if the plugin requires it.
-    pub(super) async fn prepare_start(&self, devices: Vec<String>) -> Result<()> {
+    pub(super) async fn pre_start_container(&self, devices: Vec<String>) -> Result<()> {
         if !self.options.pre_start_required {
             return Ok(());
         }
@@ -131,10 +131,10 @@ fn rpc_error(method: &str, error: &Error) -> Error {
 impl PluginConnection {
     /// Starts watching a plugin's devices.
     pub(super) fn start(id: u64, manager: &Arc<DeviceManager>, plugin: &Plugin, client: PluginClient) -> Self {
-        let (deregistered, registration) = (CancellationToken::new(), plugin.socket.clone());
+        let (deregistered, registration_socket) = (CancellationToken::new(), plugin.socket.clone());
         let watch = PluginWatch { id, manager: Arc::downgrade(manager), resource: plugin.name.clone() };
         let task = tokio::spawn(watch.run(client.client.clone(), deregistered.clone()));
-        Self { id, client, registration, deregistered, _watch: AbortOnDropHandle::new(task) }
+        Self { id, client, registration_socket, deregistered, _watch: AbortOnDropHandle::new(task) }
     }
 }
 

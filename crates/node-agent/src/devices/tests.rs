@@ -287,7 +287,7 @@ async fn pods_are_notified_when_their_devices_become_unhealthy() {
     let plugin = node.start_plugin(&["a", "b"]).await;
     node.manager.allocate(request("p", 1)).await.unwrap();
     let health = |node: &TestNode| {
-        let resources = node.manager.statuses("p", "c", &[]).remove(0).resources.unwrap();
+        let resources = node.manager.resource_statuses("p", "c", &[]).remove(0).resources.unwrap();
         (resources[0].resource_id.clone(), resources[0].health.clone().unwrap())
     };
     assert_eq!(health(&node), ("b".to_owned(), "Healthy".to_owned()));

@@ -103,7 +103,7 @@ impl Descriptor {
             .annotations
             .get("io.containerd.image.name")
             .or_else(|| self.annotations.get("org.opencontainers.image.ref.name"))?;
-        reference::normalise(text)
+        reference::normalize(text)
     }
 }
 
@@ -135,7 +135,7 @@ impl ImageArchive {
     }
     /// Adds an uncompressed layer.
     pub fn add_layer(&mut self, blob: Blob) -> Descriptor {
-        self.insert(blob, OCI_LAYER).unwrap_or_else(|_| Descriptor {
+        self.insert_blob(blob, OCI_LAYER).unwrap_or_else(|_| Descriptor {
             media_type: OCI_LAYER.into(),
             digest: String::new(),
             size: 0,
@@ -157,7 +157,7 @@ impl ImageArchive {
         });
         let config = Blob::from_bytes(config.to_string().into_bytes());
         // Reading memory cannot fail.
-        if let Ok(config) = self.insert(config, OCI_CONFIG) {
+        if let Ok(config) = self.insert_blob(config, OCI_CONFIG) {
             let _ = self.add_manifest(name, &config, &layers);
         }
     }
@@ -192,7 +192,7 @@ impl ImageArchive {
         Ok(())
     }
 
-    fn insert(&mut self, blob: Blob, media_type: &str) -> std::io::Result<Descriptor> {
+    fn insert_blob(&mut self, blob: Blob, media_type: &str) -> std::io::Result<Descriptor> {
         let digest = blob.digest()?;
         let size = blob.size;
         self.blobs.insert(digest.clone(), blob);
@@ -204,7 +204,7 @@ impl ImageArchive {
         let manifest = json!({
             "schemaVersion": 2, "mediaType": OCI_MANIFEST, "config": config.to_json(), "layers": layers,
         });
-        let descriptor = self.insert(Blob::from_bytes(manifest.to_string().into_bytes()), OCI_MANIFEST)?;
+        let descriptor = self.insert_blob(Blob::from_bytes(manifest.to_string().into_bytes()), OCI_MANIFEST)?;
         self.images.push((name.to_owned(), descriptor));
         Ok(())
     }
@@ -363,15 +363,15 @@ fn read_docker_archive(files: &Files, manifest: &Blob) -> std::io::Result<ImageA
     };
     let mut archive = ImageArchive::default();
     for image in images {
-        let config = archive.insert(member(&image.config)?, OCI_CONFIG)?;
+        let config = archive.insert_blob(member(&image.config)?, OCI_CONFIG)?;
         let mut layers = Vec::new();
         for layer in &image.layers {
             let blob = member(layer)?;
             let media_type = if blob.is_gzip()? { format!("{OCI_LAYER}+gzip") } else { OCI_LAYER.to_owned() };
-            layers.push(archive.insert(blob, &media_type)?);
+            layers.push(archive.insert_blob(blob, &media_type)?);
         }
         for tag in image.repo_tags.unwrap_or_default() {
-            let name = reference::normalise(&tag)
+            let name = reference::normalize(&tag)
                 .ok_or_else(|| std::io::Error::other(format!("invalid image reference {tag:?}")))?;
             archive.add_manifest(&name, &config, &layers)?;
         }

@@ -151,6 +151,10 @@ fn archives(dir: &Path) -> BTreeMap<String, PathBuf> {
 }
 
 fn file_stamp(path: &Path) -> std::io::Result<(u64, u64, i128)> {
-    let meta = std::fs::metadata(path)?;
-    Ok((meta.ino(), meta.len(), i128::from(meta.mtime()) * 1_000_000_000 + i128::from(meta.mtime_nsec())))
+    let metadata = std::fs::metadata(path)?;
+    Ok((
+        metadata.ino(),
+        metadata.len(),
+        i128::from(metadata.mtime()) * 1_000_000_000 + i128::from(metadata.mtime_nsec()),
+    ))
 }

@@ -30,7 +30,7 @@ impl ContentStore {
     /// # Errors
     /// When containerd does not respond.
     pub async fn size(&self, digest: &str) -> Result<Option<u64>> {
-        let result = self.client().info(cri_request(pb::InfoRequest { digest: digest.into() })).await;
+        let result = self.client().info(namespaced_request(pb::InfoRequest { digest: digest.into() })).await;
         match result {
             Ok(response) => Ok(response.into_inner().info.and_then(|i| u64::try_from(i.size).ok())),
             Err(status) if matches!(status.code(), Code::NotFound | Code::InvalidArgument) => Ok(None),
@@ -44,14 +44,14 @@ impl ContentStore {
     /// When containerd does not respond.
     pub async fn read(&self, digest: &str, offset: u64) -> Result<Streaming<pb::ReadContentResponse>> {
         let offset = i64::try_from(offset).unwrap_or(i64::MAX);
-        let request = cri_request(pb::ReadContentRequest { digest: digest.into(), offset, size: 0 });
+        let request = namespaced_request(pb::ReadContentRequest { digest: digest.into(), offset, size: 0 });
         let response = self.client().read(request).await.map_err(Error::runtime("ReadContent"))?;
         Ok(response.into_inner())
     }
 }
 
 /// Creates a request in the containerd namespace that CRI uses.
-pub(super) fn cri_request<T>(body: T) -> Request<T> {
+pub(super) fn namespaced_request<T>(body: T) -> Request<T> {
     let mut request = Request::new(body);
     request.metadata_mut().insert("containerd-namespace", MetadataValue::from_static(NAMESPACE));
     request

@@ -142,16 +142,16 @@ fn matches_image(scope: &str, image: &str) -> bool {
     let ((host, port), (image_host, image_port)) = (split_port(host), split_port(image_host));
     let split_labels = |h: &str| h.split('.').map(str::to_owned).collect::<Vec<_>>();
     let (patterns, labels) = (split_labels(&host), split_labels(&image_host));
-    let same_host = patterns.len() == labels.len() && patterns.iter().zip(&labels).all(|(p, l)| glob(p, l));
+    let same_host = patterns.len() == labels.len() && patterns.iter().zip(&labels).all(|(p, l)| matches_glob(p, l));
     same_host && port == image_port && image_path.starts_with(path)
 }
 
 /// Matches a pattern in which `*` stands for any text.
-fn glob(pattern: &str, text: &str) -> bool {
+fn matches_glob(pattern: &str, text: &str) -> bool {
     match pattern.split_once('*') {
         None => pattern == text,
         Some((before, after)) => text.strip_prefix(before).is_some_and(|rest| {
-            (0..=rest.len()).filter(|i| rest.is_char_boundary(*i)).any(|i| glob(after, &rest[i..]))
+            (0..=rest.len()).filter(|i| rest.is_char_boundary(*i)).any(|i| matches_glob(after, &rest[i..]))
         }),
     }
 }

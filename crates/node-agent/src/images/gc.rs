@@ -27,9 +27,9 @@ impl ImageTimes {
 
 /// The usage times of each image, by image ID.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct LastUsed(BTreeMap<String, ImageTimes>);
+pub struct ImageUsageTimes(BTreeMap<String, ImageTimes>);
 
-impl LastUsed {
+impl ImageUsageTimes {
     /// Records which images are on the node, and which of them are in use.
     pub fn update(&mut self, images: &[pb::Image], in_use: &BTreeSet<String>, now: Timestamp) {
         self.0.retain(|id, _| images.iter().any(|i| i.id == *id));
@@ -78,11 +78,11 @@ pub fn bytes_to_free(disk: FsStats, (high, low): (u8, u8)) -> i64 {
 pub fn select_images<'a>(
     images: &'a [pb::Image],
     in_use: &BTreeSet<String>,
-    last_used: &LastUsed,
+    usage_times: &ImageUsageTimes,
     needed_bytes: i64,
     now: Timestamp,
 ) -> Vec<&'a pb::Image> {
-    let times = |image: &pb::Image| last_used.0.get(&image.id).copied().unwrap_or(ImageTimes::new(now));
+    let times = |image: &pb::Image| usage_times.0.get(&image.id).copied().unwrap_or(ImageTimes::new(now));
     let mut unused: Vec<&pb::Image> = images
         .iter()
         .filter(|i| !is_pinned(i) && !is_imported(i) && !is_in_use(in_use, i))
@@ -125,7 +125,7 @@ pub fn pod_images(pod: &Pod) -> Vec<String> {
     let Some(spec) = &pod.spec else { return Vec::new() };
     let containers = spec.containers.iter().chain(spec.init_containers.iter().flatten());
     let volumes = spec.volumes.iter().flatten().filter_map(|v| v.image.as_ref()?.reference.as_deref());
-    let full_names = containers.filter_map(|c| c.image.as_deref()).chain(volumes).filter_map(reference::normalise);
+    let full_names = containers.filter_map(|c| c.image.as_deref()).chain(volumes).filter_map(reference::normalize);
     full_names.map(|name| reference::listed_name(&name)).collect()
 }
 
@@ -145,12 +145,12 @@ mod tests {
     fn least_recently_used_images_are_removed_until_enough_space_is_free() {
         let images = [image("old", 10), image("older", 10), image("used", 10), image("new", 10)];
         let in_use = BTreeSet::from(["r.x/used:1".to_owned()]);
-        let mut last_used = LastUsed::default();
-        last_used.update(&images[1..2], &in_use, at(0));
-        last_used.update(&images[..3], &in_use, at(100));
-        last_used.update(&images, &in_use, at(500));
+        let mut usage_times = ImageUsageTimes::default();
+        usage_times.update(&images[1..2], &in_use, at(0));
+        usage_times.update(&images[..3], &in_use, at(100));
+        usage_times.update(&images, &in_use, at(500));
         let selected_ids = |needed| {
-            select_images(&images, &in_use, &last_used, needed, at(501))
+            select_images(&images, &in_use, &usage_times, needed, at(501))
                 .iter()
                 .map(|i| i.id.as_str())
                 .collect::<Vec<_>>()
@@ -159,7 +159,7 @@ mod tests {
         assert_eq!(selected_ids(11), ["older", "old"]);
         assert_eq!(selected_ids(1000), ["older", "old"], "images in use and new images stay");
         assert!(selected_ids(0).is_empty());
-        let unused = select_images(&images, &BTreeSet::new(), &last_used, 1000, at(501));
+        let unused = select_images(&images, &BTreeSet::new(), &usage_times, 1000, at(501));
         assert_eq!(unused.last().map(|i| i.id.as_str()), Some("used"), "the minimum age starts when first seen");
     }
 
@@ -175,10 +175,10 @@ mod tests {
         let with_digest =
             pb::Image { id: "digest".into(), repo_digests: vec![format!("r.x/digest@{digest}")], ..Default::default() };
         let images = [image("volume", 10), image("tagged", 10), image("init", 10), image("other", 10), with_digest];
-        let mut last_used = LastUsed::default();
-        last_used.update(&images, &BTreeSet::new(), at(0));
+        let mut usage_times = ImageUsageTimes::default();
+        usage_times.update(&images, &BTreeSet::new(), at(0));
         let chosen: Vec<_> =
-            select_images(&images, &in_use, &last_used, 99, at(999)).iter().map(|i| i.id.as_str()).collect();
+            select_images(&images, &in_use, &usage_times, 99, at(999)).iter().map(|i| i.id.as_str()).collect();
         assert_eq!(chosen, ["other"]);
     }
 
@@ -189,10 +189,10 @@ mod tests {
         std::fs::write(record.path(), content.to_string()).unwrap();
         let in_use: BTreeSet<String> = crate::images::archive_dir::imported_images(record.path()).collect();
         let images = [image("archive", 10), image("other", 10)];
-        let mut last_used = LastUsed::default();
-        last_used.update(&images, &BTreeSet::new(), at(0));
+        let mut usage_times = ImageUsageTimes::default();
+        usage_times.update(&images, &BTreeSet::new(), at(0));
         let chosen: Vec<_> =
-            select_images(&images, &in_use, &last_used, 99, at(999)).iter().map(|i| i.id.as_str()).collect();
+            select_images(&images, &in_use, &usage_times, 99, at(999)).iter().map(|i| i.id.as_str()).collect();
         assert_eq!(chosen, ["other"]);
     }
 
@@ -202,9 +202,9 @@ mod tests {
         images[0].repo_digests.clear();
         images[2].repo_tags.clear();
         images[3].repo_tags.push("r.x:5000/imported/too:1".into());
-        let mut last_used = LastUsed::default();
-        last_used.update(&images, &BTreeSet::new(), at(0));
-        let chosen = select_images(&images, &BTreeSet::new(), &last_used, i64::MAX, at(999));
+        let mut usage_times = ImageUsageTimes::default();
+        usage_times.update(&images, &BTreeSet::new(), at(0));
+        let chosen = select_images(&images, &BTreeSet::new(), &usage_times, i64::MAX, at(999));
         assert_eq!(chosen.iter().map(|i| i.id.as_str()).collect::<Vec<_>>(), ["pulled", "replaced"]);
     }
 
@@ -220,8 +220,8 @@ mod tests {
         let mut pause = image("pause", 1);
         pause.repo_tags = vec![crate::runtime::pause::IMAGE.into()];
         let images = [pause, pb::Image { pinned: true, ..image("pinned", 1) }];
-        let mut last_used = LastUsed::default();
-        last_used.update(&images, &BTreeSet::new(), at(0));
-        assert!(select_images(&images, &BTreeSet::new(), &last_used, 99, at(9999)).is_empty());
+        let mut usage_times = ImageUsageTimes::default();
+        usage_times.update(&images, &BTreeSet::new(), at(0));
+        assert!(select_images(&images, &BTreeSet::new(), &usage_times, 99, at(9999)).is_empty());
     }
 }

@@ -11,7 +11,7 @@ impl Registries {
     ///
     /// # Errors
     /// When a file cannot be written.
-    pub fn write(&self, dir: &Path) -> Result<()> {
+    pub fn write_hosts_dir(&self, dir: &Path) -> Result<()> {
         if dir.exists() {
             std::fs::remove_dir_all(dir).map_err(Error::file("remove", dir))?;
         }
@@ -36,7 +36,7 @@ impl Registries {
         }
         text.push_str(&self.tls(registry, &upstream).map(tls_toml).unwrap_or_default());
         let mut hosts = String::new();
-        if let Some(peer_mirror_url) = &self.peer_mirror {
+        if let Some(peer_mirror_url) = &self.peer_mirror_url {
             hosts.push_str(&format!("\n[host.{peer_mirror_url:?}]\ncapabilities = [\"pull\"]\n"));
         }
         let (mirror_key, mirrors) = self.mirrors(registry).unzip();
@@ -44,8 +44,8 @@ impl Registries {
         for endpoint in mirrors.into_iter().flat_map(|m| &m.endpoints).filter(|e| **e != upstream) {
             let rewrite_index =
                 self.rewritten_mirrors().position(|(key, mirror, _)| Some(key) == mirror_key && mirror == endpoint);
-            let (url, is_api_root) = match (&self.rewriter, rewrite_index) {
-                (Some(rewriter), Some(index)) => (format!("{rewriter}/{index}"), false),
+            let (url, is_api_root) = match (&self.rewriter_url, rewrite_index) {
+                (Some(rewriter_url), Some(index)) => (format!("{rewriter_url}/{index}"), false),
                 _ => (endpoint.url(), endpoint.is_api_root()),
             };
             hosts.push_str(&format!("\n[host.{url:?}]\ncapabilities = [\"pull\", \"resolve\"]\n"));
@@ -82,7 +82,7 @@ mod tests {
 
     fn hosts_toml_for(settings: &str, registry: &str) -> String {
         let registries = Registries::parse(settings).unwrap();
-        registries.with_servers(None, Some("http://127.0.0.1:2")).hosts_toml(registry)
+        registries.with_local_mirrors(None, Some("http://127.0.0.1:2")).hosts_toml(registry)
     }
 
     #[test]
@@ -151,7 +151,7 @@ mirrors:
     #[test]
     fn the_peer_mirror_is_first_and_never_resolves_tags() {
         let registries = Registries::parse("mirrors: {docker.io: {endpoint: [m.example]}}").unwrap();
-        let text = registries.with_servers(Some("http://127.0.0.1:1/s"), None).hosts_toml("docker.io");
+        let text = registries.with_local_mirrors(Some("http://127.0.0.1:1/s"), None).hosts_toml("docker.io");
         let (peer_mirror_offset, mirror_offset) = (text.find("127.0.0.1").unwrap(), text.find("m.example").unwrap());
         assert!(peer_mirror_offset < mirror_offset && !text[peer_mirror_offset..mirror_offset].contains("resolve"));
     }
@@ -161,11 +161,11 @@ mirrors:
         let dir = tempfile::tempdir().unwrap();
         let certs = dir.path().join("certs.d");
         let settings = "mirrors: {'*': {endpoint: [m.example]}}\nconfigs: {'a.b:5000': }";
-        Registries::parse(settings).unwrap().write(&certs).unwrap();
+        Registries::parse(settings).unwrap().write_hosts_dir(&certs).unwrap();
         assert!(certs.join("_default/hosts.toml").exists() && certs.join("a.b:5000/hosts.toml").exists());
-        Registries::default().write(&certs).unwrap();
+        Registries::default().write_hosts_dir(&certs).unwrap();
         assert_eq!(std::fs::read_dir(&certs).unwrap().count(), 0);
-        Registries::default().with_servers(Some("http://127.0.0.1:1/s"), None).write(&certs).unwrap();
+        Registries::default().with_local_mirrors(Some("http://127.0.0.1:1/s"), None).write_hosts_dir(&certs).unwrap();
         let default_hosts_toml = std::fs::read_to_string(certs.join("_default/hosts.toml")).unwrap();
         assert_eq!(default_hosts_toml, "\n[host.\"http://127.0.0.1:1/s\"]\ncapabilities = [\"pull\"]\n");
     }

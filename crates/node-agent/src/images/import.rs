@@ -1,7 +1,7 @@
 //! Imports an archive's images into containerd, so that they can be used through CRI.
 
 use super::archive::{Blob, ContentNode, ImageArchive};
-use super::content_store::cri_request;
+use super::content_store::namespaced_request;
 use crate::error::{Error, Result};
 use crate::runtime::Runtime;
 use bytes::Bytes;
@@ -58,7 +58,7 @@ impl Importer {
         for (name, root) in archive.images() {
             for node in archive.walk(root)? {
                 let Some(blob) = archive.blob(&node.descriptor.digest) else { continue };
-                self.write(blob, &node, lease).await?;
+                self.write_blob(blob, &node, lease).await?;
             }
             self.tag(name, root, lease).await?;
             names.push(name.clone());
@@ -72,7 +72,7 @@ impl Importer {
 
     /// Creates a request in the containerd namespace that CRI uses, with a lease unless `lease` is empty.
     fn request<T>(&self, body: T, lease: &str) -> Request<T> {
-        let mut request = cri_request(body);
+        let mut request = namespaced_request(body);
         if let Ok(value) = MetadataValue::try_from(lease)
             && !lease.is_empty()
         {
@@ -93,7 +93,7 @@ impl Importer {
     }
 
     /// Writes a blob. containerd checks its size and digest on commit.
-    async fn write(&self, blob: &Blob, node: &ContentNode, lease: &str) -> Result<()> {
+    async fn write_blob(&self, blob: &Blob, node: &ContentNode, lease: &str) -> Result<()> {
         let digest = &node.descriptor.digest;
         let total = i64::try_from(blob.size()).unwrap_or(i64::MAX);
         let labels = node

@@ -79,7 +79,7 @@ pub enum ImageReadiness {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PulledImage {
     /// The duration of the pull.
-    pub took: Duration,
+    pub duration: Duration,
     /// The image's size in bytes.
     pub size: u64,
 }
@@ -100,7 +100,7 @@ pub struct PullRequest<'a> {
 }
 
 /// Returns the `ErrImageNeverPull` state, for an image that would have to be pulled although the policy is `Never`.
-fn pull_forbidden(image: &str) -> ImageReadiness {
+fn never_pull_state(image: &str) -> ImageReadiness {
     let message = format!("Container image {image:?} is not present with pull policy of Never");
     ImageReadiness::Waiting { reason: "ErrImageNeverPull", message, retry_at: None }
 }
@@ -154,7 +154,7 @@ impl ImagePuller {
     /// already on the node is pulled again if the pod's credentials are not yet known to give access to it.
     pub async fn ensure(self: &Arc<Self>, request: PullRequest<'_>) -> ImageReadiness {
         let PullRequest { pod: pod_uid, image, policy, .. } = request;
-        let Some(full_name) = reference::normalise(image) else {
+        let Some(full_name) = reference::normalize(image) else {
             let message = format!(
                 "Failed to apply default image tag {image:?}: couldn't parse image name {image:?}: invalid reference format"
             );
@@ -168,10 +168,10 @@ impl ImagePuller {
                         return ImageReadiness::Ready { image: Some(local_image), pulled };
                     }
                     if policy == PullPolicy::Never {
-                        return pull_forbidden(image);
+                        return never_pull_state(image);
                     }
                 }
-                Ok(None) if policy == PullPolicy::Never => return pull_forbidden(image),
+                Ok(None) if policy == PullPolicy::Never => return never_pull_state(image),
                 Ok(None) => {}
                 Err(e) => {
                     return ImageReadiness::Waiting {
@@ -182,7 +182,7 @@ impl ImagePuller {
                 }
             }
         }
-        self.pull(request, full_name)
+        self.poll_or_start_pull(request, full_name)
     }
 
     /// Returns true if the pod may use the local image with this ID without pulling it.
@@ -193,7 +193,7 @@ impl ImagePuller {
     }
 
     /// Removes the state of all of a pod's pulls.
-    pub fn forget(&self, pod_uid: &str) {
+    pub fn remove_pod(&self, pod_uid: &str) {
         self.pulls.lock().retain(|(uid, _), _| uid != pod_uid);
     }
 
@@ -215,7 +215,7 @@ impl ImagePuller {
         }
     }
 
-    fn pull(self: &Arc<Self>, request: PullRequest<'_>, full_name: String) -> ImageReadiness {
+    fn poll_or_start_pull(self: &Arc<Self>, request: PullRequest<'_>, full_name: String) -> ImageReadiness {
         let PullRequest { pod: pod_uid, image, policy, notify, .. } = request;
         let key = (pod_uid.to_owned(), image.to_owned());
         let now = self.clock.now();
@@ -257,7 +257,7 @@ impl ImagePuller {
     fn attempts(&self, request: &PullRequest<'_>, full_name: &str) -> Vec<PullAttempt> {
         let pod_attempts = request.keyring.for_image(full_name).into_iter();
         let pod_attempts =
-            pod_attempts.map(|credential| (Some(credential.auth), ImageAccess::secret(credential.secret)));
+            pod_attempts.map(|credential| (Some(credential.auth), ImageAccess::with_secret(credential.secret)));
         let node_auths = self.node_credentials.credentials(full_name).into_iter();
         let mut attempts: Vec<PullAttempt> =
             pod_attempts.chain(node_auths.map(|auth| (Some(auth), ImageAccess::all_pods()))).collect();
@@ -276,7 +276,7 @@ impl ImagePuller {
     ) -> Result<(String, ImageAccess)> {
         let mut last_error = None;
         for (credential, access) in attempts {
-            match self.runtime.pull(full_name, credential).await {
+            match self.runtime.pull_image(full_name, credential).await {
                 Ok(id) => return Ok((id, access)),
                 // Trying another credential does not help if the registry has stopped responding.
                 Err(e @ Error::Runtime { code: tonic::Code::DeadlineExceeded, .. }) => return Err(e),
@@ -312,7 +312,9 @@ impl ImagePuller {
             Err(Error::Pod("the agent failed; see its log".into()))
         });
         let new_state = match result {
-            Ok(size) => PullState::Done { pulled: PulledImage { took: start.elapsed(), size }, at: self.clock.now() },
+            Ok(size) => {
+                PullState::Done { pulled: PulledImage { duration: start.elapsed(), size }, at: self.clock.now() }
+            }
             Err(e) => PullState::Failed {
                 message: e.to_string(),
                 at: self.clock.now(),

@@ -4,7 +4,7 @@
 //! Each pull has its own containerd lease, to which containerd adds everything that the pull downloads and unpacks.
 //! This way, the progress of other pulls cannot hide a stalled pull.
 
-use super::content_store::cri_request;
+use super::content_store::namespaced_request;
 use crate::error::{Error, Result};
 use jiff::SignedDuration;
 use kybern_api::environment::{Clock, SystemClock};
@@ -50,7 +50,7 @@ pub struct PullMonitor {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct PullActivity {
     /// The resources in the pull's lease.
-    leased: BTreeSet<String>,
+    leased_resources: BTreeSet<String>,
     /// The unfinished downloads with their sizes in bytes. Some may be left over from failed pulls.
     downloads: BTreeMap<String, i64>,
     /// The layers that are being unpacked, with their sizes in bytes.
@@ -58,35 +58,35 @@ struct PullActivity {
 }
 
 impl PullActivity {
-    /// Keeps only the activity that belongs to one pull. `leased` holds the resources in the pull's lease, and
-    /// `referenced` holds the digests that the pull's manifests refer to. A layer that is shared with another image
+    /// Keeps only the activity that belongs to one pull. `leased_resources` holds the resources in the pull's lease,
+    /// and `referenced` holds the digests that the pull's manifests refer to. A layer that is shared with another image
     /// counts even if another pull downloads or unpacks it.
-    fn filter_for_pull(mut self, leased: BTreeSet<String>, referenced: &BTreeSet<String>) -> Self {
+    fn filter_for_pull(mut self, leased_resources: BTreeSet<String>, referenced: &BTreeSet<String>) -> Self {
         // containerd names a download `TYPE-DIGEST`, for example `layer-sha256:...`.
         let is_referenced = |name: &str| name.split_once('-').is_some_and(|(_, digest)| referenced.contains(digest));
-        self.downloads.retain(|name, _| leased.contains(name) || is_referenced(name));
+        self.downloads.retain(|name, _| leased_resources.contains(name) || is_referenced(name));
         // After its last download, this pull may be waiting for another pull to unpack a shared layer. All layers that
         // are being unpacked then count as this pull's activity.
         let has_downloaded_everything = self.downloads.is_empty() && !referenced.is_empty();
         if !has_downloaded_everything {
-            self.layers.retain(|name, _| leased.contains(name));
+            self.layers.retain(|name, _| leased_resources.contains(name));
         }
-        Self { leased, ..self }
+        Self { leased_resources, ..self }
     }
 }
 
 /// The progress of a pull.
 #[derive(Debug)]
 struct PullProgress {
-    last: PullActivity,
+    last_activity: PullActivity,
     /// The number of checks without progress.
     idle_checks: u32,
 }
 
 impl PullProgress {
     fn update(&mut self, current: PullActivity) {
-        self.idle_checks = if self.last == current { self.idle_checks + 1 } else { 0 };
-        self.last = current;
+        self.idle_checks = if self.last_activity == current { self.idle_checks + 1 } else { 0 };
+        self.last_activity = current;
     }
 }
 
@@ -101,15 +101,18 @@ impl PullMonitor {
         // Use the system clock, because containerd compares the expiry time with it.
         let expiry = (SystemClock::default().now() + LEASE_LIFETIME).to_string();
         let labels = [("containerd.io/gc.expire".to_owned(), expiry)].into();
-        let response =
-            self.leases().create(cri_request(leases::CreateRequest { id: String::new(), labels })).await.ok()?;
+        let response = self
+            .leases_client()
+            .create(namespaced_request(leases::CreateRequest { id: String::new(), labels }))
+            .await
+            .ok()?;
         response.into_inner().lease.map(|lease| lease.id).filter(|id| !id.is_empty())
     }
 
     /// Deletes the lease of a pull that has ended.
     pub async fn delete_lease(&self, lease: &str) {
         let request = leases::DeleteRequest { id: lease.into(), sync: false };
-        if let Err(error) = self.leases().delete(cri_request(request)).await {
+        if let Err(error) = self.leases_client().delete(namespaced_request(request)).await {
             tracing::debug!(lease, %error, "cannot delete the lease of a pull");
         }
     }
@@ -121,8 +124,8 @@ impl PullMonitor {
         let Ok((snapshotter, initial_downloads)) = self.initial_state().await else {
             return std::future::pending().await;
         };
-        let last = self.activity(&snapshotter, lease).await.unwrap_or_default();
-        let mut progress = PullProgress { last, idle_checks: 0 };
+        let last_activity = self.activity(&snapshotter, lease).await.unwrap_or_default();
+        let mut progress = PullProgress { last_activity, idle_checks: 0 };
         while progress.idle_checks < MAX_IDLE_CHECKS {
             tokio::time::sleep(CHECK_INTERVAL).await;
             // Errors are ignored: if the runtime has stopped, the pull fails anyway.
@@ -131,9 +134,9 @@ impl PullMonitor {
             }
         }
         // Abort downloads that this pull resumed but never advanced, because the next pull would stall on them too.
-        for (name, size) in &progress.last.downloads {
+        for (name, size) in &progress.last_activity.downloads {
             if initial_downloads.get(name) == Some(size) && self.has_writer(name).await {
-                self.abort(name).await;
+                self.abort_download(name).await;
             }
         }
     }
@@ -159,11 +162,11 @@ impl PullMonitor {
 
     /// Returns the activity of the pull with this lease.
     async fn activity(&self, snapshotter: &str, lease: &str) -> Result<PullActivity> {
-        let request = cri_request(leases::ListResourcesRequest { id: lease.into() });
-        let response = self.leases().list_resources(request).await.map_err(Error::runtime("ListResources"))?;
+        let request = namespaced_request(leases::ListResourcesRequest { id: lease.into() });
+        let response = self.leases_client().list_resources(request).await.map_err(Error::runtime("ListResources"))?;
         let resources = response.into_inner().resources;
         let (downloads, layers) = (self.downloads().await?, self.unpacking_layers(snapshotter).await?);
-        let all_pulls = PullActivity { leased: BTreeSet::new(), downloads, layers };
+        let all_pulls = PullActivity { leased_resources: BTreeSet::new(), downloads, layers };
         if !resources.is_empty() {
             self.uses_leases.store(true, Ordering::Relaxed);
         } else if !self.uses_leases.load(Ordering::Relaxed) {
@@ -178,7 +181,11 @@ impl PullMonitor {
 
     /// Returns the digests that a blob refers to. Only manifests refer to other blobs.
     async fn references(&self, digest: &str) -> Result<Vec<String>> {
-        let response = match self.content().info(cri_request(content::InfoRequest { digest: digest.into() })).await {
+        let response = match self
+            .content_client()
+            .info(namespaced_request(content::InfoRequest { digest: digest.into() }))
+            .await
+        {
             Err(status) if status.code() == Code::NotFound => return Ok(Vec::new()),
             response => response.map_err(Error::runtime("ContentInfo"))?,
         };
@@ -192,8 +199,8 @@ impl PullMonitor {
 
     /// Returns the unfinished downloads of all pulls, with their sizes in bytes.
     async fn downloads(&self) -> Result<BTreeMap<String, i64>> {
-        let request = cri_request(content::ListStatusesRequest::default());
-        let response = self.content().list_statuses(request).await.map_err(Error::runtime("ListStatuses"))?;
+        let request = namespaced_request(content::ListStatusesRequest::default());
+        let response = self.content_client().list_statuses(request).await.map_err(Error::runtime("ListStatuses"))?;
         Ok(response.into_inner().statuses.into_iter().map(|s| (s.r#ref, s.offset)).collect())
     }
 
@@ -201,12 +208,12 @@ impl PullMonitor {
         let mut client = snapshots::snapshots_client::SnapshotsClient::new(self.channel.clone());
         let request =
             snapshots::ListSnapshotsRequest { snapshotter: snapshotter.into(), filters: vec![UNPACKING_FILTER.into()] };
-        let response = client.list(cri_request(request)).await.map_err(Error::runtime("ListSnapshots"))?;
+        let response = client.list(namespaced_request(request)).await.map_err(Error::runtime("ListSnapshots"))?;
         let (mut responses, mut layers) = (response.into_inner(), BTreeMap::new());
         while let Some(batch) = responses.message().await.map_err(Error::runtime("ListSnapshots"))? {
             for snapshots::Info { name } in batch.info {
                 let request = snapshots::UsageRequest { snapshotter: snapshotter.into(), key: name.clone() };
-                match client.usage(cri_request(request)).await {
+                match client.usage(namespaced_request(request)).await {
                     Ok(usage) => _ = layers.insert(name, usage.into_inner().size),
                     // The layer has finished unpacking since it was listed.
                     Err(status) if status.code() == Code::NotFound => {}
@@ -217,11 +224,11 @@ impl PullMonitor {
         Ok(layers)
     }
 
-    fn leases(&self) -> leases::leases_client::LeasesClient<Channel> {
+    fn leases_client(&self) -> leases::leases_client::LeasesClient<Channel> {
         leases::leases_client::LeasesClient::new(self.channel.clone())
     }
 
-    fn content(&self) -> content::content_client::ContentClient<Channel> {
+    fn content_client(&self) -> content::content_client::ContentClient<Channel> {
         content::content_client::ContentClient::new(self.channel.clone())
     }
 
@@ -230,14 +237,21 @@ impl PullMonitor {
         let action = content::WriteAction::Stat.into();
         let request = content::WriteContentRequest { action, r#ref: name.into(), ..Default::default() };
         let stat = async {
-            self.content().write(cri_request(tokio_stream::once(request))).await?.into_inner().message().await
+            self.content_client()
+                .write(namespaced_request(tokio_stream::once(request)))
+                .await?
+                .into_inner()
+                .message()
+                .await
         };
         stat.await.is_err_and(|s| s.code() == Code::Unavailable)
     }
 
     /// Removes an unfinished download.
-    async fn abort(&self, name: &str) {
-        if let Err(e) = self.content().abort(cri_request(content::AbortRequest { r#ref: name.into() })).await {
+    async fn abort_download(&self, name: &str) {
+        if let Err(e) =
+            self.content_client().abort(namespaced_request(content::AbortRequest { r#ref: name.into() })).await
+        {
             tracing::warn!(download = name, error = %e, "cannot abort a stalled download");
         }
     }

@@ -52,8 +52,8 @@ impl AllowedImages {
                 .then(|| Self::Prefix(prefix.into()))
                 .ok_or_else(|| format!("{text}: only the end can be *"));
         }
-        // `normalise` appends `:latest` only to a reference that has neither a tag nor a digest.
-        let full = reference::normalise(text).filter(|full| full.ends_with(":latest") && !text.ends_with(":latest"));
+        // `normalize` appends `:latest` only to a reference that has neither a tag nor a digest.
+        let full = reference::normalize(text).filter(|full| full.ends_with(":latest") && !text.ends_with(":latest"));
         let full = full.ok_or_else(|| format!("{text}: must be an image without tag and digest, or end with /*"))?;
         Ok(Self::Repository(reference::repository(&full).to_owned()))
     }
@@ -127,7 +127,7 @@ impl ImageAccess {
     }
 
     /// Returns access for the pods that have this Secret.
-    pub fn secret(secret: PullSecret) -> Self {
+    pub fn with_secret(secret: PullSecret) -> Self {
         Self { kubernetes_secrets: vec![secret], ..Self::default() }
     }
 
@@ -177,13 +177,18 @@ pub struct PullRecords {
     /// The directory with a [`PullIntent`] for each image that is being pulled. A crash may leave intents behind.
     intents_dir: PathBuf,
     /// The running pulls. The lock also serialises access to the files.
-    running: Mutex<RunningPulls>,
+    running_pulls: Mutex<RunningPulls>,
 }
 
 impl PullRecords {
     /// Creates a handle for the records in `dir`, which need not exist.
     pub fn new(dir: &Path, policy: VerificationPolicy) -> Self {
-        Self { policy, records_dir: dir.join("pulled"), intents_dir: dir.join("pulling"), running: Mutex::default() }
+        Self {
+            policy,
+            records_dir: dir.join("pulled"),
+            intents_dir: dir.join("pulling"),
+            running_pulls: Mutex::default(),
+        }
     }
 
     /// Records the start of a pull. Until the pull has ended, the image does not count as preloaded.
@@ -191,23 +196,23 @@ impl PullRecords {
     /// # Errors
     /// When the file cannot be written.
     pub fn start_pull(&self, image: &str) -> Result<()> {
-        let mut running = self.running.lock();
+        let mut running_pulls = self.running_pulls.lock();
         write(&self.intents_dir, image, &PullIntent { image: image.to_owned() })?;
-        *running.entry(image.to_owned()).or_default() += 1;
+        *running_pulls.entry(image.to_owned()).or_default() += 1;
         Ok(())
     }
 
     /// Records that a pull has failed.
     pub fn cancel_pull(&self, image: &str) {
-        self.end_pull(&mut self.running.lock(), image);
+        self.end_pull(&mut self.running_pulls.lock(), image);
     }
 
     /// Records that a pull has succeeded, and which pods may use the image. If the record cannot be written, later pods
     /// have to pull the image again.
     pub fn finish_pull(&self, image: &str, id: &str, access: ImageAccess, now: Timestamp) {
-        let mut running = self.running.lock();
+        let mut running_pulls = self.running_pulls.lock();
         match self.add_access(image, id, access, now) {
-            Ok(()) => self.end_pull(&mut running, image),
+            Ok(()) => self.end_pull(&mut running_pulls, image),
             // The pull intent stays, so the image does not count as preloaded.
             Err(error) => tracing::warn!(image, %error, "cannot record the credentials of a pulled image"),
         }
@@ -215,7 +220,7 @@ impl PullRecords {
 
     /// Returns true if a pod with these Secrets may use the local image with this ID without pulling it again.
     pub fn allows(&self, image: &str, id: &str, secrets: &[PullSecret], now: Timestamp) -> bool {
-        let running = self.running.lock();
+        let running_pulls = self.running_pulls.lock();
         let record = match read::<PulledRecord>(&self.records_dir, id) {
             Ok(record) => record,
             Err(error) => {
@@ -223,7 +228,7 @@ impl PullRecords {
                 return false;
             }
         };
-        let is_preloaded = record.is_none() && !self.is_pulling(&running, image);
+        let is_preloaded = record.is_none() && !self.is_pulling(&running_pulls, image);
         let repository = reference::repository(image);
         if !self.policy.needs_credentials(repository, is_preloaded) {
             return true;
@@ -243,7 +248,7 @@ impl PullRecords {
         // Record the pod's own Secret too, so that the pod keeps its access if the recorded Secret that it matched is
         // deleted.
         if recorded.len() < MAX_ADDED_SECRETS
-            && let Err(error) = self.add_access(image, id, ImageAccess::secret(secret.clone()), now)
+            && let Err(error) = self.add_access(image, id, ImageAccess::with_secret(secret.clone()), now)
         {
             tracing::warn!(image, %error, "cannot record the credentials of a pulled image");
         }
@@ -253,7 +258,7 @@ impl PullRecords {
     /// Removes the records of images that no longer exist. Also creates records for the pulls that were interrupted by
     /// an agent restart. `images` are the images that were on the node at `listed_at`.
     pub fn reconcile(&self, images: &[pb::Image], listed_at: Timestamp) {
-        let running = self.running.lock();
+        let running_pulls = self.running_pulls.lock();
         let expected_files: BTreeSet<String> = images.iter().map(|image| file_name(&image.id)).collect();
         for (_, file) in files(&self.records_dir).into_iter().filter(|(name, _)| !expected_files.contains(name)) {
             let record = read_file::<PulledRecord>(&file).ok().flatten();
@@ -264,7 +269,7 @@ impl PullRecords {
         }
         for (_, file) in files(&self.intents_dir) {
             let intent = read_file::<PullIntent>(&file).ok().flatten();
-            if intent.as_ref().is_some_and(|intent| running.contains_key(&intent.image)) {
+            if intent.as_ref().is_some_and(|intent| running_pulls.contains_key(&intent.image)) {
                 continue;
             }
             let name = intent.map(|intent| reference::listed_name(&intent.image)).unwrap_or_default();
@@ -278,15 +283,15 @@ impl PullRecords {
         }
     }
 
-    fn is_pulling(&self, running: &RunningPulls, image: &str) -> bool {
-        running.contains_key(image) || self.intents_dir.join(file_name(image)).exists()
+    fn is_pulling(&self, running_pulls: &RunningPulls, image: &str) -> bool {
+        running_pulls.contains_key(image) || self.intents_dir.join(file_name(image)).exists()
     }
 
-    fn end_pull(&self, running: &mut RunningPulls, image: &str) {
-        match running.get_mut(image) {
+    fn end_pull(&self, running_pulls: &mut RunningPulls, image: &str) {
+        match running_pulls.get_mut(image) {
             Some(count) if *count > 1 => *count -= 1,
             _ => {
-                running.remove(image);
+                running_pulls.remove(image);
                 remove(&self.intents_dir.join(file_name(image)));
             }
         }

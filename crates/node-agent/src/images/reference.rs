@@ -2,7 +2,7 @@
 
 /// Expands an image reference to its full form: registry, repository, and a tag or digest. `busybox` becomes
 /// `docker.io/library/busybox:latest`. Returns `None` for an invalid reference.
-pub fn normalise(text: &str) -> Option<String> {
+pub fn normalize(text: &str) -> Option<String> {
     let (rest, digest) = match text.split_once('@') {
         Some((rest, digest)) => (rest, Some(digest)),
         None => (text, None),
@@ -28,7 +28,7 @@ pub fn normalise(text: &str) -> Option<String> {
 /// Returns true if the reference has the tag `latest`, explicitly or by default, and no digest. The default pull policy
 /// of such images is `Always`.
 pub fn is_latest(text: &str) -> bool {
-    !text.contains('@') && normalise(text).is_some_and(|n| n.ends_with(":latest"))
+    !text.contains('@') && normalize(text).is_some_and(|n| n.ends_with(":latest"))
 }
 
 /// Returns the registry and repository in a full reference, without the tag or digest.
@@ -102,10 +102,10 @@ mod tests {
             ("kybern.local/pause:1", "kybern.local/pause:1"),
             (&format!("a.b/c@{digest}"), &format!("a.b/c@{digest}")),
         ] {
-            assert_eq!(normalise(text).as_deref(), Some(full), "{text}");
+            assert_eq!(normalize(text).as_deref(), Some(full), "{text}");
         }
         for bad in ["", "UPPER", "a//b", "a:", "a:b c", "a@sha256:12", "/a", "a/", "http://x/y"] {
-            assert_eq!(normalise(bad), None, "{bad}");
+            assert_eq!(normalize(bad), None, "{bad}");
         }
     }
 

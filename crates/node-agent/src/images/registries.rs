@@ -17,9 +17,9 @@ pub struct Registries {
     mirrors: BTreeMap<String, Mirrors>,
     configs: BTreeMap<String, RegistryConfig>,
     /// The URL of the peer mirror, which serves image content from other nodes.
-    pub(super) peer_mirror: Option<String>,
+    pub(super) peer_mirror_url: Option<String>,
     /// The URL of the server that rewrites repository names for mirrors.
-    pub(super) rewriter: Option<String>,
+    pub(super) rewriter_url: Option<String>,
 }
 
 /// The mirrors of a registry, and the rules that rewrite repository names for them.
@@ -121,8 +121,8 @@ impl Registries {
     /// Sets the URLs of this node's two local mirror servers: the peer mirror, and the server that rewrites repository
     /// names.
     #[must_use]
-    pub fn with_servers(self, peer_mirror: Option<&str>, rewriter: Option<&str>) -> Self {
-        Self { peer_mirror: peer_mirror.map(Into::into), rewriter: rewriter.map(Into::into), ..self }
+    pub fn with_local_mirrors(self, peer_mirror_url: Option<&str>, rewriter_url: Option<&str>) -> Self {
+        Self { peer_mirror_url: peer_mirror_url.map(Into::into), rewriter_url: rewriter_url.map(Into::into), ..self }
     }
 
     /// Returns the settings without mirrors, for an external runtime that configures mirrors itself.
@@ -134,7 +134,7 @@ impl Registries {
     /// Returns the names of the configured registries, plus `*` if the peer mirror is enabled.
     pub(super) fn registry_names(&self) -> BTreeSet<&str> {
         let names = self.mirrors.keys().chain(self.configs.keys()).map(String::as_str);
-        names.chain(self.peer_mirror.iter().map(|_| WILDCARD)).collect()
+        names.chain(self.peer_mirror_url.iter().map(|_| WILDCARD)).collect()
     }
 
     /// Returns a registry's mirrors, with the key under which they are configured: the registry's name or `*`.

@@ -79,7 +79,7 @@ impl Rewriter {
     pub async fn run(self, cancel: CancellationToken) {
         let mirrors = Arc::new(self.mirrors);
         let handler = move |request: http::Request<_>| {
-            let location = request.uri().path_and_query().and_then(|path| location(&mirrors, path.as_str()));
+            let location = request.uri().path_and_query().and_then(|path| redirect_location(&mirrors, path.as_str()));
             async move { redirect(location) }
         };
         self.server.serve(handler, cancel).await;
@@ -97,7 +97,7 @@ fn redirect(location: Option<String>) -> Reply {
 
 /// Returns the URL on the mirror to which a request such as `/INDEX/v2/REPOSITORY/manifests/TAG` is redirected. `INDEX`
 /// is an index into `mirrors`.
-fn location(mirrors: &[(RegistryEndpoint, RewriteRules)], path: &str) -> Option<String> {
+fn redirect_location(mirrors: &[(RegistryEndpoint, RewriteRules)], path: &str) -> Option<String> {
     let (index, rest) = path.strip_prefix('/')?.split_once("/v2/")?;
     let (endpoint, rewrites) = mirrors.get(index.parse::<usize>().ok()?)?;
     let (rest, query) = rest.split_once('?').map_or((rest, String::new()), |(rest, query)| (rest, format!("?{query}")));
@@ -127,10 +127,10 @@ mod tests {
             ("/0/v2/other/web/manifests/1", "https://m.example:5000/v2/other/web/manifests/1"),
             ("/1/v2/library/web/manifests/1", "https://h.example/v2/cache/hub/web/manifests/1"),
         ] {
-            assert_eq!(location(&mirrors, path).as_deref(), Some(expected), "{path}");
+            assert_eq!(redirect_location(&mirrors, path).as_deref(), Some(expected), "{path}");
         }
         for invalid in ["/2/v2/library/web/manifests/1", "/x/v2/a/b/c", "/0/v2/", "/0/v2/a/b", "/", "/0"] {
-            assert_eq!(location(&mirrors, invalid), None, "{invalid}");
+            assert_eq!(redirect_location(&mirrors, invalid), None, "{invalid}");
         }
         assert!(RewriteRules::new([("(".to_owned(), String::new())]).is_err());
     }

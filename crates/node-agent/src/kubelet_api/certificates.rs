@@ -19,7 +19,7 @@ use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
 /// The namespace and name of the ConfigMap with the CAs that sign client certificates.
-const CLIENT_CA_MAP: (&str, &str) = (certificates::NAMESPACE, certificates::CLIENT_CA_CONFIG_MAP);
+const CLIENT_CA_CONFIG_MAP: (&str, &str) = (certificates::NAMESPACE, certificates::CLIENT_CA_CONFIG_MAP);
 /// How long to wait for approval before a certificate is requested again, as in the kubelet.
 const APPROVAL_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 
@@ -28,7 +28,7 @@ pub(super) struct CertificateSources {
     /// The ConfigMap with the CAs that sign client certificates.
     client_ca: Arc<Informer>,
     /// The ConfigMap with the revoked client certificates.
-    revoked: Arc<Informer>,
+    revoked_certificates: Arc<Informer>,
     /// This node's Node object.
     node: Arc<Informer>,
 }
@@ -42,17 +42,17 @@ impl CertificateSources {
             Informer::start(transport.clone(), Resource::new("", "v1", plural), selection, None, stop.clone())
         };
         let sources = Self {
-            client_ca: start("configmaps", CLIENT_CA_MAP),
-            revoked: start("configmaps", (revocation::NAMESPACE, revocation::CONFIG_MAP)),
+            client_ca: start("configmaps", CLIENT_CA_CONFIG_MAP),
+            revoked_certificates: start("configmaps", (revocation::NAMESPACE, revocation::CONFIG_MAP)),
             node: start("nodes", ("", node)),
         };
-        sources.revoked.wait_for_sync().await;
+        sources.revoked_certificates.wait_for_sync().await;
         sources
     }
 
     /// Returns the revoked client certificates for the authenticator.
     pub(super) fn revoked_certificates(&self) -> Arc<dyn Lister> {
-        Arc::new(RevokedCertificates(self.revoked.clone()))
+        Arc::new(RevokedCertificates(self.revoked_certificates.clone()))
     }
 }
 
@@ -75,7 +75,7 @@ impl Lister for RevokedCertificates {
 }
 
 /// Keeps `access` up to date with the published client CAs. Notifies `changed` whenever new CAs replace earlier ones.
-pub(super) async fn follow_client_ca(sources: &CertificateSources, access: &AccessChecker, changed: &Notify) {
+pub(super) async fn watch_client_ca(sources: &CertificateSources, access: &AccessChecker, changed: &Notify) {
     let mut changes = sources.client_ca.subscribe();
     let mut trusted_pem = None;
     while let Some(change) = changes.recv().await {
@@ -102,8 +102,11 @@ impl KubeletApi {
     pub(super) async fn request_certificate(&self, sources: &CertificateSources) -> Credential {
         loop {
             // The request is approved automatically only if all the requested names are among the Node's addresses.
-            sources.node.wait_until(|nodes| nodes.iter().any(|node| has_addresses(&node.object, &self.names))).await;
-            let request = request_serving_certificate(self.transport.clone(), &self.node, &self.names, &*self.ids);
+            sources
+                .node
+                .wait_until(|nodes| nodes.iter().any(|node| has_addresses(&node.object, &self.alt_names)))
+                .await;
+            let request = request_serving_certificate(self.transport.clone(), &self.node, &self.alt_names, &*self.ids);
             match tokio::time::timeout(APPROVAL_TIMEOUT, request).await {
                 Ok(Ok(credential)) => {
                     SERVING_CERTIFICATE.set_expiry(credential.expires_at());
@@ -139,10 +142,10 @@ impl KubeletApi {
     }
 }
 
-/// Returns true if every entry in `names` is among the Node's addresses.
-fn has_addresses(node: &Object, names: &[String]) -> bool {
+/// Returns true if every entry in `alt_names` is among the Node's addresses.
+fn has_addresses(node: &Object, alt_names: &[String]) -> bool {
     let addresses = node.deserialize::<Node>().ok().and_then(|node| node.status?.addresses).unwrap_or_default();
-    names.iter().all(|name| addresses.iter().any(|entry| entry.address == *name))
+    alt_names.iter().all(|name| addresses.iter().any(|entry| entry.address == *name))
 }
 
 #[cfg(test)]
@@ -157,8 +160,8 @@ mod tests {
             let json = json!({ "metadata": { "name": "n1" }, "status": { "addresses": addresses } });
             Object { metadata: Arc::default(), revision: 1, bytes: json.to_string().into() }
         };
-        let names = ["10.0.0.2".to_owned(), "n1".to_owned()];
-        assert!(has_addresses(&node(&["n1", "10.0.0.2", "fd00::2"]), &names));
-        assert!(!has_addresses(&node(&["n1"]), &names) && !has_addresses(&node(&[]), &names));
+        let alt_names = ["10.0.0.2".to_owned(), "n1".to_owned()];
+        assert!(has_addresses(&node(&["n1", "10.0.0.2", "fd00::2"]), &alt_names));
+        assert!(!has_addresses(&node(&["n1"]), &alt_names) && !has_addresses(&node(&[]), &alt_names));
     }
 }

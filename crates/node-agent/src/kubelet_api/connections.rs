@@ -17,9 +17,9 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 /// Tracks the open connections and limits their number.
-pub(super) struct ConnectionLimit {
+pub(super) struct ConnectionLimiter {
     limit: usize,
-    open: Mutex<OpenConnections>,
+    open_connections: Mutex<OpenConnections>,
     /// Notified when a connection becomes idle or ends.
     released: Notify,
 }
@@ -39,44 +39,44 @@ struct ConnectionState {
     close: CancellationToken,
 }
 
-impl ConnectionLimit {
+impl ConnectionLimiter {
     pub(super) fn new(limit: usize) -> Arc<Self> {
-        Arc::new(Self { limit, open: Mutex::default(), released: Notify::new() })
+        Arc::new(Self { limit, open_connections: Mutex::default(), released: Notify::new() })
     }
 
     /// Admits a new connection. At the limit, closes an idle connection, or waits until one becomes idle.
     pub(super) async fn admit(self: &Arc<Self>) -> Connection {
         loop {
             if let Some((id, close)) = self.try_admit() {
-                return Connection { id, close, limit: self.clone() };
+                return Connection { id, close, limiter: self.clone() };
             }
             self.released.notified().await;
         }
     }
 
     fn try_admit(&self) -> Option<(u64, CancellationToken)> {
-        let mut open = self.open.lock();
-        if open.states.len() >= self.limit {
-            let idle = open.states.iter().filter(|(_, state)| state.active_requests == 0);
+        let mut open_connections = self.open_connections.lock();
+        if open_connections.states.len() >= self.limit {
+            let idle = open_connections.states.iter().filter(|(_, state)| state.active_requests == 0);
             let (id, _) = idle.min_by_key(|(_, state)| (state.is_authenticated, state.idle_since))?;
             let id = *id;
-            open.states.remove(&id)?.close.cancel();
+            open_connections.states.remove(&id)?.close.cancel();
         }
-        let (id, close) = (open.next_id, CancellationToken::new());
-        open.next_id += 1;
+        let (id, close) = (open_connections.next_id, CancellationToken::new());
+        open_connections.next_id += 1;
         let state = ConnectionState {
             active_requests: 0,
             is_authenticated: false,
             idle_since: Instant::now(),
             close: close.clone(),
         };
-        open.states.insert(id, state);
+        open_connections.states.insert(id, state);
         Some((id, close))
     }
 
     /// Changes the state of a connection, unless it is being closed.
     fn update(&self, id: u64, change: impl FnOnce(&mut ConnectionState)) {
-        if let Some(state) = self.open.lock().states.get_mut(&id) {
+        if let Some(state) = self.open_connections.lock().states.get_mut(&id) {
             change(state);
         }
     }
@@ -86,7 +86,7 @@ impl ConnectionLimit {
 pub(super) struct Connection {
     id: u64,
     close: CancellationToken,
-    limit: Arc<ConnectionLimit>,
+    limiter: Arc<ConnectionLimiter>,
 }
 
 impl Connection {
@@ -97,40 +97,40 @@ impl Connection {
 
     /// Marks the connection as in use until the returned `ActiveRequest` is dropped.
     pub(super) fn start_request(&self) -> ActiveRequest {
-        self.limit.update(self.id, |state| state.active_requests += 1);
-        ActiveRequest { connection: self.id, limit: self.limit.clone() }
+        self.limiter.update(self.id, |state| state.active_requests += 1);
+        ActiveRequest { connection: self.id, limiter: self.limiter.clone() }
     }
 }
 
 impl Drop for Connection {
     fn drop(&mut self) {
-        self.limit.open.lock().states.remove(&self.id);
-        self.limit.released.notify_one();
+        self.limiter.open_connections.lock().states.remove(&self.id);
+        self.limiter.released.notify_one();
     }
 }
 
 /// A request whose response has not been sent completely.
 pub(super) struct ActiveRequest {
     connection: u64,
-    limit: Arc<ConnectionLimit>,
+    limiter: Arc<ConnectionLimiter>,
 }
 
 impl ActiveRequest {
     /// Wraps the response's body so that the request stays active until the body has been sent.
     pub(super) fn track(self, reply: Reply) -> http::Response<TrackedBody> {
         let is_authenticated = reply.status() != StatusCode::UNAUTHORIZED;
-        self.limit.update(self.connection, |state| state.is_authenticated = is_authenticated);
+        self.limiter.update(self.connection, |state| state.is_authenticated = is_authenticated);
         reply.map(|body| TrackedBody { body, _request: self })
     }
 }
 
 impl Drop for ActiveRequest {
     fn drop(&mut self) {
-        self.limit.update(self.connection, |state| {
+        self.limiter.update(self.connection, |state| {
             state.active_requests -= 1;
             state.idle_since = Instant::now();
         });
-        self.limit.released.notify_one();
+        self.limiter.released.notify_one();
     }
 }
 
@@ -168,17 +168,17 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn idle_connections_are_closed_in_order() {
-        let limit = ConnectionLimit::new(4);
+        let limiter = ConnectionLimiter::new(4);
         let mut connections = Vec::new();
         for code in [StatusCode::OK, StatusCode::OK, StatusCode::UNAUTHORIZED, StatusCode::UNAUTHORIZED] {
-            connections.push(limit.admit().await);
+            connections.push(limiter.admit().await);
             tokio::time::advance(Duration::from_secs(1)).await;
             drop(respond(&connections[connections.len() - 1], code));
         }
         let active_response = respond(&connections[0], StatusCode::OK);
         let (mut closed_indexes, mut busy_connections) = (Vec::new(), Vec::new());
         for _ in 0..3 {
-            let new_connection = limit.admit().await;
+            let new_connection = limiter.admit().await;
             busy_connections.push((respond(&new_connection, StatusCode::OK), new_connection));
             let is_newly_closed = |i: &usize| connections[*i].close.is_cancelled() && !closed_indexes.contains(i);
             let newly_closed: Vec<usize> = (0..connections.len()).filter(is_newly_closed).collect();
@@ -189,9 +189,9 @@ mod tests {
             [2, 3, 1],
             "unauthenticated clients first, and never a connection with an active request"
         );
-        assert!(tokio::time::timeout(Duration::from_secs(60), limit.admit()).await.is_err());
+        assert!(tokio::time::timeout(Duration::from_secs(60), limiter.admit()).await.is_err());
         drop(active_response);
-        limit.admit().await;
+        limiter.admit().await;
         assert!(connections[0].close.is_cancelled());
     }
 }

@@ -15,8 +15,8 @@ mod tests;
 use crate::config::Config;
 use crate::stream::StreamHandlers;
 use access::AccessChecker;
-use certificates::{CertificateSources, follow_client_ca};
-use connections::{Connection, ConnectionLimit};
+use certificates::{CertificateSources, watch_client_ca};
+use connections::{Connection, ConnectionLimiter};
 use hyper::Request;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
@@ -50,14 +50,14 @@ const MAX_HEADER_SIZE: usize = 64 << 10;
 /// The delay before a failed bind or certificate request is retried.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// The pause after a failed accept, which usually means that the process has run out of file descriptors.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The kubelet's API on a node.
 pub struct KubeletApi {
     node: String,
     address: SocketAddr,
     /// The node's name and IP addresses, which the serving certificate must cover.
-    names: Vec<String>,
+    alt_names: Vec<String>,
     transport: Arc<dyn Transport>,
     handlers: Arc<StreamHandlers>,
     ids: Arc<dyn IdGenerator>,
@@ -71,9 +71,9 @@ impl KubeletApi {
         handlers: Arc<StreamHandlers>,
         ids: Arc<dyn IdGenerator>,
     ) -> Option<Self> {
-        let mut names = config.node_ips();
-        names.push(config.name.clone());
-        Some(Self { node: config.name.clone(), address: config.kubelet_address?, names, transport, handlers, ids })
+        let mut alt_names = config.node_ips();
+        alt_names.push(config.name.clone());
+        Some(Self { node: config.name.clone(), address: config.kubelet_address?, alt_names, transport, handlers, ids })
     }
 
     /// Serves requests until cancelled.
@@ -98,8 +98,8 @@ impl KubeletApi {
         let listener = self.bind().await;
         let ca_changed = Notify::new();
         tokio::select! {
-            () = accept(handler.clone(), listener, tls) => {}
-            () = follow_client_ca(&sources, &handler.access, &ca_changed) => {}
+            () = accept_connections(handler.clone(), listener, tls) => {}
+            () = watch_client_ca(&sources, &handler.access, &ca_changed) => {}
             () = self.renew_certificate(credential, &identity, &sources, &ca_changed) => {}
         }
         Ok(())
@@ -125,13 +125,13 @@ fn tls_acceptor(identity: Arc<Identity>) -> kybern_authn::Result<TlsAcceptor> {
 }
 
 /// Accepts and serves connections. All of them are closed when the future is dropped.
-async fn accept(handler: Arc<RequestHandler>, listener: TcpListener, tls: TlsAcceptor) {
-    let (limit, mut tasks) = (ConnectionLimit::new(MAX_CONNECTIONS), JoinSet::new());
+async fn accept_connections(handler: Arc<RequestHandler>, listener: TcpListener, tls: TlsAcceptor) {
+    let (limiter, mut tasks) = (ConnectionLimiter::new(MAX_CONNECTIONS), JoinSet::new());
     loop {
         while tasks.try_join_next().is_some() {}
         match listener.accept().await {
             Ok((stream, _)) => {
-                let (handler, tls, connection) = (handler.clone(), tls.clone(), Arc::new(limit.admit().await));
+                let (handler, tls, connection) = (handler.clone(), tls.clone(), Arc::new(limiter.admit().await));
                 tasks.spawn(async move {
                     tokio::select! {
                         () = serve_connection(stream, tls, handler, connection.clone()) => {}
@@ -141,7 +141,7 @@ async fn accept(handler: Arc<RequestHandler>, listener: TcpListener, tls: TlsAcc
             }
             Err(e) => {
                 tracing::debug!("cannot accept a connection to the kubelet's API: {e}");
-                tokio::time::sleep(ACCEPT_PAUSE).await;
+                tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
             }
         }
     }

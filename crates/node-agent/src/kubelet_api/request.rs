@@ -53,7 +53,7 @@ impl RequestHandler {
         if request.method != Method::GET {
             return text_reply(StatusCode::METHOD_NOT_ALLOWED, "405: Method Not Allowed");
         }
-        let result = match find_target(&request.uri) {
+        let result = match parse_target(&request.uri) {
             Ok(target) => self.handlers.clone().request(target).await,
             Err(status) => Err(status),
         };
@@ -115,7 +115,7 @@ fn find_subresources(path: &str) -> &'static [&'static str] {
 }
 
 /// Translates a URI to a request for the handlers in `StreamHandlers`.
-fn find_target(uri: &Uri) -> Result<StreamTarget, Status> {
+fn parse_target(uri: &Uri) -> Result<StreamTarget, Status> {
     if let Some(container) = uri.path().strip_prefix(CONTAINER_LOGS) {
         return parse_log_request(container, uri.query().unwrap_or_default()).map(StreamTarget::Logs);
     }
@@ -141,9 +141,9 @@ fn parse_log_request(path: &str, query: &str) -> Result<Logs, Status> {
     for (name, value) in form_urlencoded::parse(query.as_bytes()) {
         let value = value.into_owned();
         match &*name {
-            "follow" => logs.follow = parse_flag(&value),
-            "previous" => logs.previous = parse_flag(&value),
-            "timestamps" => logs.timestamps = parse_flag(&value),
+            "follow" => logs.follow = parse_bool(&value),
+            "previous" => logs.previous = parse_bool(&value),
+            "timestamps" => logs.timestamps = parse_bool(&value),
             "sinceSeconds" => logs.since_seconds = Some(parse_number(&name, &value, 1)?),
             "sinceTime" => logs.since_time = Some(value),
             "tailLines" => logs.tail_lines = Some(parse_number(&name, &value, 0)?),
@@ -164,7 +164,7 @@ fn parse_log_request(path: &str, query: &str) -> Result<Logs, Status> {
 }
 
 /// Parses a boolean query parameter as the Kubernetes API does: everything but `false` and `0` is true.
-fn parse_flag(value: &str) -> bool {
+fn parse_bool(value: &str) -> bool {
     !value.eq_ignore_ascii_case("false") && value != "0"
 }
 

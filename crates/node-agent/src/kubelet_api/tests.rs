@@ -2,7 +2,7 @@
 
 use super::access::AccessChecker;
 use super::request::RequestHandler;
-use super::{MAX_CONNECTIONS, accept, tls_acceptor};
+use super::{MAX_CONNECTIONS, accept_connections, tls_acceptor};
 use crate::stream::tests::handlers;
 use bytes::Bytes;
 use futures::StreamExt;
@@ -117,7 +117,7 @@ impl Fixture {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("bind");
         let address = listener.local_addr().expect("address");
         let handler = Arc::new(RequestHandler { access, handlers: handlers(log).0 });
-        let server_task = AbortOnDropHandle::new(tokio::spawn(accept(handler, listener, tls)));
+        let server_task = AbortOnDropHandle::new(tokio::spawn(accept_connections(handler, listener, tls)));
         Self { address, keys, revoked, api, _server_task: server_task, _dir: dir }
     }
 

@@ -227,7 +227,7 @@ pub async fn request_client_certificate(
     node: &str,
     ids: &dyn IdGenerator,
 ) -> Result<Credential> {
-    request(transport, node, &[], ids).await
+    request_certificate(transport, node, &[], ids).await
 }
 
 /// Requests a serving certificate for the node's DNS names and IP addresses in `alt_names`, and waits until the request
@@ -241,11 +241,11 @@ pub async fn request_serving_certificate(
     alt_names: &[String],
     ids: &dyn IdGenerator,
 ) -> Result<Credential> {
-    request(transport, node, alt_names, ids).await
+    request_certificate(transport, node, alt_names, ids).await
 }
 
 /// Requests a client certificate if `alt_names` is empty, and a serving certificate otherwise.
-async fn request(
+async fn request_certificate(
     transport: Arc<dyn Transport>,
     node: &str,
     alt_names: &[String],

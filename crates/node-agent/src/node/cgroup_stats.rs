@@ -11,10 +11,10 @@ const NANOS_PER_SECOND: f64 = 1e9;
 
 /// The source of a value: the file, the key in that file (empty if the file contains only the number), and the divisor
 /// that converts the value to the metric's unit.
-type Source = (&'static str, &'static str, f64);
+type ValueSource = (&'static str, &'static str, f64);
 
 /// The metrics that all containers have, each with its source in cgroup v2 and in cgroup v1.
-static COMMON_METRICS: [(Metric, Source, Source); 9] = [
+static COMMON_METRICS: [(Metric, ValueSource, ValueSource); 9] = [
     (
         ("container_cpu_user_seconds_total", "counter", "Cumulative user cpu time consumed in seconds."),
         ("cpu.stat", "user_usec", MICROS_PER_SECOND),
@@ -63,7 +63,7 @@ static COMMON_METRICS: [(Metric, Source, Source); 9] = [
 ];
 
 /// The metrics that only containers with a CPU limit have.
-static THROTTLING_METRICS: [(Metric, Source, Source); 3] = [
+static THROTTLING_METRICS: [(Metric, ValueSource, ValueSource); 3] = [
     (
         ("container_cpu_cfs_periods_total", "counter", "Number of elapsed enforcement period intervals."),
         ("cpu.stat", "nr_periods", 1.0),
@@ -183,11 +183,11 @@ pub(super) fn read_cgroup(cgroups: &Cgroups, cgroup: &str) -> Vec<ContainerSampl
     let throttling = THROTTLING_METRICS.iter().filter(|_| limits.quota.is_some());
     let values = COMMON_METRICS.iter().chain(throttling);
     let mut samples: Vec<ContainerSample> =
-        values.filter_map(|(metric, v2, v1)| Some(sample(*metric, files.value(*v2, *v1)?))).collect();
+        values.filter_map(|(metric, v2, v1)| Some(sample(*metric, files.read_value(*v2, *v1)?))).collect();
     for (failure_type, v2, v1) in
         [("pgfault", "pgfault", "total_pgfault"), ("pgmajfault", "pgmajfault", "total_pgmajfault")]
     {
-        if let Some(value) = files.value(("memory.stat", v2, 1.0), ("memory.stat", v1, 1.0)) {
+        if let Some(value) = files.read_value(("memory.stat", v2, 1.0), ("memory.stat", v1, 1.0)) {
             let labels =
                 [("failure_type", failure_type), ("scope", "container")].map(|(name, value)| (name, value.to_owned()));
             samples.push(ContainerSample { metric: PAGE_FAULTS, labels: labels.into(), value });
@@ -203,7 +203,9 @@ pub(super) fn read_cgroup(cgroups: &Cgroups, cgroup: &str) -> Vec<ContainerSampl
     }
     samples.extend(files.disk_samples(Path::new(BLOCK_DEVICES)));
     samples.extend(
-        PRESSURE_METRICS.iter().filter_map(|(metric, file, line)| Some(sample(*metric, files.pressure(file, line)?))),
+        PRESSURE_METRICS
+            .iter()
+            .filter_map(|(metric, file, line)| Some(sample(*metric, files.read_stall_seconds(file, line)?))),
     );
     samples
 }
@@ -219,7 +221,7 @@ impl CgroupFiles<'_> {
         self.cgroups.read(self.cgroup, file, file)
     }
 
-    fn value(&self, v2: Source, v1: Source) -> Option<f64> {
+    fn read_value(&self, v2: ValueSource, v1: ValueSource) -> Option<f64> {
         let (file, key, divisor) = if self.cgroups.is_version_2() { v2 } else { v1 };
         let text = self.read(file)?;
         let number = match key {
@@ -247,7 +249,7 @@ impl CgroupFiles<'_> {
     }
 
     /// Returns the total stall time in seconds, from a line such as `some avg10=0.00 avg60=0.00 avg300=0.00 total=123`.
-    fn pressure(&self, file: &str, line_prefix: &str) -> Option<f64> {
+    fn read_stall_seconds(&self, file: &str, line_prefix: &str) -> Option<f64> {
         let text = self.read(file)?;
         let total = text.lines().find(|line| line.starts_with(line_prefix))?.rsplit_once("total=")?.1;
         Some(total.parse::<f64>().ok()? / MICROS_PER_SECOND)

@@ -21,7 +21,7 @@ pub(super) type Metric = (&'static str, &'static str, &'static str);
 mod resource {
     use super::Metric;
 
-    pub(super) const ERROR: Metric = (
+    pub(super) const SCRAPE_ERROR: Metric = (
         "resource_scrape_error",
         "gauge",
         "[STABLE] 1 if there was an error while getting container metrics, 0 otherwise",
@@ -44,7 +44,7 @@ mod resource {
     );
     pub(super) const MEMORY: Metric =
         ("container_memory_working_set_bytes", "gauge", "[STABLE] Current working set of the container in bytes");
-    pub(super) const START: Metric =
+    pub(super) const START_TIME: Metric =
         ("container_start_time_seconds", "gauge", "[STABLE] Start time of the container since unix epoch in seconds");
 }
 
@@ -52,11 +52,11 @@ mod resource {
 mod cadvisor {
     use super::Metric;
 
-    pub(super) const ERROR: Metric =
+    pub(super) const SCRAPE_ERROR: Metric =
         ("container_scrape_error", "gauge", "1 if there was an error while getting container metrics, 0 otherwise");
     pub(super) const LAST_SEEN: Metric =
         ("container_last_seen", "gauge", "Last time a container was seen by the exporter");
-    pub(super) const START: Metric =
+    pub(super) const START_TIME: Metric =
         ("container_start_time_seconds", "gauge", "Start time of the container since unix epoch in seconds.");
     pub(super) const CPU: Metric =
         ("container_cpu_usage_seconds_total", "counter", "Cumulative cpu time consumed in seconds.");
@@ -167,7 +167,7 @@ fn format_value(value: f64) -> String {
 /// Returns the response body for `/metrics/resource`. `usage` is `None` if the node's usage could not be read.
 pub fn resource_metrics(usage: Option<&NodeUsage>) -> String {
     let mut out = Exposition::default();
-    out.add(resource::ERROR, &[], if usage.is_none() { 1.0 } else { 0.0 }, None);
+    out.add(resource::SCRAPE_ERROR, &[], if usage.is_none() { 1.0 } else { 0.0 }, None);
     let Some(usage) = usage else { return out.into_text() };
     let now = Some(usage.time);
     out.add(resource::NODE_CPU, &[], usage.cpu_nanos as f64 / NANOS_PER_SECOND, now);
@@ -177,7 +177,7 @@ pub fn resource_metrics(usage: Option<&NodeUsage>) -> String {
         let [name, namespace, pod] = container_identity(container);
         let labels = [("container", name), ("namespace", namespace), ("pod", pod)];
         let (pod_cpu_nanos, pod_memory_bytes) = pods.entry([("namespace", namespace), ("pod", pod)]).or_default();
-        out.add(resource::START, &labels, container.created_at as f64 / NANOS_PER_SECOND, None);
+        out.add(resource::START_TIME, &labels, container.created_at as f64 / NANOS_PER_SECOND, None);
         if let Some((nanos, time)) = cpu_time(stats, usage.time) {
             *pod_cpu_nanos += nanos;
             out.add(resource::CPU, &labels, nanos as f64 / NANOS_PER_SECOND, Some(time));
@@ -201,7 +201,7 @@ pub(super) fn cadvisor_metrics(
     cgroup_samples: &CgroupSamples,
 ) -> String {
     let mut out = Exposition::default();
-    out.add(cadvisor::ERROR, &[], if usage.is_none() { 1.0 } else { 0.0 }, None);
+    out.add(cadvisor::SCRAPE_ERROR, &[], if usage.is_none() { 1.0 } else { 0.0 }, None);
     let Some((usage, sandboxes)) = usage else { return out.into_text() };
     let now = Some(usage.time);
     // The node is reported as the root cgroup, with all other labels empty.
@@ -237,7 +237,7 @@ fn add_container(
     now: Timestamp,
 ) {
     out.add(cadvisor::LAST_SEEN, labels, now.as_second() as f64, Some(now));
-    out.add(cadvisor::START, labels, (container.created_at / 1_000_000_000) as f64, None);
+    out.add(cadvisor::START_TIME, labels, (container.created_at / 1_000_000_000) as f64, None);
     if let Some((nanos, time)) = cpu_time(stats, now) {
         out.add(cadvisor::CPU, &with_label(labels, "cpu", "total"), nanos as f64 / NANOS_PER_SECOND, Some(time));
     }

@@ -9,7 +9,7 @@ use crate::cgroup::{self, Cgroups, Limits, QosClass};
 use crate::config::Paths;
 use crate::error::Result;
 use crate::images::archive_dir;
-use crate::images::gc::{self, LastUsed};
+use crate::images::gc::{self, ImageUsageTimes};
 use crate::images::pull_records::PullRecords;
 use crate::pods::admitted_pods::PodRequests;
 use crate::pods::evict::{self, DiskUsage};
@@ -31,7 +31,7 @@ use tokio_util::sync::CancellationToken;
 
 /// The housekeeping interval, as in the kubelet. Polling is needed because the kernel sends no notification when a disk
 /// fills up.
-const PERIOD: Duration = Duration::from_secs(10);
+const HOUSEKEEPING_INTERVAL: Duration = Duration::from_secs(10);
 /// The number of housekeeping runs per search for leaked shims, which has to read all of `/proc`.
 const RUNS_PER_SHIM_CHECK: u64 = 3;
 /// The grace period for an evicted pod, in seconds.
@@ -73,7 +73,7 @@ pub struct Housekeeper {
 #[derive(Default)]
 struct HousekeepingState {
     pressure_history: PressureHistory,
-    last_used: LastUsed,
+    usage_times: ImageUsageTimes,
     shim_cleanup: ShimCleanup,
     run_count: u64,
 }
@@ -82,7 +82,7 @@ impl Housekeeper {
     /// Runs periodically until cancelled.
     pub async fn run(self, cancel: CancellationToken) {
         let mut state = HousekeepingState::default();
-        let mut ticks = tokio::time::interval(PERIOD);
+        let mut ticks = tokio::time::interval(HOUSEKEEPING_INTERVAL);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         while cancel.run_until_cancelled(ticks.tick()).await.is_some() {
             self.run_once(&mut state).await;
@@ -144,10 +144,10 @@ impl Housekeeper {
         // Keep images that were imported from archives, because they would not be imported again until the agent
         // restarts.
         in_use.extend(archive_dir::imported_images(&self.paths.imported_images()));
-        state.last_used.update(&images, &in_use, now);
+        state.usage_times.update(&images, &in_use, now);
         let Ok(disk) = FsStats::read(self.paths.data_dir()) else { return Ok(()) };
         let needed_bytes = if under_pressure { i64::MAX } else { gc::bytes_to_free(disk, self.image_gc_thresholds) };
-        for image in gc::select_images(&images, &in_use, &state.last_used, needed_bytes, now) {
+        for image in gc::select_images(&images, &in_use, &state.usage_times, needed_bytes, now) {
             tracing::info!(image = image.id, bytes = image.size, "removing an unused image");
             match self.runtime.remove_image(&image.id).await {
                 Err(e) if e.is_unavailable() => return Err(e),
@@ -384,7 +384,7 @@ fn directory_size_without(dir: &Path, excluded: &[&str]) -> i64 {
     use std::os::unix::fs::MetadataExt;
     /// The unit of `st_blocks`.
     const BLOCK_SIZE: u64 = 512;
-    let Ok(device) = std::fs::metadata(dir).map(|meta| meta.dev()) else { return 0 };
+    let Ok(device) = std::fs::metadata(dir).map(|metadata| metadata.dev()) else { return 0 };
     let (mut total, mut pending_dirs, mut seen_inodes) = (0u64, vec![dir.to_path_buf()], HashSet::new());
     while let Some(current) = pending_dirs.pop() {
         for entry in std::fs::read_dir(&current).into_iter().flatten().flatten() {
@@ -392,13 +392,13 @@ fn directory_size_without(dir: &Path, excluded: &[&str]) -> i64 {
             if current == dir && excluded.iter().any(|name| entry.file_name() == *name) {
                 continue;
             }
-            let Ok(meta) = entry.metadata() else { continue };
-            let is_hard_linked = !meta.is_dir() && meta.nlink() > 1;
-            if meta.dev() != device || (is_hard_linked && !seen_inodes.insert(meta.ino())) {
+            let Ok(metadata) = entry.metadata() else { continue };
+            let is_hard_linked = !metadata.is_dir() && metadata.nlink() > 1;
+            if metadata.dev() != device || (is_hard_linked && !seen_inodes.insert(metadata.ino())) {
                 continue;
             }
-            total += meta.blocks() * BLOCK_SIZE;
-            if meta.is_dir() {
+            total += metadata.blocks() * BLOCK_SIZE;
+            if metadata.is_dir() {
                 pending_dirs.push(entry.path());
             }
         }

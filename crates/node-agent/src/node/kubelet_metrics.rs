@@ -30,7 +30,7 @@ pub(super) async fn metrics(node: &str, runtime: &dyn Runtime) -> String {
     write_metric(&mut text, NODE_NAME, [(format!("{{node=\"{node}\"}}"), "1".to_owned())]);
     if let Ok((sandboxes, containers)) = tokio::try_join!(runtime.sandboxes(None), runtime.containers(None)) {
         let ready = sandboxes.iter().filter(|s| s.state() == pb::PodSandboxState::SandboxReady).count();
-        write_metric(&mut text, RUNNING_PODS, [unlabelled_sample(ready)]);
+        write_metric(&mut text, RUNNING_PODS, [unlabeled_sample(ready)]);
         let mut by_state: BTreeMap<&str, usize> = BTreeMap::new();
         containers.iter().for_each(|c| *by_state.entry(state_name(c.state())).or_default() += 1);
         let states = by_state.into_iter();
@@ -65,25 +65,25 @@ fn write_process_metrics(text: &mut String, proc: &Path) -> Option<()> {
     write_metric(
         text,
         CPU,
-        [unlabelled_sample(format!("{}.{:02}", cpu_ticks / TICKS_PER_SECOND, cpu_ticks % TICKS_PER_SECOND))],
+        [unlabeled_sample(format!("{}.{:02}", cpu_ticks / TICKS_PER_SECOND, cpu_ticks % TICKS_PER_SECOND))],
     );
     let boot_time: u64 = read("stat")?.lines().find_map(|line| line.strip_prefix("btime "))?.trim().parse().ok()?;
-    write_metric(text, START_TIME, [unlabelled_sample(boot_time + start_ticks / TICKS_PER_SECOND)]);
+    write_metric(text, START_TIME, [unlabeled_sample(boot_time + start_ticks / TICKS_PER_SECOND)]);
     let status = read("self/status")?;
     let kibibytes = |name: &str| -> Option<u64> {
         status.lines().find_map(|line| line.strip_prefix(name))?.split_whitespace().next()?.parse().ok()
     };
-    write_metric(text, RESIDENT_MEMORY, [unlabelled_sample(kibibytes("VmRSS:")? * 1024)]);
-    write_metric(text, VIRTUAL_MEMORY, [unlabelled_sample(kibibytes("VmSize:")? * 1024)]);
-    write_metric(text, OPEN_FILES, [unlabelled_sample(std::fs::read_dir(proc.join("self/fd")).ok()?.count())]);
+    write_metric(text, RESIDENT_MEMORY, [unlabeled_sample(kibibytes("VmRSS:")? * 1024)]);
+    write_metric(text, VIRTUAL_MEMORY, [unlabeled_sample(kibibytes("VmSize:")? * 1024)]);
+    write_metric(text, OPEN_FILES, [unlabeled_sample(std::fs::read_dir(proc.join("self/fd")).ok()?.count())]);
     let limits = read("self/limits")?;
     let limit = limits.lines().find_map(|line| line.strip_prefix("Max open files"))?.split_whitespace().next()?;
-    write_metric(text, MAX_FILES, [unlabelled_sample(limit.parse::<u64>().ok()?)]);
+    write_metric(text, MAX_FILES, [unlabeled_sample(limit.parse::<u64>().ok()?)]);
     Some(())
 }
 
 /// Returns a sample without labels.
-fn unlabelled_sample(value: impl ToString) -> (String, String) {
+fn unlabeled_sample(value: impl ToString) -> (String, String) {
     (String::new(), value.to_string())
 }
 

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
 /// The durations of calls to the container runtime. All histograms use the kubelet's buckets, in seconds.
-pub(crate) static RUNTIME_OPERATIONS: Durations = Durations::new(&[
+pub(crate) static RUNTIME_OPERATIONS: DurationMetric = DurationMetric::new(&[
     0.005,
     0.0125,
     0.03125,
@@ -26,25 +26,25 @@ pub(crate) static RUNTIME_OPERATIONS: Durations = Durations::new(&[
     745.0580596923828,
 ]);
 /// The durations of relists, which list all sandboxes and containers.
-pub(crate) static RELISTS: Durations = Durations::new(&DEFAULT_BUCKETS);
+pub(crate) static RELIST_DURATIONS: DurationMetric = DurationMetric::new(&DEFAULT_BUCKETS);
 /// The time from the start of one relist to the start of the next.
-pub(crate) static RELIST_INTERVALS: Durations = Durations::new(&DEFAULT_BUCKETS);
+pub(crate) static RELIST_INTERVALS: DurationMetric = DurationMetric::new(&DEFAULT_BUCKETS);
 /// The durations of pod syncs.
-pub(crate) static POD_SYNCS: Durations = Durations::new(&DEFAULT_BUCKETS);
+pub(crate) static POD_SYNC_DURATIONS: DurationMetric = DurationMetric::new(&DEFAULT_BUCKETS);
 /// The time from a pod's arrival on the node until it runs.
-pub(crate) static POD_STARTS: Durations = Durations::new(&[
+pub(crate) static POD_START_DURATIONS: DurationMetric = DurationMetric::new(&[
     0.5, 1.0, 2.0, 3.0, 4.0, 5.0, 6.0, 8.0, 10.0, 20.0, 30.0, 45.0, 60.0, 120.0, 180.0, 240.0, 300.0, 360.0, 480.0,
     600.0, 900.0, 1200.0, 1800.0, 2700.0, 3600.0,
 ]);
 /// The expiry and renewal errors of the node's client certificate.
-pub(crate) static CLIENT_CERTIFICATE: CertificateState = CertificateState::new();
+pub(crate) static CLIENT_CERTIFICATE: CertificateMetrics = CertificateMetrics::new();
 /// The expiry and renewal errors of the serving certificate for the kubelet's API.
-pub(crate) static SERVING_CERTIFICATE: CertificateState = CertificateState::new();
+pub(crate) static SERVING_CERTIFICATE: CertificateMetrics = CertificateMetrics::new();
 
 const DEFAULT_BUCKETS: [f64; 11] = [0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
 
 /// A histogram metric that records how long operations take.
-pub(crate) struct Durations {
+pub(crate) struct DurationMetric {
     buckets: &'static [f64],
     /// The histograms by operation type. The operation types are hard-coded, so their number is bounded.
     operations: Mutex<BTreeMap<&'static str, Histogram>>,
@@ -58,14 +58,14 @@ struct Histogram {
     errors: u64,
 }
 
-impl Durations {
+impl DurationMetric {
     const fn new(buckets: &'static [f64]) -> Self {
         Self { buckets, operations: Mutex::new(BTreeMap::new()) }
     }
 
     /// Records an operation. `operation` may be empty if the metric has only one operation type.
-    pub(crate) fn observe(&self, operation: &'static str, took: Duration, is_ok: bool) {
-        let seconds = took.as_secs_f64();
+    pub(crate) fn observe(&self, operation: &'static str, duration: Duration, is_ok: bool) {
+        let seconds = duration.as_secs_f64();
         let bucket = self.buckets.partition_point(|limit| *limit < seconds);
         let new_histogram = || Histogram { counts: vec![0; self.buckets.len() + 1], seconds: 0.0, errors: 0 };
         let mut operations = self.operations.lock();
@@ -113,13 +113,13 @@ fn operation_label(operation: &str) -> String {
 }
 
 /// The state of a certificate that the agent renews.
-pub(crate) struct CertificateState {
+pub(crate) struct CertificateMetrics {
     /// The expiry time in seconds since the epoch. 0 if there is no certificate.
     expiry: AtomicI64,
     errors: AtomicU64,
 }
 
-impl CertificateState {
+impl CertificateMetrics {
     const fn new() -> Self {
         Self { expiry: AtomicI64::new(0), errors: AtomicU64::new(0) }
     }
@@ -163,14 +163,22 @@ pub(super) fn write_operation_metrics(text: &mut String, now: Timestamp) {
     runtime.write_counter(text, "kubelet_runtime_operations_errors", help, |histogram| histogram.errors);
     for (durations, name, help) in [
         (runtime, "kubelet_runtime_operations_duration_seconds", "Duration of container runtime operations by type."),
-        (&RELISTS, "kubelet_pleg_relist_duration_seconds", "Duration of listing all sandboxes and containers."),
+        (
+            &RELIST_DURATIONS,
+            "kubelet_pleg_relist_duration_seconds",
+            "Duration of listing all sandboxes and containers.",
+        ),
         (
             &RELIST_INTERVALS,
             "kubelet_pleg_relist_interval_seconds",
             "Interval between listings of all sandboxes and containers.",
         ),
-        (&POD_SYNCS, "kubelet_pod_worker_duration_seconds", "Duration of syncing a pod by type."),
-        (&POD_STARTS, "kubelet_pod_start_duration_seconds", "Duration from a pod's arrival on the node until it runs."),
+        (&POD_SYNC_DURATIONS, "kubelet_pod_worker_duration_seconds", "Duration of syncing a pod by type."),
+        (
+            &POD_START_DURATIONS,
+            "kubelet_pod_start_duration_seconds",
+            "Duration from a pod's arrival on the node until it runs.",
+        ),
     ] {
         durations.write_histogram(text, name, help);
     }
@@ -187,7 +195,7 @@ mod tests {
 
     #[test]
     fn durations_are_counted_in_cumulative_buckets() {
-        let durations = Durations::new(&[0.5, 1.0]);
+        let durations = DurationMetric::new(&[0.5, 1.0]);
         for (operation, milliseconds, is_ok) in [("exec", 500, true), ("exec", 750, false), ("exec", 2000, true)] {
             durations.observe(operation, Duration::from_millis(milliseconds), is_ok);
         }
@@ -207,16 +215,16 @@ x_errors_total{operation_type="exec"} 1
 "#;
         assert_eq!(text, expected);
 
-        let unlabelled = Durations::new(&[0.5]);
-        unlabelled.observe("", Duration::from_millis(250), true);
+        let unlabeled = DurationMetric::new(&[0.5]);
+        unlabeled.observe("", Duration::from_millis(250), true);
         let mut text = String::new();
-        unlabelled.write_histogram(&mut text, "y", "Help.");
+        unlabeled.write_histogram(&mut text, "y", "Help.");
         assert!(text.ends_with("y_bucket{le=\"0.5\"} 1\ny_bucket{le=\"+Inf\"} 1\ny_sum 0.25\ny_count 1\n"), "{text}");
     }
 
     #[test]
     fn certificate_lifetime_and_errors_are_reported() {
-        let (certificate, mut text) = (CertificateState::new(), String::new());
+        let (certificate, mut text) = (CertificateMetrics::new(), String::new());
         certificate.write(&mut text, Timestamp::UNIX_EPOCH, ("ttl", "errors"));
         certificate.set_expiry(Timestamp::from_second(100).unwrap());
         certificate.count_error();

@@ -32,7 +32,7 @@ pub struct CertificateRotation {
     /// The node's CAs and client certificate.
     pub node_tls: Arc<NodeTls>,
     /// The channel for requesting a renewal of the node's certificate.
-    pub renew: mpsc::Sender<RenewalRequest>,
+    pub renewal_sender: mpsc::Sender<RenewalRequest>,
 }
 
 /// The published state of the rotation. A node must renew its certificate if the generation that it last applied is
@@ -97,13 +97,13 @@ impl CertificateRotation {
         if desired.min_generation > applied {
             let (request, done) = oneshot::channel();
             let renewal_failed = || Error::Certificate("the renewal of the node's certificate failed".into());
-            self.renew.send(request).await.map_err(|_| renewal_failed())?;
+            self.renewal_sender.send(request).await.map_err(|_| renewal_failed())?;
             done.await.map_err(|_| renewal_failed())?;
         }
         if desired.generation > applied {
             let patch =
                 json!({ "metadata": { "annotations": { GENERATION_ANNOTATION: desired.generation.to_string() } } });
-            self.writer.patch(self.node_path(&nodes()), MERGE_PATCH, &patch).await?;
+            self.writer.patch(self.node_path(&nodes_resource()), MERGE_PATCH, &patch).await?;
             tracing::info!(generation = desired.generation, "applied the certificate rotation");
         }
         Ok(())
@@ -111,7 +111,7 @@ impl CertificateRotation {
 
     /// Returns the generation that the node has applied.
     async fn applied_generation(&self) -> Result<u64> {
-        let node = self.writer.transport().get(&nodes(), "", &self.node).await?;
+        let node = self.writer.transport().get(&nodes_resource(), "", &self.node).await?;
         let node: Node = node.deserialize().map_err(|source| Error::Decode { target: "the node", source })?;
         let generation = node.metadata.annotations.as_ref().and_then(|a| a.get(GENERATION_ANNOTATION)?.parse().ok());
         Ok(generation.unwrap_or_default())
@@ -122,7 +122,7 @@ impl CertificateRotation {
     }
 }
 
-fn nodes() -> Resource {
+fn nodes_resource() -> Resource {
     Resource::new("", "v1", "nodes")
 }
 
@@ -154,15 +154,19 @@ mod tests {
             let (api, dir) = (Arc::new(MemoryApi::default()), tempfile::tempdir().expect("dir"));
             let writer = Writer::new(api.clone(), "test", 0);
             let node = json!({ "apiVersion": "v1", "kind": "Node", "metadata": { "name": "n1" } });
-            let resource = nodes();
+            let resource = nodes_resource();
             writer
                 .create(ObjectPath { resource: &resource, namespace: "", name: "", subresource: "" }, &node)
                 .await
                 .expect("a node");
             let node_tls = NodeTls::new(ca, &dir.path().join("ca"), None).expect("TLS settings");
-            let ((renew, renewals), cancel) = (mpsc::channel(1), CancellationToken::new());
-            let rotation =
-                CertificateRotation { node: "n1".into(), writer: writer.clone(), node_tls: node_tls.clone(), renew };
+            let ((renewal_sender, renewals), cancel) = (mpsc::channel(1), CancellationToken::new());
+            let rotation = CertificateRotation {
+                node: "n1".into(),
+                writer: writer.clone(),
+                node_tls: node_tls.clone(),
+                renewal_sender,
+            };
             tokio::spawn(rotation.run(cancel.clone()));
             Self { api, writer, renewals, node_tls, _dir: dir, _stop_on_drop: cancel.drop_guard() }
         }
@@ -189,7 +193,8 @@ mod tests {
         /// Waits for pending retries, and returns the Node's generation annotation.
         async fn node_annotation(&self) -> Value {
             tokio::time::sleep(RETRY_DELAY * 2).await;
-            self.api.tree(&nodes(), "", "n1").expect("the node")["metadata"]["annotations"][GENERATION_ANNOTATION]
+            self.api.tree(&nodes_resource(), "", "n1").expect("the node")["metadata"]["annotations"]
+                [GENERATION_ANNOTATION]
                 .clone()
         }
     }

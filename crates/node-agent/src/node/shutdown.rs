@@ -46,9 +46,9 @@ impl ShutdownManager {
     /// Waits for a shutdown and terminates the node's pods. After a power failure, it then stops the agent by
     /// cancelling `stop`. In an orderly shutdown, the init system stops the agent, unless the shutdown is cancelled.
     pub async fn run(self, stop: CancellationToken) {
-        while let Some(pending) = stop.run_until_cancelled(wait_for_shutdown()).await {
+        while let Some(pending_shutdown) = stop.run_until_cancelled(wait_for_shutdown()).await {
             self.terminate_all_pods().await;
-            let Some(shutdown) = pending else { return stop.cancel() };
+            let Some(shutdown) = pending_shutdown else { return stop.cancel() };
             if stop.run_until_cancelled(shutdown.release_lock()).await.is_some() {
                 tracing::info!("the shutdown was cancelled; the node accepts pods again");
                 self.shutting_down.send_replace(false);

@@ -33,7 +33,7 @@ struct CpuSample {
     /// The total CPU time in nanoseconds.
     usage: u64,
     /// The CPU usage rate when this sample was taken, in nanoseconds of CPU time per second.
-    rate: u64,
+    nano_cores: u64,
 }
 
 /// The usage of the node and its running containers.
@@ -73,10 +73,12 @@ fn next_sample(previous: Option<CpuSample>, now: Timestamp, cpu_nanos: u64, star
     };
     match previous {
         // The counter was reset.
-        Some(last) if cpu_nanos < last.usage => CpuSample { time: now, usage: cpu_nanos, rate: rate_since(start, 0) },
+        Some(last) if cpu_nanos < last.usage => {
+            CpuSample { time: now, usage: cpu_nanos, nano_cores: rate_since(start, 0) }
+        }
         Some(last) if now.duration_since(last.time).as_nanos() < MIN_WINDOW_NANOS => last,
-        Some(last) => CpuSample { time: now, usage: cpu_nanos, rate: rate_since(last.time, last.usage) },
-        None => CpuSample { time: now, usage: cpu_nanos, rate: rate_since(start, 0) },
+        Some(last) => CpuSample { time: now, usage: cpu_nanos, nano_cores: rate_since(last.time, last.usage) },
+        None => CpuSample { time: now, usage: cpu_nanos, nano_cores: rate_since(start, 0) },
     }
 }
 
@@ -196,7 +198,7 @@ impl StatsProvider {
         let mut samples = self.samples.lock();
         let sample = next_sample(samples.get(key).copied(), now, cpu_nanos, start);
         samples.insert(key.to_owned(), sample);
-        sample.rate
+        sample.nano_cores
     }
 
     fn node_stats(&self, now: Timestamp) -> Value {
@@ -297,15 +299,15 @@ mod tests {
     #[test]
     fn rates_need_samples_that_are_far_enough_apart() {
         let first = next_sample(None, at(100), 50_000_000_000, at(0));
-        assert_eq!(first.rate, 500_000_000, "half a core over its lifetime");
+        assert_eq!(first.nano_cores, 500_000_000, "half a core over its lifetime");
         assert_eq!(
-            next_sample(Some(first), at(101), 51_000_000_000, at(0)).rate,
+            next_sample(Some(first), at(101), 51_000_000_000, at(0)).nano_cores,
             500_000_000,
             "the window is too short, so the old rate is kept"
         );
         let later = next_sample(Some(first), at(110), 60_000_000_000, at(0));
-        assert_eq!((later.rate, later.time), (1_000_000_000, at(110)));
-        assert_eq!(next_sample(Some(later), at(120), 0, at(110)).rate, 0, "the counter was reset");
+        assert_eq!((later.nano_cores, later.time), (1_000_000_000, at(110)));
+        assert_eq!(next_sample(Some(later), at(120), 0, at(110)).nano_cores, 0, "the counter was reset");
     }
 
     #[test]

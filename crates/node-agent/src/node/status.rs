@@ -78,7 +78,7 @@ pub struct NodeStatusUpdater {
     /// True while the machine is shutting down.
     pub shutting_down: watch::Receiver<bool>,
     /// Notified when the node's container images change.
-    pub images: Arc<Notify>,
+    pub images_changed: Arc<Notify>,
     /// The number of devices that plugins offer, by resource.
     pub devices: watch::Receiver<DeviceCounts>,
     /// The features of the node and its runtime.
@@ -87,7 +87,7 @@ pub struct NodeStatusUpdater {
     pub warning: Option<&'static str>,
 }
 
-fn nodes() -> Resource {
+fn nodes_resource() -> Resource {
     Resource::new("", "v1", "nodes")
 }
 
@@ -104,9 +104,9 @@ impl NodeStatusUpdater {
     }
 
     async fn try_register(&self) -> Result<String> {
-        let nodes = nodes();
+        let nodes = nodes_resource();
         let path = ObjectPath { resource: &nodes, namespace: "", name: "", subresource: "" };
-        let response = match self.writer.create(path, &self.node()).await {
+        let response = match self.writer.create(path, &self.node_object()).await {
             Ok(written) => written.bytes,
             Err(e) if e.reason == Reason::AlreadyExists => {
                 let metadata = json!({ "labels": self.labels(), "annotations": self.annotations() });
@@ -127,7 +127,7 @@ impl NodeStatusUpdater {
     }
 
     fn annotations(&self) -> Value {
-        let storage_dir = self.config.paths().storage();
+        let storage_dir = self.config.paths().local_volumes();
         let mut annotations =
             json!({ DIRECTORY_ANNOTATION: storage_dir, CONTROLLER_MANAGED_ATTACH_ANNOTATION: "true" });
         if let Some(ingress) = self.config.ingress {
@@ -137,7 +137,7 @@ impl NodeStatusUpdater {
         annotations
     }
 
-    fn node(&self) -> Value {
+    fn node_object(&self) -> Value {
         let taints: Vec<Value> =
             self.config.taints.iter().map(|t| json!({ "key": t.key, "value": t.value, "effect": t.effect })).collect();
         json!({
@@ -173,7 +173,7 @@ impl NodeStatusUpdater {
                 Ok(()) = self.pressures.changed() => {}
                 Ok(()) = self.shutting_down.changed() => {}
                 Ok(()) = self.devices.changed() => last_write = None,
-                () = self.images.notified() => {
+                () = self.images_changed.notified() => {
                     // One pull adds several names to an image, and each name is reported as a change, so wait for the
                     // remaining changes.
                     tokio::time::sleep(DEBOUNCE_DELAY).await;
@@ -190,13 +190,13 @@ impl NodeStatusUpdater {
         let (runtime_error, runtime_network_error) = match self.runtime_conditions(network_ready).await {
             Err(e) => (Some(format!("container runtime is down: {e}")), None),
             Ok(conditions) => {
-                let unmet = |condition_type: &str| {
+                let unmet_condition = |condition_type: &str| {
                     let found = conditions.iter().find(|c| c.r#type == condition_type && !c.status);
                     found.map(|c| format!("{condition_type}=false reason:{} message:{}", c.reason, c.message))
                 };
                 (
-                    unmet("RuntimeReady").map(|reason| format!("container runtime not ready: {reason}")),
-                    unmet("NetworkReady"),
+                    unmet_condition("RuntimeReady").map(|reason| format!("container runtime not ready: {reason}")),
+                    unmet_condition("NetworkReady"),
                 )
             }
         };
@@ -242,7 +242,7 @@ impl NodeStatusUpdater {
     }
 
     async fn write_status(&self, health: &NodeHealth) -> Result<()> {
-        let nodes = nodes();
+        let nodes = nodes_resource();
         let object = self.writer.transport().get(&nodes, "", &self.config.name).await?;
         let node: Value = object.tree().map_err(|source| Error::Decode { target: "Node", source })?;
         let old = node.get("status").cloned().unwrap_or_else(|| json!({}));
@@ -411,7 +411,7 @@ mod tests {
             network_ready: watch::channel(true).1,
             pressures: watch::channel(Vec::new()).1,
             shutting_down: watch::channel(false).1,
-            images: Arc::default(),
+            images_changed: Arc::default(),
             devices: watch::channel(DeviceCounts::new()).1,
             features: RuntimeFeatures::default(),
             warning: None,
@@ -427,7 +427,7 @@ mod tests {
             runtime.state.lock().is_unavailable = is_unavailable;
             let health = updater.health().await;
             updater.write_status(&health).await.unwrap();
-            let status = api.tree(&nodes(), "", "n1").unwrap()["status"].clone();
+            let status = api.tree(&nodes_resource(), "", "n1").unwrap()["status"].clone();
             let ready = status["conditions"].as_array().unwrap().iter().find(|c| c["type"] == "Ready").unwrap();
             assert_eq!(ready["status"], expected);
             assert_eq!(status["nodeInfo"]["containerRuntimeVersion"], "fake://1");
@@ -442,7 +442,7 @@ mod tests {
         runtime.state.lock().is_unavailable = true;
         let health = NodeHealth { pressures: vec![Pressure::Disk], ..NodeHealth::default() };
         updater.write_status(&health).await.unwrap();
-        let status = api.tree(&nodes(), "", "n1").unwrap()["status"].clone();
+        let status = api.tree(&nodes_resource(), "", "n1").unwrap()["status"].clone();
         let pressure = status["conditions"].as_array().unwrap().iter().find(|c| c["type"] == "DiskPressure").unwrap();
         assert_eq!(pressure["status"], "True");
     }
@@ -453,13 +453,14 @@ mod tests {
         let mut updater = updater(&api, Arc::default());
         updater.register().await;
         assert_eq!(
-            api.tree(&nodes(), "", "n1").unwrap()["metadata"]["annotations"][CONTROLLER_MANAGED_ATTACH_ANNOTATION],
+            api.tree(&nodes_resource(), "", "n1").unwrap()["metadata"]["annotations"]
+                [CONTROLLER_MANAGED_ATTACH_ANNOTATION],
             "true"
         );
         for (static_cpus, expected) in [(false, &DECLARED_FEATURES[..]), (true, &DECLARED_FEATURES[1..])] {
             updater.config.resource_managers.static_cpus = static_cpus;
             updater.write_status(&NodeHealth::default()).await.unwrap();
-            let status = api.tree(&nodes(), "", "n1").unwrap()["status"].clone();
+            let status = api.tree(&nodes_resource(), "", "n1").unwrap()["status"].clone();
             assert_eq!(status["declaredFeatures"], json!(expected));
         }
         for (handlers, name, has_user_namespaces) in [(json!([]), "", false), (json!(["runc"]), "runc", true)] {
@@ -467,7 +468,7 @@ mod tests {
             let names: Vec<String> = kybern_json::from_value(handlers).unwrap();
             updater.features.handlers = names.into_iter().map(|name| (name, features)).collect();
             updater.write_status(&NodeHealth::default()).await.unwrap();
-            let handler = api.tree(&nodes(), "", "n1").unwrap()["status"]["runtimeHandlers"][0].clone();
+            let handler = api.tree(&nodes_resource(), "", "n1").unwrap()["status"]["runtimeHandlers"][0].clone();
             assert_eq!(
                 (&handler["name"], &handler["features"]["userNamespaces"]),
                 (&json!(name), &json!(has_user_namespaces))
@@ -484,7 +485,7 @@ mod tests {
         for (http, https, expected) in [(8080, 8443, "8080,8443"), (80, 443, "80,443")] {
             updater.config.ingress = Some(kybern_ingress::Config { http: address(http), https: address(https) });
             updater.register().await;
-            let node = api.tree(&nodes(), "", "n1").unwrap();
+            let node = api.tree(&nodes_resource(), "", "n1").unwrap();
             assert_eq!(node["metadata"]["annotations"]["kybern.io/ingress-ports"], expected);
         }
     }

@@ -42,7 +42,7 @@ pub(crate) fn prepare(paths: &Paths) -> Result<()> {
     let mount_error = |e: Errno| Error::file("share the mounts below", dir)(e.into());
     // Skip the bind mount if an earlier run created it but exited before making it shared.
     if original_mount_count(paths).is_none_or(|original_count| mount_count <= original_count) {
-        let count_file = paths.kubelet_mount();
+        let count_file = paths.kubelet_mount_count_file();
         std::fs::write(&count_file, mount_count.to_string()).map_err(Error::file("write", &count_file))?;
         mount(Some(&canonical), &canonical, none, MsFlags::MS_BIND | MsFlags::MS_REC, none).map_err(mount_error)?;
     }
@@ -76,7 +76,7 @@ pub fn is_owned_by_kybern(dir: &Path) -> bool {
 /// Returns the number of mounts that the kubelet's directory had before [`prepare`] added its bind mount. Returns
 /// `None` if `prepare` did not add one.
 fn original_mount_count(paths: &Paths) -> Option<usize> {
-    std::fs::read_to_string(paths.kubelet_mount()).ok()?.parse().ok()
+    std::fs::read_to_string(paths.kubelet_mount_count_file()).ok()?.parse().ok()
 }
 
 /// Returns the number of mounts stacked on a directory. The path must be canonical.
@@ -99,7 +99,7 @@ pub(crate) fn unmount(paths: &Paths) -> Result<()> {
     while count_mounts(&dir)? > original_count {
         umount2(&dir, flags).map_err(|e| Error::file("unmount", &dir)(e.into()))?;
     }
-    let count_file = paths.kubelet_mount();
+    let count_file = paths.kubelet_mount_count_file();
     std::fs::remove_file(&count_file).map_err(Error::file("remove", &count_file))
 }
 

@@ -77,9 +77,9 @@ struct PluginSocket {
 }
 
 /// The inotify events for a new file or directory.
-const ADDED: AddWatchFlags = AddWatchFlags::IN_CREATE.union(AddWatchFlags::IN_MOVED_TO);
+const ADD_EVENTS: AddWatchFlags = AddWatchFlags::IN_CREATE.union(AddWatchFlags::IN_MOVED_TO);
 /// The inotify events for a removed file or directory.
-const REMOVED: AddWatchFlags = AddWatchFlags::IN_DELETE.union(AddWatchFlags::IN_MOVED_FROM);
+const REMOVE_EVENTS: AddWatchFlags = AddWatchFlags::IN_DELETE.union(AddWatchFlags::IN_MOVED_FROM);
 
 /// Registers the plugins of a node.
 pub struct PluginManager {
@@ -111,7 +111,7 @@ impl PluginManager {
         let watch_error = || Error::file("watch", &dir);
         std::fs::create_dir_all(&dir).map_err(Error::file("create", &dir))?;
         let mut events = FileEvents::new().map_err(watch_error())?;
-        events.watch(&dir, ADDED | REMOVED).map_err(watch_error())?;
+        events.watch(&dir, ADD_EVENTS | REMOVE_EVENTS).map_err(watch_error())?;
         self.rescan(&events);
         loop {
             let batch = events.next().await.map_err(watch_error())?;
@@ -128,12 +128,12 @@ impl PluginManager {
         // An event without a name means that the kernel's queue overflowed.
         let Some(name) = &event.name else { return self.rescan(events) };
         let Some(path) = self.directories.get(&event.wd).map(|dir| dir.join(name)) else { return };
-        let (is_dir, is_removed) = (event.mask.contains(AddWatchFlags::IN_ISDIR), event.mask.intersects(REMOVED));
+        let (is_dir, is_removed) = (event.mask.contains(AddWatchFlags::IN_ISDIR), event.mask.intersects(REMOVE_EVENTS));
         match (is_dir, is_removed) {
             (true, true) => self.rescan(events),
             (true, false) => self.scan(events, path),
-            (false, true) => self.remove(&path),
-            (false, false) => self.add(path),
+            (false, true) => self.remove_socket(&path),
+            (false, false) => self.add_socket(path),
         }
     }
 
@@ -154,7 +154,7 @@ impl PluginManager {
             if is_hidden(&dir) {
                 continue;
             }
-            match events.watch(&dir, ADDED | REMOVED) {
+            match events.watch(&dir, ADD_EVENTS | REMOVE_EVENTS) {
                 Ok(watch) => drop(self.directories.insert(watch, dir.clone())),
                 // The directory may have been removed in the meantime.
                 Err(error) => tracing::debug!(dir = %dir.display(), %error, "cannot watch a plugin directory"),
@@ -163,7 +163,7 @@ impl PluginManager {
                 if entry.file_type().is_ok_and(|file_type| file_type.is_dir()) {
                     dirs_to_scan.push(entry.path());
                 } else {
-                    self.add(entry.path());
+                    self.add_socket(entry.path());
                 }
             }
         }
@@ -171,7 +171,7 @@ impl PluginManager {
 
     /// Starts registering the plugin behind a new socket. If the socket replaces an older one, the older plugin is
     /// deregistered first.
-    fn add(&mut self, path: PathBuf) {
+    fn add_socket(&mut self, path: PathBuf) {
         let Some(inode) = socket_inode(&path) else { return };
         if self.sockets.get(&path).is_some_and(|s| s.inode == inode && !s.removed.is_cancelled()) {
             return;
@@ -191,7 +191,7 @@ impl PluginManager {
         self.sockets.insert(path, PluginSocket { inode, removed, task: AbortOnDropHandle::new(task) });
     }
 
-    fn remove(&self, path: &Path) {
+    fn remove_socket(&self, path: &Path) {
         if let Some(socket) = self.sockets.get(path) {
             socket.removed.cancel();
         }

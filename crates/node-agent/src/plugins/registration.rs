@@ -62,7 +62,7 @@ impl Registrar {
         let Some(handler) = self.handlers.iter().find(|h| h.plugin_type() == info.r#type) else {
             let message =
                 format!("no handler registered for plugin type: {} at socket {}", info.r#type, socket.display());
-            notify(&mut client, &message).await?;
+            notify_registration_status(&mut client, &message).await?;
             return Err(Error::Pod(message));
         };
         let plugin = self.plugin(info, socket);
@@ -75,7 +75,11 @@ impl Registrar {
             |_| Error::Pod(format!("the registration took longer than {} s", HANDLER_TIMEOUT.as_secs()));
         if let Err(e) = result.map_err(timeout_error).flatten() {
             handler.deregister(&plugin);
-            notify(&mut client, &format!("RegisterPlugin error -- plugin registration failed with err: {e}")).await?;
+            notify_registration_status(
+                &mut client,
+                &format!("RegisterPlugin error -- plugin registration failed with err: {e}"),
+            )
+            .await?;
             return Err(e);
         }
         tracing::info!(name = plugin.name, endpoint = %plugin.endpoint.display(), "registered a plugin");
@@ -83,7 +87,7 @@ impl Registrar {
         // their plugin registers, so retry releasing them now. If the command queue is full, they are released a little
         // later.
         self.commands.try_send(Command::RetryRemovals).ok();
-        removed.run_until_cancelled(confirm(&mut client)).await;
+        removed.run_until_cancelled(confirm_registration(&mut client)).await;
         handler.deregister(&plugin);
         tracing::info!(name = plugin.name, "deregistered a plugin");
         Ok(())
@@ -92,23 +96,23 @@ impl Registrar {
     fn plugin(&self, info: pb::PluginInfo, socket: &Path) -> Plugin {
         let endpoint = match info.endpoint.trim_start_matches("unix://") {
             "" => socket.to_owned(),
-            endpoint => self.paths.on_machine(Path::new(endpoint)),
+            endpoint => self.paths.to_host_path(Path::new(endpoint)),
         };
         Plugin { name: info.name, endpoint, versions: info.supported_versions, socket: socket.to_owned() }
     }
 }
 
 /// Reports the result of a registration. An empty `error` means success.
-async fn notify(client: &mut RegistrationClient<Channel>, error: &str) -> Result<()> {
+async fn notify_registration_status(client: &mut RegistrationClient<Channel>, error: &str) -> Result<()> {
     let status = pb::RegistrationStatus { plugin_registered: error.is_empty(), error: error.into() };
     call(CALL_TIMEOUT, client.notify_registration_status(status)).await.map(drop)
 }
 
 /// Tells the plugin that its registration succeeded, and then waits forever. The plugin is already in use, so a failed
 /// call is simply retried.
-async fn confirm(client: &mut RegistrationClient<Channel>) {
+async fn confirm_registration(client: &mut RegistrationClient<Channel>) {
     let mut backoff = MIN_BACKOFF;
-    while let Err(error) = notify(client, "").await {
+    while let Err(error) = notify_registration_status(client, "").await {
         tracing::debug!(%error, "cannot confirm a plugin's registration; retrying");
         tokio::time::sleep(backoff).await;
         backoff = (backoff * 2).min(MAX_BACKOFF);

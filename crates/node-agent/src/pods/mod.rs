@@ -52,7 +52,7 @@ mod worker_state;
 
 use crate::error::Result;
 use crate::events::InvolvedObject;
-use crate::node::operation_metrics::{RELIST_INTERVALS, RELISTS};
+use crate::node::operation_metrics::{RELIST_DURATIONS, RELIST_INTERVALS};
 use crate::runtime::events::ContainerEvent;
 use crate::runtime::{POD_UID, Runtime};
 use kybern_api::object::Object;
@@ -204,7 +204,7 @@ impl PodWorkers {
     /// the API.
     fn reconcile_restored_pods(&self, pods: &Informer) {
         let restored_uids =
-            self.context.checkpoints.as_ref().map(|checkpoints| checkpoints.take_restored()).unwrap_or_default();
+            self.context.checkpoints.as_ref().map(|checkpoints| checkpoints.take_restored_uids()).unwrap_or_default();
         let store = pods.store();
         let exists = |uid: &String| store.iter().any(|i| i.object.metadata.uid == *uid);
         for (uid, handle) in restored_uids.iter().filter_map(|uid| Some((uid, self.handles.get(uid)?))) {
@@ -377,7 +377,7 @@ impl PodWorkers {
             RELIST_INTERVALS.observe("", start - last, true);
         }
         let result = self.relist().await;
-        RELISTS.observe("", start.elapsed(), result.is_ok());
+        RELIST_DURATIONS.observe("", start.elapsed(), result.is_ok());
         if let Err(e) = result {
             tracing::warn!(error = %e, "cannot list the runtime's sandboxes and containers");
         }
@@ -408,7 +408,7 @@ impl PodWorkers {
         // Until the informer has synced, no pod counts as deleted, because it might still exist in the API.
         if self.synced {
             let orphaned_uids = sandboxes.iter().map(|s| pod_uid(&s.labels)).chain(self.pods_with_files());
-            let orphaned_uids = orphaned_uids.chain(self.context.resources.pods()).chain(self.orphans.pending());
+            let orphaned_uids = orphaned_uids.chain(self.context.resources.pod_uids()).chain(self.orphans.pending());
             // Other programs may have created sandboxes that belong to no pod.
             let orphaned_uids: BTreeSet<String> =
                 orphaned_uids.filter(|uid| !uid.is_empty() && !self.handles.contains_key(uid)).collect();
@@ -436,7 +436,7 @@ impl PodWorkers {
         };
         let uids_with_logs =
             names(self.context.paths.logs()).filter_map(|dir| Some(dir.rsplit_once('_')?.1.to_owned()));
-        names(self.context.paths.pods()).chain(uids_with_logs).chain(self.context.csi.pods()).collect()
+        names(self.context.paths.pods()).chain(uids_with_logs).chain(self.context.csi.pod_uids()).collect()
     }
 }
 

@@ -166,7 +166,7 @@ pub fn container_security_context(params: &SecurityContextParams<'_>) -> Result<
     let profile = context.seccomp_profile.as_ref().or(pod_security.and_then(|p| p.seccomp_profile.as_ref()));
     let apparmor = context.app_armor_profile.as_ref().or(pod_security.and_then(|p| p.app_armor_profile.as_ref()));
     let mut seccomp = seccomp_profile(profile, params.seccomp);
-    seccomp.localhost_ref = params.paths.on_machine(Path::new(&seccomp.localhost_ref)).display().to_string();
+    seccomp.localhost_ref = params.paths.to_host_path(Path::new(&seccomp.localhost_ref)).display().to_string();
     let unless_unmasked =
         |list: &[&str]| if unmasked { Vec::new() } else { list.iter().map(|p| (*p).to_owned()).collect() };
     Ok(pb::LinuxContainerSecurityContext {

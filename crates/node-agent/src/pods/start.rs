@@ -378,7 +378,7 @@ async fn ensure_image(
     let (waiting_reason, retry_at) = match context.puller.ensure(request).await {
         ImageReadiness::Ready { image: Some(image), pulled } => return Ok((image, pulled)),
         ImageReadiness::Ready { image: None, pulled } => {
-            let full_reference = crate::images::reference::normalise(reference).unwrap_or_default();
+            let full_reference = crate::images::reference::normalize(reference).unwrap_or_default();
             return Ok((context.runtime.image(&full_reference).await?.unwrap_or_default(), pulled));
         }
         ImageReadiness::Pulling { started: has_just_started } => {
@@ -427,8 +427,8 @@ fn keyring(worker: &PodWorker, pod: &Pod) -> Keyring {
 fn pulled_message(image: &str, pulled: Option<PulledImage>) -> String {
     match pulled {
         None => format!("Container image {image:?} already present on machine and can be accessed by the pod"),
-        Some(PulledImage { took, size }) => {
-            let ms = took.as_millis();
+        Some(PulledImage { duration, size }) => {
+            let ms = duration.as_millis();
             let time = if ms < 1000 { format!("{ms}ms") } else { format!("{}.{:03}s", ms / 1000, ms % 1000) };
             format!(
                 "Successfully pulled image {image:?} in {time} ({time} including waiting). Image size: {size} bytes."

@@ -208,7 +208,7 @@ impl PodWorker {
         context.release_pod(&uid);
         context.references.unregister_pod(&uid);
         context.tokens.remove_pod(&uid);
-        context.puller.forget(&uid);
+        context.puller.remove_pod(&uid);
         if let Err(e) = context.csi.unmount_pod(&uid).await {
             // The pod remains until its driver has unmounted the volume.
             self.report_volume_failure("FailedUnMount", &e.to_string());

@@ -131,7 +131,7 @@ fn read_first_id(dir: &Path) -> Result<Option<u32>> {
         Err(e) if matches!(e.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => return Ok(None),
         text => text.map_err(Error::file("read", &file))?,
     };
-    if private_file::is_lost(&text) {
+    if private_file::is_content_lost(&text) {
         // The file's contents were lost in a reboot, so no container is running with these IDs.
         return Ok(None);
     }

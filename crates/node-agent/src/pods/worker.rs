@@ -10,7 +10,7 @@ use super::worker_state::{StateEvent, WorkerState};
 use super::{PodContext, context, spec, start, termination_message};
 use crate::error::{Error, Result};
 use crate::events::InvolvedObject;
-use crate::node::operation_metrics::{POD_STARTS, POD_SYNCS};
+use crate::node::operation_metrics::{POD_START_DURATIONS, POD_SYNC_DURATIONS};
 use crate::volumes::csi::{PodCsi, VolumeUser};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Pod;
@@ -183,10 +183,10 @@ impl PodWorker {
             None if is_first_sync => "create",
             None => "sync",
         };
-        POD_SYNCS.observe(operation, start_time.elapsed(), result.is_ok());
+        POD_SYNC_DURATIONS.observe(operation, start_time.elapsed(), result.is_ok());
         let is_running = self.last_report.status.as_ref().is_some_and(|status| status["phase"] == "Running");
         if is_running && !std::mem::replace(&mut self.startup.was_running, true) {
-            POD_STARTS.observe("", self.startup.first_seen.elapsed(), true);
+            POD_START_DURATIONS.observe("", self.startup.first_seen.elapsed(), true);
         }
         result
     }
@@ -547,7 +547,7 @@ impl PodWorker {
             && observed.running().next().is_some()
             && let Err(e) = start::set_up_volumes(self, pod, observed).await
             // The pod is notified when the volume has been mounted.
-            && !e.is_pending()
+            && !e.is_volume_pending()
         {
             tracing::warn!(pod = self.involved_object.name, error = %e, "cannot update the pod's volumes");
             self.refresh_at = Some(self.context.clock.now() + RETRY_DELAY * 10);

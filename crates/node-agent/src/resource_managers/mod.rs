@@ -329,9 +329,9 @@ impl ResourceManagers {
     }
 
     /// Returns the UIDs of all pods that hold CPUs, memory, devices or ResourceClaims.
-    pub fn pods(&self) -> BTreeSet<String> {
+    pub fn pod_uids(&self) -> BTreeSet<String> {
         let devices = self.devices.inventory().allocations.into_keys();
-        let claims = self.claims.iter().flat_map(|claims| claims.pods());
+        let claims = self.claims.iter().flat_map(|claims| claims.pod_uids());
         self.assignments.lock().0.keys().cloned().chain(devices).chain(claims).collect()
     }
 
@@ -407,8 +407,9 @@ impl ResourceManagers {
         for (container, status) in containers.zip(status.container_statuses.iter_mut().flatten()) {
             let old_health =
                 reported_statuses.get(container.name.as_str()).and_then(|s| s.allocated_resources_status.clone());
-            let mut health = self.devices.statuses(uid, &container.name, old_health.as_deref().unwrap_or_default());
-            health.extend(self.claims.iter().flat_map(|claims| claims.statuses(pod, container)));
+            let mut health =
+                self.devices.resource_statuses(uid, &container.name, old_health.as_deref().unwrap_or_default());
+            health.extend(self.claims.iter().flat_map(|claims| claims.resource_statuses(pod, container)));
             status.allocated_resources_status = if health.is_empty() { old_health } else { Some(health) };
         }
     }

@@ -55,7 +55,7 @@ async fn exclusive_cpus_and_memory_survive_an_agent_restart() {
     assert_eq!((rejection.reason.as_str(), rejection.message), ("UnexpectedAdmissionError", message));
 
     let restarted = managers(dir.path(), TopologyPolicy::None);
-    assert_eq!(restarted.pods(), ["a".to_owned(), "b".to_owned()].into());
+    assert_eq!(restarted.pod_uids(), ["a".to_owned(), "b".to_owned()].into());
     assert_eq!(container_settings(&restarted, &exclusive).await, settings("2-3", "0", 0));
     restarted.release_all("a").await.unwrap();
     assert_eq!(container_settings(&restarted, &shared).await, settings("0-3", "0", 5));
@@ -72,7 +72,7 @@ async fn resources_come_from_the_same_numa_node() {
     let rejection = managers.allocate(&pod("b", "3")).await.unwrap_err();
     let expected = ("TopologyAffinityError", "Resources cannot be allocated with Topology locality");
     assert_eq!((rejection.reason.as_str(), rejection.message.as_str()), expected);
-    assert!(managers.pods().is_empty());
+    assert!(managers.pod_uids().is_empty());
 }
 
 #[tokio::test]

@@ -90,7 +90,7 @@ impl Containerd {
         for dir in [paths.containerd_root(), paths.containerd_state(), paths.cni_bin(), paths.cni_conf()] {
             std::fs::create_dir_all(&dir).map_err(Error::file("create", &dir))?;
         }
-        registries.write(&paths.registry_hosts())?;
+        registries.write_hosts_dir(&paths.registry_hosts())?;
         let channel = cri::channel(&paths.containerd_socket())?;
         let mut containerd = Self { paths: paths.clone(), program, channel, child: None, is_in_use: false };
         containerd.write_config(&containerd_config(paths, &Privileges::detect())).await?;

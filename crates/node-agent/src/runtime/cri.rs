@@ -304,7 +304,7 @@ impl Runtime for CriClient {
         let request = pb::ListImagesRequest::default();
         Ok(with_timeout(CALL_TIMEOUT, "ListImages", self.images.clone().list_images(request)).await?.images)
     }
-    async fn pull(&self, reference: &str, auth: Option<pb::AuthConfig>) -> Result<String> {
+    async fn pull_image(&self, reference: &str, auth: Option<pb::AuthConfig>) -> Result<String> {
         let request = pb::PullImageRequest { image: image_spec(reference), auth, sandbox_config: None };
         let start = Instant::now();
         let (mut images, lease) = (self.images.clone(), self.pull_monitor.create_lease().await);

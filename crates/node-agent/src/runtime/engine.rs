@@ -142,7 +142,7 @@ mod tests {
         assert_eq!(states, [("RuntimeReady", true), ("NetworkReady", false)]);
         assert_eq!(runtime.cgroup_driver().await.unwrap(), CgroupDriver::Systemd);
         // The pull monitor finds no containerd downloads to watch, and must not abort the pull.
-        assert_eq!(runtime.pull("app", None).await.unwrap(), "docker.io/library/app@sha256:1");
+        assert_eq!(runtime.pull_image("app", None).await.unwrap(), "docker.io/library/app@sha256:1");
         let info = &runtime.sandbox_status("s", true).await.unwrap().info["info"];
         let netns = netns_path(&kybern_json::from_str(info).unwrap());
         assert_eq!(netns, Some(PathBuf::from("/var/run/netns/pod")));

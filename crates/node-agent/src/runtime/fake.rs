@@ -304,7 +304,7 @@ impl Runtime for FakeRuntime {
         let state = self.read_state("ListImages")?;
         Ok(state.images.iter().map(|i| pb::Image { id: format!("sha256:{i}"), ..Default::default() }).collect())
     }
-    async fn pull(&self, reference: &str, auth: Option<pb::AuthConfig>) -> Result<String> {
+    async fn pull_image(&self, reference: &str, auth: Option<pb::AuthConfig>) -> Result<String> {
         let mut state = self.record_call("PullImage", reference)?;
         if state.password.as_ref().is_some_and(|p| auth.is_none_or(|a| a.password != *p)) {
             let message = "pull access denied".into();

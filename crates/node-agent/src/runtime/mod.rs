@@ -85,7 +85,7 @@ pub trait Runtime: Send + Sync + 'static {
     /// Returns all images.
     async fn images(&self) -> Result<Vec<pb::Image>>;
     /// Pulls an image. Returns its ID.
-    async fn pull(&self, reference: &str, auth: Option<pb::AuthConfig>) -> Result<String>;
+    async fn pull_image(&self, reference: &str, auth: Option<pb::AuthConfig>) -> Result<String>;
     /// Removes an image. Idempotent.
     async fn remove_image(&self, reference: &str) -> Result<()>;
     /// Returns the disk usage of images in bytes.

@@ -217,7 +217,7 @@ fn restore(records: Vec<VolumeRecord>, paths: &Paths) -> HashMap<VolumeId, Volum
     // Some drivers publish a block device as a device file or a link instead of a mount. Such a file survives a reboot
     // and may then refer to a different disk, so the volume does not count as mounted and is published again.
     let is_mounted =
-        |record: &VolumeRecord, pod_uid: &str| mounts.contains(&paths.on_machine(&record.target_path(pod_uid)));
+        |record: &VolumeRecord, pod_uid: &str| mounts.contains(&paths.to_host_path(&record.target_path(pod_uid)));
     let restore = |record: VolumeRecord| (record.id.clone(), VolumeState::restore(record, is_mounted));
     records.into_iter().map(restore).collect()
 }

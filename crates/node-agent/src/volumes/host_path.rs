@@ -38,7 +38,7 @@ impl VolumeType for HostPathVolume {
 }
 
 fn resolve(paths: &Paths, source: &HostPathVolumeSource) -> Result<PathBuf> {
-    let path = paths.on_machine(Path::new(&source.path));
+    let path = paths.to_host_path(Path::new(&source.path));
     let path_type = source.type_.as_deref().unwrap_or_default();
     match path_type {
         "DirectoryOrCreate" if !path.exists() => {

@@ -74,7 +74,7 @@ fn resolve(paths: &Paths, volume: &PersistentVolume, source: &LocalVolumeSource,
 /// Returns the directory of a provisioned volume, or `None` if the name would escape the storage directory.
 fn volume_dir(paths: &Paths, name: &str) -> Option<PathBuf> {
     let is_plain_name = !name.is_empty() && !name.starts_with('.') && !name.contains('/');
-    is_plain_name.then(|| paths.storage().join(name))
+    is_plain_name.then(|| paths.local_volumes().join(name))
 }
 
 /// Removes the volumes whose deletion is requested in the Node's annotations, and marks those requests as done. Runs
@@ -162,7 +162,7 @@ mod tests {
     async fn removing_a_volume_keeps_the_files_that_are_mounted_inside_it() {
         let dir = tempfile::tempdir().unwrap();
         let paths = Paths::new(dir.path(), dir.path());
-        let (other, volume) = (dir.path().join("other"), paths.storage().join("pvc-1"));
+        let (other, volume) = (dir.path().join("other"), paths.local_volumes().join("pvc-1"));
         std::fs::create_dir(&other).unwrap();
         std::fs::write(other.join("file"), "kept").unwrap();
         std::fs::create_dir_all(volume.join("remote")).unwrap();
@@ -177,7 +177,7 @@ mod tests {
     fn only_the_provisioners_directories_are_created() {
         let dir = tempfile::tempdir().unwrap();
         let paths = Paths::new(dir.path(), dir.path());
-        let provisioned_dir = paths.storage().join("pvc-1");
+        let provisioned_dir = paths.local_volumes().join("pvc-1");
         let (persistent_volume, source) = volume(&provisioned_dir, PROVISIONER);
         assert_eq!(resolve(&paths, &persistent_volume, &source, "n1").unwrap(), provisioned_dir);
         assert_eq!(std::fs::metadata(&provisioned_dir).unwrap().permissions().mode() & 0o7777, 0o777);
@@ -221,7 +221,7 @@ mod tests {
         let writer = Writer::new(transport.clone(), "test", 0);
         let volumes = ["a", "b", "c"];
         for volume in volumes {
-            std::fs::create_dir_all(paths.storage().join(volume).join("data")).unwrap();
+            std::fs::create_dir_all(paths.local_volumes().join(volume).join("data")).unwrap();
         }
         let requests: BTreeMap<_, _> = volumes.map(|v| (format!("{RECLAIM_PREFIX}{v}"), "delete")).into();
         let path = ObjectPath { resource: &resource, namespace: "", name: "", subresource: "" };
@@ -240,6 +240,6 @@ mod tests {
             reported = tokio::time::timeout(Duration::from_secs(30), reported) => reported.unwrap(),
         }
         assert_eq!(api.writes(), 2, "the Node was created and changed once");
-        assert_eq!(std::fs::read_dir(paths.storage()).unwrap().count(), 0);
+        assert_eq!(std::fs::read_dir(paths.local_volumes()).unwrap().count(), 0);
     }
 }

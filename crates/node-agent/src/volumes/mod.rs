@@ -80,7 +80,7 @@ pub async fn set_up(
         }
         match set_up_one(&mut context, paths, volume).await {
             Ok(path) => drop(mounted_volumes.paths.insert(volume.name.clone(), path)),
-            Err(e) if failure.as_ref().is_none_or(Error::is_pending) => failure = Some(volume_error(volume, e)),
+            Err(e) if failure.as_ref().is_none_or(Error::is_volume_pending) => failure = Some(volume_error(volume, e)),
             Err(_) => {}
         }
         if TYPES.iter().any(|volume_type| volume_type.is_read_only(volume)) {

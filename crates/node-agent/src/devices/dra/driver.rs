@@ -32,7 +32,7 @@ const SERVICES: [(&str, &str); 2] = [
 ];
 
 /// The result for each claim, by claim UID.
-pub(super) type Results<T> = BTreeMap<String, std::result::Result<T, String>>;
+pub(super) type ClaimResults<T> = BTreeMap<String, std::result::Result<T, String>>;
 
 /// Calls a driver.
 #[derive(Debug, Clone)]
@@ -64,7 +64,7 @@ impl DriverClient {
     }
 
     /// Asks the driver to prepare the devices allocated to these claims.
-    pub(super) async fn prepare(&self, claims: Vec<pb::Claim>) -> Result<Results<Vec<PreparedDevice>>> {
+    pub(super) async fn prepare(&self, claims: Vec<pb::Claim>) -> Result<ClaimResults<Vec<PreparedDevice>>> {
         let request = pb::NodePrepareResourcesRequest { claims };
         let response: pb::NodePrepareResourcesResponse = self.call("NodePrepareResources", request).await?;
         let to_prepared_device = |device: pb::Device| PreparedDevice {
@@ -82,7 +82,7 @@ impl DriverClient {
     }
 
     /// Asks the driver to release the devices allocated to these claims.
-    pub(super) async fn unprepare(&self, claims: Vec<pb::Claim>) -> Result<Results<()>> {
+    pub(super) async fn unprepare(&self, claims: Vec<pb::Claim>) -> Result<ClaimResults<()>> {
         let request = pb::NodeUnprepareResourcesRequest { claims };
         let response: pb::NodeUnprepareResourcesResponse = self.call("NodeUnprepareResources", request).await?;
         let to_result = |error: String| if error.is_empty() { Ok(()) } else { Err(error) };
@@ -108,12 +108,12 @@ impl DriverClient {
 }
 
 /// An idle connection to a driver, held open to detect when the driver exits.
-pub(super) struct OpenConnection {
+pub(super) struct IdleConnection {
     _requests: http2::SendRequest<Empty<Bytes>>,
     connection: http2::Connection<TokioIo<UnixStream>, Empty<Bytes>, TokioExecutor>,
 }
 
-impl OpenConnection {
+impl IdleConnection {
     /// Connects to a driver's socket.
     pub(super) async fn open(socket: &Path) -> std::io::Result<Self> {
         let stream = TokioIo::new(unix_socket::connect(socket).await?);

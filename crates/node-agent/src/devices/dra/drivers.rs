@@ -1,7 +1,7 @@
 //! The DRA drivers that have registered with the node. When a driver goes away, its ResourceSlices are deleted, so that
 //! no pod is scheduled to this node for its devices.
 
-use super::driver::{DriverClient, OpenConnection, choose_service};
+use super::driver::{DriverClient, IdleConnection, choose_service};
 use super::health::{DeviceHealth, DeviceKey, DriverHealth};
 use crate::error::{Error, Result};
 use crate::plugins::Plugin;
@@ -216,7 +216,7 @@ impl DriverMonitor {
     async fn monitor_connection(self) {
         let mut backoff = MIN_BACKOFF;
         loop {
-            if let Ok(connection) = OpenConnection::open(&self.endpoint).await {
+            if let Ok(connection) = IdleConnection::open(&self.endpoint).await {
                 backoff = MIN_BACKOFF;
                 self.set_connected(true);
                 connection.closed().await;

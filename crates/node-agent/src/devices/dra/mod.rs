@@ -13,7 +13,7 @@ use super::state_file::StateFile;
 use crate::error::{Error, Result};
 use crate::plugins::{Plugin, PluginHandler};
 use claims::PodClaim;
-use driver::{DriverClient, Results};
+use driver::{ClaimResults, DriverClient};
 use drivers::Drivers;
 use k8s_openapi::api::core::v1::{Container, Pod, ResourceHealth, ResourceStatus};
 use k8s_openapi::api::resource::v1::ResourceClaim;
@@ -78,7 +78,7 @@ impl ClaimManager {
     pub async fn prepare(&self, pod: &Pod) -> Result<()> {
         let mut required_claims = BTreeMap::new();
         for claim in claims::pod_claims(pod).map_err(Error::Pod)? {
-            let claim = self.check_claim(pod, &claim).await?;
+            let claim = self.fetch_required_claim(pod, &claim).await?;
             required_claims.insert(claim.request.uid.clone(), claim);
         }
         if required_claims.is_empty() {
@@ -117,7 +117,7 @@ impl ClaimManager {
     }
 
     /// Fetches a claim, and checks that the pod may use it and that its drivers are registered.
-    async fn check_claim(&self, pod: &Pod, claim: &PodClaim) -> Result<RequiredClaim> {
+    async fn fetch_required_claim(&self, pod: &Pod, claim: &PodClaim) -> Result<RequiredClaim> {
         let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
         let result = self.transport.get(&typed::resource::<ResourceClaim>(), namespace, &claim.name).await;
         let object = result.map_err(|e| Error::Pod(format!("fetch ResourceClaim {}: {e}", claim.name)))?;
@@ -220,7 +220,7 @@ impl ClaimManager {
     }
 
     /// Returns the health of a container's devices for the pod's status.
-    pub fn statuses(&self, pod: &Pod, container: &Container) -> Vec<ResourceStatus> {
+    pub fn resource_statuses(&self, pod: &Pod, container: &Container) -> Vec<ResourceStatus> {
         let claims = self.claims.lock();
         let used_claims = container_claims(&claims, pod, container);
         let health = |driver: &String, device: &PreparedDevice| {
@@ -246,7 +246,7 @@ impl ClaimManager {
     }
 
     /// Returns the UIDs of the pods that use claims.
-    pub fn pods(&self) -> BTreeSet<String> {
+    pub fn pod_uids(&self) -> BTreeSet<String> {
         self.claims.lock().values().flat_map(|claim| claim.pods.clone()).collect()
     }
 
@@ -257,7 +257,7 @@ impl ClaimManager {
 
 /// Checks that a driver has returned a successful result for every requested claim, and returns the results by claim
 /// UID.
-fn check_results<T>(method: &str, requests: &[pb::Claim], results: Results<T>) -> Result<Vec<(String, T)>> {
+fn check_results<T>(method: &str, requests: &[pb::Claim], results: ClaimResults<T>) -> Result<Vec<(String, T)>> {
     let mut values_by_uid = Vec::new();
     for (uid, result) in results {
         let Some(claim) = requests.iter().find(|claim| claim.uid == uid) else {
@@ -273,10 +273,10 @@ fn check_results<T>(method: &str, requests: &[pb::Claim], results: Results<T>) -
 }
 
 /// Handles drivers that register with the node.
-pub struct DriverHandler(pub Arc<ClaimManager>);
+pub struct DraDriverHandler(pub Arc<ClaimManager>);
 
 #[async_trait::async_trait]
-impl PluginHandler for DriverHandler {
+impl PluginHandler for DraDriverHandler {
     fn plugin_type(&self) -> &'static str {
         "DRAPlugin"
     }

@@ -167,7 +167,7 @@ impl TestNode {
         Self { manager: Arc::new(manager), commands }
     }
     async fn register(&self, driver: &RunningDriver) {
-        DriverHandler(self.manager.clone()).register(&driver.plugin).await.unwrap();
+        DraDriverHandler(self.manager.clone()).register(&driver.plugin).await.unwrap();
     }
     async fn next_synced_pod(&mut self) -> String {
         match self.commands.recv().await {
@@ -231,7 +231,7 @@ async fn shared_claims_are_released_after_their_last_pod() {
     node.manager.unprepare("q").await.unwrap();
     node.manager.unprepare("q").await.unwrap();
     assert_eq!(*driver.calls.lock(), ["prepare shared", "unprepare shared"]);
-    assert!(node.manager.pods().is_empty());
+    assert!(node.manager.pod_uids().is_empty());
 }
 
 #[tokio::test]
@@ -242,7 +242,7 @@ async fn a_claim_is_prepared_again_after_unpreparing_it_failed() {
     let driver = start_driver(dir.path());
     node.register(&driver).await;
     node.manager.prepare(&pod("p", "shared")).await.unwrap();
-    DriverHandler(node.manager.clone()).deregister(&driver.plugin);
+    DraDriverHandler(node.manager.clone()).deregister(&driver.plugin);
     assert!(node.manager.unprepare("p").await.is_err());
     node.register(&driver).await;
     node.manager.prepare(&pod("q", "shared")).await.unwrap();
@@ -275,7 +275,7 @@ async fn pods_are_notified_when_device_health_changes() {
     let pod = pod("p", "shared");
     node.manager.prepare(&pod).await.unwrap();
     let health = |node: &TestNode| {
-        let status = node.manager.statuses(&pod, &pod.spec.as_ref().unwrap().containers[0]).remove(0);
+        let status = node.manager.resource_statuses(&pod, &pod.spec.as_ref().unwrap().containers[0]).remove(0);
         assert_eq!(status.name, "claim:x");
         status.resources.unwrap().remove(0).health.unwrap()
     };

@@ -123,7 +123,7 @@ async fn a_stall_is_detected_while_another_pull_makes_progress() {
 fn the_work_of_other_pulls_counts_only_if_it_is_shared() {
     let sizes = |list: &[&str]| list.iter().map(|name| ((*name).to_owned(), 1)).collect();
     let names = |list: &[&str]| list.iter().map(|name| (*name).to_owned()).collect::<BTreeSet<_>>();
-    for (leased, referenced, downloads, layers) in [
+    for (leased_resources, referenced, downloads, layers) in [
         // The registry has not responded yet.
         (&[][..], &[][..], &[][..], &[][..]),
         (&["layer-a", "extract-1"], &["a", "c"], &["layer-a"], &["extract-1"]),
@@ -137,15 +137,15 @@ fn the_work_of_other_pulls_counts_only_if_it_is_shared() {
             layers: sizes(&["extract-1", "extract-2"]),
             ..Default::default()
         };
-        let activity = all_pulls.filter_for_pull(names(leased), &names(referenced));
-        assert_eq!((activity.downloads, activity.layers), (sizes(downloads), sizes(layers)), "{leased:?}");
+        let activity = all_pulls.filter_for_pull(names(leased_resources), &names(referenced));
+        assert_eq!((activity.downloads, activity.layers), (sizes(downloads), sizes(layers)), "{leased_resources:?}");
     }
 }
 
 #[test]
 fn any_change_counts_as_progress() {
     let sizes = |all: &[(&str, i64)]| all.iter().map(|(name, size)| ((*name).to_owned(), *size)).collect();
-    let mut progress = PullProgress { last: PullActivity::default(), idle_checks: 0 };
+    let mut progress = PullProgress { last_activity: PullActivity::default(), idle_checks: 0 };
     for (downloads, layers, idle_checks) in [
         // The registry has not responded yet.
         (&[][..], &[][..], 1),

@@ -25,7 +25,7 @@ fn a_pulled_image_can_only_be_used_with_matching_credentials() {
     let dir = tempfile::tempdir().unwrap();
     let records = open(dir.path());
     records.start_pull(IMAGE).unwrap();
-    records.finish_pull(IMAGE, "id", ImageAccess::secret(secret("a", "1")), at(0));
+    records.finish_pull(IMAGE, "id", ImageAccess::with_secret(secret("a", "1")), at(0));
     let records = open(dir.path());
     for (secrets, image, is_allowed) in [
         (vec![], IMAGE, false),
@@ -40,7 +40,7 @@ fn a_pulled_image_can_only_be_used_with_matching_credentials() {
     }
     assert!(records.allows(IMAGE, "id", &[secret("copy", "new")], at(1)), "an earlier call recorded this Secret");
     records.finish_pull(IMAGE, "id", ImageAccess::all_pods(), at(2));
-    records.finish_pull(IMAGE, "id", ImageAccess::secret(secret("b", "2")), at(3));
+    records.finish_pull(IMAGE, "id", ImageAccess::with_secret(secret("b", "2")), at(3));
     assert!(records.allows(IMAGE, "id", &[], at(4)), "access for all pods is not narrowed later");
 }
 
@@ -93,7 +93,7 @@ fn image_from_an_interrupted_pull_is_not_preloaded() {
 fn records_are_removed_with_their_images() {
     let dir = tempfile::tempdir().unwrap();
     let records = open(dir.path());
-    let access = || ImageAccess::secret(secret("a", "1"));
+    let access = || ImageAccess::with_secret(secret("a", "1"));
     for (id, seconds) in [("old", 0), ("kept", 0), ("new", 10)] {
         records.start_pull(IMAGE).unwrap();
         records.finish_pull(IMAGE, id, access(), at(seconds));

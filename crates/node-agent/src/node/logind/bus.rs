@@ -29,9 +29,9 @@ const BUS: BusObject = BusObject { name: "org.freedesktop.DBus", path: "/org/fre
 
 /// A file descriptor received over the bus. It is closed on drop.
 #[derive(Debug)]
-pub(super) struct Descriptor(RawFd);
+pub(super) struct FileDescriptor(RawFd);
 
-impl Drop for Descriptor {
+impl Drop for FileDescriptor {
     fn drop(&mut self) {
         if let Err(e) = nix::unistd::close(self.0) {
             tracing::warn!(error = %e, "cannot close a file descriptor");
@@ -44,8 +44,8 @@ impl Drop for Descriptor {
 pub(super) struct Bus {
     stream: UnixStream,
     serial: u32,
-    received: Vec<u8>,
-    descriptors: VecDeque<Descriptor>,
+    read_buffer: Vec<u8>,
+    descriptors: VecDeque<FileDescriptor>,
     signals: VecDeque<Message>,
 }
 
@@ -54,7 +54,7 @@ impl Bus {
     pub(super) async fn connect(socket: &Path) -> io::Result<Self> {
         let stream = UnixStream::connect(socket).await?;
         let mut bus =
-            Self { stream, serial: 0, received: Vec::new(), descriptors: VecDeque::new(), signals: VecDeque::new() };
+            Self { stream, serial: 0, read_buffer: Vec::new(), descriptors: VecDeque::new(), signals: VecDeque::new() };
         // The protocol expects the user ID as decimal text, which is then hex-encoded.
         let user = hex::encode(nix::unistd::getuid().to_string());
         bus.handshake(&format!("\0AUTH EXTERNAL {user}\r\n"), "OK ").await?;
@@ -73,12 +73,12 @@ impl Bus {
     async fn handshake(&mut self, line: &str, expected: &str) -> io::Result<()> {
         self.stream.write_all(line.as_bytes()).await?;
         let end = loop {
-            if let Some(end) = self.received.windows(2).position(|w| w == b"\r\n") {
+            if let Some(end) = self.read_buffer.windows(2).position(|w| w == b"\r\n") {
                 break end;
             }
             self.receive().await?;
         };
-        let reply: Vec<u8> = self.received.drain(..end + 2).collect();
+        let reply: Vec<u8> = self.read_buffer.drain(..end + 2).collect();
         if reply.starts_with(expected.as_bytes()) {
             return Ok(());
         }
@@ -93,7 +93,7 @@ impl Bus {
         interface: &str,
         method: &str,
         arguments: &[Value],
-    ) -> io::Result<(Message, Option<Descriptor>)> {
+    ) -> io::Result<(Message, Option<FileDescriptor>)> {
         self.serial += 1;
         let fields = vec![
             (PATH, Value::Text('o', object.path.into())),
@@ -123,7 +123,7 @@ impl Bus {
         }
     }
 
-    async fn next_reply(&mut self) -> io::Result<(Message, Option<Descriptor>)> {
+    async fn next_reply(&mut self) -> io::Result<(Message, Option<FileDescriptor>)> {
         loop {
             let (message, descriptor) = self.next_message().await?;
             match message.kind {
@@ -136,10 +136,10 @@ impl Bus {
         }
     }
 
-    async fn next_message(&mut self) -> io::Result<(Message, Option<Descriptor>)> {
+    async fn next_message(&mut self) -> io::Result<(Message, Option<FileDescriptor>)> {
         loop {
-            if let Some((message, length)) = Message::decode(&self.received)? {
-                self.received.drain(..length);
+            if let Some((message, length)) = Message::decode(&self.read_buffer)? {
+                self.read_buffer.drain(..length);
                 let count = message.field_number(UNIX_FDS) as usize;
                 let mut attached = self.descriptors.drain(..count.min(self.descriptors.len()));
                 let first = attached.next();
@@ -160,7 +160,7 @@ impl Bus {
             let message = recvmsg::<()>(fd, &mut parts, Some(&mut control_buffer), MsgFlags::MSG_CMSG_CLOEXEC)?;
             for control in message.cmsgs()? {
                 if let ControlMessageOwned::ScmRights(fds) = control {
-                    descriptors.extend(fds.into_iter().map(Descriptor));
+                    descriptors.extend(fds.into_iter().map(FileDescriptor));
                 }
             }
             Ok(message.bytes)
@@ -169,7 +169,7 @@ impl Bus {
         if length == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
-        self.received.extend_from_slice(&buffer[..length]);
+        self.read_buffer.extend_from_slice(&buffer[..length]);
         Ok(())
     }
 }

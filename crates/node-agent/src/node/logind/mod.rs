@@ -3,7 +3,7 @@
 mod bus;
 mod message;
 
-use bus::{Bus, BusObject, Descriptor};
+use bus::{Bus, BusObject, FileDescriptor};
 use message::{MEMBER, Value};
 use std::io;
 use std::path::Path;
@@ -15,7 +15,7 @@ pub(super) const SOCKET: &str = "/run/dbus/system_bus_socket";
 pub(super) const CONFIG_FILE: &str = "/run/systemd/logind.conf.d/kybern.conf";
 
 const LOGIND: BusObject = BusObject { name: "org.freedesktop.login1", path: "/org/freedesktop/login1" };
-const MANAGER: &str = "org.freedesktop.login1.Manager";
+const MANAGER_INTERFACE: &str = "org.freedesktop.login1.Manager";
 const SYSTEMD: BusObject = BusObject { name: "org.freedesktop.systemd1", path: "/org/freedesktop/systemd1" };
 const SIGHUP: u32 = 1;
 const SHUTDOWN_MATCH_RULE: &str = "type='signal',sender='org.freedesktop.login1',interface='org.freedesktop.login1.Manager',\
@@ -25,7 +25,7 @@ const SHUTDOWN_MATCH_RULE: &str = "type='signal',sender='org.freedesktop.login1'
 #[derive(Debug)]
 pub(super) struct PendingShutdown {
     bus: Bus,
-    inhibitor_lock: Descriptor,
+    inhibitor_lock: FileDescriptor,
 }
 
 impl PendingShutdown {
@@ -75,9 +75,9 @@ async fn wait_for_signal(bus: &mut Bus, shutting_down: bool) -> io::Result<()> {
     }
 }
 
-async fn inhibit(bus: &mut Bus) -> io::Result<Descriptor> {
+async fn inhibit(bus: &mut Bus) -> io::Result<FileDescriptor> {
     let arguments = ["shutdown", "kybern", "The node's pods must terminate first", "delay"].map(Value::text);
-    let (_, descriptor) = bus.call(LOGIND, MANAGER, "Inhibit", &arguments).await?;
+    let (_, descriptor) = bus.call(LOGIND, MANAGER_INTERFACE, "Inhibit", &arguments).await?;
     descriptor.ok_or_else(|| io::Error::other("Inhibit: logind returned no lock"))
 }
 

@@ -34,7 +34,7 @@ fn read_call(stream: &mut UnixStream, received: &mut Vec<u8>) -> (u32, String, S
 }
 
 fn shutdown_signal(shutting_down: u32) -> Vec<u8> {
-    let fields = vec![(INTERFACE, Value::text(MANAGER)), (MEMBER, Value::text("PrepareForShutdown"))];
+    let fields = vec![(INTERFACE, Value::text(MANAGER_INTERFACE)), (MEMBER, Value::text("PrepareForShutdown"))];
     Message { kind: SIGNAL, serial: 9, fields, body: Vec::new() }.encode(&[Value::Number('b', shutting_down)])
 }
 

@@ -66,7 +66,7 @@ impl CsiVolumes {
     /// Adds a removed pod back to the volume's state if a mount has appeared, so that the normal unmount code finds it.
     /// Returns true if the volume has to be unmounted.
     fn adopt_late_mount(&self, record: &VolumeRecord, pod_uid: &str) -> bool {
-        let is_mounted = |path: PathBuf| is_mount_point(&self.paths.on_machine(&path)).unwrap_or_default();
+        let is_mounted = |path: PathBuf| is_mount_point(&self.paths.to_host_path(&path)).unwrap_or_default();
         let (is_published, is_staged) = (is_mounted(record.target_path(pod_uid)), is_mounted(record.staging_path()));
         let mut volumes = self.volumes.lock();
         let is_leftover = match volumes.get(&record.id) {

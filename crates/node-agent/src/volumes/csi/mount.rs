@@ -98,7 +98,7 @@ impl CsiVolumes {
             }
         }
         let refresh_at = mount.republish_at;
-        let path = self.paths.on_machine(&volume.record.target_path(request.pod_uid()));
+        let path = self.paths.to_host_path(&volume.record.target_path(request.pod_uid()));
         Ok(ReadyVolume { path, refresh_at })
     }
 
@@ -320,7 +320,7 @@ impl CsiVolumes {
         let policy = context.spec.fs_group_policy.as_deref();
         let group = request.group_to_apply(policy).filter(|_| !context.driver.has(Capability::VolumeMountGroup));
         if let (Some(group), Some(record)) = (group, self.record(&request.id)) {
-            let target = self.paths.on_machine(&record.target_path(request.pod_uid()));
+            let target = self.paths.to_host_path(&record.target_path(request.pod_uid()));
             // This is slow for a large volume. It is cancelled on unmount, because it would keep the volume busy.
             cancel.run_until_cancelled(change_group(&target, group)).await;
         }

@@ -170,7 +170,7 @@ impl VolumeRecord {
     pub(super) fn link_device(&self, paths: &Paths, pod_uid: &str) -> Result<()> {
         let link = self.device_link(pod_uid);
         create_dir(paths, link.parent().unwrap_or(&link))?;
-        let link_path = paths.on_machine(&link);
+        let link_path = paths.to_host_path(&link);
         match std::os::unix::fs::symlink(self.target_path(pod_uid), &link_path) {
             Err(e) if e.kind() != ErrorKind::AlreadyExists => Err(Error::file("link", &link_path)(e)),
             _ => Ok(()),
@@ -181,13 +181,13 @@ impl VolumeRecord {
     /// removed, so no file in the volume can be lost. May block.
     pub(super) fn remove_target(&self, paths: &Paths, pod_uid: &str) -> Result<()> {
         let (target, pod_dir) = (self.target_path(pod_uid), pod_dir(pod_uid));
-        unmount_unused(&paths.on_machine(&target))?;
-        remove_empty(&paths.on_machine(&target))?;
+        unmount_unused(&paths.to_host_path(&target))?;
+        remove_empty(&paths.to_host_path(&target))?;
         if self.block {
-            remove_empty(&paths.on_machine(&self.device_link(pod_uid)))?;
+            remove_empty(&paths.to_host_path(&self.device_link(pod_uid)))?;
             remove_empty_parents(paths, &target, target.parent().unwrap_or(&target));
         } else {
-            remove_empty(&paths.on_machine(&self.pod_data_dir(pod_uid).join(DATA_FILE)))?;
+            remove_empty(&paths.to_host_path(&self.pod_data_dir(pod_uid).join(DATA_FILE)))?;
             remove_empty_parents(paths, &target, &pod_dir);
         }
         remove_empty_parents(paths, &self.device_link(pod_uid), &pod_dir);
@@ -197,12 +197,12 @@ impl VolumeRecord {
     /// Removes the staging directory and data file of a volume that the driver has unstaged. May block.
     pub(super) fn remove_staging(&self, paths: &Paths) -> Result<()> {
         let staging = self.staging_path();
-        unmount_unused(&paths.on_machine(&staging))?;
-        remove_empty(&paths.on_machine(&staging))?;
+        unmount_unused(&paths.to_host_path(&staging))?;
+        remove_empty(&paths.to_host_path(&staging))?;
         // All pods share a block volume's data directory, so no pod UID is needed.
         let data_dir = if self.block { self.pod_data_dir("") } else { staging.parent().unwrap_or(&staging).to_owned() };
         let file = data_dir.join(DATA_FILE);
-        remove_empty(&paths.on_machine(&file))?;
+        remove_empty(&paths.to_host_path(&file))?;
         let top: &Path = if self.block { data_dir.parent().unwrap_or(&data_dir) } else { &data_dir };
         remove_empty_parents(paths, &file, top);
         Ok(())
@@ -210,14 +210,14 @@ impl VolumeRecord {
 }
 
 fn create_dir(paths: &Paths, dir: &Path) -> Result<()> {
-    let dir = paths.on_machine(dir);
+    let dir = paths.to_host_path(dir);
     // As with the kubelet, other users get no access, because many drivers leave the files world-readable.
     DirBuilder::new().recursive(true).mode(0o750).create(&dir).map_err(Error::file("create", &dir))
 }
 
 fn write_data_file(paths: &Paths, dir: &Path, data: &Value) -> Result<()> {
     create_dir(paths, dir)?;
-    let file = paths.on_machine(dir).join(DATA_FILE);
+    let file = paths.to_host_path(dir).join(DATA_FILE);
     std::fs::write(&file, data.to_string()).map_err(Error::file("write", &file))
 }
 
@@ -225,7 +225,7 @@ fn write_data_file(paths: &Paths, dir: &Path, data: &Value) -> Result<()> {
 /// Directories above `top` must stay: drivers mount them in their containers, and would not see recreated ones.
 fn remove_empty_parents(paths: &Paths, path: &Path, top: &Path) {
     for dir in path.ancestors().skip(1).take_while(|dir| dir.starts_with(top)) {
-        match std::fs::remove_dir(paths.on_machine(dir)) {
+        match std::fs::remove_dir(paths.to_host_path(dir)) {
             // Other volumes still use the directory.
             Err(e) if e.kind() != ErrorKind::NotFound => return,
             _ => {}
@@ -265,7 +265,7 @@ impl RecordStore {
         let json_files = files.filter(|f| f.extension().is_some_and(|e| e == "json"));
         let records = json_files.filter_map(|file| {
             let text = std::fs::read(&file).map_err(|e| e.to_string());
-            if text.as_deref().is_ok_and(private_file::is_lost) {
+            if text.as_deref().is_ok_and(private_file::is_content_lost) {
                 // The contents were lost in a power failure, which also removed all mounts.
                 std::fs::remove_file(&file).ok();
                 return None;
@@ -369,7 +369,7 @@ pub fn unmount_recorded(paths: &Paths) -> Result<()> {
     let store = RecordStore::new(paths);
     let records = [store.load(), store.load_late_mounts()].concat();
     let mount_points = records.iter().flat_map(|r| targets(r).into_iter().chain([r.staging_path()]));
-    let mount_points: Vec<PathBuf> = mount_points.map(|path| paths.on_machine(&path)).collect();
+    let mount_points: Vec<PathBuf> = mount_points.map(|path| paths.to_host_path(&path)).collect();
     unmount_below(&mount_points.iter().map(PathBuf::as_path).collect::<Vec<_>>())?;
     for record in &records {
         // Errors are ignored: a directory in which a driver has left files is kept.
@@ -386,7 +386,7 @@ pub(super) mod tests {
 
     /// Returns the files and directories that volumes have left in the plugin directory.
     pub(in crate::volumes::csi) fn leftovers(paths: &Paths) -> Vec<String> {
-        let (root, mut names) = (paths.on_machine(&plugin_dir()), Vec::new());
+        let (root, mut names) = (paths.to_host_path(&plugin_dir()), Vec::new());
         let mut unvisited = vec![root.clone()];
         while let Some(dir) = unvisited.pop() {
             for entry in std::fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path()) {
@@ -438,7 +438,7 @@ pub(super) mod tests {
         for record in [record(false), record(true)] {
             record.create_staging_dir(&paths).unwrap();
             record.create_target_dir(&paths, "n1", "u1").unwrap();
-            let target = paths.on_machine(&record.target_path("u1"));
+            let target = paths.to_host_path(&record.target_path("u1"));
             let mode = std::fs::metadata(target.parent().unwrap()).unwrap().permissions().mode();
             assert_eq!(mode & 0o007, 0, "{mode:o}");
             if record.block {
@@ -458,7 +458,7 @@ pub(super) mod tests {
             assert_eq!(std::fs::read_dir(dir.path().join("k/pods")).unwrap().count(), 0, "block: {}", record.block);
         }
         // Drivers mount such directories in their containers.
-        assert!(paths.on_machine(&plugin_dir().join("d.example.com")).is_dir());
+        assert!(paths.to_host_path(&plugin_dir().join("d.example.com")).is_dir());
     }
 
     #[test]
@@ -466,7 +466,7 @@ pub(super) mod tests {
         let dir = tempfile::tempdir().unwrap();
         let paths = Paths::new(dir.path(), dir.path()).with_kubelet_dir(&dir.path().join("k"));
         let record = record(false);
-        let target = paths.on_machine(&record.target_path("u1"));
+        let target = paths.to_host_path(&record.target_path("u1"));
         std::fs::create_dir_all(&target).unwrap();
         std::fs::write(target.join("data"), "kept").unwrap();
         assert!(record.remove_target(&paths, "u1").is_err());

@@ -208,7 +208,7 @@ impl TestNode {
 
     /// Tries to mount a pod's volume, and returns the first error.
     async fn mount_error(&self, pod: &Pod) -> String {
-        let is_error = |result: &Result<PathBuf>| result.as_ref().is_err_and(|e| !e.is_pending());
+        let is_error = |result: &Result<PathBuf>| result.as_ref().is_err_and(|e| !e.is_volume_pending());
         self.set_up_until(pod, is_error).await.unwrap_err().to_string()
     }
 
@@ -276,7 +276,7 @@ async fn a_volume_is_attached_staged_published_and_cleaned_up() {
     let pods = [pod_with_claim("u1", "v"), pod_with_claim("u2", "v")];
     let (path, ()) = tokio::join!(node.mount(&pods[0]), node.attach("v"));
     let target = Path::new("/var/lib/kubelet/pods/u1/volumes/kubernetes.io~csi/v/mount");
-    assert_eq!(path, node.paths.on_machine(target));
+    assert_eq!(path, node.paths.to_host_path(target));
     assert_eq!(mounts_below(&[node.dir.path()]).unwrap(), [path]);
     {
         let state = node.driver.state.borrow();
@@ -289,7 +289,7 @@ async fn a_volume_is_attached_staged_published_and_cleaned_up() {
     assert_eq!(node.driver.wait_for_calls(3).await, ["stage v", "publish v", "publish v"]);
 
     node.csi.unmount_pod("u1").await.unwrap();
-    assert_eq!(node.csi.pods(), ["u2".to_owned()].into());
+    assert_eq!(node.csi.pod_uids(), ["u2".to_owned()].into());
     for _ in 0..2 {
         node.csi.unmount_pod("u2").await.unwrap();
     }
@@ -314,7 +314,7 @@ async fn a_restarted_agent_restores_its_mounts() {
     let error = node.csi.unmount_pod("u1").await.unwrap_err().to_string();
     let not_registered = format!("driver name {DRIVER} not found in the list of registered CSI drivers");
     assert_eq!(error, format!("UnmountVolume.TearDown failed for volume \"v\" : {not_registered}"));
-    assert_eq!(node.csi.pods(), ["u1".to_owned()].into());
+    assert_eq!(node.csi.pod_uids(), ["u1".to_owned()].into());
 
     node.register().await;
     node.driver.state.send_modify(|state| state.errors.push(("unstage", Code::Unavailable)));
@@ -436,7 +436,7 @@ async fn a_hanging_call_delays_only_its_volume() {
     node.register().await;
     node.create_claim(HANGING_VOLUME, "1Gi").await;
     node.create_claim("v", "1Gi").await;
-    assert!(node.set_up_once(&pod_with_claim("u1", HANGING_VOLUME), now()).await.unwrap_err().is_pending());
+    assert!(node.set_up_once(&pod_with_claim("u1", HANGING_VOLUME), now()).await.unwrap_err().is_volume_pending());
     assert_eq!(node.driver.wait_for_calls(1).await, ["stage hanging"]);
     node.mount(&pod_with_claim("u2", "v")).await;
     node.csi.unmount_pod("u2").await.unwrap();

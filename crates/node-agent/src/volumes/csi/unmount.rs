@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 impl CsiVolumes {
     /// Returns the UIDs of the pods that use volumes.
-    pub fn pods(&self) -> BTreeSet<String> {
+    pub fn pod_uids(&self) -> BTreeSet<String> {
         self.volumes.lock().values().flat_map(|volume| volume.mounts.keys().cloned()).collect()
     }
 

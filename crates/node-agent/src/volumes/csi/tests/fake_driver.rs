@@ -128,7 +128,7 @@ impl Node for FakeDriver {
     ) -> RpcResult<pb::NodePublishVolumeResponse> {
         let request = request.into_inner();
         self.record_call("publish", &request.volume_id).await?;
-        let target = self.paths.on_machine(Path::new(&request.target_path));
+        let target = self.paths.to_host_path(Path::new(&request.target_path));
         if mounts_below(&[&target]).unwrap().is_empty() {
             std::fs::create_dir_all(&target).unwrap();
             mount(Some("tmpfs"), &target, Some("tmpfs"), MsFlags::empty(), None::<&str>).unwrap();
@@ -142,7 +142,7 @@ impl Node for FakeDriver {
     ) -> RpcResult<pb::NodeUnpublishVolumeResponse> {
         let request = request.into_inner();
         self.record_call("unpublish", &request.volume_id).await?;
-        unmount_below(&[&self.paths.on_machine(Path::new(&request.target_path))]).unwrap();
+        unmount_below(&[&self.paths.to_host_path(Path::new(&request.target_path))]).unwrap();
         empty_response()
     }
     async fn node_get_volume_stats(
