@@ -245,8 +245,8 @@ fn referenced_names(pod: &Pod) -> BTreeSet<(&'static str, String)> {
     let mut found = BTreeSet::new();
     let Some(spec) = &pod.spec else { return found };
     let mut add_config_map = |name: &str| found.extend([("configmaps", name.to_owned())]);
-    let ephemeral: Vec<Container> = spec::ephemeral(spec).collect();
-    let containers = || spec::non_ephemeral(spec).map(|(c, _)| c).chain(&ephemeral);
+    let ephemeral: Vec<Container> = spec::ephemeral_containers(spec).collect();
+    let containers = || spec::non_ephemeral_containers(spec).map(|(c, _)| c).chain(&ephemeral);
     for c in containers() {
         c.env_from.iter().flatten().filter_map(|f| f.config_map_ref.as_ref()).for_each(|r| add_config_map(&r.name));
         let sources = c.env.iter().flatten().filter_map(|e| e.value_from.as_ref());

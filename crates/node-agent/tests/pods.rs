@@ -150,7 +150,7 @@ impl TestNode {
     }
     async fn exec(&self, pod: &str, script: &str) -> String {
         let containers = RuntimeContainerLookup::new(self.runtime.clone(), self.paths.clone(), self.pods.clone());
-        let container = containers.find("default", pod, "", "main", false).await.expect("container");
+        let container = containers.find_container("default", pod, "", "main", false).await.expect("container");
         let command = ["/bin/busybox", "sh", "-c", script].map(str::to_owned);
         let response =
             self.runtime.exec_sync(&container.id, &command, std::time::Duration::from_secs(10)).await.expect("exec");
@@ -310,7 +310,7 @@ fn a_pod_that_the_node_terminates_fails_with_the_given_reason() {
         let ready_pod = api.wait_until("pods", "default", "p", is_ready).await;
         let uid = ready_pod["metadata"]["uid"].as_str().expect("uid").to_owned();
         let termination =
-            Termination { reason: "Evicted".into(), message: "low".into(), grace: Some(1), disruption: true };
+            Termination { reason: "Evicted".into(), message: "low".into(), grace_seconds: Some(1), disruption: true };
         node.commands.send(Command::Terminate { uid, termination }).await.expect("command");
         let failed_pod = api.wait_until("pods", "default", "p", |p| p["status"]["phase"] == "Failed").await;
         assert_eq!(

@@ -121,7 +121,7 @@ impl RuntimeClient {
                 huge_page_sizes: &[],
                 memory_control: self.cgroups.memory_control(&cgroup),
             },
-            target: None,
+            target_container_id: None,
             seccomp,
             recursive_read_only: false,
         })?;

@@ -156,7 +156,7 @@ impl UsedResources {
         }
         pod.metadata.uid = static_uid.or(pod.metadata.uid);
         // Init containers are left out, because they hold their resources only until the next container starts.
-        let containers = spec::non_ephemeral(pod.spec.as_ref()?)
+        let containers = spec::non_ephemeral_containers(pod.spec.as_ref()?)
             .filter(|(_, container_type)| *container_type != ContainerType::Init);
         let containers = containers.map(|(container, _)| self.for_container(&pod, container)).collect();
         let (name, namespace) = (pod.metadata.name.clone(), pod.metadata.namespace.clone());

@@ -88,7 +88,7 @@ pub struct PulledImage {
 #[derive(Clone, Copy)]
 pub struct PullRequest<'a> {
     /// The pod's uid.
-    pub pod: &'a str,
+    pub pod_uid: &'a str,
     /// The image reference as written in the pod's spec.
     pub image: &'a str,
     /// The pull policy.
@@ -153,7 +153,7 @@ impl ImagePuller {
     /// Returns the state of an image under its pull policy, and starts a pull if one is needed. An image that is
     /// already on the node is pulled again if the pod's credentials are not yet known to give access to it.
     pub async fn ensure(self: &Arc<Self>, request: PullRequest<'_>) -> ImageReadiness {
-        let PullRequest { pod: pod_uid, image, policy, .. } = request;
+        let PullRequest { pod_uid, image, policy, .. } = request;
         let Some(full_name) = reference::normalize(image) else {
             let message = format!(
                 "Failed to apply default image tag {image:?}: couldn't parse image name {image:?}: invalid reference format"
@@ -216,7 +216,7 @@ impl ImagePuller {
     }
 
     fn poll_or_start_pull(self: &Arc<Self>, request: PullRequest<'_>, full_name: String) -> ImageReadiness {
-        let PullRequest { pod: pod_uid, image, policy, notify, .. } = request;
+        let PullRequest { pod_uid, image, policy, notify, .. } = request;
         let key = (pod_uid.to_owned(), image.to_owned());
         let now = self.clock.now();
         // With policies other than `Always`, this code finds a finished pull only if the image has since been removed.
@@ -381,7 +381,7 @@ mod tests {
         notify: &Arc<Notify>,
     ) -> ImageReadiness {
         let keyring = Keyring::default();
-        puller.ensure(PullRequest { pod: "u", image, policy, notify, keyring: &keyring }).await
+        puller.ensure(PullRequest { pod_uid: "u", image, policy, notify, keyring: &keyring }).await
     }
 
     #[tokio::test]
@@ -397,7 +397,7 @@ mod tests {
         notify.notified().await;
         assert_eq!(reason(&ensure_image(&puller, image, PullPolicy::IfNotPresent, &notify).await), "ErrImagePull");
         let policy = PullPolicy::IfNotPresent;
-        let request = PullRequest { pod: "v", image, policy, notify: &notify, keyring: &keyring };
+        let request = PullRequest { pod_uid: "v", image, policy, notify: &notify, keyring: &keyring };
         assert_eq!(reason(&puller.ensure(request).await), "Pulling");
         notify.notified().await;
         assert_eq!(reason(&puller.ensure(request).await), "Pulled");
@@ -411,7 +411,7 @@ mod tests {
         runtime.state.lock().password = Some("right".into());
         let credentials = keyring(r#"{"auths": {"a.b": {"username": "u", "password": "right"}}}"#);
         let (no_credentials, image) = (Keyring::default(), "a.b/c:1");
-        let request = |pod_uid, policy, keyring| PullRequest { pod: pod_uid, image, policy, notify: &notify, keyring };
+        let request = |pod_uid, policy, keyring| PullRequest { pod_uid, image, policy, notify: &notify, keyring };
         assert_eq!(reason(&puller.ensure(request("u", PullPolicy::IfNotPresent, &credentials)).await), "Pulling");
         notify.notified().await;
         for expected in ["Pulled", "Present"] {

@@ -204,7 +204,12 @@ impl Housekeeper {
         let message = pressure::eviction_message(shortage, victim);
         self.terminate_pod(
             &victim.uid,
-            Termination { reason: "Evicted".into(), message, grace: Some(EVICTION_GRACE_PERIOD), disruption: true },
+            Termination {
+                reason: "Evicted".into(),
+                message,
+                grace_seconds: Some(EVICTION_GRACE_PERIOD),
+                disruption: true,
+            },
         )
         .await;
         Ok(())
@@ -289,12 +294,12 @@ fn eviction_candidate(
 ) -> EvictionCandidate {
     let spec = pod.spec.clone().unwrap_or_default();
     let requested = |name: &str, resource: &str| {
-        let quantity = spec::find(&spec, name).and_then(|(c, _)| resources::request(&c, resource));
+        let quantity = spec::find_container(&spec, name).and_then(|(c, _)| resources::request(&c, resource));
         quantity.map_or(0, |q| q.value())
     };
     let container_usage = |pointer: &str| {
         let usage_of = |name: &str| (name.to_owned(), container_stat(pod_summary, name, pointer));
-        spec::non_ephemeral(&spec).map(|(c, _)| usage_of(&c.name)).collect::<BTreeMap<_, _>>()
+        spec::non_ephemeral_containers(&spec).map(|(c, _)| usage_of(&c.name)).collect::<BTreeMap<_, _>>()
     };
     let mut other_usage = 0;
     let (used, resource) = match signal {
@@ -357,7 +362,7 @@ fn disk_usage(paths: &Paths, pod: &Pod, pod_summary: &Value) -> DiskUsage {
     let mut used = DiskUsage::default();
     let (namespace, name, uid) = crate::pods::config::identity(pod);
     let spec = pod.spec.clone().unwrap_or_default();
-    for (container, _) in spec::non_ephemeral(&spec) {
+    for (container, _) in spec::non_ephemeral_containers(&spec) {
         let logs = directory_size(&paths.pod_logs(namespace, name, uid).join(&container.name));
         used.containers
             .insert(container.name.clone(), container_stat(pod_summary, &container.name, "/rootfs/usedBytes") + logs);

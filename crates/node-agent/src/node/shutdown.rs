@@ -59,9 +59,9 @@ impl ShutdownManager {
     async fn terminate_all_pods(&self) {
         tracing::info!("the machine is shutting down; terminating the pods");
         self.shutting_down.send_replace(true);
-        for (critical, max_grace) in [(false, GRACE_PERIOD), (true, GRACE_PERIOD_CRITICAL_PODS)] {
+        for (critical, max_grace_period) in [(false, GRACE_PERIOD), (true, GRACE_PERIOD_CRITICAL_PODS)] {
             let pods = self.active_pods(|pod| is_critical(pod) == critical);
-            self.terminate_pods(&pods, max_grace).await;
+            self.terminate_pods(&pods, max_grace_period).await;
         }
     }
 
@@ -73,15 +73,16 @@ impl ShutdownManager {
             .collect()
     }
 
-    /// Terminates these pods, and waits until they have ended and their volumes are unmounted, or until `max_grace`
-    /// plus `REPORT_MARGIN` has passed.
-    async fn terminate_pods(&self, pods: &[Pod], max_grace: SignedDuration) {
+    /// Terminates these pods, and waits until they have ended and their volumes are unmounted, or until
+    /// `max_grace_period` plus `REPORT_MARGIN` has passed.
+    async fn terminate_pods(&self, pods: &[Pod], max_grace_period: SignedDuration) {
         let api_uid = |pod: &Pod| pod.metadata.uid.clone().unwrap_or_default();
         // For a static pod, the API has only the mirror pod, whose UID differs from the pod's UID on the node.
         let local_uid = |pod: &Pod| static_uid(pod).map_or_else(|| api_uid(pod), str::to_owned);
         let wait_for_unmounts = self.volumes.wait_until_unmounted(pods.iter().map(local_uid).collect());
         for pod in pods {
-            let command = Command::Terminate { uid: local_uid(pod), termination: pod_termination(pod, max_grace) };
+            let command =
+                Command::Terminate { uid: local_uid(pod), termination: pod_termination(pod, max_grace_period) };
             // A closed channel means that the agent is already stopping.
             self.commands.send(command).await.ok();
         }
@@ -99,7 +100,7 @@ impl ShutdownManager {
                 }
             }
         };
-        let timeout = Duration::try_from(max_grace).unwrap_or_default() + REPORT_MARGIN;
+        let timeout = Duration::try_from(max_grace_period).unwrap_or_default() + REPORT_MARGIN;
         if tokio::time::timeout(timeout, async { tokio::join!(wait_for_termination, wait_for_unmounts) }).await.is_err()
         {
             tracing::warn!("some pods have not terminated in time, or their volumes are still mounted");
@@ -138,13 +139,13 @@ async fn wait_for_logind() -> logind::PendingShutdown {
     }
 }
 
-/// Returns how to terminate a pod. Its grace period is the shorter of `max_grace` and the pod's own.
-fn pod_termination(pod: &Pod, max_grace: SignedDuration) -> Termination {
-    let pod_grace = pod.spec.as_ref().and_then(|s| s.termination_grace_period_seconds).unwrap_or(i64::MAX);
+/// Returns how to terminate a pod. Its grace period is the shorter of `max_grace_period` and the pod's own.
+fn pod_termination(pod: &Pod, max_grace_period: SignedDuration) -> Termination {
+    let pod_grace_seconds = pod.spec.as_ref().and_then(|s| s.termination_grace_period_seconds).unwrap_or(i64::MAX);
     Termination {
         reason: "Terminated".into(),
         message: "Pod was terminated in response to imminent node shutdown.".into(),
-        grace: Some(pod_grace.min(max_grace.as_secs())),
+        grace_seconds: Some(pod_grace_seconds.min(max_grace_period.as_secs())),
         disruption: true,
     }
 }
@@ -173,12 +174,12 @@ mod tests {
 
     #[test]
     fn pod_grace_period_applies_if_it_is_shorter() {
-        let pod = |grace: i64, priority: i32| -> Pod {
-            let spec = json!({"containers": [], "terminationGracePeriodSeconds": grace, "priority": priority});
+        let pod = |grace_seconds: i64, priority: i32| -> Pod {
+            let spec = json!({"containers": [], "terminationGracePeriodSeconds": grace_seconds, "priority": priority});
             kybern_json::from_value(json!({"metadata": {}, "spec": spec})).unwrap()
         };
-        assert_eq!(pod_termination(&pod(5, 0), GRACE_PERIOD).grace, Some(5));
-        assert_eq!(pod_termination(&pod(600, 0), GRACE_PERIOD).grace, Some(20));
+        assert_eq!(pod_termination(&pod(5, 0), GRACE_PERIOD).grace_seconds, Some(5));
+        assert_eq!(pod_termination(&pod(600, 0), GRACE_PERIOD).grace_seconds, Some(20));
         assert!(is_critical(&pod(1, 2_000_001_000)) && !is_critical(&pod(1, 1000)));
     }
 

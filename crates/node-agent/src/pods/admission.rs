@@ -16,7 +16,7 @@ impl PodWorker {
     /// already running are always admitted.
     pub(super) async fn admit(&mut self, pod: &Pod) -> Result<()> {
         if context::has_ended(pod) {
-            self.apply(StateEvent::Completed);
+            self.apply_event(StateEvent::Completed);
             return Ok(());
         }
         let ctx = self.context.clone();
@@ -26,7 +26,7 @@ impl PodWorker {
             || self.is_static && !ctx.runtime.sandboxes(Some(&self.involved_object.uid)).await?.is_empty();
         if pod.metadata.deletion_timestamp.is_some() && !is_running {
             // The pod will not start, so there is no need to preempt others.
-            self.apply(StateEvent::Deleted);
+            self.apply_event(StateEvent::Deleted);
             return Ok(());
         }
         let state = admission_checks::NodeAdmissionState {
@@ -53,13 +53,13 @@ impl PodWorker {
         match admission.and_then(|()| ctx.admit_pod(pod, is_running, self.is_static, &self.resources)) {
             Ok(preempted_uids) => {
                 self.preempt(&preempted_uids).await;
-                self.apply(StateEvent::Admitted);
+                self.apply_event(StateEvent::Admitted);
             }
             Err(rejection) => {
                 ctx.resources.release(&self.involved_object.uid);
                 ctx.events.warn(&self.involved_object, &rejection.reason, rejection.message.clone());
                 let message = format!("Pod was rejected: {}", rejection.message);
-                self.apply(StateEvent::Rejected(Termination { message, ..rejection }));
+                self.apply_event(StateEvent::Rejected(Termination { message, ..rejection }));
             }
         }
         Ok(())
@@ -69,7 +69,7 @@ impl PodWorker {
     /// this worker's pod starts anyway.
     async fn preempt(&self, uids: &[String]) {
         for uid in uids {
-            let command = Command::Terminate { uid: uid.clone(), termination: preempt::preemption() };
+            let command = Command::Terminate { uid: uid.clone(), termination: preempt::preemption_termination() };
             // Sending only fails when the agent is shutting down.
             self.context.commands.send(command).await.ok();
         }

@@ -56,7 +56,7 @@ impl RuntimeFeatures {
 }
 
 /// The key of the taint that a node has while it is under memory pressure.
-const MEMORY_TAINT: &str = "node.kubernetes.io/memory-pressure";
+const MEMORY_PRESSURE_TAINT: &str = "node.kubernetes.io/memory-pressure";
 
 /// Sysctls that only affect a pod's own namespaces.
 const SAFE_SYSCTLS: [&str; 12] = [
@@ -116,7 +116,7 @@ pub fn node_state_rejection(pod: &Pod, state: &NodeAdmissionState<'_>) -> Option
     let critical = spec.priority.unwrap_or(0) >= spec::SYSTEM_CRITICAL_PRIORITY;
     let tolerates_memory_pressure = spec.tolerations.iter().flatten().any(|t| {
         let key = t.key.as_deref().unwrap_or_default();
-        key == MEMORY_TAINT || key.is_empty() && t.operator.as_deref() == Some("Exists")
+        key == MEMORY_PRESSURE_TAINT || key.is_empty() && t.operator.as_deref() == Some("Exists")
     });
     if pressure::admits_pod(state.pressures, resources::qos_class(pod), critical, tolerates_memory_pressure) {
         return None;
@@ -201,8 +201,8 @@ fn forbidden_sysctl(spec: &PodSpec, features: &RuntimeFeatures) -> Option<String
 
 fn requests_apparmor(spec: &PodSpec) -> bool {
     let pod_level = spec.security_context.iter().filter_map(|c| c.app_armor_profile.as_ref());
-    let containers =
-        spec::non_ephemeral(spec).filter_map(|(c, _)| c.security_context.as_ref()?.app_armor_profile.as_ref());
+    let containers = spec::non_ephemeral_containers(spec)
+        .filter_map(|(c, _)| c.security_context.as_ref()?.app_armor_profile.as_ref());
     pod_level.chain(containers).any(|profile| profile.type_ != "Unconfined")
 }
 

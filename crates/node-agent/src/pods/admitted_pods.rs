@@ -79,7 +79,8 @@ impl PodRequests {
 }
 
 fn host_ports(spec: &PodSpec) -> Vec<HostPort> {
-    let long_running = spec::non_ephemeral(spec).filter(|(_, container_type)| *container_type != ContainerType::Init);
+    let long_running =
+        spec::non_ephemeral_containers(spec).filter(|(_, container_type)| *container_type != ContainerType::Init);
     let ports = long_running.flat_map(|(c, _)| c.ports.iter().flatten());
     ports
         .filter_map(|p| {
@@ -110,7 +111,7 @@ pub struct InsufficientResource {
 pub struct AdmittedPods {
     requests: HashMap<String, PodRequests>,
     /// Preempted pods that are still terminating.
-    preempted: BTreeSet<String>,
+    preempted_uids: BTreeSet<String>,
 }
 
 impl AdmittedPods {
@@ -121,20 +122,20 @@ impl AdmittedPods {
     /// Removes a pod that has ended.
     pub fn remove(&mut self, uid: &str) {
         self.requests.remove(uid);
-        self.preempted.remove(uid);
+        self.preempted_uids.remove(uid);
     }
     /// Marks a pod as preempted. Its resources count as free from now on.
     pub fn mark_preempted(&mut self, uid: &str) {
         self.requests.remove(uid);
-        self.preempted.insert(uid.to_owned());
+        self.preempted_uids.insert(uid.to_owned());
     }
     /// Returns true if the pod has been preempted and is still terminating.
     pub fn is_preempted(&self, uid: &str) -> bool {
-        self.preempted.contains(uid)
+        self.preempted_uids.contains(uid)
     }
     /// Returns true if the pod is admitted, or is preempted and still terminating.
     pub fn contains(&self, uid: &str) -> bool {
-        self.requests.contains_key(uid) || self.preempted.contains(uid)
+        self.requests.contains_key(uid) || self.preempted_uids.contains(uid)
     }
     /// Returns the UIDs and requests of all admitted pods except the pod with this UID.
     pub fn others<'a>(&'a self, uid: &'a str) -> impl Iterator<Item = (&'a str, &'a PodRequests)> {

@@ -11,7 +11,7 @@ use kybern_api::meta::quantity::Quantity;
 impl PodWorker {
     /// Allocates the resources that the pod requests, if they are available. Returns a copy of the pod whose spec
     /// contains the allocated resources.
-    pub(super) fn allocate(&mut self, pod: &Pod) -> Result<Pod> {
+    pub(super) fn allocate_resources(&mut self, pod: &Pod) -> Result<Pod> {
         if self.state.is_terminating() {
             return Ok(resize::with_allocated_resources(pod, &self.resources));
         }
@@ -38,7 +38,7 @@ impl PodWorker {
 
     /// Applies new resources to a running container.
     pub(super) async fn resize_container(&mut self, pod: &Pod, id: &str, name: &str) -> Result<()> {
-        let Some((container, _)) = pod.spec.as_ref().and_then(|s| spec::find(s, name)) else { return Ok(()) };
+        let Some((container, _)) = pod.spec.as_ref().and_then(|s| spec::find_container(s, name)) else { return Ok(()) };
         self.check_container_memory_usage(pod, id, &container).await?;
         let (cgroup, limits) = self.pod_limits(pod);
         self.check_pod_memory_usage(&cgroup, &limits)?;

@@ -19,7 +19,7 @@ pub(super) fn conditions(
     phase: &str,
     (init, app): (&[ContainerStatus], &[ContainerStatus]),
 ) -> Vec<PodCondition> {
-    let sidecars = spec::sidecars(spec);
+    let sidecars = spec::sidecar_names(spec);
     let is_sidecar = |s: &&ContainerStatus| sidecars.contains(&s.name.as_str());
     let is_sandbox_ready =
         ctx.observed.sandbox.as_ref().is_some_and(|s| s.ready && (ctx.host_network || !s.ips.is_empty()));
@@ -56,18 +56,18 @@ pub(super) fn conditions(
     for (condition_type, result) in results {
         set_condition(&mut conditions, condition_type, result, ctx);
     }
-    if spec::non_ephemeral(spec).any(|(c, _)| spec::can_restart_all_containers(c)) {
-        set_restarting(&mut conditions, phase, ctx);
+    if spec::non_ephemeral_containers(spec).any(|(c, _)| spec::can_restart_all_containers(c)) {
+        set_restarting_condition(&mut conditions, phase, ctx);
     }
     if ctx.termination.is_some_and(|termination| termination.disruption) {
         let message = ctx.termination.map(|termination| termination.message.clone()).unwrap_or_default();
-        set_if_true(&mut conditions, "DisruptionTarget", Some(("TerminationByKubelet", message)), ctx);
+        set_or_remove_condition(&mut conditions, "DisruptionTarget", Some(("TerminationByKubelet", message)), ctx);
     }
     let pending = ctx.pending_resize.map(|p| (p.reason.as_str(), p.message.clone()));
-    set_if_true(&mut conditions, "PodResizePending", pending, ctx);
+    set_or_remove_condition(&mut conditions, "PodResizePending", pending, ctx);
     let is_running = |name: &str| ctx.observed.latest(name).is_some_and(|l| l.state == RuntimeState::Running);
     let in_progress = resize::is_in_progress(ctx.resources, is_running).then(|| ("", String::new()));
-    set_if_true(
+    set_or_remove_condition(
         &mut conditions,
         "PodResizeInProgress",
         ctx.resize_error.map(|error| ("Error", error.to_owned())).or(in_progress),
@@ -77,7 +77,7 @@ pub(super) fn conditions(
 }
 
 /// Sets the `AllContainersRestarting` condition.
-fn set_restarting(conditions: &mut Vec<PodCondition>, phase: &str, ctx: &StatusContext<'_>) {
+fn set_restarting_condition(conditions: &mut Vec<PodCondition>, phase: &str, ctx: &StatusContext<'_>) {
     const CONDITION_TYPE: &str = "AllContainersRestarting";
     let reason = match phase {
         "Succeeded" => "PodCompleted",
@@ -85,7 +85,7 @@ fn set_restarting(conditions: &mut Vec<PodCondition>, phase: &str, ctx: &StatusC
         _ if plan::find_restart_all_trigger(ctx.pod, ctx.observed).is_some() => {
             let reason_and_message =
                 ("RestartAllContainersStarted", "container exited with restart policy rule".to_owned());
-            return set_if_true(conditions, CONDITION_TYPE, Some(reason_and_message), ctx);
+            return set_or_remove_condition(conditions, CONDITION_TYPE, Some(reason_and_message), ctx);
         }
         _ => "",
     };
@@ -93,7 +93,7 @@ fn set_restarting(conditions: &mut Vec<PodCondition>, phase: &str, ctx: &StatusC
 }
 
 /// Sets a condition that only exists while it is true. If `reason_and_message` is None, the condition is removed.
-fn set_if_true(
+fn set_or_remove_condition(
     conditions: &mut Vec<PodCondition>,
     condition_type: &str,
     reason_and_message: Option<(&str, String)>,

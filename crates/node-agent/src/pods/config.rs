@@ -14,9 +14,9 @@ use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 
 /// The longest host name that the kernel accepts.
-const MAX_FQDN: usize = 64;
+const MAX_FQDN_LENGTH: usize = 64;
 /// The longest short host name.
-const MAX_HOSTNAME: usize = 63;
+const MAX_HOSTNAME_LENGTH: usize = 63;
 
 /// Returns the file on the node that holds a container's termination message.
 pub fn termination_log(paths: &Paths, uid: &str, container: &str, attempt: u32) -> PathBuf {
@@ -29,7 +29,7 @@ pub fn log_path(container: &str, attempt: u32) -> String {
 }
 
 /// Returns true if the pod uses the node's network.
-pub fn host_network(pod: &Pod) -> bool {
+pub fn uses_host_network(pod: &Pod) -> bool {
     pod.spec.as_ref().and_then(|s| s.host_network).unwrap_or(false)
 }
 
@@ -73,7 +73,7 @@ pub fn sandbox_config(
             attempt,
         }),
         // A host-network pod uses the node's host name.
-        hostname: if host_network(pod) { String::new() } else { kernel_hostname(config, pod)? },
+        hostname: if uses_host_network(pod) { String::new() } else { kernel_hostname(config, pod)? },
         log_directory: config.paths().pod_logs(namespace, name, uid).display().to_string(),
         dns_config: Some(pod_dns.config),
         port_mappings: port_mappings(&spec),
@@ -86,7 +86,7 @@ pub fn sandbox_config(
             resources: None,
         }),
     };
-    Ok((sandbox, pod_dns.omitted))
+    Ok((sandbox, pod_dns.warnings))
 }
 
 /// Returns the host name to set in the pod's UTS namespace: the FQDN if `setHostnameAsFQDN` is true, and the short name
@@ -94,9 +94,9 @@ pub fn sandbox_config(
 fn kernel_hostname(config: &Config, pod: &Pod) -> Result<String> {
     let as_fqdn = pod.spec.as_ref().is_some_and(|s| s.set_hostname_as_fqdn == Some(true));
     let Some(name) = fqdn(config, pod).filter(|_| as_fqdn) else { return Ok(hostname(config, pod)) };
-    if name.len() > MAX_FQDN {
+    if name.len() > MAX_FQDN_LENGTH {
         return Err(Error::Pod(format!(
-            "failed to construct FQDN from pod hostname and cluster domain, FQDN {name} is too long ({MAX_FQDN} \
+            "failed to construct FQDN from pod hostname and cluster domain, FQDN {name} is too long ({MAX_FQDN_LENGTH} \
              characters is the max, {} characters requested)",
             name.len()
         )));
@@ -106,14 +106,14 @@ fn kernel_hostname(config: &Config, pod: &Pod) -> Result<String> {
 
 /// Returns the short host name of a pod.
 pub fn hostname(config: &Config, pod: &Pod) -> String {
-    if host_network(pod) {
+    if uses_host_network(pod) {
         return config.name.clone();
     }
     let spec = pod.spec.as_ref();
     let overridden = spec.and_then(|s| s.hostname_override.clone().filter(|h| !h.is_empty()));
     let configured = overridden.or_else(|| spec.and_then(|s| s.hostname.clone()).filter(|h| !h.is_empty()));
     let mut name = configured.or(pod.metadata.name.clone()).unwrap_or_default();
-    name.truncate(MAX_HOSTNAME);
+    name.truncate(MAX_HOSTNAME_LENGTH);
     name.trim_end_matches(['-', '.']).to_owned()
 }
 
@@ -145,7 +145,7 @@ fn port_mappings(spec: &PodSpec) -> Vec<pb::PortMapping> {
 
 /// Returns the content of a pod's /etc/hosts.
 pub fn etc_hosts(config: &Config, pod: &Pod, ips: &[String]) -> String {
-    let mut text = if host_network(pod) {
+    let mut text = if uses_host_network(pod) {
         let node_hosts = std::fs::read_to_string("/etc/hosts").unwrap_or_default();
         format!("# Kubernetes-managed hosts file (host network).\n{node_hosts}")
     } else {
@@ -193,7 +193,7 @@ pub struct ContainerParams<'a> {
     /// The node's properties that affect the container's resources.
     pub node_resources: NodeResources<'a>,
     /// For an ephemeral container, the runtime ID of the container whose PID namespace it joins.
-    pub target: Option<&'a str>,
+    pub target_container_id: Option<&'a str>,
     /// True if the kernel supports seccomp.
     pub seccomp: bool,
     /// True if the runtime supports recursive read-only mounts.
@@ -262,7 +262,7 @@ pub fn container_config(params: &ContainerParams<'_>) -> Result<(pb::ContainerCo
                 pod,
                 container: c,
                 image: params.image,
-                target: params.target,
+                target_container_id: params.target_container_id,
                 seccomp: params.seccomp,
                 paths: params.paths,
             })?),
@@ -421,7 +421,7 @@ mod tests {
             vars: &[],
             image: &pb::Image::default(),
             node_resources: NodeResources { memory: 0, huge_page_sizes: &[], memory_control: Default::default() },
-            target: None,
+            target_container_id: None,
             seccomp: false,
             recursive_read_only: false,
         };

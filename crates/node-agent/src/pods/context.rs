@@ -183,7 +183,7 @@ impl PodContext {
         from_node.chain(measured).chain(self.resources.devices.allocatable()).collect()
     }
     /// Returns the pods that were admitted before the agent restarted and are not in `admitted` yet.
-    fn previously_admitted(&self, admitted: &AdmittedPods, except: &str) -> Vec<(String, PodRequests)> {
+    fn previously_admitted_pods(&self, admitted: &AdmittedPods, except: &str) -> Vec<(String, PodRequests)> {
         let is_untracked = |i: &&Item| i.object.metadata.uid != except && !admitted.contains(&i.object.metadata.uid);
         let store = self.node_pods.store();
         // A pod that cannot be decoded is never run, so it can be skipped.
@@ -207,7 +207,7 @@ impl PodContext {
         let node = self.own_node();
         let allocatable = self.allocatable_resources(node.as_ref());
         let mut admitted = self.admitted_pods.lock();
-        let untracked_pods = self.previously_admitted(&admitted, uid);
+        let untracked_pods = self.previously_admitted_pods(&admitted, uid);
         let mut preempted_uids: Vec<String> = Vec::new();
         if !is_running {
             let others: Vec<OtherPod<'_>> =
@@ -249,7 +249,7 @@ impl PodContext {
     }
     /// Returns the resources that the node's other pods leave available for the pod with this UID.
     pub(super) fn available_resources(&self, admitted: &AdmittedPods, uid: &str) -> AvailableResources {
-        let untracked_pods = self.previously_admitted(admitted, uid);
+        let untracked_pods = self.previously_admitted_pods(admitted, uid);
         let others: Vec<&PodRequests> =
             admitted.others(uid).map(|(_, r)| r).chain(untracked_pods.iter().map(|(_, r)| r)).collect();
         let requested_by_others = |resource: &str| admitted_pods::sum_requests(others.iter().copied(), resource);

@@ -1,6 +1,6 @@
 //! A pod's resolv.conf.
 
-use super::config::host_network;
+use super::config::uses_host_network;
 use crate::config::Config;
 use k8s_openapi::api::core::v1::{Pod, PodSpec};
 use kybern_wire::cri as pb;
@@ -16,7 +16,7 @@ pub struct PodDnsConfig {
     /// The configuration for CRI.
     pub config: pb::DnsConfig,
     /// Messages about omitted entries, for `DNSConfigForming` events.
-    pub omitted: Vec<String>,
+    pub warnings: Vec<String>,
 }
 
 /// Returns a pod's DNS configuration. `node_resolv_conf` is the text of the node's resolv.conf.
@@ -24,7 +24,7 @@ pub fn pod_dns_config(config: &Config, pod: &Pod, spec: &PodSpec, node_resolv_co
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
     let mut dns = match spec.dns_policy.as_deref().unwrap_or("ClusterFirst") {
         "None" => pb::DnsConfig::default(),
-        "ClusterFirst" if host_network(pod) => parse_resolv_conf(node_resolv_conf),
+        "ClusterFirst" if uses_host_network(pod) => parse_resolv_conf(node_resolv_conf),
         "ClusterFirst" | "ClusterFirstWithHostNet" => cluster_dns_config(config, namespace, node_resolv_conf),
         _ => parse_resolv_conf(node_resolv_conf),
     };
@@ -77,11 +77,11 @@ fn parse_resolv_conf(text: &str) -> pb::DnsConfig {
 }
 
 fn apply_limits(mut config: pb::DnsConfig) -> PodDnsConfig {
-    let mut omitted = Vec::new();
+    let mut warnings = Vec::new();
     if config.servers.len() > MAX_SERVERS {
         config.servers.truncate(MAX_SERVERS);
         let applied = config.servers.join(" ");
-        omitted.push(format!(
+        warnings.push(format!(
             "Nameserver limits were exceeded, some nameservers have been omitted, the applied nameserver line is: {applied}"
         ));
     }
@@ -92,11 +92,11 @@ fn apply_limits(mut config: pb::DnsConfig) -> PodDnsConfig {
             config.searches.pop();
         }
         let applied = config.searches.join(" ");
-        omitted.push(format!(
+        warnings.push(format!(
             "Search Line limits were exceeded, some search paths have been omitted, the applied search line is: {applied}"
         ));
     }
-    PodDnsConfig { config, omitted }
+    PodDnsConfig { config, warnings }
 }
 
 #[cfg(test)]
@@ -153,7 +153,7 @@ mod tests {
         let servers: Vec<String> = (1..5).map(|n| format!("192.0.2.{n}")).collect();
         let searches: Vec<String> = (0..40).map(|n| format!("d{n}.example")).collect();
         let dns = dns_for(json!({"dnsConfig": {"nameservers": servers, "searches": searches}}));
-        assert_eq!((dns.config.servers.len(), dns.config.searches.len(), dns.omitted.len()), (3, 32, 2));
-        assert!(dns.omitted[0].ends_with("line is: 10.43.0.10 192.0.2.1 192.0.2.2"), "{}", dns.omitted[0]);
+        assert_eq!((dns.config.servers.len(), dns.config.searches.len(), dns.warnings.len()), (3, 32, 2));
+        assert!(dns.warnings[0].ends_with("line is: 10.43.0.10 192.0.2.1 192.0.2.2"), "{}", dns.warnings[0]);
     }
 }

@@ -3,7 +3,7 @@
 
 use super::env_file;
 use super::expand::expand;
-use super::fields::{self, FieldContext};
+use super::fields::{self, DownwardApiContext};
 use super::handlers::join_host_port;
 use crate::error::{Error, Result};
 use crate::references::ObjectLookup;
@@ -17,7 +17,7 @@ pub struct EnvSources<'a> {
     /// The pod.
     pub pod: &'a Pod,
     /// The values for downward API references that come from the node.
-    pub context: &'a FieldContext,
+    pub context: &'a DownwardApiContext,
     /// ConfigMaps and Secrets.
     pub lookup: &'a dyn ObjectLookup,
     /// The Services in the pod's namespace, plus `default/kubernetes`.
@@ -127,7 +127,7 @@ impl EnvSources<'_> {
         if let Some(selector) = &source.resource_field_ref {
             let spec = self.pod.spec.as_ref();
             let container_name = selector.container_name.as_deref().filter(|n| !n.is_empty());
-            let named_container = container_name.and_then(|n| super::spec::find(spec?, n));
+            let named_container = container_name.and_then(|n| super::spec::find_container(spec?, n));
             let target = named_container.as_ref().map_or(container, |(c, _)| c);
             return fields::resource_value(target, self.context, selector).map(Some);
         }
@@ -228,7 +228,7 @@ mod tests {
             {"metadata": {"name": "headless", "namespace": "n"}, "spec": {"clusterIP": "None", "ports": [{"port": 1}]}},
         ]))
         .unwrap();
-        let context = FieldContext { pod_ips: vec!["10.42.0.5".into()], ..Default::default() };
+        let context = DownwardApiContext { pod_ips: vec!["10.42.0.5".into()], ..Default::default() };
         let volumes = BTreeMap::from([("v".to_owned(), PathBuf::from("/nonexistent"))]);
         let sources =
             EnvSources { pod: &pod, context: &context, lookup: &Objects, services: &services, volumes: &volumes };

@@ -23,7 +23,8 @@ pub struct DiskUsage {
 /// Returns true if the pod has any ephemeral storage limit. Other pods don't need to be measured.
 pub fn has_disk_limits(pod: &Pod) -> bool {
     let Some(spec) = &pod.spec else { return false };
-    let has_container_limit = spec::non_ephemeral(spec).any(|(c, _)| resources::limit(c, EPHEMERAL_STORAGE).is_some());
+    let has_container_limit =
+        spec::non_ephemeral_containers(spec).any(|(c, _)| resources::limit(c, EPHEMERAL_STORAGE).is_some());
     let has_size_limit =
         |v: &k8s_openapi::api::core::v1::Volume| v.empty_dir.as_ref().is_some_and(|e| e.size_limit.is_some());
     has_container_limit || spec.volumes.iter().flatten().any(has_size_limit)
@@ -32,8 +33,9 @@ pub fn has_disk_limits(pod: &Pod) -> bool {
 /// Returns the termination that evicts the pod if it exceeds a limit. None if the pod is within its limits.
 pub fn limit_violation(pod: &Pod, usage: &DiskUsage) -> Option<Termination> {
     let spec = pod.spec.as_ref()?;
-    let evicted =
-        |message: String| Some(Termination { reason: "Evicted".into(), message, grace: Some(1), disruption: true });
+    let evicted = |message: String| {
+        Some(Termination { reason: "Evicted".into(), message, grace_seconds: Some(1), disruption: true })
+    };
     for volume in spec.volumes.iter().flatten() {
         let limit = volume.empty_dir.as_ref().and_then(|e| e.size_limit.as_ref()?.0.parse::<Quantity>().ok());
         let size = usage.volumes.get(&volume.name).copied().unwrap_or(0);

@@ -21,7 +21,7 @@ impl PodWorker {
         let names_to_start: Vec<&str> = plan
             .actions
             .iter()
-            .filter_map(|a| if let Action::Start { name, .. } = a { Some(name.as_str()) } else { None })
+            .filter_map(|a| if let Action::StartContainer { name, .. } = a { Some(name.as_str()) } else { None })
             .collect();
         self.waiting_containers
             .retain(|name, _| names_to_start.contains(&name.as_str()) || plan.backing_off.contains_key(name));
@@ -31,8 +31,8 @@ impl PodWorker {
         self.resize.error = None;
         for action in &plan.actions {
             acted |= self.run_action(pod, observed, action).await?;
-            if let Action::Remove(id) = action
-                && !plan.removed.is_empty()
+            if let Action::RemoveContainer(id) = action
+                && !plan.removed_containers.is_empty()
                 && self.flags.lock().failed_removals.contains_key(id)
             {
                 // When a `RestartAllContainers` rule has triggered, no container may start until all have been removed.
@@ -52,8 +52,10 @@ impl PodWorker {
             let event = format!("Back-off restarting failed container {name} in pod {pod_name}_{namespace}({uid})");
             self.context.events.warn(&self.container_event_object(pod, name), "BackOff", event);
         }
-        self.waiting_containers
-            .insert(name.to_owned(), WaitingContainer { reported: waiting.clone(), waiting_reason: waiting, retry_at });
+        self.waiting_containers.insert(
+            name.to_owned(),
+            WaitingContainer { reported_reason: waiting.clone(), waiting_reason: waiting, retry_at },
+        );
     }
 
     async fn run_action(&mut self, pod: &Pod, observed: &ObservedPod, action: &Action) -> Result<bool> {
@@ -70,8 +72,8 @@ impl PodWorker {
                 result?;
             }
             Action::RemoveSandbox(id) => self.record_removal_failure(id, runtime.remove_sandbox(id).await)?,
-            Action::Remove(id) => self.record_removal_failure(id, runtime.remove_container(id).await)?,
-            Action::Resize { id, name } => {
+            Action::RemoveContainer(id) => self.record_removal_failure(id, runtime.remove_container(id).await)?,
+            Action::ResizeContainer { id, name } => {
                 let result = self.resize_container(pod, id, name).await;
                 return Ok(self.record_resize(result));
             }
@@ -79,14 +81,14 @@ impl PodWorker {
                 let result = self.resize_pod(pod);
                 return Ok(self.record_resize(result));
             }
-            Action::Start { name, attempt, step } => {
-                return start::start_container(self, pod, observed, name, *attempt, *step).await;
+            Action::StartContainer { name, attempt, backoff_step } => {
+                return start::start_container(self, pod, observed, name, *attempt, *backoff_step).await;
             }
-            Action::Stop { id, name, grace, message, after } => {
+            Action::StopContainer { id, name, grace_seconds, message, stop_after } => {
                 self.context.events.normal(&self.container_event_object(pod, name), "Killing", message.clone());
-                let grace = *grace;
-                stop::stop_container(self, pod, observed, &StopRequest { id, name, grace, after });
-                self.stop_grace_periods.insert(id.clone(), grace);
+                let grace_seconds = *grace_seconds;
+                stop::stop_container(self, pod, observed, &StopRequest { id, name, grace_seconds, stop_after });
+                self.stop_grace_periods.insert(id.clone(), grace_seconds);
                 return Ok(false);
             }
         }
@@ -117,14 +119,14 @@ impl PodWorker {
     /// Shortens the grace period of containers that are already stopping. This happens if the pod is deleted again with
     /// a shorter grace period, or if the node is now terminating the pod.
     fn shorten_grace_period(&mut self, pod: &Pod, observed: &ObservedPod) {
-        let node_grace = self.state.termination().and_then(|termination| termination.grace);
-        let Some(grace) = plan::requested_grace_period(pod, node_grace) else { return };
-        for container in observed.running() {
+        let node_grace_seconds = self.state.termination().and_then(|termination| termination.grace_seconds);
+        let Some(grace_seconds) = plan::requested_grace_period(pod, node_grace_seconds) else { return };
+        for container in observed.running_containers() {
             if let Some(current) = self.stop_grace_periods.get_mut(&container.id)
-                && grace < *current
+                && grace_seconds < *current
             {
-                *current = grace;
-                stop::shorten_stop(&self.context, &container.id, grace);
+                *current = grace_seconds;
+                stop::shorten_stop(&self.context, &container.id, grace_seconds);
             }
         }
     }

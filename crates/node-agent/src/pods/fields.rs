@@ -9,7 +9,7 @@ use std::str::FromStr;
 
 /// Downward API values that come from the node instead of the Pod object.
 #[derive(Debug, Clone, Default)]
-pub struct FieldContext {
+pub struct DownwardApiContext {
     /// The pod's addresses.
     pub pod_ips: Vec<String>,
     /// The node's addresses.
@@ -24,39 +24,39 @@ pub struct FieldContext {
 ///
 /// # Errors
 /// When the field is not available to containers.
-pub fn field_value(pod: &Pod, context: &FieldContext, path: &str) -> Result<String> {
-    let meta = &pod.metadata;
+pub fn field_value(pod: &Pod, context: &DownwardApiContext, path: &str) -> Result<String> {
+    let metadata = &pod.metadata;
     let spec = pod.spec.as_ref();
-    if let Some((map, key)) = subscript(path) {
+    if let Some((map, key)) = split_subscript(path) {
         let values = match map {
-            "metadata.labels" => meta.labels.as_ref(),
-            "metadata.annotations" => meta.annotations.as_ref(),
-            _ => return Err(unsupported(path)),
+            "metadata.labels" => metadata.labels.as_ref(),
+            "metadata.annotations" => metadata.annotations.as_ref(),
+            _ => return Err(unsupported_path_error(path)),
         };
         return Ok(values.and_then(|v| v.get(key)).cloned().unwrap_or_default());
     }
     Ok(match path {
-        "metadata.name" => meta.name.clone().unwrap_or_default(),
-        "metadata.namespace" => meta.namespace.clone().unwrap_or_default(),
-        "metadata.uid" => meta.uid.clone().unwrap_or_default(),
-        "metadata.labels" => format_map(meta.labels.as_ref()),
-        "metadata.annotations" => format_map(meta.annotations.as_ref()),
+        "metadata.name" => metadata.name.clone().unwrap_or_default(),
+        "metadata.namespace" => metadata.namespace.clone().unwrap_or_default(),
+        "metadata.uid" => metadata.uid.clone().unwrap_or_default(),
+        "metadata.labels" => format_map(metadata.labels.as_ref()),
+        "metadata.annotations" => format_map(metadata.annotations.as_ref()),
         "spec.nodeName" => spec.and_then(|s| s.node_name.clone()).unwrap_or_default(),
         "spec.serviceAccountName" => spec.and_then(|s| s.service_account_name.clone()).unwrap_or_default(),
         "status.hostIP" => context.host_ips.first().cloned().unwrap_or_default(),
         "status.hostIPs" => context.host_ips.join(","),
         "status.podIP" => context.pod_ips.first().cloned().unwrap_or_default(),
         "status.podIPs" => context.pod_ips.join(","),
-        _ => return Err(unsupported(path)),
+        _ => return Err(unsupported_path_error(path)),
     })
 }
 
-fn unsupported(path: &str) -> Error {
+fn unsupported_path_error(path: &str) -> Error {
     Error::Pod(format!("unsupported fieldPath: {path}"))
 }
 
 /// Splits `metadata.labels['key']` into `metadata.labels` and `key`.
-fn subscript(path: &str) -> Option<(&str, &str)> {
+fn split_subscript(path: &str) -> Option<(&str, &str)> {
     let (map, rest) = path.split_once('[')?;
     let key = rest.strip_suffix(']')?.trim_matches(['\'', '"']);
     Some((map, key))
@@ -74,7 +74,7 @@ fn format_map(map: Option<&BTreeMap<String, String>>) -> String {
 /// When the resource or the divisor is invalid.
 pub fn resource_value(
     container: &Container,
-    context: &FieldContext,
+    context: &DownwardApiContext,
     selector: &ResourceFieldSelector,
 ) -> Result<String> {
     let (section, name) = selector
@@ -116,7 +116,7 @@ mod tests {
             "metadata": {"name": "p", "labels": {"b": "2", "a": "1"}}, "spec": {"containers": [], "nodeName": "n"},
         }))
         .unwrap();
-        let context = FieldContext { pod_ips: vec!["1.2.3.4".into()], ..Default::default() };
+        let context = DownwardApiContext { pod_ips: vec!["1.2.3.4".into()], ..Default::default() };
         let field = |path: &str| field_value(&pod, &context, path).unwrap();
         assert_eq!(field("metadata.labels"), "a=\"1\"\nb=\"2\"");
         assert_eq!(
@@ -132,7 +132,7 @@ mod tests {
             "name": "c", "resources": {"limits": {"cpu": "1500m", "memory": "100Mi"}},
         }))
         .unwrap();
-        let context = FieldContext { cpu_milli: 2000, memory: 1 << 30, ..Default::default() };
+        let context = DownwardApiContext { cpu_milli: 2000, memory: 1 << 30, ..Default::default() };
         let value = |resource: &str, divisor: &str| {
             let selector = kybern_json::from_value(json!({"resource": resource, "divisor": divisor})).unwrap();
             resource_value(&container, &context, &selector).unwrap()

@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::net::TcpStream;
 
 /// The number of characters of a failed command's output that are included in the error.
-const MAX_OUTPUT: usize = 1024;
+const MAX_OUTPUT_CHARS: usize = 1024;
 
 /// The failure of a probe or hook.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -86,7 +86,7 @@ pub async fn exec(
         return Ok(());
     }
     let output = [&response.stdout[..], &response.stderr[..]].concat();
-    Err(HandlerError::Failed(String::from_utf8_lossy(&output).chars().take(MAX_OUTPUT).collect()))
+    Err(HandlerError::Failed(String::from_utf8_lossy(&output).chars().take(MAX_OUTPUT_CHARS).collect()))
 }
 
 /// The request message for `grpc.health.v1.Health/Check`.

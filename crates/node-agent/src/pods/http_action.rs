@@ -78,7 +78,7 @@ fn absolute_path(text: &str) -> String {
     if text.starts_with('/') { text.to_owned() } else { format!("/{text}") }
 }
 
-fn request(url: &ProbeUrl, action: &HTTPGetAction) -> Result<http::Request<Empty<bytes::Bytes>>, String> {
+fn build_request(url: &ProbeUrl, action: &HTTPGetAction) -> Result<http::Request<Empty<bytes::Bytes>>, String> {
     let mut request = http::Request::get(&url.path);
     let headers = || action.http_headers.iter().flatten();
     for header in headers() {
@@ -98,7 +98,7 @@ fn request(url: &ProbeUrl, action: &HTTPGetAction) -> Result<http::Request<Empty
 }
 
 async fn send_request(url: &ProbeUrl, action: &HTTPGetAction) -> Result<HttpOutcome, String> {
-    let request = request(url, action)?;
+    let request = build_request(url, action)?;
     let tcp = dial(&url.host, url.port).await?;
     if !url.tls {
         return send_over(tcp, request, url).await;
@@ -243,7 +243,7 @@ mod tests {
     fn ipv6_addresses_have_brackets_in_urls_and_headers() {
         let url = ProbeUrl { host: "fd42::5".into(), ..probe_url() };
         assert_eq!(url.to_string(), "http://[fd42::5]:80/");
-        assert_eq!(request(&url, &HTTPGetAction::default()).unwrap().headers()["host"], "[fd42::5]:80");
+        assert_eq!(build_request(&url, &HTTPGetAction::default()).unwrap().headers()["host"], "[fd42::5]:80");
         assert_eq!(resolve_location("http://[fd42::5]/", &url), Some(url));
     }
 }

@@ -65,7 +65,7 @@ pub fn mount_option(medium: &str, pod: &Pod) -> Result<Option<String>> {
     let medium_size = suffix.strip_prefix('-').map(|size| size.parse::<Quantity>().map(Quantity::value));
     let medium_size =
         medium_size.transpose().map_err(|_| Error::Pod(format!("medium {medium} has no valid page size")))?;
-    let containers = pod.spec.iter().flat_map(|s| spec::non_ephemeral(s).map(|(c, _)| c));
+    let containers = pod.spec.iter().flat_map(|s| spec::non_ephemeral_containers(s).map(|(c, _)| c));
     let mut sizes: BTreeSet<i64> = containers.flat_map(|c| container_requests(c).into_keys()).collect();
     if let Some(medium_size) = medium_size {
         sizes.retain(|size| *size == medium_size);

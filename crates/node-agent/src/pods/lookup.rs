@@ -24,7 +24,7 @@ pub struct ContainerRef {
     /// True if it is running.
     pub running: bool,
     /// The time when it was created.
-    pub created: Timestamp,
+    pub created_at: Timestamp,
 }
 
 /// Finds pods, containers and sandboxes.
@@ -36,7 +36,7 @@ pub trait ContainerLookup: Send + Sync + 'static {
     ///
     /// # Errors
     /// Returns 404 if the pod is not on this node, and 400 if the pod does not have the container.
-    async fn find(
+    async fn find_container(
         &self,
         namespace: &str,
         pod: &str,
@@ -48,7 +48,7 @@ pub trait ContainerLookup: Send + Sync + 'static {
     ///
     /// # Errors
     /// Returns 404 if the pod is not on this node.
-    async fn sandbox(&self, namespace: &str, pod: &str, uid: &str) -> Result<String, Status>;
+    async fn sandbox_id(&self, namespace: &str, pod: &str, uid: &str) -> Result<String, Status>;
     /// Returns the path of the pod's network namespace.
     ///
     /// # Errors
@@ -100,7 +100,7 @@ fn internal_error(e: crate::error::Error) -> Status {
 
 #[async_trait::async_trait]
 impl ContainerLookup for RuntimeContainerLookup {
-    async fn find(
+    async fn find_container(
         &self,
         namespace: &str,
         pod: &str,
@@ -130,13 +130,13 @@ impl ContainerLookup for RuntimeContainerLookup {
         Ok(ContainerRef {
             running: found.state() == kybern_wire::cri::ContainerState::ContainerRunning,
             log_path: dir.join(config::log_path(name, attempt)),
-            created: Timestamp::from_nanosecond(found.created_at.into()).unwrap_or_default(),
+            created_at: Timestamp::from_nanosecond(found.created_at.into()).unwrap_or_default(),
             sandbox_id: found.pod_sandbox_id,
             id: found.id,
         })
     }
 
-    async fn sandbox(&self, namespace: &str, pod: &str, uid: &str) -> Result<String, Status> {
+    async fn sandbox_id(&self, namespace: &str, pod: &str, uid: &str) -> Result<String, Status> {
         let sandboxes = self.runtime.sandboxes(Some(uid).filter(|u| !u.is_empty())).await.map_err(internal_error)?;
         let latest = sandboxes
             .into_iter()
@@ -230,7 +230,7 @@ mod tests {
         let find = async |last_state, container: &str, previous| {
             let paths = Paths::new(Path::new("/d"), Path::new("/s"));
             let containers = RuntimeContainerLookup::new(fake.clone(), paths, pod_informer(last_state).await);
-            containers.find("ns", "p", "", container, previous).await
+            containers.find_container("ns", "p", "", container, previous).await
         };
         let terminated_state =
             |id: &str| json!({"terminated": {"exitCode": 1, "containerID": format!("containerd://{id}")}});

@@ -78,7 +78,7 @@ pub use command::Command;
 pub use context::{PodContext, SandboxCreations, start_permits};
 
 /// How long the agent waits for the API before it restores pods from checkpoints, if checkpoints are enabled.
-const API_WAIT: Duration = Duration::from_secs(5);
+const API_WAIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often all sandboxes and containers are listed (a relist), in case an event was lost.
 const RELIST_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -116,7 +116,7 @@ pub struct PodWorkers {
     /// True once the pod informer has synced.
     synced: bool,
     network_cleanup: NetworkCleanup,
-    orphans: OrphanCleanup,
+    orphan_cleanup: OrphanCleanup,
 }
 
 impl PodWorkers {
@@ -132,7 +132,7 @@ impl PodWorkers {
             static_pods: Vec::new(),
             synced: false,
             network_cleanup: NetworkCleanup::default(),
-            orphans: OrphanCleanup::default(),
+            orphan_cleanup: OrphanCleanup::default(),
         }
     }
 
@@ -154,7 +154,7 @@ impl PodWorkers {
         let mut network_ready = self.context.network_ready.clone();
         let mut relist = tokio::time::interval(RELIST_INTERVAL);
         relist.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let api_timeout = tokio::time::sleep(API_WAIT);
+        let api_timeout = tokio::time::sleep(API_WAIT_TIMEOUT);
         tokio::pin!(api_timeout);
         let mut may_restore = self.context.checkpoints.is_some();
         loop {
@@ -220,7 +220,7 @@ impl PodWorkers {
         let (uid, termination) = match command {
             Command::Terminate { uid, termination } => (uid, Some(termination)),
             Command::Sync { uid } => (uid, None),
-            Command::RetryRemovals => return self.orphans.retry(&self.context),
+            Command::RetryRemovals => return self.orphan_cleanup.retry_removals(&self.context),
         };
         // The pod may have ended meanwhile.
         if let Some(handle) = self.handles.get(&uid) {
@@ -273,7 +273,7 @@ impl PodWorkers {
         let (context, pod) = (self.context.clone(), handle.pod.subscribe());
         let (involved_object, notify, termination) =
             (handle.involved_object.clone(), handle.notify.clone(), handle.termination.clone());
-        let (is_static, cleanup_stopped) = (handle.is_static, self.orphans.cancel_removal(uid));
+        let (is_static, cleanup_stopped) = (handle.is_static, self.orphan_cleanup.cancel_removal(uid));
         let task = self.workers.spawn(async move {
             if !delay.is_zero() {
                 tokio::time::sleep(delay).await;
@@ -408,11 +408,12 @@ impl PodWorkers {
         // Until the informer has synced, no pod counts as deleted, because it might still exist in the API.
         if self.synced {
             let orphaned_uids = sandboxes.iter().map(|s| pod_uid(&s.labels)).chain(self.pods_with_files());
-            let orphaned_uids = orphaned_uids.chain(self.context.resources.pod_uids()).chain(self.orphans.pending());
+            let orphaned_uids =
+                orphaned_uids.chain(self.context.resources.pod_uids()).chain(self.orphan_cleanup.pending_uids());
             // Other programs may have created sandboxes that belong to no pod.
             let orphaned_uids: BTreeSet<String> =
                 orphaned_uids.filter(|uid| !uid.is_empty() && !self.handles.contains_key(uid)).collect();
-            self.orphans.remove(&self.context, orphaned_uids);
+            self.orphan_cleanup.start_removals(&self.context, orphaned_uids);
         }
         Ok(())
     }

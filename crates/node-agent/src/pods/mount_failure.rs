@@ -21,7 +21,7 @@ impl MountFailure {
     /// Returns the failure to report after an attempt that failed at `now`, or `None` if it is too early to report the
     /// same failure again. The mount is retried more often than it is reported, so that a pod starts soon after its
     /// volumes become available.
-    pub(super) fn next(last: Option<&Self>, message: &str, now: Timestamp) -> Option<Self> {
+    pub(super) fn next_to_report(last: Option<&Self>, message: &str, now: Timestamp) -> Option<Self> {
         let interval = match last.filter(|l| l.message == message) {
             Some(last) if now < last.next_report => return None,
             Some(last) => (last.interval * 2).min(MAX_INTERVAL),
@@ -35,7 +35,7 @@ impl PodWorker {
     /// Records an event about the pod's volumes, unless the same failure was reported recently.
     pub(super) fn report_volume_failure(&mut self, reason: &str, message: &str) {
         let now = self.context.clock.now();
-        if let Some(failure) = MountFailure::next(self.mount_failure.as_ref(), message, now) {
+        if let Some(failure) = MountFailure::next_to_report(self.mount_failure.as_ref(), message, now) {
             // The event is about the pod rather than a container, because volumes belong to the pod.
             self.context.events.warn(&self.involved_object, reason, message.to_owned());
             self.mount_failure = Some(failure);
@@ -54,12 +54,12 @@ mod tests {
         let mut reported = Vec::new();
         for second in 0..1200 {
             let now = start + SignedDuration::from_secs(second);
-            if let Some(failure) = MountFailure::next(last.as_ref(), "secret missing", now) {
+            if let Some(failure) = MountFailure::next_to_report(last.as_ref(), "secret missing", now) {
                 reported.push(second);
                 last = Some(failure);
             }
         }
         assert_eq!(reported, [0, 10, 30, 70, 150, 310, 610, 910]);
-        assert!(MountFailure::next(last.as_ref(), "another secret missing", start).is_some());
+        assert!(MountFailure::next_to_report(last.as_ref(), "another secret missing", start).is_some());
     }
 }

@@ -90,7 +90,7 @@ impl NetworkCleanup {
     ) -> Result<BTreeSet<OsString>> {
         self.namespaces.retain(|sandbox, _| sandboxes.contains(sandbox.as_str()));
         let entries = std::fs::read_dir(paths.sandbox_netns_dir()).into_iter().flatten().flatten();
-        let unclaimed_names = self.without_used(entries.map(|e| e.file_name()).collect());
+        let unclaimed_names = self.without_used_namespaces(entries.map(|e| e.file_name()).collect());
         if unclaimed_names.is_empty() {
             return Ok(unclaimed_names);
         }
@@ -98,11 +98,11 @@ impl NetworkCleanup {
         let new_sandboxes: Vec<String> = new_sandboxes.map(|id| (*id).to_owned()).collect();
         let names = try_join_all(new_sandboxes.iter().map(|id| sandbox_netns_name(runtime, id))).await?;
         self.namespaces.extend(new_sandboxes.into_iter().zip(names));
-        Ok(self.without_used(unclaimed_names))
+        Ok(self.without_used_namespaces(unclaimed_names))
     }
 
     /// Removes the namespaces of known sandboxes from the set.
-    fn without_used(&self, mut names: BTreeSet<OsString>) -> BTreeSet<OsString> {
+    fn without_used_namespaces(&self, mut names: BTreeSet<OsString>) -> BTreeSet<OsString> {
         for used in self.namespaces.values().flatten() {
             names.remove(used);
         }

@@ -75,9 +75,11 @@ pub struct ObservedContainer {
     /// The state.
     pub state: RuntimeState,
     /// The start time.
-    pub started: Option<Timestamp>,
+    #[serde(rename = "started")]
+    pub started_at: Option<Timestamp>,
     /// The end time.
-    pub finished: Option<Timestamp>,
+    #[serde(rename = "finished")]
+    pub finished_at: Option<Timestamp>,
     /// The exit code.
     pub exit_code: i32,
     /// The runtime's reason for the exit, for example `OOMKilled`.
@@ -117,7 +119,7 @@ impl ObservedPod {
         self.containers.iter().filter(|c| c.name == name).nth(1)
     }
     /// Returns true if `sandbox` is the ID of the pod's latest sandbox.
-    pub fn is_latest(&self, sandbox: &str) -> bool {
+    pub fn is_latest_sandbox(&self, sandbox: &str) -> bool {
         self.sandbox.as_ref().is_some_and(|s| s.id == sandbox)
     }
     /// Returns the IDs of the pod's sandboxes and containers.
@@ -130,7 +132,7 @@ impl ObservedPod {
         self.ids().any(|other| other == id)
     }
     /// Returns the running containers.
-    pub fn running(&self) -> impl Iterator<Item = &ObservedContainer> {
+    pub fn running_containers(&self) -> impl Iterator<Item = &ObservedContainer> {
         self.containers.iter().filter(|c| c.state == RuntimeState::Running)
     }
 }
@@ -168,8 +170,9 @@ async fn observe_container(
     container: pb::Container,
     before: &ObservedPod,
 ) -> Result<Option<ObservedContainer>> {
-    if let Some(cached) =
-        before.running().find(|b| b.id == container.id && container.state() == pb::ContainerState::ContainerRunning)
+    if let Some(cached) = before
+        .running_containers()
+        .find(|b| b.id == container.id && container.state() == pb::ContainerState::ContainerRunning)
     {
         return Ok(Some(cached.clone()));
     }
@@ -232,8 +235,8 @@ fn observed_container(status: pb::ContainerStatus, sandbox: String) -> ObservedC
         id: status.id,
         sandbox,
         state,
-        started: timestamp_from_nanos(status.started_at),
-        finished: timestamp_from_nanos(status.finished_at),
+        started_at: timestamp_from_nanos(status.started_at),
+        finished_at: timestamp_from_nanos(status.finished_at),
         exit_code: status.exit_code,
         reason: status.reason,
         message: status.message,

@@ -38,14 +38,14 @@ pub(super) struct OrphanCleanup {
 
 impl OrphanCleanup {
     /// Starts cleaning up each of these pods for which an attempt is due.
-    pub(super) fn remove(&mut self, context: &Arc<PodContext>, uids: impl IntoIterator<Item = String>) {
+    pub(super) fn start_removals(&mut self, context: &Arc<PodContext>, uids: impl IntoIterator<Item = String>) {
         while self.tasks.try_join_next().is_some() {}
         for uid in uids {
             let Some((guard, is_first)) = self.start_attempt(&uid) else { continue };
             let (context, removals) = (context.clone(), self.removals.clone());
             self.tasks.spawn(async move {
                 let _guard = guard;
-                match remove(&context, &uid).await {
+                match remove_pod(&context, &uid).await {
                     Ok(()) => drop(removals.lock().remove(&uid)),
                     Err(e) if is_first => {
                         tracing::warn!(uid, error = %e, "cannot clean up a deleted pod; retrying");
@@ -57,18 +57,18 @@ impl OrphanCleanup {
     }
 
     /// Retries all failed removals now, because whatever made them fail may have been fixed.
-    pub(super) fn retry(&mut self, context: &Arc<PodContext>) {
-        self.make_due();
-        self.remove(context, self.pending());
+    pub(super) fn retry_removals(&mut self, context: &Arc<PodContext>) {
+        self.make_removals_due();
+        self.start_removals(context, self.pending_uids());
     }
 
     /// Returns the UIDs of the pods whose removal has not succeeded yet. There might be no other way to find such a
     /// pod, because a cgroup may be all that is left of it.
-    pub(super) fn pending(&self) -> Vec<String> {
+    pub(super) fn pending_uids(&self) -> Vec<String> {
         self.removals.lock().keys().cloned().collect()
     }
 
-    fn make_due(&self) {
+    fn make_removals_due(&self) {
         let now = Instant::now();
         self.removals.lock().values_mut().for_each(|removal| removal.next_attempt = now);
     }
@@ -109,7 +109,7 @@ impl OrphanCleanup {
 
 /// Removes everything that belongs to a pod. Once its sandboxes have been stopped, an error does not prevent the
 /// remaining steps.
-async fn remove(context: &PodContext, uid: &str) -> Result<()> {
+async fn remove_pod(context: &PodContext, uid: &str) -> Result<()> {
     let mut result = stop_containers(context, uid).await;
     for sandbox in context.runtime.sandboxes(Some(uid)).await? {
         context.runtime.stop_sandbox(&sandbox.id).await?;
@@ -141,11 +141,11 @@ mod tests {
         let is_first = |orphans: &OrphanCleanup| orphans.start_attempt("u").map(|(_, is_first)| is_first);
         assert_eq!(is_first(&orphans), Some(true));
         assert_eq!(is_first(&orphans), None, "the next attempt is not due");
-        assert_eq!(orphans.pending(), ["u"]);
-        orphans.make_due();
+        assert_eq!(orphans.pending_uids(), ["u"]);
+        orphans.make_removals_due();
         assert_eq!(is_first(&orphans), Some(false), "the retry is due, for example after a driver registered");
         orphans.cancel_removal("u").await;
-        assert!(orphans.pending().is_empty());
+        assert!(orphans.pending_uids().is_empty());
         assert_eq!(is_first(&orphans), Some(true));
     }
 }

@@ -29,7 +29,7 @@ const DEFAULT_GRACE_SECONDS: i64 = 30;
 const BACKOFF_RESET_AFTER: SignedDuration = SignedDuration::from_secs(600);
 
 /// The container state that the agent tracks itself, because the runtime does not. Containers are identified by runtime
-/// ID, except in the `removed` field.
+/// ID, except in the `removed_containers` field.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default)]
 pub struct ContainerFlags {
@@ -38,7 +38,7 @@ pub struct ContainerFlags {
     /// The containers whose readiness probe (if any) passes.
     pub ready: BTreeSet<String>,
     /// The containers that must be stopped because their liveness probe, startup probe or postStart hook failed.
-    pub unhealthy: BTreeMap<String, Unhealthy>,
+    pub unhealthy: BTreeMap<String, StopReason>,
     /// The containers that are being stopped.
     pub stopping: BTreeSet<String>,
     /// The containers whose postStart hook is running. Later containers of the pod wait for it.
@@ -48,17 +48,18 @@ pub struct ContainerFlags {
     pub failed_removals: BTreeMap<String, Timestamp>,
     /// The containers that a `RestartAllContainers` rule has removed, by name. Their restart counts and backoff steps
     /// are kept here because the runtime no longer has them.
-    pub removed: BTreeMap<String, RemovedContainer>,
+    #[serde(rename = "removed")]
+    pub removed_containers: BTreeMap<String, RemovedContainer>,
 }
 
 /// The reason to stop a container, and its grace period.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
-pub struct Unhealthy {
+pub struct StopReason {
     /// The message for the event.
     pub message: String,
     /// The probe's grace period in seconds. If `None`, the pod's grace period applies.
-    #[serde(default)]
-    pub grace: Option<i64>,
+    #[serde(default, rename = "grace")]
+    pub grace_seconds: Option<i64>,
 }
 
 /// One step of a plan.
@@ -71,30 +72,36 @@ pub enum Action {
     /// Remove a stopped sandbox and its containers.
     RemoveSandbox(String),
     /// Create and start a container.
-    Start {
+    #[serde(rename = "Start")]
+    StartContainer {
         /// The container's name in the pod spec.
         name: String,
         /// The restart count.
         attempt: u32,
         /// The backoff step to store with the new instance. It determines the delay before the next restart.
-        step: u32,
+        #[serde(rename = "step")]
+        backoff_step: u32,
     },
     /// Stop a container.
-    Stop {
+    #[serde(rename = "Stop")]
+    StopContainer {
         /// The container's runtime ID.
         id: String,
         /// The container's name in the pod spec.
         name: String,
         /// The grace period in seconds.
-        grace: i64,
+        #[serde(rename = "grace")]
+        grace_seconds: i64,
         /// The message for the event.
         message: String,
         /// The runtime IDs of the containers that must exit first. The worker waits for them only until the grace
         /// period ends.
-        after: Vec<String>,
+        #[serde(rename = "after")]
+        stop_after: Vec<String>,
     },
     /// Apply the allocated resources to a running container.
-    Resize {
+    #[serde(rename = "Resize")]
+    ResizeContainer {
         /// The container's runtime ID.
         id: String,
         /// The container's name in the pod spec.
@@ -103,7 +110,8 @@ pub enum Action {
     /// Apply the allocated pod-level resources to the pod's cgroup.
     ResizePod,
     /// Remove an exited container that is no longer needed.
-    Remove(String),
+    #[serde(rename = "Remove")]
+    RemoveContainer(String),
 }
 
 /// The planned actions for a pod.
@@ -118,7 +126,7 @@ pub struct PodActions {
     pub backing_off: BTreeMap<String, i64>,
     /// The containers that these actions remove because of a `RestartAllContainers` rule, by name.
     #[serde(skip)]
-    pub removed: BTreeMap<String, RemovedContainer>,
+    pub removed_containers: BTreeMap<String, RemovedContainer>,
     /// True if no part of the pod is running or will run again.
     pub finished: bool,
 }
@@ -130,8 +138,8 @@ impl PodActions {
 }
 
 /// Returns the delay before restarting a container that is at this backoff step. Step 0 has no delay.
-pub fn backoff(step: u32) -> SignedDuration {
-    match step {
+pub fn backoff(backoff_step: u32) -> SignedDuration {
+    match backoff_step {
         0 => SignedDuration::ZERO,
         n => (MIN_BACKOFF * (1 << (n - 1).min(10))).min(MAX_BACKOFF),
     }
@@ -178,7 +186,7 @@ pub fn compute_pod_actions(input: &PlanInput<'_>) -> PodActions {
         (Some(sandbox), _) => {
             plan_containers(input, spec, &sandbox.id, &mut plan);
             let is_stopping = |c: &&ObservedContainer| input.flags.stopping.contains(&c.id);
-            let running = input.observed.running().filter(|c| !is_stopping(c));
+            let running = input.observed.running_containers().filter(|c| !is_stopping(c));
             let running: Vec<(&str, &str)> = running.map(|c| (c.name.as_str(), c.id.as_str())).collect();
             resize::plan_resizes(input.pod, input.resources, &running, grace_period(input, spec), &mut plan);
         }
@@ -229,7 +237,8 @@ fn final_instance<'a>(
 /// Returns true if all main containers have exited and will not restart, or an init container has failed permanently.
 fn is_completed(input: &PlanInput<'_>, spec: &core::PodSpec) -> bool {
     let has_main_container_instance = spec.containers.iter().any(|c| input.observed.latest(&c.name).is_some());
-    let mut init = spec::non_ephemeral(spec).filter(|(_, container_type)| *container_type == ContainerType::Init);
+    let mut init =
+        spec::non_ephemeral_containers(spec).filter(|(_, container_type)| *container_type == ContainerType::Init);
     let init_failed = !has_main_container_instance
         && init.any(|(c, container_type)| final_instance(input, c, container_type).is_some_and(|(_, code)| code != 0));
     init_failed
@@ -245,8 +254,8 @@ fn grace_period(input: &PlanInput<'_>, spec: &core::PodSpec) -> i64 {
 }
 
 /// Returns the shorter of the pod's deletion grace period and the grace period that the node imposes, in seconds.
-pub(super) fn requested_grace_period(pod: &Pod, node_grace: Option<i64>) -> Option<i64> {
-    [pod.metadata.deletion_grace_period_seconds, node_grace].into_iter().flatten().min()
+pub(super) fn requested_grace_period(pod: &Pod, node_grace_seconds: Option<i64>) -> Option<i64> {
+    [pod.metadata.deletion_grace_period_seconds, node_grace_seconds].into_iter().flatten().min()
 }
 
 /// Plans the pod's termination. All containers are stopped in parallel, except that sidecars wait for the others and
@@ -254,13 +263,13 @@ pub(super) fn requested_grace_period(pod: &Pod, node_grace: Option<i64>) -> Opti
 /// finished keeps its containers for their logs.
 fn plan_termination(input: &PlanInput<'_>, spec: &core::PodSpec) -> PodActions {
     let mut plan = PodActions::default();
-    let sidecars = spec::sidecars(spec);
+    let sidecars = spec::sidecar_names(spec);
     let sidecar_index = |container: &ObservedContainer| sidecars.iter().position(|n| *n == container.name);
     let is_ephemeral =
         |container: &ObservedContainer| spec.ephemeral_containers.iter().flatten().any(|e| e.name == container.name);
-    let running: Vec<&ObservedContainer> = input.observed.running().collect();
+    let running: Vec<&ObservedContainer> = input.observed.running_containers().collect();
     for container in running.iter().filter(|container| !input.flags.stopping.contains(&container.id)) {
-        let after = match sidecar_index(container) {
+        let stop_after = match sidecar_index(container) {
             None => Vec::new(),
             Some(index) => {
                 let stop_first = running
@@ -270,8 +279,8 @@ fn plan_termination(input: &PlanInput<'_>, spec: &core::PodSpec) -> PodActions {
             }
         };
         let message = format!("Stopping container {}", container.name);
-        let (id, name, grace) = (container.id.clone(), container.name.clone(), grace_period(input, spec));
-        plan.actions.push(Action::Stop { id, name, grace, message, after });
+        let (id, name, grace_seconds) = (container.id.clone(), container.name.clone(), grace_period(input, spec));
+        plan.actions.push(Action::StopContainer { id, name, grace_seconds, message, stop_after });
     }
     if !running.is_empty() {
         return plan;
@@ -309,10 +318,12 @@ fn plan_containers(input: &PlanInput<'_>, spec: &core::PodSpec, sandbox: &str, p
         plan.actions.push(Action::RemoveSandbox(old.clone()));
     }
     plan_garbage_collection(input, sandbox, plan);
-    for container in spec::ephemeral(spec).filter(|container| input.observed.latest(&container.name).is_none()) {
-        plan.actions.push(Action::Start { name: container.name, attempt: 0, step: 0 });
+    for container in
+        spec::ephemeral_containers(spec).filter(|container| input.observed.latest(&container.name).is_none())
+    {
+        plan.actions.push(Action::StartContainer { name: container.name, attempt: 0, backoff_step: 0 });
     }
-    for (container, container_type) in spec::non_ephemeral(spec) {
+    for (container, container_type) in spec::non_ephemeral_containers(spec) {
         let latest = latest_in_sandbox(&container.name)
             .or_else(|| finished_instance(container).filter(|_| container_type == ContainerType::Main));
         let can_continue = match container_type {
@@ -350,34 +361,37 @@ fn plan_container(
 ) {
     let Some(latest) = instance else {
         let attempt = next_attempt(input, &container.name);
-        let removed = input.flags.removed.get(&container.name).filter(|removed| removed.attempt + 1 == attempt);
-        let step = removed.map_or(0, |removed| removed.step);
-        plan.actions.push(Action::Start { name: container.name.clone(), attempt, step });
+        let removed =
+            input.flags.removed_containers.get(&container.name).filter(|removed| removed.attempt + 1 == attempt);
+        let backoff_step = removed.map_or(0, |removed| removed.backoff_step);
+        plan.actions.push(Action::StartContainer { name: container.name.clone(), attempt, backoff_step });
         return;
     };
     match latest.state {
         RuntimeState::Running => {
-            let image_change = latest.is_outdated(container).then(|| Unhealthy {
+            let image_change = latest.is_outdated(container).then(|| StopReason {
                 message: format!("Container {} definition changed, will be restarted", container.name),
-                grace: None,
+                grace_seconds: None,
             });
             let unhealthy = input.flags.unhealthy.get(&latest.id).cloned().or(image_change);
-            if let Some(Unhealthy { message, grace }) = unhealthy.filter(|_| !input.flags.stopping.contains(&latest.id))
+            if let Some(StopReason { message, grace_seconds }) =
+                unhealthy.filter(|_| !input.flags.stopping.contains(&latest.id))
             {
-                let grace = grace.or(spec.termination_grace_period_seconds).unwrap_or(DEFAULT_GRACE_SECONDS);
+                let grace_seconds =
+                    grace_seconds.or(spec.termination_grace_period_seconds).unwrap_or(DEFAULT_GRACE_SECONDS);
                 let (id, name) = (latest.id.clone(), container.name.clone());
-                plan.actions.push(Action::Stop { id, name, grace, message, after: Vec::new() });
+                plan.actions.push(Action::StopContainer { id, name, grace_seconds, message, stop_after: Vec::new() });
             }
         }
         // A failed or interrupted start leaves a container in this state.
         RuntimeState::Created => {
-            plan.actions.push(Action::Remove(latest.id.clone()));
+            plan.actions.push(Action::RemoveContainer(latest.id.clone()));
             plan_restart(input, container, latest, plan);
         }
         RuntimeState::Unknown
             if should_restart(input.pod, input.observed, container, container_type, latest, UNKNOWN_EXIT_CODE) =>
         {
-            plan.actions.push(Action::Remove(latest.id.clone()));
+            plan.actions.push(Action::RemoveContainer(latest.id.clone()));
             plan_restart(input, container, latest, plan);
         }
         RuntimeState::Exited
@@ -390,25 +404,33 @@ fn plan_container(
 }
 
 fn plan_restart(input: &PlanInput<'_>, container: &core::Container, latest: &ObservedContainer, plan: &mut PodActions) {
-    let step = if resets_backoff(latest) || latest.is_outdated(container) { 0 } else { latest.backoff_step };
-    if is_backing_off(input, latest, step, plan) {
+    let backoff_step = if resets_backoff(latest) || latest.is_outdated(container) { 0 } else { latest.backoff_step };
+    if is_backing_off(input, latest, backoff_step, plan) {
         return;
     }
     let attempt = next_attempt(input, &container.name);
-    plan.actions.push(Action::Start { name: container.name.clone(), attempt, step: step + 1 });
+    plan.actions.push(Action::StartContainer { name: container.name.clone(), attempt, backoff_step: backoff_step + 1 });
 }
 
 /// Returns true if the container ran long enough to restart without backoff.
 fn resets_backoff(c: &ObservedContainer) -> bool {
-    matches!((c.started, c.finished), (Some(start), Some(end)) if end.duration_since(start) >= BACKOFF_RESET_AFTER)
+    matches!(
+        (c.started_at, c.finished_at),
+        (Some(start), Some(end)) if end.duration_since(start) >= BACKOFF_RESET_AFTER
+    )
 }
 
 /// Returns true if an exited container is in restart backoff, and records the backoff in `plan`. An instance without a
 /// finish time has never failed, so it does not have to wait.
-fn is_backing_off(input: &PlanInput<'_>, instance: &ObservedContainer, step: u32, plan: &mut PodActions) -> bool {
-    let due = instance.finished.map_or(input.now, |end| end + backoff(step));
+fn is_backing_off(
+    input: &PlanInput<'_>,
+    instance: &ObservedContainer,
+    backoff_step: u32,
+    plan: &mut PodActions,
+) -> bool {
+    let due = instance.finished_at.map_or(input.now, |end| end + backoff(backoff_step));
     if input.now < due {
-        plan.backing_off.insert(instance.name.clone(), backoff(step).as_secs());
+        plan.backing_off.insert(instance.name.clone(), backoff(backoff_step).as_secs());
         plan.schedule_requeue(due);
     }
     input.now < due
@@ -421,7 +443,7 @@ fn next_attempt(input: &PlanInput<'_>, name: &str) -> u32 {
     if let Some(latest) = input.observed.latest(name) {
         return latest.attempt + 1;
     }
-    let removed = input.flags.removed.get(name).map_or(0, |removed| removed.attempt + 1);
+    let removed = input.flags.removed_containers.get(name).map_or(0, |removed| removed.attempt + 1);
     let status = input.pod.status.as_ref();
     let reported = status
         .into_iter()
@@ -445,7 +467,7 @@ fn plan_garbage_collection(input: &PlanInput<'_>, sandbox: &str, plan: &mut PodA
         let count = instance_counts.entry(&c.name).or_default();
         *count += 1;
         if *count > 2 && c.state != RuntimeState::Running && !input.is_removal_deferred(&c.id) {
-            plan.actions.push(Action::Remove(c.id.clone()));
+            plan.actions.push(Action::RemoveContainer(c.id.clone()));
         }
     }
 }
@@ -481,12 +503,18 @@ mod tests {
             Action::CreateSandbox(n) => format!("create sandbox {n}"),
             Action::StopSandbox(id) => format!("stop sandbox {id}"),
             Action::RemoveSandbox(id) => format!("remove sandbox {id}"),
-            Action::Start { name, attempt, step } => format!("start {name} attempt {attempt} step {step}"),
-            Action::Stop { id, grace, after, .. } if after.is_empty() => format!("stop {id} within {grace}"),
-            Action::Stop { id, grace, after, .. } => format!("stop {id} within {grace} after {}", after.join(" ")),
-            Action::Resize { id, .. } => format!("resize {id}"),
+            Action::StartContainer { name, attempt, backoff_step } => {
+                format!("start {name} attempt {attempt} step {backoff_step}")
+            }
+            Action::StopContainer { id, grace_seconds, stop_after, .. } if stop_after.is_empty() => {
+                format!("stop {id} within {grace_seconds}")
+            }
+            Action::StopContainer { id, grace_seconds, stop_after, .. } => {
+                format!("stop {id} within {grace_seconds} after {}", stop_after.join(" "))
+            }
+            Action::ResizeContainer { id, .. } => format!("resize {id}"),
             Action::ResizePod => "resize pod".into(),
-            Action::Remove(id) => format!("remove {id}"),
+            Action::RemoveContainer(id) => format!("remove {id}"),
         }
     }
 

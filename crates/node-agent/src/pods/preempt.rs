@@ -34,11 +34,11 @@ pub fn pods_to_preempt<'a>(
 }
 
 /// Returns the reason and message with which a preempted pod is terminated.
-pub fn preemption() -> Termination {
+pub fn preemption_termination() -> Termination {
     Termination {
         reason: "Preempting".into(),
         message: "Preempted in order to admit critical pod".into(),
-        grace: None,
+        grace_seconds: None,
         disruption: true,
     }
 }

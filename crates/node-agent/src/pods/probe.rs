@@ -3,7 +3,7 @@
 
 use super::handlers::{self, HandlerError, HandlerTarget};
 use super::panic_backoff::{MAX_BACKOFF, MIN_BACKOFF};
-use super::plan::{ContainerFlags, Unhealthy};
+use super::plan::{ContainerFlags, StopReason};
 use super::{http_action, lifecycle};
 use crate::events::{EventRecorder, InvolvedObject};
 use crate::runtime::Runtime;
@@ -112,9 +112,9 @@ impl ProbeWorker {
             self.notify.notify_one();
         }
     }
-    /// Marks the container to be stopped. If `grace` is `None`, the pod's grace period applies.
-    fn mark_unhealthy(&self, message: String, grace: Option<i64>) {
-        self.update_flags(|flags, id| flags.unhealthy.insert(id, Unhealthy { message, grace }).is_none());
+    /// Marks the container to be stopped. If `grace_seconds` is `None`, the pod's grace period applies.
+    fn mark_unhealthy(&self, message: String, grace_seconds: Option<i64>) {
+        self.update_flags(|flags, id| flags.unhealthy.insert(id, StopReason { message, grace_seconds }).is_none());
     }
 
     fn has_flag(&self, select_flag: impl FnOnce(&ContainerFlags) -> &BTreeSet<String>) -> bool {

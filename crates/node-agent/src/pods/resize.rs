@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 /// The resources that a resize may change.
-const RESIZABLE: [&str; 2] = ["cpu", "memory"];
+const RESIZABLE_RESOURCES: [&str; 2] = ["cpu", "memory"];
 const STATE_FILE: &str = "resources.json";
 
 /// A pod's allocated and applied resources. They are saved in the pod's directory, so that they survive an agent
@@ -92,7 +92,7 @@ fn resource_differs(a: &ResourceRequirements, b: &ResourceRequirements, name: &s
 
 /// Returns true if the requests or limits for CPU or memory differ.
 fn cpu_or_memory_differs(a: &ResourceRequirements, b: &ResourceRequirements) -> bool {
-    RESIZABLE.iter().any(|name| resource_differs(a, b, name))
+    RESIZABLE_RESOURCES.iter().any(|name| resource_differs(a, b, name))
 }
 
 /// Returns a container's resources as they are applied. A container without a CPU or memory limit inherits the
@@ -102,7 +102,7 @@ pub fn with_inherited_limits(
     pod_level: &ResourceRequirements,
 ) -> ResourceRequirements {
     let mut effective = container.clone();
-    for name in RESIZABLE {
+    for name in RESIZABLE_RESOURCES {
         if let Some(limit) = pod_level.limits.as_ref().and_then(|limits| limits.get(name)) {
             effective.limits.get_or_insert_default().entry(name.to_owned()).or_insert_with(|| limit.clone());
         }
@@ -112,7 +112,7 @@ pub fn with_inherited_limits(
 
 /// Returns the containers that can be resized: all but ephemeral ones.
 fn resizable_containers(spec: &PodSpec) -> impl Iterator<Item = &Container> {
-    spec::non_ephemeral(spec).map(|(c, _)| c)
+    spec::non_ephemeral_containers(spec).map(|(c, _)| c)
 }
 
 /// Allocates the resources in the spec if they fit on the node. Otherwise returns why the resize is pending. A pod's
@@ -264,7 +264,7 @@ pub fn plan_resizes(
     pod: &Pod,
     state: &PodResourceState,
     running: &[(&str, &str)],
-    grace: i64,
+    grace_seconds: i64,
     planned: &mut PodActions,
 ) {
     let Some(spec) = &pod.spec else { return };
@@ -274,16 +274,16 @@ pub fn plan_resizes(
         let Some(applied) = state.applied.get(&container.name) else { continue };
         let desired = with_inherited_limits(&container_resources(container), &pod_level);
         let changed_resources: Vec<&str> =
-            RESIZABLE.into_iter().filter(|n| resource_differs(applied, &desired, n)).collect();
+            RESIZABLE_RESOURCES.into_iter().filter(|n| resource_differs(applied, &desired, n)).collect();
         if changed_resources.is_empty() {
             continue;
         }
         let (id, name) = ((*id).to_owned(), container.name.clone());
         planned.actions.push(if needs_restart(container, &changed_resources) {
             let message = format!("Container {name} resize requires restart");
-            Action::Stop { id, name, grace, message, after: Vec::new() }
+            Action::StopContainer { id, name, grace_seconds, message, stop_after: Vec::new() }
         } else {
-            Action::Resize { id, name }
+            Action::ResizeContainer { id, name }
         });
     }
     if is_pod_cgroup_outdated(state) && !running.is_empty() {
@@ -328,7 +328,10 @@ mod tests {
         );
         let larger_pod = pod("1500m", json!([]));
         assert_eq!(allocate_resources(&mut state, &larger_pod, || AVAILABLE), None);
-        assert_eq!(planned_actions(&state, &larger_pod), [Action::Resize { id: "a0".into(), name: "a".into() }]);
+        assert_eq!(
+            planned_actions(&state, &larger_pod),
+            [Action::ResizeContainer { id: "a0".into(), name: "a".into() }]
+        );
         state.applied = state.allocated.clone();
         assert_eq!(planned_actions(&state, &larger_pod), []);
     }
@@ -361,10 +364,13 @@ mod tests {
         let mut state = applied_state("1");
         let restart_on_cpu = pod("500m", json!([{"resourceName": "cpu", "restartPolicy": "RestartContainer"}]));
         assert_eq!(allocate_resources(&mut state, &restart_on_cpu, || AVAILABLE), None);
-        assert!(matches!(&planned_actions(&state, &restart_on_cpu)[..], [Action::Stop { grace: 7, .. }]));
+        assert!(matches!(
+            &planned_actions(&state, &restart_on_cpu)[..],
+            [Action::StopContainer { grace_seconds: 7, .. }]
+        ));
         let restart_on_memory = pod("400m", json!([{"resourceName": "memory", "restartPolicy": "RestartContainer"}]));
         assert_eq!(allocate_resources(&mut state, &restart_on_memory, || AVAILABLE), None);
-        assert!(matches!(&planned_actions(&state, &restart_on_memory)[..], [Action::Resize { .. }]));
+        assert!(matches!(&planned_actions(&state, &restart_on_memory)[..], [Action::ResizeContainer { .. }]));
     }
 
     #[test]
@@ -400,7 +406,10 @@ mod tests {
         assert_eq!(allocate_resources(&mut restored, &pod("1600m"), || AVAILABLE).unwrap().reason, "Deferred");
         assert_eq!(planned_actions(&restored, &pod("1600m")), []);
         assert_eq!(allocate_resources(&mut restored, &pod("1500m"), || AVAILABLE), None);
-        assert_eq!(planned_actions(&restored, &pod("1500m")), [Action::Resize { id: "a0".into(), name: "a".into() }]);
+        assert_eq!(
+            planned_actions(&restored, &pod("1500m")),
+            [Action::ResizeContainer { id: "a0".into(), name: "a".into() }]
+        );
     }
 
     #[test]
@@ -415,7 +424,10 @@ mod tests {
         state.applied = state.allocated.clone();
         assert_eq!(allocate_resources(&mut state, &pod("1600m"), || AVAILABLE).unwrap().reason, "Deferred");
         assert_eq!(allocate_resources(&mut state, &pod("500m"), || AVAILABLE), None);
-        assert_eq!(planned_actions(&state, &pod("500m")), [Action::Resize { id: "a0".into(), name: "a".into() }]);
+        assert_eq!(
+            planned_actions(&state, &pod("500m")),
+            [Action::ResizeContainer { id: "a0".into(), name: "a".into() }]
+        );
     }
 
     #[test]

@@ -110,7 +110,7 @@ fn huge_page_limits(sizes: &[i64], requested: impl Fn(&str) -> i64) -> BTreeMap<
 /// sidecars that are declared before it. Returns `None` if any container has no amount.
 fn peak_amount(spec: &PodSpec, amount: impl Fn(&Container) -> Option<Quantity>) -> Option<Quantity> {
     let (mut running_total, mut init_peak) = (Quantity::ZERO, Quantity::ZERO);
-    for (container, container_type) in spec::non_ephemeral(spec) {
+    for (container, container_type) in spec::non_ephemeral_containers(spec) {
         let total = running_total + amount(container)?;
         match container_type {
             ContainerType::Init => init_peak = init_peak.max(total),

@@ -1,7 +1,7 @@
 //! Creates the sandbox of a pod.
 
 use super::observe::ObservedPod;
-use super::start::field_context;
+use super::start::downward_api_context;
 use super::worker::PodWorker;
 use super::{PodContext, config, user_namespaces};
 use crate::error::{Error, Result};
@@ -20,7 +20,7 @@ const CLAIM_RETRY_DELAY: SignedDuration = SignedDuration::from_secs(10);
 /// Creates a sandbox. Returns false if the pod has to wait. Errors are recorded as events.
 pub(super) async fn create_sandbox(worker: &mut PodWorker, pod: &Pod, attempt: u32) -> Result<bool> {
     let context = worker.context.clone();
-    if !config::host_network(pod) && !*context.network_ready.borrow() {
+    if !config::uses_host_network(pod) && !*context.network_ready.borrow() {
         // All pods are notified when the network becomes ready.
         if !std::mem::replace(&mut worker.network_wait_reported, true) {
             let message = "network is not ready: container runtime network not ready: waiting for the pod network";
@@ -94,9 +94,9 @@ async fn run_sandbox(worker: &mut PodWorker, pod: &Pod, attempt: u32) -> Result<
 /// runs again before each container is created.
 async fn set_up_volumes_early(worker: &PodWorker, pod: &Pod) {
     let context = &worker.context;
-    wait_for_sync(worker.references.unsynced.clone()).await;
+    wait_for_sync(worker.references.unsynced_informers.clone()).await;
     let (downward_api_context, csi, now) =
-        (field_context(context, pod, &ObservedPod::default()), worker.csi(), context.clock.now());
+        (downward_api_context(context, pod, &ObservedPod::default()), worker.csi(), context.clock.now());
     let result =
         volumes::set_up(&context.paths, pod, &downward_api_context, &context.references, &context.tokens, &csi, now)
             .await;

@@ -133,7 +133,7 @@ pub struct SecurityContextParams<'a> {
     /// The image, which may specify a user.
     pub image: &'a pb::Image,
     /// The runtime ID of the container whose PID namespace this one joins.
-    pub target: Option<&'a str>,
+    pub target_container_id: Option<&'a str>,
     /// True if the kernel supports seccomp.
     pub seccomp: bool,
     /// The paths of the node's files.
@@ -159,9 +159,9 @@ pub fn container_security_context(params: &SecurityContextParams<'_>) -> Result<
     let privileged = context.privileged.unwrap_or(false);
     let unmasked = privileged || context.proc_mount.as_deref() == Some("Unmasked");
     let mut namespaces = namespace_options(&spec);
-    if let Some(target) = params.target {
+    if let Some(target_container_id) = params.target_container_id {
         namespaces.pid = pb::NamespaceMode::Target.into();
-        namespaces.target_id = target.into();
+        namespaces.target_id = target_container_id.into();
     }
     let profile = context.seccomp_profile.as_ref().or(pod_security.and_then(|p| p.seccomp_profile.as_ref()));
     let apparmor = context.app_armor_profile.as_ref().or(pod_security.and_then(|p| p.app_armor_profile.as_ref()));
@@ -233,7 +233,7 @@ mod tests {
             pod: &pod.unwrap(),
             container: &c,
             image: &image,
-            target: None,
+            target_container_id: None,
             seccomp: true,
             paths: &Paths::new(Path::new("/d"), Path::new("/s")),
         })

@@ -44,28 +44,29 @@ pub fn init_container_type(c: &Container) -> ContainerType {
 }
 
 /// Returns all containers except ephemeral ones, with their types, in the order in which they start.
-pub fn non_ephemeral(spec: &PodSpec) -> impl Iterator<Item = (&Container, ContainerType)> {
+pub fn non_ephemeral_containers(spec: &PodSpec) -> impl Iterator<Item = (&Container, ContainerType)> {
     let init = spec.init_containers.iter().flatten().map(|c| (c, init_container_type(c)));
     init.chain(spec.containers.iter().map(|c| (c, ContainerType::Main)))
 }
 
 /// Returns the names of the sidecars in the order in which they start.
-pub fn sidecars(spec: &PodSpec) -> Vec<&str> {
-    non_ephemeral(spec)
+pub fn sidecar_names(spec: &PodSpec) -> Vec<&str> {
+    non_ephemeral_containers(spec)
         .filter(|(_, container_type)| *container_type == ContainerType::Sidecar)
         .map(|(c, _)| c.name.as_str())
         .collect()
 }
 
 /// Returns the ephemeral containers as ordinary containers.
-pub fn ephemeral(spec: &PodSpec) -> impl Iterator<Item = Container> {
+pub fn ephemeral_containers(spec: &PodSpec) -> impl Iterator<Item = Container> {
     spec.ephemeral_containers.iter().flatten().map(to_container)
 }
 
 /// Returns a container of any type by name.
-pub fn find<'a>(spec: &'a PodSpec, name: &str) -> Option<(Cow<'a, Container>, ContainerType)> {
-    let found =
-        non_ephemeral(spec).find(|(c, _)| c.name == name).map(|(c, container_type)| (Cow::Borrowed(c), container_type));
+pub fn find_container<'a>(spec: &'a PodSpec, name: &str) -> Option<(Cow<'a, Container>, ContainerType)> {
+    let found = non_ephemeral_containers(spec)
+        .find(|(c, _)| c.name == name)
+        .map(|(c, container_type)| (Cow::Borrowed(c), container_type));
     found.or_else(|| {
         let mut ephemeral_containers = spec.ephemeral_containers.iter().flatten();
         ephemeral_containers.find(|c| c.name == name).map(|c| (Cow::Owned(to_container(c)), ContainerType::Ephemeral))
@@ -74,7 +75,7 @@ pub fn find<'a>(spec: &'a PodSpec, name: &str) -> Option<(Cow<'a, Container>, Co
 
 /// Returns a container's field path for events, such as `spec.containers{web}`.
 pub fn field_path(spec: &PodSpec, name: &str) -> Option<String> {
-    let field_name = match find(spec, name)?.1 {
+    let field_name = match find_container(spec, name)?.1 {
         ContainerType::Init | ContainerType::Sidecar => "initContainers",
         ContainerType::Main => "containers",
         ContainerType::Ephemeral => "ephemeralContainers",
@@ -216,14 +217,14 @@ mod tests {
             "ephemeralContainers": [{"name": "d", "image": "x", "targetContainerName": "a", "tty": true}],
         }))
         .unwrap();
-        let (found, container_type) = find(&spec, "d").unwrap();
+        let (found, container_type) = find_container(&spec, "d").unwrap();
         assert_eq!(
             (found.image.as_deref(), found.tty, container_type),
             (Some("x"), Some(true), ContainerType::Ephemeral)
         );
         assert_eq!((target_container(&spec, "d"), target_container(&spec, "a")), (Some("a"), None));
-        assert_eq!(find(&spec, "s").unwrap().1, ContainerType::Sidecar);
-        assert!(find(&spec, "x").is_none());
+        assert_eq!(find_container(&spec, "s").unwrap().1, ContainerType::Sidecar);
+        assert!(find_container(&spec, "x").is_none());
         let paths = ["a", "s", "d", "x"].map(|name| field_path(&spec, name).unwrap_or_default());
         assert_eq!(paths, ["spec.containers{a}", "spec.initContainers{s}", "spec.ephemeralContainers{d}", ""]);
     }

@@ -32,10 +32,14 @@ const RETRY_DELAY: SignedDuration = SignedDuration::from_secs(10);
 const IMMEDIATE_RETRY_REASONS: [&str; 5] =
     ["ErrImagePull", "ImagePullBackOff", "CreateContainerConfigError", "FailedMount", ""];
 
-pub(super) fn field_context(context: &PodContext, pod: &Pod, observed: &ObservedPod) -> fields::FieldContext {
+pub(super) fn downward_api_context(
+    context: &PodContext,
+    pod: &Pod,
+    observed: &ObservedPod,
+) -> fields::DownwardApiContext {
     let host_ips = context.config.node_ips();
     let ips = observed.sandbox.as_ref().map(|s| s.ips.clone()).unwrap_or_default();
-    fields::FieldContext {
+    fields::DownwardApiContext {
         pod_ips: if ips.is_empty() { host_ips.clone() } else { ips },
         host_ips,
         cpu_milli: resources::pod_level_limit(pod, "cpu")
@@ -54,15 +58,16 @@ pub(super) async fn set_up_volumes(
     observed: &ObservedPod,
 ) -> Result<MountedVolumes> {
     let context = worker.context.clone();
-    wait_for_sync(std::mem::take(&mut worker.references.unsynced)).await;
-    let field_context = field_context(&context, pod, observed);
+    wait_for_sync(std::mem::take(&mut worker.references.unsynced_informers)).await;
+    let downward_api_context = downward_api_context(&context, pod, observed);
     let (csi, now) = (worker.csi(), context.clock.now());
     let mounted_volumes =
-        volumes::set_up(&context.paths, pod, &field_context, &context.references, &context.tokens, &csi, now).await?;
+        volumes::set_up(&context.paths, pod, &downward_api_context, &context.references, &context.tokens, &csi, now)
+            .await?;
     let dir = context.paths.pod(&worker.involved_object.uid);
     std::fs::create_dir_all(&dir).map_err(Error::file("create", &dir))?;
     let hosts = dir.join("etc-hosts");
-    let text = config::etc_hosts(&context.config, pod, &field_context.pod_ips);
+    let text = config::etc_hosts(&context.config, pod, &downward_api_context.pod_ips);
     if std::fs::read_to_string(&hosts).ok().as_deref() != Some(text.as_str()) {
         std::fs::write(&hosts, text).map_err(Error::file("write", &hosts))?;
     }
@@ -88,7 +93,7 @@ pub(super) async fn start_container(
         return Ok(false);
     }
     let spec = pod.spec.clone().unwrap_or_default();
-    let Some((container, _)) = spec::find(&spec, name) else { return Ok(false) };
+    let Some((container, _)) = spec::find_container(&spec, name) else { return Ok(false) };
     let start =
         ContainerStart { pod, observed, container: &container, attempt, backoff_step, retry_at: now + RETRY_DELAY };
     match start.run(worker).await {
@@ -103,9 +108,9 @@ pub(super) async fn start_container(
             start_probes(worker, pod, observed, name, &id, is_new);
             Ok(true)
         }
-        Err(StartError::Error(e)) => Err(e),
+        Err(StartError::Other(e)) => Err(e),
         Err(StartError::PodTerminating) => Ok(false),
-        Err(StartError::Image { waiting_reason, retry_at, image }) => {
+        Err(StartError::WaitingForImage { waiting_reason, retry_at, image }) => {
             record_waiting(worker, pod, name, (waiting_reason, retry_at), &image);
             Ok(false)
         }
@@ -128,8 +133,8 @@ fn record_waiting(
 ) {
     let previous = worker.waiting_containers.get(name);
     let is_new = previous.is_none_or(|waiting| waiting.waiting_reason != waiting_reason);
-    let reported = match waiting_reason.reason.as_str() {
-        "FailedMount" | "" => previous.map(|waiting| waiting.reported.clone()).unwrap_or_default(),
+    let reported_reason = match waiting_reason.reason.as_str() {
+        "FailedMount" | "" => previous.map(|waiting| waiting.reported_reason.clone()).unwrap_or_default(),
         _ => waiting_reason.clone(),
     };
     if waiting_reason.reason == "FailedMount" {
@@ -144,7 +149,7 @@ fn record_waiting(
             &waiting_reason,
         );
     }
-    worker.waiting_containers.insert(name.to_owned(), WaitingContainer { reported, waiting_reason, retry_at });
+    worker.waiting_containers.insert(name.to_owned(), WaitingContainer { reported_reason, waiting_reason, retry_at });
 }
 
 /// Records the events for a container that has to wait.
@@ -166,16 +171,16 @@ enum StartError {
     /// The container has to wait until `retry_at`.
     Waiting { waiting_reason: WaitingReason, retry_at: Timestamp },
     /// The container has to wait for this image.
-    Image { waiting_reason: WaitingReason, retry_at: Option<Timestamp>, image: String },
+    WaitingForImage { waiting_reason: WaitingReason, retry_at: Option<Timestamp>, image: String },
     /// The pod is being deleted or terminated.
     PodTerminating,
     /// Another error, for example because the runtime does not respond.
-    Error(Error),
+    Other(Error),
 }
 
 impl From<Error> for StartError {
     fn from(e: Error) -> Self {
-        Self::Error(e)
+        Self::Other(e)
     }
 }
 
@@ -197,7 +202,7 @@ impl ContainerStart<'_> {
         let (pod, container) = (self.pod, self.container);
         // Before pulling, wait until the objects that the pod refers to are cached, because they include the image pull
         // Secrets.
-        wait_for_sync(std::mem::take(&mut worker.references.unsynced)).await;
+        wait_for_sync(std::mem::take(&mut worker.references.unsynced_informers)).await;
         let image_reference = container.image.as_deref().unwrap_or_default();
         let event_object = worker.container_event_object(pod, &container.name);
         let (image, pulled) =
@@ -245,7 +250,7 @@ impl ContainerStart<'_> {
     /// Converts a runtime error into one that makes the container wait with `reason`. If the runtime is unavailable,
     /// the error is passed on instead.
     fn runtime_error(&self, reason: &str, e: Error) -> StartError {
-        if e.is_unavailable() { StartError::Error(e) } else { self.waiting_error(reason, e.to_string()) }
+        if e.is_unavailable() { StartError::Other(e) } else { self.waiting_error(reason, e.to_string()) }
     }
 
     /// Returns the cgroup of the pod.
@@ -261,10 +266,10 @@ impl ContainerStart<'_> {
         mounted_volumes: &MountedVolumes,
     ) -> Result<(pb::ContainerConfig, Vec<SubPath>)> {
         let (pod, container) = (self.pod, self.container);
-        let field_context = field_context(context, pod, self.observed);
+        let downward_api_context = downward_api_context(context, pod, self.observed);
         let services = context.services_for(pod);
         let (lookup, volumes) = (&context.references, &mounted_volumes.paths);
-        let sources = env::EnvSources { pod, context: &field_context, lookup, services: &services, volumes };
+        let sources = env::EnvSources { pod, context: &downward_api_context, lookup, services: &services, volumes };
         let vars = env::environment(&sources, container)?;
         let handler = self.observed.sandbox.as_ref().map(|sandbox| sandbox.handler.as_str()).unwrap_or_default();
         config::container_config(&config::ContainerParams {
@@ -277,7 +282,7 @@ impl ContainerStart<'_> {
             vars: &vars,
             image,
             node_resources: context.node_resources(&self.pod_cgroup(context)),
-            target: target_container_id(pod, self.observed, &container.name),
+            target_container_id: target_container_id(pod, self.observed, &container.name),
             seccomp: context.seccomp,
             recursive_read_only: context.features.handler(handler).recursive_read_only_mounts,
         })
@@ -369,7 +374,7 @@ async fn ensure_image(
     let context = worker.context.clone();
     let keyring = keyring(worker, pod);
     let request = PullRequest {
-        pod: &worker.involved_object.uid,
+        pod_uid: &worker.involved_object.uid,
         image: reference,
         policy: PullPolicy::from_spec(policy, reference),
         notify: &worker.notify,
@@ -394,7 +399,7 @@ async fn ensure_image(
             (WaitingReason { reason: reason.into(), message }, retry_at)
         }
     };
-    Err(StartError::Image { waiting_reason, retry_at, image: reference.to_owned() })
+    Err(StartError::WaitingForImage { waiting_reason, retry_at, image: reference.to_owned() })
 }
 
 /// Returns the credentials in the pod's imagePullSecrets. Missing or unreadable Secrets cause an event and are
@@ -454,7 +459,7 @@ pub(super) fn start_probes(
     is_new: bool,
 ) {
     let spec = pod.spec.clone().unwrap_or_default();
-    let Some((container, container_type)) = spec::find(&spec, name) else { return };
+    let Some((container, container_type)) = spec::find_container(&spec, name) else { return };
     let has_hook = container.lifecycle.as_ref().is_some_and(|l| l.post_start.is_some());
     let needs_post_start_hook = is_new && has_hook;
     {
@@ -478,12 +483,12 @@ pub(super) fn start_probes(
         needs_post_start_hook,
         started_at: started_at(worker, observed, id),
     };
-    worker.tasks.insert(id.to_owned(), AbortOnDropHandle::new(tokio::spawn(probe_worker.run())));
+    worker.probe_tasks.insert(id.to_owned(), AbortOnDropHandle::new(tokio::spawn(probe_worker.run())));
 }
 
 /// Returns the time at which a container started: now, unless it was already running when it was observed.
 fn started_at(worker: &PodWorker, observed: &ObservedPod, id: &str) -> Instant {
-    let start = observed.running().find(|c| c.id == id).and_then(|c| c.started);
+    let start = observed.running_containers().find(|c| c.id == id).and_then(|c| c.started_at);
     let age = start.and_then(|start| Duration::try_from(worker.context.clock.now().duration_since(start)).ok());
     let now = Instant::now();
     now.checked_sub(age.unwrap_or_default()).unwrap_or(now)
@@ -511,6 +516,6 @@ pub(super) fn handler_target(
     container: &core::Container,
     id: &str,
 ) -> HandlerTarget {
-    let ip = field_context(context, pod, observed).pod_ips.into_iter().next().unwrap_or_default();
+    let ip = downward_api_context(context, pod, observed).pod_ips.into_iter().next().unwrap_or_default();
     HandlerTarget { id: id.to_owned(), ip, container: container.clone() }
 }

@@ -32,8 +32,8 @@ pub struct Termination {
     /// `status.message`.
     pub message: String,
     /// The grace period in seconds. If `None`, the pod's grace period applies.
-    #[serde(default)]
-    pub grace: Option<i64>,
+    #[serde(default, rename = "grace")]
+    pub grace_seconds: Option<i64>,
     /// True if the node disrupts the pod, for example by evicting it. The pod's controller should not count that as a
     /// failure.
     #[serde(default)]
@@ -50,7 +50,7 @@ pub struct StatusContext<'a> {
     /// The container state that the agent tracks itself.
     pub flags: &'a ContainerFlags,
     /// The reasons why containers are waiting, by name.
-    pub waiting: &'a BTreeMap<String, WaitingReason>,
+    pub waiting_reasons: &'a BTreeMap<String, WaitingReason>,
     /// The reason why the node is terminating the pod, or `None` if it is not.
     pub termination: Option<&'a Termination>,
     /// True if all containers have stopped and will not restart.
@@ -66,14 +66,14 @@ pub struct StatusContext<'a> {
     /// True if the pod uses the node's network.
     pub host_network: bool,
     /// The container runtime's name, which is the URL scheme of container IDs.
-    pub runtime: &'a str,
+    pub runtime_name: &'a str,
     /// The current time.
     pub now: Timestamp,
 }
 
 impl StatusContext<'_> {
     fn container_id(&self, c: &ObservedContainer) -> String {
-        format!("{}://{}", self.runtime, c.id)
+        format!("{}://{}", self.runtime_name, c.id)
     }
 }
 
@@ -127,7 +127,7 @@ pub fn pod_status(ctx: &StatusContext<'_>) -> PodStatus {
     if ctx.finished {
         mark_unobserved_exits(&mut init, &mut main);
     }
-    let ephemeral: Vec<ContainerStatus> = spec::ephemeral(&spec)
+    let ephemeral: Vec<ContainerStatus> = spec::ephemeral_containers(&spec)
         .map(|c| container_status(ctx, old.ephemeral_container_statuses.as_deref(), &c, ContainerType::Ephemeral))
         .collect();
     let phase = pod_phase(ctx, &old, &spec);
@@ -222,7 +222,7 @@ fn pod_phase(ctx: &StatusContext<'_>, old: &PodStatus, spec: &core::PodSpec) -> 
 }
 
 fn has_any_main_container_started(ctx: &StatusContext<'_>, spec: &core::PodSpec) -> bool {
-    spec.containers.iter().any(|c| ctx.observed.latest(&c.name).is_some_and(|l| l.started.is_some()))
+    spec.containers.iter().any(|c| ctx.observed.latest(&c.name).is_some_and(|l| l.started_at.is_some()))
 }
 
 /// Returns the phase of a pod in which some containers are waiting. A running pod stays running; a new one is pending.
@@ -297,8 +297,8 @@ fn terminated_state(ctx: &StatusContext<'_>, c: &ObservedContainer) -> Container
         exit_code: c.exit_code,
         reason: Some(reason.to_owned()),
         message,
-        started_at: c.started.map(to_time),
-        finished_at: c.finished.map(to_time),
+        started_at: c.started_at.map(to_time),
+        finished_at: c.finished_at.map(to_time),
         signal: None,
     }
 }
@@ -327,7 +327,8 @@ fn container_status(
     let (state, last_state) = container_states(ctx, container, latest, container_type);
     let previous = || ctx.observed.previous(&container.name).filter(|p| p.state == RuntimeState::Exited);
     let last_state = last_state.or_else(|| previous().map(|p| exited_container_state(ctx, p)));
-    let removed = ctx.flags.removed.get(&container.name).filter(|removed| removed.attempt + 1 == latest.attempt);
+    let removed =
+        ctx.flags.removed_containers.get(&container.name).filter(|removed| removed.attempt + 1 == latest.attempt);
     let last_state = last_state.or_else(|| removed.map(|_| removed_for_restart_state()));
     let is_running = latest.state == RuntimeState::Running;
     let started = is_running && ctx.flags.started.contains(&latest.id);
@@ -391,14 +392,14 @@ fn container_states(
 ) -> (ContainerState, Option<ContainerState>) {
     match latest.state {
         RuntimeState::Running => {
-            let running = ContainerStateRunning { started_at: latest.started.map(to_time) };
+            let running = ContainerStateRunning { started_at: latest.started_at.map(to_time) };
             (ContainerState { running: Some(running), ..Default::default() }, None)
         }
         RuntimeState::Created => (default_waiting_state(ctx, c, container_type), None),
         RuntimeState::Unknown => (unobserved_exit_state(), None),
         RuntimeState::Exited => {
             let is_final = ctx.finished || (container_type == ContainerType::Init && latest.exit_code == 0);
-            match ctx.waiting.get(&c.name) {
+            match ctx.waiting_reasons.get(&c.name) {
                 Some(waiting) if !is_final && !waiting.reason.is_empty() => {
                     (waiting_state(&waiting.reason, &waiting.message), Some(exited_container_state(ctx, latest)))
                 }
@@ -416,7 +417,7 @@ fn default_waiting_state(
     container_type: ContainerType,
 ) -> ContainerState {
     let has_init = ctx.pod.spec.as_ref().is_some_and(|s| s.init_containers.as_ref().is_some_and(|i| !i.is_empty()));
-    match ctx.waiting.get(&c.name).filter(|w| !w.reason.is_empty()) {
+    match ctx.waiting_reasons.get(&c.name).filter(|w| !w.reason.is_empty()) {
         Some(w) => waiting_state(&w.reason, &w.message),
         None if has_init && container_type != ContainerType::Ephemeral => waiting_state("PodInitializing", ""),
         None => waiting_state("ContainerCreating", ""),
@@ -432,7 +433,8 @@ fn missing_container_status(
     container_type: ContainerType,
 ) -> ContainerStatus {
     // The last reported status may be from before a `RestartAllContainers` rule removed the container.
-    let restarts_at_removal = ctx.flags.removed.get(&container.name).map(|removed| restart_count(removed.attempt));
+    let restarts_at_removal =
+        ctx.flags.removed_containers.get(&container.name).map(|removed| restart_count(removed.attempt));
     let restarts_at_removal =
         restarts_at_removal.filter(|count| old_status.is_none_or(|old| old.restart_count <= *count));
     let terminated_status = old_status.filter(|old| old.state.as_ref().is_some_and(|s| s.terminated.is_some()));
@@ -499,7 +501,7 @@ mod tests {
                 pod: &pod,
                 observed: &case.observed,
                 flags: &case.flags,
-                waiting: &case.waiting,
+                waiting_reasons: &case.waiting,
                 termination: case.termination.as_ref(),
                 finished: case.finished,
                 resources: &case.resources,
@@ -507,7 +509,7 @@ mod tests {
                 resize_error: case.resize_error.as_deref(),
                 host_ips: &["192.0.2.1".to_owned()],
                 host_network: pod.spec.as_ref().and_then(|s| s.host_network).unwrap_or(false),
-                runtime: "cri-o",
+                runtime_name: "cri-o",
                 now: "2026-01-01T00:01:00Z".parse().unwrap(),
             };
             let status = kybern_json::to_value(pod_status(&ctx)).unwrap();

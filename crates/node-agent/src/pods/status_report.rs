@@ -21,7 +21,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 /// How long to wait for the watch to report a pod's deletion after a write was forbidden.
-const DELETION_WAIT: Duration = Duration::from_secs(1);
+const DELETION_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl PodWorker {
     /// Reports the pod's status, unless the pod no longer exists in the API (`vanished`).
@@ -56,21 +56,24 @@ impl PodWorker {
             return status::rejected_status(pod, rejection, now);
         }
         let flags = self.flags.lock().clone();
-        let waiting =
-            self.waiting_containers.iter().map(|(n, container)| (n.clone(), container.reported.clone())).collect();
+        let waiting_reasons = self
+            .waiting_containers
+            .iter()
+            .map(|(n, container)| (n.clone(), container.reported_reason.clone()))
+            .collect();
         let mut status = status::pod_status(&StatusContext {
             pod,
             observed,
             flags: &flags,
-            waiting: &waiting,
+            waiting_reasons: &waiting_reasons,
             termination: self.state.termination(),
             finished,
             resources: &self.resources,
             pending_resize: self.resize.pending.as_ref(),
             resize_error: self.resize.error.as_deref(),
             host_ips: &self.context.config.node_ips(),
-            host_network: config::host_network(pod),
-            runtime: &self.context.runtime_name,
+            host_network: config::uses_host_network(pod),
+            runtime_name: &self.context.runtime_name,
             now,
         });
         self.context.resources.add_device_health(pod, &mut status);
@@ -111,7 +114,7 @@ impl PodWorker {
         };
         match self.context.status_writer.patch(path, MERGE_PATCH, &patch).await {
             Ok(response) => (self.last_report.status, self.last_report.revision) = (Some(status), response.revision),
-            Err(e) => ignore_if_gone(e, self.latest.clone()).await?,
+            Err(e) => ignore_if_gone(e, self.latest_pod.clone()).await?,
         }
         Ok(())
     }
@@ -171,7 +174,7 @@ impl PodWorker {
         if !matches!(self.state, WorkerState::Terminated { .. }) {
             self.release_devices().await?;
             self.release_resources(pod).await?;
-            self.apply(StateEvent::ResourcesReleased);
+            self.apply_event(StateEvent::ResourcesReleased);
         }
         if pod.metadata.deletion_timestamp.is_none() {
             return Ok(SyncResult::Wait(None));
@@ -197,7 +200,7 @@ impl PodWorker {
         let options = DeleteOptions { uid: Some(uid.to_owned()), grace: Some(0), ..Default::default() };
         match self.context.writer.delete(path, &options).await {
             Ok(_) => Ok(SyncResult::Wait(None)),
-            Err(e) => ignore_if_gone(e, self.latest.clone()).await.map(|()| SyncResult::Removed),
+            Err(e) => ignore_if_gone(e, self.latest_pod.clone()).await.map(|()| SyncResult::Removed),
         }
     }
 
@@ -224,12 +227,12 @@ fn encode_status(status: &PodStatus) -> Result<Value> {
 }
 
 /// Ignores the error from a failed write if the pod no longer exists. The Node authorizer returns 403 for a deleted
-/// pod, but admission may also return 403 for an existing one. Only the watch on the pod, `latest`, can tell the two
-/// apart.
-async fn ignore_if_gone<T>(error: Status, mut latest: watch::Receiver<Option<T>>) -> Result<()> {
+/// pod, but admission may also return 403 for an existing one. Only the watch on the pod, `latest_pod`, can tell the
+/// two apart.
+async fn ignore_if_gone<T>(error: Status, mut latest_pod: watch::Receiver<Option<T>>) -> Result<()> {
     let is_gone = if error.reason == Reason::Forbidden {
-        let deletion = async move { latest.wait_for(Option::is_none).await.is_ok() };
-        tokio::time::timeout(DELETION_WAIT, deletion).await.unwrap_or(false)
+        let deletion = async move { latest_pod.wait_for(Option::is_none).await.is_ok() };
+        tokio::time::timeout(DELETION_TIMEOUT, deletion).await.unwrap_or(false)
     } else {
         error.reason == Reason::NotFound
     };
@@ -242,8 +245,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_forbidden_write_is_ignored_only_if_the_watch_reports_the_deletion() {
-        let (sender, latest) = watch::channel(Some(Pod::default()));
-        let write = |reason| ignore_if_gone(Status::new(reason, "any wording"), latest.clone());
+        let (sender, latest_pod) = watch::channel(Some(Pod::default()));
+        let write = |reason| ignore_if_gone(Status::new(reason, "any wording"), latest_pod.clone());
         assert!(write(Reason::Forbidden).await.is_err());
         write(Reason::NotFound).await.unwrap();
         let (result, ()) = tokio::join!(write(Reason::Forbidden), async { drop(sender.send_replace(None)) });

@@ -23,10 +23,10 @@ const RETRY_DELAY: Duration = Duration::from_secs(2);
 pub(super) struct StopRequest<'a> {
     pub(super) id: &'a str,
     pub(super) name: &'a str,
-    /// The grace period in seconds, including the preStop hook and the wait for the containers in `after`.
-    pub(super) grace: i64,
+    /// The grace period in seconds, including the preStop hook and the wait for the containers in `stop_after`.
+    pub(super) grace_seconds: i64,
     /// The IDs of the containers that must exit first.
-    pub(super) after: &'a [String],
+    pub(super) stop_after: &'a [String],
 }
 
 /// Stops a container in a separate task, which runs the preStop hook, waits for other containers, sends the stop
@@ -34,7 +34,7 @@ pub(super) struct StopRequest<'a> {
 /// flag, so that the next sync tries again.
 pub(super) fn stop_container(worker: &mut PodWorker, pod: &Pod, observed: &ObservedPod, stop: &StopRequest<'_>) {
     worker.flags.lock().stopping.insert(stop.id.to_owned());
-    let found = pod.spec.as_ref().and_then(|s| spec::find(s, stop.name));
+    let found = pod.spec.as_ref().and_then(|s| spec::find_container(s, stop.name));
     let hook = found.as_ref().and_then(|(c, _)| c.lifecycle.as_ref()?.pre_stop.clone());
     let target = found.map(|(c, _)| start::handler_target(&worker.context, pod, observed, &c, stop.id));
     let task = StopTask {
@@ -43,9 +43,9 @@ pub(super) fn stop_container(worker: &mut PodWorker, pod: &Pod, observed: &Obser
         event_object: worker.container_event_object(pod, stop.name),
         id: stop.id.to_owned(),
         hook: hook.zip(target),
-        after: stop.after.to_vec(),
+        stop_after: stop.stop_after.to_vec(),
         running_ids: worker.running_ids.subscribe(),
-        grace: Duration::from_secs(stop.grace.max(0).unsigned_abs()),
+        grace_period: Duration::from_secs(stop.grace_seconds.max(0).unsigned_abs()),
     };
     let (id, notify, flags) = (task.id.clone(), worker.notify.clone(), worker.flags.clone());
     tokio::spawn(async move {
@@ -68,41 +68,43 @@ struct StopTask {
     event_object: InvolvedObject,
     id: String,
     hook: Option<(LifecycleHandler, HandlerTarget)>,
-    after: Vec<String>,
+    stop_after: Vec<String>,
     running_ids: watch::Receiver<BTreeSet<String>>,
-    grace: Duration,
+    grace_period: Duration,
 }
 
 impl StopTask {
     async fn run(self) -> Result<()> {
-        let (start, grace) = (tokio::time::Instant::now(), self.grace);
+        let (start, grace_period) = (tokio::time::Instant::now(), self.grace_period);
         if let Some((hook, target)) = &self.hook
-            && !grace.is_zero()
-            && let Err(error) = lifecycle::run_hook(&*self.runtime, target, hook, grace).await
+            && !grace_period.is_zero()
+            && let Err(error) = lifecycle::run_hook(&*self.runtime, target, hook, grace_period).await
         {
             self.events.warn(&self.event_object, "FailedPreStopHook", format!("PreStopHook failed: {error}"));
         }
-        // After the grace period, the container is stopped even if those in `after` are still running.
-        let _ =
-            tokio::time::timeout(grace.saturating_sub(start.elapsed()), wait_for_others(self.running_ids, &self.after))
-                .await;
-        let remaining = grace.saturating_sub(start.elapsed()).max(MIN_GRACE_PERIOD);
+        // After the grace period, the container is stopped even if those in `stop_after` are still running.
+        let _ = tokio::time::timeout(
+            grace_period.saturating_sub(start.elapsed()),
+            wait_for_others(self.running_ids, &self.stop_after),
+        )
+        .await;
+        let remaining = grace_period.saturating_sub(start.elapsed()).max(MIN_GRACE_PERIOD);
         self.runtime.stop_container(&self.id, remaining).await
     }
 }
 
-/// Waits until none of the containers in `after` is running.
-async fn wait_for_others(mut running_ids: watch::Receiver<BTreeSet<String>>, after: &[String]) {
+/// Waits until none of the containers in `stop_after` is running.
+async fn wait_for_others(mut running_ids: watch::Receiver<BTreeSet<String>>, stop_after: &[String]) {
     // An error means that the pod's worker has ended, so there will be no more updates.
-    let _ = running_ids.wait_for(|ids| after.iter().all(|id| !ids.contains(id))).await;
+    let _ = running_ids.wait_for(|ids| stop_after.iter().all(|id| !ids.contains(id))).await;
 }
 
 /// Repeats the stop request for a container that is already stopping, with a shorter grace period.
-pub(super) fn shorten_stop(context: &Arc<PodContext>, id: &str, grace: i64) {
+pub(super) fn shorten_stop(context: &Arc<PodContext>, id: &str, grace_seconds: i64) {
     let (runtime, id) = (context.runtime.clone(), id.to_owned());
     tokio::spawn(async move {
-        let grace = Duration::from_secs(grace.max(0).unsigned_abs()).max(MIN_GRACE_PERIOD);
-        if let Err(e) = runtime.stop_container(&id, grace).await {
+        let grace_period = Duration::from_secs(grace_seconds.max(0).unsigned_abs()).max(MIN_GRACE_PERIOD);
+        if let Err(e) = runtime.stop_container(&id, grace_period).await {
             tracing::warn!(container = id, error = %e, "cannot stop a container");
         }
     });

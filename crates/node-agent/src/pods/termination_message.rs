@@ -27,7 +27,7 @@ pub(super) fn termination_message(context: &PodContext, pod: &Pod, container: &O
 fn written_message(context: &PodContext, pod: &Pod, c: &ObservedContainer) -> String {
     let (namespace, name, uid) = config::identity(pod);
     let text = tail(&config::termination_log(&context.paths, uid, &c.name, c.attempt), MAX_MESSAGE_BYTES);
-    let found = pod.spec.as_ref().and_then(|s| spec::find(s, &c.name));
+    let found = pod.spec.as_ref().and_then(|s| spec::find_container(s, &c.name));
     let falls_back_to_logs =
         found.is_some_and(|(c, _)| c.termination_message_policy.as_deref() == Some("FallbackToLogsOnError"));
     if !text.is_empty() || !falls_back_to_logs || c.exit_code == 0 {

@@ -404,7 +404,7 @@ async fn eviction_shortens_the_grace_period_of_a_deleted_pod() {
     node.writer.patch(node.path("p", ""), MERGE_PATCH, &json!({"metadata": deletion})).await.unwrap();
     tokio::time::sleep(Duration::from_secs(60)).await;
     assert_eq!(node.count_calls("StopContainer"), 0);
-    let termination = Termination { grace: Some(1), ..eviction() };
+    let termination = Termination { grace_seconds: Some(1), ..eviction() };
     node.commands.send(Command::Terminate { uid, termination }).await.unwrap();
     wait_until("the container is stopped", || node.count_calls("StopContainer") > 0).await;
 }

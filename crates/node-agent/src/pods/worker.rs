@@ -39,7 +39,7 @@ const START_PERMIT_TIMEOUT: Duration = Duration::from_secs(30);
 /// A container that cannot be started now.
 pub(super) struct WaitingContainer {
     /// The reason shown in the pod's status: the last failure, which stays visible during the next attempt.
-    pub(super) reported: WaitingReason,
+    pub(super) reported_reason: WaitingReason,
     /// The reason and message of the last attempt. Empty while an image is being pulled.
     pub(super) waiting_reason: WaitingReason,
     pub(super) retry_at: Option<Timestamp>,
@@ -57,14 +57,14 @@ pub(super) enum SyncResult {
 pub(super) struct PodWorker {
     pub(super) context: Arc<PodContext>,
     pub(super) involved_object: InvolvedObject,
-    /// The pod's state. Only [`Self::apply`] changes it.
+    /// The pod's state. Only [`Self::apply_event`] changes it.
     pub(super) state: WorkerState,
     /// Watches the latest version of the pod. The value is `None` once the pod has been deleted.
-    pub(super) latest: watch::Receiver<Option<Object>>,
+    pub(super) latest_pod: watch::Receiver<Option<Object>>,
     pub(super) notify: Arc<Notify>,
     pub(super) flags: Arc<Mutex<ContainerFlags>>,
     /// The tasks that run each container's postStart hook and probes, by container ID.
-    pub(super) tasks: HashMap<String, AbortOnDropHandle<()>>,
+    pub(super) probe_tasks: HashMap<String, AbortOnDropHandle<()>>,
     /// The waiting containers by name.
     pub(super) waiting_containers: BTreeMap<String, WaitingContainer>,
     /// The time at which the pod must be synced again, to refresh its volumes or to retry a failed step.
@@ -92,9 +92,9 @@ pub(super) struct PodWorker {
     /// The grace period in seconds with which each container is being stopped, by container ID.
     pub(super) stop_grace_periods: HashMap<String, i64>,
     /// The number of consecutive failed syncs.
-    failures: u32,
+    consecutive_failures: u32,
     pub(super) last_report: StatusReport,
-    startup: Startup,
+    startup: StartupTiming,
 }
 
 /// The reasons why an in-place resize has not completed.
@@ -112,7 +112,7 @@ pub(super) struct ReferenceWatches {
     /// The pod's `metadata.generation` when the watches were last updated.
     generation: Option<i64>,
     /// The informers whose initial sync has not been awaited yet.
-    pub(super) unsynced: Vec<Arc<Informer>>,
+    pub(super) unsynced_informers: Vec<Arc<Informer>>,
 }
 
 /// A status that the worker has reported.
@@ -124,7 +124,7 @@ pub(super) struct StatusReport {
 }
 
 /// The state for measuring how long a pod takes to start.
-struct Startup {
+struct StartupTiming {
     /// The time at which the pod arrived on the node, or the agent started.
     first_seen: Instant,
     /// True once the pod has been running.
@@ -137,7 +137,7 @@ impl PodWorker {
         involved_object: InvolvedObject,
         notify: Arc<Notify>,
         termination_request: Arc<watch::Sender<Option<Termination>>>,
-        latest: watch::Receiver<Option<Object>>,
+        latest_pod: watch::Receiver<Option<Object>>,
         is_static: bool,
     ) -> Self {
         let resources = PodResourceState::load(&context.paths.pod(&involved_object.uid));
@@ -155,17 +155,17 @@ impl PodWorker {
             context,
             involved_object,
             state: WorkerState::default(),
-            latest,
+            latest_pod,
             notify,
             flags: Arc::default(),
-            tasks: HashMap::new(),
+            probe_tasks: HashMap::new(),
             waiting_containers: BTreeMap::new(),
             refresh_at: None,
             running_ids: watch::Sender::default(),
             stop_grace_periods: HashMap::new(),
-            failures: 0,
+            consecutive_failures: 0,
             last_report: StatusReport::default(),
-            startup: Startup { first_seen: Instant::now(), was_running: false },
+            startup: StartupTiming { first_seen: Instant::now(), was_running: false },
         }
     }
 
@@ -173,7 +173,7 @@ impl PodWorker {
     /// for a static pod, in the manifests.
     async fn sync_object(&mut self, object: &Object, vanished: bool) -> Result<SyncResult> {
         let start_time = Instant::now();
-        let pod = self.decode(object, vanished)?;
+        let pod = self.decode_pod(object, vanished)?;
         let is_first_sync = self.references.generation.is_none();
         self.startup.was_running |= is_first_sync && context::was_started(&pod);
         let result = self.sync_pod(&pod, vanished).await;
@@ -192,7 +192,7 @@ impl PodWorker {
     }
 
     /// Changes the pod's state after an event. Returns false if the event changes nothing.
-    pub(super) fn apply(&mut self, event: StateEvent) -> bool {
+    pub(super) fn apply_event(&mut self, event: StateEvent) -> bool {
         let Some(next) = self.state.next(event) else { return false };
         let uid = &self.involved_object.uid;
         tracing::debug!(pod = %self.involved_object, uid, from = ?self.state, to = ?next, "pod state changed");
@@ -223,7 +223,7 @@ impl PodWorker {
 
     /// Runs until the pod is gone.
     pub(super) async fn run(mut self) {
-        let mut pod_watch = self.latest.clone();
+        let mut pod_watch = self.latest_pod.clone();
         let mut last_known: Option<Object> = None;
         let mut vanished = false;
         loop {
@@ -241,7 +241,7 @@ impl PodWorker {
             let wake_at = match self.sync_object(object, vanished).await {
                 Ok(SyncResult::Removed) => break,
                 Ok(SyncResult::Wait(wake_at)) => {
-                    self.failures = 0;
+                    self.consecutive_failures = 0;
                     wake_at
                 }
                 // Either the pod has changed and the new version will arrive soon, or no API server is reachable.
@@ -249,8 +249,8 @@ impl PodWorker {
                     Some(self.context.clock.now() + RETRY_DELAY)
                 }
                 Err(e) => {
-                    let delay = (RETRY_DELAY * (1 << self.failures.min(8))).min(MAX_RETRY_DELAY);
-                    self.failures += 1;
+                    let delay = (RETRY_DELAY * (1 << self.consecutive_failures.min(8))).min(MAX_RETRY_DELAY);
+                    self.consecutive_failures += 1;
                     tracing::warn!(pod = %object.metadata.key(), error = %e, "cannot sync the pod; retrying");
                     Some(self.context.clock.now() + delay)
                 }
@@ -266,13 +266,13 @@ impl PodWorker {
     /// Returns true if the pod must terminate, even if that was requested after this sync began. In that case, the
     /// worker starts no more sandboxes or containers.
     pub(super) fn is_termination_requested(&self) -> bool {
-        is_deleted(&self.latest.borrow()) || self.termination_request.borrow().is_some()
+        is_deleted(&self.latest_pod.borrow()) || self.termination_request.borrow().is_some()
     }
 
     /// Waits until the pod must terminate.
     pub(super) async fn wait_for_termination(&self) {
-        let (mut latest, mut termination_request) = (self.latest.clone(), self.termination_request.subscribe());
-        let deletion = async { latest.wait_for(is_deleted).await.map(drop) };
+        let (mut latest_pod, mut termination_request) = (self.latest_pod.clone(), self.termination_request.subscribe());
+        let deletion = async { latest_pod.wait_for(is_deleted).await.map(drop) };
         let stop_request = async { termination_request.wait_for(Option::is_some).await.map(drop) };
         // The waits only fail when the agent is shutting down.
         tokio::select! {
@@ -333,7 +333,7 @@ impl PodWorker {
         }
     }
 
-    fn decode(&self, object: &Object, vanished: bool) -> Result<Pod> {
+    fn decode_pod(&self, object: &Object, vanished: bool) -> Result<Pod> {
         let mut pod: Pod = object.deserialize().map_err(|source| Error::Decode { target: "Pod", source })?;
         // Only this worker updates the status of a static pod. For other pods, the object may be older than the last
         // report.
@@ -347,8 +347,8 @@ impl PodWorker {
             // removing the manifest is a graceful deletion.
             let now = self.context.clock.now();
             pod.metadata.deletion_timestamp = Some(k8s_openapi::apimachinery::pkg::apis::meta::v1::Time(now));
-            let spec_grace = pod.spec.as_ref().and_then(|s| s.termination_grace_period_seconds);
-            pod.metadata.deletion_grace_period_seconds = if self.is_static { spec_grace } else { Some(0) };
+            let spec_grace_seconds = pod.spec.as_ref().and_then(|s| s.termination_grace_period_seconds);
+            pod.metadata.deletion_grace_period_seconds = if self.is_static { spec_grace_seconds } else { Some(0) };
         }
         Ok(pod)
     }
@@ -362,7 +362,7 @@ impl PodWorker {
             self.admit(pod).await?;
         }
         self.check_termination(pod, vanished);
-        let allocated_pod = self.allocate(pod);
+        let allocated_pod = self.allocate_resources(pod);
         if let Err(e) = &allocated_pod {
             self.context.events.warn(&self.involved_object, "FailedSync", format!("error syncing pod: {e}"));
         }
@@ -381,7 +381,7 @@ impl PodWorker {
     /// Terminates the pod if it is being deleted, if the node has asked to stop it, or if it has exceeded its deadline.
     fn check_termination(&mut self, pod: &Pod, vanished: bool) {
         if pod.metadata.deletion_timestamp.is_some() {
-            self.apply(StateEvent::Deleted);
+            self.apply_event(StateEvent::Deleted);
         }
         if vanished && !self.is_static {
             // The scheduler already considers the pod's resources free.
@@ -389,7 +389,7 @@ impl PodWorker {
         }
         let requested = self.termination_request.send_replace(None);
         if let Some(termination) = requested
-            && self.apply(StateEvent::Stopped(termination.clone()))
+            && self.apply_event(StateEvent::Stopped(termination.clone()))
         {
             self.context.events.warn(&self.involved_object, &termination.reason, termination.message);
         }
@@ -402,7 +402,7 @@ impl PodWorker {
         let observed = self.observe(pod).await?;
         let actions = self.plan(pod, &observed);
         if actions.finished {
-            self.apply(StateEvent::Completed);
+            self.apply_event(StateEvent::Completed);
         }
         self.report_before_removal(pod, &observed, &actions, vanished).await?;
         let acted = self.run_plan(pod, &observed, &actions).await;
@@ -413,7 +413,7 @@ impl PodWorker {
         match acted {
             // All containers were removed for a restart. Begin a new sync, so that it reads the status that has just
             // been reported.
-            Ok(true) if !actions.removed.is_empty() => {
+            Ok(true) if !actions.removed_containers.is_empty() => {
                 return Ok(Some(SyncResult::Wait(Some(self.context.clock.now()))));
             }
             Ok(true) => return Ok(None),
@@ -443,17 +443,17 @@ impl PodWorker {
         actions: &PodActions,
         vanished: bool,
     ) -> Result<()> {
-        if actions.actions.iter().any(|a| matches!(a, Action::RemoveSandbox(id) if observed.is_latest(id))) {
+        if actions.actions.iter().any(|a| matches!(a, Action::RemoveSandbox(id) if observed.is_latest_sandbox(id))) {
             let final_plan = PodActions { finished: true, ..PodActions::default() };
             self.report_status(pod, observed, &final_plan, vanished).await?;
-            self.apply(StateEvent::FinalStatusReported);
+            self.apply_event(StateEvent::FinalStatusReported);
         }
-        if !actions.removed.is_empty() {
+        if !actions.removed_containers.is_empty() {
             // The restart of all containers proceeds even if no API server is reachable.
             if let Err(e) = self.report_status(pod, observed, actions, vanished).await {
                 tracing::debug!(pod = %self.involved_object, error = %e, "cannot report the containers' exits");
             }
-            self.flags.lock().removed.extend(actions.removed.clone());
+            self.flags.lock().removed_containers.extend(actions.removed_containers.clone());
         }
         Ok(())
     }
@@ -467,7 +467,7 @@ impl PodWorker {
             return;
         }
         if !self.is_static {
-            self.references.unsynced = self.context.references.register_pod(pod, &self.notify);
+            self.references.unsynced_informers = self.context.references.register_pod(pod, &self.notify);
         }
         self.references.generation = generation;
     }
@@ -486,7 +486,7 @@ impl PodWorker {
         if self.deadline(pod).is_some_and(|end| end <= self.context.clock.now()) {
             let message = "Pod was active on the node longer than the specified deadline".to_owned();
             let termination = Termination { reason: "DeadlineExceeded".into(), message, ..Termination::default() };
-            if self.apply(StateEvent::Stopped(termination.clone())) {
+            if self.apply_event(StateEvent::Stopped(termination.clone())) {
                 self.context.events.normal(&self.involved_object, &termination.reason, termination.message);
             }
         }
@@ -495,9 +495,9 @@ impl PodWorker {
     async fn observe(&mut self, pod: &Pod) -> Result<ObservedPod> {
         let mut observed = observe(&*self.context.runtime, &self.involved_object.uid, &self.last_observed).await?;
         self.context.register_containers(&observed, &self.last_observed, &self.notify);
-        let running_ids: BTreeSet<String> = observed.running().map(|c| c.id.clone()).collect();
+        let running_ids: BTreeSet<String> = observed.running_containers().map(|c| c.id.clone()).collect();
         self.running_ids.send_replace(running_ids.clone());
-        self.tasks.retain(|id, _| running_ids.contains(id));
+        self.probe_tasks.retain(|id, _| running_ids.contains(id));
         {
             let mut flags = self.flags.lock();
             let flags = &mut *flags;
@@ -517,8 +517,8 @@ impl PodWorker {
                 |last| last.message.clone(),
             );
         }
-        for c in observed.running() {
-            if !self.tasks.contains_key(&c.id) {
+        for c in observed.running_containers() {
+            if !self.probe_tasks.contains_key(&c.id) {
                 let is_new = false;
                 start::start_probes(self, pod, &observed, &c.name, &c.id, is_new);
             }
@@ -535,7 +535,7 @@ impl PodWorker {
             observed,
             flags: &flags,
             terminating: self.state.is_terminating(),
-            grace_override: self.state.termination().and_then(|t| t.grace),
+            grace_override: self.state.termination().and_then(|t| t.grace_seconds),
             resources: &self.resources,
             now,
         })
@@ -544,7 +544,7 @@ impl PodWorker {
     /// Updates the content of volumes while containers use them.
     async fn refresh_volumes(&mut self, pod: &Pod, observed: &ObservedPod) {
         if pod.metadata.deletion_timestamp.is_none()
-            && observed.running().next().is_some()
+            && observed.running_containers().next().is_some()
             && let Err(e) = start::set_up_volumes(self, pod, observed).await
             // The pod is notified when the volume has been mounted.
             && !e.is_volume_pending()

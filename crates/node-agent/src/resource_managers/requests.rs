@@ -36,7 +36,7 @@ pub fn container_requests(pod: &Pod) -> Vec<ContainerRequest> {
         memory: if can_get_exclusive_resources { memory_requests(c) } else { BTreeMap::new() },
         devices: devices(pod, c),
     };
-    spec::non_ephemeral(spec).map(request).collect()
+    spec::non_ephemeral_containers(spec).map(request).collect()
 }
 
 fn whole_cpus(c: &Container) -> usize {

@@ -227,10 +227,10 @@ impl Runtime for CriClient {
         let request = pb::StartContainerRequest { container_id: id.into() };
         with_timeout(CALL_TIMEOUT, "StartContainer", self.runtime.clone().start_container(request)).await.map(drop)
     }
-    async fn stop_container(&self, id: &str, grace: Duration) -> Result<()> {
-        let timeout = whole_seconds(grace);
+    async fn stop_container(&self, id: &str, grace_period: Duration) -> Result<()> {
+        let timeout = whole_seconds(grace_period);
         let request = pb::StopContainerRequest { container_id: id.into(), timeout };
-        let limit = grace.saturating_add(CALL_TIMEOUT);
+        let limit = grace_period.saturating_add(CALL_TIMEOUT);
         let result = with_timeout(limit, "StopContainer", self.runtime.clone().stop_container(request)).await.map(drop);
         ignore_not_found(result, self.container_status(id)).await
     }
@@ -346,8 +346,8 @@ impl Runtime for CriClient {
 
 /// Converts a grace period to CRI's whole seconds. Rounds up, because the time that is left after a preStop hook is
 /// rarely a whole number of seconds.
-fn whole_seconds(grace: Duration) -> i64 {
-    let rounded = grace.as_secs().saturating_add(u64::from(grace.subsec_nanos() > 0));
+fn whole_seconds(grace_period: Duration) -> i64 {
+    let rounded = grace_period.as_secs().saturating_add(u64::from(grace_period.subsec_nanos() > 0));
     i64::try_from(rounded).unwrap_or(i64::MAX)
 }
 

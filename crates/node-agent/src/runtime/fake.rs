@@ -229,8 +229,8 @@ impl Runtime for FakeRuntime {
         c.started_at = now;
         Ok(())
     }
-    async fn stop_container(&self, id: &str, grace: Duration) -> Result<()> {
-        self.record_call("StopContainer", id)?.grace_periods.push(grace);
+    async fn stop_container(&self, id: &str, grace_period: Duration) -> Result<()> {
+        self.record_call("StopContainer", id)?.grace_periods.push(grace_period);
         // 143 is the exit code of a process that was ended by SIGTERM.
         self.exit(id, 143);
         Ok(())

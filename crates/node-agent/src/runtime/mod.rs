@@ -56,8 +56,8 @@ pub trait Runtime: Send + Sync + 'static {
     ) -> Result<String>;
     /// Starts a created container.
     async fn start_container(&self, id: &str) -> Result<()>;
-    /// Sends the stop signal, waits up to `grace`, and then kills the container. Idempotent.
-    async fn stop_container(&self, id: &str, grace: Duration) -> Result<()>;
+    /// Sends the stop signal, waits up to `grace_period`, and then kills the container. Idempotent.
+    async fn stop_container(&self, id: &str, grace_period: Duration) -> Result<()>;
     /// Changes the resources of a running container.
     async fn update_container(&self, id: &str, resources: pb::LinuxContainerResources) -> Result<()>;
     /// Reopens a container's log file after it was renamed.

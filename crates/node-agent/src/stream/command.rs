@@ -66,7 +66,7 @@ fn stream_options(exec: &Exec) -> StreamOptions {
 /// exited process would succeed and show nothing, whereas an error makes kubectl show the log.
 async fn find_attachable(handlers: &StreamHandlers, attach: &Exec) -> Result<ContainerRef, Status> {
     let container = find_running(handlers, attach).await?;
-    if handlers.clock.now().duration_since(container.created) >= NEW_CONTAINER_AGE {
+    if handlers.clock.now().duration_since(container.created_at) >= NEW_CONTAINER_AGE {
         return Ok(container);
     }
     tokio::time::sleep(EXIT_REPORT_DELAY).await;
@@ -76,8 +76,10 @@ async fn find_attachable(handlers: &StreamHandlers, attach: &Exec) -> Result<Con
 /// Returns the container, which must be running.
 async fn find_running(handlers: &StreamHandlers, exec: &Exec) -> Result<ContainerRef, Status> {
     let previous_instance = false;
-    let container =
-        handlers.containers.find(&exec.namespace, &exec.pod, &exec.uid, &exec.container, previous_instance).await?;
+    let container = handlers
+        .containers
+        .find_container(&exec.namespace, &exec.pod, &exec.uid, &exec.container, previous_instance)
+        .await?;
     if !container.running {
         return Err(Status::internal(format!("container not found (\"{}\")", exec.container)));
     }

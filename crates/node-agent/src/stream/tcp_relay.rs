@@ -22,7 +22,7 @@ const DATA_STREAM: u32 = 0;
 pub(super) async fn forward(handlers: &StreamHandlers, forward: PortForward, pending: PendingChannel) {
     let connection = async {
         let port = parse_port(forward.port)?;
-        let sandbox = handlers.containers.sandbox(&forward.namespace, &forward.pod, &forward.uid).await?;
+        let sandbox = handlers.containers.sandbox_id(&forward.namespace, &forward.pod, &forward.uid).await?;
         let netns = handlers.containers.sandbox_netns(&sandbox).await?;
         let tcp = tokio::task::spawn_blocking(move || netns::run_in(&netns, move || connect_loopback(port)));
         let tcp = tcp.await.map_err(|e| Status::internal(e.to_string()))?;

@@ -32,16 +32,23 @@ pub(crate) struct SingleContainer {
 
 #[async_trait::async_trait]
 impl ContainerLookup for SingleContainer {
-    async fn find(&self, _: &str, pod: &str, _: &str, container: &str, _: bool) -> Result<ContainerRef, Status> {
+    async fn find_container(
+        &self,
+        _: &str,
+        pod: &str,
+        _: &str,
+        container: &str,
+        _: bool,
+    ) -> Result<ContainerRef, Status> {
         if container != "c" {
             return Err(Status::bad_request(format!("container {container} is not in pod {pod}")));
         }
         let running = self.running.load(std::sync::atomic::Ordering::SeqCst);
         let id = format!("id{}", self.restarts.load(std::sync::atomic::Ordering::SeqCst));
-        let created = NOW.parse().expect("time");
-        Ok(ContainerRef { id, sandbox_id: "s".into(), log_path: self.log.clone(), running, created })
+        let created_at = NOW.parse().expect("time");
+        Ok(ContainerRef { id, sandbox_id: "s".into(), log_path: self.log.clone(), running, created_at })
     }
-    async fn sandbox(&self, _: &str, _: &str, _: &str) -> Result<String, Status> {
+    async fn sandbox_id(&self, _: &str, _: &str, _: &str) -> Result<String, Status> {
         Ok("s".into())
     }
     async fn sandbox_netns(&self, _: &str) -> Result<PathBuf, Status> {

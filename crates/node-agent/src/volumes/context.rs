@@ -3,7 +3,7 @@
 use super::csi::PodCsi;
 use super::ownership::FsGroup;
 use super::token::TokenManager;
-use crate::pods::fields::FieldContext;
+use crate::pods::fields::DownwardApiContext;
 use crate::pods::spec;
 use crate::references::ObjectLookup;
 use jiff::Timestamp;
@@ -12,7 +12,7 @@ use k8s_openapi::api::core::v1::Pod;
 /// The context in which a pod's volumes are set up.
 pub(crate) struct VolumeContext<'a> {
     pub(crate) pod: &'a Pod,
-    pub(crate) field_context: &'a FieldContext,
+    pub(crate) downward_api_context: &'a DownwardApiContext,
     pub(crate) lookup: &'a dyn ObjectLookup,
     pub(crate) tokens: &'a TokenManager,
     pub(crate) csi: &'a PodCsi,
@@ -29,7 +29,7 @@ impl VolumeContext<'_> {
     pub(super) fn common_run_as_user(&self) -> Option<u32> {
         let spec = self.pod.spec.as_ref()?;
         let pod_user = spec.security_context.as_ref().and_then(|security| security.run_as_user);
-        let mut users = spec::non_ephemeral(spec).map(|(container, _)| {
+        let mut users = spec::non_ephemeral_containers(spec).map(|(container, _)| {
             container.security_context.as_ref().and_then(|security| security.run_as_user).or(pod_user)
         });
         let first = users.next()??;

@@ -46,12 +46,12 @@ pub(super) fn files(
     let mut payload = Payload::new();
     for item in items {
         let text = if let Some(field_ref) = &item.field_ref {
-            fields::field_value(context.pod, context.field_context, &field_ref.field_path)?
+            fields::field_value(context.pod, context.downward_api_context, &field_ref.field_path)?
         } else if let Some(resource_ref) = &item.resource_field_ref {
             let name = resource_ref.container_name.as_deref().unwrap_or_default();
-            let found = context.pod.spec.as_ref().and_then(|s| spec::find(s, name));
+            let found = context.pod.spec.as_ref().and_then(|s| spec::find_container(s, name));
             let (container, _) = found.ok_or_else(|| Error::Pod(format!("container {name:?} not found")))?;
-            fields::resource_value(&container, context.field_context, resource_ref)?
+            fields::resource_value(&container, context.downward_api_context, resource_ref)?
         } else {
             continue;
         };

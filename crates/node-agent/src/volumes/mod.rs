@@ -28,7 +28,7 @@ mod volume_type;
 use crate::config::Paths;
 use crate::error::{Error, Result};
 use crate::mounts::unmount_below;
-use crate::pods::fields::FieldContext;
+use crate::pods::fields::DownwardApiContext;
 use crate::references::ObjectLookup;
 use context::VolumeContext;
 use csi::PodCsi;
@@ -64,13 +64,13 @@ pub struct MountedVolumes {
 pub async fn set_up(
     paths: &Paths,
     pod: &Pod,
-    field_context: &FieldContext,
+    downward_api_context: &DownwardApiContext,
     lookup: &dyn ObjectLookup,
     tokens: &TokenManager,
     csi: &PodCsi,
     now: Timestamp,
 ) -> Result<MountedVolumes> {
-    let mut context = VolumeContext { pod, field_context, lookup, tokens, csi, now, refresh_at: None };
+    let mut context = VolumeContext { pod, downward_api_context, lookup, tokens, csi, now, refresh_at: None };
     let mut mounted_volumes = MountedVolumes::default();
     let mut failure: Option<Error> = None;
     for volume in pod.spec.iter().flat_map(|s| s.volumes.iter().flatten()) {

@@ -13,7 +13,7 @@ use std::path::{Component, Path, PathBuf};
 /// When a directory cannot be created.
 pub(super) fn create(pod: &Pod, name: &str, dir: &Path) -> Result<()> {
     let Some(spec) = &pod.spec else { return Ok(()) };
-    let non_ephemeral_mounts = spec::non_ephemeral(spec).map(|(c, _)| c.volume_mounts.as_deref());
+    let non_ephemeral_mounts = spec::non_ephemeral_containers(spec).map(|(c, _)| c.volume_mounts.as_deref());
     let ephemeral_mounts = spec.ephemeral_containers.iter().flatten().map(|c| c.volume_mounts.as_deref());
     for mounts in non_ephemeral_mounts.chain(ephemeral_mounts).flatten() {
         for path in paths_below(mounts, name) {

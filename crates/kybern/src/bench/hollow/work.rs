@@ -119,7 +119,7 @@ fn running_status(
         pod,
         observed: &ObservedPod { sandbox: Some(sandbox), old_sandboxes: Vec::new(), containers },
         flags: &flags,
-        waiting: &BTreeMap::new(),
+        waiting_reasons: &BTreeMap::new(),
         termination: None,
         finished: false,
         resources: &PodResourceState::default(),
@@ -128,7 +128,7 @@ fn running_status(
         host_ips: &[node_address.to_string()],
         host_network: spec.host_network == Some(true),
         now,
-        runtime: "containerd",
+        runtime_name: "containerd",
     };
     to_value(&pod_status(&context))
 }
@@ -145,8 +145,8 @@ fn observed_container(
         name: container.name.clone(),
         sandbox: uid.to_owned(),
         state: if has_exited { RuntimeState::Exited } else { RuntimeState::Running },
-        started: Some(now),
-        finished: has_exited.then_some(now),
+        started_at: Some(now),
+        finished_at: has_exited.then_some(now),
         image_ref: image.clone(),
         image,
         ..observe::ObservedContainer::default()

@@ -63,7 +63,7 @@ async fn pull_fails_if_the_registry_never_responds() {
     let puller = Arc::new(ImagePuller::new(runtime, clock.clone(), Registries::default(), records));
     let (notify, keyring) = (Arc::new(Notify::new()), keyring());
     let request =
-        PullRequest { pod: "u", image: "a.b/c:1", policy: PullPolicy::Always, notify: &notify, keyring: &keyring };
+        PullRequest { pod_uid: "u", image: "a.b/c:1", policy: PullPolicy::Always, notify: &notify, keyring: &keyring };
     let expected = "failed to pull image \"a.b/c:1\": the registry has sent no data for 10 minutes";
     for (attempt, backoff) in [(1, 10), (2, 20)] {
         let errors_before = RUNTIME_OPERATIONS.errors("pull_image");

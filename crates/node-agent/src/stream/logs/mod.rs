@@ -70,7 +70,10 @@ async fn open_log(handlers: &StreamHandlers, request: &Logs) -> Result<(Log, Log
 }
 
 async fn find_container(handlers: &StreamHandlers, request: &Logs) -> Result<ContainerRef, Status> {
-    handlers.containers.find(&request.namespace, &request.pod, &request.uid, &request.container, request.previous).await
+    handlers
+        .containers
+        .find_container(&request.namespace, &request.pod, &request.uid, &request.container, request.previous)
+        .await
 }
 
 fn since_time(handlers: &StreamHandlers, request: &Logs) -> Result<Option<jiff::Timestamp>, Status> {

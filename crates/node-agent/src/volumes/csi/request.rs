@@ -249,7 +249,7 @@ fn check_driver_name(name: &str) -> Result<()> {
 
 /// Checks that containers list a block volume in `volumeDevices`, and a file system volume in `volumeMounts`.
 fn check_volume_mode(pod: &Pod, name: &str, block: bool) -> Result<()> {
-    let containers = pod.spec.iter().flat_map(spec::non_ephemeral).map(|(container, _)| container);
+    let containers = pod.spec.iter().flat_map(spec::non_ephemeral_containers).map(|(container, _)| container);
     for container in containers {
         let is_mounted = container.volume_mounts.iter().flatten().any(|m| m.name == name);
         let is_device = container.volume_devices.iter().flatten().any(|d| d.name == name);

@@ -8,7 +8,7 @@ use super::*;
 use crate::events::{EventRecorder, InvolvedObject};
 use crate::mounts::unmount_below;
 use crate::plugins::{Plugin, PluginHandler};
-use crate::pods::fields::FieldContext;
+use crate::pods::fields::DownwardApiContext;
 use crate::references::ReferenceManager;
 use crate::volumes::sub_path;
 use bytes::Bytes;
@@ -178,7 +178,7 @@ impl TestNode {
 
     /// Makes one attempt to set up a pod's volume.
     async fn set_up_once(&self, pod: &Pod, now: Timestamp) -> Result<PathBuf> {
-        let (fields, tokens) = (FieldContext::default(), TokenManager::new(self.writer.clone()));
+        let (fields, tokens) = (DownwardApiContext::default(), TokenManager::new(self.writer.clone()));
         let uid = pod.metadata.uid.clone().unwrap();
         let involved_object = InvolvedObject { namespace: "ns".into(), uid, ..InvolvedObject::default() };
         let user = VolumeUser { notify: self.notify.clone(), events: EventRecorder::disabled(), involved_object };
