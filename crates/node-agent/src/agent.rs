@@ -279,7 +279,7 @@ impl Agent {
             content_store: engine.content_store().filter(|_| self.config.share_images),
             net_check: components.net_check.clone(),
             ingress_metrics: self.ingress_metrics.clone(),
-            host: self.host_handler.clone(),
+            host_handler: self.host_handler.clone(),
         });
         let (node, connect) = (self.config.name.clone(), components.connect.clone());
         let streams = (ReverseStreams { node, connect, handlers: handlers.clone() }, components.api.clone());

@@ -33,7 +33,7 @@ pub async fn teardown(paths: &Paths, cgroup_root: &str) -> Result<()> {
     pids.extend(container_pids);
     wait_for_exit(&pids).await;
     kubelet_dir::remove_all(paths);
-    let unmount_result = csi::unmount_recorded(paths).and(directory::unmount(paths));
+    let unmount_result = csi::unmount_recorded_volumes(paths).and(directory::unmount(paths));
     let unmount_result = unmount_result.and(unmount_inside(&[paths.data_dir(), paths.state_dir()]));
     let cgroup_result = cgroup_trees.iter().map(Cgroups::remove_all).fold(Ok(()), Result::and);
     let unmount_result = unmount_result.and_then(|()| leaked_shims::remove_all_bundles(paths));

@@ -2,7 +2,7 @@
 
 use super::edits::ContainerEdits;
 use crate::resource_managers::machine::Machine;
-use crate::resource_managers::topology::{NodeMask, ResourceUnits, TopologyHint};
+use crate::resource_managers::topology::{NumaNodeMask, ResourceUnits, TopologyHint};
 use k8s_openapi::api::core::v1::{ResourceHealth, ResourceStatus};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,7 +16,7 @@ pub struct Device {
     /// False if the device must not be allocated to new containers.
     pub healthy: bool,
     /// The NUMA nodes that the device is local to. Empty if unknown.
-    pub nodes: NodeMask,
+    pub nodes: NumaNodeMask,
 }
 
 /// The devices of one resource that are allocated to a container.
@@ -139,7 +139,7 @@ impl DeviceInventory {
         pod_uid: &str,
         resource: &str,
         count: usize,
-        nodes: Option<NodeMask>,
+        nodes: Option<NumaNodeMask>,
     ) -> Result<DeviceChoice, String> {
         self.check_health(resource, &DeviceIds::new())?;
         let mut must_include: DeviceIds = self.reusable_devices(pod_uid, resource).into_iter().take(count).collect();
@@ -237,7 +237,7 @@ mod tests {
     fn ids(devices: &[&str]) -> DeviceIds {
         devices.iter().map(|id| (*id).to_owned()).collect()
     }
-    fn mask(nodes: &[u32]) -> NodeMask {
+    fn mask(nodes: &[u32]) -> NumaNodeMask {
         nodes.iter().copied().collect()
     }
     /// Returns an inventory with two healthy devices on each of two NUMA nodes, one without affinity, and an unhealthy

@@ -10,7 +10,7 @@ use crate::config::Paths;
 use crate::error::{Error, Result};
 use crate::plugins::Plugin;
 use crate::resource_managers::machine::Machine;
-use crate::resource_managers::topology::{NodeMask, TopologyHint};
+use crate::resource_managers::topology::{NumaNodeMask, TopologyHint};
 use k8s_openapi::api::core::v1::ResourceStatus;
 use kybern_api::validate::quantities::is_extended_resource;
 use kybern_wire::device_plugin as pb;
@@ -274,7 +274,7 @@ impl DeviceManager {
     ///
     /// # Errors
     /// When there are not enough healthy devices.
-    pub async fn reserve(&self, request: DeviceRequest<'_>, nodes: Option<NodeMask>) -> Result<bool> {
+    pub async fn reserve(&self, request: DeviceRequest<'_>, nodes: Option<NumaNodeMask>) -> Result<bool> {
         let DeviceRequest { uid, container, is_init, resource, .. } = request;
         let count = usize::try_from(request.count).unwrap_or(usize::MAX);
         let allocated_count =

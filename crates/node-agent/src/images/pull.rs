@@ -493,7 +493,7 @@ mod tests {
     async fn a_pull_is_repeated_after_a_panic() {
         let (puller, runtime, clock, notify, _dir) = puller(&[]);
         runtime.state.lock().registry.insert("a.b/c:1".into());
-        runtime.state.lock().panicking.insert("PullImage", 1);
+        runtime.state.lock().panicking_calls.insert("PullImage", 1);
         for expected in ["ErrImagePull", "Pulled"] {
             assert_eq!(reason(&ensure_image(&puller, "a.b/c:1", PullPolicy::IfNotPresent, &notify).await), "Pulling");
             notify.notified().await;

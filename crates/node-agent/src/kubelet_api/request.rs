@@ -54,7 +54,7 @@ impl RequestHandler {
             return text_reply(StatusCode::METHOD_NOT_ALLOWED, "405: Method Not Allowed");
         }
         let result = match parse_target(&request.uri) {
-            Ok(target) => self.handlers.clone().request(target).await,
+            Ok(target) => self.handlers.clone().serve_local_request(target).await,
             Err(status) => Err(status),
         };
         match result {

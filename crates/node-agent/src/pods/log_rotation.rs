@@ -182,7 +182,7 @@ mod tests {
     async fn a_log_that_cannot_be_reopened_keeps_its_name() {
         let (fake, paths, log, _dir) = set_up().await;
         std::fs::File::create(&log).unwrap().set_len(MAX_SIZE + 1).unwrap();
-        fake.state.lock().failing.insert("ReopenContainerLog", "no".into());
+        fake.state.lock().failing_calls.insert("ReopenContainerLog", "no".into());
         rotate_logs(&fake, &paths, "1").await.unwrap();
         assert_eq!(files(&log), ["0.log"]);
     }

@@ -276,7 +276,7 @@ mod tests {
             {
                 let mut state = fake.state.lock();
                 state.is_unavailable = is_unavailable;
-                state.failing.insert("ExecSync", "OCI runtime exec failed".into());
+                state.failing_calls.insert("ExecSync", "OCI runtime exec failed".into());
             }
             tokio::time::sleep(Duration::from_secs(30)).await;
             assert!(flags.lock().ready.contains("c1") && flags.lock().unhealthy.is_empty(), "{is_unavailable}");
@@ -290,7 +290,7 @@ mod tests {
         for (is_unavailable, is_unhealthy) in [(true, false), (false, true)] {
             let fake = Arc::new(FakeRuntime::default());
             fake.state.lock().is_unavailable = is_unavailable;
-            fake.state.lock().failing.insert("ExecSync", "OCI runtime exec failed".into());
+            fake.state.lock().failing_calls.insert("ExecSync", "OCI runtime exec failed".into());
             let (worker, flags, _) = probe_worker(&fake, container.clone());
             let task = tokio::spawn(worker.run());
             tokio::time::sleep(Duration::from_secs(1)).await;
@@ -317,7 +317,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn probes_continue_after_a_panic() {
         let fake = Arc::new(FakeRuntime::default());
-        fake.state.lock().panicking.insert("ExecSync", 1);
+        fake.state.lock().panicking_calls.insert("ExecSync", 1);
         let probe = json!({"exec": {"command": ["x"]}, "periodSeconds": 1});
         let (worker, flags, _) = probe_worker(&fake, json!({"name": "a", "readinessProbe": probe}));
         let task = tokio::spawn(worker.run());

@@ -340,7 +340,7 @@ impl ContainerStart<'_> {
         }
         let start_result = context.runtime.start_container(&id).await;
         start_result.map_err(|e| self.runtime_error("RunContainerError", e))?;
-        context.resources.container_started();
+        context.resources.notify_container_started();
         context.events.normal(event_object, "Started", format!("Container started: {name}"));
         Ok(id)
     }

@@ -320,13 +320,13 @@ async fn a_static_pod_whose_manifest_reappears_during_termination_runs_again() {
     let manifest = parse_object(manifest.to_string().as_bytes()).unwrap();
     node.manifests.send_replace(vec![manifest.clone()]);
     wait_until("the pod runs", || !node.running_containers("u1").is_empty()).await;
-    node.runtime.state.lock().failing.insert("StopPodSandbox", "busy".into());
+    node.runtime.state.lock().failing_calls.insert("StopPodSandbox", "busy".into());
     node.manifests.send_replace(Vec::new());
     wait_until("the pod terminates", || node.count_calls("StopPodSandbox") > 0).await;
     node.manifests.send_replace(vec![manifest]);
     // Give the agent time to see the manifest.
     tokio::time::sleep(Duration::from_millis(10)).await;
-    node.runtime.state.lock().failing.clear();
+    node.runtime.state.lock().failing_calls.clear();
     wait_until("the pod runs again", || !node.running_containers("u1").is_empty()).await;
     assert_eq!(node.count_calls("RunPodSandbox"), 2);
 }
@@ -343,11 +343,11 @@ async fn a_changed_static_pod_starts_after_the_old_one_is_gone() {
     };
     node.manifests.send_replace(vec![manifest("old")]);
     wait_until("the pod runs", || !node.running_containers("old").is_empty()).await;
-    node.runtime.state.lock().failing.insert("StopPodSandbox", "busy".into());
+    node.runtime.state.lock().failing_calls.insert("StopPodSandbox", "busy".into());
     node.manifests.send_replace(vec![manifest("new")]);
     wait_until("the old pod terminates", || node.count_calls("StopPodSandbox") > 0).await;
     assert!(!node.has_sandbox("new"));
-    node.runtime.state.lock().failing.clear();
+    node.runtime.state.lock().failing_calls.clear();
     wait_until("the new pod runs", || !node.running_containers("new").is_empty()).await;
     assert!(!node.has_sandbox("old"));
 }
@@ -450,12 +450,12 @@ async fn a_pods_cpu_limit_is_lowered_only_after_its_containers_limits() {
     wait_until("the pod runs", || !node.running_containers(&uid).is_empty()).await;
     let file = node.dir.path().join(format!("cgroup/cpu/n1/kubepods/burstable/pod{uid}/cpu.cfs_quota_us"));
     let quota = || std::fs::read_to_string(&file).unwrap();
-    node.runtime.state.lock().failing.insert("UpdateContainerResources", "busy".into());
+    node.runtime.state.lock().failing_calls.insert("UpdateContainerResources", "busy".into());
     let lower = json!({"spec": {"containers": limited_containers("400m", "NotRequired")}});
     node.writer.patch(node.path("p", ""), MERGE_PATCH, &lower).await.unwrap();
     wait_until("the container is resized", || node.count_calls("UpdateContainerResources") > 0).await;
     assert_eq!(quota(), "80000");
-    node.runtime.state.lock().failing.clear();
+    node.runtime.state.lock().failing_calls.clear();
     wait_until("the pod has the lower limit", || quota() == "40000").await;
 }
 

@@ -1,7 +1,7 @@
 //! The CPUs and memory that are exclusively assigned to containers.
 
 use super::cpu_set::CpuSet;
-use super::topology::NodeMask;
+use super::topology::NumaNodeMask;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -18,7 +18,7 @@ pub struct MemoryBlock {
 
 impl MemoryBlock {
     /// Returns the NUMA nodes as a mask.
-    pub fn mask(&self) -> NodeMask {
+    pub fn mask(&self) -> NumaNodeMask {
         self.nodes.iter().copied().collect()
     }
 }

@@ -6,7 +6,7 @@ use super::assignments::Assignments;
 use super::cpu_assignment::choose_cpus;
 use super::cpu_set::CpuSet;
 use super::machine::Machine;
-use super::topology::{NodeMask, ResourceUnits, TopologyHint, UNSATISFIABLE_HINTS};
+use super::topology::{NumaNodeMask, ResourceUnits, TopologyHint, UNSATISFIABLE_HINTS};
 use std::collections::BTreeSet;
 
 /// The static policy.
@@ -44,7 +44,7 @@ impl StaticCpuPolicy {
     /// Returns the sets of NUMA nodes that can provide `count` CPUs for a container.
     pub fn hints(&self, machine: &Machine, assignments: &Assignments, uid: &str, count: usize) -> Vec<TopologyHint> {
         let node_mask =
-            |cpu: u32| machine.cpus.get(&cpu).into_iter().map(|location| location.node).collect::<NodeMask>();
+            |cpu: u32| machine.cpus.get(&cpu).into_iter().map(|location| location.node).collect::<NumaNodeMask>();
         let (free, reusable) = (self.free_cpus(machine, assignments), assignments.reusable_cpus(uid));
         if free.len() + reusable.len() < count {
             return UNSATISFIABLE_HINTS.to_vec();
@@ -67,7 +67,7 @@ impl StaticCpuPolicy {
         assignments: &Assignments,
         uid: &str,
         count: usize,
-        nodes: Option<NodeMask>,
+        nodes: Option<NumaNodeMask>,
     ) -> Result<CpuSet, AllocationError> {
         let threads = machine.threads_per_core();
         if self.full_cores && !count.is_multiple_of(threads) {
@@ -139,7 +139,7 @@ mod tests {
     #[test]
     fn cpus_are_allocated_on_the_chosen_numa_nodes_first() {
         let machine = machine(2, 1, 4, 2);
-        let node = |id: u32| Some([id].into_iter().collect::<NodeMask>());
+        let node = |id: u32| Some([id].into_iter().collect::<NumaNodeMask>());
         let taken = assignments(&[("a", false, "4-7"), ("b", true, "1,9"), ("b", false, "9")]);
         for (uid, count, nodes, expected) in [
             ("c", 2, None, "2,10"),

@@ -8,16 +8,16 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// A level of the CPU topology.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Level {
-    Node,
+enum TopologyLevel {
+    NumaNode,
     Socket,
     Core,
 }
 
-impl Level {
+impl TopologyLevel {
     fn id(self, location: &CpuLocation) -> u32 {
         match self {
-            Self::Node => location.node,
+            Self::NumaNode => location.node,
             Self::Socket => location.socket,
             Self::Core => location.core,
         }
@@ -25,7 +25,7 @@ impl Level {
 }
 
 /// An allocation in progress.
-struct Allocation<'a> {
+struct CpuAccumulator<'a> {
     machine: &'a Machine,
     free: CpuSet,
     chosen: CpuSet,
@@ -39,30 +39,33 @@ pub fn choose_cpus(machine: &Machine, available: &CpuSet, count: usize) -> Optio
     if free.len() < count {
         return None;
     }
-    let mut allocation = Allocation { machine, free, chosen: CpuSet::default(), still_needed: count };
+    let mut accumulator = CpuAccumulator { machine, free, chosen: CpuSet::default(), still_needed: count };
     let sockets: BTreeSet<u32> = machine.cpus.values().map(|location| location.socket).collect();
     // The larger level comes first: a NUMA node can span several sockets, or a socket several NUMA nodes.
-    let [outer, inner] =
-        if sockets.len() >= machine.nodes.len() { [Level::Node, Level::Socket] } else { [Level::Socket, Level::Node] };
-    allocation.take_whole(&[outer]);
-    allocation.take_whole(&[outer, inner]);
-    allocation.take_whole(&[outer, inner, Level::Core]);
-    for core in allocation.groups(&[outer, inner, Level::Core]) {
-        allocation.take(&core[..core.len().min(allocation.still_needed)]);
+    let [outer, inner] = if sockets.len() >= machine.nodes.len() {
+        [TopologyLevel::NumaNode, TopologyLevel::Socket]
+    } else {
+        [TopologyLevel::Socket, TopologyLevel::NumaNode]
+    };
+    accumulator.take_whole_units(&[outer]);
+    accumulator.take_whole_units(&[outer, inner]);
+    accumulator.take_whole_units(&[outer, inner, TopologyLevel::Core]);
+    for core in accumulator.groups(&[outer, inner, TopologyLevel::Core]) {
+        accumulator.take(&core[..core.len().min(accumulator.still_needed)]);
     }
-    Some(allocation.chosen)
+    Some(accumulator.chosen)
 }
 
-impl Allocation<'_> {
+impl CpuAccumulator<'_> {
     /// Returns the free CPUs grouped by `levels`, where each level subdivides the previous one. At each level, the
     /// groups with the fewest free CPUs come first.
-    fn groups(&self, levels: &[Level]) -> Vec<Vec<u32>> {
+    fn groups(&self, levels: &[TopologyLevel]) -> Vec<Vec<u32>> {
         group_by_levels(self.machine, self.free.iter().collect(), levels)
     }
 
     /// Takes each unit that is completely free and has no more CPUs than are still needed. The last element of `levels`
     /// says whether a unit is a NUMA node, a socket or a core.
-    fn take_whole(&mut self, levels: &[Level]) {
+    fn take_whole_units(&mut self, levels: &[TopologyLevel]) {
         let Some(level) = levels.last() else { return };
         let mut sizes: BTreeMap<u32, usize> = BTreeMap::new();
         self.machine.cpus.values().for_each(|location| *sizes.entry(level.id(location)).or_default() += 1);
@@ -83,7 +86,7 @@ impl Allocation<'_> {
     }
 }
 
-fn group_by_levels(machine: &Machine, cpus: Vec<u32>, levels: &[Level]) -> Vec<Vec<u32>> {
+fn group_by_levels(machine: &Machine, cpus: Vec<u32>, levels: &[TopologyLevel]) -> Vec<Vec<u32>> {
     let Some((level, rest)) = levels.split_first() else { return vec![cpus] };
     let mut groups: BTreeMap<u32, Vec<u32>> = BTreeMap::new();
     for (cpu, location) in cpus.into_iter().filter_map(|cpu| Some((cpu, machine.cpus.get(&cpu)?))) {

@@ -35,7 +35,7 @@ impl ResourceManagers {
 
     /// Triggers an update after a container has started, because the shared pool may have changed since the container
     /// was created.
-    pub fn container_started(&self) {
+    pub fn notify_container_started(&self) {
         if self.policies.cpu.is_some() {
             self.shared_cpus_changed.notify_one();
         }
@@ -48,7 +48,7 @@ impl ResourceManagers {
         let mut result = Ok(());
         for container in containers {
             let label = |key: &str| container.labels.get(key).map(String::as_str).unwrap_or_default();
-            let cpus = self.cpus_of(&self.assignments.lock(), label(POD_UID), label(CONTAINER_NAME)).to_string();
+            let cpus = self.container_cpus(&self.assignments.lock(), label(POD_UID), label(CONTAINER_NAME)).to_string();
             if applied.get(&container.id) == Some(&cpus) {
                 continue;
             }
@@ -101,7 +101,7 @@ mod tests {
             let id = fake.create_container("s", config, pb::PodSandboxConfig::default()).await.unwrap();
             fake.start_container(&id).await.unwrap();
         }
-        fake.state.lock().failing.insert("UpdateContainerResources", "frozen".into());
+        fake.state.lock().failing_calls.insert("UpdateContainerResources", "frozen".into());
         let (managers, mut applied) = (managers(dir.path(), TopologyPolicy::None), HashMap::new());
         assert!(managers.update_containers(&fake, &mut applied).await.is_err());
         let updates = fake.state.lock().calls.iter().filter(|call| call.starts_with("UpdateContainer")).count();

@@ -5,7 +5,7 @@
 use super::AllocationError;
 use super::assignments::{Assignment, Assignments, MemoryBlock};
 use super::machine::{Machine, NumaNode};
-use super::topology::{NodeMask, TopologyHint, UNSATISFIABLE_HINTS};
+use super::topology::{NumaNodeMask, TopologyHint, UNSATISFIABLE_HINTS};
 use crate::pods::hugepages;
 use std::collections::BTreeMap;
 
@@ -21,14 +21,14 @@ pub struct StaticMemoryPolicy {
 
 /// The memory usage of a NUMA node.
 #[derive(Debug, Default)]
-struct NodeUsage {
+struct NumaNodeUsage {
     allocatable: Amounts,
     free: Amounts,
     /// The group of NUMA nodes that this node's allocations span, or `None` if it has no allocations.
-    group: Option<NodeMask>,
+    group: Option<NumaNodeMask>,
 }
 
-impl NodeUsage {
+impl NumaNodeUsage {
     fn allocatable(&self) -> &Amounts {
         &self.allocatable
     }
@@ -57,10 +57,11 @@ impl StaticMemoryPolicy {
     }
 
     /// Returns the memory usage of all NUMA nodes.
-    fn usage(&self, machine: &Machine, assignments: &Assignments) -> BTreeMap<u32, NodeUsage> {
-        let unused_node = |allocatable: Amounts| NodeUsage { free: allocatable.clone(), allocatable, group: None };
+    fn usage(&self, machine: &Machine, assignments: &Assignments) -> BTreeMap<u32, NumaNodeUsage> {
+        let unused_node = |allocatable: Amounts| NumaNodeUsage { free: allocatable.clone(), allocatable, group: None };
         let allocatable = self.allocatable(machine).into_iter();
-        let mut nodes: BTreeMap<u32, NodeUsage> = allocatable.map(|(id, amounts)| (id, unused_node(amounts))).collect();
+        let mut nodes: BTreeMap<u32, NumaNodeUsage> =
+            allocatable.map(|(id, amounts)| (id, unused_node(amounts))).collect();
         for pod in assignments.0.values() {
             for ((mask, resource), memory) in memory_of_pod(pod) {
                 let mut remaining = memory.peak;
@@ -86,27 +87,28 @@ impl StaticMemoryPolicy {
     ) -> Vec<TopologyHint> {
         let nodes = self.usage(machine, assignments);
         let pod_memory = memory_of_pod(assignments.of_pod(uid));
-        let total = |mask: NodeMask, amounts: fn(&NodeUsage) -> &Amounts, resource: &String| -> u64 {
+        let total = |mask: NumaNodeMask, amounts: fn(&NumaNodeUsage) -> &Amounts, resource: &String| -> u64 {
             let chosen = nodes.iter().filter(|(id, _)| mask.contains(**id));
             chosen.filter_map(|(_, node)| amounts(node).get(resource)).sum()
         };
-        let has_enough_allocatable =
-            |mask: &NodeMask| requested.iter().all(|(r, size)| total(*mask, NodeUsage::allocatable, r) >= *size);
-        let has_enough_free = |mask: &NodeMask| {
+        let has_enough_allocatable = |mask: &NumaNodeMask| {
+            requested.iter().all(|(r, size)| total(*mask, NumaNodeUsage::allocatable, r) >= *size)
+        };
+        let has_enough_free = |mask: &NumaNodeMask| {
             let reusable =
                 |resource: &String| pod_memory.get(&(*mask, resource.clone())).map_or(0, PodMemory::reusable);
-            requested.iter().all(|(r, size)| total(*mask, NodeUsage::free, r).saturating_add(reusable(r)) >= *size)
+            requested.iter().all(|(r, size)| total(*mask, NumaNodeUsage::free, r).saturating_add(reusable(r)) >= *size)
         };
         // A node that already has allocations can only be used with the same group of nodes as those allocations.
-        let matches_existing_groups = |mask: &NodeMask| {
+        let matches_existing_groups = |mask: &NumaNodeMask| {
             let chosen = nodes.iter().filter(|(id, _)| mask.contains(**id));
             chosen.filter_map(|(_, node)| node.group).all(|group| group == *mask)
         };
-        let all_nodes: NodeMask = machine.nodes.keys().copied().collect();
-        let candidates: Vec<NodeMask> = all_nodes.subsets().into_iter().filter(has_enough_allocatable).collect();
+        let all_nodes: NumaNodeMask = machine.nodes.keys().copied().collect();
+        let candidates: Vec<NumaNodeMask> = all_nodes.subsets().into_iter().filter(has_enough_allocatable).collect();
         let min_nodes = candidates.iter().map(|mask| mask.count()).min();
         let usable_masks = candidates.into_iter().filter(matches_existing_groups).filter(has_enough_free);
-        let hint = |mask: NodeMask| TopologyHint { nodes: Some(mask), preferred: Some(mask.count()) == min_nodes };
+        let hint = |mask: NumaNodeMask| TopologyHint { nodes: Some(mask), preferred: Some(mask.count()) == min_nodes };
         let hints: Vec<TopologyHint> = usable_masks.map(hint).collect();
         if hints.is_empty() { UNSATISFIABLE_HINTS.to_vec() } else { hints }
     }
@@ -121,7 +123,7 @@ impl StaticMemoryPolicy {
         assignments: &Assignments,
         uid: &str,
         requested: &Amounts,
-        nodes: Option<NodeMask>,
+        nodes: Option<NumaNodeMask>,
     ) -> Result<Vec<MemoryBlock>, AllocationError> {
         let hints = self.hints(machine, assignments, uid, requested);
         let includes_nodes = |hint: &&TopologyHint| {
@@ -148,7 +150,7 @@ impl StaticMemoryPolicy {
 #[derive(Debug, Clone, Copy, Default)]
 struct PodMemory {
     /// The memory of the containers that run until the pod ends.
-    running: u64,
+    long_running: u64,
     /// The largest amount that the pod needs at any time.
     peak: u64,
 }
@@ -156,19 +158,19 @@ struct PodMemory {
 impl PodMemory {
     /// Returns the memory that the pod's init containers have finished with, which the next container can reuse.
     fn reusable(&self) -> u64 {
-        self.peak - self.running
+        self.peak - self.long_running
     }
 }
 
-fn memory_of_pod(containers: &[Assignment]) -> BTreeMap<(NodeMask, String), PodMemory> {
-    let mut by_group: BTreeMap<(NodeMask, String), PodMemory> = BTreeMap::new();
+fn memory_of_pod(containers: &[Assignment]) -> BTreeMap<(NumaNodeMask, String), PodMemory> {
+    let mut by_group: BTreeMap<(NumaNodeMask, String), PodMemory> = BTreeMap::new();
     for container in containers {
         for block in &container.memory {
             let memory = by_group.entry((block.mask(), block.resource.clone())).or_default();
-            let total = memory.running.saturating_add(block.size);
+            let total = memory.long_running.saturating_add(block.size);
             memory.peak = memory.peak.max(total);
             if !container.is_init {
-                memory.running = total;
+                memory.long_running = total;
             }
         }
     }

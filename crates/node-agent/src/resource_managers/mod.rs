@@ -37,7 +37,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 use tokio::sync::Notify;
-use topology::{NodeMask, TopologyPolicy, merge_hints};
+use topology::{NumaNodeMask, TopologyPolicy, merge_hints};
 
 /// The reason why a pod's resources cannot be allocated.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -201,7 +201,7 @@ impl ResourceManagers {
         // After a restart, the agent admits a pod again unless its status shows that it has started. A pod that already
         // has resources skips alignment, because the topology hints would count its own resources as taken.
         // `pod_nodes` is `None` if each container is aligned separately, and `Some(None)` if any NUMA node will do.
-        let pod_nodes = match is_aligned && self.policies.settings.align_pods {
+        let pod_nodes = match is_aligned && self.policies.settings.is_pod_scope {
             true if requests.iter().any(|request| self.has_allocated_resources(uid, request)) => Some(None),
             true => Some(self.choose_numa_nodes(uid, &pod_request(requests))?),
             false => None,
@@ -215,7 +215,7 @@ impl ResourceManagers {
                 None => None,
             };
             self.reserve_devices(uid, request, nodes).await?;
-            self.assign(uid, request, nodes)?;
+            self.assign_cpus_and_memory(uid, request, nodes)?;
         }
         Ok(())
     }
@@ -241,7 +241,7 @@ impl ResourceManagers {
         &self,
         uid: &str,
         request: &ContainerRequest,
-    ) -> std::result::Result<Option<NodeMask>, AllocationError> {
+    ) -> std::result::Result<Option<NumaNodeMask>, AllocationError> {
         let mut hints = Vec::new();
         let machine = &self.policies.machine;
         {
@@ -264,7 +264,7 @@ impl ResourceManagers {
         &self,
         uid: &str,
         request: &ContainerRequest,
-        nodes: Option<NodeMask>,
+        nodes: Option<NumaNodeMask>,
     ) -> std::result::Result<(), AllocationError> {
         for device_request in device_requests(uid, request).filter(|r| self.devices.is_managed(r.resource)) {
             let result = self.devices.reserve(device_request, nodes).await;
@@ -274,11 +274,11 @@ impl ResourceManagers {
     }
 
     /// Assigns CPUs and memory to a container. Does nothing if it already has an assignment.
-    fn assign(
+    fn assign_cpus_and_memory(
         &self,
         uid: &str,
         request: &ContainerRequest,
-        nodes: Option<NodeMask>,
+        nodes: Option<NumaNodeMask>,
     ) -> std::result::Result<(), AllocationError> {
         let (cpu, memory) = (self.policies.cpu.as_ref(), self.policies.memory.as_ref());
         let (cpu, memory) = (cpu.filter(|_| request.cpus > 0), memory.filter(|_| !request.memory.is_empty()));
@@ -367,7 +367,7 @@ impl ResourceManagers {
         let memory_nodes = assignment.iter().flat_map(|a| &a.memory).flat_map(|block| block.nodes.clone());
         Ok(PreparedContainer {
             edits,
-            cpus: self.cpus_of(&assignments, uid, &c.name).to_string(),
+            cpus: self.container_cpus(&assignments, uid, &c.name).to_string(),
             // A list of NUMA nodes has the same format as a list of CPUs.
             memory_nodes: memory_nodes.collect::<CpuSet>().to_string(),
             has_exclusive_cpus: assignment.is_some_and(|a| !a.cpus.is_empty()),
@@ -375,7 +375,7 @@ impl ResourceManagers {
     }
 
     /// Returns the CPUs on which a container runs. An empty set means all CPUs.
-    fn cpus_of(&self, assignments: &Assignments, uid: &str, container: &str) -> CpuSet {
+    fn container_cpus(&self, assignments: &Assignments, uid: &str, container: &str) -> CpuSet {
         let Some(policy) = &self.policies.cpu else { return CpuSet::default() };
         let exclusive =
             assignments.of_container(uid, container).map(|a| a.cpus.clone()).filter(|cpus| !cpus.is_empty());

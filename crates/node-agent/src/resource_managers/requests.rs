@@ -34,7 +34,7 @@ pub fn container_requests(pod: &Pod) -> Vec<ContainerRequest> {
         is_init: container_type == ContainerType::Init,
         cpus: if can_get_exclusive_resources { whole_cpus(c) } else { 0 },
         memory: if can_get_exclusive_resources { memory_requests(c) } else { BTreeMap::new() },
-        devices: devices(pod, c),
+        devices: device_counts(pod, c),
     };
     spec::non_ephemeral_containers(spec).map(request).collect()
 }
@@ -53,7 +53,7 @@ fn memory_requests(c: &Container) -> BTreeMap<String, u64> {
 
 /// Returns a container's extended resources, except those that a ResourceClaim provides. Only limits are read, because
 /// requests must equal them.
-fn devices(pod: &Pod, c: &Container) -> BTreeMap<String, u64> {
+fn device_counts(pod: &Pod, c: &Container) -> BTreeMap<String, u64> {
     let claim_status = pod.status.as_ref().and_then(|s| s.extended_resource_claim_status.as_ref());
     let is_claimed = |resource: &String| {
         let mut mappings = claim_status.iter().flat_map(|claim| &claim.request_mappings);

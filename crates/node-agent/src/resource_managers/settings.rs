@@ -53,7 +53,7 @@ pub struct ResourceManagerSettings {
     /// The topology manager's policy.
     pub topology: TopologyPolicy,
     /// True if all containers of a pod get their resources from the same NUMA nodes.
-    pub align_pods: bool,
+    pub is_pod_scope: bool,
     /// `prefer-closest-numa-nodes`
     pub prefer_closest: bool,
     /// `max-allowable-numa-nodes`
@@ -70,7 +70,7 @@ impl Default for ResourceManagerSettings {
             static_memory: false,
             reserved_memory: BTreeMap::new(),
             topology: TopologyPolicy::None,
-            align_pods: false,
+            is_pod_scope: false,
             prefer_closest: false,
             max_numa_nodes: DEFAULT_MAX_NUMA_NODES,
         }
@@ -103,7 +103,7 @@ impl ResourceManagerSettings {
                 defaults::TOPOLOGY_MANAGER_POLICY,
                 &TopologyPolicy::NAMES,
             )?,
-            align_pods: parse_choice(
+            is_pod_scope: parse_choice(
                 "topology-manager-scope",
                 flags.topology_manager_scope.as_deref(),
                 defaults::TOPOLOGY_MANAGER_SCOPE,
@@ -223,7 +223,7 @@ mod tests {
             static_memory: true,
             reserved_memory: [(0, first_node), (1, [memory(1024)].into())].into(),
             topology: TopologyPolicy::SingleNumaNode,
-            align_pods: true,
+            is_pod_scope: true,
             max_numa_nodes: 12,
             ..ResourceManagerSettings::default()
         };

@@ -90,9 +90,9 @@ async fn a_pod_keeps_its_aligned_resources_when_it_is_admitted_again() {
     let dir = tempfile::tempdir().unwrap();
     let aligned = pod("a", "2");
     // The first iteration admits the pod. The others simulate restarts of the agent, one with each alignment scope.
-    for align_pods in [false, false, true] {
+    for is_pod_scope in [false, false, true] {
         let mut managers = managers(dir.path(), TopologyPolicy::SingleNumaNode);
-        managers.policies.settings.align_pods = align_pods;
+        managers.policies.settings.is_pod_scope = is_pod_scope;
         managers.allocate(&aligned).await.unwrap();
         assert_eq!(container_settings(&managers, &aligned).await, settings("2-3", "1", 0));
     }

@@ -9,9 +9,9 @@ use std::collections::BTreeSet;
 
 /// A set of NUMA nodes with IDs up to 63.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct NodeMask(u64);
+pub struct NumaNodeMask(u64);
 
-impl NodeMask {
+impl NumaNodeMask {
     /// Returns the number of nodes.
     pub fn count(self) -> u32 {
         self.0.count_ones()
@@ -51,7 +51,7 @@ impl NodeMask {
     }
 }
 
-impl FromIterator<u32> for NodeMask {
+impl FromIterator<u32> for NumaNodeMask {
     fn from_iter<T: IntoIterator<Item = u32>>(nodes: T) -> Self {
         // Shifting by more than 63 bits would panic.
         Self(nodes.into_iter().filter_map(|node| 1_u64.checked_shl(node)).fold(0, |mask, bit| mask | bit))
@@ -62,7 +62,7 @@ impl FromIterator<u32> for NodeMask {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TopologyHint {
     /// The NUMA nodes, or `None` if the resource is not tied to particular ones.
-    pub nodes: Option<NodeMask>,
+    pub nodes: Option<NumaNodeMask>,
     /// True if no smaller set could provide the resource, even on an idle machine.
     pub preferred: bool,
 }
@@ -97,7 +97,7 @@ impl TopologyPolicy {
 /// The result of merging one hint from each of a container's resources.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct MergedHint {
-    nodes: NodeMask,
+    nodes: NumaNodeMask,
     preferred: bool,
     /// True once a hint that names specific nodes has been merged.
     has_specific_nodes: bool,
@@ -120,8 +120,8 @@ pub fn merge_hints(
     policy: TopologyPolicy,
     prefer_closest: bool,
     hints_by_resource: &[Vec<TopologyHint>],
-) -> Option<Option<NodeMask>> {
-    let all_nodes: NodeMask = machine.nodes.keys().copied().collect();
+) -> Option<Option<NumaNodeMask>> {
+    let all_nodes: NumaNodeMask = machine.nodes.keys().copied().collect();
     let is_usable = |hint: &&TopologyHint| {
         let is_single = hint.preferred && hint.nodes.is_none_or(|nodes| nodes.count() == 1);
         policy != TopologyPolicy::SingleNumaNode || is_single
@@ -148,7 +148,7 @@ pub fn merge_hints(
 
 /// Returns the minimum number of nodes that the most demanding resource needs.
 fn required_node_count(hints_by_resource: &[Vec<TopologyHint>]) -> u32 {
-    let smallest_hint = |hints: &Vec<TopologyHint>| hints.iter().filter_map(|h| h.nodes).map(NodeMask::count).min();
+    let smallest_hint = |hints: &Vec<TopologyHint>| hints.iter().filter_map(|h| h.nodes).map(NumaNodeMask::count).min();
     hints_by_resource.iter().filter_map(smallest_hint).max().unwrap_or(0)
 }
 
@@ -173,7 +173,7 @@ fn compare_hints(machine: &Machine, prefer_closest: bool, min_nodes: u32, a: &Me
 }
 
 /// Returns the sum of the distances between these nodes.
-fn total_distance(machine: &Machine, nodes: NodeMask) -> u64 {
+fn total_distance(machine: &Machine, nodes: NumaNodeMask) -> u64 {
     let chosen = machine.nodes.iter().filter(|(id, _)| nodes.contains(**id));
     let sum_distances = |distances: &Vec<u64>| -> u64 {
         let by_position = machine.nodes.keys().zip(distances);
@@ -186,29 +186,29 @@ fn total_distance(machine: &Machine, nodes: NodeMask) -> u64 {
 #[derive(Debug, Clone, Default)]
 pub struct ResourceUnits {
     /// All units on the machine.
-    pub all: Vec<NodeMask>,
+    pub all: Vec<NumaNodeMask>,
     /// The free units.
-    pub available: Vec<NodeMask>,
+    pub available: Vec<NumaNodeMask>,
     /// The units that the pod's init containers have finished with. They must be used before any free unit.
-    pub reusable: Vec<NodeMask>,
+    pub reusable: Vec<NumaNodeMask>,
 }
 
 impl ResourceUnits {
     /// Returns the hints for a request of `count` units.
     pub fn hints(&self, machine: &Machine, count: usize) -> Vec<TopologyHint> {
-        let nodes: NodeMask = machine.nodes.keys().copied().collect();
+        let nodes: NumaNodeMask = machine.nodes.keys().copied().collect();
         let count_local =
-            |units: &[NodeMask], mask: NodeMask| units.iter().filter(|unit| unit.intersects(mask)).count();
+            |units: &[NumaNodeMask], mask: NumaNodeMask| units.iter().filter(|unit| unit.intersects(mask)).count();
         let subsets = nodes.subsets();
         let large_enough = subsets.iter().filter(|mask| count_local(&self.all, **mask) >= count);
         let min_nodes = large_enough.map(|mask| mask.count()).min().unwrap_or(nodes.count());
         // A reusable unit without a NUMA node does not restrict the choice of nodes.
-        let reusable: Vec<NodeMask> = self.reusable.iter().copied().filter(|unit| unit.count() > 0).collect();
-        let has_enough_free = |mask: &NodeMask| {
+        let reusable: Vec<NumaNodeMask> = self.reusable.iter().copied().filter(|unit| unit.count() > 0).collect();
+        let has_enough_free = |mask: &NumaNodeMask| {
             let free = count_local(&reusable, *mask) + count_local(&self.available, *mask);
             count_local(&reusable, *mask) == reusable.len() && free >= count
         };
-        let hint = |mask: NodeMask| TopologyHint { nodes: Some(mask), preferred: mask.count() == min_nodes };
+        let hint = |mask: NumaNodeMask| TopologyHint { nodes: Some(mask), preferred: mask.count() == min_nodes };
         let hints: Vec<TopologyHint> = subsets.iter().copied().filter(has_enough_free).map(hint).collect();
         if hints.is_empty() { UNSATISFIABLE_HINTS.to_vec() } else { hints }
     }
@@ -219,7 +219,7 @@ mod tests {
     use super::super::machine::tests::machine;
     use super::*;
 
-    fn mask(nodes: &[u32]) -> NodeMask {
+    fn mask(nodes: &[u32]) -> NumaNodeMask {
         nodes.iter().copied().collect()
     }
     /// Returns hints with these nodes. The smallest are preferred.
@@ -234,7 +234,7 @@ mod tests {
     fn subsets_are_sorted_by_size() {
         let expected = [&[0][..], &[2], &[5], &[0, 2], &[0, 5], &[2, 5], &[0, 2, 5]].map(mask);
         assert_eq!(mask(&[0, 2, 5]).subsets(), expected);
-        assert_eq!((mask(&[64]), NodeMask::default().subsets()), (NodeMask::default(), vec![]));
+        assert_eq!((mask(&[64]), NumaNodeMask::default().subsets()), (NumaNodeMask::default(), vec![]));
     }
 
     #[test]
@@ -279,7 +279,7 @@ mod tests {
     fn hints_follow_the_free_units() {
         let machine = machine(2, 1, 2, 1);
         let [first, second] = [mask(&[0]), mask(&[1])];
-        let units = |available: &[NodeMask], reusable: &[NodeMask]| ResourceUnits {
+        let units = |available: &[NumaNodeMask], reusable: &[NumaNodeMask]| ResourceUnits {
             all: vec![first, first, second, second],
             available: available.to_vec(),
             reusable: reusable.to_vec(),
@@ -296,6 +296,6 @@ mod tests {
         );
         assert_eq!(units(&[first, second], &[second]).hints(&machine, 2), hints(&[&[1], &[0, 1]]));
         // Devices without a NUMA node do not restrict the choice.
-        assert_eq!(units(&[first], &[NodeMask::default()]).hints(&machine, 1), hints(&[&[0], &[0, 1]]));
+        assert_eq!(units(&[first], &[NumaNodeMask::default()]).hints(&machine, 1), hints(&[&[0], &[0, 1]]));
     }
 }

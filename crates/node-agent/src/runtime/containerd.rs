@@ -193,8 +193,8 @@ impl Containerd {
         };
         while let Some(event) = subscription.next().await {
             match event {
-                RuntimeEvent::Images => destinations.images_changed.notify_one(),
-                RuntimeEvent::Container(container_event) => {
+                RuntimeEvent::ImagesChanged => destinations.images_changed.notify_one(),
+                RuntimeEvent::ContainerExited(container_event) => {
                     if destinations.container_events.send(container_event).await.is_err() {
                         return;
                     }

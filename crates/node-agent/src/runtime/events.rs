@@ -17,9 +17,9 @@ pub struct ContainerEvent {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RuntimeEvent {
     /// A container's main process has exited.
-    Container(ContainerEvent),
+    ContainerExited(ContainerEvent),
     /// The images have changed.
-    Images,
+    ImagesChanged,
 }
 
 /// An open subscription. It ends when containerd exits.
@@ -46,14 +46,14 @@ impl EventSubscription {
         loop {
             let envelope = self.stream.message().await.ok()??;
             if envelope.topic.starts_with("/images/") {
-                return Some(RuntimeEvent::Images);
+                return Some(RuntimeEvent::ImagesChanged);
             }
             let Some(event) = envelope.event else { continue };
             // The exit of an exec process only concerns its caller.
             if let Ok(exit) = TaskExit::decode(event.value.as_ref())
                 && exit.id == exit.container_id
             {
-                return Some(RuntimeEvent::Container(ContainerEvent { id: exit.container_id }));
+                return Some(RuntimeEvent::ContainerExited(ContainerEvent { id: exit.container_id }));
             }
         }
     }

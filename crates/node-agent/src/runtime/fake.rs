@@ -27,13 +27,13 @@ pub struct FakeState {
     /// The password that pulls require, if any.
     pub password: Option<String>,
     /// The names of the CRI calls that fail, with the error message.
-    pub failing: BTreeMap<&'static str, String>,
+    pub failing_calls: BTreeMap<&'static str, String>,
     /// The names of the CRI calls that panic, with the number of panics remaining.
-    pub panicking: BTreeMap<&'static str, u32>,
+    pub panicking_calls: BTreeMap<&'static str, u32>,
     /// True while the runtime does not respond.
     pub is_unavailable: bool,
     /// Sandboxes that cannot be removed.
-    pub unremovable: BTreeSet<String>,
+    pub unremovable_sandboxes: BTreeSet<String>,
     /// If set, creating a sandbox waits for a permit.
     pub sandbox_permits: Option<Arc<Semaphore>>,
     /// Every call that changes something, in order, for example `StartContainer c1`.
@@ -85,12 +85,12 @@ impl FakeRuntime {
     fn record_call(&self, call: &'static str, subject: &str) -> Result<parking_lot::MutexGuard<'_, FakeState>> {
         let mut state = self.read_state(call)?;
         state.calls.push(format!("{call} {subject}"));
-        if let Some(remaining) = state.panicking.get_mut(call).filter(|remaining| **remaining > 0) {
+        if let Some(remaining) = state.panicking_calls.get_mut(call).filter(|remaining| **remaining > 0) {
             *remaining -= 1;
             drop(state);
             std::panic::panic_any(format!("{call} {subject}"));
         }
-        match state.failing.get(call) {
+        match state.failing_calls.get(call) {
             Some(text) => Err(Error::Runtime { call, code: tonic::Code::Unknown, message: text.clone() }),
             None => Ok(state),
         }
@@ -169,7 +169,7 @@ impl Runtime for FakeRuntime {
     }
     async fn remove_sandbox(&self, id: &str) -> Result<()> {
         let mut state = self.record_call("RemovePodSandbox", id)?;
-        if state.unremovable.contains(id) {
+        if state.unremovable_sandboxes.contains(id) {
             return Err(not_found("RemovePodSandbox"));
         }
         state.sandboxes.remove(id);

@@ -24,7 +24,7 @@ pub(crate) enum StubResponse {
     /// An error.
     Error(Code),
     /// The call never gets a response.
-    Silence,
+    NoResponse,
 }
 
 /// Serves gRPC on a Unix socket in a new directory, and returns a channel to it. `handler` is called with the path of
@@ -55,7 +55,7 @@ async fn respond(stub_response: StubResponse) -> Response<BoxBody<Bytes, Infalli
     let (message, code) = match stub_response {
         StubResponse::Message(message) => (Some(message), Code::Ok),
         StubResponse::Error(code) => (None, code),
-        StubResponse::Silence => std::future::pending().await,
+        StubResponse::NoResponse => std::future::pending().await,
     };
     let data = message.map(|message| {
         let length = u32::try_from(message.len()).unwrap().to_be_bytes();

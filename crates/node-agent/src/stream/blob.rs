@@ -8,23 +8,24 @@ use kybern_wire::node::{Blob, Opened};
 const DATA_STREAM: u32 = 0;
 
 /// Sends a blob if the node has all of it.
-pub(super) async fn send_blob(handlers: &StreamHandlers, blob: Blob, pending: PendingChannel) {
+pub(super) async fn send_blob(handlers: &StreamHandlers, blob: Blob, pending_channel: PendingChannel) {
     let Blob { digest, offset } = blob;
     let not_found = || Status::new(Reason::NotFound, format!("the node has no content {digest}"));
-    let Some(store) = &handlers.content_store else { return pending.reject(&not_found()) };
+    let Some(store) = &handlers.content_store else { return pending_channel.reject(&not_found()) };
     let length = match store.size(&digest).await {
         Ok(Some(length)) => length,
-        Ok(None) => return pending.reject(&not_found()),
-        Err(e) => return pending.reject(&Status::internal(e.to_string())),
+        Ok(None) => return pending_channel.reject(&not_found()),
+        Err(e) => return pending_channel.reject(&Status::internal(e.to_string())),
     };
     if offset > length {
-        return pending.reject(&Status::bad_request(format!("the offset {offset} is beyond the end of {digest}")));
+        return pending_channel
+            .reject(&Status::bad_request(format!("the offset {offset} is beyond the end of {digest}")));
     }
     let mut chunks = match store.read(&digest, offset).await {
         Ok(chunks) => chunks,
-        Err(e) => return pending.reject(&Status::internal(e.to_string())),
+        Err(e) => return pending_channel.reject(&Status::internal(e.to_string())),
     };
-    let channel = pending.accept_with(Opened { code: 200, length, ..Opened::default() });
+    let channel = pending_channel.accept_with(Opened { code: 200, length, ..Opened::default() });
     loop {
         match chunks.message().await {
             // If the connection to the server is lost, the transfer just ends.

@@ -26,11 +26,11 @@ const NEW_CONTAINER_AGE: SignedDuration = SignedDuration::from_secs(1);
 const EXIT_REPORT_DELAY: Duration = Duration::from_millis(300);
 
 /// Runs a command in a container.
-pub(super) async fn exec(handlers: &StreamHandlers, exec: Exec, pending: PendingChannel) {
+pub(super) async fn exec(handlers: &StreamHandlers, exec: Exec, pending_channel: PendingChannel) {
     let options = stream_options(&exec);
     let url = async {
         let request = cri::ExecRequest {
-            container_id: find_running(handlers, &exec).await?.id,
+            container_id: find_running_container(handlers, &exec).await?.id,
             cmd: exec.command,
             tty: exec.tty,
             stdin: exec.stdin,
@@ -39,15 +39,15 @@ pub(super) async fn exec(handlers: &StreamHandlers, exec: Exec, pending: Pending
         };
         handlers.runtime.exec_url(request).await.map_err(|e| Status::internal(e.to_string()))
     };
-    relay_session(url.await, options, pending).await;
+    relay_session(url.await, options, pending_channel).await;
 }
 
 /// Attaches to a container's process.
-pub(super) async fn attach(handlers: &StreamHandlers, attach: Exec, pending: PendingChannel) {
+pub(super) async fn attach(handlers: &StreamHandlers, attach: Exec, pending_channel: PendingChannel) {
     let options = stream_options(&attach);
     let url = async {
         let request = cri::AttachRequest {
-            container_id: find_attachable(handlers, &attach).await?.id,
+            container_id: find_attachable_container(handlers, &attach).await?.id,
             tty: attach.tty,
             stdin: attach.stdin,
             stdout: attach.stdout,
@@ -55,7 +55,7 @@ pub(super) async fn attach(handlers: &StreamHandlers, attach: Exec, pending: Pen
         };
         handlers.runtime.attach_url(request).await.map_err(|e| Status::internal(e.to_string()))
     };
-    relay_session(url.await, options, pending).await;
+    relay_session(url.await, options, pending_channel).await;
 }
 
 fn stream_options(exec: &Exec) -> StreamOptions {
@@ -64,17 +64,17 @@ fn stream_options(exec: &Exec) -> StreamOptions {
 
 /// Returns the container to attach to, which must be running. A new container is checked twice, because attaching to an
 /// exited process would succeed and show nothing, whereas an error makes kubectl show the log.
-async fn find_attachable(handlers: &StreamHandlers, attach: &Exec) -> Result<ContainerRef, Status> {
-    let container = find_running(handlers, attach).await?;
+async fn find_attachable_container(handlers: &StreamHandlers, attach: &Exec) -> Result<ContainerRef, Status> {
+    let container = find_running_container(handlers, attach).await?;
     if handlers.clock.now().duration_since(container.created_at) >= NEW_CONTAINER_AGE {
         return Ok(container);
     }
     tokio::time::sleep(EXIT_REPORT_DELAY).await;
-    find_running(handlers, attach).await
+    find_running_container(handlers, attach).await
 }
 
 /// Returns the container, which must be running.
-async fn find_running(handlers: &StreamHandlers, exec: &Exec) -> Result<ContainerRef, Status> {
+async fn find_running_container(handlers: &StreamHandlers, exec: &Exec) -> Result<ContainerRef, Status> {
     let previous_instance = false;
     let container = handlers
         .containers
@@ -86,19 +86,23 @@ async fn find_running(handlers: &StreamHandlers, exec: &Exec) -> Result<Containe
     Ok(container)
 }
 
-pub(super) async fn relay_session(url: Result<String, Status>, options: StreamOptions, pending: PendingChannel) {
+pub(super) async fn relay_session(
+    url: Result<String, Status>,
+    options: StreamOptions,
+    pending_channel: PendingChannel,
+) {
     let session = match url {
         Ok(url) => connect(&url, options).await,
         Err(status) => Err(status),
     };
     match session {
         Ok(session) => {
-            let channel = pending.accept(200, "");
+            let channel = pending_channel.accept(200, "");
             // The runtime's final status is forwarded unchanged.
             let (session, _) = relay::remote_command(session, channel, |status| status).await;
             session.close().await;
         }
-        Err(status) => pending.reject(&status),
+        Err(status) => pending_channel.reject(&status),
     }
 }
 

@@ -24,11 +24,14 @@ impl StreamHandlers {
     ///
     /// # Errors
     /// Returns the Status with which the handler rejected the request.
-    pub(crate) async fn request(self: Arc<Self>, target: StreamTarget) -> Result<(Opened, ResponseBytes), Status> {
+    pub(crate) async fn serve_local_request(
+        self: Arc<Self>,
+        target: StreamTarget,
+    ) -> Result<(Opened, ResponseBytes), Status> {
         let (mut client, node) = connect_channels().ok_or_else(|| Status::internal("cannot create a channel"))?;
         let (outgoing_frames, mut responses) = mpsc::unbounded_channel();
-        let pending = PendingChannel { id: CHANNEL_ID, channel: node, outgoing_frames };
-        let task = AbortOnDropHandle::new(tokio::spawn(async move { self.serve(Some(target), pending).await }));
+        let pending_channel = PendingChannel { id: CHANNEL_ID, channel: node, outgoing_frames };
+        let task = AbortOnDropHandle::new(tokio::spawn(async move { self.serve(Some(target), pending_channel).await }));
         if let Some(FromNode { frame: Some(from_node::Frame::Opened(opened)), .. }) = responses.recv().await {
             return Ok((opened, response_bytes(client, task)));
         }

@@ -13,7 +13,7 @@ use tokio::process::Command;
 /// The program that reads the journal.
 const JOURNALCTL: &str = "journalctl";
 /// The time limit for reading the journal, as in the kubelet.
-const TIMEOUT: Duration = Duration::from_secs(30);
+const JOURNAL_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum number of lines that a query may request.
 const MAX_LINES: i64 = 100_000;
 /// Maximum length of a service's name.
@@ -133,7 +133,7 @@ pub(super) async fn send_journal<'a>(
         command.args(options.journalctl_args(&units)).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null());
         let mut child = command.kill_on_drop(true).spawn()?;
         if let Some(output) = child.stdout.take() {
-            let sent = tokio::time::timeout(TIMEOUT, send_all(output, channel)).await;
+            let sent = tokio::time::timeout(JOURNAL_TIMEOUT, send_all(output, channel)).await;
             sent.map_err(|_| io::Error::new(io::ErrorKind::TimedOut, "journalctl did not finish within 30 s"))??;
         }
     }
@@ -144,7 +144,7 @@ pub(super) async fn send_journal<'a>(
 async fn journal_units() -> String {
     let mut command = Command::new(JOURNALCTL);
     command.args(["--field", "_SYSTEMD_UNIT"]).stdin(Stdio::null()).stderr(Stdio::null()).kill_on_drop(true);
-    let output = tokio::time::timeout(TIMEOUT, command.output()).await;
+    let output = tokio::time::timeout(JOURNAL_TIMEOUT, command.output()).await;
     output.ok().and_then(Result::ok).map(|o| String::from_utf8_lossy(&o.stdout).into_owned()).unwrap_or_default()
 }
 

@@ -94,7 +94,7 @@ pub struct StreamHandlers {
     /// The metrics of the Ingress proxy.
     pub ingress_metrics: Arc<kybern_ingress::Metrics>,
     /// Handles requests about the `kybern` binary on this host.
-    pub host: Option<Arc<dyn HostHandler>>,
+    pub host_handler: Option<Arc<dyn HostHandler>>,
 }
 
 impl ReverseStreams {
@@ -164,29 +164,29 @@ impl PendingChannel {
 
 impl StreamHandlers {
     /// Serves a channel until it ends.
-    async fn serve(&self, target: Option<StreamTarget>, pending: PendingChannel) {
+    async fn serve(&self, target: Option<StreamTarget>, pending_channel: PendingChannel) {
         match target {
-            Some(StreamTarget::Logs(logs)) => logs::serve(self, logs, pending).await,
-            Some(StreamTarget::Exec(exec)) => command::exec(self, exec, pending).await,
-            Some(StreamTarget::Attach(attach)) => command::attach(self, attach, pending).await,
-            Some(StreamTarget::PortForward(forward)) => tcp_relay::forward(self, forward, pending).await,
-            Some(StreamTarget::Dial(dial)) => tcp_relay::dial(dial, pending).await,
-            Some(StreamTarget::Blob(request)) => blob::send_blob(self, request, pending).await,
-            Some(StreamTarget::Http(http)) => serve_http(self, &http, pending).await,
-            None => pending.reject(&Status::bad_request("the request does not specify what to open")),
+            Some(StreamTarget::Logs(logs)) => logs::serve(self, logs, pending_channel).await,
+            Some(StreamTarget::Exec(exec)) => command::exec(self, exec, pending_channel).await,
+            Some(StreamTarget::Attach(attach)) => command::attach(self, attach, pending_channel).await,
+            Some(StreamTarget::PortForward(forward)) => tcp_relay::port_forward(self, forward, pending_channel).await,
+            Some(StreamTarget::Dial(dial)) => tcp_relay::dial(dial, pending_channel).await,
+            Some(StreamTarget::Blob(request)) => blob::send_blob(self, request, pending_channel).await,
+            Some(StreamTarget::Http(http)) => serve_http(self, &http, pending_channel).await,
+            None => pending_channel.reject(&Status::bad_request("the request does not specify what to open")),
         }
     }
 }
 
 async fn handle_host_request(handlers: &StreamHandlers, request: &Http) -> Result<Bytes, Status> {
-    let host = handlers.host.as_ref();
-    let host =
-        host.ok_or_else(|| Status::new(Reason::NotFound, "this node does not support replacing its kybern binary"))?;
-    host.handle(request.body.clone()).await
+    let host_handler = handlers.host_handler.as_ref();
+    let host_handler = host_handler
+        .ok_or_else(|| Status::new(Reason::NotFound, "this node does not support replacing its kybern binary"))?;
+    host_handler.handle(request.body.clone()).await
 }
 
 /// Serves the kubelet HTTP paths that Kybern supports, and Kybern's additional paths.
-async fn serve_http(handlers: &StreamHandlers, request: &Http, pending: PendingChannel) {
+async fn serve_http(handlers: &StreamHandlers, request: &Http, pending_channel: PendingChannel) {
     let (path, query) = request.path.split_once('?').unwrap_or((&request.path, ""));
     let (content_type, body) = match path {
         "/healthz" => ("text/plain", Bytes::from_static(b"ok")),
@@ -195,37 +195,37 @@ async fn serve_http(handlers: &StreamHandlers, request: &Http, pending: PendingC
                 let agent_metrics = handlers.stats.kubelet_metrics().await;
                 (OPENMETRICS_TYPE, (agent_metrics + &handlers.volumes.metrics().await + &ingress_metrics).into())
             }
-            Err(e) => return pending.reject(&Status::internal(e.to_string())),
+            Err(e) => return pending_channel.reject(&Status::internal(e.to_string())),
         },
         "/metrics/resource" => (exposition::CONTENT_TYPE, handlers.stats.resource_metrics().await.into()),
         "/metrics/cadvisor" => (exposition::CONTENT_TYPE, handlers.stats.cadvisor_metrics().await.into()),
         "/pods" | "/pods/" => match encode_pod_list(&handlers.containers.pods()) {
             Ok(list) => ("application/json", list.into()),
-            Err(e) => return pending.reject(&Status::internal(e.to_string())),
+            Err(e) => return pending_channel.reject(&Status::internal(e.to_string())),
         },
         "/stats/summary" => match handlers.stats.summary().await {
             Ok(mut summary) => {
                 handlers.volumes.add_to_summary(&mut summary).await;
                 ("application/json", summary.to_string().into())
             }
-            Err(e) => return pending.reject(&Status::internal(e.to_string())),
+            Err(e) => return pending_channel.reject(&Status::internal(e.to_string())),
         },
         _ if path == "/logs" || path.starts_with("/logs/") => {
-            return system_logs::send_log(system_logs::LOG_DIR, path, query, pending).await;
+            return system_logs::send_log(system_logs::LOG_DIR, path, query, pending_channel).await;
         }
         _ if path.starts_with(netcheck::PATH) => {
             match handlers.net_check.handle_request(&path[netcheck::PATH.len()..], query).await {
                 Ok(response) => ("application/json", response.to_string().into()),
-                Err(status) => return pending.reject(&status),
+                Err(status) => return pending_channel.reject(&status),
             }
         }
         HOST_PATH => match handle_host_request(handlers, request).await {
             Ok(response) => ("application/json", response),
-            Err(status) => return pending.reject(&status),
+            Err(status) => return pending_channel.reject(&status),
         },
-        _ => return pending.reject(&Status::new(Reason::NotFound, format!("the node does not serve {path}"))),
+        _ => return pending_channel.reject(&Status::new(Reason::NotFound, format!("the node does not serve {path}"))),
     };
-    let channel = pending.accept(200, content_type);
+    let channel = pending_channel.accept(200, content_type);
     // If the connection to the server is lost, there is nothing more to do.
     if channel.sender.send(DATA_STREAM, body).await.is_ok() {
         channel.sender.close("");

@@ -41,13 +41,13 @@ pub(super) async fn run_reverse_stream(
                         .ok();
                     continue;
                 };
-                let pending =
+                let pending_channel =
                     PendingChannel { id: channel, channel: node_end, outgoing_frames: outgoing_frames.clone() };
                 let handlers = handlers.clone();
-                tasks.spawn(async move { handlers.serve(open.stream_target, pending).await });
+                tasks.spawn(async move { handlers.serve(open.stream_target, pending_channel).await });
             }
             Some(frame) => {
-                if let Some(body) = to_body(frame) {
+                if let Some(body) = to_frame_body(frame) {
                     link.deliver(channel, body);
                 }
             }
@@ -69,7 +69,7 @@ fn server_frame_sink(outgoing_frames: mpsc::UnboundedSender<FromNode>) -> kybern
     })
 }
 
-fn to_body(frame: to_node::Frame) -> Option<FrameBody> {
+fn to_frame_body(frame: to_node::Frame) -> Option<FrameBody> {
     Some(match frame {
         to_node::Frame::Data(d) => FrameBody::Data(Data { stream: d.stream, bytes: d.bytes, end: d.end }),
         to_node::Frame::Close(c) => FrameBody::Close(c.error),

@@ -31,45 +31,46 @@ const DATA_STREAM: u32 = 0;
 /// The characters that are percent-encoded in links: all except RFC 3986's unreserved characters.
 const ENCODE_SET: &AsciiSet = &NON_ALPHANUMERIC.remove(b'.').remove(b'-').remove(b'_').remove(b'~');
 
-enum LogEntry {
+enum LogDirEntry {
     Directory(String),
     File(File),
 }
 
 /// Sends the file or directory for a path (`/logs/...`), or the result of a query.
-pub(super) async fn send_log(root: &str, path: &str, query: &str, pending: PendingChannel) {
+pub(super) async fn send_log(root: &str, path: &str, query: &str, pending_channel: PendingChannel) {
     let subpath = path.strip_prefix("/logs").unwrap_or(path);
     let name = match LogQuery::parse(query) {
         Ok(None) => percent_decode_str(subpath).decode_utf8_lossy().trim_start_matches('/').to_owned(),
         Ok(Some(LogQuery::File(file))) => file.trim_start_matches('/').to_owned(),
         Ok(Some(LogQuery::Services(services, options))) => {
-            let channel = pending.accept(200, TEXT_TYPE);
+            let channel = pending_channel.accept(200, TEXT_TYPE);
             let sent = send_service_logs(Path::new(root), &services, &options, &channel).await;
             return channel.sender.close(&sent.err().map(|e| e.to_string()).unwrap_or_default());
         }
-        Err(status) => return pending.reject(&status),
+        Err(status) => return pending_channel.reject(&status),
     };
     let (root, entry_name, link_prefix) = (PathBuf::from(root), name.clone(), relative_link_prefix(path));
     let location = redirect_location(&link_prefix, query);
-    let entry = tokio::task::spawn_blocking(move || open_log_entry(&root, &entry_name, &link_prefix)).await;
+    let entry = tokio::task::spawn_blocking(move || open_log_dir_entry(&root, &entry_name, &link_prefix)).await;
     let entry = match entry.map_err(io::Error::from).flatten() {
         Ok(entry) => entry,
         Err(e) if matches!(e.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
-            return pending.reject(&Status::new(Reason::NotFound, format!("the node has no log {name}")));
+            return pending_channel.reject(&Status::new(Reason::NotFound, format!("the node has no log {name}")));
         }
-        Err(e) => return pending.reject(&Status::internal(format!("cannot read the log {name}: {e}"))),
+        Err(e) => return pending_channel.reject(&Status::internal(format!("cannot read the log {name}: {e}"))),
     };
     // If the connection to the server is lost, the transfer just ends.
     match entry {
-        LogEntry::Directory(page) => {
+        LogDirEntry::Directory(page) => {
             let content_type = "text/html; charset=utf-8".into();
-            let channel = pending.accept_with(Opened { code: 200, content_type, location, ..Opened::default() });
+            let channel =
+                pending_channel.accept_with(Opened { code: 200, content_type, location, ..Opened::default() });
             if channel.sender.send(DATA_STREAM, page.into()).await.is_ok() {
                 channel.sender.close("");
             }
         }
-        LogEntry::File(file) => {
-            let channel = pending.accept(200, TEXT_TYPE);
+        LogDirEntry::File(file) => {
+            let channel = pending_channel.accept(200, TEXT_TYPE);
             let sent = send_all(tokio::fs::File::from_std(file), &channel).await;
             channel.sender.close(&sent.err().map(|e| e.to_string()).unwrap_or_default());
         }
@@ -99,8 +100,8 @@ async fn send_service_logs(
 ) -> io::Result<()> {
     for service in log_query::send_journal(services, options, channel).await? {
         let names = [service.to_owned(), format!("{service}.log"), format!("{service}/{service}.log")];
-        let mut files = names.iter().filter_map(|name| match open_log_entry(root, name, "") {
-            Ok(LogEntry::File(file)) => Some(file),
+        let mut files = names.iter().filter_map(|name| match open_log_dir_entry(root, name, "") {
+            Ok(LogDirEntry::File(file)) => Some(file),
             _ => None,
         });
         let note = match files.next() {
@@ -135,7 +136,7 @@ fn relative_link_prefix(path: &str) -> String {
 
 /// Opens a file or directory. Symbolic links may point to other logs, but not outside `root`, because pods that mount
 /// this directory can create links.
-fn open_log_entry(root: &Path, name: &str, link_prefix: &str) -> io::Result<LogEntry> {
+fn open_log_dir_entry(root: &Path, name: &str, link_prefix: &str) -> io::Result<LogDirEntry> {
     let root = root.canonicalize()?;
     let resolved = root.join(name).canonicalize()?;
     if !resolved.starts_with(&root) {
@@ -148,9 +149,9 @@ fn open_log_entry(root: &Path, name: &str, link_prefix: &str) -> io::Result<LogE
     let file = File::from(openat2(AT_FDCWD, &resolved, how)?);
     let file_type = file.metadata()?.file_type();
     if file_type.is_dir() {
-        return directory_page(&file, link_prefix).map(LogEntry::Directory);
+        return directory_page(&file, link_prefix).map(LogDirEntry::Directory);
     }
-    if file_type.is_file() { Ok(LogEntry::File(file)) } else { Err(io::ErrorKind::NotFound.into()) }
+    if file_type.is_file() { Ok(LogDirEntry::File(file)) } else { Err(io::ErrorKind::NotFound.into()) }
 }
 
 fn directory_page(directory: &File, link_prefix: &str) -> io::Result<String> {
@@ -189,7 +190,7 @@ mod tests {
         symlink(&outside, root.join("out")).unwrap();
         nix::unistd::mkfifo(&root.join("pipe"), nix::sys::stat::Mode::S_IRWXU).unwrap();
         for name in ["a.log", "pods/a.log", "pods/../a.log"] {
-            let LogEntry::File(mut file) = open_log_entry(&root, name, "").unwrap() else {
+            let LogDirEntry::File(mut file) = open_log_dir_entry(&root, name, "").unwrap() else {
                 panic!("{name} is not a file")
             };
             let mut text = String::new();
@@ -198,12 +199,12 @@ mod tests {
         }
         for name in ["out", "../secret", "pipe", "missing", "/etc/hostname"] {
             assert_eq!(
-                open_log_entry(&root, name, "").err().map(|e| e.kind()),
+                open_log_dir_entry(&root, name, "").err().map(|e| e.kind()),
                 Some(io::ErrorKind::NotFound),
                 "{name}"
             );
         }
-        let LogEntry::Directory(page) = open_log_entry(&root, "", "").unwrap() else { panic!("no page") };
+        let LogDirEntry::Directory(page) = open_log_dir_entry(&root, "", "").unwrap() else { panic!("no page") };
         assert!(page.contains("<a href=\"%3Cb%3E\">&lt;b&gt;</a>\n"), "{page}");
         assert!(page.contains("<a href=\"pods/\">pods/</a>\n"), "{page}");
     }
@@ -214,7 +215,8 @@ mod tests {
         std::fs::create_dir_all(dir.path().join("a b")).unwrap();
         std::fs::write(dir.path().join("a b/c.log"), "").unwrap();
         for (path, link) in [("/logs/a%20b/", "c.log"), ("/logs/a%20b", "a%20b/c.log"), ("/logs/a%20b/.", "./c.log")] {
-            let LogEntry::Directory(page) = open_log_entry(dir.path(), "a b", &relative_link_prefix(path)).unwrap()
+            let LogDirEntry::Directory(page) =
+                open_log_dir_entry(dir.path(), "a b", &relative_link_prefix(path)).unwrap()
             else {
                 panic!("no page")
             };

@@ -19,7 +19,7 @@ const CHUNK_SIZE: usize = 32 * 1024;
 const DATA_STREAM: u32 = 0;
 
 /// Connects to a port on the loopback address of the pod's network namespace.
-pub(super) async fn forward(handlers: &StreamHandlers, forward: PortForward, pending: PendingChannel) {
+pub(super) async fn port_forward(handlers: &StreamHandlers, forward: PortForward, pending_channel: PendingChannel) {
     let connection = async {
         let port = parse_port(forward.port)?;
         let sandbox = handlers.containers.sandbox_id(&forward.namespace, &forward.pod, &forward.uid).await?;
@@ -29,11 +29,11 @@ pub(super) async fn forward(handlers: &StreamHandlers, forward: PortForward, pen
         tcp.and_then(TcpStream::from_std)
             .map_err(|e| Status::internal(format!("cannot connect to port {port} of the pod: {e}")))
     };
-    relay_or_reject(connection.await, pending).await;
+    relay_or_reject(connection.await, pending_channel).await;
 }
 
 /// Connects to the requested IP address and port from the node's network namespace.
-pub(super) async fn dial(dial: Dial, pending: PendingChannel) {
+pub(super) async fn dial(dial: Dial, pending_channel: PendingChannel) {
     let connection = async {
         let ip: IpAddr = dial.ip.parse().map_err(|_| Status::bad_request(format!("invalid IP address {}", dial.ip)))?;
         let address = SocketAddr::new(ip, parse_port(dial.port)?);
@@ -42,7 +42,7 @@ pub(super) async fn dial(dial: Dial, pending: PendingChannel) {
             .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
             .map_err(|e| Status::internal(format!("cannot connect to {address}: {e}")))
     };
-    relay_or_reject(connection.await, pending).await;
+    relay_or_reject(connection.await, pending_channel).await;
 }
 
 fn parse_port(port: u32) -> Result<u16, Status> {
@@ -60,10 +60,10 @@ fn connect_loopback(port: u16) -> io::Result<std::net::TcpStream> {
     Ok(stream)
 }
 
-async fn relay_or_reject(connection: Result<TcpStream, Status>, pending: PendingChannel) {
+async fn relay_or_reject(connection: Result<TcpStream, Status>, pending_channel: PendingChannel) {
     match connection {
-        Ok(tcp) => relay(tcp, pending.accept(200, "")).await,
-        Err(status) => pending.reject(&status),
+        Ok(tcp) => relay(tcp, pending_channel.accept(200, "")).await,
+        Err(status) => pending_channel.reject(&status),
     }
 }
 

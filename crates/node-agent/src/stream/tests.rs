@@ -87,7 +87,7 @@ pub(crate) fn handlers(log: PathBuf) -> (Arc<StreamHandlers>, Arc<SingleContaine
             content_store: None,
             net_check,
             ingress_metrics: Arc::default(),
-            host: None,
+            host_handler: None,
         }),
         container,
     )
@@ -147,8 +147,8 @@ async fn a_followed_log_ends_with_its_container() {
     let line = |text: &str| format!("2024-05-01T10:00:00Z stdout F {text}\n");
     write!(file, "{}{}", line("one"), line("two")).expect("write");
     let (handlers, container) = handlers(path);
-    let (mut channel, pending, mut responses) = channel_pair();
-    let task = tokio::spawn(async move { handlers.serve(Some(follow_log_target()), pending).await });
+    let (mut channel, pending_channel, mut responses) = channel_pair();
+    let task = tokio::spawn(async move { handlers.serve(Some(follow_log_target()), pending_channel).await });
     assert!(responses.recv().await.is_some());
     read_until(&mut channel, DATA_STREAM, "two\n").await;
     write!(file, "{}", line("three")).expect("write");
@@ -173,8 +173,8 @@ async fn a_followed_log_that_is_already_closed_ends_with_its_container() {
         let path = dir.path().join("0.log");
         std::fs::write(&path, "2024-05-01T10:00:00Z stdout F all\n").expect("write");
         let (handlers, container) = handlers(path);
-        let (mut channel, pending, mut responses) = channel_pair();
-        let task = tokio::spawn(async move { handlers.serve(Some(follow_log_target()), pending).await });
+        let (mut channel, pending_channel, mut responses) = channel_pair();
+        let task = tokio::spawn(async move { handlers.serve(Some(follow_log_target()), pending_channel).await });
         assert!(responses.recv().await.is_some());
         read_until(&mut channel, DATA_STREAM, "all\n").await;
         tokio::time::sleep(Duration::from_secs(60)).await;
@@ -188,9 +188,9 @@ async fn a_followed_log_that_is_already_closed_ends_with_its_container() {
 #[tokio::test]
 async fn missing_container_is_rejected_with_a_status() {
     let (handlers, _) = handlers(PathBuf::from("/nowhere"));
-    let (mut channel, pending, mut responses) = channel_pair();
+    let (mut channel, pending_channel, mut responses) = channel_pair();
     let target = StreamTarget::Logs(pb::Logs { pod: "p".into(), container: "x".into(), ..pb::Logs::default() });
-    handlers.serve(Some(target), pending).await;
+    handlers.serve(Some(target), pending_channel).await;
     let Err(ChannelError::Remote(text)) = channel.receiver.recv().await else { panic!("the channel must be rejected") };
     let status = Status::from_json(500, text.as_bytes()).expect("a status");
     assert_eq!((status.code, status.message.as_str()), (400, "container x is not in pod p"));
@@ -201,10 +201,10 @@ async fn missing_container_is_rejected_with_a_status() {
 #[tokio::test(start_paused = true)]
 async fn attach_fails_if_the_container_exits_immediately() {
     let (handlers, container) = handlers(PathBuf::new());
-    let (mut channel, pending, mut responses) = channel_pair();
+    let (mut channel, pending_channel, mut responses) = channel_pair();
     let target =
         StreamTarget::Attach(pb::Exec { pod: "p".into(), container: "c".into(), stdout: true, ..pb::Exec::default() });
-    let task = tokio::spawn(async move { handlers.serve(Some(target), pending).await });
+    let task = tokio::spawn(async move { handlers.serve(Some(target), pending_channel).await });
     tokio::time::sleep(Duration::from_millis(100)).await;
     container.running.store(false, std::sync::atomic::Ordering::SeqCst);
     let Err(ChannelError::Remote(text)) = channel.receiver.recv().await else { panic!("the channel must be rejected") };
@@ -249,8 +249,8 @@ async fn streaming_server(options: StreamOptions) -> String {
 async fn a_command_runs_through_the_runtimes_streaming_server() {
     let options = StreamOptions { stdin: true, stdout: true, stderr: true, tty: false };
     let url = streaming_server(options).await;
-    let (mut channel, pending, mut responses) = channel_pair();
-    let task = tokio::spawn(async move { command::relay_session(Ok(url), options, pending).await });
+    let (mut channel, pending_channel, mut responses) = channel_pair();
+    let task = tokio::spawn(async move { command::relay_session(Ok(url), options, pending_channel).await });
     assert!(responses.recv().await.is_some());
     let (stdin, stdout, exit_status) = (0, 1, 3);
     channel.sender.send(stdin, Bytes::from_static(b"hello")).await.expect("send");
@@ -273,9 +273,9 @@ async fn a_port_is_reached_inside_the_pods_namespace() {
         tcp.write_all(format!("got {received}").as_bytes()).await.expect("write");
     });
     let (handlers, _) = handlers(PathBuf::new());
-    let (mut channel, pending, _responses) = channel_pair();
+    let (mut channel, pending_channel, _responses) = channel_pair();
     let target = StreamTarget::PortForward(pb::PortForward { port, ..pb::PortForward::default() });
-    tokio::spawn(async move { handlers.serve(Some(target), pending).await });
+    tokio::spawn(async move { handlers.serve(Some(target), pending_channel).await });
     channel.sender.send(DATA_STREAM, Bytes::from_static(b"ping")).await.expect("send");
     channel.sender.end(DATA_STREAM).expect("end");
     read_until(&mut channel, DATA_STREAM, "got ping").await;
@@ -285,8 +285,8 @@ async fn a_port_is_reached_inside_the_pods_namespace() {
 #[tokio::test]
 async fn dial_to_a_closed_port_is_rejected_with_the_address() {
     let (handlers, _) = handlers(PathBuf::new());
-    let (mut channel, pending, _responses) = channel_pair();
-    handlers.serve(Some(StreamTarget::Dial(pb::Dial { ip: "127.0.0.1".into(), port: 1 })), pending).await;
+    let (mut channel, pending_channel, _responses) = channel_pair();
+    handlers.serve(Some(StreamTarget::Dial(pb::Dial { ip: "127.0.0.1".into(), port: 1 })), pending_channel).await;
     let Err(ChannelError::Remote(text)) = channel.receiver.recv().await else { panic!("the channel must be rejected") };
     assert!(text.contains("127.0.0.1:1"), "{text}");
 }
@@ -308,8 +308,8 @@ async fn the_machines_logs_are_served_and_directories_redirected() {
         ("/logs/", "query=kybern-test&tailLines=1", None, "try again without options"),
         ("/logs/", "query=none", None, "none has no logs"),
     ] {
-        let (mut channel, pending, mut responses) = channel_pair();
-        let sending = system_logs::send_log(&root, path, query, pending);
+        let (mut channel, pending_channel, mut responses) = channel_pair();
+        let sending = system_logs::send_log(&root, path, query, pending_channel);
         let reading = async {
             let mut received = Vec::new();
             while let Some(data) = channel.receiver.recv().await.expect("recv") {

@@ -24,7 +24,7 @@ mod stats;
 mod tests;
 mod unmount;
 
-pub use record::unmount_recorded;
+pub use record::unmount_recorded_volumes;
 pub use registry::CsiDriverHandler;
 pub use state::VolumeUser;
 
@@ -104,7 +104,7 @@ impl CsiVolumes {
         let stored_records = records.load();
         let this = Arc::new(Self {
             node: node.into(),
-            volumes: Mutex::new(restore(stored_records, &paths)),
+            volumes: Mutex::new(restore_volumes(stored_records, &paths)),
             unmounted: Notify::new(),
             tokens: TokenManager::new(writer.clone()),
             records,
@@ -118,7 +118,7 @@ impl CsiVolumes {
             clock,
             cancel,
         });
-        this.report_in_use();
+        this.report_volumes_in_use();
         let restored_ids: Vec<VolumeId> = this.volumes.lock().keys().cloned().collect();
         restored_ids.iter().for_each(|id| this.start_unstaging(id));
         this.resume_late_mount_watches();
@@ -194,7 +194,7 @@ impl CsiVolumes {
     }
 
     /// Updates `volumesInUse` in the Node's status to list every attachable volume that is or may be mounted.
-    fn report_in_use(&self) {
+    fn report_volumes_in_use(&self) {
         let volumes = self.volumes.lock();
         let in_use: BTreeSet<String> =
             volumes.values().filter(|v| v.record.attachable).map(|v| v.record.id.unique_name()).collect();
@@ -204,7 +204,7 @@ impl CsiVolumes {
 
 /// Restores the volumes from their records. A recorded mount counts only if it still exists, because a reboot removes
 /// all mounts.
-fn restore(records: Vec<VolumeRecord>, paths: &Paths) -> HashMap<VolumeId, VolumeState> {
+fn restore_volumes(records: Vec<VolumeRecord>, paths: &Paths) -> HashMap<VolumeId, VolumeState> {
     if records.is_empty() {
         return HashMap::new();
     }

@@ -41,12 +41,12 @@ pub(super) fn remove(path: &Path) -> Result<()> {
         Err(e) if e.kind() == ErrorKind::DirectoryNotEmpty => {
             std::fs::remove_dir_all(path).map_err(Error::file("remove", path))
         }
-        _ => remove_empty(path),
+        _ => remove_file_or_empty_dir(path),
     }
 }
 
 /// Removes a file or an empty directory, if it exists.
-pub(super) fn remove_empty(path: &Path) -> Result<()> {
+pub(super) fn remove_file_or_empty_dir(path: &Path) -> Result<()> {
     let result = match std::fs::remove_dir(path) {
         Err(e) if e.kind() == ErrorKind::NotADirectory => std::fs::remove_file(path),
         result => result,

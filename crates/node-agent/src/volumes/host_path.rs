@@ -23,7 +23,7 @@ impl VolumeType for HostPathVolume {
 
     async fn set_up(&self, _context: &mut VolumeContext<'_>, target: &PodVolume<'_>) -> Result<Option<PathBuf>> {
         let Some(source) = &target.volume.host_path else { return Ok(None) };
-        resolve(target.paths, source).map(Some)
+        resolve_path(target.paths, source).map(Some)
     }
 
     async fn set_up_persistent(
@@ -33,11 +33,11 @@ impl VolumeType for HostPathVolume {
         bound: &BoundVolume<'_>,
     ) -> Result<Option<PathBuf>> {
         let Some(source) = &bound.spec.host_path else { return Ok(None) };
-        resolve(target.paths, source).map(Some)
+        resolve_path(target.paths, source).map(Some)
     }
 }
 
-fn resolve(paths: &Paths, source: &HostPathVolumeSource) -> Result<PathBuf> {
+fn resolve_path(paths: &Paths, source: &HostPathVolumeSource) -> Result<PathBuf> {
     let path = paths.to_host_path(Path::new(&source.path));
     let path_type = source.type_.as_deref().unwrap_or_default();
     match path_type {
@@ -56,8 +56,8 @@ fn resolve(paths: &Paths, source: &HostPathVolumeSource) -> Result<PathBuf> {
 }
 
 fn matches_type(path_type: &str, path: &Path) -> bool {
-    let Ok(meta) = std::fs::metadata(path) else { return path_type.is_empty() };
-    let file_type = meta.file_type();
+    let Ok(metadata) = std::fs::metadata(path) else { return path_type.is_empty() };
+    let file_type = metadata.file_type();
     match path_type {
         "Directory" | "DirectoryOrCreate" => file_type.is_dir(),
         "File" | "FileOrCreate" => file_type.is_file(),
@@ -87,17 +87,17 @@ mod tests {
     fn paths_are_checked_or_created_according_to_their_type() {
         let dir = tempfile::tempdir().unwrap();
         let paths = Paths::new(dir.path(), dir.path()).with_kubelet_dir(&dir.path().join("kubelet"));
-        let resolve = |path: String, path_type: &str| {
-            resolve(&paths, &HostPathVolumeSource { path, type_: Some(path_type.into()) })
+        let resolve_path = |path: String, path_type: &str| {
+            resolve_path(&paths, &HostPathVolumeSource { path, type_: Some(path_type.into()) })
         };
         let resolve_name =
-            |name: &str, path_type: &str| resolve(dir.path().join(name).display().to_string(), path_type);
+            |name: &str, path_type: &str| resolve_path(dir.path().join(name).display().to_string(), path_type);
         assert!(resolve_name("x", "Directory").unwrap_err().to_string().ends_with("is not a directory"));
         assert!(resolve_name("x", "DirectoryOrCreate").unwrap().is_dir());
         assert!(resolve_name("f", "FileOrCreate").unwrap().is_file());
         assert!(resolve_name("f", "Directory").is_err() && resolve_name("x", "Socket").is_err());
         assert!(resolve_name("anything", "").is_ok());
-        let plugins = resolve("/var/lib/kubelet/plugins".into(), "DirectoryOrCreate").unwrap();
+        let plugins = resolve_path("/var/lib/kubelet/plugins".into(), "DirectoryOrCreate").unwrap();
         assert_eq!(plugins, dir.path().join("kubelet/plugins"));
     }
 }

@@ -27,7 +27,7 @@ static LOG_ONCE: Once = Once::new();
 const REMOTE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The mount points of the remote volumes that are being exposed. Each occupies a thread while its file server is
 /// unresponsive.
-static PENDING_REMOTE: Mutex<BTreeSet<PathBuf>> = Mutex::new(BTreeSet::new());
+static PENDING_REMOTE_MOUNTS: Mutex<BTreeSet<PathBuf>> = Mutex::new(BTreeSet::new());
 
 /// A volume's mount point in the kubelet's directory.
 #[derive(Debug, PartialEq, Eq)]
@@ -52,13 +52,13 @@ impl KubeletMountPoint {
             return self.expose_or_log(volume);
         }
         let is_exposed = is_mount_point(&self.path).unwrap_or_default();
-        if is_exposed || !PENDING_REMOTE.lock().insert(self.path.clone()) {
+        if is_exposed || !PENDING_REMOTE_MOUNTS.lock().insert(self.path.clone()) {
             return;
         }
         let volume = volume.to_owned();
         let task = tokio::task::spawn_blocking(move || {
             self.expose_or_log(&volume);
-            PENDING_REMOTE.lock().remove(&self.path);
+            PENDING_REMOTE_MOUNTS.lock().remove(&self.path);
         });
         tokio::time::timeout(REMOTE_TIMEOUT, task).await.ok();
     }
@@ -203,15 +203,15 @@ mod tests {
         let [volume, path] = ["volume", "mount-point"].map(|name| dir.path().join(name));
         std::fs::create_dir(&volume).unwrap();
         let expose = || KubeletMountPoint { path: path.clone(), is_remote: true }.expose(&volume);
-        PENDING_REMOTE.lock().insert(path.clone());
+        PENDING_REMOTE_MOUNTS.lock().insert(path.clone());
         expose().await;
         assert!(!path.exists(), "an earlier thread is still waiting for the server");
-        PENDING_REMOTE.lock().remove(&path);
+        PENDING_REMOTE_MOUNTS.lock().remove(&path);
         for _ in 0..2 {
             expose().await;
             assert_eq!(mounts_below(&[dir.path()]).unwrap(), [path.as_path()]);
         }
-        assert!(!PENDING_REMOTE.lock().contains(&path));
+        assert!(!PENDING_REMOTE_MOUNTS.lock().contains(&path));
         unmount(&path).unwrap();
     }
 

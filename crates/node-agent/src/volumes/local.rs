@@ -48,15 +48,15 @@ impl VolumeType for LocalVolume {
     ) -> Result<Option<PathBuf>> {
         let Some(source) = &bound.spec.local else { return Ok(None) };
         let node = context.pod.spec.as_ref().and_then(|s| s.node_name.as_deref()).unwrap_or_default();
-        let path = resolve(target.paths, bound.volume, source, node)?;
+        let path = resolve_path(target.paths, bound.volume, source, node)?;
         // This also creates a link in the pod's directory, which records that the fsGroup has been applied.
-        ownership::apply_fs_group(&path, target.dir, &target.paths.pods(), bound.group).await?;
+        ownership::apply_fs_group(&path, target.dir, &target.paths.pods(), bound.fs_group).await?;
         Ok(Some(path))
     }
 }
 
 /// Returns the directory of a volume. The directory of a provisioned volume is created on first use.
-fn resolve(paths: &Paths, volume: &PersistentVolume, source: &LocalVolumeSource, node: &str) -> Result<PathBuf> {
+fn resolve_path(paths: &Paths, volume: &PersistentVolume, source: &LocalVolumeSource, node: &str) -> Result<PathBuf> {
     let path = PathBuf::from(&source.path);
     let name = volume.metadata.name.as_deref().unwrap_or_default();
     let annotation = |key: &str| volume.metadata.annotations.as_ref().and_then(|a| a.get(key)).map(String::as_str);
@@ -102,7 +102,7 @@ pub async fn reclaim_volumes(nodes: Arc<Informer>, writer: Writer, paths: Paths,
             }
         }
         if !removed_volumes.is_empty()
-            && let Err(error) = report_removed(&removed_volumes, &writer, &node).await
+            && let Err(error) = report_removed_volumes(&removed_volumes, &writer, &node).await
         {
             tracing::warn!(%error, "cannot report removed volumes");
         }
@@ -132,7 +132,7 @@ fn remove_files(dir: &Path) -> Result<()> {
 }
 
 /// Reports all removed volumes in one patch, because each write to the Node is sent to all its watchers.
-async fn report_removed(volumes: &[String], writer: &Writer, node: &str) -> Result<()> {
+async fn report_removed_volumes(volumes: &[String], writer: &Writer, node: &str) -> Result<()> {
     let path = ObjectPath { resource: &Resource::new("", "v1", "nodes"), namespace: "", name: node, subresource: "" };
     let annotations: BTreeMap<String, &str> =
         volumes.iter().map(|v| (format!("{RECLAIM_PREFIX}{v}"), "done")).collect();
@@ -179,10 +179,10 @@ mod tests {
         let paths = Paths::new(dir.path(), dir.path());
         let provisioned_dir = paths.local_volumes().join("pvc-1");
         let (persistent_volume, source) = volume(&provisioned_dir, PROVISIONER);
-        assert_eq!(resolve(&paths, &persistent_volume, &source, "n1").unwrap(), provisioned_dir);
+        assert_eq!(resolve_path(&paths, &persistent_volume, &source, "n1").unwrap(), provisioned_dir);
         assert_eq!(std::fs::metadata(&provisioned_dir).unwrap().permissions().mode() & 0o7777, 0o777);
         assert!(
-            resolve(&paths, &persistent_volume, &source, "n2")
+            resolve_path(&paths, &persistent_volume, &source, "n2")
                 .unwrap_err()
                 .to_string()
                 .contains("NodeAffinity check failed")
@@ -191,11 +191,14 @@ mod tests {
         let elsewhere = dir.path().join("elsewhere");
         let (persistent_volume, source) = volume(&elsewhere, PROVISIONER);
         assert!(
-            resolve(&paths, &persistent_volume, &source, "n1").unwrap_err().to_string().ends_with("does not exist")
+            resolve_path(&paths, &persistent_volume, &source, "n1")
+                .unwrap_err()
+                .to_string()
+                .ends_with("does not exist")
         );
         let (persistent_volume, source) = volume(&elsewhere, "by-hand");
         std::fs::create_dir(&elsewhere).unwrap();
-        assert_eq!(resolve(&paths, &persistent_volume, &source, "n1").unwrap(), elsewhere);
+        assert_eq!(resolve_path(&paths, &persistent_volume, &source, "n1").unwrap(), elsewhere);
     }
 
     #[test]

@@ -32,7 +32,7 @@ use crate::pods::fields::DownwardApiContext;
 use crate::references::ObjectLookup;
 use context::VolumeContext;
 use csi::PodCsi;
-use files::{entries, remove, remove_empty, run_blocking};
+use files::{entries, remove, remove_file_or_empty_dir, run_blocking};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Pod, Volume};
 use kubelet_dir::KubeletMountPoint;
@@ -78,7 +78,7 @@ pub async fn set_up(
             // The runtime mounts the image, which is pulled before the container is created.
             continue;
         }
-        match set_up_one(&mut context, paths, volume).await {
+        match set_up_volume(&mut context, paths, volume).await {
             Ok(path) => drop(mounted_volumes.paths.insert(volume.name.clone(), path)),
             Err(e) if failure.as_ref().is_none_or(Error::is_volume_pending) => failure = Some(volume_error(volume, e)),
             Err(_) => {}
@@ -91,7 +91,7 @@ pub async fn set_up(
     failure.map_or(Ok(mounted_volumes), Err)
 }
 
-async fn set_up_one(context: &mut VolumeContext<'_>, paths: &Paths, volume: &Volume) -> Result<PathBuf> {
+async fn set_up_volume(context: &mut VolumeContext<'_>, paths: &Paths, volume: &Volume) -> Result<PathBuf> {
     let uid = context.pod.metadata.uid.as_deref().unwrap_or_default();
     let dir = paths.pod(uid).join("volumes").join(&volume.name);
     let target = PodVolume { paths, uid, volume, dir: &dir };
@@ -157,7 +157,7 @@ fn remove_volumes(paths: &Paths, uid: &str) -> Result<()> {
     unmount_below(&[&dir])?;
     let volumes = dir.join("volumes");
     entries(&volumes).iter().try_for_each(|volume| remove(volume))?;
-    remove_empty(&volumes)
+    remove_file_or_empty_dir(&volumes)
 }
 
 /// Removes the directory of a pod whose volumes are gone. If a slow mount has completed since they were unmounted, this
@@ -166,7 +166,7 @@ fn remove_pod_dir(paths: &Paths, uid: &str) -> Result<()> {
     let dir = paths.pod(uid);
     let mount_parents = [dir.join("volumes"), paths.sub_paths(uid)];
     entries(&dir).iter().filter(|path| !mount_parents.contains(path)).try_for_each(|path| remove(path))?;
-    mount_parents.iter().chain([&dir]).try_for_each(|dir| remove_empty(dir))
+    mount_parents.iter().chain([&dir]).try_for_each(|dir| remove_file_or_empty_dir(dir))
 }
 
 #[cfg(test)]

@@ -61,7 +61,7 @@ pub(super) async fn apply_fs_group(volume: &Path, link: &Path, pods_dir: &Path, 
     if link.is_symlink() {
         return Ok(());
     }
-    if let Some(group) = group.filter(|_| !is_used(volume, pods_dir)) {
+    if let Some(group) = group.filter(|_| !is_used_by_any_pod(volume, pods_dir)) {
         change_group(volume, group).await;
     }
     let parent = link.parent().unwrap_or(link);
@@ -91,7 +91,7 @@ fn belongs_to_group(dir: &Path, group: u32) -> bool {
 }
 
 /// Returns true if a pod on this node uses the volume.
-fn is_used(volume: &Path, pods_dir: &Path) -> bool {
+fn is_used_by_any_pod(volume: &Path, pods_dir: &Path) -> bool {
     let list_dir = |dir: PathBuf| std::fs::read_dir(dir).into_iter().flatten().flatten().map(|e| e.path());
     let links = list_dir(pods_dir.to_path_buf()).flat_map(|pod| list_dir(pod.join("volumes")));
     links.filter_map(|link| std::fs::read_link(link).ok()).any(|target| target == volume)
@@ -132,7 +132,7 @@ fn open_entry(root: &File, path: &Path) -> io::Result<File> {
 
 /// Returns the names in an open directory, each appended to `path`. Empty if `file` is not a directory.
 fn entries(file: &File, path: &Path) -> Vec<PathBuf> {
-    if !file.metadata().is_ok_and(|meta| meta.is_dir()) {
+    if !file.metadata().is_ok_and(|metadata| metadata.is_dir()) {
         return Vec::new();
     }
     std::fs::read_dir(proc_path(file)).into_iter().flatten().flatten().map(|e| path.join(e.file_name())).collect()
@@ -146,14 +146,14 @@ fn proc_path(file: &File) -> String {
 
 /// Changes the group of an open file, and gives the group access to it.
 fn chgrp(file: &File, group: u32) -> io::Result<()> {
-    let meta = file.metadata()?;
+    let metadata = file.metadata()?;
     fchownat(file, "", None, Some(Gid::from_raw(group)), AtFlags::AT_EMPTY_PATH)?;
     // Symbolic links have no permissions of their own.
-    if meta.is_symlink() {
+    if metadata.is_symlink() {
         return Ok(());
     }
-    let required_mode = if meta.is_dir() { DIRECTORY_MODE } else { FILE_MODE };
-    set_permissions(proc_path(file), Permissions::from_mode((meta.mode() & 0o7777) | required_mode))
+    let required_mode = if metadata.is_dir() { DIRECTORY_MODE } else { FILE_MODE };
+    set_permissions(proc_path(file), Permissions::from_mode((metadata.mode() & 0o7777) | required_mode))
 }
 
 #[cfg(test)]
@@ -161,8 +161,8 @@ mod tests {
     use super::*;
 
     fn gid_and_mode(path: &Path) -> (u32, u32) {
-        let meta = std::fs::metadata(path).unwrap();
-        (meta.gid(), meta.mode() & 0o7777)
+        let metadata = std::fs::metadata(path).unwrap();
+        (metadata.gid(), metadata.mode() & 0o7777)
     }
 
     #[tokio::test]

@@ -53,8 +53,8 @@ async fn set_up_claim(context: &mut VolumeContext<'_>, target: &PodVolume<'_>, c
     let spec = volume.spec.clone().unwrap_or_default();
     let name = volume.metadata.name.as_deref().unwrap_or_default();
     // The ownership does not change if the pod only reads the volume.
-    let group = context.persistent_fs_group().filter(|_| !is_claim_read_only(target.volume));
-    let bound = BoundVolume { claim, volume: &volume, spec: &spec, group };
+    let fs_group = context.persistent_fs_group().filter(|_| !is_claim_read_only(target.volume));
+    let bound = BoundVolume { claim, volume: &volume, spec: &spec, fs_group };
     for volume_type in TYPES {
         let Some(path) = volume_type.set_up_persistent(context, target, &bound).await? else { continue };
         if let Some(mount_point) = KubeletMountPoint::new(target.paths, target.uid, *volume_type, name) {

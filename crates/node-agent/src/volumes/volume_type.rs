@@ -64,5 +64,5 @@ pub(super) struct BoundVolume<'a> {
     pub(super) volume: &'a PersistentVolume,
     pub(super) spec: &'a PersistentVolumeSpec,
     /// The fsGroup to apply to the files.
-    pub(super) group: Option<FsGroup>,
+    pub(super) fs_group: Option<FsGroup>,
 }

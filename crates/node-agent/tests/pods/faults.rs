@@ -46,7 +46,7 @@ fn a_panic_in_one_pods_task_does_not_affect_other_pods() {
     on_a_node("panic", |paths, cgroup| async move {
         let api = FakeApi::new();
         let (node, fake) = fake_node(&paths, &cgroup, &api);
-        fake.state.lock().panicking.insert("RunPodSandbox", 1);
+        fake.state.lock().panicking_calls.insert("RunPodSandbox", 1);
         api.put("pods", simple_pod("first"));
         wait_until("the first pod's sandbox is requested", || !fake.state.lock().calls.is_empty()).await;
         api.put("pods", simple_pod("second"));
@@ -88,7 +88,7 @@ fn a_pod_is_deleted_even_if_its_sandbox_and_logs_remain() {
         api.put("pods", simple_pod("p"));
         api.wait_until("pods", "default", "p", is_ready).await;
         let sandbox_ids = fake.state.lock().sandboxes.keys().cloned().collect();
-        fake.state.lock().unremovable = sandbox_ids;
+        fake.state.lock().unremovable_sandboxes = sandbox_ids;
         delete_pods(&api, &["p"]).await;
         let removals = || fake.state.lock().calls.iter().filter(|c| c.starts_with("RemovePodSandbox")).count();
         assert!(removals() <= 2, "the removal is not repeated constantly: {}", removals());

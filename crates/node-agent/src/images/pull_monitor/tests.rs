@@ -22,7 +22,7 @@ fn message(message: &impl Message) -> StubResponse {
 /// Simulates a containerd that has no downloads and whose registry never responds.
 fn silent_registry(call: &str) -> StubResponse {
     match call {
-        "/runtime.v1.ImageService/PullImage" => StubResponse::Silence,
+        "/runtime.v1.ImageService/PullImage" => StubResponse::NoResponse,
         "/runtime.v1.ImageService/ImageFsInfo" => {
             let mountpoint = "/var/lib/containerd/io.containerd.snapshotter.v1.overlayfs".into();
             let fs_id = Some(pb::FilesystemIdentifier { mountpoint });

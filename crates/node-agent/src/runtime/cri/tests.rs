@@ -32,7 +32,7 @@ async fn cgroup_driver_is_read_from_the_runtime() {
 /// Creating a sandbox includes setting up the pod's network, so it may take longer than other calls.
 #[tokio::test(start_paused = true)]
 async fn calls_without_a_response_time_out() {
-    let (channel, _dir) = serve(|_| StubResponse::Silence);
+    let (channel, _dir) = serve(|_| StubResponse::NoResponse);
     let runtime = CriClient::new(channel);
     let sandbox_error = runtime.run_sandbox(pb::PodSandboxConfig::default(), "").await.unwrap_err();
     let start_error = runtime.start_container("c").await.unwrap_err();

@@ -112,7 +112,7 @@ impl LogWriter {
         self.buffer.len() >= CHUNK_SIZE
     }
     /// Removes and returns the buffered data.
-    pub(super) fn take(&mut self) -> Bytes {
+    pub(super) fn take_buffer(&mut self) -> Bytes {
         self.buffer.split().freeze()
     }
 }
@@ -138,7 +138,7 @@ not a log line
                 break;
             }
         }
-        assert_eq!(String::from_utf8_lossy(&writer.take()), expected, "{since} {timestamps} {stream} {limit:?}");
+        assert_eq!(String::from_utf8_lossy(&writer.take_buffer()), expected, "{since} {timestamps} {stream} {limit:?}");
     }
 
     #[test]

@@ -25,13 +25,13 @@ const STATE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 const DATA_STREAM: u32 = 0;
 
 /// Sends a container's log. With `follow`, continues until the container ends or the client disconnects.
-pub(super) async fn serve(handlers: &StreamHandlers, request: Logs, pending: PendingChannel) {
+pub(super) async fn serve(handlers: &StreamHandlers, request: Logs, pending_channel: PendingChannel) {
     let opened = open_log(handlers, &request).await;
     let (mut log, writer) = match opened {
         Ok(opened) => opened,
-        Err(status) => return pending.reject(&status),
+        Err(status) => return pending_channel.reject(&status),
     };
-    let Channel { sender, mut receiver } = pending.accept(200, "text/plain");
+    let Channel { sender, mut receiver } = pending_channel.accept(200, "text/plain");
     let sending = send_log(handlers, &request, &mut log, writer, &sender);
     let error = tokio::select! {
         sent = sending => sent.err().map(|e| e.to_string()).unwrap_or_default(),
@@ -42,7 +42,7 @@ pub(super) async fn serve(handlers: &StreamHandlers, request: Logs, pending: Pen
 }
 
 /// An open log.
-struct Log {
+struct OpenLog {
     /// The ID of the container. A restarted container has a new ID and a new log.
     container_id: String,
     file: LogFile,
@@ -50,7 +50,7 @@ struct Log {
     watch: Option<LogWatch>,
 }
 
-async fn open_log(handlers: &StreamHandlers, request: &Logs) -> Result<(Log, LogWriter), Status> {
+async fn open_log(handlers: &StreamHandlers, request: &Logs) -> Result<(OpenLog, LogWriter), Status> {
     let read_error = |e: std::io::Error| {
         Status::internal(format!("cannot read the log of container \"{}\": {e}", request.container))
     };
@@ -64,7 +64,7 @@ async fn open_log(handlers: &StreamHandlers, request: &Logs) -> Result<(Log, Log
     }
     let limit = request.limit_bytes.and_then(|l| u64::try_from(l).ok());
     Ok((
-        Log { container_id: container.id, file, watch },
+        OpenLog { container_id: container.id, file, watch },
         LogWriter::new(since, request.timestamps, &request.stream, limit),
     ))
 }
@@ -96,7 +96,7 @@ enum SendError {
 async fn send_log(
     handlers: &StreamHandlers,
     request: &Logs,
-    log: &mut Log,
+    log: &mut OpenLog,
     mut writer: LogWriter,
     sender: &Sender,
 ) -> Result<(), SendError> {
@@ -104,13 +104,13 @@ async fn send_log(
         while let Some(line) = log.file.next_line().await? {
             let is_below_limit = writer.write_line(line);
             if writer.has_full_chunk() {
-                sender.send(DATA_STREAM, writer.take()).await?;
+                sender.send(DATA_STREAM, writer.take_buffer()).await?;
             }
             if !is_below_limit {
                 break;
             }
         }
-        sender.send(DATA_STREAM, writer.take()).await?;
+        sender.send(DATA_STREAM, writer.take_buffer()).await?;
         let Some(watch) = log.watch.as_mut().filter(|_| !writer.is_limit_reached()) else { return Ok(()) };
         let has_exited = match timeout(STATE_CHECK_INTERVAL, watch.next()).await.ok().transpose()? {
             Some(LogEvent::Written) => false,

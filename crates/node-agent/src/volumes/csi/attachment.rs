@@ -22,7 +22,7 @@ const MAX_BACKOFF: Duration = Duration::from_secs(10);
 
 /// The volume lists in the Node's status, as last seen in the API.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-struct StoredVolumes {
+struct NodeVolumeStatus {
     /// The revision of the Node object. 0 until it is known.
     revision: u64,
     in_use: BTreeSet<String>,
@@ -31,7 +31,7 @@ struct StoredVolumes {
     pending_in_use: Option<BTreeSet<String>>,
 }
 
-impl StoredVolumes {
+impl NodeVolumeStatus {
     /// Returns true if a volume is attached and will stay attached: it must be listed in `attached`, in `in_use`, and
     /// in `pending_in_use` if a write is in flight.
     fn is_attached(&self, volume: &str) -> bool {
@@ -53,11 +53,11 @@ struct NodeView {
 #[serde(default, rename_all = "camelCase")]
 struct StatusView {
     volumes_in_use: Option<BTreeSet<String>>,
-    volumes_attached: Option<Vec<AttachedView>>,
+    volumes_attached: Option<Vec<AttachedVolumeView>>,
 }
 
 #[derive(Debug, Deserialize)]
-struct AttachedView {
+struct AttachedVolumeView {
     name: String,
 }
 
@@ -68,13 +68,13 @@ pub(super) struct Attachments {
     /// The volumes to report as in use.
     in_use: watch::Sender<BTreeSet<String>>,
     /// The volumes that the Node's status currently lists.
-    stored: watch::Sender<StoredVolumes>,
+    node_status: watch::Sender<NodeVolumeStatus>,
 }
 
 impl Attachments {
     /// Creates the tracker for the node called `node`.
     pub(super) fn new(node: &str, writer: Writer) -> Self {
-        Self { node: node.into(), writer, in_use: watch::Sender::default(), stored: watch::Sender::default() }
+        Self { node: node.into(), writer, in_use: watch::Sender::default(), node_status: watch::Sender::default() }
     }
 
     /// Sets the volumes that the node uses, by their unique names.
@@ -84,9 +84,9 @@ impl Attachments {
 
     /// Waits until the status lists a volume as in use and as attached.
     pub(super) async fn wait_until_attached(&self, volume: &str) {
-        let mut stored = self.stored.subscribe();
+        let mut node_status = self.node_status.subscribe();
         // The sender is a field of `self`, so this cannot fail.
-        stored.wait_for(|stored| stored.is_attached(volume)).await.map(drop).ok();
+        node_status.wait_for(|node_status| node_status.is_attached(volume)).await.map(drop).ok();
     }
 
     /// Keeps the node's status up to date. `nodes` is the informer for the Node object.
@@ -96,7 +96,7 @@ impl Attachments {
         loop {
             let volumes = desired_in_use.borrow_and_update().clone();
             if self.must_report(&volumes) {
-                match self.report(&volumes).await {
+                match self.write_volumes_in_use(&volumes).await {
                     Ok(()) => backoff = MIN_BACKOFF,
                     Err(error) => {
                         tracing::debug!(%error, "cannot report the volumes in use; retrying");
@@ -109,7 +109,7 @@ impl Attachments {
             tokio::select! {
                 Ok(()) = desired_in_use.changed() => {}
                 change = changes.recv() => match change {
-                    Some(change) => change.new.iter().for_each(|item| self.observe(&item.object)),
+                    Some(change) => change.new.iter().for_each(|item| self.handle_node_update(&item.object)),
                     None => return,
                 }
             }
@@ -119,40 +119,40 @@ impl Attachments {
     /// Returns true if `volumes` has to be written to the Node's status: the status lists different volumes as in use,
     /// or an earlier write is unconfirmed. Returns false until the status has been read.
     fn must_report(&self, volumes: &BTreeSet<String>) -> bool {
-        let stored = self.stored.borrow();
-        stored.revision > 0 && (stored.in_use != *volumes || stored.pending_in_use.is_some())
+        let node_status = self.node_status.borrow();
+        node_status.revision > 0 && (node_status.in_use != *volumes || node_status.pending_in_use.is_some())
     }
 
-    async fn report(&self, volumes: &BTreeSet<String>) -> Result<()> {
+    async fn write_volumes_in_use(&self, volumes: &BTreeSet<String>) -> Result<()> {
         let nodes = Resource::new("", "v1", "nodes");
         let path = ObjectPath { resource: &nodes, namespace: "", name: &self.node, subresource: "status" };
         let patch = json!({ "status": { "volumesInUse": volumes } });
-        self.stored.send_modify(|stored| stored.pending_in_use = Some(volumes.clone()));
+        self.node_status.send_modify(|node_status| node_status.pending_in_use = Some(volumes.clone()));
         let response = self.writer.patch(path, MERGE_PATCH, &patch).await?;
         let view: NodeView =
             kybern_json::from_slice(&response.bytes).map_err(|source| Error::Decode { target: "Node", source })?;
-        self.store(view, response.revision.unwrap_or_default());
+        self.update_node_status(view, response.revision.unwrap_or_default());
         Ok(())
     }
 
-    fn observe(&self, object: &Object) {
+    fn handle_node_update(&self, object: &Object) {
         if object.metadata.name != self.node {
             return;
         }
         match object.deserialize() {
-            Ok(view) => self.store(view, object.revision),
+            Ok(view) => self.update_node_status(view, object.revision),
             Err(error) => tracing::error!(%error, "cannot read this node's Node object"),
         }
     }
 
     /// Records the Node's volume lists, unless a later revision is already known. It is safe to clear `pending_in_use`
     /// here, because `run` retries a write until it succeeds before it handles anything else.
-    fn store(&self, view: NodeView, revision: u64) {
+    fn update_node_status(&self, view: NodeView, revision: u64) {
         let StatusView { volumes_in_use, volumes_attached } = view.status;
         let attached = volumes_attached.into_iter().flatten().map(|v| v.name).collect();
         let in_use = volumes_in_use.unwrap_or_default();
-        let new = StoredVolumes { revision, in_use, attached, pending_in_use: None };
-        self.stored.send_if_modified(|current| {
+        let new = NodeVolumeStatus { revision, in_use, attached, pending_in_use: None };
+        self.node_status.send_if_modified(|current| {
             let is_latest = revision >= current.revision;
             if is_latest {
                 *current = new;

@@ -53,18 +53,18 @@ impl Driver {
     }
 
     /// Returns true if the driver has a capability.
-    pub(super) fn has(&self, capability: Capability) -> bool {
+    pub(super) fn has_capability(&self, capability: Capability) -> bool {
         self.capabilities.contains(&i32::from(capability))
     }
 
     /// Returns true if the driver stages this volume on the node before publishing it to pods.
-    pub(super) fn stages(&self, volume: &VolumeRecord) -> bool {
-        !volume.ephemeral && self.has(Capability::StageUnstageVolume)
+    pub(super) fn needs_staging(&self, volume: &VolumeRecord) -> bool {
+        !volume.ephemeral && self.has_capability(Capability::StageUnstageVolume)
     }
 
     /// Returns the directory in which the driver stages a volume. Empty if it does not stage the volume.
     pub(super) fn staging_path(&self, volume: &VolumeRecord) -> String {
-        if self.stages(volume) { volume.staging_path().display().to_string() } else { String::new() }
+        if self.needs_staging(volume) { volume.staging_path().display().to_string() } else { String::new() }
     }
 
     /// Returns the driver's description of the node.

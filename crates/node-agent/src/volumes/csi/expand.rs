@@ -5,7 +5,7 @@
 
 use super::driver::{Driver, may_still_be_running};
 use super::record::WriteMode;
-use super::request::{Step, VolumeRequest, storage_bytes};
+use super::request::{MountStep, VolumeRequest, storage_bytes};
 use super::{CsiVolumes, MAX_BACKOFF, MIN_BACKOFF};
 use crate::error::{Error, Result};
 use jiff::Timestamp;
@@ -70,7 +70,7 @@ fn awaits_node_expansion(claim: &PersistentVolumeClaim) -> bool {
 impl CsiVolumes {
     /// Returns true if a driver supports `NodeExpandVolume`.
     pub(super) fn can_expand(&self, driver: &str) -> bool {
-        self.drivers.borrow().get(driver).is_some_and(|d| d.driver.has(Capability::ExpandVolume))
+        self.drivers.borrow().get(driver).is_some_and(|d| d.driver.has_capability(Capability::ExpandVolume))
     }
 
     /// Notifies the pods that have a driver's volumes mounted, so that they check for pending expansions. They cannot
@@ -110,7 +110,7 @@ impl CsiVolumes {
         request: &VolumeRequest,
         driver: &Driver,
     ) -> Result<Option<Expansion>> {
-        let can_expand = !request.read_only && driver.has(Capability::ExpandVolume);
+        let can_expand = !request.read_only && driver.has_capability(Capability::ExpandVolume);
         let Some(claim) = request.claim.as_deref().filter(|_| can_expand) else { return Ok(None) };
         let namespace = request.pod.metadata.namespace.as_deref().unwrap_or_default();
         let claim: PersistentVolumeClaim = self.get_object("persistentvolumeclaims", namespace, claim).await?;
@@ -225,7 +225,7 @@ impl CsiVolumes {
         if !expansion.is_reported {
             self.patch_status(&expansion.claim, success_status(expansion)).await?;
         }
-        if let Some(user) = self.user(request) {
+        if let Some(user) = self.volume_user(request) {
             let message = format!("MountVolume.NodeExpandVolume succeeded for volume {:?} {}", request.name, self.node);
             user.events.normal(&user.involved_object, "FileSystemResizeSuccessful", message);
         }
@@ -250,8 +250,8 @@ impl CsiVolumes {
     async fn expand_with_retries(self: Arc<Self>, request: VolumeRequest, cancel: CancellationToken) {
         let mut backoff = MIN_BACKOFF;
         while let Err(error) = self.try_expand(&request, &cancel).await {
-            if let Some(user) = self.user(&request) {
-                let failure = Error::from(request.step_error(Step::Expand, &error)).to_string();
+            if let Some(user) = self.volume_user(&request) {
+                let failure = Error::from(request.step_error(MountStep::Expand, &error)).to_string();
                 user.events.warn(&user.involved_object, "VolumeResizeFailed", failure);
             }
             if cancel.run_until_cancelled(tokio::time::sleep(backoff)).await.is_none() {

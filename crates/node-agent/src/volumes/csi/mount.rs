@@ -2,10 +2,10 @@
 
 use super::driver::{Driver, may_still_be_running};
 use super::expand::Expansion;
-use super::parameters::Parameters;
+use super::parameters::PublishParameters;
 use super::record::{VolumeId, WriteMode};
-use super::request::{Step, StepError, VolumeRequest};
-use super::state::{MountStatus, PodMount, Staging, VolumeState, VolumeUser};
+use super::request::{MountStep, StepError, VolumeRequest};
+use super::state::{MountStatus, PodMount, StagingState, VolumeState, VolumeUser};
 use super::{CsiVolumes, MAX_BACKOFF, MIN_BACKOFF};
 use crate::error::{Error, Result};
 use crate::volumes::files::run_blocking;
@@ -50,7 +50,7 @@ struct MountContext {
     publish_context: HashMap<String, String>,
     /// The content of the Secret for staging. Failing to read it only matters if the volume is not staged yet.
     stage_secrets: StepResult<HashMap<String, String>>,
-    parameters: Parameters,
+    parameters: PublishParameters,
     expansion: Option<Expansion>,
 }
 
@@ -68,7 +68,7 @@ impl CsiVolumes {
     ) -> Result<ReadyVolume> {
         let mut volumes = self.volumes.lock();
         let volume = volumes.entry(request.id.clone()).or_insert_with(|| VolumeState::new(&request));
-        volume.check_can_share(&request).map_err(|e| request.step_error(Step::Publish, &e))?;
+        volume.check_can_share(&request).map_err(|e| request.step_error(MountStep::Publish, &e))?;
         let mount = volume.mount_for(&request, user);
         match &mount.status {
             MountStatus::Ready => {}
@@ -131,7 +131,7 @@ impl CsiVolumes {
 
     /// Runs all steps once. Returns early if the volume is no longer needed.
     async fn try_mount(self: &Arc<Self>, request: &VolumeRequest, cancel: &CancellationToken) -> StepResult<()> {
-        let Some(context) = cancel.run_until_cancelled(self.prepare(request)).await else { return Ok(()) };
+        let Some(context) = cancel.run_until_cancelled(self.load_mount_context(request)).await else { return Ok(()) };
         let context = context?;
         let Some(lock) = self.volume_lock(&request.id) else { return Ok(()) };
         let expansion_attempt = {
@@ -144,7 +144,7 @@ impl CsiVolumes {
             if cancel.is_cancelled() {
                 return Ok(());
             }
-            self.publish(request, &context).await.map_err(|e| request.step_error(Step::Publish, &e))?;
+            self.publish(request, &context).await.map_err(|e| request.step_error(MountStep::Publish, &e))?;
             match &context.expansion {
                 Some(expansion) => Some((expansion, self.expand(request, &context.driver, expansion).await)),
                 None => None,
@@ -152,16 +152,16 @@ impl CsiVolumes {
         };
         if let Some((expansion, outcome)) = expansion_attempt {
             let result = self.finish_expansion_during_mount(request, expansion, outcome).await;
-            result.map_err(|e| request.step_error(Step::Expand, &e))?;
+            result.map_err(|e| request.step_error(MountStep::Expand, &e))?;
         }
         self.apply_fs_group(request, &context, cancel).await;
         self.mark_ready(request, &context.spec);
-        self.save_record(&request.id, WriteMode::Append).await.map_err(|e| request.step_error(Step::Publish, &e))
+        self.save_record(&request.id, WriteMode::Append).await.map_err(|e| request.step_error(MountStep::Publish, &e))
     }
 
     /// Finds the driver, waits until the volume is attached, and reads what the driver needs.
-    async fn prepare(&self, request: &VolumeRequest) -> StepResult<MountContext> {
-        let publish_error = |e: Error| request.step_error(Step::Publish, &e);
+    async fn load_mount_context(&self, request: &VolumeRequest) -> StepResult<MountContext> {
+        let publish_error = |e: Error| request.step_error(MountStep::Publish, &e);
         let driver = self.driver(&request.id.driver).map_err(publish_error)?;
         let spec = self.driver_spec(&driver.name).await.map_err(publish_error)?;
         request.check_lifecycle_mode(spec.as_ref()).map_err(publish_error)?;
@@ -169,16 +169,16 @@ impl CsiVolumes {
         let (attachment_uid, publish_context) = if request.is_ephemeral() || spec.attach_required == Some(false) {
             (String::new(), HashMap::new())
         } else {
-            self.wait_for_attachment(request).await.map_err(|e| request.step_error(Step::Attach, &e))?
+            self.wait_for_attachment(request).await.map_err(|e| request.step_error(MountStep::Attach, &e))?
         };
         let stage_secrets = self.read_secret("NodeStageSecretRef", request.stage_secret.as_ref()).await;
         let expansion = self.pending_expansion(request, &driver).await;
         Ok(MountContext {
             attachment_uid,
             publish_context,
-            stage_secrets: stage_secrets.map_err(|e| request.step_error(Step::Stage, &e)),
+            stage_secrets: stage_secrets.map_err(|e| request.step_error(MountStep::Stage, &e)),
             parameters: self.publish_parameters(request, &spec).await.map_err(publish_error)?,
-            expansion: expansion.map_err(|e| request.step_error(Step::Expand, &e))?,
+            expansion: expansion.map_err(|e| request.step_error(MountStep::Expand, &e))?,
             driver,
             spec,
         })
@@ -190,7 +190,7 @@ impl CsiVolumes {
         if let Some(volume) = self.volumes.lock().get_mut(&request.id) {
             volume.record.attachable = true;
         }
-        self.report_in_use();
+        self.report_volumes_in_use();
         let (volume, attachments) = (request.id.unique_name(), &self.attachments);
         let timed_out = tokio::time::timeout(ATTACH_TIMEOUT, attachments.wait_until_attached(&volume)).await.is_err();
         let name = request.id.attachment_name(&self.node);
@@ -223,9 +223,12 @@ impl CsiVolumes {
         let record = {
             let volumes = self.volumes.lock();
             let Some(volume) = volumes.get(&request.id) else { return Ok(()) };
-            let (old_uid, new_uid) = (&volume.record.attachment, &context.attachment_uid);
+            let (old_uid, new_uid) = (&volume.record.attachment_uid, &context.attachment_uid);
             let is_replaced = !old_uid.is_empty() && !new_uid.is_empty() && old_uid != new_uid;
-            if !is_replaced || volume.staging == Staging::None || !context.driver.stages(&volume.record) {
+            if !is_replaced
+                || volume.staging == StagingState::NotStaged
+                || !context.driver.needs_staging(&volume.record)
+            {
                 return Ok(());
             }
             if volume.mounts.values().any(PodMount::is_ready) {
@@ -235,7 +238,7 @@ impl CsiVolumes {
             }
             volume.record.clone()
         };
-        self.set_staging(&request.id, Staging::Unknown);
+        self.set_staging(&request.id, StagingState::Unknown);
         context.driver.unstage(&request.id.handle, &record.staging_path()).await?;
         let paths = self.paths.clone();
         run_blocking(move || record.remove_staging(&paths)).await
@@ -243,16 +246,16 @@ impl CsiVolumes {
 
     /// Stages the volume on the node, if the driver supports staging.
     async fn stage(&self, request: &VolumeRequest, context: &MountContext) -> StepResult<()> {
-        let stage_error = |e: Error| request.step_error(Step::Stage, &e);
+        let stage_error = |e: Error| request.step_error(MountStep::Stage, &e);
         self.unstage_if_detached(request, context).await.map_err(stage_error)?;
         if let Some(volume) = self.volumes.lock().get_mut(&request.id) {
-            volume.record.attachment.clone_from(&context.attachment_uid);
+            volume.record.attachment_uid.clone_from(&context.attachment_uid);
         }
         // Sync the record to disk first, so that a restarted agent finds everything that may be mounted.
         self.save_record(&request.id, WriteMode::AppendAndSync).await.map_err(stage_error)?;
         let Some(record) = self.record(&request.id) else { return Ok(()) };
-        let is_staged = self.volumes.lock().get(&request.id).is_some_and(|v| v.staging == Staging::Done);
-        if is_staged || !context.driver.stages(&record) {
+        let is_staged = self.volumes.lock().get(&request.id).is_some_and(|v| v.staging == StagingState::Staged);
+        if is_staged || !context.driver.needs_staging(&record) {
             return Ok(());
         }
         let secrets = context.stage_secrets.clone()?;
@@ -265,14 +268,14 @@ impl CsiVolumes {
             secrets,
             volume_context: request.attributes.clone().into_iter().collect(),
         };
-        self.set_staging(&request.id, Staging::Unknown);
+        self.set_staging(&request.id, StagingState::Unknown);
         context
             .driver
             .stage(stage_request)
             .await
             .inspect_err(|e| self.record_failed_call(request, e))
             .map_err(stage_error)?;
-        self.set_staging(&request.id, Staging::Done);
+        self.set_staging(&request.id, StagingState::Staged);
         Ok(())
     }
 
@@ -284,7 +287,7 @@ impl CsiVolumes {
         }
     }
 
-    pub(super) fn set_staging(&self, id: &VolumeId, staging: Staging) {
+    pub(super) fn set_staging(&self, id: &VolumeId, staging: StagingState) {
         if let Some(volume) = self.volumes.lock().get_mut(id) {
             volume.staging = staging;
         }
@@ -309,7 +312,7 @@ impl CsiVolumes {
         if let Err(error) = driver.publish(publish_request).await {
             self.record_failed_call(request, &error);
             // The driver may have lost its staging state, so stage again on the next attempt. Staging is idempotent.
-            self.set_staging(&request.id, Staging::Unknown);
+            self.set_staging(&request.id, StagingState::Unknown);
             return Err(error);
         }
         if request.block { record.link_device(&self.paths, pod_uid) } else { Ok(()) }
@@ -318,7 +321,8 @@ impl CsiVolumes {
     /// Applies the pod's fsGroup to the files, unless the driver does that itself or its `fsGroupPolicy` rules it out.
     async fn apply_fs_group(&self, request: &VolumeRequest, context: &MountContext, cancel: &CancellationToken) {
         let policy = context.spec.fs_group_policy.as_deref();
-        let group = request.group_to_apply(policy).filter(|_| !context.driver.has(Capability::VolumeMountGroup));
+        let group =
+            request.group_to_apply(policy).filter(|_| !context.driver.has_capability(Capability::VolumeMountGroup));
         if let (Some(group), Some(record)) = (group, self.record(&request.id)) {
             let target = self.paths.to_host_path(&record.target_path(request.pod_uid()));
             // This is slow for a large volume. It is cancelled on unmount, because it would keep the volume busy.
@@ -352,21 +356,21 @@ impl CsiVolumes {
             return tracing::warn!(volume = request.name, %error, "cannot update the content of a volume");
         }
         if let Err(failure) = self.try_republish(request, cancel).await
-            && let Some(user) = self.user(request)
+            && let Some(user) = self.volume_user(request)
         {
             user.events.warn(&user.involved_object, "FailedMount", Error::from(failure).to_string());
         }
     }
 
     async fn try_republish(&self, request: &VolumeRequest, cancel: &CancellationToken) -> StepResult<()> {
-        let Some(context) = cancel.run_until_cancelled(self.prepare(request)).await else { return Ok(()) };
+        let Some(context) = cancel.run_until_cancelled(self.load_mount_context(request)).await else { return Ok(()) };
         let context = context?;
         let Some(lock) = self.volume_lock(&request.id) else { return Ok(()) };
         let _guard = lock.lock().await;
         if cancel.is_cancelled() {
             return Ok(());
         }
-        self.publish(request, &context).await.map_err(|e| request.step_error(Step::Publish, &e))
+        self.publish(request, &context).await.map_err(|e| request.step_error(MountStep::Publish, &e))
     }
 
     /// Changes the state of a pod's mount, if the pod still uses the volume.
@@ -378,7 +382,7 @@ impl CsiVolumes {
     }
 
     /// Returns the pod that made the request, or `None` if it no longer uses the volume.
-    pub(super) fn user(&self, request: &VolumeRequest) -> Option<VolumeUser> {
+    pub(super) fn volume_user(&self, request: &VolumeRequest) -> Option<VolumeUser> {
         self.volumes.lock().get(&request.id)?.mounts.get(request.pod_uid())?.user.clone()
     }
 }

@@ -71,7 +71,7 @@ impl NodeInfoWriter {
     }
 
     /// Adds or changes a driver, or removes it if `info` is None. `run` writes the change to the API.
-    pub(super) fn change(&self, name: &str, info: Option<DriverInfo>) {
+    pub(super) fn set_driver(&self, name: &str, info: Option<DriverInfo>) {
         self.changes.lock().insert(name.to_owned(), info);
         self.changed.notify_one();
     }
@@ -111,7 +111,7 @@ impl NodeInfoWriter {
                 // Write each driver separately: the API may reject one, for example for an invalid ID, and that must
                 // not block the others.
                 let change = BTreeMap::from([(driver.clone(), change)]);
-                match self.write(&change, node_informer).await {
+                match self.write_changes(&change, node_informer).await {
                     Ok(()) => self.changes.lock().retain(|name, latest| change.get(name) != Some(latest)),
                     Err(error) => {
                         tracing::warn!(driver, %error, "cannot update a driver in the CSINode; retrying");
@@ -133,7 +133,7 @@ impl NodeInfoWriter {
     /// Creates the CSINode as soon as the node is registered, even if it has no drivers. Retries until it succeeds.
     async fn ensure_csi_node(&self, node_informer: &Informer) {
         let mut backoff = MIN_BACKOFF;
-        while let Err(error) = self.write(&BTreeMap::new(), node_informer).await {
+        while let Err(error) = self.write_changes(&BTreeMap::new(), node_informer).await {
             tracing::warn!(%error, "cannot create this node's CSINode; retrying");
             tokio::time::sleep(backoff).await;
             backoff = (backoff * 2).min(MAX_BACKOFF);
@@ -144,27 +144,31 @@ impl NodeInfoWriter {
         NamespacedName::new("", self.node.as_str())
     }
 
-    async fn write(&self, changes: &BTreeMap<String, Option<DriverInfo>>, node_informer: &Informer) -> Result<()> {
+    async fn write_changes(
+        &self,
+        changes: &BTreeMap<String, Option<DriverInfo>>,
+        node_informer: &Informer,
+    ) -> Result<()> {
         node_informer.wait_until(|nodes| nodes.get(&self.node_key()).is_some()).await;
         let node_uid =
             node_informer.get(&self.node_key()).map(|n| n.object.metadata.uid.to_string()).unwrap_or_default();
         let stored_drivers = self.stored_drivers(&node_uid).await?;
-        let (retained_drivers, drivers) = merge(stored_drivers.as_deref().unwrap_or_default(), changes);
+        let (retained_drivers, drivers) = merge_drivers(stored_drivers.as_deref().unwrap_or_default(), changes);
         if !changes.is_empty() {
             // A topology label must exist before the scheduler sees its key in the CSINode.
             self.patch_node(changes, &drivers).await?;
         }
         match stored_drivers {
-            None => self.create(&node_uid, &drivers).await,
+            None => self.create_csi_node(&node_uid, &drivers).await,
             Some(stored_drivers) => {
                 // An entry is immutable, except for its volume limit, so a changed entry is removed first.
                 let current_drivers = if retained_drivers.len() < stored_drivers.len() {
-                    self.patch(&retained_drivers).await?;
+                    self.patch_csi_node(&retained_drivers).await?;
                     retained_drivers
                 } else {
                     stored_drivers
                 };
-                if current_drivers == drivers { Ok(()) } else { self.patch(&drivers).await }
+                if current_drivers == drivers { Ok(()) } else { self.patch_csi_node(&drivers).await }
             }
         }
     }
@@ -187,7 +191,7 @@ impl NodeInfoWriter {
         Ok(None)
     }
 
-    async fn create(&self, node_uid: &str, drivers: &[CSINodeDriver]) -> Result<()> {
+    async fn create_csi_node(&self, node_uid: &str, drivers: &[CSINodeDriver]) -> Result<()> {
         let owner = json!([{ "apiVersion": "v1", "kind": "Node", "name": self.node, "uid": node_uid }]);
         let object = json!({
             "kind": "CSINode", "apiVersion": "storage.k8s.io/v1",
@@ -196,7 +200,7 @@ impl NodeInfoWriter {
         self.writer.create(cluster_scoped_path(&csi_nodes(), ""), &object).await.map(drop).map_err(Into::into)
     }
 
-    async fn patch(&self, drivers: &[CSINodeDriver]) -> Result<()> {
+    async fn patch_csi_node(&self, drivers: &[CSINodeDriver]) -> Result<()> {
         let (resource, patch) = (csi_nodes(), json!({ "spec": { "drivers": drivers } }));
         self.writer
             .patch(cluster_scoped_path(&resource, &self.node), MERGE_PATCH, &patch)
@@ -234,7 +238,7 @@ fn csi_nodes() -> Resource {
 
 /// Applies the changes to the stored entries. Returns two lists: the stored entries that can stay because they are
 /// unchanged or can be updated in place, and all entries after the changes.
-fn merge(
+fn merge_drivers(
     stored: &[CSINodeDriver],
     changes: &BTreeMap<String, Option<DriverInfo>>,
 ) -> (Vec<CSINodeDriver>, Vec<CSINodeDriver>) {
@@ -281,7 +285,7 @@ mod tests {
             ("b".to_owned(), Some(info("b", "old", 2, ""))),
             ("c".to_owned(), None),
         ];
-        let (retained, drivers) = merge(&stored, &changes.into());
+        let (retained, drivers) = merge_drivers(&stored, &changes.into());
         let names = |drivers: &[CSINodeDriver]| drivers.iter().map(|d| d.name.clone()).collect::<Vec<_>>();
         assert_eq!(names(&retained), ["b", "d"]);
         assert_eq!(names(&drivers), ["a", "b", "d"]);
@@ -310,7 +314,7 @@ mod tests {
         };
         let (object, _, annotations) = read_back().await;
         assert_eq!((&object["spec"]["drivers"], annotations), (&json!([]), Value::Null), "the node has no drivers yet");
-        node_info.change("d", Some(info("d", "id-1", 8, "z1")));
+        node_info.set_driver("d", Some(info("d", "id-1", 8, "z1")));
         let (object, labels, annotations) = read_back().await;
         assert_eq!(object["metadata"]["ownerReferences"][0]["uid"], node_uid);
         let (keys, limit) = (json!(["example.com/zone"]), json!({ "count": 8 }));
@@ -326,8 +330,8 @@ mod tests {
         );
         node_info.check_topology(&info("e", "id", 0, "z1")).await.unwrap();
 
-        node_info.change("d", None);
-        node_info.change("e", Some(info("e", "id-2", 0, "")));
+        node_info.set_driver("d", None);
+        node_info.set_driver("e", Some(info("e", "id-2", 0, "")));
         let (object, labels, annotations) = read_back().await;
         assert_eq!(object["spec"]["drivers"], json!([{ "name": "e", "nodeID": "id-2" }]));
         assert_eq!(labels["example.com/zone"], "z1", "labels are kept");

@@ -14,7 +14,7 @@ use std::collections::HashMap;
 const TOKENS_KEY: &str = "csi.storage.k8s.io/serviceAccount.tokens";
 
 /// The parameters of a call to a driver. They contain secrets, so they don't implement `Debug`.
-pub(super) struct Parameters {
+pub(super) struct PublishParameters {
     pub(super) secrets: HashMap<String, String>,
     /// The volume's options, and information about the pod if the driver requires it.
     pub(super) volume_context: HashMap<String, String>,
@@ -22,10 +22,14 @@ pub(super) struct Parameters {
 
 impl CsiVolumes {
     /// Returns the parameters for publishing a volume.
-    pub(super) async fn publish_parameters(&self, request: &VolumeRequest, spec: &CSIDriverSpec) -> Result<Parameters> {
+    pub(super) async fn publish_parameters(
+        &self,
+        request: &VolumeRequest,
+        spec: &CSIDriverSpec,
+    ) -> Result<PublishParameters> {
         let secrets = self.read_secret("NodePublishSecretRef", request.publish_secret.as_ref()).await?;
         let volume_context = request.attributes.clone().into_iter().collect();
-        let mut parameters = Parameters { secrets, volume_context };
+        let mut parameters = PublishParameters { secrets, volume_context };
         if spec.pod_info_on_mount == Some(true) {
             parameters.volume_context.extend(pod_info(request));
         }

@@ -8,7 +8,7 @@ use crate::config::{KUBELET_DIR, Paths};
 use crate::error::{Error, Result};
 use crate::mounts::{unmount_below, unmount_unused};
 use crate::private_file;
-use crate::volumes::files::remove_empty;
+use crate::volumes::files::remove_file_or_empty_dir;
 use kybern_json::{Value, json};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
@@ -85,8 +85,8 @@ pub(super) struct VolumeRecord {
     /// True if the control plane attaches the volume to the node.
     pub(super) attachable: bool,
     /// The UID of the VolumeAttachment with which the volume was last mounted. Empty if there was none.
-    #[serde(default)]
-    pub(super) attachment: String,
+    #[serde(default, rename = "attachment")]
+    pub(super) attachment_uid: String,
     /// The file system's size on this node, in bytes. Only tracked for ReadWriteMany volumes, whose claims may show a
     /// size that only other nodes have reached.
     #[serde(default)]
@@ -182,12 +182,12 @@ impl VolumeRecord {
     pub(super) fn remove_target(&self, paths: &Paths, pod_uid: &str) -> Result<()> {
         let (target, pod_dir) = (self.target_path(pod_uid), pod_dir(pod_uid));
         unmount_unused(&paths.to_host_path(&target))?;
-        remove_empty(&paths.to_host_path(&target))?;
+        remove_file_or_empty_dir(&paths.to_host_path(&target))?;
         if self.block {
-            remove_empty(&paths.to_host_path(&self.device_link(pod_uid)))?;
+            remove_file_or_empty_dir(&paths.to_host_path(&self.device_link(pod_uid)))?;
             remove_empty_parents(paths, &target, target.parent().unwrap_or(&target));
         } else {
-            remove_empty(&paths.to_host_path(&self.pod_data_dir(pod_uid).join(DATA_FILE)))?;
+            remove_file_or_empty_dir(&paths.to_host_path(&self.pod_data_dir(pod_uid).join(DATA_FILE)))?;
             remove_empty_parents(paths, &target, &pod_dir);
         }
         remove_empty_parents(paths, &self.device_link(pod_uid), &pod_dir);
@@ -198,11 +198,11 @@ impl VolumeRecord {
     pub(super) fn remove_staging(&self, paths: &Paths) -> Result<()> {
         let staging = self.staging_path();
         unmount_unused(&paths.to_host_path(&staging))?;
-        remove_empty(&paths.to_host_path(&staging))?;
+        remove_file_or_empty_dir(&paths.to_host_path(&staging))?;
         // All pods share a block volume's data directory, so no pod UID is needed.
         let data_dir = if self.block { self.pod_data_dir("") } else { staging.parent().unwrap_or(&staging).to_owned() };
         let file = data_dir.join(DATA_FILE);
-        remove_empty(&paths.to_host_path(&file))?;
+        remove_file_or_empty_dir(&paths.to_host_path(&file))?;
         let top: &Path = if self.block { data_dir.parent().unwrap_or(&data_dir) } else { &data_dir };
         remove_empty_parents(paths, &file, top);
         Ok(())
@@ -315,7 +315,7 @@ impl RecordStore {
 
     /// Removes the record of a volume that is no longer mounted.
     pub(super) fn remove(&self, id: &VolumeId) -> Result<()> {
-        remove_empty(&self.file(id))
+        remove_file_or_empty_dir(&self.file(id))
     }
 
     fn file(&self, id: &VolumeId) -> PathBuf {
@@ -338,7 +338,7 @@ impl RecordStore {
 
     /// Removes the record of a late mount that is no longer expected.
     pub(super) fn remove_late_mount(&self, id: &VolumeId, pod_uid: &str) -> Result<()> {
-        remove_empty(&self.late_mount_file(id, pod_uid))
+        remove_file_or_empty_dir(&self.late_mount_file(id, pod_uid))
     }
 
     fn late_mount_file(&self, id: &VolumeId, pod_uid: &str) -> PathBuf {
@@ -364,7 +364,7 @@ fn last_version(text: &[u8]) -> Option<VolumeRecord> {
 ///
 /// # Errors
 /// When a volume cannot be unmounted.
-pub fn unmount_recorded(paths: &Paths) -> Result<()> {
+pub fn unmount_recorded_volumes(paths: &Paths) -> Result<()> {
     let targets = |r: &VolumeRecord| r.pods.keys().map(|pod_uid| r.target_path(pod_uid)).collect::<Vec<_>>();
     let store = RecordStore::new(paths);
     let records = [store.load(), store.load_late_mounts()].concat();
@@ -407,7 +407,7 @@ pub(super) mod tests {
             block,
             ephemeral: false,
             attachable: true,
-            attachment: String::new(),
+            attachment_uid: String::new(),
             size: None,
             pods: [("u1".to_owned(), pod)].into(),
         }

@@ -51,7 +51,7 @@ impl PluginHandler for CsiDriverHandler {
         }
         let info = DriverInfo::new(&plugin.name, driver.node_info().await?)?;
         volumes.node_info.check_topology(&info).await?;
-        volumes.node_info.change(&plugin.name, Some(info.clone()));
+        volumes.node_info.set_driver(&plugin.name, Some(info.clone()));
         let (refresh_volumes, refresh_driver) = (volumes.clone(), driver.clone());
         let start_refresh = move || refresh_info(refresh_volumes.clone(), refresh_driver.clone(), info.clone());
         let span = tracing::error_span!("driver", name = %plugin.name);
@@ -69,7 +69,7 @@ impl PluginHandler for CsiDriverHandler {
             is_same_instance && drivers.remove(&plugin.name).is_some()
         });
         if is_removed {
-            self.0.node_info.change(&plugin.name, None);
+            self.0.node_info.set_driver(&plugin.name, None);
         }
     }
 }
@@ -95,7 +95,7 @@ async fn refresh_info(volumes: Arc<CsiVolumes>, driver: Driver, mut current_info
             let response = driver.node_info().await.and_then(|response| DriverInfo::new(&driver.name, response));
             match response {
                 Ok(info) if info != current_info => {
-                    volumes.node_info.change(&driver.name, Some(info.clone()));
+                    volumes.node_info.set_driver(&driver.name, Some(info.clone()));
                     current_info = info;
                 }
                 Ok(_) => {}

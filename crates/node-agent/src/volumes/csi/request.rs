@@ -21,7 +21,7 @@ use std::str::FromStr;
 
 /// A step of mounting a volume.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Step {
+pub(super) enum MountStep {
     /// The control plane attaches the volume to the node.
     Attach,
     /// The driver mounts the volume once, for all pods on the node.
@@ -169,15 +169,15 @@ impl VolumeRequest {
     }
 
     /// Returns the error for a failed step. Its message names the driver.
-    pub(super) fn step_error(&self, step: Step, cause: &Error) -> StepError {
+    pub(super) fn step_error(&self, step: MountStep, cause: &Error) -> StepError {
         let step = match (step, self.block) {
-            (Step::Attach, false) => "MountVolume.WaitForAttach",
-            (Step::Stage, false) => "MountVolume.MountDevice",
-            (Step::Publish, false) => "MountVolume.SetUp",
-            (Step::Attach, true) => "MapVolume.WaitForAttach",
-            (Step::Stage, true) => "MapVolume.SetUpDevice",
-            (Step::Publish, true) => "MapVolume.MapPodDevice",
-            (Step::Expand, _) => "MountVolume.NodeExpandVolume",
+            (MountStep::Attach, false) => "MountVolume.WaitForAttach",
+            (MountStep::Stage, false) => "MountVolume.MountDevice",
+            (MountStep::Publish, false) => "MountVolume.SetUp",
+            (MountStep::Attach, true) => "MapVolume.WaitForAttach",
+            (MountStep::Stage, true) => "MapVolume.SetUpDevice",
+            (MountStep::Publish, true) => "MapVolume.MapPodDevice",
+            (MountStep::Expand, _) => "MountVolume.NodeExpandVolume",
         };
         StepError::new(step, &self.name, &self.id.driver, cause)
     }
@@ -198,7 +198,7 @@ impl VolumeRequest {
 
     /// Returns the CSI volume capability, which describes how the pod uses the volume.
     pub(super) fn capability(&self, driver: &Driver) -> pb::VolumeCapability {
-        let group = self.fs_group.filter(|_| driver.has(Capability::VolumeMountGroup));
+        let group = self.fs_group.filter(|_| driver.has_capability(Capability::VolumeMountGroup));
         let access_type = if self.block {
             AccessType::Block(BlockVolume {})
         } else {
@@ -208,7 +208,7 @@ impl VolumeRequest {
                 volume_mount_group: group.map(|g| g.id.to_string()).unwrap_or_default(),
             })
         };
-        let mode = self.access_mode(driver.has(Capability::SingleNodeMultiWriter));
+        let mode = self.access_mode(driver.has_capability(Capability::SingleNodeMultiWriter));
         pb::VolumeCapability { access_type: Some(access_type), access_mode: Some(AccessMode { mode: mode.into() }) }
     }
 
@@ -327,12 +327,12 @@ mod tests {
     fn errors_name_the_driver_and_the_step_as_the_kubelet_does() {
         let mut request = request(&[], "");
         let cause = Error::Pod("rpc error: code = Internal desc = broken".into());
-        let message = Error::from(request.step_error(Step::Stage, &cause)).to_string();
+        let message = Error::from(request.step_error(MountStep::Stage, &cause)).to_string();
         let detail = "CSI driver d.example.com: rpc error: code = Internal desc = broken";
         assert_eq!(message, format!("MountVolume.MountDevice failed for volume \"pvc-1\" : {detail}"));
         request.block = true;
         let cause = Error::Pod("driver name d.example.com not found".into());
-        let message = Error::from(request.step_error(Step::Publish, &cause)).to_string();
+        let message = Error::from(request.step_error(MountStep::Publish, &cause)).to_string();
         assert_eq!(message, "MapVolume.MapPodDevice failed for volume \"pvc-1\" : driver name d.example.com not found");
     }
 

@@ -53,7 +53,7 @@ pub(super) struct PodMount {
     pub(super) is_expanding: bool,
     /// The message from the abnormal volume condition that the driver last reported, or `None` if the volume is
     /// healthy.
-    pub(super) problem: Option<String>,
+    pub(super) abnormal_message: Option<String>,
 }
 
 impl PodMount {
@@ -68,7 +68,7 @@ impl PodMount {
             republish_at: None,
             is_republishing: false,
             is_expanding: false,
-            problem: None,
+            abnormal_message: None,
         }
     }
 
@@ -87,13 +87,13 @@ impl PodMount {
 
 /// The staging state of a volume on the node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Staging {
+pub(super) enum StagingState {
     /// `NodeStageVolume` has not been called.
-    None,
+    NotStaged,
     /// `NodeStageVolume` has been called, possibly before the agent restarted, so the volume may be staged.
     Unknown,
     /// The volume is staged.
-    Done,
+    Staged,
 }
 
 /// A volume that pods use.
@@ -103,7 +103,7 @@ pub(super) struct VolumeState {
     /// Held while the record's file is written or removed.
     pub(super) record_lock: Arc<tokio::sync::Mutex<()>>,
     pub(super) record: VolumeRecord,
-    pub(super) staging: Staging,
+    pub(super) staging: StagingState,
     /// True while a task is unstaging the volume.
     pub(super) is_unstaging: bool,
     /// The mounts by pod UID. The record lists the same pods. When no mounts are left, a task unstages the volume and
@@ -120,14 +120,14 @@ impl VolumeState {
             block: request.block,
             ephemeral: request.is_ephemeral(),
             attachable: false,
-            attachment: String::new(),
+            attachment_uid: String::new(),
             size: None,
             pods: BTreeMap::new(),
         };
-        Self::with_record(record, Staging::None, HashMap::new())
+        Self::with_record(record, StagingState::NotStaged, HashMap::new())
     }
 
-    fn with_record(record: VolumeRecord, staging: Staging, mounts: HashMap<String, PodMount>) -> Self {
+    fn with_record(record: VolumeRecord, staging: StagingState, mounts: HashMap<String, PodMount>) -> Self {
         Self { lock: Arc::default(), record_lock: Arc::default(), record, staging, is_unstaging: false, mounts }
     }
 
@@ -146,7 +146,7 @@ impl VolumeState {
             (pod_uid.clone(), mount)
         };
         let mounts = record.pods.iter().map(restore).collect();
-        Self::with_record(record, Staging::Unknown, mounts)
+        Self::with_record(record, StagingState::Unknown, mounts)
     }
 
     /// Adds a removed pod back to the state, because the volume has to be unmounted for it again. `name` is the volume

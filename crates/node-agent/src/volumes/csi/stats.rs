@@ -108,7 +108,8 @@ impl CsiVolumes {
         let mounts = volumes.values().flat_map(|volume| volume.mounts.iter().map(move |mount| (volume, mount)));
         let query = |(volume, (uid, mount)): (&VolumeState, (&String, &PodMount))| {
             let driver = &drivers.get(&volume.record.id.driver)?.driver;
-            let user = mount.user.clone().filter(|_| mount.is_ready() && driver.has(Capability::GetVolumeStats))?;
+            let user =
+                mount.user.clone().filter(|_| mount.is_ready() && driver.has_capability(Capability::GetVolumeStats))?;
             let request = pb::NodeGetVolumeStatsRequest {
                 volume_id: volume.record.id.handle.clone(),
                 volume_path: volume.record.target_path(uid).display().to_string(),
@@ -127,8 +128,9 @@ impl CsiVolumes {
             tracing::debug!(driver = query.id.driver, volume = query.id.handle, %error, "cannot get a volume's usage");
         });
         let response = response.ok()?;
-        let condition = response.volume_condition.as_ref().filter(|_| query.driver.has(Capability::VolumeCondition));
-        self.report_problem(&query, condition.filter(|c| c.abnormal).map(|c| c.message.as_str()));
+        let condition =
+            response.volume_condition.as_ref().filter(|_| query.driver.has_capability(Capability::VolumeCondition));
+        self.report_abnormal_condition(&query, condition.filter(|c| c.abnormal).map(|c| c.message.as_str()));
         let amounts = |unit: Unit| {
             let usage = response.usage.iter().find(|usage| usage.unit() == unit)?;
             Some([usage.total, usage.available, usage.used])
@@ -146,18 +148,22 @@ impl CsiVolumes {
     }
 
     /// Records an event if a volume has a new problem.
-    fn report_problem(&self, query: &UsageQuery, problem: Option<&str>) {
+    fn report_abnormal_condition(&self, query: &UsageQuery, abnormal_message: Option<&str>) {
         let pod = &query.user.involved_object;
         let is_new = {
             let mut volumes = self.volumes.lock();
             let mount = volumes.get_mut(&query.id).and_then(|volume| volume.mounts.get_mut(&pod.uid));
             mount.is_some_and(|mount| {
-                let last_problem = std::mem::replace(&mut mount.problem, problem.map(str::to_owned));
-                last_problem.as_deref() != problem
+                let last_message = std::mem::replace(&mut mount.abnormal_message, abnormal_message.map(str::to_owned));
+                last_message.as_deref() != abnormal_message
             })
         };
-        if let Some(problem) = problem.filter(|_| is_new) {
-            query.user.events.warn(pod, "VolumeConditionAbnormal", format!("Volume {}: {problem}", query.name));
+        if let Some(abnormal_message) = abnormal_message.filter(|_| is_new) {
+            query.user.events.warn(
+                pod,
+                "VolumeConditionAbnormal",
+                format!("Volume {}: {abnormal_message}", query.name),
+            );
         }
     }
 }

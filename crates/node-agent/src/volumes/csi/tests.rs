@@ -551,7 +551,9 @@ async fn volume_usage_is_in_the_node_statistics() {
 async fn a_driver_that_the_api_rejects_does_not_block_others() {
     let node = TestNode::start(json!({})).await;
     let response = pb::NodeGetInfoResponse { node_id: "id".into(), ..Default::default() };
-    node.csi.node_info.change(REJECTED_DRIVER, Some(node_info::DriverInfo::new(REJECTED_DRIVER, response).unwrap()));
+    node.csi
+        .node_info
+        .set_driver(REJECTED_DRIVER, Some(node_info::DriverInfo::new(REJECTED_DRIVER, response).unwrap()));
     node.register().await;
     node.wait_for_node(|node| node["metadata"]["annotations"].to_string().contains(DRIVER)).await;
 }

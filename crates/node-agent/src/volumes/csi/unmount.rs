@@ -3,7 +3,7 @@
 
 use super::record::{VolumeId, WriteMode};
 use super::request::StepError;
-use super::state::{Staging, VolumeState};
+use super::state::{StagingState, VolumeState};
 use super::{CsiVolumes, MAX_BACKOFF, MIN_BACKOFF};
 use crate::error::{Error, Result};
 use crate::volumes::files::run_blocking;
@@ -163,11 +163,11 @@ impl CsiVolumes {
             (volume.record.clone(), volume.staging)
         };
         if !record.ephemeral {
-            if staging != Staging::None {
+            if staging != StagingState::NotStaged {
                 let driver = self.driver(&id.driver)?;
-                if driver.stages(&record) {
+                if driver.needs_staging(&record) {
                     // If unstaging fails halfway, the next pod that requests the volume must stage it again.
-                    self.set_staging(id, Staging::Unknown);
+                    self.set_staging(id, StagingState::Unknown);
                     driver.unstage(&id.handle, &record.staging_path()).await?;
                 }
             }
@@ -177,7 +177,7 @@ impl CsiVolumes {
         let _record_guard = self.lock_record(id).await;
         self.remove_if_unused(id)?;
         self.unmounted.notify_waiters();
-        self.report_in_use();
+        self.report_volumes_in_use();
         Ok(())
     }
 
@@ -186,7 +186,7 @@ impl CsiVolumes {
     fn remove_if_unused(&self, id: &VolumeId) -> Result<()> {
         let mut volumes = self.volumes.lock();
         match volumes.get_mut(id).filter(|volume| !volume.mounts.is_empty()) {
-            Some(volume) => (volume.staging, volume.is_unstaging) = (Staging::None, false),
+            Some(volume) => (volume.staging, volume.is_unstaging) = (StagingState::NotStaged, false),
             None => {
                 self.records.remove(id)?;
                 volumes.remove(id);
