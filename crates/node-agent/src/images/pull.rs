@@ -79,7 +79,7 @@ pub enum ImageReadiness {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PulledImage {
     /// The duration of the pull.
-    pub took: Duration,
+    pub duration: Duration,
     /// The image's size in bytes.
     pub size: u64,
 }
@@ -88,7 +88,7 @@ pub struct PulledImage {
 #[derive(Clone, Copy)]
 pub struct PullRequest<'a> {
     /// The pod's uid.
-    pub pod: &'a str,
+    pub pod_uid: &'a str,
     /// The image reference as written in the pod's spec.
     pub image: &'a str,
     /// The pull policy.
@@ -100,7 +100,7 @@ pub struct PullRequest<'a> {
 }
 
 /// Returns the `ErrImageNeverPull` state, for an image that would have to be pulled although the policy is `Never`.
-fn pull_forbidden(image: &str) -> ImageReadiness {
+fn never_pull_state(image: &str) -> ImageReadiness {
     let message = format!("Container image {image:?} is not present with pull policy of Never");
     ImageReadiness::Waiting { reason: "ErrImageNeverPull", message, retry_at: None }
 }
@@ -153,8 +153,8 @@ impl ImagePuller {
     /// Returns the state of an image under its pull policy, and starts a pull if one is needed. An image that is
     /// already on the node is pulled again if the pod's credentials are not yet known to give access to it.
     pub async fn ensure(self: &Arc<Self>, request: PullRequest<'_>) -> ImageReadiness {
-        let PullRequest { pod: pod_uid, image, policy, .. } = request;
-        let Some(full_name) = reference::normalise(image) else {
+        let PullRequest { pod_uid, image, policy, .. } = request;
+        let Some(full_name) = reference::normalize(image) else {
             let message = format!(
                 "Failed to apply default image tag {image:?}: couldn't parse image name {image:?}: invalid reference format"
             );
@@ -168,10 +168,10 @@ impl ImagePuller {
                         return ImageReadiness::Ready { image: Some(local_image), pulled };
                     }
                     if policy == PullPolicy::Never {
-                        return pull_forbidden(image);
+                        return never_pull_state(image);
                     }
                 }
-                Ok(None) if policy == PullPolicy::Never => return pull_forbidden(image),
+                Ok(None) if policy == PullPolicy::Never => return never_pull_state(image),
                 Ok(None) => {}
                 Err(e) => {
                     return ImageReadiness::Waiting {
@@ -182,7 +182,7 @@ impl ImagePuller {
                 }
             }
         }
-        self.pull(request, full_name)
+        self.poll_or_start_pull(request, full_name)
     }
 
     /// Returns true if the pod may use the local image with this ID without pulling it.
@@ -193,7 +193,7 @@ impl ImagePuller {
     }
 
     /// Removes the state of all of a pod's pulls.
-    pub fn forget(&self, pod_uid: &str) {
+    pub fn remove_pod(&self, pod_uid: &str) {
         self.pulls.lock().retain(|(uid, _), _| uid != pod_uid);
     }
 
@@ -215,8 +215,8 @@ impl ImagePuller {
         }
     }
 
-    fn pull(self: &Arc<Self>, request: PullRequest<'_>, full_name: String) -> ImageReadiness {
-        let PullRequest { pod: pod_uid, image, policy, notify, .. } = request;
+    fn poll_or_start_pull(self: &Arc<Self>, request: PullRequest<'_>, full_name: String) -> ImageReadiness {
+        let PullRequest { pod_uid, image, policy, notify, .. } = request;
         let key = (pod_uid.to_owned(), image.to_owned());
         let now = self.clock.now();
         // With policies other than `Always`, this code finds a finished pull only if the image has since been removed.
@@ -257,7 +257,7 @@ impl ImagePuller {
     fn attempts(&self, request: &PullRequest<'_>, full_name: &str) -> Vec<PullAttempt> {
         let pod_attempts = request.keyring.for_image(full_name).into_iter();
         let pod_attempts =
-            pod_attempts.map(|credential| (Some(credential.auth), ImageAccess::secret(credential.secret)));
+            pod_attempts.map(|credential| (Some(credential.auth), ImageAccess::with_secret(credential.secret)));
         let node_auths = self.node_credentials.credentials(full_name).into_iter();
         let mut attempts: Vec<PullAttempt> =
             pod_attempts.chain(node_auths.map(|auth| (Some(auth), ImageAccess::all_pods()))).collect();
@@ -276,7 +276,7 @@ impl ImagePuller {
     ) -> Result<(String, ImageAccess)> {
         let mut last_error = None;
         for (credential, access) in attempts {
-            match self.runtime.pull(full_name, credential).await {
+            match self.runtime.pull_image(full_name, credential).await {
                 Ok(id) => return Ok((id, access)),
                 // Trying another credential does not help if the registry has stopped responding.
                 Err(e @ Error::Runtime { code: tonic::Code::DeadlineExceeded, .. }) => return Err(e),
@@ -312,7 +312,9 @@ impl ImagePuller {
             Err(Error::Pod("the agent failed; see its log".into()))
         });
         let new_state = match result {
-            Ok(size) => PullState::Done { pulled: PulledImage { took: start.elapsed(), size }, at: self.clock.now() },
+            Ok(size) => {
+                PullState::Done { pulled: PulledImage { duration: start.elapsed(), size }, at: self.clock.now() }
+            }
             Err(e) => PullState::Failed {
                 message: e.to_string(),
                 at: self.clock.now(),
@@ -379,7 +381,7 @@ mod tests {
         notify: &Arc<Notify>,
     ) -> ImageReadiness {
         let keyring = Keyring::default();
-        puller.ensure(PullRequest { pod: "u", image, policy, notify, keyring: &keyring }).await
+        puller.ensure(PullRequest { pod_uid: "u", image, policy, notify, keyring: &keyring }).await
     }
 
     #[tokio::test]
@@ -395,7 +397,7 @@ mod tests {
         notify.notified().await;
         assert_eq!(reason(&ensure_image(&puller, image, PullPolicy::IfNotPresent, &notify).await), "ErrImagePull");
         let policy = PullPolicy::IfNotPresent;
-        let request = PullRequest { pod: "v", image, policy, notify: &notify, keyring: &keyring };
+        let request = PullRequest { pod_uid: "v", image, policy, notify: &notify, keyring: &keyring };
         assert_eq!(reason(&puller.ensure(request).await), "Pulling");
         notify.notified().await;
         assert_eq!(reason(&puller.ensure(request).await), "Pulled");
@@ -409,7 +411,7 @@ mod tests {
         runtime.state.lock().password = Some("right".into());
         let credentials = keyring(r#"{"auths": {"a.b": {"username": "u", "password": "right"}}}"#);
         let (no_credentials, image) = (Keyring::default(), "a.b/c:1");
-        let request = |pod_uid, policy, keyring| PullRequest { pod: pod_uid, image, policy, notify: &notify, keyring };
+        let request = |pod_uid, policy, keyring| PullRequest { pod_uid, image, policy, notify: &notify, keyring };
         assert_eq!(reason(&puller.ensure(request("u", PullPolicy::IfNotPresent, &credentials)).await), "Pulling");
         notify.notified().await;
         for expected in ["Pulled", "Present"] {
@@ -491,7 +493,7 @@ mod tests {
     async fn a_pull_is_repeated_after_a_panic() {
         let (puller, runtime, clock, notify, _dir) = puller(&[]);
         runtime.state.lock().registry.insert("a.b/c:1".into());
-        runtime.state.lock().panicking.insert("PullImage", 1);
+        runtime.state.lock().panicking_calls.insert("PullImage", 1);
         for expected in ["ErrImagePull", "Pulled"] {
             assert_eq!(reason(&ensure_image(&puller, "a.b/c:1", PullPolicy::IfNotPresent, &notify).await), "Pulling");
             notify.notified().await;

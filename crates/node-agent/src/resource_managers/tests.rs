@@ -55,7 +55,7 @@ async fn exclusive_cpus_and_memory_survive_an_agent_restart() {
     assert_eq!((rejection.reason.as_str(), rejection.message), ("UnexpectedAdmissionError", message));
 
     let restarted = managers(dir.path(), TopologyPolicy::None);
-    assert_eq!(restarted.pods(), ["a".to_owned(), "b".to_owned()].into());
+    assert_eq!(restarted.pod_uids(), ["a".to_owned(), "b".to_owned()].into());
     assert_eq!(container_settings(&restarted, &exclusive).await, settings("2-3", "0", 0));
     restarted.release_all("a").await.unwrap();
     assert_eq!(container_settings(&restarted, &shared).await, settings("0-3", "0", 5));
@@ -72,7 +72,7 @@ async fn resources_come_from_the_same_numa_node() {
     let rejection = managers.allocate(&pod("b", "3")).await.unwrap_err();
     let expected = ("TopologyAffinityError", "Resources cannot be allocated with Topology locality");
     assert_eq!((rejection.reason.as_str(), rejection.message.as_str()), expected);
-    assert!(managers.pods().is_empty());
+    assert!(managers.pod_uids().is_empty());
 }
 
 #[tokio::test]
@@ -90,9 +90,9 @@ async fn a_pod_keeps_its_aligned_resources_when_it_is_admitted_again() {
     let dir = tempfile::tempdir().unwrap();
     let aligned = pod("a", "2");
     // The first iteration admits the pod. The others simulate restarts of the agent, one with each alignment scope.
-    for align_pods in [false, false, true] {
+    for is_pod_scope in [false, false, true] {
         let mut managers = managers(dir.path(), TopologyPolicy::SingleNumaNode);
-        managers.policies.settings.align_pods = align_pods;
+        managers.policies.settings.is_pod_scope = is_pod_scope;
         managers.allocate(&aligned).await.unwrap();
         assert_eq!(container_settings(&managers, &aligned).await, settings("2-3", "1", 0));
     }
