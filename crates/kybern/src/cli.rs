@@ -121,7 +121,7 @@ pub enum Command {
 
 impl Command {
     /// Returns the exit code to use if the command fails.
-    pub fn failure_code(&self) -> u8 {
+    pub fn failure_exit_code(&self) -> u8 {
         // `snapshot diff` follows diff(1), which exits with 1 for differences and 2 for errors.
         if matches!(self, Self::Snapshot(SnapshotCommand::Diff(_))) { 2 } else { 1 }
     }

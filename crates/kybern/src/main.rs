@@ -43,12 +43,12 @@ fn main() -> ExitCode {
         return code;
     }
     let cli = cli::Cli::parse();
-    let failure_code = cli.command.failure_code();
+    let failure_exit_code = cli.command.failure_exit_code();
     match commands::run(cli) {
         Ok(code) => code,
         Err(e) => {
             eprintln!("error: {}", format_error(&e));
-            ExitCode::from(failure_code)
+            ExitCode::from(failure_exit_code)
         }
     }
 }

@@ -44,18 +44,19 @@ pub fn run(args: &RuntimeArgs) -> Result<()> {
 
 async fn measure(client: &RuntimeClient, args: &RuntimeArgs) -> Result<()> {
     let mut sequential_times = Vec::new();
-    for i in 0..args.alone {
-        let (sandbox, step_times) = client.start(&format!("alone-{i}")).await?;
+    for i in 0..args.sequential_pods {
+        let (sandbox, step_times) = client.start_pod(&format!("alone-{i}")).await?;
         sequential_times.push(step_times);
-        client.remove(&sandbox).await?;
+        client.remove_pod(&sandbox).await?;
     }
     let start = Instant::now();
-    let concurrent_starts = (0..args.many).map(|i| async move { Ok(client.start(&format!("many-{i}")).await?.0) });
+    let concurrent_starts =
+        (0..args.concurrent_pods).map(|i| async move { Ok(client.start_pod(&format!("many-{i}")).await?.0) });
     let sandboxes: Result<Vec<String>> =
         stream::iter(concurrent_starts).buffer_unordered(MAX_CONCURRENT).try_collect().await;
     let sandboxes = sandboxes?;
     let rate = sandboxes.len() as f64 / start.elapsed().as_secs_f64();
-    stream::iter(&sandboxes).map(|s| client.remove(s)).buffer_unordered(MAX_CONCURRENT).try_collect::<()>().await?;
+    stream::iter(&sandboxes).map(|s| client.remove_pod(s)).buffer_unordered(MAX_CONCURRENT).try_collect::<()>().await?;
     let median = |i: usize| median_millis(sequential_times.iter().map(|step_times| step_times[i]).collect());
     let total = median_millis(sequential_times.iter().map(|step_times| step_times.iter().sum()).collect());
     let results =
@@ -98,7 +99,7 @@ impl RuntimeClient {
     }
 
     /// Starts a pod. Returns its sandbox ID and the duration of each of the three CRI calls.
-    async fn start(&self, name: &str) -> Result<(String, [Duration; 3])> {
+    async fn start_pod(&self, name: &str) -> Result<(String, [Duration; 3])> {
         let (pod, paths, seccomp) = (self.pod(name)?, self.config.paths(), security::seccomp_supported());
         let (_, _, uid) = config::identity(&pod);
         let cgroup = self.cgroups.pod_cgroup(QosClass::BestEffort, uid);
@@ -141,7 +142,7 @@ impl RuntimeClient {
         ))
     }
 
-    async fn remove(&self, sandbox: &str) -> Result<()> {
+    async fn remove_pod(&self, sandbox: &str) -> Result<()> {
         self.cri.stop_sandbox(sandbox).await?;
         Ok(self.cri.remove_sandbox(sandbox).await?)
     }

@@ -21,12 +21,14 @@ pub enum BenchCommand {
 #[derive(Debug, Subcommand, Clone)]
 pub enum TrafficCommand {
     /// For each ADDRESS:PORT on standard input, connect until it succeeds, then measure the latency of 500 connections
-    Reach {
+    #[command(name = "reach")]
+    Connect {
         /// Path of the client's network namespace
         netns: PathBuf,
     },
     /// Measure the throughput of a TCP connection for two seconds
-    Flow {
+    #[command(name = "flow")]
+    Throughput {
         /// Path of the sender's network namespace
         from: PathBuf,
         /// Path of the receiver's network namespace
@@ -35,7 +37,8 @@ pub enum TrafficCommand {
         address: std::net::IpAddr,
     },
     /// Benchmark a DNS server with address queries for one name
-    Names {
+    #[command(name = "names")]
+    Dns {
         /// Path of the client's network namespace
         netns: PathBuf,
         /// Address of the DNS server
@@ -47,14 +50,16 @@ pub enum TrafficCommand {
         rate: Option<u32>,
     },
     /// Serve a small page over HTTP until stopped
-    Page {
+    #[command(name = "page")]
+    HttpServer {
         /// Path of the server's network namespace
         netns: PathBuf,
         /// Address to listen on
         address: std::net::SocketAddr,
     },
     /// Benchmark requests to a `page` server over persistent connections
-    Get {
+    #[command(name = "get")]
+    HttpLoad {
         /// Path of the client's network namespace
         netns: PathBuf,
         /// Address of the server
@@ -77,11 +82,11 @@ pub struct RuntimeArgs {
     #[arg(long)]
     pub image: String,
     /// Number of pods that are started sequentially
-    #[arg(long, default_value_t = 20)]
-    pub alone: usize,
+    #[arg(long = "alone", value_name = "ALONE", default_value_t = 20)]
+    pub sequential_pods: usize,
     /// Number of pods that are started concurrently
-    #[arg(long, default_value_t = 100)]
-    pub many: usize,
+    #[arg(long = "many", value_name = "MANY", default_value_t = 100)]
+    pub concurrent_pods: usize,
 }
 
 /// Flags of `kybern bench hollow`.

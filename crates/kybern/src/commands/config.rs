@@ -19,9 +19,9 @@ pub fn run(command: ConfigCommand) -> Result<()> {
                 let settings = RoleSettings::read(&command_line)?;
                 println!("# kybern {}", settings.role);
                 // A systemd service gets its flags from an environment file, so show that file as their origin.
-                let flags_origin = is_service.then(|| service::settings_path(&settings.role).display().to_string());
+                let flags_origin = is_service.then(|| service::env_file_path(&settings.role).display().to_string());
                 let flags_origin = flags_origin.as_deref().unwrap_or("flag");
-                let lines = settings.settings.iter().filter_map(|setting| describe(setting, flags_origin, all));
+                let lines = settings.settings.iter().filter_map(|setting| format_setting(setting, flags_origin, all));
                 lines.for_each(|line| println!("{line}"));
             }
         }
@@ -32,7 +32,7 @@ pub fn run(command: ConfigCommand) -> Result<()> {
         }
         ConfigCommand::Diff(role) => {
             for command_line in command_lines(role)? {
-                diff(&RoleSettings::read(&command_line)?)?.iter().for_each(|line| println!("{line}"));
+                describe_changes(&RoleSettings::read(&command_line)?)?.iter().for_each(|line| println!("{line}"));
             }
         }
     }
@@ -51,7 +51,7 @@ fn command_lines(role: RoleCommandArgs) -> Result<Vec<Vec<OsString>>> {
 
 /// Validates a command's settings in the same way as at startup. Returns the message to print.
 fn validate(command_line: &[OsString]) -> Result<String> {
-    let (role, warnings) = match service::parse(command_line.iter().skip(1))? {
+    let (role, warnings) = match service::parse_role_args(command_line.iter().skip(1))? {
         RoleArgs::Server(args) => ("server", ServerConfig::resolve(*args)?.warnings),
         RoleArgs::Agent(args) => ("agent", AgentConfig::resolve_unjoined(*args)?.warnings),
     };
@@ -61,12 +61,12 @@ fn validate(command_line: &[OsString]) -> Result<String> {
 
 /// Formats a setting as a line in the configuration file. Returns `None` for a default value, unless `show_defaults` is
 /// set. `flags_origin` is shown as the origin of settings that come from flags.
-fn describe(setting: &Setting, flags_origin: &str, show_defaults: bool) -> Option<String> {
+fn format_setting(setting: &Setting, flags_origin: &str, show_defaults: bool) -> Option<String> {
     let Setting { key, values, source, is_list, is_secret } = setting;
     let value = match values.as_slice() {
         _ if *is_secret && !values.is_empty() => "(hidden)".to_owned(),
-        values if *is_list => format!("[{}]", values.iter().map(|v| quote(v)).collect::<Vec<_>>().join(", ")),
-        values => values.first().map(|v| quote(v)).unwrap_or_default(),
+        values if *is_list => format!("[{}]", values.iter().map(|v| to_yaml_scalar(v)).collect::<Vec<_>>().join(", ")),
+        values => values.first().map(|v| to_yaml_scalar(v)).unwrap_or_default(),
     };
     let origin = match source {
         Source::Flag => flags_origin,
@@ -79,7 +79,7 @@ fn describe(setting: &Setting, flags_origin: &str, show_defaults: bool) -> Optio
 }
 
 /// Formats a value as a YAML scalar, with quotes if it needs them.
-fn quote(value: &str) -> String {
+fn to_yaml_scalar(value: &str) -> String {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "._-/:+=<>% ".contains(c);
     let is_safe = value.chars().all(is_plain) && !value.contains(": ") && !value.ends_with([':', ' ']);
     let has_plain_start = value.starts_with(|c: char| c.is_ascii_alphanumeric() || c == '/');
@@ -87,7 +87,7 @@ fn quote(value: &str) -> String {
 }
 
 /// Returns a line for each setting that has changed since the service started.
-fn diff(configured: &RoleSettings) -> Result<Vec<String>> {
+fn describe_changes(configured: &RoleSettings) -> Result<Vec<String>> {
     let role = &configured.role;
     let Some(running) = configured.load_record()? else {
         return Ok(vec![format!("`kybern {role}` has not been started with its data directory yet")]);
@@ -120,7 +120,7 @@ mod tests {
         let command_line =
             ["kybern", "agent", "--config", path.to_str().unwrap()].into_iter().chain(flags.iter().copied());
         let settings = RoleSettings::read(&command_line.map(OsString::from).collect::<Vec<_>>()).unwrap();
-        settings.settings.iter().filter_map(|setting| describe(setting, "flag", all)).collect()
+        settings.settings.iter().filter_map(|setting| format_setting(setting, "flag", all)).collect()
     }
 
     #[test]
@@ -145,7 +145,7 @@ mod tests {
             is_list: false,
             is_secret: false,
         };
-        let line = describe(&setting, "/etc/kybern/server.env", false).unwrap();
+        let line = format_setting(&setting, "/etc/kybern/server.env", false).unwrap();
         assert!(line.starts_with("vip: 10.0.0.9 ") && line.ends_with("# /etc/kybern/server.env"), "{line}");
     }
 
@@ -154,12 +154,12 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let command_line = ["kybern", "server", "--config", "/nonexistent", "--data-dir", dir.path().to_str().unwrap()];
         let settings = RoleSettings::read(&command_line.map(OsString::from)).unwrap();
-        assert!(diff(&settings).unwrap()[0].contains("has not been started"));
+        assert!(describe_changes(&settings).unwrap()[0].contains("has not been started"));
         settings.save_record(&settings.to_record());
-        assert!(diff(&settings).unwrap()[0].contains("runs with these settings"));
+        assert!(describe_changes(&settings).unwrap()[0].contains("runs with these settings"));
         let flags = ["--peer-port", "9", "--debug"].map(OsString::from);
         let changed_command_line: Vec<OsString> = command_line.map(OsString::from).into_iter().chain(flags).collect();
-        let output = diff(&RoleSettings::read(&changed_command_line).unwrap()).unwrap();
+        let output = describe_changes(&RoleSettings::read(&changed_command_line).unwrap()).unwrap();
         let expected = [("debug: default -> true", "reload"), ("peer-port: default -> 9", "restart")]
             .map(|(change, verb)| format!("{change}; apply it with `systemctl {verb} kybern-server`"));
         assert_eq!(output, expected);

@@ -2,7 +2,7 @@
 //!
 //! The facts are gathered first, so that the checks are pure functions.
 
-use super::identity::{anonymous_status, is_allowed, list, load_keys, parse_lifetime};
+use super::identity::{anonymous_status, is_allowed, list_objects, load_keys, parse_positive_duration};
 use crate::cli::DoctorArgs;
 use crate::defaults;
 use anyhow::Result;
@@ -63,7 +63,7 @@ fn describe_failure(offenders: Vec<String>, remedy: &str) -> Option<String> {
 
 fn gather_facts(args: &DoctorArgs) -> Result<HardeningFacts> {
     let (keys, kubeconfig) = (load_keys(&args.data_dir)?, &args.kubeconfig);
-    let expiry_deadline = SystemClock::default().now().saturating_add(parse_lifetime("90d")?)?;
+    let expiry_deadline = SystemClock::default().now().saturating_add(parse_positive_duration("90d")?)?;
     let cas = keys.authorities();
     let forbidden_requests = [
         ("system:anonymous", "system:unauthenticated", "list", "secrets"),
@@ -78,7 +78,7 @@ fn gather_facts(args: &DoctorArgs) -> Result<HardeningFacts> {
             excessive_permissions.push(format!("{user} may {verb} {resource}"));
         }
     }
-    let bindings = list(kubeconfig, &Resource::new("rbac.authorization.k8s.io", "v1", "clusterrolebindings"))?;
+    let bindings = list_objects(kubeconfig, &Resource::new("rbac.authorization.k8s.io", "v1", "clusterrolebindings"))?;
     Ok(HardeningFacts {
         key_files: key_file_permissions(&args.data_dir, kubeconfig.current())?,
         has_audit_log: args.data_dir.join(defaults::AUDIT_LOG_PATH).exists(),

@@ -46,13 +46,13 @@ pub fn run(args: HistoryArgs) -> Result<()> {
             if is_in_snapshot && matches!(&states, Err(status) if status.reason == Reason::NotFound) {
                 states = Ok(Vec::new());
             }
-            states = states.map(|recent| merge(recent, snapshot_states));
+            states = states.map(|recent| merge_states(recent, snapshot_states));
         }
         Ok((is_namespaced, states?))
     })?;
     let id = ObjectId { group, plural, namespace: if is_namespaced { &args.namespace } else { "" }, name };
     if let Some(revision) = args.revision {
-        let object = find_revision(&states, revision).with_context(|| format!("cannot show {id}"))?;
+        let object = object_at_revision(&states, revision).with_context(|| format!("cannot show {id}"))?;
         return print_document(object, args.output.unwrap_or(OutputFormat::Yaml));
     }
     let mut changes = changes(&states, id.is_secret());
@@ -153,7 +153,7 @@ fn read_snapshots(
 
 /// Returns the `recent` states (from the API server), followed by the states in `older` (from snapshots) that predate
 /// them. The result is sorted newest first.
-fn merge(mut recent: Vec<PastState>, mut older: Vec<PastState>) -> Vec<PastState> {
+fn merge_states(mut recent: Vec<PastState>, mut older: Vec<PastState>) -> Vec<PastState> {
     let oldest_recent = recent.last().map_or(u64::MAX, |state| state.revision);
     older.retain(|state| state.revision < oldest_recent);
     older.sort_by_key(|state| std::cmp::Reverse((state.revision, state.last_revision)));
@@ -163,7 +163,7 @@ fn merge(mut recent: Vec<PastState>, mut older: Vec<PastState>) -> Vec<PastState
 }
 
 /// Returns the object as it was at a revision.
-fn find_revision(states: &[PastState], revision: u64) -> Result<&Value> {
+fn object_at_revision(states: &[PastState], revision: u64) -> Result<&Value> {
     let found = states.iter().find(|state| (state.revision..=state.last_revision).contains(&revision));
     match found.map(|state| state.object.as_ref()) {
         Some(Some(object)) => Ok(object),
@@ -249,11 +249,11 @@ mod tests {
         for item in [item("MODIFIED", 50), item("ADDED", 40), item("DELETED", 30), item("", 20)] {
             add_state(&mut recent, &item);
         }
-        let states = merge(recent, vec![snapshot(20, 25), snapshot(10, 12), snapshot(10, 15), snapshot(5, 6)]);
+        let states = merge_states(recent, vec![snapshot(20, 25), snapshot(10, 12), snapshot(10, 15), snapshot(5, 6)]);
         const ABSENT: u64 = 0;
         const UNKNOWN: u64 = 1;
         // Returns the revision of the snapshot that has the object, or else the object's resource version.
-        let find = |revision| match find_revision(&states, revision) {
+        let find = |revision| match object_at_revision(&states, revision) {
             Ok(object) => {
                 let version = tree::text(object, "metadata.resourceVersion").parse().ok();
                 object["from"].as_u64().or(version).unwrap()

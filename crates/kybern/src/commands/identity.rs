@@ -25,14 +25,14 @@ const RESERVED_PREFIX: &str = "system:";
 ///
 /// # Errors
 /// Fails if an argument is invalid, if the cluster's keys cannot be read, or if the kubeconfig cannot be written.
-pub fn kubeconfig(command: KubeconfigCommand) -> Result<()> {
+pub fn run_kubeconfig(command: KubeconfigCommand) -> Result<()> {
     let KubeconfigCommand::Create { user, groups, expires, output, reserved, data_dir, kubeconfig } = command;
     let reserved_name = std::iter::once(&user).chain(&groups).find(|name| name.starts_with(RESERVED_PREFIX));
     if let Some(name) = reserved_name.filter(|_| !reserved) {
         bail!("{name}: names that begin with system: are reserved for the cluster; allow them with --reserved");
     }
     let now = SystemClock::default().now();
-    let lifetime = parse_lifetime(&expires)?;
+    let lifetime = parse_positive_duration(&expires)?;
     let keys = load_keys(&data_dir)?;
     let groups: Vec<&str> = groups.iter().map(String::as_str).collect();
     let identity = keys.client_certificate(&user, &groups, now, lifetime)?;
@@ -60,7 +60,7 @@ pub fn kubeconfig(command: KubeconfigCommand) -> Result<()> {
 ///
 /// # Errors
 /// Fails with a message that gives the cause and how to fix it. `check` also fails if a CA expires soon.
-pub fn certificate(command: CertificateCommand) -> Result<()> {
+pub fn run_certificate(command: CertificateCommand) -> Result<()> {
     match command {
         CertificateCommand::List { data_dir } => {
             let keys = load_keys(&data_dir)?;
@@ -76,7 +76,7 @@ pub fn certificate(command: CertificateCommand) -> Result<()> {
             Ok(())
         }
         CertificateCommand::Check { within, data_dir } => {
-            let (keys, within) = (load_keys(&data_dir)?, parse_lifetime(&within)?);
+            let (keys, within) = (load_keys(&data_dir)?, parse_positive_duration(&within)?);
             let deadline = SystemClock::default().now().saturating_add(within)?;
             let expiry_messages: Vec<String> = keys
                 .authorities()
@@ -88,7 +88,9 @@ pub fn certificate(command: CertificateCommand) -> Result<()> {
         }
         CertificateCommand::Rotate(args) => rotate::run(&args, RotationKind::Leaves, None),
         CertificateCommand::RotateCa { pause, args } => rotate::run(&args, RotationKind::Authorities, Some(&pause)),
-        CertificateCommand::Revoke { certificate, reason, kubeconfig } => revoke(&certificate, &reason, &kubeconfig),
+        CertificateCommand::Revoke { certificate, reason, kubeconfig } => {
+            revoke_certificate(&certificate, &reason, &kubeconfig)
+        }
     }
 }
 
@@ -96,7 +98,7 @@ pub fn certificate(command: CertificateCommand) -> Result<()> {
 ///
 /// # Errors
 /// Fails if the resource is unknown, or if the request to the cluster fails.
-pub fn auth(command: AuthCommand) -> Result<()> {
+pub fn run_auth(command: AuthCommand) -> Result<()> {
     let AuthCommand::Why { user, verb, resource, groups, namespace, name, kubeconfig } = command;
     let status = review_access(&kubeconfig, &user, &groups, &access_attributes(&verb, &resource, &namespace, &name)?)?;
     println!("{}", format_review(&status));
@@ -111,7 +113,7 @@ fn review_access(kubeconfig: &KubeconfigPaths, user: &str, groups: &[String], at
     let review = json!({"apiVersion": "authorization.k8s.io/v1", "kind": "SubjectAccessReview", "spec": spec});
     let target =
         Target { resource: Resource::new("authorization.k8s.io", "v1", "subjectaccessreviews"), ..empty_target() };
-    Ok(send(kubeconfig, &target, Write::Create(review.to_string().into()))?["status"].take())
+    Ok(send_write(kubeconfig, &target, Write::Create(review.to_string().into()))?["status"].take())
 }
 
 fn format_review(status: &Value) -> String {
@@ -156,8 +158,8 @@ pub(super) fn find_resource(name: &str) -> Result<(&str, &str)> {
     }
 }
 
-fn revoke(certificate: &str, reason: &str, kubeconfig: &KubeconfigPaths) -> Result<()> {
-    let fingerprint = fingerprint(certificate)?;
+fn revoke_certificate(certificate: &str, reason: &str, kubeconfig: &KubeconfigPaths) -> Result<()> {
+    let fingerprint = resolve_fingerprint(certificate)?;
     let entry = json!({"data": {&fingerprint: reason}});
     let target = Target {
         resource: Resource::new("", "v1", "configmaps"),
@@ -167,7 +169,7 @@ fn revoke(certificate: &str, reason: &str, kubeconfig: &KubeconfigPaths) -> Resu
     };
     // With server-side apply, this field manager would also own the fingerprints that were revoked earlier, and
     // applying only the new one would remove them. So patch the ConfigMap, and create it if it does not exist.
-    let patch_result = send(kubeconfig, &target, Write::Patch(MERGE_PATCH, entry.to_string().into()));
+    let patch_result = send_write(kubeconfig, &target, Write::Patch(MERGE_PATCH, entry.to_string().into()));
     if let Err(error) = patch_result {
         if error.downcast_ref::<kybern_api::error::Status>().is_none_or(|s| s.code != 404) {
             return Err(error);
@@ -175,7 +177,11 @@ fn revoke(certificate: &str, reason: &str, kubeconfig: &KubeconfigPaths) -> Resu
         let config_map = json!({
             "apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": target.name}, "data": entry["data"],
         });
-        send(kubeconfig, &Target { name: String::new(), ..target }, Write::Create(config_map.to_string().into()))?;
+        send_write(
+            kubeconfig,
+            &Target { name: String::new(), ..target },
+            Write::Create(config_map.to_string().into()),
+        )?;
     }
     println!("{fingerprint} is revoked");
     Ok(())
@@ -183,7 +189,7 @@ fn revoke(certificate: &str, reason: &str, kubeconfig: &KubeconfigPaths) -> Resu
 
 /// Returns the fingerprint for a command-line argument: either a fingerprint (the audit log's format is accepted too),
 /// or the path of a PEM file, whose first certificate is used.
-fn fingerprint(argument: &str) -> Result<String> {
+fn resolve_fingerprint(argument: &str) -> Result<String> {
     let hex = argument.trim_start_matches("X509SHA256=").replace(':', "").to_lowercase();
     if hex.len() == 64 && hex.bytes().all(|b| b.is_ascii_hexdigit()) {
         return Ok(hex);
@@ -202,7 +208,7 @@ pub(super) fn load_keys(data_dir: &Path) -> Result<ClusterKeys> {
 }
 
 /// Parses a duration such as `24h` or `90d`.
-pub(super) fn parse_lifetime(text: &str) -> Result<SignedDuration> {
+pub(super) fn parse_positive_duration(text: &str) -> Result<SignedDuration> {
     let hours_from_days = text.strip_suffix('d').and_then(|d| d.parse::<i64>().ok()).and_then(|d| d.checked_mul(24));
     let lifetime = match hours_from_days {
         Some(hours) => SignedDuration::try_from_hours(hours),
@@ -240,7 +246,7 @@ pub(super) fn is_allowed(
 }
 
 /// Lists all objects of the given resource type.
-pub(super) fn list(kubeconfig: &KubeconfigPaths, resource: &Resource) -> Result<Vec<Value>> {
+pub(super) fn list_objects(kubeconfig: &KubeconfigPaths, resource: &Resource) -> Result<Vec<Value>> {
     list_selected(kubeconfig, resource, &Selection::default())
 }
 
@@ -266,7 +272,7 @@ pub(super) fn anonymous_status(kubeconfig: &KubeconfigPaths, keys: &ClusterKeys)
     Ok(result.unwrap_or_else(|status| status.code))
 }
 
-pub(super) fn send(kubeconfig: &KubeconfigPaths, target: &Target, write: Write) -> Result<Value> {
+pub(super) fn send_write(kubeconfig: &KubeconfigPaths, target: &Target, write: Write) -> Result<Value> {
     let response = with_client(kubeconfig, async |api| Ok(api.write(target, write.clone()).await?))?;
     Ok(kybern_json::from_slice(&response)?)
 }
@@ -324,10 +330,10 @@ mod tests {
 
     #[test]
     fn lifetimes_are_days_or_durations() {
-        assert_eq!(parse_lifetime("90d").unwrap(), SignedDuration::from_hours(90 * 24));
-        assert_eq!(parse_lifetime("24h").unwrap(), SignedDuration::from_hours(24));
+        assert_eq!(parse_positive_duration("90d").unwrap(), SignedDuration::from_hours(90 * 24));
+        assert_eq!(parse_positive_duration("24h").unwrap(), SignedDuration::from_hours(24));
         for invalid in ["", "d", "0d", "-1h", "soon", "99999999999999999d"] {
-            assert!(parse_lifetime(invalid).is_err(), "{invalid}");
+            assert!(parse_positive_duration(invalid).is_err(), "{invalid}");
         }
     }
 
@@ -336,8 +342,8 @@ mod tests {
         let hex = "ab".repeat(32);
         let colons = vec!["AB"; 32].join(":");
         for spelling in [hex.clone(), format!("X509SHA256={hex}"), colons] {
-            assert_eq!(fingerprint(&spelling).unwrap(), hex);
+            assert_eq!(resolve_fingerprint(&spelling).unwrap(), hex);
         }
-        assert!(fingerprint("/nonexistent").is_err() && fingerprint("abab").is_err());
+        assert!(resolve_fingerprint("/nonexistent").is_err() && resolve_fingerprint("abab").is_err());
     }
 }

@@ -32,15 +32,15 @@ pub fn run(command: ImageCommand) -> Result<()> {
     let runtime = AsyncRuntime::current_thread()?;
     runtime.block_on(async {
         match command {
-            ImageCommand::Import { file, node_args } => import(&file, &nodes(node_args)?).await,
-            ImageCommand::List { node_args } => list(&nodes(node_args)?).await,
-            ImageCommand::Rm { images, node_args } => remove(&images, &nodes(node_args)?).await,
-            ImageCommand::Prune { node_args } => prune(&nodes(node_args)?).await,
+            ImageCommand::Import { file, node_args } => import(&file, &selected_nodes(node_args)?).await,
+            ImageCommand::List { node_args } => list(&selected_nodes(node_args)?).await,
+            ImageCommand::Rm { images, node_args } => remove(&images, &selected_nodes(node_args)?).await,
+            ImageCommand::Prune { node_args } => prune(&selected_nodes(node_args)?).await,
         }
     })
 }
 
-fn nodes(args: ImageNodeArgs) -> Result<Vec<Node>> {
+fn selected_nodes(args: ImageNodeArgs) -> Result<Vec<Node>> {
     if let Some(socket) = args.containerd {
         return Ok(vec![Node { name: "this node".into(), socket, last_error: None }]);
     }

@@ -29,8 +29,8 @@ pub fn run_import(args: ImportArgs) -> Result<()> {
     let decryptor = args.encryption_provider_config.as_deref().map(Decryptor::read).transpose()?;
     let options = ImportOptions {
         decryptor: decryptor.unwrap_or_default(),
-        service_account_key: args.service_account_key.as_deref().map(read).transpose()?,
-        client_ca: args.certificate_authority.as_deref().map(read).transpose()?,
+        service_account_key: args.service_account_key.as_deref().map(read_text).transpose()?,
+        client_ca: args.certificate_authority.as_deref().map(read_text).transpose()?,
     };
     let credentials = Credentials { cert: args.cert, key: args.key, cacert: args.cacert };
     // Put temporary files on the data directory's file system, which should have enough space. The data directory
@@ -38,16 +38,16 @@ pub fn run_import(args: ImportArgs) -> Result<()> {
     let scratch_dir = args.data_dir.ancestors().find(|dir| dir.is_dir()).unwrap_or(Path::new("."));
     let mut snapshot = source::open(&args.from_etcd, &credentials, scratch_dir)?;
     let data_dir = (!args.dry_run).then_some(args.data_dir.as_path());
-    let imported = import(&mut snapshot, &options, data_dir, SystemClock::default().now())?;
-    print!("{}", imported.report.to_string().replace(|c: char| c.is_control() && c != '\n', ""));
-    let object_count = imported.report.migrated();
+    let outcome = import(&mut snapshot, &options, data_dir, SystemClock::default().now())?;
+    print!("{}", outcome.report.to_string().replace(|c: char| c.is_control() && c != '\n', ""));
+    let object_count = outcome.report.migrated_count();
     if args.dry_run {
         println!("\n{object_count} objects would be imported; nothing was changed");
     } else {
         println!("\nimported {object_count} objects into {}", args.data_dir.display());
     }
-    if !imported.service_cidrs.is_empty() {
-        let ranges = imported.service_cidrs.join(",");
+    if !outcome.service_cidrs.is_empty() {
+        let ranges = outcome.service_cidrs.join(",");
         println!("start this server and all agents with --service-cidr {ranges}, the range of the imported Services");
     }
     Ok(())
@@ -76,7 +76,7 @@ pub fn run_export(args: &ExportArgs) -> Result<()> {
         }
     };
     print!("{}", report.to_string().replace(|c: char| c.is_control() && c != '\n', ""));
-    println!("\nexported {} objects to {}", report.migrated(), args.file.display());
+    println!("\nexported {} objects to {}", report.migrated_count(), args.file.display());
     Ok(())
 }
 
@@ -90,6 +90,6 @@ async fn download_snapshot(api: &HttpTransport, key: &FileKey, mut file: &File) 
     Ok(())
 }
 
-fn read(path: &Path) -> Result<String> {
+fn read_text(path: &Path) -> Result<String> {
     std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))
 }

@@ -2,7 +2,7 @@
 //! "test namespace") that is set up like a pod's. From there it connects to the other nodes' test namespaces, to
 //! Services, to DNS and to external addresses. This module plans the checks and reports the results.
 
-use super::identity::{list, with_client};
+use super::identity::{list_objects, with_client};
 use crate::cli::NetCommand;
 use crate::defaults;
 use crate::kubeconfig::KubeconfigPaths;
@@ -40,13 +40,13 @@ pub(super) fn check_network(kubeconfig: &KubeconfigPaths, outside: Option<Socket
     let shared_checks = common_checks(kubeconfig, outside)?;
     let plans: Vec<Vec<Check>> =
         checked_nodes.iter().map(|node| plan_checks(node, &checked_nodes, &shared_checks)).collect();
-    let outcomes = with_client(kubeconfig, async |api| Ok(run_checks(api, &checked_nodes, &plans).await));
+    let all_results = with_client(kubeconfig, async |api| Ok(run_checks(api, &checked_nodes, &plans).await));
     // If this fails, the agents eventually delete the network namespaces themselves.
     let cleanup = with_client(kubeconfig, async |api| {
         delete_test_namespaces(api, &checked_nodes).await;
         Ok(())
     });
-    let lines = report(&checked_nodes, &plans, outcomes?);
+    let lines = format_report(&checked_nodes, &plans, all_results?);
     cleanup?;
     Ok(lines)
 }
@@ -83,7 +83,7 @@ struct Check {
 
 /// The results of a node's checks: `None` for each check that passed, and the error for each that failed. `Err` if the
 /// checks could not be run at all.
-type Outcome = Result<Vec<Option<String>>, String>;
+type CheckResults = Result<Vec<Option<String>>, String>;
 
 /// Returns the name and the internal address of each node.
 fn list_node_addresses(kubeconfig: &KubeconfigPaths) -> Result<Vec<(String, String)>> {
@@ -92,19 +92,20 @@ fn list_node_addresses(kubeconfig: &KubeconfigPaths) -> Result<Vec<(String, Stri
         let mut addresses = node["status"]["addresses"].as_array().into_iter().flatten();
         addresses.find(|a| a["type"] == "InternalIP").map(|a| text(&a["address"])).unwrap_or_default()
     };
-    let nodes = list(kubeconfig, &Resource::new("", "v1", "nodes"))?;
+    let nodes = list_objects(kubeconfig, &Resource::new("", "v1", "nodes"))?;
     Ok(nodes.iter().map(|n| (text(&n["metadata"]["name"]), address(n))).collect())
 }
 
 /// Returns the checks that are the same for every node: connecting to the `kubernetes` Service and to `outside`.
 fn common_checks(kubeconfig: &KubeconfigPaths, outside: Option<SocketAddrV4>) -> Result<Vec<Check>> {
-    let services = list(kubeconfig, &Resource::new("", "v1", "services"))?;
+    let services = list_objects(kubeconfig, &Resource::new("", "v1", "services"))?;
     let api_service =
         services.iter().find(|s| s["metadata"]["namespace"] == "default" && s["metadata"]["name"] == "kubernetes");
     let api_ip =
         api_service.and_then(|s| s["spec"]["clusterIP"].as_str()).context("the Service kubernetes does not exist")?;
     // The EndpointSlices are only used in the remedy's text. If they cannot be listed, the text shows the default port.
-    let slices = list(kubeconfig, &Resource::new("discovery.k8s.io", "v1", "endpointslices")).unwrap_or_default();
+    let slices =
+        list_objects(kubeconfig, &Resource::new("discovery.k8s.io", "v1", "endpointslices")).unwrap_or_default();
     let api_remedy = format!("open {} for nodes and pods in the servers' firewalls", describe_api_endpoints(&slices));
     let check =
         |description: String, query: String, remedy: String| Check { description, target_node: None, query, remedy };
@@ -134,7 +135,7 @@ async fn create_test_namespaces(api: &HttpTransport, nodes: &[(String, String)])
     let peers: Vec<String> = nodes.iter().map(|(_, address)| format!("peer={address}")).collect();
     let begin_path = format!("begin?{}", peers.join("&"));
     join_all(nodes.iter().map(async |(node, address)| {
-        let response = get(api, &netcheck_path(node, &begin_path)).await;
+        let response = get_json(api, &netcheck_path(node, &begin_path)).await;
         let text = |v: &Value, key: &str| v[key].as_str().unwrap_or_default().to_owned();
         let port = response.as_ref().ok().and_then(|v| v["port"].as_u64()?.try_into().ok()).unwrap_or_default();
         let addresses = response.as_ref().map(|v| socket_addresses(&v["addresses"], port));
@@ -153,14 +154,15 @@ fn socket_addresses(addresses: &Value, port: u16) -> Vec<SocketAddr> {
     ips.map(|address| (address, port).into()).collect()
 }
 
-async fn run_checks(api: &HttpTransport, checked_nodes: &[CheckedNode], plans: &[Vec<Check>]) -> Vec<Outcome> {
-    join_all(checked_nodes.iter().zip(plans).map(async |(checked, plan)| {
+async fn run_checks(api: &HttpTransport, checked_nodes: &[CheckedNode], plans: &[Vec<Check>]) -> Vec<CheckResults> {
+    join_all(checked_nodes.iter().zip(plans).map(async |(checked_node, plan)| {
         if plan.is_empty() {
             return Ok(Vec::new());
         }
         let mut query = form_urlencoded::Serializer::new(String::new());
         query.extend_pairs(plan.iter().map(|c| ("check", &c.query)));
-        let response = get(api, &format!("{}?{}", netcheck_path(&checked.node, "call"), query.finish())).await?;
+        let response =
+            get_json(api, &format!("{}?{}", netcheck_path(&checked_node.node, "call"), query.finish())).await?;
         let errors = response.as_array().into_iter().flatten().map(|e| e.as_str().map(str::to_owned));
         let errors: Vec<_> = errors.collect();
         if errors.len() == plan.len() { Ok(errors) } else { Err("the agent's response is incomplete".into()) }
@@ -172,13 +174,13 @@ async fn delete_test_namespaces(api: &HttpTransport, checked_nodes: &[CheckedNod
     join_all(
         checked_nodes
             .iter()
-            .filter(|checked| checked.addresses.is_ok())
-            .map(async |checked| get(api, &netcheck_path(&checked.node, "end")).await),
+            .filter(|checked_node| checked_node.addresses.is_ok())
+            .map(async |checked_node| get_json(api, &netcheck_path(&checked_node.node, "end")).await),
     )
     .await;
 }
 
-async fn get(api: &HttpTransport, path: &str) -> Result<Value, String> {
+async fn get_json(api: &HttpTransport, path: &str) -> Result<Value, String> {
     let body = api.get_raw(path).await.map_err(|s: Status| s.message)?;
     kybern_json::from_slice(&body).map_err(|e| e.to_string())
 }
@@ -220,12 +222,12 @@ fn plan_checks(source: &CheckedNode, checked_nodes: &[CheckedNode], shared_check
 }
 
 /// Returns one line per check. For a failed check, the line states what failed, why, and how to fix it.
-fn report(checked_nodes: &[CheckedNode], plans: &[Vec<Check>], outcomes: Vec<Outcome>) -> Vec<String> {
+fn format_report(checked_nodes: &[CheckedNode], plans: &[Vec<Check>], all_results: Vec<CheckResults>) -> Vec<String> {
     let mut lines: Vec<String> = Vec::new();
-    for ((checked, plan), outcome) in checked_nodes.iter().zip(plans).zip(outcomes) {
-        let node = &checked.node;
-        lines.extend(checked.problems.iter().map(|problem| format!("{FAIL}  {node}: {problem}")));
-        let errors = match checked.addresses.as_ref().map_err(Clone::clone).and(outcome) {
+    for ((checked_node, plan), results) in checked_nodes.iter().zip(plans).zip(all_results) {
+        let node = &checked_node.node;
+        lines.extend(checked_node.problems.iter().map(|problem| format!("{FAIL}  {node}: {problem}")));
+        let errors = match checked_node.addresses.as_ref().map_err(Clone::clone).and(results) {
             Ok(errors) => errors,
             Err(e) => {
                 lines.push(format!("{FAIL}  {node}: cannot check the network: {e}; see the log of the node's agent"));
@@ -239,7 +241,7 @@ fn report(checked_nodes: &[CheckedNode], plans: &[Vec<Check>], outcomes: Vec<Out
                     format!(
                         "{FAIL}  {node}: {}: {reason}; {}",
                         describe_failure(check),
-                        choose_remedy(checked, check, checked_nodes)
+                        choose_remedy(checked_node, check, checked_nodes)
                     )
                 }
             });
@@ -259,9 +261,10 @@ fn describe_failure(check: &Check) -> String {
 /// Returns the remedy for a failed check. If the agent on the source or target node found problems, the advice is to
 /// fix those first.
 fn choose_remedy(from: &CheckedNode, check: &Check, checked_nodes: &[CheckedNode]) -> String {
-    let to = check.target_node.as_ref().and_then(|to| checked_nodes.iter().find(|checked| checked.node == *to));
-    match [Some(from), to].into_iter().flatten().find(|checked| !checked.problems.is_empty()) {
-        Some(checked) => format!("first fix the other failures on {}", checked.node),
+    let to =
+        check.target_node.as_ref().and_then(|to| checked_nodes.iter().find(|checked_node| checked_node.node == *to));
+    match [Some(from), to].into_iter().flatten().find(|checked_node| !checked_node.problems.is_empty()) {
+        Some(checked_node) => format!("first fix the other failures on {}", checked_node.node),
         None => check.remedy.clone(),
     }
 }
@@ -304,12 +307,12 @@ mod tests {
             ["pod,b,10.0.1.2:1", "pod,b,[fd42::2]:1", "pod,a,10.0.0.2:1", "dns,k.,10.43.0.10:53", "port,x,y"]
         );
         let no_answer = || Some("TCP: no answer".to_owned());
-        let outcomes = || {
+        let all_results = || {
             let first = vec![None, no_answer(), None, no_answer(), no_answer()];
             vec![Ok(first), Err("cut off".into()), Ok(Vec::new())]
         };
         assert_eq!(
-            report(&checked_nodes, &plans, outcomes()),
+            format_report(&checked_nodes, &plans, all_results()),
             [
                 "pass  a: pods of a",
                 "FAIL  a: cannot reach pods of b: TCP: no answer; first fix the other failures on b",
@@ -323,7 +326,7 @@ mod tests {
         );
         checked_nodes[1].problems.clear();
         let vxlan = "open UDP port 8472 (VXLAN) between addr-a and addr-b; with host-gw, allow the pod addresses";
-        let lines = report(&checked_nodes, &plans, outcomes());
+        let lines = format_report(&checked_nodes, &plans, all_results());
         assert_eq!(lines[1], format!("FAIL  a: cannot reach pods of b: TCP: no answer; {vxlan}"));
     }
 
@@ -343,6 +346,6 @@ mod tests {
     fn control_characters_from_nodes_are_removed() {
         let mut checked_nodes = [checked_node("a", Ok(&[]))];
         checked_nodes[0].problems.push("x\u{1b}[2J\npass".into());
-        assert_eq!(report(&checked_nodes, &[Vec::new()], vec![Ok(Vec::new())]), ["FAIL  a: x [2J pass"]);
+        assert_eq!(format_report(&checked_nodes, &[Vec::new()], vec![Ok(Vec::new())]), ["FAIL  a: x [2J pass"]);
     }
 }

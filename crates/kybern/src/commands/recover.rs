@@ -22,7 +22,7 @@ use std::path::Path;
 use std::time::Duration;
 
 /// The warning about the consequences of a recovery.
-const WARNING: &str = "
+const RECOVERY_WARNING: &str = "
 This creates a new cluster from the data of this server. Do it only if most servers are permanently lost.
 - Writes that only the other servers have are lost.
 - If another server still has its data, run this command there first, without confirming it. Recover the server whose
@@ -31,8 +31,8 @@ This creates a new cluster from the data of this server. Do it only if most serv
 ";
 
 /// The warning that is shown if other servers are still running.
-const STILL_RUNNING: &str = "Stop them first. Otherwise two clusters use the same nodes, and writes to one of them are \
-                             lost.\nIf one of them was recovered, let this server join it instead.";
+const STILL_RUNNING_WARNING: &str = "Stop them first. Otherwise two clusters use the same nodes, and writes to one of \
+    them are lost.\nIf one of them was recovered, let this server join it instead.";
 
 /// Timeout for checking whether a server accepts connections.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -42,9 +42,9 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// # Errors
 /// Fails if the data cannot be read or recovered, if another server has newer data, or if the user does not confirm.
 pub(super) fn run(args: &RecoverArgs) -> Result<()> {
-    let member = open(&args.data_dir)?;
+    let member = open_stopped_member(&args.data_dir)?;
     for path in &args.compare {
-        let other = open(path)?;
+        let other = open_stopped_member(path)?;
         check_same_cluster(member.cluster(), path, other.cluster())?;
         check_other_is_not_newer(member.last_entry(), path, other.last_entry())?;
     }
@@ -59,10 +59,11 @@ pub(super) fn run(args: &RecoverArgs) -> Result<()> {
     if member.damage().is_some() {
         println!("The data of this server is damaged: recover another server or restore a snapshot if you can.");
     }
-    println!("{WARNING}");
-    let running_members: Vec<MemberInfo> = other_members.into_iter().filter(|m| is_running(&m.member.peer)).collect();
+    println!("{RECOVERY_WARNING}");
+    let running_members: Vec<MemberInfo> =
+        other_members.into_iter().filter(|m| accepts_connections(&m.member.peer)).collect();
     if !running_members.is_empty() {
-        println!("These servers are still running: {}. {STILL_RUNNING}", join_names(&running_members));
+        println!("These servers are still running: {}. {STILL_RUNNING_WARNING}", join_names(&running_members));
     }
     if args.yes && !running_members.is_empty() {
         bail!("nothing has been changed, because other servers are still running: {}", join_names(&running_members));
@@ -81,7 +82,7 @@ pub(super) fn run(args: &RecoverArgs) -> Result<()> {
 }
 
 /// Reads the store of a stopped server.
-fn open(data_dir: &Path) -> Result<StoppedMember> {
+fn open_stopped_member(data_dir: &Path) -> Result<StoppedMember> {
     StoppedMember::open(&data_dir.join("server/store")).map_err(|error| match error {
         StartError::Uninitialized(_) => anyhow!("{} holds no server's data; set --data-dir", data_dir.display()),
         StartError::Open { .. } => anyhow!("{error}; stop this server first, and run the command as root"),
@@ -94,7 +95,7 @@ fn join_names(members: &[MemberInfo]) -> String {
 }
 
 /// Returns true if a server accepts connections at an address.
-pub(super) fn is_running(address: &impl ToSocketAddrs) -> bool {
+pub(super) fn accepts_connections(address: &impl ToSocketAddrs) -> bool {
     let mut addresses = address.to_socket_addrs().into_iter().flatten();
     addresses.any(|address| TcpStream::connect_timeout(&address, CONNECT_TIMEOUT).is_ok())
 }
@@ -127,9 +128,9 @@ fn check_other_is_not_newer(own_position: LogPosition, other_dir: &Path, other_p
 }
 
 /// Describes how recent the data is.
-fn describe_data_age(last_entry: LogPosition, renewed: Option<Timestamp>, now: Timestamp) -> String {
+fn describe_data_age(last_entry: LogPosition, renew_time: Option<Timestamp>, now: Timestamp) -> String {
     let entry = format!("Last log entry: term {}, index {}", last_entry.term, last_entry.index);
-    let Some(renew_time) = renewed else { return entry };
+    let Some(renew_time) = renew_time else { return entry };
     let age = human_duration(now.as_second() - renew_time.as_second());
     format!("{entry}\nLast Lease of a node or controller: {}, {age} ago", rfc3339(renew_time))
 }
@@ -181,10 +182,10 @@ mod tests {
     fn running_server_is_detected() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let server = listener.local_addr().unwrap();
-        assert!(is_running(&server) && is_running(&server.to_string()));
+        assert!(accepts_connections(&server) && accepts_connections(&server.to_string()));
         stop_listening(listener).unwrap();
-        assert!(!is_running(&server));
-        assert!(!is_running(&String::new()), "a server that was restored has no address yet");
+        assert!(!accepts_connections(&server));
+        assert!(!accepts_connections(&String::new()), "a server that was restored has no address yet");
     }
 
     #[test]

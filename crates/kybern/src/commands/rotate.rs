@@ -1,7 +1,7 @@
 //! `kybern certificate rotate`, `kybern certificate rotate-ca` and `kybern secrets-encrypt rotate-keys`. Each asks the
 //! leader for new certificates or keys, and waits until every server and node has them.
 
-use super::identity::{load_keys, parse_lifetime};
+use super::identity::{load_keys, parse_positive_duration};
 use crate::cli::{RotateArgs, SecretsEncryptCommand};
 use crate::kubeconfig;
 use crate::roles::certificates::{REQUEST_KEY, RotationKind, RotationRequest, RotationState};
@@ -22,7 +22,7 @@ use tokio_util::sync::CancellationToken;
 ///
 /// # Errors
 /// Fails if the rotation cannot be requested, or if waiting for it to complete fails.
-pub(super) fn secrets(command: &SecretsEncryptCommand) -> Result<()> {
+pub(super) fn run_secrets_encrypt(command: &SecretsEncryptCommand) -> Result<()> {
     let SecretsEncryptCommand::RotateKeys { pause, args } = command;
     run(args, RotationKind::Sealing, Some(pause))
 }
@@ -32,16 +32,16 @@ pub(super) fn secrets(command: &SecretsEncryptCommand) -> Result<()> {
 /// # Errors
 /// Fails if the rotation cannot be requested, or if waiting for it to complete fails.
 pub(super) fn run(args: &RotateArgs, kind: RotationKind, pause: Option<&str>) -> Result<()> {
-    let pause = pause.map_or(Ok(SignedDuration::ZERO), parse_lifetime)?;
+    let pause = pause.map_or(Ok(SignedDuration::ZERO), parse_positive_duration)?;
     // Check this first: without access to the keys, the kubeconfig could not be renewed later.
     load_keys(&args.data_dir)?;
     let request = RotationRequest { kind, id: SystemIdGenerator.uid(), pause }.to_string();
     let runtime = AsyncRuntime::current_thread()?;
     runtime.block_on(async {
         send_request(connect(args)?, &request).await?;
-        let mut printed = PrintedStatus::default();
+        let mut last_printed = PrintedStatus::default();
         // `wait_for_step` renews the kubeconfig at every step, so that later connections trust the new CAs.
-        while !wait_for_step(args, &request, &mut printed).await? {}
+        while !wait_for_step(args, &request, &mut last_printed).await? {}
         println!("done");
         Ok(())
     })
@@ -71,7 +71,7 @@ struct PrintedStatus {
 
 /// Waits until the leader starts the next step, then renews the kubeconfig and returns false. Returns true as soon as
 /// the rotation is complete.
-async fn wait_for_step(args: &RotateArgs, request: &str, printed: &mut PrintedStatus) -> Result<bool> {
+async fn wait_for_step(args: &RotateArgs, request: &str, last_printed: &mut PrintedStatus) -> Result<bool> {
     let cancel = CancellationToken::new();
     let _stop_informer = cancel.clone().drop_guard();
     let selection = Selection {
@@ -89,12 +89,12 @@ async fn wait_for_step(args: &RotateArgs, request: &str, printed: &mut PrintedSt
         if state.request != request {
             bail!("another rotation request has replaced this one");
         }
-        if printed.status != state.status && !state.status.is_empty() {
+        if last_printed.status != state.status && !state.status.is_empty() {
             println!("{}", state.status);
-            printed.status = state.status;
+            last_printed.status = state.status;
         }
-        if printed.generation != state.generation {
-            printed.generation = state.generation;
+        if last_printed.generation != state.generation {
+            last_printed.generation = state.generation;
             kubeconfig::renew(args.kubeconfig.current(), &load_keys(&args.data_dir)?, SystemClock::default().now())?;
             return Ok(false);
         }

@@ -24,7 +24,7 @@ pub fn run(command: ServerSubcommand) -> Result<()> {
             }
         }
         ServerSubcommand::Remove { server, kubeconfig } => runtime.block_on(async {
-            let id = find(&send_request(&kubeconfig, &ServersRequest::default()).await?, &server)?;
+            let id = find_server_id(&send_request(&kubeconfig, &ServersRequest::default()).await?, &server)?;
             let request = ServersRequest { remove: Some(id), ..ServersRequest::default() };
             send_request(&kubeconfig, &request).await.map(drop)
         })?,
@@ -44,7 +44,7 @@ pub(super) async fn send_request(kubeconfig: &KubeconfigPaths, request: &Servers
 
 /// Returns the ID of the server with this name or ID. Names can be ambiguous, because a reinstalled server has the same
 /// name as the member that it replaces.
-fn find(servers: &[ServerEntry], name_or_id: &str) -> Result<u64> {
+fn find_server_id(servers: &[ServerEntry], name_or_id: &str) -> Result<u64> {
     let matching_servers: Vec<&ServerEntry> =
         servers.iter().filter(|s| s.name == name_or_id || s.id.to_string() == name_or_id).collect();
     match matching_servers[..] {
@@ -62,8 +62,8 @@ mod tests {
     fn server_is_found_by_id_or_unique_name() {
         let entry = |id, name: &str| ServerEntry { id, name: name.into(), ..ServerEntry::default() };
         let servers = [entry(1, "a"), entry(2, "b"), entry(4, "b")];
-        assert_eq!((find(&servers, "a").unwrap(), find(&servers, "4").unwrap()), (1, 4));
-        assert!(find(&servers, "b").unwrap_err().to_string().contains("use an id"));
-        assert!(find(&servers, "c").is_err());
+        assert_eq!((find_server_id(&servers, "a").unwrap(), find_server_id(&servers, "4").unwrap()), (1, 4));
+        assert!(find_server_id(&servers, "b").unwrap_err().to_string().contains("use an id"));
+        assert!(find_server_id(&servers, "c").is_err());
     }
 }

@@ -24,7 +24,7 @@ pub enum RoleArgs {
 }
 
 /// Returns the name of a role's systemd unit.
-pub fn unit(role: &str) -> String {
+pub fn unit_name(role: &str) -> String {
     format!("kybern-{role}.service")
 }
 
@@ -32,10 +32,10 @@ pub fn unit(role: &str) -> String {
 ///
 /// # Errors
 /// Fails if the settings of a service cannot be read.
-pub fn installed() -> Result<Vec<RoleArgs>> {
+pub fn installed_roles() -> Result<Vec<RoleArgs>> {
     let roles = command_lines()?.into_iter().map(|line| {
         let role = line.first().map(|role| role.to_string_lossy().into_owned()).unwrap_or_default();
-        parse(line).with_context(|| settings_path(&role).display().to_string())
+        parse_role_args(line).with_context(|| env_file_path(&role).display().to_string())
     });
     roles.collect()
 }
@@ -47,7 +47,7 @@ pub fn installed() -> Result<Vec<RoleArgs>> {
 pub fn command_lines() -> Result<Vec<Vec<OsString>>> {
     let mut lines = Vec::new();
     for role in ROLES {
-        let path = settings_path(role);
+        let path = env_file_path(role);
         let settings = match std::fs::read_to_string(&path) {
             Err(e) if e.kind() == std::io::ErrorKind::NotFound && is_enabled(role) => String::new(),
             Err(e) if e.kind() == std::io::ErrorKind::NotFound => continue,
@@ -59,13 +59,13 @@ pub fn command_lines() -> Result<Vec<Vec<OsString>>> {
 }
 
 /// Returns the path of the file with a service's flags and variables.
-pub fn settings_path(role: &str) -> PathBuf {
+pub fn env_file_path(role: &str) -> PathBuf {
     Path::new(CONFIG_DIR).join(format!("{role}.env"))
 }
 
 fn is_enabled(role: &str) -> bool {
     let mut command = std::process::Command::new("systemctl");
-    command.args(["is-enabled", "--quiet", &unit(role)]).stdout(Stdio::null()).stderr(Stdio::null());
+    command.args(["is-enabled", "--quiet", &unit_name(role)]).stdout(Stdio::null()).stderr(Stdio::null());
     // Without systemd, there are no services.
     command.status().is_ok_and(|status| status.success())
 }
@@ -74,7 +74,7 @@ fn is_enabled(role: &str) -> bool {
 ///
 /// # Errors
 /// Fails if the command is neither `server` nor `agent`, or if a flag is invalid.
-pub fn parse(command: impl IntoIterator<Item = impl Into<OsString>>) -> Result<RoleArgs> {
+pub fn parse_role_args(command: impl IntoIterator<Item = impl Into<OsString>>) -> Result<RoleArgs> {
     let line = std::iter::once(OsString::from("kybern")).chain(command.into_iter().map(Into::into));
     let parsed = Cli::try_parse_from(line.collect::<Vec<OsString>>()).map_err(|error| {
         let text = error.to_string();
@@ -146,19 +146,19 @@ mod tests {
     #[test]
     fn flags_take_precedence_over_variables() {
         let line = command_line("agent", "KYBERN_ARGS=\"--server https://flag:1\"\nKYBERN_URL=https://variable:1\n");
-        let RoleArgs::Agent(args) = parse(line).unwrap() else { panic!("an agent") };
+        let RoleArgs::Agent(args) = parse_role_args(line).unwrap() else { panic!("an agent") };
         assert_eq!(args.server.as_deref(), Some("https://flag:1"));
     }
 
     #[test]
     fn only_servers_and_agents_are_roles() {
-        assert!(matches!(parse(["server", "--vip", "192.0.2.1"]), Ok(RoleArgs::Server(_))));
+        assert!(matches!(parse_role_args(["server", "--vip", "192.0.2.1"]), Ok(RoleArgs::Server(_))));
         for (command, expected) in [
             (vec!["server", "list"], "must be `server` or `agent`"),
             (vec!["version"], "must be `server` or `agent`"),
             (vec!["server", "--nothing"], "unexpected argument '--nothing' found"),
         ] {
-            let error = parse(command).err().expect("an error").to_string();
+            let error = parse_role_args(command).err().expect("an error").to_string();
             assert!(error.contains(expected) && error.lines().count() == 1, "{error}");
         }
     }

@@ -1,7 +1,7 @@
 //! `kybern snapshot`: saves, lists, checks, restores and prunes snapshots of the cluster.
 
 use super::identity::{find_resource, with_client};
-use super::recover::is_running;
+use super::recover::accepts_connections;
 use super::snapshot_diff;
 use crate::cli::{SnapshotCommand, SnapshotLocationArgs, SnapshotSaveArgs, SnapshotSecretArgs};
 use crate::kubeconfig::KubeconfigPaths;
@@ -47,10 +47,10 @@ pub fn run(command: SnapshotCommand) -> Result<ExitCode> {
             println!("{}", verify(&file, read_secret(&secret)?.as_ref()).with_context(context)?);
         }
         SnapshotCommand::Restore { file, secret, data_dir } => {
-            let restored = restore(&file, read_secret(&secret)?.as_ref(), &data_dir, SystemClock::default().now())?;
-            let (description, quorum_note) = (describe(&restored.header), quorum_note(&restored.header));
-            println!("restored {} keys from the {description}{quorum_note}", restored.keys);
-            if let Some(warning) = old_cluster_warning(&restored.old_servers) {
+            let outcome = restore(&file, read_secret(&secret)?.as_ref(), &data_dir, SystemClock::default().now())?;
+            let (description, quorum_note) = (describe_snapshot(&outcome.header), quorum_note(&outcome.header));
+            println!("restored {} keys from the {description}{quorum_note}", outcome.key_count);
+            if let Some(warning) = old_cluster_warning(&outcome.old_servers) {
                 println!("{warning}");
             }
             println!("start this server with its former configuration, then let new servers join it");
@@ -69,8 +69,8 @@ pub fn run(command: SnapshotCommand) -> Result<ExitCode> {
             let (kind, name) = object.split_once('/').with_context(|| format!("{object}: must be KIND/NAME"))?;
             let (group, plural) = find_resource(kind)?;
             let id = ObjectId { group, plural, namespace: &namespace, name };
-            let extracted = extract(&file, read_secret(&secret)?.as_ref(), id);
-            print!("{}", extracted.with_context(|| format!("cannot read {}", file.display()))?);
+            let yaml = extract(&file, read_secret(&secret)?.as_ref(), id);
+            print!("{}", yaml.with_context(|| format!("cannot read {}", file.display()))?);
         }
         SnapshotCommand::Diff(args) => return snapshot_diff::run(args),
         SnapshotCommand::Key { kubeconfig } => {
@@ -148,7 +148,7 @@ fn save(args: SnapshotSaveArgs) -> Result<PathBuf> {
         Some(name) => name.to_owned(),
         None => directory::new_name("manual-", header).into(),
     })?;
-    let (description, quorum_note) = (describe(&header), quorum_note(&header));
+    let (description, quorum_note) = (describe_snapshot(&header), quorum_note(&header));
     println!("{}: {description}, encrypted with the {}{quorum_note}", path.display(), header.encryption);
     Ok(path)
 }
@@ -190,7 +190,7 @@ fn download(name: &str, config: &Path, dir: &Path) -> Result<()> {
     let mut file = UnfinishedSnapshot::create(dir, directory::spare_space(dir)?)?;
     block_on(bucket.download(name, &mut file))?;
     let (path, header) = file.finish(|_| name)?;
-    println!("{}: {}{}", path.display(), describe(&header), quorum_note(&header));
+    println!("{}: {}{}", path.display(), describe_snapshot(&header), quorum_note(&header));
     Ok(())
 }
 
@@ -217,7 +217,7 @@ fn verify(file: &Path, secret: Option<&SnapshotSecret>) -> Result<String> {
     let header = SnapshotFile::open(file)?.check()?;
     let Some(secret) = secret else {
         let hint = "pass its passphrase or key to check the content too";
-        return Ok(format!("{} is complete and undamaged; {hint}{}", describe(&header), quorum_note(&header)));
+        return Ok(format!("{} is complete and undamaged; {hint}{}", describe_snapshot(&header), quorum_note(&header)));
     };
     let mut reader = SnapshotFile::open(file)?.decrypt(secret)?;
     let mut key_count = 0;
@@ -227,10 +227,10 @@ fn verify(file: &Path, secret: Option<&SnapshotSecret>) -> Result<String> {
             key_count += 1;
         }
     }
-    Ok(format!("{} can be restored: {key_count} keys{}", describe(&header), quorum_note(&header)))
+    Ok(format!("{} can be restored: {key_count} keys{}", describe_snapshot(&header), quorum_note(&header)))
 }
 
-pub(super) fn describe(header: &Header) -> String {
+pub(super) fn describe_snapshot(header: &Header) -> String {
     printable(&format!("snapshot of {} at revision {}", rfc3339(header.created), header.revision))
 }
 
@@ -242,10 +242,11 @@ fn quorum_note(header: &Header) -> &'static str {
 
 /// Returns a warning if servers of the old cluster are still running.
 fn old_cluster_warning(servers: &[SocketAddr]) -> Option<String> {
-    let running: Vec<String> = servers.iter().filter(|server| is_running(*server)).map(ToString::to_string).collect();
+    let running_servers: Vec<String> =
+        servers.iter().filter(|server| accepts_connections(*server)).map(ToString::to_string).collect();
     let advice = "stop them first, because nodes and clients would use both clusters";
-    (!running.is_empty())
-        .then(|| format!("servers of the old cluster are still running ({}): {advice}", running.join(", ")))
+    (!running_servers.is_empty())
+        .then(|| format!("servers of the old cluster are still running ({}): {advice}", running_servers.join(", ")))
 }
 
 #[cfg(test)]

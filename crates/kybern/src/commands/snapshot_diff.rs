@@ -43,10 +43,11 @@ pub fn run(args: SnapshotDiffArgs) -> Result<ExitCode> {
         namespace: args.namespace.as_deref().or(name.map(|_| "default")),
         status: args.status,
     };
-    let old = open(&args.file, &args.secret, &args.kubeconfig)?;
+    let old = open_snapshot(&args.file, &args.secret, &args.kubeconfig)?;
     let new = match &args.to {
-        Some(file) => open(file, &args.secret, &args.kubeconfig)?,
-        None => read_cluster(args.kubeconfig.clone()).context("cannot read the objects of the running cluster")?,
+        Some(file) => open_snapshot(file, &args.secret, &args.kubeconfig)?,
+        None => stream_cluster_snapshot(args.kubeconfig.clone())
+            .context("cannot read the objects of the running cluster")?,
     };
     let snapshot_time = rfc3339(old.header().created);
     let mut counts = BTreeMap::new();
@@ -73,13 +74,13 @@ fn print_difference(difference: Difference<'_>, with_lines: bool) -> Result<()> 
     Ok(())
 }
 
-fn open(file: &Path, args: &SnapshotSecretArgs, kubeconfig: &KubeconfigPaths) -> Result<SnapshotReader> {
+fn open_snapshot(file: &Path, args: &SnapshotSecretArgs, kubeconfig: &KubeconfigPaths) -> Result<SnapshotReader> {
     let secret = find_secret(file, args, kubeconfig)?;
     open_checked(file, secret.as_ref()).with_context(|| format!("cannot read {}", file.display()))
 }
 
 /// Requests a snapshot of the running cluster and returns a reader that streams it.
-fn read_cluster(kubeconfig: KubeconfigPaths) -> Result<SnapshotReader> {
+fn stream_cluster_snapshot(kubeconfig: KubeconfigPaths) -> Result<SnapshotReader> {
     let secret = SnapshotSecret::Key(random_key()?.to_vec());
     let request = Bytes::from(kybern_json::to_vec(&secret.new_file_key()?)?);
     let (sender, chunks) = mpsc::channel(MAX_QUEUED_CHUNKS);

@@ -1,6 +1,6 @@
 //! `kybern status`: shows the state of the cluster on one screen, and optionally waits until it is healthy.
 
-use super::identity::parse_lifetime;
+use super::identity::parse_positive_duration;
 use crate::cli::StatusArgs;
 use crate::health::{ClusterState, PodCounts, Problem, count_pods, find_problems, is_ready};
 use crate::runtime::AsyncRuntime;
@@ -28,10 +28,14 @@ const DEBOUNCE: Duration = Duration::from_millis(500);
 /// Fails if the cluster is not healthy, or does not become healthy in time.
 pub fn run(args: &StatusArgs) -> Result<()> {
     let connection = args.kubeconfig.connection()?;
-    let timeout = Duration::try_from(parse_lifetime(&args.timeout)?)?;
+    let timeout = Duration::try_from(parse_positive_duration(&args.timeout)?)?;
     let runtime = AsyncRuntime::current_thread()?;
     runtime.block_on(async {
-        let state = if args.wait { wait(&connection, timeout).await? } else { ClusterState::load(&connection).await? };
+        let state = if args.wait {
+            wait_until_healthy(&connection, timeout).await?
+        } else {
+            ClusterState::load(&connection).await?
+        };
         let problems = find_problems(&state);
         summarize(&state, &problems).iter().for_each(|line| println!("{line}"));
         if !is_healthy(&state, &problems) {
@@ -45,11 +49,11 @@ pub fn run(args: &StatusArgs) -> Result<()> {
 }
 
 /// Waits until the cluster is healthy and no pod is still starting, or until `timeout` passes. Returns the last state.
-async fn wait(connection: &HttpConfig, timeout: Duration) -> Result<ClusterState> {
+async fn wait_until_healthy(connection: &HttpConfig, timeout: Duration) -> Result<ClusterState> {
     let deadline = Instant::now() + timeout;
     let cancel = CancellationToken::new();
     let _stop_watches = cancel.clone().drop_guard();
-    let changed = watch_changes(connection, &cancel)?;
+    let change_signal = watch_changes(connection, &cancel)?;
     loop {
         match ClusterState::load(connection).await {
             Ok(state) if is_healthy(&state, &find_problems(&state)) && all_pods_started(&state) => return Ok(state),
@@ -58,7 +62,7 @@ async fn wait(connection: &HttpConfig, timeout: Duration) -> Result<ClusterState
             Err(error) if Instant::now() > deadline => return Err(error),
             _ => {}
         }
-        let _ = tokio::time::timeout(RECHECK_INTERVAL, changed.notified()).await;
+        let _ = tokio::time::timeout(RECHECK_INTERVAL, change_signal.notified()).await;
         tokio::time::sleep(DEBOUNCE).await;
     }
 }
@@ -66,19 +70,19 @@ async fn wait(connection: &HttpConfig, timeout: Duration) -> Result<ClusterState
 /// Watches the objects that the cluster's health depends on. The returned `Notify` fires when one of them changes.
 fn watch_changes(connection: &HttpConfig, cancel: &CancellationToken) -> Result<Arc<Notify>> {
     let api = Arc::new(HttpTransport::new(connection.clone())?);
-    let changed = Arc::new(Notify::new());
+    let change_signal = Arc::new(Notify::new());
     for plural in ["nodes", "pods", "persistentvolumeclaims"] {
         let resource = Resource::new("", "v1", plural);
         let informer = Informer::start(api.clone(), resource, Selection::default(), None, cancel.clone());
-        let changed = changed.clone();
+        let change_signal = change_signal.clone();
         tokio::spawn(async move {
             let mut changes = informer.subscribe();
             while changes.recv().await.is_some() {
-                changed.notify_one();
+                change_signal.notify_one();
             }
         });
     }
-    Ok(changed)
+    Ok(change_signal)
 }
 
 /// Returns true if there is a quorum and there are no problems. Pods that are still starting, such as those that a

@@ -87,11 +87,11 @@ pub fn run(args: &SupportBundleArgs) -> Result<()> {
     let mut bundle = Bundle { name, mtime_seconds: now.as_second(), archive };
     let runtime = AsyncRuntime::current_thread()?;
     runtime.block_on(async {
-        for (file, content) in collect_machine(args).await {
+        for (file, content) in collect_machine_files(args).await {
             bundle.add(&file, &content).with_context(context)?;
         }
         let result = match args.kubeconfig.connection() {
-            Ok(connection) => collect_cluster(&connection).await,
+            Ok(connection) => collect_cluster_files(&connection).await,
             Err(error) => Err(error),
         };
         let files = result.unwrap_or_else(|error| vec![("cluster/error.txt".into(), format!("{error:#}\n"))]);
@@ -135,7 +135,7 @@ impl<W: Write> Bundle<W> {
 }
 
 /// Runs the diagnostic commands on this machine. Returns pairs of file name and output.
-async fn collect_machine(args: &SupportBundleArgs) -> Vec<(String, String)> {
+async fn collect_machine_files(args: &SupportBundleArgs) -> Vec<(String, String)> {
     let mut files = Vec::new();
     let program = std::env::current_exe().unwrap_or_else(|_| "kybern".into());
     for (name, arguments) in KYBERN_COMMANDS {
@@ -164,7 +164,7 @@ async fn read_output(mut command: Command) -> String {
 }
 
 /// Returns the cluster's objects and its servers' health checks and metrics, as pairs of file name and content.
-async fn collect_cluster(connection: &HttpConfig) -> Result<Vec<(String, String)>> {
+async fn collect_cluster_files(connection: &HttpConfig) -> Result<Vec<(String, String)>> {
     let api = HttpTransport::new(connection.clone())?;
     let mut files: Vec<(String, String)> = join_all(RESOURCES.map(async |(group, version, plural)| {
         let response = api.list(&Resource::new(group, version, plural), &Selection::default()).await;
@@ -237,7 +237,7 @@ mod tests {
         tokio::spawn(async move { while listener.accept().await.is_ok() {} });
         kybern_authn::tls::provider().as_ref().clone().install_default().ok();
         let connection = HttpConfig::new(vec![url], kybern_client::http::insecure_tls_config(&[]));
-        let files = collect_cluster(&connection).await.unwrap();
+        let files = collect_cluster_files(&connection).await.unwrap();
         for expected in ["cluster/pods.jsonl", "servers/error.txt"] {
             assert!(files.iter().any(|(file, _)| file == expected), "{expected} is missing");
         }

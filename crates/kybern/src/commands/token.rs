@@ -1,6 +1,6 @@
 //! `kybern token`: manages join tokens, which are bootstrap token Secrets.
 
-use super::identity::{list_selected, load_keys, parse_lifetime, send};
+use super::identity::{list_selected, load_keys, parse_positive_duration, send_write};
 use crate::cli::TokenCommand;
 use crate::kubeconfig::KubeconfigPaths;
 use anyhow::{Context, Result, bail};
@@ -48,7 +48,7 @@ fn delete(tokens: &[String], kubeconfig: &KubeconfigPaths) -> Result<()> {
     for token in tokens {
         let id = token_id(token);
         let name = format!("{SECRET_PREFIX}{id}");
-        let result = send(kubeconfig, &secret_target(name), Write::Delete(Bytes::new()));
+        let result = send_write(kubeconfig, &secret_target(name), Write::Delete(Bytes::new()));
         result.with_context(|| format!("cannot delete the token {id}; see `kybern token list`"))?;
         println!("deleted token {id}");
         if let Some(flag) = existing_tokens.iter().find(|info| info.id == id).and_then(TokenInfo::server_flag) {
@@ -70,7 +70,7 @@ fn create(role: &str, ttl: &str, data_dir: &Path, kubeconfig: &KubeconfigPaths) 
     let expires = expiry(SystemClock::default().now(), ttl)?;
     let token = JoinToken::generate(load_keys(data_dir)?.server_ca.der())?;
     let secret = token.to_secret(role, Some(expires), "created by kybern token create");
-    let result = send(kubeconfig, &secret_target(String::new()), Write::Create(secret.to_string().into()));
+    let result = send_write(kubeconfig, &secret_target(String::new()), Write::Create(secret.to_string().into()));
     result.context("cannot create the token")?;
     println!("{token}");
     Ok(())
@@ -145,7 +145,7 @@ impl TokenInfo {
 }
 
 fn expiry(now: Timestamp, ttl: &str) -> Result<Timestamp> {
-    let lifetime = parse_lifetime(ttl).context("--ttl can't be used")?;
+    let lifetime = parse_positive_duration(ttl).context("--ttl can't be used")?;
     now.checked_add(lifetime).context("--ttl is too long")
 }
 

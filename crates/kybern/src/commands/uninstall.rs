@@ -44,7 +44,7 @@ pub fn run(args: &UninstallArgs) -> Result<()> {
     let plugin_dirs: BTreeSet<&Path> =
         plugin_dirs.filter(|directory| plugins::directory::is_owned_by_kybern(directory)).collect();
     let all_directories = directories.union(&plugin_dirs).copied().collect();
-    if !args.keep_files && !args.yes && !confirm(&all_directories)? {
+    if !args.keep_files && !args.yes && !confirm_deletion(&all_directories)? {
         bail!("nothing has been removed");
     }
     stop_services();
@@ -73,7 +73,7 @@ pub fn run(args: &UninstallArgs) -> Result<()> {
 /// Returns the configuration of each service on this machine, or the default configuration if there is none. A server
 /// is represented by an `AgentConfig` too, because only its directories matter.
 fn find_nodes(args: &UninstallArgs) -> Result<Vec<AgentConfig>> {
-    let mut node_args: Vec<AgentArgs> = service::installed()?
+    let mut node_args: Vec<AgentArgs> = service::installed_roles()?
         .into_iter()
         .map(|role| match role {
             RoleArgs::Agent(agent) => *agent,
@@ -97,7 +97,7 @@ fn find_nodes(args: &UninstallArgs) -> Result<Vec<AgentConfig>> {
 }
 
 /// Asks whether to delete the data.
-fn confirm(directories: &BTreeSet<&Path>) -> Result<bool> {
+fn confirm_deletion(directories: &BTreeSet<&Path>) -> Result<bool> {
     let mut locations: Vec<String> = directories.iter().map(|directory| directory.display().to_string()).collect();
     locations.push(service::CONFIG_DIR.into());
     locations.extend(dev::cluster_names().into_iter().map(|name| format!("the dev cluster {name}")));
@@ -114,7 +114,7 @@ fn confirm(directories: &BTreeSet<&Path>) -> Result<bool> {
 /// Stops and disables the services. If systemd is not running, systemctl fails, and [`check_stopped`] reports any
 /// process that is left.
 fn stop_services() {
-    for unit in ROLES.map(service::unit) {
+    for unit in ROLES.map(service::unit_name) {
         if UNIT_DIRS.iter().any(|directory| Path::new(directory).join(&unit).exists()) {
             for verb in ["stop", "disable"] {
                 let _ = Command::new("systemctl").args([verb, &unit]).output();
@@ -170,7 +170,9 @@ async fn remove_node(node: &AgentConfig) -> Result<()> {
 fn remove_directory(directory: &Path, is_run_dir: bool) -> Result<()> {
     match fs::canonicalize(directory) {
         Err(error) if error.kind() == ErrorKind::NotFound => {}
-        target => remove_content(&target.with_context(|| format!("cannot read {}", directory.display()))?, is_run_dir)?,
+        target => {
+            remove_kybern_files(&target.with_context(|| format!("cannot read {}", directory.display()))?, is_run_dir)?
+        }
     }
     let is_link = fs::symlink_metadata(directory).is_ok_and(|metadata| metadata.is_symlink());
     if is_link { check_removal(directory, fs::remove_file(directory)) } else { Ok(()) }
@@ -178,7 +180,7 @@ fn remove_directory(directory: &Path, is_run_dir: bool) -> Result<()> {
 
 /// Removes a directory, given by its canonical path. If it may be shared with other programs, removes only Kybern's
 /// files.
-fn remove_content(directory: &Path, is_run_dir: bool) -> Result<()> {
+fn remove_kybern_files(directory: &Path, is_run_dir: bool) -> Result<()> {
     let mounts = mounts_below(&[directory])?;
     if let Some(mount) = mounts.iter().find(|mount| *mount != directory) {
         bail!("{} is still mounted; unmount it, then run this again", mount.display());
@@ -266,8 +268,8 @@ fn remove_listed_files(list: &Path) -> Result<()> {
 
 /// Removes the `.new` file that an upgrade leaves behind if a power failure interrupts it.
 fn remove_staged_file(file: &Path) -> Result<()> {
-    let staged = PathBuf::from(format!("{}.new", file.display()));
-    check_removal(&staged, fs::remove_file(&staged))
+    let staged_file = PathBuf::from(format!("{}.new", file.display()));
+    check_removal(&staged_file, fs::remove_file(&staged_file))
 }
 
 #[cfg(test)]

@@ -64,7 +64,7 @@ struct Release {
 
 impl Release {
     /// Parses `--to`, which is either the path of a file or a package version.
-    async fn read(to: &str) -> Result<Self> {
+    async fn from_argument(to: &str) -> Result<Self> {
         let path = Path::new(to);
         if !path.is_file() {
             if to.contains('/') || to.ends_with(".deb") {
@@ -112,7 +112,7 @@ impl Release {
         } else if !status.failure.is_empty() {
             HostProgress::Failed(status.failure.clone())
         } else if self.is_running_on(status) {
-            HostProgress::Running
+            HostProgress::RunningNewVersion
         } else {
             HostProgress::Waiting("it runs another version".to_owned())
         }
@@ -151,7 +151,7 @@ enum HostProgress {
     Waiting(String),
     /// The host has rolled back to its old version, for this reason.
     Failed(String),
-    Running,
+    RunningNewVersion,
 }
 
 /// A cluster upgrade: the release to install, and the connections to the servers.
@@ -165,7 +165,7 @@ struct Upgrade {
 
 impl Upgrade {
     async fn prepare(args: &UpgradeArgs) -> Result<Self> {
-        let release = Release::read(&args.to).await?;
+        let release = Release::from_argument(&args.to).await?;
         let connection = args.kubeconfig.connection()?;
         let members = server::send_request(&args.kubeconfig, &ServersRequest::default()).await?;
         let mut urls = connection.servers.clone();
@@ -325,8 +325,8 @@ impl Upgrade {
             Err(error) => return HostProgress::Waiting(format!("{error:#}")),
         };
         match self.release.progress(&status) {
-            HostProgress::Running => match self.check_health(host, &status).await {
-                Ok(()) => HostProgress::Running,
+            HostProgress::RunningNewVersion => match self.check_health(host, &status).await {
+                Ok(()) => HostProgress::RunningNewVersion,
                 Err(error) => HostProgress::Waiting(format!("{error:#}")),
             },
             other => other,
@@ -371,7 +371,7 @@ async fn wait_until_healthy<F: Future<Output = HostProgress>>(query_progress: im
     let mut deadline = started + HEALTH_TIMEOUT;
     loop {
         match query_progress().await {
-            HostProgress::Running => return Ok(()),
+            HostProgress::RunningNewVersion => return Ok(()),
             HostProgress::Failed(reason) => bail!("{reason}; it has its old version"),
             HostProgress::Installing if started.elapsed() > INSTALL_TIMEOUT => {
                 let minutes = INSTALL_TIMEOUT.as_secs() / 60;

@@ -56,7 +56,7 @@ pub struct ImportOptions {
 }
 
 /// The result of an import.
-pub struct Imported {
+pub struct ImportOutcome {
     /// The objects that were imported and those that were skipped.
     pub report: Report,
     /// The ranges of Service addresses, if they are known.
@@ -74,7 +74,7 @@ pub fn import<F: Read + Seek>(
     options: &ImportOptions,
     data_dir: Option<&Path>,
     now: Timestamp,
-) -> Result<Imported> {
+) -> Result<ImportOutcome> {
     let mut importer = Importer::new(options, now)?;
     for kv in snapshot.latest_keys()? {
         importer.collect_context(&kv?)?;
@@ -141,8 +141,8 @@ impl<'a> Importer<'a> {
         })
     }
 
-    fn finish(self) -> Imported {
-        Imported { report: self.report, service_cidrs: self.service_cidrs }
+    fn finish(self) -> ImportOutcome {
+        ImportOutcome { report: self.report, service_cidrs: self.service_cidrs }
     }
 
     /// Remembers the entry if it is a Service or a CustomResourceDefinition, because these determine how other objects

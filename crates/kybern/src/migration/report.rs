@@ -40,7 +40,7 @@ impl Report {
     }
 
     /// Returns the number of objects that were migrated.
-    pub fn migrated(&self) -> usize {
+    pub fn migrated_count(&self) -> usize {
         self.migrated.values().sum()
     }
 }
@@ -88,6 +88,6 @@ mod tests {
         assert!(text.ends_with(
             "\nLeft out:\npods (12): their controllers create them again\nsecrets (default/a, default/b): it is old\n"
         ));
-        assert_eq!(report.migrated(), 13);
+        assert_eq!(report.migrated_count(), 13);
     }
 }

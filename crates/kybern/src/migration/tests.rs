@@ -3,7 +3,7 @@
 use super::encryption::Decryptor;
 use super::encryption::tests::{CONFIGURATION, encrypt_cbc};
 use super::export::export;
-use super::import::{ImportOptions, Imported, import};
+use super::import::{ImportOptions, ImportOutcome, import};
 use crate::keys;
 use crate::snapshot::restore::open_checked;
 use crate::snapshot::testing::{Sample, cluster_keys, now, passphrase, put_json, start_store};
@@ -103,7 +103,7 @@ fn widget_crd() -> Value {
 }
 
 /// Imports a snapshot and returns the new cluster's directory.
-fn import_file(file: &Path, options: &ImportOptions) -> (TempDir, Imported) {
+fn import_file(file: &Path, options: &ImportOptions) -> (TempDir, ImportOutcome) {
     let data_dir = tempfile::tempdir().unwrap();
     let mut snapshot = Snapshot::open(File::open(file).unwrap()).unwrap();
     let imported = import(&mut snapshot, options, Some(data_dir.path()), now()).unwrap();
@@ -122,7 +122,13 @@ async fn exported_objects_are_the_same_after_an_import() {
     let export_report = export(&open, &file, include_secrets).unwrap();
     assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
     let (data_dir, imported) = import_file(&file, &ImportOptions::default());
-    assert_eq!(imported.report.migrated(), export_report.migrated(), "{}\n{}", export_report, imported.report);
+    assert_eq!(
+        imported.report.migrated_count(),
+        export_report.migrated_count(),
+        "{}\n{}",
+        export_report,
+        imported.report
+    );
 
     let keys = keys::load(data_dir.path()).unwrap().unwrap();
     let store = start_store(&data_dir.path().join("server/store"), &keys).await;
@@ -226,7 +232,7 @@ async fn kubernetes_cluster_is_imported() {
     for line in ["nodes (n): ", "podsecuritypolicy (p): ", "gadgets.example.org (default/g): "] {
         assert!(report.contains(line), "{line} in {report}");
     }
-    assert_eq!(imported.report.migrated(), 4, "{report}");
+    assert_eq!(imported.report.migrated_count(), 4, "{report}");
 
     let keys = keys::load(data_dir.path()).unwrap().unwrap();
     assert!(keys.service_account.0.len() == 2 && keys.service_account.0[1] == old_keys.service_account.0[0]);
@@ -293,6 +299,6 @@ fn a_dry_run_returns_a_report_and_writes_nothing() {
     write_etcd_snapshot(&file, &[("/registry/minions/n", node), ("/registry/configmaps/default/a", settings)]);
     let mut snapshot = Snapshot::open(File::open(&file).unwrap()).unwrap();
     let imported = import(&mut snapshot, &ImportOptions::default(), None, now()).unwrap();
-    assert_eq!(imported.report.migrated(), 1);
+    assert_eq!(imported.report.migrated_count(), 1);
     assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
 }

@@ -11,12 +11,12 @@ pub(super) const PODS_PER_NODE: u32 = 253;
 
 /// The number of nodes and their addresses.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Layout {
+pub(super) struct NodeLayout {
     node_count: u32,
     base_address: u32,
 }
 
-impl Layout {
+impl NodeLayout {
     /// Divides `range` among the nodes.
     ///
     /// # Errors
@@ -33,17 +33,17 @@ impl Layout {
     }
 
     /// Returns the numbers of all nodes.
-    pub(super) fn numbers(self) -> std::ops::Range<u32> {
+    pub(super) fn node_numbers(self) -> std::ops::Range<u32> {
         0..self.node_count
     }
 
     /// Returns a node's name.
-    pub(super) fn name(node: u32) -> String {
+    pub(super) fn node_name(node: u32) -> String {
         format!("hollow-{node}")
     }
 
     /// Returns the number of the simulated node called `name`, or `None` if it is not a simulated node.
-    pub(super) fn number(self, name: &str) -> Option<u32> {
+    pub(super) fn node_number(self, name: &str) -> Option<u32> {
         let digits = name.strip_prefix("hollow-")?;
         let node: u32 = digits.parse().ok().filter(|n| *n < self.node_count)?;
         (digits == node.to_string()).then_some(node)
@@ -60,7 +60,7 @@ impl Layout {
     }
 
     /// Returns the node's own address.
-    pub(super) fn address(self, node: u32) -> Ipv4Addr {
+    pub(super) fn node_address(self, node: u32) -> Ipv4Addr {
         Ipv4Addr::from(self.network_address(node) + 1)
     }
 
@@ -82,27 +82,27 @@ mod tests {
 
     #[test]
     fn names_and_addresses_are_converted_back_to_numbers() {
-        let layout = Layout::new(1_000, "10.128.0.0/10".parse().unwrap()).unwrap();
+        let layout = NodeLayout::new(1_000, "10.128.0.0/10".parse().unwrap()).unwrap();
         for node in [0, 1, 999] {
-            assert_eq!(layout.number(&Layout::name(node)), Some(node));
+            assert_eq!(layout.node_number(&NodeLayout::node_name(node)), Some(node));
             assert_eq!(layout.pod_index(node, &layout.pod_address(node, 252).to_string()), Some(252));
-            assert_eq!(layout.pod_index(node, &layout.address(node).to_string()), None);
+            assert_eq!(layout.pod_index(node, &layout.node_address(node).to_string()), None);
         }
         assert_eq!(
-            (layout.pod_cidr(257), layout.address(257).to_string()),
+            (layout.pod_cidr(257), layout.node_address(257).to_string()),
             ("10.129.1.0/24".into(), "10.129.1.1".into())
         );
         for other in ["hollow-1000", "hollow-01", "hollow-", "node-1"] {
-            assert_eq!(layout.number(other), None, "{other}");
+            assert_eq!(layout.node_number(other), None, "{other}");
         }
     }
 
     #[test]
     fn a_range_that_is_too_small_is_refused() {
-        assert!(Layout::new(4, "10.0.0.0/22".parse().unwrap()).is_ok());
-        let error = Layout::new(5, "10.0.0.0/22".parse().unwrap()).unwrap_err().to_string();
+        assert!(NodeLayout::new(4, "10.0.0.0/22".parse().unwrap()).is_ok());
+        let error = NodeLayout::new(5, "10.0.0.0/22".parse().unwrap()).unwrap_err().to_string();
         assert!(error.contains("room for 4 nodes"), "{error}");
-        assert!(Layout::new(1, "10.0.0.0/25".parse().unwrap()).is_err());
-        assert!(Layout::new(0, "10.0.0.0/8".parse().unwrap()).is_err());
+        assert!(NodeLayout::new(1, "10.0.0.0/25".parse().unwrap()).is_err());
+        assert!(NodeLayout::new(0, "10.0.0.0/8".parse().unwrap()).is_err());
     }
 }

@@ -8,7 +8,7 @@
 mod layout;
 mod nodes;
 mod pods;
-mod work;
+mod tasks;
 
 use crate::cli::HollowArgs;
 use crate::roles;
@@ -19,13 +19,13 @@ use kybern_api::error::Reason;
 use kybern_client::http::HttpTransport;
 use kybern_client::transport::{Resource, Selection, Transport, WatchEvent};
 use kybern_client::write::Writer;
-use layout::Layout;
+use layout::NodeLayout;
 use pods::PodTable;
 use std::sync::Arc;
 use std::time::Duration;
+use tasks::PodTask;
 use tokio::sync::mpsc;
 use tokio_util::task::AbortOnDropHandle;
-use work::PodTask;
 
 /// Maximum number of concurrent requests.
 const MAX_CONCURRENT_REQUESTS: usize = 64;
@@ -40,7 +40,7 @@ const WATCH_RETRY_DELAY: Duration = Duration::from_millis(500);
 /// # Errors
 /// Fails if the flags or the kubeconfig are invalid, or if the nodes cannot be registered.
 pub fn run(args: &HollowArgs) -> Result<()> {
-    let layout = Layout::new(args.nodes, args.pod_cidr)?;
+    let layout = NodeLayout::new(args.nodes, args.pod_cidr)?;
     let connection = args.kubeconfig.connection()?;
     roles::runtime()?.block_on(async {
         let stop = roles::shutdown_token()?;
@@ -58,14 +58,14 @@ pub fn run(args: &HollowArgs) -> Result<()> {
         hollow_nodes.spawn_lease_renewals(uids, &stop);
         let (queue, queue_receiver) = mpsc::channel(QUEUE_CAPACITY);
         // Abort the remaining tasks when this function returns: without a server, they would retry forever.
-        let _worker = AbortOnDropHandle::new(tokio::spawn(work::run(queue_receiver, writer, clock)));
+        let _worker = AbortOnDropHandle::new(tokio::spawn(tasks::run(queue_receiver, writer, clock)));
         stop.run_until_cancelled(watch_pods(&watch_transport, layout, queue)).await;
         Ok(())
     })
 }
 
 /// Watches all pods and queues the resulting tasks. Returns when the queue is closed.
-async fn watch_pods(transport: &dyn Transport, layout: Layout, queue: mpsc::Sender<PodTask>) {
+async fn watch_pods(transport: &dyn Transport, layout: NodeLayout, queue: mpsc::Sender<PodTask>) {
     let pods = Resource::new("", "v1", "pods");
     let bound_pods = Selection { fields: "spec.nodeName!=".into(), ..Selection::default() };
     let mut table = PodTable::new(layout);
@@ -75,7 +75,7 @@ async fn watch_pods(transport: &dyn Transport, layout: Layout, queue: mpsc::Send
         if revision == 0 {
             table.start_relist();
         }
-        match watch(transport, (&pods, &bound_pods), &mut revision, &mut table, &queue).await {
+        match watch_once(transport, (&pods, &bound_pods), &mut revision, &mut table, &queue).await {
             Err(status) if matches!(status.reason, Reason::Expired | Reason::Gone) => revision = 0,
             Err(status) => {
                 eprintln!("cannot watch the pods: {status}; retrying");
@@ -87,7 +87,7 @@ async fn watch_pods(transport: &dyn Transport, layout: Layout, queue: mpsc::Send
     }
 }
 
-async fn watch(
+async fn watch_once(
     transport: &dyn Transport,
     (pods, bound_pods): (&Resource, &Selection),
     revision: &mut u64,

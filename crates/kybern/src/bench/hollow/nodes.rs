@@ -1,7 +1,7 @@
 //! The nodes: registered once, then kept alive by their Leases.
 
 use super::MAX_CONCURRENT_REQUESTS;
-use super::layout::Layout;
+use super::layout::NodeLayout;
 use futures::{StreamExt, TryStreamExt};
 use kybern_api::environment::{Clock, SystemClock};
 use kybern_api::error::{Reason, Status};
@@ -25,7 +25,7 @@ const LEASE_PERIOD: Duration = Duration::from_secs(10);
 
 /// All simulated nodes.
 pub(super) struct Nodes {
-    pub(super) layout: Layout,
+    pub(super) layout: NodeLayout,
     pub(super) max_pods: u32,
     pub(super) writer: Writer,
     pub(super) clock: Arc<SystemClock>,
@@ -35,7 +35,7 @@ impl Nodes {
     /// Creates every node with its status, or adopts existing ones. Returns their UIDs, indexed by node number.
     pub(super) async fn register(&self) -> Result<Vec<String>, Status> {
         let register_node = |node| self.register_one(node);
-        futures::stream::iter(self.layout.numbers())
+        futures::stream::iter(self.layout.node_numbers())
             .map(register_node)
             .buffered(MAX_CONCURRENT_REQUESTS)
             .try_collect()
@@ -44,9 +44,9 @@ impl Nodes {
 
     async fn register_one(&self, node: u32) -> Result<String, Status> {
         let nodes = Resource::new("", "v1", "nodes");
-        let name = Layout::name(node);
+        let name = NodeLayout::node_name(node);
         let path = ObjectPath { resource: &nodes, namespace: "", name: "", subresource: "" };
-        let object = self.object(node, &name);
+        let object = self.node_object(node, &name);
         let response = match self.writer.create(path, &object).await {
             Err(error) if error.reason == Reason::AlreadyExists => {
                 let status = json!({"status": object["status"]});
@@ -60,7 +60,7 @@ impl Nodes {
         Ok(node["metadata"]["uid"].as_str().unwrap_or_default().to_owned())
     }
 
-    fn object(&self, node: u32, name: &str) -> Value {
+    fn node_object(&self, node: u32, name: &str) -> Value {
         let (pod_cidr, resources) = (self.layout.pod_cidr(node), resources(&CAPACITY, self.max_pods));
         json!({
             "kind": "Node", "apiVersion": "v1",
@@ -71,7 +71,7 @@ impl Nodes {
             "spec": {"podCIDR": pod_cidr, "podCIDRs": [pod_cidr]},
             "status": {
                 "addresses": [
-                    {"type": "InternalIP", "address": self.layout.address(node)},
+                    {"type": "InternalIP", "address": self.layout.node_address(node)},
                     {"type": "Hostname", "address": name},
                 ],
                 "capacity": resources, "allocatable": resources,
@@ -83,11 +83,11 @@ impl Nodes {
     /// Spawns tasks that renew every node's Lease until the process is stopped. The renewals are staggered.
     pub(super) fn spawn_lease_renewals(&self, uids: Vec<String>, stop: &CancellationToken) {
         let stagger_interval = LEASE_PERIOD / u32::try_from(uids.len()).unwrap_or(u32::MAX).max(1);
-        for (number, uid) in self.layout.numbers().zip(uids) {
+        for (number, uid) in self.layout.node_numbers().zip(uids) {
             let (writer, clock, stop) = (self.writer.clone(), self.clock.clone(), stop.clone());
             tokio::spawn(async move {
                 if stop.run_until_cancelled(tokio::time::sleep(stagger_interval * number)).await.is_some() {
-                    lease::run(writer, Layout::name(number), uid, clock, stop).await;
+                    lease::run(writer, NodeLayout::node_name(number), uid, clock, stop).await;
                 }
             });
         }

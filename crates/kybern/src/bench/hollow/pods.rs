@@ -1,7 +1,7 @@
 //! Tracks the pods on the simulated nodes. Only a few fields are stored per pod, so that many pods fit in memory.
 
-use super::layout::{Layout, PODS_PER_NODE};
-use super::work::PodTask;
+use super::layout::{NodeLayout, PODS_PER_NODE};
+use super::tasks::PodTask;
 use kybern_api::object::{EventType, Object};
 use kybern_client::store::NamespacedName;
 use serde::Deserialize;
@@ -14,14 +14,14 @@ struct AddressSet([u64; 4]);
 
 impl AddressSet {
     fn allocate(&mut self) -> Option<u32> {
-        let index = (0..PODS_PER_NODE).find(|index| !self.has(*index))?;
-        self.set(index);
+        let index = (0..PODS_PER_NODE).find(|index| !self.contains(*index))?;
+        self.insert(index);
         Some(index)
     }
-    fn has(&self, index: u32) -> bool {
+    fn contains(&self, index: u32) -> bool {
         self.0[(index / 64) as usize] & (1 << (index % 64)) != 0
     }
-    fn set(&mut self, index: u32) {
+    fn insert(&mut self, index: u32) {
         self.0[(index / 64) as usize] |= 1 << (index % 64);
     }
     fn release(&mut self, index: u32) {
@@ -42,7 +42,7 @@ struct KnownPod {
 /// The pods on all simulated nodes.
 #[derive(Debug)]
 pub(super) struct PodTable {
-    layout: Layout,
+    layout: NodeLayout,
     used_addresses: Vec<AddressSet>,
     pods: HashMap<NamespacedName, KnownPod>,
     relist_generation: u32,
@@ -73,8 +73,8 @@ struct Status {
 
 impl PodTable {
     /// Creates an empty table.
-    pub(super) fn new(layout: Layout) -> Self {
-        let used_addresses = vec![AddressSet::default(); layout.numbers().len()];
+    pub(super) fn new(layout: NodeLayout) -> Self {
+        let used_addresses = vec![AddressSet::default(); layout.node_numbers().len()];
         Self { layout, used_addresses, pods: HashMap::new(), relist_generation: 0 }
     }
 
@@ -109,7 +109,7 @@ impl PodTable {
         }
         // Ignore deleted pods, and pods that cannot be decoded.
         let fields: PodFields = object.deserialize().ok().filter(|_| kind != EventType::Deleted)?;
-        let node = self.layout.number(&fields.spec.node_name)?;
+        let node = self.layout.node_number(&fields.spec.node_name)?;
         if object.metadata.deletion_timestamp.is_some() {
             return self.terminate_pod(name, node, &object);
         }
@@ -125,7 +125,7 @@ impl PodTable {
         let index = match self.layout.pod_index(node, &fields.status.pod_ip) {
             _ if fields.spec.host_network => None,
             Some(index) => {
-                used_addresses.set(index);
+                used_addresses.insert(index);
                 Some(index)
             }
             // Allocation cannot fail in practice, because the scheduler does not assign more pods than the node
@@ -137,7 +137,7 @@ impl PodTable {
             name,
             KnownPod { uid, node, address_index: index, terminating: false, relist_generation: self.relist_generation },
         );
-        let node_address = self.layout.address(node);
+        let node_address = self.layout.node_address(node);
         let address = index.map_or(node_address, |index| self.layout.pod_address(node, index));
         (!is_running).then_some(PodTask::ReportRunning { object, node_address, address })
     }
@@ -171,7 +171,7 @@ mod tests {
     }
 
     fn new_table() -> PodTable {
-        let mut table = PodTable::new(Layout::new(2, "10.0.0.0/16".parse().unwrap()).unwrap());
+        let mut table = PodTable::new(NodeLayout::new(2, "10.0.0.0/16".parse().unwrap()).unwrap());
         table.start_relist();
         table
     }

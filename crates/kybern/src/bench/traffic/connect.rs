@@ -1,7 +1,7 @@
 //! Retries a connection until it is accepted, which shows when a firewall rule takes effect. Then measures the latency
 //! of new connections.
 
-use super::quantile;
+use super::quantile_micros;
 use anyhow::Result;
 use kybern_json::json;
 use kybern_node_network::net::netns;
@@ -35,7 +35,7 @@ pub(super) fn run(netns: &Path) -> Result<()> {
                     _ => latencies.push(start.elapsed()),
                 }
             }
-            print_line(&json!({ "p50": quantile(&mut latencies, 0.5) }).to_string())?;
+            print_line(&json!({ "p50": quantile_micros(&mut latencies, 0.5) }).to_string())?;
         }
         Ok(())
     };

@@ -1,6 +1,6 @@
 //! Sends queries to a DNS server, with a fixed number in flight or at a fixed rate.
 
-use super::{MEASUREMENT_DURATION, quantile};
+use super::{MEASUREMENT_DURATION, quantile_micros};
 use anyhow::Result;
 use kybern_json::json;
 use kybern_node_network::net::netns;
@@ -57,7 +57,11 @@ pub(super) fn run(netns: &Path, server: SocketAddr, name: &str, rate: Option<u32
     let response_rate = latencies.len() as f64 / start.elapsed().as_secs_f64();
     println!(
         "{}",
-        json!({ "answers": response_rate, "p50": quantile(&mut latencies, 0.5), "p99": quantile(&mut latencies, 0.99) })
+        json!({
+            "answers": response_rate,
+            "p50": quantile_micros(&mut latencies, 0.5),
+            "p99": quantile_micros(&mut latencies, 0.99),
+        })
     );
     Ok(())
 }

@@ -1,7 +1,7 @@
 //! An HTTP server with one page, and clients that request it over persistent connections. Both do as little as
 //! possible, so that the result reflects the network and the proxies between them.
 
-use super::{MEASUREMENT_DURATION, quantile};
+use super::{MEASUREMENT_DURATION, quantile_micros};
 use anyhow::Result;
 use futures::future::try_join_all;
 use kybern_json::json;
@@ -46,7 +46,10 @@ pub(super) fn get(netns: &Path, server: SocketAddr, host: &str, connections: usi
     let request = format!("GET / HTTP/1.1\r\nhost: {host}\r\n\r\n").into_bytes();
     let (mut times, duration) = netns::run_in_async(netns, move || run_clients(server, request, connections))?;
     let rate = times.len() as f64 / duration.as_secs_f64();
-    println!("{}", json!({ "rate": rate, "p50": quantile(&mut times, 0.5), "p99": quantile(&mut times, 0.99) }));
+    println!(
+        "{}",
+        json!({ "rate": rate, "p50": quantile_micros(&mut times, 0.5), "p99": quantile_micros(&mut times, 0.99) })
+    );
     Ok(())
 }
 

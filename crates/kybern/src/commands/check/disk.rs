@@ -21,7 +21,7 @@ const SLOW_WRITE: Duration = Duration::from_millis(25);
 /// Measures the latency of synced writes.
 pub(super) fn check_speed(data_dir: &Path) -> Finding {
     let directory = nearest_existing_directory(data_dir);
-    match measure(directory) {
+    match median_write_latency(directory) {
         Ok(time) => evaluate_speed(time),
         Err(e) => {
             let text = format!("cannot write to {}: {e}", directory.display());
@@ -40,17 +40,17 @@ fn evaluate_speed(time: Duration) -> Finding {
 }
 
 /// Returns the median time of synced writes to a temporary file.
-fn measure(directory: &Path) -> io::Result<Duration> {
+fn median_write_latency(directory: &Path) -> io::Result<Duration> {
     let path = directory.join(format!(".kybern-check-{}", std::process::id()));
     let file = File::options().write(true).create_new(true).open(&path)?;
-    let times = write_synced(file);
+    let times = time_synced_writes(file);
     std::fs::remove_file(&path)?;
     let mut times = times?;
     times.sort_unstable();
     Ok(times[times.len() / 2])
 }
 
-fn write_synced(mut file: File) -> io::Result<Vec<Duration>> {
+fn time_synced_writes(mut file: File) -> io::Result<Vec<Duration>> {
     let mut write = || -> io::Result<Duration> {
         let started = Instant::now();
         file.write_all(&[0; WRITE_SIZE])?;

@@ -26,9 +26,13 @@ use std::path::Path;
 /// # Errors
 /// Fails if a check fails, or if the command to check is invalid.
 pub fn run(args: CheckArgs) -> Result<()> {
-    let mut roles = if args.command.is_empty() { service::installed()? } else { vec![service::parse(args.command)?] };
+    let mut roles = if args.command.is_empty() {
+        service::installed_roles()?
+    } else {
+        vec![service::parse_role_args(args.command)?]
+    };
     if roles.is_empty() {
-        roles = service::ROLES.into_iter().map(|role| service::parse([role])).collect::<Result<_>>()?;
+        roles = service::ROLES.into_iter().map(|role| service::parse_role_args([role])).collect::<Result<_>>()?;
     }
     let runtime = AsyncRuntime::current_thread()?;
     let findings = runtime.block_on(check_machine(roles));

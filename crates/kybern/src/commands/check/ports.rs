@@ -10,7 +10,7 @@ use std::path::Path;
 
 const SUBJECT: &str = "port";
 /// The name of Kybern's own processes.
-const OWN_NAME: &str = "kybern";
+const OWN_PROCESS_NAME: &str = "kybern";
 
 /// A transport protocol.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -42,7 +42,7 @@ pub(super) fn check(port: &Port) -> Finding {
     match try_bind(port) {
         Ok(()) => Finding::new(SUBJECT, Outcome::Passed, format!("{port}: free")),
         Err(Errno::EADDRINUSE) => match find_owner(port) {
-            Some((name, _)) if name == OWN_NAME => {
+            Some((name, _)) if name == OWN_PROCESS_NAME => {
                 Finding::new(SUBJECT, Outcome::Passed, format!("{port}: used by Kybern itself"))
             }
             Some((name, pid)) => {

@@ -102,10 +102,10 @@ async fn only_programs_packages_and_versions_are_accepted() {
     std::fs::write(&file, "notes").unwrap();
     let cases = [("/nonexistent/kybern", "does not exist"), (file.to_str().unwrap(), "must be a program")];
     for (to, expected) in cases {
-        let error = Release::read(to).await.map(drop).unwrap_err().to_string();
+        let error = Release::from_argument(to).await.map(drop).unwrap_err().to_string();
         assert!(error.starts_with(&format!("--to {to}: ")) && error.contains(expected), "{error}");
     }
-    let release = Release::read("0.2.0-1").await.unwrap();
+    let release = Release::from_argument("0.2.0-1").await.unwrap();
     assert_eq!(release.source, NewVersion::PackageVersion("0.2.0-1".into()));
 }
 

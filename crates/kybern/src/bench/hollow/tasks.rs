@@ -59,7 +59,7 @@ pub(super) async fn run(queue: mpsc::Receiver<PodTask>, writer: Writer, clock: A
 /// Retries one task until it succeeds or the pod no longer exists.
 async fn retry_until_done(task: PodTask, writer: &Writer, pods: &Resource, clock: &SystemClock) {
     loop {
-        match attempt(&task, writer, pods, clock).await {
+        match execute_task(&task, writer, pods, clock).await {
             Ok(()) => return,
             // The pod no longer exists, or was replaced by another pod with the same name.
             Err(error) if matches!(error.reason, Reason::NotFound | Reason::Conflict | Reason::Invalid) => return,
@@ -71,7 +71,7 @@ async fn retry_until_done(task: PodTask, writer: &Writer, pods: &Resource, clock
     }
 }
 
-async fn attempt(task: &PodTask, writer: &Writer, pods: &Resource, clock: &SystemClock) -> Result<(), Status> {
+async fn execute_task(task: &PodTask, writer: &Writer, pods: &Resource, clock: &SystemClock) -> Result<(), Status> {
     match task {
         PodTask::ReportRunning { object, node_address, address } => {
             let internal_error = |e: kybern_json::Error| Status::internal(e.to_string());
