@@ -18,7 +18,7 @@ mod suggestion;
 pub use components::{Component, SKIP_SUFFIX};
 pub use encryption::EncryptionProvider;
 pub use external::ExternalConfig;
-pub use file::decode;
+pub use file::decode_text;
 pub use snapshots::SnapshotConfig;
 
 use crate::cli::{AgentArgs, ServerArgs};
@@ -85,7 +85,7 @@ pub struct ServerConfig {
     /// Settings for scheduled snapshots, or `None` if they are turned off.
     pub snapshots: Option<SnapshotConfig>,
     /// Disabled components.
-    pub disabled: Vec<Component>,
+    pub disabled_components: Vec<Component>,
     /// Names of the disabled files in the manifests directory.
     pub disabled_manifests: Vec<String>,
     /// The web console, or `None` if it is turned off.
@@ -138,7 +138,7 @@ pub struct AgentConfig {
     /// queries for such names are rejected.
     pub upstream_dns: Option<Vec<IpAddr>>,
     /// File with registry settings.
-    pub registries: PathBuf,
+    pub registries_file: PathBuf,
     /// Sysctls that pods may set in addition to the safe ones.
     pub unsafe_sysctls: Vec<String>,
     /// Directory of static pod manifests.
@@ -150,7 +150,7 @@ pub struct AgentConfig {
     /// Hard eviction thresholds, unparsed. If the list is empty, the defaults apply.
     pub eviction_hard: Vec<String>,
     /// The high and low thresholds for image garbage collection, as disk usage in percent.
-    pub image_gc: (u8, u8),
+    pub image_gc_thresholds: (u8, u8),
     /// The policy for verifying pull credentials when an image is already on the node, and the policy's allowlist. If
     /// the policy is `None`, the default applies.
     pub image_verification: (Option<String>, Vec<String>),
@@ -167,7 +167,7 @@ pub struct AgentConfig {
     /// Port of kube-proxy's health check. If `None`, the health check is off.
     pub kube_proxy_healthz_port: Option<u16>,
     /// Disabled components.
-    pub disabled: Vec<Component>,
+    pub disabled_components: Vec<Component>,
     /// Warnings to log about settings that have no effect.
     pub warnings: Vec<String>,
     /// Logging and tracing settings.
@@ -191,7 +191,7 @@ impl ServerConfig {
         let external = external::resolve(&args)?;
         let console = console::resolve(&args, external.issuers.as_ref())?;
         let audit = audit::resolve(&args, &data_dir)?;
-        if external.audit.is_some() && audit.is_none() {
+        if external.audit_webhook.is_some() && audit.is_none() {
             bail!("--audit-webhook-config-file: needs the audit log; remove --audit-log-path none");
         }
         let snapshots = snapshots::resolve(&args, &data_dir)?;
@@ -225,7 +225,7 @@ impl ServerConfig {
             encryption_provider: args.encryption_provider_config.as_deref().map(encryption::read).transpose()?,
             audit,
             snapshots,
-            disabled: disabled_server_components(&disable, &data_dir)?,
+            disabled_components: disabled_server_components(&disable, &data_dir)?,
             disabled_manifests,
             console,
             warnings,
@@ -272,13 +272,13 @@ impl AgentConfig {
             server,
             token: args.token,
             upstream_dns: parse_upstream_dns(&args.upstream_dns)?,
-            registries: args.private_registry.unwrap_or_else(|| defaults::REGISTRIES_FILE.into()),
+            registries_file: args.private_registry.unwrap_or_else(|| defaults::REGISTRIES_FILE.into()),
             unsafe_sysctls: args.allowed_unsafe_sysctls,
             static_pod_path: args.pod_manifest_path.unwrap_or_else(|| data_dir.join(defaults::POD_MANIFEST_PATH)),
             system_reserved,
             resource_managers,
             eviction_hard: args.eviction_hard,
-            image_gc: image_gc_thresholds(args.image_gc_high_threshold, args.image_gc_low_threshold)?,
+            image_gc_thresholds: image_gc_thresholds(args.image_gc_high_threshold, args.image_gc_low_threshold)?,
             image_verification,
             offline_restart: args.offline_restart,
             data_dir,
@@ -301,7 +301,7 @@ impl AgentConfig {
             // As in Kubernetes, 0 turns a port off.
             kubelet_port: args.kubelet_port.filter(|port| *port > 0),
             kube_proxy_healthz_port: args.kube_proxy_healthz_port.filter(|port| *port > 0),
-            disabled: parse_components(&disable)?,
+            disabled_components: parse_components(&disable)?,
             warnings: component_warnings(&disable),
             telemetry: TelemetryConfig { debug: args.debug, otlp_endpoint: args.otlp_endpoint },
         })
@@ -357,9 +357,9 @@ fn parse_file_mode(text: String) -> Result<u32> {
 /// Returns a server's disabled components: those named by `--disable` or in the configuration file, and those for which
 /// the manifests directory has a file such as `traefik.yaml.skip`.
 fn disabled_server_components(names: &[String], data_dir: &Path) -> Result<Vec<Component>> {
-    let mut disabled = parse_components(names)?;
-    disabled.extend(skipped_components(&manifests::directory(data_dir)));
-    Ok(disabled)
+    let mut disabled_components = parse_components(names)?;
+    disabled_components.extend(skipped_components(&manifests::directory(data_dir)));
+    Ok(disabled_components)
 }
 
 /// Returns the high and the low threshold. By default, the low one is at least 5 percentage points below the high one.

@@ -5,7 +5,7 @@ pub use kybern_node_agent::defaults::*;
 pub use kybern_rbac::config::{AUTHORIZED_TTL, UNAUTHORIZED_TTL};
 
 /// The DNS domain of the cluster.
-pub const DOMAIN: &str = "cluster.local";
+pub const CLUSTER_DOMAIN: &str = "cluster.local";
 
 /// The default of `--config`.
 pub const CONFIG_FILE: &str = "/etc/kybern/config.yaml";
@@ -36,7 +36,7 @@ pub const SNAPSHOT_SCHEDULE: &str = "@every 12h";
 /// The default of `--snapshot-retention`.
 pub const SNAPSHOT_RETENTION: u32 = 5;
 /// The default of `--console`.
-pub const CONSOLE: bool = true;
+pub const CONSOLE_ENABLED: bool = true;
 /// The default of `--ingress-http-port`.
 pub const INGRESS_HTTP_PORT: u16 = 80;
 /// The default of `--ingress-https-port`.

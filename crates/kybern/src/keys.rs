@@ -60,7 +60,7 @@ fn load_with_envelope(data_dir: &Path) -> Result<Option<(ClusterKeys, Option<Env
 #[derive(Debug)]
 pub struct KeyStore {
     dir: PathBuf,
-    saved: Mutex<SavedKeys>,
+    saved_keys: Mutex<SavedKeys>,
 }
 
 /// The keys on the disk.
@@ -77,13 +77,13 @@ impl KeyStore {
     /// Fails like [`load`].
     pub fn load(data_dir: &Path) -> Result<Self> {
         let (keys, envelope) = load_with_envelope(data_dir)?.unzip();
-        let saved = SavedKeys { keys: keys.map(Arc::new), envelope: envelope.flatten() };
-        Ok(Self { dir: dir(data_dir), saved: Mutex::new(saved) })
+        let saved_keys = SavedKeys { keys: keys.map(Arc::new), envelope: envelope.flatten() };
+        Ok(Self { dir: dir(data_dir), saved_keys: Mutex::new(saved_keys) })
     }
 
     /// Returns the most recently saved keys.
     pub fn keys(&self) -> Option<Arc<ClusterKeys>> {
-        self.saved.lock().keys.clone()
+        self.saved_keys.lock().keys.clone()
     }
 
     /// Saves a set of keys.
@@ -91,15 +91,15 @@ impl KeyStore {
     /// # Errors
     /// Fails if the file system returns an error.
     pub fn save(&self, keys: Arc<ClusterKeys>) -> Result<()> {
-        let mut saved = self.saved.lock();
-        keys.save(&self.dir, saved.envelope.as_ref())?;
-        saved.keys = Some(keys);
+        let mut saved_keys = self.saved_keys.lock();
+        keys.save(&self.dir, saved_keys.envelope.as_ref())?;
+        saved_keys.keys = Some(keys);
         Ok(())
     }
 
     /// Returns the address of the key management service, or None if the keys are not encrypted.
-    pub fn endpoint(&self) -> Option<String> {
-        self.saved.lock().envelope.as_ref().map(|stored_envelope| stored_envelope.wrapped.endpoint.clone())
+    pub fn kms_endpoint(&self) -> Option<String> {
+        self.saved_keys.lock().envelope.as_ref().map(|stored_envelope| stored_envelope.wrapped.endpoint.clone())
     }
 
     /// Encrypts the stored keys with the current key of `kms`, unless they are already encrypted with that key.
@@ -111,7 +111,7 @@ impl KeyStore {
         let is_current = |stored_envelope: &Envelope| {
             stored_envelope.wrapped.endpoint == kms.endpoint() && stored_envelope.wrapped.key_id == current_key_id
         };
-        if self.saved.lock().envelope.as_ref().is_some_and(is_current) {
+        if self.saved_keys.lock().envelope.as_ref().is_some_and(is_current) {
             return Ok(());
         }
         let envelope = kms.new_envelope().await?;
@@ -120,7 +120,7 @@ impl KeyStore {
             key = envelope.wrapped.key_id,
             "encrypted the cluster's keys with the key management service"
         );
-        self.rewrite(Some(envelope))
+        self.save_with_envelope(Some(envelope))
     }
 
     /// Stores the keys unencrypted.
@@ -128,15 +128,15 @@ impl KeyStore {
     /// # Errors
     /// Fails if the file system returns an error.
     pub fn decrypt(&self) -> Result<()> {
-        if self.endpoint().is_some() { self.rewrite(None) } else { Ok(()) }
+        if self.kms_endpoint().is_some() { self.save_with_envelope(None) } else { Ok(()) }
     }
 
-    fn rewrite(&self, envelope: Option<Envelope>) -> Result<()> {
-        let mut saved = self.saved.lock();
-        if let Some(keys) = &saved.keys {
+    fn save_with_envelope(&self, envelope: Option<Envelope>) -> Result<()> {
+        let mut saved_keys = self.saved_keys.lock();
+        if let Some(keys) = &saved_keys.keys {
             keys.save(&self.dir, envelope.as_ref())?;
         }
-        saved.envelope = envelope;
+        saved_keys.envelope = envelope;
         Ok(())
     }
 }

@@ -14,7 +14,7 @@ use tonic::transport::{Channel, Endpoint};
 /// Default timeout for requests to a key management service.
 pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Supported versions of the protocol.
-const VERSIONS: [&str; 2] = ["v2", "v2beta1"];
+const SUPPORTED_VERSIONS: [&str; 2] = ["v2", "v2beta1"];
 
 /// A client for one key management service.
 #[derive(Debug, Clone)]
@@ -59,7 +59,7 @@ impl Kms {
         if status.healthz != "ok" {
             bail!("{}: {}", self.error_message("is not healthy"), status.healthz);
         }
-        if !VERSIONS.contains(&status.version.as_str()) {
+        if !SUPPORTED_VERSIONS.contains(&status.version.as_str()) {
             bail!("{}: {:?}", self.error_message("does not support KMS v2"), status.version);
         }
         Ok(status.key_id)

@@ -59,7 +59,7 @@ impl KubeconfigPaths {
     }
 
     /// Returns the first file that sets `current-context`, or the first path if none does.
-    pub fn current(&self) -> &Path {
+    pub fn current_context_file(&self) -> &Path {
         let sets_context = |path: &&Path| Kubeconfig::load(path).is_ok_and(|config| !config.current_context.is_empty());
         self.existing_paths().into_iter().find(sets_context).unwrap_or(&self.0[0])
     }
@@ -101,7 +101,7 @@ pub fn set_mode(path: &Path, mode: u32) -> Result<()> {
 ///
 /// # Errors
 /// Fails if the file system returns an error.
-pub fn make_directory(path: &Path, mode: u32) -> Result<()> {
+pub fn create_parent_dir(path: &Path, mode: u32) -> Result<()> {
     let Some(dir) = path.parent() else { return Ok(()) };
     let dir_mode = if mode & 0o077 == 0 { 0o700 } else { 0o755 };
     let result = std::fs::DirBuilder::new().recursive(true).mode(dir_mode).create(dir);
@@ -116,7 +116,7 @@ pub fn make_directory(path: &Path, mode: u32) -> Result<()> {
 /// Fails if the file cannot be read or written.
 pub fn renew(path: &Path, keys: &ClusterKeys, now: Timestamp) -> Result<bool> {
     let mut config = read(path)?;
-    if !update_config(&mut config, keys, now)? {
+    if !renew_credentials(&mut config, keys, now)? {
         return Ok(false);
     }
     let permissions = std::fs::metadata(path)?.permissions();
@@ -132,7 +132,7 @@ pub fn renew(path: &Path, keys: &ClusterKeys, now: Timestamp) -> Result<bool> {
 ///
 /// # Errors
 /// Fails if the file cannot be read or renamed.
-pub fn retire_previous(path: &Path, server: &str, keys: &ClusterKeys) -> Result<()> {
+pub fn move_aside_if_stale(path: &Path, server: &str, keys: &ClusterKeys) -> Result<()> {
     if !path.exists() {
         return Ok(());
     }
@@ -175,7 +175,7 @@ fn contains_server_ca(pem: &str, keys: &ClusterKeys) -> bool {
 }
 
 /// Does the work of `renew` on a parsed kubeconfig. Returns true if it changed anything.
-fn update_config(config: &mut Value, keys: &ClusterKeys, now: Timestamp) -> Result<bool> {
+fn renew_credentials(config: &mut Value, keys: &ClusterKeys, now: Timestamp) -> Result<bool> {
     let Some((context, cluster)) = current_cluster(config) else { return Ok(false) };
     let trusted_cas = decode_base64(&cluster["certificate-authority-data"]);
     let Some(trusted_cas) = trusted_cas.filter(|pem| contains_server_ca(pem, keys)) else { return Ok(false) };
@@ -270,12 +270,12 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("config");
         let (keys, other_keys) = (ClusterKeys::create(at(0)).unwrap(), ClusterKeys::create(at(0)).unwrap());
-        retire_previous(&path, "https://h:1", &keys).expect("a missing file is not an error");
+        move_aside_if_stale(&path, "https://h:1", &keys).expect("a missing file is not an error");
         for (owner, address, is_kept) in
             [(&keys, "h:1", true), (&other_keys, "elsewhere:1", true), (&other_keys, "h:1", false)]
         {
             create(&path, "c", &format!("https://{address}"), owner, at(0)).unwrap();
-            retire_previous(&path, "https://h:1", &keys).unwrap();
+            move_aside_if_stale(&path, "https://h:1", &keys).unwrap();
             assert_eq!(path.exists(), is_kept, "{address}");
         }
         assert!(dir.path().join("config.old").exists());
@@ -310,12 +310,12 @@ mod tests {
         let mut config: Value = serde_saphyr::from_str(&std::fs::read_to_string(&path).unwrap()).unwrap();
         config["preferences"] = kybern_json::json!({"colors": true});
         config["users"].as_array_mut().unwrap().push(kybern_json::json!({"name": "x", "user": {"token": "t"}}));
-        assert!(update_config(&mut config, &keys, at(5 * YEAR)).unwrap());
+        assert!(renew_credentials(&mut config, &keys, at(5 * YEAR)).unwrap());
         assert_eq!(
             (&config["preferences"]["colors"], &config["users"][1]["user"]["token"]),
             (&true.into(), &"t".into())
         );
         let mut broken = kybern_json::json!({"current-context": "none"});
-        assert!(!update_config(&mut broken, &keys, at(0)).unwrap());
+        assert!(!renew_credentials(&mut broken, &keys, at(0)).unwrap());
     }
 }

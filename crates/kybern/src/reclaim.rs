@@ -38,14 +38,14 @@ fn intervals() -> impl Iterator<Item = Duration> {
 fn reclaim_code() {
     // Errors are ignored: this is an optimization, so a failure only costs memory.
     let Ok(maps) = std::fs::read_to_string("/proc/self/smaps") else { return };
-    for (start, length) in clean_mappings(&maps) {
+    for (start, length) in unmodified_file_mappings(&maps) {
         release_pages(start, length);
     }
 }
 
 /// Returns the start and length of each file mapping that is not writable and has never been written to. This excludes
 /// mappings with relocated constants, because the loader has written to them.
-fn clean_mappings(maps: &str) -> Vec<(usize, usize)> {
+fn unmodified_file_mappings(maps: &str) -> Vec<(usize, usize)> {
     let (mut mappings, mut mapping) = (Vec::new(), None);
     for line in maps.lines() {
         if let Some(anonymous_size) = line.strip_prefix("Anonymous:") {
@@ -97,8 +97,8 @@ Anonymous:             0 kB
 7ffe0c5f2000-7ffe0c5f4000 r-xp 00000000 00:00 0      [vdso]
 Anonymous:             0 kB
 ";
-        assert_eq!(clean_mappings(maps), [(0x55d0_c000_0000, 0x3000), (0x55d0_c000_3000, 0x1000)]);
-        assert_eq!(clean_mappings(""), []);
+        assert_eq!(unmodified_file_mappings(maps), [(0x55d0_c000_0000, 0x3000), (0x55d0_c000_3000, 0x1000)]);
+        assert_eq!(unmodified_file_mappings(""), []);
     }
 
     #[test]

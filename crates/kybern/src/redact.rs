@@ -14,7 +14,7 @@ const NAME: &str = "(?i:pass(?:word|wd|phrase|code)?|pwd|token|secret|credential
 
 /// Patterns that match secrets in text, and their replacements. `NAME` in a pattern stands for the constant above. A
 /// secret may contain any character, so it extends to its closing quote, or else to the next space.
-const SECRETS: [(&str, &str); 11] = [
+const SECRET_PATTERNS: [(&str, &str); 11] = [
     // PEM private keys, even if they are quoted on one line. A truncated key extends to the end of the text.
     (r"(?s)-----BEGIN [A-Z0-9 ]*PRIVATE KEY.*?(?:-----END [A-Z0-9 ]*-----|\z)", "(hidden)"),
     // Join tokens, JSON web tokens, credentials for well-known services, and base64-encoded PEM other than
@@ -41,8 +41,9 @@ const SECRETS: [(&str, &str); 11] = [
     (r#"(?m)(^|[\s"'])(--?[\w.-]*NAME)[ \t]+(?:"[^"\n]*"|'[^'\n]*'|[^\s"']+)"#, "$1$2 (hidden)"),
 ];
 
-static PATTERNS: LazyLock<Vec<(Regex, &str)>> =
-    LazyLock::new(|| SECRETS.into_iter().map(|(pattern, replacement)| (compile(pattern), replacement)).collect());
+static COMPILED_PATTERNS: LazyLock<Vec<(Regex, &str)>> = LazyLock::new(|| {
+    SECRET_PATTERNS.into_iter().map(|(pattern, replacement)| (compile(pattern), replacement)).collect()
+});
 static SECRET_NAME: LazyLock<Regex> = LazyLock::new(|| compile("NAME$"));
 
 /// Compiles one of the patterns above. They are all valid, so this never panics.
@@ -54,7 +55,7 @@ fn compile(pattern: &str) -> Regex {
 pub fn redact_text(text: &str) -> String {
     let remove =
         |text: String, (pattern, replacement): &(Regex, &str)| pattern.replace_all(&text, *replacement).into_owned();
-    PATTERNS.iter().fold(text.to_owned(), remove)
+    COMPILED_PATTERNS.iter().fold(text.to_owned(), remove)
 }
 
 /// Removes secrets from an API object: arbitrary user data, values of environment variables and headers, copies of

@@ -211,7 +211,10 @@ pub struct ServerArgs {
     #[arg(long, value_delimiter = ',', value_name = "PART")]
     pub disable: Vec<String>,
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOLEAN")]
-    #[arg(help = defaults::help("Serve the console, a web page at https://SERVER:6443/console", defaults::CONSOLE))]
+    #[arg(help = defaults::help(
+        "Serve the console, a web page at https://SERVER:6443/console",
+        defaults::CONSOLE_ENABLED
+    ))]
     pub console: Option<bool>,
     /// OpenID Connect client ID of the console. It must be an audience of an issuer in --authentication-config
     #[arg(long, value_name = "ID")]

@@ -2,7 +2,7 @@
 
 use super::service::{self, RoleArgs};
 use crate::cli::{ConfigCommand, RoleCommandArgs};
-use crate::config::settings::{RoleSettings, Setting, SettingChange, Source, compare};
+use crate::config::settings::{RoleSettings, Setting, SettingChange, SettingSource, changed_settings};
 use crate::config::{AgentConfig, ServerConfig};
 use anyhow::{Result, bail};
 use std::ffi::OsString;
@@ -69,10 +69,10 @@ fn format_setting(setting: &Setting, flags_origin: &str, show_defaults: bool) ->
         values => values.first().map(|v| to_yaml_scalar(v)).unwrap_or_default(),
     };
     let origin = match source {
-        Source::Flag => flags_origin,
-        Source::Variable => "environment variable",
-        Source::File => "file",
-        Source::Default => return show_defaults.then(|| format!("#{key}: {value}").trim_end().to_owned()),
+        SettingSource::Flag => flags_origin,
+        SettingSource::Environment => "environment variable",
+        SettingSource::File => "file",
+        SettingSource::Default => return show_defaults.then(|| format!("#{key}: {value}").trim_end().to_owned()),
     };
     let line = format!("{key}: {value}");
     Some(format!("{line:<40}  # {origin}"))
@@ -92,7 +92,7 @@ fn describe_changes(configured: &RoleSettings) -> Result<Vec<String>> {
     let Some(running) = configured.load_record()? else {
         return Ok(vec![format!("`kybern {role}` has not been started with its data directory yet")]);
     };
-    let changes = compare(role, &running, &configured.to_record());
+    let changes = changed_settings(role, &running, &configured.to_record());
     if changes.is_empty() {
         return Ok(vec![format!("`kybern {role}` runs with these settings")]);
     }
@@ -141,7 +141,7 @@ mod tests {
         let setting = Setting {
             key: "vip".into(),
             values: vec!["10.0.0.9".into()],
-            source: Source::Flag,
+            source: SettingSource::Flag,
             is_list: false,
             is_secret: false,
         };

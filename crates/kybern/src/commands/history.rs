@@ -188,7 +188,7 @@ fn print_document(document: &impl Serialize, format: OutputFormat) -> Result<()>
 fn print_change(change: &Change) {
     let revision = change.revision.map_or("-".to_owned(), |revision| revision.to_string());
     let time = if change.time.is_empty() { "-" } else { &change.time };
-    let kind = match change.change {
+    let kind = match change.kind {
         ChangeKind::Created => "created",
         ChangeKind::Updated => "updated",
         ChangeKind::Deleted => "deleted",

@@ -95,7 +95,11 @@ async fn wait_for_step(args: &RotateArgs, request: &str, last_printed: &mut Prin
         }
         if last_printed.generation != state.generation {
             last_printed.generation = state.generation;
-            kubeconfig::renew(args.kubeconfig.current(), &load_keys(&args.data_dir)?, SystemClock::default().now())?;
+            kubeconfig::renew(
+                args.kubeconfig.current_context_file(),
+                &load_keys(&args.data_dir)?,
+                SystemClock::default().now(),
+            )?;
             return Ok(false);
         }
     }

@@ -4,7 +4,7 @@ use super::ask_to_continue;
 use super::service::{self, ROLES, RoleArgs};
 use crate::cli::{self, AgentArgs, Cli, UninstallArgs};
 use crate::config::AgentConfig;
-use crate::config::data_dir::{ROLE_ENTRIES, RUN_ENTRIES, owned_entries};
+use crate::config::data_dir::{DATA_DIR_ENTRIES, RUN_DIR_ENTRIES, owned_entries};
 use crate::runtime::AsyncRuntime;
 use crate::{defaults, dev};
 use anyhow::{Context, Result, bail};
@@ -186,13 +186,13 @@ fn remove_kybern_files(directory: &Path, is_run_dir: bool) -> Result<()> {
         bail!("{} is still mounted; unmount it, then run this again", mount.display());
     }
     let is_kybern_only = directory.file_name().is_some_and(|name| name == KYBERN_DIR_NAME);
-    let mut role_entries: Vec<&str> = ROLE_ENTRIES.into_iter().flat_map(|entries| entries.names).copied().collect();
+    let mut role_entries: Vec<&str> = DATA_DIR_ENTRIES.into_iter().flat_map(|entries| entries.names).copied().collect();
     let mut created_names = owned_entries(directory);
     if is_run_dir {
-        role_entries.extend(RUN_ENTRIES.names);
+        role_entries.extend(RUN_DIR_ENTRIES.names);
         role_entries.sort_unstable();
         role_entries.dedup();
-        created_names.extend(RUN_ENTRIES.owned_entries(directory));
+        created_names.extend(RUN_DIR_ENTRIES.owned_entries(directory));
     }
     if is_kybern_only {
         let unrecorded_entries: Vec<PathBuf> =
@@ -326,7 +326,7 @@ mod tests {
         create_files(&run_dir, &foreign_files);
         for has_agent_run in [false, true] {
             if has_agent_run {
-                RUN_ENTRIES.record(&run_dir).unwrap();
+                RUN_DIR_ENTRIES.record_ownership(&run_dir).unwrap();
                 create_files(&run_dir, &["containerd.toml", "certs.d/docker.io/hosts.toml"]);
             }
             let is_run_dir = true;

@@ -9,7 +9,7 @@ use kybern_console::{Console, OidcClient};
 /// Returns the console, or None if it is turned off.
 pub(super) fn resolve(args: &ServerArgs, issuers: Option<&AuthenticationConfiguration>) -> Result<Option<Console>> {
     let client = args.console_oidc_client_id.clone().map(|id| oidc_client(id, issuers)).transpose()?;
-    Ok(args.console.unwrap_or(defaults::CONSOLE).then(|| Console::new(client.as_ref())))
+    Ok(args.console.unwrap_or(defaults::CONSOLE_ENABLED).then(|| Console::new(client.as_ref())))
 }
 
 /// Returns the OIDC client for the issuer that has `client_id` among its audiences.

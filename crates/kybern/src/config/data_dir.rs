@@ -18,7 +18,7 @@ pub struct RoleEntries {
 }
 
 /// The entries that each role creates in its data directory.
-pub const ROLE_ENTRIES: [RoleEntries; 2] = [
+pub const DATA_DIR_ENTRIES: [RoleEntries; 2] = [
     RoleEntries { role: "server", marker: "server/store", names: &["snapshots", "server"] },
     RoleEntries {
         role: "agent",
@@ -50,7 +50,7 @@ pub const ROLE_ENTRIES: [RoleEntries; 2] = [
 ];
 
 /// The entries that an agent creates in its `--run-dir`.
-pub const RUN_ENTRIES: RoleEntries = RoleEntries {
+pub const RUN_DIR_ENTRIES: RoleEntries = RoleEntries {
     role: "agent-run",
     marker: "containerd.toml",
     names: &[
@@ -99,7 +99,7 @@ impl RoleEntries {
     ///
     /// # Errors
     /// Fails if the record cannot be written.
-    pub fn record(&self, directory: &Path) -> Result<()> {
+    pub fn record_ownership(&self, directory: &Path) -> Result<()> {
         let record = directory.join(self.record_name());
         if record.exists() || self.has_used_directory(directory) {
             return Ok(());
@@ -115,15 +115,18 @@ impl RoleEntries {
     }
 }
 
-/// Records which entries of a data directory belong to a role; see [`RoleEntries::record`].
+/// Records which entries of a data directory belong to a role; see [`RoleEntries::record_ownership`].
 ///
 /// # Errors
 /// Fails if the record cannot be written.
 pub fn record_owned_entries(role: &str, data_dir: &Path) -> Result<()> {
-    ROLE_ENTRIES.into_iter().find(|entries| entries.role == role).map_or(Ok(()), |entries| entries.record(data_dir))
+    DATA_DIR_ENTRIES
+        .into_iter()
+        .find(|entries| entries.role == role)
+        .map_or(Ok(()), |entries| entries.record_ownership(data_dir))
 }
 
 /// Returns the names of Kybern's entries in a data directory, in the order in which they must be removed.
 pub fn owned_entries(data_dir: &Path) -> Vec<PathBuf> {
-    ROLE_ENTRIES.into_iter().flat_map(|entries| entries.owned_entries(data_dir)).collect()
+    DATA_DIR_ENTRIES.into_iter().flat_map(|entries| entries.owned_entries(data_dir)).collect()
 }

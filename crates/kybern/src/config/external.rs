@@ -1,7 +1,7 @@
 //! External services: OpenID Connect issuers, and webhooks for authentication, authorization and auditing.
 
 use crate::cli::ServerArgs;
-use crate::defaults::{DOMAIN, TOKEN_CACHE_TTL};
+use crate::defaults::{CLUSTER_DOMAIN, TOKEN_CACHE_TTL};
 use anyhow::{Context, Result, anyhow, bail};
 use kybern_authn::TokenConfig;
 use kybern_authn::oidc::AuthenticationConfiguration;
@@ -15,11 +15,11 @@ pub struct ExternalConfig {
     /// OpenID Connect issuers.
     pub issuers: Option<AuthenticationConfiguration>,
     /// Kubeconfig for the token authentication webhook, and how long the webhook's responses are cached.
-    pub webhook: Option<(PathBuf, Duration)>,
+    pub token_webhook: Option<(PathBuf, Duration)>,
     /// The authorizers, in the order in which they are consulted.
     pub authorizers: Vec<AuthorizerKind<WebhookSettings>>,
     /// Kubeconfig for the audit webhook.
-    pub audit: Option<PathBuf>,
+    pub audit_webhook: Option<PathBuf>,
 }
 
 pub(super) fn resolve(args: &ServerArgs) -> Result<ExternalConfig> {
@@ -37,9 +37,9 @@ pub(super) fn resolve(args: &ServerArgs) -> Result<ExternalConfig> {
     }
     Ok(ExternalConfig {
         issuers: args.authentication_config.as_deref().map(read_issuers).transpose()?,
-        webhook: args.authentication_token_webhook_config_file.clone().map(|path| (path, ttl)),
+        token_webhook: args.authentication_token_webhook_config_file.clone().map(|path| (path, ttl)),
         authorizers: authorizers(args)?,
-        audit: args.audit_webhook_config_file.clone(),
+        audit_webhook: args.audit_webhook_config_file.clone(),
     })
 }
 
@@ -82,7 +82,7 @@ fn read_issuers(path: &Path) -> Result<AuthenticationConfiguration> {
     let context = || format!("--authentication-config {}", path.display());
     let text = std::fs::read_to_string(path).with_context(context)?;
     let config: AuthenticationConfiguration = serde_saphyr::from_str(&text).with_context(context)?;
-    let cluster_issuer = TokenConfig::for_domain(DOMAIN).issuer;
+    let cluster_issuer = TokenConfig::for_domain(CLUSTER_DOMAIN).issuer;
     config.check(&cluster_issuer).map_err(|reason| anyhow!("{}: {reason}", context()))?;
     Ok(config)
 }
@@ -110,7 +110,7 @@ mod tests {
             authentication_token_webhook_cache_ttl: Some(ttl.into()),
             ..ServerArgs::default()
         };
-        assert_eq!(resolve(&with_webhook_ttl("10s")).unwrap().webhook.unwrap().1, Duration::from_secs(10));
+        assert_eq!(resolve(&with_webhook_ttl("10s")).unwrap().token_webhook.unwrap().1, Duration::from_secs(10));
         assert!(
             error_text(with_webhook_ttl("-1s")).contains("negative")
                 && error_text(with_webhook_ttl("soon")).contains("must be a duration")

@@ -105,7 +105,7 @@ fn parse_or_default<T: DeserializeOwned + Default>(text: &str) -> Result<T> {
 
 fn read_text(path: &Path) -> Result<String> {
     match std::fs::read(path) {
-        Ok(bytes) => decode(&bytes).with_context(|| path.display().to_string()),
+        Ok(bytes) => decode_text(&bytes).with_context(|| path.display().to_string()),
         Err(e) if e.kind() == ErrorKind::NotFound => Ok(String::new()),
         Err(e) => Err(e).with_context(|| format!("cannot read {}", path.display())),
     }
@@ -115,7 +115,7 @@ fn read_text(path: &Path) -> Result<String> {
 ///
 /// # Errors
 /// Fails for any other encoding.
-pub fn decode(bytes: &[u8]) -> Result<String> {
+pub fn decode_text(bytes: &[u8]) -> Result<String> {
     let utf16 = |bytes: &[u8], to_code_unit: fn([u8; 2]) -> u16| {
         let (pairs, odd_byte) = bytes.as_chunks::<2>();
         let units: Vec<u16> = pairs.iter().map(|pair| to_code_unit(*pair)).collect();
@@ -228,7 +228,7 @@ mod tests {
             utf16(text, u16::to_le_bytes),
             utf16(text, u16::to_be_bytes),
         ] {
-            let file = parse(&decode(&bytes).unwrap()).unwrap().server;
+            let file = parse(&decode_text(&bytes).unwrap()).unwrap().server;
             assert_eq!((file.vip, file.tls_san.len()), (Some([10, 0, 0, 9].into()), 1));
         }
         for (bytes, expected) in [
@@ -236,10 +236,10 @@ mod tests {
             (b"\xff\xfe\0\0a\0\0\0", "UTF-32"),
             (b"\xff\xfea", "damaged"),
         ] {
-            let error = decode(bytes).unwrap_err().to_string();
+            let error = decode_text(bytes).unwrap_err().to_string();
             assert!(error.contains(expected) && error.contains("as UTF-8"), "{error}");
         }
-        assert_eq!(decode(b"").unwrap(), "");
+        assert_eq!(decode_text(b"").unwrap(), "");
     }
 
     #[test]

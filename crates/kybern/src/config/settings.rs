@@ -43,11 +43,11 @@ const RELOADABLE_KEYS: [(&str, &[&str]); 2] = [
 
 /// The source of a setting's value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Source {
+pub enum SettingSource {
     /// A flag.
     Flag,
     /// An environment variable.
-    Variable,
+    Environment,
     /// The configuration file.
     File,
     /// The setting is not set, so it has its default value.
@@ -62,7 +62,7 @@ pub struct Setting {
     /// Its values as strings. Only a list setting has more than one.
     pub values: Vec<String>,
     /// The source of the value. A list from a flag may also include values from the file.
-    pub source: Source,
+    pub source: SettingSource,
     /// True if the setting takes a list of values.
     pub is_list: bool,
     /// True if the value must not be shown.
@@ -126,7 +126,7 @@ impl RoleSettings {
 
     /// Returns a record of the explicitly set values.
     pub fn to_record(&self) -> SettingsRecord {
-        let explicit_settings = self.settings.iter().filter(|setting| setting.source != Source::Default);
+        let explicit_settings = self.settings.iter().filter(|setting| setting.source != SettingSource::Default);
         let hash = |value: &String| hex::encode(&Sha256::digest(value)[..8]);
         let values = |setting: &Setting| -> Vec<String> {
             if setting.is_secret { setting.values.iter().map(hash).collect() } else { setting.values.clone() }
@@ -176,7 +176,7 @@ impl RoleSettings {
 }
 
 /// Returns the settings that differ between a role's running and configured records.
-pub fn compare(role: &str, running: &SettingsRecord, configured: &SettingsRecord) -> Vec<SettingChange> {
+pub fn changed_settings(role: &str, running: &SettingsRecord, configured: &SettingsRecord) -> Vec<SettingChange> {
     let reloadable_keys =
         RELOADABLE_KEYS.iter().find(|(name, _)| *name == role).map(|(_, keys)| *keys).unwrap_or_default();
     let keys: BTreeSet<&String> = running.0.keys().chain(configured.0.keys()).collect();
@@ -194,7 +194,7 @@ pub fn compare(role: &str, running: &SettingsRecord, configured: &SettingsRecord
 /// all other keys.
 pub fn after_reload(role: &str, running: &SettingsRecord, configured: &SettingsRecord) -> SettingsRecord {
     let mut record = running.clone();
-    for change in compare(role, running, configured).into_iter().filter(|change| change.is_reloadable) {
+    for change in changed_settings(role, running, configured).into_iter().filter(|change| change.is_reloadable) {
         match change.to {
             Some(values) => record.0.insert(change.key, values),
             None => record.0.remove(&change.key),
@@ -208,19 +208,19 @@ pub fn after_reload(role: &str, running: &SettingsRecord, configured: &SettingsR
 fn read_setting(arg: &Arg, matches: &ArgMatches, file: &Map) -> Option<Setting> {
     let (id, key) = (arg.get_id().as_str(), arg.get_long().filter(|key| *key != CONFIG_FLAG)?);
     let flag_source = match matches.value_source(id) {
-        Some(ValueSource::CommandLine) => Source::Flag,
-        Some(ValueSource::EnvVariable) => Source::Variable,
-        _ => Source::Default,
+        Some(ValueSource::CommandLine) => SettingSource::Flag,
+        Some(ValueSource::EnvVariable) => SettingSource::Environment,
+        _ => SettingSource::Default,
     };
-    let raw_values = matches.get_raw(id).into_iter().flatten().filter(|_| flag_source != Source::Default);
+    let raw_values = matches.get_raw(id).into_iter().flatten().filter(|_| flag_source != SettingSource::Default);
     let mut values: Vec<String> = raw_values.map(|value| value.to_string_lossy().into_owned()).collect();
     let is_list = matches!(arg.get_action(), ArgAction::Append);
     let mut source = flag_source;
-    if let Some(value) = file.get(key).filter(|_| is_list || flag_source == Source::Default) {
+    if let Some(value) = file.get(key).filter(|_| is_list || flag_source == SettingSource::Default) {
         values.extend(to_strings(value));
-        source = if flag_source == Source::Default { Source::File } else { flag_source };
+        source = if flag_source == SettingSource::Default { SettingSource::File } else { flag_source };
     }
-    if source == Source::Default {
+    if source == SettingSource::Default {
         values.extend(default_value(arg));
     }
     Some(Setting { key: key.to_owned(), values, source, is_list, is_secret: arg.is_hide_env_values_set() })
@@ -275,12 +275,12 @@ mod tests {
             let setting = server.settings.iter().find(|setting| setting.key == key).unwrap();
             (setting.values.join(","), setting.source)
         };
-        assert_eq!(value_and_source("tls-san"), ("b,a".into(), Source::Flag));
-        assert_eq!(value_and_source("vip"), ("10.0.0.8".into(), Source::Flag));
-        assert_eq!(value_and_source("debug"), ("true".into(), Source::Flag));
-        assert_eq!(value_and_source("peer-port"), ("1".into(), Source::File));
-        assert_eq!(value_and_source("https-listen-port"), ("6443".into(), Source::Default));
-        assert_eq!(value_and_source("witness"), ("false".into(), Source::Default));
+        assert_eq!(value_and_source("tls-san"), ("b,a".into(), SettingSource::Flag));
+        assert_eq!(value_and_source("vip"), ("10.0.0.8".into(), SettingSource::Flag));
+        assert_eq!(value_and_source("debug"), ("true".into(), SettingSource::Flag));
+        assert_eq!(value_and_source("peer-port"), ("1".into(), SettingSource::File));
+        assert_eq!(value_and_source("https-listen-port"), ("6443".into(), SettingSource::Default));
+        assert_eq!(value_and_source("witness"), ("false".into(), SettingSource::Default));
         let record = kybern_json::to_string(&server.to_record()).unwrap();
         assert!(record.contains("\"token\"") && !record.contains("xyzzy") && !record.contains("6443"), "{record}");
     }
@@ -292,14 +292,14 @@ mod tests {
         };
         let running = record(&[("debug", "true"), ("vip", "a"), ("peer-port", "1")]);
         let configured = record(&[("vip", "b"), ("peer-port", "1"), ("tls-san", "c")]);
-        let changes: Vec<_> = compare("server", &running, &configured)
+        let changes: Vec<_> = changed_settings("server", &running, &configured)
             .into_iter()
             .map(|change| (change.key, change.is_reloadable))
             .collect();
         let expected = [("debug", true), ("tls-san", true), ("vip", false)];
         assert_eq!(changes, expected.map(|(key, is_reloadable)| (key.to_owned(), is_reloadable)));
-        assert!(!compare("agent", &running, &configured)[1].is_reloadable);
-        assert!(compare("server", &running, &running).is_empty());
+        assert!(!changed_settings("agent", &running, &configured)[1].is_reloadable);
+        assert!(changed_settings("server", &running, &running).is_empty());
     }
 
     #[test]

@@ -9,13 +9,13 @@ pub fn closest<'a>(word: &str, candidates: impl IntoIterator<Item = &'a str>) ->
         return None;
     }
     let max_distance = (word.chars().count() / 3).max(1);
-    let distances = candidates.into_iter().map(|candidate| (distance(word, candidate), candidate));
+    let distances = candidates.into_iter().map(|candidate| (edit_distance(word, candidate), candidate));
     distances.filter(|(distance, _)| *distance <= max_distance).min().map(|(_, candidate)| candidate)
 }
 
 /// Returns the edit distance: the number of insertions, deletions, substitutions and swaps of adjacent characters that
 /// turn one word into the other.
-fn distance(from: &str, to: &str) -> usize {
+fn edit_distance(from: &str, to: &str) -> usize {
     let (from, to): (Vec<char>, Vec<char>) = (from.chars().collect(), to.chars().collect());
     // `rows[i][j]` is the distance between the first `i` characters of `from` and the first `j` characters of `to`.
     let mut rows: Vec<Vec<usize>> = vec![(0..=to.len()).collect()];

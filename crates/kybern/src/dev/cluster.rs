@@ -51,8 +51,8 @@ pub struct Cluster {
     /// Join token for nodes.
     pub agent_token: String,
     /// Additional arguments for the servers and agents.
-    #[serde(default)]
-    pub extra: DevExtraArgs,
+    #[serde(rename = "extra", default)]
+    pub extra_args: DevExtraArgs,
 }
 
 impl Cluster {
@@ -92,7 +92,7 @@ impl Cluster {
             hosts,
             server_token: String::new(),
             agent_token: String::new(),
-            extra: DevExtraArgs::default(),
+            extra_args: DevExtraArgs::default(),
         })
     }
 
@@ -232,7 +232,7 @@ impl Cluster {
     /// dual-stack.
     pub fn ipv6_address(&self, address: Ipv4Addr) -> Option<Ipv6Addr> {
         let [_, _, subnet, host] = address.octets();
-        self.extra.dual_stack.then(|| Ipv6Addr::new(0xfd89, 0, 0, subnet.into(), 0, 0, 0, host.into()))
+        self.extra_args.dual_stack.then(|| Ipv6Addr::new(0xfd89, 0, 0, subnet.into(), 0, 0, 0, host.into()))
     }
 
     /// Returns the hosts' default gateway: the bridge, which does not forward packets.

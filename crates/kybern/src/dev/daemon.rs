@@ -24,14 +24,14 @@ use tracing::Instrument;
 const RESTART_DELAY: Duration = Duration::from_millis(200);
 const RESTART_DELAY_MAX: Duration = Duration::from_secs(5);
 /// A program that has run this long counts as healthy, which resets the delay.
-const HEALTHY_AFTER: Duration = Duration::from_secs(10);
+const MIN_HEALTHY_UPTIME: Duration = Duration::from_secs(10);
 /// Time after SIGTERM before a program is killed.
-const STOP_GRACE: Duration = Duration::from_secs(10);
+const STOP_GRACE_PERIOD: Duration = Duration::from_secs(10);
 
 /// An operation on a host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Op {
+pub enum HostOp {
     /// Start the host's program, if it is stopped.
     Start,
     /// Stop the host's program, and do not restart it.
@@ -46,8 +46,8 @@ pub enum Op {
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Request {
     /// The operation.
-    pub op: Op,
-    /// The host's name. If `None`, the request applies to all hosts, except that `Op::Stop` then stops the daemon
+    pub op: HostOp,
+    /// The host's name. If `None`, the request applies to all hosts, except that `HostOp::Stop` then stops the daemon
     /// itself.
     pub host: Option<String>,
     /// Offset by which to shift the clock of a program that this request starts, such as `2h30m`. Only some builds
@@ -60,7 +60,8 @@ pub struct Request {
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Response {
     /// PID by host name; 0 for stopped programs.
-    pub hosts: BTreeMap<String, u32>,
+    #[serde(rename = "hosts")]
+    pub pids: BTreeMap<String, u32>,
     /// Number of consecutive failures by host name, for programs that have failed recently.
     #[serde(default)]
     pub failures: BTreeMap<String, u32>,
@@ -71,9 +72,9 @@ pub struct Response {
 
 /// For each host whose program exited unexpectedly: the number of consecutive failures, and the time of the last one.
 #[derive(Default)]
-struct Failures(Mutex<BTreeMap<String, (u32, Instant)>>);
+struct FailureCounts(Mutex<BTreeMap<String, (u32, Instant)>>);
 
-impl Failures {
+impl FailureCounts {
     fn record(&self, host: &str) {
         let previous_count = self.recent_counts().get(host).copied().unwrap_or_default();
         self.0.lock().insert(host.to_owned(), (previous_count + 1, Instant::now()));
@@ -81,13 +82,13 @@ impl Failures {
 
     fn recent_counts(&self) -> BTreeMap<String, u32> {
         let failures = self.0.lock();
-        let recent = failures.iter().filter(|(_, (_, failed_at))| failed_at.elapsed() < HEALTHY_AFTER);
+        let recent = failures.iter().filter(|(_, (_, failed_at))| failed_at.elapsed() < MIN_HEALTHY_UPTIME);
         recent.map(|(host, (count, _))| (host.clone(), *count)).collect()
     }
 }
 
 /// An operation, the offset for the host's clock, and the channel on which the program's PID is sent back.
-type HostCommand = (Op, Option<String>, oneshot::Sender<u32>);
+type HostCommand = (HostOp, Option<String>, oneshot::Sender<u32>);
 
 /// Runs the daemon until a request or SIGTERM stops it.
 ///
@@ -101,7 +102,7 @@ pub async fn run(cluster: Cluster) -> Result<()> {
     let cluster = Arc::new(cluster);
     let load_balancer_task = load_balancer::start(&cluster, cancel.clone()).await?;
     let mut hosts = BTreeMap::new();
-    let failures = Arc::<Failures>::default();
+    let failures = Arc::<FailureCounts>::default();
     let mut tasks = tokio::task::JoinSet::new();
     for host in &cluster.hosts {
         let (command_sender, command_receiver) = mpsc::channel::<HostCommand>(4);
@@ -127,7 +128,7 @@ pub async fn run(cluster: Cluster) -> Result<()> {
         tokio::select! {
             accepted = listener.accept() => {
                 let (stream, _) = accepted?;
-                let request = serve(stream, hosts.clone(), failures.clone(), cancel.clone());
+                let request = serve_connection(stream, hosts.clone(), failures.clone(), cancel.clone());
                 tokio::spawn(catch_panic("dev-request", request));
             }
             _ = terminate.recv() => cancel.cancel(),
@@ -140,10 +141,10 @@ pub async fn run(cluster: Cluster) -> Result<()> {
     Ok(())
 }
 
-async fn serve(
+async fn serve_connection(
     stream: UnixStream,
     hosts: Arc<BTreeMap<String, mpsc::Sender<HostCommand>>>,
-    failures: Arc<Failures>,
+    failures: Arc<FailureCounts>,
     cancel: CancellationToken,
 ) {
     let (reader, mut writer) = stream.into_split();
@@ -168,7 +169,7 @@ async fn handle_request(
     cancel: &CancellationToken,
 ) -> Response {
     let mut response = Response::default();
-    if request.op == Op::Stop && request.host.is_none() {
+    if request.op == HostOp::Stop && request.host.is_none() {
         cancel.cancel();
         return response;
     }
@@ -178,10 +179,10 @@ async fn handle_request(
     {
         let (reply, pid_receiver) = oneshot::channel();
         if command_sender.send((request.op, request.clock_offset.clone(), reply)).await.is_ok() {
-            response.hosts.insert(name.clone(), pid_receiver.await.unwrap_or(0));
+            response.pids.insert(name.clone(), pid_receiver.await.unwrap_or(0));
         }
     }
-    if response.hosts.is_empty() {
+    if response.pids.is_empty() {
         response.error = format!("no host {:?}", request.host.unwrap_or_default());
     }
     response
@@ -196,7 +197,7 @@ struct HostRunner {
     name: String,
     start_program: StartProgram,
     commands: mpsc::Receiver<HostCommand>,
-    failures: Arc<Failures>,
+    failures: Arc<FailureCounts>,
     cancel: CancellationToken,
     /// The program, while it is running.
     child: Option<Child>,
@@ -209,7 +210,7 @@ impl HostRunner {
         name: &str,
         start_program: StartProgram,
         commands: mpsc::Receiver<HostCommand>,
-        failures: Arc<Failures>,
+        failures: Arc<FailureCounts>,
         cancel: CancellationToken,
     ) -> Self {
         let name = name.to_owned();
@@ -232,7 +233,7 @@ impl HostRunner {
                 else {
                     return;
                 };
-                self.should_run = op == Op::Start;
+                self.should_run = op == HostOp::Start;
                 self.clock_offset = new_offset.or(self.clock_offset.take());
                 // A stopped program is reported with PID 0.
                 let _ = reply.send(0);
@@ -245,12 +246,13 @@ impl HostRunner {
             }
             if let Some(child) = &mut self.child {
                 let on_failure = || self.failures.record(&self.name);
-                if !supervise(child, &mut self.commands, &self.cancel, &mut self.should_run, on_failure).await {
+                if !supervise_child(child, &mut self.commands, &self.cancel, &mut self.should_run, on_failure).await {
                     return;
                 }
             }
             self.child = None;
-            delay = if started.elapsed() > HEALTHY_AFTER { RESTART_DELAY } else { (delay * 2).min(RESTART_DELAY_MAX) };
+            delay =
+                if started.elapsed() > MIN_HEALTHY_UPTIME { RESTART_DELAY } else { (delay * 2).min(RESTART_DELAY_MAX) };
             if self.should_run {
                 self.cancel.run_until_cancelled(tokio::time::sleep(delay)).await;
             }
@@ -260,7 +262,7 @@ impl HostRunner {
 
 /// Waits until a running program exits, and handles commands in the meantime. Calls `on_failure` if the exit was
 /// unexpected. Returns false if the daemon is stopping.
-async fn supervise(
+async fn supervise_child(
     child: &mut Child,
     commands: &mut mpsc::Receiver<HostCommand>,
     cancel: &CancellationToken,
@@ -275,9 +277,9 @@ async fn supervise(
             command = commands.recv() => {
                 let Some((op, _, reply)) = command else { return false };
                 match op {
-                    Op::Start | Op::Status => { let _ = reply.send(pid); }
-                    Op::Kill => { let _ = child.kill().await; let _ = reply.send(pid); return true; }
-                    Op::Stop => {
+                    HostOp::Start | HostOp::Status => { let _ = reply.send(pid); }
+                    HostOp::Kill => { let _ = child.kill().await; let _ = reply.send(pid); return true; }
+                    HostOp::Stop => {
                         *should_run = false;
                         terminate_child(child).await;
                         let _ = reply.send(pid);
@@ -294,7 +296,7 @@ async fn terminate_child(child: &mut Child) {
     if let Some(pid) = child.id().and_then(|p| i32::try_from(p).ok()) {
         let _ = nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid), nix::sys::signal::Signal::SIGTERM);
     }
-    if tokio::time::timeout(STOP_GRACE, child.wait()).await.is_err() {
+    if tokio::time::timeout(STOP_GRACE_PERIOD, child.wait()).await.is_err() {
         let _ = child.kill().await;
     }
 }
@@ -303,7 +305,7 @@ async fn terminate_child(child: &mut Child) {
 ///
 /// # Errors
 /// Fails if the daemon is not running, or if it responds with an error.
-pub async fn send_request(cluster: &Cluster, op: Op, host: Option<&str>) -> Result<Response> {
+pub async fn send_request(cluster: &Cluster, op: HostOp, host: Option<&str>) -> Result<Response> {
     let stream = UnixStream::connect(cluster.daemon_socket())
         .await
         .with_context(|| format!("cluster {} is not running; start it with `kybern dev create`", cluster.name))?;
@@ -334,7 +336,7 @@ mod tests {
         let task =
             tokio::spawn(HostRunner::new("node-1", start_program, receiver, Arc::default(), cancel.clone()).run());
         let (reply, pid) = oneshot::channel();
-        commands.send((Op::Status, None, reply)).await.unwrap();
+        commands.send((HostOp::Status, None, reply)).await.unwrap();
         assert_ne!(pid.await.unwrap(), 0);
         assert_eq!(kybern_supervise::panics()["dev-host"], 1);
         cancel.cancel();

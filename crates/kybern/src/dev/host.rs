@@ -20,7 +20,7 @@ pub fn arguments(cluster: &Cluster, host: &Host) -> Vec<String> {
     add_flag("node-name", host.name.clone());
     let ipv6 = cluster.ipv6_address(host.address).map_or_else(String::new, |ipv6| format!(",{ipv6}"));
     add_flag("node-ip", format!("{}{ipv6}", host.address));
-    if cluster.extra.dual_stack {
+    if cluster.extra_args.dual_stack {
         add_flag("cluster-cidr", format!("{},fd42::/56", defaults::CLUSTER_CIDR));
         add_flag("service-cidr", format!("{},fd43::/112", defaults::SERVICE_CIDR));
     }
@@ -39,7 +39,7 @@ pub fn arguments(cluster: &Cluster, host: &Host) -> Vec<String> {
             if is_first_server {
                 args.push("--cluster-init".into());
             }
-            args.extend_from_slice(&cluster.extra.server);
+            args.extend_from_slice(&cluster.extra_args.server);
         }
         Role::Node => {
             add_flag("token", cluster.agent_token.clone());
@@ -55,7 +55,7 @@ pub fn arguments(cluster: &Cluster, host: &Host) -> Vec<String> {
             add_flag("image-gc-high-threshold", "100".into());
             add_flag("private-registry", cluster.host_dir(host).join("registries.yaml").display().to_string());
             args.insert(0, "agent".into());
-            args.extend_from_slice(&cluster.extra.node);
+            args.extend_from_slice(&cluster.extra_args.node);
         }
     }
     args

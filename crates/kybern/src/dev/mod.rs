@@ -16,7 +16,7 @@ use crate::runtime::AsyncRuntime;
 use crate::telemetry;
 use anyhow::{Context, Result, bail};
 use cluster::{Cluster, Role};
-use daemon::Op;
+use daemon::HostOp;
 use kybern_node_agent::config::Paths;
 use kybern_node_agent::teardown::{teardown, unmount_below};
 use std::io::Read;
@@ -40,20 +40,20 @@ pub fn run(command: DevCommand) -> Result<()> {
             println!("{}", Cluster::load_existing(&args.name)?.kubeconfig().display());
             Ok(())
         }
-        DevCommand::Stop { host: Some(host), cluster } => send_op(Op::Stop, &DevHostArgs { host, cluster }),
+        DevCommand::Stop { host: Some(host), cluster } => send_op(HostOp::Stop, &DevHostArgs { host, cluster }),
         DevCommand::Stop { host: None, cluster } => stop(&cluster.name),
         DevCommand::Start(args) => {
             // After `kybern dev poweroff`, the host has no network namespace, so recreate it.
             net::up(&Cluster::load_existing(&args.cluster.name)?)?;
-            send_op(Op::Start, &args)
+            send_op(HostOp::Start, &args)
         }
         DevCommand::Poweroff(args) => {
-            send_op(Op::Stop, &args)?;
+            send_op(HostOp::Stop, &args)?;
             with_host(&args, poweroff)
         }
-        DevCommand::Kill(args) => send_op(Op::Kill, &args),
-        DevCommand::Cut(args) => with_host(&args, net::cut),
-        DevCommand::Heal(args) => with_host(&args, net::heal),
+        DevCommand::Kill(args) => send_op(HostOp::Kill, &args),
+        DevCommand::Cut(args) => with_host(&args, net::disconnect),
+        DevCommand::Heal(args) => with_host(&args, net::reconnect),
         DevCommand::Daemon(args) => {
             let cluster = Cluster::load_existing(&args.name)?;
             let _telemetry = telemetry::start("kybern-dev", &TelemetryConfig { debug: false, otlp_endpoint: None })?;
@@ -81,10 +81,10 @@ fn poweroff(cluster: &Cluster, host: &cluster::Host) -> Result<()> {
         Err(e) if e.kind() != std::io::ErrorKind::NotFound => return Err(e.into()),
         _ => {}
     }
-    net::remove(cluster, host)
+    net::remove_host(cluster, host)
 }
 
-fn send_op(op: Op, args: &DevHostArgs) -> Result<()> {
+fn send_op(op: HostOp, args: &DevHostArgs) -> Result<()> {
     let dev_cluster = Cluster::load_existing(&args.cluster.name)?;
     let host = dev_cluster.host(&args.host)?.name.clone();
     runtime()?.block_on(daemon::send_request(&dev_cluster, op, Some(&host))).map(|_| ())
@@ -93,7 +93,7 @@ fn send_op(op: Op, args: &DevHostArgs) -> Result<()> {
 /// Stops the daemon, which first stops the programs of all hosts.
 fn stop(name: &str) -> Result<()> {
     let cluster = Cluster::load_existing(name)?;
-    runtime()?.block_on(daemon::send_request(&cluster, Op::Stop, None))?;
+    runtime()?.block_on(daemon::send_request(&cluster, HostOp::Stop, None))?;
     wait_for_daemon_exit(&cluster.daemon_socket());
     // Removing the socket is the daemon's last step, so if the socket is still there, the daemon died before it had
     // stopped all hosts.
@@ -116,7 +116,7 @@ fn create(name: &str, (servers, nodes): (usize, usize), extra: DevExtraArgs, wai
             if (existing_cluster.servers().count(), existing_cluster.nodes().count()) != (servers, nodes) {
                 bail!("cluster {name} has a different size; delete it first with `kybern dev delete --name {name}`");
             }
-            if extra != DevExtraArgs::default() && existing_cluster.extra != extra {
+            if extra != DevExtraArgs::default() && existing_cluster.extra_args != extra {
                 bail!("cluster {name} has different arguments; delete it first with `kybern dev delete --name {name}`");
             }
             credentials::renew(&existing_cluster)?;
@@ -124,20 +124,20 @@ fn create(name: &str, (servers, nodes): (usize, usize), extra: DevExtraArgs, wai
         }
         None => {
             let mut new_cluster = Cluster::plan(name, servers, nodes, &Cluster::all())?;
-            new_cluster.extra = extra;
+            new_cluster.extra_args = extra;
             credentials::create(&mut new_cluster)?;
             new_cluster.save()?;
             new_cluster
         }
     };
     let runtime = runtime()?;
-    if runtime.block_on(daemon::send_request(&cluster, Op::Status, None)).is_err() {
+    if runtime.block_on(daemon::send_request(&cluster, HostOp::Status, None)).is_err() {
         // Programs that a previous daemon left running would conflict with the new ones over ports and sockets.
         cleanup::kill_orphans(&cluster)?;
         net::up(&cluster)?;
         start_daemon(&cluster)?;
     } else {
-        runtime.block_on(daemon::send_request(&cluster, Op::Start, None))?;
+        runtime.block_on(daemon::send_request(&cluster, HostOp::Start, None))?;
     }
     println!("cluster {name}: {servers} servers and {nodes} nodes on 10.89.{}.0/24", cluster.subnet);
     if wait {
@@ -209,7 +209,7 @@ fn delete(name: &str) -> Result<()> {
 /// Kills all processes of a cluster and removes its network. Its data is kept, so `kybern dev create` can start it
 /// again.
 fn shut_down(cluster: &Cluster) -> Result<()> {
-    let _ = runtime()?.block_on(daemon::send_request(cluster, Op::Stop, None));
+    let _ = runtime()?.block_on(daemon::send_request(cluster, HostOp::Stop, None));
     cleanup::kill_processes(cluster)?;
     unmount_below(&[&cluster.run_dir(), &cluster.dir()])?;
     cleanup::remove_cgroups(cluster);
@@ -238,7 +238,7 @@ pub fn cluster_names() -> Vec<String> {
 fn list() -> Result<()> {
     let runtime = runtime()?;
     for cluster in Cluster::all() {
-        let response = runtime.block_on(daemon::send_request(&cluster, Op::Status, None)).unwrap_or_default();
+        let response = runtime.block_on(daemon::send_request(&cluster, HostOp::Status, None)).unwrap_or_default();
         println!(
             "{}  api https://127.0.0.1:{}  kubeconfig {}",
             cluster.name,
@@ -246,7 +246,7 @@ fn list() -> Result<()> {
             cluster.kubeconfig().display()
         );
         for host in &cluster.hosts {
-            let pid = response.hosts.get(&host.name).copied().unwrap_or(0);
+            let pid = response.pids.get(&host.name).copied().unwrap_or(0);
             let role = if host.role == Role::Server { "server" } else { "node" };
             let status = if pid == 0 { "stopped".into() } else { format!("pid {pid}") };
             println!("  {:<10} {:<6} {:<12} {status}", host.name, role, host.address);

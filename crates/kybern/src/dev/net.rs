@@ -26,10 +26,10 @@ pub fn up(cluster: &Cluster) -> Result<()> {
         links.add_bridge(BRIDGE).await?;
         links.add_address(BRIDGE, IpAddr::V4(gateway), 24).await
     })?;
-    attach(cluster, "machine", None)?;
+    attach_to_bridge(cluster, "machine", None)?;
     for host in &cluster.hosts {
         netns::create(&cluster.netns(host))?;
-        attach(cluster, &host.name, Some(host))?;
+        attach_to_bridge(cluster, &host.name, Some(host))?;
     }
     Ok(())
 }
@@ -52,7 +52,7 @@ pub fn down(cluster: &Cluster) -> Result<()> {
 ///
 /// # Errors
 /// Fails if one of them cannot be removed.
-pub fn remove(cluster: &Cluster, host: &Host) -> Result<()> {
+pub fn remove_host(cluster: &Cluster, host: &Host) -> Result<()> {
     let port = port_name(&host.name);
     // Delete the link explicitly: the kernel removes the links of a deleted namespace only after a delay.
     in_netns(&cluster.bridge_netns(), move || async move { Links::open()?.delete(&port).await })?;
@@ -63,16 +63,16 @@ pub fn remove(cluster: &Cluster, host: &Host) -> Result<()> {
 ///
 /// # Errors
 /// Fails on netlink errors.
-pub fn cut(cluster: &Cluster, host: &Host) -> Result<()> {
+pub fn disconnect(cluster: &Cluster, host: &Host) -> Result<()> {
     let port = port_name(&host.name);
     in_netns(&cluster.bridge_netns(), move || async move { Links::open()?.clear_master(&port).await })
 }
 
-/// Reverts [`cut`].
+/// Reverts [`disconnect`].
 ///
 /// # Errors
 /// Fails on netlink errors.
-pub fn heal(cluster: &Cluster, host: &Host) -> Result<()> {
+pub fn reconnect(cluster: &Cluster, host: &Host) -> Result<()> {
     let port = port_name(&host.name);
     in_netns(&cluster.bridge_netns(), move || async move { Links::open()?.set_master(&port, BRIDGE).await })
 }
@@ -84,13 +84,13 @@ fn port_name(host: &str) -> String {
 
 /// Creates the link between the bridge and a host if it does not exist, and configures it. If `host` is `None`, the
 /// link connects the real machine.
-fn attach(cluster: &Cluster, name: &str, host: Option<&Host>) -> Result<()> {
+fn attach_to_bridge(cluster: &Cluster, name: &str, host: Option<&Host>) -> Result<()> {
     let port = port_name(name);
     let bridge_netns = cluster.bridge_netns();
     let host_link = host.map_or_else(|| cluster.machine_link(), |_| "eth0".to_owned());
     let port_to_find = port.clone();
     if in_netns(&bridge_netns, move || async move { Links::open()?.find(&port_to_find).await })?.is_none() {
-        make_link(cluster, &port, host, &host_link)?;
+        create_veth_pair(cluster, &port, host, &host_link)?;
     }
     let port_to_enable = port.clone();
     in_netns(&bridge_netns, move || async move {
@@ -101,18 +101,18 @@ fn attach(cluster: &Cluster, name: &str, host: Option<&Host>) -> Result<()> {
     let address = host.map_or_else(|| cluster.machine_address(), |h| h.address);
     let gateway = host.map(|_| cluster.gateway());
     let ipv6 = cluster.ipv6_address(address);
-    let configure = move || configure(host_link, address, ipv6, gateway);
+    let configure = move || configure_link(host_link, address, ipv6, gateway);
     match host {
         Some(host) => in_netns(&cluster.netns(host), configure),
         None => {
             in_machine_netns(configure)?;
-            forbid_forwarding(&cluster.machine_link())
+            disable_forwarding(&cluster.machine_link())
         }
     }
 }
 
 /// Creates a veth pair in the bridge's namespace, and moves one end to the host.
-fn make_link(cluster: &Cluster, port: &str, host: Option<&Host>, host_link: &str) -> Result<()> {
+fn create_veth_pair(cluster: &Cluster, port: &str, host: Option<&Host>, host_link: &str) -> Result<()> {
     let target_netns = match host {
         Some(host) => {
             let path = netns::path(&cluster.netns(host));
@@ -131,7 +131,7 @@ fn make_link(cluster: &Cluster, port: &str, host: Option<&Host>, host_link: &str
     })
 }
 
-async fn configure(
+async fn configure_link(
     link: String,
     address: Ipv4Addr,
     ipv6: Option<Ipv6Addr>,
@@ -152,7 +152,7 @@ async fn configure(
 }
 
 /// Prevents the machine from routing between a cluster and its other interfaces.
-fn forbid_forwarding(link: &str) -> Result<()> {
+fn disable_forwarding(link: &str) -> Result<()> {
     for family in ["ipv4", "ipv6"] {
         let path = format!("/proc/sys/net/{family}/conf/{link}/forwarding");
         // The machine may not support IPv6.
@@ -211,9 +211,9 @@ mod tests {
         let node_netns = cluster.netns(&node);
         let connects_before_cut = can_connect(&node_netns, address);
         let machine_connects = TcpStream::connect_timeout(&address, Duration::from_millis(400)).is_ok();
-        cut(&cluster, &node).unwrap();
+        disconnect(&cluster, &node).unwrap();
         let connects_during_cut = can_connect(&node_netns, address);
-        heal(&cluster, &node).unwrap();
+        reconnect(&cluster, &node).unwrap();
         let connects_after_heal = can_connect(&node_netns, address);
         drop(listener);
         down(&cluster).unwrap();

@@ -1,7 +1,7 @@
 //! Waits until every server is ready and every node is Ready, and prints the progress.
 
 use super::cluster::{Cluster, Host};
-use super::daemon::{self, Op};
+use super::daemon::{self, HostOp};
 use crate::defaults;
 use anyhow::{Context, Result, bail};
 use kybern_client::http::{HttpConfig, HttpTransport};
@@ -79,7 +79,7 @@ async fn with_timeout<T>(cluster: &Cluster, description: &str, work: impl Future
 /// Waits until any host's program has failed several times in a row. Returns that host's name.
 async fn wait_for_crash_loop(cluster: &Cluster) -> String {
     loop {
-        let response = daemon::send_request(cluster, Op::Status, None).await.unwrap_or_default();
+        let response = daemon::send_request(cluster, HostOp::Status, None).await.unwrap_or_default();
         if let Some((host, _)) = response.failures.into_iter().find(|(_, count)| *count >= MAX_FAILED_STARTS) {
             return host;
         }

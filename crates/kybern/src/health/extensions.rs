@@ -1,7 +1,7 @@
 //! Finds problems with API extensions: unavailable extension API servers, and webhooks that block requests because they
 //! are not running.
 
-use super::{ClusterState, Problem, condition, items, shorten, text};
+use super::{ClusterState, Problem, condition, items, text, truncate_message};
 use kybern_json::Value;
 
 /// The plural resource name and the kind of each type of webhook configuration.
@@ -33,7 +33,7 @@ fn check_api_service(service: &Value) -> Option<Problem> {
     let available = condition(service, "Available").filter(|available| available["status"] == "False")?;
     Some(Problem::new(
         format!("APIService {}", text(&service["metadata"]["name"])),
-        format!("is not available: {}", shorten(text(&available["message"]))),
+        format!("is not available: {}", truncate_message(text(&available["message"]))),
         "start the pods of its Service, or delete it if its program is gone",
     ))
 }

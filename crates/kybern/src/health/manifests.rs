@@ -1,6 +1,6 @@
 //! Finds problems with the files in the servers' manifests directories.
 
-use super::{ClusterState, Problem, shorten};
+use super::{ClusterState, Problem, truncate_message};
 use std::collections::BTreeSet;
 
 pub(super) fn find_problems(state: &ClusterState) -> Vec<Problem> {
@@ -10,7 +10,7 @@ pub(super) fn find_problems(state: &ClusterState) -> Vec<Problem> {
         let subject = format!("manifest {}", record.file);
         let Some(newest_copy) = record.newest_copy(&servers) else { continue };
         if !record.result.error.is_empty() {
-            let cause = format!("cannot be applied: {}", shorten(&record.result.error));
+            let cause = format!("cannot be applied: {}", truncate_message(&record.result.error));
             problems.push(Problem::new(&subject, cause, format!("correct the file on {}", newest_copy.server)));
         }
         let outdated_servers = record.outdated_servers(&servers);

@@ -89,11 +89,11 @@ fn condition<'a>(object: &'a Value, r#type: &str) -> Option<&'a Value> {
 }
 
 /// Truncates a message from a condition, an event or a log, which may be long. Also removes a trailing period.
-fn shorten(message: &str) -> String {
+fn truncate_message(message: &str) -> String {
     const MAX_CHARS: usize = 300;
     let message = message.trim().trim_end_matches('.');
-    let short: String = message.chars().take(MAX_CHARS).collect();
-    if short.len() < message.len() { format!("{short}...") } else { short }
+    let truncated: String = message.chars().take(MAX_CHARS).collect();
+    if truncated.len() < message.len() { format!("{truncated}...") } else { truncated }
 }
 
 /// Returns the only problem as text, or an empty string if there is none.

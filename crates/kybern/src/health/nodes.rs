@@ -1,7 +1,7 @@
 //! Finds problems with nodes.
 
 use super::servers::MAX_CLOCK_OFFSET_MS;
-use super::{ClusterState, Problem, condition, shorten, text, time};
+use super::{ClusterState, Problem, condition, text, time, truncate_message};
 use kybern_json::Value;
 
 /// Namespace of the nodes' Leases, which they renew every ten seconds.
@@ -36,7 +36,7 @@ fn check_node(node: &Value, state: &ClusterState) -> Vec<Problem> {
     let problem = |cause: &str, remedy: &str| Problem::new(format!("node {name}"), cause, remedy);
     if !is_ready(node) {
         let ready = condition(node, "Ready");
-        let message = ready.map(|ready| shorten(text(&ready["message"]))).unwrap_or_default();
+        let message = ready.map(|ready| truncate_message(text(&ready["message"]))).unwrap_or_default();
         let is_unreachable = ready.is_none_or(|ready| ready["status"] == "Unknown");
         return vec![if is_unreachable {
             problem(

@@ -4,7 +4,7 @@
 use super::nodes::is_ready as is_node_ready;
 use super::state::last_failure;
 use super::volumes::explain_claim;
-use super::{ClusterState, GRACE_PERIOD, Problem, condition, items, qualified_name, shorten, text, time};
+use super::{ClusterState, GRACE_PERIOD, Problem, condition, items, qualified_name, text, time, truncate_message};
 use kybern_json::Value;
 
 /// Substrings of the scheduler's messages, each with its remedy.
@@ -131,7 +131,7 @@ fn check_pod(pod: &Value, state: &ClusterState) -> PodState {
     if time(&pod["metadata"]["creationTimestamp"]).is_none_or(|created| created > state.now - GRACE_PERIOD) {
         return PodState::Starting;
     }
-    let warning = state.last_warning(pod).map(|warning| format!(": {}", shorten(warning)));
+    let warning = state.last_warning(pod).map(|warning| format!(": {}", truncate_message(warning)));
     let remedy = format!("see `kubectl describe pod {}`", kubectl_args(pod));
     failing(format!("is not ready{}", warning.unwrap_or_default()), remedy)
 }
@@ -182,7 +182,7 @@ fn explain_scheduling(pod: &Value, message: &str, state: &ClusterState) -> PodSt
     let message = message.split(" preemption:").next().unwrap_or_default();
     let remedy =
         SCHEDULING_REMEDIES.iter().find(|(substring, _)| message.contains(substring)).map(|(_, remedy)| *remedy);
-    failing(format!("waits for a node: {}", shorten(message)), remedy.unwrap_or("change its spec"))
+    failing(format!("waits for a node: {}", truncate_message(message)), remedy.unwrap_or("change its spec"))
 }
 
 /// Explains why a container is not running. Returns None if it is running or about to start.
@@ -193,7 +193,7 @@ fn explain_container(pod: &Value, status: &Value, state: &ClusterState) -> Optio
         let error = format!("{reason} {message}");
         let remedy = IMAGE_REMEDIES.iter().find(|(substring, _)| error.contains(substring)).map(|(_, remedy)| *remedy);
         let message = if message.is_empty() { reason } else { message };
-        let cause = format!("cannot get the image {}: {}", text(&status["image"]), shorten(message));
+        let cause = format!("cannot get the image {}: {}", text(&status["image"]), truncate_message(message));
         return Some(failing(cause, remedy.unwrap_or_default()));
     }
     if let Some(terminated) = last_failure(status) {
@@ -202,7 +202,7 @@ fn explain_container(pod: &Value, status: &Value, state: &ClusterState) -> Optio
     if ["", "ContainerCreating", "PodInitializing"].contains(&reason) {
         return None;
     }
-    let cause = format!("cannot start its container {container}: {}", shorten(message));
+    let cause = format!("cannot start its container {container}: {}", truncate_message(message));
     Some(failing(cause, "correct the container in its spec, or create what is missing"))
 }
 
@@ -216,11 +216,11 @@ fn explain_failure(pod: &Value, container: &str, terminated: &Value, state: &Clu
     // capitalized.
     let is_probe_failure = |warning: &&str| warning.contains("iveness probe") || warning.contains("tartup probe");
     if let Some(warning) = state.last_warning(pod).filter(is_probe_failure) {
-        let cause = format!("has a container {container} that keeps restarting: {}", shorten(warning));
+        let cause = format!("has a container {container} that keeps restarting: {}", truncate_message(warning));
         return failing(cause, "correct the probe, or give the program more time with a startupProbe");
     }
     let last_line = state.logs.get(&format!("{}/{container}", qualified_name(pod)));
-    let last_line = last_line.map(|line| format!(": {}", shorten(line))).unwrap_or_default();
+    let last_line = last_line.map(|line| format!(": {}", truncate_message(line))).unwrap_or_default();
     let code = &terminated["exitCode"];
     let remedy = format!("see `kubectl logs {} -c {container} --previous`", kubectl_args(pod));
     failing(format!("has a container {container} that keeps ending with code {code}{last_line}"), remedy)

@@ -72,10 +72,10 @@ impl ClusterState {
     pub async fn load(connection: &HttpConfig) -> Result<Self> {
         let api = HttpTransport::new(connection.clone())?;
         let (current, possibly_stale) = (ServersRequest::default(), ServersRequest { is_stale: true, remove: None });
-        let (members, has_quorum) = match find_members(&api, &current).await {
+        let (members, has_quorum) = match list_members(&api, &current).await {
             Ok(members) => (members, true),
             // Without a quorum, a server can only return its possibly stale copy of the member list.
-            Err(error) => (find_members(&api, &possibly_stale).await.map_err(|_| error)?, false),
+            Err(error) => (list_members(&api, &possibly_stale).await.map_err(|_| error)?, false),
         };
         let servers = join_all(members.into_iter().map(|entry| load_server(connection, entry))).await;
         let mut state = Self { now: SystemClock::default().now(), servers, has_quorum, ..Self::default() };
@@ -142,7 +142,7 @@ pub(super) fn last_failure(status: &Value) -> Option<&Value> {
     (terminated["exitCode"] != 0 && !is_running).then_some(terminated)
 }
 
-async fn find_members(api: &HttpTransport, request: &ServersRequest) -> Result<Vec<ServerEntry>> {
+async fn list_members(api: &HttpTransport, request: &ServersRequest) -> Result<Vec<ServerEntry>> {
     let body = kybern_json::to_vec(request)?;
     let members = api.post_raw(members::PATH, body.into()).await.context("cannot list the cluster's servers")?;
     kybern_json::from_slice(&members).context("cannot read the server's response")

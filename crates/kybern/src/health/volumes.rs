@@ -1,6 +1,6 @@
 //! Finds problems with PersistentVolumeClaims.
 
-use super::{ClusterState, GRACE_PERIOD, Problem, qualified_name, shorten, text, time};
+use super::{ClusterState, GRACE_PERIOD, Problem, qualified_name, text, time, truncate_message};
 use kybern_json::Value;
 
 pub(super) fn find_problems(state: &ClusterState) -> Vec<Problem> {
@@ -22,7 +22,7 @@ pub(super) fn explain_claim(claim: &Value, state: &ClusterState) -> Option<(Stri
         }
         _ => {}
     }
-    let warning = state.last_warning(claim).map(shorten);
+    let warning = state.last_warning(claim).map(truncate_message);
     let explain = |cause: String, remedy: &str| Some((cause, remedy.to_owned()));
     let Some(class_name) = claim["spec"]["storageClassName"].as_str() else {
         return explain(

@@ -91,7 +91,7 @@ impl AuditedWrite {
             Some(time) => (received..=responded).contains(&time),
             None => responded >= earliest && received <= latest,
         };
-        let writer_matches = match (change.writers.as_slice(), change.change) {
+        let writer_matches = match (change.writers.as_slice(), change.kind) {
             ([writer], _) => self.manager == writer.manager && self.subresource == writer.subresource,
             ([], ChangeKind::Created) => self.verb == "create",
             ([], ChangeKind::Deleted) => self.verb == "delete",

@@ -1,6 +1,6 @@
 //! Compares two states of an object, field by field.
 
-use crate::snapshot::objects::remove_noise;
+use crate::snapshot::objects::remove_volatile_metadata;
 use kybern_json::Value;
 use serde::Serialize;
 use std::collections::BTreeSet;
@@ -24,9 +24,9 @@ pub struct FieldChange {
 /// Returns the fields that differ between `old` and `new`. If `is_secret` is set, values outside `metadata` are hidden.
 pub(super) fn changed_fields(old: &Value, new: &Value, is_secret: bool) -> Vec<FieldChange> {
     let (mut old, mut new, mut changes) = (old.clone(), new.clone(), Vec::new());
-    remove_noise(&mut old);
-    remove_noise(&mut new);
-    compare(String::new(), Some(&old), Some(&new), &mut changes);
+    remove_volatile_metadata(&mut old);
+    remove_volatile_metadata(&mut new);
+    compare_values(String::new(), Some(&old), Some(&new), &mut changes);
     if is_secret {
         changes.iter_mut().filter(|change| !change.path.starts_with("metadata")).for_each(hide_values);
     }
@@ -41,14 +41,14 @@ fn hide_values(change: &mut FieldChange) {
     change.new = change.new.take().map(|_| hidden(" (after)"));
 }
 
-fn compare(path: String, old: Option<&Value>, new: Option<&Value>, changes: &mut Vec<FieldChange>) {
+fn compare_values(path: String, old: Option<&Value>, new: Option<&Value>, changes: &mut Vec<FieldChange>) {
     match (old, new) {
         (Some(old), Some(new)) if old == new => {}
         (Some(Value::Object(old)), Some(Value::Object(new))) => {
             let keys: BTreeSet<&String> = old.keys().chain(new.keys()).collect();
             for key in keys {
                 let path = if path.is_empty() { key.clone() } else { format!("{path}.{key}") };
-                compare(path, old.get(key), new.get(key), changes);
+                compare_values(path, old.get(key), new.get(key), changes);
             }
         }
         (Some(Value::Array(before)), Some(Value::Array(after))) => match item_key(before, after) {
@@ -67,7 +67,7 @@ fn compare_items(path: &str, key: &str, (old, new): (&[Value], &[Value]), change
         let id = &item[key];
         let before = position(old, id).map(|index| &old[index]);
         let after = position(new, id).map(|index| &new[index]);
-        compare(format!("{path}[{key}={id}]"), before, after, changes);
+        compare_values(format!("{path}[{key}={id}]"), before, after, changes);
     }
 }
 

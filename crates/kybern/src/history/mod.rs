@@ -62,7 +62,8 @@ pub struct Change {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub revision: Option<u64>,
     /// The type of change to the object.
-    pub change: ChangeKind,
+    #[serde(rename = "change")]
+    pub kind: ChangeKind,
     /// The time of the change, or empty if it is not known.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub time: String,
@@ -82,9 +83,9 @@ pub struct Change {
 }
 
 impl Change {
-    fn new(revision: Option<u64>, change: ChangeKind, time: &str) -> Self {
+    fn new(revision: Option<u64>, kind: ChangeKind, time: &str) -> Self {
         let (writers, fields) = (Vec::new(), Vec::new());
-        Self { revision, change, time: time.to_owned(), writers, user: None, audit_id: None, fields }
+        Self { revision, kind, time: time.to_owned(), writers, user: None, audit_id: None, fields }
     }
 
     /// Returns the time of the change as Unix time in seconds.
@@ -231,7 +232,7 @@ mod tests {
             let writers: Vec<&str> = change.writers.iter().map(|writer| writer.manager.as_str()).collect();
             let fields: Vec<&str> = change.fields.iter().map(|field| field.path.as_str()).collect();
             let revision = change.revision.map_or("-".to_owned(), |revision| revision.to_string());
-            format!("{revision} {:?} {} by {} {}", change.change, change.time, writers.join(","), fields.join(","))
+            format!("{revision} {:?} {} by {} {}", change.kind, change.time, writers.join(","), fields.join(","))
         };
         changes(states, false).iter().map(line).collect()
     }

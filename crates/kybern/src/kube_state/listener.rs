@@ -77,15 +77,15 @@ impl KubeStateListener {
             loop {
                 match listener.accept().await {
                     Ok((stream, _)) => {
-                        let (server, stop, evict) = (self.clone(), stop.clone(), CancellationToken::new());
-                        recent_connections.push_back(evict.clone());
+                        let (server, stop, evict_token) = (self.clone(), stop.clone(), CancellationToken::new());
+                        recent_connections.push_back(evict_token.clone());
                         if recent_connections.len() > MAX_UNAUTHORIZED_CONNECTIONS
                             && let Some(oldest) = recent_connections.pop_front()
                         {
                             oldest.cancel();
                         }
                         connections.spawn(async move {
-                            stop.run_until_cancelled(server.serve_until_evicted(stream, evict)).await;
+                            stop.run_until_cancelled(server.serve_until_evicted(stream, evict_token)).await;
                         });
                     }
                     Err(error) => {
@@ -100,11 +100,11 @@ impl KubeStateListener {
         connections.wait().await;
     }
 
-    /// Serves a connection. Cancelling `evict` closes the connection, unless it has had an authorized request.
-    async fn serve_until_evicted(&self, stream: TcpStream, evict: CancellationToken) {
+    /// Serves a connection. Cancelling `evict_token` closes the connection, unless it has had an authorized request.
+    async fn serve_until_evicted(&self, stream: TcpStream, evict_token: CancellationToken) {
         let is_authorized = Arc::new(AtomicBool::new(false));
         let mut connection = std::pin::pin!(self.serve_connection(stream, is_authorized.clone()));
-        let has_ended = evict.run_until_cancelled(&mut connection).await.is_some();
+        let has_ended = evict_token.run_until_cancelled(&mut connection).await.is_some();
         if !has_ended && is_authorized.load(Ordering::Relaxed) {
             connection.await;
         }

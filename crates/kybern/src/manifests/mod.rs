@@ -76,7 +76,7 @@ pub struct ManifestController {
     /// Name of the server.
     pub server: String,
     /// Names of the manifests that `--disable` turns off. They count as removed from this server.
-    pub disabled: Vec<String>,
+    pub disabled_manifests: Vec<String>,
     /// An API client that has all permissions.
     pub api: Arc<dyn Transport>,
     /// The custom resources that are currently served.
@@ -161,7 +161,7 @@ impl ManifestController {
         }
         // Read the directory again: inotify does not report files that were written before the watches were added.
         let mut content = read().await??;
-        content.files.retain(|file, _| !self.disabled.iter().any(|name| matches_disable_name(file, name)));
+        content.files.retain(|file, _| !self.disabled_manifests.iter().any(|name| matches_disable_name(file, name)));
         self.publish(records, &content, &directory_id).await?;
         let (due_tasks, mut next_due) = self.find_due_tasks(records, &content, progress);
         // Objects can move from one file to another, so nothing is deleted until all files are applied.

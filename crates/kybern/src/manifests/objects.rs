@@ -1,6 +1,6 @@
 //! Parses manifests: multi-document YAML or JSON, including `List` objects.
 
-use crate::config::decode;
+use crate::config::decode_text;
 use anyhow::{Context, Result, anyhow, bail};
 use kybern_api::kind::KindDef;
 use kybern_api::kinds;
@@ -54,7 +54,7 @@ pub struct ManifestObject {
 /// # Errors
 /// Fails if a document is invalid. The error says which one, but quotes no values, because they may be secrets.
 pub fn parse(bytes: &[u8]) -> Result<Vec<ManifestObject>> {
-    let text = decode(bytes)?;
+    let text = decode_text(bytes)?;
     let mut objects = Vec::new();
     for (index, document) in documents(&text)?.into_iter().enumerate() {
         add_objects(document, &mut objects).with_context(|| format!("document {}", index + 1))?;

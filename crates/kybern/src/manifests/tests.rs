@@ -46,7 +46,7 @@ impl Fixture {
         let controller = ManifestController {
             data_dir: data_dir.path().to_owned(),
             server: server.to_owned(),
-            disabled: vec![format!("not-on-{server}")],
+            disabled_manifests: vec![format!("not-on-{server}")],
             api: self.test_server.admin(),
             custom_kinds: self.test_server.server.custom_kinds(),
             members: self.members.subscribe(),

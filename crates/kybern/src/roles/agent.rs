@@ -2,7 +2,7 @@
 
 use super::reload::Reloader;
 use crate::cli::AgentArgs;
-use crate::config::data_dir::RUN_ENTRIES;
+use crate::config::data_dir::RUN_DIR_ENTRIES;
 use crate::config::{AgentConfig as Settings, Component};
 use crate::telemetry::LogLevel;
 use crate::upgrade::HostProgram;
@@ -69,7 +69,7 @@ pub fn run(args: AgentArgs) -> Result<()> {
 /// would otherwise create it with the restrictive mode 700.
 fn record_run_entries(run_dir: &Path) -> Result<()> {
     std::fs::create_dir_all(run_dir)?;
-    RUN_ENTRIES.record(run_dir)
+    RUN_DIR_ENTRIES.record_ownership(run_dir)
 }
 
 /// Reloads the configuration whenever a reload is requested, until `stop` is cancelled.
@@ -113,7 +113,7 @@ fn node_agent_config(settings: &Settings) -> Result<Config> {
     config.taints = settings.taints.iter().map(|t| parse_taint(t)).collect::<Result<_>>()?;
     config.upstream_dns.clone_from(&settings.upstream_dns);
     config.unsafe_sysctls.clone_from(&settings.unsafe_sysctls);
-    config.registries_file.clone_from(&settings.registries);
+    config.registries_file.clone_from(&settings.registries_file);
     config.static_pod_path.clone_from(&settings.static_pod_path);
     config.system_reserved =
         settings.system_reserved.iter().map(|(k, v)| parse_reserved(k, v)).collect::<Result<_>>()?;
@@ -122,10 +122,10 @@ fn node_agent_config(settings: &Settings) -> Result<Config> {
         let millicores = i64::try_from(cpus.len()).unwrap_or(0) * 1000;
         config.system_reserved.insert("cpu".into(), Quantity::from_milli(millicores));
     }
-    config.image_gc_thresholds = settings.image_gc;
+    config.image_gc_thresholds = settings.image_gc_thresholds;
     config.image_verification = parse_verification_policy(&settings.image_verification)?;
     config.offline_restart = settings.offline_restart;
-    config.share_images = !settings.disabled.contains(&Component::ImageSharing);
+    config.share_images = !settings.disabled_components.contains(&Component::ImageSharing);
     config.eviction_thresholds = match settings.eviction_hard.as_slice() {
         [] => Thresholds::default(),
         thresholds => Thresholds::parse(thresholds).map_err(|e| anyhow::anyhow!("--eviction-hard {e}"))?,
@@ -135,7 +135,7 @@ fn node_agent_config(settings: &Settings) -> Result<Config> {
     let listen_address = |port| SocketAddr::new(wildcard, port);
     config.kubelet_address = settings.kubelet_port.map(listen_address);
     config.proxy_healthz_address = settings.kube_proxy_healthz_port.map(listen_address);
-    if settings.disabled.contains(&Component::Ingress) {
+    if settings.disabled_components.contains(&Component::Ingress) {
         config.labels.insert(kybern_api::ingress::NODE_LABEL.into(), "false".into());
     } else {
         let (http, https) = settings.ingress_ports;

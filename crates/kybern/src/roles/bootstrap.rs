@@ -63,7 +63,7 @@ pub(super) fn ingress_account() -> Value {
 const DEFAULT_CLASSES_ANNOTATION: &str = "kybern.io/default-classes";
 
 /// Creates each default class once in the lifetime of the cluster.
-async fn create_default_classes(api: &dyn Transport, disabled: &[Component]) -> Result<(), Status> {
+async fn create_default_classes(api: &dyn Transport, disabled_components: &[Component]) -> Result<(), Status> {
     let namespaces = Resource::new("", "v1", "namespaces");
     let system_namespace = api.get(&namespaces, "", ingress::NAMESPACE).await?;
     let system_namespace = system_namespace.tree().map_err(|e| Status::internal(e.to_string()))?;
@@ -74,7 +74,7 @@ async fn create_default_classes(api: &dyn Transport, disabled: &[Component]) -> 
     let previous_count = created_classes.len();
     for (component, mut class) in [(Component::LocalStorage, storage_class()), (Component::Ingress, ingress_class())] {
         let name = class["metadata"]["name"].as_str().unwrap_or_default().to_owned();
-        if disabled.contains(&component) || created_classes.contains(&name) {
+        if disabled_components.contains(&component) || created_classes.contains(&name) {
             continue;
         }
         let resource = resource_of(&class)?;
@@ -109,7 +109,7 @@ const MAX_CONCURRENT_WRITES: usize = 32;
 pub(super) async fn run(
     api: &dyn Transport,
     tokens: &[(Role, JoinToken)],
-    disabled: &[Component],
+    disabled_components: &[Component],
 ) -> Result<(), Status> {
     let mut desired: Vec<Value> = Vec::new();
     for (role, token) in tokens {
@@ -119,7 +119,7 @@ pub(super) async fn run(
     let writes: Vec<BoxFuture<'_, Result<(), Status>>> =
         desired.into_iter().map(|o| create_or_update(api, o).boxed()).collect();
     let writes = futures::stream::iter(writes).buffer_unordered(MAX_CONCURRENT_WRITES).try_collect::<()>();
-    tokio::try_join!(writes, create_default_classes(api, disabled)).map(drop)
+    tokio::try_join!(writes, create_default_classes(api, disabled_components)).map(drop)
 }
 
 fn resource_of(object: &Value) -> Result<Resource, Status> {

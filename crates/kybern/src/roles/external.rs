@@ -30,7 +30,7 @@ pub(super) fn authenticators(
         authenticators
             .push(Box::new(OidcAuthenticator::new(issuers, issuer_client).context("--authentication-config")?));
     }
-    if let Some((path, ttl)) = &config.webhook {
+    if let Some((path, ttl)) = &config.token_webhook {
         let (url, client) = webhook_client(path).context("--authentication-token-webhook-config-file")?;
         authenticators.push(Box::new(WebhookAuthenticator::new(&url, &token_config.audiences, *ttl, Arc::new(client))));
     }
@@ -71,7 +71,7 @@ pub(crate) fn image_policy(settings: ImagePolicySettings) -> Result<ImagePolicy>
 /// # Errors
 /// Fails if its kubeconfig is invalid.
 pub(super) fn audit_webhook(config: &ExternalConfig, metrics: &mut Registry) -> Result<Option<Arc<Webhook>>> {
-    let Some(path) = &config.audit else { return Ok(None) };
+    let Some(path) = &config.audit_webhook else { return Ok(None) };
     let (url, client) = webhook_client(path).context("--audit-webhook-config-file")?;
     Ok(Some(Webhook::new(&url, Arc::new(client), metrics)))
 }

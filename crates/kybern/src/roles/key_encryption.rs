@@ -35,7 +35,7 @@ impl KeyEncryptor {
         key_store: &Arc<KeyStore>,
         provider: Option<&EncryptionProvider>,
     ) -> Result<Option<Self>> {
-        let kms = match (provider, key_store.endpoint()) {
+        let kms = match (provider, key_store.kms_endpoint()) {
             (Some(EncryptionProvider::Identity), _) => {
                 key_store.decrypt()?;
                 return Ok(None);

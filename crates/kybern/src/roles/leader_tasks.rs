@@ -46,7 +46,7 @@ pub(super) struct LeaderTasks {
     pub(super) scheduler: watch::Receiver<kybern_scheduler::Settings>,
     pub(super) tokens: Vec<(Role, JoinToken)>,
     /// Disabled components.
-    pub(super) disabled: Vec<Component>,
+    pub(super) disabled_components: Vec<Component>,
     /// Metrics for the controllers, the scheduler and their API requests.
     pub(super) metrics: LeaderMetrics,
 }
@@ -133,7 +133,7 @@ impl LeaderTasks {
             custom_kinds: self.api.custom_kinds(),
             aggregated_resources: self.api.aggregated_resources(),
             peer_ports,
-            disabled: disabled_controllers(&self.disabled),
+            disabled: disabled_controllers(&self.disabled_components),
             controller_metrics: self.metrics.controllers.clone(),
         };
         tokio::select! {
@@ -181,7 +181,7 @@ impl LeaderTasks {
     async fn bootstrap(self) {
         let api = self.api.loopback_transport();
         // Retry until the API server has created the namespaces that the default objects go into.
-        while let Err(e) = bootstrap::run(&api, &self.tokens, &self.disabled).await {
+        while let Err(e) = bootstrap::run(&api, &self.tokens, &self.disabled_components).await {
             tracing::debug!("cannot create all default objects yet: {e}");
             tokio::time::sleep(RETRY_DELAY).await;
         }

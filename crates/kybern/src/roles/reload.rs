@@ -1,7 +1,7 @@
 //! Reloads the configuration of a running service after SIGHUP, which `systemctl reload` sends.
 
 use crate::config::data_dir::record_owned_entries;
-use crate::config::settings::{RoleSettings, SettingsRecord, after_reload, compare};
+use crate::config::settings::{RoleSettings, SettingsRecord, after_reload, changed_settings};
 use anyhow::Result;
 use kybern_supervise::catch_unwind;
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -52,7 +52,7 @@ impl Reloader {
         };
         let (role, record) = (&new_settings.role, new_settings.to_record());
         let (mut reloaded_keys, mut keys_needing_restart) = (Vec::new(), Vec::new());
-        for change in compare(role, &self.in_use, &record) {
+        for change in changed_settings(role, &self.in_use, &record) {
             if change.is_reloadable {
                 reloaded_keys.push(change.key);
             } else {

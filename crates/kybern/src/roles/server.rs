@@ -13,7 +13,7 @@ use super::upgrade_handler::{UpgradeHandler, WitnessUpgradeHandler};
 use super::{bootstrap, external, process_metrics, supervise, vip, witness};
 use crate::cli::ServerArgs;
 use crate::config::{Component, ServerConfig};
-use crate::defaults::DOMAIN;
+use crate::defaults::CLUSTER_DOMAIN;
 use crate::kube_state::KubeStateListener;
 use crate::manifests::{self, Helm, ManifestController};
 use crate::upgrade::{self, HostProgram, level};
@@ -235,7 +235,7 @@ impl Server {
             service_cidr: config.service_cidr,
             scheduler: self.live.scheduler.clone(),
             tokens: if creates_cluster { configured_tokens(config, &self.cert_manager.keys())? } else { Vec::new() },
-            disabled: config.disabled.clone(),
+            disabled_components: config.disabled_components.clone(),
             metrics: self.leader_metrics.clone(),
         };
         let store = self.store.clone();
@@ -251,7 +251,7 @@ impl Server {
         let data_dir = self.config.data_dir.clone();
         ManifestController {
             server: self.config.name.clone(),
-            disabled: self.config.disabled_manifests.clone(),
+            disabled_manifests: self.config.disabled_manifests.clone(),
             api,
             custom_kinds: self.api.custom_kinds(),
             members: self.store.watch_members(),
@@ -396,7 +396,7 @@ fn api_server(
     observability: Observability,
 ) -> Result<ApiServer> {
     let keys = cert_manager.keys();
-    let token_config = TokenConfig::for_domain(DOMAIN);
+    let token_config = TokenConfig::for_domain(CLUSTER_DOMAIN);
     let authentication = Authentication::with_external(
         &keys,
         &token_config,
@@ -405,14 +405,14 @@ fn api_server(
     cert_manager.set_authenticator(authentication.x509);
     let mut settings = kybern_apiserver::Config::new((config.address, config.api_port).into());
     settings.member_id = store.id();
-    if !config.disabled.contains(&Component::Ingress) {
+    if !config.disabled_components.contains(&Component::Ingress) {
         settings.system_objects.push(bootstrap::ingress_account());
     }
     settings.front_proxy = Some(cert_manager.front_proxy());
     settings.console = config.console.clone();
     settings.ranges = kybern_apiserver::ServiceRanges { services: config.service_cidr, ..settings.ranges };
     // If the built-in resource metrics API is disabled, users can install another server for it.
-    let has_resource_metrics = !config.disabled.contains(&Component::ResourceMetrics);
+    let has_resource_metrics = !config.disabled_components.contains(&Component::ResourceMetrics);
     Ok(ApiServer::new(Dependencies {
         config: settings,
         store: store.clone(),
@@ -464,7 +464,7 @@ pub(super) fn certificate_config(config: &ServerConfig) -> certificates::Certifi
         address: config.address.to_string(),
         url: format!("https://{api_address}"),
         sans: names.map(|n| San::host(&n)).collect(),
-        domain: DOMAIN,
+        domain: CLUSTER_DOMAIN,
         // A witness has no API of its own, so it needs permission to read the cluster's keys from the servers' APIs.
         groups: if config.is_witness { &[MASTERS_GROUP] } else { &[SERVERS_GROUP] },
         kubeconfig: (!config.is_witness).then(|| config.kubeconfig.clone()),

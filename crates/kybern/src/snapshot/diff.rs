@@ -3,7 +3,7 @@
 mod lines;
 
 use super::format::SnapshotReader;
-use super::objects::{ObjectId, decode, remove_noise, storage_resource};
+use super::objects::{ObjectId, decode, remove_volatile_metadata, storage_resource};
 use anyhow::Result;
 use kybern_api::{codec, kinds, tree};
 use kybern_apiserver::registry::keys::ROOT;
@@ -140,7 +140,7 @@ impl ObjectReader {
     /// Returns an object without the fields that change with every write.
     fn decode(&self, row: &KeyValue, id: ObjectId<'_>, with_status: bool) -> Result<Value> {
         let mut object = decode(row, kinds::find(id.group, id.plural), &self.reader.keys)?;
-        remove_noise(&mut object);
+        remove_volatile_metadata(&mut object);
         if !with_status {
             tree::remove(&mut object, "status");
         }

@@ -75,7 +75,7 @@ pub fn decode(row: &KeyValue, def: Option<&KindDef>, keys: &ClusterKeys) -> Resu
 }
 
 /// Removes the metadata fields that change with every write, and the copy of the object that `kubectl apply` adds.
-pub fn remove_noise(object: &mut Value) {
+pub fn remove_volatile_metadata(object: &mut Value) {
     let Some(metadata) = object.get_mut("metadata") else { return };
     for field in ["resourceVersion", "generation", "managedFields"] {
         tree::remove(metadata, field);

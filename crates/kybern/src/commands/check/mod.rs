@@ -232,7 +232,7 @@ fn check_runtime(socket: Option<&Path>) -> Finding {
 fn node_ports(config: &AgentConfig) -> Vec<Port> {
     let wildcard = |port| SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, port);
     let mut ports = Vec::new();
-    if !config.disabled.contains(&Component::Ingress) {
+    if !config.disabled_components.contains(&Component::Ingress) {
         let (http, https) = config.ingress_ports;
         for (port, flag) in [(http, "--ingress-http-port"), (https, "--ingress-https-port")] {
             let remedy = format!("stop that program, choose another port with {flag}, or use --disable ingress");

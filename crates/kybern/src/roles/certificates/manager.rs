@@ -254,7 +254,7 @@ impl CertificateManager {
     pub(in crate::roles) fn write_kubeconfig(&self) -> Result<()> {
         let Some(path) = &self.config.kubeconfig else { return Ok(()) };
         let keys = self.keys();
-        if let Err(error) = kubeconfig::retire_previous(path, &self.config.url, &keys) {
+        if let Err(error) = kubeconfig::move_aside_if_stale(path, &self.config.url, &keys) {
             tracing::warn!(error = format!("{error:#}"), "cannot check the kubeconfig");
         }
         if path.exists() {
@@ -262,7 +262,7 @@ impl CertificateManager {
                 tracing::warn!(error = format!("{error:#}"), "cannot renew the kubeconfig");
             }
         } else {
-            kubeconfig::make_directory(path, self.config.kubeconfig_mode.unwrap_or_default())?;
+            kubeconfig::create_parent_dir(path, self.config.kubeconfig_mode.unwrap_or_default())?;
             kubeconfig::create(path, "kybern", &self.config.url, &keys, self.api_clock.now())?;
         }
         self.config.kubeconfig_mode.map_or(Ok(()), |mode| kubeconfig::set_mode(path, mode))
