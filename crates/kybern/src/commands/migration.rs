@@ -5,7 +5,7 @@ use super::snapshot::read_secret;
 use crate::cli::{ExportArgs, ImportArgs};
 use crate::migration::encryption::Decryptor;
 use crate::migration::export::export;
-use crate::migration::files::{TemporaryPath, create};
+use crate::migration::files::{TemporaryPath, create_private};
 use crate::migration::import::{ImportOptions, import};
 use crate::migration::source::{self, Credentials};
 use crate::roles::snapshots::PATH;
@@ -67,7 +67,7 @@ pub fn run_export(args: &ExportArgs) -> Result<()> {
         }
         None => {
             let snapshot = TemporaryPath::beside(&args.file);
-            let file = create(snapshot.path())?;
+            let file = create_private(snapshot.path())?;
             let secret = SnapshotSecret::Key(random_key()?.to_vec());
             let key = secret.new_file_key()?;
             with_client(&args.kubeconfig, async |api| download_snapshot(api, &key, &file).await)?;

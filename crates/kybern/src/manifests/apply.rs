@@ -17,7 +17,7 @@ use tokio::time::Instant;
 /// never pruned (deleted when they leave the manifest), even if a manifest has changed them.
 const OWNER_ANNOTATION: &str = "kybern.io/manifest";
 /// The field manager name for all writes on behalf of manifests.
-pub const MANAGER: &str = "kybern-manifests";
+pub const FIELD_MANAGER: &str = "kybern-manifests";
 /// How long to wait for the API server to start serving a kind. The wait is needed because the kind's
 /// CustomResourceDefinition may be in the same manifest.
 const KIND_TIMEOUT: Duration = Duration::from_secs(10);
@@ -67,12 +67,12 @@ impl Applier<'_> {
             Ok(existing) if existing.metadata.deletion_timestamp.is_some() => {
                 bail!("the previous object is still being deleted")
             }
-            Ok(existing) => owner(&existing)?.is_some(),
+            Ok(existing) => owner_file(&existing)?.is_some(),
             Err(status) if status.reason == Reason::NotFound => true,
             Err(status) => return Err(status.into()),
         };
-        prepare(&mut content, is_owned.then_some(file));
-        let query = [("fieldManager", MANAGER), ("force", "true")];
+        prepare_metadata(&mut content, is_owned.then_some(file));
+        let query = [("fieldManager", FIELD_MANAGER), ("force", "true")];
         let query = query.map(|(key, value)| (key.to_owned(), value.to_owned())).to_vec();
         let target =
             Target { resource: kind.resource, namespace, name: id.name, subresource: String::new(), query, term: 0 };
@@ -126,7 +126,7 @@ impl Applier<'_> {
     ///
     /// # Errors
     /// Fails if the object cannot be read or changed.
-    pub async fn transfer(&self, file: &str, id: &ObjectId, new_owner: &str) -> Result<()> {
+    pub async fn transfer_ownership(&self, file: &str, id: &ObjectId, new_owner: &str) -> Result<()> {
         let custom_kinds = self.custom_kinds.borrow().clone();
         let Some(kind) = find_kind(id, &custom_kinds) else { return Ok(()) };
         let (namespace, name) = (namespace_of(id, &kind), id.name.clone());
@@ -134,10 +134,10 @@ impl Applier<'_> {
             Err(status) if status.reason == Reason::NotFound => return Ok(()),
             existing => existing?,
         };
-        if owner(&existing)?.as_deref() != Some(file) {
+        if owner_file(&existing)?.as_deref() != Some(file) {
             return Ok(());
         }
-        let query = vec![("fieldManager".to_owned(), MANAGER.to_owned())];
+        let query = vec![("fieldManager".to_owned(), FIELD_MANAGER.to_owned())];
         let target = Target { resource: kind.resource, namespace, name, subresource: String::new(), query, term: 0 };
         let patch = json!({"metadata": {"annotations": {OWNER_ANNOTATION: new_owner}}});
         self.api.write(&target, Write::Patch(MERGE_PATCH, patch.to_string().into())).await?;
@@ -161,7 +161,7 @@ impl Applier<'_> {
                 Err(status) if status.reason == Reason::NotFound => return Ok(()),
                 existing => existing?,
             };
-            if owner(&existing)?.as_deref() != Some(file) || existing.metadata.deletion_timestamp.is_some() {
+            if owner_file(&existing)?.as_deref() != Some(file) || existing.metadata.deletion_timestamp.is_some() {
                 return Ok(());
             }
             let options = DeleteOptions {
@@ -200,13 +200,13 @@ fn namespace_of(id: &ObjectId, kind: &ServedKind) -> String {
 }
 
 /// Returns the manifest file that owns an object, according to the object's owner annotation.
-fn owner(object: &Object) -> Result<Option<String>> {
+fn owner_file(object: &Object) -> Result<Option<String>> {
     let tree = object.tree().context("cannot read the existing object")?;
     Ok(tree["metadata"]["annotations"][OWNER_ANNOTATION].as_str().map(str::to_owned))
 }
 
 /// Removes the metadata fields that the API server sets, and adds the owner annotation if `owner` is given.
-fn prepare(content: &mut Value, owner: Option<&str>) {
+fn prepare_metadata(content: &mut Value, owner: Option<&str>) {
     let Some(metadata) = content["metadata"].as_object_mut() else { return };
     metadata.retain(|field, _| !SYSTEM_FIELDS.contains(&field.as_str()));
     let Some(owner) = owner else { return };

@@ -116,7 +116,7 @@ impl DirectoryContent {
         let values = Some(values).filter(|values| is_chart && values.is_file());
         let mut digest = FileDigest::default();
         let hash_result =
-            digest.add(&path, 0).and_then(|()| values.iter().try_for_each(|values| digest.add(values, 0)));
+            digest.add_path(&path, 0).and_then(|()| values.iter().try_for_each(|values| digest.add_path(values, 0)));
         self.directories.append(&mut digest.directories);
         match hash_result {
             // An empty manifest is probably an accident, so its objects must be kept: `command > file` truncates the
@@ -184,7 +184,7 @@ struct FileDigest {
 }
 
 impl FileDigest {
-    fn add(&mut self, path: &Path, depth: usize) -> Result<()> {
+    fn add_path(&mut self, path: &Path, depth: usize) -> Result<()> {
         let metadata = fs::metadata(path)?;
         let modified = metadata.modified()?.duration_since(UNIX_EPOCH).unwrap_or_default();
         self.modified = self.modified.max(i64::try_from(modified.as_millis())?);
@@ -201,7 +201,7 @@ impl FileDigest {
             let entries = fs::read_dir(path)?.map(|entry| Ok(entry?.path()));
             let mut entries = entries.collect::<Result<Vec<PathBuf>>>()?;
             entries.sort();
-            return entries.iter().try_for_each(|entry| self.add(entry, depth + 1));
+            return entries.iter().try_for_each(|entry| self.add_path(entry, depth + 1));
         }
         if !metadata.is_file() {
             bail!("it is neither a file nor a directory");
@@ -222,7 +222,7 @@ impl FileDigest {
 ///
 /// # Errors
 /// Fails if the file system returns an error.
-pub fn open(root: &Path) -> Result<String> {
+pub fn create_or_read_id(root: &Path) -> Result<String> {
     let id_file = root.with_extension("id");
     if root.is_dir()
         && let Ok(id) = fs::read_to_string(&id_file)
@@ -308,10 +308,10 @@ mod tests {
     fn a_new_directory_has_a_new_id() {
         let dir = tempfile::tempdir().unwrap();
         let root = dir.path().join("manifests");
-        let id = open(&root).unwrap();
-        assert_eq!(open(&root).unwrap(), id);
+        let id = create_or_read_id(&root).unwrap();
+        assert_eq!(create_or_read_id(&root).unwrap(), id);
         fs::remove_dir(&root).unwrap();
-        assert_ne!(open(&root).unwrap(), id);
+        assert_ne!(create_or_read_id(&root).unwrap(), id);
     }
 
     #[test]

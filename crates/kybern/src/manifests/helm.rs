@@ -78,7 +78,7 @@ impl ChartRelease {
     /// Fails if a field is invalid or unsupported.
     pub fn from_object(object: &ManifestObject, static_dir: &Path) -> Result<Self> {
         let spec = HelmChartSpec::deserialize(&object.content["spec"]).context("spec")?;
-        if let Some(field) = spec.others.keys().find(|field| !IGNORED_FIELDS.contains(&field.as_str())) {
+        if let Some(field) = spec.other_fields.keys().find(|field| !IGNORED_FIELDS.contains(&field.as_str())) {
             bail!("spec.{field} is not supported");
         }
         let chart = match spec.chart.strip_prefix(STATIC_CHARTS) {
@@ -125,7 +125,7 @@ struct HelmChartSpec {
     set: BTreeMap<String, Value>,
     /// All other fields.
     #[serde(flatten)]
-    others: BTreeMap<String, Value>,
+    other_fields: BTreeMap<String, Value>,
 }
 
 /// Returns true if the ID refers to a k3s HelmChart object.
@@ -139,7 +139,7 @@ pub fn is_release(id: &ObjectId) -> bool {
 }
 
 /// Selects the Secrets in which Helm keeps the revisions of a release.
-pub fn revisions_of(id: &ObjectId) -> Selection {
+pub fn select_release_secrets(id: &ObjectId) -> Selection {
     Selection {
         namespace: id.namespace.clone(),
         labels: format!("owner=helm,name={}", id.name),
@@ -162,7 +162,7 @@ pub fn release_name(path: &Path) -> String {
 
 /// Returns the `helm` flag (`set` or `set-string`) and its argument for one value. As in k3s, strings stay strings,
 /// except for `true`, `false` and `null`.
-fn to_flag(key: &str, value: &Value) -> (&'static str, String) {
+fn to_set_flag(key: &str, value: &Value) -> (&'static str, String) {
     match value {
         Value::String(text) if !["true", "false", "null"].contains(&text.to_lowercase().as_str()) => {
             ("set-string", format!("{key}={}", escape_commas(text)))
@@ -223,7 +223,7 @@ impl Helm {
             add_flag("values", &files.write(file, release.values.as_bytes())?);
         }
         for (key, value) in &release.set {
-            let (name, value) = to_flag(key, value);
+            let (name, value) = to_set_flag(key, value);
             add_flag(name, &value);
         }
         let mut chart = release.chart.clone();
@@ -312,7 +312,7 @@ mod tests {
         let spec = "{chart: stable/web, repo: 'https://r', targetNamespace: shop, set: {a: 1, b: 'x,y'}}";
         let release = read(spec).unwrap();
         assert_eq!((release.id().to_string(), release.chart.as_str()), ("Release shop/web".into(), "stable/web"));
-        let flags: Vec<_> = release.set.iter().map(|(key, value)| to_flag(key, value)).collect();
+        let flags: Vec<_> = release.set.iter().map(|(key, value)| to_set_flag(key, value)).collect();
         assert_eq!(flags, [("set", "a=1"), ("set-string", "b=x\\,y")].map(|(name, value)| (name, value.to_owned())));
         let local = read("{chart: 'https://%{KUBERNETES_API}%/static/charts/web.tgz'}").unwrap();
         assert_eq!((local.chart.as_str(), local.namespace.as_str()), ("/static/charts/web.tgz", "kube-system"));

@@ -11,14 +11,14 @@ mod apply;
 mod directory;
 mod helm;
 mod objects;
-mod progress;
+mod reconcile_state;
 pub mod record;
 mod record_store;
 mod task;
 #[cfg(test)]
 mod tests;
 
-pub use apply::MANAGER;
+pub use apply::FIELD_MANAGER;
 pub use helm::Helm;
 
 use anyhow::{Context, Result};
@@ -32,7 +32,7 @@ use kybern_raftstore::MemberInfo;
 use kybern_raftstore::store::Leadership;
 use kybern_reconcile::events::EventRecorder;
 use nix::sys::inotify::AddWatchFlags;
-use progress::Progress;
+use reconcile_state::ReconcileState;
 use record::{FileCopy, ManifestAction, ManifestRecord, copy_patch};
 use record_store::cached_records;
 use std::collections::BTreeSet;
@@ -103,12 +103,12 @@ impl ManifestController {
 
     async fn watch_and_reconcile(&self, records: &Arc<Informer>) -> Result<()> {
         records.wait_for_sync().await;
-        let (mut progress, mut file_events) = (Progress::default(), FileEvents::new()?);
+        let (mut state, mut file_events) = (ReconcileState::default(), FileEvents::new()?);
         let mut changes = records.subscribe();
         let (mut kinds, mut members) = (self.custom_kinds.clone(), self.members.clone());
         let mut leadership = self.leadership.clone();
         loop {
-            let next_due = match self.reconcile(records, &mut file_events, &mut progress).await {
+            let next_due = match self.reconcile(records, &mut file_events, &mut state).await {
                 Ok(next_due) => next_due,
                 Err(error) => {
                     tracing::warn!("cannot apply the manifests: {error:#}; retrying");
@@ -127,10 +127,10 @@ impl ManifestController {
                     tokio::time::sleep(DEBOUNCE).await;
                 }
                 Some(_) = changes.recv() => while changes.try_recv().is_ok() {},
-                Some(task) = progress.chart_tasks.next() => if let Ok(record_revision) = progress.handle_result(task) {
+                Some(task) = state.chart_tasks.next() => if let Ok(record_revision) = state.handle_result(task) {
                     records.wait_until(|store| store.revision() >= record_revision).await;
                 },
-                Ok(()) = kinds.changed() => progress.retry_now(),
+                Ok(()) = kinds.changed() => state.retry_now(),
                 Ok(()) = members.changed() => {}
                 Ok(()) = leadership.changed() => {}
                 () = timer => {}
@@ -144,10 +144,10 @@ impl ManifestController {
         &'a self,
         records: &Informer,
         file_events: &mut FileEvents,
-        progress: &mut Progress<'a>,
+        state: &mut ReconcileState<'a>,
     ) -> Result<Option<Instant>> {
         let root = directory(&self.data_dir);
-        let directory_id = directory::open(&root)?;
+        let directory_id = directory::create_or_read_id(&root)?;
         let read = || {
             let root = root.clone();
             tokio::task::spawn_blocking(move || DirectoryContent::read(&root))
@@ -162,20 +162,20 @@ impl ManifestController {
         // Read the directory again: inotify does not report files that were written before the watches were added.
         let mut content = read().await??;
         content.files.retain(|file, _| !self.disabled_manifests.iter().any(|name| matches_disable_name(file, name)));
-        self.publish(records, &content, &directory_id).await?;
-        let (due_tasks, mut next_due) = self.find_due_tasks(records, &content, progress);
+        self.publish_copies(records, &content, &directory_id).await?;
+        let (due_tasks, mut next_due) = self.find_due_tasks(records, &content, state);
         // Objects can move from one file to another, so nothing is deleted until all files are applied.
         let start_tasks =
-            futures::stream::iter(due_tasks).map(|task| self.start(task)).buffer_unordered(MAX_CONCURRENT);
+            futures::stream::iter(due_tasks).map(|task| self.start_task(task)).buffer_unordered(MAX_CONCURRENT);
         let started_tasks: Vec<_> = start_tasks.collect().await;
         let (chart_tasks, other_tasks): (Vec<_>, Vec<_>) = started_tasks.into_iter().partition(StartedTask::has_charts);
-        chart_tasks.into_iter().for_each(|task| progress.start_chart_task(self, task));
+        chart_tasks.into_iter().for_each(|task| state.start_chart_task(self, task));
         let complete_tasks =
-            futures::stream::iter(other_tasks).map(|task| self.complete(task)).buffer_unordered(MAX_CONCURRENT);
+            futures::stream::iter(other_tasks).map(|task| self.complete_task(task)).buffer_unordered(MAX_CONCURRENT);
         let results: Vec<_> = complete_tasks.collect().await;
         let mut revision = 0;
         for completed_task in results {
-            match progress.handle_result(completed_task) {
+            match state.handle_result(completed_task) {
                 Ok(record_revision) => revision = revision.max(record_revision),
                 Err(retry_at) => next_due = Some(next_due.map_or(retry_at, |next_due| next_due.min(retry_at))),
             }
@@ -186,15 +186,15 @@ impl ManifestController {
 
     /// Adds this server's copy of each file (its hash and modification time) to the file's record, and withdraws the
     /// copies of files that were removed.
-    async fn publish(&self, records: &Informer, content: &DirectoryContent, directory_id: &str) -> Result<()> {
-        let (records_by_file, servers) = (cached_records(records), self.servers());
+    async fn publish_copies(&self, records: &Informer, content: &DirectoryContent, directory_id: &str) -> Result<()> {
+        let (records_by_file, servers) = (cached_records(records), self.server_names());
         let mut revision = 0;
         for (name, file) in &content.files {
             let copy = FileCopy {
                 server: self.server.clone(),
                 hash: file.hash.clone(),
                 modified: file.modified,
-                directory: directory_id.to_owned(),
+                directory_id: directory_id.to_owned(),
             };
             if records_by_file.get(name).and_then(|record| record.copies.get(&self.server)) != Some(&copy) {
                 revision = self.patch_record(name, &copy_patch(name, &self.server, Some(&copy))).await?;
@@ -205,7 +205,7 @@ impl ManifestController {
             let is_removed = !is_present && !content.is_skipped(name);
             let is_outdated = |copy: &&FileCopy| {
                 if copy.server == self.server {
-                    return is_removed && copy.directory == directory_id;
+                    return is_removed && copy.directory_id == directory_id;
                 }
                 // Withdraw the copy of a server that has left the cluster, but only if this server has the file too.
                 is_present && !servers.contains(&copy.server)
@@ -219,7 +219,7 @@ impl ManifestController {
     }
 
     /// Returns the names of the cluster's servers.
-    fn servers(&self) -> BTreeSet<String> {
+    fn server_names(&self) -> BTreeSet<String> {
         self.members.borrow().iter().filter_map(|member| member.member.meta.get("name").cloned()).collect()
     }
 
@@ -228,25 +228,25 @@ impl ManifestController {
         &self,
         records: &Informer,
         content: &DirectoryContent,
-        progress: &mut Progress<'_>,
+        state: &mut ReconcileState<'_>,
     ) -> (Vec<DueTask>, Option<Instant>) {
-        let servers = self.servers();
+        let servers = self.server_names();
         let is_leader = self.leadership.borrow().leading;
-        let (mut due_tasks, mut next, now) = (Vec::new(), None::<Instant>, Instant::now());
+        let (mut due_tasks, mut next_due, now) = (Vec::new(), None::<Instant>, Instant::now());
         if !servers.contains(&self.server) {
             // The list of servers is not complete yet.
-            return (due_tasks, next);
+            return (due_tasks, next_due);
         }
         let records = cached_records(records);
         let is_any_pending = records.values().any(|record| record.is_pending(&servers));
         for (name, record) in records {
-            if progress.running_releases.contains_key(&name) {
+            if state.running_releases.contains_key(&name) {
                 continue;
             }
             let (file, delay) = match record.action_for(&self.server, &servers, is_leader) {
                 ManifestAction::None => {
-                    progress.waiting.remove(&name);
-                    progress.failures.remove(&name);
+                    state.waiting_files.remove(&name);
+                    state.failures.remove(&name);
                     continue;
                 }
                 ManifestAction::Prune if content.is_skipped(&name) => continue,
@@ -258,15 +258,15 @@ impl ManifestController {
                 }
             };
             let hash = file.as_ref().map(|file| file.hash.as_str()).unwrap_or_default();
-            let due_at = progress.waiting_since(&name, hash, now) + delay;
-            let last_failure = progress.failures.get(&name).filter(|failure| failure.hash == hash);
+            let due_at = state.waiting_since(&name, hash, now) + delay;
+            let last_failure = state.failures.get(&name).filter(|failure| failure.hash == hash);
             let due_at = last_failure.map_or(due_at, |failure| failure.retry_at.max(due_at));
             if due_at <= now {
                 due_tasks.push(DueTask { record, file });
             } else {
-                next = Some(next.map_or(due_at, |next| next.min(due_at)));
+                next_due = Some(next_due.map_or(due_at, |next_due| next_due.min(due_at)));
             }
         }
-        (due_tasks, next)
+        (due_tasks, next_due)
     }
 }

@@ -56,14 +56,14 @@ pub struct ManifestObject {
 pub fn parse(bytes: &[u8]) -> Result<Vec<ManifestObject>> {
     let text = decode_text(bytes)?;
     let mut objects = Vec::new();
-    for (index, document) in documents(&text)?.into_iter().enumerate() {
+    for (index, document) in parse_documents(&text)?.into_iter().enumerate() {
         add_objects(document, &mut objects).with_context(|| format!("document {}", index + 1))?;
     }
     objects.sort_by_key(|object| creation_rank(&object.id.kind));
     Ok(objects)
 }
 
-fn documents(text: &str) -> Result<Vec<Value>> {
+fn parse_documents(text: &str) -> Result<Vec<Value>> {
     // JSON may be indented with tabs, which YAML does not allow.
     if text.trim_start().starts_with('{') {
         let parsed = kybern_json::Deserializer::from_str(text).into_iter::<Value>().collect::<Result<Vec<_>, _>>();

@@ -17,7 +17,7 @@ use std::time::Duration;
 /// Namespace of the Secrets.
 pub const NAMESPACE: &str = "kube-system";
 /// Type of the Secrets.
-pub const TYPE: &str = "kybern.io/manifest";
+pub const SECRET_TYPE: &str = "kybern.io/manifest";
 /// Label that marks the Secrets as records.
 const LABEL: &str = "kybern.io/manifest";
 /// Keys in a Secret's `data`.
@@ -43,7 +43,8 @@ pub struct FileCopy {
     pub modified: i64,
     /// The ID of the server's manifests directory. A file that is missing from a directory with a different ID does not
     /// count as removed: the old directory may be on a disk that has failed.
-    pub directory: String,
+    #[serde(rename = "directory")]
+    pub directory_id: String,
 }
 
 /// The result of the last attempt to apply a manifest.
@@ -93,7 +94,7 @@ impl ManifestRecord {
 
     /// Returns the name of the Secret that holds the record for `file`.
     pub fn name(file: &str) -> String {
-        format!("manifest-{}", hash(file))
+        format!("manifest-{}", short_hash(file))
     }
 
     /// Parses a Secret. Damaged entries are ignored, because the servers rewrite them.
@@ -148,7 +149,7 @@ impl ManifestRecord {
 
 /// Returns the patch that publishes a server's copy of a file, or withdraws it if `copy` is None.
 pub fn copy_patch(file: &str, server: &str, copy: Option<&FileCopy>) -> Value {
-    let key = format!("{COPY_KEY_PREFIX}{}", hash(server));
+    let key = format!("{COPY_KEY_PREFIX}{}", short_hash(server));
     let value = copy.map_or(Value::Null, |copy| encode(&json!(copy).to_string()));
     json!({"metadata": {"labels": {LABEL: "true"}}, "data": {FILE_KEY: encode(file), key: value}})
 }
@@ -167,7 +168,7 @@ fn decode(value: &Value) -> Vec<u8> {
     value.as_str().and_then(|value| STANDARD.decode(value).ok()).unwrap_or_default()
 }
 
-fn hash(text: &str) -> String {
+fn short_hash(text: &str) -> String {
     hex::encode(&Sha256::digest(text)[..8])
 }
 
@@ -216,7 +217,7 @@ mod tests {
 
     #[test]
     fn record_round_trips_through_a_secret() {
-        let copy = FileCopy { server: "a".into(), hash: "1".into(), modified: 5, directory: "d".into() };
+        let copy = FileCopy { server: "a".into(), hash: "1".into(), modified: 5, directory_id: "d".into() };
         let mut object = copy_patch("web.yaml", "a", Some(&copy));
         let result = ApplyResult { hash: "1".into(), error: "no".into(), ..ApplyResult::default() };
         object["data"][RESULT_KEY] = result_patch(&result)["data"][RESULT_KEY].clone();

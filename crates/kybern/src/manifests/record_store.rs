@@ -1,7 +1,7 @@
 //! Reads and writes the Secrets that hold the records of the manifest files.
 
-use super::record::{ManifestRecord, NAMESPACE, TYPE};
-use super::{MANAGER, ManifestController};
+use super::record::{ManifestRecord, NAMESPACE, SECRET_TYPE};
+use super::{FIELD_MANAGER, ManifestController};
 use anyhow::{Context, Result};
 use kybern_api::error::Reason;
 use kybern_client::informer::Informer;
@@ -27,7 +27,7 @@ impl ManifestController {
                 let mut object = patch.clone();
                 object["apiVersion"] = "v1".into();
                 object["kind"] = "Secret".into();
-                object["type"] = TYPE.into();
+                object["type"] = SECRET_TYPE.into();
                 object["metadata"]["name"] = name.as_str().into();
                 let create_result = writer.create(ObjectPath { name: "", ..path }, &object).await;
                 // Another server with the same file may have just created the record.
@@ -52,7 +52,7 @@ impl ManifestController {
 
     fn writer(&self) -> Writer {
         // Term 0 turns off the leader check, because every server writes records.
-        Writer::new(self.api.clone(), MANAGER, 0)
+        Writer::new(self.api.clone(), FIELD_MANAGER, 0)
     }
 }
 

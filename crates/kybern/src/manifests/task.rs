@@ -3,7 +3,7 @@
 use super::ManifestController;
 use super::apply::Applier;
 use super::directory::ManifestFile;
-use super::helm::{ChartRelease, is_helm_chart, is_release, revisions_of};
+use super::helm::{ChartRelease, is_helm_chart, is_release, select_release_secrets};
 use super::objects::{self, ManifestObject, ObjectId};
 use super::record::{ApplyResult, ManifestRecord, NAMESPACE, result_patch};
 use anyhow::{Context, Result};
@@ -23,7 +23,7 @@ pub(super) struct DueTask {
 /// A task whose objects have been applied. Objects that are no longer in the file have not been deleted yet.
 pub(super) struct StartedTask {
     pub(super) task: DueTask,
-    applied: Result<AppliedFile>,
+    applied_file: Result<AppliedFile>,
     /// All objects that the file may have created.
     recorded_ids: BTreeSet<ObjectId>,
 }
@@ -42,13 +42,13 @@ pub(super) type CompletedTask = (String, String, Result<u64>);
 
 impl ManifestController {
     /// Runs the first half of a task: applies the file's objects, unless the file was removed.
-    pub(super) async fn start(&self, task: DueTask) -> StartedTask {
+    pub(super) async fn start_task(&self, task: DueTask) -> StartedTask {
         let mut recorded_ids = task.record.result.objects.clone();
-        let applied = match &task.file {
+        let applied_file = match &task.file {
             Some(file) => self.apply_file(&task.record, file, &mut recorded_ids).await,
             None => Ok(AppliedFile { ids: BTreeSet::new(), releases: Vec::new(), apply_result: Ok(()) }),
         };
-        StartedTask { task, applied, recorded_ids }
+        StartedTask { task, applied_file, recorded_ids }
     }
 
     /// Applies the objects in this server's copy of a file. `recorded_ids` is the set of objects that the file may have
@@ -71,8 +71,8 @@ impl ManifestController {
         if !ids.is_subset(recorded_ids) {
             recorded_ids.extend(ids.iter().cloned());
             // Record the objects before creating them, so that none is leaked if this server stops now.
-            let planned = ApplyResult { objects: recorded_ids.clone(), ..ApplyResult::default() };
-            self.patch_record(&record.file, &result_patch(&planned)).await?;
+            let planned_result = ApplyResult { objects: recorded_ids.clone(), ..ApplyResult::default() };
+            self.patch_record(&record.file, &result_patch(&planned_result)).await?;
         }
         let apply_result = self.applier().apply(&record.file, objects).await;
         Ok(AppliedFile { ids, releases, apply_result })
@@ -81,7 +81,7 @@ impl ManifestController {
     /// Returns true if a Helm release exists but was not installed from any manifest file.
     async fn is_foreign_release(&self, id: &ObjectId) -> Result<bool> {
         let secrets = Resource::new("", "v1", "secrets");
-        if self.api.list(&secrets, &revisions_of(id)).await?.items.is_empty() {
+        if self.api.list(&secrets, &select_release_secrets(id)).await?.items.is_empty() {
             return Ok(false);
         }
         // A release from a file is always recorded before it is installed. The records of removed files count too,
@@ -91,9 +91,9 @@ impl ManifestController {
 
     /// Runs the second half of a task: installs its charts, prunes its old objects, and updates or deletes the file's
     /// record.
-    pub(super) async fn complete(&self, task: StartedTask) -> CompletedTask {
-        let StartedTask { task: DueTask { record, file }, applied, mut recorded_ids } = task;
-        let outcome = self.install_charts_and_prune(&record.file, applied, &mut recorded_ids).await;
+    pub(super) async fn complete_task(&self, task: StartedTask) -> CompletedTask {
+        let StartedTask { task: DueTask { record, file }, applied_file, mut recorded_ids } = task;
+        let outcome = self.install_charts_and_prune(&record.file, applied_file, &mut recorded_ids).await;
         let Some(file) = file else {
             let prune_result = match outcome {
                 Ok(()) => self.delete_record(&record.file).await.map(|()| 0),
@@ -112,7 +112,7 @@ impl ManifestController {
         let record_revision =
             if result == record.result { Ok(0) } else { self.patch_record(&record.file, &result_patch(&result)).await };
         let apply_result = outcome.and(record_revision);
-        self.report(&record.file, &apply_result);
+        self.report_result(&record.file, &apply_result);
         (record.file, file.hash, apply_result)
     }
 
@@ -120,19 +120,19 @@ impl ManifestController {
     async fn install_charts_and_prune(
         &self,
         file: &str,
-        applied: Result<AppliedFile>,
+        applied_file: Result<AppliedFile>,
         recorded_ids: &mut BTreeSet<ObjectId>,
     ) -> Result<()> {
-        let AppliedFile { ids, releases, apply_result } = applied?;
+        let AppliedFile { ids, releases, apply_result } = applied_file?;
         for release in &releases {
             self.helm.install(release).await.with_context(|| release.id().to_string())?;
         }
         apply_result?;
         let applier = self.applier();
-        let desired: BTreeSet<ObjectId> = ids.iter().map(|id| applier.canonical_id(id)).collect();
-        let removed: Vec<&ObjectId> =
-            recorded_ids.iter().filter(|id| !desired.contains(&applier.canonical_id(id))).collect();
-        self.prune_or_transfer(file, removed).await?;
+        let desired_ids: BTreeSet<ObjectId> = ids.iter().map(|id| applier.canonical_id(id)).collect();
+        let removed_ids: Vec<&ObjectId> =
+            recorded_ids.iter().filter(|id| !desired_ids.contains(&applier.canonical_id(id))).collect();
+        self.prune_or_transfer(file, removed_ids).await?;
         *recorded_ids = ids;
         Ok(())
     }
@@ -168,7 +168,10 @@ impl ManifestController {
                 // same release.
                 Some(_) if is_release(id) => {}
                 Some(other_file) => {
-                    applier.transfer(file, id, other_file).await.with_context(|| format!("cannot change {id}"))?;
+                    applier
+                        .transfer_ownership(file, id, other_file)
+                        .await
+                        .with_context(|| format!("cannot change {id}"))?;
                 }
                 None if is_release(id) => {
                     self.helm.uninstall(id).await.with_context(|| format!("cannot delete {id}"))?;
@@ -196,7 +199,7 @@ impl ManifestController {
     }
 
     /// Reports the result in the log and as an event.
-    fn report(&self, file: &str, result: &Result<u64>) {
+    fn report_result(&self, file: &str, result: &Result<u64>) {
         let (reason, message) = match result {
             Ok(_) => ("AppliedManifest", format!("Applied manifest {file} of server {}", self.server)),
             Err(error) => ("ApplyManifestFailed", format!("Cannot apply manifest {file}: {error:#}")),
@@ -224,8 +227,8 @@ impl StartedTask {
 
     pub(super) fn release_ids(&self) -> BTreeSet<ObjectId> {
         let mut releases: BTreeSet<ObjectId> = self.recorded_ids.iter().filter(|id| is_release(id)).cloned().collect();
-        if let Ok(applied) = &self.applied {
-            releases.extend(applied.releases.iter().map(ChartRelease::id));
+        if let Ok(applied_file) = &self.applied_file {
+            releases.extend(applied_file.releases.iter().map(ChartRelease::id));
         }
         releases
     }

@@ -40,8 +40,8 @@ impl Fixture {
     /// Starts a server's controller, and returns its data directory, which contains the manifests directory.
     fn start_controller(&self, index: usize, server: &str) -> TempDir {
         let data_dir = tempfile::tempdir().unwrap();
-        directory::open(&directory(data_dir.path())).unwrap();
-        let writer = Writer::new(self.test_server.admin(), MANAGER, 0);
+        directory::create_or_read_id(&directory(data_dir.path())).unwrap();
+        let writer = Writer::new(self.test_server.admin(), FIELD_MANAGER, 0);
         let (clock, ids) = (self.test_server.clock.clone(), Arc::new(SystemIdGenerator));
         let controller = ManifestController {
             data_dir: data_dir.path().to_owned(),
@@ -56,7 +56,7 @@ impl Fixture {
                 kubeconfig: "/k".into(),
                 home: data_dir.path().join("helm"),
             },
-            events: EventRecorder::start(writer, MANAGER, clock, ids, self.stop.clone()),
+            events: EventRecorder::start(writer, FIELD_MANAGER, clock, ids, self.stop.clone()),
         };
         tokio::spawn(controller.run(self.stop.clone()));
         data_dir

@@ -14,7 +14,7 @@ use std::path::Path;
 
 /// Prefix of all encrypted values. It is followed by the provider, its version and the key name, each ending in a
 /// colon.
-const PREFIX: &[u8] = b"k8s:enc:";
+const ENCRYPTED_VALUE_PREFIX: &[u8] = b"k8s:enc:";
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
@@ -114,8 +114,8 @@ impl Decryptor {
     /// # Errors
     /// Fails if the value cannot be decrypted. The message includes the remedy.
     pub fn decrypt<'v>(&self, etcd_key: &[u8], value: &'v [u8]) -> Result<Cow<'v, [u8]>> {
-        let Some(sealed) = value.strip_prefix(PREFIX) else { return Ok(Cow::Borrowed(value)) };
-        let mut parts = sealed.splitn(4, |byte| *byte == b':');
+        let Some(ciphertext) = value.strip_prefix(ENCRYPTED_VALUE_PREFIX) else { return Ok(Cow::Borrowed(value)) };
+        let mut parts = ciphertext.splitn(4, |byte| *byte == b':');
         let mut next_part = || parts.next().and_then(|part| std::str::from_utf8(part).ok()).unwrap_or_default();
         let (provider, _version, key_name) = (next_part(), next_part(), next_part());
         let data = parts.next().unwrap_or_default();
@@ -132,8 +132,9 @@ impl Decryptor {
         // Try every key with this name, because different resources in the configuration may use the same name for
         // different keys.
         let keys = self.keys.iter().filter(|candidate| candidate.provider == provider && candidate.name == key_name);
-        let plain = keys.filter_map(|candidate| candidate.decrypt(etcd_key, data)).find(|plain| is_object(plain));
-        plain.map(Cow::Owned).context(if self.keys.is_empty() {
+        let plaintext =
+            keys.filter_map(|candidate| candidate.decrypt(etcd_key, data)).find(|plaintext| is_object(plaintext));
+        plaintext.map(Cow::Owned).context(if self.keys.is_empty() {
             "it is encrypted: pass the EncryptionConfiguration of the old cluster with --encryption-provider-config"
         } else {
             "it is encrypted with a key that --encryption-provider-config does not contain"
@@ -143,8 +144,8 @@ impl Decryptor {
 
 /// Returns true if the plaintext starts like a Kubernetes object in protobuf or JSON. Without this check, a wrong
 /// aescbc key could go unnoticed.
-fn is_object(plain: &[u8]) -> bool {
-    plain.starts_with(b"k8s\0") || plain.starts_with(b"{")
+fn is_object(plaintext: &[u8]) -> bool {
+    plaintext.starts_with(b"k8s\0") || plaintext.starts_with(b"{")
 }
 
 impl Key {
@@ -165,8 +166,8 @@ impl Key {
             Provider::AesCbc => self.decrypt_cbc(data),
             Provider::AesGcm => self.decrypt_gcm(etcd_key, data),
             Provider::Secretbox => {
-                let (nonce, sealed) = data.split_first_chunk()?;
-                secretbox::open(self.secret.as_slice().try_into().ok()?, nonce, sealed)
+                let (nonce, ciphertext) = data.split_first_chunk()?;
+                secretbox::open(self.secret.as_slice().try_into().ok()?, nonce, ciphertext)
             }
         }
     }
@@ -177,12 +178,12 @@ impl Key {
             24 => &AES_192,
             _ => &AES_256,
         };
-        let (iv, sealed) = data.split_first_chunk::<IV_LEN_128_BIT>()?;
+        let (iv, ciphertext) = data.split_first_chunk::<IV_LEN_128_BIT>()?;
         let key = PaddedBlockDecryptingKey::cbc_pkcs7(UnboundCipherKey::new(algorithm, &self.secret).ok()?).ok()?;
-        let mut plain = sealed.to_vec();
-        let length = key.decrypt(&mut plain, DecryptionContext::Iv128(FixedLength::from(iv))).ok()?.len();
-        plain.truncate(length);
-        Some(plain)
+        let mut plaintext = ciphertext.to_vec();
+        let length = key.decrypt(&mut plaintext, DecryptionContext::Iv128(FixedLength::from(iv))).ok()?.len();
+        plaintext.truncate(length);
+        Some(plaintext)
     }
 
     fn decrypt_gcm(&self, etcd_key: &[u8], data: &[u8]) -> Option<Vec<u8>> {
@@ -191,13 +192,13 @@ impl Key {
             24 => &AES_192_GCM,
             _ => &AES_256_GCM,
         };
-        let (nonce, sealed) = data.split_first_chunk::<NONCE_LEN>()?;
+        let (nonce, ciphertext) = data.split_first_chunk::<NONCE_LEN>()?;
         let key = LessSafeKey::new(UnboundKey::new(algorithm, &self.secret).ok()?);
-        let mut plain = sealed.to_vec();
+        let mut plaintext = ciphertext.to_vec();
         let nonce = Nonce::assume_unique_for_key(*nonce);
-        let length = key.open_in_place(nonce, Aad::from(etcd_key), &mut plain).ok()?.len();
-        plain.truncate(length);
-        Some(plain)
+        let length = key.open_in_place(nonce, Aad::from(etcd_key), &mut plaintext).ok()?.len();
+        plaintext.truncate(length);
+        Some(plaintext)
     }
 }
 
@@ -227,33 +228,35 @@ resources:
     const ETCD_KEY: &[u8] = b"/registry/secrets/default/a";
 
     /// Encrypts a value as kube-apiserver does.
-    pub fn encrypt_cbc(plain: &[u8]) -> Vec<u8> {
+    pub fn encrypt_cbc(plaintext: &[u8]) -> Vec<u8> {
         let key = PaddedBlockEncryptingKey::cbc_pkcs7(UnboundCipherKey::new(&AES_256, &[1; 32]).unwrap()).unwrap();
-        let mut sealed = plain.to_vec();
-        key.less_safe_encrypt(&mut sealed, EncryptionContext::Iv128(FixedLength::from([9; 16]))).unwrap();
-        [&b"k8s:enc:aescbc:v1:key1:"[..], &[9; 16], &sealed].concat()
+        let mut ciphertext = plaintext.to_vec();
+        key.less_safe_encrypt(&mut ciphertext, EncryptionContext::Iv128(FixedLength::from([9; 16]))).unwrap();
+        [&b"k8s:enc:aescbc:v1:key1:"[..], &[9; 16], &ciphertext].concat()
     }
 
-    fn encrypt_gcm(plain: &[u8]) -> Vec<u8> {
+    fn encrypt_gcm(plaintext: &[u8]) -> Vec<u8> {
         let key = LessSafeKey::new(UnboundKey::new(&AES_256_GCM, &[1; 32]).unwrap());
-        let mut sealed = plain.to_vec();
+        let mut ciphertext = plaintext.to_vec();
         let nonce = Nonce::assume_unique_for_key([9; NONCE_LEN]);
-        key.seal_in_place_append_tag(nonce, Aad::from(ETCD_KEY), &mut sealed).unwrap();
-        [&b"k8s:enc:aesgcm:v1:key1:"[..], &[9; NONCE_LEN], &sealed].concat()
+        key.seal_in_place_append_tag(nonce, Aad::from(ETCD_KEY), &mut ciphertext).unwrap();
+        [&b"k8s:enc:aesgcm:v1:key1:"[..], &[9; NONCE_LEN], &ciphertext].concat()
     }
 
-    fn encrypt_secretbox(plain: &[u8]) -> Vec<u8> {
+    fn encrypt_secretbox(plaintext: &[u8]) -> Vec<u8> {
         let nonce = [9; secretbox::NONCE_SIZE];
-        let sealed = secretbox::tests::seal(&[1; secretbox::KEY_SIZE], &nonce, plain);
-        [&b"k8s:enc:secretbox:v1:key1:"[..], &nonce, &sealed].concat()
+        let ciphertext = secretbox::tests::seal(&[1; secretbox::KEY_SIZE], &nonce, plaintext);
+        [&b"k8s:enc:secretbox:v1:key1:"[..], &nonce, &ciphertext].concat()
     }
 
     #[test]
     fn aescbc_aesgcm_and_secretbox_values_are_decrypted() {
         let decryptor = Decryptor::parse(CONFIGURATION).unwrap();
-        for plain in [&b"{}"[..], b"k8s\0 a longer value with a : in it"] {
-            for sealed in [plain.to_vec(), encrypt_cbc(plain), encrypt_gcm(plain), encrypt_secretbox(plain)] {
-                assert_eq!(decryptor.decrypt(ETCD_KEY, &sealed).unwrap(), plain);
+        for plaintext in [&b"{}"[..], b"k8s\0 a longer value with a : in it"] {
+            for stored in
+                [plaintext.to_vec(), encrypt_cbc(plaintext), encrypt_gcm(plaintext), encrypt_secretbox(plaintext)]
+            {
+                assert_eq!(decryptor.decrypt(ETCD_KEY, &stored).unwrap(), plaintext);
             }
         }
         assert!(

@@ -1,8 +1,8 @@
 //! Writes a cluster's objects to an etcd snapshot, with the etcd keys and the encoding that kube-apiserver uses.
 
 use super::files::{UnfinishedFile, create_unnamed, directory_of};
+use super::filter::{Direction, ObjectFilter, resource_skip_reason};
 use super::report::{Report, resource_name};
-use super::selection::{Direction, Selection, resource_skip_reason};
 use crate::snapshot::format::SnapshotReader;
 use crate::snapshot::objects::decode;
 use anyhow::{Context, Result};
@@ -31,7 +31,7 @@ use std::path::Path;
 pub fn export(open: &dyn Fn() -> Result<SnapshotReader>, output: &Path, include_secrets: bool) -> Result<Report> {
     let keeps_tokens = false;
     let mut exporter = Exporter {
-        selection: Selection::new(Direction::Export, keeps_tokens),
+        filter: ObjectFilter::new(Direction::Export, keeps_tokens),
         custom_resources: HashMap::new(),
         include_secrets,
         report: Report::default(),
@@ -70,7 +70,7 @@ fn for_each_row(
 }
 
 struct Exporter {
-    selection: Selection,
+    filter: ObjectFilter,
     /// The storage formats of custom resources, keyed by resource name.
     custom_resources: HashMap<String, StorageFormat>,
     include_secrets: bool,
@@ -83,7 +83,7 @@ impl Exporter {
     fn collect_context(&mut self, row: &KeyValue) -> Result<()> {
         let Some((group, plural, _)) = parse_object_key(&row.key) else { return Ok(()) };
         if (group, plural) == ("", "services") {
-            self.selection.add_service(&kybern_json::from_slice(&row.value)?);
+            self.filter.add_service(&kybern_json::from_slice(&row.value)?);
         } else if (group, plural) == (custom_resources::GROUP, custom_resources::PLURAL)
             && let Some(kind) = custom_kind(&row.value)?
         {
@@ -114,7 +114,7 @@ impl Exporter {
             None if def.encrypted && !self.include_secrets => Err("only --include-secrets exports them, in plain text"),
             None => {
                 let mut object = decode(row, Some(def), keys)?;
-                self.selection.prepare(group, plural, &mut object).map(|()| object)
+                self.filter.prepare_or_skip(group, plural, &mut object).map(|()| object)
             }
         };
         let object = match object {

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 ///
 /// # Errors
 /// Fails if the file exists, or if the file system returns an error.
-pub fn create(path: &Path) -> Result<File> {
+pub fn create_private(path: &Path) -> Result<File> {
     let file = OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(path);
     file.with_context(|| format!("cannot create {}", path.display()))
 }
@@ -44,7 +44,7 @@ impl Drop for TemporaryPath {
 /// Creates a file in a directory and unlinks it immediately, so that its space is freed when it is closed.
 pub fn create_unnamed(dir: &Path) -> Result<File> {
     let temporary = TemporaryPath::within(dir);
-    create(temporary.path())
+    create_private(temporary.path())
 }
 
 /// Returns the directory that contains a file.
@@ -62,7 +62,7 @@ impl UnfinishedFile {
     /// Creates the file, which only its owner can read.
     pub(super) fn create(path: &Path) -> Result<(Self, File)> {
         let temporary = TemporaryPath::beside(path);
-        let file = create(temporary.path())?;
+        let file = create_private(temporary.path())?;
         Ok((Self { path: path.to_owned(), temporary }, file))
     }
 

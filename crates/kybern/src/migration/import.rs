@@ -3,10 +3,10 @@
 //! Objects go directly into the store, as in a restore, and not through the API. This way they keep their UIDs,
 //! timestamps, status and field ownership, and nothing else can write while the import is incomplete.
 
-use super::definition;
+use super::crd;
 use super::encryption::Decryptor;
+use super::filter::{Direction, ObjectFilter, namespaced_name, resource_skip_reason};
 use super::report::{Report, resource_name};
-use super::selection::{Direction, Selection, key_of, resource_skip_reason};
 use crate::snapshot::restore::{create_server_data, new_cluster_id, revision_raise};
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
@@ -120,7 +120,7 @@ fn cluster_keys(options: &ImportOptions, now: Timestamp) -> Result<ClusterKeys> 
 struct Importer<'a> {
     decryptor: &'a Decryptor,
     keys: ClusterKeys,
-    selection: Selection,
+    filter: ObjectFilter,
     /// The storage formats of custom resources, keyed by resource name.
     custom_resources: HashMap<String, StorageFormat>,
     report: Report,
@@ -133,7 +133,7 @@ impl<'a> Importer<'a> {
         Ok(Self {
             decryptor: &options.decryptor,
             keys: cluster_keys(options, now)?,
-            selection: Selection::new(Direction::Import, options.service_account_key.is_some()),
+            filter: ObjectFilter::new(Direction::Import, options.service_account_key.is_some()),
             custom_resources: HashMap::new(),
             report: Report::default(),
             service_cidrs: Vec::new(),
@@ -162,7 +162,7 @@ impl<'a> Importer<'a> {
         let Some(def) = kinds::find(group, plural) else { return Ok(()) };
         let Some(object) = self.decode(def, kv).with_context(|| error_context(kv))? else { return Ok(()) };
         if is_service {
-            self.selection.add_service(&object);
+            self.filter.add_service(&object);
         } else if is_default_service_cidr {
             let ranges = tree::list(&object, "spec.cidrs").iter().filter_map(Value::as_str);
             self.service_cidrs = ranges.map(str::to_owned).collect();
@@ -220,10 +220,10 @@ impl<'a> Importer<'a> {
             (None, None) => return Ok(Err("its CustomResourceDefinition is missing")),
         };
         let Some(mut object) = object else { return Ok(Err("Kybern does not know its stored version")) };
-        if key_of(&object) != name {
+        if namespaced_name(&object) != name {
             bail!("the object's name does not match its key");
         }
-        if let Err(reason) = self.selection.prepare(group, plural, &mut object) {
+        if let Err(reason) = self.filter.prepare_or_skip(group, plural, &mut object) {
             return Ok(Err(reason));
         }
         let mut encoded = codec::encode(def, &object);
@@ -256,7 +256,7 @@ impl<'a> Importer<'a> {
         let mut value = self.decrypt(kv)?;
         if def.group == custom_resources::GROUP && value.starts_with(b"{") {
             let mut definition = kybern_json::from_slice(&value)?;
-            definition::upgrade(&mut definition);
+            crd::convert_to_v1(&mut definition);
             value = definition.to_string().into_bytes().into();
         }
         match codec::decode_etcd_value(def, &value) {

@@ -47,18 +47,18 @@ fn initial_state(key: &[u32; 8], input: [u32; 4]) -> [u32; 16] {
 /// Returns a block of the Salsa20 stream. `input` holds the nonce and the block number.
 fn salsa20(key: &[u32; 8], input: [u32; 4]) -> [u8; BLOCK_SIZE] {
     let initial = initial_state(key, input);
-    let mixed = mix(initial);
+    let mixed = salsa20_rounds(initial);
     from_fn(|at| mixed[at / 4].wrapping_add(initial[at / 4]).to_le_bytes()[at % 4])
 }
 
 /// HSalsa20: derives a subkey from the key and the first 16 bytes of the nonce.
 fn derive_key(key: &[u32; 8], nonce: &[u32; 4]) -> [u32; 8] {
-    let mixed = mix(initial_state(key, *nonce));
+    let mixed = salsa20_rounds(initial_state(key, *nonce));
     [0, 5, 10, 15, 6, 7, 8, 9].map(|word: usize| mixed[word])
 }
 
 /// Applies the 20 rounds of Salsa20.
-fn mix(mut state: [u32; 16]) -> [u32; 16] {
+fn salsa20_rounds(mut state: [u32; 16]) -> [u32; 16] {
     const COLUMNS: [[usize; 4]; 4] = [[0, 4, 8, 12], [5, 9, 13, 1], [10, 14, 2, 6], [15, 3, 7, 11]];
     const ROWS: [[usize; 4]; 4] = [[0, 1, 2, 3], [5, 6, 7, 4], [10, 11, 8, 9], [15, 12, 13, 14]];
     for _ in 0..10 {

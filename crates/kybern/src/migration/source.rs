@@ -20,7 +20,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The download counts as stalled if etcd sends nothing for this long. The whole download may take longer.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// The gRPC method that streams an etcd member's database, followed by the database's SHA-256 hash.
-const METHOD: &str = "/etcdserverpb.Maintenance/Snapshot";
+const SNAPSHOT_METHOD: &str = "/etcdserverpb.Maintenance/Snapshot";
 
 /// Magic bytes of files that are easily mistaken for a snapshot, each with a message that tells the user what to do.
 const NON_SNAPSHOT_FORMATS: [(&[u8], &str); 2] = [
@@ -44,17 +44,17 @@ pub struct Credentials {
 }
 
 /// Opens the snapshot file at `source` or, if `source` is a URL, downloads a snapshot from that etcd. A download is
-/// stored in an unlinked file in the directory `scratch`.
+/// stored in an unlinked file in the directory `scratch_dir`.
 ///
 /// # Errors
 /// Fails if the file is not a snapshot, or if the download fails.
-pub fn open(source: &str, credentials: &Credentials, scratch: &Path) -> Result<Snapshot<File>> {
+pub fn open(source: &str, credentials: &Credentials, scratch_dir: &Path) -> Result<Snapshot<File>> {
     if !source.starts_with("http://") && !source.starts_with("https://") {
         return open_file(Path::new(source)).with_context(|| format!("cannot import {source}"));
     }
     let runtime = AsyncRuntime::current_thread()?;
     let error_context = || format!("cannot get a snapshot from {source}");
-    let file = create_unnamed(scratch)?;
+    let file = create_unnamed(scratch_dir)?;
     let file = runtime.block_on(download(source, credentials, file, STALL_TIMEOUT)).with_context(error_context)?;
     Snapshot::open(file).with_context(error_context)
 }
@@ -95,7 +95,8 @@ async fn request_snapshot(url: &str, credentials: &Credentials) -> Result<Stream
     let mut client = tonic::client::Grpc::new(connect(url, credentials).await?);
     client.ready().await?;
     let codec = ProstCodec::<SnapshotRequest, SnapshotResponse>::default();
-    let response = client.server_streaming(Request::new(SnapshotRequest {}), PathAndQuery::from_static(METHOD), codec);
+    let response =
+        client.server_streaming(Request::new(SnapshotRequest {}), PathAndQuery::from_static(SNAPSHOT_METHOD), codec);
     match response.await {
         Err(status) if status.code() == Code::Unimplemented => {
             bail!("it is not etcd; for the SQLite database of k3s, see the page \"Migrate from k3s or kubeadm\"")

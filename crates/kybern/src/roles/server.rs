@@ -246,7 +246,7 @@ impl Server {
     fn manifest_controller(&self, stop: &CancellationToken) -> ManifestController {
         let api = self.transport.clone();
         // Term 0 turns off the leader check, because every server applies manifests.
-        let writer = Writer::new(api.clone(), manifests::MANAGER, 0);
+        let writer = Writer::new(api.clone(), manifests::FIELD_MANAGER, 0);
         let (clock, ids) = (Arc::new(self.snapshots.clock), Arc::new(SystemIdGenerator));
         let data_dir = self.config.data_dir.clone();
         ManifestController {
@@ -261,7 +261,7 @@ impl Server {
                 kubeconfig: self.config.kubeconfig.clone(),
                 home: data_dir.join("server/helm"),
             },
-            events: EventRecorder::start(writer, manifests::MANAGER, clock, ids, stop.clone()),
+            events: EventRecorder::start(writer, manifests::FIELD_MANAGER, clock, ids, stop.clone()),
             data_dir,
         }
     }

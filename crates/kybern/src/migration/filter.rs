@@ -16,8 +16,8 @@ pub(super) enum Direction {
     Export,
 }
 
-const RECREATED: &str = "the new cluster creates it itself";
-const BUILT_IN: &str = "Kybern has this built in";
+const RECREATED_REASON: &str = "the new cluster creates it itself";
+const BUILT_IN_REASON: &str = "Kybern has this built in";
 
 /// Resources whose objects are all skipped: group, plural name and reason.
 const SKIPPED_RESOURCES: &[(&str, &str, &str)] = &[
@@ -32,16 +32,16 @@ const SKIPPED_RESOURCES: &[(&str, &str, &str)] = &[
 
 /// Individual objects that are skipped: group, plural name, `NAMESPACE/NAME` and reason.
 const SKIPPED_OBJECTS: &[(&str, &str, &str, &str)] = &[
-    ("", "configmaps", "kube-public/cluster-info", RECREATED),
-    ("", "configmaps", "kube-system/extension-apiserver-authentication", RECREATED),
-    ("", "configmaps", "kube-system/kybern-certificates", RECREATED),
+    ("", "configmaps", "kube-public/cluster-info", RECREATED_REASON),
+    ("", "configmaps", "kube-system/extension-apiserver-authentication", RECREATED_REASON),
+    ("", "configmaps", "kube-system/kybern-certificates", RECREATED_REASON),
     ("", "secrets", "kube-system/k3s-serving", "it is the certificate of an old server"),
     // If the old keys were copied, the new cluster could not replace its certificates.
     ("", "secrets", "kube-system/kybern-cluster-keys", "it has the keys of the old cluster"),
-    ("", "secrets", "kube-system/kybern-feature-level", RECREATED),
+    ("", "secrets", "kube-system/kybern-feature-level", RECREATED_REASON),
     ("", "secrets", "kube-system/kybern-snapshot-key", "it opens the snapshots of the old cluster"),
-    ("", "services", "default/kubernetes", RECREATED),
-    ("", "services", "kube-system/kube-dns", RECREATED),
+    ("", "services", "default/kubernetes", RECREATED_REASON),
+    ("", "services", "kube-system/kube-dns", RECREATED_REASON),
 ];
 
 /// Objects that Kubernetes distributions install: group, plural name and `NAMESPACE/NAME`. An import skips them,
@@ -62,7 +62,7 @@ const REPLACED_BY_BUILT_INS: &[(&str, &str, &str)] = &[
 
 /// Objects that are skipped because of the suffix of their name: plural name, suffix and reason.
 const SKIPPED_SUFFIXES: &[(&str, &str, &str)] = &[
-    ("configmaps", "/kube-root-ca.crt", RECREATED),
+    ("configmaps", "/kube-root-ca.crt", RECREATED_REASON),
     ("secrets", ".node-password.k3s", "it belongs to a node of the old cluster"),
 ];
 
@@ -70,7 +70,7 @@ const SKIPPED_SUFFIXES: &[(&str, &str, &str)] = &[
 const SLICE_CONTROLLERS: [&str; 2] = ["endpointslice-controller.k8s.io", "endpointslicemirroring-controller.k8s.io"];
 
 /// Decides which objects a migration includes, and adapts them to the new cluster.
-pub(super) struct Selection {
+pub(super) struct ObjectFilter {
     direction: Direction,
     /// True if the service account tokens in Secrets stay valid in the new cluster.
     keeps_tokens: bool,
@@ -78,14 +78,14 @@ pub(super) struct Selection {
     selectorless_services: HashSet<String>,
 }
 
-impl Selection {
+impl ObjectFilter {
     pub(super) fn new(direction: Direction, keeps_tokens: bool) -> Self {
         Self { direction, keeps_tokens, selectorless_services: HashSet::new() }
     }
 
-    /// Registers a Service. All Services must be registered before the first call to [`Self::prepare`].
+    /// Registers a Service. All Services must be registered before the first call to [`Self::prepare_or_skip`].
     pub(super) fn add_service(&mut self, service: &Value) {
-        let key = key_of(service);
+        let key = namespaced_name(service);
         let is_skipped = SKIPPED_OBJECTS.iter().any(|(_, plural, name, _)| *plural == "services" && *name == key);
         if service["spec"]["selector"].as_object().is_none_or(|selector| selector.is_empty()) && !is_skipped {
             self.selectorless_services.insert(key);
@@ -96,15 +96,15 @@ impl Selection {
     ///
     /// # Errors
     /// Returns the reason if the object is skipped.
-    pub(super) fn prepare(&self, group: &str, plural: &str, object: &mut Value) -> Result<(), &'static str> {
-        let key = key_of(object);
+    pub(super) fn prepare_or_skip(&self, group: &str, plural: &str, object: &mut Value) -> Result<(), &'static str> {
+        let key = namespaced_name(object);
         if let Some((.., reason)) =
             SKIPPED_OBJECTS.iter().find(|(g, p, k, _)| (*g, *p, *k) == (group, plural, key.as_str()))
         {
             return Err(*reason);
         }
         if self.direction == Direction::Import && REPLACED_BY_BUILT_INS.contains(&(group, plural, key.as_str())) {
-            return Err(BUILT_IN);
+            return Err(BUILT_IN_REASON);
         }
         if let Some((.., reason)) = SKIPPED_SUFFIXES.iter().find(|(p, suffix, _)| *p == plural && key.ends_with(suffix))
         {
@@ -115,24 +115,24 @@ impl Selection {
         }
         let label = |name: &str| object["metadata"]["labels"][name].as_str();
         if label("kube-aggregator.kubernetes.io/automanaged").is_some() {
-            return Err(RECREATED);
+            return Err(RECREATED_REASON);
         }
         if (group, plural) == (GROUP, IP_ADDRESSES) && label(MANAGED_BY_LABEL) == Some(IP_ALLOCATOR) {
             return Err("the new cluster records the addresses of Services itself");
         }
         if label("svccontroller.k3s.cattle.io/svcname").is_some() {
-            return Err(BUILT_IN);
+            return Err(BUILT_IN_REASON);
         }
         let is_managed_slice =
             label("endpointslice.kubernetes.io/managed-by").is_some_and(|name| SLICE_CONTROLLERS.contains(&name));
         let is_api_server_slice = plural == "endpointslices" && label(SERVICE_NAME_LABEL) == Some("kubernetes");
-        if is_managed_slice || is_api_server_slice { Err(RECREATED) } else { Ok(()) }
+        if is_managed_slice || is_api_server_slice { Err(RECREATED_REASON) } else { Ok(()) }
     }
 
     fn prepare_core(&self, plural: &str, key: &str, object: &mut Value) -> Result<(), &'static str> {
         match plural {
             "pods" => prepare_pod(object),
-            "endpoints" if !self.selectorless_services.contains(key) => Err(RECREATED),
+            "endpoints" if !self.selectorless_services.contains(key) => Err(RECREATED_REASON),
             "secrets" => self.prepare_secret(object),
             // Clear the status, so that the new cluster recalculates the usage.
             "resourcequotas" => {
@@ -165,7 +165,7 @@ pub(super) fn resource_skip_reason(group: &str, plural: &str) -> Option<&'static
 }
 
 /// Returns `NAMESPACE/NAME`, or the name of an object without a namespace.
-pub(super) fn key_of(object: &Value) -> String {
+pub(super) fn namespaced_name(object: &Value) -> String {
     let (namespace, name) = (text(object, "metadata.namespace"), text(object, "metadata.name"));
     if namespace.is_empty() { name.to_owned() } else { format!("{namespace}/{name}") }
 }
@@ -205,16 +205,16 @@ mod tests {
     /// `kubernetes`.
     fn prepare(direction: Direction, resource: (&str, &str), object: &Value) -> Result<Value, &'static str> {
         let keeps_tokens = false;
-        let mut selection = Selection::new(direction, keeps_tokens);
+        let mut filter = ObjectFilter::new(direction, keeps_tokens);
         for (name, selector) in [("manual", json!(null)), ("web", json!({"app": "web"})), ("kubernetes", json!(null))] {
             let metadata = json!({"namespace": "default", "name": name});
-            selection.add_service(&json!({"metadata": metadata, "spec": {"selector": selector}}));
+            filter.add_service(&json!({"metadata": metadata, "spec": {"selector": selector}}));
         }
         if let Some(reason) = resource_skip_reason(resource.0, resource.1) {
             return Err(reason);
         }
         let mut object = object.clone();
-        selection.prepare(resource.0, resource.1, &mut object).map(|()| object)
+        filter.prepare_or_skip(resource.0, resource.1, &mut object).map(|()| object)
     }
 
     fn object_named(key: &str, labels: &Value) -> Value {
@@ -256,7 +256,7 @@ mod tests {
             }
         }
         let proxy = object_named("kube-system/kube-proxy", &json!({}));
-        assert_eq!(prepare(Direction::Import, ("apps", "daemonsets"), &proxy), Err(BUILT_IN));
+        assert_eq!(prepare(Direction::Import, ("apps", "daemonsets"), &proxy), Err(BUILT_IN_REASON));
         assert_eq!(prepare(Direction::Export, ("apps", "daemonsets"), &proxy), Ok(proxy));
     }
 
@@ -286,7 +286,7 @@ mod tests {
         assert_eq!(without_token["data"], json!({"namespace": "eA=="}));
         let mut prepared = token.clone();
         let keeps_tokens = true;
-        Selection::new(Direction::Import, keeps_tokens).prepare("", "secrets", &mut prepared).unwrap();
+        ObjectFilter::new(Direction::Import, keeps_tokens).prepare_or_skip("", "secrets", &mut prepared).unwrap();
         assert_eq!(prepared, token);
         assert!(prepare(Direction::Import, ("", "secrets"), &secret("bootstrap.kubernetes.io/token")).is_err());
         let other = secret("Opaque");

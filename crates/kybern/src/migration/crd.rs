@@ -13,7 +13,7 @@ const SHARED_FIELDS: [(&str, &str); 4] = [
 ];
 
 /// Converts a v1beta1 definition to v1. Other definitions are left unchanged.
-pub(super) fn upgrade(definition: &mut Value) {
+pub(super) fn convert_to_v1(definition: &mut Value) {
     if definition["apiVersion"] != "apiextensions.k8s.io/v1beta1" {
         return;
     }
@@ -33,15 +33,15 @@ pub(super) fn upgrade(definition: &mut Value) {
                 version.entry(*field).or_insert_with(|| value.clone());
             }
         }
-        upgrade_columns(version);
-        upgrade_schema(version, preserves_unknown);
+        convert_columns(version);
+        convert_schema(version, preserves_unknown);
     }
     if let Some(conversion) = spec.get_mut("conversion").and_then(Value::as_object_mut) {
-        upgrade_conversion(conversion);
+        convert_conversion_webhook(conversion);
     }
 }
 
-fn upgrade_columns(version: &mut Map) {
+fn convert_columns(version: &mut Map) {
     let columns = version.get_mut("additionalPrinterColumns").and_then(Value::as_array_mut);
     for column in columns.into_iter().flatten().filter_map(Value::as_object_mut) {
         if let Some(path) = column.remove("JSONPath") {
@@ -52,7 +52,7 @@ fn upgrade_columns(version: &mut Map) {
 
 /// Adds a schema if there is none. `preserves_unknown` is the value of v1beta1's `preserveUnknownFields`, which v1
 /// expresses with `x-kubernetes-preserve-unknown-fields` in the schema.
-fn upgrade_schema(version: &mut Map, preserves_unknown: bool) {
+fn convert_schema(version: &mut Map, preserves_unknown: bool) {
     let schema = version.entry("schema").or_insert_with(|| json!({}));
     let is_missing = schema.get("openAPIV3Schema").is_none_or(Value::is_null);
     if is_missing {
@@ -65,7 +65,7 @@ fn upgrade_schema(version: &mut Map, preserves_unknown: bool) {
     }
 }
 
-fn upgrade_conversion(conversion: &mut Map) {
+fn convert_conversion_webhook(conversion: &mut Map) {
     let fields = [("webhookClientConfig", "clientConfig"), ("conversionReviewVersions", "conversionReviewVersions")];
     let moved_fields = fields.map(|(old, new)| (new.to_owned(), conversion.remove(old)));
     let webhook: Map = moved_fields.into_iter().filter_map(|(name, value)| Some((name, value?))).collect();
@@ -96,7 +96,7 @@ mod tests {
                 },
             },
         });
-        upgrade(&mut definition);
+        convert_to_v1(&mut definition);
         let schema = json!({"openAPIV3Schema": {"type": "object"}});
         let expected = json!({
             "apiVersion": "apiextensions.k8s.io/v1",
@@ -116,7 +116,7 @@ mod tests {
             },
         });
         assert_eq!(definition, expected);
-        upgrade(&mut definition);
+        convert_to_v1(&mut definition);
         assert_eq!(definition, expected, "v1 stays as it is");
     }
 
@@ -126,12 +126,12 @@ mod tests {
             "apiVersion": "apiextensions.k8s.io/v1beta1",
             "spec": {"version": "v1", "conversion": {"strategy": "None"}},
         });
-        upgrade(&mut definition);
+        convert_to_v1(&mut definition);
         let schema = json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true});
         let version = json!({"name": "v1", "served": true, "storage": true, "schema": {"openAPIV3Schema": schema}});
         assert_eq!(definition["spec"], json!({"versions": [version], "conversion": {"strategy": "None"}}));
         let mut damaged = json!({"apiVersion": "apiextensions.k8s.io/v1beta1", "spec": []});
-        upgrade(&mut damaged);
+        convert_to_v1(&mut damaged);
         assert_eq!(damaged["spec"], json!([]));
     }
 }

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use tokio::time::Instant;
 
 /// The retry state of a manifest that could not be applied or pruned.
-pub(super) struct Failure {
+pub(super) struct RetryState {
     /// The hash of the file content that failed. Empty if pruning failed.
     pub(super) hash: String,
     /// The number of consecutive failures.
@@ -19,11 +19,11 @@ pub(super) struct Failure {
 
 /// The state that is carried over from one reconcile pass to the next.
 #[derive(Default)]
-pub(super) struct Progress<'a> {
-    pub(super) failures: BTreeMap<String, Failure>,
+pub(super) struct ReconcileState<'a> {
+    pub(super) failures: BTreeMap<String, RetryState>,
     /// For each file that is waiting to be applied or pruned: the hash of its content, and when the wait began. The
     /// hash is empty for a removed file.
-    pub(super) waiting: BTreeMap<String, (String, Instant)>,
+    pub(super) waiting_files: BTreeMap<String, (String, Instant)>,
     /// The running tasks that involve Helm charts. Reconcile passes do not wait for them, since `helm` can take
     /// minutes.
     pub(super) chart_tasks: FuturesUnordered<BoxFuture<'a, CompletedTask>>,
@@ -31,10 +31,10 @@ pub(super) struct Progress<'a> {
     pub(super) running_releases: BTreeMap<String, BTreeSet<ObjectId>>,
 }
 
-impl<'a> Progress<'a> {
+impl<'a> ReconcileState<'a> {
     /// Returns the time since which this version of a file has been waiting to be applied or pruned.
     pub(super) fn waiting_since(&mut self, file: &str, hash: &str, now: Instant) -> Instant {
-        let (waiting_hash, since) = self.waiting.entry(file.to_owned()).or_insert_with(|| (hash.to_owned(), now));
+        let (waiting_hash, since) = self.waiting_files.entry(file.to_owned()).or_insert_with(|| (hash.to_owned(), now));
         if waiting_hash.as_str() != hash {
             (*waiting_hash, *since) = (hash.to_owned(), now);
         }
@@ -49,7 +49,7 @@ impl<'a> Progress<'a> {
         let has_no_conflict = self.running_releases.values().all(|running| running.is_disjoint(&releases));
         if has_no_conflict && self.running_releases.len() < MAX_CONCURRENT {
             self.running_releases.insert(task.task.record.file.clone(), releases);
-            self.chart_tasks.push(Box::pin(controller.complete(task)));
+            self.chart_tasks.push(Box::pin(controller.complete_task(task)));
         }
     }
 
@@ -74,7 +74,7 @@ impl<'a> Progress<'a> {
         let delay = MIN_BACKOFF.saturating_mul(1 << count.min(16)).min(MAX_BACKOFF);
         tracing::debug!(file, ?delay, "trying the manifest again later: {error:#}");
         let retry_at = Instant::now() + delay;
-        self.failures.insert(file.to_owned(), Failure { hash, count: count + 1, retry_at });
+        self.failures.insert(file.to_owned(), RetryState { hash, count: count + 1, retry_at });
         retry_at
     }
 
