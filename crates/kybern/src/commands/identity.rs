@@ -86,8 +86,10 @@ pub fn run_certificate(command: CertificateCommand) -> Result<()> {
                 .collect();
             if expiry_messages.is_empty() { Ok(()) } else { bail!("{}", expiry_messages.join("; ")) }
         }
-        CertificateCommand::Rotate(args) => rotate::run(&args, RotationKind::Leaves, None),
-        CertificateCommand::RotateCa { pause, args } => rotate::run(&args, RotationKind::Authorities, Some(&pause)),
+        CertificateCommand::Rotate(args) => rotate::run(&args, RotationKind::LeafCertificates, None),
+        CertificateCommand::RotateCa { pause, args } => {
+            rotate::run(&args, RotationKind::CertificateAuthorities, Some(&pause))
+        }
         CertificateCommand::Revoke { certificate, reason, kubeconfig } => {
             revoke_certificate(&certificate, &reason, &kubeconfig)
         }

@@ -2,7 +2,7 @@
 
 use super::ask_to_continue;
 use crate::cli::RecoverArgs;
-use crate::roles::members::name_of;
+use crate::roles::members::member_name;
 use crate::snapshot::restore::{new_cluster_id, revision_raise};
 use anyhow::{Result, anyhow, bail};
 use jiff::Timestamp;
@@ -91,7 +91,7 @@ fn open_stopped_member(data_dir: &Path) -> Result<StoppedMember> {
 }
 
 fn join_names(members: &[MemberInfo]) -> String {
-    members.iter().map(name_of).collect::<Vec<_>>().join(", ")
+    members.iter().map(member_name).collect::<Vec<_>>().join(", ")
 }
 
 /// Returns true if a server accepts connections at an address.

@@ -24,7 +24,7 @@ use tokio_util::sync::CancellationToken;
 /// Fails if the rotation cannot be requested, or if waiting for it to complete fails.
 pub(super) fn run_secrets_encrypt(command: &SecretsEncryptCommand) -> Result<()> {
     let SecretsEncryptCommand::RotateKeys { pause, args } = command;
-    run(args, RotationKind::Sealing, Some(pause))
+    run(args, RotationKind::EncryptionKey, Some(pause))
 }
 
 /// Runs a rotation. `pause` is the minimum duration of each step, or `None` for a rotation with a single step.
@@ -83,7 +83,7 @@ async fn wait_for_step(args: &RotateArgs, request: &str, last_printed: &mut Prin
     let mut changes = informer.subscribe();
     while let Some(change) = changes.recv().await {
         let state = change.new.map(|item| RotationState::from_object(&item.object)).unwrap_or_default();
-        if state.done == request {
+        if state.completed_request == request {
             return Ok(true);
         }
         if state.request != request {

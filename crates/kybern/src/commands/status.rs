@@ -97,7 +97,7 @@ fn all_pods_started(state: &ClusterState) -> bool {
 
 /// Returns the lines of the summary.
 fn summarize(state: &ClusterState, problems: &[Problem]) -> Vec<String> {
-    let servers: Vec<_> = state.servers.iter().filter(|server| !server.entry.api.is_empty()).collect();
+    let servers: Vec<_> = state.servers.iter().filter(|server| !server.entry.api_address.is_empty()).collect();
     let ready_count = servers.iter().filter(|server| server.problem.is_empty() && server.entry.role != "joins").count();
     let leader = servers.iter().find(|server| server.entry.role == "leads").map(|server| &server.entry.name);
     let leader_note = leader.map(|name| format!(", {name} leads")).unwrap_or_default();
@@ -164,7 +164,7 @@ mod tests {
         let entry = ServerEntry {
             name: name.into(),
             role: role.into(),
-            api: "10.0.0.1:6443".into(),
+            api_address: "10.0.0.1:6443".into(),
             version: version.into(),
             ..ServerEntry::default()
         };

@@ -181,8 +181,8 @@ async fn collect_cluster_files(connection: &HttpConfig) -> Result<Vec<(String, S
             Vec::new()
         }
     };
-    for ServerState { entry, .. } in servers.iter().filter(|server| !server.entry.api.is_empty()) {
-        let config = HttpConfig { servers: vec![format!("https://{}", entry.api)], ..connection.clone() };
+    for ServerState { entry, .. } in servers.iter().filter(|server| !server.entry.api_address.is_empty()) {
+        let config = HttpConfig { servers: vec![format!("https://{}", entry.api_address)], ..connection.clone() };
         let server = HttpTransport::new(config)?;
         for (name, path) in SERVER_PATHS {
             let content = server.get_raw(path).await.unwrap_or_else(|error| error.to_string().into());

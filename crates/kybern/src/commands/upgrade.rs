@@ -170,8 +170,8 @@ impl Upgrade {
         let members = server::send_request(&args.kubeconfig, &ServersRequest::default()).await?;
         let mut urls = connection.servers.clone();
         let mut servers = BTreeMap::new();
-        for ServerEntry { name, api, .. } in members.iter().filter(|member| !member.api.is_empty()) {
-            let url = format!("https://{api}");
+        for ServerEntry { name, api_address, .. } in members.iter().filter(|member| !member.api_address.is_empty()) {
+            let url = format!("https://{api_address}");
             urls.push(url.clone());
             let config = HttpConfig { servers: vec![url], ..connection.clone() };
             servers.insert(name.clone(), HttpTransport::new(config)?);
@@ -309,7 +309,8 @@ impl Upgrade {
         while offset < content.len() {
             let chunk = &content[offset..content.len().min(offset + PART_SIZE)];
             let action = HostAction::Upload { sha256: hash.clone(), offset: offset as u64 };
-            let uploaded_bytes = usize::try_from(self.send(&host.name, host.role, action, chunk).await?.uploaded)?;
+            let uploaded_bytes =
+                usize::try_from(self.send(&host.name, host.role, action, chunk).await?.uploaded_bytes)?;
             if uploaded_bytes == offset {
                 bail!("it did not store the uploaded data");
             }
@@ -341,7 +342,7 @@ impl Upgrade {
         }
         if host.role == HostRole::Node {
             let node = self.any_server.get(&nodes_resource(), "", &host.name).await?.tree()?;
-            return check_ready_since(&node, status.started);
+            return check_ready_since(&node, status.start_time);
         }
         let api = self.servers.get(&host.name).context("it has no address")?;
         api.post_raw(members::PATH, kybern_json::to_vec(&ServersRequest::default())?.into()).await?;
@@ -466,7 +467,7 @@ fn server_problem(server: &ServerEntry) -> &'static str {
         (_, "full") => "has no free disk space; free some in its data directory",
         (_, "damaged") => "has damaged data; remove it with `kybern server remove`, then let it join again",
         // A server that runs Kybern's first release does not publish its API address.
-        _ if server.api.is_empty() => "has a version that cannot upgrade itself; upgrade it by hand",
+        _ if server.api_address.is_empty() => "has a version that cannot upgrade itself; upgrade it by hand",
         _ => "",
     }
 }

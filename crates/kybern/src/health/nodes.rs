@@ -63,7 +63,8 @@ fn clock_seconds_ahead(node: &str, state: &ClusterState) -> Option<i64> {
     let is_node_lease =
         |lease: &&Value| lease["metadata"]["namespace"] == LEASE_NAMESPACE && lease["metadata"]["name"] == node;
     let renew_time = time(&state.list("leases").iter().find(is_node_lease)?["spec"]["renewTime"])?;
-    let servers = state.servers.iter().filter(|server| !server.entry.api.is_empty() && server.problem.is_empty());
+    let servers =
+        state.servers.iter().filter(|server| !server.entry.api_address.is_empty() && server.problem.is_empty());
     let server_time = state.now.as_millisecond() + servers.map(|server| server.clock_offset_ms).max()?;
     let ahead_ms = renew_time.as_millisecond() - server_time;
     (ahead_ms > MAX_CLOCK_OFFSET_MS).then_some(ahead_ms / 1_000)
@@ -81,7 +82,7 @@ mod tests {
         let conditions: Vec<Value> = conditions.iter().map(condition).collect();
         let node = json!({"metadata": {"name": "n"}, "status": {"conditions": conditions}});
         let lease = json!({"metadata": {"namespace": LEASE_NAMESPACE, "name": "n"}, "spec": {"renewTime": renew_time}});
-        let entry = ServerEntry { api: "10.0.0.1:6443".into(), ..ServerEntry::default() };
+        let entry = ServerEntry { api_address: "10.0.0.1:6443".into(), ..ServerEntry::default() };
         ClusterState {
             now: "2026-01-01T00:00:00Z".parse().unwrap(),
             servers: vec![ServerState { entry, clock_offset_ms: 1_000, ..ServerState::default() }],

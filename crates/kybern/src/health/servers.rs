@@ -1,7 +1,7 @@
 //! Finds problems with the servers and the witness.
 
 use super::{ClusterState, Problem, ServerState};
-use crate::roles::members::{DIFFERS, INCOMPLETE_LOG};
+use crate::roles::members::{DATA_DIFFERS, INCOMPLETE_LOG};
 
 /// Clock skew in milliseconds above which the validity checks for certificates, tokens and Leases can go wrong.
 pub(super) const MAX_CLOCK_OFFSET_MS: i64 = 2_000;
@@ -28,7 +28,7 @@ pub(super) fn find_problems(state: &ClusterState) -> Vec<Problem> {
 /// Reports servers whose data differs when it is unknown which copy is damaged. The administrator then has to compare
 /// the servers' snapshots.
 fn find_data_mismatch(servers: &[ServerState]) -> Option<Problem> {
-    let differing_servers = servers.iter().filter(|server| server.entry.disk == DIFFERS);
+    let differing_servers = servers.iter().filter(|server| server.entry.disk == DATA_DIFFERS);
     let names: Vec<&str> = differing_servers.map(|server| server.entry.name.as_str()).collect();
     let remedy = "start all servers; if it persists, save a snapshot on each with `kybern snapshot save --local FILE`, \
                   compare them with `kybern snapshot diff FILE --to FILE`, and remove the server with the wrong data";
@@ -72,9 +72,9 @@ fn check_server(server: &ServerState, servers: &[ServerState]) -> Vec<Problem> {
     }
     // Compare the servers' clocks only with each other, because the clock of the machine that runs this command may be
     // wrong.
-    let others = servers.iter().filter(|other| !other.entry.api.is_empty() && other.problem.is_empty());
+    let others = servers.iter().filter(|other| !other.entry.api_address.is_empty() && other.problem.is_empty());
     let ahead_ms = others.map(|other| clock_offset_ms - other.clock_offset_ms).max().unwrap_or_default();
-    if problem.is_empty() && !entry.api.is_empty() && ahead_ms > MAX_CLOCK_OFFSET_MS {
+    if problem.is_empty() && !entry.api_address.is_empty() && ahead_ms > MAX_CLOCK_OFFSET_MS {
         add(
             &format!("has a clock that is {} s ahead of another server's", ahead_ms / 1_000),
             "synchronise the clocks of all machines, for example with `timedatectl set-ntp true`",
@@ -91,7 +91,7 @@ mod tests {
 
     fn server(name: &str, role: &str) -> ServerState {
         let api = if role == "witness" { String::new() } else { "10.0.0.1:6443".into() };
-        let entry = ServerEntry { name: name.into(), role: role.into(), api, ..ServerEntry::default() };
+        let entry = ServerEntry { name: name.into(), role: role.into(), api_address: api, ..ServerEntry::default() };
         ServerState { entry, ..ServerState::default() }
     }
 
@@ -126,7 +126,7 @@ mod tests {
     fn differing_servers_are_reported_with_advice_to_compare_snapshots() {
         let differs = |name: &str| {
             let state = server(name, "votes");
-            ServerState { entry: ServerEntry { disk: DIFFERS.into(), ..state.entry }, ..ServerState::default() }
+            ServerState { entry: ServerEntry { disk: DATA_DIFFERS.into(), ..state.entry }, ..ServerState::default() }
         };
         let problem = explain(vec![differs("a"), differs("b"), server("w", "witness")]);
         assert!(problem.starts_with("the servers a and b have different data"), "{problem}");

@@ -71,7 +71,8 @@ impl ClusterState {
     /// Fails if no server responds, or if the user is not an administrator.
     pub async fn load(connection: &HttpConfig) -> Result<Self> {
         let api = HttpTransport::new(connection.clone())?;
-        let (current, possibly_stale) = (ServersRequest::default(), ServersRequest { is_stale: true, remove: None });
+        let (current, possibly_stale) =
+            (ServersRequest::default(), ServersRequest { allows_stale: true, remove: None });
         let (members, has_quorum) = match list_members(&api, &current).await {
             Ok(members) => (members, true),
             // Without a quorum, a server can only return its possibly stale copy of the member list.
@@ -154,10 +155,10 @@ async fn list(api: &HttpTransport, resource: &Resource, selection: &Selection) -
 }
 
 async fn load_server(connection: &HttpConfig, entry: ServerEntry) -> ServerState {
-    if entry.api.is_empty() {
+    if entry.api_address.is_empty() {
         return ServerState { entry, ..ServerState::default() };
     }
-    match query_server(connection, &entry.api).await {
+    match query_server(connection, &entry.api_address).await {
         Ok((status, clock_offset_ms, problem)) => {
             ServerState { entry, problem, upgrade_failure: status.failure, clock_offset_ms }
         }
@@ -167,8 +168,9 @@ async fn load_server(connection: &HttpConfig, entry: ServerEntry) -> ServerState
 
 /// Returns a server's status, its clock offset in milliseconds, and the reason why it is not ready (empty if it is
 /// ready).
-async fn query_server(connection: &HttpConfig, api: &str) -> Result<(HostStatus, i64, String)> {
-    let config = HttpConfig { servers: vec![format!("https://{api}")], timeout: SERVER_TIMEOUT, ..connection.clone() };
+async fn query_server(connection: &HttpConfig, api_address: &str) -> Result<(HostStatus, i64, String)> {
+    let config =
+        HttpConfig { servers: vec![format!("https://{api_address}")], timeout: SERVER_TIMEOUT, ..connection.clone() };
     let api = HttpTransport::new(config)?;
     let problem = match api.get_raw("/readyz").await {
         Ok(_) => String::new(),

@@ -3,9 +3,9 @@
 use super::reload::Reloader;
 use crate::cli::AgentArgs;
 use crate::config::data_dir::RUN_DIR_ENTRIES;
-use crate::config::{AgentConfig as Settings, Component};
+use crate::config::{AgentConfig, Component};
 use crate::telemetry::LogLevel;
-use crate::upgrade::HostProgram;
+use crate::upgrade::HostUpgrader;
 use crate::{defaults, reclaim, telemetry};
 use anyhow::{Context, Result, bail};
 use kybern_api::environment::SystemIdGenerator;
@@ -41,7 +41,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// # Errors
 /// Returns an error that states the cause and how to fix it.
 pub fn run(args: AgentArgs) -> Result<()> {
-    let settings = Settings::resolve(args.clone())?;
+    let settings = AgentConfig::resolve(args.clone())?;
     if !nix::unistd::geteuid().is_root() {
         bail!("an agent needs root for containers and networks; run it with sudo");
     }
@@ -56,9 +56,9 @@ pub fn run(args: AgentArgs) -> Result<()> {
         if let Err(error) = record_run_entries(&settings.run_dir) {
             tracing::warn!("cannot record which files in --run-dir belong to Kybern: {error:#}");
         }
-        let program = HostProgram::start("agent", &settings.data_dir, stop.clone())?;
-        let result = run_agent(settings, program.clone(), stop).await;
-        program.record_end(&result);
+        let upgrader = HostUpgrader::start("agent", &settings.data_dir, stop.clone())?;
+        let result = run_agent(settings, upgrader.clone(), stop).await;
+        upgrader.record_exit(&result);
         result
     });
     runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
@@ -74,16 +74,16 @@ fn record_run_entries(run_dir: &Path) -> Result<()> {
 
 /// Reloads the configuration whenever a reload is requested, until `stop` is cancelled.
 async fn update_settings(args: AgentArgs, mut reloader: Reloader, log_level: LogLevel, stop: CancellationToken) {
-    while stop.run_until_cancelled(reloader.requested()).await.is_some() {
-        let apply = |settings: Settings| {
+    while stop.run_until_cancelled(reloader.wait_for_request()).await.is_some() {
+        let apply = |settings: AgentConfig| {
             log_level.set_debug(settings.telemetry.debug);
             Ok(())
         };
-        reloader.reload(|| Settings::resolve(args.clone()), apply);
+        reloader.reload(|| AgentConfig::resolve(args.clone()), apply);
     }
 }
 
-async fn run_agent(settings: Settings, program: HostProgram, stop: CancellationToken) -> Result<()> {
+async fn run_agent(settings: AgentConfig, upgrader: HostUpgrader, stop: CancellationToken) -> Result<()> {
     let address = settings.server.trim_start_matches("https://").trim_end_matches('/').to_owned();
     let token = settings.token.as_deref().map(str::parse::<JoinToken>).transpose().context("--token can't be used")?;
     let join = JoinConfig {
@@ -100,10 +100,10 @@ async fn run_agent(settings: Settings, program: HostProgram, stop: CancellationT
     let config = node_agent_config(&settings)?;
     let agent =
         Agent::new(config, join, networks, Arc::new(crate::clock::cluster_clock()?), Arc::new(SystemIdGenerator));
-    Ok(agent.with_host_handler(Arc::new(program)).run(stop).await?)
+    Ok(agent.with_host_handler(Arc::new(upgrader)).run(stop).await?)
 }
 
-fn node_agent_config(settings: &Settings) -> Result<Config> {
+fn node_agent_config(settings: &AgentConfig) -> Result<Config> {
     let mut config = Config::new(&settings.name, &settings.data_dir, &settings.run_dir, IpAddr::V4(settings.address));
     config.kubelet_dir.clone_from(&settings.kubelet_root_dir);
     config.node_ip6 = settings.ipv6_address;

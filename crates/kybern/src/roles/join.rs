@@ -40,9 +40,11 @@ pub(super) struct JoinResponse {
     /// All keys ([`ClusterKeys::to_bundle`]).
     bundle: String,
     /// The cluster's ID.
-    pub(super) cluster: String,
+    #[serde(rename = "cluster")]
+    pub(super) cluster_id: String,
     /// The member ID that is assigned to the joining server.
-    pub(super) member: u64,
+    #[serde(rename = "member")]
+    pub(super) member_id: u64,
     /// The members' peer addresses.
     pub(super) peers: Vec<String>,
     /// The feature level that the cluster has agreed on, which determines the features that servers may use. Older
@@ -157,17 +159,17 @@ impl PathHandler for JoinHandler {
     async fn post(&self, user: &UserInfo, _body: Bytes) -> Result<PathResponse, Status> {
         let unavailable = |e: StoreError| Status::new(kybern_api::error::Reason::ServiceUnavailable, e.to_string());
         let store = self.store.upgrade().ok_or_else(|| unavailable(StoreError::Stopped))?;
-        let member = store.allocate_id().await.map_err(unavailable)?;
+        let member_id = store.allocate_id().await.map_err(unavailable)?;
         let api = self.api.get().and_then(Weak::upgrade).ok_or_else(|| unavailable(StoreError::Stopped))?;
         let level = level::load(&*api).await.map_err(|error| Status::internal(format!("{error:#}")))?;
         let response = JoinResponse {
             bundle: self.cert_manager.keys().to_bundle().map_err(|e| Status::internal(e.to_string()))?,
-            cluster: store.cluster().to_owned(),
-            member,
+            cluster_id: store.cluster().to_owned(),
+            member_id,
             peers: store.members().into_iter().map(|m| m.member.peer).collect(),
             level,
         };
-        tracing::info!(user = %user.name, member, "a server is joining the cluster");
+        tracing::info!(user = %user.name, member = member_id, "a server is joining the cluster");
         kybern_json::to_vec(&response).map(PathResponse::from).map_err(|e| Status::internal(e.to_string()))
     }
 }

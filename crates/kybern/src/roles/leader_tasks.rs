@@ -112,7 +112,7 @@ impl LeaderTasks {
     }
 
     async fn run_controllers(self, term: u64, cancel: CancellationToken) {
-        let transports = self.transports();
+        let transports = self.transport_factory();
         let signer = ClusterSigner {
             cert_manager: self.cert_manager.clone(),
             issuer: self.api.issuer(),
@@ -127,7 +127,7 @@ impl LeaderTasks {
             ca_pem: self.cert_manager.keys().server_ca.trusted_pem(),
             metrics: Arc::new(MetricsApi::new(transports(AUTOSCALER), Arc::new(self.clock))),
             signer: Arc::new(signer),
-            transports: self.transports(),
+            transports: self.transport_factory(),
             term,
             server_name: self.name.clone(),
             custom_kinds: self.api.custom_kinds(),
@@ -159,7 +159,7 @@ impl LeaderTasks {
             let config = kybern_scheduler::Config {
                 clock: Arc::new(self.clock),
                 ids: Arc::new(SystemIdGenerator),
-                transports: self.transports(),
+                transports: self.transport_factory(),
                 term,
                 server_name: self.name.clone(),
                 settings: settings.borrow_and_update().clone(),
@@ -190,9 +190,9 @@ impl LeaderTasks {
     /// Returns a factory that creates API transports. Their requests are authorized like any other client's: shared
     /// informers act as their component's user (such as `system:kube-scheduler`), and each controller acts as its own
     /// service account.
-    fn transports(&self) -> TransportFactory {
+    fn transport_factory(&self) -> TransportFactory {
         let (api, metrics) = (self.api.clone(), self.metrics.requests.clone());
-        Arc::new(move |name| Arc::new(metrics.measure(Arc::new(api.transport(component_user(name), name)))))
+        Arc::new(move |name| Arc::new(metrics.wrap_transport(Arc::new(api.transport(component_user(name), name)))))
     }
 }
 

@@ -64,7 +64,7 @@ impl SettingsUpdater {
     /// Reloads the configuration whenever a reload is requested, until `stop` is cancelled.
     pub(super) async fn run(self, cert_manager: Arc<CertificateManager>, stop: CancellationToken) {
         let Self { args, mut reloader, mut targets } = self;
-        while stop.run_until_cancelled(reloader.requested()).await.is_some() {
+        while stop.run_until_cancelled(reloader.wait_for_request()).await.is_some() {
             reloader.reload(|| ServerConfig::resolve(args.clone()), |config| targets.apply(config, &cert_manager));
         }
     }
@@ -77,14 +77,14 @@ impl ReloadTargets {
             self.sans.clone_from(&config.sans);
         }
         self.log_level.set_debug(config.telemetry.debug);
-        replace(&self.scheduler, config.scheduler);
-        replace(&self.snapshots, config.snapshots);
+        send_if_changed(&self.scheduler, config.scheduler);
+        send_if_changed(&self.snapshots, config.snapshots);
         Ok(())
     }
 }
 
 /// Replaces the value, and notifies the receivers only if it has changed.
-fn replace<T: PartialEq>(sender: &watch::Sender<T>, value: T) {
+fn send_if_changed<T: PartialEq>(sender: &watch::Sender<T>, value: T) {
     sender.send_if_modified(|current| {
         let has_changed = *current != value;
         *current = value;

@@ -20,8 +20,8 @@ pub(crate) struct ServersRequest {
     /// ID of a server to remove permanently.
     pub(crate) remove: Option<u64>,
     /// True if the client accepts a list that may be outdated. Without a quorum, only such a list is available.
-    #[serde(default)]
-    pub(crate) is_stale: bool,
+    #[serde(rename = "is_stale", default)]
+    pub(crate) allows_stale: bool,
 }
 
 /// A member of the cluster.
@@ -35,7 +35,7 @@ pub(crate) struct ServerEntry {
     /// (learner).
     #[serde(rename = "part")]
     pub(crate) role: String,
-    /// `damaged` if its data is damaged, [`DIFFERS`] if its data differs from another server's and it is unknown which
+    /// `damaged` if its data is damaged, [`DATA_DIFFERS`] if its data differs from another server's and it is unknown which
     /// is damaged, `full` if its disk is full, otherwise empty.
     #[serde(default)]
     pub(crate) disk: String,
@@ -43,8 +43,8 @@ pub(crate) struct ServerEntry {
     #[serde(default)]
     pub(crate) log: String,
     /// Address of its API. Empty for a witness.
-    #[serde(default)]
-    pub(crate) api: String,
+    #[serde(rename = "api", default)]
+    pub(crate) api_address: String,
     /// Its version.
     #[serde(default)]
     pub(crate) version: String,
@@ -72,7 +72,7 @@ impl ServerEntry {
         let disk = if states.reports.damaged.contains(&member.id) {
             "damaged"
         } else if states.reports.conflicting.contains(&member.id) {
-            DIFFERS
+            DATA_DIFFERS
         } else if states.members_with_full_disk.contains(&member.id) {
             "full"
         } else {
@@ -81,8 +81,8 @@ impl ServerEntry {
         let metadata = |key: &str| member.member.meta.get(key).cloned().unwrap_or_default();
         Self {
             id: member.id,
-            name: name_of(&member),
-            api: metadata(API_ADDRESS_KEY),
+            name: member_name(&member),
+            api_address: metadata(API_ADDRESS_KEY),
             version: metadata(VERSION_KEY),
             level: metadata(LEVEL_KEY).parse().unwrap_or(1),
             address: member.member.peer,
@@ -94,12 +94,12 @@ impl ServerEntry {
 }
 
 /// Returns the server's name.
-pub(crate) fn name_of(member: &MemberInfo) -> String {
+pub(crate) fn member_name(member: &MemberInfo) -> String {
     member.member.meta.get("name").cloned().unwrap_or_default()
 }
 
 /// The disk state of a server whose data differs from another server's, while it is unknown which one is damaged.
-pub(crate) const DIFFERS: &str = "differs";
+pub(crate) const DATA_DIFFERS: &str = "differs";
 
 /// Appended to the description of a witness's log if the log lacks entries that a server needs.
 pub(crate) const INCOMPLETE_LOG: &str = "incomplete";
@@ -131,7 +131,7 @@ impl PathHandler for ServersHandler {
             store.remove_member(id).await.map_err(unavailable)?;
             tracing::info!(user = %user.name, id, "removed a server from the cluster");
         }
-        if !request.is_stale {
+        if !request.allows_stale {
             store.read_barrier().await.map_err(unavailable)?;
         }
         let leader = store.leadership().borrow().leader;

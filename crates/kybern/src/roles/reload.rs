@@ -9,7 +9,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 /// Receives reload requests, and tracks the settings in use.
 pub(super) struct Reloader {
     requests: Signal,
-    in_use: SettingsRecord,
+    active_settings: SettingsRecord,
 }
 
 impl Reloader {
@@ -24,13 +24,13 @@ impl Reloader {
         if let Err(error) = record_owned_entries(&settings.role, settings.data_dir()) {
             tracing::warn!("cannot record which files belong to Kybern: {error:#}");
         }
-        let in_use = settings.to_record();
-        settings.save_record(&in_use);
-        Ok(Self { requests, in_use })
+        let active_settings = settings.to_record();
+        settings.save_record(&active_settings);
+        Ok(Self { requests, active_settings })
     }
 
     /// Waits for the next reload request.
-    pub(super) async fn requested(&mut self) {
+    pub(super) async fn wait_for_request(&mut self) {
         // `recv` should never return None, because the signal handler stays installed until the process exits.
         if self.requests.recv().await.is_none() {
             std::future::pending::<()>().await;
@@ -52,7 +52,7 @@ impl Reloader {
         };
         let (role, record) = (&new_settings.role, new_settings.to_record());
         let (mut reloaded_keys, mut keys_needing_restart) = (Vec::new(), Vec::new());
-        for change in changed_settings(role, &self.in_use, &record) {
+        for change in changed_settings(role, &self.active_settings, &record) {
             if change.is_reloadable {
                 reloaded_keys.push(change.key);
             } else {
@@ -63,8 +63,8 @@ impl Reloader {
         if !keys_needing_restart.is_empty() {
             tracing::warn!("restart the service to change these settings: {}", keys_needing_restart.join(", "));
         }
-        self.in_use = after_reload(role, &self.in_use, &record);
-        new_settings.save_record(&self.in_use);
+        self.active_settings = after_reload(role, &self.active_settings, &record);
+        new_settings.save_record(&self.active_settings);
     }
 }
 
@@ -76,7 +76,7 @@ mod tests {
     #[tokio::test]
     async fn a_panic_during_a_reload_is_counted_and_contained() {
         let requests = signal(SignalKind::user_defined1()).unwrap();
-        let mut reloader = Reloader { requests, in_use: SettingsRecord::default() };
+        let mut reloader = Reloader { requests, active_settings: SettingsRecord::default() };
         reloader.reload(|| Ok(()), |()| panic!("an injected panic"));
         assert_eq!(panics()["settings-reload"], 1);
     }

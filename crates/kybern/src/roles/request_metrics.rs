@@ -50,7 +50,7 @@ impl RequestMetrics {
     }
 
     /// Wraps a transport so that its requests are measured.
-    pub(super) fn measure(&self, transport: Arc<dyn Transport>) -> MeasuredTransport {
+    pub(super) fn wrap_transport(&self, transport: Arc<dyn Transport>) -> MeasuredTransport {
         MeasuredTransport { transport, metrics: self.clone() }
     }
 }
@@ -119,7 +119,7 @@ mod tests {
         let metrics = RequestMetrics::default();
         let mut registry = Registry::default();
         metrics.register(&mut registry);
-        let api = metrics.measure(server.admin());
+        let api = metrics.wrap_transport(server.admin());
         let namespaces = Resource::new("", "v1", "namespaces");
         api.get(&namespaces, "", "default").await.unwrap();
         api.get(&namespaces, "", "none").await.unwrap_err();

@@ -16,7 +16,7 @@ use crate::config::{Component, ServerConfig};
 use crate::defaults::CLUSTER_DOMAIN;
 use crate::kube_state::KubeStateListener;
 use crate::manifests::{self, Helm, ManifestController};
-use crate::upgrade::{self, HostProgram, level};
+use crate::upgrade::{self, HostUpgrader, level};
 use crate::{reclaim, telemetry};
 use anyhow::{Context, Result, anyhow};
 use kybern_api::certificates::SERVERS_GROUP;
@@ -57,15 +57,15 @@ pub fn run(args: ServerArgs) -> Result<()> {
     let config = ServerConfig::resolve(args.clone())?;
     // Client requests run on a separate runtime, so that a flood of them cannot starve the store, the controllers or
     // Lease renewals.
-    let clients = super::runtime()?;
+    let client_runtime = super::runtime()?;
     super::runtime()?.block_on(async {
         let telemetry = telemetry::start("kybern-server", &config.telemetry)?;
         config.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
         let updater = SettingsUpdater::start(args, &config, telemetry.log_level.clone())?;
         let stop = super::shutdown_token()?;
-        let program = HostProgram::start("server", &config.data_dir, stop.clone())?;
-        let result = serve(config, updater, program.clone(), clients.handle(), stop).await;
-        program.record_end(&result);
+        let upgrader = HostUpgrader::start("server", &config.data_dir, stop.clone())?;
+        let result = serve(config, updater, upgrader.clone(), client_runtime.handle(), stop).await;
+        upgrader.record_exit(&result);
         result
     })
 }
@@ -73,13 +73,13 @@ pub fn run(args: ServerArgs) -> Result<()> {
 async fn serve(
     config: ServerConfig,
     updater: SettingsUpdater,
-    program: HostProgram,
-    clients: &Handle,
+    upgrader: HostUpgrader,
+    client_runtime: &Handle,
     stop: CancellationToken,
 ) -> Result<()> {
     tls::provider().as_ref().clone().install_default().ok();
     if config.is_witness {
-        return witness::serve(config, updater, program, stop).await;
+        return witness::serve(config, updater, upgrader, stop).await;
     }
     // Open the port first, so that a conflict is reported before any data is created.
     let listener = listen(config.api_port, "https-listen-port").await?;
@@ -89,16 +89,16 @@ async fn serve(
     };
     let etcd_listener = etcd::listen(&config).await?;
     let mut metrics = Registry::default();
-    supervise::register(&mut metrics);
+    supervise::register_metrics(&mut metrics);
     let member = StoreMember::start(&config, &mut metrics).await?;
     let peers = member.peers.clone();
-    let upgrade_handler = Arc::new(UpgradeHandler::new(program));
+    let upgrade_handler = Arc::new(UpgradeHandler::new(upgrader));
     let server = Server::new(config, member, updater.settings(), upgrade_handler, metrics)?;
     let reload_task = tokio::spawn(updater.run(server.cert_manager.clone(), stop.clone()));
     // Start this before waiting for a quorum, which the servers could never reach with expired certificates.
     let manager = server.cert_manager.clone();
     let renewal_task = supervise::spawn("certificate-renewal", &stop, move |stop| manager.clone().run_renewal(stop));
-    let api_task = server.serve_api(listener, clients, &stop)?;
+    let api_task = server.serve_api(listener, client_runtime, &stop)?;
     // Check `--server` too, because a server also has no peers after `kybern server recover`. A recovered server's
     // `--token` is the one that it once joined with, and must not be stored as a new cluster's token.
     let creates_cluster = peers.is_none() && server.config.join_url.is_none();
@@ -107,11 +107,11 @@ async fn serve(
         Some(result) => result.context("cannot become a member of the cluster")?,
         None => return Ok(()),
     }
-    level::check(&*server.transport).await?;
+    level::check_cluster_level(&*server.transport).await?;
     let controller = server.manifest_controller(&stop);
     let manifests_task = supervise::spawn("manifests", &stop, move |stop| controller.clone().run(stop));
-    let kube_state_task = server.serve_kube_state(kube_state_listener, clients, &stop)?;
-    let etcd_task = etcd_listener.map(|listener| server.serve_etcd(listener, clients, &stop)).transpose()?;
+    let kube_state_task = server.serve_kube_state(kube_state_listener, client_runtime, &stop)?;
+    let etcd_task = etcd_listener.map(|listener| server.serve_etcd(listener, client_runtime, &stop)).transpose()?;
     let started_tasks = [api_task, leader_task, reload_task, renewal_task, manifests_task]
         .into_iter()
         .chain(kube_state_task)
@@ -128,10 +128,10 @@ struct Server {
     key_encryptor: Option<KeyEncryptor>,
     audit: AuditOutputs,
     leader_metrics: LeaderMetrics,
-    snapshots: Arc<SnapshotSource>,
+    snapshot_source: Arc<SnapshotSource>,
     /// The metric for the time of the last scheduled snapshot.
-    last_snapshot: Gauge,
-    live: LiveSettings,
+    last_snapshot_time: Gauge,
+    live_settings: LiveSettings,
     api: ApiServer,
     /// In-process transport to `api`.
     transport: Arc<dyn Transport>,
@@ -143,7 +143,7 @@ impl Server {
     fn new(
         config: ServerConfig,
         member: StoreMember,
-        live: LiveSettings,
+        live_settings: LiveSettings,
         upgrade_handler: Arc<UpgradeHandler>,
         mut metrics: Registry,
     ) -> Result<Self> {
@@ -154,7 +154,7 @@ impl Server {
         let leader_metrics = LeaderMetrics::default();
         leader_metrics.register(&mut metrics);
         process_metrics::register(&mut metrics);
-        let last_snapshot = snapshots::register_metric(&mut metrics);
+        let last_snapshot_time = snapshots::register_metric(&mut metrics);
         let source = Arc::new(SnapshotSource {
             manager: cert_manager.clone(),
             store: Arc::downgrade(&store),
@@ -183,42 +183,52 @@ impl Server {
             key_encryptor,
             audit,
             leader_metrics,
-            snapshots: source,
-            last_snapshot,
-            live,
+            snapshot_source: source,
+            last_snapshot_time,
+            live_settings,
             api,
             transport,
             peers,
         })
     }
 
-    /// Serves the API on the `clients` runtime.
-    fn serve_api(&self, listener: TcpListener, clients: &Handle, stop: &CancellationToken) -> Result<JoinHandle<()>> {
-        let tls = Arc::new(tls::api_server(self.cert_manager.serving.clone())?);
+    /// Serves the API on `client_runtime`.
+    fn serve_api(
+        &self,
+        listener: TcpListener,
+        client_runtime: &Handle,
+        stop: &CancellationToken,
+    ) -> Result<JoinHandle<()>> {
+        let tls = Arc::new(tls::api_server(self.cert_manager.serving_identity.clone())?);
         let (api, shutdown) = (self.api.clone(), stop.clone());
         let serve = async move { api.serve(listener, Some(tls), shutdown).await };
-        Ok(supervise::spawn_listener("api", clients, stop, Box::pin(serve)))
+        Ok(supervise::spawn_listener("api", client_runtime, stop, Box::pin(serve)))
     }
 
-    /// Serves the etcd API on the `clients` runtime.
-    fn serve_etcd(&self, listener: TcpListener, clients: &Handle, stop: &CancellationToken) -> Result<JoinHandle<()>> {
+    /// Serves the etcd API on `client_runtime`.
+    fn serve_etcd(
+        &self,
+        listener: TcpListener,
+        client_runtime: &Handle,
+        stop: &CancellationToken,
+    ) -> Result<JoinHandle<()>> {
         let (cert_manager, store, api) = (self.cert_manager.clone(), self.store.clone(), self.api.clone());
         let dir = self.config.data_dir.join("server");
-        let server = EtcdServer { cert_manager, store, api, clock: self.snapshots.clock, dir };
-        server.start(listener, clients, stop.clone())
+        let server = EtcdServer { cert_manager, store, api, clock: self.snapshot_source.clock, dir };
+        server.start(listener, client_runtime, stop.clone())
     }
 
     /// Serves the metrics that kube-state-metrics would export, if a port is configured.
     fn serve_kube_state(
         &self,
         listener: Option<TcpListener>,
-        clients: &Handle,
+        client_runtime: &Handle,
         stop: &CancellationToken,
     ) -> Result<Option<JoinHandle<()>>> {
         let Some(listener) = listener else { return Ok(None) };
-        let server = KubeStateListener::new(self.api.clone(), self.cert_manager.serving.clone())?;
+        let server = KubeStateListener::new(self.api.clone(), self.cert_manager.serving_identity.clone())?;
         let serve = Box::pin(server.run(listener, stop.clone()));
-        Ok(Some(supervise::spawn_listener("kube-state-metrics", clients, stop, serve)))
+        Ok(Some(supervise::spawn_listener("kube-state-metrics", client_runtime, stop, serve)))
     }
 
     /// Runs the controllers and the scheduler whenever this server is the leader. The server that creates the cluster
@@ -229,11 +239,11 @@ impl Server {
             api: self.api.clone(),
             cert_manager: self.cert_manager.clone(),
             members: self.store.watch_members(),
-            clock: self.snapshots.clock,
+            clock: self.snapshot_source.clock,
             name: config.name.clone(),
             cluster_cidr: config.cluster_cidr,
             service_cidr: config.service_cidr,
-            scheduler: self.live.scheduler.clone(),
+            scheduler: self.live_settings.scheduler.clone(),
             tokens: if creates_cluster { configured_tokens(config, &self.cert_manager.keys())? } else { Vec::new() },
             disabled_components: config.disabled_components.clone(),
             metrics: self.leader_metrics.clone(),
@@ -247,7 +257,7 @@ impl Server {
         let api = self.transport.clone();
         // Term 0 turns off the leader check, because every server applies manifests.
         let writer = Writer::new(api.clone(), manifests::FIELD_MANAGER, 0);
-        let (clock, ids) = (Arc::new(self.snapshots.clock), Arc::new(SystemIdGenerator));
+        let (clock, ids) = (Arc::new(self.snapshot_source.clock), Arc::new(SystemIdGenerator));
         let data_dir = self.config.data_dir.clone();
         ManifestController {
             server: self.config.name.clone(),
@@ -274,14 +284,14 @@ impl Server {
     /// has already read from its store. After a restart, the store rejects all requests.
     async fn run(self, started_tasks: impl IntoIterator<Item = JoinHandle<()>>, stop: CancellationToken) -> Result<()> {
         self.cert_manager.write_kubeconfig()?;
-        let (api, last_snapshot_time) = (self.transport, self.last_snapshot);
-        let (source, settings) = (self.snapshots, self.live.snapshots);
+        let (api, last_snapshot_time) = (self.transport, self.last_snapshot_time);
+        let (source, settings) = (self.snapshot_source, self.live_settings.snapshots);
         let snapshot_task = supervise::spawn("snapshot-settings", &stop, move |stop| {
             run_snapshots(source.clone(), api.clone(), last_snapshot_time.clone(), settings.clone(), stop)
         });
         let (manager, server, peers) = (self.cert_manager, self.api, self.peers);
         let key_receiver_task = supervise::spawn("key-receiver", &stop, move |stop| {
-            follow_keys(manager.clone(), server.clone(), peers.clone(), stop)
+            receive_keys_and_reconnect(manager.clone(), server.clone(), peers.clone(), stop)
         });
         let key_encryption_task = self
             .key_encryptor
@@ -324,7 +334,7 @@ impl Server {
 }
 
 /// Installs each new set of keys, and reconnects to the other servers whenever this server's certificates change.
-async fn follow_keys(
+async fn receive_keys_and_reconnect(
     cert_manager: Arc<CertificateManager>,
     api: ApiServer,
     peers: Arc<GrpcPeers>,
@@ -439,7 +449,7 @@ fn api_server(
 /// Returns the connections to the other servers. They are used to relay streams to nodes that are connected to another
 /// server.
 fn grpc_peers(cert_manager: &CertificateManager, api: &ApiServer, store_id: u64) -> Result<GrpcPeers> {
-    let (identity, trust) = cert_manager.relay.clone();
+    let (identity, trust) = cert_manager.relay_credentials.clone();
     let tls = Arc::new(tls::client(trust, Some(identity))?);
     let connect = move |address: &str| {
         let uri = http::Uri::try_from(format!("http://{address}")).unwrap_or_default();

@@ -2,7 +2,7 @@
 //! account key.
 
 use super::certificates::CertificateManager;
-use super::members::name_of;
+use super::members::member_name;
 use super::store_member::API_ADDRESS_KEY;
 use jiff::Timestamp;
 use kybern_api::environment::SystemIdGenerator;
@@ -63,7 +63,7 @@ impl CertificateSigner for ClusterSigner {
     }
 
     fn is_server_elsewhere(&self, host: &str, node: &str) -> bool {
-        is_server_elsewhere(&self.members.borrow(), self.cert_manager.serves(host), host, node)
+        is_server_elsewhere(&self.members.borrow(), self.cert_manager.has_api_name(host), host, node)
     }
 }
 
@@ -71,7 +71,7 @@ impl CertificateSigner for ClusterSigner {
 /// true if `host` is a name in this server's API certificate. An API name that belongs to no single member, such as the
 /// virtual IP, counts as belonging to every server.
 fn is_server_elsewhere(members: &[MemberInfo], is_api_name: bool, host: &str, node: &str) -> bool {
-    let is_node = |member: &MemberInfo| name_of(member) == node;
+    let is_node = |member: &MemberInfo| member_name(member) == node;
     let mut members_at_host = members.iter().filter(|member| has_host(member, host)).peekable();
     if members_at_host.peek().is_some() {
         return !members_at_host.any(is_node);
@@ -81,7 +81,7 @@ fn is_server_elsewhere(members: &[MemberInfo], is_api_name: bool, host: &str, no
 
 fn has_host(member: &MemberInfo, host: &str) -> bool {
     let is_host = |address: &String| address.rsplit_once(':').is_some_and(|(name, _)| name.eq_ignore_ascii_case(host));
-    name_of(member).eq_ignore_ascii_case(host)
+    member_name(member).eq_ignore_ascii_case(host)
         || is_host(&member.member.peer)
         || member.member.meta.get(API_ADDRESS_KEY).is_some_and(is_host)
 }

@@ -143,7 +143,7 @@ impl SnapshotScheduler {
     pub(super) async fn run(self, stop: CancellationToken) {
         let copy_to_bucket = async {
             match &self.bucket {
-                Some(bucket) => self.copy_to(bucket).await,
+                Some(bucket) => self.keep_bucket_in_sync(bucket).await,
                 None => std::future::pending().await,
             }
         };
@@ -160,7 +160,7 @@ impl SnapshotScheduler {
             let now = self.source.clock.now();
             let last = self.last_snapshot(now).and_then(|entry| entry.created());
             self.last_snapshot_time.set(last.map_or(0, Timestamp::as_second));
-            let wait = until_next(&self.config.schedule, last, now).unwrap_or(MAX_SLEEP);
+            let wait = time_until_next(&self.config.schedule, last, now).unwrap_or(MAX_SLEEP);
             let wait = wait.max(not_before.saturating_duration_since(Instant::now())).min(MAX_SLEEP);
             if !wait.is_zero() {
                 if stop.run_until_cancelled(tokio::time::sleep(wait)).await.is_none() {
@@ -211,9 +211,9 @@ impl SnapshotScheduler {
     }
 
     /// Copies the latest existing snapshot to the bucket, and then each new one as it is saved.
-    async fn copy_to(&self, bucket: &Bucket) {
+    async fn keep_bucket_in_sync(&self, bucket: &Bucket) {
         loop {
-            match self.copy_last(bucket).await {
+            match self.upload_last_snapshot(bucket).await {
                 Ok(()) => self.snapshot_saved.notified().await,
                 Err(error) => {
                     tracing::warn!("cannot copy the scheduled snapshot to S3, retrying in ten minutes: {error:#}");
@@ -223,7 +223,7 @@ impl SnapshotScheduler {
         }
     }
 
-    async fn copy_last(&self, bucket: &Bucket) -> Result<()> {
+    async fn upload_last_snapshot(&self, bucket: &Bucket) -> Result<()> {
         let now = self.source.clock.now();
         let Some(last) = self.last_snapshot(now) else { return Ok(()) };
         if bucket.list().await?.iter().all(|copy| copy.name != last.name) {
@@ -236,7 +236,7 @@ impl SnapshotScheduler {
 
 /// Returns the time until the next snapshot, or zero if it is overdue. `last` is the time of the last snapshot. Returns
 /// None if the schedule never matches.
-fn until_next(schedule: &Schedule, last: Option<Timestamp>, now: Timestamp) -> Option<Duration> {
+fn time_until_next(schedule: &Schedule, last: Option<Timestamp>, now: Timestamp) -> Option<Duration> {
     let Some(last) = last else { return Some(Duration::ZERO) };
     let due = schedule.next(last, &TimeZone::UTC)?;
     Some(Duration::try_from(due.duration_since(now)).unwrap_or_default())
@@ -260,7 +260,7 @@ mod tests {
         ];
         for (schedule, last, expected) in cases {
             let parsed = Schedule::parse(schedule).unwrap();
-            assert_eq!(until_next(&parsed, last.map(at), now), expected, "{schedule} {last:?}");
+            assert_eq!(time_until_next(&parsed, last.map(at), now), expected, "{schedule} {last:?}");
         }
     }
 }

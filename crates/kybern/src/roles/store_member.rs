@@ -75,7 +75,7 @@ async fn start_store(
     metrics: &mut Registry,
 ) -> Result<Arc<RaftStore>> {
     let mut raft_config = store_config(config, cert_manager, membership)?;
-    raft_config.advertise.meta.extend(etcd::metadata(config));
+    raft_config.advertise.meta.extend(etcd::member_metadata(config));
     let result = RaftStore::start(raft_config, metrics).await;
     let store = result.map_err(|error| with_remedy(config, error))?;
     // The parent directory is already private, but protect the store itself as well: someone may change the parent's
@@ -87,9 +87,9 @@ async fn start_store(
 /// The cluster that this server belongs to, and the way it becomes a member.
 struct Membership {
     /// ID of the cluster, if the server is creating or joining it now. None on a restart.
-    cluster: Option<String>,
+    cluster_id: Option<String>,
     /// This server's member ID. None on a restart.
-    member: Option<u64>,
+    member_id: Option<u64>,
     /// Members to join. None if this server creates (or has created) the cluster.
     peers: Option<Vec<String>>,
 }
@@ -104,15 +104,15 @@ async fn resolve_membership(
     let dir = store_dir(config);
     let stored_identity = RaftStore::identity(&dir).map_err(|error| with_remedy(config, error))?;
     match (key_store.keys(), stored_identity, &config.join_url) {
-        (Some(keys), Some((cluster, member)), join_url) => {
+        (Some(keys), Some((cluster_id, member_id)), join_url) => {
             if join_url.is_some() {
-                check_same_cluster(config, &keys, &cluster)?;
+                check_same_cluster(config, &keys, &cluster_id)?;
             }
-            let peers = (member != RaftStore::FIRST_MEMBER).then(|| join::load_peers(&config.data_dir));
-            Ok(Membership { cluster: None, member: None, peers })
+            let peers = (member_id != RaftStore::FIRST_MEMBER).then(|| join::load_peers(&config.data_dir));
+            Ok(Membership { cluster_id: None, member_id: None, peers })
         }
-        (None, Some((cluster, _)), _) => bail!(
-            "{} holds the store of cluster {cluster} but not its keys; restore server/tls or choose another --data-dir",
+        (None, Some((cluster_id, _)), _) => bail!(
+            "{} holds the store of cluster {cluster_id} but not its keys; restore server/tls or choose another --data-dir",
             config.data_dir.display()
         ),
         (_, None, Some(url)) => {
@@ -121,8 +121,8 @@ async fn resolve_membership(
             level::check_supported(response.level)?;
             join::save_peers(&config.data_dir, &response.peers)?;
             key_store.save(Arc::new(response.keys()?))?;
-            let (cluster, member) = (Some(response.cluster), Some(response.member));
-            Ok(Membership { cluster, member, peers: Some(response.peers) })
+            let (cluster_id, member_id) = (Some(response.cluster_id), Some(response.member_id));
+            Ok(Membership { cluster_id, member_id, peers: Some(response.peers) })
         }
         (_, None, None) if config.is_witness => {
             bail!("a witness joins a cluster of two servers; start it with --server and --token")
@@ -138,8 +138,8 @@ async fn resolve_membership(
             }
             // The ID is not derived from the keys. Otherwise, if the first server lost its store, the other members
             // would mistake its new, empty store for the old member, whose log they rely on.
-            let (cluster, member) = (Some(new_cluster_id()), Some(RaftStore::FIRST_MEMBER));
-            Ok(Membership { cluster, member, peers: None })
+            let (cluster_id, member_id) = (Some(new_cluster_id()), Some(RaftStore::FIRST_MEMBER));
+            Ok(Membership { cluster_id, member_id, peers: None })
         }
     }
 }
@@ -185,13 +185,13 @@ fn with_remedy(config: &ServerConfig, error: StartError) -> anyhow::Error {
 
 /// Checks that the token belongs to the cluster whose data is in the data directory. A member no longer needs its
 /// token, but a token for another cluster suggests that the directory is the wrong one.
-fn check_same_cluster(config: &ServerConfig, keys: &ClusterKeys, cluster: &str) -> Result<()> {
+fn check_same_cluster(config: &ServerConfig, keys: &ClusterKeys, cluster_id: &str) -> Result<()> {
     let Some(token) = &config.token else { return Ok(()) };
     let token: JoinToken = token.parse().context("--token can't be used")?;
     // A token may be older than the current CA.
     if !keys.is_current_or_former_server_ca(&hex::encode(token.ca_hash)) {
         bail!(
-            "{} holds the data of cluster {cluster}, but the token belongs to another cluster; choose another --data-dir, or this cluster's server and token",
+            "{} holds the data of cluster {cluster_id}, but the token belongs to another cluster; choose another --data-dir, or this cluster's server and token",
             config.data_dir.display()
         );
     }
@@ -207,11 +207,11 @@ fn store_config(
     cert_manager: &CertificateManager,
     membership: &Membership,
 ) -> Result<node::Config> {
-    let (identity, trust) = cert_manager.peer.clone();
+    let (identity, trust) = cert_manager.peer_credentials.clone();
     let mut advertise = Member { peer: format!("{}:{}", config.address, config.peer_port), meta: BTreeMap::new() };
     advertise.meta.insert("name".to_owned(), config.name.clone());
     advertise.meta.insert(VERSION_KEY.to_owned(), env!("CARGO_PKG_VERSION").to_owned());
-    advertise.meta.insert(LEVEL_KEY.to_owned(), level::LEVEL.to_string());
+    advertise.meta.insert(LEVEL_KEY.to_owned(), level::MAX_SUPPORTED_LEVEL.to_string());
     let log = if config.is_witness {
         advertise = advertise.into_witness();
         node::LogLimits::for_witness(kybern_raftstore::disk_usage(&config.data_dir)?)
@@ -221,8 +221,8 @@ fn store_config(
     };
     Ok(node::Config {
         data_dir: store_dir(config),
-        cluster: membership.cluster.clone(),
-        id: membership.member,
+        cluster: membership.cluster_id.clone(),
+        id: membership.member_id,
         listen: format!("0.0.0.0:{}", config.peer_port),
         advertise,
         tls_server: Arc::new(tls::peer_server(identity.clone(), trust.clone())?),

@@ -13,7 +13,7 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 /// Adds the number of panics to a server's metrics, under the same name as on nodes.
-pub(super) fn register(registry: &mut Registry) {
+pub(super) fn register_metrics(registry: &mut Registry) {
     registry.register_collector(Box::new(PanicCollector));
 }
 
@@ -82,7 +82,7 @@ mod tests {
         });
         task.await.unwrap();
         let (mut registry, mut text) = (Registry::default(), String::new());
-        register(&mut registry);
+        register_metrics(&mut registry);
         prometheus_client::encoding::text::encode(&mut text, &registry).unwrap();
         assert!(text.contains("kybern_agent_task_panics_total{task=\"test-restart\"} 2\n"), "{text}");
     }

@@ -1,6 +1,6 @@
 //! Handles requests from `kybern upgrade` on a server. They may target the server itself, a node, or the witness.
 
-use crate::upgrade::{HostAction, HostProgram, HostRequest, decode};
+use crate::upgrade::{HostAction, HostRequest, HostUpgrader, decode};
 use bytes::Bytes;
 use kybern_api::attributes::UserInfo;
 use kybern_api::error::{Reason, Status};
@@ -19,13 +19,13 @@ const MAX_RESPONSE_BYTES: usize = 64 << 10;
 
 /// Handles upgrade requests for this server, and forwards those for nodes.
 pub(super) struct UpgradeHandler {
-    program: HostProgram,
+    upgrader: HostUpgrader,
     nodes: OnceLock<Arc<Nodes>>,
 }
 
 impl UpgradeHandler {
-    pub(super) fn new(program: HostProgram) -> Self {
-        Self { program, nodes: OnceLock::new() }
+    pub(super) fn new(upgrader: HostUpgrader) -> Self {
+        Self { upgrader, nodes: OnceLock::new() }
     }
 
     /// Sets the API server's connections to nodes. They cannot be passed to `new`, because the API server is created
@@ -52,7 +52,7 @@ impl PathHandler for UpgradeHandler {
     async fn post(&self, user: &UserInfo, body: Bytes) -> Result<PathResponse, Status> {
         match check_request(user, &body, "server")?.node {
             Some(node) => self.forward_to_node(&node, body).await,
-            None => self.program.handle(body).await,
+            None => self.upgrader.handle(body).await,
         }
         .map(PathResponse::Json)
     }
@@ -110,10 +110,10 @@ fn to_status(error: &MessageError) -> Status {
 }
 
 /// Handles the requests that a server forwards to this witness.
-pub(super) struct WitnessProgram(pub(super) HostProgram);
+pub(super) struct WitnessMessageHandler(pub(super) HostUpgrader);
 
 #[async_trait::async_trait]
-impl MessageHandler for WitnessProgram {
+impl MessageHandler for WitnessMessageHandler {
     async fn handle(&self, message: Bytes) -> Result<Bytes, String> {
         HostHandler::handle(&self.0, message).await.map_err(|status| status.message)
     }

@@ -7,10 +7,10 @@ use super::certificates::{CertificateManager, KeyReceiver};
 use super::live_settings::SettingsUpdater;
 use super::store_member::{API_ADDRESS_KEY, StoreMember, ensure_member};
 use super::supervise;
-use super::upgrade_handler::WitnessProgram;
+use super::upgrade_handler::WitnessMessageHandler;
 use crate::config::ServerConfig;
 use crate::reclaim;
-use crate::upgrade::HostProgram;
+use crate::upgrade::HostUpgrader;
 use anyhow::{Context, Result};
 use kybern_authn::tls;
 use kybern_client::http::{HttpConfig, HttpTransport};
@@ -27,7 +27,7 @@ use tokio_util::sync::CancellationToken;
 pub(super) async fn serve(
     config: ServerConfig,
     settings_updater: SettingsUpdater,
-    program: HostProgram,
+    upgrader: HostUpgrader,
     stop: CancellationToken,
 ) -> Result<()> {
     let member = StoreMember::start(&config, &mut Registry::default()).await?;
@@ -38,7 +38,7 @@ pub(super) async fn serve(
         Some(result) => result.context("cannot become a member of the cluster")?,
         None => return Ok(()),
     }
-    store.set_message_handler(Arc::new(WitnessProgram(program)));
+    store.set_message_handler(Arc::new(WitnessMessageHandler(upgrader)));
     let reload_task = tokio::spawn(settings_updater.run(cert_manager.clone(), stop.clone()));
     let members = store.watch_members();
     let key_receiver_task =
@@ -84,7 +84,7 @@ async fn receive_keys(
 
 /// Returns a connection to the servers' APIs. It always presents the current certificate.
 fn connect_to_servers(manager: &CertificateManager, servers: Vec<String>) -> Result<HttpTransport> {
-    let (identity, trust) = manager.relay.clone();
+    let (identity, trust) = manager.relay_credentials.clone();
     let mut tls = tls::client(trust, Some(identity))?;
     tls.alpn_protocols = vec![b"h2".to_vec()];
     Ok(HttpTransport::new(HttpConfig::new(servers, Arc::new(tls)))?)

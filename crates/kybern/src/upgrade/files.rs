@@ -43,14 +43,14 @@ pub struct FailureRecord {
 
 /// The files that an upgrade uses for one role, such as server or agent.
 #[derive(Debug, Clone)]
-pub struct ProgramFiles {
+pub struct UpgradeFiles {
     /// The directory that holds all of these files except the program.
     pub directory: PathBuf,
     /// The installed program.
     pub program: PathBuf,
 }
 
-impl ProgramFiles {
+impl UpgradeFiles {
     fn record_path(&self) -> PathBuf {
         self.directory.join("trial.json")
     }
@@ -280,14 +280,14 @@ mod tests {
     use tempfile::TempDir;
 
     /// Returns the files of a host whose installed program has the content `old`.
-    fn files() -> (TempDir, ProgramFiles) {
+    fn files() -> (TempDir, UpgradeFiles) {
         let dir = tempfile::tempdir().unwrap();
-        let files = ProgramFiles { directory: dir.path().join("upgrade"), program: dir.path().join("kybern") };
+        let files = UpgradeFiles { directory: dir.path().join("upgrade"), program: dir.path().join("kybern") };
         fs::write(&files.program, "old").unwrap();
         (dir, files)
     }
 
-    fn installed_content(files: &ProgramFiles) -> String {
+    fn installed_content(files: &UpgradeFiles) -> String {
         fs::read_to_string(&files.program).unwrap()
     }
 

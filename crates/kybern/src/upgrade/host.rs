@@ -3,7 +3,7 @@
 //! A new version is on trial until `kybern upgrade` confirms that it works. Without that confirmation, the host rolls
 //! back.
 
-use super::files::{ProgramFiles, replace_program};
+use super::files::{UpgradeFiles, replace_program};
 use super::{FileHash, HostAction, HostStatus, NewVersion, decode};
 use crate::process;
 use anyhow::{Context, Result, bail};
@@ -42,14 +42,14 @@ const SELF_EXE: &str = "/proc/self/exe";
 
 /// The `kybern` executable on this host. Handles upgrade requests.
 #[derive(Clone)]
-pub struct HostProgram(Arc<Inner>);
+pub struct HostUpgrader(Arc<Inner>);
 
 struct Inner {
-    files: ProgramFiles,
+    files: UpgradeFiles,
     /// Hash of the running program.
     sha256: OnceLock<String>,
     /// Start time of this process, as Unix time in seconds.
-    started: i64,
+    start_time: i64,
     is_installing: AtomicBool,
     /// True once the trial has timed out and the old program has been restored. The lock keeps a confirmation and a
     /// rollback from overlapping.
@@ -60,31 +60,31 @@ struct Inner {
     stop: CancellationToken,
 }
 
-impl HostProgram {
+impl HostUpgrader {
     /// Creates the handler for upgrade requests, and starts this program's trial if it was just installed. Cancelling
     /// `stop` shuts down this process.
     ///
     /// # Errors
     /// Restores the old program and fails if the new one has been started too often without being confirmed.
     pub fn start(role: &str, data_dir: &Path, stop: CancellationToken) -> Result<Self> {
-        let files = ProgramFiles { directory: data_dir.join(role).join("upgrade"), program: installed_program()? };
+        let files = UpgradeFiles { directory: data_dir.join(role).join("upgrade"), program: installed_program()? };
         let is_on_trial = files.count_start(Path::new(SELF_EXE))?;
-        let host = Self(Arc::new(Inner {
+        let upgrader = Self(Arc::new(Inner {
             files,
             sha256: OnceLock::new(),
             // Use the same clock as the timestamps of node conditions.
-            started: crate::clock::cluster_clock()?.now().as_second(),
+            start_time: crate::clock::cluster_clock()?.now().as_second(),
             is_installing: AtomicBool::new(false),
             is_rolled_back: Mutex::new(false),
             confirmed: CancellationToken::new(),
             stop,
         }));
         if is_on_trial {
-            let host = host.clone();
+            let upgrader = upgrader.clone();
             // The task must outlive `stop`, because it kills a process that does not shut down.
-            tokio::spawn(restart_on_panic("upgrade-trial", move || host.clone().roll_back_unless_confirmed()));
+            tokio::spawn(restart_on_panic("upgrade-trial", move || upgrader.clone().roll_back_unless_confirmed()));
         }
-        Ok(host)
+        Ok(upgrader)
     }
 
     /// Rolls back to the old program unless this one is confirmed in time.
@@ -129,7 +129,7 @@ impl HostProgram {
     }
 
     /// Records the error with which this program exits, to explain a failed trial.
-    pub fn record_end(&self, result: &Result<()>) {
+    pub fn record_exit(&self, result: &Result<()>) {
         let Err(error) = result else { return };
         if let Err(error) = self.0.files.record_error(format!("{error:#}")) {
             tracing::warn!("cannot record the error: {error:#}");
@@ -138,8 +138,8 @@ impl HostProgram {
 
     async fn respond(&self, message: &Bytes) -> Result<Bytes> {
         let (request, part) = decode(message)?;
-        let host = self.clone();
-        let status = tokio::task::spawn_blocking(move || host.perform_action(request.action, &part)).await??;
+        let upgrader = self.clone();
+        let status = tokio::task::spawn_blocking(move || upgrader.perform_action(request.action, &part)).await??;
         Ok(kybern_json::to_vec(&status)?.into())
     }
 
@@ -151,8 +151,8 @@ impl HostProgram {
                 return Ok(HostStatus { failure: self.failure()?, time, ..HostStatus::default() });
             }
             HostAction::Upload { sha256, offset } => {
-                let uploaded = files.store_part(&sha256, offset, part)?;
-                return Ok(HostStatus { uploaded, ..HostStatus::default() });
+                let uploaded_bytes = files.store_part(&sha256, offset, part)?;
+                return Ok(HostStatus { uploaded_bytes, ..HostStatus::default() });
             }
             HostAction::Status => {}
             HostAction::Install(version) => self.start_installation(version)?,
@@ -163,12 +163,12 @@ impl HostProgram {
             sha256: self.running_hash()?,
             package: package_version(&files.program),
             is_current: is_running_program(&files.program, &self.running_hash()?)?,
-            uploaded: 0,
+            uploaded_bytes: 0,
             is_installing: self.0.is_installing.load(Ordering::Acquire),
             is_on_trial: files.is_on_trial(),
             failure: self.failure()?,
             time,
-            started: self.0.started,
+            start_time: self.0.start_time,
         })
     }
 
@@ -201,18 +201,18 @@ impl HostProgram {
         // Reset `is_installing` on error, or `kybern upgrade` would wait forever for an installation that has not
         // started.
         self.0.files.clear_failure().inspect_err(|_| self.0.is_installing.store(false, Ordering::Release))?;
-        let host = self.clone();
-        tokio::task::spawn_blocking(move || match host.install(&version) {
+        let upgrader = self.clone();
+        tokio::task::spawn_blocking(move || match upgrader.install(&version) {
             Ok(()) => {
                 tracing::info!("installed a new version; restarting");
-                host.0.stop.cancel();
+                upgrader.0.stop.cancel();
             }
             Err(error) => {
                 tracing::error!("cannot install a new version: {error:#}");
-                if let Err(error) = host.0.files.record_failure(&format!("{error:#}"), Path::new(SELF_EXE)) {
+                if let Err(error) = upgrader.0.files.record_failure(&format!("{error:#}"), Path::new(SELF_EXE)) {
                     tracing::error!("cannot record the failure: {error:#}");
                 }
-                host.0.is_installing.store(false, Ordering::Release);
+                upgrader.0.is_installing.store(false, Ordering::Release);
             }
         });
         Ok(())
@@ -237,7 +237,7 @@ impl HostProgram {
             NewVersion::Package(_) => install_package(upload.into()),
             NewVersion::PackageVersion(version) => {
                 // Ignore errors: outdated package lists may be good enough.
-                let _ = run(package_tool("apt-get", &["--quiet".into(), "update".into()]), PACKAGE_TIMEOUT);
+                let _ = run_blocking(package_tool("apt-get", &["--quiet".into(), "update".into()]), PACKAGE_TIMEOUT);
                 install_package(format!("kybern={version}").into())
             }
         };
@@ -250,7 +250,7 @@ impl HostProgram {
 }
 
 #[async_trait::async_trait]
-impl HostHandler for HostProgram {
+impl HostHandler for HostUpgrader {
     async fn handle(&self, request: Bytes) -> Result<Bytes, Status> {
         self.respond(&request).await.map_err(|error| Status::bad_request(format!("{error:#}")))
     }
@@ -302,11 +302,11 @@ fn package_version(program: &Path) -> String {
 /// Installs a package: a file, or a name with a version.
 fn install_package(package: OsString) -> Result<()> {
     // If an installation was interrupted, for example by a power failure, apt-get refuses to work until it is finished.
-    let _ = run(package_tool("dpkg", &["--configure".into(), "--pending".into()]), PACKAGE_TIMEOUT);
+    let _ = run_blocking(package_tool("dpkg", &["--configure".into(), "--pending".into()]), PACKAGE_TIMEOUT);
     let options = ["--quiet", "install", "--yes", "--reinstall", "--option=Dpkg::Options::=--force-confold"];
     let mut arguments = options.map(OsString::from).to_vec();
     arguments.push(package);
-    run(package_tool("apt-get", &arguments), PACKAGE_TIMEOUT)
+    run_blocking(package_tool("apt-get", &arguments), PACKAGE_TIMEOUT)
 }
 
 fn package_tool(program: &str, arguments: &[OsString]) -> Command {
@@ -323,14 +323,14 @@ fn package_tool(program: &str, arguments: &[OsString]) -> Command {
 fn check_program(program: &Path) -> Result<()> {
     let mut version_command = Command::new(program);
     version_command.arg("version");
-    run(version_command, CHECK_TIMEOUT).context("the new program does not run on this machine")?;
+    run_blocking(version_command, CHECK_TIMEOUT).context("the new program does not run on this machine")?;
     let mut validate_command = Command::new(program);
     validate_command.args(["config", "validate"]).args(std::env::args_os().skip(1));
-    run(validate_command, CHECK_TIMEOUT).context("the new version rejects the settings of this machine")
+    run_blocking(validate_command, CHECK_TIMEOUT).context("the new version rejects the settings of this machine")
 }
 
 /// Runs a program. Must be called from a `spawn_blocking` thread.
-fn run(command: Command, timeout: Duration) -> Result<()> {
+fn run_blocking(command: Command, timeout: Duration) -> Result<()> {
     Handle::current().block_on(process::run(command, timeout)).map(drop)
 }
 
@@ -350,15 +350,15 @@ mod tests {
     }
 
     /// Returns a host whose program has just been replaced.
-    fn host_on_trial(directory: &Path) -> HostProgram {
-        let files = ProgramFiles { directory: directory.join("upgrade"), program: directory.join("kybern") };
+    fn host_on_trial(directory: &Path) -> HostUpgrader {
+        let files = UpgradeFiles { directory: directory.join("upgrade"), program: directory.join("kybern") };
         std::fs::write(&files.program, "old").unwrap();
         files.begin_trial(&files.program).unwrap();
         std::fs::write(&files.program, "new").unwrap();
-        HostProgram(Arc::new(Inner {
+        HostUpgrader(Arc::new(Inner {
             files,
             sha256: OnceLock::new(),
-            started: 0,
+            start_time: 0,
             is_installing: AtomicBool::new(false),
             is_rolled_back: Mutex::new(false),
             confirmed: CancellationToken::new(),
@@ -370,13 +370,13 @@ mod tests {
     fn a_trial_is_either_confirmed_or_rolled_back() {
         let dir = tempfile::tempdir().unwrap();
         let installed_content = || std::fs::read_to_string(dir.path().join("kybern")).unwrap();
-        let host = host_on_trial(dir.path());
-        host.confirm().unwrap();
-        assert!(!host.roll_back("timed out").unwrap());
+        let upgrader = host_on_trial(dir.path());
+        upgrader.confirm().unwrap();
+        assert!(!upgrader.roll_back("timed out").unwrap());
         assert_eq!(installed_content(), "new");
-        let host = host_on_trial(dir.path());
-        assert!(host.roll_back("timed out").unwrap());
-        assert!(host.confirm().is_err());
+        let upgrader = host_on_trial(dir.path());
+        assert!(upgrader.roll_back("timed out").unwrap());
+        assert!(upgrader.confirm().is_err());
         assert_eq!(installed_content(), "old");
     }
 }

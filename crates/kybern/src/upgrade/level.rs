@@ -9,7 +9,7 @@ use kybern_client::transport::{APPLY_PATCH, Resource, Target, Transport, Write};
 use kybern_json::json;
 
 /// The highest level that this version supports.
-pub const LEVEL: u32 = 1;
+pub const MAX_SUPPORTED_LEVEL: u32 = 1;
 /// The name of the Secret that holds the agreed level. If it is missing, the level is 1. The level is not confidential.
 /// It is in a Secret because a wrong value keeps servers from starting, and only administrators can write Secrets in
 /// this namespace.
@@ -63,11 +63,11 @@ pub async fn raise(api: &dyn Transport, level: u32) -> Result<()> {
 ///
 /// # Errors
 /// Fails if the cluster has agreed on a higher level.
-pub async fn check(api: &dyn Transport) -> Result<()> {
+pub async fn check_cluster_level(api: &dyn Transport) -> Result<()> {
     // A failure to read the level must not stop the server, so assume that the level is supported.
     let agreed_level = load(api).await.unwrap_or_else(|error| {
         tracing::warn!("{error:#}");
-        LEVEL
+        MAX_SUPPORTED_LEVEL
     });
     check_supported(agreed_level)
 }
@@ -77,9 +77,9 @@ pub async fn check(api: &dyn Transport) -> Result<()> {
 /// # Errors
 /// Fails if it does not.
 pub fn check_supported(level: u32) -> Result<()> {
-    if level > LEVEL {
+    if level > MAX_SUPPORTED_LEVEL {
         bail!(
-            "the cluster uses feature level {level}, but this version only supports {LEVEL}; install a newer version"
+            "the cluster uses feature level {level}, but this version only supports {MAX_SUPPORTED_LEVEL}; install a newer version"
         );
     }
     Ok(())
@@ -95,12 +95,12 @@ mod tests {
         let server = TestServer::start().await;
         let api = server.admin();
         assert_eq!(load(api.as_ref()).await.unwrap(), 1);
-        for level in [LEVEL, LEVEL + 1] {
-            check(api.as_ref()).await.unwrap();
+        for level in [MAX_SUPPORTED_LEVEL, MAX_SUPPORTED_LEVEL + 1] {
+            check_cluster_level(api.as_ref()).await.unwrap();
             raise(api.as_ref(), level).await.unwrap();
             assert_eq!(load(api.as_ref()).await.unwrap(), level);
         }
-        let error = check(api.as_ref()).await.unwrap_err().to_string();
+        let error = check_cluster_level(api.as_ref()).await.unwrap_err().to_string();
         assert!(error.contains("install a newer version"), "{error}");
     }
 }

@@ -11,7 +11,7 @@ mod host;
 pub mod level;
 pub mod plan;
 
-pub use host::{HostProgram, INSTALL_TIMEOUT, PROGRAM_VARIABLE, TRIAL_TIMEOUT};
+pub use host::{HostUpgrader, INSTALL_TIMEOUT, PROGRAM_VARIABLE, TRIAL_TIMEOUT};
 
 use anyhow::{Context, Result, bail};
 use bytes::{BufMut, Bytes, BytesMut};
@@ -86,7 +86,8 @@ pub struct HostStatus {
     /// True if the running program is the installed one.
     pub is_current: bool,
     /// The number of bytes of the uploaded file that the host has received.
-    pub uploaded: u64,
+    #[serde(rename = "uploaded")]
+    pub uploaded_bytes: u64,
     /// True while a version is being installed, and until the restart.
     pub is_installing: bool,
     /// True if the program is new and `kybern upgrade` has not yet confirmed that it works.
@@ -96,7 +97,8 @@ pub struct HostStatus {
     /// The host's clock, in milliseconds since 1970.
     pub time: i64,
     /// Start time of the running program on the host's clock, as Unix time in seconds. Older versions report 0.
-    pub started: i64,
+    #[serde(rename = "started")]
+    pub start_time: i64,
 }
 
 /// The SHA-256 hash of a file in hexadecimal.

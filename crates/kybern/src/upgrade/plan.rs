@@ -58,7 +58,7 @@ pub fn next_host<'a>(hosts: &'a [Host], version: &str) -> Result<Option<&'a Host
     // server may be down at that time.
     remaining.sort_by(|a, b| (!a.is_on_trial, a.role, &a.name).cmp(&(!b.is_on_trial, b.role, &b.name)));
     for host in &remaining {
-        check_skew(&host.version, version).with_context(|| host.describe())?;
+        check_version_skew(&host.version, version).with_context(|| host.describe())?;
     }
     Ok(remaining.first().copied())
 }
@@ -70,7 +70,7 @@ pub fn no_rollback_pending(hosts: &[Host]) -> bool {
 }
 
 /// Checks whether a host can be upgraded from one version to another: at most one minor version at a time.
-fn check_skew(from: &str, to: &str) -> Result<()> {
+fn check_version_skew(from: &str, to: &str) -> Result<()> {
     let parse = |text: &str| parse_version(text).with_context(|| format!("{text:?} is not a version"));
     let (old, new) = (parse(from)?, parse(to)?);
     if new < old {
@@ -155,7 +155,7 @@ mod tests {
             ("0.2.0", "0.1.9", "which is newer than 0.1.9"),
             ("0.2.0", "next", "\"next\" is not a version"),
         ] {
-            let error = check_skew(from, to).err().map(|error| error.to_string()).unwrap_or_default();
+            let error = check_version_skew(from, to).err().map(|error| error.to_string()).unwrap_or_default();
             assert_eq!(error.is_empty(), expected.is_empty(), "{from} to {to}: {error}");
             assert!(error.contains(expected), "{from} to {to}: {error}");
         }

@@ -65,7 +65,7 @@ fn control_characters_from_hosts_are_removed() {
 fn server_problems_include_a_remedy() {
     let server = |role: &str, disk: &str, api: &str| {
         let [role, disk, api] = [role, disk, api].map(str::to_owned);
-        server_problem(&ServerEntry { role, disk, api, ..ServerEntry::default() })
+        server_problem(&ServerEntry { role, disk, api_address: api, ..ServerEntry::default() })
     };
     assert_eq!(server("leads", "", "10.0.0.1:6443"), "");
     assert!(server("votes", "", "").contains("upgrade it by hand"));

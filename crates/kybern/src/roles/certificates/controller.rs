@@ -73,7 +73,7 @@ impl RotationController {
         let informers = RotationInformers::start(&self.api, &cancel);
         let (mut config_map_changes, mut secret_changes) =
             (informers.config_map.subscribe(), informers.secret.subscribe());
-        if cancel.run_until_cancelled(informers.synced()).await.is_none() {
+        if cancel.run_until_cancelled(informers.wait_for_sync()).await.is_none() {
             return;
         }
         let (mut generation, mut node_watch) = (self.manager.watch_generation(), None);
@@ -108,7 +108,7 @@ impl RotationController {
         node_watch: &mut Option<NodeWatch>,
     ) -> Result<Duration> {
         let (keys, now) = (self.manager.keys(), self.clock.now());
-        let stored_keys = informers.keys();
+        let stored_keys = informers.keys_secret();
         if let Some(stored_keys) = &stored_keys
             && keys_from_secret(&stored_keys.object, &keys.sealing)?.rotation.generation > keys.rotation.generation
         {
@@ -124,13 +124,13 @@ impl RotationController {
         let time_until = |at: Timestamp| Duration::try_from(at.duration_since(now)).unwrap_or_default().min(MAX_WAIT);
         let status_patch = |text: String| (text != state.status).then(|| rotation_state::status_data(&text));
         // Re-encrypt well before the old key is removed: a starting server may load data that is several minutes old.
-        if matches!(step, RotationStep::Pause(_) | RotationStep::DropOld)
+        if matches!(step, RotationStep::PauseUntil(_) | RotationStep::DropOld)
             && keys.sealing.phase() == RotationPhase::Switched
         {
             self.reencrypt_secrets().await?;
         }
         let (state_patch, wait) = match &step {
-            RotationStep::Idle(due) => {
+            RotationStep::IdleUntil(due) => {
                 *node_watch = None;
                 return Ok(time_until(*due));
             }
@@ -138,8 +138,8 @@ impl RotationController {
                 *node_watch = Some(NodeWatch::start(&self.api).await);
                 return Ok(Duration::ZERO);
             }
-            RotationStep::Wait(reason) => (status_patch(reason.clone()), MAX_WAIT),
-            RotationStep::Pause(due) => (status_patch(format!("the next step starts at {due}")), time_until(*due)),
+            RotationStep::WaitForHosts(reason) => (status_patch(reason.clone()), MAX_WAIT),
+            RotationStep::PauseUntil(due) => (status_patch(format!("the next step starts at {due}")), time_until(*due)),
             RotationStep::RequestRenewal => (Some(rotation_state::request_data(&renewal_request(&keys))), RETRY_DELAY),
             RotationStep::Publish => (Some(rotation_state::published_data(&keys, now)), RETRY_DELAY),
             RotationStep::Finish => (Some(rotation_state::done_data(&state.request)), RETRY_DELAY),
@@ -198,7 +198,7 @@ impl RotationController {
 /// Returns the rotation request that the leader creates when the CAs are about to expire.
 fn renewal_request(keys: &ClusterKeys) -> RotationRequest {
     RotationRequest {
-        kind: RotationKind::Authorities,
+        kind: RotationKind::CertificateAuthorities,
         id: format!("age-{}", keys.renew_at().as_second()),
         pause: DEFAULT_PAUSE,
     }

@@ -60,11 +60,11 @@ pub(in crate::roles) struct CertificateManager {
     current_keys: ArcSwap<ClusterKeys>,
     key_store: Arc<KeyStore>,
     /// The API's serving certificate.
-    pub(in crate::roles) serving: Arc<Identity>,
+    pub(in crate::roles) serving_identity: Arc<Identity>,
     /// The certificate for connections between servers, and the CAs that verify the other servers' certificates.
-    pub(in crate::roles) peer: (Arc<Identity>, Arc<TrustStore>),
+    pub(in crate::roles) peer_credentials: (Arc<Identity>, Arc<TrustStore>),
     /// The client certificate for calling other servers' APIs, and the CAs that verify those APIs' certificates.
-    pub(in crate::roles) relay: (Arc<Identity>, Arc<TrustStore>),
+    pub(in crate::roles) relay_credentials: (Arc<Identity>, Arc<TrustStore>),
     /// The client certificate for extension API servers, and the CAs that those servers must trust.
     front_proxy: (Arc<Identity>, watch::Sender<Arc<ClientAuthorities>>),
     /// The authenticator that verifies client certificates. None until `set_authenticator` is called.
@@ -116,15 +116,18 @@ impl CertificateManager {
         api_clock: Arc<dyn Clock>,
     ) -> Result<Arc<Self>> {
         let keys = key_store.keys().context("this server has no keys")?;
-        let leaves = LeafCertificates::issue(&keys, &config, clock.now(), api_clock.now())?;
+        let certificates = LeafCertificates::issue(&keys, &config, clock.now(), api_clock.now())?;
         Ok(Arc::new(Self {
-            serving: Identity::new(&leaves.serving)?,
-            peer: (Identity::new(&leaves.peer)?, TrustStore::new(keys.peer_ca.trusted())?),
-            relay: (Identity::new(&leaves.relay)?, TrustStore::new(keys.server_ca.trusted())?),
-            front_proxy: (Identity::new(&leaves.front_proxy)?, watch::Sender::new(Arc::new(leaves.client_authorities))),
+            serving_identity: Identity::new(&certificates.serving)?,
+            peer_credentials: (Identity::new(&certificates.peer)?, TrustStore::new(keys.peer_ca.trusted())?),
+            relay_credentials: (Identity::new(&certificates.relay)?, TrustStore::new(keys.server_ca.trusted())?),
+            front_proxy: (
+                Identity::new(&certificates.front_proxy)?,
+                watch::Sender::new(Arc::new(certificates.client_authorities)),
+            ),
             authenticator: Mutex::default(),
             generation: watch::Sender::new(keys.rotation.generation),
-            issued_at: Mutex::new(leaves.issued_at),
+            issued_at: Mutex::new(certificates.issued_at),
             current_keys: ArcSwap::new(keys),
             key_store,
             sans: Mutex::new(config.sans.clone()),
@@ -145,7 +148,7 @@ impl CertificateManager {
     }
 
     /// Returns true if `host` is one of the names or addresses in this server's API certificate.
-    pub(in crate::roles) fn serves(&self, host: &str) -> bool {
+    pub(in crate::roles) fn has_api_name(&self, host: &str) -> bool {
         let requested = San::host(host);
         self.sans.lock().iter().any(|san| match (san, &requested) {
             (San::Dns(name), San::Dns(requested)) => name.eq_ignore_ascii_case(requested),
@@ -175,17 +178,17 @@ impl CertificateManager {
     /// # Errors
     /// Fails if the set cannot be saved or used. In that case, the old set stays in use.
     pub(super) fn install_keys(&self, keys: ClusterKeys) -> Result<()> {
-        let leaves = self.issue(&keys)?;
+        let certificates = self.issue_certificates(&keys)?;
         let keys = Arc::new(keys);
         self.key_store.save(keys.clone()).context("cannot save the new keys")?;
         if let Some(authenticator) = &*self.authenticator.lock() {
             authenticator.set_authorities(keys.client_ca.trusted())?;
         }
-        let (_, peer_trust) = &self.peer;
-        let (_, relay_trust) = &self.relay;
+        let (_, peer_trust) = &self.peer_credentials;
+        let (_, relay_trust) = &self.relay_credentials;
         peer_trust.replace(keys.peer_ca.trusted())?;
         relay_trust.replace(keys.server_ca.trusted())?;
-        self.replace_certificates(&leaves)?;
+        self.replace_certificates(&certificates)?;
         let (generation, phase) = (keys.rotation.generation, keys.phase());
         self.current_keys.store(keys);
         self.generation.send_replace(generation);
@@ -199,7 +202,8 @@ impl CertificateManager {
     /// Fails if a name is invalid. In that case, the old certificate stays in use.
     pub(in crate::roles) fn set_api_names(&self, names: Vec<San>) -> Result<()> {
         let previous = std::mem::replace(&mut *self.sans.lock(), names);
-        let result = self.issue(&self.keys()).and_then(|leaves| self.replace_certificates(&leaves));
+        let result =
+            self.issue_certificates(&self.keys()).and_then(|certificates| self.replace_certificates(&certificates));
         if result.is_err() {
             *self.sans.lock() = previous;
         }
@@ -208,21 +212,21 @@ impl CertificateManager {
         result
     }
 
-    fn issue(&self, keys: &ClusterKeys) -> Result<LeafCertificates> {
+    fn issue_certificates(&self, keys: &ClusterKeys) -> Result<LeafCertificates> {
         let config = CertificateConfig { sans: self.sans.lock().clone(), ..self.config.clone() };
         LeafCertificates::issue(keys, &config, self.clock.now(), self.api_clock.now())
     }
 
-    fn replace_certificates(&self, leaves: &LeafCertificates) -> Result<()> {
-        let (peer_identity, _) = &self.peer;
-        let (relay_identity, _) = &self.relay;
+    fn replace_certificates(&self, certificates: &LeafCertificates) -> Result<()> {
+        let (peer_identity, _) = &self.peer_credentials;
+        let (relay_identity, _) = &self.relay_credentials;
         let (front_proxy_identity, client_authorities) = &self.front_proxy;
-        self.serving.replace(&leaves.serving)?;
-        peer_identity.replace(&leaves.peer)?;
-        relay_identity.replace(&leaves.relay)?;
-        front_proxy_identity.replace(&leaves.front_proxy)?;
-        client_authorities.send_replace(Arc::new(leaves.client_authorities.clone()));
-        *self.issued_at.lock() = leaves.issued_at;
+        self.serving_identity.replace(&certificates.serving)?;
+        peer_identity.replace(&certificates.peer)?;
+        relay_identity.replace(&certificates.relay)?;
+        front_proxy_identity.replace(&certificates.front_proxy)?;
+        client_authorities.send_replace(Arc::new(certificates.client_authorities.clone()));
+        *self.issued_at.lock() = certificates.issued_at;
         Ok(())
     }
 
@@ -234,7 +238,8 @@ impl CertificateManager {
             if !is_renewal_due(issued_at, self.clock.now()) {
                 continue;
             }
-            let result = self.issue(&self.keys()).and_then(|leaves| self.replace_certificates(&leaves));
+            let result =
+                self.issue_certificates(&self.keys()).and_then(|certificates| self.replace_certificates(&certificates));
             if result.is_ok() {
                 // Notify the receivers, although the generation stays the same.
                 self.generation.send_modify(|_| {});
@@ -338,9 +343,9 @@ mod tests {
     fn api_names_added_by_a_reload_are_served() {
         let home = tempfile::tempdir().unwrap();
         let manager = new_manager(home.path(), Arc::new(FixedClock::new(at(0))));
-        assert!(manager.serves("a") && !manager.serves("api.example.org"));
+        assert!(manager.has_api_name("a") && !manager.has_api_name("api.example.org"));
         manager.set_api_names(vec![San::host("a"), San::host("api.example.org")]).unwrap();
-        assert!(manager.serves("API.example.org"));
+        assert!(manager.has_api_name("API.example.org"));
     }
 
     #[tokio::test(start_paused = true)]

@@ -24,7 +24,7 @@ pub(super) struct PlanInput<'a> {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum RotationStep {
     /// Nothing to do until this time.
-    Idle(Timestamp),
+    IdleUntil(Timestamp),
     /// Request new CAs, because the current ones are about to expire.
     RequestRenewal,
     /// Publish the CAs and the generation that the servers have installed, so that the nodes install them too.
@@ -32,9 +32,9 @@ pub(super) enum RotationStep {
     /// Start watching the nodes, to learn which generation each has installed.
     WatchNodes,
     /// Wait for servers or nodes that have not completed the current step. Holds a status message that names them.
-    Wait(String),
+    WaitForHosts(String),
     /// Wait until this time, when the current step has lasted its minimum duration.
-    Pause(Timestamp),
+    PauseUntil(Timestamp),
     /// Start the requested rotation.
     Start(RotationRequest),
     /// Use the new CAs for signing, or the new key for encryption.
@@ -48,37 +48,42 @@ pub(super) enum RotationStep {
 /// Returns the next step.
 pub(super) fn next_step(input: &PlanInput<'_>) -> RotationStep {
     let rotation = &input.keys.rotation;
-    let lagging = input.servers.iter().filter(|server| {
+    let lagging_hosts = input.servers.iter().filter(|server| {
         input.state.servers.get(*server).is_none_or(|installed_generation| *installed_generation < rotation.generation)
     });
-    if let Some(names) = join_names(lagging) {
-        return RotationStep::Wait(format!("waiting for the servers: {names}"));
+    if let Some(names) = join_names(lagging_hosts) {
+        return RotationStep::WaitForHosts(format!("waiting for the servers: {names}"));
     }
     if input.state.generation != Some(rotation.generation) {
         return RotationStep::Publish;
     }
     let (phase, requested_rotation) = (input.keys.phase(), &input.state.request);
-    if phase == RotationPhase::Idle && (requested_rotation.is_empty() || *requested_rotation == input.state.done) {
+    if phase == RotationPhase::Idle
+        && (requested_rotation.is_empty() || *requested_rotation == input.state.completed_request)
+    {
         let due = input.keys.renew_at();
-        return if due <= input.now { RotationStep::RequestRenewal } else { RotationStep::Idle(due) };
+        return if due <= input.now { RotationStep::RequestRenewal } else { RotationStep::IdleUntil(due) };
     }
     if phase == RotationPhase::Idle && *requested_rotation != rotation.request {
         return requested_rotation.parse().map_or(RotationStep::Finish, RotationStep::Start);
     }
     let request = rotation.request.parse::<RotationRequest>();
-    let is_sealing = request.as_ref().is_ok_and(|request| request.kind == RotationKind::Sealing);
+    let rotates_encryption_key = request.as_ref().is_ok_and(|request| request.kind == RotationKind::EncryptionKey);
     // Nodes do not need the key that encrypts Secrets, so its rotation waits for none of them.
-    let nodes = if is_sealing { Some(&[][..]) } else { input.nodes };
+    let nodes = if rotates_encryption_key { Some(&[][..]) } else { input.nodes };
     let Some(nodes) = nodes else { return RotationStep::WatchNodes };
-    let lagging = nodes.iter().filter(|(_, installed)| *installed < rotation.generation).map(|(name, _)| name);
-    if let Some(names) = join_names(lagging) {
-        return RotationStep::Wait(format!("waiting for the nodes (start or delete them): {names}"));
+    let lagging_hosts = nodes
+        .iter()
+        .filter(|(_, installed_generation)| *installed_generation < rotation.generation)
+        .map(|(name, _)| name);
+    if let Some(names) = join_names(lagging_hosts) {
+        return RotationStep::WaitForHosts(format!("waiting for the nodes (start or delete them): {names}"));
     }
     // The pause is part of the request, so that it survives a leader change.
     let pause = request.map(|r| r.pause).unwrap_or_default();
-    let due = input.state.since.map_or(input.now, |since| since.saturating_add(pause).unwrap_or(input.now));
+    let due = input.state.step_start_time.map_or(input.now, |start| start.saturating_add(pause).unwrap_or(input.now));
     match phase {
-        RotationPhase::Announced | RotationPhase::Switched if input.now < due => RotationStep::Pause(due),
+        RotationPhase::Announced | RotationPhase::Switched if input.now < due => RotationStep::PauseUntil(due),
         RotationPhase::Announced => RotationStep::Switch,
         RotationPhase::Switched => RotationStep::DropOld,
         RotationPhase::Idle => RotationStep::Finish,
@@ -93,9 +98,9 @@ pub(super) fn next_keys(
 ) -> kybern_authn::Result<Option<ClusterKeys>> {
     match step {
         RotationStep::Start(request) => match request.kind {
-            RotationKind::Leaves => keys.renew_leaves(&request.to_string()),
-            RotationKind::Authorities => keys.announce(&request.to_string(), now),
-            RotationKind::Sealing => keys.announce_sealing_key(&request.to_string()),
+            RotationKind::LeafCertificates => keys.renew_leaves(&request.to_string()),
+            RotationKind::CertificateAuthorities => keys.announce(&request.to_string(), now),
+            RotationKind::EncryptionKey => keys.announce_sealing_key(&request.to_string()),
         },
         RotationStep::Switch => keys.switch(),
         RotationStep::DropOld => keys.drop_old(),
@@ -157,16 +162,16 @@ mod tests {
             match &step {
                 RotationStep::Publish => {
                     self.state.generation = Some(self.keys.rotation.generation);
-                    self.state.since = Some(self.now);
+                    self.state.step_start_time = Some(self.now);
                 }
-                RotationStep::Finish => self.state.done = self.state.request.clone(),
+                RotationStep::Finish => self.state.completed_request = self.state.request.clone(),
                 other => self.keys = next_keys(other, &self.keys, self.now).unwrap().expect("a new set"),
             }
         }
         fn install_on_servers(&mut self) {
             for server in ["s1", "s2"] {
                 assert!(
-                    matches!(self.plan(), RotationStep::Wait(text) if text.contains("servers") && text.contains(server))
+                    matches!(self.plan(), RotationStep::WaitForHosts(text) if text.contains("servers") && text.contains(server))
                 );
                 self.state.servers.insert(server.into(), self.keys.rotation.generation);
             }
@@ -179,7 +184,7 @@ mod tests {
             for i in [1, 0] {
                 let name = self.nodes[i].0.clone();
                 assert!(
-                    matches!(self.plan(), RotationStep::Wait(text) if text.contains("nodes") && text.contains(&name))
+                    matches!(self.plan(), RotationStep::WaitForHosts(text) if text.contains("nodes") && text.contains(&name))
                 );
                 self.nodes[i].1 = generation;
             }
@@ -190,7 +195,7 @@ mod tests {
     fn cas_are_replaced_in_three_steps_on_all_servers_and_nodes() {
         let mut cluster = FakeCluster::new();
         cluster.expect_and_apply(&RotationStep::Publish);
-        assert_eq!(cluster.plan(), RotationStep::Idle(cluster.keys.renew_at()));
+        assert_eq!(cluster.plan(), RotationStep::IdleUntil(cluster.keys.renew_at()));
         cluster.state.request = "authorities/a/60".into();
         let original_ca = cluster.keys.server_ca.fingerprint();
         cluster.expect_and_apply(&RotationStep::Start("authorities/a/60".parse().unwrap()));
@@ -199,18 +204,18 @@ mod tests {
             (RotationPhase::Announced, original_ca.clone())
         );
         cluster.install_everywhere();
-        assert_eq!(cluster.plan(), RotationStep::Pause(at(60)));
+        assert_eq!(cluster.plan(), RotationStep::PauseUntil(at(60)));
         cluster.now = at(60);
         cluster.expect_and_apply(&RotationStep::Switch);
         assert_ne!(cluster.keys.server_ca.fingerprint(), original_ca);
         cluster.install_everywhere();
-        assert_eq!(cluster.plan(), RotationStep::Pause(at(120)));
+        assert_eq!(cluster.plan(), RotationStep::PauseUntil(at(120)));
         cluster.now = at(121);
         cluster.expect_and_apply(&RotationStep::DropOld);
         cluster.install_everywhere();
         cluster.expect_and_apply(&RotationStep::Finish);
         assert_eq!(cluster.keys.phase(), RotationPhase::Idle);
-        assert!(matches!(cluster.plan(), RotationStep::Idle(_)));
+        assert!(matches!(cluster.plan(), RotationStep::IdleUntil(_)));
     }
 
     #[test]
@@ -222,7 +227,7 @@ mod tests {
         assert_eq!((cluster.keys.rotation.generation, cluster.keys.rotation.leaves), (1, 1));
         cluster.install_everywhere();
         cluster.expect_and_apply(&RotationStep::Finish);
-        assert!(matches!(cluster.plan(), RotationStep::Idle(_)));
+        assert!(matches!(cluster.plan(), RotationStep::IdleUntil(_)));
     }
 
     #[test]
@@ -235,19 +240,19 @@ mod tests {
         cluster.now = at(60);
         cluster.expect_and_apply(&RotationStep::Switch);
         cluster.install_on_servers();
-        assert_eq!(cluster.plan(), RotationStep::Pause(at(120)));
+        assert_eq!(cluster.plan(), RotationStep::PauseUntil(at(120)));
         cluster.now = at(120);
         cluster.expect_and_apply(&RotationStep::DropOld);
         cluster.install_on_servers();
         cluster.expect_and_apply(&RotationStep::Finish);
-        assert!(matches!(cluster.plan(), RotationStep::Idle(_)));
+        assert!(matches!(cluster.plan(), RotationStep::IdleUntil(_)));
     }
 
     #[test]
     fn a_stopped_server_blocks_the_rotation_and_a_removed_one_does_not() {
         let mut cluster = FakeCluster::new();
         cluster.state.servers.remove("s2");
-        assert!(matches!(cluster.plan(), RotationStep::Wait(text) if text.ends_with("s2")));
+        assert!(matches!(cluster.plan(), RotationStep::WaitForHosts(text) if text.ends_with("s2")));
         let servers = ["s1".to_owned()];
         let input =
             PlanInput { now: cluster.now, keys: &cluster.keys, state: &cluster.state, servers: &servers, nodes: None };
@@ -259,7 +264,7 @@ mod tests {
         let mut cluster = FakeCluster::new();
         cluster.expect_and_apply(&RotationStep::Publish);
         cluster.now = cluster.keys.renew_at() - SignedDuration::from_secs(1);
-        assert_eq!(cluster.plan(), RotationStep::Idle(cluster.keys.renew_at()));
+        assert_eq!(cluster.plan(), RotationStep::IdleUntil(cluster.keys.renew_at()));
         cluster.now = cluster.keys.renew_at();
         assert_eq!(cluster.plan(), RotationStep::RequestRenewal);
     }

@@ -32,7 +32,7 @@ impl RotationInformers {
     }
 
     /// Waits until both informers have synced.
-    pub(super) async fn synced(&self) {
+    pub(super) async fn wait_for_sync(&self) {
         tokio::join!(self.config_map.wait_for_sync(), self.secret.wait_for_sync());
     }
 
@@ -44,7 +44,7 @@ impl RotationInformers {
     }
 
     /// Returns the Secret that holds the keys, if it exists.
-    pub(super) fn keys(&self) -> Option<kybern_client::store::Item> {
+    pub(super) fn keys_secret(&self) -> Option<kybern_client::store::Item> {
         self.secret.get(&namespaced_name(&secret_target()))
     }
 }
@@ -99,7 +99,7 @@ impl KeyReceiver {
         let informers = RotationInformers::start(&self.api, &cancel);
         let (mut config_map_changes, mut secret_changes) =
             (informers.config_map.subscribe(), informers.secret.subscribe());
-        if cancel.run_until_cancelled(informers.synced()).await.is_none() {
+        if cancel.run_until_cancelled(informers.wait_for_sync()).await.is_none() {
             return;
         }
         loop {
@@ -122,7 +122,7 @@ impl KeyReceiver {
     }
 
     async fn sync_keys(&self, informers: &RotationInformers) -> Result<()> {
-        if let Some(stored_keys) = informers.keys() {
+        if let Some(stored_keys) = informers.keys_secret() {
             let current = self.manager.keys();
             let keys =
                 keys_from_secret(&stored_keys.object, &current.sealing).context("cannot decrypt the set of keys")?;

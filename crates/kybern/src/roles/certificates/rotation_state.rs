@@ -34,11 +34,11 @@ const BUNDLE_KEY: &str = "bundle";
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RotationKind {
     /// The certificates of servers and nodes.
-    Leaves,
+    LeafCertificates,
     /// The CAs, and therefore all certificates.
-    Authorities,
+    CertificateAuthorities,
     /// The key that encrypts Secrets at rest.
-    Sealing,
+    EncryptionKey,
 }
 
 /// A request for a rotation: `leaves/ID`, `authorities/ID/SECONDS` or `sealing/ID/SECONDS`.
@@ -54,9 +54,9 @@ pub(crate) struct RotationRequest {
 impl fmt::Display for RotationRequest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.kind {
-            RotationKind::Leaves => write!(f, "leaves/{}", self.id),
-            RotationKind::Authorities => write!(f, "authorities/{}/{}", self.id, self.pause.as_secs()),
-            RotationKind::Sealing => write!(f, "sealing/{}/{}", self.id, self.pause.as_secs()),
+            RotationKind::LeafCertificates => write!(f, "leaves/{}", self.id),
+            RotationKind::CertificateAuthorities => write!(f, "authorities/{}/{}", self.id, self.pause.as_secs()),
+            RotationKind::EncryptionKey => write!(f, "sealing/{}/{}", self.id, self.pause.as_secs()),
         }
     }
 }
@@ -69,9 +69,9 @@ impl FromStr for RotationRequest {
         let to_pause =
             |seconds: &str| Ok::<_, anyhow::Error>(SignedDuration::from_secs(seconds.parse::<u32>()?.into()));
         let (kind, id, pause) = match parts.as_slice() {
-            ["leaves", id] => (RotationKind::Leaves, *id, SignedDuration::ZERO),
-            ["authorities", id, seconds] => (RotationKind::Authorities, *id, to_pause(seconds)?),
-            ["sealing", id, seconds] => (RotationKind::Sealing, *id, to_pause(seconds)?),
+            ["leaves", id] => (RotationKind::LeafCertificates, *id, SignedDuration::ZERO),
+            ["authorities", id, seconds] => (RotationKind::CertificateAuthorities, *id, to_pause(seconds)?),
+            ["sealing", id, seconds] => (RotationKind::EncryptionKey, *id, to_pause(seconds)?),
             _ => bail!("{text:?} is not a valid rotation request"),
         };
         Ok(Self { kind, id: id.to_owned(), pause })
@@ -84,15 +84,15 @@ pub(crate) struct RotationState {
     /// The generation (sequence number) of the published set of keys. None until the first set is published.
     pub(crate) generation: Option<u64>,
     /// The generation in which leaf certificates were last invalidated. Nodes must replace older certificates.
-    pub(crate) leaves: u64,
+    pub(crate) min_generation: u64,
     /// The CAs that the nodes must trust, as PEM.
     pub(crate) ca: String,
     /// When the current step was published.
-    pub(crate) since: Option<Timestamp>,
+    pub(crate) step_start_time: Option<Timestamp>,
     /// The latest request.
     pub(crate) request: String,
     /// The last completed request.
-    pub(crate) done: String,
+    pub(crate) completed_request: String,
     /// The condition that the current step is waiting for, as a message to users.
     pub(crate) status: String,
     /// The generation that each server has installed, by server name.
@@ -109,11 +109,11 @@ impl RotationState {
         let mut take = |key: &str| data.remove(key).unwrap_or_default();
         Self {
             generation: take(GENERATION_KEY).parse().ok(),
-            leaves: take(MIN_GENERATION_KEY).parse().unwrap_or_default(),
+            min_generation: take(MIN_GENERATION_KEY).parse().unwrap_or_default(),
             ca: take(CA_KEY),
-            since: take(SINCE_KEY).parse().ok(),
+            step_start_time: take(SINCE_KEY).parse().ok(),
             request: take(REQUEST_KEY),
-            done: take(DONE_KEY),
+            completed_request: take(DONE_KEY),
             status: take(STATUS_KEY),
             servers,
         }
@@ -172,7 +172,7 @@ pub(super) fn keys_from_secret(object: &Object, ring: &KeyRing) -> Result<Cluste
 }
 
 /// Returns the request target for the ConfigMap or the Secret.
-pub(super) fn target(plural: &str, name: &str) -> Target {
+pub(super) fn object_target(plural: &str, name: &str) -> Target {
     Target {
         resource: Resource::new("", "v1", plural),
         namespace: NAMESPACE.into(),
@@ -184,11 +184,11 @@ pub(super) fn target(plural: &str, name: &str) -> Target {
 }
 
 pub(super) fn config_map_target() -> Target {
-    target("configmaps", CONFIG_MAP)
+    object_target("configmaps", CONFIG_MAP)
 }
 
 pub(super) fn secret_target() -> Target {
-    target("secrets", SECRET_NAME)
+    object_target("secrets", SECRET_NAME)
 }
 
 /// Returns the selection that matches only the target object.
@@ -224,7 +224,7 @@ mod tests {
     fn invalid_values_in_the_config_map_are_ignored() {
         let data = json!({"generation": "3", "leaves": "2", "server.s1": "3", "server.s2": "x", "request": "leaves/a"});
         let state = RotationState::from_object(&object(&json!({ "data": data })));
-        assert_eq!((state.generation, state.leaves, state.request.as_str()), (Some(3), 2, "leaves/a"));
+        assert_eq!((state.generation, state.min_generation, state.request.as_str()), (Some(3), 2, "leaves/a"));
         assert_eq!(state.servers, BTreeMap::from([("s1".to_owned(), 3)]));
         assert_eq!(RotationState::from_object(&object(&json!([]))), RotationState::default());
     }

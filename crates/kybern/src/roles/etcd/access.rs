@@ -29,7 +29,7 @@ struct Decision {
 
 /// Authenticates client certificates, and delegates authorization to the API server.
 pub(super) struct ClusterAccess {
-    certificates: Arc<X509Authenticator>,
+    authenticator: Arc<X509Authenticator>,
     /// Used to look up the list of revoked certificates.
     lister: Arc<dyn Lister>,
     clock: SystemClock,
@@ -39,9 +39,9 @@ pub(super) struct ClusterAccess {
 }
 
 impl ClusterAccess {
-    pub(super) fn new(certificates: Arc<X509Authenticator>, api: &ApiServer, clock: SystemClock) -> Self {
+    pub(super) fn new(authenticator: Arc<X509Authenticator>, api: &ApiServer, clock: SystemClock) -> Self {
         let (lister, api) = (api.lister(), Arc::new(api.loopback_transport()));
-        Self { certificates, lister, clock, api, decisions: Mutex::default() }
+        Self { authenticator, lister, clock, api, decisions: Mutex::default() }
     }
 
     fn cached_decision(&self, key: &(String, Permission), user: &UserInfo) -> Option<bool> {
@@ -64,7 +64,7 @@ impl ClusterAccess {
 
     /// Sends a SubjectAccessReview to the API server. The API server answers only once its store has caught up with the
     /// cluster.
-    async fn review(&self, user: &UserInfo, permission: Permission) -> Result<bool, Status> {
+    async fn review_access(&self, user: &UserInfo, permission: Permission) -> Result<bool, Status> {
         let (verb, resource) = permission.rule();
         let review = json!({
             "apiVersion": "authorization.k8s.io/v1",
@@ -99,7 +99,7 @@ impl Access for ClusterAccess {
     fn authenticate(&self, certificates: &ClientCertificates) -> Result<UserInfo, String> {
         let now = self.clock.now().as_second();
         let credentials = Credentials { chain: &certificates.0, now, ..Credentials::default() };
-        match self.certificates.authenticate(&credentials, &*self.lister) {
+        match self.authenticator.authenticate(&credentials, &*self.lister) {
             AuthOutcome::Authenticated(user) => {
                 let mut user = Arc::unwrap_or_clone(user);
                 user.add_group(AUTHENTICATED);
@@ -115,7 +115,7 @@ impl Access for ClusterAccess {
         if let Some(decision) = self.cached_decision(&key, user) {
             return Ok(decision);
         }
-        let is_allowed = self.review(user, permission).await.map_err(|status| status.message)?;
+        let is_allowed = self.review_access(user, permission).await.map_err(|status| status.message)?;
         self.cache_decision(key, user, is_allowed);
         Ok(is_allowed)
     }
@@ -130,8 +130,8 @@ mod tests {
     async fn rbac_roles_grant_etcd_permissions() {
         let authorizer = Arc::new(rbac::UnionAuthorizer::new());
         let cluster = Builder::default().authorizer(authorizer).start().await;
-        let certificates = Arc::new(X509Authenticator::new(&[]).unwrap());
-        let access = ClusterAccess::new(certificates, &cluster.server, SystemClock::default());
+        let authenticator = Arc::new(X509Authenticator::new(&[]).unwrap());
+        let access = ClusterAccess::new(authenticator, &cluster.server, SystemClock::default());
         let user = |name: &str, groups: &[&str]| UserInfo {
             name: name.into(),
             groups: groups.iter().map(|group| (*group).to_owned()).collect(),

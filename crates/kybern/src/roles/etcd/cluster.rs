@@ -2,7 +2,7 @@
 
 use super::ADDRESS_KEY;
 use crate::migration::files::create_unnamed;
-use crate::roles::members::name_of;
+use crate::roles::members::member_name;
 use crate::snapshot::directory::spare_space;
 use kybern_etcd::{Cluster, Member, MemberStatus};
 use kybern_raftstore::MemberInfo;
@@ -42,7 +42,7 @@ fn directory_size(dir: &Path) -> io::Result<u64> {
 fn to_etcd_member(info: &MemberInfo, full_disks: &[u64], damaged_members: &[u64]) -> Member {
     Member {
         id: info.id,
-        name: name_of(info),
+        name: member_name(info),
         peer_url: format!("https://{}", info.member.peer),
         client_url: info.member.meta.get(ADDRESS_KEY).map(|address| format!("https://{address}")),
         is_learner: !info.voter,

@@ -40,7 +40,7 @@ pub(super) async fn listen(config: &ServerConfig) -> Result<Option<TcpListener>>
 }
 
 /// Returns the entry in this server's member metadata that tells clients where to find its etcd API.
-pub(super) fn metadata(config: &ServerConfig) -> Option<(String, String)> {
+pub(super) fn member_metadata(config: &ServerConfig) -> Option<(String, String)> {
     let address = config.etcd_listen?;
     let ip = if address.ip().is_unspecified() { IpAddr::from(config.address) } else { address.ip() };
     Some((ADDRESS_KEY.to_owned(), SocketAddr::new(ip, address.port()).to_string()))
@@ -57,24 +57,24 @@ pub(super) struct EtcdServer {
 }
 
 impl EtcdServer {
-    /// Serves clients on the `clients` runtime until `stop` is cancelled.
+    /// Serves clients on `client_runtime` until `stop` is cancelled.
     ///
     /// # Errors
     /// Fails if the cluster's keys cannot be used.
     pub(super) fn start(
         self,
         listener: TcpListener,
-        clients: &Handle,
+        client_runtime: &Handle,
         stop: CancellationToken,
     ) -> Result<JoinHandle<()>> {
         let Self { cert_manager, store, api, clock, dir } = self;
         let client_ca = ClientCa::new(cert_manager.clone())?;
-        let tls = Arc::new(tls::peer_server(cert_manager.serving.clone(), client_ca.trust.clone())?);
+        let tls = Arc::new(tls::peer_server(cert_manager.serving_identity.clone(), client_ca.trust.clone())?);
         let dependencies = Dependencies {
             store: store.clone(),
             cluster: Arc::new(StoreCluster { store, dir }),
             objects: Arc::new(StoredObjects::new(cert_manager, api.lister())),
-            access: Arc::new(ClusterAccess::new(client_ca.certificates.clone(), &api, clock)),
+            access: Arc::new(ClusterAccess::new(client_ca.authenticator.clone(), &api, clock)),
             ids: Arc::new(SystemIdGenerator),
             progress_interval: Dependencies::PROGRESS_INTERVAL,
         };
@@ -88,7 +88,7 @@ impl EtcdServer {
                 () = client_ca.follow_rotations() => {}
             }
         };
-        Ok(supervise::spawn_listener("etcd-api", clients, &stop, Box::pin(serve)))
+        Ok(supervise::spawn_listener("etcd-api", client_runtime, &stop, Box::pin(serve)))
     }
 }
 
@@ -98,7 +98,7 @@ struct ClientCa {
     /// Notified of every new set of keys.
     generation: watch::Receiver<u64>,
     trust: Arc<TrustStore>,
-    certificates: Arc<X509Authenticator>,
+    authenticator: Arc<X509Authenticator>,
 }
 
 impl ClientCa {
@@ -106,8 +106,8 @@ impl ClientCa {
         let generation = cert_manager.watch_generation();
         let keys = cert_manager.keys();
         let trust = TrustStore::new(keys.client_ca.trusted())?;
-        let certificates = Arc::new(X509Authenticator::new(keys.client_ca.trusted())?);
-        Ok(Self { cert_manager, generation, trust, certificates })
+        let authenticator = Arc::new(X509Authenticator::new(keys.client_ca.trusted())?);
+        Ok(Self { cert_manager, generation, trust, authenticator })
     }
 
     /// Switches to the current CA after every rotation. Never returns.
@@ -115,7 +115,7 @@ impl ClientCa {
         while self.generation.changed().await.is_ok() {
             let keys = self.cert_manager.keys();
             let trusted_cas = keys.client_ca.trusted();
-            let result = self.trust.replace(trusted_cas).and_then(|()| self.certificates.set_authorities(trusted_cas));
+            let result = self.trust.replace(trusted_cas).and_then(|()| self.authenticator.set_authorities(trusted_cas));
             if let Err(error) = result {
                 tracing::error!(%error, "the etcd API cannot use the new client CA");
             }

@@ -17,9 +17,9 @@ async fn resolve(data_dir: &Path) -> Result<Membership> {
 async fn server_that_lost_its_store_does_not_reuse_its_identity() {
     let data_dir = tempfile::tempdir().unwrap();
     let (first, second) = (resolve(data_dir.path()).await.unwrap(), resolve(data_dir.path()).await.unwrap());
-    assert_eq!((first.member, second.member), (Some(RaftStore::FIRST_MEMBER), Some(RaftStore::FIRST_MEMBER)));
+    assert_eq!((first.member_id, second.member_id), (Some(RaftStore::FIRST_MEMBER), Some(RaftStore::FIRST_MEMBER)));
     assert_ne!(
-        first.cluster, second.cluster,
+        first.cluster_id, second.cluster_id,
         "other members must reject the new store, although the keys are the same"
     );
     join::save_peers(data_dir.path(), &["10.0.0.1:2380".to_owned()]).unwrap();
