@@ -186,7 +186,7 @@ pub struct ServerArgs {
     #[arg(long, value_name = "DIRECTORY")]
     #[arg(help = defaults::help(
         "Directory for scheduled snapshots",
-        format!("{} in the data directory", directory::NAME)
+        format!("{} in the data directory", directory::DEFAULT_DIR_NAME)
     ))]
     pub snapshot_dir: Option<PathBuf>,
     /// S3 configuration file: scheduled snapshots are copied to this bucket, with the same retention per server

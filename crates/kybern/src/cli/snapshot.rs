@@ -131,7 +131,7 @@ pub struct SnapshotDiffArgs {
 #[derive(Debug, Args)]
 pub struct SnapshotDirArgs {
     /// Directory in which snapshots are stored
-    #[arg(long, default_value_os_t = Path::new(defaults::DATA_DIR).join(directory::NAME))]
+    #[arg(long, default_value_os_t = Path::new(defaults::DATA_DIR).join(directory::DEFAULT_DIR_NAME))]
     pub dir: PathBuf,
 }
 

@@ -9,7 +9,7 @@ use crate::snapshot::directory;
 use crate::snapshot::format::SnapshotFile;
 use crate::snapshot::objects::{ObjectId, find_object};
 use crate::snapshot::recovery_key;
-use crate::snapshot::secret::{SnapshotSecret, missing_secret, printable};
+use crate::snapshot::secret::{SnapshotSecret, missing_secret_message, strip_control_characters};
 use anyhow::{Context, Result, bail};
 use kybern_api::error::{Reason, Status};
 use kybern_api::{codec, kinds, tree};
@@ -36,7 +36,7 @@ pub fn run(args: HistoryArgs) -> Result<()> {
         let mut states = read_states(api, &Resource::new(group, &version, plural), id).await;
         if let Some(dir) = &args.from_snapshots {
             let cluster_recovery_key =
-                if secret.is_none() { recovery_key::existing(api).await.ok().flatten() } else { None };
+                if secret.is_none() { recovery_key::get_secret(api).await.ok().flatten() } else { None };
             let kube_system = api.get(&Resource::new("", "v1", "namespaces"), "", "kube-system").await;
             let cluster_uid = kube_system.map(|namespace| namespace.metadata.uid.to_string()).unwrap_or_default();
             let snapshot_states =
@@ -132,12 +132,17 @@ fn read_snapshots(
     let mut states = Vec::new();
     for entry in directory::list(dir)? {
         let Ok(header) = &entry.header else { continue };
-        let Some(secret) = secret else { bail!("cannot read {}: {}", entry.name, missing_secret(&header.encryption)) };
+        let Some(secret) = secret else {
+            bail!("cannot read {}: {}", entry.name, missing_secret_message(&header.encryption))
+        };
         let found = SnapshotFile::open(&dir.join(&entry.name)).and_then(|file| file.decrypt(secret));
         let found = match found.and_then(|mut reader| find_object(&mut reader, id)) {
             Ok(found) => found,
             Err(error) => {
-                eprintln!("{}", printable(&format!("cannot read {}, skipping it: {error:#}", entry.name)));
+                eprintln!(
+                    "{}",
+                    strip_control_characters(&format!("cannot read {}, skipping it: {error:#}", entry.name))
+                );
                 continue;
             }
         };
@@ -203,13 +208,13 @@ fn print_change(change: &Change) {
     if let Some(id) = &change.audit_id {
         line += &format!("; audit ID {id}");
     }
-    println!("{}", printable(&line));
+    println!("{}", strip_control_characters(&line));
     for field in &change.fields {
         let values = match (&field.old, &field.new) {
             (None, None) => String::new(),
             (old, new) => format!(": {} -> {}", describe_value(old.as_ref()), describe_value(new.as_ref())),
         };
-        println!("{}", printable(&format!("    {}{values}", field.path)));
+        println!("{}", strip_control_characters(&format!("    {}{values}", field.path)));
     }
 }
 

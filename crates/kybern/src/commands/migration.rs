@@ -10,7 +10,7 @@ use crate::migration::import::{ImportOptions, import};
 use crate::migration::source::{self, Credentials};
 use crate::roles::snapshots::PATH;
 use crate::snapshot::format::SnapshotFile;
-use crate::snapshot::restore::open_checked;
+use crate::snapshot::restore::open_verified;
 use crate::snapshot::secret::{FileKey, SnapshotSecret};
 use anyhow::{Context, Result};
 use futures::StreamExt;
@@ -62,7 +62,7 @@ pub fn run_export(args: &ExportArgs) -> Result<()> {
         Some(file) => {
             let secret = read_secret(&args.secret)?;
             let context = || format!("cannot export {}", file.display());
-            let open = || open_checked(file, secret.as_ref()).with_context(context);
+            let open = || open_verified(file, secret.as_ref()).with_context(context);
             export(&open, &args.file, args.include_secrets)?
         }
         None => {

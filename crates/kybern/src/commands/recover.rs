@@ -3,7 +3,7 @@
 use super::ask_to_continue;
 use crate::cli::RecoverArgs;
 use crate::roles::members::member_name;
-use crate::snapshot::restore::{new_cluster_id, revision_raise};
+use crate::snapshot::restore::{new_cluster_id, revision_bump};
 use anyhow::{Result, anyhow, bail};
 use jiff::Timestamp;
 use kybern_api::environment::{Clock, SystemClock};
@@ -74,7 +74,7 @@ pub(super) fn run(args: &RecoverArgs) -> Result<()> {
     if !args.yes && !ask_to_continue()? {
         bail!("nothing has been changed");
     }
-    let revision_increase = revision_raise(renew_time.unwrap_or(now), now);
+    let revision_increase = revision_bump(renew_time.unwrap_or(now), now);
     // Drop the old servers' Leases, or those servers would count as alive until the Leases expire.
     member.recover(&new_cluster_id(), revision_increase, |kv| !kv.key.starts_with(SERVER_LEASES))?;
     println!("start this server with its former configuration, then let new servers join it");

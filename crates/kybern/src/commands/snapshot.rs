@@ -7,7 +7,7 @@ use crate::cli::{SnapshotCommand, SnapshotLocationArgs, SnapshotSaveArgs, Snapsh
 use crate::kubeconfig::KubeconfigPaths;
 use crate::roles::snapshots::PATH;
 use crate::runtime::AsyncRuntime;
-use crate::snapshot::directory::{self, Entry, UnfinishedSnapshot};
+use crate::snapshot::directory::{self, SnapshotEntry, UnfinishedSnapshot};
 use crate::snapshot::extract::extract;
 use crate::snapshot::format::{Header, SnapshotFile};
 use crate::snapshot::local::LocalServer;
@@ -15,7 +15,7 @@ use crate::snapshot::objects::ObjectId;
 use crate::snapshot::recovery_key;
 use crate::snapshot::restore::restore;
 use crate::snapshot::s3::{self, Bucket, S3Config};
-use crate::snapshot::secret::{KeyDerivation, SnapshotSecret, printable};
+use crate::snapshot::secret::{KeyDerivation, SnapshotSecret, strip_control_characters};
 use anyhow::{Context, Result, anyhow, bail};
 use futures::StreamExt;
 use kybern_api::environment::{Clock, SystemClock};
@@ -62,7 +62,7 @@ pub fn run(command: SnapshotCommand) -> Result<ExitCode> {
                 None => directory::prune(&location.dir.dir, None, keep, now)?,
             };
             for name in deleted_names {
-                println!("{} is deleted", printable(&name));
+                println!("{} is deleted", strip_control_characters(&name));
             }
         }
         SnapshotCommand::Extract { file, object, namespace, secret } => {
@@ -99,7 +99,7 @@ pub(super) fn find_secret(
     if secret.is_some() || matches!(snapshot.header().encryption, KeyDerivation::Passphrase { .. }) {
         return Ok(secret);
     }
-    Ok(with_client(kubeconfig, async |api| recovery_key::existing(api).await).ok().flatten())
+    Ok(with_client(kubeconfig, async |api| recovery_key::get_secret(api).await).ok().flatten())
 }
 
 fn open_bucket(config: &Path) -> Result<Bucket> {
@@ -132,7 +132,7 @@ fn save(args: SnapshotSaveArgs) -> Result<PathBuf> {
         let result = with_client(&args.kubeconfig, async |api| {
             let key = match &secret {
                 Some(secret) => secret.new_file_key()?,
-                None => recovery_key::secret(api).await?.new_file_key()?,
+                None => recovery_key::get_or_create_secret(api).await?.new_file_key()?,
             };
             let request = kybern_json::to_vec(&key)?;
             let mut chunks = api.post_stream(PATH, request.into()).await.context("the cluster rejected the request")?;
@@ -146,7 +146,7 @@ fn save(args: SnapshotSaveArgs) -> Result<PathBuf> {
     };
     let (path, header) = snapshot.finish(|header| match name {
         Some(name) => name.to_owned(),
-        None => directory::new_name("manual-", header).into(),
+        None => directory::new_file_name("manual-", header).into(),
     })?;
     let (description, quorum_note) = (describe_snapshot(&header), quorum_note(&header));
     println!("{}: {description}, encrypted with the {}{quorum_note}", path.display(), header.encryption);
@@ -194,9 +194,9 @@ fn download(name: &str, config: &Path, dir: &Path) -> Result<()> {
     Ok(())
 }
 
-fn print_list(entries: Vec<Entry>) {
+fn print_list(entries: Vec<SnapshotEntry>) {
     println!("{:<56} {:<21} {:<9} {:<11} {:>10} ENCRYPTED WITH", "NAME", "CREATED", "CLUSTER", "REVISION", "SIZE");
-    for Entry { name, size, header } in entries {
+    for SnapshotEntry { name, size, header } in entries {
         let (created, cluster, revision, encryption) = match &header {
             Ok(header) => {
                 let quorum_note = if header.without_quorum { ", without a quorum" } else { "" };
@@ -208,13 +208,13 @@ fn print_list(entries: Vec<Entry>) {
         };
         let size = format!("{:.1} MB", size as f64 / 1e6);
         let line = format!("{name:<56} {created:<21} {cluster:<9} {revision:<11} {size:>10} {encryption}");
-        println!("{}", printable(&line));
+        println!("{}", strip_control_characters(&line));
     }
 }
 
 /// Verifies a snapshot's checksums and, if a passphrase or key is given, its content. Returns the message to print.
 fn verify(file: &Path, secret: Option<&SnapshotSecret>) -> Result<String> {
-    let header = SnapshotFile::open(file)?.check()?;
+    let header = SnapshotFile::open(file)?.verify_checksums()?;
     let Some(secret) = secret else {
         let hint = "pass its passphrase or key to check the content too";
         return Ok(format!("{} is complete and undamaged; {hint}{}", describe_snapshot(&header), quorum_note(&header)));
@@ -231,7 +231,7 @@ fn verify(file: &Path, secret: Option<&SnapshotSecret>) -> Result<String> {
 }
 
 pub(super) fn describe_snapshot(header: &Header) -> String {
-    printable(&format!("snapshot of {} at revision {}", rfc3339(header.created), header.revision))
+    strip_control_characters(&format!("snapshot of {} at revision {}", rfc3339(header.created), header.revision))
 }
 
 /// Returns a note to append to the description of a snapshot that was saved without a quorum, or an empty string.

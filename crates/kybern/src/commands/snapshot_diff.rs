@@ -7,8 +7,8 @@ use crate::kubeconfig::KubeconfigPaths;
 use crate::roles::snapshots::PATH;
 use crate::snapshot::diff::{DiffOptions, Difference, compare};
 use crate::snapshot::format::{SnapshotFile, SnapshotReader};
-use crate::snapshot::restore::open_checked;
-use crate::snapshot::secret::{SnapshotSecret, printable};
+use crate::snapshot::restore::open_verified;
+use crate::snapshot::secret::{SnapshotSecret, strip_control_characters};
 use anyhow::{Context, Result};
 use bytes::Bytes;
 use futures::StreamExt;
@@ -41,7 +41,7 @@ pub fn run(args: SnapshotDiffArgs) -> Result<ExitCode> {
         resource: kind.map(find_resource).transpose()?,
         name,
         namespace: args.namespace.as_deref().or(name.map(|_| "default")),
-        status: args.status,
+        include_status: args.status,
     };
     let old = open_snapshot(&args.file, &args.secret, &args.kubeconfig)?;
     let new = match &args.to {
@@ -52,7 +52,7 @@ pub fn run(args: SnapshotDiffArgs) -> Result<ExitCode> {
     let snapshot_time = rfc3339(old.header().created);
     let mut counts = BTreeMap::new();
     compare(old, new, &options, |difference| {
-        *counts.entry(difference.change()).or_insert(0) += 1;
+        *counts.entry(difference.change_kind()).or_insert(0) += 1;
         print_difference(difference, kind.is_some())
     })?;
     if kind.is_none() {
@@ -67,16 +67,16 @@ pub fn run(args: SnapshotDiffArgs) -> Result<ExitCode> {
 fn print_difference(difference: Difference<'_>, with_lines: bool) -> Result<()> {
     let id = difference.id;
     let in_namespace = if id.namespace.is_empty() { String::new() } else { format!(" in {}", id.namespace) };
-    println!("{}", printable(&format!("{} {id}{in_namespace}", difference.change())));
+    println!("{}", strip_control_characters(&format!("{} {id}{in_namespace}", difference.change_kind())));
     if with_lines {
-        difference.into_yaml()?.lines().for_each(|line| println!("{}", printable(line)));
+        difference.into_yaml()?.lines().for_each(|line| println!("{}", strip_control_characters(line)));
     }
     Ok(())
 }
 
 fn open_snapshot(file: &Path, args: &SnapshotSecretArgs, kubeconfig: &KubeconfigPaths) -> Result<SnapshotReader> {
     let secret = find_secret(file, args, kubeconfig)?;
-    open_checked(file, secret.as_ref()).with_context(|| format!("cannot read {}", file.display()))
+    open_verified(file, secret.as_ref()).with_context(|| format!("cannot read {}", file.display()))
 }
 
 /// Requests a snapshot of the running cluster and returns a reader that streams it.

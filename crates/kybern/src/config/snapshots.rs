@@ -35,7 +35,7 @@ pub(super) fn resolve(args: &ServerArgs, data_dir: &Path) -> Result<Option<Snaps
     }
     let schedule = Schedule::parse(schedule).map_err(|error| anyhow!("--snapshot-schedule {schedule}: {error}"))?;
     let s3 = args.snapshot_s3_config.as_deref().map(S3Config::read).transpose().context("--snapshot-s3-config")?;
-    let dir = args.snapshot_dir.clone().unwrap_or_else(|| data_dir.join(directory::NAME));
+    let dir = args.snapshot_dir.clone().unwrap_or_else(|| data_dir.join(directory::DEFAULT_DIR_NAME));
     Ok(Some(SnapshotConfig { schedule, keep, dir, s3 }))
 }
 

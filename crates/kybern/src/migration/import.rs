@@ -7,7 +7,7 @@ use super::crd;
 use super::encryption::Decryptor;
 use super::filter::{Direction, ObjectFilter, namespaced_name, resource_skip_reason};
 use super::report::{Report, resource_name};
-use crate::snapshot::restore::{create_server_data, new_cluster_id, revision_raise};
+use crate::snapshot::restore::{create_server_data, new_cluster_id, revision_bump};
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 use jiff::Timestamp;
@@ -87,7 +87,7 @@ pub fn import<F: Read + Seek>(
         // Saving the keys also creates `dir`, with mode 700.
         importer.keys.save(&dir.join("tls"), None)?;
         let store = dir.join("store");
-        let mut builder = StoreBuilder::create(&store, revision_raise(now, now))?;
+        let mut builder = StoreBuilder::create(&store, revision_bump(now, now))?;
         fs::set_permissions(&store, Permissions::from_mode(0o700))?;
         importer.convert_all(snapshot, &mut |kv| Ok(builder.add(kv)?))?;
         builder.finish(&new_cluster_id(), u64::try_from(snapshot.revision())?)?;

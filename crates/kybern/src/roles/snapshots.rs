@@ -3,8 +3,8 @@
 
 use super::certificates::CertificateManager;
 use crate::config::SnapshotConfig;
-use crate::snapshot::directory::{self, Entry, SCHEDULED_PREFIX, UnfinishedSnapshot};
-use crate::snapshot::format::{self, Header, Pieces};
+use crate::snapshot::directory::{self, SCHEDULED_PREFIX, SnapshotEntry, UnfinishedSnapshot};
+use crate::snapshot::format::{self, EncodedSnapshot, Header};
 use crate::snapshot::recovery_key;
 use crate::snapshot::retention::SnapshotOwner;
 use crate::snapshot::s3::Bucket;
@@ -53,7 +53,7 @@ pub(super) struct SnapshotSource {
 
 impl SnapshotSource {
     /// Returns the content of a snapshot file with all objects that were written before the call.
-    async fn create(&self, key: &FileKey) -> Result<Pieces> {
+    async fn create(&self, key: &FileKey) -> Result<EncodedSnapshot> {
         let store = self.store.upgrade().ok_or(StoreError::Stopped)?;
         store.read_barrier().await?;
         // These keys decrypt every Secret in the snapshot: a key is installed on all servers before it is used, and is
@@ -182,14 +182,14 @@ impl SnapshotScheduler {
         }
     }
 
-    fn last_snapshot(&self, now: Timestamp) -> Option<Entry> {
+    fn last_snapshot(&self, now: Timestamp) -> Option<SnapshotEntry> {
         let entries = directory::list(&self.config.dir).inspect_err(|error| tracing::warn!("{error:#}")).ok()?;
-        let name = self.owner.last(&entries, now)?.name.clone();
+        let name = self.owner.last_snapshot(&entries, now)?.name.clone();
         entries.into_iter().find(|entry| entry.name == name)
     }
 
     async fn save(&self, stop: &CancellationToken) -> Result<()> {
-        let key = recovery_key::secret(self.api.as_ref()).await?.new_file_key()?;
+        let key = recovery_key::get_or_create_secret(self.api.as_ref()).await?.new_file_key()?;
         let pieces = self.source.create(&key).await?;
         let (dir, keep, stop) = (self.config.dir.clone(), self.config.keep, stop.clone());
         let owner = self.owner.clone();
@@ -203,7 +203,7 @@ impl SnapshotScheduler {
                 file.write(&piece?)?;
             }
             let prefix = format!("{SCHEDULED_PREFIX}{}-", owner.server);
-            let (path, header) = file.finish(|header| directory::new_name(&prefix, header))?;
+            let (path, header) = file.finish(|header| directory::new_file_name(&prefix, header))?;
             tracing::info!(path = %path.display(), revision = header.revision, "saved a snapshot of the cluster");
             directory::prune(&dir, Some(&owner), keep, header.created).map(drop)
         });

@@ -25,7 +25,7 @@ pub struct DiffOptions<'a> {
     /// If set, compares only objects in this namespace.
     pub namespace: Option<&'a str>,
     /// Whether to compare the objects' status too.
-    pub status: bool,
+    pub include_status: bool,
 }
 
 impl DiffOptions<'_> {
@@ -56,7 +56,7 @@ pub struct Difference<'a> {
 
 impl Difference<'_> {
     /// Returns the change in one word.
-    pub fn change(&self) -> &'static str {
+    pub fn change_kind(&self) -> &'static str {
         match (&self.old, &self.new) {
             (None, _) => "created",
             (_, None) => "deleted",
@@ -73,7 +73,7 @@ impl Difference<'_> {
             hide_values(&mut self.old, &mut self.new);
         }
         let to_yaml = |object: &Option<Value>| object.as_ref().map_or_else(|| Ok(String::new()), codec::to_yaml);
-        Ok(lines::differences(&to_yaml(&self.old)?, &to_yaml(&self.new)?))
+        Ok(lines::diff_lines(&to_yaml(&self.old)?, &to_yaml(&self.new)?))
     }
 }
 
@@ -88,7 +88,7 @@ pub fn compare(
     mut report: impl FnMut(Difference<'_>) -> Result<()>,
 ) -> Result<()> {
     let (mut old, mut new) = (ObjectReader::new(old), ObjectReader::new(new));
-    let (mut next_old, mut next_new) = (old.advance()?, new.advance()?);
+    let (mut next_old, mut next_new) = (old.next_row()?, new.next_row()?);
     loop {
         let order = match (&next_old, &next_new) {
             (Some(next_old), Some(next_new)) => next_old.key.cmp(&next_new.key),
@@ -96,8 +96,8 @@ pub fn compare(
             (None, Some(_)) => Ordering::Greater,
             (None, None) => return Ok(()),
         };
-        let old_row = if order == Ordering::Greater { None } else { std::mem::replace(&mut next_old, old.advance()?) };
-        let new_row = if order == Ordering::Less { None } else { std::mem::replace(&mut next_new, new.advance()?) };
+        let old_row = if order == Ordering::Greater { None } else { std::mem::replace(&mut next_old, old.next_row()?) };
+        let new_row = if order == Ordering::Less { None } else { std::mem::replace(&mut next_new, new.next_row()?) };
         let Some(key) = old_row.as_ref().or(new_row.as_ref()).map(|row| row.key.clone()) else { return Ok(()) };
         let Some(id) = ObjectId::from_key(&key).filter(|id| options.selects(id)) else { continue };
         if let (Some(old_row), Some(new_row)) = (&old_row, &new_row)
@@ -105,8 +105,8 @@ pub fn compare(
         {
             continue;
         }
-        let old_object = old_row.map(|row| old.decode(&row, id, options.status)).transpose()?;
-        let new_object = new_row.map(|row| new.decode(&row, id, options.status)).transpose()?;
+        let old_object = old_row.map(|row| old.decode(&row, id, options.include_status)).transpose()?;
+        let new_object = new_row.map(|row| new.decode(&row, id, options.include_status)).transpose()?;
         if old_object != new_object {
             report(Difference { id, old: old_object, new: new_object })?;
         }
@@ -124,7 +124,7 @@ impl ObjectReader {
         Self { reader, rows: Vec::new().into_iter() }
     }
 
-    fn advance(&mut self) -> Result<Option<KeyValue>> {
+    fn next_row(&mut self) -> Result<Option<KeyValue>> {
         loop {
             for row in self.rows.by_ref() {
                 let row = row?;
@@ -191,7 +191,7 @@ mod tests {
         let open = |sample: &Sample| SnapshotFile::open(&sample.path).unwrap().decrypt(&passphrase()).unwrap();
         let mut differences = Vec::new();
         let report = |difference: Difference<'_>| -> Result<()> {
-            let line = format!("{} {} {}", difference.change(), difference.id, difference.id.namespace);
+            let line = format!("{} {} {}", difference.change_kind(), difference.id, difference.id.namespace);
             differences.push(format!("{}\n{}", line.trim_end(), difference.into_yaml()?));
             Ok(())
         };
@@ -243,7 +243,8 @@ mod tests {
             assert!(!differences[3].contains(value), "{value} in {}", differences[3]);
         }
         let count_selected = |resource, name, namespace| {
-            first_lines(&diff_samples(&old, &new, &DiffOptions { resource, name, namespace, status: false })).len()
+            first_lines(&diff_samples(&old, &new, &DiffOptions { resource, name, namespace, include_status: false }))
+                .len()
         };
         assert_eq!(count_selected(Some(("", "configmaps")), None, None), 3);
         assert_eq!(count_selected(Some(("", "configmaps")), Some("changed"), Some("default")), 1);

@@ -1,7 +1,7 @@
 //! Writes, lists and prunes snapshot files. A file is written under a temporary name and renamed when it is complete.
 
 use super::format::{Header, SnapshotFile};
-use super::retention::{SnapshotOwner, outdated};
+use super::retention::{SnapshotOwner, outdated_snapshots};
 use anyhow::{Context, Result};
 use jiff::Timestamp;
 use kybern_api::environment::{IdGenerator, SystemIdGenerator};
@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 
 /// The name of the snapshot directory in a server's data directory. It is deliberately outside the `server`
 /// subdirectory, which is removed when a server rejoins.
-pub const NAME: &str = "snapshots";
+pub const DEFAULT_DIR_NAME: &str = "snapshots";
 /// File name prefix of scheduled snapshots.
 pub const SCHEDULED_PREFIX: &str = "scheduled-";
 /// The file extension for snapshots.
@@ -25,7 +25,7 @@ const UNFINISHED_EXTENSION: &str = "unfinished";
 
 /// Returns the name of a new snapshot. `prefix` must end with a hyphen. Clusters that share a directory or a bucket may
 /// save snapshots in the same second, so the name contains the cluster's ID.
-pub fn new_name(prefix: &str, header: &Header) -> String {
+pub fn new_file_name(prefix: &str, header: &Header) -> String {
     let cluster: String = header.cluster.chars().filter(char::is_ascii_alphanumeric).take(8).collect();
     format!("{prefix}{cluster}-{}.{EXTENSION}", header.created.strftime("%Y%m%dT%H%M%SZ"))
 }
@@ -101,8 +101,9 @@ impl UnfinishedSnapshot {
     pub fn finish<N: Into<OsString>>(self, name: impl FnOnce(&Header) -> N) -> Result<(PathBuf, Header)> {
         let error_context = || format!("cannot write a snapshot to {}", self.dir.display());
         self.file.sync_all().with_context(error_context)?;
-        let header =
-            SnapshotFile::open(&self.temporary_path).and_then(SnapshotFile::check).with_context(error_context)?;
+        let header = SnapshotFile::open(&self.temporary_path)
+            .and_then(SnapshotFile::verify_checksums)
+            .with_context(error_context)?;
         let name: OsString = name(&header).into();
         let path = self.dir.join(name);
         fs::rename(&self.temporary_path, &path).with_context(|| format!("cannot write {}", path.display()))?;
@@ -119,7 +120,7 @@ impl Drop for UnfinishedSnapshot {
 }
 
 /// A snapshot in a directory or a bucket.
-pub struct Entry {
+pub struct SnapshotEntry {
     /// The file's name.
     pub name: String,
     /// The file's size in bytes.
@@ -128,7 +129,7 @@ pub struct Entry {
     pub header: Result<Header>,
 }
 
-impl Entry {
+impl SnapshotEntry {
     /// Returns the time of the snapshot, if it can be read.
     pub fn created(&self) -> Option<Timestamp> {
         self.header.as_ref().ok().map(|header| header.created)
@@ -139,7 +140,7 @@ impl Entry {
 ///
 /// # Errors
 /// Fails if the directory cannot be read.
-pub fn list(dir: &Path) -> Result<Vec<Entry>> {
+pub fn list(dir: &Path) -> Result<Vec<SnapshotEntry>> {
     let error_context = || format!("cannot read {}", dir.display());
     let mut entries = Vec::new();
     for file in files_with_extension(dir, EXTENSION).with_context(error_context)? {
@@ -147,19 +148,19 @@ pub fn list(dir: &Path) -> Result<Vec<Entry>> {
         let Ok(metadata) = fs::metadata(&file) else { continue };
         let name = file.file_name().unwrap_or_default().to_string_lossy().into_owned();
         let header = SnapshotFile::open(&file).map(|snapshot| snapshot.header().clone());
-        entries.push(Entry { name, size: metadata.len(), header });
+        entries.push(SnapshotEntry { name, size: metadata.len(), header });
     }
     entries.sort_by_key(|entry| Reverse(entry.created()));
     Ok(entries)
 }
 
-/// Deletes the snapshots that [`outdated`] selects, and any files that interrupted processes left behind. Returns the
+/// Deletes the snapshots that [`outdated_snapshots`] selects, and any files that interrupted processes left behind. Returns the
 /// names of the deleted snapshots.
 ///
 /// # Errors
 /// Fails if the file system returns an error.
 pub fn prune(dir: &Path, owner: Option<&SnapshotOwner>, keep: usize, now: Timestamp) -> Result<Vec<String>> {
-    let outdated_names = outdated(list(dir)?, owner, keep, now)?;
+    let outdated_names = outdated_snapshots(list(dir)?, owner, keep, now)?;
     for name in &outdated_names {
         remove(&dir.join(name))?;
     }
@@ -274,12 +275,12 @@ mod tests {
         for (prefix, hour) in [(SCHEDULED_PREFIX, 3), (SCHEDULED_PREFIX, 1), (SCHEDULED_PREFIX, 2), ("manual-", 0)] {
             let mut file = UnfinishedSnapshot::create(dir.path(), u64::MAX).unwrap();
             file.write(&sample.file_with(|header| header.created = at_hour(hour))).unwrap();
-            file.finish(|header| new_name(prefix, header)).unwrap();
+            file.finish(|header| new_file_name(prefix, header)).unwrap();
         }
         fs::write(dir.path().join("scheduled-x.snapshot"), "damaged").unwrap();
         fs::write(dir.path().join("interrupted.unfinished"), "").unwrap();
         let snapshot_in_use = UnfinishedSnapshot::create(dir.path(), 1).unwrap();
-        let times: Vec<_> = list(dir.path()).unwrap().iter().map(Entry::created).collect();
+        let times: Vec<_> = list(dir.path()).unwrap().iter().map(SnapshotEntry::created).collect();
         assert_eq!(times, [Some(at_hour(3)), Some(at_hour(2)), Some(at_hour(1)), Some(at_hour(0)), None]);
         let owner = SnapshotOwner { cluster: "old".into(), server: "server-1".into() };
         let oldest = "scheduled-old-20300317T184640Z.snapshot";

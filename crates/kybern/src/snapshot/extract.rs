@@ -1,7 +1,7 @@
 //! Extracts a single object from a snapshot.
 
 use super::objects::{ObjectId, find_object};
-use super::restore::open_checked;
+use super::restore::open_verified;
 use super::secret::SnapshotSecret;
 use anyhow::{Context, Result};
 use kybern_api::codec;
@@ -15,7 +15,7 @@ const SYSTEM_FIELDS: [&str; 5] = ["resourceVersion", "uid", "creationTimestamp",
 /// # Errors
 /// Fails if the snapshot cannot be read, cannot be decrypted with `secret`, or does not contain the object.
 pub fn extract(file: &Path, secret: Option<&SnapshotSecret>, id: ObjectId<'_>) -> Result<String> {
-    let object_in_snapshot = find_object(&mut open_checked(file, secret)?, id)?.object;
+    let object_in_snapshot = find_object(&mut open_verified(file, secret)?, id)?.object;
     let ObjectId { plural, namespace, name, .. } = id;
     let mut object =
         object_in_snapshot.with_context(|| format!("it has no {plural}/{name} in the namespace {namespace}"))?;

@@ -30,7 +30,7 @@ pub const MAX_PREAMBLE_BYTES: usize = MAGIC.len() + 8 + MAX_HEADER_BYTES + 4;
 const MAX_BLOCK_BYTES: usize = 8 << 20;
 
 /// The kinds of blocks.
-mod kind {
+mod block_kind {
     /// The cluster's CAs and keys. This is always the first block.
     pub(super) const KEYS: u8 = b'K';
     /// A chunk of the store's key-value pairs (rows).
@@ -59,20 +59,20 @@ pub struct Header {
 }
 
 /// The bytes of a snapshot file, in consecutive pieces: first the header, then one piece per block.
-pub type Pieces = Box<dyn Iterator<Item = Result<Bytes>> + Send>;
+pub type EncodedSnapshot = Box<dyn Iterator<Item = Result<Bytes>> + Send>;
 
 /// Encodes a snapshot file, which is encrypted with `key` and contains the cluster's `keys` and the store's data. The
 /// pieces are produced lazily.
 ///
 /// # Errors
 /// Fails if the key cannot be used.
-pub fn encode(header: &Header, key: &FileKey, keys: String, snapshot: StoreSnapshot) -> Result<Pieces> {
+pub fn encode(header: &Header, key: &FileKey, keys: String, snapshot: StoreSnapshot) -> Result<EncodedSnapshot> {
     let preamble = encode_header(header)?;
     let mut blocks = BlockWriter { cipher: BlockCipher::new(key, &preamble)?, checksum: digest::Context::new(&SHA256) };
     blocks.checksum.update(&preamble);
-    let rows = snapshot.chunks.map(|chunk| (kind::ROWS, chunk));
-    let content = std::iter::once((kind::KEYS, Bytes::from(keys))).chain(rows);
-    let content = content.chain(std::iter::once((kind::END, Bytes::new())));
+    let rows = snapshot.chunks.map(|chunk| (block_kind::ROWS, chunk));
+    let content = std::iter::once((block_kind::KEYS, Bytes::from(keys))).chain(rows);
+    let content = content.chain(std::iter::once((block_kind::END, Bytes::new())));
     let blocks = content.map(move |(kind, content): (u8, Bytes)| blocks.write(kind, &content));
     Ok(Box::new(std::iter::once(Ok(preamble.into())).chain(blocks)))
 }
@@ -101,7 +101,7 @@ impl BlockWriter {
         let mut block =
             [&kind_and_length[..], &block_checksum(kind_and_length, &body).to_be_bytes(), &body[..]].concat();
         self.checksum.update(&block);
-        if kind == kind::END {
+        if kind == block_kind::END {
             block.extend_from_slice(self.checksum.clone().finish().as_ref());
         }
         Ok(block.into())
@@ -138,7 +138,7 @@ impl BlockCipher {
 
     /// Returns the nonce of the next block, which is its sequence number, and its additional authenticated data. Each
     /// file has its own key, so no nonce is used twice.
-    fn advance(&mut self, kind: u8) -> (Nonce, Aad<Vec<u8>>) {
+    fn next_nonce_and_aad(&mut self, kind: u8) -> (Nonce, Aad<Vec<u8>>) {
         let mut nonce = [0; NONCE_LEN];
         nonce[NONCE_LEN - 8..].copy_from_slice(&self.next_block_number.to_be_bytes());
         self.next_block_number += 1;
@@ -146,13 +146,13 @@ impl BlockCipher {
     }
 
     fn encrypt(&mut self, kind: u8, body: &mut Vec<u8>) -> Result<()> {
-        let (nonce, aad) = self.advance(kind);
+        let (nonce, aad) = self.next_nonce_and_aad(kind);
         self.key.seal_in_place_append_tag(nonce, aad, body).map_err(|_| anyhow!("a block cannot be encrypted"))
     }
 
     /// Decrypts a block. Returns None if the key is wrong or the block was tampered with.
     fn decrypt<'a>(&mut self, kind: u8, body: &'a mut [u8]) -> Option<&'a [u8]> {
-        let (nonce, aad) = self.advance(kind);
+        let (nonce, aad) = self.next_nonce_and_aad(kind);
         self.key.open_in_place(nonce, aad, body).ok().map(|plain| &*plain)
     }
 }
@@ -230,8 +230,8 @@ impl SnapshotFile {
     ///
     /// # Errors
     /// Fails if the file is incomplete or damaged.
-    pub fn check(mut self) -> Result<Header> {
-        while self.next_block()?.kind != kind::END {}
+    pub fn verify_checksums(mut self) -> Result<Header> {
+        while self.next_block()?.kind != block_kind::END {}
         Ok(self.header)
     }
 
@@ -242,7 +242,7 @@ impl SnapshotFile {
     pub fn decrypt(mut self, secret: &SnapshotSecret) -> Result<SnapshotReader> {
         let mut cipher = BlockCipher::new(&secret.file_key(&self.header.encryption)?, &self.preamble)?;
         let mut first_block = self.next_block()?;
-        let Some(content) = cipher.decrypt(kind::KEYS, &mut first_block.body) else {
+        let Some(content) = cipher.decrypt(block_kind::KEYS, &mut first_block.body) else {
             match self.header.encryption {
                 KeyDerivation::Passphrase { .. } => bail!("the passphrase is wrong"),
                 KeyDerivation::Key { .. } => bail!("it was changed after it was written"),
@@ -261,7 +261,7 @@ impl SnapshotFile {
         read_exact(&mut self.input, &mut block_header)?;
         let [kind, a, b, c, d, checksum @ ..] = block_header;
         let length = u32::from_be_bytes([a, b, c, d]);
-        let is_known_kind = matches!(kind, kind::KEYS | kind::ROWS | kind::END);
+        let is_known_kind = matches!(kind, block_kind::KEYS | block_kind::ROWS | block_kind::END);
         if !is_known_kind || length as usize > MAX_BLOCK_BYTES {
             bail!("it is damaged after {offset} bytes");
         }
@@ -273,7 +273,7 @@ impl SnapshotFile {
         self.position += (block_header.len() + body.len()) as u64;
         self.checksum.update(&block_header);
         self.checksum.update(&body);
-        if kind == kind::END {
+        if kind == block_kind::END {
             let mut stored_checksum = [0; SHA256_OUTPUT_LEN];
             read_exact(&mut self.input, &mut stored_checksum)?;
             if self.checksum.clone().finish().as_ref() != stored_checksum {
@@ -311,8 +311,8 @@ impl SnapshotReader {
             bail!("it was changed after it was written");
         };
         match block.kind {
-            kind::ROWS => Ok(Some(decompress(content)?)),
-            kind::END => Ok(None),
+            block_kind::ROWS => Ok(Some(decompress(content)?)),
+            block_kind::END => Ok(None),
             _ => bail!("it contains a block of the wrong kind"),
         }
     }
@@ -354,7 +354,7 @@ mod tests {
     async fn a_snapshot_file_contains_the_store_and_the_keys() {
         let sample = Sample::new(300).await;
         assert_eq!(read_all(&sample.path, &passphrase()).unwrap(), 300);
-        let header = SnapshotFile::open(&sample.path).unwrap().check().unwrap();
+        let header = SnapshotFile::open(&sample.path).unwrap().verify_checksums().unwrap();
         assert_eq!((header.cluster.as_str(), header.revision), ("old", sample.revision));
         let keys = SnapshotFile::open(&sample.path).unwrap().decrypt(&passphrase()).unwrap().keys;
         assert_eq!(keys.to_bundle().unwrap(), sample.keys);
@@ -369,12 +369,15 @@ mod tests {
         let original = std::fs::read(&sample.path).unwrap();
         for length in 0..original.len() {
             std::fs::write(&sample.path, &original[..length]).unwrap();
-            let error = SnapshotFile::open(&sample.path).and_then(SnapshotFile::check).unwrap_err();
+            let error = SnapshotFile::open(&sample.path).and_then(SnapshotFile::verify_checksums).unwrap_err();
             let expected = if length < MAGIC.len() { "not a snapshot" } else { "incomplete" };
             assert!(error.to_string().contains(expected), "{length}: {error:#}");
         }
         std::fs::write(&sample.path, [&original[..], b"x"].concat()).unwrap();
-        assert!(SnapshotFile::open(&sample.path).and_then(SnapshotFile::check).is_err(), "other data at the end");
+        assert!(
+            SnapshotFile::open(&sample.path).and_then(SnapshotFile::verify_checksums).is_err(),
+            "other data at the end"
+        );
     }
 
     #[tokio::test]
@@ -384,7 +387,8 @@ mod tests {
         for offset in 0..file.len() {
             file[offset] ^= 1 << (offset % 8);
             std::fs::write(&sample.path, &file).unwrap();
-            let error = SnapshotFile::open(&sample.path).and_then(SnapshotFile::check).unwrap_err().to_string();
+            let error =
+                SnapshotFile::open(&sample.path).and_then(SnapshotFile::verify_checksums).unwrap_err().to_string();
             let expected_errors = ["it is damaged", "it is incomplete", "it is not a snapshot"];
             assert!(expected_errors.iter().any(|text| error.contains(text)), "{offset}: {error}");
             file[offset] ^= 1 << (offset % 8);
@@ -427,7 +431,7 @@ mod tests {
         let assert_rejected = |mut file: Vec<u8>, case: &str| {
             repair_checksums(&mut file);
             std::fs::write(&sample.path, &file).unwrap();
-            let check_result = SnapshotFile::open(&sample.path).and_then(SnapshotFile::check);
+            let check_result = SnapshotFile::open(&sample.path).and_then(SnapshotFile::verify_checksums);
             assert!(check_result.is_ok(), "{case}: the checksums are right");
             assert!(read_all(&sample.path, &passphrase()).is_err(), "{case}");
         };

@@ -1,6 +1,6 @@
 //! Creates snapshots from the data of a single server, for a cluster that has lost its quorum.
 
-use super::format::{Header, Pieces, encode};
+use super::format::{EncodedSnapshot, Header, encode};
 use super::recovery_key;
 use super::secret::{FileKey, SnapshotSecret};
 use crate::keys;
@@ -48,7 +48,7 @@ impl LocalServer {
     ///
     /// # Errors
     /// Fails if the key cannot be used.
-    pub fn snapshot(&self, key: &FileKey, now: Timestamp) -> Result<Pieces> {
+    pub fn snapshot(&self, key: &FileKey, now: Timestamp) -> Result<EncodedSnapshot> {
         let snapshot = self.data.snapshot();
         let header = Header {
             cluster: self.data.cluster.clone(),

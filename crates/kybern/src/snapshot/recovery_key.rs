@@ -44,7 +44,7 @@ pub async fn get_or_create(api: &dyn Transport) -> Result<String> {
 ///
 /// # Errors
 /// Fails like [`get_or_create`].
-pub async fn secret(api: &dyn Transport) -> Result<SnapshotSecret> {
+pub async fn get_or_create_secret(api: &dyn Transport) -> Result<SnapshotSecret> {
     Ok(SnapshotSecret::Key(get_or_create(api).await?.into_bytes()))
 }
 
@@ -52,7 +52,7 @@ pub async fn secret(api: &dyn Transport) -> Result<SnapshotSecret> {
 ///
 /// # Errors
 /// Fails if the API returns an error, or if the Secret is malformed.
-pub async fn existing(api: &dyn Transport) -> Result<Option<SnapshotSecret>> {
+pub async fn get_secret(api: &dyn Transport) -> Result<Option<SnapshotSecret>> {
     Ok(get(api).await?.map(|key| SnapshotSecret::Key(key.into_bytes())))
 }
 

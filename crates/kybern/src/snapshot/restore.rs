@@ -2,7 +2,7 @@
 
 use super::directory;
 use super::format::{Header, SnapshotFile, SnapshotReader};
-use super::secret::{SnapshotSecret, missing_secret};
+use super::secret::{SnapshotSecret, missing_secret_message};
 use anyhow::{Context, Result, bail};
 use jiff::Timestamp;
 use kybern_api::environment::{IdGenerator, SystemIdGenerator};
@@ -22,7 +22,7 @@ use std::path::{Path, PathBuf};
 
 /// Revisions are raised by this number, plus [`WRITES_PER_SECOND`] for every second since the snapshot was taken. That
 /// way neither the old cluster nor an earlier restore of the same data can have reached the new revisions.
-const MIN_REVISION_RAISE: u64 = 1_000_000_000;
+const MIN_REVISION_BUMP: u64 = 1_000_000_000;
 const WRITES_PER_SECOND: u64 = 10_000;
 
 /// The subdirectories that make a server a member of a cluster, in the order in which they are moved into place. A
@@ -30,11 +30,11 @@ const WRITES_PER_SECOND: u64 = 10_000;
 const SERVER_SUBDIRS: [&str; 2] = ["store", "tls"];
 
 /// The result of a restore.
-pub struct Restored {
+pub struct RestoreOutcome {
     /// The snapshot's header.
     pub header: Header,
     /// Number of keys in the store.
-    pub keys: usize,
+    pub key_count: usize,
     /// The API addresses of the servers that were running at the time of the snapshot.
     pub old_servers: Vec<SocketAddr>,
 }
@@ -44,20 +44,25 @@ pub struct Restored {
 /// # Errors
 /// Fails if the directory holds a cluster, if the snapshot cannot be read or cannot be decrypted with `secret`, or if
 /// the file system returns an error.
-pub fn restore(file: &Path, secret: Option<&SnapshotSecret>, data_dir: &Path, now: Timestamp) -> Result<Restored> {
-    check_unused(&data_dir.join("server"), data_dir)?;
+pub fn restore(
+    file: &Path,
+    secret: Option<&SnapshotSecret>,
+    data_dir: &Path,
+    now: Timestamp,
+) -> Result<RestoreOutcome> {
+    check_no_cluster(&data_dir.join("server"), data_dir)?;
     let error_context = || format!("cannot restore {}", file.display());
-    let reader = open_checked(file, secret).with_context(error_context)?;
-    create_server_data(data_dir, |dir| fill(dir, reader, now).with_context(error_context))
+    let reader = open_verified(file, secret).with_context(error_context)?;
+    create_server_data(data_dir, |dir| write_server_data(dir, reader, now).with_context(error_context))
 }
 
-/// Creates the data for a new cluster's first server in a data directory that holds no cluster yet. `fill` is passed a
+/// Creates the data for a new cluster's first server in a data directory that holds no cluster yet. `write_data` is passed a
 /// temporary directory, and must write the store to its `store` subdirectory and the keys to `tls`. Changes nothing if
 /// it fails.
 ///
 /// # Errors
-/// Fails if the data directory holds a cluster, if `fill` fails, or if the file system returns an error.
-pub fn create_server_data<T>(data_dir: &Path, fill: impl FnOnce(&Path) -> Result<T>) -> Result<T> {
+/// Fails if the data directory holds a cluster, if `write_data` fails, or if the file system returns an error.
+pub fn create_server_data<T>(data_dir: &Path, write_data: impl FnOnce(&Path) -> Result<T>) -> Result<T> {
     let server_dir = data_dir.join("server");
     directory::create(&server_dir)?;
     let error_context = || format!("cannot write {}", server_dir.display());
@@ -67,10 +72,10 @@ pub fn create_server_data<T>(data_dir: &Path, fill: impl FnOnce(&Path) -> Result
     if matches!(lock.try_lock(), Err(TryLockError::WouldBlock)) {
         bail!("another process restores a snapshot to {}", data_dir.display());
     }
-    check_unused(&server_dir, data_dir)?;
+    check_no_cluster(&server_dir, data_dir)?;
     let staging = StagingDir(server_dir.join("restore"));
     staging.remove().with_context(error_context)?;
-    let output = fill(&staging.0)?;
+    let output = write_data(&staging.0)?;
     for subdir in SERVER_SUBDIRS {
         let result = fs::rename(staging.0.join(subdir), server_dir.join(subdir));
         result.with_context(|| format!("cannot create {}", server_dir.join(subdir).display()))?;
@@ -80,7 +85,7 @@ pub fn create_server_data<T>(data_dir: &Path, fill: impl FnOnce(&Path) -> Result
 }
 
 /// Fails if a data directory holds a cluster.
-fn check_unused(server_dir: &Path, data_dir: &Path) -> Result<()> {
+fn check_no_cluster(server_dir: &Path, data_dir: &Path) -> Result<()> {
     for subdir in SERVER_SUBDIRS.map(|subdir| server_dir.join(subdir)) {
         if !is_empty(&subdir).with_context(|| format!("cannot read {}", subdir.display()))? {
             bail!(
@@ -124,18 +129,18 @@ fn is_empty(dir: &Path) -> std::io::Result<bool> {
 }
 
 /// Opens a snapshot after all of its checksums have been verified.
-pub fn open_checked(file: &Path, secret: Option<&SnapshotSecret>) -> Result<SnapshotReader> {
-    let header = SnapshotFile::open(file)?.check()?;
-    let Some(secret) = secret else { bail!("{}", missing_secret(&header.encryption)) };
+pub fn open_verified(file: &Path, secret: Option<&SnapshotSecret>) -> Result<SnapshotReader> {
+    let header = SnapshotFile::open(file)?.verify_checksums()?;
+    let Some(secret) = secret else { bail!("{}", missing_secret_message(&header.encryption)) };
     SnapshotFile::open(file)?.decrypt(secret)
 }
 
-fn fill(staging: &Path, mut reader: SnapshotReader, now: Timestamp) -> Result<Restored> {
+fn write_server_data(staging: &Path, mut reader: SnapshotReader, now: Timestamp) -> Result<RestoreOutcome> {
     // Saving the keys also creates `staging`, with mode 700.
     reader.keys.save(&staging.join("tls"), None)?;
     let header = reader.header().clone();
     let store_dir = staging.join("store");
-    let mut builder = StoreBuilder::create(&store_dir, revision_raise(header.created, now))?;
+    let mut builder = StoreBuilder::create(&store_dir, revision_bump(header.created, now))?;
     fs::set_permissions(&store_dir, Permissions::from_mode(0o700))?;
     let is_namespaced = false;
     let node_keys = Keys::new("", "nodes", is_namespaced);
@@ -153,7 +158,7 @@ fn fill(staging: &Path, mut reader: SnapshotReader, now: Timestamp) -> Result<Re
         }
     }
     builder.finish(&new_cluster_id(), header.revision)?;
-    Ok(Restored { header, keys: key_count, old_servers })
+    Ok(RestoreOutcome { header, key_count, old_servers })
 }
 
 /// Returns the ID for a new cluster. It must differ from the old cluster's ID, because the old servers may have the
@@ -164,9 +169,9 @@ pub fn new_cluster_id() -> String {
 
 /// Returns the amount by which to raise the revisions of a new cluster whose data was copied from another cluster at
 /// the time `created`.
-pub fn revision_raise(created: Timestamp, now: Timestamp) -> u64 {
+pub fn revision_bump(created: Timestamp, now: Timestamp) -> u64 {
     let age = u64::try_from(now.as_second() - created.as_second()).unwrap_or_default();
-    MIN_REVISION_RAISE + age * WRITES_PER_SECOND
+    MIN_REVISION_BUMP + age * WRITES_PER_SECOND
 }
 
 /// Sets `timeAdded` to `now` on a node's taints. A node that was unreachable at the time of the snapshot may have
@@ -255,7 +260,7 @@ mod tests {
 
         let data_dir = tempfile::tempdir().unwrap();
         let restored = restore(&sample.path, Some(&passphrase()), data_dir.path(), now()).unwrap();
-        assert_eq!((restored.header.revision, restored.keys), (sample.revision, store.view().count(b"", b"") - 1));
+        assert_eq!((restored.header.revision, restored.key_count), (sample.revision, store.view().count(b"", b"") - 1));
         assert_eq!(restored.old_servers, ["10.0.0.9:6443".parse().unwrap()]);
         assert_eq!(keys::load(data_dir.path()).unwrap().unwrap().to_bundle().unwrap(), sample.keys);
         let second_restore = restore(&sample.path, Some(&passphrase()), data_dir.path(), now());
@@ -270,7 +275,7 @@ mod tests {
         for ((old_object, old_revision), (new_object, new_revision)) in before.iter().zip(&after) {
             assert_eq!(new_object, old_object);
             assert!(
-                *new_revision > sample.revision && new_revision - MIN_REVISION_RAISE == *old_revision,
+                *new_revision > sample.revision && new_revision - MIN_REVISION_BUMP == *old_revision,
                 "{old_revision} {new_revision}"
             );
         }
@@ -307,7 +312,7 @@ mod tests {
         let sample = Sample::new(30).await;
         let data_dir = tempfile::tempdir().unwrap();
         let restore =
-            || restore(&sample.path, Some(&passphrase()), data_dir.path(), now()).map(|restored| restored.keys);
+            || restore(&sample.path, Some(&passphrase()), data_dir.path(), now()).map(|restored| restored.key_count);
         let results = std::thread::scope(|threads| {
             let handles: Vec<_> = (0..4).map(|_| threads.spawn(restore)).collect();
             handles.into_iter().map(|thread| thread.join().unwrap()).collect::<Vec<_>>()
@@ -338,10 +343,10 @@ mod tests {
     #[test]
     fn snapshot_revisions_are_raised_above_all_later_writes() {
         let at = |seconds: i64| Timestamp::from_second(1_900_000_000 + seconds).unwrap();
-        assert_eq!(revision_raise(at(0), at(0)), MIN_REVISION_RAISE);
-        assert_eq!(revision_raise(at(0), at(1_000_000)), 11_000_000_000);
-        let first_restore = revision_raise(at(0), at(60)) + 600 * WRITES_PER_SECOND;
-        assert!(revision_raise(at(0), at(661)) > first_restore, "the same snapshot is restored a second time");
-        assert_eq!(revision_raise(at(60), at(0)), MIN_REVISION_RAISE, "the clock was set back");
+        assert_eq!(revision_bump(at(0), at(0)), MIN_REVISION_BUMP);
+        assert_eq!(revision_bump(at(0), at(1_000_000)), 11_000_000_000);
+        let first_restore = revision_bump(at(0), at(60)) + 600 * WRITES_PER_SECOND;
+        assert!(revision_bump(at(0), at(661)) > first_restore, "the same snapshot is restored a second time");
+        assert_eq!(revision_bump(at(60), at(0)), MIN_REVISION_BUMP, "the clock was set back");
     }
 }

@@ -4,7 +4,7 @@
 //! share a directory or a bucket, and may even have servers with the same name, so a snapshot's owner is determined
 //! from its header, not from its file name.
 
-use super::directory::{Entry, SCHEDULED_PREFIX};
+use super::directory::{SCHEDULED_PREFIX, SnapshotEntry};
 use super::format::Header;
 use anyhow::{Result, bail};
 use jiff::Timestamp;
@@ -22,15 +22,15 @@ pub struct SnapshotOwner {
 
 impl SnapshotOwner {
     /// Returns the entry's header if the entry is a scheduled snapshot from this server.
-    fn header_of<'a>(&self, entry: &'a Entry) -> Option<&'a Header> {
+    fn header_of<'a>(&self, entry: &'a SnapshotEntry) -> Option<&'a Header> {
         let header = entry.header.as_ref().ok().filter(|_| entry.name.starts_with(SCHEDULED_PREFIX));
         header.filter(|header| header.cluster == self.cluster && header.server == self.server)
     }
 
     /// Returns this server's last scheduled snapshot. Snapshots dated in the future are ignored: the clock has been set
     /// back, so it is unknown when they were saved.
-    pub fn last<'a>(&self, entries: &'a [Entry], now: Timestamp) -> Option<&'a Entry> {
-        let created = |entry: &&Entry| Some(self.header_of(entry)?.created).filter(|created| *created <= now);
+    pub fn last_snapshot<'a>(&self, entries: &'a [SnapshotEntry], now: Timestamp) -> Option<&'a SnapshotEntry> {
+        let created = |entry: &&SnapshotEntry| Some(self.header_of(entry)?.created).filter(|created| *created <= now);
         entries.iter().filter(|entry| created(entry).is_some()).max_by_key(created)
     }
 }
@@ -40,8 +40,8 @@ impl SnapshotOwner {
 ///
 /// # Errors
 /// Fails if `keep` is 0.
-pub fn outdated(
-    entries: Vec<Entry>,
+pub fn outdated_snapshots(
+    entries: Vec<SnapshotEntry>,
     owner: Option<&SnapshotOwner>,
     keep: usize,
     now: Timestamp,
@@ -76,7 +76,7 @@ mod tests {
         Timestamp::from_second(1_900_000_000 + hour * 3_600).unwrap()
     }
 
-    fn entry(name: &str, (cluster, server): (&str, &str), hour: i64, revision: u64) -> Entry {
+    fn entry(name: &str, (cluster, server): (&str, &str), hour: i64, revision: u64) -> SnapshotEntry {
         let header = Header {
             cluster: cluster.into(),
             server: server.into(),
@@ -85,7 +85,7 @@ mod tests {
             without_quorum: false,
             encryption: KeyDerivation::Key { id: String::new(), salt: String::new() },
         };
-        Entry { name: name.into(), size: 1, header: Ok(header) }
+        SnapshotEntry { name: name.into(), size: 1, header: Ok(header) }
     }
 
     fn owner() -> SnapshotOwner {
@@ -102,15 +102,15 @@ mod tests {
                 .collect::<Vec<_>>()
         };
         let all = entries();
-        assert_eq!(owner().last(&all, at_hour(3)).unwrap().name, "scheduled-same");
-        assert!(owner().last(&all[..5], at_hour(3)).is_none(), "the next one is due immediately");
+        assert_eq!(owner().last_snapshot(&all, at_hour(3)).unwrap().name, "scheduled-same");
+        assert!(owner().last_snapshot(&all[..5], at_hour(3)).is_none(), "the next one is due immediately");
         let mut remaining: Vec<String> = entries().into_iter().map(|entry| entry.name).collect();
-        let deleted = outdated(entries(), Some(&owner()), 3, at_hour(3)).unwrap();
+        let deleted = outdated_snapshots(entries(), Some(&owner()), 3, at_hour(3)).unwrap();
         remaining.retain(|name| !deleted.contains(name));
         assert_eq!(remaining, ["scheduled-future-4", "scheduled-new", "scheduled-same"]);
         let same_revision =
             vec![entry("scheduled-future", this_server, 1_000, 11), entry("scheduled-new", this_server, 1, 11)];
-        assert_eq!(outdated(same_revision, Some(&owner()), 1, at_hour(3)).unwrap(), ["scheduled-future"]);
+        assert_eq!(outdated_snapshots(same_revision, Some(&owner()), 1, at_hour(3)).unwrap(), ["scheduled-future"]);
     }
 
     #[test]
@@ -124,13 +124,13 @@ mod tests {
                 entry("scheduled-5", ("c", "s-b"), 1, 1),
                 entry("scheduled-6", ("c", "s-b"), 2, 2),
                 entry("manual-7", ("c", "s"), 0, 0),
-                Entry { header: Err(anyhow::anyhow!("damaged")), ..entry("scheduled-8", ("c", "s"), 0, 0) },
+                SnapshotEntry { header: Err(anyhow::anyhow!("damaged")), ..entry("scheduled-8", ("c", "s"), 0, 0) },
             ]
         };
-        assert_eq!(outdated(entries(), Some(&owner()), 1, at_hour(9)).unwrap(), ["scheduled-1"]);
-        let deleted = outdated(entries(), None, 1, at_hour(9)).unwrap();
+        assert_eq!(outdated_snapshots(entries(), Some(&owner()), 1, at_hour(9)).unwrap(), ["scheduled-1"]);
+        let deleted = outdated_snapshots(entries(), None, 1, at_hour(9)).unwrap();
         assert_eq!(deleted.len(), 5, "one of each cluster and the unreadable one stay: {deleted:?}");
         assert!(deleted.contains(&"scheduled-3".into()) && !deleted.contains(&"scheduled-4".into()));
-        assert!(outdated(entries(), None, 0, at_hour(9)).is_err());
+        assert!(outdated_snapshots(entries(), None, 0, at_hour(9)).is_err());
     }
 }

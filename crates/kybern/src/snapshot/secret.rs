@@ -125,31 +125,34 @@ impl SnapshotSecret {
             (Self::Key(secret), KeyDerivation::Key { id, salt }) => {
                 let provided_id = key_id(secret)?;
                 if provided_id != *id {
-                    bail!("the snapshot is encrypted with the key {}, not with the key {provided_id}", printable(id));
+                    bail!(
+                        "the snapshot is encrypted with the key {}, not with the key {provided_id}",
+                        strip_control_characters(id)
+                    );
                 }
                 derive_with_hkdf(secret, &decode_salt(salt)?, b"kybern snapshot")?
             }
-            (_, derivation) => bail!("{}", missing_secret(derivation)),
+            (_, derivation) => bail!("{}", missing_secret_message(derivation)),
         };
         Ok(FileKey { derivation: derivation.clone(), key })
     }
 }
 
 /// Returns the error message for a command that was not given the right kind of secret.
-pub fn missing_secret(derivation: &KeyDerivation) -> String {
+pub fn missing_secret_message(derivation: &KeyDerivation) -> String {
     match derivation {
         KeyDerivation::Passphrase { .. } => {
             "the snapshot is encrypted with a passphrase; name the file that contains it with --passphrase-file".into()
         }
         KeyDerivation::Key { id, .. } => format!(
             "the snapshot is encrypted with the key {}; name the key's file with --key-file (for the recovery key of the cluster: the output of `kybern snapshot key`)",
-            printable(id)
+            strip_control_characters(id)
         ),
     }
 }
 
 /// Removes characters that a terminal would interpret.
-pub fn printable(text: &str) -> String {
+pub fn strip_control_characters(text: &str) -> String {
     text.replace(char::is_control, "")
 }
 

@@ -18,7 +18,7 @@ enum Line<'a> {
 
 /// Returns the changed lines, prefixed with `-` or `+`, with context lines. Each hunk starts with the path of its
 /// parent fields.
-pub(super) fn differences(old: &str, new: &str) -> String {
+pub(super) fn diff_lines(old: &str, new: &str) -> String {
     let lines = compare(&old.lines().collect::<Vec<_>>(), &new.lines().collect::<Vec<_>>());
     let is_changed = |line: &Line<'_>| !matches!(line, Line::Unchanged(_));
     let changed_indexes: Vec<usize> = (0..lines.len()).filter(|index| is_changed(&lines[*index])).collect();
@@ -34,7 +34,7 @@ pub(super) fn differences(old: &str, new: &str) -> String {
             Line::Removed(content) => ('-', content),
             Line::Added(content) => ('+', content),
         };
-        path.enter(content);
+        path.push_line(content);
         if is_shown && !was_shown {
             text += format!("@@ {}", path.parent_path()).trim_end();
             text.push('\n');
@@ -95,7 +95,7 @@ struct FieldPath(Vec<(usize, String)>);
 
 impl FieldPath {
     /// Updates the path for the next line.
-    fn enter(&mut self, line: &str) {
+    fn push_line(&mut self, line: &str) {
         let content = line.trim_start();
         // A list item may have the same indentation as the field that contains it, so a leading `-` adds to the depth.
         let depth = 2 * (line.len() - content.len()) + usize::from(content.starts_with('-'));
@@ -156,16 +156,16 @@ spec:
 +      dnsPolicy: None
 ";
         let new = old.replace("replicas: 2", "replicas: 3").replace("Default", "None");
-        assert_eq!(differences(old, &new), expected);
-        assert_eq!(differences(old, old), "");
-        assert_eq!(differences("a: 1\nb: 2\nc: 3\n", "b: 2\nd: 4\n"), "@@\n-a: 1\n b: 2\n-c: 3\n+d: 4\n");
-        assert_eq!(differences("", "a: 1\n"), "@@\n+a: 1\n");
+        assert_eq!(diff_lines(old, &new), expected);
+        assert_eq!(diff_lines(old, old), "");
+        assert_eq!(diff_lines("a: 1\nb: 2\nc: 3\n", "b: 2\nd: 4\n"), "@@\n-a: 1\n b: 2\n-c: 3\n+d: 4\n");
+        assert_eq!(diff_lines("", "a: 1\n"), "@@\n+a: 1\n");
     }
 
     #[test]
     fn large_documents_are_compared_in_bounded_time() {
         let document = |from: usize| (from..from + 50_000).map(|n| format!("k{n}: v\n")).collect::<String>();
-        let diff = differences(&document(0), &document(1));
+        let diff = diff_lines(&document(0), &document(1));
         assert_eq!(diff.lines().filter(|line| line.starts_with(['-', '+'])).count(), 100_000);
     }
 }

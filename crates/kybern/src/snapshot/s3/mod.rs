@@ -2,9 +2,9 @@
 
 mod signature;
 
-use super::directory::{EXTENSION, Entry, UnfinishedSnapshot};
+use super::directory::{EXTENSION, SnapshotEntry, UnfinishedSnapshot};
 use super::format::{Header, MAX_PREAMBLE_BYTES, SnapshotFile};
-use super::retention::{SnapshotOwner, outdated};
+use super::retention::{SnapshotOwner, outdated_snapshots};
 use crate::yaml::parse_yaml;
 use anyhow::{Context, Result, anyhow, bail};
 use bytes::Bytes;
@@ -20,7 +20,7 @@ use jiff::Timestamp;
 use kybern_api::environment::{Clock, SystemClock};
 use kybern_client::http::{Connector, TrustSource, tls_config_with_trust};
 use serde::Deserialize;
-use signature::{Credentials, SignedRequest, UNSIGNED_PAYLOAD, authorization};
+use signature::{Credentials, RequestToSign, UNSIGNED_PAYLOAD, authorization};
 use std::cmp::Reverse;
 use std::fmt;
 use std::io::Cursor;
@@ -153,7 +153,7 @@ impl Bucket {
         let error_context = || format!("cannot upload {}", file.display());
         let name = file.file_name().unwrap_or_default().to_string_lossy();
         let cluster = SnapshotFile::open(file).with_context(error_context)?.header().cluster.clone();
-        if self.header(&name).await.is_ok_and(|existing| existing.cluster != cluster) {
+        if self.read_header(&name).await.is_ok_and(|existing| existing.cluster != cluster) {
             bail!(
                 "{}: the bucket has a snapshot of another cluster with this name; choose another folder",
                 error_context()
@@ -162,7 +162,7 @@ impl Bucket {
         let content = tokio::fs::File::open(file).await.with_context(error_context)?;
         let length = content.metadata().await.with_context(error_context)?.len();
         let parts = ReaderStream::with_capacity(content, PART_BYTES).map_ok(Frame::data);
-        let key = self.key(&name);
+        let key = self.object_key(&name);
         let request = self.send(S3Request::new(Method::PUT, &key, ""), StreamBody::new(parts).boxed_unsync(), length);
         let result =
             tokio::time::timeout(UPLOAD_TIMEOUT, request).await.context("no response").and_then(|result| result);
@@ -175,7 +175,7 @@ impl Bucket {
     /// Fails if the service returns an error, or if the file cannot be written.
     pub async fn download(&self, name: &str, file: &mut UnfinishedSnapshot) -> Result<()> {
         let error_context = || format!("cannot download {name}");
-        let response = self.request(S3Request::new(Method::GET, &self.key(name), "")).await;
+        let response = self.send_without_body(S3Request::new(Method::GET, &self.object_key(name), "")).await;
         let mut body = response.with_context(error_context)?.into_body();
         while let Some(frame) =
             tokio::time::timeout(RESPONSE_TIMEOUT, body.frame()).await.with_context(error_context)?
@@ -191,23 +191,24 @@ impl Bucket {
     ///
     /// # Errors
     /// Fails if the service returns an error.
-    pub async fn list(&self) -> Result<Vec<Entry>> {
+    pub async fn list(&self) -> Result<Vec<SnapshotEntry>> {
         let names = self.list_names_and_sizes().await.context("cannot list the snapshots in the bucket")?;
         let entries = names.into_iter().map(|(name, size)| async move {
-            let header = self.header(&name).await;
-            Entry { name, size, header }
+            let header = self.read_header(&name).await;
+            SnapshotEntry { name, size, header }
         });
-        let mut snapshots: Vec<Entry> = stream::iter(entries).buffered(CONCURRENT_READS).collect().await;
+        let mut snapshots: Vec<SnapshotEntry> = stream::iter(entries).buffered(CONCURRENT_READS).collect().await;
         snapshots.sort_by_key(|entry| Reverse(entry.created()));
         Ok(snapshots)
     }
 
     /// Returns the names and sizes of the snapshots.
     async fn list_names_and_sizes(&self) -> Result<Vec<(String, u64)>> {
-        let (prefix, mut continuation, mut names_and_sizes) = (self.key(""), String::new(), Vec::new());
+        let (prefix, mut continuation, mut names_and_sizes) = (self.object_key(""), String::new(), Vec::new());
         loop {
             let query = format!("{continuation}list-type=2&prefix={}", percent_encode(&prefix, ""));
-            let document = read_document(self.request(S3Request::new(Method::GET, "", &query)).await?).await?;
+            let document =
+                read_document(self.send_without_body(S3Request::new(Method::GET, "", &query)).await?).await?;
             for object in xml_elements(&document, "Contents") {
                 let name = xml_elements(object, "Key").first().map(|key| unescape(key)).unwrap_or_default();
                 let size = xml_elements(object, "Size").first().and_then(|size| size.parse().ok()).unwrap_or_default();
@@ -223,10 +224,10 @@ impl Bucket {
     }
 
     /// Reads the header of a snapshot.
-    async fn header(&self, name: &str) -> Result<Header> {
-        let key = self.key(name);
+    async fn read_header(&self, name: &str) -> Result<Header> {
+        let key = self.object_key(name);
         let request = S3Request { first_bytes: Some(MAX_PREAMBLE_BYTES), ..S3Request::new(Method::GET, &key, "") };
-        let (mut body, mut preamble) = (self.request(request).await?.into_body(), Vec::new());
+        let (mut body, mut preamble) = (self.send_without_body(request).await?.into_body(), Vec::new());
         // Stop at `MAX_PREAMBLE_BYTES`, because the service may ignore the `Range` header and send the whole file.
         while preamble.len() < MAX_PREAMBLE_BYTES
             && let Some(frame) = tokio::time::timeout(RESPONSE_TIMEOUT, body.frame()).await?
@@ -238,20 +239,20 @@ impl Bucket {
         Ok(SnapshotFile::from_reader(Cursor::new(preamble))?.header().clone())
     }
 
-    /// Deletes all but the newest snapshots (see [`outdated`]). Returns the names of the deleted snapshots.
+    /// Deletes all but the newest snapshots (see [`outdated_snapshots`]). Returns the names of the deleted snapshots.
     ///
     /// # Errors
     /// Fails if the service returns an error.
     pub async fn prune(&self, owner: Option<&SnapshotOwner>, keep: usize, now: Timestamp) -> Result<Vec<String>> {
-        let outdated_names = outdated(self.list().await?, owner, keep, now)?;
+        let outdated_names = outdated_snapshots(self.list().await?, owner, keep, now)?;
         for name in &outdated_names {
-            let result = self.request(S3Request::new(Method::DELETE, &self.key(name), "")).await;
+            let result = self.send_without_body(S3Request::new(Method::DELETE, &self.object_key(name), "")).await;
             result.with_context(|| format!("cannot delete {name} in the bucket"))?;
         }
         Ok(outdated_names)
     }
 
-    fn key(&self, name: &str) -> String {
+    fn object_key(&self, name: &str) -> String {
         match self.config.folder.trim_matches('/') {
             "" => name.to_owned(),
             folder => format!("{folder}/{name}"),
@@ -259,7 +260,7 @@ impl Bucket {
     }
 
     /// Sends a request without a body.
-    async fn request(&self, request: S3Request<'_>) -> Result<Response<Incoming>> {
+    async fn send_without_body(&self, request: S3Request<'_>) -> Result<Response<Incoming>> {
         let body = Empty::new().map_err(|never| match never {}).boxed_unsync();
         tokio::time::timeout(RESPONSE_TIMEOUT, self.send(request, body, 0)).await.context("no response")?
     }
@@ -271,15 +272,15 @@ impl Bucket {
         let path = format!("/{}/{}", percent_encode(bucket, ""), percent_encode(key, "/"));
         let path = path.trim_end_matches('/');
         let credentials = Credentials { access_key, secret_key, region };
-        let signed_request = SignedRequest {
+        let request_to_sign = RequestToSign {
             method: method.as_str(),
             host: &self.host,
             path,
             query,
-            payload: UNSIGNED_PAYLOAD,
+            payload_hash: UNSIGNED_PAYLOAD,
             time: &time,
         };
-        let authorization = authorization(&credentials, &signed_request);
+        let authorization = authorization(&credentials, &request_to_sign);
         let question_mark = if query.is_empty() { "" } else { "?" };
         let mut request = Request::builder()
             .method(method)

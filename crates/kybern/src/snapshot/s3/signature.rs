@@ -18,36 +18,36 @@ pub(super) struct Credentials<'a> {
 
 /// The signed parts of a request. The path and query are encoded exactly as they are sent, with the query parameters in
 /// alphabetical order.
-pub(super) struct SignedRequest<'a> {
+pub(super) struct RequestToSign<'a> {
     pub(super) method: &'a str,
     pub(super) host: &'a str,
     pub(super) path: &'a str,
     pub(super) query: &'a str,
     /// SHA-256 of the body, or [`UNSIGNED_PAYLOAD`].
-    pub(super) payload: &'a str,
+    pub(super) payload_hash: &'a str,
     /// The time in the format of `x-amz-date`, such as `20130524T000000Z`.
     pub(super) time: &'a str,
 }
 
 /// Returns the value of the `Authorization` header.
-pub(super) fn authorization(credentials: &Credentials<'_>, request: &SignedRequest<'_>) -> String {
+pub(super) fn authorization(credentials: &Credentials<'_>, request: &RequestToSign<'_>) -> String {
     let Credentials { access_key, secret_key, region } = credentials;
-    let SignedRequest { method, host, path, query, payload, time } = request;
+    let RequestToSign { method, host, path, query, payload_hash, time } = request;
     let date = time.split('T').next().unwrap_or_default();
     let scope = format!("{date}/{region}/s3/aws4_request");
     let canonical_request = format!(
-        "{method}\n{path}\n{query}\nhost:{host}\nx-amz-content-sha256:{payload}\nx-amz-date:{time}\n\n\
-         {SIGNED_HEADERS}\n{payload}"
+        "{method}\n{path}\n{query}\nhost:{host}\nx-amz-content-sha256:{payload_hash}\nx-amz-date:{time}\n\n\
+         {SIGNED_HEADERS}\n{payload_hash}"
     );
     let hash = hex::encode(digest(&SHA256, canonical_request.as_bytes()));
     let string_to_sign = format!("AWS4-HMAC-SHA256\n{time}\n{scope}\n{hash}");
     let initial_key = format!("AWS4{secret_key}").into_bytes();
-    let key = [date, region, "s3", "aws4_request"].into_iter().fold(initial_key, |key, part| sign(&key, part));
-    let signature = hex::encode(sign(&key, &string_to_sign));
+    let key = [date, region, "s3", "aws4_request"].into_iter().fold(initial_key, |key, part| hmac_sha256(&key, part));
+    let signature = hex::encode(hmac_sha256(&key, &string_to_sign));
     format!("AWS4-HMAC-SHA256 Credential={access_key}/{scope},SignedHeaders={SIGNED_HEADERS},Signature={signature}")
 }
 
-fn sign(key: &[u8], text: &str) -> Vec<u8> {
+fn hmac_sha256(key: &[u8], text: &str) -> Vec<u8> {
     hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key), text.as_bytes()).as_ref().to_vec()
 }
 
@@ -63,12 +63,12 @@ mod tests {
             secret_key: "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY",
             region: "us-east-1",
         };
-        let request = SignedRequest {
+        let request = RequestToSign {
             method: "GET",
             host: "examplebucket.s3.amazonaws.com",
             path: "/",
             query: "max-keys=2&prefix=J",
-            payload: &hex::encode(digest(&SHA256, b"")),
+            payload_hash: &hex::encode(digest(&SHA256, b"")),
             time: "20130524T000000Z",
         };
         let expected = "AWS4-HMAC-SHA256 \

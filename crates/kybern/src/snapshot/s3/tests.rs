@@ -42,12 +42,12 @@ async fn respond(objects: Objects, config: S3Config, request: Request<Incoming>)
     let header_value = |name: &str| request.headers()[name].to_str().unwrap().to_owned();
     let (path, query) = (request.uri().path().to_owned(), request.uri().query().unwrap_or_default().to_owned());
     let S3Config { access_key, secret_key, region, .. } = &config;
-    let signed = SignedRequest {
+    let signed = RequestToSign {
         method: request.method().as_str(),
         host: &header_value("host"),
         path: &path,
         query: &query,
-        payload: &header_value("x-amz-content-sha256"),
+        payload_hash: &header_value("x-amz-content-sha256"),
         time: &header_value("x-amz-date"),
     };
     let is_authentic =
