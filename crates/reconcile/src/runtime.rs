@@ -199,7 +199,7 @@ impl Controller {
 
     /// Reports a panic, which is a bug in this program. The controller continues with its other objects.
     fn report_panic(&self, object: &str, panic: &(dyn Any + Send)) {
-        let message = kybern_supervise::message(panic);
+        let message = kybern_supervise::panic_message(panic);
         tracing::error!(controller = self.def.name, object, panic = message, "panic during reconciliation");
         self.metrics.add_panic(self.def.name);
     }

@@ -428,7 +428,7 @@ impl Scheduler {
 /// pod's reservations are released and it is retried.
 fn report_panic(pod: &PodInfo, panic: &(dyn Any + Send)) -> Status {
     let span = tracing::error_span!("pod", namespace = %pod.name.namespace, name = %pod.name.name);
-    span.in_scope(|| kybern_supervise::record("scheduler-decision", panic));
+    span.in_scope(|| kybern_supervise::record_panic("scheduler-decision", panic));
     Status::internal("the scheduler panicked")
 }
 

@@ -22,13 +22,13 @@ static PANICS: Mutex<BTreeMap<&'static str, u64>> = Mutex::new(BTreeMap::new());
 /// Runs a future to completion. Returns `None` if it panicked; the panic is logged and counted for `task`.
 pub async fn catch_panic<T>(task: &'static str, future: impl Future<Output = T>) -> Option<T> {
     let outcome = FutureExt::catch_unwind(AssertUnwindSafe(future)).await;
-    outcome.inspect_err(|panic| record(task, &**panic)).ok()
+    outcome.inspect_err(|panic| record_panic(task, &**panic)).ok()
 }
 
 /// Calls a function. Returns None if it panicked; the panic is logged and counted for `task`.
 pub fn catch_unwind<T>(task: &'static str, call: impl FnOnce() -> T) -> Option<T> {
     let outcome = std::panic::catch_unwind(AssertUnwindSafe(call));
-    outcome.inspect_err(|panic| record(task, &**panic)).ok()
+    outcome.inspect_err(|panic| record_panic(task, &**panic)).ok()
 }
 
 /// Like [`catch_unwind`], but logs the panic in the span that `span` returns, which names the affected object. The span
@@ -39,7 +39,7 @@ pub fn catch_unwind_with_span<T>(
     call: impl FnOnce() -> T,
 ) -> Option<T> {
     let outcome = std::panic::catch_unwind(AssertUnwindSafe(call));
-    outcome.inspect_err(|panic| span().in_scope(|| record(task, &**panic))).ok()
+    outcome.inspect_err(|panic| span().in_scope(|| record_panic(task, &**panic))).ok()
 }
 
 /// Runs the future that `start` returns, and returns its output. After a panic, which is logged and counted for `task`,
@@ -117,23 +117,27 @@ pub fn abort_on_panic(task: &'static str, future: impl Future<Output = ()>) -> i
 /// Logs a panic and aborts the process. Use this only for a task that owns writes in progress: a new run of the task
 /// could not tell which of them have happened.
 pub fn abort_after_panic(task: &'static str, panic: &(dyn Any + Send)) -> ! {
-    tracing::error!(task, panic = message(panic), "a task panicked: aborting the process; this is a bug in Kybern");
+    tracing::error!(
+        task,
+        panic = panic_message(panic),
+        "a task panicked: aborting the process; this is a bug in Kybern"
+    );
     std::process::abort()
 }
 
 /// Logs a panic and counts it for `task`. To name the affected object in the log, call this function inside a span.
-pub fn record(task: &'static str, panic: &(dyn Any + Send)) {
+pub fn record_panic(task: &'static str, panic: &(dyn Any + Send)) {
     *PANICS.lock().entry(task).or_default() += 1;
-    tracing::error!(task, panic = message(panic), "a task panicked; this is a bug in Kybern");
+    tracing::error!(task, panic = panic_message(panic), "a task panicked; this is a bug in Kybern");
 }
 
 /// Returns the message of a panic, or `?` if its payload is not text.
-pub fn message(panic: &(dyn Any + Send)) -> &str {
+pub fn panic_message(panic: &(dyn Any + Send)) -> &str {
     panic.downcast_ref::<&str>().copied().or(panic.downcast_ref::<String>().map(String::as_str)).unwrap_or("?")
 }
 
 /// Returns the number of panics since the process started, by task.
-pub fn panics() -> BTreeMap<&'static str, u64> {
+pub fn panic_counts() -> BTreeMap<&'static str, u64> {
     PANICS.lock().clone()
 }
 
@@ -161,9 +165,9 @@ mod tests {
             }
         });
         assert_eq!(output.await, 4);
-        assert_eq!(panics()["test-restart"], 3);
+        assert_eq!(panic_counts()["test-restart"], 3);
         assert_eq!(catch_panic("test-catch", async { 7 }).await, Some(7));
-        assert!(!panics().contains_key("test-catch"));
+        assert!(!panic_counts().contains_key("test-catch"));
     }
 
     /// A run that panicked is dropped before the next one starts, because the next run may need its resources.

@@ -373,7 +373,7 @@ mod tests {
         let should_panic = true;
         let pods = reflect_pods(["good", "good"], should_panic).await;
         assert!(pods.get(b"default/a").is_some() && pods.get(b"default/b").is_some());
-        assert_eq!(kybern_supervise::panics()["watch-cache"], 1);
+        assert_eq!(kybern_supervise::panic_counts()["watch-cache"], 1);
     }
 
     #[tokio::test(start_paused = true)]

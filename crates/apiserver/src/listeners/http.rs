@@ -44,7 +44,8 @@ pub(crate) async fn handle_from_peer(server: &ServerState, peer: &Peer, request:
     };
     let method = &parts.method;
     let (mut response, observation) = result.unwrap_or_else(|panic| {
-        tracing::error_span!("request", %method, audit_id = %id).in_scope(|| supervise::record("request", &*panic));
+        tracing::error_span!("request", %method, audit_id = %id)
+            .in_scope(|| supervise::record_panic("request", &*panic));
         let failure = Status::internal("the request could not be served");
         (respond::error_response(&failure, &Negotiated::default()), None)
     });

@@ -26,6 +26,6 @@ async fn a_request_that_panics_is_counted_and_answered_with_an_internal_error() 
     let server = Builder::default().authorizer(Arc::new(PanickingAuthorizer)).start().await;
     let response = server.call("DELETE", CONFIG_MAPS, &no_body()).await;
     assert_eq!(code_and_reason(&response), "500 InternalError");
-    assert!(kybern_supervise::panics().contains_key("request"));
+    assert!(kybern_supervise::panic_counts().contains_key("request"));
     assert_eq!(server.call("GET", CONFIG_MAPS, &no_body()).await.code, 200);
 }

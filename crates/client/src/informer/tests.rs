@@ -199,7 +199,7 @@ async fn informer_keeps_its_store_during_panics_and_catches_up_afterwards() {
     fixture.create("b").await;
     tokio::time::sleep(MAX_BACKOFF).await;
     assert_eq!(received_deltas(&mut deltas), ["->a"]);
-    assert!(kybern_supervise::panics().contains_key("informer"));
+    assert!(kybern_supervise::panic_counts().contains_key("informer"));
     is_broken.store(false, Ordering::Relaxed);
     tokio::time::timeout(MAX_BACKOFF * 2, fixture.wait_for_count(3)).await.expect("the informer restarts");
     let mut additions = received_deltas(&mut deltas);

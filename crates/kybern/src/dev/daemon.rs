@@ -338,7 +338,7 @@ mod tests {
         let (reply, pid) = oneshot::channel();
         commands.send((HostOp::Status, None, reply)).await.unwrap();
         assert_ne!(pid.await.unwrap(), 0);
-        assert_eq!(kybern_supervise::panics()["dev-host"], 1);
+        assert_eq!(kybern_supervise::panic_counts()["dev-host"], 1);
         cancel.cancel();
         task.await.unwrap();
     }

@@ -71,13 +71,13 @@ impl Reloader {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use kybern_supervise::panics;
+    use kybern_supervise::panic_counts;
 
     #[tokio::test]
     async fn a_panic_during_a_reload_is_counted_and_contained() {
         let requests = signal(SignalKind::user_defined1()).unwrap();
         let mut reloader = Reloader { requests, active_settings: SettingsRecord::default() };
         reloader.reload(|| Ok(()), |()| panic!("an injected panic"));
-        assert_eq!(panics()["settings-reload"], 1);
+        assert_eq!(panic_counts()["settings-reload"], 1);
     }
 }

@@ -2,7 +2,7 @@
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use kybern_supervise::{catch_panic, panics, restart_until_cancelled};
+use kybern_supervise::{catch_panic, panic_counts, restart_until_cancelled};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
 use prometheus_client::metrics::MetricType;
@@ -24,7 +24,7 @@ impl Collector for PanicCollector {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), std::fmt::Error> {
         let help = "Panics of background tasks.";
         let mut family = encoder.encode_descriptor("kybern_agent_task_panics", help, None, MetricType::Counter)?;
-        for (task, count) in panics() {
+        for (task, count) in panic_counts() {
             ConstCounter::new(count).encode(family.encode_family(&[("task", task)])?)?;
         }
         Ok(())
@@ -96,7 +96,7 @@ mod tests {
         });
         cancel.cancel();
         task.await.unwrap();
-        assert_eq!(panics()["test-cancel"], 1);
+        assert_eq!(panic_counts()["test-cancel"], 1);
     }
 
     #[tokio::test]
@@ -107,6 +107,6 @@ mod tests {
             spawn_listener("test-listener", &Handle::current(), &stop, Box::pin(serve)).await.unwrap();
             assert_eq!(stop.is_cancelled(), should_panic);
         }
-        assert_eq!(panics()["test-listener"], 1);
+        assert_eq!(panic_counts()["test-listener"], 1);
     }
 }

@@ -75,7 +75,7 @@ mod tests {
         });
         let (first, second) = (run_tokens.recv().await.unwrap(), run_tokens.recv().await.unwrap());
         assert!(first.is_cancelled() && !second.is_cancelled());
-        assert_eq!(supervise::panics()["test-restarted"], 1);
+        assert_eq!(supervise::panic_counts()["test-restarted"], 1);
         tasks.cancel.cancel();
         tasks.wait().await.unwrap();
         assert_eq!(steps.load(Ordering::Relaxed), 3);
@@ -87,6 +87,6 @@ mod tests {
         tasks.spawn("test-always-panics", (), |(), _| async { panic!("injected") });
         tasks.spawn_once("test-once", async { panic!("injected") });
         assert!(matches!(tasks.wait().await, Err(Error::TaskPanicked("test-once"))));
-        assert_eq!(supervise::panics()["test-once"], 1);
+        assert_eq!(supervise::panic_counts()["test-once"], 1);
     }
 }

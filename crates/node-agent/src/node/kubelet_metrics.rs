@@ -37,7 +37,7 @@ pub(super) async fn metrics(node: &str, runtime: &dyn Runtime) -> String {
         let states = states.map(|(state, count)| (format!("{{container_state=\"{state}\"}}"), count.to_string()));
         write_metric(&mut text, RUNNING_CONTAINERS, states);
     }
-    let panics = kybern_supervise::panics().into_iter();
+    let panics = kybern_supervise::panic_counts().into_iter();
     let panics = panics.map(|(task, count)| (format!("{{task=\"{task}\"}}"), count.to_string()));
     write_metric(&mut text, TASK_PANICS, panics);
     write_process_metrics(&mut text, Path::new("/proc"));
@@ -131,7 +131,7 @@ mod tests {
 
     #[tokio::test]
     async fn panics_are_counted_by_task() {
-        kybern_supervise::record("test-metrics", &"injected");
+        kybern_supervise::record_panic("test-metrics", &"injected");
         let text = metrics("n1", &FakeRuntime::default()).await;
         assert!(text.contains("kybern_agent_task_panics_total{task=\"test-metrics\"} 1\n"), "{text}");
     }

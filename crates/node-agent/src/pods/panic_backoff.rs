@@ -1,7 +1,7 @@
 //! Logs and counts panics in a pod's tasks, and computes the backoff before a task is restarted.
 
 use crate::events::InvolvedObject;
-use kybern_supervise::record;
+use kybern_supervise::record_panic;
 use std::time::Duration;
 use tokio::task::JoinError;
 use tokio::time::Instant;
@@ -38,7 +38,7 @@ impl PanicBackoff {
         self.backoff = (delay * 2).min(MAX_BACKOFF);
         self.started_at = Instant::now() + delay;
         if let Ok(panic) = error.try_into_panic() {
-            record("pods", &*panic);
+            record_panic("pods", &*panic);
         }
         let panics = self.count;
         tracing::error!(%pod, panics, ?delay, "a pod's task panicked; restarting it after a delay");

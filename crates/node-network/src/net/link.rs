@@ -519,6 +519,6 @@ mod tests {
         spawn_connection(async { panic!("injected") });
         // The runtime has one thread, so the connection's task runs before this one.
         tokio::spawn(async {}).await.unwrap();
-        assert_eq!(supervise::panics()["netlink"], 1);
+        assert_eq!(supervise::panic_counts()["netlink"], 1);
     }
 }

@@ -40,7 +40,7 @@ fn one_seed() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
     let outcome = runtime.block_on(faults::run(seed));
     // A task that panics is restarted, so the history alone may not reveal the bug.
-    let panics = kybern_supervise::panics();
+    let panics = kybern_supervise::panic_counts();
     assert!(panics.is_empty(), "{REPORT_PREFIX}tasks panicked: {panics:?}");
     match outcome {
         Ok(report) => println!("{REPORT_PREFIX}{:?}, trace {:08x}", report.summary, report.trace),

@@ -202,5 +202,5 @@ fn a_panic_while_indexing_an_object_is_counted_and_contained() {
     let pod = object(&kybern_json::json!({"metadata": {"name": "a", "namespace": "default"}}), 1);
     let outcome: Option<()> = super::catch_index_panic(&pod, || panic!("injected"));
     assert!(outcome.is_none());
-    assert_eq!(kybern_supervise::panics()["policy-index"], 1);
+    assert_eq!(kybern_supervise::panic_counts()["policy-index"], 1);
 }
