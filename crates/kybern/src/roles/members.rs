@@ -35,8 +35,8 @@ pub(crate) struct ServerEntry {
     /// (learner).
     #[serde(rename = "part")]
     pub(crate) role: String,
-    /// `damaged` if its data is damaged, [`DATA_DIFFERS`] if its data differs from another server's and it is unknown which
-    /// is damaged, `full` if its disk is full, otherwise empty.
+    /// `damaged` if its data is damaged, [`DATA_DIFFERS`] if its data differs from another server's and it is unknown
+    /// which is damaged, `full` if its disk is full, otherwise empty.
     #[serde(default)]
     pub(crate) disk: String,
     /// For a witness, a description of its log's size. Empty for other members.

@@ -112,7 +112,8 @@ async fn resolve_membership(
             Ok(Membership { cluster_id: None, member_id: None, peers })
         }
         (None, Some((cluster_id, _)), _) => bail!(
-            "{} holds the store of cluster {cluster_id} but not its keys; restore server/tls or choose another --data-dir",
+            "{} holds the store of cluster {cluster_id} but not its keys; restore server/tls or \
+             choose another --data-dir",
             config.data_dir.display()
         ),
         (_, None, Some(url)) => {
@@ -191,7 +192,8 @@ fn check_same_cluster(config: &ServerConfig, keys: &ClusterKeys, cluster_id: &st
     // A token may be older than the current CA.
     if !keys.is_current_or_former_server_ca(&hex::encode(token.ca_hash)) {
         bail!(
-            "{} holds the data of cluster {cluster_id}, but the token belongs to another cluster; choose another --data-dir, or this cluster's server and token",
+            "{} holds the data of cluster {cluster_id}, but the token belongs to another cluster; \
+             choose another --data-dir, or this cluster's server and token",
             config.data_dir.display()
         );
     }

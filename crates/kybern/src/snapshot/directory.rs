@@ -154,8 +154,8 @@ pub fn list(dir: &Path) -> Result<Vec<SnapshotEntry>> {
     Ok(entries)
 }
 
-/// Deletes the snapshots that [`outdated_snapshots`] selects, and any files that interrupted processes left behind. Returns the
-/// names of the deleted snapshots.
+/// Deletes the snapshots that [`outdated_snapshots`] selects, and any files that interrupted processes left behind.
+/// Returns the names of the deleted snapshots.
 ///
 /// # Errors
 /// Fails if the file system returns an error.

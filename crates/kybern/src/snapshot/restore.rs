@@ -56,9 +56,9 @@ pub fn restore(
     create_server_data(data_dir, |dir| write_server_data(dir, reader, now).with_context(error_context))
 }
 
-/// Creates the data for a new cluster's first server in a data directory that holds no cluster yet. `write_data` is passed a
-/// temporary directory, and must write the store to its `store` subdirectory and the keys to `tls`. Changes nothing if
-/// it fails.
+/// Creates the data for a new cluster's first server in a data directory that holds no cluster yet. `write_data` is
+/// passed a temporary directory, and must write the store to its `store` subdirectory and the keys to `tls`. Changes
+/// nothing if it fails.
 ///
 /// # Errors
 /// Fails if the data directory holds a cluster, if `write_data` fails, or if the file system returns an error.

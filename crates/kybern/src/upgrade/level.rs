@@ -79,7 +79,8 @@ pub async fn check_cluster_level(api: &dyn Transport) -> Result<()> {
 pub fn check_supported(level: u32) -> Result<()> {
     if level > MAX_SUPPORTED_LEVEL {
         bail!(
-            "the cluster uses feature level {level}, but this version only supports {MAX_SUPPORTED_LEVEL}; install a newer version"
+            "the cluster uses feature level {level}, but this version only supports {MAX_SUPPORTED_LEVEL}; \
+             install a newer version"
         );
     }
     Ok(())

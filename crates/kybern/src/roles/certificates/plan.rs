@@ -170,9 +170,10 @@ mod tests {
         }
         fn install_on_servers(&mut self) {
             for server in ["s1", "s2"] {
-                assert!(
-                    matches!(self.plan(), RotationStep::WaitForHosts(text) if text.contains("servers") && text.contains(server))
-                );
+                assert!(matches!(
+                    self.plan(),
+                    RotationStep::WaitForHosts(text) if text.contains("servers") && text.contains(server)
+                ));
                 self.state.servers.insert(server.into(), self.keys.rotation.generation);
             }
             self.expect_and_apply(&RotationStep::Publish);
@@ -183,9 +184,10 @@ mod tests {
             self.install_on_servers();
             for i in [1, 0] {
                 let name = self.nodes[i].0.clone();
-                assert!(
-                    matches!(self.plan(), RotationStep::WaitForHosts(text) if text.contains("nodes") && text.contains(&name))
-                );
+                assert!(matches!(
+                    self.plan(),
+                    RotationStep::WaitForHosts(text) if text.contains("nodes") && text.contains(&name)
+                ));
                 self.nodes[i].1 = generation;
             }
         }
