@@ -4,7 +4,7 @@ import { FIELD_MANAGER, apiPath, getJson, sendJson, withQuery } from './api.js';
 import { el } from './dom.js';
 import { confirmDialog, button } from './ui.js';
 
-const RESTARTABLE = new Set(['Deployment', 'StatefulSet', 'DaemonSet']);
+const RESTARTABLE_KINDS = new Set(['Deployment', 'StatefulSet', 'DaemonSet']);
 /** Deleting one of these also deletes a lot of other data, so the user has to type its name to confirm. */
 const CRITICAL_KINDS = new Set([
   'Namespace', 'Node', 'CustomResourceDefinition', 'PersistentVolume', 'PersistentVolumeClaim',
@@ -18,8 +18,9 @@ export function actionButtons(resource, object, run, ondeleted) {
   const can = (verb) => resource.verbs.includes(verb);
   return [
     resource.subresources.includes('scale') && button('Scale', () => run(() => scale(resource, object))),
-    RESTARTABLE.has(resource.knownKind) && button('Restart', () => run(() => restart(resource, object))),
-    can('delete') && button('Delete', () => run(() => remove(resource, object, ondeleted)), { class: 'dangerous' }),
+    RESTARTABLE_KINDS.has(resource.knownKind) && button('Restart', () => run(() => restart(resource, object))),
+    can('delete')
+      && button('Delete', () => run(() => deleteObject(resource, object, ondeleted)), { class: 'dangerous' }),
   ].filter(Boolean);
 }
 
@@ -45,7 +46,7 @@ async function restart(resource, { metadata: { name, namespace } }) {
   await patch(apiPath(resource, namespace, name), { spec: { template: { metadata: { annotations } } } });
 }
 
-async function remove(resource, { metadata: { name, namespace, uid } }, ondeleted) {
+async function deleteObject(resource, { metadata: { name, namespace, uid } }, ondeleted) {
   const nameInput = el('input', { autocomplete: 'off', spellcheck: 'false' });
   const isCritical = CRITICAL_KINDS.has(resource.kind);
   const namespaceSuffix = namespace ? ` in ${namespace}` : '';

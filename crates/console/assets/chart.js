@@ -1,20 +1,20 @@
 // A line chart of the last hour.
 
 import { el, svg } from './dom.js';
-import { duration, formatBytes, formatCores } from './format.js';
-import { INTERVAL, PERIOD } from './usage.js';
+import { formatBytes, formatCores, formatDuration } from './format.js';
+import { RETENTION_PERIOD, SAMPLE_INTERVAL } from './usage.js';
 
 const WIDTH = 600;
 const HEIGHT = 80;
 /** A longer gap between two samples breaks the line, because the page was hidden during that time. */
-const MAX_GAP = 3 * INTERVAL;
+const MAX_GAP = 3 * SAMPLE_INTERVAL;
 
 /** Returns the `d` attribute of an SVG path through `[time, value]` pairs. The x-axis covers the hour up to `now`. */
-export function linePath(points, highest, now) {
+export function linePath(points, yMax, now) {
   let previous = -Infinity;
   return points.map(([time, value]) => {
-    const x = (1 - (now - time) / PERIOD) * WIDTH;
-    const y = HEIGHT - (Math.min(value, highest) / highest) * HEIGHT;
+    const x = (1 - (now - time) / RETENTION_PERIOD) * WIDTH;
+    const y = HEIGHT - (Math.min(value, yMax) / yMax) * HEIGHT;
     const command = time - previous > MAX_GAP ? 'M' : 'L';
     previous = time;
     return `${command}${x.toFixed(1)} ${y.toFixed(1)}`;
@@ -39,14 +39,15 @@ export function usageCharts(samples, cpuLimit, memoryLimit) {
 export function chart({ title, points, limit, format }, now = Date.now()) {
   const values = points.map(([, value]) => value);
   const peak = Math.max(0, ...values);
-  const highest = limit || peak * 1.2 || 1;
+  const yMax = limit || peak * 1.2 || 1;
   const current = values.length > 0 ? format(values.at(-1)) : 'not known yet';
   const text = limit ? `${current} of ${format(limit)}` : current;
   const label = `${title}: ${text}. Highest: ${format(peak)}.`;
-  const peakText = points.length > 1 && `at most ${format(peak)} in the last ${duration((now - points[0][0]) / 1000)}`;
+  const peakText = points.length > 1
+    && `at most ${format(peak)} in the last ${formatDuration((now - points[0][0]) / 1000)}`;
   return el('figure', { class: 'chart' },
     el('figcaption', {}, el('strong', {}, title), ` ${text} `, el('small', {}, peakText)),
     svg('svg', { viewBox: `0 0 ${WIDTH} ${HEIGHT}`, preserveAspectRatio: 'none', role: 'img', 'aria-label': label },
-      svg('path', { d: linePath(points, highest, now), 'vector-effect': 'non-scaling-stroke' })),
+      svg('path', { d: linePath(points, yMax, now), 'vector-effect': 'non-scaling-stroke' })),
     el('div', { class: 'axis', 'aria-hidden': 'true' }, el('span', {}, 'an hour ago'), el('span', {}, 'now')));
 }

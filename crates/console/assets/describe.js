@@ -1,16 +1,16 @@
 // Describes an object: its metadata, the key fields of its kind, its conditions and its containers.
 
-import { ago, el } from './dom.js';
-import { containerState, formatBytes, formatCores, parseQuantity } from './format.js';
+import { el, relativeTime } from './dom.js';
+import { formatBytes, formatContainerState, formatCores, parseQuantity } from './format.js';
 import { nodeState, workloadState } from './health.js';
 import { href, objectPath, referencePath } from './router.js';
-import { facts, plainTable, toned } from './ui.js';
+import { definitionList, plainTable, statusText } from './ui.js';
 
 const NODES = { group: '', version: 'v1', plural: 'nodes' };
 const WORKLOADS = new Set(['Deployment', 'StatefulSet', 'DaemonSet', 'ReplicaSet', 'Job', 'CronJob']);
 
 /** The most important fields of some kinds, as names and values. */
-const KIND_FACTS = {
+const KIND_FIELDS = {
   Pod: ({ spec, status = {} }) => [
     ['Phase', status.phase],
     ['Reason', [status.reason, status.message].filter(Boolean).join(': ')],
@@ -19,20 +19,20 @@ const KIND_FACTS = {
     ['Service account', spec.serviceAccountName],
   ],
   Node: (node) => [
-    ['State', toned(nodeState(node).text, nodeState(node).tone)],
+    ['State', statusText(nodeState(node).text, nodeState(node).tone)],
     ['Addresses', (node.status?.addresses ?? []).map(({ address }) => address).join(', ')],
-    ['Capacity for pods', capacity(node.status?.allocatable)],
+    ['Capacity for pods', formatCapacity(node.status?.allocatable)],
     ['System', node.status?.nodeInfo?.osImage],
     ['Kernel', node.status?.nodeInfo?.kernelVersion],
     ['Container runtime', node.status?.nodeInfo?.containerRuntimeVersion],
     ['Version', node.status?.nodeInfo?.kubeletVersion],
-    ['Taints', (node.spec?.taints ?? []).map(taint).join(', ')],
+    ['Taints', (node.spec?.taints ?? []).map(formatTaint).join(', ')],
   ],
   Service: ({ spec, status }) => [
     ['Type', spec.type],
     ['Cluster address', spec.clusterIP],
     ['External address', (status?.loadBalancer?.ingress ?? []).map(({ ip, hostname }) => ip ?? hostname).join(', ')],
-    ['Ports', (spec.ports ?? []).map(servicePort).join(', ')],
+    ['Ports', (spec.ports ?? []).map(formatServicePort).join(', ')],
   ],
 };
 
@@ -40,15 +40,15 @@ function link(path, text) {
   return el('a', { href: href(path) }, text);
 }
 
-function taint({ key, value, effect }) {
+function formatTaint({ key, value, effect }) {
   return `${key}${value ? `=${value}` : ''}:${effect}`;
 }
 
-function servicePort({ port, nodePort, protocol }) {
+function formatServicePort({ port, nodePort, protocol }) {
   return `${port}${nodePort ? `:${nodePort}` : ''}/${protocol}`;
 }
 
-function capacity({ cpu, memory, pods } = {}) {
+function formatCapacity({ cpu, memory, pods } = {}) {
   const [cores, bytes] = [formatCores(parseQuantity(cpu)), formatBytes(parseQuantity(memory))];
   return cpu && `${cores} CPU cores, ${bytes} memory, ${pods} pods`;
 }
@@ -61,31 +61,31 @@ export function describe(kind, object) {
   ));
   const state = WORKLOADS.has(kind) && workloadState(kind, object);
   return [
-    facts([
-      ['Pods', state && toned(state.text, state.tone)],
-      ...(KIND_FACTS[kind]?.(object) ?? []),
+    definitionList([
+      ['Pods', state && statusText(state.text, state.tone)],
+      ...(KIND_FIELDS[kind]?.(object) ?? []),
       ['Controlled by', owners.length > 0 && el('span', {}, ...owners)],
-      ['Created', ago(metadata.creationTimestamp)],
-      ['Being deleted since', ago(metadata.deletionTimestamp)],
+      ['Created', relativeTime(metadata.creationTimestamp)],
+      ['Being deleted since', relativeTime(metadata.deletionTimestamp)],
       ['Waits for finalizers', metadata.deletionTimestamp && (metadata.finalizers ?? []).join(', ')],
     ]),
-    pairs('Labels', metadata.labels),
-    pairs('Annotations', metadata.annotations),
-    kind === 'Pod' && containers(object),
-    conditions(object.status?.conditions),
+    keyValueList('Labels', metadata.labels),
+    keyValueList('Annotations', metadata.annotations),
+    kind === 'Pod' && containersSection(object),
+    conditionsSection(object.status?.conditions),
   ].filter(Boolean);
 }
 
-function pairs(title, values = {}) {
+function keyValueList(title, values = {}) {
   const items = Object.entries(values).map(([key, value]) => el('li', {}, el('code', {}, `${key}: ${value}`)));
   if (items.length === 0) return null;
   return el('details', { open: title === 'Labels' }, el('summary', {}, title), el('ul', { class: 'pairs' }, ...items));
 }
 
-function conditions(items) {
+function conditionsSection(items) {
   if (!Array.isArray(items) || items.length === 0) return null;
   const rows = items.map(({ type, status, reason, message, lastTransitionTime }) => [
-    type, status, ago(lastTransitionTime), [reason, message].filter(Boolean).join(': '),
+    type, status, relativeTime(lastTransitionTime), [reason, message].filter(Boolean).join(': '),
   ]);
   const titles = ['Type', 'Status', 'Since', 'Reason'];
   return el('section', {}, el('h2', {}, 'Conditions'), plainTable('Conditions', titles, rows));
@@ -102,14 +102,14 @@ export function containersOf({ spec, status = {} }) {
   ));
 }
 
-function containers(pod) {
+function containersSection(pod) {
   const rows = containersOf(pod).map(({ container, isInit, status }) => {
     const tone = status.state?.waiting || status.state?.terminated?.exitCode > 0 ? 'bad' : status.ready && 'good';
     return [
       `${container.name}${isInit ? ' (init)' : ''}`,
-      toned(containerState(status.state) || 'not started', tone),
+      statusText(formatContainerState(status.state) || 'not started', tone),
       String(status.restartCount ?? 0),
-      containerState(status.lastState),
+      formatContainerState(status.lastState),
       container.image,
     ];
   });

@@ -21,8 +21,8 @@ export function changes(from, to) {
   if (oldLines.length * newLines.length > MAX_COMPARISONS) {
     return [{ start: head, end: head + oldLines.length, lines: newLines }];
   }
-  const found = collectChanges(oldLines, newLines, commonLengths(oldLines, newLines));
-  return found.map(({ start, end, lines }) => ({ start: start + head, end: end + head, lines }));
+  const hunks = collectChanges(oldLines, newLines, commonLengths(oldLines, newLines));
+  return hunks.map(({ start, end, lines }) => ({ start: start + head, end: end + head, lines }));
 }
 
 /** Returns the length of the longest common subsequence for every pair of suffixes of the two line lists. */
@@ -39,7 +39,7 @@ function commonLengths(oldLines, newLines) {
 }
 
 function collectChanges(oldLines, newLines, lengths) {
-  const found = [];
+  const hunks = [];
   let [i, j] = [0, 0];
   let change = null;
   while (i < oldLines.length || j < newLines.length) {
@@ -51,7 +51,7 @@ function collectChanges(oldLines, newLines, lengths) {
     }
     if (!change) {
       change = { start: i, end: i, lines: [] };
-      found.push(change);
+      hunks.push(change);
     }
     if (j === newLines.length || (i < oldLines.length && lengths[i + 1][j] >= lengths[i][j + 1])) {
       i += 1;
@@ -61,7 +61,7 @@ function collectChanges(oldLines, newLines, lengths) {
       j += 1;
     }
   }
-  return found;
+  return hunks;
 }
 
 /**

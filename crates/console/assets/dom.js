@@ -1,6 +1,6 @@
 // Creates elements. Strings become text and attributes, never markup, wherever they come from.
 
-import { age } from './format.js';
+import { formatAge } from './format.js';
 
 const SVG = 'http://www.w3.org/2000/svg';
 
@@ -9,15 +9,15 @@ const SVG = 'http://www.w3.org/2000/svg';
  * are undefined, null or false are omitted.
  */
 export function el(tag, attributes = {}, ...children) {
-  return fill(document.createElement(tag), attributes, children);
+  return populateElement(document.createElement(tag), attributes, children);
 }
 
 /** Creates an SVG element, like `el`. */
 export function svg(tag, attributes = {}, ...children) {
-  return fill(document.createElementNS(SVG, tag), attributes, children);
+  return populateElement(document.createElementNS(SVG, tag), attributes, children);
 }
 
-function fill(node, attributes, children) {
+function populateElement(node, attributes, children) {
   for (const [name, value] of Object.entries(attributes)) {
     if (isMissing(value)) continue;
     if (name.startsWith('on')) node.addEventListener(name.slice(2), value);
@@ -32,13 +32,13 @@ function isMissing(value) {
 }
 
 /** Returns the time since a timestamp as an element, which `refreshTimes` keeps up to date. */
-export function ago(timestamp) {
+export function relativeTime(timestamp) {
   if (!timestamp) return '';
-  return el('time', { datetime: timestamp, title: new Date(timestamp).toLocaleString() }, age(timestamp));
+  return el('time', { datetime: timestamp, title: new Date(timestamp).toLocaleString() }, formatAge(timestamp));
 }
 
 export function refreshTimes() {
-  for (const time of document.querySelectorAll('time[datetime]')) time.textContent = age(time.dateTime);
+  for (const time of document.querySelectorAll('time[datetime]')) time.textContent = formatAge(time.dateTime);
 }
 
 /** Returns a function that runs `callback` at most every `interval` milliseconds, and always after the last call. */

@@ -1,11 +1,11 @@
 // Lists events, newest first.
 
 import { apiPath } from './api.js';
-import { ago, el, throttle } from './dom.js';
-import { age } from './format.js';
+import { el, relativeTime, throttle } from './dom.js';
+import { formatAge } from './format.js';
 import { namespaceColumn, tableView } from './list.js';
 import { href, referencePath } from './router.js';
-import { heading, toned } from './ui.js';
+import { heading, statusText } from './ui.js';
 import { followList, keyOf } from './watch.js';
 
 const EVENTS = { group: '', version: 'v1', plural: 'events' };
@@ -20,14 +20,14 @@ function columns({ hasObject, hasNamespace }) {
   return [
     {
       title: 'Last seen',
-      text: (event) => age(lastSeen(event)),
+      text: (event) => formatAge(lastSeen(event)),
       sort: (event) => -Date.parse(lastSeen(event)) || 0,
-      cell: (event) => ago(lastSeen(event)),
+      cell: (event) => relativeTime(lastSeen(event)),
     },
     {
       title: 'Reason',
       text: ({ reason }) => reason ?? '',
-      cell: ({ reason, type }) => toned(reason ?? '', type === 'Warning' && 'bad'),
+      cell: ({ reason, type }) => statusText(reason ?? '', type === 'Warning' && 'bad'),
     },
     ...(hasObject ? [{
       title: 'Object',

@@ -6,7 +6,7 @@ const DAY = 24 * HOUR;
 const YEAR = 365 * DAY;
 
 /** Returns a duration in one unit: 90s, 5m, 30h, 12d, 3y. */
-export function duration(seconds) {
+export function formatDuration(seconds) {
   const units = [[2 * YEAR, YEAR, 'y'], [2 * DAY, DAY, 'd'], [2 * HOUR, HOUR, 'h'], [2 * MINUTE, MINUTE, 'm']];
   const [, unit, name] = units.find(([from]) => seconds >= from) ?? [0, 1, 's'];
   return `${Math.max(0, Math.floor(seconds / unit))}${name}`;
@@ -19,14 +19,14 @@ export function secondsSince(timestamp, now = Date.now()) {
 }
 
 /** Returns the time since a timestamp as a string, or an empty string if there is no timestamp. */
-export function age(timestamp, now = Date.now()) {
-  return timestamp ? duration(secondsSince(timestamp, now)) : '';
+export function formatAge(timestamp, now = Date.now()) {
+  return timestamp ? formatDuration(secondsSince(timestamp, now)) : '';
 }
 
-const BINARY = ['Ki', 'Mi', 'Gi', 'Ti', 'Pi', 'Ei'];
-const FACTORS = {
+const BINARY_PREFIXES = ['Ki', 'Mi', 'Gi', 'Ti', 'Pi', 'Ei'];
+const SUFFIX_FACTORS = {
   n: 1e-9, u: 1e-6, m: 1e-3, k: 1e3, M: 1e6, G: 1e9, T: 1e12, P: 1e15, E: 1e18,
-  ...Object.fromEntries(BINARY.map((name, power) => [name, 1024 ** (power + 1)])),
+  ...Object.fromEntries(BINARY_PREFIXES.map((name, power) => [name, 1024 ** (power + 1)])),
 };
 
 /** Parses a Kubernetes quantity, such as 250m, 4Gi or 1e3. Returns NaN if it is invalid. */
@@ -34,14 +34,14 @@ export function parseQuantity(text) {
   const parts = /^([+-]?[0-9.]+)(?:([eE][+-]?[0-9]+)|([a-zA-Z]+))?$/.exec(String(text ?? ''));
   if (!parts) return NaN;
   const [, digits, exponent = '', suffix] = parts;
-  return Number(digits + exponent) * (suffix === undefined ? 1 : FACTORS[suffix] ?? NaN);
+  return Number(digits + exponent) * (suffix === undefined ? 1 : SUFFIX_FACTORS[suffix] ?? NaN);
 }
 
 /** Returns a number of bytes as 512 MiB or 1.5 GiB. */
 export function formatBytes(bytes) {
   if (!Number.isFinite(bytes)) return '';
-  const power = Math.min(BINARY.length, Math.max(0, Math.floor(Math.log2(Math.max(1, Math.abs(bytes))) / 10)));
-  return power === 0 ? `${Math.round(bytes)} B` : `${round(bytes / 1024 ** power)} ${BINARY[power - 1]}B`;
+  const power = Math.min(BINARY_PREFIXES.length, Math.max(0, Math.floor(Math.log2(Math.max(1, Math.abs(bytes))) / 10)));
+  return power === 0 ? `${Math.round(bytes)} B` : `${round(bytes / 1024 ** power)} ${BINARY_PREFIXES[power - 1]}B`;
 }
 
 /** Returns a number of CPU cores with two significant digits. */
@@ -54,7 +54,7 @@ function round(number) {
 }
 
 /** Returns a count with its noun: 1 pod, 2 pods. */
-export function count(number, noun) {
+export function formatCount(number, noun) {
   return `${number.toLocaleString('en')} ${noun}${number === 1 ? '' : 's'}`;
 }
 
@@ -66,7 +66,7 @@ const ESCAPE_SEQUENCE = new RegExp([
 ].map(({ source }) => source).join('|'), 'g');
 
 /** Removes terminal escape sequences and control characters, except tabs and line feeds. */
-export function plainText(text) {
+export function stripControlSequences(text) {
   return text.replace(ESCAPE_SEQUENCE, '').replace(/[\x00-\x08\x0b-\x1f\x7f-\x9f]/g, '');
 }
 
@@ -76,20 +76,20 @@ export function base64url(bytes) {
 }
 
 /** Returns the state of a container in words, from its `state` or `lastState`. */
-export function containerState(state = {}, now = Date.now()) {
+export function formatContainerState(state = {}, now = Date.now()) {
   const { waiting, running, terminated } = state;
-  if (running) return `running for ${age(running.startedAt, now) || '0s'}`;
+  if (running) return `running for ${formatAge(running.startedAt, now) || '0s'}`;
   if (waiting) return ['waiting', waiting.reason, waiting.message].filter(Boolean).join(': ');
   if (!terminated) return '';
   const cause = terminated.signal ? `by signal ${terminated.signal}` : `with exit code ${terminated.exitCode ?? 0}`;
   const reason = terminated.reason ? ` (${terminated.reason})` : '';
-  const when = terminated.finishedAt ? ` ${age(terminated.finishedAt, now)} ago` : '';
+  const when = terminated.finishedAt ? ` ${formatAge(terminated.finishedAt, now)} ago` : '';
   const message = terminated.message ? `: ${terminated.message}` : '';
   return `ended ${cause}${reason}${when}${message}`;
 }
 
 /** Returns a label selector of a workload as a query parameter. */
-export function selectorText(selector = {}) {
+export function formatSelector(selector = {}) {
   const labels = Object.entries(selector.matchLabels ?? {}).map(([key, value]) => `${key}=${value}`);
   const expressions = (selector.matchExpressions ?? []).map(({ key, operator, values = [] }) => {
     switch (operator) {

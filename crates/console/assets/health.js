@@ -2,7 +2,7 @@
 // of pod table rows.
 
 import { href, objectPath } from './router.js';
-import { count, secondsSince } from './format.js';
+import { formatCount, secondsSince } from './format.js';
 
 /** Seconds after which a pod that has not started needs attention. */
 const START_TIMEOUT = 60;
@@ -35,7 +35,7 @@ const POD_PROBLEMS = {
   NotReady: ['warning', 'is not ready', 'are not ready'],
 };
 /** Statuses that are normal for a while after a pod is created. */
-const STARTING = new Set(['Pending', 'ContainerCreating', 'PodInitializing', 'Running', 'NotReady']);
+const STARTING_STATUSES = new Set(['Pending', 'ContainerCreating', 'PodInitializing', 'Running', 'NotReady']);
 
 const NODE_CONDITIONS = {
   MemoryPressure: 'is short of memory',
@@ -65,20 +65,20 @@ export function serverProblems(report) {
 }
 
 /** Returns the object's condition of the given type, or undefined if it has none. */
-export function condition(object, type) {
+export function findCondition(object, type) {
   const all = object.status?.conditions;
   return Array.isArray(all) ? all.find((found) => found.type === type) : undefined;
 }
 
 export function isReady(node) {
-  return condition(node, 'Ready')?.status === 'True';
+  return findCondition(node, 'Ready')?.status === 'True';
 }
 
 /** Returns the state of a node as a text and a tone. */
 export function nodeState(node) {
-  const isUnreachable = condition(node, 'Ready')?.status === 'Unknown';
+  const isUnreachable = findCondition(node, 'Ready')?.status === 'Unknown';
   if (!isReady(node)) return { text: isUnreachable ? 'Does not answer' : 'Not ready', tone: 'bad' };
-  const pressures = Object.entries(NODE_CONDITIONS).filter(([type]) => condition(node, type)?.status === 'True');
+  const pressures = Object.entries(NODE_CONDITIONS).filter(([type]) => findCondition(node, type)?.status === 'True');
   if (pressures.length > 0) return { text: `Ready, but ${pressures[0][1]}`, tone: 'bad' };
   return node.spec?.unschedulable ? { text: 'Ready, takes no new pods', tone: '' } : { text: 'Ready', tone: 'good' };
 }
@@ -87,13 +87,13 @@ function nodeProblems(node) {
   const { name } = node.metadata;
   const link = href(objectPath({ group: '', version: 'v1', plural: 'nodes' }, '', name));
   const problem = (severity, text) => ({ severity, text: `Node ${name} ${text}.`, link });
-  const ready = condition(node, 'Ready');
+  const ready = findCondition(node, 'Ready');
   if (!isReady(node)) {
     const message = ready?.status === 'Unknown' ? 'does not answer' : `is not ready${messageSuffix(ready?.message)}`;
     return [problem('error', message)];
   }
   return Object.entries(NODE_CONDITIONS)
-    .filter(([type]) => condition(node, type)?.status === 'True')
+    .filter(([type]) => findCondition(node, type)?.status === 'True')
     .map(([, text]) => problem('error', text));
 }
 
@@ -105,14 +105,14 @@ function deploymentProblems(deployment) {
   const { name, namespace } = deployment.metadata;
   const link = href(objectPath({ group: 'apps', version: 'v1', plural: 'deployments' }, namespace, name));
   const problem = (text) => [{ severity: 'error', text: `Deployment ${name} in ${namespace} ${text}.`, link }];
-  const failure = condition(deployment, 'ReplicaFailure');
+  const failure = findCondition(deployment, 'ReplicaFailure');
   if (failure?.status === 'True') return problem(`cannot create pods${messageSuffix(failure.message)}`);
-  return condition(deployment, 'Progressing')?.status === 'False' ? problem('has stopped rolling out') : [];
+  return findCondition(deployment, 'Progressing')?.status === 'False' ? problem('has stopped rolling out') : [];
 }
 
 function jobProblems(job) {
   const { name, namespace } = job.metadata;
-  const failed = condition(job, 'Failed');
+  const failed = findCondition(job, 'Failed');
   if (failed?.status !== 'True') return [];
   const link = href(objectPath({ group: 'batch', version: 'v1', plural: 'jobs' }, namespace, name));
   const text = `Job ${name} in ${namespace} has failed${messageSuffix(failed.message)}.`;
@@ -123,7 +123,7 @@ function jobProblems(job) {
 function podProblems(pods, now) {
   const groups = new Map();
   for (const pod of pods) {
-    const status = podProblem(pod, now);
+    const status = problemStatus(pod, now);
     if (!status) continue;
     const owner = ownerOf(pod);
     const key = [pod.metadata.namespace, owner ?? pod.metadata.name, status].join('/');
@@ -143,7 +143,7 @@ function podGroupProblem({ status, owner, pods }) {
     const link = href(objectPath(resource, namespace, name));
     return { severity, text: `Pod ${name} in ${namespace} ${singular}.`, link };
   }
-  const text = `${count(pods.length, 'pod')} of ${owner} in ${namespace} ${plural}.`;
+  const text = `${formatCount(pods.length, 'pod')} of ${owner} in ${namespace} ${plural}.`;
   return { severity, text, link: href(['r', 'core', 'v1', 'pods'], { ns: namespace, q: owner }) };
 }
 
@@ -155,7 +155,7 @@ export function ownerOf({ metadata }) {
 }
 
 /** Returns the status that makes a pod a problem, or null. The cells come from the pod table. */
-export function podProblem({ metadata, cells }, now = Date.now()) {
+export function problemStatus({ metadata, cells }, now = Date.now()) {
   const [, ready, displayStatus] = cells.map(String);
   const status = displayStatus.replace(/^Init:/, '');
   const isStarting = /^\d+\/\d+$/.test(status);
@@ -164,7 +164,7 @@ export function podProblem({ metadata, cells }, now = Date.now()) {
   if (status === 'Terminating') return secondsSince(metadata.deletionTimestamp, now) > DELETION_TIMEOUT ? status : null;
   if (isStarting) return isOld ? 'PodInitializing' : null;
   if (status === 'Running' && isFullyReady(ready)) return null;
-  return STARTING.has(status) && !isOld ? null : status;
+  return STARTING_STATUSES.has(status) && !isOld ? null : status;
 }
 
 /** Returns true for 2/2 and false for 1/2. */
@@ -179,11 +179,11 @@ export function summarize({ nodes = [], pods = [] }, problems) {
   return [
     nodes.length > 0 && (ready === nodes.length
       ? `${nodes.length === 1 ? 'The only node is' : `All ${nodes.length} nodes are`} ready.`
-      : `${ready} of ${count(nodes.length, 'node')} ${ready === 1 ? 'is' : 'are'} ready.`),
-    `There ${pods.length === 1 ? 'is' : 'are'} ${pods.length === 0 ? 'no pods' : count(pods.length, 'pod')}.`,
+      : `${ready} of ${formatCount(nodes.length, 'node')} ${ready === 1 ? 'is' : 'are'} ready.`),
+    `There ${pods.length === 1 ? 'is' : 'are'} ${pods.length === 0 ? 'no pods' : formatCount(pods.length, 'pod')}.`,
     problems.length === 0
       ? 'Nothing needs your attention.'
-      : `${count(problems.length, 'problem')} ${problems.length === 1 ? 'needs' : 'need'} your attention.`,
+      : `${formatCount(problems.length, 'problem')} ${problems.length === 1 ? 'needs' : 'need'} your attention.`,
   ].filter(Boolean);
 }
 
@@ -192,11 +192,11 @@ export function workloadState(kind, { spec = {}, status = {} }) {
   if (kind === 'CronJob') {
     const active = (status.active ?? []).length;
     if (spec.suspend) return { text: 'suspended', tone: '' };
-    return { text: active > 0 ? `${count(active, 'job')} running` : `next by ${spec.schedule}`, tone: '' };
+    return { text: active > 0 ? `${formatCount(active, 'job')} running` : `next by ${spec.schedule}`, tone: '' };
   }
   if (kind === 'Job') {
-    const done = condition({ status }, 'Complete')?.status === 'True';
-    const failed = condition({ status }, 'Failed')?.status === 'True';
+    const done = findCondition({ status }, 'Complete')?.status === 'True';
+    const failed = findCondition({ status }, 'Failed')?.status === 'True';
     if (failed) return { text: 'failed', tone: 'bad' };
     if (done) return { text: 'complete', tone: 'good' };
     return { text: `${status.succeeded ?? 0} of ${spec.completions ?? 1} complete`, tone: '' };

@@ -1,13 +1,13 @@
 // Lists the objects of any resource, including custom resources, with the columns that kubectl shows.
 
 import { apiPath } from './api.js';
-import { ago, el, throttle } from './dom.js';
-import { age, count } from './format.js';
-import { podProblem } from './health.js';
-import { findResource, unknownResource } from './resources.js';
+import { el, relativeTime, throttle } from './dom.js';
+import { formatAge, formatCount } from './format.js';
+import { problemStatus } from './health.js';
+import { findResource, unknownResourceError } from './resources.js';
 import { href, parseObjectPath, parseRoute } from './router.js';
 import { Table } from './table.js';
-import { errorMessage, heading, objectLink, toned } from './ui.js';
+import { errorMessage, heading, objectLink, statusText } from './ui.js';
 import { followList, keyOf } from './watch.js';
 
 /** Columns that kubectl only shows with `-o wide`, but which are useful here. */
@@ -18,7 +18,7 @@ export async function showList(main, { path, query }, signal) {
   const { resource } = parseObjectPath(path);
   const apiResource = await findResource(resource);
   if (signal.aborted) return;
-  if (!apiResource) throw unknownResource(resource);
+  if (!apiResource) throw unknownResourceError(resource);
   const namespace = apiResource.isNamespaced ? query.get('ns') ?? '' : '';
   const view = tableView(apiResource.kind, keyOf, query.get('q') ?? '');
   let columns = '';
@@ -45,7 +45,9 @@ export function tableView(label, identify, filter) {
   const message = el('div');
   const input = el('input', { type: 'search', value: filter, placeholder: 'Filter', 'aria-label': `Filter ${label}` });
   const showCount = (total) => {
-    const text = table.matches === total ? count(total, 'item') : `${table.matches} of ${count(total, 'item')}`;
+    const text = table.matchCount === total
+      ? formatCount(total, 'item')
+      : `${table.matchCount} of ${formatCount(total, 'item')}`;
     if (number.textContent !== text) number.textContent = text;
   };
   let items = [];
@@ -82,7 +84,7 @@ export function tableColumns({ plural, group, version }, definitions, hasNamespa
     if (title === 'Age') return [ageColumn()];
     const text = ({ cells }) => toText(cells?.[index]);
     const isStatus = title === 'Status' || title === 'Phase' || title === 'Ready';
-    const cell = isStatus ? (item) => toned(text(item), tone(plural, item, text(item))) : undefined;
+    const cell = isStatus ? (item) => statusText(text(item), tone(plural, item, text(item))) : undefined;
     return [{ title, text, sort: (item) => toNumber(text(item)), cell, isMinor: definition.priority > 0 }];
   });
   if (definitions.length === 0) columns.push(ageColumn());
@@ -99,7 +101,7 @@ export function toNumber(text) {
 }
 
 function tone(plural, item, text) {
-  if (plural === 'pods' && text === String(item.cells?.[2])) return podProblem(item) ? 'bad' : TONES[text];
+  if (plural === 'pods' && text === String(item.cells?.[2])) return problemStatus(item) ? 'bad' : TONES[text];
   return /NotReady|Failed|Error|Lost/.test(text) ? 'bad' : TONES[text];
 }
 
@@ -111,8 +113,8 @@ export function ageColumn() {
   const created = ({ metadata }) => metadata.creationTimestamp ?? '';
   return {
     title: 'Age',
-    text: (item) => age(created(item)),
+    text: (item) => formatAge(created(item)),
     sort: (item) => -Date.parse(created(item)) || 0,
-    cell: (item) => ago(created(item)),
+    cell: (item) => relativeTime(created(item)),
   };
 }

@@ -3,9 +3,9 @@
 import { apiPath, send, withQuery } from './api.js';
 import { containersOf } from './describe.js';
 import { el } from './dom.js';
-import { plainText } from './format.js';
+import { stripControlSequences } from './format.js';
 import { button, errorMessage } from './ui.js';
-import { pause, visibility, readLines, retryDelay } from './watch.js';
+import { readLines, retryDelay, sleep, visibility } from './watch.js';
 
 const PODS = { group: '', version: 'v1', plural: 'pods' };
 /** The number of lines to load at first. */
@@ -73,15 +73,15 @@ async function readLog(path, query, lines, state, signal) {
   let last = '';
   let failures = 0;
   while (!signal.aborted) {
-    await visibility.visible(signal);
-    const visible = visibility.whileVisible(signal);
+    await visibility.waitUntilVisible(signal);
+    const visibleSignal = visibility.whileVisible(signal);
     const since = last ? { sinceTime: last } : { tailLines: INITIAL_LINES };
     const follow = !query.previous && 'true';
     let resumeTime = last;
     state.replaceChildren(follow ? 'Following the log.' : '');
     try {
       const url = withQuery(path, { ...query, ...since, follow, timestamps: 'true' });
-      for await (const batch of readLines(await send(url, { accept: '*/*', signal: visible }))) {
+      for await (const batch of readLines(await send(url, { accept: '*/*', signal: visibleSignal }))) {
         const parts = batch.map(splitLine);
         const newLines = resumeTime ? dropRepeatedLines(parts, resumeTime) : parts;
         if (newLines.length === 0) continue;
@@ -92,12 +92,12 @@ async function readLog(path, query, lines, state, signal) {
       return;
     } catch (error) {
       if (signal.aborted) return;
-      if (visible.aborted) continue;
+      if (visibleSignal.aborted) continue;
       state.replaceChildren(errorMessage(error));
       if (error.code > 0) return;
     }
     failures += 1;
-    await pause(retryDelay(failures), visible);
+    await sleep(retryDelay(failures), visibleSignal);
   }
 }
 
@@ -120,7 +120,7 @@ class LogLines {
     const { scrollHeight, scrollTop, clientHeight } = this.node;
     const isAtEnd = scrollHeight - scrollTop - clientHeight < AUTOSCROLL_DISTANCE;
     const batch = el('div', {}, ...lines.map(([time, text]) => (
-      el('p', {}, el('time', {}, time), `${plainText(text)}\n`)
+      el('p', {}, el('time', {}, time), `${stripControlSequences(text)}\n`)
     )));
     this.node.append(batch);
     this.#batches.push([batch, lines.length]);

@@ -2,7 +2,7 @@
 
 import { getJson } from './api.js';
 import { el } from './dom.js';
-import { save } from './session.js';
+import { saveCredentials } from './session.js';
 import { button, errorMessage, heading } from './ui.js';
 
 const TOKEN_COMMAND = 'kubectl create token ACCOUNT --duration=8h';
@@ -21,9 +21,9 @@ export async function showLogin(main, problem, startSession) {
   const token = el('input', { type: 'password', id: 'token', required: true, autocomplete: 'off' });
   const submit = (event) => {
     event.preventDefault();
-    save({ token: token.value.trim() });
+    saveCredentials({ token: token.value.trim() });
     startSession().catch((error) => {
-      save(null);
+      saveCredentials(null);
       fail(error.code === 401 ? new Error('The cluster does not accept this token. It may have expired.') : error);
     });
   };
@@ -43,6 +43,6 @@ export async function showLogin(main, problem, startSession) {
   // If the settings cannot be loaded, only token login is offered.
   const { oidc } = await getJson('/console/settings.json').catch(() => ({}));
   if (!oidc) return;
-  const logIn = () => import('./oidc.js').then(({ begin }) => begin(oidc)).catch(fail);
+  const logIn = () => import('./oidc.js').then(({ beginLogin }) => beginLogin(oidc)).catch(fail);
   oidcLogin.append(button(`Log in with ${new URL(oidc.issuer).host}`, logIn, { class: 'main' }));
 }

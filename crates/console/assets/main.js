@@ -9,7 +9,7 @@ import { showNodes } from './nodes.js';
 import { followReference, showObject } from './object.js';
 import { showOverview } from './overview.js';
 import { href, parseRoute } from './router.js';
-import { current, save } from './session.js';
+import { currentCredentials, saveCredentials } from './session.js';
 import { errorMessage, heading } from './ui.js';
 import { clearSamples, sampleNodes } from './usage.js';
 import { observeVisibility, watches } from './watch.js';
@@ -90,7 +90,7 @@ async function startSession() {
   const { status } = await sendJson('POST', '/apis/authentication.k8s.io/v1/selfsubjectreviews', review);
   session = new AbortController();
   page.user.textContent = status.userInfo.username;
-  page.logout.hidden = !current();
+  page.logout.hidden = !currentCredentials();
   document.body.classList.add('inside');
   sampleNodes(session.signal);
   await showView();
@@ -101,7 +101,7 @@ async function endSession(problem, isRejected = true) {
   session?.abort();
   session = null;
   view.abort();
-  if (isRejected) save(null);
+  if (isRejected) saveCredentials(null);
   clearSamples();
   document.body.classList.remove('inside');
   const { showLogin } = await import('./login.js');
@@ -122,8 +122,8 @@ async function start() {
   setInterval(() => document.hidden || refreshTimes(), TIME_REFRESH_INTERVAL);
   try {
     if (new URLSearchParams(location.search).has('state')) {
-      const { finish } = await import('./oidc.js');
-      save(await finish());
+      const { finishLogin } = await import('./oidc.js');
+      saveCredentials(await finishLogin());
     }
     await startSession();
   } catch (error) {

@@ -5,7 +5,7 @@ import { el, throttle } from './dom.js';
 import { formatBytes, formatCores, parseQuantity } from './format.js';
 import { nodeState } from './health.js';
 import { ageColumn, tableView } from './list.js';
-import { heading, objectLink, toned } from './ui.js';
+import { heading, objectLink, statusText } from './ui.js';
 import { nodeSamples, onNodeSample } from './usage.js';
 import { followList, keyOf } from './watch.js';
 
@@ -22,7 +22,7 @@ export function showNodes(main, { query }, signal) {
     {
       title: 'Status',
       text: (node) => nodeState(node).text,
-      cell: (node) => toned(nodeState(node).text, nodeState(node).tone),
+      cell: (node) => statusText(nodeState(node).text, nodeState(node).tone),
     },
     { title: 'Roles', text: roles, isMinor: true },
     usageColumn('CPU', 'cpu', CPU_INDEX, formatCores),

@@ -6,9 +6,9 @@ import { usageCharts } from './chart.js';
 import { describe } from './describe.js';
 import { el, throttle } from './dom.js';
 import { showObjectEvents } from './events.js';
-import { parseQuantity, selectorText } from './format.js';
+import { formatSelector, parseQuantity } from './format.js';
 import { tableColumns, tableView } from './list.js';
-import { findKind, findResource, unknownResource } from './resources.js';
+import { findKind, findResource, unknownResourceError } from './resources.js';
 import { href, listPath, objectPath, parseObjectPath } from './router.js';
 import { button, errorMessage, heading } from './ui.js';
 import { nodeSamples, onNodeSample, podSamples, samplePod } from './usage.js';
@@ -43,7 +43,7 @@ export async function showObject(main, { path }, signal) {
   const { resource, namespace, name, tab } = parseObjectPath(path);
   const apiResource = await findResource(resource);
   if (signal.aborted) return;
-  if (!apiResource) throw unknownResource(resource);
+  if (!apiResource) throw unknownResourceError(resource);
   const banner = el('div');
   const message = el('div');
   const actions = el('div', { class: 'actions' });
@@ -143,10 +143,12 @@ export function limitOf(containers, resource) {
 /** Returns the parameters that select the pods of an object, or null if it has none. */
 export function podQuery(kind, { metadata, spec }) {
   if (kind === 'Node') return { fieldSelector: `spec.nodeName=${metadata.name}` };
-  if (kind === 'Service') return spec.selector ? { labelSelector: selectorText({ matchLabels: spec.selector }) } : null;
+  if (kind === 'Service') {
+    return spec.selector ? { labelSelector: formatSelector({ matchLabels: spec.selector }) } : null;
+  }
   const hasSelector = spec?.selector?.matchLabels || spec?.selector?.matchExpressions;
   const isWorkload = ['Deployment', 'StatefulSet', 'DaemonSet', 'ReplicaSet', 'Job'].includes(kind);
-  return isWorkload && hasSelector ? { labelSelector: selectorText(spec.selector) } : null;
+  return isWorkload && hasSelector ? { labelSelector: formatSelector(spec.selector) } : null;
 }
 
 function showPods(main, namespace, query, signal) {

@@ -11,7 +11,7 @@ function randomString() {
 }
 
 /** Returns the code challenge for a code verifier (RFC 7636). */
-export async function challenge(verifier) {
+export async function codeChallenge(verifier) {
   return base64url(new Uint8Array(await crypto.subtle.digest('SHA-256', new TextEncoder().encode(verifier))));
 }
 
@@ -34,7 +34,7 @@ function redirectUri() {
 }
 
 /** Sends the browser to the issuer's login page. */
-export async function begin({ issuer, clientId }) {
+export async function beginLogin({ issuer, clientId }) {
   const discovery = await discover(issuer);
   const login = {
     issuer, clientId, verifier: randomString(), state: randomString(), nonce: randomString(), view: location.hash,
@@ -48,7 +48,7 @@ export async function begin({ issuer, clientId }) {
     scope: SCOPES.filter((scope) => scope === 'openid' || supported.includes(scope)).join(' '),
     state: login.state,
     nonce: login.nonce,
-    code_challenge: await challenge(login.verifier),
+    code_challenge: await codeChallenge(login.verifier),
     code_challenge_method: 'S256',
   };
   const url = new URL(discovery.authorization_endpoint);
@@ -58,7 +58,7 @@ export async function begin({ issuer, clientId }) {
 }
 
 /** Completes the login after the redirect back from the issuer. Returns the credentials. */
-export async function finish() {
+export async function finishLogin() {
   const parameters = new URLSearchParams(location.search);
   const login = JSON.parse(sessionStorage.getItem(PENDING_LOGIN_KEY) ?? 'null');
   sessionStorage.removeItem(PENDING_LOGIN_KEY);
@@ -80,7 +80,7 @@ export async function finish() {
 }
 
 /** Renews credentials that are about to expire. */
-export async function renew(credentials) {
+export async function renewCredentials(credentials) {
   const { refreshToken } = credentials;
   const tokens = await requestTokens(credentials, { grant_type: 'refresh_token', refresh_token: refreshToken });
   return toCredentials(credentials, { refresh_token: refreshToken, ...tokens });

@@ -6,13 +6,13 @@ import { el, throttle } from './dom.js';
 import { parseQuantity } from './format.js';
 import { findProblems, serverProblems, summarize } from './health.js';
 import { errorMessage, heading } from './ui.js';
-import { ALL, nodeSamples, onNodeSample } from './usage.js';
+import { ALL_NODES, nodeSamples, onNodeSample } from './usage.js';
 import { followList } from './watch.js';
 
 const MAX_PROBLEMS = 100;
 /** The lists by name. Pods are rows of their table, which contain the status that kubectl shows. */
 const LISTS = {
-  nodes: { resource: { group: '', version: 'v1', plural: 'nodes' }, isCluster: true },
+  nodes: { resource: { group: '', version: 'v1', plural: 'nodes' }, isClusterScoped: true },
   pods: { resource: { group: '', version: 'v1', plural: 'pods' }, table: true },
   deployments: { resource: { group: 'apps', version: 'v1', plural: 'deployments' } },
   jobs: { resource: { group: 'batch', version: 'v1', plural: 'jobs' } },
@@ -36,23 +36,23 @@ export function showOverview(main, { query }, signal) {
     }
     if (!lists.pods.isComplete) return;
     const objects = Object.fromEntries(Object.entries(lists).map(([name, list]) => [name, [...list.items.values()]]));
-    const found = [...readinessProblems, ...findProblems(objects)];
-    const sentences = summarize(objects, found).join(' ');
+    const currentProblems = [...readinessProblems, ...findProblems(objects)];
+    const sentences = summarize(objects, currentProblems).join(' ');
     // Replace elements only if their content changed, so that links keep focus and screen readers do not repeat it.
-    const next = JSON.stringify([sentences, found]);
+    const next = JSON.stringify([sentences, currentProblems]);
     if (next === renderedState) return;
     renderedState = next;
     summary.replaceChildren(sentences);
-    problems.replaceChildren(...problemItems(found));
+    problems.replaceChildren(...problemItems(currentProblems));
   }, 500);
 
   const drawCharts = () => charts.replaceChildren(...clusterCharts([...lists.nodes.items.values()]));
-  for (const [name, { resource, isCluster, table }] of Object.entries(LISTS)) {
-    const path = apiPath(resource, isCluster ? '' : namespace);
+  for (const [name, { resource, isClusterScoped, table }] of Object.entries(LISTS)) {
+    const path = apiPath(resource, isClusterScoped ? '' : namespace);
     lists[name] = followList(path, { table, signal, onchange: update });
   }
-  const checkServer = () => readServerProblems(signal).then((found) => {
-    readinessProblems = found;
+  const checkServer = () => readServerProblems(signal).then((result) => {
+    readinessProblems = result;
     update();
   });
   onNodeSample(() => {
@@ -64,11 +64,11 @@ export function showOverview(main, { query }, signal) {
   main.append(heading(namespace ? `Overview of ${namespace}` : 'Overview'), summary, problems, charts);
 }
 
-function problemItems(found) {
-  const items = found.slice(0, MAX_PROBLEMS).map(({ severity, text, link }) => (
+function problemItems(currentProblems) {
+  const items = currentProblems.slice(0, MAX_PROBLEMS).map(({ severity, text, link }) => (
     el('li', { class: severity }, link ? el('a', { href: link }, text) : text)
   ));
-  const more = found.length - items.length;
+  const more = currentProblems.length - items.length;
   return more > 0 ? [...items, el('li', {}, `And ${more} more.`)] : items;
 }
 
@@ -85,5 +85,5 @@ async function readServerProblems(signal) {
 function clusterCharts(nodes) {
   const amount = ({ status }, resource) => parseQuantity(status?.allocatable?.[resource]) || 0;
   const sum = (resource) => nodes.reduce((total, node) => total + amount(node, resource), 0);
-  return usageCharts(nodeSamples.of(ALL), sum('cpu'), sum('memory'));
+  return usageCharts(nodeSamples.of(ALL_NODES), sum('cpu'), sum('memory'));
 }

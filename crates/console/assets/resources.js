@@ -2,7 +2,7 @@
 
 import { getJson } from './api.js';
 
-const AGGREGATED = 'application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList';
+const DISCOVERY_FORMAT = 'application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList';
 
 /** Groups whose kinds the page knows. Custom resources in other groups may use the same kind names. */
 const KNOWN_GROUPS = ['', 'apps', 'batch'];
@@ -12,7 +12,7 @@ let cachedResources = null;
 /** Returns all resources. `skipCache` repeats discovery, to include newly defined custom resources. */
 export function allResources({ skipCache = false } = {}) {
   if (skipCache || !cachedResources) {
-    const documents = ['/api', '/apis'].map((path) => getJson(path, { accept: AGGREGATED, cache: 'no-cache' }));
+    const documents = ['/api', '/apis'].map((path) => getJson(path, { accept: DISCOVERY_FORMAT, cache: 'no-cache' }));
     cachedResources = Promise.all(documents).then((found) => parseDiscovery(found.flatMap(({ items }) => items)));
     // Do not cache a failure, so that the next call tries again.
     cachedResources.catch(() => { cachedResources = null; });
@@ -24,21 +24,21 @@ export function allResources({ skipCache = false } = {}) {
 export function parseDiscovery(groups) {
   return groups.flatMap(({ metadata = {}, versions = [] }) => {
     const seen = new Set();
-    return versions.flatMap(({ version, resources = [] }) => resources.map((found) => {
-      const isPreferred = !seen.has(found.resource);
+    return versions.flatMap(({ version, resources = [] }) => resources.map((entry) => {
+      const isPreferred = !seen.has(entry.resource);
       const group = metadata.name ?? '';
-      const kind = found.responseKind?.kind ?? found.resource;
-      seen.add(found.resource);
+      const kind = entry.responseKind?.kind ?? entry.resource;
+      seen.add(entry.resource);
       return {
         group,
         version,
-        plural: found.resource,
+        plural: entry.resource,
         kind,
         knownKind: KNOWN_GROUPS.includes(group) ? kind : '',
-        isNamespaced: found.scope === 'Namespaced',
+        isNamespaced: entry.scope === 'Namespaced',
         isPreferred,
-        verbs: found.verbs ?? [],
-        subresources: (found.subresources ?? []).map(({ subresource }) => subresource),
+        verbs: entry.verbs ?? [],
+        subresources: (entry.subresources ?? []).map(({ subresource }) => subresource),
       };
     }));
   });
@@ -55,7 +55,7 @@ export function findResource({ group, version, plural }) {
 }
 
 /** Returns the error for a resource that is not served. */
-export function unknownResource({ group, plural }) {
+export function unknownResourceError({ group, plural }) {
   return new Error(`The cluster has no resource ${plural} in ${group || 'the core group'}.`);
 }
 

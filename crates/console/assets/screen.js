@@ -7,8 +7,8 @@ const MAX_SCROLLBACK = 2000;
 const TAB_WIDTH = 8;
 const MAX_PARAMETERS_LENGTH = 256;
 
-const PLAIN = Object.freeze({ fg: null, bg: null, flags: '' });
-const BLANK = Object.freeze({ text: ' ', style: PLAIN });
+const DEFAULT_STYLE = Object.freeze({ fg: null, bg: null, flags: '' });
+const BLANK_CELL = Object.freeze({ text: ' ', style: DEFAULT_STYLE });
 /** The second half of a wide character. */
 const CONTINUATION = '';
 
@@ -19,7 +19,7 @@ const LINE_DRAWING = Object.freeze({
 });
 
 /** The characters that take two columns: East Asian scripts and emoji. */
-const WIDE = [
+const WIDE_RANGES = [
   [0x1100, 0x115f], [0x2e80, 0xa4cf], [0xac00, 0xd7a3], [0xf900, 0xfaff], [0xfe30, 0xfe6f], [0xff00, 0xff60],
   [0xffe0, 0xffe6], [0x1f300, 0x1f64f], [0x1f680, 0x1f6ff], [0x1f900, 0x1f9ff], [0x20000, 0x3fffd],
 ];
@@ -29,11 +29,11 @@ export function widthOf(character) {
   const code = character.codePointAt(0);
   if (code < 0x300) return 1;
   if (/^[\p{Mn}\p{Me}\p{Cf}]$/u.test(character)) return 0;
-  return WIDE.some(([from, to]) => code >= from && code <= to) ? 2 : 1;
+  return WIDE_RANGES.some(([from, to]) => code >= from && code <= to) ? 2 : 1;
 }
 
 function emptyLine(columns) {
-  return { cells: Array(columns).fill(BLANK), isChanged: true };
+  return { cells: Array(columns).fill(BLANK_CELL), isChanged: true };
 }
 
 export class Screen {
@@ -52,8 +52,8 @@ export class Screen {
     /** The saved normal screen while the alternate screen is active. */
     this.normalScreen = null;
     this.cursor = { row: 0, column: 0, isWrapping: false };
-    this.saved = null;
-    this.style = PLAIN;
+    this.savedCursor = null;
+    this.style = DEFAULT_STYLE;
     this.isLineDrawing = false;
     this.margins = [0, this.rows - 1];
     this.modes = { cursor: true, wrap: true, insert: false, applicationKeys: false, bracketedPaste: false };
@@ -67,7 +67,7 @@ export class Screen {
       const drop = Math.max(0, Math.min(lines.length - rows, this.cursor.row - rows + 1));
       const keptLines = lines.slice(drop, drop + rows);
       const resized = keptLines.map(({ cells }) => ({
-        cells: [...cells.slice(0, columns), ...Array(Math.max(0, columns - cells.length)).fill(BLANK)],
+        cells: [...cells.slice(0, columns), ...Array(Math.max(0, columns - cells.length)).fill(BLANK_CELL)],
         isChanged: true,
       }));
       while (resized.length < rows) resized.push(emptyLine(columns));
@@ -87,24 +87,24 @@ export class Screen {
   }
 
   write(text) {
-    for (const character of text) this.#read(character);
+    for (const character of text) this.#handleCharacter(character);
   }
 
-  #read(character) {
+  #handleCharacter(character) {
     const code = character.codePointAt(0);
     switch (this.state) {
       case 'text':
         if (code >= 0x20 && code !== 0x7f && (code < 0x80 || code >= 0xa0)) this.#print(character);
-        else this.#control(character);
+        else this.#executeControl(character);
         return;
       case 'escape':
-        this.#escape(character);
+        this.#handleEscape(character);
         return;
       case 'sequence':
         if (code >= 0x40 && code <= 0x7e) {
           this.state = 'text';
-          this.#sequence(character, this.parameters);
-        } else if (code < 0x20) this.#control(character);
+          this.#executeSequence(character, this.parameters);
+        } else if (code < 0x20) this.#executeControl(character);
         else if (this.parameters.length < MAX_PARAMETERS_LENGTH) this.parameters += character;
         return;
       case 'charset':
@@ -121,7 +121,7 @@ export class Screen {
     }
   }
 
-  #control(character) {
+  #executeControl(character) {
     const { cursor } = this;
     switch (character) {
       case '\x1b': this.state = 'escape'; return;
@@ -138,7 +138,7 @@ export class Screen {
     cursor.isWrapping = false;
   }
 
-  #escape(character) {
+  #handleEscape(character) {
     this.state = 'text';
     this.parameters = '';
     switch (character) {
@@ -147,8 +147,8 @@ export class Screen {
       case ']': case 'P': case 'X': case '^': case '_': this.state = 'string'; break;
       case '(': this.state = 'charset'; break;
       case ')': case '*': case '+': case '#': case '%': case ' ': this.state = 'skip'; break;
-      case '7': this.#save(); break;
-      case '8': this.#restore(); break;
+      case '7': this.#saveCursor(); break;
+      case '8': this.#restoreCursor(); break;
       case 'D': this.#lineFeed(); break;
       case 'E': this.cursor.column = 0; this.#lineFeed(); break;
       case 'M': this.#reverseLineFeed(); break;
@@ -161,7 +161,7 @@ export class Screen {
     const glyph = this.isLineDrawing ? LINE_DRAWING[character] ?? character : character;
     const width = widthOf(glyph);
     const { cursor } = this;
-    if (width === 0) return this.#combine(glyph);
+    if (width === 0) return this.#appendCombining(glyph);
     if (cursor.isWrapping || cursor.column + width > this.columns) {
       if (this.modes.wrap) {
         cursor.column = 0;
@@ -182,7 +182,7 @@ export class Screen {
   }
 
   /** Adds a combining character to the one before the cursor. */
-  #combine(character) {
+  #appendCombining(character) {
     const { cursor } = this;
     const line = this.lines[cursor.row];
     const column = cursor.isWrapping ? cursor.column : cursor.column - 1;
@@ -225,12 +225,13 @@ export class Screen {
     }
   }
 
-  #save() {
-    this.saved = { ...this.cursor, style: this.style, isLineDrawing: this.isLineDrawing };
+  #saveCursor() {
+    this.savedCursor = { ...this.cursor, style: this.style, isLineDrawing: this.isLineDrawing };
   }
 
-  #restore() {
-    const { style = PLAIN, isLineDrawing = false, row = 0, column = 0, isWrapping = false } = this.saved ?? {};
+  #restoreCursor() {
+    const { style = DEFAULT_STYLE, isLineDrawing = false, row = 0, column = 0, isWrapping = false } =
+      this.savedCursor ?? {};
     Object.assign(this, { style, isLineDrawing });
     this.#moveTo(row, column);
     this.cursor.isWrapping = isWrapping;
@@ -245,7 +246,7 @@ export class Screen {
   }
 
   /** Executes a control sequence: ESC [ parameters final. */
-  #sequence(final, text) {
+  #executeSequence(final, text) {
     const mark = /^[<-?]/.test(text) ? text[0] : '';
     if (/[ -/]/.test(text)) return;
     const numbers = text.slice(mark.length).split(/[;:]/).map((number) => Number.parseInt(number, 10) || 0);
@@ -270,15 +271,15 @@ export class Screen {
       case 'J': this.#eraseScreen(first); break;
       case 'K': this.#eraseLine(row, first === 0 ? column : 0, first === 1 ? column + 1 : this.columns); break;
       case 'X': this.#eraseLine(row, column, column + count); break;
-      case '@': this.#shift(count, 0); break;
-      case 'P': this.#shift(0, count); break;
+      case '@': this.#shiftCells(count, 0); break;
+      case 'P': this.#shiftCells(0, count); break;
       case 'L': case 'M': this.#shiftLines(final === 'L' ? -count : count); break;
       case 'S': this.#scroll(count); break;
       case 'T': this.#scroll(-count); break;
       case 'm': this.#setStyle(numbers); break;
       case 'r': this.#setMargins(first || 1, second || this.rows); break;
-      case 's': this.#save(); break;
-      case 'u': this.#restore(); break;
+      case 's': this.#saveCursor(); break;
+      case 'u': this.#restoreCursor(); break;
       case 'h': case 'l': if (first === 4) this.modes.insert = final === 'h'; break;
       case 'n':
         if (first === 5) this.reply('\x1b[0n');
@@ -299,7 +300,7 @@ export class Screen {
     const line = this.lines[row];
     // The background colour is kept, as on xterm.
     const { bg } = this.style;
-    line.cells.fill(bg === null ? BLANK : { text: ' ', style: { ...PLAIN, bg } }, from, to);
+    line.cells.fill(bg === null ? BLANK_CELL : { text: ' ', style: { ...DEFAULT_STYLE, bg } }, from, to);
     line.isChanged = true;
   }
 
@@ -313,12 +314,12 @@ export class Screen {
   }
 
   /** Inserts blanks at the cursor, or removes characters there. */
-  #shift(inserted, removed) {
+  #shiftCells(inserted, removed) {
     const { row, column } = this.cursor;
     const line = this.lines[row];
     const room = this.columns - column;
-    line.cells.splice(column, Math.min(removed, room), ...Array(Math.min(inserted, room)).fill(BLANK));
-    line.cells = [...line.cells, ...Array(this.columns).fill(BLANK)].slice(0, this.columns);
+    line.cells.splice(column, Math.min(removed, room), ...Array(Math.min(inserted, room)).fill(BLANK_CELL));
+    line.cells = [...line.cells, ...Array(this.columns).fill(BLANK_CELL)].slice(0, this.columns);
     line.isChanged = true;
   }
 
@@ -337,7 +338,7 @@ export class Screen {
       case 25: this.modes.cursor = isOn; break;
       case 2004: this.modes.bracketedPaste = isOn; break;
       case 47: case 1047: case 1049: this.#useAlternateScreen(isOn, mode === 1049); break;
-      case 1048: if (isOn) this.#save(); else this.#restore(); break;
+      case 1048: if (isOn) this.#saveCursor(); else this.#restoreCursor(); break;
       default:
     }
   }
@@ -346,16 +347,16 @@ export class Screen {
   #useAlternateScreen(isOn, savesCursor) {
     if (isOn === (this.normalScreen !== null)) return;
     if (isOn) {
-      if (savesCursor) this.#save();
-      this.normalScreen = { lines: this.lines, saved: this.saved };
-      this.saved = null;
+      if (savesCursor) this.#saveCursor();
+      this.normalScreen = { lines: this.lines, savedCursor: this.savedCursor };
+      this.savedCursor = null;
       this.lines = Array.from({ length: this.rows }, () => emptyLine(this.columns));
     } else {
       this.lines = this.normalScreen.lines;
-      this.saved = this.normalScreen.saved;
+      this.savedCursor = this.normalScreen.savedCursor;
       this.lines.forEach((line) => { line.isChanged = true; });
       this.normalScreen = null;
-      if (savesCursor) this.#restore();
+      if (savesCursor) this.#restoreCursor();
     }
     this.margins = [0, this.rows - 1];
   }
@@ -370,7 +371,7 @@ export class Screen {
       const number = numbers[i];
       const tens = Math.floor(number / 10);
       if (number === 0) {
-        Object.assign(style, PLAIN);
+        Object.assign(style, DEFAULT_STYLE);
         flags.clear();
       } else if (names[number]) flags.add(names[number]);
       else if (removed[number]) removed[number].forEach((name) => flags.delete(name));

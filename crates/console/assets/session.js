@@ -9,12 +9,12 @@ let session;
 let renewal = null;
 
 /** Returns `{ token, expires, refreshToken }`, or null without a token. */
-export function current() {
-  session ??= read();
+export function currentCredentials() {
+  session ??= loadCredentials();
   return session.token ? session : null;
 }
 
-function read() {
+function loadCredentials() {
   try {
     return JSON.parse(sessionStorage.getItem(KEY)) ?? {};
   } catch {
@@ -23,7 +23,7 @@ function read() {
 }
 
 /** Replaces the credentials; null removes them. */
-export function save(credentials) {
+export function saveCredentials(credentials) {
   session = credentials ?? {};
   if (credentials) sessionStorage.setItem(KEY, JSON.stringify(credentials));
   else sessionStorage.removeItem(KEY);
@@ -34,16 +34,16 @@ export function save(credentials) {
  * expire.
  */
 export async function currentToken() {
-  const previous = current();
+  const previous = currentCredentials();
   if (previous?.refreshToken && previous.expires - Date.now() < RENEWAL_MARGIN) {
     // The user may log out during the renewal. If the renewal fails, the server rejects the old token, and the user has
     // to log in again.
-    const replace = (credentials) => current() === previous && save(credentials);
+    const replace = (credentials) => currentCredentials() === previous && saveCredentials(credentials);
     renewal ??= import('./oidc.js')
-      .then(({ renew }) => renew(previous))
+      .then(({ renewCredentials }) => renewCredentials(previous))
       .then(replace, () => replace({ ...previous, refreshToken: '' }))
       .finally(() => { renewal = null; });
     await renewal;
   }
-  return current()?.token ?? '';
+  return currentCredentials()?.token ?? '';
 }

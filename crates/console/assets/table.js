@@ -3,7 +3,7 @@
 import { el } from './dom.js';
 
 /** The number of extra rows that are rendered above and below the visible part. */
-const MARGIN = 10;
+const OVERSCAN_ROWS = 10;
 /** The number of rows that are sampled to determine the column widths. */
 const WIDTH_SAMPLE_SIZE = 200;
 const MIN_WIDTH = 5;
@@ -11,8 +11,8 @@ const MAX_WIDTH = 60;
 
 /** Returns the range of rows to render. The end is exclusive. */
 export function visibleRange(scrollTop, height, rowHeight, count) {
-  const first = Math.floor(scrollTop / rowHeight) - MARGIN;
-  const end = Math.ceil((scrollTop + height) / rowHeight) + MARGIN;
+  const first = Math.floor(scrollTop / rowHeight) - OVERSCAN_ROWS;
+  const end = Math.ceil((scrollTop + height) / rowHeight) + OVERSCAN_ROWS;
   return [Math.min(count, Math.max(0, first)), Math.min(count, Math.max(0, end))];
 }
 
@@ -48,42 +48,42 @@ export class Table {
   #keyOf;
   #columns = [];
   #items = [];
-  #sorted = [];
-  #texts = new WeakMap();
-  #rendered = new Map();
+  #sortedItems = [];
+  #searchTexts = new WeakMap();
+  #renderedRows = new Map();
   #order = null;
   #filter = '';
   #rowHeight = 36;
   #widths = [];
-  #frame = 0;
-  #above = el('tr', { class: 'space', 'aria-hidden': 'true' }, el('td'));
-  #below = el('tr', { class: 'space', 'aria-hidden': 'true' }, el('td'));
-  #body = el('tbody', {}, this.#above, this.#below);
+  #animationFrame = 0;
+  #topSpacer = el('tr', { class: 'space', 'aria-hidden': 'true' }, el('td'));
+  #bottomSpacer = el('tr', { class: 'space', 'aria-hidden': 'true' }, el('td'));
+  #body = el('tbody', {}, this.#topSpacer, this.#bottomSpacer);
   #head = el('tr');
-  #sizes = el('colgroup');
-  #table = el('table', {}, this.#sizes, el('thead', {}, this.#head), this.#body);
+  #colgroup = el('colgroup');
+  #table = el('table', {}, this.#colgroup, el('thead', {}, this.#head), this.#body);
 
   /** `label` names the table for screen readers, `keyOf(item)` identifies an item. */
   constructor(label, keyOf) {
     this.#keyOf = keyOf;
     this.#table.setAttribute('aria-label', label);
     this.node = el('div', { class: 'table', tabindex: '0', role: 'region', 'aria-label': label }, this.#table);
-    this.node.addEventListener('scroll', () => this.#schedule(), { passive: true });
-    new ResizeObserver(() => this.#schedule()).observe(this.node);
+    this.node.addEventListener('scroll', () => this.#scheduleRender(), { passive: true });
+    new ResizeObserver(() => this.#scheduleRender()).observe(this.node);
   }
 
   /** The number of items that match the filter. */
-  get matches() {
-    return this.#sorted.length;
+  get matchCount() {
+    return this.#sortedItems.length;
   }
 
   /** Sets the columns, and the initial sort order. */
   setColumns(columns, order = { column: 0, isDescending: false }) {
     this.#columns = columns;
     this.#order = order;
-    this.#texts = new WeakMap();
+    this.#searchTexts = new WeakMap();
     this.#widths = columns.map(({ title }) => title.length + 2);
-    this.#sizes.replaceChildren(...columns.map(({ isMinor }) => el('col', { class: isMinor && 'minor' })));
+    this.#colgroup.replaceChildren(...columns.map(({ isMinor }) => el('col', { class: isMinor && 'minor' })));
     this.#head.replaceChildren(...columns.map((column, index) => this.#heading(column, index)));
     this.#clear();
     this.#update();
@@ -96,8 +96,8 @@ export class Table {
 
   /** Renders the rows again, after a change to data that they show but that is not part of the items. */
   refresh() {
-    this.#texts = new WeakMap();
-    for (const entry of this.#rendered.values()) entry.item = null;
+    this.#searchTexts = new WeakMap();
+    for (const entry of this.#renderedRows.values()) entry.item = null;
     this.#update();
   }
 
@@ -118,15 +118,15 @@ export class Table {
   }
 
   #clear() {
-    for (const { row } of this.#rendered.values()) row.remove();
-    this.#rendered.clear();
+    for (const { row } of this.#renderedRows.values()) row.remove();
+    this.#renderedRows.clear();
   }
 
   #textOf(item) {
-    let text = this.#texts.get(item);
+    let text = this.#searchTexts.get(item);
     if (text === undefined) {
       text = this.#columns.map((column) => column.text(item)).join(' ').toLowerCase();
-      this.#texts.set(item, text);
+      this.#searchTexts.set(item, text);
     }
     return text;
   }
@@ -136,64 +136,64 @@ export class Table {
     const sortColumn = this.#columns[column];
     if (!sortColumn) return;
     const matches = matcher(this.#filter);
-    const found = this.#filter ? this.#items.filter((item) => matches(this.#textOf(item))) : this.#items;
-    this.#sorted = sortItems(found, sortColumn.sort ?? sortColumn.text, isDescending);
+    const matchingItems = this.#filter ? this.#items.filter((item) => matches(this.#textOf(item))) : this.#items;
+    this.#sortedItems = sortItems(matchingItems, sortColumn.sort ?? sortColumn.text, isDescending);
     [...this.#head.children].forEach((heading, index) => {
       const order = isDescending ? 'descending' : 'ascending';
       if (index === column) heading.setAttribute('aria-sort', order);
       else heading.removeAttribute('aria-sort');
     });
-    this.#table.setAttribute('aria-rowcount', this.#sorted.length + 1);
-    this.#measure();
-    this.#schedule();
+    this.#table.setAttribute('aria-rowcount', this.#sortedItems.length + 1);
+    this.#measureColumns();
+    this.#scheduleRender();
   }
 
   /** Widens the columns to fit a sample of their texts. They never shrink, so that the layout stays stable. */
-  #measure() {
-    const step = Math.max(1, Math.floor(this.#sorted.length / WIDTH_SAMPLE_SIZE));
-    for (let i = 0; i < this.#sorted.length; i += step) {
+  #measureColumns() {
+    const step = Math.max(1, Math.floor(this.#sortedItems.length / WIDTH_SAMPLE_SIZE));
+    for (let i = 0; i < this.#sortedItems.length; i += step) {
       this.#columns.forEach((column, index) => {
-        this.#widths[index] = Math.max(this.#widths[index], String(column.text(this.#sorted[i])).length + 2);
+        this.#widths[index] = Math.max(this.#widths[index], String(column.text(this.#sortedItems[i])).length + 2);
       });
     }
     this.#widths.forEach((width, index) => {
-      this.#sizes.children[index].style.width = `${Math.min(MAX_WIDTH, Math.max(MIN_WIDTH, width))}ch`;
+      this.#colgroup.children[index].style.width = `${Math.min(MAX_WIDTH, Math.max(MIN_WIDTH, width))}ch`;
     });
   }
 
-  #schedule() {
-    this.#frame ||= requestAnimationFrame(() => {
-      this.#frame = 0;
+  #scheduleRender() {
+    this.#animationFrame ||= requestAnimationFrame(() => {
+      this.#animationFrame = 0;
       this.#render();
     });
   }
 
   #render() {
     const { scrollTop, clientHeight } = this.node;
-    const [from, to] = visibleRange(scrollTop, clientHeight, this.#rowHeight, this.#sorted.length);
+    const [from, to] = visibleRange(scrollTop, clientHeight, this.#rowHeight, this.#sortedItems.length);
     const rendered = new Map();
     let focused = null;
     for (let i = from; i < to; i += 1) {
-      const item = this.#sorted[i];
+      const item = this.#sortedItems[i];
       const key = this.#keyOf(item);
-      const old = this.#rendered.get(key);
+      const old = this.#renderedRows.get(key);
       const row = old?.item === item ? old.row : this.#createRow(item);
       if (old && old.row !== row && old.row.contains(document.activeElement)) focused = row;
       row.setAttribute('aria-rowindex', i + 2);
       rendered.set(key, { item, row });
     }
-    for (const [key, { row }] of this.#rendered) {
+    for (const [key, { row }] of this.#renderedRows) {
       if (rendered.get(key)?.row !== row) row.remove();
     }
     // Existing rows are not moved, because they would lose focus.
-    let next = this.#above.nextSibling;
+    let next = this.#topSpacer.nextSibling;
     for (const { row } of rendered.values()) {
       if (row === next) next = next.nextSibling;
       else this.#body.insertBefore(row, next);
     }
-    this.#rendered = rendered;
-    this.#above.style.height = `${from * this.#rowHeight}px`;
-    this.#below.style.height = `${(this.#sorted.length - to) * this.#rowHeight}px`;
+    this.#renderedRows = rendered;
+    this.#topSpacer.style.height = `${from * this.#rowHeight}px`;
+    this.#bottomSpacer.style.height = `${(this.#sortedItems.length - to) * this.#rowHeight}px`;
     focused?.querySelector('a, button')?.focus({ preventScroll: true });
     this.#measureRow(rendered);
   }
@@ -204,7 +204,7 @@ export class Table {
     const height = first?.row.getBoundingClientRect().height ?? 0;
     if (height > 0 && Math.abs(height - this.#rowHeight) > 0.1) {
       this.#rowHeight = height;
-      this.#schedule();
+      this.#scheduleRender();
     }
   }
 

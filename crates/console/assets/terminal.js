@@ -11,7 +11,7 @@ import { button, errorMessage } from './ui.js';
 
 const PODS = { group: '', version: 'v1', plural: 'pods' };
 const PROTOCOL = 'v5.channel.k8s.io';
-const BEARER = 'base64url.bearer.authorization.k8s.io.';
+const BEARER_PREFIX = 'base64url.bearer.authorization.k8s.io.';
 const CHANNELS = { stdin: 0, stdout: 1, stderr: 2, error: 3, resize: 4 };
 /** Runs bash if it is available, otherwise sh. */
 const SHELL = ['/bin/sh', '-c', 'TERM=xterm-256color; export TERM; command -v bash >/dev/null && exec bash || exec sh'];
@@ -22,7 +22,7 @@ const EXTRA_KEYS = { Esc: '\x1b', Tab: '\t', 'Ctrl+C': '\x03', 'Ctrl+D': '\x04',
 const SENTINEL = ' ';
 
 /** Encodes a message for a channel. */
-export function frame(channel, text) {
+export function encodeFrame(channel, text) {
   const bytes = new TextEncoder().encode(text);
   const message = new Uint8Array(bytes.length + 1);
   message[0] = channel;
@@ -31,7 +31,7 @@ export function frame(channel, text) {
 }
 
 /** Returns a sentence that says how a command ended. `text` is the Status from the error channel, as JSON. */
-export function endMessage(text) {
+export function exitMessage(text) {
   const status = JSON.parse(text);
   if (status.status === 'Success') return 'The shell has ended.';
   const code = status.details?.causes?.find(({ reason }) => reason === 'ExitCode')?.message;
@@ -74,11 +74,11 @@ async function connect(path, view, signal) {
   if (signal.aborted) return;
   const url = new URL(path, location.href);
   url.protocol = url.protocol.replace('http', 'ws');
-  const protocols = token ? [PROTOCOL, BEARER + base64url(new TextEncoder().encode(token))] : [PROTOCOL];
+  const protocols = token ? [PROTOCOL, BEARER_PREFIX + base64url(new TextEncoder().encode(token))] : [PROTOCOL];
   const socket = new WebSocket(url, protocols);
   socket.binaryType = 'arraybuffer';
   const write = (channel, text) => {
-    if (socket.readyState === WebSocket.OPEN) socket.send(frame(channel, text));
+    if (socket.readyState === WebSocket.OPEN) socket.send(encodeFrame(channel, text));
   };
   const decoder = new TextDecoder();
   let isOpen = false;
@@ -94,7 +94,7 @@ async function connect(path, view, signal) {
     const text = bytes.subarray(1);
     const [channel] = bytes;
     if (channel === CHANNELS.stdout || channel === CHANNELS.stderr) view.write(decoder.decode(text, { stream: true }));
-    if (channel === CHANNELS.error && text.length > 0) end = endMessage(new TextDecoder().decode(text));
+    if (channel === CHANNELS.error && text.length > 0) end = exitMessage(new TextDecoder().decode(text));
   });
   socket.addEventListener('close', async () => {
     if (signal.aborted) return;
@@ -119,16 +119,16 @@ class TerminalView {
   #screen = new Screen(80, 24);
   #scrollback = el('div');
   #screenLines = el('div');
-  #probe = el('span', { class: 'probe', 'aria-hidden': 'true' }, 'M'.repeat(10));
+  #sizeProbe = el('span', { class: 'probe', 'aria-hidden': 'true' }, 'M'.repeat(10));
   #input = el('textarea', {
     'aria-label': 'Terminal input. Shift and F6 leave it.',
     autocapitalize: 'off', autocomplete: 'off', autocorrect: 'off', spellcheck: 'false', rows: 1,
   });
   #output = el('div', { class: 'terminal', role: 'log', 'aria-label': 'Terminal' },
-    this.#scrollback, this.#screenLines, this.#probe, this.#input);
-  #state = el('p', { role: 'status' }, 'Connecting…');
+    this.#scrollback, this.#screenLines, this.#sizeProbe, this.#input);
+  #statusLine = el('p', { role: 'status' }, 'Connecting…');
   #send = () => {};
-  #frame = 0;
+  #animationFrame = 0;
 
   constructor() {
     const key = (text, input) => button(text, () => {
@@ -136,7 +136,7 @@ class TerminalView {
       this.#input.focus();
     });
     const keys = Object.entries(EXTRA_KEYS).map(([text, input]) => key(text, input));
-    this.node = el('div', {}, this.#output, el('div', { class: 'keys' }, ...keys), this.#state);
+    this.node = el('div', {}, this.#output, el('div', { class: 'keys' }, ...keys), this.#statusLine);
     this.#input.value = SENTINEL;
     this.#input.addEventListener('keydown', (event) => this.#keyDown(event));
     this.#input.addEventListener('input', (event) => this.#handleInput(event));
@@ -154,15 +154,15 @@ class TerminalView {
   start(write, resize) {
     this.#send = write;
     this.#screen.reply = write;
-    this.#state.replaceChildren('Shift+F6 leaves the terminal.');
+    this.#statusLine.replaceChildren('Shift+F6 leaves the terminal.');
     const fit = () => {
-      const { width, height } = this.#probe.getBoundingClientRect();
+      const { width, height } = this.#sizeProbe.getBoundingClientRect();
       if (!width || !this.node.isConnected) return;
       const columns = Math.max(20, Math.floor((this.#output.clientWidth - 16) / (width / 10)));
       const rows = Math.max(5, Math.floor((this.#output.clientHeight - 16) / height));
       if (columns !== this.#screen.columns || rows !== this.#screen.rows) {
         this.#screen.resize(columns, rows);
-        this.#schedule();
+        this.#scheduleRender();
       }
       resize(columns, rows);
     };
@@ -173,13 +173,13 @@ class TerminalView {
 
   write(text) {
     this.#screen.write(text);
-    this.#schedule();
+    this.#scheduleRender();
   }
 
   /** Ends the session with a text or an element that explains why. */
   end(reason) {
     this.#send = () => {};
-    this.#state.replaceChildren(reason);
+    this.#statusLine.replaceChildren(reason);
   }
 
   #keyDown(event) {
@@ -206,9 +206,9 @@ class TerminalView {
     this.#send(value.startsWith(SENTINEL) ? value.slice(SENTINEL.length).replaceAll('\n', '\r') : value || '\x7f');
   }
 
-  #schedule() {
-    this.#frame ||= requestAnimationFrame(() => {
-      this.#frame = 0;
+  #scheduleRender() {
+    this.#animationFrame ||= requestAnimationFrame(() => {
+      this.#animationFrame = 0;
       this.#render();
     });
   }

@@ -22,12 +22,12 @@ export function objectLink(resource, { metadata: { name, namespace } }) {
 }
 
 /** Returns a text that is coloured according to its tone: `good`, `bad` or neither. */
-export function toned(text, tone) {
+export function statusText(text, tone) {
   return el('span', { class: tone && `tone ${tone}` }, text);
 }
 
 /** Returns the names and values of an object as a definition list. Missing values are omitted. */
-export function facts(entries) {
+export function definitionList(entries) {
   const rows = entries.filter(([, value]) => value !== undefined && value !== null && value !== '' && value !== false);
   return el('dl', {}, ...rows.map(([name, value]) => el('div', {}, el('dt', {}, name), el('dd', {}, value))));
 }

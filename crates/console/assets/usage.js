@@ -3,14 +3,14 @@
 
 import { getJson } from './api.js';
 import { parseQuantity } from './format.js';
-import { pause, visibility } from './watch.js';
+import { sleep, visibility } from './watch.js';
 
 /** Milliseconds between two samples. */
-export const INTERVAL = 15_000;
+export const SAMPLE_INTERVAL = 15_000;
 /** Milliseconds for which samples are kept. */
-export const PERIOD = 3_600_000;
+export const RETENTION_PERIOD = 3_600_000;
 /** The series name for the sum of all nodes. */
-export const ALL = '';
+export const ALL_NODES = '';
 
 const METRICS = '/apis/metrics.k8s.io/v1beta1';
 const STORAGE_KEY = 'kybern-usage';
@@ -21,7 +21,7 @@ export class Samples {
   #series = new Map();
 
   add(name, cores, bytes, time = Date.now()) {
-    const recent = this.of(name).filter(([sampleTime]) => sampleTime > time - PERIOD);
+    const recent = this.of(name).filter(([sampleTime]) => sampleTime > time - RETENTION_PERIOD);
     this.#series.set(name, [...recent, [time, cores, bytes]]);
   }
 
@@ -33,7 +33,7 @@ export class Samples {
   /** Returns the last sample for a name, if it is recent. */
   latest(name, now = Date.now()) {
     const last = this.of(name).at(-1);
-    return last && now - last[0] < 4 * INTERVAL ? last : null;
+    return last && now - last[0] < 4 * SAMPLE_INTERVAL ? last : null;
   }
 
   clear() {
@@ -47,7 +47,7 @@ export class Samples {
   /** Adds the samples that `toJSON` has returned, unless they are too old. */
   restore(series, now = Date.now()) {
     for (const [name, samples] of series) {
-      const recent = samples.filter(([time]) => time > now - PERIOD);
+      const recent = samples.filter(([time]) => time > now - RETENTION_PERIOD);
       recent.forEach(([time, cores, bytes]) => this.add(name, cores, bytes, time));
     }
   }
@@ -95,7 +95,7 @@ export function recordNodes(samples, items, time = Date.now()) {
     totalCores += cores;
     totalBytes += bytes;
   }
-  samples.add(ALL, totalCores, totalBytes, time);
+  samples.add(ALL_NODES, totalCores, totalBytes, time);
 }
 
 /** Samples a pod, and calls `observer` after each sample, until `signal` is aborted. */
@@ -110,14 +110,14 @@ export function samplePod(namespace, name, observer, signal) {
 
 async function poll(path, record, signal) {
   while (!signal.aborted) {
-    await visibility.visible(signal);
-    const visible = visibility.whileVisible(signal);
+    await visibility.waitUntilVisible(signal);
+    const visibleSignal = visibility.whileVisible(signal);
     try {
-      record(await getJson(path, { signal: visible }));
+      record(await getJson(path, { signal: visibleSignal }));
     } catch (error) {
       // Keep trying if a new pod has no usage yet, but give up if the user lacks permission.
       if ([401, 403].includes(error.code)) return;
     }
-    await pause(INTERVAL, visible);
+    await sleep(SAMPLE_INTERVAL, visibleSignal);
   }
 }

@@ -8,7 +8,7 @@ const PAGE_SIZE = 500;
 /** Interval in milliseconds at which a list that cannot be watched is read again. */
 const POLL_INTERVAL = 10_000;
 const MAX_RETRY_DELAY = 30_000;
-const TABLE = 'application/json;as=Table;v=v1;g=meta.k8s.io';
+const TABLE_MEDIA_TYPE = 'application/json;as=Table;v=v1;g=meta.k8s.io';
 
 /** The number of open watches and their limit. Over HTTP/1.1, browsers open only six connections per server. */
 export const watches = { open: 0, limit: 100 };
@@ -28,7 +28,7 @@ export function observeVisibility() {
 /** Tracks whether the page is visible. */
 export const visibility = {
   /** Resolves when the page is visible, or when `signal` is aborted. */
-  async visible(signal) {
+  async waitUntilVisible(signal) {
     while (document.hidden && !signal.aborted) {
       await new Promise((resolve) => {
         document.addEventListener('visibilitychange', resolve, { once: true });
@@ -43,7 +43,7 @@ export const visibility = {
 };
 
 /** Resolves after a delay, or when `signal` is aborted. */
-export function pause(milliseconds, signal) {
+export function sleep(milliseconds, signal) {
   return new Promise((resolve) => {
     if (signal.aborted) return resolve();
     const timer = setTimeout(resolve, milliseconds);
@@ -113,7 +113,7 @@ export class LineReader {
  * Returns how to continue after an error while listing or watching: `list` reads the list again, `poll` does so
  * regularly instead of watching, `retry` repeats the request after a pause, and `stop` gives up.
  */
-export function afterError({ code }, isWatching) {
+export function actionAfterError({ code }, isWatching) {
   if (code === 410) return 'list';
   if (code === 401) return 'stop';
   if ([400, 403, 404, 405].includes(code)) return isWatching ? 'poll' : 'stop';
@@ -135,31 +135,31 @@ export function retryDelay(failures, random = Math.random()) {
  * `source.watch(version, signal)` yields the version after each batch of events. `report(error)` is called with each
  * error that the user should see, and with null once the list works again.
  */
-export async function follow(source, report, signal, { pageVisibility = visibility, wait = pause } = {}) {
+export async function listAndWatch(source, report, signal, { pageVisibility = visibility, wait = sleep } = {}) {
   let version = '';
   let failures = 0;
   let isPolling = false;
   while (!signal.aborted) {
-    await pageVisibility.visible(signal);
-    const visible = pageVisibility.whileVisible(signal);
+    await pageVisibility.waitUntilVisible(signal);
+    const visibleSignal = pageVisibility.whileVisible(signal);
     let isWatching = false;
     try {
-      version ||= await source.list(visible);
+      version ||= await source.list(visibleSignal);
       report(null);
       if (!version || isPolling || watches.open >= watches.limit) {
         version = '';
-        await wait(POLL_INTERVAL, visible);
+        await wait(POLL_INTERVAL, visibleSignal);
         continue;
       }
       isWatching = true;
       watches.open += 1;
-      for await (const next of source.watch(version, visible)) {
+      for await (const next of source.watch(version, visibleSignal)) {
         version = next;
         failures = 0;
       }
     } catch (error) {
-      if (visible.aborted) continue;
-      const next = afterError(error, isWatching);
+      if (visibleSignal.aborted) continue;
+      const next = actionAfterError(error, isWatching);
       if (next === 'stop') {
         report(error);
         return;
@@ -173,7 +173,7 @@ export async function follow(source, report, signal, { pageVisibility = visibili
     } finally {
       if (isWatching) watches.open -= 1;
     }
-    await wait(retryDelay(failures), visible);
+    await wait(retryDelay(failures), visibleSignal);
   }
 }
 
@@ -187,15 +187,15 @@ function watchParameters(version) {
  */
 export function followList(path, { query = {}, table = false, signal, onchange }) {
   const list = { items: new Map(), columns: [], error: null, isComplete: false };
-  const accept = table ? `${TABLE},application/json` : 'application/json';
+  const accept = table ? `${TABLE_MEDIA_TYPE},application/json` : 'application/json';
   const source = {
-    async list(visible) {
+    async list(visibleSignal) {
       const items = new Map();
       let next = '';
       let version;
       do {
         const url = withQuery(path, { ...query, limit: PAGE_SIZE, continue: next });
-        const page = await getJson(url, { accept, signal: visible });
+        const page = await getJson(url, { accept, signal: visibleSignal });
         for (const item of listItems(page)) items.set(keyOf(item), item);
         if (page.columnDefinitions?.length) list.columns = page.columnDefinitions;
         version = page.metadata?.resourceVersion ?? '';
@@ -210,10 +210,10 @@ export function followList(path, { query = {}, table = false, signal, onchange }
       onchange(list);
       return version;
     },
-    async *watch(version, visible) {
+    async *watch(version, visibleSignal) {
       const url = withQuery(path, { ...query, ...watchParameters(version) });
       let latest = version;
-      for await (const lines of readLines(await send(url, { accept, signal: visible }))) {
+      for await (const lines of readLines(await send(url, { accept, signal: visibleSignal }))) {
         latest = applyEvents(list.items, lines.map((line) => JSON.parse(line)), latest);
         onchange(list);
         yield latest;
@@ -225,7 +225,7 @@ export function followList(path, { query = {}, table = false, signal, onchange }
     list.error = error;
     onchange(list);
   };
-  follow(source, report, signal);
+  listAndWatch(source, report, signal);
   return list;
 }
 
@@ -235,16 +235,16 @@ export function followList(path, { query = {}, table = false, signal, onchange }
  */
 export function followObject(path, name, { signal, onchange, onerror }) {
   const source = {
-    async list(visible) {
-      const object = await getJson(`${path}/${encodeURIComponent(name)}`, { signal: visible });
+    async list(visibleSignal) {
+      const object = await getJson(`${path}/${encodeURIComponent(name)}`, { signal: visibleSignal });
       onchange(withoutManagedFields(object));
       return object.metadata.resourceVersion ?? '';
     },
-    async *watch(version, visible) {
+    async *watch(version, visibleSignal) {
       const url = withQuery(path, { ...watchParameters(version), fieldSelector: `metadata.name=${name}` });
       const items = new Map();
       let latest = version;
-      for await (const lines of readLines(await send(url, { signal: visible }))) {
+      for await (const lines of readLines(await send(url, { signal: visibleSignal }))) {
         const events = lines.map((line) => JSON.parse(line));
         latest = applyEvents(items, events, latest);
         if (events.some(({ type }) => type !== 'BOOKMARK')) onchange([...items.values()][0] ?? null);
@@ -252,7 +252,7 @@ export function followObject(path, name, { signal, onchange, onerror }) {
       }
     },
   };
-  return follow(source, onerror, signal);
+  return listAndWatch(source, onerror, signal);
 }
 
 /** Yields the lines of a response as they arrive, in one batch per chunk. */

@@ -4,7 +4,7 @@ import { apiPath } from './api.js';
 import { throttle } from './dom.js';
 import { workloadState } from './health.js';
 import { ageColumn, namespaceColumn, tableView } from './list.js';
-import { heading, objectLink, toned } from './ui.js';
+import { heading, objectLink, statusText } from './ui.js';
 import { followList, keyOf } from './watch.js';
 
 const KINDS = {
@@ -23,7 +23,7 @@ export function showWorkloads(main, { query }, signal) {
     { title: 'Name', text: ({ metadata }) => metadata.name, cell: (item) => objectLink(KINDS[item.kind], item) },
     ...(namespace ? [] : [namespaceColumn()]),
     { title: 'Kind', text: ({ kind }) => kind },
-    { title: 'Pods', text: (item) => state(item).text, cell: (item) => toned(state(item).text, state(item).tone) },
+    { title: 'Pods', text: (item) => state(item).text, cell: (item) => statusText(state(item).text, state(item).tone) },
     { title: 'Images', text: images, isMinor: true },
     ageColumn(),
   ]);

@@ -2,14 +2,17 @@ import assert from 'node:assert/strict';
 import test from 'node:test';
 import { apiPath, toError, warnings, withQuery } from '../../assets/api.js';
 import {
-  containerState, duration, formatBytes, formatCores, parseQuantity, plainText, selectorText,
+  formatBytes, formatContainerState, formatCores, formatDuration, formatSelector, parseQuantity, stripControlSequences,
 } from '../../assets/format.js';
 import { limitOf, podQuery } from '../../assets/object.js';
 import { parseDiscovery } from '../../assets/resources.js';
 import { href, objectPath, parseObjectPath, parseRoute } from '../../assets/router.js';
 
 test('durations and quantities are parsed and formatted', () => {
-  assert.deepEqual([0, 119, 120, 7200, 172_800, 63_072_000].map(duration), ['0s', '119s', '2m', '2h', '2d', '2y']);
+  assert.deepEqual(
+    [0, 119, 120, 7200, 172_800, 63_072_000].map(formatDuration),
+    ['0s', '119s', '2m', '2h', '2d', '2y'],
+  );
   const quantities = { '250m': 0.25, 5: 5, '4Ki': 4096, '1e3': 1000, '2E': 2e18, '1.5Gi': 1.5 * 2 ** 30 };
   for (const [text, value] of Object.entries(quantities)) assert.equal(parseQuantity(text), value, text);
   for (const text of ['', 'x', '1x', '1.2.3', undefined]) assert.equal(parseQuantity(text), NaN, text);
@@ -18,18 +21,18 @@ test('durations and quantities are parsed and formatted', () => {
 });
 
 test('escape sequences are removed from container output', () => {
-  assert.equal(plainText('\x1b[1;31mred\x1b[0m \x1b]0;title\x07and\ttab\x1b(B'), 'red and\ttab');
-  assert.equal(plainText('a\x1b]0;no end\nb\x07\r\x9b'), 'a\nb');
+  assert.equal(stripControlSequences('\x1b[1;31mred\x1b[0m \x1b]0;title\x07and\ttab\x1b(B'), 'red and\ttab');
+  assert.equal(stripControlSequences('a\x1b]0;no end\nb\x07\r\x9b'), 'a\nb');
 });
 
 test('container states are described in words', () => {
   const now = Date.parse('2026-01-01T00:10:00Z');
   const waiting = { reason: 'CrashLoopBackOff', message: 'back-off 10s' };
   const terminated = { exitCode: 1, reason: 'Error', finishedAt: '2026-01-01T00:05:00Z' };
-  assert.equal(containerState({ running: { startedAt: '2026-01-01T00:00:00Z' } }, now), 'running for 10m');
-  assert.equal(containerState({ waiting }, now), 'waiting: CrashLoopBackOff: back-off 10s');
-  assert.equal(containerState({ terminated }, now), 'ended with exit code 1 (Error) 5m ago');
-  assert.equal(containerState(undefined, now), '');
+  assert.equal(formatContainerState({ running: { startedAt: '2026-01-01T00:00:00Z' } }, now), 'running for 10m');
+  assert.equal(formatContainerState({ waiting }, now), 'waiting: CrashLoopBackOff: back-off 10s');
+  assert.equal(formatContainerState({ terminated }, now), 'ended with exit code 1 (Error) 5m ago');
+  assert.equal(formatContainerState(undefined, now), '');
 });
 
 test('workloads select their pods', () => {
@@ -38,7 +41,7 @@ test('workloads select their pods', () => {
     { key: 'env', operator: 'NotIn', values: ['test'] }, { key: 'app', operator: 'Exists' },
   ];
   const selector = { matchLabels: { app: 'web' }, matchExpressions };
-  assert.equal(selectorText(selector), 'app=web,tier in (a,b),!old,env notin (test),app');
+  assert.equal(formatSelector(selector), 'app=web,tier in (a,b),!old,env notin (test),app');
   const object = { metadata: { name: 'x' }, spec: { selector: { matchLabels: { app: 'web' } } } };
   assert.deepEqual(podQuery('Deployment', object), { labelSelector: 'app=web' });
   assert.deepEqual(podQuery('Node', object), { fieldSelector: 'spec.nodeName=x' });

@@ -1,6 +1,6 @@
 import assert from 'node:assert/strict';
 import test from 'node:test';
-import { findProblems, podProblem, serverProblems, summarize, workloadState } from '../../assets/health.js';
+import { findProblems, problemStatus, serverProblems, summarize, workloadState } from '../../assets/health.js';
 
 const NOW = Date.parse('2026-01-02T03:04:05Z');
 const minutesAgo = (minutes) => new Date(NOW - minutes * 60_000).toISOString();
@@ -33,11 +33,11 @@ test('a pod counts as a problem depending on its status and age', () => {
     ['1/1', 'Terminating', 10, null],
   ];
   for (const [ready, status, minutes, expected] of cases) {
-    assert.equal(podProblem(pod('x', ready, status, { minutes }), NOW), expected, `${ready} ${status} ${minutes}`);
+    assert.equal(problemStatus(pod('x', ready, status, { minutes }), NOW), expected, `${ready} ${status} ${minutes}`);
   }
   const terminating = pod('x', '1/1', 'Terminating');
   terminating.metadata.deletionTimestamp = minutesAgo(5);
-  assert.equal(podProblem(terminating, NOW), 'Terminating');
+  assert.equal(problemStatus(terminating, NOW), 'Terminating');
 });
 
 test('problems are described in sentences, most severe first', () => {

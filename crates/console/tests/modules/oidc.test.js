@@ -1,8 +1,8 @@
 import assert from 'node:assert/strict';
 import { createHash, webcrypto } from 'node:crypto';
 import test from 'node:test';
-import { begin, challenge, finish } from '../../assets/oidc.js';
-import { current, currentToken, save } from '../../assets/session.js';
+import { beginLogin, codeChallenge, finishLogin } from '../../assets/oidc.js';
+import { currentCredentials, currentToken, saveCredentials } from '../../assets/session.js';
 
 const SETTINGS = { issuer: 'https://login.example/', clientId: 'console' };
 const CONSOLE = 'https://kube.example:6443';
@@ -47,7 +47,7 @@ function setUp(discovery = {}) {
 
 /** Begins a login and simulates the redirect back with `query` and the state. Returns the login page's parameters. */
 async function visitLoginPage(browser, query = 'code=abc') {
-  await begin(SETTINGS);
+  await beginLogin(SETTINGS);
   const parameters = Object.fromEntries(browser.url.searchParams);
   location.search = `?${query}&state=${parameters.state}`;
   return parameters;
@@ -55,7 +55,7 @@ async function visitLoginPage(browser, query = 'code=abc') {
 
 test('the code challenge matches the example in RFC 7636', async () => {
   const verifier = 'dBjftJeZ4CVP-mB92K27uhbUJU1p1r_wW1gFWFOEjXk';
-  assert.equal(await challenge(verifier), 'E9Melhoa2OwvFrEMTJguCHaoeK1t8URWbuGJSstw-cM');
+  assert.equal(await codeChallenge(verifier), 'E9Melhoa2OwvFrEMTJguCHaoeK1t8URWbuGJSstw-cM');
 });
 
 test('a login exchanges its code for a token, once', async () => {
@@ -65,40 +65,40 @@ test('a login exchanges its code for a token, once', async () => {
   assert.deepEqual([tenant, type, scope, method], ['a', 'code', 'openid email groups', 'S256']);
   const token = idToken({ nonce: parameters.nonce, exp: 100, name: 'Zoë' });
   browser.tokens = { id_token: token, refresh_token: 'again' };
-  assert.deepEqual(await finish(), { token, expires: 100_000, refreshToken: 'again', ...SETTINGS });
+  assert.deepEqual(await finishLogin(), { token, expires: 100_000, refreshToken: 'again', ...SETTINGS });
   const [{ code_verifier: verifier, ...form }] = browser.forms;
   const expected = { client_id: 'console', grant_type: 'authorization_code', code: 'abc' };
   assert.deepEqual(form, { ...expected, redirect_uri: `${CONSOLE}/console` });
   assert.equal(createHash('sha256').update(verifier).digest('base64url'), parameters.code_challenge);
   assert.deepEqual([browser.url, browser.storage.size], ['/console#/pods', 0]);
-  await assert.rejects(finish(), /not started here/);
+  await assert.rejects(finishLogin(), /not started here/);
 });
 
 test('responses for other logins are rejected', async () => {
   const browser = setUp();
   location.search = '?code=abc';
-  await assert.rejects(finish(), /not started here/);
+  await assert.rejects(finishLogin(), /not started here/);
   await visitLoginPage(browser);
   location.search = '?code=abc&state=other';
-  await assert.rejects(finish(), /not started here/);
+  await assert.rejects(finishLogin(), /not started here/);
   assert.deepEqual(browser.forms, []);
   await visitLoginPage(browser);
   browser.tokens = { id_token: idToken({ nonce: 'other', exp: 100 }) };
-  await assert.rejects(finish(), /another login/);
+  await assert.rejects(finishLogin(), /another login/);
 });
 
 test('errors from the identity provider are reported', async () => {
   const browser = setUp();
   await visitLoginPage(browser, 'error=access_denied');
-  await assert.rejects(finish(), /refused: access_denied/);
+  await assert.rejects(finishLogin(), /refused: access_denied/);
   await visitLoginPage(browser);
   browser.tokens = { error: 'invalid_grant', error_description: 'the code has expired' };
-  await assert.rejects(finish(), /no token: the code has expired/);
+  await assert.rejects(finishLogin(), /no token: the code has expired/);
 });
 
 test('the login page must use HTTPS', async () => {
   const browser = setUp({ authorization_endpoint: 'http://login.example/authorize' });
-  await assert.rejects(begin(SETTINGS), /does not use HTTPS/);
+  await assert.rejects(beginLogin(SETTINGS), /does not use HTTPS/);
   assert.equal(browser.url, null);
 });
 
@@ -106,13 +106,13 @@ test('an expired token is renewed once for all requests', async () => {
   const browser = setUp();
   const expired = { token: 'old', expires: 0, refreshToken: 'again', ...SETTINGS };
   const token = idToken({ exp: 2 ** 40 });
-  save(expired);
+  saveCredentials(expired);
   browser.tokens = { id_token: token };
   assert.deepEqual(await Promise.all([currentToken(), currentToken()]), [token, token]);
   assert.deepEqual(browser.forms, [{ client_id: 'console', grant_type: 'refresh_token', refresh_token: 'again' }]);
-  assert.equal(current().refreshToken, 'again');
+  assert.equal(currentCredentials().refreshToken, 'again');
 
-  save(expired);
+  saveCredentials(expired);
   browser.tokens = { error: 'invalid_grant' };
   assert.deepEqual([await currentToken(), await currentToken()], ['old', 'old']);
   assert.equal(browser.forms.length, 2, 'a rejected renewal is not repeated');

@@ -3,7 +3,7 @@ import test from 'node:test';
 import { linePath } from '../../assets/chart.js';
 import { toNumber } from '../../assets/list.js';
 import { matcher, sortItems, visibleRange } from '../../assets/table.js';
-import { ALL, PERIOD, Samples, recordNodes } from '../../assets/usage.js';
+import { ALL_NODES, RETENTION_PERIOD, Samples, recordNodes } from '../../assets/usage.js';
 
 test('only the visible rows and a margin are rendered', () => {
   assert.deepEqual(visibleRange(0, 360, 36, 10_000), [0, 20]);
@@ -34,18 +34,18 @@ test('usage is kept for an hour', () => {
     { metadata: { name: 'n2' }, usage: { cpu: '1', memory: '2Ki' } },
   ];
   recordNodes(samples, items, 1000);
-  recordNodes(samples, items, PERIOD);
-  assert.deepEqual(samples.of(ALL), [[1000, 1.5, 3072], [PERIOD, 1.5, 3072]]);
-  recordNodes(samples, items, PERIOD + 1000);
-  assert.deepEqual(samples.of('n1').map(([time]) => time), [PERIOD, PERIOD + 1000]);
-  assert.equal(samples.latest('n1', PERIOD + 1000)[1], 0.5);
-  assert.equal(samples.latest('n1', 2 * PERIOD), null);
+  recordNodes(samples, items, RETENTION_PERIOD);
+  assert.deepEqual(samples.of(ALL_NODES), [[1000, 1.5, 3072], [RETENTION_PERIOD, 1.5, 3072]]);
+  recordNodes(samples, items, RETENTION_PERIOD + 1000);
+  assert.deepEqual(samples.of('n1').map(([time]) => time), [RETENTION_PERIOD, RETENTION_PERIOD + 1000]);
+  assert.equal(samples.latest('n1', RETENTION_PERIOD + 1000)[1], 0.5);
+  assert.equal(samples.latest('n1', 2 * RETENTION_PERIOD), null);
   const restored = new Samples();
-  restored.restore(JSON.parse(JSON.stringify(samples)), PERIOD + 1000);
+  restored.restore(JSON.parse(JSON.stringify(samples)), RETENTION_PERIOD + 1000);
   assert.deepEqual(restored.of('n2'), samples.of('n2'));
 });
 
 test('a chart line has gaps where samples are missing', () => {
-  const points = [[0, 0], [15_000, 5], [PERIOD / 2, 20], [PERIOD, 10]];
-  assert.equal(linePath(points, 10, PERIOD), 'M0.0 80.0L2.5 40.0M300.0 0.0M600.0 0.0');
+  const points = [[0, 0], [15_000, 5], [RETENTION_PERIOD / 2, 20], [RETENTION_PERIOD, 10]];
+  assert.equal(linePath(points, 10, RETENTION_PERIOD), 'M0.0 80.0L2.5 40.0M300.0 0.0M600.0 0.0');
 });

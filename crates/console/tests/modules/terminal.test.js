@@ -2,7 +2,7 @@ import assert from 'node:assert/strict';
 import test from 'node:test';
 import { encodeKey, encodePaste } from '../../assets/keys.js';
 import { Screen, widthOf } from '../../assets/screen.js';
-import { endMessage, frame, toCss } from '../../assets/terminal.js';
+import { encodeFrame, exitMessage, toCss } from '../../assets/terminal.js';
 
 /** Returns the lines of a screen after some output, without trailing spaces. */
 function show(output, columns = 10, rows = 4) {
@@ -109,11 +109,11 @@ test('keys send what xterm sends', () => {
 });
 
 test('channel messages are encoded, and exit statuses are described', () => {
-  assert.deepEqual([...frame(0, 'é')], [0, 0xc3, 0xa9]);
-  assert.equal(endMessage('{"status":"Success"}'), 'The shell has ended.');
+  assert.deepEqual([...encodeFrame(0, 'é')], [0, 0xc3, 0xa9]);
+  assert.equal(exitMessage('{"status":"Success"}'), 'The shell has ended.');
   const status = (message, causes = []) => JSON.stringify({ status: 'Failure', message, details: { causes } });
   const exit = [{ reason: 'ExitCode', message: '127' }];
-  assert.equal(endMessage(status('command terminated', exit)), 'The shell has ended with exit code 127.');
-  assert.match(endMessage(status('exec: "/bin/sh": stat /bin/sh: no such file or directory')), /has no shell/);
-  assert.equal(endMessage(status('the node is gone')), 'the node is gone');
+  assert.equal(exitMessage(status('command terminated', exit)), 'The shell has ended with exit code 127.');
+  assert.match(exitMessage(status('exec: "/bin/sh": stat /bin/sh: no such file or directory')), /has no shell/);
+  assert.equal(exitMessage(status('the node is gone')), 'the node is gone');
 });

@@ -1,7 +1,9 @@
 import assert from 'node:assert/strict';
 import test from 'node:test';
 import { ApiError } from '../../assets/api.js';
-import { LineReader, afterError, applyEvents, follow, keyOf, listItems, retryDelay } from '../../assets/watch.js';
+import {
+  LineReader, actionAfterError, applyEvents, keyOf, listAndWatch, listItems, retryDelay,
+} from '../../assets/watch.js';
 
 const object = (name, resourceVersion, more = {}) => ({ metadata: { name, namespace: 'a', resourceVersion }, ...more });
 
@@ -39,7 +41,7 @@ test('table rows are treated as items', () => {
 });
 
 test('the error code determines whether to list again, poll, retry or stop', () => {
-  const next = (code, isWatching) => afterError(new ApiError(code), isWatching);
+  const next = (code, isWatching) => actionAfterError(new ApiError(code), isWatching);
   assert.deepEqual([410, 401, 403, 404, 405, 500, 0].map((code) => next(code, false)),
     ['list', 'stop', 'stop', 'stop', 'stop', 'retry', 'retry']);
   assert.deepEqual([410, 401, 403, 405, 429].map((code) => next(code, true)),
@@ -68,11 +70,11 @@ async function run(steps, isHidden = () => false) {
     },
   };
   const pageVisibility = {
-    visible: async () => {},
+    waitUntilVisible: async () => {},
     whileVisible: () => (isHidden(requests.length) ? AbortSignal.abort() : stop.signal),
   };
   const report = (error) => errors.push(error?.code ?? null);
-  await follow(source, report, stop.signal, { pageVisibility, wait: async () => {} });
+  await listAndWatch(source, report, stop.signal, { pageVisibility, wait: async () => {} });
   return { requests, errors };
 }
 
