@@ -9,7 +9,7 @@ use crate::snapshot::directory;
 use crate::snapshot::format::SnapshotFile;
 use crate::snapshot::objects::{ObjectId, find_object};
 use crate::snapshot::recovery_key;
-use crate::snapshot::secret::{SnapshotSecret, missing_secret, printable};
+use crate::snapshot::secret::{SnapshotSecret, missing_secret_message, strip_control_characters};
 use anyhow::{Context, Result, bail};
 use kybern_api::error::{Reason, Status};
 use kybern_api::{codec, kinds, tree};
@@ -36,7 +36,7 @@ pub fn run(args: HistoryArgs) -> Result<()> {
         let mut states = read_states(api, &Resource::new(group, &version, plural), id).await;
         if let Some(dir) = &args.from_snapshots {
             let cluster_recovery_key =
-                if secret.is_none() { recovery_key::existing(api).await.ok().flatten() } else { None };
+                if secret.is_none() { recovery_key::get_secret(api).await.ok().flatten() } else { None };
             let kube_system = api.get(&Resource::new("", "v1", "namespaces"), "", "kube-system").await;
             let cluster_uid = kube_system.map(|namespace| namespace.metadata.uid.to_string()).unwrap_or_default();
             let snapshot_states =
@@ -46,13 +46,13 @@ pub fn run(args: HistoryArgs) -> Result<()> {
             if is_in_snapshot && matches!(&states, Err(status) if status.reason == Reason::NotFound) {
                 states = Ok(Vec::new());
             }
-            states = states.map(|recent| merge(recent, snapshot_states));
+            states = states.map(|recent| merge_states(recent, snapshot_states));
         }
         Ok((is_namespaced, states?))
     })?;
     let id = ObjectId { group, plural, namespace: if is_namespaced { &args.namespace } else { "" }, name };
     if let Some(revision) = args.revision {
-        let object = find_revision(&states, revision).with_context(|| format!("cannot show {id}"))?;
+        let object = object_at_revision(&states, revision).with_context(|| format!("cannot show {id}"))?;
         return print_document(object, args.output.unwrap_or(OutputFormat::Yaml));
     }
     let mut changes = changes(&states, id.is_secret());
@@ -132,12 +132,17 @@ fn read_snapshots(
     let mut states = Vec::new();
     for entry in directory::list(dir)? {
         let Ok(header) = &entry.header else { continue };
-        let Some(secret) = secret else { bail!("cannot read {}: {}", entry.name, missing_secret(&header.encryption)) };
+        let Some(secret) = secret else {
+            bail!("cannot read {}: {}", entry.name, missing_secret_message(&header.encryption))
+        };
         let found = SnapshotFile::open(&dir.join(&entry.name)).and_then(|file| file.decrypt(secret));
         let found = match found.and_then(|mut reader| find_object(&mut reader, id)) {
             Ok(found) => found,
             Err(error) => {
-                eprintln!("{}", printable(&format!("cannot read {}, skipping it: {error:#}", entry.name)));
+                eprintln!(
+                    "{}",
+                    strip_control_characters(&format!("cannot read {}, skipping it: {error:#}", entry.name))
+                );
                 continue;
             }
         };
@@ -153,7 +158,7 @@ fn read_snapshots(
 
 /// Returns the `recent` states (from the API server), followed by the states in `older` (from snapshots) that predate
 /// them. The result is sorted newest first.
-fn merge(mut recent: Vec<PastState>, mut older: Vec<PastState>) -> Vec<PastState> {
+fn merge_states(mut recent: Vec<PastState>, mut older: Vec<PastState>) -> Vec<PastState> {
     let oldest_recent = recent.last().map_or(u64::MAX, |state| state.revision);
     older.retain(|state| state.revision < oldest_recent);
     older.sort_by_key(|state| std::cmp::Reverse((state.revision, state.last_revision)));
@@ -163,7 +168,7 @@ fn merge(mut recent: Vec<PastState>, mut older: Vec<PastState>) -> Vec<PastState
 }
 
 /// Returns the object as it was at a revision.
-fn find_revision(states: &[PastState], revision: u64) -> Result<&Value> {
+fn object_at_revision(states: &[PastState], revision: u64) -> Result<&Value> {
     let found = states.iter().find(|state| (state.revision..=state.last_revision).contains(&revision));
     match found.map(|state| state.object.as_ref()) {
         Some(Some(object)) => Ok(object),
@@ -188,7 +193,7 @@ fn print_document(document: &impl Serialize, format: OutputFormat) -> Result<()>
 fn print_change(change: &Change) {
     let revision = change.revision.map_or("-".to_owned(), |revision| revision.to_string());
     let time = if change.time.is_empty() { "-" } else { &change.time };
-    let kind = match change.change {
+    let kind = match change.kind {
         ChangeKind::Created => "created",
         ChangeKind::Updated => "updated",
         ChangeKind::Deleted => "deleted",
@@ -203,13 +208,13 @@ fn print_change(change: &Change) {
     if let Some(id) = &change.audit_id {
         line += &format!("; audit ID {id}");
     }
-    println!("{}", printable(&line));
+    println!("{}", strip_control_characters(&line));
     for field in &change.fields {
         let values = match (&field.old, &field.new) {
             (None, None) => String::new(),
             (old, new) => format!(": {} -> {}", describe_value(old.as_ref()), describe_value(new.as_ref())),
         };
-        println!("{}", printable(&format!("    {}{values}", field.path)));
+        println!("{}", strip_control_characters(&format!("    {}{values}", field.path)));
     }
 }
 
@@ -249,11 +254,11 @@ mod tests {
         for item in [item("MODIFIED", 50), item("ADDED", 40), item("DELETED", 30), item("", 20)] {
             add_state(&mut recent, &item);
         }
-        let states = merge(recent, vec![snapshot(20, 25), snapshot(10, 12), snapshot(10, 15), snapshot(5, 6)]);
+        let states = merge_states(recent, vec![snapshot(20, 25), snapshot(10, 12), snapshot(10, 15), snapshot(5, 6)]);
         const ABSENT: u64 = 0;
         const UNKNOWN: u64 = 1;
         // Returns the revision of the snapshot that has the object, or else the object's resource version.
-        let find = |revision| match find_revision(&states, revision) {
+        let find = |revision| match object_at_revision(&states, revision) {
             Ok(object) => {
                 let version = tree::text(object, "metadata.resourceVersion").parse().ok();
                 object["from"].as_u64().or(version).unwrap()

@@ -1,13 +1,13 @@
 //! `kybern snapshot`: saves, lists, checks, restores and prunes snapshots of the cluster.
 
 use super::identity::{find_resource, with_client};
-use super::recover::is_running;
+use super::recover::accepts_connections;
 use super::snapshot_diff;
 use crate::cli::{SnapshotCommand, SnapshotLocationArgs, SnapshotSaveArgs, SnapshotSecretArgs};
 use crate::kubeconfig::KubeconfigPaths;
 use crate::roles::snapshots::PATH;
 use crate::runtime::AsyncRuntime;
-use crate::snapshot::directory::{self, Entry, UnfinishedSnapshot};
+use crate::snapshot::directory::{self, SnapshotEntry, UnfinishedSnapshot};
 use crate::snapshot::extract::extract;
 use crate::snapshot::format::{Header, SnapshotFile};
 use crate::snapshot::local::LocalServer;
@@ -15,7 +15,7 @@ use crate::snapshot::objects::ObjectId;
 use crate::snapshot::recovery_key;
 use crate::snapshot::restore::restore;
 use crate::snapshot::s3::{self, Bucket, S3Config};
-use crate::snapshot::secret::{KeyDerivation, SnapshotSecret, printable};
+use crate::snapshot::secret::{KeyDerivation, SnapshotSecret, strip_control_characters};
 use anyhow::{Context, Result, anyhow, bail};
 use futures::StreamExt;
 use kybern_api::environment::{Clock, SystemClock};
@@ -47,10 +47,10 @@ pub fn run(command: SnapshotCommand) -> Result<ExitCode> {
             println!("{}", verify(&file, read_secret(&secret)?.as_ref()).with_context(context)?);
         }
         SnapshotCommand::Restore { file, secret, data_dir } => {
-            let restored = restore(&file, read_secret(&secret)?.as_ref(), &data_dir, SystemClock::default().now())?;
-            let (description, quorum_note) = (describe(&restored.header), quorum_note(&restored.header));
-            println!("restored {} keys from the {description}{quorum_note}", restored.keys);
-            if let Some(warning) = old_cluster_warning(&restored.old_servers) {
+            let outcome = restore(&file, read_secret(&secret)?.as_ref(), &data_dir, SystemClock::default().now())?;
+            let (description, quorum_note) = (describe_snapshot(&outcome.header), quorum_note(&outcome.header));
+            println!("restored {} keys from the {description}{quorum_note}", outcome.key_count);
+            if let Some(warning) = old_cluster_warning(&outcome.old_servers) {
                 println!("{warning}");
             }
             println!("start this server with its former configuration, then let new servers join it");
@@ -62,15 +62,15 @@ pub fn run(command: SnapshotCommand) -> Result<ExitCode> {
                 None => directory::prune(&location.dir.dir, None, keep, now)?,
             };
             for name in deleted_names {
-                println!("{} is deleted", printable(&name));
+                println!("{} is deleted", strip_control_characters(&name));
             }
         }
         SnapshotCommand::Extract { file, object, namespace, secret } => {
             let (kind, name) = object.split_once('/').with_context(|| format!("{object}: must be KIND/NAME"))?;
             let (group, plural) = find_resource(kind)?;
             let id = ObjectId { group, plural, namespace: &namespace, name };
-            let extracted = extract(&file, read_secret(&secret)?.as_ref(), id);
-            print!("{}", extracted.with_context(|| format!("cannot read {}", file.display()))?);
+            let yaml = extract(&file, read_secret(&secret)?.as_ref(), id);
+            print!("{}", yaml.with_context(|| format!("cannot read {}", file.display()))?);
         }
         SnapshotCommand::Diff(args) => return snapshot_diff::run(args),
         SnapshotCommand::Key { kubeconfig } => {
@@ -99,7 +99,7 @@ pub(super) fn find_secret(
     if secret.is_some() || matches!(snapshot.header().encryption, KeyDerivation::Passphrase { .. }) {
         return Ok(secret);
     }
-    Ok(with_client(kubeconfig, async |api| recovery_key::existing(api).await).ok().flatten())
+    Ok(with_client(kubeconfig, async |api| recovery_key::get_secret(api).await).ok().flatten())
 }
 
 fn open_bucket(config: &Path) -> Result<Bucket> {
@@ -132,7 +132,7 @@ fn save(args: SnapshotSaveArgs) -> Result<PathBuf> {
         let result = with_client(&args.kubeconfig, async |api| {
             let key = match &secret {
                 Some(secret) => secret.new_file_key()?,
-                None => recovery_key::secret(api).await?.new_file_key()?,
+                None => recovery_key::get_or_create_secret(api).await?.new_file_key()?,
             };
             let request = kybern_json::to_vec(&key)?;
             let mut chunks = api.post_stream(PATH, request.into()).await.context("the cluster rejected the request")?;
@@ -146,9 +146,9 @@ fn save(args: SnapshotSaveArgs) -> Result<PathBuf> {
     };
     let (path, header) = snapshot.finish(|header| match name {
         Some(name) => name.to_owned(),
-        None => directory::new_name("manual-", header).into(),
+        None => directory::new_file_name("manual-", header).into(),
     })?;
-    let (description, quorum_note) = (describe(&header), quorum_note(&header));
+    let (description, quorum_note) = (describe_snapshot(&header), quorum_note(&header));
     println!("{}: {description}, encrypted with the {}{quorum_note}", path.display(), header.encryption);
     Ok(path)
 }
@@ -190,13 +190,13 @@ fn download(name: &str, config: &Path, dir: &Path) -> Result<()> {
     let mut file = UnfinishedSnapshot::create(dir, directory::spare_space(dir)?)?;
     block_on(bucket.download(name, &mut file))?;
     let (path, header) = file.finish(|_| name)?;
-    println!("{}: {}{}", path.display(), describe(&header), quorum_note(&header));
+    println!("{}: {}{}", path.display(), describe_snapshot(&header), quorum_note(&header));
     Ok(())
 }
 
-fn print_list(entries: Vec<Entry>) {
+fn print_list(entries: Vec<SnapshotEntry>) {
     println!("{:<56} {:<21} {:<9} {:<11} {:>10} ENCRYPTED WITH", "NAME", "CREATED", "CLUSTER", "REVISION", "SIZE");
-    for Entry { name, size, header } in entries {
+    for SnapshotEntry { name, size, header } in entries {
         let (created, cluster, revision, encryption) = match &header {
             Ok(header) => {
                 let quorum_note = if header.without_quorum { ", without a quorum" } else { "" };
@@ -208,16 +208,16 @@ fn print_list(entries: Vec<Entry>) {
         };
         let size = format!("{:.1} MB", size as f64 / 1e6);
         let line = format!("{name:<56} {created:<21} {cluster:<9} {revision:<11} {size:>10} {encryption}");
-        println!("{}", printable(&line));
+        println!("{}", strip_control_characters(&line));
     }
 }
 
 /// Verifies a snapshot's checksums and, if a passphrase or key is given, its content. Returns the message to print.
 fn verify(file: &Path, secret: Option<&SnapshotSecret>) -> Result<String> {
-    let header = SnapshotFile::open(file)?.check()?;
+    let header = SnapshotFile::open(file)?.verify_checksums()?;
     let Some(secret) = secret else {
         let hint = "pass its passphrase or key to check the content too";
-        return Ok(format!("{} is complete and undamaged; {hint}{}", describe(&header), quorum_note(&header)));
+        return Ok(format!("{} is complete and undamaged; {hint}{}", describe_snapshot(&header), quorum_note(&header)));
     };
     let mut reader = SnapshotFile::open(file)?.decrypt(secret)?;
     let mut key_count = 0;
@@ -227,11 +227,11 @@ fn verify(file: &Path, secret: Option<&SnapshotSecret>) -> Result<String> {
             key_count += 1;
         }
     }
-    Ok(format!("{} can be restored: {key_count} keys{}", describe(&header), quorum_note(&header)))
+    Ok(format!("{} can be restored: {key_count} keys{}", describe_snapshot(&header), quorum_note(&header)))
 }
 
-pub(super) fn describe(header: &Header) -> String {
-    printable(&format!("snapshot of {} at revision {}", rfc3339(header.created), header.revision))
+pub(super) fn describe_snapshot(header: &Header) -> String {
+    strip_control_characters(&format!("snapshot of {} at revision {}", rfc3339(header.created), header.revision))
 }
 
 /// Returns a note to append to the description of a snapshot that was saved without a quorum, or an empty string.
@@ -242,10 +242,11 @@ fn quorum_note(header: &Header) -> &'static str {
 
 /// Returns a warning if servers of the old cluster are still running.
 fn old_cluster_warning(servers: &[SocketAddr]) -> Option<String> {
-    let running: Vec<String> = servers.iter().filter(|server| is_running(*server)).map(ToString::to_string).collect();
+    let running_servers: Vec<String> =
+        servers.iter().filter(|server| accepts_connections(*server)).map(ToString::to_string).collect();
     let advice = "stop them first, because nodes and clients would use both clusters";
-    (!running.is_empty())
-        .then(|| format!("servers of the old cluster are still running ({}): {advice}", running.join(", ")))
+    (!running_servers.is_empty())
+        .then(|| format!("servers of the old cluster are still running ({}): {advice}", running_servers.join(", ")))
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@ use super::ask_to_continue;
 use super::service::{self, ROLES, RoleArgs};
 use crate::cli::{self, AgentArgs, Cli, UninstallArgs};
 use crate::config::AgentConfig;
-use crate::config::data_dir::{ROLE_ENTRIES, RUN_ENTRIES, owned_entries};
+use crate::config::data_dir::{DATA_DIR_ENTRIES, RUN_DIR_ENTRIES, owned_entries};
 use crate::runtime::AsyncRuntime;
 use crate::{defaults, dev};
 use anyhow::{Context, Result, bail};
@@ -44,7 +44,7 @@ pub fn run(args: &UninstallArgs) -> Result<()> {
     let plugin_dirs: BTreeSet<&Path> =
         plugin_dirs.filter(|directory| plugins::directory::is_owned_by_kybern(directory)).collect();
     let all_directories = directories.union(&plugin_dirs).copied().collect();
-    if !args.keep_files && !args.yes && !confirm(&all_directories)? {
+    if !args.keep_files && !args.yes && !confirm_deletion(&all_directories)? {
         bail!("nothing has been removed");
     }
     stop_services();
@@ -73,7 +73,7 @@ pub fn run(args: &UninstallArgs) -> Result<()> {
 /// Returns the configuration of each service on this machine, or the default configuration if there is none. A server
 /// is represented by an `AgentConfig` too, because only its directories matter.
 fn find_nodes(args: &UninstallArgs) -> Result<Vec<AgentConfig>> {
-    let mut node_args: Vec<AgentArgs> = service::installed()?
+    let mut node_args: Vec<AgentArgs> = service::installed_roles()?
         .into_iter()
         .map(|role| match role {
             RoleArgs::Agent(agent) => *agent,
@@ -97,7 +97,7 @@ fn find_nodes(args: &UninstallArgs) -> Result<Vec<AgentConfig>> {
 }
 
 /// Asks whether to delete the data.
-fn confirm(directories: &BTreeSet<&Path>) -> Result<bool> {
+fn confirm_deletion(directories: &BTreeSet<&Path>) -> Result<bool> {
     let mut locations: Vec<String> = directories.iter().map(|directory| directory.display().to_string()).collect();
     locations.push(service::CONFIG_DIR.into());
     locations.extend(dev::cluster_names().into_iter().map(|name| format!("the dev cluster {name}")));
@@ -114,7 +114,7 @@ fn confirm(directories: &BTreeSet<&Path>) -> Result<bool> {
 /// Stops and disables the services. If systemd is not running, systemctl fails, and [`check_stopped`] reports any
 /// process that is left.
 fn stop_services() {
-    for unit in ROLES.map(service::unit) {
+    for unit in ROLES.map(service::unit_name) {
         if UNIT_DIRS.iter().any(|directory| Path::new(directory).join(&unit).exists()) {
             for verb in ["stop", "disable"] {
                 let _ = Command::new("systemctl").args([verb, &unit]).output();
@@ -170,7 +170,9 @@ async fn remove_node(node: &AgentConfig) -> Result<()> {
 fn remove_directory(directory: &Path, is_run_dir: bool) -> Result<()> {
     match fs::canonicalize(directory) {
         Err(error) if error.kind() == ErrorKind::NotFound => {}
-        target => remove_content(&target.with_context(|| format!("cannot read {}", directory.display()))?, is_run_dir)?,
+        target => {
+            remove_kybern_files(&target.with_context(|| format!("cannot read {}", directory.display()))?, is_run_dir)?
+        }
     }
     let is_link = fs::symlink_metadata(directory).is_ok_and(|metadata| metadata.is_symlink());
     if is_link { check_removal(directory, fs::remove_file(directory)) } else { Ok(()) }
@@ -178,19 +180,19 @@ fn remove_directory(directory: &Path, is_run_dir: bool) -> Result<()> {
 
 /// Removes a directory, given by its canonical path. If it may be shared with other programs, removes only Kybern's
 /// files.
-fn remove_content(directory: &Path, is_run_dir: bool) -> Result<()> {
+fn remove_kybern_files(directory: &Path, is_run_dir: bool) -> Result<()> {
     let mounts = mounts_below(&[directory])?;
     if let Some(mount) = mounts.iter().find(|mount| *mount != directory) {
         bail!("{} is still mounted; unmount it, then run this again", mount.display());
     }
     let is_kybern_only = directory.file_name().is_some_and(|name| name == KYBERN_DIR_NAME);
-    let mut role_entries: Vec<&str> = ROLE_ENTRIES.into_iter().flat_map(|entries| entries.names).copied().collect();
+    let mut role_entries: Vec<&str> = DATA_DIR_ENTRIES.into_iter().flat_map(|entries| entries.names).copied().collect();
     let mut created_names = owned_entries(directory);
     if is_run_dir {
-        role_entries.extend(RUN_ENTRIES.names);
+        role_entries.extend(RUN_DIR_ENTRIES.names);
         role_entries.sort_unstable();
         role_entries.dedup();
-        created_names.extend(RUN_ENTRIES.owned_entries(directory));
+        created_names.extend(RUN_DIR_ENTRIES.owned_entries(directory));
     }
     if is_kybern_only {
         let unrecorded_entries: Vec<PathBuf> =
@@ -266,8 +268,8 @@ fn remove_listed_files(list: &Path) -> Result<()> {
 
 /// Removes the `.new` file that an upgrade leaves behind if a power failure interrupts it.
 fn remove_staged_file(file: &Path) -> Result<()> {
-    let staged = PathBuf::from(format!("{}.new", file.display()));
-    check_removal(&staged, fs::remove_file(&staged))
+    let staged_file = PathBuf::from(format!("{}.new", file.display()));
+    check_removal(&staged_file, fs::remove_file(&staged_file))
 }
 
 #[cfg(test)]
@@ -324,7 +326,7 @@ mod tests {
         create_files(&run_dir, &foreign_files);
         for has_agent_run in [false, true] {
             if has_agent_run {
-                RUN_ENTRIES.record(&run_dir).unwrap();
+                RUN_DIR_ENTRIES.record_ownership(&run_dir).unwrap();
                 create_files(&run_dir, &["containerd.toml", "certs.d/docker.io/hosts.toml"]);
             }
             let is_run_dir = true;

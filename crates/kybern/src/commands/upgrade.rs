@@ -64,7 +64,7 @@ struct Release {
 
 impl Release {
     /// Parses `--to`, which is either the path of a file or a package version.
-    async fn read(to: &str) -> Result<Self> {
+    async fn from_argument(to: &str) -> Result<Self> {
         let path = Path::new(to);
         if !path.is_file() {
             if to.contains('/') || to.ends_with(".deb") {
@@ -112,7 +112,7 @@ impl Release {
         } else if !status.failure.is_empty() {
             HostProgress::Failed(status.failure.clone())
         } else if self.is_running_on(status) {
-            HostProgress::Running
+            HostProgress::RunningNewVersion
         } else {
             HostProgress::Waiting("it runs another version".to_owned())
         }
@@ -151,7 +151,7 @@ enum HostProgress {
     Waiting(String),
     /// The host has rolled back to its old version, for this reason.
     Failed(String),
-    Running,
+    RunningNewVersion,
 }
 
 /// A cluster upgrade: the release to install, and the connections to the servers.
@@ -165,13 +165,13 @@ struct Upgrade {
 
 impl Upgrade {
     async fn prepare(args: &UpgradeArgs) -> Result<Self> {
-        let release = Release::read(&args.to).await?;
+        let release = Release::from_argument(&args.to).await?;
         let connection = args.kubeconfig.connection()?;
         let members = server::send_request(&args.kubeconfig, &ServersRequest::default()).await?;
         let mut urls = connection.servers.clone();
         let mut servers = BTreeMap::new();
-        for ServerEntry { name, api, .. } in members.iter().filter(|member| !member.api.is_empty()) {
-            let url = format!("https://{api}");
+        for ServerEntry { name, api_address, .. } in members.iter().filter(|member| !member.api_address.is_empty()) {
+            let url = format!("https://{api_address}");
             urls.push(url.clone());
             let config = HttpConfig { servers: vec![url], ..connection.clone() };
             servers.insert(name.clone(), HttpTransport::new(config)?);
@@ -309,7 +309,8 @@ impl Upgrade {
         while offset < content.len() {
             let chunk = &content[offset..content.len().min(offset + PART_SIZE)];
             let action = HostAction::Upload { sha256: hash.clone(), offset: offset as u64 };
-            let uploaded_bytes = usize::try_from(self.send(&host.name, host.role, action, chunk).await?.uploaded)?;
+            let uploaded_bytes =
+                usize::try_from(self.send(&host.name, host.role, action, chunk).await?.uploaded_bytes)?;
             if uploaded_bytes == offset {
                 bail!("it did not store the uploaded data");
             }
@@ -325,8 +326,8 @@ impl Upgrade {
             Err(error) => return HostProgress::Waiting(format!("{error:#}")),
         };
         match self.release.progress(&status) {
-            HostProgress::Running => match self.check_health(host, &status).await {
-                Ok(()) => HostProgress::Running,
+            HostProgress::RunningNewVersion => match self.check_health(host, &status).await {
+                Ok(()) => HostProgress::RunningNewVersion,
                 Err(error) => HostProgress::Waiting(format!("{error:#}")),
             },
             other => other,
@@ -341,7 +342,7 @@ impl Upgrade {
         }
         if host.role == HostRole::Node {
             let node = self.any_server.get(&nodes_resource(), "", &host.name).await?.tree()?;
-            return check_ready_since(&node, status.started);
+            return check_ready_since(&node, status.start_time);
         }
         let api = self.servers.get(&host.name).context("it has no address")?;
         api.post_raw(members::PATH, kybern_json::to_vec(&ServersRequest::default())?.into()).await?;
@@ -371,7 +372,7 @@ async fn wait_until_healthy<F: Future<Output = HostProgress>>(query_progress: im
     let mut deadline = started + HEALTH_TIMEOUT;
     loop {
         match query_progress().await {
-            HostProgress::Running => return Ok(()),
+            HostProgress::RunningNewVersion => return Ok(()),
             HostProgress::Failed(reason) => bail!("{reason}; it has its old version"),
             HostProgress::Installing if started.elapsed() > INSTALL_TIMEOUT => {
                 let minutes = INSTALL_TIMEOUT.as_secs() / 60;
@@ -466,7 +467,7 @@ fn server_problem(server: &ServerEntry) -> &'static str {
         (_, "full") => "has no free disk space; free some in its data directory",
         (_, "damaged") => "has damaged data; remove it with `kybern server remove`, then let it join again",
         // A server that runs Kybern's first release does not publish its API address.
-        _ if server.api.is_empty() => "has a version that cannot upgrade itself; upgrade it by hand",
+        _ if server.api_address.is_empty() => "has a version that cannot upgrade itself; upgrade it by hand",
         _ => "",
     }
 }

@@ -3,11 +3,11 @@
 //! Objects go directly into the store, as in a restore, and not through the API. This way they keep their UIDs,
 //! timestamps, status and field ownership, and nothing else can write while the import is incomplete.
 
-use super::definition;
+use super::crd;
 use super::encryption::Decryptor;
+use super::filter::{Direction, ObjectFilter, namespaced_name, resource_skip_reason};
 use super::report::{Report, resource_name};
-use super::selection::{Direction, Selection, key_of, resource_skip_reason};
-use crate::snapshot::restore::{create_server_data, new_cluster_id, revision_raise};
+use crate::snapshot::restore::{create_server_data, new_cluster_id, revision_bump};
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 use jiff::Timestamp;
@@ -56,7 +56,7 @@ pub struct ImportOptions {
 }
 
 /// The result of an import.
-pub struct Imported {
+pub struct ImportOutcome {
     /// The objects that were imported and those that were skipped.
     pub report: Report,
     /// The ranges of Service addresses, if they are known.
@@ -74,7 +74,7 @@ pub fn import<F: Read + Seek>(
     options: &ImportOptions,
     data_dir: Option<&Path>,
     now: Timestamp,
-) -> Result<Imported> {
+) -> Result<ImportOutcome> {
     let mut importer = Importer::new(options, now)?;
     for kv in snapshot.latest_keys()? {
         importer.collect_context(&kv?)?;
@@ -87,7 +87,7 @@ pub fn import<F: Read + Seek>(
         // Saving the keys also creates `dir`, with mode 700.
         importer.keys.save(&dir.join("tls"), None)?;
         let store = dir.join("store");
-        let mut builder = StoreBuilder::create(&store, revision_raise(now, now))?;
+        let mut builder = StoreBuilder::create(&store, revision_bump(now, now))?;
         fs::set_permissions(&store, Permissions::from_mode(0o700))?;
         importer.convert_all(snapshot, &mut |kv| Ok(builder.add(kv)?))?;
         builder.finish(&new_cluster_id(), u64::try_from(snapshot.revision())?)?;
@@ -120,7 +120,7 @@ fn cluster_keys(options: &ImportOptions, now: Timestamp) -> Result<ClusterKeys> 
 struct Importer<'a> {
     decryptor: &'a Decryptor,
     keys: ClusterKeys,
-    selection: Selection,
+    filter: ObjectFilter,
     /// The storage formats of custom resources, keyed by resource name.
     custom_resources: HashMap<String, StorageFormat>,
     report: Report,
@@ -133,7 +133,7 @@ impl<'a> Importer<'a> {
         Ok(Self {
             decryptor: &options.decryptor,
             keys: cluster_keys(options, now)?,
-            selection: Selection::new(Direction::Import, options.service_account_key.is_some()),
+            filter: ObjectFilter::new(Direction::Import, options.service_account_key.is_some()),
             custom_resources: HashMap::new(),
             report: Report::default(),
             service_cidrs: Vec::new(),
@@ -141,8 +141,8 @@ impl<'a> Importer<'a> {
         })
     }
 
-    fn finish(self) -> Imported {
-        Imported { report: self.report, service_cidrs: self.service_cidrs }
+    fn finish(self) -> ImportOutcome {
+        ImportOutcome { report: self.report, service_cidrs: self.service_cidrs }
     }
 
     /// Remembers the entry if it is a Service or a CustomResourceDefinition, because these determine how other objects
@@ -162,7 +162,7 @@ impl<'a> Importer<'a> {
         let Some(def) = kinds::find(group, plural) else { return Ok(()) };
         let Some(object) = self.decode(def, kv).with_context(|| error_context(kv))? else { return Ok(()) };
         if is_service {
-            self.selection.add_service(&object);
+            self.filter.add_service(&object);
         } else if is_default_service_cidr {
             let ranges = tree::list(&object, "spec.cidrs").iter().filter_map(Value::as_str);
             self.service_cidrs = ranges.map(str::to_owned).collect();
@@ -220,10 +220,10 @@ impl<'a> Importer<'a> {
             (None, None) => return Ok(Err("its CustomResourceDefinition is missing")),
         };
         let Some(mut object) = object else { return Ok(Err("Kybern does not know its stored version")) };
-        if key_of(&object) != name {
+        if namespaced_name(&object) != name {
             bail!("the object's name does not match its key");
         }
-        if let Err(reason) = self.selection.prepare(group, plural, &mut object) {
+        if let Err(reason) = self.filter.prepare_or_skip(group, plural, &mut object) {
             return Ok(Err(reason));
         }
         let mut encoded = codec::encode(def, &object);
@@ -257,7 +257,7 @@ impl<'a> Importer<'a> {
         let mut value = self.decrypt(kv)?;
         if def.group == custom_resources::GROUP && value.starts_with(b"{") {
             let mut definition = kybern_json::from_slice(&value)?;
-            definition::upgrade(&mut definition);
+            crd::convert_to_v1(&mut definition);
             value = definition.to_string().into_bytes().into();
         }
         match codec::decode_etcd_value(def, &value) {

@@ -2,10 +2,10 @@
 
 use super::reload::Reloader;
 use crate::cli::AgentArgs;
-use crate::config::data_dir::RUN_ENTRIES;
-use crate::config::{AgentConfig as Settings, Component};
+use crate::config::data_dir::RUN_DIR_ENTRIES;
+use crate::config::{AgentConfig, Component};
 use crate::telemetry::LogLevel;
-use crate::upgrade::HostProgram;
+use crate::upgrade::HostUpgrader;
 use crate::{defaults, reclaim, telemetry};
 use anyhow::{Context, Result, bail};
 use kybern_api::environment::SystemIdGenerator;
@@ -41,7 +41,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// # Errors
 /// Returns an error that states the cause and how to fix it.
 pub fn run(args: AgentArgs) -> Result<()> {
-    let settings = Settings::resolve(args.clone())?;
+    let settings = AgentConfig::resolve(args.clone())?;
     if !nix::unistd::geteuid().is_root() {
         bail!("an agent needs root for containers and networks; run it with sudo");
     }
@@ -56,9 +56,9 @@ pub fn run(args: AgentArgs) -> Result<()> {
         if let Err(error) = record_run_entries(&settings.run_dir) {
             tracing::warn!("cannot record which files in --run-dir belong to Kybern: {error:#}");
         }
-        let program = HostProgram::start("agent", &settings.data_dir, stop.clone())?;
-        let result = run_agent(settings, program.clone(), stop).await;
-        program.record_end(&result);
+        let upgrader = HostUpgrader::start("agent", &settings.data_dir, stop.clone())?;
+        let result = run_agent(settings, upgrader.clone(), stop).await;
+        upgrader.record_exit(&result);
         result
     });
     runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
@@ -69,21 +69,21 @@ pub fn run(args: AgentArgs) -> Result<()> {
 /// would otherwise create it with the restrictive mode 700.
 fn record_run_entries(run_dir: &Path) -> Result<()> {
     std::fs::create_dir_all(run_dir)?;
-    RUN_ENTRIES.record(run_dir)
+    RUN_DIR_ENTRIES.record_ownership(run_dir)
 }
 
 /// Reloads the configuration whenever a reload is requested, until `stop` is cancelled.
 async fn update_settings(args: AgentArgs, mut reloader: Reloader, log_level: LogLevel, stop: CancellationToken) {
-    while stop.run_until_cancelled(reloader.requested()).await.is_some() {
-        let apply = |settings: Settings| {
+    while stop.run_until_cancelled(reloader.wait_for_request()).await.is_some() {
+        let apply = |settings: AgentConfig| {
             log_level.set_debug(settings.telemetry.debug);
             Ok(())
         };
-        reloader.reload(|| Settings::resolve(args.clone()), apply);
+        reloader.reload(|| AgentConfig::resolve(args.clone()), apply);
     }
 }
 
-async fn run_agent(settings: Settings, program: HostProgram, stop: CancellationToken) -> Result<()> {
+async fn run_agent(settings: AgentConfig, upgrader: HostUpgrader, stop: CancellationToken) -> Result<()> {
     let address = settings.server.trim_start_matches("https://").trim_end_matches('/').to_owned();
     let token = settings.token.as_deref().map(str::parse::<JoinToken>).transpose().context("--token can't be used")?;
     let join = JoinConfig {
@@ -100,10 +100,10 @@ async fn run_agent(settings: Settings, program: HostProgram, stop: CancellationT
     let config = node_agent_config(&settings)?;
     let agent =
         Agent::new(config, join, networks, Arc::new(crate::clock::cluster_clock()?), Arc::new(SystemIdGenerator));
-    Ok(agent.with_host_handler(Arc::new(program)).run(stop).await?)
+    Ok(agent.with_host_handler(Arc::new(upgrader)).run(stop).await?)
 }
 
-fn node_agent_config(settings: &Settings) -> Result<Config> {
+fn node_agent_config(settings: &AgentConfig) -> Result<Config> {
     let mut config = Config::new(&settings.name, &settings.data_dir, &settings.run_dir, IpAddr::V4(settings.address));
     config.kubelet_dir.clone_from(&settings.kubelet_root_dir);
     config.node_ip6 = settings.ipv6_address;
@@ -113,7 +113,7 @@ fn node_agent_config(settings: &Settings) -> Result<Config> {
     config.taints = settings.taints.iter().map(|t| parse_taint(t)).collect::<Result<_>>()?;
     config.upstream_dns.clone_from(&settings.upstream_dns);
     config.unsafe_sysctls.clone_from(&settings.unsafe_sysctls);
-    config.registries_file.clone_from(&settings.registries);
+    config.registries_file.clone_from(&settings.registries_file);
     config.static_pod_path.clone_from(&settings.static_pod_path);
     config.system_reserved =
         settings.system_reserved.iter().map(|(k, v)| parse_reserved(k, v)).collect::<Result<_>>()?;
@@ -122,10 +122,10 @@ fn node_agent_config(settings: &Settings) -> Result<Config> {
         let millicores = i64::try_from(cpus.len()).unwrap_or(0) * 1000;
         config.system_reserved.insert("cpu".into(), Quantity::from_milli(millicores));
     }
-    config.image_gc_thresholds = settings.image_gc;
+    config.image_gc_thresholds = settings.image_gc_thresholds;
     config.image_verification = parse_verification_policy(&settings.image_verification)?;
     config.offline_restart = settings.offline_restart;
-    config.share_images = !settings.disabled.contains(&Component::ImageSharing);
+    config.share_images = !settings.disabled_components.contains(&Component::ImageSharing);
     config.eviction_thresholds = match settings.eviction_hard.as_slice() {
         [] => Thresholds::default(),
         thresholds => Thresholds::parse(thresholds).map_err(|e| anyhow::anyhow!("--eviction-hard {e}"))?,
@@ -135,7 +135,7 @@ fn node_agent_config(settings: &Settings) -> Result<Config> {
     let listen_address = |port| SocketAddr::new(wildcard, port);
     config.kubelet_address = settings.kubelet_port.map(listen_address);
     config.proxy_healthz_address = settings.kube_proxy_healthz_port.map(listen_address);
-    if settings.disabled.contains(&Component::Ingress) {
+    if settings.disabled_components.contains(&Component::Ingress) {
         config.labels.insert(kybern_api::ingress::NODE_LABEL.into(), "false".into());
     } else {
         let (http, https) = settings.ingress_ports;

@@ -46,7 +46,7 @@ pub(super) struct LeaderTasks {
     pub(super) scheduler: watch::Receiver<kybern_scheduler::Settings>,
     pub(super) tokens: Vec<(Role, JoinToken)>,
     /// Disabled components.
-    pub(super) disabled: Vec<Component>,
+    pub(super) disabled_components: Vec<Component>,
     /// Metrics for the controllers, the scheduler and their API requests.
     pub(super) metrics: LeaderMetrics,
 }
@@ -112,7 +112,7 @@ impl LeaderTasks {
     }
 
     async fn run_controllers(self, term: u64, cancel: CancellationToken) {
-        let transports = self.transports();
+        let transports = self.transport_factory();
         let signer = ClusterSigner {
             cert_manager: self.cert_manager.clone(),
             issuer: self.api.issuer(),
@@ -127,13 +127,13 @@ impl LeaderTasks {
             ca_pem: self.cert_manager.keys().server_ca.trusted_pem(),
             metrics: Arc::new(MetricsApi::new(transports(AUTOSCALER), Arc::new(self.clock))),
             signer: Arc::new(signer),
-            transports: self.transports(),
+            transports: self.transport_factory(),
             term,
             server_name: self.name.clone(),
             custom_kinds: self.api.custom_kinds(),
             aggregated_resources: self.api.aggregated_resources(),
             peer_ports,
-            disabled: disabled_controllers(&self.disabled),
+            disabled: disabled_controllers(&self.disabled_components),
             controller_metrics: self.metrics.controllers.clone(),
         };
         tokio::select! {
@@ -159,7 +159,7 @@ impl LeaderTasks {
             let config = kybern_scheduler::Config {
                 clock: Arc::new(self.clock),
                 ids: Arc::new(SystemIdGenerator),
-                transports: self.transports(),
+                transports: self.transport_factory(),
                 term,
                 server_name: self.name.clone(),
                 settings: settings.borrow_and_update().clone(),
@@ -181,7 +181,7 @@ impl LeaderTasks {
     async fn bootstrap(self) {
         let api = self.api.loopback_transport();
         // Retry until the API server has created the namespaces that the default objects go into.
-        while let Err(e) = bootstrap::run(&api, &self.tokens, &self.disabled).await {
+        while let Err(e) = bootstrap::run(&api, &self.tokens, &self.disabled_components).await {
             tracing::debug!("cannot create all default objects yet: {e}");
             tokio::time::sleep(RETRY_DELAY).await;
         }
@@ -190,9 +190,9 @@ impl LeaderTasks {
     /// Returns a factory that creates API transports. Their requests are authorized like any other client's: shared
     /// informers act as their component's user (such as `system:kube-scheduler`), and each controller acts as its own
     /// service account.
-    fn transports(&self) -> TransportFactory {
+    fn transport_factory(&self) -> TransportFactory {
         let (api, metrics) = (self.api.clone(), self.metrics.requests.clone());
-        Arc::new(move |name| Arc::new(metrics.measure(Arc::new(api.transport(component_user(name), name)))))
+        Arc::new(move |name| Arc::new(metrics.wrap_transport(Arc::new(api.transport(component_user(name), name)))))
     }
 }
 
