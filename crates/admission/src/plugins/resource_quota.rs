@@ -20,7 +20,8 @@ impl Plugin for ResourceQuota {
         let applies = req.operation == Operation::Create && req.subresource.is_empty() && !req.namespace.is_empty();
         let Some(object) = obj.filter(|_| applies && req.def.strategy.usage_varies()) else { return Ok(()) };
         for stored in ctx.objects.list("", "resourcequotas", Some(req.namespace)) {
-            let tree = stored.tree().map_err(|e| Status::internal(e.to_string()))?;
+            // A damaged quota must not block all pods in its namespace.
+            let Ok(tree) = stored.tree() else { continue };
             let quota = Quota::from_object(&tree);
             if !quota.matches_scopes(req.def, object) {
                 continue;

@@ -146,7 +146,7 @@ impl ObjectWriter<'_> {
             return Ok(WriteAttempt::done(self.dry_run_object(obj, Some(&old.object)), WriteOutcome::Deleted));
         }
         let mut ops = allocator::Allocations::release_ops(&self.server.storage, self.resource.def(), &old.tree);
-        ops.extend(quota::QuotaDelta::of(self.server, self.kind_and_namespace(), None, Some(&old.tree))?.ops());
+        ops.extend(quota::QuotaDelta::of(self.server, self.kind_and_namespace(), None, Some(&old.tree)).ops());
         let encoded = codec::encode(self.resource.def(), obj);
         drop((final_state, old.tree));
         match self.propose_change(&old.object, Mutation::Delete, Vec::new(), ops).await? {
@@ -173,12 +173,12 @@ impl ObjectWriter<'_> {
         old: Option<&Value>,
     ) -> Result<quota::QuotaDelta, Status> {
         let compute = || quota::QuotaDelta::of(self.server, self.kind_and_namespace(), new, old);
-        let charges = compute()?;
+        let charges = compute();
         if charges.check(&self.server.storage, self.resource.def(), name).is_ok() {
             return Ok(charges);
         }
         self.server.storage.cache_barrier().await?;
-        let charges = compute()?;
+        let charges = compute();
         charges.check(&self.server.storage, self.resource.def(), name)?;
         Ok(charges)
     }

@@ -8,9 +8,12 @@
 //! corrects its counters: it adds the difference between the actual usage and the counters, both read from one
 //! snapshot. Concurrent charges do no harm, because they change the usage and the counters by the same amount. Two
 //! corrections cannot both apply, because each requires the quota's revision to be unchanged.
+//!
+//! An object or a quota that cannot be decoded counts with its last decodable state, as it does for the quota
+//! controller. If this server has never seen such a state, it is ignored.
 
 use crate::registry::kinds::Kind;
-use crate::registry::quota_cache::decode_tree;
+use crate::registry::quota_cache::{decode_tree, last_decodable_tree};
 use crate::state::ServerState;
 use crate::storage::Storage;
 use bytes::Bytes;
@@ -54,31 +57,30 @@ pub struct QuotaDelta {
 
 impl QuotaDelta {
     /// Returns the charges for a change from `old` to `new`. `old` is `None` for a create, and `new` for a deletion.
-    ///
-    /// # Errors
-    /// When a stored quota cannot be read.
     pub fn of(
         server: &ServerState,
         (def, namespace): (&KindDef, &str),
         new: Option<&Value>,
         old: Option<&Value>,
-    ) -> Result<Self, Status> {
+    ) -> Self {
         let mut quota_delta = Self::default();
         if namespace.is_empty() || !server.admission.enforces_quotas {
-            return Ok(quota_delta);
+            return quota_delta;
         }
-        quota_delta.quota_object_ops = ops_for_quota_object(&server.storage, (def, namespace), new, old)?;
+        quota_delta.quota_object_ops = ops_for_quota_object(&server.storage, (def, namespace), new, old);
         // An update does not change object counts.
         if !quota::is_charged(def) || (new.is_some() && old.is_some() && !def.strategy.usage_varies()) {
-            return Ok(quota_delta);
+            return quota_delta;
         }
-        let Some(quota_kind) = server.storage.kinds.by_plural("", QUOTAS) else { return Ok(quota_delta) };
+        let Some(quota_kind) = server.storage.kinds.by_plural("", QUOTAS) else { return quota_delta };
         // Read from the store, because the caches may not yet have a quota whose creation this server has just
         // confirmed.
         for entry in entries_in_namespace(server.storage.store.view().as_ref(), &quota_kind, namespace) {
-            quota_delta.add_quota(def, namespace, server.storage.quota_cache.read(&quota_kind, &entry)?, new, old);
+            if let Some(quota) = server.storage.quota_cache.read(&quota_kind, &entry) {
+                quota_delta.add_quota(def, namespace, quota, new, old);
+            }
         }
-        Ok(quota_delta)
+        quota_delta
     }
 
     fn add_quota(
@@ -177,16 +179,16 @@ fn ops_for_quota_object(
     (def, namespace): (&KindDef, &str),
     new: Option<&Value>,
     old: Option<&Value>,
-) -> Result<Vec<Op>, Status> {
+) -> Vec<Op> {
     let quota_of = |obj: Option<&Value>| obj.and_then(|o| def.strategy.quota(o));
     match (quota_of(new), quota_of(old)) {
         (Some(quota), _) => correct_counters(storage, namespace, &quota),
         (None, Some(deleted)) => {
             let prefix = counter_prefix(namespace, &deleted);
             let (counters, _) = storage.store.view().range(prefix.as_bytes(), &prefix_end(prefix.as_bytes()), 0);
-            Ok(counters.into_iter().map(|kv| Op::Delete(kv.key)).collect())
+            counters.into_iter().map(|kv| Op::Delete(kv.key)).collect()
         }
-        (None, None) => Ok(Vec::new()),
+        (None, None) => Vec::new(),
     }
 }
 
@@ -202,7 +204,7 @@ pub(super) fn ops_for_undecodable_quota(storage: &Storage, (def, namespace): (&K
     let (mut counters, _) = view.range(prefix.as_bytes(), &prefix_end(prefix.as_bytes()), 0);
     for entry in entries_in_namespace(view.as_ref(), &quota_kind, namespace).iter().filter(|entry| entry.key != key) {
         // Any counter may belong to a second undecodable quota. They are all deleted together with the last such quota.
-        let Ok(quota) = storage.quota_cache.read(&quota_kind, entry) else { return Vec::new() };
+        let Some(quota) = storage.quota_cache.read(&quota_kind, entry) else { return Vec::new() };
         let used_prefix = counter_prefix(namespace, &quota);
         counters.retain(|counter| !counter.key.starts_with(used_prefix.as_bytes()));
     }
@@ -210,9 +212,9 @@ pub(super) fn ops_for_undecodable_quota(storage: &Storage, (def, namespace): (&K
 }
 
 /// Returns the operations that correct a quota's counters.
-fn correct_counters(storage: &Storage, namespace: &str, quota: &Quota) -> Result<Vec<Op>, Status> {
+fn correct_counters(storage: &Storage, namespace: &str, quota: &Quota) -> Vec<Op> {
     let view = storage.store.view();
-    let used = count_usage(storage, view.as_ref(), namespace, quota)?;
+    let used = count_usage(storage, view.as_ref(), namespace, quota);
     let prefix = counter_prefix(namespace, quota);
     let mut ops = Vec::new();
     for resource_name in quota.hard.keys() {
@@ -225,17 +227,19 @@ fn correct_counters(storage: &Storage, namespace: &str, quota: &Quota) -> Result
             ops.push(Op::Add { key, delta, max: i64::MAX });
         }
     }
-    Ok(ops)
+    ops
 }
 
 /// Returns how much of a quota the objects in a snapshot use.
-fn count_usage(storage: &Storage, view: &dyn View, namespace: &str, quota: &Quota) -> Result<ResourceList, Status> {
+fn count_usage(storage: &Storage, view: &dyn View, namespace: &str, quota: &Quota) -> ResourceList {
     let mut used = ResourceList::new();
     let limited_resources: BTreeSet<&SmolStr> = quota.hard.keys().collect();
     for kind in storage.kinds.all().into_iter().filter(|k| quota::is_countable(&k.def)) {
         if kind.def.strategy.usage_varies() {
             for entry in entries_in_namespace(view, &kind, namespace) {
-                quota::add(&mut used, &quota.limited_usage(&kind.def, &decode_tree(&kind, &entry)?));
+                if let Some(tree) = decode_tree(&kind, &entry).or_else(|| last_decodable_tree(&kind, &entry)) {
+                    quota::add(&mut used, &quota.limited_usage(&kind.def, &tree));
+                }
             }
         } else if quota.scopes.is_empty() {
             // Each object counts as one, so there is no need to decode it.
@@ -245,7 +249,7 @@ fn count_usage(storage: &Storage, view: &dyn View, namespace: &str, quota: &Quot
             used.extend(names.map(|n| (n, Quantity::from_int(object_count))));
         }
     }
-    Ok(used)
+    used
 }
 
 /// Returns a kind's entries in one namespace.

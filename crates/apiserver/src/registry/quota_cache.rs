@@ -3,7 +3,6 @@
 use crate::cache::reflector::Decoder;
 use crate::registry::kinds::Kind;
 use bytes::Bytes;
-use kybern_api::error::Status;
 use kybern_api::quota::Quota;
 use kybern_json::Value;
 use kybern_raftstore::model::KeyValue;
@@ -19,28 +18,34 @@ impl QuotaCache {
     /// Maximum number of entries; few clusters reach it. A full cache is cleared.
     const MAX_ENTRIES: usize = 4096;
 
-    /// Returns the parsed quota for a store entry.
-    ///
-    /// # Errors
-    /// 500 if it cannot be decoded.
-    pub(super) fn read(&self, quota_kind: &Kind, entry: &KeyValue) -> Result<Arc<Quota>, Status> {
+    /// Returns the parsed quota for a store entry. If the entry cannot be decoded, returns the quota's last decodable
+    /// state, or `None` if this server has never seen one.
+    pub(super) fn read(&self, quota_kind: &Kind, entry: &KeyValue) -> Option<Arc<Quota>> {
         if let Some((revision, quota)) = self.0.lock().get(&entry.key)
             && *revision == entry.mod_revision
         {
-            return Ok(quota.clone());
+            return Some(quota.clone());
         }
-        let quota = Arc::new(Quota::from_object(&decode_tree(quota_kind, entry)?));
+        let Some(tree) = decode_tree(quota_kind, entry) else {
+            // This is not cached, because the entry may become decodable when a missing encryption key arrives.
+            return last_decodable_tree(quota_kind, entry).map(|tree| Arc::new(Quota::from_object(&tree)));
+        };
+        let quota = Arc::new(Quota::from_object(&tree));
         let mut cache = self.0.lock();
         if cache.len() >= Self::MAX_ENTRIES {
             cache.clear();
         }
         cache.insert(entry.key.clone(), (entry.mod_revision, quota.clone()));
-        Ok(quota)
+        Some(quota)
     }
 }
 
 /// Decodes a stored entry.
-pub(super) fn decode_tree(kind: &Kind, entry: &KeyValue) -> Result<Value, Status> {
-    let object = kind.decoder.decode(entry).ok_or_else(|| Status::internal("cannot decode a stored object"))?;
-    object.tree().map_err(|e| Status::internal(e.to_string()))
+pub(super) fn decode_tree(kind: &Kind, entry: &KeyValue) -> Option<Value> {
+    kind.decoder.decode(entry)?.tree().ok()
+}
+
+/// Returns the state that the watch cache keeps for the object in an undecodable entry, if any.
+pub(super) fn last_decodable_tree(kind: &Kind, entry: &KeyValue) -> Option<Value> {
+    kind.cache.get(&kind.cache.keys().suffix_of(&entry.key))?.tree().ok()
 }

@@ -6,12 +6,13 @@
 use crate::error::retry_later;
 use crate::registry::commit::{CommitOutcome, Mutation, Precondition, Proposal, commit};
 use crate::registry::quota::{QuotaDelta, ops_for_undecodable_quota};
+use crate::registry::quota_cache::last_decodable_tree;
 use crate::registry::writer::ObjectWriter;
 use crate::request::write_options::DeleteOptions;
 use kybern_api::attributes::Attributes;
 use kybern_api::error::Status;
 use kybern_json::Value;
-use kybern_raftstore::model::Op;
+use kybern_raftstore::model::{KeyValue, Op};
 
 /// The user needs permission for this verb, in addition to `delete`.
 const UNSAFE_DELETE_VERB: &str = "unsafe-delete-ignore-read-errors";
@@ -35,7 +36,7 @@ impl ObjectWriter<'_> {
         if options.dry_run {
             return Ok(true);
         }
-        let mut ops = self.quota_release_ops();
+        let mut ops = self.quota_release_ops(&entry);
         ops.extend(ops_for_undecodable_quota(storage, (self.resource.def(), self.namespace), &entry.key));
         let proposal = Proposal {
             key,
@@ -51,18 +52,16 @@ impl ObjectWriter<'_> {
         }
     }
 
-    /// Returns the operations that subtract the object from the object counts of its namespace's quotas. The quota
-    /// controller may never have seen the object, and would then not correct the counters after the deletion.
-    fn quota_release_ops(&self) -> Vec<Op> {
+    /// Returns the operations that subtract the object's usage from its namespace's quotas. The quota controller may
+    /// never have seen the object, and would then not correct the counters after the deletion.
+    fn quota_release_ops(&self, entry: &KeyValue) -> Vec<Op> {
         let def = self.resource.def();
-        // If the usage depends on the object's content, it is unknown. The quota controller's status updates fail while
-        // the object exists, so the first update that succeeds corrects the counters.
-        if def.strategy.usage_varies() {
-            return Vec::new();
-        }
-        // A quota that cannot be decoded must not prevent the deletion, because it may be the object to delete.
-        let quota_delta =
-            QuotaDelta::of(self.server, (def, self.namespace), None, Some(&Value::Null)).unwrap_or_default();
+        // If the usage depends on the object's content, the object counts only with its last decodable state.
+        let counted_state = match def.strategy.usage_varies() {
+            true => last_decodable_tree(&self.resource.kind, entry),
+            false => Some(Value::Null),
+        };
+        let quota_delta = QuotaDelta::of(self.server, (def, self.namespace), None, counted_state.as_ref());
         quota_delta.ops().collect()
     }
 }

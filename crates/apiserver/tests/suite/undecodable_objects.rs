@@ -1,4 +1,4 @@
-//! Tests lists and watches while a stored object cannot be decoded.
+//! Tests lists, watches and writes while a stored object cannot be decoded.
 
 use crate::helpers::{code_and_reason, expire_changes, no_body};
 use futures::StreamExt;
@@ -15,6 +15,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 const SECRETS: &str = "/api/v1/namespaces/default/secrets";
+const PODS: &str = "/api/v1/namespaces/default/pods";
+const QUOTAS: &str = "/api/v1/namespaces/default/resourcequotas";
 const UNSAFE_OPTION: &str = "ignoreStoreReadErrorWithClusterBreakingPotential";
 const STORAGE_KEY: &str = "/registry/core/secrets/default/a";
 
@@ -50,6 +52,14 @@ async fn write_with_missing_key(server: &TestServer, encryptor: &TestEncryptor) 
     let value = server.store.get(STORAGE_KEY.as_bytes()).expect("it is stored").value;
     let put = Op::Put { key: STORAGE_KEY.into(), value, revision_offset: None, lease: 0, ttl: None };
     server.store.txn(Txn { ops: vec![put], ..Txn::default() }).await.expect("written");
+}
+
+/// Stores a value that is not JSON as an object in the namespace `default`, and waits until the cache has seen it.
+async fn write_garbage(server: &TestServer, plural: &str, name: &str) {
+    let key = format!("/registry/core/{plural}/default/{name}");
+    let put = Op::Put { key: key.into(), value: "not JSON".into(), revision_offset: None, lease: 0, ttl: None };
+    server.store.txn(Txn { ops: vec![put], ..Txn::default() }).await.expect("written");
+    assert_eq!(server.call("GET", &format!("/api/v1/namespaces/default/{plural}"), &no_body()).await.code, 500);
 }
 
 #[tokio::test]
@@ -138,7 +148,7 @@ async fn an_undecodable_object_is_deleted_only_with_the_unsafe_option() {
 async fn an_unsafe_deletion_releases_the_quota_of_the_object() {
     let (server, encryptor) = start().await;
     let quota = json!({"metadata": {"name": "q"}, "spec": {"hard": {"secrets": "2", "count/secrets": "2"}}});
-    assert_eq!(server.call("POST", "/api/v1/namespaces/default/resourcequotas", &quota).await.code, 201);
+    assert_eq!(server.call("POST", QUOTAS, &quota).await.code, 201);
     write_with_missing_key(&server, &encryptor).await;
     assert_eq!(server.call("DELETE", &format!("{SECRETS}/a"), &json!({UNSAFE_OPTION: true})).await.code, 200);
     encryptor.is_key_missing.store(false, Ordering::SeqCst);
@@ -150,19 +160,45 @@ async fn an_unsafe_deletion_releases_the_quota_of_the_object() {
 #[tokio::test]
 async fn an_unsafe_deletion_of_a_quota_deletes_only_its_own_counters() {
     let (server, _) = start().await;
-    let quotas = "/api/v1/namespaces/default/resourcequotas";
     for (name, limit) in [("damaged", "9"), ("intact", "2")] {
         let quota = json!({"metadata": {"name": name}, "spec": {"hard": {"secrets": limit}}});
-        assert_eq!(server.call("POST", quotas, &quota).await.code, 201);
+        assert_eq!(server.call("POST", QUOTAS, &quota).await.code, 201);
     }
     let count_counters = || server.store.view().count(b"/quota/", b"/quota0");
     assert_eq!(count_counters(), 2);
-    let key = "/registry/core/resourcequotas/default/damaged";
-    let put = Op::Put { key: key.into(), value: "not JSON".into(), revision_offset: None, lease: 0, ttl: None };
-    server.store.txn(Txn { ops: vec![put], ..Txn::default() }).await.expect("written");
-    assert_eq!(server.call("DELETE", &format!("{quotas}/damaged"), &json!({UNSAFE_OPTION: true})).await.code, 200);
+    write_garbage(&server, "resourcequotas", "damaged").await;
+    assert_eq!(server.call("DELETE", &format!("{QUOTAS}/damaged"), &json!({UNSAFE_OPTION: true})).await.code, 200);
     assert_eq!(count_counters(), 1);
     assert_eq!(server.call("POST", SECRETS, &objects::secret("c", "aGVsbG8=")).await.code, 403);
+}
+
+#[tokio::test]
+async fn an_undecodable_pod_counts_with_its_last_decodable_state() {
+    let server = TestServer::start().await;
+    assert_eq!(server.call("POST", PODS, &objects::pod("damaged")).await.code, 201);
+    write_garbage(&server, "pods", "damaged").await;
+    write_garbage(&server, "pods", "never-decoded").await;
+    let quota = json!({"metadata": {"name": "q"}, "spec": {"hard": {"pods": "2"}}});
+    assert_eq!(server.call("POST", QUOTAS, &quota).await.code, 201);
+    assert_eq!(server.call("POST", PODS, &objects::pod("a")).await.code, 201);
+    for (name, code) in [("never-decoded", 403), ("damaged", 201)] {
+        assert_eq!(server.call("DELETE", &format!("{PODS}/{name}"), &json!({UNSAFE_OPTION: true})).await.code, 200);
+        assert_eq!(server.call("POST", PODS, &objects::pod("b")).await.code, code, "after deleting {name}");
+    }
+}
+
+#[tokio::test]
+async fn an_undecodable_quota_is_enforced_with_its_last_decodable_state() {
+    let server = TestServer::start().await;
+    let quota = json!({"metadata": {"name": "damaged"}, "spec": {"hard": {"pods": "1"}}});
+    assert_eq!(server.call("POST", QUOTAS, &quota).await.code, 201);
+    write_garbage(&server, "resourcequotas", "damaged").await;
+    write_garbage(&server, "resourcequotas", "never-decoded").await;
+    for (name, code) in [("a", 201), ("b", 403)] {
+        assert_eq!(server.call("POST", PODS, &objects::pod(name)).await.code, code, "{name}");
+    }
+    assert_eq!(server.call("DELETE", &format!("{PODS}/a"), &no_body()).await.code, 200);
+    assert_eq!(server.call("POST", PODS, &objects::pod("b")).await.code, 201);
 }
 
 #[tokio::test]
