@@ -1,6 +1,5 @@
 //! Reads and writes JSON by path.
 
-use kybern_api::tree;
 use kybern_json::{Map, Value};
 
 /// Returns the string at a JSON pointer, or an empty string.
@@ -30,10 +29,4 @@ pub(crate) fn list_mut<'a>(object: &'a mut Map, key: &str) -> Option<&'a mut Vec
         *slot = Value::Array(Vec::new());
     }
     slot.as_array_mut()
-}
-
-/// Returns true for mirror pods, which represent a node's static pods.
-pub(crate) fn is_mirror_pod(pod: &Value) -> bool {
-    tree::at(pod, "metadata.annotations")
-        .is_some_and(|annotations| annotations.get("kubernetes.io/config.mirror").is_some())
 }

@@ -36,6 +36,7 @@ pub mod placement;
 pub mod quota;
 pub mod schema;
 pub mod signals;
+pub mod static_pods;
 pub mod table_cells;
 pub mod template;
 pub mod tree;

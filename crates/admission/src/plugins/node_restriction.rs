@@ -1,7 +1,7 @@
 //! NodeRestriction: a node may only write to its own Node and Lease and to the pods that are bound to it, and may only
 //! change certain fields.
 
-use crate::json_fields::{is_mirror_pod, list, text};
+use crate::json_fields::{list, text};
 use crate::plugin::{AdmissionContext, Operation, Plugin, Request};
 use crate::plugins::certificate_subject::parse_subject;
 use kybern_api::error::Status;

@@ -1,11 +1,12 @@
 //! Priority: sets a pod's priority from its PriorityClass.
 
-use crate::json_fields::{is_mirror_pod, object_mut, text};
+use crate::json_fields::{object_mut, text};
 use crate::plugin::{AdmissionContext, Operation, Plugin, Request};
 use crate::view_cache::ViewCache;
 use kybern_api::error::Status;
 use kybern_api::kinds::SYSTEM_PRIORITIES;
 use kybern_api::object::Object;
+use kybern_api::static_pods::is_mirror_pod;
 use kybern_api::tree;
 use kybern_json::Value;
 use serde::Deserialize;

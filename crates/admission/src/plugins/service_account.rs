@@ -3,10 +3,11 @@
 
 mod secrets;
 
-use crate::json_fields::{is_mirror_pod, list, list_mut, object_mut, text};
+use crate::json_fields::{list, list_mut, object_mut, text};
 use crate::plugin::{AdmissionContext, Operation, Plugin, Request};
 use crate::view_cache::ViewCache;
 use kybern_api::error::Status;
+use kybern_api::static_pods::is_mirror_pod;
 use kybern_json::{Map, Value, json};
 use serde::Deserialize;
 use std::collections::BTreeMap;

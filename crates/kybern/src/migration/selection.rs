@@ -172,7 +172,7 @@ pub(super) fn key_of(object: &Value) -> String {
 
 /// Resets a pod so that it is scheduled again in the new cluster, or returns the reason why the pod is skipped.
 fn prepare_pod(pod: &mut Value) -> Result<(), &'static str> {
-    if !pod["metadata"]["annotations"]["kubernetes.io/config.mirror"].is_null() {
+    if kybern_api::static_pods::is_mirror_pod(pod) {
         return Err("static pods belong to their node");
     }
     if list(pod, "metadata.ownerReferences").iter().any(|owner| owner["controller"] == true) {

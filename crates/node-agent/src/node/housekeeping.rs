@@ -419,6 +419,7 @@ mod tests {
     use crate::runtime::fake::FakeRuntime;
     use crate::volumes::sub_path;
     use kybern_api::environment::FixedClock;
+    use kybern_api::static_pods::MIRROR_ANNOTATION;
     use kybern_client::memory::MemoryApi;
     use kybern_client::transport::{Resource, Selection};
     use kybern_json::json;
@@ -517,7 +518,7 @@ mod tests {
             let spec = json!({"priority": priority, "containers": []});
             kybern_json::from_value(json!({"metadata": metadata, "spec": spec})).unwrap()
         };
-        assert!(spec::is_critical(&pod(json!({"annotations": {spec::CONFIG_MIRROR: "u"}}), 0)));
+        assert!(spec::is_critical(&pod(json!({"annotations": {MIRROR_ANNOTATION: "u"}}), 0)));
         assert!(spec::is_critical(&pod(json!({}), spec::SYSTEM_CRITICAL_PRIORITY)));
         assert!(!spec::is_critical(&pod(json!({}), 1000)));
     }

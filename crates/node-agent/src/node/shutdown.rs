@@ -164,9 +164,9 @@ fn is_critical(pod: &Pod) -> bool {
 mod tests {
     use super::*;
     use crate::config::Paths;
-    use crate::pods::spec::CONFIG_MIRROR;
     use jiff::Timestamp;
     use kybern_api::environment::FixedClock;
+    use kybern_api::static_pods::MIRROR_ANNOTATION;
     use kybern_client::memory::MemoryApi;
     use kybern_client::transport::{MERGE_PATCH, Resource, Selection};
     use kybern_client::write::{ObjectPath, Writer};
@@ -188,7 +188,7 @@ mod tests {
         let (api, cancel, pods) = (MemoryApi::default(), CancellationToken::new(), Resource::new("", "v1", "pods"));
         let writer = Writer::new(Arc::new(api.clone()), "kubelet", 0);
         let path = |name, subresource| ObjectPath { resource: &pods, namespace: "ns", name, subresource };
-        let metadata = json!({"name": "p", "annotations": {CONFIG_MIRROR: "static"}});
+        let metadata = json!({"name": "p", "annotations": {MIRROR_ANNOTATION: "static"}});
         let mirror = json!({"metadata": metadata, "spec": {"containers": []}});
         writer.create(path("", ""), &mirror).await.unwrap();
         let informer = Informer::start(Arc::new(api), pods.clone(), Selection::default(), None, cancel.clone());

@@ -7,7 +7,6 @@ use super::observe::ObservedPod;
 use super::preempt::{self, OtherPod};
 use super::resize::{self, AvailableResources, PodResourceState};
 use super::resources::NodeResources;
-use super::spec::CONFIG_MIRROR;
 use super::status::Termination;
 use super::user_namespaces::UserNamespaces;
 use crate::cgroup::Cgroups;
@@ -26,6 +25,7 @@ use k8s_openapi::api::core::v1::{Node, Pod, Service};
 use kybern_api::environment::Clock;
 use kybern_api::meta::quantity::Quantity;
 use kybern_api::object::Object;
+use kybern_api::static_pods::MIRROR_ANNOTATION;
 use kybern_client::informer::Informer;
 use kybern_client::store::{Item, NamespacedName};
 use kybern_client::transport::Resource;
@@ -284,6 +284,6 @@ pub(super) fn has_ended(pod: &Pod) -> bool {
 /// Returns true if a pod from the API was admitted earlier and still holds its resources: it has a start time and has
 /// not ended. Mirror pods do not count, because they use no resources themselves.
 fn was_admitted(pod: &Pod) -> bool {
-    let is_mirror = pod.metadata.annotations.as_ref().is_some_and(|a| a.contains_key(CONFIG_MIRROR));
+    let is_mirror = pod.metadata.annotations.as_ref().is_some_and(|a| a.contains_key(MIRROR_ANNOTATION));
     !is_mirror && !has_ended(pod) && pod.status.as_ref().is_some_and(|s| s.start_time.is_some())
 }

@@ -1,9 +1,9 @@
 //! The list of the node's pods that the kubelet API returns.
 
-use super::spec::CONFIG_MIRROR;
 use super::static_pods::mirrored_uid;
 use crate::error::{Error, Result};
 use kybern_api::object::Object;
+use kybern_api::static_pods::MIRROR_ANNOTATION;
 use kybern_json::Value;
 
 /// Encodes pods as a JSON PodList, with each mirror pod replaced by its static pod.
@@ -33,7 +33,7 @@ fn static_pod(mirror: &Object, uid: String) -> Result<Value> {
         metadata.remove("ownerReferences");
     }
     if let Some(annotations) = pod["metadata"]["annotations"].as_object_mut() {
-        annotations.remove(CONFIG_MIRROR);
+        annotations.remove(MIRROR_ANNOTATION);
     }
     Ok(pod)
 }
@@ -50,7 +50,7 @@ mod tests {
             kybern_client::codec::parse_object(pod.to_string().as_bytes()).unwrap()
         };
         let owner = json!([{ "apiVersion": "v1", "kind": "Node", "name": "n1", "uid": "n" }]);
-        let annotations = json!({ CONFIG_MIRROR: "static", "a": "b" });
+        let annotations = json!({ MIRROR_ANNOTATION: "static", "a": "b" });
         let pods = [
             pod(json!({ "name": "web", "uid": "u1" })),
             pod(json!({ "name": "dns-n1", "uid": "u2", "annotations": annotations, "ownerReferences": owner })),

@@ -1,17 +1,15 @@
 //! A pod's containers by type, and their restart policies.
 
 use k8s_openapi::api::core::v1::{Container, ContainerRestartRule, EphemeralContainer, Pod, PodSpec};
+use kybern_api::static_pods::MIRROR_ANNOTATION;
 use std::borrow::Cow;
-
-/// The mirror pod annotation that holds the static pod's UID.
-pub const CONFIG_MIRROR: &str = "kubernetes.io/config.mirror";
 
 /// The lowest priority of system-critical pods, which are not evicted.
 pub const SYSTEM_CRITICAL_PRIORITY: i32 = 2_000_000_000;
 
 /// Returns the UID of the static pod that a mirror pod represents, or `None` if `pod` is not a mirror pod.
 pub fn static_uid(pod: &Pod) -> Option<&str> {
-    pod.metadata.annotations.as_ref()?.get(CONFIG_MIRROR).map(String::as_str)
+    pod.metadata.annotations.as_ref()?.get(MIRROR_ANNOTATION).map(String::as_str)
 }
 
 /// Returns true for pods that are never evicted: system-critical and static ones.

@@ -1,14 +1,13 @@
 //! Static pods, read from manifests in a directory on the node. They run without the API server, which stores only a
 //! mirror pod for each of them.
 
-use super::spec::CONFIG_MIRROR;
 use crate::error::{Error, Result};
 use kybern_api::codec::{self, BodyType, FieldValidation};
 use kybern_api::environment::Clock;
 use kybern_api::kind::Context;
 use kybern_api::meta::time;
 use kybern_api::object::Object;
-use kybern_api::tree;
+use kybern_api::static_pods::{MIRROR_ANNOTATION, find_api_reference};
 use kybern_json::{Value, json};
 use kybern_node_support::inotify::FileEvents;
 use kybern_supervise as supervise;
@@ -27,24 +26,6 @@ const CONFIG_SOURCE: &str = "kubernetes.io/config.source";
 const CONFIG_SEEN: &str = "kubernetes.io/config.seen";
 /// The maximum size of a manifest in bytes.
 const MAX_MANIFEST_BYTES: u64 = 1 << 20;
-/// The fields with which an environment variable or a volume refers to API objects, each with a description of the
-/// objects.
-const API_REFERENCE_FIELDS: [(&str, &str); 14] = [
-    ("secret", "secrets"),
-    ("secretRef", "secrets"),
-    ("secretKeyRef", "secrets"),
-    ("azureFile", "secrets"),
-    ("configMap", "config maps"),
-    ("configMapRef", "config maps"),
-    ("configMapKeyRef", "config maps"),
-    ("serviceAccountToken", "a service account"),
-    ("persistentVolumeClaim", "persistent volume claims"),
-    ("ephemeral", "persistent volume claims"),
-    ("csi", "CSI drivers"),
-    ("glusterfs", "endpoints"),
-    ("clusterTrustBundle", "cluster trust bundles"),
-    ("podCertificate", "pod certificates"),
-];
 
 /// Reads static pods from a directory of manifests.
 pub struct StaticPodSource {
@@ -172,35 +153,6 @@ fn set_static_pod_fields(
     Ok(())
 }
 
-/// Returns a description of the first kind of API object that a manifest refers to, if any.
-fn find_api_reference(pod: &Value) -> Option<&'static str> {
-    let spec = &pod["spec"];
-    if !tree::text(spec, "serviceAccountName").is_empty() {
-        return Some("a service account");
-    }
-    if !tree::list(spec, "imagePullSecrets").is_empty() {
-        return Some("secrets");
-    }
-    if !tree::list(spec, "resourceClaims").is_empty() {
-        return Some("resource claims");
-    }
-    let containers =
-        ["initContainers", "containers", "ephemeralContainers"].into_iter().flat_map(|name| tree::list(spec, name));
-    let env_sources = containers.flat_map(|container| {
-        let value_sources = tree::list(container, "env").iter().map(|variable| &variable["valueFrom"]);
-        value_sources.chain(tree::list(container, "envFrom"))
-    });
-    let volume_sources = tree::list(spec, "volumes").iter().flat_map(|volume| {
-        // The settings of many volume types have a `secretRef`.
-        let settings = volume.as_object().into_iter().flatten().map(|(_, settings)| settings);
-        std::iter::once(volume).chain(settings).chain(tree::list(volume, "projected.sources"))
-    });
-    env_sources.chain(volume_sources).find_map(|source| {
-        let reference = API_REFERENCE_FIELDS.iter().find(|(field, _)| !source[*field].is_null());
-        reference.map(|(_, kind_name)| *kind_name)
-    })
-}
-
 /// Returns the UID of the static pod that a mirror pod represents, or `None` if `pod` is not a mirror pod.
 pub fn mirrored_uid(pod: &Object) -> Option<String> {
     #[derive(serde::Deserialize)]
@@ -213,11 +165,11 @@ pub fn mirrored_uid(pod: &Object) -> Option<String> {
         annotations: std::collections::BTreeMap<String, String>,
     }
     // Few pods are mirror pods, so search for the annotation before parsing.
-    if !pod.bytes.windows(CONFIG_MIRROR.len()).any(|w| w == CONFIG_MIRROR.as_bytes()) {
+    if !pod.bytes.windows(MIRROR_ANNOTATION.len()).any(|w| w == MIRROR_ANNOTATION.as_bytes()) {
         return None;
     }
     let PartialPod { mut metadata } = pod.deserialize().ok()?;
-    metadata.annotations.remove(CONFIG_MIRROR)
+    metadata.annotations.remove(MIRROR_ANNOTATION)
 }
 
 /// Returns the mirror pod to create for a static pod.
@@ -229,7 +181,7 @@ pub fn mirror_pod(pod: &Object, node: &str, node_uid: &str) -> Result<Value> {
     mirror["kind"] = "Pod".into();
     mirror["apiVersion"] = "v1".into();
     let metadata = &mut mirror["metadata"];
-    metadata["annotations"][CONFIG_MIRROR] = pod.metadata.uid.as_str().into();
+    metadata["annotations"][MIRROR_ANNOTATION] = pod.metadata.uid.as_str().into();
     metadata["ownerReferences"] =
         json!([{ "apiVersion": "v1", "kind": "Node", "name": node, "uid": node_uid, "controller": true }]);
     for key in ["uid", "generation"] {
@@ -294,21 +246,6 @@ mod tests {
         ] {
             let error = parsed(text).unwrap_err();
             assert!(error.contains(expected), "{text}: {error}");
-        }
-    }
-
-    #[test]
-    fn only_fields_count_as_references_to_api_objects() {
-        let with_env = |variable: Value| json!({"containers": [{"env": [variable]}]});
-        for (spec, expected) in [
-            (with_env(json!({"name": "secretName", "value": "secretRef"})), None),
-            (json!({"volumes": [{"name": "secret", "emptyDir": {}}], "imagePullSecrets": []}), None),
-            (with_env(json!({"name": "A", "valueFrom": {"configMapKeyRef": {"name": "c"}}})), Some("config maps")),
-            (json!({"volumes": [{"projected": {"sources": [{"secret": {"name": "s"}}]}}]}), Some("secrets")),
-            (json!({"volumes": [{"iscsi": {"secretRef": {"name": "s"}}}]}), Some("secrets")),
-            (json!({"volumes": [{"ephemeral": {}}]}), Some("persistent volume claims")),
-        ] {
-            assert_eq!(find_api_reference(&json!({"spec": spec})), expected, "{spec}");
         }
     }
 

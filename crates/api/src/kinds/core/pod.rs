@@ -9,6 +9,7 @@ use crate::kinds::builder::KindDefBuilder;
 use crate::kinds::pod_defaults;
 use crate::object::ObjectMeta;
 use crate::quota;
+use crate::static_pods::is_mirror_pod;
 use crate::table_cells::CellValue;
 use crate::tree;
 use crate::validate::{self, Field};
@@ -157,8 +158,6 @@ impl Strategy for Pod {
 }
 
 const DEFAULT_GRACE_SECONDS: i64 = 30;
-/// Marks a mirror pod, the API object for a static pod that a node runs from a file.
-const MIRROR_ANNOTATION: &str = "kubernetes.io/config.mirror";
 
 /// Rejects a resize that changes the QoS class, because the pod's cgroup depends on that class.
 fn validate_qos_class_unchanged(spec: &Field<'_, '_>, new_class: &str, obj: &Value, out: &mut Causes) {
@@ -166,10 +165,6 @@ fn validate_qos_class_unchanged(spec: &Field<'_, '_>, new_class: &str, obj: &Val
     if !current_class.is_empty() && current_class != new_class {
         spec.invalid_value(&new_class.into(), "Pod QOS Class may not change as a result of resizing", out);
     }
-}
-
-fn is_mirror_pod(pod: &Value) -> bool {
-    tree::at(pod, "metadata.annotations").is_some_and(|annotations| annotations.get(MIRROR_ANNOTATION).is_some())
 }
 
 /// Returns the reason why this pod does not support the subresource, or `None` if it does.
