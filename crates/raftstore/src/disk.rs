@@ -26,11 +26,15 @@ use tokio::time::Instant;
 const MAX_MERGED_BYTES: usize = 8 << 20;
 
 /// Once the held rows reach this many bytes, they are queued behind the next synced job, which wakes the writer anyway.
-/// The limit is lower in tests, so that a simulation reaches it.
-const HELD_BYTES: usize = if cfg!(test) { 1 << 10 } else { 256 << 10 };
+const HELD_BYTES: usize = 256 << 10;
 
-/// Held rows of this many bytes are written without waiting for a synced job.
-const MAX_HELD_BYTES: usize = 4 * HELD_BYTES;
+/// Held rows are written without waiting for a synced job once they reach this multiple of the limit.
+const MAX_HELD_FACTOR: usize = 4;
+
+/// Lowers the limit for held rows in this process to 1 KiB, so that short tests reach it often. The simulation and the
+/// history tests run with both limits.
+#[cfg(test)]
+pub(crate) static HOLDS_FEW_ROWS: std::sync::atomic::AtomicBool = std::sync::atomic::AtomicBool::new(true);
 
 /// The writer keeps its buffer for encoding rows unless it has grown beyond this many bytes.
 const MAX_ROW_BUFFER_BYTES: usize = 256 << 10;
@@ -38,6 +42,15 @@ const MAX_ROW_BUFFER_BYTES: usize = 256 << 10;
 /// The size of a write batch's header, and the maximum overhead of a row: a tag, the family and two lengths.
 const BATCH_HEADER_BYTES: usize = 12;
 const ROW_OVERHEAD_BYTES: usize = 12;
+
+/// Returns [`HELD_BYTES`], unless a test has lowered the limit.
+fn held_bytes_limit() -> usize {
+    #[cfg(test)]
+    if HOLDS_FEW_ROWS.load(std::sync::atomic::Ordering::Relaxed) {
+        return 1 << 10;
+    }
+    HELD_BYTES
+}
 
 /// One change to the database.
 #[derive(Debug, Clone)]
@@ -157,7 +170,7 @@ impl Database {
     /// Queues rows to be synced. `on_written` runs afterwards on the writer thread.
     pub(crate) fn write_synced(&self, rows: Vec<RowChange>, on_written: impl FnOnce() + Send + 'static) {
         self.queue_job(WriteJob { rows, durability: Durability::Synced, on_written: Some(Box::new(on_written)) });
-        self.queue_held_rows(HELD_BYTES);
+        self.queue_held_rows(held_bytes_limit());
     }
 
     /// Writes rows and waits until they are synced.
@@ -177,7 +190,7 @@ impl Database {
             Some(held_rows) => held_rows.append(rows),
             empty => *empty = Some(rows),
         }
-        self.queue_held_rows(MAX_HELD_BYTES);
+        self.queue_held_rows(MAX_HELD_FACTOR * held_bytes_limit());
     }
 
     /// Writes all rows that were passed to [`Self::write_applied`], and waits until the next flush would include them.

@@ -1,6 +1,7 @@
 //! The simulation tests. Each seed runs in its own child process.
 
 use super::{DIRECTORY_ENV, SEED_ENV, faults};
+use crate::disk::HOLDS_FEW_ROWS;
 use crate::known_bugs::{self, KnownBug};
 use parking_lot::Mutex;
 use std::process::Command;
@@ -37,6 +38,8 @@ const INCONCLUSIVE: &str = "inconclusive: ";
 #[ignore = "run by the other tests as a child process"]
 fn one_seed() {
     let seed = super::seed().expect("a seed");
+    // Every fifth seed runs with the production limit for held rows.
+    HOLDS_FEW_ROWS.store(!seed.is_multiple_of(5), Ordering::Relaxed);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
     let outcome = runtime.block_on(faults::run(seed));
     // A task that panics is restarted, so the history alone may not reveal the bug.

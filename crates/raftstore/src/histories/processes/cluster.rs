@@ -111,6 +111,7 @@ impl Cluster {
             address: format!("{}:2380", address(id)),
             socket: self.path(id, "socket"),
             certificates: self.certificates.clone(),
+            holds_few_rows: self.random.one_in(3),
         };
         self.members.insert(id, Member { settings, process: None, kill_token: CancellationToken::new() });
         self.start(id);

@@ -3,6 +3,7 @@
 use super::sync;
 use crate::column_families::{decode, encode};
 use crate::config::{Config, ElectionTiming, LogLimits};
+use crate::disk::HOLDS_FEW_ROWS;
 use crate::disk_space::{DiskReserve, disk_usage};
 use crate::histories::{Endpoint, Request, Response, execute};
 use crate::model::{Revision, WatchItem};
@@ -81,6 +82,8 @@ pub(super) struct Settings {
     /// The Unix socket that clients connect to.
     pub(super) socket: PathBuf,
     pub(super) certificates: Certificates,
+    /// The value for [`HOLDS_FEW_ROWS`].
+    pub(super) holds_few_rows: bool,
 }
 
 impl Settings {
@@ -198,6 +201,7 @@ async fn send_items(watch: Result<Box<dyn Watch>, Error>, mut stream: Framed<Uni
 async fn member_process() {
     set_pdeathsig(Signal::SIGKILL).unwrap();
     let settings: Settings = serde_json::from_str(&std::env::var(SETTINGS_ENV).unwrap()).unwrap();
+    HOLDS_FEW_ROWS.store(settings.holds_few_rows, Ordering::Relaxed);
     let store = RaftStore::start(settings.config(), &mut Registry::default()).await.unwrap();
     // Remove the socket that the previous run left behind.
     let _ = std::fs::remove_file(&settings.socket);
