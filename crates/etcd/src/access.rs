@@ -1,6 +1,7 @@
 //! Authenticates etcd clients, and checks that they have the permissions that their requests need.
 
 use crate::api::Api;
+use crate::connection::ConnectionInfo;
 use crate::error;
 use crate::keys::{KeyRange, Keyspace};
 use bytes::Bytes;
@@ -67,7 +68,7 @@ pub(crate) type Permissions = BTreeSet<Permission>;
 
 /// Returns the certificates of the client that sent a request.
 pub(crate) fn client_certificates<T>(request: &Request<T>) -> ClientCertificates {
-    request.extensions().get::<ClientCertificates>().cloned().unwrap_or_default()
+    request.extensions().get::<ConnectionInfo>().map(|info| info.certificates.clone()).unwrap_or_default()
 }
 
 impl Api {

@@ -5,6 +5,7 @@ use crate::cluster::Cluster;
 use crate::error::{self, from_store};
 use crate::keys::{Entry, Keyspace, ResourceKeys, compacted_revision};
 use crate::lease::deadlines::Deadlines;
+use crate::watch::ResponseBudget;
 use bytes::Bytes;
 use kybern_api::environment::IdGenerator;
 use kybern_raftstore::model::{KeyValue, Revision};
@@ -79,7 +80,7 @@ pub(crate) struct Api {
     /// Limits the watches on all streams to [`MAX_WATCHES`].
     pub(crate) watch_permits: Arc<Semaphore>,
     /// Limits the unread responses on all watch streams to [`MAX_UNREAD_WATCH_BYTES`].
-    pub(crate) watch_response_budget: Arc<Semaphore>,
+    pub(crate) watch_response_budget: Arc<ResponseBudget>,
     /// Cancelled to end all streams.
     pub(crate) stop: CancellationToken,
     objects: Arc<dyn ObjectEncoder>,
@@ -99,7 +100,7 @@ impl Api {
             progress_interval: dependencies.progress_interval,
             snapshot_permit: Arc::new(Semaphore::new(1)),
             watch_permits: Arc::new(Semaphore::new(MAX_WATCHES)),
-            watch_response_budget: Arc::new(Semaphore::new(MAX_UNREAD_WATCH_BYTES)),
+            watch_response_budget: Arc::new(ResponseBudget::new(MAX_UNREAD_WATCH_BYTES)),
             stop,
             objects: dependencies.objects,
             long_request_permits: Arc::new(Semaphore::new(MAX_LONG_REQUESTS)),

@@ -2,10 +2,11 @@
 
 use crate::access::ClientCertificates;
 use crate::api::{Api, Dependencies, MAX_REQUEST_SIZE};
+use crate::connection::ClosableConnection;
 use crate::lease::expiry;
 use crate::limits::CallLimits;
 use crate::txn::KvService;
-use futures::Stream;
+use futures::{Stream, TryStreamExt};
 use kybern_wire::etcd::auth_server::AuthServer;
 use kybern_wire::etcd::cluster_server::ClusterServer;
 use kybern_wire::etcd::lease_server::LeaseServer;
@@ -80,7 +81,7 @@ where
         )
         .add_service(limits.wrap(MaintenanceServer::new(handler.clone())))
         .add_service(limits.wrap(AuthServer::new(handler)))
-        .serve_with_incoming_shutdown(connections, stop.cancelled());
+        .serve_with_incoming_shutdown(connections.map_ok(ClosableConnection::new), stop.cancelled());
     let drain_timeout = async {
         stop.cancelled().await;
         tokio::time::sleep(DRAIN_TIMEOUT).await;

@@ -2,14 +2,17 @@
 //!
 //! A single task serves all watches on a gRPC stream, so a progress notification cannot overtake an event.
 
+mod budget;
 mod queue;
 mod session;
 mod source;
 mod watcher;
 
-use crate::access::client_certificates;
+use crate::connection::connection_info;
 use crate::error;
 use crate::server::{Handler, Reply};
+pub(crate) use budget::ResponseBudget;
+use budget::StreamBudget;
 use futures::StreamExt;
 use futures::stream::{self, BoxStream};
 use kybern_raftstore::store::Leadership;
@@ -39,8 +42,10 @@ impl wire::watch_server::Watch for Handler {
         if requires_leader && leadership.borrow().leader.is_none() {
             return Err(error::NO_LEADER.into());
         }
-        let (sender, responses) = queue::channel(self.0.watch_response_budget.clone());
-        let session = Session::new(self.0.clone(), client_certificates(&request), sender.clone());
+        let connection = connection_info(&request);
+        let budget = StreamBudget::new(self.0.watch_response_budget.clone(), connection.disconnect);
+        let (sender, responses) = queue::channel(budget);
+        let session = Session::new(self.0.clone(), connection.certificates, sender.clone());
         let requests = request.into_inner();
         tokio::spawn(async move {
             tokio::select! {
