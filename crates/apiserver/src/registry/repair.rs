@@ -122,7 +122,8 @@ impl AllocationRepairer<'_> {
             })
         };
         let kind = self.kind("", "services")?;
-        if service.as_ref().and_then(|s| owner_and_requests(&kind, s)).as_ref().is_some_and(uses_entry) {
+        // A Service that cannot be decoded keeps its allocations, because nodes may still route traffic for it.
+        if service.as_ref().is_some_and(|s| owner_and_requests(&kind, s).as_ref().is_none_or(uses_entry)) {
             return Ok(());
         }
         let service_guard = service.map_or(Guard::Absent(key.clone()), |s| Guard::Revision(key, s.mod_revision));

@@ -158,3 +158,24 @@ async fn lost_and_leaked_allocations_are_repaired() {
     wait_for_key(&server, b"/registry/networking.k8s.io/ipaddresses/10.43.0.78", ABSENT).await;
     listener.shut_down().await;
 }
+
+#[tokio::test]
+async fn an_undecodable_service_keeps_its_address() {
+    const LEAKED_PORT_KEY: &str = "/allocations/node-ports/TCP/30500";
+    let server = TestServer::start().await;
+    assert_eq!(server.call("POST", SERVICES, &service("web", "10.43.0.77")).await.code, 201);
+    let put = |key: &'static str, value: &'static str| Op::Put {
+        key: key.into(),
+        value: value.into(),
+        revision_offset: None,
+        lease: 0,
+        ttl: None,
+    };
+    let ops = vec![put("/registry/core/services/default/web", "not JSON"), put(LEAKED_PORT_KEY, "default/gone")];
+    server.store.txn(Txn { ops, ..Txn::default() }).await.expect("written");
+    let listener = serve(&server).await;
+    // Ports are checked after addresses.
+    wait_for_key(&server, LEAKED_PORT_KEY.as_bytes(), ABSENT).await;
+    assert!(server.store.get(b"/registry/networking.k8s.io/ipaddresses/10.43.0.77").is_some());
+    listener.shut_down().await;
+}
