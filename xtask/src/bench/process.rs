@@ -1,12 +1,14 @@
-//! Reads the memory and CPU usage of the cluster's processes from /proc.
+//! Reads the memory and CPU usage of the cluster's processes.
 
 use super::cluster::Cluster;
 use super::print_row;
 use anyhow::{Context, Result};
+use nix::time::ClockId;
+use nix::unistd::Pid;
 use std::time::Duration;
 
 /// How long an idle cluster is measured.
-const IDLE_TIME: Duration = Duration::from_secs(20);
+const IDLE_TIME: Duration = Duration::from_secs(60);
 const SECONDS_PER_DAY: f64 = 86_400.0;
 /// Clock ticks per second in /proc/PID/stat.
 const TICKS_PER_SECOND: f64 = 100.0;
@@ -26,10 +28,11 @@ fn status_kb(pid: u32, field: &str) -> Option<f64> {
     text.lines().find_map(|l| l.strip_prefix(field))?.split_whitespace().next()?.parse().ok()
 }
 
-/// Returns the CPU seconds that a process has used.
+/// Returns the CPU seconds that a process has used, or 0 if it has ended. The process's CPU clock counts nanoseconds,
+/// whereas /proc/PID/stat counts ticks of 10 ms.
 pub(crate) fn cpu_seconds(pid: u32) -> f64 {
-    // The two fields are `utime` and `stime`.
-    stat_fields(pid).iter().skip(11).take(2).sum::<f64>() / TICKS_PER_SECOND
+    let cpu_time = ClockId::pid_cpu_clock_id(Pid::from_raw(pid as i32)).and_then(ClockId::now);
+    cpu_time.map_or(0.0, |time| Duration::from(time).as_secs_f64())
 }
 
 /// Returns the seconds since the start of a process.
