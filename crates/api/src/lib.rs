@@ -28,6 +28,7 @@ pub mod ingress;
 pub mod json;
 pub mod kind;
 pub mod kinds;
+pub mod lease_schedule;
 pub mod load_balancer;
 pub mod meta;
 pub mod net;

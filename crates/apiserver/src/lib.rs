@@ -56,7 +56,7 @@ pub use config::{ClientAuthorities, Config, FrontProxy};
 pub use error::Error;
 pub use non_resource::KUBERNETES_VERSION;
 pub use path_handler::{PathHandler, PathResponse};
-pub use registry::commit::SERVER_LEASES;
+pub use registry::commit::{SERVER_LEASES, lease_prefixes};
 pub use registry::encryption::{Encryptor, IdentityEncryptor};
 pub use registry::ranges::ServiceRanges;
 pub use server::{ApiServer, Dependencies};

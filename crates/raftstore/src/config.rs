@@ -4,6 +4,7 @@ use crate::column_families::NEWEST_FORMAT;
 use crate::disk_space::{DiskProbe, DiskReserve, DiskUsage};
 use crate::replay_window::Retention;
 use crate::types::{Member, MemberId};
+use bytes::Bytes;
 use openraft::SnapshotPolicy;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -87,6 +88,9 @@ pub struct Config {
     pub reserve: DiskReserve,
     /// Measures free disk space: [`crate::disk_usage`], except in tests.
     pub disk_probe: DiskProbe,
+    /// The key prefixes of leases that are renewed periodically. The leader briefly holds back updates of these keys,
+    /// so that they share a log entry.
+    pub lease_prefixes: Vec<Bytes>,
 }
 
 /// Reasons why a member cannot start.

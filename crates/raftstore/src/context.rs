@@ -11,6 +11,7 @@ use crate::reports::Reports;
 use crate::store::{Error, Leadership};
 use crate::types::{Member, MemberId, Raft};
 use crate::witness_messages::MessageHandler;
+use bytes::Bytes;
 use openraft::async_runtime::watch::WatchReceiver;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, OnceLock};
@@ -50,6 +51,8 @@ pub(crate) struct MemberContext {
     pub(crate) pending: Arc<PendingProposals>,
     pub(crate) peers: Arc<Peers>,
     pub(crate) queue: ProposalQueue,
+    /// The key prefixes of leases. See the `renewals` module.
+    pub(crate) lease_prefixes: Vec<Bytes>,
     /// Index of the last applied entry.
     pub(crate) applied_index: watch::Sender<u64>,
     /// Index of the last entry that was appended to the log.

@@ -4,6 +4,7 @@ use crate::context::{Leader, MemberContext};
 use crate::known_bugs::{KnownBug, is_on};
 use crate::net::peers::ChannelKind;
 use crate::propose::ProposalGroup;
+use crate::renewals::MAX_HELD_PROPOSALS;
 use crate::store::Leadership;
 use kybern_wire::raft as wire;
 use std::sync::Arc;
@@ -18,11 +19,27 @@ const MAX_IN_FLIGHT: usize = 1;
 pub(crate) struct InFlightSlots {
     term: u64,
     semaphore: Arc<Semaphore>,
+    /// The slots for groups of lease renewals. The leader holds these back, so in the ordinary slot they would delay
+    /// other writes. There are as many slots as the leader holds proposals.
+    renewal_semaphore: Arc<Semaphore>,
 }
 
 impl InFlightSlots {
     pub(crate) fn new(term: u64) -> Self {
-        Self { term, semaphore: Arc::new(Semaphore::new(MAX_IN_FLIGHT)) }
+        let semaphore = |slot_count| Arc::new(Semaphore::new(slot_count));
+        Self { term, semaphore: semaphore(MAX_IN_FLIGHT), renewal_semaphore: semaphore(MAX_HELD_PROPOSALS) }
+    }
+
+    fn enter_term(&mut self, term: u64) {
+        if self.term != term {
+            *self = Self::new(term);
+        }
+    }
+
+    /// Returns a slot for a group of lease renewals, if one is free.
+    pub(crate) fn try_acquire_for_renewals(&mut self, term: u64) -> Option<OwnedSemaphorePermit> {
+        self.enter_term(term);
+        self.renewal_semaphore.clone().try_acquire_owned().ok()
     }
 
     /// Waits for a free slot in a term. Returns `None` if the term ends first.
@@ -31,9 +48,7 @@ impl InFlightSlots {
         term: u64,
         mut leadership: watch::Receiver<Leadership>,
     ) -> Option<OwnedSemaphorePermit> {
-        if self.term != term {
-            *self = Self::new(term);
-        }
+        self.enter_term(term);
         let term_ended = async move { leadership.wait_for(|current| current.term != term).await.is_ok() };
         tokio::select! {
             biased;
@@ -114,6 +129,15 @@ impl Forwarder {
 mod tests {
     use super::*;
     use futures::FutureExt;
+
+    #[tokio::test]
+    async fn held_renewals_do_not_occupy_the_slot_of_other_writes() {
+        let leadership = watch::Sender::new(Leadership { term: 1, ..Leadership::default() });
+        let mut slots = InFlightSlots::new(1);
+        let permits: Vec<_> = std::iter::from_fn(|| slots.try_acquire_for_renewals(1)).collect();
+        assert_eq!(permits.len(), MAX_HELD_PROPOSALS);
+        assert!(slots.acquire(1, leadership.subscribe()).now_or_never().flatten().is_some());
+    }
 
     #[tokio::test]
     async fn requests_to_a_former_leader_do_not_occupy_the_slots_of_the_next_term() {

@@ -47,6 +47,7 @@ mod pending;
 mod propose;
 mod purge;
 pub mod recovery;
+mod renewals;
 mod replay_window;
 mod replica;
 mod reports;

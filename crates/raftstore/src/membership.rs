@@ -460,6 +460,7 @@ mod tests {
             log: LogLimits::default(),
             reserve: DiskReserve::default(),
             disk_probe: Arc::new(disk_usage),
+            lease_prefixes: Vec::new(),
         }
     }
 

@@ -573,6 +573,7 @@ async fn start_raft(
         pending,
         peers,
         queue,
+        lease_prefixes: config.lease_prefixes.clone(),
         applied_index,
         appended_index,
         only_voter,

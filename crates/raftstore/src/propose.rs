@@ -12,6 +12,7 @@ use crate::known_bugs::{KnownBug, is_on};
 use crate::model::{MAX_TXN_BYTES, Txn, TxnOutcome};
 use crate::net::codec::committed_leader;
 use crate::pending::PendingProposals;
+use crate::renewals::{self, HOLD_TIME, MAX_HELD_PROPOSALS, MAX_RENEWAL_BYTES};
 use crate::store::Error;
 use bytes::Bytes;
 use openraft::errors::ClientWriteError;
@@ -149,6 +150,19 @@ impl ProposalGroup {
         }
     }
 
+    /// Adds arriving proposals for as long as the group holds only renewals, up to `HOLD_TIME` and
+    /// `MAX_HELD_PROPOSALS`.
+    async fn hold_renewals(&mut self, queue: &mut mpsc::Receiver<Proposal>, is_renewal: impl Fn(&Proposal) -> bool) {
+        let Some(deadline) = self.items.first().map(|item| item.queued_at + HOLD_TIME) else { return };
+        let mut checked_count = 0;
+        while self.len() < MAX_HELD_PROPOSALS && self.items[checked_count..].iter().all(&is_renewal) {
+            checked_count = self.len();
+            let Ok(Some(item)) = tokio::time::timeout_at(deadline, queue.recv()).await else { return };
+            self.items.push(item);
+            self.fill(queue);
+        }
+    }
+
     pub(crate) fn len(&self) -> usize {
         self.items.len()
     }
@@ -267,6 +281,18 @@ impl Proposal {
         }
     }
 
+    /// Returns true if the proposal does nothing but renew leases.
+    fn is_renewal(&self, context: &MemberContext) -> bool {
+        let is_renewal = |txn: &Txn| renewals::is_renewal(txn, &context.lease_prefixes, &*context.replica.state());
+        self.size() <= MAX_RENEWAL_BYTES
+            && match &self.origin {
+                Origin::Local(_, txn) => is_renewal(txn),
+                Origin::Forwarded { batch, .. } => {
+                    Batch(batch.clone()).decode().is_ok_and(|txns| txns.iter().all(|(_, txn)| is_renewal(txn)))
+                }
+            }
+    }
+
     fn is_for_term(&self, leader_term: u64) -> bool {
         match self.origin {
             Origin::Local(..) => true,
@@ -287,6 +313,9 @@ pub(crate) async fn run(context: Arc<MemberContext>, mut queue: mpsc::Receiver<P
     let mut slots = InFlightSlots::new(initial_term);
     let mut last_commit: Option<LastCommit> = None;
     while let Some(mut group) = ProposalGroup::next(&mut queue).await {
+        if context.is_serving_leader() {
+            group.hold_renewals(&mut queue, |item| item.is_renewal(&context)).await;
+        }
         let deadline = last_commit.and_then(|last| last.next_entry_at(group.len(), Instant::now()));
         // If proposals are still queued, the group is full.
         if let Some(deadline) = deadline.filter(|_| context.is_serving_leader() && queue.is_empty()) {
@@ -313,6 +342,12 @@ async fn propose_group(
         match context.wait_for_leader(deadline).await {
             Ok(Route::Local(term)) => group = propose_locally(context, current_group, term).await,
             Ok(Route::Remote(leader)) => {
+                if current_group.items.iter().all(|item| item.is_renewal(context))
+                    && let Some(slot) = slots.try_acquire_for_renewals(leader.term)
+                {
+                    let Some(local_group) = current_group.retain_local() else { return };
+                    return Forwarder::new(context.clone()).forward(local_group, leader, slot);
+                }
                 let Some(slot) = slots.acquire(leader.term, context.leadership.subscribe()).await else {
                     group = Some(current_group);
                     continue;
@@ -404,6 +439,36 @@ mod tests {
         group.fill(&mut receiver);
         assert!(group.sequence_numbers().eq(0..MAX_GROUP_PROPOSALS as u64));
         assert_eq!(receiver.len(), 1);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn renewals_are_held_until_another_proposal_arrives_or_a_limit_is_reached() {
+        const OTHER: u64 = 0;
+        let is_renewal = |item: &Proposal| matches!(item.origin, Origin::Local(id, _) if id.number != OTHER);
+        let (soon, late) = (HOLD_TIME / 100, HOLD_TIME * 2 / 3);
+        // Columns: the proposals, the pause after each of them, and the size of the first group.
+        let cases = [
+            (vec![1, 2, 3], soon, 3),
+            (vec![1, 2, 3], late, 2),
+            (vec![OTHER, 1], soon, 1),
+            (vec![1, OTHER, 2], soon, 2),
+            (vec![1; MAX_HELD_PROPOSALS + 1], soon, MAX_HELD_PROPOSALS),
+        ];
+        for (numbers, pause, expected) in cases {
+            let (queue, mut receiver) = proposal_queue();
+            let send = async {
+                for number in &numbers {
+                    queue.push(proposal(*number)).await.unwrap();
+                    tokio::time::sleep(pause).await;
+                }
+            };
+            let receive = async {
+                let mut group = ProposalGroup::next(&mut receiver).await.unwrap();
+                group.hold_renewals(&mut receiver, is_renewal).await;
+                group.len()
+            };
+            assert_eq!(tokio::join!(send, receive).1, expected, "{numbers:?} every {pause:?}");
+        }
     }
 
     #[tokio::test(start_paused = true)]

@@ -2,6 +2,7 @@
 //! still has the revision that was read.
 
 use crate::error::from_store_error;
+use crate::registry::keys::Keys;
 use crate::registry::kinds::Resource;
 use crate::state::ServerState;
 use crate::storage::Storage;
@@ -100,18 +101,25 @@ pub async fn commit(storage: &Storage, resource: &Resource, proposal: Proposal) 
 /// the server's member ID.
 pub const SERVER_LEASES: &[u8] = b"/servers/";
 
+/// Returns the key prefixes of the servers' and the nodes' leases.
+pub fn lease_prefixes() -> Vec<Bytes> {
+    let node_leases = Keys::new("coordination.k8s.io", "leases", true).object_key("kube-node-lease", "");
+    vec![Bytes::from_static(SERVER_LEASES), node_leases]
+}
+
 /// Renews this server's lease, which expires after `ttl` seconds.
 pub async fn update_lease(server: &ServerState, ttl: u64) -> Result<(), StoreError> {
     let value = Bytes::from(server.config.member_id.to_string());
     let put = Op::Put { key: lease_key(server), value, revision_offset: None, lease: 0, ttl: Some(ttl) };
-    // Try a guarded update first: when the disks are full, the store still accepts an update to an existing key, but
-    // not a new key.
-    let renewal = Txn { guards: vec![Guard::Present(lease_key(server))], ops: vec![put.clone()], term: 0 };
-    match server.storage.store.txn(renewal).await? {
-        TxnOutcome::Applied { .. } => Ok(()),
-        TxnOutcome::GuardFailed { .. } => {
-            server.storage.store.txn(Txn { guards: Vec::new(), ops: vec![put], term: 0 }).await.map(drop)
-        }
+    let write = |guards| server.storage.store.txn(Txn { guards, ops: vec![put.clone()], term: 0 });
+    // A guard would repeat the key in every log entry, so it is added only when the disks are full. The store then
+    // accepts a write only if a guard shows that the key exists.
+    match write(Vec::new()).await {
+        Err(StoreError::NoSpace) => match write(vec![Guard::Present(lease_key(server))]).await? {
+            TxnOutcome::Applied { .. } => Ok(()),
+            TxnOutcome::GuardFailed { .. } => Err(StoreError::NoSpace),
+        },
+        result => result.map(drop),
     }
 }
 

@@ -12,6 +12,7 @@ use crate::registry::flow_control_defaults;
 use crate::registry::system_objects::{SystemObjects, next_change};
 use crate::state::ServerState;
 use kybern_api::error::{Reason, Status};
+use kybern_api::lease_schedule::next_renewal_in;
 use kybern_api::validate::endpoint_ip_error;
 use kybern_api::{net, tree};
 use kybern_client::transport::{Resource, Target, Transport, Write};
@@ -32,8 +33,6 @@ const ENDPOINT_SLICES: &str = "endpointslices";
 const PORT: u16 = 443;
 /// Seconds after which the lease of a dead server expires.
 const LEASE_TTL: u64 = 15;
-/// Interval between lease renewals, as in Kubernetes. Each renewal costs a synced disk write on every server.
-const RENEW_INTERVAL: Duration = Duration::from_secs(10);
 /// Delay before modified endpoints are restored, as in Kubernetes. It keeps servers that run different Kybern versions
 /// from continuously overwriting each other's endpoints.
 const REPAIR_DELAY: Duration = Duration::from_secs(10);
@@ -47,7 +46,7 @@ pub(crate) async fn run(server: Arc<ServerState>, client: Arc<dyn Transport>) {
     let renew_lease = async {
         loop {
             let delay = match commit::update_lease(&server, LEASE_TTL).await {
-                Ok(()) => RENEW_INTERVAL,
+                Ok(()) => next_renewal_in(server.clock.now(), Duration::ZERO),
                 Err(error) => {
                     tracing::debug!(%error, "cannot renew this server's lease; retrying");
                     RETRY_DELAY

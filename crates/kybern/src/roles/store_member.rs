@@ -232,6 +232,7 @@ fn store_config(
         log,
         reserve: kybern_raftstore::DiskReserve::default(),
         disk_probe: Arc::new(kybern_raftstore::disk_usage),
+        lease_prefixes: kybern_apiserver::lease_prefixes(),
     })
 }
 

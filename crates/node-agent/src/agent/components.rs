@@ -273,7 +273,8 @@ impl Agent {
             warning: node.warning(),
         };
         let (uid_sender, uid) = watch::channel(None);
-        let lease_args = (node.writer.clone(), self.config.name.clone(), self.clock.clone());
+        let nodes = node.informers.all(&Resource::new("", "v1", "nodes"));
+        let lease_args = (node.writer.clone(), self.config.name.clone(), nodes.clone(), self.clock.clone());
         tasks.spawn(
             "node-status",
             (status_updater, lease_args, uid_sender),
@@ -281,7 +282,6 @@ impl Agent {
                 register_node_and_report_status(status_updater, lease_args, uid_sender, cancel)
             },
         );
-        let nodes = node.informers.all(&Resource::new("", "v1", "nodes"));
         let events = EventRecorder::start(node.writer.clone(), &self.config.name, self.clock.clone(), self.ids.clone());
         NodeObject { uid, nodes, events }
     }
@@ -432,13 +432,14 @@ pub(super) async fn wait_for_runtime_status(runtime: &dyn Runtime) -> Result<Sta
 /// registration.
 async fn register_node_and_report_status(
     status_updater: NodeStatusUpdater,
-    (writer, name, clock): (Writer, String, Arc<dyn Clock>),
+    (writer, name, nodes, clock): (Writer, String, Arc<Informer>, Arc<dyn Clock>),
     uid_sender: watch::Sender<Option<String>>,
     cancel: CancellationToken,
 ) {
     let Some(uid) = cancel.run_until_cancelled(status_updater.register()).await else { return };
     uid_sender.send_replace(Some(uid.clone()));
-    tokio::join!(status_updater.run(cancel.clone()), lease::run(writer, name, uid, clock, cancel));
+    let node_count = move || nodes.store().len();
+    tokio::join!(status_updater.run(cancel.clone()), lease::run(writer, name, uid, node_count, clock, cancel));
 }
 
 /// Returns the node's IPv4 address, which the pod network needs.

@@ -2,6 +2,7 @@
 
 use crate::error::Result;
 use kybern_api::environment::Clock;
+use kybern_api::lease_schedule::{next_renewal_in, node_offset};
 use kybern_api::meta::time;
 use kybern_client::transport::{MERGE_PATCH, Resource};
 use kybern_client::write::{ObjectPath, Writer};
@@ -10,19 +11,24 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
-/// The interval between renewals.
-const RENEW_INTERVAL: Duration = Duration::from_secs(10);
 /// The duration of the lease in seconds.
 const LEASE_DURATION_SECONDS: i64 = 40;
 /// The delay before a failed renewal is retried.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const NAMESPACE: &str = "kube-node-lease";
 
-/// Renews the lease until cancelled.
-pub async fn run(writer: Writer, node: String, uid: String, clock: Arc<dyn Clock>, cancel: CancellationToken) {
+/// Renews the lease until cancelled. `node_count` returns the current number of nodes in the cluster.
+pub async fn run(
+    writer: Writer,
+    node: String,
+    uid: String,
+    node_count: impl Fn() -> usize,
+    clock: Arc<dyn Clock>,
+    cancel: CancellationToken,
+) {
     loop {
         let pause = match renew(&writer, &node, &uid, &*clock).await {
-            Ok(()) => RENEW_INTERVAL,
+            Ok(()) => next_renewal_in(clock.now(), node_offset(&node, node_count())),
             Err(e) => {
                 tracing::warn!(error = %e, "cannot renew the node's lease");
                 RETRY_INTERVAL

@@ -147,6 +147,7 @@ impl Cluster {
             log: if is_witness { LogLimits::for_witness(usage(false)) } else { SHORT_LOG },
             reserve: DiskReserve::default(),
             disk_probe: Arc::new(move |_| Ok(usage(probed_disk.is_full()))),
+            lease_prefixes: Vec::new(),
         };
         let store = RaftStore::start_on(platform, config).await.expect("the member starts");
         let run = Run { id, is_witness, store, disk: disk.clone(), crash_token, is_ready: Arc::default() };

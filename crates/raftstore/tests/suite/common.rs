@@ -87,6 +87,7 @@ pub fn config(dir: &Path, id: Option<MemberId>, port: u16, tls: &Tls) -> Config 
         log: LogLimits::default(),
         reserve: DiskReserve::default(),
         disk_probe: Arc::new(disk_usage),
+        lease_prefixes: Vec::new(),
     }
 }
 

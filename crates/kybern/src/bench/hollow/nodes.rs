@@ -5,6 +5,7 @@ use super::layout::Layout;
 use futures::{StreamExt, TryStreamExt};
 use kybern_api::environment::{Clock, SystemClock};
 use kybern_api::error::{Reason, Status};
+use kybern_api::lease_schedule::RENEW_INTERVAL;
 use kybern_client::transport::{MERGE_PATCH, Resource};
 use kybern_client::write::{ObjectPath, Writer};
 use kybern_json::{Value, json};
@@ -14,14 +15,11 @@ use kybern_node_agent::node::lease;
 use kybern_node_agent::node::status::resources;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
 /// Capacity of each node, modelled on a typical machine.
 const CAPACITY: Capacity =
     Capacity { cpu_milli: 32_000, memory: 256 << 30, disk: 1 << 40, huge_pages: BTreeMap::new() };
-/// How often each Lease is renewed. The nodes' renewals are spread evenly over this period.
-const LEASE_PERIOD: Duration = Duration::from_secs(10);
 
 /// All simulated nodes.
 pub(super) struct Nodes {
@@ -80,14 +78,15 @@ impl Nodes {
         })
     }
 
-    /// Spawns tasks that renew every node's Lease until the process is stopped. The renewals are staggered.
+    /// Spawns tasks that renew every node's Lease until the process is stopped. The first writes are staggered.
     pub(super) fn spawn_lease_renewals(&self, uids: Vec<String>, stop: &CancellationToken) {
-        let stagger_interval = LEASE_PERIOD / u32::try_from(uids.len()).unwrap_or(u32::MAX).max(1);
+        let node_count = uids.len();
+        let stagger_interval = RENEW_INTERVAL / u32::try_from(node_count).unwrap_or(u32::MAX).max(1);
         for (number, uid) in self.layout.numbers().zip(uids) {
             let (writer, clock, stop) = (self.writer.clone(), self.clock.clone(), stop.clone());
             tokio::spawn(async move {
                 if stop.run_until_cancelled(tokio::time::sleep(stagger_interval * number)).await.is_some() {
-                    lease::run(writer, Layout::name(number), uid, clock, stop).await;
+                    lease::run(writer, Layout::name(number), uid, move || node_count, clock, stop).await;
                 }
             });
         }

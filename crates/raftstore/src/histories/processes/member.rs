@@ -99,6 +99,7 @@ impl Settings {
             log: SHORT_LOG,
             reserve: DiskReserve::default(),
             disk_probe: Arc::new(disk_usage),
+            lease_prefixes: Vec::new(),
         }
     }
 }
