@@ -39,6 +39,11 @@ impl<'a> JsonReader<'a> {
         Self(json)
     }
 
+    /// Returns the text that has not been read yet.
+    pub(super) fn unread(&self) -> &'a str {
+        self.0
+    }
+
     /// Returns an error that states that `expected` was not found at the current position.
     pub(super) fn error(&self, expected: &'static str) -> ParseError {
         ParseError { expected, remaining: self.0.len() }

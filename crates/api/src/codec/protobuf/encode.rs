@@ -1,5 +1,6 @@
 //! Encodes JSON text directly into protobuf messages, without parsing it into a `kybern_json::Value`.
 
+use super::memo::Memo;
 use super::table::{self, Layout, Member};
 use super::wire::Writer;
 use super::{MAGIC, number};
@@ -83,10 +84,12 @@ impl ChunkedEncoder {
     /// 500 when `json` does not match the kind's schema, which indicates a bug in the caller.
     pub fn chunk(&self, json: &[u8]) -> Result<Vec<u8>, Status> {
         let layout = table::layout_by_name(&self.definition.name);
-        self.encode_with(json.len(), |out| write_object(out, layout, &mut JsonReader::new(json)?))
+        self.encode_with(json.len(), |out| {
+            write_object(out, layout, &mut JsonReader::new(json)?, &mut Memo::disabled())
+        })
     }
 
-    /// Encodes some of a list's items, given as JSON.
+    /// Encodes some of a list's items, given as JSON. Values that repeat among them are encoded only once.
     ///
     /// # Errors
     /// 500 when an item does not match its kind's schema, which indicates a bug in the caller.
@@ -95,7 +98,8 @@ impl ChunkedEncoder {
         let list = layout.member("items").and_then(|m| Some((m.number, m.node.element()?)));
         let (number, node) = list.ok_or_else(|| Status::internal(format!("{} is not a list", self.kind)))?;
         self.encode_with(items.iter().map(Bytes::len).sum(), |out| {
-            items.iter().try_for_each(|json| write_value(out, number, node, &mut JsonReader::new(json)?))
+            let mut memo = Memo::enabled();
+            items.iter().try_for_each(|json| write_value(out, number, node, &mut JsonReader::new(json)?, &mut memo))
         })
     }
 
@@ -148,20 +152,32 @@ fn write_infallible_message(out: &mut Writer, field_number: u32, write: impl FnO
 }
 
 /// Writes the fields of an object's message.
-pub(super) fn write_object(out: &mut Writer, layout: &Layout, reader: &mut JsonReader<'_>) -> Result<(), ParseError> {
+pub(super) fn write_object<'a>(
+    out: &mut Writer,
+    layout: &'static Layout,
+    reader: &mut JsonReader<'a>,
+    memo: &mut Memo<'a>,
+) -> Result<(), ParseError> {
     match layout {
         Layout::Empty => reader.raw_value().map(drop),
-        Layout::Fields(members) => write_fields(out, members, reader),
-        Layout::OneOf(alternatives) => write_one_of(out, alternatives, reader),
+        Layout::Fields(members) => write_fields(out, members, reader, memo),
+        Layout::OneOf(alternatives) => write_one_of(out, alternatives, reader, memo),
     }
 }
 
-fn write_fields(out: &mut Writer, members: &[Member], reader: &mut JsonReader<'_>) -> Result<(), ParseError> {
+fn write_fields<'a>(
+    out: &mut Writer,
+    members: &'static [Member],
+    reader: &mut JsonReader<'a>,
+    memo: &mut Memo<'a>,
+) -> Result<(), ParseError> {
     let mut next = 0;
     reader.begin_object()?;
     while let Some(name) = reader.next_key()? {
         match find_member(members, &mut next, &name) {
-            Some(member) => write_nested_message(out, &member.path, |out| write_field(out, member, reader))?,
+            Some(member) => memo.write_field(out, member, reader, |out, reader, memo| {
+                write_nested_message(out, &member.path, |out| write_field(out, member, reader, memo))
+            })?,
             None => drop(reader.raw_value()?),
         }
     }
@@ -179,7 +195,12 @@ fn find_member<'a>(members: &'a [Member], next: &mut usize, name: &str) -> Optio
 }
 
 /// Writes a value that can have several JSON types, as the first of `alternatives` that fits its type.
-fn write_one_of(out: &mut Writer, alternatives: &[Member], reader: &mut JsonReader<'_>) -> Result<(), ParseError> {
+fn write_one_of<'a>(
+    out: &mut Writer,
+    alternatives: &[Member],
+    reader: &mut JsonReader<'a>,
+    memo: &mut Memo<'a>,
+) -> Result<(), ParseError> {
     let first_byte = reader.peek().unwrap_or_default();
     let fits = |alternative: &&Member| match &alternative.node.ty {
         Type::Any => true,
@@ -188,7 +209,7 @@ fn write_one_of(out: &mut Writer, alternatives: &[Member], reader: &mut JsonRead
         _ => first_byte == b'{',
     };
     let alternative = alternatives.iter().find(fits).ok_or_else(|| reader.error("one of the allowed types"))?;
-    write_field(out, alternative, reader)
+    write_field(out, alternative, reader, memo)
 }
 
 /// Calls `write` inside the nested messages whose field numbers are in `path`. The same message may be opened again for
@@ -205,59 +226,69 @@ fn write_nested_message<E>(
 }
 
 /// Writes a field of an object; null is omitted.
-fn write_field(out: &mut Writer, member: &Member, reader: &mut JsonReader<'_>) -> Result<(), ParseError> {
+fn write_field<'a>(
+    out: &mut Writer,
+    member: &Member,
+    reader: &mut JsonReader<'a>,
+    memo: &mut Memo<'a>,
+) -> Result<(), ParseError> {
     match &member.node.ty {
         _ if reader.skip_null() => Ok(()),
-        Type::List(node) if !member.wrapped => write_items(out, member.number, node, reader),
-        _ => write_value(out, member.number, member.node, reader),
+        Type::List(node) if !member.wrapped => write_items(out, member.number, node, reader, memo),
+        _ => write_value(out, member.number, member.node, reader, memo),
     }
 }
 
 /// Writes the items of a list as a repeated field.
-fn write_items(
+fn write_items<'a>(
     out: &mut Writer,
     field_number: u32,
     node: &SchemaNode,
-    reader: &mut JsonReader<'_>,
+    reader: &mut JsonReader<'a>,
+    memo: &mut Memo<'a>,
 ) -> Result<(), ParseError> {
     reader.begin_list()?;
     while reader.next_item() {
-        write_value(out, field_number, node, reader)?;
+        write_value(out, field_number, node, reader, memo)?;
     }
     Ok(())
 }
 
 /// Writes the entries of a map, each as a message with key and value.
-fn write_map_entries(
+fn write_map_entries<'a>(
     out: &mut Writer,
     field_number: u32,
     node: &SchemaNode,
-    reader: &mut JsonReader<'_>,
+    reader: &mut JsonReader<'a>,
+    memo: &mut Memo<'a>,
 ) -> Result<(), ParseError> {
     reader.begin_object()?;
     while let Some(key) = reader.next_key()? {
         out.message(field_number, |entry| {
             entry.bytes(number::KEY, key.as_bytes());
-            write_value(entry, number::VALUE, node, reader)
+            write_value(entry, number::VALUE, node, reader, memo)
         })?;
     }
     Ok(())
 }
 
 /// Writes one value of a known type as the field `field_number`.
-pub(super) fn write_value(
+pub(super) fn write_value<'a>(
     out: &mut Writer,
     field_number: u32,
     node: &SchemaNode,
-    reader: &mut JsonReader<'_>,
+    reader: &mut JsonReader<'a>,
+    memo: &mut Memo<'a>,
 ) -> Result<(), ParseError> {
     match &node.ty {
         Type::Any => out.bytes(field_number, reader.raw_value()?.as_bytes()),
         Type::Object(definition_ref) => {
-            return out.message(field_number, |out| write_object(out, table::layout(definition_ref), reader));
+            return out.message(field_number, |out| write_object(out, table::layout(definition_ref), reader, memo));
         }
-        Type::List(node) => return out.message(field_number, |out| write_items(out, number::ONLY_FIELD, node, reader)),
-        Type::Map(node) => return write_map_entries(out, field_number, node, reader),
+        Type::List(node) => {
+            return out.message(field_number, |out| write_items(out, number::ONLY_FIELD, node, reader, memo));
+        }
+        Type::Map(node) => return write_map_entries(out, field_number, node, reader, memo),
         Type::String => out.bytes(field_number, reader.string()?.as_bytes()),
         Type::Int32 | Type::Int64 => out.integer(field_number, reader.scalar("an integer")?),
         Type::Number => out.double(field_number, reader.scalar("a number")?),

@@ -5,6 +5,7 @@
 //! [`super::encode`].
 
 use super::encode::{self, ChunkedEncoder};
+use super::memo::Memo;
 use super::number;
 use super::table::{self, FieldKind, JsonField, Message};
 use super::wire::Writer;
@@ -36,7 +37,7 @@ pub(in crate::codec) fn etcd_message(api_version: &str, kind: &str, json: &[u8])
 fn write_object(out: &mut Writer, definition: &Definition, reader: &mut JsonReader<'_>) -> Result<(), ParseError> {
     let Some(message) = table::find(&definition.name) else { return reader.raw_value().map(drop) };
     if definition.free_form {
-        return encode::write_object(out, table::layout_by_name(&definition.name), reader);
+        return encode::write_object(out, table::layout_by_name(&definition.name), reader, &mut Memo::disabled());
     }
     write_fields(out, message, definition, &read_members(reader)?)
 }
@@ -148,6 +149,6 @@ fn write_value(
                 })
             })
         }
-        _ => encode::write_value(out, field_number, node, reader),
+        _ => encode::write_value(out, field_number, node, reader, &mut Memo::disabled()),
     }
 }

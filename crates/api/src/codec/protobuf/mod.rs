@@ -7,6 +7,7 @@
 mod decode;
 mod encode;
 mod etcd;
+mod memo;
 mod table;
 #[cfg(test)]
 mod tests;

@@ -284,6 +284,50 @@ fn chunked_list_decodes_to_the_whole_list() {
     assert_eq!(decode_as(&[before, message, after].concat(), &whole), Ok(without_type_meta(&whole)));
 }
 
+/// Asserts that a list's encoding equals that of its items, each encoded as a single object.
+fn assert_list_matches_single_objects(kind: &str, items: &[String]) {
+    let encoder = |kind: &str| ChunkedEncoder::new("v1", kind).expect("a kind with a message");
+    let (items_field, mut expected) = (2, super::wire::Writer::default());
+    for item in items {
+        expected.bytes(items_field, &encoder(kind).chunk(item.as_bytes()).expect("a message"));
+    }
+    let items: Vec<bytes::Bytes> = items.iter().map(|item| item.clone().into()).collect();
+    assert_eq!(encoder(&format!("{kind}List")).items(&items), Ok(expected.0), "{kind}");
+}
+
+#[test]
+fn repeated_values_in_a_list_are_encoded_as_in_single_objects() {
+    for kind in ["Pod", "Node", "Service", "PersistentVolume", "Secret"] {
+        let definition = schema::find_kind("", "v1", kind).expect("a kind");
+        let trees = [3, 3, 4, 2, 3, 1, 4].map(|depth| populated_object(definition, depth).expect("an object"));
+        assert_list_matches_single_objects(kind, &trees.each_ref().map(Value::to_string));
+        let indented = trees.map(|tree| kybern_json::to_string_pretty(&tree).expect("JSON"));
+        assert_list_matches_single_objects(kind, &indented);
+    }
+    // The same text occurs in different fields, as the last member or not, and with up to seven different endings.
+    let pod = |i: usize| {
+        let args = format!(r#"["{}","{}"]"#, "a".repeat(40), i / 3 % 7);
+        let rest = ["", r#","name":"c""#, r#","env":null"#][i % 3];
+        let container = format!(r#"{{"command":{args},"args":{args}{rest}}}"#);
+        format!(r#"{{"metadata":{{"name":"p{i}"}},"spec":{{"containers":[{container},{container}]}}}}"#)
+    };
+    assert_list_matches_single_objects("Pod", &(0..50).map(pod).collect::<Vec<_>>());
+}
+
+#[test]
+fn nested_messages_of_any_length_are_prefixed_with_their_length() {
+    for length in [0, 1, 127, 128, 129, 16_383, 16_384, 1 << 21] {
+        let payload: Vec<u8> = (0..=250).cycle().take(length).collect();
+        let (mut nested, mut expected) = (super::wire::Writer::default(), super::wire::Writer::default());
+        let Ok(()) = nested.message::<std::convert::Infallible>(1, |out| {
+            out.0.extend_from_slice(&payload);
+            Ok(())
+        });
+        expected.bytes(1, &payload);
+        assert!(nested.0 == expected.0, "{length}");
+    }
+}
+
 #[test]
 fn kinds_without_a_protobuf_message_are_not_encoded_or_decoded() {
     let pod_encoder = ChunkedEncoder::new("v1", "Pod").expect("a kind with a message");

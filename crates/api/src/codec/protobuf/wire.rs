@@ -118,14 +118,20 @@ impl Writer {
     /// Writes a nested message.
     pub(super) fn message<E>(&mut self, number: u32, write: impl FnOnce(&mut Self) -> Result<(), E>) -> Result<(), E> {
         self.tag(number, LENGTH_DELIMITED);
+        // The length is only known afterwards. It usually fits into the one byte that is reserved here.
+        self.0.push(0);
         let start = self.0.len();
         write(self)?;
-        // The length is only known now, so append it and then rotate it in front of the payload. Most lengths take one
-        // or two bytes.
-        let end = self.0.len();
-        self.push_varint((end - start) as u64);
-        let length_bytes = self.0.len() - end;
-        self.0[start..].rotate_right(length_bytes);
+        let length = self.0.len() - start;
+        if length < 0x80 {
+            self.0[start - 1] = length as u8;
+            return Ok(());
+        }
+        // Append the remaining bytes of the length, and rotate them in front of the payload.
+        self.0[start - 1] = (length & 0x7f) as u8 | 0x80;
+        self.push_varint((length >> 7) as u64);
+        let extra_bytes = self.0.len() - start - length;
+        self.0[start..].rotate_right(extra_bytes);
         Ok(())
     }
 
