@@ -79,7 +79,7 @@ impl EncodedCells {
         for (offset, since) in &self.ages {
             out.extend_from_slice(&self.text.as_bytes()[start..*offset]);
             // An age contains nothing that JSON would need to escape.
-            out.extend_from_slice(time::age(now, *since).as_bytes());
+            time::write_age(now, *since, out);
             start = *offset;
         }
         out.extend_from_slice(&self.text.as_bytes()[start..]);
@@ -101,6 +101,11 @@ pub struct TableRow {
 pub struct CachedRow(OnceLock<Box<TableRow>>);
 
 impl CachedRow {
+    /// True if the row has been created.
+    pub fn is_filled(&self) -> bool {
+        self.0.get().is_some()
+    }
+
     /// Returns the row; creates it on first use.
     ///
     /// # Errors

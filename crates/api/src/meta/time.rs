@@ -30,7 +30,18 @@ pub fn parse_value(value: Option<&kybern_json::Value>) -> Option<i64> {
 /// Returns the age of an object created at `created` (seconds since the epoch) in kubectl's format: `<unknown>` if
 /// `created` is 0, `<invalid>` if it is in the future, otherwise a [`human_duration`].
 pub fn age(now: Timestamp, created: i64) -> String {
-    if created == 0 { "<unknown>".to_owned() } else { human_duration(now.as_second() - created) }
+    let mut text = Vec::new();
+    write_age(now, created, &mut text);
+    String::from_utf8(text).unwrap_or_default()
+}
+
+/// Appends an [`age`] to `out`.
+pub fn write_age(now: Timestamp, created: i64, out: &mut Vec<u8>) {
+    if created == 0 {
+        out.extend_from_slice(b"<unknown>")
+    } else {
+        write_human_duration(now.as_second() - created, out)
+    }
 }
 
 /// Returns the [`age`] of the time in a JSON value, or `fallback` when there is no valid time.
@@ -40,31 +51,45 @@ pub fn age_of(now: Timestamp, value: Option<&kybern_json::Value>, fallback: &str
 
 /// Formats a duration in seconds with at most two units: `45s`, `3m10s`, `25h`, `3d4h`, `400d`, `5y`.
 pub fn human_duration(seconds: i64) -> String {
+    let mut text = Vec::new();
+    write_human_duration(seconds, &mut text);
+    String::from_utf8(text).unwrap_or_default()
+}
+
+fn write_human_duration(seconds: i64, out: &mut Vec<u8>) {
     const MINUTE: i64 = 60;
     const HOUR: i64 = 60 * MINUTE;
     const DAY: i64 = 24 * HOUR;
     const YEAR: i64 = 365 * DAY;
-    let in_two_units = |large: i64, large_suffix: &str, small: i64, small_suffix: &str| {
-        let (large_count, small_count) = (seconds / large, seconds % large / small);
-        if small_count == 0 {
-            format!("{large_count}{large_suffix}")
-        } else {
-            format!("{large_count}{large_suffix}{small_count}{small_suffix}")
-        }
+    let units: &[(i64, u8)] = match seconds {
+        ..=-2 => return out.extend_from_slice(b"<invalid>"),
+        -1..=0 => return out.extend_from_slice(b"0s"),
+        _ if seconds < 2 * MINUTE => &[(1, b's')],
+        _ if seconds < 10 * MINUTE => &[(MINUTE, b'm'), (1, b's')],
+        _ if seconds < 3 * HOUR => &[(MINUTE, b'm')],
+        _ if seconds < 8 * HOUR => &[(HOUR, b'h'), (MINUTE, b'm')],
+        _ if seconds < 2 * DAY => &[(HOUR, b'h')],
+        _ if seconds < 8 * DAY => &[(DAY, b'd'), (HOUR, b'h')],
+        _ if seconds < 2 * YEAR => &[(DAY, b'd')],
+        _ if seconds < 8 * YEAR => &[(YEAR, b'y'), (DAY, b'd')],
+        _ => &[(YEAR, b'y')],
     };
-    match seconds {
-        ..=-2 => "<invalid>".to_owned(),
-        -1..=0 => "0s".to_owned(),
-        _ if seconds < 2 * MINUTE => format!("{seconds}s"),
-        _ if seconds < 10 * MINUTE => in_two_units(MINUTE, "m", 1, "s"),
-        _ if seconds < 3 * HOUR => format!("{}m", seconds / MINUTE),
-        _ if seconds < 8 * HOUR => in_two_units(HOUR, "h", MINUTE, "m"),
-        _ if seconds < 2 * DAY => format!("{}h", seconds / HOUR),
-        _ if seconds < 8 * DAY => in_two_units(DAY, "d", HOUR, "h"),
-        _ if seconds < 2 * YEAR => format!("{}d", seconds / DAY),
-        _ if seconds < 8 * YEAR => in_two_units(YEAR, "y", DAY, "d"),
-        _ => format!("{}y", seconds / YEAR),
+    let mut rest = seconds;
+    for &(unit, suffix) in units {
+        if rest >= unit {
+            write_digits(rest / unit, out);
+            out.push(suffix);
+        }
+        rest %= unit;
     }
+}
+
+/// Appends a positive number in decimal.
+fn write_digits(number: i64, out: &mut Vec<u8>) {
+    if number >= 10 {
+        write_digits(number / 10, out);
+    }
+    out.push(b'0' + (number % 10) as u8);
 }
 
 /// The units in Go's duration syntax, each with its length in nanoseconds.
