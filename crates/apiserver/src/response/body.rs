@@ -121,8 +121,17 @@ impl Body {
 
 const LIST_END: &[u8] = b"]}";
 
+/// The work that it takes to write a list item.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ItemCost {
+    /// Existing bytes are copied, which is cheap.
+    Copy,
+    /// The object is parsed or converted.
+    Encode,
+}
+
 /// A function that appends one list item to a buffer.
-pub type WriteItem = Box<dyn Fn(&Object, &mut Vec<u8>) -> Result<(), Status> + Send + Sync>;
+pub type WriteItem = Box<dyn Fn(&Object, &mut Vec<u8>) -> Result<ItemCost, Status> + Send + Sync>;
 
 /// A list as JSON: the header, the items separated by commas, and `]}`.
 pub struct ListBody {
@@ -132,6 +141,8 @@ pub struct ListBody {
     write: WriteItem,
     /// Remaining bytes, if the size is known in advance.
     remaining_bytes: Option<u64>,
+    /// Number of items in the latest chunk that had to be encoded.
+    encoded_items: usize,
     ended: bool,
 }
 
@@ -142,7 +153,7 @@ impl ListBody {
         let total_bytes = header.len() + items.iter().map(|o| o.bytes.len()).sum::<usize>() + commas + LIST_END.len();
         let write = |o: &Object, out: &mut Vec<u8>| {
             out.extend_from_slice(&o.bytes);
-            Ok(())
+            Ok(ItemCost::Copy)
         };
         Self { remaining_bytes: Some(total_bytes as u64), ..Self::with_encoder(header, items, Box::new(write)) }
     }
@@ -155,6 +166,7 @@ impl ListBody {
             is_first_item: true,
             write,
             remaining_bytes: None,
+            encoded_items: 0,
             ended: false,
         }
     }
@@ -186,6 +198,7 @@ impl ListBody {
         }
         let remaining = self.remaining_bytes.and_then(|n| usize::try_from(n).ok()).unwrap_or(usize::MAX);
         let mut out = Vec::with_capacity(remaining.min(CHUNK_SIZE + CHUNK_HEADROOM));
+        self.encoded_items = 0;
         self.append(CHUNK_SIZE, &mut out)?;
         self.remaining_bytes = self.remaining_bytes.map(|n| n.saturating_sub(out.len() as u64));
         Ok(Some(out.into()))
@@ -205,7 +218,9 @@ impl ListBody {
             if !std::mem::take(&mut self.is_first_item) {
                 out.push(b',');
             }
-            (self.write)(&item, out)?;
+            if (self.write)(&item, out)? == ItemCost::Encode {
+                self.encoded_items += 1;
+            }
         }
         Ok(())
     }
@@ -260,18 +275,18 @@ impl http_body::Body for Body {
         let to_frame = |chunk: Result<Option<Bytes>, Status>| {
             Poll::Ready(chunk.map(|b| b.map(Frame::data)).map_err(BoxError::from).transpose())
         };
-        self.must_yield = match &self.kind {
-            // Yield after chunks that are expensive to produce. Stored bytes are only copied, which is cheap.
-            BodyKind::List(items) => items.remaining_bytes.is_none(),
-            kind => matches!(kind, BodyKind::Gzip(_)),
-        };
-        match &mut self.kind {
+        let frame = match &mut self.kind {
             BodyKind::Full(bytes) => Poll::Ready(bytes.take().map(|b| Ok(Frame::data(b)))),
             BodyKind::List(items) => to_frame(items.produce_chunk()),
             BodyKind::Gzip(gzip) => to_frame(gzip.produce_chunk()),
             BodyKind::Chunks(stream) => stream.as_mut().poll_next(cx).map(|b| b.map(|b| Ok(Frame::data(b)))),
             BodyKind::Other(body) => body.as_mut().poll_frame(cx),
-        }
+        };
+        self.must_yield = match &self.kind {
+            BodyKind::List(items) => items.encoded_items > 0,
+            kind => matches!(kind, BodyKind::Gzip(_)),
+        };
+        frame
     }
 
     fn is_end_stream(&self) -> bool {
@@ -314,6 +329,20 @@ mod tests {
             assert_eq!(announced_size, Some(bytes.len() as u64));
             let parsed: kybern_json::Value = kybern_json::from_slice(&bytes).expect("valid JSON");
             assert_eq!(parsed["items"].as_array().map(Vec::len), Some(count));
+        }
+    }
+
+    #[test]
+    fn a_list_yields_only_after_chunks_with_encoded_items() {
+        let write = |o: &Object, out: &mut Vec<u8>| {
+            out.extend_from_slice(&o.bytes);
+            Ok(if o.revision == 2 { ItemCost::Encode } else { ItemCost::Copy })
+        };
+        let items = [1, 2, 1, 1].map(|revision| Object { revision, ..object(CHUNK_SIZE) });
+        let mut body = Body::list(ListBody::with_encoder(String::new(), items.into(), Box::new(write)));
+        let mut context = Context::from_waker(std::task::Waker::noop());
+        for is_ready in [true, true, false, true, true] {
+            assert_eq!(http_body::Body::poll_frame(Pin::new(&mut body), &mut context).is_ready(), is_ready);
         }
     }
 

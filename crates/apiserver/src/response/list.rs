@@ -1,7 +1,7 @@
 //! Encodes list responses as JSON or protobuf.
 
 use crate::registry::kinds::Resource;
-use crate::response::body::ListBody;
+use crate::response::body::{ItemCost, ListBody};
 use crate::response::negotiate::{MetaVersion, NO_PROTOBUF, Representation, ResponseFormat};
 use crate::response::table::TableWriter;
 use crate::response::{ListPage, partial};
@@ -12,6 +12,7 @@ use kybern_api::error::{Reason, Status};
 use kybern_api::object::Object;
 use kybern_json::{Map, Value};
 use std::num::NonZeroUsize;
+use std::sync::LazyLock;
 
 const PARTIAL_LIST: &str = "PartialObjectMetadataList";
 
@@ -25,11 +26,15 @@ pub fn render_json(resource: &Resource, page: ListPage, format: &ResponseFormat,
             let table_writer = TableWriter { resource: resource.clone(), include, now, version: format.meta_version };
             let with_columns = true;
             let header = table_writer.header(&metadata(&page), with_columns);
-            ListBody::with_encoder(header, page.items, Box::new(move |o, out| table_writer.write(o, out)))
+            let write = move |o: &Object, out: &mut Vec<u8>| {
+                let cost = table_writer.cost(o);
+                table_writer.write(o, out).map(|()| cost)
+            };
+            ListBody::with_encoder(header, page.items, Box::new(write))
         }
         Representation::PartialObjectMetadata => {
             let version = format.meta_version;
-            let write = move |o: &Object, out: &mut Vec<u8>| partial::write(o, version, out);
+            let write = move |o: &Object, out: &mut Vec<u8>| partial::write(o, version, out).map(|()| ItemCost::Encode);
             ListBody::with_encoder(partial_header(&page, version), page.items, Box::new(write))
         }
         Representation::Object => object_list_body(resource, header(), page.items),
@@ -42,7 +47,11 @@ fn object_list_body(resource: &Resource, header: String, items: Vec<Object>) -> 
         return ListBody::from_stored(header, items);
     }
     let resource = resource.clone();
-    ListBody::with_encoder(header, items, Box::new(move |o, out| write_item(&resource, o, out)))
+    ListBody::with_encoder(
+        header,
+        items,
+        Box::new(move |o, out| write_item(&resource, o, out).map(|()| ItemCost::Encode)),
+    )
 }
 
 /// Appends an object in the requested version, without `kind` and `apiVersion`.
@@ -54,8 +63,13 @@ pub(crate) fn write_item(resource: &Resource, object: &Object, out: &mut Vec<u8>
     Ok(())
 }
 
-/// Number of items that are encoded as one unit of work.
-const BATCH_SIZE: usize = 64;
+/// Number of items that are encoded as one unit of work. The encodings of repeated values are reused within a batch.
+const BATCH_SIZE: usize = 256;
+
+/// Number of batches of one list that are encoded at once: two per core, so that no core has to wait for its next
+/// batch. It is computed once, because finding the number of cores reads several cgroup files.
+static CONCURRENT_BATCHES: LazyLock<usize> =
+    LazyLock::new(|| 2 * std::thread::available_parallelism().map_or(1, NonZeroUsize::get));
 
 /// Returns a page as one protobuf message in chunks. The message starts with its length, so the whole page is encoded
 /// first, in parallel on blocking threads.
@@ -93,9 +107,7 @@ pub async fn render_protobuf(
                 .map_err(|e| Status::internal(format!("cannot encode the list: {e}")))?
         }
     });
-    // Two batches per core, so that no core has to wait for its next batch.
-    let concurrency = 2 * std::thread::available_parallelism().map_or(1, NonZeroUsize::get);
-    let mut pieces: Vec<Bytes> = parts.buffered(concurrency).try_collect().await?;
+    let mut pieces: Vec<Bytes> = parts.buffered(*CONCURRENT_BATCHES).try_collect().await?;
     let length = header.len() + pieces.iter().map(Bytes::len).sum::<usize>();
     let [before, after] = message.envelope(length);
     pieces.insert(0, [before, header].concat().into());

@@ -2,6 +2,7 @@
 
 use crate::openapi::descriptions;
 use crate::registry::kinds::Resource;
+use crate::response::body::ItemCost;
 use crate::response::negotiate::{IncludeObjectPolicy, MetaVersion};
 use crate::response::partial;
 use kybern_api::codec;
@@ -45,6 +46,12 @@ impl TableWriter {
         let mut header = empty_table(metadata, &definitions, self.version).to_string();
         header.pop(); // Removes the closing brace, so that the rows can follow.
         header + ",\"rows\":["
+    }
+
+    /// Returns the work that it takes to write the row of an object.
+    pub fn cost(&self, object: &Object) -> ItemCost {
+        let is_converted = self.include == IncludeObjectPolicy::Object && !self.resource.is_stored_form();
+        if object.metadata.table_row.is_filled() && !is_converted { ItemCost::Copy } else { ItemCost::Encode }
     }
 
     /// Appends the row of an object.
