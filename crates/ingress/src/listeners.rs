@@ -75,7 +75,18 @@ impl Listeners {
         Ok((self.http.local_addr()?, self.https.local_addr()?))
     }
     /// Serves until `cancel` is cancelled, then waits for the requests in progress to complete.
-    pub async fn serve(self, proxy: Arc<Proxy>, tls: Arc<ServerConfig>, cancel: CancellationToken) {
+    // The body of an `async fn`, with all that it awaits or spawns, is compiled in the crate that polls it. The node
+    // agent is optimised for size, so the future is boxed to compile the request path here, optimised for speed.
+    #[inline(never)]
+    pub fn serve(
+        self,
+        proxy: Arc<Proxy>,
+        tls: Arc<ServerConfig>,
+        cancel: CancellationToken,
+    ) -> Pin<Box<dyn Future<Output = ()> + Send>> {
+        Box::pin(self.serve_until_cancelled(proxy, tls, cancel))
+    }
+    async fn serve_until_cancelled(self, proxy: Arc<Proxy>, tls: Arc<ServerConfig>, cancel: CancellationToken) {
         let server = ConnectionServer {
             proxy,
             permits: Arc::new(Semaphore::new(MAX_CONNECTIONS)),
