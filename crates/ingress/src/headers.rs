@@ -7,7 +7,7 @@ use http::{Version, request};
 use std::net::IpAddr;
 
 /// Hop-by-hop headers: they concern one connection, not the message.
-const HOP_BY_HOP: [HeaderName; 7] = [
+static HOP_BY_HOP: [HeaderName; 7] = [
     CONNECTION,
     HeaderName::from_static("keep-alive"),
     HeaderName::from_static("proxy-connection"),
@@ -64,6 +64,10 @@ fn comma_separated_values<'a>(headers: &'a HeaderMap, name: &HeaderName) -> impl
 
 /// Removes the headers that concern only the connection.
 pub(crate) fn strip_hop_by_hop(headers: &mut HeaderMap) {
+    // Most messages have none of them, and comparing names is cheaper than hashing them.
+    if !headers.keys().any(|name| HOP_BY_HOP.contains(name)) {
+        return;
+    }
     let listed_names: Vec<HeaderName> =
         comma_separated_values(headers, &CONNECTION).filter_map(|t| t.parse().ok()).collect();
     for name in listed_names.iter().chain(&HOP_BY_HOP) {
@@ -105,10 +109,11 @@ pub(crate) fn prepare_request(
 
 /// Merges multiple `Cookie` headers into one: HTTP/2 allows several, but HTTP/1.1 does not.
 fn join_cookies(headers: &mut HeaderMap) {
+    if headers.get_all(COOKIE).into_iter().nth(1).is_none() {
+        return;
+    }
     let cookie_headers: Vec<&[u8]> = headers.get_all(COOKIE).into_iter().map(HeaderValue::as_bytes).collect();
-    if cookie_headers.len() > 1
-        && let Ok(joined) = HeaderValue::from_bytes(&cookie_headers.join(&b"; "[..]))
-    {
+    if let Ok(joined) = HeaderValue::from_bytes(&cookie_headers.join(&b"; "[..])) {
         headers.insert(COOKIE, joined);
     }
 }
