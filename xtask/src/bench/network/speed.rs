@@ -11,6 +11,8 @@ use std::time::Duration;
 
 /// Number of times that each side of a comparison is measured. The two sides alternate.
 const ROUNDS: usize = 5;
+/// Duration of one measurement by `kybern bench traffic`.
+const MEASUREMENT_SECONDS: f64 = 2.0;
 /// Number of rules in the policy that a connection is matched against.
 const RULES: usize = 1_000;
 /// Time to wait for new rules to take effect on the node. The wait is fixed, because clients cannot observe that
@@ -86,8 +88,7 @@ pub(super) fn measure_dns(cluster: &Cluster, testbed: &Testbed) -> Result<()> {
         run_traffic(cluster, &[&args[..], extra_args].concat())
     };
     let (output, cpu_seconds) = with_agent_cpu_time(cluster, || query(&[]))?;
-    // Each measurement lasts two seconds.
-    let answers_per_cpu_second = number_field(&output, "answers") * 2.0 / cpu_seconds;
+    let answers_per_cpu_second = number_field(&output, "answers") * MEASUREMENT_SECONDS / cpu_seconds;
     print_row("DNS answers per CPU second", format!("{answers_per_cpu_second:.0}"), ">= 30,000");
     let fixed_rate_output = query(&["--rate", "10000"])?;
     let (p50, p99) = (number_field(&fixed_rate_output, "p50"), number_field(&fixed_rate_output, "p99"));
@@ -113,14 +114,18 @@ pub(super) async fn measure_ingress(cluster: &Cluster, api: &ApiClient, testbed:
     let get = |to: &str, extra_args: &[&str]| {
         run_traffic(cluster, &[&["get", &node_netns, to, "page.test"][..], extra_args].concat())
     };
-    let (mut direct_rates, mut proxy_rates) = (Vec::new(), Vec::new());
+    let (mut direct_rates, mut proxy_rates, mut cpu_times_us) = (Vec::new(), Vec::new(), Vec::new());
     for _ in 0..ROUNDS {
         direct_rates.push(number_field(&get(&backend_address, &[])?, "rate"));
-        proxy_rates.push(number_field(&get(&proxy_address, &[])?, "rate"));
+        let (output, cpu_seconds) = with_agent_cpu_time(cluster, || get(&proxy_address, &[]))?;
+        let rate = number_field(&output, "rate");
+        proxy_rates.push(rate);
+        cpu_times_us.push(cpu_seconds * 1e6 / (rate * MEASUREMENT_SECONDS));
     }
     let (direct_rate, proxy_rate) = (median(direct_rates), median(proxy_rates));
     print_row("pages through Ingress", format!("{proxy_rate:.0}/s"), &format!("the backend alone {direct_rate:.0}/s"));
     print_row("  relative to the backend alone", format!("{:.0} %", proxy_rate / direct_rate * 100.0), ">= 60 %");
+    print_row("  CPU time of the agent per request", format!("{:.1} us", median(cpu_times_us)), "");
     let single_connection = ["--connections", "1"];
     let added_us = number_field(&get(&proxy_address, &single_connection)?, "p99")
         - number_field(&get(&backend_address, &single_connection)?, "p99");
