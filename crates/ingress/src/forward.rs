@@ -3,30 +3,24 @@
 use crate::backend::{Protocol, cookie_value};
 use crate::body::SharedBody;
 use crate::headers::{self, ClientInfo};
+use crate::http1::{Http1Pool, UpstreamBody};
 use crate::http2::Http2Pool;
 use crate::proxy::{ErrorResponse, ResponseBody, streamed_body};
 use crate::routes::Target;
 use http::header::{HOST, SET_COOKIE};
 use http::uri::{Authority, PathAndQuery, Scheme};
 use http::{HeaderValue, Request, Response, StatusCode, Uri, Version, request};
-use hyper::body::Incoming;
-use hyper_util::client::legacy::Client;
-use hyper_util::client::legacy::connect::HttpConnector;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use kybern_client::http::{Connector, insecure_tls_config};
+use hyper_util::rt::TokioIo;
 use sha2::{Digest, Sha256};
 use std::net::SocketAddr;
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 /// Timeout for connecting to an endpoint. It is short because pods are on the cluster network.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long an idle connection to an endpoint stays open.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
-/// Maximum number of idle connections per endpoint.
-const MAX_IDLE_CONNECTIONS: usize = 32;
 /// Bounds on the number of attempts per request. If there is only one endpoint, it is tried twice, because the first
 /// attempt may hit an idle connection that has just been closed.
 const ATTEMPTS: std::ops::RangeInclusive<usize> = 2..=3;
@@ -34,8 +28,7 @@ const ATTEMPTS: std::ops::RangeInclusive<usize> = 2..=3;
 /// The connections to endpoints.
 #[derive(Debug)]
 pub(crate) struct Upstream {
-    http1: Client<HttpConnector, SharedBody>,
-    https: Client<Connector, SharedBody>,
+    http1: Arc<Http1Pool>,
     http2: Http2Pool,
     tunnels: TaskTracker,
     cancel: CancellationToken,
@@ -57,17 +50,9 @@ pub(crate) struct UpstreamRequest<'a> {
 impl Upstream {
     /// Creates the connection pools. Upgraded connections end when `cancel` is cancelled.
     pub(crate) fn new(cancel: CancellationToken) -> Self {
-        let mut connector = HttpConnector::new();
-        connector.set_nodelay(true);
-        connector.set_connect_timeout(Some(CONNECT_TIMEOUT));
-        let mut builder = Client::builder(TokioExecutor::new());
-        builder
-            .pool_timer(TokioTimer::new())
-            .pool_idle_timeout(IDLE_TIMEOUT)
-            .pool_max_idle_per_host(MAX_IDLE_CONNECTIONS);
-        let https = builder.build(Connector::new(insecure_tls_config(&[b"http/1.1"])));
-        let (http1, http2) = (builder.build(connector), Http2Pool::new(CONNECT_TIMEOUT, cancel.clone()));
-        Self { http1, https, http2, tunnels: TaskTracker::new(), cancel }
+        let http1 = Http1Pool::new(CONNECT_TIMEOUT, cancel.clone());
+        let http2 = Http2Pool::new(CONNECT_TIMEOUT, cancel.clone());
+        Self { http1, http2, tunnels: TaskTracker::new(), cancel }
     }
 
     /// Sends a request and returns the backend's response.
@@ -130,24 +115,19 @@ impl Upstream {
         upstream_request: &UpstreamRequest<'_>,
         endpoint: SocketAddr,
         protocol: Protocol,
-    ) -> Result<Response<Incoming>, AttemptError> {
+    ) -> Result<Response<UpstreamBody>, AttemptError> {
         let request = upstream_request
             .build_for_endpoint(endpoint, protocol)
             .map_err(|e| AttemptError::fatal(ErrorResponse::unsendable(&e)))?;
-        let response_future = async {
-            match protocol {
-                Protocol::Http1 => {
-                    self.http1.request(request).await.map_err(|e| AttemptError::retryable(&e, e.is_connect()))
-                }
-                Protocol::Https => {
-                    self.https.request(request).await.map_err(|e| AttemptError::retryable(&e, e.is_connect()))
-                }
-                Protocol::H2c | Protocol::H2 => {
-                    let result = self.http2.send(endpoint, protocol.is_tls(), request).await;
-                    result.map_err(|e| AttemptError::retryable(&e, e.is_unsent()))
-                }
-            }
-        };
+        let response_future = pin!(async {
+            let result = if protocol.is_http2() {
+                let result = self.http2.send(endpoint, protocol.is_tls(), request).await;
+                result.map(|response| response.map(UpstreamBody::from))
+            } else {
+                self.http1.send(endpoint, protocol.is_tls(), request).await
+            };
+            result.map_err(|e| AttemptError::retryable(&e, e.is_unsent()))
+        });
         match with_idle_timeout(response_future, upstream_request.target.settings.timeout, &upstream_request.body).await
         {
             Some(Err(_)) if upstream_request.body.is_too_large() => {
@@ -164,7 +144,7 @@ impl Upstream {
     /// Returns the response for the client. After an upgrade, starts a tunnel between the client and the backend.
     fn response_for_client(
         &self,
-        mut response: Response<Incoming>,
+        mut response: Response<UpstreamBody>,
         upgrade: Option<(HeaderValue, hyper::upgrade::OnUpgrade)>,
     ) -> Response<ResponseBody> {
         if response.status() != StatusCode::SWITCHING_PROTOCOLS {
@@ -195,21 +175,55 @@ impl Upstream {
 
 impl UpstreamRequest<'_> {
     fn build_for_endpoint(&self, endpoint: SocketAddr, protocol: Protocol) -> Result<Request<SharedBody>, http::Error> {
-        let (is_http2, scheme) = (protocol.is_http2(), if protocol.is_tls() { Scheme::HTTPS } else { Scheme::HTTP });
-        // In HTTP/2, the URI's authority is the host that the client requested, not the endpoint's address.
-        let authority = match self.host.as_ref().filter(|_| is_http2) {
-            Some(host) => Authority::try_from(host.as_bytes())?,
-            None => Authority::try_from(endpoint.to_string())?,
-        };
-        let version = if is_http2 { Version::HTTP_2 } else { Version::HTTP_11 };
-        let uri = Uri::builder().scheme(scheme).authority(authority).path_and_query(self.path.clone()).build()?;
-        let mut request =
-            Request::builder().method(self.head.method.clone()).uri(uri).version(version).body(self.body.clone())?;
+        let mut request = Request::new(self.body.clone());
+        *request.method_mut() = self.head.method.clone();
+        // hyper consumes the headers, and a retry needs them again.
         *request.headers_mut() = self.head.headers.clone();
-        if is_http2 {
+        if protocol.is_http2() {
+            // In HTTP/2, the URI's authority is the host that the client requested, not the endpoint's address.
+            let authority = match &self.host {
+                Some(host) => Authority::try_from(host.as_bytes())?,
+                None => Authority::try_from(endpoint.to_string())?,
+            };
+            let scheme = if protocol.is_tls() { Scheme::HTTPS } else { Scheme::HTTP };
+            let uri = Uri::builder().scheme(scheme).authority(authority).path_and_query(self.path.clone());
+            *request.uri_mut() = uri.build()?;
+            *request.version_mut() = Version::HTTP_2;
             request.headers_mut().remove(HOST);
+            return Ok(request);
+        }
+        // A new request's URI is `/`. An empty path also reads as `/`, but would be sent empty.
+        if self.path.as_str() != "/" {
+            *request.uri_mut() = Uri::from(self.path.clone());
+        }
+        if self.host.is_none() {
+            request.headers_mut().insert(HOST, HeaderValue::try_from(endpoint.to_string())?);
         }
         Ok(request)
+    }
+}
+
+/// Reasons why a request to an endpoint fails.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum SendError {
+    /// The connection failed, so nothing was sent.
+    #[error("cannot connect")]
+    Connect(#[from] std::io::Error),
+    /// The HTTP handshake failed, so nothing was sent.
+    #[error("the HTTP handshake failed")]
+    Handshake(#[source] hyper::Error),
+    /// The connection failed, possibly after the request was sent.
+    #[error("the connection failed")]
+    Send(#[source] hyper::Error),
+}
+
+impl SendError {
+    /// Returns true if the request was certainly not sent.
+    fn is_unsent(&self) -> bool {
+        match self {
+            Self::Connect(_) | Self::Handshake(_) => true,
+            Self::Send(e) => e.is_canceled(),
+        }
     }
 }
 
@@ -236,17 +250,15 @@ impl AttemptError {
 /// Awaits `response_future`. Returns `None` if `idle_timeout` passes without a response and without progress in
 /// sending the body.
 async fn with_idle_timeout<T>(
-    response_future: impl Future<Output = T>,
+    mut response_future: impl Future<Output = T> + Unpin,
     idle_timeout: Duration,
     body: &SharedBody,
 ) -> Option<T> {
-    let mut response_future = pin!(response_future);
     loop {
-        tokio::select! {
-            result = &mut response_future => return Some(result),
-            () = tokio::time::sleep(idle_timeout) => if !body.take_progress() {
-                return None;
-            },
+        match tokio::time::timeout(idle_timeout, &mut response_future).await {
+            Ok(result) => return Some(result),
+            Err(_) if body.take_progress() => {}
+            Err(_) => return None,
         }
     }
 }
@@ -257,7 +269,7 @@ fn cookie_name(target: &Target) -> String {
     format!("kybern-{}", hex::encode(&Sha256::digest(key)[..4]))
 }
 
-fn set_session_cookie(response: &mut Response<Incoming>, name: &str, endpoint: &SocketAddr, tls: bool) {
+fn set_session_cookie(response: &mut Response<UpstreamBody>, name: &str, endpoint: &SocketAddr, tls: bool) {
     let secure = if tls { "; Secure" } else { "" };
     let text = format!("{name}={}; Path=/; HttpOnly; SameSite=Lax{secure}", cookie_value(endpoint));
     // The value consists of valid characters, so this cannot fail.

@@ -4,6 +4,7 @@
 //! be the host that the client requested, not the endpoint's address.
 
 use crate::body::SharedBody;
+use crate::forward::SendError;
 use http::{Request, Response};
 use hyper::body::Incoming;
 use hyper::client::conn::http2::{Builder, SendRequest};
@@ -22,30 +23,6 @@ use tokio_util::task::TaskTracker;
 
 /// Interval and timeout for HTTP/2 pings. An unresponsive endpoint is detected after about twice this time.
 const PING_INTERVAL: Duration = Duration::from_secs(10);
-
-/// Reasons why a request to an endpoint fails.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum Error {
-    /// The connection failed, so nothing was sent.
-    #[error("cannot connect")]
-    Connect(#[from] std::io::Error),
-    /// The HTTP/2 handshake failed, so nothing was sent.
-    #[error("the HTTP/2 handshake failed")]
-    Handshake(#[source] hyper::Error),
-    /// The connection failed, possibly after the request was sent.
-    #[error("the connection failed")]
-    Send(#[source] hyper::Error),
-}
-
-impl Error {
-    /// Returns true if the request was certainly not sent.
-    pub(crate) fn is_unsent(&self) -> bool {
-        match self {
-            Self::Connect(_) | Self::Handshake(_) => true,
-            Self::Send(e) => e.is_canceled(),
-        }
-    }
-}
 
 /// The HTTP/2 connections, keyed by endpoint and by whether they use TLS.
 pub(crate) struct Http2Pool {
@@ -75,16 +52,17 @@ impl Http2Pool {
         endpoint: SocketAddr,
         tls: bool,
         request: Request<SharedBody>,
-    ) -> Result<Response<Incoming>, Error> {
+    ) -> Result<Response<Incoming>, SendError> {
         let open_sender = self.connections.lock().get(&(endpoint, tls)).filter(|s| !s.is_closed()).cloned();
         let mut sender = match open_sender {
             Some(sender) => sender,
-            None => self.connect(endpoint, tls).await?,
+            // Boxing keeps the large state of the handshakes out of every request's future.
+            None => Box::pin(self.connect(endpoint, tls)).await?,
         };
-        sender.send_request(request).await.map_err(Error::Send)
+        sender.send_request(request).await.map_err(SendError::Send)
     }
 
-    async fn connect(&self, endpoint: SocketAddr, tls: bool) -> Result<SendRequest<SharedBody>, Error> {
+    async fn connect(&self, endpoint: SocketAddr, tls: bool) -> Result<SendRequest<SharedBody>, SendError> {
         let connect_future = async {
             let stream = TcpStream::connect(endpoint).await?;
             stream.set_nodelay(true)?;
@@ -93,7 +71,7 @@ impl Http2Pool {
             }
             let stream = self.tls.connect(ServerName::IpAddress(endpoint.ip().into()), stream).await?;
             if stream.get_ref().1.alpn_protocol() != Some(b"h2") {
-                return Err(Error::Connect(std::io::Error::other("the endpoint does not support HTTP/2 over TLS")));
+                return Err(SendError::Connect(std::io::Error::other("the endpoint does not support HTTP/2 over TLS")));
             }
             self.handshake(endpoint, stream).await
         };
@@ -109,10 +87,10 @@ impl Http2Pool {
         &self,
         endpoint: SocketAddr,
         stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    ) -> Result<SendRequest<SharedBody>, Error> {
+    ) -> Result<SendRequest<SharedBody>, SendError> {
         let mut builder = Builder::new(TokioExecutor::new());
         builder.timer(TokioTimer::new()).keep_alive_interval(PING_INTERVAL).keep_alive_timeout(PING_INTERVAL);
-        let (sender, connection) = builder.handshake(TokioIo::new(stream)).await.map_err(Error::Handshake)?;
+        let (sender, connection) = builder.handshake(TokioIo::new(stream)).await.map_err(SendError::Handshake)?;
         let cancel = self.cancel.clone();
         self.tracker.spawn(async move {
             if let Some(Err(e)) = cancel.run_until_cancelled(connection).await {

@@ -16,6 +16,7 @@ mod body;
 mod controller;
 mod forward;
 mod headers;
+mod http1;
 mod http2;
 mod listeners;
 mod metrics;

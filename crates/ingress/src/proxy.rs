@@ -3,6 +3,7 @@
 use crate::body::SharedBody;
 use crate::forward::{Upstream, UpstreamRequest};
 use crate::headers::{self, ClientInfo};
+use crate::http1::UpstreamBody;
 use crate::metrics::{Metrics, RouteLabels, RouteSeries};
 use crate::path;
 use crate::rewrite;
@@ -22,9 +23,9 @@ use tokio_util::sync::CancellationToken;
 pub use crate::headers::ClientConnection;
 
 /// The body of a response: either a backend's body or a short message from the proxy.
-pub(crate) type ResponseBody = Either<Incoming, Full<Bytes>>;
+pub(crate) type ResponseBody = Either<UpstreamBody, Full<Bytes>>;
 
-pub(crate) fn streamed_body(body: Incoming) -> ResponseBody {
+pub(crate) fn streamed_body(body: UpstreamBody) -> ResponseBody {
     Either::Left(body)
 }
 

@@ -1,5 +1,6 @@
 //! Tests of the proxy: its routing table, its listeners, and how it reacts to changes in the cluster.
 
+mod connections;
 mod controller;
 mod proxy;
 mod routes;

@@ -1,0 +1,109 @@
+//! Tests of the proxy's HTTP/1.1 connections to backends.
+
+use crate::support::{LOOPBACK, TestProxy, get, ingress, post, send};
+use kybern_ingress::backend::Protocol::Http1;
+use kybern_json::Value;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+
+const GET: &str = "GET / HTTP/1.1\r\nhost: a.example.com\r\n\r\n";
+const OK: &str = "HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok";
+const CHUNKED_OK: &str = "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n1\r\no\r\n1\r\nk\r\n0\r\n\r\n";
+
+/// Starts a proxy, and returns it with the socket of its only endpoint.
+async fn start() -> (TestProxy, TcpListener) {
+    let backend = TcpListener::bind(LOOPBACK).await.unwrap();
+    let endpoints = [backend.local_addr().unwrap()];
+    (TestProxy::start(ingress(Value::Null, &[("/", "web")]), &[("web", &endpoints, Http1)]).await, backend)
+}
+
+async fn read_until(stream: &mut TcpStream, end: &str) -> String {
+    let mut text = String::new();
+    while !text.ends_with(end) {
+        text.push(char::from(stream.read_u8().await.unwrap()));
+    }
+    text
+}
+
+async fn write(stream: &mut TcpStream, text: &str) {
+    stream.write_all(text.as_bytes()).await.unwrap();
+}
+
+/// Reads a request's headers, writes a response, and returns the headers.
+async fn respond(stream: &mut TcpStream, response: &str) -> String {
+    let head = read_until(stream, "\r\n\r\n").await;
+    write(stream, response).await;
+    head
+}
+
+/// Sends a request through the proxy on a new connection, and returns the client's and the backend's stream.
+async fn open(proxy: &TestProxy, backend: &TcpListener, request: &str) -> (TcpStream, TcpStream) {
+    let mut client = TcpStream::connect(proxy.http).await.unwrap();
+    write(&mut client, request).await;
+    (client, backend.accept().await.unwrap().0)
+}
+
+#[tokio::test]
+async fn connection_is_reused() {
+    let (proxy, backend) = start().await;
+    let (mut client, mut upstream) = open(&proxy, &backend, GET).await;
+    // The backend accepts no other connection, so the requests fail unless they arrive on this one.
+    drop(backend);
+    respond(&mut upstream, OK).await;
+    read_until(&mut client, "\r\n\r\nok").await;
+    tokio::spawn(async move {
+        for response in [CHUNKED_OK, OK, CHUNKED_OK] {
+            respond(&mut upstream, response).await;
+        }
+    });
+    for _ in 0..3 {
+        assert_eq!(send(proxy.http, get("/")).await.text, "ok");
+    }
+}
+
+#[tokio::test]
+async fn idle_connection_that_the_backend_closes_is_closed_and_replaced() {
+    let (proxy, backend) = start().await;
+    let (mut client, mut upstream) = open(&proxy, &backend, GET).await;
+    respond(&mut upstream, OK).await;
+    read_until(&mut client, "\r\n\r\nok").await;
+    upstream.shutdown().await.unwrap();
+    assert_eq!(upstream.read(&mut [0]).await.unwrap(), 0, "the proxy closes its side too");
+    let response = tokio::spawn(send(proxy.http, post("/", "")));
+    let (mut upstream, _) = backend.accept().await.unwrap();
+    respond(&mut upstream, OK).await;
+    assert_eq!(response.await.unwrap().text, "ok");
+}
+
+#[tokio::test]
+async fn upload_continues_after_the_response_has_started() {
+    let (proxy, backend) = start().await;
+    let request = "POST / HTTP/1.1\r\nhost: a.example.com\r\ncontent-length: 6\r\n\r\none";
+    let (mut client, mut upstream) = open(&proxy, &backend, request).await;
+    respond(&mut upstream, "HTTP/1.1 200 OK\r\ncontent-length: 9\r\n\r\nstart").await;
+    read_until(&mut client, "start").await;
+    write(&mut client, "two").await;
+    read_until(&mut upstream, "onetwo").await;
+    write(&mut upstream, "done").await;
+    read_until(&mut client, "done").await;
+}
+
+#[tokio::test]
+async fn connection_is_closed_if_the_client_abandons_the_response() {
+    let (proxy, backend) = start().await;
+    let (mut client, mut upstream) = open(&proxy, &backend, GET).await;
+    respond(&mut upstream, "HTTP/1.1 200 OK\r\ncontent-length: 99\r\n\r\nstart").await;
+    read_until(&mut client, "start").await;
+    write(&mut upstream, "more").await;
+    read_until(&mut client, "more").await;
+    drop(client);
+    assert_eq!(upstream.read(&mut [0]).await.unwrap(), 0);
+}
+
+#[tokio::test]
+async fn absolute_uri_without_a_path_is_forwarded_as_the_root() {
+    let (proxy, backend) = start().await;
+    let (_client, mut upstream) = open(&proxy, &backend, "GET http://a.example.com HTTP/1.1\r\n\r\n").await;
+    let head = respond(&mut upstream, OK).await;
+    assert!(head.starts_with("GET / HTTP/1.1\r\n"), "{head}");
+}
