@@ -3,6 +3,7 @@
 //! If a stored object cannot be decoded, the cache keeps its last decodable state. Dropping the object would look like
 //! a deletion to admission and to the controllers. Clients get an error instead (`Snapshot::check_decodable`).
 
+use crate::cache::batches::BatchCache;
 use crate::cache::notifier::WatchNotifier;
 use crate::cache::objects::Objects;
 use crate::cache::selector::Selector;
@@ -81,6 +82,8 @@ pub struct KindCache {
     last_change_revision: AtomicU64,
     /// Wakes the watchers when changes are appended or the cache is reset.
     pub(super) notifier: Arc<WatchNotifier>,
+    /// The encoded batches of events that the watchers share.
+    pub(crate) batches: BatchCache,
     /// Cancelled to end the watches when the kind is removed or its definition changes.
     closed: CancellationToken,
 }
@@ -104,6 +107,7 @@ impl KindCache {
             state: RwLock::new(state),
             last_change_revision: AtomicU64::new(0),
             notifier: WatchNotifier::new(),
+            batches: BatchCache::default(),
             closed: CancellationToken::new(),
         }
     }
@@ -229,9 +233,11 @@ impl KindCache {
         self.notifier.notify_all();
     }
 
-    /// Drops the oldest changes until the window is within its limits. `now` is the current time in seconds.
+    /// Drops the oldest changes until the window is within its limits, and drops the encoded batches. `now` is the
+    /// current time in seconds.
     pub(super) fn drop_old_changes(&self, now: i64) {
         self.state.write().window.drop_old_changes(now);
+        self.batches.clear();
     }
 
     /// Returns the revision of the kind's last change.

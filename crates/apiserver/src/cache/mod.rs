@@ -4,6 +4,7 @@
 //! One task ([`reflector`]) watches the store and applies every revision in order to the caches of the affected kinds.
 //! Then it advances the revision that all caches share, so that unchanged kinds also count as up to date.
 
+mod batches;
 pub mod kind;
 mod lister;
 mod notifier;

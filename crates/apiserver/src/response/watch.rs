@@ -9,7 +9,7 @@ use crate::registry::kinds::Resource;
 use crate::response::negotiate::{MediaType, MetaVersion, Representation, ResponseFormat};
 use crate::response::partial;
 use crate::response::table::TableWriter;
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use futures::stream::{BoxStream, StreamExt};
 use kybern_api::codec;
 use kybern_api::environment::Clock;
@@ -57,6 +57,28 @@ impl WatchEncoder {
         let representation = format.representation;
         let send_columns = matches!(representation, Representation::Table(_));
         Self { resource, representation, meta_version: format.meta_version, media: format.media, clock, send_columns }
+    }
+
+    /// Encodes `events` as one chunk, or returns the chunk that another watch has built from the same events.
+    fn encode_batch(&mut self, events: &[WatcherEvent]) -> Bytes {
+        if let [single] = events {
+            return self.encode_event(single);
+        }
+        if self.send_columns {
+            return self.concatenate_frames(events);
+        }
+        if let Some(bytes) = self.resource.kind.cache.batches.get(events, |event_type| self.frame_key(event_type)) {
+            return bytes;
+        }
+        let bytes = self.concatenate_frames(events);
+        self.resource.kind.cache.batches.insert(events, |event_type| self.frame_key(event_type), &bytes);
+        bytes
+    }
+
+    fn concatenate_frames(&mut self, events: &[WatcherEvent]) -> Bytes {
+        let frames: Vec<Bytes> = events.iter().map(|event| self.encode_event(event)).collect();
+        let bytes: Vec<u8> = frames.concat();
+        bytes.into()
     }
 
     fn encode_event(&mut self, event: &WatcherEvent) -> Bytes {
@@ -223,16 +245,8 @@ impl StreamState {
     }
 
     fn encode_batch(&mut self) -> Bytes {
-        let mut events = std::mem::take(&mut self.events);
-        let bytes = if let [single] = events.as_slice() {
-            self.encoder.encode_event(single)
-        } else {
-            let mut out = BytesMut::new();
-            events.iter().for_each(|event| out.extend_from_slice(&self.encoder.encode_event(event)));
-            out.freeze()
-        };
-        events.clear();
-        self.events = events;
+        let bytes = self.encoder.encode_batch(&self.events);
+        self.events.clear();
         bytes
     }
 }
