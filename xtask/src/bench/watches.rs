@@ -111,14 +111,15 @@ impl WatchLoad {
         let watcher_tasks = (0..watchers).map(|i| {
             let (api, start_barrier, load) = (api.clone(), start_barrier.clone(), self.clone());
             tokio::spawn(async move {
-                let (_connection, mut body) = open_watch(&api, i, &load.path, &load.label).await?;
+                let (connection, mut body) = open_watch(&api, i, &load.path, &load.label).await?;
                 start_barrier.wait().await;
                 let (mut received, mut bytes, mut chunks) = (0, 0, 0);
                 while received < events {
                     let Some((size, event_count)) = next_chunk(&mut body).await? else { break };
                     (received, bytes, chunks) = (received + event_count, bytes + size, chunks + 1);
                 }
-                anyhow::Ok((received, bytes, chunks))
+                // The watch stays open, because closing it would take CPU time from the remaining deliveries.
+                anyhow::Ok((received, bytes, chunks, (connection, body)))
             })
         });
         let watcher_tasks: Vec<_> = watcher_tasks.collect();
@@ -137,12 +138,14 @@ impl WatchLoad {
         for result in try_join_all(writers).await? {
             result?;
         }
+        let results = try_join_all(watcher_tasks).await?;
+        let seconds = start_time.elapsed().as_secs_f64();
         let (mut received, mut bytes, mut chunks) = (0, 0, 0);
-        for result in try_join_all(watcher_tasks).await? {
-            let (task_received, task_bytes, task_chunks) = result?;
+        for result in results {
+            let (task_received, task_bytes, task_chunks, _watch) = result?;
             (received, bytes, chunks) = (received + task_received, bytes + task_bytes, chunks + task_chunks);
         }
-        let rate = received as f64 / start_time.elapsed().as_secs_f64();
+        let rate = received as f64 / seconds;
         Ok(DeliveryStats {
             rate,
             events: received,
