@@ -10,6 +10,7 @@ use hyper::client::conn::http1::{SendRequest, handshake};
 use hyper_util::rt::TokioIo;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use serde::de::DeserializeOwned;
 use std::path::Path;
 use std::sync::Arc;
 use tokio::io::BufReader;
@@ -186,6 +187,11 @@ impl Watch {
 
     /// Returns the next event. Fails when the stream ends.
     pub(crate) async fn next(&mut self) -> Result<serde_json::Value> {
+        self.next_as().await
+    }
+
+    /// Like `next`, but deserializes only the fields of `T`.
+    pub(crate) async fn next_as<T: DeserializeOwned>(&mut self) -> Result<T> {
         loop {
             if let Some(newline) = memchr::memchr(b'\n', &self.buffer) {
                 return Ok(serde_json::from_slice(&self.buffer.split_to(newline + 1))?);

@@ -10,6 +10,7 @@ use super::rollout::is_condition_true;
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use futures::future::try_join_all;
+use serde::Deserialize;
 use serde_json::{Value, json};
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -174,15 +175,43 @@ fn pods_path() -> String {
 /// For each standalone pod: when the watch first reported the pod, and when it first reported the pod as bound.
 type PodTimes = HashMap<String, (Instant, Option<Instant>)>;
 
+/// The fields of a pod's watch event that the benchmark needs. Parsing whole pods would take CPU time from the servers.
+#[derive(Deserialize)]
+struct PodEvent {
+    #[serde(rename = "type")]
+    event_type: String,
+    object: PodOrStatus,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct PodOrStatus {
+    metadata: PodMetadata,
+    spec: PodSpec,
+    /// The message of the Status in an ERROR event.
+    message: String,
+}
+
+#[derive(Default, Deserialize)]
+struct PodMetadata {
+    name: Option<String>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct PodSpec {
+    node_name: Option<String>,
+}
+
 /// Watches the standalone pods until `count` of them are bound.
 async fn wait_until_bound(mut watch: Watch, count: usize) -> Result<PodTimes> {
     let (mut pod_times, mut bound_count) = (PodTimes::new(), 0);
     while bound_count < count {
-        let event = watch.next().await?;
-        ensure!(event["type"] != "ERROR", "the watch of pods failed: {event}");
-        let name = event["object"]["metadata"]["name"].as_str().context("a name")?.to_owned();
+        let PodEvent { event_type, object } = watch.next_as::<PodEvent>().await?;
+        ensure!(event_type != "ERROR", "the watch of pods failed: {}", object.message);
+        let name = object.metadata.name.context("a name")?;
         let (_, bound_at) = pod_times.entry(name).or_insert((Instant::now(), None));
-        if bound_at.is_none() && event["object"]["spec"]["nodeName"].is_string() {
+        if bound_at.is_none() && object.spec.node_name.is_some() {
             *bound_at = Some(Instant::now());
             bound_count += 1;
         }
