@@ -154,6 +154,11 @@ impl Map {
         self.into_iter().map(|(_, value)| value)
     }
 
+    /// Returns true if both maps are unmodified clones of one map. Maps that are merely equal do not count.
+    pub fn is_clone_of(&self, other: &Self) -> bool {
+        self.0.as_ref().zip(other.0.as_ref()).is_some_and(|(a, b)| Arc::ptr_eq(a, b))
+    }
+
     /// Makes this map and its future clones keep their JSON text once it has been written. A change to one of these
     /// maps discards the text for that map only.
     pub fn cache_json(&mut self) {

@@ -414,3 +414,19 @@ async fn an_object_that_is_too_large_loses_its_managed_fields() {
         assert_eq!((response.code, response.json()["metadata"].get("managedFields")), (code, None), "{method}");
     }
 }
+
+#[tokio::test]
+async fn only_a_job_without_labels_gets_the_generated_labels() {
+    let server = TestServer::start().await;
+    let pod_spec = json!({"restartPolicy": "Never", "containers": [{"name": "c", "image": "i"}]});
+    let spec = json!({"template": {"metadata": {"labels": {"a": "b"}}, "spec": pod_spec}});
+    let create = async |metadata: Value| {
+        let job = json!({"apiVersion": "batch/v1", "kind": "Job", "metadata": metadata, "spec": spec});
+        server.call("POST", "/apis/batch/v1/namespaces/default/jobs", &job).await.json()
+    };
+    let job = create(json!({"name": "unlabelled"})).await;
+    assert_eq!(job["metadata"]["labels"]["job-name"], "unlabelled", "{job}");
+    assert_eq!(job["metadata"]["labels"], job["spec"]["template"]["metadata"]["labels"]);
+    let job = create(json!({"name": "labelled", "labels": {"a": "b"}})).await;
+    assert_eq!(job["metadata"]["labels"], json!({"a": "b"}));
+}

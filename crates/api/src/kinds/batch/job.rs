@@ -78,10 +78,12 @@ impl Strategy for Job {
     }
     fn prepare(&self, _ctx: &Context<'_>, obj: &mut Value, old: Option<&Value>) {
         if old.is_none() && !tree::flag(obj, "spec.manualSelector") {
+            if has_defaulted_labels(obj) {
+                tree::remove(&mut obj["metadata"], "labels");
+            }
             generate_selector(obj);
-            // If the job has no labels, copy the template's labels, including the generated ones, now. Defaulting would
-            // otherwise do so when the stored job is read. Skip this if the job's name is not a valid label value;
-            // validation then rejects the job.
+            // A job without labels of its own gets the template's labels, including the generated ones. Skip this if
+            // the job's name is not a valid label value; validation then rejects the job.
             if names::label_value(tree::text(obj, "metadata.name")).is_empty() {
                 pod_defaults::copy_labels_from_template(obj);
             }
@@ -128,6 +130,14 @@ const SELECTOR_UID_LABEL: &str = "batch.kubernetes.io/controller-uid";
 const UID_LABELS: [&str; 2] = ["controller-uid", SELECTOR_UID_LABEL];
 /// The legacy and the current pod label that hold the job's name.
 const NAME_LABELS: [&str; 2] = ["job-name", "batch.kubernetes.io/job-name"];
+
+/// Returns true if defaulting has copied the job's labels from its template. In Kubernetes, both then share one map, so
+/// the generated labels appear in both. That does not happen if the client has sent equal labels for the two.
+fn has_defaulted_labels(obj: &Value) -> bool {
+    let labels = |path: &str| tree::at(obj, path).and_then(Value::as_object);
+    let both = labels("metadata.labels").zip(labels("spec.template.metadata.labels"));
+    both.is_some_and(|(job_labels, template_labels)| job_labels.is_clone_of(template_labels))
+}
 
 /// Generates the selector for a job without `manualSelector`. Adds the job's UID and name to the template's labels, and
 /// selects pods by the UID label.
