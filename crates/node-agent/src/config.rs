@@ -96,7 +96,8 @@ pub struct Config {
 impl Config {
     /// Returns the node's addresses, the primary one first.
     pub fn node_ips(&self) -> Vec<String> {
-        [Some(self.node_ip), self.node_ip6.map(IpAddr::V6)].into_iter().flatten().map(|a| a.to_string()).collect()
+        let secondary_ip = self.node_ip6.filter(|_| self.node_ip.is_ipv4()).map(IpAddr::V6);
+        [Some(self.node_ip), secondary_ip].into_iter().flatten().map(|a| a.to_string()).collect()
     }
 
     /// Returns the default settings for a node.

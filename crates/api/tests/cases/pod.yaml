@@ -541,6 +541,15 @@ cases:
   - 'status.nominatedNodeName: Invalid value: "A_b": a lowercase RFC 1123 subdomain...'
   - "status.observedGeneration: Invalid value: -1: must be a non-negative integer"
   - 'status.podIPs[0]: Invalid value: "pending": must be a valid IP address...'
+- name: two addresses of one family in a status update
+  subresource: status
+  update: [[/status, {podIPs: [{ip: 10.0.0.1}, {ip: 10.0.0.2}], hostIP: 10.0.0.1, hostIPs: [{ip: 10.0.0.1}, {ip: "fd::1"}, {ip: "fd::2"}]}]]
+  expect:
+  - 'status.podIPs: Invalid value: [{"IP":"10.0.0.1"},{"IP":"10.0.0.2"}]: may specify no more than one IP for each IP family'
+  - 'status.hostIPs: Invalid value: [{"IP":"10.0.0.1"},{"IP":"fd::1"},{"IP":"fd::2"}]: may specify no more than one IP for each IP family'
+- name: one address of each family in a status update
+  subresource: status
+  update: [[/status, {podIPs: [{ip: "fd::1"}, {ip: 10.0.0.1}], hostIP: 10.0.0.1, hostIPs: [{ip: 10.0.0.1}, {ip: "fd::1"}]}]]
 - name: a token expiration of zero is not replaced by the default
   set:
   - [/spec/volumes/1, {name: p, projected: {sources: [{serviceAccountToken: {path: t, expirationSeconds: 0}}]}}]

@@ -8,6 +8,7 @@ use k8s_openapi::api::core::v1 as core;
 use kybern_wire::cri as pb;
 use serde::Deserialize;
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 
 /// The container annotation that holds the number of consecutive restarts (see [`super::plan::backoff`]). It lets a
 /// restarted agent continue with the same backoff.
@@ -204,9 +205,15 @@ async fn observe_sandbox(
         id: sandbox.id,
         ready: is_ready(status.state),
         attempt: sandbox.metadata.map_or(0, |m| m.attempt),
-        ips: ips.filter(|ip| !ip.is_empty()).collect(),
+        ips: first_of_each_family(ips),
         handler: status.runtime_handler,
     }))
+}
+
+/// Returns the first valid address of each IP family. A runtime may report more, but a pod's status cannot hold them.
+fn first_of_each_family(ips: impl Iterator<Item = String>) -> Vec<String> {
+    let mut families = BTreeSet::new();
+    ips.filter(|ip| ip.parse::<IpAddr>().is_ok_and(|ip| families.insert(ip.to_canonical().is_ipv4()))).collect()
 }
 
 fn observed_container(status: pb::ContainerStatus, sandbox: String) -> ObservedContainer {
@@ -242,5 +249,16 @@ fn observed_container(status: pb::ContainerStatus, sandbox: String) -> ObservedC
         message: status.message,
         image: status.image.map(|i| i.image).unwrap_or_default(),
         image_ref: status.image_ref,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sandbox_has_at_most_one_address_of_each_family() {
+        let ips = ["", "10.0.0.1", "10.0.0.2", "fd::1", "fd::2"].map(str::to_owned);
+        assert_eq!(first_of_each_family(ips.into_iter()), ["10.0.0.1", "fd::1"]);
     }
 }

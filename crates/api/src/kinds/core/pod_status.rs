@@ -6,6 +6,7 @@ use crate::tree;
 use crate::validate::{Field, validate_ip};
 use kybern_json::{Value, json};
 use std::collections::HashSet;
+use std::net::IpAddr;
 
 /// Keeps the stored QoS class if the update omits it, and makes `podIP` and `podIPs` agree. If they contradict each
 /// other, `podIP` takes precedence, because older clients set only that field.
@@ -48,6 +49,7 @@ pub(super) fn validate(status: &Field<'_, '_>, old_status: &Field<'_, '_>, out: 
             // Kubernetes reports the error on the entry, not on its `ip` field.
             validate_ip(&entry.with_value(entry.field("ip").value), out);
         }
+        validate_ip_families(&addresses, out);
     }
     if let Some(conditions) = changed_field("conditions") {
         validate_new_condition_types(&conditions, &old_status.field("conditions"), out);
@@ -60,6 +62,21 @@ pub(super) fn validate(status: &Field<'_, '_>, old_status: &Field<'_, '_>, out: 
                 address.or_empty().invalid("must be equal to `hostIP`", out);
             }
         }
+    }
+}
+
+/// Checks that a list with several addresses consists of one IPv4 and one IPv6 address.
+fn validate_ip_families(addresses: &Field<'_, '_>, out: &mut Causes) {
+    if addresses.len() < 2 {
+        return;
+    }
+    let ips: Vec<&str> = addresses.items().map(|entry| tree::text(entry.value, "ip")).collect();
+    let is_ipv4 = |ip: &str| ip.parse::<IpAddr>().ok().map(|ip| ip.to_canonical().is_ipv4());
+    let is_dual_stack = ips.len() == 2 && is_ipv4(ips[0]).zip(is_ipv4(ips[1])).is_some_and(|(a, b)| a != b);
+    if !is_dual_stack {
+        // Kubernetes shows its internal type, in which the field's name is capitalised.
+        let value: Value = ips.iter().map(|ip| json!({"IP": *ip})).collect();
+        addresses.invalid_value(&value, "may specify no more than one IP for each IP family", out);
     }
 }
 
