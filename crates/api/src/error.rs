@@ -3,6 +3,8 @@
 use serde::{Deserialize, Serialize};
 use std::collections::HashSet;
 
+const UID_FIELD: &str = "metadata.uid";
+
 /// The machine-readable reason why a request failed (`metav1.StatusReason`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Reason {
@@ -199,6 +201,18 @@ impl Status {
         }
         status
     }
+    /// Creates the 422 for a patch whose `uid` differs from the object's.
+    pub fn immutable_uid(group: &str, kind: &str, name: &str, uid: &str) -> Self {
+        let message = format!("Invalid value: {uid:?}: field is immutable");
+        let cause = Cause { reason: "FieldValueInvalid".into(), message, field: UID_FIELD.into() };
+        Self::invalid(group, kind, name, vec![cause])
+    }
+    /// Returns true if a write failed because the object has changed, or has been replaced by one with another UID.
+    pub fn is_stale_write(&self) -> bool {
+        let names_uid = |details: &Details| details.causes.iter().any(|cause| cause.field == UID_FIELD);
+        self.reason == Reason::Conflict
+            || (self.reason == Reason::Invalid && self.details.as_deref().is_some_and(names_uid))
+    }
     /// Creates a 429.
     pub fn too_many_requests(message: impl Into<String>, retry_after: i32) -> Self {
         let mut status = Self::new(Reason::TooManyRequests, message);
@@ -283,6 +297,14 @@ pub fn group_resource(group: &str, resource: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn conflicts_and_patches_with_another_uid_are_stale_writes() {
+        assert!(Status::conflict("", "pods", "x", "changed").is_stale_write());
+        assert!(Status::immutable_uid("", "Pod", "x", "u").is_stale_write());
+        let cause = Cause { field: "spec".into(), ..Cause::default() };
+        assert!(!Status::invalid("", "Pod", "x", vec![cause]).is_stale_write());
+    }
 
     #[test]
     fn duplicate_causes_appear_once_in_the_message() {

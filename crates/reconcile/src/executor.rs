@@ -334,7 +334,7 @@ fn revision_expectation(
 ) -> Result<Option<Expectation>, PlanFailure> {
     match result {
         Ok(response) => Ok(response.revision.map(|r| Expectation::Revision(to.resource.clone(), r))),
-        Err(status) if matches!(status.reason, Reason::Conflict | Reason::NotFound) => {
+        Err(status) if status.is_stale_write() || status.reason == Reason::NotFound => {
             Err(PlanFailure::Stale(status.message))
         }
         Err(status) => Err(PlanFailure::Rejected(status)),

@@ -243,7 +243,8 @@ impl ObjectWriter<'_> {
     fn check_preconditions(&self, obj: &Value, old: &Object) -> Result<bool, Status> {
         let def = self.resource.def();
         let uid = metadata::text(obj, "uid");
-        if !uid.is_empty() && uid != old.metadata.uid {
+        let has_other_uid = !uid.is_empty() && uid != old.metadata.uid;
+        if has_other_uid && self.is_uid_a_precondition() {
             let message =
                 format!("Precondition failed: UID in precondition: {uid}, UID in object meta: {}", old.metadata.uid);
             return Err(Status::conflict(&def.group, &def.plural, &old.metadata.name, &message));
@@ -258,7 +259,17 @@ impl ObjectWriter<'_> {
         if revision != 0 && revision != old.revision {
             return Err(self.conflict_error(old));
         }
+        if has_other_uid {
+            return Err(Status::immutable_uid(&def.group, &def.kind, &old.metadata.name, uid));
+        }
         Ok(revision != 0)
+    }
+
+    /// Returns false for a patch, in which the UID is an immutable field instead. The scale subresource is the
+    /// exception: Kubernetes turns the patched Scale into an update.
+    fn is_uid_a_precondition(&self) -> bool {
+        let attributes = &self.auth.attributes;
+        attributes.verb != Verb::Patch.as_str() || attributes.subresource == "scale"
     }
 
     pub(super) fn conflict_error(&self, old: &Object) -> Status {

@@ -76,6 +76,8 @@ const CASES: &[Case] = &[
     ("PATCH", "/here?force=true", MERGE_PATCH, "{}", "422 Invalid"),
     ("PATCH", "/here", JSON_PATCH, r#"[{"op":"remove","path":"/nowhere"}]"#, "422 Invalid"),
     ("PATCH", "/here", JSON_PATCH, r#"[{"op":"test","path":"/data/key","value":"z"}]"#, "422 Invalid"),
+    ("PATCH", "/here", MERGE_PATCH, r#"{"metadata":{"uid":"other"}}"#, "422 Invalid"),
+    ("PATCH", "/here", MERGE_PATCH, r#"{"metadata":{"uid":"x","resourceVersion":"999999"}}"#, "409 Conflict"),
     ("PATCH", "/here", "application/apply-patch+yaml", "apiVersion: v1\nkind: ConfigMap\n", "422 Invalid"),
     ("PATCH", "/missing", MERGE_PATCH, "{}", "404 NotFound"),
 ];

@@ -369,8 +369,8 @@ async fn patches_are_validated_like_other_writes() {
             format!("{CONFIG_MAPS}/here"),
             MERGE_PATCH,
             json!({"metadata": {"uid": "x"}}).to_string(),
-            "409 Conflict",
-            "UID in precondition",
+            "422 Invalid",
+            "metadata.uid: Invalid value: \"x\": field is immutable",
         ),
         (
             "a container's command",

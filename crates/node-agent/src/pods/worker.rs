@@ -245,7 +245,7 @@ impl PodWorker {
                     wake_at
                 }
                 // Either the pod has changed and the new version will arrive soon, or no API server is reachable.
-                Err(Error::Api(e)) if matches!(e.reason, Reason::Conflict | Reason::ServiceUnavailable) => {
+                Err(Error::Api(e)) if e.is_stale_write() || e.reason == Reason::ServiceUnavailable => {
                     Some(self.context.clock.now() + RETRY_DELAY)
                 }
                 Err(e) => {
