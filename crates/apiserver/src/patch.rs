@@ -6,6 +6,7 @@ pub mod configuration;
 mod json;
 mod last_applied;
 mod merge;
+pub(crate) mod nulls;
 mod order;
 mod strategic;
 

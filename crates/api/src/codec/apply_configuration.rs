@@ -18,10 +18,10 @@ use serde_saphyr::options::DuplicateKeyPolicy;
 /// Decodes an apply configuration and checks it against the schema of the served version. The configuration is YAML or
 /// JSON, and must contain `kind` and `apiVersion`.
 ///
-/// The resulting JSON tree contains every field that the client wants to own. Values are made canonical and nulls are
-/// removed, but empty lists, empty maps, zeros and false are kept. The tree is neither converted nor defaulted, so
-/// after it has been merged into the stored object, the result must go through [`super::decode_tree`], which omits the
-/// values that Kubernetes does not store.
+/// The resulting JSON tree contains every field that the client wants to own. Values are made canonical, but nulls,
+/// empty lists, empty maps, zeros and false are kept. The tree is neither converted nor defaulted, so after it has been
+/// merged into the stored object, the result must go through [`super::decode_tree`], which omits the values that
+/// Kubernetes does not store.
 ///
 /// # Errors
 /// - 400 for a configuration that cannot be parsed, is of another kind, or has managedFields.
@@ -40,7 +40,7 @@ pub fn decode_apply_config(
     // The media type is YAML, but most clients send JSON, so the JSON parser is used where possible.
     let is_json = kybern_json::from_slice::<serde::de::IgnoredAny>(bytes).is_ok();
     let body_type = if is_json { BodyType::Json } else { BodyType::Yaml };
-    let mut findings = Findings { is_apply_config: true, ..Findings::default() };
+    let mut findings = Findings { is_apply_config: true, keeps_nulls: true, ..Findings::default() };
     let custom = served.custom.as_deref();
     let node = schema_node(&served.schema, custom)?;
     let mut tree = read_body(body_type, bytes, expected, &node, &mut findings)
@@ -57,7 +57,8 @@ pub fn decode_apply_config(
     if !decoded.has_type_meta {
         return Err(Status::bad_request("error decoding YAML: the configuration must specify kind and apiVersion"));
     }
-    if decoded.tree.pointer("/metadata/managedFields").is_some() {
+    decoded.has_nulls = findings.has_nulls;
+    if decoded.tree.pointer("/metadata/managedFields").is_some_and(|entries| !entries.is_null()) {
         return Err(Status::bad_request("metadata.managedFields must be nil"));
     }
     if !schema_violations.is_empty() {

@@ -168,7 +168,7 @@ impl SchemaSeed<'_> {
                 self.findings.prefix_paths(first_problem, &key, is_index);
             }
             let value = result?;
-            map.insert(key, if value.is_null() { zero_value(node) } else { value });
+            map.insert(key, if value.is_null() && !self.findings.keep_null() { zero_value(node) } else { value });
         }
         Ok(Value::Object(map))
     }

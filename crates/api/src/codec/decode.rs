@@ -55,6 +55,8 @@ pub struct DecodedBody {
     pub warnings: Vec<String>,
     /// True if the body contains both its kind and its version.
     pub has_type_meta: bool,
+    /// True for an apply configuration that sets a declared field or a map value to null.
+    pub has_nulls: bool,
 }
 
 /// The expected type of a body.
@@ -380,7 +382,7 @@ pub(super) fn finish_decoding(
         return Err(reject(format!("strict decoding error: {}", warnings.join(", "))));
     }
     let has_type_meta = !kind.is_empty() && !api_version.is_empty();
-    Ok(DecodedBody { tree, warnings, has_type_meta })
+    Ok(DecodedBody { tree, warnings, has_type_meta, has_nulls: false })
 }
 
 pub(super) fn decode_error(expected: ExpectedType<'_>, message: &str) -> Status {

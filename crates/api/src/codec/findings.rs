@@ -82,6 +82,10 @@ pub(super) struct Findings {
     /// True if the body is a server-side apply configuration. Empty lists and maps are then kept, since the field
     /// manager owns them, and problems that prevent an apply are recorded.
     pub(super) is_apply_config: bool,
+    /// True if null fields and map values are kept, because the field manager owns them.
+    pub(super) keeps_nulls: bool,
+    /// True if a null has been kept.
+    pub(super) has_nulls: bool,
 }
 
 /// Maximum number of problems reported for one body, as in Kubernetes.
@@ -125,10 +129,16 @@ impl Findings {
         self.record(ProblemKind::ApplyError(message.into()), "");
     }
 
-    /// Returns true if the field should be kept in the decoded object. Null counts as absent. Empty lists and maps are
-    /// dropped as in Go, except in an apply configuration.
-    pub(super) fn should_keep_field(&self, definition: &Definition, field: &Field, value: &Value) -> bool {
-        !value.is_null() && (self.is_apply_config || !definition.omits_empty(field, value))
+    /// Returns true if the field should be kept in the decoded object. Nulls, empty lists and empty maps are dropped as
+    /// in Go, except in an apply configuration.
+    pub(super) fn should_keep_field(&mut self, definition: &Definition, field: &Field, value: &Value) -> bool {
+        if value.is_null() { self.keep_null() } else { self.is_apply_config || !definition.omits_empty(field, value) }
+    }
+
+    /// Returns true if a null should be kept, and records that it was.
+    pub(super) fn keep_null(&mut self) -> bool {
+        self.has_nulls = self.keeps_nulls;
+        self.keeps_nulls
     }
 
     /// Prepends `segment` to the path of each problem in `problems[first_problem..]`, and to the path of the mismatch

@@ -305,14 +305,15 @@ fn apply_configuration_is_canonicalised_and_requires_kind_and_api_version() {
 }
 
 #[test]
-fn apply_configuration_keeps_empty_and_zero_values() {
+fn apply_configuration_keeps_null_empty_and_zero_values() {
     let def = deployment_kind();
     let text = r#"{"apiVersion":"apps/v1","kind":"Deployment","metadata":{"name":"a","labels":{},"annotations":null},
         "spec":{"paused":false,"template":{"spec":{"volumes":[],"containers":[{"name":"c","env":[{"name":"A","value":""}]}]}}}}"#;
     let decoded = decode_apply_config(text.as_bytes(), &def, &def.served[0], FieldValidation::Strict).unwrap();
     let container = json!({"name": "c", "env": [{"name": "A", "value": ""}]});
     let spec = json!({"paused": false, "template": {"spec": {"volumes": [], "containers": [container]}}});
-    assert_eq!(decoded.tree, json!({"metadata": {"name": "a", "labels": {}}, "spec": spec}));
+    assert_eq!(decoded.tree, json!({"metadata": {"name": "a", "labels": {}, "annotations": null}, "spec": spec}));
+    assert!(decoded.has_nulls);
 }
 
 #[test]

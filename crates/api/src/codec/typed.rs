@@ -18,7 +18,7 @@ const IS_FIELD: bool = false;
 /// Records all undeclared fields, values of the wrong type, and list items with missing or duplicate keys.
 pub(super) fn check(node: &SchemaNode, value: &Value, findings: &mut Findings) {
     match (&node.ty, value) {
-        (_, Value::Null) => {}
+        (_, Value::Null) => findings.has_nulls = true,
         (Type::Object(definition_ref), _) if definition_ref.definition().is_any_value() => {}
         (Type::Object(definition_ref), Value::Object(fields)) => {
             let definition = definition_ref.definition();

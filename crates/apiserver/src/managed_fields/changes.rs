@@ -251,7 +251,7 @@ pub fn item_key(list: &SchemaNode, item: &Value) -> String {
             let node = list.element().unwrap_or(&ANY);
             let value = |key: &str| {
                 let default = || node.member(key)?.rules().default.as_deref().map(|d| Cow::Owned(d.into()));
-                item.get(key).map(Cow::Borrowed).or_else(default)
+                item.get(key).filter(|value| !value.is_null()).map(Cow::Borrowed).or_else(default)
             };
             // Most lists have a single key, so the names rarely need to be copied and sorted.
             let mut names = Cow::Borrowed(&keys[..]);

@@ -2,6 +2,7 @@
 //! previously but no longer applies, and detects conflicts with other managers.
 
 use super::last_applied;
+use super::nulls::is_empty_collection;
 use super::order::order_for_apply;
 use crate::managed_fields::{
     self, Changes, FieldSet, ManagedFieldsEntry, Operation, OwnershipScope, WriterInfo, item_key,
@@ -30,7 +31,7 @@ pub fn apply(
     writer: &WriterInfo<'_>,
     force: bool,
 ) -> Result<Value, Status> {
-    if config.pointer("/metadata/managedFields").is_some() {
+    if config.pointer("/metadata/managedFields").is_some_and(|entries| !entries.is_null()) {
         return Err(Status::bad_request("metadata.managedFields must be nil"));
     }
     let scope = OwnershipScope::of(def, writer.subresource);
@@ -182,8 +183,12 @@ fn merge_root(node: &SchemaNode, live: Option<&Value>, config: Value, scope: Own
     Value::Object(merged)
 }
 
-/// Merges a configuration into the live value.
+/// Merges a configuration into the live value. Null replaces the value, unless the value has members that can be owned
+/// separately.
 pub(super) fn merge(node: &SchemaNode, live: Option<Value>, config: Value) -> Value {
+    if config.is_null() {
+        return live.filter(|live| !node.is_atomic_for(live) && !is_empty_collection(live)).unwrap_or_default();
+    }
     if node.is_atomic_for(&config) {
         return config;
     }

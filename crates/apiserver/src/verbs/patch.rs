@@ -1,7 +1,7 @@
 //! Handles PATCH requests for objects and their subresources.
 
 use crate::managed_fields::WriterInfo;
-use crate::patch::{self, PatchOutput, PatchType};
+use crate::patch::{self, PatchOutput, PatchType, nulls};
 use crate::registry::field_ownership::preserve_managed_fields_reset;
 use crate::registry::kinds::Resource;
 use crate::registry::metadata;
@@ -158,11 +158,18 @@ fn apply(
         now: auth.now,
     };
     let schema = served_schema(resource)?;
+    let config_with_nulls = decoded.has_nulls.then(|| config.clone());
     let mut applied =
         patch::apply::apply(def, &schema, live.as_ref(), config, &writer, options.force.unwrap_or(false))?;
     let managed_fields = take_managed_fields(&mut applied);
+    if let Some(config) = &config_with_nulls {
+        nulls::reset_emptied_fields(&schema, config, &mut applied);
+    }
     let stored_tree = stored.filter(|_| resource.is_stored_form()).map(|s| &s.tree);
     let mut decoded = codec::decode_tree(applied, stored_tree, def, served, options.field_validation)?;
+    if let Some(config) = config_with_nulls.filter(|_| def.is_custom()) {
+        nulls::restore_dropped_nulls(&schema, config, &mut decoded.tree);
+    }
     metadata::fields_mut(&mut decoded.tree).extend(managed_fields);
     auth.warn(decoded.warnings);
     Ok(decoded.tree)

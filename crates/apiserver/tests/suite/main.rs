@@ -6,6 +6,7 @@ mod admission;
 mod admission_reviews;
 mod admission_webhooks;
 mod aggregated_apis;
+mod apply_nulls;
 mod audit;
 mod client_failover;
 mod conformance;
