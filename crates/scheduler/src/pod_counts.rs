@@ -244,7 +244,7 @@ mod tests {
     #[test]
     fn lowest_count_reflects_a_hypothetical_change() {
         let mut domains = DomainCounts {
-            domain: vec![0, 1, 2, NO_DOMAIN],
+            domain_by_slot: vec![0, 1, 2, NO_DOMAIN],
             counts: vec![3, 1, 2],
             nodes_by_domain: vec![1, 1, 1],
             domains_by_count: BTreeMap::from([(3, 1), (1, 1), (2, 1)]),

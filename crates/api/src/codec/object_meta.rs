@@ -263,7 +263,13 @@ mod tests {
         let text = |text: &str| SmolStr::new(text);
         for (source, fallback) in [("metadata.labels.a", None), ("metadata.labels", None), ("spec.x", Some("status"))] {
             let (path, source, fallback) = (text(source), text(source), fallback.map(SmolStr::new));
-            def.selectable_fields.push(SelectableField { path, alias: None, source, fallback, missing: text("none") });
+            def.selectable_fields.push(SelectableField {
+                path,
+                alias: None,
+                source,
+                fallback,
+                default_value: text("none"),
+            });
         }
         let values = [
             json!(null),

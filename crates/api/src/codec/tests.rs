@@ -29,7 +29,7 @@ fn deployment_kind() -> KindDef {
         scope: Scope::Namespaced,
         verbs: vec![],
         pod_template: None,
-        deprecated: None,
+        deprecation_warning: None,
         subresources: vec![],
         served: vec![ServedVersion {
             version: "v1".into(),
@@ -46,7 +46,7 @@ fn deployment_kind() -> KindDef {
             alias: None,
             source: "spec.paused".into(),
             fallback: None,
-            missing: "".into(),
+            default_value: "".into(),
         }],
         indexed_field: None,
         columns: vec![],

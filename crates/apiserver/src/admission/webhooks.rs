@@ -54,7 +54,8 @@ impl AdmissionPipeline<'_> {
             if !reinvocation.is_due(&index) {
                 continue;
             }
-            let Some(matched_resource) = self.match_resource(&webhook.spec.match_resources, request, obj.as_deref()) else {
+            let Some(matched_resource) = self.match_resource(&webhook.spec.match_resources, request, obj.as_deref())
+            else {
                 continue;
             };
             let review = Box::pin(ReviewRequest::new(self, &matched_resource, request, obj.as_deref())).await?;
@@ -114,7 +115,9 @@ impl AdmissionPipeline<'_> {
         let webhooks = self.server.admission.webhooks.load(&self.server.storage.kinds, VALIDATING_CONFIGURATIONS);
         let mut matching_webhooks = Vec::new();
         for webhook in webhooks.iter() {
-            let Some(matched_resource) = self.match_resource(&webhook.spec.match_resources, request, obj) else { continue };
+            let Some(matched_resource) = self.match_resource(&webhook.spec.match_resources, request, obj) else {
+                continue;
+            };
             let review = reviews.get_or_create(self, &matched_resource, request, obj).await?;
             if Box::pin(self.meets_conditions(webhook, &review)).await? {
                 matching_webhooks.push((webhook, review));

@@ -99,6 +99,6 @@ mod tests {
         while let Some(chunk) = reader.next_chunk().unwrap() {
             key_count += decode_rows(&chunk).filter(|row| row.is_ok()).count();
         }
-        assert_eq!(key_count, restored.keys);
+        assert_eq!(key_count, restored.key_count);
     }
 }

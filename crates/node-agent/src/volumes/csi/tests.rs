@@ -307,7 +307,7 @@ async fn a_restarted_agent_restores_its_mounts() {
     let path = node.mount(&pod).await;
     let link = node.dir.path().join("link");
     std::os::unix::fs::symlink(node.paths.kubelet_dir(), &link).unwrap();
-    let restored = restore(node.csi.records.load(), &node.paths.clone().with_kubelet_dir(&link));
+    let restored = restore_volumes(node.csi.records.load(), &node.paths.clone().with_kubelet_dir(&link));
     assert!(restored.into_values().next().unwrap().mounts["u1"].is_ready());
     node.restart();
     assert_eq!(node.set_up_once(&pod, now()).await.unwrap(), path, "the driver has not registered yet");
