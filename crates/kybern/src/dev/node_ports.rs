@@ -6,14 +6,18 @@ use anyhow::Result;
 use kybern_client::http::HttpTransport;
 use kybern_client::informer_factory::SharedInformerFactory;
 use kybern_client::kubeconfig::Kubeconfig;
-use kybern_client::store::Store;
+use kybern_client::store::{Delta, Item};
 use kybern_client::transport::Resource;
 use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::net::TcpListener;
-use tokio_util::sync::CancellationToken;
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+/// Delay before another attempt to open a port that is in use.
+const BIND_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
@@ -45,47 +49,105 @@ pub async fn watch_services(cluster: Arc<Cluster>, cancel: CancellationToken) ->
         SharedInformerFactory::new(transport, HashMap::new(), cancel.clone()).all(&Resource::new("", "v1", "services"));
     let mut deltas = services.subscribe();
     let nodes: Vec<Ipv4Addr> = cluster.nodes().map(|h| h.address).collect();
-    let mut listeners: BTreeMap<u16, CancellationToken> = BTreeMap::new();
-    while let Some(Some(_)) = cancel.run_until_cancelled(deltas.recv()).await {
-        let desired_ports = tcp_node_ports(&services.store());
-        listeners.retain(|port, listener| {
-            let is_desired = desired_ports.contains(port);
-            if !is_desired {
-                listener.cancel();
-            }
-            is_desired
+    let mut listeners = Listeners::default();
+    while let Some(Some(delta)) = cancel.run_until_cancelled(deltas.recv()).await {
+        listeners.apply(&delta, |port, stop| {
+            let targets = nodes.iter().map(|address| SocketAddr::from((*address, port))).collect();
+            tokio::spawn(listen(port, Balancer::new(targets), stop));
         });
-        for port in desired_ports {
-            if !listeners.contains_key(&port)
-                && let Some(listener) = listen(port, &nodes, &cancel).await
-            {
-                listeners.insert(port, listener);
-            }
-        }
     }
     Ok(())
 }
 
-/// Starts a listener that forwards a port to the nodes. Returns the token that stops it, or None if another program
-/// uses the port.
-async fn listen(port: u16, nodes: &[Ipv4Addr], cancel: &CancellationToken) -> Option<CancellationToken> {
-    let listener = match TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await {
-        Ok(listener) => listener,
-        Err(e) => {
-            tracing::warn!(port, "cannot forward the node port from 127.0.0.1: {e}");
-            return None;
-        }
-    };
-    let targets = nodes.iter().map(|address| SocketAddr::from((*address, port))).collect();
-    let stop = cancel.child_token();
-    tokio::spawn(forward(listener, Arc::new(Balancer::new(targets)), stop.clone()));
-    Some(stop)
+/// The listeners, by port. Dropping one stops it.
+#[derive(Default)]
+struct Listeners(BTreeMap<u16, Listener>);
+
+struct Listener {
+    /// The number of Services with this port. If a port moves to another Service while the watch is down, the informer
+    /// can report the new Service before the deletion of the old one.
+    service_count: usize,
+    _stop: DropGuard,
 }
 
-fn tcp_node_ports(services: &Store) -> BTreeSet<u16> {
-    let parsed_services = services.iter().filter_map(|item| item.object.deserialize::<Service>().ok());
-    let ports = parsed_services
-        .flat_map(|service| service.spec.ports)
-        .filter(|port| port.node_port != 0 && port.protocol != "UDP" && port.protocol != "SCTP");
-    ports.map(|port| port.node_port).collect()
+impl Listeners {
+    /// Applies a change to a Service. Calls `start` with each new port and the token that stops its listener.
+    fn apply(&mut self, delta: &Delta, mut start: impl FnMut(u16, CancellationToken)) {
+        // New ports are counted first, so that a port that the Service keeps stays open.
+        for port in delta.new.iter().flat_map(tcp_node_ports) {
+            let listener = self.0.entry(port).or_insert_with(|| {
+                let stop = CancellationToken::new();
+                start(port, stop.clone());
+                Listener { service_count: 0, _stop: stop.drop_guard() }
+            });
+            listener.service_count += 1;
+        }
+        for port in delta.old.iter().flat_map(tcp_node_ports) {
+            let Some(listener) = self.0.get_mut(&port) else { continue };
+            listener.service_count -= 1;
+            if listener.service_count == 0 {
+                self.0.remove(&port);
+            }
+        }
+    }
+}
+
+/// Forwards a port to the nodes until `stop` is cancelled. If the port is in use, waits until it is free.
+async fn listen(port: u16, balancer: Balancer, stop: CancellationToken) {
+    let Some(listener) = stop.run_until_cancelled(bind_when_free(port)).await else { return };
+    forward(listener, Arc::new(balancer), stop).await;
+}
+
+async fn bind_when_free(port: u16) -> TcpListener {
+    let mut has_warned = false;
+    loop {
+        match TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await {
+            Ok(listener) => return listener,
+            Err(_) if has_warned => {}
+            Err(e) => tracing::warn!(port, "cannot forward the node port from 127.0.0.1: {e}"),
+        }
+        has_warned = true;
+        tokio::time::sleep(BIND_RETRY_DELAY).await;
+    }
+}
+
+fn tcp_node_ports(item: &Item) -> BTreeSet<u16> {
+    let service: Service = item.object.deserialize().unwrap_or_default();
+    let is_tcp_node_port = |port: &&Port| port.node_port != 0 && port.protocol != "UDP" && port.protocol != "SCTP";
+    service.spec.ports.iter().filter(is_tcp_node_port).map(|port| port.node_port).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use kybern_json::json;
+
+    fn service(node_port: u16, protocol: &str) -> Item {
+        let ports = json!([{"protocol": protocol, "nodePort": node_port}]);
+        let json = json!({"metadata": {"name": "web"}, "spec": {"ports": ports}}).to_string();
+        Item { object: kybern_client::codec::parse_object(json.as_bytes()).expect("an object"), extract: None }
+    }
+
+    #[test]
+    fn a_listener_runs_while_a_service_has_its_port() {
+        let tcp = |port| Some(service(port, "TCP"));
+        let steps = [
+            (None, tcp(0), vec![]),
+            (None, Some(service(30053, "UDP")), vec![]),
+            (None, tcp(30001), vec![(30001, true)]),
+            (tcp(30001), tcp(30001), vec![(30001, true)]),
+            (tcp(30001), tcp(30002), vec![(30001, false), (30002, true)]),
+            // The port moves to another Service, which is reported first.
+            (None, tcp(30002), vec![(30001, false), (30002, true)]),
+            (tcp(30002), None, vec![(30001, false), (30002, true)]),
+            (tcp(30002), None, vec![(30001, false), (30002, false)]),
+        ];
+        let mut listeners = Listeners::default();
+        let mut started: Vec<(u16, CancellationToken)> = Vec::new();
+        for (step, (old, new, expected)) in steps.into_iter().enumerate() {
+            listeners.apply(&Delta { old, new }, |port, stop| started.push((port, stop)));
+            let running: Vec<(u16, bool)> = started.iter().map(|(port, stop)| (*port, !stop.is_cancelled())).collect();
+            assert_eq!(running, expected, "step {step}");
+        }
+    }
 }
