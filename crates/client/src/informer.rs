@@ -1,6 +1,6 @@
 //! An informer: lists and watches the selected objects of one resource to keep a local copy of them up to date.
 
-use crate::store::{Delta, ExtractFn, Item, NamespacedName, Store};
+use crate::store::{Delta, ExtractFn, Index, Item, NamespacedName, Store};
 use crate::transport::{List, Resource, Selection, Transport, WatchEvent};
 use futures::StreamExt;
 use kybern_api::error::{Reason, Status};
@@ -124,6 +124,10 @@ impl Informer {
     /// Makes the store keep an index by owner, which speeds up [`Store::owned_by`] and [`Store::orphans`].
     pub fn index_owners(&self) {
         self.state.lock().store.index_owners();
+    }
+    /// Makes the store keep an index, which speeds up [`Store::lookup`] in later snapshots.
+    pub fn add_index(&self, index: Index) {
+        self.state.lock().store.add_index(index);
     }
     /// Returns a snapshot of all objects.
     pub fn store(&self) -> Store {

@@ -1,8 +1,13 @@
 //! The contents of an informer: a copy-on-write map of objects. Taking a snapshot only copies pointers.
 
+mod index;
+
+pub use index::Index;
+
 use imbl::ordmap::RangedIter;
 use imbl::shared_ptr::DefaultSharedPtr;
 use imbl::{OrdMap, OrdSet};
+use index::BuiltIndex;
 use kybern_api::object::{Object, ObjectMeta};
 use smol_str::SmolStr;
 use std::any::Any;
@@ -72,13 +77,15 @@ impl Delta {
     }
 }
 
-/// Objects of one resource at one revision, with an optional index by owner.
+/// Objects of one resource at one revision, with optional indexes.
 #[derive(Clone, Default)]
 pub struct Store {
     items: OrdMap<NamespacedName, Item>,
     /// `None` until [`Store::index_owners`] is called. Only controllers look up objects by owner, so other stores save
     /// the memory.
     owners: Option<OwnerIndex>,
+    /// The indexes that were requested with [`Store::add_index`].
+    indexes: Vec<BuiltIndex>,
     revision: u64,
 }
 
@@ -190,7 +197,36 @@ impl Store {
         let mut cursor = Cursor { items: &self.items, remaining_entries: None };
         Box::new(names.filter_map(move |name| cursor.seek(&NamespacedName::new(namespace.clone(), name.clone()))))
     }
+    /// Returns the objects that have `value` in an index, ordered by namespace and name. If `namespace` is `None`, the
+    /// result covers all namespaces. Unless the index was added to the store, this visits all objects in that range.
+    pub fn lookup<'a>(
+        &'a self,
+        index: Index,
+        namespace: Option<&str>,
+        value: &str,
+    ) -> Box<dyn Iterator<Item = &'a Item> + 'a> {
+        let (namespace, value) = (namespace.map(SmolStr::new), SmolStr::new(value));
+        let Some(built) = self.indexes.iter().find(|built| built.index == index) else {
+            let start = NamespacedName::new(namespace.clone().unwrap_or_default(), "");
+            let entries = self
+                .items
+                .range(start..)
+                .take_while(move |(name, _)| namespace.as_ref().is_none_or(|namespace| *namespace == name.namespace));
+            return Box::new(entries.map(|(_, item)| item).filter(move |item| index.values(item).contains(&value)));
+        };
+        Box::new(built.names(namespace, value).filter_map(move |name| self.items.get(name)))
+    }
 
+    /// Builds an index if it does not exist yet. From then on, every change updates it.
+    pub fn add_index(&mut self, index: Index) {
+        if self.indexes.iter().all(|built| built.index != index) {
+            let mut built = BuiltIndex::new(index);
+            for (name, item) in self.items.iter() {
+                built.update(name, None, Some(item));
+            }
+            self.indexes.push(built);
+        }
+    }
     /// Builds the owner index if it does not exist yet. From then on, every change updates it.
     pub fn index_owners(&mut self) {
         if self.owners.is_none() {
@@ -205,6 +241,12 @@ impl Store {
     pub fn insert(&mut self, item: Item) -> Option<Item> {
         let name = NamespacedName::of(&item.object);
         self.revision = self.revision.max(item.object.revision);
+        if !self.indexes.is_empty() {
+            let old = self.items.get(&name);
+            for built in &mut self.indexes {
+                built.update(&name, old, Some(&item));
+            }
+        }
         let Some(index) = &mut self.owners else { return self.items.insert(name, item) };
         let metadata = Arc::clone(&item.object.metadata);
         let old = self.items.insert(name, item);
@@ -220,6 +262,9 @@ impl Store {
     /// Removes an object.
     pub fn remove(&mut self, name: &NamespacedName) -> Option<Item> {
         let old = self.items.remove(name)?;
+        for built in &mut self.indexes {
+            built.update(name, Some(&old), None);
+        }
         if let Some(index) = &mut self.owners {
             index.remove(&old.object.metadata);
         }
