@@ -5,6 +5,7 @@ use kybern_api::endpoints::{EndpointSlice, SERVICE_NAME_LABEL};
 pub use kybern_api::ingress::Protocol;
 use kybern_api::ingress::{Backend as ServiceRef, Port};
 use kybern_api::object::Object;
+use kybern_client::store::NamespacedName;
 use serde::Deserialize;
 use sha2::{Digest, Sha256};
 use smol_str::SmolStr;
@@ -63,42 +64,36 @@ pub fn cookie_value(endpoint: &SocketAddr) -> String {
     hex::encode(&Sha256::digest(endpoint.to_string())[..8])
 }
 
-/// The namespace, and the Service's name and port.
-type BackendKey = (SmolStr, ServiceRef);
-
 /// The backends in use. They are held weakly, so a backend is dropped once no routing table refers to it.
 #[derive(Debug, Default)]
 pub struct Backends {
-    entries: HashMap<BackendKey, Weak<Backend>>,
+    by_service: HashMap<NamespacedName, HashMap<ServiceRef, Weak<Backend>>>,
 }
 
 impl Backends {
     /// Returns the backend for a Service port, creating it if needed. The `bool` is true if the backend was just
     /// created, in which case the caller must load its endpoints.
     pub fn get_or_create(&mut self, namespace: &SmolStr, service_ref: &ServiceRef) -> (Arc<Backend>, bool) {
-        let key = (namespace.clone(), service_ref.clone());
-        if let Some(backend) = self.entries.get(&key).and_then(Weak::upgrade) {
+        let service = NamespacedName::new(namespace.clone(), service_ref.service.as_str());
+        let ports = self.by_service.entry(service).or_default();
+        if let Some(backend) = ports.get(service_ref).and_then(Weak::upgrade) {
             return (backend, false);
         }
         let new_backend = Arc::new(Backend::default());
-        self.entries.insert(key, Arc::downgrade(&new_backend));
+        ports.insert(service_ref.clone(), Arc::downgrade(&new_backend));
         (new_backend, true)
     }
     /// Removes unused backends.
     pub fn remove_unused(&mut self) {
-        self.entries.retain(|_, b| b.strong_count() > 0);
+        self.by_service.retain(|_, ports| {
+            ports.retain(|_, backend| backend.strong_count() > 0);
+            !ports.is_empty()
+        });
     }
     /// Returns the backends of a Service.
-    pub fn for_service<'a>(
-        &'a self,
-        namespace: &'a str,
-        service: &'a str,
-    ) -> impl Iterator<Item = (&'a ServiceRef, Arc<Backend>)> + 'a {
-        let matching_backend = move |((ns, service_ref), backend): (&'a BackendKey, &'a Weak<Backend>)| {
-            let is_match = ns == namespace && service_ref.service == service;
-            if is_match { Some((service_ref, backend.upgrade()?)) } else { None }
-        };
-        self.entries.iter().filter_map(matching_backend)
+    pub fn for_service(&self, service: &NamespacedName) -> impl Iterator<Item = (&ServiceRef, Arc<Backend>)> {
+        let ports = self.by_service.get(service).into_iter().flatten();
+        ports.filter_map(|(service_ref, backend)| Some((service_ref, backend.upgrade()?)))
     }
 }
 
@@ -213,9 +208,10 @@ mod tests {
         let service_ref = ServiceRef { service: "web".into(), port: Port::Number(80) };
         let (first, is_new) = backends.get_or_create(&"ns".into(), &service_ref);
         assert!(is_new && !backends.get_or_create(&"ns".into(), &service_ref).1);
-        assert_eq!((backends.for_service("ns", "web").count(), backends.for_service("other", "web").count()), (1, 0));
+        let (web, other) = (NamespacedName::new("ns", "web"), NamespacedName::new("other", "web"));
+        assert_eq!((backends.for_service(&web).count(), backends.for_service(&other).count()), (1, 0));
         drop(first);
         backends.remove_unused();
-        assert_eq!(backends.for_service("ns", "web").count(), 0);
+        assert_eq!(backends.for_service(&web).count(), 0);
     }
 }

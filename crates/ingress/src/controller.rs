@@ -8,10 +8,11 @@ use crate::proxy::Proxy;
 use crate::routes::Table;
 use crate::secrets::SecretWatches;
 use crate::tls::{self, Certificates};
+use kybern_api::endpoints::SERVICE_NAME_LABEL;
 use kybern_api::ingress::{self as api, Backend as ServiceRef};
 use kybern_api::object::Object;
 use kybern_client::informer::Informer;
-use kybern_client::store::{Delta, NamespacedName};
+use kybern_client::store::{Delta, Index, NamespacedName};
 use kybern_client::transport::{Resource, Selection, Transport};
 use rustls::ServerConfig;
 use rustls::crypto::CryptoProvider;
@@ -25,6 +26,7 @@ use tokio_util::task::TaskTracker;
 
 /// Delay before another attempt to open a port that is in use.
 const BIND_RETRY_DELAY: Duration = Duration::from_secs(5);
+const SLICES_BY_SERVICE: Index = Index::Label(SERVICE_NAME_LABEL);
 
 /// The API clients and informers that the proxy reads from.
 pub struct Sources {
@@ -235,6 +237,7 @@ impl Controller {
     }
 
     fn start_listening(&self) -> ServingState {
+        self.slices.add_index(SLICES_BY_SERVICE);
         let cancel = CancellationToken::new();
         let listen_future = listen(self.config, self.proxy.clone(), self.tls.clone(), cancel.clone());
         ServingState {
@@ -253,7 +256,7 @@ impl Controller {
     }
 
     fn update_endpoints(&self, service: &NamespacedName) {
-        for (service_ref, backend) in self.backends.for_service(&service.namespace, &service.name) {
+        for (service_ref, backend) in self.backends.for_service(service) {
             self.load_endpoints(&service.namespace, service_ref, &backend);
         }
     }
@@ -261,8 +264,7 @@ impl Controller {
     fn load_endpoints(&self, namespace: &str, service_ref: &ServiceRef, backend: &Backend) {
         let name = NamespacedName::new(namespace, service_ref.service.clone());
         let slices = self.slices.store();
-        let service_slices = slices.in_namespace(namespace).map(|i| &i.object);
-        let service_slices = service_slices.filter(|o| service_of(o) == Some(service_ref.service.as_str()));
+        let service_slices = slices.lookup(SLICES_BY_SERVICE, Some(namespace), &name.name).map(|i| &i.object);
         let decoded_endpoints = match self.services.get(&name) {
             Some(service) => backend::select_endpoints(&service.object, &service_ref.port, service_slices),
             None => Ok(Endpoints::default()),
