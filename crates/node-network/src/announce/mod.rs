@@ -18,7 +18,7 @@ use crate::network::apply_delta;
 use frame::{ArpOperation, GratuitousArp};
 use kybern_client::informer::Informer;
 use kybern_client::store::Delta;
-use ownership::{AnnouncedAddress, ClusterState, Connectivity};
+use ownership::{AnnouncedAddress, ClusterState, Connectivity, SLICES_BY_SERVICE};
 use packet_socket::ArpReceiver;
 use std::collections::{BTreeSet, HashMap};
 use std::io;
@@ -82,16 +82,10 @@ impl Announcer {
         for informer in [&services, &nodes, &slices] {
             informer.wait_for_sync().await;
         }
-        let mut deltas = [&services, &nodes, &slices].map(|i| i.subscribe());
-        let mut cluster = ClusterState::default();
-        let [service_deltas, node_deltas, _] = &mut deltas;
-        while let Ok(delta) = service_deltas.try_recv() {
-            apply_delta(&delta, |event, object| cluster.apply_service(event, object));
-        }
-        while let Ok(delta) = node_deltas.try_recv() {
-            apply_delta(&delta, |event, object| cluster.apply_node(event, object));
-        }
-        Self { address, api, slices, cluster, deltas }
+        let deltas = [&services, &nodes, &slices].map(|i| i.subscribe());
+        let mut announcer = Self { address, api, slices, cluster: ClusterState::default(), deltas };
+        announcer.apply_queued_changes();
+        announcer
     }
 
     /// Runs the announcer. While there are no addresses to announce, it neither sends nor receives frames.
@@ -117,12 +111,32 @@ impl Announcer {
                 delta = slices.recv() => apply_delta(&delta?, |_, object| cluster.apply_slice(object)),
             }
         }
+        // Ranking all nodes for all addresses is expensive, so the caller does it once for all queued changes.
+        self.apply_queued_changes();
+        self.cluster.take_changed();
         Some(())
+    }
+
+    fn apply_queued_changes(&mut self) {
+        let [services, nodes, slices] = &mut self.deltas;
+        let cluster = &mut self.cluster;
+        while let Ok(delta) = services.try_recv() {
+            apply_delta(&delta, |event, object| cluster.apply_service(event, object));
+        }
+        while let Ok(delta) = nodes.try_recv() {
+            apply_delta(&delta, |event, object| cluster.apply_node(event, object));
+        }
+        while let Ok(delta) = slices.try_recv() {
+            apply_delta(&delta, |_, object| cluster.apply_slice(object));
+        }
     }
 
     /// Returns the load balancer addresses that lie in the subnets of the node's link.
     async fn local_addresses(&self, virtual_ips: &VirtualIps) -> io::Result<Vec<AnnouncedAddress>> {
         let networks = virtual_ips.networks().await?;
+        if self.cluster.needs_slices() {
+            self.slices.add_index(SLICES_BY_SERVICE);
+        }
         let mut addresses = self.cluster.addresses(&self.slices.store());
         addresses.retain(|a| networks.iter().any(|n| n.contains(&a.ip)));
         Ok(addresses)

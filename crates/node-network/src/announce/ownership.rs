@@ -5,7 +5,7 @@ use crate::proxy::replace_entry;
 use kybern_api::endpoints::{EndpointSlice, SERVICE_NAME_LABEL};
 use kybern_api::load_balancer::ANNOUNCED_CONDITION;
 use kybern_api::object::{EventType, Object};
-use kybern_client::store::Store;
+use kybern_client::store::{Index, Store};
 use serde::Deserialize;
 use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,6 +13,7 @@ use std::net::{IpAddr, Ipv4Addr};
 
 /// The label that excludes a node from load balancers.
 const EXCLUDE_FROM_LOAD_BALANCERS_LABEL: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
+pub(super) const SLICES_BY_SERVICE: Index = Index::Label(SERVICE_NAME_LABEL);
 
 /// The Services and nodes that determine which node owns each address.
 #[derive(Debug, Default)]
@@ -90,6 +91,11 @@ impl ClusterState {
         self.services.is_empty()
     }
 
+    /// Returns true if the owner of an address depends on EndpointSlices.
+    pub(super) fn needs_slices(&self) -> bool {
+        self.services.values().any(|service| service.is_traffic_policy_local)
+    }
+
     /// Returns every address to announce.
     pub(super) fn addresses(&self, slices: &Store) -> Vec<AnnouncedAddress> {
         let mut nodes: BTreeMap<IpAddr, BTreeSet<&str>> = BTreeMap::new();
@@ -131,8 +137,7 @@ impl AnnouncedAddress {
 /// Returns the names of the nodes with a ready endpoint for a Service, given as `namespace/name`.
 fn nodes_with_ready_endpoints(service: &str, slices: &Store) -> BTreeSet<String> {
     let (namespace, name) = service.split_once('/').unwrap_or(("", service));
-    let service_slices =
-        slices.in_namespace(namespace).filter(|s| s.object.metadata.label(SERVICE_NAME_LABEL) == Some(name));
+    let service_slices = slices.lookup(SLICES_BY_SERVICE, Some(namespace), name);
     let slices = service_slices.filter_map(|s| s.object.deserialize::<EndpointSlice>().ok());
     let ready_endpoints = slices.flat_map(|s| s.endpoints).filter(|e| e.is_ready());
     ready_endpoints.map(|e| e.node_name).collect()
