@@ -105,6 +105,11 @@ pub trait Lister: Send + Sync {
     fn get(&self, group: &str, resource: &str, namespace: &str, name: &str) -> Option<Object>;
     /// Returns all objects of a resource in `namespace`, or in all namespaces if it is `None`.
     fn list(&self, group: &str, resource: &str, namespace: Option<&str>) -> Vec<Object>;
+    /// Returns the pods in `namespace` that may be bound to `node`. Implementations without an index by node return all
+    /// pods in the namespace, so the caller must check each pod.
+    fn candidate_pods_on_node(&self, _node: &str, namespace: &str) -> Vec<Object> {
+        self.list("", "pods", Some(namespace))
+    }
     /// Returns the revision of the last change to this resource. Indexes that are built from its objects use this to
     /// detect when they must be rebuilt.
     fn last_revision(&self, group: &str, resource: &str) -> u64;

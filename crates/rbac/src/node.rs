@@ -216,7 +216,7 @@ fn pods_on_node<'a>(
 ) -> impl Iterator<Item = (Object, PodView)> + use<'a> {
     // Stored objects are compact JSON, so the encoded form of every matching pod contains this text.
     let needle = format!("\"nodeName\":\"{node}\"");
-    objects.list("", "pods", Some(namespace)).into_iter().filter_map(move |pod| {
+    objects.candidate_pods_on_node(node, namespace).into_iter().filter_map(move |pod| {
         memmem::find(&pod.bytes, needle.as_bytes())?;
         let view = pod_view(&pod)?;
         (view.node() == node).then_some((pod, view))
