@@ -261,9 +261,12 @@ impl PodContext {
     pub(super) fn services_for(&self, pod: &Pod) -> Vec<Service> {
         let store = self.services.store();
         let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
-        let api_service = store.get(&NamespacedName::new("default", "kubernetes")).filter(|_| namespace != "default");
+        let has_service_links = pod.spec.as_ref().and_then(|spec| spec.enable_service_links).unwrap_or(true);
+        let linked_services = has_service_links.then(|| store.in_namespace(namespace)).into_iter().flatten();
+        let is_api_linked = has_service_links && namespace == "default";
+        let api_service = store.get(&NamespacedName::new("default", "kubernetes")).filter(|_| !is_api_linked);
         // A Service that cannot be decoded is skipped, because it should not keep the pod from starting.
-        store.in_namespace(namespace).chain(api_service).filter_map(|i| i.object.deserialize().ok()).collect()
+        linked_services.chain(api_service).filter_map(|i| i.object.deserialize().ok()).collect()
     }
 }
 
