@@ -128,6 +128,8 @@ impl Endpoint {
 pub struct Zone {
     domain: String,
     services: HashMap<Box<str>, LazyObject<Service>>,
+    /// The number of Services in each namespace that has any.
+    service_counts: HashMap<Box<str>, usize>,
     slices: SliceIndex<LazyObject<Slice>>,
     /// The keys of the headless Services. A reverse lookup searches their endpoints.
     headless_services: HashSet<Box<str>>,
@@ -142,6 +144,7 @@ impl Zone {
         Self {
             domain,
             services: HashMap::new(),
+            service_counts: HashMap::new(),
             slices: SliceIndex::default(),
             headless_services: HashSet::new(),
             service_by_ip: HashMap::new(),
@@ -164,6 +167,15 @@ impl Zone {
             self.service_by_ip.remove(ip);
         }
         self.headless_services.remove(service_key.as_str());
+        let namespace = object.metadata.namespace.as_str();
+        if old_service.is_some()
+            && let Some(count) = self.service_counts.get_mut(namespace)
+        {
+            *count -= 1;
+            if *count == 0 {
+                self.service_counts.remove(namespace);
+            }
+        }
         if event != EventType::Deleted {
             let service: Service = object.deserialize()?;
             let service_key = service_key.into_boxed_str();
@@ -172,6 +184,7 @@ impl Zone {
                 self.headless_services.insert(service_key.clone());
             }
             self.services.insert(service_key, LazyObject::new(object));
+            *self.service_counts.entry(namespace.into()).or_default() += 1;
         }
         Ok(())
     }
@@ -232,8 +245,7 @@ impl Zone {
     }
 
     fn lookup_namespace(&self, namespace: &str) -> Answer {
-        let suffix = format!(".{namespace}");
-        if self.services.keys().any(|k| k.ends_with(&suffix)) { Answer::NoData } else { Answer::NxDomain }
+        if self.service_counts.contains_key(namespace) { Answer::NoData } else { Answer::NxDomain }
     }
 
     fn lookup_service(&self, service_key: &str, query_type: QueryType) -> Answer {
@@ -482,5 +494,21 @@ pub(super) mod tests {
         assert_eq!(zone.lookup("web.d.svc.cluster.local", QueryType::Address(IpFamily::V4)), Answer::NxDomain);
         assert_eq!(zone.lookup("7.0.43.10.in-addr.arpa", QueryType::Ptr), Answer::OutOfZone);
         assert_eq!(zone.lookup("db.d.svc.cluster.local", QueryType::Address(IpFamily::V4)), Answer::NxDomain);
+    }
+
+    #[test]
+    fn a_namespace_exists_until_its_last_service_is_deleted() {
+        let mut zone = Zone::new("cluster.local");
+        for (event, name, expected) in [
+            (EventType::Deleted, "web", Answer::NxDomain),
+            (EventType::Added, "web", Answer::NoData),
+            (EventType::Added, "db", Answer::NoData),
+            (EventType::Modified, "web", Answer::NoData),
+            (EventType::Deleted, "db", Answer::NoData),
+            (EventType::Deleted, "web", Answer::NxDomain),
+        ] {
+            zone.apply_service(event, &object(name, &[], &json!({}))).unwrap();
+            assert_eq!(zone.lookup("d.svc.cluster.local", QueryType::Other), expected, "{name}");
+        }
     }
 }
