@@ -205,8 +205,9 @@ fn renewal_request(keys: &ClusterKeys) -> RotationRequest {
 }
 
 async fn next_node_change(node_watch: &mut Option<NodeWatch>) -> Option<()> {
-    match node_watch {
-        Some(node_watch) => node_watch.changes.recv().await.map(drop),
-        None => std::future::pending().await,
-    }
+    let Some(node_watch) = node_watch else { return std::future::pending().await };
+    node_watch.changes.recv().await?;
+    // The next step reads all nodes, so it covers the queued changes too.
+    while node_watch.changes.try_recv().is_ok() {}
+    Some(())
 }
