@@ -3,7 +3,7 @@
 
 use crate::events::EventRecorder;
 use crate::plan::{Action, EventRecord, ObjectRef, OutcomeEvents, Plan, PlanStep, Precondition};
-use futures::future::join_all;
+use futures::{StreamExt, stream};
 use kybern_api::environment::IdGenerator;
 use kybern_api::error::{Reason, Status};
 use kybern_client::informer::Informer;
@@ -19,6 +19,9 @@ use std::time::Duration;
 const SLOW_INFORMER_THRESHOLD: Duration = Duration::from_secs(30);
 /// Maximum number of attempts to find an unused generated name.
 const NAME_ATTEMPTS: usize = 5;
+/// Maximum number of writes that one plan has in progress. More would hardly speed up a large rollout, but the requests
+/// of other clients would queue behind them.
+const MAX_CONCURRENT_WRITES: usize = 32;
 
 /// A change that must be visible in the informers before the next plan for the same key is computed.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -121,7 +124,8 @@ impl Executor {
         let mut round_size = 1;
         while !rest.is_empty() {
             let (round, remaining) = rest.split_at(round_size.min(rest.len()));
-            let results = join_all(round.iter().map(|group| self.run_in_order(group))).await;
+            let writes: Vec<_> = round.iter().map(|group| self.run_in_order(group)).collect();
+            let results: Vec<_> = stream::iter(writes).buffered(MAX_CONCURRENT_WRITES).collect().await;
             let mut failure = None;
             for (group_expectations, result) in results {
                 expectations.extend(group_expectations);

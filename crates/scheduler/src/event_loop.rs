@@ -28,8 +28,8 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio::task::{JoinError, JoinSet};
 use tokio::time::Instant;
 
-/// Maximum number of bindings and status updates in progress.
-const MAX_CONCURRENT_WRITES: usize = 128;
+/// Maximum number of bindings and status updates in progress. The requests of other clients queue behind them.
+const MAX_CONCURRENT_WRITES: usize = 48;
 /// Maximum number of consecutive decisions before new events are processed.
 const MAX_BURST: usize = 64;
 

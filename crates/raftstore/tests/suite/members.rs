@@ -388,3 +388,22 @@ async fn a_barrier_requested_before_joining_completes_after_the_join() {
     let result = tokio::time::timeout(Duration::from_secs(4), barrier).await;
     assert!(matches!(result, Ok(Ok(Ok(())))), "{result:?}");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn held_lease_renewals_are_committed_through_every_member_and_survive_the_leader() {
+    let mut cluster = Cluster::with_config(3, |config| config.lease_prefixes = vec!["lease/".into()]).await;
+    let keys: Vec<String> = (0..6).map(|number| format!("lease/{number}")).collect();
+    // The first round creates the leases, and only the later ones are held.
+    for round in ["1", "2", "3"] {
+        let writes = keys.iter().zip(cluster.nodes.iter().cycle());
+        futures::future::join_all(writes.map(|(key, node)| async move { put(&store(node), key, round).await })).await;
+    }
+    let leader = cluster.leader().await;
+    cluster.kill(leader);
+    let member = store(&cluster.nodes[cluster.leader().await]);
+    member.read_barrier().await.unwrap();
+    for key in &keys {
+        assert_eq!(member.get(key.as_bytes()).unwrap().value, "3", "{key}");
+    }
+    assert_same_data(&cluster).await;
+}
