@@ -1,6 +1,6 @@
 //! Tests for the plugins that handle storage, ingress and runtime classes and image pull policies.
 
-use crate::support::{Call, FakeLister};
+use crate::support::{FakeLister, TestRequest};
 use kybern_admission::{ChainOptions, Operation};
 use kybern_json::{Value, json};
 
@@ -43,7 +43,7 @@ fn options_enabling(plugin: &str) -> ChainOptions {
 #[test]
 fn a_claim_without_a_class_gets_the_default() {
     let admitted_class = |claim: Value| {
-        let call = Call { resource: "persistentvolumeclaims", ..Call::default() };
+        let call = TestRequest { resource: "persistentvolumeclaims", ..TestRequest::default() };
         call.send(&lister(), claim).expect("admitted")["spec"]["storageClassName"].clone()
     };
     assert_eq!(admitted_class(json!({ "spec": {} })), json!("fast"), "ties between defaults are broken by name");
@@ -63,13 +63,13 @@ fn beta_annotation_also_marks_the_default_storage_class() {
     let mut lister = FakeLister::new();
     let annotations = json!({ "storageclass.beta.kubernetes.io/is-default-class": "true" });
     lister.put("storage.k8s.io", "storageclasses", "", "old", json!({ "metadata": { "annotations": annotations } }));
-    let call = Call { resource: "persistentvolumeclaims", ..Call::default() };
+    let call = TestRequest { resource: "persistentvolumeclaims", ..TestRequest::default() };
     assert_eq!(call.send(&lister, json!({ "spec": {} })).expect("admitted")["spec"]["storageClassName"], "old");
 }
 
 #[test]
 fn an_ingress_without_a_class_gets_the_default() {
-    let call = || Call { group: "networking.k8s.io", resource: "ingresses", ..Call::default() };
+    let call = || TestRequest { group: "networking.k8s.io", resource: "ingresses", ..TestRequest::default() };
     let admitted_class =
         |ingress: Value| call().send(&lister(), ingress).expect("admitted")["spec"]["ingressClassName"].clone();
     assert_eq!(admitted_class(json!({ "spec": {} })), json!("web"));
@@ -87,11 +87,11 @@ fn new_storage_objects_get_a_protection_finalizer() {
         ("", "persistentvolumes", "", "kubernetes.io/pv-protection"),
         ("storage.k8s.io", "volumeattributesclasses", "", "kubernetes.io/vac-protection"),
     ] {
-        let call = Call { group, resource, namespace, ..Call::default() };
+        let call = TestRequest { group, resource, namespace, ..TestRequest::default() };
         let stored =
             call.send(&FakeLister::new(), json!({ "metadata": { "finalizers": ["custom"] } })).expect("admitted");
         assert_eq!(stored["metadata"]["finalizers"], json!(["custom", finalizer]));
-        let update = Call { operation: Operation::Update, old: Some(json!({})), ..call };
+        let update = TestRequest { operation: Operation::Update, old: Some(json!({})), ..call };
         let stored = update.send(&FakeLister::new(), json!({ "metadata": {} })).expect("admitted");
         assert!(stored["metadata"]["finalizers"].is_null(), "an update may remove the finalizer");
     }
@@ -109,7 +109,12 @@ fn claim_can_be_expanded_only_if_its_class_allows_it() {
     };
     let resize = |class: &str, phase: &str, size: &str| {
         let old = Some(claim(class, "2Gi", phase));
-        let call = Call { resource: "persistentvolumeclaims", operation: Operation::Update, old, ..Call::default() };
+        let call = TestRequest {
+            resource: "persistentvolumeclaims",
+            operation: Operation::Update,
+            old,
+            ..TestRequest::default()
+        };
         call.send(&lister, claim(class, size, phase)).map(drop).map_err(|status| status.message)
     };
     assert_eq!(resize("expandable", "Bound", "3Gi"), Ok(()));
@@ -122,7 +127,8 @@ fn claim_can_be_expanded_only_if_its_class_allows_it() {
 
 #[test]
 fn pod_gets_the_overhead_and_scheduling_rules_of_its_runtime_class() {
-    let send = |spec: Value| Call::default().send(&lister(), json!({ "spec": spec })).map(|pod| pod["spec"].clone());
+    let send =
+        |spec: Value| TestRequest::default().send(&lister(), json!({ "spec": spec })).map(|pod| pod["spec"].clone());
     let vm_pod_spec = send(json!({ "runtimeClassName": "vm", "nodeSelector": { "a": "b" } })).expect("admitted");
     assert_eq!(vm_pod_spec["overhead"], json!({ "memory": "64Mi" }));
     assert_eq!(vm_pod_spec["nodeSelector"], json!({ "a": "b", "vm": "yes" }));
@@ -149,7 +155,7 @@ fn always_pull_images_sets_the_pull_policy_of_all_containers() {
     let pod = json!({ "spec": {
         "initContainers": [{ "name": "i", "imagePullPolicy": "Never" }], "containers": [{ "name": "c" }],
     } });
-    let stored = Call::default()
+    let stored = TestRequest::default()
         .send_with_options(&options_enabling("AlwaysPullImages"), &FakeLister::new(), pod)
         .expect("admitted");
     for list_name in ["initContainers", "containers"] {
@@ -164,7 +170,7 @@ fn only_new_images_change_the_pull_policy_of_an_existing_pod() {
             "volumes": [{ "name": "v", "image": { "reference": "v", "pullPolicy": "Never" } }] } })
     };
     for (image, policy) in [("a", "Never"), ("b", "Always")] {
-        let update = Call { operation: Operation::Update, old: Some(pod("a")), ..Call::default() };
+        let update = TestRequest { operation: Operation::Update, old: Some(pod("a")), ..TestRequest::default() };
         let stored = update
             .send_with_options(&options_enabling("AlwaysPullImages"), &FakeLister::new(), pod(image))
             .expect("admitted");
@@ -183,7 +189,7 @@ fn a_webhook_cannot_undo_always_pull_images() {
         ("/spec/volumes/0/image/pullPolicy", "spec.volumes[0].image.pullPolicy"),
     ] {
         let webhook = |pod: &mut Value| *pod.pointer_mut(pointer).expect("a pull policy") = "Never".into();
-        let status = Call::default()
+        let status = TestRequest::default()
             .send_with_webhook(&options_enabling("AlwaysPullImages"), pod.clone(), webhook)
             .expect_err("rejected");
         let expected = format!("{path}: Unsupported value: \"Never\": supported values: \"Always\"");

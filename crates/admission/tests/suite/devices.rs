@@ -1,6 +1,6 @@
 //! Tests for the DeviceAdminAccess plugin.
 
-use crate::support::{Call, FakeLister};
+use crate::support::{FakeLister, TestRequest};
 use kybern_admission::Operation;
 use kybern_json::{Value, json};
 
@@ -15,7 +15,7 @@ fn claims_with_admin_access_require_a_labeled_namespace() {
     let label = json!({"resource.kubernetes.io/admin-access": "true"});
     lister.put("", "namespaces", "", "admins", json!({"metadata": {"labels": label}}));
     let send = |resource, namespace, object| {
-        let call = Call { group: "resource.k8s.io", resource, namespace, ..Call::default() };
+        let call = TestRequest { group: "resource.k8s.io", resource, namespace, ..TestRequest::default() };
         call.send(&lister, object).map(drop).map_err(|status| status.message)
     };
     let error = send("resourceclaims", "ns", claim(true)).expect_err("no label");
@@ -32,13 +32,13 @@ fn an_allocation_grants_admin_access_in_labeled_namespaces_only() {
     let mut allocated_claim = claim(false);
     allocated_claim["status"] = json!({"allocation": {"devices": {"results": [{"device": "d", "adminAccess": true}]}}});
     let is_admitted_after = |old: Value| {
-        let call = Call {
+        let call = TestRequest {
             group: "resource.k8s.io",
             resource: "resourceclaims",
             subresource: "status",
             operation: Operation::Update,
             old: Some(old),
-            ..Call::default()
+            ..TestRequest::default()
         };
         call.send(&FakeLister::new(), allocated_claim.clone()).is_ok()
     };

@@ -1,6 +1,6 @@
 //! Tests for the LimitRanger and ResourceQuota plugins.
 
-use crate::support::{Call, FakeLister};
+use crate::support::{FakeLister, TestRequest};
 use kybern_admission::Operation;
 use kybern_json::{Value, json};
 
@@ -21,7 +21,8 @@ fn defaults_fill_in_missing_requests_and_limits() {
     }]));
     let explicit_container =
         json!({ "name": "b", "resources": { "limits": { "cpu": "1" }, "requests": { "cpu": "500m" } } });
-    let stored = Call::default().send(&lister, pod(json!([{ "name": "a" }, explicit_container]))).expect("admitted");
+    let stored =
+        TestRequest::default().send(&lister, pod(json!([{ "name": "a" }, explicit_container]))).expect("admitted");
     let resources = |index: usize| stored["spec"]["containers"][index]["resources"].clone();
     assert_eq!(resources(0), json!({ "requests": { "cpu": "100m" }, "limits": { "cpu": "300m", "memory": "200Mi" } }));
     assert_eq!(resources(1), json!({ "requests": { "cpu": "500m" }, "limits": { "cpu": "1", "memory": "200Mi" } }));
@@ -29,7 +30,7 @@ fn defaults_fill_in_missing_requests_and_limits() {
         stored["metadata"]["annotations"]["kubernetes.io/limit-ranger"],
         "LimitRanger plugin set: cpu request for container a; cpu, memory limit for container a; memory limit for container b"
     );
-    let other_namespace = Call { namespace: "default", ..Call::default() };
+    let other_namespace = TestRequest { namespace: "default", ..TestRequest::default() };
     let stored = other_namespace.send(&lister, pod(json!([{ "name": "a" }]))).expect("admitted");
     assert!(stored["metadata"]["annotations"].is_null() && stored["spec"]["containers"][0]["resources"].is_null());
 }
@@ -83,7 +84,7 @@ fn resources_outside_the_limit_range_are_rejected() {
             json!({ "name": "c", "resources": { "requests": amount(request), "limits": amount(cpu_limit) } })
         };
         let lister = lister(json!([limit]));
-        let outcome = Call::default().send(&lister, pod(json!([container(amounts[0]), container(amounts[1])])));
+        let outcome = TestRequest::default().send(&lister, pod(json!([container(amounts[0]), container(amounts[1])])));
         match (outcome, expected_error) {
             (Ok(_), None) => {}
             (Err(status), Some(text)) => {
@@ -106,7 +107,8 @@ fn only_the_first_violated_limit_range_is_reported_and_no_message_is_repeated() 
     let maximum = |cpu: &str| json!({ "type": "Container", "max": { "cpu": cpu } });
     let lister = lister_with_two_ranges(maximum("1"), maximum("2"));
     let container = |name: &str| json!({ "name": name, "resources": { "limits": { "cpu": "3" } } });
-    let status = Call::default().send(&lister, pod(json!([container("a"), container("b")]))).expect_err("rejected");
+    let status =
+        TestRequest::default().send(&lister, pod(json!([container("a"), container("b")]))).expect_err("rejected");
     let expected = "forbidden: maximum cpu usage per Container is 1, but limit is 3";
     assert!(status.message.ends_with(expected), "{}", status.message);
 }
@@ -115,7 +117,7 @@ fn only_the_first_violated_limit_range_is_reported_and_no_message_is_repeated() 
 fn the_annotation_lists_only_the_defaults_of_the_last_limit_range() {
     let item = |defaults: Value| json!({ "type": "Container", "default": defaults });
     let lister = lister_with_two_ranges(item(json!({ "cpu": "1" })), item(json!({ "memory": "1Gi" })));
-    let stored = Call::default().send(&lister, pod(json!([{ "name": "a" }]))).expect("admitted");
+    let stored = TestRequest::default().send(&lister, pod(json!([{ "name": "a" }]))).expect("admitted");
     assert_eq!(stored["spec"]["containers"][0]["resources"]["limits"], json!({ "cpu": "1", "memory": "1Gi" }));
     assert_eq!(
         stored["metadata"]["annotations"]["kubernetes.io/limit-ranger"],
@@ -131,7 +133,7 @@ fn an_init_container_counts_together_with_the_sidecars_that_start_before_it() {
     let create_pod = |init_containers: Value| {
         let mut new_pod = pod(json!([{ "name": "c", "resources": { "limits": { "cpu": "1" } } }]));
         new_pod["spec"]["initContainers"] = init_containers;
-        Call::default().send(&lister, new_pod)
+        TestRequest::default().send(&lister, new_pod)
     };
     assert!(create_pod(json!([init, sidecar])).is_ok());
     let error = create_pod(json!([sidecar, init])).expect_err("the sidecar runs alongside the init container");
@@ -145,7 +147,7 @@ fn pod_level_resources_take_precedence_over_those_of_the_containers() {
         let resources = json!({ "requests": { "cpu": "100m" }, "limits": { "cpu": "1" } });
         let mut new_pod = pod(json!([{ "name": "c", "resources": resources }]));
         new_pod["spec"]["resources"] = json!({ "requests": { "cpu": "1" }, "limits": { "cpu": cpu_limit } });
-        Call::default().send(&lister, new_pod)
+        TestRequest::default().send(&lister, new_pod)
     };
     assert!(create_pod("2").is_ok());
     let error = create_pod("3").expect_err("the pod-level limit is too high");
@@ -157,7 +159,7 @@ fn claim_size_must_be_within_the_limit_range() {
     let lister =
         lister(json!([{ "type": "PersistentVolumeClaim", "min": { "storage": "1Gi" }, "max": { "storage": "2Gi" } }]));
     let create_claim = |size: &str| {
-        let call = Call { resource: "persistentvolumeclaims", ..Call::default() };
+        let call = TestRequest { resource: "persistentvolumeclaims", ..TestRequest::default() };
         call.send(&lister, json!({ "spec": { "resources": { "requests": { "storage": size } } } })).map(|_| ())
     };
     assert_eq!(create_claim("1Gi"), Ok(()));
@@ -182,7 +184,12 @@ fn a_claim_that_is_being_deleted_is_not_checked() {
     let update_claim = |metadata: Value| {
         let claim = json!({ "metadata": metadata, "spec": { "resources": { "requests": { "storage": "3Gi" } } } });
         let old = Some(claim.clone());
-        let call = Call { operation: Operation::Update, resource: "persistentvolumeclaims", old, ..Call::default() };
+        let call = TestRequest {
+            operation: Operation::Update,
+            resource: "persistentvolumeclaims",
+            old,
+            ..TestRequest::default()
+        };
         call.send(&lister, claim).map(|_| ())
     };
     assert!(update_claim(json!({ "name": "x" })).is_err());
@@ -199,12 +206,16 @@ fn resources_limited_by_a_quota_must_be_specified() {
         "q",
         json!({ "metadata": { "name": "q" }, "spec": { "hard": { "limits.cpu": "1", "pods": "5" } } }),
     );
-    let error = Call::default().send(&lister, pod(json!([{ "name": "c" }]))).expect_err("the pod has no limit");
+    let error = TestRequest::default().send(&lister, pod(json!([{ "name": "c" }]))).expect_err("the pod has no limit");
     assert_eq!(
         (error.code, error.message.as_str()),
         (403, "pods \"x\" is forbidden: failed quota: q: must specify limits.cpu for: c")
     );
     let with_limit = json!([{ "name": "c", "resources": { "limits": { "cpu": "9" } } }]);
-    assert!(Call::default().send(&lister, pod(with_limit)).is_ok(), "usage is only checked later, on write");
-    assert!(Call { namespace: "default", ..Call::default() }.send(&lister, pod(json!([{ "name": "c" }]))).is_ok());
+    assert!(TestRequest::default().send(&lister, pod(with_limit)).is_ok(), "usage is only checked later, on write");
+    assert!(
+        TestRequest { namespace: "default", ..TestRequest::default() }
+            .send(&lister, pod(json!([{ "name": "c" }])))
+            .is_ok()
+    );
 }

@@ -1,7 +1,7 @@
 //! Tests for the NodeRestriction plugin.
 
 use crate::plugins::signing_request;
-use crate::support::{Call, FakeLister};
+use crate::support::{FakeLister, TestRequest};
 use kybern_admission::Operation::{self, Create, Delete, Update};
 use kybern_json::{Value, json};
 
@@ -35,15 +35,16 @@ fn lister() -> FakeLister {
 }
 
 /// Sends a request as the node `n1`. If it is rejected, returns the message.
-fn send(call: Call<'_>, object: Value) -> Result<(), String> {
-    Call { user: NODE_USER, ..call }.send(&lister(), object).map(|_| ()).map_err(|status| {
+fn send(call: TestRequest<'_>, object: Value) -> Result<(), String> {
+    TestRequest { user: NODE_USER, ..call }.send(&lister(), object).map(|_| ()).map_err(|status| {
         assert_eq!(status.code, 403, "{}", status.message);
         status.message
     })
 }
 
 fn write_node(operation: Operation, name: &'static str, new: Value, old: Value) -> Result<(), String> {
-    let call = Call { resource: "nodes", namespace: "", name, operation, old: Some(old), ..Call::default() };
+    let call =
+        TestRequest { resource: "nodes", namespace: "", name, operation, old: Some(old), ..TestRequest::default() };
     send(call, new)
 }
 
@@ -130,7 +131,7 @@ fn node_may_only_change_the_expansion_fields_in_a_claim_status() {
         ("not through the status subresource", "", with_field("/status/capacity", json!({ "storage": "2Gi" })), false),
     ] {
         let (resource, operation, old) = ("persistentvolumeclaims", Update, Some(old.clone()));
-        let call = Call { resource, subresource, name: "data", operation, old, ..Call::default() };
+        let call = TestRequest { resource, subresource, name: "data", operation, old, ..TestRequest::default() };
         assert_eq!(send(call, new).is_ok(), allowed, "{case}");
     }
 }
@@ -193,7 +194,11 @@ fn node_may_only_create_mirror_pods_without_references() {
         ),
     ];
     for (case, change, allowed) in cases {
-        assert_eq!(send(Call { name: "m", ..Call::default() }, mirror_pod(change)).is_ok(), *allowed, "{case}");
+        assert_eq!(
+            send(TestRequest { name: "m", ..TestRequest::default() }, mirror_pod(change)).is_ok(),
+            *allowed,
+            "{case}"
+        );
     }
 }
 
@@ -215,7 +220,7 @@ fn mirror_pods_may_only_have_volumes_without_references() {
     for (volume, allowed) in cases {
         let mut pod = mirror_pod(|_| {});
         pod["spec"]["volumes"] = Value::Array(vec![volume.clone()]);
-        assert_eq!(send(Call { name: "m", ..Call::default() }, pod).is_ok(), allowed, "{volume}");
+        assert_eq!(send(TestRequest { name: "m", ..TestRequest::default() }, pod).is_ok(), allowed, "{volume}");
     }
 }
 
@@ -244,7 +249,7 @@ fn node_may_only_write_pods_bound_to_it() {
             ("mine", Some(pod_on("n2")), false),
         ];
         for (name, old, allowed) in cases {
-            let call = Call { subresource, operation, name, old: old.clone(), ..Call::default() };
+            let call = TestRequest { subresource, operation, name, old: old.clone(), ..TestRequest::default() };
             let case = format!("{subresource} {operation:?} {name} {old:?}");
             assert_eq!(send(call, pod_on("n1")).is_ok(), allowed, "{case}");
         }
@@ -258,7 +263,13 @@ fn pod_status_update_cannot_change_labels_or_resource_claims() {
         let mut new = old.clone();
         *new.pointer_mut(pointer).expect("a field") = value;
         send(
-            Call { subresource: "status", operation: Update, name: "mine", old: Some(old.clone()), ..Call::default() },
+            TestRequest {
+                subresource: "status",
+                operation: Update,
+                name: "mine",
+                old: Some(old.clone()),
+                ..TestRequest::default()
+            },
             new,
         )
     };
@@ -294,7 +305,8 @@ fn node_may_only_request_tokens_that_its_pods_use() {
         ("bound to a secret", "web", token_request("Secret", "mine", "u", json!([])), false),
         ("unbound", "web", json!({ "spec": {} }), false),
     ] {
-        let call = Call { resource: "serviceaccounts", subresource: "token", name: account, ..Call::default() };
+        let call =
+            TestRequest { resource: "serviceaccounts", subresource: "token", name: account, ..TestRequest::default() };
         assert_eq!(send(call, object).is_ok(), allowed, "{case}");
     }
     for (namespace, account, object, allowed) in [
@@ -305,8 +317,13 @@ fn node_may_only_request_tokens_that_its_pods_use() {
         ("kube-system", "other", token_request("Node", "n1", "", json!([])), false),
         ("ns", "ingress", token_request("Node", "n1", "", json!([])), false),
     ] {
-        let call =
-            Call { resource: "serviceaccounts", subresource: "token", namespace, name: account, ..Call::default() };
+        let call = TestRequest {
+            resource: "serviceaccounts",
+            subresource: "token",
+            namespace,
+            name: account,
+            ..TestRequest::default()
+        };
         assert_eq!(send(call, object.clone()).is_ok(), allowed, "Ingress proxy: {namespace}/{account} {object}");
     }
 }
@@ -314,17 +331,18 @@ fn node_may_only_request_tokens_that_its_pods_use() {
 #[test]
 fn node_may_only_write_its_own_lease_and_certificate_requests() {
     let may_create_lease = |namespace: &'static str, name: &'static str| {
-        let call = Call { group: "coordination.k8s.io", resource: "leases", namespace, name, ..Call::default() };
+        let call =
+            TestRequest { group: "coordination.k8s.io", resource: "leases", namespace, name, ..TestRequest::default() };
         send(call, json!({ "metadata": { "name": name } })).is_ok()
     };
     assert!(may_create_lease("kube-node-lease", "n1"));
     assert!(!may_create_lease("kube-node-lease", "n2") && !may_create_lease("kube-system", "n1"));
     let may_create_csr = |subject: &str, signer: &str| {
-        let call = Call {
+        let call = TestRequest {
             group: "certificates.k8s.io",
             resource: "certificatesigningrequests",
             namespace: "",
-            ..Call::default()
+            ..TestRequest::default()
         };
         send(call, signing_request(subject, signer)).is_ok()
     };
@@ -337,7 +355,7 @@ fn node_may_only_write_its_own_lease_and_certificate_requests() {
 #[test]
 fn user_in_the_nodes_group_without_a_node_name_is_denied() {
     for user in ["jane,system:nodes", "system:node:,system:nodes"] {
-        let call = Call { user, resource: "configmaps", ..Call::default() };
+        let call = TestRequest { user, resource: "configmaps", ..TestRequest::default() };
         assert_eq!(call.send(&lister(), json!({})).expect_err(user).code, 403);
     }
 }

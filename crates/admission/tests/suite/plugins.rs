@@ -1,6 +1,6 @@
 //! Tests for the plugins that have no test file of their own. Each test runs the whole chain.
 
-use crate::support::{Call, FakeLister};
+use crate::support::{FakeLister, TestRequest};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use kybern_admission::{Chain, ChainOptions, Operation};
 use kybern_api::error::Reason;
@@ -16,14 +16,20 @@ fn plain_pod() -> Value {
 
 /// Sends a request to create the pod, and returns its spec after admission.
 fn admitted_spec(lister: &FakeLister, pod: Value) -> Value {
-    Call::default().send(lister, pod).expect("admitted")["spec"].clone()
+    TestRequest::default().send(lister, pod).expect("admitted")["spec"].clone()
 }
 
 #[test]
 fn objects_cannot_be_created_in_a_missing_or_terminating_namespace() {
     let lister = FakeLister::new();
     let send_config_map = |namespace: &'static str, operation| {
-        let call = Call { resource: "configmaps", namespace, operation, old: Some(json!({})), ..Call::default() };
+        let call = TestRequest {
+            resource: "configmaps",
+            namespace,
+            operation,
+            old: Some(json!({})),
+            ..TestRequest::default()
+        };
         call.send(&lister, json!({ "metadata": { "name": "x" } }))
     };
     assert!(send_config_map("ns", Operation::Create).is_ok());
@@ -38,11 +44,11 @@ fn objects_cannot_be_created_in_a_missing_or_terminating_namespace() {
     assert_eq!(terminating.details.expect("details").causes[0].reason, "NamespaceTerminating");
     assert!(send_config_map("dying", Operation::Update).is_ok());
     assert!(send_config_map("dying", Operation::Delete).is_ok());
-    let review = Call {
+    let review = TestRequest {
         group: "authorization.k8s.io",
         resource: "localsubjectaccessreviews",
         namespace: "missing",
-        ..Call::default()
+        ..TestRequest::default()
     };
     assert!(review.send(&lister, json!({})).is_ok());
 }
@@ -50,8 +56,13 @@ fn objects_cannot_be_created_in_a_missing_or_terminating_namespace() {
 #[test]
 fn system_namespaces_cannot_be_deleted() {
     for (name, deletable) in [("default", false), ("kube-system", false), ("kube-public", false), ("ns", true)] {
-        let call =
-            Call { resource: "namespaces", namespace: "", name, operation: Operation::Delete, ..Call::default() };
+        let call = TestRequest {
+            resource: "namespaces",
+            namespace: "",
+            name,
+            operation: Operation::Delete,
+            ..TestRequest::default()
+        };
         assert_eq!(call.send(&FakeLister::new(), Value::Null).is_ok(), deletable, "{name}");
     }
 }
@@ -115,7 +126,7 @@ fn missing_account_is_rejected_and_only_the_default_account_is_awaited() {
     let mut lister = FakeLister::default();
     lister.put("", "namespaces", "", "ns", json!({}));
     for (name, awaits_object) in [("ghost", false), ("default", true)] {
-        let (mut pod, call) = (plain_pod(), Call::default());
+        let (mut pod, call) = (plain_pod(), TestRequest::default());
         pod["spec"]["serviceAccountName"] = name.into();
         let error = call.send(&lister, pod).expect_err("refused");
         let reason = format!("error looking up service account ns/{name}: serviceaccount \"{name}\" not found");
@@ -126,11 +137,11 @@ fn missing_account_is_rejected_and_only_the_default_account_is_awaited() {
 
 #[test]
 fn new_nodes_get_the_not_ready_taint() {
-    let call = Call { resource: "nodes", namespace: "", name: "n1", ..Call::default() };
+    let call = TestRequest { resource: "nodes", namespace: "", name: "n1", ..TestRequest::default() };
     let taint = json!({ "key": "node.kubernetes.io/not-ready", "effect": "NoSchedule" });
     let stored = call.send(&FakeLister::new(), json!({ "metadata": { "name": "n1" } })).expect("admitted");
     assert_eq!(stored["spec"]["taints"], json!([taint]));
-    let update = Call { operation: Operation::Update, old: Some(json!({})), ..call };
+    let update = TestRequest { operation: Operation::Update, old: Some(json!({})), ..call };
     assert_eq!(update.send(&FakeLister::new(), json!({})).expect("admitted"), json!({}));
 }
 
@@ -147,9 +158,14 @@ fn lister_with_priority_classes() -> FakeLister {
 #[test]
 fn system_priority_classes_cannot_be_deleted() {
     let delete = |name| {
-        let call =
-            Call { group: "scheduling.k8s.io", resource: "priorityclasses", namespace: "", name, ..Call::default() };
-        Call { operation: Operation::Delete, ..call }.send(&lister_with_priority_classes(), json!({}))
+        let call = TestRequest {
+            group: "scheduling.k8s.io",
+            resource: "priorityclasses",
+            namespace: "",
+            name,
+            ..TestRequest::default()
+        };
+        TestRequest { operation: Operation::Delete, ..call }.send(&lister_with_priority_classes(), json!({}))
     };
     assert!(delete("high").is_ok());
     let error = delete("system-node-critical").expect_err("rejected");
@@ -175,7 +191,7 @@ fn priority_is_resolved_from_the_priority_class() {
         (json!({ "priorityClassName": "ghost" }), Err("no PriorityClass with name ghost was found")),
     ];
     for (fields, expected) in cases {
-        match (Call::default().send(&lister_with_priority_classes(), pod_with(fields.clone())), expected) {
+        match (TestRequest::default().send(&lister_with_priority_classes(), pod_with(fields.clone())), expected) {
             (Ok(pod), Ok((value, policy))) => {
                 assert_eq!(
                     (&pod["spec"]["priority"], &pod["spec"]["preemptionPolicy"]),
@@ -201,8 +217,13 @@ fn second_default_priority_class_is_rejected() {
     let default = json!({ "value": 7, "globalDefault": true });
     lister.put("scheduling.k8s.io", "priorityclasses", "", "normal", default.clone());
     let send = |name: &'static str| {
-        let call =
-            Call { group: "scheduling.k8s.io", resource: "priorityclasses", namespace: "", name, ..Call::default() };
+        let call = TestRequest {
+            group: "scheduling.k8s.io",
+            resource: "priorityclasses",
+            namespace: "",
+            name,
+            ..TestRequest::default()
+        };
         call.send(&lister, default.clone())
     };
     assert!(send("normal").is_ok());
@@ -212,7 +233,7 @@ fn second_default_priority_class_is_rejected() {
 #[test]
 fn an_update_keeps_the_computed_priority() {
     let old = json!({ "spec": { "priority": 1000, "preemptionPolicy": "Never" } });
-    let call = Call { operation: Operation::Update, old: Some(old), ..Call::default() };
+    let call = TestRequest { operation: Operation::Update, old: Some(old), ..TestRequest::default() };
     let stored = call.send(&FakeLister::new(), plain_pod()).expect("admitted");
     assert_eq!((&stored["spec"]["priority"], &stored["spec"]["preemptionPolicy"]), (&json!(1000), &json!("Never")));
 }
@@ -243,7 +264,7 @@ fn pods_tolerate_a_not_ready_or_unreachable_node_for_five_minutes() {
 fn cve_2020_8554_external_ips_are_denied() {
     let service = |addresses: &[&str]| json!({ "spec": { "externalIPs": addresses } });
     let send = |operation, old: Option<Value>, new| {
-        Call { resource: "services", operation, old, ..Call::default() }.send(&FakeLister::new(), new)
+        TestRequest { resource: "services", operation, old, ..TestRequest::default() }.send(&FakeLister::new(), new)
     };
     let error = send(Operation::Create, None, service(&["1.2.3.4"])).expect_err("refused");
     assert!(error.code == 403 && error.message.ends_with("Use of external IPs is denied by admission control."));
@@ -272,7 +293,7 @@ fn approving_and_signing_require_permission_on_the_signer() {
         ("status", json!({}), &[], true),
     ];
     for (subresource, status, permissions, allowed) in cases {
-        let call = Call {
+        let call = TestRequest {
             group: CSR_GROUP,
             resource: CSR_RESOURCE,
             subresource,
@@ -280,7 +301,7 @@ fn approving_and_signing_require_permission_on_the_signer() {
             operation: Operation::Update,
             old: Some(stored.clone()),
             permissions,
-            ..Call::default()
+            ..TestRequest::default()
         };
         // The signer name in the new object is ignored.
         let new = json!({ "spec": { "signerName": "kubernetes.io/mine" }, "status": status });
@@ -304,7 +325,7 @@ pub fn signing_request(subject: &str, signer: &str) -> Value {
 #[test]
 fn client_csr_for_the_masters_or_servers_group_is_rejected() {
     let send = |object| {
-        Call { group: CSR_GROUP, resource: CSR_RESOURCE, namespace: "", ..Call::default() }
+        TestRequest { group: CSR_GROUP, resource: CSR_RESOURCE, namespace: "", ..TestRequest::default() }
             .send(&FakeLister::new(), object)
     };
     let signer = "kube-apiserver-client";
@@ -360,30 +381,30 @@ fn enforce_mountable_secrets_applies_to_every_secret_reference() {
         ]
     };
     for (listed, unlisted) in pods_using("listed").into_iter().zip(pods_using("unlisted")) {
-        Call::default().send(&lister, listed.clone()).unwrap_or_else(|e| panic!("{listed}: {e}"));
-        let error = Call::default().send(&lister, unlisted.clone()).expect_err("refused");
+        TestRequest::default().send(&lister, listed.clone()).unwrap_or_else(|e| panic!("{listed}: {e}"));
+        let error = TestRequest::default().send(&lister, unlisted.clone()).expect_err("refused");
         assert_eq!(error.code, 403, "{unlisted}");
         assert!(error.message.contains("service account restricted does not reference that secret"), "{error}");
     }
     for debug_container in [env("unlisted"), env_from("unlisted")] {
-        let call = Call {
+        let call = TestRequest {
             subresource: "ephemeralcontainers",
             operation: Operation::Update,
             old: Some(pod_with("volumes", json!([]))),
-            ..Call::default()
+            ..TestRequest::default()
         };
         let error = call
             .send(&lister, pod_with("ephemeralContainers", json!([container(debug_container)])))
             .expect_err("refused");
         assert!(error.message.contains("ephemeral container c with env"), "{error}");
     }
-    let pull_error = Call::default()
+    let pull_error = TestRequest::default()
         .send(&lister, pod_with("imagePullSecrets", json!([{ "name": "listed" }])))
         .expect_err("refused");
     assert!(pull_error.message.contains("imagePullSecrets[0].name=\"listed\" is not allowed"), "{pull_error}");
     let mut unrestricted = pods_using("unlisted")[2].clone();
     unrestricted["spec"]["serviceAccountName"] = "default".into();
-    Call::default().send(&lister, unrestricted).expect("another account is not restricted");
+    TestRequest::default().send(&lister, unrestricted).expect("another account is not restricted");
 }
 
 #[test]
@@ -396,7 +417,7 @@ fn rate_limit_rejects_excess_events_and_ignores_other_kinds() {
     let options = ChainOptions { enable: vec!["EventRateLimit".into()], event_limits, ..ChainOptions::default() };
     let (lister, chain) = (FakeLister::new(), Chain::new(&options).expect("a chain"));
     let send = |group: &'static str, resource: &'static str, namespace: &'static str| {
-        let call = Call { group, resource, namespace, ..Call::default() };
+        let call = TestRequest { group, resource, namespace, ..TestRequest::default() };
         call.send_to_chain(&chain, &lister, json!({ "metadata": { "name": "e", "namespace": namespace } }))
             .map_err(|status| (status.code, status.message))
     };

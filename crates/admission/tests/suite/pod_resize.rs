@@ -1,6 +1,6 @@
 //! Tests for the NodeDeclaredFeatureValidator and PodResizeValidator plugins.
 
-use crate::support::{Call, FakeLister};
+use crate::support::{FakeLister, TestRequest};
 use kybern_admission::Operation;
 use kybern_json::{Value, json};
 
@@ -28,7 +28,7 @@ type Rejection = (String, Vec<String>);
 /// Resizes a pod whose container and init container both start with one CPU.
 fn resize(node: &str, cpu: &str, init_cpu: &str) -> Result<(), Rejection> {
     let old = Some(pod(node, "1", "1"));
-    let call = Call { operation: Operation::Update, subresource: "resize", old, ..Call::default() };
+    let call = TestRequest { operation: Operation::Update, subresource: "resize", old, ..TestRequest::default() };
     call.send(&lister(), pod(node, cpu, init_cpu)).map(drop).map_err(|status| {
         assert_eq!(status.code, 403, "{}", status.message);
         let causes = status.details.unwrap_or_default().causes;

@@ -1,6 +1,6 @@
 //! Tests for the PodSecurity plugin: its checks (with the cases in `cases/pod-security.yaml`), labels and settings.
 
-use crate::support::{Call, FakeLister};
+use crate::support::{FakeLister, TestRequest};
 use kybern_admission::{ChainOptions, Operation};
 use kybern_json::{Value, json};
 use serde::Deserialize;
@@ -87,7 +87,7 @@ fn each_check_reports_the_expected_findings_at_each_level_and_version() {
             [("privileged:latest", ""), ("baseline:latest", &case.baseline), ("restricted:latest", &case.restricted)];
         let at_older_versions = case.at.iter().map(|(standard, findings)| (standard.as_str(), findings.as_str()));
         for (standard, findings) in at_latest_version.into_iter().chain(at_older_versions) {
-            let outcome = Call::default().send(&lister_enforcing(standard), pod(case));
+            let outcome = TestRequest::default().send(&lister_enforcing(standard), pod(case));
             let message = outcome.err().map(|error| error.message).unwrap_or_default();
             let expected = match findings {
                 "" => String::new(),
@@ -108,7 +108,7 @@ fn privileged_pod() -> Value {
 
 #[test]
 fn warn_mode_admits_the_pod_with_a_warning() {
-    let call = Call::default();
+    let call = TestRequest::default();
     call.send(&lister_with_labels(&json!({"warn": "baseline"})), privileged_pod()).expect("admitted");
     let warnings = call.warnings.into_inner().expect("warnings");
     assert_eq!(
@@ -134,7 +134,7 @@ fn workloads_get_warnings_and_are_never_rejected() {
     for (group, resource, pointer) in kinds {
         let object =
             pointer.rsplit('/').filter(|p| !p.is_empty()).fold(privileged_pod(), |inner, key| json!({key: inner}));
-        let call = Call { group, resource, ..Call::default() };
+        let call = TestRequest { group, resource, ..TestRequest::default() };
         call.send(&lister_with_labels(&json!({"enforce": "baseline", "warn": "baseline"})), object).expect("admitted");
         assert_eq!(call.warnings.into_inner().expect("warnings").len(), 1, "{resource}");
     }
@@ -143,8 +143,12 @@ fn workloads_get_warnings_and_are_never_rejected() {
 #[test]
 fn updates_are_checked_if_they_change_relevant_fields() {
     let lister = lister_enforcing("baseline:latest");
-    let update =
-        |old: Value, subresource| Call { operation: Operation::Update, old: Some(old), subresource, ..Call::default() };
+    let update = |old: Value, subresource| TestRequest {
+        operation: Operation::Update,
+        old: Some(old),
+        subresource,
+        ..TestRequest::default()
+    };
     let mut harmless_update = privileged_pod();
     harmless_update["metadata"]["labels"] = json!({"a": "b"});
     harmless_update["spec"]["activeDeadlineSeconds"] = json!(60);
@@ -169,7 +173,7 @@ fn namespace(labels: &Value) -> Value {
 
 #[test]
 fn namespace_labels_must_have_valid_levels_and_versions() {
-    let create = || Call { resource: "namespaces", namespace: "", name: "ns", ..Call::default() };
+    let create = || TestRequest { resource: "namespaces", namespace: "", name: "ns", ..TestRequest::default() };
     let key = |k: &str| format!("pod-security.kubernetes.io/{k}");
     let invalid = namespace(&json!({key("enforce"): "strict", key("warn-version"): "1.30", key("audit"): "baseline"}));
     let error = create().send(&FakeLister::new(), invalid.clone()).expect_err("refused");
@@ -180,7 +184,7 @@ fn namespace_labels_must_have_valid_levels_and_versions() {
     ] {
         assert!(error.message.contains(part), "{}", error.message);
     }
-    let update = Call { operation: Operation::Update, old: Some(invalid.clone()), ..create() };
+    let update = TestRequest { operation: Operation::Update, old: Some(invalid.clone()), ..create() };
     update.send(&FakeLister::new(), invalid).expect("labels that were already invalid do not block an update");
     for valid_version in ["latest", "v1.0", "v1.36", "v1.99"] {
         let labels = json!({key("enforce"): "restricted", key("enforce-version"): valid_version});
@@ -196,7 +200,7 @@ fn namespace_labels_must_have_valid_levels_and_versions() {
 fn invalid_enforce_level_counts_as_restricted() {
     let mut pod = hardened_pod();
     pod["spec"]["securityContext"] = json!({});
-    Call::default().send(&lister_with_labels(&json!({"enforce": "restrictde"})), pod).expect_err("refused");
+    TestRequest::default().send(&lister_with_labels(&json!({"enforce": "restrictde"})), pod).expect_err("refused");
 }
 
 #[test]
@@ -206,13 +210,13 @@ fn stricter_enforce_level_warns_about_existing_pods() {
         lister.put("", "pods", "ns", name, body);
     }
     let labels = json!({"pod-security.kubernetes.io/enforce": "baseline"});
-    let call = Call {
+    let call = TestRequest {
         resource: "namespaces",
         namespace: "",
         name: "ns",
         operation: Operation::Update,
         old: Some(namespace(&json!({}))),
-        ..Call::default()
+        ..TestRequest::default()
     };
     call.send(&lister, namespace(&labels)).expect("admitted");
     assert_eq!(
@@ -238,7 +242,8 @@ fn options_with(defaults: &Value, exemptions: &Value) -> Result<ChainOptions, St
 fn namespace_without_labels_uses_the_cluster_defaults() {
     let baseline_options =
         options_with(&json!({"enforce": "baseline", "enforce-version": "v1.30"}), &json!({})).expect("settings");
-    let send = |lister: &FakeLister| Call::default().send_with_options(&baseline_options, lister, privileged_pod());
+    let send =
+        |lister: &FakeLister| TestRequest::default().send_with_options(&baseline_options, lister, privileged_pod());
     let error = send(&FakeLister::new()).expect_err("refused");
     assert!(error.message.contains("violates PodSecurity \"baseline:v1.30\""), "{}", error.message);
     send(&lister_with_labels(&json!({"enforce": "privileged"}))).expect("the namespace's label takes precedence");
@@ -260,7 +265,7 @@ fn exempt_pods_are_not_checked() {
         (json!({"usernames": ["jane"]}), Some("user")),
         (json!({"runtimeClasses": ["kata"]}), Some("runtimeClass")),
     ] {
-        let (call, options) = (Call::default(), options_with(&json!({"enforce": "baseline"}), &exemptions));
+        let (call, options) = (TestRequest::default(), options_with(&json!({"enforce": "baseline"}), &exemptions));
         let result = call.send_with_options(&options.expect("settings"), &lister, sandboxed_pod.clone());
         assert_eq!(result.is_ok(), reason.is_some(), "{exemptions}");
         let annotations = call.annotations.into_inner().expect("annotations");
@@ -270,7 +275,7 @@ fn exempt_pods_are_not_checked() {
 
 #[test]
 fn enforce_level_also_warns_about_workloads() {
-    let call = Call { group: "apps", resource: "deployments", ..Call::default() };
+    let call = TestRequest { group: "apps", resource: "deployments", ..TestRequest::default() };
     let workload = json!({"spec": {"template": privileged_pod()}});
     call.send(&lister_with_labels(&json!({"enforce": "baseline"})), workload).expect("a workload is never rejected");
     assert_eq!(call.warnings.into_inner().expect("warnings").len(), 1);

@@ -73,7 +73,7 @@ impl IdGenerator for FixedIds {
 
 /// A test request, and the side effects that the plugins produce for it. By default, the user `jane` creates the pod
 /// `x` in the namespace `ns`.
-pub struct Call<'a> {
+pub struct TestRequest<'a> {
     /// The user's name, followed by the user's groups, all separated by commas.
     pub user: &'a str,
     pub operation: Operation,
@@ -93,7 +93,7 @@ pub struct Call<'a> {
     pub awaits_object: AtomicBool,
 }
 
-impl Default for Call<'_> {
+impl Default for TestRequest<'_> {
     fn default() -> Self {
         Self {
             user: "jane",
@@ -112,7 +112,7 @@ impl Default for Call<'_> {
     }
 }
 
-impl Call<'_> {
+impl TestRequest<'_> {
     /// Sends the request through the default chain, running the mutating phase twice to check that it is idempotent.
     /// Returns the object to be stored.
     pub fn send(&self, lister: &FakeLister, object: Value) -> Result<Value, Status> {

@@ -8,7 +8,7 @@ use crate::migration::export::export;
 use crate::migration::files::{TemporaryPath, create_private};
 use crate::migration::import::{ImportOptions, import};
 use crate::migration::source::{self, Credentials};
-use crate::roles::snapshots::PATH;
+use crate::roles::snapshots::SNAPSHOT_API_PATH;
 use crate::snapshot::format::SnapshotFile;
 use crate::snapshot::restore::open_verified;
 use crate::snapshot::secret::{FileKey, SnapshotSecret};
@@ -83,7 +83,8 @@ pub fn run_export(args: &ExportArgs) -> Result<()> {
 /// Writes a new snapshot of the cluster to a file.
 async fn download_snapshot(api: &HttpTransport, key: &FileKey, mut file: &File) -> Result<()> {
     let request = kybern_json::to_vec(key)?;
-    let mut chunks = api.post_stream(PATH, request.into()).await.context("the cluster rejected the request")?;
+    let mut chunks =
+        api.post_stream(SNAPSHOT_API_PATH, request.into()).await.context("the cluster rejected the request")?;
     while let Some(chunk) = chunks.next().await {
         file.write_all(&chunk?).context("cannot write a temporary file")?;
     }

@@ -5,7 +5,7 @@ use super::recover::accepts_connections;
 use super::snapshot_diff;
 use crate::cli::{SnapshotCommand, SnapshotLocationArgs, SnapshotSaveArgs, SnapshotSecretArgs};
 use crate::kubeconfig::KubeconfigPaths;
-use crate::roles::snapshots::PATH;
+use crate::roles::snapshots::SNAPSHOT_API_PATH;
 use crate::runtime::AsyncRuntime;
 use crate::snapshot::directory::{self, SnapshotEntry, UnfinishedSnapshot};
 use crate::snapshot::extract::extract;
@@ -135,7 +135,8 @@ fn save(args: SnapshotSaveArgs) -> Result<PathBuf> {
                 None => recovery_key::get_or_create_secret(api).await?.new_file_key()?,
             };
             let request = kybern_json::to_vec(&key)?;
-            let mut chunks = api.post_stream(PATH, request.into()).await.context("the cluster rejected the request")?;
+            let mut chunks =
+                api.post_stream(SNAPSHOT_API_PATH, request.into()).await.context("the cluster rejected the request")?;
             let mut snapshot = UnfinishedSnapshot::create(dir, max_size)?;
             while let Some(chunk) = chunks.next().await {
                 snapshot.write(&chunk.context("cannot save a snapshot")?)?;

@@ -4,7 +4,7 @@ use super::identity::{find_resource, with_client};
 use super::snapshot::find_secret;
 use crate::cli::{SnapshotDiffArgs, SnapshotSecretArgs};
 use crate::kubeconfig::KubeconfigPaths;
-use crate::roles::snapshots::PATH;
+use crate::roles::snapshots::SNAPSHOT_API_PATH;
 use crate::snapshot::diff::{DiffOptions, Difference, compare};
 use crate::snapshot::format::{SnapshotFile, SnapshotReader};
 use crate::snapshot::restore::open_verified;
@@ -86,7 +86,7 @@ fn stream_cluster_snapshot(kubeconfig: KubeconfigPaths) -> Result<SnapshotReader
     let (sender, chunks) = mpsc::channel(MAX_QUEUED_CHUNKS);
     std::thread::spawn(move || {
         let result = with_client(&kubeconfig, async |api| {
-            let mut chunks = api.post_stream(PATH, request.clone()).await?;
+            let mut chunks = api.post_stream(SNAPSHOT_API_PATH, request.clone()).await?;
             while let Some(chunk) = chunks.next().await {
                 if sender.send(Ok(chunk?)).await.is_err() {
                     // The comparison has ended.

@@ -166,7 +166,7 @@ impl Server {
         let handlers: Vec<(&str, Arc<dyn PathHandler>)> = vec![
             (SERVER_BUNDLE_PATH, join_handler.clone()),
             (members::PATH, Arc::new(ServersHandler::new(&store))),
-            (snapshots::PATH, Arc::new(SnapshotHandler(source.clone()))),
+            (snapshots::SNAPSHOT_API_PATH, Arc::new(SnapshotHandler(source.clone()))),
             (upgrade::PATH, upgrade_handler.clone()),
             (upgrade::WITNESS_PATH, Arc::new(WitnessUpgradeHandler::new(&store))),
         ];

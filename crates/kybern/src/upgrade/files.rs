@@ -162,7 +162,7 @@ impl UpgradeFiles {
         }
         if starts >= MAX_STARTS {
             let error = if error.is_empty() { "see its log".to_owned() } else { error };
-            let reason = format!("the new version has ended {MAX_STARTS} times: {error}");
+            let reason = format!("the new version has exited {MAX_STARTS} times: {error}");
             self.roll_back(&reason)?;
             bail!("{reason}; returning to the old version");
         }
