@@ -76,7 +76,7 @@ impl EscalationCheck<'_> {
         if is_aggregated && self.missing_rules(&wildcard_rules()).is_some() {
             // An aggregated role can gain any permission, because it includes the rules of all matching roles.
             return Err(format!(
-                "{}must have cluster-admin privileges to use an aggregationRule",
+                "{} must have cluster-admin privileges to use an aggregationRule",
                 self.describe_user()
             ));
         }
@@ -93,7 +93,7 @@ impl EscalationCheck<'_> {
         match self.objects.get(GROUP, resource, namespace, &name).and_then(|role| role.tree().ok()) {
             Some(role) => self.require_rules_held(&rules_of(&role)),
             // The binding is refused, because the role could be created later with any rules.
-            None => Err(format!("{}cannot bind {resource} \"{name}\", which does not exist", self.describe_user())),
+            None => Err(format!("{} cannot bind {resource} \"{name}\", which does not exist", self.describe_user())),
         }
     }
 
@@ -110,7 +110,7 @@ impl EscalationCheck<'_> {
     fn require_rules_held(&self, granted: &[Rule]) -> Result<(), String> {
         self.missing_rules(granted).map_or(Ok(()), |missing_list| {
             Err(format!(
-                "{}is attempting to grant RBAC permissions not currently held:\n{missing_list}",
+                "{} is attempting to grant RBAC permissions not currently held:\n{missing_list}",
                 self.describe_user()
             ))
         })
@@ -124,7 +124,7 @@ impl EscalationCheck<'_> {
     }
 
     fn describe_user(&self) -> String {
-        format!("user \"{}\" (groups={:?}) ", self.write.user.name, self.write.user.groups)
+        format!("user {:?} (groups={})", self.write.user.name, format_list(&self.write.user.groups))
     }
 }
 
@@ -162,17 +162,22 @@ fn referenced_role(binding: &Value) -> (&'static str, String) {
     (resource, text("name").to_owned())
 }
 
+/// Formats a list as Go's `%q` does: `["a" "b"]`.
+fn format_list(values: &[impl AsRef<str>]) -> String {
+    let quoted_values: Vec<String> = values.iter().map(|value| format!("{:?}", value.as_ref())).collect();
+    format!("[{}]", quoted_values.join(" "))
+}
+
 /// Formats a rule as in Kubernetes' error messages.
 fn format_rule(rule: &Rule) -> String {
-    let format_list = |name: &str, values: &[String]| {
-        if values.is_empty() { None } else { Some(format!("{name}:{values:?}")) }
-    };
+    let format_field =
+        |name: &str, values: &[String]| (!values.is_empty()).then(|| format!("{name}:{}", format_list(values)));
     let parts = [
-        format_list("APIGroups", &rule.api_groups),
-        format_list("Resources", &rule.resources),
-        format_list("ResourceNames", &rule.resource_names),
-        format_list("NonResourceURLs", &rule.non_resource_urls),
-        format_list("Verbs", &rule.verbs),
+        format_field("APIGroups", &rule.api_groups),
+        format_field("Resources", &rule.resources),
+        format_field("ResourceNames", &rule.resource_names),
+        format_field("NonResourceURLs", &rule.non_resource_urls),
+        format_field("Verbs", &rule.verbs),
     ];
     format!("{{{}}}", parts.into_iter().flatten().collect::<Vec<_>>().join(", "))
 }
@@ -236,4 +241,14 @@ fn covers_permission(rule: &Rule, permission: &Rule) -> bool {
         && (rule.resource_names.is_empty()
             || (!permission.resource_names.is_empty()
                 && permission.resource_names.iter().all(|name| rule.resource_names.contains(name))))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lists_are_formatted_as_in_kubernetes() {
+        assert_eq!(format_list(&["dev", "system:authenticated"]), r#"["dev" "system:authenticated"]"#);
+    }
 }
