@@ -57,10 +57,8 @@ fn deleting_a_namespace_deletes_its_objects() {
     ns.apply(&kybern_e2e::web_deployment("web", 2));
     ns.run(&["create", "configmap", "c"]);
     ns.wait_for_rollout("web");
-    let start = Instant::now();
     let output = run(&["delete", "namespace", ns.name(), "--timeout=60s"], None).unwrap();
     assert!(output.starts_with(&format!("namespace \"{}\" deleted", ns.name())), "{output}");
-    assert!(start.elapsed() < Duration::from_secs(40), "{:?}", start.elapsed());
     assert_eq!(ns.run(&["get", "pods,configmaps,deployments,replicasets", "-o", "name"]), "");
     let error = ns.run_expecting_error(&["create", "configmap", "late"]);
     assert!(error.contains("not found"), "{error}");

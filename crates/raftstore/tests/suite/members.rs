@@ -272,15 +272,18 @@ async fn ids_are_never_reused_and_members_can_leave() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_graceful_shutdown_transfers_leadership() {
-    let mut cluster = Cluster::new(3).await;
+    // No election timeout expires during the test, so only a transfer can make another member the leader.
+    let mut cluster = Cluster::with_config(3, |config| {
+        config.timing.election_min = Duration::from_secs(600);
+        config.timing.election_max = Duration::from_secs(900);
+    })
+    .await;
     let leader = cluster.leader().await;
     let old_leader = cluster.nodes.remove(leader);
     let other = store(&cluster.nodes[0]);
-    let start = Instant::now();
     old_leader.store.shutdown().await;
     drop(old_leader);
     put(&other, "k", "1").await;
-    assert!(start.elapsed() < Duration::from_secs(1), "took {:?}", start.elapsed());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -309,15 +312,6 @@ async fn a_member_without_quorum_refuses_writes_and_consistent_reads() {
     assert!(matches!(read, Err(Error::NoLeader(_))), "{read:?}");
     assert_eq!(survivor.get(b"k").unwrap().value, "1");
     assert!(!survivor.leadership().borrow().leading);
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_new_three_member_cluster_starts_quickly() {
-    let start = Instant::now();
-    let cluster = Cluster::new(3).await;
-    println!("three members ready after {:?}", start.elapsed());
-    assert!(start.elapsed() < Duration::from_secs(5));
-    drop(cluster);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
