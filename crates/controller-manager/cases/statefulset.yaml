@@ -370,3 +370,41 @@ cases:
     key: shop/web
     with: {StatefulSet web: {spec: {replicas: 2147483647, ordinals: {start: 2147483647}, updateStrategy: {rollingUpdate: {partition: 2147483647, maxUnavailable: 100%}}}}}
     want: [{batch: [{create: pods shop, object: {metadata: {name: web-2147483647}}}]}]
+  - name: without maxUnavailable, unready pods are updated one at a time
+    key: shop/web
+    with:
+      StatefulSet web: {spec: {podManagementPolicy: Parallel, updateStrategy: {rollingUpdate: {maxUnavailable: null}}}, status: {currentRevision: web-old}}
+      Pod web-0: {metadata: {labels: {controller-revision-hash: web-old}}, status: {conditions: []}}
+      Pod web-1: {metadata: {labels: {controller-revision-hash: web-old}}, status: {conditions: []}}
+      Pod web-2: {metadata: {labels: {controller-revision-hash: web-old}}, status: {conditions: []}}
+    want:
+      - patch: statefulsets.apps shop web /status
+      - batch: [{delete: pods shop web-2}]
+  - name: without maxUnavailable, an unready pod with a lower ordinal keeps its turn
+    key: shop/web
+    with:
+      StatefulSet web: {spec: {podManagementPolicy: Parallel, updateStrategy: {rollingUpdate: {maxUnavailable: null}}}, status: {currentRevision: web-old}}
+      Pod web-0: {metadata: {labels: {controller-revision-hash: web-old}}, status: {conditions: []}}
+      Pod web-1: {metadata: {labels: {controller-revision-hash: web-old}}}
+    want:
+      - patch: statefulsets.apps shop web /status
+      - batch: [{delete: pods shop web-1}]
+  - name: without maxUnavailable, an update waits for an unready pod with a higher ordinal
+    key: shop/web
+    with:
+      StatefulSet web: {spec: {podManagementPolicy: Parallel, updateStrategy: {rollingUpdate: {maxUnavailable: null}}}, status: {currentRevision: web-old}}
+      Pod web-0: {metadata: {labels: {controller-revision-hash: web-old}}, status: {conditions: []}}
+      Pod web-1: {metadata: {labels: {controller-revision-hash: web-old}}}
+      Pod web-2: {status: {conditions: []}}
+    want:
+      - patch: statefulsets.apps shop web /status
+  - name: without maxUnavailable, an update waits for a missing pod with a higher ordinal
+    key: shop/web
+    without: [Pod web-2]
+    with:
+      StatefulSet web: {spec: {podManagementPolicy: Parallel, updateStrategy: {rollingUpdate: {maxUnavailable: null}}}, status: {currentRevision: web-old}}
+      Pod web-0: {metadata: {labels: {controller-revision-hash: web-old}}, status: {conditions: []}}
+      Pod web-1: {metadata: {labels: {controller-revision-hash: web-old}}}
+    want:
+      - patch: statefulsets.apps shop web /status
+      - batch: [{create: pods shop, object: {metadata: {name: web-2}}}]
