@@ -5,6 +5,7 @@ use super::{Rollout, annotations};
 use crate::hash::short_hash;
 use k8s_openapi::api::apps::v1::{Deployment, DeploymentStatus, ReplicaSet, ReplicaSetSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use kybern_api::meta::names::SUBDOMAIN_MAX;
 use kybern_client::transport::MERGE_PATCH;
 use kybern_json::json;
 use kybern_reconcile::Error;
@@ -16,7 +17,7 @@ use std::collections::BTreeMap;
 impl Rollout<'_> {
     /// Creates the ReplicaSet for the current template.
     pub(super) fn create_new_set(&self) -> Result<Plan, Error> {
-        let name = format!("{}-{}", self.item.object.metadata.name, template_hash(&self.deployment)?);
+        let name = set_name(&self.item.object.metadata.name, &template_hash(&self.deployment)?);
         if self.context.view.get::<ReplicaSet>(&self.item.object.metadata.namespace, &name).is_some() {
             // The existing ReplicaSet belongs to another owner, or to another template with the same hash. Increment
             // the collision count, which changes the hash.
@@ -123,8 +124,26 @@ impl Rollout<'_> {
     }
 }
 
+/// Returns the name of a ReplicaSet: the Deployment's name, shortened if necessary, followed by the hash.
+fn set_name(deployment: &str, hash: &str) -> String {
+    let prefix: String = deployment.chars().take(SUBDOMAIN_MAX - hash.len() - 1).collect();
+    format!("{}-{hash}", prefix.trim_end_matches('.'))
+}
+
 /// Returns a short hash of the current template and the collision count.
 fn template_hash(deployment: &Deployment) -> Result<String, Error> {
     let template = kybern_json::to_value(deployment.spec.as_ref().map(|s| &s.template)).map_err(Error::Encode)?;
     Ok(short_hash(&template, deployment.status.as_ref().and_then(|s| s.collision_count)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn long_names_are_shortened_to_fit_the_hash() {
+        assert_eq!(set_name("web", "bcd"), "web-bcd");
+        assert_eq!(set_name(&"a".repeat(253), "bcd"), format!("{}-bcd", "a".repeat(249)));
+        assert_eq!(set_name(&format!("{}.com", "a".repeat(248)), "bcd"), format!("{}-bcd", "a".repeat(248)));
+    }
 }
