@@ -235,3 +235,9 @@ cases:
       ReplicaSet web-new: {status: {terminatingReplicas: 1}}
       ReplicaSet web-old: {status: {terminatingReplicas: 2}}
     want: [{patch: deployments.apps shop web /status, with: {metadata: {resourceVersion: "10"}, status: {terminatingReplicas: 3}}}]
+  - name: pausing keeps ProgressDeadlineExceeded
+    key: shop/web
+    with:
+      ReplicaSet web-new: {status: {readyReplicas: 3, availableReplicas: 3}}
+      Deployment web: {spec: {paused: true}, status: {readyReplicas: 3, availableReplicas: 3, unavailableReplicas: 1, conditions: [{type: Available, status: "True", reason: MinimumReplicasAvailable}, {type: Progressing, status: "False", reason: ProgressDeadlineExceeded}]}}
+    want: []

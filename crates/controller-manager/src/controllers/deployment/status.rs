@@ -98,7 +98,8 @@ impl Rollout<'_> {
         // A Deployment without a progress deadline has no Progressing condition.
         self.progress_deadline()?;
         if self.is_paused() {
-            return (reason != "DeploymentPaused")
+            // Pausing does not hide a missed deadline.
+            return (!["DeploymentPaused", TIMED_OUT].contains(&reason))
                 .then(|| self.condition(PROGRESSING, "Unknown", "DeploymentPaused", "Deployment is paused".into()));
         }
         if reason == "DeploymentPaused" {
