@@ -241,3 +241,9 @@ cases:
       ReplicaSet web-new: {status: {readyReplicas: 3, availableReplicas: 3}}
       Deployment web: {spec: {paused: true}, status: {readyReplicas: 3, availableReplicas: 3, unavailableReplicas: 1, conditions: [{type: Available, status: "True", reason: MinimumReplicasAvailable}, {type: Progressing, status: "False", reason: ProgressDeadlineExceeded}]}}
     want: []
+  - name: the condition that changed last comes last
+    key: shop/web
+    with: {ReplicaSet web-new: {status: {readyReplicas: 1, availableReplicas: 1}}}
+    want:
+      - patch: deployments.apps shop web /status
+        with: {status: {conditions: [{type: Progressing}, {type: Available, status: "False"}]}}

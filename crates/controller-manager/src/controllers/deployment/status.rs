@@ -228,20 +228,15 @@ impl Rollout<'_> {
 
     /// Sets a condition. If its status and reason are unchanged, the old condition is kept with its timestamps. The
     /// exception is the reason `ReplicaSetUpdated`: it needs a new `lastUpdateTime`, which restarts the progress
-    /// deadline.
+    /// deadline. As in Kubernetes, a changed condition moves to the end of the list.
     fn set_condition(&self, conditions: &mut Vec<DeploymentCondition>, mut new: DeploymentCondition) {
-        match conditions.iter_mut().find(|c| c.type_ == new.type_) {
-            None => conditions.push(new),
-            Some(old) => {
-                let is_unchanged = old.status == new.status && old.reason == new.reason;
-                if is_unchanged && new.reason.as_deref() != Some("ReplicaSetUpdated") {
-                    return;
-                }
-                if old.status == new.status {
-                    new.last_transition_time.clone_from(&old.last_transition_time);
-                }
-                *old = new;
+        if let Some(old) = conditions.iter().find(|c| c.type_ == new.type_ && c.status == new.status) {
+            if old.reason == new.reason && new.reason.as_deref() != Some("ReplicaSetUpdated") {
+                return;
             }
+            new.last_transition_time.clone_from(&old.last_transition_time);
         }
+        conditions.retain(|c| c.type_ != new.type_);
+        conditions.push(new);
     }
 }
