@@ -281,3 +281,10 @@ cases:
     without: [Pod log-1]
     with: {DaemonSet log: {metadata: {deletionTimestamp: "2030-01-01T00:00:00Z"}}}
     want: []
+  - name: a new pod is labelled with the generation of the template
+    key: shop/log
+    without: [Pod log-2]
+    with: {DaemonSet log: {metadata: {annotations: {deprecated.daemonset.template.generation: "2"}}}}
+    want:
+      - patch: daemonsets.apps shop log /status
+      - batch: [{create: pods shop, object: {metadata: {labels: {pod-template-generation: "2"}}}}]

@@ -30,6 +30,10 @@ use std::sync::Arc;
 
 /// The label with the hash of the pod's revision.
 const HASH_LABEL: &str = "controller-revision-hash";
+/// The DaemonSet's annotation that counts the changes to its template. The API server maintains it.
+const TEMPLATE_GENERATION_ANNOTATION: &str = "deprecated.daemonset.template.generation";
+/// The label with the value of that annotation at the time when the pod was created.
+const TEMPLATE_GENERATION_LABEL: &str = "pod-template-generation";
 
 /// Returns the controller's definition.
 pub(crate) fn def() -> ControllerDef {
