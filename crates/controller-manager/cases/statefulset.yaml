@@ -408,3 +408,10 @@ cases:
     want:
       - patch: statefulsets.apps shop web /status
       - batch: [{create: pods shop, object: {metadata: {name: web-2}}}]
+  - name: a set that is being deleted neither replaces nor deletes its orphaned revisions
+    key: shop/web
+    with:
+      StatefulSet web: {metadata: {deletionTimestamp: "2030-01-01T00:00:00Z", finalizers: [orphan]}, spec: {revisionHistoryLimit: 0}}
+      ControllerRevision web-old: {metadata: {ownerReferences: null}}
+      ControllerRevision web-new: {metadata: {ownerReferences: null}}
+    want: []

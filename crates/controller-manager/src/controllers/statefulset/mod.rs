@@ -162,8 +162,8 @@ impl<'a> StatefulSetSync<'a> {
         plan.add_action(update_status::<StatefulSet>(self.owner, self.set.status.as_ref(), &self.status())?);
         if self.owner.metadata.deletion_timestamp.is_none() {
             plan.extend(self.scale_pods()?);
+            plan.extend(self.truncate_history());
         }
-        plan.extend(self.truncate_history());
         if let Some(at) = next_available_time(self.pods.values().copied(), self.min_ready_seconds(), self.context.now) {
             plan.requeue_at(at, self.context.now);
         }
