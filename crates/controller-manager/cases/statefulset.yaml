@@ -415,3 +415,12 @@ cases:
       ControllerRevision web-old: {metadata: {ownerReferences: null}}
       ControllerRevision web-new: {metadata: {ownerReferences: null}}
     want: []
+  - name: with Parallel, scaling up again takes a claim back from its terminating pod
+    key: shop/web
+    with:
+      StatefulSet web: {spec: {podManagementPolicy: Parallel, persistentVolumeClaimRetentionPolicy: {whenDeleted: Retain, whenScaled: Delete}, volumeClaimTemplates: [{metadata: {name: data}, spec: {}}]}}
+      Pod web-2: {metadata: {deletionTimestamp: "2030-01-01T00:00:00Z"}}
+    objects: [{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: data-web-2, namespace: shop, uid: c2, resourceVersion: "30", ownerReferences: [{apiVersion: v1, kind: Pod, name: web-2, uid: p2, controller: true}]}, spec: {}}]
+    want:
+      - patch: statefulsets.apps shop web /status
+      - batch: [{patch: persistentvolumeclaims shop data-web-2, with: {metadata: {ownerReferences: []}}}]

@@ -97,7 +97,8 @@ impl<'a> StatefulSetSync<'a> {
                 plan.add_batch(create_claim_actions);
             }
         }
-        if !pod.is_deleting() {
+        // With Parallel, scaling up again saves the claims of a pod that is still terminating.
+        if !pod.is_deleting() || !self.is_ordered() {
             plan.add_action(identity::restore_labels(pod.object, &self.owner.metadata.name, ordinal));
             let in_range = true;
             plan.add_batch(self.claim_manager().update_owners(pod.object, ordinal, in_range));
