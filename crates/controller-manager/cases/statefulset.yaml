@@ -424,3 +424,13 @@ cases:
     want:
       - patch: statefulsets.apps shop web /status
       - batch: [{patch: persistentvolumeclaims shop data-web-2, with: {metadata: {ownerReferences: []}}}]
+  - name: a pod that has its claim does not wait for the claims of other pods
+    key: shop/web
+    without: [Pod web-1, Pod web-2]
+    with: {StatefulSet web: {spec: {podManagementPolicy: Parallel, volumeClaimTemplates: [{metadata: {name: data}, spec: {}}]}}}
+    objects: [{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: data-web-1, namespace: shop, uid: c1}, spec: {}}]
+    want:
+      - patch: statefulsets.apps shop web /status
+      - batch: [{create: pods shop, object: {metadata: {name: web-1}}}]
+      - batch: [{create: persistentvolumeclaims shop, object: {metadata: {name: data-web-2}}}]
+      - batch: [{create: pods shop, object: {metadata: {name: web-2}}}]

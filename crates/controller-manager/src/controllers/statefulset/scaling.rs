@@ -108,7 +108,8 @@ impl<'a> StatefulSetSync<'a> {
 
     /// Creates the claims and the pods for these ordinals.
     fn create_pods(&self, ordinals: &[i64]) -> Result<Plan, Error> {
-        let (mut plan, mut claim_actions, mut pod_actions) = (Plan::none(), Vec::new(), Vec::new());
+        let (mut plan, mut claim_actions) = (Plan::none(), Vec::new());
+        let (mut pods_with_claims, mut pods_without_claims) = (Vec::new(), Vec::new());
         for ordinal in ordinals {
             let name = identity::pod_name(&self.owner.metadata.name, *ordinal);
             if self.context.view.get::<Pod>(&self.owner.metadata.namespace, &name).is_some() {
@@ -121,13 +122,17 @@ impl<'a> StatefulSetSync<'a> {
                     let revision = self.revision_for(*ordinal);
                     let template = revision.template.clone();
                     let pod = identity::new_pod(self.owner, self.set, *ordinal, &revision.name, template);
+                    let pod_actions =
+                        if create_claim_actions.is_empty() { &mut pods_with_claims } else { &mut pods_without_claims };
                     pod_actions.push(create(&pod, Some(self.outcome_events("create", *ordinal)))?);
                     claim_actions.extend(create_claim_actions);
                 }
             }
         }
+        // A rejected claim ends the plan, so the pods that already have their claims come first.
+        plan.add_batch(pods_with_claims);
         plan.add_batch(claim_actions);
-        plan.add_batch(pod_actions);
+        plan.add_batch(pods_without_claims);
         Ok(plan)
     }
 
