@@ -309,7 +309,9 @@ cases:
     key: shop/web
     with: {StatefulSet web: {spec: {persistentVolumeClaimRetentionPolicy: {whenDeleted: Retain, whenScaled: Retain}, volumeClaimTemplates: [{metadata: {name: data}, spec: {}}]}}}
     objects: [{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: data-web-0, namespace: shop, uid: c0, resourceVersion: "30", ownerReferences: [{apiVersion: apps/v1, kind: StatefulSet, name: web, uid: s, controller: true}]}, spec: {}}]
-    want: [{batch: [{patch: persistentvolumeclaims shop data-web-0, with: {metadata: {ownerReferences: [], resourceVersion: "30"}}}]}]
+    want:
+      - batch: [{patch: persistentvolumeclaims shop data-web-0, with: {metadata: {ownerReferences: [], resourceVersion: "30"}}}]
+      - event: "Normal SuccessfulUpdate: update Pod web-0 in StatefulSet web successful"
   - name: with whenScaled Delete, a pod becomes its claim's owner before it is deleted
     key: shop/web
     with: {StatefulSet web: {spec: {replicas: 2, persistentVolumeClaimRetentionPolicy: {whenDeleted: Delete, whenScaled: Delete}, volumeClaimTemplates: [{metadata: {name: data}, spec: {}}]}}}
@@ -333,7 +335,9 @@ cases:
   - name: a pod's identity labels are restored
     key: shop/web
     with: {Pod web-1: {metadata: {labels: {apps.kubernetes.io/pod-index: null}}}}
-    want: [{patch: pods shop web-1, with: {metadata: {labels: {statefulset.kubernetes.io/pod-name: web-1, apps.kubernetes.io/pod-index: "1"}, resourceVersion: "21"}}}]
+    want:
+      - {patch: pods shop web-1, with: {metadata: {labels: {statefulset.kubernetes.io/pod-name: web-1, apps.kubernetes.io/pod-index: "1"}, resourceVersion: "21"}}}
+      - event: "Normal SuccessfulUpdate: update Pod web-1 in StatefulSet web successful"
   - name: an unrelated pod with the same name is reported and left alone
     key: shop/web
     without: [Pod web-2]
@@ -424,6 +428,7 @@ cases:
     want:
       - patch: statefulsets.apps shop web /status
       - batch: [{patch: persistentvolumeclaims shop data-web-2, with: {metadata: {ownerReferences: []}}}]
+      - event: "Normal SuccessfulUpdate: update Pod web-2 in StatefulSet web successful"
   - name: a pod that has its claim does not wait for the claims of other pods
     key: shop/web
     without: [Pod web-1, Pod web-2]

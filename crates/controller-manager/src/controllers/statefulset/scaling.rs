@@ -99,11 +99,26 @@ impl<'a> StatefulSetSync<'a> {
         }
         // With Parallel, scaling up again saves the claims of a pod that is still terminating.
         if !pod.is_deleting() || !self.is_ordered() {
-            plan.add_action(identity::restore_labels(pod.object, &self.owner.metadata.name, ordinal));
-            let in_range = true;
-            plan.add_batch(self.claim_manager().update_owners(pod.object, ordinal, in_range));
+            plan.extend(self.update_pod(ordinal, pod));
         }
         Ok(if self.is_unavailable(pod) { NextPod::Wait } else { NextPod::Proceed })
+    }
+
+    /// Restores a pod's identity labels and updates the owners of its claims.
+    fn update_pod(&self, ordinal: i64, pod: &OwnedPod<'_>) -> Plan {
+        let mut plan = Plan::none();
+        plan.add_action(identity::restore_labels(pod.object, &self.owner.metadata.name, ordinal));
+        let in_range = true;
+        plan.add_batch(self.claim_manager().update_owners(pod.object, ordinal, in_range));
+        if !plan.is_empty() {
+            plan.add_event(EventRecord {
+                involved_object: reference::<StatefulSet>(self.owner),
+                warning: false,
+                reason: "SuccessfulUpdate".into(),
+                message: format!("{} successful", self.action_message("update", ordinal)),
+            });
+        }
+        plan
     }
 
     /// Creates the claims and the pods for these ordinals.
