@@ -309,7 +309,9 @@ cases:
     key: shop/web
     with: {StatefulSet web: {spec: {persistentVolumeClaimRetentionPolicy: {whenDeleted: Retain, whenScaled: Retain}, volumeClaimTemplates: [{metadata: {name: data}, spec: {}}]}}}
     objects: [{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: data-web-0, namespace: shop, uid: c0, resourceVersion: "30", ownerReferences: [{apiVersion: apps/v1, kind: StatefulSet, name: web, uid: s, controller: true}]}, spec: {}}]
-    want: [{batch: [{patch: persistentvolumeclaims shop data-web-0, with: {metadata: {ownerReferences: [], resourceVersion: "30"}}}]}]
+    want:
+      - batch: [{patch: persistentvolumeclaims shop data-web-0, with: {metadata: {ownerReferences: [], resourceVersion: "30"}}}]
+      - event: "Normal SuccessfulUpdate: update Pod web-0 in StatefulSet web successful"
   - name: with whenScaled Delete, a pod becomes its claim's owner before it is deleted
     key: shop/web
     with: {StatefulSet web: {spec: {replicas: 2, persistentVolumeClaimRetentionPolicy: {whenDeleted: Delete, whenScaled: Delete}, volumeClaimTemplates: [{metadata: {name: data}, spec: {}}]}}}
@@ -333,7 +335,9 @@ cases:
   - name: a pod's identity labels are restored
     key: shop/web
     with: {Pod web-1: {metadata: {labels: {apps.kubernetes.io/pod-index: null}}}}
-    want: [{patch: pods shop web-1, with: {metadata: {labels: {statefulset.kubernetes.io/pod-name: web-1, apps.kubernetes.io/pod-index: "1"}, resourceVersion: "21"}}}]
+    want:
+      - {patch: pods shop web-1, with: {metadata: {labels: {statefulset.kubernetes.io/pod-name: web-1, apps.kubernetes.io/pod-index: "1"}, resourceVersion: "21"}}}
+      - event: "Normal SuccessfulUpdate: update Pod web-1 in StatefulSet web successful"
   - name: an unrelated pod with the same name is reported and left alone
     key: shop/web
     without: [Pod web-2]
@@ -370,3 +374,68 @@ cases:
     key: shop/web
     with: {StatefulSet web: {spec: {replicas: 2147483647, ordinals: {start: 2147483647}, updateStrategy: {rollingUpdate: {partition: 2147483647, maxUnavailable: 100%}}}}}
     want: [{batch: [{create: pods shop, object: {metadata: {name: web-2147483647}}}]}]
+  - name: without maxUnavailable, unready pods are updated one at a time
+    key: shop/web
+    with:
+      StatefulSet web: {spec: {podManagementPolicy: Parallel, updateStrategy: {rollingUpdate: {maxUnavailable: null}}}, status: {currentRevision: web-old}}
+      Pod web-0: {metadata: {labels: {controller-revision-hash: web-old}}, status: {conditions: []}}
+      Pod web-1: {metadata: {labels: {controller-revision-hash: web-old}}, status: {conditions: []}}
+      Pod web-2: {metadata: {labels: {controller-revision-hash: web-old}}, status: {conditions: []}}
+    want:
+      - patch: statefulsets.apps shop web /status
+      - batch: [{delete: pods shop web-2}]
+  - name: without maxUnavailable, an unready pod with a lower ordinal keeps its turn
+    key: shop/web
+    with:
+      StatefulSet web: {spec: {podManagementPolicy: Parallel, updateStrategy: {rollingUpdate: {maxUnavailable: null}}}, status: {currentRevision: web-old}}
+      Pod web-0: {metadata: {labels: {controller-revision-hash: web-old}}, status: {conditions: []}}
+      Pod web-1: {metadata: {labels: {controller-revision-hash: web-old}}}
+    want:
+      - patch: statefulsets.apps shop web /status
+      - batch: [{delete: pods shop web-1}]
+  - name: without maxUnavailable, an update waits for an unready pod with a higher ordinal
+    key: shop/web
+    with:
+      StatefulSet web: {spec: {podManagementPolicy: Parallel, updateStrategy: {rollingUpdate: {maxUnavailable: null}}}, status: {currentRevision: web-old}}
+      Pod web-0: {metadata: {labels: {controller-revision-hash: web-old}}, status: {conditions: []}}
+      Pod web-1: {metadata: {labels: {controller-revision-hash: web-old}}}
+      Pod web-2: {status: {conditions: []}}
+    want:
+      - patch: statefulsets.apps shop web /status
+  - name: without maxUnavailable, an update waits for a missing pod with a higher ordinal
+    key: shop/web
+    without: [Pod web-2]
+    with:
+      StatefulSet web: {spec: {podManagementPolicy: Parallel, updateStrategy: {rollingUpdate: {maxUnavailable: null}}}, status: {currentRevision: web-old}}
+      Pod web-0: {metadata: {labels: {controller-revision-hash: web-old}}, status: {conditions: []}}
+      Pod web-1: {metadata: {labels: {controller-revision-hash: web-old}}}
+    want:
+      - patch: statefulsets.apps shop web /status
+      - batch: [{create: pods shop, object: {metadata: {name: web-2}}}]
+  - name: a set that is being deleted neither replaces nor deletes its orphaned revisions
+    key: shop/web
+    with:
+      StatefulSet web: {metadata: {deletionTimestamp: "2030-01-01T00:00:00Z", finalizers: [orphan]}, spec: {revisionHistoryLimit: 0}}
+      ControllerRevision web-old: {metadata: {ownerReferences: null}}
+      ControllerRevision web-new: {metadata: {ownerReferences: null}}
+    want: []
+  - name: with Parallel, scaling up again takes a claim back from its terminating pod
+    key: shop/web
+    with:
+      StatefulSet web: {spec: {podManagementPolicy: Parallel, persistentVolumeClaimRetentionPolicy: {whenDeleted: Retain, whenScaled: Delete}, volumeClaimTemplates: [{metadata: {name: data}, spec: {}}]}}
+      Pod web-2: {metadata: {deletionTimestamp: "2030-01-01T00:00:00Z"}}
+    objects: [{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: data-web-2, namespace: shop, uid: c2, resourceVersion: "30", ownerReferences: [{apiVersion: v1, kind: Pod, name: web-2, uid: p2, controller: true}]}, spec: {}}]
+    want:
+      - patch: statefulsets.apps shop web /status
+      - batch: [{patch: persistentvolumeclaims shop data-web-2, with: {metadata: {ownerReferences: []}}}]
+      - event: "Normal SuccessfulUpdate: update Pod web-2 in StatefulSet web successful"
+  - name: a pod that has its claim does not wait for the claims of other pods
+    key: shop/web
+    without: [Pod web-1, Pod web-2]
+    with: {StatefulSet web: {spec: {podManagementPolicy: Parallel, volumeClaimTemplates: [{metadata: {name: data}, spec: {}}]}}}
+    objects: [{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: data-web-1, namespace: shop, uid: c1}, spec: {}}]
+    want:
+      - patch: statefulsets.apps shop web /status
+      - batch: [{create: pods shop, object: {metadata: {name: web-1}}}]
+      - batch: [{create: persistentvolumeclaims shop, object: {metadata: {name: data-web-2}}}]
+      - batch: [{create: pods shop, object: {metadata: {name: web-2}}}]
