@@ -53,22 +53,25 @@ fn object_key(resource: &Resource, item: &Item) -> Key {
 /// Returns the keys that a change to an object affects:
 /// - the object itself, if its owners changed and it still has any, or if it is being deleted and has a garbage
 ///   collector finalizer;
-/// - its dependents, if it was deleted or marked for deletion, or if its owners changed;
+/// - its dependents, if it was deleted, marked for deletion or began to wait for them, or if its owners changed;
 /// - in the same cases, its owners that are being deleted, because they may be waiting for it.
 fn affected_keys(kinds: &ServedKinds, resource: &Resource, delta: &Delta, view: &View) -> Vec<Key> {
     let mut keys = Vec::new();
     let was_deleting = delta.old.as_ref().is_some_and(|i| i.object.metadata.deletion_timestamp.is_some());
+    let was_waiting = delta.old.as_ref().is_some_and(|i| graph::waits_for_dependents(&i.object.metadata));
     match (&delta.old, &delta.new) {
         (_, Some(new)) => {
             let metadata = &new.object.metadata;
             let owners_changed =
                 delta.old.as_ref().is_none_or(|old| old.object.metadata.owner_references != metadata.owner_references);
             let is_newly_deleting = metadata.deletion_timestamp.is_some() && !was_deleting;
+            // A second delete request can change the propagation policy of an object that is already being deleted.
+            let is_newly_waiting = graph::waits_for_dependents(metadata) && !was_waiting;
             if (owners_changed && !metadata.owner_references.is_empty()) || graph::has_gc_finalizer(metadata) {
                 keys.push(object_key(resource, new));
             }
             let is_update = delta.old.is_some();
-            if is_newly_deleting || (is_update && owners_changed) {
+            if is_newly_deleting || is_newly_waiting || (is_update && owners_changed) {
                 keys.extend(graph::dependents(view, &metadata.uid).map(|(r, i)| object_key(r, i)));
                 keys.extend(delta.latest().into_iter().flat_map(|i| graph::deleting_owner_keys(kinds, view, i)));
                 keys.extend(delta.old.iter().flat_map(|i| graph::deleting_owner_keys(kinds, view, i)));
@@ -81,4 +84,29 @@ fn affected_keys(kinds: &ServedKinds, resource: &Resource, delta: &Delta, view: 
         (None, None) => {}
     }
     keys
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cases::sources;
+    use k8s_openapi::api::core::v1::ConfigMap;
+    use kybern_json::json;
+
+    #[test]
+    fn dependents_are_reconciled_when_a_terminating_owner_switches_to_foreground_deletion() {
+        let owner = |finalizer: &str| {
+            let metadata = json!({"name": "a", "namespace": "shop", "uid": "a", "finalizers": [finalizer],
+                "deletionTimestamp": "2030-01-01T00:00:00Z"});
+            let text = json!({"metadata": metadata}).to_string();
+            Item { object: kybern_client::codec::parse_object(text.as_bytes()).expect("an object"), extract: None }
+        };
+        let owners = json!([{"apiVersion": "v1", "kind": "ConfigMap", "name": "a", "uid": "a"}]);
+        let metadata = json!({"name": "b", "namespace": "shop", "uid": "b", "ownerReferences": owners});
+        let kinds = ServedKinds::default();
+        let view = View::new(sources(&kinds, &[json!({"kind": "ConfigMap", "metadata": metadata})]));
+        let delta = Delta { old: Some(owner("example.com/hold")), new: Some(owner(FOREGROUND_FINALIZER)) };
+        let keys = affected_keys(&kinds, &kybern_client::typed::resource::<ConfigMap>(), &delta, &view);
+        assert!(keys.iter().any(|key| key.name == "b"), "{keys:?}");
+    }
 }
