@@ -91,3 +91,17 @@ cases:
       - {kind: Pod, metadata: {name: b, namespace: shop, uid: b, ownerReferences: [{apiVersion: v1, kind: Pod, name: c, uid: c, blockOwnerDeletion: false}]}}
       - {kind: Pod, metadata: {name: c, namespace: shop, uid: c, deletionTimestamp: "2030-01-01T00:00:00Z", finalizers: [foregroundDeletion]}}
     want: [{delete: pods shop b, propagation: Foreground}]
+  - name: the remaining owner references keep fields that are false
+    key: /v1/pods shop/p
+    objects:
+      - {kind: Pod, metadata: {name: p, namespace: shop, uid: p, ownerReferences: [{apiVersion: v1, kind: ConfigMap, name: gone, uid: g}, {apiVersion: v1, kind: ConfigMap, name: c, uid: c, controller: false, blockOwnerDeletion: false}]}}
+      - {kind: ConfigMap, metadata: {name: c, namespace: shop, uid: c}}
+    want:
+      - require-absent: configmaps shop gone g
+      - {patch: pods shop p, with: {metadata: {ownerReferences: [{uid: c, controller: false, blockOwnerDeletion: false}]}}}
+  - name: a reference with a wrong name is not reported as pointing to another namespace
+    key: /v1/pods shop/p
+    objects:
+      - {kind: Pod, metadata: {name: p, namespace: shop, uid: p, ownerReferences: [{apiVersion: v1, kind: ConfigMap, name: wrong, uid: c}]}}
+      - {kind: ConfigMap, metadata: {name: c, namespace: shop, uid: c}}
+    want: [{require-absent: configmaps shop wrong c}, {delete: pods shop p}]

@@ -63,8 +63,10 @@ pub(super) fn owner_state(kinds: &ServedKinds, view: &View, owner: &OwnerRef, na
         .filter(|i| i.object.metadata.uid == owner.uid);
     match found {
         None => {
-            let in_other_namespace =
-                is_namespaced(kinds, owner) && store.iter().any(|i| i.object.metadata.uid == owner.uid);
+            let in_other_namespace = is_namespaced(kinds, owner)
+                && store
+                    .iter()
+                    .any(|i| i.object.metadata.uid == owner.uid && i.object.metadata.namespace != *namespace);
             OwnerState::Absent { object: object_ref, in_other_namespace }
         }
         Some(item) => {

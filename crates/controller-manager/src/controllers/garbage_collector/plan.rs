@@ -7,6 +7,7 @@ use crate::kinds::ServedKinds;
 use k8s_openapi::api::core::v1::ObjectReference;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kybern_api::object::{Object, ObjectMeta, OwnerRef};
+use kybern_api::tree;
 use kybern_client::store::{Item, NamespacedName};
 use kybern_client::transport::{MERGE_PATCH, Resource};
 use kybern_client::write::{DeleteOptions, Propagation};
@@ -14,19 +15,19 @@ use kybern_json::{Value, json};
 use kybern_reconcile::Error;
 use kybern_reconcile::def::Key;
 use kybern_reconcile::plan::{Action, EventRecord, ObjectRef, Plan, Precondition};
-use kybern_reconcile::view::{PlanContext, View};
+use kybern_reconcile::view::{PlanContext, View, decode};
 use smol_str::SmolStr;
 
 pub(super) fn plan(kinds: &ServedKinds, context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     let Some((resource, item)) = find_object(context.view, key) else { return Ok(Plan::none()) };
     let metadata = &item.object.metadata;
     if metadata.deletion_timestamp.is_some() {
-        return Ok(process_deletion(context.view, &resource, item));
+        return process_deletion(context.view, &resource, item);
     }
     if metadata.owner_references.is_empty() {
         return Ok(Plan::none());
     }
-    Ok(process_dependent(kinds, context.view, &resource, item))
+    process_dependent(kinds, context.view, &resource, item)
 }
 
 fn find_object<'a>(view: &'a View, key: &Key) -> Option<(Resource, &'a Item)> {
@@ -39,7 +40,7 @@ fn find_object<'a>(view: &'a View, key: &Key) -> Option<(Resource, &'a Item)> {
 }
 
 /// Returns the plan for an object that has owners. The object is kept as long as one of them exists.
-fn process_dependent(kinds: &ServedKinds, view: &View, resource: &Resource, item: &Item) -> Plan {
+fn process_dependent(kinds: &ServedKinds, view: &View, resource: &Resource, item: &Item) -> Result<Plan, Error> {
     let metadata = &item.object.metadata;
     let mut plan = Plan::none();
     let (mut solid_owners, mut waiting_owners, mut absent_owners) = (Vec::new(), Vec::new(), Vec::new());
@@ -60,15 +61,14 @@ fn process_dependent(kinds: &ServedKinds, view: &View, resource: &Resource, item
         }
     }
     if absent_owners.is_empty() && waiting_owners.is_empty() {
-        return plan;
+        return Ok(plan);
     }
     for (object, uid) in absent_owners {
         plan.require(Precondition::Absent { object, uid });
     }
     if !solid_owners.is_empty() {
-        let remaining_owners: Vec<Value> = solid_owners.into_iter().map(|o| json!(owner_reference(o))).collect();
-        plan.add_action(patch_metadata(resource, &item.object, json!({"ownerReferences": remaining_owners})));
-        return plan;
+        plan.add_action(retain_owners(resource, item, |uid| solid_owners.iter().any(|o| o.uid == uid))?);
+        return Ok(plan);
     }
     // If an owner is waiting and this object has dependents too, delete it in the foreground as well, so that the
     // topmost owner is deleted last.
@@ -83,7 +83,7 @@ fn process_dependent(kinds: &ServedKinds, view: &View, resource: &Resource, item
         let non_blocking_references: Vec<Value> = metadata.owner_references.iter().map(|o| json!(unblock(o))).collect();
         // The object is deleted in a later reconciliation, once the cache contains this change.
         plan.add_action(patch_metadata(resource, &item.object, json!({"ownerReferences": non_blocking_references})));
-        return plan;
+        return Ok(plan);
     }
     let options = DeleteOptions {
         uid: Some(metadata.uid.to_string()),
@@ -92,7 +92,7 @@ fn process_dependent(kinds: &ServedKinds, view: &View, resource: &Resource, item
         grace_period_seconds: None,
     };
     plan.add_action(Action::Delete { to: ObjectRef::to(resource, &item.object), options, events: None });
-    plan
+    Ok(plan)
 }
 
 fn invalid_namespace_event(kinds: &ServedKinds, resource: &Resource, item: &Item, owner: &OwnerRef) -> EventRecord {
@@ -132,13 +132,14 @@ fn propagation_from_finalizers(metadata: &ObjectMeta) -> Propagation {
 }
 
 /// Returns the plan for an object that is being deleted, according to its remaining finalizers.
-fn process_deletion(view: &View, resource: &Resource, item: &Item) -> Plan {
+fn process_deletion(view: &View, resource: &Resource, item: &Item) -> Result<Plan, Error> {
     let metadata = &item.object.metadata;
     let has_finalizer = |name: &str| metadata.finalizers.iter().any(|f| f == name);
     let dependents: Vec<(&Resource, &Item)> = graph::dependents(view, &metadata.uid).collect();
     let mut plan = Plan::none();
     if has_finalizer(ORPHAN_FINALIZER) {
-        plan.add_batch(dependents.iter().map(|(r, i)| remove_owner(r, i, &metadata.uid)).collect());
+        let patches = dependents.iter().map(|(r, i)| retain_owners(r, i, |uid| metadata.uid != uid));
+        plan.add_batch(patches.collect::<Result<_, _>>()?);
         plan.add_action(remove_finalizer(resource, &item.object, ORPHAN_FINALIZER));
     } else if has_finalizer(FOREGROUND_FINALIZER) {
         let blocks_deletion = |i: &Item| {
@@ -148,19 +149,16 @@ fn process_deletion(view: &View, resource: &Resource, item: &Item) -> Plan {
             plan.add_action(remove_finalizer(resource, &item.object, FOREGROUND_FINALIZER));
         }
     }
-    plan
+    Ok(plan)
 }
 
-fn remove_owner(resource: &Resource, item: &Item, uid: &SmolStr) -> Action {
-    let remaining_owners: Vec<Value> = item
-        .object
-        .metadata
-        .owner_references
-        .iter()
-        .filter(|o| o.uid != *uid)
-        .map(|o| json!(owner_reference(o)))
-        .collect();
-    patch_metadata(resource, &item.object, json!({"ownerReferences": remaining_owners}))
+/// Returns an action that keeps only the owner references whose UID satisfies `is_kept`. They are copied from the
+/// object's JSON, because `OwnerRef` does not distinguish `false` from an omitted field.
+fn retain_owners(resource: &Resource, item: &Item, is_kept: impl Fn(&str) -> bool) -> Result<Action, Error> {
+    let object: Value = decode(item)?;
+    let owners = tree::list(&object, "metadata.ownerReferences").iter();
+    let remaining_owners: Vec<Value> = owners.filter(|o| is_kept(tree::text(o, "uid"))).cloned().collect();
+    Ok(patch_metadata(resource, &item.object, json!({"ownerReferences": remaining_owners})))
 }
 
 fn remove_finalizer(resource: &Resource, object: &Object, name: &str) -> Action {
