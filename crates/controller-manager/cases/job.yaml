@@ -598,3 +598,9 @@ cases:
         with: {metadata: {resourceVersion: "10"}, status: {active: null, terminating: 1, succeeded: 1, completedIndexes: "0", conditions: [{type: SuccessCriteriaMet, reason: SuccessPolicy, message: Matched rules at index 1}]}}
       - batch: [{patch: pods shop a}, {patch: pods shop b}]
       - batch: [{delete: pods shop b}]
+  - name: a pod that was orphaned by the deletion of its job loses its finalizer
+    key: pod shop/a
+    with: {Job work: {metadata: {deletionTimestamp: "2030-01-01T00:00:00Z", finalizers: [orphan]}}}
+    objects:
+      - {kind: Pod, metadata: {name: a, namespace: shop, uid: a, resourceVersion: "11", labels: {job: work}, finalizers: ["batch.kubernetes.io/job-tracking"]}, spec: {nodeName: n1}, status: {phase: Running}}
+    want: [{patch: pods shop a, with: {metadata: {finalizers: []}}}]
