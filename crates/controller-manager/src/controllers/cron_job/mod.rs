@@ -1,6 +1,7 @@
 //! The CronJob controller, which creates Jobs on a schedule.
 
 mod jobs;
+mod schedule_changes;
 mod times;
 
 use jiff::{SignedDuration, Timestamp};
@@ -8,6 +9,7 @@ use jobs::{ChildJob, SCHEDULED_TIMESTAMP, child_jobs};
 use k8s_openapi::api::batch::v1::{CronJob, CronJobStatus, Job};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use kybern_api::object::Object;
+use kybern_client::store::Delta;
 use kybern_client::typed;
 use kybern_client::write::{DeleteOptions, Propagation};
 use kybern_reconcile::Error;
@@ -15,7 +17,8 @@ use kybern_reconcile::def::{Access, ControllerDef, Key, Watch};
 use kybern_reconcile::plan::{
     Action, EventRecord, ObjectRef, OutcomeEvents, Plan, controller_reference, create, patch_object, reference,
 };
-use kybern_reconcile::view::{PlanContext, decode};
+use kybern_reconcile::view::{PlanContext, View, decode};
+use schedule_changes::ScheduleChanges;
 use std::sync::Arc;
 use times::{CronJobSchedule, DueTime, ScheduleError};
 
@@ -28,9 +31,17 @@ const NORMAL: bool = false;
 
 /// Returns the controller's definition.
 pub(crate) fn def() -> ControllerDef {
+    let schedule_changes = Arc::new(ScheduleChanges::default());
+    let cron_job_keys = {
+        let schedule_changes = Arc::clone(&schedule_changes);
+        move |delta: &Delta, _: &View| -> Vec<Key> {
+            schedule_changes.record(delta);
+            delta.latest().map(Key::of).into_iter().collect()
+        }
+    };
     ControllerDef {
         name: "cronjob-controller",
-        watches: vec![Watch::primary::<CronJob>(), Watch::owned::<Job, CronJob>()],
+        watches: vec![Watch::mapped::<CronJob>(cron_job_keys), Watch::owned::<Job, CronJob>()],
         writes: vec![
             Access::to::<CronJob>(&["patch", "update"]),
             Access::subresource::<CronJob>("status", &["patch", "update"]),
@@ -39,7 +50,7 @@ pub(crate) fn def() -> ControllerDef {
         ],
         initial_keys: Vec::new(),
         workers: 5,
-        plan: Arc::new(plan),
+        plan: Arc::new(move |context, key| plan(context, key, &schedule_changes)),
     }
 }
 
@@ -57,7 +68,7 @@ struct CronJobSync<'a> {
     requeue_at: Option<Timestamp>,
 }
 
-fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
+fn plan(context: &PlanContext<'_>, key: &Key, schedule_changes: &ScheduleChanges) -> Result<Plan, Error> {
     let Some(item) = context.view.get::<CronJob>(&key.namespace, &key.name) else { return Ok(Plan::none()) };
     let cron_job: CronJob = decode(item)?;
     let mut sync = CronJobSync {
@@ -72,9 +83,10 @@ fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
         requeue_at: None,
     };
     sync.sync_jobs();
+    let is_rescheduled = schedule_changes.take(item);
     if item.object.metadata.deletion_timestamp.is_none() {
         if cron_job.spec.suspend != Some(true) {
-            sync.run_schedule(context)?;
+            sync.run_schedule(context, is_rescheduled)?;
         }
         sync.cleanup_finished_jobs();
     }
@@ -145,8 +157,9 @@ impl<'a> CronJobSync<'a> {
         self.status.last_schedule_time.as_ref().map(|t| t.0)
     }
 
-    /// Creates the Job that is due, if any, and sets the time of the next reconciliation.
-    fn run_schedule(&mut self, context: &PlanContext<'_>) -> Result<(), Error> {
+    /// Creates the Job that is due, if any, and sets the time of the next reconciliation. If the schedule has just
+    /// changed, its past times were not missed, so no Job is created.
+    fn run_schedule(&mut self, context: &PlanContext<'_>, is_rescheduled: bool) -> Result<(), Error> {
         let mut updated = self.cron_job.clone();
         updated.status = Some(self.status.clone());
         let cron_schedule = match CronJobSchedule::from_cron_job(&updated) {
@@ -162,8 +175,8 @@ impl<'a> CronJobSync<'a> {
                 self.add_event(WARNING, "InvalidSchedule", format!("invalid schedule: {schedule} : {error}"));
                 return Ok(());
             }
-            Ok(None) => {}
-            Ok(Some(due)) => self.start_job(context, &cron_schedule, &due)?,
+            Ok(Some(due)) if !is_rescheduled => self.start_job(context, &cron_schedule, &due)?,
+            Ok(_) => {}
         }
         self.requeue_at = cron_schedule.next_schedule_time(self.now);
         Ok(())
