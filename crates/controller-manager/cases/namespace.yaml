@@ -100,3 +100,13 @@ cases:
       - batch: [{delete: events shop}]
       - {}
       - {update: namespaces shop /finalize}
+  - name: a namespace that only waits for another finalizer reports that its contents are gone
+    key: shop
+    with: {Namespace shop: {spec: {finalizers: [example.com/hold]}, status: {conditions: [{type: NamespaceContentRemaining, status: "True"}]}}}
+    want:
+      - patch: namespaces shop /status
+        with: {status: {conditions: [{type: NamespaceContentRemaining, status: "False", reason: ContentRemoved}, {}, {}, {}, {}]}}
+  - name: a namespace without finalizers is left alone
+    key: shop
+    with: {Namespace shop: {spec: {finalizers: []}}}
+    want: []

@@ -36,6 +36,26 @@ pub(super) fn update_conditions(
     if problems.is_empty() {
         return Ok(None);
     }
+    patch_conditions(context, namespace, &problems)
+}
+
+/// Returns an action that updates the conditions of a namespace that no longer has this controller's finalizer.
+pub(super) fn final_conditions(
+    context: &PlanContext<'_>,
+    namespace: &Namespace,
+    resources: &[Resource],
+) -> Result<Option<Action>, Error> {
+    let mut problems = deletion_problems(context, namespace.metadata.name.as_deref().unwrap_or_default(), resources);
+    // Nothing is deleted any more, so a failed plan is not a failed deletion.
+    problems.remove(CONTENT_FAILURE);
+    patch_conditions(context, namespace, &problems)
+}
+
+fn patch_conditions(
+    context: &PlanContext<'_>,
+    namespace: &Namespace,
+    problems: &DeletionProblems,
+) -> Result<Option<Action>, Error> {
     let mut updated = namespace.clone();
     let conditions = updated.status.get_or_insert_default().conditions.get_or_insert_default();
     for (condition_type, reason, message) in DEFAULT_CONDITIONS {

@@ -79,7 +79,12 @@ fn plan(
     let namespace: Namespace = decode(item)?;
     let finalizers = namespace.spec.as_ref().and_then(|s| s.finalizers.clone()).unwrap_or_default();
     if !finalizers.iter().any(|f| f == FINALIZER) {
-        return Ok(Plan::none());
+        let mut plan = Plan::none();
+        // Other finalizers may keep the namespace for a long time, so its conditions must not report old contents.
+        if !finalizers.is_empty() || !item.object.metadata.finalizers.is_empty() {
+            plan.add_action(conditions::final_conditions(context, &namespace, namespaced_resources)?);
+        }
+        return Ok(plan);
     }
     let discovery_failure = aggregated::discovery_failure(context.view, aggregated_resources);
     let discovery_failure = discovery_failure.as_deref();
