@@ -40,3 +40,9 @@ cases:
     with: {Node n1: {spec: {taints: [{key: node.kubernetes.io/out-of-service, effect: NoExecute}]}, status: {conditions: [{type: Ready, status: "True"}]}}}
     objects: [{kind: Pod, metadata: {name: p, namespace: shop, uid: p, deletionTimestamp: "2030-01-01T00:00:00Z"}, spec: {nodeName: n1}, status: {phase: Running}}]
     want: []
+  - name: the failed status records the generation of the pod
+    key: shop/p
+    objects: [{kind: Pod, metadata: {name: p, namespace: shop, uid: p, generation: 2, deletionTimestamp: "2030-01-01T00:00:00Z"}, spec: {}}]
+    want:
+      - {patch: pods shop p /status, with: {status: {phase: Failed, observedGeneration: 2}}}
+      - {delete: pods shop p, grace: 0}

@@ -150,6 +150,7 @@ fn mark_failed(context: &PlanContext<'_>, item: &Item, reason: DeletionReason) -
     let mut failed_pod = pod.clone();
     let status = failed_pod.status.get_or_insert_default();
     status.phase = Some("Failed".into());
+    status.observed_generation = pod.metadata.generation;
     if reason == DeletionReason::Orphaned {
         let conditions = status.conditions.get_or_insert_default();
         conditions.retain(|c| c.type_ != "DisruptionTarget");
