@@ -31,3 +31,11 @@ cases:
     key: shop/key
     with: {Secret key: {type: Opaque}}
     want: []
+  - name: an empty UID annotation matches the account
+    key: shop/key
+    with: {Secret key: {metadata: {annotations: {kubernetes.io/service-account.uid: ""}}}}
+    want: [{patch: secrets shop key, with: {metadata: {annotations: {kubernetes.io/service-account.uid: r}}, data: {token: c2hvcC9yb2JvdCBpbiBrZXk=}}}]
+  - name: a namespace that the user has set is kept
+    key: shop/key
+    with: {Secret key: {metadata: {annotations: {kubernetes.io/service-account.uid: r}}, data: {token: bWluZQ==, ca.crt: Q0E=, namespace: b2xk}}}
+    want: []

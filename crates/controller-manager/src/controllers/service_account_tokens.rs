@@ -57,7 +57,7 @@ fn plan(context: &PlanContext<'_>, key: &Key, signer: &dyn CertificateSigner) ->
     };
     let account_uid =
         context.view.get::<ServiceAccount>(&key.namespace, &name).map(|i| i.object.metadata.uid.to_string());
-    let expected_uid = annotation(SERVICE_ACCOUNT_UID_KEY);
+    let expected_uid = annotation(SERVICE_ACCOUNT_UID_KEY).filter(|uid| !uid.is_empty());
     let Some(uid) = account_uid.filter(|uid| expected_uid.as_ref().is_none_or(|expected| expected == uid)) else {
         // The view may not yet contain the service account, so check with the API server.
         let object = ObjectRef::typed::<ServiceAccount>(key.namespace.clone(), name);
@@ -67,7 +67,9 @@ fn plan(context: &PlanContext<'_>, key: &Key, signer: &dyn CertificateSigner) ->
     };
     let mut updated = secret.clone();
     let data = updated.data.get_or_insert_default();
-    data.insert("namespace".into(), ByteString(key.namespace.as_bytes().to_vec()));
+    if data.get("namespace").is_none_or(|n| n.0.is_empty()) {
+        data.insert("namespace".into(), ByteString(key.namespace.as_bytes().to_vec()));
+    }
     let root_ca =
         context.view.find::<ConfigMap>(&key.namespace, ROOT_CA_CONFIG_MAP)?.and_then(|m| m.data?.remove(CA_KEY));
     data.extend(root_ca.map(|pem| (CA_KEY.to_owned(), ByteString(pem.into_bytes()))));
