@@ -16,7 +16,7 @@ cases:
     objects:
     - {kind: ConfigMap, metadata: {name: kybern-certificates, namespace: kube-system}, data: {ca.crt: CA}}
     - {kind: ConfigMap, metadata: {name: extension-apiserver-authentication, namespace: kube-system}, data: {client-ca-file: KUBELETS}}
-    - {kind: ConfigMap, metadata: {name: kube-root-ca.crt, namespace: shop}, data: {ca.crt: "CA\nKUBELETS"}}
+    - {kind: ConfigMap, metadata: {name: kube-root-ca.crt, namespace: shop, annotations: {kubernetes.io/description: mine}}, data: {ca.crt: "CA\nKUBELETS"}}
     want: []
   - name: a new ConfigMap contains the CA of the kubelet ports, so that metrics-server can verify them
     key: shop
@@ -42,3 +42,6 @@ cases:
     key: shop
     objects: [{kind: ConfigMap, metadata: {name: kybern-certificates, namespace: shop}, data: {ca.crt: EVIL}}]
     want: [{create: configmaps shop, object: {metadata: {name: kube-root-ca.crt}, data: {ca.crt: CA}}}]
+  - name: the ConfigMap has the same description as in Kubernetes
+    key: shop
+    want: [{create: configmaps shop, object: {metadata: {annotations: {kubernetes.io/description: "Contains a CA bundle that can be used to verify the kube-apiserver when using internal endpoints such as the internal service IP or kubernetes.default.svc. No other usage is guaranteed across distributions of Kubernetes clusters."}}}}]

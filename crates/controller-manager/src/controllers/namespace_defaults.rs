@@ -16,6 +16,11 @@ const SYSTEM_NAMESPACES: [&str; 4] = ["default", "kube-system", "kube-public", "
 const DEFAULT_SERVICE_ACCOUNT: &str = "default";
 const ROOT_CA_CONFIG_MAP: &str = "kube-root-ca.crt";
 const CA_KEY: &str = "ca.crt";
+const DESCRIPTION_KEY: &str = "kubernetes.io/description";
+/// The description that Kubernetes gives the root CA's ConfigMap.
+const ROOT_CA_DESCRIPTION: &str = "Contains a CA bundle that can be used to verify the kube-apiserver when using \
+    internal endpoints such as the internal service IP or kubernetes.default.svc. No other usage is guaranteed across \
+    distributions of Kubernetes clusters.";
 
 /// Returns the controller that recreates deleted system namespaces. They are first created by a server at startup.
 pub(crate) fn system_namespaces() -> ControllerDef {
@@ -108,19 +113,25 @@ fn plan_root_ca(context: &PlanContext<'_>, key: &Key, ca_pem: &str) -> Result<Pl
     let data = Some(BTreeMap::from([(CA_KEY.to_owned(), pem)]));
     match context.view.get::<ConfigMap>(&key.name, ROOT_CA_CONFIG_MAP) {
         None => {
-            plan.add_action(create(
-                &ConfigMap { metadata: object_meta(&key.name, ROOT_CA_CONFIG_MAP), data, ..ConfigMap::default() },
-                None,
-            )?);
+            let metadata = with_description(object_meta(&key.name, ROOT_CA_CONFIG_MAP));
+            plan.add_action(create(&ConfigMap { metadata, data, ..ConfigMap::default() }, None)?);
         }
         Some(item) if has_both_cas => {
             let existing: ConfigMap = decode(item)?;
-            plan.add_action(patch_object(&existing, &ConfigMap { data, ..existing.clone() }, "")?);
+            let metadata = with_description(existing.metadata.clone());
+            plan.add_action(patch_object(&existing, &ConfigMap { metadata, data, ..existing.clone() }, "")?);
         }
         // Keep the existing CAs: they may be newer than `ca_pem`, which was read when this leader started.
         Some(_) => {}
     }
     Ok(plan)
+}
+
+/// Adds the description of the root CA's ConfigMap, unless the metadata already has one.
+fn with_description(mut metadata: ObjectMeta) -> ObjectMeta {
+    let annotations = metadata.annotations.get_or_insert_default();
+    annotations.entry(DESCRIPTION_KEY.to_owned()).or_insert_with(|| ROOT_CA_DESCRIPTION.to_owned());
+    metadata
 }
 
 /// Returns the PEM-encoded CAs from a ConfigMap in the system namespace.
