@@ -64,13 +64,10 @@ fn sign(
     signer: &dyn CertificateSigner,
 ) -> Result<String, String> {
     let request = CertificateRequest::parse(&spec.request.0).map_err(|e| e.to_string())?;
-    let is_valid = match spec.signer_name.as_str() {
-        NODE_CLIENT_SIGNER => request.node_name().is_some() && has_exact_usages(spec, "client auth"),
-        NODE_SERVING_SIGNER => request.node_name().is_some() && has_exact_usages(spec, "server auth"),
-        _ => has_client_usages(spec),
-    };
-    if !is_valid {
-        return Err(format!("the request does not meet the requirements of the signer {}", spec.signer_name));
+    match spec.signer_name.as_str() {
+        NODE_CLIENT_SIGNER => check_node_request(&request, spec, "client auth")?,
+        NODE_SERVING_SIGNER => check_node_request(&request, spec, "server auth")?,
+        _ => check_client_usages(spec)?,
     }
     if let Some(group) = FORBIDDEN_GROUPS.iter().find(|group| request.organizations.iter().any(|o| o == *group)) {
         return Err(format!("no certificate is issued for {group}"));
@@ -81,8 +78,34 @@ fn sign(
     signer.sign(&spec.signer_name, pem, &usages, expiration_seconds, context.now)
 }
 
-fn has_client_usages(spec: &CertificateSigningRequestSpec) -> bool {
+/// Checks the subject and the usages of a request for a node's certificate. `purpose` is its extended key usage.
+fn check_node_request(
+    request: &CertificateRequest,
+    spec: &CertificateSigningRequestSpec,
+    purpose: &str,
+) -> Result<(), String> {
+    if request.organizations != ["system:nodes"] {
+        return Err("subject organization is not system:nodes".to_owned());
+    }
+    if request.node_name().is_none() {
+        return Err("subject common name does not begin with system:node:".to_owned());
+    }
+    if !has_exact_usages(spec, purpose) {
+        let mut expected_usages = ["digital signature", "key encipherment", purpose];
+        expected_usages.sort_unstable();
+        return Err(format!("usages did not match [{}]", expected_usages.join(" ")));
+    }
+    Ok(())
+}
+
+fn check_client_usages(spec: &CertificateSigningRequestSpec) -> Result<(), String> {
     let usages: Vec<&str> = spec.usages.iter().flatten().map(String::as_str).collect();
-    usages.contains(&"client auth")
-        && usages.iter().all(|u| ["digital signature", "key encipherment", "client auth"].contains(u))
+    if let Some(usage) = usages.iter().find(|u| !["digital signature", "key encipherment", "client auth"].contains(*u))
+    {
+        return Err(format!("invalid usage for client certificate: {usage}"));
+    }
+    if !usages.contains(&"client auth") {
+        return Err("missing required usage for client certificate: client auth".to_owned());
+    }
+    Ok(())
 }
