@@ -38,3 +38,7 @@ cases:
     key: shop/gone
     objects: [{kind: Endpoints, metadata: {name: gone, namespace: shop, uid: e}}]
     want: []
+  - name: the endpoints of a service that is being deleted are still maintained
+    key: shop/web
+    with: {Service web: {metadata: {deletionTimestamp: "2030-01-01T00:00:00Z"}}}
+    want: [{create: endpoints shop}]

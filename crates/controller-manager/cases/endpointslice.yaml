@@ -43,7 +43,7 @@ cases:
         endpoints: [{addresses: [10.42.0.5], conditions: {ready: true, serving: true, terminating: false}, nodeName: n1, zone: z1, targetRef: {kind: Pod, namespace: shop, name: a, uid: a}}]
         ports: [{name: "", port: 8080, protocol: TCP}]
     want: []
-  - name: slices with outdated ports are deleted
+  - name: a slice with outdated ports is reused
     key: shop/web
     objects:
       - apiVersion: discovery.k8s.io/v1
@@ -52,9 +52,7 @@ cases:
         addressType: IPv4
         endpoints: []
         ports: [{name: "", port: 9999, protocol: TCP}]
-    want:
-      - create: endpointslices.discovery.k8s.io shop
-      - {delete: endpointslices.discovery.k8s.io shop web-1, uid: e1}
+    want: [{patch: endpointslices.discovery.k8s.io shop web-1, with: {endpoints: [{addresses: [10.42.0.5]}], ports: [{port: 8080}]}}]
   - name: PreferClose adds zone hints
     key: shop/web
     with: {Service web: {spec: {trafficDistribution: PreferClose}}}
@@ -71,3 +69,47 @@ cases:
     key: shop/web
     with: {Service web: {spec: {publishNotReadyAddresses: true}}, Pod a: {status: {conditions: null}}}
     want: [{create: endpointslices.discovery.k8s.io shop, object: {endpoints: [{conditions: {ready: true, serving: false}}]}}]
+  - name: the slice loses its ports with the last pod
+    key: shop/web
+    without: [Pod a]
+    objects:
+      - apiVersion: discovery.k8s.io/v1
+        kind: EndpointSlice
+        metadata: {name: web-1, namespace: shop, uid: e1, labels: {kubernetes.io/service-name: web, endpointslice.kubernetes.io/managed-by: endpointslice-controller.k8s.io}, ownerReferences: [{apiVersion: v1, kind: Service, name: web, uid: s, controller: true}]}
+        addressType: IPv4
+        endpoints: [{addresses: ["10.42.0.9"]}]
+        ports: [{name: "", port: 8080, protocol: TCP}]
+    want: [{patch: endpointslices.discovery.k8s.io shop web-1, with: {endpoints: [], ports: null}}]
+  - name: a slice of another IP family is not reused
+    key: shop/web
+    objects:
+      - apiVersion: discovery.k8s.io/v1
+        kind: EndpointSlice
+        metadata: {name: web-1, namespace: shop, uid: e1, labels: {kubernetes.io/service-name: web, endpointslice.kubernetes.io/managed-by: endpointslice-controller.k8s.io}, ownerReferences: [{apiVersion: v1, kind: Service, name: web, uid: s, controller: true}]}
+        addressType: IPv6
+        endpoints: [{addresses: ["fd00:42::9"]}]
+        ports: [{name: "", port: 8080, protocol: TCP}]
+    want:
+      - create: endpointslices.discovery.k8s.io shop
+      - {delete: endpointslices.discovery.k8s.io shop web-1, uid: e1}
+  - name: an IP family without endpoints gets an empty slice
+    key: shop/web
+    with: {Service web: {spec: {ipFamilies: [IPv4, IPv6]}}}
+    want:
+      - {create: endpointslices.discovery.k8s.io shop, object: {addressType: IPv4}}
+      - {create: endpointslices.discovery.k8s.io shop, object: {addressType: IPv6, endpoints: []}}
+  - name: the slices of a service that is being deleted are still updated
+    key: shop/web
+    with: {Service web: {metadata: {deletionTimestamp: "2030-01-01T00:00:00Z"}}}
+    objects:
+      - apiVersion: discovery.k8s.io/v1
+        kind: EndpointSlice
+        metadata: {name: web-1, namespace: shop, uid: e1, labels: {kubernetes.io/service-name: web, endpointslice.kubernetes.io/managed-by: endpointslice-controller.k8s.io}, ownerReferences: [{apiVersion: v1, kind: Service, name: web, uid: s, controller: true}]}
+        addressType: IPv4
+        endpoints: [{addresses: ["10.42.0.9"]}]
+        ports: [{name: "", port: 8080, protocol: TCP}]
+    want: [{patch: endpointslices.discovery.k8s.io shop web-1, with: {endpoints: [{addresses: [10.42.0.5]}]}}]
+  - name: a service that is being deleted gets no new slices
+    key: shop/web
+    with: {Service web: {metadata: {deletionTimestamp: "2030-01-01T00:00:00Z"}}}
+    want: []

@@ -118,10 +118,7 @@ fn keys_for_slice(delta: &Delta, _: &View) -> Vec<Key> {
 fn is_managed(service: &Service, namespace: &SmolStr) -> bool {
     let spec = service.spec.clone().unwrap_or_default();
     let has_selector = spec.selector.is_some_and(|s| !s.is_empty());
-    has_selector
-        && spec.type_.as_deref() != Some("ExternalName")
-        && !namespace.is_empty()
-        && service.metadata.deletion_timestamp.is_none()
+    has_selector && spec.type_.as_deref() != Some("ExternalName") && !namespace.is_empty()
 }
 
 fn publishes_not_ready(service: &Service) -> bool {

@@ -11,7 +11,7 @@ use kybern_client::store::Item;
 use kybern_client::typed;
 use kybern_reconcile::Error;
 use kybern_reconcile::def::Key;
-use kybern_reconcile::plan::{Action, Plan, controller_reference, create, delete, patch_object};
+use kybern_reconcile::plan::{Action, Plan, PlanStep, controller_reference, create, delete, patch_object};
 use kybern_reconcile::view::{PlanContext, View, decode};
 use std::collections::BTreeMap;
 
@@ -52,23 +52,36 @@ pub(super) fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> 
         existing_slices.entry(group).or_default().push(existing_slice);
     }
     let mut endpoints_by_group = desired_endpoints(context.view, item, &service)?;
-    // A Service without endpoints gets one empty slice, so that clients can tell that it has no endpoints rather than
-    // that its slices are missing.
-    if endpoints_by_group.is_empty() {
-        let is_ipv6 = families(&service)[0];
-        let group = existing_slices.keys().next().cloned().unwrap_or_else(|| (is_ipv6, Vec::new()));
-        endpoints_by_group.insert(group, Vec::new());
+    // An IP family without endpoints gets one empty slice, so that clients can tell that it has no endpoints rather
+    // than that its slices are missing.
+    for is_ipv6 in families(&service) {
+        if !endpoints_by_group.keys().any(|group| group.0 == is_ipv6) {
+            endpoints_by_group.insert((is_ipv6, Vec::new()), Vec::new());
+        }
+    }
+    let mut obsolete_slices: Vec<ExistingSlice<'_>> = Vec::new();
+    for (group, slices) in &mut existing_slices {
+        if !endpoints_by_group.contains_key(group) {
+            obsolete_slices.append(slices);
+        }
     }
     let mut plan = Plan::none();
     let writer = SliceWriter::new(item, controller_reference::<Service>(&item.object), labels(&service));
     for (group, endpoints) in endpoints_by_group {
-        let slices = existing_slices.remove(&group).unwrap_or_default();
+        let mut slices = existing_slices.remove(&group).unwrap_or_default();
+        // Reusing a slice takes one write instead of two. Its ports can change, but its IP family cannot.
+        if slices.is_empty()
+            && let Some(index) = obsolete_slices.iter().position(|s| group_of(&s.slice).0 == group.0)
+        {
+            slices.push(obsolete_slices.remove(index));
+        }
         plan.extend(writer.reconcile(&group, endpoints, slices)?);
     }
-    existing_slices
-        .into_values()
-        .flatten()
-        .for_each(|existing_slice| plan.add_action(delete_slice(existing_slice.item)));
+    plan.steps.extend(obsolete_slices.iter().map(|obsolete| PlanStep::Action(delete_slice(obsolete.item))));
+    if service.metadata.deletion_timestamp.is_some() {
+        // New slices would keep a foreground deletion from finishing.
+        plan.steps.retain(|step| !matches!(step, PlanStep::Action(Action::Create { .. })));
+    }
     Ok(plan)
 }
 
@@ -136,16 +149,19 @@ impl<'a> SliceWriter<'a> {
             plan.add_action(if is_superfluous {
                 Some(delete_slice(existing.item))
             } else {
-                self.update_slice(existing)?
+                self.update_slice(group, existing)?
             });
         }
         Ok(plan)
     }
 
-    fn update_slice(&self, mut existing: ExistingSlice<'_>) -> Result<Option<Action>, Error> {
+    fn update_slice(&self, group: &SliceGroup, mut existing: ExistingSlice<'_>) -> Result<Option<Action>, Error> {
         // A missing list of endpoints equals an empty one.
         existing.slice.endpoints.get_or_insert_default();
         let mut updated = existing.slice.clone();
+        if group_of(&updated) != *group {
+            updated.ports = to_endpoint_ports(&group.1);
+        }
         updated.endpoints = Some(existing.endpoints);
         updated.metadata.labels = Some(self.labels.clone());
         if let Some(annotations) = &self.annotations {
@@ -166,7 +182,7 @@ impl<'a> SliceWriter<'a> {
             },
             address_type: if *is_ipv6 { "IPv6" } else { "IPv4" }.into(),
             endpoints: Some(endpoints.to_vec()),
-            ports: (!ports.is_empty()).then(|| ports.iter().map(to_endpoint_port).collect()),
+            ports: to_endpoint_ports(ports),
         }
     }
 }
@@ -236,6 +252,10 @@ fn zone_of(view: &View, node: &str) -> Option<String> {
 fn endpoint_key(endpoint: &Endpoint) -> String {
     let pod_uid = endpoint.target_ref.as_ref().and_then(|t| t.uid.as_deref()).unwrap_or_default();
     format!("{}|{pod_uid}", endpoint.addresses.join(","))
+}
+
+fn to_endpoint_ports(ports: &[Port]) -> Option<Vec<EndpointPort>> {
+    (!ports.is_empty()).then(|| ports.iter().map(to_endpoint_port).collect())
 }
 
 fn to_endpoint_port(port: &Port) -> EndpointPort {
