@@ -42,3 +42,15 @@ cases:
     key: shop/web
     with: {Service web: {metadata: {deletionTimestamp: "2030-01-01T00:00:00Z"}}}
     want: [{create: endpoints shop}]
+  - name: manually created endpoints are deleted with their service
+    key: deleted shop/gone
+    objects: [{kind: Endpoints, metadata: {name: gone, namespace: shop, uid: e}}]
+    want: [{require-absent: services shop gone}, {delete: endpoints shop gone, uid: e}]
+  - name: a pod that has none of the named ports is omitted
+    key: shop/web
+    with: {Pod b: {spec: {containers: [{name: c}]}}}
+    want: [{create: endpoints shop, object: {subsets: [{addresses: [{ip: 10.42.0.5}]}]}}]
+  - name: a headless service without ports lists its pods
+    key: shop/web
+    with: {Service web: {spec: {clusterIP: "None", ports: null}}}
+    want: [{create: endpoints shop, object: {subsets: [{addresses: [{ip: 10.42.0.5}]}]}}]

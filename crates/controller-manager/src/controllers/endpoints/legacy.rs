@@ -5,11 +5,12 @@ use super::slices::families;
 use super::{is_managed, publishes_not_ready, service_labels};
 use k8s_openapi::api::core::v1::{EndpointAddress, EndpointPort, EndpointSubset, Endpoints, Service};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use kybern_client::store::Delta;
 use kybern_client::typed;
 use kybern_reconcile::Error;
 use kybern_reconcile::def::Key;
-use kybern_reconcile::plan::{Plan, create, delete, patch_object};
-use kybern_reconcile::view::{PlanContext, decode};
+use kybern_reconcile::plan::{ObjectRef, Plan, Precondition, create, delete, patch_object};
+use kybern_reconcile::view::{PlanContext, View, decode};
 use std::collections::BTreeMap;
 
 const MANAGED_BY: &str = "endpoints.kubernetes.io/managed-by";
@@ -17,18 +18,33 @@ const CONTROLLER_NAME: &str = "endpoint-controller";
 /// Maximum number of addresses in one Endpoints object. Any others are omitted, and the object is marked as truncated.
 const MAX_ADDRESSES: usize = 1000;
 const OVER_CAPACITY_ANNOTATION: &str = "endpoints.kubernetes.io/over-capacity";
+/// The `kind` of keys that refer to a Service that has just been deleted.
+const DELETED_KEY_KIND: &str = "deleted";
+
+pub(super) fn keys_for_service(delta: &Delta, _: &View) -> Vec<Key> {
+    let kind = if delta.new.is_none() { DELETED_KEY_KIND } else { "" };
+    delta.latest().map(|service| Key { kind: kind.into(), ..Key::of(service) }).into_iter().collect()
+}
 
 pub(super) fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     let existing = context.view.get::<Endpoints>(&key.namespace, &key.name);
     let mut plan = Plan::none();
     let Some(item) = context.view.get::<Service>(&key.namespace, &key.name) else {
-        if let Some(endpoints) = existing.filter(|e| e.object.metadata.label(MANAGED_BY) == Some(CONTROLLER_NAME)) {
-            plan.add_action(delete(&typed::resource::<Endpoints>(), &endpoints.object, None));
+        let Some(endpoints) = existing else { return Ok(plan) };
+        if endpoints.object.metadata.label(MANAGED_BY) != Some(CONTROLLER_NAME) {
+            // Manually created Endpoints are deleted with their Service, but may exist before it or without it.
+            if key.kind != DELETED_KEY_KIND {
+                return Ok(plan);
+            }
+            let object = ObjectRef::typed::<Service>(key.namespace.clone(), key.name.clone());
+            plan.require(Precondition::Absent { object, uid: "".into() });
         }
+        plan.add_action(delete(&typed::resource::<Endpoints>(), &endpoints.object, None));
         return Ok(plan);
     };
     let service: Service = decode(item)?;
-    if !is_managed(&service, &key.namespace) {
+    // A Service that has been created again is handled under its ordinary key.
+    if key.kind == DELETED_KEY_KIND || !is_managed(&service, &key.namespace) {
         return Ok(plan);
     }
     let old = existing.map(decode::<Endpoints>).transpose()?;
@@ -50,8 +66,13 @@ fn with_backends(mut endpoints: Endpoints, service: &Service, backends: &[Backen
     let publish_not_ready = publishes_not_ready(service);
     // Endpoints only contain addresses of the Service's primary IP family.
     let is_ipv6 = families(service)[0];
-    let is_usable =
-        |backend: &&Backend| (publish_not_ready || !backend.terminating) && backend.address(is_ipv6).is_some();
+    // Only a headless Service can have no ports. Otherwise, a backend without ports lacks all named target ports.
+    let has_ports = service.spec.as_ref().and_then(|s| s.ports.as_ref()).is_some_and(|ports| !ports.is_empty());
+    let is_usable = |backend: &&Backend| {
+        (publish_not_ready || !backend.terminating)
+            && backend.address(is_ipv6).is_some()
+            && !(has_ports && backend.ports.is_empty())
+    };
     let mut usable_backends: Vec<&Backend> = backends.iter().filter(is_usable).collect();
     if usable_backends.len() > MAX_ADDRESSES {
         // Put ready backends first, so that they survive the truncation.

@@ -46,7 +46,11 @@ pub(crate) fn slice_controller() -> ControllerDef {
 pub(crate) fn endpoints_controller() -> ControllerDef {
     ControllerDef {
         name: "endpoint-controller",
-        watches: vec![Watch::primary::<Service>(), Watch::mapped::<Pod>(keys_for_pod), Watch::primary::<Endpoints>()],
+        watches: vec![
+            Watch::mapped::<Service>(legacy::keys_for_service),
+            Watch::mapped::<Pod>(keys_for_pod),
+            Watch::primary::<Endpoints>(),
+        ],
         writes: vec![Access::to::<Endpoints>(&["create", "update", "patch", "delete"])],
         initial_keys: Vec::new(),
         workers: 4,
