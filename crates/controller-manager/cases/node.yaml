@@ -127,3 +127,32 @@ cases:
       - patch: nodes n1
         with: {spec: {taints: [{key: own, effect: NoSchedule}]}}
       - requeue: 39
+  - name: only the first matching toleration counts
+    key: n1
+    at: 20
+    with: {Node n1: {spec: {taints: [{key: own, effect: NoExecute, timeAdded: "2030-01-01T00:00:00Z"}]}}}
+    objects:
+      - {kind: Pod, metadata: {name: p, namespace: shop, uid: p}, spec: {nodeName: n1, tolerations: [{operator: Exists}, {key: own, operator: Exists, tolerationSeconds: 5}]}, status: {phase: Running}}
+    want: [{requeue: 20}]
+  - name: a finished pod is evicted too, and a DisruptionTarget condition that was reset is set again
+    key: n1
+    at: 20
+    with: {Node n1: {spec: {taints: [{key: own, effect: NoExecute, timeAdded: "2030-01-01T00:00:00Z"}]}}}
+    objects:
+      - {kind: Pod, metadata: {name: p, namespace: shop, uid: p}, spec: {nodeName: n1}, status: {phase: Succeeded, conditions: [{type: DisruptionTarget, status: "False"}]}}
+    want:
+      - patch: pods shop p /status
+        with: {status: {conditions: [{type: DisruptionTarget, status: "True", reason: DeletionByTaintManager}]}}
+      - {delete: pods shop p, uid: p}
+      - requeue: 20
+  - name: a condition's taint has a time, and a user's taint with another effect is kept
+    key: n1
+    at: 20
+    with:
+      Node n1:
+        spec: {taints: [{key: node.kubernetes.io/disk-pressure, effect: PreferNoSchedule}]}
+        status: {conditions: [{type: Ready, status: "True"}, {type: MemoryPressure, status: "True"}]}
+    want:
+      - patch: nodes n1
+        with: {spec: {taints: [{effect: PreferNoSchedule}, {key: node.kubernetes.io/memory-pressure, timeAdded: "2030-01-01T00:00:20Z"}]}}
+      - requeue: 20

@@ -55,9 +55,7 @@ pub(super) fn evict_pods(context: &PlanContext<'_>, node_name: &str, taints: Vec
     if taints.is_empty() {
         return Ok(plan);
     }
-    for (item, _) in pods_on_node(context, node_name)
-        .filter(|(i, extract)| i.object.metadata.deletion_timestamp.is_none() && !extract.phase.is_terminal())
-    {
+    for (item, _) in pods_on_node(context, node_name).filter(|(i, _)| i.object.metadata.deletion_timestamp.is_none()) {
         let pod: Pod = decode(item)?;
         let tolerations = pod.spec.as_ref().and_then(|s| s.tolerations.as_deref()).unwrap_or_default();
         match eviction_time(&taints, tolerations, scheduled_time(&pod), context.now) {
@@ -78,17 +76,15 @@ fn eviction_time(
 ) -> Option<Timestamp> {
     let mut earliest: Option<Timestamp> = None;
     for taint in taints {
-        let matching_tolerations: Vec<&Toleration> = tolerations.iter().filter(|t| tolerates(t, taint)).collect();
         let tainted_at = taint.time_added.as_ref().map_or(now, |t| t.0);
         // If the pod was scheduled after the taint was added, its toleration period starts when it was scheduled.
         let tolerated_since = scheduled_at.map_or(tainted_at, |scheduled| scheduled.max(tainted_at));
-        let evict_at = if matching_tolerations.is_empty() {
-            Some(tolerated_since.min(now))
-        } else {
-            // The shortest `tolerationSeconds` applies. Tolerations without a limit do not extend it.
-            let shortest_toleration_seconds = matching_tolerations.iter().filter_map(|t| t.toleration_seconds).min();
-            shortest_toleration_seconds
-                .map(|s| time_after(tolerated_since, Duration::from_secs(s.max(0).unsigned_abs())))
+        // As in Kubernetes, only the first matching toleration counts.
+        let evict_at = match tolerations.iter().find(|t| tolerates(t, taint)) {
+            None => Some(tolerated_since.min(now)),
+            Some(toleration) => toleration
+                .toleration_seconds
+                .map(|s| time_after(tolerated_since, Duration::from_secs(s.max(0).unsigned_abs()))),
         };
         earliest = [earliest, evict_at].into_iter().flatten().min();
     }
@@ -105,6 +101,7 @@ fn evict_pod(context: &PlanContext<'_>, item: &Item, pod: &Pod) -> Result<Plan, 
     let mut plan = Plan::none();
     let mut updated = pod.clone();
     let conditions = updated.status.get_or_insert_default().conditions.get_or_insert_default();
+    conditions.retain(|c| c.type_ != "DisruptionTarget" || c.status == "True");
     if !conditions.iter().any(|c| c.type_ == "DisruptionTarget") {
         conditions.push(PodCondition {
             type_: "DisruptionTarget".into(),

@@ -58,7 +58,7 @@ pub(super) fn update_taints(
         .collect();
     for (key, effect) in desired_taints {
         if !taints.iter().any(|t| t.key == key && t.effect == effect) {
-            let time_added = (effect == NO_EXECUTE || key == UNSCHEDULABLE).then(|| context.time());
+            let time_added = Some(context.time());
             taints.push(Taint { key: key.into(), effect: effect.into(), time_added, value: None });
         }
     }
@@ -75,6 +75,12 @@ pub(super) fn no_execute_taints(node: &Node) -> Vec<Taint> {
 }
 
 fn is_managed_by_this_controller(taint: &Taint) -> bool {
-    [NOT_READY, UNREACHABLE, UNSCHEDULABLE].contains(&taint.key.as_str())
-        || CONDITION_TAINTS.iter().any(|(_, t)| *t == taint.key)
+    let is_readiness_taint = [NOT_READY, UNREACHABLE].contains(&taint.key.as_str());
+    match taint.effect.as_str() {
+        NO_EXECUTE => is_readiness_taint,
+        NO_SCHEDULE => {
+            is_readiness_taint || taint.key == UNSCHEDULABLE || CONDITION_TAINTS.iter().any(|(_, t)| *t == taint.key)
+        }
+        _ => false,
+    }
 }
