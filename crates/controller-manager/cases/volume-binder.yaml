@@ -7,11 +7,12 @@ objects:
     spec: {accessModes: [ReadWriteOnce], storageClassName: "", volumeMode: Filesystem, resources: {requests: {storage: 5Gi}}}
     status: {phase: Pending}
 cases:
-  - name: the smallest matching volume is bound, and its claimRef is set first
+  - name: the smallest volume with the fewest access modes is bound, and its claimRef is set first
     key: shop/data
     objects:
       - {kind: PersistentVolume, metadata: {name: big, uid: a, resourceVersion: "11"}, spec: {accessModes: [ReadWriteOnce], capacity: {storage: 50Gi}}, status: {phase: Available}}
-      - {kind: PersistentVolume, metadata: {name: fits, uid: b, resourceVersion: "12"}, spec: {accessModes: [ReadWriteOnce, ReadWriteMany], capacity: {storage: 6Gi}}, status: {phase: Available}}
+      - {kind: PersistentVolume, metadata: {name: fits, uid: b, resourceVersion: "12"}, spec: {accessModes: [ReadWriteOnce], capacity: {storage: 6Gi}}, status: {phase: Available}}
+      - {kind: PersistentVolume, metadata: {name: shareable, uid: x, resourceVersion: "12"}, spec: {accessModes: [ReadWriteOnce, ReadWriteMany], capacity: {storage: 5Gi}}, status: {phase: Available}}
       - {kind: PersistentVolume, metadata: {name: small, uid: s, resourceVersion: "13"}, spec: {accessModes: [ReadWriteOnce], capacity: {storage: 1Gi}}, status: {phase: Available}}
       - {kind: PersistentVolume, metadata: {name: other-mode, uid: m, resourceVersion: "13"}, spec: {accessModes: [ReadOnlyMany], capacity: {storage: 5Gi}}, status: {phase: Available}}
       - {kind: PersistentVolume, metadata: {name: other-class, uid: k, resourceVersion: "13"}, spec: {storageClassName: fast, accessModes: [ReadWriteOnce], capacity: {storage: 5Gi}}, status: {phase: Available}}
@@ -292,3 +293,8 @@ cases:
       - patch: persistentvolumes v /status
         with: {status: {phase: Failed, message: No recycler plugin found for the volume!}}
       - {event: "Warning VolumeFailedRecycle: No recycler plugin found for the volume!"}
+  - name: a named volume that is being deleted is reported
+    key: shop/data
+    with: {PersistentVolumeClaim data: {spec: {volumeName: v}}}
+    objects: [{kind: PersistentVolume, metadata: {name: v, uid: a, deletionTimestamp: "2030-01-01T00:00:00Z"}, spec: {}, status: {phase: Available}}]
+    want: [{event: "Warning VolumeMismatch: Cannot bind to requested volume \"v\": the volume is marked for deletion \"v\""}]

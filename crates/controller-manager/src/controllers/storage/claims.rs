@@ -23,6 +23,8 @@ const PROVISIONER_ANNOTATIONS: [&str; 2] =
 /// Annotation that is set on a volume whose device has been expanded but whose file system has not. It holds the size
 /// of the file system.
 const PRE_RESIZE_CAPACITY: &str = "volume.alpha.kubernetes.io/pre-resize-capacity";
+/// The only mismatch reason that is followed by the volume's name.
+const MARKED_FOR_DELETION: &str = "the volume is marked for deletion";
 /// Values for the `is_warning` parameter of an event.
 const WARNING: bool = true;
 const NORMAL: bool = false;
@@ -156,7 +158,7 @@ impl<'a> ClaimSync<'a> {
         let claim_name = NamespacedName::of(&self.item.object);
         let volumes =
             self.view.of::<PersistentVolume>().iter().filter_map(|i| Some((i, i.extract::<VolumeExtract>()?)));
-        let mut best: Option<((bool, i64), &Item, &VolumeExtract)> = None;
+        let mut best: Option<((bool, usize, i64), &Item, &VolumeExtract)> = None;
         for (item, volume) in volumes {
             let is_reserved =
                 volume.claim.as_ref().is_some_and(|(n, uid)| *n == claim_name && self.is_own_uid_or_empty(uid));
@@ -164,7 +166,8 @@ impl<'a> ClaimSync<'a> {
             if !(is_reserved || is_free) || self.mismatch_reason(item, volume, is_reserved).is_some() {
                 continue;
             }
-            let rank = (!is_reserved, volume.size);
+            // Fewer access modes come before a smaller size, which leaves shareable volumes for claims that need them.
+            let rank = (!is_reserved, volume.access_modes.len(), volume.size);
             if best.is_none_or(|(best_rank, ..)| rank < best_rank) {
                 best = Some((rank, item, volume));
             }
@@ -182,7 +185,7 @@ impl<'a> ClaimSync<'a> {
     fn mismatch_reason(&self, item: &Item, volume: &VolumeExtract, is_pre_bound: bool) -> Option<&'static str> {
         let claim = self.extract;
         match () {
-            () if item.object.metadata.deletion_timestamp.is_some() => Some("requested PV is being deleted"),
+            () if item.object.metadata.deletion_timestamp.is_some() => Some(MARKED_FOR_DELETION),
             () if volume.size < claim.size => Some("requested PV is too small"),
             () if volume.claim.is_none() && volume.class != claim.class => Some("storageClassName does not match"),
             () if volume.attributes_class != claim.attributes_class => Some("volumeAttributesClassName does not match"),
@@ -206,7 +209,9 @@ impl<'a> ClaimSync<'a> {
             None => match self.mismatch_reason(volume, extract, is_pre_bound) {
                 None => self.bind_to_volume(volume, extract),
                 Some(reason) => {
-                    let text = format!("Cannot bind to requested volume {:?}: {reason}", self.extract.volume);
+                    let name = &self.extract.volume;
+                    let suffix = if reason == MARKED_FOR_DELETION { format!(" {name:?}") } else { String::new() };
+                    let text = format!("Cannot bind to requested volume {name:?}: {reason}{suffix}");
                     self.set_pending_with_event(WARNING, "VolumeMismatch", text)
                 }
             },

@@ -75,14 +75,15 @@ fn keys_for_claim(delta: &Delta, _: &View) -> Vec<Key> {
     delta.latest().map(Key::of).into_iter().chain(volume_keys).collect()
 }
 
-/// Returns the keys of the volume, its claim, and every unbound claim that could be bound to it.
+/// Returns the keys of the volume, its claim, and every claim that could be bound to it. That includes a lost claim
+/// whose volume has been created again.
 fn keys_for_volume(delta: &Delta, view: &View) -> Vec<Key> {
     let mut keys: Vec<Key> = delta.latest().map(|v| volume_key(&v.object.metadata.name)).into_iter().collect();
     for item in [&delta.old, &delta.new].into_iter().flatten() {
         let Some(extract) = item.extract::<VolumeExtract>() else { continue };
         match &extract.claim {
             Some((claim, _)) => keys.push(claim_key(claim)),
-            None => keys.extend(unbound_claim_keys(view, |c| {
+            None => keys.extend(claim_keys(view, |c| {
                 c.class == extract.class && c.volume.is_empty() || c.volume == item.object.metadata.name
             })),
         }
@@ -93,7 +94,7 @@ fn keys_for_volume(delta: &Delta, view: &View) -> Vec<Key> {
 fn keys_for_class(delta: &Delta, view: &View) -> Vec<Key> {
     let Some(class) = delta.latest() else { return Vec::new() };
     let is_default = class.extract::<StorageClassExtract>().is_some_and(|c| c.is_default);
-    unbound_claim_keys(view, |c| c.class == class.object.metadata.name || is_default && !c.specifies_class)
+    claim_keys(view, |c| !c.is_bound && (c.class == class.object.metadata.name || is_default && !c.specifies_class))
 }
 
 /// Returns the key of the volume that a pod recycles, or the keys of the unbound claims of a pod that the scheduler
@@ -117,9 +118,9 @@ fn keys_for_pod(delta: &Delta, view: &View) -> Vec<Key> {
     extract.claims.into_iter().filter(is_unbound).map(|name| Key::new(namespace.clone(), name)).collect()
 }
 
-fn unbound_claim_keys(view: &View, predicate: impl Fn(&ClaimExtract) -> bool) -> Vec<Key> {
+fn claim_keys(view: &View, predicate: impl Fn(&ClaimExtract) -> bool) -> Vec<Key> {
     let claims = view.of::<PersistentVolumeClaim>().iter();
-    claims.filter(|i| i.extract::<ClaimExtract>().is_some_and(|c| !c.is_bound && predicate(c))).map(Key::of).collect()
+    claims.filter(|i| i.extract::<ClaimExtract>().is_some_and(&predicate)).map(Key::of).collect()
 }
 
 /// Returns a merge patch that applies only if the object's `resourceVersion` is unchanged.
@@ -127,4 +128,21 @@ fn merge_patch<K: k8s_openapi::Resource>(item: &Item, subresource: &'static str,
     patch["metadata"]["resourceVersion"] = json!(item.object.revision.to_string());
     let to = ObjectRef::to(&kybern_client::typed::resource::<K>(), &item.object);
     Action::Patch { to, subresource, media_type: MERGE_PATCH, patch }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::kinds::ServedKinds;
+
+    #[test]
+    fn a_lost_claim_is_reconciled_when_its_volume_is_created_again() {
+        let annotations = json!({"pv.kubernetes.io/bind-completed": "yes"});
+        let metadata = json!({"name": "data", "namespace": "shop", "annotations": annotations});
+        let claim = json!({"kind": "PersistentVolumeClaim", "metadata": metadata, "spec": {"volumeName": "v"}});
+        let volume = json!({"kind": "PersistentVolume", "metadata": {"name": "v"}, "spec": {}});
+        let view = View::new(crate::cases::sources(&ServedKinds::default(), &[claim, volume]));
+        let delta = Delta { old: None, new: view.get::<PersistentVolume>("", "v").cloned() };
+        assert_eq!(keys_for_volume(&delta, &view), [volume_key("v"), Key::new("shop", "data")]);
+    }
 }
