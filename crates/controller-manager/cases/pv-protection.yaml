@@ -15,3 +15,7 @@ cases:
     key: v
     with: {PersistentVolume v: {metadata: {deletionTimestamp: null}}}
     want: []
+  - name: a missing finalizer is added
+    key: v
+    with: {PersistentVolume v: {metadata: {deletionTimestamp: null, finalizers: null}}}
+    want: [{patch: persistentvolumes v, with: {metadata: {finalizers: [kubernetes.io/pv-protection]}}}]

@@ -40,3 +40,7 @@ cases:
     key: shop/data
     with: {PersistentVolumeClaim data: {metadata: {deletionTimestamp: null}}}
     want: []
+  - name: a missing finalizer is added
+    key: shop/data
+    with: {PersistentVolumeClaim data: {metadata: {deletionTimestamp: null, finalizers: [other]}}}
+    want: [{patch: persistentvolumeclaims shop data, with: {metadata: {finalizers: [other, kubernetes.io/pvc-protection]}}}]

@@ -90,6 +90,7 @@ fn plan_claim(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     let mut plan = Plan::none();
     let Some(claim) = context.view.get::<PersistentVolumeClaim>(&key.namespace, &key.name) else { return Ok(plan) };
     let metadata = &claim.object.metadata;
+    plan.add_action(add_finalizer::<PersistentVolumeClaim>(claim, CLAIM_FINALIZER));
     // A pod that has shut down (it is being deleted, with no grace period left) does not protect the claim for its own
     // ephemeral volume. Otherwise, a pod with a finalizer that waits for the claim's deletion would cause a deadlock.
     let is_owned_by = |pod: &Item| metadata.controller().is_some_and(|owner| owner.uid == pod.object.metadata.uid);
@@ -117,6 +118,7 @@ fn plan_claim(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
 fn plan_volume(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     let mut plan = Plan::none();
     let Some(volume) = context.view.get::<PersistentVolume>("", &key.name) else { return Ok(plan) };
+    plan.add_action(add_finalizer::<PersistentVolume>(volume, VOLUME_FINALIZER));
     let is_used = volume.extract::<VolumeExtract>().is_none_or(|extract| extract.phase == "Bound");
     if volume.object.metadata.deletion_timestamp.is_some() && !is_used {
         plan.add_action(remove_finalizer::<PersistentVolume>(volume, VOLUME_FINALIZER));
@@ -137,6 +139,16 @@ fn plan_class(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
         plan.add_action(remove_finalizer::<VolumeAttributesClass>(class, CLASS_FINALIZER));
     }
     Ok(plan)
+}
+
+/// Adds a finalizer, unless the object has it or is being deleted. Admission adds it only when the object is created.
+fn add_finalizer<K: k8s_openapi::Resource>(item: &Item, finalizer: &str) -> Option<Action> {
+    let mut finalizers: Vec<&str> = item.object.metadata.finalizers.iter().map(|f| f.as_str()).collect();
+    if item.object.metadata.deletion_timestamp.is_some() || finalizers.contains(&finalizer) {
+        return None;
+    }
+    finalizers.push(finalizer);
+    Some(merge_patch::<K>(item, "", json!({"metadata": {"finalizers": finalizers}})))
 }
 
 /// Removes a finalizer, if the object has it.
