@@ -95,3 +95,12 @@ cases:
     at: 20
     with: {Pod a: {status: {conditions: [{type: DisruptionTarget, status: "True", lastTransitionTime: "2030-01-01T00:00:00Z"}]}}}
     want: [{requeue: 100}]
+  - name: a failed calculation does not observe the generation
+    key: shop/web
+    with:
+      PodDisruptionBudget web:
+        spec: {minAvailable: "50%"}
+        status: {disruptionsAllowed: 0, conditions: [{type: DisruptionAllowed, status: "False", reason: SyncFailed, message: jobs.batch does not implement the scale subresource, observedGeneration: 1, lastTransitionTime: "2029-01-01T00:00:00Z"}]}
+    objects:
+      - {kind: Pod, metadata: {name: j, namespace: shop, uid: j, labels: {app: web}, ownerReferences: [{apiVersion: batch/v1, kind: Job, name: j, uid: jj, controller: true}]}}
+    want: []

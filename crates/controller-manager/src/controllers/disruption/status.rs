@@ -138,11 +138,11 @@ fn calculate_status(
     }
 }
 
-/// Returns a status that allows no evictions, because the expected number of pods is unknown.
+/// Returns a status that allows no evictions, because the expected number of pods is unknown. Its
+/// `observedGeneration` is unchanged, because the pod counts have not been calculated for the current spec.
 fn failed_status(context: &PlanContext<'_>, budget: &PodDisruptionBudget, error: &str) -> PodDisruptionBudgetStatus {
     PodDisruptionBudgetStatus {
         disruptions_allowed: Some(0),
-        observed_generation: budget.metadata.generation,
         conditions: Some(updated_conditions(context, budget, false, "SyncFailed", error)),
         ..budget.status.clone().unwrap_or_default()
     }
