@@ -210,7 +210,13 @@ impl Binder {
         self.record_event(pod, WARNING_EVENT, "FailedScheduling", message.to_owned());
         let mut status = kybern_json::Map::new();
         if pod.unschedulable_message.as_deref() != Some(message) {
-            let condition = self.condition(pod, ("PodScheduled", "False"), "Unschedulable", message);
+            let mut condition = self.condition(pod, ("PodScheduled", "False"), "Unschedulable", message);
+            if pod.unschedulable_message.is_some()
+                && let Some(fields) = condition.as_object_mut()
+            {
+                // The status is already False, so the patch must leave the stored time unchanged.
+                fields.remove("lastTransitionTime");
+            }
             status.insert("conditions".into(), json!([condition]));
         }
         if let Some(node) = nominated_node.filter(|n| **n != pod.nominated_node) {

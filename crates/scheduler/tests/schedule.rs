@@ -125,6 +125,21 @@ async fn an_unschedulable_pod_reports_why_and_is_scheduled_when_another_pod_is_d
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_new_message_is_not_a_transition() {
+    let cluster = Cluster::start();
+    cluster.create_node("a", "1").await;
+    let path = ObjectPath { resource: &cluster.pods, namespace: "default", name: "", subresource: "" };
+    let spec = json!({"schedulerName": "default-scheduler", "nodeSelector": {"a": "b"}, "containers": [{"name": "c"}]});
+    let status = json!({"conditions": [{"type": "PodScheduled", "status": "False", "message": "earlier"}]});
+    let pod = json!({"metadata": {"name": "p"}, "spec": spec, "status": status});
+    cluster.writer.create(path, &pod).await.expect("pod");
+    cluster.wait_until_idle().await;
+    let condition = cluster.pod_json("p")["status"]["conditions"][0].clone();
+    assert_eq!(condition["reason"], "Unschedulable");
+    assert!(condition["lastTransitionTime"].is_null(), "{condition}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_gated_pod_waits_until_its_gates_are_removed() {
     let cluster = Cluster::start();
     cluster.create_node("a", "1").await;
