@@ -193,7 +193,7 @@ async fn check_budgets(writer: &ObjectWriter<'_>, pod: &StoredObject) -> Result<
         _ => {
             let text =
                 "This pod has more than one PodDisruptionBudget, which the eviction subresource does not support.";
-            return Err(Status::internal(text));
+            return Err(Status::new(Reason::InternalError, text));
         }
     };
     let (group, version, plural) = BUDGETS;

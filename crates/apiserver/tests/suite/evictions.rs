@@ -73,6 +73,18 @@ async fn exhausted_budget_rejects_eviction_with_a_cause() {
 }
 
 #[tokio::test]
+async fn a_pod_with_two_budgets_cannot_be_evicted() {
+    let server = TestServer::start().await;
+    create_running_pod(&server, "a", READY).await;
+    create_budget(&server, json!({"minAvailable": 2}), observed_status(1, 3)).await;
+    let second = json!({"metadata": {"name": "all"}, "spec": {"minAvailable": 1, "selector": {}}});
+    assert_eq!(server.call("POST", BUDGETS, &second).await.code, 201);
+    let response = evict(&server, "a", Value::Null).await;
+    let message = "This pod has more than one PodDisruptionBudget, which the eviction subresource does not support.";
+    assert_eq!((response.code, &response.json()["message"]), (500, &json!(message)));
+}
+
+#[tokio::test]
 async fn budget_with_an_outdated_status_rejects_eviction_with_retry_after() {
     let server = TestServer::start().await;
     create_running_pod(&server, "a", READY).await;
