@@ -46,7 +46,11 @@ pub(crate) fn slice_controller() -> ControllerDef {
 pub(crate) fn endpoints_controller() -> ControllerDef {
     ControllerDef {
         name: "endpoint-controller",
-        watches: vec![Watch::primary::<Service>(), Watch::mapped::<Pod>(keys_for_pod), Watch::primary::<Endpoints>()],
+        watches: vec![
+            Watch::mapped::<Service>(legacy::keys_for_service),
+            Watch::mapped::<Pod>(keys_for_pod),
+            Watch::primary::<Endpoints>(),
+        ],
         writes: vec![Access::to::<Endpoints>(&["create", "update", "patch", "delete"])],
         initial_keys: Vec::new(),
         workers: 4,
@@ -118,10 +122,7 @@ fn keys_for_slice(delta: &Delta, _: &View) -> Vec<Key> {
 fn is_managed(service: &Service, namespace: &SmolStr) -> bool {
     let spec = service.spec.clone().unwrap_or_default();
     let has_selector = spec.selector.is_some_and(|s| !s.is_empty());
-    has_selector
-        && spec.type_.as_deref() != Some("ExternalName")
-        && !namespace.is_empty()
-        && service.metadata.deletion_timestamp.is_none()
+    has_selector && spec.type_.as_deref() != Some("ExternalName") && !namespace.is_empty()
 }
 
 fn publishes_not_ready(service: &Service) -> bool {
