@@ -97,17 +97,34 @@ impl<'a> StatefulSetSync<'a> {
                 plan.add_batch(create_claim_actions);
             }
         }
-        if !pod.is_deleting() {
-            plan.add_action(identity::restore_labels(pod.object, &self.owner.metadata.name, ordinal));
-            let in_range = true;
-            plan.add_batch(self.claim_manager().update_owners(pod.object, ordinal, in_range));
+        // With Parallel, scaling up again saves the claims of a pod that is still terminating.
+        if !pod.is_deleting() || !self.is_ordered() {
+            plan.extend(self.update_pod(ordinal, pod));
         }
         Ok(if self.is_unavailable(pod) { NextPod::Wait } else { NextPod::Proceed })
     }
 
+    /// Restores a pod's identity labels and updates the owners of its claims.
+    fn update_pod(&self, ordinal: i64, pod: &OwnedPod<'_>) -> Plan {
+        let mut plan = Plan::none();
+        plan.add_action(identity::restore_labels(pod.object, &self.owner.metadata.name, ordinal));
+        let in_range = true;
+        plan.add_batch(self.claim_manager().update_owners(pod.object, ordinal, in_range));
+        if !plan.is_empty() {
+            plan.add_event(EventRecord {
+                involved_object: reference::<StatefulSet>(self.owner),
+                warning: false,
+                reason: "SuccessfulUpdate".into(),
+                message: format!("{} successful", self.action_message("update", ordinal)),
+            });
+        }
+        plan
+    }
+
     /// Creates the claims and the pods for these ordinals.
     fn create_pods(&self, ordinals: &[i64]) -> Result<Plan, Error> {
-        let (mut plan, mut claim_actions, mut pod_actions) = (Plan::none(), Vec::new(), Vec::new());
+        let (mut plan, mut claim_actions) = (Plan::none(), Vec::new());
+        let (mut pods_with_claims, mut pods_without_claims) = (Vec::new(), Vec::new());
         for ordinal in ordinals {
             let name = identity::pod_name(&self.owner.metadata.name, *ordinal);
             if self.context.view.get::<Pod>(&self.owner.metadata.namespace, &name).is_some() {
@@ -120,13 +137,17 @@ impl<'a> StatefulSetSync<'a> {
                     let revision = self.revision_for(*ordinal);
                     let template = revision.template.clone();
                     let pod = identity::new_pod(self.owner, self.set, *ordinal, &revision.name, template);
+                    let pod_actions =
+                        if create_claim_actions.is_empty() { &mut pods_with_claims } else { &mut pods_without_claims };
                     pod_actions.push(create(&pod, Some(self.outcome_events("create", *ordinal)))?);
                     claim_actions.extend(create_claim_actions);
                 }
             }
         }
+        // A rejected claim ends the plan, so the pods that already have their claims come first.
+        plan.add_batch(pods_with_claims);
         plan.add_batch(claim_actions);
-        plan.add_batch(pod_actions);
+        plan.add_batch(pods_without_claims);
         Ok(plan)
     }
 
