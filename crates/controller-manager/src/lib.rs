@@ -15,6 +15,7 @@ mod controller_refs;
 mod controllers;
 mod extracts;
 mod hash;
+mod indexes;
 mod int_or_percent;
 mod kinds;
 pub mod metrics;

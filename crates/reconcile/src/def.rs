@@ -5,7 +5,7 @@ use crate::plan::Plan;
 use crate::view::{PlanContext, View};
 use k8s_openapi::Resource as Kind;
 use k8s_openapi::api::rbac::v1::PolicyRule;
-use kybern_client::store::{Delta, Item};
+use kybern_client::store::{Delta, Index, Item};
 use kybern_client::transport::Resource;
 use kybern_client::typed;
 use smol_str::SmolStr;
@@ -58,12 +58,25 @@ pub struct Watch {
     pub resource: Resource,
     /// Returns the keys that a change affects.
     pub keys: KeyFn,
+    /// The indexes in which the controller looks up these objects.
+    pub indexes: Vec<Index>,
 }
 
 impl Watch {
+    /// Watches a resource. `keys` returns the keys that a change affects.
+    pub fn new(resource: Resource, keys: KeyFn) -> Self {
+        Self { resource, keys, indexes: Vec::new() }
+    }
+    /// Makes the informer keep an index. Without it, each [`Store::lookup`](kybern_client::store::Store::lookup) in
+    /// that index scans the objects.
+    #[must_use]
+    pub fn indexed(mut self, index: Index) -> Self {
+        self.indexes.push(index);
+        self
+    }
     /// Watches a kind. `keys` returns the keys that a change affects.
     pub fn mapped<K: Kind>(keys: impl Fn(&Delta, &View) -> Vec<Key> + Send + Sync + 'static) -> Self {
-        Self { resource: typed::resource::<K>(), keys: Arc::new(keys) }
+        Self::new(typed::resource::<K>(), Arc::new(keys))
     }
     /// Watches the primary kind: a change to an object affects that object's own key.
     pub fn primary<K: Kind>() -> Self {

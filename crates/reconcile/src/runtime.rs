@@ -95,8 +95,11 @@ impl Runtime {
     pub async fn run(&self, def: ControllerDef, cancel: CancellationToken) {
         let informers: Arc<[Arc<Informer>]> = def.watches.iter().map(|w| self.informers.all(&w.resource)).collect();
         let wait_for_sync = async {
-            for informer in informers.iter() {
+            for (watch, informer) in def.watches.iter().zip(informers.iter()) {
                 informer.index_owners();
+                for index in &watch.indexes {
+                    informer.add_index(*index);
+                }
                 informer.wait_for_sync().await;
             }
         };

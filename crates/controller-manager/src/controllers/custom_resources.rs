@@ -121,7 +121,7 @@ pub(crate) fn finalizing_controller(kinds: &ServedKinds) -> ControllerDef {
                 delta.new.is_none() && definition.is_some_and(|d| d.object.metadata.deletion_timestamp.is_some());
             may_unblock_deletion.then(|| Key::new("", name.clone())).into_iter().collect()
         };
-        Watch { resource: kind.resource, keys: Arc::new(keys) }
+        Watch::new(kind.resource, Arc::new(keys))
     }));
     let resources: Arc<[Resource]> = kinds.custom_collections().map(|kind| kind.resource).collect();
     ControllerDef {

@@ -55,7 +55,7 @@ impl Autoscaler {
     pub(crate) fn def(&self, kinds: &ServedKinds) -> ControllerDef {
         let mut watches = vec![Watch::primary::<HorizontalPodAutoscaler>(), Watch::read_only::<Pod>()];
         let scalable_resources = kinds.scalable_resources().into_iter();
-        watches.extend(scalable_resources.map(|resource| Watch { resource, keys: Arc::new(keys_for_target) }));
+        watches.extend(scalable_resources.map(|resource| Watch::new(resource, Arc::new(keys_for_target))));
         let access = |group: &str, resource: &str, verbs: &'static [&'static str]| Access {
             group: group.into(),
             resource: resource.into(),

@@ -31,7 +31,7 @@ const POD_KEY_KIND: &str = "pod";
 pub(crate) fn def(kinds: &ServedKinds) -> ControllerDef {
     let mut watches = vec![Watch::primary::<PodDisruptionBudget>(), Watch::mapped::<Pod>(keys_for_pod)];
     let scalable = kinds.scalable_resources().into_iter();
-    watches.extend(scalable.map(|resource| Watch { resource, keys: Arc::new(keys_for_scale) }));
+    watches.extend(scalable.map(|resource| Watch::new(resource, Arc::new(keys_for_scale))));
     let kinds = kinds.clone();
     ControllerDef {
         name: "disruption-controller",

@@ -3,6 +3,7 @@
 
 use super::backend::Port;
 use super::slices::{ExistingSlice, MANAGED_BY_LABEL, SERVICE_NAME_LABEL, SliceGroup, SliceWriter, delete_slice};
+use crate::indexes::SLICES_BY_SERVICE;
 use k8s_openapi::api::core::v1::{EndpointAddress, EndpointPort, EndpointSubset, Endpoints, Service};
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointConditions, EndpointSlice};
 use kybern_client::store::Item;
@@ -75,12 +76,10 @@ fn add_events(plan: &mut Plan, item: &Item, invalid_count: usize, skipped_count:
 
 /// Returns the EndpointSlices that this controller maintains for the Endpoints object that `key` names.
 fn mirrored_slices<'a>(view: &'a View, key: &'a Key) -> impl Iterator<Item = &'a Item> {
-    let all = view.of::<EndpointSlice>().in_namespace(&key.namespace);
+    let all = view.of::<EndpointSlice>().lookup(SLICES_BY_SERVICE, Some(key.namespace.as_str()), &key.name);
     all.filter(|i| {
         let metadata = &i.object.metadata;
-        metadata.label(MANAGED_BY_LABEL) == Some(CONTROLLER_NAME)
-            && metadata.label(SERVICE_NAME_LABEL) == Some(key.name.as_str())
-            && metadata.deletion_timestamp.is_none()
+        metadata.label(MANAGED_BY_LABEL) == Some(CONTROLLER_NAME) && metadata.deletion_timestamp.is_none()
     })
 }
 

@@ -10,6 +10,7 @@ mod slices;
 
 use crate::controller_refs::keys_selecting;
 use crate::extracts::PodExtract;
+use crate::indexes::SLICES_BY_SERVICE;
 use k8s_openapi::api::core::v1::{Endpoints, Node, Pod, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kybern_client::store::{Delta, Item};
@@ -65,7 +66,7 @@ pub(crate) fn mirroring_controller() -> ControllerDef {
         watches: vec![
             Watch::primary::<Endpoints>(),
             Watch::primary::<Service>(),
-            Watch::mapped::<EndpointSlice>(keys_for_slice),
+            Watch::mapped::<EndpointSlice>(keys_for_slice).indexed(SLICES_BY_SERVICE),
         ],
         writes: vec![
             Access::to::<EndpointSlice>(&["create", "update", "patch", "delete"]),

@@ -22,10 +22,10 @@ const ORPHAN_FINALIZER: &str = "orphan";
 pub(crate) fn def(kinds: &ServedKinds) -> ControllerDef {
     let watch = |collection: &Collection| {
         let (resource, kinds) = (collection.resource.clone(), kinds.clone());
-        Watch {
-            resource: collection.resource.clone(),
-            keys: Arc::new(move |delta: &Delta, view: &View| affected_keys(&kinds, &resource, delta, view)),
-        }
+        Watch::new(
+            collection.resource.clone(),
+            Arc::new(move |delta: &Delta, view: &View| affected_keys(&kinds, &resource, delta, view)),
+        )
     };
     ControllerDef {
         name: "generic-garbage-collector",

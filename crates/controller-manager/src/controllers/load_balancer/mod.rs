@@ -6,6 +6,7 @@ mod pools;
 mod reserved_ports;
 
 use crate::controllers::ingress as ingress_proxy;
+use crate::indexes::SLICES_BY_SERVICE;
 use k8s_openapi::api::core::v1::{ConfigMap, Node, Service, ServiceSpec};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
@@ -42,7 +43,7 @@ pub(crate) fn def(peer_ports: watch::Receiver<Vec<u16>>) -> ControllerDef {
         watches: vec![
             Watch::mapped::<Service>(keys_for_service),
             Watch::mapped::<Node>(keys_for_node),
-            Watch::mapped::<EndpointSlice>(keys_for_slice),
+            Watch::mapped::<EndpointSlice>(keys_for_slice).indexed(SLICES_BY_SERVICE),
             Watch::mapped::<ConfigMap>(keys_for_config_map),
             Watch::mapped::<Ingress>(keys_for_ingress),
             Watch::mapped::<IngressClass>(|_, view| managed_service_keys(view)),

@@ -7,6 +7,7 @@ use super::{
     service_ports,
 };
 use crate::controllers::ingress;
+use crate::indexes::SLICES_BY_SERVICE;
 use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kybern_api::load_balancer::Pools;
@@ -108,10 +109,8 @@ pub(super) fn load_balancer_addresses(node: &Node) -> Option<BTreeSet<IpAddr>> {
 
 fn nodes_with_endpoints(view: &View, key: &Key) -> Result<BTreeSet<String>, Error> {
     let mut nodes = BTreeSet::new();
-    let slices = view.of::<EndpointSlice>().in_namespace(&key.namespace);
-    let service_slices =
-        slices.filter(|s| s.object.metadata.label("kubernetes.io/service-name") == Some(key.name.as_str()));
-    for slice in service_slices {
+    let slices = view.of::<EndpointSlice>().lookup(SLICES_BY_SERVICE, Some(key.namespace.as_str()), &key.name);
+    for slice in slices {
         let slice: EndpointSlice = decode(slice)?;
         let is_ready = |c: Option<bool>| c.unwrap_or(true);
         let endpoints = slice.endpoints.into_iter().flatten();
