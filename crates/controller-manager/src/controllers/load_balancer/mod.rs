@@ -12,12 +12,13 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kybern_api::load_balancer::{ANNOUNCED_CONDITION, NODE_CLASS, POOL_CLASS, POOLS_CONFIG_MAP};
-use kybern_client::store::{Delta, Item};
+use kybern_client::store::{Delta, Index, Item};
 use kybern_json::{Value, json};
 use kybern_reconcile::Error;
 use kybern_reconcile::def::{Access, ControllerDef, Key, Watch};
 use kybern_reconcile::plan::{EventRecord, Plan, patch_status, reference};
 use kybern_reconcile::view::{PlanContext, View, decode};
+use smol_str::SmolStr;
 use std::net::IpAddr;
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -33,6 +34,12 @@ const CONFIG_KEY_KIND: &str = "config";
 const WARNING: bool = true;
 const NORMAL: bool = false;
 
+/// The Services that this controller manages, all under the empty value.
+const MANAGED_SERVICES: Index = Index::Computed {
+    name: "managed-load-balancer",
+    values: |item| is_managed_item(item).then(SmolStr::default).into_iter().collect(),
+};
+
 /// The addresses of a Service, or the reason why it has none.
 type AddressResult = Result<Vec<IpAddr>, String>;
 
@@ -41,7 +48,7 @@ pub(crate) fn def(peer_ports: watch::Receiver<Vec<u16>>) -> ControllerDef {
     ControllerDef {
         name: NAME,
         watches: vec![
-            Watch::mapped::<Service>(keys_for_service),
+            Watch::mapped::<Service>(keys_for_service).indexed(MANAGED_SERVICES),
             Watch::mapped::<Node>(keys_for_node),
             Watch::mapped::<EndpointSlice>(keys_for_slice).indexed(SLICES_BY_SERVICE),
             Watch::mapped::<ConfigMap>(keys_for_config_map),
@@ -62,7 +69,6 @@ pub(crate) fn def(peer_ports: watch::Receiver<Vec<u16>>) -> ControllerDef {
 /// Returns the keys of the Service itself and of all other load balancers, which may be waiting for its ports or
 /// addresses.
 fn keys_for_service(delta: &Delta, view: &View) -> Vec<Key> {
-    let is_managed_item = |i: &Item| decode::<Service>(i).is_ok_and(|s| is_managed(&s));
     if ![&delta.old, &delta.new].into_iter().flatten().any(is_managed_item) {
         return Vec::new();
     }
@@ -97,8 +103,8 @@ fn keys_for_slice(delta: &Delta, view: &View) -> Vec<Key> {
         return managed_service_keys(view);
     }
     let Some(name) = metadata.label("kubernetes.io/service-name") else { return Vec::new() };
-    let service = view.get::<Service>(&metadata.namespace, name).and_then(|i| decode::<Service>(i).ok());
-    let is_affected = service.is_some_and(|s| is_managed(&s) && has_local_traffic_policy(&s));
+    let service = view.get::<Service>(&metadata.namespace, name).filter(|i| is_managed_item(i));
+    let is_affected = service.is_some_and(|i| decode::<Service>(i).is_ok_and(|s| has_local_traffic_policy(&s)));
     if is_affected { vec![Key::new(metadata.namespace.clone(), name)] } else { Vec::new() }
 }
 
@@ -113,8 +119,17 @@ fn keys_for_config_map(delta: &Delta, view: &View) -> Vec<Key> {
 }
 
 fn managed_service_keys(view: &View) -> Vec<Key> {
-    let is_managed_item = |i: &&Item| decode::<Service>(i).is_ok_and(|s| is_managed(&s));
-    view.of::<Service>().iter().filter(is_managed_item).map(Key::of).collect()
+    managed_services(view).map(Key::of).collect()
+}
+
+fn managed_services(view: &View) -> impl Iterator<Item = &Item> {
+    view.of::<Service>().lookup(MANAGED_SERVICES, None, "")
+}
+
+fn is_managed_item(item: &Item) -> bool {
+    // Most Services are not load balancers, and searching their text is much faster than decoding them.
+    std::str::from_utf8(&item.object.bytes).is_ok_and(|json| json.contains("\"LoadBalancer\""))
+        && decode::<Service>(item).is_ok_and(|service| is_managed(&service))
 }
 
 fn spec(service: &Service) -> Option<&ServiceSpec> {

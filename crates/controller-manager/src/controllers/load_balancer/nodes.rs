@@ -3,8 +3,8 @@
 //! need for themselves cannot be used at all.
 
 use super::{
-    AddressResult, assigned_addresses, has_ip_family, has_local_traffic_policy, is_managed, pools, reserved_ports,
-    service_ports,
+    AddressResult, assigned_addresses, has_ip_family, has_local_traffic_policy, managed_services, pools,
+    reserved_ports, service_ports,
 };
 use crate::controllers::ingress;
 use crate::indexes::SLICES_BY_SERVICE;
@@ -75,11 +75,10 @@ fn port_owner(
         (assigned_addresses(s).is_empty(), created, i.object.metadata.key())
     };
     let own_rank = rank(item, service);
-    for other in view.of::<Service>().iter().filter(|o| o.object.metadata.uid != item.object.metadata.uid) {
+    for other in managed_services(view).filter(|o| o.object.metadata.uid != item.object.metadata.uid) {
         let other_service: Service = decode(other)?;
         let shared_port = service_ports(&other_service).find(|p| service_ports(service).any(|port| port == *p));
         if let Some((port, protocol)) = shared_port
-            && is_managed(&other_service)
             && !pools::is_pool_service(pools, &other_service)
             && rank(other, &other_service) < own_rank
             && reserved_ports::reserved_port(view, &other_service, peer_ports)?.is_none()

@@ -2,7 +2,9 @@
 //! or else keeps its current one, or else gets the first free one. An address normally belongs to one Service, but
 //! Services that all request the same address share it if their ports differ.
 
-use super::{AddressResult, assigned_addresses, has_ip_family, has_local_traffic_policy, is_managed, service_ports};
+use super::{
+    AddressResult, assigned_addresses, has_ip_family, has_local_traffic_policy, managed_services, service_ports,
+};
 use crate::extracts::NodeExtract;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ConfigMap, Node, Service};
@@ -116,11 +118,8 @@ impl Claimant {
 pub(super) fn addresses(view: &View, item: &Item, config: &(Pools, Vec<String>)) -> Result<AddressResult, Error> {
     let this_claimant = Claimant::from_item(item)?;
     let mut others = Vec::new();
-    for other in view.of::<Service>().iter().filter(|o| o.object.metadata.uid != item.object.metadata.uid) {
-        let claimant = Claimant::from_item(other)?;
-        if is_managed(&claimant.service) {
-            others.push(claimant);
-        }
+    for other in managed_services(view).filter(|o| o.object.metadata.uid != item.object.metadata.uid) {
+        others.push(Claimant::from_item(other)?);
     }
     let nodes = view.of::<Node>().iter().filter_map(|i| i.extract::<NodeExtract>());
     let node_addresses: BTreeSet<IpAddr> = nodes.flat_map(|n| &n.addresses).filter_map(|a| a.parse().ok()).collect();
