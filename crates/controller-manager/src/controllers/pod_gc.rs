@@ -4,6 +4,7 @@
 mod missing_nodes;
 
 use crate::extracts::{NodeExtract, PodExtract};
+use crate::indexes::PODS_BY_NODE;
 use k8s_openapi::api::core::v1::{Node, Pod, PodCondition};
 use kybern_client::store::{Delta, Item};
 use kybern_client::typed;
@@ -38,7 +39,7 @@ pub(crate) fn def() -> ControllerDef {
     };
     ControllerDef {
         name: "pod-garbage-collector",
-        watches: vec![Watch::mapped::<Pod>(keys_for_pod), Watch::mapped::<Node>(node_keys)],
+        watches: vec![Watch::mapped::<Pod>(keys_for_pod).indexed(PODS_BY_NODE), Watch::mapped::<Node>(node_keys)],
         writes: vec![Access::to::<Pod>(&["delete"]), Access::subresource::<Pod>("status", &["patch", "update"])],
         initial_keys: Vec::new(),
         workers: 2,
@@ -93,8 +94,8 @@ fn keys_for_node(delta: &Delta, view: &View) -> Vec<Key> {
     else {
         return Vec::new();
     };
-    let is_on_node = |i: &&Item| i.extract::<PodExtract>().is_some_and(|pod| pod.node == node.object.metadata.name);
-    view.of::<Pod>().iter().filter(is_on_node).filter(|i| deletion_reason(i, view).is_some()).map(Key::of).collect()
+    let pods = view.of::<Pod>().lookup(PODS_BY_NODE, None, &node.object.metadata.name);
+    pods.filter(|i| deletion_reason(i, view).is_some()).map(Key::of).collect()
 }
 
 fn plan(context: &PlanContext<'_>, key: &Key, missing_nodes: &MissingNodes) -> Result<Plan, Error> {
@@ -134,6 +135,9 @@ fn collect_terminated_pods(view: &View, limit: usize) -> Plan {
     };
     let mut terminated_pods: Vec<&Item> = view.of::<Pod>().iter().filter(is_terminated).collect();
     let surplus = terminated_pods.len().saturating_sub(limit).min(MAX_DELETIONS_PER_PLAN);
+    if surplus == 0 {
+        return plan;
+    }
     terminated_pods.sort_by_key(|i| (i.object.metadata.creation_timestamp, i.object.metadata.name.clone()));
     let resource = typed::resource::<Pod>();
     plan.add_batch(terminated_pods.into_iter().take(surplus).map(|i| delete(&resource, &i.object, None)).collect());

@@ -6,11 +6,17 @@ use crate::extracts::NodeExtract;
 use k8s_openapi::api::core::v1::PersistentVolume;
 use k8s_openapi::api::storage::v1::VolumeAttachment;
 use kybern_api::object::Object;
-use kybern_client::store::{Extract, Item};
+use kybern_client::store::{Extract, Index, Item};
 use kybern_reconcile::view::View;
 use serde::Deserialize;
 use smol_str::SmolStr;
 use std::sync::Arc;
+
+/// VolumeAttachments by the name of their node.
+pub(super) const ATTACHMENTS_BY_NODE: Index = Index::Computed {
+    name: "node",
+    values: |item| item.extract::<AttachmentExtract>().map(|extract| extract.node.clone()).into_iter().collect(),
+};
 
 /// The fields of a VolumeAttachment that the controller uses.
 #[derive(Debug, Clone, PartialEq)]
@@ -82,9 +88,8 @@ impl<'a> Attachment<'a> {
     /// Returns a node's VolumeAttachments, except those that another client created and that do not follow this
     /// controller's naming scheme.
     pub(super) fn of_node(view: &'a View, node_name: &str, node: Option<&NodeExtract>) -> Vec<Self> {
-        let attachments =
-            view.of::<VolumeAttachment>().iter().filter_map(|i| Some((i, i.extract::<AttachmentExtract>()?)));
-        let on_node = attachments.filter(|(_, extract)| extract.node == node_name);
+        let attachments = view.of::<VolumeAttachment>().lookup(ATTACHMENTS_BY_NODE, None, node_name);
+        let on_node = attachments.filter_map(|i| Some((i, i.extract::<AttachmentExtract>()?)));
         on_node.filter_map(|(item, extract)| Self::if_managed(view, node, item, extract)).collect()
     }
     fn if_managed(

@@ -15,7 +15,8 @@ pub(crate) use attachment::attachment_extract;
 
 use crate::controllers::storage::{ClaimExtract, VolumeExtract};
 use crate::extracts::{NodeExtract, PodExtract};
-use attachment::{Attachment, AttachmentExtract, csi_volume};
+use crate::indexes::{PODS_BY_CLAIM, PODS_BY_NODE};
+use attachment::{ATTACHMENTS_BY_NODE, Attachment, AttachmentExtract, csi_volume};
 use detach::DetachDecision;
 use history::{Histories, NodeHistory};
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
@@ -47,10 +48,10 @@ pub(crate) fn def() -> ControllerDef {
         name: "attachdetach-controller",
         watches: vec![
             Watch::mapped::<Node>(keys_for_node),
-            Watch::mapped::<Pod>(keys_for_pod),
+            Watch::mapped::<Pod>(keys_for_pod).indexed(PODS_BY_NODE).indexed(PODS_BY_CLAIM),
             Watch::mapped::<PersistentVolumeClaim>(keys_for_claim),
             Watch::mapped::<PersistentVolume>(keys_for_volume),
-            Watch::mapped::<VolumeAttachment>(keys_for_attachment),
+            Watch::mapped::<VolumeAttachment>(keys_for_attachment).indexed(ATTACHMENTS_BY_NODE),
             Watch::mapped::<CSIDriver>(keys_for_driver),
         ],
         writes: vec![

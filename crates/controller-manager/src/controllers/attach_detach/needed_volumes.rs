@@ -2,6 +2,7 @@
 
 use crate::controllers::storage::{ClaimExtract, CsiVolume, VolumeExtract};
 use crate::extracts::PodExtract;
+use crate::indexes::{PODS_BY_CLAIM, PODS_BY_NODE};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
 use k8s_openapi::api::storage::v1::CSIDriver;
 use kybern_client::store::{Item, NamespacedName};
@@ -47,8 +48,9 @@ pub(super) fn needed_volumes<'a>(view: &'a View, node: &str) -> Result<BTreeMap<
 
 /// Returns the pods on a node that use volumes.
 pub(super) fn pods_on<'a>(view: &'a View, node: &str) -> impl Iterator<Item = (&'a Item, &'a PodExtract)> {
-    let pods = view.of::<Pod>().iter().filter_map(|item| Some((item, item.extract::<PodExtract>()?)));
-    pods.filter(move |(item, extract)| extract.node == node && uses_volumes(item, extract))
+    let pods = view.of::<Pod>().lookup(PODS_BY_NODE, None, node);
+    let pods = pods.filter_map(|item| Some((item, item.extract::<PodExtract>()?)));
+    pods.filter(|(item, extract)| uses_volumes(item, extract))
 }
 
 /// Returns true if a pod is scheduled, has claims and has not terminated. A pod that is being deleted counts as
@@ -63,8 +65,11 @@ pub(super) fn uses_volumes(pod: &Item, extract: &PodExtract) -> bool {
 
 /// Returns the names of the nodes whose pods use a claim.
 pub(super) fn nodes_using(view: &View, claim: &NamespacedName) -> Vec<SmolStr> {
-    let pods = view.of::<Pod>().in_namespace(&claim.namespace).filter_map(Item::extract::<PodExtract>);
-    pods.filter(|pod| !pod.node.is_empty() && pod.claims.contains(&claim.name)).map(|pod| pod.node.clone()).collect()
+    let pods = view.of::<Pod>().lookup(PODS_BY_CLAIM, Some(claim.namespace.as_str()), &claim.name);
+    pods.filter_map(Item::extract::<PodExtract>)
+        .filter(|pod| !pod.node.is_empty())
+        .map(|pod| pod.node.clone())
+        .collect()
 }
 
 /// Returns a claim's PersistentVolume if the two are bound to each other.

@@ -1,6 +1,7 @@
 //! Marks the pods of unhealthy nodes as not ready, and deletes the pods that no longer tolerate their node's taints.
 
 use crate::extracts::PodExtract;
+use crate::indexes::PODS_BY_NODE;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Pod, PodCondition, Taint, Toleration};
 use kybern_api::placement::tolerates;
@@ -15,10 +16,8 @@ fn pods_on_node<'a>(
     context: &'a PlanContext<'_>,
     node_name: &'a str,
 ) -> impl Iterator<Item = (&'a Item, &'a PodExtract)> {
-    let pods = context.view.of::<Pod>().iter();
-    pods.filter_map(move |i| {
-        i.extract::<PodExtract>().filter(|extract| extract.node == node_name).map(|extract| (i, extract))
-    })
+    let pods = context.view.of::<Pod>().lookup(PODS_BY_NODE, None, node_name);
+    pods.filter_map(|i| Some((i, i.extract::<PodExtract>()?)))
 }
 
 /// Marks the pods of an unreachable node as not ready.

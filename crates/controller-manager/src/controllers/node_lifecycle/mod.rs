@@ -11,6 +11,7 @@ mod taints;
 mod zones;
 
 use crate::extracts::{NodeExtract, PodExtract};
+use crate::indexes::PODS_BY_NODE;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use kybern_client::store::{Delta, Item};
@@ -33,7 +34,7 @@ pub(crate) fn def() -> ControllerDef {
         watches: vec![
             Watch::mapped::<Node>(keys_for_node),
             Watch::mapped::<Lease>(keys_for_lease),
-            Watch::mapped::<Pod>(keys_for_pod),
+            Watch::mapped::<Pod>(keys_for_pod).indexed(PODS_BY_NODE),
         ],
         writes: vec![
             Access::to::<Node>(&["update", "patch"]),

@@ -7,13 +7,18 @@ mod pods;
 use crate::extracts::PodExtract;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::resource::v1::{ResourceClaim, ResourceClaimTemplate};
-use kybern_client::store::{Delta, Item};
+use kybern_client::store::{Delta, Index, Item};
 use kybern_reconcile::def::{Access, ControllerDef, Key, Watch};
 use kybern_reconcile::view::View;
 use std::sync::Arc;
 
 /// The `kind` of keys that refer to a pod instead of a claim.
 const POD_KEY_KIND: &str = "pod";
+/// Pods by the names of their ResourceClaims.
+const PODS_BY_RESOURCE_CLAIM: Index = Index::Computed {
+    name: "resource-claim",
+    values: |item| item.extract::<PodExtract>().map(|pod| pod.resource_claims.to_vec()).unwrap_or_default(),
+};
 
 /// Returns the definition of the controller.
 pub(crate) fn def() -> ControllerDef {
@@ -22,7 +27,7 @@ pub(crate) fn def() -> ControllerDef {
         watches: vec![
             Watch::mapped::<ResourceClaim>(keys_for_claim),
             Watch::mapped::<ResourceClaimTemplate>(keys_for_template),
-            Watch::mapped::<Pod>(keys_for_pod),
+            Watch::mapped::<Pod>(keys_for_pod).indexed(PODS_BY_RESOURCE_CLAIM),
         ],
         writes: vec![
             Access::to::<ResourceClaim>(&["create", "delete", "patch", "update"]),
@@ -70,14 +75,12 @@ fn keys_for_claim(delta: &Delta, view: &View) -> Vec<Key> {
     let Some(latest) = delta.latest() else { return Vec::new() };
     let metadata = &latest.object.metadata;
     let owner = metadata.controller().filter(|owner| owner.kind == "Pod");
-    let uses_claim = |pod: &&Item| {
-        pod.extract::<PodExtract>().is_some_and(|extract| extract.resource_claims.contains(&metadata.name))
-    };
     let mut keys = vec![Key::of(latest)];
     match owner {
         Some(owner) => keys.push(pod_key(&metadata.namespace, &owner.name)),
         None => {
-            let pods = view.of::<Pod>().in_namespace(&metadata.namespace).filter(uses_claim);
+            let pods =
+                view.of::<Pod>().lookup(PODS_BY_RESOURCE_CLAIM, Some(metadata.namespace.as_str()), &metadata.name);
             keys.extend(pods.map(|pod| pod_key(&metadata.namespace, &pod.object.metadata.name)));
         }
     }

@@ -3,6 +3,7 @@
 use super::extracts::{BIND_COMPLETED, BOUND_BY_CONTROLLER, ClaimExtract, StorageClassExtract, VolumeExtract};
 use super::{in_tree, merge_patch};
 use crate::extracts::PodExtract;
+use crate::indexes::PODS_BY_CLAIM;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
 use k8s_openapi::api::storage::v1::StorageClass;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
@@ -111,12 +112,10 @@ impl<'a> ClaimSync<'a> {
     fn waiting_for_consumer_event(&self) -> (&'static str, String) {
         let metadata = &self.item.object.metadata;
         let is_unscheduled_consumer = |pod: &&Item| {
-            let is_waiting_consumer =
-                |extract: &PodExtract| extract.node.is_empty() && extract.claims.contains(&metadata.name);
-            pod.extract::<PodExtract>()
-                .is_some_and(|extract| is_waiting_consumer(extract) && !extract.phase.is_terminal())
+            pod.extract::<PodExtract>().is_some_and(|extract| extract.node.is_empty() && !extract.phase.is_terminal())
         };
-        let pods = self.view.of::<Pod>().in_namespace(&metadata.namespace).filter(is_unscheduled_consumer);
+        let pods = self.view.of::<Pod>().lookup(PODS_BY_CLAIM, Some(metadata.namespace.as_str()), &metadata.name);
+        let pods = pods.filter(is_unscheduled_consumer);
         let names: Vec<&str> = pods.map(|pod| pod.object.metadata.name.as_str()).collect();
         match &names[..] {
             [] => ("WaitForFirstConsumer", "waiting for first consumer to be created before binding".into()),

@@ -2,6 +2,7 @@
 //! so it is garbage collected with the pod.
 
 use crate::extracts::PodExtract;
+use crate::indexes::PODS_BY_CLAIM;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, PersistentVolumeClaimTemplate, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kybern_api::object::Object;
@@ -18,7 +19,10 @@ const FAILED_BINDING: &str = "FailedBinding";
 pub(crate) fn def() -> ControllerDef {
     ControllerDef {
         name: "ephemeral-volume-controller",
-        watches: vec![Watch::mapped::<Pod>(keys_for_pod), Watch::mapped::<PersistentVolumeClaim>(keys_for_claim)],
+        watches: vec![
+            Watch::mapped::<Pod>(keys_for_pod).indexed(PODS_BY_CLAIM),
+            Watch::mapped::<PersistentVolumeClaim>(keys_for_claim),
+        ],
         writes: vec![Access::to::<PersistentVolumeClaim>(&["create"])],
         initial_keys: Vec::new(),
         workers: 2,
@@ -41,12 +45,9 @@ fn keys_for_pod(delta: &Delta, _: &View) -> Vec<Key> {
 /// unrelated claim had the same name and kept the pod's claim from being created.
 fn keys_for_claim(delta: &Delta, view: &View) -> Vec<Key> {
     let Some(claim) = delta.old.as_ref().filter(|_| delta.new.is_none()) else { return Vec::new() };
-    let name = &claim.object.metadata.name;
-    let pods = view.of::<Pod>().in_namespace(&claim.object.metadata.namespace);
-    let uses_claim = |p: &&Item| {
-        needs_ephemeral_claims(p) && p.extract::<PodExtract>().is_some_and(|extract| extract.claims.contains(name))
-    };
-    pods.filter(uses_claim).map(Key::of).collect()
+    let metadata = &claim.object.metadata;
+    let pods = view.of::<Pod>().lookup(PODS_BY_CLAIM, Some(metadata.namespace.as_str()), &metadata.name);
+    pods.filter(|pod| needs_ephemeral_claims(pod)).map(Key::of).collect()
 }
 
 fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {

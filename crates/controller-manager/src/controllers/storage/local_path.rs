@@ -12,7 +12,7 @@ use k8s_openapi::api::core::v1::{
 };
 use k8s_openapi::api::storage::v1::StorageClass;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use kybern_client::store::{Delta, Item};
+use kybern_client::store::{Delta, Index, Item};
 use kybern_json::{Value, json};
 use kybern_reconcile::Error;
 use kybern_reconcile::def::{Access, ControllerDef, Key, Watch};
@@ -27,13 +27,21 @@ pub(super) const PROVISIONER: &str = "kybern.io/local-path";
 /// Annotation on a node that names the directory that holds its volumes.
 const DIRECTORY_ANNOTATION: &str = "kybern.io/local-path";
 const HOSTNAME_LABEL: &str = "kubernetes.io/hostname";
+/// Unbound claims by the name of the node that the scheduler has selected for them.
+const UNBOUND_CLAIMS_BY_NODE: Index = Index::Computed {
+    name: "selected-node",
+    values: |item| {
+        let claim = item.extract::<ClaimExtract>().filter(|claim| !claim.is_bound);
+        claim.map(|claim| claim.selected_node.clone()).into_iter().collect()
+    },
+};
 
 /// Returns the controller's definition.
 pub(crate) fn def() -> ControllerDef {
     ControllerDef {
         name: "local-path-provisioner",
         watches: vec![
-            Watch::primary::<PersistentVolumeClaim>(),
+            Watch::primary::<PersistentVolumeClaim>().indexed(UNBOUND_CLAIMS_BY_NODE),
             Watch::mapped::<PersistentVolume>(|delta, _| {
                 delta.latest().map(|v| super::volume_key(&v.object.metadata.name)).into_iter().collect()
             }),
@@ -58,11 +66,11 @@ pub(crate) fn def() -> ControllerDef {
 /// annotations.
 fn keys_for_node(delta: &Delta, view: &View) -> Vec<Key> {
     let Some(node) = delta.latest() else { return Vec::new() };
-    let is_waiting = |i: &&Item| {
-        i.extract::<ClaimExtract>().is_some_and(|c| !c.is_bound && c.selected_node == node.object.metadata.name)
-    };
-    let claims = view.of::<PersistentVolumeClaim>().iter().filter(is_waiting).map(Key::of);
-    claims.chain(reclaim::reclaim_requests(node).into_keys().map(|name| super::volume_key(&name))).collect()
+    let claims = view.of::<PersistentVolumeClaim>().lookup(UNBOUND_CLAIMS_BY_NODE, None, &node.object.metadata.name);
+    claims
+        .map(Key::of)
+        .chain(reclaim::reclaim_requests(node).into_keys().map(|name| super::volume_key(&name)))
+        .collect()
 }
 
 fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {

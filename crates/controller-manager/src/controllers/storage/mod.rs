@@ -18,6 +18,7 @@ pub(crate) use local_path::def as local_path;
 pub(crate) use protection::{attributes_class_protection, claim_protection, remove_finalizer, volume_protection};
 
 use crate::extracts::PodExtract;
+use crate::indexes::PODS_BY_CLAIM;
 use extracts::StorageClassExtract;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
 use k8s_openapi::api::storage::v1::StorageClass;
@@ -41,7 +42,7 @@ pub(crate) fn binder() -> ControllerDef {
             Watch::mapped::<PersistentVolumeClaim>(keys_for_claim),
             Watch::mapped::<PersistentVolume>(keys_for_volume),
             Watch::mapped::<StorageClass>(keys_for_class),
-            Watch::mapped::<Pod>(keys_for_pod),
+            Watch::mapped::<Pod>(keys_for_pod).indexed(PODS_BY_CLAIM),
         ],
         writes: vec![
             Access::to::<PersistentVolume>(&["update", "patch", "delete"]),

@@ -3,6 +3,7 @@
 use super::extracts::{ClaimExtract, VolumeExtract};
 use super::merge_patch;
 use crate::extracts::PodExtract;
+use crate::indexes::PODS_BY_CLAIM;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
 use k8s_openapi::api::storage::v1::VolumeAttributesClass;
 use kybern_client::store::{Delta, Item};
@@ -23,7 +24,10 @@ const CLASS_FINALIZER: &str = "kubernetes.io/vac-protection";
 pub(crate) fn claim_protection() -> ControllerDef {
     ControllerDef {
         name: "pvc-protection-controller",
-        watches: vec![Watch::primary::<PersistentVolumeClaim>(), Watch::mapped::<Pod>(keys_for_pod)],
+        watches: vec![
+            Watch::primary::<PersistentVolumeClaim>(),
+            Watch::mapped::<Pod>(keys_for_pod).indexed(PODS_BY_CLAIM),
+        ],
         writes: vec![Access::to::<PersistentVolumeClaim>(&["update", "patch"])],
         initial_keys: Vec::new(),
         workers: 2,
@@ -96,13 +100,13 @@ fn plan_claim(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     let is_owned_by = |pod: &Item| metadata.controller().is_some_and(|owner| owner.uid == pod.object.metadata.uid);
     // Terminated pods count too, because their node may not have unmounted the volume yet.
     let uses_claim = |pod: &Item| {
-        let consumer = pod
-            .extract::<PodExtract>()
-            .filter(|extract| !extract.node.is_empty() && extract.claims.contains(&key.name));
+        let consumer = pod.extract::<PodExtract>().filter(|extract| !extract.node.is_empty());
         consumer.is_some_and(|extract| !extract.is_shut_down || !is_owned_by(pod))
     };
     let pods = context.view.of::<Pod>();
-    if metadata.deletion_timestamp.is_none() || pods.in_namespace(&key.namespace).any(uses_claim) {
+    if metadata.deletion_timestamp.is_none()
+        || pods.lookup(PODS_BY_CLAIM, Some(key.namespace.as_str()), &key.name).any(uses_claim)
+    {
         return Ok(plan);
     }
     let Some(removal) = remove_finalizer::<PersistentVolumeClaim>(claim, CLAIM_FINALIZER) else { return Ok(plan) };
