@@ -4,12 +4,14 @@
 use crate::{CertificateSigner, ServiceAccountTokenRequest};
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{ConfigMap, Secret, ServiceAccount};
-use kybern_client::store::Delta;
+use kybern_api::codec::members;
+use kybern_client::store::{Delta, Index, Item};
 use kybern_client::typed;
 use kybern_reconcile::Error;
 use kybern_reconcile::def::{Access, ControllerDef, Key, Watch};
 use kybern_reconcile::plan::{ObjectRef, Plan, Precondition, delete, patch_object};
 use kybern_reconcile::view::{PlanContext, View};
+use smol_str::SmolStr;
 use std::sync::Arc;
 
 const SERVICE_ACCOUNT_TOKEN_TYPE: &str = "kubernetes.io/service-account-token";
@@ -17,20 +19,22 @@ const SERVICE_ACCOUNT_NAME_KEY: &str = "kubernetes.io/service-account.name";
 const SERVICE_ACCOUNT_UID_KEY: &str = "kubernetes.io/service-account.uid";
 const ROOT_CA_CONFIG_MAP: &str = "kube-root-ca.crt";
 const CA_KEY: &str = "ca.crt";
+/// The Secrets that this controller fills in, by their type.
+const TOKEN_SECRETS: Index = Index::Computed { name: "token-type", values: token_type };
 
 /// Returns the controller's definition. The caller provides the signer, because this crate holds no signing keys.
 pub(crate) fn def(signer: Arc<dyn CertificateSigner>) -> ControllerDef {
     ControllerDef {
         name: "tokens-controller",
         watches: vec![
-            Watch::primary::<Secret>(),
+            Watch::primary::<Secret>().indexed(TOKEN_SECRETS),
             Watch::mapped::<ServiceAccount>(|delta, view| {
-                let uid = |i: &Option<kybern_client::store::Item>| i.as_ref().map(|i| i.object.metadata.uid.clone());
-                if uid(&delta.old) == uid(&delta.new) { Vec::new() } else { secrets_in_namespace(delta, view) }
+                let uid = |i: &Option<Item>| i.as_ref().map(|i| i.object.metadata.uid.clone());
+                if uid(&delta.old) == uid(&delta.new) { Vec::new() } else { token_secret_keys(delta, view) }
             }),
             Watch::mapped::<ConfigMap>(|delta, view| {
                 let is_root_ca = delta.latest().is_some_and(|i| i.object.metadata.name == ROOT_CA_CONFIG_MAP);
-                if is_root_ca { secrets_in_namespace(delta, view) } else { Vec::new() }
+                if is_root_ca { token_secret_keys(delta, view) } else { Vec::new() }
             }),
         ],
         writes: vec![Access::to::<Secret>(&["patch", "delete"])],
@@ -40,9 +44,17 @@ pub(crate) fn def(signer: Arc<dyn CertificateSigner>) -> ControllerDef {
     }
 }
 
-fn secrets_in_namespace(delta: &Delta, view: &View) -> Vec<Key> {
+fn token_secret_keys(delta: &Delta, view: &View) -> Vec<Key> {
     let Some(item) = delta.latest() else { return Vec::new() };
-    view.of::<Secret>().in_namespace(&item.object.metadata.namespace).map(Key::of).collect()
+    let namespace = item.object.metadata.namespace.as_str();
+    view.of::<Secret>().lookup(TOKEN_SECRETS, Some(namespace), SERVICE_ACCOUNT_TOKEN_TYPE).map(Key::of).collect()
+}
+
+/// Returns the type of a Secret if it is a token Secret. Its data can be large, so it is not decoded.
+fn token_type(item: &Item) -> Vec<SmolStr> {
+    let json = std::str::from_utf8(&item.object.bytes).unwrap_or_default();
+    let secret_type = members(json).find(|member| member.name == "type").map(|member| member.value.trim_matches('"'));
+    secret_type.filter(|name| *name == SERVICE_ACCOUNT_TOKEN_TYPE).map(SmolStr::new).into_iter().collect()
 }
 
 fn plan(context: &PlanContext<'_>, key: &Key, signer: &dyn CertificateSigner) -> Result<Plan, Error> {
@@ -83,4 +95,25 @@ fn plan(context: &PlanContext<'_>, key: &Key, signer: &dyn CertificateSigner) ->
     updated.metadata.annotations.get_or_insert_default().insert(SERVICE_ACCOUNT_UID_KEY.into(), uid);
     plan.add_action(patch_object(&secret, &updated, "")?);
     Ok(plan)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cases::sources;
+    use crate::kinds::ServedKinds;
+    use kybern_json::json;
+
+    #[test]
+    fn a_new_service_account_affects_only_token_secrets() {
+        let objects = [
+            json!({"kind": "ServiceAccount", "metadata": {"name": "web", "namespace": "shop"}}),
+            json!({"kind": "Secret", "metadata": {"name": "password", "namespace": "shop"}, "type": "Opaque"}),
+            json!({"kind": "Secret", "metadata": {"name": "token", "namespace": "shop"},
+                "type": SERVICE_ACCOUNT_TOKEN_TYPE}),
+        ];
+        let view = View::new(sources(&ServedKinds::default(), &objects));
+        let delta = Delta { old: None, new: view.get::<ServiceAccount>("shop", "web").cloned() };
+        assert_eq!(token_secret_keys(&delta, &view), [Key::new("shop", "token")]);
+    }
 }

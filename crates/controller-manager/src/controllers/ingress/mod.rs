@@ -12,7 +12,7 @@ use k8s_openapi::api::networking::v1::{
 };
 use kybern_api::ingress::{self as ingress_api, ServedClass};
 use kybern_api::object::Object;
-use kybern_client::store::{Delta, Extract, Item};
+use kybern_client::store::{Delta, Extract, Index, Item};
 use kybern_reconcile::Error;
 use kybern_reconcile::def::{Access, ControllerDef, Key, Watch};
 use kybern_reconcile::plan::{EventRecord, Plan, reference, update_status};
@@ -24,6 +24,16 @@ use std::sync::Arc;
 /// The `kind` of the work queue key that triggers an update of all Ingresses' addresses. Every other key refers to one
 /// Ingress, and triggers a report of its problems.
 const ADDRESSES_KEY_KIND: &str = "addresses";
+/// Ingresses by the names of the Services that they route to.
+const INGRESSES_BY_SERVICE: Index = Index::Computed {
+    name: "service",
+    values: |item| parsed_ingress(item).into_iter().flat_map(|i| i.backends()).map(|b| b.service.clone()).collect(),
+};
+/// Ingresses by the names of their TLS Secrets.
+const INGRESSES_BY_SECRET: Index = Index::Computed {
+    name: "secret",
+    values: |item| parsed_ingress(item).into_iter().flat_map(|i| i.secrets()).cloned().collect(),
+};
 
 /// An Ingress in the form that the proxies use, or None if it cannot be parsed.
 #[derive(Debug, Clone, PartialEq)]
@@ -56,15 +66,11 @@ pub(crate) fn def() -> ControllerDef {
     ControllerDef {
         name: "ingress-controller",
         watches: vec![
-            Watch::mapped::<Ingress>(keys_for_ingress),
+            Watch::mapped::<Ingress>(keys_for_ingress).indexed(INGRESSES_BY_SERVICE).indexed(INGRESSES_BY_SECRET),
             Watch::mapped::<IngressClass>(keys_for_class),
             Watch::mapped::<Node>(keys_for_node),
-            Watch::mapped::<Service>(|delta, view| {
-                keys_for_referenced_object(delta, view, |i, name| i.backends().any(|b| b.service == name))
-            }),
-            Watch::mapped::<Secret>(|delta, view| {
-                keys_for_referenced_object(delta, view, |i, name| i.secrets().any(|s| s == name))
-            }),
+            Watch::mapped::<Service>(|delta, view| keys_for_referenced_object(delta, view, INGRESSES_BY_SERVICE)),
+            Watch::mapped::<Secret>(|delta, view| keys_for_referenced_object(delta, view, INGRESSES_BY_SECRET)),
         ],
         writes: vec![Access::subresource::<Ingress>("status", &["update", "patch"])],
         initial_keys: Vec::new(),
@@ -112,15 +118,11 @@ fn keys_for_node(delta: &Delta, _: &View) -> Vec<Key> {
 }
 
 /// Returns the keys of the Ingresses that refer to the changed Service or Secret.
-fn keys_for_referenced_object(
-    delta: &Delta,
-    view: &View,
-    refers_to: fn(&ingress_api::Ingress, &str) -> bool,
-) -> Vec<Key> {
+fn keys_for_referenced_object(delta: &Delta, view: &View, index: Index) -> Vec<Key> {
     let Some(latest) = delta.latest() else { return Vec::new() };
     let metadata = &latest.object.metadata;
-    let ingresses = view.of::<Ingress>().in_namespace(&metadata.namespace);
-    ingresses.filter(|i| parsed_ingress(i).is_some_and(|i| refers_to(i, &metadata.name))).map(Key::of).collect()
+    let ingresses = view.of::<Ingress>().lookup(index, Some(metadata.namespace.as_str()), &metadata.name);
+    ingresses.map(Key::of).collect()
 }
 
 fn served_classes(view: &View) -> Vec<ServedClass> {
