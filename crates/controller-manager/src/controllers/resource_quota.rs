@@ -65,14 +65,15 @@ fn keys_for_object(def: &KindDef, delta: &Delta, view: &View) -> Vec<Key> {
         return Vec::new();
     }
     let quota_keys = view.matching_keys::<ResourceQuota>(namespace, &|_| true);
-    if quota_keys.is_empty() || !is_update {
+    if quota_keys.is_empty() {
         return quota_keys;
     }
-    let tree = |i: &Option<Item>| i.as_ref().and_then(|i| i.object.tree().ok()).unwrap_or_default();
-    let (old, new) = (tree(&delta.old), tree(&delta.new));
+    let tree = |i: &Item| if def.strategy.usage_varies() { i.object.tree().unwrap_or_default() } else { Value::Null };
+    let (old, new) = (delta.old.as_ref().map(tree), delta.new.as_ref().map(tree));
     let is_usage_changed = |i: &&Item| {
         let quota = Quota::from_object(&i.object.tree().unwrap_or_default());
-        quota.limited_usage(def, &old) != quota.limited_usage(def, &new)
+        let usage = |object: Option<&Value>| object.map(|o| quota.limited_usage(def, o)).unwrap_or_default();
+        usage(old.as_ref()) != usage(new.as_ref())
     };
     view.of::<ResourceQuota>().in_namespace(namespace).filter(is_usage_changed).map(Key::of).collect()
 }
@@ -113,4 +114,31 @@ fn calculate_usage(view: &View, namespace: &str, quota: &Quota, kinds: &[Arc<Kin
         }
     }
     Ok(used)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cases::sources;
+    use k8s_openapi::api::core::v1::ConfigMap;
+    use kybern_json::json;
+
+    #[test]
+    fn creations_and_deletions_affect_only_the_quotas_that_limit_the_object() {
+        let limit = |name: &str, hard: Value| {
+            let metadata = json!({"name": name, "namespace": "shop"});
+            json!({"kind": "ResourceQuota", "metadata": metadata, "spec": {"hard": hard}})
+        };
+        let objects = [
+            limit("maps", json!({"configmaps": "5"})),
+            limit("pods", json!({"pods": "5"})),
+            json!({"kind": "ConfigMap", "metadata": {"name": "settings", "namespace": "shop"}}),
+        ];
+        let view = View::new(sources(&ServedKinds::default(), &objects));
+        let kind = kybern_api::kinds::find("", "configmaps").expect("a kind");
+        let item = view.get::<ConfigMap>("shop", "settings").cloned();
+        for delta in [Delta { old: None, new: item.clone() }, Delta { old: item, new: None }] {
+            assert_eq!(keys_for_object(kind, &delta, &view), [Key::new("shop", "maps")]);
+        }
+    }
 }
