@@ -1,13 +1,14 @@
 //! Ensures consistent responses from a server that may lag behind the others.
 
 use crate::registry::writer::{ObjectWriter, StoredObject, WriteAttempt, WriteOutcome};
-use kybern_api::error::{Reason, Status};
+use kybern_api::error::Status;
 use kybern_api::object::Object;
 
 /// Returns true if the error may have occurred only because this server lags behind and checked an outdated state of
-/// the object.
+/// the object. That applies to every client error except throttling, since a webhook can deny with any code. A server
+/// error never qualifies: the write may have been committed, so it must not be repeated.
 pub(super) fn may_be_caused_by_lag(error: &Status) -> bool {
-    matches!(error.reason, Reason::Conflict | Reason::Forbidden | Reason::Invalid)
+    (400..500).contains(&error.code) && error.code != http::StatusCode::TOO_MANY_REQUESTS.as_u16()
 }
 
 impl ObjectWriter<'_> {

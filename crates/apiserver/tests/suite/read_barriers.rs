@@ -2,6 +2,7 @@
 //! server responds while it cannot complete one.
 
 use crate::helpers::{CONFIG_MAPS, create_config_maps, no_body};
+use crate::test_webhook::{Reply, Reviewer, configure_hooks};
 use crate::write_rules::{APPLY, JSON_PATCH, patch};
 use bytes::Bytes;
 use futures::StreamExt;
@@ -194,6 +195,28 @@ async fn patch_is_not_rejected_because_of_stale_state() {
     assert_eq!(apply(&other_server, "one", json!({"kept": "1"})).await.code, 200);
     let applied = apply(&stale_server, "two", json!({"free": "2"})).await;
     assert_eq!(applied.code, 200, "the first manager has released the field: {}", applied.text());
+}
+
+#[tokio::test]
+async fn webhook_does_not_deny_because_of_a_stale_old_object() {
+    let store = CountingStore::new(CAUGHT_UP);
+    let other_server = Builder::default().store(store.store.clone()).start().await;
+    let stale_server = Builder::default().store(store.clone()).without_bootstrap().start().await;
+    create_config_maps(&other_server, &["a"]).await;
+    let reviewer = Reviewer::start(|_, request| {
+        let is_locked = request["oldObject"]["data"]["lock"] != "open";
+        if is_locked && request["object"]["data"]["guarded"].is_string() { Reply::Deny("locked") } else { Reply::Allow }
+    })
+    .await;
+    configure_hooks(&stale_server, "Validating", vec![reviewer.hook("lock", json!({}))]).await;
+    let (path, guarded_change) = (format!("{CONFIG_MAPS}/a"), json!({"data": {"guarded": "1"}}));
+    assert_eq!(stale_server.call("PATCH", &path, &guarded_change).await.code, 400);
+    assert_eq!(reviewer.take("lock").len(), 1, "a denial for the newest state is final");
+
+    store.set_stale_view(Some(store.store.view()));
+    assert_eq!(other_server.call("PATCH", &path, &json!({"data": {"lock": "open"}})).await.code, 200);
+    let patched = stale_server.call("PATCH", &path, &guarded_change).await;
+    assert_eq!(patched.code, 200, "{}", patched.text());
 }
 
 #[tokio::test]
