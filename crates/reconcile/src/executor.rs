@@ -6,6 +6,7 @@ use crate::plan::{Action, EventRecord, ObjectRef, OutcomeEvents, Plan, PlanStep,
 use futures::{StreamExt, stream};
 use kybern_api::environment::IdGenerator;
 use kybern_api::error::{Reason, Status};
+use kybern_api::meta::names::generated_prefix;
 use kybern_client::informer::Informer;
 use kybern_client::store::{NamespacedName, Store};
 use kybern_client::transport::{Resource, Selection};
@@ -329,7 +330,7 @@ fn object_path<'a>(to: &'a ObjectRef, subresource: &'a str) -> ObjectPath<'a> {
 fn name_prefix(object: &Value) -> Option<String> {
     let meta = &object["metadata"];
     let has_name = meta["name"].as_str().is_some_and(|n| !n.is_empty());
-    meta["generateName"].as_str().filter(|p| !p.is_empty() && !has_name).map(str::to_owned)
+    meta["generateName"].as_str().filter(|p| !p.is_empty() && !has_name).map(|p| generated_prefix(p).to_owned())
 }
 
 fn revision_expectation(
@@ -375,5 +376,12 @@ mod tests {
             let outcome = executor.execute(&plan).await;
             assert_eq!(outcome.failure.is_none(), is_current, "{:?}", plan.steps);
         }
+    }
+
+    #[test]
+    fn generated_names_fit_into_a_dns_label() {
+        let prefix = |generate_name: &str| name_prefix(&json!({"metadata": {"generateName": generate_name}}));
+        assert_eq!(prefix("web-").as_deref(), Some("web-"));
+        assert_eq!(prefix(&"a".repeat(70)), Some("a".repeat(58)));
     }
 }

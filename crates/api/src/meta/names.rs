@@ -6,6 +6,8 @@ use crate::kind::NameRule;
 pub const SUBDOMAIN_MAX: usize = 253;
 /// Maximum length in bytes of a DNS label, a label value, or the name part of a qualified name.
 pub const LABEL_MAX: usize = 63;
+/// Maximum length in bytes of a generated name's prefix, so that the prefix and the random suffix fit into a DNS label.
+pub const GENERATED_PREFIX_MAX: usize = 58;
 
 const LABEL_MESSAGE: &str = "a lowercase RFC 1123 label must consist of lower case alphanumeric characters or '-', and must start and end with an alphanumeric character (e.g. 'my-name',  or '123-abc', regex used for validation is '[a-z0-9]([-a-z0-9]*[a-z0-9])?')";
 const SUBDOMAIN_MESSAGE: &str = "a lowercase RFC 1123 subdomain must consist of lower case alphanumeric characters, '-' or '.', and must start and end with an alphanumeric character (e.g. 'example.com', regex used for validation is '[a-z0-9]([-a-z0-9]*[a-z0-9])?(\\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*')";
@@ -196,6 +198,11 @@ pub fn port_number(port: i64) -> Problems {
     } else {
         vec!["must be between 1 and 65535, inclusive".to_owned()]
     }
+}
+
+/// Returns the part of a `generateName` that generated names start with.
+pub fn generated_prefix(generate_name: &str) -> &str {
+    &generate_name[..generate_name.floor_char_boundary(GENERATED_PREFIX_MAX)]
 }
 
 /// Validates an object's name. `is_prefix` is true for a `generateName`, which may end with `-` or `.` because

@@ -4,12 +4,11 @@ use crate::registry::metadata;
 use kybern_api::environment::IdGenerator;
 use kybern_api::error::{Cause, Reason, Status};
 use kybern_api::kind::KindDef;
+use kybern_api::meta::names::generated_prefix;
 use kybern_json::Value;
 
 /// Maximum number of attempts to generate a unique name.
 pub const MAX_ATTEMPTS: usize = 8;
-/// Maximum length of the `generateName` prefix in bytes, so that the prefix and the random suffix fit into a DNS label.
-const MAX_PREFIX_LENGTH: usize = 58;
 
 /// The origin of a new object's name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -42,13 +41,8 @@ pub fn assign_name(def: &KindDef, tree: &mut Value, ids: &dyn IdGenerator) -> Re
 
 /// Generates a new name from `metadata.generateName` and sets it on the object.
 pub fn generate(tree: &mut Value, ids: &dyn IdGenerator) {
-    let name = format!("{}{}", truncate(metadata::text(tree, "generateName")), ids.name_suffix());
+    let name = format!("{}{}", generated_prefix(metadata::text(tree, "generateName")), ids.name_suffix());
     metadata::fields_mut(tree).insert("name".into(), name.into());
-}
-
-/// Returns the part of a prefix that generated names contain.
-fn truncate(prefix: &str) -> &str {
-    &prefix[..prefix.floor_char_boundary(MAX_PREFIX_LENGTH)]
 }
 
 /// Replaces the generated name in a Forbidden error with its `generateName` prefix, as Kubernetes does. Repeated
@@ -56,7 +50,7 @@ fn truncate(prefix: &str) -> &str {
 /// sees the full name, since a node's permissions depend on it.
 pub fn replace_generated_name(mut status: Status, prefix: &str) -> Status {
     if status.reason == Reason::Forbidden
-        && let Some(details) = status.details.as_mut().filter(|d| d.name.starts_with(truncate(prefix)))
+        && let Some(details) = status.details.as_mut().filter(|d| d.name.starts_with(generated_prefix(prefix)))
     {
         status.message = status.message.replacen(&format!("\"{}\"", details.name), &format!("\"{prefix}\""), 1);
         prefix.clone_into(&mut details.name);

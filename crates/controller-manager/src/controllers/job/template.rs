@@ -6,6 +6,7 @@ use super::sync::JobSync;
 use crate::pod_template::{create_events, pod_from_template};
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::{Container, EnvVar, EnvVarSource, ObjectFieldSelector, Pod};
+use kybern_api::meta::names::GENERATED_PREFIX_MAX;
 use kybern_reconcile::Error;
 use kybern_reconcile::plan::{Action, create as create_action};
 
@@ -15,8 +16,6 @@ const FAILURE_COUNT_ANNOTATION: &str = "batch.kubernetes.io/job-index-failure-co
 const IGNORED_FAILURE_COUNT_ANNOTATION: &str = "batch.kubernetes.io/job-index-ignored-failure-count";
 /// Environment variable that holds the pod's completion index.
 const COMPLETION_INDEX_ENV: &str = "JOB_COMPLETION_INDEX";
-/// Maximum length of `generateName`, so that the generated names are valid label values.
-const MAX_NAME_PREFIX_LENGTH: usize = 58;
 
 /// Returns an action that creates a pod, with a completion index if one is given.
 pub(super) fn create_pod(sync: &JobSync<'_>, index: Option<u32>) -> Result<Action, Error> {
@@ -33,7 +32,7 @@ pub(super) fn create_pod(sync: &JobSync<'_>, index: Option<u32>) -> Result<Actio
 
 fn set_index(sync: &JobSync<'_>, pod: &mut Pod, index: u32) {
     let (name, suffix) = (&sync.owner.metadata.name, format!("-{index}-"));
-    let truncated_name: String = name.chars().take(MAX_NAME_PREFIX_LENGTH.saturating_sub(suffix.len())).collect();
+    let truncated_name: String = name.chars().take(GENERATED_PREFIX_MAX.saturating_sub(suffix.len())).collect();
     pod.metadata.generate_name = Some(truncated_name + &suffix);
     pod.metadata.labels.get_or_insert_default().insert(COMPLETION_INDEX_KEY.to_owned(), index.to_string());
     let annotations = pod.metadata.annotations.get_or_insert_default();
