@@ -97,6 +97,15 @@ async fn finalizers_block_deletion_until_they_are_removed() {
 }
 
 #[tokio::test]
+async fn terminating_namespace_has_no_grace_period() {
+    let server = TestServer::start().await;
+    assert_eq!(server.call("POST", "/api/v1/namespaces", &json!({"metadata": {"name": "shop"}})).await.code, 201);
+    let terminating = server.call("DELETE", "/api/v1/namespaces/shop", &no_body()).await.json();
+    assert_eq!(terminating["metadata"]["deletionTimestamp"], kybern_testkit::START_TIME);
+    assert!(terminating["metadata"]["deletionGracePeriodSeconds"].is_null(), "{terminating}");
+}
+
+#[tokio::test]
 async fn propagation_policies_become_finalizers() {
     let server = TestServer::start().await;
     for (policy, finalizer) in [("Foreground", "foregroundDeletion"), ("Orphan", "orphan")] {

@@ -71,6 +71,10 @@ impl Strategy for Namespace {
         false
     }
     fn mark_terminating(&self, obj: &mut Value) {
+        // Unlike other kinds, a terminating namespace has no grace period in Kubernetes.
+        if let Some(metadata) = tree::object_or_insert(obj, "metadata") {
+            tree::remove(metadata, "deletionGracePeriodSeconds");
+        }
         if let Some(status) = tree::object_or_insert(obj, "status") {
             tree::remove(status, "phase");
             tree::set_default(status, "phase", "Terminating");
