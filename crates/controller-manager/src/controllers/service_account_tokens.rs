@@ -1,5 +1,6 @@
 //! Adds a token to Secrets of type `kubernetes.io/service-account-token`. The token is valid for as long as the Secret
-//! and its service account exist. (Pods, in contrast, get tokens that expire.)
+//! and its service account exist. (Pods, in contrast, get tokens that expire.) When such a Secret is deleted, it is
+//! removed from the `secrets` of its service account.
 
 use crate::{CertificateSigner, ServiceAccountTokenRequest};
 use k8s_openapi::ByteString;
@@ -9,7 +10,7 @@ use kybern_client::typed;
 use kybern_reconcile::Error;
 use kybern_reconcile::def::{Access, ControllerDef, Key, Watch};
 use kybern_reconcile::plan::{ObjectRef, Plan, Precondition, delete, patch_object};
-use kybern_reconcile::view::{PlanContext, View};
+use kybern_reconcile::view::{PlanContext, View, decode};
 use std::sync::Arc;
 
 const SERVICE_ACCOUNT_TOKEN_TYPE: &str = "kubernetes.io/service-account-token";
@@ -17,13 +18,18 @@ const SERVICE_ACCOUNT_NAME_KEY: &str = "kubernetes.io/service-account.name";
 const SERVICE_ACCOUNT_UID_KEY: &str = "kubernetes.io/service-account.uid";
 const ROOT_CA_CONFIG_MAP: &str = "kube-root-ca.crt";
 const CA_KEY: &str = "ca.crt";
+/// The kind of the keys for deleted token Secrets. Their name is `ACCOUNT:SECRET`.
+const DELETED_TOKEN_KEY_KIND: &str = "DeletedToken";
 
 /// Returns the controller's definition. The caller provides the signer, because this crate holds no signing keys.
 pub(crate) fn def(signer: Arc<dyn CertificateSigner>) -> ControllerDef {
     ControllerDef {
         name: "tokens-controller",
         watches: vec![
-            Watch::primary::<Secret>(),
+            Watch::mapped::<Secret>(|delta, view| match &delta.new {
+                Some(item) => vec![Key::of(item)],
+                None => delta.latest().map(Key::of).into_iter().chain(deleted_token_key(delta, view)).collect(),
+            }),
             Watch::mapped::<ServiceAccount>(|delta, view| {
                 let uid = |i: &Option<kybern_client::store::Item>| i.as_ref().map(|i| i.object.metadata.uid.clone());
                 if uid(&delta.old) == uid(&delta.new) { Vec::new() } else { secrets_in_namespace(delta, view) }
@@ -33,7 +39,7 @@ pub(crate) fn def(signer: Arc<dyn CertificateSigner>) -> ControllerDef {
                 if is_root_ca { secrets_in_namespace(delta, view) } else { Vec::new() }
             }),
         ],
-        writes: vec![Access::to::<Secret>(&["patch", "delete"])],
+        writes: vec![Access::to::<Secret>(&["patch", "delete"]), Access::to::<ServiceAccount>(&["patch"])],
         initial_keys: Vec::new(),
         workers: 1,
         plan: Arc::new(move |context, key| plan(context, key, &*signer)),
@@ -45,7 +51,40 @@ fn secrets_in_namespace(delta: &Delta, view: &View) -> Vec<Key> {
     view.of::<Secret>().in_namespace(&item.object.metadata.namespace).map(Key::of).collect()
 }
 
+/// Returns the key for a deleted Secret if it held a token of a service account that still exists.
+fn deleted_token_key(delta: &Delta, view: &View) -> Option<Key> {
+    let secret: Secret = decode(delta.old.as_ref()?).ok()?;
+    if secret.type_.as_deref() != Some(SERVICE_ACCOUNT_TOKEN_TYPE) {
+        return None;
+    }
+    let (namespace, annotations) = (secret.metadata.namespace?, secret.metadata.annotations?);
+    let account = &view.get::<ServiceAccount>(&namespace, annotations.get(SERVICE_ACCOUNT_NAME_KEY)?)?.object.metadata;
+    let is_same_account =
+        annotations.get(SERVICE_ACCOUNT_UID_KEY).is_none_or(|uid| uid.is_empty() || uid == account.uid.as_str());
+    let name = format!("{}:{}", account.name, secret.metadata.name?);
+    is_same_account.then(|| Key { kind: DELETED_TOKEN_KEY_KIND.into(), ..Key::new(namespace, name) })
+}
+
+/// Removes a deleted Secret from the `secrets` of its service account, unless the Secret has been recreated.
+fn plan_reference_removal(view: &View, key: &Key) -> Result<Plan, Error> {
+    let mut plan = Plan::none();
+    let Some((account_name, secret_name)) = key.name.split_once(':') else { return Ok(plan) };
+    let Some(account) = view.find::<ServiceAccount>(&key.namespace, account_name)? else { return Ok(plan) };
+    if view.get::<Secret>(&key.namespace, secret_name).is_some() {
+        return Ok(plan);
+    }
+    let mut updated = account.clone();
+    if let Some(references) = &mut updated.secrets {
+        references.retain(|reference| reference.name.as_deref() != Some(secret_name));
+    }
+    plan.add_action(patch_object(&account, &updated, "")?);
+    Ok(plan)
+}
+
 fn plan(context: &PlanContext<'_>, key: &Key, signer: &dyn CertificateSigner) -> Result<Plan, Error> {
+    if key.kind == DELETED_TOKEN_KEY_KIND {
+        return plan_reference_removal(context.view, key);
+    }
     let mut plan = Plan::none();
     let Some(item) = context.view.get::<Secret>(&key.namespace, &key.name) else { return Ok(plan) };
     let Some(secret) = context.view.find::<Secret>(&key.namespace, &key.name)? else { return Ok(plan) };
