@@ -6,8 +6,12 @@ use super::encode_pem;
 use super::san::San;
 use super::usage::Usages;
 use crate::error::{Error, Result};
+use aws_lc_rs::signature::{ECDSA_P521_SHA256_ASN1, ECDSA_P521_SHA384_ASN1, ECDSA_P521_SHA512_ASN1, UnparsedPublicKey};
 use jiff::{SignedDuration, Timestamp};
 use rustls::pki_types::{CertificateSigningRequestDer, pem::PemObject};
+use x509_parser::oid_registry::{
+    OID_NIST_EC_P521, OID_SIG_ECDSA_WITH_SHA256, OID_SIG_ECDSA_WITH_SHA384, OID_SIG_ECDSA_WITH_SHA512,
+};
 use x509_parser::prelude::{FromDer, ParsedExtension, X509CertificationRequest};
 use x509_parser::x509::X509Name;
 
@@ -46,7 +50,9 @@ impl CertificateRequest {
         if !rest.is_empty() {
             return Err(malformed("it has trailing bytes".into()));
         }
-        request.verify_signature().map_err(|_| malformed("its signature is not valid".into()))?;
+        if !has_valid_signature(&request) {
+            return Err(malformed("its signature is not valid".into()));
+        }
         let info = &request.certification_request_info;
         Ok(Self {
             subject: info.subject.as_raw().to_vec(),
@@ -81,6 +87,26 @@ impl CertificateRequest {
     }
 }
 
+/// Returns true if the request is signed by its own key. `x509_parser` verifies all key types except P-521.
+fn has_valid_signature(request: &X509CertificationRequest<'_>) -> bool {
+    let info = &request.certification_request_info;
+    let curve = info.subject_pki.algorithm.parameters.as_ref().and_then(|parameters| parameters.as_oid().ok());
+    if curve != Some(OID_NIST_EC_P521) {
+        return request.verify_signature().is_ok();
+    }
+    let algorithms = [
+        (OID_SIG_ECDSA_WITH_SHA256, &ECDSA_P521_SHA256_ASN1),
+        (OID_SIG_ECDSA_WITH_SHA384, &ECDSA_P521_SHA384_ASN1),
+        (OID_SIG_ECDSA_WITH_SHA512, &ECDSA_P521_SHA512_ASN1),
+    ];
+    algorithms.into_iter().find(|(oid, _)| *oid == request.signature_algorithm.algorithm).is_some_and(
+        |(_, algorithm)| {
+            let key = UnparsedPublicKey::new(algorithm, &info.subject_pki.subject_public_key.data);
+            key.verify(info.raw, &request.signature_value.data).is_ok()
+        },
+    )
+}
+
 /// Returns all values of the attribute `oid` in an X.509 name, including those in multi-valued RDNs.
 pub(crate) fn attribute_values(name: &X509Name<'_>, oid: &x509_parser::der_parser::Oid<'_>) -> Result<Vec<String>> {
     name.iter_attributes()
@@ -111,4 +137,21 @@ fn requested_names(request: &X509CertificationRequest<'_>) -> Result<Vec<San>> {
         }
     }
     Ok(names)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn p521_signatures_are_verified() {
+        for algorithm in [&rcgen::PKCS_ECDSA_P521_SHA256, &rcgen::PKCS_ECDSA_P521_SHA512] {
+            let key = rcgen::KeyPair::generate_for(algorithm).expect("a key");
+            let request = rcgen::CertificateParams::default().serialize_request(&key).expect("a request");
+            let mut der = request.der().to_vec();
+            CertificateRequest::from_der(&der).expect("a valid request");
+            *der.last_mut().expect("a signature") ^= 1;
+            assert!(CertificateRequest::from_der(&der).is_err());
+        }
+    }
 }

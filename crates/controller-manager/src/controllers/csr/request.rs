@@ -4,10 +4,11 @@ use k8s_openapi::api::certificates::v1::CertificateSigningRequestSpec;
 use kybern_reconcile::Error;
 use std::net::IpAddr;
 use x509_parser::certification_request::X509CertificationRequest;
+use x509_parser::error::X509Error;
 use x509_parser::extensions::{GeneralName, ParsedExtension};
 use x509_parser::prelude::FromDer;
 
-/// The contents of a request whose signature has been verified, which proves that the requester holds the private key.
+/// The contents of a request. Only the signer proves that the requester holds the private key.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct CertificateRequest {
     pub(super) common_name: String,
@@ -25,7 +26,10 @@ impl CertificateRequest {
         let (_, block) = x509_parser::pem::parse_x509_pem(pem).map_err(|_| invalid("is not PEM"))?;
         let (_, parsed) =
             X509CertificationRequest::from_der(&block.contents).map_err(|_| invalid("cannot be parsed"))?;
-        parsed.verify_signature().map_err(|_| invalid("is not signed by its own key"))?;
+        // The signer verifies every signature, including those that `x509_parser` does not support, such as P-521.
+        if !matches!(parsed.verify_signature(), Ok(()) | Err(X509Error::SignatureUnsupportedAlgorithm)) {
+            return Err(invalid("is not signed by its own key"));
+        }
         let subject = &parsed.certification_request_info.subject;
         let text = |a: &x509_parser::x509::AttributeTypeAndValue<'_>| a.as_str().unwrap_or_default().to_owned();
         let mut request = Self {
@@ -74,4 +78,16 @@ pub(super) fn has_exact_usages(spec: &CertificateSigningRequestSpec, purpose: &s
     let has = |u: &str| usages.contains(&u);
     let is_allowed = |u: &&str| ["digital signature", "key encipherment", purpose].contains(u);
     has("digital signature") && has(purpose) && usages.iter().all(is_allowed)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn request_with_a_p521_key_is_accepted() {
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P521_SHA512).expect("a key");
+        let request = rcgen::CertificateParams::default().serialize_request(&key).expect("a request");
+        CertificateRequest::parse(request.pem().expect("PEM").as_bytes()).expect("a valid request");
+    }
 }
