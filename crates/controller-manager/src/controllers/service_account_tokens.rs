@@ -1,5 +1,6 @@
 //! Adds a token to Secrets of type `kubernetes.io/service-account-token`. The token is valid for as long as the Secret
-//! and its service account exist. (Pods, in contrast, get tokens that expire.)
+//! and its service account exist. (Pods, in contrast, get tokens that expire.) When such a Secret is deleted, it is
+//! removed from the `secrets` of its service account.
 
 use crate::{CertificateSigner, ServiceAccountTokenRequest};
 use k8s_openapi::ByteString;
@@ -10,7 +11,7 @@ use kybern_client::typed;
 use kybern_reconcile::Error;
 use kybern_reconcile::def::{Access, ControllerDef, Key, Watch};
 use kybern_reconcile::plan::{ObjectRef, Plan, Precondition, delete, patch_object};
-use kybern_reconcile::view::{PlanContext, View};
+use kybern_reconcile::view::{PlanContext, View, decode};
 use smol_str::SmolStr;
 use std::sync::Arc;
 
@@ -21,13 +22,19 @@ const ROOT_CA_CONFIG_MAP: &str = "kube-root-ca.crt";
 const CA_KEY: &str = "ca.crt";
 /// The Secrets that this controller fills in, by their type.
 const TOKEN_SECRETS: Index = Index::Computed { name: "token-type", values: token_type };
+/// The kind of the keys for deleted token Secrets. Their name is `ACCOUNT:SECRET`.
+const DELETED_TOKEN_KEY_KIND: &str = "DeletedToken";
 
 /// Returns the controller's definition. The caller provides the signer, because this crate holds no signing keys.
 pub(crate) fn def(signer: Arc<dyn CertificateSigner>) -> ControllerDef {
     ControllerDef {
         name: "tokens-controller",
         watches: vec![
-            Watch::primary::<Secret>().indexed(TOKEN_SECRETS),
+            Watch::mapped::<Secret>(|delta, view| match &delta.new {
+                Some(item) => vec![Key::of(item)],
+                None => delta.latest().map(Key::of).into_iter().chain(deleted_token_key(delta, view)).collect(),
+            })
+            .indexed(TOKEN_SECRETS),
             Watch::mapped::<ServiceAccount>(|delta, view| {
                 let uid = |i: &Option<Item>| i.as_ref().map(|i| i.object.metadata.uid.clone());
                 if uid(&delta.old) == uid(&delta.new) { Vec::new() } else { token_secret_keys(delta, view) }
@@ -37,7 +44,7 @@ pub(crate) fn def(signer: Arc<dyn CertificateSigner>) -> ControllerDef {
                 if is_root_ca { token_secret_keys(delta, view) } else { Vec::new() }
             }),
         ],
-        writes: vec![Access::to::<Secret>(&["patch", "delete"])],
+        writes: vec![Access::to::<Secret>(&["patch", "delete"]), Access::to::<ServiceAccount>(&["patch"])],
         initial_keys: Vec::new(),
         workers: 1,
         plan: Arc::new(move |context, key| plan(context, key, &*signer)),
@@ -57,7 +64,38 @@ fn token_type(item: &Item) -> Vec<SmolStr> {
     secret_type.filter(|name| *name == SERVICE_ACCOUNT_TOKEN_TYPE).map(SmolStr::new).into_iter().collect()
 }
 
+/// Returns the key for a deleted Secret if it held a token of a service account that still exists.
+fn deleted_token_key(delta: &Delta, view: &View) -> Option<Key> {
+    let token_secret = delta.old.as_ref().filter(|item| !token_type(item).is_empty())?;
+    let secret: Secret = decode(token_secret).ok()?;
+    let (namespace, annotations) = (secret.metadata.namespace?, secret.metadata.annotations?);
+    let account = &view.get::<ServiceAccount>(&namespace, annotations.get(SERVICE_ACCOUNT_NAME_KEY)?)?.object.metadata;
+    let is_same_account =
+        annotations.get(SERVICE_ACCOUNT_UID_KEY).is_none_or(|uid| uid.is_empty() || uid == account.uid.as_str());
+    let name = format!("{}:{}", account.name, secret.metadata.name?);
+    is_same_account.then(|| Key { kind: DELETED_TOKEN_KEY_KIND.into(), ..Key::new(namespace, name) })
+}
+
+/// Removes a deleted Secret from the `secrets` of its service account, unless the Secret has been recreated.
+fn plan_reference_removal(view: &View, key: &Key) -> Result<Plan, Error> {
+    let mut plan = Plan::none();
+    let Some((account_name, secret_name)) = key.name.split_once(':') else { return Ok(plan) };
+    let Some(account) = view.find::<ServiceAccount>(&key.namespace, account_name)? else { return Ok(plan) };
+    if view.get::<Secret>(&key.namespace, secret_name).is_some() {
+        return Ok(plan);
+    }
+    let mut updated = account.clone();
+    if let Some(references) = &mut updated.secrets {
+        references.retain(|reference| reference.name.as_deref() != Some(secret_name));
+    }
+    plan.add_action(patch_object(&account, &updated, "")?);
+    Ok(plan)
+}
+
 fn plan(context: &PlanContext<'_>, key: &Key, signer: &dyn CertificateSigner) -> Result<Plan, Error> {
+    if key.kind == DELETED_TOKEN_KEY_KIND {
+        return plan_reference_removal(context.view, key);
+    }
     let mut plan = Plan::none();
     let Some(item) = context.view.get::<Secret>(&key.namespace, &key.name) else { return Ok(plan) };
     let Some(secret) = context.view.find::<Secret>(&key.namespace, &key.name)? else { return Ok(plan) };
