@@ -13,6 +13,7 @@
 mod admission_watches;
 mod controller_refs;
 mod controllers;
+mod event_sources;
 mod extracts;
 mod hash;
 mod int_or_percent;
@@ -160,6 +161,7 @@ pub async fn run(config: Config, cancel: CancellationToken) {
         term: config.term,
         permissions: PermissionChanges::default(),
         metrics: config.controller_metrics,
+        event_source: event_sources::event_source,
     };
     let mut tasks = JoinSet::new();
     tasks.spawn(cancel.clone().run_until_cancelled_owned(lease));

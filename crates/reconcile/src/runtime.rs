@@ -88,6 +88,8 @@ pub struct Runtime {
     pub permissions: PermissionChanges,
     /// Metrics for the controllers.
     pub metrics: ControllerMetrics,
+    /// Maps the name of a controller to the component that its events name as their source.
+    pub event_source: fn(&'static str) -> &'static str,
 }
 
 impl Runtime {
@@ -106,7 +108,7 @@ impl Runtime {
         let writer = Writer::new((self.transports)(def.name), def.name, self.term);
         let recorder = EventRecorder::start(
             writer.clone(),
-            def.name,
+            (self.event_source)(def.name),
             Arc::clone(&self.clock),
             Arc::clone(&self.ids),
             cancel.clone(),

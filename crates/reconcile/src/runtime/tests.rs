@@ -1,7 +1,7 @@
 use super::*;
 use crate::def::PlanFn;
-use crate::plan::Plan;
-use k8s_openapi::api::core::v1::ConfigMap;
+use crate::plan::{EventRecord, Plan};
+use k8s_openapi::api::core::v1::{ConfigMap, Event, ObjectReference};
 use kybern_api::environment::{FixedClock, SystemIdGenerator};
 use kybern_client::memory::MemoryApi;
 use kybern_client::typed;
@@ -26,6 +26,7 @@ fn runtime(transport: &Arc<dyn Transport>, cancel: &CancellationToken) -> Runtim
         term: 0,
         permissions: PermissionChanges::default(),
         metrics: ControllerMetrics::default(),
+        event_source: |name| name,
     }
 }
 
@@ -92,6 +93,28 @@ async fn informers_do_not_keep_a_stopped_controller_alive() {
     stop.cancel();
     controller_task.await.expect("no panic");
     assert!(weak_plan.upgrade().is_none(), "the controller is dropped although its informer is still running");
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_source_of_events_can_differ_from_the_controller_name() {
+    let api = Arc::new(MemoryApi::default());
+    let transport: Arc<dyn Transport> = api.clone();
+    let cancel = CancellationToken::new();
+    let runtime = Runtime { event_source: |_| "component", ..runtime(&transport, &cancel) };
+    let plan: PlanFn = Arc::new(|_, _| {
+        let involved_object = ObjectReference { name: Some("web".into()), ..ObjectReference::default() };
+        let mut plan = Plan::none();
+        plan.add_event(EventRecord { involved_object, warning: false, reason: "Seen".into(), message: String::new() });
+        Ok(plan)
+    });
+    let watches = vec![Watch::primary::<ConfigMap>()];
+    let def = ControllerDef { name: "test", watches, writes: Vec::new(), initial_keys: Vec::new(), workers: 1, plan };
+    create(&Writer::new(transport, "test", 0), "web").await;
+    tokio::spawn(async move { runtime.run(def, cancel).await });
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    let events = api.trees(&typed::resource::<Event>());
+    assert_eq!(events[0]["source"]["component"], "component");
+    assert_eq!(events[0]["reportingComponent"], "component");
 }
 
 #[test]
