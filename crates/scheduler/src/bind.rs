@@ -94,7 +94,7 @@ impl Binder {
             }
             Err((step, status)) => {
                 if status.reason != Reason::NotFound {
-                    self.record_event(pod, WARNING_EVENT, "FailedScheduling", format!("{step}: {status}"));
+                    self.report_binding_failure(pod, &format!("{step}: {status}")).await;
                 }
                 Err(status)
             }
@@ -209,20 +209,50 @@ impl Binder {
     pub(crate) async fn report_unschedulable(&self, pod: &PodInfo, message: &str, nominated_node: Option<&SmolStr>) {
         self.record_event(pod, WARNING_EVENT, "FailedScheduling", message.to_owned());
         let mut status = kybern_json::Map::new();
-        if pod.unschedulable_message.as_deref() != Some(message) {
-            let mut condition = self.condition(pod, ("PodScheduled", "False"), "Unschedulable", message);
-            if pod.unschedulable_message.is_some()
-                && let Some(fields) = condition.as_object_mut()
-            {
-                // The status is already False, so the patch must leave the stored time unchanged.
-                fields.remove("lastTransitionTime");
-            }
+        if let Some(condition) = self.not_scheduled_condition(pod, "Unschedulable", message) {
             status.insert("conditions".into(), json!([condition]));
         }
         if let Some(node) = nominated_node.filter(|n| **n != pod.nominated_node) {
             status.insert("nominatedNodeName".into(), if node.is_empty() { Value::Null } else { json!(node) });
         }
         self.patch_status(pod, status).await;
+    }
+
+    /// Reports a failed binding in an event and, if the pod is still pending, in its PodScheduled condition.
+    async fn report_binding_failure(&self, pod: &PodInfo, message: &str) {
+        self.record_event(pod, WARNING_EVENT, "FailedScheduling", message.to_owned());
+        if let Err(status) = self.set_scheduler_error(pod, message).await {
+            tracing::debug!(pod = %pod.name.name, error = %status, "cannot update the pod's status");
+        }
+    }
+
+    /// Sets PodScheduled to False with the reason SchedulerError. A binding that returned an error may have been
+    /// applied, or may still be, so the patch is conditional on a version of the pod that is not bound.
+    async fn set_scheduler_error(&self, pod: &PodInfo, message: &str) -> Result<(), Status> {
+        let stored_pod = self.writer.transport().get(&self.pod_resource, &pod.name.namespace, &pod.name.name).await?;
+        let pending_pod = PodInfo::read(&stored_pod).ok().filter(|p| p.uid == pod.uid && p.needs_scheduling());
+        let Some(condition) = pending_pod.and_then(|p| self.not_scheduled_condition(&p, "SchedulerError", message))
+        else {
+            return Ok(());
+        };
+        let metadata = json!({"uid": pod.uid, "resourceVersion": stored_pod.revision.to_string()});
+        let patch = json!({"metadata": metadata, "status": {"conditions": [condition]}});
+        self.writer.patch(self.pod_path(pod, "status"), STRATEGIC_MERGE_PATCH, &patch).await.map(|_| ())
+    }
+
+    /// Returns the condition PodScheduled=False for a patch, or `None` if the pod already has it with this message.
+    fn not_scheduled_condition(&self, pod: &PodInfo, reason: &str, message: &str) -> Option<Value> {
+        if pod.unschedulable_message.as_deref() == Some(message) {
+            return None;
+        }
+        let mut condition = self.condition(pod, ("PodScheduled", "False"), reason, message);
+        if pod.unschedulable_message.is_some()
+            && let Some(fields) = condition.as_object_mut()
+        {
+            // The status is already False, so the patch must leave the stored time unchanged.
+            fields.remove("lastTransitionTime");
+        }
+        Some(condition)
     }
 
     /// Clears a pod's nomination, after a pod with a higher priority has taken its node.

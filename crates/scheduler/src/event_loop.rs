@@ -320,6 +320,7 @@ impl Scheduler {
                 let Some(should_retry) = retry else { return };
                 let freed_pod = self.snapshot.forget_pod(&uid);
                 if should_retry {
+                    self.queue.forget_report(&uid);
                     self.queue.retry_after_error(&uid, now);
                 } else {
                     self.queue.remove(&uid);

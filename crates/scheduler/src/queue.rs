@@ -211,6 +211,13 @@ impl Queue {
         is_due
     }
 
+    /// Forgets the last report for a pod whose condition has been replaced, so that the same message is due again.
+    pub(crate) fn forget_report(&mut self, uid: &str) {
+        if let Some(entry) = self.entries.get_mut(uid) {
+            entry.last_report = None;
+        }
+    }
+
     /// Retries a pod after a backoff. Used when its binding or preemption has failed.
     pub(crate) fn retry_after_error(&mut self, uid: &str, now: Instant) {
         if let Some(at) = self.start_backoff(uid, now) {

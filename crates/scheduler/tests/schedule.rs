@@ -381,7 +381,8 @@ async fn each_profile_schedules_its_own_pods() {
 
 /// An API on which binding the pod named `stuck` never finishes. It also injects faults until `remaining_failures` is
 /// 0: binding any other pod fails, a write to a PersistentVolume returns NotFound, and a ResourceClaim is modified just
-/// before it is written, which causes a conflict.
+/// before it is written, which causes a conflict. The pod `bound-anyway` is bound despite the failure, and the pod
+/// `bound-late` is bound just before its status is written.
 struct FaultyApi {
     api: MemoryApi,
     remaining_failures: AtomicU32,
@@ -411,6 +412,11 @@ impl Transport for FaultyApi {
         self.api.watch(resource, selection, revision).await
     }
     async fn write(&self, target: &Target, write: Write) -> Result<Bytes, Status> {
+        if matches!((&*target.name, &*target.subresource), ("bound-anyway", "binding") | ("bound-late", "status")) {
+            let path = object_path(&target.resource, &target.namespace, &target.name);
+            let change = json!({"spec": {"nodeName": "a"}});
+            Writer::new(Arc::new(self.api.clone()), "other", 0).patch(path, MERGE_PATCH, &change).await?;
+        }
         if target.subresource == "binding" && target.name == "stuck" {
             tokio::time::sleep(Duration::from_secs(3600)).await;
         } else if target.subresource == "binding" && self.next_failure().is_some() {
@@ -454,6 +460,40 @@ async fn no_decision_waits_for_a_binding_and_a_failed_binding_frees_its_resource
         Value::Null,
         "a pod that is being bound takes up room on its node"
     );
+}
+
+/// Starts a cluster in which every binding fails, with one node and one pod.
+async fn start_with_failing_bindings(pod: &str) -> Cluster {
+    let cluster = Cluster::start_with_transport(Settings::default(), |api| {
+        Arc::new(FaultyApi { api, remaining_failures: AtomicU32::new(u32::MAX) })
+    });
+    cluster.create_node("a", "1").await;
+    cluster.wait_until_idle().await;
+    cluster.create_pod(pod, "1").await;
+    cluster.wait_until_idle().await;
+    cluster
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_binding_that_keeps_failing_sets_the_condition_once() {
+    let cluster = start_with_failing_bindings("p").await;
+    let pod = cluster.pod_json("p");
+    let condition = &pod["status"]["conditions"][0];
+    assert_eq!(
+        (&condition["type"], &condition["status"], &condition["reason"]),
+        (&json!("PodScheduled"), &json!("False"), &json!("SchedulerError"))
+    );
+    assert_eq!(condition["message"], events(&cluster, "FailedScheduling")[0]["message"]);
+    tokio::time::sleep(Duration::from_secs(60)).await;
+    assert_eq!(cluster.pod_json("p"), pod);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_failed_binding_sets_no_condition_on_a_pod_that_was_bound_after_all() {
+    for name in ["bound-anyway", "bound-late"] {
+        let pod = start_with_failing_bindings(name).await.pod_json(name);
+        assert_eq!((&pod["spec"]["nodeName"], &pod["status"]), (&json!("a"), &Value::Null), "{name}");
+    }
 }
 
 #[tokio::test(start_paused = true)]

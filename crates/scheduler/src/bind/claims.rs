@@ -1,6 +1,6 @@
 //! Writes allocations and reservations into ResourceClaims.
 
-use super::{Binder, WARNING_EVENT, dependency_error};
+use super::{Binder, dependency_error};
 use crate::devices::claim::ResourceClaim;
 use crate::devices::{ClaimPlan, PlannedClaim};
 use crate::pod::PodInfo;
@@ -35,7 +35,7 @@ impl Binder {
                 Err(status) => {
                     if status.reason != Reason::NotFound {
                         let message = format!("running PreBind plugin \"DynamicResources\": {status}");
-                        self.record_event(pod, WARNING_EVENT, "FailedScheduling", message);
+                        self.report_binding_failure(pod, &message).await;
                     }
                     return (revisions, Err(status));
                 }
