@@ -13,23 +13,23 @@ cases:
   - name: a healthy node is requeued for the expiry of its lease
     key: n1
     at: 10
-    want: [{requeue: 30}]
+    want: [{requeue: 40}]
   - name: a node without heartbeats becomes Unknown
     key: n1
-    at: 41
+    at: 51
     want:
       - patch: nodes n1 /status
         with: {status: {conditions: [{type: Ready, status: Unknown, reason: NodeStatusUnknown}, {type: MemoryPressure, status: Unknown}, {type: DiskPressure, status: Unknown}, {type: PIDPressure, status: Unknown}]}}
       - event: "Normal NodeNotReady: Node n1 status is now: NodeNotReady"
   - name: an Unknown node is tainted, and its pods are marked as not ready
     key: n1
-    at: 45
+    at: 55
     with: {Node n1: {status: {conditions: [{type: Ready, status: Unknown}, {type: MemoryPressure, status: Unknown}, {type: DiskPressure, status: Unknown}, {type: PIDPressure, status: Unknown}]}}}
     objects:
       - {kind: Pod, metadata: {name: p, namespace: shop, uid: p}, spec: {nodeName: n1, tolerations: [{key: node.kubernetes.io/unreachable, operator: Exists, effect: NoExecute, tolerationSeconds: 300}]}, status: {phase: Running, conditions: [{type: Ready, status: "True"}]}}
     want:
       - patch: nodes n1
-        with: {spec: {taints: [{key: node.kubernetes.io/unreachable, effect: NoSchedule}, {key: node.kubernetes.io/unreachable, effect: NoExecute, timeAdded: "2030-01-01T00:00:45Z"}]}}
+        with: {spec: {taints: [{key: node.kubernetes.io/unreachable, effect: NoSchedule}, {key: node.kubernetes.io/unreachable, effect: NoExecute, timeAdded: "2030-01-01T00:00:55Z"}]}}
       - batch: [{patch: pods shop p /status, with: {status: {conditions: [{type: Ready, status: "False", reason: NodeNotReady}]}}}]
       - event: "Warning NodeNotReady: Node is not ready"
       - requeue: 300
@@ -51,10 +51,10 @@ cases:
     want: [{patch: nodes n1, with: {spec: {taints: [{key: node.kubernetes.io/unreachable, effect: NoSchedule}]}}}]
   - name: NoExecute tainting is rate-limited per zone
     key: n1
-    at: 45
+    at: 55
     with: {Node n1: {status: {conditions: [{type: Ready, status: Unknown}, {type: MemoryPressure, status: Unknown}, {type: DiskPressure, status: Unknown}, {type: PIDPressure, status: Unknown}]}}}
     objects:
-      - {kind: Node, metadata: {name: n0, uid: n0}, spec: {taints: [{key: node.kubernetes.io/unreachable, effect: NoExecute, timeAdded: "2030-01-01T00:00:41Z"}]}, status: {conditions: [{type: Ready, status: Unknown}]}}
+      - {kind: Node, metadata: {name: n0, uid: n0}, spec: {taints: [{key: node.kubernetes.io/unreachable, effect: NoExecute, timeAdded: "2030-01-01T00:00:51Z"}]}, status: {conditions: [{type: Ready, status: Unknown}]}}
     want:
       - {patch: nodes n1, with: {spec: {taints: [{key: node.kubernetes.io/unreachable, effect: NoSchedule}]}}}
       - requeue: 6
@@ -118,7 +118,7 @@ cases:
     want:
       - patch: nodes n1
         with: {spec: {taints: [{key: node.kubernetes.io/not-ready, effect: NoSchedule}, {key: node.kubernetes.io/not-ready, effect: NoExecute}, {key: node.kubernetes.io/unschedulable, effect: NoSchedule}]}}
-      - requeue: 39
+      - requeue: 49
   - name: a recovered node loses the controller's taints and keeps the others
     key: n1
     at: 1
@@ -126,14 +126,14 @@ cases:
     want:
       - patch: nodes n1
         with: {spec: {taints: [{key: own, effect: NoSchedule}]}}
-      - requeue: 39
+      - requeue: 49
   - name: only the first matching toleration counts
     key: n1
     at: 20
     with: {Node n1: {spec: {taints: [{key: own, effect: NoExecute, timeAdded: "2030-01-01T00:00:00Z"}]}}}
     objects:
       - {kind: Pod, metadata: {name: p, namespace: shop, uid: p}, spec: {nodeName: n1, tolerations: [{operator: Exists}, {key: own, operator: Exists, tolerationSeconds: 5}]}, status: {phase: Running}}
-    want: [{requeue: 20}]
+    want: [{requeue: 30}]
   - name: a finished pod is evicted too, and a DisruptionTarget condition that was reset is set again
     key: n1
     at: 20
@@ -144,7 +144,7 @@ cases:
       - patch: pods shop p /status
         with: {status: {conditions: [{type: DisruptionTarget, status: "True", reason: DeletionByTaintManager}]}}
       - {delete: pods shop p, uid: p}
-      - requeue: 20
+      - requeue: 30
   - name: a condition's taint has a time, and a user's taint with another effect is kept
     key: n1
     at: 20
@@ -155,4 +155,4 @@ cases:
     want:
       - patch: nodes n1
         with: {spec: {taints: [{effect: PreferNoSchedule}, {key: node.kubernetes.io/memory-pressure, timeAdded: "2030-01-01T00:00:20Z"}]}}
-      - requeue: 20
+      - requeue: 30

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 const NODE: &str = "node-1";
 const TAINT: &str = "node.kubernetes.io/out-of-service";
-/// Long enough for the cluster to detect that a node is down (40 seconds), and for the node to clean up after it comes
+/// Long enough for the cluster to detect that a node is down (50 seconds), and for the node to clean up after it comes
 /// back.
-const NODE_TIMEOUT: Duration = Duration::from_secs(150);
+const NODE_TIMEOUT: Duration = Duration::from_secs(160);
 
 /// A database whose pod appends its node's name to a file each time it starts.
 const DATABASE: &str = r#"

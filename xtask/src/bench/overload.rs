@@ -73,7 +73,7 @@ pub(super) async fn run(cluster: &Cluster, api: &ApiClient) -> Result<()> {
     let node_gaps = leases.longest_gap.iter().filter(|(name, _)| name.starts_with("kube-node-lease/"));
     let longest_gap = node_gaps.map(|(_, d)| *d).max().unwrap_or_default().as_secs_f64();
     let label = format!("  longest gap between Lease renewals of {NODES} nodes");
-    print_row(&label, format!("{longest_gap:.1} s"), "< 40 s (every 10 s)");
+    print_row(&label, format!("{longest_gap:.1} s"), "< 50 s (every 10 s)");
     print_row("  leader changes", leases.leader_changes, "0");
     Ok(())
 }

@@ -24,7 +24,7 @@ use std::time::Duration;
 /// Namespace of the nodes' Leases.
 const LEASE_NAMESPACE: &str = "kube-node-lease";
 /// A node counts as unresponsive if its Lease has not been renewed for this long.
-pub(super) const NODE_MONITOR_GRACE_PERIOD: Duration = Duration::from_secs(40);
+pub(super) const NODE_MONITOR_GRACE_PERIOD: Duration = Duration::from_secs(50);
 
 /// Returns the controller's definition.
 pub(crate) fn def() -> ControllerDef {
