@@ -12,7 +12,7 @@ mod zones;
 
 use crate::extracts::{NodeExtract, PodExtract};
 use k8s_openapi::api::coordination::v1::Lease;
-use k8s_openapi::api::core::v1::{Node, Pod};
+use k8s_openapi::api::core::v1::{Node, ObjectReference, Pod};
 use kybern_client::store::{Delta, Item};
 use kybern_reconcile::Error;
 use kybern_reconcile::def::{Access, ControllerDef, Key, Watch};
@@ -25,6 +25,9 @@ use std::time::Duration;
 const LEASE_NAMESPACE: &str = "kube-node-lease";
 /// A node counts as unresponsive if its Lease has not been renewed for this long.
 pub(super) const NODE_MONITOR_GRACE_PERIOD: Duration = Duration::from_secs(50);
+/// The kind of the key that is queued once when a Node is deleted. The node's own key cannot report the deletion,
+/// because it is queued again when the Lease is deleted.
+const REMOVED_KEY_KIND: &str = "removed";
 
 /// Returns the controller's definition.
 pub(crate) fn def() -> ControllerDef {
@@ -48,13 +51,16 @@ pub(crate) fn def() -> ControllerDef {
 }
 
 /// Returns the node's key. If its readiness has changed, also returns the keys of all nodes that are not ready, because
-/// the change affects when their pods may be evicted.
+/// the change affects when their pods may be evicted. If it was deleted, also returns the key that reports this.
 fn keys_for_node(delta: &Delta, view: &View) -> Vec<Key> {
     let is_ready = |i: &Option<Item>| i.as_ref().and_then(Item::extract::<NodeExtract>).is_some_and(|node| node.ready);
     let mut keys: Vec<Key> = delta.latest().map(Key::of).into_iter().collect();
     if is_ready(&delta.old) != is_ready(&delta.new) {
         let is_not_ready = |i: &&Item| i.extract::<NodeExtract>().is_some_and(|node| !node.ready);
         keys.extend(view.of::<Node>().iter().filter(is_not_ready).map(Key::of));
+    }
+    if let (Some(old), None) = (&delta.old, &delta.new) {
+        keys.push(Key { kind: REMOVED_KEY_KIND.into(), ..Key::of(old) });
     }
     keys
 }
@@ -85,7 +91,26 @@ fn keys_for_pod(delta: &Delta, view: &View) -> Vec<Key> {
     if extract.is_some_and(needs_eviction_check) { vec![Key::new("", name)] } else { Vec::new() }
 }
 
+fn report_removal(name: &str) -> Plan {
+    let mut plan = Plan::none();
+    plan.add_event(EventRecord {
+        involved_object: ObjectReference {
+            api_version: Some(<Node as k8s_openapi::Resource>::API_VERSION.into()),
+            kind: Some(<Node as k8s_openapi::Resource>::KIND.into()),
+            name: Some(name.to_owned()),
+            ..ObjectReference::default()
+        },
+        warning: false,
+        reason: "RemovingNode".into(),
+        message: format!("Node {name} event: Removing Node {name} from Controller"),
+    });
+    plan
+}
+
 fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
+    if key.kind == REMOVED_KEY_KIND {
+        return Ok(report_removal(&key.name));
+    }
     let Some(item) = context.view.get::<Node>("", &key.name).filter(|n| n.object.metadata.deletion_timestamp.is_none())
     else {
         return Ok(Plan::none());
