@@ -227,7 +227,7 @@ impl Cgroups {
     /// When the kernel rejects a limit, or cannot limit memory.
     pub fn ensure(&self, cgroup: &str, limits: &Limits) -> Result<()> {
         if limits.memory.is_some() && !self.can_limit_memory() {
-            return Err(Error::Pod(NO_MEMORY_CONTROLLER.into()));
+            return Err(Error::Setup(NO_MEMORY_CONTROLLER.into()));
         }
         for hierarchy in &self.hierarchies {
             match hierarchy.controller.as_str() {

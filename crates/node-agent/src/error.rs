@@ -86,9 +86,9 @@ pub enum Error {
         /// The cause.
         reason: String,
     },
-    /// A pod cannot be set up as specified, for example because of a missing key or an unknown volume type.
+    /// A pod or a plugin cannot be set up, for example because of a missing key or an unknown volume type.
     #[error("{0}")]
-    Pod(String),
+    Setup(String),
     /// A volume cannot be set up.
     #[error("MountVolume.SetUp failed for volume {volume:?} : {reason}")]
     Volume {

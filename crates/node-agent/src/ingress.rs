@@ -136,7 +136,7 @@ impl IngressRunner {
     async fn request_token(&self) -> Result<Token> {
         let node = self.nodes().get(&NamespacedName::new("", self.node.as_str()));
         let uid = node.map(|n| n.object.metadata.uid.to_string());
-        let uid = uid.ok_or_else(|| Error::Pod("this node is not registered".into()))?;
+        let uid = uid.ok_or_else(|| Error::Setup("this node is not registered".into()))?;
         let body = json!({
             "kind": "TokenRequest", "apiVersion": "authentication.k8s.io/v1",
             "spec": {

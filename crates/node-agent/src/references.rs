@@ -44,7 +44,7 @@ pub trait ObjectLookup: Send + Sync {
     /// # Errors
     /// When the claim is not bound, or the API cannot be reached.
     async fn bound_volume(&self, _pod: &Pod, claim: ClaimRef<'_>) -> Result<PersistentVolume> {
-        Err(Error::Pod(format!("persistentvolumeclaim {:?} not found", claim.name)))
+        Err(Error::Setup(format!("persistentvolumeclaim {:?} not found", claim.name)))
     }
     /// Returns a pod's claim, and notifies the pod's worker whenever the claim changes. Returns `None` until the claim
     /// has been read for the first time.
@@ -181,16 +181,16 @@ impl ReferenceManager {
             let pod = pod.metadata.name.as_deref().unwrap_or_default();
             let message =
                 format!("PVC {namespace}/{name} was not created for pod {namespace}/{pod} (pod is not owner)");
-            return Err(Error::Pod(message));
+            return Err(Error::Setup(message));
         }
         let claim: PersistentVolumeClaim = decode("PersistentVolumeClaim", &object)?;
         let is_bound = claim.status.and_then(|s| s.phase).as_deref() == Some("Bound");
         let volume = claim.spec.and_then(|s| s.volume_name).filter(|_| is_bound);
-        let Some(volume) = volume else { return Err(Error::Pod(format!("PVC {namespace}/{name} is not bound"))) };
+        let Some(volume) = volume else { return Err(Error::Setup(format!("PVC {namespace}/{name} is not bound"))) };
         let volume: PersistentVolume = decode("PersistentVolume", &get("persistentvolumes", "", &volume).await?)?;
         let owner_uid = volume.spec.as_ref().and_then(|s| s.claim_ref.as_ref()).and_then(|c| c.uid.as_ref());
         if owner_uid != claim.metadata.uid.as_ref() {
-            return Err(Error::Pod(format!("PVC {namespace}/{name} is bound to a volume of another claim")));
+            return Err(Error::Setup(format!("PVC {namespace}/{name} is bound to a volume of another claim")));
         }
         Ok(volume)
     }

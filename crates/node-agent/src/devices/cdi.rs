@@ -59,7 +59,7 @@ impl SpecEdits {
         if !self.hooks.is_empty() {
             let reason =
                 "it needs hooks, which this container runtime does not support; install containerd 1.7 or later";
-            return Err(Error::Pod(format!("cannot use CDI device {device}: {reason}")));
+            return Err(Error::Setup(format!("cannot use CDI device {device}: {reason}")));
         }
         let or_default = |text: &String, default: &str| if text.is_empty() { default.to_owned() } else { text.clone() };
         let parse_env_var = |text: &String| {
@@ -101,7 +101,7 @@ pub fn resolve(dirs: &[PathBuf], devices: &[String]) -> Result<ContainerEdits> {
         let specs_of_kind = specs.iter().enumerate().filter(|(_, spec)| spec.kind == kind);
         let mut candidates = specs_of_kind.flat_map(|(i, spec)| spec.devices.iter().map(move |d| (i, d)));
         let Some((spec_index, spec_device)) = candidates.find(|(_, d)| d.name == device) else {
-            return Err(Error::Pod(format!("unresolvable CDI devices {name}")));
+            return Err(Error::Setup(format!("unresolvable CDI devices {name}")));
         };
         edits.merge(spec_device.container_edits.to_edits(name)?);
         if !applied_specs.contains(&spec_index) {

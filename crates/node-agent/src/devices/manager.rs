@@ -282,13 +282,13 @@ impl DeviceManager {
         if let Some(allocated_count) = allocated_count {
             if allocated_count != count {
                 let change = format!("from {allocated_count} to {count}");
-                return Err(Error::Pod(format!(
+                return Err(Error::Setup(format!(
                     "pod {uid:?} container {container:?} changed request for resource {resource:?} {change}"
                 )));
             }
             return Ok(false);
         }
-        let choice = self.state.lock().inventory.choose(uid, resource, count, nodes).map_err(Error::Pod)?;
+        let choice = self.state.lock().inventory.choose(uid, resource, count, nodes).map_err(Error::Setup)?;
         let plugin = self.plugin_client(resource)?;
         let preferred = if choice.missing_count > 0 {
             let must_include: Vec<String> = choice.must_include.iter().cloned().collect();
@@ -299,7 +299,7 @@ impl DeviceManager {
         };
         // Choose again, because other pods may have taken devices in the meantime.
         let mut state = self.state.lock();
-        let devices = state.inventory.choose(uid, resource, count, nodes).map_err(Error::Pod)?.select(&preferred);
+        let devices = state.inventory.choose(uid, resource, count, nodes).map_err(Error::Setup)?.select(&preferred);
         let (container, resource) = (container.to_owned(), resource.to_owned());
         let allocation = DeviceAllocation { container, is_init, resource, devices, edits: None };
         state.inventory.allocations.entry(uid.to_owned()).or_default().push(allocation);
@@ -317,7 +317,7 @@ impl DeviceManager {
             let allocation =
                 state.inventory.allocation(uid, container, resource).filter(|allocation| allocation.edits.is_none());
             let Some(allocation) = allocation else { return Ok(()) };
-            state.inventory.check_health(resource, &allocation.devices).map_err(Error::Pod)?;
+            state.inventory.check_health(resource, &allocation.devices).map_err(Error::Setup)?;
             allocation.devices.clone()
         };
         self.call_allocate(&self.plugin_client(resource)?, request, devices).await
@@ -343,7 +343,7 @@ impl DeviceManager {
     fn plugin_client(&self, resource: &str) -> Result<PluginClient> {
         let state = self.state.lock();
         let plugin = state.plugins.get(resource).map(|plugin| plugin.client.clone());
-        plugin.ok_or_else(|| Error::Pod(format!("unknown Device Plugin {resource}")))
+        plugin.ok_or_else(|| Error::Setup(format!("unknown Device Plugin {resource}")))
     }
 
     /// Asks the plugins to prepare a container's devices, and returns the edits that give the container access to them.

@@ -110,7 +110,7 @@ impl PluginClient {
         };
         let response = response.map_err(|status| Error::plugin(&status))?.into_inner();
         let first = response.container_responses.into_iter().next();
-        first.ok_or_else(|| Error::Pod("no containers return in allocation response".into()))
+        first.ok_or_else(|| Error::Setup("no containers return in allocation response".into()))
     }
 
     /// Calls `PreStartContainer` for a container that is about to start, if the plugin requires it.
@@ -125,7 +125,7 @@ impl PluginClient {
 }
 
 fn rpc_error(method: &str, error: &Error) -> Error {
-    Error::Pod(format!("device plugin {method} rpc failed with err: {error}"))
+    Error::Setup(format!("device plugin {method} rpc failed with err: {error}"))
 }
 
 impl PluginConnection {

@@ -86,7 +86,7 @@ impl PluginHandler for DevicePluginHandler {
         "DevicePlugin"
     }
     async fn register(&self, plugin: &Plugin) -> Result<()> {
-        DeviceManager::check_registration(&plugin.versions, &plugin.name).map_err(Error::Pod)?;
+        DeviceManager::check_registration(&plugin.versions, &plugin.name).map_err(Error::Setup)?;
         self.0.connect(plugin).await
     }
     fn deregister(&self, plugin: &Plugin) {

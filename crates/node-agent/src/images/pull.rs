@@ -283,7 +283,7 @@ impl ImagePuller {
                 Err(e) => last_error = Some(e),
             }
         }
-        Err(last_error.unwrap_or_else(|| Error::Pod("no pull was attempted".into())))
+        Err(last_error.unwrap_or_else(|| Error::Setup("no pull was attempted".into())))
     }
 
     /// Pulls an image, and records which pods may use it. Returns the image's size.
@@ -309,7 +309,7 @@ impl ImagePuller {
         let result = catch_panic("image pull", self.pull_and_record(&full_name, attempts)).await;
         let result = result.unwrap_or_else(|| {
             self.records.cancel_pull(&full_name);
-            Err(Error::Pod("the agent failed; see its log".into()))
+            Err(Error::Setup("the agent failed; see its log".into()))
         });
         let new_state = match result {
             Ok(size) => {

@@ -63,7 +63,7 @@ impl Registrar {
             let message =
                 format!("no handler registered for plugin type: {} at socket {}", info.r#type, socket.display());
             notify_registration_status(&mut client, &message).await?;
-            return Err(Error::Pod(message));
+            return Err(Error::Setup(message));
         };
         let plugin = self.plugin(info, socket);
         let result = tokio::time::timeout(HANDLER_TIMEOUT, handler.register(&plugin));
@@ -72,7 +72,7 @@ impl Registrar {
             return Ok(());
         };
         let timeout_error =
-            |_| Error::Pod(format!("the registration took longer than {} s", HANDLER_TIMEOUT.as_secs()));
+            |_| Error::Setup(format!("the registration took longer than {} s", HANDLER_TIMEOUT.as_secs()));
         if let Err(e) = result.map_err(timeout_error).flatten() {
             handler.deregister(&plugin);
             notify_registration_status(

@@ -44,7 +44,7 @@ impl PluginHandler for RecordingHandler {
     async fn register(&self, plugin: &Plugin) -> Result<()> {
         let (endpoint, versions) = (plugin.endpoint.display(), plugin.versions.join(","));
         self.calls.send(format!("register {} {endpoint} {versions}", plugin.name)).ok();
-        self.errors.lock().pop().map_or(Ok(()), |message| Err(Error::Pod(message)))
+        self.errors.lock().pop().map_or(Ok(()), |message| Err(Error::Setup(message)))
     }
     fn deregister(&self, plugin: &Plugin) {
         self.calls.send(format!("deregister {}", plugin.name)).ok();

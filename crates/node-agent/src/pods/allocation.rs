@@ -108,7 +108,7 @@ impl PodWorker {
             return Ok(());
         }
         match cgroups.memory_usage(cgroup).filter(|used| *used >= desired) {
-            Some(used) => Err(Error::Pod(format!(
+            Some(used) => Err(Error::Setup(format!(
                 "cannot decrease memory limits: attempting to set pod memory limit ({desired}) below current usage \
                  ({used})"
             ))),
@@ -132,7 +132,7 @@ impl PodWorker {
             return Ok(());
         }
         let name = &container.name;
-        Err(Error::Pod(format!(
+        Err(Error::Setup(format!(
             "attempting to set container {name:?} memory limit ({desired}) below current usage ({used})"
         )))
     }

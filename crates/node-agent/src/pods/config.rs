@@ -95,7 +95,7 @@ fn kernel_hostname(config: &Config, pod: &Pod) -> Result<String> {
     let as_fqdn = pod.spec.as_ref().is_some_and(|s| s.set_hostname_as_fqdn == Some(true));
     let Some(name) = fqdn(config, pod).filter(|_| as_fqdn) else { return Ok(hostname(config, pod)) };
     if name.len() > MAX_FQDN_LENGTH {
-        return Err(Error::Pod(format!(
+        return Err(Error::Setup(format!(
             "failed to construct FQDN from pod hostname and cluster domain, FQDN {name} is too long ({MAX_FQDN_LENGTH} \
              characters is the max, {} characters requested)",
             name.len()
@@ -322,7 +322,7 @@ fn volume_mount(
         return Ok((mount, None));
     }
     let volume = params.volumes.paths.get(&spec_mount.name).ok_or_else(|| {
-        Error::Pod(format!(
+        Error::Setup(format!(
             "cannot find volume {:?} to mount into container {:?}",
             spec_mount.name, params.container.name
         ))
@@ -348,7 +348,8 @@ fn volume_mount(
 /// Returns true if the mounts below a read-only volume should be read-only too.
 fn is_recursive_read_only(mount: &VolumeMount, is_supported: bool) -> Result<bool> {
     let name = &mount.name;
-    let reject = |reason| Err(Error::Pod(format!("volume {name:?} requested recursive read-only mode, but {reason}")));
+    let reject =
+        |reason| Err(Error::Setup(format!("volume {name:?} requested recursive read-only mode, but {reason}")));
     match mount.recursive_read_only.as_deref() {
         None | Some("Disabled") => Ok(false),
         _ if mount.read_only != Some(true) => reject("it is not read-only"),
@@ -362,7 +363,7 @@ fn is_recursive_read_only(mount: &VolumeMount, is_supported: bool) -> Result<boo
 fn volume_devices(params: &ContainerParams<'_>) -> Result<Vec<pb::Device>> {
     let device = |spec_device: &VolumeDevice| {
         let host = params.volumes.paths.get(&spec_device.name).ok_or_else(|| {
-            Error::Pod(format!(
+            Error::Setup(format!(
                 "cannot find volume {:?} to pass into container {:?}",
                 spec_device.name, params.container.name
             ))

@@ -100,7 +100,7 @@ impl EnvSources<'_> {
         match read(self.lookup, self.namespace(), name) {
             Some(entries) => Ok(entries),
             None if optional == Some(true) => Ok(BTreeMap::new()),
-            None => Err(Error::Pod(format!("{kind} {name:?} not found"))),
+            None => Err(Error::Setup(format!("{kind} {name:?} not found"))),
         }
     }
 
@@ -110,10 +110,10 @@ impl EnvSources<'_> {
         let volume = self
             .volumes
             .get(volume_name)
-            .ok_or_else(|| Error::Pod(format!("cannot find the volume {volume_name:?} referenced by FileKeyRef")))?;
+            .ok_or_else(|| Error::Setup(format!("cannot find the volume {volume_name:?} referenced by FileKeyRef")))?;
         match env_file::read_value(volume, path, key)? {
             None if selector.optional != Some(true) => {
-                Err(Error::Pod(format!("environment variable key {key:?} not found in file {path:?}")))
+                Err(Error::Setup(format!("environment variable key {key:?} not found in file {path:?}")))
             }
             value => Ok(value),
         }
@@ -150,7 +150,7 @@ impl EnvSources<'_> {
         match entries.get(key) {
             Some(v) => Ok(Some(v.clone())),
             None if optional == Some(true) => Ok(None),
-            None => Err(Error::Pod(format!("couldn't find key {key} in {kind} {}/{name}", self.namespace()))),
+            None => Err(Error::Setup(format!("couldn't find key {key} in {kind} {}/{name}", self.namespace()))),
         }
     }
 }

@@ -18,7 +18,7 @@ const BLANK: [char; 2] = [' ', '\t'];
 /// # Errors
 /// When the file cannot be read or parsed.
 pub fn read_value(volume: &Path, path: &str, key: &str) -> Result<Option<String>> {
-    let parse_error = |reason: String| Error::Pod(format!("couldn't parse env file {path:?}: {reason}"));
+    let parse_error = |reason: String| Error::Setup(format!("couldn't parse env file {path:?}: {reason}"));
     let text = match sub_path::read_file(volume, path, MAX_FILE_SIZE) {
         Err(e) if e.kind() == ErrorKind::NotFound => return Ok(None),
         text => text.map_err(|e| parse_error(e.to_string()))?,

@@ -52,7 +52,7 @@ pub fn field_value(pod: &Pod, context: &DownwardApiContext, path: &str) -> Resul
 }
 
 fn unsupported_path_error(path: &str) -> Error {
-    Error::Pod(format!("unsupported fieldPath: {path}"))
+    Error::Setup(format!("unsupported fieldPath: {path}"))
 }
 
 /// Splits `metadata.labels['key']` into `metadata.labels` and `key`.
@@ -80,11 +80,11 @@ pub fn resource_value(
     let (section, name) = selector
         .resource
         .split_once('.')
-        .ok_or_else(|| Error::Pod(format!("unsupported container resource: {}", selector.resource)))?;
+        .ok_or_else(|| Error::Setup(format!("unsupported container resource: {}", selector.resource)))?;
     let amount = match section {
         "limits" => resources::limit(container, name),
         "requests" => resources::request(container, name),
-        _ => return Err(Error::Pod(format!("unsupported container resource: {}", selector.resource))),
+        _ => return Err(Error::Setup(format!("unsupported container resource: {}", selector.resource))),
     };
     let amount = amount.unwrap_or_else(|| match (section, name) {
         ("limits", "cpu") => Quantity::from_milli(context.cpu_milli),
@@ -93,7 +93,7 @@ pub fn resource_value(
     });
     let divisor_text = selector.divisor.as_ref().map(|d| d.0.as_str()).filter(|d| !d.is_empty() && *d != "0");
     let divisor = match divisor_text {
-        Some(d) => Quantity::from_str(d).map_err(|e| Error::Pod(e.to_string()))?,
+        Some(d) => Quantity::from_str(d).map_err(|e| Error::Setup(e.to_string()))?,
         None => Quantity::from_int(1),
     };
     let (amount, divisor) = match name {

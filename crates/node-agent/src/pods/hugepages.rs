@@ -64,7 +64,7 @@ pub fn mount_option(medium: &str, pod: &Pod) -> Result<Option<String>> {
     let Some(suffix) = medium.strip_prefix(MEDIUM) else { return Ok(None) };
     let medium_size = suffix.strip_prefix('-').map(|size| size.parse::<Quantity>().map(Quantity::value));
     let medium_size =
-        medium_size.transpose().map_err(|_| Error::Pod(format!("medium {medium} has no valid page size")))?;
+        medium_size.transpose().map_err(|_| Error::Setup(format!("medium {medium} has no valid page size")))?;
     let containers = pod.spec.iter().flat_map(|s| spec::non_ephemeral_containers(s).map(|(c, _)| c));
     let mut sizes: BTreeSet<i64> = containers.flat_map(|c| container_requests(c).into_keys()).collect();
     if let Some(medium_size) = medium_size {
@@ -75,11 +75,11 @@ pub fn mount_option(medium: &str, pod: &Pod) -> Result<Option<String>> {
         (Some(size), None) => Ok(Some(format!("pagesize={}", kernel_name(size).trim_end_matches('B')))),
         (Some(_), Some(_)) => {
             let message = format!("medium: {medium} can't be used if container requests multiple huge page sizes");
-            Err(Error::Pod(message))
+            Err(Error::Setup(message))
         }
         (None, _) => {
             let detail = "hugePages storage requested, but there is no resource request for huge pages";
-            Err(Error::Pod(format!("medium {medium}: {detail}")))
+            Err(Error::Setup(format!("medium {medium}: {detail}")))
         }
     }
 }

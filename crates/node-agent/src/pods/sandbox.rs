@@ -55,7 +55,7 @@ async fn run_sandbox(worker: &mut PodWorker, pod: &Pod, attempt: u32) -> Result<
     let handler = runtime_handler(&context, pod).await?;
     if user_namespaces::is_requested(pod) && !context.features.handler(&handler).user_namespaces {
         let subject = if handler.is_empty() { "runtime".into() } else { format!("RuntimeClass handler {handler:?}") };
-        return Err(Error::Pod(format!(
+        return Err(Error::Setup(format!(
             "can't set `spec.hostUsers: false`, {subject} does not support user namespaces"
         )));
     }
@@ -111,7 +111,7 @@ async fn runtime_handler(context: &PodContext, pod: &Pod) -> Result<String> {
         return Ok(String::new());
     };
     let classes = Resource::new("node.k8s.io", "v1", "runtimeclasses");
-    let lookup_error = |e| Error::Pod(format!("get runtime handler: {e}"));
+    let lookup_error = |e| Error::Setup(format!("get runtime handler: {e}"));
     let response = context.writer.transport().get(&classes, "", class).await.map_err(lookup_error)?;
     let class: RuntimeClass =
         response.deserialize().map_err(|source| Error::Decode { target: "RuntimeClass", source })?;

@@ -201,7 +201,7 @@ fn check_not_root(params: &SecurityContextParams<'_>, user: Option<i64>) -> Resu
     let (namespace, name, uid) = identity(params.pod);
     let reject = |reason: &str| {
         let container = &params.container.name;
-        Err(Error::Pod(format!("{reason} (pod: \"{name}_{namespace}({uid})\", container: {container})")))
+        Err(Error::Setup(format!("{reason} (pod: \"{name}_{namespace}({uid})\", container: {container})")))
     };
     let image = params.image;
     match (user, image.uid.as_ref().map(|u| u.value), image.username.as_str()) {

@@ -296,7 +296,7 @@ impl ContainerStart<'_> {
         }
         let task = tokio::task::spawn_blocking(move || sub_paths.iter().try_for_each(SubPath::bind));
         let result = tokio::select! {
-            result = task => result.unwrap_or_else(|e| Err(Error::Pod(e.to_string()))),
+            result = task => result.unwrap_or_else(|e| Err(Error::Setup(e.to_string()))),
             () = worker.wait_for_termination() => return Err(StartError::PodTerminating),
         };
         result.map_err(|e| self.waiting_error("CreateContainerConfigError", e.to_string()))

@@ -101,7 +101,9 @@ fn find_free_range_start(pods_dir: &Path) -> Result<u32> {
     let mut free_first_ids = available_slots(&users, &groups)?
         .map(|slot| slot * IDS_PER_POD)
         .filter(|first| !used_first_ids.contains(first));
-    free_first_ids.next().ok_or_else(|| Error::Pod("could not find an empty slot to allocate a user namespace".into()))
+    free_first_ids
+        .next()
+        .ok_or_else(|| Error::Setup("could not find an empty slot to allocate a user namespace".into()))
 }
 
 /// Returns the slots available to pods: those that hold the subordinate IDs of the user `kubelet`, or else all IDs from

@@ -325,7 +325,7 @@ impl ResourceManagers {
         self.release(uid);
         let Some(claims) = &self.claims else { return Ok(()) };
         let result = claims.unprepare(uid).await;
-        result.map_err(|e| Error::Pod(format!("unprepare dynamic resources: {e}")))
+        result.map_err(|e| Error::Setup(format!("unprepare dynamic resources: {e}")))
     }
 
     /// Returns the UIDs of all pods that hold CPUs, memory, devices or ResourceClaims.
@@ -341,7 +341,7 @@ impl ResourceManagers {
     /// When the claims cannot be prepared yet. The pod then has to wait.
     pub async fn prepare_claims(&self, pod: &Pod) -> Result<()> {
         let Some(claims) = &self.claims else { return Ok(()) };
-        claims.prepare(pod).await.map_err(|e| Error::Pod(format!("prepare dynamic resources: {e}")))
+        claims.prepare(pod).await.map_err(|e| Error::Setup(format!("prepare dynamic resources: {e}")))
     }
 
     /// Prepares the devices for a container that is about to start, and returns its device, CPU and memory settings.

@@ -36,7 +36,7 @@ impl ResourcePolicies {
         let uses_numa = settings.static_memory || settings.topology != TopologyPolicy::None;
         if uses_numa && machine.nodes.len() > settings.max_numa_nodes {
             let limit = settings.max_numa_nodes;
-            return Err(Error::Pod(format!("unsupported on machines with more than {limit} NUMA Nodes")));
+            return Err(Error::Setup(format!("unsupported on machines with more than {limit} NUMA Nodes")));
         }
         let cpu = || cpu_policy(&settings, &machine, reservation.cpu_milli);
         let memory = || memory_policy(&settings, &machine, reservation.memory);
@@ -55,11 +55,11 @@ fn cpu_policy(settings: &ResourceManagerSettings, machine: &Machine, reserved_mi
     };
     if reserved.is_empty() {
         let remedy = "reserve some with --system-reserved cpu=1 or --reserved-cpus 0";
-        return Err(Error::Pod(format!("the static policy of the CPU manager needs CPUs for the system; {remedy}")));
+        return Err(Error::Setup(format!("the static policy of the CPU manager needs CPUs for the system; {remedy}")));
     }
     let unknown_cpus = reserved.difference(&machine.all_cpus());
     if !unknown_cpus.is_empty() {
-        return Err(Error::Pod(format!("--reserved-cpus {reserved}: this machine has no CPU {unknown_cpus}")));
+        return Err(Error::Setup(format!("--reserved-cpus {reserved}: this machine has no CPU {unknown_cpus}")));
     }
     let (full_cores, strict_reservation) = (settings.full_cores, settings.strict_reservation);
     Ok(StaticCpuPolicy { reserved, full_cores, strict_reservation })
@@ -80,7 +80,7 @@ fn memory_policy(settings: &ResourceManagerSettings, machine: &Machine, reserved
     }
     let configured = &settings.reserved_memory;
     if let Some(unknown_node) = configured.keys().find(|id| !machine.nodes.contains_key(id)) {
-        return Err(Error::Pod(format!("--reserved-memory {unknown_node}: this machine has no such NUMA node")));
+        return Err(Error::Setup(format!("--reserved-memory {unknown_node}: this machine has no such NUMA node")));
     }
     let names: BTreeSet<&String> = configured.values().flat_map(BTreeMap::keys).collect();
     for name in names {
@@ -88,7 +88,7 @@ fn memory_policy(settings: &ResourceManagerSettings, machine: &Machine, reserved
         let total = amounts.fold(0_u64, |sum, amount| sum.saturating_add(*amount));
         let expected_bytes = if name == "memory" { expected_bytes } else { 0 };
         if total != expected_bytes {
-            return Err(Error::Pod(format!(
+            return Err(Error::Setup(format!(
                 "--reserved-memory: the total amount \"{total}\" of type {name:?} is not equal to the value \
                  \"{expected_bytes}\" determined by Node Allocatable feature"
             )));

@@ -166,7 +166,7 @@ impl CsiVolumes {
     fn driver(&self, name: &str) -> Result<Driver> {
         let driver = self.drivers.borrow().get(name).map(|registered| registered.driver.clone());
         let message = || format!("driver name {name} not found in the list of registered CSI drivers");
-        driver.ok_or_else(|| Error::Pod(message()))
+        driver.ok_or_else(|| Error::Setup(message()))
     }
 
     /// Returns a volume's record, or `None` if the volume has been fully unmounted and is therefore no longer tracked.

@@ -50,7 +50,7 @@ pub(super) fn files(
         } else if let Some(resource_ref) = &item.resource_field_ref {
             let name = resource_ref.container_name.as_deref().unwrap_or_default();
             let found = context.pod.spec.as_ref().and_then(|s| spec::find_container(s, name));
-            let (container, _) = found.ok_or_else(|| Error::Pod(format!("container {name:?} not found")))?;
+            let (container, _) = found.ok_or_else(|| Error::Setup(format!("container {name:?} not found")))?;
             fields::resource_value(&container, context.downward_api_context, resource_ref)?
         } else {
             continue;

@@ -31,7 +31,7 @@ pub(super) fn is_mounted(dir: &Path) -> bool {
 /// Runs a step that may block for a long time, for example because a volume has many files or a file server does not
 /// respond. It runs on a blocking thread, so it does not stall the rest of the agent.
 pub(super) async fn run_blocking(step: impl FnOnce() -> Result<()> + Send + 'static) -> Result<()> {
-    tokio::task::spawn_blocking(step).await.unwrap_or_else(|e| Err(Error::Pod(e.to_string())))
+    tokio::task::spawn_blocking(step).await.unwrap_or_else(|e| Err(Error::Setup(e.to_string())))
 }
 
 /// Removes a file, or a directory with its contents. Fails if something is mounted on the directory, so that a volume's

@@ -52,7 +52,7 @@ fn resolve_path(paths: &Paths, source: &HostPathVolumeSource) -> Result<PathBuf>
     if matches_type(path_type, &path) {
         return Ok(path);
     }
-    Err(Error::Pod(format!("hostPath type check failed: {} is not {}", path.display(), type_description(path_type))))
+    Err(Error::Setup(format!("hostPath type check failed: {} is not {}", path.display(), type_description(path_type))))
 }
 
 fn matches_type(path_type: &str, path: &Path) -> bool {

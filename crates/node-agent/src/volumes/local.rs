@@ -61,14 +61,14 @@ fn resolve_path(paths: &Paths, volume: &PersistentVolume, source: &LocalVolumeSo
     let name = volume.metadata.name.as_deref().unwrap_or_default();
     let annotation = |key: &str| volume.metadata.annotations.as_ref().and_then(|a| a.get(key)).map(String::as_str);
     if annotation(NODE_ANNOTATION).is_some_and(|volume_node| volume_node != node) {
-        return Err(Error::Pod(format!(
+        return Err(Error::Setup(format!(
             "MountVolume.NodeAffinity check failed for volume {name:?} : no matching NodeSelectorTerms"
         )));
     }
     if annotation(PROVISIONED_BY) == Some(PROVISIONER) && volume_dir(paths, name).is_some_and(|dir| dir == path) {
         ownership::create_shared_dir(&path, None)?;
     }
-    if path.exists() { Ok(path) } else { Err(Error::Pod(format!("path {:?} does not exist", source.path))) }
+    if path.exists() { Ok(path) } else { Err(Error::Setup(format!("path {:?} does not exist", source.path))) }
 }
 
 /// Returns the directory of a provisioned volume, or `None` if the name would escape the storage directory.
@@ -116,7 +116,7 @@ fn volumes_to_reclaim(node: &Node) -> Vec<String> {
 }
 
 async fn remove(paths: &Paths, volume: &str) -> Result<()> {
-    let dir = volume_dir(paths, volume).ok_or_else(|| Error::Pod(format!("invalid volume name {volume:?}")))?;
+    let dir = volume_dir(paths, volume).ok_or_else(|| Error::Setup(format!("invalid volume name {volume:?}")))?;
     // Removing many files is slow and blocks.
     run_blocking(move || remove_files(&dir)).await
 }

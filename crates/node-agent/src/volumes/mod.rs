@@ -102,7 +102,7 @@ async fn set_up_volume(context: &mut VolumeContext<'_>, paths: &Paths, volume: &
         }
         return Ok(path);
     }
-    Err(Error::Pod("this type of volume is not supported".into()))
+    Err(Error::Setup("this type of volume is not supported".into()))
 }
 
 fn volume_error(volume: &Volume, error: Error) -> Error {

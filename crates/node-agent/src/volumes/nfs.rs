@@ -93,7 +93,7 @@ async fn set_up(export: &NfsMount, dir: &Path, program: &str) -> Result<()> {
     let mount_error = |reason: String, output: &[u8]| {
         let output = String::from_utf8_lossy(output);
         let command = format!("Mounting command: {program}\nMounting arguments: {arguments_text}");
-        Error::Pod(format!("mount failed: {reason}\n{command}\nOutput: {}\n", output.trim_end()))
+        Error::Setup(format!("mount failed: {reason}\n{command}\nOutput: {}\n", output.trim_end()))
     };
     let mut command = tokio::process::Command::new(program);
     command.args(&arguments).stdin(Stdio::null()).kill_on_drop(true);

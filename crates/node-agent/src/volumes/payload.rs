@@ -54,7 +54,7 @@ pub fn project_keys(
                 );
             }
             None if optional => {}
-            None => return Err(Error::Pod(format!("{kind} references non-existent {kind} key: {}", item.key))),
+            None => return Err(Error::Setup(format!("{kind} references non-existent {kind} key: {}", item.key))),
         }
     }
     Ok(payload)
@@ -69,7 +69,7 @@ pub fn clean_relative_path(path: &str) -> Result<String> {
     let components: Vec<&str> = path.split('/').filter(|component| !matches!(*component, "" | ".")).collect();
     let has_valid_start = !path.starts_with('/') && components.first().is_some_and(|first| !first.starts_with(".."));
     if !has_valid_start || components.contains(&"..") {
-        return Err(Error::Pod(format!("invalid path {path:?}: must be relative and must not contain \"..\"")));
+        return Err(Error::Setup(format!("invalid path {path:?}: must be relative and must not contain \"..\"")));
     }
     Ok(components.join("/"))
 }

@@ -49,7 +49,7 @@ fn is_claim_read_only(volume: &Volume) -> bool {
 /// Sets up the PersistentVolume that a pod's claim is bound to, and returns its path on this node.
 async fn set_up_claim(context: &mut VolumeContext<'_>, target: &PodVolume<'_>, claim: ClaimRef<'_>) -> Result<PathBuf> {
     let volume = context.lookup.bound_volume(context.pod, claim).await?;
-    let volume = csi_migration::translate(&volume).map_err(Error::Pod)?.unwrap_or(volume);
+    let volume = csi_migration::translate(&volume).map_err(Error::Setup)?.unwrap_or(volume);
     let spec = volume.spec.clone().unwrap_or_default();
     let name = volume.metadata.name.as_deref().unwrap_or_default();
     // The ownership does not change if the pod only reads the volume.
@@ -62,5 +62,5 @@ async fn set_up_claim(context: &mut VolumeContext<'_>, target: &PodVolume<'_>, c
         }
         return Ok(path);
     }
-    Err(Error::Pod("this type of persistent volume is not supported".into()))
+    Err(Error::Setup("this type of persistent volume is not supported".into()))
 }

@@ -47,7 +47,7 @@ async fn payload(context: &mut VolumeContext<'_>, volume: &ProjectedVolumeSource
         } else if let Some(source) = &projection.service_account_token {
             token_payload(context, source, mode, dir).await?
         } else {
-            return Err(Error::Pod("this type of projection is not supported".into()));
+            return Err(Error::Setup("this type of projection is not supported".into()));
         };
         payload.extend(files);
     }

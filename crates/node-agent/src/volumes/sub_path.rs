@@ -20,12 +20,12 @@ use std::path::{Component, Path, PathBuf};
 /// When the path escapes the volume, through `..` or a link.
 pub fn bind(volume: &Path, sub_path: &str, mount_point: &Path) -> Result<()> {
     let open_error = |e: Errno| match e {
-        Errno::EXDEV => Error::Pod(format!("subPath {sub_path:?} leads out of the volume")),
+        Errno::EXDEV => Error::Setup(format!("subPath {sub_path:?} leads out of the volume")),
         e => Error::file("open", &volume.join(sub_path))(e.into()),
     };
     let path = Path::new(sub_path);
     if path.is_absolute() || path.components().any(|part| part == Component::ParentDir) {
-        return Err(Error::Pod(format!("subPath {sub_path:?} must be relative and must not contain \"..\"")));
+        return Err(Error::Setup(format!("subPath {sub_path:?} must be relative and must not contain \"..\"")));
     }
     let fd = open_or_create_beneath(volume, path).map_err(open_error)?;
     unbind(mount_point).map_err(Error::file("clear", mount_point))?;

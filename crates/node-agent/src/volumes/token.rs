@@ -44,7 +44,7 @@ impl Token {
             .map_err(|source| Error::Decode { target: "TokenRequest", source })?;
         let status = response.status.unwrap_or_default();
         let (Some(text), Some(expires)) = (status.token, status.expiration_timestamp) else {
-            return Err(Error::Pod("the API returned no token".into()));
+            return Err(Error::Setup("the API returned no token".into()));
         };
         let remaining = expires.0.duration_since(now);
         Ok(Self { text, refresh_at: now + (remaining * RENEW_AT_PERCENT / 100).min(MAX_AGE), expires_at: expires.0 })

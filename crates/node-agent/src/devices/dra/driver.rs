@@ -103,7 +103,7 @@ impl DriverClient {
             let response: Response<R> = client.unary(Request::new(request), path, ProstCodec::default()).await?;
             Ok(response)
         };
-        call(CALL_TIMEOUT, rpc).await.map_err(|e| Error::Pod(format!("{method}: {e}")))
+        call(CALL_TIMEOUT, rpc).await.map_err(|e| Error::Setup(format!("{method}: {e}")))
     }
 }
 

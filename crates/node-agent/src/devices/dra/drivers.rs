@@ -70,11 +70,11 @@ impl Drivers {
     pub(super) fn add(self: &Arc<Self>, plugin: &Plugin) -> Result<()> {
         let (name, endpoint) = (&plugin.name, &plugin.endpoint);
         if !names::subdomain(name).is_empty() {
-            return Err(Error::Pod(format!("invalid DRA driver name {name:?}")));
+            return Err(Error::Setup(format!("invalid DRA driver name {name:?}")));
         }
         let service = choose_service(&plugin.versions).map_err(|reason| {
             let endpoint = endpoint.display();
-            Error::Pod(format!(
+            Error::Setup(format!(
                 "invalid supported gRPC versions of DRA driver plugin {name} at endpoint {endpoint}: {reason}"
             ))
         })?;
@@ -123,7 +123,7 @@ impl Drivers {
         let state = self.state.lock();
         let instances = state.drivers.get(name).map(Vec::as_slice).unwrap_or_default();
         let instance = instances.iter().rev().find(|driver| driver.is_connected).or(instances.last());
-        instance.map(|d| d.client.clone()).ok_or_else(|| Error::Pod(format!("DRA driver {name} is not registered")))
+        instance.map(|d| d.client.clone()).ok_or_else(|| Error::Setup(format!("DRA driver {name} is not registered")))
     }
 
     /// Returns the health of a device.

@@ -77,7 +77,7 @@ impl ClaimManager {
     /// When a claim cannot be used, or its driver is not registered or returns an error. The pod then cannot start yet.
     pub async fn prepare(&self, pod: &Pod) -> Result<()> {
         let mut required_claims = BTreeMap::new();
-        for claim in claims::pod_claims(pod).map_err(Error::Pod)? {
+        for claim in claims::pod_claims(pod).map_err(Error::Setup)? {
             let claim = self.fetch_required_claim(pod, &claim).await?;
             required_claims.insert(claim.request.uid.clone(), claim);
         }
@@ -120,11 +120,11 @@ impl ClaimManager {
     async fn fetch_required_claim(&self, pod: &Pod, claim: &PodClaim) -> Result<RequiredClaim> {
         let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
         let result = self.transport.get(&typed::resource::<ResourceClaim>(), namespace, &claim.name).await;
-        let object = result.map_err(|e| Error::Pod(format!("fetch ResourceClaim {}: {e}", claim.name)))?;
+        let object = result.map_err(|e| Error::Setup(format!("fetch ResourceClaim {}: {e}", claim.name)))?;
         let resource_claim: ResourceClaim =
             object.deserialize().map_err(|source| Error::Decode { target: "ResourceClaim", source })?;
         let mut drivers = BTreeMap::new();
-        for name in claims::claim_drivers(pod, claim, &resource_claim).map_err(Error::Pod)? {
+        for name in claims::claim_drivers(pod, claim, &resource_claim).map_err(Error::Setup)? {
             let client = self.drivers.client(&name).inspect_err(|_| {
                 // The pod is notified when a driver registers.
                 self.waiting_pods.lock().extend(pod.metadata.uid.clone());
@@ -210,10 +210,10 @@ impl ClaimManager {
         let claims = self.claims.lock();
         let used_claims = container_claims(&claims, pod, container);
         let references = container.resources.iter().flat_map(|r| r.claims.iter().flatten());
-        let pod_claims = claims::pod_claims(pod).map_err(Error::Pod)?;
+        let pod_claims = claims::pod_claims(pod).map_err(Error::Setup)?;
         for claim in references.filter(|r| pod_claims.iter().any(|claim| claim.name_in_pod == r.name)) {
             if !used_claims.iter().any(|used_claim| used_claim.name_in_pod == claim.name) {
-                return Err(Error::Pod(format!("unable to get claim info for ResourceClaim {}", claim.name)));
+                return Err(Error::Setup(format!("unable to get claim info for ResourceClaim {}", claim.name)));
             }
         }
         Ok(used_claims.iter().flat_map(|claim| claim.devices().flat_map(|(_, d)| d.cdi_devices.clone())).collect())
@@ -261,14 +261,14 @@ fn check_results<T>(method: &str, requests: &[pb::Claim], results: ClaimResults<
     let mut values_by_uid = Vec::new();
     for (uid, result) in results {
         let Some(claim) = requests.iter().find(|claim| claim.uid == uid) else {
-            return Err(Error::Pod(format!("{method} returned result for unknown claim UID {uid}")));
+            return Err(Error::Setup(format!("{method} returned result for unknown claim UID {uid}")));
         };
-        let to_error = |reason| Error::Pod(format!("{method} failed for ResourceClaim {}: {reason}", claim.name));
+        let to_error = |reason| Error::Setup(format!("{method} failed for ResourceClaim {}: {reason}", claim.name));
         values_by_uid.push((uid, result.map_err(to_error)?));
     }
     match requests.len() - values_by_uid.len() {
         0 => Ok(values_by_uid),
-        skipped => Err(Error::Pod(format!("{method} skipped {skipped} ResourceClaims"))),
+        skipped => Err(Error::Setup(format!("{method} skipped {skipped} ResourceClaims"))),
     }
 }
 

@@ -41,7 +41,7 @@ impl Driver {
         let info = call(INFO_TIMEOUT, identity.get_plugin_info(pb::GetPluginInfoRequest {})).await?;
         if info.name != plugin.name {
             let message = format!("the driver at {} has the name {:?}", plugin.endpoint.display(), info.name);
-            return Err(Error::Pod(message));
+            return Err(Error::Setup(message));
         }
         let mut client = NodeClient::new(channel);
         let response = call(INFO_TIMEOUT, client.node_get_capabilities(pb::NodeGetCapabilitiesRequest {})).await?;

@@ -204,13 +204,13 @@ impl CsiVolumes {
         };
         let status = attachment.status.unwrap_or_default();
         if attachment.metadata.deletion_timestamp.is_some() {
-            return Err(Error::Pod("volume attachment is being deleted".into()));
+            return Err(Error::Setup("volume attachment is being deleted".into()));
         }
         if timed_out || !status.attached {
             let (driver, handle) = (&request.id.driver, &request.id.handle);
             let detail =
                 status.attach_error.and_then(|e| e.message).map(|detail| format!(": {detail}")).unwrap_or_default();
-            return Err(Error::Pod(format!(
+            return Err(Error::Setup(format!(
                 "timed out waiting for external-attacher of {driver} CSI driver to attach volume {handle}{detail}"
             )));
         }
@@ -234,7 +234,7 @@ impl CsiVolumes {
             if volume.mounts.values().any(PodMount::is_ready) {
                 let message =
                     "the volume was detached while other pods on this node were using it; they have to end first";
-                return Err(Error::Pod(message.into()));
+                return Err(Error::Setup(message.into()));
             }
             volume.record.clone()
         };

@@ -38,7 +38,7 @@ impl DriverInfo {
     /// When the driver has no ID for the node.
     pub(super) fn new(name: &str, info: pb::NodeGetInfoResponse) -> Result<Self> {
         if info.node_id.is_empty() {
-            return Err(Error::Pod(format!("the CSI driver {name} has no ID for this node")));
+            return Err(Error::Setup(format!("the CSI driver {name} has no ID for this node")));
         }
         let topology: BTreeMap<String, String> =
             info.accessible_topology.map(|t| t.segments.into_iter().collect()).unwrap_or_default();
@@ -87,7 +87,7 @@ impl NodeInfoWriter {
         let Ok(Ok(node)) = tokio::time::timeout(TOPOLOGY_CHECK_TIMEOUT, get_node).await else { return Ok(()) };
         for (key, value) in &info.topology {
             if let Some(label) = node.metadata.label(key).filter(|label| label != value) {
-                return Err(Error::Pod(format!(
+                return Err(Error::Setup(format!(
                     "detected topology value collision: driver reported {key:?}:{value:?} but existing label is \
                      {key:?}:{label:?}"
                 )));

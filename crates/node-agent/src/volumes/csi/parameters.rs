@@ -51,7 +51,7 @@ impl CsiVolumes {
         let Some(SecretReference { name, namespace }) = reference else { return Ok(HashMap::new()) };
         let (namespace, name) = (namespace.as_deref().unwrap_or_default(), name.as_deref().unwrap_or_default());
         let object = self.writer.transport().get(&Resource::new("", "v1", "secrets"), namespace, name).await;
-        let object = object.map_err(|e| Error::Pod(format!("fetching {field} {namespace}/{name} failed: {e}")))?;
+        let object = object.map_err(|e| Error::Setup(format!("fetching {field} {namespace}/{name} failed: {e}")))?;
         let secret: Secret = object.deserialize().map_err(|source| Error::Decode { target: "Secret", source })?;
         let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
         Ok(secret.data.into_iter().flatten().map(|(key, value)| (key, text(value.0))).collect())

@@ -47,7 +47,7 @@ impl PluginHandler for CsiDriverHandler {
         if let Some(other_instance) = other_instance
             && other_instance.is_alive().await
         {
-            return Err(Error::Pod(format!("another driver with the name {} is already registered", plugin.name)));
+            return Err(Error::Setup(format!("another driver with the name {} is already registered", plugin.name)));
         }
         let info = DriverInfo::new(&plugin.name, driver.node_info().await?)?;
         volumes.node_info.check_topology(&info).await?;
@@ -81,7 +81,7 @@ fn check_versions(plugin: &Plugin) -> Result<()> {
         return Ok(());
     }
     let (name, versions) = (&plugin.name, &plugin.versions);
-    Err(Error::Pod(format!("CSI driver {name} failed. None of the versions specified {versions:?} are supported")))
+    Err(Error::Setup(format!("CSI driver {name} failed. None of the versions specified {versions:?} are supported")))
 }
 
 /// Periodically refreshes a driver's volume limit, at the interval that its CSIDriver object sets in

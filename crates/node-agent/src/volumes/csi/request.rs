@@ -187,13 +187,13 @@ impl VolumeRequest {
         let (name, mode) = (&self.id.driver, if self.is_ephemeral() { "Ephemeral" } else { "Persistent" });
         let Some(spec) = driver_spec else {
             let message = format!("volume mode {mode:?} not supported by driver {name} (no CSIDriver object)");
-            return if self.is_ephemeral() { Err(Error::Pod(message)) } else { Ok(()) };
+            return if self.is_ephemeral() { Err(Error::Setup(message)) } else { Ok(()) };
         };
         let modes = spec.volume_lifecycle_modes.as_deref().unwrap_or_default();
         if modes.iter().any(|m| m == mode) || modes.is_empty() && !self.is_ephemeral() {
             return Ok(());
         }
-        Err(Error::Pod(format!("volume mode {mode:?} not supported by driver {name} (only supports {modes:?})")))
+        Err(Error::Setup(format!("volume mode {mode:?} not supported by driver {name} (only supports {modes:?})")))
     }
 
     /// Returns the CSI volume capability, which describes how the pod uses the volume.
@@ -242,7 +242,7 @@ impl VolumeRequest {
 /// Checks that a driver's name is safe to use as a path component.
 fn check_driver_name(name: &str) -> Result<()> {
     if name.is_empty() || name.starts_with('.') || name.contains('/') {
-        return Err(Error::Pod(format!("invalid CSI driver name: {name:?}")));
+        return Err(Error::Setup(format!("invalid CSI driver name: {name:?}")));
     }
     Ok(())
 }
@@ -258,7 +258,7 @@ fn check_volume_mode(pod: &Pod, name: &str, block: bool) -> Result<()> {
             false if is_device => "Filesystem, but is specified in volumeDevices",
             _ => continue,
         };
-        return Err(Error::Pod(format!("volume {name} has volumeMode {mismatch}")));
+        return Err(Error::Setup(format!("volume {name} has volumeMode {mismatch}")));
     }
     Ok(())
 }
@@ -326,12 +326,12 @@ mod tests {
     #[test]
     fn errors_name_the_driver_and_the_step_as_the_kubelet_does() {
         let mut request = request(&[], "");
-        let cause = Error::Pod("rpc error: code = Internal desc = broken".into());
+        let cause = Error::Setup("rpc error: code = Internal desc = broken".into());
         let message = Error::from(request.step_error(MountStep::Stage, &cause)).to_string();
         let detail = "CSI driver d.example.com: rpc error: code = Internal desc = broken";
         assert_eq!(message, format!("MountVolume.MountDevice failed for volume \"pvc-1\" : {detail}"));
         request.block = true;
-        let cause = Error::Pod("driver name d.example.com not found".into());
+        let cause = Error::Setup("driver name d.example.com not found".into());
         let message = Error::from(request.step_error(MountStep::Publish, &cause)).to_string();
         assert_eq!(message, "MapVolume.MapPodDevice failed for volume \"pvc-1\" : driver name d.example.com not found");
     }

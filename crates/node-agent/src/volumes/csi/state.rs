@@ -161,12 +161,12 @@ impl VolumeState {
     /// Checks that a pod may use the volume alongside the pods that already use it.
     pub(super) fn check_can_share(&self, request: &VolumeRequest) -> Result<()> {
         if self.record.block != request.block {
-            return Err(Error::Pod("the volume is in use with another volumeMode".into()));
+            return Err(Error::Setup("the volume is in use with another volumeMode".into()));
         }
         let is_shared = self.mounts.keys().any(|pod_uid| pod_uid != request.pod_uid());
         if is_shared && request.is_read_write_once_pod() {
             let message = "volume uses the ReadWriteOncePod access mode and is already in use by another pod";
-            return Err(Error::Pod(message.into()));
+            return Err(Error::Setup(message.into()));
         }
         Ok(())
     }
