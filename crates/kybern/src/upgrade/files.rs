@@ -318,7 +318,7 @@ mod tests {
         }
         assert_eq!(installed_content(&files), "new");
         let error = files.count_start(&files.program).unwrap_err().to_string();
-        assert!(error.contains("ended 3 times: no quorum"), "{error}");
+        assert!(error.contains("exited 3 times: no quorum"), "{error}");
         assert_eq!((installed_content(&files).as_str(), files.is_on_trial()), ("old", false));
         let failure = files.failure().unwrap();
         assert!(failure.reason.contains("no quorum") && failure.program == FileHash::of(b"old"), "{failure:?}");
