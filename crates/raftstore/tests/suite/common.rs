@@ -93,11 +93,18 @@ pub fn config(dir: &Path, id: Option<MemberId>, port: u16, tls: &Tls) -> Config 
 
 /// Copies the data of a member. If the member is running, the copy is what a crash would leave behind.
 pub fn copy_data(from: &Path) -> TempDir {
-    let copy = TempDir::new().unwrap();
-    for file in std::fs::read_dir(from).unwrap().map(Result::unwrap) {
-        std::fs::copy(file.path(), copy.path().join(file.file_name())).unwrap();
+    let file_names = || -> std::collections::BTreeSet<_> {
+        std::fs::read_dir(from).unwrap().map(|file| file.unwrap().file_name()).collect()
+    };
+    // RocksDB creates and deletes files in the background. A copy that overlaps with such a change is incomplete.
+    for _ in 0..100 {
+        let (copy, names) = (TempDir::new().unwrap(), file_names());
+        let is_copied = names.iter().all(|name| std::fs::copy(from.join(name), copy.path().join(name)).is_ok());
+        if is_copied && names == file_names() {
+            return copy;
+        }
     }
-    copy
+    panic!("cannot copy {}", from.display());
 }
 
 /// A member with its own Tokio runtime, so that dropping it stops all its tasks immediately, as if it were killed.
