@@ -10,7 +10,7 @@ use std::time::Duration;
 /// The interval between two renewals of a lease, as in Kubernetes.
 pub const RENEW_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The average number of nodes that renew their leases at the same time, at most.
+/// Number of nodes per renewal slot. A hash assigns the slots, so a slot may have somewhat more or fewer.
 const NODES_PER_SLOT: usize = 32;
 
 /// Returns how long after the start of each interval a node renews its lease.

@@ -33,7 +33,7 @@ use tokio_util::sync::CancellationToken;
 
 /// Timeout for a TLS handshake with an endpoint.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long an idle connection stays open.
+/// Time after which an idle connection is closed.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Interval at which expired and closed connections are removed from the pool.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
@@ -94,9 +94,9 @@ impl Http1Pool {
         // A short response has already arrived in full, so its connection is free. An upload must continue even while
         // the client does not read the response, so it cannot depend on the response's body being polled.
         let is_polled_by_body = !connection.is_idle() && request_body.is_end_stream();
-        let lease = Lease { pool: self.clone(), key, connection: Some(connection) };
-        let lease = is_polled_by_body.then_some(lease);
-        Ok(response.map(|body| UpstreamBody { body, lease }))
+        let pooled = PooledConnection { pool: self.clone(), key, connection: Some(connection) };
+        let pooled = is_polled_by_body.then_some(pooled);
+        Ok(response.map(|body| UpstreamBody { body, pooled }))
     }
 
     async fn connect(&self, endpoint: SocketAddr, tls: bool) -> Result<Connection, SendError> {
@@ -162,7 +162,7 @@ impl Http1Pool {
     }
 }
 
-/// Starts a task if there is a runtime. A lease may be dropped outside of one.
+/// Starts a task if there is a runtime. A [`PooledConnection`] may be dropped outside of one.
 fn spawn(task: impl Future<Output = ()> + Send + 'static) {
     if let Ok(runtime) = Handle::try_current() {
         runtime.spawn(task);
@@ -200,7 +200,7 @@ impl Connection {
         self.io.is_some() && !self.sender.is_ready()
     }
 
-    /// Does the I/O that has become possible since the last call.
+    /// Polls the connection for reads and writes, if it has been woken since the last call.
     fn advance(&mut self) {
         if self.relay.reset()
             && let Some(io) = &mut self.io
@@ -281,16 +281,16 @@ impl Wake for WakeRelay {
     }
 }
 
-/// A connection that has received a response's headers. Dropping the lease returns the connection to the pool. If the
-/// connection is still busy, a task polls it until then.
-struct Lease {
+/// A connection that has received a response's headers. It returns to the pool when it is dropped. If it is still busy,
+/// a task first polls it until it is idle.
+struct PooledConnection {
     pool: Arc<Http1Pool>,
     key: PoolKey,
-    /// Only `None` while the lease is being dropped.
+    /// Only `None` while this value is being dropped.
     connection: Option<Connection>,
 }
 
-impl Drop for Lease {
+impl Drop for PooledConnection {
     fn drop(&mut self) {
         let Some(mut connection) = self.connection.take() else { return };
         if connection.is_busy() {
@@ -309,12 +309,12 @@ impl Drop for Lease {
 pub(crate) struct UpstreamBody {
     body: Incoming,
     /// The connection, if it must be polled for the body to arrive.
-    lease: Option<Lease>,
+    pooled: Option<PooledConnection>,
 }
 
 impl From<Incoming> for UpstreamBody {
     fn from(body: Incoming) -> Self {
-        Self { body, lease: None }
+        Self { body, pooled: None }
     }
 }
 
@@ -323,8 +323,8 @@ impl Body for UpstreamBody {
     type Error = hyper::Error;
 
     fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<hyper::Result<Frame<Bytes>>>> {
-        let Self { body, lease } = self.get_mut();
-        match lease.as_mut().and_then(|lease| lease.connection.as_mut()) {
+        let Self { body, pooled } = self.get_mut();
+        match pooled.as_mut().and_then(|pooled| pooled.connection.as_mut()) {
             Some(connection) => connection.poll_with(cx, |_, cx| Pin::new(body).poll_frame(cx)),
             None => Pin::new(body).poll_frame(cx),
         }

@@ -8,8 +8,7 @@ use crate::store::View;
 use bytes::Bytes;
 use std::time::Duration;
 
-/// How long the leader holds back a renewal at most. It covers the differences between the clocks of the machines, and
-/// between their network delays.
+/// Maximum time for which the leader holds back a renewal. It allows for clock skew and network delays.
 pub(crate) const HOLD_TIME: Duration = Duration::from_millis(250);
 
 /// The leader stops waiting once it holds this many proposals.

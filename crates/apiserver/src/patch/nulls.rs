@@ -1,4 +1,4 @@
-//! The steps of a server-side apply that only a configuration with nulls needs.
+//! Handles the null values in a server-side apply configuration.
 
 use crate::managed_fields::item_key;
 use kybern_api::schema::{ANY, SchemaNode};

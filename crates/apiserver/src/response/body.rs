@@ -121,7 +121,7 @@ impl Body {
 
 const LIST_END: &[u8] = b"]}";
 
-/// The work that it takes to write a list item.
+/// The cost of writing one list item.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ItemCost {
     /// Existing bytes are copied, which is cheap.

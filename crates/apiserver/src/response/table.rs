@@ -48,7 +48,7 @@ impl TableWriter {
         header + ",\"rows\":["
     }
 
-    /// Returns the work that it takes to write the row of an object.
+    /// Returns the cost of writing an object's row.
     pub fn cost(&self, object: &Object) -> ItemCost {
         let is_converted = self.include == IncludeObjectPolicy::Object && !self.resource.is_stored_form();
         if object.metadata.table_row.is_filled() && !is_converted { ItemCost::Copy } else { ItemCost::Encode }
