@@ -498,6 +498,11 @@ pub trait Strategy: Send + Sync + 'static {
     fn usage_varies(&self) -> bool {
         false
     }
+    /// Returns the time after which the object's usage expires, so that quotas only count the object itself. Only an
+    /// object that is being deleted can have such a time.
+    fn usage_deadline(&self, _obj: &Value) -> Option<jiff::Timestamp> {
+        None
+    }
     /// True when the object matches this scope in a ResourceQuota.
     fn in_scope(&self, _obj: &Value, _scope: &QuotaScope) -> bool {
         false

@@ -24,3 +24,15 @@ cases:
     key: shop/q
     with: {ResourceQuota q: {spec: {hard: {requests.cpu: null, requests.memory: null, count/deployments.apps: null, count/unknowns.example.com: null, resourcequotas: null}, scopes: [BestEffort]}}}
     want: [{patch: resourcequotas shop q /status, with: {status: {hard: {pods: "5"}, used: {pods: "0"}}}}]
+  - name: a terminating pod counts until its deadline
+    key: shop/q
+    at: 45
+    with: {Pod a: {metadata: {deletionTimestamp: "2030-01-01T00:00:30Z", deletionGracePeriodSeconds: 30}}}
+    want: [{with: {status: {used: {pods: "2", requests.cpu: 500m}}}}, {requeue: 15}]
+  - name: a pod that is stuck terminating counts only as an object
+    key: shop/q
+    at: 61
+    with:
+      Pod a: {metadata: {deletionTimestamp: "2030-01-01T00:00:30Z", deletionGracePeriodSeconds: 30}}
+      ResourceQuota q: {spec: {hard: {count/pods: "9"}}}
+    want: [{with: {status: {used: {pods: "1", requests.cpu: 200m, requests.memory: "0", count/pods: "3"}}}}]

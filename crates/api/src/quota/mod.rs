@@ -12,6 +12,7 @@ pub use scope::{Operator, Scope};
 use crate::kind::KindDef;
 use crate::meta::quantity::Quantity;
 use crate::tree;
+use jiff::Timestamp;
 use kybern_json::Value;
 use smol_str::{SmolStr, format_smolstr};
 use std::collections::BTreeMap;
@@ -117,6 +118,16 @@ impl Quota {
         let mut used = usage(def, obj);
         used.retain(|name, _| self.hard.contains_key(name));
         used
+    }
+    /// Returns the part of [`Self::limited_usage`] that no longer counts at `now`: everything but the object count once
+    /// the object's usage deadline has passed, and nothing before that.
+    pub fn expired_usage(&self, def: &KindDef, obj: &Value, now: Timestamp) -> ResourceList {
+        if def.strategy.usage_deadline(obj).is_none_or(|deadline| now <= deadline) {
+            return ResourceList::new();
+        }
+        let mut expired = self.limited_usage(def, obj);
+        expired.remove(&object_count_name(def));
+        expired
     }
     /// Returns the usage of an empty namespace: zero for each hard limit whose name satisfies `is_tracked`.
     pub fn zero_usage(&self, is_tracked: impl Fn(&str) -> bool) -> ResourceList {

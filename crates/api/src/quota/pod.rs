@@ -2,7 +2,9 @@
 
 use super::{ResourceList, Scope, add, resource_list};
 use crate::meta::quantity::Quantity;
+use crate::meta::time;
 use crate::tree;
+use jiff::Timestamp;
 use kybern_json::Value;
 use smol_str::{SmolStr, format_smolstr};
 
@@ -22,6 +24,15 @@ pub fn usage(pod: &Value) -> ResourceList {
     let mut used = to_quota_resources(&pod_resources(spec, "requests"), &pod_resources(spec, "limits"));
     used.insert("pods".into(), Quantity::from_int(1));
     used
+}
+
+/// Returns the time after which a terminating pod no longer uses quota, so that a pod on an unreachable node does not
+/// block its replacement. As in Kubernetes, this is one grace period after the deletion timestamp, although that
+/// timestamp already includes the grace period.
+pub fn usage_deadline(pod: &Value) -> Option<Timestamp> {
+    let deletion_time = time::parse_value(tree::at(pod, "metadata.deletionTimestamp"))?;
+    let grace_seconds = tree::int(pod, "metadata.deletionGracePeriodSeconds")?;
+    Timestamp::from_second(deletion_time.checked_add(grace_seconds)?).ok()
 }
 
 /// Returns requests and limits keyed by the resource names that quotas use.

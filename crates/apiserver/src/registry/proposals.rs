@@ -25,7 +25,7 @@ impl ObjectWriter<'_> {
         if self.options.dry_run && self.server.storage.store.get(&key).is_some() {
             return Ok(None);
         }
-        let charges = self.quota_delta(&name, Some(obj), None).await?;
+        let mut charges = self.quota_delta(&name, Some(obj), None).await?;
         let allocations = allocator::Allocations::for_create(&self.server.storage, self.resource.def(), obj);
         if self.options.dry_run {
             allocations.preview_values(self.server, obj).await?;
@@ -33,8 +33,9 @@ impl ObjectWriter<'_> {
             return Ok(Some(WrittenObject { object: self.dry_run_object(obj, None), outcome: WriteOutcome::Created }));
         }
         loop {
-            let (guards, ops) = allocations.assign_values(self.server, obj).await?;
-            let (first_quota_index, ops) = append_charges(&charges, &guards, ops);
+            let (mut guards, ops) = allocations.assign_values(self.server, obj).await?;
+            let first_quota_guard = guards.len();
+            let (first_quota_index, ops) = append_charges(&charges, &mut guards, ops);
             let (mut encoded, unconverted) = (self.encode_within_limit(obj).await?, self.encode_unconverted(obj));
             let meta = std::mem::take(&mut encoded.metadata);
             // The JSON tree is much cheaper to free now than after the commit, by which time it is no longer in the CPU
@@ -67,13 +68,19 @@ impl ObjectWriter<'_> {
                     return Err(Status::internal("the store returned no object after a write"));
                 }
                 CommitOutcome::Conflict(_) => return Ok(None),
-                CommitOutcome::GuardFailed(index) if index >= first_quota_index => {
+                CommitOutcome::GuardFailed(index)
+                    if index >= first_quota_index && charges.allows_for_expired_usage() =>
+                {
                     return Err(charges.exceeded_error_at(
                         &self.server.storage,
                         index - first_quota_index,
                         self.resource.def(),
                         &name,
                     ));
+                }
+                // Either an object with expired usage has changed, or expired usage may still make room.
+                CommitOutcome::GuardFailed(index) if index >= first_quota_guard => {
+                    charges = self.recheck_quota(&name, Some(&*obj), None).await?;
                 }
                 CommitOutcome::GuardFailed(index) => allocations.handle_failed_guard(index, obj)?,
             }
@@ -103,8 +110,8 @@ impl ObjectWriter<'_> {
             return Ok(WriteAttempt::done(self.dry_run_object(&obj, Some(&old)), WriteOutcome::Updated));
         }
         loop {
-            let (guards, ops) = allocations.assign_values(self.server, &mut obj).await?;
-            let (first_quota_index, ops) = append_charges(&charges, &guards, ops);
+            let (mut guards, ops) = allocations.assign_values(self.server, &mut obj).await?;
+            let (first_quota_index, ops) = append_charges(&charges, &mut guards, ops);
             let (mut encoded, unconverted) = (self.encode_within_limit(&mut obj).await?, self.encode_unconverted(&obj));
             if allocations.allocates_nothing() {
                 obj = Value::Null;
@@ -164,21 +171,31 @@ impl ObjectWriter<'_> {
         (self.resource.def(), self.namespace)
     }
 
-    /// Returns the changes in quota usage that a write causes. If a quota seems to be exceeded, it is checked again
-    /// with the latest state, because another server may just have released some usage.
+    /// Returns the changes in quota usage that a write causes. If a quota seems to be exceeded, it is checked again.
     async fn quota_delta(
         &self,
         name: &str,
         new: Option<&Value>,
         old: Option<&Value>,
     ) -> Result<quota::QuotaDelta, Status> {
-        let compute = || quota::QuotaDelta::of(self.server, self.kind_and_namespace(), new, old);
-        let charges = compute();
+        let charges = quota::QuotaDelta::of(self.server, self.kind_and_namespace(), new, old);
         if charges.check(&self.server.storage, self.resource.def(), name).is_ok() {
             return Ok(charges);
         }
+        self.recheck_quota(name, new, old).await
+    }
+
+    /// Returns the changes in quota usage for a write that seemed to exceed a quota. Another server may just have
+    /// released some usage, or some may have expired.
+    async fn recheck_quota(
+        &self,
+        name: &str,
+        new: Option<&Value>,
+        old: Option<&Value>,
+    ) -> Result<quota::QuotaDelta, Status> {
         self.server.storage.cache_barrier().await?;
-        let charges = compute();
+        let mut charges = quota::QuotaDelta::of(self.server, self.kind_and_namespace(), new, old);
+        charges.allow_for_expired_usage(&self.server.storage, &self.resource.kind, self.namespace, self.auth.now);
         charges.check(&self.server.storage, self.resource.def(), name)?;
         Ok(charges)
     }
@@ -237,9 +254,11 @@ fn rebuild_tree(bytes: &[u8]) -> Result<Value, Status> {
     Ok(tree)
 }
 
-/// Appends the quota operations to the allocation operations. Also returns the lowest `GuardFailed` index that refers
-/// to a quota operation. That index counts the guards first, then the object's own operation, and then the allocations.
-fn append_charges(charges: &quota::QuotaDelta, guards: &[Guard], mut ops: Vec<Op>) -> (usize, Vec<Op>) {
+/// Appends the quota guards and operations to those of the allocations. Also returns the lowest `GuardFailed` index
+/// that refers to a quota operation. That index counts the guards first, then the object's own operation, and then the
+/// allocations.
+fn append_charges(charges: &quota::QuotaDelta, guards: &mut Vec<Guard>, mut ops: Vec<Op>) -> (usize, Vec<Op>) {
+    guards.extend_from_slice(charges.guards());
     let first_quota_index = guards.len() + 1 + ops.len();
     ops.extend(charges.ops());
     (first_quota_index, ops)

@@ -9,6 +9,11 @@
 //! snapshot. Concurrent charges do no harm, because they change the usage and the counters by the same amount. Two
 //! corrections cannot both apply, because each requires the quota's revision to be unchanged.
 //!
+//! The usage of a pod expires if the pod is still terminating after its grace period. The counters keep this usage
+//! until the pod is removed, because servers with different clocks could not agree on whether it has been subtracted.
+//! Instead, a write that would exceed a limit raises the limit by the expired usage, on the condition that the expired
+//! pods are unchanged when the transaction is applied.
+//!
 //! An object or a quota that cannot be decoded counts with its last decodable state, as it does for the quota
 //! controller. If this server has never seen such a state, it is ignored.
 
@@ -17,12 +22,13 @@ use crate::registry::quota_cache::{decode_tree, last_decodable_tree};
 use crate::state::ServerState;
 use crate::storage::Storage;
 use bytes::Bytes;
+use jiff::Timestamp;
 use kybern_api::error::Status;
 use kybern_api::kind::KindDef;
 use kybern_api::meta::quantity::Quantity;
 use kybern_api::quota::{self, Quota, ResourceList, from_counter, to_counter};
 use kybern_json::Value;
-use kybern_raftstore::model::{KeyValue, Op, prefix_end};
+use kybern_raftstore::model::{Guard, KeyValue, Op, prefix_end};
 use kybern_raftstore::store::View;
 use smol_str::SmolStr;
 use std::collections::BTreeSet;
@@ -42,8 +48,10 @@ struct CounterChange {
     resource_name: SmolStr,
     key: Bytes,
     delta: i64,
-    /// The counter's limit.
+    /// The counter's limit, including `expired`.
     max: i64,
+    /// The part of the counter that is known to have expired.
+    expired: i64,
 }
 
 /// The usage that one write charges to its namespace's quotas or releases from them.
@@ -53,6 +61,8 @@ pub struct QuotaDelta {
     changes: Vec<CounterChange>,
     /// Operations on the quota's own counters, if the written object is itself a quota.
     quota_object_ops: Vec<Op>,
+    /// Guards on the objects whose expired usage has raised a limit. `None` until expired usage has been looked for.
+    expiry_guards: Option<Vec<Guard>>,
 }
 
 impl QuotaDelta {
@@ -106,10 +116,45 @@ impl QuotaDelta {
                     key,
                     delta,
                     max,
+                    expired: 0,
                 });
             }
         }
         self.quotas.push(quota);
+    }
+
+    /// Raises the limits by the usage that has expired at `now`. This reads all the objects of `kind` that are being
+    /// deleted in the namespace, so it is only worth doing when a limit is exceeded.
+    pub fn allow_for_expired_usage(&mut self, storage: &Storage, kind: &Kind, namespace: &str, now: Timestamp) {
+        let guards = self.expiry_guards.insert(Vec::new());
+        if !kind.def.strategy.usage_varies() {
+            return;
+        }
+        for entry in terminating_entries(storage, kind, namespace) {
+            let Some(tree) = decode_tree(kind, &entry).or_else(|| last_decodable_tree(kind, &entry)) else { continue };
+            let mut has_raised_limit = false;
+            for change in self.changes.iter_mut().filter(|change| change.delta > 0) {
+                let expired_usage = self.quotas[change.quota_index].expired_usage(&kind.def, &tree, now);
+                let Some(amount) = expired_usage.get(&change.resource_name) else { continue };
+                let amount = to_counter(&change.resource_name, *amount);
+                change.expired = change.expired.saturating_add(amount);
+                change.max = change.max.saturating_add(amount);
+                has_raised_limit = true;
+            }
+            if has_raised_limit {
+                guards.push(Guard::Revision(entry.key, entry.mod_revision));
+            }
+        }
+    }
+
+    /// True after [`QuotaDelta::allow_for_expired_usage`].
+    pub fn allows_for_expired_usage(&self) -> bool {
+        self.expiry_guards.is_some()
+    }
+
+    /// Returns the guards for the object's transaction.
+    pub fn guards(&self) -> &[Guard] {
+        self.expiry_guards.as_deref().unwrap_or_default()
     }
 
     /// Returns the operations for the object's transaction.
@@ -153,6 +198,7 @@ impl QuotaDelta {
         };
         let exceeded_changes: Vec<&CounterChange> = self.changes.iter().filter(is_reported).collect();
         let hard = |c: &CounterChange| quota.hard.get(&c.resource_name).copied().unwrap_or(Quantity::ZERO);
+        let used = |c: &CounterChange| read_counter(view, &c.key).saturating_sub(c.expired);
         let format_amounts = |amount: &dyn Fn(&CounterChange) -> Quantity| {
             quota::format_amounts(exceeded_changes.iter().map(|c| (&c.resource_name, amount(c))))
         };
@@ -160,7 +206,7 @@ impl QuotaDelta {
             "exceeded quota: {}, requested: {}, used: {}, limited: {}",
             quota.name,
             format_amounts(&|c| from_counter(&c.resource_name, c.delta, hard(c))),
-            format_amounts(&|c| from_counter(&c.resource_name, read_counter(view, &c.key), hard(c))),
+            format_amounts(&|c| from_counter(&c.resource_name, used(c), hard(c))),
             format_amounts(&hard),
         );
         Status::forbidden(&def.group, &def.plural, name, &text)
@@ -256,4 +302,16 @@ fn count_usage(storage: &Storage, view: &dyn View, namespace: &str, quota: &Quot
 fn entries_in_namespace(view: &dyn View, kind: &Kind, namespace: &str) -> Vec<KeyValue> {
     let prefix = kind.cache.keys().object_key(namespace, "");
     view.range(&prefix, &prefix_end(&prefix), 0).0
+}
+
+/// Returns the entries of the objects that are being deleted in one namespace. The watch cache finds them without
+/// decoding any other object.
+fn terminating_entries(storage: &Storage, kind: &Kind, namespace: &str) -> Vec<KeyValue> {
+    let snapshot = kind.cache.snapshot(storage.caches.applied_revision());
+    let prefix = kind.cache.keys().namespace_prefix(Some(namespace));
+    snapshot
+        .range(&prefix, None)
+        .filter(|(_, object)| object.metadata.deletion_timestamp.is_some())
+        .filter_map(|(_, object)| storage.store.get(&kind.cache.keys().object_key(namespace, &object.metadata.name)))
+        .collect()
 }

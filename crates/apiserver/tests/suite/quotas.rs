@@ -2,6 +2,7 @@
 
 use kybern_json::{Value, json};
 use kybern_testkit::{Builder, TestResponse, TestServer, objects};
+use std::time::Duration;
 
 const PODS: &str = "/api/v1/namespaces/default/pods";
 const QUOTAS: &str = "/api/v1/namespaces/default/resourcequotas";
@@ -32,6 +33,37 @@ async fn exceeded_quota_is_reported_with_the_kubernetes_message() {
     let succeeded = json!({"status": {"phase": "Succeeded"}});
     assert_eq!(server.call("PATCH", &format!("{PODS}/b/status"), &succeeded).await.code, 200);
     assert_eq!(create_pod(&server, "d").await.code, 201);
+}
+
+#[tokio::test]
+async fn pod_that_is_stuck_terminating_releases_its_usage_exactly_once() {
+    let server = TestServer::start().await;
+    create_quota(&server, "q", json!({"hard": {"pods": "1"}})).await;
+    let mut pod = objects::pod("stuck");
+    pod["spec"]["nodeName"] = json!("unreachable");
+    assert_eq!(server.call("POST", PODS, &pod).await.code, 201);
+    assert_eq!(server.call("DELETE", &format!("{PODS}/stuck?gracePeriodSeconds=30"), &Value::Null).await.code, 200);
+    server.clock.advance(Duration::from_secs(59));
+    assert_eq!(create_pod(&server, "a").await.code, 403);
+
+    server.clock.advance(Duration::from_secs(2));
+    create_quota(&server, "objects", json!({"hard": {"count/pods": "1"}})).await;
+    let response = create_pod(&server, "a").await;
+    assert!(response.text().contains("used: count/pods=1, limited: count/pods=1"), "{}", response.text());
+    assert_eq!(server.call("DELETE", &format!("{QUOTAS}/objects"), &Value::Null).await.code, 200);
+    let (a, b) = tokio::join!(create_pod(&server, "a"), create_pod(&server, "b"));
+    assert_eq!((a.code.min(b.code), a.code.max(b.code)), (201, 403));
+
+    // Neither a correction of the counters nor the pod's removal releases its usage again.
+    let status = json!({"status": {"hard": {"pods": "1"}, "used": {"pods": "1"}}});
+    for (method, path, body) in [
+        ("PATCH", format!("{QUOTAS}/q/status"), status),
+        ("DELETE", format!("{PODS}/stuck?gracePeriodSeconds=0"), Value::Null),
+    ] {
+        assert_eq!(server.call(method, &path, &body).await.code, 200);
+        let response = create_pod(&server, "c").await;
+        assert!(response.text().contains("used: pods=1, limited: pods=1"), "{method}: {}", response.text());
+    }
 }
 
 #[tokio::test]

@@ -70,10 +70,13 @@ fn keys_for_object(def: &KindDef, delta: &Delta, view: &View) -> Vec<Key> {
     }
     let tree = |i: &Item| if def.strategy.usage_varies() { i.object.tree().unwrap_or_default() } else { Value::Null };
     let (old, new) = (delta.old.as_ref().map(tree), delta.new.as_ref().map(tree));
+    let deadline = |object: Option<&Value>| object.and_then(|o| def.strategy.usage_deadline(o));
+    let is_deadline_changed = deadline(old.as_ref()) != deadline(new.as_ref());
     let is_usage_changed = |i: &&Item| {
         let quota = Quota::from_object(&i.object.tree().unwrap_or_default());
         let usage = |object: Option<&Value>| object.map(|o| quota.limited_usage(def, o)).unwrap_or_default();
-        usage(old.as_ref()) != usage(new.as_ref())
+        let new_usage = usage(new.as_ref());
+        usage(old.as_ref()) != new_usage || (is_deadline_changed && !new_usage.is_empty())
     };
     view.of::<ResourceQuota>().in_namespace(namespace).filter(is_usage_changed).map(Key::of).collect()
 }
@@ -83,7 +86,7 @@ fn plan(context: &PlanContext<'_>, key: &Key, kinds: &[Arc<KindDef>]) -> Result<
     let Some(item) = context.view.get::<ResourceQuota>(&key.namespace, &key.name) else { return Ok(plan) };
     let stored: ResourceQuota = decode(item)?;
     let quota = Quota::from_object(&decode::<Value>(item)?);
-    let used = calculate_usage(context.view, &key.namespace, &quota, kinds)?;
+    let used = calculate_usage(context, &key.namespace, &quota, kinds, &mut plan)?;
     let mut updated = stored.clone();
     updated.status = Some(ResourceQuotaStatus {
         hard: stored.spec.as_ref().and_then(|s| s.hard.clone()),
@@ -95,15 +98,29 @@ fn plan(context: &PlanContext<'_>, key: &Key, kinds: &[Arc<KindDef>]) -> Result<
     Ok(plan)
 }
 
-fn calculate_usage(view: &View, namespace: &str, quota: &Quota, kinds: &[Arc<KindDef>]) -> Result<ResourceList, Error> {
+/// Returns the current usage, and requeues `plan` for the time at which a part of it expires.
+fn calculate_usage(
+    context: &PlanContext<'_>,
+    namespace: &str,
+    quota: &Quota,
+    kinds: &[Arc<KindDef>],
+    plan: &mut Plan,
+) -> Result<ResourceList, Error> {
     let served_count_names: BTreeSet<_> = kinds.iter().map(|def| quota::object_count_name(def)).collect();
     // A `count/` entry is left out of the status if its kind is not served.
     let mut used = quota.zero_usage(|name| !name.starts_with("count/") || served_count_names.contains(name));
     for def in kinds {
-        let objects = view.store(&def.group, &def.plural).in_namespace(namespace);
+        let objects = context.view.store(&def.group, &def.plural).in_namespace(namespace);
         if def.strategy.usage_varies() {
             for item in objects {
-                quota::add(&mut used, &quota.limited_usage(def, &decode::<Value>(item)?));
+                let object: Value = decode(item)?;
+                let expired = quota.expired_usage(def, &object, context.now);
+                let mut usage = quota.limited_usage(def, &object);
+                usage.retain(|name, _| !expired.contains_key(name));
+                quota::add(&mut used, &usage);
+                if let Some(deadline) = def.strategy.usage_deadline(&object).filter(|at| *at >= context.now) {
+                    plan.requeue_at(deadline, context.now);
+                }
             }
         } else if quota.scopes.is_empty() {
             let object_count = i64::try_from(objects.count()).unwrap_or(i64::MAX);
@@ -120,7 +137,7 @@ fn calculate_usage(view: &View, namespace: &str, quota: &Quota, kinds: &[Arc<Kin
 mod tests {
     use super::*;
     use crate::cases::sources;
-    use k8s_openapi::api::core::v1::ConfigMap;
+    use k8s_openapi::api::core::v1::{ConfigMap, Pod};
     use kybern_json::json;
 
     #[test]
@@ -140,5 +157,22 @@ mod tests {
         for delta in [Delta { old: None, new: item.clone() }, Delta { old: item, new: None }] {
             assert_eq!(keys_for_object(kind, &delta, &view), [Key::new("shop", "maps")]);
         }
+    }
+
+    #[test]
+    fn a_pod_that_starts_terminating_affects_its_quota() {
+        let deleted_metadata = json!({"name": "deleted", "namespace": "shop",
+            "deletionTimestamp": "2030-01-01T00:00:30Z", "deletionGracePeriodSeconds": 30});
+        let spec = json!({"hard": {"pods": "5"}});
+        let objects = [
+            json!({"kind": "ResourceQuota", "metadata": {"name": "pods", "namespace": "shop"}, "spec": spec}),
+            json!({"kind": "Pod", "metadata": {"name": "running", "namespace": "shop"}}),
+            json!({"kind": "Pod", "metadata": deleted_metadata}),
+        ];
+        let view = View::new(sources(&ServedKinds::default(), &objects));
+        let kind = kybern_api::kinds::find("", "pods").expect("a kind");
+        let pod = |name: &str| view.get::<Pod>("shop", name).cloned();
+        let delta = Delta { old: pod("running"), new: pod("deleted") };
+        assert_eq!(keys_for_object(kind, &delta, &view), [Key::new("shop", "pods")]);
     }
 }

@@ -146,6 +146,9 @@ impl Strategy for Pod {
     fn usage_varies(&self) -> bool {
         true
     }
+    fn usage_deadline(&self, obj: &Value) -> Option<jiff::Timestamp> {
+        quota::pod::usage_deadline(obj)
+    }
     fn in_scope(&self, obj: &Value, scope: &quota::Scope) -> bool {
         quota::pod::in_scope(obj, qos::class(obj), scope)
     }
