@@ -132,7 +132,7 @@ pub struct Object {
 
 impl Object {
     /// Decodes the object into `T`, which may declare only some of the fields. Callers should not cache the result.
-    /// `metadata.managedFields` is left out, because no component reads it, an update that omits it preserves it, and
+    /// `metadata.managedFields` is left out, because it is rarely needed, an update that omits it preserves it, and
     /// it can make up half of an object.
     ///
     /// # Errors
