@@ -247,3 +247,42 @@ cases:
     want:
       - patch: deployments.apps shop web /status
         with: {status: {conditions: [{type: Progressing}, {type: Available, status: "False"}]}}
+  - name: a rollback to revision 0 restores the previous template and annotations
+    key: shop/web
+    with:
+      Deployment web: {metadata: {annotations: {deprecated.deployment.rollback.to: "0", added: "2"}}}
+      ReplicaSet web-new: {metadata: {annotations: {added: "2"}}}
+      ReplicaSet web-old: {metadata: {annotations: {restored: "1"}}}
+    want:
+      - patch: deployments.apps shop web
+        with:
+          metadata: {resourceVersion: "10", annotations: {deprecated.deployment.rollback.to: null, added: null, restored: "1"}}
+          spec: {template: {spec: {containers: [{image: "web:1"}]}}}
+      - event: 'Normal DeploymentRollback: Rolled back deployment "web" to revision 1'
+  - name: a rollback to the current revision only removes the annotation
+    key: shop/web
+    with:
+      Deployment web: {metadata: {annotations: {deprecated.deployment.rollback.to: "2"}}}
+    want:
+      - {patch: deployments.apps shop web, with: {metadata: {annotations: {deprecated.deployment.rollback.to: null}}}}
+      - event: 'Warning DeploymentRollbackTemplateUnchanged: The rollback revision contains the same template as current deployment "web"'
+  - name: a rollback to an unknown revision is given up
+    key: shop/web
+    with:
+      Deployment web: {metadata: {annotations: {deprecated.deployment.rollback.to: "7"}}}
+    want:
+      - {patch: deployments.apps shop web, with: {metadata: {annotations: {deprecated.deployment.rollback.to: null}}}}
+      - event: "Warning DeploymentRollbackRevisionNotFound: Unable to find the revision to rollback to."
+  - name: a rollback without a previous revision is given up
+    key: shop/web
+    with:
+      Deployment web: {metadata: {annotations: {deprecated.deployment.rollback.to: "0"}}}
+    without: [ReplicaSet web-old]
+    want:
+      - {patch: deployments.apps shop web, with: {metadata: {annotations: {deprecated.deployment.rollback.to: null}}}}
+      - event: "Warning DeploymentRollbackRevisionNotFound: Unable to find last revision."
+  - name: a rollback annotation that is not a number is ignored
+    key: shop/web
+    with:
+      Deployment web: {metadata: {annotations: {deprecated.deployment.rollback.to: "last"}}}
+    want: []

@@ -11,6 +11,8 @@ pub(super) const REVISION_HISTORY: &str = "deployment.kubernetes.io/revision-his
 pub(super) const DESIRED_REPLICAS: &str = "deployment.kubernetes.io/desired-replicas";
 /// The Deployment's number of replicas plus the maximum surge when the ReplicaSet was last scaled.
 pub(super) const MAX_REPLICAS: &str = "deployment.kubernetes.io/max-replicas";
+/// Asks for a rollback of the Deployment to this revision, or to the previous one if the value is 0.
+pub(super) const ROLLBACK_TO: &str = "deprecated.deployment.rollback.to";
 /// The label that distinguishes the pods of one ReplicaSet from those of the Deployment's other ReplicaSets.
 pub(super) const HASH_LABEL: &str = "pod-template-hash";
 
@@ -21,7 +23,7 @@ const ANNOTATIONS_TO_SKIP: [&str; 6] = [
     REVISION_HISTORY,
     DESIRED_REPLICAS,
     MAX_REPLICAS,
-    "deprecated.deployment.rollback.to",
+    ROLLBACK_TO,
 ];
 /// Maximum length of the revision history in bytes.
 const MAX_HISTORY_BYTES: usize = 2000;
@@ -36,6 +38,14 @@ pub(super) fn set_replicas_annotations(set: &mut ReplicaSet, desired: i32, max: 
     let annotations = set.metadata.annotations.get_or_insert_with(BTreeMap::new);
     annotations.insert(DESIRED_REPLICAS.into(), desired.to_string());
     annotations.insert(MAX_REPLICAS.into(), max.to_string());
+}
+
+/// Replaces the Deployment's annotations with those of a ReplicaSet, except for the ones that are never copied.
+pub(super) fn restore_from_replica_set(deployment: &mut Deployment, set: &ReplicaSet) {
+    let is_copied = |key: &str| !ANNOTATIONS_TO_SKIP.contains(&key);
+    let annotations = deployment.metadata.annotations.get_or_insert_default();
+    annotations.retain(|key, _| !is_copied(key));
+    annotations.extend(set.metadata.annotations.clone().into_iter().flatten().filter(|(key, _)| is_copied(key)));
 }
 
 /// Updates the annotations of the new ReplicaSet: copies the Deployment's annotations, and sets the revision and the

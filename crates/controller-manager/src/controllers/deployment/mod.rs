@@ -2,12 +2,13 @@
 //!
 //! `sets` distinguishes the new ReplicaSet from the old ones; `revision` creates the new one and maintains the
 //! annotations for `kubectl rollout`; `rollout` and `proportion` calculate the ReplicaSets' sizes; `status` calculates
-//! the status; `annotations` defines and sets the annotations. Rollbacks are done by kubectl, which restores an old
-//! template.
+//! the status; `annotations` defines and sets the annotations. `rollback` restores an old template if an annotation
+//! asks for it; `kubectl rollout undo` does this by itself.
 
 mod annotations;
 mod proportion;
 mod revision;
+mod rollback;
 mod rollout;
 mod sets;
 mod status;
@@ -90,6 +91,9 @@ impl Rollout<'_> {
     fn plan(&self) -> Result<Plan, Error> {
         if self.item.object.metadata.deletion_timestamp.is_some() {
             return self.update_status(&status::Progress::Unchanged);
+        }
+        if let Some(revision) = self.requested_rollback().filter(|_| !self.is_paused()) {
+            return self.roll_back(revision);
         }
         if self.is_paused() || self.is_scaling() {
             return self.sync_sizes();

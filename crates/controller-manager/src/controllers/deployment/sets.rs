@@ -54,7 +54,7 @@ impl<'a> DecodedSet<'a> {
             && self.current_replicas() == 0
             && observed_generation >= self.item.object.metadata.generation
     }
-    fn template(&self) -> Option<&PodTemplateSpec> {
+    pub(super) fn template(&self) -> Option<&PodTemplateSpec> {
         self.object.spec.as_ref()?.template.as_ref()
     }
 }
