@@ -1,15 +1,18 @@
 //! How long a Job waits before it creates new pods after some have failed.
 //!
-//! The backoff is calculated from the pods, so that it survives a restart of the controller.
+//! The backoff is calculated from the pods, so that it survives a restart of the controller, and from the recorded
+//! results of pods that no longer exist.
 
 use super::pods::TrackedPod;
-use super::spec::JobSpecView;
+use super::sync::JobSync;
 use jiff::{SignedDuration, Timestamp};
 
 /// Backoff after the first failure, in seconds. It doubles with each further failure.
 const MIN_BACKOFF_SECONDS: i64 = 10;
 /// Maximum backoff in seconds.
 const MAX_BACKOFF_SECONDS: i64 = 600;
+/// Number of failures at which the backoff reaches its maximum.
+pub(super) const FAILURES_FOR_MAX_BACKOFF: usize = 7;
 
 /// Returns when the backoff ends, given the number of failures and the time of the last failure in Unix seconds.
 fn backoff_end(failures: i32, last_failure: i64) -> Option<Timestamp> {
@@ -26,13 +29,11 @@ fn backoff_end(failures: i32, last_failure: i64) -> Option<Timestamp> {
 
 /// Returns the time until which a Job creates no pods, or None if there is no backoff. Counts the failures since the
 /// last success.
-pub(super) fn job_backoff(spec: JobSpecView<'_>, pods: &[TrackedPod<'_>], now: Timestamp) -> Option<Timestamp> {
-    let last_success = pods.iter().filter(|p| p.has_succeeded()).map(|p| p.job_data.finish_time).max();
-    let failures =
-        pods.iter().filter(|p| p.has_failed(&spec) && last_success.is_none_or(|at| p.job_data.finish_time > at));
-    let (count, last_failure) =
-        failures.fold((0, i64::MIN), |(n, last_failure), p| (n + 1, last_failure.max(p.job_data.finish_time)));
-    backoff_end(count, last_failure).filter(|at| *at > now)
+pub(super) fn job_backoff(sync: &JobSync<'_>) -> Option<Timestamp> {
+    let mut results = sync.recorded_results.clone();
+    sync.pods.iter().for_each(|pod| results.add(pod, &sync.spec));
+    let (count, last_failure) = results.recent_failures()?;
+    backoff_end(count, last_failure).filter(|at| *at > sync.now)
 }
 
 /// Returns the earliest time at which a completion index may be retried, given its last failed pod. Returns None if

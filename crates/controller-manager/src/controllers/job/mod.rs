@@ -2,6 +2,7 @@
 
 mod backoff;
 mod failure;
+mod history;
 mod indexes;
 mod orphan;
 mod outcome;
@@ -15,6 +16,7 @@ pub(crate) mod ttl;
 
 use crate::controller_refs::{claim_objects, watch_claimed};
 use crate::extracts::SelectorExtract;
+use history::JobHistory;
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::Pod;
 use kybern_client::store::{Delta, Item};
@@ -29,9 +31,10 @@ use sync::JobSync;
 
 /// Returns the controller's definition.
 pub(crate) fn def() -> ControllerDef {
+    let history = Arc::new(JobHistory::default());
     ControllerDef {
         name: "job-controller",
-        watches: vec![Watch::mapped::<Job>(keys_for_job), Watch::mapped::<Pod>(keys_for_pod())],
+        watches: vec![watch_jobs(Arc::clone(&history)), watch_pods(Arc::clone(&history))],
         writes: vec![
             Access::to::<Job>(&["patch", "update"]),
             Access::subresource::<Job>("status", &["patch", "update"]),
@@ -40,8 +43,15 @@ pub(crate) fn def() -> ControllerDef {
         ],
         initial_keys: Vec::new(),
         workers: 8,
-        plan: Arc::new(plan),
+        plan: Arc::new(move |context, key| plan(context, key, &history)),
     }
+}
+
+fn watch_jobs(history: Arc<JobHistory>) -> Watch {
+    Watch::mapped::<Job>(move |delta, view| {
+        history.forget_deleted_job(delta);
+        keys_for_job(delta, view)
+    })
 }
 
 /// Returns the keys of the Job itself and of its pods that still have the tracking finalizer. If the Job was deleted or
@@ -52,18 +62,21 @@ fn keys_for_job(delta: &Delta, view: &View) -> Vec<Key> {
     std::iter::once(Key::of(job)).chain(pod_keys).collect()
 }
 
-/// Returns a function that maps a pod to its Job's key, or to the pod's own key if no Job will count it.
-fn keys_for_pod() -> impl Fn(&Delta, &View) -> Vec<Key> + Send + Sync + 'static {
+/// Returns a watch that maps a pod to its Job's key, or to the pod's own key if no Job will count it.
+fn watch_pods(history: Arc<JobHistory>) -> Watch {
     let owner_watch = watch_claimed::<Pod, Job>();
-    move |delta, view| {
+    Watch::mapped::<Pod>(move |delta, view| {
+        if let Some(pod) = &delta.new {
+            history.record_pod(pod, view);
+        }
         let mut keys = (owner_watch.keys)(delta, view);
         let key_if_orphan = |pod: &Item| orphan::orphan_key(pod).filter(|_| orphan::is_orphan(pod, view));
         keys.extend(delta.new.as_ref().and_then(key_if_orphan));
         keys
-    }
+    })
 }
 
-fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
+fn plan(context: &PlanContext<'_>, key: &Key, history: &JobHistory) -> Result<Plan, Error> {
     if orphan::is_pod_key(key) {
         return orphan::plan(context, key);
     }
@@ -83,7 +96,8 @@ fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
         set_tracking_finalizers(context.view, &item.object.metadata.uid, &mut ownership_changes);
         return Ok(ownership_changes);
     }
-    JobSync::new(context, &item.object, (&job, spec), owned_pods)?.plan(context.failure.is_some())
+    let recorded_results = history.results(&item.object.metadata.uid);
+    JobSync::new(context, &item.object, (&job, spec), owned_pods, recorded_results)?.plan(context.failure.is_some())
 }
 
 /// Extends the patches in `ownership_changes` so that they also add the tracking finalizer to adopted pods and remove

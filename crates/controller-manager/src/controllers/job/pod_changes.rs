@@ -154,7 +154,7 @@ fn delete_pods(sync: &JobSync<'_>, victims: &[TrackedPod<'_>]) -> PodChanges {
 fn create_pods(sync: &JobSync<'_>, missing_count: usize) -> Result<PodChanges, Error> {
     let retry_at = |at| PodChanges { requeue_at: Some((at, sync.now)), ..PodChanges::default() };
     if sync.spec.backoff_limit_per_index().is_none()
-        && let Some(at) = backoff::job_backoff(sync.spec, &sync.pods, sync.now)
+        && let Some(at) = backoff::job_backoff(sync)
     {
         return Ok(retry_at(at));
     }

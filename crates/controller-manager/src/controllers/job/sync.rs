@@ -1,6 +1,7 @@
 //! The reconciliation of a Job.
 
 use super::failure::FailureActions;
+use super::history::PodResults;
 use super::indexes::IndexState;
 use super::outcome::{self, JobOutcome};
 use super::pod_changes::PodChanges;
@@ -28,6 +29,8 @@ pub(super) struct JobSync<'a> {
     pub(super) job: &'a Job,
     pub(super) spec: JobSpecView<'a>,
     pub(super) pods: Vec<TrackedPod<'a>>,
+    /// The results of earlier pods, which may no longer exist.
+    pub(super) recorded_results: PodResults,
     pub(super) failure_actions: FailureActions<'a>,
     pub(super) indexes: IndexState<'a>,
     pub(super) status: JobStatus,
@@ -43,6 +46,7 @@ impl<'a> JobSync<'a> {
         owner: &'a Object,
         (job, spec): (&'a Job, JobSpecView<'a>),
         owned_pods: Vec<&'a Item>,
+        recorded_results: PodResults,
     ) -> Result<Self, Error> {
         let pods: Vec<TrackedPod<'a>> = owned_pods.into_iter().filter_map(TrackedPod::from_item).collect();
         let mut status = job.status.clone().unwrap_or_default();
@@ -54,7 +58,7 @@ impl<'a> JobSync<'a> {
         let indexes = IndexState::new(spec, &status, &pods, &failure_actions);
         let (succeeded, failed) = count_finished_pods(spec, &status, &pods, &failure_actions, &indexes);
         let now = context.now;
-        Ok(Self { now, owner, job, spec, pods, failure_actions, indexes, status, succeeded, failed })
+        Ok(Self { now, owner, job, spec, pods, recorded_results, failure_actions, indexes, status, succeeded, failed })
     }
 
     pub(super) fn active_count(&self) -> i32 {

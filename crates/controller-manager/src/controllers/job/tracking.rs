@@ -199,7 +199,7 @@ mod tests {
         let view = View::new(sources(&ServedKinds::default(), &objects));
         let now = "2030-01-01T00:00:00Z".parse().expect("a time");
         let context = PlanContext { view: &view, now, steady_now: now, failure: None };
-        let plan = super::super::plan(&context, &Key::new("shop", "work")).expect("a plan");
+        let plan = (super::super::def().plan)(&context, &Key::new("shop", "work")).expect("a plan");
         let patched_pods: Vec<&ObjectRef> = plan
             .steps
             .iter()
