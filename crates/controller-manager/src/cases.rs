@@ -144,6 +144,7 @@ fn controllers(
         false => ("10.42.0.0/22", "10.43.0.0/16"),
     };
     let settings = Settings {
+        clock: Arc::new(FixedClock::new(start_time())),
         cluster_cidr: cluster_cidr.parse().expect("ranges"),
         service_cidr: service_cidr.parse().expect("ranges"),
         peer_ports: tokio::sync::watch::channel(vec![2390]).1,

@@ -38,6 +38,7 @@ use crate::kinds::ServedKinds;
 pub(crate) use autoscaler::Autoscaler;
 pub use autoscaler::NAME as AUTOSCALER;
 pub use cluster_dns::NAME as CLUSTER_DNS;
+use kybern_api::environment::Clock;
 use kybern_api::kind::KindDef;
 use kybern_api::net::ClusterCidrs;
 use kybern_reconcile::def::ControllerDef;
@@ -47,6 +48,7 @@ use tokio::sync::watch;
 
 /// The configuration and external dependencies of controllers.
 pub(crate) struct Settings {
+    pub(crate) clock: Arc<dyn Clock>,
     pub(crate) cluster_cidr: ClusterCidrs,
     pub(crate) service_cidr: ClusterCidrs,
     pub(crate) peer_ports: watch::Receiver<Vec<u16>>,
@@ -91,7 +93,7 @@ pub(crate) fn base_definitions(settings: Settings) -> Vec<ControllerDef> {
         daemonset::def(),
         job::def(),
         job::ttl::def(),
-        cron_job::def(),
+        cron_job::def(settings.clock),
         endpoints::slice_controller(),
         endpoints::endpoints_controller(),
         endpoints::mirroring_controller(),

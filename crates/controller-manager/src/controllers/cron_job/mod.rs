@@ -8,6 +8,7 @@ use jiff::{SignedDuration, Timestamp};
 use jobs::{ChildJob, SCHEDULED_TIMESTAMP, child_jobs};
 use k8s_openapi::api::batch::v1::{CronJob, CronJobStatus, Job};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
+use kybern_api::environment::Clock;
 use kybern_api::object::Object;
 use kybern_client::store::Delta;
 use kybern_client::typed;
@@ -29,13 +30,13 @@ const WARNING: bool = true;
 /// The `warning` argument of `add_event` for an event of type Normal.
 const NORMAL: bool = false;
 
-/// Returns the controller's definition.
-pub(crate) fn def() -> ControllerDef {
+/// Returns the controller's definition. `clock` provides the times of schedule changes.
+pub(crate) fn def(clock: Arc<dyn Clock>) -> ControllerDef {
     let schedule_changes = Arc::new(ScheduleChanges::default());
     let cron_job_keys = {
         let schedule_changes = Arc::clone(&schedule_changes);
         move |delta: &Delta, _: &View| -> Vec<Key> {
-            schedule_changes.record(delta);
+            schedule_changes.record(delta, clock.as_ref());
             delta.latest().map(Key::of).into_iter().collect()
         }
     };
@@ -83,10 +84,9 @@ fn plan(context: &PlanContext<'_>, key: &Key, schedule_changes: &ScheduleChanges
         requeue_at: None,
     };
     sync.sync_jobs();
-    let is_rescheduled = schedule_changes.take(item);
     if item.object.metadata.deletion_timestamp.is_none() {
         if cron_job.spec.suspend != Some(true) {
-            sync.run_schedule(context, is_rescheduled)?;
+            sync.run_schedule(context, schedule_changes.change_time(item))?;
         }
         sync.cleanup_finished_jobs();
     }
@@ -158,8 +158,8 @@ impl<'a> CronJobSync<'a> {
     }
 
     /// Creates the Job that is due, if any, and sets the time of the next reconciliation. If the schedule has just
-    /// changed, its past times were not missed, so no Job is created.
-    fn run_schedule(&mut self, context: &PlanContext<'_>, is_rescheduled: bool) -> Result<(), Error> {
+    /// changed, its times before `rescheduled_at` were not missed, so no Job is created for them.
+    fn run_schedule(&mut self, context: &PlanContext<'_>, rescheduled_at: Option<Timestamp>) -> Result<(), Error> {
         let mut updated = self.cron_job.clone();
         updated.status = Some(self.status.clone());
         let cron_schedule = match CronJobSchedule::from_cron_job(&updated) {
@@ -175,7 +175,9 @@ impl<'a> CronJobSync<'a> {
                 self.add_event(WARNING, "InvalidSchedule", format!("invalid schedule: {schedule} : {error}"));
                 return Ok(());
             }
-            Ok(Some(due)) if !is_rescheduled => self.start_job(context, &cron_schedule, &due)?,
+            Ok(Some(due)) if rescheduled_at.is_none_or(|at| due.at > at) => {
+                self.start_job(context, &cron_schedule, &due)?
+            }
             Ok(_) => {}
         }
         self.requeue_at = cron_schedule.next_schedule_time(self.now);
