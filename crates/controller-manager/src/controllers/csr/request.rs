@@ -4,11 +4,10 @@ use k8s_openapi::api::certificates::v1::CertificateSigningRequestSpec;
 use kybern_reconcile::Error;
 use std::net::IpAddr;
 use x509_parser::certification_request::X509CertificationRequest;
-use x509_parser::error::X509Error;
 use x509_parser::extensions::{GeneralName, ParsedExtension};
 use x509_parser::prelude::FromDer;
 
-/// The contents of a request. Only the signer proves that the requester holds the private key.
+/// The contents of a request. Its signature is not verified here: the signer does that before it issues a certificate.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct CertificateRequest {
     pub(super) common_name: String,
@@ -26,10 +25,6 @@ impl CertificateRequest {
         let (_, block) = x509_parser::pem::parse_x509_pem(pem).map_err(|_| invalid("is not PEM"))?;
         let (_, parsed) =
             X509CertificationRequest::from_der(&block.contents).map_err(|_| invalid("cannot be parsed"))?;
-        // The signer verifies every signature, including those that `x509_parser` does not support, such as P-521.
-        if !matches!(parsed.verify_signature(), Ok(()) | Err(X509Error::SignatureUnsupportedAlgorithm)) {
-            return Err(invalid("is not signed by its own key"));
-        }
         let subject = &parsed.certification_request_info.subject;
         let text = |a: &x509_parser::x509::AttributeTypeAndValue<'_>| a.as_str().unwrap_or_default().to_owned();
         let mut request = Self {
