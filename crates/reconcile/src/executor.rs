@@ -125,10 +125,13 @@ impl Executor {
         let mut round_size = 1;
         while !rest.is_empty() {
             let (round, remaining) = rest.split_at(round_size.min(rest.len()));
-            let writes: Vec<_> = round.iter().map(|group| self.run_in_order(group)).collect();
-            let results: Vec<_> = stream::iter(writes).buffered(MAX_CONCURRENT_WRITES).collect().await;
+            let writes: Vec<_> =
+                round.iter().enumerate().map(|(i, group)| async move { (i, self.run_in_order(group).await) }).collect();
+            let mut results: Vec<_> = stream::iter(writes).buffer_unordered(MAX_CONCURRENT_WRITES).collect().await;
+            // The reported failure ends up in status conditions, so it must not depend on timing.
+            results.sort_unstable_by_key(|(i, _)| *i);
             let mut failure = None;
-            for (group_expectations, result) in results {
+            for (_, (group_expectations, result)) in results {
                 expectations.extend(group_expectations);
                 failure = failure.or(result.err());
             }
@@ -349,20 +352,79 @@ fn revision_expectation(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use bytes::Bytes;
+    use futures::stream::BoxStream;
     use k8s_openapi::api::core::v1::ConfigMap;
     use kybern_api::environment::{Clock, FixedClock, SystemIdGenerator};
+    use kybern_api::object::Object;
     use kybern_client::memory::MemoryApi;
+    use kybern_client::transport::{List, Target, Transport, WatchEvent, Write};
     use kybern_client::typed;
     use kybern_json::json;
     use tokio_util::sync::CancellationToken;
 
-    #[tokio::test]
-    async fn unchanged_precondition_fails_if_the_namespace_has_newer_objects() {
-        let writer = Writer::new(Arc::new(MemoryApi::default()), "test", 0);
+    fn executor(writer: &Writer) -> Executor {
         let clock: Arc<dyn Clock> = Arc::new(FixedClock::new("2030-01-01T00:00:00Z".parse().expect("a time")));
         let ids: Arc<dyn IdGenerator> = Arc::new(SystemIdGenerator);
         let recorder = EventRecorder::start(writer.clone(), "test", clock, Arc::clone(&ids), CancellationToken::new());
-        let executor = Executor::new(writer.clone(), recorder, ids);
+        Executor::new(writer.clone(), recorder, ids)
+    }
+
+    /// Rejects the writes to the objects `slow` and `last`. The one to `slow` waits until `last` has been written.
+    #[derive(Default)]
+    struct SlowApi {
+        last_written: CancellationToken,
+    }
+
+    #[async_trait::async_trait]
+    impl Transport for SlowApi {
+        async fn get(&self, _: &Resource, _: &str, _: &str) -> Result<Object, Status> {
+            Err(Status::internal("unexpected get"))
+        }
+        async fn list(&self, _: &Resource, _: &Selection) -> Result<List, Status> {
+            Err(Status::internal("unexpected list"))
+        }
+        async fn watch(
+            &self,
+            _: &Resource,
+            _: &Selection,
+            _: u64,
+        ) -> Result<BoxStream<'static, Result<WatchEvent, Status>>, Status> {
+            Err(Status::internal("unexpected watch"))
+        }
+        async fn write(&self, target: &Target, _: Write) -> Result<Bytes, Status> {
+            match target.name.as_str() {
+                "slow" => self.last_written.cancelled().await,
+                "last" => self.last_written.cancel(),
+                _ => return Ok(Bytes::from_static(b"{}")),
+            }
+            Err(Status::internal(target.name.clone()))
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn slow_write_does_not_delay_its_round_and_is_still_reported_first() {
+        // These writes end with a round that has twice as many writes as can be in progress.
+        let mut names = vec!["other"; 4 * MAX_CONCURRENT_WRITES - 1];
+        names[2 * MAX_CONCURRENT_WRITES - 1] = "slow";
+        names[4 * MAX_CONCURRENT_WRITES - 2] = "last";
+        let update = |name: &str| Action::Update {
+            to: ObjectRef::typed::<ConfigMap>("shop", name),
+            subresource: "",
+            object: json!({}),
+        };
+        let mut plan = Plan::none();
+        plan.add_batch(names.into_iter().map(update).collect());
+        let executor = executor(&Writer::new(Arc::new(SlowApi::default()), "test", 0));
+        let outcome = tokio::time::timeout(Duration::from_secs(60), executor.execute(&plan)).await;
+        let failure = outcome.expect("the last write starts").failure.expect("a failure");
+        assert!(failure.to_string().contains("slow"), "{failure}");
+    }
+
+    #[tokio::test]
+    async fn unchanged_precondition_fails_if_the_namespace_has_newer_objects() {
+        let writer = Writer::new(Arc::new(MemoryApi::default()), "test", 0);
+        let executor = executor(&writer);
         let resource = typed::resource::<ConfigMap>();
         let collection_path = ObjectPath { resource: &resource, namespace: "shop", name: "", subresource: "" };
         let response = writer.create(collection_path, &json!({"metadata": {"name": "a"}})).await.expect("create");
