@@ -77,19 +77,11 @@ fn write_human_duration(seconds: i64, out: &mut Vec<u8>) {
     let mut rest = seconds;
     for &(unit, suffix) in units {
         if rest >= unit {
-            write_digits(rest / unit, out);
+            out.extend_from_slice(itoa::Buffer::new().format(rest / unit).as_bytes());
             out.push(suffix);
         }
         rest %= unit;
     }
-}
-
-/// Appends a positive number in decimal.
-fn write_digits(number: i64, out: &mut Vec<u8>) {
-    if number >= 10 {
-        write_digits(number / 10, out);
-    }
-    out.push(b'0' + (number % 10) as u8);
 }
 
 /// The units in Go's duration syntax, each with its length in nanoseconds.
