@@ -2,7 +2,7 @@
 
 mod index;
 
-pub use index::Index;
+pub use index::{Index, SLICES_BY_SERVICE};
 
 use imbl::ordmap::RangedIter;
 use imbl::shared_ptr::DefaultSharedPtr;

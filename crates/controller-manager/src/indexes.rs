@@ -2,12 +2,9 @@
 //! watch, and the shared informer builds it once.
 
 use crate::extracts::PodExtract;
-use kybern_api::endpoints::SERVICE_NAME_LABEL;
 use kybern_client::store::{Index, Item};
 use smol_str::SmolStr;
 
-/// EndpointSlices by the name of their Service.
-pub(crate) const SLICES_BY_SERVICE: Index = Index::Label(SERVICE_NAME_LABEL);
 /// Scheduled pods by the name of their node.
 pub(crate) const PODS_BY_NODE: Index = Index::Computed { name: "node", values: pod_node };
 /// Pods by the names of their PersistentVolumeClaims.

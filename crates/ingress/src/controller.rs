@@ -8,11 +8,10 @@ use crate::proxy::Proxy;
 use crate::routes::Table;
 use crate::secrets::SecretWatches;
 use crate::tls::{self, Certificates};
-use kybern_api::endpoints::SERVICE_NAME_LABEL;
 use kybern_api::ingress::{self as api, Backend as ServiceRef};
 use kybern_api::object::Object;
 use kybern_client::informer::Informer;
-use kybern_client::store::{Delta, Index, NamespacedName};
+use kybern_client::store::{Delta, NamespacedName, SLICES_BY_SERVICE};
 use kybern_client::transport::{Resource, Selection, Transport};
 use rustls::ServerConfig;
 use rustls::crypto::CryptoProvider;
@@ -26,7 +25,6 @@ use tokio_util::task::TaskTracker;
 
 /// Delay before another attempt to open a port that is in use.
 const BIND_RETRY_DELAY: Duration = Duration::from_secs(5);
-const SLICES_BY_SERVICE: Index = Index::Label(SERVICE_NAME_LABEL);
 
 /// The API clients and informers that the proxy reads from.
 pub struct Sources {

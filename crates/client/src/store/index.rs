@@ -2,7 +2,11 @@
 
 use super::{Item, NamespacedName};
 use imbl::OrdSet;
+use kybern_api::endpoints::SERVICE_NAME_LABEL;
 use smol_str::SmolStr;
+
+/// EndpointSlices by the name of their Service.
+pub const SLICES_BY_SERVICE: Index = Index::Label(SERVICE_NAME_LABEL);
 
 /// Defines the values by which objects can be looked up. See [`Store::lookup`](super::Store::lookup).
 #[derive(Debug, Clone, Copy)]

@@ -5,7 +5,7 @@ use crate::proxy::replace_entry;
 use kybern_api::endpoints::{EndpointSlice, SERVICE_NAME_LABEL};
 use kybern_api::load_balancer::ANNOUNCED_CONDITION;
 use kybern_api::object::{EventType, Object};
-use kybern_client::store::{Index, Store};
+use kybern_client::store::{SLICES_BY_SERVICE, Store};
 use serde::Deserialize;
 use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,7 +13,6 @@ use std::net::{IpAddr, Ipv4Addr};
 
 /// The label that excludes a node from load balancers.
 const EXCLUDE_FROM_LOAD_BALANCERS_LABEL: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
-pub(super) const SLICES_BY_SERVICE: Index = Index::Label(SERVICE_NAME_LABEL);
 
 /// The Services and nodes that determine which node owns each address.
 #[derive(Debug, Default)]

@@ -3,10 +3,9 @@
 
 use super::backend::Port;
 use super::slices::{ExistingSlice, MANAGED_BY_LABEL, SERVICE_NAME_LABEL, SliceGroup, SliceWriter, delete_slice};
-use crate::indexes::SLICES_BY_SERVICE;
 use k8s_openapi::api::core::v1::{EndpointAddress, EndpointPort, EndpointSubset, Endpoints, Service};
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointConditions, EndpointSlice};
-use kybern_client::store::Item;
+use kybern_client::store::{Item, SLICES_BY_SERVICE};
 use kybern_reconcile::Error;
 use kybern_reconcile::def::Key;
 use kybern_reconcile::plan::{EventRecord, Plan, controller_reference, reference};

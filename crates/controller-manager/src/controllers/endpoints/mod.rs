@@ -10,10 +10,9 @@ mod slices;
 
 use crate::controller_refs::keys_selecting;
 use crate::extracts::PodExtract;
-use crate::indexes::SLICES_BY_SERVICE;
 use k8s_openapi::api::core::v1::{Endpoints, Node, Pod, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
-use kybern_client::store::{Delta, Item};
+use kybern_client::store::{Delta, Item, SLICES_BY_SERVICE};
 use kybern_reconcile::def::{Access, ControllerDef, Key, Watch};
 use kybern_reconcile::view::View;
 use smol_str::SmolStr;

@@ -6,13 +6,12 @@ mod pools;
 mod reserved_ports;
 
 use crate::controllers::ingress as ingress_proxy;
-use crate::indexes::SLICES_BY_SERVICE;
 use k8s_openapi::api::core::v1::{ConfigMap, Node, Service, ServiceSpec};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kybern_api::load_balancer::{ANNOUNCED_CONDITION, NODE_CLASS, POOL_CLASS, POOLS_CONFIG_MAP};
-use kybern_client::store::{Delta, Index, Item};
+use kybern_client::store::{Delta, Index, Item, SLICES_BY_SERVICE};
 use kybern_json::{Value, json};
 use kybern_reconcile::Error;
 use kybern_reconcile::def::{Access, ControllerDef, Key, Watch};

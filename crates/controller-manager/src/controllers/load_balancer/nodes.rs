@@ -7,11 +7,10 @@ use super::{
     reserved_ports, service_ports,
 };
 use crate::controllers::ingress;
-use crate::indexes::SLICES_BY_SERVICE;
 use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kybern_api::load_balancer::Pools;
-use kybern_client::store::Item;
+use kybern_client::store::{Item, SLICES_BY_SERVICE};
 use kybern_reconcile::Error;
 use kybern_reconcile::def::Key;
 use kybern_reconcile::view::{View, decode};
