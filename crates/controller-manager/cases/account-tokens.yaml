@@ -40,11 +40,11 @@ cases:
     with: {Secret key: {metadata: {annotations: {kubernetes.io/service-account.uid: r}}, data: {token: bWluZQ==, ca.crt: Q0E=, namespace: b2xk}}}
     want: []
   - name: a deleted secret is removed from its account
-    key: DeletedToken shop/robot:key
+    key: deleted shop/robot:key
     without: [Secret key]
     with: {ServiceAccount robot: {secrets: [{name: key}, {name: other}]}}
     want: [{patch: serviceaccounts shop robot, with: {secrets: [{name: other}]}}]
   - name: a recreated secret stays listed in its account
-    key: DeletedToken shop/robot:key
+    key: deleted shop/robot:key
     with: {ServiceAccount robot: {secrets: [{name: key}]}}
     want: []

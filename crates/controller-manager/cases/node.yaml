@@ -157,7 +157,7 @@ cases:
         with: {spec: {taints: [{effect: PreferNoSchedule}, {key: node.kubernetes.io/memory-pressure, timeAdded: "2030-01-01T00:00:20Z"}]}}
       - requeue: 30
   - name: the deletion of a node is reported
-    key: removed n1
+    key: deleted n1
     without: [Node n1]
     want: [{event: "Normal RemovingNode: Node n1 event: Removing Node n1 from Controller"}]
   - name: a Lease without a node causes no event

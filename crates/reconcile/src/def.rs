@@ -16,13 +16,17 @@ use std::sync::Arc;
 /// Deployment for the Deployment controller.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord, Default)]
 pub struct Key {
-    /// The object's kind, if the controller reconciles several kinds. Otherwise empty.
+    /// The object's kind, if the controller reconciles several kinds, or the marker of a [deletion](Key::deletion).
+    /// Otherwise empty.
     pub kind: SmolStr,
     /// Namespace, or empty.
     pub namespace: SmolStr,
     /// Name.
     pub name: SmolStr,
 }
+
+/// The `kind` of the keys that report deletions.
+const DELETION_KIND: &str = "deleted";
 
 impl Key {
     /// Creates a key for an object of the primary kind.
@@ -32,6 +36,21 @@ impl Key {
     /// Returns the key of an object of the primary kind.
     pub fn of(item: &Item) -> Self {
         Self::new(item.object.metadata.namespace.clone(), item.object.metadata.name.clone())
+    }
+    /// Creates a key that reports a deletion. An ordinary key cannot do this, because its plan cannot tell an object
+    /// that has just been deleted from one that never existed. By the time that the key is planned, a new object with
+    /// the same name may exist.
+    pub fn deletion(namespace: impl Into<SmolStr>, name: impl Into<SmolStr>) -> Self {
+        Self { kind: SmolStr::new_static(DELETION_KIND), ..Self::new(namespace, name) }
+    }
+    /// If the change is a deletion, returns the key that reports it.
+    pub fn of_deletion(delta: &Delta) -> Option<Self> {
+        let metadata = &delta.old.as_ref().filter(|_| delta.new.is_none())?.object.metadata;
+        Some(Self::deletion(metadata.namespace.clone(), metadata.name.clone()))
+    }
+    /// Returns true if the key reports a deletion.
+    pub fn is_deletion(&self) -> bool {
+        self.kind == DELETION_KIND
     }
 }
 

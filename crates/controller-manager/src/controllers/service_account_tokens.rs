@@ -22,8 +22,6 @@ const ROOT_CA_CONFIG_MAP: &str = "kube-root-ca.crt";
 const CA_KEY: &str = "ca.crt";
 /// The Secrets that this controller fills in, by their type.
 const TOKEN_SECRETS: Index = Index::Computed { name: "token-type", values: token_type };
-/// The kind of the keys for deleted token Secrets. Their name is `ACCOUNT:SECRET`.
-const DELETED_TOKEN_KEY_KIND: &str = "DeletedToken";
 
 /// Returns the controller's definition. The caller provides the signer, because this crate holds no signing keys.
 pub(crate) fn def(signer: Arc<dyn CertificateSigner>) -> ControllerDef {
@@ -64,7 +62,8 @@ fn token_type(item: &Item) -> Vec<SmolStr> {
     secret_type.filter(|name| *name == SERVICE_ACCOUNT_TOKEN_TYPE).map(SmolStr::new).into_iter().collect()
 }
 
-/// Returns the key for a deleted Secret if it held a token of a service account that still exists.
+/// Returns the key for a deleted Secret if it held a token of a service account that still exists. The key's name is
+/// `ACCOUNT:SECRET`.
 fn deleted_token_key(delta: &Delta, view: &View) -> Option<Key> {
     let token_secret = delta.old.as_ref().filter(|item| !token_type(item).is_empty())?;
     let secret: Secret = decode(token_secret).ok()?;
@@ -73,7 +72,7 @@ fn deleted_token_key(delta: &Delta, view: &View) -> Option<Key> {
     let is_same_account =
         annotations.get(SERVICE_ACCOUNT_UID_KEY).is_none_or(|uid| uid.is_empty() || uid == account.uid.as_str());
     let name = format!("{}:{}", account.name, secret.metadata.name?);
-    is_same_account.then(|| Key { kind: DELETED_TOKEN_KEY_KIND.into(), ..Key::new(namespace, name) })
+    is_same_account.then(|| Key::deletion(namespace, name))
 }
 
 /// Removes a deleted Secret from the `secrets` of its service account, unless the Secret has been recreated.
@@ -93,7 +92,7 @@ fn plan_reference_removal(view: &View, key: &Key) -> Result<Plan, Error> {
 }
 
 fn plan(context: &PlanContext<'_>, key: &Key, signer: &dyn CertificateSigner) -> Result<Plan, Error> {
-    if key.kind == DELETED_TOKEN_KEY_KIND {
+    if key.is_deletion() {
         return plan_reference_removal(context.view, key);
     }
     let mut plan = Plan::none();

@@ -18,12 +18,9 @@ const CONTROLLER_NAME: &str = "endpoint-controller";
 /// Maximum number of addresses in one Endpoints object. Any others are omitted, and the object is marked as truncated.
 const MAX_ADDRESSES: usize = 1000;
 const OVER_CAPACITY_ANNOTATION: &str = "endpoints.kubernetes.io/over-capacity";
-/// The `kind` of keys that refer to a Service that has just been deleted.
-const DELETED_KEY_KIND: &str = "deleted";
 
 pub(super) fn keys_for_service(delta: &Delta, _: &View) -> Vec<Key> {
-    let kind = if delta.new.is_none() { DELETED_KEY_KIND } else { "" };
-    delta.latest().map(|service| Key { kind: kind.into(), ..Key::of(service) }).into_iter().collect()
+    delta.new.iter().map(Key::of).chain(Key::of_deletion(delta)).collect()
 }
 
 pub(super) fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
@@ -33,7 +30,7 @@ pub(super) fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> 
         let Some(endpoints) = existing else { return Ok(plan) };
         if endpoints.object.metadata.label(MANAGED_BY) != Some(CONTROLLER_NAME) {
             // Manually created Endpoints are deleted with their Service, but may exist before it or without it.
-            if key.kind != DELETED_KEY_KIND {
+            if !key.is_deletion() {
                 return Ok(plan);
             }
             let object = ObjectRef::typed::<Service>(key.namespace.clone(), key.name.clone());
@@ -44,7 +41,7 @@ pub(super) fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> 
     };
     let service: Service = decode(item)?;
     // A Service that has been created again is handled under its ordinary key.
-    if key.kind == DELETED_KEY_KIND || !is_managed(&service, &key.namespace) {
+    if key.is_deletion() || !is_managed(&service, &key.namespace) {
         return Ok(plan);
     }
     let old = existing.map(decode::<Endpoints>).transpose()?;

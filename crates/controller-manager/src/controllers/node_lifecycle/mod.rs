@@ -26,9 +26,6 @@ use std::time::Duration;
 const LEASE_NAMESPACE: &str = "kube-node-lease";
 /// A node counts as unresponsive if its Lease has not been renewed for this long.
 pub(super) const NODE_MONITOR_GRACE_PERIOD: Duration = Duration::from_secs(50);
-/// The kind of the key that is queued once when a Node is deleted. The node's own key cannot report the deletion,
-/// because it is queued again when the Lease is deleted.
-const REMOVED_KEY_KIND: &str = "removed";
 
 /// Returns the controller's definition.
 pub(crate) fn def() -> ControllerDef {
@@ -60,9 +57,7 @@ fn keys_for_node(delta: &Delta, view: &View) -> Vec<Key> {
         let is_not_ready = |i: &&Item| i.extract::<NodeExtract>().is_some_and(|node| !node.ready);
         keys.extend(view.of::<Node>().iter().filter(is_not_ready).map(Key::of));
     }
-    if let (Some(old), None) = (&delta.old, &delta.new) {
-        keys.push(Key { kind: REMOVED_KEY_KIND.into(), ..Key::of(old) });
-    }
+    keys.extend(Key::of_deletion(delta));
     keys
 }
 
@@ -109,7 +104,7 @@ fn report_removal(name: &str) -> Plan {
 }
 
 fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
-    if key.kind == REMOVED_KEY_KIND {
+    if key.is_deletion() {
         return Ok(report_removal(&key.name));
     }
     let Some(item) = context.view.get::<Node>("", &key.name).filter(|n| n.object.metadata.deletion_timestamp.is_none())
