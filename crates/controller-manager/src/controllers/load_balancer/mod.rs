@@ -1,23 +1,24 @@
 //! Assigns addresses to Services of type LoadBalancer. A Service gets either addresses from a configured pool or the
 //! nodes' own addresses.
 
+mod index;
 mod nodes;
 mod pools;
 mod reserved_ports;
 
 use crate::controllers::ingress as ingress_proxy;
+use index::{MANAGED_SERVICES, is_managed, keys_for_service, managed_services};
 use k8s_openapi::api::core::v1::{ConfigMap, Node, Service, ServiceSpec};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
-use kybern_api::load_balancer::{ANNOUNCED_CONDITION, NODE_CLASS, POOL_CLASS, POOLS_CONFIG_MAP};
-use kybern_client::store::{Delta, Index, Item, SLICES_BY_SERVICE};
+use kybern_api::load_balancer::{ANNOUNCED_CONDITION, POOLS_CONFIG_MAP};
+use kybern_client::store::{Delta, Item, SLICES_BY_SERVICE};
 use kybern_json::{Value, json};
 use kybern_reconcile::Error;
 use kybern_reconcile::def::{Access, ControllerDef, Key, Watch};
 use kybern_reconcile::plan::{EventRecord, Plan, patch_status, reference};
 use kybern_reconcile::view::{PlanContext, View, decode};
-use smol_str::SmolStr;
 use std::net::IpAddr;
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -32,12 +33,6 @@ const CONFIG_KEY_KIND: &str = "config";
 /// Values for the `warning` field of an event.
 const WARNING: bool = true;
 const NORMAL: bool = false;
-
-/// The Services that this controller manages, all under the empty value.
-const MANAGED_SERVICES: Index = Index::Computed {
-    name: "managed-load-balancer",
-    values: |item| is_managed_item(item).then(SmolStr::default).into_iter().collect(),
-};
 
 /// The addresses of a Service, or the reason why it has none.
 type AddressResult = Result<Vec<IpAddr>, String>;
@@ -63,17 +58,6 @@ pub(crate) fn def(peer_ports: watch::Receiver<Vec<u16>>) -> ControllerDef {
             plan(context, key, &current_ports)
         }),
     }
-}
-
-/// Returns the keys of the Service itself and of all other load balancers, which may be waiting for its ports or
-/// addresses.
-fn keys_for_service(delta: &Delta, view: &View) -> Vec<Key> {
-    if ![&delta.old, &delta.new].into_iter().flatten().any(is_managed_item) {
-        return Vec::new();
-    }
-    let mut keys: Vec<Key> = delta.latest().map(Key::of).into_iter().collect();
-    keys.extend(managed_service_keys(view));
-    keys
 }
 
 /// Returns the keys of all load balancers if a node's addresses, ports or labels have changed. The labels determine
@@ -102,7 +86,7 @@ fn keys_for_slice(delta: &Delta, view: &View) -> Vec<Key> {
         return managed_service_keys(view);
     }
     let Some(name) = metadata.label("kubernetes.io/service-name") else { return Vec::new() };
-    let service = view.get::<Service>(&metadata.namespace, name).filter(|i| is_managed_item(i));
+    let service = view.get::<Service>(&metadata.namespace, name).filter(|i| is_managed(i));
     let is_affected = service.is_some_and(|i| decode::<Service>(i).is_ok_and(|s| has_local_traffic_policy(&s)));
     if is_affected { vec![Key::new(metadata.namespace.clone(), name)] } else { Vec::new() }
 }
@@ -121,26 +105,8 @@ fn managed_service_keys(view: &View) -> Vec<Key> {
     managed_services(view).map(Key::of).collect()
 }
 
-fn managed_services(view: &View) -> impl Iterator<Item = &Item> {
-    view.of::<Service>().lookup(MANAGED_SERVICES, None, "")
-}
-
-fn is_managed_item(item: &Item) -> bool {
-    // Most Services are not load balancers, and searching their text is much faster than decoding them.
-    std::str::from_utf8(&item.object.bytes).is_ok_and(|json| json.contains("\"LoadBalancer\""))
-        && decode::<Service>(item).is_ok_and(|service| is_managed(&service))
-}
-
 fn spec(service: &Service) -> Option<&ServiceSpec> {
     service.spec.as_ref()
-}
-
-fn is_managed(service: &Service) -> bool {
-    let is_kybern_class = |class: &str| [NODE_CLASS, POOL_CLASS].contains(&class);
-    let needs_load_balancer = |s: &ServiceSpec| {
-        s.type_.as_deref() == Some("LoadBalancer") && s.load_balancer_class.as_deref().is_none_or(is_kybern_class)
-    };
-    service.metadata.deletion_timestamp.is_none() && spec(service).is_some_and(needs_load_balancer)
 }
 
 fn has_local_traffic_policy(service: &Service) -> bool {
@@ -158,11 +124,10 @@ fn plan(context: &PlanContext<'_>, key: &Key, peer_ports: &[u16]) -> Result<Plan
         return pools::plan_pool_events(context.view);
     }
     let mut plan = Plan::none();
-    let Some(item) = context.view.get::<Service>(&key.namespace, &key.name) else { return Ok(plan) };
-    let service: Service = decode(item)?;
-    if !is_managed(&service) {
+    let Some(item) = context.view.get::<Service>(&key.namespace, &key.name).filter(|i| is_managed(i)) else {
         return Ok(plan);
-    }
+    };
+    let service: Service = decode(item)?;
     let config = pools::read_pools(context.view)?;
     let (address_pools, _) = &config;
     let uses_pool = pools::is_pool_service(address_pools, &service);

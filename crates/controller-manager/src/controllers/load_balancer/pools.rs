@@ -64,7 +64,7 @@ fn annotation<'a>(service: &'a Service, names: &[&str]) -> Option<&'a str> {
 }
 
 /// Returns the addresses that a Service requests.
-fn requested_addresses(service: &Service) -> Result<Vec<IpAddr>, String> {
+pub(super) fn requested_addresses(service: &Service) -> Result<Vec<IpAddr>, String> {
     let from_spec = || service.spec.as_ref()?.load_balancer_ip.as_deref().filter(|ip| !ip.is_empty());
     let Some(text) = annotation(service, &ADDRESS_ANNOTATIONS).or_else(from_spec) else { return Ok(Vec::new()) };
     text.split(',').map(|a| a.trim().parse().map_err(|_| format!("{a} is not an IP address"))).collect()
