@@ -113,3 +113,14 @@ cases:
     key: shop/web
     with: {Service web: {metadata: {deletionTimestamp: "2030-01-01T00:00:00Z"}}}
     want: []
+  - name: a pod whose node does not exist is omitted
+    key: shop/web
+    without: [Node n1]
+    want:
+      - {create: endpointslices.discovery.k8s.io shop, object: {endpoints: []}}
+      - event: "Warning FailedToUpdateEndpointSlices: Error updating Endpoint Slices for Service shop/web: skipping Pod a for Service shop/web: Node n1 Not Found"
+  - name: publishNotReadyAddresses keeps a pod whose node does not exist
+    key: shop/web
+    with: {Service web: {spec: {publishNotReadyAddresses: true}}}
+    without: [Node n1]
+    want: [{create: endpointslices.discovery.k8s.io shop, object: {endpoints: [{addresses: [10.42.0.5]}]}}]

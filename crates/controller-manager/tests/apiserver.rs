@@ -197,11 +197,9 @@ fn is_available(store: &Store) -> bool {
 #[tokio::test]
 async fn a_deployment_and_its_service_converge() {
     let cluster = Cluster::start().await;
-    cluster
-        .create::<Service>(
-            json!({"metadata": {"name": "web"}, "spec": {"selector": {"app": "web"}, "ports": [{"port": 80}]}}),
-        )
-        .await;
+    // The pods have no Node, so EndpointSlices list them only with `publishNotReadyAddresses`.
+    let spec = json!({"selector": {"app": "web"}, "ports": [{"port": 80}], "publishNotReadyAddresses": true});
+    cluster.create::<Service>(json!({"metadata": {"name": "web"}, "spec": spec})).await;
     cluster.deploy().await;
     let count_addresses = |store: &Store, pointer: &str| {
         let count = |i: &kybern_client::store::Item| i.object.tree().ok()?.pointer(pointer)?.as_array().map(Vec::len);

@@ -154,7 +154,10 @@ impl Cluster {
             "strategy": {"type": "RollingUpdate", "rollingUpdate": {"maxSurge": "25%", "maxUnavailable": "25%"}}});
         self.create(&typed::resource::<Deployment>(), "default", json!({"metadata": {"name": "web"}, "spec": spec}))
             .await;
-        let service = json!({"metadata": {"name": "web"}, "spec": {"selector": {"app": "web"}, "clusterIP": "10.43.0.9", "ports": [{"port": 80, "protocol": "TCP"}]}});
+        // The pods have no Node, so EndpointSlices list them only with `publishNotReadyAddresses`.
+        let spec = json!({"selector": {"app": "web"}, "clusterIP": "10.43.0.9", "publishNotReadyAddresses": true,
+            "ports": [{"port": 80, "protocol": "TCP"}]});
+        let service = json!({"metadata": {"name": "web"}, "spec": spec});
         self.create(&typed::resource::<Service>(), "default", service).await;
     }
     fn deployment(&self) -> Value {

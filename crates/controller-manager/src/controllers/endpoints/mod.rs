@@ -10,17 +10,19 @@ mod slices;
 
 use crate::controller_refs::keys_selecting;
 use crate::extracts::PodExtract;
+use crate::indexes::PODS_BY_NODE;
 use k8s_openapi::api::core::v1::{Endpoints, Node, Pod, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kybern_client::store::{Delta, Item, SLICES_BY_SERVICE};
 use kybern_reconcile::def::{Access, ControllerDef, Key, Watch};
 use kybern_reconcile::view::View;
 use smol_str::SmolStr;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// Label on the EndpointSlices and Endpoints of a headless Service.
 const HEADLESS_LABEL: &str = "service.kubernetes.io/headless";
+const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
 
 /// The EndpointSlice controller.
 pub(crate) fn slice_controller() -> ControllerDef {
@@ -28,9 +30,9 @@ pub(crate) fn slice_controller() -> ControllerDef {
         name: "endpointslice-controller",
         watches: vec![
             Watch::primary::<Service>(),
-            Watch::mapped::<Pod>(keys_for_pod),
+            Watch::mapped::<Pod>(keys_for_pod).indexed(PODS_BY_NODE),
             Watch::mapped::<EndpointSlice>(keys_for_slice),
-            Watch::read_only::<Node>(),
+            Watch::mapped::<Node>(keys_for_node),
         ],
         writes: vec![
             Access::to::<EndpointSlice>(&["create", "update", "patch", "delete"]),
@@ -108,6 +110,16 @@ fn has_equal_endpoints(old: &Item, new: &Item) -> bool {
         && endpoint_state(old) == endpoint_state(new)
 }
 
+/// If a node was created, deleted or moved to another zone, returns the keys of the Services that select its pods.
+fn keys_for_node(delta: &Delta, view: &View) -> Vec<Key> {
+    let [old_zone, new_zone] =
+        [&delta.old, &delta.new].map(|node| node.as_ref().map(|i| i.object.metadata.label(ZONE_LABEL)));
+    let Some(node) = delta.latest().filter(|_| old_zone != new_zone) else { return Vec::new() };
+    let pods = view.of::<Pod>().lookup(PODS_BY_NODE, None, &node.object.metadata.name);
+    let keys: BTreeSet<Key> = pods.flat_map(|pod| keys_selecting::<Service>(view, &pod.object)).collect();
+    keys.into_iter().collect()
+}
+
 fn keys_for_slice(delta: &Delta, _: &View) -> Vec<Key> {
     let key = |i: &Item| {
         Some(Key::new(i.object.metadata.namespace.clone(), i.object.metadata.label(slices::SERVICE_NAME_LABEL)?))
@@ -137,4 +149,46 @@ fn service_labels(service: &Service) -> BTreeMap<String, String> {
         labels.insert(HEADLESS_LABEL.into(), String::new());
     }
     labels
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cases::sources;
+    use crate::kinds::ServedKinds;
+    use kybern_json::{Value, json};
+
+    fn node(zone: &str, cpu: &str, heartbeat: &str) -> Option<Item> {
+        let ready = json!({"type": "Ready", "status": "True", "lastHeartbeatTime": heartbeat});
+        let node = json!({"kind": "Node", "metadata": {"name": "n1", "labels": {"topology.kubernetes.io/zone": zone}},
+            "status": {"allocatable": {"cpu": cpu}, "conditions": [ready]}});
+        View::new(sources(&ServedKinds::default(), &[node])).get::<Node>("", "n1").cloned()
+    }
+
+    fn service(name: &str, annotations: Value) -> Value {
+        json!({"kind": "Service", "metadata": {"name": name, "namespace": "shop", "annotations": annotations},
+            "spec": {"selector": {"app": name}}})
+    }
+
+    #[test]
+    fn a_node_change_affects_only_the_services_that_depend_on_it() {
+        let objects = [
+            service("web", json!({})),
+            service("other", json!({})),
+            json!({"kind": "Pod", "metadata": {"name": "a", "namespace": "shop", "labels": {"app": "web"}},
+                "spec": {"nodeName": "n1"}}),
+        ];
+        let view = View::new(sources(&ServedKinds::default(), &objects));
+        let (earlier, later) = ("2030-01-01T00:00:00Z", "2030-01-01T00:05:00Z");
+        for (old, new, expected) in [
+            (node("z1", "2", earlier), node("z1", "2", later), ""),
+            (None, node("z1", "2", earlier), "web"),
+            (node("z1", "2", earlier), node("z2", "2", earlier), "web"),
+            (node("z1", "2", earlier), None, "web"),
+        ] {
+            let keys = keys_for_node(&Delta { old, new }, &view);
+            let names: Vec<&str> = keys.iter().map(|key| key.name.as_str()).collect();
+            assert_eq!(names.join(" "), expected);
+        }
+    }
 }

@@ -1,7 +1,7 @@
 //! Maintains the EndpointSlices of a Service with as few writes as possible. Each slice has at most 100 endpoints.
 
 use super::backend::{Backend, Port, backends};
-use super::{is_managed, publishes_not_ready, service_labels};
+use super::{ZONE_LABEL, is_managed, publishes_not_ready, service_labels};
 use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::discovery::v1::{
     Endpoint, EndpointConditions, EndpointHints, EndpointPort, EndpointSlice, ForNode, ForZone,
@@ -11,14 +11,15 @@ use kybern_client::store::Item;
 use kybern_client::typed;
 use kybern_reconcile::Error;
 use kybern_reconcile::def::Key;
-use kybern_reconcile::plan::{Action, Plan, PlanStep, controller_reference, create, delete, patch_object};
+use kybern_reconcile::plan::{
+    Action, EventRecord, Plan, PlanStep, controller_reference, create, delete, patch_object, reference,
+};
 use kybern_reconcile::view::{PlanContext, View, decode};
 use std::collections::BTreeMap;
 
 pub(super) const SERVICE_NAME_LABEL: &str = "kubernetes.io/service-name";
 pub(super) const MANAGED_BY_LABEL: &str = "endpointslice.kubernetes.io/managed-by";
 const CONTROLLER_NAME: &str = "endpointslice-controller.k8s.io";
-const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
 /// Maximum number of endpoints in a slice.
 const MAX_ENDPOINTS_PER_SLICE: usize = 100;
 
@@ -51,7 +52,11 @@ pub(super) fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> 
         let (group, existing_slice) = ExistingSlice::from_item(slice)?;
         existing_slices.entry(group).or_default().push(existing_slice);
     }
-    let mut endpoints_by_group = desired_endpoints(context.view, item, &service)?;
+    let (backends, skipped_backends): (Vec<Backend>, Vec<Backend>) = backends(context.view, item, &service)?
+        .into_iter()
+        .partition(|backend| publishes_not_ready(&service) || has_node(context.view, backend));
+    let events: Vec<EventRecord> = skipped_backends.iter().take(1).map(|b| missing_node_event(item, b)).collect();
+    let mut endpoints_by_group = desired_endpoints(context.view, &service, &backends);
     // An IP family without endpoints gets one empty slice, so that clients can tell that it has no endpoints rather
     // than that its slices are missing.
     for is_ipv6 in families(&service) {
@@ -82,7 +87,25 @@ pub(super) fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> 
         // New slices would keep a foreground deletion from finishing.
         plan.steps.retain(|step| !matches!(step, PlanStep::Action(Action::Create { .. })));
     }
+    events.into_iter().for_each(|event| plan.add_event(event));
     Ok(plan)
+}
+
+fn has_node(view: &View, backend: &Backend) -> bool {
+    backend.node.as_deref().is_some_and(|node| view.get::<Node>("", node).is_some())
+}
+
+fn missing_node_event(service: &Item, backend: &Backend) -> EventRecord {
+    let key = service.object.metadata.key();
+    let pod = backend.target_ref.name.as_deref().unwrap_or_default();
+    let node = backend.node.as_deref().unwrap_or_default();
+    let cause = format!("skipping Pod {pod} for Service {key}: Node {node} Not Found");
+    EventRecord {
+        involved_object: reference::<Service>(&service.object),
+        warning: true,
+        reason: "FailedToUpdateEndpointSlices".into(),
+        message: format!("Error updating Endpoint Slices for Service {key}: {cause}"),
+    }
 }
 
 /// Returns the EndpointSlices that this controller maintains for the Service.
@@ -192,23 +215,19 @@ pub(super) fn delete_slice(slice: &Item) -> Action {
 }
 
 /// Returns the endpoints of the Service, grouped by IP family and ports.
-fn desired_endpoints(
-    view: &View,
-    item: &Item,
-    service: &Service,
-) -> Result<BTreeMap<SliceGroup, Vec<Endpoint>>, Error> {
+fn desired_endpoints(view: &View, service: &Service, backends: &[Backend]) -> BTreeMap<SliceGroup, Vec<Endpoint>> {
     let publish_not_ready = publishes_not_ready(service);
     let mut desired: BTreeMap<SliceGroup, Vec<Endpoint>> = BTreeMap::new();
-    for backend in backends(view, item, service)? {
+    for backend in backends {
         let zone = backend.node.as_deref().and_then(|node| zone_of(view, node));
         for is_ipv6 in families(service) {
             let Some(address) = backend.address(is_ipv6) else { continue };
-            let mut endpoint = endpoint(&backend, address, publish_not_ready, zone.clone());
+            let mut endpoint = endpoint(backend, address, publish_not_ready, zone.clone());
             endpoint.hints = hints(service, &endpoint);
             desired.entry((is_ipv6, backend.ports.clone())).or_default().push(endpoint);
         }
     }
-    Ok(desired)
+    desired
 }
 
 fn endpoint(backend: &Backend, address: &str, publish_not_ready: bool, zone: Option<String>) -> Endpoint {
