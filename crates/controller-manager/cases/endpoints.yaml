@@ -54,3 +54,40 @@ cases:
     key: shop/web
     with: {Service web: {spec: {clusterIP: "None", ports: null}}}
     want: [{create: endpoints shop, object: {subsets: [{addresses: [{ip: 10.42.0.5}]}]}}]
+  - name: the first trigger time is the creation of the service
+    key: shop/web
+    with: {Service web: {metadata: {creationTimestamp: "2030-01-01T00:00:01Z"}}}
+    want: [{create: endpoints shop, object: {metadata: {annotations: {endpoints.kubernetes.io/last-change-trigger-time: "2030-01-01T00:00:01Z"}}}}]
+  - name: a change of readiness sets the trigger time
+    key: shop/web
+    with: {Pod a: {status: {conditions: [{type: Ready, status: "False", lastTransitionTime: "2030-01-01T00:00:07Z"}]}}}
+    objects:
+      - kind: Endpoints
+        metadata: {name: web, namespace: shop, uid: e, annotations: {endpoints.kubernetes.io/last-change-trigger-time: "2030-01-01T00:00:01Z"}, labels: {team: a, endpoints.kubernetes.io/managed-by: endpoint-controller}}
+        subsets:
+          - addresses: [{ip: 10.42.0.5, nodeName: n1, targetRef: {kind: Pod, namespace: shop, name: a, uid: a}}]
+            notReadyAddresses: [{ip: 10.42.1.5, nodeName: n2, targetRef: {kind: Pod, namespace: shop, name: b, uid: b}}]
+            ports: [{name: http, port: 8080, protocol: TCP}]
+    want: [{patch: endpoints shop web, with: {metadata: {annotations: {endpoints.kubernetes.io/last-change-trigger-time: "2030-01-01T00:00:07Z"}}}}]
+  - name: a change without a known time removes the trigger time
+    key: shop/web
+    without: [Pod a]
+    objects:
+      - kind: Endpoints
+        metadata: {name: web, namespace: shop, uid: e, annotations: {endpoints.kubernetes.io/last-change-trigger-time: "2030-01-01T00:00:01Z"}, labels: {team: a, endpoints.kubernetes.io/managed-by: endpoint-controller}}
+        subsets:
+          - addresses: [{ip: 10.42.0.5, nodeName: n1, targetRef: {kind: Pod, namespace: shop, name: a, uid: a}}]
+            notReadyAddresses: [{ip: 10.42.1.5, nodeName: n2, targetRef: {kind: Pod, namespace: shop, name: b, uid: b}}]
+            ports: [{name: http, port: 8080, protocol: TCP}]
+    want: [{patch: endpoints shop web, with: {metadata: {annotations: null}}}]
+  - name: the trigger time alone causes no write
+    key: shop/web
+    with: {Pod a: {status: {conditions: [{type: Ready, status: "True", lastTransitionTime: "2030-01-01T00:00:07Z"}]}}}
+    objects:
+      - kind: Endpoints
+        metadata: {name: web, namespace: shop, uid: e, annotations: {endpoints.kubernetes.io/last-change-trigger-time: "2030-01-01T00:00:01Z"}, labels: {team: a, endpoints.kubernetes.io/managed-by: endpoint-controller}}
+        subsets:
+          - addresses: [{ip: 10.42.0.5, nodeName: n1, targetRef: {kind: Pod, namespace: shop, name: a, uid: a}}]
+            notReadyAddresses: [{ip: 10.42.1.5, nodeName: n2, targetRef: {kind: Pod, namespace: shop, name: b, uid: b}}]
+            ports: [{name: http, port: 8080, protocol: TCP}]
+    want: []

@@ -124,3 +124,40 @@ cases:
     with: {Service web: {spec: {publishNotReadyAddresses: true}}}
     without: [Node n1]
     want: [{create: endpointslices.discovery.k8s.io shop, object: {endpoints: [{addresses: [10.42.0.5]}]}}]
+  - name: the first trigger time is the creation of the service
+    key: shop/web
+    with: {Service web: {metadata: {creationTimestamp: "2030-01-01T00:00:01Z"}}}
+    want: [{create: endpointslices.discovery.k8s.io shop, object: {metadata: {annotations: {endpoints.kubernetes.io/last-change-trigger-time: "2030-01-01T00:00:01Z"}}}}]
+  - name: a change of readiness sets the trigger time
+    key: shop/web
+    with: {Pod a: {status: {conditions: [{type: Ready, status: "False", lastTransitionTime: "2030-01-01T00:00:07Z"}]}}}
+    objects:
+      - apiVersion: discovery.k8s.io/v1
+        kind: EndpointSlice
+        metadata: {name: web-1, namespace: shop, uid: e1, annotations: {endpoints.kubernetes.io/last-change-trigger-time: "2030-01-01T00:00:01Z"}, labels: {kubernetes.io/service-name: web, endpointslice.kubernetes.io/managed-by: endpointslice-controller.k8s.io}, ownerReferences: [{apiVersion: v1, kind: Service, name: web, uid: s, controller: true}]}
+        addressType: IPv4
+        endpoints: [{addresses: [10.42.0.5], conditions: {ready: true, serving: true, terminating: false}, nodeName: n1, zone: z1, targetRef: {kind: Pod, namespace: shop, name: a, uid: a}}]
+        ports: [{name: "", port: 8080, protocol: TCP}]
+    want: [{patch: endpointslices.discovery.k8s.io shop web-1, with: {metadata: {annotations: {endpoints.kubernetes.io/last-change-trigger-time: "2030-01-01T00:00:07Z"}}}}]
+  - name: a change without a known time removes the trigger time
+    key: shop/web
+    without: [Pod a]
+    objects:
+      - apiVersion: discovery.k8s.io/v1
+        kind: EndpointSlice
+        metadata: {name: web-1, namespace: shop, uid: e1, annotations: {endpoints.kubernetes.io/last-change-trigger-time: "2030-01-01T00:00:01Z"}, labels: {kubernetes.io/service-name: web, endpointslice.kubernetes.io/managed-by: endpointslice-controller.k8s.io}, ownerReferences: [{apiVersion: v1, kind: Service, name: web, uid: s, controller: true}]}
+        addressType: IPv4
+        endpoints: [{addresses: [10.42.0.5], conditions: {ready: true, serving: true, terminating: false}, nodeName: n1, zone: z1, targetRef: {kind: Pod, namespace: shop, name: a, uid: a}}]
+        ports: [{name: "", port: 8080, protocol: TCP}]
+    want: [{patch: endpointslices.discovery.k8s.io shop web-1, with: {metadata: {annotations: null}}}]
+  - name: the trigger time alone causes no write
+    key: shop/web
+    with: {Pod a: {status: {conditions: [{type: Ready, status: "True", lastTransitionTime: "2030-01-01T00:00:07Z"}]}}}
+    objects:
+      - apiVersion: discovery.k8s.io/v1
+        kind: EndpointSlice
+        metadata: {name: web-1, namespace: shop, uid: e1, annotations: {endpoints.kubernetes.io/last-change-trigger-time: "2030-01-01T00:00:01Z"}, labels: {kubernetes.io/service-name: web, endpointslice.kubernetes.io/managed-by: endpointslice-controller.k8s.io}, ownerReferences: [{apiVersion: v1, kind: Service, name: web, uid: s, controller: true}]}
+        addressType: IPv4
+        endpoints: [{addresses: [10.42.0.5], conditions: {ready: true, serving: true, terminating: false}, nodeName: n1, zone: z1, targetRef: {kind: Pod, namespace: shop, name: a, uid: a}}]
+        ports: [{name: "", port: 8080, protocol: TCP}]
+    want: []

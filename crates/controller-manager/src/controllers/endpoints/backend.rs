@@ -24,6 +24,8 @@ pub(super) struct Backend {
     pub(super) ports: Vec<Port>,
     /// True if the pod is ready.
     pub(super) serving: bool,
+    /// The last transition of the pod's Ready condition, in seconds since the epoch; 0 if unknown.
+    pub(super) ready_transition_time: i64,
     pub(super) terminating: bool,
     pub(super) node: Option<String>,
     /// The pod's hostname. Only set if the pod's subdomain is the name of the Service.
@@ -64,6 +66,7 @@ fn backend(pod: &Item, extract: &PodExtract, service_name: &str, ports: Vec<Port
         ips: extract.ips.to_vec(),
         ports,
         serving: extract.ready,
+        ready_transition_time: extract.ready_since,
         terminating: metadata.deletion_timestamp.is_some(),
         node: (!extract.node.is_empty()).then(|| extract.node.to_string()),
         hostname: extract

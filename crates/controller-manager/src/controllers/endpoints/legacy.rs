@@ -2,6 +2,7 @@
 
 use super::backend::{Backend, Port, backends};
 use super::slices::families;
+use super::trigger_time::{Readiness, set_trigger_time, trigger_time};
 use super::{is_managed, publishes_not_ready, service_labels};
 use k8s_openapi::api::core::v1::{EndpointAddress, EndpointPort, EndpointSubset, Endpoints, Service};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -46,12 +47,28 @@ pub(super) fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> 
     }
     let old = existing.map(decode::<Endpoints>).transpose()?;
     let backends = backends(context.view, item, &service)?;
-    let new = with_backends(old.clone().unwrap_or_else(|| new_endpoints(key)), &service, &backends);
+    let mut new = with_backends(old.clone().unwrap_or_else(|| new_endpoints(key)), &service, &backends);
+    if old.as_ref() == Some(&new) {
+        return Ok(plan);
+    }
+    let time = trigger_time(item, &backends, old.as_ref().map(readiness).as_ref(), &readiness(&new));
+    set_trigger_time(&mut new.metadata, time);
     plan.add_action(match &old {
         Some(old) => patch_object(old, &new, "")?,
         None => Some(create(&new, None)?),
     });
     Ok(plan)
+}
+
+fn readiness(endpoints: &Endpoints) -> Readiness<'_> {
+    let mut readiness = Readiness::new();
+    for subset in endpoints.subsets.iter().flatten() {
+        for (addresses, is_ready) in [(&subset.addresses, true), (&subset.not_ready_addresses, false)] {
+            let uids = addresses.iter().flatten().filter_map(|address| address.target_ref.as_ref()?.uid.as_deref());
+            readiness.extend(uids.map(|uid| (uid, is_ready)));
+        }
+    }
+    readiness
 }
 
 fn new_endpoints(key: &Key) -> Endpoints {

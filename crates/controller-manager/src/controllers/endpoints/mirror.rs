@@ -3,6 +3,7 @@
 
 use super::backend::Port;
 use super::slices::{ExistingSlice, MANAGED_BY_LABEL, SERVICE_NAME_LABEL, SliceGroup, SliceWriter, delete_slice};
+use super::trigger_time::TRIGGER_TIME_ANNOTATION;
 use k8s_openapi::api::core::v1::{EndpointAddress, EndpointPort, EndpointSubset, Endpoints, Service};
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointConditions, EndpointSlice};
 use kybern_client::store::{Item, SLICES_BY_SERVICE};
@@ -19,8 +20,7 @@ const SKIP_MIRROR_LABEL: &str = "endpointslice.kubernetes.io/skip-mirror";
 /// Annotation on Endpoints that are used as a leader election lock.
 const LEADER_ANNOTATION: &str = "control-plane.alpha.kubernetes.io/leader";
 /// Annotations that are not copied to EndpointSlices.
-const ANNOTATIONS_TO_SKIP: [&str; 2] =
-    ["endpoints.kubernetes.io/last-change-trigger-time", "kubectl.kubernetes.io/last-applied-configuration"];
+const ANNOTATIONS_TO_SKIP: [&str; 2] = [TRIGGER_TIME_ANNOTATION, "kubectl.kubernetes.io/last-applied-configuration"];
 /// Maximum number of addresses that are mirrored from each subset.
 const MAX_ADDRESSES_PER_SUBSET: usize = 1000;
 

@@ -7,6 +7,7 @@ mod backend;
 mod legacy;
 mod mirror;
 mod slices;
+mod trigger_time;
 
 use crate::controller_refs::keys_selecting;
 use crate::extracts::PodExtract;

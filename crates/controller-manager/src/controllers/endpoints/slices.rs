@@ -1,7 +1,9 @@
 //! Maintains the EndpointSlices of a Service with as few writes as possible. Each slice has at most 100 endpoints.
 
 use super::backend::{Backend, Port, backends};
+use super::trigger_time::{Readiness, set_trigger_time, trigger_time};
 use super::{ZONE_LABEL, is_managed, publishes_not_ready, service_labels};
+use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::discovery::v1::{
     Endpoint, EndpointConditions, EndpointHints, EndpointPort, EndpointSlice, ForNode, ForZone,
@@ -57,6 +59,9 @@ pub(super) fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> 
         .partition(|backend| publishes_not_ready(&service) || has_node(context.view, backend));
     let events: Vec<EventRecord> = skipped_backends.iter().take(1).map(|b| missing_node_event(item, b)).collect();
     let mut endpoints_by_group = desired_endpoints(context.view, &service, &backends);
+    let old_endpoints = existing_slices.values().flatten().flat_map(|s| s.slice.endpoints.iter().flatten());
+    let old_readiness = (!existing_slices.is_empty()).then(|| readiness(old_endpoints));
+    let time = trigger_time(item, &backends, old_readiness.as_ref(), &readiness(endpoints_by_group.values().flatten()));
     // An IP family without endpoints gets one empty slice, so that clients can tell that it has no endpoints rather
     // than that its slices are missing.
     for is_ipv6 in families(&service) {
@@ -71,7 +76,8 @@ pub(super) fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> 
         }
     }
     let mut plan = Plan::none();
-    let writer = SliceWriter::new(item, controller_reference::<Service>(&item.object), labels(&service));
+    let writer =
+        SliceWriter::new(item, controller_reference::<Service>(&item.object), labels(&service)).with_trigger_time(time);
     for (group, endpoints) in endpoints_by_group {
         let mut slices = existing_slices.remove(&group).unwrap_or_default();
         // Reusing a slice takes one write instead of two. Its ports can change, but its IP family cannot.
@@ -89,6 +95,10 @@ pub(super) fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> 
     }
     events.into_iter().for_each(|event| plan.add_event(event));
     Ok(plan)
+}
+
+fn readiness<'a>(endpoints: impl Iterator<Item = &'a Endpoint>) -> Readiness<'a> {
+    endpoints.filter_map(|e| Some((e.target_ref.as_ref()?.uid.as_deref()?, e.conditions.as_ref()?.serving?))).collect()
 }
 
 fn has_node(view: &View, backend: &Backend) -> bool {
@@ -124,15 +134,20 @@ pub(super) struct SliceWriter<'a> {
     labels: BTreeMap<String, String>,
     /// If `None`, the annotations on existing slices are left unchanged.
     annotations: Option<BTreeMap<String, String>>,
+    trigger_time: Option<Timestamp>,
 }
 
 impl<'a> SliceWriter<'a> {
     pub(super) fn new(item: &'a Item, owner: OwnerReference, labels: BTreeMap<String, String>) -> Self {
-        Self { item, owner, labels, annotations: None }
+        Self { item, owner, labels, annotations: None, trigger_time: None }
     }
     /// Sets these annotations on every slice.
     pub(super) fn with_annotations(self, annotations: BTreeMap<String, String>) -> Self {
         Self { annotations: Some(annotations), ..self }
+    }
+    /// Records the trigger time in the slices that have to be written.
+    fn with_trigger_time(self, trigger_time: Option<Timestamp>) -> Self {
+        Self { trigger_time, ..self }
     }
 
     /// Distributes one group's endpoints over the existing slices, then over new ones. Existing endpoints stay in their
@@ -190,11 +205,15 @@ impl<'a> SliceWriter<'a> {
         if let Some(annotations) = &self.annotations {
             updated.metadata.annotations = (!annotations.is_empty()).then(|| annotations.clone());
         }
+        if updated == existing.slice {
+            return Ok(None);
+        }
+        set_trigger_time(&mut updated.metadata, self.trigger_time);
         patch_object(&existing.slice, &updated, "")
     }
 
     fn new_slice(&self, (is_ipv6, ports): &SliceGroup, endpoints: &[Endpoint]) -> EndpointSlice {
-        EndpointSlice {
+        let mut slice = EndpointSlice {
             metadata: ObjectMeta {
                 generate_name: Some(format!("{}-", self.item.object.metadata.name)),
                 namespace: Some(self.item.object.metadata.namespace.to_string()),
@@ -206,7 +225,9 @@ impl<'a> SliceWriter<'a> {
             address_type: if *is_ipv6 { "IPv6" } else { "IPv4" }.into(),
             endpoints: Some(endpoints.to_vec()),
             ports: to_endpoint_ports(ports),
-        }
+        };
+        set_trigger_time(&mut slice.metadata, self.trigger_time);
+        slice
     }
 }
 
