@@ -14,6 +14,7 @@ use k8s_openapi::api::networking::v1::Ingress;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::api::storage::v1::{StorageClass, VolumeAttachment};
 use kybern_api::codec::{members, nested_members};
+use kybern_api::meta::quantity::Quantity;
 use kybern_api::meta::selector::Selector;
 use kybern_api::net::IpFamily;
 use kybern_api::object::Object;
@@ -391,6 +392,8 @@ pub struct NodeExtract {
     pub addresses: Vec<SmolStr>,
     /// The internal addresses.
     pub internal_addresses: Vec<SmolStr>,
+    /// `status.allocatable.cpu` in millicores, or 0.
+    pub allocatable_millicores: i64,
     /// `status.volumesInUse`: the volumes that the node has mounted, or is about to mount.
     pub volumes_in_use: Vec<SmolStr>,
     /// The names in `status.volumesAttached`.
@@ -418,10 +421,15 @@ struct NodeSpecView {
 struct NodeStatusView {
     conditions: Vec<ConditionView>,
     addresses: Vec<NodeAddressView>,
+    allocatable: Option<AllocatableView>,
     #[serde(rename = "volumesInUse")]
     volumes_in_use: Vec<SmolStr>,
     #[serde(rename = "volumesAttached")]
     volumes_attached: Vec<AttachedVolumeView>,
+}
+#[derive(Deserialize)]
+struct AllocatableView {
+    cpu: Option<Value>,
 }
 #[derive(Deserialize)]
 struct AttachedVolumeView {
@@ -460,6 +468,7 @@ impl NodeExtract {
         let is_eviction_taint = |t: &&Taint| t.effect == "NoExecute" && NOT_READY_TAINTS.contains(&t.key.as_str());
         let internal_addresses = addresses_of_type("InternalIP", &view.status.addresses);
         let external_addresses = addresses_of_type("ExternalIP", &view.status.addresses);
+        let cpu = view.status.allocatable.as_ref().and_then(|all| Quantity::from_value(all.cpu.as_ref()?).ok());
         let taint_times = view
             .spec
             .taints
@@ -479,6 +488,7 @@ impl NodeExtract {
             pod_cidrs: pod_cidrs(&view.spec),
             addresses: if external_addresses.is_empty() { internal_addresses.clone() } else { external_addresses },
             internal_addresses,
+            allocatable_millicores: cpu.map_or(0, Quantity::milli),
             volumes_in_use: view.status.volumes_in_use,
             volumes_attached: view.status.volumes_attached.into_iter().map(|v| v.name).collect(),
             taints: view.spec.taints,

@@ -1,12 +1,13 @@
 //! Publishes the pods behind a Service: EndpointSlices and, for older clients, Endpoints.
 //!
 //! `backend` finds a Service's pods, from which `slices` builds the EndpointSlices and `legacy` builds the Endpoints.
-//! `mirror` creates EndpointSlices for manually maintained Endpoints.
+//! `mirror` creates EndpointSlices for manually maintained Endpoints. `topology` adds zone hints to EndpointSlices.
 
 mod backend;
 mod legacy;
 mod mirror;
 mod slices;
+mod topology;
 mod trigger_time;
 
 use crate::controller_refs::keys_selecting;
@@ -20,6 +21,7 @@ use kybern_reconcile::view::View;
 use smol_str::SmolStr;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use topology::{TOPOLOGY_AWARE_SERVICES, Topology};
 
 /// Label on the EndpointSlices and Endpoints of a headless Service.
 const HEADLESS_LABEL: &str = "service.kubernetes.io/headless";
@@ -27,13 +29,17 @@ const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
 
 /// The EndpointSlice controller.
 pub(crate) fn slice_controller() -> ControllerDef {
+    let topology = Arc::new(Topology::default());
+    let watch_topology = Arc::clone(&topology);
     ControllerDef {
         name: "endpointslice-controller",
         watches: vec![
-            Watch::primary::<Service>(),
+            Watch::primary::<Service>().indexed(TOPOLOGY_AWARE_SERVICES),
             Watch::mapped::<Pod>(keys_for_pod).indexed(PODS_BY_NODE),
             Watch::mapped::<EndpointSlice>(keys_for_slice),
-            Watch::mapped::<Node>(keys_for_node),
+            Watch::mapped::<Node>(move |delta, view| {
+                [keys_for_node(delta, view), watch_topology.keys_for_node(delta, view)].concat()
+            }),
         ],
         writes: vec![
             Access::to::<EndpointSlice>(&["create", "update", "patch", "delete"]),
@@ -41,7 +47,7 @@ pub(crate) fn slice_controller() -> ControllerDef {
         ],
         initial_keys: Vec::new(),
         workers: 4,
-        plan: Arc::new(slices::plan),
+        plan: Arc::new(move |context, key| slices::plan(context, key, &topology)),
     }
 }
 
@@ -176,6 +182,7 @@ mod tests {
         let objects = [
             service("web", json!({})),
             service("other", json!({})),
+            service("auto", json!({"service.kubernetes.io/topology-mode": "Auto"})),
             json!({"kind": "Pod", "metadata": {"name": "a", "namespace": "shop", "labels": {"app": "web"}},
                 "spec": {"nodeName": "n1"}}),
         ];
@@ -183,11 +190,13 @@ mod tests {
         let (earlier, later) = ("2030-01-01T00:00:00Z", "2030-01-01T00:05:00Z");
         for (old, new, expected) in [
             (node("z1", "2", earlier), node("z1", "2", later), ""),
-            (None, node("z1", "2", earlier), "web"),
-            (node("z1", "2", earlier), node("z2", "2", earlier), "web"),
-            (node("z1", "2", earlier), None, "web"),
+            (node("z1", "2", earlier), node("z1", "4", earlier), "auto"),
+            (None, node("z1", "2", earlier), "web auto"),
+            (node("z1", "2", earlier), node("z2", "2", earlier), "web auto"),
+            (node("z1", "2", earlier), None, "web auto"),
         ] {
-            let keys = keys_for_node(&Delta { old, new }, &view);
+            let watch = slice_controller().watches.pop().expect("the watch for nodes");
+            let keys = (watch.keys)(&Delta { old, new }, &view);
             let names: Vec<&str> = keys.iter().map(|key| key.name.as_str()).collect();
             assert_eq!(names.join(" "), expected);
         }

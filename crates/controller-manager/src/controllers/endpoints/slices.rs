@@ -1,6 +1,7 @@
 //! Maintains the EndpointSlices of a Service with as few writes as possible. Each slice has at most 100 endpoints.
 
 use super::backend::{Backend, Port, backends};
+use super::topology::{Topology, is_topology_aware};
 use super::trigger_time::{Readiness, set_trigger_time, trigger_time};
 use super::{ZONE_LABEL, is_managed, publishes_not_ready, service_labels};
 use jiff::Timestamp;
@@ -43,8 +44,11 @@ impl<'a> ExistingSlice<'a> {
     }
 }
 
-pub(super) fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
-    let Some(item) = context.view.get::<Service>(&key.namespace, &key.name) else { return Ok(Plan::none()) };
+pub(super) fn plan(context: &PlanContext<'_>, key: &Key, topology: &Topology) -> Result<Plan, Error> {
+    let Some(item) = context.view.get::<Service>(&key.namespace, &key.name) else {
+        topology.forget(key);
+        return Ok(Plan::none());
+    };
     let service: Service = decode(item)?;
     if !is_managed(&service, &key.namespace) {
         return Ok(Plan::none());
@@ -57,14 +61,28 @@ pub(super) fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> 
     let (backends, skipped_backends): (Vec<Backend>, Vec<Backend>) = backends(context.view, item, &service)?
         .into_iter()
         .partition(|backend| publishes_not_ready(&service) || has_node(context.view, backend));
-    let events: Vec<EventRecord> = skipped_backends.iter().take(1).map(|b| missing_node_event(item, b)).collect();
-    let mut endpoints_by_group = desired_endpoints(context.view, &service, &backends);
+    let mut events: Vec<EventRecord> = skipped_backends.iter().take(1).map(|b| missing_node_event(item, b)).collect();
+    let mut endpoints_by_group = desired_endpoints(context.view, item, &service, &backends);
+    events.extend(topology.add_hints(context.view, item, &families(&service), &mut endpoints_by_group));
     let old_endpoints = existing_slices.values().flatten().flat_map(|s| s.slice.endpoints.iter().flatten());
     let old_readiness = (!existing_slices.is_empty()).then(|| readiness(old_endpoints));
     let time = trigger_time(item, &backends, old_readiness.as_ref(), &readiness(endpoints_by_group.values().flatten()));
+    let writer = SliceWriter::new(item, controller_reference::<Service>(&item.object), labels(&service));
+    let mut plan = plan_writes(&writer.with_trigger_time(time), &service, endpoints_by_group, existing_slices)?;
+    events.into_iter().for_each(|event| plan.add_event(event));
+    Ok(plan)
+}
+
+/// Plans the writes that turn the existing slices into the desired ones.
+fn plan_writes(
+    writer: &SliceWriter<'_>,
+    service: &Service,
+    mut endpoints_by_group: BTreeMap<SliceGroup, Vec<Endpoint>>,
+    mut existing_slices: BTreeMap<SliceGroup, Vec<ExistingSlice<'_>>>,
+) -> Result<Plan, Error> {
     // An IP family without endpoints gets one empty slice, so that clients can tell that it has no endpoints rather
     // than that its slices are missing.
-    for is_ipv6 in families(&service) {
+    for is_ipv6 in families(service) {
         if !endpoints_by_group.keys().any(|group| group.0 == is_ipv6) {
             endpoints_by_group.insert((is_ipv6, Vec::new()), Vec::new());
         }
@@ -76,8 +94,6 @@ pub(super) fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> 
         }
     }
     let mut plan = Plan::none();
-    let writer =
-        SliceWriter::new(item, controller_reference::<Service>(&item.object), labels(&service)).with_trigger_time(time);
     for (group, endpoints) in endpoints_by_group {
         let mut slices = existing_slices.remove(&group).unwrap_or_default();
         // Reusing a slice takes one write instead of two. Its ports can change, but its IP family cannot.
@@ -93,7 +109,6 @@ pub(super) fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> 
         // New slices would keep a foreground deletion from finishing.
         plan.steps.retain(|step| !matches!(step, PlanStep::Action(Action::Create { .. })));
     }
-    events.into_iter().for_each(|event| plan.add_event(event));
     Ok(plan)
 }
 
@@ -236,15 +251,24 @@ pub(super) fn delete_slice(slice: &Item) -> Action {
 }
 
 /// Returns the endpoints of the Service, grouped by IP family and ports.
-fn desired_endpoints(view: &View, service: &Service, backends: &[Backend]) -> BTreeMap<SliceGroup, Vec<Endpoint>> {
+fn desired_endpoints(
+    view: &View,
+    item: &Item,
+    service: &Service,
+    backends: &[Backend],
+) -> BTreeMap<SliceGroup, Vec<Endpoint>> {
     let publish_not_ready = publishes_not_ready(service);
+    // The topology annotation takes precedence over `trafficDistribution`.
+    let uses_distribution = !is_topology_aware(item);
     let mut desired: BTreeMap<SliceGroup, Vec<Endpoint>> = BTreeMap::new();
     for backend in backends {
         let zone = backend.node.as_deref().and_then(|node| zone_of(view, node));
         for is_ipv6 in families(service) {
             let Some(address) = backend.address(is_ipv6) else { continue };
             let mut endpoint = endpoint(backend, address, publish_not_ready, zone.clone());
-            endpoint.hints = hints(service, &endpoint);
+            if uses_distribution {
+                endpoint.hints = hints(service, &endpoint);
+            }
             desired.entry((is_ipv6, backend.ports.clone())).or_default().push(endpoint);
         }
     }
