@@ -94,6 +94,7 @@ cases:
     want:
       - patch: pods shop intolerant /status
         with: {status: {conditions: [{type: DisruptionTarget}]}}
+      - event: "Normal TaintManagerEviction: Marking for deletion Pod shop/intolerant"
       - {delete: pods shop intolerant, uid: p}
       - requeue: 5
   - name: a pod is evicted when its toleration expires, and an unlimited toleration keeps it
@@ -110,6 +111,7 @@ cases:
     want:
       - patch: pods shop p /status
         with: {status: {conditions: [{type: DisruptionTarget, reason: DeletionByTaintManager}]}}
+      - event: "Normal TaintManagerEviction: Marking for deletion Pod shop/p"
       - {delete: pods shop p, uid: p}
   - name: not-ready and cordoned nodes get the matching taints
     key: n1
@@ -143,6 +145,7 @@ cases:
     want:
       - patch: pods shop p /status
         with: {status: {conditions: [{type: DisruptionTarget, status: "True", reason: DeletionByTaintManager}]}}
+      - event: "Normal TaintManagerEviction: Marking for deletion Pod shop/p"
       - {delete: pods shop p, uid: p}
       - requeue: 30
   - name: a condition's taint has a time, and a user's taint with another effect is kept

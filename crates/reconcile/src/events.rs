@@ -28,6 +28,9 @@ const MAX_BATCH_SIZE: usize = 256;
 /// delayed by minutes.
 const MAX_CONCURRENT_WRITES: usize = 16;
 
+/// Returns the source of the events that have a given reason.
+pub(crate) type SourceFn = Box<dyn Fn(&str) -> EventSource + Send + Sync>;
+
 /// Records events without blocking. A separate task writes them.
 #[derive(Debug, Clone)]
 pub struct EventRecorder {
@@ -56,10 +59,20 @@ impl EventRecorder {
         ids: Arc<dyn IdGenerator>,
         cancel: CancellationToken,
     ) -> Self {
+        Self::start_with_sources(writer, Box::new(move |_: &str| source.clone()), clock, ids, cancel)
+    }
+    /// Like [`EventRecorder::start_with`], but the source of an event depends on its reason.
+    pub(crate) fn start_with_sources(
+        writer: Writer,
+        source_for_reason: SourceFn,
+        clock: Arc<dyn Clock>,
+        ids: Arc<dyn IdGenerator>,
+        cancel: CancellationToken,
+    ) -> Self {
         let (sender, receiver) = mpsc::channel(MAX_PENDING);
         let sink = EventSink {
             writer,
-            source,
+            source_for_reason,
             clock,
             ids,
             series: LruCache::default(),
@@ -94,7 +107,7 @@ struct PendingEvent {
 
 struct EventSink {
     writer: Writer,
-    source: EventSource,
+    source_for_reason: SourceFn,
     clock: Arc<dyn Clock>,
     ids: Arc<dyn IdGenerator>,
     series: LruCache<SeriesKey, Series>,
@@ -177,6 +190,7 @@ impl EventSink {
         let namespace =
             record.involved_object.namespace.clone().filter(|n| !n.is_empty()).unwrap_or_else(|| "default".to_owned());
         let name = event_name(record.involved_object.name.as_deref().unwrap_or_default(), now, &self.ids.name_suffix());
+        let source = (self.source_for_reason)(record.reason.as_str());
         let event = Event {
             metadata: ObjectMeta {
                 name: Some(name.clone()),
@@ -191,9 +205,9 @@ impl EventSink {
             first_timestamp: Some(Time(whole_seconds(now))),
             last_timestamp: Some(Time(whole_seconds(now))),
             event_time: None::<MicroTime>,
-            source: Some(self.source.clone()),
-            reporting_component: self.source.component.clone(),
-            reporting_instance: Some(self.source.host.clone().unwrap_or_default()),
+            reporting_component: source.component.clone(),
+            reporting_instance: Some(source.host.clone().unwrap_or_default()),
+            source: Some(source),
             ..Event::default()
         };
         let resource = typed::resource::<Event>();

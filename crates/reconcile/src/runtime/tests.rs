@@ -26,7 +26,7 @@ fn runtime(transport: &Arc<dyn Transport>, cancel: &CancellationToken) -> Runtim
         term: 0,
         permissions: PermissionChanges::default(),
         metrics: ControllerMetrics::default(),
-        event_source: |name| name,
+        event_source: |name, _| name,
     }
 }
 
@@ -100,7 +100,7 @@ async fn the_source_of_events_can_differ_from_the_controller_name() {
     let api = Arc::new(MemoryApi::default());
     let transport: Arc<dyn Transport> = api.clone();
     let cancel = CancellationToken::new();
-    let runtime = Runtime { event_source: |_| "component", ..runtime(&transport, &cancel) };
+    let runtime = Runtime { event_source: |_, _| "component", ..runtime(&transport, &cancel) };
     let plan: PlanFn = Arc::new(|_, _| {
         let involved_object = ObjectReference { name: Some("web".into()), ..ObjectReference::default() };
         let mut plan = Plan::none();

@@ -1,15 +1,19 @@
 //! Marks the pods of unhealthy nodes as not ready, and deletes the pods that no longer tolerate their node's taints.
 
+use crate::event_sources::TAINT_EVICTION_REASON;
 use crate::extracts::PodExtract;
 use crate::indexes::PODS_BY_NODE;
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{Pod, PodCondition, Taint, Toleration};
+use k8s_openapi::api::core::v1::{ObjectReference, Pod, PodCondition, Taint, Toleration};
 use kybern_api::placement::tolerates;
 use kybern_client::store::Item;
 use kybern_client::typed;
 use kybern_reconcile::Error;
-use kybern_reconcile::plan::{EventRecord, OutcomeEvents, Plan, delete, patch_object, reference, time_after};
+use kybern_reconcile::plan::{EventRecord, Plan, delete, patch_object, reference, time_after};
 use kybern_reconcile::view::{PlanContext, decode};
+use parking_lot::Mutex;
+use smol_str::SmolStr;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
 
 fn pods_on_node<'a>(
@@ -47,23 +51,71 @@ pub(super) fn mark_pods_not_ready(context: &PlanContext<'_>, node_name: &str) ->
     Ok(plan)
 }
 
-/// Deletes the pods that do not tolerate the taints or whose toleration has expired. Requeues the node for the time at
-/// which the next toleration expires.
-pub(super) fn evict_pods(context: &PlanContext<'_>, node_name: &str, taints: Vec<Taint>) -> Result<Plan, Error> {
-    let mut plan = Plan::none();
+/// Pods by UID.
+type PodsByUid = BTreeMap<SmolStr, ObjectReference>;
+
+/// For each node, the pods that will be evicted when their toleration expires. They are only remembered to report
+/// cancelled evictions.
+#[derive(Default)]
+pub(super) struct PendingEvictions(Mutex<HashMap<SmolStr, PodsByUid>>);
+
+impl PendingEvictions {
+    pub(super) fn contains(&self, node_name: &str, pod_uid: &str) -> bool {
+        self.0.lock().get(node_name).is_some_and(|pods| pods.contains_key(pod_uid))
+    }
+
+    pub(super) fn forget(&self, node_name: &str) {
+        self.0.lock().remove(node_name);
+    }
+
+    /// Stores a node's pending evictions. Returns an event for each earlier one that is neither pending nor due now.
+    pub(super) fn update(&self, node_name: &str, evictions: &Evictions) -> Plan {
+        let mut by_node = self.0.lock();
+        let previous = by_node.remove(node_name).unwrap_or_default();
+        if !evictions.pending.is_empty() {
+            by_node.insert(node_name.into(), evictions.pending.clone());
+        }
+        let mut plan = Plan::none();
+        for (uid, pod) in previous {
+            if !evictions.pending.contains_key(&uid) && !evictions.due.contains(&uid) {
+                plan.add_event(eviction_event(pod, "Cancelling deletion of"));
+            }
+        }
+        plan
+    }
+}
+
+/// The evictions on one node.
+#[derive(Default)]
+pub(super) struct Evictions {
+    /// Evicts the pods that are due, and requeues the node for the time at which the next toleration expires.
+    pub(super) plan: Plan,
+    /// The UIDs of the pods that do not tolerate the taints or whose toleration has expired.
+    due: BTreeSet<SmolStr>,
+    /// The pods whose toleration expires later.
+    pending: PodsByUid,
+}
+
+/// Returns the evictions that the NoExecute `taints` of a node require.
+pub(super) fn evictions(context: &PlanContext<'_>, node_name: &str, taints: &[Taint]) -> Result<Evictions, Error> {
+    let mut evictions = Evictions::default();
     if taints.is_empty() {
-        return Ok(plan);
+        return Ok(evictions);
     }
     for (item, _) in pods_on_node(context, node_name).filter(|(i, _)| i.object.metadata.deletion_timestamp.is_none()) {
         let pod: Pod = decode(item)?;
         let tolerations = pod.spec.as_ref().and_then(|s| s.tolerations.as_deref()).unwrap_or_default();
-        match eviction_time(&taints, tolerations, scheduled_time(&pod), context.now) {
-            None => {}
-            Some(evict_at) if evict_at <= context.now => plan.extend(evict_pod(context, item, &pod)?),
-            Some(evict_at) => plan.requeue_at(evict_at, context.now),
+        let Some(evict_at) = eviction_time(taints, tolerations, scheduled_time(&pod), context.now) else { continue };
+        let uid = item.object.metadata.uid.clone();
+        if evict_at <= context.now {
+            evictions.due.insert(uid);
+            evictions.plan.extend(evict_pod(context, item, &pod)?);
+        } else {
+            evictions.pending.insert(uid, reference::<Pod>(&item.object));
+            evictions.plan.requeue_at(evict_at, context.now);
         }
     }
-    Ok(plan)
+    Ok(evictions)
 }
 
 /// Returns the time at which a pod must be evicted, or None if it can stay.
@@ -113,12 +165,13 @@ fn evict_pod(context: &PlanContext<'_>, item: &Item, pod: &Pod) -> Result<Plan, 
         });
     }
     plan.add_action(patch_object(pod, &updated, "status")?);
-    let message = format!("Marking for deletion Pod {}", item.object.metadata.key());
-    let events = OutcomeEvents {
-        involved_object: reference::<Pod>(&item.object),
-        on_success: ("TaintManagerEviction", message.clone()),
-        on_failure: ("TaintManagerEviction", format!("{message}: ")),
-    };
-    plan.add_action(delete(&typed::resource::<Pod>(), &item.object, Some(events)));
+    plan.add_event(eviction_event(reference::<Pod>(&item.object), "Marking for deletion"));
+    plan.add_action(delete(&typed::resource::<Pod>(), &item.object, None));
     Ok(plan)
+}
+
+fn eviction_event(pod: ObjectReference, action: &str) -> EventRecord {
+    let (namespace, name) = (pod.namespace.as_deref().unwrap_or_default(), pod.name.as_deref().unwrap_or_default());
+    let message = format!("{action} Pod {namespace}/{name}");
+    EventRecord { involved_object: pod, warning: false, reason: TAINT_EVICTION_REASON.into(), message }
 }

@@ -12,6 +12,7 @@ mod zones;
 
 use crate::extracts::{NodeExtract, PodExtract};
 use crate::indexes::PODS_BY_NODE;
+use eviction::PendingEvictions;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{Node, ObjectReference, Pod};
 use kybern_client::store::{Delta, Item};
@@ -29,12 +30,14 @@ pub(super) const NODE_MONITOR_GRACE_PERIOD: Duration = Duration::from_secs(50);
 
 /// Returns the controller's definition.
 pub(crate) fn def() -> ControllerDef {
+    let pending = Arc::new(PendingEvictions::default());
+    let watch_pending = Arc::clone(&pending);
     ControllerDef {
         name: "node-controller",
         watches: vec![
             Watch::mapped::<Node>(keys_for_node),
             Watch::mapped::<Lease>(keys_for_lease),
-            Watch::mapped::<Pod>(keys_for_pod).indexed(PODS_BY_NODE),
+            Watch::mapped::<Pod>(move |delta, view| keys_for_pod(delta, view, &watch_pending)).indexed(PODS_BY_NODE),
         ],
         writes: vec![
             Access::to::<Node>(&["update", "patch"]),
@@ -44,7 +47,7 @@ pub(crate) fn def() -> ControllerDef {
         ],
         initial_keys: Vec::new(),
         workers: 4,
-        plan: Arc::new(plan),
+        plan: Arc::new(move |context, key| plan(context, key, &pending)),
     }
 }
 
@@ -74,10 +77,17 @@ fn keys_for_lease(delta: &Delta, view: &View) -> Vec<Key> {
 }
 
 /// When a pod is assigned to a node that is not ready or has NoExecute taints, returns that node's key. Later changes
-/// to the node are handled by `keys_for_node`.
-fn keys_for_pod(delta: &Delta, view: &View) -> Vec<Key> {
+/// to the node are handled by `keys_for_node`. Also returns the node's key if a pod that awaits its eviction is deleted
+/// or gets a new spec, because that may cancel the eviction.
+fn keys_for_pod(delta: &Delta, view: &View, pending: &PendingEvictions) -> Vec<Key> {
     let node_name = |i: &Item| i.extract::<PodExtract>().map(|pod| pod.node.clone()).filter(|n| !n.is_empty());
     let (old_node, new_node) = (delta.old.as_ref().and_then(node_name), delta.new.as_ref().and_then(node_name));
+    if let (Some(old), Some(name)) = (&delta.old, &old_node)
+        && delta.new.as_ref().is_none_or(|new| new.object.metadata.generation != old.object.metadata.generation)
+        && pending.contains(name, &old.object.metadata.uid)
+    {
+        return [old_node, new_node].into_iter().flatten().map(|node| Key::new("", node)).collect();
+    }
     if old_node == new_node {
         return Vec::new();
     }
@@ -103,12 +113,13 @@ fn report_removal(name: &str) -> Plan {
     plan
 }
 
-fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
+fn plan(context: &PlanContext<'_>, key: &Key, pending: &PendingEvictions) -> Result<Plan, Error> {
     if key.is_deletion() {
         return Ok(report_removal(&key.name));
     }
     let Some(item) = context.view.get::<Node>("", &key.name).filter(|n| n.object.metadata.deletion_timestamp.is_none())
     else {
+        pending.forget(&key.name);
         return Ok(Plan::none());
     };
     let node: Node = decode(item)?;
@@ -146,6 +157,57 @@ fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     if ready_status == health::ReadyStatus::Unknown {
         plan.extend(eviction::mark_pods_not_ready(context, &key.name)?);
     }
-    plan.extend(eviction::evict_pods(context, &key.name, taints::no_execute_taints(&node_with_new_taints))?);
-    Ok(plan)
+    let no_execute_taints = taints::no_execute_taints(&node_with_new_taints);
+    let evictions = eviction::evictions(context, &key.name, &no_execute_taints)?;
+    // Cancellations are reported only once. They therefore wait until the taints are stored, and precede the writes,
+    // which may fail and end the plan.
+    let are_taints_stored = no_execute_taints == taints::no_execute_taints(&node);
+    let mut full_plan = if are_taints_stored { pending.update(&key.name, &evictions) } else { Plan::none() };
+    full_plan.extend(plan);
+    full_plan.extend(evictions.plan);
+    Ok(full_plan)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cases::sources;
+    use crate::kinds::ServedKinds;
+    use kybern_json::{Value, json};
+    use kybern_reconcile::plan::describe;
+
+    /// Plans a node that has one pod, and returns the events.
+    fn events(pending: &PendingEvictions, is_tainted: bool, toleration_seconds: Option<i64>) -> Vec<Value> {
+        let taint = json!({"key": "own", "effect": "NoExecute", "timeAdded": "2030-01-01T00:00:00Z"});
+        let taints = if is_tainted { vec![taint] } else { Vec::new() };
+        let toleration = json!({"key": "own", "operator": "Exists", "tolerationSeconds": toleration_seconds});
+        let objects = [
+            json!({"kind": "Node", "metadata": {"name": "n1"}, "spec": {"taints": taints},
+                "status": {"conditions": [{"type": "Ready", "status": "True"}]}}),
+            json!({"apiVersion": "coordination.k8s.io/v1", "kind": "Lease",
+                "metadata": {"name": "n1", "namespace": "kube-node-lease"}, "spec": {}}),
+            json!({"kind": "Pod", "metadata": {"name": "p", "namespace": "shop", "uid": "p"},
+                "spec": {"nodeName": "n1", "tolerations": [toleration]}}),
+        ];
+        let view = View::new(sources(&ServedKinds::default(), &objects));
+        let now: jiff::Timestamp = "2030-01-01T00:00:10Z".parse().expect("a time");
+        let context = PlanContext { view: &view, now, steady_now: now, failure: None };
+        let steps = describe(&plan(&context, &Key::new("", "n1"), pending).expect("a plan"));
+        steps.as_array().expect("steps").iter().map(|step| step["event"].clone()).filter(|e| !e.is_null()).collect()
+    }
+
+    #[test]
+    fn a_pending_eviction_ends_with_one_event() {
+        for (is_tainted, toleration_seconds, expected) in [
+            (false, Some(300), "Normal TaintManagerEviction: Cancelling deletion of Pod shop/p"),
+            (true, None, "Normal TaintManagerEviction: Cancelling deletion of Pod shop/p"),
+            (true, Some(5), "Normal TaintManagerEviction: Marking for deletion Pod shop/p"),
+        ] {
+            let pending = PendingEvictions::default();
+            assert!(events(&pending, true, Some(300)).is_empty());
+            assert!(events(&pending, true, Some(300)).is_empty());
+            assert_eq!(events(&pending, is_tainted, toleration_seconds), vec![json!(expected)]);
+            assert!(events(&pending, false, Some(300)).is_empty());
+        }
+    }
 }
