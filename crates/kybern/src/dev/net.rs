@@ -21,6 +21,7 @@ pub fn up(cluster: &Cluster) -> Result<()> {
     netns::create(&bridge_netns).context("cannot create a network namespace (root is needed)")?;
     let gateway = cluster.gateway();
     in_netns(&bridge_netns, move || async move {
+        disable_bridge_netfilter();
         let links = Links::open()?;
         links.set_up("lo").await?;
         links.add_bridge(BRIDGE).await?;
@@ -32,6 +33,14 @@ pub fn up(cluster: &Cluster) -> Result<()> {
         attach_to_bridge(cluster, &host.name, Some(host))?;
     }
     Ok(())
+}
+
+/// Stops the current namespace's bridges from passing each frame through netfilter, which has no rules there.
+fn disable_bridge_netfilter() {
+    for setting in ["bridge-nf-call-iptables", "bridge-nf-call-ip6tables"] {
+        // The setting does not exist if the kernel module is not loaded, and then there is nothing to disable.
+        let _ = std::fs::write(format!("/proc/sys/net/bridge/{setting}"), "0");
+    }
 }
 
 /// Removes all namespaces, and thereby their links.
