@@ -4,6 +4,7 @@ mod bench;
 mod csi_driver;
 mod deny;
 mod deps;
+mod optimize;
 mod package;
 mod pages;
 mod programs;
@@ -43,6 +44,8 @@ enum Task {
     Tidy,
     /// Check README and docs: links, the configuration reference, quoted messages
     Pages,
+    /// Build the binary for packages, with profile-guided optimisation, and print its path
+    Optimize(optimize::OptimizeArgs),
     /// Build the Debian package, the archive with install.sh for other distributions, and the OCI image
     Package(package::PackageArgs),
     /// Benchmark a fresh cluster, and measure this machine's raw speed for comparison
@@ -107,6 +110,7 @@ fn main() -> anyhow::Result<()> {
         Task::Deny => deny::check(),
         Task::Tidy => tidy::check(),
         Task::Pages => pages::check(),
+        Task::Optimize(args) => optimize::build(&args).map(|binary| println!("{}", binary.display())),
         Task::Package(args) => package::run(args),
         Task::Bench { case: bench::Case::Api, seconds, .. } => bench::api(seconds),
         Task::Bench { case: bench::Case::Node, .. } => bench::node(),

@@ -1,4 +1,4 @@
-//! A plain HTTPS client: one keep-alive HTTP/1.1 connection per client, with the certificates from the kubeconfig.
+//! A plain HTTPS client: one keep-alive connection per client, with the certificates from the kubeconfig.
 
 use super::cluster::Cluster;
 use anyhow::{Context, Result, bail};
@@ -6,8 +6,8 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::{Bytes, BytesMut};
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
-use hyper::client::conn::http1::{SendRequest, handshake};
-use hyper_util::rt::TokioIo;
+use hyper::client::conn::{http1, http2};
+use hyper_util::rt::{TokioExecutor, TokioIo};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use serde::de::DeserializeOwned;
@@ -28,10 +28,15 @@ pub(crate) struct ApiClient {
     port: u16,
 }
 
-/// An HTTP/1.1 connection to one server.
+/// A connection to one server.
 pub(crate) struct Connection {
-    sender: SendRequest<Full<Bytes>>,
+    sender: Sender,
     host: String,
+}
+
+enum Sender {
+    Http1(http1::SendRequest<Full<Bytes>>),
+    Http2(http2::SendRequest<Full<Bytes>>),
 }
 
 impl ApiClient {
@@ -76,6 +81,11 @@ impl ApiClient {
         tls
     }
 
+    /// Returns a client that uses HTTP/2, as kubectl and Go clients do. The default is HTTP/1.1.
+    pub(crate) fn with_http2(&self) -> Self {
+        Self { tls: Arc::new(self.tls_config_for(b"h2")), ..self.clone() }
+    }
+
     /// Opens a connection to server number `i`, modulo the number of servers.
     pub(crate) async fn connect(&self, i: usize) -> Result<Connection> {
         Connection::open(self.tls.clone(), &self.servers[i % self.servers.len()], self.port).await
@@ -103,14 +113,24 @@ impl Connection {
         stream.set_nodelay(true)?;
         let name = ServerName::try_from(host.to_owned())?;
         let tls = TlsConnector::from(tls).connect(name, BufReader::with_capacity(READ_BUFFER_SIZE, stream)).await?;
-        let (sender, connection) = handshake(TokioIo::new(tls)).await?;
-        tokio::spawn(connection);
+        let sender = if tls.get_ref().1.alpn_protocol() == Some(b"h2") {
+            let (sender, connection) = http2::handshake(TokioExecutor::new(), TokioIo::new(tls)).await?;
+            tokio::spawn(connection);
+            Sender::Http2(sender)
+        } else {
+            let (sender, connection) = http1::handshake(TokioIo::new(tls)).await?;
+            tokio::spawn(connection);
+            Sender::Http1(sender)
+        };
         Ok(Self { sender, host: host.to_owned() })
     }
 
     /// Returns true if the server has closed the connection.
     pub(crate) fn is_closed(&self) -> bool {
-        self.sender.is_closed()
+        match &self.sender {
+            Sender::Http1(sender) => sender.is_closed(),
+            Sender::Http2(sender) => sender.is_closed(),
+        }
     }
 
     /// Sends a request and reads the whole response. `media_type` is the `Content-Type` of the body, or for GET the
@@ -153,12 +173,20 @@ impl Connection {
         headers: &[(&str, &str)],
         body: Bytes,
     ) -> Result<Incoming> {
-        self.sender.ready().await?;
-        let mut request = http::Request::builder().method(method).uri(path).header("host", &self.host);
+        let mut request = http::Request::builder().method(method);
         for (name, value) in headers {
             request = request.header(*name, *value);
         }
-        let response = self.sender.send_request(request.body(Full::new(body))?).await?;
+        let response = match &mut self.sender {
+            Sender::Http1(sender) => {
+                sender.ready().await?;
+                sender.send_request(request.uri(path).header("host", &self.host).body(Full::new(body))?).await?
+            }
+            Sender::Http2(sender) => {
+                sender.ready().await?;
+                sender.send_request(request.uri(format!("https://{}{path}", self.host)).body(Full::new(body))?).await?
+            }
+        };
         let code = response.status();
         let body = response.into_body();
         if !code.is_success() {

@@ -3,6 +3,8 @@
 use super::print_row;
 use crate::programs::program_path;
 use anyhow::{Context, Result, bail};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -95,6 +97,11 @@ impl Cluster {
         self.kybern(&["dev", verb, host, "--name", CLUSTER_NAME]).map(drop)
     }
 
+    /// Stops all hosts gracefully, and deletes the cluster.
+    pub(crate) fn stop(self) -> Result<()> {
+        self.kybern(&["dev", "stop", "--name", CLUSTER_NAME]).map(drop)
+    }
+
     /// Returns a host's data directory.
     pub(crate) fn data_dir(host: &str) -> PathBuf {
         Path::new("/var/lib/kybern/dev").join(CLUSTER_NAME).join(host)
@@ -144,7 +151,7 @@ impl Cluster {
     }
 }
 
-/// The process that simulates the hollow nodes. It is killed when this value is dropped.
+/// The process that simulates the hollow nodes. It is stopped when this value is dropped.
 pub(crate) struct HollowNodes(Child);
 
 impl HollowNodes {
@@ -156,7 +163,9 @@ impl HollowNodes {
 
 impl Drop for HollowNodes {
     fn drop(&mut self) {
-        let _ = self.0.kill();
+        if let Ok(pid) = self.0.id().try_into() {
+            let _ = kill(Pid::from_raw(pid), Signal::SIGTERM);
+        }
         let _ = self.0.wait();
     }
 }

@@ -92,7 +92,7 @@ pub(super) async fn measure_pods(
 
 /// Measures server-side applies to an object with a hundred fields, one of which changes each time. They are measured
 /// both as dry runs and with the write replicated to three servers.
-async fn measure_applies(cluster: &Cluster, api: &ApiClient) -> Result<()> {
+pub(super) async fn measure_applies(cluster: &Cluster, api: &ApiClient) -> Result<()> {
     let path = "/api/v1/namespaces/bench/configmaps/applied?fieldManager=bench";
     let with_write = cpu_per_apply(cluster, api, path).await?;
     let dry_run = cpu_per_apply(cluster, api, &format!("{path}&dryRun=All")).await?;

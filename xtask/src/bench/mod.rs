@@ -16,6 +16,7 @@ pub(crate) mod process;
 mod rollout;
 mod scale;
 mod store;
+mod training;
 mod versus;
 mod volumes;
 mod watches;
@@ -25,7 +26,7 @@ use anyhow::{Context, Result};
 use client::ApiClient;
 use cluster::Cluster;
 pub(crate) use cluster::set_program;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// Number of runs whose median is reported.
@@ -191,7 +192,7 @@ pub fn extend(seconds: u64) -> Result<()> {
 /// # Errors
 /// Fails if the cluster or etcd cannot be started, or a request is rejected.
 pub fn store(seconds: u64) -> Result<()> {
-    let cluster = Cluster::create_with(3, 0, &["--server-arg=--etcd-listen=0.0.0.0:2379"])?;
+    let cluster = Cluster::create_with(3, 0, &[store::ETCD_API_ARG])?;
     let api = ApiClient::from_cluster(&cluster)?;
     runtime()?.block_on(store::run(&cluster, &api, Duration::from_secs(seconds)))
 }
@@ -205,4 +206,13 @@ pub fn versus(kube_apiserver: Option<PathBuf>, etcd: Option<PathBuf>, seconds: u
     let kube_apiserver = kube_apiserver.context("the path of kube-apiserver is missing: add --kube-apiserver PATH")?;
     let etcd = etcd.map_or_else(etcd::program_path, Ok)?;
     runtime()?.block_on(versus::run(&kube_apiserver, &etcd, Duration::from_secs(seconds)))
+}
+
+/// Runs the training workload for profile-guided optimisation with `program`.
+///
+/// # Errors
+/// Fails if the cluster cannot be created or a request is rejected.
+pub fn train(program: &Path) -> Result<()> {
+    set_program(program)?;
+    training::run()
 }

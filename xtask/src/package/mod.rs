@@ -1,6 +1,6 @@
 //! Builds the packages for a release: a `.deb`, an archive with `install.sh` for other distributions, an OCI image, and
-//! their checksums. The output is reproducible: entries are sorted, and all timestamps are set to the time of the last
-//! commit. The exception is the image's lower layer, which changes when Debian publishes updates.
+//! their checksums. The same binary gives the same output: entries are sorted, and all timestamps are set to the time of
+//! the last commit. The exception is the image's lower layer, which changes when Debian publishes updates.
 
 mod archive;
 mod contents;
@@ -9,7 +9,8 @@ mod image;
 #[cfg(test)]
 mod tests;
 
-use crate::deps;
+use crate::optimize::{self, OptimizeArgs};
+use crate::programs::{command_stdout, target_dir};
 use anyhow::{Context, Result, bail};
 use clap::{Args, ValueEnum};
 use sha2::{Digest, Sha256};
@@ -17,8 +18,6 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-/// The cargo profile for building the packaged binary.
-const PROFILE: &str = "dist";
 /// The script that builds the image's lower layer and prints its path.
 const BASE_LAYER_SCRIPT: &str = "deploy/image/base.sh";
 /// The shells that get completion scripts, named as `kybern completion` expects.
@@ -53,9 +52,11 @@ pub struct PackageArgs {
     /// The packages to build [default: all]
     #[arg(value_enum)]
     kinds: Vec<PackageKind>,
-    /// Package this binary instead of building one with the profile `dist`
-    #[arg(long)]
+    /// Package this binary instead of building one
+    #[arg(long, conflicts_with_all = ["pgo_profile", "no_pgo"])]
     binary: Option<PathBuf>,
+    #[command(flatten)]
+    optimize: OptimizeArgs,
     /// Output directory [default: `package` in cargo's target directory]
     #[arg(long)]
     out: Option<PathBuf>,
@@ -69,14 +70,11 @@ pub struct PackageArgs {
 /// # Errors
 /// Fails if the program cannot be built or run, or a file cannot be written.
 pub fn run(args: PackageArgs) -> Result<()> {
-    let metadata = deps::metadata()?;
-    let target_dir =
-        Path::new(metadata["target_directory"].as_str().context("cargo metadata has no target directory")?);
     let binary = match args.binary {
         Some(binary) => std::path::absolute(binary)?,
-        None => build_binary(target_dir)?,
+        None => optimize::build(&args.optimize)?,
     };
-    let out = args.out.unwrap_or_else(|| target_dir.join("package"));
+    let out = args.out.map_or_else(|| target_dir().map(|target| target.join("package")), Ok)?;
     let program = Program::inspect(&binary)?;
     println!("{} ({:.1} MB)", binary.display(), megabytes(&program.binary));
     std::fs::create_dir_all(&out).with_context(|| out.display().to_string())?;
@@ -158,17 +156,6 @@ fn read_base_layer(file: Option<&Path>) -> Result<Vec<u8>> {
     std::fs::read(&file).with_context(|| file.display().to_string())
 }
 
-fn build_binary(target_dir: &Path) -> Result<PathBuf> {
-    let arguments = ["build", "--locked", "--package", "kybern", "--profile", PROFILE];
-    let status = Command::new("cargo").args(arguments).status().context("cannot run cargo")?;
-    if !status.success() {
-        bail!(
-            "cannot build kybern; deploy/setup.sh installs what the build needs, and deploy/env.sh sets its variables"
-        );
-    }
-    Ok(target_dir.join(PROFILE).join("kybern"))
-}
-
 /// Returns the timestamp for all packaged files: `SOURCE_DATE_EPOCH` if it is set, as in other build tools, or else the
 /// time of the last commit.
 fn source_date() -> Result<u64> {
@@ -214,14 +201,4 @@ fn read_directory(directory: &Path) -> Result<BTreeMap<String, Vec<u8>>> {
         Ok((entry.file_name().to_string_lossy().into_owned(), std::fs::read(entry.path())?))
     };
     entries.map(read).collect()
-}
-
-/// Runs a command and returns its standard output.
-fn command_stdout(command: &mut Command) -> Result<String> {
-    let name = command.get_program().to_string_lossy().into_owned();
-    let result = command.output().with_context(|| format!("cannot run {name}"))?;
-    if !result.status.success() {
-        bail!("{name}: {}", String::from_utf8_lossy(&result.stderr).trim());
-    }
-    Ok(String::from_utf8(result.stdout)?)
 }

@@ -17,7 +17,7 @@ use super::cluster::Cluster;
 use super::load::create_namespace;
 use super::{RUNS, median_of};
 use anyhow::{Result, anyhow};
-use objects::ObjectGenerator;
+use objects::{ObjectGenerator, Operation};
 use serde_json::Value;
 use std::time::Duration;
 
@@ -25,6 +25,8 @@ use std::time::Duration;
 const NAMESPACE: &str = "extend";
 /// Time limit for a change to take effect.
 const TIMEOUT: Duration = Duration::from_secs(60);
+/// Number of large CustomResourceDefinitions in the training workload.
+const TRAINING_DEFINITIONS: usize = 10;
 
 /// Runs all measurements in order. `duration` is the time per measurement, which is split among its runs.
 pub(crate) async fn run(cluster: &Cluster, api: &ApiClient, duration: Duration) -> Result<()> {
@@ -36,6 +38,21 @@ pub(crate) async fn run(cluster: &Cluster, api: &ApiClient, duration: Duration) 
     requests::run(cluster, api, (&gadgets, &config_maps), duration).await?;
     println!("\nadmission: one client, requests that store nothing (dry run)");
     schemas::run(api, &definition, &gadgets).await?;
+    admission::run(cluster, api, &config_maps).await
+}
+
+/// Uses custom resources, webhooks and policies, as part of the training workload. `duration` is the time for each type
+/// of request.
+pub(crate) async fn train(cluster: &Cluster, api: &ApiClient, duration: Duration) -> Result<()> {
+    create_namespace(api, NAMESPACE).await?;
+    let (definition, gadgets, config_maps) = ObjectGenerator::comparable_pair(NAMESPACE)?;
+    let generator = definitions::Generator::new()?;
+    let large_definitions = (0..TRAINING_DEFINITIONS).map(|number| generator.definition(number));
+    definitions::apply(api, "training", large_definitions.chain([definition]).collect()).await?;
+    openapi::fetch_document(&mut api.connect(0).await?).await?;
+    for operation in [Operation::Create, Operation::Patch, Operation::Get, Operation::List] {
+        requests::measure(cluster, api, &gadgets, operation, duration).await?;
+    }
     admission::run(cluster, api, &config_maps).await
 }
 

@@ -20,14 +20,27 @@ pub(crate) fn run(runtime: &Runtime, cluster: &Cluster, api: &ApiClient) -> Resu
     println!("\npod traffic vs. plain links (ratios by CPU time)");
     speed::measure_pods(cluster, &testbed)?;
     runtime.block_on(speed::measure_policies(cluster, api, &testbed))?;
-    let mut web_server = cluster.kybern_command();
-    web_server.args(["bench", "traffic", "page", &testbed.same_node_pod.netns, "0.0.0.0:8080"]);
-    let _web_server = spawn(web_server)?;
+    let _web_server = start_web_server(cluster, &testbed)?;
     println!("\nService rules in one node's kernel");
     services::run(runtime, cluster, api, &testbed)?;
     println!("\nDNS and Ingress");
     speed::measure_dns(cluster, &testbed)?;
     runtime.block_on(speed::measure_ingress(cluster, api, &testbed))
+}
+
+/// Creates Services, and sends DNS queries and Ingress requests, as part of the training workload.
+pub(crate) fn train(runtime: &Runtime, cluster: &Cluster, api: &ApiClient) -> Result<()> {
+    let testbed = runtime.block_on(Testbed::create(cluster, api))?;
+    let _web_server = start_web_server(cluster, &testbed)?;
+    runtime.block_on(services::train(api, &testbed))?;
+    speed::measure_dns(cluster, &testbed)?;
+    runtime.block_on(speed::measure_ingress(cluster, api, &testbed))
+}
+
+fn start_web_server(cluster: &Cluster, testbed: &Testbed) -> Result<ChildGuard> {
+    let mut command = cluster.kybern_command();
+    command.args(["bench", "traffic", "page", &testbed.same_node_pod.netns, "0.0.0.0:8080"]);
+    spawn(command)
 }
 
 /// A child process that is stopped when the value is dropped.

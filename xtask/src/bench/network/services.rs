@@ -80,10 +80,10 @@ async fn create_service(connection: &mut Connection, name: &str, addresses: &[&s
     Ok(format!("{}:80", created_object["spec"]["clusterIP"].as_str().context("an address")?))
 }
 
-async fn create_many_services(api: &ApiClient, testbed: &Testbed) -> Result<()> {
+async fn create_many_services(api: &ApiClient, testbed: &Testbed, count: usize) -> Result<()> {
     let clients = (0..CLIENTS).map(|client| async move {
         let mut connection = api.connect(0).await?;
-        for i in (client..SERVICE_COUNT).step_by(CLIENTS) {
+        for i in (client..count).step_by(CLIENTS) {
             create_service(
                 &mut connection,
                 &format!("s{i}"),
@@ -96,13 +96,19 @@ async fn create_many_services(api: &ApiClient, testbed: &Testbed) -> Result<()> 
     try_join_all(clients).await.map(drop)
 }
 
+/// Creates the web server's Service and a few hundred others.
+pub(super) async fn train(api: &ApiClient, testbed: &Testbed) -> Result<()> {
+    create_service(&mut api.connect(0).await?, "page", &[&testbed.same_node_pod.address]).await?;
+    create_many_services(api, testbed, SERVICE_COUNT / 20).await
+}
+
 pub(super) fn run(runtime: &Runtime, cluster: &Cluster, api: &ApiClient, testbed: &Testbed) -> Result<()> {
     let mut client = Client::start(cluster, &testbed.client.netns)?;
     let mut connection = runtime.block_on(api.connect(0))?;
     let page_address = runtime.block_on(create_service(&mut connection, "page", &[&testbed.same_node_pod.address]))?;
     let baseline = client.measure_connect_time(&page_address)?;
     let (pid, memory_before) = (agent_pid(cluster)?, process::rss_mb(agent_pid(cluster)?));
-    runtime.block_on(create_many_services(api, testbed))?;
+    runtime.block_on(create_many_services(api, testbed, SERVICE_COUNT))?;
     // The server has closed the idle connection by now.
     let mut connection = runtime.block_on(api.connect(0))?;
     let last_address = runtime.block_on(create_service(&mut connection, "last", &[&testbed.same_node_pod.address]))?;

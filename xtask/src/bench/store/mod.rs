@@ -27,8 +27,25 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long the idle servers' disk writes are measured.
 const IDLE_TIME: Duration = Duration::from_secs(30);
 
+/// The argument of `kybern dev create` that enables the etcd API.
+pub(super) const ETCD_API_ARG: &str = "--server-arg=--etcd-listen=0.0.0.0:2379";
+
 const PUT: RequestBuilder = |number| put(number % KEYS, 1_024);
 const GET: RequestBuilder = |number| get(number % 1_000);
+
+/// Sends puts and gets, as part of the training workload.
+pub(super) async fn train(cluster: &Cluster, api: &ApiClient) -> Result<()> {
+    const REQUESTS: usize = 5_000;
+    for request in [PUT, GET] {
+        kybern_system(cluster, api).send_requests(64, REQUESTS, request).await?;
+    }
+    Ok(())
+}
+
+fn kybern_system(cluster: &Cluster, api: &ApiClient) -> SystemUnderTest {
+    let members = cluster.servers.iter().map(|address| (address.clone(), 2_379)).collect();
+    SystemUnderTest { members, tls: Arc::new(api.tls_config_for(b"h2")) }
+}
 
 pub(super) async fn run(cluster: &Cluster, api: &ApiClient, duration: Duration) -> Result<()> {
     measure_idle_writes(cluster).await?;
@@ -40,8 +57,7 @@ pub(super) async fn run(cluster: &Cluster, api: &ApiClient, duration: Duration) 
     let addresses = etcd::PORTS.map(|(port, _)| ("127.0.0.1".to_owned(), port)).into();
     let etcd_system = SystemUnderTest { members: addresses, tls: Arc::new(etcd::client_tls(&certificate)?) };
     etcd::wait_until_ready(async |member| etcd_system.connect(member).await).await?;
-    let addresses = cluster.servers.iter().map(|address| (address.clone(), 2_379)).collect();
-    let kybern = SystemUnderTest { members: addresses, tls: Arc::new(api.tls_config_for(b"h2")) };
+    let kybern = kybern_system(cluster, api);
 
     println!("\nthree servers and three members of etcd, all with TLS, medians of {RUNS} runs");
     let duration = duration / RUNS as u32;

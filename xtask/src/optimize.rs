@@ -1,0 +1,113 @@
+//! Builds the binary for packages with profile-guided optimisation (PGO). A first build counts how often each branch is
+//! taken during a [training run](crate::bench::train). The second build uses these counts to decide what to inline, and
+//! to place code that runs often next to each other. This saves CPU time and resident memory.
+
+use crate::programs::{command_stdout, target_dir};
+use anyhow::{Context, Result, ensure};
+use clap::Args;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+/// The cargo profile for both builds. It has to be the same, because it is part of the name of every function.
+const CARGO_PROFILE: &str = "dist";
+
+/// Options for building the optimised binary.
+#[derive(Args)]
+pub struct OptimizeArgs {
+    /// Use the profile of an earlier build instead of a training run. The same profile gives the same binary
+    #[arg(long, value_name = "FILE", conflicts_with = "no_pgo")]
+    pgo_profile: Option<PathBuf>,
+    /// Build without a profile: needs neither root nor llvm-profdata, but the binary is slower
+    #[arg(long)]
+    no_pgo: bool,
+}
+
+/// Builds the binary and returns its path.
+///
+/// # Errors
+/// Fails if a tool is missing, or if a build or the training run fails.
+pub fn build(args: &OptimizeArgs) -> Result<PathBuf> {
+    if args.no_pgo {
+        return cargo_build(&[]);
+    }
+    let profile = match &args.pgo_profile {
+        Some(file) => file.canonicalize().with_context(|| format!("--pgo-profile {}", file.display()))?,
+        None => record_profile()?,
+    };
+    println!("==> building with the profile {}", profile.display());
+    cargo_build(&[format!("-Cprofile-use={}", profile.display())])
+}
+
+/// Builds and trains the instrumented binary. Returns the path of the profile.
+fn record_profile() -> Result<PathBuf> {
+    // Check these first, because the build takes a long time.
+    ensure!(nix::unistd::geteuid().is_root(), "the training run needs root; run this as root, or add --no-pgo");
+    let llvm_profdata = find_llvm_profdata()?;
+    let directory = target_dir()?.join("pgo");
+    let (counts, profile) = (directory.join("counts"), directory.join("kybern.profdata"));
+    println!("==> building an instrumented binary");
+    // The default leaves too little room to record the targets of all indirect calls.
+    let flags = [format!("-Cprofile-generate={}", counts.display()), "-Cllvm-args=-vp-counters-per-site=4".to_owned()];
+    let program = cargo_build(&flags)?;
+    if counts.exists() {
+        std::fs::remove_dir_all(&counts).with_context(|| counts.display().to_string())?;
+    }
+    println!("==> training; instrumented code is slow, so ignore the figures");
+    crate::bench::train(&program)?;
+    ensure!(counts.exists(), "the training run recorded nothing; unset RUSTFLAGS and LLVM_PROFILE_FILE");
+    command_stdout(Command::new(llvm_profdata).arg("merge").arg("--output").arg(&profile).arg(&counts))?;
+    Ok(profile)
+}
+
+/// Returns the `llvm-profdata` of the Rust toolchain, or else the one in `PATH`.
+fn find_llvm_profdata() -> Result<PathBuf> {
+    let major_version = |version: &str| version.split('.').next().unwrap_or_default().to_owned();
+    let rustc_output = command_stdout(Command::new("rustc").args(["--version", "--verbose"]))?;
+    let needed = llvm_version(&rustc_output).map(major_version).context("rustc does not report its LLVM version")?;
+    let in_toolchain = Path::new(&ask_rustc("target-libdir")?).with_file_name("bin").join("llvm-profdata");
+    let has_needed_version = |program: &PathBuf| {
+        command_stdout(Command::new(program).arg("--version"))
+            .is_ok_and(|output| llvm_version(&output).is_some_and(|version| major_version(version) == needed))
+    };
+    [in_toolchain, "llvm-profdata".into()].into_iter().find(has_needed_version).with_context(|| {
+        format!("llvm-profdata {needed} is missing; run `rustup component add llvm-tools`, or add --no-pgo")
+    })
+}
+
+/// Extracts the LLVM version from the version information of rustc or an LLVM tool.
+fn llvm_version(output: &str) -> Option<&str> {
+    output.split_once("LLVM version")?.1.trim_start_matches(':').split_whitespace().next()
+}
+
+fn ask_rustc(what: &str) -> Result<String> {
+    Ok(command_stdout(Command::new("rustc").args(["--print", what]))?.trim().to_owned())
+}
+
+/// Builds `kybern` with `rustflags` in addition to those in `.cargo/config.toml`, and returns its path.
+fn cargo_build(rustflags: &[String]) -> Result<PathBuf> {
+    // With an explicit target, the flags do not apply to build scripts and macros.
+    let target = ask_rustc("host-tuple")?;
+    let setting = format!("target.{target}.rustflags={}", serde_json::to_string(rustflags)?);
+    let status = Command::new("cargo")
+        .args(["build", "--locked", "--package", "kybern", "--profile", CARGO_PROFILE])
+        .args(["--target", &target, "--config", &setting])
+        .status()
+        .context("cannot run cargo")?;
+    ensure!(
+        status.success(),
+        "cannot build kybern; deploy/setup.sh installs what the build needs, and deploy/env.sh sets its variables"
+    );
+    Ok(target_dir()?.join(target).join(CARGO_PROFILE).join("kybern"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn llvm_version_is_read_from_rustc_and_from_llvm_tools() {
+        assert_eq!(llvm_version("rustc 1.95.0\nrelease: 1.95.0\nLLVM version: 22.1.2\n"), Some("22.1.2"));
+        assert_eq!(llvm_version("Debian LLVM version 14.0.6\n  Optimized build.\n"), Some("14.0.6"));
+        assert_eq!(llvm_version("unknown command"), None);
+    }
+}
