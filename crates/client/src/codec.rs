@@ -1,7 +1,7 @@
 //! Decodes the API's JSON responses: lists, objects and watch events.
 
 use bytes::Bytes;
-use kybern_api::codec::nested_members;
+use kybern_api::codec::{self, nested_members};
 use kybern_api::error::Status;
 use kybern_api::object::{EventType, FieldValues, Object, ObjectMeta, OwnerRef, shared_list};
 use kybern_api::table_cells::CachedRow;
@@ -70,7 +70,19 @@ impl WireMetadata {
 }
 
 /// The members of a JSON object, with undecoded values.
-type Members<'a> = BTreeMap<Cow<'a, str>, &'a RawValue>;
+type Members<'a> = BTreeMap<Cow<'a, str>, &'a str>;
+
+/// Splits an object into its members. `json` must be valid JSON, because the values are skipped without being checked.
+fn read_members(json: &str) -> Result<Members<'_>, kybern_json::Error> {
+    let (mut members, mut end) = (Members::new(), 1);
+    for member in codec::members(json) {
+        end = member.value.as_ptr().addr() - json.as_ptr().addr() + member.value.len();
+        members.insert(member.name, member.value);
+    }
+    // The reader stops early if the text is not an object, or if a name is not valid Unicode.
+    let is_complete = json.get(end..).is_some_and(|rest| rest.trim_ascii() == "}");
+    if is_complete { Ok(members) } else { Err(serde::de::Error::custom("expected an object")) }
+}
 
 /// Decodes an object as the API serves it, with or without kind and apiVersion.
 ///
@@ -81,11 +93,18 @@ type Members<'a> = BTreeMap<Cow<'a, str>, &'a RawValue>;
 /// # Errors
 /// If the text is not a JSON object with valid `metadata`.
 pub fn parse_object(json: &[u8]) -> Result<Object, Error> {
+    let raw: &RawValue = kybern_json::from_slice(json)?;
+    parse_raw_object(raw)
+}
+
+/// Like [`parse_object`], for JSON whose syntax has already been checked.
+fn parse_raw_object(raw: &RawValue) -> Result<Object, Error> {
     const METADATA_PREFIX: &[u8] = b"{\"metadata\":{";
-    let mut members: Members<'_> = kybern_json::from_slice(json)?;
+    let json = raw.get();
+    let mut members = read_members(json)?;
     members.remove("kind");
     members.remove("apiVersion");
-    let mut metadata: Members<'_> = kybern_json::from_str(members.remove("metadata").map_or("{}", RawValue::get))?;
+    let mut metadata = read_members(members.remove("metadata").unwrap_or("{}"))?;
     metadata.remove("managedFields");
     let mut bytes = Vec::with_capacity(json.len());
     bytes.extend_from_slice(METADATA_PREFIX);
@@ -110,7 +129,7 @@ fn push_members(bytes: &mut Vec<u8>, members: Members<'_>) -> Result<(), Error> 
         }
         kybern_json::to_writer(&mut *bytes, &name)?;
         bytes.push(b':');
-        bytes.extend_from_slice(value.get().as_bytes());
+        bytes.extend_from_slice(value.as_bytes());
     }
     Ok(())
 }
@@ -162,7 +181,7 @@ pub fn parse_page(json: &[u8]) -> Result<Page, Error> {
     Ok(Page {
         revision: parse_revision(&list.metadata.resource_version)?,
         continue_token: list.metadata.continue_token,
-        items: items.into_iter().map(|raw| parse_object(raw.get().as_bytes())).collect::<Result<_, _>>()?,
+        items: items.into_iter().map(parse_raw_object).collect::<Result<_, _>>()?,
     })
 }
 
@@ -189,7 +208,7 @@ pub fn parse_watch_event(line: &[u8]) -> Result<Result<WatchEvent, Status>, Erro
         "ERROR" => return Ok(Err(Status::from_json(500, body).unwrap_or_else(|| Status::internal("watch failed")))),
         other => return Err(Error::EventType(other.to_owned())),
     };
-    Ok(Ok(WatchEvent::Object(event_type, parse_object(body)?)))
+    Ok(Ok(WatchEvent::Object(event_type, parse_raw_object(frame.object)?)))
 }
 
 #[cfg(test)]
@@ -208,6 +227,20 @@ mod tests {
         assert_eq!(tree["data"]["a"], "1");
         assert!(tree.get("kind").is_none());
         assert!(tree["metadata"].get("managedFields").is_none());
+    }
+
+    #[test]
+    fn whitespace_and_escapes_do_not_change_the_parsed_object() {
+        let compact = parse_object(br#"{"data":{"a":"}\\"},"metadata":{"name":"c"},"n":1}"#).expect("object");
+        let spaced = br#" { "n" : 1 , "metadata" : { "n\u0061me" : "c" } , "data" : {"a":"}\\"} } "#;
+        assert_eq!(parse_object(spaced).expect("object").bytes, compact.bytes);
+    }
+
+    #[test]
+    fn malformed_objects_are_rejected() {
+        for json in ["", "1", "null", "[]", r#""}""#, r#"{"a":[1,]}"#, r#"{"metadata":[]}"#, r#"{"a":1,"\ud800":2}"#] {
+            assert!(parse_object(json.as_bytes()).is_err(), "{json}");
+        }
     }
 
     #[test]

@@ -286,7 +286,7 @@ fn watch_events(body: Incoming) -> BoxStream<'static, Result<WatchEvent, Status>
     let state = LineReader { body: BodyStream::new(body), buffer: BytesMut::new(), scanned_length: 0 };
     futures::stream::try_unfold(state, |mut reader| async move {
         loop {
-            if let Some(newline) = reader.buffer[reader.scanned_length..].iter().position(|b| *b == b'\n') {
+            if let Some(newline) = memchr::memchr(b'\n', &reader.buffer[reader.scanned_length..]) {
                 let line = reader.buffer.split_to(reader.scanned_length + newline + 1);
                 reader.scanned_length = 0;
                 let event = codec::parse_watch_event(&line)??;
