@@ -107,15 +107,16 @@ impl PodTable {
         if kind == EventType::Deleted || self.pods.get(&name).is_some_and(has_other_uid) {
             self.remove_pod(&name);
         }
+        let is_terminating = object.metadata.deletion_timestamp.is_some();
+        if !is_terminating && let Some(known_pod) = self.pods.get_mut(&name) {
+            known_pod.relist_generation = self.relist_generation;
+            return None;
+        }
         // Ignore deleted pods, and pods that cannot be decoded.
         let fields: PodFields = object.deserialize().ok().filter(|_| kind != EventType::Deleted)?;
         let node = self.layout.node_number(&fields.spec.node_name)?;
-        if object.metadata.deletion_timestamp.is_some() {
+        if is_terminating {
             return self.terminate_pod(name, node, &object);
-        }
-        if let Some(known_pod) = self.pods.get_mut(&name) {
-            known_pod.relist_generation = self.relist_generation;
-            return None;
         }
         let is_running = fields.status.phase == "Running";
         if matches!(fields.status.phase.as_str(), "Succeeded" | "Failed") {

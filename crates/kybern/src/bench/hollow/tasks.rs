@@ -2,7 +2,7 @@
 
 use super::MAX_CONCURRENT_REQUESTS;
 use futures::StreamExt;
-use k8s_openapi::api::core::v1::{Container, Pod};
+use k8s_openapi::api::core::v1::{Container, Pod, PodSpec};
 use kybern_api::environment::{Clock, SystemClock};
 use kybern_api::error::{Reason, Status};
 use kybern_api::object::Object;
@@ -79,7 +79,8 @@ async fn execute_task(task: &PodTask, writer: &Writer, pods: &Resource, clock: &
             let old = to_value(&pod.status.clone().unwrap_or_default()).map_err(internal_error)?;
             let new = running_status(&pod, *node_address, *address, clock).map_err(internal_error)?;
             let Some(diff) = create_merge_patch(&old, &new) else { return Ok(()) };
-            let patch = json!({"metadata": {"uid": object.metadata.uid}, "status": diff});
+            let mut patch = json!({"metadata": {"uid": object.metadata.uid}});
+            patch["status"] = diff;
             let metadata = &object.metadata;
             let path = ObjectPath {
                 resource: pods,
@@ -105,7 +106,8 @@ fn running_status(
     address: Ipv4Addr,
     clock: &SystemClock,
 ) -> Result<Value, kybern_json::Error> {
-    let spec = pod.spec.clone().unwrap_or_default();
+    let empty_spec = PodSpec::default();
+    let spec = pod.spec.as_ref().unwrap_or(&empty_spec);
     let uid = pod.metadata.uid.as_deref().unwrap_or_default();
     let now = clock.now();
     let init_containers = spec.init_containers.iter().flatten();
