@@ -40,6 +40,7 @@ pub(crate) struct TemplateInfo {
 #[derive(Default)]
 pub(crate) struct TemplateCache {
     /// The key is the controller's UID and whether the pods are pending, because assigned pods drop their constraints.
+    /// All pods without a controller use the empty UID.
     templates: HashMap<(SmolStr, bool), Weak<TemplateInfo>>,
     /// Number of entries at which the unused ones are removed.
     prune_threshold: usize,
@@ -48,8 +49,8 @@ pub(crate) struct TemplateCache {
 impl TemplateCache {
     /// Makes a pod share the template of its controller's previous pod, if the two templates are equal.
     pub(crate) fn deduplicate(&mut self, mut pod: PodInfo) -> PodInfo {
-        let Some(controller) = &pod.template.controller else { return pod };
-        let key = (controller.uid.clone(), pod.node.is_empty());
+        let controller_uid = pod.template.controller.as_ref().map(|controller| controller.uid.clone());
+        let key = (controller_uid.unwrap_or_default(), pod.node.is_empty());
         if self.templates.len() >= self.prune_threshold {
             self.templates.retain(|_, template| template.strong_count() > 0);
             self.prune_threshold = 2 * (self.templates.len() + 1);
@@ -85,6 +86,16 @@ mod tests {
         let second = cache.deduplicate(pod("u", "1"));
         assert!(Arc::ptr_eq(&first.template, &second.template));
         assert_eq!(cache.deduplicate(pod("u", "2")), pod("u", "2"));
+    }
+
+    #[test]
+    fn equal_pods_without_a_controller_share_their_template() {
+        let mut cache = TemplateCache::default();
+        let [first, second] = ["a", "b"].map(|name| {
+            let tree = json!({"metadata": {"name": name}, "spec": {"containers": [{"image": "web"}]}});
+            cache.deduplicate(PodInfo::read(&testing::object(&tree)).expect("a pod"))
+        });
+        assert!(Arc::ptr_eq(&first.template, &second.template));
     }
 
     #[test]
