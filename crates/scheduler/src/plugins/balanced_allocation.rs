@@ -4,6 +4,7 @@ use super::utilization::{ResourceWeight, WeightedRequest, weighted_requests};
 use crate::framework::{Normalization, ScoreFn, ScorePlugin};
 use crate::pod::PodInfo;
 use crate::snapshot::Snapshot;
+use std::cell::RefCell;
 
 pub(super) struct BalancedAllocation {
     pub(super) resources: Vec<ResourceWeight>,
@@ -23,10 +24,14 @@ impl ScorePlugin for BalancedAllocation {
         }
         let use_default_requests = false;
         let weighted_requests = weighted_requests(pod, snapshot, &self.resources, use_default_requests);
+        // Reused for all nodes, to avoid an allocation for each.
+        let buffer = RefCell::new(Vec::<Usage>::with_capacity(weighted_requests.len()));
         Some(Box::new(move |slot| {
-            let usages = weighted_requests.iter().filter_map(|request| Usage::of(request, snapshot, slot));
-            let balance_with_pod = balance(usages.clone().map(|usage| usage.with_pod));
-            let balance_without_pod = balance(usages.map(|usage| usage.without_pod));
+            let mut usages = buffer.borrow_mut();
+            usages.clear();
+            usages.extend(weighted_requests.iter().filter_map(|request| Usage::of(request, snapshot, slot)));
+            let balance_with_pod = balance(&usages, |usage| usage.with_pod);
+            let balance_without_pod = balance(&usages, |usage| usage.without_pod);
             // The difference is between -50 and 50. It is mapped to a score between 50 and 100.
             50 + (50 + balance_with_pod - balance_without_pod) / 2
         }))
@@ -51,14 +56,15 @@ impl Usage {
 
 /// Rates how close the fractions are to each other, from 50 to 100.
 #[expect(clippy::cast_possible_truncation, clippy::cast_precision_loss, reason = "a score of 0 to 100")]
-fn balance(fractions: impl Iterator<Item = f64> + Clone) -> i64 {
-    let deviation = match fractions.clone().count() {
-        0 | 1 => 0.0,
+fn balance(usages: &[Usage], fraction: impl Fn(&Usage) -> f64) -> i64 {
+    let deviation = match usages {
+        [] | [_] => 0.0,
         // The standard deviation of two numbers is half their difference.
-        2 => fractions.reduce(|a, b| (a - b).abs() / 2.0).unwrap_or(0.0),
-        count => {
-            let mean = fractions.clone().sum::<f64>() / count as f64;
-            (fractions.map(|f| (f - mean) * (f - mean)).sum::<f64>() / count as f64).sqrt()
+        [a, b] => (fraction(a) - fraction(b)).abs() / 2.0,
+        _ => {
+            let count = usages.len() as f64;
+            let mean = usages.iter().map(&fraction).sum::<f64>() / count;
+            (usages.iter().map(&fraction).map(|f| (f - mean) * (f - mean)).sum::<f64>() / count).sqrt()
         }
     };
     ((1.0 - deviation) * 100.0) as i64
