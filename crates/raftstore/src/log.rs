@@ -23,6 +23,10 @@ use tokio::sync::Notify;
 /// already on disk are evicted.
 const CACHE_BYTES: usize = 8 << 20;
 
+/// The same limit as a number of entries. Without it, the small entries of an idle cluster would fill the cache within
+/// a day, although nothing reads them again.
+const CACHE_ENTRIES: usize = 512;
+
 /// Approximate maximum size of one read for replication, in bytes. At least one entry is returned.
 const MAX_READ_BYTES: usize = 2 << 20;
 
@@ -154,7 +158,8 @@ impl State {
     }
 
     fn evict(&mut self) {
-        while self.cache_bytes > CACHE_BYTES && self.cache.front().is_some_and(|e| e.log_id.index <= self.synced_index)
+        while (self.cache_bytes > CACHE_BYTES || self.cache.len() > CACHE_ENTRIES)
+            && self.cache.front().is_some_and(|e| e.log_id.index <= self.synced_index)
         {
             if let Some(entry) = self.cache.pop_front() {
                 self.cache_bytes -= entry_size(&entry);
@@ -313,5 +318,34 @@ impl RaftLogStorage<TypeConfig> for Log {
 impl From<CorruptRow> for io::Error {
     fn from(error: CorruptRow) -> Self {
         io::Error::new(io::ErrorKind::InvalidData, error)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::log_id;
+    use openraft::EntryPayload;
+
+    #[test]
+    fn small_entries_leave_the_cache_once_they_are_on_disk() {
+        let mut state = State {
+            vote: None,
+            purged: None,
+            last: None,
+            cache: VecDeque::new(),
+            cache_bytes: 0,
+            synced_index: 0,
+            growth_bytes: 0,
+        };
+        let last_index = 2 * CACHE_ENTRIES as u64;
+        for index in 1..=last_index {
+            state.push(Entry { log_id: log_id(1, index), payload: EntryPayload::Blank });
+        }
+        for (synced_index, expected) in [(10, 2 * CACHE_ENTRIES - 10), (last_index, CACHE_ENTRIES)] {
+            state.synced_index = synced_index;
+            state.evict();
+            assert_eq!(state.cache.len(), expected);
+        }
     }
 }

@@ -16,6 +16,10 @@ use std::time::Duration;
 /// timeout, the old entries stay in the log until the next purge.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// Maximum time between two purges on a server. A purge flushes RocksDB's write buffers, in which an idle cluster would
+/// otherwise accumulate half a day of lease renewals.
+const MAX_PURGE_INTERVAL: Duration = Duration::from_secs(2 * 3_600);
+
 /// Interval at which a witness (a member that votes but stores no keys) checks whether the servers have received the
 /// entries that it keeps for them.
 const WITNESS_CHECK_INTERVAL: Duration = Duration::from_secs(60);
@@ -34,10 +38,12 @@ pub(crate) async fn run(context: Arc<MemberContext>, log: Log) {
     }
 }
 
-/// Waits until the log has grown or, on a witness, until the servers have received entries that it kept for them.
+/// Waits until the log has grown. A server waits at most `MAX_PURGE_INTERVAL`, and a witness only until the servers
+/// have received entries that it kept for them.
 async fn wait_for_purgeable_entries(context: &MemberContext, log: &Log) {
     if !context.is_witness {
-        return log.wait_for_growth().await;
+        let _ = tokio::time::timeout(MAX_PURGE_INTERVAL, log.wait_for_growth()).await;
+        return;
     }
     let target_index = context.reports.replicated_index().unwrap_or_default() + WITNESS_PURGE_STEP;
     let is_reached = || context.reports.replicated_index() >= Some(target_index);
