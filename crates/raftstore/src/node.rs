@@ -57,7 +57,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::net::TcpListener;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tonic::transport::server::Connected;
@@ -578,6 +578,8 @@ async fn start_raft(
         appended_index,
         only_voter,
         leadership: watch::Sender::new(Leadership::default()),
+        heartbeat_sent: Notify::new(),
+        lease_cancelled: Notify::new(),
         metrics,
         disk_space,
         reports,

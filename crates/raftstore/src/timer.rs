@@ -9,9 +9,10 @@ use crate::context::MemberContext;
 use crate::types::{Raft, TypeConfig};
 use openraft::Instant as _;
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::errors::Fatal;
 use std::sync::Arc;
 use std::time::Duration;
+
+type RaftInstant = openraft::alias::InstantOf<TypeConfig>;
 
 /// The member's situation, as far as timers are concerned.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -22,7 +23,7 @@ enum TimerMode {
     Leader,
     /// This member follows a leader. No election can start until `time_until_election` has passed.
     Follower { time_until_election: Duration },
-    /// No leader is known, or the leader has been silent for the shortest election timeout.
+    /// No leader is known, or the leader has been silent for so long that an election may start.
     Leaderless,
 }
 
@@ -40,6 +41,7 @@ pub(crate) async fn run(context: Arc<MemberContext>, timing: ElectionTiming) {
     let raft = &context.raft;
     let _timer_guard = StartTimerOnDrop(raft);
     let mut server_metrics = raft.server_metrics();
+    let mut previous_contact = None;
     loop {
         let (is_leader, has_leader, member_count, voter_count) = {
             let server_metrics = server_metrics.borrow_and_update();
@@ -50,33 +52,62 @@ pub(crate) async fn run(context: Arc<MemberContext>, timing: ElectionTiming) {
         let mode = if is_leader {
             if member_count == 1 { TimerMode::SoleMember } else { TimerMode::Leader }
         } else if has_leader && voter_count > 1 {
-            let Ok(mode) = follower_mode(raft, timing.election_min).await else { return };
-            mode
+            let Ok(last_contact) = raft.with_raft_state(|state| state.vote_last_modified()).await else { return };
+            follower_mode(last_contact, std::mem::replace(&mut previous_contact, last_contact), timing)
         } else {
             // This includes a cluster's only voter, which elects itself at the next tick without waiting for a lease.
             TimerMode::Leaderless
         };
         raft.runtime_config().tick(mode == TimerMode::Leaderless);
-        if mode == TimerMode::Leader && raft.trigger().heartbeat().await.is_err() {
-            return;
+        if mode == TimerMode::Leader {
+            if raft.trigger().heartbeat().await.is_err() {
+                return;
+            }
+            context.heartbeat_sent.notify_waiters();
         }
         let next_check = match mode {
             TimerMode::SoleMember => Duration::MAX,
             TimerMode::Follower { time_until_election } => time_until_election,
             TimerMode::Leader | TimerMode::Leaderless => timing.heartbeat,
         };
-        if let Ok(Err(_)) = tokio::time::timeout(next_check, server_metrics.changed()).await {
-            return;
+        tokio::select! {
+            changed = server_metrics.changed() => if changed.is_err() { return },
+            () = context.lease_cancelled.notified() => previous_contact = None,
+            () = tokio::time::sleep(next_check) => {}
         }
     }
 }
 
-/// Returns the situation of a follower, which depends on when it last heard from the leader. The leader's lease is
-/// not added to `election_min`, because openraft cancels the lease at startup and during a leadership transfer.
-async fn follower_mode(raft: &Raft, election_min: Duration) -> Result<TimerMode, Fatal<TypeConfig>> {
-    let last_contact = raft.with_raft_state(|state| state.vote_last_modified()).await?;
+/// Returns the situation of a follower that last heard from the leader at `last_contact`.
+///
+/// No election starts during the leader's lease, but openraft cancels the lease at startup and in a leadership
+/// transfer. The lease therefore counts only if the leader has made contact again since `previous_contact`. If
+/// that contact follows a transfer that fails, the election takes at most as long as after the loss of a leader.
+fn follower_mode(
+    last_contact: Option<RaftInstant>,
+    previous_contact: Option<RaftInstant>,
+    timing: ElectionTiming,
+) -> TimerMode {
+    let has_lease = previous_contact.is_some() && last_contact > previous_contact;
+    let timeout = if has_lease { timing.election_max + timing.election_min } else { timing.election_min };
     let time_until_election =
-        last_contact.and_then(|at| election_min.checked_sub(at.elapsed())).filter(|time| !time.is_zero());
-    Ok(time_until_election
-        .map_or(TimerMode::Leaderless, |time_until_election| TimerMode::Follower { time_until_election }))
+        last_contact.and_then(|at| timeout.checked_sub(at.elapsed())).filter(|time| !time.is_zero());
+    time_until_election.map_or(TimerMode::Leaderless, |time_until_election| TimerMode::Follower { time_until_election })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_follower_relies_on_the_lease_only_after_a_new_contact() {
+        let (timing, first) = (ElectionTiming::default(), Some(RaftInstant::now()));
+        let follower = |time_until_election| TimerMode::Follower { time_until_election };
+        assert_eq!(follower_mode(first, None, timing), follower(timing.election_min));
+        tokio::time::advance(timing.election_min).await;
+        assert_eq!(follower_mode(first, first, timing), TimerMode::Leaderless);
+        let second = Some(RaftInstant::now());
+        assert_eq!(follower_mode(second, first, timing), follower(timing.election_max + timing.election_min));
+        assert_eq!(follower_mode(None, None, timing), TimerMode::Leaderless);
+    }
 }

@@ -252,6 +252,7 @@ impl Peer for Service {
         }
         let transfer = TransferLeaderRequest::new(vote_from_wire(request.vote)?, request.to, last_log);
         let result = self.context.raft.handle_transfer_leader(transfer).await.map_err(unavailable_status)?;
+        self.context.lease_cancelled.notify_one();
         let refusal_reason = result.err().map(|error| error.to_string()).unwrap_or_default();
         Ok(Response::new(wire::TransferResponse { refusal_reason }))
     }
