@@ -2,7 +2,7 @@
 //! old endpoint even after that endpoint is gone, or would never reach an endpoint if the Service had none at first.
 //! Likewise, a client that started connecting to a Service before the rules existed would never reach it.
 
-use super::model::{Frontend, ServicePort};
+use super::model::{Frontend, Protocol, ServicePort};
 use super::rules::PortChange;
 use crate::net::netfilter::{
     ACK, DONE, DUMP, ERROR, NESTED, REQUEST, Socket, encode_attribute, find_attribute, messages, parse_ack,
@@ -102,7 +102,7 @@ fn changed_udp_port(change: &PortChange) -> Option<ChangedPort> {
         p.cluster_endpoints.iter().chain(&p.local_endpoints).map(|e| (e.ip, e.port)).collect::<BTreeSet<AddressPort>>()
     };
     let (before, after) = (change.old.as_ref().map(targets), change.new.as_ref().map(targets));
-    if before == after || old_and_new().all(|p| p.protocol != "udp") {
+    if before == after || old_and_new().all(|p| p.protocol != Protocol::Udp) {
         return None;
     }
     let mut port = ChangedPort {

@@ -3,11 +3,12 @@
 use super::view::Port;
 use kybern_api::endpoints::{self, EndpointSlice, Hints};
 use kybern_api::net::IpFamily;
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 /// An endpoint of a Service.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Endpoint {
     /// The pod's address.
     pub ip: IpAddr,

@@ -3,6 +3,7 @@
 //! programs' tables are not changed.
 
 mod chains;
+mod committed_ports;
 mod conntrack;
 mod endpoints;
 mod health;
@@ -22,6 +23,7 @@ pub use rules::NetworkCidrs;
 pub(crate) use model::replace_entry;
 
 use crate::nft::{NftError, NftTable};
+use committed_ports::CommittedPorts;
 use kybern_api::net::ClusterCidrs;
 use model::ServicePort;
 use port_owners::{PortOwners, service_or_pod_key};
@@ -37,9 +39,7 @@ pub const TABLE: &str = "kybern";
 pub struct Proxy {
     model: Model,
     cidrs: NetworkCidrs,
-    /// The Service ports whose rules are in the kernel, by port key. They are boxed because the map's nodes are often
-    /// half empty.
-    committed_ports: BTreeMap<String, Box<ServicePort>>,
+    committed_ports: CommittedPorts,
     port_owners: PortOwners,
     shared_rules: SharedRules,
     /// The keys of the Services and pods whose changes have not been written to the kernel yet.
@@ -53,7 +53,7 @@ impl Proxy {
     pub fn new(node: &str, cidrs: NetworkCidrs, table: NftTable) -> Self {
         let model = Model::new(node, cidrs.pod_cidrs.v6.is_some(), &cidrs.dns);
         let (committed_ports, port_owners, shared_rules) =
-            (BTreeMap::new(), PortOwners::default(), SharedRules::default());
+            (CommittedPorts::default(), PortOwners::default(), SharedRules::default());
         Self {
             model,
             cidrs,
@@ -93,13 +93,10 @@ impl Proxy {
         self.has_base_rules = true;
         conntrack::clean_stale_entries(&changes, new_service_cidrs, &self.cidrs.dns).await;
         for change in changes {
-            match change.new {
-                Some(mut port) => {
-                    port.shrink_to_fit();
-                    self.committed_ports.insert(change.key, Box::new(port))
-                }
+            match &change.new {
+                Some(port) => self.committed_ports.insert(&change.key, port),
                 None => self.committed_ports.remove(&change.key),
-            };
+            }
         }
         Ok(std::mem::take(&mut self.dirty_keys))
     }
@@ -120,7 +117,7 @@ impl Proxy {
     /// Discards the committed state, so that the next [`Proxy::sync`] writes the whole table again.
     pub fn invalidate(&mut self) {
         self.has_base_rules = false;
-        self.committed_ports.clear();
+        self.committed_ports = CommittedPorts::default();
         (self.port_owners, self.shared_rules) = (PortOwners::default(), SharedRules::default());
         // Deleted Services are not in the model, but must stay dirty so that their health-check ports get closed.
         self.dirty_keys.extend(self.model.keys());
@@ -134,9 +131,9 @@ impl Proxy {
         let mut pending_keys = affected_keys.clone();
         while !pending_keys.is_empty() {
             let ports: BTreeMap<String, ServicePort> = pending_keys.iter().flat_map(|k| self.model.ports(k)).collect();
-            let old_ports = pending_keys.iter().flat_map(|k| self.committed_ports_of(k));
+            let old_ports = pending_keys.iter().flat_map(|k| self.committed_ports.for_service_or_pod(k));
             let waiting_port_keys: BTreeSet<String> =
-                old_ports.flat_map(|(key, old_port)| port_owners.release(old_port, ports.get(key))).collect();
+                old_ports.flat_map(|(key, old_port)| port_owners.release(&old_port, ports.get(&key))).collect();
             desired.extend(ports);
             pending_keys = waiting_port_keys
                 .into_iter()
@@ -145,25 +142,18 @@ impl Proxy {
                 .collect();
             affected_keys.extend(pending_keys.iter().cloned());
         }
-        let removed_ports =
-            affected_keys.iter().flat_map(|k| self.committed_ports_of(k)).filter(|(k, _)| !desired.contains_key(*k));
+        let old_ports = affected_keys.iter().flat_map(|k| self.committed_ports.for_service_or_pod(k));
+        let removed_ports = old_ports.filter(|(key, _)| !desired.contains_key(key));
         let mut changes: Vec<PortChange> =
-            removed_ports.map(|(k, old)| PortChange { key: k.clone(), old: Some(old.clone()), new: None }).collect();
+            removed_ports.map(|(key, old)| PortChange { key, old: Some(old), new: None }).collect();
         for (key, mut port) in desired {
             port_owners.claim(&key, &mut port);
-            let old = self.committed_ports.get(&key).map(Box::as_ref).cloned();
+            let old = self.committed_ports.get(&key);
             if old.as_ref() != Some(&port) {
                 changes.push(PortChange { key, old, new: Some(port) });
             }
         }
         changes
-    }
-
-    /// Returns the committed ports of a Service or pod.
-    fn committed_ports_of<'a>(&'a self, key: &str) -> impl Iterator<Item = (&'a String, &'a ServicePort)> + use<'a> {
-        let prefix = format!("{key}:");
-        let ports = self.committed_ports.range(prefix.clone()..).take_while(move |(k, _)| k.starts_with(&prefix));
-        ports.map(|(port_key, port)| (port_key, &**port))
     }
 }
 

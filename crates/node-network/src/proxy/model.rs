@@ -2,19 +2,54 @@
 //! computed from Services, EndpointSlices and pods.
 
 use super::endpoints::{Candidates, Endpoint, NodeTopology};
-use super::view::{Pod, PodSpec, Port, Service, nft_protocol, parse_addresses};
+use super::view::{Pod, PodSpec, Port, Service, parse_addresses};
 use crate::slice_index::SliceIndex;
 use hyper::body::Bytes;
 use ipnet::IpNet;
 use kybern_api::endpoints::{EndpointSlice, SERVICE_NAME_LABEL};
 use kybern_api::net::IpFamily;
 use kybern_api::object::{EventType, Object};
+use serde::{Deserialize, Serialize};
 use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::fmt;
 use std::net::IpAddr;
 
+/// The protocol of a port. It is displayed as nftables names it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Protocol {
+    /// TCP, the default.
+    Tcp,
+    /// UDP.
+    Udp,
+    /// SCTP.
+    Sctp,
+}
+
+impl Protocol {
+    /// Parses a port's `protocol` field.
+    fn parse(text: &str) -> Option<Self> {
+        match text {
+            "" | "TCP" => Some(Self::Tcp),
+            "UDP" => Some(Self::Udp),
+            "SCTP" => Some(Self::Sctp),
+            _ => None,
+        }
+    }
+}
+
+impl fmt::Display for Protocol {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Tcp => "tcp",
+            Self::Udp => "udp",
+            Self::Sctp => "sctp",
+        })
+    }
+}
+
 /// An address or port on which a Service accepts traffic.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Frontend {
     /// A cluster IP and port.
     ClusterIp(IpAddr, u16),
@@ -29,7 +64,7 @@ pub enum Frontend {
 }
 
 /// The routing policy for traffic from outside the cluster.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ExternalTrafficPolicy {
     /// Goes to any endpoint, with the node's address as the source.
     Cluster,
@@ -40,12 +75,13 @@ pub enum ExternalTrafficPolicy {
 }
 
 /// A Service port or a pod's host port, in one IP family.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServicePort {
     /// The IP family of all addresses in this entry.
+    #[serde(with = "IpFamilyDef")]
     pub family: IpFamily,
-    /// `tcp`, `udp` or `sctp`.
-    pub protocol: &'static str,
+    /// The protocol.
+    pub protocol: Protocol,
     /// The addresses and ports that accept traffic.
     pub frontends: Vec<Frontend>,
     /// The endpoints that this node may use.
@@ -62,13 +98,12 @@ pub struct ServicePort {
     pub source_ranges: Option<Vec<IpNet>>,
 }
 
-impl ServicePort {
-    /// Releases the spare capacity of the port's lists.
-    pub(super) fn shrink_to_fit(&mut self) {
-        self.frontends.shrink_to_fit();
-        self.cluster_endpoints.shrink_to_fit();
-        self.local_endpoints.shrink_to_fit();
-    }
+/// Lets serde encode an [`IpFamily`].
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "IpFamily")]
+enum IpFamilyDef {
+    V4,
+    V6,
 }
 
 /// The health check that this node serves for a Service's load balancer (`healthCheckNodePort`).
@@ -226,7 +261,7 @@ impl Model {
             let is_served_by_node =
                 |spec_port: &&Port| spec_port.port == DNS_PORT && cluster_ips.iter().any(|a| self.dns.contains(a));
             for spec_port in service.spec.ports.iter().filter(|spec_port| !is_served_by_node(spec_port)) {
-                let Some(protocol) = nft_protocol(&spec_port.protocol) else { continue };
+                let Some(protocol) = Protocol::parse(&spec_port.protocol) else { continue };
                 let candidates = Candidates::for_port(&self.topology, slices.iter(), spec_port, *family);
                 let port = self.service_port(key, &service, spec_port, (protocol, *family), &cluster_ips, &candidates);
                 ports.insert(port_key(key, &spec_port.port.to_string(), protocol, *family), port);
@@ -269,7 +304,7 @@ impl Model {
         key: &str,
         service: &Service,
         port: &Port,
-        (protocol, family): (&'static str, IpFamily),
+        (protocol, family): (Protocol, IpFamily),
         cluster_ips: &[IpAddr],
         candidates: &Candidates<'_>,
     ) -> ServicePort {
@@ -318,7 +353,7 @@ pub(crate) fn replace_entry<T: PartialEq>(map: &mut BTreeMap<String, T>, key: &s
 
 /// Returns the key for a port of the Service or pod `key`. Keys for IPv6 ports end in `6`. `port` is the port number
 /// or, for a host port, `hostIP:hostPort`.
-fn port_key(key: &str, port: &str, protocol: &str, family: IpFamily) -> String {
+fn port_key(key: &str, port: &str, protocol: Protocol, family: IpFamily) -> String {
     let suffix = if family == IpFamily::V6 { "6" } else { "" };
     format!("{key}:{port}/{protocol}{suffix}")
 }
@@ -366,7 +401,7 @@ fn host_ports(key: &str, pod: &Pod, family: IpFamily) -> BTreeMap<String, Servic
     };
     published_ports(&pod.spec)
         .filter_map(|container_port| {
-            let protocol = nft_protocol(&container_port.protocol)?;
+            let protocol = Protocol::parse(&container_port.protocol)?;
             let host_ip: Option<IpAddr> =
                 if container_port.host_ip.is_empty() { None } else { Some(container_port.host_ip.parse().ok()?) };
             if host_ip.is_some_and(|a| IpFamily::of(a) != family) {

@@ -2,7 +2,7 @@
 //! Services, or a Service and a pod, may request the same frontend, but the nftables map can hold only one entry for
 //! it.
 
-use super::model::{Frontend, ServicePort};
+use super::model::{Frontend, Protocol, ServicePort};
 use kybern_api::net::IpFamily;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -27,7 +27,7 @@ impl FrontendKey {
     }
 }
 
-type MapKey = (IpFamily, &'static str, FrontendKey);
+type MapKey = (IpFamily, Protocol, FrontendKey);
 
 /// For each frontend, the key of the port that owns it, and the keys of the ports that are waiting for it to be
 /// released.

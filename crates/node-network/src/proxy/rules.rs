@@ -201,7 +201,7 @@ fn remove_unused(out: &mut String, nft_family: &str, old: &PortRules, new: &Port
 pub(super) mod tests {
     use super::*;
     use crate::proxy::endpoints::Endpoint;
-    use crate::proxy::model::{ExternalTrafficPolicy, Frontend};
+    use crate::proxy::model::{ExternalTrafficPolicy, Frontend, Protocol};
 
     pub(crate) fn network() -> NetworkCidrs {
         NetworkCidrs {
@@ -217,7 +217,7 @@ pub(super) mod tests {
             endpoints.iter().map(|ip| Endpoint { ip: (*ip).into(), port: 8080, local: ip[2] == 1 }).collect();
         ServicePort {
             family: IpFamily::V4,
-            protocol: "tcp",
+            protocol: Protocol::Tcp,
             frontends: vec![Frontend::ClusterIp([10, 43, 0, 7].into(), 80), Frontend::NodePort(30080)],
             local_endpoints: all.iter().filter(|e| e.local).copied().collect(),
             cluster_endpoints: all,

@@ -124,13 +124,3 @@ pub(super) struct PodIp {
 pub(super) fn parse_addresses<'a>(family: IpFamily, texts: impl IntoIterator<Item = &'a str>) -> Vec<IpAddr> {
     texts.into_iter().filter_map(|t| t.parse().ok()).filter(|a| IpFamily::of(*a) == family).collect()
 }
-
-/// Returns nftables' name for a protocol.
-pub(super) fn nft_protocol(text: &str) -> Option<&'static str> {
-    match text {
-        "" | "TCP" => Some("tcp"),
-        "UDP" => Some("udp"),
-        "SCTP" => Some("sctp"),
-        _ => None,
-    }
-}
