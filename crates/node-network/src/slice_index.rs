@@ -1,17 +1,19 @@
 //! An index of EndpointSlices by Service, for the service proxy and the DNS zone.
 
+use hashbrown::HashTable;
 use kybern_api::endpoints::SERVICE_NAME_LABEL;
 use kybern_api::object::ObjectMeta;
-use std::collections::{HashMap, HashSet};
-use std::hash::{Hash, Hasher};
+use std::collections::HashSet;
+use std::hash::{BuildHasher, Hash, Hasher, RandomState};
 use std::sync::Arc;
 
 /// Holds a value of type `T` for each EndpointSlice, grouped by the key of the slice's Service (`namespace/name`).
 #[derive(Debug)]
 pub(crate) struct SliceIndex<T> {
-    /// The slices of each Service. Most Services have a single slice, for which a vector needs far less memory than a
-    /// nested map.
-    by_service: HashMap<Box<str>, Vec<(SliceKey, T)>>,
+    /// The slices, hashed by their Service. Most Services have a single slice, so a map from each Service's key to a
+    /// list of slices would need twice the memory.
+    by_service: HashTable<(SliceKey, T)>,
+    hasher: RandomState,
     /// The indexed version of each slice. Its label names the Service to remove it from, even after the label changes.
     indexed_slices: HashSet<SliceKey>,
 }
@@ -21,9 +23,14 @@ pub(crate) struct SliceIndex<T> {
 struct SliceKey(Arc<ObjectMeta>);
 
 impl SliceKey {
+    /// Returns the namespace and name of the slice's Service, if it has one.
+    fn service(&self) -> Option<(&str, &str)> {
+        Some((self.0.namespace.as_str(), self.0.label(SERVICE_NAME_LABEL)?))
+    }
+
     /// Returns the key of the slice's Service, if it has one.
     fn service_key(&self) -> Option<String> {
-        self.0.label(SERVICE_NAME_LABEL).map(|name| format!("{}/{name}", self.0.namespace))
+        self.service().map(|(namespace, name)| format!("{namespace}/{name}"))
     }
 
     fn namespace_and_name(&self) -> (&str, &str) {
@@ -47,7 +54,7 @@ impl Hash for SliceKey {
 
 impl<T> Default for SliceIndex<T> {
     fn default() -> Self {
-        Self { by_service: HashMap::new(), indexed_slices: HashSet::new() }
+        Self { by_service: HashTable::new(), hasher: RandomState::new(), indexed_slices: HashSet::new() }
     }
 }
 
@@ -57,8 +64,8 @@ impl<T> SliceIndex<T> {
     pub(crate) fn insert(&mut self, slice: &Arc<ObjectMeta>, value: T) -> Option<String> {
         let slice_key = SliceKey(Arc::clone(slice));
         let service_key = slice_key.service_key()?;
-        let entries = self.by_service.entry(service_key.as_str().into()).or_insert_with(|| Vec::with_capacity(1));
-        entries.push((slice_key.clone(), value));
+        let hash = |key: &SliceKey| self.hasher.hash_one(key.service());
+        self.by_service.insert_unique(hash(&slice_key), (slice_key.clone(), value), |(key, _)| hash(key));
         self.indexed_slices.insert(slice_key);
         Some(service_key)
     }
@@ -66,19 +73,20 @@ impl<T> SliceIndex<T> {
     /// Removes any version of a slice. Returns the key of that version's Service, or None if the slice is unknown.
     pub(crate) fn remove(&mut self, slice: &Arc<ObjectMeta>) -> Option<String> {
         let slice_key = self.indexed_slices.take(&SliceKey(Arc::clone(slice)))?;
-        let service_key = slice_key.service_key()?;
-        if let Some(entries) = self.by_service.get_mut(service_key.as_str()) {
-            entries.retain(|(key, _)| *key != slice_key);
-            if entries.is_empty() {
-                self.by_service.remove(service_key.as_str());
-            }
+        let hash = self.hasher.hash_one(slice_key.service());
+        if let Ok(entry) = self.by_service.find_entry(hash, |(key, _)| *key == slice_key) {
+            entry.remove();
         }
-        Some(service_key)
+        slice_key.service_key()
     }
 
     /// Returns the slices of a Service, in no particular order.
     pub(crate) fn for_service<'a>(&'a self, service_key: &str) -> impl Iterator<Item = &'a T> + use<'a, T> {
-        self.by_service.get(service_key).into_iter().flatten().map(|(_, value)| value)
+        let service = service_key.split_once('/');
+        let candidates = self.by_service.iter_hash(self.hasher.hash_one(service));
+        // The values are collected, so that the result does not borrow `service_key`.
+        let values: Vec<&T> = candidates.filter(|(key, _)| key.service() == service).map(|(_, value)| value).collect();
+        values.into_iter()
     }
 }
 
@@ -101,6 +109,19 @@ mod tests {
         assert_eq!(index.for_service("d/web").copied().collect::<Vec<u8>>(), [2]);
         index.remove(&slice("web-b", "web"));
         assert!(index.by_service.is_empty() && index.indexed_slices.is_empty(), "{index:?}");
+    }
+
+    #[test]
+    fn slices_are_found_after_the_index_has_grown() {
+        let mut index = SliceIndex::<usize>::default();
+        for i in 0..1000 {
+            index.insert(&slice(&format!("slice-{i}"), &format!("s{}", i % 10)), i);
+        }
+        for service in 0..10 {
+            let mut values: Vec<usize> = index.for_service(&format!("d/s{service}")).copied().collect();
+            values.sort_unstable();
+            assert_eq!(values, (service..1000).step_by(10).collect::<Vec<usize>>());
+        }
     }
 
     #[test]

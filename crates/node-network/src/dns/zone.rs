@@ -5,10 +5,11 @@ use super::lazy_object::LazyObject;
 use crate::slice_index::SliceIndex;
 use kybern_api::endpoints::{self, EndpointSlice, Port, SERVICE_NAME_LABEL};
 use kybern_api::net::IpFamily;
-use kybern_api::object::{EventType, Object};
+use kybern_api::object::{EventType, Object, ObjectMeta};
 use serde::Deserialize;
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::sync::Arc;
 
 /// The version of the Kubernetes DNS specification, which the `dns-version` TXT record reports.
 const SCHEMA_VERSION: &str = "1.1.0";
@@ -133,8 +134,8 @@ pub struct Zone {
     slices: SliceIndex<LazyObject<Slice>>,
     /// The keys of the headless Services. A reverse lookup searches their endpoints.
     headless_services: HashSet<Box<str>>,
-    /// Service keys (`name.namespace`) by cluster IP, for reverse lookups.
-    service_by_ip: HashMap<IpAddr, Box<str>>,
+    /// The Services by cluster IP, for reverse lookups. The metadata is shared with the informer.
+    service_by_ip: HashMap<IpAddr, Arc<ObjectMeta>>,
 }
 
 impl Zone {
@@ -179,7 +180,7 @@ impl Zone {
         if event != EventType::Deleted {
             let service: Service = object.deserialize()?;
             let service_key = service_key.into_boxed_str();
-            self.service_by_ip.extend(service.cluster_ips.iter().map(|ip| (*ip, service_key.clone())));
+            self.service_by_ip.extend(service.cluster_ips.iter().map(|ip| (*ip, Arc::clone(&object.metadata))));
             if service.is_headless {
                 self.headless_services.insert(service_key.clone());
             }
@@ -321,8 +322,8 @@ impl Zone {
 
     fn lookup_ptr(&self, address: IpAddr, query_type: QueryType) -> Answer {
         let mut names: BTreeSet<String> = BTreeSet::new();
-        if let Some(service_key) = self.service_by_ip.get(&address) {
-            names.insert(format!("{service_key}.svc.{}", self.domain));
+        if let Some(service) = self.service_by_ip.get(&address) {
+            names.insert(format!("{}.{}.svc.{}", service.name, service.namespace, self.domain));
         }
         for service_key in &self.headless_services {
             let Some(service) = self.service(service_key) else { continue };
@@ -374,9 +375,7 @@ pub(super) fn parse_reverse_name(name: &str) -> Option<IpAddr> {
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
-    use kybern_api::object::ObjectMeta;
     use kybern_json::{Value, json};
-    use std::sync::Arc;
 
     pub(in crate::dns) fn object(name: &str, labels: &[(&str, &str)], body: &Value) -> Object {
         let labels = labels.iter().map(|(k, v)| ((*k).into(), (*v).into())).collect();
