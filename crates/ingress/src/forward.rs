@@ -16,6 +16,7 @@ use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -128,8 +129,7 @@ impl Upstream {
             };
             result.map_err(|e| AttemptError::retryable(&e, e.is_unsent()))
         });
-        match with_idle_timeout(response_future, upstream_request.target.settings.timeout, &upstream_request.body).await
-        {
+        match with_idle_timeout(response_future, upstream_request).await {
             Some(Err(_)) if upstream_request.body.is_too_large() => {
                 Err(AttemptError::fatal(ErrorResponse::too_large()))
             }
@@ -247,18 +247,21 @@ impl AttemptError {
     }
 }
 
-/// Awaits `response_future`. Returns `None` if `idle_timeout` passes without a response and without progress in
-/// sending the body.
+/// Awaits `response_future`. Returns `None` if the route's timeout passes without a response and without progress in
+/// sending the request's body.
 async fn with_idle_timeout<T>(
     mut response_future: impl Future<Output = T> + Unpin,
-    idle_timeout: Duration,
-    body: &SharedBody,
+    request: &UpstreamRequest<'_>,
 ) -> Option<T> {
     loop {
-        match tokio::time::timeout(idle_timeout, &mut response_future).await {
-            Ok(result) => return Some(result),
-            Err(_) if body.take_progress() => {}
-            Err(_) => return None,
+        let timer = request.client_info.response_timer.start(Instant::now() + request.target.settings.timeout);
+        tokio::select! {
+            biased;
+            result = &mut response_future => return Some(result),
+            () = timer => {}
+        }
+        if !request.body.take_progress() {
+            return None;
         }
     }
 }

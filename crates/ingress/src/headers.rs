@@ -1,5 +1,6 @@
 //! Changes that a proxy makes to the headers of requests and responses.
 
+use crate::timer::ReusableTimer;
 use http::header::{
     CONNECTION, COOKIE, EXPECT, HOST, HeaderMap, HeaderName, HeaderValue, TE, TRANSFER_ENCODING, UPGRADE,
 };
@@ -35,10 +36,12 @@ pub struct ClientConnection {
     pub tls: bool,
 }
 
-/// A client's connection, with the header values that are the same for all its requests.
+/// A client's connection, with the header values and the timer that all its requests share.
 #[derive(Debug)]
 pub(crate) struct ClientInfo {
     pub(crate) connection: ClientConnection,
+    /// The timer that limits the wait for a backend's response.
+    pub(crate) response_timer: ReusableTimer,
     address: HeaderValue,
     port: HeaderValue,
 }
@@ -48,7 +51,7 @@ impl ClientInfo {
         // An address is a valid header value, so the fallback is never used.
         let address = HeaderValue::try_from(connection.client.to_canonical().to_string())
             .unwrap_or_else(|_| HeaderValue::from_static("unknown"));
-        Self { connection, address, port: connection.port.into() }
+        Self { connection, response_timer: ReusableTimer::default(), address, port: connection.port.into() }
     }
 }
 

@@ -25,6 +25,7 @@ pub mod proxy;
 mod rewrite;
 pub mod routes;
 mod secrets;
+mod timer;
 pub mod tls;
 
 pub use controller::{Ingress, Sources};

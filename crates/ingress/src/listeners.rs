@@ -2,6 +2,7 @@
 
 use crate::headers::ClientInfo;
 use crate::proxy::{ClientConnection, Proxy, ResponseBody};
+use crate::timer::ReusableTimer;
 use hyper::Request;
 use hyper::body::Incoming;
 use hyper::server::conn::{http1, http2};
@@ -164,7 +165,7 @@ impl ConnectionServer {
         client_connection: ClientConnection,
     ) {
         let mut builder = http1::Builder::new();
-        builder.timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT).max_buf_size(MAX_HEADER_BYTES);
+        builder.timer(ReusableTimer::default()).header_read_timeout(HEADER_TIMEOUT).max_buf_size(MAX_HEADER_BYTES);
         let connection =
             builder.serve_connection(TokioIo::new(stream), self.service(client_connection)).with_upgrades();
         self.serve_connection(connection, client_connection, |c| c.graceful_shutdown()).await;
