@@ -112,15 +112,16 @@ fn family_table(version_chain: &str, pod_cidr: IpNet) -> String {
     };
     for (direction, priority) in [(Direction::Egress, -10), (Direction::Ingress, -9)] {
         let (map, pod_address) = (direction.map_name(), direction.pod_address(family));
-        // Packets without a tracked connection have no peer that could be checked.
+        // Nearly all packets belong to a marked connection, so that rule comes first. Packets without a tracked
+        // connection never match it, and have no peer that could be checked.
         let _ = write!(
             out,
             "  chain {map}-door {{ type filter hook forward priority {priority};\n\
+             \x20   ct mark @judged accept\n\
              {neighbor_discovery_rule}\
              \x20   ct state invalid,untracked {nft_family} saddr {pod_cidr} drop\n\
              \x20   ct state invalid,untracked {nft_family} daddr {pod_cidr} drop\n\
              \x20   ct state invalid,untracked accept\n\
-             \x20   ct mark @judged accept\n\
              \x20   {pod_address} != {pod_cidr} accept\n\
              \x20   {pod_address} vmap @{map}\n\
              \x20   drop\n  }}\n"
@@ -129,8 +130,8 @@ fn family_table(version_chain: &str, pod_cidr: IpNet) -> String {
     let _ = write!(
         out,
         "  chain behind {{ type filter hook forward priority -8;\n\
-         \x20   ct state invalid,untracked accept\n\
          \x20   ct mark @judged accept\n\
+         \x20   ct state invalid,untracked accept\n\
          \x20   {client} {pod_cidr} goto passed\n\
          \x20   {server} {pod_cidr} goto passed\n  }}\n"
     );

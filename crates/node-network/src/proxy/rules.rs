@@ -88,11 +88,11 @@ fn base_table(cidrs: &NetworkCidrs, family: IpFamily) -> Option<String> {
          \x20 }}\n\
          \x20 chain refuse {{ {REJECT_RULE} }}\n\
          \x20 chain reject-unknown {{\n\
-         \x20   ct state new {nft_family} daddr {service_cidr} {not_dns_match}goto refuse\n\
-         \x20   ct state new {nft_family} daddr . meta l4proto . th dport vmap @unserved\n\
+         \x20   {nft_family} daddr {service_cidr} {not_dns_match}goto refuse\n\
+         \x20   {nft_family} daddr . meta l4proto . th dport vmap @unserved\n\
          \x20 }}\n\
-         \x20 chain filter-forward {{ type filter hook forward priority filter; jump reject-unknown; }}\n\
-         \x20 chain filter-output {{ type filter hook output priority filter; jump reject-unknown; }}\n\
+         \x20 chain filter-forward {{ type filter hook forward priority filter; ct state new jump reject-unknown; }}\n\
+         \x20 chain filter-output {{ type filter hook output priority filter; ct state new jump reject-unknown; }}\n\
          \x20 chain martians {{ type filter hook prerouting priority raw;\n\
          \x20   iifname != \"lo\" {nft_family} daddr {loopback} drop\n\
          \x20   iifname != \"lo\" {nft_family} saddr {loopback} drop\n\
