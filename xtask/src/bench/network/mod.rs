@@ -1,6 +1,7 @@
 //! Benchmarks the pod network. Each result is compared with a baseline from the same run. The machine may be busy with
 //! other work, so only ratios and per-process CPU times are meaningful.
 
+mod ingress;
 mod services;
 mod speed;
 mod testbed;
@@ -25,7 +26,7 @@ pub(crate) fn run(runtime: &Runtime, cluster: &Cluster, api: &ApiClient) -> Resu
     services::run(runtime, cluster, api, &testbed)?;
     println!("\nDNS and Ingress");
     speed::measure_dns(cluster, &testbed)?;
-    runtime.block_on(speed::measure_ingress(cluster, api, &testbed))
+    runtime.block_on(ingress::run(cluster, api, &testbed))
 }
 
 /// Creates Services, and sends DNS queries and Ingress requests, as part of the training workload.

@@ -1,4 +1,4 @@
-//! Measures the throughput between pods, with and without a NetworkPolicy, and the speed of DNS and Ingress.
+//! Measures the throughput between pods, with and without a NetworkPolicy, and the speed of DNS.
 
 use super::super::client::ApiClient;
 use super::super::cluster::Cluster;
@@ -10,14 +10,14 @@ use serde_json::{Value, json};
 use std::time::Duration;
 
 /// Number of times that each side of a comparison is measured. The two sides alternate.
-const ROUNDS: usize = 5;
+pub(super) const ROUNDS: usize = 5;
 /// Duration of one measurement by `kybern bench traffic`.
-const MEASUREMENT_SECONDS: f64 = 2.0;
+pub(super) const MEASUREMENT_SECONDS: f64 = 2.0;
 /// Number of rules in the policy that a connection is matched against.
 const RULES: usize = 1_000;
 /// Time to wait for new rules to take effect on the node. The wait is fixed, because clients cannot observe that
 /// moment.
-const SYNC_WAIT: Duration = Duration::from_secs(3);
+pub(super) const SYNC_WAIT: Duration = Duration::from_secs(3);
 
 /// Returns the throughput in Gbit/s, and the Gbit transferred per second of CPU time.
 fn measure_throughput(cluster: &Cluster, from: &Endpoint, to: &Endpoint) -> Result<[f64; 2]> {
@@ -93,42 +93,5 @@ pub(super) fn measure_dns(cluster: &Cluster, testbed: &Testbed) -> Result<()> {
     let fixed_rate_output = query(&["--rate", "10000"])?;
     let (p50, p99) = (number_field(&fixed_rate_output, "p50"), number_field(&fixed_rate_output, "p99"));
     print_row("DNS at 10,000/s, p99", format!("{p99:.0} us"), &format!("<= 1,000 us (p50 {p50:.0} us)"));
-    Ok(())
-}
-
-/// Measures requests for a web page, sent directly to the backend and through the node's Ingress proxy.
-pub(super) async fn measure_ingress(cluster: &Cluster, api: &ApiClient, testbed: &Testbed) -> Result<()> {
-    let mut connection = api.connect(0).await?;
-    let backend = json!({"service": {"name": "page", "port": {"number": 80}}});
-    let path = json!({"path": "/", "pathType": "Prefix", "backend": backend});
-    let ingress = json!({"apiVersion": "networking.k8s.io/v1", "kind": "Ingress", "metadata": {"name": "page"},
-        "spec": {"rules": [{"host": "page.test", "http": {"paths": [path]}}]}});
-    let ingresses = "/apis/networking.k8s.io/v1/namespaces/default/ingresses";
-    connection.call("POST", ingresses, "application/json", ingress.to_string().into()).await?;
-    tokio::time::sleep(SYNC_WAIT).await;
-    let backend_address = format!("{}:8080", testbed.same_node_pod.address);
-    let node_netns = Cluster::netns(super::testbed::NODE).display().to_string();
-    // The address of the node under test ends in 21.
-    let network = cluster.servers[0].rsplit_once('.').map_or("", |(network, _)| network);
-    let proxy_address = format!("{network}.21:80");
-    let get = |to: &str, extra_args: &[&str]| {
-        run_traffic(cluster, &[&["get", &node_netns, to, "page.test"][..], extra_args].concat())
-    };
-    let (mut direct_rates, mut proxy_rates, mut cpu_times_us) = (Vec::new(), Vec::new(), Vec::new());
-    for _ in 0..ROUNDS {
-        direct_rates.push(number_field(&get(&backend_address, &[])?, "rate"));
-        let (output, cpu_seconds) = with_agent_cpu_time(cluster, || get(&proxy_address, &[]))?;
-        let rate = number_field(&output, "rate");
-        proxy_rates.push(rate);
-        cpu_times_us.push(cpu_seconds * 1e6 / (rate * MEASUREMENT_SECONDS));
-    }
-    let (direct_rate, proxy_rate) = (median(direct_rates), median(proxy_rates));
-    print_row("pages through Ingress", format!("{proxy_rate:.0}/s"), &format!("the backend alone {direct_rate:.0}/s"));
-    print_row("  relative to the backend alone", format!("{:.0} %", proxy_rate / direct_rate * 100.0), ">= 60 %");
-    print_row("  CPU time of the agent per request", format!("{:.1} us", median(cpu_times_us)), "");
-    let single_connection = ["--connections", "1"];
-    let added_us = number_field(&get(&proxy_address, &single_connection)?, "p99")
-        - number_field(&get(&backend_address, &single_connection)?, "p99");
-    print_row("  added to each request, p99", format!("{added_us:.0} us"), "<= 2,000 us");
     Ok(())
 }
