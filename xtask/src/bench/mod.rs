@@ -106,12 +106,13 @@ pub fn api(seconds: u64) -> Result<()> {
 /// # Errors
 /// Fails if the cluster cannot be created or a request is rejected.
 pub fn node() -> Result<()> {
-    let (runtime, driver_image) = (runtime()?, csi_driver::build_image()?);
+    let runtime = runtime()?;
     let cluster = Cluster::create(1, 1)?;
     let api = ApiClient::from_cluster(&cluster)?;
     node::run(&runtime, &cluster, &api)?;
     drop(cluster);
     println!("\nCSI volumes on one node");
+    let driver_image = csi_driver::build_image()?;
     let cluster = Cluster::create(1, 1)?;
     let api = ApiClient::from_cluster(&cluster)?;
     runtime.block_on(volumes::run(&cluster, &api, &driver_image))
