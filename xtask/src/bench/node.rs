@@ -34,14 +34,14 @@ pub(crate) fn run(runtime: &Runtime, cluster: &Cluster, api: &ApiClient) -> Resu
         format!("{:.0} ms", quantile_ms(&times, 0.99)),
         "<= 800 ms",
     );
-    print_row("the same minus the runtime's time, p50", format!("{:.0} ms", p50 - runtime_total), "<= 40 ms");
+    print_row("the same minus the runtime's time, p50", format!("{:.0} ms", p50 - runtime_total), "<= 25 ms");
     let rate = runtime.block_on(start_concurrently(api))?;
     let percentage = rate / container_runtime["rate"] * 100.0;
     print_row(&format!("{CONCURRENT_PODS} concurrent pods"), format!("{rate:.1}/s"), "");
     print_row(
         "relative to the runtime alone",
         format!("{percentage:.0} %"),
-        &format!(">= 80 % of {:.1}/s", container_runtime["rate"]),
+        &format!(">= 85 % of {:.1}/s", container_runtime["rate"]),
     );
     process::print_idle_usage_of(cluster, |host| (host == NODE).then_some("<= 40 MB, <= 3 %, with 100 pods"))?;
     let times = runtime.block_on(measure_config_map(api))?;
