@@ -1,45 +1,41 @@
 //! Tests of pod deletion and grace periods, namespace deletion, and pod events.
 
-use kybern_e2e::{Namespace, ensure, eventually, run, shell_pod};
-use std::time::{Duration, Instant};
+use kybern_e2e::{BackgroundKubectl, Namespace, ensure, eventually, run, shell_pod};
+
+/// Starts a pod whose shell runs `on_sigterm` when it receives SIGTERM, and deletes it. Waits until the pod is gone,
+/// its log contains `last_line`, and its status has shown `exit_code`.
+fn check_deletion(ns: &Namespace, grace_seconds: u32, on_sigterm: &str, last_line: &str, exit_code: u8) {
+    let pod = shell_pod("p", &format!("trap '{on_sigterm}' TERM; echo up; while :; do sleep 0.1; done"));
+    ns.apply(&pod.replace("PeriodSeconds: 1", &format!("PeriodSeconds: {grace_seconds}")));
+    eventually("the trap is set", || ensure(ns.kubectl(&["logs", "p"])?.contains("up"), String::new));
+    let format = "jsonpath={.status.phase} grace={.metadata.deletionGracePeriodSeconds} \
+                  exit={.status.containerStatuses[0].state.terminated.exitCode};";
+    let (log, states) =
+        (ns.background(&["logs", "-f", "p"]), ns.background(&["get", "pod", "p", "--watch", "-o", format]));
+    let wait_for = |output: &BackgroundKubectl, text: &str| {
+        eventually(text, || ensure(output.output_so_far().contains(text), || output.output_so_far()));
+    };
+    wait_for(&log, "up");
+    wait_for(&states, "Running");
+    ns.run(&["delete", "pod", "p", "--wait=false"]);
+    eventually("the pod is deleted", || {
+        ensure(ns.kubectl(&["get", "pods", "-o", "name"])?.is_empty(), || "still there".into())
+    });
+    wait_for(&log, last_line);
+    wait_for(&states, &format!("grace={grace_seconds} "));
+    wait_for(&states, &format!("exit={exit_code};"));
+}
 
 #[test]
 fn a_pod_that_exits_on_sigterm_is_deleted_before_its_grace_period_ends() {
-    let ns = Namespace::new("graceful");
-    let manifest = shell_pod("polite", "trap 'echo terminated; exit 0' TERM; echo up; while :; do sleep 0.1; done");
-    ns.apply(&manifest.replace("terminationGracePeriodSeconds: 1", "terminationGracePeriodSeconds: 30"));
-    eventually("the trap is set", || ensure(ns.kubectl(&["logs", "polite"])?.contains("up"), String::new));
-    let log_follower = ns.background(&["logs", "-f", "polite"]);
-    eventually("the log is followed", || {
-        ensure(log_follower.output_so_far().contains("up"), || log_follower.output_so_far())
-    });
-    let start = Instant::now();
-    ns.run(&["delete", "pod", "polite"]);
-    let elapsed = start.elapsed();
-    assert!(
-        elapsed < Duration::from_secs(15),
-        "it ended after SIGTERM, before the end of the grace period: {elapsed:?}"
-    );
-    eventually("the log has its last line", || {
-        ensure(log_follower.output_so_far().contains("terminated"), || log_follower.output_so_far())
-    });
+    // The grace period is far longer than the test waits for the deletion.
+    check_deletion(&Namespace::new("graceful"), 3600, "echo terminated; exit 0", "terminated", 0);
 }
 
 #[test]
 fn a_pod_that_ignores_sigterm_is_killed_after_its_grace_period() {
-    let ns = Namespace::new("deaf");
-    let manifest = shell_pod("deaf", "trap '' TERM; echo up; while :; do sleep 0.1; done");
-    ns.apply(&manifest.replace("terminationGracePeriodSeconds: 1", "terminationGracePeriodSeconds: 3"));
-    eventually("the trap is set", || ensure(ns.kubectl(&["logs", "deaf"])?.contains("up"), String::new));
-    let start = Instant::now();
-    ns.run(&["delete", "pod", "deaf", "--wait=false"]);
-    let grace = ns.jsonpath(&["pod", "deaf"], "{.metadata.deletionGracePeriodSeconds}").unwrap();
-    assert_eq!(grace, "3");
-    eventually("the pod is deleted", || {
-        ensure(ns.kubectl(&["get", "pods", "-o", "name"])?.is_empty(), || "still there".into())
-    });
-    let elapsed = start.elapsed();
-    assert!((Duration::from_millis(2500)..Duration::from_secs(20)).contains(&elapsed), "{elapsed:?}");
+    // The shell prints the line only if it outlives the minimum grace period of two seconds. 137 stands for SIGKILL.
+    check_deletion(&Namespace::new("deaf"), 10, "sleep 3; echo still running", "still running", 137);
 }
 
 #[test]
