@@ -405,13 +405,7 @@ fn ensure_v1(controller: &str, path: &Path, limits: &Limits) -> Result<()> {
 fn ensure_v2(mount: &Path, cgroup: &str, limits: &Limits) -> Result<()> {
     let mut path = mount.to_path_buf();
     for part in cgroup.trim_matches('/').split('/') {
-        // A cgroup gets a controller only if its parent delegates it.
-        for controller in ["+cpu", "+memory", "+pids", "+cpuset", "+io", "+hugetlb"] {
-            let file = path.join("cgroup.subtree_control");
-            if let Err(e) = std::fs::write(&file, controller) {
-                tracing::debug!(path = %file.display(), controller, error = %e, "cgroup controller not available");
-            }
-        }
+        delegate_controllers(&path);
         path.push(part);
         create_dir(&path)?;
     }
@@ -429,6 +423,20 @@ fn ensure_v2(mount: &Path, cgroup: &str, limits: &Limits) -> Result<()> {
         write(path.join(format!("hugetlb.{size}.max")), limit)?;
     }
     Ok(())
+}
+
+/// Enables the controllers that pods need for the children of a cgroup. Skips those that are enabled already, because
+/// each write takes the kernel's global cgroup lock.
+fn delegate_controllers(cgroup: &Path) {
+    let file = cgroup.join("cgroup.subtree_control");
+    let enabled = std::fs::read_to_string(&file).unwrap_or_default();
+    for controller in ["cpu", "memory", "pids", "cpuset", "io", "hugetlb"] {
+        if !enabled.split_whitespace().any(|name| name == controller)
+            && let Err(e) = std::fs::write(&file, format!("+{controller}"))
+        {
+            tracing::debug!(path = %file.display(), controller, error = %e, "cgroup controller not available");
+        }
+    }
 }
 
 /// Removes a cgroup, children first. The kernel removes its files with the directory.

@@ -142,3 +142,16 @@ fn combined_controllers_are_found() {
     assert_eq!(cgroups.hierarchies.len(), 1);
     assert!(!cgroups.has_hugetlb());
 }
+
+#[test]
+fn only_missing_controllers_are_delegated() {
+    let cgroup = tempfile::tempdir().unwrap();
+    let file = cgroup.path().join("cgroup.subtree_control");
+    let all = "cpuset cpu io memory hugetlb pids\n";
+    // A plain file keeps only the last write.
+    for (enabled, expected) in [(all, all), ("cpuset io memory hugetlb pids\n", "+cpu")] {
+        std::fs::write(&file, enabled).unwrap();
+        delegate_controllers(cgroup.path());
+        assert_eq!(std::fs::read_to_string(&file).unwrap(), expected);
+    }
+}
