@@ -123,6 +123,7 @@ fn main() -> anyhow::Result<()> {
         Task::Bench { case: bench::Case::Versus, kube_apiserver, etcd, seconds, .. } => {
             bench::versus(kube_apiserver, etcd, seconds)
         }
+        Task::Bench { case: bench::Case::Training, .. } => bench::train(),
         Task::Soak { name, options } => soak::run(&name, options),
         Task::Schema { openapi, out } => schema::generate(&openapi, &out),
         Task::Protobuf { sources, schema, out } => protobuf::generate(&sources, &schema, &out),

@@ -53,7 +53,8 @@ fn record_profile() -> Result<PathBuf> {
         std::fs::remove_dir_all(&counts).with_context(|| counts.display().to_string())?;
     }
     println!("==> training; instrumented code is slow, so ignore the figures");
-    crate::bench::train(&program)?;
+    crate::bench::set_program(&program)?;
+    crate::bench::train()?;
     ensure!(counts.exists(), "the training run recorded nothing; unset RUSTFLAGS and LLVM_PROFILE_FILE");
     command_stdout(Command::new(llvm_profdata).arg("merge").arg("--output").arg(&profile).arg(&counts))?;
     Ok(profile)

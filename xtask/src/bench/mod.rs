@@ -26,8 +26,9 @@ use anyhow::{Context, Result};
 use client::ApiClient;
 use cluster::Cluster;
 pub(crate) use cluster::set_program;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
+pub(crate) use training::run as train;
 
 /// Number of runs whose median is reported.
 const RUNS: usize = 5;
@@ -69,6 +70,8 @@ pub enum Case {
     Store,
     /// Requests, lists, watches and memory, compared with kube-apiserver and etcd
     Versus,
+    /// The workload that `cargo xtask optimize` trains on: a short run of most of the other cases
+    Training,
 }
 
 fn runtime() -> Result<tokio::runtime::Runtime> {
@@ -207,13 +210,4 @@ pub fn versus(kube_apiserver: Option<PathBuf>, etcd: Option<PathBuf>, seconds: u
     let kube_apiserver = kube_apiserver.context("the path of kube-apiserver is missing: add --kube-apiserver PATH")?;
     let etcd = etcd.map_or_else(etcd::program_path, Ok)?;
     runtime()?.block_on(versus::run(&kube_apiserver, &etcd, Duration::from_secs(seconds)))
-}
-
-/// Runs the training workload for profile-guided optimisation with `program`.
-///
-/// # Errors
-/// Fails if the cluster cannot be created or a request is rejected.
-pub fn train(program: &Path) -> Result<()> {
-    set_program(program)?;
-    training::run()
 }

@@ -22,7 +22,7 @@ const GO_CLIENT_PODS: usize = 1_000;
 const PROTOBUF: &str = "application/vnd.kubernetes.protobuf";
 
 /// Runs the workload on a new cluster, and then stops the cluster.
-pub(super) fn run() -> Result<()> {
+pub(crate) fn run() -> Result<()> {
     let runtime = super::runtime()?;
     let cluster = Cluster::create_with(3, 2, &[store::ETCD_API_ARG])?;
     let api = ApiClient::from_cluster(&cluster)?;
