@@ -13,6 +13,7 @@ use kybern_api::object::{Object, ObjectMeta, shared_list};
 use kybern_client::transport::{List, Resource, Selection, Target, Transport, WatchEvent, Write};
 use kybern_json::{Map, Value, json};
 use serde::{Deserialize, Serialize};
+use smol_str::SmolStr;
 use std::sync::Arc;
 
 /// The prefix of the labels that tell service proxies to ignore an object.
@@ -96,8 +97,11 @@ fn trim(object: Object, trim_fields: TrimFn) -> Object {
 /// Keeps only the name, the namespace, and the labels that affect routing.
 fn trim_metadata(metadata: &ObjectMeta) -> ObjectMeta {
     let affects_routing = |key: &str| key == SERVICE_NAME_LABEL || key.starts_with(PROXY_LABEL_PREFIX);
-    let labels =
-        shared_list(metadata.labels.iter().filter(|(key, _)| affects_routing(key.as_str())).cloned().collect());
+    // Every EndpointSlice has this key, and it is too long to be stored inline.
+    let shared_key =
+        |key: &SmolStr| if key == SERVICE_NAME_LABEL { SmolStr::new_static(SERVICE_NAME_LABEL) } else { key.clone() };
+    let labels = metadata.labels.iter().filter(|(key, _)| affects_routing(key.as_str()));
+    let labels = shared_list(labels.map(|(key, value)| (shared_key(key), value.clone())).collect());
     ObjectMeta { name: metadata.name.clone(), namespace: metadata.namespace.clone(), labels, ..ObjectMeta::default() }
 }
 
