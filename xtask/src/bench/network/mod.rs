@@ -35,7 +35,7 @@ pub(crate) fn train(runtime: &Runtime, cluster: &Cluster, api: &ApiClient) -> Re
     let _web_server = start_web_server(cluster, &testbed)?;
     runtime.block_on(services::train(api, &testbed))?;
     speed::measure_dns(cluster, &testbed)?;
-    runtime.block_on(speed::measure_ingress(cluster, api, &testbed))
+    runtime.block_on(ingress::run(cluster, api, &testbed))
 }
 
 fn start_web_server(cluster: &Cluster, testbed: &Testbed) -> Result<ChildGuard> {
