@@ -17,32 +17,41 @@ pub struct OptimizeArgs {
     /// Use the profile of an earlier build instead of a training run. The same profile gives the same binary
     #[arg(long, value_name = "FILE", conflicts_with = "no_pgo")]
     pgo_profile: Option<PathBuf>,
-    /// Build without a profile: needs neither root nor llvm-profdata, but the binary is slower
+    /// Build without a profile, which takes half as long but gives a slower binary
     #[arg(long)]
     no_pgo: bool,
 }
 
-/// Builds the binary and returns its path.
+/// Builds the binary and returns its path. Prints a warning and builds without a profile if none can be recorded.
 ///
 /// # Errors
-/// Fails if a tool is missing, or if a build or the training run fails.
+/// Fails if a build or the training run fails.
 pub fn build(args: &OptimizeArgs) -> Result<PathBuf> {
     if args.no_pgo {
         return cargo_build(&[]);
     }
     let profile = match &args.pgo_profile {
         Some(file) => file.canonicalize().with_context(|| format!("--pgo-profile {}", file.display()))?,
-        None => record_profile()?,
+        None => match check_training_requirements() {
+            Ok(llvm_profdata) => record_profile(&llvm_profdata)?,
+            Err(reason) => {
+                eprintln!("warning: building a slower binary, without profile-guided optimisation: {reason}");
+                return cargo_build(&[]);
+            }
+        },
     };
     println!("==> building with the profile {}", profile.display());
     cargo_build(&[format!("-Cprofile-use={}", profile.display())])
 }
 
+/// Checks that a profile can be recorded on this machine, and returns the path of `llvm-profdata`.
+fn check_training_requirements() -> Result<PathBuf> {
+    ensure!(nix::unistd::geteuid().is_root(), "the training run needs root");
+    find_llvm_profdata()
+}
+
 /// Builds and trains the instrumented binary. Returns the path of the profile.
-fn record_profile() -> Result<PathBuf> {
-    // Check these first, because the build takes a long time.
-    ensure!(nix::unistd::geteuid().is_root(), "the training run needs root; run this as root, or add --no-pgo");
-    let llvm_profdata = find_llvm_profdata()?;
+fn record_profile(llvm_profdata: &Path) -> Result<PathBuf> {
     let directory = target_dir()?.join("pgo");
     let (counts, profile) = (directory.join("counts"), directory.join("kybern.profdata"));
     println!("==> building an instrumented binary");
@@ -70,9 +79,10 @@ fn find_llvm_profdata() -> Result<PathBuf> {
         command_stdout(Command::new(program).arg("--version"))
             .is_ok_and(|output| llvm_version(&output).is_some_and(|version| major_version(version) == needed))
     };
-    [in_toolchain, "llvm-profdata".into()].into_iter().find(has_needed_version).with_context(|| {
-        format!("llvm-profdata {needed} is missing; run `rustup component add llvm-tools`, or add --no-pgo")
-    })
+    [in_toolchain, "llvm-profdata".into()]
+        .into_iter()
+        .find(has_needed_version)
+        .with_context(|| format!("llvm-profdata {needed} is missing; run `rustup component add llvm-tools`"))
 }
 
 /// Extracts the LLVM version from the version information of rustc or an LLVM tool.

@@ -78,7 +78,8 @@ pub(crate) async fn train(api: &ApiClient, nodes: usize, pods: usize) -> Result<
     deploy(api, "served", served_pods, served_pods).await?;
     let mut watch = Watch::open(api, &format!("{}?watch=1&labelSelector=app%3Dserved", pods_path())).await?;
     let path = format!("/apis/apps/v1/namespaces/{NAMESPACE}/deployments/served");
-    connection.call("DELETE", &path, "", Bytes::new()).await?;
+    // The server may have closed the idle connection by now.
+    api.connect(0).await?.call("DELETE", &path, "", Bytes::new()).await?;
     for _ in 0..served_pods {
         while watch.next_as::<PodEvent>().await?.event_type != "DELETED" {}
     }

@@ -26,9 +26,9 @@ pub(crate) fn run() -> Result<()> {
     let runtime = super::runtime()?;
     let cluster = Cluster::create_with(3, 2, &[store::ETCD_API_ARG])?;
     let api = ApiClient::from_cluster(&cluster)?;
+    network::train(&runtime, &cluster, &api)?;
     runtime.block_on(rollout::measure_first_rollout(&api))?;
     std::thread::sleep(IDLE_TIME);
-    network::train(&runtime, &cluster, &api)?;
     runtime.block_on(send_requests(&cluster, &api))?;
     let hollow_nodes = cluster.start_hollow_nodes(SIMULATED_NODES)?;
     runtime.block_on(scale::train(&api, SIMULATED_NODES, SCHEDULED_PODS))?;

@@ -1,6 +1,6 @@
 //! Builds the packages for a release: a `.deb`, an archive with `install.sh` for other distributions, an OCI image, and
-//! their checksums. The same binary gives the same output: entries are sorted, and all timestamps are set to the time of
-//! the last commit. The exception is the image's lower layer, which changes when Debian publishes updates.
+//! their checksums. The same binary gives the same output: entries are sorted, and all timestamps are set to the time
+//! of the last commit. The exception is the image's lower layer, which changes when Debian publishes updates.
 
 mod archive;
 mod contents;

@@ -47,7 +47,7 @@ impl Testbed {
             connection.call("POST", PODS_PATH, "application/json", pod.to_string().into()).await?;
         }
         let mut pod_ips: HashMap<String, String> = HashMap::new();
-        while pod_ips.len() < pods.len() {
+        while !pods.iter().all(|(name, ..)| pod_ips.contains_key(*name)) {
             let pod = events.next().await?["object"].take();
             let text = |v: &Value| v.as_str().unwrap_or_default().to_owned();
             if pod["status"]["phase"] == "Running" {

@@ -157,8 +157,8 @@ impl<'a> CronJobSync<'a> {
         self.status.last_schedule_time.as_ref().map(|t| t.0)
     }
 
-    /// Creates the Job that is due, if any, and sets the time of the next reconciliation. If the schedule has just
-    /// changed, its times before `rescheduled_at` were not missed, so no Job is created for them.
+    /// Creates the Job that is due, if any, and sets the time of the next reconciliation. No Job is created for
+    /// times before `rescheduled_at`, because the schedule was not in effect then.
     fn run_schedule(&mut self, context: &PlanContext<'_>, rescheduled_at: Option<Timestamp>) -> Result<(), Error> {
         let mut updated = self.cron_job.clone();
         updated.status = Some(self.status.clone());

@@ -3,7 +3,7 @@
 //! `sets` distinguishes the new ReplicaSet from the old ones; `revision` creates the new one and maintains the
 //! annotations for `kubectl rollout`; `rollout` and `proportion` calculate the ReplicaSets' sizes; `status` calculates
 //! the status; `annotations` defines and sets the annotations. `rollback` restores an old template if an annotation
-//! asks for it; `kubectl rollout undo` does this by itself.
+//! asks for it; `kubectl rollout undo` restores the template on the client instead.
 
 mod annotations;
 mod proportion;

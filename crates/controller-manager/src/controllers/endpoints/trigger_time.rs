@@ -1,4 +1,4 @@
-//! The annotation that tells when the change happened that caused a write to Endpoints or to an EndpointSlice. Service
+//! The annotation that records the time of the change that caused a write to Endpoints or to an EndpointSlice. Service
 //! proxies use it to measure their latency. It is only set as part of a write that is needed anyway.
 
 use super::backend::Backend;
