@@ -27,7 +27,7 @@ fn dpkg_and_tar_read_the_packages() {
     std::fs::write(&binary, PROGRAM).unwrap();
     std::fs::set_permissions(&binary, std::fs::Permissions::from_mode(0o755)).unwrap();
     let mut command = Command::new(env!("CARGO_BIN_EXE_xtask"));
-    command.current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/..")).arg("package");
+    command.current_dir("..").arg("package");
     // Use a tiny lower layer for the image: the real one is a Debian file system, which takes a minute to build.
     run("tar", &["-C", dir.to_str().unwrap(), "-czf", base.to_str().unwrap(), "program"]);
     command.arg("--binary").arg(&binary).arg("--out").arg(&out).arg("--base").arg(&base);
