@@ -62,10 +62,17 @@ fn record_profile(llvm_profdata: &Path) -> Result<PathBuf> {
         std::fs::remove_dir_all(&counts).with_context(|| counts.display().to_string())?;
     }
     println!("==> training; instrumented code is slow, so ignore the figures");
-    crate::bench::set_program(&program)?;
-    crate::bench::train()?;
-    ensure!(counts.exists(), "the training run recorded nothing; unset RUSTFLAGS and LLVM_PROFILE_FILE");
-    command_stdout(Command::new(llvm_profdata).arg("merge").arg("--output").arg(&profile).arg(&counts))?;
+    // Each process writes a file of its own, and damaged files are skipped. A helper process can be killed while it
+    // writes, which would damage a shared file.
+    let training = Command::new(std::env::current_exe()?)
+        .args(["bench", "training", "--program"])
+        .arg(&program)
+        .env("LLVM_PROFILE_FILE", counts.join("%p.profraw"))
+        .status()?;
+    ensure!(training.success(), "the training run failed");
+    ensure!(counts.exists(), "the training run recorded nothing; unset RUSTFLAGS");
+    command_stdout(Command::new(llvm_profdata).args(["merge", "--failure-mode=all", "-o"]).args([&profile, &counts]))?;
+    std::fs::remove_dir_all(&counts).with_context(|| counts.display().to_string())?;
     Ok(profile)
 }
 
