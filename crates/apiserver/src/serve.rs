@@ -36,9 +36,6 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(20);
 const MAX_HEADER_BYTES: u32 = 1 << 20;
 /// Size of the HTTP/2 flow-control windows, in bytes.
 const WINDOW_SIZE: u32 = 1 << 20;
-/// Maximum number of encrypted bytes that wait for the socket, which also limits the size of a write. The default of
-/// 64 KiB just exceeds what the kernel sends as one packet, so that each write would end with a small packet.
-const TLS_BUFFER_LIMIT: usize = 256 << 10;
 /// Idle time before a keepalive probe. Without probes, the connection of a client that has lost power or network would
 /// stay open forever.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(30);
@@ -101,8 +98,7 @@ async fn serve_connection(
     // lives as long as the connection.
     let handshake = async { handshakes.accept(stream, config, server.config.handshake_timeout).await.map(Box::new) };
     match Box::pin(handshake).await {
-        Ok(mut tls) => {
-            tls.get_mut().1.set_buffer_limit(Some(TLS_BUFFER_LIMIT));
+        Ok(tls) => {
             let certificates = tls.get_ref().1.peer_certificates().unwrap_or_default();
             let chain = PeerCertificates(Arc::new(certificates.iter().map(|c| c.as_ref().to_vec()).collect()));
             serve_http(tls, ConnectionState::new(server, chain, address)).await;
