@@ -43,7 +43,8 @@ fn decode(encoded: &[u8]) -> ServicePort {
 mod tests {
     use super::*;
     use crate::proxy::endpoints::Endpoint;
-    use crate::proxy::model::{ExternalTrafficPolicy, Frontend, Protocol};
+    use crate::proxy::model::{ExternalTrafficPolicy, Frontend};
+    use crate::proxy::protocol::Protocol;
     use kybern_api::net::IpFamily;
 
     #[test]

@@ -2,7 +2,8 @@
 //! old endpoint even after that endpoint is gone, or would never reach an endpoint if the Service had none at first.
 //! Likewise, a client that started connecting to a Service before the rules existed would never reach it.
 
-use super::model::{Frontend, Protocol, ServicePort};
+use super::model::{Frontend, ServicePort};
+use super::protocol::Protocol;
 use super::rules::PortChange;
 use crate::net::netfilter::{
     ACK, DONE, DUMP, ERROR, NESTED, REQUEST, Socket, encode_attribute, find_attribute, messages, parse_ack,

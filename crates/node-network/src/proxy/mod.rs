@@ -10,6 +10,7 @@ mod health;
 mod health_server;
 mod model;
 mod port_owners;
+mod protocol;
 mod proxy_health;
 mod rules;
 mod shared_rules;

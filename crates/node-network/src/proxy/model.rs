@@ -2,6 +2,7 @@
 //! computed from Services, EndpointSlices and pods.
 
 use super::endpoints::{Candidates, Endpoint, NodeTopology};
+use super::protocol::Protocol;
 use super::view::{Pod, PodSpec, Port, Service, parse_addresses};
 use crate::slice_index::SliceIndex;
 use hyper::body::Bytes;
@@ -12,41 +13,7 @@ use kybern_api::object::{EventType, Object};
 use serde::{Deserialize, Serialize};
 use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::fmt;
 use std::net::IpAddr;
-
-/// The protocol of a port. It is displayed as nftables names it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Protocol {
-    /// TCP, the default.
-    Tcp,
-    /// UDP.
-    Udp,
-    /// SCTP.
-    Sctp,
-}
-
-impl Protocol {
-    /// Parses a port's `protocol` field.
-    fn parse(text: &str) -> Option<Self> {
-        match text {
-            "" | "TCP" => Some(Self::Tcp),
-            "UDP" => Some(Self::Udp),
-            "SCTP" => Some(Self::Sctp),
-            _ => None,
-        }
-    }
-}
-
-impl fmt::Display for Protocol {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Tcp => "tcp",
-            Self::Udp => "udp",
-            Self::Sctp => "sctp",
-        })
-    }
-}
 
 /// An address or port on which a Service accepts traffic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

@@ -2,7 +2,8 @@
 //! Services, or a Service and a pod, may request the same frontend, but the nftables map can hold only one entry for
 //! it.
 
-use super::model::{Frontend, Protocol, ServicePort};
+use super::model::{Frontend, ServicePort};
+use super::protocol::Protocol;
 use kybern_api::net::IpFamily;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

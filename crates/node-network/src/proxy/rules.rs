@@ -201,7 +201,8 @@ fn remove_unused(out: &mut String, nft_family: &str, old: &PortRules, new: &Port
 pub(super) mod tests {
     use super::*;
     use crate::proxy::endpoints::Endpoint;
-    use crate::proxy::model::{ExternalTrafficPolicy, Frontend, Protocol};
+    use crate::proxy::model::{ExternalTrafficPolicy, Frontend};
+    use crate::proxy::protocol::Protocol;
 
     pub(crate) fn network() -> NetworkCidrs {
         NetworkCidrs {
