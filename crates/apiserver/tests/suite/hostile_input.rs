@@ -16,8 +16,8 @@ const MERGE_PATCH: &str = "application/merge-patch+json";
 const JSON_PATCH: &str = "application/json-patch+json";
 const STRATEGIC_PATCH: &str = "application/strategic-merge-patch+json";
 const APPLY_PATCH: &str = "application/apply-patch+yaml";
-/// How long to wait before the server counts as stuck.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(300);
+/// Timeout for each response.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub async fn send(
     listener: &TestListener,
