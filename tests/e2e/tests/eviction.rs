@@ -2,7 +2,6 @@
 //! tests.
 
 use kybern_e2e::{Namespace, ensure, eventually, run, shell_pod};
-use std::time::{Duration, Instant};
 
 /// A taint that is removed when this value is dropped.
 struct Taint {
@@ -36,23 +35,23 @@ fn pods_stay_on_a_tainted_node_as_long_as_they_tolerate_it() {
         ns.apply(&(shell_pod(name, "sleep 600") + &node_selector + &toleration.unwrap_or_default()));
     };
     create_pod("intolerant", None);
-    create_pod("timed", Some(", tolerationSeconds: 5"));
+    create_pod("brief", Some(", tolerationSeconds: 5"));
+    // This toleration outlasts the deadlines of the waits below.
+    create_pod("lasting", Some(", tolerationSeconds: 300"));
     create_pod("unlimited", Some(""));
-    ["intolerant", "timed", "unlimited"].iter().for_each(|name| ns.wait_until_ready(name));
+    ["intolerant", "brief", "lasting", "unlimited"].iter().for_each(|name| ns.wait_until_ready(name));
 
-    let start = Instant::now();
     let _taint = Taint::add(&node, &key);
-    let wait_until_evicted = |name: &str| {
+    for name in ["intolerant", "brief"] {
         eventually(name, || {
             let remaining = ns.kubectl(&["get", "pods", "-o", "name"])?;
             ensure(!remaining.contains(name), || remaining.clone())
         });
-        start.elapsed()
-    };
-    wait_until_evicted("intolerant");
-    // The remaining toleration time is counted in whole seconds, so the eviction may come up to a second early.
-    assert!(wait_until_evicted("timed") > Duration::from_secs(4));
-    assert_eq!(ns.jsonpath(&["pod", "unlimited"], "{.status.phase}{.metadata.deletionTimestamp}").unwrap(), "Running");
+    }
+    for name in ["lasting", "unlimited"] {
+        let state = ns.jsonpath(&["pod", name], "{.status.phase}{.metadata.deletionTimestamp}").unwrap();
+        assert_eq!(state, "Running", "{name}");
+    }
     eventually("an event reports the eviction", || {
         let events = ns.kubectl(&["get", "events", "--field-selector", "reason=TaintManagerEviction"])?;
         ensure(events.contains("pod/intolerant") && !events.contains("pod/unlimited"), || events.clone())

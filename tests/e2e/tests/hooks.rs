@@ -1,7 +1,6 @@
 //! Tests of preStop hooks.
 
 use kybern_e2e::{Namespace, ensure, eventually, shell_pod};
-use std::time::{Duration, Instant};
 
 /// Starts a pod that prints a message when it receives SIGTERM. Its preStop hook is the shell command `hook`.
 fn start_pod_with_hook(ns: &Namespace, grace_seconds: u32, hook: &str) {
@@ -14,28 +13,32 @@ fn start_pod_with_hook(ns: &Namespace, grace_seconds: u32, hook: &str) {
     eventually("the trap is set", || ensure(ns.kubectl(&["logs", "p"])?.contains("up"), String::new));
 }
 
+/// Deletes the pod, and returns the lines of its log up to SIGTERM.
+fn delete_and_read_log(ns: &Namespace) -> Vec<String> {
+    let log_follower = ns.background(&["logs", "-f", "p"]);
+    eventually("the log is followed", || {
+        ensure(log_follower.output_so_far().contains("up"), || log_follower.output_so_far())
+    });
+    // The deadline is shorter than the default grace period, so that falling back to that period fails the test.
+    ns.run(&["delete", "pod", "p", "--timeout=25s"]);
+    eventually("the log has its last line", || {
+        ensure(log_follower.output_so_far().contains("terminated"), || log_follower.output_so_far())
+    });
+    log_follower.finish().lines().map(str::to_owned).collect()
+}
+
 #[test]
 fn a_container_gets_sigterm_after_its_pre_stop_hook() {
     let ns = Namespace::new("prestop");
     // The hook writes to the container's standard output.
     start_pod_with_hook(&ns, 30, "echo first > /proc/1/fd/1; sleep 1; echo then > /proc/1/fd/1");
-    let log_follower = ns.background(&["logs", "-f", "p"]);
-    eventually("the log is followed", || {
-        ensure(log_follower.output_so_far().contains("up"), || log_follower.output_so_far())
-    });
-    ns.run(&["delete", "pod", "p"]);
-    eventually("the log has its last line", || {
-        ensure(log_follower.output_so_far().contains("terminated"), || log_follower.output_so_far())
-    });
-    assert_eq!(log_follower.finish().lines().collect::<Vec<_>>(), ["up", "first", "then", "terminated"]);
+    assert_eq!(delete_and_read_log(&ns), ["up", "first", "then", "terminated"]);
 }
 
 #[test]
 fn a_hanging_pre_stop_hook_is_limited_by_the_grace_period() {
     let ns = Namespace::new("endless");
-    start_pod_with_hook(&ns, 3, "sleep 600");
-    let start = Instant::now();
-    ns.run(&["delete", "pod", "p"]);
-    let elapsed = start.elapsed();
-    assert!((Duration::from_millis(2500)..Duration::from_secs(25)).contains(&elapsed), "{elapsed:?}");
+    // The first pause is longer than the two seconds that a container gets without any grace period.
+    start_pod_with_hook(&ns, 8, "sleep 3; echo hanging > /proc/1/fd/1; sleep 600; echo finished > /proc/1/fd/1");
+    assert_eq!(delete_and_read_log(&ns), ["up", "hanging", "terminated"]);
 }

@@ -392,6 +392,21 @@ async fn the_network_of_a_lost_sandbox_is_removed_while_the_agent_runs() {
     wait_until("the namespace is removed", || !namespace.exists()).await;
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_pre_stop_hook_gets_the_whole_grace_period_and_no_more() {
+    let (node, mut test_pod) = (start_node(), pod());
+    test_pod["metadata"]["finalizers"] = json!(["example.com/hold"]);
+    test_pod["spec"]["containers"][0]["lifecycle"] = json!({"preStop": {"sleep": {"seconds": 3000}}});
+    let uid = node.create(&test_pod).await;
+    wait_until("the pod runs", || !node.running_containers(&uid).is_empty()).await;
+    let deletion = json!({"deletionTimestamp": "2026-01-01T00:10:00Z", "deletionGracePeriodSeconds": 600});
+    node.writer.patch(node.path("p", ""), MERGE_PATCH, &json!({"metadata": deletion})).await.unwrap();
+    tokio::time::sleep(Duration::from_millis(599_500)).await;
+    assert_eq!(node.count_calls("StopContainer"), 0);
+    tokio::time::sleep(Duration::from_secs(3)).await;
+    assert!(node.count_calls("StopContainer") > 0);
+}
+
 /// A long preStop hook keeps the deleted pod running until it is evicted.
 #[tokio::test(start_paused = true)]
 async fn eviction_shortens_the_grace_period_of_a_deleted_pod() {
