@@ -8,6 +8,7 @@ use kybern_api::object::EventType;
 use kybern_client::transport::{Resource, Selection, WatchEvent};
 use kybern_json::json;
 use kybern_testkit::TestServer;
+use std::time::Duration;
 
 fn config_maps() -> Resource {
     Resource::new("", "v1", "configmaps")
@@ -141,4 +142,16 @@ async fn a_second_server_sees_what_the_first_wrote() {
     assert_eq!(second_server.call("GET", &format!("{CONFIG_MAPS}/a"), &no_body()).await.code, 200);
     let list = second_server.call("GET", CONFIG_MAPS, &no_body()).await.json();
     assert_eq!(crate::helpers::names(&list), ["a"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn watch_lasts_as_long_as_its_timeout() {
+    let server = TestServer::start().await;
+    for bookmarks in [false, true] {
+        let path = format!("{CONFIG_MAPS}?watch=true&allowWatchBookmarks={bookmarks}&timeoutSeconds=3");
+        let start = tokio::time::Instant::now();
+        assert_eq!(server.call("GET", &path, &no_body()).await.code, 200);
+        let elapsed = start.elapsed();
+        assert!((Duration::from_secs(3)..Duration::from_millis(3_500)).contains(&elapsed), "{path}: {elapsed:?}");
+    }
 }
