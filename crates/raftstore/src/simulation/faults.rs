@@ -85,17 +85,10 @@ pub(super) struct Report {
 /// Runs a simulation.
 pub(super) async fn run(seed: u64) -> Result<Report, String> {
     let mut cluster = Cluster::new(seed);
-    for id in 1..=MEMBER_COUNT {
-        if let Some(first) = cluster.running().first() {
-            let allocated_id = first.store.allocate_id().await.map_err(|error| error.to_string())?;
-            assert_eq!(allocated_id, id);
-        }
-        if id == MEMBER_COUNT && seed.is_multiple_of(WITNESS_ONE_IN) {
-            cluster.witnesses.insert(id);
-        }
-        cluster.start(id, Rows::default()).await;
-        wait_for_recovery(&mut cluster).await?;
+    if seed.is_multiple_of(WITNESS_ONE_IN) {
+        cluster.witnesses.insert(MEMBER_COUNT);
     }
+    start_members(&mut cluster, MEMBER_COUNT).await?;
     let runs = cluster.runs.clone();
     let serves_clients = |run: &&Run| run.is_ready() && !run.is_witness;
     let ready_members = move || runs.lock().values().filter(serves_clients).cloned().collect::<Vec<Run>>();
@@ -124,6 +117,19 @@ pub(super) async fn run(seed: u64) -> Result<Report, String> {
     }
     let summary = histories::check(&history).map_err(|failure| failure.to_string())?;
     Ok(Report { summary, trace: crc32fast::hash(format!("{history:?}").as_bytes()) })
+}
+
+/// Starts the first members of a cluster, and waits until they have joined.
+pub(super) async fn start_members(cluster: &mut Cluster, count: MemberId) -> Result<(), String> {
+    for id in 1..=count {
+        if let Some(first) = cluster.running().first() {
+            let allocated_id = first.store.allocate_id().await.map_err(|error| error.to_string())?;
+            assert_eq!(allocated_id, id);
+        }
+        cluster.start(id, Rows::default()).await;
+        wait_for_recovery(cluster).await?;
+    }
+    Ok(())
 }
 
 async fn inject(cluster: &mut Cluster, fault: Fault) -> Result<(), String> {

@@ -16,6 +16,7 @@ mod entropy;
 mod faults;
 mod invariants;
 mod network;
+mod scenarios;
 mod tests;
 
 pub(crate) use cluster::no_tls;

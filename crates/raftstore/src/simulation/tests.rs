@@ -28,7 +28,7 @@ const MINUTES_ENV: &str = "KYBERN_SOAK_MINUTES";
 const FIRST_SEED_ENV: &str = "KYBERN_SOAK_SEED";
 
 /// Prefix of the output lines that the parent process reads.
-const REPORT_PREFIX: &str = "SIMULATION ";
+pub(super) const REPORT_PREFIX: &str = "SIMULATION ";
 
 /// Prefix of the report for a run whose history is incomplete; see [`crate::histories::Failure`].
 const INCONCLUSIVE: &str = "inconclusive: ";
@@ -40,23 +40,33 @@ fn one_seed() {
     let seed = super::seed().expect("a seed");
     // Every fifth seed runs with the production limit for held rows.
     HOLDS_FEW_ROWS.store(!seed.is_multiple_of(5), Ordering::Relaxed);
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
-    let outcome = runtime.block_on(faults::run(seed));
-    // A task that panics is restarted, so the history alone may not reveal the bug.
-    let panics = kybern_supervise::panic_counts();
-    assert!(panics.is_empty(), "{REPORT_PREFIX}tasks panicked: {panics:?}");
-    match outcome {
+    match run_in_simulated_time(faults::run(seed)) {
         Ok(report) => println!("{REPORT_PREFIX}{:?}, trace {:08x}", report.summary, report.trace),
         Err(violations) => panic!("{REPORT_PREFIX}{violations}"),
     }
 }
 
+/// Runs a future on one thread with a paused clock, and asserts that no task has panicked.
+pub(super) fn run_in_simulated_time<T>(future: impl Future<Output = T>) -> T {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
+    let output = runtime.block_on(future);
+    // A task that panics is restarted, so the output alone may not reveal the bug.
+    let panics = kybern_supervise::panic_counts();
+    assert!(panics.is_empty(), "{REPORT_PREFIX}tasks panicked: {panics:?}");
+    output
+}
+
 /// Runs a seed in a child process. Returns its report, or the violations that it found.
 fn simulate(seed: u64, bug: Option<KnownBug>) -> Result<String, String> {
+    run_as_child("simulation::tests::one_seed", seed, bug)
+}
+
+/// Runs a test in a child process that is a simulation. Returns its report, or its failure.
+pub(super) fn run_as_child(test: &str, seed: u64, bug: Option<KnownBug>) -> Result<String, String> {
     let directory = TempDir::new().unwrap();
     let mut command = Command::new("timeout");
     command.args(["--signal=KILL", TIMEOUT_SECONDS]).arg(std::env::current_exe().unwrap());
-    command.args(["--ignored", "--exact", "simulation::tests::one_seed", "--nocapture"]);
+    command.args(["--include-ignored", "--exact", test, "--nocapture"]);
     command.env(SEED_ENV, seed.to_string()).env(DIRECTORY_ENV, directory.path());
     if let Some(bug) = bug {
         command.env(known_bugs::KNOWN_BUG_ENV, format!("{bug:?}"));

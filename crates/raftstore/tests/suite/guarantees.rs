@@ -54,7 +54,7 @@ guarantees! {
     a_key_records_its_revisions_and_its_version;
     count_and_pages_agree_at_one_revision;
     #[retention(super::short_retention())] only_revisions_within_the_window_are_readable;
-    a_key_never_expires_early;
+    a_key_expires_only_after_its_own_ttl;
     a_renewed_key_outlives_its_first_ttl;
     guards_are_evaluated_and_failures_are_reported;
     counters_are_exact_under_concurrency;
@@ -232,11 +232,10 @@ fn put_with_ttl(key: &'static str, seconds: u64) -> Op {
     Op::Put { key: key.into(), value: "v".into(), revision_offset: None, lease: 0, ttl: Some(seconds) }
 }
 
-async fn a_key_never_expires_early(fixture: TestStores) {
+async fn a_key_expires_only_after_its_own_ttl(fixture: TestStores) {
     let store = fixture.last();
-    let start = tokio::time::Instant::now();
-    let write_revision =
-        revision(&store.txn(unguarded_txn(vec![put_with_ttl("k", 1), put_op("stays", "1")])).await.unwrap());
+    let ops = vec![put_with_ttl("k", 1), put_with_ttl("hour", 3_600), put_op("stays", "1")];
+    let write_revision = revision(&store.txn(unguarded_txn(ops)).await.unwrap());
     let mut watch = store.watch("k".into(), write_revision + 1).unwrap();
     loop {
         if let WatchItem::Events(_, events) = next_item(&mut watch).await.unwrap() {
@@ -244,8 +243,20 @@ async fn a_key_never_expires_early(fixture: TestStores) {
             break;
         }
     }
-    assert!(start.elapsed() >= Duration::from_secs(1));
-    assert!(store.get(b"k").is_none() && store.get(b"stays").is_some());
+    // This write is applied after any deletion that was proposed together with the first one.
+    put(store, "end", "1").await;
+    assert!(store.get(b"k").is_none() && store.get(b"hour").is_some() && store.get(b"stays").is_some());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_key_never_expires_early() {
+    let fixture = TestStores::memory(Retention::default()).await;
+    let store = fixture.first();
+    store.txn(unguarded_txn(vec![put_with_ttl("k", 1)])).await.unwrap();
+    tokio::time::sleep(Duration::from_millis(990)).await;
+    assert!(store.get(b"k").is_some());
+    tokio::time::sleep(Duration::from_millis(20)).await;
+    assert!(store.get(b"k").is_none());
 }
 
 async fn a_renewed_key_outlives_its_first_ttl(fixture: TestStores) {

@@ -9,10 +9,10 @@ use kybern_raftstore::store::{Error, Store};
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tempfile::TempDir;
 use tokio::io::{AsyncBufReadExt, BufReader};
-use tokio::time::Instant;
 
 /// A log limit that is smaller than the data that these tests write.
 const SHORT_LOG: LogLimits = LogLimits { bytes: 10_000 };
@@ -95,35 +95,37 @@ async fn the_full_replay_window_is_reloaded_after_a_shrink_and_a_restart() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn killing_the_leader_loses_no_acknowledged_write() {
+    const WRITES_AFTER_KILL: usize = 50;
     let mut cluster = Cluster::new(3).await;
     let leader = cluster.leader().await;
+    let is_killed = Arc::new(AtomicBool::new(false));
     let writers: Vec<_> = cluster
         .nodes
         .iter()
         .enumerate()
         .filter(|(index, _)| *index != leader)
         .map(|(index, node)| {
-            let store = store(node);
+            let (store, is_killed) = (store(node), is_killed.clone());
             tokio::spawn(async move {
                 let mut definite_outcomes = BTreeMap::new();
-                let mut unknown_keys = Vec::new();
-                let mut max_latency = Duration::ZERO;
-                let start = Instant::now();
-                let mut n = 0;
-                while start.elapsed() < Duration::from_secs(6) {
+                let (mut n, mut writes_after_kill) = (0, 0);
+                while writes_after_kill < WRITES_AFTER_KILL {
                     let key = format!("{index}/{n}");
                     n += 1;
-                    let request_start = Instant::now();
+                    let is_after_kill = is_killed.load(Ordering::Relaxed);
                     match store.txn(unguarded_txn(vec![put_op(&key, "1")])).await {
-                        Ok(TxnOutcome::Applied { revision, .. }) => drop(definite_outcomes.insert(key, revision)),
+                        Ok(TxnOutcome::Applied { revision, .. }) => {
+                            definite_outcomes.insert(key, revision);
+                            writes_after_kill += usize::from(is_after_kill);
+                        }
                         Ok(refused) => panic!("{refused:?}"),
-                        Err(Error::UnknownOutcome(_)) => unknown_keys.push(key),
+                        // The new leader's first entry resolves the writes in flight, so none of them times out.
+                        Err(Error::UnknownOutcome(reason)) => assert_ne!(reason, "no response in time"),
                         Err(Error::NoLeader(_)) => drop(definite_outcomes.insert(key, 0)),
                         Err(other) => panic!("{other}"),
                     }
-                    max_latency = max_latency.max(request_start.elapsed());
                 }
-                (definite_outcomes, unknown_keys, max_latency)
+                definite_outcomes
             })
         })
         .collect();
@@ -131,12 +133,10 @@ async fn killing_the_leader_loses_no_acknowledged_write() {
     let old_leader = cluster.nodes.remove(leader);
     let port = old_leader.port;
     let dir = old_leader.kill();
+    is_killed.store(true, Ordering::Relaxed);
     let mut expected_revisions = BTreeMap::new();
     for writer in writers {
-        let (definite_outcomes, unknown_keys, max_latency) = writer.await.unwrap();
-        println!("{} definite, {} unknown, longest wait {max_latency:?}", definite_outcomes.len(), unknown_keys.len());
-        assert!(max_latency < Duration::from_secs(3), "writes resume within 3 s, not {max_latency:?}");
-        expected_revisions.extend(definite_outcomes);
+        expected_revisions.extend(tokio::time::timeout(TIMEOUT, writer).await.expect("writes resume").unwrap());
     }
     cluster.restart(dir, port).await;
     assert_same_data(&cluster).await;
@@ -203,19 +203,25 @@ async fn acknowledged_writes_survive_killing_the_process() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_key_expires_after_a_leader_change_and_never_early() {
+async fn a_key_expires_after_a_leader_change() {
     let mut cluster = Cluster::new(3).await;
     let leader = cluster.leader().await;
-    let start = Instant::now();
-    let op = Op::Put { key: "k".into(), value: "v".into(), revision_offset: None, lease: 0, ttl: Some(3) };
-    cluster.nodes[leader].store.txn(unguarded_txn(vec![op])).await.unwrap();
+    let expiring = |key: &'static str, seconds| Op::Put {
+        key: key.into(),
+        value: "v".into(),
+        revision_offset: None,
+        lease: 0,
+        ttl: Some(seconds),
+    };
+    cluster.nodes[leader].store.txn(unguarded_txn(vec![expiring("k", 3), expiring("hour", 3_600)])).await.unwrap();
     drop(cluster.nodes.remove(leader));
     let other = store(&cluster.nodes[0]);
     other.read_barrier().await.unwrap();
     let mut watch = other.watch("k".into(), other.get(b"k").unwrap().mod_revision + 1).unwrap();
     while !matches!(next_item(&mut watch).await.unwrap(), WatchItem::Events(..)) {}
-    assert!(start.elapsed() >= Duration::from_secs(3), "expired early: {:?}", start.elapsed());
-    assert!(other.get(b"k").is_none());
+    // This write is applied after any deletion that was proposed together with the first one.
+    put(&other, "end", "1").await;
+    assert!(other.get(b"k").is_none() && other.get(b"hour").is_some());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

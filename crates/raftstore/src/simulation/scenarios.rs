@@ -1,0 +1,85 @@
+//! Scripted tests of the store's timers. They run on a simulated cluster, whose clock does not depend on the speed of
+//! the machine.
+
+use super::cluster::{Cluster, Run};
+use super::faults::start_members;
+use super::tests::{REPORT_PREFIX, run_as_child, run_in_simulated_time};
+use crate::model::{Op, Txn};
+use crate::store::Store;
+use std::time::Duration;
+use tokio::time::{Instant, sleep, sleep_until};
+
+const SEED: u64 = 1;
+
+/// The report of a scenario that has run to its end.
+const PASSED: &str = "passed";
+
+/// Runs a scenario in a child process. `test` is the name of the calling test, which the child process runs again.
+fn run_scenario(test: &str, scenario: impl Future<Output = ()>) {
+    if super::is_running() {
+        run_in_simulated_time(scenario);
+        println!("{REPORT_PREFIX}{PASSED}");
+    } else {
+        match run_as_child(&format!("simulation::scenarios::{test}"), SEED, None) {
+            Ok(report) => assert_eq!(report, PASSED, "the child process did not run {test}"),
+            Err(failure) => panic!("{failure}"),
+        }
+    }
+}
+
+/// Starts three servers. Returns the cluster, its leader and its followers.
+async fn start_three_servers() -> (Cluster, Run, Vec<Run>) {
+    let mut cluster = Cluster::new(SEED);
+    start_members(&mut cluster, 3).await.unwrap();
+    let (mut leaders, followers): (Vec<_>, Vec<_>) = cluster.running().into_iter().partition(Run::leads);
+    (cluster, leaders.pop().expect("a leader"), followers)
+}
+
+fn put(key: &'static str, ttl: Option<u64>) -> Txn {
+    Txn {
+        ops: vec![Op::Put { key: key.into(), value: "v".into(), revision_offset: None, lease: 0, ttl }],
+        ..Txn::default()
+    }
+}
+
+#[test]
+fn writes_resume_within_three_seconds_of_losing_the_leader() {
+    run_scenario("writes_resume_within_three_seconds_of_losing_the_leader", async {
+        let (mut cluster, leader, followers) = start_three_servers().await;
+        let crash_at = Instant::now() + Duration::from_secs(1);
+        // Each follower writes without a pause, so that the crash hits writes that are in flight.
+        let writers = followers.into_iter().map(|follower| async move {
+            loop {
+                let is_after_crash = Instant::now() > crash_at;
+                if follower.store.txn(put("k", None)).await.is_ok() && is_after_crash {
+                    return;
+                }
+            }
+        });
+        let writers = tokio::spawn(futures::future::join_all(writers));
+        sleep_until(crash_at).await;
+        cluster.crash(leader.id);
+        tokio::time::timeout(Duration::from_secs(3), writers).await.expect("writes resume").unwrap();
+    });
+}
+
+#[test]
+fn a_key_expires_on_time_with_or_without_a_leader_change() {
+    run_scenario("a_key_expires_on_time_with_or_without_a_leader_change", async {
+        let (mut cluster, leader, followers) = start_three_servers().await;
+        let has_key = |run: &Run| run.store.get(b"k").is_some();
+        for crashes_leader in [false, true] {
+            let expires_at = Instant::now() + Duration::from_secs(5);
+            leader.store.txn(put("k", Some(5))).await.unwrap();
+            if crashes_leader {
+                // A follower starts the key's timer when it learns that the write is committed.
+                sleep(Duration::from_secs(1)).await;
+                cluster.crash(leader.id);
+            }
+            sleep_until(expires_at - Duration::from_millis(1)).await;
+            assert!(followers.iter().all(has_key), "expired early; leader change: {crashes_leader}");
+            sleep(Duration::from_secs(1)).await;
+            assert!(!followers.iter().any(has_key), "expired late; leader change: {crashes_leader}");
+        }
+    });
+}
