@@ -86,7 +86,7 @@ pub(crate) fn ensure_flushed(disk: &Database, previous_index: Option<u64>) -> io
 }
 
 /// Returns the index of the last applied entry whose changes would survive a crash.
-fn persisted_index(disk: &Database) -> io::Result<Option<u64>> {
+pub(crate) fn persisted_index(disk: &Database) -> io::Result<Option<u64>> {
     let Some(row) = disk.read_persisted(meta::APPLIED)? else { return Ok(None) };
     Ok(decode::<AppliedRecord>(&row, "meta")?.last.index())
 }

@@ -4,6 +4,7 @@ use super::disk::{Disk, Rows};
 use super::invariants::{Disks, Invariants};
 use super::network::{Network, SimulatedConnector};
 use crate::config::{Config, ElectionTiming, LogLimits};
+use crate::disk::Database;
 use crate::disk_space::{DiskReserve, DiskUsage};
 use crate::histories::{Endpoint, Request, Response, execute};
 use crate::metrics::Metrics;
@@ -20,8 +21,8 @@ use prometheus_client::registry::Registry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::pin::pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tokio_util::sync::CancellationToken;
@@ -49,6 +50,8 @@ pub(super) struct Run {
     pub(super) is_witness: bool,
     pub(super) store: Arc<RaftStore>,
     pub(super) disk: Arc<Disk>,
+    /// The real database behind `disk`, for as long as the member uses it.
+    pub(super) database: Weak<Database>,
     crash_token: CancellationToken,
     /// True once the member belongs to the cluster and may serve clients.
     is_ready: Arc<AtomicBool>,
@@ -76,6 +79,8 @@ pub(super) struct Cluster {
     pub(super) runs: Runs,
     /// The members that are started as witnesses.
     pub(super) witnesses: BTreeSet<MemberId>,
+    /// The log limit with which servers are started.
+    pub(super) log_limits: LogLimits,
     /// The rows on the disks of stopped members.
     pub(super) stopped: BTreeMap<MemberId, Rows>,
     disks: Disks,
@@ -101,6 +106,7 @@ impl Cluster {
             invariants: Arc::default(),
             runs: Runs::default(),
             witnesses: BTreeSet::new(),
+            log_limits: SHORT_LOG,
             stopped: BTreeMap::new(),
             disks: Disks::new(),
             checked_revisions: BTreeMap::new(),
@@ -119,7 +125,7 @@ impl Cluster {
         let crash_token = CancellationToken::new();
         let incoming = self.network.listen(&address(id), id, crash_token.clone());
         let platform = Platform {
-            disk: database,
+            disk: database.clone(),
             metrics,
             connector: Arc::new(SimulatedConnector {
                 network: self.network.clone(),
@@ -144,13 +150,14 @@ impl Cluster {
             tls_client,
             timing: ElectionTiming::default(),
             retention: self.retention,
-            log: if is_witness { LogLimits::for_witness(usage(false)) } else { SHORT_LOG },
+            log: if is_witness { LogLimits::for_witness(usage(false)) } else { self.log_limits },
             reserve: DiskReserve::default(),
             disk_probe: Arc::new(move |_| Ok(usage(probed_disk.is_full()))),
             lease_prefixes: Vec::new(),
         };
         let store = RaftStore::start_on(platform, config).await.expect("the member starts");
-        let run = Run { id, is_witness, store, disk: disk.clone(), crash_token, is_ready: Arc::default() };
+        let database = Arc::downgrade(&database);
+        let run = Run { id, is_witness, store, disk: disk.clone(), database, crash_token, is_ready: Arc::default() };
         self.disks.insert(id, disk);
         self.checked_revisions.remove(&id);
         self.runs.lock().insert(id, run.clone());

@@ -4,7 +4,9 @@
 use super::cluster::{Cluster, Run};
 use super::faults::start_members;
 use super::tests::{REPORT_PREFIX, run_as_child, run_in_simulated_time};
+use crate::config::LogLimits;
 use crate::model::{Op, Txn};
+use crate::purge::persisted_index;
 use crate::store::Store;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -80,6 +82,31 @@ fn a_key_expires_on_time_with_or_without_a_leader_change() {
             assert!(followers.iter().all(has_key), "expired early; leader change: {crashes_leader}");
             sleep(Duration::from_secs(1)).await;
             assert!(!followers.iter().any(has_key), "expired late; leader change: {crashes_leader}");
+        }
+    });
+}
+
+#[test]
+fn an_idle_server_flushes_every_two_hours() {
+    run_scenario("an_idle_server_flushes_every_two_hours", async {
+        let (interval, margin) = (Duration::from_secs(2 * 3_600), Duration::from_secs(60));
+        let (start, mut cluster) = (Instant::now(), Cluster::new(SEED));
+        // With this limit, the few writes below do not trigger a purge.
+        cluster.log_limits = LogLimits::default();
+        start_members(&mut cluster, 1).await.unwrap();
+        let server = cluster.leader().expect("a server");
+        let database = server.database.upgrade().expect("an open database");
+        let flushed_index = || persisted_index(&database).unwrap();
+        // The first write must come after the flush at startup.
+        sleep(margin).await;
+        for round in 1..=2_u32 {
+            server.store.txn(put("k", None)).await.unwrap();
+            sleep(margin).await;
+            let applied_index = Some(*server.store.context.applied_index.borrow());
+            sleep_until(start + interval * round - margin).await;
+            assert!(flushed_index() < applied_index, "flush {round} came early");
+            sleep(2 * margin).await;
+            assert!(flushed_index() >= applied_index, "flush {round} is missing");
         }
     });
 }
