@@ -14,15 +14,8 @@ const EVENT_SOURCES: &[(&str, &str)] = &[
     ("resource-claim-controller", "resource_claim"),
 ];
 
-/// The reason of the events about evictions for NoExecute taints. Kubernetes has a separate controller for these
-/// evictions, which also acts as the service account `node-controller` but has its own event source.
-pub(crate) const TAINT_EVICTION_REASON: &str = "TaintManagerEviction";
-
-/// Returns the source of a controller's events with this reason.
-pub(crate) fn event_source(controller: &'static str, reason: &str) -> &'static str {
-    if reason == TAINT_EVICTION_REASON {
-        return "taint-eviction-controller";
-    }
+/// Returns the source of a controller's events.
+pub(crate) fn event_source(controller: &'static str) -> &'static str {
     EVENT_SOURCES.iter().find(|(name, _)| *name == controller).map_or(controller, |(_, source)| *source)
 }
 
@@ -40,13 +33,7 @@ mod tests {
 
     #[test]
     fn a_controller_without_an_entry_uses_its_name() {
-        assert_eq!(event_source("daemon-set-controller", "FailedCreate"), "daemonset-controller");
-        assert_eq!(event_source("job-controller", "FailedCreate"), "job-controller");
-    }
-
-    #[test]
-    fn taint_evictions_have_their_own_source() {
-        assert_eq!(event_source("node-controller", "TaintManagerEviction"), "taint-eviction-controller");
-        assert_eq!(event_source("node-controller", "NodeNotReady"), "node-controller");
+        assert_eq!(event_source("daemon-set-controller"), "daemonset-controller");
+        assert_eq!(event_source("job-controller"), "job-controller");
     }
 }

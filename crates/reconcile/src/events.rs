@@ -28,13 +28,13 @@ const MAX_BATCH_SIZE: usize = 256;
 /// delayed by minutes.
 const MAX_CONCURRENT_WRITES: usize = 16;
 
-/// Returns the source of the events that have a given reason.
-pub(crate) type SourceFn = Box<dyn Fn(&str) -> EventSource + Send + Sync>;
+/// An event, and the component that it names as its source if that is not the recorder's own.
+type QueuedEvent = (EventRecord, Option<&'static str>);
 
 /// Records events without blocking. A separate task writes them.
 #[derive(Debug, Clone)]
 pub struct EventRecorder {
-    sender: mpsc::Sender<EventRecord>,
+    sender: mpsc::Sender<QueuedEvent>,
 }
 
 impl EventRecorder {
@@ -59,20 +59,10 @@ impl EventRecorder {
         ids: Arc<dyn IdGenerator>,
         cancel: CancellationToken,
     ) -> Self {
-        Self::start_with_sources(writer, Box::new(move |_: &str| source.clone()), clock, ids, cancel)
-    }
-    /// Like [`EventRecorder::start_with`], but the source of an event depends on its reason.
-    pub(crate) fn start_with_sources(
-        writer: Writer,
-        source_for_reason: SourceFn,
-        clock: Arc<dyn Clock>,
-        ids: Arc<dyn IdGenerator>,
-        cancel: CancellationToken,
-    ) -> Self {
         let (sender, receiver) = mpsc::channel(MAX_PENDING);
         let sink = EventSink {
             writer,
-            source_for_reason,
+            source,
             clock,
             ids,
             series: LruCache::default(),
@@ -83,7 +73,11 @@ impl EventRecorder {
     }
     /// Records an event. Drops it if too many events are pending.
     pub fn record(&self, record: EventRecord) {
-        if let Err(e) = self.sender.try_send(record) {
+        self.record_from(None, record);
+    }
+    /// Like [`EventRecorder::record`], but `component`, if set, replaces the component in the event's source.
+    pub(crate) fn record_from(&self, component: Option<&'static str>, record: EventRecord) {
+        if let Err(e) = self.sender.try_send((record, component)) {
             tracing::debug!(error = %e, "dropped an event");
         }
     }
@@ -102,12 +96,13 @@ struct Series {
 struct PendingEvent {
     key: SeriesKey,
     record: EventRecord,
+    component: Option<&'static str>,
     series: Series,
 }
 
 struct EventSink {
     writer: Writer,
-    source_for_reason: SourceFn,
+    source: EventSource,
     clock: Arc<dyn Clock>,
     ids: Arc<dyn IdGenerator>,
     series: LruCache<SeriesKey, Series>,
@@ -115,7 +110,7 @@ struct EventSink {
 }
 
 impl EventSink {
-    async fn run(mut self, mut receiver: mpsc::Receiver<EventRecord>) {
+    async fn run(mut self, mut receiver: mpsc::Receiver<QueuedEvent>) {
         let mut batch = Vec::with_capacity(MAX_BATCH_SIZE);
         while receiver.recv_many(&mut batch, MAX_BATCH_SIZE).await > 0 {
             // After a panic, only this batch is lost.
@@ -124,7 +119,7 @@ impl EventSink {
     }
 
     /// Writes the events in `batch`, and leaves it empty.
-    async fn write_batch(&mut self, batch: &mut Vec<EventRecord>) {
+    async fn write_batch(&mut self, batch: &mut Vec<QueuedEvent>) {
         let pending = self.aggregate(batch.drain(..));
         let writes =
             futures::stream::iter(pending).map(|event| self.write(event)).buffer_unordered(MAX_CONCURRENT_WRITES);
@@ -136,11 +131,11 @@ impl EventSink {
 
     /// Returns one entry for each series in a batch, in order of first occurrence. Series that exceed the rate limit
     /// are left out.
-    fn aggregate(&mut self, batch: impl Iterator<Item = EventRecord>) -> Vec<PendingEvent> {
+    fn aggregate(&mut self, batch: impl Iterator<Item = QueuedEvent>) -> Vec<PendingEvent> {
         let now = Instant::now();
         let mut pending: Vec<PendingEvent> = Vec::new();
         let mut indexes: HashMap<SeriesKey, usize> = HashMap::new();
-        for mut record in batch {
+        for (mut record, component) in batch {
             let key = self.correlator.aggregate(&mut record, now);
             let series = self.series.get_or_insert_with(key.clone(), Series::default);
             series.count = series.count.saturating_add(1);
@@ -149,7 +144,7 @@ impl EventSink {
                 pending[index].record = record;
             } else {
                 indexes.insert(key.clone(), pending.len());
-                pending.push(PendingEvent { series: series.clone(), key, record });
+                pending.push(PendingEvent { series: series.clone(), key, record, component });
             }
         }
         pending.retain(|event| self.correlator.take_token(event.key.subject.clone(), now));
@@ -158,11 +153,11 @@ impl EventSink {
 
     /// Creates or updates the Event object for a series. Returns the series in its new state.
     async fn write(&self, pending: PendingEvent) -> (SeriesKey, Series) {
-        let PendingEvent { key, record, series } = pending;
+        let PendingEvent { key, record, component, series } = pending;
         if !series.name.is_empty() && self.update_count(&series, key.is_combined().then_some(&record.message)).await {
             return (key, series);
         }
-        let series = self.create_event(record, series.count).await;
+        let series = self.create_event(record, component, series.count).await;
         (key, series)
     }
 
@@ -185,12 +180,13 @@ impl EventSink {
         }
     }
 
-    async fn create_event(&self, record: EventRecord, count: i32) -> Series {
+    async fn create_event(&self, record: EventRecord, component: Option<&'static str>, count: i32) -> Series {
         let now = self.clock.now();
         let namespace =
             record.involved_object.namespace.clone().filter(|n| !n.is_empty()).unwrap_or_else(|| "default".to_owned());
         let name = event_name(record.involved_object.name.as_deref().unwrap_or_default(), now, &self.ids.name_suffix());
-        let source = (self.source_for_reason)(record.reason.as_str());
+        let mut source = self.source.clone();
+        source.component = component.map(str::to_owned).or(source.component);
         let event = Event {
             metadata: ObjectMeta {
                 name: Some(name.clone()),

@@ -170,6 +170,10 @@ impl Executor {
                 self.recorder.record(event.clone());
                 Ok(None)
             }
+            Action::EventFrom(component, event) => {
+                self.recorder.record_from(Some(*component), event.clone());
+                Ok(None)
+            }
         }
     }
 

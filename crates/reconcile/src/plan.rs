@@ -116,6 +116,8 @@ pub enum Action {
     },
     /// Record an event.
     Event(EventRecord),
+    /// Record an event that names this component as its source, instead of the controller.
+    EventFrom(&'static str, EventRecord),
 }
 
 /// A condition that must hold on the API server, not only in the informers' view, before the plan continues.
@@ -244,7 +246,7 @@ impl Plan {
             Action::Create { to, .. } | Action::Update { to, .. } | Action::Patch { to, .. } => {
                 to.resource.group.is_empty() && to.resource.plural == "secrets"
             }
-            Action::Delete { .. } | Action::Event(_) => false,
+            Action::Delete { .. } | Action::Event(_) | Action::EventFrom(..) => false,
         };
         self.steps.iter().any(|step| match step {
             PlanStep::Action(action) => writes_secret(action),
@@ -418,7 +420,7 @@ fn describe_action(action: &Action) -> Value {
             }
             description
         }
-        Action::Event(event) => {
+        Action::Event(event) | Action::EventFrom(_, event) => {
             let level = if event.warning { "Warning" } else { "Normal" };
             json!({"event": format!("{level} {}: {}", event.reason, event.message)})
         }

@@ -10,7 +10,6 @@ use crate::rate_limit::ReplacementLimiter;
 use crate::steady_clock::SteadyClock;
 use crate::view::{PlanContext, Source, View};
 use futures::FutureExt;
-use k8s_openapi::api::core::v1::EventSource;
 use kybern_api::environment::{Clock, IdGenerator};
 use kybern_api::error::{Reason, Status};
 use kybern_client::informer::Informer;
@@ -89,8 +88,8 @@ pub struct Runtime {
     pub permissions: PermissionChanges,
     /// Metrics for the controllers.
     pub metrics: ControllerMetrics,
-    /// Maps the name of a controller and the reason of an event to the component that the event names as its source.
-    pub event_source: fn(&'static str, &str) -> &'static str,
+    /// Maps the name of a controller to the component that its events name as their source.
+    pub event_source: fn(&'static str) -> &'static str,
 }
 
 impl Runtime {
@@ -110,13 +109,9 @@ impl Runtime {
             return;
         }
         let writer = Writer::new((self.transports)(def.name), def.name, self.term);
-        let (event_source, name) = (self.event_source, def.name);
-        let recorder = EventRecorder::start_with_sources(
+        let recorder = EventRecorder::start(
             writer.clone(),
-            Box::new(move |reason: &str| EventSource {
-                component: Some(event_source(name, reason).into()),
-                host: None,
-            }),
+            (self.event_source)(def.name),
             Arc::clone(&self.clock),
             Arc::clone(&self.ids),
             cancel.clone(),

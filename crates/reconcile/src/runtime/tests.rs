@@ -1,6 +1,6 @@
 use super::*;
 use crate::def::PlanFn;
-use crate::plan::{EventRecord, Plan};
+use crate::plan::{Action, EventRecord, Plan};
 use k8s_openapi::api::core::v1::{ConfigMap, Event, ObjectReference};
 use kybern_api::environment::{FixedClock, SystemIdGenerator};
 use kybern_client::memory::MemoryApi;
@@ -26,7 +26,7 @@ fn runtime(transport: &Arc<dyn Transport>, cancel: &CancellationToken) -> Runtim
         term: 0,
         permissions: PermissionChanges::default(),
         metrics: ControllerMetrics::default(),
-        event_source: |name, _| name,
+        event_source: |name| name,
     }
 }
 
@@ -100,11 +100,13 @@ async fn the_source_of_events_can_differ_from_the_controller_name() {
     let api = Arc::new(MemoryApi::default());
     let transport: Arc<dyn Transport> = api.clone();
     let cancel = CancellationToken::new();
-    let runtime = Runtime { event_source: |_, _| "component", ..runtime(&transport, &cancel) };
+    let runtime = Runtime { event_source: |_| "component", ..runtime(&transport, &cancel) };
     let plan: PlanFn = Arc::new(|_, _| {
         let involved_object = ObjectReference { name: Some("web".into()), ..ObjectReference::default() };
         let mut plan = Plan::none();
-        plan.add_event(EventRecord { involved_object, warning: false, reason: "Seen".into(), message: String::new() });
+        let event = EventRecord { involved_object, warning: false, reason: "Seen".into(), message: String::new() };
+        plan.add_event(event.clone());
+        plan.add_action(Action::EventFrom("other", EventRecord { reason: "Evicted".into(), ..event }));
         Ok(plan)
     });
     let watches = vec![Watch::primary::<ConfigMap>()];
@@ -112,9 +114,12 @@ async fn the_source_of_events_can_differ_from_the_controller_name() {
     create(&Writer::new(transport, "test", 0), "web").await;
     tokio::spawn(async move { runtime.run(def, cancel).await });
     tokio::time::sleep(Duration::from_secs(1)).await;
-    let events = api.trees(&typed::resource::<Event>());
+    let mut events = api.trees(&typed::resource::<Event>());
+    events.sort_by_key(|event| event["reason"] == "Evicted");
     assert_eq!(events[0]["source"]["component"], "component");
     assert_eq!(events[0]["reportingComponent"], "component");
+    assert_eq!(events[1]["source"]["component"], "other");
+    assert_eq!(events[1]["reportingComponent"], "other");
 }
 
 #[test]

@@ -1,6 +1,5 @@
 //! Marks the pods of unhealthy nodes as not ready, and deletes the pods that no longer tolerate their node's taints.
 
-use crate::event_sources::TAINT_EVICTION_REASON;
 use crate::extracts::PodExtract;
 use crate::indexes::PODS_BY_NODE;
 use jiff::Timestamp;
@@ -9,7 +8,7 @@ use kybern_api::placement::tolerates;
 use kybern_client::store::Item;
 use kybern_client::typed;
 use kybern_reconcile::Error;
-use kybern_reconcile::plan::{EventRecord, Plan, delete, patch_object, reference, time_after};
+use kybern_reconcile::plan::{Action, EventRecord, Plan, delete, patch_object, reference, time_after};
 use kybern_reconcile::view::{PlanContext, decode};
 use parking_lot::Mutex;
 use smol_str::SmolStr;
@@ -78,7 +77,7 @@ impl PendingEvictions {
         let mut plan = Plan::none();
         for (uid, pod) in previous {
             if !evictions.pending.contains_key(&uid) && !evictions.due.contains(&uid) {
-                plan.add_event(eviction_event(pod, "Cancelling deletion of"));
+                plan.add_action(eviction_event(pod, "Cancelling deletion of"));
             }
         }
         plan
@@ -165,13 +164,27 @@ fn evict_pod(context: &PlanContext<'_>, item: &Item, pod: &Pod) -> Result<Plan, 
         });
     }
     plan.add_action(patch_object(pod, &updated, "status")?);
-    plan.add_event(eviction_event(reference::<Pod>(&item.object), "Marking for deletion"));
+    plan.add_action(eviction_event(reference::<Pod>(&item.object), "Marking for deletion"));
     plan.add_action(delete(&typed::resource::<Pod>(), &item.object, None));
     Ok(plan)
 }
 
-fn eviction_event(pod: ObjectReference, action: &str) -> EventRecord {
+/// Kubernetes has a separate controller for these evictions, which also acts as the service account `node-controller`
+/// but has its own event source.
+fn eviction_event(pod: ObjectReference, action: &str) -> Action {
     let (namespace, name) = (pod.namespace.as_deref().unwrap_or_default(), pod.name.as_deref().unwrap_or_default());
     let message = format!("{action} Pod {namespace}/{name}");
-    EventRecord { involved_object: pod, warning: false, reason: TAINT_EVICTION_REASON.into(), message }
+    let event = EventRecord { involved_object: pod, warning: false, reason: "TaintManagerEviction".into(), message };
+    Action::EventFrom("taint-eviction-controller", event)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn taint_evictions_have_their_own_source() {
+        let action = eviction_event(ObjectReference::default(), "Marking for deletion");
+        assert!(matches!(action, Action::EventFrom("taint-eviction-controller", _)));
+    }
 }
