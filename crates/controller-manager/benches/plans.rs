@@ -9,6 +9,7 @@ use kybern_client::{codec, typed};
 use kybern_controller_manager::{definitions, extract_fns};
 use kybern_json::{Value, json};
 use kybern_reconcile::def::{ControllerDef, Key};
+use kybern_reconcile::memory::Memory;
 use kybern_reconcile::steady_clock::SteadyClock;
 use kybern_reconcile::view::{PlanContext, Source, View};
 use std::sync::Arc;
@@ -142,7 +143,7 @@ fn measure(def: &ControllerDef, sources: Vec<Source>) -> (Vec<Duration>, usize) 
     let (mut durations, mut step_count) = (Vec::new(), 0);
     for _ in 0..ROUNDS {
         let view = View::new(Arc::clone(&sources));
-        let context = PlanContext { view: &view, now, steady_now: now, failure: None };
+        let context = PlanContext { view: &view, now, steady_now: now, failure: None, memory: &Memory::default() };
         let start = Instant::now();
         let plan = (def.plan)(&context, &Key::new("shop", "web")).expect("a plan");
         durations.push(start.elapsed());

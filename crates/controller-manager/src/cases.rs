@@ -13,6 +13,7 @@ use kybern_client::store::{Item, Store};
 use kybern_client::transport::{AggregatedResources, Resource};
 use kybern_json::{Value, json};
 use kybern_reconcile::def::{ControllerDef, Key};
+use kybern_reconcile::memory::Memory;
 use kybern_reconcile::plan::describe;
 use kybern_reconcile::steady_clock::SteadyClock;
 use kybern_reconcile::view::{PlanContext, Source, View};
@@ -144,7 +145,6 @@ fn controllers(
         false => ("10.42.0.0/22", "10.43.0.0/16"),
     };
     let settings = Settings {
-        clock: Arc::new(FixedClock::new(start_time())),
         cluster_cidr: cluster_cidr.parse().expect("ranges"),
         service_cidr: service_cidr.parse().expect("ranges"),
         peer_ports: tokio::sync::watch::channel(vec![2390]).1,
@@ -222,12 +222,15 @@ fn case_objects(file: &CaseFile, case: &Case) -> Vec<Value> {
     objects
 }
 
-fn run_plan(def: &ControllerDef, file: &CaseFile, case: &Case, at: i64) -> Value {
+fn run_plan(def: &ControllerDef, file: &CaseFile, case: &Case, at: i64, memory: &mut Memory) -> Value {
     let view = View::new(sources(&served_kinds(file), &case_objects(file, case)));
     let now = start_time().saturating_add(jiff::SignedDuration::from_secs(at)).expect("time");
-    let context = PlanContext { view: &view, now, steady_now: now, failure: case.failure.as_deref() };
+    let context = PlanContext { view: &view, now, steady_now: now, failure: case.failure.as_deref(), memory: &*memory };
     match (def.plan)(&context, &parse_key(&case.key)) {
-        Ok(plan) => describe(&plan),
+        Ok(plan) => {
+            *memory = plan.memory();
+            describe(&plan)
+        }
         Err(error) => json!({"error": error.to_string()}),
     }
 }
@@ -250,10 +253,11 @@ fn run_cases(text: &str, name: &str, failures: &mut Vec<String>) -> usize {
         let defs = controllers(&case.metrics, &case.servers, file.dual_stack, &kinds);
         let def = defs.into_iter().find(|d| d.name == file.controller);
         let def = def.unwrap_or_else(|| panic!("{name}: no such controller"));
+        let mut memory = Memory::default();
         for at in &case.before {
-            run_plan(&def, &file, case, *at);
+            run_plan(&def, &file, case, *at, &mut memory);
         }
-        let actual = run_plan(&def, &file, case, case.at);
+        let actual = run_plan(&def, &file, case, case.at, &mut memory);
         if !contains(&actual, &case.want) {
             failures.push(format!("{name}: {}\n  have: {actual}\n  want: {}", case.name, case.want));
         }

@@ -7,8 +7,9 @@
 //! Entry points: [`run`] (on the leader, until it loses leadership), [`roles`] (the permissions of each controller) and
 //! [`definitions`]. All three use the same table.
 //!
-//! Invariants: a plan depends only on the view, the key being reconciled and the time; nothing is written while the
-//! cluster is converged; nothing is polled.
+//! Invariants: a plan depends only on the view, the key being reconciled, the key's memory and the time (the autoscaler
+//! and the pod garbage collector also keep their own state); nothing is written while the cluster is converged; nothing
+//! is polled.
 
 mod admission_watches;
 mod controller_refs;
@@ -32,7 +33,7 @@ pub use controllers::{AUTOSCALER, CLUSTER_DNS, LOAD_BALANCERS};
 use controllers::{Autoscaler, Settings, all_definitions, base_definitions, kind_dependent_definitions};
 pub use extracts::extract_fns;
 use kinds::ServedKinds;
-use kybern_api::environment::{Clock, IdGenerator, SystemClock};
+use kybern_api::environment::{Clock, IdGenerator};
 use kybern_api::kind::{KindDef, ScalePaths};
 use kybern_api::net::ClusterCidrs;
 use kybern_client::informer_factory::SharedInformerFactory;
@@ -169,7 +170,6 @@ pub async fn run(config: Config, cancel: CancellationToken) {
     let permission_watch = runtime.permissions.clone().watch(runtime.informers.clone(), admission_watches::watches());
     tasks.spawn(cancel.clone().run_until_cancelled_owned(permission_watch));
     let settings = Settings {
-        clock: Arc::clone(&runtime.clock),
         cluster_cidr: config.cluster_cidr,
         service_cidr: config.service_cidr,
         peer_ports: config.peer_ports.clone(),
@@ -294,7 +294,6 @@ pub fn definitions() -> Vec<ControllerDef> {
         }
     }
     let settings = Settings {
-        clock: Arc::new(SystemClock::default()),
         cluster_cidr: ClusterCidrs::default(),
         service_cidr: ClusterCidrs::default(),
         peer_ports: watch::channel(Vec::new()).1,

@@ -2,6 +2,7 @@
 //! behalf of controllers.
 
 use crate::events::EventRecorder;
+use crate::memory::Memory;
 use crate::plan::{Action, EventRecord, ObjectRef, OutcomeEvents, Plan, PlanStep, Precondition};
 use futures::{StreamExt, stream};
 use kybern_api::environment::IdGenerator;
@@ -68,6 +69,8 @@ pub struct PlanOutcome {
     pub expectations: Vec<Expectation>,
     /// The reason why the execution stopped, if it did.
     pub failure: Option<PlanFailure>,
+    /// The last value that the plan remembered before it ended, if any.
+    pub memory: Option<Memory>,
 }
 
 impl PlanOutcome {
@@ -105,6 +108,10 @@ impl Executor {
                     self.run_in_rounds(groups.iter().map(Vec::as_slice), &mut outcome.expectations).await
                 }
                 PlanStep::Require(precondition) => self.check_precondition(precondition).await,
+                PlanStep::Remember(memory) => {
+                    outcome.memory = Some(memory.clone());
+                    Ok(())
+                }
             };
             if let Err(failure) = result {
                 outcome.failure = Some(failure);

@@ -11,6 +11,7 @@
 //! Invariants:
 //! - A controller never processes the same key twice at the same time.
 //! - A key is planned again only after the informers show its last plan's writes, so stale views cause no duplicates.
+//! - Plan functions have no side effects. The runtime keeps what they need to remember about a key ([`memory`]).
 //! - Only [`executor`] writes objects, and controllers react to watches instead of polling.
 //! - Retries and replacements of failed objects are rate-limited, whatever a plan asks for ([`queue`], `rate_limit`).
 
@@ -19,6 +20,7 @@ mod event_correlator;
 pub mod events;
 pub mod executor;
 pub mod lease;
+pub mod memory;
 pub mod metrics;
 pub mod plan;
 pub mod queue;

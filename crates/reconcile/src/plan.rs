@@ -1,6 +1,7 @@
 //! A plan: the steps that reconcile a key (usually one object), and when to compute the next plan for that key.
 
 use crate::Error;
+use crate::memory::Memory;
 use crate::view::whole_seconds;
 use k8s_openapi::api::core::v1::ObjectReference;
 use kybern_api::object::Object;
@@ -10,6 +11,8 @@ use kybern_client::write::{DeleteOptions, Propagation};
 use kybern_json::{Value, json};
 use serde::Serialize;
 use smol_str::SmolStr;
+use std::any::Any;
+use std::fmt::Debug;
 use std::time::Duration;
 
 /// Refers to an object, or (with an empty name) to the collection in which it will be created.
@@ -170,6 +173,8 @@ pub enum PlanStep {
     Replace(ReplacementBackoff, Vec<Vec<Action>>),
     /// Continue only if this condition holds. Otherwise the plan ends, and the key is retried soon.
     Require(Precondition),
+    /// Replace the key's memory.
+    Remember(Memory),
 }
 
 /// Determines how repeated replacements of failed objects are delayed.
@@ -196,6 +201,10 @@ impl Plan {
     pub fn none() -> Self {
         Self::default()
     }
+    /// Returns a plan whose first step [remembers](Plan::remember) `value`.
+    pub fn remembering<T: Any + Debug + Default + PartialEq + Send + Sync>(value: T) -> Self {
+        Self { steps: vec![PlanStep::Remember(Memory::new(value))], requeue: None }
+    }
     /// Appends an action.
     pub fn add_action(&mut self, action: impl Into<Option<Action>>) {
         self.steps.extend(action.into().map(PlanStep::Action));
@@ -220,6 +229,19 @@ impl Plan {
     pub fn add_event(&mut self, event: EventRecord) {
         self.add_action(Action::Event(event));
     }
+    /// Appends a step that remembers `value` for the key's next plan. If an earlier step fails, the key keeps its old
+    /// memory. So remember observations before the writes, and remember that an event was recorded after that event.
+    pub fn remember<T: Any + Debug + Default + PartialEq + Send + Sync>(&mut self, value: T) {
+        self.steps.push(PlanStep::Remember(Memory::new(value)));
+    }
+    /// Returns the key's memory after all steps have succeeded.
+    pub fn memory(&self) -> Memory {
+        let last = self.steps.iter().rev().find_map(|step| match step {
+            PlanStep::Remember(memory) => Some(memory),
+            _ => None,
+        });
+        last.cloned().unwrap_or_default()
+    }
     /// Plans the key again after `delay`. If this is called several times, the shortest delay applies.
     pub fn requeue_after(&mut self, delay: Duration) {
         self.requeue = Some(self.requeue.map_or(delay, |d| d.min(delay)));
@@ -236,9 +258,9 @@ impl Plan {
             self.requeue_after(delay);
         }
     }
-    /// Returns true if the plan has no steps.
+    /// Returns true if the plan has no steps, or only remembers a value.
     pub fn is_empty(&self) -> bool {
-        self.steps.is_empty()
+        self.steps.iter().all(|step| matches!(step, PlanStep::Remember(_)))
     }
     /// Returns true if the plan writes Secrets, whose contents must not be logged.
     pub(crate) fn writes_secrets(&self) -> bool {
@@ -252,7 +274,7 @@ impl Plan {
             PlanStep::Action(action) => writes_secret(action),
             PlanStep::Batch(actions) => actions.iter().any(writes_secret),
             PlanStep::Replace(_, groups) => groups.iter().flatten().any(writes_secret),
-            PlanStep::Require(_) => false,
+            PlanStep::Require(_) | PlanStep::Remember(_) => false,
         })
     }
 }
@@ -357,12 +379,13 @@ pub fn time_after(now: jiff::Timestamp, delay: Duration) -> jiff::Timestamp {
     whole_seconds(now).saturating_add(delay).unwrap_or(jiff::Timestamp::MAX)
 }
 
-/// Returns the plan as plain data, for test cases and trace logs.
+/// Returns the plan as plain data, for test cases and trace logs. Omits remembered values.
 pub fn describe(plan: &Plan) -> Value {
     let mut steps: Vec<Value> = plan
         .steps
         .iter()
         .map(|step| match step {
+            PlanStep::Remember(_) => Value::Null,
             PlanStep::Action(action) => describe_action(action),
             PlanStep::Batch(actions) => json!({"batch": actions.iter().map(describe_action).collect::<Vec<_>>()}),
             PlanStep::Replace(_, groups) => {
@@ -383,6 +406,7 @@ pub fn describe(plan: &Plan) -> Value {
                 json!({"require-unchanged": format!("{namespace}: {}", resource.plural)})
             }
         })
+        .filter(|step| !step.is_null())
         .collect();
     if let Some(delay) = plan.requeue {
         steps.push(json!({"requeue": delay.as_secs_f64()}));

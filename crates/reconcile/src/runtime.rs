@@ -3,6 +3,7 @@
 use crate::def::{ControllerDef, Key, KeyFn, Watch};
 use crate::events::EventRecorder;
 use crate::executor::{Executor, PlanFailure, PlanOutcome, wait_for_expectations};
+use crate::memory::Memory;
 use crate::metrics::ControllerMetrics;
 use crate::plan::describe;
 use crate::queue::{UNKNOWN_REVISION, WorkQueue, WorkResult};
@@ -122,6 +123,7 @@ impl Runtime {
             queue: WorkQueue::new(self.metrics.queue(def.name)),
             replacement_limiter: ReplacementLimiter::default(),
             failures: Mutex::default(),
+            memories: Mutex::default(),
             metrics: self.metrics.clone(),
             clock: Arc::clone(&self.clock),
             steady_clock: self.steady_clock.clone(),
@@ -162,6 +164,8 @@ struct Controller {
     replacement_limiter: ReplacementLimiter,
     /// The last failure of each key, which is passed to its next plan.
     failures: Mutex<HashMap<Key, String>>,
+    /// The memory of each key that has any.
+    memories: Mutex<HashMap<Key, Memory>>,
     metrics: ControllerMetrics,
     clock: Arc<dyn Clock>,
     steady_clock: SteadyClock,
@@ -214,9 +218,11 @@ impl Controller {
     async fn reconcile(&self, key: &Key) -> (WorkResult, Option<Duration>) {
         let plan = {
             let failure = self.failures.lock().get(key).cloned();
+            let memory = self.memories.lock().get(key).cloned().unwrap_or_default();
             let view = View::new(Arc::clone(&self.sources));
             let (now, steady_now) = (self.clock.now(), self.steady_clock.now());
-            (self.def.plan)(&PlanContext { view: &view, now, steady_now, failure: failure.as_deref() }, key)
+            let context = PlanContext { view: &view, now, steady_now, failure: failure.as_deref(), memory: &memory };
+            (self.def.plan)(&context, key)
         };
         let mut plan = match plan {
             Ok(plan) => plan,
@@ -227,6 +233,7 @@ impl Controller {
         };
         let has_postponed_replacements = self.replacement_limiter.postpone_excess(key, &mut plan);
         if plan.is_empty() {
+            self.store_memory(key, plan.memory());
             self.clear_failure(key, has_postponed_replacements);
             return (WorkResult::Idle, plan.requeue);
         }
@@ -240,6 +247,15 @@ impl Controller {
         (self.finish_plan(key, outcome, has_postponed_replacements), plan.requeue)
     }
 
+    fn store_memory(&self, key: &Key, memory: Memory) {
+        let mut memories = self.memories.lock();
+        if memory.is_empty() {
+            memories.remove(key);
+        } else {
+            memories.insert(key.clone(), memory);
+        }
+    }
+
     /// Clears the last failure of a key, unless the rate limiter has postponed replacements: the action that failed may
     /// not have been retried yet.
     fn clear_failure(&self, key: &Key, has_postponed_replacements: bool) {
@@ -250,6 +266,9 @@ impl Controller {
 
     fn finish_plan(&self, key: &Key, outcome: PlanOutcome, has_postponed_replacements: bool) -> WorkResult {
         let revisions = outcome.revisions();
+        if outcome.failure.is_none() || outcome.memory.is_some() {
+            self.store_memory(key, outcome.memory.unwrap_or_default());
+        }
         match outcome.failure {
             None => {
                 self.clear_failure(key, has_postponed_replacements);

@@ -3,6 +3,7 @@
 
 use crate::Error;
 use crate::def::Key;
+use crate::memory::Memory;
 use jiff::Timestamp;
 use k8s_openapi::Resource as Kind;
 use kybern_client::informer::Informer;
@@ -113,6 +114,8 @@ pub struct PlanContext<'a> {
     pub steady_now: Timestamp,
     /// The error message from the previous plan for this key, if that plan failed.
     pub failure: Option<&'a str>,
+    /// The value that an earlier plan for this key remembered.
+    pub memory: &'a Memory,
 }
 
 impl PlanContext<'_> {

@@ -38,7 +38,6 @@ use crate::kinds::ServedKinds;
 pub(crate) use autoscaler::Autoscaler;
 pub use autoscaler::NAME as AUTOSCALER;
 pub use cluster_dns::NAME as CLUSTER_DNS;
-use kybern_api::environment::Clock;
 use kybern_api::kind::KindDef;
 use kybern_api::net::ClusterCidrs;
 use kybern_reconcile::def::ControllerDef;
@@ -48,7 +47,6 @@ use tokio::sync::watch;
 
 /// The configuration and external dependencies of controllers.
 pub(crate) struct Settings {
-    pub(crate) clock: Arc<dyn Clock>,
     pub(crate) cluster_cidr: ClusterCidrs,
     pub(crate) service_cidr: ClusterCidrs,
     pub(crate) peer_ports: watch::Receiver<Vec<u16>>,
@@ -93,7 +91,7 @@ pub(crate) fn base_definitions(settings: Settings) -> Vec<ControllerDef> {
         daemonset::def(),
         job::def(),
         job::ttl::def(),
-        cron_job::def(settings.clock),
+        cron_job::def(),
         endpoints::slice_controller(),
         endpoints::endpoints_controller(),
         endpoints::mirroring_controller(),

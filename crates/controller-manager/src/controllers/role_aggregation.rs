@@ -82,6 +82,7 @@ mod tests {
     use super::*;
     use kybern_client::store::Store;
     use kybern_json::json;
+    use kybern_reconcile::memory::Memory;
     use kybern_reconcile::view::Source;
 
     #[test]
@@ -105,7 +106,7 @@ mod tests {
             let item = Item { object: Object { bytes: text.into(), ..parsed }, extract: None };
             let view = View::new(Arc::new([Source::Fixed(typed::resource::<ClusterRole>(), Store::from_iter([item]))]));
             let now = "2030-01-01T00:00:00Z".parse().expect("a time");
-            let context = PlanContext { view: &view, now, steady_now: now, failure: None };
+            let context = PlanContext { view: &view, now, steady_now: now, failure: None, memory: &Memory::default() };
             let changes = plan(&context, &Key::new("", "r")).expect("a plan");
             assert_eq!(changes.is_empty(), keeps_rules, "{rules_manager}");
         }

@@ -16,6 +16,7 @@ use kybern_json::{Value, json};
 use kybern_reconcile::def::{ControllerDef, Key};
 use kybern_reconcile::events::EventRecorder;
 use kybern_reconcile::executor::{Executor, PlanFailure};
+use kybern_reconcile::memory::Memory;
 use kybern_reconcile::plan::{Plan, PlanStep};
 use kybern_reconcile::steady_clock::SteadyClock;
 use kybern_reconcile::view::{PlanContext, Source, View};
@@ -143,8 +144,13 @@ impl Sim {
         let def = self.defs[index].clone();
         for key in self.keys(&def) {
             let view = View::new(self.sources(&def));
-            let context =
-                PlanContext { view: &view, now: self.now, steady_now: self.steady_clock.now(), failure: None };
+            let context = PlanContext {
+                view: &view,
+                now: self.now,
+                steady_now: self.steady_clock.now(),
+                failure: None,
+                memory: &Memory::default(),
+            };
             let plan = (def.plan)(&context, &key).expect("a plan");
             drop(view);
             self.execute(plan, check).await;

@@ -1,6 +1,6 @@
 use super::*;
 use crate::def::PlanFn;
-use crate::plan::{Action, EventRecord, Plan};
+use crate::plan::{Action, EventRecord, ObjectRef, Plan, Precondition};
 use k8s_openapi::api::core::v1::{ConfigMap, Event, ObjectReference};
 use kybern_api::environment::{FixedClock, SystemIdGenerator};
 use kybern_client::memory::MemoryApi;
@@ -120,6 +120,50 @@ async fn the_source_of_events_can_differ_from_the_controller_name() {
     assert_eq!(events[0]["reportingComponent"], "component");
     assert_eq!(events[1]["source"]["component"], "other");
     assert_eq!(events[1]["reportingComponent"], "other");
+}
+
+#[tokio::test(start_paused = true)]
+async fn memory_changes_only_when_the_plan_reaches_the_step() {
+    let transport: Arc<dyn Transport> = Arc::new(MemoryApi::default());
+    let cancel = CancellationToken::new();
+    let runtime = runtime(&transport, &cancel);
+    let recalled: Arc<Mutex<Vec<u32>>> = Arc::default();
+    let log = Arc::clone(&recalled);
+    let plan: PlanFn = Arc::new(move |context, _| {
+        let mut log = log.lock();
+        log.push(context.memory.get::<u32>());
+        let absent = |name: &str| Precondition::Absent {
+            object: ObjectRef::typed::<ConfigMap>("shop", name),
+            uid: SmolStr::default(),
+        };
+        let mut plan = Plan::none();
+        match log.len() {
+            1 => plan.remember(1_u32),
+            2 => {
+                plan.require(absent("web"));
+                plan.remember(2_u32);
+            }
+            3 => {
+                plan.remember(3_u32);
+                plan.require(absent("web"));
+            }
+            4 => {
+                plan.require(absent("other"));
+                plan.remember(4_u32);
+            }
+            // Like the plan for a deleted object.
+            5 => {}
+            _ => return Ok(plan),
+        }
+        plan.requeue_after(Duration::from_secs(1));
+        Ok(plan)
+    });
+    let watches = vec![Watch::primary::<ConfigMap>()];
+    let def = ControllerDef { name: "test", watches, writes: Vec::new(), initial_keys: Vec::new(), workers: 1, plan };
+    create(&Writer::new(transport, "test", 0), "web").await;
+    tokio::spawn(async move { runtime.run(def, cancel).await });
+    tokio::time::sleep(Duration::from_secs(60)).await;
+    assert_eq!(*recalled.lock(), [0, 1, 1, 3, 4, 0]);
 }
 
 #[test]

@@ -18,7 +18,7 @@ use crate::extracts::{NodeExtract, PodExtract};
 use crate::indexes::{PODS_BY_CLAIM, PODS_BY_NODE};
 use attachment::{ATTACHMENTS_BY_NODE, Attachment, AttachmentExtract, csi_volume};
 use detach::DetachDecision;
-use history::{Histories, NodeHistory};
+use history::NodeHistory;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
 use k8s_openapi::api::storage::v1::{CSIDriver, VolumeAttachment, VolumeAttachmentSource, VolumeAttachmentSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -43,7 +43,6 @@ const SUCCESSFUL_ATTACH: &str = "SuccessfulAttachVolume";
 
 /// Returns the controller's definition.
 pub(crate) fn def() -> ControllerDef {
-    let histories = Histories::default();
     ControllerDef {
         name: "attachdetach-controller",
         watches: vec![
@@ -61,7 +60,7 @@ pub(crate) fn def() -> ControllerDef {
         initial_keys: Vec::new(),
         // A single worker, so that an exclusive volume is never attached to two nodes.
         workers: 1,
-        plan: Arc::new(move |context, key| plan(context, key, &histories)),
+        plan: Arc::new(plan),
     }
 }
 
@@ -139,7 +138,7 @@ fn keys_for_driver(delta: &Delta, view: &View) -> Vec<Key> {
 }
 
 /// Plans which volumes to attach to and detach from one node.
-fn plan(context: &PlanContext<'_>, key: &Key, histories: &Histories) -> Result<Plan, Error> {
+fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     let item = context.view.get::<Node>("", &key.name);
     let extract = item.and_then(Item::extract::<NodeExtract>);
     let node = NodeVolumes {
@@ -149,18 +148,20 @@ fn plan(context: &PlanContext<'_>, key: &Key, histories: &Histories) -> Result<P
         needed_volumes: needed_volumes(context.view, &key.name)?,
         attachments: Attachment::of_node(context.view, &key.name, extract),
     };
-    let old_history = histories.get(&key.name);
-    let failures = context.failure.map_or(0, |_| old_history.failures.saturating_add(1));
-    let mut new_history = NodeHistory { failures, ..NodeHistory::default() };
-    let mut plan = Plan::none();
+    let old_history: NodeHistory = context.memory.get();
+    let mut new_history = NodeHistory::default();
+    let (mut plan, mut writes) = (Plan::none(), Plan::none());
     let volumes_to_attach = node.report_problems(context, (&old_history, &mut new_history), &mut plan);
-    node.detach_unneeded_volumes(context, (&old_history, &mut new_history), &mut plan);
+    node.detach_unneeded_volumes(context, (&old_history, &mut new_history), &mut writes);
+    let has_failed = context.failure.is_some() && !volumes_to_attach.is_empty();
+    let failures = if has_failed { old_history.failures.saturating_add(1) } else { 0 };
+    plan.remember(NodeHistory { failures, ..new_history });
+    plan.extend(writes);
     // Do not attach to a node that does not exist: an exclusive volume would stay attached to it while the next pod
     // needs the volume elsewhere.
     if item.is_some() {
         plan.add_batch(node.attach_volumes(volumes_to_attach, failures)?);
     }
-    histories.set(&key.name, new_history);
     Ok(plan)
 }
 

@@ -201,6 +201,7 @@ fn seconds(n: i32) -> Duration {
 mod tests {
     use super::*;
     use kybern_json::{Value, json};
+    use kybern_reconcile::memory::Memory;
 
     /// Simulates one autoscaler and checks its replica count after each step. A step consists of the seconds since the
     /// previous step, the recommendation and the expected replica count.
@@ -213,7 +214,13 @@ mod tests {
             now = now.saturating_add(jiff::SignedDuration::from_secs(*elapsed_seconds)).expect("a time");
             history.observe_replicas(now, current);
             let view = kybern_reconcile::view::View::new([].into());
-            let context = kybern_reconcile::view::PlanContext { view: &view, now, steady_now: now, failure: None };
+            let context = kybern_reconcile::view::PlanContext {
+                view: &view,
+                now,
+                steady_now: now,
+                failure: None,
+                memory: &Memory::default(),
+            };
             let mut status = StatusBuilder::from_stored(&context, &Default::default());
             let size = normalize_replicas(now, current, *proposed, &bounds, &mut history, &mut status);
             assert_eq!(size, *expected, "step {step}");

@@ -8,9 +8,7 @@ use jiff::{SignedDuration, Timestamp};
 use jobs::{ChildJob, SCHEDULED_TIMESTAMP, child_jobs};
 use k8s_openapi::api::batch::v1::{CronJob, CronJobStatus, Job};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
-use kybern_api::environment::Clock;
 use kybern_api::object::Object;
-use kybern_client::store::Delta;
 use kybern_client::typed;
 use kybern_client::write::{DeleteOptions, Propagation};
 use kybern_reconcile::Error;
@@ -18,8 +16,8 @@ use kybern_reconcile::def::{Access, ControllerDef, Key, Watch};
 use kybern_reconcile::plan::{
     Action, EventRecord, ObjectRef, OutcomeEvents, Plan, controller_reference, create, patch_object, reference,
 };
-use kybern_reconcile::view::{PlanContext, View, decode};
-use schedule_changes::ScheduleChanges;
+use kybern_reconcile::view::{PlanContext, decode};
+use schedule_changes::SeenSchedule;
 use std::sync::Arc;
 use times::{CronJobSchedule, DueTime, ScheduleError};
 
@@ -30,19 +28,11 @@ const WARNING: bool = true;
 /// The `warning` argument of `add_event` for an event of type Normal.
 const NORMAL: bool = false;
 
-/// Returns the controller's definition. `clock` provides the times of schedule changes.
-pub(crate) fn def(clock: Arc<dyn Clock>) -> ControllerDef {
-    let schedule_changes = Arc::new(ScheduleChanges::default());
-    let cron_job_keys = {
-        let schedule_changes = Arc::clone(&schedule_changes);
-        move |delta: &Delta, _: &View| -> Vec<Key> {
-            schedule_changes.record(delta, clock.as_ref());
-            delta.latest().map(Key::of).into_iter().collect()
-        }
-    };
+/// Returns the controller's definition.
+pub(crate) fn def() -> ControllerDef {
     ControllerDef {
         name: "cronjob-controller",
-        watches: vec![Watch::mapped::<CronJob>(cron_job_keys), Watch::owned::<Job, CronJob>()],
+        watches: vec![Watch::primary::<CronJob>(), Watch::owned::<Job, CronJob>()],
         writes: vec![
             Access::to::<CronJob>(&["patch", "update"]),
             Access::subresource::<CronJob>("status", &["patch", "update"]),
@@ -51,7 +41,7 @@ pub(crate) fn def(clock: Arc<dyn Clock>) -> ControllerDef {
         ],
         initial_keys: Vec::new(),
         workers: 5,
-        plan: Arc::new(move |context, key| plan(context, key, &schedule_changes)),
+        plan: Arc::new(plan),
     }
 }
 
@@ -69,9 +59,10 @@ struct CronJobSync<'a> {
     requeue_at: Option<Timestamp>,
 }
 
-fn plan(context: &PlanContext<'_>, key: &Key, schedule_changes: &ScheduleChanges) -> Result<Plan, Error> {
+fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     let Some(item) = context.view.get::<CronJob>(&key.namespace, &key.name) else { return Ok(Plan::none()) };
     let cron_job: CronJob = decode(item)?;
+    let schedule = SeenSchedule::update(context, item, &cron_job);
     let mut sync = CronJobSync {
         now: context.now,
         owner: &item.object,
@@ -86,11 +77,13 @@ fn plan(context: &PlanContext<'_>, key: &Key, schedule_changes: &ScheduleChanges
     sync.sync_jobs();
     if item.object.metadata.deletion_timestamp.is_none() {
         if cron_job.spec.suspend != Some(true) {
-            sync.run_schedule(context, schedule_changes.change_time(item))?;
+            sync.run_schedule(context, schedule.change_time(item))?;
         }
         sync.cleanup_finished_jobs();
     }
-    sync.into_plan(context.failure.is_some())
+    let mut plan = Plan::remembering(Some(schedule));
+    plan.extend(sync.into_plan(context.failure.is_some())?);
+    Ok(plan)
 }
 
 impl<'a> CronJobSync<'a> {

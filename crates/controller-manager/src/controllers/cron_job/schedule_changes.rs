@@ -2,36 +2,33 @@
 
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::CronJob;
-use kybern_api::environment::Clock;
-use kybern_client::store::{Delta, Item};
-use kybern_reconcile::def::Key;
-use kybern_reconcile::view::decode;
-use parking_lot::Mutex;
-use std::collections::HashMap;
+use kybern_client::store::Item;
+use kybern_reconcile::view::PlanContext;
 
-/// The revision and the time at which each CronJob's schedule changed. As in Kubernetes, the change itself starts no
-/// Job, but any later write to the CronJob starts one for the new schedule's most recent time.
-#[derive(Default)]
-pub(super) struct ScheduleChanges(Mutex<HashMap<Key, (u64, Timestamp)>>);
+/// A CronJob's schedule as a plan saw it. As in Kubernetes, a change to the schedule itself starts no Job, but any
+/// later write to the CronJob starts one for the new schedule's most recent time.
+#[derive(Debug, Clone, PartialEq)]
+pub(super) struct SeenSchedule {
+    schedule_and_zone: (String, Option<String>),
+    /// The revision and the time at which the latest change was first seen.
+    change: Option<(u64, Timestamp)>,
+}
 
-impl ScheduleChanges {
-    /// Records the change if it affects the schedule. Forgets a CronJob that was deleted.
-    pub(super) fn record(&self, delta: &Delta, clock: &dyn Clock) {
-        let schedule = |item: &Item| decode::<CronJob>(item).ok().map(|c| (c.spec.schedule, c.spec.time_zone));
-        match (&delta.old, &delta.new) {
-            (Some(old), Some(new)) if schedule(old) != schedule(new) => {
-                self.0.lock().insert(Key::of(new), (new.object.revision, clock.now()));
-            }
-            (Some(old), None) => {
-                self.0.lock().remove(&Key::of(old));
-            }
-            _ => {}
-        }
+impl SeenSchedule {
+    /// Returns the current schedule, and notes a change if it differs from the remembered one.
+    pub(super) fn update(context: &PlanContext<'_>, item: &Item, cron_job: &CronJob) -> Self {
+        let schedule_and_zone = (cron_job.spec.schedule.clone(), cron_job.spec.time_zone.clone());
+        let change = match context.memory.get::<Option<Self>>() {
+            Some(seen) if seen.schedule_and_zone == schedule_and_zone => seen.change,
+            Some(_) => Some((item.object.revision, context.now)),
+            None => None,
+        };
+        Self { schedule_and_zone, change }
     }
 
     /// Returns when the schedule changed, if that change is the latest write to `cron_job`.
     pub(super) fn change_time(&self, cron_job: &Item) -> Option<Timestamp> {
-        let (revision, time) = *self.0.lock().get(&Key::of(cron_job))?;
+        let (revision, time) = self.change?;
         (revision == cron_job.object.revision).then_some(time)
     }
 }
@@ -41,10 +38,10 @@ mod tests {
     use super::*;
     use crate::cases::sources;
     use crate::kinds::ServedKinds;
-    use kybern_api::environment::FixedClock;
     use kybern_json::json;
-    use kybern_reconcile::view::{PlanContext, View};
-    use std::sync::Arc;
+    use kybern_reconcile::def::Key;
+    use kybern_reconcile::memory::Memory;
+    use kybern_reconcile::view::View;
 
     #[test]
     fn a_new_schedule_does_not_start_a_job_for_a_time_before_the_change() {
@@ -54,22 +51,19 @@ mod tests {
             let spec = json!({"schedule": schedule, "jobTemplate": {}});
             json!({"apiVersion": "batch/v1", "kind": "CronJob", "metadata": metadata, "spec": spec, "status": {}})
         };
-        let item = |schedule: &str| {
-            let text = cron_job(schedule).to_string();
-            Item { object: kybern_client::codec::parse_object(text.as_bytes()).expect("an object"), extract: None }
+        let plan_at = |now: &str, schedule: &str, memory: &Memory| {
+            let view = View::new(sources(&ServedKinds::default(), &[cron_job(schedule)]));
+            let now: Timestamp = now.parse().expect("a time");
+            let context = PlanContext { view: &view, now, steady_now: now, failure: None, memory };
+            super::super::plan(&context, &Key::new("shop", "tick")).expect("a plan")
         };
-        let view = View::new(sources(&ServedKinds::default(), &[cron_job("0 4 * * *")]));
-        let now = "2030-01-01T12:00:00Z".parse().expect("a time");
-        let context = PlanContext { view: &view, now, steady_now: now, failure: None };
+        let (now, next_run) = ("2030-01-01T12:00:00Z", "2030-01-02T04:00:01Z");
         for (old_schedule, starts_job) in [("0 20 * * *", false), ("0 4 * * *", true)] {
-            let def = super::super::def(Arc::new(FixedClock::new(now)));
-            let delta = Delta { old: Some(item(old_schedule)), new: Some(item("0 4 * * *")) };
-            let keys = (def.watches[0].keys)(&delta, &view);
-            let plan = (def.plan)(&context, &keys[0]).expect("a plan");
+            let memory = plan_at(now, old_schedule, &Memory::default()).memory();
+            let plan = plan_at(now, "0 4 * * *", &memory);
             assert_eq!((!plan.is_empty(), plan.requeue.is_some()), (starts_job, true), "{old_schedule}");
-            assert_eq!((def.plan)(&context, &keys[0]).expect("a plan"), plan, "planning has no side effects");
-            let next_run = PlanContext { now: "2030-01-02T04:00:01Z".parse().expect("a time"), ..context };
-            assert!(!(def.plan)(&next_run, &keys[0]).expect("a plan").is_empty(), "{old_schedule}");
+            assert_eq!(plan_at(now, "0 4 * * *", &memory), plan, "planning has no side effects");
+            assert!(!plan_at(next_run, "0 4 * * *", &plan.memory()).is_empty(), "{old_schedule}");
         }
     }
 }

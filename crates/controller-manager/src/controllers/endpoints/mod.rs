@@ -164,6 +164,8 @@ mod tests {
     use crate::cases::sources;
     use crate::kinds::ServedKinds;
     use kybern_json::{Value, json};
+    use kybern_reconcile::plan::{Plan, describe};
+    use kybern_reconcile::view::PlanContext;
 
     fn node(zone: &str, cpu: &str, heartbeat: &str) -> Option<Item> {
         let ready = json!({"type": "Ready", "status": "True", "lastHeartbeatTime": heartbeat});
@@ -175,6 +177,21 @@ mod tests {
     fn service(name: &str, annotations: Value) -> Value {
         json!({"kind": "Service", "metadata": {"name": name, "namespace": "shop", "annotations": annotations},
             "spec": {"selector": {"app": name}}})
+    }
+
+    #[test]
+    fn disabled_hints_are_reported_until_a_plan_has_succeeded() {
+        let view = View::new(sources(&ServedKinds::default(), &[service("web", json!({}))]));
+        let (def, now) = (slice_controller(), jiff::Timestamp::UNIX_EPOCH);
+        let plan_after = |previous: &Plan| {
+            let context = PlanContext { view: &view, now, steady_now: now, failure: None, memory: &previous.memory() };
+            (def.plan)(&context, &Key::new("shop", "web")).expect("a plan")
+        };
+        let has_event = |plan: &Plan| describe(plan).to_string().contains("TopologyAwareHintsDisabled");
+        let with_hints = Plan::remembering(true);
+        let (first, retry) = (plan_after(&with_hints), plan_after(&with_hints));
+        assert!(has_event(&first) && has_event(&retry));
+        assert!(!has_event(&plan_after(&retry)));
     }
 
     #[test]

@@ -46,12 +46,12 @@ impl<'a> ExistingSlice<'a> {
 
 pub(super) fn plan(context: &PlanContext<'_>, key: &Key, topology: &Topology) -> Result<Plan, Error> {
     let Some(item) = context.view.get::<Service>(&key.namespace, &key.name) else {
-        topology.forget(key);
         return Ok(Plan::none());
     };
     let service: Service = decode(item)?;
+    let had_hints: bool = context.memory.get();
     if !is_managed(&service, &key.namespace) {
-        return Ok(Plan::none());
+        return Ok(Plan::remembering(had_hints));
     }
     let mut existing_slices: BTreeMap<SliceGroup, Vec<ExistingSlice<'_>>> = BTreeMap::new();
     for slice in slices_of(context.view, item) {
@@ -61,15 +61,17 @@ pub(super) fn plan(context: &PlanContext<'_>, key: &Key, topology: &Topology) ->
     let (backends, skipped_backends): (Vec<Backend>, Vec<Backend>) = backends(context.view, item, &service)?
         .into_iter()
         .partition(|backend| publishes_not_ready(&service) || has_node(context.view, backend));
-    let mut events: Vec<EventRecord> = skipped_backends.iter().take(1).map(|b| missing_node_event(item, b)).collect();
+    let events: Vec<EventRecord> = skipped_backends.iter().take(1).map(|b| missing_node_event(item, b)).collect();
     let mut endpoints_by_group = desired_endpoints(context.view, item, &service, &backends);
-    events.extend(topology.add_hints(context.view, item, &families(&service), &mut endpoints_by_group));
+    let (has_hints, hint_events) =
+        topology.add_hints(context.view, item, had_hints, &families(&service), &mut endpoints_by_group);
     let old_endpoints = existing_slices.values().flatten().flat_map(|s| s.slice.endpoints.iter().flatten());
     let old_readiness = (!existing_slices.is_empty()).then(|| readiness(old_endpoints));
     let time = trigger_time(item, &backends, old_readiness.as_ref(), &readiness(endpoints_by_group.values().flatten()));
     let writer = SliceWriter::new(item, controller_reference::<Service>(&item.object), labels(&service));
     let mut plan = plan_writes(&writer.with_trigger_time(time), &service, endpoints_by_group, existing_slices)?;
-    events.into_iter().for_each(|event| plan.add_event(event));
+    events.into_iter().chain(hint_events).for_each(|event| plan.add_event(event));
+    plan.remember(has_hints);
     Ok(plan)
 }
 

@@ -13,7 +13,7 @@ use kybern_reconcile::plan::{EventRecord, reference};
 use kybern_reconcile::view::View;
 use parking_lot::Mutex;
 use smol_str::SmolStr;
-use std::collections::{BTreeMap, HashSet};
+use std::collections::BTreeMap;
 
 /// The annotations that enable the hints. If a Service has both, the first (deprecated) one counts.
 const MODE_ANNOTATIONS: [&str; 2] =
@@ -41,15 +41,13 @@ pub(super) fn is_topology_aware(service: &Item) -> bool {
     mode.is_some_and(|mode| matches!(mode.value.trim_matches('"'), "Auto" | "auto"))
 }
 
-/// The state that the EndpointSlice controller keeps for the hints. The hints themselves depend only on the view.
+/// Caches that save the EndpointSlice controller work. They do not affect the contents of plans.
 #[derive(Default)]
 pub(super) struct Topology {
     /// The shares at one revision of the nodes, so that not every Service has to visit all nodes.
     shares: Mutex<Option<(u64, ZoneShares)>>,
     /// The revision of the nodes when the Services were last requeued.
     requeued_at: Mutex<Option<u64>>,
-    /// The Services that have hints. Events report when this changes.
-    hinted_services: Mutex<HashSet<Key>>,
 }
 
 impl Topology {
@@ -67,38 +65,33 @@ impl Topology {
         view.of::<Service>().lookup(TOPOLOGY_AWARE_SERVICES, None, "").map(Key::of).collect()
     }
 
-    /// Forgets a Service. Returns true if it had hints.
-    pub(super) fn forget(&self, key: &Key) -> bool {
-        self.hinted_services.lock().remove(key)
-    }
-
-    /// Adds the hints if the Service requests them, separately for each IP family. Returns the events to record.
+    /// Adds the hints if the Service requests them, separately for each IP family. Returns true if the Service
+    /// now has hints, and the events to record.
     pub(super) fn add_hints(
         &self,
         view: &View,
         service: &Item,
+        had_hints: bool,
         families: &[bool],
         groups: &mut BTreeMap<SliceGroup, Vec<Endpoint>>,
-    ) -> Vec<EventRecord> {
-        let key = Key::of(service);
-        let had_hints = self.forget(&key);
+    ) -> (bool, Vec<EventRecord>) {
         if !is_topology_aware(service) {
             let disabled = |is_ipv6: &bool| event(service, *is_ipv6, Err("Topology Aware Hints has been disabled"));
-            return if had_hints { families.iter().map(disabled).collect() } else { Vec::new() };
+            return (false, if had_hints { families.iter().map(disabled).collect() } else { Vec::new() });
         }
         let shares = self.zone_shares(view.of::<Node>());
-        let mut events = Vec::new();
+        let (mut has_hints, mut events) = (false, Vec::new());
         for &is_ipv6 in families {
             let endpoints =
                 groups.iter_mut().filter(|(group, _)| group.0 == is_ipv6).flat_map(|(_, all)| all.iter_mut());
             let ready = endpoints.filter(|e| e.conditions.as_ref().is_some_and(|c| c.ready == Some(true)));
             if let Err(cause) = assign_zones(&shares, ready.collect()) {
                 events.push(event(service, is_ipv6, Err(cause.as_str())));
-            } else if self.hinted_services.lock().insert(key.clone()) && !had_hints {
+            } else if !std::mem::replace(&mut has_hints, true) && !had_hints {
                 events.push(event(service, is_ipv6, Ok(())));
             }
         }
-        events
+        (has_hints, events)
     }
 
     fn zone_shares(&self, nodes: &Store) -> ZoneShares {

@@ -16,7 +16,7 @@ pub(crate) mod ttl;
 
 use crate::controller_refs::{claim_objects, watch_claimed};
 use crate::extracts::SelectorExtract;
-use history::JobHistory;
+use history::PodResults;
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::Pod;
 use kybern_client::store::{Delta, Item};
@@ -31,10 +31,9 @@ use sync::JobSync;
 
 /// Returns the controller's definition.
 pub(crate) fn def() -> ControllerDef {
-    let history = Arc::new(JobHistory::default());
     ControllerDef {
         name: "job-controller",
-        watches: vec![watch_jobs(Arc::clone(&history)), watch_pods(Arc::clone(&history))],
+        watches: vec![Watch::mapped::<Job>(keys_for_job), watch_pods()],
         writes: vec![
             Access::to::<Job>(&["patch", "update"]),
             Access::subresource::<Job>("status", &["patch", "update"]),
@@ -43,15 +42,8 @@ pub(crate) fn def() -> ControllerDef {
         ],
         initial_keys: Vec::new(),
         workers: 8,
-        plan: Arc::new(move |context, key| plan(context, key, &history)),
+        plan: Arc::new(plan),
     }
-}
-
-fn watch_jobs(history: Arc<JobHistory>) -> Watch {
-    Watch::mapped::<Job>(move |delta, view| {
-        history.forget_deleted_job(delta);
-        keys_for_job(delta, view)
-    })
 }
 
 /// Returns the keys of the Job itself and of its pods that still have the tracking finalizer. If the Job was deleted or
@@ -63,12 +55,9 @@ fn keys_for_job(delta: &Delta, view: &View) -> Vec<Key> {
 }
 
 /// Returns a watch that maps a pod to its Job's key, or to the pod's own key if no Job will count it.
-fn watch_pods(history: Arc<JobHistory>) -> Watch {
+fn watch_pods() -> Watch {
     let owner_watch = watch_claimed::<Pod, Job>();
     Watch::mapped::<Pod>(move |delta, view| {
-        if let Some(pod) = &delta.new {
-            history.record_pod(pod, view);
-        }
         let mut keys = (owner_watch.keys)(delta, view);
         let key_if_orphan = |pod: &Item| orphan::orphan_key(pod).filter(|_| orphan::is_orphan(pod, view));
         keys.extend(delta.new.as_ref().and_then(key_if_orphan));
@@ -76,7 +65,7 @@ fn watch_pods(history: Arc<JobHistory>) -> Watch {
     })
 }
 
-fn plan(context: &PlanContext<'_>, key: &Key, history: &JobHistory) -> Result<Plan, Error> {
+fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     if orphan::is_pod_key(key) {
         return orphan::plan(context, key);
     }
@@ -91,13 +80,18 @@ fn plan(context: &PlanContext<'_>, key: &Key, history: &JobHistory) -> Result<Pl
         return Ok(Plan::none());
     }
     let (owned_pods, mut ownership_changes) = claim_objects::<Pod, Job>(context.view, &item.object, selector);
+    let results = PodResults::update(context.memory, &item.object.metadata.uid, &owned_pods, &spec);
+    // This is the first step, because the later ones remove the finalizers that keep the pods.
+    let mut plan = Plan::remembering(results.clone());
     if !ownership_changes.is_empty() {
         // Adopt pods first. They are counted once the cache contains their new owner reference.
         set_tracking_finalizers(context.view, &item.object.metadata.uid, &mut ownership_changes);
-        return Ok(ownership_changes);
+        plan.extend(ownership_changes);
+        return Ok(plan);
     }
-    let recorded_results = history.results(&item.object.metadata.uid);
-    JobSync::new(context, &item.object, (&job, spec), owned_pods, recorded_results)?.plan(context.failure.is_some())
+    let sync = JobSync::new(context, &item.object, (&job, spec), owned_pods, results)?;
+    plan.extend(sync.plan(context.failure.is_some())?);
+    Ok(plan)
 }
 
 /// Extends the patches in `ownership_changes` so that they also add the tracking finalizer to adopted pods and remove

@@ -177,6 +177,7 @@ mod tests {
     use crate::kinds::ServedKinds;
     use kybern_json::Value;
     use kybern_reconcile::def::Key;
+    use kybern_reconcile::memory::Memory;
     use kybern_reconcile::plan::PlanStep;
     use kybern_reconcile::view::{PlanContext, View};
 
@@ -198,7 +199,7 @@ mod tests {
         let objects: Vec<Value> = std::iter::once(job).chain((0..3 + MAX_UNCOUNTED_PODS).map(pod)).collect();
         let view = View::new(sources(&ServedKinds::default(), &objects));
         let now = "2030-01-01T00:00:00Z".parse().expect("a time");
-        let context = PlanContext { view: &view, now, steady_now: now, failure: None };
+        let context = PlanContext { view: &view, now, steady_now: now, failure: None, memory: &Memory::default() };
         let plan = (super::super::def().plan)(&context, &Key::new("shop", "work")).expect("a plan");
         let patched_pods: Vec<&ObjectRef> = plan
             .steps

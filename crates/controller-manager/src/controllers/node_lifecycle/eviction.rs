@@ -10,9 +10,8 @@ use kybern_client::typed;
 use kybern_reconcile::Error;
 use kybern_reconcile::plan::{Action, EventRecord, Plan, delete, patch_object, reference, time_after};
 use kybern_reconcile::view::{PlanContext, decode};
-use parking_lot::Mutex;
 use smol_str::SmolStr;
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 fn pods_on_node<'a>(
@@ -50,39 +49,9 @@ pub(super) fn mark_pods_not_ready(context: &PlanContext<'_>, node_name: &str) ->
     Ok(plan)
 }
 
-/// Pods by UID.
-type PodsByUid = BTreeMap<SmolStr, ObjectReference>;
-
-/// For each node, the pods that will be evicted when their toleration expires. They are only remembered to report
+/// The pods of a node that will be evicted when their toleration expires, by UID. They are only remembered to report
 /// cancelled evictions.
-#[derive(Default)]
-pub(super) struct PendingEvictions(Mutex<HashMap<SmolStr, PodsByUid>>);
-
-impl PendingEvictions {
-    pub(super) fn contains(&self, node_name: &str, pod_uid: &str) -> bool {
-        self.0.lock().get(node_name).is_some_and(|pods| pods.contains_key(pod_uid))
-    }
-
-    pub(super) fn forget(&self, node_name: &str) {
-        self.0.lock().remove(node_name);
-    }
-
-    /// Stores a node's pending evictions. Returns an event for each earlier one that is neither pending nor due now.
-    pub(super) fn update(&self, node_name: &str, evictions: &Evictions) -> Plan {
-        let mut by_node = self.0.lock();
-        let previous = by_node.remove(node_name).unwrap_or_default();
-        if !evictions.pending.is_empty() {
-            by_node.insert(node_name.into(), evictions.pending.clone());
-        }
-        let mut plan = Plan::none();
-        for (uid, pod) in previous {
-            if !evictions.pending.contains_key(&uid) && !evictions.due.contains(&uid) {
-                plan.add_action(eviction_event(pod, "Cancelling deletion of"));
-            }
-        }
-        plan
-    }
-}
+pub(super) type PendingEvictions = BTreeMap<SmolStr, ObjectReference>;
 
 /// The evictions on one node.
 #[derive(Default)]
@@ -92,7 +61,22 @@ pub(super) struct Evictions {
     /// The UIDs of the pods that do not tolerate the taints or whose toleration has expired.
     due: BTreeSet<SmolStr>,
     /// The pods whose toleration expires later.
-    pending: PodsByUid,
+    pending: PendingEvictions,
+}
+
+impl Evictions {
+    /// Returns a plan that records an event for each `previous` eviction that is neither pending nor due now, and then
+    /// remembers the pending ones.
+    pub(super) fn report_cancellations(&self, previous: PendingEvictions) -> Plan {
+        let mut plan = Plan::none();
+        for (uid, pod) in previous {
+            if !self.pending.contains_key(&uid) && !self.due.contains(&uid) {
+                plan.add_action(eviction_event(pod, "Cancelling deletion of"));
+            }
+        }
+        plan.remember(self.pending.clone());
+        plan
+    }
 }
 
 /// Returns the evictions that the NoExecute `taints` of a node require.

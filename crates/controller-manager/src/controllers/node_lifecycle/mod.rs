@@ -30,14 +30,12 @@ pub(super) const NODE_MONITOR_GRACE_PERIOD: Duration = Duration::from_secs(50);
 
 /// Returns the controller's definition.
 pub(crate) fn def() -> ControllerDef {
-    let pending = Arc::new(PendingEvictions::default());
-    let watch_pending = Arc::clone(&pending);
     ControllerDef {
         name: "node-controller",
         watches: vec![
             Watch::mapped::<Node>(keys_for_node),
             Watch::mapped::<Lease>(keys_for_lease),
-            Watch::mapped::<Pod>(move |delta, view| keys_for_pod(delta, view, &watch_pending)).indexed(PODS_BY_NODE),
+            Watch::mapped::<Pod>(keys_for_pod).indexed(PODS_BY_NODE),
         ],
         writes: vec![
             Access::to::<Node>(&["update", "patch"]),
@@ -47,7 +45,7 @@ pub(crate) fn def() -> ControllerDef {
         ],
         initial_keys: Vec::new(),
         workers: 4,
-        plan: Arc::new(move |context, key| plan(context, key, &pending)),
+        plan: Arc::new(plan),
     }
 }
 
@@ -76,25 +74,20 @@ fn keys_for_lease(delta: &Delta, view: &View) -> Vec<Key> {
     if is_renewal && is_ready() { Vec::new() } else { vec![Key::new("", lease.object.metadata.name.clone())] }
 }
 
-/// When a pod is assigned to a node that is not ready or has NoExecute taints, returns that node's key. Later changes
-/// to the node are handled by `keys_for_node`. Also returns the node's key if a pod that awaits its eviction is deleted
-/// or gets a new spec, because that may cancel the eviction.
-fn keys_for_pod(delta: &Delta, view: &View, pending: &PendingEvictions) -> Vec<Key> {
-    let node_name = |i: &Item| i.extract::<PodExtract>().map(|pod| pod.node.clone()).filter(|n| !n.is_empty());
-    let (old_node, new_node) = (delta.old.as_ref().and_then(node_name), delta.new.as_ref().and_then(node_name));
-    if let (Some(old), Some(name)) = (&delta.old, &old_node)
-        && delta.new.as_ref().is_none_or(|new| new.object.metadata.generation != old.object.metadata.generation)
-        && pending.contains(name, &old.object.metadata.uid)
-    {
-        return [old_node, new_node].into_iter().flatten().map(|node| Key::new("", node)).collect();
-    }
-    if old_node == new_node {
+/// Returns the key of a pod's node if the node is not ready or has NoExecute taints, and the pod was assigned to it,
+/// was deleted or got a new spec. The last two may cancel its eviction. Changes to the node are handled by
+/// `keys_for_node`.
+fn keys_for_pod(delta: &Delta, view: &View) -> Vec<Key> {
+    let [old, new] = [&delta.old, &delta.new].map(|pod| {
+        let pod = pod.as_ref()?;
+        Some((&pod.extract::<PodExtract>()?.node, pod.object.metadata.generation))
+    });
+    if old == new {
         return Vec::new();
     }
-    let Some(name) = new_node else { return Vec::new() };
     let needs_eviction_check = |n: &NodeExtract| !n.ready || n.taints.iter().any(|t| t.effect == "NoExecute");
-    let extract = view.get::<Node>("", &name).and_then(Item::extract::<NodeExtract>);
-    if extract.is_some_and(needs_eviction_check) { vec![Key::new("", name)] } else { Vec::new() }
+    let nodes = [old, new].into_iter().flatten().filter_map(|(name, _)| view.get::<Node>("", name));
+    nodes.filter(|node| node.extract::<NodeExtract>().is_some_and(needs_eviction_check)).map(Key::of).collect()
 }
 
 fn report_removal(name: &str) -> Plan {
@@ -113,13 +106,12 @@ fn report_removal(name: &str) -> Plan {
     plan
 }
 
-fn plan(context: &PlanContext<'_>, key: &Key, pending: &PendingEvictions) -> Result<Plan, Error> {
+fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     if key.is_deletion() {
         return Ok(report_removal(&key.name));
     }
     let Some(item) = context.view.get::<Node>("", &key.name).filter(|n| n.object.metadata.deletion_timestamp.is_none())
     else {
-        pending.forget(&key.name);
         return Ok(Plan::none());
     };
     let node: Node = decode(item)?;
@@ -162,7 +154,9 @@ fn plan(context: &PlanContext<'_>, key: &Key, pending: &PendingEvictions) -> Res
     // Cancellations are reported only once. They therefore wait until the taints are stored, and precede the writes,
     // which may fail and end the plan.
     let are_taints_stored = no_execute_taints == taints::no_execute_taints(&node);
-    let mut full_plan = if are_taints_stored { pending.update(&key.name, &evictions) } else { Plan::none() };
+    let pending: PendingEvictions = context.memory.get();
+    let mut full_plan =
+        if are_taints_stored { evictions.report_cancellations(pending) } else { Plan::remembering(pending) };
     full_plan.extend(plan);
     full_plan.extend(evictions.plan);
     Ok(full_plan)
@@ -174,10 +168,11 @@ mod tests {
     use crate::cases::sources;
     use crate::kinds::ServedKinds;
     use kybern_json::{Value, json};
+    use kybern_reconcile::memory::Memory;
     use kybern_reconcile::plan::describe;
 
     /// Plans a node that has one pod, and returns the events.
-    fn events(pending: &PendingEvictions, is_tainted: bool, toleration_seconds: Option<i64>) -> Vec<Value> {
+    fn events(pending: &mut Memory, is_tainted: bool, toleration_seconds: Option<i64>) -> Vec<Value> {
         let taint = json!({"key": "own", "effect": "NoExecute", "timeAdded": "2030-01-01T00:00:00Z"});
         let taints = if is_tainted { vec![taint] } else { Vec::new() };
         let toleration = json!({"key": "own", "operator": "Exists", "tolerationSeconds": toleration_seconds});
@@ -191,8 +186,10 @@ mod tests {
         ];
         let view = View::new(sources(&ServedKinds::default(), &objects));
         let now: jiff::Timestamp = "2030-01-01T00:00:10Z".parse().expect("a time");
-        let context = PlanContext { view: &view, now, steady_now: now, failure: None };
-        let steps = describe(&plan(&context, &Key::new("", "n1"), pending).expect("a plan"));
+        let context = PlanContext { view: &view, now, steady_now: now, failure: None, memory: &*pending };
+        let plan = plan(&context, &Key::new("", "n1")).expect("a plan");
+        *pending = plan.memory();
+        let steps = describe(&plan);
         steps.as_array().expect("steps").iter().map(|step| step["event"].clone()).filter(|e| !e.is_null()).collect()
     }
 
@@ -203,11 +200,11 @@ mod tests {
             (true, None, "Normal TaintManagerEviction: Cancelling deletion of Pod shop/p"),
             (true, Some(5), "Normal TaintManagerEviction: Marking for deletion Pod shop/p"),
         ] {
-            let pending = PendingEvictions::default();
-            assert!(events(&pending, true, Some(300)).is_empty());
-            assert!(events(&pending, true, Some(300)).is_empty());
-            assert_eq!(events(&pending, is_tainted, toleration_seconds), vec![json!(expected)]);
-            assert!(events(&pending, false, Some(300)).is_empty());
+            let mut pending = Memory::default();
+            assert!(events(&mut pending, true, Some(300)).is_empty());
+            assert!(events(&mut pending, true, Some(300)).is_empty());
+            assert_eq!(events(&mut pending, is_tainted, toleration_seconds), vec![json!(expected)]);
+            assert!(events(&mut pending, false, Some(300)).is_empty());
         }
     }
 }
