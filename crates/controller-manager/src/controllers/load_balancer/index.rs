@@ -1,5 +1,5 @@
 //! Indexes the load balancers by the ports and addresses for which they compete, so that a change to one of them
-//! requeues only those that it can affect.
+//! requeues only those that it can affect, and a plan decodes only its competitors.
 
 use super::pools::{is_pool_service, read_pools, requested_addresses};
 use super::{assigned_addresses, service_ports};
@@ -12,11 +12,12 @@ use kybern_reconcile::view::{View, decode};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use smol_str::{SmolStr, format_smolstr};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
 use std::net::IpAddr;
 
 /// The Services that this controller manages. Each is listed under `ALL`, under its port numbers, under its assigned
-/// addresses, and possibly under `WAITING`.
+/// addresses, under the `request_value` of the addresses that it requests, and possibly under `WAITING`.
 pub(super) const MANAGED_SERVICES: Index = Index::Computed { name: "managed-load-balancer", values: index_values };
 const ALL: &str = "all";
 /// The index value of the Services that have fewer addresses than IP families.
@@ -26,10 +27,12 @@ const WAITING: &str = "waiting";
 /// locked, so it does not decode whole Services.
 #[derive(Default)]
 struct RawFields<'a> {
+    annotations: &'a str,
     type_: &'a str,
     class: &'a str,
     ports: &'a str,
     ip_families: &'a str,
+    load_balancer_ip: &'a str,
     load_balancer: &'a str,
 }
 
@@ -39,10 +42,12 @@ impl<'a> RawFields<'a> {
         let mut fields = Self::default();
         for (parent, member) in nested_members(std::str::from_utf8(&item.object.bytes).ok()?) {
             match (&*parent, &*member.name) {
+                ("metadata", "annotations") => fields.annotations = member.value,
                 ("spec", "type") => fields.type_ = member.value,
                 ("spec", "loadBalancerClass") => fields.class = member.value,
                 ("spec", "ports") => fields.ports = member.value,
                 ("spec", "ipFamilies") => fields.ip_families = member.value,
+                ("spec", "loadBalancerIP") => fields.load_balancer_ip = member.value,
                 ("status", "loadBalancer") => fields.load_balancer = member.value,
                 _ => {}
             }
@@ -73,7 +78,30 @@ fn index_values(item: &Item) -> Vec<SmolStr> {
     }
     values.extend(parse_or_default::<Vec<PortView>>(fields.ports).iter().map(|p| format_smolstr!("{}", p.port)));
     values.extend(addresses.iter().map(|address| format_smolstr!("{address}")));
+    let mut request = Service::default();
+    request.metadata.annotations = parse_or_default(fields.annotations);
+    request.spec.get_or_insert_default().load_balancer_ip = parse_or_default(fields.load_balancer_ip);
+    values.extend(requested_addresses(&request).unwrap_or_default().into_iter().map(request_value));
     values
+}
+
+fn request_value(address: IpAddr) -> SmolStr {
+    format_smolstr!("requests {address}")
+}
+
+/// Returns the load balancers other than `item` that have one of these port numbers or assigned addresses, ordered by
+/// namespace and name.
+pub(super) fn competitors<'a>(view: &'a View, item: &Item, values: impl IntoIterator<Item: Display>) -> Vec<&'a Item> {
+    let services = view.of::<Service>();
+    let listed = values.into_iter().flat_map(|value| services.lookup(MANAGED_SERVICES, None, &value.to_string()));
+    let mut by_key: BTreeMap<Key, &Item> = listed.map(|other| (Key::of(other), other)).collect();
+    by_key.remove(&Key::of(item));
+    by_key.into_values().collect()
+}
+
+/// Returns true if a load balancer other than `item` has or requests the address.
+pub(super) fn is_claimed_by_other(view: &View, item: &Item, address: IpAddr) -> bool {
+    !competitors(view, item, [format_smolstr!("{address}"), request_value(address)]).is_empty()
 }
 
 /// Returns true if this controller assigns the Service's addresses.
@@ -150,6 +178,18 @@ mod tests {
 
     fn view_of(objects: &[Value]) -> View {
         View::new(sources(&ServedKinds::default(), objects))
+    }
+
+    #[test]
+    fn an_address_is_claimed_by_the_services_that_have_or_request_it() {
+        let [mut by_spec, mut by_annotation] = ["a", "b"].map(|name| service(name, POOL_CLASS, 80, None));
+        by_spec["spec"]["loadBalancerIP"] = json!("192.0.2.2");
+        by_annotation["metadata"]["annotations"] = json!({"kybern.io/load-balancer-ips": "192.0.2.3"});
+        let assigned = service("c", POOL_CLASS, 80, Some("192.0.2.1"));
+        let view = view_of(&[by_spec, by_annotation, assigned, service("web", POOL_CLASS, 80, Some("192.0.2.4"))]);
+        let web = view.get::<Service>("shop", "web").expect("the Service");
+        let is_claimed = |host: u8| is_claimed_by_other(&view, web, IpAddr::from([192, 0, 2, host]));
+        assert_eq!([1, 2, 3, 4, 5].map(is_claimed), [true, true, true, false, false]);
     }
 
     #[test]

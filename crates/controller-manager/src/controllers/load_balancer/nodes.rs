@@ -2,9 +2,9 @@
 //! the nodes that have an endpoint. At most one Service can use a given port on the nodes, and ports that the nodes
 //! need for themselves cannot be used at all.
 
+use super::index::competitors;
 use super::{
-    AddressResult, assigned_addresses, has_ip_family, has_local_traffic_policy, managed_services, pools,
-    reserved_ports, service_ports,
+    AddressResult, assigned_addresses, has_ip_family, has_local_traffic_policy, pools, reserved_ports, service_ports,
 };
 use crate::controllers::ingress;
 use k8s_openapi::api::core::v1::{Node, Service};
@@ -74,7 +74,7 @@ fn port_owner(
         (assigned_addresses(s).is_empty(), created, i.object.metadata.key())
     };
     let own_rank = rank(item, service);
-    for other in managed_services(view).filter(|o| o.object.metadata.uid != item.object.metadata.uid) {
+    for other in competitors(view, item, service_ports(service).map(|(port, _)| port)) {
         let other_service: Service = decode(other)?;
         let shared_port = service_ports(&other_service).find(|p| service_ports(service).any(|port| port == *p));
         if let Some((port, protocol)) = shared_port

@@ -2,9 +2,8 @@
 //! or else keeps its current one, or else gets the first free one. An address normally belongs to one Service, but
 //! Services that all request the same address share it if their ports differ.
 
-use super::{
-    AddressResult, assigned_addresses, has_ip_family, has_local_traffic_policy, managed_services, service_ports,
-};
+use super::index::{competitors, is_claimed_by_other};
+use super::{AddressResult, assigned_addresses, has_ip_family, has_local_traffic_policy, service_ports};
 use crate::extracts::NodeExtract;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ConfigMap, Node, Service};
@@ -117,19 +116,19 @@ impl Claimant {
 /// Returns a Service's addresses from the pools: one for each of its IP families, if available.
 pub(super) fn addresses(view: &View, item: &Item, config: &(Pools, Vec<String>)) -> Result<AddressResult, Error> {
     let this_claimant = Claimant::from_item(item)?;
-    let mut others = Vec::new();
-    for other in managed_services(view).filter(|o| o.object.metadata.uid != item.object.metadata.uid) {
-        others.push(Claimant::from_item(other)?);
-    }
+    let holders = competitors(view, item, this_claimant.assigned.iter().chain(&this_claimant.requested));
+    let others = holders.into_iter().map(Claimant::from_item).collect::<Result<Vec<_>, _>>()?;
     let nodes = view.of::<Node>().iter().filter_map(|i| i.extract::<NodeExtract>());
     let node_addresses: BTreeSet<IpAddr> = nodes.flat_map(|n| &n.addresses).filter_map(|a| a.parse().ok()).collect();
-    Ok(choose_addresses(&this_claimant, &others, &node_addresses, config))
+    let is_taken = |address: IpAddr| node_addresses.contains(&address) || is_claimed_by_other(view, item, address);
+    Ok(choose_addresses(&this_claimant, &others, is_taken, config))
 }
 
+/// Chooses the addresses. `other_services` are those that have an address that `claimant` has or requests.
 fn choose_addresses(
     claimant: &Claimant,
     other_services: &[Claimant],
-    node_addresses: &BTreeSet<IpAddr>,
+    is_taken: impl Fn(IpAddr) -> bool,
     (pools, config_errors): &(Pools, Vec<String>),
 ) -> AddressResult {
     let config_map = format!("the config map {}/{}", POOLS_CONFIG_MAP.0, POOLS_CONFIG_MAP.1);
@@ -152,8 +151,6 @@ fn choose_addresses(
     // While the ConfigMap has errors, Services keep their addresses, because an address may come from one of the
     // invalid lines.
     let is_usable = |a: IpAddr| ranges.iter().any(|r| r.contains(a)) || !config_errors.is_empty();
-    let claimed_addresses = other_services.iter().flat_map(|other| other.assigned.iter().chain(&other.requested));
-    let taken_addresses: BTreeSet<IpAddr> = claimed_addresses.chain(node_addresses).copied().collect();
     for is_ipv6 in [false, true] {
         if addresses.iter().any(|a| a.is_ipv6() == is_ipv6) {
             continue;
@@ -166,8 +163,7 @@ fn choose_addresses(
         let kept_address =
             current_addresses.find(|a| is_usable(*a) && claimant.conflicting_owner(other_services, *a).is_none());
         let candidates = ranges.iter().filter(|r| r.is_ipv6() == is_ipv6).flat_map(AddressRange::addresses);
-        let first_free =
-            || candidates.take_while(|a| has_ip_family(&claimant.service, *a)).find(|a| !taken_addresses.contains(a));
+        let first_free = || candidates.take_while(|a| has_ip_family(&claimant.service, *a)).find(|a| !is_taken(*a));
         addresses.extend(kept_address.or_else(first_free));
     }
     if addresses.is_empty() {
