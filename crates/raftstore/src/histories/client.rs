@@ -141,6 +141,14 @@ impl Client {
         self.transaction(Vec::new(), Vec::new())
     }
 
+    /// Returns a transaction that only overwrites this client's marker, which is a lease renewal if markers are
+    /// configured as leases. Half of the time, it is conditional on the marker's last known revision, like a node's.
+    pub(crate) fn renewal_request(&mut self) -> Request {
+        let known_revision = self.key_revisions.get(&self.marker_key).copied().filter(|_| self.random.one_in(2));
+        let guard = known_revision.map(|revision| Guard::Revision(self.marker_key.clone(), revision));
+        self.transaction(guard.into_iter().collect(), Vec::new())
+    }
+
     fn record_revisions(&mut self, response: Option<&Response>) {
         let key_values: Vec<_> = match response {
             Some(Response::Written(Ok(TxnOutcome::Applied { changed, .. }))) => changed.iter().flatten().collect(),
@@ -161,7 +169,7 @@ impl Client {
         let key = self.random_key();
         let known_revision = self.key_revisions.get(&key).copied().unwrap_or(1);
         let prefix = if self.random.one_in(2) { key.clone() } else { Bytes::from_static(KEY_PREFIX.as_bytes()) };
-        match self.random.below(20) {
+        match self.random.below(26) {
             0..=4 => Request::Read(prefix),
             5..=6 => Request::ReadStale(prefix),
             7 => {
@@ -177,7 +185,8 @@ impl Client {
                 let second_key = format!("{KEY_PREFIX}pair").into();
                 self.put_keys(Vec::new(), &[key, second_key])
             }
-            _ => self.put_keys(Vec::new(), &[key]),
+            18..=19 => self.put_keys(Vec::new(), &[key]),
+            _ => self.renewal_request(),
         }
     }
 

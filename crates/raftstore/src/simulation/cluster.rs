@@ -6,7 +6,7 @@ use super::network::{Network, SimulatedConnector};
 use crate::config::{Config, ElectionTiming, LogLimits};
 use crate::disk::Database;
 use crate::disk_space::{DiskReserve, DiskUsage};
-use crate::histories::{Endpoint, Request, Response, execute};
+use crate::histories::{Endpoint, MARKER_PREFIX, Request, Response, execute};
 use crate::metrics::Metrics;
 use crate::model::{Revision, WatchItem};
 use crate::node::{Platform, RaftStore};
@@ -153,7 +153,8 @@ impl Cluster {
             log: if is_witness { LogLimits::for_witness(usage(false)) } else { self.log_limits },
             reserve: DiskReserve::default(),
             disk_probe: Arc::new(move |_| Ok(usage(probed_disk.is_full()))),
-            lease_prefixes: Vec::new(),
+            // The clients renew their markers like leases.
+            lease_prefixes: vec![MARKER_PREFIX.into()],
         };
         let store = RaftStore::start_on(platform, config).await.expect("the member starts");
         let database = Arc::downgrade(&database);

@@ -5,9 +5,12 @@ use super::cluster::{Cluster, Run};
 use super::faults::start_members;
 use super::tests::{REPORT_PREFIX, run_as_child, run_in_simulated_time};
 use crate::config::LogLimits;
-use crate::model::{Op, Txn};
+use crate::histories::{Client, Recorder, Response};
+use crate::model::{Op, Txn, TxnOutcome};
 use crate::purge::persisted_index;
+use crate::renewals::HOLD_TIME;
 use crate::store::Store;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -107,6 +110,22 @@ fn an_idle_server_flushes_every_two_hours() {
             assert!(flushed_index() < applied_index, "flush {round} came early");
             sleep(2 * margin).await;
             assert!(flushed_index() >= applied_index, "flush {round} is missing");
+        }
+    });
+}
+
+/// The runs with random faults cover held renewals only as long as this holds.
+#[test]
+fn the_leader_holds_the_renewals_of_simulated_clients() {
+    run_scenario("the_leader_holds_the_renewals_of_simulated_clients", async {
+        let (_cluster, leader, followers) = start_three_servers().await;
+        let mut client = Client::new(Arc::new(Recorder::new()), 0, SEED, Duration::ZERO);
+        // The first write creates the marker, so it is not a renewal.
+        for (member, is_held) in [(&leader, false), (&leader, true), (&followers[0], true)] {
+            let (start, request) = (Instant::now(), client.renewal_request());
+            let response = client.send(member, request).await;
+            assert!(matches!(response, Some(Response::Written(Ok(TxnOutcome::Applied { .. })))), "{response:?}");
+            assert_eq!(start.elapsed() >= HOLD_TIME, is_held, "member {}: {:?}", member.id, start.elapsed());
         }
     });
 }
