@@ -113,6 +113,7 @@ fn main() -> anyhow::Result<()> {
         Task::Optimize(args) => optimize::build(&args).map(|binary| println!("{}", binary.display())),
         Task::Package(args) => package::run(args),
         Task::Bench { case: bench::Case::Api, seconds, .. } => bench::api(seconds),
+        Task::Bench { case: bench::Case::Cpu, seconds, .. } => bench::cpu(seconds),
         Task::Bench { case: bench::Case::Node, .. } => bench::node(),
         Task::Bench { case: bench::Case::Identity, .. } => bench::identity(),
         Task::Bench { case: bench::Case::Network, .. } => bench::network(),

@@ -1,10 +1,10 @@
 //! Measures creates, gets, patches and applies over many connections, then runs the benchmarks in [`super::lists`] and
 //! [`super::watches`].
 
-use super::client::ApiClient;
+use super::client::{ApiClient, Watch};
 use super::cluster::Cluster;
 use super::etcd::MachineSpeed;
-use super::{lists, print_row, process, watches};
+use super::{RUNS, lists, median_of, print_row, process, watches};
 use anyhow::Result;
 use bytes::Bytes;
 use futures::future::try_join_all;
@@ -45,17 +45,30 @@ pub(crate) async fn run(cluster: &Cluster, api: &ApiClient, speed: MachineSpeed,
 }
 
 /// Measures the CPU time per request in a cluster with a single server. Unlike throughput, CPU time is hardly affected
-/// by other work on the machine.
-pub(crate) async fn measure_cpu_time(cluster: &Cluster, api: &ApiClient, duration: Duration) -> Result<()> {
-    create_namespace(api, "bench").await?;
-    let [creates, gets, patches] = measure_pods(&cluster.server_pids()?, api, duration, &Arc::default()).await?;
-    for (label, load, target) in
-        [("pod create", creates, "<= 150 us"), ("pod get", gets, "<= 50 us"), ("merge-patch", patches, "<= 150 us")]
-    {
-        let details = format!("{target}   at {:.0}/s", load.rate);
-        print_row(&format!("CPU time of a {label}, kernel included"), format!("{:.0} us", load.cpu_time), &details);
+/// by other work on the machine. Each run has a new cluster.
+pub(crate) async fn measure_cpu_time(duration: Duration) -> Result<()> {
+    let mut runs = Vec::new();
+    for _ in 0..RUNS {
+        let cluster = Cluster::create(1, 0)?;
+        let api = ApiClient::from_cluster(&cluster)?;
+        create_namespace(&api, "bench").await?;
+        wait_for_service_account(&api).await?;
+        runs.push(measure_pods(&cluster.server_pids()?, &api, duration, &Arc::default()).await?);
+    }
+    for (i, (label, target)) in [("pod create", 150), ("pod get", 50), ("merge-patch", 150)].into_iter().enumerate() {
+        let times: Vec<String> = runs.iter().map(|run| format!("{:.0}", run[i].cpu_time)).collect();
+        print_row(
+            &format!("CPU time of a {label}, kernel included"),
+            format!("{:.0} us", median_of(&runs, |run| run[i].cpu_time)),
+            &format!("<= {target} us   at {:.0}/s; runs: {}", median_of(&runs, |run| run[i].rate), times.join(", ")),
+        );
     }
     Ok(())
+}
+
+/// Waits for the namespace's default service account, without which older releases reject pods.
+async fn wait_for_service_account(api: &ApiClient) -> Result<()> {
+    Watch::open(api, "/api/v1/namespaces/bench/serviceaccounts?watch=1&timeoutSeconds=30").await?.next().await.map(drop)
 }
 
 pub(super) async fn create_namespace(api: &ApiClient, name: &str) -> Result<()> {

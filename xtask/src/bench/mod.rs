@@ -54,6 +54,8 @@ fn median_of<R>(runs: &[R], metric: impl Fn(&R) -> f64) -> f64 {
 pub enum Case {
     /// Startup time, memory, requests, lists and watches in a small cluster
     Api,
+    /// Only the last part of `api`: the CPU time per request of a single server
+    Cpu,
     /// Pod start times on a real node, compared with the container runtime alone, and the cost of CSI volumes
     Node,
     /// Many nodes and pods, simulated
@@ -97,20 +99,26 @@ pub fn api(seconds: u64) -> Result<()> {
     runtime.block_on(load::run(&cluster, &api, speed, duration))?;
     process::print_memory(&cluster, "after the load")?;
     drop(cluster);
-    println!("\na single server");
-    let cluster = Cluster::create(1, 0)?;
-    let api = ApiClient::from_cluster(&cluster)?;
-    runtime.block_on(load::measure_cpu_time(&cluster, &api, duration))
+    cpu(seconds)
 }
 
-/// Measures a cluster with one server and one node: starting pods one at a time, starting a hundred at once, the cost
-/// of idle pods, and pods with CSI volumes.
+/// Measures the CPU time per request of a single server. `seconds` is the duration of each load test.
+///
+/// # Errors
+/// Fails if the cluster cannot be created or a request is rejected.
+pub fn cpu(seconds: u64) -> Result<()> {
+    println!("\na single server");
+    runtime()?.block_on(load::measure_cpu_time(Duration::from_secs(seconds)))
+}
+
+/// Measures one node: starting pods one at a time, starting a hundred at once, the cost of idle pods, and pods with CSI
+/// volumes.
 ///
 /// # Errors
 /// Fails if the cluster cannot be created or a request is rejected.
 pub fn node() -> Result<()> {
     let runtime = runtime()?;
-    let cluster = Cluster::create(1, 1)?;
+    let cluster = Cluster::create(1, 2)?;
     let api = ApiClient::from_cluster(&cluster)?;
     node::run(&runtime, &cluster, &api)?;
     drop(cluster);

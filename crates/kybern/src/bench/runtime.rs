@@ -38,8 +38,8 @@ pub fn run(args: &RuntimeArgs) -> Result<()> {
         client.cgroups.remove_all()?;
         measurement
     });
-    std::fs::remove_dir_all(&temp_dir).with_context(|| format!("cannot remove {}", temp_dir.display()))?;
-    result
+    let cleanup = std::fs::remove_dir_all(&temp_dir).with_context(|| format!("cannot remove {}", temp_dir.display()));
+    result.and(cleanup)
 }
 
 async fn measure(client: &RuntimeClient, args: &RuntimeArgs) -> Result<()> {
