@@ -245,6 +245,10 @@ impl Transport for HttpTransport {
         Ok(codec::parse_object(&self.get_body(&path).await?)?)
     }
 
+    async fn get_target(&self, target: &Target) -> Result<Object, Status> {
+        Ok(codec::parse_object(&self.get_body(&target_path(target)).await?)?)
+    }
+
     async fn list(&self, resource: &Resource, selection: &Selection) -> Result<List, Status> {
         list_pages(resource, selection, |path| async move { self.get_body(&path).await }).await
     }
@@ -270,10 +274,16 @@ impl Transport for HttpTransport {
             Write::Patch(media_type, body) => (Method::PATCH, media_type, body),
             Write::Delete(body) => (Method::DELETE, "application/json", body),
         };
-        let mut path = object_path(&target.resource, &target.namespace, &target.name, &target.subresource);
-        push_query(&mut path, target.query.iter().map(|(k, v)| (k.as_str(), v.as_str())));
+        let path = target_path(target);
         self.execute(ApiRequest { method, path: &path, media_type, body }).await
     }
+}
+
+/// Returns the URL path and query for a target.
+fn target_path(target: &Target) -> String {
+    let mut path = object_path(&target.resource, &target.namespace, &target.name, &target.subresource);
+    push_query(&mut path, target.query.iter().map(|(k, v)| (k.as_str(), v.as_str())));
+    path
 }
 
 /// Splits a body into lines and decodes each as a watch event.
@@ -336,6 +346,9 @@ where
 /// Returns the escaped URL path of an object or its subresource.
 pub fn object_path(resource: &Resource, namespace: &str, name: &str, subresource: &str) -> String {
     let mut path = resource.path(namespace);
+    // The plural must be escaped too: in the external metrics API, it is a metric name that a user has chosen.
+    path.truncate(path.len() - resource.plural.len());
+    path.extend(utf8_percent_encode(&resource.plural, PATH_SEGMENT_ESCAPES));
     for segment in [name, subresource].into_iter().filter(|s| !s.is_empty()) {
         path.push('/');
         path.extend(utf8_percent_encode(segment, PATH_SEGMENT_ESCAPES));
@@ -419,6 +432,8 @@ mod tests {
             object_path(&roles, "", "a/b:c%", "status"),
             "/apis/rbac.authorization.k8s.io/v1/clusterroles/a%2Fb:c%25/status"
         );
+        let metric = Resource::new("example.com", "v1", "queue length?");
+        assert_eq!(object_path(&metric, "n", "", ""), "/apis/example.com/v1/namespaces/n/queue%20length%3F");
         let pods = Resource::new("", "v1", "pods");
         let selection = Selection { namespace: "n".into(), labels: "a in (b,c)".into(), fields: String::new() };
         assert_eq!(

@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use futures::stream::BoxStream;
-use kybern_api::error::Status;
+use kybern_api::error::{Reason, Status};
 use kybern_api::object::{EventType, Object};
 use std::collections::BTreeSet;
 
@@ -45,6 +45,9 @@ pub struct AggregatedResources {
     pub resources: Vec<Resource>,
     /// The group versions (`GROUP/VERSION`) whose discovery document has been read.
     pub known_versions: BTreeSet<String>,
+    /// All registered group versions (`GROUP/VERSION`). The versions of a group are sorted as in discovery, with the
+    /// preferred one first.
+    pub registered_versions: Vec<String>,
 }
 
 /// Selects the objects that a list or watch returns.
@@ -89,7 +92,7 @@ pub enum Write {
     Delete(Bytes),
 }
 
-/// The target of a write.
+/// The target of a write, or of [`Transport::get_target`].
 #[derive(Debug, Clone)]
 pub struct Target {
     /// The resource.
@@ -121,6 +124,11 @@ pub const APPLY_PATCH: &str = "application/apply-patch+yaml";
 pub trait Transport: Send + Sync + 'static {
     /// Returns an object from a consistent read.
     async fn get(&self, resource: &Resource, namespace: &str, name: &str) -> Result<Object, Status>;
+    /// Like [`Self::get`], but the request may have a subresource and query parameters. Transports that serve only
+    /// whole objects reject it.
+    async fn get_target(&self, _target: &Target) -> Result<Object, Status> {
+        Err(Status::new(Reason::MethodNotAllowed, "this transport reads only whole objects"))
+    }
     /// Returns all selected objects from a consistent read.
     async fn list(&self, resource: &Resource, selection: &Selection) -> Result<List, Status>;
     /// Returns the changes after `revision`. The server may end the stream, possibly with an error. After an

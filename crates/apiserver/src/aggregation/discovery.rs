@@ -160,13 +160,15 @@ pub(super) fn read_resources(body: &[u8]) -> Result<Vec<Value>, kybern_json::Err
     Ok(resources.into_iter().map(Value::Object).collect())
 }
 
-/// Returns the namespaced resources whose objects can be listed and deleted, each in its preferred version.
+/// Returns the group versions, and the namespaced resources whose objects can be listed and deleted, each in its
+/// preferred version.
 pub(super) fn aggregated_resources(services: &ApiServices, documents: &RemoteDocuments) -> AggregatedResources {
     let mut apis: Vec<&Arc<RemoteApi>> = services.remote_apis().iter().collect();
     apis.sort_by_cached_key(|api| {
         let priority = services.version_priority(&api.group, &api.version);
         (api.group.clone(), Reverse(priority), version_priority(&api.version))
     });
+    let registered_versions = apis.iter().map(|api| group_version(&api.group, &api.version)).collect();
     let (mut deletable_resources, mut known_versions) = (Vec::<Resource>::new(), BTreeSet::new());
     for api in apis {
         let document = documents.get(&api.path());
@@ -182,7 +184,7 @@ pub(super) fn aggregated_resources(services: &ApiServices, documents: &RemoteDoc
             }
         }
     }
-    AggregatedResources { resources: deletable_resources, known_versions }
+    AggregatedResources { resources: deletable_resources, known_versions, registered_versions }
 }
 
 #[cfg(test)]

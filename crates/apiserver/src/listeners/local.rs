@@ -20,6 +20,7 @@ use kybern_api::attributes::UserInfo;
 use kybern_api::codec;
 use kybern_api::error::Status;
 use kybern_api::object::{EventType, Object};
+use kybern_client::codec::parse_object;
 use kybern_client::transport::{List, Resource, Selection, Target, Transport, WatchEvent, Write};
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -116,6 +117,18 @@ impl Transport for LocalTransport {
         let response = self.send(info, NO_TERM, RequestBody::default()).await?;
         match response.output {
             VerbOutput::Object(object, _) => to_requested_version(response.resource.as_ref(), object),
+            _ => Err(unexpected_output()),
+        }
+    }
+
+    async fn get_target(&self, target: &Target) -> Result<Object, Status> {
+        let Target { resource, namespace, name, subresource, query, .. } = target;
+        let query = Query::from_pairs(query.clone());
+        let info = RequestInfo::for_resource(Verb::Get, resource, namespace, name, subresource, query);
+        let response = self.send(info, NO_TERM, RequestBody::default()).await?;
+        match response.output {
+            VerbOutput::Object(object, _) => to_requested_version(response.resource.as_ref(), object),
+            VerbOutput::Tree(tree, _) => Ok(parse_object(tree.to_string().as_bytes())?),
             _ => Err(unexpected_output()),
         }
     }

@@ -83,6 +83,10 @@ impl Transport for MeasuredTransport {
         self.record("GET", self.transport.get(resource, namespace, name)).await
     }
 
+    async fn get_target(&self, target: &Target) -> Result<Object, Status> {
+        self.record("GET", self.transport.get_target(target)).await
+    }
+
     async fn list(&self, resource: &Resource, selection: &Selection) -> Result<List, Status> {
         self.record("GET", self.transport.list(resource, selection)).await
     }
