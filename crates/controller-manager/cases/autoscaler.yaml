@@ -215,7 +215,7 @@ cases:
     want:
       - {patch: deployments.apps shop web /scale, with: {spec: {replicas: 4}}}
       - {patch: horizontalpodautoscalers.autoscaling shop web /status}
-      - {event: "Warning FailedGetExternalMetric: failed to get external metric queue: unable to get external metric shop/queue/nil: unable to fetch metrics from external metrics API: no external metrics API (external.metrics.k8s.io) registered"}
+      - {event: "Warning FailedGetExternalMetric: unable to get external metric shop/queue/nil: unable to fetch metrics from external metrics API: the server could not find the requested resource (get queue.external.metrics.k8s.io)"}
       - {event: "Normal SuccessfulRescale: New size: 4; reason: pods metric qps above target"}
       - requeue: 15
   - name: partial metrics are not enough to scale down
@@ -230,6 +230,123 @@ cases:
     want:
       - {patch: horizontalpodautoscalers.autoscaling shop web /status, with: {status: {conditions: [{}, {type: ScalingActive, status: "False", reason: FailedGetExternalMetric}]}}}
       - {}
+      - {}
+      - requeue: 15
+  - name: a failed metric keeps its position in the status
+    key: shop/web
+    metrics: {pods: {qps: {a: 2000, b: 2000}}}
+    with:
+      HorizontalPodAutoscaler web:
+        spec:
+          metrics:
+            - {type: External, external: {metric: {name: queue}, target: {type: Value, value: "2"}}}
+            - {type: Pods, pods: {metric: {name: qps}, target: {type: AverageValue, averageValue: "2"}}}
+    want:
+      - {patch: horizontalpodautoscalers.autoscaling shop web /status, with: {status: {desiredReplicas: 2, currentMetrics: [{type: ""}, {type: Pods}]}}}
+      - {}
+      - requeue: 15
+  - name: a missing external metrics API is reported as in Kubernetes
+    key: shop/web
+    with:
+      HorizontalPodAutoscaler web:
+        spec:
+          metrics:
+            - {type: External, external: {metric: {name: queue}, target: {type: AverageValue, averageValue: "2"}}}
+    want:
+      - {patch: horizontalpodautoscalers.autoscaling shop web /status}
+      - {event: "Warning FailedGetExternalMetric: unable to get external metric shop/queue/nil: unable to fetch metrics from external metrics API: the server could not find the requested resource (get queue.external.metrics.k8s.io)"}
+      - {event: "Warning FailedComputeMetricsReplicas: invalid metrics (1 invalid out of 1), first error is: failed to get queue external metric value: failed to get queue external metric: unable to get external metric shop/queue/nil: unable to fetch metrics from external metrics API: the server could not find the requested resource (get queue.external.metrics.k8s.io)"}
+      - requeue: 15
+  - name: a metric's selector is printed as in Kubernetes
+    key: shop/web
+    metrics: {external: {queue: [6000]}}
+    with:
+      HorizontalPodAutoscaler web:
+        spec:
+          metrics:
+            - {type: External, external: {metric: {name: queue, selector: {matchLabels: {a: b}, matchExpressions: [{key: c, operator: In, values: [d, e]}]}}, target: {type: AverageValue, averageValue: "2"}}}
+    want:
+      - {patch: deployments.apps shop web /scale, with: {spec: {replicas: 3}}}
+      - {patch: horizontalpodautoscalers.autoscaling shop web /status}
+      - {event: "Normal SuccessfulRescale: New size: 3; reason: external metric queue(&LabelSelector{MatchLabels:map[string]string{a: b,},MatchExpressions:[]LabelSelectorRequirement{LabelSelectorRequirement{Key:c,Operator:In,Values:[d e],},},}) above target"}
+      - requeue: 15
+  - name: an average within the tolerance does not scale
+    key: shop/web
+    metrics: {external: {queue: [4300]}}
+    with:
+      HorizontalPodAutoscaler web:
+        spec:
+          metrics:
+            - {type: External, external: {metric: {name: queue}, target: {type: AverageValue, averageValue: "2"}}}
+    want:
+      - {patch: horizontalpodautoscalers.autoscaling shop web /status, with: {status: {desiredReplicas: 2}}}
+      - requeue: 15
+  - name: a value target counts only running pods that are ready
+    key: shop/web
+    metrics: {external: {queue: [6000]}}
+    with:
+      Pod b: {status: {phase: Succeeded}}
+      HorizontalPodAutoscaler web:
+        spec:
+          metrics:
+            - {type: External, external: {metric: {name: queue}, target: {type: Value, value: "2"}}}
+    want:
+      - {patch: deployments.apps shop web /scale, with: {spec: {replicas: 3}}}
+      - {patch: horizontalpodautoscalers.autoscaling shop web /status}
+      - {}
+      - requeue: 15
+  - name: a value target needs pods
+    key: shop/web
+    metrics: {external: {queue: [6000]}}
+    without: [Pod a, Pod b]
+    with:
+      HorizontalPodAutoscaler web:
+        spec:
+          metrics:
+            - {type: External, external: {metric: {name: queue}, target: {type: Value, value: "2"}}}
+    want:
+      - {patch: horizontalpodautoscalers.autoscaling shop web /status}
+      - {event: "Warning FailedGetExternalMetric: unable to calculate ready pods: no pods returned by selector while calculating replica count"}
+      - {}
+      - requeue: 15
+  - name: a pending pod counts as idle for a pods metric
+    key: shop/web
+    metrics: {pods: {qps: {a: 6000, b: 9000}}}
+    with:
+      Pod b: {status: {phase: Pending}}
+      HorizontalPodAutoscaler web:
+        spec:
+          metrics:
+            - {type: Pods, pods: {metric: {name: qps}, target: {type: AverageValue, averageValue: "2"}}}
+    want:
+      - {patch: deployments.apps shop web /scale, with: {spec: {replicas: 3}}}
+      - {patch: horizontalpodautoscalers.autoscaling shop web /status, with: {status: {currentMetrics: [{pods: {current: {averageValue: "6"}}}]}}}
+      - {}
+      - requeue: 15
+  - name: the type of an object metric's target selects the value
+    key: shop/web
+    metrics: {object: {hits: 9000}}
+    with:
+      HorizontalPodAutoscaler web:
+        spec:
+          metrics:
+            - {type: Object, object: {describedObject: {kind: Service, name: web}, metric: {name: hits}, target: {type: AverageValue, value: "9", averageValue: "3"}}}
+    want:
+      - {patch: deployments.apps shop web /scale, with: {spec: {replicas: 3}}}
+      - {patch: horizontalpodautoscalers.autoscaling shop web /status, with: {status: {currentMetrics: [{object: {current: {averageValue: 4500m}}}]}}}
+      - {event: "Normal SuccessfulRescale: New size: 3; reason: external metric hits(nil) above target"}
+      - requeue: 15
+  - name: an object metric needs a known kind
+    key: shop/web
+    metrics: {object: {hits: 9000}}
+    with:
+      HorizontalPodAutoscaler web:
+        spec:
+          metrics:
+            - {type: Object, object: {describedObject: {apiVersion: example.com/v1, kind: Thing, name: web}, metric: {name: hits}, target: {type: Value, value: "9"}}}
+    want:
+      - {patch: horizontalpodautoscalers.autoscaling shop web /status}
+      - {event: "Warning FailedGetObjectMetric: unable to get metric hits on Thing shop/web: unable to fetch metrics from custom metrics API: unable to map kind Thing.example.com to resource: no matches for kind \"Thing\" in group \"example.com\""}
       - {}
       - requeue: 15
   - name: two autoscalers for the same pods do nothing

@@ -3,10 +3,9 @@
 
 use crate::controllers::{Autoscaler, Settings, all_definitions};
 use crate::kinds::ServedKinds;
-use crate::metrics::{MetricSelector, MetricsClient, NoMetrics, Sample};
+use crate::metrics::{MetricQuery, MetricValue, Metrics, MetricsClient, MetricsRequest, NoMetrics, Sample, Subject};
 use crate::{CertificateSigner, ServiceAccountTokenRequest, extracts};
 use jiff::Timestamp;
-use k8s_openapi::api::autoscaling::v2::CrossVersionObjectReference;
 use kybern_api::environment::FixedClock;
 use kybern_api::meta::selector::Selector;
 use kybern_client::store::{Item, Store};
@@ -76,43 +75,41 @@ struct Case {
 /// The metrics that a case defines. Every other metric is unavailable.
 struct FakeMetrics(Value);
 
-impl FakeMetrics {
-    fn samples(&self, metric_type: &str, metric: &str) -> Option<Vec<Sample>> {
-        let by_pod = self.0[metric_type][metric].as_object()?;
+impl MetricsClient for FakeMetrics {
+    fn cached(&self, _: &MetricsRequest) -> Option<Arc<dyn Metrics>> {
+        Some(Arc::new(Self(self.0.clone())))
+    }
+}
+
+impl Metrics for FakeMetrics {
+    fn resource_metric(&self, pods: &Selector, name: &str, container: Option<&str>) -> Result<Vec<Sample>, String> {
+        let Some(by_pod) = self.0["resource"][name].as_object() else {
+            return NoMetrics.resource_metric(pods, name, container);
+        };
         let sample = |(pod, value): (&String, &Value)| Sample {
             pod: pod.into(),
             value: value.as_i64().expect("a number"),
             timestamp: start_time(),
             window: Duration::from_secs(30),
         };
-        Some(by_pod.iter().map(sample).collect())
+        Ok(by_pod.iter().map(sample).collect())
     }
-}
-
-impl MetricsClient for FakeMetrics {
-    fn resource_metric(
-        &self,
-        namespace: &str,
-        pods: &Selector,
-        name: &str,
-        container: Option<&str>,
-    ) -> Result<Vec<Sample>, String> {
-        self.samples("resource", name).map_or_else(|| NoMetrics.resource_metric(namespace, pods, name, container), Ok)
-    }
-    fn pods_metric(&self, namespace: &str, pods: &Selector, metric: MetricSelector<'_>) -> Result<Vec<Sample>, String> {
-        self.samples("pods", metric.name).map_or_else(|| NoMetrics.pods_metric(namespace, pods, metric), Ok)
-    }
-    fn object_metric(
-        &self,
-        namespace: &str,
-        object: &CrossVersionObjectReference,
-        metric: MetricSelector<'_>,
-    ) -> Result<i64, String> {
-        self.0["object"][metric.name].as_i64().map_or_else(|| NoMetrics.object_metric(namespace, object, metric), Ok)
-    }
-    fn external_metric(&self, namespace: &str, metric: MetricSelector<'_>) -> Result<Vec<i64>, String> {
-        let series = self.0["external"][metric.name].as_array().map(|l| l.iter().filter_map(Value::as_i64).collect());
-        series.map_or_else(|| NoMetrics.external_metric(namespace, metric), Ok)
+    fn values(&self, query: &MetricQuery) -> Result<Vec<MetricValue>, String> {
+        let metric_type = match query.subject {
+            Subject::Pods(_) => "pods",
+            Subject::Object { .. } | Subject::Namespace => "object",
+            Subject::External => "external",
+        };
+        let new_value = |object: &str, value: &Value| MetricValue {
+            object: object.into(),
+            value: value.as_i64().expect("a number"),
+        };
+        match &self.0[metric_type][query.name.as_str()] {
+            Value::Null => NoMetrics.values(query),
+            Value::Object(by_pod) => Ok(by_pod.iter().map(|(pod, value)| new_value(pod, value)).collect()),
+            Value::Array(series) => Ok(series.iter().map(|value| new_value("", value)).collect()),
+            value => Ok(vec![new_value("", value)]),
+        }
     }
 }
 

@@ -1,183 +1,202 @@
-//! Metrics from the metrics API (`metrics.k8s.io`), requested when a plan needs them.
+//! Fetches metrics in the background when a plan needs them, and caches them.
 //!
 //! Nothing is measured unless an autoscaler needs it. If the autoscaler's plan finds no fresh metrics in the cache, it
-//! requests them and runs again a moment later.
+//! requests them and runs again a moment later. Each request has its own task, so a slow metrics server delays only the
+//! autoscalers that use it. The API server limits the duration and the size of each response.
 
-use super::{MetricSelector, MetricsClient, NoMetrics, Sample};
+use super::resource::{self, PodMetrics};
+use super::{MetricQuery, MetricValue, Metrics, MetricsClient, MetricsRequest, NoMetrics, Sample, custom};
+use futures::future::join_all;
 use jiff::Timestamp;
-use k8s_openapi::api::autoscaling::v2::CrossVersionObjectReference;
 use kybern_api::environment::Clock;
-use kybern_api::meta::quantity::Quantity;
 use kybern_api::meta::selector::Selector;
-use kybern_api::meta::time;
-use kybern_api::object::ObjectMeta;
-use kybern_client::transport::{List, Resource, Selection, Transport};
-use kybern_json::Value;
+use kybern_client::transport::{AggregatedResources, Transport};
 use kybern_supervise::catch_panic;
 use parking_lot::Mutex;
-use serde::Deserialize;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::watch;
 
 /// Maximum age of cached metrics. It is shorter than the interval at which an autoscaler is evaluated, so that each
 /// evaluation gets fresh metrics.
 const MAX_AGE: Duration = Duration::from_secs(10);
-/// The length of time that one measurement from the metrics API covers.
-const WINDOW: Duration = Duration::from_secs(10);
+/// Maximum number of queries that are in progress for one autoscaler.
+const MAX_CONCURRENT_QUERIES: usize = 8;
+/// The error for a metric whose request panicked.
+const NO_RESPONSE: &str = "the request for metrics ended without a response";
 
-/// The metrics of a pod, and its metadata, whose labels are matched against selectors.
-struct PodMetrics {
-    metadata: Arc<ObjectMeta>,
-    timestamp: Timestamp,
-    containers: Vec<ContainerMetrics>,
+/// The responses to one [`MetricsRequest`]. They are cached together, so that a fast response cannot expire while the
+/// autoscaler waits for a slow one.
+#[derive(Default)]
+struct Responses {
+    pods: Option<Result<Vec<PodMetrics>, String>>,
+    values: HashMap<MetricQuery, Result<Vec<MetricValue>, String>>,
 }
 
-#[derive(Deserialize)]
-struct ContainerMetrics {
-    name: String,
-    #[serde(default)]
-    usage: BTreeMap<String, Value>,
-}
-
-impl ContainerMetrics {
-    fn milli(&self, resource: &str) -> Option<i64> {
-        self.usage.get(resource).and_then(|v| Quantity::from_value(v).ok()).map(Quantity::milli)
+impl Responses {
+    async fn fetch(transport: &dyn Transport, discovery: &AggregatedResources, request: &MetricsRequest) -> Self {
+        let mut responses = Self::default();
+        for queries in request.queries.chunks(MAX_CONCURRENT_QUERIES) {
+            let mut fetches = Vec::new();
+            for query in queries {
+                fetches.push(custom::fetch(transport, discovery, &request.namespace, query));
+            }
+            let results = join_all(fetches).await;
+            responses.values.extend(queries.iter().cloned().zip(results));
+        }
+        if request.needs_resources {
+            responses.pods = Some(resource::fetch(transport, &request.namespace).await);
+        }
+        responses
     }
 }
 
-/// The cached metrics of a namespace.
-#[derive(Default)]
-struct CachedMetrics {
-    /// The last response, and when it arrived.
-    response: Option<(Timestamp, Result<Vec<PodMetrics>, String>)>,
-    is_fetching: bool,
+impl Metrics for Responses {
+    fn resource_metric(&self, pods: &Selector, name: &str, container: Option<&str>) -> Result<Vec<Sample>, String> {
+        match &self.pods {
+            Some(Ok(pod_metrics)) => resource::samples(pod_metrics, pods, name, container),
+            Some(Err(message)) => Err(message.clone()),
+            None => Err(NO_RESPONSE.into()),
+        }
+    }
+
+    fn values(&self, query: &MetricQuery) -> Result<Vec<MetricValue>, String> {
+        self.values.get(query).cloned().unwrap_or_else(|| Err(NO_RESPONSE.into()))
+    }
 }
 
-/// A client for the metrics API.
+enum CacheEntry {
+    Fetching,
+    /// The responses, and when the last one arrived.
+    Fetched(Timestamp, Arc<dyn Metrics>),
+}
+
+impl CacheEntry {
+    fn has_expired(&self, now: Timestamp) -> bool {
+        let Self::Fetched(at, _) = self else { return false };
+        Duration::try_from(now.duration_since(*at)).unwrap_or(Duration::MAX) >= MAX_AGE
+    }
+}
+
+/// A client for the resource, custom and external metrics APIs.
 pub struct MetricsApi {
     transport: Arc<dyn Transport>,
+    discovery: watch::Receiver<Arc<AggregatedResources>>,
     clock: Arc<dyn Clock>,
-    cache_by_namespace: Arc<Mutex<HashMap<String, CachedMetrics>>>,
+    /// Autoscalers with the same request share an entry, such as all those in a namespace that use only CPU and memory.
+    cache: Arc<Mutex<HashMap<MetricsRequest, CacheEntry>>>,
 }
 
 impl MetricsApi {
-    /// Creates a client. The identity of `transport` must be allowed to list `pods.metrics.k8s.io`.
-    pub fn new(transport: Arc<dyn Transport>, clock: Arc<dyn Clock>) -> Self {
-        Self { transport, clock, cache_by_namespace: Arc::default() }
+    /// Creates a client. The identity of `transport` needs the autoscaler's role. `discovery` determines the version of
+    /// the custom metrics API.
+    pub fn new(
+        transport: Arc<dyn Transport>,
+        discovery: watch::Receiver<Arc<AggregatedResources>>,
+        clock: Arc<dyn Clock>,
+    ) -> Self {
+        Self { transport, discovery, clock, cache: Arc::default() }
     }
 
-    /// Requests the metrics of a namespace in a separate task.
-    fn fetch(&self, namespace: &str) {
-        let (transport, clock, cache_by_namespace) =
-            (self.transport.clone(), self.clock.clone(), self.cache_by_namespace.clone());
-        let namespace = namespace.to_owned();
+    /// Requests the metrics in a separate task.
+    fn spawn_fetch(&self, request: MetricsRequest) {
+        let (transport, clock, cache) = (self.transport.clone(), self.clock.clone(), self.cache.clone());
+        let discovery = self.discovery.borrow().clone();
         tokio::spawn(async move {
-            let resource = Resource::new("metrics.k8s.io", "v1beta1", "pods");
-            let selection = Selection { namespace: namespace.clone(), ..Selection::default() };
-            let request = async {
-                let response = transport.list(&resource, &selection).await;
-                response
-                    .map_err(|status| format!("unable to fetch metrics from resource metrics API: {}", status.message))
-                    .and_then(|list| parse_pod_metrics(&list))
-            };
-            // A panic must also store a response. Otherwise the namespace's metrics would never be requested again.
-            let pods = catch_panic("pod-metrics", request).await;
-            let pods = pods.unwrap_or_else(|| Err("the request to the resource metrics API panicked".to_owned()));
-            cache_by_namespace
-                .lock()
-                .insert(namespace, CachedMetrics { response: Some((clock.now(), pods)), is_fetching: false });
+            let fetch = Responses::fetch(transport.as_ref(), &discovery, &request);
+            // A panic must also store a response. Otherwise these metrics would never be requested again.
+            let responses = catch_panic("pod-metrics", fetch).await.unwrap_or_default();
+            cache.lock().insert(request, CacheEntry::Fetched(clock.now(), Arc::new(responses)));
         });
     }
 }
 
-fn parse_pod_metrics(list: &List) -> Result<Vec<PodMetrics>, String> {
-    #[derive(Deserialize)]
-    struct PodMetricsView {
-        timestamp: String,
-        #[serde(default)]
-        containers: Vec<ContainerMetrics>,
-    }
-    let parse_pod = |object: &kybern_api::object::Object| {
-        let view: PodMetricsView = object.deserialize().map_err(|e| e.to_string())?;
-        let timestamp = time::parse(&view.timestamp).ok_or_else(|| format!("invalid timestamp: {}", view.timestamp))?;
-        Ok(PodMetrics { metadata: object.metadata.clone(), timestamp, containers: view.containers })
-    };
-    let pods: Result<_, String> = list.items.iter().map(parse_pod).collect();
-    pods.map_err(|e| format!("unable to read the metrics API's response: {e}"))
-}
-
-/// Returns how much of a resource a pod or one of its containers uses, in milli-units, or None if a container has no
-/// metrics.
-fn pod_usage(pod: &PodMetrics, resource: &str, container: Option<&str>) -> Result<Option<i64>, String> {
-    let Some(name) = container else {
-        return Ok(pod.containers.iter().map(|c| c.milli(resource)).sum());
-    };
-    let found = pod.containers.iter().find(|c| c.name == name).ok_or_else(|| {
-        format!("container {name} not present in metrics for pod {}/{}", pod.metadata.namespace, pod.metadata.name)
-    })?;
-    Ok(found.milli(resource))
-}
-
 impl MetricsClient for MetricsApi {
-    fn ensure_cached(&self, namespace: &str) -> bool {
+    fn cached(&self, request: &MetricsRequest) -> Option<Arc<dyn Metrics>> {
+        if !request.needs_resources && request.queries.is_empty() {
+            return Some(Arc::new(NoMetrics));
+        }
+        let mut cache = self.cache.lock();
         let now = self.clock.now();
-        let mut cache_by_namespace = self.cache_by_namespace.lock();
-        let is_fresh = |entry: &CachedMetrics| {
-            entry
-                .response
-                .as_ref()
-                .is_some_and(|(at, _)| Duration::try_from(now.duration_since(*at)).is_ok_and(|d| d < MAX_AGE))
-        };
-        cache_by_namespace.retain(|name, entry| name == namespace || entry.is_fetching || is_fresh(entry));
-        let cached = cache_by_namespace.entry(namespace.to_owned()).or_default();
-        if is_fresh(cached) {
-            return true;
-        }
-        if !std::mem::replace(&mut cached.is_fetching, true) {
-            self.fetch(namespace);
-        }
-        false
-    }
-
-    fn resource_metric(
-        &self,
-        namespace: &str,
-        pod_selector: &Selector,
-        resource: &str,
-        container: Option<&str>,
-    ) -> Result<Vec<Sample>, String> {
-        let cache_by_namespace = self.cache_by_namespace.lock();
-        let response = cache_by_namespace.get(namespace).and_then(|entry| entry.response.as_ref());
-        let all_pod_metrics = response.map_or(Ok([].as_slice()), |(_, pods)| pods.as_deref()).map_err(String::clone)?;
-        let mut samples = Vec::new();
-        for pod in all_pod_metrics.iter().filter(|p| pod_selector.matches(&*p.metadata)) {
-            if let Some(value) = pod_usage(pod, resource, container)? {
-                samples.push(Sample {
-                    pod: pod.metadata.name.clone(),
-                    value,
-                    timestamp: pod.timestamp,
-                    window: WINDOW,
-                });
+        cache.retain(|_, entry| !entry.has_expired(now));
+        match cache.get(request) {
+            Some(CacheEntry::Fetched(_, responses)) => Some(Arc::clone(responses)),
+            Some(CacheEntry::Fetching) => None,
+            None => {
+                cache.insert(request.clone(), CacheEntry::Fetching);
+                self.spawn_fetch(request.clone());
+                None
             }
         }
-        if samples.is_empty() {
-            return Err("no metrics returned from resource metrics API".into());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::metrics::Subject;
+    use bytes::Bytes;
+    use futures::stream::BoxStream;
+    use kybern_api::environment::FixedClock;
+    use kybern_api::error::Status;
+    use kybern_api::object::Object;
+    use kybern_client::codec::parse_object;
+    use kybern_client::transport::{List, Resource, Selection, Target, WatchEvent, Write};
+
+    /// Serves external metrics and records their names. It never responds for the metric `slow`.
+    #[derive(Default)]
+    struct MetricsServer(Mutex<Vec<String>>);
+
+    #[async_trait::async_trait]
+    impl Transport for MetricsServer {
+        async fn get(&self, _: &Resource, _: &str, _: &str) -> Result<Object, Status> {
+            Err(Status::internal("unexpected get"))
         }
-        Ok(samples)
+        async fn list(&self, resource: &Resource, _: &Selection) -> Result<List, Status> {
+            self.0.lock().push(resource.plural.clone());
+            if resource.plural == "slow" {
+                std::future::pending::<()>().await;
+            }
+            Ok(List { revision: 0, items: vec![parse_object(br#"{"value":"2"}"#)?] })
+        }
+        async fn watch(
+            &self,
+            _: &Resource,
+            _: &Selection,
+            _: u64,
+        ) -> Result<BoxStream<'static, Result<WatchEvent, Status>>, Status> {
+            Err(Status::internal("unexpected watch"))
+        }
+        async fn write(&self, _: &Target, _: Write) -> Result<Bytes, Status> {
+            Err(Status::internal("unexpected write"))
+        }
     }
-    fn pods_metric(&self, namespace: &str, pods: &Selector, metric: MetricSelector<'_>) -> Result<Vec<Sample>, String> {
-        NoMetrics.pods_metric(namespace, pods, metric)
+
+    fn request(metric: &str) -> MetricsRequest {
+        let query = MetricQuery { subject: Subject::External, name: metric.into(), selector: String::new() };
+        MetricsRequest { namespace: "shop".into(), needs_resources: false, queries: vec![query] }
     }
-    fn object_metric(
-        &self,
-        namespace: &str,
-        object: &CrossVersionObjectReference,
-        metric: MetricSelector<'_>,
-    ) -> Result<i64, String> {
-        NoMetrics.object_metric(namespace, object, metric)
-    }
-    fn external_metric(&self, namespace: &str, metric: MetricSelector<'_>) -> Result<Vec<i64>, String> {
-        NoMetrics.external_metric(namespace, metric)
+
+    #[tokio::test]
+    async fn a_slow_metric_is_requested_once_and_delays_no_other_request() {
+        let server = Arc::new(MetricsServer::default());
+        let clock = Arc::new(FixedClock::new(Timestamp::UNIX_EPOCH));
+        let api = MetricsApi::new(server.clone(), watch::channel(Arc::default()).1, clock.clone());
+        let (slow, fast) = (request("slow"), request("fast"));
+        for _ in 0..2 {
+            let metrics = loop {
+                assert!(api.cached(&slow).is_none());
+                if let Some(metrics) = api.cached(&fast) {
+                    break metrics;
+                }
+                tokio::task::yield_now().await;
+            };
+            assert_eq!(metrics.values(&fast.queries[0]).expect("a value")[0].value, 2000);
+            clock.advance(MAX_AGE);
+        }
+        let mut requested = server.0.lock().clone();
+        requested.sort();
+        assert_eq!(requested, ["fast", "fast", "slow"]);
     }
 }

@@ -1,17 +1,24 @@
 //! The sources of metrics for autoscaling.
 //!
-//! [`MetricsApi`] fetches metrics in the background and caches them, so the autoscaler's plan function never waits for
-//! a request. [`NoMetrics`] stands in when there is no source, and returns Kubernetes' error messages.
+//! A plan function states which metrics it needs in a [`MetricsRequest`], and computes its plan from the resulting
+//! [`Metrics`]. [`MetricsApi`] fetches them in the background and caches them, so the plan function never waits for a
+//! request. [`NoMetrics`] stands in when there is no source, and returns Kubernetes' error messages.
 
 mod api;
+mod custom;
+mod resource;
 
 pub use api::MetricsApi;
 use jiff::Timestamp;
-use k8s_openapi::api::autoscaling::v2::CrossVersionObjectReference;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use kybern_api::meta::selector::Selector;
 use smol_str::SmolStr;
+use std::sync::Arc;
 use std::time::Duration;
+
+/// The API group of the metrics that describe pods and other objects.
+pub(crate) const CUSTOM_GROUP: &str = "custom.metrics.k8s.io";
+/// The API group of the metrics that describe something outside the cluster.
+pub(crate) const EXTERNAL_GROUP: &str = "external.metrics.k8s.io";
 
 /// A measurement of one pod.
 #[derive(Debug, Clone, PartialEq)]
@@ -26,54 +33,74 @@ pub struct Sample {
     pub window: Duration,
 }
 
-/// A custom or external metric: its name and the selector for its series.
-#[derive(Debug, Clone, Copy)]
-pub struct MetricSelector<'a> {
+/// The value of one series of a custom or external metric.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct MetricValue {
+    /// Name of the object that the value describes. Empty for an external metric.
+    pub object: SmolStr,
+    /// The value in milli-units.
+    pub value: i64,
+}
+
+/// The subject that a custom or external metric describes.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub enum Subject {
+    /// Each pod that matches this label selector.
+    Pods(String),
+    /// One object in the namespace.
+    Object {
+        /// The object's resource with its group, such as `ingresses.networking.k8s.io`.
+        resource: String,
+        /// The object's name.
+        name: String,
+    },
+    /// The namespace itself.
+    Namespace,
+    /// Something outside the cluster.
+    External,
+}
+
+/// A query for a custom or external metric.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub struct MetricQuery {
+    /// The subject that the metric describes.
+    pub subject: Subject,
     /// Name of the metric.
-    pub name: &'a str,
-    /// Selects the metric's series by their labels. If `None`, all series are selected.
-    pub selector: Option<&'a LabelSelector>,
+    pub name: String,
+    /// The label selector for the metric's series. Empty for all series.
+    pub selector: String,
+}
+
+/// The metrics that one evaluation of an autoscaler needs.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
+pub struct MetricsRequest {
+    /// The autoscaler's namespace.
+    pub namespace: String,
+    /// True if the pods' CPU or memory usage is needed.
+    pub needs_resources: bool,
+    /// The custom and external metrics.
+    pub queries: Vec<MetricQuery>,
 }
 
 /// A source of current metrics.
 pub trait MetricsClient: Send + Sync + 'static {
-    /// Returns true if the metrics of this namespace's pods are available. Otherwise starts to fetch them; the caller
-    /// must retry soon.
-    fn ensure_cached(&self, _namespace: &str) -> bool {
-        true
-    }
-    /// Returns how much of a resource each selected pod in a namespace uses. If `container` is set, only that container
-    /// counts.
+    /// Returns the metrics if they have arrived. Otherwise starts to fetch them; the caller must retry soon.
+    fn cached(&self, request: &MetricsRequest) -> Option<Arc<dyn Metrics>>;
+}
+
+/// The responses to a [`MetricsRequest`].
+pub trait Metrics: Send + Sync + 'static {
+    /// Returns how much of a resource each selected pod uses. If `container` is set, only that container counts.
     ///
     /// # Errors
     /// Returns the reason why there are no metrics.
-    fn resource_metric(
-        &self,
-        namespace: &str,
-        pods: &Selector,
-        resource: &str,
-        container: Option<&str>,
-    ) -> Result<Vec<Sample>, String>;
-    /// Returns a custom metric for each of the selected pods.
+    fn resource_metric(&self, pods: &Selector, resource: &str, container: Option<&str>) -> Result<Vec<Sample>, String>;
+    /// Returns the values of a custom or external metric: exactly one for an object or a namespace, otherwise at least
+    /// one.
     ///
     /// # Errors
     /// Returns the reason why there are no metrics.
-    fn pods_metric(&self, namespace: &str, pods: &Selector, metric: MetricSelector<'_>) -> Result<Vec<Sample>, String>;
-    /// Returns a custom metric that describes one object, in milli-units.
-    ///
-    /// # Errors
-    /// Returns the reason why there is no metric.
-    fn object_metric(
-        &self,
-        namespace: &str,
-        object: &CrossVersionObjectReference,
-        metric: MetricSelector<'_>,
-    ) -> Result<i64, String>;
-    /// Returns the value of each series of an external metric (one from outside the cluster), in milli-units.
-    ///
-    /// # Errors
-    /// Returns the reason why there are no metrics.
-    fn external_metric(&self, namespace: &str, metric: MetricSelector<'_>) -> Result<Vec<i64>, String>;
+    fn values(&self, query: &MetricQuery) -> Result<Vec<MetricValue>, String>;
 }
 
 /// A source that has no metrics.
@@ -81,18 +108,16 @@ pub trait MetricsClient: Send + Sync + 'static {
 pub struct NoMetrics;
 
 impl MetricsClient for NoMetrics {
-    fn resource_metric(&self, _: &str, _: &Selector, _: &str, _: Option<&str>) -> Result<Vec<Sample>, String> {
+    fn cached(&self, _: &MetricsRequest) -> Option<Arc<dyn Metrics>> {
+        Some(Arc::new(Self))
+    }
+}
+
+impl Metrics for NoMetrics {
+    fn resource_metric(&self, _: &Selector, _: &str, _: Option<&str>) -> Result<Vec<Sample>, String> {
         Err("unable to fetch metrics from resource metrics API: the server could not find the requested resource (get pods.metrics.k8s.io)".into())
     }
-    fn pods_metric(&self, _: &str, _: &Selector, _: MetricSelector<'_>) -> Result<Vec<Sample>, String> {
-        Err("unable to fetch metrics from custom metrics API: no custom metrics API (custom.metrics.k8s.io) registered"
-            .into())
-    }
-    fn object_metric(&self, _: &str, _: &CrossVersionObjectReference, _: MetricSelector<'_>) -> Result<i64, String> {
-        Err("unable to fetch metrics from custom metrics API: no custom metrics API (custom.metrics.k8s.io) registered"
-            .into())
-    }
-    fn external_metric(&self, _: &str, _: MetricSelector<'_>) -> Result<Vec<i64>, String> {
-        Err("unable to fetch metrics from external metrics API: no external metrics API (external.metrics.k8s.io) registered".into())
+    fn values(&self, query: &MetricQuery) -> Result<Vec<MetricValue>, String> {
+        Err(custom::unregistered_error(query))
     }
 }

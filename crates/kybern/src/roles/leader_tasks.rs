@@ -119,13 +119,14 @@ impl LeaderTasks {
             members: self.members.clone(),
         };
         let (port_sender, peer_ports) = watch::channel(peer_ports_of(&self.members.borrow()));
+        let metrics = MetricsApi::new(transports(AUTOSCALER), self.api.aggregated_resources(), Arc::new(self.clock));
         let config = kybern_controller_manager::Config {
             clock: Arc::new(self.clock),
             ids: Arc::new(SystemIdGenerator),
             cluster_cidr: self.cluster_cidr,
             service_cidr: self.service_cidr,
             ca_pem: self.cert_manager.keys().server_ca.trusted_pem(),
-            metrics: Arc::new(MetricsApi::new(transports(AUTOSCALER), Arc::new(self.clock))),
+            metrics: Arc::new(metrics),
             signer: Arc::new(signer),
             transports: self.transport_factory(),
             term,

@@ -14,6 +14,8 @@ use std::time::Duration;
 const CPU_INITIALIZATION_PERIOD: Duration = Duration::from_secs(300);
 /// A pod that became unready within this time after its start is treated as never having been ready.
 const INITIAL_READINESS_DELAY: Duration = Duration::from_secs(30);
+/// The error for a target without pods.
+pub(super) const NO_PODS: &str = "no pods returned by selector while calculating replica count";
 
 /// The amount by which the usage ratio may deviate from 1 without causing scaling.
 #[derive(Debug, Clone, Copy)]
@@ -142,12 +144,19 @@ pub(super) fn replicas_for_pods(
     Ok(result(if is_wrong_direction { current } else { replicas }))
 }
 
-/// Returns the number of replicas for a metric that is not measured per pod.
-pub(super) fn replicas_for_ratio(current: i32, ready_count: i32, ratio: f64, tolerance: Tolerance) -> i32 {
-    match current {
-        0 => to_replicas(ratio.ceil()),
-        _ if tolerance.is_within(ratio) => current,
-        _ => to_replicas((ratio * f64::from(ready_count)).ceil()),
+/// Returns the number of replicas for a metric that is not measured per pod. `ready_count` is `None` if there are no
+/// pods.
+pub(super) fn replicas_for_ratio(
+    current: i32,
+    ready_count: Option<i32>,
+    ratio: f64,
+    tolerance: Tolerance,
+) -> Result<i32, String> {
+    match (current, ready_count) {
+        (0, _) => Ok(to_replicas(ratio.ceil())),
+        _ if tolerance.is_within(ratio) => Ok(current),
+        (_, Some(count)) => Ok(to_replicas((ratio * f64::from(count)).ceil())),
+        (_, None) => Err(format!("unable to calculate ready pods: {NO_PODS}")),
     }
 }
 

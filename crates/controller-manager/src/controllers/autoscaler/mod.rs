@@ -1,20 +1,22 @@
 //! The HorizontalPodAutoscaler controller, which scales workloads based on their metrics.
 //!
-//! `target` finds the workload to scale. `proposal` uses `calculate` to get a recommended replica count for each
-//! metric. `limits` applies stabilization windows, scaling policies and bounds, using the `history` of recommendations
-//! and replica changes. `status` collects the conditions. All of these modules are pure. Only the history outlives a
-//! reconciliation. It is kept in memory, so a newly elected leader starts with an empty history, just as Kubernetes'
-//! controller does after a restart.
+//! `target` finds the workload to scale, and `queries` the metrics to fetch. `proposal` uses `custom_metrics` and
+//! `calculate` to get a recommended replica count for each metric. `limits` applies stabilization windows, scaling
+//! policies and bounds, using the `history` of recommendations and replica changes. `status` collects the conditions.
+//! All of these modules are pure. Only the history outlives a reconciliation. It is kept in memory, so a newly elected
+//! leader starts with an empty history, just as Kubernetes' controller does after a restart.
 
 mod calculate;
+mod custom_metrics;
 mod history;
 mod limits;
 mod proposal;
+mod queries;
 mod status;
 mod target;
 
 use crate::kinds::ServedKinds;
-use crate::metrics::MetricsClient;
+use crate::metrics::{CUSTOM_GROUP, EXTERNAL_GROUP, Metrics, MetricsClient};
 use history::ScalingHistory;
 use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
 use k8s_openapi::api::core::v1::Pod;
@@ -69,7 +71,9 @@ impl Autoscaler {
             writes: vec![
                 Access::subresource::<HorizontalPodAutoscaler>("status", &["update", "patch"]),
                 access("*", "*/scale", &["get", "update", "patch"]),
-                access(kybern_api::kinds::metrics::GROUP, "pods", &["list"]),
+                access(kybern_api::kinds::metrics::GROUP, "pods", &["list", "watch"]),
+                access(CUSTOM_GROUP, "*", &["get", "list", "watch"]),
+                access(EXTERNAL_GROUP, "*", &["get", "list", "watch"]),
             ],
             initial_keys: Vec::new(),
             workers: 2,
@@ -83,13 +87,16 @@ impl Autoscaler {
             histories().remove(key);
             return Ok(Plan::none());
         };
-        if !self.metrics.ensure_cached(&key.namespace) {
+        let autoscaler: HorizontalPodAutoscaler = decode(item)?;
+        let target = Target::find(kinds, context.view, &autoscaler);
+        let request = target.as_ref().map(|target| queries::request(kinds, &autoscaler, target)).unwrap_or_default();
+        let Some(metrics) = self.metrics.cached(&request) else {
             let mut plan = Plan::none();
             plan.requeue_after(METRICS_RETRY_DELAY);
             return Ok(plan);
-        }
+        };
         let mut history = histories().remove(key).unwrap_or_default();
-        let plan = reconcile_autoscaler(kinds, context, item, self.metrics.as_ref(), &mut history);
+        let plan = reconcile_autoscaler(kinds, context, item, autoscaler, target, metrics.as_ref(), &mut history);
         histories().insert(key.clone(), history);
         plan
     }
@@ -112,12 +119,12 @@ fn reconcile_autoscaler(
     kinds: &ServedKinds,
     context: &PlanContext<'_>,
     item: &Item,
-    metrics: &dyn MetricsClient,
+    autoscaler: HorizontalPodAutoscaler,
+    target_result: Result<Target, String>,
+    metrics: &dyn Metrics,
     history: &mut ScalingHistory,
 ) -> Result<Plan, Error> {
-    let autoscaler: HorizontalPodAutoscaler = decode(item)?;
     let mut status = StatusBuilder::from_stored(context, &autoscaler);
-    let target_result = Target::find(kinds, context.view, &autoscaler);
     let rescale = match &target_result {
         Ok(target) => {
             let input = proposal::MetricContext { kinds, context, autoscaler: &autoscaler, target, metrics };

@@ -1,16 +1,14 @@
 //! Gets a recommendation from each metric, and selects the largest one.
 
-use super::calculate::{MetricResult, Tolerance, UsageTarget, ratio, replicas_for_pods, replicas_for_ratio};
-use super::limits::to_replicas;
+use super::calculate::{MetricResult, NO_PODS, Tolerance, UsageTarget, ratio, replicas_for_pods};
+use super::custom_metrics::{compute_external_metric, compute_object_metric, compute_pods_metric};
 use super::status::{StatusBuilder, WARNING};
 use super::target::{Target, conflicting_autoscalers};
-use crate::extracts::PodExtract;
 use crate::kinds::ServedKinds;
-use crate::metrics::{MetricSelector, MetricsClient};
+use crate::metrics::Metrics;
 use k8s_openapi::api::autoscaling::v2::{
-    ContainerResourceMetricStatus, ExternalMetricSource, ExternalMetricStatus, HorizontalPodAutoscaler,
-    MetricIdentifier, MetricSpec, MetricStatus, MetricTarget, MetricValueStatus, ObjectMetricSource,
-    ObjectMetricStatus, PodsMetricSource, PodsMetricStatus, ResourceMetricStatus,
+    ContainerResourceMetricStatus, HorizontalPodAutoscaler, MetricSpec, MetricStatus, MetricTarget, MetricValueStatus,
+    ResourceMetricStatus,
 };
 use k8s_openapi::api::core::v1::{Container, Pod};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as ApiQuantity;
@@ -29,7 +27,7 @@ pub(super) struct MetricContext<'a> {
     pub(super) context: &'a PlanContext<'a>,
     pub(super) autoscaler: &'a HorizontalPodAutoscaler,
     pub(super) target: &'a Target,
-    pub(super) metrics: &'a dyn MetricsClient,
+    pub(super) metrics: &'a dyn Metrics,
 }
 
 /// The recommended number of replicas, and the metric that it is based on.
@@ -39,19 +37,19 @@ pub(super) struct Proposal {
 }
 
 /// The recommendation based on a single metric.
-struct MetricProposal {
-    size: i32,
-    name: String,
-    status: MetricStatus,
+pub(super) struct MetricProposal {
+    pub(super) size: i32,
+    pub(super) name: String,
+    pub(super) status: MetricStatus,
 }
 
 /// The reason why no recommendation can be computed from a metric.
-struct MetricError {
-    reason: &'static str,
+pub(super) struct MetricError {
+    pub(super) reason: &'static str,
     /// Text for the condition and the event.
-    message: String,
+    pub(super) message: String,
     /// Text that precedes `message` in the event that summarizes all failures.
-    prefix: String,
+    pub(super) prefix: String,
 }
 
 /// Returns the largest recommendation. Returns `None` if no metric is valid, or if the valid ones recommend scaling
@@ -69,11 +67,15 @@ pub(super) fn compute_replicas(input: &MetricContext<'_>, builder: &mut StatusBu
         match compute_metric(input, &pods, spec) {
             Ok(MetricProposal { size, name, status }) => {
                 statuses.push(status);
-                if largest_proposal.as_ref().is_none_or(|b| size > b.size) {
+                if largest_proposal.as_ref().is_none_or(|b| b.size == 0 || size > b.size) {
                     largest_proposal = Some(Proposal { size, metric: name });
                 }
             }
-            Err(error) => errors.push(error),
+            Err(error) => {
+                // Clients match the statuses to the spec's metrics by position.
+                statuses.push(MetricStatus::default());
+                errors.push(error);
+            }
         }
     }
     builder.set_current_metrics(statuses);
@@ -160,22 +162,13 @@ fn compute_metric(input: &MetricContext<'_>, pods: &[&Item], spec: &MetricSpec) 
         });
     }
     if let Some(source) = &spec.pods {
-        let prefix = "failed to get pods metric value: ".to_owned();
-        return compute_pods_metric(input, pods, source, status).map_err(|message| MetricError {
-            reason: "FailedGetPodsMetric",
-            message,
-            prefix,
-        });
+        return compute_pods_metric(input, pods, source, status);
     }
     if let Some(source) = &spec.object {
-        let prefix = "failed to get object metric value: ".to_owned();
-        let to_error = |message| MetricError { reason: "FailedGetObjectMetric", message, prefix };
-        return compute_object_metric(input, pods, source, status).map_err(to_error);
+        return compute_object_metric(input, pods, source, status);
     }
     if let Some(source) = &spec.external {
-        let prefix = format!("failed to get {} external metric value: ", source.metric.name);
-        let to_error = |message| MetricError { reason: "FailedGetExternalMetric", message, prefix };
-        return compute_external_metric(input, pods, source, status).map_err(to_error);
+        return compute_external_metric(input, pods, source, status);
     }
     let message = format!("unknown metric source type {:?}", spec.type_);
     Err(MetricError { reason: "InvalidMetricSourceType", message, prefix: String::new() })
@@ -193,9 +186,7 @@ fn compute_resource_metric(
     target: &MetricTarget,
 ) -> Result<(MetricResult, String), String> {
     let samples = || {
-        let namespace = &input.target.object.namespace;
-        let samples_result =
-            input.metrics.resource_metric(namespace, &input.target.scale.selector, resource, container);
+        let samples_result = input.metrics.resource_metric(&input.target.scale.selector, resource, container);
         samples_result.map_err(|e| format!("unable to get metrics for resource {resource}: {e}"))
     };
     let compute_result = |usage_target: &UsageTarget, decoded_pods: &[Pod], samples: &[_]| {
@@ -229,112 +220,7 @@ fn compute_resource_metric(
     Ok((result, format!("{resource} resource utilization (percentage of request)")))
 }
 
-fn compute_pods_metric(
-    input: &MetricContext<'_>,
-    pods: &[&Item],
-    source: &PodsMetricSource,
-    status: MetricStatus,
-) -> Result<MetricProposal, String> {
-    let add_context = |e| format!("unable to get metric {}: {e}", source.metric.name);
-    let target = source.target.average_value.as_ref().map_or(0, milli);
-    let samples_result = input.metrics.pods_metric(
-        &input.target.object.namespace,
-        &input.target.scale.selector,
-        metric_selector(&source.metric),
-    );
-    let samples = samples_result.map_err(add_context)?;
-    let (replicas, decoded_pods) = (input.target.scale.replicas, decode_pods(pods)?);
-    let usage_target = UsageTarget::Average(target);
-    let is_cpu_metric = false;
-    let result = replicas_for_pods(
-        input.context.now,
-        replicas,
-        &decoded_pods,
-        &samples,
-        &usage_target,
-        (tolerance(input), is_cpu_metric),
-    )?;
-    let pods = Some(PodsMetricStatus { metric: source.metric.clone(), current: metric_value_status(&result) });
-    let name = format!("pods metric {}", source.metric.name);
-    Ok(MetricProposal { size: result.replicas, name, status: MetricStatus { pods, ..status } })
-}
-
-fn compute_object_metric(
-    input: &MetricContext<'_>,
-    pods: &[&Item],
-    source: &ObjectMetricSource,
-    status: MetricStatus,
-) -> Result<MetricProposal, String> {
-    let object = &source.described_object;
-    let namespace = &input.target.object.namespace;
-    let total = input.metrics.object_metric(namespace, object, metric_selector(&source.metric)).map_err(|e| {
-        let (metric, kind, name) = (&source.metric.name, &object.kind, &object.name);
-        format!("failed to get object metric: unable to get metric {metric}: {e} on {kind} {namespace}/{name}")
-    })?;
-    let Some((size, current)) = replicas_for_total(input, pods, total, &source.target) else {
-        return Err("invalid object metric source: neither a value target nor an average value target was set".into());
-    };
-    let name = format!("{} metric {}", object.kind, source.metric.name);
-    let object = Some(ObjectMetricStatus { described_object: object.clone(), metric: source.metric.clone(), current });
-    Ok(MetricProposal { size, name, status: MetricStatus { object, ..status } })
-}
-
-fn compute_external_metric(
-    input: &MetricContext<'_>,
-    pods: &[&Item],
-    source: &ExternalMetricSource,
-    status: MetricStatus,
-) -> Result<MetricProposal, String> {
-    let metric = &source.metric;
-    let selector = metric.selector.as_ref().map_or_else(|| "nil".to_owned(), |s| kybern_json::json!(s).to_string());
-    let values =
-        input.metrics.external_metric(&input.target.object.namespace, metric_selector(metric)).map_err(|e| {
-            let text = format!(
-                "unable to get external metric {}/{}/{selector}: {e}",
-                input.target.object.namespace, metric.name
-            );
-            if source.target.average_value.is_some() {
-                format!("failed to get {} external metric: {text}", metric.name)
-            } else {
-                format!("failed to get external metric {}: {text}", metric.name)
-            }
-        })?;
-    let total = values.into_iter().fold(0i64, i64::saturating_add);
-    let Some((size, current)) = replicas_for_total(input, pods, total, &source.target) else {
-        return Err("invalid external metric source: neither a value target nor an average value target was set".into());
-    };
-    let name = format!("external metric {}({selector})", metric.name);
-    let external = Some(ExternalMetricStatus { metric: metric.clone(), current });
-    Ok(MetricProposal { size, name, status: MetricStatus { external, ..status } })
-}
-
-/// Returns the number of replicas and the metric's status for an object or external metric, whose target is either a
-/// total or a per-pod average. Returns `None` if neither is set.
-fn replicas_for_total(
-    input: &MetricContext<'_>,
-    pods: &[&Item],
-    total: i64,
-    target: &MetricTarget,
-) -> Option<(i32, MetricValueStatus)> {
-    let (replicas, tolerance) = (input.target.scale.replicas, tolerance(input));
-    if let Some(value) = &target.value {
-        let ready_count = pods.iter().filter(|p| p.extract::<PodExtract>().is_some_and(|pod| pod.ready)).count();
-        let ready_count = i32::try_from(ready_count).unwrap_or(i32::MAX);
-        let size = replicas_for_ratio(replicas, ready_count, ratio(total, milli(value)), tolerance);
-        return Some((size, MetricValueStatus { value: Some(to_quantity(total)), ..MetricValueStatus::default() }));
-    }
-    let target_per_pod = milli(target.average_value.as_ref()?);
-    let current = input.target.scale.current_replicas;
-    let desired = ratio(total, target_per_pod);
-    let usage_ratio = desired / f64::from(current);
-    let size = if current != 0 && tolerance.is_within(usage_ratio) { current } else { to_replicas(desired.ceil()) };
-    // As in Kubernetes, the average is rounded up.
-    let pod_count = i64::from(current.max(1));
-    let average = total.div_euclid(pod_count) + i64::from(total.rem_euclid(pod_count) != 0);
-    Some((size, MetricValueStatus { average_value: Some(to_quantity(average)), ..MetricValueStatus::default() }))
-}
-
-fn tolerance(input: &MetricContext<'_>) -> Tolerance {
+pub(super) fn tolerance(input: &MetricContext<'_>) -> Tolerance {
     let behavior = input.autoscaler.spec.behavior.as_ref();
     let from_rules = |rules: Option<&k8s_openapi::api::autoscaling::v2::HPAScalingRules>| {
         rules.and_then(|r| r.tolerance.as_ref()).map_or(DEFAULT_TOLERANCE, |t| ratio(milli(t), 1000))
@@ -345,9 +231,9 @@ fn tolerance(input: &MetricContext<'_>) -> Tolerance {
     }
 }
 
-fn decode_pods(pods: &[&Item]) -> Result<Vec<Pod>, String> {
+pub(super) fn decode_pods(pods: &[&Item]) -> Result<Vec<Pod>, String> {
     if pods.is_empty() {
-        return Err("no pods returned by selector while calculating replica count".into());
+        return Err(NO_PODS.into());
     }
     pods.iter().map(|p| decode(p).map_err(|e| e.to_string())).collect()
 }
@@ -380,19 +266,15 @@ fn container_request(container: &Container, resource: &str) -> Option<i64> {
     container.resources.as_ref()?.requests.as_ref()?.get(resource).map(milli)
 }
 
-fn metric_selector(metric: &MetricIdentifier) -> MetricSelector<'_> {
-    MetricSelector { name: &metric.name, selector: metric.selector.as_ref() }
-}
-
-fn milli(amount: &ApiQuantity) -> i64 {
+pub(super) fn milli(amount: &ApiQuantity) -> i64 {
     amount.0.parse::<Quantity>().map_or(0, Quantity::milli)
 }
 
-fn to_quantity(milli: i64) -> ApiQuantity {
+pub(super) fn to_quantity(milli: i64) -> ApiQuantity {
     ApiQuantity(Quantity::from_milli(milli).to_string())
 }
 
-fn metric_value_status(result: &MetricResult) -> MetricValueStatus {
+pub(super) fn metric_value_status(result: &MetricResult) -> MetricValueStatus {
     MetricValueStatus {
         average_utilization: result.utilization,
         average_value: Some(to_quantity(result.average)),
