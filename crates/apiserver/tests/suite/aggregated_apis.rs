@@ -27,7 +27,7 @@ const API_SERVICE_NAME: &str = "v1alpha1.wardle.example.com";
 const THINGS: &str = "/apis/wardle.example.com/v1alpha1/namespaces/default/things";
 const AGGREGATED_DISCOVERY: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
 
-fn api_service(name: &str, ca: &str) -> Value {
+pub fn api_service(name: &str, ca: &str) -> Value {
     let (version, group) = name.split_once('.').expect("a version and a group");
     json!({"metadata": {"name": name}, "spec": {"group": group, "version": version, "groupPriorityMinimum": 2000,
         "versionPriority": 200, "caBundle": STANDARD.encode(ca), "service": {"namespace": "default", "name": "extension"}}})
@@ -50,7 +50,7 @@ async fn wait_for_condition(server: &TestServer, name: &str, reason: &str, expec
     .await
 }
 
-async fn register(server: &TestServer, service: &Value) {
+pub async fn register(server: &TestServer, service: &Value) {
     let created = server.call("POST", API_SERVICES, service).await;
     assert_eq!(created.code, 201, "{}", created.text());
 }

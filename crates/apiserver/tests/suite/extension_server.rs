@@ -22,6 +22,7 @@ use parking_lot::Mutex;
 use rustls::pki_types::{PrivateKeyDer, pem::PemObject};
 use rustls::server::WebPkiClientVerifier;
 use rustls::{RootCertStore, ServerConfig};
+use std::collections::HashMap;
 use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
@@ -67,6 +68,8 @@ struct State {
     path: String,
     mode: Mutex<Mode>,
     requests: Mutex<Vec<ReceivedRequest>>,
+    /// Additional documents, keyed by path and query.
+    documents: Mutex<HashMap<String, String>>,
     /// The watch events sent so far, one JSON line each. All watches share them.
     events: watch::Sender<Vec<String>>,
 }
@@ -150,6 +153,7 @@ impl ExtensionServer {
             path: path.to_owned(),
             mode: Mutex::default(),
             requests: Mutex::default(),
+            documents: Mutex::default(),
             events: watch::Sender::default(),
         });
         tokio::spawn(serve(listener, Arc::new(tls), state.clone()));
@@ -163,6 +167,11 @@ impl ExtensionServer {
 
     pub fn set_mode(&self, mode: Mode) {
         *self.state.mode.lock() = mode;
+    }
+
+    /// Serves a document in response to requests with exactly this path and query.
+    pub fn set_document(&self, path_and_query: &str, document: &Value) {
+        self.state.documents.lock().insert(path_and_query.to_owned(), document.to_string());
     }
 
     /// Sends an event to all open watches.
@@ -264,6 +273,10 @@ async fn handle_request(state: &State, mut request: Request<Incoming>) -> Respon
         return Response::new(BodyExt::boxed_unsync(StreamBody::new(
             event_stream(state).map(|line| Ok(Frame::data(line))),
         )));
+    }
+    let document = parts.uri.path_and_query().and_then(|key| state.documents.lock().get(key.as_str()).cloned());
+    if let Some(document) = document {
+        return response_with(200, &document);
     }
     let things = format!("{}/namespaces/default/things", state.path);
     match (parts.method, path.as_str()) {

@@ -8,6 +8,7 @@ mod admission_webhooks;
 mod aggregated_apis;
 mod apply_nulls;
 mod audit;
+mod autoscaling;
 mod client_failover;
 mod conformance;
 mod console;
