@@ -3,7 +3,7 @@
 //! how fast etcd runs here: write targets by its put rate, read targets by its get rate.
 
 use super::client::tls_config;
-use super::print_row;
+use super::{print_row, process};
 use anyhow::{Context, Result, ensure};
 use bytes::{BufMut, Bytes, BytesMut};
 use futures::future::try_join_all;
@@ -85,8 +85,8 @@ pub(crate) async fn measure_machine_speed(duration: Duration) -> Result<MachineS
     };
     let _members = start(&program, None)?;
     wait_until_ready(connect).await?;
-    let put_rate = measure_rate(duration, "Put", |i| encode_request(i, VALUE_SIZE)).await?;
-    let get_rate = measure_rate(duration, "Range", |i| encode_request(i % 1_000, 0)).await?;
+    let put_rate = measure_rate(duration, "Put", put_request).await?;
+    let get_rate = measure_rate(duration, "Range", get_request).await?;
     let speed = MachineSpeed { writes: put_rate / REFERENCE_PUT_RATE, reads: get_rate / REFERENCE_GET_RATE };
     let comparison = |reference: f64, scale: f64| format!("{scale:.2} x the reference machine's {reference:.0}/s");
     print_row(
@@ -100,6 +100,27 @@ pub(crate) async fn measure_machine_speed(duration: Duration) -> Result<MachineS
         &comparison(REFERENCE_GET_RATE, speed.reads),
     );
     Ok(speed)
+}
+
+/// Returns the CPU time in microseconds that the members together spend on a put and on a get.
+pub(super) async fn measure_cpu_time(program: &Path, duration: Duration) -> Result<(f64, f64)> {
+    let members = start(program, None)?;
+    wait_until_ready(connect).await?;
+    let cpu_seconds = || members.pids().into_iter().map(process::cpu_seconds).sum::<f64>();
+    let measure = async |method, build_request: fn(u64) -> Bytes| {
+        let (cpu_before, start_time) = (cpu_seconds(), Instant::now());
+        let rate = measure_rate(duration, method, build_request).await?;
+        anyhow::Ok((cpu_seconds() - cpu_before) * 1e6 / (rate * start_time.elapsed().as_secs_f64()))
+    };
+    Ok((measure("Put", put_request).await?, measure("Range", get_request).await?))
+}
+
+fn put_request(i: u64) -> Bytes {
+    encode_request(i, VALUE_SIZE)
+}
+
+fn get_request(i: u64) -> Bytes {
+    encode_request(i % 1_000, 0)
 }
 
 /// Returns the path of etcd. On first use, downloads Debian's package and unpacks it in `KYBERN_CACHE`.

@@ -3,7 +3,7 @@
 
 use super::client::{ApiClient, Watch};
 use super::cluster::Cluster;
-use super::etcd::MachineSpeed;
+use super::etcd::{self, MachineSpeed};
 use super::{RUNS, lists, median_of, print_row, process, watches};
 use anyhow::Result;
 use bytes::Bytes;
@@ -44,24 +44,35 @@ pub(crate) async fn run(cluster: &Cluster, api: &ApiClient, speed: MachineSpeed,
     Ok(())
 }
 
-/// Measures the CPU time per request in a cluster with a single server. Unlike throughput, CPU time is hardly affected
-/// by other work on the machine. Each run has a new cluster.
+/// Measures the CPU time per request in a cluster with a single server. Each run has a new cluster. A virtual machine's
+/// speed depends on its host's load, so each run is also compared with etcd, which is measured just before it.
 pub(crate) async fn measure_cpu_time(duration: Duration) -> Result<()> {
+    let etcd_program = etcd::program_path().inspect_err(|e| print_row("etcd", "not measured", &format!("{e:#}"))).ok();
     let mut runs = Vec::new();
     for _ in 0..RUNS {
+        let (put, get) = match &etcd_program {
+            Some(program) => etcd::measure_cpu_time(program, duration / 2).await?,
+            None => (f64::NAN, f64::NAN),
+        };
         let cluster = Cluster::create(1, 0)?;
         let api = ApiClient::from_cluster(&cluster)?;
         create_namespace(&api, "bench").await?;
         wait_for_service_account(&api).await?;
-        runs.push(measure_pods(&cluster.server_pids()?, &api, duration, &Arc::default()).await?);
+        runs.push((measure_pods(&cluster.server_pids()?, &api, duration, &Arc::default()).await?, [put, get, put]));
     }
     for (i, (label, target)) in [("pod create", 150), ("pod get", 50), ("merge-patch", 150)].into_iter().enumerate() {
-        let times: Vec<String> = runs.iter().map(|run| format!("{:.0}", run[i].cpu_time)).collect();
+        let times: Vec<String> = runs.iter().map(|(run, _)| format!("{:.0}", run[i].cpu_time)).collect();
+        let rate = median_of(&runs, |(run, _)| run[i].rate);
         print_row(
             &format!("CPU time of a {label}, kernel included"),
-            format!("{:.0} us", median_of(&runs, |run| run[i].cpu_time)),
-            &format!("<= {target} us   at {:.0}/s; runs: {}", median_of(&runs, |run| run[i].rate), times.join(", ")),
+            format!("{:.0} us", median_of(&runs, |(run, _)| run[i].cpu_time)),
+            &format!("<= {target} us   at {rate:.0}/s; runs: {}", times.join(", ")),
         );
+        if etcd_program.is_some() {
+            let percentage = median_of(&runs, |(run, etcd)| run[i].cpu_time / etcd[i] * 100.0);
+            let reference = format!("of {:.0} us", median_of(&runs, |(_, etcd)| etcd[i]));
+            print_row("  relative to three etcd members with values of 1 KB", format!("{percentage:.0} %"), &reference);
+        }
     }
     Ok(())
 }
