@@ -114,7 +114,8 @@ impl Informer {
         let cancel = self.cancel.clone();
         let informer = Arc::new(self);
         let reflector = Reflector { informer: Arc::clone(&informer), transport, selection };
-        tokio::spawn(async move { cancel.run_until_cancelled_owned(reflector.run()).await });
+        // Without the box, the task would reserve space for the future twice.
+        tokio::spawn(async move { cancel.run_until_cancelled_owned(Box::pin(reflector.run())).await });
         informer
     }
     /// Returns the resource that the informer watches.

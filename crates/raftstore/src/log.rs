@@ -20,12 +20,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::Notify;
 
 /// Size limit for the cache that holds entries for replication and for applying. Above this limit, entries that are
-/// already on disk are evicted.
-const CACHE_BYTES: usize = 8 << 20;
+/// already on disk are evicted. A member that lags further gets them from RocksDB, whose write buffer has a copy.
+const CACHE_BYTES: usize = 2 << 20;
 
 /// The same limit as a number of entries. Without it, the small entries of an idle cluster would fill the cache within
 /// a day, although nothing reads them again.
-const CACHE_ENTRIES: usize = 512;
+const CACHE_ENTRIES: usize = 64;
 
 /// Approximate maximum size of one read for replication, in bytes. At least one entry is returned.
 const MAX_READ_BYTES: usize = 2 << 20;

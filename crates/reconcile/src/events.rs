@@ -28,8 +28,9 @@ const MAX_BATCH_SIZE: usize = 256;
 /// delayed by minutes.
 const MAX_CONCURRENT_WRITES: usize = 16;
 
-/// An event, and the component that it names as its source if that is not the recorder's own.
-type QueuedEvent = (EventRecord, Option<&'static str>);
+/// An event, and the component that it names as its source if that is not the recorder's own. The box keeps the
+/// queue small: it reserves space for 32 entries, and most recorders are never used.
+type QueuedEvent = Box<(EventRecord, Option<&'static str>)>;
 
 /// Records events without blocking. A separate task writes them.
 #[derive(Debug, Clone)]
@@ -77,7 +78,7 @@ impl EventRecorder {
     }
     /// Like [`EventRecorder::record`], but `component`, if set, replaces the component in the event's source.
     pub(crate) fn record_from(&self, component: Option<&'static str>, record: EventRecord) {
-        if let Err(e) = self.sender.try_send((record, component)) {
+        if let Err(e) = self.sender.try_send(Box::new((record, component))) {
             tracing::debug!(error = %e, "dropped an event");
         }
     }
@@ -111,10 +112,10 @@ struct EventSink {
 
 impl EventSink {
     async fn run(mut self, mut receiver: mpsc::Receiver<QueuedEvent>) {
-        let mut batch = Vec::with_capacity(MAX_BATCH_SIZE);
+        let mut batch = Vec::new();
         while receiver.recv_many(&mut batch, MAX_BATCH_SIZE).await > 0 {
             // After a panic, only this batch is lost.
-            catch_panic("event-recorder", self.write_batch(&mut batch)).await;
+            catch_panic("event-recorder", Box::pin(self.write_batch(&mut batch))).await;
         }
     }
 
@@ -135,7 +136,8 @@ impl EventSink {
         let now = Instant::now();
         let mut pending: Vec<PendingEvent> = Vec::new();
         let mut indexes: HashMap<SeriesKey, usize> = HashMap::new();
-        for (mut record, component) in batch {
+        for event in batch {
+            let (mut record, component) = *event;
             let key = self.correlator.aggregate(&mut record, now);
             let series = self.series.get_or_insert_with(key.clone(), Series::default);
             series.count = series.count.saturating_add(1);

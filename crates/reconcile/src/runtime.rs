@@ -242,7 +242,8 @@ impl Controller {
         } else {
             tracing::debug!(%key, plan = %describe(&plan), "executing the plan");
         }
-        let outcome = self.executor.execute(&plan).await;
+        // Without the box, every idle worker would hold the memory of this large future.
+        let outcome = Box::pin(self.executor.execute(&plan)).await;
         wait_for_expectations(&outcome.expectations, &self.informers).await;
         (self.finish_plan(key, outcome, has_postponed_replacements), plan.requeue)
     }
