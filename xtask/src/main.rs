@@ -125,6 +125,7 @@ fn main() -> anyhow::Result<()> {
             bench::versus(kube_apiserver, etcd, seconds)
         }
         Task::Bench { case: bench::Case::Training, .. } => bench::train(),
+        Task::Bench { case: bench::Case::IdleTraining, .. } => bench::train_idle(),
         Task::Soak { name, options } => soak::run(&name, options),
         Task::Schema { openapi, out } => schema::generate(&openapi, &out),
         Task::Protobuf { sources, schema, out } => protobuf::generate(&sources, &schema, &out),

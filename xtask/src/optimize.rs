@@ -2,6 +2,8 @@
 //! taken during a [training run](crate::bench::train). The second build uses these counts to decide what to inline, and
 //! to place code that runs often next to each other. This saves CPU time and resident memory.
 
+pub(crate) mod idle_code;
+
 use crate::programs::{command_stdout, target_dir};
 use anyhow::{Context, Result, ensure};
 use clap::Args;
@@ -14,7 +16,7 @@ const CARGO_PROFILE: &str = "dist";
 /// Options for building the optimised binary.
 #[derive(Args)]
 pub struct OptimizeArgs {
-    /// Use the profile of an earlier build instead of a training run. The same profile gives the same binary
+    /// Use the profile of an earlier build, and the .ld file next to it, instead of a training run
     #[arg(long, value_name = "FILE", conflicts_with = "no_pgo")]
     pgo_profile: Option<PathBuf>,
     /// Build without a profile, which takes half as long but gives a slower binary
@@ -28,7 +30,7 @@ pub struct OptimizeArgs {
 /// Fails if a build or the training run fails.
 pub fn build(args: &OptimizeArgs) -> Result<PathBuf> {
     if args.no_pgo {
-        return cargo_build(&[]);
+        return cargo_build(&[], None);
     }
     let profile = match &args.pgo_profile {
         Some(file) => file.canonicalize().with_context(|| format!("--pgo-profile {}", file.display()))?,
@@ -36,12 +38,19 @@ pub fn build(args: &OptimizeArgs) -> Result<PathBuf> {
             Ok(llvm_profdata) => record_profile(&llvm_profdata)?,
             Err(reason) => {
                 eprintln!("warning: building a slower binary, without profile-guided optimisation: {reason}");
-                return cargo_build(&[]);
+                return cargo_build(&[], None);
             }
         },
     };
     println!("==> building with the profile {}", profile.display());
-    cargo_build(&[format!("-Cprofile-use={}", profile.display())])
+    let script = linker_script_path(&profile);
+    ensure!(script.exists(), "{} is missing; it is written together with the profile", script.display());
+    cargo_build(&[format!("-Cprofile-use={}", profile.display())], Some(&script))
+}
+
+/// Returns the path of the linker script that belongs to a profile.
+fn linker_script_path(profile: &Path) -> PathBuf {
+    profile.with_extension("ld")
 }
 
 /// Checks that a profile can be recorded on this machine, and returns the path of `llvm-profdata`.
@@ -57,23 +66,32 @@ fn record_profile(llvm_profdata: &Path) -> Result<PathBuf> {
     println!("==> building an instrumented binary");
     // The default leaves too little room to record the targets of all indirect calls.
     let flags = [format!("-Cprofile-generate={}", counts.display()), "-Cllvm-args=-vp-counters-per-site=4".to_owned()];
-    let program = cargo_build(&flags)?;
-    if counts.exists() {
-        std::fs::remove_dir_all(&counts).with_context(|| counts.display().to_string())?;
-    }
+    let program = cargo_build(&flags, None)?;
     println!("==> training; instrumented code is slow, so ignore the figures");
+    train(&program, "training", &counts)?;
+    command_stdout(Command::new(llvm_profdata).args(["merge", "--failure-mode=all", "-o"]).args([&profile, &counts]))?;
+    println!("==> recording the code that an idle cluster runs");
+    train(&program, "idle-training", &counts)?;
+    std::fs::write(linker_script_path(&profile), idle_code::linker_script(llvm_profdata, &counts)?)?;
+    std::fs::remove_dir_all(&counts).with_context(|| counts.display().to_string())?;
+    Ok(profile)
+}
+
+/// Runs the benchmark `case` with the instrumented program, and replaces the raw profiles in the directory `counts`.
+fn train(program: &Path, case: &str, counts: &Path) -> Result<()> {
+    if counts.exists() {
+        std::fs::remove_dir_all(counts).with_context(|| counts.display().to_string())?;
+    }
     // Each process writes a file of its own, and damaged files are skipped. A helper process can be killed while it
     // writes, which would damage a shared file.
     let training = Command::new(std::env::current_exe()?)
-        .args(["bench", "training", "--program"])
-        .arg(&program)
+        .args(["bench", case, "--program"])
+        .arg(program)
         .env("LLVM_PROFILE_FILE", counts.join("%p.profraw"))
         .status()?;
     ensure!(training.success(), "the training run failed");
     ensure!(counts.exists(), "the training run recorded nothing; unset RUSTFLAGS");
-    command_stdout(Command::new(llvm_profdata).args(["merge", "--failure-mode=all", "-o"]).args([&profile, &counts]))?;
-    std::fs::remove_dir_all(&counts).with_context(|| counts.display().to_string())?;
-    Ok(profile)
+    Ok(())
 }
 
 /// Returns the `llvm-profdata` of the Rust toolchain, or else the one in `PATH`.
@@ -102,13 +120,14 @@ fn ask_rustc(what: &str) -> Result<String> {
 }
 
 /// Builds `kybern` with `rustflags` in addition to those in `.cargo/config.toml`, and returns its path.
-fn cargo_build(rustflags: &[String]) -> Result<PathBuf> {
+fn cargo_build(rustflags: &[String], linker_script: Option<&Path>) -> Result<PathBuf> {
     // With an explicit target, the flags do not apply to build scripts and macros.
     let target = ask_rustc("host-tuple")?;
     let setting = format!("target.{target}.rustflags={}", serde_json::to_string(rustflags)?);
     let status = Command::new("cargo")
-        .args(["build", "--locked", "--package", "kybern", "--profile", CARGO_PROFILE])
-        .args(["--target", &target, "--config", &setting])
+        .args(["rustc", "--locked", "--package", "kybern", "--bin", "kybern", "--profile", CARGO_PROFILE])
+        .args(["--target", &target, "--config", &setting, "--"])
+        .args(linker_script.map(|script| format!("-Clink-arg=-T{}", script.display())))
         .status()
         .context("cannot run cargo")?;
     ensure!(

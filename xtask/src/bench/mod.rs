@@ -28,7 +28,7 @@ use cluster::Cluster;
 pub(crate) use cluster::set_program;
 use std::path::PathBuf;
 use std::time::Duration;
-pub(crate) use training::run as train;
+pub(crate) use training::{run as train, run_idle as train_idle};
 
 /// Number of runs whose median is reported.
 const RUNS: usize = 5;
@@ -74,6 +74,9 @@ pub enum Case {
     Versus,
     /// The workload that `cargo xtask optimize` trains on: a short run of most of the other cases
     Training,
+    /// The idle cluster whose code `cargo xtask optimize` places together
+    #[value(hide = true)]
+    IdleTraining,
 }
 
 fn runtime() -> Result<tokio::runtime::Runtime> {

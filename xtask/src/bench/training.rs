@@ -5,9 +5,11 @@ use super::client::{ApiClient, Connection};
 use super::cluster::Cluster;
 use super::load::{self, LISTED_PODS, LoadTest, PODS_PATH};
 use super::{extend, lists, network, rollout, scale, store, watches};
-use anyhow::Result;
+use crate::optimize::idle_code;
+use anyhow::{Context, Result};
 use bytes::Bytes;
 use http_body_util::BodyExt;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,6 +17,10 @@ use std::time::Duration;
 const PHASE: Duration = Duration::from_secs(2);
 /// Long enough for several lease renewals and node status checks.
 const IDLE_TIME: Duration = Duration::from_secs(30);
+/// How long a new cluster takes to become idle.
+const SETTLE_TIME: Duration = Duration::from_secs(15);
+/// How long an idle cluster is recorded. This includes the tasks that run once a minute.
+const RECORDED_IDLE_TIME: Duration = Duration::from_secs(65);
 const SIMULATED_NODES: usize = 100;
 const SCHEDULED_PODS: usize = 3_000;
 /// Number of pods that the simulated Go client reads, changes and deletes.
@@ -35,6 +41,27 @@ pub(crate) fn run() -> Result<()> {
     // A process writes its counts when it exits, but not when it is killed.
     drop(hollow_nodes);
     cluster.stop()
+}
+
+/// Records only the code that the hosts of an idle cluster run, until they have stopped.
+pub(crate) fn run_idle() -> Result<()> {
+    let pattern = PathBuf::from(std::env::var_os("LLVM_PROFILE_FILE").context("LLVM_PROFILE_FILE is not set")?);
+    let cluster = Cluster::create(3, 2)?;
+    super::runtime()?.block_on(rollout::measure_first_rollout(&ApiClient::from_cluster(&cluster)?))?;
+    std::thread::sleep(SETTLE_TIME);
+    let pids: Vec<u32> = cluster.processes()?.into_iter().map(|(_, pid)| pid).collect();
+    pids.iter().copied().try_for_each(idle_code::reset_counters)?;
+    std::thread::sleep(RECORDED_IDLE_TIME);
+    cluster.stop()?;
+    // Commands and the CNI plugin have written profiles too.
+    for file in std::fs::read_dir(pattern.parent().context("LLVM_PROFILE_FILE has no directory")?)? {
+        let path = file?.path();
+        let pid = path.file_name().and_then(|name| name.to_str()?.strip_suffix(".profraw")?.parse().ok());
+        if pid.is_some_and(|pid| !pids.contains(&pid)) {
+            std::fs::remove_file(path)?;
+        }
+    }
+    Ok(())
 }
 
 async fn send_requests(cluster: &Cluster, api: &ApiClient) -> Result<()> {
