@@ -489,3 +489,11 @@ async fn a_container_that_restarts_for_a_resize_changes_the_pods_limit() {
     }
     assert_eq!(node.count_calls("UpdateContainerResources"), 0);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_volume_that_no_container_uses_is_not_set_up() {
+    let (node, mut test_pod) = (start_node(), pod());
+    test_pod["spec"]["volumes"] = json!([{"name": "v", "secret": {"secretName": "missing"}}]);
+    let uid = node.create(&test_pod).await;
+    wait_until("the pod runs", || !node.running_containers(&uid).is_empty()).await;
+}

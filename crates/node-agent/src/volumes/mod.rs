@@ -29,6 +29,7 @@ use crate::config::Paths;
 use crate::error::{Error, Result};
 use crate::mounts::unmount_below;
 use crate::pods::fields::DownwardApiContext;
+use crate::pods::spec;
 use crate::references::ObjectLookup;
 use context::VolumeContext;
 use csi::PodCsi;
@@ -55,8 +56,8 @@ pub struct MountedVolumes {
     pub refresh_at: Option<Timestamp>,
 }
 
-/// Sets up all of a pod's volumes, or updates their content. A failing volume does not prevent the others from being
-/// updated, which matters most for the pod's service account token.
+/// Sets up the volumes that a pod's containers use, or updates their content. A failing volume does not prevent the
+/// others from being updated, which matters most for the pod's service account token.
 ///
 /// # Errors
 /// When a volume's type is not supported, or an object that it refers to is missing. Returns the first error.
@@ -74,8 +75,8 @@ pub async fn set_up(
     let mut mounted_volumes = MountedVolumes::default();
     let mut failure: Option<Error> = None;
     for volume in pod.spec.iter().flat_map(|s| s.volumes.iter().flatten()) {
-        if volume.image.is_some() {
-            // The runtime mounts the image, which is pulled before the container is created.
+        // The runtime mounts image volumes, which are pulled before the container is created.
+        if volume.image.is_some() || !is_used(pod, &volume.name) {
             continue;
         }
         match set_up_volume(&mut context, paths, volume).await {
@@ -89,6 +90,16 @@ pub async fn set_up(
     }
     mounted_volumes.refresh_at = context.refresh_at;
     failure.map_or(Ok(mounted_volumes), Err)
+}
+
+/// Returns true if any container mounts the volume or uses it as a block device.
+fn is_used(pod: &Pod, name: &str) -> bool {
+    let Some(pod_spec) = &pod.spec else { return false };
+    let regular = spec::non_ephemeral_containers(pod_spec).map(|(c, _)| (&c.volume_mounts, &c.volume_devices));
+    let ephemeral = pod_spec.ephemeral_containers.iter().flatten().map(|c| (&c.volume_mounts, &c.volume_devices));
+    regular.chain(ephemeral).any(|(mounts, devices)| {
+        mounts.iter().flatten().any(|m| m.name == name) || devices.iter().flatten().any(|d| d.name == name)
+    })
 }
 
 async fn set_up_volume(context: &mut VolumeContext<'_>, paths: &Paths, volume: &Volume) -> Result<PathBuf> {

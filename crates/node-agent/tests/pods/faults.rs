@@ -115,7 +115,11 @@ fn unsupported_pods_stay_pending_or_are_rejected() {
             spec["containers"] = json!([container("main", LOOP_SCRIPT, json!({}))]);
             spec
         };
-        let with_volume = |source: Value| with_container(json!({ "volumes": [source] }));
+        let with_volume = |source: Value| {
+            let mut spec = with_container(json!({ "volumes": [source] }));
+            spec["containers"][0]["volumeMounts"] = json!([{ "name": "v", "mountPath": "/v" }]);
+            spec
+        };
         let pending_cases = [
             ("disk", with_volume(json!({ "name": "v", "gcePersistentDisk": { "pdName": "x" } })), "FailedMount"),
             ("csi", with_volume(json!({ "name": "v", "csi": { "driver": "x.example.com" } })), "FailedMount"),

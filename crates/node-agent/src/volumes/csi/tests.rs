@@ -259,7 +259,9 @@ fn resource(plural: &str) -> Resource {
 fn pod(uid: &str, source: Value) -> Pod {
     let mut volume = source;
     volume["name"] = "data".into();
-    let spec = json!({ "nodeName": "n1", "serviceAccountName": "web", "containers": [], "volumes": [volume] });
+    let mut spec = json!({ "nodeName": "n1", "serviceAccountName": "web", "containers": [], "volumes": [volume] });
+    // The volume mode is not checked for ephemeral containers, so this mount also works for block volumes.
+    spec["ephemeralContainers"] = json!([{ "name": "c", "volumeMounts": [{ "name": "data", "mountPath": "/data" }] }]);
     let metadata = json!({ "name": "p", "namespace": "ns", "uid": uid });
     kybern_json::from_value(json!({ "metadata": metadata, "spec": spec })).unwrap()
 }
