@@ -1,13 +1,14 @@
 //! Runs container probes. Each container has one task that runs its probes and sets its `started`, `ready` and
 //! `unhealthy` flags.
 
+use super::expand::expand;
 use super::handlers::{self, HandlerError, HandlerTarget};
 use super::panic_backoff::{MAX_BACKOFF, MIN_BACKOFF};
 use super::plan::{ContainerFlags, StopReason};
 use super::{http_action, lifecycle};
 use crate::events::{EventRecorder, InvolvedObject};
 use crate::runtime::Runtime;
-use k8s_openapi::api::core::v1::{Container, Probe};
+use k8s_openapi::api::core::v1::{Container, ExecAction, Probe};
 use kybern_supervise::catch_panic;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
@@ -42,6 +43,16 @@ fn positive_seconds_or(value: Option<i32>, default: u64) -> Duration {
 
 fn threshold_or(value: Option<i32>, default: u32) -> u32 {
     value.and_then(|v| u32::try_from(v).ok()).filter(|v| *v > 0).unwrap_or(default)
+}
+
+/// Expands `$(NAME)` in a probe's command. As in the kubelet, only the literal values in the container's `env` are
+/// used, so a variable with `valueFrom` is empty.
+fn expand_command(action: &ExecAction, container: &Container) -> ExecAction {
+    let lookup = |name: &str| {
+        let variable = container.env.iter().flatten().rfind(|variable| variable.name == name);
+        variable.map(|variable| variable.value.clone().unwrap_or_default())
+    };
+    ExecAction { command: Some(action.command.iter().flatten().map(|word| expand(word, lookup)).collect()) }
 }
 
 /// Marks a container as started if it has no startup probe, and also as ready if it has no readiness probe either. This
@@ -129,7 +140,8 @@ impl ProbeWorker {
     async fn run_probe(&self, probe: &Probe) -> Result<(), HandlerError> {
         let timeout = positive_seconds_or(probe.timeout_seconds, 1);
         if let Some(action) = &probe.exec {
-            handlers::exec(&*self.runtime, &self.target, action, timeout).await
+            let action = expand_command(action, &self.target.container);
+            handlers::exec(&*self.runtime, &self.target, &action, timeout).await
         } else if let Some(action) = &probe.http_get {
             http_action::get(&self.target, action, timeout).await
         } else if let Some(action) = &probe.tcp_socket {
@@ -377,6 +389,18 @@ mod tests {
         fake.state.lock().exec_exit_code = 1;
         tokio::time::sleep(Duration::from_secs(2)).await;
         assert!(flags.lock().unhealthy["c1"].message.contains("liveness"));
+        task.abort();
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn variables_in_a_probe_command_are_expanded() {
+        let fake = Arc::new(FakeRuntime::default());
+        let probe = json!({"exec": {"command": ["x", "$(A)", "$(B)", "$$(A)"]}});
+        let env = json!([{"name": "A", "value": "1"}, {"name": "A", "value": "2"}]);
+        let (worker, _, _) = probe_worker(&fake, json!({"name": "a", "env": env, "readinessProbe": probe}));
+        let task = tokio::spawn(worker.run());
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        assert_eq!(fake.state.lock().calls, ["ExecSync c1 x 2 $(B) $(A)"]);
         task.abort();
     }
 }
