@@ -47,6 +47,21 @@ enum HttpOutcome {
 /// # Errors
 /// When the port is invalid, the request fails or times out, or the status code is not between 200 and 399.
 pub async fn get(target: &HandlerTarget, action: &HTTPGetAction, timeout: Duration) -> Result<(), HandlerError> {
+    match send(target, action, timeout).await? {
+        HttpOutcome::Failure(status) => Err(format!("HTTP probe failed with statuscode: {status}").into()),
+        HttpOutcome::Success | HttpOutcome::Redirect(_) => Ok(()),
+    }
+}
+
+/// Sends the GET request of a lifecycle hook. Unlike a probe, a hook succeeds with any status code.
+///
+/// # Errors
+/// When the port is invalid, or the request fails or times out.
+pub async fn call_hook(target: &HandlerTarget, action: &HTTPGetAction, timeout: Duration) -> Result<(), HandlerError> {
+    send(target, action, timeout).await.map(drop)
+}
+
+async fn send(target: &HandlerTarget, action: &HTTPGetAction, timeout: Duration) -> Result<HttpOutcome, HandlerError> {
     let url = ProbeUrl {
         tls: action.scheme.as_deref() == Some("HTTPS"),
         host: action.host.as_deref().filter(|h| !h.is_empty()).unwrap_or(&target.ip).to_owned(),
@@ -62,13 +77,11 @@ fn request_error(url: &ProbeUrl, reason: &str) -> String {
     format!("Get \"{url}\": {reason}")
 }
 
-async fn follow_redirects(mut url: ProbeUrl, action: &HTTPGetAction) -> Result<(), String> {
+async fn follow_redirects(mut url: ProbeUrl, action: &HTTPGetAction) -> Result<HttpOutcome, String> {
     for _ in 0..=MAX_REDIRECTS {
         match send_request(&url, action).await.map_err(|reason| request_error(&url, &reason))? {
-            HttpOutcome::Success => return Ok(()),
-            HttpOutcome::Failure(status) => return Err(format!("HTTP probe failed with statuscode: {status}")),
-            HttpOutcome::Redirect(next) if next.host != url.host => return Ok(()),
-            HttpOutcome::Redirect(next) => url = next,
+            HttpOutcome::Redirect(next) if next.host == url.host => url = next,
+            outcome => return Ok(outcome),
         }
     }
     Err(request_error(&url, &format!("stopped after {MAX_REDIRECTS} redirects")))
@@ -245,5 +258,12 @@ mod tests {
         assert_eq!(url.to_string(), "http://[fd42::5]:80/");
         assert_eq!(build_request(&url, &HTTPGetAction::default()).unwrap().headers()["host"], "[fd42::5]:80");
         assert_eq!(resolve_location("http://[fd42::5]/", &url), Some(url));
+    }
+
+    #[tokio::test]
+    async fn a_hook_succeeds_with_any_status_code() {
+        let (port, _requests) = server(vec!["404 Not Found"]).await;
+        let (target, action) = target(port);
+        assert_eq!(call_hook(&target, &action, Duration::from_secs(5)).await, Ok(()));
     }
 }

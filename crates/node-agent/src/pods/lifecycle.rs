@@ -25,7 +25,7 @@ pub async fn run_hook(
         let result = tokio::time::timeout(timeout, handlers::exec(runtime, target, action, timeout)).await;
         result.unwrap_or_else(|_| Err("context deadline exceeded".to_owned().into()))
     } else if let Some(action) = &hook.http_get {
-        http_action::get(target, action, timeout).await
+        http_action::call_hook(target, action, timeout).await
     } else if hook.tcp_socket.is_some() {
         // The API only keeps this field for old objects. It never had an effect.
         Err("invalid handler: tcpSocket is not supported in lifecycle hooks".to_owned().into())
