@@ -16,6 +16,8 @@ use tokio::sync::watch;
 
 /// The minimum time between the stop signal and the kill, even if the grace period is zero.
 pub(super) const MIN_GRACE_PERIOD: Duration = Duration::from_secs(2);
+/// The time that a preStop hook gets if the grace period is zero.
+const MIN_HOOK_TIMEOUT: Duration = Duration::from_secs(1);
 /// The delay before a failed stop is retried.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 
@@ -77,8 +79,8 @@ impl StopTask {
     async fn run(self) -> Result<()> {
         let (start, grace_period) = (tokio::time::Instant::now(), self.grace_period);
         if let Some((hook, target)) = &self.hook
-            && !grace_period.is_zero()
-            && let Err(error) = lifecycle::run_hook(&*self.runtime, target, hook, grace_period).await
+            && let Err(error) =
+                lifecycle::run_hook(&*self.runtime, target, hook, grace_period.max(MIN_HOOK_TIMEOUT)).await
         {
             self.events.warn(&self.event_object, "FailedPreStopHook", format!("PreStopHook failed: {error}"));
         }

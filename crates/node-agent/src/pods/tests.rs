@@ -497,3 +497,14 @@ async fn a_volume_that_no_container_uses_is_not_set_up() {
     let uid = node.create(&test_pod).await;
     wait_until("the pod runs", || !node.running_containers(&uid).is_empty()).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_force_deleted_pod_still_runs_its_pre_stop_hook() {
+    let (node, mut test_pod) = (start_node(), pod());
+    test_pod["spec"]["containers"][0]["lifecycle"] = json!({"preStop": {"exec": {"command": ["x"]}}});
+    let uid = node.create(&test_pod).await;
+    wait_until("the pod runs", || !node.running_containers(&uid).is_empty()).await;
+    node.delete_pod().await;
+    wait_until("the pod is removed", || !node.has_sandbox(&uid)).await;
+    assert_eq!(node.count_calls("ExecSync"), 1);
+}
