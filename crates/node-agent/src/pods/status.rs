@@ -178,16 +178,17 @@ fn pod_phase(ctx: &StatusContext<'_>, old: &PodStatus, spec: &core::PodSpec) -> 
         None => spec::is_restartable(ctx.pod, c, container_type, code),
     };
     let initialized = spec.containers.iter().any(|c| latest(c).is_some());
+    let is_deleted_and_finished = ctx.finished && ctx.pod.metadata.deletion_timestamp.is_some();
     for c in spec.init_containers.iter().flatten().filter(|c| !is_sidecar(c) && !initialized) {
         match latest(c) {
             Some(l) if l.state == RuntimeState::Exited && l.exit_code == 0 => {}
             Some(l) if l.state == RuntimeState::Exited && !will_restart(c, ContainerType::Init, l.exit_code) => {
                 return "Failed".into();
             }
+            _ if is_deleted_and_finished => return "Failed".into(),
             _ => return "Pending".into(),
         }
     }
-    let is_deleted_and_finished = ctx.finished && ctx.pod.metadata.deletion_timestamp.is_some();
     let mut ended_containers = Vec::new();
     for c in &spec.containers {
         match latest(c) {
@@ -256,14 +257,14 @@ fn restart_count(attempt: u32) -> i32 {
     i32::try_from(attempt).unwrap_or(i32::MAX)
 }
 
-/// Marks the containers of a finished pod as terminated with an unknown status if their exit was not observed. Init
-/// containers that never started, and the containers after them, stay waiting.
+/// Marks the containers of a finished pod as terminated with an unknown status if their exit was not observed. If
+/// the initialization did not finish, the containers whose turn had not come stay waiting.
 fn mark_unobserved_exits(init: &mut [ContainerStatus], main: &mut [ContainerStatus]) {
     let is_terminated = |state: &Option<ContainerState>| state.as_ref().is_some_and(|s| s.terminated.is_some());
     let is_waiting = |state: &Option<ContainerState>| state.as_ref().is_some_and(|s| s.waiting.is_some());
     let has_run = |s: &ContainerStatus| !is_waiting(&s.state) || is_terminated(&s.last_state);
     let initialized = init.last().is_none_or(succeeded) || main.iter().any(has_run);
-    let started_count = init.iter().rposition(has_run).map_or(0, |last| last + 1);
+    let started_count = init.iter().rposition(has_run).map_or(init.len().min(1), |last| last + 1);
     let main = main.iter_mut().filter(|_| initialized);
     for status in init[..started_count].iter_mut().chain(main).filter(|s| !is_terminated(&s.state)) {
         status.state = Some(unobserved_exit_state());

@@ -351,3 +351,14 @@
   expect:
     /resources: {requests: {cpu: 300m, memory: 1Gi}}
     /allocatedResources: {cpu: 300m, ephemeral-storage: 1Gi, memory: 1Gi}
+
+- name: a pod that is deleted while its init container keeps failing has failed
+  pod: &deleted_init {metadata: {name: p, deletionTimestamp: 2026-01-01T00:00:00Z}, spec: {initContainers: [{name: i}], containers: [{name: a}]}}
+  observed: {containers: [{id: i0, name: i, state: exited, exit_code: 2}]}
+  finished: true
+  expect: {/phase: Failed, /containerStatuses/0/state/waiting/reason: PodInitializing}
+
+- name: a pod that is deleted before its init container starts has failed
+  pod: *deleted_init
+  finished: true
+  expect: {/phase: Failed, /initContainerStatuses/0/state/terminated/reason: ContainerStatusUnknown}
