@@ -196,7 +196,7 @@ fn pod_phase(ctx: &StatusContext<'_>, old: &PodStatus, spec: &core::PodSpec) -> 
             Some(l) if l.state == RuntimeState::Unknown && !will_restart(c, ContainerType::Main, UNKNOWN_EXIT_CODE) => {
                 ended_containers.push((c, UNKNOWN_EXIT_CODE))
             }
-            Some(l) if l.state != RuntimeState::Created => {}
+            Some(l) if l.state != RuntimeState::Created && !ctx.flags.post_start_running.contains(&l.id) => {}
             _ if is_deleted_and_finished => ended_containers.push((c, UNKNOWN_EXIT_CODE)),
             _ => {
                 return if ended_containers.is_empty() && !has_any_main_container_started(ctx, spec) {
@@ -392,6 +392,9 @@ fn container_states(
     container_type: ContainerType,
 ) -> (ContainerState, Option<ContainerState>) {
     match latest.state {
+        RuntimeState::Running if ctx.flags.post_start_running.contains(&latest.id) => {
+            (default_waiting_state(ctx, c, container_type), None)
+        }
         RuntimeState::Running => {
             let running = ContainerStateRunning { started_at: latest.started_at.map(to_time) };
             (ContainerState { running: Some(running), ..Default::default() }, None)

@@ -362,3 +362,9 @@
   pod: *deleted_init
   finished: true
   expect: {/phase: Failed, /initContainerStatuses/0/state/terminated/reason: ContainerStatusUnknown}
+
+- name: a container is waiting until its postStart hook has finished
+  pod: *one
+  observed: *running
+  flags: {post_start_running: [a0]}
+  expect: {/phase: Pending, /containerStatuses/0/state/waiting/reason: ContainerCreating}
