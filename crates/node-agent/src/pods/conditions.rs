@@ -10,6 +10,10 @@ use k8s_openapi::api::core::v1::{ContainerStatus, PodCondition, PodSpec, PodStat
 /// The status of a condition: true, or false with a reason and a message.
 type ConditionResult = Result<(), (&'static str, String)>;
 
+/// The order in which the kubelet lists these conditions. All others come first.
+const CONDITION_ORDER: [&str; 6] =
+    ["PodReadyToStartContainers", "Initialized", "Ready", "ContainersReady", "PodScheduled", "AllContainersRestarting"];
+
 /// Returns the pod's conditions. Conditions set by other components are kept. `init` and `app` are the statuses of the
 /// init containers and of the app containers.
 pub(super) fn conditions(
@@ -21,8 +25,9 @@ pub(super) fn conditions(
 ) -> Vec<PodCondition> {
     let sidecars = spec::sidecar_names(spec);
     let is_sidecar = |s: &&ContainerStatus| sidecars.contains(&s.name.as_str());
-    let is_sandbox_ready =
-        ctx.observed.sandbox.as_ref().is_some_and(|s| s.ready && (ctx.host_network || !s.ips.is_empty()));
+    let is_sandbox_ready = !ctx.finished
+        && !ctx.waits_for_volumes
+        && ctx.observed.sandbox.as_ref().is_some_and(|s| s.ready && (ctx.host_network || !s.ips.is_empty()));
     let uninitialized: Vec<&str> = init
         .iter()
         .filter(|s| if is_sidecar(s) { s.started != Some(true) } else { !s.ready })
@@ -47,14 +52,19 @@ pub(super) fn conditions(
     };
     let ready = containers_ready.clone().and_then(|()| check_readiness_gates(spec, old));
     let mut conditions = old.conditions.clone().unwrap_or_default();
-    let results: [(&str, ConditionResult); 4] = [
+    let results: [(&str, ConditionResult); 5] = [
         ("PodReadyToStartContainers", if is_sandbox_ready { Ok(()) } else { Err(("", String::new())) }),
         ("Initialized", initialized),
         ("Ready", ready),
         ("ContainersReady", containers_ready),
+        // Pods that are created with a `nodeName` do not get this condition from the scheduler.
+        ("PodScheduled", Ok(())),
     ];
     for (condition_type, result) in results {
         set_condition(&mut conditions, condition_type, result, ctx);
+    }
+    if phase == "Succeeded" {
+        set_or_remove_condition(&mut conditions, "Initialized", Some(("PodCompleted", String::new())), ctx);
     }
     if spec::non_ephemeral_containers(spec).any(|(c, _)| spec::can_restart_all_containers(c)) {
         set_restarting_condition(&mut conditions, phase, ctx);
@@ -73,6 +83,7 @@ pub(super) fn conditions(
         ctx.resize_error.map(|error| ("Error", error.to_owned())).or(in_progress),
         ctx,
     );
+    conditions.sort_by_key(|c| CONDITION_ORDER.iter().position(|condition_type| *condition_type == c.type_));
     conditions
 }
 
@@ -108,15 +119,18 @@ fn set_or_remove_condition(
 }
 
 fn check_readiness_gates(spec: &PodSpec, old: &PodStatus) -> ConditionResult {
+    let mut messages = Vec::new();
     for gate in spec.readiness_gates.iter().flatten() {
-        let found = old.conditions.iter().flatten().find(|c| c.type_ == gate.condition_type);
-        if found.is_none_or(|c| c.status != "True") {
-            let state = if found.is_none() { "does not exist" } else { "is not \"True\"" };
-            let message = format!("corresponding condition of pod readiness gate \"{}\" {state}.", gate.condition_type);
-            return Err(("ReadinessGatesNotReady", message));
+        let name = &gate.condition_type;
+        match old.conditions.iter().flatten().find(|c| c.type_ == *name).map(|c| c.status.as_str()) {
+            Some("True") => {}
+            Some(status) => {
+                messages.push(format!("the status of pod readiness gate {name:?} is not \"True\", but {status}"));
+            }
+            None => messages.push(format!("corresponding condition of pod readiness gate {name:?} does not exist.")),
         }
     }
-    Ok(())
+    if messages.is_empty() { Ok(()) } else { Err(("ReadinessGatesNotReady", messages.join(", "))) }
 }
 
 fn set_condition(

@@ -55,6 +55,8 @@ pub struct StatusContext<'a> {
     pub termination: Option<&'a Termination>,
     /// True if all containers have stopped and will not restart.
     pub finished: bool,
+    /// True if no container has been created, because a volume cannot be set up.
+    pub waits_for_volumes: bool,
     /// The allocated and applied resources.
     pub resources: &'a PodResourceState,
     /// The reason why the resources in the spec are not allocated.
@@ -485,6 +487,8 @@ mod tests {
         #[serde(default)]
         finished: bool,
         #[serde(default)]
+        waits_for_volumes: bool,
+        #[serde(default)]
         resources: PodResourceState,
         #[serde(default)]
         pending: Option<PendingResize>,
@@ -508,6 +512,7 @@ mod tests {
                 waiting_reasons: &case.waiting,
                 termination: case.termination.as_ref(),
                 finished: case.finished,
+                waits_for_volumes: case.waits_for_volumes,
                 resources: &case.resources,
                 pending_resize: case.pending.as_ref(),
                 resize_error: case.resize_error.as_deref(),

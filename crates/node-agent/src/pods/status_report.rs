@@ -68,6 +68,7 @@ impl PodWorker {
             waiting_reasons: &waiting_reasons,
             termination: self.state.termination(),
             finished,
+            waits_for_volumes: self.mount_failure.is_some() && observed.containers.is_empty(),
             resources: &self.resources,
             pending_resize: self.resize.pending.as_ref(),
             resize_error: self.resize.error.as_deref(),

@@ -125,6 +125,7 @@ fn running_status(
         waiting_reasons: &BTreeMap::new(),
         termination: None,
         finished: false,
+        waits_for_volumes: false,
         resources: &PodResourceState::default(),
         pending_resize: None,
         resize_error: None,

@@ -8,6 +8,7 @@
     /podIP: null
     condition Ready: "False"
     condition Initialized: "True"
+    condition PodScheduled: "True"
     condition PodReadyToStartContainers: "False"
 
 - name: a started container without probes is ready
@@ -76,6 +77,7 @@
     /phase: Succeeded
     /containerStatuses/1/state/terminated/reason: Completed
     condition Ready: "False"
+    /conditions/1/reason: PodCompleted
     /conditions/2/reason: PodCompleted
 
 - name: a pod with a failed container has failed
@@ -109,7 +111,7 @@
   finished: true
   expect: {/phase: Failed, /reason: DeadlineExceeded}
 
-- name: conditions keep their transition time, and conditions set by others are kept
+- name: conditions keep their transition time, and are listed in the kubelet's order
   pod:
     metadata: {name: p}
     spec: {containers: [{name: a}]}
@@ -118,7 +120,7 @@
         - {type: PodScheduled, status: "True"}
         - {type: Initialized, status: "True", lastTransitionTime: 2025-01-01T00:00:00Z}
   expect:
-    /conditions/0/type: PodScheduled
+    /conditions/4/type: PodScheduled
     /conditions/1/lastTransitionTime: 2025-01-01T00:00:00Z
     /phase: Pending
 
@@ -368,3 +370,26 @@
   observed: *running
   flags: {post_start_running: [a0]}
   expect: {/phase: Pending, /containerStatuses/0/state/waiting/reason: ContainerCreating}
+
+- name: every readiness gate that is not true is listed, and conditions set by others come first
+  pod:
+    metadata: {name: p}
+    spec: {containers: [{name: a, image: x}], readinessGates: [{conditionType: first}, {conditionType: second}]}
+    status: {conditions: [{type: PodScheduled, status: "True"}, {type: first, status: "False"}]}
+  observed: *running
+  flags: {started: [a0], ready: [a0]}
+  expect:
+    /conditions/0/type: first
+    /conditions/3/message: 'the status of pod readiness gate "first" is not "True", but False, corresponding condition of pod readiness gate "second" does not exist.'
+
+- name: a pod whose volumes are missing is not ready to start containers
+  pod: *one
+  observed: {sandbox: {id: s, ready: true, ips: [10.42.0.5]}}
+  waits_for_volumes: true
+  expect: {condition PodReadyToStartContainers: "False"}
+
+- name: a finished pod is not ready to start containers, even before its sandbox is removed
+  pod: *one
+  observed: {sandbox: {id: s, ready: true, ips: [10.42.0.5]}}
+  finished: true
+  expect: {condition PodReadyToStartContainers: "False"}
