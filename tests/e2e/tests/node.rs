@@ -294,7 +294,7 @@ fn a_pod_is_evicted_when_its_empty_dir_exceeds_the_size_limit() {
     });
     let disruption_reason =
         ns.jsonpath(&["pod", "p"], "{.status.conditions[?(@.type==\"DisruptionTarget\")].reason}").unwrap();
-    assert_eq!(disruption_reason, "TerminationByKubelet");
+    assert_eq!(disruption_reason, "", "exceeding a limit is not a disruption");
 }
 
 #[test]

@@ -33,8 +33,9 @@ pub fn has_disk_limits(pod: &Pod) -> bool {
 /// Returns the termination that evicts the pod if it exceeds a limit. None if the pod is within its limits.
 pub fn limit_violation(pod: &Pod, usage: &DiskUsage) -> Option<Termination> {
     let spec = pod.spec.as_ref()?;
+    // Exceeding a limit is the pod's own fault, so it does not count as a disruption.
     let evicted = |message: String| {
-        Some(Termination { reason: "Evicted".into(), message, grace_seconds: Some(1), disruption: true })
+        Some(Termination { reason: "Evicted".into(), message, grace_seconds: Some(1), disruption: false })
     };
     for volume in spec.volumes.iter().flatten() {
         let limit = volume.empty_dir.as_ref().and_then(|e| e.size_limit.as_ref()?.0.parse::<Quantity>().ok());
@@ -121,6 +122,6 @@ mod tests {
         let sidecar_usage =
             |size: i64| DiskUsage { containers: [("s".to_owned(), size)].into(), ..DiskUsage::default() };
         assert_eq!(limit_violation(&pod, &sidecar_usage(1000)), None);
-        assert!(limit_violation(&pod, &sidecar_usage(1001)).is_some());
+        assert!(limit_violation(&pod, &sidecar_usage(1001)).is_some_and(|eviction| !eviction.disruption));
     }
 }
