@@ -10,7 +10,7 @@ use crate::volumes::{MountedVolumes, sub_path};
 use k8s_openapi::api::core::v1::{Container, Pod, PodSpec, VolumeDevice, VolumeMount};
 use kybern_api::signals;
 use kybern_wire::cri as pb;
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::path::{Path, PathBuf};
 
 /// The longest host name that the kernel accepts.
@@ -309,9 +309,7 @@ fn volume_mount(
 ) -> Result<(pb::Mount, Option<SubPath>)> {
     let path_in_volume = match (spec_mount.sub_path.as_deref(), spec_mount.sub_path_expr.as_deref()) {
         (Some(s), _) if !s.is_empty() => s.to_owned(),
-        (_, Some(e)) if !e.is_empty() => {
-            super::expand::expand(e, |n| params.vars.iter().find(|(k, _)| k == n).map(|(_, v)| v.clone()))
-        }
+        (_, Some(e)) if !e.is_empty() => expand_sub_path(e, params.vars)?,
         _ => String::new(),
     };
     if let Some(id) = params.volumes.images.get(&spec_mount.name) {
@@ -343,6 +341,23 @@ fn volume_mount(
     let recursive_read_only = is_recursive_read_only(spec_mount, params.recursive_read_only)?;
     let mount = bind_mount(&spec_mount.mount_path, host, read_only);
     Ok((pb::Mount { propagation: propagation.into(), recursive_read_only, ..mount }, sub_path))
+}
+
+/// Expands a `subPathExpr`. A missing or empty variable is an error, because pods that should have separate directories
+/// would otherwise share one.
+fn expand_sub_path(expression: &str, vars: &[(String, String)]) -> Result<String> {
+    let mut missing = BTreeSet::new();
+    let path = super::expand::expand(expression, |name| {
+        let value = vars.iter().find(|(k, v)| k == name && !v.is_empty()).map(|(_, v)| v.clone());
+        if value.is_none() {
+            missing.insert(name.to_owned());
+        }
+        value
+    });
+    if missing.is_empty() {
+        return Ok(path);
+    }
+    Err(Error::Setup(format!("missing value for {}", Vec::from_iter(missing).join(", "))))
 }
 
 /// Returns true if the mounts below a read-only volume should be read-only too.
@@ -472,5 +487,12 @@ mod tests {
         assert!(text.contains("10.42.0.5\tweb-0.web.ns.svc.cluster.local\tweb-0\n"), "{text}");
         assert!(text.starts_with("# Kubernetes-managed hosts file.\n"));
         assert!(text.ends_with("\n# Entries added by HostAliases.\n1.1.1.1\ta\tb\n"));
+    }
+
+    #[test]
+    fn a_sub_path_expression_needs_values_for_all_its_variables() {
+        let vars = [("A".to_owned(), "1".to_owned()), ("B".to_owned(), String::new())];
+        assert_eq!(expand_sub_path("$(A)/$$(C)", &vars).unwrap(), "1/$(C)");
+        assert_eq!(expand_sub_path("$(C)/$(B)/$(A)", &vars).unwrap_err().to_string(), "missing value for B, C");
     }
 }

@@ -1,7 +1,7 @@
 //! Expansion of `$(NAME)` in environment variables, commands and arguments.
 
 /// Replaces `$(NAME)` with the result of `lookup(NAME)`. `$$` becomes `$`, and unknown references stay as they are.
-pub fn expand(text: &str, lookup: impl Fn(&str) -> Option<String>) -> String {
+pub fn expand(text: &str, mut lookup: impl FnMut(&str) -> Option<String>) -> String {
     let mut out = String::with_capacity(text.len());
     let mut rest = text;
     while let Some(dollar) = rest.find('$') {
