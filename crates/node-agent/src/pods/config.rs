@@ -117,9 +117,10 @@ pub fn hostname(config: &Config, pod: &Pod) -> String {
     name.trim_end_matches(['-', '.']).to_owned()
 }
 
-/// Returns the pod's FQDN if it has a subdomain.
+/// Returns the pod's FQDN if it has a subdomain and no `hostnameOverride`.
 fn fqdn(config: &Config, pod: &Pod) -> Option<String> {
-    let subdomain = pod.spec.as_ref()?.subdomain.as_deref().filter(|s| !s.is_empty())?;
+    let spec = pod.spec.as_ref().filter(|s| s.hostname_override.as_deref().is_none_or(str::is_empty))?;
+    let subdomain = spec.subdomain.as_deref().filter(|s| !s.is_empty())?;
     let namespace = pod.metadata.namespace.as_deref()?;
     Some(format!("{}.{subdomain}.{namespace}.svc.{}", hostname(config, pod), config.cluster_domain))
 }
@@ -494,5 +495,12 @@ mod tests {
         let vars = [("A".to_owned(), "1".to_owned()), ("B".to_owned(), String::new())];
         assert_eq!(expand_sub_path("$(A)/$$(C)", &vars).unwrap(), "1/$(C)");
         assert_eq!(expand_sub_path("$(C)/$(B)/$(A)", &vars).unwrap_err().to_string(), "missing value for B, C");
+    }
+
+    #[test]
+    fn an_overridden_hostname_gets_no_domain() {
+        let overridden = pod(json!({"containers": [], "subdomain": "web", "hostnameOverride": "a.b"}));
+        let text = etc_hosts(&config(), &overridden, &["10.42.0.5".into()]);
+        assert!(text.ends_with("10.42.0.5\ta.b\n"), "{text}");
     }
 }
