@@ -27,20 +27,20 @@ fn check_mode(volume: &Value, user: u32, mode: &str) {
 }
 
 /// Checks that everybody can write to the directory.
-fn check_world_writable(volume: &Value) {
-    assert_eq!(run_to_completion(&namespace(), &pod("stat -c %a /volumes/0", from_ref(volume))), "777");
+fn check_world_writable(volume: &Value, mode: &str) {
+    assert_eq!(run_to_completion(&namespace(), &pod("stat -c %a /volumes/0", from_ref(volume))), mode);
 }
 
 /// "EmptyDir, medium default, volume mode default"
 #[test]
 fn directory_on_disk_is_world_writable() {
-    check_world_writable(&on_disk());
+    check_world_writable(&on_disk(), "777");
 }
 
 /// "EmptyDir, medium memory, volume mode default"
 #[test]
 fn directory_in_memory_is_world_writable() {
-    check_world_writable(&in_memory());
+    check_world_writable(&in_memory(), "1777");
 }
 
 /// "EmptyDir, Shared volumes between containers"
