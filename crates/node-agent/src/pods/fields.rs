@@ -18,6 +18,8 @@ pub struct DownwardApiContext {
     pub cpu_milli: i64,
     /// The memory limit in bytes for containers that have none: the pod-level limit, or the node's allocatable memory.
     pub memory: i64,
+    /// The ephemeral storage limit in bytes for containers that have none: the node's allocatable ephemeral storage.
+    pub ephemeral_storage: i64,
 }
 
 /// Returns the value of the field that a `fieldRef` points to.
@@ -64,8 +66,24 @@ fn split_subscript(path: &str) -> Option<(&str, &str)> {
 
 /// Formats a map as the downward API does: sorted lines of `key="value"`.
 fn format_map(map: Option<&BTreeMap<String, String>>) -> String {
-    let lines: Vec<String> = map.into_iter().flatten().map(|(k, v)| format!("{k}={v:?}")).collect();
+    let lines: Vec<String> = map.into_iter().flatten().map(|(k, v)| format!("{k}={}", quote(v))).collect();
     lines.join("\n")
+}
+
+/// Quotes a string with Go's escapes. Go cannot parse Rust's `\u{..}`.
+fn quote(text: &str) -> String {
+    let mut quoted = String::from('"');
+    for c in text.chars() {
+        match c {
+            '"' | '\\' | '\n' | '\r' | '\t' => quoted.extend(c.escape_default()),
+            ' ' => quoted.push(c),
+            _ if c.is_ascii_control() => quoted.push_str(&format!("\\x{:02x}", u32::from(c))),
+            _ if c.is_control() || c.is_whitespace() => quoted.push_str(&format!("\\u{:04x}", u32::from(c))),
+            _ => quoted.push(c),
+        }
+    }
+    quoted.push('"');
+    quoted
 }
 
 /// Returns a container's request or limit, divided by the divisor and rounded up.
@@ -89,6 +107,7 @@ pub fn resource_value(
     let amount = amount.unwrap_or_else(|| match (section, name) {
         ("limits", "cpu") => Quantity::from_milli(context.cpu_milli),
         ("limits", "memory") => Quantity::from_bytes(context.memory),
+        ("limits", "ephemeral-storage") => Quantity::from_bytes(context.ephemeral_storage),
         _ => Quantity::ZERO,
     });
     let divisor_text = selector.divisor.as_ref().map(|d| d.0.as_str()).filter(|d| !d.is_empty() && *d != "0");
@@ -132,7 +151,8 @@ mod tests {
             "name": "c", "resources": {"limits": {"cpu": "1500m", "memory": "100Mi"}},
         }))
         .unwrap();
-        let context = DownwardApiContext { cpu_milli: 2000, memory: 1 << 30, ..Default::default() };
+        let context =
+            DownwardApiContext { cpu_milli: 2000, memory: 1 << 30, ephemeral_storage: 5, ..Default::default() };
         let value = |resource: &str, divisor: &str| {
             let selector = kybern_json::from_value(json!({"resource": resource, "divisor": divisor})).unwrap();
             resource_value(&container, &context, &selector).unwrap()
@@ -140,6 +160,13 @@ mod tests {
         assert_eq!(value("limits.cpu", "0"), "2");
         assert_eq!(value("limits.cpu", "1m"), "1500");
         assert_eq!(value("limits.memory", "1Mi"), "100");
+        assert_eq!(value("limits.ephemeral-storage", "1"), "5");
         assert_eq!(value("requests.memory", "1"), (100 << 20).to_string());
+    }
+
+    #[test]
+    fn values_are_quoted_as_in_go() {
+        let map = BTreeMap::from([("a".to_owned(), "it's \"\\\n\u{1b}\u{a0}e\u{301}".to_owned())]);
+        assert_eq!(format_map(Some(&map)), concat!(r#"a="it's \"\\\n\x1b\u00a0e"#, "\u{301}\""));
     }
 }

@@ -48,6 +48,7 @@ pub(super) fn downward_api_context(
         memory: resources::pod_level_limit(pod, "memory")
             .map_or(i64::MAX, Quantity::value)
             .min(context.allocatable.memory),
+        ephemeral_storage: context.allocatable.disk,
     }
 }
 
