@@ -7,6 +7,8 @@ use k8s_openapi::api::core::v1::Pod;
 
 /// The maximum size of a termination message in bytes.
 const MAX_MESSAGE_BYTES: u64 = 4096;
+/// The maximum size of all termination messages of a pod in bytes. Each container gets an equal share.
+const MAX_POD_MESSAGE_BYTES: usize = 12 << 10;
 /// The maximum size of a message that is taken from a log, in bytes and in lines.
 const MAX_LOG_MESSAGE_BYTES: usize = 2048;
 const MAX_LOG_LINES: usize = 80;
@@ -17,11 +19,24 @@ const LOG_TAIL_BYTES: u64 = 32 << 10;
 /// Returns an exited container's message: the runtime's message, followed by the one that the container wrote.
 pub(super) fn termination_message(context: &PodContext, pod: &Pod, container: &ObservedContainer) -> String {
     let from_container = written_message(context, pod, container);
-    match (container.message.is_empty(), from_container.is_empty()) {
+    let message = match (container.message.is_empty(), from_container.is_empty()) {
         (true, _) => from_container,
         (false, true) => container.message.clone(),
         (false, false) => format!("{}: {from_container}", container.message),
-    }
+    };
+    truncate_to_share(message, pod)
+}
+
+/// Cuts off the end of a message that exceeds a container's share of `MAX_POD_MESSAGE_BYTES`.
+fn truncate_to_share(mut message: String, pod: &Pod) -> String {
+    let container_count = pod
+        .spec
+        .as_ref()
+        .map_or(0, |s| spec::non_ephemeral_containers(s).count() + s.ephemeral_containers.as_ref().map_or(0, Vec::len));
+    let share = MAX_POD_MESSAGE_BYTES / container_count.max(1);
+    let end = (0..=share.min(message.len())).rfind(|i| message.is_char_boundary(*i)).unwrap_or(0);
+    message.truncate(end);
+    message
 }
 
 fn written_message(context: &PodContext, pod: &Pod, c: &ObservedContainer) -> String {
@@ -74,5 +89,14 @@ mod tests {
         let long = format!("T stdout F {}\n", "\u{e9}".repeat(3000));
         let message = message_from_log(&long);
         assert!(message.len() <= MAX_LOG_MESSAGE_BYTES && message.ends_with("\u{e9}\n"));
+    }
+
+    #[test]
+    fn the_containers_of_a_pod_share_a_limit() {
+        let spec = kybern_json::json!({"initContainers": [{"name": "i"}],
+            "containers": [{"name": "a"}, {"name": "b"}, {"name": "c"}]});
+        let pod: Pod = kybern_json::from_value(kybern_json::json!({"metadata": {}, "spec": spec})).unwrap();
+        assert_eq!(truncate_to_share("short".into(), &pod), "short");
+        assert_eq!(truncate_to_share(format!("x{}", "\u{e9}".repeat(2000)), &pod).len(), 3071);
     }
 }
