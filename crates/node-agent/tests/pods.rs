@@ -346,6 +346,8 @@ fn exits_restarts_and_invalid_pods_are_reported() {
         let is_waiting = |p: &Value, reason: &str| state(p)["waiting"]["reason"] == reason;
 
         api.wait_until("pods", "default", "done", |p| p["status"]["phase"] == "Succeeded").await;
+        assert_eq!(api.wait_for_event("done", "Created").await, "Container created");
+        assert_eq!(api.wait_for_event("done", "Started").await, "Container started");
         let failed_pod = api.wait_until("pods", "default", "failed", |p| p["status"]["phase"] == "Failed").await;
         assert_eq!(
             (&state(&failed_pod)["terminated"]["exitCode"], &state(&failed_pod)["terminated"]["reason"]),

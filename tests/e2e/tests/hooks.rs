@@ -42,3 +42,14 @@ fn a_hanging_pre_stop_hook_is_limited_by_the_grace_period() {
     start_pod_with_hook(&ns, 8, "sleep 3; echo hanging > /proc/1/fd/1; sleep 600; echo finished > /proc/1/fd/1");
     assert_eq!(delete_and_read_log(&ns), ["up", "hanging", "terminated"]);
 }
+
+#[test]
+fn the_event_for_a_failed_hook_omits_its_output() {
+    let ns = Namespace::new("hookfails");
+    start_pod_with_hook(&ns, 30, "echo password; exit 1");
+    ns.run(&["delete", "pod", "p", "--timeout=25s"]);
+    eventually("the event is recorded", || {
+        let events = ns.kubectl(&["get", "events"])?;
+        ensure(events.contains("PreStopHook failed") && !events.contains("password"), || events.clone())
+    });
+}

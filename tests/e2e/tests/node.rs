@@ -196,6 +196,11 @@ fn a_pod_reports_why_its_image_is_unavailable() {
     let backoff = wait_for_waiting_reason(&ns, "gone", "ImagePullBackOff");
     assert!(backoff.starts_with("Back-off pulling image \"127.0.0.1:1/none:1\": ErrImagePull: "), "{backoff}");
     assert!(backoff.contains("connection refused"), "the message has the cause: {backoff}");
+    eventually("the event omits the cause", || {
+        let events = ns.kubectl(&["get", "events"])?;
+        let is_backoff = |line: &str| line.trim_end().ends_with("Back-off pulling image \"127.0.0.1:1/none:1\"");
+        ensure(events.lines().any(is_backoff), || events.clone())
+    });
 }
 
 #[test]

@@ -45,8 +45,8 @@ impl PodWorker {
 
     fn report_backoff(&mut self, pod: &Pod, name: &str, seconds: i64, retry_at: Option<Timestamp>) {
         let (namespace, pod_name, uid) = config::identity(pod);
-        let message =
-            format!("back-off {seconds}s restarting failed container={name} pod={pod_name}_{namespace}({uid})");
+        let delay = format_backoff(seconds);
+        let message = format!("back-off {delay} restarting failed container={name} pod={pod_name}_{namespace}({uid})");
         let waiting = WaitingReason { reason: "CrashLoopBackOff".into(), message };
         if self.waiting_containers.get(name).is_none_or(|existing| existing.waiting_reason != waiting) {
             let event = format!("Back-off restarting failed container {name} in pod {pod_name}_{namespace}({uid})");
@@ -129,5 +129,20 @@ impl PodWorker {
                 stop::shorten_stop(&self.context, &container.id, grace_seconds);
             }
         }
+    }
+}
+
+/// Formats a backoff of less than an hour like a Go duration.
+fn format_backoff(seconds: i64) -> String {
+    if seconds < 60 { format!("{seconds}s") } else { format!("{}m{}s", seconds / 60, seconds % 60) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn long_backoffs_are_shown_with_minutes() {
+        assert_eq!([40, 80, 300].map(format_backoff), ["40s", "1m20s", "5m0s"]);
     }
 }

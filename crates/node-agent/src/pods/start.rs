@@ -159,7 +159,7 @@ fn record_waiting_events(events: &EventRecorder, event_object: &InvolvedObject, 
     match reason.as_str() {
         _ if message.is_empty() => return,
         "ErrImagePull" => events.warn(event_object, "Failed", format!("Failed to pull image {image:?}: {message}")),
-        "ImagePullBackOff" => events.normal(event_object, "BackOff", message.clone()),
+        "ImagePullBackOff" => events.normal(event_object, "BackOff", format!("Back-off pulling image {image:?}")),
         "ErrImageNeverPull" => events.warn(event_object, "ErrImageNeverPull", message.clone()),
         "InvalidImageName" | "ImageInspectError" => events.warn(event_object, "InspectFailed", message.clone()),
         _ => return events.warn(event_object, "Failed", format!("Error: {message}")),
@@ -323,7 +323,7 @@ impl ContainerStart<'_> {
         mut container_config: pb::ContainerConfig,
         event_object: &InvolvedObject,
     ) -> std::result::Result<String, StartError> {
-        let (context, name) = (&worker.context, &self.container.name);
+        let context = &worker.context;
         worker.raise_pod_limits(self.pod)?;
         let cgroup = self.pod_cgroup(context);
         let (mut sandbox_config, _) =
@@ -334,7 +334,7 @@ impl ContainerStart<'_> {
         }
         let create_result = context.runtime.create_container(&sandbox.id, container_config, sandbox_config).await;
         let id = create_result.map_err(|e| self.runtime_error("CreateContainerError", e))?;
-        context.events.normal(event_object, "Created", format!("Container created: {name}"));
+        context.events.normal(event_object, "Created", "Container created".into());
         context.register_container(&id, &worker.notify);
         if worker.is_termination_requested() {
             return Err(StartError::PodTerminating);
@@ -342,7 +342,7 @@ impl ContainerStart<'_> {
         let start_result = context.runtime.start_container(&id).await;
         start_result.map_err(|e| self.runtime_error("RunContainerError", e))?;
         context.resources.notify_container_started();
-        context.events.normal(event_object, "Started", format!("Container started: {name}"));
+        context.events.normal(event_object, "Started", "Container started".into());
         Ok(id)
     }
 }

@@ -76,14 +76,16 @@ async fn find_attachable_container(handlers: &StreamHandlers, attach: &Exec) -> 
 /// Returns the container, which must be running.
 async fn find_running_container(handlers: &StreamHandlers, exec: &Exec) -> Result<ContainerRef, Status> {
     let previous_instance = false;
-    let container = handlers
+    let result = handlers
         .containers
         .find_container(&exec.namespace, &exec.pod, &exec.uid, &exec.container, previous_instance)
-        .await?;
-    if !container.running {
-        return Err(Status::internal(format!("container not found (\"{}\")", exec.container)));
+        .await;
+    match result {
+        Ok(container) if container.running => Ok(container),
+        // The lookup returns 400 for a container that has not been created yet.
+        Err(status) if status.code != 400 => Err(status),
+        _ => Err(Status::internal(format!("container not found (\"{}\")", exec.container))),
     }
-    Ok(container)
 }
 
 pub(super) async fn relay_session(

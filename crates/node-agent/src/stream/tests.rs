@@ -197,6 +197,17 @@ async fn missing_container_is_rejected_with_a_status() {
     assert!(responses.try_recv().is_err(), "never opened");
 }
 
+#[tokio::test]
+async fn a_container_that_is_not_created_yet_gets_the_kubelets_error() {
+    let (handlers, _) = handlers(PathBuf::new());
+    let (mut channel, pending_channel, _responses) = channel_pair();
+    let target =
+        StreamTarget::Attach(pb::Exec { pod: "p".into(), container: "x".into(), stdout: true, ..pb::Exec::default() });
+    handlers.serve(Some(target), pending_channel).await;
+    let Err(ChannelError::Remote(text)) = channel.receiver.recv().await else { panic!("the channel must be rejected") };
+    assert!(text.contains("container not found"), "{text}");
+}
+
 /// The runtime still reports a process as running for a moment after it has exited.
 #[tokio::test(start_paused = true)]
 async fn attach_fails_if_the_container_exits_immediately() {

@@ -54,10 +54,18 @@ pub fn project_keys(
                 );
             }
             None if optional => {}
-            None => return Err(Error::Setup(format!("{kind} references non-existent {kind} key: {}", item.key))),
+            None => return Err(missing_key_error(kind, &item.key)),
         }
     }
     Ok(payload)
+}
+
+/// Returns the error for a missing key. The kubelet words it differently for Secrets and ConfigMaps.
+fn missing_key_error(kind: &str, key: &str) -> Error {
+    Error::Setup(match kind {
+        "secret" => format!("references non-existent secret key: {key}"),
+        _ => format!("{kind} references non-existent config key: {key}"),
+    })
 }
 
 /// Validates a path inside a volume, and returns it without its empty and `.` components.
@@ -86,7 +94,10 @@ mod tests {
         assert_eq!(selected, Payload::from([("x/y".into(), VolumeFile::new(*b"1", 0o600))]));
         assert_eq!(project_keys(data.clone(), None, None, false, "configmap").unwrap().len(), 2);
         let missing_items = [KeyToPath { key: "z".into(), path: "z".into(), mode: None }];
-        assert!(project_keys(data.clone(), Some(&missing_items), None, false, "configmap").is_err());
+        let error =
+            |kind: &str| project_keys(data.clone(), Some(&missing_items), None, false, kind).unwrap_err().to_string();
+        assert_eq!(error("configmap"), "configmap references non-existent config key: z");
+        assert_eq!(error("secret"), "references non-existent secret key: z");
         assert!(project_keys(data, Some(&missing_items), None, true, "configmap").unwrap().is_empty());
     }
 
