@@ -335,6 +335,11 @@ impl Paths {
     pub fn logs(&self) -> PathBuf {
         self.data_dir.join("logs")
     }
+    /// The directory that pods see as `/var/log/containers`, with a link to each container's log.
+    pub fn log_links(&self) -> PathBuf {
+        // `kybern uninstall` removes `agent` on every node, but keeps entries that the node's first release lacked.
+        self.data_dir.join("agent/log-links")
+    }
     /// The logs of a pod, with one directory per container and one file per attempt (`0.log`).
     pub fn pod_logs(&self, namespace: &str, name: &str, uid: &str) -> PathBuf {
         self.logs().join(format!("{namespace}_{name}_{uid}"))

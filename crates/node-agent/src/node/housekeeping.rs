@@ -14,7 +14,7 @@ use crate::images::pull_records::PullRecords;
 use crate::pods::admitted_pods::PodRequests;
 use crate::pods::evict::{self, DiskUsage};
 use crate::pods::status::Termination;
-use crate::pods::{Command, log_rotation, resources, spec};
+use crate::pods::{Command, log_collection, log_rotation, resources, spec};
 use crate::runtime::leaked_shims::ShimCleanup;
 use crate::runtime::{POD_UID, Runtime, containerd};
 use k8s_openapi::api::core::v1::Pod;
@@ -96,6 +96,7 @@ impl Housekeeper {
         containerd::truncate_log(&self.paths);
         let timestamp = now.strftime("%Y%m%d-%H%M%S").to_string();
         log_failure("rotate container logs", log_rotation::rotate_logs(&*self.runtime, &self.paths, &timestamp).await);
+        log_failure("link container logs", log_collection::update_links(&*self.runtime, &self.paths).await);
         log_failure("set the CPU shares of the QoS classes", self.set_qos_shares());
         let under_pressure = false;
         log_failure("remove unused images", self.remove_unused_images(state, under_pressure).await);

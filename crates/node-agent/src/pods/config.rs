@@ -1,5 +1,6 @@
 //! The CRI configuration of a pod's sandbox and containers.
 
+use super::log_collection::{self, NODE_LOG_DIR};
 use super::observe::{BACKOFF_STEP, REQUESTED_IMAGE};
 use super::resources::NodeResources;
 use super::{dns, env, resources, security};
@@ -285,6 +286,7 @@ fn mounts(params: &ContainerParams<'_>) -> Result<(Vec<pb::Mount>, Vec<SubPath>)
         mounts.push(mount);
         sub_paths.extend(sub_path);
     }
+    log_collection::add_mounts(params.paths, Path::new(NODE_LOG_DIR), &mut mounts);
     let is_mounted = |mounts: &[pb::Mount], path: &str| mounts.iter().any(|m| m.container_path == path);
     let (_, _, uid) = identity(params.pod);
     if !is_mounted(&mounts, "/etc/hosts") {

@@ -22,6 +22,7 @@ pub mod handlers;
 pub mod http_action;
 pub mod hugepages;
 pub mod lifecycle;
+pub(crate) mod log_collection;
 pub mod log_rotation;
 pub mod lookup;
 mod mount_failure;

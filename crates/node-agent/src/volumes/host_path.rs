@@ -4,6 +4,7 @@ use super::context::VolumeContext;
 use super::volume_type::{BoundVolume, PodVolume, VolumeType};
 use crate::config::Paths;
 use crate::error::{Error, Result};
+use crate::pods::log_collection::{self, NODE_LOG_DIR};
 use k8s_openapi::api::core::v1::HostPathVolumeSource;
 use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
@@ -39,6 +40,7 @@ impl VolumeType for HostPathVolume {
 
 fn resolve_path(paths: &Paths, source: &HostPathVolumeSource) -> Result<PathBuf> {
     let path = paths.to_host_path(Path::new(&source.path));
+    log_collection::create_dirs(paths, Path::new(NODE_LOG_DIR), &path);
     let path_type = source.type_.as_deref().unwrap_or_default();
     match path_type {
         "DirectoryOrCreate" if !path.exists() => {
