@@ -1,0 +1,598 @@
+#!/usr/bin/env python3
+"""Runs the same pods on two clusters and compares what their nodes do.
+
+compare-kubelet.py run KUBECONFIG OUT.json [FILTER]    records one cluster
+compare-kubelet.py diff A.json B.json [FILTER]         prints the differences
+
+Each cluster needs a single node, named node-1, with the image that deploy/web-image.sh builds. The script does not
+verify the server's certificate, so use it only with local test clusters. It needs PyYAML and kubectl. Differences in
+short-lived states depend on timing, and have to be judged by the reader.
+"""
+
+import base64
+import concurrent.futures
+import difflib
+import json
+import os
+import re
+import ssl
+import subprocess
+import sys
+import tempfile
+import threading
+import time
+import urllib.error
+import urllib.request
+
+import yaml
+
+IMAGE = "kybern.local/web:1"
+KUBECTL = os.environ.get("KUBECTL", "kubectl")
+IDLE = "trap 'exit 0' TERM; sleep 999 & wait"
+SCENARIOS = {}
+
+
+def c(script=IDLE, name="c", **fields):
+    return {"name": name, "image": IMAGE, "command": ["sh", "-c", script], **fields}
+
+
+def sidecar(script=IDLE, name="s", **fields):
+    return c(script, name, restartPolicy="Always", **fields)
+
+
+def sh(script, **fields):
+    return {"exec": {"command": ["sh", "-c", script]}, **fields}
+
+
+def add(name, *containers, wait=10, steps=(), meta=None, **spec):
+    spec = {"containers": list(containers) or [c()], "terminationGracePeriodSeconds": 4, **spec}
+    SCENARIOS[name] = (spec, meta or {}, wait, steps)
+
+
+def once(name, *containers, **spec):
+    add(name, *containers, restartPolicy="Never", **spec)
+
+
+def mounted(name, source, script=IDLE, mount=None, **spec):
+    mounts = [{"name": "v", "mountPath": "/v", **(mount or {})}]
+    add(name, c(script, volumeMounts=mounts), volumes=[{"name": "v", **source}], **spec)
+
+
+def inside(script):
+    return ["exec", "POD", "-c", "c", "--", "sh", "-c", script]
+
+
+def patch(body, *flags):
+    return ["patch", "pod", "POD", *flags, "-p", json.dumps(body)]
+
+
+def env_from(**source):
+    return [{"name": "A", "valueFrom": source}]
+
+
+VIEW = [
+    inside(s)
+    for s in (
+        "tr '\\0' '\\n' </proc/1/environ | sort",
+        "cat /etc/hosts /etc/resolv.conf /etc/hostname; hostname; id; umask; pwd",
+        "grep -E '^(Cap|NoNew|Seccomp:|Groups)' /proc/1/status; cat /proc/1/oom_score_adj",
+        'awk \'{print $5, $6, $7 ~ /:/ ? "propagated" : ""}\' /proc/1/mountinfo | sort',
+        "stat -c '%n %a %u:%g' /etc/hosts /etc/resolv.conf /dev/termination-log /dev/shm",
+        "cd /sys/fs/cgroup; grep . cpu/cpu.shares cpu/cpu.cfs_*_us memory/memory.limit_in_bytes pids/pids.max "
+        "memory/memory.memsw.limit_in_bytes",
+    )
+]
+FILES = [
+    inside("find /v* /var/run/secrets | xargs stat -c '%n %a %u:%g %F' | sort"),
+    inside("grep -E ' /v' /proc/mounts | cut -d' ' -f2-; find /v/ /v?/ -type f ! -name token | sort | xargs grep ''"),
+]
+FAST = {"periodSeconds": 2, "failureThreshold": 2}
+LIMITS = {"requests": {"cpu": "10m", "memory": "32Mi"}, "limits": {"cpu": "250m", "memory": "64Mi"}}
+HTTP = {"name": "c", "image": IMAGE, "ports": [{"name": "http", "containerPort": 8080}]}
+FIELDS = [
+    "metadata.name",
+    "metadata.namespace",
+    "metadata.labels['a']",
+    "spec.nodeName",
+    "spec.serviceAccountName",
+    "status.podIP",
+    "status.podIPs",
+    "status.hostIP",
+    "status.hostIPs",
+]
+VOLUMES = [
+    {"configMap": {"name": "cm"}},
+    {"secret": {"secretName": "sec", "defaultMode": 0o400}},
+    {"emptyDir": {}},
+    {"emptyDir": {"medium": "Memory", "sizeLimit": "8Mi"}},
+    {
+        "downwardAPI": {
+            "items": [
+                {"path": "d/labels", "fieldRef": {"fieldPath": "metadata.labels"}, "mode": 0o600},
+                {"path": "mem", "resourceFieldRef": {"containerName": "c", "resource": "limits.memory"}},
+            ]
+        }
+    },
+    {
+        "projected": {
+            "sources": [
+                {"configMap": {"name": "cm", "items": [{"key": "a", "path": "x/y/a"}]}},
+                {"secret": {"name": "sec"}},
+                {"serviceAccountToken": {"path": "token"}},
+            ]
+        }
+    },
+    {"configMap": {"name": "none", "optional": True}},
+]
+
+add("crashloop", c("echo out; exit 3"), wait=45, steps=[["logs", "POD"], ["logs", "POD", "-p"], inside("true")])
+add("completed-always", c("true"), wait=22)
+add("onfailure", c("exit 1"), restartPolicy="OnFailure", wait=22)
+add("init-crashloop", initContainers=[c("exit 2", "i")], wait=22, steps=[["logs", "POD", "-c", "c"]])
+add("sidecar-crashloop", initContainers=[sidecar("sleep 3; exit 1")], wait=25)
+add("pull-fails", c(image="127.0.0.1:1/x:1"), wait=35, steps=[["logs", "POD"], inside("true")])
+add("start-error-always", c(command=["/none"]), wait=22, steps=[["logs", "POD"]])
+add("liveness", c(livenessProbe=sh("echo bad; echo worse >&2; exit 1", initialDelaySeconds=8, **FAST)), wait=17)
+add("startup", c(startupProbe=sh("exit 1", periodSeconds=5, failureThreshold=2)), wait=16)
+add("poststart-fails-always", c(lifecycle={"postStart": sh("echo no; exit 1")}), wait=20)
+add("plain", steps=VIEW + FILES + [inside("exit 7"), ["exec", "POD", "--", "/none"], ["logs", "POD", "-p"]])
+add("burstable", c(resources=LIMITS), steps=VIEW)
+add("guaranteed", c(resources={"limits": {"cpu": "50m", "memory": "64Mi", "ephemeral-storage": "1Gi"}}), steps=VIEW)
+add("pod-resources", resources=LIMITS, steps=VIEW)
+add(
+    "restricted",
+    c(
+        securityContext={
+            "readOnlyRootFilesystem": True,
+            "allowPrivilegeEscalation": False,
+            "capabilities": {"drop": ["ALL"], "add": ["NET_BIND_SERVICE"]},
+        }
+    ),
+    steps=VIEW + FILES,
+    securityContext={
+        "runAsUser": 1000,
+        "runAsGroup": 2000,
+        "supplementalGroups": [5],
+        "seccompProfile": {"type": "RuntimeDefault"},
+    },
+)
+add(
+    "names",
+    hostname="h",
+    subdomain="sub",
+    setHostnameAsFQDN=True,
+    steps=VIEW[:2],
+    hostAliases=[{"ip": "127.0.0.9", "hostnames": ["a", "b"]}],
+    dnsConfig={"searches": ["x.test"], "nameservers": ["127.0.0.8"], "options": [{"name": "ndots", "value": "2"}]},
+)
+add("dns-none", dnsPolicy="None", dnsConfig={"nameservers": ["127.0.0.8"]}, enableServiceLinks=False, steps=VIEW[:2])
+add("host-network", hostNetwork=True, hostAliases=[{"ip": "127.0.0.9", "hostnames": ["a"]}], steps=VIEW[:2])
+add("shared-pids", shareProcessNamespace=True, steps=[inside("cat /proc/1/comm")])
+add(
+    "env",
+    c(
+        resources=LIMITS,
+        workingDir="/new",
+        envFrom=[{"configMapRef": {"name": "cm"}, "prefix": "P_"}, {"secretRef": {"name": "sec"}}],
+        env=[{"name": f"F{i}", "valueFrom": {"fieldRef": {"fieldPath": f}}} for i, f in enumerate(FIELDS)]
+        + [{"name": "X", "value": "$(F0) $$(F0) $(Y) $(P_a) $(KUBERNETES_PORT) $"}]
+        + [
+            {"name": f"R{i}", "valueFrom": {"resourceFieldRef": {"resource": r}}}
+            for i, r in enumerate(
+                ["limits.cpu", "requests.memory", "requests.ephemeral-storage", "limits.ephemeral-storage"]
+            )
+        ],
+    ),
+    meta={"labels": {"a": "b"}},
+    steps=[inside("tr '\\0' '\\n' </proc/1/environ | sort; pwd")],
+)
+for suffix, context in [("root", {}), ("fsgroup", {"fsGroup": 3000, "runAsUser": 1000}), ("user", {"runAsUser": 1000})]:
+    add(
+        f"volumes-{suffix}",
+        c(
+            resources=LIMITS,
+            volumeMounts=[{"name": f"v{i}", "mountPath": f"/v{i}"} for i in range(7)]
+            + [
+                {"name": "v0", "mountPath": "/v7", "subPath": "a"},
+                {"name": "v2", "mountPath": "/v8", "subPath": "p/q"},
+            ],
+        ),
+        volumes=[{"name": f"v{i}", **v} for i, v in enumerate(VOLUMES)],
+        securityContext=context,
+        steps=FILES,
+        meta={"labels": {"a": "b", "c": "d"}},
+    )
+once("succeeds", c("echo hi"), steps=[inside("true")])
+once("fails", c("exit 3"))
+once("one-of-two", c("exit 1"), c(name="d"))
+once("start-error", c(command=["/none"]))
+once("oom", c("sleep 2; head -c 99m /dev/zero | tail", resources={"limits": {"memory": "20Mi"}}), wait=14)
+once(
+    "message",
+    c("printf bye >/dev/termination-log"),
+    c("printf own >/m; exit 1", "d", terminationMessagePath="/m"),
+    c("seq 3; exit 1", "e", terminationMessagePolicy="FallbackToLogsOnError"),
+)
+add("init", initContainers=[c("sleep 2", "i"), c("sleep 2", "j")], wait=16)
+once("init-fails", initContainers=[c("exit 2", "i"), c("true", "j")], steps=[["logs", "POD", "-c", "c"]])
+add("init-deleted", initContainers=[c("sleep 999", "i"), c("true", "j")])
+add("init-deleted-clean", initContainers=[c(name="i")])
+add("sidecar", initContainers=[sidecar(startupProbe=sh("true", initialDelaySeconds=3, **FAST))], wait=14)
+once("sidecar-job", c("sleep 2"), initContainers=[sidecar()], wait=16)
+once("sidecar-init-fails", initContainers=[sidecar(), c("exit 1", "i")], wait=16)
+add("readiness-exec", c(readinessProbe=sh("echo no; exit 1", **FAST)), steps=[["logs", "POD"]])
+add("readiness-timeout", c(readinessProbe=sh("sleep 5", **FAST)))
+add("readiness-missing", c(readinessProbe={"exec": {"command": ["/none"]}, **FAST}))
+add("readiness-http", {**HTTP, "readinessProbe": {"httpGet": {"port": "http"}, "initialDelaySeconds": 2, **FAST}})
+for name, action in {
+    "404": {"httpGet": {"port": 8080, "path": "/no"}},
+    "refused": {"httpGet": {"port": 81}},
+    "tcp": {"tcpSocket": {"port": 81}},
+    "grpc": {"grpc": {"port": 81}},
+    "port-name": {"httpGet": {"port": "none"}},
+}.items():
+    add(f"readiness-{name}", {**HTTP, "readinessProbe": {**action, "initialDelaySeconds": 2, **FAST}})
+add("ready-deleted", c("sleep 999", readinessProbe=sh("true", **FAST)))
+once("liveness-never", c(livenessProbe=sh("exit 1", **FAST)), wait=14)
+GATES = [{"conditionType": "a.test/x"}, {"conditionType": "a.test/y"}]
+add(
+    "gates",
+    readinessGates=GATES,
+    steps=[patch({"status": {"conditions": [{"type": "a.test/x", "status": "False"}]}}, "--subresource=status"), 12],
+)
+once("poststart-fails", c(lifecycle={"postStart": sh("echo no; exit 1")}))
+add("poststart-slow", c(lifecycle={"postStart": sh("sleep 5")}), c(name="d"), wait=14)
+add("prestop-fails", c(lifecycle={"preStop": sh("echo no; exit 1")}))
+add("prestop-sleep", c(lifecycle={"preStop": {"sleep": {"seconds": 2}}}))
+add("prestop-long", c(lifecycle={"preStop": sh("sleep 60")}))
+add("ignores-term", c("sleep 999"))
+add("deadline", activeDeadlineSeconds=5, wait=25)
+add("deadline-waiting", c(imagePullPolicy="Never", image="none:1"), activeDeadlineSeconds=5, wait=25)
+mounted("no-configmap", {"configMap": {"name": "none"}}, steps=[["logs", "POD"]])
+mounted("no-secret", {"secret": {"secretName": "none"}})
+mounted("no-key", {"configMap": {"name": "cm", "items": [{"key": "z", "path": "z"}]}})
+mounted("no-secret-key", {"secret": {"secretName": "sec", "items": [{"key": "z", "path": "z"}]}})
+mounted("no-projected", {"projected": {"sources": [{"secret": {"name": "none"}}, {"configMap": {"name": "none"}}]}})
+mounted("no-hostpath", {"hostPath": {"path": "/var/tmp/no-such-dir", "type": "Directory"}})
+mounted("subpath-expr", {"emptyDir": {}}, mount={"subPathExpr": "$(NONE)"})
+add("env-no-configmap", c(env=env_from(configMapKeyRef={"name": "none", "key": "a"})), steps=[["logs", "POD"]])
+add("env-no-key", c(env=env_from(configMapKeyRef={"name": "cm", "key": "z"})))
+add("env-no-secret-key", c(env=env_from(secretKeyRef={"name": "sec", "key": "z"})))
+add("env-no-secret", c(envFrom=[{"secretRef": {"name": "none"}}]))
+add("never-pull", c(image="none:1", imagePullPolicy="Never"))
+add("bad-image", c(image="Bad:Name"))
+add("no-pull-secret", imagePullSecrets=[{"name": "none"}])
+add("non-root", securityContext={"runAsNonRoot": True})
+add("non-root-zero", securityContext={"runAsNonRoot": True, "runAsUser": 0})
+add("long-fqdn", hostname="h" * 50, subdomain="sub", setHostnameAsFQDN=True)
+add("too-big", c(resources={"requests": {"cpu": "99"}}), nodeName="node-1", steps=[["logs", "POD"]])
+add("no-device", c(resources={"limits": {"a.test/x": "1"}}), nodeName="node-1")
+add("wrong-node", nodeName="node-1", nodeSelector={"a": "b"})
+add("wrong-os", nodeName="node-1", os={"name": "windows"})
+add("sysctl", securityContext={"sysctls": [{"name": "net.core.somaxconn", "value": "99"}]})
+add(
+    "ephemeral",
+    steps=[
+        [
+            "debug",
+            "POD",
+            "--image",
+            IMAGE,
+            "-c",
+            "e",
+            "--target=c",
+            "--profile=baseline",
+            "--",
+            "sh",
+            "-c",
+            "sleep 2; exit 4",
+        ],
+        10,
+    ],
+)
+add(
+    "resize",
+    c(resources=LIMITS),
+    steps=[
+        patch(
+            {"spec": {"containers": [{"name": "c", "resources": {"limits": {"cpu": "300m"}}}]}}, "--subresource=resize"
+        ),
+        8,
+        VIEW[-1],
+    ],
+)
+add(
+    "resize-infeasible",
+    c(resources={"requests": {"cpu": "10m"}}),
+    steps=[
+        patch(
+            {"spec": {"containers": [{"name": "c", "resources": {"requests": {"cpu": "99"}}}]}}, "--subresource=resize"
+        ),
+        8,
+    ],
+)
+add("new-image", steps=[patch({"spec": {"containers": [{"name": "c", "image": "127.0.0.1:1/x:2"}]}}), 10])
+once(
+    "rules",
+    c(
+        "sleep 4; exit 42",
+        restartPolicy="Never",
+        restartPolicyRules=[{"action": "Restart", "exitCodes": {"operator": "In", "values": [42]}}],
+    ),
+    wait=9,
+)
+add(
+    "logs",
+    c("seq 3; printf 'a\\r\\n\\n'; printf end"),
+    restartPolicy="Never",
+    steps=[
+        ["logs", "POD", *flags]
+        for flags in (
+            [],
+            ["--tail=2"],
+            ["--tail=0"],
+            ["--limit-bytes=3"],
+            ["--timestamps"],
+            ["--since=1h"],
+            ["--since=1s"],
+            ["-f"],
+        )
+    ],
+)
+mounted("memory-size", {"emptyDir": {"medium": "Memory"}}, steps=[inside("df -k /v; stat -c %a /v")])
+add(
+    "memory-size-limit",
+    c(resources=LIMITS, volumeMounts=[{"name": "v", "mountPath": "/v"}]),
+    steps=[inside("df -k /v")],
+    volumes=[{"name": "v", "emptyDir": {"medium": "Memory", "sizeLimit": "1Gi"}}],
+)
+add(
+    "unused-volumes",
+    volumes=[
+        {"name": "a", "secret": {"secretName": "none"}},
+        {"name": "b", "hostPath": {"path": "/var/tmp/no-such-dir", "type": "Directory"}},
+    ],
+)
+mounted("no-claim", {"persistentVolumeClaim": {"claimName": "none"}}, nodeName="node-1")
+add("unused-claim", volumes=[{"name": "v", "persistentVolumeClaim": {"claimName": "none"}}], nodeName="node-1")
+mounted("subpath-no-key", {"configMap": {"name": "cm"}}, mount={"subPath": "z"}, steps=[inside("stat -c '%F %a' /v")])
+mounted("relative-mount", {"emptyDir": {}}, mount={"mountPath": "rel/v"}, steps=[inside("grep -c rel/v /proc/mounts")])
+mounted(
+    "annotations",
+    {"downwardAPI": {"items": [{"path": "a", "fieldRef": {"fieldPath": "metadata.annotations"}}]}},
+    meta={"annotations": {"a": 'it\'s "\u00e9"\n\t\\ \x01\x1b\x7f \u00a0 e\u0301'}},
+    steps=[inside("cat /v/a"), ["annotate", "pod", "POD", "b=c"], 5, inside("grep b= /v/a")],
+)
+mounted("over-size-limit", {"emptyDir": {"sizeLimit": "1Mi"}}, "head -c 3m /dev/zero >/v/f; " + IDLE, wait=100)
+add(
+    "bound",
+    nodeName="node-1",
+    automountServiceAccountToken=False,
+    steps=[["get", "pod", "POD", "-o", "jsonpath={.status.conditions[*].type}"]],
+)
+add(
+    "condition-order",
+    readinessGates=GATES[:1],
+    steps=[
+        patch({"status": {"conditions": [{"type": "a.test/x", "status": "True"}]}}, "--subresource=status"),
+        5,
+        ["get", "pod", "POD", "-o", "jsonpath={.status.conditions[*].type}"],
+    ],
+)
+add(
+    "env-order",
+    c(
+        "echo $(A) $(B) $(KUBERNETES_SERVICE_PORT) $(a); " + IDLE,
+        envFrom=[{"configMapRef": {"name": "cm"}}, {"secretRef": {"name": "none", "optional": True}}],
+        env=[
+            {"name": "A", "value": "1"},
+            {"name": "B", "value": "$(A)"},
+            {"name": "A", "value": "2"},
+            {"name": "a", "value": "$(a)x"},
+            {"name": "KUBERNETES_SERVICE_PORT", "value": "1"},
+            {"name": "O", "valueFrom": {"configMapKeyRef": {"name": "cm", "key": "z", "optional": True}}},
+            {"name": "E"},
+        ],
+    ),
+    steps=[["logs", "POD"], inside("env | grep -v _ | sort")],
+)
+add(
+    "probe-expansion", c(env=[{"name": "A", "value": "x"}], readinessProbe=sh("echo '$(A) $(B) $$(A)'; exit 1", **FAST))
+)
+add(
+    "hook-expansion",
+    c(env=[{"name": "A", "value": "x"}], lifecycle={"postStart": sh("echo '$(A)' >/tmp/f")}),
+    steps=[inside("cat /tmp/f")],
+)
+add("probe-long-output", c(readinessProbe=sh("seq 500; exit 1", **FAST)))
+add("prestop-404", {**HTTP, "lifecycle": {"preStop": {"httpGet": {"port": 8080, "path": "/no"}}}})
+add(
+    "poststart-404",
+    {**c("sleep 999"), "lifecycle": {"postStart": {"httpGet": {"port": 8080, "path": "/no"}}}},
+    initContainers=[
+        {**HTTP, "name": "s", "restartPolicy": "Always", "startupProbe": {"tcpSocket": {"port": 8080}, **FAST}}
+    ],
+    wait=14,
+)
+add("poststart-hangs", c(lifecycle={"postStart": sh("sleep 25")}), steps=[["logs", "POD"]])
+add(
+    "probe-redirect",
+    c(
+        "mkdir -p /tmp/w/d; echo >/tmp/w/d/index.html; httpd -p 8080 -h /tmp/w; " + IDLE,
+        readinessProbe={"httpGet": {"port": 8080, "path": "d?x=a b"}, "initialDelaySeconds": 2, **FAST},
+    ),
+)
+add("probe-https", {**HTTP, "readinessProbe": {"httpGet": {"port": 8080, "scheme": "HTTPS"}, "initialDelaySeconds": 2}})
+add("tty", c("tty; " + IDLE, tty=True, stdin=True), steps=[["logs", "POD"]])
+add("group-only", securityContext={"runAsGroup": 7, "fsGroup": 8}, steps=[inside("id")])
+add(
+    "safe-sysctl",
+    securityContext={"sysctls": [{"name": "net/ipv4/ip_local_port_range", "value": "2000 3000"}]},
+    steps=[inside("cd /proc/sys/net/ipv4; cat ip_local_port_range ip_unprivileged_port_start ping_group_range")],
+)
+add("hostname-override", hostnameOverride="a.b.test", hostname="h", subdomain="sub", steps=[VIEW[1]])
+add(
+    "no-message-mount",
+    c(terminationMessagePath="/v/m", volumeMounts=[{"name": "v", "mountPath": "/v"}]),
+    volumes=[{"name": "v", "emptyDir": {}}],
+    steps=[inside("ls -l /v | wc -l")],
+)
+once("long-message", c("seq 2000 >/dev/termination-log"), *[c("seq 2000 >/dev/termination-log", n) for n in "def"])
+add("one-missing-image", c(), c(name="d", image="none:1", imagePullPolicy="Never"))
+add("sidecar-unready", initContainers=[sidecar(readinessProbe=sh("exit 1", **FAST))])
+add("sidecar-never-starts", initContainers=[sidecar(startupProbe=sh("exit 1", periodSeconds=5, failureThreshold=99))])
+add("init-no-image", initContainers=[c(name="i", image="none:1", imagePullPolicy="Never")])
+add("init-deadline", initContainers=[c("sleep 999", "i")], activeDeadlineSeconds=5, wait=25)
+add("zero-grace", c(lifecycle={"preStop": sh("exit 1")}), terminationGracePeriodSeconds=0)
+
+
+class Cluster:
+    def __init__(self, kubeconfig):
+        config = yaml.safe_load(open(kubeconfig))
+        cluster, user = config["clusters"][0]["cluster"], config["users"][0]["user"]
+        self.kubeconfig, self.server, self.namespace = kubeconfig, cluster["server"], f"ns-{int(time.time())}"
+        self.headers = {"Content-Type": "application/json"}
+        tls = ssl._create_unverified_context()
+        if "token" in user:
+            self.headers["Authorization"] = "Bearer " + user["token"]
+        else:
+            with tempfile.NamedTemporaryFile() as pem:
+                pem.write(b"\n".join(base64.b64decode(user[f"client-{k}-data"]) for k in ("certificate", "key")))
+                pem.flush()
+                tls.load_cert_chain(pem.name)
+        self.opener = urllib.request.build_opener(
+            urllib.request.ProxyHandler({}), urllib.request.HTTPSHandler(context=tls)
+        )
+        self.base, self.statuses, self.deleted = f"namespaces/{self.namespace}", {}, set()
+
+    def open(self, path, body=None, method=None):
+        data = body and json.dumps(body).encode()
+        return self.opener.open(
+            urllib.request.Request(f"{self.server}/api/v1/{path}", data, self.headers, method=method)
+        )
+
+    def watch(self):
+        for line in self.open(f"{self.base}/pods?watch=1"):
+            event = json.loads(line)
+            name = event["object"]["metadata"]["name"]
+            self.statuses.setdefault(name, []).append(event["object"]["status"])
+            if event["type"] == "DELETED":
+                self.deleted.add(name)
+
+    def run(self, name):
+        spec, meta, wait, steps = SCENARIOS[name]
+        try:
+            self.open(f"{self.base}/pods", {"metadata": {"name": name, **meta}, "spec": spec}).close()
+        except urllib.error.HTTPError as error:
+            return {"error": error.read().decode()}
+        time.sleep(wait)
+        output = []
+        for step in steps:
+            if isinstance(step, int):
+                time.sleep(step)
+                continue
+            command = [KUBECTL, "--kubeconfig", self.kubeconfig, "-n", self.namespace]
+            done = subprocess.run(command + [name if a == "POD" else a for a in step], capture_output=True, timeout=90)
+            output += [f"$ {' '.join(step)[:60]} -> {done.returncode}"]
+            output += (done.stdout + done.stderr).decode().split("\n")
+        before = self.statuses[name][-1]
+        self.open(f"{self.base}/pods/{name}", method="DELETE").close()
+        deadline = time.time() + 45
+        while name not in self.deleted and time.time() < deadline:
+            time.sleep(0.3)
+        return {"output": output, "before": before, "statuses": self.statuses[name], "gone": name in self.deleted}
+
+
+def record(kubeconfig, path, pattern=""):
+    cluster = Cluster(kubeconfig)
+    cluster.open("namespaces", {"metadata": {"name": cluster.namespace}})
+    cluster.open(f"{cluster.base}/configmaps", {"metadata": {"name": "cm"}, "data": {"a": "1", "b.c": "2", "1x": "3"}})
+    cluster.open(f"{cluster.base}/secrets", {"metadata": {"name": "sec"}, "stringData": {"s": "4"}})
+    cluster.open(
+        f"{cluster.base}/services", {"metadata": {"name": "my-svc"}, "spec": {"ports": [{"name": "a-b", "port": 80}]}}
+    )
+    time.sleep(3)
+    threading.Thread(target=cluster.watch, daemon=True).start()
+    names = [name for name in SCENARIOS if re.search(pattern, name)]
+    with concurrent.futures.ThreadPoolExecutor(12) as pool:
+        results = dict(zip(names, pool.map(cluster.run, names)))
+    for event in json.load(cluster.open(f"{cluster.base}/events"))["items"]:
+        results.get(event["involvedObject"]["name"], {}).setdefault("events", []).append(event)
+    node = json.load(cluster.open("nodes"))["items"][0]
+    node["metadata"].pop("managedFields", None)
+    results["node"] = {"before": node}
+    json.dump(results, open(path, "w"))
+    cluster.open(cluster.base, method="DELETE")
+
+
+def normalize(text):
+    for pattern, replacement in [
+        (r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}", "UID"),
+        (r"[0-9a-f]{64}", "ID"),
+        (r"ns-\d{10}", "NS"),
+        (r"(?!1970)\d{4}-\d\d-\d\dT[\d:.]+Z", "TIME"),
+        (r"\.\.\d{4}_[\d_.]+", "..DIR"),
+        (r"10\.4[23]\.\d+\.\d+", "IP"),
+        (r"kube-api-access-\w+", "TOKEN"),
+    ]:
+        text = re.sub(pattern, replacement, text)
+    return text
+
+
+def flatten(value, path=""):
+    if isinstance(value, list):
+        value = {v.get("type", v.get("name", i)) if isinstance(v, dict) else i: v for i, v in enumerate(value)}
+    if not isinstance(value, dict) or not value:
+        return [] if value is None else [f"{path}={json.dumps(value)}"]
+    return sorted(line for key, item in value.items() for line in flatten(item, f"{path}.{key}"))
+
+
+def sequences(statuses):
+    """Returns the successive values of the phase, of each condition and of each container's state."""
+    tracks = {}
+    for status in statuses:
+        now = {"phase": status.get("phase")}
+        now.update({x["type"]: x["status"] + ":" + x.get("reason", "") for x in status.get("conditions", [])})
+        for x in status.get("initContainerStatuses", []) + status.get("containerStatuses", []):
+            state = "".join(v.get("reason", k) for k, v in x["state"].items())
+            now[x["name"]] = f"{state}/{x['restartCount']}{'S' * x.get('started', 0)}{'R' * x['ready']}"
+        for key, value in now.items():
+            if tracks.setdefault(key, [value])[-1] != value:
+                tracks[key].append(value)
+    return [f"{key}: {' > '.join(values)}" for key, values in sorted(tracks.items())]
+
+
+def sections(result):
+    statuses = result.get("statuses", [])
+    events = {
+        f"{e['type']} {e['reason']} {e['involvedObject'].get('fieldPath', '')} {e.get('message')!r}"
+        for e in result.get("events", [])
+    }
+    parts = {
+        "status": flatten(result.get("before")),
+        "deleted": flatten(statuses[-1:]),
+        "seq": sequences(statuses),
+        "event": sorted({normalize(e) for e in events}),
+        "out": result.get("output", []),
+        "end": [f"{result.get('gone')} {result.get('error')}"],
+    }
+    return {key: [normalize(line) for line in lines] for key, lines in parts.items()}
+
+
+def compare(first, second, pattern=""):
+    first, second, found = json.load(open(first)), json.load(open(second)), {}
+    for name in (name for name in first if name in second and re.search(pattern, name)):
+        a, b = sections(first[name]), sections(second[name])
+        for key in a:
+            for line in list(difflib.unified_diff(a[key], b[key], n=0))[2:]:
+                if not line.startswith("@@"):
+                    found.setdefault(f"{key} {line}", []).append(name)
+    previous = None
+    for line, names in found.items():
+        if names[0] != previous:
+            print("==", previous := names[0])
+        print(line, f"  [{len(names)}x: {' '.join(names[1:4])}]" if names[1:] else "")
+
+
+if __name__ == "__main__":
+    {"run": record, "diff": compare}[sys.argv[1]](*sys.argv[2:])
