@@ -62,9 +62,12 @@ pub(super) fn add_mounts(paths: &Paths, node_log_dir: &Path, mounts: &mut Vec<pb
 /// # Errors
 /// When the runtime's containers cannot be listed, or a link cannot be created or removed.
 pub(crate) async fn update_links(runtime: &dyn Runtime, paths: &Paths) -> Result<()> {
-    let containers = runtime.containers(None).await?;
     let dir = paths.log_links();
-    std::fs::create_dir_all(&dir).map_err(Error::file("create", &dir))?;
+    if !dir.exists() {
+        // No pod has ever mounted the links.
+        return Ok(());
+    }
+    let containers = runtime.containers(None).await?;
     let mut missing: BTreeMap<PathBuf, PathBuf> = containers.iter().filter_map(|c| link_and_target(&dir, c)).collect();
     for link in std::fs::read_dir(&dir).into_iter().flatten().flatten().map(|entry| entry.path()) {
         if missing.remove(&link).is_none() {
@@ -128,6 +131,10 @@ mod tests {
         };
         let id = fake.create_container("s", config, pb::PodSandboxConfig::default()).await.unwrap();
         let link = paths.log_links().join(format!("p_ns_c-{id}.log"));
+        update_links(&fake, &paths).await.unwrap();
+        assert!(!link.is_symlink(), "a node without collectors keeps no links");
+        let logs = dir.path().join("var-log");
+        create_dirs(&paths, &logs, &logs);
         for _ in 0..2 {
             update_links(&fake, &paths).await.unwrap();
             assert_eq!(std::fs::read_link(&link).unwrap(), Path::new("/var/log/pods/ns_p_u/c/2.log"));

@@ -109,8 +109,8 @@ impl ProbeWorker {
         if self.is_stopping() {
             return false;
         }
-        // The hook's output may contain secrets, so the event omits it.
-        tracing::warn!(pod = %self.involved_object, %error, "a postStart hook failed");
+        // The hook's output may contain secrets, so only the debug log has it.
+        tracing::debug!(pod = %self.involved_object, %error, "a postStart hook failed");
         self.events.warn(&self.involved_object, "FailedPostStartHook", "PostStartHook failed".into());
         // If the runtime is unavailable, it could not stop the container either, so the container keeps running.
         let is_failure = !matches!(error, HandlerError::RuntimeUnavailable(_));

@@ -82,8 +82,8 @@ impl StopTask {
             && let Err(error) =
                 lifecycle::run_hook(&*self.runtime, target, hook, grace_period.max(MIN_HOOK_TIMEOUT)).await
         {
-            // The hook's output may contain secrets, so the event omits it.
-            tracing::warn!(pod = %self.event_object, %error, "a preStop hook failed");
+            // The hook's output may contain secrets, so only the debug log has it.
+            tracing::debug!(pod = %self.event_object, %error, "a preStop hook failed");
             self.events.warn(&self.event_object, "FailedPreStopHook", "PreStopHook failed".into());
         }
         // After the grace period, the container is stopped even if those in `stop_after` are still running.
