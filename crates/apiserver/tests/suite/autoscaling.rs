@@ -57,7 +57,7 @@ async fn create_default_roles(server: &TestServer) {
 /// Runs the controllers until the guard is dropped.
 fn start_controllers(server: &TestServer) -> DropGuard {
     let transport = server.client(controller_user(AUTOSCALER));
-    let metrics = MetricsApi::new(transport, server.server.aggregated_resources(), server.clock.clone());
+    let metrics = MetricsApi::new(transport, server.server.aggregated_resources());
     let (api, cancel) = (server.clone(), CancellationToken::new());
     let config = Config {
         clock: server.clock.clone(),

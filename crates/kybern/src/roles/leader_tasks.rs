@@ -119,7 +119,7 @@ impl LeaderTasks {
             members: self.members.clone(),
         };
         let (port_sender, peer_ports) = watch::channel(peer_ports_of(&self.members.borrow()));
-        let metrics = MetricsApi::new(transports(AUTOSCALER), self.api.aggregated_resources(), Arc::new(self.clock));
+        let metrics = MetricsApi::new(transports(AUTOSCALER), self.api.aggregated_resources());
         let config = kybern_controller_manager::Config {
             clock: Arc::new(self.clock),
             ids: Arc::new(SystemIdGenerator),
