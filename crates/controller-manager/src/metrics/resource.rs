@@ -63,14 +63,10 @@ fn parse_pod_metrics(list: &List) -> Result<Vec<PodMetrics>, String> {
 
 /// Returns how much of a resource a pod or one of its containers uses, in milli-units, or None if a container has no
 /// metrics.
-fn pod_usage(pod: &PodMetrics, resource: &str, container: Option<&str>) -> Result<Option<i64>, String> {
-    let Some(name) = container else {
-        return Ok(pod.containers.iter().map(|c| c.milli(resource)).sum());
-    };
-    let found = pod.containers.iter().find(|c| c.name == name).ok_or_else(|| {
-        format!("container {name} not present in metrics for pod {}/{}", pod.metadata.namespace, pod.metadata.name)
-    })?;
-    Ok(found.milli(resource))
+fn pod_usage(pod: &PodMetrics, resource: &str, container: Option<&str>) -> Option<i64> {
+    let mut containers = pod.containers.iter().filter(|c| container.is_none_or(|name| c.name == name));
+    let first = containers.next()?.milli(resource)?;
+    containers.try_fold(first, |sum, c| Some(sum.saturating_add(c.milli(resource)?)))
 }
 
 /// Returns the usage of the selected pods.
@@ -80,14 +76,46 @@ pub(super) fn samples(
     resource: &str,
     container: Option<&str>,
 ) -> Result<Vec<Sample>, String> {
-    let mut samples = Vec::new();
-    for pod in all_pod_metrics.iter().filter(|p| pod_selector.matches(&*p.metadata)) {
-        if let Some(value) = pod_usage(pod, resource, container)? {
-            samples.push(Sample { pod: pod.metadata.name.clone(), value, timestamp: pod.timestamp, window: WINDOW });
-        }
-    }
-    if samples.is_empty() {
+    let pods: Vec<&PodMetrics> = all_pod_metrics.iter().filter(|p| pod_selector.matches(&*p.metadata)).collect();
+    if pods.is_empty() {
         return Err("no metrics returned from resource metrics API".into());
     }
-    Ok(samples)
+    let sample = |pod: &PodMetrics| {
+        let value = pod_usage(pod, resource, container)?;
+        Some(Sample { pod: pod.metadata.name.clone(), value, timestamp: pod.timestamp, window: WINDOW })
+    };
+    Ok(pods.into_iter().filter_map(sample).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use kybern_client::codec::parse_object;
+    use kybern_json::json;
+
+    /// Returns the CPU samples for one pod with these containers.
+    fn usage(containers: Value, container: Option<&str>) -> Vec<i64> {
+        let metadata = json!({"name": "p", "labels": {"app": "web"}});
+        let pod = json!({"metadata": metadata, "timestamp": "2030-01-01T00:00:00Z", "containers": containers});
+        let list = List { revision: 0, items: vec![parse_object(pod.to_string().as_bytes()).expect("an object")] };
+        let pods = parse_pod_metrics(&list).expect("metrics");
+        let selector = Selector::parse("app=web").expect("a selector");
+        samples(&pods, &selector, "cpu", container).expect("samples").iter().map(|sample| sample.value).collect()
+    }
+
+    #[test]
+    fn extreme_usage_does_not_overflow() {
+        let containers = json!([{"name": "a", "usage": {"cpu": "9P"}}, {"name": "b", "usage": {"cpu": "9P"}}]);
+        assert_eq!(usage(containers, None), [i64::MAX]);
+    }
+
+    #[test]
+    fn a_pod_has_no_sample_if_a_container_has_no_metrics() {
+        let containers = json!([{"name": "a", "usage": {"cpu": "1"}}, {"name": "b"}]);
+        assert_eq!(usage(containers.clone(), Some("a")), [1000]);
+        for container in [None, Some("b"), Some("absent")] {
+            assert!(usage(containers.clone(), container).is_empty(), "{container:?}");
+        }
+        assert!(usage(json!([]), None).is_empty());
+    }
 }
