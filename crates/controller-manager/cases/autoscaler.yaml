@@ -365,3 +365,18 @@ cases:
       - patch: horizontalpodautoscalers.autoscaling shop web /status
         with: {status: {desiredReplicas: 2, conditions: [{type: AbleToScale, reason: ScaleDownStabilized, message: "recent recommendations were higher than current one, applying the highest recent recommendation"}, {}, {}]}}
       - requeue: 15
+  - name: names that would change the path are not requested
+    key: shop/web
+    metrics: {object: {hits: 9000}, external: {"..": [9000]}}
+    with:
+      HorizontalPodAutoscaler web:
+        spec:
+          metrics:
+            - {type: Object, object: {describedObject: {kind: Service, name: ".."}, metric: {name: hits}, target: {type: Value, value: "1"}}}
+            - {type: External, external: {metric: {name: ".."}, target: {type: Value, value: "1"}}}
+    want:
+      - {patch: horizontalpodautoscalers.autoscaling shop web /status}
+      - {event: "Warning FailedGetObjectMetric: unable to get metric hits on Service shop/..: invalid resource name \"..\": [may not be '..']"}
+      - {event: "Warning FailedGetExternalMetric: unable to get external metric shop/../nil: invalid resource name \"..\": [may not be '..']"}
+      - {}
+      - requeue: 15

@@ -5,6 +5,7 @@ use crate::kinds::ServedKinds;
 use crate::metrics::{MetricQuery, MetricsRequest, Subject};
 use k8s_openapi::api::autoscaling::v2::{HorizontalPodAutoscaler, MetricIdentifier, MetricSpec, ObjectMetricSource};
 use kybern_api::error::group_resource;
+use kybern_api::meta::names;
 use kybern_api::meta::selector::Selector;
 use kybern_json::json;
 
@@ -50,6 +51,7 @@ pub(super) fn object_query(kinds: &ServedKinds, source: &ObjectMetricSource) -> 
             group_resource(group, kind)
         ));
     };
+    validate_path_segment(&object.name)?;
     let resource = group_resource(group, &collection.resource.plural);
     new_query(Subject::Object { resource, name: object.name.clone() }, &source.metric)
 }
@@ -60,8 +62,16 @@ pub(super) fn external_query(metric: &MetricIdentifier) -> Result<MetricQuery, S
 }
 
 fn new_query(subject: Subject, metric: &MetricIdentifier) -> Result<MetricQuery, String> {
+    validate_path_segment(&metric.name)?;
     let selector = Selector::from_object(Some(&json!(metric.selector)))?.to_string();
     Ok(MetricQuery { subject, name: metric.name.clone(), selector })
+}
+
+/// Rejects a name that would change the path of the request; escaping does not help against `..` or an empty name. The
+/// API server rejects such names too, but restored and imported objects bypass its validation.
+fn validate_path_segment(name: &str) -> Result<(), String> {
+    let problems = if name.is_empty() { vec!["may not be empty".to_owned()] } else { names::path_segment(name) };
+    if problems.is_empty() { Ok(()) } else { Err(format!("invalid resource name {name:?}: [{}]", problems.join(" "))) }
 }
 
 /// Formats a metric's selector as it appears in Kubernetes' messages, which print the Go value.
