@@ -380,3 +380,30 @@ cases:
       - {event: "Warning FailedGetExternalMetric: unable to get external metric shop/../nil: invalid resource name \"..\": [may not be '..']"}
       - {}
       - requeue: 15
+  - name: the utilization of a container is named as in Kubernetes
+    key: shop/web
+    metrics: {resource: {cpu: {a: 1000, b: 1000}}}
+    with:
+      HorizontalPodAutoscaler web:
+        spec:
+          metrics:
+            - {type: ContainerResource, containerResource: {name: cpu, container: c, target: {type: Utilization, averageUtilization: 50}}}
+    want:
+      - {patch: deployments.apps shop web /scale, with: {spec: {replicas: 4}}}
+      - {patch: horizontalpodautoscalers.autoscaling shop web /status}
+      - {event: "Normal SuccessfulRescale: New size: 4; reason: cpu container resource utilization (percentage of request) above target"}
+      - requeue: 15
+  - name: a missing container is reported by its name
+    key: shop/web
+    metrics: {resource: {cpu: {a: 1000, b: 1000}}}
+    without: [Pod b]
+    with:
+      HorizontalPodAutoscaler web:
+        spec:
+          metrics:
+            - {type: ContainerResource, containerResource: {name: cpu, container: proxy, target: {type: Utilization, averageUtilization: 50}}}
+    want:
+      - {patch: horizontalpodautoscalers.autoscaling shop web /status}
+      - {event: "Warning FailedGetContainerResourceMetric: failed to get cpu utilization: container proxy not found in Pod a"}
+      - {event: "Warning FailedComputeMetricsReplicas: invalid metrics (1 invalid out of 1), first error is: failed to get proxy container metric value: failed to get cpu utilization: container proxy not found in Pod a"}
+      - requeue: 15

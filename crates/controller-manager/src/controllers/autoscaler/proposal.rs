@@ -10,7 +10,7 @@ use k8s_openapi::api::autoscaling::v2::{
     ContainerResourceMetricStatus, HorizontalPodAutoscaler, MetricSpec, MetricStatus, MetricTarget, MetricValueStatus,
     ResourceMetricStatus,
 };
-use k8s_openapi::api::core::v1::{Container, Pod};
+use k8s_openapi::api::core::v1::{Container, Pod, PodSpec};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as ApiQuantity;
 use kybern_api::meta::quantity::Quantity;
 use kybern_client::store::Item;
@@ -145,7 +145,7 @@ fn compute_metric(input: &MetricContext<'_>, pods: &[&Item], spec: &MetricSpec) 
         let to_error = |message| MetricError {
             reason: "FailedGetContainerResourceMetric",
             message,
-            prefix: format!("failed to get {} container metric value: ", source.name),
+            prefix: format!("failed to get {} container metric value: ", source.container),
         };
         let resource_and_container = (source.name.as_str(), Some(source.container.as_str()));
         let (result, name) =
@@ -217,7 +217,8 @@ fn compute_resource_metric(
     let requests = pod_requests(&decoded_pods, resource, container).map_err(add_context)?;
     let result = compute_result(&UsageTarget::Utilization(utilization, requests), &decoded_pods, &samples)
         .map_err(add_context)?;
-    Ok((result, format!("{resource} resource utilization (percentage of request)")))
+    let source = if container.is_some() { "container resource" } else { "resource" };
+    Ok((result, format!("{resource} {source} utilization (percentage of request)")))
 }
 
 pub(super) fn tolerance(input: &MetricContext<'_>) -> Tolerance {
@@ -243,23 +244,24 @@ fn pod_requests(pods: &[Pod], resource: &str, container_name: Option<&str>) -> R
     let mut requests = BTreeMap::new();
     for pod in pods {
         let name = pod.metadata.name.as_deref().unwrap_or_default();
-        let spec = pod.spec.clone().unwrap_or_default();
-        let sidecars = spec.init_containers.iter().flatten().filter(|c| c.restart_policy.as_deref() == Some("Always"));
-        let mut sum = 0i64;
-        for container in spec
-            .containers
-            .iter()
-            .chain(sidecars)
-            .filter(|c| container_name.is_none_or(|only_name| only_name == c.name))
-        {
-            let request = container_request(container, resource).ok_or_else(|| {
-                format!("missing request for {resource} in container {} of Pod {name}", container.name)
-            })?;
-            sum = sum.saturating_add(request);
-        }
-        requests.insert(SmolStr::new(name), sum);
+        let Some(spec) = &pod.spec else { continue };
+        requests.insert(SmolStr::new(name), pod_request(name, spec, resource, container_name)?);
     }
     Ok(requests)
+}
+
+fn pod_request(pod_name: &str, spec: &PodSpec, resource: &str, container_name: Option<&str>) -> Result<i64, String> {
+    let sidecars = spec.init_containers.iter().flatten().filter(|c| c.restart_policy.as_deref() == Some("Always"));
+    let mut containers = spec.containers.iter().chain(sidecars);
+    let request = |container: &Container| {
+        container_request(container, resource)
+            .ok_or_else(|| format!("missing request for {resource} in container {} of Pod {pod_name}", container.name))
+    };
+    if let Some(name) = container_name {
+        let container = containers.find(|c| c.name == name);
+        return request(container.ok_or_else(|| format!("container {name} not found in Pod {pod_name}"))?);
+    }
+    containers.try_fold(0i64, |sum, container| request(container).map(|amount| sum.saturating_add(amount)))
 }
 
 fn container_request(container: &Container, resource: &str) -> Option<i64> {
