@@ -407,3 +407,35 @@ cases:
       - {event: "Warning FailedGetContainerResourceMetric: failed to get cpu utilization: container proxy not found in Pod a"}
       - {event: "Warning FailedComputeMetricsReplicas: invalid metrics (1 invalid out of 1), first error is: failed to get proxy container metric value: failed to get cpu utilization: container proxy not found in Pod a"}
       - requeue: 15
+  - name: pod-level requests take precedence and include the overhead
+    key: shop/web
+    metrics: {resource: {cpu: {a: 1000, b: 1000}}}
+    with:
+      Pod a: {spec: {resources: {requests: {cpu: "2"}}}}
+      Pod b: {spec: {resources: {requests: {cpu: 1500m}}, overhead: {cpu: 500m}, containers: [{name: c}]}}
+    want:
+      - {patch: horizontalpodautoscalers.autoscaling shop web /status, with: {status: {currentMetrics: [{resource: {current: {averageUtilization: 50}}}]}}}
+      - requeue: 15
+  - name: a resource without a pod-level request needs a request in some container
+    key: shop/web
+    metrics: {resource: {cpu: {a: 1000, b: 1000}}}
+    with:
+      Pod a: {spec: {resources: {requests: {memory: 1Gi}}}}
+      Pod b: {spec: {resources: {requests: {memory: 1Gi}}, containers: [{name: c}]}}
+    want:
+      - {patch: horizontalpodautoscalers.autoscaling shop web /status}
+      - {event: "Warning FailedGetResourceMetric: failed to get cpu utilization: missing pod-level request for cpu in Pod b"}
+      - {}
+      - requeue: 15
+  - name: the utilization of a container ignores pod-level requests
+    key: shop/web
+    metrics: {resource: {cpu: {a: 500, b: 500}}}
+    with:
+      Pod a: {spec: {resources: {requests: {cpu: "9"}}}}
+      HorizontalPodAutoscaler web:
+        spec:
+          metrics:
+            - {type: ContainerResource, containerResource: {name: cpu, container: c, target: {type: Utilization, averageUtilization: 50}}}
+    want:
+      - {patch: horizontalpodautoscalers.autoscaling shop web /status, with: {status: {currentMetrics: [{containerResource: {current: {averageUtilization: 50}}}]}}}
+      - requeue: 15

@@ -13,7 +13,9 @@ use k8s_openapi::api::autoscaling::v2::{
 use k8s_openapi::api::core::v1::{Container, Pod, PodSpec};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as ApiQuantity;
 use kybern_api::meta::quantity::Quantity;
+use kybern_api::quota::pod::pod_resources;
 use kybern_client::store::Item;
+use kybern_json::json;
 use kybern_reconcile::view::{PlanContext, decode};
 use smol_str::SmolStr;
 use std::collections::BTreeMap;
@@ -260,6 +262,12 @@ fn pod_request(pod_name: &str, spec: &PodSpec, resource: &str, container_name: O
     if let Some(name) = container_name {
         let container = containers.find(|c| c.name == name);
         return request(container.ok_or_else(|| format!("container {name} not found in Pod {pod_name}"))?);
+    }
+    let pod_level_requests = spec.resources.as_ref().and_then(|resources| resources.requests.as_ref());
+    if pod_level_requests.is_some_and(|requests| !requests.is_empty()) {
+        // As in Kubernetes, init containers and the overhead count only for such a pod.
+        let amount = pod_resources(&json!(spec), "requests").remove(resource).map(Quantity::milli);
+        return amount.ok_or_else(|| format!("missing pod-level request for {resource} in Pod {pod_name}"));
     }
     containers.try_fold(0i64, |sum, container| request(container).map(|amount| sum.saturating_add(amount)))
 }
