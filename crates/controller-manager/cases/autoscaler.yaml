@@ -439,3 +439,8 @@ cases:
     want:
       - {patch: horizontalpodautoscalers.autoscaling shop web /status, with: {status: {currentMetrics: [{containerResource: {current: {averageUtilization: 50}}}]}}}
       - requeue: 15
+  - name: an autoscaler is evaluated once per period
+    key: shop/web
+    before: [0, 2]
+    at: 5
+    want: [{requeue: 10}]

@@ -3,8 +3,8 @@
 //! `target` finds the workload to scale, and `queries` the metrics to fetch. `proposal` uses `custom_metrics` and
 //! `calculate` to get a recommended replica count for each metric. `limits` applies stabilization windows, scaling
 //! policies and bounds, using the `history` of recommendations and replica changes. `status` collects the conditions.
-//! All of these modules are pure. Only the history outlives a reconciliation. It is kept in memory, so a newly elected
-//! leader starts with an empty history, just as Kubernetes' controller does after a restart.
+//! `schedule` decides when to evaluate an autoscaler again. All of these modules are pure. The history is kept in
+//! memory, so a newly elected leader starts with an empty history, just as Kubernetes' controller does after a restart.
 
 mod calculate;
 mod custom_metrics;
@@ -12,6 +12,7 @@ mod history;
 mod limits;
 mod proposal;
 mod queries;
+mod schedule;
 mod status;
 mod target;
 
@@ -35,8 +36,6 @@ use target::Target;
 
 /// Name of the controller and its service account.
 pub const NAME: &str = "horizontal-pod-autoscaler";
-/// Interval between evaluations of the metrics.
-const SYNC_PERIOD: Duration = Duration::from_secs(15);
 /// Delay before a retry while metrics are being fetched.
 const METRICS_RETRY_DELAY: Duration = Duration::from_millis(250);
 
@@ -84,11 +83,16 @@ impl Autoscaler {
     fn plan(&self, kinds: &ServedKinds, context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
         let histories = || self.histories.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(item) = context.view.get::<HorizontalPodAutoscaler>(&key.namespace, &key.name) else {
-            histories().remove(key);
+            // This also forgets the autoscalers that were deleted while the controller was restarting.
+            let view = context.view;
+            histories().retain(|key, _| view.get::<HorizontalPodAutoscaler>(&key.namespace, &key.name).is_some());
             return Ok(Plan::none());
         };
         let autoscaler: HorizontalPodAutoscaler = decode(item)?;
         let target = Target::find(kinds, context.view, &autoscaler);
+        if let Some(plan) = schedule::wait_for_evaluation(context, &autoscaler, target_replicas(&target)) {
+            return Ok(plan);
+        }
         let request = target.as_ref().map(|target| queries::request(kinds, &autoscaler, target)).unwrap_or_default();
         let Some(metrics) = self.metrics.cached(&request) else {
             let mut plan = Plan::none();
@@ -100,6 +104,10 @@ impl Autoscaler {
         histories().insert(key.clone(), history);
         plan
     }
+}
+
+fn target_replicas(target: &Result<Target, String>) -> Option<i32> {
+    target.as_ref().ok().map(|target| target.scale.replicas)
 }
 
 /// Returns the keys of the autoscalers that target a workload, if the workload was created or deleted or its spec has
@@ -151,13 +159,16 @@ fn reconcile_autoscaler(
         status.set_condition("AbleToScale", true, "SucceededRescale", text);
         status.add_event(NORMAL, "SuccessfulRescale", format!("New size: {size}; reason: {reason}"));
         status.record_scaling(size);
+        // After a failure, the status has already been written above, so the next plan must correct it.
         if context.failure.is_none() {
             report_status(&mut plan, item, &autoscaler, &status)?;
+            schedule::remember_evaluation(&mut plan, context, &autoscaler, Some(size));
         }
     } else {
         report_status(&mut plan, item, &autoscaler, &status)?;
+        schedule::remember_evaluation(&mut plan, context, &autoscaler, target_replicas(&target_result));
     }
-    plan.requeue_after(SYNC_PERIOD);
+    plan.requeue_after(schedule::SYNC_PERIOD);
     Ok(plan)
 }
 
@@ -229,4 +240,52 @@ fn report_status(
         });
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cases::sources;
+    use crate::metrics::NoMetrics;
+    use jiff::Timestamp;
+    use kybern_json::Value;
+    use kybern_reconcile::memory::Memory;
+
+    fn objects(min_replicas: i32, replicas: i32) -> Vec<Value> {
+        let metadata = json!({"name": "web", "namespace": "shop"});
+        let target = json!({"apiVersion": "apps/v1", "kind": "Deployment", "name": "web"});
+        let spec = json!({"minReplicas": min_replicas, "maxReplicas": 9, "scaleTargetRef": target});
+        vec![
+            json!({"apiVersion": "autoscaling/v2", "kind": "HorizontalPodAutoscaler", "metadata": metadata, "spec": spec}),
+            json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": metadata, "spec": {"replicas": replicas}}),
+        ]
+    }
+
+    fn plan(autoscaler: &Autoscaler, name: &str, objects: &[Value], memory: &Memory) -> Plan {
+        let (kinds, now) = (ServedKinds::default(), Timestamp::UNIX_EPOCH);
+        let view = View::new(sources(&kinds, objects));
+        let context = PlanContext { view: &view, now, steady_now: now, failure: None, memory };
+        autoscaler.plan(&kinds, &context, &Key::new("shop", name)).expect("a plan")
+    }
+
+    #[test]
+    fn only_changes_by_other_clients_cause_an_early_evaluation() {
+        let autoscaler = Autoscaler::new(Arc::new(NoMetrics));
+        let memory = plan(&autoscaler, "web", &objects(3, 1), &Memory::default()).memory();
+        for (min_replicas, replicas, is_evaluated) in [(3, 3, false), (3, 4, true), (2, 3, true)] {
+            let next = plan(&autoscaler, "web", &objects(min_replicas, replicas), &memory);
+            assert_eq!(!next.is_empty(), is_evaluated, "minimum {min_replicas}, {replicas} replicas");
+        }
+    }
+
+    #[test]
+    fn the_history_of_an_autoscaler_is_removed_even_if_its_deletion_was_missed() {
+        let autoscaler = Autoscaler::new(Arc::new(NoMetrics));
+        let history_count = || autoscaler.histories.lock().expect("the histories").len();
+        plan(&autoscaler, "web", &objects(3, 1), &Memory::default());
+        plan(&autoscaler, "other", &objects(3, 1), &Memory::default());
+        assert_eq!(history_count(), 1);
+        plan(&autoscaler, "other", &[], &Memory::default());
+        assert_eq!(history_count(), 0);
+    }
 }
