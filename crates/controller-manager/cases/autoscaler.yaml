@@ -134,6 +134,7 @@ cases:
         with: {status: {conditions: [{type: AbleToScale, status: "False", reason: FailedUpdateScale, message: "the HPA controller was unable to update the target scale: no"}, {}, {}]}}
       - {event: "Warning FailedRescale: New size: 4; reason: cpu resource utilization (percentage of request) above target; error: no"}
       - {patch: deployments.apps shop web /scale}
+      - {event: "Normal SuccessfulRescale: New size: 4; reason: cpu resource utilization (percentage of request) above target"}
       - requeue: 15
   - name: a pod without metrics counts as idle when scaling up
     key: shop/web
@@ -444,3 +445,17 @@ cases:
     before: [0, 2]
     at: 5
     want: [{requeue: 10}]
+  - name: a warning is repeated in every period although the status is unchanged
+    key: shop/web
+    before: [0]
+    at: 15
+    without: [Deployment web]
+    with:
+      HorizontalPodAutoscaler web:
+        status:
+          desiredReplicas: 0
+          conditions:
+            - {type: AbleToScale, status: "False", reason: FailedGetScale, message: "the HPA controller was unable to get the target's current scale: deployments.apps \"web\" not found", lastTransitionTime: "2029-01-01T00:00:00Z"}
+    want:
+      - {event: "Warning FailedGetScale: deployments.apps \"web\" not found"}
+      - requeue: 15

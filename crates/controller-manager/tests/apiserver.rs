@@ -525,7 +525,12 @@ async fn create_objects(cluster: &Cluster) {
     .await;
     let hard = json!({"pods": "9", "count/services": "9", "requests.memory": "1Gi"});
     cluster.create::<ResourceQuota>(json!({"metadata": {"name": "q"}, "spec": {"hard": hard}})).await;
-    let target = json!({"apiVersion": "apps/v1", "kind": "Deployment", "name": "web"});
+    // This cluster has no metrics, so an autoscaler for running pods would keep recording warnings.
+    let containers = json!([{"name": "c", "image": "idle:1"}]);
+    let template = json!({"metadata": {"labels": {"app": "idle"}}, "spec": {"containers": containers}});
+    let spec = json!({"replicas": 0, "selector": {"matchLabels": {"app": "idle"}}, "template": template});
+    cluster.create::<Deployment>(json!({"metadata": {"name": "idle"}, "spec": spec})).await;
+    let target = json!({"apiVersion": "apps/v1", "kind": "Deployment", "name": "idle"});
     cluster
         .create::<HorizontalPodAutoscaler>(
             json!({"metadata": {"name": "web"}, "spec": {"maxReplicas": 5, "scaleTargetRef": target}}),
@@ -599,7 +604,7 @@ async fn a_converged_cluster_has_only_lease_renewals_and_few_plans() {
     let web_path = |path: &str| format!("/{path}/web");
     let autoscaler = web_path("apis/autoscaling/v2/namespaces/default/horizontalpodautoscalers");
     let autoscaler = cluster.server.call("GET", &autoscaler, &Value::Null).await.json();
-    assert_eq!(autoscaler["status"]["conditions"][1]["reason"], "FailedGetResourceMetric", "{autoscaler}");
+    assert_eq!(autoscaler["status"]["conditions"][1]["reason"], "ScalingDisabled", "{autoscaler}");
     let budget = web_path("apis/policy/v1/namespaces/default/poddisruptionbudgets");
     let budget = cluster.server.call("GET", &budget, &Value::Null).await.json();
     assert_eq!(budget["status"]["disruptionsAllowed"], 1, "{budget}");

@@ -151,7 +151,7 @@ fn reconcile_autoscaler(
             status.add_event(WARNING, "FailedRescale", format!("New size: {size}; reason: {reason}; error: {error}"));
             let text = format!("the HPA controller was unable to update the target scale: {error}");
             status.set_condition("AbleToScale", false, "FailedUpdateScale", text);
-            report_status(&mut plan, item, &autoscaler, &status)?;
+            report_status(&mut plan, item, &autoscaler, &mut status)?;
         }
         history.expect_resize(target.scale.replicas, size);
         plan.add_action(scale_action(target, size));
@@ -161,11 +161,13 @@ fn reconcile_autoscaler(
         status.record_scaling(size);
         // After a failure, the status has already been written above, so the next plan must correct it.
         if context.failure.is_none() {
-            report_status(&mut plan, item, &autoscaler, &status)?;
+            report_status(&mut plan, item, &autoscaler, &mut status)?;
             schedule::remember_evaluation(&mut plan, context, &autoscaler, Some(size));
+        } else {
+            report_events(&mut plan, item, &mut status);
         }
     } else {
-        report_status(&mut plan, item, &autoscaler, &status)?;
+        report_status(&mut plan, item, &autoscaler, &mut status)?;
         schedule::remember_evaluation(&mut plan, context, &autoscaler, target_replicas(&target_result));
     }
     plan.requeue_after(schedule::SYNC_PERIOD);
@@ -219,27 +221,26 @@ fn scale_action(target: &Target, size: i32) -> Action {
     }
 }
 
-/// If the status has changed, adds the status update and the collected events to the plan.
+/// Adds the status update to the plan if the status has changed, and then the collected events.
 fn report_status(
     plan: &mut Plan,
     item: &Item,
     stored: &HorizontalPodAutoscaler,
-    status: &StatusBuilder<'_>,
+    status: &mut StatusBuilder<'_>,
 ) -> Result<(), Error> {
     let mut updated_autoscaler = stored.clone();
     updated_autoscaler.status = Some(status.status.clone());
-    let Some(action) = patch_object(stored, &updated_autoscaler, "status")? else { return Ok(()) };
-    plan.add_action(action);
-    for (warning, reason, message) in &status.events {
-        let involved_object = reference::<HorizontalPodAutoscaler>(&item.object);
-        plan.add_event(EventRecord {
-            involved_object,
-            warning: *warning,
-            reason: (*reason).into(),
-            message: message.clone(),
-        });
-    }
+    plan.add_action(patch_object(stored, &updated_autoscaler, "status")?);
+    report_events(plan, item, status);
     Ok(())
+}
+
+/// Moves the collected events to the plan.
+fn report_events(plan: &mut Plan, item: &Item, status: &mut StatusBuilder<'_>) {
+    for (warning, reason, message) in status.events.drain(..) {
+        let involved_object = reference::<HorizontalPodAutoscaler>(&item.object);
+        plan.add_event(EventRecord { involved_object, warning, reason: reason.into(), message });
+    }
 }
 
 #[cfg(test)]

@@ -42,7 +42,7 @@ impl<'a> StatusBuilder<'a> {
             None => conditions.push(condition),
         }
     }
-    /// Adds an event. It is only recorded if the status has changed.
+    /// Adds an event.
     pub(super) fn add_event(&mut self, warning: bool, reason: &'static str, message: String) {
         self.events.push((warning, reason, message));
     }
