@@ -151,8 +151,7 @@ impl PortRules {
             };
             self.chains.push((chain_name("lb", key), vec![source_filter, format!("goto {external_chain}")]));
         }
-        // Without endpoints, the chain is empty. The packet then continues to the rule that rejects unknown Service
-        // addresses, or reaches the node itself, where the port is closed.
+        // Without endpoints, the chain is empty. The packet then continues to the filter chains, which reject it.
         self.chains.push((external_chain, if port.cluster_endpoints.is_empty() { Vec::new() } else { rules }));
     }
 
@@ -236,13 +235,20 @@ fn frontend_element(key: &str, port: &ServicePort, frontend: Frontend) -> MapEle
     MapElement::new(map, map_key, format!("goto {}", chain_name(chain_prefix, key)))
 }
 
-/// Returns the map element that rejects traffic to a cluster IP without endpoints. It is only needed for an IP outside
-/// the primary Service CIDRs, because those CIDRs already have a reject rule.
+/// Returns the map element that rejects traffic to a frontend without endpoints. A cluster IP in the primary Service
+/// CIDRs needs none, because those CIDRs already have a reject rule. A host port always has an endpoint.
 fn reject_element(cidrs: &NetworkCidrs, port: &ServicePort, frontend: Frontend) -> Option<MapElement> {
-    let Frontend::ClusterIp(ip, number) = frontend else { return None };
-    let in_primary_cidr = cidrs.service_cidrs.range(port.family).is_some_and(|range| range.contains(&ip));
-    let map_key = || format!("{ip} . {} . {number}", port.protocol);
-    (!in_primary_cidr).then(|| MapElement::new("unserved", map_key(), "goto refuse".to_owned()))
+    let (protocol, primary_cidr) = (port.protocol, cidrs.service_cidrs.range(port.family));
+    let (map, map_key) = match frontend {
+        Frontend::ClusterIp(ip, _) if primary_cidr.is_some_and(|range| range.contains(&ip)) => return None,
+        Frontend::ClusterIp(ip, number) => ("unserved", format!("{ip} . {protocol} . {number}")),
+        Frontend::ExternalIp(ip, number) | Frontend::LoadBalancerIp(ip, number) => {
+            ("unserved-external-ips", format!("{ip} . {protocol} . {number}"))
+        }
+        Frontend::NodePort(number) => ("unserved-node-ports", format!("{protocol} . {number}")),
+        Frontend::HostPort(_) => return None,
+    };
+    Some(MapElement::new(map, map_key, "goto refuse".to_owned()))
 }
 
 /// Returns a chain's name. It contains a shortened, readable form of `key`, and a digest that keeps the name unique.

@@ -49,6 +49,10 @@ pub fn base_tables(cidrs: &NetworkCidrs) -> String {
     IpFamily::ALL.into_iter().filter_map(|family| base_table(cidrs, family)).collect()
 }
 
+/// Returns the base table for one family.
+///
+/// `reject-unserved` lets the node connect to itself. A load balancer may have the address and port of its own
+/// host-network pod, which would never become ready if its probes were rejected.
 fn base_table(cidrs: &NetworkCidrs, family: IpFamily) -> Option<String> {
     let (pod_cidr, service_cidr) = (cidrs.pod_cidrs.range(family)?, cidrs.service_cidrs.range(family)?);
     let (nft_family, address_type, loopback) = (family.table_family(), family.address_type(), family.loopback());
@@ -70,6 +74,8 @@ fn base_table(cidrs: &NetworkCidrs, family: IpFamily) -> Option<String> {
          \x20 map node-ports {{ type inet_proto . inet_service : verdict; }}\n\
          \x20 map host-ports {{ type inet_proto . inet_service : verdict; }}\n\
          \x20 map unserved {{ type {address_type} . inet_proto . inet_service : verdict; }}\n\
+         \x20 map unserved-external-ips {{ type {address_type} . inet_proto . inet_service : verdict; }}\n\
+         \x20 map unserved-node-ports {{ type inet_proto . inet_service : verdict; }}\n\
          \x20 set own-endpoints {{ type {address_type} . {address_type}; }}\n\
          \x20 chain services {{\n\
          \x20   {nft_family} daddr . meta l4proto . th dport vmap @service-ips\n\
@@ -87,10 +93,18 @@ fn base_table(cidrs: &NetworkCidrs, family: IpFamily) -> Option<String> {
          {masquerade_outgoing}\
          \x20 }}\n\
          \x20 chain refuse {{ {REJECT_RULE} }}\n\
+         \x20 chain reject-unserved {{\n\
+         \x20   ct status dnat return\n\
+         \x20   fib saddr type local fib daddr type local return\n\
+         \x20   {nft_family} daddr . meta l4proto . th dport vmap @unserved-external-ips\n\
+         \x20   {not_dns_match}fib daddr type local meta l4proto . th dport vmap @unserved-node-ports\n\
+         \x20 }}\n\
          \x20 chain reject-unknown {{\n\
          \x20   {nft_family} daddr {service_cidr} {not_dns_match}goto refuse\n\
          \x20   {nft_family} daddr . meta l4proto . th dport vmap @unserved\n\
+         \x20   goto reject-unserved\n\
          \x20 }}\n\
+         \x20 chain filter-input {{ type filter hook input priority filter; ct state new jump reject-unserved; }}\n\
          \x20 chain filter-forward {{ type filter hook forward priority filter; ct state new jump reject-unknown; }}\n\
          \x20 chain filter-output {{ type filter hook output priority filter; ct state new jump reject-unknown; }}\n\
          \x20 chain martians {{ type filter hook prerouting priority raw;\n\
@@ -251,7 +265,7 @@ pub(super) mod tests {
     #[test]
     fn a_change_only_affects_its_own_chains_and_elements() {
         let text = transaction_for(Some(port(&[])), Some(port(&TWO_ENDPOINTS)));
-        assert!(!text.contains("delete chain") && !text.contains("node-ports"), "the node port stays: {text}");
+        assert!(!text.contains("delete chain") && !text.contains(" node-ports"), "the node port stays: {text}");
         assert!(text.contains("numgen random mod 2 map { 0 : 10.42.1.2 . 8080, 1 : 10.42.2.2 . 8080 }"), "{text}");
         assert!(text.contains("own-endpoints { 10.42.1.2 . 10.42.1.2 }"), "a local endpoint reaches itself: {text}");
         assert_eq!(transaction_for(Some(port(&TWO_ENDPOINTS)), Some(port(&TWO_ENDPOINTS))), "");

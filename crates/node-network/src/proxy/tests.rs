@@ -231,6 +231,33 @@ fn a_service_without_endpoints_resets_connections() {
     }
 }
 
+/// Otherwise, the packets would reach a program on the node, or be forwarded to the node's gateway.
+#[test]
+fn external_addresses_and_node_ports_without_endpoints_reset_connections() {
+    let (test_network, _listener) = three_hosts("unserved");
+    test_network.run_ip("n", "route add default via 10.42.1.2");
+    let _node_listeners = [80, 30080]
+        .map(|port| test_network.run("n", move || TcpListener::bind((Ipv4Addr::UNSPECIFIED, port))).unwrap());
+    let spec = json!({"type": "LoadBalancer", "clusterIPs": ["10.43.0.7"], "externalIPs": ["192.0.2.10"],
+        "ports": [{"name": "http", "port": 80, "protocol": "TCP", "nodePort": 30080}]});
+    let status = json!({"loadBalancer": {"ingress": [{"ip": "198.51.100.1"}]}});
+    let service = object("d", "web", &[], json!({"spec": spec, "status": status}));
+    let work = move || async move {
+        let mut proxy = proxy()?;
+        proxy.model().apply_service(EventType::Added, &service).unwrap();
+        proxy.sync().await.map(drop).map_err(std::io::Error::other)
+    };
+    netns::run_in_async(&netns::path(&test_network.namespace("n")), work).unwrap();
+    for (from, to) in
+        [("c", "192.0.2.10:80"), ("n", "192.0.2.10:80"), ("c", "198.51.100.1:80"), ("c", "198.51.100.1:30080")]
+    {
+        let to: SocketAddr = to.parse().unwrap();
+        let refused = test_network.run(from, move || TcpStream::connect_timeout(&to, Duration::from_secs(5)));
+        assert_eq!(refused.unwrap_err().kind(), ErrorKind::ConnectionRefused, "{from} {to}");
+    }
+    assert!(test_network.reaches("n", SocketAddr::from(([198, 51, 100, 1], 80))), "a host-network pod's probe");
+}
+
 /// The node has the cluster's DNS address on its loopback link, but host ports do not apply to it.
 #[test]
 fn host_port_53_does_not_affect_cluster_dns() {
