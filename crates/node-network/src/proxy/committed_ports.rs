@@ -56,6 +56,7 @@ mod tests {
             frontends: vec![Frontend::ClusterIp("fd43::7".parse().unwrap(), 80), Frontend::NodePort(30080)],
             cluster_endpoints: vec![endpoint],
             local_endpoints: vec![endpoint],
+            draining_endpoints: vec![endpoint],
             internal_policy_local: true,
             external_traffic: ExternalTrafficPolicy::Local,
             affinity_seconds: Some(60),

@@ -2,7 +2,7 @@
 //! old endpoint even after that endpoint is gone, or would never reach an endpoint if the Service had none at first.
 //! Likewise, a client that started connecting to a Service before the rules existed would never reach it.
 
-use super::model::{Frontend, ServicePort};
+use super::model::Frontend;
 use super::protocol::Protocol;
 use super::rules::PortChange;
 use crate::net::netfilter::{
@@ -36,7 +36,7 @@ const UDP: u8 = 17;
 const SOURCE_ATTRIBUTES: [u16; 2] = [1, 3];
 const DESTINATION_ATTRIBUTES: [u16; 2] = [2, 4];
 
-/// A UDP Service port whose endpoints have changed.
+/// A UDP Service port that has changed.
 #[derive(Debug)]
 struct ChangedPort {
     family: IpFamily,
@@ -66,7 +66,7 @@ struct Flow<'a> {
 /// The criteria for stale entries.
 #[derive(Debug)]
 struct StaleFlowCriteria {
-    /// The ports whose endpoints have changed.
+    /// The ports that have changed.
     ports: Vec<ChangedPort>,
     /// The cluster's DNS addresses. They are assigned to the node, but node ports do not apply to them.
     dns: Vec<IpAddr>,
@@ -96,21 +96,19 @@ pub(super) async fn clean_stale_entries(
     }
 }
 
-/// Returns the port that `change` affects, if it is a UDP port and its endpoints have changed.
+/// Returns the port that `change` affects, if it is a UDP port. As in kube-proxy, a flow keeps its endpoint as long as
+/// that endpoint is serving, whatever the topology hints and traffic policies are.
 fn changed_udp_port(change: &PortChange) -> Option<ChangedPort> {
     let old_and_new = || change.old.iter().chain(&change.new);
-    let targets = |p: &ServicePort| {
-        p.cluster_endpoints.iter().chain(&p.local_endpoints).map(|e| (e.ip, e.port)).collect::<BTreeSet<AddressPort>>()
-    };
-    let (before, after) = (change.old.as_ref().map(targets), change.new.as_ref().map(targets));
-    if before == after || old_and_new().all(|p| p.protocol != Protocol::Udp) {
+    if old_and_new().all(|p| p.protocol != Protocol::Udp) {
         return None;
     }
+    let serving_endpoints = change.new.iter().flat_map(|p| p.cluster_endpoints.iter().chain(&p.draining_endpoints));
     let mut port = ChangedPort {
         family: old_and_new().next()?.family,
         addresses: BTreeSet::new(),
         node_ports: BTreeSet::new(),
-        endpoints: after.unwrap_or_default(),
+        endpoints: serving_endpoints.map(|e| (e.ip, e.port)).collect(),
     };
     for frontend in old_and_new().flat_map(|p| &p.frontends) {
         match *frontend {
@@ -235,6 +233,48 @@ fn parse_address_port(tuple: &[u8], [v4, v6]: [u16; 2], port: u16) -> Option<Add
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::proxy::model::tests::object;
+    use crate::proxy::model::{Model, ServicePort};
+    use kybern_api::endpoints::SERVICE_NAME_LABEL;
+    use kybern_api::object::EventType;
+    use kybern_json::{Value, json};
+
+    /// Returns the port of a UDP Service on node `n1` with this external IP and these endpoints.
+    fn udp_port(external_ip: &str, endpoints: &[Value]) -> Option<ServicePort> {
+        let ports = json!([{"port": 53, "protocol": "UDP"}]);
+        let spec = json!({"clusterIPs": ["10.43.0.7"], "externalIPs": [external_ip], "ports": ports});
+        let slice = json!({"addressType": "IPv4", "endpoints": endpoints, "ports": ports});
+        let mut model = Model::new("n1", false, &[]);
+        model.apply_service(EventType::Added, &object("d", "dns", &[], json!({"spec": spec}))).unwrap();
+        model.apply_slice(EventType::Added, &object("d", "dns-x", &[(SERVICE_NAME_LABEL, "dns")], slice)).unwrap();
+        model.ports("d/dns").into_values().next()
+    }
+
+    #[test]
+    fn flows_keep_their_endpoint_while_it_is_serving() {
+        let (first, ip) = (json!({"addresses": ["10.42.1.2"]}), "192.0.2.1");
+        let second = json!({"addresses": ["10.42.1.3"], "hints": {"forNodes": [{"name": "n1"}]}});
+        let terminating = |serving: bool| {
+            let conditions = json!({"ready": false, "serving": serving, "terminating": true});
+            json!({"addresses": ["10.42.1.2"], "conditions": conditions})
+        };
+        let hinted_elsewhere = json!({"addresses": ["10.42.1.2"], "hints": {"forNodes": [{"name": "n2"}]}});
+        let old = udp_port(ip, &[first, second.clone()]);
+        for (changed, is_kept) in [(terminating(true), true), (hinted_elsewhere, true), (terminating(false), false)] {
+            let new = udp_port(ip, &[changed.clone(), second.clone()]);
+            let port = changed_udp_port(&PortChange { key: String::new(), old: old.clone(), new }).unwrap();
+            assert_eq!(port.endpoints.contains(&(IpAddr::from([10, 42, 1, 2]), 53)), is_kept, "{changed}");
+        }
+    }
+
+    /// A client may have been sending to the address before the Service got it.
+    #[test]
+    fn flows_to_a_new_address_are_checked() {
+        let endpoints = [json!({"addresses": ["10.42.1.2"]})];
+        let [old, new] = ["192.0.2.1", "192.0.2.2"].map(|ip| udp_port(ip, &endpoints));
+        let port = changed_udp_port(&PortChange { key: String::new(), old, new }).unwrap();
+        assert!(port.addresses.contains(&(IpAddr::from([192, 0, 2, 2]), 53)));
+    }
 
     fn address_attribute(address: IpAddr, kinds: [u16; 2]) -> Vec<u8> {
         match address {

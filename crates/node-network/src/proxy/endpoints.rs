@@ -70,6 +70,13 @@ impl<'a> Candidates<'a> {
         prefer_ready(self.all.iter().filter(|c| c.endpoint.local))
     }
 
+    /// Returns the usable endpoints that are not in `selected`, which must be sorted.
+    pub(super) fn all_except(&self, selected: &[Endpoint]) -> Vec<Endpoint> {
+        let others: BTreeSet<Endpoint> =
+            self.all.iter().map(|c| c.endpoint).filter(|e| selected.binary_search(e).is_err()).collect();
+        others.into_iter().collect()
+    }
+
     /// Returns the addresses of the ready pods on this node, for load balancers' health checks.
     pub(super) fn ready_local_ips(&self) -> impl Iterator<Item = IpAddr> {
         self.all.iter().filter(|c| c.ready && c.endpoint.local).map(|c| c.endpoint.ip)

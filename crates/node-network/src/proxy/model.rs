@@ -55,6 +55,8 @@ pub struct ServicePort {
     pub cluster_endpoints: Vec<Endpoint>,
     /// The endpoints on this node, if a traffic policy requires them.
     pub local_endpoints: Vec<Endpoint>,
+    /// The endpoints that get no new flows from this node, but keep their existing ones. Only UDP ports list them.
+    pub draining_endpoints: Vec<Endpoint>,
     /// True for `internalTrafficPolicy: Local`.
     pub internal_policy_local: bool,
     /// The routing policy for traffic from outside the cluster.
@@ -285,6 +287,7 @@ impl Model {
         if key == API_SERVICE && !endpoints.iter().all(is_unreachable) {
             endpoints.retain(|e| !is_unreachable(e));
         }
+        let draining_endpoints = if protocol == Protocol::Udp { candidates.all_except(&endpoints) } else { Vec::new() };
         let is_same_family = |r: &IpNet| IpFamily::of(r.addr()) == family;
         ServicePort {
             family,
@@ -292,6 +295,7 @@ impl Model {
             frontends: frontends(service, port, family, cluster_ips),
             cluster_endpoints: endpoints,
             local_endpoints: if internal_local || external_local { candidates.local_endpoints() } else { Vec::new() },
+            draining_endpoints,
             internal_policy_local: internal_local,
             external_traffic: if external_local {
                 ExternalTrafficPolicy::Local
@@ -384,6 +388,7 @@ fn host_ports(key: &str, pod: &Pod, family: IpFamily) -> BTreeMap<String, Servic
                 frontends: vec![frontend],
                 cluster_endpoints: vec![Endpoint { ip, port: container_port.container_port, local: true }],
                 local_endpoints: Vec::new(),
+                draining_endpoints: Vec::new(),
                 internal_policy_local: false,
                 external_traffic: ExternalTrafficPolicy::Pod,
                 affinity_seconds: None,

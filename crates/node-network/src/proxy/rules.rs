@@ -236,6 +236,7 @@ pub(super) mod tests {
             frontends: vec![Frontend::ClusterIp([10, 43, 0, 7].into(), 80), Frontend::NodePort(30080)],
             local_endpoints: all.iter().filter(|e| e.local).copied().collect(),
             cluster_endpoints: all,
+            draining_endpoints: Vec::new(),
             internal_policy_local: false,
             external_traffic: ExternalTrafficPolicy::Cluster,
             affinity_seconds: None,
