@@ -53,6 +53,8 @@ pub fn base_tables(cidrs: &NetworkCidrs) -> String {
 ///
 /// `reject-unserved` lets the node connect to itself. A load balancer may have the address and port of its own
 /// host-network pod, which would never become ready if its probes were rejected.
+///
+/// `postrouting` does not masquerade on the loopback link, where the kernel would choose the DNS address as the source.
 fn base_table(cidrs: &NetworkCidrs, family: IpFamily) -> Option<String> {
     let (pod_cidr, service_cidr) = (cidrs.pod_cidrs.range(family)?, cidrs.service_cidrs.range(family)?);
     let (nft_family, address_type, loopback) = (family.table_family(), family.address_type(), family.loopback());
@@ -88,6 +90,7 @@ fn base_table(cidrs: &NetworkCidrs, family: IpFamily) -> Option<String> {
          \x20 chain prerouting {{ type nat hook prerouting priority dstnat; jump services; }}\n\
          \x20 chain output {{ type nat hook output priority -100; jump services; }}\n\
          \x20 chain postrouting {{ type nat hook postrouting priority srcnat;\n\
+         \x20   oifname \"lo\" return\n\
          \x20   meta mark & {MASQUERADE_MARK:#x} == {MASQUERADE_MARK:#x} meta mark set meta mark & {clear:#x} masquerade fully-random\n\
          \x20   ct status dnat {nft_family} saddr . {nft_family} daddr @own-endpoints masquerade\n\
          {masquerade_outgoing}\

@@ -281,6 +281,23 @@ fn host_port_53_does_not_affect_cluster_dns() {
 }
 
 #[test]
+fn a_host_network_endpoint_sees_its_own_nodes_address() {
+    let (test_network, _pod_listener) = three_hosts("hostnet");
+    test_network.run_ip("n", "addr add 10.43.0.10/32 dev lo");
+    test_network.run_ip("n", "route add default via 198.51.100.9");
+    let listener = test_network.run("n", || TcpListener::bind((Ipv4Addr::UNSPECIFIED, 8080))).unwrap();
+    let work = || async {
+        let mut proxy = proxy()?;
+        proxy.model().apply_service(EventType::Added, &web("d", "10.43.0.7", 0)).unwrap();
+        proxy.model().apply_slice(EventType::Added, &slice("d", &[("198.51.100.1", "n1", Some(true))])).unwrap();
+        proxy.sync().await.map(drop).map_err(std::io::Error::other)
+    };
+    netns::run_in_async(&netns::path(&test_network.namespace("n")), work).unwrap();
+    assert!(test_network.reaches("n", SocketAddr::from(([10, 43, 0, 7], 80))));
+    assert_eq!(listener.accept().unwrap().1.ip(), Ipv4Addr::new(198, 51, 100, 1));
+}
+
+#[test]
 fn masquerading_uses_the_nodes_current_pod_cidr() {
     let listings = run_scenario("pod-cidr", |mut recorder| async move {
         recorder.step().await?;
