@@ -6,7 +6,7 @@ use super::proxy_health::ProxyHealth;
 use http::header::{HeaderName, HeaderValue};
 use kybern_supervise as supervise;
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -56,7 +56,7 @@ fn serve(key: &str, check: &HealthCheck, proxy_health: Arc<ProxyHealth>) -> Heal
     let (count, port, key) = (Arc::clone(&ready_endpoints), check.port, key.to_owned());
     supervise::spawn(&stop, "health checks", move || {
         let (key, count, proxy_health) = (key.clone(), Arc::clone(&count), Arc::clone(&proxy_health));
-        let address = (Ipv4Addr::UNSPECIFIED, port).into();
+        let address = SocketAddr::new(proxy_health.wildcard_address(), port);
         health_server::serve(address, move |_| {
             health_response(&key, count.load(Ordering::Relaxed), proxy_health.is_healthy())
         })
@@ -80,6 +80,7 @@ fn health_response(key: &str, ready_endpoints: usize, is_proxy_healthy: bool) ->
 mod tests {
     use super::*;
     use kybern_api::environment::FixedClock;
+    use std::net::{Ipv4Addr, Ipv6Addr};
     use std::time::Duration;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpStream;
@@ -90,6 +91,18 @@ mod tests {
         let mut text = String::new();
         stream.read_to_string(&mut text).await?;
         Ok(text)
+    }
+
+    #[tokio::test]
+    async fn a_dual_stack_node_serves_health_checks_in_both_families() {
+        let port = 31_798;
+        let clock = Arc::new(FixedClock::new("2026-01-01T00:00:00Z".parse().unwrap()));
+        let mut checks = HealthCheckServers::new(ProxyHealth::new(None, true, clock));
+        checks.set("d/web", Some(HealthCheck { port, local_endpoints: 1 }));
+        while get_healthz(port).await.is_err() {
+            tokio::task::yield_now().await;
+        }
+        TcpStream::connect((Ipv6Addr::LOCALHOST, port)).await.unwrap();
     }
 
     #[tokio::test]

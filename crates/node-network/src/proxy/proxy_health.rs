@@ -13,7 +13,7 @@ use kybern_client::store::NamespacedName;
 use kybern_json::{Value, json};
 use parking_lot::Mutex;
 use serde::Deserialize;
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -68,6 +68,11 @@ impl ProxyHealth {
     pub(super) fn is_healthy(&self) -> bool {
         let pending_since = self.updates.lock().pending_since;
         pending_since.is_none_or(|since| self.clock.monotonic().duration_since(since) < UPDATE_TIMEOUT)
+    }
+
+    /// Returns the address that accepts connections to all of the node's addresses, in all of its IP families.
+    pub(super) fn wildcard_address(&self) -> IpAddr {
+        if self.families.contains(&IpFamily::V6) { Ipv6Addr::UNSPECIFIED.into() } else { Ipv4Addr::UNSPECIFIED.into() }
     }
 
     /// Serves the health check. `node` is this node's name.
