@@ -257,8 +257,10 @@ mod tests {
         let target = json!({"apiVersion": "apps/v1", "kind": "Deployment", "name": "web"});
         let spec = json!({"minReplicas": min_replicas, "maxReplicas": 9, "scaleTargetRef": target});
         vec![
-            json!({"apiVersion": "autoscaling/v2", "kind": "HorizontalPodAutoscaler", "metadata": metadata, "spec": spec}),
-            json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": metadata, "spec": {"replicas": replicas}}),
+            json!({"apiVersion": "autoscaling/v2", "kind": "HorizontalPodAutoscaler",
+                "metadata": metadata, "spec": spec}),
+            json!({"apiVersion": "apps/v1", "kind": "Deployment",
+                "metadata": metadata, "spec": {"replicas": replicas}}),
         ]
     }
 
