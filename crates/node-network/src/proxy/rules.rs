@@ -52,7 +52,8 @@ pub fn base_tables(cidrs: &NetworkCidrs) -> String {
 /// Returns the base table for one family.
 ///
 /// `reject-unserved` lets the node connect to itself. A load balancer may have the address and port of its own
-/// host-network pod, which would never become ready if its probes were rejected.
+/// host-network pod, which would never become ready if its probes were rejected. It checks only a flow's first
+/// packet: the overlay's UDP flows get no replies, so all their packets have the state `new`.
 ///
 /// `postrouting` does not masquerade on the loopback link, where the kernel would choose the DNS address as the source.
 fn base_table(cidrs: &NetworkCidrs, family: IpFamily) -> Option<String> {
@@ -97,7 +98,7 @@ fn base_table(cidrs: &NetworkCidrs, family: IpFamily) -> Option<String> {
          \x20 }}\n\
          \x20 chain refuse {{ {REJECT_RULE} }}\n\
          \x20 chain reject-unserved {{\n\
-         \x20   ct status dnat return\n\
+         \x20   ct status dnat,confirmed return\n\
          \x20   fib saddr type local fib daddr type local return\n\
          \x20   {nft_family} daddr . meta l4proto . th dport vmap @unserved-external-ips\n\
          \x20   {not_dns_match}fib daddr type local meta l4proto . th dport vmap @unserved-node-ports\n\
