@@ -112,7 +112,7 @@ impl Endpoint {
     }
     /// True if the endpoint is terminating but still serving. Such endpoints are used when no endpoint is ready.
     pub fn is_serving_terminating(&self) -> bool {
-        self.conditions.terminating == Some(true) && self.conditions.serving == Some(true)
+        self.conditions.terminating == Some(true) && self.conditions.serving.unwrap_or(true)
     }
     /// Returns the endpoint's address, if it is a valid destination.
     pub fn address(&self) -> Option<IpAddr> {
@@ -146,6 +146,7 @@ mod tests {
                 {"addresses": ["10.42.0.3"], "nodeName": null, "hints": null,
                     "conditions": {"ready": false, "serving": true, "terminating": true}},
                 {"addresses": null, "conditions": {"ready": null}},
+                {"addresses": ["10.42.0.4"], "conditions": {"ready": false, "terminating": true}},
             ],
         }))
         .unwrap();
@@ -156,7 +157,12 @@ mod tests {
         assert_eq!((slice.port("a", "UDP"), slice.port("b", "TCP")), (None, None));
         let summarize = |e: &Endpoint| (e.address().map(|a| a.to_string()), e.is_ready(), e.is_serving_terminating());
         let found: Vec<_> = slice.endpoints.iter().map(summarize).collect();
-        let expected = [(Some("10.42.0.2"), true, false), (Some("10.42.0.3"), false, true), (None, true, false)];
+        let expected = [
+            (Some("10.42.0.2"), true, false),
+            (Some("10.42.0.3"), false, true),
+            (None, true, false),
+            (Some("10.42.0.4"), false, true),
+        ];
         assert_eq!(found, expected.map(|(a, ready, serving)| (a.map(str::to_owned), ready, serving)));
         assert_eq!(
             kybern_json::from_value::<EndpointSlice>(json!({"ports": null, "endpoints": null})).unwrap(),
