@@ -1,6 +1,7 @@
 //! Finds pods and containers in order to serve logs, exec, attach, port-forward and the node's pod list.
 
 use super::config;
+use super::static_pods::mirrored_uid;
 use crate::config::Paths;
 use crate::runtime::{CONTAINER_NAME, POD_NAME, POD_NAMESPACE, POD_UID, Runtime};
 use jiff::Timestamp;
@@ -73,6 +74,13 @@ impl RuntimeContainerLookup {
         Self { runtime, paths, pods }
     }
 
+    /// Returns the pod's UID in the runtime. Requests for a static pod carry the UID of its mirror pod, which differs.
+    fn runtime_uid(&self, namespace: &str, pod: &str, uid: &str) -> String {
+        let item = self.pods.get(&NamespacedName::new(namespace, pod));
+        let item = item.filter(|item| item.object.metadata.uid.as_str() == uid);
+        item.and_then(|item| mirrored_uid(&item.object)).unwrap_or_else(|| uid.to_owned())
+    }
+
     /// Returns the runtime ID of the container instance that the pod's status lists in `lastState`.
     fn last_terminated_id(&self, namespace: &str, pod: &str, container: &str) -> Option<String> {
         let status = self.pods.get(&NamespacedName::new(namespace, pod))?.object.deserialize::<Pod>().ok()?.status?;
@@ -108,6 +116,8 @@ impl ContainerLookup for RuntimeContainerLookup {
         container: &str,
         previous: bool,
     ) -> Result<ContainerRef, Status> {
+        let runtime_uid = self.runtime_uid(namespace, pod, uid);
+        let uid = runtime_uid.as_str();
         let pod_uid = Some(uid).filter(|u| !u.is_empty());
         let mut containers = self.runtime.containers(pod_uid).await.map_err(internal_error)?;
         containers.retain(|c| belongs_to_pod(&c.labels, namespace, pod, uid));
@@ -137,6 +147,8 @@ impl ContainerLookup for RuntimeContainerLookup {
     }
 
     async fn sandbox_id(&self, namespace: &str, pod: &str, uid: &str) -> Result<String, Status> {
+        let runtime_uid = self.runtime_uid(namespace, pod, uid);
+        let uid = runtime_uid.as_str();
         let sandboxes = self.runtime.sandboxes(Some(uid).filter(|u| !u.is_empty())).await.map_err(internal_error)?;
         let latest = sandboxes
             .into_iter()
@@ -186,10 +198,13 @@ mod tests {
 
     /// Returns an informer with the pod `p`, whose container `c` has this `lastState`.
     async fn pod_informer(last_state: kybern_json::Value) -> Arc<Informer> {
-        let (api, pods) = (Arc::new(MemoryApi::default()), Resource::new("", "v1", "pods"));
         let status = json!({"containerStatuses": [{"name": "c", "image": "", "imageID": "", "ready": false,
             "restartCount": 1, "lastState": last_state}]});
-        let pod = json!({"metadata": {"name": "p", "namespace": "ns"}, "status": status});
+        informer_with(json!({"metadata": {"name": "p", "namespace": "ns"}, "status": status})).await
+    }
+
+    async fn informer_with(pod: kybern_json::Value) -> Arc<Informer> {
+        let (api, pods) = (Arc::new(MemoryApi::default()), Resource::new("", "v1", "pods"));
         let object_path = ObjectPath { resource: &pods, namespace: "ns", name: "", subresource: "" };
         Writer::new(api.clone(), "test", 0).create(object_path, &pod).await.unwrap();
         let informer = Informer::start(api, pods, Selection::default(), None, CancellationToken::new());
@@ -247,5 +262,24 @@ mod tests {
         );
         assert_eq!(find(json!({}), "c", true).await.unwrap_err().code, 400, "the container has not ended yet");
         assert_eq!(find(json!({}), "x", false).await.unwrap_err().code, 400);
+    }
+
+    #[tokio::test]
+    async fn a_static_pod_is_found_by_the_uid_of_its_mirror_pod() {
+        let fake = Arc::new(FakeRuntime::default());
+        let labels = [(POD_NAMESPACE, "ns"), (POD_NAME, "p"), (POD_UID, "static"), (CONTAINER_NAME, "c")];
+        let labels = labels.map(|(k, v)| (k.to_owned(), v.to_owned()));
+        let sandbox_config = pb::PodSandboxConfig { labels: labels.clone().into(), ..Default::default() };
+        let sandbox = fake.run_sandbox(sandbox_config.clone(), "").await.unwrap();
+        let config = pb::ContainerConfig { labels: labels.into(), ..Default::default() };
+        let id = fake.create_container(&sandbox, config, sandbox_config).await.unwrap();
+        let annotations = json!({"kubernetes.io/config.mirror": "static"});
+        let pods =
+            informer_with(json!({"metadata": {"name": "p", "namespace": "ns", "annotations": annotations}})).await;
+        let lookup = RuntimeContainerLookup::new(fake, Paths::new(Path::new("/d"), Path::new("/s")), pods);
+        let uid = lookup.pods()[0].metadata.uid.to_string();
+        assert_eq!(lookup.find_container("ns", "p", &uid, "c", false).await.unwrap().id, id);
+        assert_eq!(lookup.sandbox_id("ns", "p", &uid).await.unwrap(), sandbox);
+        assert!(lookup.find_container("ns", "p", "other", "c", false).await.is_err());
     }
 }
