@@ -140,7 +140,11 @@ fn node_metrics(meta: &ObjectMeta, summary: &Summary, now: &str) -> Value {
 
 /// Returns a pod's usage, or `None` if the node's summary does not list the pod.
 fn pod_metrics(meta: &ObjectMeta, summary: &Summary, now: &str) -> Option<Value> {
-    let pod = summary.pods.iter().find(|p| p.pod_ref.uid == meta.uid)?;
+    let pod = summary.pods.iter().find(|p| p.pod_ref.uid == meta.uid).or_else(|| {
+        // A static pod has a different UID than its mirror pod.
+        let name = (meta.namespace.as_str(), meta.name.as_str());
+        summary.pods.iter().find(|p| (p.pod_ref.namespace.as_str(), p.pod_ref.name.as_str()) == name)
+    })?;
     let containers: Vec<Value> =
         pod.containers.iter().map(|c| json!({ "name": c.name, "usage": usage_quantities(c) })).collect();
     Some(json!({ "metadata": metadata(meta, now), "timestamp": now, "window": WINDOW, "containers": containers }))
@@ -170,5 +174,14 @@ mod tests {
         assert_eq!(pod["containers"], json!([{ "name": "c", "usage": { "cpu": "7n", "memory": "2Ki" } }]));
         assert_eq!((&pod["metadata"]["namespace"], &pod["window"]), (&json!("ns"), &json!("10s")));
         assert!(pod_metrics(&meta("other"), &summary, "T").is_none());
+    }
+
+    #[test]
+    fn a_mirror_pod_gets_the_usage_of_its_static_pod() {
+        let pod = json!({ "podRef": { "namespace": "ns", "name": "x", "uid": "static" } });
+        let summary: Summary = kybern_json::from_value(json!({ "pods": [pod] })).unwrap();
+        let meta =
+            ObjectMeta { name: "x".into(), uid: "mirror".into(), namespace: "ns".into(), ..ObjectMeta::default() };
+        assert!(pod_metrics(&meta, &summary, "T").is_some());
     }
 }

@@ -56,6 +56,8 @@ pub(crate) struct PodUsage {
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct PodRef {
+    pub(crate) namespace: String,
+    pub(crate) name: String,
     pub(crate) uid: String,
 }
 
