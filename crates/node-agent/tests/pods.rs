@@ -338,7 +338,10 @@ fn exits_restarts_and_invalid_pods_are_reported() {
                 json!({ "containers": [{ "name": "main", "image": "test.local/none:1", "imagePullPolicy": "Never" }] }),
             ),
         );
-        api.put("pods", pod("iscsi", json!({ "volumes": [{ "name": "v", "iscsi": { "targetPortal": "x", "iqn": "y", "lun": 0 } }], "containers": run("exit 0") })));
+        let mut mounting = run("exit 0");
+        mounting[0]["volumeMounts"] = json!([{ "name": "v", "mountPath": "/v" }]);
+        let iscsi = json!({ "name": "v", "iscsi": { "targetPortal": "x", "iqn": "y", "lun": 0 } });
+        api.put("pods", pod("iscsi", json!({ "volumes": [iscsi], "containers": mounting })));
         let mut greedy = run("exit 0");
         greedy[0]["resources"] = json!({ "requests": { "cpu": "5" } });
         api.put("pods", pod("greedy", json!({ "containers": greedy })));

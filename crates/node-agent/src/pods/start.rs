@@ -354,7 +354,7 @@ async fn ensure_image_volumes(
 ) -> std::result::Result<BTreeMap<String, String>, StartError> {
     let mut image_ids = BTreeMap::new();
     for volume in pod.spec.iter().flat_map(|s| s.volumes.iter().flatten()) {
-        let Some(source) = &volume.image else { continue };
+        let Some(source) = volume.image.as_ref().filter(|_| volumes::is_used(pod, &volume.name)) else { continue };
         let reference = source.reference.as_deref().unwrap_or_default();
         let event_object = worker.involved_object.clone();
         let (image, _) = ensure_image(worker, pod, &event_object, reference, source.pull_policy.as_deref()).await?;

@@ -93,7 +93,7 @@ pub async fn set_up(
 }
 
 /// Returns true if any container mounts the volume or uses it as a block device.
-fn is_used(pod: &Pod, name: &str) -> bool {
+pub(crate) fn is_used(pod: &Pod, name: &str) -> bool {
     let Some(pod_spec) = &pod.spec else { return false };
     let regular = spec::non_ephemeral_containers(pod_spec).map(|(c, _)| (&c.volume_mounts, &c.volume_devices));
     let ephemeral = pod_spec.ephemeral_containers.iter().flatten().map(|c| (&c.volume_mounts, &c.volume_devices));
@@ -123,12 +123,13 @@ fn volume_error(volume: &Volume, error: Error) -> Error {
     }
 }
 
-/// Returns the reason why a pod's volumes can never be set up on this node, or `None` if all of them are supported.
+/// Returns the reason why a pod's volumes can never be set up on this node, or `None` if all that its containers
+/// use are supported.
 pub fn unsupported_volume_error(pod: &Pod, supports_image_volumes: bool) -> Option<Error> {
     let is_supported = |field: &str| {
         matches!(field, "name" | "image") || TYPES.iter().any(|volume_type| volume_type.pod_fields().contains(&field))
     };
-    pod.spec.iter().flat_map(|s| s.volumes.iter().flatten()).find_map(|volume| {
+    pod.spec.iter().flat_map(|s| s.volumes.iter().flatten()).filter(|v| is_used(pod, &v.name)).find_map(|volume| {
         let reason = if volume.image.is_some() && !supports_image_volumes {
             "the container runtime does not support image volumes; they need containerd 2.1 or CRI-O 1.33".to_owned()
         } else {
@@ -207,7 +208,10 @@ mod tests {
         ] {
             let mut volume = volume;
             volume["name"] = "v".into();
-            let pod = json!({"metadata": {}, "spec": {"containers": [], "volumes": [volume]}});
+            let mut pod = json!({"metadata": {}, "spec": {"containers": [{"name": "c"}], "volumes": [volume]}});
+            let unused: Pod = kybern_json::from_value(pod.clone()).unwrap();
+            assert!(unsupported_volume_error(&unused, false).is_none());
+            pod["spec"]["containers"][0]["volumeMounts"] = json!([{"name": "v", "mountPath": "/v"}]);
             let error = unsupported_volume_error(&kybern_json::from_value(pod).unwrap(), false).map(|e| e.to_string());
             assert_eq!(error, expected.map(|expected| format!("{prefix}{expected}")));
         }
