@@ -395,6 +395,9 @@ fn container_states(
 ) -> (ContainerState, Option<ContainerState>) {
     match latest.state {
         RuntimeState::Running if ctx.flags.post_start_running.contains(&latest.id) => {
+            if ctx.flags.unhealthy.contains_key(&latest.id) {
+                return (waiting_state("PostStartHookError", "PostStartHook failed"), None);
+            }
             (default_waiting_state(ctx, c, container_type), None)
         }
         RuntimeState::Running => {

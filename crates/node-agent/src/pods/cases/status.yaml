@@ -371,6 +371,12 @@
   flags: {post_start_running: [a0]}
   expect: {/phase: Pending, /containerStatuses/0/state/waiting/reason: ContainerCreating}
 
+- name: a container that is stopped because its postStart hook failed shows the reason
+  pod: *one
+  observed: *running
+  flags: {post_start_running: [a0], unhealthy: {a0: {message: FailedPostStartHook}}}
+  expect: {/phase: Pending, /containerStatuses/0/state/waiting/reason: PostStartHookError}
+
 - name: every readiness gate that is not true is listed, and conditions set by others come first
   pod:
     metadata: {name: p}
