@@ -14,6 +14,8 @@ const DATA_LINK: &str = "..data";
 const NEW_DATA_LINK: &str = "..data_tmp";
 /// The permission bit that lets the group read a file.
 const GROUP_READ: u32 = 0o040;
+/// The mode of a volume that belongs to an fsGroup. The setgid bit passes the group on to new directories.
+const GROUP_VOLUME_MODE: u32 = 0o2755;
 
 /// Writes the files in `payload` to `dir`, unless their content is unchanged. `group` is the pod's fsGroup, which gets
 /// read access to the files.
@@ -25,6 +27,11 @@ pub fn write(dir: &Path, payload: &Payload, group: Option<u32>, now: Timestamp) 
     if current_version.as_ref().is_some_and(|c| has_same_files(&dir.join(c), payload)) {
         // The agent may have been killed after writing the files but before creating the links.
         return update_visible_links(dir, payload);
+    }
+    if group.is_some() {
+        chown(dir, None, group).map_err(Error::file("chown", dir))?;
+        let permissions = std::fs::Permissions::from_mode(GROUP_VOLUME_MODE);
+        std::fs::set_permissions(dir, permissions).map_err(Error::file("chmod", dir))?;
     }
     let version = unused_version_name(dir, now);
     let target = dir.join(&version);
@@ -143,6 +150,16 @@ mod tests {
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 4, "..data, its target and two names");
         let mode = std::fs::metadata(dir.path().join("a")).unwrap().permissions().mode();
         assert_eq!(mode & 0o777, 0o640);
+    }
+
+    #[test]
+    fn directories_belong_to_the_fs_group() {
+        use std::os::unix::fs::MetadataExt;
+        let dir = tempfile::tempdir().unwrap();
+        write(dir.path(), &payload(&[("d/b", "2")]), Some(2000), Timestamp::UNIX_EPOCH).unwrap();
+        for name in [".", DATA_LINK, "d"] {
+            assert_eq!(std::fs::metadata(dir.path().join(name)).unwrap().gid(), 2000, "{name}");
+        }
     }
 
     #[test]
