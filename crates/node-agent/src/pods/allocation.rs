@@ -32,8 +32,29 @@ impl PodWorker {
             // Another pod may be waiting for resources that this one has given up.
             self.context.pod_released.notify_waiters();
             self.resources.save(&self.context.paths.pod(&self.involved_object.uid))?;
+            // The first allocation is not a resize.
+            if old_resources.pod_allocated.is_some() {
+                self.resize.is_started = true;
+                self.context.events.normal(
+                    &self.involved_object,
+                    "ResizeStarted",
+                    resize::event_message(pod, "started"),
+                );
+            }
         }
         Ok(resize::with_allocated_resources(pod, &self.resources))
+    }
+
+    /// Records an event once a resize has been applied to the whole pod. `pod` contains the allocated resources.
+    pub(super) fn report_completed_resize(&mut self, pod: &Pod) {
+        if !self.resize.is_started
+            || self.state.is_terminating()
+            || resize::is_in_progress(&self.resources, |name| self.is_running(name))
+        {
+            return;
+        }
+        self.resize.is_started = false;
+        self.context.events.normal(&self.involved_object, "ResizeCompleted", resize::event_message(pod, "completed"));
     }
 
     /// Applies new resources to a running container.
@@ -46,10 +67,7 @@ impl PodWorker {
         let desired = resources::linux_resources(pod, &container, self.context.node_resources(&cgroup));
         self.context.runtime.update_container(id, desired).await?;
         self.apply_pod_limits(pod, name)?;
-        self.record_applied_resources(pod, &container)?;
-        let message = format!("Container {name} has been resized");
-        self.context.events.normal(&self.involved_object, "ResizeCompleted", message);
-        Ok(())
+        self.record_applied_resources(pod, &container)
     }
 
     /// Applies the allocated pod-level resources to the pod's cgroup.
@@ -58,9 +76,7 @@ impl PodWorker {
         self.check_pod_memory_usage(&cgroup, &limits)?;
         self.apply_pod_limits(pod, "")?; // No container was resized.
         self.resources.pod_applied = self.resources.pod_allocated.clone();
-        self.resources.save(&self.context.paths.pod(&self.involved_object.uid))?;
-        self.context.events.normal(&self.involved_object, "ResizeCompleted", "Pod has been resized".to_owned());
-        Ok(())
+        self.resources.save(&self.context.paths.pod(&self.involved_object.uid))
     }
 
     /// Returns the pod's cgroup and its allocated limits.

@@ -97,6 +97,8 @@ impl PodWorker {
 
     /// If the resize failed, records the error and schedules a retry. Returns true if the resize succeeded.
     fn record_resize(&mut self, result: Result<()>) -> bool {
+        // The resize may have been allocated before the agent restarted.
+        self.resize.is_started = true;
         let Err(e) = result else { return true };
         self.resize.error = Some(e.to_string());
         self.refresh_at = Some(self.context.clock.now() + RETRY_DELAY * 5);

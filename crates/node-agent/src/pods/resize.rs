@@ -214,6 +214,30 @@ pub fn is_in_progress(state: &PodResourceState, is_running: impl Fn(&str) -> boo
     })
 }
 
+/// Returns the message of a resize event, which lists the resources in `pod`. `stage` is `started` or `completed`.
+pub(super) fn event_message(pod: &Pod, stage: &str) -> String {
+    #[derive(Serialize)]
+    struct Allocation {
+        name: String,
+        resources: ResourceRequirements,
+    }
+    #[derive(Serialize)]
+    #[serde(rename_all = "camelCase")]
+    struct Summary {
+        #[serde(skip_serializing_if = "Vec::is_empty")]
+        init_containers: Vec<Allocation>,
+        containers: Vec<Allocation>,
+        generation: i64,
+    }
+    let allocation = |c: &Container| Allocation { name: c.name.clone(), resources: container_resources(c) };
+    let summary = Summary {
+        init_containers: pod.spec.iter().flat_map(|s| s.init_containers.iter().flatten()).map(allocation).collect(),
+        containers: pod.spec.iter().flat_map(|s| &s.containers).map(allocation).collect(),
+        generation: pod.metadata.generation.unwrap_or_default(),
+    };
+    format!("Pod resize {stage}: {}", String::from_utf8_lossy(&kybern_json::to_vec(&summary).unwrap_or_default()))
+}
+
 /// Returns a pod's total requests or limits, or `None` if it has none. `field` is `"requests"` or `"limits"`.
 pub fn pod_totals(pod: &Pod, field: &str) -> Option<BTreeMap<String, ApiQuantity>> {
     let spec = kybern_json::to_value(&pod.spec).unwrap_or_default();
@@ -437,5 +461,15 @@ mod tests {
         state.save(&dir.path().join("pod")).unwrap();
         assert_eq!(PodResourceState::load(&dir.path().join("pod")), state);
         assert_eq!(PodResourceState::load(dir.path()), PodResourceState::default());
+    }
+
+    #[test]
+    fn resize_events_list_the_resources() {
+        let container = kybern_json::json!({"name": "c", "resources": {"limits": {"cpu": "2"}}});
+        let pod = kybern_json::json!({"metadata": {"generation": 2}, "spec": {"containers": [container]}});
+        assert_eq!(
+            event_message(&kybern_json::from_value(pod).unwrap(), "started"),
+            r#"Pod resize started: {"containers":[{"name":"c","resources":{"limits":{"cpu":"2"}}}],"generation":2}"#
+        );
     }
 }

@@ -97,9 +97,11 @@ pub(super) struct PodWorker {
     startup: StartupTiming,
 }
 
-/// The reasons why an in-place resize has not completed.
+/// The progress of an in-place resize.
 #[derive(Default)]
 pub(super) struct ResizeState {
+    /// True from the start of a resize until its completion has been reported.
+    pub(super) is_started: bool,
     /// The reason why the resources in the spec are not allocated.
     pub(super) pending: Option<PendingResize>,
     /// The error that prevents the allocated resources from being applied.
@@ -423,6 +425,7 @@ impl PodWorker {
                 return Err(e);
             }
         }
+        self.report_completed_resize(pod);
         // Report before refreshing the volumes, because clients may be waiting for the pod to run.
         let report_result = self.report_status(pod, &observed, &actions, vanished).await;
         self.refresh_volumes(pod, &observed).await;
