@@ -152,6 +152,7 @@ async fn requests_are_authenticated_and_authorized() {
         ("GET /metrics", "prometheus", 200, "kybern_agent_task_panics"),
         ("GET /metrics/resource", "prometheus", 200, "\nresource_scrape_error 0\n"),
         ("GET /metrics/cadvisor", "prometheus", 200, "\ncontainer_scrape_error 0\n"),
+        ("GET /metrics/probes", "prometheus", 200, "# TYPE prober_probe_total counter"),
         ("GET /pods", "prometheus", 403, "subresource(s)=[pods proxy]"),
         ("GET /pods", "admin", 200, "\"kind\":\"PodList\""),
         ("GET /healthz", "admin", 200, "ok"),

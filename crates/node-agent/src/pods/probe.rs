@@ -7,6 +7,7 @@ use super::panic_backoff::{MAX_BACKOFF, MIN_BACKOFF};
 use super::plan::{ContainerFlags, StopReason};
 use super::{http_action, lifecycle};
 use crate::events::{EventRecorder, InvolvedObject};
+use crate::node::probe_metrics;
 use crate::runtime::Runtime;
 use k8s_openapi::api::core::v1::{Container, ExecAction, Probe};
 use kybern_supervise::catch_panic;
@@ -169,7 +170,14 @@ impl ProbeWorker {
             if probe_type != "Readiness" && self.is_stopping() {
                 return;
             }
-            match self.run_probe(probe).await {
+            let result = self.run_probe(probe).await;
+            let result_label = match &result {
+                Ok(()) => "successful",
+                Err(HandlerError::Failed(_)) => "failed",
+                Err(_) => "unknown",
+            };
+            probe_metrics::count(&self.involved_object, &self.target.container.name, probe_type, result_label);
+            match result {
                 Ok(()) => (successes, failures) = (successes.saturating_add(1), 0),
                 Err(HandlerError::Failed(error)) => {
                     (successes, failures) = (0, failures.saturating_add(1));

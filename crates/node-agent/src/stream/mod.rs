@@ -17,8 +17,8 @@ pub(crate) use local::ResponseBytes;
 
 use crate::api_connection::{ApiConnection, ConnectFn};
 use crate::images::content_store::ContentStore;
-use crate::node::exposition;
 use crate::node::stats::StatsProvider;
+use crate::node::{exposition, probe_metrics};
 use crate::pods::lookup::ContainerLookup;
 use crate::pods::pod_list::encode_pod_list;
 use crate::runtime::Runtime;
@@ -199,6 +199,7 @@ async fn serve_http(handlers: &StreamHandlers, request: &Http, pending_channel: 
         },
         "/metrics/resource" => (exposition::CONTENT_TYPE, handlers.stats.resource_metrics().await.into()),
         "/metrics/cadvisor" => (exposition::CONTENT_TYPE, handlers.stats.cadvisor_metrics().await.into()),
+        "/metrics/probes" => (exposition::CONTENT_TYPE, probe_metrics::text().into()),
         "/pods" | "/pods/" => match encode_pod_list(&handlers.containers.pods()) {
             Ok(list) => ("application/json", list.into()),
             Err(e) => return pending_channel.reject(&Status::internal(e.to_string())),
