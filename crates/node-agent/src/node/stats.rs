@@ -106,9 +106,12 @@ impl StatsProvider {
         }
         let ids: HashSet<&str> = running.iter().map(|(container, _)| container.id.as_str()).collect();
         self.samples.lock().retain(|id, _| id == NODE_KEY || ids.contains(id.as_str()));
-        let pods: Vec<Value> =
-            pods.into_values().map(|(reference, containers)| pod_stats(reference, containers, now)).collect();
-        Ok(json!({ "node": self.node_stats(now), "pods": pods }))
+        let node = self.node_stats(now);
+        let pods: Vec<Value> = pods
+            .into_values()
+            .map(|(reference, containers)| pod_stats(reference, containers, &node["fs"], now))
+            .collect();
+        Ok(json!({ "node": node, "pods": pods }))
     }
 
     /// Returns the kubelet's own metrics for `/metrics`, without the closing `# EOF`.
@@ -177,7 +180,7 @@ impl StatsProvider {
         let memory = stats.memory.as_ref();
         let disk = stats.writable_layer.as_ref();
         let timestamp = time::rfc3339(now);
-        json!({
+        let mut entry = json!({
             "name": name,
             "startTime": time::rfc3339(start),
             "cpu": { "time": timestamp, "usageNanoCores": nano_cores, "usageCoreNanoSeconds": cpu_nanos },
@@ -185,13 +188,22 @@ impl StatsProvider {
                 "time": timestamp,
                 "usageBytes": memory.map_or(0, |m| value(&m.usage_bytes)),
                 "workingSetBytes": memory.map_or(0, |m| value(&m.working_set_bytes)),
+                "rssBytes": memory.map_or(0, |m| value(&m.rss_bytes)),
+                "pageFaults": memory.map_or(0, |m| value(&m.page_faults)),
+                "majorPageFaults": memory.map_or(0, |m| value(&m.major_page_faults)),
             },
             "rootfs": {
                 "time": timestamp,
                 "usedBytes": disk.map_or(0, |d| value(&d.used_bytes)),
                 "inodesUsed": disk.map_or(0, |d| value(&d.inodes_used)),
             },
-        })
+        });
+        // The runtime reports 0 for a container without a memory limit.
+        let available = memory.map_or(0, |m| value(&m.available_bytes));
+        if available > 0 {
+            entry["memory"]["availableBytes"] = json!(available);
+        }
+        entry
     }
 
     fn cpu_rate(&self, key: &str, now: Timestamp, cpu_nanos: u64, start: Timestamp) -> u64 {
@@ -210,6 +222,7 @@ impl StatsProvider {
         let timestamp = time::rfc3339(now);
         json!({
             "nodeName": self.node,
+            "startTime": time::rfc3339(start),
             "cpu": { "time": timestamp, "usageNanoCores": nano_cores, "usageCoreNanoSeconds": cpu_nanos },
             "memory": {
                 "time": timestamp, "availableBytes": memory.available, "usageBytes": memory.total - memory.free,
@@ -218,6 +231,7 @@ impl StatsProvider {
             "fs": {
                 "time": timestamp, "availableBytes": disk.free, "capacityBytes": disk.size,
                 "usedBytes": disk.size - disk.free, "inodesFree": disk.free_inodes, "inodes": disk.inodes,
+                "inodesUsed": disk.inodes - disk.free_inodes,
             },
         })
     }
@@ -238,18 +252,25 @@ async fn read_cgroups(node: &NodeUsage, sandboxes: &[SandboxUsage]) -> CgroupSam
     task.await.unwrap_or_default()
 }
 
-/// Returns a pod's entry in the summary: its containers' stats and their totals.
-fn pod_stats(reference: Value, containers: Vec<Value>, now: Timestamp) -> Value {
+/// Returns a pod's entry in the summary: its containers' stats and their totals. `containers` has the oldest first.
+fn pod_stats(reference: Value, containers: Vec<Value>, node_fs: &Value, now: Timestamp) -> Value {
     let sum = |pointer: &str| containers.iter().filter_map(|c| c.pointer(pointer)?.as_u64()).sum::<u64>();
     let timestamp = time::rfc3339(now);
     let (nano_cores, cpu_nanos) = (sum("/cpu/usageNanoCores"), sum("/cpu/usageCoreNanoSeconds"));
-    let (memory_usage, working_set) = (sum("/memory/usageBytes"), sum("/memory/workingSetBytes"));
-    let disk = sum("/rootfs/usedBytes");
+    let mut memory = json!({ "time": timestamp });
+    for field in ["usageBytes", "workingSetBytes", "rssBytes", "pageFaults", "majorPageFaults"] {
+        let total: u64 = containers.iter().filter_map(|c| c["memory"][field].as_u64()).sum();
+        memory[field] = json!(total);
+    }
+    // The capacity and the free space are those of the node.
+    let mut storage = node_fs.clone();
+    storage["usedBytes"] = json!(sum("/rootfs/usedBytes"));
+    storage["inodesUsed"] = json!(sum("/rootfs/inodesUsed"));
+    let start = containers.first().map(|c| c["startTime"].clone()).unwrap_or_default();
     json!({
-        "podRef": reference, "containers": containers,
+        "podRef": reference, "startTime": start, "containers": containers,
         "cpu": { "time": timestamp, "usageNanoCores": nano_cores, "usageCoreNanoSeconds": cpu_nanos },
-        "memory": { "time": timestamp, "usageBytes": memory_usage, "workingSetBytes": working_set },
-        "ephemeral-storage": { "time": timestamp, "usedBytes": disk },
+        "memory": memory, "ephemeral-storage": storage,
     })
 }
 
@@ -338,6 +359,11 @@ mod tests {
         assert_eq!(summary["pods"][0]["containers"][0]["name"], "c");
         assert_eq!(summary["pods"][0]["memory"]["workingSetBytes"], 4096);
         assert_eq!(summary["node"]["nodeName"], "n1");
+        for field in
+            ["startTime", "memory/rssBytes", "containers/0/memory/pageFaults", "ephemeral-storage/capacityBytes"]
+        {
+            assert!(summary["pods"][0].pointer(&format!("/{field}")).is_some_and(|v| !v.is_null()), "{field}");
+        }
         fake.exit(&id, 0);
         assert_eq!(stats.summary().await.unwrap()["pods"], json!([]), "ended containers use nothing");
     }
