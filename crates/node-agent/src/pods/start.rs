@@ -254,6 +254,19 @@ impl ContainerStart<'_> {
         if e.is_unavailable() { StartError::Other(e) } else { self.waiting_error(reason, e.to_string()) }
     }
 
+    /// Converts the error of a failed start. If the runtime counts the container as exited, the restart policy and its
+    /// backoff decide what happens next, so the container does not also wait for `RETRY_DELAY`.
+    async fn start_error(&self, context: &PodContext, id: &str, e: Error) -> StartError {
+        let status = context.runtime.container_status(id).await;
+        let has_exited = status.is_ok_and(|s| s.state() == pb::ContainerState::ContainerExited && s.finished_at > 0);
+        match self.runtime_error("RunContainerError", e) {
+            StartError::Waiting { waiting_reason, .. } if has_exited => {
+                StartError::Waiting { waiting_reason, retry_at: context.clock.now() }
+            }
+            error => error,
+        }
+    }
+
     /// Returns the cgroup of the pod.
     fn pod_cgroup(&self, context: &PodContext) -> String {
         let (_, _, uid) = config::identity(self.pod);
@@ -339,8 +352,9 @@ impl ContainerStart<'_> {
         if worker.is_termination_requested() {
             return Err(StartError::PodTerminating);
         }
-        let start_result = context.runtime.start_container(&id).await;
-        start_result.map_err(|e| self.runtime_error("RunContainerError", e))?;
+        if let Err(e) = context.runtime.start_container(&id).await {
+            return Err(self.start_error(context, &id, e).await);
+        }
         context.resources.notify_container_started();
         context.events.normal(event_object, "Started", "Container started".into());
         Ok(id)

@@ -508,3 +508,14 @@ async fn a_force_deleted_pod_still_runs_its_pre_stop_hook() {
     wait_until("the pod is removed", || !node.has_sandbox(&uid)).await;
     assert_eq!(node.count_calls("ExecSync"), 1);
 }
+
+/// The node's clock stands still, so a container that waited for a delay would never start.
+#[tokio::test(start_paused = true)]
+async fn the_first_failed_start_is_retried_without_a_delay() {
+    let (node, mut test_pod) = (start_node(), pod());
+    test_pod["spec"]["restartPolicy"] = "Always".into();
+    node.runtime.state.lock().failing_starts = 1;
+    let uid = node.create(&test_pod).await;
+    wait_until("the pod runs", || !node.running_containers(&uid).is_empty()).await;
+    assert_eq!(node.count_calls("StartContainer"), 2);
+}

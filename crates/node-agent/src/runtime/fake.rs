@@ -46,6 +46,8 @@ pub struct FakeState {
     pub namespaces: BTreeMap<String, PathBuf>,
     /// The exit code that exec calls return.
     pub exec_exit_code: i32,
+    /// The number of container starts that will fail. As in containerd, such a container counts as exited.
+    pub failing_starts: u32,
     counter: u64,
 }
 
@@ -223,6 +225,13 @@ impl Runtime for FakeRuntime {
     }
     async fn start_container(&self, id: &str) -> Result<()> {
         let mut state = self.record_call("StartContainer", id)?;
+        if state.failing_starts > 0 {
+            state.failing_starts -= 1;
+            drop(state);
+            self.exit(id, 128);
+            let message = "no such file or directory".to_owned();
+            return Err(Error::Runtime { call: "StartContainer", code: tonic::Code::Unknown, message });
+        }
         let now = state.next_timestamp();
         let (_, c) = state.containers.get_mut(id).ok_or_else(|| not_found("StartContainer"))?;
         c.state = pb::ContainerState::ContainerRunning.into();
