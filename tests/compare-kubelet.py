@@ -5,8 +5,8 @@ compare-kubelet.py run KUBECONFIG OUT.json [FILTER]    records one cluster
 compare-kubelet.py diff A.json B.json [FILTER]         prints the differences
 
 Each cluster needs a single node, named node-1, with the image that deploy/web-image.sh builds. The script does not
-verify the server's certificate, so use it only with local test clusters. It needs PyYAML and kubectl. Differences in
-short-lived states depend on timing, and have to be judged by the reader.
+verify the server's certificate, so use it only with local test clusters. It needs PyYAML, kubectl and script(1).
+Differences in short-lived states depend on timing, and have to be judged by the reader.
 """
 
 import base64
@@ -15,6 +15,7 @@ import difflib
 import json
 import os
 import re
+import shlex
 import ssl
 import subprocess
 import sys
@@ -66,6 +67,10 @@ def patch(body, *flags):
     return ["patch", "pod", "POD", *flags, "-p", json.dumps(body)]
 
 
+def resize(names="c", **resources):
+    return patch({"spec": {"containers": [{"name": n, "resources": resources} for n in names]}}, "--subresource=resize")
+
+
 def env_from(**source):
     return [{"name": "A", "valueFrom": source}]
 
@@ -86,6 +91,7 @@ FILES = [
     inside("find /v* /var/run/secrets | xargs stat -c '%n %a %u:%g %F' | sort"),
     inside("grep -E ' /v' /proc/mounts | cut -d' ' -f2-; find /v/ /v?/ -type f ! -name token | sort | xargs grep ''"),
 ]
+MOUNT = [{"name": "v", "mountPath": "/v"}]
 FAST = {"periodSeconds": 2, "failureThreshold": 2}
 LIMITS = {"requests": {"cpu": "10m", "memory": "32Mi"}, "limits": {"cpu": "250m", "memory": "64Mi"}}
 HTTP = {"name": "c", "image": IMAGE, "ports": [{"name": "http", "containerPort": 8080}]}
@@ -444,6 +450,79 @@ add("sidecar-never-starts", initContainers=[sidecar(startupProbe=sh("exit 1", pe
 add("init-no-image", initContainers=[c(name="i", image="none:1", imagePullPolicy="Never")])
 add("init-deadline", initContainers=[c("sleep 999", "i")], activeDeadlineSeconds=5, wait=25)
 add("zero-grace", c(lifecycle={"preStop": sh("exit 1")}), terminationGracePeriodSeconds=0)
+add("unused-unsupported", volumes=[{"name": "v", "fc": {"wwids": ["a"]}}])
+add("host-pid", hostPID=True, hostIPC=True, steps=[inside("test $$ -gt 99 && ! grep -q trap /proc/1/cmdline")])
+add(
+    "shared-pids-two",
+    c(),
+    c("exec sleep 998", "d"),
+    shareProcessNamespace=True,
+    steps=[inside("ps | grep -c '[s]leep 998'")],
+)
+for policy in ["Default", "ClusterFirst", "ClusterFirstWithHostNet"]:
+    add(f"dns-{policy.lower()}", dnsPolicy=policy, steps=[inside("cat /etc/resolv.conf")])
+    add(f"dns-host-{policy.lower()}", dnsPolicy=policy, hostNetwork=True, steps=[inside("cat /etc/resolv.conf")])
+add(
+    "dns-merge",
+    dnsConfig={
+        "nameservers": ["127.0.0.7", "127.0.0.8", "127.0.0.9"],
+        "searches": ["cluster.local", "a.test."],
+        "options": [{"name": "edns0"}],
+    },
+    steps=[inside("tr ' ' '\\n' </etc/resolv.conf | sort")],
+)
+add("unsafe-ipc-sysctl", securityContext={"sysctls": [{"name": "kernel.msgmax", "value": "9999"}]})
+add("bad-sysctl", securityContext={"sysctls": [{"name": "net.ipv4.tcp_syncookies", "value": "x"}]})
+add(
+    "host-port",
+    {**HTTP, "ports": [{"containerPort": 8080, "hostPort": 18080}], "env": env_from(fieldRef={"fieldPath": FIELDS[7]})},
+    steps=[inside("timeout 5 wget -q -O /dev/null http://$A:18080/")],
+)
+add(
+    "logs-restart",
+    c("echo start; test -e /v/f || { touch /v/f; sleep 14; echo end; exit 1; }; " + IDLE, volumeMounts=MOUNT),
+    volumes=[{"name": "v", "emptyDir": {}}],
+    steps=[["logs", "POD", "-f"], 15]
+    + [
+        ["logs", "POD", *flags]
+        for flags in (
+            [],
+            ["-p"],
+            ["-p", "-f"],
+            ["-p", "--tail=1"],
+            ["-p", "--tail=1", "--limit-bytes=2"],
+            ["-f", "--limit-bytes=2"],
+            ["--since-time=2099-01-01T00:00:00Z"],
+            ["-c", "none"],
+        )
+    ],
+)
+once(
+    "logs-long-line",
+    c("head -c 16390 /dev/zero | tr '\\0' a; echo; echo b"),
+    steps=[["logs", "POD", f"--tail={n}", "--limit-bytes=50", "--timestamps"] for n in (1, 2, 3)],
+)
+once("attach-stdin", c("cat; echo z", stdin=True, stdinOnce=True), steps=[["attach", "POD", "-i"], 5, ["logs", "POD"]])
+once("attach-tty", c("read a; tty; echo $a; sleep 1", stdin=True, tty=True), steps=[["attach", "POD", "-it"], 5])
+once("attach-no-stdin", c("sleep 16; echo out; echo err >&2; exit 3"), steps=[["attach", "POD", "-i"], 5])
+add("attach-waiting", c(image="none:1", imagePullPolicy="Never"), steps=[["attach", "POD"]])
+add(
+    "resize-restart",
+    c(resources=LIMITS, resizePolicy=[{"resourceName": "memory", "restartPolicy": "RestartContainer"}]),
+    steps=[resize(limits={"memory": "96Mi"}), 12, VIEW[-1]],
+)
+add(
+    "resize-two",
+    c(resources=LIMITS),
+    c(name="d", resources=LIMITS),
+    steps=[resize("cd", requests={"cpu": "20m"}, limits={"cpu": "100m", "memory": "48Mi"}), 8, VIEW[-1]],
+)
+add(
+    "resize-below-usage",
+    c("head -c 40m /dev/zero >/dev/shm/f; " + IDLE, resources=LIMITS),
+    steps=[resize(limits={"memory": "33Mi"}), 8, VIEW[-1]],
+)
+add("resize-deferred", c(resources={"requests": {"cpu": "10m"}}), steps=[resize(requests={"cpu": "1999m"}), 8])
 
 
 class Cluster:
@@ -492,7 +571,10 @@ class Cluster:
                 time.sleep(step)
                 continue
             command = [KUBECTL, "--kubeconfig", self.kubeconfig, "-n", self.namespace]
-            done = subprocess.run(command + [name if a == "POD" else a for a in step], capture_output=True, timeout=90)
+            command += [name if a == "POD" else a for a in step]
+            if "-it" in step:
+                command = ["script", "-qec", shlex.join(command), "/dev/null"]
+            done = subprocess.run(["timeout", "60", *command], input=b"input\n", capture_output=True)
             output += [f"$ {' '.join(step)[:60]} -> {done.returncode}"]
             output += (done.stdout + done.stderr).decode().split("\n")
         before = self.statuses[name][-1]
