@@ -522,7 +522,10 @@ fn image_volumes_and_stop_signals_are_passed_to_the_runtime() {
         let (_event_sender, event_receiver) = mpsc::channel(1);
         let node = run_node(&paths, &cgroup, api.clone(), runtime.clone(), runtime_features, event_receiver);
         let spec_with_image = |image: Value| {
-            let mount = json!([{ "name": "data", "mountPath": "/data", "subPath": "models" }]);
+            let mount = json!([
+                { "name": "data", "mountPath": "/data", "subPath": "models" },
+                { "name": "same", "mountPath": "/same" },
+            ]);
             let main = container(
                 "main",
                 LOOP_SCRIPT,
