@@ -189,6 +189,11 @@ impl BackgroundKubectl {
         String::from_utf8_lossy(&self.stdout.lock().expect("the output buffer")).into_owned()
     }
 
+    /// Returns true if the process has exited.
+    pub fn has_exited(&mut self) -> bool {
+        self.child.try_wait().is_ok_and(|status| status.is_some())
+    }
+
     /// Kills the process and returns its output.
     pub fn finish(mut self) -> String {
         self.kill();

@@ -125,6 +125,20 @@ fn attach_connects_to_the_main_process() {
 }
 
 #[test]
+fn attach_without_a_terminal_ends_with_a_container_that_has_one() {
+    let ns = Namespace::new("attach-tty");
+    let manifest = shell_pod("p", "until [ -e /tmp/go ]; do echo tick; sleep 0.2; done; sleep 1");
+    ns.apply(&manifest.replace("    image:", "    stdin: true\n    tty: true\n    image:"));
+    ns.wait_until_ready("p");
+    let mut attach_process = ns.background(&["attach", "p"]);
+    eventually("kubectl is attached", || {
+        ensure(attach_process.output_so_far().contains("tick"), || attach_process.output_so_far())
+    });
+    ns.run(&["exec", "p", "--", "touch", "/tmp/go"]);
+    eventually("kubectl exits", || ensure(attach_process.has_exited(), || "it is still attached".to_owned()));
+}
+
+#[test]
 fn files_and_directories_are_copied_both_ways() {
     let ns = Namespace::new("copy");
     let scratch = TempDir::new("copy");

@@ -3,12 +3,15 @@
 
 use super::{PendingChannel, StreamHandlers};
 use crate::pods::lookup::ContainerRef;
+use crate::pods::spec;
 use bytes::Bytes;
 use http::{Request, Uri, header};
 use http_body_util::Empty;
 use hyper_util::rt::TokioIo;
 use jiff::SignedDuration;
+use k8s_openapi::api::core::v1::Pod;
 use kybern_api::error::Status;
+use kybern_api::object::Object;
 use kybern_stream::negotiate::{Framing, REMOTE_COMMAND_V4, check_spdy_response, spdy_request};
 use kybern_stream::relay;
 use kybern_stream::session::{Session, StreamOptions};
@@ -44,7 +47,7 @@ pub(super) async fn exec(handlers: &StreamHandlers, exec: Exec, pending_channel:
 
 /// Attaches to a container's process.
 pub(super) async fn attach(handlers: &StreamHandlers, attach: Exec, pending_channel: PendingChannel) {
-    let options = stream_options(&attach);
+    let options = attach_options(&attach, &handlers.containers.pods());
     let url = async {
         let request = cri::AttachRequest {
             container_id: find_attachable_container(handlers, &attach).await?.id,
@@ -60,6 +63,17 @@ pub(super) async fn attach(handlers: &StreamHandlers, attach: Exec, pending_chan
 
 fn stream_options(exec: &Exec) -> StreamOptions {
     StreamOptions { stdin: exec.stdin, stdout: exec.stdout, stderr: exec.stderr && !exec.tty, tty: exec.tty }
+}
+
+/// Returns the streams to request from the runtime. A container with a terminal has no stderr, even if the client asks
+/// for no terminal. containerd would wait forever for that stream to end.
+fn attach_options(attach: &Exec, pods: &[Object]) -> StreamOptions {
+    let options = stream_options(attach);
+    let name = (attach.namespace.as_str(), attach.pod.as_str());
+    let pod = pods.iter().find(|p| (p.metadata.namespace.as_str(), p.metadata.name.as_str()) == name);
+    let Some(pod_spec) = pod.and_then(|p| p.deserialize::<Pod>().ok()?.spec) else { return options };
+    let has_terminal = spec::find_container(&pod_spec, &attach.container).is_some_and(|(c, _)| c.tty == Some(true));
+    StreamOptions { stderr: options.stderr && !has_terminal, ..options }
 }
 
 /// Returns the container to attach to, which must be running. A new container is checked twice, because attaching to an
@@ -133,4 +147,23 @@ async fn connect(url: &str, options: StreamOptions) -> Result<Session, Status> {
     tokio::time::timeout(CONNECT_TIMEOUT, exchange)
         .await
         .unwrap_or_else(|_| Err(to_status(&"the connection timed out")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use kybern_client::codec::parse_object;
+    use kybern_json::json;
+
+    #[test]
+    fn stderr_is_not_requested_from_a_container_with_a_terminal() {
+        let containers = json!([{"name": "plain"}, {"name": "terminal", "tty": true}]);
+        let pod = json!({"metadata": {"namespace": "ns", "name": "p"}, "spec": {"containers": containers}});
+        let pods = [parse_object(pod.to_string().as_bytes()).unwrap()];
+        for (container, has_stderr) in [("plain", true), ("terminal", false)] {
+            let (namespace, pod) = ("ns".to_owned(), "p".to_owned());
+            let attach = Exec { namespace, pod, container: container.into(), stderr: true, ..Exec::default() };
+            assert_eq!(attach_options(&attach, &pods).stderr, has_stderr, "{container}");
+        }
+    }
 }
