@@ -37,7 +37,9 @@ pub(super) struct StopRequest<'a> {
 pub(super) fn stop_container(worker: &mut PodWorker, pod: &Pod, observed: &ObservedPod, stop: &StopRequest<'_>) {
     worker.flags.lock().stopping.insert(stop.id.to_owned());
     let found = pod.spec.as_ref().and_then(|s| spec::find_container(s, stop.name));
-    let hook = found.as_ref().and_then(|(c, _)| c.lifecycle.as_ref()?.pre_stop.clone());
+    // As in the kubelet, a restart without a grace period skips the hook, but the termination of the pod never does.
+    let runs_hook = stop.grace_seconds > 0 || worker.state.is_terminating();
+    let hook = found.as_ref().filter(|_| runs_hook).and_then(|(c, _)| c.lifecycle.as_ref()?.pre_stop.clone());
     let target = found.map(|(c, _)| start::handler_target(&worker.context, pod, observed, &c, stop.id));
     let task = StopTask {
         runtime: worker.context.runtime.clone(),

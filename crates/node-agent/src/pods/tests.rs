@@ -431,6 +431,7 @@ async fn a_restart_rule_restarts_all_containers_in_their_sandbox() {
     let rule = json!({"action": "RestartAllContainers", "exitCodes": {"operator": "In", "values": [88]}});
     let watcher = json!({"name": "w", "image": IMAGE, "restartPolicy": "Never", "restartPolicyRules": [rule]});
     test_pod["spec"]["containers"].as_array_mut().unwrap().push(watcher);
+    test_pod["spec"]["containers"][0]["lifecycle"] = json!({"preStop": {"exec": {"command": ["x"]}}});
     let uid = node.create(&test_pod).await;
     wait_until("the pod runs", || node.running_containers(&uid).len() == 2).await;
     for count in 1..=2 {
@@ -439,6 +440,7 @@ async fn a_restart_rule_restarts_all_containers_in_their_sandbox() {
         node.runtime.exit(old_ids.iter().find(is_watcher).unwrap(), 88);
         let all_are_new = |ids: Vec<String>| ids.len() == 2 && ids.iter().all(|id| !old_ids.contains(id));
         wait_until("all containers run again", || all_are_new(node.running_containers(&uid))).await;
+        assert_eq!(node.count_calls("ExecSync"), 0, "preStop hooks do not run");
         let is_counted = |c: &Value| {
             c["restartCount"] == count && c["lastState"]["terminated"]["reason"] == "RestartingAllContainers"
         };
