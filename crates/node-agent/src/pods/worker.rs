@@ -11,7 +11,6 @@ use super::{PodContext, context, spec, start, termination_message};
 use crate::error::{Error, Result};
 use crate::events::InvolvedObject;
 use crate::node::operation_metrics::{POD_START_DURATIONS, POD_SYNC_DURATIONS};
-use crate::node::probe_metrics;
 use crate::volumes::csi::{PodCsi, VolumeUser};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Pod;
@@ -263,7 +262,6 @@ impl PodWorker {
                 () = pod_released, if self.resize.pending.is_some() => {}
             }
         }
-        probe_metrics::remove_pod(&self.involved_object.uid);
         self.context.release_pod(&self.involved_object.uid);
     }
 
