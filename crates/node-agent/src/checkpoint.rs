@@ -6,6 +6,7 @@
 
 use crate::error::{Error, Result};
 use crate::private_file;
+use crate::volumes::is_used;
 use k8s_openapi::api::core::v1::{PersistentVolume, Pod, Volume};
 use kybern_api::object::Object;
 use kybern_client::codec;
@@ -166,7 +167,7 @@ fn can_restart_offline(pod: &Pod, volumes: &BTreeMap<String, PersistentVolume>) 
     !is_stateful && !is_terminated && claim_names(pod).iter().all(|c| volumes.get(c).is_some_and(is_shared))
 }
 
-/// Returns the names of a pod's PersistentVolumeClaims.
+/// Returns the names of the PersistentVolumeClaims that a pod's containers use. The others are never looked up.
 fn claim_names(pod: &Pod) -> Vec<String> {
     let name = pod.metadata.name.as_deref().unwrap_or_default();
     let volumes = pod.spec.iter().flat_map(|s| s.volumes.iter().flatten());
@@ -175,7 +176,7 @@ fn claim_names(pod: &Pod) -> Vec<String> {
         (None, Some(_)) => Some(format!("{name}-{}", volume.name)),
         (None, None) => None,
     };
-    volumes.filter_map(claim).collect()
+    volumes.filter(|volume| is_used(pod, &volume.name)).filter_map(claim).collect()
 }
 
 fn raw_json(object: &Object) -> Result<Box<RawValue>> {
@@ -257,8 +258,12 @@ mod tests {
             store.save(&object, &typed_pod, &[], volumes).unwrap();
             dir.path().join("u1.json").exists()
         };
-        let add_claim = |p: &mut Value| {
+        let add_unused_claim = |p: &mut Value| {
             p["spec"]["volumes"] = json!([{"name": "d", "persistentVolumeClaim": {"claimName": "data"}}]);
+        };
+        let add_claim = |p: &mut Value| {
+            add_unused_claim(p);
+            p["spec"]["containers"][0]["volumeMounts"] = json!([{"name": "d", "mountPath": "/d"}]);
         };
         let owner = |kind: &'static str| {
             move |p: &mut Value| {
@@ -267,6 +272,7 @@ mod tests {
             }
         };
         let no_volumes = BTreeMap::new;
+        assert!(is_checkpointed(&add_unused_claim, no_volumes()));
         assert!(
             is_checkpointed(&owner("ReplicaSet"), no_volumes())
                 && !is_checkpointed(&owner("StatefulSet"), no_volumes())
