@@ -141,7 +141,9 @@ fn node_metrics(meta: &ObjectMeta, summary: &Summary, now: &str) -> Value {
 /// Returns a pod's usage, or `None` if the node's summary does not list the pod.
 fn pod_metrics(meta: &ObjectMeta, summary: &Summary, now: &str) -> Option<Value> {
     let pod = summary.pods.iter().find(|p| p.pod_ref.uid == meta.uid).or_else(|| {
-        // A static pod has a different UID than its mirror pod.
+        // A static pod has a different UID than its mirror pod, which the Node owns. For any other pod, an entry with
+        // the same name belongs to its predecessor.
+        meta.controller().filter(|owner| owner.kind == "Node")?;
         let name = (meta.namespace.as_str(), meta.name.as_str());
         summary.pods.iter().find(|p| (p.pod_ref.namespace.as_str(), p.pod_ref.name.as_str()) == name)
     })?;
@@ -180,8 +182,12 @@ mod tests {
     fn a_mirror_pod_gets_the_usage_of_its_static_pod() {
         let pod = json!({ "podRef": { "namespace": "ns", "name": "x", "uid": "static" } });
         let summary: Summary = kybern_json::from_value(json!({ "pods": [pod] })).unwrap();
-        let meta =
-            ObjectMeta { name: "x".into(), uid: "mirror".into(), namespace: "ns".into(), ..ObjectMeta::default() };
-        assert!(pod_metrics(&meta, &summary, "T").is_some());
+        let meta = ObjectMeta { name: "x".into(), uid: "new".into(), namespace: "ns".into(), ..ObjectMeta::default() };
+        assert!(pod_metrics(&meta, &summary, "T").is_none(), "a pod that replaces another one");
+        let owner = json!({ "apiVersion": "v1", "kind": "Node", "name": "n1", "uid": "n", "controller": true });
+        let metadata = json!({ "namespace": "ns", "name": "x", "uid": "mirror", "ownerReferences": [owner] });
+        let mirror =
+            kybern_client::codec::parse_object(json!({ "metadata": metadata }).to_string().as_bytes()).unwrap();
+        assert!(pod_metrics(&mirror.metadata, &summary, "T").is_some());
     }
 }
