@@ -249,6 +249,10 @@ fn workload(kind: &str, fault: &str, copy: usize, container: &Value, pod_spec: &
         "spec": { "terminationGracePeriodSeconds": 1, "containers": [merge(default_container, container)] },
     });
     template["spec"] = merge(template["spec"].take(), pod_spec);
+    if pod_spec.get("volumes").is_some() {
+        // The node ignores a volume that no container mounts.
+        template["spec"]["containers"][0]["volumeMounts"] = json!([{ "name": "missing", "mountPath": "/missing" }]);
+    }
     let namespace = if fault == "quota" { NO_PODS_NAMESPACE } else { "default" };
     let metadata = json!({ "name": name, "namespace": namespace });
     if kind == "Job" {
