@@ -154,6 +154,10 @@ impl State {
             }
         }
         let has_finalizers = old["metadata"]["finalizers"].as_array().is_some_and(|f| !f.is_empty());
+        if has_finalizers && old["metadata"]["deletionTimestamp"].is_string() {
+            // Deleting an object again changes nothing.
+            return Ok(old);
+        }
         if has_finalizers {
             old["metadata"]["deletionTimestamp"] = json!("2030-01-01T00:00:00Z");
             return self.commit(key, EventType::Modified, old);

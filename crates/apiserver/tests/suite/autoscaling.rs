@@ -3,6 +3,7 @@
 use crate::aggregated_apis::{api_service, register};
 use crate::extension_server::ExtensionServer;
 use crate::helpers::{no_body, wait_until};
+use crate::sockets::{TestListener, serve};
 use kybern_api::attributes::UserInfo;
 use kybern_api::environment::SystemIdGenerator;
 use kybern_client::transport::Resource;
@@ -81,10 +82,12 @@ fn start_controllers(server: &TestServer) -> DropGuard {
 }
 
 /// Starts a cluster in which an extension API server serves the custom and the external metrics API.
-async fn start() -> (ExtensionServer, DropGuard) {
+async fn start() -> (ExtensionServer, (TestListener, DropGuard)) {
     let builder = Builder::default().authorizer(Arc::new(UnionAuthorizer::new()));
     let extension = ExtensionServer::start_with(CUSTOM, builder).await;
     let server = &extension.test_server;
+    // Only a listening server runs the background tasks for aggregated APIs.
+    let listener = serve(server).await;
     for path in [CUSTOM, EXTERNAL] {
         extension.set_document(path, &json!({"kind": "APIResourceList", "apiVersion": "v1", "resources": []}));
     }
@@ -98,7 +101,7 @@ async fn start() -> (ExtensionServer, DropGuard) {
     .await;
     create_default_roles(server).await;
     let controllers = start_controllers(server);
-    (extension, controllers)
+    (extension, (listener, controllers))
 }
 
 /// Waits until the object at `path` has the expected value at a JSON pointer, and returns the object.
@@ -146,7 +149,7 @@ fn value_list(items: Value) -> Value {
 
 #[tokio::test]
 async fn a_deployment_is_scaled_on_an_external_metric() {
-    let (extension, _controllers) = start().await;
+    let (extension, _running) = start().await;
     deploy(&extension.test_server).await;
     let path = format!("{EXTERNAL}/namespaces/default/s0-queue?labelSelector=queue%3Dorders");
     extension.set_document(&path, &value_list(json!([{"value": "10"}, {"value": "20"}])));
@@ -157,7 +160,7 @@ async fn a_deployment_is_scaled_on_an_external_metric() {
 
 #[tokio::test]
 async fn a_deployment_is_scaled_on_a_pods_metric() {
-    let (extension, _controllers) = start().await;
+    let (extension, _running) = start().await;
     let pod = deploy(&extension.test_server).await;
     let query = "labelSelector=app%3Dweb&metricLabelSelector=verb%3DGET";
     let path = format!("{CUSTOM}/namespaces/default/pods/*/requests?{query}");
@@ -169,7 +172,7 @@ async fn a_deployment_is_scaled_on_a_pods_metric() {
 
 #[tokio::test]
 async fn object_metrics_are_read_from_the_namespace_of_the_autoscaler() {
-    let (extension, _controllers) = start().await;
+    let (extension, _running) = start().await;
     let server = &extension.test_server;
     deploy(server).await;
     for (path, value) in [("ingresses.networking.k8s.io/main/hits", "30"), ("metrics/hits", "20")] {

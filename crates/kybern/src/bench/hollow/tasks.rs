@@ -177,7 +177,7 @@ mod tests {
         assert_eq!((&status["phase"], &status["podIP"]), (&json!("Running"), &json!("10.0.0.2")));
         assert_eq!(status["hostIP"], "10.0.0.1");
         let conditions = status["conditions"].as_array().unwrap();
-        assert_eq!(conditions.iter().filter(|c| c["status"] == "True").count(), 4, "{conditions:?}");
+        assert_eq!(conditions.iter().filter(|c| c["status"] == "True").count(), 5, "{conditions:?}");
         assert!(status["containerStatuses"][0]["state"]["running"].is_object());
         assert_eq!(status["initContainerStatuses"][0]["state"]["terminated"]["exitCode"], 0);
         assert!(status["initContainerStatuses"][1]["state"]["running"].is_object());
