@@ -25,8 +25,8 @@ const CONFIG_MAP_CHANGES: usize = 50;
 
 /// Runs all measurements in order, in a cluster with two nodes.
 ///
-/// The machine's speed can change by more than the agent's share of a pod start within a minute. The runtime alone and
-/// the agent therefore take turns, and each pair of turns is compared separately.
+/// The machine's speed drifts, which would hide the small overhead of the agent. The runtime alone and the agent
+/// therefore take turns, and each pair of turns is compared separately.
 pub(crate) fn run(runtime: &Runtime, cluster: &Cluster, api: &ApiClient) -> Result<()> {
     cluster.run_dev_command("stop", BASELINE_NODE)?;
     println!("\npods on one node (image present), vs. the container runtime alone");

@@ -17,9 +17,9 @@ use std::time::Duration;
 const PHASE: Duration = Duration::from_secs(2);
 /// Long enough for several lease renewals and node status checks.
 const IDLE_TIME: Duration = Duration::from_secs(30);
-/// How long a new cluster takes to become idle.
+/// Time to wait after the rollout, so that the recording contains no startup work.
 const SETTLE_TIME: Duration = Duration::from_secs(15);
-/// How long an idle cluster is recorded. This includes the tasks that run once a minute.
+/// Duration of the idle recording. It exceeds a minute, so that tasks that run once a minute are included.
 const RECORDED_IDLE_TIME: Duration = Duration::from_secs(65);
 const SIMULATED_NODES: usize = 100;
 const SCHEDULED_PODS: usize = 3_000;
@@ -43,7 +43,7 @@ pub(crate) fn run() -> Result<()> {
     cluster.stop()
 }
 
-/// Records only the code that the hosts of an idle cluster run, until they have stopped.
+/// Records the code that the servers and agents of an idle cluster run, including their shutdown.
 pub(crate) fn run_idle() -> Result<()> {
     let pattern = PathBuf::from(std::env::var_os("LLVM_PROFILE_FILE").context("LLVM_PROFILE_FILE is not set")?);
     let cluster = Cluster::create(3, 2)?;

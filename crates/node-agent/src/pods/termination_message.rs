@@ -34,8 +34,7 @@ fn truncate_to_share(mut message: String, pod: &Pod) -> String {
         .as_ref()
         .map_or(0, |s| spec::non_ephemeral_containers(s).count() + s.ephemeral_containers.as_ref().map_or(0, Vec::len));
     let share = MAX_POD_MESSAGE_BYTES / container_count.max(1);
-    let end = (0..=share.min(message.len())).rfind(|i| message.is_char_boundary(*i)).unwrap_or(0);
-    message.truncate(end);
+    message.truncate(message.floor_char_boundary(share));
     message
 }
 
