@@ -60,7 +60,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "supervise",
         ],
     ),
-    ("testkit", &["api", "client", "apiserver", "raftstore", "authn", "rbac", "admission"]),
+    ("testkit", &["api", "wire", "stream", "client", "apiserver", "raftstore", "authn", "rbac", "admission"]),
     ("fuzz", &[]),
     ("example-drivers", &["api", "client", "wire", "node-support"]),
     ("csi-example", &["wire", "example-drivers"]),
@@ -73,10 +73,6 @@ const JSON_CRATE: &str = "json";
 
 /// Crates that any test may use.
 const DEV_DEPENDENCIES: &[&str] = &["testkit", "fuzz"];
-
-/// Each crate whose tests may use one more crate. The API server's tests have an extension API server, from which the
-/// autoscaler reads metrics.
-const EXTRA_DEV_DEPENDENCIES: &[(&str, &str)] = &[("apiserver", "controller-manager")];
 
 /// Returns the output of `cargo metadata` for the workspace.
 ///
@@ -129,8 +125,7 @@ pub fn check() -> Result<()> {
 
 fn is_allowed(table: &BTreeMap<&str, &[&str]>, from: &str, to: &str, is_dev_dependency: bool) -> bool {
     let is_listed = table.get(from).is_some_and(|t| t.contains(&to) || to == JSON_CRATE);
-    let is_allowed_in_tests = DEV_DEPENDENCIES.contains(&to) || EXTRA_DEV_DEPENDENCIES.contains(&(from, to));
-    is_listed || (is_dev_dependency && is_allowed_in_tests)
+    is_listed || (is_dev_dependency && DEV_DEPENDENCIES.contains(&to))
 }
 
 fn workspace_dependencies(package: &Value) -> impl Iterator<Item = (&str, bool)> {
@@ -166,7 +161,6 @@ mod tests {
         assert!(!is_allowed(&table, "api", "client", false));
         assert!(is_allowed(&table, "scheduler", "testkit", true));
         assert!(!is_allowed(&table, "scheduler", "testkit", false));
-        assert!(is_allowed(&table, "apiserver", "controller-manager", true));
-        assert!(!is_allowed(&table, "apiserver", "controller-manager", false));
+        assert!(!is_allowed(&table, "apiserver", "controller-manager", true));
     }
 }

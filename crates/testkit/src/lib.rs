@@ -1,9 +1,12 @@
 //! An in-process API server with an in-memory store, for testing code that talks to the API.
 //!
 //! Entry points: [`TestServer::start`] (a server and a client with all permissions), [`TestServer::http`] (an
-//! HTTP request through the whole request pipeline), [`objects`] (minimal objects). Only used in tests.
+//! HTTP request through the whole request pipeline), [`objects`] (minimal objects), [`listener`] (a real socket),
+//! [`extension_server`] (an extension API server). Only used in tests.
 
+pub mod extension_server;
 pub mod identity;
+pub mod listener;
 pub mod objects;
 
 /// The real authorizers, for tests that need RBAC to be enforced.
@@ -248,4 +251,23 @@ impl TestServer {
             .body(bytes);
         self.http(request.expect("a request")).await
     }
+}
+
+/// Repeats `check` until it returns `Ok`. Panics if that takes more than about 30 seconds.
+pub async fn wait_until<T>(description: &str, mut check: impl AsyncFnMut() -> Result<T, Value>) -> T {
+    let mut last_value = Value::Null;
+    for _ in 0..1_500 {
+        match check().await {
+            Ok(found) => return found,
+            Err(other) => last_value = other,
+        }
+        tokio::time::sleep(std::time::Duration::from_millis(20)).await;
+    }
+    panic!("timed out waiting for {description}; last value: {last_value}");
+}
+
+/// Returns the system time, which rustls uses to validate certificates.
+#[expect(clippy::disallowed_methods, reason = "rustls also checks certificates against the system clock")]
+pub fn system_time() -> jiff::Timestamp {
+    jiff::Timestamp::now()
 }

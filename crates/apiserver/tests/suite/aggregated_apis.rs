@@ -1,11 +1,8 @@
 //! Tests aggregated APIs over real sockets. An extension API server serves one group version over TLS.
 
 use crate::audit::{audited_builder, stages};
-use crate::extension_server::{ExtensionServer, Mode};
 use crate::helpers::{names, no_body, wait_until};
 use crate::sockets::{TestListener, WatchLines, send_request, serve};
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use http::{Request, Response};
 use http_body_util::Empty;
@@ -15,6 +12,7 @@ use kybern_authn::pki::certificates;
 use kybern_client::transport::{AggregatedResources, Resource, Selection, Target, Write};
 use kybern_json::{Value, json};
 use kybern_rbac::UnionAuthorizer;
+use kybern_testkit::extension_server::{ExtensionServer, Mode, api_service, register};
 use kybern_testkit::{Builder, TestServer};
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,12 +24,6 @@ const GROUP_VERSION_PATH: &str = "/apis/wardle.example.com/v1alpha1";
 const API_SERVICE_NAME: &str = "v1alpha1.wardle.example.com";
 const THINGS: &str = "/apis/wardle.example.com/v1alpha1/namespaces/default/things";
 const AGGREGATED_DISCOVERY: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
-
-pub fn api_service(name: &str, ca: &str) -> Value {
-    let (version, group) = name.split_once('.').expect("a version and a group");
-    json!({"metadata": {"name": name}, "spec": {"group": group, "version": version, "groupPriorityMinimum": 2000,
-        "versionPriority": 200, "caBundle": STANDARD.encode(ca), "service": {"namespace": "default", "name": "extension"}}})
-}
 
 /// Waits until the `Available` condition on the APIService `name` has the given reason, and returns its message.
 async fn wait_for_reason(server: &TestServer, name: &str, reason: &str) -> String {
@@ -48,11 +40,6 @@ async fn wait_for_condition(server: &TestServer, name: &str, reason: &str, expec
         message.filter(|message| message.contains(expected_text)).ok_or(service)
     })
     .await
-}
-
-pub async fn register(server: &TestServer, service: &Value) {
-    let created = server.call("POST", API_SERVICES, service).await;
-    assert_eq!(created.code, 201, "{}", created.text());
 }
 
 /// Starts an extension API server and a listening API server, and waits until the APIService is available.

@@ -3,6 +3,8 @@
 use kybern_json::{Value, json};
 use kybern_testkit::{TestResponse, TestServer};
 
+pub use kybern_testkit::wait_until;
+
 /// The collection that most tests use.
 pub const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
 
@@ -33,19 +35,6 @@ pub fn code_and_reason(response: &TestResponse) -> String {
 /// Returns an empty body.
 pub fn no_body() -> Value {
     json!(null)
-}
-
-/// Repeats `check` until it returns `Ok`. Panics if that takes more than about 30 seconds.
-pub async fn wait_until<T>(description: &str, mut check: impl AsyncFnMut() -> Result<T, Value>) -> T {
-    let mut last_value = Value::Null;
-    for _ in 0..1_500 {
-        match check().await {
-            Ok(found) => return found,
-            Err(other) => last_value = other,
-        }
-        tokio::time::sleep(std::time::Duration::from_millis(20)).await;
-    }
-    panic!("timed out waiting for {description}; last value: {last_value}");
 }
 
 /// Creates one ConfigMap per name. After each, advances the clock far enough for the watch caches to drop the earlier

@@ -10,6 +10,7 @@ use kybern_authn::pki::ClusterKeys;
 use kybern_authn::tls::{self, Identity};
 use kybern_client::http::{Error, Fetcher, tls_config};
 use kybern_json::Value;
+use kybern_testkit::system_time;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use tokio::net::TcpListener;
@@ -80,12 +81,6 @@ impl ReceivedReviews {
 /// Returns a client that trusts this CA.
 pub fn client_for_ca(ca: &str) -> Result<Arc<dyn HttpClient>, Error> {
     Ok(Arc::new(Fetcher::new(tls_config(ca.as_bytes(), None)?, None)))
-}
-
-/// Returns the system time, which rustls uses to validate certificates.
-#[expect(clippy::disallowed_methods, reason = "rustls also checks certificates against the system clock")]
-pub fn system_time() -> jiff::Timestamp {
-    jiff::Timestamp::now()
 }
 
 async fn serve(listener: TcpListener, tls: Arc<rustls::ServerConfig>, responder: Arc<Responder>) {

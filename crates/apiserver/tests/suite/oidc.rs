@@ -1,12 +1,13 @@
 //! Tests OIDC authentication end to end, with an issuer on the loopback address and real TLS.
 
-use crate::https_server::{HttpsServer, client_for_ca, system_time};
+use crate::https_server::{HttpsServer, client_for_ca};
 use jsonwebtoken::jwk::Jwk;
 use jsonwebtoken::{Algorithm, EncodingKey, Header};
 use kybern_authn::oidc::{AuthenticationConfiguration, OidcAuthenticator};
 use kybern_authn::pki::{ClusterKeys, new_key_pem};
 use kybern_authn::{AnonymousAuthenticator, UnionAuthenticator};
 use kybern_json::{Value, json};
+use kybern_testkit::system_time;
 use kybern_testkit::{Builder, START_TIME, TestServer};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;

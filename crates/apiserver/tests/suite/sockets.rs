@@ -1,7 +1,6 @@
 //! Tests the API over real sockets: framing, streams and draining.
 
 use crate::console::ByCertificate;
-use crate::extension_server::ClusterCertificates;
 use crate::helpers::{CONFIG_MAPS, create_config_maps, expire_changes};
 use bytes::Bytes;
 use http_body_util::{BodyExt, Empty, Full};
@@ -11,44 +10,14 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use kybern_api::external::HttpClient;
 use kybern_client::http::{Fetcher, tls_config};
 use kybern_json::Value;
+use kybern_testkit::extension_server::ClusterCertificates;
 use kybern_testkit::{Builder, TestResponse, TestServer};
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::AsyncReadExt;
-use tokio::net::{TcpListener, TcpStream};
-use tokio::task::JoinHandle;
-use tokio_util::sync::CancellationToken;
+use tokio::net::TcpStream;
 
-/// A test server that listens on a socket.
-pub struct TestListener {
-    pub address: SocketAddr,
-    shutdown: CancellationToken,
-    task: JoinHandle<()>,
-}
-
-impl TestListener {
-    /// Stops serving.
-    pub async fn shut_down(self) {
-        self.shutdown.cancel();
-        self.task.await.expect("a clean shutdown");
-    }
-}
-
-/// Serves a test server on its own port, without TLS.
-pub async fn serve(server: &TestServer) -> TestListener {
-    serve_with(server, None).await
-}
-
-/// Serves a test server on its own port, with TLS if `tls` is set.
-pub async fn serve_with(test_server: &TestServer, tls: Option<Arc<rustls::ServerConfig>>) -> TestListener {
-    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-    let address = listener.local_addr().expect("an address");
-    let (server, shutdown) = (test_server.server.clone(), CancellationToken::new());
-    let stop = shutdown.clone();
-    let task = tokio::spawn(async move { server.serve(listener, tls, stop).await });
-    TestListener { address, shutdown, task }
-}
+pub use kybern_testkit::listener::{TestListener, serve, serve_with};
 
 /// Sends one request over a socket.
 pub async fn send_request(

@@ -2,11 +2,11 @@
 //! server.
 
 use super::{create, run, wait_for_all_servers};
-use crate::extension_server::ExtensionServer;
 use crate::helpers::{names, no_body, wait_until};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use kybern_json::{Value, json};
+use kybern_testkit::extension_server::ExtensionServer;
 
 const API_SERVICES: &str = "/apis/apiregistration.k8s.io/v1/apiservices";
 const API_SERVICE_NAME: &str = "v1alpha1.aggregated.example.com";

@@ -10,7 +10,6 @@ mod reads;
 mod watches;
 mod writes;
 
-use crate::extension_server::ClusterCertificates;
 use crate::sockets::{TestListener, WatchLines, serve_with};
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
@@ -20,6 +19,7 @@ use kybern_client::http::{Connector, tls_config};
 use kybern_json::Value;
 use kybern_raftstore::memory::MemoryStore;
 use kybern_raftstore::store::Store;
+use kybern_testkit::extension_server::ClusterCertificates;
 use kybern_testkit::{Builder, TestServer, objects};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

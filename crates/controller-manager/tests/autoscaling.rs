@@ -1,18 +1,16 @@
 //! Tests autoscaling on metrics from an extension API server. The controllers run with their default roles.
 
-use crate::aggregated_apis::{api_service, register};
-use crate::extension_server::ExtensionServer;
-use crate::helpers::{no_body, wait_until};
-use crate::sockets::{TestListener, serve};
 use kybern_api::attributes::UserInfo;
 use kybern_api::environment::SystemIdGenerator;
 use kybern_client::transport::Resource;
 use kybern_controller_manager::metrics::MetricsApi;
 use kybern_controller_manager::{AUTOSCALER, CertificateSigner, Config, NAME, roles, run};
 use kybern_json::{Value, json};
-use kybern_rbac::UnionAuthorizer;
-use kybern_rbac::bootstrap::{ControllerRole, objects};
-use kybern_testkit::{Builder, TestServer};
+use kybern_testkit::extension_server::{ExtensionServer, api_service, register};
+use kybern_testkit::listener::{TestListener, serve};
+use kybern_testkit::rbac::UnionAuthorizer;
+use kybern_testkit::rbac::bootstrap::{ControllerRole, objects};
+use kybern_testkit::{Builder, TestServer, wait_until};
 use std::sync::Arc;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
@@ -107,7 +105,7 @@ async fn start() -> (ExtensionServer, (TestListener, DropGuard)) {
 /// Waits until the object at `path` has the expected value at a JSON pointer, and returns the object.
 async fn wait_for_value(server: &TestServer, path: &str, pointer: &str, expected: Value) -> Value {
     wait_until(pointer, async || {
-        let object = server.call("GET", path, &no_body()).await.json();
+        let object = server.call("GET", path, &Value::Null).await.json();
         if object.pointer(pointer) == Some(&expected) { Ok(object) } else { Err(object) }
     })
     .await

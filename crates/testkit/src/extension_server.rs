@@ -1,7 +1,9 @@
 //! An extension API server for tests. It serves real TLS behind a Service and is reached through a fake node. It
 //! requires the front-proxy client certificate, with which an API server identifies itself when it proxies a request.
 
-use crate::https_server::system_time;
+use crate::{Builder, TestServer, system_time};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use futures::StreamExt;
 use http::{HeaderMap, Method, Request, Response, StatusCode};
@@ -15,7 +17,6 @@ use kybern_authn::pki::{ClusterKeys, IssuedCertificate, San, certificates};
 use kybern_authn::tls::{Identity, api_server, provider};
 use kybern_json::{Value, json};
 use kybern_stream::mux::{Channel, Data, FrameBody, Link};
-use kybern_testkit::{Builder, TestServer};
 use kybern_wire::node::open::StreamTarget;
 use kybern_wire::node::{self as pb, FromNode, Opened, ToNode, from_node, to_node};
 use parking_lot::Mutex;
@@ -36,6 +37,7 @@ type ResponseBody = UnsyncBoxBody<Bytes, Infallible>;
 /// The behaviour of the extension API server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Mode {
+    /// Requests are served normally.
     #[default]
     Healthy,
     /// Every response is HTML instead of JSON.
@@ -51,13 +53,18 @@ pub enum Mode {
 /// A request that the extension API server received.
 #[derive(Debug, Clone)]
 pub struct ReceivedRequest {
+    /// The HTTP method.
     pub method: Method,
+    /// The path, without the query.
     pub path: String,
+    /// The headers.
     pub headers: HeaderMap,
+    /// The body.
     pub body: String,
 }
 
 impl ReceivedRequest {
+    /// Returns all values of a header.
     pub fn header(&self, name: &str) -> Vec<&str> {
         self.headers.get_all(name).iter().map(|value| value.to_str().expect("text")).collect()
     }
@@ -84,6 +91,7 @@ pub struct ClusterCertificates {
 }
 
 impl ClusterCertificates {
+    /// Creates new CAs and a front-proxy certificate.
     pub fn create() -> Self {
         let now = system_time();
         let keys = ClusterKeys::create(now).expect("keys");
@@ -121,6 +129,7 @@ impl ClusterCertificates {
 
 /// An extension API server, and an API server that can reach it.
 pub struct ExtensionServer {
+    /// The API server.
     pub test_server: TestServer,
     /// The CA that signed the extension API server's certificate, in PEM.
     pub ca: String,
@@ -135,6 +144,7 @@ impl ExtensionServer {
         Self::start_with(path, Builder::default()).await
     }
 
+    /// Like [`Self::start`], but `builder` configures the API server.
     pub async fn start_with(path: &str, builder: Builder) -> Self {
         let certificates = Arc::new(ClusterCertificates::create());
         let front_proxy = certificates.front_proxy.clone();
@@ -165,6 +175,7 @@ impl ExtensionServer {
         Self { test_server, ca: certificates.server_ca(), state, _certificates: certificates }
     }
 
+    /// Changes how the server responds to later requests.
     pub fn set_mode(&self, mode: Mode) {
         *self.state.mode.lock() = mode;
     }
@@ -192,6 +203,20 @@ impl ExtensionServer {
         let openapi_requests = requests.iter().filter(|request| request.path == "/openapi/v2");
         openapi_requests.map(|request| request.header("if-none-match").concat()).collect()
     }
+}
+
+/// Returns the APIService `name` (`VERSION.GROUP`) for the Service `default/extension`. `ca` is in PEM.
+pub fn api_service(name: &str, ca: &str) -> Value {
+    let (version, group) = name.split_once('.').expect("a version and a group");
+    json!({"metadata": {"name": name}, "spec": {"group": group, "version": version, "groupPriorityMinimum": 2000,
+        "versionPriority": 200, "caBundle": STANDARD.encode(ca),
+        "service": {"namespace": "default", "name": "extension"}}})
+}
+
+/// Creates an APIService.
+pub async fn register(server: &TestServer, service: &Value) {
+    let created = server.call("POST", "/apis/apiregistration.k8s.io/v1/apiservices", service).await;
+    assert_eq!(created.code, 201, "{}", created.text());
 }
 
 fn tls_config(certificate: &IssuedCertificate, client_ca: &str) -> ServerConfig {
