@@ -35,6 +35,7 @@ pub mod net;
 pub mod object;
 pub mod placement;
 pub mod quota;
+pub mod quote;
 pub mod schema;
 pub mod signals;
 pub mod static_pods;

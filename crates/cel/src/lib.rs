@@ -38,7 +38,6 @@ pub use error::EvalError;
 pub use eval::{Limits, Variables};
 pub use functions::authorizer;
 pub use functions::regex::compile as compile_regex;
-pub use functions::time::parse_go_duration;
 pub use issues::CompileError;
 pub use program::{EvalOutcome, Program};
 pub use types::Type;

@@ -3,7 +3,7 @@
 
 use base64::Engine;
 use kybern_api::meta::names;
-use kybern_cel::parse_go_duration;
+use kybern_api::meta::time::parse_go_duration;
 use std::net::{Ipv4Addr, Ipv6Addr};
 
 /// Returns true if `text` is valid for `format`, or if the format is unknown. The caller must remove dashes from the
@@ -167,7 +167,7 @@ fn is_duration(text: &str) -> bool {
         let is_known_unit = matches!(unit, "second" | "sec" | "minute" | "min" | "hour" | "hr" | "day" | "week");
         (is_known_unit && number.parse::<i64>().is_ok()).then_some(())
     };
-    parse_go_duration(text).is_some() || parse_words().is_some()
+    parse_go_duration(text).is_ok() || parse_words().is_some()
 }
 
 fn is_date_time(text: &str) -> bool {

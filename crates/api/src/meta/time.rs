@@ -1,4 +1,5 @@
-//! Formats and parses times as Kubernetes does. Formats durations as kubectl does, and parses them as Go does.
+//! Formats and parses times as Kubernetes does. Formats durations as kubectl or Go does, and parses
+//! them as Go does.
 
 use jiff::Timestamp;
 
@@ -81,6 +82,16 @@ fn write_human_duration(seconds: i64, out: &mut Vec<u8>) {
             out.push(suffix);
         }
         rest %= unit;
+    }
+}
+
+/// Formats whole seconds as a Go duration, such as `40s` or `5m0s`.
+pub fn format_go_duration(seconds: i64) -> String {
+    let (sign, total) = (if seconds < 0 { "-" } else { "" }, seconds.unsigned_abs());
+    match (total / 3600, total / 60 % 60, total % 60) {
+        (0, 0, seconds) => format!("{sign}{seconds}s"),
+        (0, minutes, seconds) => format!("{sign}{minutes}m{seconds}s"),
+        (hours, minutes, seconds) => format!("{sign}{hours}h{minutes}m{seconds}s"),
     }
 }
 
@@ -168,6 +179,12 @@ mod tests {
         for (seconds, text) in cases {
             assert_eq!(human_duration(seconds), text, "{seconds} seconds");
         }
+    }
+
+    #[test]
+    fn durations_are_formatted_as_in_go() {
+        let texts = [0, 40, -80, 300, 3601].map(format_go_duration);
+        assert_eq!(texts, ["0s", "40s", "-1m20s", "5m0s", "1h0m1s"]);
     }
 
     #[test]

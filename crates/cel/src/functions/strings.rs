@@ -5,6 +5,7 @@ use super::{OverloadSpec, check_string_length};
 use crate::cost::Cost;
 use crate::error::{EvalError, Result};
 use crate::value::Value;
+use kybern_api::quote;
 
 pub(super) const TABLE: &[OverloadSpec] = &[
     (".contains(string, string) -> bool", Cost::Contains, |a| binary_predicate(a, |text, part| text.contains(part))),
@@ -31,7 +32,7 @@ pub(super) const TABLE: &[OverloadSpec] = &[
     (".join(list(string)) -> string", Cost::Join, join),
     (".join(list(string), string) -> string", Cost::Join, join),
     (".format(string, list(dyn)) -> string", Cost::FormatText, format),
-    ("strings.quote(string) -> string", Cost::Quote, |a| unary(a, |text| Value::text(quote(text)))),
+    ("strings.quote(string) -> string", Cost::Quote, |a| unary(a, |text| Value::text(quote::cel(text)))),
     ("jsonpatch.escapeKey(string) -> string", Cost::Transform, |a| {
         unary(a, |text| Value::text(text.replace('~', "~0").replace('/', "~1")))
     }),
@@ -183,28 +184,6 @@ fn join<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
         check_string_length(joined.len())?;
     }
     Ok(Value::text(joined))
-}
-
-/// Quotes a string and escapes special characters.
-fn quote(text: &str) -> String {
-    let mut quoted = String::with_capacity(text.len() + 2);
-    quoted.push('"');
-    for c in text.chars() {
-        match c {
-            '\u{7}' => quoted.push_str("\\a"),
-            '\u{8}' => quoted.push_str("\\b"),
-            '\u{c}' => quoted.push_str("\\f"),
-            '\n' => quoted.push_str("\\n"),
-            '\r' => quoted.push_str("\\r"),
-            '\t' => quoted.push_str("\\t"),
-            '\u{b}' => quoted.push_str("\\v"),
-            '\\' => quoted.push_str("\\\\"),
-            '"' => quoted.push_str("\\\""),
-            other => quoted.push(other),
-        }
-    }
-    quoted.push('"');
-    quoted
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@ use crate::error::{EvalError, Result};
 use crate::value::Value;
 use jiff::tz::{Offset, TimeZone};
 use jiff::{SignedDuration, Timestamp, Zoned};
-use kybern_api::meta::time;
+use kybern_api::meta::time::parse_go_duration;
 
 pub(super) const TABLE: &[OverloadSpec] = &[
     (".getFullYear(timestamp) -> int", Cost::Fixed(1), |a| date_part(a, |t| t.year().into())),
@@ -70,8 +70,8 @@ pub(super) fn to_duration<'a>(arguments: &[Value<'a>]) -> Result<Value<'a>> {
     match arguments {
         [Value::Duration(nanoseconds)] => Ok(Value::Duration(*nanoseconds)),
         [Value::String(text)] => match parse_go_duration(text) {
-            Some(nanoseconds) => Ok(Value::Duration(nanoseconds)),
-            None => Err(EvalError::new(format!("time: invalid duration {:?}", &**text))),
+            Ok(nanoseconds) => Ok(Value::Duration(nanoseconds)),
+            Err(_) => Err(EvalError::new(format!("time: invalid duration {:?}", &**text))),
         },
         _ => Err(EvalError::NoSuchOverload),
     }
@@ -119,11 +119,6 @@ pub(crate) fn parse_schema_timestamp<'a>(text: &str) -> Result<Value<'a>> {
         .ok_or_else(|| EvalError::new(format!("Invalid date-time formatted string {text}: unable to parse")))
 }
 
-/// Parses a Go duration and returns it in nanoseconds.
-pub fn parse_go_duration(text: &str) -> Option<i64> {
-    time::parse_go_duration(text).ok()
-}
-
 /// Parses a field whose schema has `format: duration`. The value is either a Go duration or a number with a unit name,
 /// such as `3 days`.
 pub(crate) fn parse_schema_duration<'a>(text: &str) -> Result<Value<'a>> {
@@ -140,6 +135,7 @@ pub(crate) fn parse_schema_duration<'a>(text: &str) -> Result<Value<'a>> {
         number.parse::<i64>().ok()?.checked_mul(seconds)?.checked_mul(1_000_000_000)
     };
     parse_go_duration(text)
+        .ok()
         .or_else(parse_with_unit_name)
         .map(Value::Duration)
         .ok_or_else(|| EvalError::new(format!("Invalid duration {text}: unable to parse")))

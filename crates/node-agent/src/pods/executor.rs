@@ -9,6 +9,7 @@ use super::{config, sandbox, start};
 use crate::error::Result;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Pod;
+use kybern_api::meta::time::format_go_duration;
 
 /// The delay before a failed removal is retried.
 const REMOVAL_RETRY_DELAY: SignedDuration = SignedDuration::from_secs(60);
@@ -45,7 +46,7 @@ impl PodWorker {
 
     fn report_backoff(&mut self, pod: &Pod, name: &str, seconds: i64, retry_at: Option<Timestamp>) {
         let (namespace, pod_name, uid) = config::identity(pod);
-        let delay = format_backoff(seconds);
+        let delay = format_go_duration(seconds);
         let message = format!("back-off {delay} restarting failed container={name} pod={pod_name}_{namespace}({uid})");
         let waiting = WaitingReason { reason: "CrashLoopBackOff".into(), message };
         if self.waiting_containers.get(name).is_none_or(|existing| existing.waiting_reason != waiting) {
@@ -131,20 +132,5 @@ impl PodWorker {
                 stop::shorten_stop(&self.context, &container.id, grace_seconds);
             }
         }
-    }
-}
-
-/// Formats a backoff of less than an hour like a Go duration.
-fn format_backoff(seconds: i64) -> String {
-    if seconds < 60 { format!("{seconds}s") } else { format!("{}m{}s", seconds / 60, seconds % 60) }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn long_backoffs_are_shown_with_minutes() {
-        assert_eq!([40, 80, 300].map(format_backoff), ["40s", "1m20s", "5m0s"]);
     }
 }

@@ -4,6 +4,7 @@ use super::resources;
 use crate::error::{Error, Result};
 use k8s_openapi::api::core::v1::{Container, Pod, ResourceFieldSelector};
 use kybern_api::meta::quantity::Quantity;
+use kybern_api::quote;
 use std::collections::BTreeMap;
 use std::str::FromStr;
 
@@ -66,24 +67,8 @@ fn split_subscript(path: &str) -> Option<(&str, &str)> {
 
 /// Formats a map as the downward API does: sorted lines of `key="value"`.
 fn format_map(map: Option<&BTreeMap<String, String>>) -> String {
-    let lines: Vec<String> = map.into_iter().flatten().map(|(k, v)| format!("{k}={}", quote(v))).collect();
+    let lines: Vec<String> = map.into_iter().flatten().map(|(k, v)| format!("{k}={}", quote::go(v))).collect();
     lines.join("\n")
-}
-
-/// Quotes a string with Go's escapes. Go cannot parse Rust's `\u{..}`.
-fn quote(text: &str) -> String {
-    let mut quoted = String::from('"');
-    for c in text.chars() {
-        match c {
-            '"' | '\\' | '\n' | '\r' | '\t' => quoted.extend(c.escape_default()),
-            ' ' => quoted.push(c),
-            _ if c.is_ascii_control() => quoted.push_str(&format!("\\x{:02x}", u32::from(c))),
-            _ if c.is_control() || c.is_whitespace() => quoted.push_str(&format!("\\u{:04x}", u32::from(c))),
-            _ => quoted.push(c),
-        }
-    }
-    quoted.push('"');
-    quoted
 }
 
 /// Returns a container's request or limit, divided by the divisor and rounded up.
