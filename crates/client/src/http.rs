@@ -1,7 +1,7 @@
 //! The HTTPS transport, which sends requests to one of several servers and fails over to the next if necessary.
 
 use crate::codec;
-use crate::transport::{List, Resource, Selection, Target, Transport, WatchEvent, Write};
+use crate::transport::{List, Resource, Selection, Target, Transport, WatchEvent, Write, push_path_segment};
 use bytes::{Bytes, BytesMut};
 use futures::stream::{BoxStream, StreamExt};
 use http::{Method, Request, Response, Uri, header};
@@ -11,7 +11,6 @@ use hyper_util::client::legacy::Client;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
 use kybern_api::error::{Reason, Status};
 use kybern_api::object::Object;
-use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -27,9 +26,6 @@ pub use trust::{TrustSource, tls_config_with_trust};
 const PAGE_SIZE: &str = "500";
 /// Maximum size of a watch event in bytes. The server limits objects to 1.5 MiB.
 const MAX_EVENT_SIZE: usize = 8 << 20;
-/// Characters that are escaped in a path segment.
-const PATH_SEGMENT_ESCAPES: &AsciiSet =
-    &CONTROLS.add(b' ').add(b'"').add(b'#').add(b'%').add(b'/').add(b'<').add(b'>').add(b'?');
 
 /// Errors in a client's configuration.
 #[derive(Debug, thiserror::Error)]
@@ -346,12 +342,8 @@ where
 /// Returns the escaped URL path of an object or its subresource.
 pub fn object_path(resource: &Resource, namespace: &str, name: &str, subresource: &str) -> String {
     let mut path = resource.path(namespace);
-    // The plural must be escaped too: in the external metrics API, it is a metric name that a user has chosen.
-    path.truncate(path.len() - resource.plural.len());
-    path.extend(utf8_percent_encode(&resource.plural, PATH_SEGMENT_ESCAPES));
     for segment in [name, subresource].into_iter().filter(|s| !s.is_empty()) {
-        path.push('/');
-        path.extend(utf8_percent_encode(segment, PATH_SEGMENT_ESCAPES));
+        push_path_segment(&mut path, segment);
     }
     path
 }
@@ -434,6 +426,7 @@ mod tests {
         );
         let metric = Resource::new("example.com", "v1", "queue length?");
         assert_eq!(object_path(&metric, "n", "", ""), "/apis/example.com/v1/namespaces/n/queue%20length%3F");
+        assert_eq!(metric.path(""), "/apis/example.com/v1/queue%20length%3F");
         let pods = Resource::new("", "v1", "pods");
         let selection = Selection { namespace: "n".into(), labels: "a in (b,c)".into(), fields: String::new() };
         assert_eq!(

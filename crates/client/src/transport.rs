@@ -5,7 +5,12 @@ use bytes::Bytes;
 use futures::stream::BoxStream;
 use kybern_api::error::{Reason, Status};
 use kybern_api::object::{EventType, Object};
+use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use std::collections::BTreeSet;
+
+/// Characters that are escaped in a path segment.
+const PATH_SEGMENT_ESCAPES: &AsciiSet =
+    &CONTROLS.add(b' ').add(b'"').add(b'#').add(b'%').add(b'/').add(b'<').add(b'>').add(b'?');
 
 /// A resource in one API version.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -25,17 +30,25 @@ impl Resource {
     }
     /// Returns the URL path of the collection. An empty `namespace` means all namespaces or cluster scope.
     pub fn path(&self, namespace: &str) -> String {
-        let base = if self.group.is_empty() {
+        let mut path = if self.group.is_empty() {
             format!("/api/{}", self.version)
         } else {
             format!("/apis/{}/{}", self.group, self.version)
         };
-        if namespace.is_empty() {
-            format!("{base}/{}", self.plural)
-        } else {
-            format!("{base}/namespaces/{namespace}/{}", self.plural)
+        if !namespace.is_empty() {
+            path.push_str("/namespaces/");
+            path.push_str(namespace);
         }
+        // In the external metrics API, the plural is a metric name that a user has chosen, so it needs escaping.
+        push_path_segment(&mut path, &self.plural);
+        path
     }
+}
+
+/// Appends a slash and the escaped `segment` to a URL path.
+pub(crate) fn push_path_segment(path: &mut String, segment: &str) {
+    path.push('/');
+    path.extend(utf8_percent_encode(segment, PATH_SEGMENT_ESCAPES));
 }
 
 /// The resources that extension API servers serve, according to the discovery documents that have been read so far.
