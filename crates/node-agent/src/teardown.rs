@@ -12,6 +12,7 @@ use crate::volumes::{csi, kubelet_dir};
 use std::time::Duration;
 
 pub use crate::mounts::{mounts_below, unmount_below};
+pub use crate::pods::log_collection::{NODE_LOG_DIR, remove_empty_log_dirs};
 
 /// How long to wait for killed processes to exit.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(10);

@@ -12,7 +12,7 @@ use clap::Parser;
 use kybern_api::dns::SERVICE_IP_INDEX;
 use kybern_node_agent::config::Paths;
 use kybern_node_agent::plugins;
-use kybern_node_agent::teardown::{mounts_below, teardown};
+use kybern_node_agent::teardown::{NODE_LOG_DIR, mounts_below, remove_empty_log_dirs, teardown};
 use kybern_node_network::{cni, remove_network};
 use std::collections::BTreeSet;
 use std::fs;
@@ -61,6 +61,7 @@ pub fn run(args: &UninstallArgs) -> Result<()> {
     for directory in plugin_dirs {
         plugins::directory::remove(directory)?;
     }
+    remove_empty_log_dirs(Path::new(NODE_LOG_DIR));
     for directory in directories {
         let is_run_dir = nodes.iter().any(|node| node.run_dir.as_path() == directory);
         remove_directory(directory, is_run_dir)?;

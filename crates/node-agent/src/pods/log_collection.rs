@@ -13,13 +13,17 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 /// The machine's log directory.
-pub(crate) const NODE_LOG_DIR: &str = "/var/log";
+pub const NODE_LOG_DIR: &str = "/var/log";
+/// The kubelet's directory for container logs, in the machine's log directory.
+const PODS_DIR: &str = "pods";
+/// The kubelet's directory for links to container logs, in the machine's log directory.
+const LINKS_DIR: &str = "containers";
 /// The longest file name, without `.log`.
 const MAX_STEM_LENGTH: usize = 251;
 
 /// Returns the names of the kubelet's directories in `/var/log`, each with the agent's directory that replaces it.
 fn log_dirs(paths: &Paths) -> [(&'static str, PathBuf); 2] {
-    [("pods", paths.logs()), ("containers", paths.log_links())]
+    [(PODS_DIR, paths.logs()), (LINKS_DIR, paths.log_links())]
 }
 
 /// Creates the directories that a hostPath volume for `host_path` needs if it includes container logs. Errors are only
@@ -32,6 +36,15 @@ pub(crate) fn create_dirs(paths: &Paths, node_log_dir: &Path, host_path: &Path) 
         {
             tracing::warn!(dir = %dir.display(), %error, "cannot show container logs to a pod");
         }
+    }
+}
+
+/// Removes `pods` and `containers` from the machine's log directory if they are empty. Kybern uses them only as mount
+/// points, so any content belongs to another program.
+pub fn remove_empty_log_dirs(node_log_dir: &Path) {
+    for name in [PODS_DIR, LINKS_DIR] {
+        // This fails, as intended, for a directory that has content, and for a link.
+        let _ = std::fs::remove_dir(node_log_dir.join(name));
     }
 }
 
@@ -87,7 +100,7 @@ fn link_and_target(dir: &Path, container: &pb::Container) -> Option<(PathBuf, Pa
     let name = label(CONTAINER_NAME)?;
     let stem: String = format!("{pod}_{namespace}_{name}-{}", container.id).chars().take(MAX_STEM_LENGTH).collect();
     let log = log_path(name, container.metadata.as_ref()?.attempt);
-    let target = format!("{NODE_LOG_DIR}/pods/{namespace}_{pod}_{uid}/{log}");
+    let target = format!("{NODE_LOG_DIR}/{PODS_DIR}/{namespace}_{pod}_{uid}/{log}");
     Some((dir.join(format!("{stem}.log")), PathBuf::from(target)))
 }
 
@@ -117,6 +130,20 @@ mod tests {
             mount("/l/containers", &paths.log_links(), true),
         ];
         assert_eq!(mounts, expected);
+    }
+
+    #[test]
+    fn only_empty_log_directories_are_removed() {
+        let dir = tempfile::tempdir().unwrap();
+        let (paths, logs) = (Paths::new(dir.path(), dir.path()), dir.path().join("var-log"));
+        create_dirs(&paths, &logs, &logs);
+        let foreign_dir = logs.join("pods/kubelet-pod");
+        std::fs::create_dir(&foreign_dir).unwrap();
+        remove_empty_log_dirs(&logs);
+        assert!(foreign_dir.exists() && !logs.join("containers").exists());
+        std::fs::remove_dir(&foreign_dir).unwrap();
+        remove_empty_log_dirs(&logs);
+        assert_eq!(std::fs::read_dir(&logs).unwrap().count(), 0);
     }
 
     #[tokio::test]
