@@ -14,6 +14,7 @@ use crate::images::registries::Registries;
 use crate::images::rewrite::Rewriter;
 use crate::kubelet_api::KubeletApi;
 use crate::node::certificate::{self, CertificateStore, Credential};
+use crate::node::probe_metrics::ProbeMetrics;
 use crate::node::rotation::CertificateRotation;
 use crate::node::stats::StatsProvider;
 use crate::node::tls::NodeTls;
@@ -75,6 +76,7 @@ pub struct Agent {
     ids: Arc<dyn IdGenerator>,
     /// The metrics of the Ingress proxy.
     ingress_metrics: Arc<kybern_ingress::Metrics>,
+    probe_metrics: Arc<ProbeMetrics>,
     host_handler: Option<Arc<dyn HostHandler>>,
 }
 
@@ -87,7 +89,16 @@ impl Agent {
         clock: Arc<dyn Clock>,
         ids: Arc<dyn IdGenerator>,
     ) -> Self {
-        Self { config, join, networks, clock, ids, ingress_metrics: Arc::default(), host_handler: None }
+        Self {
+            config,
+            join,
+            networks,
+            clock,
+            ids,
+            ingress_metrics: Arc::default(),
+            probe_metrics: Arc::default(),
+            host_handler: None,
+        }
     }
 
     /// Sets the handler for requests about the `kybern` binary on this host, such as upgrades.
@@ -279,6 +290,7 @@ impl Agent {
             content_store: engine.content_store().filter(|_| self.config.share_images),
             net_check: components.net_check.clone(),
             ingress_metrics: self.ingress_metrics.clone(),
+            probe_metrics: self.probe_metrics.clone(),
             host_handler: self.host_handler.clone(),
         });
         let (node, connect) = (self.config.name.clone(), components.connect.clone());

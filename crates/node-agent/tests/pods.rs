@@ -126,6 +126,7 @@ fn run_node(
         start_permits: pods::start_permits(),
         sandbox_creations: Default::default(),
         notifiers: Default::default(),
+        probe_metrics: Default::default(),
         config,
     };
     let task =

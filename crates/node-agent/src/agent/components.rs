@@ -407,6 +407,7 @@ impl Agent {
             start_permits: pods::start_permits(),
             sandbox_creations: Default::default(),
             notifiers: Default::default(),
+            probe_metrics: self.probe_metrics.clone(),
             config: self.config.clone(),
         }
     }

@@ -13,7 +13,7 @@ mod logind;
 pub(crate) mod operation_metrics;
 pub mod preflight;
 pub mod pressure;
-pub(crate) mod probe_metrics;
+pub mod probe_metrics;
 pub mod rotation;
 pub mod sandboxes;
 pub mod shutdown;

@@ -16,6 +16,7 @@ use crate::events::EventRecorder;
 use crate::images::pull::ImagePuller;
 use crate::node::capacity::Capacity;
 use crate::node::pressure::Pressure;
+use crate::node::probe_metrics::ProbeMetrics;
 use crate::references::ReferenceManager;
 use crate::resource_managers::ResourceManagers;
 use crate::runtime::Runtime;
@@ -111,6 +112,8 @@ pub struct PodContext {
     pub sandbox_creations: SandboxCreations,
     /// Wakes the owning pod's worker when a sandbox or container changes. Keyed by sandbox or container ID.
     pub notifiers: Mutex<HashMap<String, Arc<Notify>>>,
+    /// Counts the results of probes.
+    pub probe_metrics: Arc<ProbeMetrics>,
 }
 
 /// The sandboxes that are being created. The runtime lists a sandbox only once it is complete, but the sandbox's

@@ -54,7 +54,6 @@ mod worker_state;
 use crate::error::Result;
 use crate::events::InvolvedObject;
 use crate::node::operation_metrics::{RELIST_DURATIONS, RELIST_INTERVALS};
-use crate::node::probe_metrics;
 use crate::runtime::events::ContainerEvent;
 use crate::runtime::{POD_UID, Runtime};
 use kybern_api::object::Object;
@@ -262,7 +261,7 @@ impl PodWorkers {
             return self.start_worker(&uid, Duration::ZERO);
         }
         if let Some(handle) = self.handles.remove(&uid) {
-            probe_metrics::remove_pod(&uid);
+            self.context.probe_metrics.remove_pod(&uid);
             self.context.notifiers.lock().retain(|_, notify| !Arc::ptr_eq(notify, &handle.notify));
             if handle.is_static {
                 self.start_static_pods();

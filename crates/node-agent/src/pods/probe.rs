@@ -7,7 +7,7 @@ use super::panic_backoff::{MAX_BACKOFF, MIN_BACKOFF};
 use super::plan::{ContainerFlags, StopReason};
 use super::{http_action, lifecycle};
 use crate::events::{EventRecorder, InvolvedObject};
-use crate::node::probe_metrics;
+use crate::node::probe_metrics::ProbeMetrics;
 use crate::runtime::Runtime;
 use k8s_openapi::api::core::v1::{Container, ExecAction, Probe};
 use kybern_supervise::catch_panic;
@@ -30,6 +30,8 @@ pub struct ProbeWorker {
     pub notify: Arc<Notify>,
     /// Records the `Unhealthy` events.
     pub events: EventRecorder,
+    /// Counts the results of probes.
+    pub metrics: Arc<ProbeMetrics>,
     /// The object that the events refer to.
     pub involved_object: InvolvedObject,
     /// True if the container has just been started, and its postStart hook has yet to run.
@@ -176,7 +178,7 @@ impl ProbeWorker {
                 Err(HandlerError::Failed(_)) => "failed",
                 Err(_) => "unknown",
             };
-            probe_metrics::count(&self.involved_object, &self.target.container.name, probe_type, result_label);
+            self.metrics.count(&self.involved_object, &self.target.container.name, probe_type, result_label);
             match result {
                 Ok(()) => (successes, failures) = (successes.saturating_add(1), 0),
                 Err(HandlerError::Failed(error)) => {
@@ -255,6 +257,7 @@ mod tests {
             flags: flags.clone(),
             notify: notify.clone(),
             events: EventRecorder::disabled(),
+            metrics: Arc::default(),
             involved_object: InvolvedObject::default(),
             needs_post_start_hook: true,
             started_at: Instant::now(),

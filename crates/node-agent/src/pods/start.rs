@@ -494,6 +494,7 @@ pub(super) fn start_probes(
         flags: worker.flags.clone(),
         notify: worker.notify.clone(),
         events: worker.context.events.clone(),
+        metrics: worker.context.probe_metrics.clone(),
         involved_object: worker.container_event_object(pod, name),
         needs_post_start_hook,
         started_at: started_at(worker, observed, id),

@@ -112,6 +112,7 @@ fn start_node_with_cgroup_controllers(controllers: &[&str]) -> TestNode {
         start_permits: start_permits(),
         sandbox_creations: Default::default(),
         notifiers: Mutex::default(),
+        probe_metrics: Arc::default(),
         config,
     });
     tokio::spawn(PodWorkers::new(context.clone()).run(

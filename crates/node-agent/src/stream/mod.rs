@@ -17,8 +17,9 @@ pub(crate) use local::ResponseBytes;
 
 use crate::api_connection::{ApiConnection, ConnectFn};
 use crate::images::content_store::ContentStore;
+use crate::node::exposition;
+use crate::node::probe_metrics::ProbeMetrics;
 use crate::node::stats::StatsProvider;
-use crate::node::{exposition, probe_metrics};
 use crate::pods::lookup::ContainerLookup;
 use crate::pods::pod_list::encode_pod_list;
 use crate::runtime::Runtime;
@@ -93,6 +94,8 @@ pub struct StreamHandlers {
     pub net_check: Arc<NetCheck>,
     /// The metrics of the Ingress proxy.
     pub ingress_metrics: Arc<kybern_ingress::Metrics>,
+    /// The results of the probes on this node.
+    pub probe_metrics: Arc<ProbeMetrics>,
     /// Handles requests about the `kybern` binary on this host.
     pub host_handler: Option<Arc<dyn HostHandler>>,
 }
@@ -199,7 +202,7 @@ async fn serve_http(handlers: &StreamHandlers, request: &Http, pending_channel: 
         },
         "/metrics/resource" => (exposition::CONTENT_TYPE, handlers.stats.resource_metrics().await.into()),
         "/metrics/cadvisor" => (exposition::CONTENT_TYPE, handlers.stats.cadvisor_metrics().await.into()),
-        "/metrics/probes" => (exposition::CONTENT_TYPE, probe_metrics::text().into()),
+        "/metrics/probes" => (exposition::CONTENT_TYPE, handlers.probe_metrics.text().into()),
         "/pods" | "/pods/" => match encode_pod_list(&handlers.containers.pods()) {
             Ok(list) => ("application/json", list.into()),
             Err(e) => return pending_channel.reject(&Status::internal(e.to_string())),

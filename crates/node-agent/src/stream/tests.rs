@@ -87,6 +87,7 @@ pub(crate) fn handlers(log: PathBuf) -> (Arc<StreamHandlers>, Arc<SingleContaine
             content_store: None,
             net_check,
             ingress_metrics: Arc::default(),
+            probe_metrics: Arc::default(),
             host_handler: None,
         }),
         container,
