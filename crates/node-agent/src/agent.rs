@@ -6,6 +6,7 @@ mod tasks;
 mod trimming_transport;
 
 use crate::api_connection::{ApiConnection, ApiConnectionConfig, ConnectFn, tls_connect};
+use crate::cgroup::CgroupDriver;
 use crate::config::Config;
 use crate::error::{Error, Result};
 use crate::images::peer_mirror::PeerMirror;
@@ -133,6 +134,7 @@ impl Agent {
         let (credential, engine) = startup?;
         let version = engine.runtime().version().await?;
         let features = self.runtime_features(&version, &components::wait_for_runtime_status(&*engine.runtime()).await?);
+        let cgroup_driver = components::read_cgroup_driver(&*engine.runtime()).await;
         let node_tls = self.new_node_tls(Some(&credential))?;
         let tls_config = {
             let node_tls = node_tls.clone();
@@ -160,6 +162,7 @@ impl Agent {
             api,
             node_tls,
             features,
+            cgroup_driver,
             version,
             mirror,
             policies,
@@ -282,6 +285,8 @@ impl Agent {
     fn serve_node_requests(&self, engine: &ContainerEngine, components: &Components, tasks: &AgentTasks) {
         let (runtime, paths) = (components.runtime.clone(), self.config.paths());
         let handlers = Arc::new(StreamHandlers {
+            config: self.config.clone(),
+            cgroup_driver: components.cgroup_driver,
             containers: Arc::new(RuntimeContainerLookup::new(runtime.clone(), paths, components.node_pods.clone())),
             runtime,
             clock: self.clock.clone(),
@@ -361,6 +366,8 @@ struct Components {
     version: VersionResponse,
     /// The features of the node and its runtime.
     features: RuntimeFeatures,
+    /// The runtime's cgroup driver, which determines the layout of the node's cgroups.
+    cgroup_driver: CgroupDriver,
     /// The node's own credentials for registries.
     registry_credentials: Registries,
     /// Records which credentials were used to pull each image on the node.

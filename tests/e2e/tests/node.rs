@@ -261,9 +261,9 @@ fn top_shows_resource_usage() {
     assert!(nodes.lines().all(|l| l.split_whitespace().count() == 5 && l.contains('%')), "{nodes}");
 }
 
-/// Existing dashboards and alerts for the kubelet depend on these metric names.
+/// Existing dashboards, alerts and tools for the kubelet depend on these metric names and paths.
 #[test]
-fn a_node_exports_the_kubelet_metrics() {
+fn a_node_serves_the_kubelets_metrics_and_paths() {
     let ns = Namespace::new("measures");
     ns.apply(&shell_pod("p", "sleep 600"));
     ns.wait_until_ready("p");
@@ -283,6 +283,10 @@ fn a_node_exports_the_kubelet_metrics() {
         .find(|prefix| !text.lines().any(|line| line.starts_with(prefix)));
         ensure(missing.is_none(), || missing.unwrap_or_default().to_owned())
     });
+    let get = |path: &str| run(&["get", "--raw", &format!("/api/v1/nodes/{node}/proxy/{path}")], None).unwrap();
+    let configz: serde_json::Value = serde_json::from_str(&get("configz")).unwrap();
+    let max_pods = ns.jsonpath(&["node", &node], "{.status.capacity.pods}").unwrap();
+    assert_eq!(configz["kubeletconfig"]["maxPods"].to_string(), max_pods, "{configz}");
 }
 
 #[test]

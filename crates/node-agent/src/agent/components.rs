@@ -120,7 +120,7 @@ impl Agent {
         let informers = SharedInformerFactory::new(informer_transport, HashMap::new(), cancel.clone());
         let capacity = Capacity::detect(&self.config.data_dir);
         let network = self.start_network(&components, &informers, cancel)?;
-        let cgroups = self.cgroups(&*components.runtime).await;
+        let cgroups = Cgroups::new(&self.config.cgroup_root).with_driver(components.cgroup_driver);
         let (commands, command_receiver) = mpsc::channel(COMMAND_QUEUE_SIZE);
         let (resources, plugin_handlers) = self.start_resource_managers(&mut components, commands.clone(), tasks);
         let node = NodeState {
@@ -196,15 +196,6 @@ impl Agent {
             ..RuntimeFeatures::default()
         };
         node_features.with_status(status).with_version(&version.runtime_name, &version.runtime_version)
-    }
-
-    /// Returns the node's cgroup tree, laid out for the cgroup driver that the runtime uses.
-    async fn cgroups(&self, runtime: &dyn Runtime) -> Cgroups {
-        let driver = runtime.cgroup_driver().await.unwrap_or_else(|e| {
-            tracing::warn!(error = %e, "cannot get the runtime's cgroup driver; assuming cgroupfs");
-            CgroupDriver::default()
-        });
-        Cgroups::new(&self.config.cgroup_root).with_driver(driver)
     }
 
     /// Starts the node-wide managers: shutdown and housekeeping.
@@ -427,6 +418,14 @@ pub(super) async fn wait_for_runtime_status(runtime: &dyn Runtime) -> Result<Sta
             status => return status,
         }
     }
+}
+
+/// Returns the runtime's cgroup driver, or cgroupfs if the runtime does not report it.
+pub(super) async fn read_cgroup_driver(runtime: &dyn Runtime) -> CgroupDriver {
+    runtime.cgroup_driver().await.unwrap_or_else(|e| {
+        tracing::warn!(error = %e, "cannot get the runtime's cgroup driver; assuming cgroupfs");
+        CgroupDriver::default()
+    })
 }
 
 /// Registers the node, then keeps its status and its lease up to date. Static pods start without waiting for the

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// An image is kept for at least this long after it is first seen, so that it is not removed between its pull and its
 /// first use.
-const MIN_AGE: SignedDuration = SignedDuration::from_secs(120);
+pub(crate) const MIN_AGE: SignedDuration = SignedDuration::from_secs(120);
 
 /// When an image was first seen and when it was last in use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -22,7 +22,8 @@ use std::sync::Arc;
 const CONTAINER_LOGS: &str = "/containerLogs/";
 /// Maps path prefixes to subresources of `nodes`, in the order in which the kubelet checks them. Permission for any one
 /// of a path's subresources is enough.
-static SUBRESOURCES: [(&str, &[&str]); 5] = [
+static SUBRESOURCES: [(&str, &[&str]); 6] = [
+    ("/configz", &["configz", "proxy"]),
     ("/healthz", &["healthz", "proxy"]),
     ("/pods", &["pods", "proxy"]),
     ("/stats", &["stats"]),
@@ -210,6 +211,7 @@ mod tests {
             ("/stats/summary", "stats"),
             ("/logs/", "log"),
             ("/healthz", "healthz proxy"),
+            ("/configz", "configz proxy"),
             ("/pods/", "pods proxy"),
             ("/containerLogs/ns/p/c", "proxy"),
             ("/", "proxy"),

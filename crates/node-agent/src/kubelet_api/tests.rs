@@ -155,6 +155,8 @@ async fn requests_are_authenticated_and_authorized() {
         ("GET /metrics/probes", "prometheus", 200, "# TYPE prober_probe_total counter"),
         ("GET /pods", "prometheus", 403, "subresource(s)=[pods proxy]"),
         ("GET /pods", "admin", 200, "\"kind\":\"PodList\""),
+        ("GET /configz", "prometheus", 403, "subresource(s)=[configz proxy]"),
+        ("GET /configz", "admin", 200, "{\"kubeletconfig\":{"),
         ("GET /healthz", "admin", 200, "ok"),
         ("GET /containerLogs/ns/p/c?tailLines=1", "admin", 200, "last line"),
         ("GET /containerLogs/ns/p/other", "admin", 400, "container other is not in pod p"),

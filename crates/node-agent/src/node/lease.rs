@@ -12,7 +12,7 @@ use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
 /// The duration of the lease in seconds.
-const LEASE_DURATION_SECONDS: i64 = 40;
+pub(crate) const LEASE_DURATION_SECONDS: i64 = 40;
 /// The delay before a failed renewal is retried.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const NAMESPACE: &str = "kube-node-lease";

@@ -22,8 +22,8 @@ use tokio_util::sync::CancellationToken;
 /// The traditional signal for a power failure.
 const SIGPWR: i32 = 30;
 /// The grace periods for ordinary pods and for critical pods. Critical pods are terminated after the ordinary ones.
-const GRACE_PERIOD: SignedDuration = SignedDuration::from_secs(20);
-const GRACE_PERIOD_CRITICAL_PODS: SignedDuration = SignedDuration::from_secs(10);
+pub(crate) const GRACE_PERIOD: SignedDuration = SignedDuration::from_secs(20);
+pub(crate) const GRACE_PERIOD_CRITICAL_PODS: SignedDuration = SignedDuration::from_secs(10);
 /// The extra time after a grace period for the agent to notice and report that containers were killed.
 const REPORT_MARGIN: Duration = Duration::from_secs(5);
 /// The delay before reconnecting to the system bus.

@@ -26,9 +26,9 @@ use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
 /// How often the status is written if it has not changed.
-const REPORT_INTERVAL: Duration = Duration::from_secs(300);
+pub(crate) const REPORT_INTERVAL: Duration = Duration::from_secs(300);
 /// How often the runtime's state is checked.
-const UPDATE_INTERVAL: Duration = Duration::from_secs(10);
+pub(crate) const UPDATE_INTERVAL: Duration = Duration::from_secs(10);
 /// The delay before a failed write is retried.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// How long to wait after an image change, so that several changes result in one write.

@@ -10,9 +10,9 @@ use kybern_wire::cri as pb;
 use std::path::{Path, PathBuf};
 
 /// The size in bytes at which a log is rotated.
-const MAX_SIZE: u64 = 10 << 20;
+pub(crate) const MAX_SIZE: u64 = 10 << 20;
 /// The maximum number of files per log, including the current one.
-const MAX_FILES: usize = 5;
+pub(crate) const MAX_FILES: usize = 5;
 
 /// Rotates the large logs of running containers.
 ///

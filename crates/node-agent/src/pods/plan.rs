@@ -20,7 +20,7 @@ pub(super) use restart_all::find_restart_all_trigger;
 /// The first restart backoff. It doubles with each restart.
 const MIN_BACKOFF: SignedDuration = SignedDuration::from_secs(10);
 /// The longest restart backoff.
-const MAX_BACKOFF: SignedDuration = SignedDuration::from_secs(300);
+pub(crate) const MAX_BACKOFF: SignedDuration = SignedDuration::from_secs(300);
 /// The exit code reported for a container whose state the runtime does not know. Such a container counts as killed.
 pub(super) const UNKNOWN_EXIT_CODE: i32 = 137;
 /// The API's default for `terminationGracePeriodSeconds`.

@@ -27,7 +27,7 @@ use tower_service::Service;
 /// annotations.
 const MAX_MESSAGE_BYTES: usize = 16 << 20;
 /// The time limit for a call. After a timeout, the pod's next sync starts from whatever state the runtime is in.
-const CALL_TIMEOUT: Duration = Duration::from_secs(120);
+pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(120);
 /// The time limit for creating a sandbox, including its network setup. It is the same as the kubelet's.
 const SANDBOX_TIMEOUT: Duration = Duration::from_secs(240);
 

@@ -4,6 +4,7 @@
 
 mod blob;
 mod command;
+mod configz;
 mod local;
 mod log_query;
 mod logs;
@@ -16,6 +17,8 @@ pub(crate) mod tests;
 pub(crate) use local::ResponseBytes;
 
 use crate::api_connection::{ApiConnection, ConnectFn};
+use crate::cgroup::CgroupDriver;
+use crate::config::Config;
 use crate::images::content_store::ContentStore;
 use crate::node::exposition;
 use crate::node::probe_metrics::ProbeMetrics;
@@ -78,6 +81,10 @@ pub trait HostHandler: Send + Sync + 'static {
 /// Handles requests for logs, exec, port-forward, metrics and so on. Its fields are the parts of the agent that the
 /// handlers use.
 pub struct StreamHandlers {
+    /// The agent's settings.
+    pub config: Config,
+    /// The cgroup driver that the agent uses.
+    pub cgroup_driver: CgroupDriver,
     /// The container runtime.
     pub runtime: Arc<dyn Runtime>,
     /// Finds containers.
@@ -192,6 +199,9 @@ async fn handle_host_request(handlers: &StreamHandlers, request: &Http) -> Resul
 async fn serve_http(handlers: &StreamHandlers, request: &Http, pending_channel: PendingChannel) {
     let (path, query) = request.path.split_once('?').unwrap_or((&request.path, ""));
     let (content_type, body) = match path {
+        "/configz" => {
+            ("application/json", configz::response(&handlers.config, handlers.cgroup_driver).to_string().into())
+        }
         "/healthz" => ("text/plain", Bytes::from_static(b"ok")),
         "/metrics" => match handlers.ingress_metrics.text() {
             Ok(ingress_metrics) => {

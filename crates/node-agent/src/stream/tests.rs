@@ -1,5 +1,4 @@
 use super::*;
-use crate::config::Paths;
 use crate::pods::lookup::ContainerRef;
 use crate::runtime::fake::FakeRuntime;
 use http::{Request, Response, StatusCode};
@@ -61,7 +60,8 @@ impl ContainerLookup for SingleContainer {
 
 /// Returns the stream handlers for a node with one container, which logs to the file `log`.
 pub(crate) fn handlers(log: PathBuf) -> (Arc<StreamHandlers>, Arc<SingleContainer>) {
-    let paths = Paths::new(&log.with_extension("data"), &log.with_extension("state"));
+    let config = Config::new("n1", &log.with_extension("data"), &log.with_extension("state"), [10, 0, 0, 2].into());
+    let paths = config.paths();
     let container = Arc::new(SingleContainer { log, running: true.into(), restarts: 0.into() });
     let clock = Arc::new(FixedClock::new(NOW.parse().expect("time")));
     let writer = Writer::new(Arc::new(MemoryApi::default()), "test", 0);
@@ -79,6 +79,8 @@ pub(crate) fn handlers(log: PathBuf) -> (Arc<StreamHandlers>, Arc<SingleContaine
     });
     (
         Arc::new(StreamHandlers {
+            config,
+            cgroup_driver: CgroupDriver::default(),
             runtime,
             containers: container.clone(),
             volumes: CsiVolumes::new("n1", paths, writer, clock.clone(), CancellationToken::new()),
