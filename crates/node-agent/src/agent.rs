@@ -21,6 +21,7 @@ use crate::node::stats::StatsProvider;
 use crate::node::tls::NodeTls;
 use crate::plugins::directory;
 use crate::pods::admission_checks::RuntimeFeatures;
+use crate::pods::heartbeat::SyncLoopHeartbeat;
 use crate::pods::lookup::RuntimeContainerLookup;
 use crate::resource_managers::policies::ResourcePolicies;
 use crate::runtime::Runtime;
@@ -78,6 +79,7 @@ pub struct Agent {
     /// The metrics of the Ingress proxy.
     ingress_metrics: Arc<kybern_ingress::Metrics>,
     probe_metrics: Arc<ProbeMetrics>,
+    sync_loop: Arc<SyncLoopHeartbeat>,
     host_handler: Option<Arc<dyn HostHandler>>,
 }
 
@@ -98,6 +100,7 @@ impl Agent {
             ids,
             ingress_metrics: Arc::default(),
             probe_metrics: Arc::default(),
+            sync_loop: Arc::default(),
             host_handler: None,
         }
     }
@@ -296,6 +299,7 @@ impl Agent {
             net_check: components.net_check.clone(),
             ingress_metrics: self.ingress_metrics.clone(),
             probe_metrics: self.probe_metrics.clone(),
+            sync_loop: self.sync_loop.clone(),
             host_handler: self.host_handler.clone(),
         });
         let (node, connect) = (self.config.name.clone(), components.connect.clone());

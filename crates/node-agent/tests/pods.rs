@@ -127,6 +127,7 @@ fn run_node(
         sandbox_creations: Default::default(),
         notifiers: Default::default(),
         probe_metrics: Default::default(),
+        sync_loop: Arc::default(),
         config,
     };
     let task =

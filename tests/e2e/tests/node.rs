@@ -287,6 +287,11 @@ fn a_node_serves_the_kubelets_metrics_and_paths() {
     let configz: serde_json::Value = serde_json::from_str(&get("configz")).unwrap();
     let max_pods = ns.jsonpath(&["node", &node], "{.status.capacity.pods}").unwrap();
     assert_eq!(configz["kubeletconfig"]["maxPods"].to_string(), max_pods, "{configz}");
+    let (running_pods, uid) = (get("runningpods/"), ns.jsonpath(&["pod", "p"], "{.metadata.uid}").unwrap());
+    assert!(running_pods.contains(&uid), "{running_pods}");
+    assert_eq!(get("healthz/syncloop"), "ok");
+    let checks = get("healthz?verbose");
+    assert!(checks.starts_with("[+]ping ok\n[+]log ok\n[+]syncloop ok\n"), "{checks}");
 }
 
 #[test]

@@ -399,6 +399,7 @@ impl Agent {
             sandbox_creations: Default::default(),
             notifiers: Default::default(),
             probe_metrics: self.probe_metrics.clone(),
+            sync_loop: self.sync_loop.clone(),
             config: self.config.clone(),
         }
     }

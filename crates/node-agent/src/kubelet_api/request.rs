@@ -22,10 +22,11 @@ use std::sync::Arc;
 const CONTAINER_LOGS: &str = "/containerLogs/";
 /// Maps path prefixes to subresources of `nodes`, in the order in which the kubelet checks them. Permission for any one
 /// of a path's subresources is enough.
-static SUBRESOURCES: [(&str, &[&str]); 6] = [
+static SUBRESOURCES: [(&str, &[&str]); 7] = [
     ("/configz", &["configz", "proxy"]),
     ("/healthz", &["healthz", "proxy"]),
     ("/pods", &["pods", "proxy"]),
+    ("/runningpods", &["pods", "proxy"]),
     ("/stats", &["stats"]),
     ("/metrics", &["metrics"]),
     ("/logs", &["log"]),
@@ -212,7 +213,9 @@ mod tests {
             ("/logs/", "log"),
             ("/healthz", "healthz proxy"),
             ("/configz", "configz proxy"),
+            ("/healthz/syncloop", "healthz proxy"),
             ("/pods/", "pods proxy"),
+            ("/runningpods/", "pods proxy"),
             ("/containerLogs/ns/p/c", "proxy"),
             ("/", "proxy"),
         ] {

@@ -3,6 +3,7 @@
 use super::Command;
 use super::admission_checks::{self, AdmissionNode, RuntimeFeatures};
 use super::admitted_pods::{self, AdmittedPods, PodRequests, ResourceList};
+use super::heartbeat::SyncLoopHeartbeat;
 use super::observe::ObservedPod;
 use super::preempt::{self, OtherPod};
 use super::resize::{self, AvailableResources, PodResourceState};
@@ -114,6 +115,8 @@ pub struct PodContext {
     pub notifiers: Mutex<HashMap<String, Arc<Notify>>>,
     /// Counts the results of probes.
     pub probe_metrics: Arc<ProbeMetrics>,
+    /// Shows whether pods are still being synced.
+    pub sync_loop: Arc<SyncLoopHeartbeat>,
 }
 
 /// The sandboxes that are being created. The runtime lists a sandbox only once it is complete, but the sandbox's

@@ -19,6 +19,7 @@ mod executor;
 pub mod expand;
 pub mod fields;
 pub mod handlers;
+pub mod heartbeat;
 pub mod http_action;
 pub mod hugepages;
 pub mod lifecycle;
@@ -159,6 +160,7 @@ impl PodWorkers {
         tokio::pin!(api_timeout);
         let mut may_restore = self.context.checkpoints.is_some();
         loop {
+            self.context.sync_loop.record();
             tokio::select! {
                 () = cancel.cancelled() => break,
                 () = &mut synced, if !self.synced => {

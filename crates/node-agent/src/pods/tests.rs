@@ -113,6 +113,7 @@ fn start_node_with_cgroup_controllers(controllers: &[&str]) -> TestNode {
         sandbox_creations: Default::default(),
         notifiers: Mutex::default(),
         probe_metrics: Arc::default(),
+        sync_loop: Arc::default(),
         config,
     });
     tokio::spawn(PodWorkers::new(context.clone()).run(
@@ -451,6 +452,14 @@ async fn a_restart_rule_restarts_all_containers_in_their_sandbox() {
         .await;
     }
     assert_eq!(node.count_calls("RunPodSandbox"), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_sync_loop_of_an_idle_node_is_not_stuck() {
+    let node = start_node();
+    node.context.sync_loop.record();
+    tokio::time::sleep(Duration::from_secs(600)).await;
+    assert!(!node.context.sync_loop.is_stuck());
 }
 
 /// Returns a `containers` list with one container that has this CPU limit and resize policy.

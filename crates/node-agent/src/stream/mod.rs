@@ -5,9 +5,11 @@
 mod blob;
 mod command;
 mod configz;
+mod healthz;
 mod local;
 mod log_query;
 mod logs;
+mod running_pods;
 mod session;
 mod system_logs;
 mod tcp_relay;
@@ -23,6 +25,7 @@ use crate::images::content_store::ContentStore;
 use crate::node::exposition;
 use crate::node::probe_metrics::ProbeMetrics;
 use crate::node::stats::StatsProvider;
+use crate::pods::heartbeat::SyncLoopHeartbeat;
 use crate::pods::lookup::ContainerLookup;
 use crate::pods::pod_list::encode_pod_list;
 use crate::runtime::Runtime;
@@ -103,6 +106,8 @@ pub struct StreamHandlers {
     pub ingress_metrics: Arc<kybern_ingress::Metrics>,
     /// The results of the probes on this node.
     pub probe_metrics: Arc<ProbeMetrics>,
+    /// Shows whether pods are still being synced.
+    pub sync_loop: Arc<SyncLoopHeartbeat>,
     /// Handles requests about the `kybern` binary on this host.
     pub host_handler: Option<Arc<dyn HostHandler>>,
 }
@@ -198,11 +203,13 @@ async fn handle_host_request(handlers: &StreamHandlers, request: &Http) -> Resul
 /// Serves the kubelet HTTP paths that Kybern supports, and Kybern's additional paths.
 async fn serve_http(handlers: &StreamHandlers, request: &Http, pending_channel: PendingChannel) {
     let (path, query) = request.path.split_once('?').unwrap_or((&request.path, ""));
-    let (content_type, body) = match path {
+    if let Some((code, text)) = healthz::respond(&handlers.sync_loop, path, query).await {
+        return send_body(pending_channel.accept(code, "text/plain; charset=utf-8"), text.into()).await;
+    }
+    let (content_type, body): (&str, Bytes) = match path {
         "/configz" => {
             ("application/json", configz::response(&handlers.config, handlers.cgroup_driver).to_string().into())
         }
-        "/healthz" => ("text/plain", Bytes::from_static(b"ok")),
         "/metrics" => match handlers.ingress_metrics.text() {
             Ok(ingress_metrics) => {
                 let agent_metrics = handlers.stats.kubelet_metrics().await;
@@ -213,6 +220,10 @@ async fn serve_http(handlers: &StreamHandlers, request: &Http, pending_channel: 
         "/metrics/resource" => (exposition::CONTENT_TYPE, handlers.stats.resource_metrics().await.into()),
         "/metrics/cadvisor" => (exposition::CONTENT_TYPE, handlers.stats.cadvisor_metrics().await.into()),
         "/metrics/probes" => (exposition::CONTENT_TYPE, handlers.probe_metrics.text().into()),
+        "/runningpods" | "/runningpods/" => match running_pods::list(&*handlers.runtime).await {
+            Ok(list) => ("application/json", list.to_string().into()),
+            Err(e) => return pending_channel.reject(&Status::internal(e.to_string())),
+        },
         "/pods" | "/pods/" => match encode_pod_list(&handlers.containers.pods()) {
             Ok(list) => ("application/json", list.into()),
             Err(e) => return pending_channel.reject(&Status::internal(e.to_string())),
@@ -239,7 +250,11 @@ async fn serve_http(handlers: &StreamHandlers, request: &Http, pending_channel: 
         },
         _ => return pending_channel.reject(&Status::new(Reason::NotFound, format!("the node does not serve {path}"))),
     };
-    let channel = pending_channel.accept(200, content_type);
+    send_body(pending_channel.accept(200, content_type), body).await;
+}
+
+/// Sends the body of a response, and closes the channel.
+async fn send_body(channel: Channel, body: Bytes) {
     // If the connection to the server is lost, there is nothing more to do.
     if channel.sender.send(DATA_STREAM, body).await.is_ok() {
         channel.sender.close("");

@@ -90,6 +90,7 @@ pub(crate) fn handlers(log: PathBuf) -> (Arc<StreamHandlers>, Arc<SingleContaine
             net_check,
             ingress_metrics: Arc::default(),
             probe_metrics: Arc::default(),
+            sync_loop: Arc::default(),
             host_handler: None,
         }),
         container,
