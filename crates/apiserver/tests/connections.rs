@@ -163,7 +163,7 @@ fn handle_frame(
                 close();
             } else if let StreamTarget::Http(request) = &target {
                 let is_echo = request.path == "/echo";
-                assert!(is_echo || request.path == "/stats/summary", "{}", request.path);
+                assert!(is_echo || request.path == "/stats/summary?only_cpu_and_memory=true", "{}", request.path);
                 let usage = json!({ "cpu": { "usageNanoCores": 1_000_000 }, "memory": { "workingSetBytes": 1 << 20 } });
                 send_data(0, if is_echo { request.body.clone() } else { json!({ "node": usage }).to_string().into() });
                 close();
@@ -582,8 +582,9 @@ async fn node_metrics_and_proxied_paths_are_served_by_the_node() {
     assert_eq!(names, ["n1"], "nodes that do not respond are omitted");
     let node_metrics: kybern_json::Value = list.items[0].tree().expect("JSON");
     assert_eq!(node_metrics["usage"], json!({ "cpu": "1000000n", "memory": "1024Ki" }));
-    for path in ["/api/v1/nodes/n1/proxy/stats/summary", "/api/v1/nodes/n1:10250/proxy/stats/summary"] {
-        let (code, text) = request(&api_server, "GET", path, http::HeaderMap::new()).await.expect_err("a response");
+    for node in ["n1", "n1:10250"] {
+        let path = format!("/api/v1/nodes/{node}/proxy/stats/summary?only_cpu_and_memory=true");
+        let (code, text) = request(&api_server, "GET", &path, http::HeaderMap::new()).await.expect_err("a response");
         assert!(code == 200 && text.contains("usageNanoCores"), "{path}: {code} {text}");
     }
     let send = async |request_line: &str, body: &str| {

@@ -93,7 +93,9 @@ impl SummaryCache {
 }
 
 async fn fetch_summary(nodes: &Nodes, node: &str) -> Result<Summary, Status> {
-    let request = pb::Http { method: "GET".into(), path: "/stats/summary".into(), ..Default::default() };
+    // A full summary would make the node measure volumes and enter each pod's network namespace.
+    let path = "/stats/summary?only_cpu_and_memory=true".into();
+    let request = pb::Http { method: "GET".into(), path, ..Default::default() };
     let mut channel = nodes.open(node, StreamTarget::Http(request)).await?.channel;
     let mut body = Vec::new();
     let to_status = |e: &dyn std::fmt::Display| Status::internal(format!("statistics of node \"{node}\": {e}"));
