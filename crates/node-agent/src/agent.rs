@@ -198,7 +198,13 @@ impl Agent {
     }
 
     fn stats_provider(&self, runtime: Arc<dyn Runtime>) -> StatsProvider {
-        StatsProvider::new(&self.config.name, runtime, self.clock.clone(), self.config.data_dir.clone())
+        StatsProvider::new(
+            &self.config.name,
+            runtime,
+            self.clock.clone(),
+            self.config.paths(),
+            &self.config.cgroup_root,
+        )
     }
 
     /// Returns the node's CSI volumes, including those that were mounted before the agent restarted.

@@ -267,6 +267,14 @@ impl Cgroups {
         self.read_byte_count(cgroup, "memory.current", "memory.usage_in_bytes")
     }
 
+    /// Returns the time at which a cgroup was created. As in cAdvisor, this is the time of one of its files.
+    pub(crate) fn creation_time(&self, cgroup: &str) -> Option<jiff::Timestamp> {
+        self.hierarchies.iter().find_map(|hierarchy| {
+            let metadata = std::fs::metadata(cgroup_dir(&hierarchy.path, cgroup).join("cgroup.procs")).ok()?;
+            jiff::Timestamp::try_from(metadata.modified().ok()?).ok()
+        })
+    }
+
     /// Like `read`, but parses the file's content as a number of bytes.
     fn read_byte_count(&self, cgroup: &str, v2_file: &str, v1_file: &str) -> Option<i64> {
         self.read(cgroup, v2_file, v1_file)?.trim().parse().ok()

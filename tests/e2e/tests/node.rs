@@ -255,10 +255,42 @@ fn top_shows_resource_usage() {
         let has_usage = matches!(cells[..], ["p", "main", cpu, memory] if cpu.ends_with('m') && memory.ends_with("Mi"));
         ensure(has_usage, || top.clone())
     });
+    check_stats_summary(&ns);
     let nodes = ns.run(&["top", "nodes", "--no-headers"]);
     let count = ns.run(&["get", "nodes", "-o", "name"]).lines().count();
     assert_eq!(nodes.lines().count(), count, "{nodes}");
     assert!(nodes.lines().all(|l| l.split_whitespace().count() == 5 && l.contains('%')), "{nodes}");
+}
+
+/// Checks the fields that monitoring agents read from `/stats/summary`, for the running pod `p` and its node.
+fn check_stats_summary(ns: &Namespace) {
+    let node = ns.jsonpath(&["pod", "p"], "{.spec.nodeName}").expect("a node");
+    let fetch = |query: &str| {
+        let text = ns.run(&["get", "--raw", &format!("/api/v1/nodes/{node}/proxy/stats/summary{query}")]);
+        let summary: serde_json::Value = serde_json::from_str(&text).expect("JSON");
+        let pod = summary["pods"].as_array().into_iter().flatten().find(|p| p["podRef"]["namespace"] == ns.name());
+        serde_json::json!({ "node": summary["node"], "pod": pod })
+    };
+    let usage_fields = ["/node/systemContainers/0/cpu/usageCoreNanoSeconds", "/pod/memory/workingSetBytes"];
+    let other_fields = [
+        "/node/network/interfaces/0/rxBytes",
+        "/node/rlimit/curproc",
+        "/node/runtime/imageFs/capacityBytes",
+        "/pod/network/txBytes",
+        "/pod/process_stats/process_count",
+        "/pod/containers/0/logs/usedBytes",
+        "/pod/containers/0/rootfs/capacityBytes",
+        "/pod/volume/0/usedBytes",
+    ];
+    eventually("the summary is complete", || {
+        let stats = fetch("");
+        let is_missing = |field: &&str| !stats.pointer(field).is_some_and(serde_json::Value::is_u64);
+        let missing: Vec<&str> = usage_fields.into_iter().chain(other_fields).filter(is_missing).collect();
+        ensure(missing.is_empty(), || format!("{missing:?} are missing from {stats}"))
+    });
+    let stats = fetch("?only_cpu_and_memory=true");
+    assert!(usage_fields.iter().all(|field| stats.pointer(field).is_some()), "{stats}");
+    assert!(other_fields.iter().all(|field| stats.pointer(field).is_none()), "{stats}");
 }
 
 /// Existing dashboards, alerts and tools for the kubelet depend on these metric names and paths.

@@ -73,6 +73,8 @@ pub struct FsStats {
     pub size: i64,
     /// The bytes available to unprivileged processes.
     pub free: i64,
+    /// The bytes in use. Blocks that are reserved for root count as neither used nor free.
+    pub used: i64,
     /// The number of inodes. 0 if the file system allocates them dynamically.
     pub inodes: i64,
     /// The number of free inodes.
@@ -91,9 +93,33 @@ impl FsStats {
         Ok(Self {
             size: bytes(stats.blocks()),
             free: bytes(stats.blocks_available()),
+            used: bytes(stats.blocks().saturating_sub(stats.blocks_free())),
             inodes: to_i64(stats.files().into()),
             free_inodes: to_i64(stats.files_available().into()),
         })
+    }
+}
+
+/// The machine's process IDs. Each thread takes one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct PidStats {
+    pub(super) limit: i64,
+    pub(super) used: i64,
+}
+
+impl PidStats {
+    pub(super) fn read() -> Option<Self> {
+        let files = ["/proc/sys/kernel/pid_max", "/proc/sys/kernel/threads-max", "/proc/loadavg"];
+        let [pid_max, threads_max, load] = files.map(|path| std::fs::read_to_string(path).unwrap_or_default());
+        Self::parse([&pid_max, &threads_max], &load)
+    }
+
+    /// As in the kubelet, the lower of the kernel's two limits applies.
+    fn parse(limits: [&str; 2], load: &str) -> Option<Self> {
+        let limit = limits.into_iter().filter_map(|text| text.trim().parse::<i64>().ok()).min()?;
+        // The fourth field of `/proc/loadavg` is `RUNNABLE/TOTAL`, counting processes and threads.
+        let (_, total) = load.split_whitespace().nth(3)?.split_once('/')?;
+        Some(Self { limit, used: total.parse().ok()? })
     }
 }
 
@@ -111,6 +137,14 @@ mod tests {
     fn memory_is_read_in_bytes() {
         assert_eq!(parse_total_memory("MemTotal:       16384 kB\nMemFree: 1 kB\n"), 16 << 20);
         assert_eq!(parse_total_memory(""), 0);
+    }
+
+    #[test]
+    fn the_lower_pid_limit_applies() {
+        let load = "0.10 0.20 0.30 2/150 999\n";
+        assert_eq!(PidStats::parse(["32768\n", "7000\n"], load), Some(PidStats { limit: 7000, used: 150 }));
+        assert_eq!(PidStats::parse(["32768\n", ""], load), Some(PidStats { limit: 32768, used: 150 }));
+        assert_eq!(PidStats::parse(["", ""], load), None);
     }
 
     #[test]

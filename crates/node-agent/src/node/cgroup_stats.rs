@@ -1,4 +1,4 @@
-//! Reads cAdvisor's metrics from a container's cgroup. Supports cgroup v1 and v2.
+//! Reads cAdvisor's metrics and the summary's statistics from a cgroup. Supports cgroup v1 and v2.
 
 use super::exposition::{ContainerSample, Metric};
 use crate::cgroup::{CPU_PERIOD, Cgroups};
@@ -210,6 +210,36 @@ pub(super) fn read_cgroup(cgroups: &Cgroups, cgroup: &str) -> Vec<ContainerSampl
     samples
 }
 
+/// Returns a cgroup's total CPU time in nanoseconds.
+pub(super) fn read_cpu_nanos(cgroups: &Cgroups, cgroup: &str) -> Option<u64> {
+    let files = CgroupFiles { cgroups, cgroup };
+    let seconds =
+        files.read_value(("cpu.stat", "usage_usec", MICROS_PER_SECOND), ("cpuacct.usage", "", NANOS_PER_SECOND))?;
+    Some((seconds * NANOS_PER_SECOND).round() as u64)
+}
+
+/// Returns a cgroup's memory statistics under their names in `/stats/summary`. Values that the kernel does not provide
+/// are omitted.
+pub(super) fn read_memory(cgroups: &Cgroups, cgroup: &str) -> Vec<(&'static str, i64)> {
+    let stat = CgroupFiles { cgroups, cgroup }.read("memory.stat").unwrap_or_default();
+    let counter = |v2_key: &str, v1_key: &str| {
+        let key = if cgroups.is_version_2() { v2_key } else { v1_key };
+        stat.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix(' ')?.parse::<i64>().ok())
+    };
+    let usage = cgroups.memory_usage(cgroup);
+    let working_set = usage.map(|usage| (usage - counter("inactive_file", "total_inactive_file").unwrap_or(0)).max(0));
+    let available = cgroups.memory_limit(cgroup).zip(working_set).map(|(limit, used)| (limit - used).max(0));
+    let values = [
+        ("availableBytes", available),
+        ("usageBytes", usage),
+        ("workingSetBytes", working_set),
+        ("rssBytes", counter("anon", "total_rss")),
+        ("pageFaults", counter("pgfault", "total_pgfault")),
+        ("majorPageFaults", counter("pgmajfault", "total_pgmajfault")),
+    ];
+    values.into_iter().filter_map(|(field, value)| Some((field, value?))).collect()
+}
+
 /// The files of a cgroup.
 struct CgroupFiles<'a> {
     cgroups: &'a Cgroups,
@@ -267,14 +297,19 @@ fn device_path(devices_dir: &Path, number: &str) -> String {
 mod tests {
     use super::*;
 
-    /// Writes a cgroup's files and returns its samples as text. The metric names omit the `container_` prefix.
-    fn samples(files: &[(&str, &str)]) -> Vec<String> {
+    fn write_files(files: &[(&str, &str)]) -> tempfile::TempDir {
         let mount = tempfile::tempdir().unwrap();
         for (file, text) in files {
             let path = mount.path().join(file);
             std::fs::create_dir_all(path.parent().unwrap()).unwrap();
             std::fs::write(path, text).unwrap();
         }
+        mount
+    }
+
+    /// Writes a cgroup's files and returns its samples as text. The metric names omit the `container_` prefix.
+    fn samples(files: &[(&str, &str)]) -> Vec<String> {
+        let mount = write_files(files);
         let cgroups = Cgroups::with_mount(mount.path(), "x");
         let text = |sample: ContainerSample| {
             let labels = sample.labels.into_iter().map(|(name, value)| format!("{name}={value}"));
@@ -333,6 +368,28 @@ mod tests {
         assert_eq!(samples(&v2), expected);
         assert_eq!(samples(&v1), expected);
         assert!(samples(&[("cgroup.controllers", "")]).is_empty(), "the container has ended");
+    }
+
+    #[test]
+    fn the_working_set_excludes_inactive_files() {
+        let v2 = [
+            ("cgroup.controllers", "cpu memory"),
+            ("p/cpu.stat", "usage_usec 1500000\n"),
+            ("p/memory.current", "900\n"),
+            ("p/memory.stat", "anon_thp 1\nanon 300\ninactive_file 400\n"),
+        ];
+        let v1 = [
+            ("all/cgroup.procs", ""),
+            ("all/p/cpuacct.usage", "1500000000\n"),
+            ("all/p/memory.usage_in_bytes", "900\n"),
+            ("all/p/memory.stat", "inactive_file 1\ntotal_rss 300\ntotal_inactive_file 400\n"),
+        ];
+        for files in [v2, v1] {
+            let mount = write_files(&files);
+            let cgroups = Cgroups::with_mount(mount.path(), "x");
+            assert_eq!(read_cpu_nanos(&cgroups, "/p"), Some(1_500_000_000));
+            assert_eq!(read_memory(&cgroups, "/p"), [("usageBytes", 900), ("workingSetBytes", 500), ("rssBytes", 300)]);
+        }
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! Renders the kubelet's resource metrics and cAdvisor's metrics in the Prometheus text format.
 
-use super::sandboxes::SandboxUsage;
+use super::sandboxes::{SandboxUsage, parse_interfaces};
 use super::stats::NodeUsage;
 use crate::runtime::{CONTAINER_NAME, POD_NAME, POD_NAMESPACE};
 use jiff::Timestamp;
@@ -11,8 +11,6 @@ use std::collections::{BTreeMap, HashMap};
 pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 const NANOS_PER_SECOND: f64 = 1e9;
-/// The prefixes of network interfaces that cAdvisor ignores.
-const IGNORED_INTERFACES: [&str; 4] = ["lo", "veth", "docker", "nerdctl"];
 
 /// A metric's name, type and help text.
 pub(super) type Metric = (&'static str, &'static str, &'static str);
@@ -258,15 +256,10 @@ fn add_container(
 fn add_network(out: &mut Exposition, sandbox: &SandboxUsage, now: Timestamp) {
     let names = ["", &sandbox.namespace, &sandbox.pod];
     let labels = cadvisor_labels(&sandbox.cgroup, &sandbox.image, &sandbox.id, names);
-    for (interface, counters) in sandbox.net_dev.lines().filter_map(|line| line.split_once(':')) {
-        let interface = interface.trim();
-        if IGNORED_INTERFACES.iter().any(|prefix| interface.starts_with(prefix)) {
-            continue;
-        }
-        let counters: Vec<f64> = counters.split_whitespace().filter_map(|c| c.parse().ok()).collect();
+    for (interface, counters) in parse_interfaces(&sandbox.net_dev) {
         for (column, metric) in cadvisor::NETWORK {
             if let Some(count) = counters.get(column) {
-                out.add(metric, &with_label(&labels, "interface", interface), *count, Some(now));
+                out.add(metric, &with_label(&labels, "interface", interface), *count as f64, Some(now));
             }
         }
     }
@@ -379,6 +372,7 @@ resource_scrape_error 0
             id: "s1".into(),
             namespace: "ns".into(),
             pod: "web-0".into(),
+            pod_uid: "u".into(),
             image: "pause:3".into(),
             cgroup: "/kubepods/podu/s1".into(),
             net_dev: "Inter-| Receive | Transmit\n face |bytes |bytes\n    lo: 9 9 9 9 0 0 0 0 9 9 9 9 0 0 0 0\n  \

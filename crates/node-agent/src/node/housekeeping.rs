@@ -1,6 +1,7 @@
 //! Periodic maintenance of the node: eviction under node pressure, image garbage collection and log rotation.
 
-use super::capacity::FsStats;
+use super::capacity::{FsStats, PidStats};
+use super::disk_usage::{VOLUME_DIRS, directory_usage};
 use super::pressure::{
     self, EvictionCandidate, Pressure, PressureHistory, Shortage, Signal, SignalObservation, Thresholds,
 };
@@ -22,7 +23,7 @@ use kybern_api::environment::Clock;
 use kybern_client::informer::Informer;
 use kybern_json::Value;
 use kybern_wire::cri as pb;
-use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -345,14 +346,9 @@ fn observe_signals(data_dir: &Path) -> BTreeMap<Signal, SignalObservation> {
             observations.extend([(Signal::NodeFsInodes, inodes), (Signal::ImageFsInodes, inodes)]);
         }
     }
-    let read_number = |path: &str| std::fs::read_to_string(path).ok().and_then(|t| t.trim().parse::<i64>().ok());
-    // The fourth field of `/proc/loadavg` is `RUNNABLE/TOTAL`, counting processes and threads.
-    let task_count = std::fs::read_to_string("/proc/loadavg").ok().and_then(|t| {
-        let (_, total) = t.split_whitespace().nth(3)?.split_once('/')?;
-        total.parse::<i64>().ok()
-    });
-    if let (Some(limit), Some(task_count)) = (read_number("/proc/sys/kernel/pid_max"), task_count) {
-        observations.insert(Signal::Pids, SignalObservation { available: limit - task_count, capacity: limit });
+    if let Some(pids) = PidStats::read() {
+        observations
+            .insert(Signal::Pids, SignalObservation { available: pids.limit - pids.used, capacity: pids.limit });
     }
     observations
 }
@@ -374,42 +370,12 @@ fn disk_usage(paths: &Paths, pod: &Pod, pod_summary: &Value) -> DiskUsage {
                 .insert(volume.name.clone(), directory_size(&paths.pod(uid).join("volumes").join(&volume.name)));
         }
     }
-    // `volumes` was counted above, and `sub-paths` only contains bind mounts of paths inside volumes.
-    used.files = directory_size_without(&paths.pod(uid), &["volumes", "sub-paths"]);
+    used.files = directory_usage(&paths.pod(uid), VOLUME_DIRS).bytes;
     used
 }
 
 fn directory_size(dir: &Path) -> i64 {
-    directory_size_without(dir, &[])
-}
-
-/// Returns the bytes on disk below a directory, skipping its `excluded` entries. As in the kubelet, symbolic links are
-/// not followed, other file systems are not counted, and hard-linked files are counted once. Files that disappear
-/// during the walk are ignored.
-fn directory_size_without(dir: &Path, excluded: &[&str]) -> i64 {
-    use std::os::unix::fs::MetadataExt;
-    /// The unit of `st_blocks`.
-    const BLOCK_SIZE: u64 = 512;
-    let Ok(device) = std::fs::metadata(dir).map(|metadata| metadata.dev()) else { return 0 };
-    let (mut total, mut pending_dirs, mut seen_inodes) = (0u64, vec![dir.to_path_buf()], HashSet::new());
-    while let Some(current) = pending_dirs.pop() {
-        for entry in std::fs::read_dir(&current).into_iter().flatten().flatten() {
-            // Skip excluded entries before calling `stat`, which blocks on a mount whose file server is unresponsive.
-            if current == dir && excluded.iter().any(|name| entry.file_name() == *name) {
-                continue;
-            }
-            let Ok(metadata) = entry.metadata() else { continue };
-            let is_hard_linked = !metadata.is_dir() && metadata.nlink() > 1;
-            if metadata.dev() != device || (is_hard_linked && !seen_inodes.insert(metadata.ino())) {
-                continue;
-            }
-            total += metadata.blocks() * BLOCK_SIZE;
-            if metadata.is_dir() {
-                pending_dirs.push(entry.path());
-            }
-        }
-    }
-    i64::try_from(total).unwrap_or(i64::MAX)
+    directory_usage(dir, &[]).bytes
 }
 
 #[cfg(test)]
@@ -436,7 +402,7 @@ mod tests {
         std::os::unix::fs::symlink(other.path(), dir.path().join("link")).unwrap();
         let size = directory_size(dir.path());
         assert!((100_000..300_000).contains(&size), "{size}");
-        assert!(directory_size_without(dir.path(), &["x", "sub"]) < 50_000, "the excluded directory does not count");
+        assert!(directory_usage(dir.path(), &["x", "sub"]).bytes < 50_000, "the excluded directory does not count");
         assert_eq!(directory_size(&dir.path().join("none")), 0);
         std::fs::hard_link(dir.path().join("sub/f"), dir.path().join("same")).unwrap();
         assert!(directory_size(dir.path()) < size + 50_000, "a file with two names counts once");
@@ -542,7 +508,13 @@ mod tests {
             runtime: runtime.clone(),
             manages_runtime: false,
             cgroups: Cgroups::new("/kybern-test/none").without_hierarchies(),
-            stats: Arc::new(StatsProvider::new("n1", runtime, clock.clone(), dir.path().to_owned())),
+            stats: Arc::new(StatsProvider::new(
+                "n1",
+                runtime,
+                clock.clone(),
+                Paths::new(dir.path(), dir.path()),
+                "/none",
+            )),
             clock,
             pods: Informer::start(api, pods, Selection::default(), None, CancellationToken::new()),
             commands: mpsc::channel(1).0,

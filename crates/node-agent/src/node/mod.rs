@@ -4,6 +4,7 @@ pub mod capacity;
 pub mod certificate;
 mod cgroup_stats;
 pub mod conditions;
+mod disk_usage;
 pub mod events;
 pub mod exposition;
 pub mod housekeeping;

@@ -2,12 +2,15 @@
 
 use crate::error::{Error, Result};
 use crate::pods::lookup::netns_path;
-use crate::runtime::{POD_NAME, POD_NAMESPACE, Runtime};
+use crate::runtime::{POD_NAME, POD_NAMESPACE, POD_UID, Runtime};
 use futures::future::try_join_all;
 use kybern_api::error::Status;
 use kybern_json::Value;
 use kybern_node_network::net::netns;
 use kybern_wire::cri as pb;
+
+/// The prefixes of network interfaces that cAdvisor ignores.
+const IGNORED_INTERFACES: [&str; 4] = ["lo", "veth", "docker", "nerdctl"];
 
 /// A running sandbox, with its cgroup path and network counters.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -18,6 +21,8 @@ pub struct SandboxUsage {
     pub namespace: String,
     /// The pod's name.
     pub pod: String,
+    /// The pod's UID.
+    pub pod_uid: String,
     /// The sandbox's image. Empty if the runtime does not report it.
     pub image: String,
     /// The path of the sandbox's cgroup. Empty if the sandbox has no process.
@@ -31,6 +36,15 @@ impl SandboxUsage {
     pub fn container_cgroup(&self, container: &str) -> String {
         self.cgroup.replace(&self.id, container)
     }
+}
+
+/// Parses the content of `/proc/net/dev`. Returns the name and the counters of each interface that cAdvisor reports.
+pub(super) fn parse_interfaces(net_dev: &str) -> Vec<(&str, Vec<u64>)> {
+    let lines = net_dev.lines().filter_map(|line| line.trim_start().split_once(':'));
+    lines
+        .filter(|(name, _)| !IGNORED_INTERFACES.iter().any(|prefix| name.starts_with(prefix)))
+        .map(|(name, counters)| (name, counters.split_whitespace().filter_map(|c| c.parse().ok()).collect()))
+        .collect()
 }
 
 /// Returns the running sandboxes.
@@ -68,6 +82,7 @@ fn read_sandbox(sandbox: pb::PodSandbox, info: &Value) -> SandboxUsage {
     SandboxUsage {
         namespace: label(POD_NAMESPACE),
         pod: label(POD_NAME),
+        pod_uid: label(POD_UID),
         image: info["image"].as_str().unwrap_or_default().to_owned(),
         cgroup: find_cgroup(&cgroups.unwrap_or_default(), &sandbox.id).to_owned(),
         net_dev: net_dev.unwrap_or_default(),

@@ -3,12 +3,18 @@
 //! CPU usage is reported as a rate, which needs two samples. The last sample for each container is kept, and a new rate
 //! is computed once that sample is old enough. For a new container, the rate is the average over its whole lifetime.
 
+mod storage;
+mod summary;
+
+use super::capacity::FsStats;
 use super::cgroup_stats::read_cgroup;
+use super::disk_usage::UsageCache;
 use super::exposition::{self, CgroupSamples};
 use super::kubelet_metrics;
 use super::operation_metrics::write_operation_metrics;
 use super::sandboxes::{SandboxUsage, read_sandboxes};
 use crate::cgroup::Cgroups;
+use crate::config::Paths;
 use crate::error::Result;
 use crate::runtime::{CONTAINER_NAME, POD_NAME, POD_NAMESPACE, POD_UID, Runtime};
 use jiff::Timestamp;
@@ -18,13 +24,13 @@ use kybern_json::{Value, json};
 use kybern_wire::cri as pb;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashMap, HashSet};
-use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 /// The shortest time between two samples that gives a meaningful rate.
 const MIN_WINDOW_NANOS: i128 = 2_000_000_000;
-/// The key for the node's own sample in `StatsProvider::samples`. The other keys are container IDs.
-const NODE_KEY: &str = "";
+/// The key for the node's own sample in `StatsProvider::samples`, and the prefix of the keys for system containers. The
+/// other keys are container IDs.
+const NODE_KEY: &str = "/";
 
 /// A sample of a CPU time counter.
 #[derive(Debug, Clone, Copy)]
@@ -60,7 +66,11 @@ pub struct StatsProvider {
     node: String,
     runtime: Arc<dyn Runtime>,
     clock: Arc<dyn Clock>,
-    data_dir: PathBuf,
+    paths: Paths,
+    cgroup_root: String,
+    /// The node's cgroup tree. It is set on first use, because its layout depends on the runtime's cgroup driver.
+    cgroups: OnceLock<Cgroups>,
+    disk_usage: UsageCache,
     samples: Mutex<HashMap<String, CpuSample>>,
 }
 
@@ -84,11 +94,21 @@ fn next_sample(previous: Option<CpuSample>, now: Timestamp, cpu_nanos: u64, star
 
 impl StatsProvider {
     /// Creates the provider for a node with this runtime.
-    pub fn new(node: &str, runtime: Arc<dyn Runtime>, clock: Arc<dyn Clock>, data_dir: PathBuf) -> Self {
-        Self { node: node.into(), runtime, clock, data_dir, samples: Mutex::default() }
+    pub fn new(node: &str, runtime: Arc<dyn Runtime>, clock: Arc<dyn Clock>, paths: Paths, cgroup_root: &str) -> Self {
+        Self {
+            node: node.into(),
+            runtime,
+            clock,
+            paths,
+            cgroup_root: cgroup_root.into(),
+            cgroups: OnceLock::new(),
+            disk_usage: UsageCache::default(),
+            samples: Mutex::default(),
+        }
     }
 
-    /// Returns the response body for `/stats/summary`.
+    /// Returns the part of `/stats/summary` that evictions need: CPU, memory, the node's file system and the
+    /// containers' writable layers.
     ///
     /// # Errors
     /// When the runtime does not respond.
@@ -105,7 +125,7 @@ impl StatsProvider {
             containers.push(entry);
         }
         let ids: HashSet<&str> = running.iter().map(|(container, _)| container.id.as_str()).collect();
-        self.samples.lock().retain(|id, _| id == NODE_KEY || ids.contains(id.as_str()));
+        self.samples.lock().retain(|id, _| id.starts_with(NODE_KEY) || ids.contains(id.as_str()));
         let node = self.node_stats(now);
         let pods: Vec<Value> = pods
             .into_values()
@@ -218,7 +238,7 @@ impl StatsProvider {
         let start = now - jiff::SignedDuration::from_nanos(i64::try_from(uptime_nanos).unwrap_or(i64::MAX));
         let nano_cores = self.cpu_rate(NODE_KEY, now, cpu_nanos, start);
         let memory = MemInfo::read();
-        let disk = super::capacity::FsStats::read(&self.data_dir).unwrap_or_default();
+        let disk = FsStats::read(self.paths.data_dir()).unwrap_or_default();
         let timestamp = time::rfc3339(now);
         json!({
             "nodeName": self.node,
@@ -228,13 +248,18 @@ impl StatsProvider {
                 "time": timestamp, "availableBytes": memory.available, "usageBytes": memory.total - memory.free,
                 "workingSetBytes": memory.total - memory.available,
             },
-            "fs": {
-                "time": timestamp, "availableBytes": disk.free, "capacityBytes": disk.size,
-                "usedBytes": disk.size - disk.free, "inodesFree": disk.free_inodes, "inodes": disk.inodes,
-                "inodesUsed": disk.inodes - disk.free_inodes,
-            },
+            "fs": fs_stats(disk, now),
         })
     }
+}
+
+/// Returns a file system's statistics in the format of the summary.
+fn fs_stats(disk: FsStats, measured_at: Timestamp) -> Value {
+    json!({
+        "time": time::rfc3339(measured_at), "availableBytes": disk.free, "capacityBytes": disk.size,
+        "usedBytes": disk.used, "inodesFree": disk.free_inodes, "inodes": disk.inodes,
+        "inodesUsed": disk.inodes - disk.free_inodes,
+    })
 }
 
 /// Reads the metric samples from each container's cgroup.
@@ -353,7 +378,8 @@ mod tests {
         fake.start_container(&id).await.unwrap();
         fake.state.lock().usage = 4096;
         let clock = Arc::new(kybern_api::environment::FixedClock::new(at(1000)));
-        let stats = StatsProvider::new("n1", fake.clone(), clock, "/".into());
+        let root = std::path::Path::new("/");
+        let stats = StatsProvider::new("n1", fake.clone(), clock, Paths::new(root, root), "/none");
         let summary = stats.summary().await.unwrap();
         assert_eq!(summary["pods"][0]["podRef"]["name"], "p");
         assert_eq!(summary["pods"][0]["containers"][0]["name"], "c");

@@ -337,10 +337,10 @@ impl Runtime for CriClient {
             _ => Ok(()),
         }
     }
-    async fn image_disk_usage(&self) -> Result<u64> {
+    async fn image_filesystem(&self) -> Result<pb::FilesystemUsage> {
         let request = pb::ImageFsInfoRequest {};
         let response = with_timeout(CALL_TIMEOUT, "ImageFsInfo", self.images.clone().image_fs_info(request)).await?;
-        Ok(response.image_filesystems.iter().filter_map(|f| f.used_bytes.as_ref()).map(|b| b.value).sum())
+        Ok(response.image_filesystems.into_iter().next().unwrap_or_default())
     }
 }
 

@@ -329,7 +329,8 @@ impl Runtime for FakeRuntime {
         self.record_call("RemoveImage", reference)?.images.remove(reference);
         Ok(())
     }
-    async fn image_disk_usage(&self) -> Result<u64> {
-        Ok(0)
+    async fn image_filesystem(&self) -> Result<pb::FilesystemUsage> {
+        let used_bytes = Some(pb::UInt64Value { value: self.state.lock().usage });
+        Ok(pb::FilesystemUsage { used_bytes, ..Default::default() })
     }
 }

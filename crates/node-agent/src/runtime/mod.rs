@@ -88,6 +88,6 @@ pub trait Runtime: Send + Sync + 'static {
     async fn pull_image(&self, reference: &str, auth: Option<pb::AuthConfig>) -> Result<String>;
     /// Removes an image. Idempotent.
     async fn remove_image(&self, reference: &str) -> Result<()>;
-    /// Returns the disk usage of images in bytes.
-    async fn image_disk_usage(&self) -> Result<u64>;
+    /// Returns the file system that holds the images, and the space that they use on it.
+    async fn image_filesystem(&self) -> Result<pb::FilesystemUsage>;
 }

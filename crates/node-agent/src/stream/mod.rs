@@ -193,6 +193,16 @@ impl StreamHandlers {
     }
 }
 
+/// Returns the response body for `/stats/summary`.
+async fn stats_summary(handlers: &StreamHandlers, query: &str) -> crate::error::Result<kybern_json::Value> {
+    if form_urlencoded::parse(query.as_bytes()).any(|(name, value)| name == "only_cpu_and_memory" && value == "true") {
+        return handlers.stats.cpu_and_memory_summary().await;
+    }
+    let mut summary = handlers.stats.full_summary(handlers.containers.pods()).await?;
+    handlers.volumes.add_to_summary(&mut summary).await;
+    Ok(summary)
+}
+
 async fn handle_host_request(handlers: &StreamHandlers, request: &Http) -> Result<Bytes, Status> {
     let host_handler = handlers.host_handler.as_ref();
     let host_handler = host_handler
@@ -228,11 +238,8 @@ async fn serve_http(handlers: &StreamHandlers, request: &Http, pending_channel: 
             Ok(list) => ("application/json", list.into()),
             Err(e) => return pending_channel.reject(&Status::internal(e.to_string())),
         },
-        "/stats/summary" => match handlers.stats.summary().await {
-            Ok(mut summary) => {
-                handlers.volumes.add_to_summary(&mut summary).await;
-                ("application/json", summary.to_string().into())
-            }
+        "/stats/summary" => match stats_summary(handlers, query).await {
+            Ok(summary) => ("application/json", summary.to_string().into()),
             Err(e) => return pending_channel.reject(&Status::internal(e.to_string())),
         },
         _ if path == "/logs" || path.starts_with("/logs/") => {

@@ -66,7 +66,7 @@ pub(crate) fn handlers(log: PathBuf) -> (Arc<StreamHandlers>, Arc<SingleContaine
     let clock = Arc::new(FixedClock::new(NOW.parse().expect("time")));
     let writer = Writer::new(Arc::new(MemoryApi::default()), "test", 0);
     let runtime: Arc<dyn crate::runtime::Runtime> = Arc::new(FakeRuntime::default());
-    let stats = Arc::new(crate::node::stats::StatsProvider::new("n1", runtime.clone(), clock.clone(), "/".into()));
+    let stats = Arc::new(StatsProvider::new("n1", runtime.clone(), clock.clone(), paths.clone(), "/none"));
     let net_check = NetCheck::new(NetCheckConfig {
         node: "n1".into(),
         address: [10, 0, 0, 2].into(),

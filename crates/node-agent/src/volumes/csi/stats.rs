@@ -73,12 +73,13 @@ struct UsageQuery {
 }
 
 impl CsiVolumes {
-    /// Adds the usage of each pod's volumes to the kubelet's `/stats/summary`.
+    /// Adds the usage of each pod's CSI volumes to the volumes in the kubelet's `/stats/summary`.
     pub async fn add_to_summary(&self, summary: &mut Value) {
         let volumes = self.usage().await;
         for pod in summary["pods"].as_array_mut().into_iter().flatten() {
             let pod_volumes = volumes.iter().filter(|v| pod["podRef"]["uid"] == v.pod_uid.as_str());
-            let pod_volumes: Vec<Value> = pod_volumes.map(VolumeUsage::to_summary).collect();
+            let other_volumes = pod["volume"].as_array().into_iter().flatten().cloned();
+            let pod_volumes: Vec<Value> = pod_volumes.map(VolumeUsage::to_summary).chain(other_volumes).collect();
             if !pod_volumes.is_empty() {
                 pod["volume"] = pod_volumes.into();
             }

@@ -1,0 +1,335 @@
+//! The responses for `/stats/summary`, in the format of `k8s.io/kubelet/pkg/apis/stats/v1alpha1`.
+
+use super::storage::PodStorage;
+use super::{NODE_KEY, StatsProvider, fs_stats};
+use crate::cgroup::{Cgroups, QosClass};
+use crate::error::{Error, Result};
+use crate::node::capacity::{FsStats, PidStats};
+use crate::node::cgroup_stats::{read_cpu_nanos, read_memory};
+use crate::node::sandboxes::{parse_interfaces, read_sandboxes};
+use crate::pods::{resources, spec};
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Pod;
+use kybern_api::error::Status;
+use kybern_api::meta::time;
+use kybern_api::object::Object;
+use kybern_json::{Value, json};
+use kybern_wire::cri as pb;
+use std::collections::HashMap;
+use std::path::Path;
+
+/// The interface whose counters the kubelet repeats at the top level of the network statistics.
+const DEFAULT_INTERFACE: &str = "eth0";
+/// The fields of an interface, with their columns in `/proc/net/dev`.
+const INTERFACE_FIELDS: [(&str, usize); 4] = [("rxBytes", 0), ("rxErrors", 2), ("txBytes", 8), ("txErrors", 10)];
+
+/// The usage of a cgroup that is reported as a system container.
+struct SystemContainer {
+    name: &'static str,
+    start: Timestamp,
+    cpu_nanos: u64,
+    memory: Vec<(&'static str, i64)>,
+}
+
+/// A pod, and the number of processes in its cgroup.
+struct PodDetails {
+    pod: Pod,
+    process_count: usize,
+}
+
+impl StatsProvider {
+    /// Returns the response body for `/stats/summary?only_cpu_and_memory=true`.
+    ///
+    /// # Errors
+    /// When the runtime does not respond.
+    pub async fn cpu_and_memory_summary(&self) -> Result<Value> {
+        let mut summary = self.summary().await?;
+        self.add_cgroup_usage(&mut summary["node"]).await?;
+        remove_field(&mut summary["node"], "fs");
+        for pod in items(&mut summary["pods"]) {
+            remove_field(pod, "ephemeral-storage");
+            items(&mut pod["containers"]).for_each(|container| remove_field(container, "rootfs"));
+        }
+        Ok(summary)
+    }
+
+    /// Returns the response body for `/stats/summary`, without CSI volumes. `pods` are the node's pods in the API.
+    ///
+    /// # Errors
+    /// When the runtime does not respond.
+    pub async fn full_summary(&self, pods: Vec<Object>) -> Result<Value> {
+        let (mut summary, sandboxes, images) =
+            tokio::try_join!(self.summary(), read_sandboxes(&*self.runtime), self.runtime.image_filesystem())?;
+        self.add_cgroup_usage(&mut summary["node"]).await?;
+        let (now, cgroups) = (self.clock.now(), self.node_cgroups().await?);
+        let details = run_blocking(move || read_pod_details(&pods, &cgroups)).await?;
+        let image_fs = image_fs_stats(&images, self.paths.data_dir(), now);
+        add_machine_stats(&mut summary["node"], &image_fs, now);
+        let mut storage = Vec::new();
+        for entry in items(&mut summary["pods"]) {
+            let uid = entry["podRef"]["uid"].as_str().unwrap_or_default().to_owned();
+            if let Some(sandbox) = sandboxes.iter().find(|s| s.pod_uid == uid && !s.net_dev.is_empty()) {
+                entry["network"] = network_stats(&sandbox.net_dev, now);
+            }
+            let pod_details = details.get(&uid);
+            if let Some(pod_details) = pod_details {
+                entry["process_stats"] = json!({ "process_count": pod_details.process_count });
+            }
+            // Writable layers are on the same file system as the images.
+            for container in items(&mut entry["containers"]) {
+                for field in ["availableBytes", "capacityBytes", "inodes", "inodesFree"] {
+                    container["rootfs"][field] = image_fs[field].clone();
+                }
+            }
+            storage.push(PodStorage::new(&self.paths, entry, pod_details.map(|d| &d.pod)));
+        }
+        let dirs = storage.iter().flat_map(PodStorage::directories).collect();
+        let measurements = self.disk_usage.get(dirs, now).await;
+        for (entry, pod_storage) in items(&mut summary["pods"]).zip(&storage) {
+            pod_storage.add_to_entry(entry, &measurements);
+        }
+        Ok(summary)
+    }
+
+    async fn node_cgroups(&self) -> Result<Cgroups> {
+        if let Some(cgroups) = self.cgroups.get() {
+            return Ok(cgroups.clone());
+        }
+        let driver = self.runtime.cgroup_driver().await?;
+        Ok(self.cgroups.get_or_init(|| Cgroups::new(&self.cgroup_root).with_driver(driver)).clone())
+    }
+
+    /// Adds the system containers to the node's entry, and the memory statistics that only the root cgroup has.
+    async fn add_cgroup_usage(&self, node: &mut Value) -> Result<()> {
+        let cgroups = self.node_cgroups().await?;
+        let (containers, memory) =
+            run_blocking(move || (read_system_containers(&cgroups), read_memory(&cgroups, "/"))).await?;
+        for (field, value) in memory {
+            if node["memory"].get(field).is_none() {
+                node["memory"][field] = value.into();
+            }
+        }
+        let now = self.clock.now();
+        // The first CPU rate is the average since boot, because the kernel may renew the times of a cgroup's files.
+        let boot = node["startTime"].as_str().and_then(|text| text.parse::<Timestamp>().ok()).unwrap_or(now);
+        let entries: Vec<Value> = containers.iter().map(|c| self.system_container_stats(c, boot, now)).collect();
+        if !entries.is_empty() {
+            node["systemContainers"] = entries.into();
+        }
+        Ok(())
+    }
+
+    fn system_container_stats(&self, container: &SystemContainer, boot: Timestamp, now: Timestamp) -> Value {
+        let nano_cores = self.cpu_rate(&format!("{NODE_KEY}{}", container.name), now, container.cpu_nanos, boot);
+        let timestamp = time::rfc3339(now);
+        let mut memory = json!({ "time": timestamp });
+        for &(field, value) in &container.memory {
+            memory[field] = value.into();
+        }
+        json!({
+            "name": container.name, "startTime": time::rfc3339(container.start), "memory": memory,
+            "cpu": { "time": timestamp, "usageNanoCores": nano_cores, "usageCoreNanoSeconds": container.cpu_nanos },
+        })
+    }
+}
+
+async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T> {
+    tokio::task::spawn_blocking(work).await.map_err(|e| Error::Api(Status::internal(e.to_string())))
+}
+
+fn items(list: &mut Value) -> impl Iterator<Item = &mut Value> {
+    list.as_array_mut().into_iter().flatten()
+}
+
+fn remove_field(entry: &mut Value, field: &str) {
+    if let Some(fields) = entry.as_object_mut() {
+        fields.remove(field);
+    }
+}
+
+/// Reads the usage of the agent's cgroup and of the cgroup that contains all pods. The kubelet reports a third system
+/// container, `runtime`, only if it is started with `--runtime-cgroups`.
+fn read_system_containers(cgroups: &Cgroups) -> Vec<SystemContainer> {
+    let read = |name: &'static str, cpu_cgroup: &str, memory_cgroup: &str| {
+        Some(SystemContainer {
+            name,
+            start: cgroups.creation_time(memory_cgroup)?,
+            cpu_nanos: read_cpu_nanos(cgroups, cpu_cgroup)?,
+            memory: read_memory(cgroups, memory_cgroup),
+        })
+    };
+    let own_cgroups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
+    let agent = controller_cgroup(&own_cgroups, "cpuacct").zip(controller_cgroup(&own_cgroups, "memory"));
+    // Guaranteed pods are directly below the cgroup of all pods.
+    let pods = cgroups.qos_cgroup(QosClass::Guaranteed);
+    agent.and_then(|(cpu, memory)| read("kubelet", cpu, memory)).into_iter().chain(read("pods", &pods, &pods)).collect()
+}
+
+/// Searches the content of `/proc/PID/cgroup` for the path in a cgroup v1 controller's hierarchy, or else for the
+/// cgroup v2 path.
+fn controller_cgroup<'a>(cgroups: &'a str, controller: &str) -> Option<&'a str> {
+    let find = |name: &str| {
+        let mut lines = cgroups.lines().filter_map(|line| line.split_once(':')?.1.split_once(':'));
+        lines.find(|(controllers, _)| controllers.split(',').any(|c| c == name)).map(|(_, path)| path)
+    };
+    find(controller).or_else(|| find(""))
+}
+
+/// Returns the details of each pod by its UID in the runtime, which differs from the UID of a mirror pod.
+fn read_pod_details(pods: &[Object], cgroups: &Cgroups) -> HashMap<String, PodDetails> {
+    let read = |object: &Object| {
+        let pod = object.deserialize::<Pod>().ok()?;
+        let uid = spec::static_uid(&pod).or(pod.metadata.uid.as_deref())?.to_owned();
+        let process_count = cgroups.processes_in(&cgroups.pod_cgroup(resources::qos_class(&pod), &uid)).len();
+        Some((uid, PodDetails { pod, process_count }))
+    };
+    pods.iter().filter_map(read).collect()
+}
+
+/// Returns the statistics of the image file system. If the agent cannot access the runtime's directory, the size and
+/// the free space are those of the data directory.
+fn image_fs_stats(images: &pb::FilesystemUsage, data_dir: &Path, now: Timestamp) -> Value {
+    let disk = images.fs_id.as_ref().and_then(|id| FsStats::read(Path::new(&id.mountpoint)).ok());
+    let mut stats = fs_stats(disk.or_else(|| FsStats::read(data_dir).ok()).unwrap_or_default(), now);
+    for (field, amount) in [("usedBytes", &images.used_bytes), ("inodesUsed", &images.inodes_used)] {
+        stats[field] = amount.as_ref().map_or(0, |amount| amount.value).into();
+    }
+    stats
+}
+
+/// Adds the runtime's file systems, the network traffic and the process IDs to the node's entry.
+fn add_machine_stats(node: &mut Value, image_fs: &Value, now: Timestamp) {
+    node["runtime"] = json!({ "imageFs": image_fs, "containerFs": image_fs });
+    if let Ok(net_dev) = std::fs::read_to_string("/proc/thread-self/net/dev") {
+        node["network"] = network_stats(&net_dev, now);
+    }
+    if let Some(pids) = PidStats::read() {
+        node["rlimit"] = json!({ "time": time::rfc3339(now), "maxpid": pids.limit, "curproc": pids.used });
+    }
+}
+
+/// Converts the content of `/proc/net/dev` to the summary's network statistics.
+fn network_stats(net_dev: &str, now: Timestamp) -> Value {
+    let mut interfaces = Vec::new();
+    for (name, counters) in parse_interfaces(net_dev) {
+        let mut interface = json!({ "name": name });
+        for (field, column) in INTERFACE_FIELDS {
+            interface[field] = counters.get(column).copied().unwrap_or(0).into();
+        }
+        interfaces.push(interface);
+    }
+    let default_interface = interfaces.iter().find(|interface| interface["name"] == DEFAULT_INTERFACE);
+    let mut stats = default_interface.cloned().unwrap_or_else(|| json!({ "name": "" }));
+    stats["time"] = json!(time::rfc3339(now));
+    if !interfaces.is_empty() {
+        stats["interfaces"] = interfaces.into();
+    }
+    stats
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::Paths;
+    use crate::runtime::fake::FakeRuntime;
+    use crate::runtime::{CONTAINER_NAME, POD_NAME, POD_NAMESPACE, POD_UID, Runtime};
+    use kybern_api::environment::FixedClock;
+    use std::sync::Arc;
+
+    fn write(path: &Path, content: &str) {
+        std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+        std::fs::write(path, content).unwrap();
+    }
+
+    /// Returns the provider for a node that runs the pod `ns/p` with two processes and the container `c`.
+    async fn provider(dir: &Path) -> StatsProvider {
+        let fake = Arc::new(FakeRuntime::default());
+        let labels = [(POD_NAMESPACE, "ns"), (POD_NAME, "p"), (POD_UID, "u"), (CONTAINER_NAME, "c")];
+        let labels = labels.map(|(k, v)| (k.to_owned(), v.to_owned())).into();
+        let config = pb::ContainerConfig { labels, ..Default::default() };
+        let id = fake.create_container("s", config, pb::PodSandboxConfig::default()).await.unwrap();
+        fake.start_container(&id).await.unwrap();
+        fake.state.lock().usage = 4096;
+        let mount = dir.join("cgroup");
+        for (file, content) in [
+            ("cgroup.controllers", ""),
+            ("test/kubepods/cgroup.procs", ""),
+            ("test/kubepods/cpu.stat", "usage_usec 2000000\n"),
+            ("test/kubepods/memory.current", "8192\n"),
+            ("test/kubepods/besteffort/podu/c/cgroup.procs", "7\n8\n"),
+        ] {
+            write(&mount.join(file), content);
+        }
+        let clock = Arc::new(FixedClock::new(Timestamp::UNIX_EPOCH));
+        let stats = StatsProvider::new("n1", fake, clock, Paths::new(dir, dir), "/test");
+        stats.cgroups.set(Cgroups::with_mount(&mount, "/test")).unwrap();
+        stats
+    }
+
+    /// The clock is paused so that the measurements cannot time out.
+    #[tokio::test(start_paused = true)]
+    async fn the_full_summary_has_storage_and_process_counts() {
+        let dir = tempfile::tempdir().unwrap();
+        let stats = provider(dir.path()).await;
+        let volumes_dir = stats.paths.pod("u").join("volumes");
+        write(&volumes_dir.join("disk/f"), "x");
+        write(&volumes_dir.join("memory/f"), "x");
+        write(&stats.paths.pod_logs("ns", "p", "u").join("c/0.log"), "x");
+        std::os::unix::fs::symlink(dir.path(), volumes_dir.join("local")).unwrap();
+        let volumes = json!([
+            {"name": "disk", "emptyDir": {}},
+            {"name": "memory", "emptyDir": {"medium": "Memory"}},
+            {"name": "host", "hostPath": {"path": "/"}},
+            {"name": "csi", "persistentVolumeClaim": {"claimName": "other"}},
+            {"name": "local", "persistentVolumeClaim": {"claimName": "data"}},
+        ]);
+        let pod = json!({
+            "apiVersion": "v1", "kind": "Pod", "metadata": {"namespace": "ns", "name": "p", "uid": "u"},
+            "spec": {"containers": [{"name": "c"}], "volumes": volumes},
+        });
+        let pod = kybern_client::codec::parse_object(pod.to_string().as_bytes()).unwrap();
+        let summary = stats.full_summary(vec![pod]).await.unwrap();
+        let (node, pod) = (&summary["node"], &summary["pods"][0]);
+        assert_eq!(node["runtime"]["imageFs"]["usedBytes"], 4096);
+        assert!(node["rlimit"]["maxpid"].is_u64() && node["network"]["time"].is_string(), "{node}");
+        assert_eq!(pod["process_stats"]["process_count"], 2);
+        assert_eq!(pod["containers"][0]["logs"]["inodesUsed"], 2);
+        assert!(pod["containers"][0]["rootfs"]["capacityBytes"].is_u64(), "{pod}");
+        let names: Vec<&str> = pod["volume"].as_array().unwrap().iter().filter_map(|v| v["name"].as_str()).collect();
+        assert_eq!(names, ["disk", "memory", "local"]);
+        assert_eq!(pod["volume"][2]["pvcRef"], json!({"name": "data", "namespace": "ns"}));
+        assert_eq!(pod["ephemeral-storage"]["inodesUsed"], 6, "2 in `disk`, 3 for logs, and the pod's directory");
+    }
+
+    #[tokio::test]
+    async fn the_short_summary_has_only_cpu_and_memory() {
+        let dir = tempfile::tempdir().unwrap();
+        let summary = provider(dir.path()).await.cpu_and_memory_summary().await.unwrap();
+        let fields = |entry: &Value| entry.as_object().unwrap().keys().cloned().collect::<Vec<_>>();
+        assert_eq!(fields(&summary["node"]), ["cpu", "memory", "nodeName", "startTime", "systemContainers"]);
+        assert_eq!(fields(&summary["pods"][0]), ["containers", "cpu", "memory", "podRef", "startTime"]);
+        assert_eq!(fields(&summary["pods"][0]["containers"][0]), ["cpu", "memory", "name", "startTime"]);
+        let all_pods = &summary["node"]["systemContainers"][0];
+        assert_eq!(all_pods["name"], "pods");
+        assert_eq!(all_pods["cpu"]["usageCoreNanoSeconds"], 2_000_000_000);
+        assert_eq!(all_pods["memory"]["workingSetBytes"], 8192);
+    }
+
+    #[test]
+    fn the_default_interface_is_repeated_at_the_top_level() {
+        let net_dev = " face |bytes\n    lo: 9 9 9 9 0 0 0 0 9 9 9\n  eth0: 1 2 3 4 0 0 0 0 5 6 7\n";
+        let mut stats = network_stats(net_dev, Timestamp::UNIX_EPOCH);
+        let eth0 = json!({"name": "eth0", "rxBytes": 1, "rxErrors": 3, "txBytes": 5, "txErrors": 7});
+        assert_eq!(stats["interfaces"], json!([eth0]));
+        remove_field(&mut stats, "interfaces");
+        remove_field(&mut stats, "time");
+        assert_eq!(stats, eth0);
+        assert_eq!(network_stats(&net_dev.replace("eth0", "ens3"), Timestamp::UNIX_EPOCH)["name"], "");
+    }
+
+    #[test]
+    fn the_agents_cgroup_is_found_with_cgroup_v1_and_v2() {
+        assert_eq!(controller_cgroup("0::/a\n", "memory"), Some("/a"));
+        assert_eq!(controller_cgroup("4:memory:/m\n2:cpu,cpuacct:/c\n0::/a\n", "cpuacct"), Some("/c"));
+    }
+}
