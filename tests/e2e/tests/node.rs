@@ -242,6 +242,19 @@ fn a_running_container_is_resized_in_place() {
         r#"[{"op":"remove","path":"/spec/containers/0/resources/limits/memory"}]"#,
     ]);
     assert!(error.contains("resource limits cannot be removed"), "{error}");
+    let wait_for_event = |reason: &str, text: &str| {
+        eventually(reason, || {
+            let selector = format!("--field-selector=reason={reason}");
+            let messages = ns.jsonpath(&["events", &selector], "{.items[*].message}")?;
+            ensure(messages.contains(text), || messages.clone())
+        });
+    };
+    wait_for_event("ResizeStarted", "Pod resize started: ");
+    wait_for_event("ResizeCompleted", "Pod resize completed: ");
+    let resources = r#"{"requests":{"memory":"4Ki"},"limits":{"memory":"4Ki"}}"#;
+    let below_usage = format!(r#"{{"spec":{{"containers":[{{"name":"main","resources":{resources}}}]}}}}"#);
+    ns.run(&["patch", "pod", "p", "--subresource", "resize", "-p", &below_usage]);
+    wait_for_event("ResizeError", "below current usage");
 }
 
 #[test]

@@ -34,27 +34,53 @@ impl PodWorker {
             self.resources.save(&self.context.paths.pod(&self.involved_object.uid))?;
             // The first allocation is not a resize.
             if old_resources.pod_allocated.is_some() {
-                self.resize.is_started = true;
-                self.context.events.normal(
-                    &self.involved_object,
-                    "ResizeStarted",
-                    resize::event_message(pod, "started"),
-                );
+                self.report_started_resize(pod);
             }
         }
+        self.report_pending_resize(pod);
         Ok(resize::with_allocated_resources(pod, &self.resources))
     }
 
-    /// Records an event once a resize has been applied to the whole pod. `pod` contains the allocated resources.
-    pub(super) fn report_completed_resize(&mut self, pod: &Pod) {
-        if !self.resize.is_started
-            || self.state.is_terminating()
-            || resize::is_in_progress(&self.resources, |name| self.is_running(name))
+    /// Records an event for a resize whose resources have just been allocated.
+    fn report_started_resize(&mut self, pod: &Pod) {
+        let generation = pod.metadata.generation.unwrap_or_default();
+        self.resize.started_generation = Some(generation);
+        self.resize.reported_error = None;
+        let message = resize::event_message(pod, "started", generation, None);
+        self.context.events.normal(&self.involved_object, "ResizeStarted", message);
+    }
+
+    /// Records an event if a resize is deferred or infeasible, once for each reason and generation. `pod` contains the
+    /// desired resources.
+    fn report_pending_resize(&mut self, pod: &Pod) {
+        let generation = pod.metadata.generation.unwrap_or_default();
+        let current = self.resize.pending.as_ref().map(|pending| (pending.reason.clone(), generation));
+        if let Some(pending) = &self.resize.pending
+            && current != self.resize.reported_pending
         {
+            let message = resize::event_message(pod, &pending.reason, generation, Some(pending.message.as_str()));
+            self.context.events.warn(&self.involved_object, &format!("Resize{}", pending.reason), message);
+        }
+        self.resize.reported_pending = current;
+    }
+
+    /// Records an event if the started resize has failed with a new error, or has been applied to the whole pod. `pod`
+    /// contains the allocated resources.
+    pub(super) fn report_resize_progress(&mut self, pod: &Pod) {
+        let Some(generation) = self.resize.started_generation else { return };
+        if self.state.is_terminating() {
             return;
         }
-        self.resize.is_started = false;
-        self.context.events.normal(&self.involved_object, "ResizeCompleted", resize::event_message(pod, "completed"));
+        if self.resize.error.is_some() && self.resize.error != self.resize.reported_error {
+            let message = resize::event_message(pod, "error", generation, self.resize.error.as_deref());
+            self.context.events.warn(&self.involved_object, "ResizeError", message);
+        }
+        self.resize.reported_error = self.resize.error.clone();
+        if !resize::is_in_progress(&self.resources, |name| self.is_running(name)) {
+            self.resize.started_generation = None;
+            let message = resize::event_message(pod, "completed", generation, None);
+            self.context.events.normal(&self.involved_object, "ResizeCompleted", message);
+        }
     }
 
     /// Applies new resources to a running container.

@@ -76,11 +76,11 @@ impl PodWorker {
             Action::RemoveContainer(id) => self.record_removal_failure(id, runtime.remove_container(id).await)?,
             Action::ResizeContainer { id, name } => {
                 let result = self.resize_container(pod, id, name).await;
-                return Ok(self.record_resize(result));
+                return Ok(self.record_resize(pod, result));
             }
             Action::ResizePod => {
                 let result = self.resize_pod(pod);
-                return Ok(self.record_resize(result));
+                return Ok(self.record_resize(pod, result));
             }
             Action::StartContainer { name, attempt, backoff_step } => {
                 return start::start_container(self, pod, observed, name, *attempt, *backoff_step).await;
@@ -97,9 +97,9 @@ impl PodWorker {
     }
 
     /// If the resize failed, records the error and schedules a retry. Returns true if the resize succeeded.
-    fn record_resize(&mut self, result: Result<()>) -> bool {
+    fn record_resize(&mut self, pod: &Pod, result: Result<()>) -> bool {
         // The resize may have been allocated before the agent restarted.
-        self.resize.is_started = true;
+        self.resize.started_generation.get_or_insert(pod.metadata.generation.unwrap_or_default());
         let Err(e) = result else { return true };
         self.resize.error = Some(e.to_string());
         self.refresh_at = Some(self.context.clock.now() + RETRY_DELAY * 5);

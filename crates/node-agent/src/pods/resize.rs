@@ -214,8 +214,9 @@ pub fn is_in_progress(state: &PodResourceState, is_running: impl Fn(&str) -> boo
     })
 }
 
-/// Returns the message of a resize event, which lists the resources in `pod`. `stage` is `started` or `completed`.
-pub(super) fn event_message(pod: &Pod, stage: &str) -> String {
+/// Returns the message of a resize event, which lists the resources in `pod`. `stage` is `started`, `completed`,
+/// `error` or the reason why the resize is pending. `generation` is the pod's generation that requested the resize.
+pub(super) fn event_message(pod: &Pod, stage: &str, generation: i64, error: Option<&str>) -> String {
     #[derive(Serialize)]
     struct Allocation {
         name: String,
@@ -228,12 +229,15 @@ pub(super) fn event_message(pod: &Pod, stage: &str) -> String {
         init_containers: Vec<Allocation>,
         containers: Vec<Allocation>,
         generation: i64,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        error: Option<String>,
     }
     let allocation = |c: &Container| Allocation { name: c.name.clone(), resources: container_resources(c) };
     let summary = Summary {
         init_containers: pod.spec.iter().flat_map(|s| s.init_containers.iter().flatten()).map(allocation).collect(),
         containers: pod.spec.iter().flat_map(|s| &s.containers).map(allocation).collect(),
-        generation: pod.metadata.generation.unwrap_or_default(),
+        generation,
+        error: error.map(str::to_owned),
     };
     format!("Pod resize {stage}: {}", String::from_utf8_lossy(&kybern_json::to_vec(&summary).unwrap_or_default()))
 }
@@ -466,9 +470,9 @@ mod tests {
     #[test]
     fn resize_events_list_the_resources() {
         let container = kybern_json::json!({"name": "c", "resources": {"limits": {"cpu": "2"}}});
-        let pod = kybern_json::json!({"metadata": {"generation": 2}, "spec": {"containers": [container]}});
+        let pod = kybern_json::json!({"metadata": {}, "spec": {"containers": [container]}});
         assert_eq!(
-            event_message(&kybern_json::from_value(pod).unwrap(), "started"),
+            event_message(&kybern_json::from_value(pod).unwrap(), "started", 2, None),
             r#"Pod resize started: {"containers":[{"name":"c","resources":{"limits":{"cpu":"2"}}}],"generation":2}"#
         );
     }

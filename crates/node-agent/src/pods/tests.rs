@@ -15,7 +15,7 @@ use crate::runtime::fake::FakeRuntime;
 use crate::volumes::csi::CsiVolumes;
 use crate::volumes::token::TokenManager;
 use jiff::Timestamp;
-use kybern_api::environment::FixedClock;
+use kybern_api::environment::{FixedClock, SystemIdGenerator};
 use kybern_client::codec::parse_object;
 use kybern_client::memory::MemoryApi;
 use kybern_client::transport::{MERGE_PATCH, Resource, Selection, Transport};
@@ -88,7 +88,7 @@ fn start_node_with_cgroup_controllers(controllers: &[&str]) -> TestNode {
         csi: CsiVolumes::new("n1", config.paths(), writer.clone(), clock.clone(), cancel.clone()),
         writer: writer.clone(),
         status_writer: writer.clone(),
-        events: EventRecorder::disabled(),
+        events: EventRecorder::start(writer.clone(), "n1", clock.clone(), Arc::new(SystemIdGenerator)),
         clock,
         services: informer("services"),
         node_pods: informer("pods"),
@@ -172,6 +172,11 @@ impl TestNode {
     }
     fn has_sandbox(&self, uid: &str) -> bool {
         self.runtime.state.lock().sandboxes.values().any(|s| s.labels[POD_UID] == uid)
+    }
+    /// Returns the type, count and message of each event with this reason.
+    fn events(&self, reason: &str) -> Vec<Value> {
+        let events = self.api.trees(&Resource::new("", "v1", "events"));
+        events.iter().filter(|e| e["reason"] == reason).map(|e| json!([e["type"], e["count"], e["message"]])).collect()
     }
     fn count_calls(&self, call: &str) -> usize {
         self.runtime.state.lock().calls.iter().filter(|c| c.starts_with(call)).count()
@@ -500,6 +505,41 @@ async fn a_container_that_restarts_for_a_resize_changes_the_pods_limit() {
         wait_until("the pod has the new limit", || std::fs::read_to_string(&file).unwrap() == quota).await;
     }
     assert_eq!(node.count_calls("UpdateContainerResources"), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_stage_of_a_resize_is_recorded_once() {
+    let containers = |cpu: &str| json!([{"name": "c", "image": IMAGE, "resources": {"requests": {"cpu": cpu}}}]);
+    let (node, mut test_pod) = (start_node_with_cgroup_controllers(&["cpu"]), pod());
+    test_pod["spec"]["containers"] = containers("400m");
+    let uid = node.create(&test_pod).await;
+    test_pod["metadata"]["name"] = "other".into();
+    node.writer.create(node.path("", ""), &test_pod).await.unwrap();
+    wait_until("both pods run", || node.count_calls("StartContainer") == 2).await;
+    node.runtime.state.lock().failing_calls.insert("UpdateContainerResources", "busy".into());
+    for (cpu, reason) in [("500m", "ResizeError"), ("2", "ResizeInfeasible"), ("700m", "ResizeDeferred")] {
+        let change = json!({"spec": {"containers": containers(cpu)}});
+        node.writer.patch(node.path("p", ""), MERGE_PATCH, &change).await.unwrap();
+        wait_until(reason, || !node.events(reason).is_empty()).await;
+    }
+    node.runtime.state.lock().failing_calls.clear();
+    node.commands.send(Command::Sync { uid }).await.unwrap();
+    wait_until("the first resize completes", || !node.events("ResizeCompleted").is_empty()).await;
+    let message = |stage: &str, cpu: &str, rest: &str| {
+        let resources = json!({"requests": {"cpu": cpu}});
+        format!(r#"Pod resize {stage}: {{"containers":[{{"name":"c","resources":{resources}}}],"generation":{rest}"#)
+    };
+    for (reason, event_type, prefix) in [
+        ("ResizeStarted", "Normal", message("started", "500m", "2}")),
+        ("ResizeError", "Warning", message("error", "500m", r#"2,"error":""#)),
+        ("ResizeInfeasible", "Warning", message("Infeasible", "2", r#"3,"error":"Node didn't have enough capacity"#)),
+        ("ResizeDeferred", "Warning", message("Deferred", "700m", r#"4,"error":"Node didn't have enough resource"#)),
+        ("ResizeCompleted", "Normal", message("completed", "500m", "2}")),
+    ] {
+        let events = node.events(reason);
+        assert!(events.len() == 1 && events[0][0] == event_type && events[0][1] == 1, "{events:?}");
+        assert!(events[0][2].as_str().unwrap().starts_with(&prefix), "{events:?}");
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -100,12 +100,16 @@ pub(super) struct PodWorker {
 /// The progress of an in-place resize.
 #[derive(Default)]
 pub(super) struct ResizeState {
-    /// True from the start of a resize until its completion has been reported.
-    pub(super) is_started: bool,
+    /// The pod's generation when the resize started. It is set until the completion has been reported.
+    pub(super) started_generation: Option<i64>,
     /// The reason why the resources in the spec are not allocated.
     pub(super) pending: Option<PendingResize>,
     /// The error that prevents the allocated resources from being applied.
     pub(super) error: Option<String>,
+    /// The reason and the pod's generation in the last event about the pending resize.
+    pub(super) reported_pending: Option<(String, i64)>,
+    /// The error in the last event about the started resize.
+    pub(super) reported_error: Option<String>,
 }
 
 /// The watches on the objects that a pod refers to.
@@ -425,7 +429,7 @@ impl PodWorker {
                 return Err(e);
             }
         }
-        self.report_completed_resize(pod);
+        self.report_resize_progress(pod);
         // Report before refreshing the volumes, because clients may be waiting for the pod to run.
         let report_result = self.report_status(pod, &observed, &actions, vanished).await;
         self.refresh_volumes(pod, &observed).await;
