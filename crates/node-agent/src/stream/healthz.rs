@@ -1,6 +1,7 @@
 //! The kubelet's `/healthz` and the checks below it. A check runs only when it is requested.
 
 use crate::pods::heartbeat::SyncLoopHeartbeat;
+use kybern_api::quote;
 use std::collections::BTreeSet;
 use std::os::fd::{AsFd, OwnedFd};
 use std::time::Duration;
@@ -61,7 +62,7 @@ async fn run_all_checks(sync_loop: &SyncLoopHeartbeat, query: &str) -> (u32, Str
         report.push_str(&line);
     }
     if !excluded.is_empty() {
-        let names: Vec<String> = excluded.iter().map(|name| format!("{name:?}")).collect();
+        let names: Vec<String> = excluded.iter().map(|name| quote::go(name)).collect();
         let names = names.join(",");
         report.push_str(&format!("warn: some health checks cannot be excluded: no matches for {names}\n"));
     }
@@ -104,11 +105,11 @@ mod tests {
     async fn a_healthy_agent_responds_like_the_kubelet() {
         let sync_loop = SyncLoopHeartbeat::default();
         let with_exclusions = "[+]ping ok\n[+]log excluded: ok\n[+]syncloop ok\n\
-            warn: some health checks cannot be excluded: no matches for \"x\"\nhealthz check passed\n";
+            warn: some health checks cannot be excluded: no matches for \"\\x1b\",\"x\"\nhealthz check passed\n";
         for (path, query, body) in [
             ("/healthz", "", Some("ok")),
             ("/healthz", "verbose", Some("[+]ping ok\n[+]log ok\n[+]syncloop ok\nhealthz check passed\n")),
-            ("/healthz", "verbose=1&exclude=log&exclude=x", Some(with_exclusions)),
+            ("/healthz", "verbose=1&exclude=log&exclude=x&exclude=%1B", Some(with_exclusions)),
             ("/healthz/ping", "", Some("ok")),
             ("/healthz/log", "", Some("ok")),
             ("/healthz/syncloop", "", Some("ok")),
