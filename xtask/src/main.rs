@@ -114,6 +114,7 @@ fn main() -> anyhow::Result<()> {
         Task::Package(args) => package::run(args),
         Task::Bench { case: bench::Case::Api, seconds, .. } => bench::api(seconds),
         Task::Bench { case: bench::Case::Cpu, seconds, .. } => bench::cpu(seconds),
+        Task::Bench { case: bench::Case::Reads, seconds, .. } => bench::reads(seconds),
         Task::Bench { case: bench::Case::Node, .. } => bench::node(),
         Task::Bench { case: bench::Case::Identity, .. } => bench::identity(),
         Task::Bench { case: bench::Case::Network, .. } => bench::network(),

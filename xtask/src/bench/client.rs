@@ -16,6 +16,7 @@ use std::sync::Arc;
 use tokio::io::BufReader;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
 
 /// Size of a connection's read buffer. Without it, rustls makes one system call for every 4 KiB.
 const READ_BUFFER_SIZE: usize = 64 << 10;
@@ -89,6 +90,15 @@ impl ApiClient {
     /// Opens a connection to server number `i`, modulo the number of servers.
     pub(crate) async fn connect(&self, i: usize) -> Result<Connection> {
         Connection::open(self.tls.clone(), &self.servers[i % self.servers.len()], self.port).await
+    }
+
+    /// Like `connect`, but returns the TLS stream, whose keys the caller can extract.
+    pub(super) async fn connect_with_secret_extraction(&self, i: usize) -> Result<TlsStream<TcpStream>> {
+        let (mut tls, host) = ((*self.tls).clone(), &self.servers[i % self.servers.len()]);
+        tls.enable_secret_extraction = true;
+        let stream = TcpStream::connect((host.as_str(), self.port)).await?;
+        stream.set_nodelay(true)?;
+        Ok(TlsConnector::from(Arc::new(tls)).connect(ServerName::try_from(host.clone())?, stream).await?)
     }
 }
 

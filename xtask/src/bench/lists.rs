@@ -4,7 +4,8 @@
 use super::client::ApiClient;
 use super::cluster::Cluster;
 use super::load::{LISTED_PODS, PODS_PATH};
-use super::{machine_limits, print_row, process};
+use super::tls_records::MAX_RECORD_SIZE;
+use super::{RUNS, machine_limits, median_of, print_row, process};
 use anyhow::Result;
 use bytes::Bytes;
 use http_body_util::BodyExt;
@@ -21,18 +22,22 @@ const FORMATS: [(&str, &str, &str); 3] = [
     ("protobuf", "application/vnd.kubernetes.protobuf", "no slower than JSON"),
 ];
 
-/// Lists all pods repeatedly with one client, in each format. Returns the size of the largest list in bytes.
+/// Lists all pods repeatedly with one client. The formats take turns. Returns the size of the largest list in bytes.
 pub(super) async fn measure_lists(cluster: &Cluster, api: &ApiClient, duration: Duration) -> Result<usize> {
     const RECORDS_PER_WRITE: usize = 8;
-    let max_records_per_second = tokio::task::spawn_blocking(|| {
-        machine_limits::max_delivery_rate(machine_limits::MAX_RECORD_SIZE, RECORDS_PER_WRITE)
-    })
-    .await??;
+    let limit = tokio::task::spawn_blocking(|| machine_limits::measure_delivery(MAX_RECORD_SIZE, RECORDS_PER_WRITE));
+    let max_records_per_second = limit.await??.rate;
+    let mut runs_by_format = FORMATS.map(|_| Vec::new());
+    for _ in 0..RUNS {
+        for ((_, media_type, _), runs) in FORMATS.iter().zip(&mut runs_by_format) {
+            runs.push(list_repeatedly(api, media_type, duration / RUNS as u32).await?);
+        }
+    }
     let mut largest_size = 0;
-    for (name, media_type, target) in FORMATS {
-        let (rate, bytes, first_byte_ms) = list_repeatedly(api, media_type, duration).await?;
+    for ((name, _, target), runs) in FORMATS.iter().zip(runs_by_format) {
+        let (rate, bytes, first_byte_ms) = (median_of(&runs, |run| run.0), runs[0].1, median_of(&runs, |run| run.2));
         // How many times longer the list took than the machine needs just to transfer the bytes.
-        let factor = max_records_per_second * machine_limits::MAX_RECORD_SIZE as f64 / bytes as f64 / rate;
+        let factor = max_records_per_second * MAX_RECORD_SIZE as f64 / bytes as f64 / rate;
         let label = format!("lists of all pods as {name} ({:.1} MB), one client", bytes as f64 / 1e6);
         let details = format!("{target}; {factor:.1} x copy + encrypt + socket; first byte {first_byte_ms:.1} ms");
         print_row(&label, format!("{rate:.1}/s"), &details);

@@ -22,18 +22,14 @@ pub(super) const PODS_PATH: &str = "/api/v1/namespaces/bench/pods";
 
 /// Runs all measurements in order.
 pub(crate) async fn run(cluster: &Cluster, api: &ApiClient, speed: MachineSpeed, duration: Duration) -> Result<()> {
-    for name in ["bench", "bench-watch"] {
-        create_namespace(api, name).await?;
-    }
+    create_namespaces(api).await?;
     let created_count = Arc::new(AtomicUsize::new(0));
     let [creates, gets, patches] = measure_pods(&cluster.server_pids()?, api, duration, &created_count).await?;
     creates.print("pod creates (2.9 KB, 64 clients)", &MachineSpeed::target_rate(speed.writes, 5_100));
     gets.print("pod gets (64 clients)", &MachineSpeed::target_rate(speed.reads, 16_400));
     patches.print("merge-patches (64 clients)", &MachineSpeed::target_rate(speed.writes, 5_900));
     measure_applies(cluster, api).await?;
-    create_pods_up_to(api, &created_count, LISTED_PODS).await?;
-    let list_size = lists::measure_lists(cluster, api, duration).await?;
-    watches::run(cluster, api).await?;
+    let list_size = measure_reads(cluster, api, &created_count, duration).await?;
     create_pods_up_to(api, &created_count, SELECTOR_LIST_PODS).await?;
     lists::measure_selector_lists(api, SELECTOR_LIST_PODS).await?;
     let stored_mb = list_size as f64 / 1e6 * (SELECTOR_LIST_PODS / LISTED_PODS) as f64;
@@ -42,6 +38,20 @@ pub(crate) async fn run(cluster: &Cluster, api: &ApiClient, speed: MachineSpeed,
         process::print_process_memory(&format!("{host} with {SELECTOR_LIST_PODS} pods"), pid, &target);
     }
     Ok(())
+}
+
+/// Measures lists and watches. `created_count` counts the pods that have been created. Returns the size of the largest
+/// list in bytes.
+pub(super) async fn measure_reads(
+    cluster: &Cluster,
+    api: &ApiClient,
+    created_count: &Arc<AtomicUsize>,
+    duration: Duration,
+) -> Result<usize> {
+    create_pods_up_to(api, created_count, LISTED_PODS).await?;
+    let list_size = lists::measure_lists(cluster, api, duration).await?;
+    watches::run(cluster, api).await?;
+    Ok(list_size)
 }
 
 /// Measures the CPU time per request in a cluster with a single server. Each run has a new cluster. A virtual machine's
@@ -80,6 +90,12 @@ pub(crate) async fn measure_cpu_time(duration: Duration) -> Result<()> {
 /// Waits for the namespace's default service account, without which older releases reject pods.
 async fn wait_for_service_account(api: &ApiClient) -> Result<()> {
     Watch::open(api, "/api/v1/namespaces/bench/serviceaccounts?watch=1&timeoutSeconds=30").await?.next().await.map(drop)
+}
+
+/// Creates the namespaces for the pods and for the watched ConfigMaps.
+pub(super) async fn create_namespaces(api: &ApiClient) -> Result<()> {
+    create_namespace(api, "bench").await?;
+    create_namespace(api, "bench-watch").await
 }
 
 pub(super) async fn create_namespace(api: &ApiClient, name: &str) -> Result<()> {

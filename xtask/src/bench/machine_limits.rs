@@ -1,11 +1,10 @@
 //! Measures the raw speed of this machine's disk syncs, memory copies, TLS encryption and loopback network. The other
 //! benchmarks are compared with these limits.
 
-use super::print_row;
+use super::tls_records::{MAX_RECORD_SIZE, RecordReader};
+use super::{print_row, process};
 use anyhow::{Result, bail};
-use rustls::crypto::cipher::{
-    InboundOpaqueMessage, Iv, MessageDecrypter, MessageEncrypter, OutboundChunks, OutboundPlainMessage,
-};
+use rustls::crypto::cipher::{Iv, MessageDecrypter, MessageEncrypter, OutboundChunks, OutboundPlainMessage};
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::os::unix::fs::FileExt;
@@ -136,35 +135,34 @@ fn measure_encryption() -> Result<()> {
     Ok(())
 }
 
-/// The maximum plaintext size of a TLS record, in bytes.
-pub(crate) const MAX_RECORD_SIZE: usize = 16 << 10;
+/// How fast this machine could deliver watch events if each event only had to be copied, encrypted, sent over loopback,
+/// received and decrypted.
+pub(super) struct DeliveryLimit {
+    pub(super) events_per_write: usize,
+    /// Events per second.
+    pub(super) rate: f64,
+    /// The CPU time of the sender and the receiver per event, in microseconds.
+    pub(super) cpu_us: f64,
+}
 
-/// Returns how many watch events per second this machine could deliver if each event only had to be copied, encrypted,
-/// sent over loopback, received and decrypted. `event_size` is in bytes, and `events_per_write` must be at least 1.
-pub(crate) fn max_delivery_rate(event_size: usize, events_per_write: usize) -> Result<f64> {
+/// Measures the limit for events of `event_size` bytes. `events_per_write` must be at least 1.
+pub(super) fn measure_delivery(event_size: usize, events_per_write: usize) -> Result<DeliveryLimit> {
+    let cpu_at_start = process::cpu_seconds(std::process::id());
     let (size, cipher) = (event_size * events_per_write, Cipher::new()?);
     let listener = TcpListener::bind("127.0.0.1:0")?;
     let mut outgoing = TcpStream::connect(listener.local_addr()?)?;
     outgoing.set_nodelay(true)?;
     let (mut incoming, _) = listener.accept()?;
-    let mut decrypter = cipher.decrypter();
+    let mut reader = RecordReader::new(cipher.decrypter());
     let receiver = std::thread::spawn(move || -> Result<usize> {
-        let (mut buffer, mut filled, mut sequence, mut bytes) = (vec![0u8; 256 << 10], 0, 0, 0);
+        let (mut buffer, mut filled, mut bytes) = (vec![0u8; 256 << 10], 0, 0);
         loop {
             let bytes_read = incoming.read(&mut buffer[filled..])?;
             if bytes_read == 0 {
                 return Ok(bytes);
             }
             filled += bytes_read;
-            let mut offset = 0;
-            while let Some(length) = complete_record_length(&buffer[offset..filled]) {
-                let (typ, version) = (rustls::ContentType::ApplicationData, rustls::ProtocolVersion::TLSv1_2);
-                let payload = &mut buffer[offset + RECORD_HEADER_SIZE..offset + length];
-                let plaintext = decrypter.decrypt(InboundOpaqueMessage::new(typ, version, payload), sequence)?;
-                bytes += plaintext.payload.len();
-                sequence += 1;
-                offset += length;
-            }
+            let offset = reader.decrypt(&mut buffer[..filled], |plaintext| bytes += plaintext.len())?;
             buffer.copy_within(offset..filled, 0);
             filled -= offset;
         }
@@ -182,14 +180,7 @@ pub(crate) fn max_delivery_rate(event_size: usize, events_per_write: usize) -> R
     }
     drop(outgoing);
     let bytes = receiver.join().map_err(|_| anyhow::anyhow!("receiving thread"))??;
-    Ok(bytes as f64 / event_size as f64 / start_time.elapsed().as_secs_f64())
-}
-
-/// Size of a TLS record's header in bytes.
-const RECORD_HEADER_SIZE: usize = 5;
-
-/// Returns the length of the first TLS record in `bytes`, if that record is complete.
-fn complete_record_length(bytes: &[u8]) -> Option<usize> {
-    let length = RECORD_HEADER_SIZE + usize::from(u16::from_be_bytes([*bytes.get(3)?, *bytes.get(4)?]));
-    (bytes.len() >= length).then_some(length)
+    let (event_count, seconds) = (bytes as f64 / event_size as f64, start_time.elapsed().as_secs_f64());
+    let cpu_us = (process::cpu_seconds(std::process::id()) - cpu_at_start) * 1e6 / event_count;
+    Ok(DeliveryLimit { events_per_write, rate: event_count / seconds, cpu_us })
 }

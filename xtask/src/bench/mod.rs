@@ -4,6 +4,7 @@
 mod client;
 mod cluster;
 mod etcd;
+mod event_counter;
 mod extend;
 mod kubernetes;
 mod lists;
@@ -16,6 +17,7 @@ pub(crate) mod process;
 mod rollout;
 mod scale;
 mod store;
+mod tls_records;
 mod training;
 mod versus;
 mod volumes;
@@ -27,6 +29,7 @@ use client::ApiClient;
 use cluster::Cluster;
 pub(crate) use cluster::set_program;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 pub(crate) use training::{run as train, run_idle as train_idle};
 
@@ -56,6 +59,8 @@ pub enum Case {
     Api,
     /// Only the last part of `api`: the CPU time per request of a single server
     Cpu,
+    /// Only the lists and watches of `api`
+    Reads,
     /// Pod start times on a real node, compared with the container runtime alone, and the cost of CSI volumes
     Node,
     /// Many nodes and pods, simulated
@@ -112,6 +117,19 @@ pub fn api(seconds: u64) -> Result<()> {
 pub fn cpu(seconds: u64) -> Result<()> {
     println!("\na single server");
     runtime()?.block_on(load::measure_cpu_time(Duration::from_secs(seconds)))
+}
+
+/// Measures lists and watches with three servers. `seconds` is the duration of each load test.
+///
+/// # Errors
+/// Fails if the cluster cannot be created or a request is rejected.
+pub fn reads(seconds: u64) -> Result<()> {
+    let cluster = Cluster::create(3, 0)?;
+    let api = ApiClient::from_cluster(&cluster)?;
+    runtime()?.block_on(async {
+        load::create_namespaces(&api).await?;
+        load::measure_reads(&cluster, &api, &Arc::default(), Duration::from_secs(seconds)).await.map(drop)
+    })
 }
 
 /// Measures one node: starting pods one at a time, starting a hundred at once, the cost of idle pods, and pods with CSI

@@ -3,7 +3,10 @@
 
 use super::client::{ApiClient, Connection};
 use super::cluster::Cluster;
-use super::{machine_limits, print_row, process};
+use super::event_counter::EventCounter;
+use super::machine_limits::{self, DeliveryLimit};
+use super::tls_records::MAX_RECORD_SIZE;
+use super::{RUNS, median_of, print_row, process};
 use anyhow::{Result, ensure};
 use bytes::Bytes;
 use futures::future::try_join_all;
@@ -36,25 +39,28 @@ pub(super) struct WatchLoadSize {
 
 /// Runs all measurements in order.
 pub(super) async fn run(cluster: &Cluster, api: &ApiClient) -> Result<()> {
-    measure_deliveries(api).await?;
+    measure_deliveries(cluster, api).await?;
     measure_latency(api).await?;
     measure_idle_memory(cluster, api).await
 }
 
-/// Opens a watch on the objects at `path` that have the label `for=<label>`. `i` selects the server. The returned
-/// connection must be kept for as long as the watch is read.
+/// Returns the URL of a watch on the objects at `path` that have the label `for=<label>`.
+fn watch_url(path: &str, label: &str) -> String {
+    format!("{path}?watch=1&labelSelector=for%3D{label}")
+}
+
+/// Opens a watch on server number `i`. The returned connection must be kept for as long as the watch is read.
 async fn open_watch(api: &ApiClient, i: usize, path: &str, label: &str) -> Result<(Connection, Incoming)> {
     let mut connection = api.connect(i).await?;
-    let url = format!("{path}?watch=1&labelSelector=for%3D{label}");
-    let body = connection.send("GET", &url, "", Bytes::new()).await?;
+    let body = connection.send("GET", &watch_url(path, label), "", Bytes::new()).await?;
     Ok((connection, body))
 }
 
-/// Reads the next chunk of a watch. Returns its size in bytes and its number of events.
-async fn next_chunk(body: &mut Incoming) -> Result<Option<(usize, usize)>> {
+/// Reads the next chunk of a watch. Returns its number of events.
+async fn next_chunk(body: &mut Incoming) -> Result<Option<usize>> {
     let Some(frame) = body.frame().await.transpose()? else { return Ok(None) };
     let data = frame.data_ref().map_or(&[][..], |d| d);
-    Ok(Some((data.len(), memchr::memchr_iter(b'\n', data).count())))
+    Ok(Some(memchr::memchr_iter(b'\n', data).count()))
 }
 
 fn config_map(label: &str, i: usize) -> Bytes {
@@ -73,6 +79,8 @@ pub(super) struct WatchLoad {
     /// The value of the label `for` on the created objects. No other objects may have it.
     pub(super) label: String,
     pub(super) size: WatchLoadSize,
+    /// The processes whose CPU time is measured.
+    pub(super) pids: Vec<u32>,
 }
 
 /// Statistics about the delivered events.
@@ -86,6 +94,8 @@ pub(super) struct DeliveryStats {
     event_size: usize,
     /// Mean number of events that arrived together.
     batch_size: usize,
+    /// The CPU time that the creates and deliveries took.
+    cpu_seconds: f64,
 }
 
 impl WatchLoad {
@@ -107,24 +117,15 @@ impl WatchLoad {
         F: Fn(usize) -> Bytes + Clone + Send + 'static,
     {
         let WatchLoadSize { watchers, events } = self.size;
-        let start_barrier = Arc::new(Barrier::new(watchers + 1));
-        let watcher_tasks = (0..watchers).map(|i| {
-            let (api, start_barrier, load) = (api.clone(), start_barrier.clone(), self.clone());
-            tokio::spawn(async move {
-                let (connection, mut body) = open_watch(&api, i, &load.path, &load.label).await?;
-                start_barrier.wait().await;
-                let (mut received, mut bytes, mut chunks) = (0, 0, 0);
-                while received < events {
-                    let Some((size, event_count)) = next_chunk(&mut body).await? else { break };
-                    (received, bytes, chunks) = (received + event_count, bytes + size, chunks + 1);
-                }
-                // The watch stays open, because closing it would take CPU time from the remaining deliveries.
-                anyhow::Ok((received, bytes, chunks, (connection, body)))
-            })
+        let url = watch_url(&self.path, &self.label);
+        let watches = try_join_all((0..watchers).map(|i| EventCounter::open(api, i, &url))).await?;
+        let watcher_tasks = watches.into_iter().map(|mut watch| {
+            // The watch stays open, because closing it would take CPU time from the remaining deliveries.
+            tokio::spawn(async move { anyhow::Ok((watch.read_events(events).await?, watch)) })
         });
         let watcher_tasks: Vec<_> = watcher_tasks.collect();
-        start_barrier.wait().await;
-        let start_time = Instant::now();
+        let cpu_seconds = || self.pids.iter().copied().map(process::cpu_seconds).sum::<f64>();
+        let (start_time, cpu_at_start) = (Instant::now(), cpu_seconds());
         let writers = (0..WRITERS).map(|writer| {
             let (api, build_object, path) = (api.clone(), build_object.clone(), self.path.clone());
             tokio::spawn(async move {
@@ -139,18 +140,19 @@ impl WatchLoad {
             result?;
         }
         let results = try_join_all(watcher_tasks).await?;
-        let seconds = start_time.elapsed().as_secs_f64();
-        let (mut received, mut bytes, mut chunks) = (0, 0, 0);
+        let (seconds, cpu_seconds) = (start_time.elapsed().as_secs_f64(), cpu_seconds() - cpu_at_start);
+        let (mut received, mut bytes, mut reads) = (0, 0, 0);
         for result in results {
-            let (task_received, task_bytes, task_chunks, _watch) = result?;
-            (received, bytes, chunks) = (received + task_received, bytes + task_bytes, chunks + task_chunks);
+            let (watch, _) = result?;
+            (received, bytes, reads) = (received + watch.events(), bytes + watch.bytes, reads + watch.reads);
         }
         let rate = received as f64 / seconds;
         Ok(DeliveryStats {
             rate,
             events: received,
             event_size: bytes / received.max(1),
-            batch_size: received.div_ceil(chunks.max(1)),
+            batch_size: received.div_ceil(reads.max(1)),
+            cpu_seconds,
         })
     }
 }
@@ -158,29 +160,69 @@ impl WatchLoad {
 /// Creates ConfigMaps with the label `for=<label>` while many clients watch them. No existing object may have that
 /// label. Does not fail if the server ends a watch early.
 pub(super) async fn deliver_config_maps(api: &ApiClient, label: &str) -> Result<DeliveryStats> {
-    let load = WatchLoad { path: CONFIG_MAPS_PATH.into(), label: label.into(), size: DELIVERY_LOAD };
+    let load = WatchLoad { path: CONFIG_MAPS_PATH.into(), label: label.into(), size: DELIVERY_LOAD, pids: Vec::new() };
     let label = label.to_owned();
     load.run_allowing_loss(api, move |i| config_map(&label, i)).await
 }
 
-async fn measure_deliveries(api: &ApiClient) -> Result<()> {
-    let load = WatchLoad { path: CONFIG_MAPS_PATH.into(), label: "crowd".into(), size: DELIVERY_LOAD };
-    let DeliveryStats { rate, event_size, batch_size, .. } = load.run(api, |i| config_map("crowd", i)).await?;
+/// One measurement of the delivery rate, with its baselines.
+struct DeliveryRun {
+    stats: DeliveryStats,
+    /// The CPU time that the same creates take without watchers.
+    create_cpu_seconds: f64,
+    /// The machine's limit with one event per write, with the measured number, and with full TLS records.
+    limits: [DeliveryLimit; 3],
+}
+
+impl DeliveryRun {
+    async fn measure(api: &ApiClient, pids: &[u32], run: usize) -> Result<Self> {
+        let create_and_watch = async |label: String, watchers| {
+            let size = WatchLoadSize { watchers, ..DELIVERY_LOAD };
+            let load = WatchLoad { path: CONFIG_MAPS_PATH.into(), label: label.clone(), size, pids: pids.to_vec() };
+            load.run(api, move |i| config_map(&label, i)).await
+        };
+        let create_cpu_seconds = create_and_watch(format!("alone{run}"), 0).await?.cpu_seconds;
+        let stats = create_and_watch(format!("crowd{run}"), DELIVERY_LOAD.watchers).await?;
+        let DeliveryStats { event_size, batch_size, .. } = stats;
+        let limits = tokio::task::spawn_blocking(move || {
+            let limit = |events_per_write| machine_limits::measure_delivery(event_size, events_per_write);
+            anyhow::Ok([limit(1)?, limit(batch_size)?, limit(MAX_RECORD_SIZE / event_size)?])
+        });
+        Ok(Self { stats, create_cpu_seconds, limits: limits.await?? })
+    }
+
+    /// Returns the CPU time that the servers and the client spend on one delivery, in microseconds.
+    fn cpu_us(&self) -> f64 {
+        (self.stats.cpu_seconds - self.create_cpu_seconds) * 1e6 / self.stats.events as f64
+    }
+}
+
+async fn measure_deliveries(cluster: &Cluster, api: &ApiClient) -> Result<()> {
+    let pids = [cluster.server_pids()?, vec![std::process::id()]].concat();
+    let mut runs = Vec::new();
+    for run in 0..RUNS {
+        runs.push(DeliveryRun::measure(api, &pids, run).await?);
+    }
     let label = format!("watch: {} connections x {} creates", DELIVERY_LOAD.watchers, DELIVERY_LOAD.events);
-    print_row(&label, format!("{rate:.0}/s"), ">= 400,000/s or 60 % of the machine's maximum");
-    for (label, batch_size) in
-        [("unbatched", 1), ("as measured", batch_size), ("16 KB writes", (16 << 10) / event_size)]
-    {
-        let limit =
-            tokio::task::spawn_blocking(move || machine_limits::max_delivery_rate(event_size, batch_size.max(1)))
-                .await??;
-        let details = format!("{:.0} % reached", rate / limit * 100.0);
+    let rate = median_of(&runs, |run| run.stats.rate);
+    print_row(&label, format!("{rate:.0}/s"), ">= 60 % of the maximum with 16 KB writes");
+    let event_size = runs[0].stats.event_size;
+    for (i, label) in ["unbatched", "as measured", "16 KB writes"].into_iter().enumerate() {
+        let batch_size = median_of(&runs, |run| run.limits[i].events_per_write as f64);
         print_row(
             &format!("  maximum: events of {event_size} B, {batch_size} per write ({label})"),
-            format!("{limit:.0}/s"),
-            &details,
+            format!("{:.0}/s", median_of(&runs, |run| run.limits[i].rate)),
+            &format!("{:.0} % reached", median_of(&runs, |run| run.stats.rate / run.limits[i].rate * 100.0)),
         );
     }
+    let create_share = median_of(&runs, |run| run.create_cpu_seconds / run.stats.cpu_seconds * 100.0);
+    print_row("  share of the creates in the CPU time", format!("{create_share:.0} %"), "");
+    let [_, as_measured, full_records] = [0, 1, 2].map(|i| median_of(&runs, |run| run.limits[i].cpu_us));
+    print_row(
+        "  CPU time per event without the creates, client included",
+        format!("{:.2} us", median_of(&runs, DeliveryRun::cpu_us)),
+        &format!("minimum: {as_measured:.2} us as measured, {full_records:.2} us with 16 KB writes"),
+    );
     Ok(())
 }
 
@@ -203,7 +245,7 @@ async fn measure_latency(api: &ApiClient) -> Result<()> {
             start_barrier.wait().await;
             let mut pending_arrivals = arrivals.iter();
             while !pending_arrivals.as_slice().is_empty() {
-                let Some((_, event_count)) = next_chunk(&mut body).await? else { break };
+                let Some(event_count) = next_chunk(&mut body).await? else { break };
                 let now = u64::try_from(start_time.elapsed().as_micros())?;
                 for arrival in pending_arrivals.by_ref().take(event_count) {
                     arrival.micros.fetch_max(now, Ordering::Relaxed);

@@ -67,7 +67,8 @@ async fn compare_watches(api: &ApiClient, gadgets: &ObjectGenerator, config_maps
         let mut rates = [0.0; 2];
         for (objects, rate) in [gadgets, config_maps].into_iter().zip(&mut rates) {
             let label = format!("watched-{run}");
-            let load = WatchLoad { path: objects.path.clone(), label: label.clone(), size: DELIVERY_LOAD };
+            let load =
+                WatchLoad { path: objects.path.clone(), label: label.clone(), size: DELIVERY_LOAD, pids: Vec::new() };
             let objects = objects.clone();
             *rate = load.run(api, move |i| objects.object(&format!("{label}-{i}"), &label)).await?.rate;
         }
