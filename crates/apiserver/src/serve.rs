@@ -36,6 +36,9 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(20);
 const MAX_HEADER_BYTES: u32 = 1 << 20;
 /// Size of the HTTP/2 flow-control windows, in bytes.
 const WINDOW_SIZE: u32 = 1 << 20;
+/// The most bytes that are encrypted for one write to the socket: enough for a chunk of a list. With the default of 64
+/// KiB, each write would end in a tiny second packet, because TLS adds a few bytes to every record.
+const TLS_BUFFER_SIZE: usize = 256 << 10;
 /// Idle time before a keepalive probe. Without probes, the connection of a client that has lost power or network would
 /// stay open forever.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(30);
@@ -98,7 +101,8 @@ async fn serve_connection(
     // lives as long as the connection.
     let handshake = async { handshakes.accept(stream, config, server.config.handshake_timeout).await.map(Box::new) };
     match Box::pin(handshake).await {
-        Ok(tls) => {
+        Ok(mut tls) => {
+            tls.get_mut().1.set_buffer_limit(Some(TLS_BUFFER_SIZE));
             let certificates = tls.get_ref().1.peer_certificates().unwrap_or_default();
             let chain = PeerCertificates(Arc::new(certificates.iter().map(|c| c.as_ref().to_vec()).collect()));
             serve_http(tls, ConnectionState::new(server, chain, address)).await;

@@ -4,9 +4,10 @@ use crate::cache::selector::Selector;
 use bytes::Bytes;
 use imbl::{OrdMap, OrdSet};
 use kybern_api::object::Object;
-use kybern_raftstore::model::KeyValue;
+use kybern_raftstore::model::{KeyValue, prefix_end};
 use smol_str::SmolStr;
 use std::hash::{DefaultHasher, Hash, Hasher};
+use std::ops::Bound::{Excluded, Included, Unbounded};
 
 /// An object with a Bloom filter of its labels, in which each label sets two bits. The filters are stored inline in the
 /// map, so a label selector can skip objects without reading their metadata.
@@ -104,8 +105,9 @@ impl Objects {
         start: Option<&[u8]>,
         label_bits: u64,
     ) -> impl Iterator<Item = (&'a Bytes, &'a Object)> + use<'a> {
-        let all =
-            self.all.range(range_start(prefix, start)..).take_while(move |(k, _)| k.starts_with(prefix.as_bytes()));
+        // With an upper bound, the iterator does not have to read each key, which is usually a cache miss.
+        let end = Some(prefix_end(prefix.as_bytes())).filter(|end| !end.is_empty());
+        let all = self.all.range((Included(range_start(prefix, start)), end.map_or(Unbounded, Excluded)));
         all.filter(move |(_, entry)| entry.label_bloom & label_bits == label_bits).map(|(k, entry)| (k, &entry.object))
     }
 
@@ -142,6 +144,24 @@ mod tests {
     fn pod(node: &str) -> Object {
         let metadata = ObjectMeta { selectable_fields: [node].into_iter().collect(), ..ObjectMeta::default() };
         Object { metadata: Arc::new(metadata), revision: 1, bytes: Bytes::new() }
+    }
+
+    #[test]
+    fn a_range_ends_with_its_prefix() {
+        let mut objects = Objects::new(None);
+        for suffix in ["a-b/x", "a/x", "a/y", "a0/x", "b/x"] {
+            objects.insert(suffix.into(), Object { metadata: Arc::default(), revision: 1, bytes: Bytes::new() });
+        }
+        let suffixes = |prefix, start: Option<&str>| -> Vec<Bytes> {
+            objects.range(prefix, start.map(str::as_bytes)).map(|(suffix, _)| suffix.clone()).collect()
+        };
+        assert_eq!(suffixes("a/", None), ["a/x", "a/y"]);
+        assert_eq!(suffixes("a/", Some("a/x\0")), ["a/y"]);
+        assert_eq!(suffixes("", Some("a0")), ["a0/x", "b/x"]);
+        for (prefix, start) in [("a/", Some("a/z")), ("a/", Some("b")), ("a/", Some("c")), ("aa/", None), ("c/", None)]
+        {
+            assert!(suffixes(prefix, start).is_empty(), "{prefix} from {start:?}");
+        }
     }
 
     #[test]

@@ -22,6 +22,9 @@ const MIN_GZIP_CHUNK: usize = 16 << 10;
 /// Extra capacity for the last item of a chunk, which may extend beyond `CHUNK_SIZE`.
 const CHUNK_HEADROOM: usize = 16 << 10;
 
+/// Number of items that are loaded into the CPU's caches together.
+const PREFETCHED_ITEMS: usize = 16;
+
 /// A list of unknown size counts as long if it has more items than this.
 const LONG_LIST_ITEMS: usize = 100;
 
@@ -210,6 +213,9 @@ impl ListBody {
             out.extend_from_slice(header.as_bytes());
         }
         while out.len() < min_len {
+            if self.items.len().is_multiple_of(PREFETCHED_ITEMS) {
+                self.items.as_slice().iter().take(PREFETCHED_ITEMS).for_each(prefetch);
+            }
             let Some(item) = self.items.next() else {
                 out.extend_from_slice(LIST_END);
                 self.ended = true;
@@ -224,6 +230,16 @@ impl ListBody {
         }
         Ok(())
     }
+}
+
+/// Reads the parts of an object that are needed to write and drop it. The objects of a long list are not in the CPU's
+/// caches, and the CPU can wait for many of them at once only if nothing else happens between the reads.
+fn prefetch(object: &Object) {
+    std::hint::black_box((
+        object.bytes.first().copied(),
+        object.bytes.is_unique(),
+        object.metadata.table_row.is_filled(),
+    ));
 }
 
 /// Returns the list in chunks.
