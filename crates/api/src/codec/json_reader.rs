@@ -29,7 +29,7 @@ impl<'a> JsonReader<'a> {
     /// # Errors
     /// When `json` is not UTF-8.
     pub(super) fn new(json: &'a [u8]) -> Result<Self, ParseError> {
-        std::str::from_utf8(json)
+        simdutf8::compat::from_utf8(json)
             .map(Self)
             .map_err(|e| ParseError { expected: "UTF-8", remaining: json.len() - e.valid_up_to() })
     }
