@@ -283,7 +283,7 @@ impl Binder {
     /// # Errors
     /// Returns the server's Status.
     pub(crate) async fn delete_victim(&self, victim: &PodInfo, pod: &PodInfo, node: &SmolStr) -> Result<(), Status> {
-        let message = format!("{}: preempting to accommodate a higher priority pod", pod.scheduler_name);
+        let message = format!("{}: preempting to accommodate a higher priority pod", pod.template.scheduler_name);
         let condition = self.condition(victim, ("DisruptionTarget", "True"), "PreemptionByScheduler", &message);
         let patch = json!({"metadata": {"uid": victim.uid}, "status": {"conditions": [condition]}});
         let patch_result =
@@ -296,7 +296,7 @@ impl Binder {
         match delete_result {
             Ok(()) => {
                 let message = format!("Preempted by pod {} on node {node}", pod.uid);
-                self.record_event_as(&pod.scheduler_name, victim, NORMAL_EVENT, "Preempted", message);
+                self.record_event_as(&pod.template.scheduler_name, victim, NORMAL_EVENT, "Preempted", message);
                 Ok(())
             }
             Err(status) if status.reason == Reason::NotFound => Ok(()),
@@ -305,7 +305,7 @@ impl Binder {
     }
 
     fn record_event(&self, pod: &PodInfo, warning: bool, reason: &str, message: String) {
-        self.record_event_as(&pod.scheduler_name, pod, warning, reason, message);
+        self.record_event_as(&pod.template.scheduler_name, pod, warning, reason, message);
     }
 
     fn record_event_as(&self, scheduler: &str, pod: &PodInfo, warning: bool, reason: &str, message: String) {

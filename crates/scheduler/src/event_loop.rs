@@ -138,7 +138,7 @@ impl Scheduler {
     }
 
     fn schedule_one(&mut self, pod: Arc<PodInfo>) {
-        let Some(profile) = self.profiles.get(&pod.scheduler_name) else { return };
+        let Some(profile) = self.profiles.get(&pod.template.scheduler_name) else { return };
         let random_state = &mut self.random_state;
         let attempt = self.queue.current_attempt(&pod, Instant::now());
         let decision = schedule_pod(&pod, profile, &mut self.snapshot, &mut |bound| random_below(random_state, bound));
@@ -203,7 +203,7 @@ impl Scheduler {
 
     /// Deallocates a claim that only this pod uses, if its devices may be what prevents the pod from fitting elsewhere.
     fn free_stranded_claim(&mut self, pod: &PodInfo, rejected_by: UnschedulablePlugins) {
-        let profile = self.profiles.get(&pod.scheduler_name);
+        let profile = self.profiles.get(&pod.template.scheduler_name);
         if !profile.is_some_and(|profile| profile.is_rejecting_filter(rejected_by, dynamic_resources::NAME)) {
             return;
         }
@@ -235,7 +235,7 @@ impl Scheduler {
 
     fn spawn_bind(&mut self, pod: Arc<PodInfo>, node: SmolStr, plan: BindPlan, attempt: Attempt) {
         let (binder, write_permits) = (self.binder.clone(), Arc::clone(&self.write_permits));
-        let bind_timeout = self.profiles.get(&pod.scheduler_name).map(|p| p.bind_timeout).unwrap_or_default();
+        let bind_timeout = self.profiles.get(&pod.template.scheduler_name).map(|p| p.bind_timeout).unwrap_or_default();
         self.tasks.spawn(async move {
             // A task that binds volumes takes no permit: it is slow, and holding a permit would delay other writes.
             // Acquiring a permit cannot fail, because the semaphore is never closed.
@@ -395,7 +395,7 @@ impl Scheduler {
                 AddPodResult::Changed(old) => self.handle_event(&ClusterEvent::AssignedPodChanged(&old, &pod)),
                 AddPodResult::Added | AddPodResult::Unchanged => {}
             }
-        } else if pod.needs_scheduling() && self.profiles.contains_key(&pod.scheduler_name) {
+        } else if pod.needs_scheduling() && self.profiles.contains_key(&pod.template.scheduler_name) {
             let pod = self.templates.deduplicate(pod);
             self.enqueue(Arc::new(pod));
         } else {

@@ -57,10 +57,9 @@ pub(crate) struct PodInfo {
     pub(crate) may_preempt: bool,
     /// `spec.nodeName`, or empty.
     pub(crate) node: SmolStr,
-    pub(crate) scheduler_name: SmolStr,
-    pub(crate) claims: Vec<ClaimRef>,
+    pub(crate) claims: Box<[ClaimRef]>,
     /// The pod's ResourceClaims, except those that its status marks as not needed.
-    pub(crate) resource_claims: Vec<ResourceClaimRef>,
+    pub(crate) resource_claims: Box<[ResourceClaimRef]>,
     pub(crate) gated: bool,
     /// True if the phase is Succeeded or Failed.
     pub(crate) is_terminal: bool,
@@ -72,7 +71,7 @@ pub(crate) struct PodInfo {
     /// `status.nominatedNodeName`, or empty.
     pub(crate) nominated_node: SmolStr,
     /// The message of the PodScheduled condition, if its status is False.
-    pub(crate) unschedulable_message: Option<String>,
+    pub(crate) unschedulable_message: Option<Box<str>>,
 }
 
 impl PodInfo {
@@ -88,7 +87,7 @@ impl PodInfo {
         let requests = requests::requests(&spec, &status);
         let non_zero_requests = requests::non_zero_requests(&spec, &status, &requests);
         let unschedulable_message =
-            find_condition(&status.conditions, "PodScheduled", "False").map(|c| c.message.clone());
+            find_condition(&status.conditions, "PodScheduled", "False").map(|c| c.message.as_str().into());
         let preempted = find_condition(&status.conditions, "DisruptionTarget", "True")
             .is_some_and(|c| c.reason == "PreemptionByScheduler");
         let (ports, images) = (requests::ports(&spec), images(&spec));
@@ -99,6 +98,7 @@ impl PodInfo {
         let preferred_node_affinity = node_affinity.preferred_during_scheduling_ignored_during_execution;
         let template = TemplateInfo {
             controller: metadata.controller().cloned(),
+            scheduler_name: spec.scheduler_name,
             requests,
             non_zero_requests,
             ports,
@@ -121,8 +121,7 @@ impl PodInfo {
             priority: spec.priority,
             may_preempt: spec.preemption_policy != "Never",
             node: spec.node_name,
-            scheduler_name: spec.scheduler_name,
-            claims,
+            claims: claims.into(),
             // A pod whose claims have not yet been created from their templates also counts as gated, so that it waits
             // without a FailedScheduling event.
             gated: !spec.scheduling_gates.is_empty() || resource_claims.iter().any(|claim| claim.name.is_empty()),
@@ -225,7 +224,7 @@ fn claims_and_disks(spec: &Spec, metadata: &ObjectMeta) -> (Vec<ClaimRef>, Vec<D
 }
 
 /// Returns the pod's ResourceClaims. For claims that were created from templates, the names come from the pod's status.
-fn resource_claims(spec: &Spec, status: &spec::Status) -> Vec<ResourceClaimRef> {
+fn resource_claims(spec: &Spec, status: &spec::Status) -> Box<[ResourceClaimRef]> {
     let claim = |claim: &spec::PodResourceClaim| {
         if let Some(name) = &claim.resource_claim_name {
             return Some(ResourceClaimRef { name: name.clone(), created_for_pod: false });
@@ -263,7 +262,7 @@ mod tests {
             let pod = testing::pod(&pod_json);
             assert_eq!(
                 scheduler_name_if_unassigned(&metadata),
-                pod.node.is_empty().then_some(pod.scheduler_name.as_str())
+                pod.node.is_empty().then_some(pod.template.scheduler_name.as_str())
             );
             assert_eq!(scheduler_name_if_unassigned(&testing::object(&pod_json).metadata), None);
         }

@@ -171,7 +171,7 @@ impl Queue {
     pub(crate) fn current_attempt(&self, pod: &PodInfo, started_at: Instant) -> Attempt {
         let entry = self.entries.get(&pod.uid);
         let (queued_at, number) = entry.map_or((started_at, 1), |entry| (entry.queued_at, entry.attempts));
-        Attempt { profile: pod.scheduler_name.clone(), started_at, queued_at, number }
+        Attempt { profile: pod.template.scheduler_name.clone(), started_at, queued_at, number }
     }
 
     /// Marks a pod as unschedulable until a relevant event occurs.
@@ -329,7 +329,10 @@ impl Queue {
             QueueState::Preempting(..) | QueueState::Gated | QueueState::InFlight => {}
         }
         if let QueueState::Unschedulable(plugins, _) | QueueState::Preempting(plugins, _) = entry.state {
-            self.unschedulable.entry((entry.pod.scheduler_name.clone(), plugins)).or_default().insert(uid.clone());
+            self.unschedulable
+                .entry((entry.pod.template.scheduler_name.clone(), plugins))
+                .or_default()
+                .insert(uid.clone());
         }
         self.entries.insert(uid, entry);
     }
@@ -348,7 +351,7 @@ impl Queue {
             QueueState::Preempting(..) | QueueState::Gated | QueueState::InFlight => {}
         }
         if let QueueState::Unschedulable(plugins, _) | QueueState::Preempting(plugins, _) = entry.state {
-            let group = (entry.pod.scheduler_name.clone(), plugins);
+            let group = (entry.pod.template.scheduler_name.clone(), plugins);
             if let Some(uids) = self.unschedulable.get_mut(&group) {
                 uids.remove(&uid);
                 if uids.is_empty() {

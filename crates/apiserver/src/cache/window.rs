@@ -6,8 +6,9 @@ use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// Approximate memory that a change uses in addition to its object.
-const CHANGE_OVERHEAD_BYTES: usize = 256;
+/// Approximate memory that a change uses in addition to its object's JSON: the change itself, the object's parsed
+/// metadata, and the space that the allocator adds to each of them.
+const CHANGE_OVERHEAD_BYTES: usize = 1_024;
 
 /// A change to an object, including the object's previous state.
 #[derive(Debug)]
@@ -200,7 +201,8 @@ mod tests {
 
     #[test]
     fn drops_changes_by_size() {
-        let mut window = Window::new(0, 0, WindowLimits { max_bytes: 600, max_age_seconds: 300 });
+        let mut window =
+            Window::new(0, 0, WindowLimits { max_bytes: 2 * CHANGE_OVERHEAD_BYTES + 88, max_age_seconds: 300 });
         for revision in 1..=5 {
             window.push(change(revision), 0);
         }

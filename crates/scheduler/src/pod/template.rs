@@ -15,6 +15,7 @@ use std::sync::{Arc, Weak};
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct TemplateInfo {
     pub(crate) controller: Option<OwnerRef>,
+    pub(crate) scheduler_name: SmolStr,
     /// Resource requests, including a request of 1 for the `pods` resource.
     pub(crate) requests: Amounts,
     /// The CPU (millicores) and memory (bytes) requests that are used to score nodes. Containers without requests are
