@@ -25,11 +25,11 @@ pub struct ElectionTiming {
 
 impl Default for ElectionTiming {
     /// Values for small machines: a new leader is elected 1.2 to 1.5 s after the old one fails, and a slow disk does
-    /// not cause an election. Each heartbeat wakes up every member, so the interval is as long as the election timeouts
-    /// allow.
+    /// not cause an election. Heartbeats are most of an idle server's CPU usage, so the interval is as long as the
+    /// timeouts allow: an idle leader keeps its lease through a pause of 400 ms, and its term through one of 900 ms.
     fn default() -> Self {
         Self {
-            heartbeat: Duration::from_millis(200),
+            heartbeat: Duration::from_millis(350),
             election_min: Duration::from_millis(500),
             election_max: Duration::from_millis(750),
         }

@@ -2,14 +2,13 @@
 //! address, and a new leader takes it over within two seconds.
 
 use super::leader_tasks::wait_for_leadership;
-use kybern_node_network::announce::{REFRESH_INTERVAL, VirtualIps};
+use kybern_node_network::announce::VirtualIps;
 use kybern_raftstore::store::Leadership;
 use std::collections::BTreeSet;
 use std::io;
 use std::net::IpAddr;
 use std::time::Duration;
 use tokio::sync::watch;
-use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 
 /// Delay before a failed announcement is retried.
@@ -39,15 +38,15 @@ async fn announce_for_term(
 ) -> io::Result<()> {
     let mut virtual_ips = VirtualIps::open(node_ip).await?;
     let addresses = BTreeSet::from([vip]);
-    let mut refresh_timer = tokio::time::interval(REFRESH_INTERVAL);
-    refresh_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
     // `wait_for` returns a lock guard, which must be released before the address is removed.
     let leadership_lost = async { drop(leadership.wait_for(|l| !l.leading).await) };
     tokio::pin!(leadership_lost);
     loop {
+        virtual_ips.set_addresses(&addresses).await?;
         tokio::select! {
+            biased;
             () = &mut leadership_lost => return virtual_ips.set_addresses(&BTreeSet::new()).await,
-            _ = refresh_timer.tick() => virtual_ips.set_addresses(&addresses).await?,
+            () = tokio::time::sleep(virtual_ips.max_refresh_delay()) => {}
         }
     }
 }

@@ -11,7 +11,8 @@ mod ownership;
 mod packet_socket;
 mod virtual_ips;
 
-pub use virtual_ips::{REFRESH_INTERVAL, VirtualIps};
+use virtual_ips::REFRESH_INTERVAL;
+pub use virtual_ips::VirtualIps;
 
 use crate::ClusterConnection;
 use crate::network::apply_delta;

@@ -10,8 +10,10 @@ use std::io;
 use std::net::IpAddr;
 use std::time::Duration;
 
-/// How often [`VirtualIps::set_addresses`] must be called.
-pub const REFRESH_INTERVAL: Duration = Duration::from_millis(500);
+/// How often [`VirtualIps::set_addresses`] must be called while an address is new.
+pub(super) const REFRESH_INTERVAL: Duration = Duration::from_millis(500);
+/// The same once the initial announcements have been sent.
+const MAX_REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 /// The lifetime of an address in seconds. The kernel counts whole seconds, so an address may expire up to one second
 /// early.
 const VALID_LIFETIME_SECONDS: u32 = 3;
@@ -59,6 +61,12 @@ impl VirtualIps {
             result = result.and(self.refresh(*address).await);
         }
         result
+    }
+
+    /// Returns the time after which [`Self::set_addresses`] must be called again.
+    pub fn max_refresh_delay(&self) -> Duration {
+        let has_new_address = self.refresh_counts.values().any(|count| *count < INITIAL_ANNOUNCEMENTS);
+        if has_new_address { REFRESH_INTERVAL } else { MAX_REFRESH_INTERVAL }
     }
 
     async fn refresh(&mut self, address: IpAddr) -> io::Result<()> {

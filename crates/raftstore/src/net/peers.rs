@@ -27,9 +27,10 @@ pub(crate) const CALLER_KEY: &str = "kybern-caller";
 pub(crate) const MAX_MESSAGE_BYTES: usize = 16 << 20;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(1_000);
-/// HTTP/2 keepalive interval and timeout. The connection to an unresponsive member is closed after about twice
-/// this time.
-const KEEPALIVE: Duration = Duration::from_secs(2);
+/// HTTP/2 keepalive interval and timeout. The connection to an unresponsive member is closed after roughly the sum of
+/// the two. Failover does not wait for that.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(4);
+const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Selects which of the two connections to a member a request uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -149,8 +150,8 @@ impl Peers {
             .connect_timeout(CONNECT_TIMEOUT)
             .initial_stream_window_size(1 << 20)
             .initial_connection_window_size(4 << 20)
-            .http2_keep_alive_interval(KEEPALIVE)
-            .keep_alive_timeout(KEEPALIVE)
+            .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
+            .keep_alive_timeout(KEEPALIVE_TIMEOUT)
             .keep_alive_while_idle(true);
         let connector = self.connector.clone();
         let connector = tower::service_fn(move |uri: Uri| {
