@@ -13,6 +13,9 @@ use std::process::Command;
 /// The cargo profile for both builds. It has to be the same, because it is part of the name of every function.
 const CARGO_PROFILE: &str = "dist";
 
+/// Moves the branches that never ran out of their functions, so that the remaining code takes up fewer pages.
+const SPLIT_FUNCTIONS: [&str; 2] = ["-Cllvm-args=-enable-split-machine-functions", "-Cllvm-args=-mfs-psi-cutoff=0"];
+
 /// Options for building the optimised binary.
 #[derive(Args)]
 pub struct OptimizeArgs {
@@ -45,7 +48,9 @@ pub fn build(args: &OptimizeArgs) -> Result<PathBuf> {
     println!("==> building with the profile {}", profile.display());
     let script = linker_script_path(&profile);
     ensure!(script.exists(), "{} is missing; it is written together with the profile", script.display());
-    cargo_build(&[format!("-Cprofile-use={}", profile.display())], Some(&script))
+    let mut flags = vec![format!("-Cprofile-use={}", profile.display())];
+    flags.extend(SPLIT_FUNCTIONS.map(str::to_owned));
+    cargo_build(&flags, Some(&script))
 }
 
 /// Returns the path of the linker script that belongs to a profile.
@@ -69,9 +74,15 @@ fn record_profile(llvm_profdata: &Path) -> Result<PathBuf> {
     let program = cargo_build(&flags, None)?;
     println!("==> training; instrumented code is slow, so ignore the figures");
     train(&program, "training", &counts)?;
-    command_stdout(Command::new(llvm_profdata).args(["merge", "--failure-mode=all", "-o"]).args([&profile, &counts]))?;
+    let merge = |inputs: &[&PathBuf]| {
+        command_stdout(
+            Command::new(llvm_profdata).args(["merge", "--failure-mode=all", "-o"]).arg(&profile).args(inputs),
+        )
+    };
+    merge(&[&counts])?;
     println!("==> recording the code that an idle cluster runs");
     train(&program, "idle-training", &counts)?;
+    merge(&[&profile, &counts])?;
     std::fs::write(linker_script_path(&profile), idle_code::linker_script(llvm_profdata, &counts)?)?;
     std::fs::remove_dir_all(&counts).with_context(|| counts.display().to_string())?;
     Ok(profile)

@@ -5,7 +5,7 @@ use super::client::{ApiClient, Connection};
 use super::cluster::Cluster;
 use super::load::{self, LISTED_PODS, LoadTest, PODS_PATH};
 use super::{extend, lists, network, rollout, scale, store, watches};
-use crate::optimize::idle_code;
+use crate::optimize::idle_code::Recording;
 use anyhow::{Context, Result};
 use bytes::Bytes;
 use http_body_util::BodyExt;
@@ -43,31 +43,32 @@ pub(crate) fn run() -> Result<()> {
     cluster.stop()
 }
 
-/// Records the code that the servers and agents of an idle cluster run, including their shutdown.
+/// Records the code that the servers and agents of an idle cluster run.
 pub(crate) fn run_idle() -> Result<()> {
     let pattern = PathBuf::from(std::env::var_os("LLVM_PROFILE_FILE").context("LLVM_PROFILE_FILE is not set")?);
     let cluster = Cluster::create(3, 2)?;
     super::runtime()?.block_on(rollout::measure_first_rollout(&ApiClient::from_cluster(&cluster)?))?;
     std::thread::sleep(SETTLE_TIME);
     let pids: Vec<u32> = cluster.processes()?.into_iter().map(|(_, pid)| pid).collect();
-    pids.iter().copied().try_for_each(idle_code::reset_counters)?;
+    let mut recordings = pids.iter().map(|pid| Recording::start(*pid)).collect::<Result<Vec<_>>>()?;
     std::thread::sleep(RECORDED_IDLE_TIME);
+    recordings.iter_mut().try_for_each(Recording::stop)?;
     cluster.stop()?;
-    // Commands and the CNI plugin have written profiles too.
     for file in std::fs::read_dir(pattern.parent().context("LLVM_PROFILE_FILE has no directory")?)? {
         let path = file?.path();
-        let pid = path.file_name().and_then(|name| name.to_str()?.strip_suffix(".profraw")?.parse().ok());
-        if pid.is_some_and(|pid| !pids.contains(&pid)) {
-            std::fs::remove_file(path)?;
+        let name = path.file_name().and_then(|name| name.to_str()?.strip_suffix(".profraw"));
+        let Some(pid) = name.and_then(|name| name.parse::<u32>().ok()) else { continue };
+        match pids.iter().position(|recorded_pid| *recorded_pid == pid) {
+            Some(i) => recordings[i].save_to(&path)?,
+            // Commands and the CNI plugin have written profiles too.
+            None => std::fs::remove_file(path)?,
         }
     }
     Ok(())
 }
 
 async fn send_requests(cluster: &Cluster, api: &ApiClient) -> Result<()> {
-    for name in ["bench", "bench-watch"] {
-        load::create_namespace(api, name).await?;
-    }
+    load::create_namespaces(api).await?;
     let pod_count = Arc::default();
     load::measure_pods(&[], api, PHASE, &pod_count).await?;
     load::measure_pods(&[], &api.with_http2(), PHASE, &pod_count).await?;
