@@ -16,7 +16,7 @@ thread_local! {
     static BUFFER: RefCell<Vec<u8>> = RefCell::new(vec![0; 256 << 10]);
 }
 
-/// What has arrived on a watch.
+/// Counters for the data that a watch has received.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Received {
     pub(super) bytes: usize,

@@ -135,8 +135,8 @@ fn measure_encryption() -> Result<()> {
     Ok(())
 }
 
-/// How fast this machine could deliver watch events if each event only had to be copied, encrypted, sent over loopback,
-/// received and decrypted.
+/// This machine's limit for delivering watch events. It covers only copying, encrypting, sending over loopback,
+/// receiving and decrypting.
 pub(super) struct DeliveryLimit {
     pub(super) events_per_write: usize,
     /// Events per second.

@@ -1,5 +1,4 @@
-//! Formats and parses times as Kubernetes does. Formats durations as kubectl or Go does, and parses
-//! them as Go does.
+//! Formats and parses times as Kubernetes does. Formats durations as kubectl or Go does, and parses Go durations.
 
 use jiff::Timestamp;
 

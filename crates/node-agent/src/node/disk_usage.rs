@@ -15,9 +15,9 @@ use tokio::time::Instant;
 
 /// The entries of a pod's directory that hold its volumes, and bind mounts of paths inside them.
 pub(super) const VOLUME_DIRS: &[&str] = &["volumes", "sub-paths"];
-/// How long a measurement is cached, as in the kubelet.
+/// Maximum age of a cached measurement, as in the kubelet.
 const MAX_AGE: Duration = Duration::from_secs(60);
-/// How long a request waits for the measurements that it starts.
+/// Timeout for the measurements that a request starts. The response is then sent without their results.
 const MAX_WAIT: Duration = Duration::from_secs(2);
 
 /// The space and the inodes that files use.

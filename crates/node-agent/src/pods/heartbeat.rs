@@ -4,7 +4,7 @@ use parking_lot::Mutex;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How long one iteration may take, as in the kubelet. An idle loop still runs for every relist.
+/// Maximum duration of one iteration, as in the kubelet. Every relist starts an iteration, even on an idle node.
 const MAX_ITERATION_TIME: Duration = Duration::from_secs(300);
 
 /// The time when the loop in [`PodWorkers::run`](super::PodWorkers::run) last began an iteration. The kubelet calls

@@ -9,7 +9,7 @@ use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
 const PATH: &str = "/healthz";
-/// How long the log may refuse further output before it counts as blocked.
+/// Timeout for the `log` check, which fails if the log accepts no output for this long.
 const LOG_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Copy)]

@@ -10,9 +10,9 @@ use std::io;
 use std::net::IpAddr;
 use std::time::Duration;
 
-/// How often [`VirtualIps::set_addresses`] must be called while an address is new.
+/// Interval between calls to [`VirtualIps::set_addresses`] while an address is new.
 pub(super) const REFRESH_INTERVAL: Duration = Duration::from_millis(500);
-/// The same once the initial announcements have been sent.
+/// Maximum interval between these calls once the initial announcements have been sent.
 const MAX_REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 /// The lifetime of an address in seconds. The kernel counts whole seconds, so an address may expire up to one second
 /// early.
