@@ -118,7 +118,8 @@ impl UsageCache {
             self.claim_expired(dirs).into_iter().partition(|(_, method)| *method != Method::FileSystem);
         // The walks share one thread, to limit the load on the disk. Each file system has its own, because it may hang.
         let batches = filesystems.into_iter().map(|dir| vec![dir]).chain([walks]).filter(|batch| !batch.is_empty());
-        let tasks: Vec<JoinHandle<()>> = batches.map(|batch| self.spawn_measurements(batch, now)).collect();
+        let tasks: Vec<JoinHandle<()>> =
+            batches.map(|batch| self.spawn_measurements(batch, move |dir, method| measure(dir, method, now))).collect();
         tokio::time::timeout(MAX_WAIT, join_all(tasks)).await.ok();
         self.0.lock().iter().filter_map(|(dir, entry)| Some((dir.clone(), entry.latest?))).collect()
     }
@@ -138,11 +139,16 @@ impl UsageCache {
         expired
     }
 
-    fn spawn_measurements(&self, dirs: Vec<(PathBuf, Method)>, now: Timestamp) -> JoinHandle<()> {
+    /// Measures pending directories on one thread. A directory that causes a panic is retried after `MAX_AGE`.
+    fn spawn_measurements(
+        &self,
+        dirs: Vec<(PathBuf, Method)>,
+        measure: impl Fn(&Path, Method) -> Option<Measurement> + Send + 'static,
+    ) -> JoinHandle<()> {
         let (entries, expires_at) = (self.0.clone(), Some(Instant::now() + MAX_AGE));
         tokio::task::spawn_blocking(move || {
             for (dir, method) in dirs {
-                let latest = measure(&dir, method, now);
+                let latest = kybern_supervise::catch_unwind("disk-usage", || measure(&dir, method)).flatten();
                 entries.lock().insert(dir, CacheEntry { latest, expires_at, is_pending: false });
             }
         })
@@ -171,5 +177,15 @@ mod tests {
         let (dirs, cache) = (HashMap::from([(PathBuf::from("/"), Method::FileSystem)]), UsageCache::default());
         assert_eq!(cache.claim_expired(dirs.clone()).len(), 1);
         assert!(cache.get(dirs, Timestamp::UNIX_EPOCH).await.is_empty());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn directories_are_measured_again_after_a_panic() {
+        let (temp_dirs, cache) = ([tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()], UsageCache::default());
+        let dirs: HashMap<_, _> = temp_dirs.iter().map(|dir| (dir.path().to_owned(), Method::Walk(&[]))).collect();
+        let batch = cache.claim_expired(dirs.clone());
+        cache.spawn_measurements(batch, |_, _| panic!("cannot measure")).await.ok();
+        tokio::time::advance(MAX_AGE).await;
+        assert_eq!(cache.get(dirs, Timestamp::UNIX_EPOCH).await.len(), 2);
     }
 }
