@@ -15,15 +15,17 @@ use super::operation_metrics::write_operation_metrics;
 use super::sandboxes::{SandboxUsage, read_sandboxes};
 use crate::cgroup::Cgroups;
 use crate::config::Paths;
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::runtime::{CONTAINER_NAME, POD_NAME, POD_NAMESPACE, POD_UID, Runtime};
 use jiff::Timestamp;
 use kybern_api::environment::Clock;
+use kybern_api::error::Status;
 use kybern_api::meta::time;
 use kybern_json::{Value, json};
 use kybern_wire::cri as pb;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashMap, HashSet};
+use std::path::Path;
 use std::sync::{Arc, OnceLock};
 
 /// The shortest time between two samples that gives a meaningful rate.
@@ -126,7 +128,8 @@ impl StatsProvider {
         }
         let ids: HashSet<&str> = running.iter().map(|(container, _)| container.id.as_str()).collect();
         self.samples.lock().retain(|id, _| id.starts_with(NODE_KEY) || ids.contains(id.as_str()));
-        let node = self.node_stats(now);
+        let mut node = self.node_stats(now).await?;
+        node["fs"] = fs_stats(read_filesystem(self.paths.data_dir()).await.unwrap_or_default(), now);
         let pods: Vec<Value> = pods
             .into_values()
             .map(|(reference, containers)| pod_stats(reference, containers, &node["fs"], now))
@@ -162,14 +165,14 @@ impl StatsProvider {
 
     async fn usage(&self) -> Result<NodeUsage> {
         let containers = self.running_containers().await?;
-        let (cpu_nanos, _) = cpu_time(&std::fs::read_to_string("/proc/stat").unwrap_or_default());
-        let memory = MemInfo::read();
+        let ((cpu_nanos, _), memory, cpus) =
+            run_blocking(|| (read_cpu_time(), MemInfo::read(), std::thread::available_parallelism())).await?;
         Ok(NodeUsage {
             time: self.clock.now(),
             cpu_nanos,
             memory_bytes: memory.total - memory.free,
             working_set_bytes: memory.total - memory.available,
-            cpus: std::thread::available_parallelism().map_or(1, std::num::NonZero::get),
+            cpus: cpus.map_or(1, std::num::NonZero::get),
             total_memory_bytes: memory.total,
             containers,
         })
@@ -233,14 +236,12 @@ impl StatsProvider {
         sample.nano_cores
     }
 
-    fn node_stats(&self, now: Timestamp) -> Value {
-        let (cpu_nanos, uptime_nanos) = cpu_time(&std::fs::read_to_string("/proc/stat").unwrap_or_default());
+    async fn node_stats(&self, now: Timestamp) -> Result<Value> {
+        let ((cpu_nanos, uptime_nanos), memory) = run_blocking(|| (read_cpu_time(), MemInfo::read())).await?;
         let start = now - jiff::SignedDuration::from_nanos(i64::try_from(uptime_nanos).unwrap_or(i64::MAX));
         let nano_cores = self.cpu_rate(NODE_KEY, now, cpu_nanos, start);
-        let memory = MemInfo::read();
-        let disk = FsStats::read(self.paths.data_dir()).unwrap_or_default();
         let timestamp = time::rfc3339(now);
-        json!({
+        Ok(json!({
             "nodeName": self.node,
             "startTime": time::rfc3339(start),
             "cpu": { "time": timestamp, "usageNanoCores": nano_cores, "usageCoreNanoSeconds": cpu_nanos },
@@ -248,9 +249,18 @@ impl StatsProvider {
                 "time": timestamp, "availableBytes": memory.available, "usageBytes": memory.total - memory.free,
                 "workingSetBytes": memory.total - memory.available,
             },
-            "fs": fs_stats(disk, now),
-        })
+        }))
     }
+}
+
+async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T> {
+    tokio::task::spawn_blocking(work).await.map_err(|e| Error::Api(Status::internal(e.to_string())))
+}
+
+/// Returns the statistics of the file system that contains `path`, or `None` if the path cannot be accessed.
+async fn read_filesystem(path: &Path) -> Option<FsStats> {
+    let path = path.to_owned();
+    run_blocking(move || FsStats::read(&path)).await.ok()?.ok()
 }
 
 /// Returns a file system's statistics in the format of the summary.
@@ -297,6 +307,10 @@ fn pod_stats(reference: Value, containers: Vec<Value>, node_fs: &Value, now: Tim
         "cpu": { "time": timestamp, "usageNanoCores": nano_cores, "usageCoreNanoSeconds": cpu_nanos },
         "memory": memory, "ephemeral-storage": storage,
     })
+}
+
+fn read_cpu_time() -> (u64, u64) {
+    cpu_time(&std::fs::read_to_string("/proc/stat").unwrap_or_default())
 }
 
 /// Parses /proc/stat. Returns the total busy time of all CPUs and the time since boot, both in nanoseconds.
@@ -378,7 +392,7 @@ mod tests {
         fake.start_container(&id).await.unwrap();
         fake.state.lock().usage = 4096;
         let clock = Arc::new(kybern_api::environment::FixedClock::new(at(1000)));
-        let root = std::path::Path::new("/");
+        let root = Path::new("/");
         let stats = StatsProvider::new("n1", fake.clone(), clock, Paths::new(root, root), "/none");
         let summary = stats.summary().await.unwrap();
         assert_eq!(summary["pods"][0]["podRef"]["name"], "p");

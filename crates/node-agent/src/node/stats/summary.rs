@@ -1,16 +1,15 @@
 //! The responses for `/stats/summary`, in the format of `k8s.io/kubelet/pkg/apis/stats/v1alpha1`.
 
 use super::storage::PodStorage;
-use super::{NODE_KEY, StatsProvider, fs_stats};
+use super::{NODE_KEY, StatsProvider, fs_stats, read_filesystem, run_blocking};
 use crate::cgroup::{Cgroups, QosClass};
-use crate::error::{Error, Result};
-use crate::node::capacity::{FsStats, PidStats};
+use crate::error::Result;
+use crate::node::capacity::PidStats;
 use crate::node::cgroup_stats::{read_cpu_nanos, read_memory};
 use crate::node::sandboxes::{parse_interfaces, read_sandboxes};
 use crate::pods::{resources, spec};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
-use kybern_api::error::Status;
 use kybern_api::meta::time;
 use kybern_api::object::Object;
 use kybern_json::{Value, json};
@@ -63,8 +62,9 @@ impl StatsProvider {
         self.add_cgroup_usage(&mut summary["node"]).await?;
         let (now, cgroups) = (self.clock.now(), self.node_cgroups().await?);
         let details = run_blocking(move || read_pod_details(&pods, &cgroups)).await?;
-        let image_fs = image_fs_stats(&images, self.paths.data_dir(), now);
-        add_machine_stats(&mut summary["node"], &image_fs, now);
+        let image_fs = image_fs_stats(&images, self.paths.data_dir(), now).await;
+        summary["node"]["runtime"] = json!({ "imageFs": image_fs, "containerFs": image_fs });
+        add_machine_stats(&mut summary["node"], now).await?;
         let mut storage = Vec::new();
         for entry in items(&mut summary["pods"]) {
             let uid = entry["podRef"]["uid"].as_str().unwrap_or_default().to_owned();
@@ -133,10 +133,6 @@ impl StatsProvider {
     }
 }
 
-async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T> {
-    tokio::task::spawn_blocking(work).await.map_err(|e| Error::Api(Status::internal(e.to_string())))
-}
-
 fn items(list: &mut Value) -> impl Iterator<Item = &mut Value> {
     list.as_array_mut().into_iter().flatten()
 }
@@ -188,24 +184,30 @@ fn read_pod_details(pods: &[Object], cgroups: &Cgroups) -> HashMap<String, PodDe
 
 /// Returns the statistics of the image file system. If the agent cannot access the runtime's directory, the size and
 /// the free space are those of the data directory.
-fn image_fs_stats(images: &pb::FilesystemUsage, data_dir: &Path, now: Timestamp) -> Value {
-    let disk = images.fs_id.as_ref().and_then(|id| FsStats::read(Path::new(&id.mountpoint)).ok());
-    let mut stats = fs_stats(disk.or_else(|| FsStats::read(data_dir).ok()).unwrap_or_default(), now);
+async fn image_fs_stats(images: &pb::FilesystemUsage, data_dir: &Path, now: Timestamp) -> Value {
+    let mountpoint = images.fs_id.as_ref().map_or(data_dir, |id| Path::new(&id.mountpoint));
+    let disk = match read_filesystem(mountpoint).await {
+        Some(disk) => disk,
+        None => read_filesystem(data_dir).await.unwrap_or_default(),
+    };
+    let mut stats = fs_stats(disk, now);
     for (field, amount) in [("usedBytes", &images.used_bytes), ("inodesUsed", &images.inodes_used)] {
         stats[field] = amount.as_ref().map_or(0, |amount| amount.value).into();
     }
     stats
 }
 
-/// Adds the runtime's file systems, the network traffic and the process IDs to the node's entry.
-fn add_machine_stats(node: &mut Value, image_fs: &Value, now: Timestamp) {
-    node["runtime"] = json!({ "imageFs": image_fs, "containerFs": image_fs });
-    if let Ok(net_dev) = std::fs::read_to_string("/proc/thread-self/net/dev") {
+/// Adds the network traffic and the process IDs to the node's entry.
+async fn add_machine_stats(node: &mut Value, now: Timestamp) -> Result<()> {
+    let (net_dev, pids) =
+        run_blocking(|| (std::fs::read_to_string("/proc/thread-self/net/dev"), PidStats::read())).await?;
+    if let Ok(net_dev) = net_dev {
         node["network"] = network_stats(&net_dev, now);
     }
-    if let Some(pids) = PidStats::read() {
+    if let Some(pids) = pids {
         node["rlimit"] = json!({ "time": time::rfc3339(now), "maxpid": pids.limit, "curproc": pids.used });
     }
+    Ok(())
 }
 
 /// Converts the content of `/proc/net/dev` to the summary's network statistics.
@@ -233,6 +235,7 @@ mod tests {
     use crate::config::Paths;
     use crate::runtime::fake::FakeRuntime;
     use crate::runtime::{CONTAINER_NAME, POD_NAME, POD_NAMESPACE, POD_UID, Runtime};
+    use futures::FutureExt;
     use kybern_api::environment::FixedClock;
     use std::sync::Arc;
 
@@ -313,6 +316,20 @@ mod tests {
         assert_eq!(all_pods["name"], "pods");
         assert_eq!(all_pods["cpu"]["usageCoreNanoSeconds"], 2_000_000_000);
         assert_eq!(all_pods["memory"]["workingSetBytes"], 8192);
+    }
+
+    #[test]
+    fn the_image_file_system_is_read_on_a_blocking_thread() {
+        let runtime = tokio::runtime::Builder::new_current_thread().max_blocking_threads(1).build().unwrap();
+        runtime.block_on(async {
+            let (release, released) = std::sync::mpsc::channel::<()>();
+            tokio::task::spawn_blocking(move || released.recv());
+            let (dir, images) = (tempfile::tempdir().unwrap(), pb::FilesystemUsage::default());
+            let mut stats = std::pin::pin!(image_fs_stats(&images, dir.path(), Timestamp::UNIX_EPOCH));
+            assert!(stats.as_mut().now_or_never().is_none(), "the only blocking thread is busy");
+            drop(release);
+            assert!(stats.await["capacityBytes"].as_u64().is_some_and(|bytes| bytes > 0));
+        });
     }
 
     #[test]
