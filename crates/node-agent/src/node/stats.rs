@@ -34,6 +34,14 @@ const MIN_WINDOW_NANOS: i128 = 2_000_000_000;
 /// other keys are container IDs.
 const NODE_KEY: &str = "/";
 
+/// The resources that a summary covers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Scope {
+    CpuAndMemory,
+    /// CPU, memory, the node's file system and the containers' writable layers.
+    WithDisk,
+}
+
 /// A sample of a CPU time counter.
 #[derive(Debug, Clone, Copy)]
 struct CpuSample {
@@ -115,24 +123,33 @@ impl StatsProvider {
     /// # Errors
     /// When the runtime does not respond.
     pub async fn summary(&self) -> Result<Value> {
+        self.summarize(&self.running_containers().await?, Scope::WithDisk).await
+    }
+
+    /// Returns the entries for the node and for the pods of the `running` containers.
+    async fn summarize(&self, running: &[(pb::Container, pb::ContainerStats)], scope: Scope) -> Result<Value> {
         let now = self.clock.now();
-        let running = self.running_containers().await?;
+        let mut node = self.node_stats(now).await?;
+        if scope == Scope::WithDisk {
+            node["fs"] = fs_stats(read_filesystem(self.paths.data_dir()).await.unwrap_or_default(), now);
+        }
         let mut pods: BTreeMap<String, (Value, Vec<Value>)> = BTreeMap::new();
-        for (container, stats) in &running {
+        for (container, stats) in running {
             let label = |key: &str| container.labels.get(key).cloned().unwrap_or_default();
             let reference =
                 json!({ "name": label(POD_NAME), "namespace": label(POD_NAMESPACE), "uid": label(POD_UID) });
-            let entry = self.container_stats(&label(CONTAINER_NAME), container, stats, now);
+            let mut entry = self.container_stats(&label(CONTAINER_NAME), container, stats, now);
+            if scope == Scope::WithDisk {
+                entry["rootfs"] = writable_layer_stats(stats, now);
+            }
             let (_, containers) = pods.entry(label(POD_UID)).or_insert_with(|| (reference, Vec::new()));
             containers.push(entry);
         }
         let ids: HashSet<&str> = running.iter().map(|(container, _)| container.id.as_str()).collect();
         self.samples.lock().retain(|id, _| id.starts_with(NODE_KEY) || ids.contains(id.as_str()));
-        let mut node = self.node_stats(now).await?;
-        node["fs"] = fs_stats(read_filesystem(self.paths.data_dir()).await.unwrap_or_default(), now);
         let pods: Vec<Value> = pods
             .into_values()
-            .map(|(reference, containers)| pod_stats(reference, containers, &node["fs"], now))
+            .map(|(reference, containers)| pod_stats(reference, containers, node.get("fs"), now))
             .collect();
         Ok(json!({ "node": node, "pods": pods }))
     }
@@ -201,7 +218,6 @@ impl StatsProvider {
         let cpu_nanos = stats.cpu.as_ref().map_or(0, |cpu| value(&cpu.usage_core_nano_seconds));
         let nano_cores = self.cpu_rate(&container.id, now, cpu_nanos, start);
         let memory = stats.memory.as_ref();
-        let disk = stats.writable_layer.as_ref();
         let timestamp = time::rfc3339(now);
         let mut entry = json!({
             "name": name,
@@ -214,11 +230,6 @@ impl StatsProvider {
                 "rssBytes": memory.map_or(0, |m| value(&m.rss_bytes)),
                 "pageFaults": memory.map_or(0, |m| value(&m.page_faults)),
                 "majorPageFaults": memory.map_or(0, |m| value(&m.major_page_faults)),
-            },
-            "rootfs": {
-                "time": timestamp,
-                "usedBytes": disk.map_or(0, |d| value(&d.used_bytes)),
-                "inodesUsed": disk.map_or(0, |d| value(&d.inodes_used)),
             },
         });
         // The runtime reports 0 for a container without a memory limit.
@@ -272,6 +283,13 @@ fn fs_stats(disk: FsStats, measured_at: Timestamp) -> Value {
     })
 }
 
+fn writable_layer_stats(stats: &pb::ContainerStats, now: Timestamp) -> Value {
+    let layer = stats.writable_layer.as_ref();
+    let [bytes, inodes] = [layer.and_then(|l| l.used_bytes), layer.and_then(|l| l.inodes_used)]
+        .map(|amount| amount.map_or(0, |amount| amount.value));
+    json!({ "time": time::rfc3339(now), "usedBytes": bytes, "inodesUsed": inodes })
+}
+
 /// Reads the metric samples from each container's cgroup.
 async fn read_cgroups(node: &NodeUsage, sandboxes: &[SandboxUsage]) -> CgroupSamples {
     let paths = node.containers.iter().filter_map(|(container, _)| {
@@ -288,7 +306,8 @@ async fn read_cgroups(node: &NodeUsage, sandboxes: &[SandboxUsage]) -> CgroupSam
 }
 
 /// Returns a pod's entry in the summary: its containers' stats and their totals. `containers` has the oldest first.
-fn pod_stats(reference: Value, containers: Vec<Value>, node_fs: &Value, now: Timestamp) -> Value {
+/// Without `node_fs`, the entry has no disk usage.
+fn pod_stats(reference: Value, containers: Vec<Value>, node_fs: Option<&Value>, now: Timestamp) -> Value {
     let sum = |pointer: &str| containers.iter().filter_map(|c| c.pointer(pointer)?.as_u64()).sum::<u64>();
     let timestamp = time::rfc3339(now);
     let (nano_cores, cpu_nanos) = (sum("/cpu/usageNanoCores"), sum("/cpu/usageCoreNanoSeconds"));
@@ -298,15 +317,21 @@ fn pod_stats(reference: Value, containers: Vec<Value>, node_fs: &Value, now: Tim
         memory[field] = json!(total);
     }
     // The capacity and the free space are those of the node.
-    let mut storage = node_fs.clone();
-    storage["usedBytes"] = json!(sum("/rootfs/usedBytes"));
-    storage["inodesUsed"] = json!(sum("/rootfs/inodesUsed"));
+    let storage = node_fs.cloned().map(|mut storage| {
+        storage["usedBytes"] = json!(sum("/rootfs/usedBytes"));
+        storage["inodesUsed"] = json!(sum("/rootfs/inodesUsed"));
+        storage
+    });
     let start = containers.first().map(|c| c["startTime"].clone()).unwrap_or_default();
-    json!({
+    let mut entry = json!({
         "podRef": reference, "startTime": start, "containers": containers,
         "cpu": { "time": timestamp, "usageNanoCores": nano_cores, "usageCoreNanoSeconds": cpu_nanos },
-        "memory": memory, "ephemeral-storage": storage,
-    })
+        "memory": memory,
+    });
+    if let Some(storage) = storage {
+        entry["ephemeral-storage"] = storage;
+    }
+    entry
 }
 
 fn read_cpu_time() -> (u64, u64) {
@@ -403,6 +428,11 @@ mod tests {
             ["startTime", "memory/rssBytes", "containers/0/memory/pageFaults", "ephemeral-storage/capacityBytes"]
         {
             assert!(summary["pods"][0].pointer(&format!("/{field}")).is_some_and(|v| !v.is_null()), "{field}");
+        }
+        let running = stats.running_containers().await.unwrap();
+        let short_summary = stats.summarize(&running, Scope::CpuAndMemory).await.unwrap();
+        for field in ["/node/fs", "/pods/0/ephemeral-storage", "/pods/0/containers/0/rootfs"] {
+            assert!(summary.pointer(field).is_some() && short_summary.pointer(field).is_none(), "{field}");
         }
         fake.exit(&id, 0);
         assert_eq!(stats.summary().await.unwrap()["pods"], json!([]), "ended containers use nothing");

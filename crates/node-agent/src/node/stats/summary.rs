@@ -1,7 +1,7 @@
 //! The responses for `/stats/summary`, in the format of `k8s.io/kubelet/pkg/apis/stats/v1alpha1`.
 
 use super::storage::PodStorage;
-use super::{NODE_KEY, StatsProvider, fs_stats, read_filesystem, run_blocking};
+use super::{NODE_KEY, Scope, StatsProvider, fs_stats, read_filesystem, run_blocking};
 use crate::cgroup::{Cgroups, QosClass};
 use crate::error::Result;
 use crate::node::capacity::PidStats;
@@ -42,13 +42,8 @@ impl StatsProvider {
     /// # Errors
     /// When the runtime does not respond.
     pub async fn cpu_and_memory_summary(&self) -> Result<Value> {
-        let mut summary = self.summary().await?;
+        let mut summary = self.summarize(&self.running_containers().await?, Scope::CpuAndMemory).await?;
         self.add_cgroup_usage(&mut summary["node"]).await?;
-        remove_field(&mut summary["node"], "fs");
-        for pod in items(&mut summary["pods"]) {
-            remove_field(pod, "ephemeral-storage");
-            items(&mut pod["containers"]).for_each(|container| remove_field(container, "rootfs"));
-        }
         Ok(summary)
     }
 
@@ -135,12 +130,6 @@ impl StatsProvider {
 
 fn items(list: &mut Value) -> impl Iterator<Item = &mut Value> {
     list.as_array_mut().into_iter().flatten()
-}
-
-fn remove_field(entry: &mut Value, field: &str) {
-    if let Some(fields) = entry.as_object_mut() {
-        fields.remove(field);
-    }
 }
 
 /// Reads the usage of the agent's cgroup and of the cgroup that contains all pods. The kubelet reports a third system
@@ -338,8 +327,9 @@ mod tests {
         let mut stats = network_stats(net_dev, Timestamp::UNIX_EPOCH);
         let eth0 = json!({"name": "eth0", "rxBytes": 1, "rxErrors": 3, "txBytes": 5, "txErrors": 7});
         assert_eq!(stats["interfaces"], json!([eth0]));
-        remove_field(&mut stats, "interfaces");
-        remove_field(&mut stats, "time");
+        for field in ["interfaces", "time"] {
+            stats.as_object_mut().unwrap().remove(field);
+        }
         assert_eq!(stats, eth0);
         assert_eq!(network_stats(&net_dev.replace("eth0", "ens3"), Timestamp::UNIX_EPOCH)["name"], "");
     }
