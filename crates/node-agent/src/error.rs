@@ -2,6 +2,7 @@
 
 use kybern_api::error::{Reason, Status};
 use std::path::Path;
+use std::time::Duration;
 
 /// The error message that containerd returns while it is still loading its containers.
 const NOT_INITIALIZED: &str = "server is not initialized yet";
@@ -136,6 +137,12 @@ impl Error {
             let code = if is_unavailable { tonic::Code::Unavailable } else { status.code() };
             Self::Runtime { call, code, message: status.message().to_owned() }
         }
+    }
+    /// Returns the error for a call to the container runtime that got no response within `limit`.
+    pub(crate) fn runtime_timeout(call: &'static str, limit: Duration) -> Self {
+        let message = format!("{call} did not respond within {} s", limit.as_secs());
+        // DeadlineExceeded is reserved for timeouts that the runtime itself reports.
+        Self::Runtime { call, code: tonic::Code::Unavailable, message }
     }
     /// Wraps an error from a plugin. The text matches Kubernetes' gRPC clients, so that users can search for it.
     pub(crate) fn plugin(status: &tonic::Status) -> Self {

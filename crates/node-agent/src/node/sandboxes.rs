@@ -2,13 +2,16 @@
 
 use crate::error::{Error, Result};
 use crate::pods::lookup::netns_path;
-use crate::runtime::{POD_NAME, POD_NAMESPACE, POD_UID, Runtime};
-use futures::future::try_join_all;
+use crate::runtime::{POD_NAME, POD_NAMESPACE, POD_UID, Runtime, call_within};
+use futures::future::join_all;
 use kybern_api::error::Status;
 use kybern_json::Value;
 use kybern_node_network::net::netns;
 use kybern_wire::cri as pb;
+use std::time::Duration;
 
+/// The time limit for each call to the runtime: half of Prometheus's default scrape timeout.
+const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// The prefixes of network interfaces that cAdvisor ignores.
 const IGNORED_INTERFACES: [&str; 4] = ["lo", "veth", "docker", "nerdctl"];
 
@@ -47,29 +50,34 @@ pub(super) fn parse_interfaces(net_dev: &str) -> Vec<(&str, Vec<u64>)> {
         .collect()
 }
 
-/// Returns the running sandboxes.
+/// Returns the running sandboxes, except for those whose status the runtime does not report in time.
 ///
 /// # Errors
 /// When the runtime does not respond.
 pub async fn read_sandboxes(runtime: &dyn Runtime) -> Result<Vec<SandboxUsage>> {
-    let mut sandboxes = runtime.sandboxes(None).await?;
+    let mut sandboxes = call_within(CALL_TIMEOUT, "ListPodSandbox", runtime.sandboxes(None)).await?;
     sandboxes.retain(|s| s.state() == pb::PodSandboxState::SandboxReady);
-    let sandbox_infos = try_join_all(sandboxes.into_iter().map(|s| sandbox_info(runtime, s))).await?;
+    let sandbox_infos = join_all(sandboxes.into_iter().map(|s| sandbox_info(runtime, s))).await;
     let task = tokio::task::spawn_blocking(move || {
         sandbox_infos.into_iter().flatten().map(|(sandbox, info)| read_sandbox(sandbox, &info)).collect::<Vec<_>>()
     });
     task.await.map_err(|e| Error::Api(Status::internal(e.to_string())))
 }
 
-/// Returns `sandbox` together with the runtime's verbose status for it. Returns `None` if the sandbox no longer exists.
-async fn sandbox_info(runtime: &dyn Runtime, sandbox: pb::PodSandbox) -> Result<Option<(pb::PodSandbox, Value)>> {
+/// Returns `sandbox` together with the runtime's verbose status for it. Returns `None` if the call fails.
+async fn sandbox_info(runtime: &dyn Runtime, sandbox: pb::PodSandbox) -> Option<(pb::PodSandbox, Value)> {
     let verbose = true;
-    let response = match runtime.sandbox_status(&sandbox.id, verbose).await {
-        Err(e) if e.is_not_found() => return Ok(None),
-        response => response?,
-    };
+    let response =
+        match call_within(CALL_TIMEOUT, "PodSandboxStatus", runtime.sandbox_status(&sandbox.id, verbose)).await {
+            Ok(response) => response,
+            Err(e) if e.is_not_found() => return None,
+            Err(error) => {
+                tracing::warn!(sandbox = sandbox.id, %error, "cannot read the status of a sandbox");
+                return None;
+            }
+        };
     let info = response.info.get("info").and_then(|info| kybern_json::from_str(info).ok());
-    Ok(Some((sandbox, info.unwrap_or_default())))
+    Some((sandbox, info.unwrap_or_default()))
 }
 
 /// Reads a sandbox's cgroup path and network counters from /proc. Both are left empty if the sandbox has just exited.

@@ -3,6 +3,7 @@
 //! CPU usage is reported as a rate, which needs two samples. The last sample for each container is kept, and a new rate
 //! is computed once that sample is old enough. For a new container, the rate is the average over its whole lifetime.
 
+mod containers;
 mod storage;
 mod summary;
 
@@ -16,7 +17,8 @@ use super::sandboxes::{SandboxUsage, read_sandboxes};
 use crate::cgroup::Cgroups;
 use crate::config::Paths;
 use crate::error::{Error, Result};
-use crate::runtime::{CONTAINER_NAME, POD_NAME, POD_NAMESPACE, POD_UID, Runtime};
+use crate::runtime::{CONTAINER_NAME, POD_NAME, POD_NAMESPACE, POD_UID, Runtime, call_within};
+use containers::{NODE_CALL_TIMEOUT, read_available_stats};
 use jiff::Timestamp;
 use kybern_api::environment::Clock;
 use kybern_api::error::Status;
@@ -118,12 +120,15 @@ impl StatsProvider {
     }
 
     /// Returns the part of `/stats/summary` that evictions need: CPU, memory, the node's file system and the
-    /// containers' writable layers.
+    /// containers' writable layers. It covers all running containers, because with partial figures the wrong pod could
+    /// be evicted.
     ///
     /// # Errors
     /// When the runtime does not respond.
     pub async fn summary(&self) -> Result<Value> {
-        self.summarize(&self.running_containers().await?, Scope::WithDisk).await
+        let containers = self.list_running_containers().await?;
+        let stats = self.runtime.container_stats(None).await?;
+        self.summarize(&pair_with_stats(containers, stats), Scope::WithDisk).await
     }
 
     /// Returns the entries for the node and for the pods of the `running` containers.
@@ -145,8 +150,6 @@ impl StatsProvider {
             let (_, containers) = pods.entry(label(POD_UID)).or_insert_with(|| (reference, Vec::new()));
             containers.push(entry);
         }
-        let ids: HashSet<&str> = running.iter().map(|(container, _)| container.id.as_str()).collect();
-        self.samples.lock().retain(|id, _| id.starts_with(NODE_KEY) || ids.contains(id.as_str()));
         let pods: Vec<Value> = pods
             .into_values()
             .map(|(reference, containers)| pod_stats(reference, containers, node.get("fs"), now))
@@ -195,15 +198,21 @@ impl StatsProvider {
         })
     }
 
-    /// Returns the running containers with their usage, the oldest first.
+    /// Returns the running containers with their usage, the oldest first. Containers in broken sandboxes are omitted.
     async fn running_containers(&self) -> Result<Vec<(pb::Container, pb::ContainerStats)>> {
+        let containers = call_within(NODE_CALL_TIMEOUT, "ListContainers", self.list_running_containers()).await?;
+        let stats = read_available_stats(&*self.runtime, &containers).await?;
+        Ok(pair_with_stats(containers, stats))
+    }
+
+    /// Returns the running containers, the oldest first, and forgets the CPU samples of all others.
+    async fn list_running_containers(&self) -> Result<Vec<pb::Container>> {
         let mut containers = self.runtime.containers(None).await?;
         containers.retain(|c| c.state() == pb::ContainerState::ContainerRunning);
         containers.sort_by_key(|c| c.created_at);
-        let stats = self.runtime.container_stats().await?.into_iter();
-        let mut stats: HashMap<String, pb::ContainerStats> =
-            stats.filter_map(|s| Some((s.attributes.as_ref()?.id.clone(), s))).collect();
-        Ok(containers.into_iter().filter_map(|c| stats.remove(&c.id).map(|s| (c, s))).collect())
+        let ids: HashSet<&str> = containers.iter().map(|container| container.id.as_str()).collect();
+        self.samples.lock().retain(|id, _| id.starts_with(NODE_KEY) || ids.contains(id.as_str()));
+        Ok(containers)
     }
 
     fn container_stats(
@@ -262,6 +271,16 @@ impl StatsProvider {
             },
         }))
     }
+}
+
+/// Pairs each container with its usage. Containers without usage are omitted.
+fn pair_with_stats(
+    containers: Vec<pb::Container>,
+    stats: Vec<pb::ContainerStats>,
+) -> Vec<(pb::Container, pb::ContainerStats)> {
+    let mut stats: HashMap<String, pb::ContainerStats> =
+        stats.into_iter().filter_map(|s| Some((s.attributes.as_ref()?.id.clone(), s))).collect();
+    containers.into_iter().filter_map(|c| stats.remove(&c.id).map(|s| (c, s))).collect()
 }
 
 async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T> {

@@ -167,7 +167,7 @@ impl PodWorker {
         if desired >= current_limit {
             return Ok(());
         }
-        let stats = self.context.runtime.container_stats().await?;
+        let stats = self.context.runtime.container_stats(None).await?;
         let container_stats = stats.iter().find(|s| s.attributes.as_ref().is_some_and(|a| a.id == id));
         let used = container_stats.and_then(|s| s.memory.as_ref()?.working_set_bytes).map_or(0, |v| v.value);
         if used <= desired.unsigned_abs() {

@@ -88,12 +88,7 @@ async fn with_timeout<T>(
     let start = Instant::now();
     let response = match tokio::time::timeout(limit, response).await {
         Ok(response) => response.map(tonic::Response::into_inner).map_err(Error::runtime(call)),
-        Err(_) => Err(Error::Runtime {
-            call,
-            // DeadlineExceeded is reserved for timeouts that the runtime itself reports.
-            code: tonic::Code::Unavailable,
-            message: format!("{call} did not respond within {} s", limit.as_secs()),
-        }),
+        Err(_) => Err(Error::runtime_timeout(call, limit)),
     };
     RUNTIME_OPERATIONS.observe(operation_type(call), start.elapsed(), response.is_ok());
     response
@@ -274,8 +269,9 @@ impl Runtime for CriClient {
             message: "the runtime's response has no status".into(),
         })
     }
-    async fn container_stats(&self) -> Result<Vec<pb::ContainerStats>> {
-        let request = pb::ListContainerStatsRequest::default();
+    async fn container_stats(&self, sandbox: Option<&str>) -> Result<Vec<pb::ContainerStats>> {
+        let filter = sandbox.map(|id| pb::ContainerStatsFilter { pod_sandbox_id: id.into(), ..Default::default() });
+        let request = pb::ListContainerStatsRequest { filter };
         Ok(with_timeout(CALL_TIMEOUT, "ListContainerStats", self.runtime.clone().list_container_stats(request))
             .await?
             .stats)

@@ -11,6 +11,15 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Semaphore;
 
+/// A fault in a call that reads the runtime's state.
+#[derive(Debug, Clone, Copy)]
+pub enum Fault {
+    /// The call returns an error.
+    Error,
+    /// The call succeeds after this time.
+    Delay(Duration),
+}
+
 /// The state of the fake runtime.
 #[derive(Debug, Default)]
 pub struct FakeState {
@@ -34,6 +43,10 @@ pub struct FakeState {
     pub is_unavailable: bool,
     /// Sandboxes that cannot be removed.
     pub unremovable_sandboxes: BTreeSet<String>,
+    /// Faults by sandbox ID. They affect the sandbox's status, and all calls for stats that include its containers.
+    pub sandbox_faults: BTreeMap<String, Fault>,
+    /// The fault in calls for the image file system.
+    pub image_fs_fault: Option<Fault>,
     /// If set, creating a sandbox waits for a permit.
     pub sandbox_permits: Option<Arc<Semaphore>>,
     /// Every call that changes something, in order, for example `StartContainer c1`.
@@ -114,6 +127,17 @@ fn not_found(call: &'static str) -> Error {
     Error::Runtime { call, code: tonic::Code::NotFound, message: "not found".into() }
 }
 
+async fn inject_fault(call: &'static str, fault: Option<Fault>) -> Result<()> {
+    match fault {
+        Some(Fault::Error) => {
+            return Err(Error::Runtime { call, code: tonic::Code::Unknown, message: "broken".into() });
+        }
+        Some(Fault::Delay(delay)) => tokio::time::sleep(delay).await,
+        None => {}
+    }
+    Ok(())
+}
+
 fn belongs_to_pod(labels: &std::collections::HashMap<String, String>, uid: Option<&str>) -> bool {
     uid.is_none_or(|u| labels.get(POD_UID).is_some_and(|l| l == u))
 }
@@ -192,6 +216,8 @@ impl Runtime for FakeRuntime {
         Ok(items.collect())
     }
     async fn sandbox_status(&self, id: &str, _verbose: bool) -> Result<pb::PodSandboxStatusResponse> {
+        let fault = self.state.lock().sandbox_faults.get(id).copied();
+        inject_fault("PodSandboxStatus", fault).await?;
         let state = self.read_state("PodSandboxStatus")?;
         let status = state.sandboxes.get(id).cloned().ok_or_else(|| not_found("PodSandboxStatus"))?;
         let network = kybern_json::json!({ "type": "network", "path": state.namespaces.get(id) });
@@ -281,10 +307,15 @@ impl Runtime for FakeRuntime {
         let state = self.read_state("ContainerStatus")?;
         state.containers.get(id).map(|(_, c)| c.clone()).ok_or_else(|| not_found("ContainerStatus"))
     }
-    async fn container_stats(&self) -> Result<Vec<pb::ContainerStats>> {
+    async fn container_stats(&self, sandbox: Option<&str>) -> Result<Vec<pb::ContainerStats>> {
+        let is_selected = |id: &str| sandbox.is_none_or(|selected| selected == id);
+        let faults = self.state.lock().sandbox_faults.clone();
+        for (id, fault) in faults {
+            inject_fault("ListContainerStats", is_selected(&id).then_some(fault)).await?;
+        }
         let state = self.state.lock();
         let value = Some(pb::UInt64Value { value: state.usage });
-        let stats = state.containers.values().map(|(_, c)| pb::ContainerStats {
+        let stats = state.containers.values().filter(|(id, _)| is_selected(id)).map(|(_, c)| pb::ContainerStats {
             attributes: Some(pb::ContainerAttributes { id: c.id.clone(), ..Default::default() }),
             cpu: Some(pb::CpuUsage { usage_core_nano_seconds: value, ..Default::default() }),
             memory: Some(pb::MemoryUsage { working_set_bytes: value, usage_bytes: value, ..Default::default() }),
@@ -330,6 +361,8 @@ impl Runtime for FakeRuntime {
         Ok(())
     }
     async fn image_filesystem(&self) -> Result<pb::FilesystemUsage> {
+        let fault = self.state.lock().image_fs_fault;
+        inject_fault("ImageFsInfo", fault).await?;
         let used_bytes = Some(pb::UInt64Value { value: self.state.lock().usage });
         Ok(pb::FilesystemUsage { used_bytes, ..Default::default() })
     }

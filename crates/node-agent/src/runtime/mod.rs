@@ -12,7 +12,7 @@ pub mod pause;
 pub(crate) mod stub;
 
 use crate::cgroup::CgroupDriver;
-use crate::error::Result;
+use crate::error::{Error, Result};
 use kybern_wire::cri as pb;
 use std::time::Duration;
 
@@ -25,6 +25,15 @@ pub const POD_NAMESPACE: &str = "io.kubernetes.pod.namespace";
 pub const POD_UID: &str = "io.kubernetes.pod.uid";
 /// The container label that holds the container's name in the pod spec.
 pub const CONTAINER_NAME: &str = "io.kubernetes.container.name";
+
+/// Waits at most `limit` for the response to a call, for callers that cannot wait as long as the CRI client does.
+pub(crate) async fn call_within<T>(
+    limit: Duration,
+    call: &'static str,
+    response: impl Future<Output = Result<T>>,
+) -> Result<T> {
+    tokio::time::timeout(limit, response).await.map_err(|_| Error::runtime_timeout(call, limit))?
+}
 
 /// The interface to a container runtime. It uses the message types of CRI v1.
 #[async_trait::async_trait]
@@ -68,8 +77,8 @@ pub trait Runtime: Send + Sync + 'static {
     async fn containers(&self, pod_uid: Option<&str>) -> Result<Vec<pb::Container>>;
     /// Returns the status of a container.
     async fn container_status(&self, id: &str) -> Result<pb::ContainerStatus>;
-    /// Returns the resource usage of all containers.
-    async fn container_stats(&self) -> Result<Vec<pb::ContainerStats>>;
+    /// Returns the resource usage of all containers, or of those in one sandbox.
+    async fn container_stats(&self, sandbox: Option<&str>) -> Result<Vec<pb::ContainerStats>>;
 
     /// Runs a command in a container and waits at most `timeout` for it to exit.
     async fn exec_sync(&self, id: &str, command: &[String], timeout: Duration) -> Result<pb::ExecSyncResponse>;

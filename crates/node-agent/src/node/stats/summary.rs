@@ -1,5 +1,6 @@
 //! The responses for `/stats/summary`, in the format of `k8s.io/kubelet/pkg/apis/stats/v1alpha1`.
 
+use super::containers::NODE_CALL_TIMEOUT;
 use super::storage::PodStorage;
 use super::{NODE_KEY, Scope, StatsProvider, fs_stats, read_filesystem, run_blocking};
 use crate::cgroup::{Cgroups, QosClass};
@@ -8,6 +9,7 @@ use crate::node::capacity::PidStats;
 use crate::node::cgroup_stats::{read_cpu_nanos, read_memory};
 use crate::node::sandboxes::{parse_interfaces, read_sandboxes};
 use crate::pods::{resources, spec};
+use crate::runtime::call_within;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use kybern_api::meta::time;
@@ -16,7 +18,10 @@ use kybern_json::{Value, json};
 use kybern_wire::cri as pb;
 use std::collections::HashMap;
 use std::path::Path;
+use std::time::Duration;
 
+/// The time limit for reading the usage of the image file system.
+const IMAGE_FS_TIMEOUT: Duration = Duration::from_secs(5);
 /// The interface whose counters the kubelet repeats at the top level of the network statistics.
 const DEFAULT_INTERFACE: &str = "eth0";
 /// The fields of an interface, with their columns in `/proc/net/dev`.
@@ -48,17 +53,22 @@ impl StatsProvider {
     }
 
     /// Returns the response body for `/stats/summary`, without CSI volumes. `pods` are the node's pods in the API.
+    /// Figures that the runtime does not report in time are omitted.
     ///
     /// # Errors
-    /// When the runtime does not respond.
+    /// When the runtime reports no usage for any container.
     pub async fn full_summary(&self, pods: Vec<Object>) -> Result<Value> {
-        let (mut summary, sandboxes, images) =
-            tokio::try_join!(self.summary(), read_sandboxes(&*self.runtime), self.runtime.image_filesystem())?;
+        let (running, sandboxes, image_fs) =
+            tokio::join!(self.running_containers(), read_sandboxes(&*self.runtime), self.read_image_fs());
+        let mut summary = self.summarize(&running?, Scope::WithDisk).await?;
+        let sandboxes =
+            sandboxes.inspect_err(|error| tracing::warn!(%error, "cannot list the sandboxes")).unwrap_or_default();
         self.add_cgroup_usage(&mut summary["node"]).await?;
         let (now, cgroups) = (self.clock.now(), self.node_cgroups().await?);
         let details = run_blocking(move || read_pod_details(&pods, &cgroups)).await?;
-        let image_fs = image_fs_stats(&images, self.paths.data_dir(), now).await;
-        summary["node"]["runtime"] = json!({ "imageFs": image_fs, "containerFs": image_fs });
+        if let Some(image_fs) = &image_fs {
+            add_image_fs(&mut summary, image_fs);
+        }
         add_machine_stats(&mut summary["node"], now).await?;
         let mut storage = Vec::new();
         for entry in items(&mut summary["pods"]) {
@@ -70,12 +80,6 @@ impl StatsProvider {
             if let Some(pod_details) = pod_details {
                 entry["process_stats"] = json!({ "process_count": pod_details.process_count });
             }
-            // Writable layers are on the same file system as the images.
-            for container in items(&mut entry["containers"]) {
-                for field in ["availableBytes", "capacityBytes", "inodes", "inodesFree"] {
-                    container["rootfs"][field] = image_fs[field].clone();
-                }
-            }
             storage.push(PodStorage::new(&self.paths, entry, pod_details.map(|d| &d.pod)));
         }
         let dirs = storage.iter().flat_map(PodStorage::directories).collect();
@@ -86,11 +90,21 @@ impl StatsProvider {
         Ok(summary)
     }
 
+    /// Returns the statistics of the image file system, or `None` if they cannot be read in time.
+    async fn read_image_fs(&self) -> Option<Value> {
+        let read = async {
+            let images = self.runtime.image_filesystem().await?;
+            Ok(image_fs_stats(&images, self.paths.data_dir(), self.clock.now()).await)
+        };
+        let stats = call_within(IMAGE_FS_TIMEOUT, "ImageFsInfo", read).await;
+        stats.inspect_err(|error| tracing::warn!(%error, "cannot read the usage of the image file system")).ok()
+    }
+
     async fn node_cgroups(&self) -> Result<Cgroups> {
         if let Some(cgroups) = self.cgroups.get() {
             return Ok(cgroups.clone());
         }
-        let driver = self.runtime.cgroup_driver().await?;
+        let driver = call_within(NODE_CALL_TIMEOUT, "RuntimeConfig", self.runtime.cgroup_driver()).await?;
         Ok(self.cgroups.get_or_init(|| Cgroups::new(&self.cgroup_root).with_driver(driver)).clone())
     }
 
@@ -186,6 +200,19 @@ async fn image_fs_stats(images: &pb::FilesystemUsage, data_dir: &Path, now: Time
     stats
 }
 
+/// Adds the image file system to the node's entry, and its size and free space to the containers' writable layers,
+/// which are on the same file system.
+fn add_image_fs(summary: &mut Value, image_fs: &Value) {
+    summary["node"]["runtime"] = json!({ "imageFs": image_fs, "containerFs": image_fs });
+    for pod in items(&mut summary["pods"]) {
+        for container in items(&mut pod["containers"]) {
+            for field in ["availableBytes", "capacityBytes", "inodes", "inodesFree"] {
+                container["rootfs"][field] = image_fs[field].clone();
+            }
+        }
+    }
+}
+
 /// Adds the network traffic and the process IDs to the node's entry.
 async fn add_machine_stats(node: &mut Value, now: Timestamp) -> Result<()> {
     let (net_dev, pids) =
@@ -222,11 +249,13 @@ fn network_stats(net_dev: &str, now: Timestamp) -> Value {
 mod tests {
     use super::*;
     use crate::config::Paths;
-    use crate::runtime::fake::FakeRuntime;
+    use crate::runtime::fake::{FakeRuntime, Fault};
     use crate::runtime::{CONTAINER_NAME, POD_NAME, POD_NAMESPACE, POD_UID, Runtime};
     use futures::FutureExt;
     use kybern_api::environment::FixedClock;
     use std::sync::Arc;
+
+    const HANG: Fault = Fault::Delay(Duration::from_secs(3600));
 
     fn write(path: &Path, content: &str) {
         std::fs::create_dir_all(path.parent().unwrap()).unwrap();
@@ -256,6 +285,68 @@ mod tests {
         let stats = StatsProvider::new("n1", fake, clock, Paths::new(dir, dir), "/test");
         stats.cgroups.set(Cgroups::with_mount(&mount, "/test")).unwrap();
         stats
+    }
+
+    /// Returns the provider for a node that runs the pods `a` and `b`, whose sandboxes have these faults.
+    async fn faulty_provider(dir: &Path, faults: [Option<Fault>; 2]) -> (StatsProvider, Arc<FakeRuntime>) {
+        let fake = Arc::new(FakeRuntime::default());
+        for (name, fault) in ["a", "b"].into_iter().zip(faults) {
+            let labels = [(POD_NAMESPACE, "ns"), (POD_NAME, name), (POD_UID, name), (CONTAINER_NAME, "c")];
+            let labels: HashMap<_, _> = labels.map(|(k, v)| (k.to_owned(), v.to_owned())).into();
+            let sandbox_config = pb::PodSandboxConfig { labels: labels.clone(), ..Default::default() };
+            let sandbox = fake.run_sandbox(sandbox_config.clone(), "").await.unwrap();
+            let config = pb::ContainerConfig { labels, ..Default::default() };
+            let id = fake.create_container(&sandbox, config, sandbox_config).await.unwrap();
+            fake.start_container(&id).await.unwrap();
+            fake.state.lock().sandbox_faults.extend(fault.map(|fault| (sandbox, fault)));
+        }
+        let clock = Arc::new(FixedClock::new(Timestamp::UNIX_EPOCH));
+        (StatsProvider::new("n1", fake.clone(), clock, Paths::new(dir, dir), "/none"), fake)
+    }
+
+    fn pod_names(summary: &Value) -> Vec<&str> {
+        summary["pods"].as_array().unwrap().iter().filter_map(|pod| pod["podRef"]["name"].as_str()).collect()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_broken_sandbox_does_not_affect_other_pods() {
+        for fault in [Fault::Error, HANG] {
+            let dir = tempfile::tempdir().unwrap();
+            let (stats, _) = faulty_provider(dir.path(), [Some(fault), None]).await;
+            assert_eq!(pod_names(&stats.full_summary(Vec::new()).await.unwrap()), ["b"], "{fault:?}");
+            assert_eq!(pod_names(&stats.cpu_and_memory_summary().await.unwrap()), ["b"], "{fault:?}");
+            for metrics in [stats.resource_metrics().await, stats.cadvisor_metrics().await] {
+                assert!(metrics.contains(r#"pod="b""#) && !metrics.contains(r#"pod="a""#), "{fault:?}: {metrics}");
+            }
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_runtime_is_awaited_but_a_hung_one_is_not() {
+        let (dir, slow) = (tempfile::tempdir().unwrap(), Fault::Delay(Duration::from_secs(3)));
+        let (stats, _) = faulty_provider(dir.path(), [Some(slow); 2]).await;
+        assert_eq!(pod_names(&stats.cpu_and_memory_summary().await.unwrap()), ["a", "b"]);
+        let (stats, _) = faulty_provider(dir.path(), [Some(HANG); 2]).await;
+        assert!(stats.cpu_and_memory_summary().await.unwrap_err().is_unavailable());
+    }
+
+    #[tokio::test]
+    async fn evictions_get_no_partial_summary() {
+        let dir = tempfile::tempdir().unwrap();
+        let (stats, _) = faulty_provider(dir.path(), [Some(Fault::Error), None]).await;
+        assert!(stats.summary().await.is_err());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_broken_image_file_system_is_omitted() {
+        for fault in [Fault::Error, HANG] {
+            let dir = tempfile::tempdir().unwrap();
+            let (stats, fake) = faulty_provider(dir.path(), [None; 2]).await;
+            fake.state.lock().image_fs_fault = Some(fault);
+            let summary = stats.full_summary(Vec::new()).await.unwrap();
+            assert_eq!(pod_names(&summary), ["a", "b"], "{fault:?}");
+            assert!(summary.pointer("/node/runtime").is_none(), "{fault:?}");
+        }
     }
 
     /// The clock is paused so that the measurements cannot time out.
