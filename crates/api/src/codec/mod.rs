@@ -14,6 +14,8 @@ mod block;
 mod canonical;
 mod check;
 mod decode;
+#[cfg(test)]
+mod differential;
 mod duplicate_keys;
 mod encode;
 mod etcd;
