@@ -13,7 +13,7 @@ use crate::metrics::Metrics;
 use crate::types::Entry;
 use crate::wal_padding::{self, pad_batch};
 use bytes::Bytes;
-use kybern_supervise::abort_after_panic;
+use kybern_supervise::{abort, abort_after_panic};
 use parking_lot::Mutex;
 use rocksdb::{DB, FlushOptions, ReadOptions, ReadTier, WriteBatch, WriteOptions};
 use std::collections::HashMap;
@@ -420,5 +420,5 @@ impl PendingDrops {
 /// been acknowledged.
 fn abort_process(error: &rocksdb::Error) -> ! {
     tracing::error!(%error, "cannot write to the store: aborting the process");
-    std::process::abort()
+    abort(error)
 }

@@ -4,6 +4,7 @@ use crate::context::MemberContext;
 use crate::membership::members;
 use crate::store::Leadership;
 use crate::types::{MemberId, MemberInfo, TypeConfig};
+use kybern_supervise::{abort, is_runtime_shutting_down};
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::Fatal;
 use openraft::metrics::{RaftDataMetrics, RaftServerMetrics};
@@ -91,8 +92,12 @@ async fn abort_if_raft_failed(context: &MemberContext) {
     // After a panic, Raft cannot update its metrics. Only a call into Raft then reveals the failure.
     let running_state = if running_state.is_ok() { context.raft.with_raft_state(|_| ()).await } else { running_state };
     if let Err(fatal @ (Fatal::StorageError(_) | Fatal::Panicked)) = running_state {
+        // Raft also reports a storage error if its state machine's task has been cancelled.
+        if is_runtime_shutting_down().await {
+            return;
+        }
         tracing::error!(%fatal, "Raft has failed: aborting the process");
-        std::process::abort();
+        abort(fatal);
     }
 }
 

@@ -5,6 +5,8 @@ use futures::FutureExt;
 use parking_lot::Mutex;
 use std::any::Any;
 use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::io::Write;
 use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 use tokio::task::JoinHandle;
@@ -105,13 +107,23 @@ where
     })
 }
 
-/// Runs a task that owns writes in progress, and aborts the process if it panics. See [`abort_after_panic`].
+/// Runs a task that owns writes in progress, and aborts the process if it panics, unless the runtime is shutting down.
+/// See [`abort_after_panic`].
 pub fn abort_on_panic(task: &'static str, future: impl Future<Output = ()>) -> impl Future<Output = ()> {
-    AssertUnwindSafe(future).catch_unwind().map(move |outcome| {
-        if let Err(panic) = outcome {
+    AssertUnwindSafe(future).catch_unwind().then(async move |outcome| {
+        if let Err(panic) = outcome
+            && !is_runtime_shutting_down().await
+        {
             abort_after_panic(task, &*panic);
         }
     })
+}
+
+/// Returns true if the current runtime has begun to cancel its tasks. It cancels them one by one while other threads
+/// may still run the rest, to which a cancelled task looks like a failure.
+pub async fn is_runtime_shutting_down() -> bool {
+    // The runtime refuses new tasks before it cancels the first existing one.
+    tokio::spawn(async {}).await.is_err()
 }
 
 /// Logs a panic and aborts the process. Use this only for a task that owns writes in progress: a new run of the task
@@ -122,6 +134,16 @@ pub fn abort_after_panic(task: &'static str, panic: &(dyn Any + Send)) -> ! {
         panic = panic_message(panic),
         "a task panicked: aborting the process; this is a bug in Kybern"
     );
+    abort(format_args!("the task {task} panicked: {}", panic_message(panic)))
+}
+
+/// Aborts the process after the caller has logged an error. If nothing receives the log, as in most tests, `reason` is
+/// written to standard error.
+pub fn abort(reason: impl Display) -> ! {
+    if !tracing::enabled!(tracing::Level::ERROR) {
+        // The test harness would capture the output of `eprintln!`, and the abort would discard it.
+        let _ = writeln!(std::io::stderr(), "aborting the process: {reason}");
+    }
     std::process::abort()
 }
 
@@ -202,5 +224,27 @@ mod tests {
         child.arg("a_panic_in_a_task_that_owns_writes_aborts_the_process").env(CHILD_VARIABLE, "1");
         let output = child.output().unwrap();
         assert_eq!(output.status.signal(), Some(SIGABRT), "{output:?}");
+        assert!(String::from_utf8_lossy(&output.stderr).contains("test-abort panicked: injected"), "{output:?}");
+    }
+
+    #[test]
+    fn a_panic_that_the_shutdown_of_the_runtime_causes_does_not_abort() {
+        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).build().unwrap();
+        let (sender, receiver) = std::sync::mpsc::channel::<()>();
+        let (progress_sender, progress) = std::sync::mpsc::channel();
+        runtime.spawn(async move {
+            let _sender = sender;
+            std::future::pending::<()>().await;
+        });
+        runtime.spawn(abort_on_panic("test-shutdown", async move {
+            progress_sender.send("started").unwrap();
+            // This blocks one thread until the other has cancelled the first task.
+            let result = receiver.recv();
+            progress_sender.send("panicking").unwrap();
+            result.expect("the first task is running");
+        }));
+        assert_eq!(progress.recv(), Ok("started"));
+        drop(runtime);
+        assert_eq!(progress.recv(), Ok("panicking"));
     }
 }
