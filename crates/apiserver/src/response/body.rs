@@ -31,6 +31,17 @@ const LONG_LIST_ITEMS: usize = 100;
 /// The error type for wrapped bodies.
 pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
+/// The consecutive parts of a document. An error aborts the response.
+pub type PieceStream = BoxStream<'static, Result<Bytes, Status>>;
+
+/// A document of known size whose pieces are produced as they are read.
+pub struct PieceBody {
+    /// The pieces.
+    pub pieces: PieceStream,
+    /// The total size of the pieces, in bytes.
+    pub size: usize,
+}
+
 /// A response body.
 pub struct Body {
     kind: BodyKind,
@@ -45,6 +56,7 @@ pub struct Body {
 enum BodyKind {
     Full(Option<Bytes>),
     List(Box<ListBody>),
+    Pieces(PieceBody),
     Gzip(Box<GzipStream>),
     Chunks(BoxStream<'static, Bytes>),
     Other(Pin<Box<dyn http_body::Body<Data = Bytes, Error = BoxError> + Send>>),
@@ -55,6 +67,7 @@ impl std::fmt::Debug for Body {
         f.write_str(match &self.kind {
             BodyKind::Full(_) => "Body::Full",
             BodyKind::List(_) => "Body::List",
+            BodyKind::Pieces(_) => "Body::Pieces",
             BodyKind::Gzip(_) => "Body::Gzip",
             BodyKind::Chunks(_) => "Body::Chunks",
             BodyKind::Other(_) => "Body::Other",
@@ -78,14 +91,14 @@ impl Body {
     pub fn list(items: ListBody) -> Self {
         Self::from_kind(BodyKind::List(Box::new(items)))
     }
+    /// Creates a body from a document in pieces.
+    pub fn pieces(document: PieceBody) -> Self {
+        Self::from_kind(BodyKind::Pieces(document))
+    }
     /// Creates a gzip body that compresses its chunks as they are read.
-    pub fn gzip(pieces: impl Iterator<Item = Result<Bytes, Status>> + Send + 'static) -> Self {
+    pub fn gzip(pieces: PieceStream) -> Self {
         let encoder = GzEncoder::new(Vec::new(), Compression::fast());
-        Self::from_kind(BodyKind::Gzip(Box::new(GzipStream {
-            pieces: Box::new(pieces),
-            rest: Bytes::new(),
-            encoder: Some(encoder),
-        })))
+        Self::from_kind(BodyKind::Gzip(Box::new(GzipStream { pieces, rest: Bytes::new(), encoder: Some(encoder) })))
     }
     /// Creates a body from a stream of chunks.
     pub fn from_stream(stream: BoxStream<'static, Bytes>) -> Self {
@@ -110,6 +123,7 @@ impl Body {
     pub(crate) fn with_seat(self, seat: Option<Seat>, timeout: Duration) -> Self {
         let is_long = match &self.kind {
             BodyKind::List(items) => items.is_long(),
+            BodyKind::Pieces(document) => document.size > CHUNK_SIZE,
             kind => matches!(kind, BodyKind::Gzip(_)),
         };
         let Some(seat) = seat.filter(|_| is_long) else { return self };
@@ -252,7 +266,7 @@ impl Iterator for ListBody {
 
 /// Compresses a stream of chunks.
 struct GzipStream {
-    pieces: Box<dyn Iterator<Item = Result<Bytes, Status>> + Send>,
+    pieces: PieceStream,
     /// The part of the current input piece that has not been compressed yet.
     rest: Bytes,
     /// `None` once the gzip stream has been finished.
@@ -260,13 +274,17 @@ struct GzipStream {
 }
 
 impl GzipStream {
-    fn produce_chunk(&mut self) -> Result<Option<Bytes>, Status> {
+    fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>, Status>> {
         let to_status = |e: std::io::Error| Status::internal(format!("cannot compress the response: {e}"));
-        let Some(mut encoder) = self.encoder.take() else { return Ok(None) };
+        let Some(mut encoder) = self.encoder.take() else { return Poll::Ready(Ok(None)) };
         while encoder.get_ref().len() < MIN_GZIP_CHUNK {
             if self.rest.is_empty() {
-                let Some(piece) = self.pieces.next().transpose()? else {
-                    return encoder.finish().map(|end| Some(end.into())).map_err(to_status);
+                let Poll::Ready(piece) = self.pieces.as_mut().poll_next(cx) else {
+                    self.encoder = Some(encoder);
+                    return Poll::Pending;
+                };
+                let Some(piece) = piece.transpose()? else {
+                    return Poll::Ready(encoder.finish().map(|end| Some(end.into())).map_err(to_status));
                 };
                 self.rest = piece;
             }
@@ -275,7 +293,7 @@ impl GzipStream {
         }
         let chunk = std::mem::take(encoder.get_mut());
         self.encoder = Some(encoder);
-        Ok(Some(chunk.into()))
+        Poll::Ready(Ok(Some(chunk.into())))
     }
 }
 
@@ -289,18 +307,19 @@ impl http_body::Body for Body {
             return Poll::Pending;
         }
         let to_frame = |chunk: Result<Option<Bytes>, Status>| {
-            Poll::Ready(chunk.map(|b| b.map(Frame::data)).map_err(BoxError::from).transpose())
+            chunk.map(|b| b.map(Frame::data)).map_err(BoxError::from).transpose()
         };
         let frame = match &mut self.kind {
             BodyKind::Full(bytes) => Poll::Ready(bytes.take().map(|b| Ok(Frame::data(b)))),
-            BodyKind::List(items) => to_frame(items.produce_chunk()),
-            BodyKind::Gzip(gzip) => to_frame(gzip.produce_chunk()),
+            BodyKind::List(items) => Poll::Ready(to_frame(items.produce_chunk())),
+            BodyKind::Pieces(document) => document.pieces.as_mut().poll_next(cx).map(|b| to_frame(b.transpose())),
+            BodyKind::Gzip(gzip) => gzip.poll_chunk(cx).map(to_frame),
             BodyKind::Chunks(stream) => stream.as_mut().poll_next(cx).map(|b| b.map(|b| Ok(Frame::data(b)))),
             BodyKind::Other(body) => body.as_mut().poll_frame(cx),
         };
         self.must_yield = match &self.kind {
             BodyKind::List(items) => items.encoded_items > 0,
-            kind => matches!(kind, BodyKind::Gzip(_)),
+            kind => matches!(kind, BodyKind::Gzip(_)) && frame.is_ready(),
         };
         frame
     }
@@ -310,7 +329,7 @@ impl http_body::Body for Body {
             BodyKind::Full(bytes) => bytes.is_none(),
             BodyKind::List(items) => items.ended,
             BodyKind::Gzip(gzip) => gzip.encoder.is_none(),
-            BodyKind::Chunks(_) => false,
+            BodyKind::Pieces(_) | BodyKind::Chunks(_) => false,
             BodyKind::Other(body) => body.is_end_stream(),
         }
     }
@@ -319,7 +338,7 @@ impl http_body::Body for Body {
         match &self.kind {
             BodyKind::Full(bytes) => SizeHint::with_exact(bytes.as_ref().map_or(0, Bytes::len) as u64),
             BodyKind::List(items) => items.remaining_bytes.map_or_else(SizeHint::default, SizeHint::with_exact),
-            BodyKind::Chunks(_) | BodyKind::Gzip(_) => SizeHint::default(),
+            BodyKind::Pieces(_) | BodyKind::Chunks(_) | BodyKind::Gzip(_) => SizeHint::default(),
             BodyKind::Other(body) => body.size_hint(),
         }
     }
@@ -366,7 +385,7 @@ mod tests {
     async fn gzip_list_is_sent_in_chunks_and_decompresses_completely() {
         let (mut decompressed, mut compressed, mut pieces) = (Vec::new(), Vec::new(), 0);
         let items = || ListBody::from_stored("{\"items\":[".into(), (0..3_000).map(|i| object(i % 2_000)).collect());
-        let mut response = Body::gzip(items());
+        let mut response = Body::gzip(Box::pin(futures::stream::iter(items())));
         while let Some(frame) = response.frame().await {
             compressed.extend(frame.expect("no errors").into_data().expect("data"));
             pieces += 1;

@@ -1,18 +1,17 @@
 //! Encodes list responses as JSON or protobuf.
 
 use crate::registry::kinds::Resource;
-use crate::response::body::{ItemCost, ListBody};
+use crate::response::body::{ItemCost, ListBody, PieceBody};
 use crate::response::negotiate::{MetaVersion, NO_PROTOBUF, Representation, ResponseFormat};
+use crate::response::protobuf_list::{self, EncodeItems, MEMORY_BUDGET};
 use crate::response::table::TableWriter;
 use crate::response::{ListPage, partial};
 use bytes::Bytes;
-use futures::{StreamExt, TryStreamExt};
 use kybern_api::codec::{self, ChunkedEncoder};
 use kybern_api::error::{Reason, Status};
 use kybern_api::object::Object;
 use kybern_json::{Map, Value};
-use std::num::NonZeroUsize;
-use std::sync::LazyLock;
+use std::sync::Arc;
 
 const PARTIAL_LIST: &str = "PartialObjectMetadataList";
 
@@ -63,16 +62,8 @@ pub(crate) fn write_item(resource: &Resource, object: &Object, out: &mut Vec<u8>
     Ok(())
 }
 
-/// Number of items that are encoded as one unit of work. The encodings of repeated values are reused within a batch.
-const BATCH_SIZE: usize = 256;
-
-/// Number of batches of one list that are encoded at once: two per core, so that no core has to wait for its next
-/// batch. It is computed once, because finding the number of cores reads several cgroup files.
-static CONCURRENT_BATCHES: LazyLock<usize> =
-    LazyLock::new(|| 2 * std::thread::available_parallelism().map_or(1, NonZeroUsize::get));
-
-/// Returns a page as one protobuf message in chunks. The message starts with its length, so the whole page is encoded
-/// first, in parallel on blocking threads.
+/// Returns a page as one protobuf message in pieces. The message starts with its length, so the whole page is encoded
+/// first, in parallel on blocking threads. Items that exceed a memory budget are encoded again as the body is read.
 ///
 /// # Errors
 /// 406 if the kind has no protobuf encoding; 500 if a stored object does not match its schema.
@@ -80,7 +71,7 @@ pub async fn render_protobuf(
     resource: &Resource,
     page: ListPage,
     format: &ResponseFormat,
-) -> Result<Vec<Bytes>, Status> {
+) -> Result<PieceBody, Status> {
     let (def, served) = (resource.def(), resource.served());
     let partial_version =
         (format.representation == Representation::PartialObjectMetadata).then_some(format.meta_version);
@@ -93,39 +84,23 @@ pub async fn render_protobuf(
     };
     let message = message.ok_or_else(|| Status::new(Reason::NotAcceptable, NO_PROTOBUF))?;
     let header = message.chunk(&ListBody::from_stored(header, Vec::new()).into_bytes()?)?;
-    let mut items = page.items.into_iter();
-    let batches = std::iter::from_fn(|| {
-        let batch: Vec<_> = items.by_ref().take(BATCH_SIZE).collect();
-        (!batch.is_empty()).then_some(batch)
-    });
-    let parts = futures::stream::iter(batches).map(|batch| {
-        let (resource, message) = (resource.clone(), message.clone());
-        let encode = move || message.items(&items_json(&resource, batch, partial_version)?).map(Bytes::from);
-        async {
-            tokio::task::spawn_blocking(encode)
-                .await
-                .map_err(|e| Status::internal(format!("cannot encode the list: {e}")))?
-        }
-    });
-    let mut pieces: Vec<Bytes> = parts.buffered(*CONCURRENT_BATCHES).try_collect().await?;
-    let length = header.len() + pieces.iter().map(Bytes::len).sum::<usize>();
-    let [before, after] = message.envelope(length);
-    pieces.insert(0, [before, header].concat().into());
-    pieces.push(after.into());
-    Ok(pieces)
+    let (resource, encoder) = (resource.clone(), message.clone());
+    let encode: EncodeItems =
+        Arc::new(move |items: &[Object]| encoder.items(&items_json(&resource, items, partial_version)?));
+    protobuf_list::render(&message, header, page.items, encode, MEMORY_BUDGET).await
 }
 
 /// Encodes each object as JSON in the requested version, or only its metadata if `partial_version` is set.
 fn items_json(
     resource: &Resource,
-    items: Vec<Object>,
+    items: &[Object],
     partial_version: Option<MetaVersion>,
 ) -> Result<Vec<Bytes>, Status> {
     if let Some(version) = partial_version {
         return items.iter().map(|o| partial::render(o, version)).collect();
     }
     if resource.is_stored_form() {
-        return Ok(items.into_iter().map(|o| o.bytes).collect());
+        return Ok(items.iter().map(|o| o.bytes.clone()).collect());
     }
     items.iter().map(|o| codec::render(resource.def(), resource.served(), o)).collect()
 }

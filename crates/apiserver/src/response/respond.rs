@@ -1,13 +1,13 @@
 //! Converts the output of the verb handlers (get, list, create and so on) into HTTP responses.
 
 use crate::registry::kinds::Resource;
-use crate::response::body::{Body, ListBody};
+use crate::response::body::{Body, ListBody, PieceStream};
 use crate::response::list;
 use crate::response::negotiate::{MediaType, NO_PROTOBUF, Representation, ResponseFormat};
 use crate::response::watch::{self, WatchEncoder};
 use crate::response::{VerbOutput, partial, table};
 use bytes::Bytes;
-use futures::StreamExt;
+use futures::{StreamExt, stream};
 use http::{HeaderValue, Response, StatusCode, header};
 use kybern_api::codec;
 use kybern_api::environment::Clock;
@@ -53,8 +53,11 @@ pub async fn respond(
             }
         }
         VerbOutput::List(page) if format.media == MediaType::Protobuf => {
-            let pieces = Box::pin(list::render_protobuf(resource, page, format)).await?;
-            Ok(encoded_response(StatusCode::OK, pieces, format))
+            let message = Box::pin(list::render_protobuf(resource, page, format)).await?;
+            if should_compress(message.size, format) {
+                return Ok(gzip_response(StatusCode::OK, message.pieces, format));
+            }
+            Ok(response(StatusCode::OK, format.media.as_str(), Body::pieces(message)))
         }
         VerbOutput::List(page) => list_response(list::render_json(resource, page, format, clock.now()), format),
         VerbOutput::Watch(_) if format.media == MediaType::Yaml => {
@@ -83,9 +86,10 @@ fn list_response(mut items: ListBody, format: &ResponseFormat) -> Result<Respons
     }
     let first_chunk = items.next().transpose()?.unwrap_or_default();
     if items.is_finished() {
-        return Ok(encoded_response(StatusCode::OK, vec![first_chunk], format));
+        return Ok(encoded_response(StatusCode::OK, first_chunk, format));
     }
-    Ok(gzip_response(StatusCode::OK, std::iter::once(Ok(first_chunk)).chain(items), format))
+    let chunks = std::iter::once(Ok(first_chunk)).chain(items);
+    Ok(gzip_response(StatusCode::OK, stream::iter(chunks).boxed(), format))
 }
 
 /// Maximum total size of a list's items, in bytes, for the list to be included in the audit log. Larger lists are not
@@ -151,7 +155,7 @@ fn render_object(
 /// # Errors
 /// 500 when it cannot be converted.
 pub fn document_response(code: StatusCode, json: Bytes, format: &ResponseFormat) -> Result<Response<Body>, Status> {
-    Ok(encoded_response(code, vec![encode(json, format)?], format))
+    Ok(encoded_response(code, encode(json, format)?, format))
 }
 
 /// Returns a response with a Status. Its JSON ends in a line feed as in Kubernetes, because some clients compare the
@@ -165,21 +169,18 @@ fn status_response(code: StatusCode, mut json: Vec<u8>, format: &ResponseFormat)
 
 /// Returns a response with an already encoded document, compressed if the client accepts gzip and the document is large
 /// enough.
-fn encoded_response(code: StatusCode, pieces: Vec<Bytes>, format: &ResponseFormat) -> Response<Body> {
-    if format.gzip && pieces.iter().map(Bytes::len).sum::<usize>() >= MIN_GZIP_SIZE {
-        return gzip_response(code, pieces.into_iter().map(Ok), format);
+fn encoded_response(code: StatusCode, document: Bytes, format: &ResponseFormat) -> Response<Body> {
+    if should_compress(document.len(), format) {
+        return gzip_response(code, stream::iter([Ok(document)]).boxed(), format);
     }
-    let body = match <[Bytes; 1]>::try_from(pieces) {
-        Ok([piece]) => Body::full(piece),
-        Err(pieces) => Body::from_stream(futures::stream::iter(pieces).boxed()),
-    };
-    response(code, format.media.as_str(), body)
+    response(code, format.media.as_str(), Body::full(document))
 }
 
-fn gzip_response<I>(code: StatusCode, pieces: I, format: &ResponseFormat) -> Response<Body>
-where
-    I: Iterator<Item = Result<Bytes, Status>> + Send + 'static,
-{
+fn should_compress(size: usize, format: &ResponseFormat) -> bool {
+    format.gzip && size >= MIN_GZIP_SIZE
+}
+
+fn gzip_response(code: StatusCode, pieces: PieceStream, format: &ResponseFormat) -> Response<Body> {
     let mut http_response = response(code, format.media.as_str(), Body::gzip(pieces));
     http_response.headers_mut().insert(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"));
     http_response.headers_mut().insert(header::VARY, HeaderValue::from_static("Accept-Encoding"));

@@ -5,9 +5,10 @@ use crate::sockets::serve;
 use bytes::Bytes;
 use futures::StreamExt;
 use http_body::Frame;
-use http_body_util::StreamBody;
+use http_body_util::{Full, StreamBody};
+use kybern_api::codec;
 use kybern_json::{Value, json};
-use kybern_testkit::{Builder, TestServer};
+use kybern_testkit::{Builder, TestServer, objects};
 use std::convert::Infallible;
 use std::time::Duration;
 
@@ -117,6 +118,31 @@ async fn level_without_queues_rejects_excess_requests_with_flow_control_headers(
     blocking_request.abort();
     let _ = blocking_request.await;
     assert_eq!(list_as(&server, "jane").await.code, 200, "jane's seat is free again");
+}
+
+#[tokio::test]
+async fn long_list_keeps_its_seat_until_the_body_is_dropped() {
+    for media_type in ["application/json", codec::PROTOBUF] {
+        let server = Builder::default().configure(|c| c.max_requests = 6).start().await;
+        create_level_for_jane(&server, json!({"type": "Reject"})).await;
+        create(&server, CONFIG_MAPS, objects::config_map("large", &"x".repeat(300_000))).await;
+        let request = http::Request::get(CONFIG_MAPS).header("authorization", "Bearer jane");
+        let request = request.header("accept", media_type).body(Full::new(Bytes::new())).expect("a request");
+        let unread_response = server.server.handle(request).await;
+        assert_eq!(unread_response.headers()["content-type"], media_type);
+        let mut code = list_as(&server, "jane").await.code;
+        assert_eq!(code, 429, "{media_type}");
+        drop(unread_response);
+        // A separate task releases the seat.
+        for _ in 0..100 {
+            tokio::task::yield_now().await;
+            code = list_as(&server, "jane").await.code;
+            if code == 200 {
+                break;
+            }
+        }
+        assert_eq!(code, 200, "{media_type}");
+    }
 }
 
 #[tokio::test]
