@@ -306,6 +306,7 @@ impl Agent {
             ingress_metrics: self.ingress_metrics.clone(),
             probe_metrics: self.probe_metrics.clone(),
             sync_loop: self.sync_loop.clone(),
+            health_metrics: Arc::default(),
             host_handler: self.host_handler.clone(),
         });
         let (node, connect) = (self.config.name.clone(), components.connect.clone());

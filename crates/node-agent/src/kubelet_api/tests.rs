@@ -153,6 +153,8 @@ async fn requests_are_authenticated_and_authorized() {
         ("GET /metrics/resource", "prometheus", 200, "\nresource_scrape_error 0\n"),
         ("GET /metrics/cadvisor", "prometheus", 200, "\ncontainer_scrape_error 0\n"),
         ("GET /metrics/probes", "prometheus", 200, "# TYPE prober_probe_total counter"),
+        ("GET /metrics/slis", "", 401, "Unauthorized"),
+        ("GET /metrics/slis", "prometheus", 200, "\nkubernetes_healthcheck{name=\"log\",type=\"healthz\"} 1\n"),
         ("GET /pods", "prometheus", 403, "subresource(s)=[pods proxy]"),
         ("GET /pods", "admin", 200, "\"kind\":\"PodList\""),
         ("GET /configz", "prometheus", 403, "subresource(s)=[configz proxy]"),

@@ -123,11 +123,11 @@ pub(super) type CgroupSamples = HashMap<String, Vec<ContainerSample>>;
 
 /// The samples to render, by metric and then by labels. Metrics and labels are sorted, as in Prometheus's Go client.
 #[derive(Default)]
-struct Exposition(BTreeMap<Metric, BTreeMap<String, String>>);
+pub(super) struct Exposition(BTreeMap<Metric, BTreeMap<String, String>>);
 
 impl Exposition {
     /// Adds a sample. It replaces any earlier sample with the same labels, because Prometheus rejects duplicates.
-    fn add(&mut self, metric: Metric, labels: &[(&str, &str)], value: f64, time: Option<Timestamp>) {
+    pub(super) fn add(&mut self, metric: Metric, labels: &[(&str, &str)], value: f64, time: Option<Timestamp>) {
         let mut labels: Vec<String> =
             labels.iter().map(|(name, value)| format!("{name}=\"{}\"", escape(value))).collect();
         labels.sort();
@@ -135,7 +135,7 @@ impl Exposition {
         self.0.entry(metric).or_default().insert(labels.join(","), format_value(value) + &time);
     }
 
-    fn into_text(self) -> String {
+    pub(super) fn into_text(self) -> String {
         let mut text = String::new();
         for ((name, metric_type, help), samples) in self.0 {
             text += &format!("# HELP {name} {help}\n# TYPE {name} {metric_type}\n");

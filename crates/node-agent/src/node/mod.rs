@@ -7,6 +7,7 @@ pub mod conditions;
 mod disk_usage;
 pub mod events;
 pub mod exposition;
+pub mod health_metrics;
 pub mod housekeeping;
 pub(crate) mod kubelet_metrics;
 pub mod lease;

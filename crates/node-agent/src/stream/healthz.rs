@@ -1,5 +1,6 @@
-//! The kubelet's `/healthz` and the checks below it. A check runs only when it is requested.
+//! The kubelet's `/healthz`, the checks below it and `/metrics/slis`. A check runs only when it is requested.
 
+use crate::node::health_metrics::HealthCheckMetrics;
 use crate::pods::heartbeat::SyncLoopHeartbeat;
 use kybern_api::quote;
 use std::collections::BTreeSet;
@@ -34,9 +35,14 @@ impl Check {
 }
 
 /// Returns the status code and the body of the response, or None if `path` is not a health check.
-pub(super) async fn respond(sync_loop: &SyncLoopHeartbeat, path: &str, query: &str) -> Option<(u32, String)> {
+pub(super) async fn respond(
+    sync_loop: &SyncLoopHeartbeat,
+    metrics: &HealthCheckMetrics,
+    path: &str,
+    query: &str,
+) -> Option<(u32, String)> {
     if path == PATH {
-        return Some(run_all_checks(sync_loop, query).await);
+        return Some(run_all_checks(sync_loop, metrics, query).await);
     }
     let requested = path.strip_prefix(PATH)?.strip_prefix('/')?;
     let (_, check) = CHECKS.into_iter().find(|(name, _)| *name == requested)?;
@@ -46,16 +52,25 @@ pub(super) async fn respond(sync_loop: &SyncLoopHeartbeat, path: &str, query: &s
     })
 }
 
+/// Returns the response body for `/metrics/slis`. Runs the checks first, so that the results are current.
+pub(super) async fn sli_metrics(sync_loop: &SyncLoopHeartbeat, metrics: &HealthCheckMetrics) -> String {
+    run_all_checks(sync_loop, metrics, "").await;
+    metrics.text()
+}
+
 /// Runs the checks that the query does not `exclude`. Lists their results if one fails, or if the query has `verbose`.
-async fn run_all_checks(sync_loop: &SyncLoopHeartbeat, query: &str) -> (u32, String) {
+/// As in the kubelet, only these runs count in `metrics`; requests for a single check do not.
+async fn run_all_checks(sync_loop: &SyncLoopHeartbeat, metrics: &HealthCheckMetrics, query: &str) -> (u32, String) {
     let (is_verbose, mut excluded) = parse_query(query);
     let (mut report, mut has_failed) = (String::new(), false);
     for (name, check) in CHECKS {
         let line = if excluded.remove(name) {
             format!("[+]{name} excluded: ok\n")
         } else if check.run(sync_loop).await.is_ok() {
+            metrics.observe(name, true);
             format!("[+]{name} ok\n")
         } else {
+            metrics.observe(name, false);
             has_failed = true;
             format!("[-]{name} failed: reason withheld\n")
         };
@@ -103,7 +118,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_healthy_agent_responds_like_the_kubelet() {
-        let sync_loop = SyncLoopHeartbeat::default();
+        let (sync_loop, metrics) = (SyncLoopHeartbeat::default(), HealthCheckMetrics::default());
         let with_exclusions = "[+]ping ok\n[+]log excluded: ok\n[+]syncloop ok\n\
             warn: some health checks cannot be excluded: no matches for \"\\x1b\",\"x\"\nhealthz check passed\n";
         for (path, query, body) in [
@@ -117,21 +132,44 @@ mod tests {
             ("/healthzping", "", None),
         ] {
             let expected = body.map(|body| (200, body.to_owned()));
-            assert_eq!(respond(&sync_loop, path, query).await, expected, "{path}?{query}");
+            assert_eq!(respond(&sync_loop, &metrics, path, query).await, expected, "{path}?{query}");
         }
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_stuck_sync_loop_fails_the_check() {
-        let sync_loop = SyncLoopHeartbeat::default();
+        let (sync_loop, metrics) = (SyncLoopHeartbeat::default(), HealthCheckMetrics::default());
         sync_loop.record();
         tokio::time::sleep(Duration::from_secs(600)).await;
         let report = "[+]ping ok\n[+]log excluded: ok\n[-]syncloop failed: reason withheld\nhealthz check failed\n";
-        assert_eq!(respond(&sync_loop, "/healthz", "exclude=log").await, Some((500, report.to_owned())));
+        assert_eq!(respond(&sync_loop, &metrics, "/healthz", "exclude=log").await, Some((500, report.to_owned())));
         let message = "internal server error: sync Loop took longer than expected\n";
-        assert_eq!(respond(&sync_loop, "/healthz/syncloop", "").await, Some((500, message.to_owned())));
+        assert_eq!(respond(&sync_loop, &metrics, "/healthz/syncloop", "").await, Some((500, message.to_owned())));
         sync_loop.record();
-        assert_eq!(respond(&sync_loop, "/healthz/syncloop", "").await, Some((200, "ok".to_owned())));
+        assert_eq!(respond(&sync_loop, &metrics, "/healthz/syncloop", "").await, Some((200, "ok".to_owned())));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn metrics_show_the_last_result_and_count_all_results() {
+        let (sync_loop, metrics) = (SyncLoopHeartbeat::default(), HealthCheckMetrics::default());
+        sync_loop.record();
+        for path in ["/healthz", "/healthz/ping"] {
+            assert_eq!(respond(&sync_loop, &metrics, path, "exclude=log").await, Some((200, "ok".to_owned())));
+        }
+        assert!(!metrics.text().contains("name=\"log\""), "an excluded check has no result");
+        tokio::time::sleep(Duration::from_secs(600)).await;
+        let text = sli_metrics(&sync_loop, &metrics).await;
+        // The result of `log` depends on the test's standard error.
+        let is_compared = |line: &&str| !line.starts_with('#') && !line.contains("name=\"log\"");
+        let samples: Vec<&str> = text.lines().filter(is_compared).collect();
+        let expected = [
+            r#"kubernetes_healthcheck{name="ping",type="healthz"} 1"#,
+            r#"kubernetes_healthcheck{name="syncloop",type="healthz"} 0"#,
+            r#"kubernetes_healthchecks_total{name="ping",status="success",type="healthz"} 2"#,
+            r#"kubernetes_healthchecks_total{name="syncloop",status="error",type="healthz"} 1"#,
+            r#"kubernetes_healthchecks_total{name="syncloop",status="success",type="healthz"} 1"#,
+        ];
+        assert_eq!(samples, expected);
     }
 
     #[tokio::test]

@@ -23,6 +23,7 @@ use crate::cgroup::CgroupDriver;
 use crate::config::Config;
 use crate::images::content_store::ContentStore;
 use crate::node::exposition;
+use crate::node::health_metrics::HealthCheckMetrics;
 use crate::node::probe_metrics::ProbeMetrics;
 use crate::node::stats::StatsProvider;
 use crate::pods::heartbeat::SyncLoopHeartbeat;
@@ -108,6 +109,8 @@ pub struct StreamHandlers {
     pub probe_metrics: Arc<ProbeMetrics>,
     /// Shows whether pods are still being synced.
     pub sync_loop: Arc<SyncLoopHeartbeat>,
+    /// The results of the health checks.
+    pub health_metrics: Arc<HealthCheckMetrics>,
     /// Handles requests about the `kybern` binary on this host.
     pub host_handler: Option<Arc<dyn HostHandler>>,
 }
@@ -213,7 +216,7 @@ async fn handle_host_request(handlers: &StreamHandlers, request: &Http) -> Resul
 /// Serves the kubelet HTTP paths that Kybern supports, and Kybern's additional paths.
 async fn serve_http(handlers: &StreamHandlers, request: &Http, pending_channel: PendingChannel) {
     let (path, query) = request.path.split_once('?').unwrap_or((&request.path, ""));
-    if let Some((code, text)) = healthz::respond(&handlers.sync_loop, path, query).await {
+    if let Some((code, text)) = healthz::respond(&handlers.sync_loop, &handlers.health_metrics, path, query).await {
         return send_body(pending_channel.accept(code, "text/plain; charset=utf-8"), text.into()).await;
     }
     let (content_type, body): (&str, Bytes) = match path {
@@ -230,6 +233,9 @@ async fn serve_http(handlers: &StreamHandlers, request: &Http, pending_channel: 
         "/metrics/resource" => (exposition::CONTENT_TYPE, handlers.stats.resource_metrics().await.into()),
         "/metrics/cadvisor" => (exposition::CONTENT_TYPE, handlers.stats.cadvisor_metrics().await.into()),
         "/metrics/probes" => (exposition::CONTENT_TYPE, handlers.probe_metrics.text().into()),
+        "/metrics/slis" => {
+            (exposition::CONTENT_TYPE, healthz::sli_metrics(&handlers.sync_loop, &handlers.health_metrics).await.into())
+        }
         "/runningpods" | "/runningpods/" => match running_pods::list(&*handlers.runtime).await {
             Ok(list) => ("application/json", list.to_string().into()),
             Err(e) => return pending_channel.reject(&Status::internal(e.to_string())),

@@ -91,6 +91,7 @@ pub(crate) fn handlers(log: PathBuf) -> (Arc<StreamHandlers>, Arc<SingleContaine
             ingress_metrics: Arc::default(),
             probe_metrics: Arc::default(),
             sync_loop: Arc::default(),
+            health_metrics: Arc::default(),
             host_handler: None,
         }),
         container,
