@@ -366,6 +366,12 @@ impl RaftStore {
         StoreSnapshot::new(&self.context.replica.state())
     }
 
+    /// Sleeps for `duration`, or on the leader for up to a quarter more or less, so that periodic work shares a wake-up
+    /// with a heartbeat.
+    pub async fn sleep_about(&self, duration: Duration) {
+        timer::sleep_about(&self.context, duration).await;
+    }
+
     /// Stops the member: transfers leadership, fails all pending requests and closes the database.
     pub fn shutdown(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {

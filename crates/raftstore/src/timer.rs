@@ -11,6 +11,8 @@ use openraft::Instant as _;
 use openraft::async_runtime::watch::WatchReceiver;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::Notify;
+use tokio::time::Instant;
 
 type RaftInstant = openraft::alias::InstantOf<TypeConfig>;
 
@@ -95,6 +97,27 @@ fn follower_mode(
     time_until_election.map_or(TimerMode::Leaderless, |time_until_election| TimerMode::Follower { time_until_election })
 }
 
+/// Sleeps for `duration`, or on the leader for up to a quarter more or less. This lets the leader's periodic work run
+/// when it is awake for a heartbeat anyway.
+pub(crate) async fn sleep_about(context: &MemberContext, duration: Duration) {
+    let is_leader = context.leadership.borrow().leading;
+    if is_leader {
+        sleep_until_heartbeat(&context.heartbeat_sent, duration).await;
+    } else {
+        tokio::time::sleep(duration).await;
+    }
+}
+
+async fn sleep_until_heartbeat(heartbeat_sent: &Notify, duration: Duration) {
+    let (tolerance, start) = (duration / 4, Instant::now());
+    let heartbeat = async {
+        while start.elapsed() < duration - tolerance {
+            heartbeat_sent.notified().await;
+        }
+    };
+    let _ = tokio::time::timeout(duration + tolerance, heartbeat).await;
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -109,5 +132,23 @@ mod tests {
         let second = Some(RaftInstant::now());
         assert_eq!(follower_mode(second, first, timing), follower(timing.election_max + timing.election_min));
         assert_eq!(follower_mode(None, None, timing), TimerMode::Leaderless);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_sleep_ends_with_the_first_heartbeat_within_its_tolerance() {
+        for (heartbeat_millis, expected_millis) in [(350, 1_050), (100, 800), (700, 1_250)] {
+            let (heartbeat_sent, start) = (Notify::new(), Instant::now());
+            let send_heartbeats = async {
+                loop {
+                    tokio::time::sleep(Duration::from_millis(heartbeat_millis)).await;
+                    heartbeat_sent.notify_waiters();
+                }
+            };
+            tokio::select! {
+                () = sleep_until_heartbeat(&heartbeat_sent, Duration::from_secs(1)) => {}
+                () = send_heartbeats => {}
+            }
+            assert_eq!(start.elapsed(), Duration::from_millis(expected_millis), "every {heartbeat_millis} ms");
+        }
     }
 }

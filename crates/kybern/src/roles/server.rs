@@ -299,10 +299,8 @@ impl Server {
         let stop_vip = CancellationToken::new();
         let vip_task = self.config.vip.map(|vip| {
             let node_ip = IpAddr::from(self.config.address);
-            let leadership = self.store.leadership();
-            supervise::spawn("vip", &stop_vip, move |stop_vip| {
-                vip::announce_vip(vip, node_ip, leadership.clone(), stop_vip)
-            })
+            let store = self.store.clone();
+            supervise::spawn("vip", &stop_vip, move |stop_vip| vip::announce_vip(vip, node_ip, store.clone(), stop_vip))
         });
         let audit_webhook_task = self
             .audit

@@ -3,12 +3,13 @@
 
 use super::leader_tasks::wait_for_leadership;
 use kybern_node_network::announce::VirtualIps;
-use kybern_raftstore::store::Leadership;
+use kybern_raftstore::node::RaftStore;
+use kybern_raftstore::store::Store;
 use std::collections::BTreeSet;
 use std::io;
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 /// Delay before a failed announcement is retried.
@@ -16,14 +17,10 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Announces `vip` on the interface that has the address `node_ip` whenever this server is the leader. Returns once
 /// `stop` is cancelled and this server is no longer the leader.
-pub(super) async fn announce_vip(
-    vip: IpAddr,
-    node_ip: IpAddr,
-    mut leadership: watch::Receiver<Leadership>,
-    stop: CancellationToken,
-) {
+pub(super) async fn announce_vip(vip: IpAddr, node_ip: IpAddr, store: Arc<RaftStore>, stop: CancellationToken) {
+    let mut leadership = store.leadership();
     while let Some(Ok(_)) = stop.run_until_cancelled(wait_for_leadership(&mut leadership)).await {
-        if let Err(e) = announce_for_term(vip, node_ip, &mut leadership).await {
+        if let Err(e) = announce_for_term(vip, node_ip, &store).await {
             tracing::error!("cannot announce --vip {vip}: {e}; retrying");
             tokio::time::sleep(RETRY_DELAY).await;
         }
@@ -31,11 +28,8 @@ pub(super) async fn announce_vip(
 }
 
 /// Announces the address until this server loses leadership.
-async fn announce_for_term(
-    vip: IpAddr,
-    node_ip: IpAddr,
-    leadership: &mut watch::Receiver<Leadership>,
-) -> io::Result<()> {
+async fn announce_for_term(vip: IpAddr, node_ip: IpAddr, store: &RaftStore) -> io::Result<()> {
+    let mut leadership = store.leadership();
     let mut virtual_ips = VirtualIps::open(node_ip).await?;
     let addresses = BTreeSet::from([vip]);
     // `wait_for` returns a lock guard, which must be released before the address is removed.
@@ -46,7 +40,7 @@ async fn announce_for_term(
         tokio::select! {
             biased;
             () = &mut leadership_lost => return virtual_ips.set_addresses(&BTreeSet::new()).await,
-            () = tokio::time::sleep(virtual_ips.max_refresh_delay()) => {}
+            () = store.sleep_about(virtual_ips.refresh_delay()) => {}
         }
     }
 }

@@ -13,8 +13,8 @@ use tokio::time::Instant;
 
 /// Interval between calls to [`VirtualIps::set_addresses`] while an address is new.
 pub(super) const REFRESH_INTERVAL: Duration = Duration::from_millis(500);
-/// Maximum interval between these calls once the initial announcements have been sent.
-const MAX_REFRESH_INTERVAL: Duration = Duration::from_secs(1);
+/// Interval between these calls once the initial announcements have been sent.
+const SLOW_REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 /// The lifetime of an address in seconds. The kernel counts whole seconds, so an address may expire up to one second
 /// early.
 const VALID_LIFETIME_SECONDS: u32 = 3;
@@ -88,10 +88,10 @@ impl VirtualIps {
         result
     }
 
-    /// Returns the time after which [`Self::set_addresses`] must be called again.
-    pub fn max_refresh_delay(&self) -> Duration {
+    /// Returns the time after which [`Self::set_addresses`] is due again. The addresses last at least twice as long.
+    pub fn refresh_delay(&self) -> Duration {
         let has_new_address = self.schedules.values().any(|schedule| schedule.initial_remaining > 0);
-        if has_new_address { REFRESH_INTERVAL } else { MAX_REFRESH_INTERVAL }
+        if has_new_address { REFRESH_INTERVAL } else { SLOW_REFRESH_INTERVAL }
     }
 
     async fn refresh(&mut self, address: IpAddr) -> io::Result<()> {
