@@ -80,15 +80,15 @@ fn measure_batches(
     encode: EncodeItems,
     budget: usize,
 ) -> BoxStream<'static, Result<Batch, Status>> {
-    let total_allocated = Arc::new(AtomicUsize::new(0));
+    let total_size = Arc::new(AtomicUsize::new(0));
     let batches = stream::iter(split_into_batches(items)).map(move |items| {
-        let (encode, total_allocated) = (Arc::clone(&encode), Arc::clone(&total_allocated));
+        let (encode, total_size) = (Arc::clone(&encode), Arc::clone(&total_size));
         run_blocking(move || {
             let bytes = encode(&items)?;
-            // `Bytes` keeps the whole allocation, including the unused part.
-            let allocated = bytes.capacity();
-            let fits = total_allocated.fetch_add(allocated, Ordering::Relaxed) + allocated <= budget;
-            Ok(if fits { Batch::Encoded(bytes.into()) } else { Batch::Deferred { items, size: bytes.len() } })
+            let size = bytes.len();
+            let fits = total_size.fetch_add(size, Ordering::Relaxed) + size <= budget;
+            // A boxed slice does not keep the unused part of the allocation.
+            Ok(if fits { Batch::Encoded(bytes.into_boxed_slice().into()) } else { Batch::Deferred { items, size } })
         })
     });
     batches.buffered(*CONCURRENT_BATCHES).boxed()
