@@ -366,10 +366,10 @@ impl RaftStore {
         StoreSnapshot::new(&self.context.replica.state())
     }
 
-    /// Sleeps for `duration`, or on the leader for up to a quarter more or less, so that periodic work shares a wake-up
-    /// with a heartbeat.
-    pub async fn sleep_about(&self, duration: Duration) {
-        timer::sleep_about(&self.context, duration).await;
+    /// Sleeps for `duration`. On a leader with followers, the sleep lasts 75 % to 125 % of that and ends at a heartbeat
+    /// if possible, so that periodic work needs no wake-up of its own.
+    pub async fn aligned_sleep(&self, duration: Duration) {
+        timer::aligned_sleep(&self.context, duration).await;
     }
 
     /// Stops the member: transfers leadership, fails all pending requests and closes the database.

@@ -10,6 +10,7 @@ use crate::types::{Raft, TypeConfig};
 use openraft::Instant as _;
 use openraft::async_runtime::watch::WatchReceiver;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -97,11 +98,11 @@ fn follower_mode(
     time_until_election.map_or(TimerMode::Leaderless, |time_until_election| TimerMode::Follower { time_until_election })
 }
 
-/// Sleeps for `duration`, or on the leader for up to a quarter more or less. This lets the leader's periodic work run
-/// when it is awake for a heartbeat anyway.
-pub(crate) async fn sleep_about(context: &MemberContext, duration: Duration) {
-    let is_leader = context.leadership.borrow().leading;
-    if is_leader {
+/// Sleeps for `duration`. On a leader with followers, the sleep lasts 75 % to 125 % of that and ends at a heartbeat if
+/// possible, so that periodic work needs no wake-up of its own.
+pub(crate) async fn aligned_sleep(context: &MemberContext, duration: Duration) {
+    let sends_heartbeats = context.leadership.borrow().leading && context.only_voter.load(Ordering::Relaxed) == 0;
+    if sends_heartbeats {
         sleep_until_heartbeat(&context.heartbeat_sent, duration).await;
     } else {
         tokio::time::sleep(duration).await;
