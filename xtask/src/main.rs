@@ -115,6 +115,7 @@ fn main() -> anyhow::Result<()> {
         Task::Bench { case: bench::Case::Api, seconds, .. } => bench::api(seconds),
         Task::Bench { case: bench::Case::Cpu, seconds, .. } => bench::cpu(seconds),
         Task::Bench { case: bench::Case::Reads, seconds, .. } => bench::reads(seconds),
+        Task::Bench { case: bench::Case::Idle, .. } => bench::idle(),
         Task::Bench { case: bench::Case::Node, .. } => bench::node(),
         Task::Bench { case: bench::Case::Identity, .. } => bench::identity(),
         Task::Bench { case: bench::Case::Network, .. } => bench::network(),

@@ -61,6 +61,8 @@ pub enum Case {
     Cpu,
     /// Only the lists and watches of `api`
     Reads,
+    /// The idle cluster of `api`, measured for five minutes after a wait of five minutes
+    Idle,
     /// Pod start times on a real node, compared with the container runtime alone, and the cost of CSI volumes
     Node,
     /// Many nodes and pods, simulated
@@ -102,7 +104,7 @@ pub fn api(seconds: u64) -> Result<()> {
     let cluster = Cluster::create(3, 2)?;
     let api = ApiClient::from_cluster(&cluster)?;
     runtime.block_on(rollout::measure_first_rollout(&api))?;
-    process::print_idle_usage(&cluster)?;
+    process::print_idle_usage(&cluster, process::IdlePeriod::SHORT)?;
     println!("\nAPI, three servers, TLS, clients on the same cores");
     runtime.block_on(load::run(&cluster, &api, speed, duration))?;
     process::print_memory(&cluster, "after the load")?;
@@ -117,6 +119,16 @@ pub fn api(seconds: u64) -> Result<()> {
 pub fn cpu(seconds: u64) -> Result<()> {
     println!("\na single server");
     runtime()?.block_on(load::measure_cpu_time(Duration::from_secs(seconds)))
+}
+
+/// Measures a small cluster with three pods that has been idle for a while.
+///
+/// # Errors
+/// Fails if the cluster cannot be created or a request is rejected.
+pub fn idle() -> Result<()> {
+    let cluster = Cluster::create(3, 2)?;
+    runtime()?.block_on(rollout::measure_first_rollout(&ApiClient::from_cluster(&cluster)?))?;
+    process::print_idle_usage(&cluster, process::IdlePeriod::SETTLED)
 }
 
 /// Measures lists and watches with three servers. `seconds` is the duration of each load test.

@@ -32,7 +32,9 @@ pub(crate) fn run(runtime: &Runtime, cluster: &Cluster, api: &ApiClient) -> Resu
     println!("\npods on one node (image present), vs. the container runtime alone");
     runtime.block_on(compare_sequential_starts(cluster, api))?;
     runtime.block_on(compare_concurrent_starts(cluster, api))?;
-    process::print_idle_usage_of(cluster, |host| (host == NODE).then_some("<= 40 MB, <= 3 %, with 100 pods"))?;
+    process::print_idle_usage_of(cluster, process::IdlePeriod::SHORT, |host| {
+        (host == NODE).then_some("<= 40 MB, <= 3 %, with 100 pods")
+    })?;
     let times = runtime.block_on(measure_config_map(api))?;
     print_row("ConfigMap changed to file changed, p99", format!("{:.0} ms", quantile_ms(&times, 0.99)), "<= 2,000 ms");
     Ok(())

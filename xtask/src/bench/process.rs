@@ -7,8 +7,21 @@ use nix::time::ClockId;
 use nix::unistd::Pid;
 use std::time::Duration;
 
-/// How long an idle cluster is measured.
-const IDLE_TIME: Duration = Duration::from_secs(60);
+/// The period in which an idle cluster is measured.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct IdlePeriod {
+    /// The wait before the measurement.
+    delay: Duration,
+    length: Duration,
+}
+
+impl IdlePeriod {
+    /// The minute after the last activity. It includes the work that follows a start.
+    pub(crate) const SHORT: Self = Self { delay: Duration::from_secs(5), length: Duration::from_secs(60) };
+    /// Five minutes of a cluster that has been idle for five minutes.
+    pub(crate) const SETTLED: Self = Self { delay: Duration::from_secs(300), length: Duration::from_secs(300) };
+}
+
 const SECONDS_PER_DAY: f64 = 86_400.0;
 /// Clock ticks per second in /proc/PID/stat.
 const TICKS_PER_SECOND: f64 = 100.0;
@@ -87,22 +100,26 @@ pub(crate) fn print_process_memory(label: &str, pid: u32, target: &str) {
 }
 
 /// Prints the memory, CPU usage and disk writes of every server and node while the cluster is idle.
-pub(crate) fn print_idle_usage(cluster: &Cluster) -> Result<()> {
-    print_idle_usage_of(cluster, |host| {
+pub(crate) fn print_idle_usage(cluster: &Cluster, period: IdlePeriod) -> Result<()> {
+    print_idle_usage_of(cluster, period, |host| {
         Some(if host.starts_with("server") { "<= 30 MB, <= 0.3 %, < 50 MB/day" } else { "<= 20 MB" })
     })
 }
 
 /// Prints the idle memory, CPU usage and disk writes of some servers and nodes. `target` maps a host's name to the
 /// performance target to print next to its result, or to `None` to skip the host.
-pub(crate) fn print_idle_usage_of(cluster: &Cluster, target: impl Fn(&str) -> Option<&'static str>) -> Result<()> {
-    std::thread::sleep(Duration::from_secs(5));
+pub(crate) fn print_idle_usage_of(
+    cluster: &Cluster,
+    period: IdlePeriod,
+    target: impl Fn(&str) -> Option<&'static str>,
+) -> Result<()> {
+    std::thread::sleep(period.delay);
     let processes = cluster.processes()?;
     let usage_before: Vec<_> = processes.iter().map(|(_, pid)| (cpu_seconds(*pid), written_kb(*pid))).collect();
-    std::thread::sleep(IDLE_TIME);
+    std::thread::sleep(period.length);
     for ((host, pid), (cpu_before, written_before)) in processes.iter().zip(usage_before) {
-        let cpu_percent = (cpu_seconds(*pid) - cpu_before) / IDLE_TIME.as_secs_f64() * 100.0;
-        let mb_per_day = (written_kb(*pid) - written_before) / 1000.0 / IDLE_TIME.as_secs_f64() * SECONDS_PER_DAY;
+        let cpu_percent = (cpu_seconds(*pid) - cpu_before) / period.length.as_secs_f64() * 100.0;
+        let mb_per_day = (written_kb(*pid) - written_before) / 1000.0 / period.length.as_secs_f64() * SECONDS_PER_DAY;
         if let Some(target) = target(host) {
             let usage = format!("{:.1} MB, {cpu_percent:.2} %, {mb_per_day:.0} MB/day", rss_mb(*pid));
             print_row(&format!("idle {host}"), usage, target);
