@@ -120,8 +120,8 @@ impl StatsProvider {
     }
 
     /// Returns the part of `/stats/summary` that evictions need: CPU, memory, the node's file system and the
-    /// containers' writable layers. It covers all running containers, because with partial figures the wrong pod could
-    /// be evicted.
+    /// containers' writable layers. It covers all running containers, because with partial statistics the wrong pod
+    /// could be evicted.
     ///
     /// # Errors
     /// When the runtime does not respond.

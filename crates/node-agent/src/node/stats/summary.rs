@@ -53,7 +53,7 @@ impl StatsProvider {
     }
 
     /// Returns the response body for `/stats/summary`, without CSI volumes. `pods` are the node's pods in the API.
-    /// Figures that the runtime does not report in time are omitted.
+    /// Statistics that the runtime does not report in time are omitted.
     ///
     /// # Errors
     /// When the runtime reports no usage for any container.
