@@ -140,7 +140,7 @@ impl Error {
     }
     /// Returns the error for a call to the container runtime that got no response within `limit`.
     pub(crate) fn runtime_timeout(call: &'static str, limit: Duration) -> Self {
-        let message = format!("{call} did not respond within {} s", limit.as_secs());
+        let message = format!("{call} did not respond within {:.0} s", limit.as_secs_f64());
         // DeadlineExceeded is reserved for timeouts that the runtime itself reports.
         Self::Runtime { call, code: tonic::Code::Unavailable, message }
     }

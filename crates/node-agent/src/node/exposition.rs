@@ -165,7 +165,8 @@ fn format_value(value: f64) -> String {
 /// Returns the response body for `/metrics/resource`. `usage` is `None` if the node's usage could not be read.
 pub fn resource_metrics(usage: Option<&NodeUsage>) -> String {
     let mut out = Exposition::default();
-    out.add(resource::SCRAPE_ERROR, &[], if usage.is_none() { 1.0 } else { 0.0 }, None);
+    let has_error = usage.is_none_or(|usage| usage.is_partial);
+    out.add(resource::SCRAPE_ERROR, &[], if has_error { 1.0 } else { 0.0 }, None);
     let Some(usage) = usage else { return out.into_text() };
     let now = Some(usage.time);
     out.add(resource::NODE_CPU, &[], usage.cpu_nanos as f64 / NANOS_PER_SECOND, now);
@@ -199,7 +200,8 @@ pub(super) fn cadvisor_metrics(
     cgroup_samples: &CgroupSamples,
 ) -> String {
     let mut out = Exposition::default();
-    out.add(cadvisor::SCRAPE_ERROR, &[], if usage.is_none() { 1.0 } else { 0.0 }, None);
+    let has_error = usage.is_none_or(|(usage, _)| usage.is_partial);
+    out.add(cadvisor::SCRAPE_ERROR, &[], if has_error { 1.0 } else { 0.0 }, None);
     let Some((usage, sandboxes)) = usage else { return out.into_text() };
     let now = Some(usage.time);
     // The node is reported as the root cgroup, with all other labels empty.
@@ -332,6 +334,7 @@ mod tests {
             cpus: 4,
             total_memory_bytes: 8192,
             containers: vec![(container, stats)],
+            is_partial: false,
         }
     }
 

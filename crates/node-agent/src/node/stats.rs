@@ -18,7 +18,7 @@ use crate::cgroup::Cgroups;
 use crate::config::Paths;
 use crate::error::{Error, Result};
 use crate::runtime::{CONTAINER_NAME, POD_NAME, POD_NAMESPACE, POD_UID, Runtime, call_within};
-use containers::{NODE_CALL_TIMEOUT, read_available_stats};
+use containers::read_available_stats;
 use jiff::Timestamp;
 use kybern_api::environment::Clock;
 use kybern_api::error::Status;
@@ -29,7 +29,12 @@ use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+use tokio::time::Instant;
 
+/// The time limit for listing the containers and reading their usage. By default, metrics-server and Prometheus wait
+/// ten seconds for a response.
+const SCRAPE_TIMEOUT: Duration = Duration::from_secs(8);
 /// The shortest time between two samples that gives a meaningful rate.
 const MIN_WINDOW_NANOS: i128 = 2_000_000_000;
 /// The key for the node's own sample in `StatsProvider::samples`, and the prefix of the keys for system containers. The
@@ -71,6 +76,16 @@ pub struct NodeUsage {
     pub total_memory_bytes: i64,
     /// The running containers, the oldest first.
     pub containers: Vec<(pb::Container, pb::ContainerStats)>,
+    /// True if some statistics are missing because a call to the runtime failed.
+    pub is_partial: bool,
+}
+
+/// The running containers whose usage the runtime has reported.
+struct RunningContainers {
+    /// The containers with their usage, the oldest first.
+    containers: Vec<(pb::Container, pb::ContainerStats)>,
+    /// True if the containers of at least one sandbox are missing.
+    is_partial: bool,
 }
 
 /// Collects the resource usage of the node and its pods.
@@ -184,7 +199,7 @@ impl StatsProvider {
     }
 
     async fn usage(&self) -> Result<NodeUsage> {
-        let containers = self.running_containers().await?;
+        let RunningContainers { containers, is_partial } = self.running_containers(SCRAPE_TIMEOUT).await?;
         let ((cpu_nanos, _), memory, cpus) =
             run_blocking(|| (read_cpu_time(), MemInfo::read(), std::thread::available_parallelism())).await?;
         Ok(NodeUsage {
@@ -195,14 +210,17 @@ impl StatsProvider {
             cpus: cpus.map_or(1, std::num::NonZero::get),
             total_memory_bytes: memory.total,
             containers,
+            is_partial,
         })
     }
 
-    /// Returns the running containers with their usage, the oldest first. Containers in broken sandboxes are omitted.
-    async fn running_containers(&self) -> Result<Vec<(pb::Container, pb::ContainerStats)>> {
-        let containers = call_within(NODE_CALL_TIMEOUT, "ListContainers", self.list_running_containers()).await?;
-        let stats = read_available_stats(&*self.runtime, &containers).await?;
-        Ok(pair_with_stats(containers, stats))
+    /// Lists the running containers and reads their usage, all within `limit`.
+    async fn running_containers(&self, limit: Duration) -> Result<RunningContainers> {
+        let deadline = Instant::now() + limit;
+        let containers = call_within(limit, "ListContainers", self.list_running_containers()).await?;
+        let available = read_available_stats(&*self.runtime, &containers, deadline).await?;
+        let containers = pair_with_stats(containers, available.stats);
+        Ok(RunningContainers { containers, is_partial: available.is_partial })
     }
 
     /// Returns the running containers, the oldest first, and forgets the CPU samples of all others.
@@ -423,7 +441,7 @@ mod tests {
         assert_eq!(memory, MemInfo { total: 4096, free: 1024, available: 2048 });
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn the_summary_lists_pods_with_their_containers() {
         use crate::runtime::fake::FakeRuntime;
         let fake = Arc::new(FakeRuntime::default());
@@ -448,7 +466,7 @@ mod tests {
         {
             assert!(summary["pods"][0].pointer(&format!("/{field}")).is_some_and(|v| !v.is_null()), "{field}");
         }
-        let running = stats.running_containers().await.unwrap();
+        let running = stats.running_containers(SCRAPE_TIMEOUT).await.unwrap().containers;
         let short_summary = stats.summarize(&running, Scope::CpuAndMemory).await.unwrap();
         for field in ["/node/fs", "/pods/0/ephemeral-storage", "/pods/0/containers/0/rootfs"] {
             assert!(summary.pointer(field).is_some() && short_summary.pointer(field).is_none(), "{field}");

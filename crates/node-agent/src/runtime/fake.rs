@@ -45,6 +45,8 @@ pub struct FakeState {
     pub unremovable_sandboxes: BTreeSet<String>,
     /// Faults by sandbox ID. They affect the sandbox's status, and all calls for stats that include its containers.
     pub sandbox_faults: BTreeMap<String, Fault>,
+    /// Faults in `ListContainers` and `ListPodSandbox`, by the name of the call.
+    pub list_faults: BTreeMap<&'static str, Fault>,
     /// The fault in calls for the image file system.
     pub image_fs_fault: Option<Fault>,
     /// If set, creating a sandbox waits for a permit.
@@ -203,6 +205,8 @@ impl Runtime for FakeRuntime {
         Ok(())
     }
     async fn sandboxes(&self, pod_uid: Option<&str>) -> Result<Vec<pb::PodSandbox>> {
+        let fault = self.state.lock().list_faults.get("ListPodSandbox").copied();
+        inject_fault("ListPodSandbox", fault).await?;
         let state = self.read_state("ListPodSandbox")?;
         let items = state.sandboxes.values().filter(|s| belongs_to_pod(&s.labels, pod_uid)).map(|s| pb::PodSandbox {
             id: s.id.clone(),
@@ -286,6 +290,8 @@ impl Runtime for FakeRuntime {
         Ok(())
     }
     async fn containers(&self, pod_uid: Option<&str>) -> Result<Vec<pb::Container>> {
+        let fault = self.state.lock().list_faults.get("ListContainers").copied();
+        inject_fault("ListContainers", fault).await?;
         let state = self.read_state("ListContainers")?;
         let items =
             state.containers.values().filter(|(_, c)| belongs_to_pod(&c.labels, pod_uid)).map(|(sandbox, c)| {

@@ -5,56 +5,87 @@
 
 use crate::error::Result;
 use crate::runtime::{Runtime, call_within};
-use futures::FutureExt;
-use futures::future::{join_all, select_ok};
+use futures::future::{Either, join_all, select};
 use kybern_wire::cri as pb;
 use std::collections::BTreeSet;
+use std::pin::pin;
 use std::time::Duration;
+use tokio::sync::Notify;
+use tokio::time::Instant;
 
-/// The time limit for a call that covers the whole node. metrics-server waits no longer by default.
-pub(super) const NODE_CALL_TIMEOUT: Duration = Duration::from_secs(10);
-/// The time after which the sandboxes are queried one by one.
+/// The longest time after which the sandboxes are queried one by one.
 const FALLBACK_DELAY: Duration = Duration::from_secs(2);
-/// The time limit for one sandbox. Together with `FALLBACK_DELAY`, it must stay below the five seconds that the API
-/// server's metrics API waits for a node.
-const SANDBOX_CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Returns the usage of `containers`, except for those in broken sandboxes.
+/// The usage that the runtime has reported.
+pub(super) struct AvailableStats {
+    pub(super) stats: Vec<pb::ContainerStats>,
+    /// True if the containers of at least one sandbox are missing.
+    pub(super) is_partial: bool,
+}
+
+/// Returns the usage of `containers`, except for those in sandboxes that fail or do not respond by `deadline`.
 pub(super) async fn read_available_stats(
     runtime: &dyn Runtime,
     containers: &[pb::Container],
-) -> Result<Vec<pb::ContainerStats>> {
+    deadline: Instant,
+) -> Result<AvailableStats> {
+    let node_call_failed = Notify::new();
     // This call continues during the fallback, because the runtime may be slow rather than broken.
-    let all = call_within(NODE_CALL_TIMEOUT, "ListContainerStats", runtime.container_stats(None));
-    let fallback = async {
-        tokio::time::sleep(FALLBACK_DELAY).await;
-        read_by_sandbox(runtime, containers).await
-    };
-    let (stats, _) = select_ok([all.boxed(), fallback.boxed()]).await?;
-    Ok(stats)
+    let node_call = pin!(async {
+        let response = read_stats(runtime, None, deadline).await;
+        if let Err(error) = &response {
+            tracing::warn!(%error, "cannot read the usage of all containers in one call");
+            node_call_failed.notify_one();
+        }
+        response.map(|stats| AvailableStats { stats, is_partial: false })
+    });
+    let fallback = pin!(async {
+        let delay = FALLBACK_DELAY.min(deadline.saturating_duration_since(Instant::now()) / 2);
+        tokio::time::timeout(delay, node_call_failed.notified()).await.ok();
+        read_by_sandbox(runtime, containers, deadline).await
+    });
+    match select(node_call, fallback).await {
+        Either::Left((Ok(available), _)) => Ok(available),
+        Either::Left((Err(_), fallback)) => fallback.await,
+        Either::Right((Ok(available), _)) if !available.is_partial => Ok(available),
+        Either::Right((incomplete, node_call)) => node_call.await.or(incomplete),
+    }
 }
 
 /// Queries the sandboxes of `containers` concurrently. Fails only if no sandbox reports any usage.
-async fn read_by_sandbox(runtime: &dyn Runtime, containers: &[pb::Container]) -> Result<Vec<pb::ContainerStats>> {
+async fn read_by_sandbox(
+    runtime: &dyn Runtime,
+    containers: &[pb::Container],
+    deadline: Instant,
+) -> Result<AvailableStats> {
     let sandboxes: BTreeSet<&str> = containers.iter().map(|c| c.pod_sandbox_id.as_str()).collect();
     let mut calls = Vec::new();
-    for sandbox in sandboxes {
-        calls.push(read_sandbox_stats(runtime, sandbox));
+    for &sandbox in &sandboxes {
+        calls.push(read_stats(runtime, Some(sandbox), deadline));
     }
+    let responses = join_all(calls).await;
     let (mut stats, mut last_error) = (Vec::new(), None);
-    for response in join_all(calls).await {
+    for (sandbox, response) in sandboxes.into_iter().zip(responses) {
         match response {
             Ok(sandbox_stats) => stats.extend(sandbox_stats),
-            Err(error) => last_error = Some(error),
+            Err(error) => {
+                tracing::warn!(sandbox, %error, "cannot read the usage of a sandbox's containers");
+                last_error = Some(error);
+            }
         }
     }
+    let is_partial = last_error.is_some();
     match last_error {
         Some(error) if stats.is_empty() => Err(error),
-        _ => Ok(stats),
+        _ => Ok(AvailableStats { stats, is_partial }),
     }
 }
 
-async fn read_sandbox_stats(runtime: &dyn Runtime, sandbox: &str) -> Result<Vec<pb::ContainerStats>> {
-    let stats = call_within(SANDBOX_CALL_TIMEOUT, "ListContainerStats", runtime.container_stats(Some(sandbox))).await;
-    stats.inspect_err(|error| tracing::warn!(sandbox, %error, "cannot read the usage of a sandbox's containers"))
+async fn read_stats(
+    runtime: &dyn Runtime,
+    sandbox: Option<&str>,
+    deadline: Instant,
+) -> Result<Vec<pb::ContainerStats>> {
+    let limit = deadline.saturating_duration_since(Instant::now());
+    call_within(limit, "ListContainerStats", runtime.container_stats(sandbox)).await
 }

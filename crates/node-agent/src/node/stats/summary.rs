@@ -1,8 +1,7 @@
 //! The responses for `/stats/summary`, in the format of `k8s.io/kubelet/pkg/apis/stats/v1alpha1`.
 
-use super::containers::NODE_CALL_TIMEOUT;
 use super::storage::PodStorage;
-use super::{NODE_KEY, Scope, StatsProvider, fs_stats, read_filesystem, run_blocking};
+use super::{NODE_KEY, SCRAPE_TIMEOUT, Scope, StatsProvider, fs_stats, read_filesystem, run_blocking};
 use crate::cgroup::{Cgroups, QosClass};
 use crate::error::Result;
 use crate::node::capacity::PidStats;
@@ -20,6 +19,9 @@ use std::collections::HashMap;
 use std::path::Path;
 use std::time::Duration;
 
+/// The time limit for the runtime in the summary of CPU and memory. The API server's metrics API waits five seconds for
+/// a node.
+const SHORT_SUMMARY_TIMEOUT: Duration = Duration::from_secs(4);
 /// The time limit for reading the usage of the image file system.
 const IMAGE_FS_TIMEOUT: Duration = Duration::from_secs(5);
 /// The interface whose counters the kubelet repeats at the top level of the network statistics.
@@ -47,8 +49,11 @@ impl StatsProvider {
     /// # Errors
     /// When the runtime does not respond.
     pub async fn cpu_and_memory_summary(&self) -> Result<Value> {
-        let mut summary = self.summarize(&self.running_containers().await?, Scope::CpuAndMemory).await?;
-        self.add_cgroup_usage(&mut summary["node"]).await?;
+        let (running, cgroups) =
+            tokio::join!(self.running_containers(SHORT_SUMMARY_TIMEOUT), self.node_cgroups(SHORT_SUMMARY_TIMEOUT));
+        let (running, cgroups) = (running?, cgroups?);
+        let mut summary = self.summarize(&running.containers, Scope::CpuAndMemory).await?;
+        self.add_cgroup_usage(&mut summary["node"], cgroups).await?;
         Ok(summary)
     }
 
@@ -58,13 +63,18 @@ impl StatsProvider {
     /// # Errors
     /// When the runtime reports no usage for any container.
     pub async fn full_summary(&self, pods: Vec<Object>) -> Result<Value> {
-        let (running, sandboxes, image_fs) =
-            tokio::join!(self.running_containers(), read_sandboxes(&*self.runtime), self.read_image_fs());
-        let mut summary = self.summarize(&running?, Scope::WithDisk).await?;
+        let (running, cgroups, sandboxes, image_fs) = tokio::join!(
+            self.running_containers(SCRAPE_TIMEOUT),
+            self.node_cgroups(SCRAPE_TIMEOUT),
+            read_sandboxes(&*self.runtime),
+            self.read_image_fs()
+        );
+        let (running, cgroups) = (running?, cgroups?);
+        let mut summary = self.summarize(&running.containers, Scope::WithDisk).await?;
         let sandboxes =
             sandboxes.inspect_err(|error| tracing::warn!(%error, "cannot list the sandboxes")).unwrap_or_default();
-        self.add_cgroup_usage(&mut summary["node"]).await?;
-        let (now, cgroups) = (self.clock.now(), self.node_cgroups().await?);
+        self.add_cgroup_usage(&mut summary["node"], cgroups.clone()).await?;
+        let now = self.clock.now();
         let details = run_blocking(move || read_pod_details(&pods, &cgroups)).await?;
         if let Some(image_fs) = &image_fs {
             add_image_fs(&mut summary, image_fs);
@@ -100,17 +110,16 @@ impl StatsProvider {
         stats.inspect_err(|error| tracing::warn!(%error, "cannot read the usage of the image file system")).ok()
     }
 
-    async fn node_cgroups(&self) -> Result<Cgroups> {
+    async fn node_cgroups(&self, limit: Duration) -> Result<Cgroups> {
         if let Some(cgroups) = self.cgroups.get() {
             return Ok(cgroups.clone());
         }
-        let driver = call_within(NODE_CALL_TIMEOUT, "RuntimeConfig", self.runtime.cgroup_driver()).await?;
+        let driver = call_within(limit, "RuntimeConfig", self.runtime.cgroup_driver()).await?;
         Ok(self.cgroups.get_or_init(|| Cgroups::new(&self.cgroup_root).with_driver(driver)).clone())
     }
 
     /// Adds the system containers to the node's entry, and the memory statistics that only the root cgroup has.
-    async fn add_cgroup_usage(&self, node: &mut Value) -> Result<()> {
-        let cgroups = self.node_cgroups().await?;
+    async fn add_cgroup_usage(&self, node: &mut Value, cgroups: Cgroups) -> Result<()> {
         let (containers, memory) =
             run_blocking(move || (read_system_containers(&cgroups), read_memory(&cgroups, "/"))).await?;
         for (field, value) in memory {
@@ -317,17 +326,49 @@ mod tests {
             assert_eq!(pod_names(&stats.cpu_and_memory_summary().await.unwrap()), ["b"], "{fault:?}");
             for metrics in [stats.resource_metrics().await, stats.cadvisor_metrics().await] {
                 assert!(metrics.contains(r#"pod="b""#) && !metrics.contains(r#"pod="a""#), "{fault:?}: {metrics}");
+                assert!(metrics.contains("_scrape_error 1\n"), "{fault:?}: {metrics}");
             }
         }
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_slow_runtime_is_awaited_but_a_hung_one_is_not() {
-        let (dir, slow) = (tempfile::tempdir().unwrap(), Fault::Delay(Duration::from_secs(3)));
-        let (stats, _) = faulty_provider(dir.path(), [Some(slow); 2]).await;
-        assert_eq!(pod_names(&stats.cpu_and_memory_summary().await.unwrap()), ["a", "b"]);
+        let (dir, slow) = (tempfile::tempdir().unwrap(), Fault::Delay(Duration::from_secs(7)));
+        let (stats, _) = faulty_provider(dir.path(), [Some(slow), None]).await;
+        assert_eq!(pod_names(&stats.full_summary(Vec::new()).await.unwrap()), ["a", "b"]);
+        assert!(stats.resource_metrics().await.contains("resource_scrape_error 0\n"));
+        assert_eq!(pod_names(&stats.cpu_and_memory_summary().await.unwrap()), ["b"], "its deadline is earlier");
         let (stats, _) = faulty_provider(dir.path(), [Some(HANG); 2]).await;
         assert!(stats.cpu_and_memory_summary().await.unwrap_err().is_unavailable());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_partial_fallback_waits_for_the_call_for_all_containers() {
+        let (dir, slow) = (tempfile::tempdir().unwrap(), Fault::Delay(Duration::from_secs(3)));
+        let (stats, fake) = faulty_provider(dir.path(), [Some(slow), None]).await;
+        let fail_later_calls = async {
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            fake.state.lock().sandbox_faults.values_mut().for_each(|fault| *fault = Fault::Error);
+        };
+        let (summary, ()) = tokio::join!(stats.cpu_and_memory_summary(), fail_later_calls);
+        assert_eq!(pod_names(&summary.unwrap()), ["a", "b"]);
+    }
+
+    /// Pod `b` meets the deadline only if the fallback starts without a delay.
+    #[tokio::test(start_paused = true)]
+    async fn the_fallback_starts_when_the_call_for_all_containers_fails() {
+        let (dir, slow) = (tempfile::tempdir().unwrap(), Fault::Delay(Duration::from_secs(3)));
+        let (stats, _) = faulty_provider(dir.path(), [Some(Fault::Error), Some(slow)]).await;
+        assert_eq!(pod_names(&stats.cpu_and_memory_summary().await.unwrap()), ["b"]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn listing_the_containers_counts_towards_the_deadline() {
+        let (dir, slow) = (tempfile::tempdir().unwrap(), Fault::Delay(Duration::from_secs(3)));
+        let (stats, fake) = faulty_provider(dir.path(), [Some(slow), None]).await;
+        fake.state.lock().list_faults.insert("ListContainers", slow);
+        assert_eq!(pod_names(&stats.cpu_and_memory_summary().await.unwrap()), ["b"]);
+        assert_eq!(pod_names(&stats.full_summary(Vec::new()).await.unwrap()), ["a", "b"]);
     }
 
     #[tokio::test]
