@@ -188,9 +188,13 @@ impl StatsProvider {
 
     /// Returns the response body for `/metrics/cadvisor`.
     pub async fn cadvisor_metrics(&self) -> String {
-        let usage = tokio::try_join!(self.usage(), read_sandboxes(&*self.runtime));
+        let (usage, sandboxes) = tokio::join!(self.usage(), read_sandboxes(&*self.runtime));
         let usage = usage.inspect_err(|error| tracing::warn!(%error, "cannot read the usage of containers"));
-        let usage = usage.ok();
+        let sandboxes = sandboxes.inspect_err(|error| tracing::warn!(%error, "cannot list the sandboxes"));
+        let usage = usage.ok().map(|mut node| {
+            node.is_partial |= sandboxes.is_err();
+            (node, sandboxes.unwrap_or_default())
+        });
         let cgroups = match &usage {
             Some((node, sandboxes)) => read_cgroups(node, sandboxes).await,
             None => CgroupSamples::new(),

@@ -371,6 +371,19 @@ mod tests {
         assert_eq!(pod_names(&stats.full_summary(Vec::new()).await.unwrap()), ["a", "b"]);
     }
 
+    #[tokio::test(start_paused = true)]
+    async fn cadvisor_metrics_have_containers_without_the_list_of_sandboxes() {
+        for fault in [Fault::Error, HANG] {
+            let dir = tempfile::tempdir().unwrap();
+            let (stats, fake) = faulty_provider(dir.path(), [None; 2]).await;
+            fake.state.lock().list_faults.insert("ListPodSandbox", fault);
+            let metrics = stats.cadvisor_metrics().await;
+            for expected in [r#"pod="a""#, r#"pod="b""#, "container_scrape_error 1\n"] {
+                assert!(metrics.contains(expected), "{fault:?}: {metrics}");
+            }
+        }
+    }
+
     #[tokio::test]
     async fn evictions_get_no_partial_summary() {
         let dir = tempfile::tempdir().unwrap();
