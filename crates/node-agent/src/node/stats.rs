@@ -4,6 +4,7 @@
 //! is computed once that sample is old enough. For a new container, the rate is the average over its whole lifetime.
 
 mod containers;
+mod filesystems;
 mod storage;
 mod summary;
 
@@ -19,6 +20,7 @@ use crate::config::Paths;
 use crate::error::{Error, Result};
 use crate::runtime::{CONTAINER_NAME, POD_NAME, POD_NAMESPACE, POD_UID, Runtime, call_within};
 use containers::read_available_stats;
+use filesystems::FilesystemReader;
 use jiff::Timestamp;
 use kybern_api::environment::Clock;
 use kybern_api::error::Status;
@@ -27,7 +29,6 @@ use kybern_json::{Value, json};
 use kybern_wire::cri as pb;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashMap, HashSet};
-use std::path::Path;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -98,6 +99,7 @@ pub struct StatsProvider {
     /// The node's cgroup tree. It is set on first use, because its layout depends on the runtime's cgroup driver.
     cgroups: OnceLock<Cgroups>,
     disk_usage: UsageCache,
+    filesystems: FilesystemReader,
     samples: Mutex<HashMap<String, CpuSample>>,
 }
 
@@ -130,6 +132,7 @@ impl StatsProvider {
             cgroup_root: cgroup_root.into(),
             cgroups: OnceLock::new(),
             disk_usage: UsageCache::default(),
+            filesystems: FilesystemReader::default(),
             samples: Mutex::default(),
         }
     }
@@ -150,8 +153,12 @@ impl StatsProvider {
     async fn summarize(&self, running: &[(pb::Container, pb::ContainerStats)], scope: Scope) -> Result<Value> {
         let now = self.clock.now();
         let mut node = self.node_stats(now).await?;
+        let mut node_fs = None;
         if scope == Scope::WithDisk {
-            node["fs"] = fs_stats(read_filesystem(self.paths.data_dir()).await.unwrap_or_default(), now);
+            if let Some(disk) = self.filesystems.read(self.paths.data_dir()).await {
+                node["fs"] = fs_stats(disk.unwrap_or_default(), now);
+            }
+            node_fs = Some(node.get("fs").cloned().unwrap_or_else(|| json!({ "time": time::rfc3339(now) })));
         }
         let mut pods: BTreeMap<String, (Value, Vec<Value>)> = BTreeMap::new();
         for (container, stats) in running {
@@ -167,7 +174,7 @@ impl StatsProvider {
         }
         let pods: Vec<Value> = pods
             .into_values()
-            .map(|(reference, containers)| pod_stats(reference, containers, node.get("fs"), now))
+            .map(|(reference, containers)| pod_stats(reference, containers, node_fs.as_ref(), now))
             .collect();
         Ok(json!({ "node": node, "pods": pods }))
     }
@@ -309,12 +316,6 @@ async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'stat
     tokio::task::spawn_blocking(work).await.map_err(|e| Error::Api(Status::internal(e.to_string())))
 }
 
-/// Returns the statistics of the file system that contains `path`, or `None` if the path cannot be accessed.
-async fn read_filesystem(path: &Path) -> Option<FsStats> {
-    let path = path.to_owned();
-    run_blocking(move || FsStats::read(&path)).await.ok()?.ok()
-}
-
 /// Returns a file system's statistics in the format of the summary.
 fn fs_stats(disk: FsStats, measured_at: Timestamp) -> Value {
     json!({
@@ -417,6 +418,7 @@ impl MemInfo {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::path::Path;
 
     fn at(seconds: i64) -> Timestamp {
         Timestamp::from_second(seconds).unwrap()

@@ -1,7 +1,7 @@
 //! The responses for `/stats/summary`, in the format of `k8s.io/kubelet/pkg/apis/stats/v1alpha1`.
 
 use super::storage::PodStorage;
-use super::{NODE_KEY, SCRAPE_TIMEOUT, Scope, StatsProvider, fs_stats, read_filesystem, run_blocking};
+use super::{NODE_KEY, SCRAPE_TIMEOUT, Scope, StatsProvider, fs_stats, run_blocking};
 use crate::cgroup::{Cgroups, QosClass};
 use crate::error::Result;
 use crate::node::capacity::PidStats;
@@ -14,7 +14,6 @@ use k8s_openapi::api::core::v1::Pod;
 use kybern_api::meta::time;
 use kybern_api::object::Object;
 use kybern_json::{Value, json};
-use kybern_wire::cri as pb;
 use std::collections::HashMap;
 use std::path::Path;
 use std::time::Duration;
@@ -100,14 +99,24 @@ impl StatsProvider {
         Ok(summary)
     }
 
-    /// Returns the statistics of the image file system, or `None` if they cannot be read in time.
+    /// Returns the statistics of the image file system, or `None` if they cannot be read in time. If the agent cannot
+    /// access the runtime's directory, the size and the free space are those of the data directory.
     async fn read_image_fs(&self) -> Option<Value> {
-        let read = async {
-            let images = self.runtime.image_filesystem().await?;
-            Ok(image_fs_stats(&images, self.paths.data_dir(), self.clock.now()).await)
+        let images = call_within(IMAGE_FS_TIMEOUT, "ImageFsInfo", self.runtime.image_filesystem()).await;
+        let images = images
+            .inspect_err(|error| tracing::warn!(%error, "cannot read the usage of the image file system"))
+            .ok()?;
+        let data_dir = self.paths.data_dir();
+        let mountpoint = images.fs_id.as_ref().map_or(data_dir, |id| Path::new(&id.mountpoint));
+        let disk = match self.filesystems.read(mountpoint).await? {
+            Ok(disk) => disk,
+            Err(_) => self.filesystems.read(data_dir).await?.unwrap_or_default(),
         };
-        let stats = call_within(IMAGE_FS_TIMEOUT, "ImageFsInfo", read).await;
-        stats.inspect_err(|error| tracing::warn!(%error, "cannot read the usage of the image file system")).ok()
+        let mut stats = fs_stats(disk, self.clock.now());
+        for (field, amount) in [("usedBytes", &images.used_bytes), ("inodesUsed", &images.inodes_used)] {
+            stats[field] = amount.as_ref().map_or(0, |amount| amount.value).into();
+        }
+        Some(stats)
     }
 
     async fn node_cgroups(&self, limit: Duration) -> Result<Cgroups> {
@@ -194,21 +203,6 @@ fn read_pod_details(pods: &[Object], cgroups: &Cgroups) -> HashMap<String, PodDe
     pods.iter().filter_map(read).collect()
 }
 
-/// Returns the statistics of the image file system. If the agent cannot access the runtime's directory, the size and
-/// the free space are those of the data directory.
-async fn image_fs_stats(images: &pb::FilesystemUsage, data_dir: &Path, now: Timestamp) -> Value {
-    let mountpoint = images.fs_id.as_ref().map_or(data_dir, |id| Path::new(&id.mountpoint));
-    let disk = match read_filesystem(mountpoint).await {
-        Some(disk) => disk,
-        None => read_filesystem(data_dir).await.unwrap_or_default(),
-    };
-    let mut stats = fs_stats(disk, now);
-    for (field, amount) in [("usedBytes", &images.used_bytes), ("inodesUsed", &images.inodes_used)] {
-        stats[field] = amount.as_ref().map_or(0, |amount| amount.value).into();
-    }
-    stats
-}
-
 /// Adds the image file system to the node's entry, and its size and free space to the containers' writable layers,
 /// which are on the same file system.
 fn add_image_fs(summary: &mut Value, image_fs: &Value) {
@@ -260,8 +254,8 @@ mod tests {
     use crate::config::Paths;
     use crate::runtime::fake::{FakeRuntime, Fault};
     use crate::runtime::{CONTAINER_NAME, POD_NAME, POD_NAMESPACE, POD_UID, Runtime};
-    use futures::FutureExt;
     use kybern_api::environment::FixedClock;
+    use kybern_wire::cri as pb;
     use std::sync::Arc;
 
     const HANG: Fault = Fault::Delay(Duration::from_secs(3600));
@@ -452,18 +446,17 @@ mod tests {
         assert_eq!(all_pods["memory"]["workingSetBytes"], 8192);
     }
 
-    #[test]
-    fn the_image_file_system_is_read_on_a_blocking_thread() {
-        let runtime = tokio::runtime::Builder::new_current_thread().max_blocking_threads(1).build().unwrap();
-        runtime.block_on(async {
-            let (release, released) = std::sync::mpsc::channel::<()>();
-            tokio::task::spawn_blocking(move || released.recv());
-            let (dir, images) = (tempfile::tempdir().unwrap(), pb::FilesystemUsage::default());
-            let mut stats = std::pin::pin!(image_fs_stats(&images, dir.path(), Timestamp::UNIX_EPOCH));
-            assert!(stats.as_mut().now_or_never().is_none(), "the only blocking thread is busy");
-            drop(release);
-            assert!(stats.await["capacityBytes"].as_u64().is_some_and(|bytes| bytes > 0));
-        });
+    #[tokio::test(start_paused = true)]
+    async fn a_hung_file_system_is_omitted() {
+        let dir = tempfile::tempdir().unwrap();
+        let stats = provider(dir.path()).await;
+        let _pending_read = stats.filesystems.semaphore(stats.paths.data_dir()).acquire_owned().await.unwrap();
+        let summary = stats.full_summary(Vec::new()).await.unwrap();
+        for field in ["/node/fs", "/node/runtime", "/pods/0/ephemeral-storage/capacityBytes"] {
+            assert!(summary.pointer(field).is_none(), "{field}");
+        }
+        assert!(summary.pointer("/pods/0/ephemeral-storage/usedBytes").is_some());
+        assert_eq!(pod_names(&stats.summary().await.unwrap()), ["p"], "evictions still get their statistics");
     }
 
     #[test]
