@@ -95,7 +95,7 @@ async fn with_timeout<T>(
 }
 
 /// Returns the `operation_type` label for a call in the kubelet's metrics.
-fn operation_type(call: &'static str) -> &'static str {
+pub(super) fn operation_type(call: &'static str) -> &'static str {
     match call {
         "Version" => "version",
         "Status" => "status",

@@ -13,6 +13,7 @@ pub(crate) mod stub;
 
 use crate::cgroup::CgroupDriver;
 use crate::error::{Error, Result};
+use crate::node::operation_metrics::RUNTIME_OPERATIONS;
 use kybern_wire::cri as pb;
 use std::time::Duration;
 
@@ -27,12 +28,17 @@ pub const POD_UID: &str = "io.kubernetes.pod.uid";
 pub const CONTAINER_NAME: &str = "io.kubernetes.container.name";
 
 /// Waits at most `limit` for the response to a call, for callers that cannot wait as long as the CRI client does.
+/// `response` must do nothing but that call, because a timeout counts as its failure in the metrics.
 pub(crate) async fn call_within<T>(
     limit: Duration,
     call: &'static str,
     response: impl Future<Output = Result<T>>,
 ) -> Result<T> {
-    tokio::time::timeout(limit, response).await.map_err(|_| Error::runtime_timeout(call, limit))?
+    tokio::time::timeout(limit, response).await.map_err(|_| {
+        // The CRI client records only the calls that it completes.
+        RUNTIME_OPERATIONS.observe(cri::operation_type(call), limit, false);
+        Error::runtime_timeout(call, limit)
+    })?
 }
 
 /// The interface to a container runtime. It uses the message types of CRI v1.
@@ -99,4 +105,20 @@ pub trait Runtime: Send + Sync + 'static {
     async fn remove_image(&self, reference: &str) -> Result<()>;
     /// Returns the file system that holds the images, and the space that they use on it.
     async fn image_filesystem(&self) -> Result<pb::FilesystemUsage>;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn timeouts_count_as_errors_but_cancellations_do_not() {
+        // The metrics are process-wide, so no other test may use this name.
+        const CALL: &str = "HungCall";
+        let call = || call_within(Duration::from_secs(2), CALL, std::future::pending::<Result<()>>());
+        assert!(tokio::time::timeout(Duration::from_secs(1), call()).await.is_err());
+        assert_eq!(RUNTIME_OPERATIONS.errors(CALL), 0);
+        assert!(call().await.is_err());
+        assert_eq!(RUNTIME_OPERATIONS.errors(CALL), 1);
+    }
 }
