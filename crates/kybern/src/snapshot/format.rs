@@ -2,20 +2,18 @@
 //!
 //! Checksums detect corruption without the key. Authenticated encryption detects tampering.
 
+use super::compression::{compress, decompress};
 use super::secret::{FileKey, KeyDerivation, SnapshotSecret};
 use anyhow::{Context, Result, anyhow, bail};
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use aws_lc_rs::digest::{self, SHA256, SHA256_OUTPUT_LEN};
 use bytes::Bytes;
-use flate2::Compression;
-use flate2::read::ZlibDecoder;
-use flate2::write::ZlibEncoder;
 use jiff::Timestamp;
 use kybern_authn::pki::ClusterKeys;
 use kybern_raftstore::backup::StoreSnapshot;
 use serde::{Deserialize, Serialize};
 use std::fs::File;
-use std::io::{BufReader, ErrorKind, Read, Write};
+use std::io::{BufReader, ErrorKind, Read};
 use std::path::Path;
 
 const MAGIC: &[u8; 8] = b"KYBSNAP\n";
@@ -93,9 +91,7 @@ struct BlockWriter {
 
 impl BlockWriter {
     fn write(&mut self, kind: u8, content: &[u8]) -> Result<Bytes> {
-        let mut body = ZlibEncoder::new(Vec::new(), Compression::fast());
-        body.write_all(content)?;
-        let mut body = body.finish()?;
+        let mut body = compress(content)?;
         self.cipher.encrypt(kind, &mut body)?;
         let kind_and_length = encode_kind_and_length(kind, u32::try_from(body.len())?);
         let mut block =
@@ -248,7 +244,8 @@ impl SnapshotFile {
                 KeyDerivation::Key { .. } => bail!("it was changed after it was written"),
             }
         };
-        let keys = String::from_utf8(decompress(content)?).context("the cluster's keys cannot be read")?;
+        let keys =
+            String::from_utf8(decompress(content, MAX_BLOCK_BYTES)?).context("the cluster's keys cannot be read")?;
         let keys = ClusterKeys::from_bundle(&keys).context("the cluster's keys cannot be read")?;
         Ok(SnapshotReader { file: self, cipher, keys })
     }
@@ -311,20 +308,11 @@ impl SnapshotReader {
             bail!("it was changed after it was written");
         };
         match block.kind {
-            block_kind::ROWS => Ok(Some(decompress(content)?)),
+            block_kind::ROWS => Ok(Some(decompress(content, MAX_BLOCK_BYTES)?)),
             block_kind::END => Ok(None),
             _ => bail!("it contains a block of the wrong kind"),
         }
     }
-}
-
-fn decompress(content: &[u8]) -> Result<Vec<u8>> {
-    let mut plain = Vec::new();
-    ZlibDecoder::new(content).take(MAX_BLOCK_BYTES as u64 + 1).read_to_end(&mut plain)?;
-    if plain.len() > MAX_BLOCK_BYTES {
-        bail!("it contains a block that is too large");
-    }
-    Ok(plain)
 }
 
 fn read_exact(input: &mut impl Read, buffer: &mut [u8]) -> Result<()> {

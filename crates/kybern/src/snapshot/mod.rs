@@ -6,6 +6,7 @@
 //! [`diff`] compares. Servers create snapshots in `roles::snapshots`, and [`local`] creates them from a single server's
 //! data.
 
+mod compression;
 pub mod diff;
 pub mod directory;
 pub mod extract;
