@@ -26,7 +26,9 @@ pub(super) fn list(cluster: &Cluster, data_dir: &Path) -> Result<BTreeSet<String
         );
         let plugins = dir.join("kubelet/plugins/kubernetes.io/csi");
         let devices = plugins.join("volumeDevices");
-        for path in [dir.join("csi"), dir.join("pods"), dir.join("kubelet/pods"), plugins.join(DRIVER)] {
+        // The agent keeps its records of possible late mounts for an hour. An actual mount is listed above.
+        leftovers.extend(entries(&dir.join("csi")).filter(|entry| !entry.ends_with("/late-mounts")));
+        for path in [dir.join("pods"), dir.join("kubelet/pods"), plugins.join(DRIVER)] {
             leftovers.extend(entries(&path));
         }
         // The directories `publish` and `staging` themselves stay, because drivers mount them.
