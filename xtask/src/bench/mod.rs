@@ -61,7 +61,7 @@ pub enum Case {
     Cpu,
     /// Only the lists and watches of `api`
     Reads,
-    /// The idle cluster of `api`, measured for five minutes after a wait of five minutes
+    /// The idle cluster of `api`, measured for five minutes after a wait of four minutes
     Idle,
     /// Pod start times on a real node, compared with the container runtime alone, and the cost of CSI volumes
     Node,

@@ -1,7 +1,7 @@
 //! Reads the memory and CPU usage of the cluster's processes.
 
 use super::cluster::Cluster;
-use super::print_row;
+use super::{median, print_row};
 use anyhow::{Context, Result};
 use nix::time::ClockId;
 use nix::unistd::Pid;
@@ -18,9 +18,13 @@ pub(crate) struct IdlePeriod {
 impl IdlePeriod {
     /// The minute after the last activity. It includes the work that follows a start.
     pub(crate) const SHORT: Self = Self { delay: Duration::from_secs(5), length: Duration::from_secs(60) };
-    /// Five minutes of a cluster that has been idle for five minutes.
-    pub(crate) const SETTLED: Self = Self { delay: Duration::from_secs(300), length: Duration::from_secs(300) };
+    /// Five minutes of a cluster that has been idle for four minutes. They include one status report of each node, and
+    /// end before the servers save their first scheduled snapshots, which they otherwise do twice a day.
+    pub(crate) const SETTLED: Self = Self { delay: Duration::from_secs(240), length: Duration::from_secs(300) };
 }
+
+/// How often memory is read during an idle period. It rises after rare tasks, until the process releases their code.
+const MEMORY_SAMPLES: u32 = 30;
 
 const SECONDS_PER_DAY: f64 = 86_400.0;
 /// Clock ticks per second in /proc/PID/stat.
@@ -106,8 +110,8 @@ pub(crate) fn print_idle_usage(cluster: &Cluster, period: IdlePeriod) -> Result<
     })
 }
 
-/// Prints the idle memory, CPU usage and disk writes of some servers and nodes. `target` maps a host's name to the
-/// performance target to print next to its result, or to `None` to skip the host.
+/// Prints the median memory, CPU usage and disk writes of some idle servers and nodes. `target` maps a host's name to
+/// the performance target to print next to its result, or to `None` to skip the host.
 pub(crate) fn print_idle_usage_of(
     cluster: &Cluster,
     period: IdlePeriod,
@@ -116,13 +120,21 @@ pub(crate) fn print_idle_usage_of(
     std::thread::sleep(period.delay);
     let processes = cluster.processes()?;
     let usage_before: Vec<_> = processes.iter().map(|(_, pid)| (cpu_seconds(*pid), written_kb(*pid))).collect();
-    std::thread::sleep(period.length);
-    for ((host, pid), (cpu_before, written_before)) in processes.iter().zip(usage_before) {
+    let mut memory_samples = vec![Vec::new(); processes.len()];
+    for _ in 0..MEMORY_SAMPLES {
+        std::thread::sleep(period.length / MEMORY_SAMPLES);
+        for ((_, pid), samples) in processes.iter().zip(&mut memory_samples) {
+            samples.push(rss_mb(*pid));
+        }
+    }
+    for (((host, pid), (cpu_before, written_before)), samples) in processes.iter().zip(usage_before).zip(memory_samples)
+    {
         let cpu_percent = (cpu_seconds(*pid) - cpu_before) / period.length.as_secs_f64() * 100.0;
         let mb_per_day = (written_kb(*pid) - written_before) / 1000.0 / period.length.as_secs_f64() * SECONDS_PER_DAY;
         if let Some(target) = target(host) {
-            let usage = format!("{:.1} MB, {cpu_percent:.2} %, {mb_per_day:.0} MB/day", rss_mb(*pid));
-            print_row(&format!("idle {host}"), usage, target);
+            let peak_mb = samples.iter().copied().fold(0.0, f64::max);
+            let usage = format!("{:.1} MB, {cpu_percent:.2} %, {mb_per_day:.0} MB/day", median(samples));
+            print_row(&format!("idle {host}"), usage, &format!("{target}   at most {peak_mb:.1} MB"));
         }
     }
     Ok(())
