@@ -18,12 +18,12 @@ pub(crate) struct IdlePeriod {
 impl IdlePeriod {
     /// The minute after the last activity. It includes the work that follows a start.
     pub(crate) const SHORT: Self = Self { delay: Duration::from_secs(5), length: Duration::from_secs(60) };
-    /// Five minutes of a cluster that has been idle for four minutes. They include one status report of each node, and
-    /// end before the servers save their first scheduled snapshots, which they otherwise do twice a day.
+    /// A measurement of five minutes that starts after four idle minutes. It includes one status report from each node.
+    /// It ends before the first scheduled snapshot, which servers save ten minutes after they start.
     pub(crate) const SETTLED: Self = Self { delay: Duration::from_secs(240), length: Duration::from_secs(300) };
 }
 
-/// How often memory is read during an idle period. It rises after rare tasks, until the process releases their code.
+/// Number of times that each process's resident memory is measured during an idle period.
 const MEMORY_SAMPLES: u32 = 30;
 
 const SECONDS_PER_DAY: f64 = 86_400.0;

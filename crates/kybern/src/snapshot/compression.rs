@@ -9,8 +9,8 @@ use std::io::{Read, Write};
 /// Number of bytes that are sampled to decide whether a block is worth compressing.
 const SAMPLE_BYTES: usize = 8 << 10;
 
-/// Content counts as random if no byte value makes up more than 1/`RANDOM_SHARE_DIVISOR` of the sample. The share of
-/// each value is about 1/256 in random data, and at least 1/64 for some value in base64.
+/// Content counts as random if no byte value makes up more than 1/`RANDOM_SHARE_DIVISOR` of the sample. In random
+/// data, each value makes up about 1/256. In base64, each character makes up about 1/64.
 const RANDOM_SHARE_DIVISOR: usize = 100;
 
 /// Returns `content` as a zlib stream. Content that looks random, such as encrypted Secrets, is left uncompressed
@@ -32,6 +32,7 @@ pub(super) fn decompress(stream: &[u8], max_bytes: usize) -> Result<Vec<u8>> {
     Ok(content)
 }
 
+/// Returns true if all byte values are about equally frequent in a sample of `content`.
 fn looks_random(content: &[u8]) -> bool {
     let sample = content.iter().step_by((content.len() / SAMPLE_BYTES).max(1));
     let max_count = sample.len() / RANDOM_SHARE_DIVISOR;
