@@ -3,6 +3,6 @@
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 . "$here/env.sh"
-kybern=$CARGO_TARGET_DIR/release/kybern
+kybern=$program_dir/kybern
 [ -x "$kybern" ] || die "kybern is not built; nothing to remove"
 "$kybern" dev delete --name "${KYBERN_NAME:-dev}"

@@ -4,6 +4,10 @@ export CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-$KYBERN_CACHE/target}
 export ROCKSDB_LIB_DIR=${ROCKSDB_LIB_DIR:-$KYBERN_CACHE/rocksdb}
 export ROCKSDB_STATIC=1
 export KYBERN_CACHE
+# The Cargo profile that the scripts build and run: `dev` builds quickly, and `release` runs quickly.
+profile=${KYBERN_PROFILE:-dev}
+# The directory with that profile's programs.
+program_dir=$CARGO_TARGET_DIR/${profile/#dev/debug}
 [ -n "${HOME:-}" ] && [ -d "$HOME/.cargo/bin" ] && PATH="$HOME/.cargo/bin:$PATH"
 say() { printf '\033[1m==>\033[0m %s\n' "$*"; }
 die() { printf 'error: %s\n' "$*" >&2; exit 1; }

@@ -55,7 +55,7 @@ fi
 mkdir -p "$KYBERN_CACHE"
 free=$(df -Pm "$KYBERN_CACHE" | awk 'NR == 2 { print $4 }')
 [ "$free" -ge 6000 ] || die "$KYBERN_CACHE has $free MB free, but the build needs 6000; set KYBERN_CACHE elsewhere"
-[ -d "$CARGO_TARGET_DIR/release/deps" ] || say "the first build takes 15 to 25 minutes on two cores"
+[ -d "$program_dir/deps" ] || say "the first build takes 15 to 25 minutes on two cores"
 deploy/build-rocksdb.sh
 say "building kybern"
-cargo build --release --locked --package kybern "$@"
+cargo build --profile "$profile" --locked --package kybern "$@"

@@ -4,7 +4,7 @@ set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 . "$here/env.sh"
 "$here/setup.sh"
-kybern=$CARGO_TARGET_DIR/release/kybern
+kybern=$program_dir/kybern
 name=${KYBERN_NAME:-dev}
 
 say "creating the cluster: three servers, two nodes"

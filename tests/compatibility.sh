@@ -8,7 +8,7 @@ here=$(cd "$(dirname "$0")" && pwd)
 . "$here/../deploy/env.sh"
 cd "$here/.."
 export LC_ALL=C
-KYBERN=$CARGO_TARGET_DIR/release/kybern
+KYBERN=$program_dir/kybern
 KUBECTL=$(kubectl_path)
 [ -x "$KYBERN" ] || die "$KYBERN does not exist; build it with deploy/setup.sh"
 [ -n "$KUBECTL" ] || die "kubectl is not installed"

@@ -7,7 +7,7 @@ here=$(cd "$(dirname "$0")" && pwd)
 . "$here/../deploy/env.sh"
 cd "$here/.."
 minutes=${1:-1} seed=${2:-$RANDOM}
-program=$CARGO_TARGET_DIR/release/kybern archives=$KYBERN_CACHE/compose config=$KYBERN_CACHE/compose.yaml
+program=$program_dir/kybern archives=$KYBERN_CACHE/compose config=$KYBERN_CACHE/compose.yaml
 hosts=(server-1 server-2 server-3 node-1 node-2)
 kubectl=$(kubectl_path)
 [ -x "$program" ] || die "$program does not exist; build it with deploy/setup.sh"

@@ -19,7 +19,7 @@ grep -q 'apt-get install g++ make libclang-dev' "$tree/install.log" ||
   { tail -n 20 "$tree/install.log"; die "the error does not name the missing packages"; }
 say "installing and building inside the tree"
 in_tree /src/deploy/setup.sh
-chroot "$tree" /var/cache/kybern/target/release/kybern --version
+chroot "$tree" /var/cache/kybern/target/debug/kybern --version
 say "installing with cargo"
 in_tree env CARGO_TARGET_DIR=/var/cache/kybern/install "${install[@]}"
 chroot "$tree" /usr/local/bin/kybern --version

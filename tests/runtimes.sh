@@ -6,7 +6,7 @@ set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 . "$here/../deploy/env.sh"
 cd "$here/.."
-kybern=$CARGO_TARGET_DIR/release/kybern name=runtime
+kybern=$program_dir/kybern name=runtime
 [ -x "$kybern" ] || die "$kybern does not exist; build it with deploy/setup.sh"
 KUBECTL=$(kubectl_path)
 export KUBECTL KYBERN=$kybern KYBERN_NAME=$name
@@ -30,7 +30,7 @@ for suite; do
     *) die "the nodes run $runtime_versions" ;;
   esac
   "$kybern" image import --name $name "$web" >/dev/null
-  cargo test --release --locked --package kybern-e2e "${tests[@]}" -- --test-threads 4 ||
+  cargo test --profile "$profile" --locked --package kybern-e2e "${tests[@]}" -- --test-threads 4 ||
     failed+=("$version")
 done
 [ ${#failed[@]} = 0 ] || die "tests failed with containerd ${failed[*]}"

@@ -6,7 +6,7 @@ set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 . "$here/../deploy/env.sh"
 cd "$here/.."
-KYBERN=$CARGO_TARGET_DIR/release/kybern
+KYBERN=$program_dir/kybern
 KUBECTL=$(kubectl_path)
 export KYBERN KUBECTL
 [ -x "$KYBERN" ] || die "$KYBERN does not exist; build it with deploy/setup.sh"
@@ -79,7 +79,7 @@ test_single_server() {
   server=
   rm "$work/server.log"
   say "saving and restoring the data with this release"
-  KYBERN_OLD_DATA=$work cargo test --release --locked --package kybern-e2e --test old_data -- --nocapture
+  KYBERN_OLD_DATA=$work cargo test --profile "$profile" --locked --package kybern-e2e --test old_data -- --nocapture
 }
 
 # Starts one pod per node plus two more, and creates a marker file in each container.
@@ -212,7 +212,7 @@ test_cluster() {
 
   say "backing up the cluster under load, and restoring it on three new servers"
   KUBECONFIG=$kubeconfig KYBERN_NAME=$name \
-    cargo test --release --locked --package kybern-e2e --test restore -- --nocapture
+    cargo test --profile "$profile" --locked --package kybern-e2e --test restore -- --nocapture
   check_cluster
   say "all objects are there, and no container was restarted"
 }

@@ -14,7 +14,7 @@ if [ -z "$archive" ]; then
   "$here/../setup.sh"
   archives=$KYBERN_CACHE/compose
   rm -rf "$archives"
-  (cd "$here/../.." && cargo xtask package image --binary "$CARGO_TARGET_DIR/release/kybern" --out "$archives")
+  (cd "$here/../.." && cargo xtask package image --binary "$program_dir/kybern" --out "$archives")
   archive=$(echo "$archives"/kybern-*-image-*.tar)
 fi
 kubectl=$(kubectl_path)

@@ -9,7 +9,7 @@ command -v vagrant >/dev/null || die "vagrant is missing: see https://developer.
 work=$KYBERN_CACHE/vagrant
 mkdir -p "$work" && chmod 700 "$work"
 rm -f "$work"/kybern_*.deb
-(cd "$here/../.." && cargo xtask package deb --binary "$CARGO_TARGET_DIR/release/kybern" --out "$work")
+(cd "$here/../.." && cargo xtask package deb --binary "$program_dir/kybern" --out "$work")
 cp "$here"/{Vagrantfile,provision.sh} "$work"
 cd "$work"
 say "starting the first server"

@@ -5,7 +5,7 @@ set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 . "$here/../../deploy/env.sh"
 cd "$here/../.."
-kybern=$CARGO_TARGET_DIR/release/kybern
+kybern=$program_dir/kybern
 KUBECTL=$(kubectl_path)
 export KUBECTL
 # Debian 12's own client, 1.20, for tests/old_client.rs; these tests are skipped if it is unavailable.
@@ -78,10 +78,10 @@ if [ -z "${KUBECONFIG:-}" ]; then
   name=e2e
   # The images for tests/csi_node.rs, tests/csi_provisioning.rs and tests/devices.rs. Build the drivers together
   # with kybern so that they share its dependencies. Built alone, they would recompile some with fewer features.
-  cargo build --quiet --release --locked --package kybern --package kybern-csi-example --package kybern-csi-sidecars \
-    --package kybern-example-drivers
-  csi=$(crates/csi-example/image.sh "$CARGO_TARGET_DIR"/release/kybern-csi-{example,sidecars})
-  devices=$(tests/devices/image.sh "$CARGO_TARGET_DIR/release")
+  cargo build --quiet --profile "$profile" --locked --package kybern --package kybern-csi-example \
+    --package kybern-csi-sidecars --package kybern-example-drivers
+  csi=$(crates/csi-example/image.sh "$program_dir"/kybern-csi-{example,sidecars})
+  devices=$(tests/devices/image.sh "$program_dir")
   "$kybern" dev delete --name $name >/dev/null
   finish() {
     code=$?
@@ -103,4 +103,4 @@ if [ -z "${KUBECONFIG:-}" ]; then
   fi
 fi
 say "end-to-end tests with $("$KUBECTL" version --client 2>/dev/null | head -n 1)"
-cargo test --release --locked --package kybern-e2e -- --test-threads 4 "$@"
+cargo test --profile "$profile" --locked --package kybern-e2e -- --test-threads 4 "$@"

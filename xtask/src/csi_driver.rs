@@ -1,6 +1,6 @@
 //! Builds and calls the example CSI driver (`crates/csi-example`), for soak tests and benchmarks.
 
-use crate::programs::program_path;
+use crate::programs::{build, program_path};
 use anyhow::{Context, Result, ensure};
 use std::path::Path;
 use std::process::Command;
@@ -12,10 +12,7 @@ const PACKAGES: [&str; 4] = ["kybern", "kybern-csi-example", "kybern-csi-sidecar
 /// Builds the driver and the stand-ins for the CSI sidecars, packs them into the image `kybern.local/csi-example:1`,
 /// and returns the path of the image archive. Call this before creating a cluster, because it also rebuilds `kybern`.
 pub(crate) fn build_image() -> Result<String> {
-    let mut build = Command::new("cargo");
-    build.args(["build", "--quiet", "--release", "--locked"]);
-    build.args(PACKAGES.into_iter().flat_map(|package| ["--package", package]));
-    ensure!(build.status().context("cargo")?.success(), "cannot build the CSI driver");
+    build(&PACKAGES)?;
     let programs = [program_path("kybern-csi-example")?, program_path("kybern-csi-sidecars")?];
     let output =
         Command::new("crates/csi-example/image.sh").args(programs).output().context("the driver's image.sh")?;

@@ -89,16 +89,6 @@ pub fn metadata() -> Result<Value> {
     Ok(serde_json::from_slice(&out.stdout)?)
 }
 
-/// Returns the names of the workspace's packages.
-///
-/// # Errors
-/// Fails if cargo fails.
-pub fn members() -> Result<Vec<String>> {
-    let metadata = metadata()?;
-    let workspace_packages = packages(&metadata).filter(|p| p["source"].is_null());
-    Ok(workspace_packages.filter_map(|p| Some(p["name"].as_str()?.to_owned())).collect())
-}
-
 /// Checks every dependency between the workspace's crates.
 ///
 /// # Errors

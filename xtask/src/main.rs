@@ -99,9 +99,12 @@ enum Task {
 
 fn main() -> anyhow::Result<()> {
     let task = Cli::parse().task;
-    if let Task::Bench { case, program: Some(program), .. } = &task {
-        anyhow::ensure!(*case != bench::Case::Identity, "--program: the identity benchmark does not run a program");
-        bench::set_program(program)?;
+    if let Task::Bench { case, program, .. } = &task {
+        programs::restart_optimized()?;
+        if let Some(program) = program {
+            anyhow::ensure!(*case != bench::Case::Identity, "--program: the identity benchmark does not run a program");
+            bench::set_program(program)?;
+        }
     }
     match task {
         Task::Verify { no_tests } => verify::run(!no_tests),

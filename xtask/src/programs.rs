@@ -1,6 +1,7 @@
 //! Locates the programs that cargo has built, and runs other programs.
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
+use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::Command;
 
@@ -10,9 +11,41 @@ pub(crate) fn target_dir() -> Result<PathBuf> {
     Ok(metadata["target_directory"].as_str().context("cargo metadata has no target directory")?.into())
 }
 
-/// Returns the path of the release build of the program called `name`.
+/// Returns the Cargo profile of the programs that benchmarks and soak tests run.
+pub(crate) fn profile() -> String {
+    std::env::var("KYBERN_PROFILE").unwrap_or_else(|_| "release".to_owned())
+}
+
+/// Returns the path of the program called `name`, as built with [`profile`].
 pub(crate) fn program_path(name: &str) -> Result<PathBuf> {
-    Ok(target_dir()?.join("release").join(name))
+    let profile = profile();
+    Ok(target_dir()?.join(if profile == "dev" { "debug" } else { &profile }).join(name))
+}
+
+/// Builds the packages with [`profile`].
+pub(crate) fn build(packages: &[&str]) -> Result<()> {
+    let mut command = Command::new("cargo");
+    command.args(["build", "--locked", "--profile", &profile()]);
+    command.args(packages.iter().flat_map(|package| ["--package", package]));
+    ensure!(command.status().context("cannot run cargo")?.success(), "cannot build {}", packages.join(", "));
+    Ok(())
+}
+
+/// Builds the package called `name` with [`profile`], and returns the path of its program.
+pub(crate) fn built_program(name: &str) -> Result<PathBuf> {
+    build(&[name])?;
+    program_path(name)
+}
+
+/// Replaces this process with an optimised build of xtask, because an unoptimised client would be the bottleneck of a
+/// benchmark. Does nothing if this build is optimised, or if [`profile`] asks for unoptimised programs.
+pub(crate) fn restart_optimized() -> Result<()> {
+    if !cfg!(debug_assertions) || profile() == "dev" {
+        return Ok(());
+    }
+    let mut command = Command::new("cargo");
+    command.args(["run", "--release", "--locked", "--package", "xtask", "--"]).args(std::env::args_os().skip(1));
+    Err(command.exec()).context("cannot run cargo")
 }
 
 /// Runs a command and returns its standard output.

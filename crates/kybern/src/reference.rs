@@ -183,6 +183,6 @@ fn the_configuration_reference_is_up_to_date() {
     }
     assert!(
         page == expected,
-        "docs/configuration.md is out of date; run: {UPDATE_VARIABLE}=1 cargo test --release -p kybern reference"
+        "docs/configuration.md is out of date; run: {UPDATE_VARIABLE}=1 cargo test -p kybern reference"
     );
 }

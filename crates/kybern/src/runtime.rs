@@ -16,7 +16,7 @@ impl AsyncRuntime {
     /// # Errors
     /// Fails if the process has run out of file descriptors.
     pub fn current_thread() -> io::Result<Self> {
-        Builder::new_current_thread().enable_all().build().map(Self)
+        configure(&mut Builder::new_current_thread()).build().map(Self)
     }
 
     /// Creates a runtime with worker threads.
@@ -24,7 +24,7 @@ impl AsyncRuntime {
     /// # Errors
     /// Fails if the process has run out of file descriptors.
     pub fn multi_thread(workers: usize) -> io::Result<Self> {
-        Builder::new_multi_thread().worker_threads(workers).enable_all().build().map(Self)
+        configure(Builder::new_multi_thread().worker_threads(workers)).build().map(Self)
     }
 
     /// Runs a future to completion, and returns its output.
@@ -51,4 +51,13 @@ impl AsyncRuntime {
     pub fn shutdown_timeout(self, timeout: Duration) {
         self.0.shutdown_timeout(timeout);
     }
+}
+
+/// Applies the settings that all runtimes share.
+fn configure(builder: &mut Builder) -> &mut Builder {
+    // Unoptimised code has much larger stack frames.
+    if cfg!(debug_assertions) {
+        builder.thread_stack_size(64 << 20);
+    }
+    builder.enable_all()
 }

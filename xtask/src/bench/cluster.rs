@@ -1,7 +1,7 @@
 //! The cluster under test, created with `kybern dev create` and deleted when the value is dropped.
 
 use super::print_row;
-use crate::programs::program_path;
+use crate::programs::built_program;
 use anyhow::{Context, Result, bail};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -42,7 +42,7 @@ impl Cluster {
 
     /// Like `create`, with additional arguments for `kybern dev create`.
     pub(crate) fn create_with(servers: usize, nodes: usize, extra_args: &[&str]) -> Result<Self> {
-        let program = PROGRAM.get().cloned().map_or_else(|| program_path("kybern"), Ok)?;
+        let program = PROGRAM.get().cloned().map_or_else(|| built_program("kybern"), Ok)?;
         let kybern = |args: &[&str]| -> Result<String> {
             let out = Command::new(&program).args(args).args(["--name", CLUSTER_NAME]).output().context("kybern")?;
             if !out.status.success() {

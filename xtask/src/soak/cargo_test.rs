@@ -11,7 +11,11 @@ use std::process::{Command, Stdio};
 pub(super) fn command(target: &[&str], filter: &[&str]) -> Result<Command> {
     let new_command = || {
         let mut command = Command::new("cargo");
-        command.args(["test", "--release", "--locked", "--package"]).args(target).arg("--").args(filter);
+        command
+            .args(["test", "--profile", &crate::programs::profile(), "--locked", "--package"])
+            .args(target)
+            .arg("--")
+            .args(filter);
         command
     };
     let list_output = new_command().arg("--list").stderr(Stdio::inherit()).output().context("cannot run cargo")?;

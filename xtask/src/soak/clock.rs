@@ -44,8 +44,10 @@ pub(super) fn build_with_shiftable_clock() -> Result<PathBuf> {
     let (regular, shiftable) = (program_path("kybern")?, program_path("kybern-moved-clock")?);
     let cargo = |extra_args: &[&str]| -> Result<()> {
         let mut command = Command::new("cargo");
-        let status =
-            command.args(["build", "--release", "--locked", "--package", "kybern"]).args(extra_args).status()?;
+        let status = command
+            .args(["build", "--profile", &crate::programs::profile(), "--locked", "--package", "kybern"])
+            .args(extra_args)
+            .status()?;
         ensure!(status.success(), "the build failed");
         Ok(())
     };

@@ -1,6 +1,6 @@
 //! The dev cluster on which a soak test runs. It is deleted when the value is dropped.
 
-use crate::programs::program_path;
+use crate::programs::built_program;
 use anyhow::{Context, Result, bail};
 use serde_json::Value;
 use std::path::PathBuf;
@@ -37,7 +37,7 @@ pub(super) struct ClusterConfig {
 impl ClusterConfig {
     /// Returns a configuration with one server and one node that run the regular program.
     pub(super) fn new(name: &'static str) -> Result<Self> {
-        let program = program_path("kybern")?;
+        let program = built_program("kybern")?;
         Ok(Self { name, program, clock_offset: String::new(), servers: 1, nodes: 1, extra_create_args: &[] })
     }
 }
