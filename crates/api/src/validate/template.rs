@@ -1,6 +1,7 @@
 //! Validation of pod templates.
 
 use super::field::Field;
+use super::pod_annotations::pod_annotations;
 use super::pod_spec::validate_pod_spec;
 use crate::kind::Causes;
 use crate::meta;
@@ -24,6 +25,7 @@ pub fn template(template: &Field<'_, '_>, owner: TemplateOwner, out: &mut Causes
     meta::validate_labels(&metadata.field("labels"), out);
     meta::validate_annotations(&metadata.field("annotations"), out);
     let spec = template.field("spec");
+    pod_annotations(&metadata.field("annotations"), &spec, out);
     let is_pod = false;
     validate_pod_spec(&spec, is_pod, out);
     let ephemeral = spec.field("ephemeralContainers");

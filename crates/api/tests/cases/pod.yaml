@@ -365,12 +365,12 @@ cases:
   - "spec.ephemeralContainers[0].volumeMounts[0].subPath: Forbidden: cannot be set for an Ephemeral Container"
 - name: a static pod may not have ephemeral containers
   subresource: ephemeralcontainers
-  set: [[/metadata/annotations, {"kubernetes.io/config.mirror": x}]]
+  set: [[/metadata/annotations, {"kubernetes.io/config.mirror": x}], [/spec/nodeName, node-1]]
   update: [[/spec/ephemeralContainers, [{name: e, image: i}]]]
   expect: [": Forbidden: static pods do not support ephemeral containers"]
 - name: a static pod may not be resized
   subresource: resize
-  set: [[/metadata/annotations, {"kubernetes.io/config.mirror": x}]]
+  set: [[/metadata/annotations, {"kubernetes.io/config.mirror": x}], [/spec/nodeName, node-1]]
   update: [[/spec/containers/0/resources/requests/cpu, 200m]]
   expect: [": Forbidden: static pods cannot be resized"]
 - name: a resize changes init containers

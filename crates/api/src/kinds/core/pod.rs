@@ -66,6 +66,7 @@ impl Strategy for Pod {
         }
         if old.is_none() {
             pod_selectors::merge_label_keys(obj);
+            validate::copy_app_armor_annotations(obj);
             let status = json!({"phase": "Pending", "qosClass": qos::class(obj)});
             tree::remove(obj, "status");
             tree::set_if_absent(obj, "status", status);
@@ -80,13 +81,22 @@ impl Strategy for Pod {
     fn validate(&self, ctx: &Context<'_>, obj: &Value, old: Option<&Value>, out: &mut Causes) {
         let root = Field::root(obj);
         let spec = root.field("spec");
-        let Some(old_pod) = old else { return validate_create(&spec, out) };
+        let metadata = root.field("metadata");
+        let annotations = metadata.field("annotations");
+        let Some(old_pod) = old else {
+            validate::pod_annotations(&annotations, &spec, out);
+            return validate_create(&spec, out);
+        };
         let old_root = Field::root(old_pod);
         let old_spec = old_root.field("spec");
         if let Some(reason) = unsupported_subresource_reason(ctx.subresource, old_pod) {
             // As in Kubernetes, no other error is reported along with this one.
             out.clear();
             return root.forbidden(reason, out);
+        }
+        // A Binding's annotations are merged into the pod before it has a node.
+        if ctx.subresource != "binding" {
+            validate::pod_annotation_update(&annotations, &old_root.field("metadata").field("annotations"), out);
         }
         match ctx.subresource {
             "status" => {
