@@ -21,7 +21,6 @@ mod kubeconfig;
 mod manifests;
 mod migration;
 mod process;
-mod reclaim;
 mod redact;
 #[cfg(test)]
 mod reference;

@@ -6,7 +6,7 @@ use crate::config::data_dir::RUN_DIR_ENTRIES;
 use crate::config::{AgentConfig, Component};
 use crate::telemetry::LogLevel;
 use crate::upgrade::HostUpgrader;
-use crate::{defaults, reclaim, telemetry};
+use crate::{defaults, telemetry};
 use anyhow::{Context, Result, bail};
 use kybern_api::environment::SystemIdGenerator;
 use kybern_api::meta::quantity::Quantity;
@@ -51,7 +51,6 @@ pub fn run(args: AgentArgs) -> Result<()> {
         settings.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
         tls::provider().as_ref().clone().install_default().ok();
         let stop = super::shutdown_token()?;
-        reclaim::start_reclaim(stop.clone());
         tokio::spawn(update_settings(args, Reloader::start()?, telemetry.log_level.clone(), stop.clone()));
         if let Err(error) = record_run_entries(&settings.run_dir) {
             tracing::warn!("cannot record which files in --run-dir belong to Kybern: {error:#}");

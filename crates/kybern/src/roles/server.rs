@@ -16,8 +16,8 @@ use crate::config::{Component, ServerConfig};
 use crate::defaults::CLUSTER_DOMAIN;
 use crate::kube_state::KubeStateListener;
 use crate::manifests::{self, Helm, ManifestController};
+use crate::telemetry;
 use crate::upgrade::{self, HostUpgrader, level};
-use crate::{reclaim, telemetry};
 use anyhow::{Context, Result, anyhow};
 use kybern_api::certificates::SERVERS_GROUP;
 use kybern_api::environment::{SystemClock, SystemIdGenerator};
@@ -306,7 +306,6 @@ impl Server {
             .audit
             .webhook
             .map(|webhook| supervise::spawn("audit-webhook", &stop, move |stop| webhook.clone().run(stop)));
-        reclaim::start_reclaim(stop.clone());
         tracing::info!(address = %self.config.address, port = self.config.api_port, "the server is up");
         let damage = stop.run_until_cancelled(self.store.wait_for_damage()).await;
         stop.cancel();

@@ -9,7 +9,6 @@ use super::store_member::{API_ADDRESS_KEY, StoreMember, ensure_member};
 use super::supervise;
 use super::upgrade_handler::WitnessMessageHandler;
 use crate::config::ServerConfig;
-use crate::reclaim;
 use crate::upgrade::HostUpgrader;
 use anyhow::{Context, Result};
 use kybern_authn::tls;
@@ -45,7 +44,6 @@ pub(super) async fn serve(
         supervise::spawn("key-receiver", &stop, move |stop| receive_keys(cert_manager.clone(), members.clone(), stop));
     let key_encryption_task = key_encryptor
         .map(|encryptor| supervise::spawn("key-encryption", &stop, move |stop| encryptor.clone().run(stop)));
-    reclaim::start_reclaim(stop.clone());
     tracing::info!(address = %config.address, port = config.peer_port, "the witness is up");
     stop.cancelled().await;
     for task in [reload_task, renewal_task, key_receiver_task].into_iter().chain(key_encryption_task) {
