@@ -44,7 +44,7 @@ enum Task {
     Tidy,
     /// Check README and docs: links, the configuration reference, quoted messages
     Pages,
-    /// Build the binary for packages, with profile-guided optimisation, and print its path
+    /// Build the binary for packages, and print its path
     Optimize(optimize::OptimizeArgs),
     /// Build the Debian package, the archive with install.sh for other distributions, and the OCI image
     Package(package::PackageArgs),
@@ -130,7 +130,6 @@ fn main() -> anyhow::Result<()> {
             bench::versus(kube_apiserver, etcd, seconds)
         }
         Task::Bench { case: bench::Case::Training, .. } => bench::train(),
-        Task::Bench { case: bench::Case::IdleTraining, .. } => bench::train_idle(),
         Task::Soak { name, options } => soak::run(&name, options),
         Task::Schema { openapi, out } => schema::generate(&openapi, &out),
         Task::Protobuf { sources, schema, out } => protobuf::generate(&sources, &schema, &out),

@@ -1,8 +1,7 @@
-//! Builds the binary for packages with profile-guided optimisation (PGO). A first build counts how often each branch is
-//! taken during a [training run](crate::bench::train). The second build uses these counts to decide what to inline, and
-//! to place code that runs often next to each other. This saves CPU time and resident memory.
-
-pub(crate) mod idle_code;
+//! Builds the binary for packages, on request with profile-guided optimisation (PGO). For that, a first build counts how
+//! often each branch is taken during a [training run](crate::bench::train). The second build uses these counts to decide
+//! what to inline, which saves CPU time. The counts differ from run to run, so such a binary can be reproduced only from
+//! its saved profile.
 
 use crate::programs::{command_stdout, target_dir};
 use anyhow::{Context, Result, ensure};
@@ -13,90 +12,60 @@ use std::process::Command;
 /// The cargo profile for both builds. It has to be the same, because it is part of the name of every function.
 const CARGO_PROFILE: &str = "dist";
 
-/// Moves the branches that never ran out of their functions, so that the remaining code takes up fewer pages.
-const SPLIT_FUNCTIONS: [&str; 2] = ["-Cllvm-args=-enable-split-machine-functions", "-Cllvm-args=-mfs-psi-cutoff=0"];
-
 /// Options for building the optimised binary.
 #[derive(Args)]
 pub struct OptimizeArgs {
-    /// Use the profile of an earlier build, and the .ld file next to it, instead of a training run
-    #[arg(long, value_name = "FILE", conflicts_with = "no_pgo")]
-    pgo_profile: Option<PathBuf>,
-    /// Build without a profile, which takes half as long but gives a slower binary
+    /// Use profile-guided optimisation, which takes twice as long and needs root and llvm-tools
     #[arg(long)]
+    pgo: bool,
+    /// Use profile-guided optimisation with the profile of an earlier build, instead of a training run
+    #[arg(long, value_name = "FILE", conflicts_with = "pgo")]
+    pgo_profile: Option<PathBuf>,
+    /// Has no effect; accepted so that scripts keep working
+    #[arg(long, hide = true, conflicts_with_all = ["pgo", "pgo_profile"])]
     no_pgo: bool,
 }
 
-/// Builds the binary and returns its path. Prints a warning and builds without a profile if none can be recorded.
+/// Builds the binary and returns its path.
 ///
 /// # Errors
-/// Fails if a build or the training run fails.
+/// Fails if a build fails, or if a profile was requested and cannot be recorded.
 pub fn build(args: &OptimizeArgs) -> Result<PathBuf> {
-    if args.no_pgo {
-        return cargo_build(&[], None);
-    }
     let profile = match &args.pgo_profile {
         Some(file) => file.canonicalize().with_context(|| format!("--pgo-profile {}", file.display()))?,
-        None => match check_training_requirements() {
-            Ok(llvm_profdata) => record_profile(&llvm_profdata)?,
-            Err(reason) => {
-                eprintln!("warning: building a slower binary, without profile-guided optimisation: {reason}");
-                return cargo_build(&[], None);
-            }
-        },
+        None if args.pgo => record_profile().context("--pgo")?,
+        None => return cargo_build(&[]),
     };
     println!("==> building with the profile {}", profile.display());
-    let script = linker_script_path(&profile);
-    ensure!(script.exists(), "{} is missing; it is written together with the profile", script.display());
-    let mut flags = vec![format!("-Cprofile-use={}", profile.display())];
-    flags.extend(SPLIT_FUNCTIONS.map(str::to_owned));
-    cargo_build(&flags, Some(&script))
-}
-
-/// Returns the path of the linker script that belongs to a profile.
-fn linker_script_path(profile: &Path) -> PathBuf {
-    profile.with_extension("ld")
-}
-
-/// Checks that a profile can be recorded on this machine, and returns the path of `llvm-profdata`.
-fn check_training_requirements() -> Result<PathBuf> {
-    ensure!(nix::unistd::geteuid().is_root(), "the training run needs root");
-    find_llvm_profdata()
+    cargo_build(&[format!("-Cprofile-use={}", profile.display())])
 }
 
 /// Builds and trains the instrumented binary. Returns the path of the profile.
-fn record_profile(llvm_profdata: &Path) -> Result<PathBuf> {
+fn record_profile() -> Result<PathBuf> {
+    ensure!(nix::unistd::geteuid().is_root(), "the training run needs root");
+    let llvm_profdata = find_llvm_profdata()?;
     let directory = target_dir()?.join("pgo");
     let (counts, profile) = (directory.join("counts"), directory.join("kybern.profdata"));
     println!("==> building an instrumented binary");
     // The default leaves too little room to record the targets of all indirect calls.
     let flags = [format!("-Cprofile-generate={}", counts.display()), "-Cllvm-args=-vp-counters-per-site=4".to_owned()];
-    let program = cargo_build(&flags, None)?;
+    let program = cargo_build(&flags)?;
     println!("==> training; instrumented code is slow, so ignore the figures");
-    train(&program, "training", &counts)?;
-    let merge = |inputs: &[&PathBuf]| {
-        command_stdout(
-            Command::new(llvm_profdata).args(["merge", "--failure-mode=all", "-o"]).arg(&profile).args(inputs),
-        )
-    };
-    merge(&[&counts])?;
-    println!("==> recording the code that an idle cluster runs");
-    train(&program, "idle-training", &counts)?;
-    merge(&[&profile, &counts])?;
-    std::fs::write(linker_script_path(&profile), idle_code::linker_script(llvm_profdata, &counts)?)?;
+    train(&program, &counts)?;
+    command_stdout(Command::new(llvm_profdata).args(["merge", "--failure-mode=all", "-o"]).arg(&profile).arg(&counts))?;
     std::fs::remove_dir_all(&counts).with_context(|| counts.display().to_string())?;
     Ok(profile)
 }
 
-/// Runs the benchmark `case` with the instrumented program, and replaces the raw profiles in the directory `counts`.
-fn train(program: &Path, case: &str, counts: &Path) -> Result<()> {
+/// Runs the training workload with the instrumented program, and replaces the raw profiles in the directory `counts`.
+fn train(program: &Path, counts: &Path) -> Result<()> {
     if counts.exists() {
         std::fs::remove_dir_all(counts).with_context(|| counts.display().to_string())?;
     }
     // Each process writes a file of its own, and damaged files are skipped. A helper process can be killed while it
     // writes, which would damage a shared file.
     let training = Command::new(std::env::current_exe()?)
-        .args(["bench", case, "--program"])
+        .args(["bench", "training", "--program"])
         .arg(program)
         .env("LLVM_PROFILE_FILE", counts.join("%p.profraw"))
         .status()?;
@@ -131,14 +100,13 @@ fn ask_rustc(what: &str) -> Result<String> {
 }
 
 /// Builds `kybern` with `rustflags` in addition to those in `.cargo/config.toml`, and returns its path.
-fn cargo_build(rustflags: &[String], linker_script: Option<&Path>) -> Result<PathBuf> {
+fn cargo_build(rustflags: &[String]) -> Result<PathBuf> {
     // With an explicit target, the flags do not apply to build scripts and macros.
     let target = ask_rustc("host-tuple")?;
     let setting = format!("target.{target}.rustflags={}", serde_json::to_string(rustflags)?);
     let status = Command::new("cargo")
-        .args(["rustc", "--locked", "--package", "kybern", "--bin", "kybern", "--profile", CARGO_PROFILE])
-        .args(["--target", &target, "--config", &setting, "--"])
-        .args(linker_script.map(|script| format!("-Clink-arg=-T{}", script.display())))
+        .args(["build", "--locked", "--package", "kybern", "--bin", "kybern", "--profile", CARGO_PROFILE])
+        .args(["--target", &target, "--config", &setting])
         .status()
         .context("cannot run cargo")?;
     ensure!(

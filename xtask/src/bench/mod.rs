@@ -31,7 +31,7 @@ pub(crate) use cluster::set_program;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
-pub(crate) use training::{run as train, run_idle as train_idle};
+pub(crate) use training::run as train;
 
 /// Number of runs whose median is reported.
 const RUNS: usize = 5;
@@ -79,11 +79,8 @@ pub enum Case {
     Store,
     /// Requests, lists, watches and memory, compared with kube-apiserver and etcd
     Versus,
-    /// The workload that `cargo xtask optimize` trains on: a short run of most of the other cases
+    /// The workload that `cargo xtask optimize --pgo` trains on: a short run of most of the other cases
     Training,
-    /// The idle cluster whose code `cargo xtask optimize` places together
-    #[value(hide = true)]
-    IdleTraining,
 }
 
 fn runtime() -> Result<tokio::runtime::Runtime> {

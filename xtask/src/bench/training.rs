@@ -5,11 +5,9 @@ use super::client::{ApiClient, Connection};
 use super::cluster::Cluster;
 use super::load::{self, LISTED_PODS, LoadTest, PODS_PATH};
 use super::{extend, lists, network, rollout, scale, store, watches};
-use crate::optimize::idle_code::Recording;
-use anyhow::{Context, Result};
+use anyhow::Result;
 use bytes::Bytes;
 use http_body_util::BodyExt;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,10 +15,6 @@ use std::time::Duration;
 const PHASE: Duration = Duration::from_secs(2);
 /// Long enough for several lease renewals and node status checks.
 const IDLE_TIME: Duration = Duration::from_secs(30);
-/// Time to wait after the rollout, so that the recording contains no startup work.
-const SETTLE_TIME: Duration = Duration::from_secs(15);
-/// Duration of the idle recording. It exceeds a minute, so that tasks that run once a minute are included.
-const RECORDED_IDLE_TIME: Duration = Duration::from_secs(65);
 const SIMULATED_NODES: usize = 100;
 const SCHEDULED_PODS: usize = 3_000;
 /// Number of pods that the simulated Go client reads, changes and deletes.
@@ -41,30 +35,6 @@ pub(crate) fn run() -> Result<()> {
     // A process writes its counts when it exits, but not when it is killed.
     drop(hollow_nodes);
     cluster.stop()
-}
-
-/// Records the code that the servers and agents of an idle cluster run.
-pub(crate) fn run_idle() -> Result<()> {
-    let pattern = PathBuf::from(std::env::var_os("LLVM_PROFILE_FILE").context("LLVM_PROFILE_FILE is not set")?);
-    let cluster = Cluster::create(3, 2)?;
-    super::runtime()?.block_on(rollout::measure_first_rollout(&ApiClient::from_cluster(&cluster)?))?;
-    std::thread::sleep(SETTLE_TIME);
-    let pids: Vec<u32> = cluster.processes()?.into_iter().map(|(_, pid)| pid).collect();
-    let mut recordings = pids.iter().map(|pid| Recording::start(*pid)).collect::<Result<Vec<_>>>()?;
-    std::thread::sleep(RECORDED_IDLE_TIME);
-    recordings.iter_mut().try_for_each(Recording::stop)?;
-    cluster.stop()?;
-    for file in std::fs::read_dir(pattern.parent().context("LLVM_PROFILE_FILE has no directory")?)? {
-        let path = file?.path();
-        let name = path.file_name().and_then(|name| name.to_str()?.strip_suffix(".profraw"));
-        let Some(pid) = name.and_then(|name| name.parse::<u32>().ok()) else { continue };
-        match pids.iter().position(|recorded_pid| *recorded_pid == pid) {
-            Some(i) => recordings[i].save_to(&path)?,
-            // Commands and the CNI plugin have written profiles too.
-            None => std::fs::remove_file(path)?,
-        }
-    }
-    Ok(())
 }
 
 async fn send_requests(cluster: &Cluster, api: &ApiClient) -> Result<()> {

@@ -53,7 +53,7 @@ pub struct PackageArgs {
     #[arg(value_enum)]
     kinds: Vec<PackageKind>,
     /// Package this binary instead of building one
-    #[arg(long, conflicts_with_all = ["pgo_profile", "no_pgo"])]
+    #[arg(long, conflicts_with_all = ["pgo", "pgo_profile", "no_pgo"])]
     binary: Option<PathBuf>,
     #[command(flatten)]
     optimize: OptimizeArgs,
