@@ -11,7 +11,6 @@ use crate::applied_rows::AppliedRows;
 use crate::column_families::{Family, append_entry_row, entry_size};
 use crate::metrics::Metrics;
 use crate::types::Entry;
-use crate::wal_padding::{self, pad_batch};
 use bytes::Bytes;
 use kybern_supervise::{abort, abort_after_panic};
 use parking_lot::Mutex;
@@ -146,13 +145,7 @@ impl Database {
         jobs: impl Fn(WriteJob) + Send + Sync + 'static,
     ) -> (Self, Writer) {
         let db = Arc::new(db);
-        let writer = Writer {
-            db: db.clone(),
-            metrics,
-            pending_drops: PendingDrops::default(),
-            row_buffer: Vec::new(),
-            last_sync_at: Instant::now(),
-        };
+        let writer = Writer { db: db.clone(), metrics, pending_drops: PendingDrops::default(), row_buffer: Vec::new() };
         let database = Self {
             db,
             jobs: Some(Box::new(jobs)),
@@ -290,7 +283,6 @@ pub(crate) struct Writer {
     pending_drops: PendingDrops,
     /// Holds one row at a time on its way into a write batch. Reusing it keeps it in the processor's cache.
     row_buffer: Vec<u8>,
-    last_sync_at: Instant,
 }
 
 impl Writer {
@@ -308,17 +300,13 @@ impl Writer {
             }
         }
         if must_sync || logged.bytes > 0 {
-            let mut batch = self.build_batch(&logged);
-            if must_sync && self.last_sync_at.elapsed() >= wal_padding::MIN_PAUSE {
-                pad_batch(&self.db, &mut batch);
-            }
+            let batch = self.build_batch(&logged);
             let started = Instant::now();
             let mut options = WriteOptions::default();
             options.set_sync(must_sync);
             write_or_abort(&self.db, batch, &options);
             if must_sync {
-                self.last_sync_at = Instant::now();
-                self.metrics.record_sync(self.last_sync_at - started);
+                self.metrics.record_sync(started.elapsed());
                 self.pending_drops.delete_sst_files(&self.db);
             }
         }

@@ -60,7 +60,6 @@ pub mod store;
 mod timer;
 pub mod tls_listener;
 mod types;
-mod wal_padding;
 mod watch_hub;
 mod witness;
 mod witness_messages;
