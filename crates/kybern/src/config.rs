@@ -7,6 +7,7 @@ mod audit;
 mod components;
 mod console;
 pub mod data_dir;
+mod election_timing;
 mod encryption;
 mod external;
 mod file;
@@ -33,6 +34,7 @@ use kybern_api::net::ClusterCidrs;
 use kybern_apiserver::audit::{LogSettings, Policy};
 use kybern_node_agent::config::KUBELET_DIR;
 use kybern_node_agent::resource_managers::settings::ResourceManagerSettings;
+use kybern_raftstore::node::ElectionTiming;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
@@ -58,6 +60,8 @@ pub struct ServerConfig {
     pub api_port: u16,
     /// Port for replication traffic.
     pub peer_port: u16,
+    /// The heartbeat interval and election timeout of Raft.
+    pub election_timing: ElectionTiming,
     /// Listen address of the etcd API. If `None`, the etcd API is off.
     pub etcd_listen: Option<SocketAddr>,
     /// Additional names for the server's certificate.
@@ -195,6 +199,7 @@ impl ServerConfig {
             bail!("--audit-webhook-config-file: needs the audit log; remove --audit-log-path none");
         }
         let snapshots = snapshots::resolve(&args, &data_dir)?;
+        let election_timing = election_timing::resolve(&args)?;
         let has_manifest = |name: &str| manifests::has_manifest(&data_dir, name);
         let (disable, disabled_manifests) = split_components_and_manifests(args.disable, has_manifest);
         let mut warnings = component_warnings(&disable);
@@ -211,6 +216,7 @@ impl ServerConfig {
             address,
             api_port: args.https_listen_port.unwrap_or(defaults::API_PORT),
             peer_port: args.peer_port.unwrap_or(defaults::PEER_PORT),
+            election_timing,
             // A witness has no data to serve.
             etcd_listen: args.etcd_listen.filter(|_| !args.witness),
             sans: args.tls_san,

@@ -17,6 +17,10 @@ pub const RUN_DIR: &str = "/run/kybern";
 pub const API_PORT: u16 = 6443;
 /// The default of `--peer-port`.
 pub const PEER_PORT: u16 = 2380;
+/// The default of `--heartbeat-interval`.
+pub const HEARTBEAT_INTERVAL: &str = "200ms";
+/// The default of `--election-timeout`.
+pub const ELECTION_TIMEOUT: &str = "750ms";
 /// The default of `--cluster-cidr`.
 pub const CLUSTER_CIDR: &str = "10.42.0.0/16";
 /// The default of `--service-cidr`.

@@ -27,9 +27,6 @@ use tokio::time::Instant;
 /// A member that does not apply the committed entries within this time is too far behind to serve reads.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The timeout for one read index request.
-const READ_INDEX_TIMEOUT: Duration = Duration::from_secs(2);
-
 /// The open stream to the last known leader.
 #[derive(Default)]
 struct LeaderStream {
@@ -152,7 +149,7 @@ async fn remote_read_index(context: &MemberContext, leader: &Leader, stream: &mu
     let call = stream.requests.send(wire::ReadIndexRequest {}, |requests| async {
         context.peers.client(&leader.address, ChannelKind::Control, Some(leader.id)).await?.read_index(requests).await
     });
-    let result = tokio::time::timeout(READ_INDEX_TIMEOUT, call).await;
+    let result = tokio::time::timeout(context.peers.request_timeout(), call).await;
     let disconnect = || context.peers.disconnect(&leader.address, ChannelKind::Control);
     match result {
         Ok(Ok(response)) if response.is_leader => {

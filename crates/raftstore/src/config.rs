@@ -6,33 +6,53 @@ use crate::replay_window::Retention;
 use crate::types::{Member, MemberId};
 use bytes::Bytes;
 use openraft::SnapshotPolicy;
+use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// Heartbeat interval and election timeouts.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ElectionTiming {
     /// Interval between a leader's heartbeats.
     pub heartbeat: Duration,
-    /// A follower starts an election when it has received no heartbeat for `election_max` plus a random time
-    /// between `election_min` and `election_max`.
-    pub election_min: Duration,
-    /// See `election_min`. This is also the length of the leader's lease: how long a quorum's acknowledgement stays
-    /// valid.
-    pub election_max: Duration,
+    /// The length of the leader's lease: how long a quorum's acknowledgement stays valid. A follower that receives no
+    /// heartbeat starts an election after the lease and a further random time, in total up to twice this timeout.
+    pub election_timeout: Duration,
+}
+
+impl ElectionTiming {
+    /// The valid heartbeat intervals. A member that is silent for three seconds counts as dead, which limits them.
+    pub const HEARTBEATS: RangeInclusive<Duration> = Duration::from_millis(10)..=Duration::from_secs(1);
+
+    /// The election timeout must be at least this many heartbeat intervals, so that one late heartbeat does not end the
+    /// leader's lease.
+    pub const MIN_HEARTBEATS_PER_TIMEOUT: u32 = 3;
+
+    /// The longest valid election timeout.
+    pub const MAX_ELECTION_TIMEOUT: Duration = Duration::from_secs(10);
+
+    /// Returns the lower bound of the random time that a follower waits after the leader's lease.
+    pub(crate) fn min_election_delay(self) -> Duration {
+        self.election_timeout * 2 / 3
+    }
+
+    /// Returns the timeout for a connection to a member, and for a leadership transfer.
+    pub(crate) fn handshake_timeout(self) -> Duration {
+        self.election_timeout.max(Duration::from_secs(1))
+    }
+
+    /// Returns the timeout for a small request to a member, including the time to connect.
+    pub(crate) fn request_timeout(self) -> Duration {
+        2 * self.handshake_timeout()
+    }
 }
 
 impl Default for ElectionTiming {
-    /// Values for small machines: a new leader is elected 1.2 to 1.5 s after the old one fails, and a slow disk does
-    /// not cause an election. Heartbeats are most of an idle server's CPU usage, so the interval is as long as the
-    /// timeouts allow: an idle leader keeps its lease through a pause of 400 ms, and its term through one of 900 ms.
+    /// Values for small machines: a new leader is elected 1.25 to 1.5 s after the old one fails. An idle leader keeps
+    /// its lease through a pause of 550 ms, and its term through one of a second.
     fn default() -> Self {
-        Self {
-            heartbeat: Duration::from_millis(350),
-            election_min: Duration::from_millis(500),
-            election_max: Duration::from_millis(750),
-        }
+        Self { heartbeat: Duration::from_millis(200), election_timeout: Duration::from_millis(750) }
     }
 }
 
@@ -163,8 +183,8 @@ impl Config {
         let raft = openraft::Config {
             cluster_name: cluster.to_owned(),
             heartbeat_interval: millis(self.timing.heartbeat),
-            election_timeout_min: millis(self.timing.election_min),
-            election_timeout_max: millis(self.timing.election_max),
+            election_timeout_min: millis(self.timing.min_election_delay()),
+            election_timeout_max: millis(self.timing.election_timeout),
             // Disable openraft's own log compaction, which counts entries regardless of their size. The `purge` module
             // limits the log by bytes instead.
             snapshot_policy: SnapshotPolicy::Never,

@@ -1,5 +1,6 @@
 //! State that a member's tasks share.
 
+use crate::config::ElectionTiming;
 use crate::data_health::DataHealth;
 use crate::disk_space::DiskSpace;
 use crate::metrics::Metrics;
@@ -46,6 +47,7 @@ pub(crate) enum Route {
 pub(crate) struct MemberContext {
     pub(crate) id: MemberId,
     pub(crate) cluster: String,
+    pub(crate) timing: ElectionTiming,
     pub(crate) raft: Raft,
     pub(crate) replica: Arc<Replica>,
     pub(crate) pending: Arc<PendingProposals>,

@@ -29,9 +29,9 @@ use tokio::time::Instant;
 /// Interval between measurements of the disk.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long a member with a full disk waits without a leader before it stands for election. This is several times as
-/// long as the other members need to elect a leader among themselves.
-const FORCED_ELECTION_DELAY: Duration = Duration::from_secs(3);
+/// For how many election timeouts a member with a full disk waits without a leader before it stands for election. This
+/// is twice as long as the other members need to elect a leader among themselves.
+const FORCED_ELECTION_TIMEOUTS: u32 = 4;
 
 /// Disk space that is kept free of new data. It is given in bytes and as a percentage; the smaller amount applies.
 #[derive(Debug, Clone, Copy)]
@@ -296,7 +296,11 @@ async fn decide_as_leader(context: &MemberContext, time_as_leader: Duration) {
 async fn must_stand_for_election(context: &MemberContext) -> bool {
     let is_only_voter = context.voters() == [context.id];
     let last_vote_update = context.raft.with_raft_state(|state| state.vote_last_modified()).await;
-    is_only_voter || last_vote_update.ok().flatten().is_none_or(|at| at.elapsed() >= FORCED_ELECTION_DELAY)
+    is_only_voter
+        || last_vote_update
+            .ok()
+            .flatten()
+            .is_none_or(|at| at.elapsed() >= FORCED_ELECTION_TIMEOUTS * context.timing.election_timeout)
 }
 
 #[cfg(test)]

@@ -29,13 +29,9 @@ impl Drop for ResetOnPanic<'_> {
     }
 }
 
-/// Keeps the leadership and the list of members up to date from Raft's metrics, until the member stops. `lease` is how
-/// long a quorum's acknowledgement of the leader stays valid.
-pub(crate) async fn watch_leadership(
-    context: Arc<MemberContext>,
-    members_sender: watch::Sender<Arc<Vec<MemberInfo>>>,
-    lease: Duration,
-) {
+/// Keeps the leadership and the list of members up to date from Raft's metrics, until the member stops.
+pub(crate) async fn watch_leadership(context: Arc<MemberContext>, members_sender: watch::Sender<Arc<Vec<MemberInfo>>>) {
+    let lease = context.timing.election_timeout;
     let _reset_guard = ResetOnPanic(&context.leadership);
     // `server_metrics` changes whenever the vote, this member's role or the membership changes. `data_metrics` changes
     // with every log entry, and is never older than `server_metrics`.
@@ -110,9 +106,8 @@ pub(crate) fn is_alive(metrics: &RaftMetrics<TypeConfig>, id: MemberId) -> bool 
 }
 
 /// Transfers leadership to the most up-to-date live voter that is not a witness and for which `is_eligible` returns
-/// true, so that the others need not wait for an election timeout. Waits up to `TRANSFER_TIMEOUT` for the transfer.
+/// true, so that the others need not wait for an election timeout. Waits a limited time for the transfer.
 pub(crate) async fn transfer_leadership(context: &MemberContext, is_eligible: impl Fn(MemberId) -> bool) {
-    const TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
     if !context.leadership.borrow().leading {
         return;
     }
@@ -127,7 +122,7 @@ pub(crate) async fn transfer_leadership(context: &MemberContext, is_eligible: im
     if context.raft.trigger().transfer_leader(successor).await.is_ok() {
         let mut changes = context.leadership.subscribe();
         let stepped_down = changes.wait_for(|current| !current.leading);
-        let _ = tokio::time::timeout(TRANSFER_TIMEOUT, stepped_down).await;
+        let _ = tokio::time::timeout(context.timing.handshake_timeout(), stepped_down).await;
     }
 }
 

@@ -36,12 +36,6 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a member keeps trying to reach the leader.
 pub(crate) const LEADER_REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Timeout for asking a member for its run ID, a random number that changes each time the member starts.
-const IDENTIFY_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// Time within which a new leader receives a heartbeat response from every running member.
-const FIRST_HEARTBEATS_TIMEOUT: Duration = Duration::from_secs(1);
-
 /// Delay before retrying a request that a member could not handle.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
@@ -101,13 +95,14 @@ pub(crate) async fn check_not_duplicate(context: &MemberContext, id: MemberId, r
     if active_run.is_some_and(|active_run| active_run != run_id) { Err(JoinError::DuplicateMember) } else { Ok(()) }
 }
 
-/// Returns the run ID of the member at an address, or `None` if it does not respond or does not support the request.
+/// Returns the run ID of the member at an address: a random number that changes each time the member starts. Returns
+/// `None` if the member does not respond or does not support the request.
 async fn request_run_id(context: &MemberContext, id: MemberId, address: &str) -> Option<u64> {
     let call = async {
         let mut client = context.peers.client(address, ChannelKind::Control, Some(id)).await?;
         client.identify(wire::IdentifyRequest {}).await
     };
-    match tokio::time::timeout(IDENTIFY_TIMEOUT, call).await {
+    match tokio::time::timeout(context.peers.request_timeout(), call).await {
         Ok(Ok(response)) => Some(response.into_inner().run_id),
         Ok(Err(_)) | Err(_) => {
             context.peers.disconnect(address, ChannelKind::Control);
@@ -226,8 +221,9 @@ async fn remove_known_member(context: &MemberContext, member: &MemberInfo) -> Re
     let ids = BTreeSet::from([id]);
     if member.voter {
         let is_allowed = |metrics: &RaftMetrics<TypeConfig>| check_removal(metrics, id).is_ok();
+        // A new leader may not have received a heartbeat response from every running member yet.
         let wait_result =
-            context.raft.wait(Some(FIRST_HEARTBEATS_TIMEOUT)).metrics(is_allowed, "the other members").await;
+            context.raft.wait(Some(context.timing.handshake_timeout())).metrics(is_allowed, "the other members").await;
         if wait_result.is_err() {
             check_removal(&context.raft.metrics().borrow_watched(), id)?;
         }

@@ -135,7 +135,8 @@ impl RaftStore {
         let identity = load_identity(&config, &disk).await?;
         let (proposals, proposal_receiver) = proposal_queue();
         let log = Log::open(disk.clone(), config.log).map_err(|error| damaged_error(&config.data_dir, error))?;
-        let peers = Peers::new(connector, &identity.cluster, identity.member).map_err(StartError::InvalidConfig)?;
+        let peers = Peers::new(connector, &identity.cluster, identity.member, config.timing);
+        let peers = peers.map_err(StartError::InvalidConfig)?;
         let context = Arc::new(start_raft(&config, identity, (disk, log.clone()), metrics, (proposals, peers)).await?);
         let (barrier, barrier_receiver) = read_barrier();
         let members_sender = watch::Sender::new(Arc::new(membership::members(&context)));
@@ -148,7 +149,7 @@ impl RaftStore {
         let timing = config.timing;
         tasks.spawn(supervised_task("raft-timer", &context, move |context| timer::run(context, timing)));
         tasks.spawn(supervised_task("leadership", &context, move |context| {
-            leadership::watch_leadership(context, members_sender.clone(), timing.election_max)
+            leadership::watch_leadership(context, members_sender.clone())
         }));
         tasks.spawn(supervised_task("membership", &context, membership::complete_interrupted_changes));
         tasks.spawn(supervised_task("disk-space", &context, disk_space::monitor_disks));
@@ -574,6 +575,7 @@ async fn start_raft(
     Ok(MemberContext {
         id: identity.member,
         cluster: identity.cluster,
+        timing: config.timing,
         raft: raft.map_err(|fatal| damaged_error(dir, fatal))?,
         replica,
         pending,

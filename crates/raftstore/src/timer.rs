@@ -92,7 +92,8 @@ fn follower_mode(
     timing: ElectionTiming,
 ) -> TimerMode {
     let has_lease = previous_contact.is_some() && last_contact > previous_contact;
-    let timeout = if has_lease { timing.election_max + timing.election_min } else { timing.election_min };
+    let timeout =
+        if has_lease { timing.election_timeout + timing.min_election_delay() } else { timing.min_election_delay() };
     let time_until_election =
         last_contact.and_then(|at| timeout.checked_sub(at.elapsed())).filter(|time| !time.is_zero());
     time_until_election.map_or(TimerMode::Leaderless, |time_until_election| TimerMode::Follower { time_until_election })
@@ -127,11 +128,14 @@ mod tests {
     async fn a_follower_relies_on_the_lease_only_after_a_new_contact() {
         let (timing, first) = (ElectionTiming::default(), Some(RaftInstant::now()));
         let follower = |time_until_election| TimerMode::Follower { time_until_election };
-        assert_eq!(follower_mode(first, None, timing), follower(timing.election_min));
-        tokio::time::advance(timing.election_min).await;
+        assert_eq!(follower_mode(first, None, timing), follower(timing.min_election_delay()));
+        tokio::time::advance(timing.min_election_delay()).await;
         assert_eq!(follower_mode(first, first, timing), TimerMode::Leaderless);
         let second = Some(RaftInstant::now());
-        assert_eq!(follower_mode(second, first, timing), follower(timing.election_max + timing.election_min));
+        assert_eq!(
+            follower_mode(second, first, timing),
+            follower(timing.election_timeout + timing.min_election_delay())
+        );
         assert_eq!(follower_mode(None, None, timing), TimerMode::Leaderless);
     }
 

@@ -95,6 +95,19 @@ pub struct ServerArgs {
     #[arg(long, value_name = "NUMBER")]
     #[arg(help = defaults::help("Port for replication traffic between servers", defaults::PEER_PORT))]
     pub peer_port: Option<u16>,
+    #[arg(long, value_name = "DURATION")]
+    #[arg(help = defaults::help(
+        "Interval between the Raft leader's heartbeats, from 10ms to 1s. Use the same value on every server",
+        defaults::HEARTBEAT_INTERVAL
+    ))]
+    pub heartbeat_interval: Option<String>,
+    #[arg(long, value_name = "DURATION")]
+    #[arg(help = defaults::help(
+        "Time without contact after which the Raft leader loses leadership, from three heartbeat intervals to 10s. \
+         Raise it on every server for slow links and disks",
+        defaults::ELECTION_TIMEOUT
+    ))]
+    pub election_timeout: Option<String>,
     /// Address and port of the etcd API, for example 0.0.0.0:2379. Without this flag, the etcd API is off
     #[arg(long, value_name = "ADDRESS")]
     pub etcd_listen: Option<SocketAddr>,

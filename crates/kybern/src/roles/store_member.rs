@@ -229,7 +229,7 @@ fn store_config(
         advertise,
         tls_server: Arc::new(tls::peer_server(identity.clone(), trust.clone())?),
         tls_client: Arc::new(tls::client(trust, Some(identity))?),
-        timing: node::ElectionTiming::default(),
+        timing: config.election_timing,
         retention: kybern_raftstore::Retention::default(),
         log,
         reserve: kybern_raftstore::DiskReserve::default(),

@@ -27,10 +27,6 @@ use openraft::raft::{
 };
 use std::future::Future;
 use std::sync::Arc;
-use std::time::Duration;
-
-/// Timeout for opening a replication stream. openraft's own timeout is only one heartbeat interval.
-const OPEN_STREAM_TIMEOUT: Duration = Duration::from_secs(2);
 
 type RpcError = RPCError<TypeConfig>;
 type BoxFuture<'a, T> = futures::future::BoxFuture<'a, T>;
@@ -158,7 +154,8 @@ impl RaftClient {
     {
         let mut client = self.client(self.channel_kind).await?;
         let open_stream = client.replicate(input.map(append_to_wire));
-        let responses = match tokio::time::timeout(OPEN_STREAM_TIMEOUT, open_stream).await {
+        // The timeout that openraft passes is only one heartbeat interval.
+        let responses = match tokio::time::timeout(self.peers.request_timeout(), open_stream).await {
             Ok(result) => result.map_err(|status| self.handle_failure(self.channel_kind, &status))?.into_inner(),
             Err(elapsed) => return Err(network_error(&elapsed)),
         };

@@ -4,6 +4,7 @@
 //! Heartbeats, votes and read barriers have their own connections, so that large transfers do not delay them.
 
 use super::connect::Connector;
+use crate::config::ElectionTiming;
 use crate::types::{MemberId, MemberInfo};
 use hyper_util::rt::TokioIo;
 use kybern_wire::raft::peer_client::PeerClient;
@@ -26,11 +27,9 @@ pub(crate) const CALLER_KEY: &str = "kybern-caller";
 /// Maximum message size in bytes: enough for a group of transactions or a batch of log entries.
 pub(crate) const MAX_MESSAGE_BYTES: usize = 16 << 20;
 
-const CONNECT_TIMEOUT: Duration = Duration::from_millis(1_000);
-/// HTTP/2 keepalive interval and timeout. The connection to an unresponsive member is closed after roughly the sum of
-/// the two. Failover does not wait for that.
+/// HTTP/2 keepalive interval. The connection to an unresponsive member is closed after this time and a request timeout.
+/// Failover does not wait for that.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(4);
-const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Selects which of the two connections to a member a request uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -82,6 +81,7 @@ pub(crate) struct Peers {
     connector: Arc<dyn Connector>,
     cluster: AsciiMetadataValue,
     caller: AsciiMetadataValue,
+    timing: ElectionTiming,
     channels: Mutex<HashMap<(String, ChannelKind), Channel>>,
     /// The members' current addresses.
     addresses: Mutex<HashMap<MemberId, String>>,
@@ -89,10 +89,20 @@ pub(crate) struct Peers {
 
 impl Peers {
     /// Creates an empty connection pool for member `id`. The cluster's ID must be visible ASCII.
-    pub(crate) fn new(connector: Arc<dyn Connector>, cluster: &str, id: MemberId) -> Result<Self, String> {
+    pub(crate) fn new(
+        connector: Arc<dyn Connector>,
+        cluster: &str,
+        id: MemberId,
+        timing: ElectionTiming,
+    ) -> Result<Self, String> {
         let cluster = cluster.parse().map_err(|_| format!("{cluster:?} is not a cluster id"))?;
         let caller = MetadataValue::from(id);
-        Ok(Self { connector, cluster, caller, channels: Mutex::default(), addresses: Mutex::default() })
+        Ok(Self { connector, cluster, caller, timing, channels: Mutex::default(), addresses: Mutex::default() })
+    }
+
+    /// Returns the timeout for a small request to a member.
+    pub(crate) fn request_timeout(&self) -> Duration {
+        self.timing.request_timeout()
     }
 
     /// Stores the members' current addresses.
@@ -147,11 +157,11 @@ impl Peers {
         // The scheme is http because TLS is handled by `self.connector` rather than by tonic.
         let endpoint = Endpoint::from_shared(format!("http://{address}")).map_err(|e| e.to_string())?;
         let endpoint = endpoint
-            .connect_timeout(CONNECT_TIMEOUT)
+            .connect_timeout(self.timing.handshake_timeout())
             .initial_stream_window_size(1 << 20)
             .initial_connection_window_size(4 << 20)
             .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
-            .keep_alive_timeout(KEEPALIVE_TIMEOUT)
+            .keep_alive_timeout(self.request_timeout())
             .keep_alive_while_idle(true);
         let connector = self.connector.clone();
         let connector = tower::service_fn(move |uri: Uri| {
@@ -159,7 +169,7 @@ impl Peers {
             async move { connector.connect(&uri).await.map(TokioIo::new) }
         });
         let connect = endpoint.connect_with_connector(connector);
-        match tokio::time::timeout(CONNECT_TIMEOUT, connect).await {
+        match tokio::time::timeout(self.timing.handshake_timeout(), connect).await {
             Ok(result) => result.map_err(|error| root_cause(&error)),
             Err(_) => Err("timed out".into()),
         }

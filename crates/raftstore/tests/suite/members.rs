@@ -280,8 +280,7 @@ async fn ids_are_never_reused_and_members_can_leave() {
 async fn a_graceful_shutdown_transfers_leadership() {
     // No election timeout expires during the test, so only a transfer can make another member the leader.
     let mut cluster = Cluster::with_config(3, |config| {
-        config.timing.election_min = Duration::from_secs(600);
-        config.timing.election_max = Duration::from_secs(900);
+        config.timing.election_timeout = Duration::from_secs(900);
     })
     .await;
     let leader = cluster.leader().await;
