@@ -9,6 +9,7 @@ use crate::mounts::unmount_inside;
 use crate::plugins::directory;
 use crate::runtime::leaked_shims;
 use crate::volumes::{csi, kubelet_dir};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 pub use crate::mounts::{mounts_below, unmount_below};
@@ -26,13 +27,10 @@ pub async fn teardown(paths: &Paths, cgroup_root: &str) -> Result<()> {
     // The runtime cannot be asked for its cgroup driver, so the cgroups of both drivers are cleaned up.
     let cgroup_trees =
         [CgroupDriver::Cgroupfs, CgroupDriver::Systemd].map(|driver| Cgroups::new(cgroup_root).with_driver(driver));
-    let mut pids = runtime_processes(paths);
+    let runtime_pids = runtime_processes(paths);
     // containerd and the shims are killed first, because they could start other processes.
-    kill_all(&pids);
-    let container_pids: Vec<i32> = cgroup_trees.iter().flat_map(Cgroups::processes).collect();
-    kill_all(&container_pids);
-    pids.extend(container_pids);
-    wait_for_exit(&pids).await;
+    kill_all(&runtime_pids);
+    kill_and_wait(runtime_pids, || cgroup_trees.iter().flat_map(Cgroups::processes).collect()).await;
     kubelet_dir::remove_all(paths);
     let unmount_result = csi::unmount_recorded_volumes(paths).and(directory::unmount(paths));
     let unmount_result = unmount_result.and(unmount_inside(&[paths.data_dir(), paths.state_dir()]));
@@ -61,15 +59,52 @@ fn runtime_processes(paths: &Paths) -> Vec<i32> {
     entries.filter_map(|e| e.file_name().to_str()?.parse().ok()).filter(belongs_to_node).collect()
 }
 
-/// Waits until the processes have exited. They are not children of this process, so this function polls /proc. Zombies
-/// (state Z) count as exited.
-async fn wait_for_exit(pids: &[i32]) {
-    let is_alive = |pid: &i32| {
-        let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-        stat.rsplit(')').next().is_some_and(|rest| !rest.trim().is_empty() && !rest.trim_start().starts_with('Z'))
-    };
+/// Kills the processes that `list` returns, and waits until they and the `killed` ones have exited. It lists again
+/// while it waits, because a process may fork before it is killed. The processes are not children of this process, so
+/// this function polls /proc.
+async fn kill_and_wait(killed: Vec<i32>, list: impl Fn() -> Vec<i32>) {
+    let mut remaining: BTreeSet<i32> = killed.into_iter().collect();
     let deadline = tokio::time::Instant::now() + EXIT_TIMEOUT;
-    while pids.iter().any(is_alive) && tokio::time::Instant::now() < deadline {
+    loop {
+        let listed = list();
+        kill_all(&listed);
+        remaining.extend(listed);
+        remaining.retain(|pid| is_alive(*pid));
+        if remaining.is_empty() || tokio::time::Instant::now() >= deadline {
+            return;
+        }
         tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+}
+
+/// Returns true if a process has a thread that is not a zombie (state Z). The main thread can be a zombie while other
+/// threads still keep the cgroup busy.
+fn is_alive(pid: i32) -> bool {
+    let mut threads = std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
+    threads.any(|thread| {
+        let stat = std::fs::read_to_string(thread.path().join("stat")).unwrap_or_default();
+        stat.rsplit(')').next().is_some_and(|rest| !rest.trim().is_empty() && !rest.trim_start().starts_with('Z'))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::process::Command;
+
+    #[tokio::test]
+    async fn a_process_whose_main_thread_has_exited_is_alive_until_it_is_killed() {
+        let script = "import ctypes, threading, time\n\
+            threading.Thread(target=time.sleep, args=[60]).start()\n\
+            ctypes.CDLL(None).pthread_exit(0)";
+        let mut child = Command::new("python3").args(["-c", script]).spawn().unwrap();
+        let pid = i32::try_from(child.id()).unwrap();
+        while !std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap().contains(") Z ") {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+        let was_alive = is_alive(pid);
+        kill_and_wait(Vec::new(), || vec![pid]).await;
+        assert!(was_alive && !is_alive(pid));
+        child.wait().unwrap();
     }
 }

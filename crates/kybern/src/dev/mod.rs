@@ -76,12 +76,14 @@ fn with_host(args: &DevHostArgs, action: fn(&Cluster, &cluster::Host) -> Result<
 fn poweroff(cluster: &Cluster, host: &cluster::Host) -> Result<()> {
     let paths = Paths::new(&cluster.host_dir(host), &cluster.host_run_dir(host));
     let paths = paths.with_kubelet_dir(&cluster.kubelet_dir(host));
-    runtime()?.block_on(teardown(&paths, &format!("/{}", cluster.cgroup(host))))?;
+    let teardown_result = runtime()?.block_on(teardown(&paths, &format!("/{}", cluster.cgroup(host))));
+    // The host leaves the network even after an error. Its run directory stays then, because it may contain mounts.
+    let network_result = net::remove_host(cluster, host);
+    teardown_result?;
     match std::fs::remove_dir_all(cluster.host_run_dir(host)) {
-        Err(e) if e.kind() != std::io::ErrorKind::NotFound => return Err(e.into()),
-        _ => {}
+        Err(e) if e.kind() != std::io::ErrorKind::NotFound => Err(e.into()),
+        _ => network_result,
     }
-    net::remove_host(cluster, host)
 }
 
 fn send_op(op: HostOp, args: &DevHostArgs) -> Result<()> {
