@@ -128,6 +128,8 @@ pub struct AgentConfig {
     pub name: String,
     /// IPv4 address of the node.
     pub address: Ipv4Addr,
+    /// True if `address` is the source address of the default route, because `--node-ip` is not set.
+    pub is_address_detected: bool,
     /// IPv6 address of the node, for dual-stack.
     pub ipv6_address: Option<Ipv6Addr>,
     /// Node labels.
@@ -271,6 +273,7 @@ impl AgentConfig {
         let server = server_url(args.server, needs_server)?;
         let labels = parse_pairs("node-label", "key=value", &args.node_label)?;
         let data_dir = args.data_dir.unwrap_or_else(|| defaults::DATA_DIR.into());
+        let is_address_detected = args.node_ip.is_none();
         let (address, ipv6_address) = own_addresses(args.node_ip)?;
         let disable = args.disable;
         let system_reserved = parse_pairs("system-reserved", "resource=quantity", &args.system_reserved)?;
@@ -293,6 +296,7 @@ impl AgentConfig {
             // The name is also used as a label value, which limits its length.
             name: node_name(args.node_name, names::LABEL_MAX)?,
             address,
+            is_address_detected,
             ipv6_address,
             labels,
             taints: args.node_taint,

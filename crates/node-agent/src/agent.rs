@@ -115,7 +115,8 @@ impl Agent {
     /// Runs the node until `cancel` is cancelled. The containers keep running after this function returns.
     ///
     /// # Errors
-    /// When the runtime does not start, the cluster rejects the node, or a task that cannot be restarted panics.
+    /// When the runtime does not start, the cluster rejects the node, the node's address changes, or a task that cannot
+    /// be restarted panics.
     pub async fn run(mut self, cancel: CancellationToken) -> Result<()> {
         components::require_ipv4(&self.config.node_ip)?;
         self.config.name = CertificateStore::new(&self.config.paths().pki()).node_name(&self.config.name);

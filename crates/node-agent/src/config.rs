@@ -43,6 +43,8 @@ pub struct Config {
     pub kubelet_dir: PathBuf,
     /// The node's address in the cluster.
     pub node_ip: IpAddr,
+    /// True if `node_ip` was detected from the default route, so that the node may move to another address.
+    pub is_node_ip_detected: bool,
     /// The node's IPv6 address in a dual-stack cluster.
     pub node_ip6: Option<Ipv6Addr>,
     /// The parent cgroup of the node's pods in every hierarchy, for example `/kybern/n1`.
@@ -108,6 +110,7 @@ impl Config {
             state_dir: state_dir.into(),
             kubelet_dir: KUBELET_DIR.into(),
             node_ip,
+            is_node_ip_detected: false,
             node_ip6: None,
             cgroup_root: format!("/{}/{name}", defaults::CGROUP_ROOT),
             runtime_endpoint: None,

@@ -117,6 +117,16 @@ pub enum Error {
     /// A task that cannot be restarted has panicked.
     #[error("the agent has stopped because its task {0:?} panicked; this is a bug in Kybern; start the agent again")]
     TaskPanicked(&'static str),
+    /// The machine has a new address. The agent stops, and uses that address when the service manager restarts it.
+    #[error(
+        "the node's address has changed from {old} to {new}; stopping, so that the agent starts again with the new one"
+    )]
+    AddressChanged {
+        /// The address with which the agent started.
+        old: std::net::IpAddr,
+        /// The source address of the default route.
+        new: std::net::Ipv4Addr,
+    },
 }
 
 /// The result of the node agent's operations.

@@ -117,7 +117,7 @@ fn run_node(
         features: runtime_features,
         user_namespaces: Default::default(),
         seccomp: security::seccomp_supported(),
-        network_ready: watch::channel(true).1,
+        pod_cidrs: watch::channel("10.42.0.0/24".parse().ok()).1,
         shutting_down: watch::channel(false).1,
         pressures: watch::channel(Vec::new()).1,
         pod_resource: Resource::new("", "v1", "pods"),

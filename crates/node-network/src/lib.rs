@@ -23,6 +23,7 @@ pub mod net;
 pub mod netcheck;
 mod network;
 mod nft;
+pub mod node_address;
 mod policy;
 pub mod preflight;
 mod proxy;

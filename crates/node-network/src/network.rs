@@ -80,6 +80,7 @@ pub struct NetworkConfig {
 #[derive(Debug)]
 pub struct NodeNetwork {
     ready: watch::Receiver<bool>,
+    pod_cidrs: watch::Receiver<Option<ClusterCidrs>>,
 }
 
 /// The informers that the node's network reads.
@@ -118,6 +119,7 @@ impl NodeNetwork {
         cancel: &CancellationToken,
     ) -> Self {
         let (ready_tx, ready_rx) = watch::channel(false);
+        let (pod_cidrs_tx, pod_cidrs) = watch::channel(None);
         let (own_node_tx, own_node) = watch::channel(None);
         let informers = NetworkInformers::start(factory, node_pods);
         let (cluster_cidr, address, api) = (config.cluster_cidr, config.address, config.api.clone());
@@ -127,7 +129,7 @@ impl NodeNetwork {
             watch_pod_cidr(informers.nodes, config, own_node_tx.clone())
         });
         tasks.spawn("routes to other nodes", move |(config, informers, own_node)| {
-            run_overlay(config, informers.nodes, own_node, ready_tx.clone())
+            run_overlay(config, informers.nodes, own_node, ready_tx.clone(), pod_cidrs_tx.clone())
         });
         tasks.spawn("load balancer addresses", move |(_, informers, _)| {
             let (api, sources) = (api.clone(), [informers.services, informers.nodes, informers.slices]);
@@ -139,8 +141,8 @@ impl NodeNetwork {
             config.proxy_health.serve(config.node, informers.nodes)
         });
         let network_ready = ready_rx.clone();
-        tasks.spawn("network policies", move |(config, _, own_node)| {
-            run_policies(config, network_ready.clone(), own_node)
+        tasks.spawn("network policies", move |(config, informers, own_node)| {
+            run_policies(config, informers.nodes, network_ready.clone(), own_node)
         });
         if has_external_runtime {
             let network_ready = ready_rx.clone();
@@ -149,13 +151,19 @@ impl NodeNetwork {
             });
         }
         tasks.start_dns(ready_rx.clone());
-        Self { ready: ready_rx }
+        Self { ready: ready_rx, pod_cidrs }
     }
 
     /// Returns a receiver whose value becomes true once pods can be attached to the network: the node has its podCIDR
     /// and the overlay is up.
     pub fn ready(&self) -> watch::Receiver<bool> {
         self.ready.clone()
+    }
+
+    /// Returns a receiver for the podCIDRs from which new pods get their addresses. None until the network is ready.
+    /// They change if the Node is deleted and created again.
+    pub fn pod_cidrs(&self) -> watch::Receiver<Option<ClusterCidrs>> {
+        self.pod_cidrs.clone()
     }
 }
 
@@ -180,7 +188,7 @@ impl NetworkTasks<'_> {
     }
 }
 
-/// Waits for the node's podCIDR and publishes it through `own_node_tx`. While the API is unreachable, publishes the
+/// Publishes the node's podCIDR and its changes through `own_node_tx`. While the API is unreachable, publishes the
 /// stored podCIDR instead.
 async fn watch_pod_cidr(nodes: Arc<Informer>, config: NetworkConfig, own_node_tx: watch::Sender<Option<PeerNode>>) {
     let name = NamespacedName::new("", config.node.clone());
@@ -195,14 +203,24 @@ async fn watch_pod_cidr(nodes: Arc<Informer>, config: NetworkConfig, own_node_tx
         }
         pod_cidr_assigned.await;
     }
-    let Some(own_node) = read_node(&name) else { return };
-    if let Err(e) = save_pod_cidr(&config.pod_cidr_file, own_node.pod_cidrs) {
-        tracing::warn!("cannot store the podCIDR, which is needed to start while the API is down: {e}");
+    let mut deltas = nodes.subscribe();
+    loop {
+        if let Some(own_node) = read_node(&name) {
+            if let Err(e) = save_pod_cidr(&config.pod_cidr_file, own_node.pod_cidrs) {
+                tracing::warn!("cannot store the podCIDR, which is needed to start while the API is down: {e}");
+            }
+            let update_own_node = |current: &mut Option<PeerNode>| {
+                current.replace(own_node).is_none_or(|old| old.pod_cidrs != own_node.pod_cidrs)
+            };
+            own_node_tx.send_if_modified(update_own_node);
+        }
+        loop {
+            let Some(delta) = deltas.recv().await else { return };
+            if delta.new.is_some_and(|item| item.object.metadata.name == name.name) {
+                break;
+            }
+        }
     }
-    let update_own_node = |current: &mut Option<PeerNode>| {
-        current.replace(own_node).is_none_or(|old| old.pod_cidrs != own_node.pod_cidrs)
-    };
-    own_node_tx.send_if_modified(update_own_node);
 }
 
 fn load_pod_cidr(file: &Path) -> Option<ClusterCidrs> {
@@ -226,7 +244,13 @@ async fn wait_for_own_node(own_node: &mut OwnNode) -> Option<PeerNode> {
     own_node.wait_for(Option::is_some).await.ok().and_then(|p| *p)
 }
 
-async fn run_overlay(config: NetworkConfig, nodes: Arc<Informer>, mut own_node: OwnNode, ready: watch::Sender<bool>) {
+async fn run_overlay(
+    config: NetworkConfig,
+    nodes: Arc<Informer>,
+    mut own_node: OwnNode,
+    ready: watch::Sender<bool>,
+    pod_cidrs: watch::Sender<Option<ClusterCidrs>>,
+) {
     loop {
         let Some(this_node) = wait_for_own_node(&mut own_node).await else { return };
         let overlay = loop {
@@ -236,6 +260,7 @@ async fn run_overlay(config: NetworkConfig, nodes: Arc<Informer>, mut own_node: 
             }
             tokio::time::sleep(RETRY_INTERVAL).await;
         };
+        pod_cidrs.send_replace(Some(this_node.pod_cidrs));
         ready.send_replace(true);
         tracing::info!(pods = %this_node.pod_cidrs, "the pod network is up");
         // The cleanup and the firewall check run concurrently with the route updates, so that the routes are not
@@ -300,14 +325,19 @@ async fn sync_peers(own_name: &str, nodes: &Informer, mut overlay: Overlay) -> i
 }
 
 /// Enforces network policies once the pod network is up.
-async fn run_policies(config: NetworkConfig, mut network_ready: watch::Receiver<bool>, mut own_node: OwnNode) {
+async fn run_policies(
+    config: NetworkConfig,
+    nodes: Arc<Informer>,
+    mut network_ready: watch::Receiver<bool>,
+    mut own_node: OwnNode,
+) {
     if network_ready.wait_for(|network_ready| *network_ready).await.is_err() {
         return;
     }
     let directory = cni::ipam::store_dir(&config.data_dir);
     while let Some(this_node) = wait_for_own_node(&mut own_node).await {
         tokio::select! {
-            () = policy::run(&*config.api, this_node.pod_cidrs, &directory) => return,
+            () = policy::run(&*config.api, &nodes, this_node.pod_cidrs, &directory) => return,
             // The tables depend on the podCIDRs, so start again when these change.
             Ok(()) = own_node.changed() => {}
         }

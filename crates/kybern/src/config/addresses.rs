@@ -4,6 +4,7 @@ use crate::defaults;
 use anyhow::{Context, Result, bail};
 use kybern_api::meta::names;
 use kybern_api::net::ClusterCidrs;
+use kybern_node_network::node_address::default_route_address;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 /// A flag that sets one of the cluster's address ranges.
@@ -66,16 +67,12 @@ pub(super) fn node_name(value: Option<String>, max_len: usize) -> Result<String>
     Ok(name)
 }
 
-/// Returns the addresses from `--node-ip` (`IPv4` or `IPv4,IPv6`), or else the source address of the default route. No
-/// packet is sent to find that address.
+/// Returns the addresses from `--node-ip` (`IPv4` or `IPv4,IPv6`), or else the source address of the default route.
 pub(super) fn own_addresses(node_ip: Option<String>) -> Result<(Ipv4Addr, Option<Ipv6Addr>)> {
     let Some(node_ip) = node_ip else {
-        let socket = std::net::UdpSocket::bind("0.0.0.0:0")?;
-        socket.connect("192.0.2.1:9").context("this machine has no default route; set its address with --node-ip")?;
-        return match socket.local_addr()?.ip() {
-            IpAddr::V4(ip) => Ok((ip, None)),
-            IpAddr::V6(_) => bail!("this machine has no IPv4 address; set one with --node-ip"),
-        };
+        let address =
+            default_route_address().context("this machine has no default route; set its address with --node-ip")?;
+        return Ok((address, None));
     };
     let (ipv4, ipv6) = node_ip.split_once(',').map_or((node_ip.as_str(), None), |(v4, v6)| (v4, Some(v6)));
     let context =

@@ -105,6 +105,7 @@ async fn run_agent(settings: AgentConfig, upgrader: HostUpgrader, stop: Cancella
 fn node_agent_config(settings: &AgentConfig) -> Result<Config> {
     let mut config = Config::new(&settings.name, &settings.data_dir, &settings.run_dir, IpAddr::V4(settings.address));
     config.kubelet_dir.clone_from(&settings.kubelet_root_dir);
+    config.is_node_ip_detected = settings.is_address_detected;
     config.node_ip6 = settings.ipv6_address;
     config.cgroup_root = format!("/{}", settings.cgroup_root.trim_matches('/'));
     config.runtime_endpoint.clone_from(&settings.runtime_endpoint);

@@ -31,12 +31,13 @@ use crate::volumes::csi::CsiDriverHandler;
 use crate::volumes::local;
 use crate::volumes::token::TokenManager;
 use kybern_api::environment::Clock;
+use kybern_api::net::ClusterCidrs;
 use kybern_client::informer::Informer;
 use kybern_client::informer_factory::SharedInformerFactory;
 use kybern_client::transport::{Resource, Transport};
 use kybern_client::write::Writer;
 use kybern_node_network::dns::Upstream;
-use kybern_node_network::{NetworkConfig, NodeNetwork, ProxyHealth};
+use kybern_node_network::{NetworkConfig, NodeNetwork, ProxyHealth, node_address};
 use kybern_wire::cri::{StatusResponse, VersionResponse};
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv4Addr};
@@ -58,6 +59,9 @@ const RUNTIME_STATUS_TIMEOUT: Duration = Duration::from_secs(60);
 /// The interval between requests for the runtime's status.
 const RUNTIME_STATUS_INTERVAL: Duration = Duration::from_millis(100);
 
+/// The delay before a failed watch on the node's address starts again.
+const ADDRESS_RETRY_DELAY: Duration = Duration::from_secs(10);
+
 /// The state that the components share once the node's network has started.
 struct NodeState {
     informers: SharedInformerFactory,
@@ -70,6 +74,8 @@ struct NodeState {
     cgroups: Cgroups,
     /// True if the pod network is ready.
     network_ready: watch::Receiver<bool>,
+    /// The ranges from which pods get their addresses, once the pod network is ready.
+    pod_cidrs: watch::Receiver<Option<ClusterCidrs>>,
     managers: ManagerChannels,
     /// Assigns CPUs, memory and devices to containers.
     resources: Arc<ResourceManagers>,
@@ -129,6 +135,7 @@ impl Agent {
             allocatable: capacity.allocatable(&self.config.system_reserved, &self.config.eviction_thresholds),
             capacity,
             network_ready: network.ready(),
+            pod_cidrs: network.pod_cidrs(),
             managers: self.start_managers(&components, &cgroups, commands, tasks),
             cgroups,
             resources,
@@ -186,6 +193,26 @@ impl Agent {
             ),
         };
         Ok(NodeNetwork::start(config, informers, components.node_pods.clone(), cancel))
+    }
+
+    /// Returns a receiver whose value is true while no link has the node's address. If a detected address is replaced,
+    /// the agent stops, because its routes, rules, certificates and statuses all contain the address.
+    fn watch_address(&self, tasks: &AgentTasks) -> watch::Receiver<bool> {
+        let (sender, is_missing) = watch::channel(false);
+        let (old, is_detected, cancel) = (self.config.node_ip, self.config.is_node_ip_detected, tasks.cancel.clone());
+        tasks.spawn_fallible("node-address", async move {
+            while let Some(result) =
+                cancel.run_until_cancelled(node_address::watch_address(old, is_detected, &sender)).await
+            {
+                match result {
+                    Ok(new) => return Err(Error::AddressChanged { old, new }),
+                    Err(error) => tracing::warn!(%error, "cannot watch the node's address; retrying"),
+                }
+                cancel.run_until_cancelled(tokio::time::sleep(ADDRESS_RETRY_DELAY)).await;
+            }
+            Ok(())
+        });
+        is_missing
     }
 
     /// Returns the features of the node and its runtime.
@@ -256,6 +283,7 @@ impl Agent {
             writer: node.writer.clone(),
             clock: self.clock.clone(),
             network_ready: node.network_ready.clone(),
+            is_address_missing: self.watch_address(tasks),
             pressures: node.managers.pressures.clone(),
             shutting_down: node.managers.shutting_down.clone(),
             images_changed: runtime_events.images_changed.clone(),
@@ -390,7 +418,7 @@ impl Agent {
             features: components.features,
             user_namespaces: Default::default(),
             seccomp: security::seccomp_supported(),
-            network_ready: node.network_ready.clone(),
+            pod_cidrs: node.pod_cidrs.clone(),
             shutting_down: node.managers.shutting_down.clone(),
             pressures: node.managers.pressures.clone(),
             node_uid: node_object.uid,

@@ -2,8 +2,10 @@
 //! or the agent stops.
 
 use crate::error::{Error, Result};
+use futures::FutureExt;
 use kybern_supervise as supervise;
-use std::sync::{Arc, OnceLock};
+use parking_lot::Mutex;
+use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -11,13 +13,13 @@ use tokio_util::task::TaskTracker;
 pub(super) struct AgentTasks {
     pub(super) cancel: CancellationToken,
     tracker: TaskTracker,
-    /// The name of the first task whose panic stopped the agent.
-    panicked_task: Arc<OnceLock<&'static str>>,
+    /// The first error that stopped the agent.
+    failure: Arc<Mutex<Option<Error>>>,
 }
 
 impl AgentTasks {
     pub(super) fn new(cancel: CancellationToken) -> Self {
-        Self { cancel, tracker: TaskTracker::new(), panicked_task: Arc::default() }
+        Self { cancel, tracker: TaskTracker::new(), failure: Arc::default() }
     }
 
     /// Spawns `run` with a clone of `state`. After a panic, the task restarts with a new clone.
@@ -36,10 +38,15 @@ impl AgentTasks {
 
     /// Spawns a task that cannot be restarted. If it panics, the agent stops, and the service manager starts it again.
     pub(super) fn spawn_once(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
-        let (cancel, panicked_task) = (self.cancel.clone(), self.panicked_task.clone());
+        self.spawn_fallible(name, task.map(Ok));
+    }
+
+    /// Like [`Self::spawn_once`], but the agent also stops if the task returns an error.
+    pub(super) fn spawn_fallible(&self, name: &'static str, task: impl Future<Output = Result<()>> + Send + 'static) {
+        let (cancel, failure) = (self.cancel.clone(), self.failure.clone());
         self.tracker.spawn(async move {
-            if supervise::catch_panic(name, task).await.is_none() {
-                panicked_task.get_or_init(|| name);
+            if let Err(error) = supervise::catch_panic(name, task).await.unwrap_or(Err(Error::TaskPanicked(name))) {
+                failure.lock().get_or_insert(error);
                 cancel.cancel();
             }
         });
@@ -48,11 +55,11 @@ impl AgentTasks {
     /// Waits until all tasks have ended.
     ///
     /// # Errors
-    /// When a panic has stopped the agent.
+    /// When a task has stopped the agent.
     pub(super) async fn wait(&self) -> Result<()> {
         self.tracker.close();
         self.tracker.wait().await;
-        self.panicked_task.get().copied().map_or(Ok(()), |name| Err(Error::TaskPanicked(name)))
+        self.failure.lock().take().map_or(Ok(()), Err)
     }
 }
 
@@ -88,5 +95,13 @@ mod tests {
         tasks.spawn_once("test-once", async { panic!("injected") });
         assert!(matches!(tasks.wait().await, Err(Error::TaskPanicked("test-once"))));
         assert_eq!(supervise::panic_counts()["test-once"], 1);
+    }
+
+    #[tokio::test]
+    async fn an_error_in_a_task_stops_the_agent() {
+        let tasks = AgentTasks::new(CancellationToken::new());
+        tasks.spawn("test-waits", (), |(), cancel| cancel.cancelled_owned());
+        tasks.spawn_fallible("test-fails", async { Err(Error::Setup("injected".into())) });
+        assert!(matches!(tasks.wait().await, Err(Error::Setup(_))));
     }
 }

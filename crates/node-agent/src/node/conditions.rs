@@ -4,6 +4,8 @@ use super::pressure::Pressure;
 use jiff::Timestamp;
 use kybern_api::meta::time;
 use kybern_json::{Value, json};
+use kybern_node_network::node_address;
+use std::net::IpAddr;
 
 /// The state from which the node's conditions are derived.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -12,6 +14,8 @@ pub struct NodeHealth {
     pub runtime_error: Option<String>,
     /// True if the pod network is ready.
     pub network_ready: bool,
+    /// The node's address, if no link has it.
+    pub missing_address: Option<IpAddr>,
     /// The network error that the runtime reports, if any.
     pub runtime_network_error: Option<String>,
     /// The node's current pressure conditions.
@@ -25,7 +29,9 @@ pub struct NodeHealth {
 /// Returns the node's conditions, given its `old` status. The heartbeat time is `now`. A condition's transition time
 /// only changes when its `status` changes.
 pub fn conditions(old: &Value, health: &NodeHealth, now: Timestamp) -> Value {
+    let address_error = health.missing_address.map(node_address::describe_missing);
     let network_error = match &health.runtime_network_error {
+        _ if address_error.is_some() => address_error.as_deref(),
         _ if !health.network_ready => Some("waiting for the pod network"),
         reported_error => reported_error.as_deref(),
     };

@@ -73,6 +73,8 @@ pub struct NodeStatusUpdater {
     pub clock: Arc<dyn Clock>,
     /// True if the pod network is ready.
     pub network_ready: watch::Receiver<bool>,
+    /// True while no link has the node's address.
+    pub is_address_missing: watch::Receiver<bool>,
     /// The node's current pressure conditions.
     pub pressures: watch::Receiver<Vec<Pressure>>,
     /// True while the machine is shutting down.
@@ -170,6 +172,7 @@ impl NodeStatusUpdater {
                 () = cancel.cancelled() => return,
                 () = tokio::time::sleep(delay) => {}
                 Ok(()) = self.network_ready.changed() => {}
+                Ok(()) = self.is_address_missing.changed() => {}
                 Ok(()) = self.pressures.changed() => {}
                 Ok(()) = self.shutting_down.changed() => {}
                 Ok(()) = self.devices.changed() => last_write = None,
@@ -203,6 +206,7 @@ impl NodeStatusUpdater {
         NodeHealth {
             runtime_error,
             network_ready,
+            missing_address: self.is_address_missing.borrow_and_update().then_some(self.config.node_ip),
             runtime_network_error,
             pressures,
             shutting_down,
@@ -409,6 +413,7 @@ mod tests {
             writer: Writer::new(Arc::new(api.clone()), "kubelet", 0),
             clock: Arc::new(FixedClock::new(Timestamp::UNIX_EPOCH)),
             network_ready: watch::channel(true).1,
+            is_address_missing: watch::channel(false).1,
             pressures: watch::channel(Vec::new()).1,
             shutting_down: watch::channel(false).1,
             images_changed: Arc::default(),
@@ -535,5 +540,19 @@ mod tests {
             let files = BTreeMap::from([("/sys/class/dmi/id/product_uuid", dmi_uuid), ("/etc/machine-id", "machine")]);
             assert_eq!(system_uuid(|file| files.get(file).copied().unwrap_or_default().to_owned()), expected);
         }
+    }
+
+    #[tokio::test]
+    async fn node_is_not_ready_while_its_address_is_missing() {
+        let mut updater = updater(&MemoryApi::default(), Arc::default());
+        updater.is_address_missing = watch::channel(true).1;
+        let conditions = conditions(&json!({}), &updater.health().await, Timestamp::UNIX_EPOCH);
+        let ready = conditions.as_array().unwrap().iter().find(|c| c["type"] == "Ready").unwrap();
+        assert_eq!(ready["status"], "False");
+        let message = ready["message"].as_str().unwrap();
+        assert!(
+            message.contains("no link has the node's address 192.0.2.1") && message.contains("--node-ip"),
+            "{message}"
+        );
     }
 }

@@ -26,6 +26,7 @@ use crate::volumes::token::TokenManager;
 use k8s_openapi::api::core::v1::{Node, Pod, Service};
 use kybern_api::environment::Clock;
 use kybern_api::meta::quantity::Quantity;
+use kybern_api::net::ClusterCidrs;
 use kybern_api::object::Object;
 use kybern_api::static_pods::MIRROR_ANNOTATION;
 use kybern_client::informer::Informer;
@@ -95,8 +96,8 @@ pub struct PodContext {
     pub user_namespaces: UserNamespaces,
     /// True if the kernel supports seccomp.
     pub seccomp: bool,
-    /// True once the pod network is ready.
-    pub network_ready: watch::Receiver<bool>,
+    /// The ranges from which pods get their addresses. None until the pod network is ready.
+    pub pod_cidrs: watch::Receiver<Option<ClusterCidrs>>,
     /// True while the machine is shutting down.
     pub shutting_down: watch::Receiver<bool>,
     /// The node's current pressure conditions.

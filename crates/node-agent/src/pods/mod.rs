@@ -153,7 +153,7 @@ impl PodWorkers {
         let mut deltas = pods.subscribe();
         let synced = pods.wait_for_sync();
         tokio::pin!(synced);
-        let mut network_ready = self.context.network_ready.clone();
+        let mut pod_cidrs = self.context.pod_cidrs.clone();
         let mut relist = tokio::time::interval(RELIST_INTERVAL);
         relist.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let api_timeout = tokio::time::sleep(API_WAIT_TIMEOUT);
@@ -186,7 +186,7 @@ impl PodWorkers {
                 Some(command) = commands.recv() => self.handle_command(command),
                 Some(event) = container_events.recv() => self.notify_worker(&event.id),
                 Some(result) = self.workers.join_next_with_id() => self.handle_worker_end(result),
-                Ok(()) = network_ready.changed() => self.notify_all_workers(),
+                Ok(()) = pod_cidrs.changed() => self.notify_all_workers(),
                 _ = relist.tick() => self.relist_with_metrics().await,
             }
         }
@@ -426,7 +426,7 @@ impl PodWorkers {
     /// is ready, because the CNI plugin has no configuration before that.
     async fn clean_up_network(&mut self, sandboxes: &[pb::PodSandbox], oldest_creation: Option<Instant>) {
         let (runtime, paths) = (&*self.context.runtime, &self.context.paths);
-        let is_ready = *self.context.network_ready.borrow();
+        let is_ready = self.context.pod_cidrs.borrow().is_some();
         if is_ready && let Err(e) = self.network_cleanup.remove_stale(runtime, paths, sandboxes, oldest_creation).await
         {
             tracing::warn!(error = %e, "cannot remove leaked sandbox network resources");

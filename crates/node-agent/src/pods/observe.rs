@@ -42,6 +42,8 @@ pub struct Sandbox {
     pub attempt: u32,
     /// The pod's addresses. Empty if it uses the node's network.
     pub ips: Vec<String>,
+    /// True if its addresses are from an earlier podCIDR of the node, so that it must be replaced.
+    pub has_stale_address: bool,
     /// The runtime handler. Empty for the default one.
     pub handler: String,
 }
@@ -122,6 +124,10 @@ impl ObservedPod {
     /// Returns true if `sandbox` is the ID of the pod's latest sandbox.
     pub fn is_latest_sandbox(&self, sandbox: &str) -> bool {
         self.sandbox.as_ref().is_some_and(|s| s.id == sandbox)
+    }
+    /// Returns true if the pod's sandbox has addresses from an earlier podCIDR of the node.
+    pub fn has_stale_address(&self) -> bool {
+        self.sandbox.as_ref().is_some_and(|s| s.has_stale_address)
     }
     /// Returns the IDs of the pod's sandboxes and containers.
     pub fn ids(&self) -> impl Iterator<Item = &str> {
@@ -206,6 +212,7 @@ async fn observe_sandbox(
         ready: is_ready(status.state),
         attempt: sandbox.metadata.map_or(0, |m| m.attempt),
         ips: first_of_each_family(ips),
+        has_stale_address: false,
         handler: status.runtime_handler,
     }))
 }

@@ -182,6 +182,13 @@ pub fn compute_pod_actions(input: &PlanInput<'_>) -> PodActions {
     let mut plan = PodActions::default();
     let ready_sandbox = input.observed.sandbox.as_ref().filter(|s| s.ready);
     match (ready_sandbox, &input.observed.sandbox) {
+        (Some(sandbox), _) if sandbox.has_stale_address => {
+            let reason = ": the pod's address is outside the node's pod CIDR";
+            if !plan_container_stops(input, spec, reason, &mut plan) {
+                plan.actions.push(Action::StopSandbox(sandbox.id.clone()));
+                plan.actions.push(Action::CreateSandbox(sandbox.attempt + 1));
+            }
+        }
         (Some(_), _) if restart_all::plan_restart_all(input, spec, &mut plan) => {}
         (Some(sandbox), _) => {
             plan_containers(input, spec, &sandbox.id, &mut plan);
@@ -258,11 +265,9 @@ pub(super) fn requested_grace_period(pod: &Pod, node_grace_seconds: Option<i64>)
     [pod.metadata.deletion_grace_period_seconds, node_grace_seconds].into_iter().flatten().min()
 }
 
-/// Plans the pod's termination. All containers are stopped in parallel, except that sidecars wait for the others and
-/// stop in reverse order. The sandbox is stopped last. A deleted pod is removed completely; a pod that has merely
-/// finished keeps its containers for their logs.
-fn plan_termination(input: &PlanInput<'_>, spec: &core::PodSpec) -> PodActions {
-    let mut plan = PodActions::default();
+/// Stops all containers in parallel, except that sidecars wait for the others and stop in reverse order. `reason` is
+/// appended to the events' messages. Returns true while a container is running.
+fn plan_container_stops(input: &PlanInput<'_>, spec: &core::PodSpec, reason: &str, plan: &mut PodActions) -> bool {
     let sidecars = spec::sidecar_names(spec);
     let sidecar_index = |container: &ObservedContainer| sidecars.iter().position(|n| *n == container.name);
     let is_ephemeral =
@@ -278,11 +283,18 @@ fn plan_termination(input: &PlanInput<'_>, spec: &core::PodSpec) -> PodActions {
                 stop_first.map(|other| other.id.clone()).collect()
             }
         };
-        let message = format!("Stopping container {}", container.name);
+        let message = format!("Stopping container {}{reason}", container.name);
         let (id, name, grace_seconds) = (container.id.clone(), container.name.clone(), grace_period(input, spec));
         plan.actions.push(Action::StopContainer { id, name, grace_seconds, message, stop_after });
     }
-    if !running.is_empty() {
+    !running.is_empty()
+}
+
+/// Plans the pod's termination. The sandbox is stopped last. A deleted pod is removed completely; a pod that has merely
+/// finished keeps its containers for their logs.
+fn plan_termination(input: &PlanInput<'_>, spec: &core::PodSpec) -> PodActions {
+    let mut plan = PodActions::default();
+    if plan_container_stops(input, spec, "", &mut plan) {
         return plan;
     }
     let deleting = input.pod.metadata.deletion_timestamp.is_some();

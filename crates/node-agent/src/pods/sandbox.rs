@@ -1,6 +1,6 @@
-//! Creates the sandbox of a pod.
+//! Creates the sandbox of a pod, and decides when it must be replaced.
 
-use super::observe::ObservedPod;
+use super::observe::{ObservedPod, Sandbox};
 use super::start::downward_api_context;
 use super::worker::PodWorker;
 use super::{PodContext, config, user_namespaces};
@@ -11,16 +11,32 @@ use jiff::SignedDuration;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::node::v1::RuntimeClass;
 use kybern_client::transport::Resource;
+use kybern_node_network::cni::ipam;
+use std::net::IpAddr;
 
 /// How often the event about an unsupported volume is repeated. It must be repeated because events expire.
 const EVENT_INTERVAL: SignedDuration = SignedDuration::from_secs(300);
 /// The delay before the next attempt to prepare the devices for a pod's ResourceClaims.
 const CLAIM_RETRY_DELAY: SignedDuration = SignedDuration::from_secs(10);
 
+/// Returns true if a running sandbox has an address from an earlier podCIDR of the node. Addresses that another CNI
+/// plugin has assigned do not count, because a new sandbox would get such an address again.
+pub(super) fn has_stale_address(context: &PodContext, sandbox: &Sandbox) -> bool {
+    let Some(pod_cidrs) = *context.pod_cidrs.borrow() else { return false };
+    let addresses = || sandbox.ips.iter().filter_map(|ip| ip.parse::<IpAddr>().ok());
+    let is_from_own_plugin = |address| match address {
+        IpAddr::V4(v4) => ipam::is_allocated_to(&ipam::store_dir(&context.paths.pod_addresses()), v4, &sandbox.id),
+        IpAddr::V6(_) => false,
+    };
+    sandbox.ready
+        && addresses().any(|address| !pod_cidrs.ranges().any(|range| range.contains(&address)))
+        && addresses().any(is_from_own_plugin)
+}
+
 /// Creates a sandbox. Returns false if the pod has to wait. Errors are recorded as events.
 pub(super) async fn create_sandbox(worker: &mut PodWorker, pod: &Pod, attempt: u32) -> Result<bool> {
     let context = worker.context.clone();
-    if !config::uses_host_network(pod) && !*context.network_ready.borrow() {
+    if !config::uses_host_network(pod) && context.pod_cidrs.borrow().is_none() {
         // All pods are notified when the network becomes ready.
         if !std::mem::replace(&mut worker.network_wait_reported, true) {
             let message = "network is not ready: container runtime network not ready: waiting for the pod network";

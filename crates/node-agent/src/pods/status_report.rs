@@ -55,7 +55,11 @@ impl PodWorker {
         if let Some(rejection) = self.state.rejection() {
             return status::rejected_status(pod, rejection, now);
         }
-        let flags = self.flags.lock().clone();
+        let mut flags = self.flags.lock().clone();
+        if observed.has_stale_address() {
+            // Services must not use the address any more: another node may give it to another pod.
+            flags.ready.clear();
+        }
         let waiting_reasons = self
             .waiting_containers
             .iter()

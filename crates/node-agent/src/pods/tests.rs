@@ -39,6 +39,7 @@ struct TestNode {
     runtime: Arc<FakeRuntime>,
     context: Arc<PodContext>,
     manifests: watch::Sender<Vec<Object>>,
+    pod_cidrs: watch::Sender<Option<kybern_api::net::ClusterCidrs>>,
     commands: mpsc::Sender<Command>,
     _container_events: mpsc::Sender<ContainerEvent>,
     dir: TempDir,
@@ -74,6 +75,7 @@ fn start_node_with_cgroup_controllers(controllers: &[&str]) -> TestNode {
     let (commands, command_receiver) = mpsc::channel(4);
     let (container_events, container_event_receiver) = mpsc::channel(4);
     let manifests = watch::Sender::new(Vec::new());
+    let pod_cidrs = watch::Sender::new("10.42.0.0/24".parse().ok());
     let pods = Resource::new("", "v1", "pods");
     let records = Arc::new(PullRecords::new(&config.paths().pull_records(), VerificationPolicy::default()));
     let context = Arc::new(PodContext {
@@ -103,7 +105,7 @@ fn start_node_with_cgroup_controllers(controllers: &[&str]) -> TestNode {
         features: RuntimeFeatures::default(),
         user_namespaces: Default::default(),
         seccomp: false,
-        network_ready: watch::channel(true).1,
+        pod_cidrs: pod_cidrs.subscribe(),
         shutting_down: watch::channel(false).1,
         pressures: watch::channel(Vec::new()).1,
         pod_resource: pods.clone(),
@@ -129,6 +131,7 @@ fn start_node_with_cgroup_controllers(controllers: &[&str]) -> TestNode {
         runtime,
         context,
         manifests,
+        pod_cidrs,
         commands,
         _container_events: container_events,
         dir,
@@ -214,6 +217,26 @@ async fn a_recreated_pod_is_treated_as_a_new_pod() {
         wait_until("its status is reported", || node.status()["phase"] == "Running").await;
         assert_ne!(old_uid, new_uid);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_sandbox_is_replaced_when_the_node_gets_another_pod_cidr() {
+    use kybern_node_network::cni::ipam;
+    let (node, mut test_pod) = (start_node(), pod());
+    (test_pod["spec"]["restartPolicy"], test_pod["spec"]["hostNetwork"]) = ("Always".into(), false.into());
+    let uid = node.create(&test_pod).await;
+    wait_until("the pod runs", || node.status()["podIP"] == "10.42.0.9" && node.status()["phase"] == "Running").await;
+    let old_containers = node.running_containers(&uid);
+    let owner = node.runtime.state.lock().sandboxes.keys().map(|id| format!("{id}\neth0")).next().unwrap();
+    let store_dir = ipam::store_dir(&node.context.paths.pod_addresses());
+    std::fs::create_dir_all(&store_dir).unwrap();
+    ipam::restore(&store_dir, [10, 42, 0, 9].into(), &ipam::Allocation { owner, pod: "ns/p".into() }).unwrap();
+    node.pod_cidrs.send_replace("10.42.1.0/24".parse().ok());
+    wait_until("the pod runs again", || node.running_containers(&uid).iter().any(|id| !old_containers.contains(id)))
+        .await;
+    // The fake runtime gives the new sandbox the old address without a record, as another CNI plugin would.
+    tokio::time::sleep(RELIST_INTERVAL * 2).await;
+    assert_eq!((node.count_calls("RunPodSandbox"), node.events("SandboxChanged").len()), (2, 1));
 }
 
 /// Each restart adds an entry to `notifiers`. A container may keep restarting for months, so old entries must be

@@ -7,7 +7,7 @@ use super::plan::{self, Action, ContainerFlags, PlanInput, PodActions};
 use super::resize::{PendingResize, PodResourceState};
 use super::status::{Termination, WaitingReason};
 use super::worker_state::{StateEvent, WorkerState};
-use super::{PodContext, context, spec, start, termination_message};
+use super::{PodContext, context, sandbox, spec, start, termination_message};
 use crate::error::{Error, Result};
 use crate::events::InvolvedObject;
 use crate::node::operation_metrics::{POD_START_DURATIONS, POD_SYNC_DURATIONS};
@@ -501,6 +501,13 @@ impl PodWorker {
 
     async fn observe(&mut self, pod: &Pod) -> Result<ObservedPod> {
         let mut observed = observe(&*self.context.runtime, &self.involved_object.uid, &self.last_observed).await?;
+        if let Some(sandbox) = &mut observed.sandbox {
+            sandbox.has_stale_address = sandbox::has_stale_address(&self.context, sandbox);
+        }
+        if observed.has_stale_address() && !self.last_observed.has_stale_address() {
+            let message = "Pod sandbox changed, it will be killed and re-created.";
+            self.context.events.normal(&self.involved_object, "SandboxChanged", message.into());
+        }
         self.context.register_containers(&observed, &self.last_observed, &self.notify);
         let running_ids: BTreeSet<String> = observed.running_containers().map(|c| c.id.clone()).collect();
         self.running_ids.send_replace(running_ids.clone());

@@ -140,6 +140,12 @@ pub fn allocations(directory: &Path) -> io::Result<BTreeMap<Ipv4Addr, Allocation
     Ok(by_address)
 }
 
+/// Returns true if a [`store_dir`] records `address` as allocated to `container`.
+pub fn is_allocated_to(directory: &Path, address: Ipv4Addr, container: &str) -> bool {
+    std::fs::read_to_string(directory.join(address.to_string()))
+        .is_ok_and(|text| text.lines().next() == Some(container))
+}
+
 /// Recreates a lost address file. Returns false if the address has been allocated again in the meantime.
 ///
 /// # Errors

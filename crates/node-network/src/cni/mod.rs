@@ -15,4 +15,4 @@ pub use vxlan::{Backend, DEVICE as OVERLAY, PORT as OVERLAY_PORT};
 pub(crate) use config::{BRIDGE, HOST_LINK_PREFIX, paired_ipv6};
 pub(crate) use external::publish_network;
 pub(crate) use plugin::ensure_bridge;
-pub(crate) use vxlan::{Overlay, PeerNode};
+pub(crate) use vxlan::{Overlay, PeerNode, overlay_sources};

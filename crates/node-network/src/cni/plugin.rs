@@ -5,6 +5,7 @@ use super::ipam::{self, AddressStore};
 use crate::net::link::Links;
 use crate::net::netns;
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
+use kybern_api::net::address_at;
 use kybern_json::{Value, json};
 use serde::Deserialize;
 use std::collections::BTreeSet;
@@ -327,21 +328,29 @@ fn setup_veth_in(
     })
 }
 
-/// Creates the node's bridge and its addresses.
+/// Creates the node's bridge and its addresses, and removes the gateway addresses of earlier podCIDRs. These ranges may
+/// now belong to another node.
 ///
 /// # Errors
 /// On a netlink failure.
 pub async fn ensure_bridge(links: &Links, conf: &NetConf) -> io::Result<()> {
-    if links.find(BRIDGE).await?.is_none() {
-        links.add_bridge(BRIDGE).await?;
-    }
+    let bridge = match links.find(BRIDGE).await? {
+        Some(bridge) => bridge,
+        None => links.add_bridge(BRIDGE).await?,
+    };
     // With `route_localnet`, a pod's host port is reachable at the node's loopback address. The service proxy's
     // firewall rules keep other machines from using this route.
     let sysctl = format!("/proc/sys/net/ipv4/conf/{BRIDGE}/route_localnet");
     if let Err(e) = std::fs::write(&sysctl, "1") {
         tracing::warn!("host ports are not reachable at 127.0.0.1: cannot write {sysctl}: {e}");
     }
-    for cidr in conf.addresses(conf.gateway()) {
+    let gateways: Vec<IpNet> = conf.addresses(conf.gateway()).collect();
+    for cidr in links.addresses(bridge.index).await? {
+        if cidr.addr() == address_at(cidr.trunc(), 1) && !gateways.contains(&cidr) {
+            links.remove_address(bridge.index, cidr.addr()).await?;
+        }
+    }
+    for cidr in gateways {
         links.add_address(BRIDGE, cidr.addr(), cidr.prefix_len()).await?;
     }
     Ok(())

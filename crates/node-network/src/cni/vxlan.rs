@@ -4,7 +4,7 @@
 
 use crate::net::link::{Link, Links, VxlanConfig, route_destination};
 use crate::net::route_monitor::{RouteEvent, RouteMonitor};
-use kybern_api::net::ClusterCidrs;
+use kybern_api::net::{ClusterCidrs, address_at};
 use kybern_api::object::Object;
 use netlink_packet_route::RouteNetlinkMessage;
 use netlink_packet_route::link::LinkFlags;
@@ -108,6 +108,18 @@ impl PeerNode {
         let mut pairs = self.pod_cidrs.ranges().flat_map(|a| other.pod_cidrs.ranges().map(move |b| (a, b)));
         pairs.any(|(a, b)| a.contains(&b) || b.contains(&a))
     }
+}
+
+/// Returns each address of a Node, paired with the source address that the node's own traffic has in the overlay. For
+/// IPv6, the overlay's device has only a link-local address, so the kernel picks the address of the bridge.
+pub(crate) fn overlay_sources(node: &Object) -> Vec<(IpAddr, IpAddr)> {
+    let (Some(peer), Ok(view)) = (PeerNode::from_node(node), node.deserialize::<Node>()) else { return Vec::new() };
+    let internal_addresses = view.status.addresses.iter().filter(|a| a.kind == "InternalIP");
+    let with_source = |address: IpAddr| match address {
+        IpAddr::V4(_) => Some((address, peer.overlay_address().into())),
+        IpAddr::V6(_) => Some((address, address_at(peer.pod_cidrs.v6?.into(), 1))),
+    };
+    internal_addresses.filter_map(|a| with_source(a.address.parse().ok()?)).collect()
 }
 
 /// This node's end of the overlay: its device, and its routes to the pods on other nodes.

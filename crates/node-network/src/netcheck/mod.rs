@@ -9,6 +9,7 @@ use crate::cni::{self, Backend, ipam};
 use crate::firewall::{RequiredTraffic, api_port};
 use crate::net::link::Links;
 use crate::net::netns;
+use crate::node_address;
 use check::{NetworkCheck, Responder};
 use futures::{StreamExt, stream};
 use kybern_api::error::Status;
@@ -91,6 +92,9 @@ impl NetCheck {
                 let addresses = self.create_namespace().await.map_err(internal_error)?;
                 let problems = match self.required_traffic(peers(query)).await {
                     Ok(traffic) => host_checks::find_problems(&traffic).await,
+                    Err(e) if e.kind() == io::ErrorKind::NotFound => {
+                        vec![node_address::describe_missing(self.config.address)]
+                    }
                     Err(e) => vec![format!("cannot check the firewalls: {e}")],
                 };
                 Ok(json!({ "addresses": addresses, "port": PORT, "dns": dns, "domain": domain, "wrong": problems }))

@@ -6,6 +6,7 @@
 //! servers are not running.
 
 mod base_rules;
+mod node_sources;
 mod policy_state;
 mod rules;
 mod ruleset;
@@ -17,9 +18,11 @@ use crate::nft::{NftError, NftTable};
 pub(crate) use base_rules::TABLE;
 use futures::StreamExt;
 use kybern_api::net::{ClusterCidrs, IpFamily};
+use kybern_client::informer::Informer;
 use kybern_node_support::inotify::FileEvents;
 use kybern_wire::node::PolicyUpdate;
 use nix::sys::inotify::AddWatchFlags;
+use node_sources::NodeSources;
 use policy_state::PolicyState;
 use ruleset::Ruleset;
 use std::collections::BTreeMap;
@@ -27,7 +30,7 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
 use std::time::Duration;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 
 /// The delay before a failed step is retried.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -61,18 +64,28 @@ fn is_bridge_filtered(pod_cidrs: ClusterCidrs) -> bool {
 }
 
 /// Keeps the rules in sync with the servers' updates, for the pods whose address allocations are stored in `directory`.
-pub async fn run(api: &dyn ClusterConnection, pod_cidrs: ClusterCidrs, directory: &Path) {
+pub async fn run(api: &dyn ClusterConnection, nodes: &Informer, pod_cidrs: ClusterCidrs, directory: &Path) {
     let (sender, mut updates) = mpsc::channel(QUEUE_LENGTH);
-    // Both parts run in one task, so that a panic in either restarts both.
-    tokio::join!(receive_updates(api, sender), enforce(pod_cidrs, directory, &mut updates));
+    let (sources_sender, node_sources) = watch::channel(NodeSources::default());
+    // All parts run in one task, so that a panic in one restarts all of them.
+    tokio::join!(
+        node_sources::watch_nodes(nodes, sources_sender),
+        receive_updates(api, sender),
+        enforce(pod_cidrs, directory, &mut updates, node_sources)
+    );
 }
 
-async fn enforce(pod_cidrs: ClusterCidrs, directory: &Path, updates: &mut mpsc::Receiver<PolicyUpdate>) {
+async fn enforce(
+    pod_cidrs: ClusterCidrs,
+    directory: &Path,
+    updates: &mut mpsc::Receiver<PolicyUpdate>,
+    mut node_sources: watch::Receiver<NodeSources>,
+) {
     let (mut state, mut allocations) = (PolicyState::default(), BTreeMap::new());
     loop {
         let error = match Enforcer::open(pod_cidrs, directory, allocations.clone()).await {
             Ok(mut enforcer) => {
-                let error = enforcer.run(updates, &mut state).await;
+                let error = enforcer.run(updates, &mut node_sources, &mut state).await;
                 allocations = enforcer.allocations;
                 error
             }
@@ -141,13 +154,20 @@ impl<'a> Enforcer<'a> {
     }
 
     /// Runs until an error occurs, and returns it.
-    async fn run(&mut self, updates: &mut mpsc::Receiver<PolicyUpdate>, state: &mut PolicyState) -> io::Error {
+    async fn run(
+        &mut self,
+        updates: &mut mpsc::Receiver<PolicyUpdate>,
+        node_sources: &mut watch::Receiver<NodeSources>,
+        state: &mut PolicyState,
+    ) -> io::Error {
         loop {
+            state.node_sources.clone_from(&node_sources.borrow_and_update());
             if let Err(e) = self.sync(state).await {
                 return e;
             }
             tokio::select! {
                 Some(update) = updates.recv() => state.apply(update),
+                Ok(()) = node_sources.changed() => {}
                 changed = self.file_events.next() => if let Err(e) = changed {
                     return e;
                 },
@@ -178,13 +198,15 @@ impl<'a> Enforcer<'a> {
         Ok(())
     }
 
-    /// Returns the allocations, keyed by each pod's address in `family`.
+    /// Returns the allocations, keyed by each pod's address in `family`. Pods with addresses from an earlier podCIDR
+    /// are left out, which blocks their traffic: these addresses may now belong to the pods of another node.
     fn family_allocations(&self, family: IpFamily) -> BTreeMap<IpAddr, &Allocation> {
         let address_in_family = |v4: &Ipv4Addr| match family {
             IpFamily::V4 => Some(IpAddr::V4(*v4)),
             IpFamily::V6 => cni::paired_ipv6(self.pod_cidrs, *v4).map(IpAddr::V6),
         };
-        self.allocations.iter().filter_map(|(v4, allocation)| Some((address_in_family(v4)?, allocation))).collect()
+        let current = self.allocations.iter().filter(|(v4, _)| self.pod_cidrs.v4.contains(*v4));
+        current.filter_map(|(v4, allocation)| Some((address_in_family(v4)?, allocation))).collect()
     }
 
     /// Applies the rules. Until the first update arrives from a server, pods that already have verdicts in the kernel

@@ -1,5 +1,6 @@
 //! The network policies for this node's pods, as received from the servers.
 
+use super::node_sources::NodeSources;
 use kybern_wire::node::{PolicyRules, PolicyUpdate};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
@@ -25,13 +26,16 @@ pub(super) struct PolicyState {
     pub(super) pods: BTreeMap<String, Vec<String>>,
     pub(super) policies: BTreeMap<String, PolicyRules>,
     pub(super) sets: BTreeMap<String, MemberSet>,
+    /// The nodes' source addresses. They come from the Node objects, not from updates.
+    pub(super) node_sources: NodeSources,
 }
 
 impl PolicyState {
     /// Applies an update.
     pub(super) fn apply(&mut self, update: PolicyUpdate) {
         if update.is_full_update {
-            *self = Self { has_received_update: true, ..Self::default() };
+            let node_sources = std::mem::take(&mut self.node_sources);
+            *self = Self { has_received_update: true, node_sources, ..Self::default() };
         }
         update.removed_pods.iter().for_each(|name| drop(self.pods.remove(name)));
         update.removed_policies.iter().for_each(|name| drop(self.policies.remove(name)));

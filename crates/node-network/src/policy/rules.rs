@@ -2,12 +2,14 @@
 //! nftables allows no traffic.
 
 use super::base_rules::{Direction, server_address};
-use super::policy_state::MemberSet;
+use super::node_sources::NodeSources;
+use super::policy_state::{MemberSet, PolicyState};
 use ipnet::IpNet;
 use kybern_api::net::IpFamily;
 use kybern_wire::node::{PolicyBlock, PolicyPort, PolicyRule};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
+use std::net::IpAddr;
 
 type Sets = BTreeMap<String, MemberSet>;
 /// The first and last port.
@@ -16,18 +18,27 @@ type PortRange = (u16, u16);
 const ALL_PORTS: PortRange = (0, u16::MAX);
 
 /// Returns the nftables rules for a NetworkPolicy rule: one for each combination of a peer match and a port match.
-pub(super) fn rule_lines(direction: Direction, family: IpFamily, rule: &PolicyRule, sets: &Sets) -> Vec<String> {
-    let (peers, ports) = (peer_matches(direction, family, rule, sets), port_matches(family, rule, sets));
+pub(super) fn rule_lines(
+    direction: Direction,
+    family: IpFamily,
+    rule: &PolicyRule,
+    state: &PolicyState,
+) -> Vec<String> {
+    let (peers, ports) = (peer_matches(direction, family, rule, state), port_matches(family, rule, &state.sets));
     peers.iter().flat_map(|peer| ports.iter().map(move |port| format!("{peer}{port}accept"))).collect()
 }
 
-fn peer_matches(direction: Direction, family: IpFamily, rule: &PolicyRule, sets: &Sets) -> Vec<String> {
-    let blocks = effective_blocks(family, &rule.blocks);
+fn peer_matches(direction: Direction, family: IpFamily, rule: &PolicyRule, state: &PolicyState) -> Vec<String> {
+    // A pod connects to a node at the node's own address, so egress rules need no source addresses.
+    let blocks = match direction {
+        Direction::Ingress => effective_blocks(family, &rule.blocks, &state.node_sources),
+        Direction::Egress => effective_blocks(family, &rule.blocks, &NodeSources::default()),
+    };
     if rule.any_peer || blocks.first().is_some_and(|b| b.prefix_len() == 0) {
         return vec![String::new()];
     }
     let peer_address = direction.peer_address(family);
-    let set_ids = rule.sets.iter().filter(|id| sets.get(*id).is_some_and(|s| !s.with_ports));
+    let set_ids = rule.sets.iter().filter(|id| state.sets.get(*id).is_some_and(|s| !s.with_ports));
     let mut peers: Vec<String> = set_ids.map(|id| format!("{peer_address} @s-{id} ")).collect();
     if !blocks.is_empty() {
         peers.push(format!("{peer_address} {} ", nft_set(&blocks)));
@@ -35,14 +46,19 @@ fn peer_matches(direction: Direction, family: IpFamily, rule: &PolicyRule, sets:
     peers
 }
 
-/// Returns non-overlapping CIDRs in `family` that cover the `ipBlock`s, minus their `except` ranges.
-fn effective_blocks(family: IpFamily, blocks: &[PolicyBlock]) -> Vec<IpNet> {
+/// Returns non-overlapping CIDRs in `family` that cover the `ipBlock`s, minus their `except` ranges. A block or an
+/// exception that contains a node's address also applies to the node's source address in the overlay.
+fn effective_blocks(family: IpFamily, blocks: &[PolicyBlock], nodes: &NodeSources) -> Vec<IpNet> {
     let parse_cidr =
         |text: &String| text.parse().ok().map(|net: IpNet| net.trunc()).filter(|n| IpFamily::of(n.addr()) == family);
     let mut cidrs = Vec::new();
     for block in blocks {
         let Some(cidr) = parse_cidr(&block.cidr) else { continue };
-        let except: Vec<IpNet> = block.except.iter().filter_map(parse_cidr).collect();
+        let mut except: Vec<IpNet> = block.except.iter().filter_map(parse_cidr).collect();
+        let excepted_nodes: BTreeSet<_> = except.iter().flat_map(|range| nodes.within(*range)).collect();
+        let source = |(_, source): (IpAddr, IpAddr)| IpNet::from(source);
+        cidrs.extend(nodes.within(cidr).filter(|node| !excepted_nodes.contains(node)).map(source));
+        except.extend(excepted_nodes.into_iter().map(source));
         subtract_blocks(cidr, &except, &mut cidrs);
     }
     IpNet::aggregate(&cidrs)
@@ -148,7 +164,7 @@ mod tests {
     }
 
     fn ingress_lines(rule: &PolicyRule) -> Vec<String> {
-        rule_lines(Direction::Ingress, IpFamily::V4, rule, &BTreeMap::new())
+        rule_lines(Direction::Ingress, IpFamily::V4, rule, &PolicyState::default())
     }
 
     #[test]
@@ -196,5 +212,31 @@ mod tests {
     fn ten_thousand_blocks_become_one_rule() {
         let blocks = (0..10_000u32).map(|n| block(&format!("{}/32", std::net::Ipv4Addr::from(n * 2)), &[])).collect();
         assert_eq!(ingress_lines(&PolicyRule { blocks, any_port: true, ..PolicyRule::default() }).len(), 1);
+    }
+
+    #[test]
+    fn a_block_with_the_address_of_a_node_matches_its_overlay_address() {
+        let pairs = [("192.0.2.1", "10.42.0.0"), ("192.0.2.2", "10.42.1.0")];
+        let node_sources =
+            NodeSources(pairs.map(|(node, source)| (node.parse().unwrap(), source.parse().unwrap())).into());
+        let both = [true, true];
+        for (cidr, except, expected) in [
+            ("192.0.2.0/24", &[][..], both),
+            ("192.0.2.2/32", &[], [false, true]),
+            ("192.0.2.0/24", &["192.0.2.2/32"], [true, false]),
+            ("0.0.0.0/0", &["192.0.2.0/24"], [false, false]),
+            ("0.0.0.0/0", &["10.42.0.0/16"], both),
+            ("10.42.0.0/16", &[], both),
+            ("198.51.100.0/24", &[], [false, false]),
+        ] {
+            let cidrs = effective_blocks(IpFamily::V4, &[block(cidr, except)], &node_sources);
+            let matches = pairs.map(|(_, source)| cidrs.iter().any(|c| c.contains(&source.parse::<IpAddr>().unwrap())));
+            assert_eq!(matches, expected, "{cidr} except {except:?}");
+        }
+        let state = PolicyState { node_sources, ..PolicyState::default() };
+        let rule = PolicyRule { blocks: vec![block("192.0.2.2/32", &[])], any_port: true, ..PolicyRule::default() };
+        let lines = |direction| rule_lines(direction, IpFamily::V4, &rule, &state);
+        assert_eq!(lines(Direction::Ingress), ["ct original ip saddr { 10.42.1.0/32, 192.0.2.2/32 } accept"]);
+        assert_eq!(lines(Direction::Egress), ["ct reply ip saddr 192.0.2.2/32 accept"]);
     }
 }

@@ -55,7 +55,7 @@ impl Ruleset {
         let mut rules = Self { sets: state.sets.clone(), ..Self::deny_all(family) };
         for (name, policy) in &state.policies {
             for (direction, policy_rules) in [(Ingress, &policy.from), (Egress, &policy.to)] {
-                let lines = policy_rules.iter().flat_map(|r| rule_lines(direction, family, r, &state.sets)).collect();
+                let lines = policy_rules.iter().flat_map(|r| rule_lines(direction, family, r, state)).collect();
                 rules.chains.insert(policy_chain(direction, name), lines);
             }
         }

@@ -43,6 +43,8 @@ async fn check_rules_follow_allocations(directory: &Path) -> io::Result<()> {
     let (sender, mut updates) = mpsc::channel(QUEUE_LENGTH);
     let steps = async {
         addresses.allocate("c1\neth0", "d/p")?;
+        let earlier_address = Ipv4Addr::new(10, 42, 9, 2);
+        ipam::restore(&store_dir, earlier_address, &Allocation { owner: "c0\neth0".into(), pod: "d/p".into() })?;
         nft("flush ruleset")?;
         let is_denied = |rules: &str| rules.contains("\" . 10.42.3.2") && !rules.contains("10.42.3.2 : accept");
         wait_for_rules("the pod is denied after a flush before the first update", is_denied).await?;
@@ -50,6 +52,8 @@ async fn check_rules_follow_allocations(directory: &Path) -> io::Result<()> {
         let is_allowed =
             |rules: &str| rules.matches("10.42.3.2 : accept").count() == 2 && rules.contains("\" . 10.42.3.2");
         wait_for_rules("an allocated address is allowed", is_allowed).await?;
+        assert!(!nft("list ruleset")?.contains("10.42.9.2"), "an address from an earlier podCIDR is blocked");
+        addresses.release("c0\neth0")?;
         for line in ["flush ruleset", "flush map ip kybern-policy egress", "delete table bridge kybern-policy"] {
             nft(line)?;
             wait_for_rules(line, is_allowed).await?;
@@ -73,7 +77,7 @@ async fn check_rules_follow_allocations(directory: &Path) -> io::Result<()> {
         wait_for_rules("a released address is denied", |rules| !rules.contains("10.42.3.2")).await
     };
     tokio::select! {
-        () = enforce(pod_cidrs(), &store_dir, &mut updates) => Ok(()),
+        () = enforce(pod_cidrs(), &store_dir, &mut updates, watch::channel(NodeSources::default()).1) => Ok(()),
         result = steps => result,
     }
 }

@@ -117,7 +117,7 @@ fn running_status(
     let all_ids = || containers.iter().map(|c| c.id.clone()).collect();
     let flags = ContainerFlags { started: all_ids(), ready: all_ids(), ..ContainerFlags::default() };
     let sandbox =
-        Sandbox { id: uid.to_owned(), ready: true, attempt: 0, ips: vec![address.to_string()], handler: String::new() };
+        Sandbox { id: uid.to_owned(), ready: true, attempt: 0, ips: vec![address.to_string()], ..Sandbox::default() };
     let context = StatusContext {
         pod,
         observed: &ObservedPod { sandbox: Some(sandbox), old_sandboxes: Vec::new(), containers },

@@ -49,6 +49,22 @@
   now: 2026-01-01T00:00:00Z
   expect: [stop sandbox s0, create sandbox 1]
 
+- name: the containers of a sandbox with a stale address are stopped gracefully
+  pod: *one
+  observed:
+    sandbox: {id: s0, ready: true, has_stale_address: true}
+    containers: [{id: a0, name: a, sandbox: s0, state: running}]
+  now: 2026-01-01T00:00:00Z
+  expect: [stop a0 within 30]
+
+- name: a sandbox with a stale address is replaced once its containers have exited
+  pod: *one
+  observed:
+    sandbox: {id: s0, ready: true, has_stale_address: true}
+    containers: [{id: a0, name: a, sandbox: s0, state: exited}]
+  now: 2026-01-01T00:00:00Z
+  expect: [stop sandbox s0, create sandbox 1]
+
 - name: restart counts continue in a new sandbox, and the old one is removed
   pod: *one
   observed:

@@ -152,3 +152,18 @@ fn host_link_names_fit_15_bytes_and_differ_by_interface() {
     assert_ne!(a.host_link_name(), b.host_link_name());
     assert_eq!(a.host_link_name(), cmd_args("0123456789abcdef0123456789abcdef", "y").host_link_name());
 }
+
+#[test]
+fn the_bridge_loses_the_gateways_of_an_earlier_pod_cidr() {
+    let network = TestNetwork::new("bridge", &["node"]);
+    let addresses = netns::run_in_async(&netns::path(&network.namespace("node")), || async {
+        let (links, old) = (Links::open()?, conf(Path::new("/unused")));
+        ensure_bridge(&links, &old).await?;
+        let (pod_cidr, pod_cidr6) = ("10.42.8.0/24".parse().unwrap(), "fd42:0:0:8::/64".parse().ok());
+        ensure_bridge(&links, &NetConf { pod_cidr, pod_cidr6, ..old }).await?;
+        links.addresses(links.get(BRIDGE).await?.index).await
+    });
+    let addresses = addresses.unwrap().into_iter().map(|cidr| cidr.to_string());
+    let addresses: Vec<String> = addresses.filter(|cidr| !cidr.starts_with("fe80:")).collect();
+    assert_eq!(addresses, ["10.42.8.1/24", "fd42:0:0:8::1/64"]);
+}
