@@ -18,6 +18,8 @@ pub const POOL_CLASS: &str = "kybern.io/pool";
 /// A Service condition. `True` means that the Service's addresses come from a pool, and that one node at a time
 /// announces them on the local network.
 pub const ANNOUNCED_CONDITION: &str = "kybern.io/Announced";
+/// The reason of the event on a Service whose addresses another controller keeps overwriting.
+pub const CONFLICT_REASON: &str = "LoadBalancerConflict";
 
 /// An inclusive range of IP addresses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -35,7 +35,7 @@ fn diagnose_cluster(args: &DoctorArgs) -> Result<usize> {
         println!("{FAIL}  {problem}");
     }
     if problems.is_empty() {
-        println!("pass  {:<12} servers, nodes, pods, volumes, webhooks and certificates", "cluster");
+        println!("pass  {:<12} servers, nodes, pods, volumes, load balancers, webhooks and certificates", "cluster");
     }
     if !state.has_quorum {
         return Ok(problems.len());

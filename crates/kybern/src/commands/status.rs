@@ -71,7 +71,7 @@ async fn wait_until_healthy(connection: &HttpConfig, timeout: Duration) -> Resul
 fn watch_changes(connection: &HttpConfig, cancel: &CancellationToken) -> Result<Arc<Notify>> {
     let api = Arc::new(HttpTransport::new(connection.clone())?);
     let change_signal = Arc::new(Notify::new());
-    for plural in ["nodes", "pods", "persistentvolumeclaims"] {
+    for plural in ["nodes", "pods", "persistentvolumeclaims", "services"] {
         let resource = Resource::new("", "v1", plural);
         let informer = Informer::start(api.clone(), resource, Selection::default(), None, cancel.clone());
         let change_signal = change_signal.clone();

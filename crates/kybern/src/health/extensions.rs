@@ -11,7 +11,8 @@ const WEBHOOK_CONFIGURATION_KINDS: [(&str, &str); 2] = [
 ];
 
 pub(super) fn find_problems(state: &ClusterState) -> Vec<Problem> {
-    let mut problems: Vec<Problem> = state.list("apiservices").iter().filter_map(check_api_service).collect();
+    let api_services = state.list("apiservices").iter();
+    let mut problems: Vec<Problem> = api_services.filter_map(|service| check_api_service(service, state)).collect();
     for (plural, kind) in WEBHOOK_CONFIGURATION_KINDS {
         for configuration in state.list(plural) {
             let blocking_service =
@@ -29,12 +30,20 @@ pub(super) fn find_problems(state: &ClusterState) -> Vec<Problem> {
     problems
 }
 
-fn check_api_service(service: &Value) -> Option<Problem> {
+fn check_api_service(service: &Value, state: &ClusterState) -> Option<Problem> {
     let available = condition(service, "Available").filter(|available| available["status"] == "False")?;
+    // metrics-server reads its figures from the kubelet API, which agents do not serve by default.
+    let lacks_kubelet_api =
+        |node: &Value| node["status"]["daemonEndpoints"]["kubeletEndpoint"]["Port"].as_u64().unwrap_or_default() == 0;
+    let remedy = if service["spec"]["group"] == "metrics.k8s.io" && state.list("nodes").iter().any(lacks_kubelet_api) {
+        "metrics-server needs the kubelet API: start every agent with --kubelet-port 10250, or uninstall metrics-server to use the built-in metrics API"
+    } else {
+        "start the pods of its Service, or delete it if its program is gone"
+    };
     Some(Problem::new(
         format!("APIService {}", text(&service["metadata"]["name"])),
         format!("is not available: {}", truncate_message(text(&available["message"]))),
-        "start the pods of its Service, or delete it if its program is gone",
+        remedy,
     ))
 }
 
@@ -43,13 +52,7 @@ fn check_api_service(service: &Value) -> Option<Problem> {
 fn unready_service(webhook: &Value, state: &ClusterState) -> Option<String> {
     let service = Some(&webhook["clientConfig"]["service"]).filter(|service| !service.is_null())?;
     let (namespace, name) = (text(&service["namespace"]), text(&service["name"]));
-    let belongs_to_service = |slice: &&Value| {
-        slice["metadata"]["namespace"] == namespace && slice["metadata"]["labels"]["kubernetes.io/service-name"] == name
-    };
-    let mut endpoints =
-        state.list("endpointslices").iter().filter(belongs_to_service).flat_map(|slice| items(&slice["endpoints"]));
-    let is_ready = |endpoint: &Value| endpoint["conditions"]["ready"] != false;
-    let is_blocking = webhook["failurePolicy"] == "Fail" && !endpoints.any(is_ready);
+    let is_blocking = webhook["failurePolicy"] == "Fail" && !state.has_ready_endpoint(namespace, name);
     is_blocking.then(|| format!("{namespace}/{name}"))
 }
 
@@ -89,5 +92,18 @@ mod tests {
         };
         assert_eq!(explain("True"), "");
         assert!(explain("False").starts_with("APIService v1.x is not available: no endpoints; start the pods"));
+    }
+
+    #[test]
+    fn the_remedy_for_metrics_server_names_the_kubelet_port() {
+        let explain = |port: u16| {
+            let conditions = json!([{"type": "Available", "status": "False"}]);
+            let service = json!({"spec": {"group": "metrics.k8s.io"}, "status": {"conditions": conditions}});
+            let node = json!({"status": {"daemonEndpoints": {"kubeletEndpoint": {"Port": port}}}});
+            let objects = [("apiservices", vec![service]), ("nodes", vec![node])].into();
+            single_problem_text(&find_problems(&ClusterState { objects, ..ClusterState::default() }))
+        };
+        assert!(explain(0).contains("--kubelet-port 10250"), "{}", explain(0));
+        assert!(explain(10250).contains("start the pods of its Service"), "{}", explain(10250));
     }
 }

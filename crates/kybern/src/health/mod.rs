@@ -3,6 +3,7 @@
 
 mod certificates;
 mod extensions;
+mod load_balancers;
 mod manifests;
 mod nodes;
 mod pods;
@@ -48,7 +49,7 @@ impl std::fmt::Display for Problem {
 
 /// Returns all problems, in the order in which they should be solved.
 pub fn find_problems(state: &ClusterState) -> Vec<Problem> {
-    let finders: [fn(&ClusterState) -> Vec<Problem>; 7] = [
+    let finders: [fn(&ClusterState) -> Vec<Problem>; 8] = [
         servers::find_problems,
         nodes::find_problems,
         extensions::find_problems,
@@ -56,6 +57,7 @@ pub fn find_problems(state: &ClusterState) -> Vec<Problem> {
         manifests::find_problems,
         volumes::find_problems,
         pods::find_problems,
+        load_balancers::find_problems,
     ];
     finders.iter().flat_map(|find| find(state)).collect()
 }

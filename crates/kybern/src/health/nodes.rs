@@ -1,8 +1,11 @@
 //! Finds problems with nodes.
 
 use super::servers::MAX_CLOCK_OFFSET_MS;
-use super::{ClusterState, Problem, condition, text, time, truncate_message};
+use super::{ClusterState, Problem, condition, items, qualified_name, text, time, truncate_message};
+use ipnet::IpNet;
 use kybern_json::Value;
+use std::collections::BTreeMap;
+use std::net::IpAddr;
 
 /// Namespace of the nodes' Leases, which they renew every ten seconds.
 const LEASE_NAMESPACE: &str = "kube-node-lease";
@@ -28,7 +31,41 @@ pub fn is_ready(node: &Value) -> bool {
 }
 
 pub(super) fn find_problems(state: &ClusterState) -> Vec<Problem> {
-    state.list("nodes").iter().flat_map(|node| check_node(node, state)).collect()
+    let nodes = state.list("nodes").iter();
+    nodes.flat_map(|node| check_node(node, state)).chain(find_stale_pod_addresses(state)).collect()
+}
+
+/// Reports each ready node that runs pods with addresses outside its pod ranges. A node gets other ranges if it is
+/// deleted and registers again.
+fn find_stale_pod_addresses(state: &ClusterState) -> Vec<Problem> {
+    let ranges = |node: &Value| -> Vec<IpNet> {
+        items(&node["spec"]["podCIDRs"]).iter().filter_map(|range| text(range).parse().ok()).collect()
+    };
+    let ready_nodes = state.list("nodes").iter().filter(|node| is_ready(node));
+    let ranges: BTreeMap<&str, _> = ready_nodes.map(|node| (text(&node["metadata"]["name"]), ranges(node))).collect();
+    let mut stale_pods = BTreeMap::<&str, Vec<&Value>>::new();
+    for pod in state.list("pods") {
+        let node = text(&pod["spec"]["nodeName"]);
+        let (Some(ranges), Ok(address)) = (ranges.get(node), text(&pod["status"]["podIP"]).parse::<IpAddr>()) else {
+            continue;
+        };
+        let uses_pod_network = pod["status"]["phase"] == "Running" && pod["spec"]["hostNetwork"] != true;
+        if uses_pod_network && !ranges.is_empty() && !ranges.iter().any(|range| range.contains(&address)) {
+            stale_pods.entry(node).or_default().push(pod);
+        }
+    }
+    let describe = |(node, pods): (&str, Vec<&Value>)| {
+        let (example, address) = (qualified_name(pods[0]), text(&pods[0]["status"]["podIP"]));
+        let (range, count) = (ranges[node][0], pods.len());
+        Problem::new(
+            format!("node {node}"),
+            format!(
+                "has the pod range {range}, so {count} of its pods cannot be reached, such as {example} at {address}"
+            ),
+            "the agent restarts them with new addresses; if it does not, delete them",
+        )
+    };
+    stale_pods.into_iter().map(describe).collect()
 }
 
 fn check_node(node: &Value, state: &ClusterState) -> Vec<Problem> {
@@ -108,5 +145,23 @@ mod tests {
                 "{problem}, not {expected}"
             );
         }
+    }
+
+    #[test]
+    fn pods_with_addresses_outside_the_range_of_their_node_are_reported() {
+        let explain = |address: &str, host_network: bool, phase: &str| {
+            let mut state = state(&[("Ready", "True")], "2026-01-01T00:00:00Z");
+            state.objects.get_mut("nodes").unwrap()[0]["spec"] = json!({"podCIDRs": ["10.42.1.0/24"]});
+            let pod = json!({"metadata": {"namespace": "shop", "name": "web"},
+                "spec": {"nodeName": "n", "hostNetwork": host_network}, "status": {"phase": phase, "podIP": address}});
+            state.objects.insert("pods", vec![pod]);
+            single_problem_text(&find_problems(&state))
+        };
+        let expected = "node n has the pod range 10.42.1.0/24, so 1 of its pods cannot be reached, such as shop/web at \
+            10.42.0.5; the agent restarts them with new addresses; if it does not, delete them";
+        assert_eq!(explain("10.42.0.5", false, "Running"), expected);
+        assert_eq!(explain("10.42.1.5", false, "Running"), "");
+        assert_eq!(explain("192.0.2.1", true, "Running"), "");
+        assert_eq!(explain("10.42.0.5", false, "Succeeded"), "");
     }
 }

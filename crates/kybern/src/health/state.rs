@@ -16,10 +16,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// The resources that are read, each as group, version, plural and field selector.
-const RESOURCES: [(&str, &str, &str, &str); 11] = [
+const RESOURCES: [(&str, &str, &str, &str); 12] = [
     ("", "v1", "nodes", ""),
     ("", "v1", "pods", ""),
     ("", "v1", "persistentvolumeclaims", ""),
+    ("", "v1", "services", ""),
     ("", "v1", "events", "type=Warning"),
     ("", "v1", "secrets", "type=kubernetes.io/tls"),
     ("admissionregistration.k8s.io", "v1", "mutatingwebhookconfigurations", ""),
@@ -124,6 +125,16 @@ impl ClusterState {
     /// Returns the loaded objects of one resource, such as `pods`.
     pub fn list(&self, plural: &str) -> &[Value] {
         self.objects.get(plural).map(Vec::as_slice).unwrap_or_default()
+    }
+
+    /// Returns true if a Service has a ready endpoint.
+    pub(super) fn has_ready_endpoint(&self, namespace: &str, service: &str) -> bool {
+        let belongs_to_service = |slice: &&Value| {
+            let metadata = &slice["metadata"];
+            metadata["namespace"] == namespace && metadata["labels"]["kubernetes.io/service-name"] == service
+        };
+        let slices = self.list("endpointslices").iter().filter(belongs_to_service);
+        slices.flat_map(|slice| items(&slice["endpoints"])).any(|endpoint| endpoint["conditions"]["ready"] != false)
     }
 
     /// Returns the message of the latest Warning event about an object.
