@@ -17,7 +17,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
-use tokio::sync::{Notify, watch};
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 /// Timeout for a leader to be elected. A request waits only if it has definitely not been sent to any leader.
@@ -62,10 +62,6 @@ pub(crate) struct MemberContext {
     /// The ID of the only voter in the applied membership, or 0 if there is not exactly one.
     pub(crate) only_voter: Arc<AtomicU64>,
     pub(crate) leadership: watch::Sender<Leadership>,
-    /// Notified when this member sends its periodic heartbeats as the leader.
-    pub(crate) heartbeat_sent: Notify,
-    /// Notified when a leadership transfer has cancelled the leader's lease on this member.
-    pub(crate) lease_cancelled: Notify,
     pub(crate) metrics: Metrics,
     pub(crate) disk_space: Arc<DiskSpace>,
     pub(crate) reports: Arc<Reports>,

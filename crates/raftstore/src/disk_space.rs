@@ -12,7 +12,6 @@
 use crate::context::MemberContext;
 use crate::leadership::{LIVENESS_TIMEOUT, transfer_leadership};
 use crate::metrics::Metrics;
-use crate::timer::aligned_sleep;
 use crate::types::MemberId;
 use crate::witness;
 use nix::sys::statvfs::statvfs;
@@ -260,7 +259,7 @@ pub(crate) async fn monitor_disks(context: Arc<MemberContext>) {
         let stands_for_election = !context.avoids_elections() || must_stand_for_election(&context).await;
         context.raft.runtime_config().elect(stands_for_election);
         tokio::select! {
-            () = aligned_sleep(&context, CHECK_INTERVAL) => {}
+            () = tokio::time::sleep(CHECK_INTERVAL) => {}
             () = context.disk_space.report_changed.notified() => {}
             changed = leadership.changed() => if changed.is_err() { return },
         }

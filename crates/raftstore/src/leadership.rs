@@ -73,8 +73,6 @@ pub(crate) async fn watch_leadership(context: Arc<MemberContext>, members_sender
             changed = server_metrics.changed() => if changed.is_err() { break },
             changed = data_metrics.changed(), if is_unconfirmed_leader => if changed.is_err() { break },
             () = lease_expired => {}
-            // The process is awake for a heartbeat anyway. Moving the expiry now saves a wake-up for the timer.
-            () = context.heartbeat_sent.notified() => {}
         }
     }
     context.leadership.send_replace(Leadership::default());

@@ -57,7 +57,6 @@ mod state_machine;
 #[cfg(test)]
 mod storage_suite;
 pub mod store;
-mod timer;
 pub mod tls_listener;
 mod types;
 mod watch_hub;

@@ -41,7 +41,6 @@ use crate::reports::{self, MemberReports, Reports};
 use crate::state_machine::applier::Applier;
 use crate::state_machine::load::load;
 use crate::store::{Error, Leadership, Store, View, Watch};
-use crate::timer;
 use crate::types::{FIRST_MEMBER, Member, MemberId, MemberInfo, Raft};
 use crate::witness;
 use bytes::Bytes;
@@ -57,7 +56,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::net::TcpListener;
-use tokio::sync::{Notify, watch};
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tonic::transport::server::Connected;
@@ -146,8 +145,6 @@ impl RaftStore {
         tasks.spawn(supervised_peer_server(&context, accept(), stop.clone()));
         tasks.spawn(abort_on_panic("proposals", propose::run(context.clone(), proposal_receiver)));
         tasks.spawn(barrier::run(context.clone(), barrier_receiver));
-        let timing = config.timing;
-        tasks.spawn(supervised_task("raft-timer", &context, move |context| timer::run(context, timing)));
         tasks.spawn(supervised_task("leadership", &context, move |context| {
             leadership::watch_leadership(context, members_sender.clone())
         }));
@@ -367,12 +364,6 @@ impl RaftStore {
         StoreSnapshot::new(&self.context.replica.state())
     }
 
-    /// Sleeps for `duration`. On a leader with followers, the sleep lasts 75 % to 125 % of that and ends at a heartbeat
-    /// if possible, so that periodic work needs no wake-up of its own.
-    pub async fn aligned_sleep(&self, duration: Duration) {
-        timer::aligned_sleep(&self.context, duration).await;
-    }
-
     /// Stops the member: transfers leadership, fails all pending requests and closes the database.
     pub fn shutdown(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
@@ -586,8 +577,6 @@ async fn start_raft(
         appended_index,
         only_voter,
         leadership: watch::Sender::new(Leadership::default()),
-        heartbeat_sent: Notify::new(),
-        lease_cancelled: Notify::new(),
         metrics,
         disk_space,
         reports,

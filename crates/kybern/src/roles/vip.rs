@@ -40,7 +40,7 @@ async fn announce_for_term(vip: IpAddr, node_ip: IpAddr, store: &RaftStore) -> i
         tokio::select! {
             biased;
             () = &mut leadership_lost => return virtual_ips.set_addresses(&BTreeSet::new()).await,
-            () = store.aligned_sleep(virtual_ips.refresh_delay()) => {}
+            () = tokio::time::sleep(virtual_ips.refresh_delay()) => {}
         }
     }
 }

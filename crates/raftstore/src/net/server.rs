@@ -40,10 +40,6 @@ use tonic::{Request, Response, Status, Streaming};
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(30);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// How long the target of a leadership transfer waits for the leader's last entries. It must be less than the minimum
-/// election timeout, after which the leader stops waiting for the response.
-const TRANSFER_WAIT: Duration = Duration::from_millis(400);
-
 type Reply<T> = Result<Response<T>, Status>;
 
 /// Serves the other members until cancelled.
@@ -146,8 +142,9 @@ impl Service {
     /// have no leader for a while.
     async fn wait_for_log(&self, last: Option<&LogId>) {
         let is_caught_up = |metrics: &RaftMetrics<TypeConfig>| metrics.last_log_index >= last.map(|id| id.index);
-        let wait_result =
-            self.context.raft.wait(Some(TRANSFER_WAIT)).metrics(is_caught_up, "the leader's last entry").await;
+        // The leader stops waiting for the response after the minimum election delay.
+        let timeout = self.context.timing.min_election_delay() * 4 / 5;
+        let wait_result = self.context.raft.wait(Some(timeout)).metrics(is_caught_up, "the leader's last entry").await;
         if let Err(error) = wait_result {
             tracing::debug!(%error, "the leader's last entries did not arrive in time");
         }
@@ -252,7 +249,6 @@ impl Peer for Service {
         }
         let transfer = TransferLeaderRequest::new(vote_from_wire(request.vote)?, request.to, last_log);
         let result = self.context.raft.handle_transfer_leader(transfer).await.map_err(unavailable_status)?;
-        self.context.lease_cancelled.notify_one();
         let refusal_reason = result.err().map(|error| error.to_string()).unwrap_or_default();
         Ok(Response::new(wire::TransferResponse { refusal_reason }))
     }
