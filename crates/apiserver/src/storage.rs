@@ -77,6 +77,7 @@ impl Storage {
     /// Fills the caches, and starts the tasks that follow the store.
     pub(crate) fn start(&self, tasks: &Tasks) {
         let (caches, store, stop) = (self.caches.clone(), self.store.clone(), tasks.stop.clone());
+        let mut loading = Some(store.begin_loading());
         // Fill the caches before anything is served: a reader that accepts any revision must not find them empty.
         let loaded_revision = caches.load(store.as_ref());
         let (recovery_state, quorum_monitor) = (self.recovery.clone(), self.quorum.clone());
@@ -84,8 +85,10 @@ impl Storage {
         tasks.spawn_until_stop(restart_on_panic("quorum-monitor", move || {
             let recover = recovery::run(recovery_state.clone(), monitored_store.clone(), monitored_caches.clone());
             let monitor_quorum = quorum::monitor(quorum_monitor.clone(), monitored_store.clone());
+            let loading = loading.take();
             async move {
                 recover.await;
+                drop(loading);
                 monitor_quorum.await;
             }
         }));

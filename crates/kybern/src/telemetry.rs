@@ -27,6 +27,12 @@ pub struct Guard {
 pub struct LogLevel(reload::Handle<EnvFilter, Registry>);
 
 impl LogLevel {
+    /// Returns a handle that belongs to no logger.
+    #[cfg(test)]
+    pub fn detached() -> Self {
+        Self(reload::Layer::new(EnvFilter::default()).1)
+    }
+
     /// Turns debug logs on or off, unless `KYBERN_LOG` sets the filter.
     pub fn set_debug(&self, is_debug: bool) {
         // This should not fail: the filter was valid at startup, and the logger lives as long as the process.

@@ -49,16 +49,21 @@ pub(crate) fn read_barrier() -> (ReadBarrier, mpsc::UnboundedReceiver<ResultSend
 impl ReadBarrier {
     /// Waits until this member has applied everything committed before the call. Returns the revision at that point.
     pub(crate) async fn wait(&self, context: &MemberContext) -> Result<Revision, Error> {
-        if is_up_to_date_only_voter(context) {
+        let revision = if is_up_to_date_only_voter(context) {
             // Lets other tasks run if a caller reads in a loop.
             tokio::task::coop::consume_budget().await;
             context.data_health.check()?;
             context.metrics.record_read_barrier();
-            return Ok(announce_revision(context));
-        }
-        let (sender, receiver) = oneshot::channel();
-        self.0.send(sender).map_err(|_| Error::Stopped)?;
-        receiver.await.unwrap_or(Err(Error::Stopped))
+            context.replica.state().revision
+        } else {
+            let (sender, receiver) = oneshot::channel();
+            self.0.send(sender).map_err(|_| Error::Stopped)?;
+            receiver.await.unwrap_or(Err(Error::Stopped))?
+        };
+        // The caller is about to rely on idle watchers reporting this revision. Waking them takes the lock of the
+        // watches, so it is done here and not in the round, which runs on Raft's thread.
+        context.replica.notify_progress();
+        Ok(revision)
     }
 }
 
@@ -71,12 +76,6 @@ fn is_up_to_date_only_voter(context: &MemberContext) -> bool {
     context.only_voter.load(Ordering::SeqCst) == context.id
         && context.appended_index.load(Ordering::SeqCst) == applied_index
         && context.is_serving_leader()
-}
-
-/// Returns the applied revision, and makes idle watchers report it because the caller is about to rely on it.
-fn announce_revision(context: &MemberContext) -> Revision {
-    context.replica.notify_progress();
-    context.replica.state().revision
 }
 
 /// Runs one round at a time until every [`ReadBarrier`] is dropped or the member stops. A panic fails only the current
@@ -113,7 +112,7 @@ async fn run_round(context: &MemberContext, stream: &mut LeaderStream) -> Result
         Ok(Err(_)) => return Err(Error::Stopped),
         Err(_) => return Err(Error::NoLeader("this member is too far behind".into())),
     }
-    Ok(announce_revision(context))
+    Ok(context.replica.state().revision)
 }
 
 /// Asks the leader for the read index: the log index that this member must have applied before it serves the read.

@@ -163,6 +163,9 @@ pub enum StartError {
         /// The cause.
         source: std::io::Error,
     },
+    /// The system refuses a thread or a file descriptor.
+    #[error("cannot start the store's thread: {0}")]
+    Thread(std::io::Error),
     /// A configuration value is invalid.
     #[error("invalid configuration: {0}")]
     InvalidConfig(String),
@@ -199,9 +202,35 @@ impl Config {
             // A member whose disk was restored from an old image lacks entries that it has already acknowledged. This
             // lets the leader resend them. Otherwise replication to that member would fail until the next election.
             allow_log_reversion: Some(true),
+            // Raft answers no heartbeats while the queue of its state machine is full, which takes one command per
+            // commit. The queue's memory is allocated as needed.
+            state_machine_channel_size: Some(1 << 20),
             backoff: "50ms 100ms 200ms ..500ms".to_owned(),
             ..openraft::Config::default()
         };
         raft.validate().map_err(|error| error.to_string())
+    }
+}
+
+#[cfg(test)]
+impl Config {
+    /// Returns the configuration of a single-member cluster, which needs no TLS.
+    pub(crate) fn for_single_member(dir: &std::path::Path) -> Self {
+        let (tls_server, tls_client) = crate::simulation::no_tls();
+        Self {
+            data_dir: dir.to_owned(),
+            cluster: Some("alone".to_owned()),
+            id: Some(crate::types::FIRST_MEMBER),
+            listen: "127.0.0.1:0".to_owned(),
+            advertise: Member { peer: "127.0.0.1:1".to_owned(), ..Member::default() },
+            tls_server,
+            tls_client,
+            timing: ElectionTiming::default(),
+            retention: Retention::default(),
+            log: LogLimits::default(),
+            reserve: DiskReserve::default(),
+            disk_probe: Arc::new(crate::disk_usage),
+            lease_prefixes: Vec::new(),
+        }
     }
 }

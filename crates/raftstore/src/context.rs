@@ -9,7 +9,7 @@ use crate::pending::PendingProposals;
 use crate::propose::ProposalQueue;
 use crate::replica::Replica;
 use crate::reports::Reports;
-use crate::store::{Error, Leadership};
+use crate::store::{Error, Leadership, LoadingGuard};
 use crate::types::{Member, MemberId, Raft};
 use crate::witness_messages::MessageHandler;
 use bytes::Bytes;
@@ -17,6 +17,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
+use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -62,6 +63,10 @@ pub(crate) struct MemberContext {
     /// The ID of the only voter in the applied membership, or 0 if there is not exactly one.
     pub(crate) only_voter: Arc<AtomicU64>,
     pub(crate) leadership: watch::Sender<Leadership>,
+    /// Each [`LoadingGuard`] holds a reference to this.
+    pub(crate) loading_guards: Arc<()>,
+    /// The runtime from which this member was started. The application's code runs there, never on Raft's thread.
+    pub(crate) caller_runtime: Handle,
     pub(crate) metrics: Metrics,
     pub(crate) disk_space: Arc<DiskSpace>,
     pub(crate) reports: Arc<Reports>,
@@ -96,6 +101,21 @@ impl MemberContext {
     /// Returns true if this member should become the leader only when no other member can.
     pub(crate) fn avoids_elections(&self) -> bool {
         self.is_witness || self.disk_space.is_full() || self.data_health.is_damaged()
+    }
+
+    /// Marks this member as loading while the guard exists.
+    pub(crate) fn begin_loading(&self) -> LoadingGuard {
+        LoadingGuard { _guards: self.loading_guards.clone() }
+    }
+
+    /// Returns true while a [`LoadingGuard`] exists.
+    pub(crate) fn is_loading(&self) -> bool {
+        Arc::strong_count(&self.loading_guards) > 1
+    }
+
+    /// Returns true if this member has no reason to leave leadership to another.
+    pub(crate) fn is_ready_to_lead(&self) -> bool {
+        !self.avoids_elections() && !self.is_loading()
     }
 
     /// Returns the IDs of the voters.

@@ -16,7 +16,6 @@
 //! continue without those entries although other members have already applied them. Raft simply assumes that applied
 //! entries match the leader's log, so each member verifies this once for every new leader.
 
-use crate::blocking::run_blocking;
 use crate::column_families::{Family, meta};
 use crate::context::MemberContext;
 use crate::disk::{Database, RowChange};
@@ -25,6 +24,7 @@ use crate::metrics::Metrics;
 use crate::model::Revision;
 use crate::net::peers::ChannelKind;
 use crate::reports;
+use crate::runtime::run_blocking;
 use crate::store::Error;
 use crate::types::{LogId, MemberId, MemberInfo, TypeConfig};
 use bytes::Bytes;
@@ -338,9 +338,10 @@ fn compare_log(
 
 /// Returns the checksum of this member's state at a revision.
 pub(crate) async fn checksum_at(context: &MemberContext, revision: Revision) -> Result<u32, Error> {
-    context.replica.wait_for(revision, APPLY_TIMEOUT).await?;
-    let state = context.replica.state_at(revision)?;
-    run_blocking(move || state.checksum()).await.map_err(|_| Error::Stopped)
+    context.replica.wait_until_applied(revision, APPLY_TIMEOUT).await?;
+    let replica = context.replica.clone();
+    let checksum = run_blocking(move || replica.state_at(revision).map(|state| state.checksum()));
+    checksum.await.map_err(|_| Error::Stopped)?
 }
 
 /// Requests the checksum of a member's state. If `majority_checksum` is given and the member's checksum differs from

@@ -10,6 +10,7 @@
 use crate::applied_rows::AppliedRows;
 use crate::column_families::{Family, append_entry_row, entry_size};
 use crate::metrics::Metrics;
+use crate::runtime::raise_thread_priority;
 use crate::types::Entry;
 use bytes::Bytes;
 use kybern_supervise::{abort, abort_after_panic};
@@ -127,6 +128,7 @@ impl Database {
         };
         let (mut database, mut writer) = Self::with_queue(db, metrics, send);
         let write_all = move || {
+            raise_thread_priority();
             while let Ok(first) = job_receiver.recv() {
                 let write = AssertUnwindSafe(|| writer.write(first, || job_receiver.try_recv().ok()));
                 if let Err(panic) = std::panic::catch_unwind(write) {

@@ -6,16 +6,15 @@
 //! reports the state of its disk in each response to the leader, and receives the state of the other disks from the
 //! leader.
 //!
-//! A member with a full disk gives up leadership, and stands for election only if no other member does. The same is
-//! true of a member with damaged data, and of a witness (a member that votes but stores no objects).
+//! A member with a full disk or damaged data gives up leadership, and avoids elections (see the `elections` module).
 
 use crate::context::MemberContext;
 use crate::leadership::{LIVENESS_TIMEOUT, transfer_leadership};
 use crate::metrics::Metrics;
+use crate::runtime::run_blocking;
 use crate::types::MemberId;
 use crate::witness;
 use nix::sys::statvfs::statvfs;
-use openraft::Instant as _;
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
@@ -27,10 +26,6 @@ use tokio::time::Instant;
 
 /// Interval between measurements of the disk.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-
-/// For how many election timeouts a member with a full disk waits without a leader before it stands for election. This
-/// is twice as long as the other members need to elect a leader among themselves.
-const FORCED_ELECTION_TIMEOUTS: u32 = 4;
 
 /// Disk space that is kept free of new data. It is given in bytes and as a percentage; the smaller amount applies.
 #[derive(Debug, Clone, Copy)]
@@ -245,7 +240,10 @@ pub(crate) async fn monitor_disks(context: Arc<MemberContext>) {
     let mut leadership = context.leadership.subscribe();
     let mut leader_since: Option<(u64, Instant)> = None;
     loop {
-        context.disk_space.measure();
+        let disk_space = context.disk_space.clone();
+        if let Err(error) = run_blocking(move || disk_space.measure()).await {
+            tracing::warn!(%error, "cannot measure the free space of the store's disk");
+        }
         let current = *leadership.borrow_and_update();
         leader_since = match leader_since {
             _ if !current.leading => None,
@@ -256,8 +254,6 @@ pub(crate) async fn monitor_disks(context: Arc<MemberContext>) {
             Some((_, since)) => decide_as_leader(&context, since.elapsed()).await,
             None => context.disk_space.refresh_health(),
         }
-        let stands_for_election = !context.avoids_elections() || must_stand_for_election(&context).await;
-        context.raft.runtime_config().elect(stands_for_election);
         tokio::select! {
             () = tokio::time::sleep(CHECK_INTERVAL) => {}
             () = context.disk_space.report_changed.notified() => {}
@@ -288,18 +284,6 @@ async fn decide_as_leader(context: &MemberContext, time_as_leader: Duration) {
     } else if own_state == DiskState::Full {
         transfer_leadership(context, |id| disk_space.is_known_free(id)).await;
     }
-}
-
-/// Returns true if this member must stand for election although it normally avoids elections: it is the only voter, or
-/// there has been no leader for a while.
-async fn must_stand_for_election(context: &MemberContext) -> bool {
-    let is_only_voter = context.voters() == [context.id];
-    let last_vote_update = context.raft.with_raft_state(|state| state.vote_last_modified()).await;
-    is_only_voter
-        || last_vote_update
-            .ok()
-            .flatten()
-            .is_none_or(|at| at.elapsed() >= FORCED_ELECTION_TIMEOUTS * context.timing.election_timeout)
 }
 
 #[cfg(test)]

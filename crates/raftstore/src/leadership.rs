@@ -17,6 +17,9 @@ use tokio::time::Instant;
 /// A member that has acknowledged nothing for this long counts as dead.
 pub(crate) const LIVENESS_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// A member that lacks at most this many entries is expected to catch up during a leadership transfer.
+const MAX_TRANSFER_LAG: u64 = 10;
+
 /// Resets the leadership if its task panics. Otherwise a deposed leader would still count as the leader until the task
 /// is restarted.
 struct ResetOnPanic<'a>(&'a watch::Sender<Leadership>);
@@ -104,7 +107,8 @@ pub(crate) fn is_alive(metrics: &RaftMetrics<TypeConfig>, id: MemberId) -> bool 
 }
 
 /// Transfers leadership to the most up-to-date live voter that is not a witness and for which `is_eligible` returns
-/// true, so that the others need not wait for an election timeout. Waits a limited time for the transfer.
+/// true, so that the others need not wait for an election timeout. A member that is not loading its data
+/// is preferred. Waits a limited time for the transfer.
 pub(crate) async fn transfer_leadership(context: &MemberContext, is_eligible: impl Fn(MemberId) -> bool) {
     if !context.leadership.borrow().leading {
         return;
@@ -114,9 +118,12 @@ pub(crate) async fn transfer_leadership(context: &MemberContext, is_eligible: im
     let is_server = |id: &MemberId| config.get_node(id).is_some_and(|member| !member.is_witness());
     let is_other_live_member = |id: &MemberId| *id != context.id && is_alive(&metrics, *id);
     let candidates = config.voter_ids().filter(|id| is_other_live_member(id) && is_server(id) && is_eligible(*id));
-    let matched_log_id =
-        |id: &MemberId| metrics.replication.as_ref().and_then(|replication| replication.get(id).copied().flatten());
-    let Some(successor) = candidates.max_by_key(|id| matched_log_id(id).map(|log| log.index)) else { return };
+    let rank = |id: &MemberId| {
+        let matched = metrics.replication.as_ref().and_then(|replication| replication.get(id).copied().flatten());
+        let is_caught_up = matched.map(|log| log.index + MAX_TRANSFER_LAG) >= metrics.last_log_index;
+        (is_caught_up && !context.reports.is_loading(*id), matched.map(|log| log.index))
+    };
+    let Some(successor) = candidates.max_by_key(rank) else { return };
     if context.raft.trigger().transfer_leader(successor).await.is_ok() {
         let mut changes = context.leadership.subscribe();
         let stepped_down = changes.wait_for(|current| !current.leading);

@@ -13,12 +13,12 @@
 //! - `state_machine` is deterministic: it depends on no clock, randomness or hash map order.
 //! - A watch delivers every event under its prefix exactly once and in order, or ends with an error.
 //! - A transaction whose outcome is unknown is never proposed again.
+//! - Heartbeats and elections do not depend on the caller's threads (see `runtime`).
 
 mod applied_rows;
 pub mod backup;
 mod barrier;
 mod batch;
-mod blocking;
 mod column_families;
 mod commit_delay;
 mod config;
@@ -27,6 +27,7 @@ mod data_dir;
 mod data_health;
 mod disk;
 mod disk_space;
+mod elections;
 mod expire;
 mod forward;
 #[cfg(test)]
@@ -51,6 +52,7 @@ mod renewals;
 mod replay_window;
 mod replica;
 mod reports;
+mod runtime;
 #[cfg(test)]
 mod simulation;
 mod state_machine;

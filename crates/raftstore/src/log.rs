@@ -5,6 +5,7 @@ use crate::column_families::{CorruptRow, Family, decode, decode_entry, encode, e
 use crate::config::LogLimits;
 use crate::disk::{Database, RowChange};
 use crate::known_bugs::{KnownBug, is_on};
+use crate::runtime::run_blocking;
 use crate::types::{Entry, LogId, TypeConfig, Vote};
 use bytes::Bytes;
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
@@ -97,34 +98,40 @@ impl Log {
     }
 
     /// Reads a range of entries, up to about `max_bytes`.
-    fn read(&self, range: (u64, u64), max_bytes: usize) -> io::Result<Vec<Entry>> {
-        let (mut start, end) = range;
-        // Entries leave the cache only after they are written, so any entry missing from `cached` is on disk.
-        let cached: Vec<Entry> = {
-            let state = self.state.lock();
-            // Purged entries may remain on disk for a moment.
-            start = start.max(state.purged.map_or(0, |id| id.index + 1));
-            let skip = state.cache.partition_point(|entry| entry.log_id.index < start);
-            let mut budget = max_bytes;
-            let is_within_limits = |entry: &&Entry| {
-                let fits = budget > 0;
-                budget = budget.saturating_sub(entry_size(entry));
-                fits && entry.log_id.index < end
-            };
-            state.cache.range(skip..).take_while(is_within_limits).cloned().collect()
-        };
-        let first_cached = match cached.first() {
-            Some(entry) => entry.log_id.index,
-            None => end,
-        };
-        if first_cached <= start {
+    async fn read(&self, range: (u64, u64), max_bytes: usize) -> io::Result<Vec<Entry>> {
+        if let (None, cached) = self.read_cache(range, max_bytes) {
             return Ok(cached);
         }
-        let (mut entries, is_complete) = self.read_disk((start, first_cached), max_bytes)?;
+        let log = self.clone();
+        run_blocking(move || log.read_blocking(range, max_bytes)).await?
+    }
+
+    fn read_blocking(&self, range: (u64, u64), max_bytes: usize) -> io::Result<Vec<Entry>> {
+        let (missing_range, cached) = self.read_cache(range, max_bytes);
+        let Some(missing_range) = missing_range else { return Ok(cached) };
+        let (mut entries, is_complete) = self.read_disk(missing_range, max_bytes)?;
         if is_complete {
             entries.extend(cached);
         }
         Ok(entries)
+    }
+
+    /// Returns the part of a range that precedes the cache, and the cached entries after it. Entries leave the cache only
+    /// after they are written, so that part is on disk.
+    fn read_cache(&self, (start, end): (u64, u64), max_bytes: usize) -> (Option<(u64, u64)>, Vec<Entry>) {
+        let state = self.state.lock();
+        // Purged entries may remain on disk for a moment.
+        let start = start.max(state.purged.map_or(0, |id| id.index + 1));
+        let skip = state.cache.partition_point(|entry| entry.log_id.index < start);
+        let mut budget = max_bytes;
+        let is_within_limits = |entry: &&Entry| {
+            let fits = budget > 0;
+            budget = budget.saturating_sub(entry_size(entry));
+            fits && entry.log_id.index < end
+        };
+        let cached: Vec<Entry> = state.cache.range(skip..).take_while(is_within_limits).cloned().collect();
+        let first_cached = cached.first().map_or(end, |entry| entry.log_id.index);
+        ((start < first_cached).then_some((start, first_cached)), cached)
     }
 
     /// Reads entries from disk. The second value is false if `max_bytes` cut the result short.
@@ -213,7 +220,7 @@ impl RaftLogReader<TypeConfig> for Log {
     where
         R: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
-        self.read(to_half_open_range(&range), usize::MAX)
+        self.read(to_half_open_range(&range), usize::MAX).await
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
@@ -221,7 +228,7 @@ impl RaftLogReader<TypeConfig> for Log {
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
-        self.read((start, end), MAX_READ_BYTES)
+        self.read((start, end), MAX_READ_BYTES).await
     }
 }
 

@@ -375,7 +375,7 @@ pub(crate) async fn join(
 }
 
 /// Asks the leader to remove member `id`. The leader is found through the members at `addresses`.
-pub(crate) async fn request_removal(peers: &Peers, id: MemberId, addresses: &[String]) -> Result<(), Error> {
+pub(crate) async fn request_removal(peers: &Arc<Peers>, id: MemberId, addresses: &[String]) -> Result<(), Error> {
     let send = |address: String| async move {
         let mut client = peers.client(&address, ChannelKind::Bulk, None).await.map_err(|e| e.to_string())?;
         let response = client.remove(wire::RemoveRequest { id }).await.map_err(|status| status.message().to_owned())?;
@@ -429,41 +429,17 @@ where
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::{Config, ElectionTiming, LogLimits};
-    use crate::disk_space::{DiskReserve, disk_usage};
+    use crate::config::Config;
     use crate::node::RaftStore;
-    use crate::replay_window::Retention;
-    use crate::simulation::no_tls;
     use crate::types::log_id;
     use openraft::EntryPayload;
     use prometheus_client::registry::Registry;
-    use std::path::Path;
     use tempfile::TempDir;
-
-    /// Returns the configuration of a single-member cluster, which needs no TLS.
-    fn config(dir: &Path) -> Config {
-        let (tls_server, tls_client) = no_tls();
-        Config {
-            data_dir: dir.to_owned(),
-            cluster: Some("alone".to_owned()),
-            id: Some(FIRST_MEMBER),
-            listen: "127.0.0.1:0".to_owned(),
-            advertise: Member { peer: "127.0.0.1:1".to_owned(), ..Member::default() },
-            tls_server,
-            tls_client,
-            timing: ElectionTiming::default(),
-            retention: Retention::default(),
-            log: LogLimits::default(),
-            reserve: DiskReserve::default(),
-            disk_probe: Arc::new(disk_usage),
-            lease_prefixes: Vec::new(),
-        }
-    }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn an_interrupted_voter_change_is_completed() {
         let dir = TempDir::new().unwrap();
-        let store = RaftStore::start(config(dir.path()), &mut Registry::default()).await.unwrap();
+        let store = RaftStore::start(Config::for_single_member(dir.path()), &mut Registry::default()).await.unwrap();
         store.init_cluster().await.unwrap();
         let raft = &store.context.raft;
         let membership = raft.server_metrics().borrow_watched().membership_config.clone();

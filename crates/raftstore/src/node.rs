@@ -2,10 +2,11 @@
 //! stops.
 //!
 //! The [`RaftStore`] owns the member's tasks and stops them when it is dropped. There are tasks for the peer port
-//! (`net::server`), proposals (`propose`), read barriers (`barrier`), leadership (`leadership`), interrupted voter
-//! changes (`membership`), free disk space (`disk_space`), damaged data (`data_health`), log purging (`purge`) and
-//! expiry (`expire`). openraft has its own tasks. A panic in the task for proposals aborts the process, because that
-//! task owns writes in progress. The read barrier fails only the current round, and all other tasks are restarted.
+//! (`net::server`), proposals (`propose`), read barriers (`barrier`), leadership (`leadership`), standing for election
+//! (`elections`), interrupted voter changes (`membership`), free disk space (`disk_space`), damaged data
+//! (`data_health`), log purging (`purge`) and expiry (`expire`). openraft has its own tasks. All but expiry run on
+//! Raft's thread (`runtime`). A panic in the task for proposals aborts the process, because that task owns writes in
+//! progress. The read barrier fails only the current round, and all other tasks are restarted.
 //!
 //! The public functions that call into Raft or the peer protocol return boxed futures instead of being `async fn`s. The
 //! body of an `async fn` would be compiled again in each crate that awaits it, with that crate's optimisation level.
@@ -22,6 +23,7 @@ use crate::context::MemberContext;
 use crate::data_health::{self, DataComparison, DataHealth};
 use crate::disk::{Database, RowChange};
 use crate::disk_space::{self, DiskSpace, FullDisks};
+use crate::elections;
 use crate::expire;
 use crate::leadership;
 use crate::log::Log;
@@ -38,9 +40,10 @@ use crate::propose::{self, ProposalQueue, proposal_queue, propose};
 use crate::purge;
 use crate::replica::Replica;
 use crate::reports::{self, MemberReports, Reports};
-use crate::state_machine::applier::Applier;
+use crate::runtime::RaftRuntime;
+use crate::state_machine::applier::{Applier, StateMachine};
 use crate::state_machine::load::load;
-use crate::store::{Error, Leadership, Store, View, Watch};
+use crate::store::{Error, Leadership, LoadingGuard, Store, View, Watch};
 use crate::types::{FIRST_MEMBER, Member, MemberId, MemberInfo, Raft};
 use crate::witness;
 use bytes::Bytes;
@@ -56,6 +59,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::net::TcpListener;
+use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -64,8 +68,9 @@ use tonic::transport::server::Connected;
 /// If a member finds no leader, how long it keeps asking the other members whether it has been removed.
 const REMOVAL_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The disk and network that a member runs on. Simulations replace them.
+/// The thread, disk and network that a member runs on. Simulations replace them.
 pub(crate) struct Platform<A> {
+    pub(crate) runtime: RaftRuntime,
     pub(crate) disk: Arc<Database>,
     pub(crate) metrics: Metrics,
     /// Opens connections to the other members.
@@ -107,19 +112,24 @@ impl RaftStore {
     /// Starts a member on its data directory. It responds to the other members immediately. A new member takes no other
     /// action until it creates or joins a cluster.
     ///
+    /// The member has threads of its own, but stops when the caller's runtime shuts down.
+    ///
     /// # Errors
     /// See [`StartError`].
     pub fn start(config: Config, registry: &mut Registry) -> BoxFuture<'_, Result<Arc<Self>, StartError>> {
         Box::pin(async move {
             let listen_error = |source| StartError::Listen { address: config.listen.clone(), source };
-            let listener = TcpListener::bind(&config.listen).await.map_err(listen_error)?;
+            let runtime = RaftRuntime::start().await.map_err(StartError::Thread)?;
+            // A socket belongs to the runtime on which it was opened.
+            let listener = run_on(runtime.handle(), TcpListener::bind(config.listen.clone())).await?;
+            let listener = listener.map_err(listen_error)?;
             let address = listener.local_addr().map_err(listen_error)?;
             let metrics = Metrics::new(registry);
             let disk = start_database(&config, &metrics)?;
             let connector = Arc::new(PeerTlsConnector::new(&config.tls_client));
             let tls = config.tls_server.clone();
             let accept = move || accept(listener, &tls);
-            Self::start_on(Platform { disk, metrics, connector, address, accept }, config).await
+            Self::start_on(Platform { runtime, disk, metrics, connector, address, accept }, config).await
         })
     }
 
@@ -130,31 +140,40 @@ impl RaftStore {
         S: Stream<Item = std::io::Result<C>> + Send + 'static,
         C: Connection + Connected + 'static,
     {
-        let Platform { disk, metrics, connector, address, accept } = platform;
+        let Platform { runtime, disk, metrics, connector, address, accept } = platform;
         let identity = load_identity(&config, &disk).await?;
         let (proposals, proposal_receiver) = proposal_queue();
         let log = Log::open(disk.clone(), config.log).map_err(|error| damaged_error(&config.data_dir, error))?;
-        let peers = Peers::new(connector, &identity.cluster, identity.member, config.timing);
-        let peers = peers.map_err(StartError::InvalidConfig)?;
-        let context = Arc::new(start_raft(&config, identity, (disk, log.clone()), metrics, (proposals, peers)).await?);
+        let handle = runtime.handle().clone();
+        let peers =
+            Peers::new(connector, handle.clone(), &identity, config.timing).map_err(StartError::InvalidConfig)?;
+        let context = start_raft(&config, identity, (disk, log.clone()), metrics, (proposals, peers), &handle).await?;
+        let context = Arc::new(context);
         let (barrier, barrier_receiver) = read_barrier();
         let members_sender = watch::Sender::new(Arc::new(membership::members(&context)));
         let members = members_sender.subscribe();
         let stop = CancellationToken::new();
         let mut tasks = JoinSet::new();
-        tasks.spawn(supervised_peer_server(&context, accept(), stop.clone()));
-        tasks.spawn(abort_on_panic("proposals", propose::run(context.clone(), proposal_receiver)));
-        tasks.spawn(barrier::run(context.clone(), barrier_receiver));
-        tasks.spawn(supervised_task("leadership", &context, move |context| {
+        let connections = {
+            let _on_raft_thread = handle.enter();
+            accept()
+        };
+        let mut spawn = |task: BoxFuture<'static, ()>| drop(tasks.spawn_on(task, &handle));
+        spawn(supervised_peer_server(&context, connections, stop.clone()));
+        spawn(Box::pin(abort_on_panic("proposals", propose::run(context.clone(), proposal_receiver))));
+        spawn(Box::pin(barrier::run(context.clone(), barrier_receiver)));
+        spawn(supervised_task("leadership", &context, move |context| {
             leadership::watch_leadership(context, members_sender.clone())
         }));
-        tasks.spawn(supervised_task("membership", &context, membership::complete_interrupted_changes));
-        tasks.spawn(supervised_task("disk-space", &context, disk_space::monitor_disks));
-        tasks.spawn(supervised_task("log-purge", &context, move |context| purge::run(context, log.clone())));
-        tasks.spawn(supervised_task("data-health", &context, data_health::monitor_data));
+        spawn(supervised_task("elections", &context, elections::run));
+        spawn(supervised_task("membership", &context, membership::complete_interrupted_changes));
+        spawn(supervised_task("disk-space", &context, disk_space::monitor_disks));
+        spawn(supervised_task("log-purge", &context, move |context| purge::run(context, log.clone())));
+        spawn(supervised_task("data-health", &context, data_health::monitor_data));
         if context.is_witness {
-            tasks.spawn(supervised_task("witness", &context, witness::hand_over_leadership));
+            spawn(supervised_task("witness", &context, witness::hand_over_leadership));
         }
+        tasks.spawn(runtime.keep_running());
         let (advertise, tasks) = (config.advertise.with_features(), Mutex::new(tasks));
         let store = Arc::new(Self { context, barrier, members, advertise, address, stop, tasks });
         let weak_store = Arc::downgrade(&store);
@@ -383,6 +402,14 @@ impl RaftStore {
     }
 }
 
+/// Runs a step of the start on Raft's runtime, so that the tasks and sockets that it creates belong to that runtime.
+async fn run_on<T: Send + 'static>(
+    runtime: &Handle,
+    step: impl Future<Output = T> + Send + 'static,
+) -> Result<T, StartError> {
+    runtime.spawn(step).await.map_err(|error| StartError::Thread(error.into()))
+}
+
 /// Returns a task that calls `run`, and calls it again with backoff after a panic.
 fn supervised_task<F: Future<Output = ()> + Send + 'static>(
     task: &'static str,
@@ -451,6 +478,10 @@ impl Store for RaftStore {
 
     fn leadership(&self) -> watch::Receiver<Leadership> {
         self.context.leadership.subscribe()
+    }
+
+    fn begin_loading(&self) -> LoadingGuard {
+        self.context.begin_loading()
     }
 }
 
@@ -540,6 +571,7 @@ async fn start_raft(
     (disk, log): (Arc<Database>, Log),
     metrics: Metrics,
     (queue, peers): (ProposalQueue, Peers),
+    runtime: &Handle,
 ) -> Result<MemberContext, StartError> {
     let dir = &config.data_dir;
     let loaded = load(&disk, config.retention.bytes).map_err(|error| damaged_error(dir, error))?;
@@ -562,7 +594,8 @@ async fn start_raft(
         data_health: data_health.clone(),
         is_witness,
     };
-    let raft = Raft::new(identity.member, raft_config, network, log, applier).await;
+    let raft =
+        run_on(runtime, Raft::new(identity.member, raft_config, network, log, StateMachine::new(applier))).await?;
     Ok(MemberContext {
         id: identity.member,
         cluster: identity.cluster,
@@ -577,6 +610,8 @@ async fn start_raft(
         appended_index,
         only_voter,
         leadership: watch::Sender::new(Leadership::default()),
+        loading_guards: Arc::default(),
+        caller_runtime: Handle::current(),
         metrics,
         disk_space,
         reports,

@@ -1,11 +1,11 @@
 //! Keeps the Raft log on disk within its size limit by purging old entries. The limit is in bytes rather than entries,
 //! because entry sizes differ by a factor of more than a thousand.
 
-use crate::blocking::run_blocking;
 use crate::column_families::{AppliedRecord, Family, decode, meta, parse_index};
 use crate::context::MemberContext;
 use crate::disk::Database;
 use crate::log::Log;
+use crate::runtime::run_blocking;
 use openraft::LogIdOptionExt;
 use rocksdb::LiveFile;
 use std::io;

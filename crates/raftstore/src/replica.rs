@@ -62,6 +62,12 @@ impl Replica {
         self.hub.stop();
     }
 
+    /// Runs `job` while the watches are locked, as they are while a caller starts a watch or rebuilds an old state.
+    #[cfg(test)]
+    pub(crate) fn with_locked_watches(&self, job: impl FnOnce()) {
+        self.hub.with_lock(job);
+    }
+
     /// Returns the current state.
     pub(crate) fn state(&self) -> Arc<State> {
         self.view.load_full()
@@ -106,14 +112,20 @@ impl Replica {
         self.hub.notify_progress();
     }
 
-    /// Waits until at least `revision` is applied.
+    /// Waits until at least `revision` is applied, and makes idle watchers report it.
     ///
     /// # Errors
     /// `FutureRevision` with the current revision if the timeout expires.
     pub(crate) async fn wait_for(&self, revision: Revision, timeout: Duration) -> Result<(), Error> {
+        let result = self.wait_until_applied(revision, timeout).await;
+        self.notify_progress();
+        result
+    }
+
+    /// Like [`Self::wait_for`], but does not take the lock of the watches, so Raft's thread may call it.
+    pub(crate) async fn wait_until_applied(&self, revision: Revision, timeout: Duration) -> Result<(), Error> {
         let mut revisions = self.revision.subscribe();
         let wait_result = tokio::time::timeout(timeout, revisions.wait_for(|current| *current >= revision)).await;
-        self.notify_progress();
         match wait_result {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(_)) => Err(Error::Stopped),

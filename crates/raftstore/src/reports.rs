@@ -38,6 +38,7 @@ pub struct MemberReports {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 struct MemberReport {
     is_damaged: bool,
+    is_loading: bool,
     witness_log: Option<WitnessLog>,
 }
 
@@ -59,13 +60,18 @@ impl Reports {
     /// Stores a member's report, which it sent with a response.
     pub(crate) fn record_report(&self, member: MemberId, response: &wire::AppendResponse) {
         let witness_log = response.witness_log.map(WitnessLog::from);
-        let report = MemberReport { is_damaged: response.damaged, witness_log };
+        let report = MemberReport { is_damaged: response.damaged, is_loading: response.loading, witness_log };
         let mut received = self.received.lock();
         if report == MemberReport::default() {
             received.remove(&member);
         } else {
             received.insert(member, report);
         }
+    }
+
+    /// On the leader, returns true if a member has reported that it is loading its data.
+    pub(crate) fn is_loading(&self, member: MemberId) -> bool {
+        self.received.lock().get(&member).is_some_and(|report| report.is_loading)
     }
 
     /// Stores the reports of all members, as received from the leader.
@@ -119,7 +125,7 @@ pub(crate) fn current(context: &MemberContext) -> MemberReports {
     let mut reports_by_member = context.reports.received.lock().clone();
     reports_by_member.retain(|id, _| context.has_member(*id));
     if context.data_health.is_damaged() {
-        reports_by_member.insert(context.id, MemberReport { is_damaged: true, witness_log: None });
+        reports_by_member.insert(context.id, MemberReport { is_damaged: true, ..MemberReport::default() });
     }
     MemberReports {
         damaged: reports_by_member.iter().filter(|(_, report)| report.is_damaged).map(|(id, _)| *id).collect(),

@@ -11,7 +11,7 @@ use crate::pending::PendingProposals;
 use crate::purge::{ensure_flushed, last_purgeable_index};
 use crate::replay_window::Retention;
 use crate::replica::Replica;
-use crate::state_machine::applier::Applier;
+use crate::state_machine::applier::{Applier, StateMachine};
 use crate::state_machine::load::load;
 use crate::types::{Entry, TypeConfig, Vote, log_id};
 use bytes::Bytes;
@@ -27,19 +27,25 @@ use std::sync::Arc;
 use std::time::Duration;
 use tempfile::TempDir;
 
-fn open(path: &Path) -> (Log, Applier) {
+fn open(path: &Path) -> (Log, StateMachine) {
+    let (log, applier) = open_applier(path);
+    (log, StateMachine::new(applier))
+}
+
+fn open_applier(path: &Path) -> (Log, Applier) {
     let metrics = Metrics::new(&mut Registry::default());
     let disk = Arc::new(Database::start(column_families::open(path).unwrap(), metrics.clone()).unwrap());
     let loaded = load(&disk, usize::MAX).unwrap();
     let replica = Arc::new(Replica::new(loaded.state.clone(), &loaded.commits, Retention::default()));
     let log = Log::open(disk.clone(), LogLimits::default()).unwrap();
-    (log, Applier::new(disk, replica, Arc::new(PendingProposals::new(1)), metrics, loaded, Retention::default()))
+    let pending = Arc::new(PendingProposals::new(1));
+    (log, Applier::new(disk, replica, pending, metrics, loaded, Retention::default()))
 }
 
 struct Builder;
 
-impl StoreBuilder<TypeConfig, Log, Applier, TempDir> for Builder {
-    async fn build(&self) -> Result<(TempDir, Log, Applier), StorageError<TypeConfig>> {
+impl StoreBuilder<TypeConfig, Log, StateMachine, TempDir> for Builder {
+    async fn build(&self) -> Result<(TempDir, Log, StateMachine), StorageError<TypeConfig>> {
         let dir = TempDir::new().unwrap();
         let (log, applier) = open(dir.path());
         Ok((dir, log, applier))
@@ -48,7 +54,7 @@ impl StoreBuilder<TypeConfig, Log, Applier, TempDir> for Builder {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn openraft_storage_suite() {
-    Suite::<TypeConfig, Log, Applier, Builder, TempDir>::test_all(Builder).await.unwrap();
+    Suite::<TypeConfig, Log, StateMachine, Builder, TempDir>::test_all(Builder).await.unwrap();
 }
 
 fn blank_entry(term: u64, index: u64) -> Entry {
@@ -92,13 +98,13 @@ fn put_entry(index: u64, value: &Bytes) -> Entry {
     Entry { log_id: log_id(1, index), payload: EntryPayload::Normal(batch) }
 }
 
-async fn apply(log: &mut Log, applier: &mut Applier, range: std::ops::Range<u64>) {
+async fn apply(log: &mut Log, applier: &mut StateMachine, range: std::ops::Range<u64>) {
     let entries = log.try_get_log_entries(range).await.unwrap();
     applier.apply(futures::stream::iter(entries.into_iter().map(|entry| Ok((entry, None))))).await.unwrap();
     log.disk().write_held_rows().await.unwrap();
 }
 
-async fn checksum(applier: &mut Applier) -> u32 {
+async fn checksum(applier: &mut StateMachine) -> u32 {
     applier.get_current_snapshot().await.unwrap().unwrap().snapshot.checksum()
 }
 
@@ -206,8 +212,8 @@ async fn a_purge_flushes_only_if_nothing_was_flushed_since_the_last_one() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_witness_follows_the_log_without_a_state() {
     let dir = TempDir::new().unwrap();
-    let (mut log, applier) = open(dir.path());
-    let mut applier = applier.into_witness();
+    let (mut log, applier) = open_applier(dir.path());
+    let mut applier = StateMachine::new(applier.into_witness());
     let payload = EntryPayload::Membership(Membership::new_with_defaults(vec![[1].into()], []));
     let entries = (0..3).map(|index| put_entry(index, &Bytes::from_static(b"v")));
     log.blocking_append(entries.chain([Entry { log_id: log_id(1, 3), payload }])).await.unwrap();

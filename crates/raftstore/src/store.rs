@@ -68,6 +68,13 @@ pub struct Leadership {
     pub leader: Option<u64>,
 }
 
+/// Marks a member as loading until it is dropped. See [`Store::begin_loading`].
+#[derive(Debug, Default)]
+#[must_use]
+pub struct LoadingGuard {
+    pub(crate) _guards: Arc<()>,
+}
+
 /// A replicated store.
 #[async_trait::async_trait]
 pub trait Store: Send + Sync + 'static {
@@ -100,6 +107,11 @@ pub trait Store: Send + Sync + 'static {
     fn shrink_replay_window(&self);
     /// Returns a receiver for the current leadership.
     fn leadership(&self) -> tokio::sync::watch::Receiver<Leadership>;
+    /// Marks this member as loading while the guard exists. A loading member votes and serves as usual, but leaves
+    /// leadership to a ready member if there is one.
+    fn begin_loading(&self) -> LoadingGuard {
+        LoadingGuard::default()
+    }
     /// Returns a key with its value from the current view.
     fn get(&self, key: &[u8]) -> Option<KeyValue> {
         self.view().get(key)

@@ -81,7 +81,7 @@ openraft::declare_raft_types!(
         LeaderId = LeaderId<u64, u64>,
 );
 
-pub(crate) type Raft = openraft::Raft<TypeConfig, crate::state_machine::applier::Applier>;
+pub(crate) type Raft = openraft::Raft<TypeConfig, crate::state_machine::applier::StateMachine>;
 pub(crate) type Entry = openraft::alias::EntryOf<TypeConfig>;
 pub(crate) type LogId = openraft::alias::LogIdOf<TypeConfig>;
 pub(crate) type Vote = openraft::alias::VoteOf<TypeConfig>;

@@ -22,6 +22,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
+use tokio::runtime::Handle;
 use tokio::sync::Notify;
 
 /// Number of revisions that a watcher may lag behind before its watch is closed, not counting the past events queued
@@ -41,6 +42,9 @@ pub(crate) struct WatchHub {
     notified_revision: AtomicU64,
     /// True while a delayed notification is scheduled.
     notify_scheduled: AtomicBool,
+    /// The runtime on which the hub was created. Delayed notifications run there, because they take the lock, which
+    /// Raft's thread must not wait for.
+    runtime: Option<Handle>,
 }
 
 struct Inner {
@@ -61,6 +65,7 @@ impl WatchHub {
             published,
             notified_revision,
             notify_scheduled: AtomicBool::new(false),
+            runtime: Handle::try_current().ok(),
         })
     }
 
@@ -113,7 +118,7 @@ impl WatchHub {
     /// Schedules at most one notification at a time, so a busy store wakes idle watchers at most ten times a
     /// second.
     fn notify_progress_later(self: &Arc<Self>) {
-        let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
+        let Some(runtime) = self.runtime.clone().or_else(|| Handle::try_current().ok()) else { return };
         if self.notify_scheduled.swap(true, Ordering::AcqRel) {
             return;
         }
@@ -125,6 +130,13 @@ impl WatchHub {
                 hub.notify_progress();
             }
         });
+    }
+
+    /// Runs `job` while the hub is locked.
+    #[cfg(test)]
+    pub(crate) fn with_lock(&self, job: impl FnOnce()) {
+        let _inner = self.inner.lock();
+        job();
     }
 
     /// Returns the oldest revision from which a watch may start.

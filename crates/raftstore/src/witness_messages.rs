@@ -9,6 +9,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use kybern_wire::raft as wire;
 use std::sync::Arc;
+use tokio_util::task::AbortOnDropHandle;
 use tonic::{Code, Status};
 
 /// Handles the messages that servers relay to this member.
@@ -75,5 +76,7 @@ impl RaftStore {
 /// Handles a message to this member.
 pub(crate) async fn handle_message(context: &MemberContext, message: Bytes) -> Result<Bytes, Status> {
     let handler = context.message_handler.get().ok_or_else(|| Status::unavailable("it has not caught up yet"))?;
-    handler.handle(message).await.map_err(Status::invalid_argument)
+    let handler = handler.clone();
+    let response = AbortOnDropHandle::new(context.caller_runtime.spawn(async move { handler.handle(message).await }));
+    response.await.map_err(|error| Status::unavailable(error.to_string()))?.map_err(Status::invalid_argument)
 }

@@ -1,5 +1,10 @@
 //! Catches, logs and counts panics, and restarts the tasks that panicked. Background tasks are detached, so a panic
-//! would otherwise end them silently, and their work would stop until the process restarts.
+//! would otherwise end them silently, and their work would stop until the process restarts. Also detects
+//! runtimes that stall.
+
+mod stalls;
+
+pub use stalls::{Stalls, monitor_stalls, stalls};
 
 use futures::FutureExt;
 use parking_lot::Mutex;

@@ -148,6 +148,7 @@ impl Caches {
                 Error::Stopped => return,
                 error => tracing::debug!(%error, "the watch of the store fell behind; reloading the caches"),
             }
+            let _loading = store.begin_loading();
             start_revision = self.fill_all(store.view().as_ref());
         }
     }

@@ -47,13 +47,18 @@ impl SettingsUpdater {
     /// # Errors
     /// Fails if the SIGHUP handler cannot be installed, or if the settings are invalid.
     pub(super) fn start(args: ServerArgs, config: &ServerConfig, log_level: LogLevel) -> Result<Self> {
+        Ok(Self::new(args, config, log_level, Reloader::start()?))
+    }
+
+    /// Like [`Self::start`], with a reloader that has been started.
+    pub(super) fn new(args: ServerArgs, config: &ServerConfig, log_level: LogLevel, reloader: Reloader) -> Self {
         let targets = ReloadTargets {
             log_level,
             sans: config.sans.clone(),
             scheduler: watch::Sender::new(config.scheduler.clone()),
             snapshots: watch::Sender::new(config.snapshots.clone()),
         };
-        Ok(Self { args, reloader: Reloader::start()?, targets })
+        Self { args, reloader, targets }
     }
 
     /// Returns the current settings.

@@ -29,6 +29,12 @@ impl Reloader {
         Ok(Self { requests, active_settings })
     }
 
+    /// Returns a reloader that does not read the command line of this process.
+    #[cfg(test)]
+    pub(super) fn detached() -> Self {
+        Self { requests: signal(SignalKind::user_defined1()).unwrap(), active_settings: SettingsRecord::default() }
+    }
+
     /// Waits for the next reload request.
     pub(super) async fn wait_for_request(&mut self) {
         // `recv` should never return None, because the signal handler stays installed until the process exits.
@@ -75,8 +81,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_panic_during_a_reload_is_counted_and_contained() {
-        let requests = signal(SignalKind::user_defined1()).unwrap();
-        let mut reloader = Reloader { requests, active_settings: SettingsRecord::default() };
+        let mut reloader = Reloader::detached();
         reloader.reload(|| Ok(()), |()| panic!("an injected panic"));
         assert_eq!(panic_counts()["settings-reload"], 1);
     }

@@ -55,8 +55,8 @@ const PEER_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Returns an error that states the cause and how to fix it.
 pub fn run(args: ServerArgs) -> Result<()> {
     let config = ServerConfig::resolve(args.clone())?;
-    // Client requests run on a separate runtime, so that a flood of them cannot starve the store, the controllers or
-    // Lease renewals.
+    // Client requests run on a separate runtime, so that a flood of them cannot starve the watch caches, the
+    // controllers or Lease renewals. The store has threads of its own.
     let client_runtime = super::runtime()?;
     super::runtime()?.block_on(async {
         let telemetry = telemetry::start("kybern-server", &config.telemetry)?;
@@ -70,7 +70,7 @@ pub fn run(args: ServerArgs) -> Result<()> {
     })
 }
 
-async fn serve(
+pub(super) async fn serve(
     config: ServerConfig,
     updater: SettingsUpdater,
     upgrader: HostUpgrader,
@@ -91,6 +91,7 @@ async fn serve(
     let mut metrics = Registry::default();
     supervise::register_metrics(&mut metrics);
     let member = StoreMember::start(&config, &mut metrics).await?;
+    supervise::monitor_stalls(client_runtime);
     let peers = member.peers.clone();
     let upgrade_handler = Arc::new(UpgradeHandler::new(upgrader));
     let server = Server::new(config, member, updater.settings(), upgrade_handler, metrics)?;

@@ -239,4 +239,6 @@ fn store_config(
 }
 
 #[cfg(test)]
+mod blocked_threads_test;
+#[cfg(test)]
 mod tests;

@@ -1,8 +1,8 @@
-//! Restarts the background tasks of a server when they panic.
+//! Restarts the background tasks of a server when they panic, and reports panics and stalls.
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use kybern_supervise::{catch_panic, panic_counts, restart_until_cancelled};
+use kybern_supervise::{catch_panic, panic_counts, restart_until_cancelled, stalls};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
 use prometheus_client::metrics::MetricType;
@@ -12,9 +12,36 @@ use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-/// Adds the number of panics to a server's metrics, under the same name as on nodes.
+/// Adds the stalls and the number of panics to a server's metrics. Panics have the same name as on nodes.
 pub(super) fn register_metrics(registry: &mut Registry) {
     registry.register_collector(Box::new(PanicCollector));
+    registry.register_collector(Box::new(StallCollector));
+}
+
+/// Starts recording the stalls of the current runtime and of the one for client requests.
+pub(super) fn monitor_stalls(client_runtime: &Handle) {
+    tokio::spawn(kybern_supervise::monitor_stalls("main"));
+    client_runtime.spawn(kybern_supervise::monitor_stalls("api"));
+}
+
+#[derive(Debug)]
+struct StallCollector;
+
+impl Collector for StallCollector {
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), std::fmt::Error> {
+        let stalls = stalls();
+        let help = "Times that a group of threads ran its tasks at least 100 ms late.";
+        let mut family = encoder.encode_descriptor("kybern_runtime_stalls", help, None, MetricType::Counter)?;
+        for (runtime, total) in &stalls {
+            ConstCounter::new(total.count).encode(family.encode_family(&[("runtime", *runtime)])?)?;
+        }
+        let help = "Total length of the stalls.";
+        let mut family = encoder.encode_descriptor("kybern_runtime_stall_seconds", help, None, MetricType::Counter)?;
+        for (runtime, total) in &stalls {
+            ConstCounter::new(total.duration.as_secs_f64()).encode(family.encode_family(&[("runtime", *runtime)])?)?;
+        }
+        Ok(())
+    }
 }
 
 #[derive(Debug)]

@@ -6,11 +6,11 @@ use super::codec::{
 };
 use super::peers::{ChannelKind, Client, ConnectError, Peers};
 use super::request_stream::RequestStream;
-use crate::blocking::run_blocking;
 use crate::column_families::encode;
 use crate::data_health::DataHealth;
 use crate::disk_space::DiskSpace;
 use crate::reports::Reports;
+use crate::runtime::run_blocking;
 use crate::state_machine::applier::Snapshot;
 use crate::state_machine::snapshot::snapshot_chunks;
 use crate::state_machine::state::State;

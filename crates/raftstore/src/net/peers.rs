@@ -4,6 +4,7 @@
 //! Heartbeats, votes and read barriers have their own connections, so that large transfers do not delay them.
 
 use super::connect::Connector;
+use crate::column_families::Identity;
 use crate::config::ElectionTiming;
 use crate::types::{MemberId, MemberInfo};
 use hyper_util::rt::TokioIo;
@@ -12,6 +13,7 @@ use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::runtime::Handle;
 use tonic::metadata::{AsciiMetadataValue, MetadataValue};
 use tonic::service::Interceptor;
 use tonic::service::interceptor::InterceptedService;
@@ -79,6 +81,8 @@ impl Interceptor for RequestMetadata {
 /// A pool of connections to the other members, by address and channel kind.
 pub(crate) struct Peers {
     connector: Arc<dyn Connector>,
+    /// Raft's runtime. Every connection runs there, whichever task opens it, because Raft shares it.
+    runtime: Handle,
     cluster: AsciiMetadataValue,
     caller: AsciiMetadataValue,
     timing: ElectionTiming,
@@ -88,16 +92,24 @@ pub(crate) struct Peers {
 }
 
 impl Peers {
-    /// Creates an empty connection pool for member `id`. The cluster's ID must be visible ASCII.
+    /// Creates an empty connection pool for a member. The cluster's ID must be visible ASCII.
     pub(crate) fn new(
         connector: Arc<dyn Connector>,
-        cluster: &str,
-        id: MemberId,
+        runtime: Handle,
+        identity: &Identity,
         timing: ElectionTiming,
     ) -> Result<Self, String> {
-        let cluster = cluster.parse().map_err(|_| format!("{cluster:?} is not a cluster id"))?;
-        let caller = MetadataValue::from(id);
-        Ok(Self { connector, cluster, caller, timing, channels: Mutex::default(), addresses: Mutex::default() })
+        let cluster = identity.cluster.parse().map_err(|_| format!("{:?} is not a cluster id", identity.cluster))?;
+        let caller = MetadataValue::from(identity.member);
+        Ok(Self {
+            connector,
+            runtime,
+            cluster,
+            caller,
+            timing,
+            channels: Mutex::default(),
+            addresses: Mutex::default(),
+        })
     }
 
     /// Returns the timeout for a small request to a member.
@@ -126,7 +138,7 @@ impl Peers {
     /// Returns a client for the member at `address`. If `target` is set, only the member with that ID accepts the
     /// client's requests.
     pub(crate) async fn client(
-        &self,
+        self: &Arc<Self>,
         address: &str,
         kind: ChannelKind,
         target: Option<MemberId>,
@@ -143,14 +155,20 @@ impl Peers {
         self.channels.lock().remove(&(address.to_owned(), kind));
     }
 
-    async fn channel(&self, address: &str, kind: ChannelKind) -> Result<Channel, ConnectError> {
+    async fn channel(self: &Arc<Self>, address: &str, kind: ChannelKind) -> Result<Channel, ConnectError> {
         let key = (address.to_owned(), kind);
         if let Some(channel) = self.channels.lock().get(&key) {
             return Ok(channel.clone());
         }
-        let connect_error = |reason: String| ConnectError { address: address.to_owned(), reason };
-        let channel = self.connect(address).await.map_err(connect_error)?;
-        Ok(self.channels.lock().entry(key).or_insert(channel).clone())
+        // The attempt continues if the caller gives up. On a slow link, a heartbeat times out before a connection is
+        // open, and only a later one can use it.
+        let peers = self.clone();
+        let connect = self.runtime.spawn(async move {
+            let channel = peers.connect(&key.0).await?;
+            Ok::<_, String>(peers.channels.lock().entry(key).or_insert(channel).clone())
+        });
+        let result = connect.await.unwrap_or_else(|error| Err(error.to_string()));
+        result.map_err(|reason| ConnectError { address: address.to_owned(), reason })
     }
 
     async fn connect(&self, address: &str) -> Result<Channel, String> {

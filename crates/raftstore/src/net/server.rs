@@ -8,14 +8,15 @@ use super::connect::Connection;
 use super::peers::{CALLER_KEY, CLUSTER_KEY, MAX_MESSAGE_BYTES, TARGET_KEY};
 use crate::barrier;
 use crate::batch::Batch;
-use crate::blocking::run_blocking;
 use crate::column_families::decode;
 use crate::context::MemberContext;
 use crate::data_health::{check_log, check_majority_checksum, checksum_at};
 use crate::disk_space::FullDisks;
+use crate::elections::ready_log;
 use crate::leadership::transfer_leadership;
 use crate::membership::{JoinError, add_member, check_not_duplicate, leader_hint, remove_member};
 use crate::reports::{self, MemberReports};
+use crate::runtime::run_blocking;
 use crate::state_machine::applier::Snapshot;
 use crate::state_machine::snapshot::SnapshotAssembler;
 use crate::state_machine::state::State;
@@ -216,6 +217,7 @@ impl Peer for Service {
             wire::AppendResponse {
                 damaged: context.data_health.is_damaged(),
                 witness_log: witness_log.map(wire::WitnessLog::from),
+                loading: context.is_loading(),
                 ..append_response_to_wire(result, context.disk_space.is_full())
             }
         };
@@ -236,6 +238,7 @@ impl Peer for Service {
     }
 
     async fn snapshot(&self, request: Request<Streaming<wire::SnapshotChunk>>) -> Reply<wire::SnapshotResponse> {
+        let _loading = self.context.begin_loading();
         let (vote, snapshot) = self.receive_snapshot(request.into_inner()).await?;
         let response = self.context.raft.install_full_snapshot(vote, snapshot).await.map_err(unavailable_status)?;
         Ok(Response::new(wire::SnapshotResponse { vote: Some(vote_to_wire(&response.vote)) }))
@@ -308,7 +311,8 @@ impl Peer for Service {
     }
 
     async fn identify(&self, _: Request<wire::IdentifyRequest>) -> Reply<wire::IdentifyResponse> {
-        Ok(Response::new(wire::IdentifyResponse { run_id: self.context.pending.run_id() }))
+        let (run_id, ready_log) = (self.context.pending.run_id(), ready_log(&self.context));
+        Ok(Response::new(wire::IdentifyResponse { run_id, ready_log }))
     }
 
     async fn remove(&self, request: Request<wire::RemoveRequest>) -> Reply<wire::RemoveResponse> {

@@ -11,6 +11,7 @@ use crate::metrics::Metrics;
 use crate::model::{Revision, WatchItem};
 use crate::node::{Platform, RaftStore};
 use crate::replay_window::Retention;
+use crate::runtime::RaftRuntime;
 use crate::store::{Error, Store, Watch};
 use crate::types::{Member, MemberId};
 use bytes::Bytes;
@@ -81,6 +82,8 @@ pub(super) struct Cluster {
     pub(super) witnesses: BTreeSet<MemberId>,
     /// The log limit with which servers are started.
     pub(super) log_limits: LogLimits,
+    /// The timing with which members are started.
+    pub(super) timing: ElectionTiming,
     /// The rows on the disks of stopped members.
     pub(super) stopped: BTreeMap<MemberId, Rows>,
     disks: Disks,
@@ -107,6 +110,7 @@ impl Cluster {
             runs: Runs::default(),
             witnesses: BTreeSet::new(),
             log_limits: SHORT_LOG,
+            timing: ElectionTiming::default(),
             stopped: BTreeMap::new(),
             disks: Disks::new(),
             checked_revisions: BTreeMap::new(),
@@ -125,6 +129,7 @@ impl Cluster {
         let crash_token = CancellationToken::new();
         let incoming = self.network.listen(&address(id), id, crash_token.clone());
         let platform = Platform {
+            runtime: RaftRuntime::current(),
             disk: database.clone(),
             metrics,
             connector: Arc::new(SimulatedConnector {
@@ -148,7 +153,7 @@ impl Cluster {
             advertise: if is_witness { advertise.into_witness() } else { advertise },
             tls_server,
             tls_client,
-            timing: ElectionTiming::default(),
+            timing: self.timing,
             retention: self.retention,
             log: if is_witness { LogLimits::for_witness(usage(false)) } else { self.log_limits },
             reserve: DiskReserve::default(),
@@ -164,8 +169,11 @@ impl Cluster {
         self.runs.lock().insert(id, run.clone());
         let creates_cluster = id == RaftStore::FIRST_MEMBER && self.database_count == 1;
         let join_addresses = (!creates_cluster).then(|| self.addresses());
+        // Like a server, the member counts as loading until it has caught up.
+        let loading = run.store.context.begin_loading();
         tokio::spawn(async move {
             let join = async {
+                let _loading = loading;
                 while run.store.ensure_member(join_addresses.as_deref()).await.is_err() && !run.store.is_removed() {
                     tokio::time::sleep(JOIN_RETRY_DELAY).await;
                 }

@@ -4,12 +4,13 @@
 use super::cluster::{Cluster, Run};
 use super::faults::start_members;
 use super::tests::{REPORT_PREFIX, run_as_child, run_in_simulated_time};
-use crate::config::LogLimits;
+use crate::config::{ElectionTiming, LogLimits};
 use crate::histories::{Client, Recorder, Response};
 use crate::model::{Op, Txn, TxnOutcome};
 use crate::purge::persisted_index;
 use crate::renewals::HOLD_TIME;
 use crate::store::Store;
+use crate::types::MemberId;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -126,6 +127,79 @@ fn the_leader_holds_the_renewals_of_simulated_clients() {
             let response = client.send(member, request).await;
             assert!(matches!(response, Some(Response::Written(Ok(TxnOutcome::Applied { .. })))), "{response:?}");
             assert_eq!(start.elapsed() >= HOLD_TIME, is_held, "member {}: {:?}", member.id, start.elapsed());
+        }
+    });
+}
+
+/// Waits for a leader, and returns its ID.
+async fn next_leader(cluster: &mut Cluster, timeout: Duration) -> MemberId {
+    let find_leader = |cluster: &Cluster| cluster.running().into_iter().find(Run::leads);
+    assert!(cluster.wait_for(timeout, |cluster| find_leader(cluster).is_some()).await, "no leader after {timeout:?}");
+    find_leader(cluster).expect("a leader").id
+}
+
+/// Longer than an ordinary election takes, but shorter than the time after which every member stands for election.
+const ELECTION_TIME: Duration = Duration::from_millis(2_500);
+
+#[test]
+fn a_loading_server_leaves_leadership_to_a_ready_one() {
+    run_scenario("a_loading_server_leaves_leadership_to_a_ready_one", async {
+        let (mut cluster, ..) = start_three_servers().await;
+        // By chance, the ready server would win half of the rounds.
+        for round in 0..20 {
+            let (leaders, followers): (Vec<_>, Vec<_>) = cluster.running().into_iter().partition(Run::leads);
+            let (loading, ready) = (&followers[round / 2 % 2], &followers[1 - round / 2 % 2]);
+            let guard = loading.store.begin_loading();
+            sleep(Duration::from_secs(1)).await;
+            if round % 2 == 0 {
+                leaders[0].store.shutdown().await;
+            }
+            cluster.crash(leaders[0].id);
+            assert_eq!(next_leader(&mut cluster, ELECTION_TIME).await, ready.id, "round {round}");
+            drop(guard);
+            cluster.restart().await;
+            sleep(Duration::from_secs(5)).await;
+        }
+    });
+}
+
+#[test]
+fn a_loading_server_is_elected_in_time_if_no_ready_one_can_win() {
+    run_scenario("a_loading_server_is_elected_in_time_if_no_ready_one_can_win", async {
+        let (mut cluster, leader, followers) = start_three_servers().await;
+        let (loading, ready) = (&followers[0], &followers[1]);
+        let _guard = loading.store.begin_loading();
+        // The ready server misses a write.
+        cluster.network.cut([(leader.id, ready.id)]);
+        leader.store.txn(put("k", None)).await.unwrap();
+        cluster.crash(leader.id);
+        assert_eq!(next_leader(&mut cluster, ELECTION_TIME).await, loading.id);
+        // A server that has just started counts as loading until there is a leader.
+        cluster.network.heal();
+        followers.iter().for_each(|follower| cluster.crash(follower.id));
+        cluster.restart().await;
+        assert!(cluster.running().iter().all(|run| run.store.context.is_loading()));
+        next_leader(&mut cluster, ELECTION_TIME).await;
+    });
+}
+
+#[test]
+fn longer_timeouts_keep_the_leader_on_a_slow_link() {
+    run_scenario("longer_timeouts_keep_the_leader_on_a_slow_link", async {
+        let mut cluster = Cluster::new(SEED);
+        start_members(&mut cluster, 3).await.unwrap();
+        let slow = ElectionTiming { heartbeat: Duration::from_secs(1), election_timeout: Duration::from_secs(5) };
+        for (timing, keeps_leadership) in [(ElectionTiming::default(), false), (slow, true)] {
+            cluster.timing = timing;
+            cluster.network.heal();
+            cluster.running().iter().for_each(|run| cluster.crash(run.id));
+            cluster.restart().await;
+            let leader = next_leader(&mut cluster, 10 * timing.election_timeout).await;
+            let mut leadership = cluster.runs.lock()[&leader].store.leadership();
+            // A message then usually takes up to 320 ms.
+            cluster.network.slow_down(40);
+            let lost = tokio::time::timeout(Duration::from_secs(120), leadership.wait_for(|current| !current.leading));
+            assert_eq!(lost.await.is_err(), keeps_leadership, "{timing:?}");
         }
     });
 }

@@ -20,16 +20,17 @@ use crate::model::{Guard, Revision, Txn, TxnOutcome};
 use crate::pending::PendingProposals;
 use crate::replay_window::Retention;
 use crate::replica::Replica;
+use crate::runtime::run_blocking;
 use crate::store::Error;
 use crate::types::{Entry, LogId, MemberId, Membership, SnapshotMeta, TypeConfig};
 use bytes::Bytes;
-use futures::{Stream, StreamExt};
+use futures::{Stream, TryStreamExt};
 use openraft::storage::{ApplyResponder, EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use tokio::sync::watch;
+use tokio::sync::{Mutex, watch};
 
 /// Maximum number of transactions that are applied before the result is published to readers.
 const MAX_ROUND_COMMITS: usize = 1_024;
@@ -38,6 +39,10 @@ const MAX_ROUND_COMMITS: usize = 1_024;
 const INSTALL_BATCH_BYTES: usize = 1 << 20;
 
 pub(crate) type Snapshot = openraft::alias::SnapshotOf<TypeConfig, State>;
+
+/// The state machine as openraft sees it. It applies entries on a blocking thread: that can take long, and needs locks
+/// that readers hold too.
+pub(crate) struct StateMachine(Arc<Mutex<Applier>>);
 
 /// The state machine of one member.
 pub(crate) struct Applier {
@@ -100,6 +105,19 @@ impl Applier {
 
     fn publish_only_voter(&self) {
         self.only_voter.store(only_voter_of(&self.applied.membership), Ordering::SeqCst);
+    }
+
+    fn apply_entries(&mut self, entries: Vec<EntryResponder<TypeConfig>>) -> io::Result<()> {
+        let mut round = Round::default();
+        for (entry, responder) in entries {
+            self.apply_entry(entry, &mut round)?;
+            round.responders.extend(responder);
+            if round.commits.len() >= MAX_ROUND_COMMITS {
+                self.finish_round(std::mem::take(&mut round));
+            }
+        }
+        self.finish_round(round);
+        Ok(())
     }
 
     fn apply_entry(&mut self, entry: Entry, round: &mut Round) -> io::Result<()> {
@@ -184,6 +202,40 @@ impl Applier {
         Snapshot { meta, snapshot: self.state.clone() }
     }
 
+    /// Replaces the state on disk with a snapshot's.
+    async fn write_snapshot(&mut self, meta: &SnapshotMeta, state: &State) -> io::Result<()> {
+        let old_generation = self.applied.generation;
+        assert!(old_generation == 0 || !is_on(KnownBug::SecondSnapshotPanics), "a second snapshot");
+        // Write the held rows first, so that their older `applied` record cannot overwrite the snapshot's record.
+        self.disk.write_held_rows().await?;
+        self.write_generation(state, old_generation + 1).await?;
+        self.applied = AppliedRecord {
+            last: meta.last_log_id,
+            membership: meta.last_membership.clone(),
+            revision: state.revision,
+            generation: old_generation + 1,
+        };
+        let rows = vec![
+            self.applied_row(),
+            RowChange::DeleteRange(Family::State, state_key(0, b""), state_key(old_generation + 1, b"")),
+            RowChange::DeleteRange(Family::Events, revision_key(0), revision_key(Revision::MAX)),
+        ];
+        self.disk.write_and_sync(rows).await
+    }
+
+    /// Replaces the state in memory with that of a snapshot that has been written.
+    fn publish_snapshot(&mut self, state: State) {
+        self.event_retention.clear();
+        self.publish_only_voter();
+        tracing::info!(revision = state.revision, keys = state.map.len(), "installed a snapshot");
+        self.state = state.clone();
+        self.replica.reset(state);
+        self.pending.fail_proposed();
+        if let Some(last_log_id) = self.applied.last {
+            self.publish_index(last_log_id);
+        }
+    }
+
     /// Writes the rows for `state`, with `generation` as their key prefix. These rows are ignored until a later write
     /// records that generation as the current one.
     async fn write_generation(&self, state: &State, generation: u32) -> io::Result<()> {
@@ -210,68 +262,44 @@ fn revision_key(revision: Revision) -> Bytes {
     Bytes::copy_from_slice(&revision.to_be_bytes())
 }
 
-impl RaftStateMachine<TypeConfig> for Applier {
+impl StateMachine {
+    pub(crate) fn new(applier: Applier) -> Self {
+        Self(Arc::new(Mutex::new(applier)))
+    }
+}
+
+impl RaftStateMachine<TypeConfig> for StateMachine {
     type SnapshotData = State;
     type SnapshotBuilder = SnapshotBuilder;
 
     async fn applied_state(&mut self) -> io::Result<(Option<LogId>, Membership)> {
-        Ok((self.applied.last, self.applied.membership.clone()))
+        let applier = self.0.lock().await;
+        Ok((applier.applied.last, applier.applied.membership.clone()))
     }
 
-    async fn apply<S>(&mut self, mut entries: S) -> io::Result<()>
+    async fn apply<S>(&mut self, entries: S) -> io::Result<()>
     where
         S: Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin + OptionalSend,
     {
-        let mut round = Round::default();
-        while let Some(item) = entries.next().await {
-            let (entry, responder) = item?;
-            self.apply_entry(entry, &mut round)?;
-            round.responders.extend(responder);
-            if round.commits.len() >= MAX_ROUND_COMMITS {
-                self.finish_round(std::mem::take(&mut round));
-            }
-        }
-        self.finish_round(round);
-        Ok(())
+        let entries = entries.try_collect().await?;
+        let mut applier = self.0.clone().lock_owned().await;
+        run_blocking(move || applier.apply_entries(entries)).await?
     }
 
     async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
-        SnapshotBuilder(self.snapshot())
+        SnapshotBuilder(self.0.lock().await.snapshot())
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, state: State) -> io::Result<()> {
-        let old_generation = self.applied.generation;
-        assert!(old_generation == 0 || !is_on(KnownBug::SecondSnapshotPanics), "a second snapshot");
-        // Write the held rows first, so that their older `applied` record cannot overwrite the snapshot's record.
-        self.disk.write_held_rows().await?;
-        self.write_generation(&state, old_generation + 1).await?;
-        self.applied = AppliedRecord {
-            last: meta.last_log_id,
-            membership: meta.last_membership.clone(),
-            revision: state.revision,
-            generation: old_generation + 1,
-        };
-        let rows = vec![
-            self.applied_row(),
-            RowChange::DeleteRange(Family::State, state_key(0, b""), state_key(old_generation + 1, b"")),
-            RowChange::DeleteRange(Family::Events, revision_key(0), revision_key(Revision::MAX)),
-        ];
-        self.disk.write_and_sync(rows).await?;
-        self.event_retention.clear();
-        self.publish_only_voter();
-        tracing::info!(revision = state.revision, keys = state.map.len(), "installed a snapshot");
-        self.state = state.clone();
-        self.replica.reset(state);
-        self.pending.fail_proposed();
-        if let Some(last_log_id) = meta.last_log_id {
-            self.publish_index(last_log_id);
-        }
-        Ok(())
+        let mut applier = self.0.clone().lock_owned().await;
+        applier.write_snapshot(meta, &state).await?;
+        Ok(run_blocking(move || applier.publish_snapshot(state)).await?)
     }
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
+        let applier = self.0.lock().await;
         // Always returns the current state, because keeping an older snapshot would keep its values in memory.
-        Ok(self.applied.last.is_some().then(|| self.snapshot()))
+        Ok(applier.applied.last.is_some().then(|| applier.snapshot()))
     }
 }
 
