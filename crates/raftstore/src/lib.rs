@@ -48,6 +48,8 @@ mod pending;
 mod propose;
 mod purge;
 pub mod recovery;
+#[cfg(test)]
+mod released_formats;
 mod renewals;
 mod replay_window;
 mod replica;
