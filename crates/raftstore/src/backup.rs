@@ -5,13 +5,15 @@
 //! that resumes from an old revision therefore ends with `Compacted`, and its client relists instead of mistaking the
 //! restored objects for outdated ones.
 
-pub use crate::data_dir::MemberData;
+pub use crate::disk::data_dir::MemberData;
 
-use crate::column_families::{self, AppliedRecord, FORMAT, Family, Identity, encode, encode_value, meta, state_key};
+use crate::consensus::types::{FIRST_MEMBER, Membership, Vote, log_id};
+use crate::disk::column_families::{
+    self, AppliedRecord, FORMAT, Family, Identity, encode, encode_value, meta, state_key,
+};
 use crate::model::{KeyValue, Revision};
 use crate::state_machine::snapshot::{chunk_rows, snapshot_chunks};
 use crate::state_machine::state::State;
-use crate::types::{FIRST_MEMBER, Membership, Vote, log_id};
 use bytes::Bytes;
 use openraft::vote::RaftLeaderId;
 use rocksdb::{DB, FlushOptions, WriteBatch, WriteOptions};
@@ -184,7 +186,7 @@ mod tests {
     use crate::memory::MemoryStore;
     use crate::model::{Op, Txn};
     use crate::node::RaftStore;
-    use crate::replay_window::Retention;
+    use crate::state_machine::replay_window::Retention;
     use crate::store::Store;
 
     fn key_value(value: &str, revision_offset: Option<u32>) -> KeyValue {

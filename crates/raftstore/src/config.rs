@@ -1,9 +1,9 @@
 //! The configuration of a member, and the errors that prevent it from starting.
 
-use crate::column_families::NEWEST_FORMAT;
-use crate::disk_space::{DiskProbe, DiskReserve, DiskUsage};
-use crate::replay_window::Retention;
-use crate::types::{Member, MemberId};
+use crate::consensus::types::{Member, MemberId};
+use crate::disk::column_families::NEWEST_FORMAT;
+use crate::disk::disk_space::{DiskProbe, DiskReserve, DiskUsage};
+use crate::state_machine::replay_window::Retention;
 use bytes::Bytes;
 use openraft::SnapshotPolicy;
 use std::ops::RangeInclusive;
@@ -216,11 +216,11 @@ impl Config {
 impl Config {
     /// Returns the configuration of a single-member cluster, which needs no TLS.
     pub(crate) fn for_single_member(dir: &std::path::Path) -> Self {
-        let (tls_server, tls_client) = crate::simulation::no_tls();
+        let (tls_server, tls_client) = crate::testing::simulation::no_tls();
         Self {
             data_dir: dir.to_owned(),
             cluster: Some("alone".to_owned()),
-            id: Some(crate::types::FIRST_MEMBER),
+            id: Some(crate::consensus::types::FIRST_MEMBER),
             listen: "127.0.0.1:0".to_owned(),
             advertise: Member { peer: "127.0.0.1:1".to_owned(), ..Member::default() },
             tls_server,

@@ -15,61 +15,26 @@
 //! - A transaction whose outcome is unknown is never proposed again.
 //! - Heartbeats and elections do not depend on the caller's threads (see `runtime`).
 
-mod applied_rows;
 pub mod backup;
-mod barrier;
-mod batch;
-mod column_families;
-mod commit_delay;
 mod config;
-mod context;
-mod data_dir;
-mod data_health;
+mod consensus;
 mod disk;
-mod disk_space;
-mod elections;
-mod expire;
-mod forward;
-#[cfg(test)]
-mod fuzz;
-mod handshakes;
-#[cfg(test)]
-mod histories;
 mod known_bugs;
-mod leadership;
-mod log;
-mod membership;
 pub mod memory;
 mod metrics;
 pub mod model;
 mod net;
 pub mod node;
-mod pending;
-mod propose;
-mod purge;
 pub mod recovery;
-#[cfg(test)]
-mod released_formats;
-mod renewals;
-mod replay_window;
-mod replica;
-mod reports;
-mod runtime;
-#[cfg(test)]
-mod simulation;
 mod state_machine;
-#[cfg(test)]
-mod storage_suite;
 pub mod store;
-pub mod tls_listener;
-mod types;
-mod watch_hub;
-mod witness;
-mod witness_messages;
+#[cfg(test)]
+mod testing;
 
-pub use data_health::DataComparison;
-pub use disk_space::{DiskProbe, DiskReserve, DiskUsage, FullDisks, disk_usage};
-pub use replay_window::Retention;
-pub use reports::{MemberReports, WitnessLog};
-pub use types::{Member, MemberId, MemberInfo};
-pub use witness_messages::{MessageError, MessageHandler};
+pub use consensus::data_health::DataComparison;
+pub use consensus::reports::{MemberReports, WitnessLog};
+pub use consensus::types::{Member, MemberId, MemberInfo};
+pub use consensus::witness_messages::{MessageError, MessageHandler};
+pub use disk::disk_space::{DiskProbe, DiskReserve, DiskUsage, FullDisks, disk_usage};
+pub use net::tls_listener;
+pub use state_machine::replay_window::Retention;

@@ -2,11 +2,11 @@
 //! as the reference for the test suite, and as the store in the API server's tests.
 
 use crate::backup::StoreSnapshot;
-use crate::expire;
 use crate::model::{KeyValue, MAX_TXN_BYTES, Revision, Txn, TxnOutcome};
-use crate::replay_window::Retention;
-use crate::replica::Replica;
 use crate::state_machine::apply::apply;
+use crate::state_machine::expire;
+use crate::state_machine::replay_window::Retention;
+use crate::state_machine::replica::Replica;
 use crate::state_machine::state::State;
 use crate::store::{Error, Leadership, Store, View, Watch};
 use bytes::Bytes;

@@ -7,17 +7,17 @@
 
 use crate::backup::{self, StoreBuilder};
 use crate::config::StartError;
-use crate::data_dir::read_server_identity;
-use crate::data_health::recorded_damage;
+use crate::consensus::data_health::recorded_damage;
+use crate::consensus::membership::members_of;
+use crate::consensus::types::{LogId, MemberId, MemberInfo, Membership};
 use crate::disk::Database;
-use crate::membership::members_of;
+use crate::disk::data_dir::read_server_identity;
 use crate::metrics::Metrics;
 use crate::model::{KeyValue, Revision};
 use crate::node::{RaftStore, damaged_error, open_database};
 use crate::state_machine::load::{LoadedState, apply_log, load};
 use crate::state_machine::state::State;
 use crate::store::View;
-use crate::types::{LogId, MemberId, MemberInfo, Membership};
 use prometheus_client::registry::Registry;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -6,19 +6,19 @@ use anyhow::{Context, Result, ensure};
 use std::path::Path;
 
 pub(super) fn histories(options: SoakOptions) -> Result<()> {
-    run_test("histories::processes::tests::many_histories", options)
+    run_test("testing::histories::processes::tests::many_histories", options)
 }
 
 pub(super) fn power_losses(options: SoakOptions) -> Result<()> {
-    run_test("histories::processes::tests::power_losses", options)
+    run_test("testing::histories::processes::tests::power_losses", options)
 }
 
 pub(super) fn simulation(options: SoakOptions) -> Result<()> {
-    run_test("simulation::tests::many_seeds", options)
+    run_test("testing::simulation::tests::many_seeds", options)
 }
 
 pub(super) fn known_bugs(options: SoakOptions) -> Result<()> {
-    run_test("simulation::tests::every_known_bug_is_found", options)
+    run_test("testing::simulation::tests::every_known_bug_is_found", options)
 }
 
 fn run_test(name: &str, options: SoakOptions) -> Result<()> {

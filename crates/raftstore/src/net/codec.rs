@@ -1,8 +1,8 @@
 //! Converts openraft's messages to and from their wire format.
 
-use crate::batch::Batch;
-use crate::column_families::{decode, encode};
-use crate::types::{CommittedLeader, Entry, LogId, TypeConfig, Vote, log_id};
+use crate::consensus::batch::Batch;
+use crate::consensus::types::{CommittedLeader, Entry, LogId, TypeConfig, Vote, log_id};
+use crate::disk::column_families::{decode, encode};
 use kybern_wire::raft as wire;
 use openraft::EntryPayload;
 use openraft::alias::LeaderIdOf;

@@ -1,6 +1,6 @@
 //! Listens on the peer port, which the other members connect to.
 
-use crate::tls_listener::{self, ListenerConfig, TlsConnection};
+use crate::net::tls_listener::{self, ListenerConfig, TlsConnection};
 use std::sync::Arc;
 use tokio::net::TcpListener;
 use tokio_stream::wrappers::ReceiverStream;

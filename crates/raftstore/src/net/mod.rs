@@ -3,7 +3,9 @@
 pub(crate) mod client;
 pub(crate) mod codec;
 pub(crate) mod connect;
+mod handshakes;
 pub(crate) mod listen;
 pub(crate) mod peers;
 pub(crate) mod request_stream;
 pub(crate) mod server;
+pub mod tls_listener;

@@ -4,9 +4,9 @@
 //! Heartbeats, votes and read barriers have their own connections, so that large transfers do not delay them.
 
 use super::connect::Connector;
-use crate::column_families::Identity;
 use crate::config::ElectionTiming;
-use crate::types::{MemberId, MemberInfo};
+use crate::consensus::types::{MemberId, MemberInfo};
+use crate::disk::column_families::Identity;
 use hyper_util::rt::TokioIo;
 use kybern_wire::raft::peer_client::PeerClient;
 use parking_lot::Mutex;

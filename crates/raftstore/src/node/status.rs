@@ -1,8 +1,8 @@
 //! A member's progress in the log, and manual leadership transfers.
 
 use super::RaftStore;
-use crate::leadership::transfer_leadership;
-use crate::types::MemberId;
+use crate::consensus::leadership::transfer_leadership;
+use crate::consensus::types::MemberId;
 use futures::future::BoxFuture;
 use openraft::async_runtime::watch::WatchReceiver;
 

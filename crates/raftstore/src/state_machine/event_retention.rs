@@ -3,7 +3,7 @@
 
 use super::apply::Commit;
 use crate::model::Revision;
-use crate::replay_window::{Retention, event_size};
+use crate::state_machine::replay_window::{Retention, event_size};
 use std::collections::VecDeque;
 use tokio::time::Instant;
 

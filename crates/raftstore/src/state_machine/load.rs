@@ -5,12 +5,12 @@
 
 use super::apply::{Commit, apply};
 use super::state::{FIRST_REVISION, State};
-use crate::column_families::{
+use crate::consensus::types::{LogId, Membership};
+use crate::disk::column_families::{
     AppliedRecord, Family, KeyChange, decode, decode_entry, decode_events, decode_value, meta, parse_index, state_key,
 };
 use crate::disk::{Database, RowChange};
 use crate::model::{Event, KeyValue, Revision};
-use crate::types::{LogId, Membership};
 use bytes::Bytes;
 use imbl::OrdMap;
 use openraft::{EntryPayload, LogIdOptionExt};

@@ -7,8 +7,12 @@
 pub(crate) mod applier;
 pub(crate) mod apply;
 mod event_retention;
+pub(crate) mod expire;
 pub(crate) mod load;
 #[cfg(test)]
 mod model_test;
+pub(crate) mod replay_window;
+pub(crate) mod replica;
 pub(crate) mod snapshot;
 pub(crate) mod state;
+pub(crate) mod watch_hub;

@@ -1,7 +1,7 @@
 //! Converts a state to a stream of chunks and back.
 
 use super::state::State;
-use crate::column_families::{CorruptRow, decode_value, encode_value};
+use crate::disk::column_families::{CorruptRow, decode_value, encode_value};
 use crate::model::{KeyValue, Revision};
 use bytes::{BufMut, Bytes, BytesMut};
 use std::sync::Arc;

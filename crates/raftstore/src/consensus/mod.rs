@@ -1,0 +1,19 @@
+//! A member's part in Raft: its thread, proposals and reads, leadership and membership.
+
+pub(crate) mod barrier;
+pub(crate) mod batch;
+mod commit_delay;
+pub(crate) mod context;
+pub(crate) mod data_health;
+pub(crate) mod elections;
+mod forward;
+pub(crate) mod leadership;
+pub(crate) mod membership;
+pub(crate) mod pending;
+pub(crate) mod propose;
+pub(crate) mod renewals;
+pub(crate) mod reports;
+pub(crate) mod runtime;
+pub(crate) mod types;
+pub(crate) mod witness;
+pub(crate) mod witness_messages;

@@ -1,0 +1,188 @@
+//! The network between simulated members: byte streams with delays, which can get stuck in one direction or break.
+
+use crate::consensus::types::MemberId;
+use crate::net::connect::{Connection, Connector};
+use kybern_fuzz::Random;
+use parking_lot::Mutex;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, ReadHalf, WriteHalf};
+use tokio::sync::{mpsc, watch};
+use tokio_util::sync::CancellationToken;
+use tonic::transport::Uri;
+
+/// Size of each buffer in a connection, which limits the number of bytes in flight.
+const BUFFER_BYTES: usize = 1 << 20;
+
+/// The connections that a member accepts.
+pub(super) type Incoming = mpsc::UnboundedReceiver<io::Result<DuplexStream>>;
+
+/// The blocked directions, as pairs of sender and receiver.
+type Cuts = BTreeSet<(MemberId, MemberId)>;
+
+/// The listening socket of a running member.
+#[derive(Clone)]
+struct Listener {
+    member: MemberId,
+    incoming: mpsc::UnboundedSender<io::Result<DuplexStream>>,
+    crash_token: CancellationToken,
+}
+
+/// The network of a simulation.
+pub(super) struct Network {
+    random: Mutex<Random>,
+    listeners: Mutex<BTreeMap<String, Listener>>,
+    cuts: watch::Sender<Cuts>,
+    /// One in this many messages is lost, which breaks its connection. 0 means that none are lost.
+    loss_one_in: Mutex<usize>,
+    /// The factor by which all delays are multiplied.
+    delay_factor: AtomicUsize,
+    /// For each pair of members (lower ID first), a token that closes all connections between them.
+    links: Mutex<BTreeMap<(MemberId, MemberId), CancellationToken>>,
+}
+
+impl Network {
+    pub(super) fn new(random: Random) -> Arc<Self> {
+        Arc::new(Self {
+            random: Mutex::new(random),
+            listeners: Mutex::default(),
+            cuts: watch::Sender::default(),
+            loss_one_in: Mutex::new(0),
+            delay_factor: AtomicUsize::new(1),
+            links: Mutex::default(),
+        })
+    }
+
+    /// Makes a member reachable at an address until it crashes.
+    pub(super) fn listen(&self, address: &str, member: MemberId, crash_token: CancellationToken) -> Incoming {
+        let (incoming, receiver) = mpsc::unbounded_channel();
+        self.listeners.lock().insert(address.to_owned(), Listener { member, incoming, crash_token });
+        receiver
+    }
+
+    /// Holds back all messages in these directions. They arrive after [`Self::heal`], if their connections still exist.
+    pub(super) fn cut(&self, directions: impl IntoIterator<Item = (MemberId, MemberId)>) {
+        self.cuts.send_modify(|cuts| cuts.extend(directions));
+    }
+
+    /// Makes the network lose one in every `one_in` messages on average. A lost message breaks its connection.
+    pub(super) fn set_loss_rate(&self, one_in: usize) {
+        *self.loss_one_in.lock() = one_in;
+    }
+
+    /// Multiplies all delays by `factor`.
+    pub(super) fn slow_down(&self, factor: usize) {
+        self.delay_factor.store(factor, Ordering::Relaxed);
+    }
+
+    /// Returns the token that ends all connections between two members.
+    fn link_token(&self, first: MemberId, second: MemberId) -> CancellationToken {
+        self.links.lock().entry((first.min(second), first.max(second))).or_default().clone()
+    }
+
+    /// Breaks all connections between two members. Messages in flight are lost.
+    pub(super) fn disconnect(&self, first: MemberId, second: MemberId) {
+        // The token is removed so that later connections get a new one.
+        let link = self.links.lock().remove(&(first.min(second), first.max(second)));
+        if let Some(link) = link {
+            link.cancel();
+        }
+    }
+
+    /// Ends all faults.
+    pub(super) fn heal(&self) {
+        self.cuts.send_replace(Cuts::new());
+        self.set_loss_rate(0);
+        self.slow_down(1);
+    }
+
+    /// Waits until a message would arrive. Returns false if the message is lost, which breaks the connection.
+    async fn deliver(&self, from: MemberId, to: MemberId) -> bool {
+        let (delay, is_lost) = {
+            let (mut random, loss_one_in) = (self.random.lock(), *self.loss_one_in.lock());
+            let max_delay_micros = if random.one_in(50) { 60_000 } else { 8_000 };
+            let is_lost = loss_one_in > 0 && random.one_in(loss_one_in);
+            let delay_micros = 300 + random.below(max_delay_micros * self.delay_factor.load(Ordering::Relaxed));
+            (Duration::from_micros(delay_micros as u64), is_lost)
+        };
+        tokio::time::sleep(delay).await;
+        let mut cuts = self.cuts.subscribe();
+        let _ = cuts.wait_for(|cuts| !cuts.contains(&(from, to))).await;
+        !is_lost
+    }
+
+    async fn connect(
+        self: Arc<Self>,
+        from: MemberId,
+        crash_token: CancellationToken,
+        to: &str,
+    ) -> io::Result<DuplexStream> {
+        let refused = || io::Error::from(io::ErrorKind::ConnectionRefused);
+        let listener = self.listeners.lock().get(to).cloned().ok_or_else(refused)?;
+        let to = listener.member;
+        self.deliver(from, to).await;
+        if crash_token.is_cancelled() || listener.crash_token.is_cancelled() {
+            return Err(refused());
+        }
+        self.deliver(to, from).await;
+        let (client_stream, client_relay_stream) = tokio::io::duplex(BUFFER_BYTES);
+        let (server_stream, server_relay_stream) = tokio::io::duplex(BUFFER_BYTES);
+        listener.incoming.send(Ok(server_stream)).map_err(|_| refused())?;
+        let link = self.link_token(from, to);
+        tokio::spawn(async move {
+            let (from_client, to_client) = tokio::io::split(client_relay_stream);
+            let (from_server, to_server) = tokio::io::split(server_relay_stream);
+            // Both directions end together, as after a TCP reset.
+            tokio::select! {
+                biased;
+                () = crash_token.cancelled() => {}
+                () = listener.crash_token.cancelled() => {}
+                () = link.cancelled() => {}
+                () = self.relay(from_client, to_server, (from, to)) => {}
+                () = self.relay(from_server, to_client, (to, from)) => {}
+            }
+        });
+        Ok(client_stream)
+    }
+
+    /// Relays bytes until a message is lost or either end is closed.
+    async fn relay(
+        &self,
+        mut from: ReadHalf<DuplexStream>,
+        mut to: WriteHalf<DuplexStream>,
+        (sender, receiver): (MemberId, MemberId),
+    ) {
+        let mut buffer = vec![0; BUFFER_BYTES];
+        while let Ok(byte_count @ 1..) = from.read(&mut buffer).await {
+            if !self.deliver(sender, receiver).await {
+                // Half of the time, the whole link has failed, so the other connections break too.
+                if self.random.lock().one_in(2) {
+                    self.disconnect(sender, receiver);
+                }
+                return;
+            }
+            if to.write_all(&buffer[..byte_count]).await.is_err() {
+                return;
+            }
+        }
+    }
+}
+
+/// Opens one member's outgoing connections on the simulated network.
+pub(super) struct SimulatedConnector {
+    pub(super) network: Arc<Network>,
+    pub(super) member: MemberId,
+    pub(super) crash_token: CancellationToken,
+}
+
+#[async_trait::async_trait]
+impl Connector for SimulatedConnector {
+    async fn connect(&self, address: &Uri) -> io::Result<Box<dyn Connection>> {
+        let address = address.authority().map(ToString::to_string).unwrap_or_default();
+        let stream = self.network.clone().connect(self.member, self.crash_token.clone(), &address).await?;
+        Ok(Box::new(stream))
+    }
+}

@@ -1,0 +1,205 @@
+//! Scripted tests of the store's timers. They run on a simulated cluster, whose clock does not depend on the speed of
+//! the machine.
+
+use super::cluster::{Cluster, Run};
+use super::faults::start_members;
+use super::tests::{REPORT_PREFIX, run_as_child, run_in_simulated_time};
+use crate::config::{ElectionTiming, LogLimits};
+use crate::consensus::renewals::HOLD_TIME;
+use crate::consensus::types::MemberId;
+use crate::disk::purge::persisted_index;
+use crate::model::{Op, Txn, TxnOutcome};
+use crate::store::Store;
+use crate::testing::histories::{Client, Recorder, Response};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, sleep, sleep_until};
+
+const SEED: u64 = 1;
+
+/// The report of a scenario that has run to its end.
+const PASSED: &str = "passed";
+
+/// Runs a scenario in a child process. `test` is the name of the calling test, which the child process runs again.
+fn run_scenario(test: &str, scenario: impl Future<Output = ()>) {
+    if super::is_running() {
+        run_in_simulated_time(scenario);
+        println!("{REPORT_PREFIX}{PASSED}");
+    } else {
+        match run_as_child(&format!("testing::simulation::scenarios::{test}"), SEED, None) {
+            Ok(report) => assert_eq!(report, PASSED, "the child process did not run {test}"),
+            Err(failure) => panic!("{failure}"),
+        }
+    }
+}
+
+/// Starts three servers. Returns the cluster, its leader and its followers.
+async fn start_three_servers() -> (Cluster, Run, Vec<Run>) {
+    let mut cluster = Cluster::new(SEED);
+    start_members(&mut cluster, 3).await.unwrap();
+    let (mut leaders, followers): (Vec<_>, Vec<_>) = cluster.running().into_iter().partition(Run::leads);
+    (cluster, leaders.pop().expect("a leader"), followers)
+}
+
+fn put(key: &'static str, ttl: Option<u64>) -> Txn {
+    Txn {
+        ops: vec![Op::Put { key: key.into(), value: "v".into(), revision_offset: None, lease: 0, ttl }],
+        ..Txn::default()
+    }
+}
+
+#[test]
+fn writes_resume_within_three_seconds_of_losing_the_leader() {
+    run_scenario("writes_resume_within_three_seconds_of_losing_the_leader", async {
+        let (mut cluster, leader, followers) = start_three_servers().await;
+        let crash_at = Instant::now() + Duration::from_secs(1);
+        // Each follower writes without a pause, so that the crash hits writes that are in flight.
+        let writers = followers.into_iter().map(|follower| async move {
+            loop {
+                let is_after_crash = Instant::now() > crash_at;
+                if follower.store.txn(put("k", None)).await.is_ok() && is_after_crash {
+                    return;
+                }
+            }
+        });
+        let writers = tokio::spawn(futures::future::join_all(writers));
+        sleep_until(crash_at).await;
+        cluster.crash(leader.id);
+        tokio::time::timeout(Duration::from_secs(3), writers).await.expect("writes resume").unwrap();
+    });
+}
+
+#[test]
+fn a_key_expires_on_time_with_or_without_a_leader_change() {
+    run_scenario("a_key_expires_on_time_with_or_without_a_leader_change", async {
+        let (mut cluster, leader, followers) = start_three_servers().await;
+        let has_key = |run: &Run| run.store.get(b"k").is_some();
+        for crashes_leader in [false, true] {
+            let expires_at = Instant::now() + Duration::from_secs(5);
+            leader.store.txn(put("k", Some(5))).await.unwrap();
+            if crashes_leader {
+                // A follower starts the key's timer when it learns that the write is committed.
+                sleep(Duration::from_secs(1)).await;
+                cluster.crash(leader.id);
+            }
+            sleep_until(expires_at - Duration::from_millis(1)).await;
+            assert!(followers.iter().all(has_key), "expired early; leader change: {crashes_leader}");
+            sleep(Duration::from_secs(1)).await;
+            assert!(!followers.iter().any(has_key), "expired late; leader change: {crashes_leader}");
+        }
+    });
+}
+
+#[test]
+fn an_idle_server_flushes_every_two_hours() {
+    run_scenario("an_idle_server_flushes_every_two_hours", async {
+        let (interval, margin) = (Duration::from_secs(2 * 3_600), Duration::from_secs(60));
+        let (start, mut cluster) = (Instant::now(), Cluster::new(SEED));
+        // With this limit, the few writes below do not trigger a purge.
+        cluster.log_limits = LogLimits::default();
+        start_members(&mut cluster, 1).await.unwrap();
+        let server = cluster.leader().expect("a server");
+        let database = server.database.upgrade().expect("an open database");
+        let flushed_index = || persisted_index(&database).unwrap();
+        // The first write must come after the flush at startup.
+        sleep(margin).await;
+        for round in 1..=2_u32 {
+            server.store.txn(put("k", None)).await.unwrap();
+            sleep(margin).await;
+            let applied_index = Some(*server.store.context.applied_index.borrow());
+            sleep_until(start + interval * round - margin).await;
+            assert!(flushed_index() < applied_index, "flush {round} came early");
+            sleep(2 * margin).await;
+            assert!(flushed_index() >= applied_index, "flush {round} is missing");
+        }
+    });
+}
+
+/// The runs with random faults cover held renewals only as long as this holds.
+#[test]
+fn the_leader_holds_the_renewals_of_simulated_clients() {
+    run_scenario("the_leader_holds_the_renewals_of_simulated_clients", async {
+        let (_cluster, leader, followers) = start_three_servers().await;
+        let mut client = Client::new(Arc::new(Recorder::new()), 0, SEED, Duration::ZERO);
+        // The first write creates the marker, so it is not a renewal.
+        for (member, is_held) in [(&leader, false), (&leader, true), (&followers[0], true)] {
+            let (start, request) = (Instant::now(), client.renewal_request());
+            let response = client.send(member, request).await;
+            assert!(matches!(response, Some(Response::Written(Ok(TxnOutcome::Applied { .. })))), "{response:?}");
+            assert_eq!(start.elapsed() >= HOLD_TIME, is_held, "member {}: {:?}", member.id, start.elapsed());
+        }
+    });
+}
+
+/// Waits for a leader, and returns its ID.
+async fn next_leader(cluster: &mut Cluster, timeout: Duration) -> MemberId {
+    let find_leader = |cluster: &Cluster| cluster.running().into_iter().find(Run::leads);
+    assert!(cluster.wait_for(timeout, |cluster| find_leader(cluster).is_some()).await, "no leader after {timeout:?}");
+    find_leader(cluster).expect("a leader").id
+}
+
+/// Longer than an ordinary election takes, but shorter than the time after which every member stands for election.
+const ELECTION_TIME: Duration = Duration::from_millis(2_500);
+
+#[test]
+fn a_loading_server_leaves_leadership_to_a_ready_one() {
+    run_scenario("a_loading_server_leaves_leadership_to_a_ready_one", async {
+        let (mut cluster, ..) = start_three_servers().await;
+        // By chance, the ready server would win half of the rounds.
+        for round in 0..20 {
+            let (leaders, followers): (Vec<_>, Vec<_>) = cluster.running().into_iter().partition(Run::leads);
+            let (loading, ready) = (&followers[round / 2 % 2], &followers[1 - round / 2 % 2]);
+            let guard = loading.store.begin_loading();
+            sleep(Duration::from_secs(1)).await;
+            if round % 2 == 0 {
+                leaders[0].store.shutdown().await;
+            }
+            cluster.crash(leaders[0].id);
+            assert_eq!(next_leader(&mut cluster, ELECTION_TIME).await, ready.id, "round {round}");
+            drop(guard);
+            cluster.restart().await;
+            sleep(Duration::from_secs(5)).await;
+        }
+    });
+}
+
+#[test]
+fn a_loading_server_is_elected_in_time_if_no_ready_one_can_win() {
+    run_scenario("a_loading_server_is_elected_in_time_if_no_ready_one_can_win", async {
+        let (mut cluster, leader, followers) = start_three_servers().await;
+        let (loading, ready) = (&followers[0], &followers[1]);
+        let _guard = loading.store.begin_loading();
+        // The ready server misses a write.
+        cluster.network.cut([(leader.id, ready.id)]);
+        leader.store.txn(put("k", None)).await.unwrap();
+        cluster.crash(leader.id);
+        assert_eq!(next_leader(&mut cluster, ELECTION_TIME).await, loading.id);
+        // A server that has just started counts as loading until there is a leader.
+        cluster.network.heal();
+        followers.iter().for_each(|follower| cluster.crash(follower.id));
+        cluster.restart().await;
+        assert!(cluster.running().iter().all(|run| run.store.context.is_loading()));
+        next_leader(&mut cluster, ELECTION_TIME).await;
+    });
+}
+
+#[test]
+fn longer_timeouts_keep_the_leader_on_a_slow_link() {
+    run_scenario("longer_timeouts_keep_the_leader_on_a_slow_link", async {
+        let mut cluster = Cluster::new(SEED);
+        start_members(&mut cluster, 3).await.unwrap();
+        let slow = ElectionTiming { heartbeat: Duration::from_secs(1), election_timeout: Duration::from_secs(5) };
+        for (timing, keeps_leadership) in [(ElectionTiming::default(), false), (slow, true)] {
+            cluster.timing = timing;
+            cluster.network.heal();
+            cluster.running().iter().for_each(|run| cluster.crash(run.id));
+            cluster.restart().await;
+            let leader = next_leader(&mut cluster, 10 * timing.election_timeout).await;
+            let mut leadership = cluster.runs.lock()[&leader].store.leadership();
+            // A message then usually takes up to 320 ms.
+            cluster.network.slow_down(40);
+            let lost = tokio::time::timeout(Duration::from_secs(120), leadership.wait_for(|current| !current.leading));
+            assert_eq!(lost.await.is_err(), keeps_leadership, "{timing:?}");
+        }
+    });
+}
