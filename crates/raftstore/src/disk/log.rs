@@ -116,8 +116,8 @@ impl Log {
         Ok(entries)
     }
 
-    /// Returns the part of a range that precedes the cache, and the cached entries after it. Entries leave the cache only
-    /// after they are written, so that part is on disk.
+    /// Returns the part of a range that precedes the cache, and the cached entries after it. Entries leave the cache
+    /// only after they are written, so that part is on disk.
     fn read_cache(&self, (start, end): (u64, u64), max_bytes: usize) -> (Option<(u64, u64)>, Vec<Entry>) {
         let state = self.state.lock();
         // Purged entries may remain on disk for a moment.
