@@ -234,7 +234,15 @@ impl RaftNetworkV2<TypeConfig> for RaftClient {
                 // Heartbeats share one stream. openraft would open a new stream for each heartbeat, which costs more
                 // than the heartbeat itself.
                 ChannelKind::Control => Ok(input.then(|request| raft_client.append_one(request)).boxed()),
-                ChannelKind::Bulk => raft_client.replicate(input).await,
+                ChannelKind::Bulk => {
+                    let responses = raft_client.replicate(input).await;
+                    // openraft's backoff delays only the requests on a stream. If the stream cannot be opened, it tries
+                    // again at once, thousands of times a second.
+                    if responses.is_err() {
+                        tokio::time::sleep(raft_client.peers.retry_delay()).await;
+                    }
+                    responses
+                }
             }
         })
     }

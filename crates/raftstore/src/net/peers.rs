@@ -117,6 +117,11 @@ impl Peers {
         self.timing.request_timeout()
     }
 
+    /// Returns the delay between attempts to reach a member that is down.
+    pub(crate) fn retry_delay(&self) -> Duration {
+        self.timing.heartbeat
+    }
+
     /// Stores the members' current addresses.
     pub(crate) fn set_members(&self, members: &[MemberInfo]) {
         *self.addresses.lock() = members.iter().map(|m| (m.id, m.member.peer.clone())).collect();

@@ -40,6 +40,8 @@ pub(super) struct Network {
     loss_one_in: Mutex<usize>,
     /// The factor by which all delays are multiplied.
     delay_factor: AtomicUsize,
+    /// Number of attempts to open a connection.
+    pub(super) connect_count: AtomicUsize,
     /// For each pair of members (lower ID first), a token that closes all connections between them.
     links: Mutex<BTreeMap<(MemberId, MemberId), CancellationToken>>,
 }
@@ -52,6 +54,7 @@ impl Network {
             cuts: watch::Sender::default(),
             loss_one_in: Mutex::new(0),
             delay_factor: AtomicUsize::new(1),
+            connect_count: AtomicUsize::new(0),
             links: Mutex::default(),
         })
     }
@@ -181,6 +184,7 @@ pub(super) struct SimulatedConnector {
 #[async_trait::async_trait]
 impl Connector for SimulatedConnector {
     async fn connect(&self, address: &Uri) -> io::Result<Box<dyn Connection>> {
+        self.network.connect_count.fetch_add(1, Ordering::Relaxed);
         let address = address.authority().map(ToString::to_string).unwrap_or_default();
         let stream = self.network.clone().connect(self.member, self.crash_token.clone(), &address).await?;
         Ok(Box::new(stream))

@@ -12,6 +12,7 @@ use crate::model::{Op, Txn, TxnOutcome};
 use crate::store::Store;
 use crate::testing::histories::{Client, Recorder, Response};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -201,5 +202,19 @@ fn longer_timeouts_keep_the_leader_on_a_slow_link() {
             let lost = tokio::time::timeout(Duration::from_secs(120), leadership.wait_for(|current| !current.leading));
             assert_eq!(lost.await.is_err(), keeps_leadership, "{timing:?}");
         }
+    });
+}
+
+#[test]
+fn the_leader_pauses_between_attempts_to_reach_a_stopped_server() {
+    run_scenario("the_leader_pauses_between_attempts_to_reach_a_stopped_server", async {
+        let (mut cluster, leader, followers) = start_three_servers().await;
+        cluster.crash(followers[0].id);
+        leader.store.txn(put("k", None)).await.unwrap();
+        cluster.network.connect_count.store(0, Ordering::Relaxed);
+        sleep(100 * cluster.timing.heartbeat).await;
+        // Each interval has one attempt for the heartbeat, and one for the log.
+        let count = cluster.network.connect_count.load(Ordering::Relaxed);
+        assert!((100..=210).contains(&count), "{count} attempts");
     });
 }
