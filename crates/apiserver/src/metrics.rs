@@ -8,7 +8,7 @@ use crate::request::info::RequestInfo;
 use crate::response::body::Body;
 use crate::response::respond;
 use api_services::ApiServiceMetrics;
-use http::{Response, StatusCode};
+use http::{HeaderMap, Response, StatusCode};
 use jiff::SignedDuration;
 use parking_lot::{Mutex, RwLock};
 use prometheus_client::encoding::{EncodeLabelSet, EncodeLabelValue, LabelValueEncoder, text::encode};
@@ -334,10 +334,15 @@ impl Metrics {
     /// Renders the metrics in the text format. `levels` is the state of the priority levels, from
     /// [`crate::flowcontrol::FlowController::counts`]. `api_services` holds each APIService's name and whether it is
     /// available.
-    pub(crate) fn render(&self, levels: Vec<LevelCounts>, api_services: &[(String, bool)]) -> Response<Body> {
+    pub(crate) fn render(
+        &self,
+        levels: Vec<LevelCounts>,
+        api_services: &[(String, bool)],
+        headers: &HeaderMap,
+    ) -> Response<Body> {
         self.levels.set(levels);
         self.api_services.set(api_services);
-        render_registry(&self.registry)
+        render_registry(&self.registry, headers)
     }
 
     /// Records the result of a health check.
@@ -348,17 +353,22 @@ impl Metrics {
     }
 
     /// Renders the results of the health checks in the text format.
-    pub(crate) fn render_checks(&self) -> Response<Body> {
-        render_registry(&self.checks.registry)
+    pub(crate) fn render_checks(&self, headers: &HeaderMap) -> Response<Body> {
+        render_registry(&self.checks.registry, headers)
     }
 }
 
-fn render_registry(registry: &Registry) -> Response<Body> {
+/// Renders metrics in the format that the request's headers ask for.
+fn render_registry(registry: &Registry, headers: &HeaderMap) -> Response<Body> {
     let mut text = String::new();
     if encode(&mut text, registry).is_err() {
         return respond::text_response(StatusCode::INTERNAL_SERVER_ERROR, "cannot render metrics");
     }
-    respond::response(StatusCode::OK, "application/openmetrics-text; version=1.0.0; charset=utf-8", Body::full(text))
+    let accept = headers.get(http::header::ACCEPT).and_then(|accept| accept.to_str().ok());
+    if accept.is_some_and(kybern_metrics::prefers_openmetrics) {
+        return respond::response(StatusCode::OK, kybern_metrics::OPENMETRICS_CONTENT_TYPE, Body::full(text));
+    }
+    respond::response(StatusCode::OK, kybern_metrics::CONTENT_TYPE, Body::full(kybern_metrics::from_openmetrics(&text)))
 }
 
 #[cfg(test)]

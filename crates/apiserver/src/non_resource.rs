@@ -48,9 +48,10 @@ async fn route(
         "/version" => return Some(version(&parts.headers, &auth.query)),
         "/metrics" => {
             let services = server.connections.aggregator.services(&server.storage.kinds);
-            return Some(Ok(server.metrics.render(server.access.flow_controller.counts(), services.availability())));
+            let levels = server.access.flow_controller.counts();
+            return Some(Ok(server.metrics.render(levels, services.availability(), &parts.headers)));
         }
-        "/metrics/slis" => return Some(Ok(health_check_metrics(server).await)),
+        "/metrics/slis" => return Some(Ok(health_check_metrics(server, parts).await)),
         _ => {}
     }
     if let Some(response) = health::serve(server, path, &auth.query).await {
@@ -63,13 +64,13 @@ async fn route(
 }
 
 /// Runs the health checks and renders their results.
-async fn health_check_metrics(server: &ServerState) -> Response<Body> {
+async fn health_check_metrics(server: &ServerState, parts: &Parts) -> Response<Body> {
     for endpoint in ["healthz", "livez", "readyz"] {
         for (name, is_healthy) in health::run_checks(server, endpoint).await {
             server.metrics.observe_check(endpoint, name, is_healthy);
         }
     }
-    server.metrics.render_checks()
+    server.metrics.render_checks(&parts.headers)
 }
 
 /// Serves the service account token issuer's OIDC discovery document and public keys.

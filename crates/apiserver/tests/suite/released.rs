@@ -56,3 +56,19 @@ async fn released_metrics_are_served() {
         assert!(names.iter().any(|name| name.trim_end_matches("_bucket") == metric), "{metric} is not served");
     }
 }
+
+#[tokio::test]
+async fn metrics_are_in_the_text_format_unless_the_client_asks_for_openmetrics() {
+    let server = TestServer::start().await;
+    for path in ["/metrics", "/metrics/slis"] {
+        for (accept, content_type) in
+            [("*/*", "text/plain; version=0.0.4"), ("application/openmetrics-text", "application/openmetrics")]
+        {
+            let request = http::Request::get(path).header("authorization", "Bearer admin").header("accept", accept);
+            let response = server.http(request.body(bytes::Bytes::new()).expect("a request")).await;
+            let actual_type = response.headers["content-type"].to_str().expect("text");
+            assert!(actual_type.starts_with(content_type), "{path}: {actual_type}");
+            assert_eq!(response.text().ends_with("# EOF\n"), accept != "*/*", "{path}");
+        }
+    }
+}

@@ -152,11 +152,11 @@ mod tests {
                 "conditions": [{"type": "Ready", "status": "Unknown"}]}});
         let expected = [
             "kube_node_spec_unschedulable{} 1",
-            "kube_node_role{role=\"worker\",} 1",
-            "kube_node_spec_taint{key=\"k\",value=\"\",effect=\"NoSchedule\",} 1",
-            "kube_node_status_condition{condition=\"Ready\",status=\"unknown\",} 1",
-            "kube_node_status_allocatable{resource=\"cpu\",unit=\"core\",} 2",
-            "kube_node_status_allocatable{resource=\"ephemeral_storage\",unit=\"byte\",} 1024",
+            "kube_node_role{role=\"worker\"} 1",
+            "kube_node_spec_taint{key=\"k\",value=\"\",effect=\"NoSchedule\"} 1",
+            "kube_node_status_condition{condition=\"Ready\",status=\"unknown\"} 1",
+            "kube_node_status_allocatable{resource=\"cpu\",unit=\"core\"} 2",
+            "kube_node_status_allocatable{resource=\"ephemeral_storage\",unit=\"byte\"} 1024",
         ];
         assert_samples("nodes", &node, &expected);
     }
@@ -165,12 +165,12 @@ mod tests {
     fn quota_and_limit_range_metrics_are_labeled_by_resource() {
         let quota = json!({"metadata": {"name": "q"}, "status": {"hard": {"pods": "5"}, "used": {"pods": "2"}}});
         let expected = [
-            "kube_resourcequota{resource=\"pods\",type=\"hard\",} 5",
-            "kube_resourcequota{resource=\"pods\",type=\"used\",} 2",
+            "kube_resourcequota{resource=\"pods\",type=\"hard\"} 5",
+            "kube_resourcequota{resource=\"pods\",type=\"used\"} 2",
         ];
         assert_samples("resourcequotas", &quota, &expected);
         let range = json!({"metadata": {"name": "l"}, "spec": {"limits": [{"type": "Pod", "max": {"cpu": "1"}}]}});
-        let expected = ["kube_limitrange{resource=\"cpu\",type=\"Pod\",constraint=\"max\",} 1"];
+        let expected = ["kube_limitrange{resource=\"cpu\",type=\"Pod\",constraint=\"max\"} 1"];
         assert_samples("limitranges", &range, &expected);
     }
 }

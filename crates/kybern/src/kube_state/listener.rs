@@ -146,7 +146,7 @@ impl KubeStateListener {
         let texts = ReceiverStream::new(start_encoding(self.api.lister(), permit));
         let frames = texts.map(|text| Ok::<_, Infallible>(Frame::data(Bytes::from(text))));
         let mut response = Response::new(BodyExt::boxed_unsync(StreamBody::new(frames)));
-        let content_type = HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
+        let content_type = HeaderValue::from_static(kybern_metrics::CONTENT_TYPE);
         response.headers_mut().insert(header::CONTENT_TYPE, content_type);
         response
     }
@@ -228,7 +228,7 @@ mod tests {
         assert_eq!(get(&listener, "/", Some("Bearer admin")).await.0, 404);
         let (code, text) = get(&listener, "/metrics", Some("Bearer admin")).await;
         assert_eq!(code, 200);
-        let expected = "kube_configmap_info{namespace=\"default\",configmap=\"settings\",} 1\n";
+        let expected = "kube_configmap_info{namespace=\"default\",configmap=\"settings\"} 1\n";
         assert!(text.contains(expected) && text.contains("# TYPE kube_namespace_status_phase gauge\n"), "{text}");
     }
 

@@ -14,7 +14,8 @@ pub use listener::KubeStateListener;
 
 use kybern_api::environment::Lister;
 use kybern_json::Value;
-use samples::{ObjectSamples, Samples};
+use kybern_metrics::Exposition;
+use samples::ObjectSamples;
 
 /// Defines the metrics for one kind of object.
 pub struct KindMetrics {
@@ -53,7 +54,7 @@ fn all_kinds() -> impl Iterator<Item = &'static KindMetrics> {
 
 /// Returns a kind's metrics in the Prometheus text format, one string per metric.
 fn encode_kind(kind: &KindMetrics, objects: &dyn Lister) -> Vec<String> {
-    let mut samples = Samples::default();
+    let mut samples = Exposition::default();
     for object in objects.list(kind.group, kind.resource, None) {
         if let Ok(object) = object.tree() {
             add_object(kind, &object, &mut samples);
@@ -62,7 +63,7 @@ fn encode_kind(kind: &KindMetrics, objects: &dyn Lister) -> Vec<String> {
     samples.into_texts().collect()
 }
 
-fn add_object(kind: &KindMetrics, object: &Value, samples: &mut Samples) {
+fn add_object(kind: &KindMetrics, object: &Value, samples: &mut Exposition) {
     let metadata = |field: &str| text(&object["metadata"][field]);
     let labels = [("namespace", metadata("namespace")), (kind.name_label, metadata("name")), ("uid", metadata("uid"))];
     let is_shown = |(name, value): &(&str, &str)| match *name {
@@ -129,12 +130,14 @@ mod tests {
     /// Returns an object's samples as text, without the labels for its namespace and name.
     pub fn encode(resource: &str, object: &Value) -> String {
         let kind = all_kinds().find(|kind| kind.resource == resource).expect("a kind with metrics");
-        let mut samples = Samples::default();
+        let mut samples = Exposition::default();
         add_object(kind, object, &mut samples);
         let text: String = samples.into_texts().collect();
         let (namespace, name) = (metadata_field(object, "namespace"), metadata_field(object, "name"));
-        text.replace(&format!("namespace=\"{namespace}\","), "")
-            .replace(&format!("{}=\"{name}\",", kind.name_label), "")
+        let (namespace, name) = (format!("namespace=\"{namespace}\""), format!("{}=\"{name}\"", kind.name_label));
+        text.replace(&format!("{namespace},"), "")
+            .replace(&format!("{name},"), "")
+            .replace(&format!("{{{name}}}"), "{}")
     }
 
     fn metadata_field<'a>(object: &'a Value, field: &str) -> &'a str {
@@ -152,12 +155,12 @@ mod tests {
 
     #[test]
     fn samples_are_labeled_with_namespace_and_name() {
-        let mut samples = Samples::default();
+        let mut samples = Exposition::default();
         let kind = all_kinds().find(|kind| kind.resource == "replicasets").expect("the kind");
         let metadata = kybern_json::json!({"namespace": "shop", "name": "web", "generation": 3});
         add_object(kind, &kybern_json::json!({"metadata": metadata}), &mut samples);
         let text: String = samples.into_texts().collect();
-        let expected = "kube_replicaset_metadata_generation{namespace=\"shop\",replicaset=\"web\",} 3\n";
+        let expected = "kube_replicaset_metadata_generation{namespace=\"shop\",replicaset=\"web\"} 3\n";
         assert!(text.contains(expected), "{text}");
     }
 

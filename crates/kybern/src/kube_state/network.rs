@@ -111,8 +111,8 @@ mod tests {
             "spec": {"type": "LoadBalancer"},
             "status": {"loadBalancer": {"ingress": [{"ip": "10.0.0.1"}]}}});
         let expected = [
-            "kube_service_spec_type{uid=\"u\",type=\"LoadBalancer\",} 1",
-            "kube_service_status_load_balancer_ingress{uid=\"u\",ip=\"10.0.0.1\",hostname=\"\",} 1",
+            "kube_service_spec_type{uid=\"u\",type=\"LoadBalancer\"} 1",
+            "kube_service_status_load_balancer_ingress{uid=\"u\",ip=\"10.0.0.1\",hostname=\"\"} 1",
         ];
         assert_samples("services", &service, &expected);
         let backend = json!({"service": {"name": "web", "port": {"number": 80}}});
@@ -121,7 +121,7 @@ mod tests {
             "metadata": {"namespace": "a", "name": "b"},
             "spec": {"rules": [{"host": "h", "http": {"paths": paths}}]}});
         let route = "host=\"h\",path=\"/\",path_type=\"Prefix\"";
-        let expected = format!("kube_ingress_path{{{route},service_name=\"web\",service_port=\"80\",}} 1");
-        assert_samples("ingresses", &ingress, &[&expected, "kube_ingress_info{ingressclass=\"_default\",} 1"]);
+        let expected = format!("kube_ingress_path{{{route},service_name=\"web\",service_port=\"80\"}} 1");
+        assert_samples("ingresses", &ingress, &[&expected, "kube_ingress_info{ingressclass=\"_default\"} 1"]);
     }
 }

@@ -179,18 +179,18 @@ mod tests {
             "status": {"phase": "Running", "containerStatuses": [container],
                 "conditions": [{"type": "Ready", "status": "False"}]}});
         let expected = [
-            "kube_pod_owner{uid=\"\",owner_kind=\"ReplicaSet\",owner_name=\"r\",owner_is_controller=\"true\",} 1",
-            "kube_pod_status_phase{uid=\"\",phase=\"Running\",} 1",
-            "kube_pod_status_phase{uid=\"\",phase=\"Failed\",} 0",
-            "kube_pod_status_ready{uid=\"\",condition=\"false\",} 1",
-            "kube_pod_container_status_waiting_reason{uid=\"\",container=\"c\",reason=\"CrashLoopBackOff\",} 1",
-            "kube_pod_container_status_last_terminated_reason{uid=\"\",container=\"c\",reason=\"OOMKilled\",} 1",
-            "kube_pod_container_status_restarts_total{uid=\"\",container=\"c\",} 3",
+            "kube_pod_owner{uid=\"\",owner_kind=\"ReplicaSet\",owner_name=\"r\",owner_is_controller=\"true\"} 1",
+            "kube_pod_status_phase{uid=\"\",phase=\"Running\"} 1",
+            "kube_pod_status_phase{uid=\"\",phase=\"Failed\"} 0",
+            "kube_pod_status_ready{uid=\"\",condition=\"false\"} 1",
+            "kube_pod_container_status_waiting_reason{uid=\"\",container=\"c\",reason=\"CrashLoopBackOff\"} 1",
+            "kube_pod_container_status_last_terminated_reason{uid=\"\",container=\"c\",reason=\"OOMKilled\"} 1",
+            "kube_pod_container_status_restarts_total{uid=\"\",container=\"c\"} 3",
         ];
         assert_samples("pods", &pod, &expected);
         let resource = |metric: &str, resource: &str, unit: &str, value: &str| {
             let labels = format!("uid=\"\",container=\"c\",node=\"n\",resource=\"{resource}\",unit=\"{unit}\"");
-            format!("kube_pod_container_resource_{metric}{{{labels},}} {value}")
+            format!("kube_pod_container_resource_{metric}{{{labels}}} {value}")
         };
         let expected = [
             resource("requests", "cpu", "core", "0.25"),

@@ -1,50 +1,27 @@
-//! Writes samples in the Prometheus text format.
+//! Turns the fields of objects into samples.
 
 use jiff::Timestamp;
 use kybern_api::meta::quantity::Quantity;
 use kybern_json::Value;
-use std::collections::BTreeMap;
-use std::fmt::Write;
-
-/// The samples for one kind of object, grouped by metric because the format requires a metric's samples to be
-/// contiguous.
-#[derive(Debug, Default)]
-pub struct Samples(BTreeMap<&'static str, String>);
-
-impl Samples {
-    /// Returns one string per metric, with its `# TYPE` line and its samples.
-    pub fn into_texts(self) -> impl Iterator<Item = String> {
-        self.0.into_iter().map(|(metric, samples)| {
-            let metric_type = if metric.ends_with("_total") { "counter" } else { "gauge" };
-            format!("# TYPE {metric} {metric_type}\n{samples}")
-        })
-    }
-}
+use kybern_metrics::Exposition;
 
 /// A handle for adding the samples of one object.
 pub struct ObjectSamples<'a> {
-    samples: &'a mut Samples,
-    /// The encoded labels that all samples of the object share.
-    labels: String,
+    samples: &'a mut Exposition,
+    /// The labels that all samples of the object share.
+    labels: &'a [(&'a str, &'a str)],
 }
 
 impl<'a> ObjectSamples<'a> {
     /// Creates the handle for one object. `labels` identify the object.
-    pub fn new(samples: &'a mut Samples, labels: &[(&str, &str)]) -> Self {
-        let mut text = String::new();
-        labels.iter().for_each(|label| write_label(&mut text, *label));
-        Self { samples, labels: text }
+    pub fn new(samples: &'a mut Exposition, labels: &'a [(&'a str, &'a str)]) -> Self {
+        Self { samples, labels }
     }
 
     /// Adds a sample with `labels` in addition to the object's labels.
     pub fn add(&mut self, metric: &'static str, labels: &[(&str, &str)], value: f64) {
-        let text = self.samples.0.entry(metric).or_default();
-        text.push_str(metric);
-        text.push('{');
-        text.push_str(&self.labels);
-        labels.iter().for_each(|label| write_label(text, *label));
-        // Writing to a string cannot fail.
-        _ = writeln!(text, "}} {value}");
+        let metric_type = if metric.ends_with("_total") { "counter" } else { "gauge" };
+        self.samples.add((metric, metric_type, ""), &[self.labels, labels].concat(), value, None);
     }
 
     /// Adds an info sample: its value is always 1, and the labels carry the information.
@@ -76,20 +53,6 @@ impl<'a> ObjectSamples<'a> {
     }
 }
 
-fn write_label(text: &mut String, (name, value): (&str, &str)) {
-    text.push_str(name);
-    text.push_str("=\"");
-    for c in value.chars() {
-        match c {
-            '\\' => text.push_str("\\\\"),
-            '"' => text.push_str("\\\""),
-            '\n' => text.push_str("\\n"),
-            c => text.push(c),
-        }
-    }
-    text.push_str("\",");
-}
-
 /// Converts a value to a number. Timestamps become Unix time in seconds.
 pub fn to_number(value: &Value) -> Option<f64> {
     match value {
@@ -110,17 +73,18 @@ mod tests {
 
     #[test]
     fn samples_are_grouped_and_escaped() {
-        let mut samples = Samples::default();
+        let mut samples = Exposition::default();
         for name in ["a", "b\"\\\n"] {
-            let mut object = ObjectSamples::new(&mut samples, &[("pod", name)]);
+            let labels = [("pod", name)];
+            let mut object = ObjectSamples::new(&mut samples, &labels);
             object.add_if_numeric("kube_x_created", &json!("2026-01-01T00:00:00Z"));
             object.add_if_numeric("kube_x_restarts_total", &json!(2));
             object.add_if_numeric("kube_x_missing", &Value::Null);
         }
         let text: String = samples.into_texts().collect();
-        let expected = "# TYPE kube_x_created gauge\nkube_x_created{pod=\"a\",} 1767225600\n\
-            kube_x_created{pod=\"b\\\"\\\\\\n\",} 1767225600\n# TYPE kube_x_restarts_total counter\n\
-            kube_x_restarts_total{pod=\"a\",} 2\nkube_x_restarts_total{pod=\"b\\\"\\\\\\n\",} 2\n";
+        let expected = "# TYPE kube_x_created gauge\nkube_x_created{pod=\"a\"} 1767225600\n\
+            kube_x_created{pod=\"b\\\"\\\\\\n\"} 1767225600\n# TYPE kube_x_restarts_total counter\n\
+            kube_x_restarts_total{pod=\"a\"} 2\nkube_x_restarts_total{pod=\"b\\\"\\\\\\n\"} 2\n";
         assert_eq!(text, expected);
     }
 

@@ -110,8 +110,8 @@ mod tests {
             "status": {"phase": "Bound"}});
         let expected = [
             "kube_persistentvolumeclaim_resource_requests_storage_bytes{} 1024",
-            "kube_persistentvolumeclaim_status_phase{phase=\"Bound\",} 1",
-            "kube_persistentvolumeclaim_access_mode{access_mode=\"ReadWriteOnce\",} 1",
+            "kube_persistentvolumeclaim_status_phase{phase=\"Bound\"} 1",
+            "kube_persistentvolumeclaim_access_mode{access_mode=\"ReadWriteOnce\"} 1",
         ];
         assert_samples("persistentvolumeclaims", &claim, &expected);
         let volume = json!({
@@ -120,8 +120,8 @@ mod tests {
             "status": {"phase": "Released"}});
         let expected = [
             "kube_persistentvolume_capacity_bytes{} 1024",
-            "kube_persistentvolume_status_phase{phase=\"Released\",} 1",
-            "kube_persistentvolume_claim_ref{name=\"b\",claim_namespace=\"a\",} 1",
+            "kube_persistentvolume_status_phase{phase=\"Released\"} 1",
+            "kube_persistentvolume_claim_ref{name=\"b\",claim_namespace=\"a\"} 1",
         ];
         assert_samples("persistentvolumes", &volume, &expected);
     }
@@ -129,7 +129,7 @@ mod tests {
     #[test]
     fn secret_metrics_include_the_type_but_no_data() {
         let secret = json!({"metadata": {"namespace": "a", "name": "b"}, "type": "Opaque", "data": {"k": "xyzzy"}});
-        assert_samples("secrets", &secret, &["kube_secret_type{type=\"Opaque\",} 1"]);
+        assert_samples("secrets", &secret, &["kube_secret_type{type=\"Opaque\"} 1"]);
         assert!(!super::super::tests::encode("secrets", &secret).contains("xyzzy"));
     }
 }

@@ -271,8 +271,8 @@ mod tests {
             "kube_deployment_status_replicas_updated{} 0",
             "kube_deployment_spec_strategy_rollingupdate_max_surge{} 2",
             "kube_deployment_spec_strategy_rollingupdate_max_unavailable{} 1",
-            "kube_deployment_status_condition{reason=\"R\",condition=\"Available\",status=\"true\",} 1",
-            "kube_deployment_status_condition{reason=\"R\",condition=\"Available\",status=\"false\",} 0",
+            "kube_deployment_status_condition{reason=\"R\",condition=\"Available\",status=\"true\"} 1",
+            "kube_deployment_status_condition{reason=\"R\",condition=\"Available\",status=\"false\"} 0",
         ];
         assert_samples("deployments", &object, &expected);
     }
@@ -283,9 +283,9 @@ mod tests {
         let owners = json!([{"kind": "CronJob", "name": "backup", "controller": true}]);
         let job = json!({"metadata": {"namespace": "a", "name": "b", "ownerReferences": owners}, "status": status});
         let expected = [
-            "kube_job_status_failed{reason=\"Limit\",} 2",
-            "kube_job_failed{condition=\"true\",} 1",
-            "kube_job_owner{owner_kind=\"CronJob\",owner_name=\"backup\",owner_is_controller=\"true\",} 1",
+            "kube_job_status_failed{reason=\"Limit\"} 2",
+            "kube_job_failed{condition=\"true\"} 1",
+            "kube_job_owner{owner_kind=\"CronJob\",owner_name=\"backup\",owner_is_controller=\"true\"} 1",
         ];
         assert_samples("jobs", &job, &expected);
         let metadata = json!({"namespace": "a", "name": "b", "creationTimestamp": "2026-01-01T00:00:00Z"});

@@ -1,7 +1,8 @@
 //! Reads cAdvisor's metrics and the summary's statistics from a cgroup. Supports cgroup v1 and v2.
 
-use super::exposition::{ContainerSample, Metric};
+use super::exposition::ContainerSample;
 use crate::cgroup::{CPU_PERIOD, Cgroups};
+use kybern_metrics::Metric;
 use std::path::Path;
 
 /// The sysfs directory that maps block device numbers (`major:minor`) to device names.

@@ -4,16 +4,11 @@ use super::sandboxes::{SandboxUsage, parse_interfaces};
 use super::stats::NodeUsage;
 use crate::runtime::{CONTAINER_NAME, POD_NAME, POD_NAMESPACE};
 use jiff::Timestamp;
+use kybern_metrics::{Exposition, Metric};
 use kybern_wire::cri as pb;
 use std::collections::{BTreeMap, HashMap};
 
-/// The content type of the text format.
-pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
-
 const NANOS_PER_SECOND: f64 = 1e9;
-
-/// A metric's name, type and help text.
-pub(super) type Metric = (&'static str, &'static str, &'static str);
 
 /// The metrics served at `/metrics/resource`.
 mod resource {
@@ -121,50 +116,9 @@ pub(super) struct ContainerSample {
 /// The samples from containers' cgroups, by container ID.
 pub(super) type CgroupSamples = HashMap<String, Vec<ContainerSample>>;
 
-/// The samples to render, by metric and then by labels. Metrics and labels are sorted, as in Prometheus's Go client.
-#[derive(Default)]
-pub(super) struct Exposition(BTreeMap<Metric, BTreeMap<String, String>>);
-
-impl Exposition {
-    /// Adds a sample. It replaces any earlier sample with the same labels, because Prometheus rejects duplicates.
-    pub(super) fn add(&mut self, metric: Metric, labels: &[(&str, &str)], value: f64, time: Option<Timestamp>) {
-        let mut labels: Vec<String> =
-            labels.iter().map(|(name, value)| format!("{name}=\"{}\"", escape(value))).collect();
-        labels.sort();
-        let time = time.map(|time| format!(" {}", time.as_millisecond())).unwrap_or_default();
-        self.0.entry(metric).or_default().insert(labels.join(","), format_value(value) + &time);
-    }
-
-    pub(super) fn into_text(self) -> String {
-        let mut text = String::new();
-        for ((name, metric_type, help), samples) in self.0 {
-            text += &format!("# HELP {name} {help}\n# TYPE {name} {metric_type}\n");
-            for (labels, value) in samples {
-                let labels = if labels.is_empty() { labels } else { format!("{{{labels}}}") };
-                text += &format!("{name}{labels} {value}\n");
-            }
-        }
-        text
-    }
-}
-
-fn escape(value: &str) -> String {
-    value.replace('\\', "\\\\").replace('\n', "\\n").replace('"', "\\\"")
-}
-
-/// Formats a number as Go does: values of a million or more, or below 0.0001, get an exponent of at least two digits.
-fn format_value(value: f64) -> String {
-    let scientific = format!("{value:e}");
-    let (digits, exponent) = scientific.split_once('e').unwrap_or((&scientific, "0"));
-    match exponent.parse::<i32>().unwrap_or_default() {
-        -4..=5 => value.to_string(),
-        exponent => format!("{digits}e{}{:02}", if exponent < 0 { '-' } else { '+' }, exponent.unsigned_abs()),
-    }
-}
-
 /// Returns the response body for `/metrics/resource`. `usage` is `None` if the node's usage could not be read.
 pub fn resource_metrics(usage: Option<&NodeUsage>) -> String {
-    let mut out = Exposition::default();
+    let mut out = Exposition::normalized();
     let has_error = usage.is_none_or(|usage| usage.is_partial);
     out.add(resource::SCRAPE_ERROR, &[], if has_error { 1.0 } else { 0.0 }, None);
     let Some(usage) = usage else { return out.into_text() };
@@ -199,7 +153,7 @@ pub(super) fn cadvisor_metrics(
     usage: Option<&(NodeUsage, Vec<SandboxUsage>)>,
     cgroup_samples: &CgroupSamples,
 ) -> String {
-    let mut out = Exposition::default();
+    let mut out = Exposition::normalized();
     let has_error = usage.is_none_or(|(usage, _)| usage.is_partial);
     out.add(cadvisor::SCRAPE_ERROR, &[], if has_error { 1.0 } else { 0.0 }, None);
     let Some((usage, sandboxes)) = usage else { return out.into_text() };

@@ -1,6 +1,6 @@
 //! Records the results of the agent's health checks for `/metrics/slis`.
 
-use super::exposition::{Exposition, Metric};
+use kybern_metrics::{Exposition, Metric};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 

@@ -1,19 +1,16 @@
-//! The kubelet's own metrics, in the OpenMetrics format. They cover the node's pods and the agent's process.
+//! The kubelet's own metrics. They cover the node's pods and the agent's process.
 
 use crate::runtime::Runtime;
+use kybern_metrics::{Exposition, Metric};
 use kybern_wire::cri as pb;
 use std::collections::BTreeMap;
-use std::fmt::Write;
 use std::path::Path;
-
-/// A metric's name (without the `_total` suffix of counters), type and help text.
-type Metric = (&'static str, &'static str, &'static str);
 
 const NODE_NAME: Metric = ("kubelet_node_name", "gauge", "The node's name. The value is always 1.");
 const RUNNING_PODS: Metric = ("kubelet_running_pods", "gauge", "Number of pods that have a running pod sandbox.");
 const RUNNING_CONTAINERS: Metric = ("kubelet_running_containers", "gauge", "Number of containers by state.");
-const TASK_PANICS: Metric = ("kybern_agent_task_panics", "counter", "Panics of the agent's tasks.");
-const CPU: Metric = ("process_cpu_seconds", "counter", "Total user and system CPU time spent in seconds.");
+const TASK_PANICS: Metric = ("kybern_agent_task_panics_total", "counter", "Panics of the agent's tasks.");
+const CPU: Metric = ("process_cpu_seconds_total", "counter", "Total user and system CPU time spent in seconds.");
 const START_TIME: Metric =
     ("process_start_time_seconds", "gauge", "Start time of the process since unix epoch in seconds.");
 const RESIDENT_MEMORY: Metric = ("process_resident_memory_bytes", "gauge", "Resident memory size in bytes.");
@@ -24,24 +21,26 @@ const MAX_FILES: Metric = ("process_max_fds", "gauge", "Maximum number of open f
 /// The times in /proc are in clock ticks, which are hundredths of a second.
 const TICKS_PER_SECOND: u64 = 100;
 
-/// Returns the metrics, without the closing `# EOF`. Metrics that cannot be read are omitted.
-pub(super) async fn metrics(node: &str, runtime: &dyn Runtime) -> String {
-    let mut text = String::new();
-    write_metric(&mut text, NODE_NAME, [(format!("{{node=\"{node}\"}}"), "1".to_owned())]);
+/// Returns the metrics. Those that cannot be read are omitted.
+pub(super) async fn metrics(node: &str, runtime: &dyn Runtime) -> Exposition {
+    let mut out = Exposition::default();
+    out.add(NODE_NAME, &[("node", node)], 1.0, None);
     if let Ok((sandboxes, containers)) = tokio::try_join!(runtime.sandboxes(None), runtime.containers(None)) {
         let ready = sandboxes.iter().filter(|s| s.state() == pb::PodSandboxState::SandboxReady).count();
-        write_metric(&mut text, RUNNING_PODS, [unlabeled_sample(ready)]);
+        out.add(RUNNING_PODS, &[], ready as f64, None);
         let mut by_state: BTreeMap<&str, usize> = BTreeMap::new();
         containers.iter().for_each(|c| *by_state.entry(state_name(c.state())).or_default() += 1);
-        let states = by_state.into_iter();
-        let states = states.map(|(state, count)| (format!("{{container_state=\"{state}\"}}"), count.to_string()));
-        write_metric(&mut text, RUNNING_CONTAINERS, states);
+        out.declare(RUNNING_CONTAINERS);
+        for (state, count) in by_state {
+            out.add(RUNNING_CONTAINERS, &[("container_state", state)], count as f64, None);
+        }
     }
-    let panics = kybern_supervise::panic_counts().into_iter();
-    let panics = panics.map(|(task, count)| (format!("{{task=\"{task}\"}}"), count.to_string()));
-    write_metric(&mut text, TASK_PANICS, panics);
-    write_process_metrics(&mut text, Path::new("/proc"));
-    text
+    out.declare(TASK_PANICS);
+    for (task, count) in kybern_supervise::panic_counts() {
+        out.add(TASK_PANICS, &[("task", task)], count as f64, None);
+    }
+    add_process_metrics(&mut out, Path::new("/proc"));
+    out
 }
 
 fn state_name(state: pb::ContainerState) -> &'static str {
@@ -53,8 +52,8 @@ fn state_name(state: pb::ContainerState) -> &'static str {
     }
 }
 
-/// Writes this process's metrics. Stops and returns `None` at the first metric that cannot be read.
-fn write_process_metrics(text: &mut String, proc: &Path) -> Option<()> {
+/// Adds this process's metrics. Stops and returns `None` at the first metric that cannot be read.
+fn add_process_metrics(out: &mut Exposition, proc: &Path) -> Option<()> {
     let read = |file: &str| std::fs::read_to_string(proc.join(file)).ok();
     let stat = read("self/stat")?;
     // The program's name, in parentheses, may contain spaces. The first field after it is field 3 in the numbering that
@@ -62,42 +61,20 @@ fn write_process_metrics(text: &mut String, proc: &Path) -> Option<()> {
     let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
     let ticks = |field: usize| fields.get(field - 3)?.parse::<u64>().ok();
     let (cpu_ticks, start_ticks) = (ticks(14)? + ticks(15)?, ticks(22)?); // utime + stime, starttime
-    write_metric(
-        text,
-        CPU,
-        [unlabeled_sample(format!("{}.{:02}", cpu_ticks / TICKS_PER_SECOND, cpu_ticks % TICKS_PER_SECOND))],
-    );
+    out.add(CPU, &[], cpu_ticks as f64 / TICKS_PER_SECOND as f64, None);
     let boot_time: u64 = read("stat")?.lines().find_map(|line| line.strip_prefix("btime "))?.trim().parse().ok()?;
-    write_metric(text, START_TIME, [unlabeled_sample(boot_time + start_ticks / TICKS_PER_SECOND)]);
+    out.add(START_TIME, &[], (boot_time + start_ticks / TICKS_PER_SECOND) as f64, None);
     let status = read("self/status")?;
     let kibibytes = |name: &str| -> Option<u64> {
         status.lines().find_map(|line| line.strip_prefix(name))?.split_whitespace().next()?.parse().ok()
     };
-    write_metric(text, RESIDENT_MEMORY, [unlabeled_sample(kibibytes("VmRSS:")? * 1024)]);
-    write_metric(text, VIRTUAL_MEMORY, [unlabeled_sample(kibibytes("VmSize:")? * 1024)]);
-    write_metric(text, OPEN_FILES, [unlabeled_sample(std::fs::read_dir(proc.join("self/fd")).ok()?.count())]);
+    out.add(RESIDENT_MEMORY, &[], (kibibytes("VmRSS:")? * 1024) as f64, None);
+    out.add(VIRTUAL_MEMORY, &[], (kibibytes("VmSize:")? * 1024) as f64, None);
+    out.add(OPEN_FILES, &[], std::fs::read_dir(proc.join("self/fd")).ok()?.count() as f64, None);
     let limits = read("self/limits")?;
     let limit = limits.lines().find_map(|line| line.strip_prefix("Max open files"))?.split_whitespace().next()?;
-    write_metric(text, MAX_FILES, [unlabeled_sample(limit.parse::<u64>().ok()?)]);
+    out.add(MAX_FILES, &[], limit.parse::<u64>().ok()? as f64, None);
     Some(())
-}
-
-/// Returns a sample without labels.
-fn unlabeled_sample(value: impl ToString) -> (String, String) {
-    (String::new(), value.to_string())
-}
-
-/// Writes a metric: its name, type and help text, and its samples, which are pairs of labels and values.
-pub(crate) fn write_metric(
-    text: &mut String,
-    (name, metric_type, help): (&str, &str, &str),
-    samples: impl IntoIterator<Item = (String, String)>,
-) {
-    let _ = writeln!(text, "# HELP {name} {help}\n# TYPE {name} {metric_type}");
-    let suffix = if metric_type == "counter" { "_total" } else { "" };
-    for (labels, value) in samples {
-        let _ = writeln!(text, "{name}{suffix}{labels} {value}");
-    }
 }
 
 #[cfg(test)]
@@ -113,12 +90,12 @@ mod tests {
             let config = pb::ContainerConfig::default();
             runtime.create_container(&sandbox, config, pb::PodSandboxConfig::default()).await.unwrap();
         }
-        let text = metrics("n1", &runtime).await;
+        let text = metrics("n1", &runtime).await.into_text();
         for line in [
             "kubelet_node_name{node=\"n1\"} 1",
             "kubelet_running_pods 1",
             "kubelet_running_containers{container_state=\"created\"} 2",
-            "# TYPE process_cpu_seconds counter",
+            "# TYPE process_cpu_seconds_total counter",
         ] {
             assert!(text.lines().any(|l| l == line), "{line}: {text}");
         }
@@ -132,7 +109,7 @@ mod tests {
     #[tokio::test]
     async fn panics_are_counted_by_task() {
         kybern_supervise::record_panic("test-metrics", &"injected");
-        let text = metrics("n1", &FakeRuntime::default()).await;
+        let text = metrics("n1", &FakeRuntime::default()).await.into_text();
         assert!(text.contains("kybern_agent_task_panics_total{task=\"test-metrics\"} 1\n"), "{text}");
     }
 }

@@ -9,7 +9,7 @@ pub mod events;
 pub mod exposition;
 pub mod health_metrics;
 pub mod housekeeping;
-pub(crate) mod kubelet_metrics;
+mod kubelet_metrics;
 pub mod lease;
 mod logind;
 pub(crate) mod operation_metrics;

@@ -1,10 +1,9 @@
 //! Measures the agent's own operations, which are exported as kubelet metrics. The values are process-wide.
 
-use super::kubelet_metrics::write_metric;
 use jiff::Timestamp;
+use kybern_metrics::Exposition;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::fmt::Write;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -81,35 +80,26 @@ impl DurationMetric {
         self.operations.lock().get(operation).map_or(0, |histogram| histogram.errors)
     }
 
-    /// Writes the histogram of the durations.
-    fn write_histogram(&self, text: &mut String, name: &str, help: &str) {
-        let _ = writeln!(text, "# HELP {name} {help}\n# TYPE {name} histogram");
+    /// Adds the histogram of the durations.
+    fn add_histogram(&self, out: &mut Exposition, name: &'static str, help: &'static str) {
+        let metric = (name, "histogram", help);
+        out.declare(metric);
         for (operation, histogram) in &*self.operations.lock() {
-            let (label_before_le, labels) = match *operation {
-                "" => (String::new(), String::new()),
-                operation => (format!("operation_type=\"{operation}\","), operation_label(operation)),
-            };
-            let limits = self.buckets.iter().map(|limit| format!("{limit:?}")).chain(["+Inf".to_owned()]);
-            let mut count = 0;
-            for (limit, bucket_count) in limits.zip(&histogram.counts) {
-                count += bucket_count;
-                let _ = writeln!(text, "{name}_bucket{{{label_before_le}le=\"{limit}\"}} {count}");
-            }
-            let _ = writeln!(text, "{name}_sum{labels} {}\n{name}_count{labels} {count}", histogram.seconds);
+            let labels = [("operation_type", *operation)];
+            let labels = if operation.is_empty() { &labels[..0] } else { &labels[..] };
+            out.add_histogram(metric, labels, self.buckets, &histogram.counts, histogram.seconds);
         }
     }
 
-    /// Writes a counter with one sample per operation type. `count` extracts the value from that operation type's
+    /// Adds a counter with one sample per operation type. `count` extracts the value from that operation type's
     /// histogram.
-    fn write_counter(&self, text: &mut String, name: &str, help: &str, count: impl Fn(&Histogram) -> u64) {
-        let operations = self.operations.lock();
-        let samples = operations.iter().map(|(operation, h)| (operation_label(operation), count(h).to_string()));
-        write_metric(text, (name, "counter", help), samples);
+    fn add_counter(&self, out: &mut Exposition, name: &'static str, help: &'static str, count: fn(&Histogram) -> u64) {
+        let metric = (name, "counter", help);
+        out.declare(metric);
+        for (operation, histogram) in &*self.operations.lock() {
+            out.add(metric, &[("operation_type", *operation)], count(histogram) as f64, None);
+        }
     }
-}
-
-fn operation_label(operation: &str) -> String {
-    format!("{{operation_type=\"{operation}\"}}")
 }
 
 /// The state of a certificate that the agent renews.
@@ -134,33 +124,32 @@ impl CertificateMetrics {
         self.errors.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Writes two metrics: the certificate's remaining lifetime in seconds, and the number of failed renewals.
-    fn write(&self, text: &mut String, now: Timestamp, (lifetime_metric, errors_metric): (&str, &str)) {
+    /// Adds two metrics: the certificate's remaining lifetime in seconds, and the number of failed renewals.
+    fn add(
+        &self,
+        out: &mut Exposition,
+        now: Timestamp,
+        (lifetime_metric, errors_metric): (&'static str, &'static str),
+    ) {
         let remaining = match self.expiry.load(Ordering::Relaxed) {
-            0 => "+Inf".to_owned(),
-            expiry => (expiry - now.as_second()).to_string(),
+            0 => f64::INFINITY,
+            expiry => (expiry - now.as_second()) as f64,
         };
         let help = "Seconds until the certificate expires. Infinite without a certificate.";
-        write_metric(text, (lifetime_metric, "gauge", help), [(String::new(), remaining)]);
-        // The error count is exported as a gauge, because the kubelet's name for it lacks the `_total` suffix that
-        // OpenMetrics requires for counters.
-        let count = self.errors.load(Ordering::Relaxed).to_string();
-        write_metric(
-            text,
-            (errors_metric, "gauge", "Number of failed certificate renewals."),
-            [(String::new(), count)],
-        );
+        out.add((lifetime_metric, "gauge", help), &[], remaining, None);
+        let errors = self.errors.load(Ordering::Relaxed) as f64;
+        out.add((errors_metric, "counter", "Number of failed certificate renewals."), &[], errors, None);
     }
 }
 
-/// Writes all metrics that this module collects.
-pub(super) fn write_operation_metrics(text: &mut String, now: Timestamp) {
+/// Adds all metrics that this module collects.
+pub(super) fn add_operation_metrics(out: &mut Exposition, now: Timestamp) {
     let runtime = &RUNTIME_OPERATIONS;
     let total_count = |histogram: &Histogram| histogram.counts.iter().sum::<u64>();
     let help = "Number of container runtime operations by type.";
-    runtime.write_counter(text, "kubelet_runtime_operations", help, total_count);
+    runtime.add_counter(out, "kubelet_runtime_operations_total", help, total_count);
     let help = "Number of failed container runtime operations by type.";
-    runtime.write_counter(text, "kubelet_runtime_operations_errors", help, |histogram| histogram.errors);
+    runtime.add_counter(out, "kubelet_runtime_operations_errors_total", help, |histogram| histogram.errors);
     for (durations, name, help) in [
         (runtime, "kubelet_runtime_operations_duration_seconds", "Duration of container runtime operations by type."),
         (
@@ -180,13 +169,13 @@ pub(super) fn write_operation_metrics(text: &mut String, now: Timestamp) {
             "Duration from a pod's arrival on the node until it runs.",
         ),
     ] {
-        durations.write_histogram(text, name, help);
+        durations.add_histogram(out, name, help);
     }
     let lifetime = "kubelet_certificate_manager_client_ttl_seconds";
     let errors = "kubelet_certificate_manager_client_expiration_renew_errors";
-    CLIENT_CERTIFICATE.write(text, now, (lifetime, errors));
+    CLIENT_CERTIFICATE.add(out, now, (lifetime, errors));
     let lifetime = "kubelet_certificate_manager_server_ttl_seconds";
-    SERVING_CERTIFICATE.write(text, now, (lifetime, "kubelet_server_expiration_renew_errors"));
+    SERVING_CERTIFICATE.add(out, now, (lifetime, "kubelet_server_expiration_renew_errors"));
 }
 
 #[cfg(test)]
@@ -199,9 +188,9 @@ mod tests {
         for (operation, milliseconds, is_ok) in [("exec", 500, true), ("exec", 750, false), ("exec", 2000, true)] {
             durations.observe(operation, Duration::from_millis(milliseconds), is_ok);
         }
-        let mut text = String::new();
-        durations.write_histogram(&mut text, "x_seconds", "Help.");
-        durations.write_counter(&mut text, "x_errors", "Help.", |histogram| histogram.errors);
+        let mut out = Exposition::default();
+        durations.add_histogram(&mut out, "x_seconds", "Help.");
+        durations.add_counter(&mut out, "x_total", "Help.", |histogram| histogram.errors);
         let expected = r#"# HELP x_seconds Help.
 # TYPE x_seconds histogram
 x_seconds_bucket{operation_type="exec",le="0.5"} 1
@@ -209,27 +198,29 @@ x_seconds_bucket{operation_type="exec",le="1.0"} 2
 x_seconds_bucket{operation_type="exec",le="+Inf"} 3
 x_seconds_sum{operation_type="exec"} 3.25
 x_seconds_count{operation_type="exec"} 3
-# HELP x_errors Help.
-# TYPE x_errors counter
-x_errors_total{operation_type="exec"} 1
+# HELP x_total Help.
+# TYPE x_total counter
+x_total{operation_type="exec"} 1
 "#;
-        assert_eq!(text, expected);
+        assert_eq!(out.into_text(), expected);
 
         let unlabeled = DurationMetric::new(&[0.5]);
         unlabeled.observe("", Duration::from_millis(250), true);
-        let mut text = String::new();
-        unlabeled.write_histogram(&mut text, "y", "Help.");
+        let mut out = Exposition::default();
+        unlabeled.add_histogram(&mut out, "y", "Help.");
+        let text = out.into_text();
         assert!(text.ends_with("y_bucket{le=\"0.5\"} 1\ny_bucket{le=\"+Inf\"} 1\ny_sum 0.25\ny_count 1\n"), "{text}");
     }
 
     #[test]
     fn certificate_lifetime_and_errors_are_reported() {
-        let (certificate, mut text) = (CertificateMetrics::new(), String::new());
-        certificate.write(&mut text, Timestamp::UNIX_EPOCH, ("ttl", "errors"));
+        let (certificate, mut out) = (CertificateMetrics::new(), Exposition::default());
+        certificate.add(&mut out, Timestamp::UNIX_EPOCH, ("ttl", "errors"));
         certificate.set_expiry(Timestamp::from_second(100).unwrap());
         certificate.count_error();
-        certificate.write(&mut text, Timestamp::from_second(130).unwrap(), ("ttl", "errors"));
+        certificate.add(&mut out, Timestamp::from_second(130).unwrap(), ("ttl", "errors"));
+        let text = out.into_text();
         let samples: Vec<&str> = text.lines().filter(|line| !line.starts_with('#')).collect();
-        assert_eq!(samples, ["ttl +Inf", "errors 0", "ttl -30", "errors 1"]);
+        assert_eq!(samples, ["errors 0", "errors 1", "ttl +Inf", "ttl -30"]);
     }
 }

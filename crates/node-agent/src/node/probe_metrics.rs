@@ -2,28 +2,29 @@
 //! caused a container's restart stay visible.
 
 use crate::events::InvolvedObject;
+use kybern_metrics::{Exposition, Metric};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::fmt::Write;
 
-const HEADER: &str = "# HELP prober_probe_total Number of liveness, readiness and startup probes by result.\n\
-                      # TYPE prober_probe_total counter\n";
+const PROBES: Metric = ("prober_probe_total", "counter", "Number of liveness, readiness and startup probes by result.");
+const LABEL_NAMES: [&str; 6] = ["container", "namespace", "pod", "pod_uid", "probe_type", "result"];
+
+/// The counters of one pod, by the values of their labels.
+type PodCounters = BTreeMap<[String; 6], u64>;
 
 /// The probe counters of one node.
 #[derive(Debug, Default)]
 pub struct ProbeMetrics {
-    /// The counters by pod UID, and then by labels.
-    counters: Mutex<BTreeMap<String, BTreeMap<String, u64>>>,
+    /// The counters by pod UID.
+    counters: Mutex<BTreeMap<String, PodCounters>>,
 }
 
 impl ProbeMetrics {
     /// Counts a probe. `result` is `successful`, `failed` or `unknown`.
     pub(crate) fn count(&self, pod: &InvolvedObject, container: &str, probe_type: &str, result: &str) {
         let InvolvedObject { namespace, name, uid, .. } = pod;
-        let labels = format!(
-            "container={container:?},namespace={namespace:?},pod={name:?},pod_uid={uid:?},probe_type={probe_type:?},\
-             result={result:?}"
-        );
+        let labels =
+            [container, namespace.as_str(), name.as_str(), uid.as_str(), probe_type, result].map(str::to_owned);
         *self.counters.lock().entry(uid.clone()).or_default().entry(labels).or_default() += 1;
     }
 
@@ -34,17 +35,22 @@ impl ProbeMetrics {
 
     /// Returns the response body for `/metrics/probes`.
     pub(crate) fn text(&self) -> String {
-        let mut text = HEADER.to_owned();
-        for (labels, count) in self.counters.lock().values().flatten() {
-            let _ = writeln!(text, "prober_probe_total{{{labels}}} {count}");
+        let mut out = Exposition::default();
+        out.declare(PROBES);
+        for (values, count) in self.counters.lock().values().flatten() {
+            let labels: Vec<_> = LABEL_NAMES.into_iter().zip(values.iter().map(String::as_str)).collect();
+            out.add(PROBES, &labels, *count as f64, None);
         }
-        text
+        out.into_text()
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    const HEADER: &str = "# HELP prober_probe_total Number of liveness, readiness and startup probes by result.\n\
+                          # TYPE prober_probe_total counter\n";
 
     #[test]
     fn results_are_counted_until_the_pod_is_gone() {

@@ -13,7 +13,7 @@ use super::cgroup_stats::read_cgroup;
 use super::disk_usage::UsageCache;
 use super::exposition::{self, CgroupSamples};
 use super::kubelet_metrics;
-use super::operation_metrics::write_operation_metrics;
+use super::operation_metrics::add_operation_metrics;
 use super::sandboxes::{SandboxUsage, read_sandboxes};
 use crate::cgroup::Cgroups;
 use crate::config::Paths;
@@ -179,11 +179,11 @@ impl StatsProvider {
         Ok(json!({ "node": node, "pods": pods }))
     }
 
-    /// Returns the kubelet's own metrics for `/metrics`, without the closing `# EOF`.
+    /// Returns the kubelet's own metrics for `/metrics`.
     pub async fn kubelet_metrics(&self) -> String {
-        let mut text = kubelet_metrics::metrics(&self.node, &*self.runtime).await;
-        write_operation_metrics(&mut text, self.clock.now());
-        text
+        let mut out = kubelet_metrics::metrics(&self.node, &*self.runtime).await;
+        add_operation_metrics(&mut out, self.clock.now());
+        out.into_text()
     }
 
     /// Returns the response body for `/metrics/resource`.

@@ -22,7 +22,6 @@ use crate::api_connection::{ApiConnection, ConnectFn};
 use crate::cgroup::CgroupDriver;
 use crate::config::Config;
 use crate::images::content_store::ContentStore;
-use crate::node::exposition;
 use crate::node::health_metrics::HealthCheckMetrics;
 use crate::node::probe_metrics::ProbeMetrics;
 use crate::node::stats::StatsProvider;
@@ -54,8 +53,6 @@ const MAX_BACKOFF: Duration = Duration::from_secs(5);
 
 /// The ID of the stream within the channel that carries an HTTP response body.
 const DATA_STREAM: u32 = 0;
-
-const OPENMETRICS_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
 /// Keeps a reverse stream open to every server, and serves the channels that the servers open.
 #[derive(Clone)]
@@ -226,16 +223,21 @@ async fn serve_http(handlers: &StreamHandlers, request: &Http, pending_channel: 
         "/metrics" => match handlers.ingress_metrics.text() {
             Ok(ingress_metrics) => {
                 let agent_metrics = handlers.stats.kubelet_metrics().await;
-                (OPENMETRICS_TYPE, (agent_metrics + &handlers.volumes.metrics().await + &ingress_metrics).into())
+                let ingress_metrics = kybern_metrics::from_openmetrics(&ingress_metrics);
+                (
+                    kybern_metrics::CONTENT_TYPE,
+                    (agent_metrics + &handlers.volumes.metrics().await + &ingress_metrics).into(),
+                )
             }
             Err(e) => return pending_channel.reject(&Status::internal(e.to_string())),
         },
-        "/metrics/resource" => (exposition::CONTENT_TYPE, handlers.stats.resource_metrics().await.into()),
-        "/metrics/cadvisor" => (exposition::CONTENT_TYPE, handlers.stats.cadvisor_metrics().await.into()),
-        "/metrics/probes" => (exposition::CONTENT_TYPE, handlers.probe_metrics.text().into()),
-        "/metrics/slis" => {
-            (exposition::CONTENT_TYPE, healthz::sli_metrics(&handlers.sync_loop, &handlers.health_metrics).await.into())
-        }
+        "/metrics/resource" => (kybern_metrics::CONTENT_TYPE, handlers.stats.resource_metrics().await.into()),
+        "/metrics/cadvisor" => (kybern_metrics::CONTENT_TYPE, handlers.stats.cadvisor_metrics().await.into()),
+        "/metrics/probes" => (kybern_metrics::CONTENT_TYPE, handlers.probe_metrics.text().into()),
+        "/metrics/slis" => (
+            kybern_metrics::CONTENT_TYPE,
+            healthz::sli_metrics(&handlers.sync_loop, &handlers.health_metrics).await.into(),
+        ),
         "/runningpods" | "/runningpods/" => match running_pods::list(&*handlers.runtime).await {
             Ok(list) => ("application/json", list.to_string().into()),
             Err(e) => return pending_channel.reject(&Status::internal(e.to_string())),

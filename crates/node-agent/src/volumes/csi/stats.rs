@@ -5,11 +5,11 @@ use super::CsiVolumes;
 use super::driver::Driver;
 use super::record::VolumeId;
 use super::state::{PodMount, VolumeState, VolumeUser};
-use crate::node::kubelet_metrics::write_metric;
 use futures::future::join_all;
 use jiff::Timestamp;
 use kybern_api::meta::time;
 use kybern_json::{Value, json};
+use kybern_metrics::Exposition;
 use kybern_wire::csi as pb;
 use pb::node_service_capability::rpc::Type as Capability;
 use pb::volume_usage::Unit;
@@ -33,13 +33,15 @@ type Metric = (&'static str, &'static str, fn(&VolumeUsage) -> Option<i64>);
 
 /// The kubelet's metrics for volumes that are backed by a PersistentVolumeClaim.
 const METRICS: [Metric; 7] = [
-    ("capacity_bytes", "Capacity in bytes of the volume", |v| Some(v.bytes?[0])),
-    ("available_bytes", "Number of available bytes in the volume", |v| Some(v.bytes?[1])),
-    ("used_bytes", "Number of used bytes in the volume", |v| Some(v.bytes?[2])),
-    ("inodes", "Maximum number of inodes in the volume", |v| Some(v.inodes?[0])),
-    ("inodes_free", "Number of free inodes in the volume", |v| Some(v.inodes?[1])),
-    ("inodes_used", "Number of used inodes in the volume", |v| Some(v.inodes?[2])),
-    ("health_status_abnormal", "Abnormal volume health status: 1 or 0", |v| v.is_abnormal.map(i64::from)),
+    ("kubelet_volume_stats_capacity_bytes", "Capacity in bytes of the volume", |v| Some(v.bytes?[0])),
+    ("kubelet_volume_stats_available_bytes", "Number of available bytes in the volume", |v| Some(v.bytes?[1])),
+    ("kubelet_volume_stats_used_bytes", "Number of used bytes in the volume", |v| Some(v.bytes?[2])),
+    ("kubelet_volume_stats_inodes", "Maximum number of inodes in the volume", |v| Some(v.inodes?[0])),
+    ("kubelet_volume_stats_inodes_free", "Number of free inodes in the volume", |v| Some(v.inodes?[1])),
+    ("kubelet_volume_stats_inodes_used", "Number of used inodes in the volume", |v| Some(v.inodes?[2])),
+    ("kubelet_volume_stats_health_status_abnormal", "Abnormal volume health status: 1 or 0", |v| {
+        v.is_abnormal.map(i64::from)
+    }),
 ];
 
 /// The cached usage of all volumes, and when it was fetched.
@@ -86,7 +88,7 @@ impl CsiVolumes {
         }
     }
 
-    /// Returns the `kubelet_volume_stats_*` metrics as OpenMetrics text, without the closing `# EOF`.
+    /// Returns the `kubelet_volume_stats_*` metrics as text.
     pub async fn metrics(&self) -> String {
         metrics(&self.usage().await)
     }
@@ -191,18 +193,16 @@ fn metrics(volumes: &[VolumeUsage]) -> String {
     // Several pods may use the same claim, but it must appear only once in each metric.
     let claims: BTreeMap<(&str, &str), &VolumeUsage> =
         volumes.iter().filter_map(|v| Some(((v.namespace.as_str(), v.claim.as_deref()?), v))).collect();
-    let mut text = String::new();
-    for (name, help, get_value) in METRICS {
-        let samples = claims.iter().filter_map(|((namespace, claim), volume)| {
-            let labels = format!("{{namespace=\"{namespace}\",persistentvolumeclaim=\"{claim}\"}}");
-            Some((labels, get_value(volume)?.to_string()))
-        });
-        let samples: Vec<(String, String)> = samples.collect();
-        if !samples.is_empty() {
-            write_metric(&mut text, (&format!("kubelet_volume_stats_{name}"), "gauge", help), samples);
+    let mut out = Exposition::default();
+    for ((namespace, claim), volume) in claims {
+        for (name, help, get_value) in METRICS {
+            if let Some(value) = get_value(volume) {
+                let labels = [("namespace", namespace), ("persistentvolumeclaim", claim)];
+                out.add((name, "gauge", help), &labels, value as f64, None);
+            }
         }
     }
-    text
+    out.into_text()
 }
 
 #[cfg(test)]
@@ -225,9 +225,8 @@ mod tests {
             format!("kubelet_volume_stats_{name}{{namespace=\"ns\",persistentvolumeclaim=\"data\"}} {value}")
         };
         let expected =
-            [("capacity_bytes", 100), ("available_bytes", 60), ("used_bytes", 40)].map(|(n, v)| sample(n, v));
-        assert_eq!(samples[..3], expected);
-        assert_eq!(samples[3..], [sample("health_status_abnormal", 1)]);
+            [("available_bytes", 60), ("capacity_bytes", 100), ("health_status_abnormal", 1), ("used_bytes", 40)];
+        assert_eq!(samples, expected.map(|(name, value)| sample(name, value)));
         assert_eq!(metrics(&[]), "");
     }
 
