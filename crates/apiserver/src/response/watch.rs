@@ -6,7 +6,7 @@ use crate::cache::{Change, WatcherEvent};
 use crate::conversion::watch::ResourceWatcher;
 use crate::registry::encryption::with_revision;
 use crate::registry::kinds::Resource;
-use crate::response::negotiate::{MediaType, MetaVersion, Representation, ResponseFormat};
+use crate::response::negotiate::{IncludeObjectPolicy, MediaType, MetaVersion, Representation, ResponseFormat};
 use crate::response::partial;
 use crate::response::table::TableWriter;
 use bytes::Bytes;
@@ -123,17 +123,14 @@ impl WatchEncoder {
             }
             Representation::Object => codec::render(self.resource.def(), self.resource.served(), object)?,
             Representation::PartialObjectMetadata => partial::render(object, self.meta_version)?,
-            Representation::Table(include) => {
-                let table_writer = TableWriter {
-                    resource: self.resource.clone(),
-                    include,
-                    now: self.clock.now(),
-                    version: self.meta_version,
-                };
-                table_writer.table(object, self.send_columns)?.into()
-            }
+            Representation::Table(include) => self.table(include, object)?.into(),
         };
         self.encode_frame(event_type.as_str(), &[&body])
+    }
+
+    fn table(&self, include: IncludeObjectPolicy, object: &Object) -> Result<Vec<u8>, Status> {
+        let (resource, now) = (self.resource.clone(), self.clock.now());
+        TableWriter { resource, include, now, version: self.meta_version }.table(object, self.send_columns)
     }
 
     fn encode_bookmark(&self, revision: u64, ends_initial_events: bool) -> Result<Bytes, Status> {
@@ -141,15 +138,19 @@ impl WatchEncoder {
         if ends_initial_events {
             metadata["annotations"] = json!({"k8s.io/initial-events-end": "true"});
         }
+        let def = self.resource.def();
         let (kind, version) = match self.representation {
-            Representation::Object => {
-                let def = self.resource.def();
-                (def.kind.to_string(), def.api_version(self.resource.served()))
-            }
+            Representation::Object => (def.kind.to_string(), def.api_version(self.resource.served())),
             Representation::PartialObjectMetadata => {
                 ("PartialObjectMetadata".into(), self.meta_version.api_version().into())
             }
-            Representation::Table(_) => ("Table".into(), self.meta_version.api_version().into()),
+            Representation::Table(include) => {
+                // A table has no place for annotations, so its one row stands for an object that has only metadata.
+                let encoded = codec::encode(def, &json!({"metadata": metadata}));
+                let bytes = codec::with_revision(&encoded, revision);
+                let object = Object { metadata: encoded.metadata.into(), revision, bytes };
+                return self.encode_frame("BOOKMARK", &[&self.table(include, &object)?]);
+            }
         };
         let body = json!({"kind": kind, "apiVersion": version, "metadata": metadata});
         self.encode_frame("BOOKMARK", &[body.to_string().as_bytes()])

@@ -155,3 +155,21 @@ async fn watch_lasts_as_long_as_its_timeout() {
         assert!((Duration::from_secs(3)..Duration::from_millis(3_500)).contains(&elapsed), "{path}: {elapsed:?}");
     }
 }
+
+#[tokio::test]
+async fn the_bookmark_after_initial_tables_has_a_row_with_the_annotation() {
+    let server = TestServer::start().await;
+    create_config_maps(&server, &["a"]).await;
+    let query =
+        "watch=1&sendInitialEvents=true&resourceVersionMatch=NotOlderThan&allowWatchBookmarks=true&timeoutSeconds=1";
+    let request = http::Request::get(format!("{CONFIG_MAPS}?{query}"))
+        .header("authorization", "Bearer admin")
+        .header("accept", "application/json;as=Table;g=meta.k8s.io;v=v1");
+    let text = server.http(request.body(bytes::Bytes::new()).expect("a request")).await.text();
+    let events = text.lines().map(|line| kybern_json::from_str::<kybern_json::Value>(line).expect("an event"));
+    let bookmark = events.into_iter().find(|event| event["type"] == "BOOKMARK").expect("a bookmark");
+    let rows = bookmark["object"]["rows"].as_array().expect("rows");
+    assert_eq!(rows.len(), 1, "{bookmark}");
+    assert_eq!(rows[0]["object"]["metadata"]["annotations"], json!({"k8s.io/initial-events-end": "true"}));
+    assert_eq!(rows[0]["object"]["metadata"]["resourceVersion"], bookmark["object"]["metadata"]["resourceVersion"]);
+}
