@@ -65,6 +65,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ),
     ("testkit", &["api", "wire", "stream", "client", "apiserver", "raftstore", "authn", "rbac", "admission"]),
     ("fuzz", &[]),
+    ("cases", &[]),
     ("example-drivers", &["api", "client", "wire", "node-support"]),
     ("csi-example", &["wire", "example-drivers"]),
     ("csi-sidecars", &["api", "client", "wire"]),
@@ -75,7 +76,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
 const JSON_CRATE: &str = "json";
 
 /// Crates that any test may use.
-const DEV_DEPENDENCIES: &[&str] = &["testkit", "fuzz"];
+const DEV_DEPENDENCIES: &[&str] = &["testkit", "fuzz", "cases"];
 
 /// Returns the output of `cargo metadata` for the workspace.
 ///

@@ -12,8 +12,8 @@ pub trait CustomVersion: fmt::Debug + Send + Sync {
     fn node(&self) -> &SchemaNode;
     /// Removes undeclared fields and reports the path of each.
     fn prune(&self, obj: &mut Value, report: &mut dyn FnMut(&str));
-    /// Sets defaults.
-    fn set_defaults(&self, obj: &mut Value);
+    /// Sets defaults. Returns false, and leaves the rest unset, if they would be too large to store.
+    fn set_defaults(&self, obj: &mut Value) -> bool;
     /// True if objects in this version are stored without conversion.
     fn is_stored_form(&self) -> bool;
     /// Converts the stored form to this version.

@@ -174,6 +174,22 @@ impl SchemaNode {
             _ => self.is_unknown_field().then(unknown_field_node),
         }
     }
+    /// True if this is an object that names the field, as opposed to a map key or a preserved unknown field.
+    pub fn declares(&self, name: &str) -> bool {
+        self.definition().is_some_and(|definition| definition.field(name).is_some())
+    }
+    /// Returns the value that identifies a list item of this type if it lacks the key field `name`: the field's
+    /// default, or Go's zero value for a required field.
+    pub fn key_default(&self, name: &str) -> Option<Value> {
+        let field = self.definition()?.field(name)?;
+        match (field.node.rules().default.as_deref(), &field.node.ty) {
+            (Some(text), Type::String) => Some(text.into()),
+            (Some(text), _) => Some(kybern_json::from_str(text).unwrap_or_else(|_| text.into())),
+            (None, Type::String) => field.required.then(|| "".into()),
+            (None, Type::Int32 | Type::Int64) => field.required.then(|| 0.into()),
+            (None, _) => None,
+        }
+    }
     /// True if this node stands for a field that a custom resource's schema does not declare ([`unknown_field_node`]).
     fn is_unknown_field(&self) -> bool {
         self.ty == Type::Any && self.rules().granular

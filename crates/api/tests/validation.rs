@@ -3,11 +3,13 @@
 //!
 //! `set` modifies the object before it is created, `update` modifies it afterwards, and `expect` lists the causes as
 //! `field: message` (a message that ends in `...` is matched as a prefix). Each modification is a JSON pointer (RFC
-//! 6901) and a value; a null value removes the field.
+//! 6901) and a value; a null value removes the field. `since: "1.36"` marks a case that Kubernetes 1.34 does not share,
+//! for `cargo xtask compare`.
 
 use kybern_api::codec::{self, BodyType, FieldValidation};
 use kybern_api::kind::{Context, KindDef};
 use kybern_api::{kinds, validate};
+use kybern_cases::set_pointer;
 use kybern_json::{Value, json};
 use std::path::Path;
 
@@ -29,24 +31,6 @@ struct Case {
     subresource: String,
     #[serde(default)]
     expect: Vec<String>,
-}
-
-/// Sets the value at a pointer and creates missing parent objects.
-fn set_pointer(tree: &mut Value, pointer: &str, value: &Value) {
-    let (parent, key) = pointer.rsplit_once('/').expect("a pointer");
-    let key = key.replace("~1", "/").replace("~0", "~");
-    if tree.pointer(parent).is_none_or(Value::is_null) {
-        set_pointer(tree, parent, &Value::Object(kybern_json::Map::new()));
-    }
-    match tree.pointer_mut(parent) {
-        Some(Value::Object(map)) if value.is_null() => drop(map.remove(&key)),
-        Some(Value::Object(map)) => drop(map.insert(key, value.clone())),
-        Some(Value::Array(list)) => match key.parse::<usize>() {
-            Ok(i) if i < list.len() => list[i] = value.clone(),
-            _ => list.push(value.clone()),
-        },
-        _ => panic!("the parent of {pointer} is not an object or list"),
-    }
 }
 
 /// Decodes and validates a body as the registry does, using only the steps that this crate implements.

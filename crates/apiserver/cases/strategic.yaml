@@ -21,7 +21,7 @@
   result: {containers: [{name: a, workingDir: /}]}
 - name: $patch delete removes an item, and null removes a field
   schema: io.k8s.api.core.v1.PodSpec
-  current: {nodeName: n, containers: [{name: a}, {name: b}]}
+  current: {nodeName: node, containers: [{name: a}, {name: b}]}
   patch: {nodeName: null, containers: [{name: a, $patch: delete}]}
   result: {containers: [{name: b}]}
 - name: $patch replace in a list keeps only what the patch names
@@ -56,9 +56,9 @@
   result: {strategy: {type: Recreate}}
 - name: lists of scalars are merged, and items can be deleted
   schema: io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta
-  current: {finalizers: [a, b]}
-  patch: {$deleteFromPrimitiveList/finalizers: [a], finalizers: [c, b]}
-  result: {finalizers: [c, b]}
+  current: {finalizers: [x/a, x/b]}
+  patch: {$deleteFromPrimitiveList/finalizers: [x/a], finalizers: [x/c, x/b]}
+  result: {finalizers: [x/c, x/b]}
 - name: an item that $setElementOrder does not name is refused
   schema: io.k8s.api.core.v1.PodSpec
   current: {containers: [{name: a}]}

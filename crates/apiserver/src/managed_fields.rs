@@ -10,19 +10,23 @@
 //! the string.
 
 mod changes;
+mod schema_changes;
 mod set;
+mod tree;
 
 pub use changes::{Changes, changes, claimed_fields, item_key};
+pub use schema_changes::adapt_to_schema;
 pub use set::FieldSet;
+pub use tree::FieldTree;
 
 use jiff::Timestamp;
 use kybern_api::codec::{self, Member};
 use kybern_api::kind::KindDef;
 use kybern_api::meta::time;
 use kybern_api::schema::SchemaNode;
-use kybern_api::tree;
 use kybern_json::Value;
 use set::{push_comma, push_string};
+use std::collections::BTreeMap;
 
 /// Maximum number of Update entries per object. If there are more, the oldest ones are merged.
 const MAX_UPDATE_ENTRIES: usize = 10;
@@ -202,7 +206,7 @@ pub fn take_entries(tree: &mut Value) -> Option<Vec<ManagedFieldsEntry>> {
 
 /// Reads the managed fields entries from a tree without changing it.
 pub fn read_entries(tree: &Value) -> Vec<ManagedFieldsEntry> {
-    match tree::at(tree, "metadata.managedFields") {
+    match kybern_api::tree::at(tree, "metadata.managedFields") {
         Some(Value::String(list)) => codec::items(list).filter_map(ManagedFieldsEntry::read_stored).collect(),
         Some(Value::Array(entries)) => entries.iter().filter_map(ManagedFieldsEntry::read).collect(),
         _ => Vec::new(),
@@ -212,11 +216,11 @@ pub fn read_entries(tree: &Value) -> Vec<ManagedFieldsEntry> {
 /// Writes entries into a tree in Kubernetes' order, omitting empty entries.
 pub fn put_entries(tree: &mut Value, mut entries: Vec<ManagedFieldsEntry>) {
     entries.retain(|e| !e.fields.is_empty());
-    cap_update_entries(&mut entries);
-    entries.sort_by(|a, b| {
-        let b_key = (b.operation, &b.time, &b.manager, &b.api_version, &b.subresource);
-        (a.operation, &a.time, &a.manager, &a.api_version, &a.subresource).cmp(&b_key)
-    });
+    sort_entries(&mut entries);
+    if entries.iter().filter(|entry| entry.operation == Operation::Update).count() > MAX_UPDATE_ENTRIES {
+        entries = merge_oldest_updates(entries);
+        sort_entries(&mut entries);
+    }
     let Some(metadata) = tree.get_mut("metadata").and_then(Value::as_object_mut) else { return };
     if entries.is_empty() {
         metadata.remove("managedFields");
@@ -231,6 +235,13 @@ pub fn put_entries(tree: &mut Value, mut entries: Vec<ManagedFieldsEntry>) {
     }
     list.push(']');
     metadata.insert("managedFields".into(), list.into());
+}
+
+fn sort_entries(entries: &mut [ManagedFieldsEntry]) {
+    entries.sort_by(|a, b| {
+        let b_key = (b.operation, &b.time, &b.manager, &b.api_version, &b.subresource);
+        (a.operation, &a.time, &a.manager, &a.api_version, &a.subresource).cmp(&b_key)
+    });
 }
 
 /// Updates the managed fields in `new` for a create, an update or a patch other than apply.
@@ -251,7 +262,7 @@ pub fn update_managers(
     }
     let client_entries = take_entries(new).filter(|entries| !entries.is_empty() && writer.subresource.is_empty());
     let mut entries = match (client_entries, old) {
-        (Some(client_entries), _) => client_entries,
+        (Some(client_entries), _) => without_duplicates(client_entries),
         (None, Some(old)) => read_entries(old),
         (None, None) => Vec::new(),
     };
@@ -260,30 +271,42 @@ pub fn update_managers(
     }
     let changes = changes(node, old, new, OwnershipScope::of(def, writer.subresource));
     if !changes.is_empty() {
+        if def.is_custom() {
+            adapt_to_schema(&mut entries, node, writer.api_version);
+        }
         update_ownership(&mut entries, changes, writer);
     }
     put_entries(new, entries);
 }
 
+/// Keeps only the last entry of each manager.
+fn without_duplicates(entries: Vec<ManagedFieldsEntry>) -> Vec<ManagedFieldsEntry> {
+    let identity = |entry: &ManagedFieldsEntry| {
+        let api_version = (entry.operation == Operation::Update).then(|| entry.api_version.clone());
+        (entry.manager.clone(), entry.subresource.clone(), api_version)
+    };
+    entries.into_iter().map(|entry| (identity(&entry), entry)).collect::<BTreeMap<_, _>>().into_values().collect()
+}
+
 fn requests_tracking_reset(tree: &Value) -> bool {
-    let entries = tree::at(tree, "metadata.managedFields").and_then(Value::as_array);
+    let entries = kybern_api::tree::at(tree, "metadata.managedFields").and_then(Value::as_array);
     matches!(entries.map(Vec::as_slice), Some([Value::Object(entry)]) if entry.is_empty())
+}
+
+/// Takes all changed fields away from the entries.
+pub fn release_changed_fields(entries: &mut [ManagedFieldsEntry], changes: &Changes) {
+    if !entries.is_empty() {
+        let changed_fields = changes.all_fields();
+        let changed_fields = FieldTree::of(&changed_fields);
+        entries.iter_mut().for_each(|entry| entry.fields.subtract(&changed_fields));
+    }
 }
 
 /// Assigns the added and modified fields to the writer alone, and drops the removed fields from every entry.
 fn update_ownership(entries: &mut Vec<ManagedFieldsEntry>, changes: Changes, writer: &WriterInfo<'_>) {
-    let mut writer_index = None;
-    for (index, entry) in entries.iter_mut().enumerate() {
-        if entry.belongs_to(writer, Operation::Update) {
-            writer_index = Some(index);
-        } else {
-            entry.fields.subtract(&changes.added_or_modified);
-        }
-        entry.fields.subtract(&changes.removed);
-    }
-    match writer_index {
-        Some(index) if !changes.added_or_modified.is_empty() => {
-            let entry = &mut entries[index];
+    release_changed_fields(entries, &changes);
+    match entries.iter_mut().find(|entry| entry.belongs_to(writer, Operation::Update)) {
+        Some(entry) if !changes.added_or_modified.is_empty() => {
             entry.fields.union_with(&changes.added_or_modified);
             entry.time = time::rfc3339(writer.now);
         }
@@ -292,31 +315,31 @@ fn update_ownership(entries: &mut Vec<ManagedFieldsEntry>, changes: Changes, wri
     }
 }
 
-/// Merges the oldest Update entries until at most `MAX_UPDATE_ENTRIES` remain. There is one merged entry per API
-/// version and subresource.
-fn cap_update_entries(entries: &mut Vec<ManagedFieldsEntry>) {
-    let count_updates =
-        |entries: &[ManagedFieldsEntry]| entries.iter().filter(|e| e.operation == Operation::Update).count();
-    while count_updates(entries) > MAX_UPDATE_ENTRIES {
-        let oldest_index = (0..entries.len())
-            .filter(|i| entries[*i].operation == Operation::Update && entries[*i].manager != ANCIENT_MANAGER)
-            .min_by(|a, b| entries[*a].time.cmp(&entries[*b].time));
-        let Some(oldest_index) = oldest_index else { return };
-        let oldest_entry = entries.remove(oldest_index);
-        let ancient = entries.iter_mut().find(|e| {
-            e.manager == ANCIENT_MANAGER
-                && e.api_version == oldest_entry.api_version
-                && e.subresource == oldest_entry.subresource
-        });
-        match ancient {
-            Some(ancient) => {
-                ancient.fields.union_with(&oldest_entry.fields);
-                ancient.time = ancient.time.clone().max(oldest_entry.time);
-            }
-            // Renaming the entry does not reduce the count yet, but later iterations can merge into it.
-            None => entries.push(ManagedFieldsEntry { manager: ANCIENT_MANAGER.to_owned(), ..oldest_entry }),
+/// Merges the oldest Update entries into one entry per API version, until at most `MAX_UPDATE_ENTRIES` remain or every
+/// version has only one. `entries` must be sorted.
+fn merge_oldest_updates(entries: Vec<ManagedFieldsEntry>) -> Vec<ManagedFieldsEntry> {
+    let (updates, mut kept): (Vec<_>, Vec<_>) = entries.into_iter().partition(|e| e.operation == Operation::Update);
+    let mut excess = updates.len().saturating_sub(MAX_UPDATE_ENTRIES);
+    let mut oldest_by_version: BTreeMap<String, Vec<ManagedFieldsEntry>> = BTreeMap::new();
+    for entry in updates {
+        if excess == 0 && entry.manager != ANCIENT_MANAGER {
+            kept.push(entry);
+            continue;
         }
+        let oldest = oldest_by_version.entry(entry.api_version.clone()).or_default();
+        excess = excess.saturating_sub(usize::from(!oldest.is_empty()));
+        oldest.push(entry);
     }
+    for mut oldest in oldest_by_version.into_values() {
+        let Some(mut merged) = oldest.pop() else { continue };
+        if !oldest.is_empty() {
+            merged.fields.union_with(&FieldSet::union_of(oldest.into_iter().map(|entry| entry.fields).collect()));
+            merged.manager = ANCIENT_MANAGER.to_owned();
+            merged.subresource.clear();
+        }
+        kept.push(merged);
+    }
+    kept
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@ mod last_applied;
 mod merge;
 pub(crate) mod nulls;
 mod order;
+mod prune;
 mod strategic;
 
 pub use json::patch_if_tests_pass;

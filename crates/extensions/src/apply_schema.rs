@@ -18,7 +18,11 @@ pub fn schema_node(schema: &Schema, is_resource: bool) -> SchemaNode {
         list_type: schema.list_type.as_deref().cloned().unwrap_or_default(),
         is_list_type_explicit: schema.list_type.is_some(),
         atomic: schema.is_atomic_map,
-        default: schema.default.as_deref().and_then(Value::as_str).map(Into::into),
+        default: schema.default.as_deref().and_then(|default| match default {
+            Value::String(text) => Some(text.into()),
+            Value::Number(_) | Value::Bool(_) => Some(default.to_string().into()),
+            _ => None,
+        }),
         ..Rules::default()
     };
     let ty = match (schema.ty, &schema.items) {

@@ -115,48 +115,83 @@ fn prune_metadata(node: &SchemaNode, value: &mut Value, path: &Path<'_>, report:
 }
 
 /// Sets defaults. A `null` that the schema does not allow is replaced with the default, or the field is removed if
-/// there is no default.
-pub fn set_defaults(schema: &Schema, value: &mut Value) {
-    match value {
-        Value::Object(fields) => {
-            fields.retain(|name, field| {
-                schema.field(name).is_none_or(|schema| {
-                    replace_null(schema, field);
-                    schema.nullable || !field.is_null()
-                })
-            });
-            for (name, property) in &schema.properties {
-                if let Some(default) = property.default.as_deref()
-                    && !fields.contains_key(name.as_str())
-                {
-                    fields.insert(name.to_string(), default.clone());
+/// there is no default. Returns false, and leaves the rest unset, if the defaults exceed `MAX_DEFAULT_BYTES`.
+pub fn set_defaults(schema: &Schema, value: &mut Value) -> bool {
+    let mut defaulter = Defaulter { added_bytes: 0 };
+    defaulter.set_defaults(schema, value);
+    defaulter.added_bytes <= MAX_DEFAULT_BYTES
+}
+
+/// Maximum total size of the defaults in one object. Every item of a list gets its own copy, so a small request could
+/// otherwise fill the server's memory. No object with this much can be stored.
+const MAX_DEFAULT_BYTES: usize = 8 << 20;
+/// The size at which each value is counted, in addition to its text.
+const VALUE_BYTES: usize = 32;
+
+struct Defaulter {
+    added_bytes: usize,
+}
+
+impl Defaulter {
+    fn set_defaults(&mut self, schema: &Schema, value: &mut Value) {
+        match value {
+            Value::Object(fields) => {
+                fields.retain(|name, field| {
+                    schema.field(name).is_none_or(|schema| {
+                        self.replace_null(schema, field);
+                        schema.nullable || !field.is_null()
+                    })
+                });
+                for (name, property) in &schema.properties {
+                    if property.default.is_some()
+                        && !fields.contains_key(name.as_str())
+                        && let Some(default) = self.copy_default(name, property)
+                    {
+                        fields.insert(name.to_string(), default);
+                    }
+                }
+                for (name, field) in fields.iter_mut() {
+                    if let Some(schema) = schema.field(name) {
+                        self.set_defaults(schema, field);
+                    }
                 }
             }
-            for (name, field) in fields.iter_mut() {
-                if let Some(schema) = schema.field(name) {
-                    set_defaults(schema, field);
+            Value::Array(items) => {
+                let Some(schema) = &schema.items else { return };
+                for item in items {
+                    self.replace_null(schema, item);
+                    self.set_defaults(schema, item);
                 }
             }
+            _ => {}
         }
-        Value::Array(items) => {
-            let Some(schema) = &schema.items else { return };
-            for item in items {
-                replace_null(schema, item);
-                set_defaults(schema, item);
-            }
+    }
+
+    /// Replaces `null` with the default, if the schema has a default and is not nullable.
+    fn replace_null(&mut self, schema: &Schema, value: &mut Value) {
+        if value.is_null()
+            && !schema.nullable
+            && let Some(default) = self.copy_default("", schema)
+        {
+            *value = default;
         }
-        _ => {}
+    }
+
+    fn copy_default(&mut self, name: &str, schema: &Schema) -> Option<Value> {
+        let default = schema.default.as_deref().filter(|_| self.added_bytes <= MAX_DEFAULT_BYTES)?;
+        self.added_bytes += name.len() + size(default);
+        Some(default.clone())
     }
 }
 
-/// Replaces `null` with the default, if the schema has a default and is not nullable.
-fn replace_null(schema: &Schema, value: &mut Value) {
-    if value.is_null()
-        && !schema.nullable
-        && let Some(default) = schema.default.as_deref()
-    {
-        *value = default.clone();
-    }
+fn size(value: &Value) -> usize {
+    VALUE_BYTES
+        + match value {
+            Value::Object(fields) => fields.iter().map(|(name, value)| name.len() + size(value)).sum(),
+            Value::Array(items) => items.iter().map(size).sum(),
+            Value::String(text) => text.len(),
+            _ => 0,
+        }
 }
 
 #[cfg(test)]
@@ -236,5 +271,15 @@ mod tests {
         let mut empty = json!({});
         set_defaults(&schema(), &mut empty);
         assert_eq!(empty, json!({}));
+    }
+
+    #[test]
+    fn defaults_do_not_grow_without_limit() {
+        let item = json!({"type": "object", "properties": {"a": {"type": "string", "default": "x".repeat(1 << 20)}}});
+        let schema = Schema::parse(&json!({"type": "array", "items": item}));
+        assert!(set_defaults(&schema, &mut json!([{}, {}])));
+        let mut many = Value::Array(vec![json!({}); 100_000]);
+        assert!(!set_defaults(&schema, &mut many));
+        assert_eq!(many[100], json!({}));
     }
 }

@@ -132,8 +132,8 @@ impl CustomVersion for Version {
     fn prune(&self, obj: &mut Value, report: &mut dyn FnMut(&str)) {
         prune(&self.compiled().schema, obj, IS_RESOURCE, report);
     }
-    fn set_defaults(&self, obj: &mut Value) {
-        set_defaults(&self.compiled().schema, obj);
+    fn set_defaults(&self, obj: &mut Value) -> bool {
+        set_defaults(&self.compiled().schema, obj)
     }
     fn is_stored_form(&self) -> bool {
         self.storage_version.is_none()

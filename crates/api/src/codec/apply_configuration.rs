@@ -10,10 +10,9 @@ use super::typed;
 use crate::custom::CustomVersion;
 use crate::error::{Reason, Status};
 use crate::kind::{KindDef, ServedVersion};
-use crate::schema::SchemaNode;
+use crate::schema::{ANY, SchemaNode};
 use kybern_json::Value;
 use serde::de::DeserializeSeed;
-use serde_saphyr::options::DuplicateKeyPolicy;
 
 /// Decodes an apply configuration and checks it against the schema of the served version. The configuration is YAML or
 /// JSON, and must contain `kind` and `apiVersion`.
@@ -43,8 +42,11 @@ pub fn decode_apply_config(
     let mut findings = Findings { is_apply_config: true, keeps_nulls: true, ..Findings::default() };
     let custom = served.custom.as_deref();
     let node = schema_node(&served.schema, custom)?;
-    let mut tree = read_body(body_type, bytes, expected, &node, &mut findings)
-        .map_err(|error| type_error(bytes, &node, def, served).unwrap_or(error))?;
+    let mut tree = read_body(body_type, bytes, expected, &node, &mut findings).map_err(|error| {
+        let read_untyped = || read_body(body_type, bytes, expected, &ANY, &mut Findings::default());
+        let untyped_tree = findings.mismatch.as_ref().and_then(|_| read_untyped().ok().filter(Value::is_object));
+        untyped_tree.and_then(|tree| type_error(&tree, &node, def, served)).unwrap_or(error)
+    })?;
     prune(custom, &mut tree, &mut findings);
     if let Some(custom) = custom {
         typed::check_custom(custom.node(), &tree, &mut findings);
@@ -95,20 +97,10 @@ pub fn check_apply_config(
 }
 
 /// Returns the error for a configuration that could not be decoded, if the cause is a value of the wrong type.
-fn type_error(bytes: &[u8], node: &SchemaNode, def: &KindDef, served: &ServedVersion) -> Option<Status> {
-    let tree = kybern_json::from_slice(bytes).ok().or_else(|| yaml_tree(bytes)).filter(Value::is_object)?;
+fn type_error(tree: &Value, node: &SchemaNode, def: &KindDef, served: &ServedVersion) -> Option<Status> {
     let mut findings = Findings { is_apply_config: true, ..Findings::default() };
-    typed::check(node, &tree, &mut findings);
-    (!findings.problems.is_empty()).then(|| typed_patch_error(&tree, def, served, &findings.problems))
-}
-
-/// Parses YAML without a schema. Returns None if the document has aliases, since they can expand exponentially.
-fn yaml_tree(bytes: &[u8]) -> Option<Value> {
-    let options = serde_saphyr::options! {
-        duplicate_keys: DuplicateKeyPolicy::LastWins, legacy_octal_numbers: true, with_snippet: false,
-        alias_limits: serde_saphyr::alias_limits! { max_total_replayed_events: 0 }
-    };
-    serde_saphyr::from_slice_with_options(bytes, options).ok()
+    typed::check(node, tree, &mut findings);
+    (!findings.problems.is_empty()).then(|| typed_patch_error(tree, def, served, &findings.problems))
 }
 
 fn describe_problems(problems: &[Problem]) -> String {

@@ -3,7 +3,7 @@
 //! another JSON tree.
 
 use super::findings::{Findings, Mismatch};
-use super::{canonical, list_keys, untyped};
+use super::{budget, canonical, list_keys, untyped};
 use crate::schema::{Definition, Field, SchemaNode, Type};
 use kybern_json::{Map, Number, Value};
 use serde::de::{DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
@@ -61,13 +61,16 @@ pub(super) struct SchemaSeed<'a> {
 impl<'de> DeserializeSeed<'de> for SchemaSeed<'_> {
     type Value = Value;
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Value, D::Error> {
-        match &self.node.ty {
-            Type::Any => serde::Deserialize::deserialize(deserializer),
-            Type::Object(definition_ref) if definition_ref.definition().is_any_value() => {
-                serde::Deserialize::deserialize(deserializer)
-            }
-            _ => deserializer.deserialize_any(self),
+        let is_any_value = self.node.ty == Type::Any || self.node.definition().is_some_and(Definition::is_any_value);
+        if is_any_value {
+            // Kubernetes keeps such a value as text, so it does not report duplicate fields in it.
+            let problem_count = self.findings.problems.len();
+            let value = untyped::UntypedSeed(self.findings).deserialize(deserializer);
+            self.findings.problems.truncate(problem_count);
+            return value;
         }
+        self.findings.budget.charge::<D::Error>(budget::VALUE)?;
+        deserializer.deserialize_any(self)
     }
 }
 
@@ -125,6 +128,7 @@ impl SchemaSeed<'_> {
     fn read_object<'de, A: MapAccess<'de>>(self, definition: &Definition, mut access: A) -> Result<Value, A::Error> {
         let mut map = Map::new();
         let mut seen = SeenFields::default();
+        self.findings.budget.charge::<A::Error>(budget::STRUCT)?;
         while let Some(key) = access.next_key_seed(FieldSeed(definition))? {
             let (index, field) = match key {
                 Key::Known(index) => (index, &definition.fields[index]),
@@ -168,6 +172,9 @@ impl SchemaSeed<'_> {
                 self.findings.prefix_paths(first_problem, &key, is_index);
             }
             let value = result?;
+            if value.is_null() && node.definition().is_some() {
+                self.findings.budget.charge::<A::Error>(budget::STRUCT)?;
+            }
             map.insert(key, if value.is_null() && !self.findings.keep_null() { zero_value(node) } else { value });
         }
         Ok(Value::Object(map))
@@ -229,7 +236,10 @@ impl<'de> Visitor<'de> for SchemaSeed<'_> {
                 self.findings.prefix_paths(first_problem, &segment, is_index);
             }
             match result? {
-                Some(Value::Null) => items.push(zero_value(item_node)),
+                Some(Value::Null) => {
+                    self.findings.budget.charge::<A::Error>(budget::STRUCT)?;
+                    items.push(zero_value(item_node));
+                }
                 Some(value) => items.push(value),
                 None => break,
             }

@@ -1,5 +1,6 @@
 //! Decodes request bodies, patch results and stored bytes into JSON trees (`kybern_json::Value`).
 
+use super::budget::{self, Budget};
 use super::check::{SchemaSeed, decode_changed_fields};
 use super::findings::{FieldValidation, Findings, Mismatch, Problem, problem_messages};
 use super::paths::PathSelection;
@@ -20,6 +21,8 @@ use serde_saphyr::options::DuplicateKeyPolicy;
 /// Maximum nesting depth of an object. Stored bytes are parsed with a limit of 128 levels, and `managedFields` mirrors
 /// the object's structure a few levels further down, so a deeper object could not be read back.
 pub const MAX_DEPTH: usize = 100;
+/// Maximum total length of the scalars in a YAML body, with its aliases expanded. No body without aliases is longer.
+const MAX_YAML_TEXT_BYTES: usize = 4 << 20;
 
 /// Returns how many levels of lists and objects are nested in a value.
 pub fn depth(value: &Value) -> usize {
@@ -76,7 +79,7 @@ pub struct ExpectedType<'a> {
 ///
 /// # Errors
 /// 400 for a body that cannot be parsed, is of another kind, or (with strict validation) has unknown or duplicate
-/// fields; 415 for a protobuf body if the kind has no protobuf message.
+/// fields; 413 if it would take too much memory; 415 for a protobuf body if the kind has no protobuf message.
 pub fn decode_body(
     body_type: BodyType,
     bytes: &[u8],
@@ -103,7 +106,7 @@ pub(super) fn decode_whole_body(
     let api_version = def.api_version(served);
     let expected = ExpectedType { definition: &served.schema, api_version: Some(&api_version), kind: &def.kind };
     let mut decoded = decode_with_schema(body_type, bytes, expected, served.custom.as_deref(), validation)?;
-    to_stored(def, served, &mut decoded);
+    to_stored(def, served, &mut decoded)?;
     Ok(decoded)
 }
 
@@ -156,6 +159,7 @@ pub(super) fn read_body(
         BodyType::Protobuf => read_protobuf(bytes, expected, node, findings),
     };
     result.map_err(|parse_error| match &findings.mismatch {
+        _ if findings.budget.is_exceeded() => budget::exceeded_error(),
         Some(mismatch) => decode_error(expected, &mismatch_message(mismatch)),
         None if body_type == BodyType::Protobuf => decode_error(expected, &parse_error),
         None => Status::bad_request(format!(
@@ -182,13 +186,18 @@ pub fn decode_tree(
     let name = tree::text(&tree, "metadata.name").to_owned();
     let custom = served.custom.as_deref();
     let node = schema_node(&served.schema, custom)?;
-    let mut findings = Findings::default();
+    // A custom resource is read whole, so the budget has room for what is already stored.
+    let budget = Budget::new(budget::MAX_WEIGHT * if custom.is_some() { 2 } else { 1 });
+    let mut findings = Findings { budget, ..Findings::default() };
     let reject = |message: String| invalid_patch(def, &name, &message);
     let unchanged_spec = before.and_then(|before| take_unchanged_spec(def, &mut tree, before));
     let result = match before {
         Some(before) => decode_changed_fields(&node, before, tree, &mut findings),
         None => SchemaSeed { node: &node, findings: &mut findings }.deserialize(&tree),
     };
+    if findings.budget.is_exceeded() {
+        return Err(budget::exceeded_error());
+    }
     let mut tree =
         result.map_err(|e| reject(findings.mismatch.as_ref().map_or_else(|| e.to_string(), mismatch_message)))?;
     prune(custom, &mut tree, &mut findings);
@@ -201,7 +210,7 @@ pub fn decode_tree(
             decoded.tree["spec"] = spec;
             decoded.warnings.extend(owner_references::dedup_owner_references(&mut decoded.tree));
         }
-        None => to_stored(def, served, &mut decoded),
+        None => to_stored(def, served, &mut decoded)?,
     }
     Ok(decoded)
 }
@@ -277,13 +286,14 @@ pub(super) fn prune(custom: Option<&dyn CustomVersion>, tree: &mut Value, findin
     }
 }
 
-pub(super) fn to_stored(def: &KindDef, served: &ServedVersion, decoded: &mut DecodedBody) {
-    if let Some(custom) = &served.custom {
-        custom.set_defaults(&mut decoded.tree);
+pub(super) fn to_stored(def: &KindDef, served: &ServedVersion, decoded: &mut DecodedBody) -> Result<(), Status> {
+    if served.custom.as_ref().is_some_and(|custom| !custom.set_defaults(&mut decoded.tree)) {
+        return Err(budget::exceeded_error());
     }
     served.convert_to_stored(&mut decoded.tree);
     normalize(def, &mut decoded.tree);
     decoded.warnings.extend(owner_references::dedup_owner_references(&mut decoded.tree));
+    Ok(())
 }
 
 /// Omits or adds zero values as Go would, then sets the defaults. `tree` must be in the stored version.
@@ -305,15 +315,21 @@ fn read_json(bytes: &[u8], node: &SchemaNode, findings: &mut Findings) -> Result
     let mut parser = kybern_json::Deserializer::from_str(&text);
     let tree = SchemaSeed { node, findings }.deserialize(&mut parser).map_err(|e| e.to_string())?;
     parser.end().map_err(|e| e.to_string())?;
-    Ok(tree)
+    // Go decodes null into an empty object.
+    Ok(if tree.is_null() { Value::Object(Map::new()) } else { tree })
 }
 
-/// Parses YAML. Duplicate keys are reported as in JSON, and the last value wins.
+/// Returns the options for parsing a YAML body. Of duplicate keys, the last one wins.
+pub(super) fn yaml_options() -> serde_saphyr::Options {
+    serde_saphyr::options! {
+        duplicate_keys: DuplicateKeyPolicy::LastWins, legacy_octal_numbers: true, with_snippet: false,
+        budget: serde_saphyr::budget! { max_total_scalar_bytes: MAX_YAML_TEXT_BYTES }
+    }
+}
+
+/// Parses YAML. Duplicate keys are reported as in JSON.
 fn read_yaml(bytes: &[u8], node: &SchemaNode, findings: &mut Findings) -> Result<Value, String> {
-    let options = serde_saphyr::options! {
-        duplicate_keys: DuplicateKeyPolicy::LastWins, legacy_octal_numbers: true, with_snippet: false
-    };
-    serde_saphyr::with_deserializer_from_slice_with_options(bytes, options, |parser| {
+    serde_saphyr::with_deserializer_from_slice_with_options(bytes, yaml_options(), |parser| {
         SchemaSeed { node, findings }.deserialize(parser)
     })
     .map_err(|e| match e {
@@ -336,7 +352,9 @@ fn read_protobuf(
         && expected.api_version.is_none_or(|version| is_empty_or_equal(envelope.api_version, version));
     let mut tree = Value::Object(Map::new());
     if let Some(definition) = node.definition().filter(|_| is_expected) {
-        let object = protobuf::decode_object(envelope.message, definition).map_err(|e| e.to_string())?;
+        let object =
+            protobuf::decode_object(envelope.message, definition, &findings.budget).map_err(|e| e.to_string())?;
+        findings.budget = Budget::default();
         tree = SchemaSeed { node, findings }.deserialize(&object).map_err(|e| e.to_string())?;
     }
     tree["kind"] = envelope.kind.into();

@@ -93,7 +93,7 @@ pub fn decode_etcd_value(def: &KindDef, value: &[u8]) -> Result<Value, Status> {
     };
     let expected = ExpectedType { definition: &served.schema, api_version: None, kind: &def.kind };
     let mut decoded = decode_definition(body_type, value, expected, FieldValidation::Ignore)?;
-    to_stored(def, served, &mut decoded);
+    to_stored(def, served, &mut decoded)?;
     Ok(decoded.tree)
 }
 

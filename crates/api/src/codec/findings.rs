@@ -1,5 +1,6 @@
 //! The results of checking a body against its schema: unknown and duplicate fields, and values of the wrong type.
 
+use super::budget::Budget;
 use crate::schema::{Definition, Field};
 use kybern_json::Value;
 use std::borrow::Cow;
@@ -86,6 +87,7 @@ pub(super) struct Findings {
     pub(super) keeps_nulls: bool,
     /// True if a null has been kept.
     pub(super) has_nulls: bool,
+    pub(super) budget: Budget,
 }
 
 /// Maximum number of problems reported for one body, as in Kubernetes.

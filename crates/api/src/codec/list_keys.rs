@@ -15,7 +15,7 @@ pub(super) fn path_segment(list: &SchemaNode, item: &Value) -> Option<String> {
     };
     let item_node = list.element().unwrap_or(&ANY);
     let value = |key: &str| {
-        let default = || item_node.member(key)?.rules().default.as_deref().map(|text| format!("{text:?}"));
+        let default = || item_node.key_default(key).map(|default| default.to_string());
         item.get(key).filter(|value| !value.is_null()).map(Value::to_string).or_else(default)
     };
     let mut parts: Vec<String> = keys.iter().filter_map(|key| Some(format!("{key}={}", value(key)?))).collect();

@@ -11,6 +11,7 @@
 
 mod apply_configuration;
 mod block;
+mod budget;
 mod canonical;
 mod check;
 mod decode;
@@ -50,4 +51,4 @@ pub use object_meta::{ObjectMetaReader, object_meta};
 pub use protobuf::{ChunkedEncoder, MEDIA_TYPE as PROTOBUF, has_protobuf, to_protobuf, watch_frame};
 pub use text_cache::TextCache;
 pub use untyped::{ParsedJson, json_text, parse};
-pub use zeros::normalize as normalize_zeros;
+pub use zeros::{is_always_written, normalize as normalize_zeros};

@@ -338,12 +338,6 @@ fn invalid_apply_configuration_is_rejected_as_in_kubernetes() {
             containers(r#"[{"name":"c","ports":[{"containerPort":1},{"containerPort":1,"protocol":"TCP"}]}]"#),
             format!(r#"{path}[name="c"].ports: duplicate entries for key [containerPort=1,protocol="TCP"]"#),
         ),
-        (
-            containers(r#"[{"image":"i"}]"#),
-            format!(
-                r#"{path}: element 0: associative list with keys has an element that omits all key fields ["name"] (and doesn't have default values for any key fields)"#
-            ),
-        ),
         (r#"{"replicas":"3"}"#.to_owned(), ".spec.replicas: expected numeric (int or float), got string".to_owned()),
         (containers(r#"{"name":"c"}"#), format!("{path}: expected list, got &{{map[name:c]}}")),
         (
@@ -384,8 +378,7 @@ fn wrong_types_in_yaml_are_rejected_as_in_json() {
     let message = "failed to create typed patch object (ns/a; apps/v1, Kind=Deployment): errors:\n  \
                .spec.a: field not declared in schema\n  .spec.replicas: expected numeric (int or float), got string";
     assert_eq!(read("a: 1\n  replicas: '3'"), (500, message.to_owned()));
-    // YAML with aliases gets the generic error, because aliases are not expanded just to build an error message.
-    assert_eq!(read("selector: &s {}\n  template: *s\n  replicas: '3'").0, 400);
+    assert_eq!(read("selector: &s {}\n  template: *s\n  replicas: '3'").0, 500);
 }
 
 #[test]

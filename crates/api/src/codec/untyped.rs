@@ -1,5 +1,6 @@
 //! Decodes values without a schema, so no fields are dropped. Duplicate fields are recorded, and the last one wins.
 
+use super::budget::{self, Budget};
 use super::findings::{Findings, problem_messages};
 use kybern_json::{Map, Number, Value};
 use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visitor};
@@ -18,14 +19,27 @@ pub struct ParsedJson {
 /// Parses JSON and reports duplicate fields.
 ///
 /// # Errors
-/// The parser's error.
+/// The parser's error, also if there are too many values.
 pub fn parse(bytes: &[u8]) -> Result<ParsedJson, kybern_json::Error> {
     let mut findings = Findings::default();
+    let value = parse_with(bytes, &mut findings)?;
+    Ok(ParsedJson { value, duplicates: problem_messages(&findings.problems) })
+}
+
+/// Parses JSON that is part of a larger body, and takes its weight from that body's budget.
+pub(super) fn parse_within(bytes: &[u8], budget: &Budget) -> Result<Value, kybern_json::Error> {
+    let mut findings = Findings { budget: budget.clone(), ..Findings::default() };
+    let value = parse_with(bytes, &mut findings);
+    budget.set_to(&findings.budget);
+    value
+}
+
+fn parse_with(bytes: &[u8], findings: &mut Findings) -> Result<Value, kybern_json::Error> {
     let text = json_text(bytes);
     let mut parser = kybern_json::Deserializer::from_str(&text);
-    let value = UntypedSeed(&mut findings).deserialize(&mut parser)?;
+    let value = UntypedSeed(findings).deserialize(&mut parser)?;
     parser.end()?;
-    Ok(ParsedJson { value, duplicates: problem_messages(&findings.problems) })
+    Ok(value)
 }
 
 /// Returns a JSON body as text. Like Kubernetes, it replaces invalid UTF-8 with U+FFFD.
@@ -40,6 +54,7 @@ pub(super) struct UntypedSeed<'a>(pub(super) &'a mut Findings);
 impl<'de> DeserializeSeed<'de> for UntypedSeed<'_> {
     type Value = Value;
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Value, D::Error> {
+        self.0.budget.charge::<D::Error>(budget::VALUE)?;
         deserializer.deserialize_any(self)
     }
 }
@@ -88,7 +103,10 @@ impl<'de> Visitor<'de> for UntypedSeed<'_> {
             }
             match item {
                 Some(item) => items.push(item),
-                None => return Ok(Value::Array(items)),
+                None => {
+                    findings.budget.charge::<A::Error>(if items.is_empty() { 0 } else { budget::COLLECTION })?;
+                    return Ok(Value::Array(items));
+                }
             }
         }
     }
@@ -97,6 +115,7 @@ impl<'de> Visitor<'de> for UntypedSeed<'_> {
         while let Some(key) = access.next_key::<String>()? {
             read_member(self.0, &mut map, key, &mut access)?;
         }
+        self.0.budget.charge::<A::Error>(if map.is_empty() { 0 } else { budget::COLLECTION })?;
         Ok(Value::Object(map))
     }
 }

@@ -27,6 +27,12 @@ pub fn normalize(node: &SchemaNode, value: &mut Value) {
     }
 }
 
+/// True if Go writes this field of an object even when it is unset. Kybern leaves it out if Go writes null.
+pub fn is_always_written(object: &SchemaNode, field: &str) -> bool {
+    let Type::Object(definition_ref) = &object.ty else { return false };
+    layout(definition_ref).member(field).is_some_and(|member| member.always_in_json)
+}
+
 fn is_composite(node: &SchemaNode) -> bool {
     matches!(node.ty, Type::Object(_) | Type::List(_) | Type::Map(_))
 }

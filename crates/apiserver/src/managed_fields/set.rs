@@ -4,9 +4,11 @@
 //! set item. An element without children is a member of the set. An element with children is a member only if it has
 //! the child `.`.
 //!
-//! Elements are sorted by name, so an operation on two sets walks both in step. A subtree that only one set has is
-//! copied without being parsed.
+//! Elements are sorted by name, so a union walks both sets in step. A subtree that only one set has is copied without
+//! being parsed. Differences and intersections look paths up in a [`FieldTree`], so that comparing many small sets with
+//! one large set takes linear time.
 
+use super::FieldTree;
 use kybern_api::codec::{Member, members};
 use kybern_json::{Map, Value};
 use std::cmp::Ordering;
@@ -64,25 +66,39 @@ impl FieldSet {
         write_union(&mut union_json, &self.0, &other.0, has_self(&self.0) || has_self(&other.0));
         self.0 = union_json;
     }
+    /// Returns the union of any number of sets.
+    pub fn union_of(mut sets: Vec<Self>) -> Self {
+        // Merging halves copies each path a logarithmic number of times.
+        if sets.len() <= 1 {
+            return sets.pop().unwrap_or_default();
+        }
+        let second_half = Self::union_of(sets.split_off(sets.len() / 2));
+        let mut union = Self::union_of(sets);
+        union.union_with(&second_half);
+        union
+    }
     /// Removes all members of `other`.
-    pub fn subtract(&mut self, other: &Self) {
-        if self.is_empty() || other.is_empty() {
+    pub fn subtract(&mut self, other: &FieldTree<'_>) {
+        if self.is_empty() || other.is_leaf() {
             return;
         }
         let mut difference_json = String::with_capacity(self.0.len());
-        write_difference(&mut difference_json, &self.0, &other.0, has_self(&self.0));
+        write_difference(&mut difference_json, &self.0, other, has_self(&self.0));
         self.0 = difference_json;
     }
     /// Returns the paths that are members of both sets, such as `.spec.replicas` or
-    /// `.spec.containers[name="a"].image`.
-    pub fn common_paths(&self, other: &Self) -> Vec<String> {
+    /// `.spec.containers[name="a"].image`. Their lengths are taken from `remaining_bytes`, and the search ends when
+    /// that reaches zero.
+    pub fn common_paths(&self, other: &FieldTree<'_>, remaining_bytes: &mut usize) -> Vec<String> {
         let mut found = Vec::new();
-        collect_common_paths(&self.0, &other.0, "", &mut found);
+        collect_common_paths(&self.0, other, &mut String::new(), &mut found, remaining_bytes);
         found
     }
-    /// True when the element whose children are `subtree` is itself a member of the set.
-    pub fn is_member(subtree: &Value) -> bool {
-        subtree.as_object().is_some_and(|children| children.is_empty() || children.contains_key(SELF))
+    /// Returns the paths of the members that have no other members below them.
+    pub fn leaf_paths(&self) -> Vec<String> {
+        let mut found = Vec::new();
+        collect_leaf_paths(&self.0, "", &mut found);
+        found
     }
 }
 
@@ -100,14 +116,18 @@ fn has_self(element: &str) -> bool {
     element.strip_prefix('{').is_some_and(|children| children.starts_with(SELF_ELEMENT))
 }
 
-fn is_set_member(element: &str) -> bool {
+pub(super) fn is_set_member(element: &str) -> bool {
     element == EMPTY || has_self(element)
 }
 
-/// Returns the children of two elements in order, except `.`. Children with the same name are paired.
+/// Returns the children of an element in order, except `.`.
+pub(super) fn children(element: &str) -> impl Iterator<Item = Member<'_>> {
+    members(element).filter(|child| child.name != SELF)
+}
+
+/// Returns the children of two elements in order. Children with the same name are paired.
 fn paired_children<'a>(a: &'a str, b: &'a str) -> impl Iterator<Item = (Option<Member<'a>>, Option<Member<'a>>)> {
-    let mut a = members(a).filter(|child| child.name != SELF).peekable();
-    let mut b = members(b).filter(|child| child.name != SELF).peekable();
+    let (mut a, mut b) = (children(a).peekable(), children(b).peekable());
     std::iter::from_fn(move || {
         let order = match (a.peek(), b.peek()) {
             (None, None) => return None,
@@ -143,43 +163,62 @@ fn write_union(out: &mut String, a: &str, b: &str, is_member: bool) {
 }
 
 /// Appends an element with the children of `a` minus those of `b`, and with `.` if `is_member` is set.
-fn write_difference(out: &mut String, a: &str, b: &str, is_member: bool) {
+fn write_difference(out: &mut String, a: &str, b: &FieldTree<'_>, is_member: bool) {
     out.push('{');
     if is_member {
         out.push_str(SELF_ELEMENT);
     }
-    for pair in paired_children(a, b) {
-        match pair {
-            (Some(a), Some(b)) => {
-                let start = out.len();
-                push_name(out, &a);
-                let value_start = out.len();
-                write_difference(out, a.value, b.value, is_set_member(a.value) && !is_set_member(b.value));
-                if out[value_start..] == *EMPTY {
-                    out.truncate(start);
-                } else if out[value_start..] == *ONLY_SELF {
-                    out.truncate(value_start);
-                    out.push_str(EMPTY);
-                }
-            }
-            (Some(child), None) => {
-                push_comma(out);
-                out.push_str(child.text);
-            }
-            (None, _) => {}
+    for a in children(a) {
+        let Some(b) = b.child(&a.name) else {
+            push_comma(out);
+            out.push_str(a.text);
+            continue;
+        };
+        let start = out.len();
+        push_name(out, &a);
+        let value_start = out.len();
+        write_difference(out, a.value, b, is_set_member(a.value) && !b.is_member());
+        if out[value_start..] == *EMPTY {
+            out.truncate(start);
+        } else if out[value_start..] == *ONLY_SELF {
+            out.truncate(value_start);
+            out.push_str(EMPTY);
         }
     }
     out.push('}');
 }
 
-fn collect_common_paths(a: &str, b: &str, path: &str, found: &mut Vec<String>) {
-    for pair in paired_children(a, b) {
-        let (Some(a), Some(b)) = pair else { continue };
-        let path = format!("{path}{}", describe_element(&a.name));
-        if is_set_member(a.value) && is_set_member(b.value) {
-            found.push(path.clone());
+/// Collects the common paths below `path`. As in Kubernetes, an element's own members come before deeper paths.
+fn collect_common_paths(
+    a: &str,
+    b: &FieldTree<'_>,
+    path: &mut String,
+    found: &mut Vec<String>,
+    remaining_bytes: &mut usize,
+) {
+    let common: Vec<_> = children(a).filter_map(|a| Some((b.child(&a.name)?, a))).collect();
+    for (b, a) in &common {
+        if *remaining_bytes > 0 && b.is_member() && is_set_member(a.value) {
+            let member_path = [path.as_str(), &describe_element(&a.name)].concat();
+            *remaining_bytes = remaining_bytes.saturating_sub(member_path.len());
+            found.push(member_path);
         }
-        collect_common_paths(a.value, b.value, &path, found);
+    }
+    let parent_len = path.len();
+    for (b, a) in common.iter().filter(|(b, _)| !b.is_leaf()) {
+        path.push_str(&describe_element(&a.name));
+        collect_common_paths(a.value, b, path, found, remaining_bytes);
+        path.truncate(parent_len);
+    }
+}
+
+fn collect_leaf_paths(element: &str, path: &str, found: &mut Vec<String>) {
+    for child in children(element) {
+        let path = [path, &describe_element(&child.name)].concat();
+        match child.value {
+            EMPTY | ONLY_SELF => found.push(path),
+            value => collect_leaf_paths(value, &path, found),
+        }
     }
 }
 
@@ -285,6 +324,11 @@ impl FieldSetBuilder {
             self.0.push('}');
         }
     }
+    /// Adds an element of another set, with its children.
+    pub(super) fn copy(&mut self, element: &Member<'_>) {
+        push_comma(&mut self.0);
+        self.0.push_str(element.text);
+    }
     /// Adds the top-level elements of another set, with their children.
     pub(super) fn add_all(&mut self, set: &FieldSet) {
         if !set.is_empty() {
@@ -343,7 +387,7 @@ mod tests {
         for (a, b, expected_union, expected_difference) in cases {
             let (mut actual_union, mut actual_difference) = (set(&a), set(&a));
             actual_union.union_with(&set(&b));
-            actual_difference.subtract(&set(&b));
+            actual_difference.subtract(&FieldTree::of(&set(&b)));
             assert_eq!(
                 (actual_union.as_json(), actual_difference.as_json()),
                 (&*expected_union.to_string(), &*expected_difference.to_string()),
@@ -376,6 +420,8 @@ mod tests {
         let item = r#"k:{"name":"a"}"#;
         let first = set(&json!({"f:spec": {"f:list": {item: {".": {}, "f:image": {}}}, "f:set": {"v:1": {}}}}));
         let second = set(&json!({"f:spec": {"f:list": {item: {"f:image": {}}}, "f:set": {"v:1": {}, "v:2": {}}}}));
-        assert_eq!(first.common_paths(&second), [r#".spec.list[name="a"].image"#, ".spec.set[=1]"]);
+        let paths = |mut remaining_bytes| first.common_paths(&FieldTree::of(&second), &mut remaining_bytes);
+        assert_eq!(paths(usize::MAX), [r#".spec.list[name="a"].image"#, ".spec.set[=1]"]);
+        assert_eq!(paths(1), [r#".spec.list[name="a"].image"#]);
     }
 }

@@ -100,3 +100,22 @@ fn a_shared_spec_gives_a_new_object_the_same_fields_as_an_unshared_one() {
         }
     }
 }
+
+/// The sizes are such that the test would not finish in a reasonable time if the cost were quadratic.
+#[test]
+fn many_entries_from_a_client_take_linear_time() {
+    let (def, node) = deployment();
+    let writer = WriterInfo { manager: "m", subresource: "", api_version: "apps/v1", now: NOW.parse().unwrap() };
+    for (operation, expected_entries) in [("Apply", 20_001), ("Update", MAX_UPDATE_ENTRIES)] {
+        let entries = (0..20_000).map(|index| {
+            let mut fields = json!({});
+            fields["f:metadata"]["f:labels"][format!("f:z{index}")] = json!({});
+            json!({"manager": format!("m{index}"), "operation": operation, "apiVersion": "apps/v1",
+                "fieldsType": "FieldsV1", "fieldsV1": fields})
+        });
+        let labels: kybern_json::Map = (0..80_000).map(|index| (format!("k{index}"), "".into())).collect();
+        let mut tree = json!({"metadata": {"labels": labels, "managedFields": entries.collect::<Value>()}});
+        update_managers(def, &node, None, &mut tree, &writer);
+        assert_eq!(read_entries(&tree).len(), expected_entries, "{operation}");
+    }
+}

@@ -3,18 +3,21 @@
 
 use super::last_applied;
 use super::nulls::is_empty_collection;
-use super::order::order_for_apply;
+use super::prune::prune;
 use crate::managed_fields::{
-    self, Changes, FieldSet, ManagedFieldsEntry, Operation, OwnershipScope, WriterInfo, item_key,
+    self, FieldSet, FieldTree, ManagedFieldsEntry, Operation, OwnershipScope, WriterInfo, item_key,
 };
 use kybern_api::error::{Cause, Details, Reason, Status};
 use kybern_api::kind::KindDef;
-use kybern_api::schema::{ANY, SchemaNode, Type};
-use kybern_json::{Map, Value};
+use kybern_api::schema::{ANY, SchemaNode};
+use kybern_json::Value;
 use std::collections::HashMap;
 
 /// On the first apply to an object without managed fields, this manager becomes the owner of all its existing fields.
 const BEFORE_FIRST_APPLY: &str = "before-first-apply";
+/// Maximum total length of the paths in a conflict error. Every path repeats its parents, so the paths of one object
+/// can be much longer than the object.
+const MAX_CONFLICT_BYTES: usize = 256 << 10;
 
 /// Applies `config` to `live`, or creates the object if `live` is `None`. Both are in the version of the request,
 /// without `kind` and `apiVersion`. `config` was decoded by [`kybern_api::codec::decode_apply_config`]. The result
@@ -35,24 +38,38 @@ pub fn apply(
         return Err(Status::bad_request("metadata.managedFields must be nil"));
     }
     let scope = OwnershipScope::of(def, writer.subresource);
-    let claimed_fields = managed_fields::claimed_fields(node, &config, scope);
-    let entries = live.map(|live| live_entries(node, live, scope, writer)).unwrap_or_default();
-    let (own_entries, mut other_entries): (Vec<ManagedFieldsEntry>, Vec<ManagedFieldsEntry>) =
+    let mut entry =
+        ManagedFieldsEntry::new(writer, Operation::Apply, managed_fields::claimed_fields(node, &config, scope));
+    let mut entries = live.map(|live| live_entries(node, live, scope, writer)).unwrap_or_default();
+    if def.is_custom() {
+        managed_fields::adapt_to_schema(&mut entries, node, writer.api_version);
+    }
+    let (mut own_entries, mut other_entries): (Vec<ManagedFieldsEntry>, Vec<ManagedFieldsEntry>) =
         entries.into_iter().partition(|e| e.belongs_to(writer, Operation::Apply));
-    // The manager has one entry for each version in which it has applied the object.
-    let previous_entry = own_entries.into_iter().reduce(|mut merged_entry, entry| {
-        merged_entry.fields.union_with(&entry.fields);
-        merged_entry
+    // An object that Kybern 0.1 stored can have several entries for the manager.
+    let previous_entry = own_entries.pop().map(|mut last| {
+        last.fields.union_with(&FieldSet::union_of(own_entries.into_iter().map(|entry| entry.fields).collect()));
+        last
     });
 
     let kubectl_config = last_applied::is_kubectl_apply(writer).then(|| config.clone());
     let mut merged = merge_root(node, live, config, scope);
     if let Some(previous_entry) = &previous_entry {
-        prune(node, &mut merged, previous_entry, &claimed_fields, &other_entries);
+        prune(node, &mut merged, (previous_entry, &entry), &other_entries);
     }
     let changes = managed_fields::changes(node, live, &merged, scope);
-    resolve_conflicts(&mut other_entries, &changes, force, || last_applied::unchanged_fields(def, node, live, writer))?;
-    other_entries.push(applied_entry(writer, claimed_fields, previous_entry, &changes));
+    if !force && check_conflicts(&other_entries, &changes.added_or_modified).is_err() {
+        let exempt_fields = last_applied::unchanged_fields(def, node, live, writer).unwrap_or_default();
+        let mut contested_fields = changes.added_or_modified.clone();
+        contested_fields.subtract(&FieldTree::of(&exempt_fields));
+        check_conflicts(&other_entries, &contested_fields)?;
+    }
+    managed_fields::release_changed_fields(&mut other_entries, &changes);
+    // The entry has the time of the last apply that changed the object, if any, so that repeating one writes nothing.
+    if changes.is_empty() {
+        entry.time = previous_entry.map(|previous_entry| previous_entry.time).unwrap_or_default();
+    }
+    other_entries.push(entry);
     if let Some(config) = kubectl_config {
         last_applied::update_annotation(def, writer, config, &mut merged);
     }
@@ -79,57 +96,23 @@ fn live_entries(
     )]
 }
 
-/// Returns the writer's new entry. It carries the time of the last apply that changed the object, so that repeating an
-/// apply writes nothing. If the manager has never changed the object, the entry has no time.
-fn applied_entry(
-    writer: &WriterInfo<'_>,
-    claimed_fields: FieldSet,
-    previous_entry: Option<ManagedFieldsEntry>,
-    changes: &Changes,
-) -> ManagedFieldsEntry {
-    let mut entry = ManagedFieldsEntry::new(writer, Operation::Apply, claimed_fields);
-    if changes.is_empty() {
-        entry.time = previous_entry.map(|previous_entry| previous_entry.time).unwrap_or_default();
-    }
-    entry
-}
-
-/// Takes the changed fields away from the other managers. Without `force`, changing a field that another manager owns
-/// is a conflict, unless `exempt_fields` returns that field.
-fn resolve_conflicts(
-    other_entries: &mut [ManagedFieldsEntry],
-    changes: &Changes,
-    force: bool,
-    exempt_fields: impl FnOnce() -> Option<FieldSet>,
-) -> Result<(), Status> {
-    if !force && !conflicts(other_entries, &changes.added_or_modified).is_empty() {
-        let mut contested_fields = changes.added_or_modified.clone();
-        contested_fields.subtract(&exempt_fields().unwrap_or_default());
-        check_conflicts(other_entries, &contested_fields)?;
-    }
-    for entry in other_entries {
-        entry.fields.subtract(&changes.added_or_modified);
-        entry.fields.subtract(&changes.removed);
-    }
-    Ok(())
-}
-
 /// Checks that no other manager owns any of the fields.
 ///
 /// # Errors
 /// 409 with one cause per field.
 pub(crate) fn check_conflicts(other_entries: &[ManagedFieldsEntry], fields: &FieldSet) -> Result<(), Status> {
-    let conflicts = conflicts(other_entries, fields);
+    if other_entries.is_empty() {
+        return Ok(());
+    }
+    let (fields, mut remaining_bytes) = (FieldTree::of(fields), MAX_CONFLICT_BYTES);
+    let mut conflicts = Vec::new();
+    for entry in other_entries {
+        let paths = entry.fields.common_paths(&fields, &mut remaining_bytes);
+        if !paths.is_empty() {
+            conflicts.push((entry, paths));
+        }
+    }
     if conflicts.is_empty() { Ok(()) } else { Err(conflict_status(&conflicts)) }
-}
-
-/// Returns the entries that own any of the fields, each with the conflicting paths.
-fn conflicts<'a>(
-    other_entries: &'a [ManagedFieldsEntry],
-    fields: &FieldSet,
-) -> Vec<(&'a ManagedFieldsEntry, Vec<String>)> {
-    let paths = other_entries.iter().map(|entry| (entry, entry.fields.common_paths(fields)));
-    paths.filter(|(_, paths)| !paths.is_empty()).collect()
 }
 
 fn conflict_status(conflicts: &[(&ManagedFieldsEntry, Vec<String>)]) -> Status {
@@ -206,99 +189,70 @@ pub(super) fn merge(node: &SchemaNode, live: Option<Value>, config: Value) -> Va
 }
 
 /// Merges two lists: sets become their union, and items of keyed lists are merged with the live items that have the
-/// same keys.
+/// same keys. If several live items have the key of an applied item, that item replaces them all.
+///
+/// The applied items keep their order, and so do the others. An applied item is written when the walk over the live
+/// list reaches it, together with the new items before it. Items that are out of order wait until the end.
 fn merge_list(node: &SchemaNode, live: Vec<Value>, config: Vec<Value>) -> Vec<Value> {
-    let item_node = node.element().unwrap_or(&ANY);
-    let live_len = live.len();
-    let mut items: Vec<(String, Value)> = live.into_iter().map(|v| (item_key(node, &v), v)).collect();
-    let mut index_by_key: HashMap<String, usize> = HashMap::new();
-    for (index, (key, _)) in items.iter().enumerate() {
-        index_by_key.entry(key.clone()).or_insert(index);
-    }
-    let mut desired_order = Vec::with_capacity(config.len());
-    for value in config {
-        let key = item_key(node, &value);
-        match index_by_key.get(&key).copied() {
-            Some(index) => {
-                let old = &mut items[index].1;
-                *old = merge(item_node, Some(old.take()), value);
+    let index_by_key: HashMap<String, usize> =
+        config.iter().enumerate().map(|(index, item)| (item_key(node, item), index)).collect();
+    let mut live_items: Vec<Vec<Value>> = vec![Vec::new(); config.len()];
+    // Each live item is either kept as it is, or replaced by the applied item that has this index.
+    let slots: Vec<Result<usize, Value>> = live
+        .into_iter()
+        .map(|item| match index_by_key.get(&item_key(node, &item)) {
+            Some(&index) => {
+                live_items[index].push(item);
+                Ok(index)
             }
-            None => {
-                index_by_key.insert(key.clone(), items.len());
-                items.push((key.clone(), value));
+            None => Err(item),
+        })
+        .collect();
+    let shared: Vec<usize> = (0..config.len()).filter(|index| !live_items[*index].is_empty()).collect();
+    let mut shared = shared.into_iter().peekable();
+    let mut applied = config.into_iter().zip(live_items).map(|(item, mut live)| {
+        let only_live_item = live.pop().filter(|_| live.is_empty());
+        merge(node.element().unwrap_or(&ANY), only_live_item, item)
+    });
+    let (mut merged, mut written) = (Vec::with_capacity(slots.len()), 0);
+    for slot in slots {
+        let count = match slot {
+            Err(item) => {
+                merged.push(item);
+                0
             }
-        }
-        desired_order.push(key);
+            Ok(_) if shared.peek().is_none() => 1,
+            Ok(index) => shared.next_if_eq(&index).map_or(0, |index| index + 1 - written),
+        };
+        merged.extend(applied.by_ref().take(count));
+        written += count;
     }
-    order_for_apply(items, live_len, &desired_order)
+    merged.extend(applied);
+    merged
 }
 
-/// Removes the fields that the manager applied previously but no longer applies, and that no other manager owns.
-fn prune(
-    node: &SchemaNode,
-    merged: &mut Value,
-    previous: &ManagedFieldsEntry,
-    claimed_fields: &FieldSet,
-    other_entries: &[ManagedFieldsEntry],
-) {
-    // Most managers apply the same fields every time.
-    if previous.fields == *claimed_fields {
-        return;
-    }
-    let mut still_owned = claimed_fields.clone();
-    for other in other_entries {
-        still_owned.union_with(&other.fields);
-    }
-    let (previous, still_owned) = (previous.fields.to_value(), still_owned.to_value());
-    if let (Some(root), Some(previous)) = (merged.as_object_mut(), previous.as_object()) {
-        prune_object(node, root, previous, still_owned.as_object());
-    }
-}
+#[cfg(test)]
+mod tests {
+    use super::*;
 
-type Subtree = Map;
-
-fn subtree<'a>(still_owned: Option<&'a Subtree>, element: &str) -> Option<&'a Subtree> {
-    still_owned.and_then(|children| children.get(element)).and_then(Value::as_object)
-}
-
-fn prune_object(node: &SchemaNode, object: &mut Map, previous: &Subtree, still_owned: Option<&Subtree>) {
-    for (element, previously_owned) in previous {
-        let Some(name) = element.strip_prefix("f:") else { continue };
-        let Some(value) = object.get_mut(name) else { continue };
-        if prune_value(node.member(name).unwrap_or(&ANY), value, previously_owned, subtree(still_owned, element)) {
-            object.remove(name);
+    #[test]
+    fn applied_items_and_other_items_keep_their_order() {
+        let metadata = kybern_api::schema::node("io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta").expect("a schema");
+        let set = metadata.member("finalizers").expect("a field");
+        let list = |text: &str| text.chars().map(|c| Value::from(c.to_string())).collect::<Vec<_>>();
+        // Columns: live, applied, result.
+        let cases = [
+            ("abc", "cba", "cba"),
+            ("abc", "ca", "bca"),
+            ("abc", "adbc", "adbc"),
+            ("axb", "bac", "xbac"),
+            ("axb", "cab", "caxb"),
+            ("axay", "ab", "axby"),
+            ("", "ab", "ab"),
+            ("ab", "", "ab"),
+        ];
+        for (live, applied, result) in cases {
+            assert_eq!(merge_list(set, list(live), list(applied)), list(result), "{live} + {applied}");
         }
-    }
-}
-
-/// Prunes the contents of a value. Returns true if the value itself must be removed.
-fn prune_value(node: &SchemaNode, value: &mut Value, previously_owned: &Value, still_owned: Option<&Subtree>) -> bool {
-    let Some(previous_children) = previously_owned.as_object() else { return false };
-    // An atomic value is owned as a whole, so it stays intact even though none of its members are listed as owned.
-    if still_owned.is_some_and(Subtree::is_empty) && node.is_atomic() {
-        return false;
-    }
-    if still_owned.is_none() && FieldSet::is_member(previously_owned) {
-        return true;
-    }
-    match value {
-        Value::Object(object) => {
-            prune_object(node, object, previous_children, still_owned);
-            still_owned.is_none() && object.is_empty()
-        }
-        Value::Array(items) if matches!(node.ty, Type::List(_)) => {
-            let item_node = node.element().unwrap_or(&ANY);
-            items.retain_mut(|item| {
-                let element = item_key(node, item);
-                match previous_children.get(&element) {
-                    Some(previously_owned) => {
-                        !prune_value(item_node, item, previously_owned, subtree(still_owned, &element))
-                    }
-                    None => true,
-                }
-            });
-            still_owned.is_none() && items.is_empty()
-        }
-        _ => false,
     }
 }

@@ -16,6 +16,11 @@ const MAX_OPERATIONS: usize = 10_000;
 const MAX_COPIED_BYTES: usize = 3 * 1024 * 1024;
 /// Maximum depth of a tree during a patch. It is low enough that recursive functions cannot overflow the stack.
 const MAX_PATCHED_DEPTH: usize = 4 * MAX_DEPTH;
+/// Maximum number of list items that the operations of one patch may shift. Inserting or removing an item shifts all
+/// later ones.
+const MAX_SHIFTED_ITEMS: usize = 50_000_000;
+/// Maximum total size of the trees whose depth is measured during one patch.
+const MAX_MEASURED_BYTES: usize = 200 << 20;
 
 /// The keys that an operation may have.
 const OPERATION_KEYS: [&str; 4] = ["op", "path", "from", "value"];
@@ -32,23 +37,27 @@ struct Operation {
 
 /// An upper bound for the depth of a tree. Each operation adds the depth of its path and value. The tree is only
 /// measured when the bound exceeds the limit.
-struct DepthEstimate(usize);
+struct DepthEstimate {
+    depth: usize,
+    measured_bytes: usize,
+}
 
 impl DepthEstimate {
     /// Adds the depth of an operation before it is applied.
     fn add(&mut self, operation: &Operation) {
-        self.0 += operation.path.as_deref().unwrap_or_default().matches('/').count() + depth(&operation.value);
+        self.depth += operation.path.as_deref().unwrap_or_default().matches('/').count() + depth(&operation.value);
     }
 
     /// Returns true if the depth of the tree is within the limit.
     fn is_within_limit(&mut self, tree: &Value) -> bool {
-        if self.0 <= MAX_PATCHED_DEPTH {
+        if self.depth <= MAX_PATCHED_DEPTH {
             return true;
         }
-        self.0 = depth(tree);
+        self.depth = depth(tree);
+        self.measured_bytes += approximate_size(tree);
         // The measured depth must be at most half the limit. Otherwise, a tree just below the limit would be measured
         // again after every operation.
-        self.0 <= MAX_PATCHED_DEPTH / 2
+        self.depth <= MAX_PATCHED_DEPTH / 2 && self.measured_bytes <= MAX_MEASURED_BYTES
     }
 }
 
@@ -90,9 +99,14 @@ pub fn patch_if_tests_pass(mut tree: Value, patch: &Value) -> Result<Option<Valu
 
 /// Applies the operations in order. Stops at the first failure, and returns it with the operation's index.
 fn apply_all(tree: &mut Value, operations: Vec<Operation>) -> Result<(), (usize, OperationError)> {
-    let (mut copied_bytes, mut depth_estimate) = (0, DepthEstimate(depth(tree)));
+    let (mut copied_bytes, mut depth_estimate) = (0, DepthEstimate { depth: depth(tree), measured_bytes: 0 });
+    let mut shifted_items = 0;
     for (index, operation) in operations.into_iter().enumerate() {
         depth_estimate.add(&operation);
+        shifted_items += count_shifted_items(tree, &operation);
+        if shifted_items > MAX_SHIFTED_ITEMS {
+            return Err((index, OperationError::Inapplicable));
+        }
         let passed =
             apply_operation(tree, operation, &mut copied_bytes).ok_or((index, OperationError::Inapplicable))?;
         if !passed {
@@ -241,12 +255,25 @@ fn remove(tree: &mut Value, path: &str) -> Option<Value> {
 }
 
 /// Returns the approximate size of a value in JSON, in bytes.
-fn approximate_size(value: &Value) -> usize {
+pub(super) fn approximate_size(value: &Value) -> usize {
     // The small constants count quotes, colons, commas and brackets. A number, boolean or null counts as 8 bytes.
     match value {
         Value::Object(map) => map.iter().map(|(k, v)| k.len() + 4 + approximate_size(v)).sum::<usize>() + 2,
         Value::Array(items) => items.iter().map(|v| approximate_size(v) + 1).sum::<usize>() + 2,
         Value::String(text) => text.len() + 2,
         _ => 8,
+    }
+}
+
+/// Returns the number of list items behind the places at which an operation inserts or removes a value.
+fn count_shifted_items(tree: &mut Value, operation: &Operation) -> usize {
+    let mut count_behind = |path: &Option<String>| match find_parent(tree, path.as_deref()?)? {
+        (Value::Array(items), key) => Some(items.len() - list_index(&key, items.len())?),
+        _ => None,
+    };
+    match operation.op.as_deref() {
+        Some("add" | "remove" | "copy") => count_behind(&operation.path).unwrap_or(0),
+        Some("move") => [&operation.path, &operation.from].into_iter().filter_map(count_behind).sum(),
+        _ => 0,
     }
 }

@@ -5,7 +5,7 @@
 //! would conflict with itself, so that first apply may take over the fields that kubectl applied client-side, unless
 //! another manager has changed them since.
 
-use crate::managed_fields::{self, FieldSet, OwnershipScope, WriterInfo};
+use crate::managed_fields::{self, FieldSet, FieldTree, OwnershipScope, WriterInfo};
 use kybern_api::codec::{self, FieldValidation};
 use kybern_api::kind::KindDef;
 use kybern_api::meta::ANNOTATIONS_BYTES_MAX;
@@ -35,8 +35,7 @@ pub(super) fn unchanged_fields(
     let scope = OwnershipScope::of(def, writer.subresource);
     let mut fields = managed_fields::claimed_fields(node, &last_applied, scope);
     let later_changes = managed_fields::changes(node, Some(&last_applied), live, scope);
-    fields.subtract(&later_changes.added_or_modified);
-    fields.subtract(&later_changes.removed);
+    fields.subtract(&FieldTree::of(&later_changes.all_fields()));
     Some(fields)
 }
 

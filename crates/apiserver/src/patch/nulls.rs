@@ -26,7 +26,7 @@ pub(crate) fn restore_dropped_nulls(node: &SchemaNode, mut config: Value, decode
 }
 
 /// Returns true for `{}` and `[]`.
-pub(super) fn is_empty_collection(value: &Value) -> bool {
+pub(crate) fn is_empty_collection(value: &Value) -> bool {
     value.as_object().is_some_and(Map::is_empty) || value.as_array().is_some_and(Vec::is_empty)
 }
 

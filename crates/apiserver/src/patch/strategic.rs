@@ -11,6 +11,9 @@ const PATCH_DIRECTIVE: &str = "$patch";
 const RETAIN_KEYS: &str = "$retainKeys";
 const SET_ELEMENT_ORDER: &str = "$setElementOrder/";
 const DELETE_FROM_PRIMITIVE_LIST: &str = "$deleteFromPrimitiveList/";
+/// Maximum total size of the items that are merged into again, because a patch repeats their merge key. Each merge takes
+/// time in proportion to the stored item, however small the patch's item is.
+const MAX_REMERGED_BYTES: usize = 4 << 20;
 
 /// Applies the patch.
 pub(super) fn patch(current: Value, patch: Map, node: &SchemaNode) -> Result<Value, Status> {
@@ -18,7 +21,7 @@ pub(super) fn patch(current: Value, patch: Map, node: &SchemaNode) -> Result<Val
         Value::Object(map) => map,
         _ => Map::new(),
     };
-    merge_object(current, patch, node).map(Value::Object)
+    merge_object(current, patch, node, &mut 0).map(Value::Object)
 }
 
 /// Returns the error for a malformed patch.
@@ -39,10 +42,15 @@ fn unknown_directive(directive: &Value, patch: Map) -> Status {
     ))
 }
 
-fn merge_object(mut current: Map, mut patch: Map, node: &SchemaNode) -> Result<Map, Status> {
+fn merge_object(
+    mut current: Map,
+    mut patch: Map,
+    node: &SchemaNode,
+    remerged_bytes: &mut usize,
+) -> Result<Map, Status> {
     if let Some(directive) = patch.remove(PATCH_DIRECTIVE) {
         return match directive.as_str() {
-            Some("replace") => Ok(without_directives(patch)),
+            Some("replace") => Ok(patch),
             Some("delete") => Ok(Map::new()),
             _ => Err(unknown_directive(&directive, patch)),
         };
@@ -59,7 +67,7 @@ fn merge_object(mut current: Map, mut patch: Map, node: &SchemaNode) -> Result<M
         let field_schema = node.member(&key).unwrap_or(&ANY);
         let old = current.remove(&key);
         let order = orders.remove(&key);
-        if let Some(merged) = merge_value(old, value, field_schema, order)? {
+        if let Some(merged) = merge_value(old, value, field_schema, order, remerged_bytes)? {
             current.insert(key, merged);
         }
     }
@@ -67,7 +75,7 @@ fn merge_object(mut current: Map, mut patch: Map, node: &SchemaNode) -> Result<M
     for (field, order) in orders {
         if let Some(Value::Array(items)) = current.get_mut(&field) {
             let field_schema = node.member(&field).unwrap_or(&ANY);
-            *items = merge_list(std::mem::take(items), Vec::new(), field_schema, Some(order))?;
+            *items = merge_list(std::mem::take(items), Vec::new(), field_schema, Some(order), remerged_bytes)?;
         }
     }
     Ok(current)
@@ -96,24 +104,25 @@ fn merge_value(
     patch: Value,
     node: &SchemaNode,
     order: Option<Vec<Value>>,
+    remerged_bytes: &mut usize,
 ) -> Result<Option<Value>, Status> {
     let rule = &node.rules().patch;
     Ok(match (old, patch) {
         (_, Value::Null) => None,
-        (Some(Value::Object(_)), Value::Object(patch)) if rule.replace => {
-            Some(Value::Object(without_directives(patch)))
+        (Some(Value::Object(_)), Value::Object(patch)) if rule.replace => Some(Value::Object(patch)),
+        (Some(Value::Object(old)), Value::Object(patch)) => {
+            Some(Value::Object(merge_object(old, patch, node, remerged_bytes)?))
         }
-        (Some(Value::Object(old)), Value::Object(patch)) => Some(Value::Object(merge_object(old, patch, node)?)),
-        (_, Value::Object(patch)) => Some(Value::Object(merge_object(Map::new(), patch, node)?)),
-        (old, Value::Array(patch)) if rule.merge => {
-            let old = match old {
-                Some(Value::Array(items)) => items,
-                _ => Vec::new(),
-            };
-            Some(Value::Array(merge_list(old, patch, node, order)?))
+        (Some(Value::Array(old)), Value::Array(patch)) if rule.merge => {
+            Some(Value::Array(merge_list(old, patch, node, order, remerged_bytes)?))
         }
-        (_, Value::Array(patch)) => Some(Value::Array(patch.into_iter().map(strip_directives).collect())),
-        (_, scalar) => Some(scalar),
+        (Some(Value::Array(_)), Value::Array(patch)) => Some(Value::Array(patch)),
+        (_, patch) => match (new_value(patch), order) {
+            (Some(Value::Array(items)), Some(order)) if rule.merge => {
+                Some(Value::Array(merge_list(items, Vec::new(), node, Some(order), remerged_bytes)?))
+            }
+            (value, _) => value,
+        },
     })
 }
 
@@ -123,6 +132,7 @@ fn merge_list(
     patch: Vec<Value>,
     node: &SchemaNode,
     order: Option<Vec<Value>>,
+    remerged_bytes: &mut usize,
 ) -> Result<Vec<Value>, Status> {
     let merge_key = node.rules().patch.merge_key.as_deref();
     let id_of = |item: &Value| match merge_key {
@@ -132,8 +142,9 @@ fn merge_list(
     let patch_items = patch.iter().filter(|item| item.get(PATCH_DIRECTIVE).is_none());
     let (stored_ids, patch_ids): (Vec<String>, Vec<String>) =
         (old.iter().map(id_of).collect(), patch_items.map(id_of).collect());
+    let replaces_list = patch.iter().any(|item| item[PATCH_DIRECTIVE] == "replace");
     let merged = match merge_key {
-        Some(key) => merge_items(old, patch, key, node.element().unwrap_or(&ANY))?,
+        Some(key) => merge_items(old, patch, key, node.element().unwrap_or(&ANY), remerged_bytes)?,
         None => set_union(old, patch),
     };
     let desired_order = match order {
@@ -142,13 +153,13 @@ fn merge_list(
             check_order(&patch_ids, &desired_order)?;
             desired_order
         }
+        None if replaces_list => Vec::new(),
         None => patch_ids,
     };
-    Ok(order_for_strategic_merge(
-        merged.into_iter().map(|item| (id_of(&item), item)).collect(),
-        &stored_ids,
-        &desired_order,
-    ))
+    let stored_ids =
+        if replaces_list && desired_order.is_empty() { merged.iter().map(id_of).collect() } else { stored_ids };
+    let items = merged.into_iter().map(|item| (id_of(&item), item)).collect();
+    Ok(order_for_strategic_merge(items, &stored_ids, &desired_order))
 }
 
 /// Checks that `$setElementOrder` contains the patch's items in the same order.
@@ -169,17 +180,26 @@ fn set_union(old: Vec<Value>, patch: Vec<Value>) -> Vec<Value> {
 }
 
 /// Merges two lists whose items are objects identified by `key`. New items come last.
-fn merge_items(mut old: Vec<Value>, patch: Vec<Value>, key: &str, node: &SchemaNode) -> Result<Vec<Value>, Status> {
+fn merge_items(
+    old: Vec<Value>,
+    patch: Vec<Value>,
+    key: &str,
+    node: &SchemaNode,
+    remerged_bytes: &mut usize,
+) -> Result<Vec<Value>, Status> {
     let (directives, changes): (Vec<Value>, Vec<Value>) =
         patch.into_iter().partition(|item| item.get(PATCH_DIRECTIVE).is_some());
-    let mut deleted_ids = HashSet::new();
+    let (mut deleted_ids, mut replaces_list) = (HashSet::new(), false);
     for item in directives {
         match item[PATCH_DIRECTIVE].as_str() {
-            Some("replace") => old.clear(),
+            Some("replace") => replaces_list = true,
             Some("delete") => drop(deleted_ids.insert(merge_key_of(&item, key)?)),
             Some("merge") => return Err(merge_error("merging lists cannot yet be specified in the patch".into())),
             _ => return Err(merge_error(format!("unknown patch type: {}", format_like_go(&item[PATCH_DIRECTIVE])))),
         }
+    }
+    if replaces_list {
+        return Ok(changes);
     }
     let is_deleted = |item: &Value| item.get(key).is_some_and(|id| deleted_ids.contains(id));
     let mut items: Vec<Value> = old.into_iter().filter(|item| !is_deleted(item)).collect();
@@ -190,15 +210,23 @@ fn merge_items(mut old: Vec<Value>, patch: Vec<Value>, key: &str, node: &SchemaN
             index_by_key.entry(id.clone()).or_insert(index);
         }
     }
+    let mut patched_ids = HashSet::new();
     for change in changes {
         let id = merge_key_of(&change, key)?;
+        if let Some(index) = index_by_key.get(&id).filter(|_| !patched_ids.insert(id.clone())) {
+            *remerged_bytes += super::json::approximate_size(&items[*index]);
+            if *remerged_bytes > MAX_REMERGED_BYTES {
+                let message = "Request entity too large: the patch repeats the merge key of a large item too often";
+                return Err(Status::new(Reason::RequestEntityTooLarge, message));
+            }
+        }
         let Value::Object(change) = change else { continue };
         match index_by_key.get(&id).map(|index| &mut items[*index]) {
-            Some(Value::Object(old)) => *old = merge_object(std::mem::take(old), change, node)?,
-            Some(other) => *other = Value::Object(merge_object(Map::new(), change, node)?),
+            Some(Value::Object(old)) => *old = merge_object(std::mem::take(old), change, node, remerged_bytes)?,
+            Some(other) => *other = Value::Object(change),
             None => {
                 index_by_key.insert(id, items.len());
-                items.push(Value::Object(merge_object(Map::new(), change, node)?));
+                items.push(Value::Object(change));
             }
         }
     }
@@ -240,21 +268,16 @@ fn take_list_directives(
         .collect()
 }
 
-/// Removes directives and nulls from a value that replaces another, since they have no meaning there.
-fn strip_directives(value: Value) -> Value {
-    match value {
-        Value::Object(map) => Value::Object(without_directives(map)),
-        Value::Array(items) => Value::Array(items.into_iter().map(strip_directives).collect()),
-        scalar => scalar,
+/// Returns the value of a field that the object does not have yet. Nothing is merged, so items with the same merge key
+/// stay apart. Nulls are left out, and so are objects with a `$patch` directive.
+fn new_value(patch: Value) -> Option<Value> {
+    match patch {
+        Value::Object(map) if map.contains_key(PATCH_DIRECTIVE) => None,
+        Value::Object(map) => {
+            let members = map.into_iter().filter(|(_, value)| !value.is_null());
+            Some(Value::Object(members.filter_map(|(key, value)| Some((key, new_value(value)?))).collect()))
+        }
+        Value::Array(items) => Some(items.into_iter().filter_map(new_value).collect()),
+        scalar => Some(scalar),
     }
-}
-
-fn without_directives(map: Map) -> Map {
-    let is_directive = |k: &str| {
-        k == PATCH_DIRECTIVE
-            || k == RETAIN_KEYS
-            || k.starts_with(SET_ELEMENT_ORDER)
-            || k.starts_with(DELETE_FROM_PRIMITIVE_LIST)
-    };
-    map.into_iter().filter(|(k, v)| !v.is_null() && !is_directive(k)).map(|(k, v)| (k, strip_directives(v))).collect()
 }

@@ -180,3 +180,75 @@ fn unsupported_content_type_is_rejected_with_the_accepted_types() {
     let error = parse_for_custom_resource("application/strategic-merge-patch+json").unwrap_err();
     assert!(!error.message.contains("strategic"), "{error}");
 }
+
+/// Applies `spec` as the manager `me` to a custom resource with these entries and the spec `live`, and returns the
+/// resulting spec.
+fn apply_to_custom_spec(
+    schema: &Value,
+    entries: &[(&str, &str, Value)],
+    live: &Value,
+    spec: &Value,
+) -> Result<Value, u16> {
+    let version = json!({"name": "v1", "served": true, "storage": true,
+        "schema": {"openAPIV3Schema": {"type": "object", "properties": {"spec": schema}}}});
+    let names = json!({"plural": "things", "singular": "thing", "kind": "Thing", "listKind": "ThingList"});
+    let definition = json!({"metadata": {"name": "things.a.b"}, "spec": {"group": "a.b", "scope": "Cluster",
+        "names": names, "versions": [version]},
+        "status": {"acceptedNames": names, "conditions": [{"type": "Established", "status": "True"}]}});
+    let kind = kybern_extensions::kind::custom_kind(&definition.to_string().into()).unwrap().expect("a kind");
+    let def = &kind.defs[0];
+    let entries = entries.iter().map(|(manager, api_version, fields)| {
+        json!({"manager": *manager, "operation": "Apply", "apiVersion": *api_version, "fieldsType": "FieldsV1",
+            "fieldsV1": {"f:spec": fields}})
+    });
+    let live = json!({"metadata": {"name": "a", "managedFields": entries.collect::<Value>()}, "spec": live});
+    let writer = WriterInfo { manager: "me", subresource: "", api_version: "a.b/v1", now: NOW.parse().unwrap() };
+    let node = def.served[0].custom.as_ref().unwrap().node();
+    let applied =
+        apply::apply(def, node, Some(&live), json!({"metadata": {"name": "a"}, "spec": spec}), &writer, false);
+    applied.map(|object| object["spec"].clone()).map_err(|status| status.code)
+}
+
+#[test]
+fn unknown_fields_that_an_earlier_release_recorded_without_their_parent_are_not_pruned() {
+    let schema = json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true});
+    let entries =
+        [("me", "a.b/v1", json!({"f:free": {".": {}, "f:a": {}}})), ("old", "a.b/v1", json!({"f:free": {"f:b": {}}}))];
+    let spec = apply_to_custom_spec(&schema, &entries, &json!({"free": {"a": 1, "b": 1}}), &json!({"x": 1}));
+    assert_eq!(spec, Ok(json!({"free": {"b": 1}, "x": 1})));
+}
+
+#[test]
+fn a_block_keeps_the_fields_that_a_manager_may_own_in_another_version() {
+    let block = json!({"type": "object", "properties": {"a": {"type": "integer"}, "b": {"type": "integer"}}});
+    let schema = json!({"type": "object", "properties": {"x": {"type": "integer"}, "block": block}});
+    for (other_field, expected) in [("f:oldName", json!({"block": {"b": 1}, "x": 1})), ("f:x", json!({"x": 1}))] {
+        let mut other_fields = json!({});
+        other_fields[other_field] = json!({});
+        let entries = [("me", "a.b/v1", json!({"f:block": {"f:a": {}}})), ("other", "a.b/v0", other_fields)];
+        let live = json!({"block": {"a": 1, "b": 1}, "x": 1});
+        assert_eq!(apply_to_custom_spec(&schema, &entries, &live, &json!({"x": 1})), Ok(expected));
+    }
+}
+
+#[test]
+fn the_owner_of_an_entry_owns_the_whole_map_once_it_is_atomic() {
+    let map = json!({"type": "object", "additionalProperties": {"type": "integer"}, "x-kubernetes-map-type": "atomic"});
+    let schema = json!({"type": "object", "properties": {"map": map}});
+    let entries = [("other", "a.b/v1", json!({"f:map": {"f:a": {}}}))];
+    assert_eq!(apply_to_custom_spec(&schema, &entries, &json!({"map": {"a": 1}}), &json!({"map": {"b": 1}})), Err(409));
+}
+
+#[test]
+fn patches_that_would_take_quadratic_time_are_rejected() {
+    let inserts = Value::Array(vec![json!({"op": "add", "path": "/a/0", "value": 0}); 10_000]);
+    assert!(json_patch(json!({"a": []}), &inserts).is_ok());
+    assert_eq!(json_patch(json!({"a": vec![json!(0); 100_000]}), &inserts).unwrap_err().code, 422);
+
+    let node = schema::node("io.k8s.api.core.v1.PodSpec").unwrap();
+    let env: Value = (0..10_000).map(|index| json!({"name": format!("V{index}")})).collect();
+    let patch = json!({"containers": vec![json!({"name": "c", "env": [{"name": "A"}]}); 10_000]}).to_string();
+    let patched =
+        apply_patch(PatchType::Strategic, json!({"containers": [{"name": "c", "env": env}]}), patch.as_bytes(), &node);
+    assert_eq!(patched.unwrap_err().code, 413);
+}

@@ -102,11 +102,9 @@ impl ObjectWriter<'_> {
         if other_versions.is_empty() || equal_except_metadata(obj, old) {
             return Ok(());
         }
+        entries.retain(|e| e.api_version == request_version || conversion.webhook().version(&e.api_version).is_some());
         for version in other_versions {
-            let Some(custom_version) = conversion.webhook().version(&version) else {
-                entries.retain(|entry| entry.api_version != version);
-                continue;
-            };
+            let Some(custom_version) = conversion.webhook().version(&version) else { continue };
             let converted_trees = match self.convert_unstored(conversion, &version, &[old, obj]).await {
                 Ok(converted_trees) => converted_trees,
                 Err(error) if self.options.is_apply => return Err(conversion_error(error)),
@@ -136,10 +134,7 @@ impl ObjectWriter<'_> {
         if self.options.is_apply && self.options.force != Some(true) {
             check_conflicts(&in_version, &changes.added_or_modified)?;
         }
-        for entry in &mut in_version {
-            entry.fields.subtract(&changes.added_or_modified);
-            entry.fields.subtract(&changes.removed);
-        }
+        managed_fields::release_changed_fields(&mut in_version, &changes);
         entries.extend(in_version.into_iter().chain(others));
         Ok(())
     }

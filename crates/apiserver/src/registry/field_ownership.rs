@@ -21,7 +21,8 @@ pub fn update_managed_fields(
     old: Option<&Value>,
 ) -> Result<(), Status> {
     let def = resource.def();
-    let api_version = def.api_version(def.stored_version());
+    // The fields are named as in the stored form. For a custom resource, the request's version has the same names.
+    let api_version = def.api_version(if def.is_custom() { resource.served() } else { def.stored_version() });
     let writer = WriterInfo { manager, subresource, api_version: &api_version, now };
     managed_fields::update_managers(def, &stored_schema(resource)?, old, obj, &writer);
     Ok(())

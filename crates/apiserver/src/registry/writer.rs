@@ -91,13 +91,9 @@ impl ObjectWriter<'_> {
         }
         metadata::check_and_set_namespace(&mut obj, self.namespace)?;
         let has_revision = metadata::text(&obj, "resourceVersion").parse::<u64>().is_ok_and(|revision| revision != 0);
-        // A dry run stores nothing, so it may have a resource version.
-        if has_revision && !self.options.dry_run {
-            return Err(Status::new(Reason::Unknown, "resourceVersion should not be set on objects to be created"));
-        }
         self.set_system_fields(&mut obj, self.server.ids.uid());
         let origin = names::assign_name(def, &mut obj, self.server.ids.as_ref())?;
-        let result = self.create_named(&mut obj, origin).await;
+        let result = self.create_named(&mut obj, origin, has_revision).await;
         match origin {
             names::NameOrigin::Explicit => result,
             names::NameOrigin::Generated => {
@@ -115,7 +111,12 @@ impl ObjectWriter<'_> {
         }
     }
 
-    async fn create_named(&self, obj: &mut Value, origin: names::NameOrigin) -> Result<WrittenObject, Status> {
+    async fn create_named(
+        &self,
+        obj: &mut Value,
+        origin: names::NameOrigin,
+        has_revision: bool,
+    ) -> Result<WrittenObject, Status> {
         let def = self.resource.def();
         let uid = metadata::text(obj, "uid").to_owned();
         self.update_managed_fields(obj, None)?;
@@ -129,6 +130,14 @@ impl ObjectWriter<'_> {
         self.check_escalation(obj, None).await?;
         self.check_parameter_access(obj, None).await?;
         self.run_validating_admission(Operation::Create, obj, None).await?;
+        // In Kubernetes, the storage layer checks this, so admission comes first and a dry run passes.
+        if has_revision && !self.options.dry_run {
+            return Err(Status::new(Reason::Unknown, "resourceVersion should not be set on objects to be created"));
+        }
+        if def.is_custom() {
+            // The status was reset above. Kubernetes sets its defaults whenever it reads the object.
+            def.strategy.set_defaults(obj);
+        }
         for _ in 0..names::MAX_ATTEMPTS {
             if let Some(written) = self.propose_new(obj).await? {
                 return Ok(written);

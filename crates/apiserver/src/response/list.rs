@@ -40,8 +40,18 @@ pub fn render_json(resource: &Resource, page: ListPage, format: &ResponseFormat,
     }
 }
 
-/// Returns a list body with `header` and the objects, which are written without `kind` and `apiVersion`.
+/// Returns a list body with `header` and the objects. As in Kubernetes, only custom resources are listed with their
+/// `kind` and `apiVersion`.
 fn object_list_body(resource: &Resource, header: String, items: Vec<Object>) -> ListBody {
+    if resource.def().is_custom() {
+        let resource = resource.clone();
+        let cost = if resource.is_stored_form() { ItemCost::Copy } else { ItemCost::Encode };
+        let write = move |object: &Object, out: &mut Vec<u8>| {
+            out.extend_from_slice(&codec::render(resource.def(), resource.served(), object)?);
+            Ok(cost)
+        };
+        return ListBody::with_encoder(header, items, Box::new(write));
+    }
     if resource.is_stored_form() {
         return ListBody::from_stored(header, items);
     }

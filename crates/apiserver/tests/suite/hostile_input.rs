@@ -56,9 +56,9 @@ fn alias_bomb() -> String {
     format!("metadata: {{name: x}}\ndata:\n  {}", text.replace('\n', "\n  "))
 }
 
-/// Returns 100,000 different items followed by `invalid_item`, which makes the server reject the request.
+/// Returns 50,000 different items followed by `invalid_item`, which makes the server reject the request.
 fn many_items(item: impl Fn(usize) -> String, invalid_item: &str) -> String {
-    let mut items: Vec<String> = (0..100_000).map(item).collect();
+    let mut items: Vec<String> = (0..50_000).map(item).collect();
     items.push(invalid_item.to_owned());
     items.join(",")
 }

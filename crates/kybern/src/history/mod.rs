@@ -11,7 +11,7 @@ pub use fields::FieldChange;
 use fields::changed_fields;
 use jiff::Timestamp;
 use kybern_api::tree;
-use kybern_apiserver::managed_fields::{FieldSet, ManagedFieldsEntry, Operation, read_entries};
+use kybern_apiserver::managed_fields::{FieldSet, FieldTree, ManagedFieldsEntry, Operation, read_entries};
 use kybern_json::Value;
 use serde::Serialize;
 
@@ -159,7 +159,7 @@ fn writers(old: Option<&Value>, new: &Value, sets_fields: bool) -> Vec<ManagedFi
         };
         old_entries.iter().find(|old| identity(old) == identity(entry)).is_none_or(|old| {
             let mut added_fields = entry.fields.clone();
-            added_fields.subtract(&old.fields);
+            added_fields.subtract(&FieldTree::of(&old.fields));
             old.time != entry.time || !added_fields.is_empty()
         })
     };
@@ -188,15 +188,7 @@ fn earlier_changes(object: &Value) -> Vec<Change> {
 
 /// Returns the paths of the leaf fields in a set.
 fn leaf_paths(fields: &FieldSet) -> Vec<String> {
-    // The paths that a set has in common with itself are all of its paths.
-    let all_paths = fields.common_paths(fields);
-    // Each path is directly followed by the paths of its children.
-    let has_children = |index: usize| {
-        let suffix = all_paths.get(index + 1).and_then(|next: &String| next.strip_prefix(all_paths[index].as_str()));
-        suffix.is_some_and(|suffix| suffix.starts_with(['.', '[']))
-    };
-    let leaves = (0..all_paths.len()).filter(|index| !has_children(*index));
-    leaves.map(|index| all_paths[index].trim_start_matches('.').to_owned()).collect()
+    fields.leaf_paths().iter().map(|path| path.trim_start_matches('.').to_owned()).collect()
 }
 
 #[cfg(test)]

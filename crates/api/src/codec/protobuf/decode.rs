@@ -3,6 +3,8 @@
 use super::table::{self, FieldKind, JsonField, Message};
 use super::wire::{Reader, WireValue};
 use super::{MAGIC, MAX_DEPTH, MEDIA_TYPE, ProtobufError, number};
+use crate::codec::budget::{self, Budget};
+use crate::codec::untyped;
 use crate::codec::zeros::is_zero;
 use crate::meta::time;
 use crate::schema::{Definition, SchemaNode, Type};
@@ -56,17 +58,28 @@ impl<'a> Envelope<'a> {
 }
 
 /// Decodes a message whose type is `definition`. Unknown fields are skipped.
-pub(in crate::codec) fn decode_object(bytes: &[u8], definition: &Definition) -> Result<Value, ProtobufError> {
-    Decoder(MAX_DEPTH).decode_object(bytes, definition)
+pub(in crate::codec) fn decode_object(
+    bytes: &[u8],
+    definition: &Definition,
+    budget: &Budget,
+) -> Result<Value, ProtobufError> {
+    Decoder { remaining_depth: MAX_DEPTH, budget }.decode_object(bytes, definition)
 }
 
-/// Decodes messages, and holds the number of nesting levels that are still allowed.
+/// Decodes messages.
 #[derive(Clone, Copy)]
-struct Decoder(usize);
+struct Decoder<'a> {
+    remaining_depth: usize,
+    budget: &'a Budget,
+}
 
-impl Decoder {
+impl Decoder<'_> {
+    fn charge(self, weight: usize) -> Result<(), ProtobufError> {
+        if self.budget.take(weight) { Ok(()) } else { Err(ProtobufError::TooLarge) }
+    }
+
     fn nested(self) -> Result<Self, ProtobufError> {
-        self.0.checked_sub(1).map(Self).ok_or(ProtobufError::TooDeep)
+        Ok(Self { remaining_depth: self.remaining_depth.checked_sub(1).ok_or(ProtobufError::TooDeep)?, ..self })
     }
 
     fn decode_object(self, bytes: &[u8], definition: &Definition) -> Result<Value, ProtobufError> {
@@ -143,10 +156,14 @@ impl Decoder {
             (Type::Int32 | Type::Int64 | Type::Boolean, WireValue::Bytes(packed)) => {
                 let mut reader = Reader(packed);
                 while !reader.0.is_empty() {
+                    self.charge(budget::VALUE)?;
                     list.push(self.decode_value(WireValue::Varint(reader.varint()?), node)?);
                 }
             }
-            _ => list.push(self.decode_value(raw, node)?),
+            _ => {
+                self.charge(budget::VALUE)?;
+                list.push(self.decode_value(raw, node)?);
+            }
         }
         Ok(())
     }
@@ -165,6 +182,10 @@ impl Decoder {
     }
 
     fn decode_value(self, raw: WireValue<'_>, node: &SchemaNode) -> Result<Value, ProtobufError> {
+        // Go encodes every unset field as a zero value, which is dropped unless it is an item of a list.
+        if raw != WireValue::Bytes(&[]) && raw != WireValue::Varint(0) {
+            self.charge(budget::VALUE + if matches!(node.ty, Type::Object(_)) { budget::COLLECTION } else { 0 })?;
+        }
         let varint = || raw.varint().ok_or(ProtobufError::InvalidTag);
         Ok(match &node.ty {
             Type::String => text(raw)?.into(),
@@ -179,7 +200,7 @@ impl Decoder {
             Type::Time | Type::MicroTime => timestamp(bytes(raw)?, &node.ty)?,
             Type::Object(definition_ref) => self.decode_object(bytes(raw)?, definition_ref.definition())?,
             Type::List(item) => self.decode_wrapped_list(bytes(raw)?, item)?,
-            Type::Any => kybern_json::from_slice(bytes(raw)?).map_err(|_| ProtobufError::Json)?,
+            Type::Any => untyped::parse_within(bytes(raw)?, self.budget).map_err(|_| ProtobufError::Json)?,
             Type::Map(_) => return Err(ProtobufError::InvalidTag),
         })
     }

@@ -94,4 +94,7 @@ pub(super) enum ProtobufError {
     /// Messages are nested more than [`MAX_DEPTH`] levels deep.
     #[error("messages nest too deeply")]
     TooDeep,
+    /// The object exceeds its budget.
+    #[error("too many fields")]
+    TooLarge,
 }

@@ -107,7 +107,7 @@ pub(super) fn layout_by_name(definition: &str) -> &'static Layout {
 
 impl Layout {
     /// Returns the member with this name.
-    pub(super) fn member(&self, name: &str) -> Option<&Member> {
+    pub(in crate::codec) fn member(&self, name: &str) -> Option<&Member> {
         match self {
             Self::Fields(members) => members.iter().find(|m| m.name == name),
             Self::Empty | Self::OneOf(_) => None,

@@ -2,12 +2,16 @@
 //! that bodies sent by kubectl are decoded correctly.
 
 use super::table::{self, FieldKind};
-use super::{ChunkedEncoder, ProtobufError, decode_object};
+use super::{ChunkedEncoder, ProtobufError};
 use crate::codec::{BodyType, ExpectedType, FieldValidation, decode_definition, to_protobuf, watch_frame};
 use crate::error::Status;
 use crate::schema::{self, Definition, SchemaNode, Type};
 use kybern_json::{Map, Value, json};
 use std::collections::BTreeSet;
+
+fn decode_object(bytes: &[u8], definition: &crate::schema::Definition) -> Result<Value, ProtobufError> {
+    super::decode_object(bytes, definition, &crate::codec::budget::Budget::default())
+}
 
 /// Request bodies from kubectl 1.33 in hexadecimal, each followed by the same object in JSON.
 const KUBECTL_BODIES: &str = include_str!("sent.txt");

@@ -10,6 +10,11 @@ const TERM_LISTS: [(&str, &str); 2] = [
     ("preferredDuringSchedulingIgnoredDuringExecution", "podAffinityTerm"),
 ];
 
+/// Maximum number of requirements that are added to a pod. A pod with this many is too large to be stored.
+const MAX_REQUIREMENTS: usize = 75_000;
+/// Maximum length of a label value. Validation rejects the pod if a label is longer.
+const MAX_LABEL_LEN: usize = 63;
+
 /// Adds the requirements from `matchLabelKeys` and `mismatchLabelKeys` to the label selectors of affinity terms
 /// and spread constraints. Called once, when the pod is created.
 pub(super) fn merge_label_keys(pod: &mut Value) {
@@ -22,14 +27,17 @@ pub(super) fn merge_label_keys(pod: &mut Value) {
         _ => return,
     };
     let Some(spec) = pod.get_mut("spec") else { return };
-    tree::for_each(spec, "topologySpreadConstraints", |constraint| merge_into_selector(constraint, &labels));
+    let mut remaining = MAX_REQUIREMENTS;
+    tree::for_each(spec, "topologySpreadConstraints", |constraint| {
+        merge_into_selector(constraint, &labels, &mut remaining)
+    });
     for affinity_field in ["podAffinity", "podAntiAffinity"] {
         let Some(affinity) = spec.get_mut("affinity").and_then(|a| a.get_mut(affinity_field)) else { continue };
         for (list_name, term_field) in TERM_LISTS {
             tree::for_each(affinity, list_name, |element| {
                 let term = if term_field.is_empty() { Some(element) } else { element.get_mut(term_field) };
                 if let Some(term) = term {
-                    merge_into_selector(term, &labels);
+                    merge_into_selector(term, &labels, &mut remaining);
                 }
             });
         }
@@ -38,11 +46,13 @@ pub(super) fn merge_label_keys(pod: &mut Value) {
 
 /// Adds the requirements from a term's `matchLabelKeys` and `mismatchLabelKeys` to its selector. A term without a
 /// selector is left unchanged, because it selects nothing regardless of those keys.
-fn merge_into_selector(term: &mut Value, labels: &Map) {
+fn merge_into_selector(term: &mut Value, labels: &Map, remaining: &mut usize) {
     let mut expressions = Vec::new();
     for (keys_field, operator) in [("matchLabelKeys", "In"), ("mismatchLabelKeys", "NotIn")] {
         for key in tree::list(term, keys_field).iter().filter_map(Value::as_str) {
-            if let Some(value) = labels.get(key) {
+            let value = labels.get(key).and_then(Value::as_str).filter(|value| value.len() <= MAX_LABEL_LEN);
+            if let Some(value) = value.filter(|_| *remaining > 0) {
+                *remaining -= 1;
                 expressions.push(json!({"key": key, "operator": operator, "values": [value]}));
             }
         }
@@ -76,5 +86,17 @@ mod tests {
             json!([{"key": "a", "operator": "In", "values": ["1"]}, {"key": "b", "operator": "NotIn", "values": ["2"]}])
         );
         assert_eq!(pod["spec"]["topologySpreadConstraints"][0].get("labelSelector"), None);
+    }
+
+    #[test]
+    fn long_values_are_not_copied_and_requirements_are_limited() {
+        let term = json!({"labelSelector": {}, "matchLabelKeys": vec![Value::from("a"); MAX_REQUIREMENTS + 1]});
+        for (value_len, expected) in [(MAX_LABEL_LEN, MAX_REQUIREMENTS), (MAX_LABEL_LEN + 1, 0)] {
+            let labels = json!({"a": "x".repeat(value_len)});
+            let mut pod = json!({"metadata": {"labels": labels}, "spec": {"topologySpreadConstraints": [term]}});
+            merge_label_keys(&mut pod);
+            let term = &pod["spec"]["topologySpreadConstraints"][0];
+            assert_eq!(tree::list(term, "labelSelector.matchExpressions").len(), expected);
+        }
     }
 }

@@ -37,6 +37,8 @@ impl Strategy for Service {
         }
         if service_type.has_cluster_ip {
             tree::set_if_absent(spec, "internalTrafficPolicy", "Cluster");
+        } else {
+            tree::remove(spec, "internalTrafficPolicy");
         }
         if service_type.is_load_balancer {
             tree::set_if_absent(spec, "allocateLoadBalancerNodePorts", true);

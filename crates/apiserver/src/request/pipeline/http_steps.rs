@@ -239,21 +239,29 @@ fn source_ips(parts: &Parts, peer: &Peer) -> Vec<IpAddr> {
     forwarded.chain(peer.address.map(|a| a.ip)).collect()
 }
 
-/// Maximum total length of all warnings, in bytes. If the total is larger, each warning is truncated.
+/// Maximum total length of all warnings, in bytes. If the total is larger, each warning is truncated, and
+/// those after the limit are left out, as in Kubernetes.
 const MAX_TOTAL_WARNING_BYTES: usize = 4096;
 /// Maximum length of a truncated warning, in characters.
 const MAX_TRUNCATED_WARNING_CHARS: usize = 256;
 
-/// Adds a `Warning` header for each warning.
+/// Adds a `Warning` header for each distinct warning.
 pub(crate) fn add_warnings(headers: &mut HeaderMap, warnings: &[String]) {
-    let total: usize = warnings.iter().map(String::len).sum();
+    let mut seen = std::collections::HashSet::new();
+    let warnings: Vec<&String> = warnings.iter().filter(|text| !text.is_empty() && seen.insert(*text)).collect();
+    let is_truncated = warnings.iter().map(|text| text.len()).sum::<usize>() > MAX_TOTAL_WARNING_BYTES;
+    let mut written_bytes = 0;
     for warning in warnings {
+        if is_truncated && written_bytes >= MAX_TOTAL_WARNING_BYTES {
+            break;
+        }
         let text: String = warning
             .chars()
             .filter(|c| !c.is_control())
-            .take(if total > MAX_TOTAL_WARNING_BYTES { MAX_TRUNCATED_WARNING_CHARS } else { usize::MAX })
+            .take(if is_truncated { MAX_TRUNCATED_WARNING_CHARS } else { usize::MAX })
             .flat_map(|c| if matches!(c, '"' | '\\') { vec!['\\', c] } else { vec![c] })
             .collect();
+        written_bytes += text.len().max(1);
         if let Ok(value) = HeaderValue::from_bytes(format!("299 - \"{text}\"").as_bytes()) {
             headers.append(header::WARNING, value);
         }
@@ -272,5 +280,15 @@ mod tests {
         let mut headers = HeaderMap::new();
         add_warnings(&mut headers, &["x".repeat(5000)]);
         assert_eq!(headers[header::WARNING].len(), MAX_TRUNCATED_WARNING_CHARS + "299 - \"\"".len());
+    }
+
+    #[test]
+    fn warnings_are_distinct_and_limited_in_total() {
+        let mut headers = HeaderMap::new();
+        add_warnings(&mut headers, &vec!["same".to_owned(); 5000]);
+        assert_eq!(headers.len(), 1);
+        let mut headers = HeaderMap::new();
+        add_warnings(&mut headers, &(0..5000).map(|index| format!("{index:64}")).collect::<Vec<_>>());
+        assert_eq!(headers.len(), MAX_TOTAL_WARNING_BYTES / 64);
     }
 }

@@ -52,6 +52,10 @@ async fn check_denied(cluster: &TestCluster, name: &str, policy: Value, expected
         Ok(())
     })
     .await;
+    // Storage is asked last, so the policy's denial comes before the error about the resource version.
+    let mut with_version = objects::deployment("marker", 1);
+    with_version["metadata"]["resourceVersion"] = "1".into();
+    assert_eq!(cluster.post(&deployments, &with_version).await.code_and_reason(), "422 Invalid");
     create(cluster, &deployments, &objects::deployment("a", allowed_replicas)).await;
     create(cluster, &format!("{apps_path}/replicasets"), &objects::replica_set("a", 1)).await;
 }

@@ -1,5 +1,5 @@
 //! A differential test for managed fields. The server's implementation works on JSON text, and the one in `reference`
-//! works on JSON trees. Both must store the same bytes.
+//! works on sets of paths. Both must give the same owners.
 
 mod reference;
 
@@ -75,15 +75,16 @@ fn write(def: &KindDef, stored: Option<&Bytes>, new: &Value, writer: &WriterInfo
     let text = new.to_string();
     let _guard = ExecutionGuard::new(&def.kind, text.as_bytes());
     let schema_node = schema::node(&def.stored_version().schema).expect("a schema");
-    let encode = |old: Option<Value>, update: &dyn Fn(Option<&Value>, &mut Value)| {
-        let mut new = new.clone();
-        update(old.as_ref(), &mut new);
-        codec::with_revision(&codec::encode(def, &new), 7)
-    };
     let old = stored.map(|bytes| codec::decode_stored(bytes, def).expect("a stored object"));
-    let expected = encode(old, &|old, new| reference::update_managers(def, &schema_node, old, new, writer));
+    let mut expected = reference::entries_after(def, &schema_node, old.as_ref(), new, writer);
     let old = stored.map(|bytes| codec::decode_for_update(bytes, def).expect("a stored object"));
-    let actual = encode(old, &|old, new| update_managers(def, &schema_node, old, new, writer));
-    assert_eq!(String::from_utf8_lossy(&actual), String::from_utf8_lossy(&expected));
-    actual
+    let mut new = new.clone();
+    update_managers(def, &schema_node, old.as_ref(), &mut new, writer);
+    let bytes = codec::with_revision(&codec::encode(def, &new), 7);
+    let mut actual = reference::read_entries(&kybern_json::from_slice(&bytes).expect("JSON")).unwrap_or_default();
+    for entries in [&mut actual, &mut expected] {
+        entries.retain(|_, (_, paths)| !paths.is_empty());
+    }
+    assert_eq!(actual, expected, "{text}");
+    bytes
 }

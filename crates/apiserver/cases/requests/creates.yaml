@@ -1,0 +1,6 @@
+# Creating objects.
+- name: a resource version is rejected only after validation
+  kind: ConfigMap
+  steps:
+  - {create: {metadata: {resourceVersion: "1"}, data: {"a b": c}}, error: 422 ConfigMap "a" is invalid}
+  - {create: {metadata: {resourceVersion: "1"}}, error: resourceVersion should not be set on objects to be created}

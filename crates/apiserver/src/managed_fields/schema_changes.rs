@@ -1,0 +1,52 @@
+//! Adapts the stored field sets of a custom resource to its current schema.
+
+use super::set::{Element, FieldSetBuilder, children, is_set_member};
+use super::{ManagedFieldsEntry, Operation};
+use kybern_api::schema::SchemaNode;
+use kybern_json::{Map, Value};
+
+/// Adapts the entries to `node`, the schema of `api_version`.
+///
+/// - If a map or list has become atomic, whoever owned a part of it now owns all of it.
+/// - An Apply entry that owns something below an undeclared field also owns that field. Kybern 0.1 did not record this,
+///   and the field would be pruned as if nobody owned it.
+pub fn adapt_to_schema(entries: &mut [ManagedFieldsEntry], node: &SchemaNode, api_version: &str) {
+    for entry in entries {
+        let mut adapter = Adapter {
+            set: FieldSetBuilder::default(),
+            is_apply: entry.operation == Operation::Apply,
+            has_same_version: entry.api_version == api_version,
+        };
+        adapter.add_children(node, entry.fields.as_json());
+        entry.fields = adapter.set.finish();
+    }
+}
+
+struct Adapter {
+    set: FieldSetBuilder,
+    is_apply: bool,
+    has_same_version: bool,
+}
+
+impl Adapter {
+    fn add_children(&mut self, node: &SchemaNode, json: &str) {
+        for child in children(json) {
+            let field_name = child.name.strip_prefix("f:");
+            let child_node = field_name.map_or_else(|| node.element(), |name| node.member(name));
+            let Some(child_node) = child_node.filter(|_| child.value != "{}") else {
+                self.set.copy(&child);
+                continue;
+            };
+            let element = Element::Item(&child.name);
+            if is_set_member(child.value) || self.is_apply && field_name.is_some_and(|name| !node.declares(name)) {
+                self.set.begin_member(element);
+            } else {
+                self.set.begin(element);
+            }
+            if !(self.has_same_version && child_node.is_atomic_for(&Value::Object(Map::new()))) {
+                self.add_children(child_node, child.value);
+            }
+            self.set.end();
+        }
+    }
+}
