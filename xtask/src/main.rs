@@ -1,6 +1,7 @@
 //! Project tasks: `cargo xtask verify` checks everything and changes nothing, `cargo xtask fix` changes files.
 
 mod bench;
+mod compare;
 mod csi_driver;
 mod deny;
 mod deps;
@@ -72,6 +73,8 @@ enum Task {
         #[arg(long, value_name = "PATH")]
         etcd: Option<PathBuf>,
     },
+    /// Run the API cases and generated sequences of writes against a real kube-apiserver, and list the differences
+    Compare(compare::CompareArgs),
     /// Run one of the long tests; an unknown name prints the list of tests
     Soak {
         /// Name of the test
@@ -123,6 +126,7 @@ fn main() -> anyhow::Result<()> {
         Task::Bench { case: bench::Case::Identity, .. } => bench::identity(),
         Task::Bench { case: bench::Case::Network, .. } => bench::network(),
         Task::Bench { case: bench::Case::Overload, .. } => bench::overload(),
+        Task::Bench { case: bench::Case::LargeRequests, .. } => bench::large_requests(),
         Task::Bench { case: bench::Case::Extend, seconds, .. } => bench::extend(seconds),
         Task::Bench { case: bench::Case::Scale, nodes, pods, .. } => bench::scale(nodes, pods),
         Task::Bench { case: bench::Case::Store, seconds, .. } => bench::store(seconds),
@@ -130,6 +134,7 @@ fn main() -> anyhow::Result<()> {
             bench::versus(kube_apiserver, etcd, seconds)
         }
         Task::Bench { case: bench::Case::Training, .. } => bench::train(),
+        Task::Compare(args) => compare::run(args),
         Task::Soak { name, options } => soak::run(&name, options),
         Task::Schema { openapi, out } => schema::generate(&openapi, &out),
         Task::Protobuf { sources, schema, out } => protobuf::generate(&sources, &schema, &out),

@@ -37,6 +37,13 @@ pub(crate) fn built_program(name: &str) -> Result<PathBuf> {
     program_path(name)
 }
 
+/// Builds `kybern` without optimisation, and returns its path.
+pub(crate) fn built_debug_kybern() -> Result<PathBuf> {
+    let status = Command::new("cargo").args(["build", "--locked", "--package", "kybern"]).status();
+    ensure!(status.context("cannot run cargo")?.success(), "cannot build kybern");
+    Ok(target_dir()?.join("debug/kybern"))
+}
+
 /// Replaces this process with an optimised build of xtask, because an unoptimised client would be the bottleneck of a
 /// benchmark. Does nothing if this build is optimised, or if [`profile`] asks for unoptimised programs.
 pub(crate) fn restart_optimized() -> Result<()> {

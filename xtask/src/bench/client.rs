@@ -46,6 +46,11 @@ impl ApiClient {
         Self { tls: Arc::new(tls), servers: vec!["127.0.0.1".into()], port }
     }
 
+    /// Creates a client for the server on a loopback port, with the certificates in a kubeconfig.
+    pub(super) fn for_local_kubeconfig(kubeconfig: &Path, port: u16) -> Result<Self> {
+        Ok(Self { port, ..Self::from_kubeconfig(kubeconfig, vec!["127.0.0.1".into()])? })
+    }
+
     /// Returns a client with the credentials from the cluster's kubeconfig.
     pub(crate) fn from_cluster(cluster: &Cluster) -> Result<Self> {
         Self::from_kubeconfig(&cluster.kubeconfig, cluster.servers.clone())
@@ -183,11 +188,40 @@ impl Connection {
         headers: &[(&str, &str)],
         body: Bytes,
     ) -> Result<Incoming> {
+        let response = self.request(method, path, headers, body).await?;
+        let code = response.status();
+        let body = response.into_body();
+        if !code.is_success() {
+            let text = body.collect().await?.to_bytes();
+            bail!("{method} {path}: {code}: {}", String::from_utf8_lossy(&text[..text.len().min(300)]));
+        }
+        Ok(body)
+    }
+
+    /// Sends a request, and returns the status code and the body of the response, whether it is an error or not.
+    pub(crate) async fn exchange(
+        &mut self,
+        method: &str,
+        path: &str,
+        content_type: &str,
+        body: Bytes,
+    ) -> Result<(u16, Bytes)> {
+        let response = self.request(method, path, &[("content-type", content_type)], body).await?;
+        Ok((response.status().as_u16(), response.into_body().collect().await?.to_bytes()))
+    }
+
+    async fn request(
+        &mut self,
+        method: &str,
+        path: &str,
+        headers: &[(&str, &str)],
+        body: Bytes,
+    ) -> Result<http::Response<Incoming>> {
         let mut request = http::Request::builder().method(method);
         for (name, value) in headers {
             request = request.header(*name, *value);
         }
-        let response = match &mut self.sender {
+        Ok(match &mut self.sender {
             Sender::Http1(sender) => {
                 sender.ready().await?;
                 sender.send_request(request.uri(path).header("host", &self.host).body(Full::new(body))?).await?
@@ -196,14 +230,7 @@ impl Connection {
                 sender.ready().await?;
                 sender.send_request(request.uri(format!("https://{}{path}", self.host)).body(Full::new(body))?).await?
             }
-        };
-        let code = response.status();
-        let body = response.into_body();
-        if !code.is_success() {
-            let text = body.collect().await?.to_bytes();
-            bail!("{method} {path}: {code}: {}", String::from_utf8_lossy(&text[..text.len().min(300)]));
-        }
-        Ok(body)
+        })
     }
 }
 

@@ -25,6 +25,11 @@ pub(crate) fn set_program(path: &Path) -> Result<()> {
     Ok(())
 }
 
+/// Returns the Kybern program to measure.
+pub(super) fn program() -> Result<PathBuf> {
+    PROGRAM.get().cloned().map_or_else(|| built_program("kybern"), Ok)
+}
+
 /// A running dev cluster.
 pub(crate) struct Cluster {
     program: PathBuf,
@@ -42,7 +47,7 @@ impl Cluster {
 
     /// Like `create`, with additional arguments for `kybern dev create`.
     pub(crate) fn create_with(servers: usize, nodes: usize, extra_args: &[&str]) -> Result<Self> {
-        let program = PROGRAM.get().cloned().map_or_else(|| built_program("kybern"), Ok)?;
+        let program = program()?;
         let kybern = |args: &[&str]| -> Result<String> {
             let out = Command::new(&program).args(args).args(["--name", CLUSTER_NAME]).output().context("kybern")?;
             if !out.status.success() {

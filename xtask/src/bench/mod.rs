@@ -1,14 +1,15 @@
 //! `cargo xtask bench [CASE]`: measures a fresh cluster on this machine and, in the same run, the machine's raw speed.
 //! There are no assertions: compare each result with the target or baseline that is printed next to it.
 
-mod client;
+pub(crate) mod client;
 mod cluster;
 mod etcd;
 mod event_counter;
 mod extend;
-mod kubernetes;
+mod large_requests;
 mod lists;
 mod load;
+pub(crate) mod local_server;
 mod machine_limits;
 mod network;
 mod node;
@@ -73,6 +74,8 @@ pub enum Case {
     Network,
     /// Ten times as many clients as the API has capacity for, and the effect on node Leases and leader election
     Overload,
+    /// CPU time and memory for the most expensive requests of the maximum size
+    LargeRequests,
     /// Custom resources, CEL rules, webhooks and policies, compared with built-in kinds
     Extend,
     /// The replicated store through etcd's API, compared with Debian's etcd
@@ -210,6 +213,14 @@ pub fn overload() -> Result<()> {
     let _hollow_nodes = cluster.start_hollow_nodes(overload::NODES)?;
     let api = ApiClient::from_cluster(&cluster)?;
     runtime()?.block_on(overload::run(&cluster, &api))
+}
+
+/// Measures the cost of requests that are built to be expensive.
+///
+/// # Errors
+/// Fails if a server cannot be started, or answers with an internal error.
+pub fn large_requests() -> Result<()> {
+    runtime()?.block_on(large_requests::run())
 }
 
 /// Measures three servers with 300 large CustomResourceDefinitions, then custom resources, webhooks and policies.

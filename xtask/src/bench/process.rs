@@ -35,6 +35,16 @@ pub(crate) fn rss_mb(pid: u32) -> f64 {
     status_kb(pid, "VmRSS:").unwrap_or(0.0) / 1024.0
 }
 
+/// Returns the highest resident memory of a process since its start, or since [`reset_peak_rss`].
+pub(super) fn peak_rss_mb(pid: u32) -> f64 {
+    status_kb(pid, "VmHWM:").unwrap_or(0.0) / 1024.0
+}
+
+/// Sets the highest resident memory of a process to the current one.
+pub(super) fn reset_peak_rss(pid: u32) -> Result<()> {
+    std::fs::write(format!("/proc/{pid}/clear_refs"), "5").context("cannot reset the peak memory")
+}
+
 /// Returns the anonymous resident memory of a process in bytes, which excludes its code and other mapped files.
 pub(crate) fn anonymous_bytes(pid: u32) -> Result<f64> {
     Ok(status_kb(pid, "RssAnon:").with_context(|| format!("the memory of process {pid}"))? * 1024.0)

@@ -3,8 +3,8 @@
 
 use super::client::ApiClient;
 use super::cluster::Cluster;
-use super::kubernetes::Kubernetes;
 use super::load::{self, LISTED_PODS, LoadResult, LoadTest, PODS_PATH};
+use super::local_server::LocalServer;
 use super::{RUNS, median_of, print_row, process, watches};
 use anyhow::Result;
 use bytes::Bytes;
@@ -30,7 +30,8 @@ struct System {
 pub(super) async fn run(kube_apiserver: &Path, etcd: &Path, duration: Duration) -> Result<()> {
     let cluster = Cluster::create(3, 0)?;
     let start_time = Instant::now();
-    let kubernetes = Kubernetes::start(kube_apiserver, etcd).await?;
+    // The data is on the same disk as that of the dev cluster.
+    let kubernetes = LocalServer::kubernetes(kube_apiserver, etcd, Path::new("/var/lib/kybern"), &[]).await?;
     print_row(
         "kube-apiserver and etcd ready from empty disk",
         format!("{:.1} s", start_time.elapsed().as_secs_f64()),

@@ -1,0 +1,188 @@
+//! Runs a single API server on the loopback address: Kybern, or kube-apiserver with one etcd member.
+
+use super::client::{ApiClient, tls_config};
+use anyhow::{Context, Result, ensure};
+use bytes::Bytes;
+use rcgen::{CertificateParams, DnType, KeyPair};
+use rustls::pki_types::PrivateKeyDer;
+use rustls::pki_types::pem::PemObject;
+use std::fs::{DirBuilder, File};
+use std::net::TcpListener;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command};
+use std::time::{Duration, Instant};
+
+const READY_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// A running server. When this value is dropped, it is stopped and its data is removed.
+pub(crate) struct LocalServer {
+    processes: Processes,
+    /// A client in the group `system:masters`.
+    pub(crate) api: ApiClient,
+}
+
+impl LocalServer {
+    /// Starts kube-apiserver and etcd with empty data in `parent`, and waits until the API is ready.
+    pub(crate) async fn kubernetes(
+        kube_apiserver: &Path,
+        etcd: &Path,
+        parent: &Path,
+        flags: &[String],
+    ) -> Result<Self> {
+        let [api_port, etcd_port, peer_port] = free_ports()?;
+        let mut processes = Processes::new(parent, api_port)?;
+        let directory = processes.directory.clone();
+        let api = ApiClient::for_local_server(write_credentials(&directory)?, api_port);
+        let etcd_url = format!("http://127.0.0.1:{etcd_port}");
+        processes.spawn(etcd, &etcd_flags(&directory, &etcd_url, peer_port))?;
+        processes.spawn(kube_apiserver, &[&apiserver_flags(&directory, &etcd_url, api_port), flags].concat())?;
+        let api = processes.wait_until_ready(|| Ok(api.clone())).await?;
+        Ok(Self { processes, api })
+    }
+
+    /// Starts a Kybern server with empty data and without a node, and waits until the API is ready.
+    pub(crate) async fn kybern(program: &Path, flags: &[String]) -> Result<Self> {
+        let [api_port, peer_port] = free_ports()?;
+        let mut processes = Processes::new(&std::env::temp_dir(), api_port)?;
+        let (config, kubeconfig) = (processes.directory.join("config.yaml"), processes.directory.join("kubeconfig"));
+        // An empty file keeps the server from reading the machine's configuration.
+        std::fs::write(&config, "{}")?;
+        let own_flags = [
+            "server".to_owned(),
+            "--cluster-init".to_owned(),
+            "--node-ip=127.0.0.1".to_owned(),
+            "--disable=ingress,servicelb,local-storage,coredns".to_owned(),
+            format!("--config={}", config.display()),
+            format!("--data-dir={}", processes.directory.join("data").display()),
+            format!("--write-kubeconfig={}", kubeconfig.display()),
+            format!("--https-listen-port={api_port}"),
+            format!("--peer-port={peer_port}"),
+        ];
+        processes.spawn(program, &[&own_flags[..], flags].concat())?;
+        let api = processes.wait_until_ready(|| ApiClient::for_local_kubeconfig(&kubeconfig, api_port)).await?;
+        Ok(Self { processes, api })
+    }
+
+    /// Returns the process IDs.
+    pub(super) fn pids(&self) -> Vec<u32> {
+        self.processes.children.iter().map(Child::id).collect()
+    }
+}
+
+fn free_ports<const N: usize>() -> Result<[u16; N]> {
+    let (mut ports, mut listeners) = ([0; N], Vec::new());
+    for port in &mut ports {
+        let listener = TcpListener::bind("127.0.0.1:0")?;
+        *port = listener.local_addr()?.port();
+        listeners.push(listener);
+    }
+    Ok(ports)
+}
+
+/// The processes of a server, and the directory with their data and their log.
+struct Processes {
+    children: Vec<Child>,
+    directory: PathBuf,
+}
+
+impl Processes {
+    fn new(parent: &Path, port: u16) -> Result<Self> {
+        let directory = parent.join(format!("kybern-xtask-{}-{port}", std::process::id()));
+        std::fs::create_dir_all(parent)?;
+        DirBuilder::new().mode(0o700).create(&directory)?;
+        Ok(Self { children: Vec::new(), directory })
+    }
+
+    fn spawn(&mut self, program: &Path, flags: &[String]) -> Result<()> {
+        let log = File::options().create(true).append(true).open(self.directory.join("log"))?;
+        let child = Command::new(program).args(flags).stdout(log.try_clone()?).stderr(log).spawn();
+        self.children.push(child.with_context(|| format!("cannot start {}", program.display()))?);
+        Ok(())
+    }
+
+    /// Waits until `new_client` succeeds and the server is ready, and returns the client.
+    async fn wait_until_ready(&mut self, new_client: impl Fn() -> Result<ApiClient>) -> Result<ApiClient> {
+        let check = async || -> Result<ApiClient> {
+            let api = new_client()?;
+            api.connect(0).await?.call("GET", "/readyz", "", Bytes::new()).await?;
+            Ok(api)
+        };
+        let start_time = Instant::now();
+        loop {
+            let error = match check().await {
+                Ok(api) => return Ok(api),
+                Err(error) => error,
+            };
+            let has_exited = self.children.iter_mut().any(|child| !matches!(child.try_wait(), Ok(None)));
+            let is_waiting = !has_exited && start_time.elapsed() < READY_TIMEOUT;
+            ensure!(is_waiting, "the API server is not ready: {error:#}\n{}", self.log_tail());
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    }
+
+    fn log_tail(&self) -> String {
+        let text = std::fs::read_to_string(self.directory.join("log")).unwrap_or_default();
+        let lines: Vec<&str> = text.lines().collect();
+        lines[lines.len().saturating_sub(10)..].join("\n")
+    }
+}
+
+impl Drop for Processes {
+    fn drop(&mut self) {
+        for child in &mut self.children {
+            let _ = child.kill();
+            let _ = child.wait();
+        }
+        let _ = std::fs::remove_dir_all(&self.directory);
+    }
+}
+
+/// Writes one self-signed certificate that both the server and the client use, and returns the client's TLS
+/// configuration. The certificate's key also signs service account tokens.
+fn write_credentials(directory: &Path) -> Result<rustls::ClientConfig> {
+    let mut parameters = CertificateParams::new(["127.0.0.1".to_owned()])?;
+    parameters.distinguished_name.push(DnType::OrganizationName, "system:masters");
+    let key = KeyPair::generate()?;
+    let certificate = parameters.self_signed(&key)?;
+    std::fs::write(directory.join("tls.crt"), certificate.pem())?;
+    std::fs::write(directory.join("tls.key"), key.serialize_pem())?;
+    let mut roots = rustls::RootCertStore::empty();
+    roots.add(certificate.der().clone())?;
+    tls_config(roots, vec![certificate.der().clone()], PrivateKeyDer::from_pem_slice(key.serialize_pem().as_bytes())?)
+}
+
+fn etcd_flags(directory: &Path, url: &str, peer_port: u16) -> Vec<String> {
+    vec![
+        format!("--data-dir={}", directory.join("etcd").display()),
+        format!("--listen-client-urls={url}"),
+        format!("--advertise-client-urls={url}"),
+        format!("--listen-peer-urls=http://127.0.0.1:{peer_port}"),
+    ]
+}
+
+fn apiserver_flags(directory: &Path, etcd_url: &str, port: u16) -> Vec<String> {
+    let files = [
+        ("tls-cert-file", "tls.crt"),
+        ("client-ca-file", "tls.crt"),
+        ("service-account-key-file", "tls.crt"),
+        ("tls-private-key-file", "tls.key"),
+        ("service-account-signing-key-file", "tls.key"),
+    ];
+    let fixed_flags = [
+        "--bind-address=127.0.0.1",
+        "--advertise-address=127.0.0.1",
+        // Do not publish the server in the `kubernetes` Endpoints, where a loopback address is not allowed.
+        "--endpoint-reconciler-type=none",
+        "--authorization-mode=Node,RBAC",
+        "--service-account-issuer=https://kubernetes.default.svc",
+        "--service-cluster-ip-range=10.43.0.0/16",
+        "--enable-priority-and-fairness=false",
+        "--max-requests-inflight=0",
+        "--max-mutating-requests-inflight=0",
+    ];
+    let mut flags = vec![format!("--etcd-servers={etcd_url}"), format!("--secure-port={port}")];
+    flags.extend(files.map(|(flag, file)| format!("--{flag}={}", directory.join(file).display())));
+    flags.extend(fixed_flags.map(str::to_owned));
+    flags
+}
