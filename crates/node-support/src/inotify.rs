@@ -33,6 +33,22 @@ impl FileEvents {
     pub fn watch(&self, path: &Path, flags: AddWatchFlags) -> io::Result<WatchDescriptor> {
         Ok(self.0.get_ref().0.add_watch(path, flags)?)
     }
+    /// Returns the events that have happened and were not read yet, without waiting.
+    ///
+    /// # Errors
+    /// When the events cannot be read.
+    pub fn take_queued(&mut self) -> io::Result<Vec<InotifyEvent>> {
+        // A program that keeps writing must not keep this loop going.
+        const MAX_EVENTS: usize = 1 << 16;
+        let mut events = Vec::new();
+        while events.len() < MAX_EVENTS {
+            match self.0.get_ref().0.read_events() {
+                Err(nix::errno::Errno::EAGAIN) => break,
+                more => events.extend(more?),
+            }
+        }
+        Ok(events)
+    }
     /// Waits for the next events.
     ///
     /// # Errors

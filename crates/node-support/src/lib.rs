@@ -1,6 +1,9 @@
-//! Helpers that the node's crates share: [`inotify`] reports file changes, and [`unix_socket`] listens on and connects
-//! to Unix sockets. [`testing`] has helpers for their tests.
+//! Helpers that the node's crates share: [`inotify`] and [`directory_watcher`] report file changes, [`settings_file`]
+//! reads hand-written YAML, and [`unix_socket`] listens on and connects to Unix sockets. [`testing`] has helpers for
+//! their tests.
 
+pub mod directory_watcher;
 pub mod inotify;
+pub mod settings_file;
 pub mod testing;
 pub mod unix_socket;

@@ -1,0 +1,161 @@
+//! Reads the YAML files that people write by hand, in the forms in which editors save them. Errors never quote the
+//! file, because it may contain secrets.
+
+use serde::de::DeserializeOwned;
+use std::io::{Error, ErrorKind, Result};
+use std::path::Path;
+
+/// The characters that have a meaning of their own at the start of an unquoted YAML value.
+const INDICATORS: [char; 5] = ['!', '*', '@', '%', '`'];
+
+/// Reads a text file in UTF-8 or UTF-16.
+///
+/// # Errors
+/// Fails if the file cannot be read, or is in another encoding.
+pub fn read_text(path: &Path) -> Result<String> {
+    decode_text(&std::fs::read(path)?)
+}
+
+/// Decodes UTF-8 or UTF-16, with or without a byte order mark.
+///
+/// # Errors
+/// Fails for any other encoding.
+pub fn decode_text(bytes: &[u8]) -> Result<String> {
+    let utf16 = |bytes: &[u8], to_code_unit: fn([u8; 2]) -> u16| {
+        let (pairs, odd_byte) = bytes.as_chunks::<2>();
+        let units: Vec<u16> = pairs.iter().map(|pair| to_code_unit(*pair)).collect();
+        let text = String::from_utf16(&units).ok().filter(|_| odd_byte.is_empty());
+        text.ok_or_else(|| invalid("the file is damaged: it begins as UTF-16, but is not valid; save it as UTF-8"))
+    };
+    match bytes {
+        [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => Err(invalid("the file is in UTF-32; save it as UTF-8")),
+        [0xff, 0xfe, text @ ..] => utf16(text, u16::from_le_bytes),
+        [0xfe, 0xff, text @ ..] => utf16(text, u16::from_be_bytes),
+        [first, 0, ..] if *first != 0 => utf16(bytes, u16::from_le_bytes),
+        [0, second, ..] if *second != 0 => utf16(bytes, u16::from_be_bytes),
+        _ => {
+            let text = bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes);
+            std::str::from_utf8(text).map(str::to_owned).map_err(|error| {
+                let line = text[..error.valid_up_to()].iter().filter(|byte| **byte == b'\n').count() + 1;
+                invalid(format!("line {line} has a character in another encoding; save the file as UTF-8"))
+            })
+        }
+    }
+}
+
+fn invalid(message: impl Into<String>) -> Error {
+    Error::new(ErrorKind::InvalidData, message.into())
+}
+
+/// Parses a file that consists of one YAML document.
+///
+/// # Errors
+/// Fails if the text is not valid YAML or does not match the type `T`.
+pub fn parse<T: DeserializeOwned>(text: &str) -> Result<T> {
+    serde_saphyr::from_str_with_options(without_empty_end(text), options())
+        .map_err(|error| invalid(describe_syntax_error(&error, text).unwrap_or_else(|| error.to_string())))
+}
+
+/// Returns the parser's options. Unknown tags are errors, because `password: !abc` would otherwise be an empty value.
+pub fn options() -> serde_saphyr::Options {
+    serde_saphyr::options! { with_snippet: false, reject_unsupported_tags: true }
+}
+
+/// Removes a closing `---`, which starts a second, empty document.
+pub fn without_empty_end(text: &str) -> &str {
+    let (mut start, mut end) = (text.len(), text.len());
+    for line in text.split_inclusive('\n').rev() {
+        start -= line.len();
+        match line.split('#').next().unwrap_or_default().trim_end() {
+            "---" => end = start,
+            "" | "..." => {}
+            _ => break,
+        }
+    }
+    &text[..end]
+}
+
+/// Describes a common mistake in YAML's syntax, and how to fix it. Returns `None` for other errors.
+pub fn describe_syntax_error(error: &serde_saphyr::Error, text: &str) -> Option<String> {
+    let error_line = error.location().and_then(|at| usize::try_from(at.line()).ok()).unwrap_or_default();
+    if let serde_saphyr::Error::MultipleDocuments { .. } = error {
+        return Some("the file has more than one YAML document; remove the `---` between them".into());
+    }
+    // Text from a web page may have no-break spaces, which look like spaces but separate nothing.
+    let has_no_break_space =
+        |line: &str| line.contains(":\u{a0}") || line.trim_start_matches(' ').starts_with('\u{a0}');
+    if let Some(index) = text.lines().position(has_no_break_space) {
+        return Some(format!("line {} has a no-break space; replace it with a normal one", index + 1));
+    }
+    // The parser reports a tag without a value at the next token, which may be some lines further down.
+    let is_tag = matches!(error, serde_saphyr::Error::UnsupportedTag { .. });
+    let lines = (1..).zip(text.lines()).take(error_line).filter(|(number, _)| is_tag || *number == error_line);
+    let unquoted = lines.filter_map(|(number, line)| Some((number, indicator_of_value(line)?)));
+    match unquoted.filter(|(_, indicator)| !is_tag || *indicator == '!').last() {
+        Some((line, indicator)) => Some(format!("line {line}: a value that begins with {indicator} must be in quotes")),
+        None if is_tag => Some(format!("line {error_line}: a value that begins with ! must be in quotes")),
+        None => None,
+    }
+}
+
+/// Returns the first character of a line's value, if that is one of the [`INDICATORS`].
+fn indicator_of_value(line: &str) -> Option<char> {
+    let value = line.split_once(": ").map(|(_, value)| value).or_else(|| line.trim_start().strip_prefix("- "))?;
+    value.trim_start().chars().next().filter(|first| INDICATORS.contains(first))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::collections::BTreeMap;
+
+    type Settings = BTreeMap<String, Option<String>>;
+
+    #[test]
+    fn utf8_and_utf16_are_decoded() {
+        let text = "vip: 10.0.0.9\r\n# für alle\r\n";
+        let utf16 = |to_bytes: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(to_bytes).collect::<Vec<u8>>();
+        let with_mark = |mark: &[u8], bytes: Vec<u8>| [mark, &bytes].concat();
+        for bytes in [
+            text.as_bytes().to_vec(),
+            with_mark(b"\xef\xbb\xbf", text.as_bytes().to_vec()),
+            with_mark(b"\xff\xfe", utf16(u16::to_le_bytes)),
+            with_mark(b"\xfe\xff", utf16(u16::to_be_bytes)),
+            utf16(u16::to_le_bytes),
+            utf16(u16::to_be_bytes),
+        ] {
+            assert_eq!(decode_text(&bytes).unwrap(), text);
+        }
+        for (bytes, expected) in [
+            (&b"vip: 10.0.0.9\n# f\xfcr alle\n"[..], "line 2 has a character in another encoding"),
+            (b"\xff\xfe\0\0a\0\0\0", "UTF-32"),
+            (b"\xff\xfea", "damaged"),
+        ] {
+            let error = decode_text(bytes).unwrap_err().to_string();
+            assert!(error.contains(expected) && error.contains("as UTF-8"), "{error}");
+        }
+        assert_eq!(decode_text(b"").unwrap(), "");
+    }
+
+    #[test]
+    fn document_markers_may_surround_the_settings() {
+        for text in ["---\na: b\n", "a: b\n---\n", "---\r\na: b\r\n--- # end\r\n\r\n# more\r\n---", "a: b\n...\n"] {
+            assert_eq!(parse::<Settings>(text).unwrap()["a"].as_deref(), Some("b"), "{text}");
+        }
+    }
+
+    #[test]
+    fn mistakes_are_explained_without_quoting_the_value() {
+        for (text, expected) in [
+            ("a: b\npassword: !xyzzy\n\nc: d\n", "line 2: a value that begins with ! must be in quotes"),
+            ("password: !xyzzy", "line 1: a value that begins with ! must be in quotes"),
+            ("{password: !xyzzy }", "line 1: a value that begins with ! must be in quotes"),
+            ("a:\u{a0}xyzzy\nb: c\n", "line 1 has a no-break space; replace it with a normal one"),
+            ("password: @xyzzy\n", "line 1: a value that begins with @ must be in quotes"),
+            ("schedule: */5 * * * *\n", "line 1: a value that begins with * must be in quotes"),
+            ("a: b\n---\nc: xyzzy\n", "the file has more than one YAML document; remove the `---` between them"),
+        ] {
+            assert_eq!(parse::<Settings>(text).unwrap_err().to_string(), expected, "{text}");
+        }
+    }
+}
