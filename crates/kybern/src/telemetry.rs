@@ -68,7 +68,7 @@ pub fn start(service: &'static str, config: &TelemetryConfig) -> Result<Guard> {
     let (filter, handle) = reload::Layer::new(parse_filter(config.debug)?);
     let log_level = LogLevel(handle);
     let is_json = std::env::var(FORMAT_VARIABLE).is_ok_and(|f| f == "json");
-    let format = tracing_subscriber::fmt::layer().with_writer(std::io::stderr);
+    let format = tracing_subscriber::fmt::layer().with_writer(|| crate::output::LogWriter);
     let log_layer = if is_json { format.json().boxed() } else { format.with_ansi(false).boxed() };
     let registry = tracing_subscriber::registry().with(log_layer.with_filter(filter));
     let Some(endpoint) = &config.otlp_endpoint else {

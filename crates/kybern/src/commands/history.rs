@@ -10,9 +10,10 @@ use crate::snapshot::format::SnapshotFile;
 use crate::snapshot::objects::{ObjectId, find_object};
 use crate::snapshot::recovery_key;
 use crate::snapshot::secret::{SnapshotSecret, missing_secret_message, strip_control_characters};
+use crate::yaml::to_printable_yaml;
 use anyhow::{Context, Result, bail};
 use kybern_api::error::{Reason, Status};
-use kybern_api::{codec, kinds, tree};
+use kybern_api::{kinds, tree};
 use kybern_client::http::{HttpTransport, object_path, push_query};
 use kybern_client::transport::{Resource, Transport};
 use kybern_json::Value;
@@ -183,7 +184,7 @@ fn object_at_revision(states: &[PastState], revision: u64) -> Result<&Value> {
 
 fn print_document(document: &impl Serialize, format: OutputFormat) -> Result<()> {
     match format {
-        OutputFormat::Yaml => print!("{}", codec::to_yaml(document)?),
+        OutputFormat::Yaml => print!("{}", to_printable_yaml(document)?),
         OutputFormat::Json => println!("{}", kybern_json::to_string_pretty(document)?),
     }
     Ok(())

@@ -4,7 +4,6 @@ use super::objects::{ObjectId, find_object};
 use super::restore::open_verified;
 use super::secret::SnapshotSecret;
 use anyhow::{Context, Result};
-use kybern_api::codec;
 use std::path::Path;
 
 /// Metadata fields that the server sets. They are removed so that the object can be created or applied again.
@@ -22,7 +21,7 @@ pub fn extract(file: &Path, secret: Option<&SnapshotSecret>, id: ObjectId<'_>) -
     if let Some(metadata) = object["metadata"].as_object_mut() {
         metadata.retain(|field, _| !SYSTEM_FIELDS.contains(&field.as_str()));
     }
-    Ok(codec::to_yaml(&object)?)
+    crate::yaml::to_printable_yaml(&object)
 }
 
 #[cfg(test)]
