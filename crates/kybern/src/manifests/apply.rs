@@ -41,12 +41,39 @@ impl Applier<'_> {
     /// # Errors
     /// Fails if any object cannot be applied. The message contains the first error and the number of additional errors.
     pub async fn apply(&self, file: &str, objects: Vec<ManifestObject>) -> Result<()> {
+        let keeps_owner = false;
+        self.apply_all(file, objects, keeps_owner, &mut Vec::new()).await
+    }
+
+    /// Applies objects again, and adds those that this has created or changed to `changed_ids`. An object that several
+    /// files define keeps its owner.
+    ///
+    /// # Errors
+    /// Fails like [`Self::apply`].
+    pub async fn restore(
+        &self,
+        file: &str,
+        objects: Vec<ManifestObject>,
+        changed_ids: &mut Vec<ObjectId>,
+    ) -> Result<()> {
+        let keeps_owner = true;
+        self.apply_all(file, objects, keeps_owner, changed_ids).await
+    }
+
+    async fn apply_all(
+        &self,
+        file: &str,
+        objects: Vec<ManifestObject>,
+        keeps_owner: bool,
+        changed_ids: &mut Vec<ObjectId>,
+    ) -> Result<()> {
         let deadline = Instant::now() + KIND_TIMEOUT;
         let mut errors = Vec::new();
         for object in objects {
             let id = object.id.clone();
-            if let Err(error) = self.apply_object(file, object, deadline).await {
-                errors.push(format!("{id}: {error:#}"));
+            match self.apply_object(file, object, keeps_owner, deadline).await {
+                Ok(is_changed) => changed_ids.extend(is_changed.then_some(id)),
+                Err(error) => errors.push(format!("{id}: {error:#}")),
             }
         }
         match errors.as_slice() {
@@ -56,28 +83,64 @@ impl Applier<'_> {
         }
     }
 
-    async fn apply_object(&self, file: &str, object: ManifestObject, deadline: Instant) -> Result<()> {
+    /// Returns true if the object was created or changed.
+    async fn apply_object(
+        &self,
+        file: &str,
+        object: ManifestObject,
+        keeps_owner: bool,
+        deadline: Instant,
+    ) -> Result<bool> {
         let ManifestObject { id, mut content } = object;
         let kind = self.wait_for_kind(&id, deadline).await?;
-        let namespace = namespace_of(&id, &kind);
+        let existing = self.get(&id).await?;
         // Take ownership only of an object that is new or was created by a manifest. Any other object must be kept when
         // this manifest is removed.
-        let is_owned = match self.api.get(&kind.resource, &namespace, &id.name).await {
+        let owner = match &existing {
             // Changes to this object would be lost when its deletion completes.
-            Ok(existing) if existing.metadata.deletion_timestamp.is_some() => {
+            Some(existing) if existing.metadata.deletion_timestamp.is_some() => {
                 bail!("the previous object is still being deleted")
             }
-            Ok(existing) => owner_file(&existing)?.is_some(),
-            Err(status) if status.reason == Reason::NotFound => true,
-            Err(status) => return Err(status.into()),
+            Some(existing) => owner_file(existing)?.map(|owner| if keeps_owner { owner } else { file.to_owned() }),
+            None => Some(file.to_owned()),
         };
-        prepare_metadata(&mut content, is_owned.then_some(file));
+        prepare_metadata(&mut content, owner.as_deref());
         let query = [("fieldManager", FIELD_MANAGER), ("force", "true")];
         let query = query.map(|(key, value)| (key.to_owned(), value.to_owned())).to_vec();
+        let namespace = namespace_of(&id, &kind);
         let target =
             Target { resource: kind.resource, namespace, name: id.name, subresource: String::new(), query, term: 0 };
-        self.api.write(&target, Write::Patch(APPLY_PATCH, content.to_string().into())).await?;
-        Ok(())
+        let response = self.api.write(&target, Write::Patch(APPLY_PATCH, content.to_string().into())).await?;
+        let applied: Value = kybern_json::from_slice(&response)?;
+        let revision = applied["metadata"]["resourceVersion"].as_str().and_then(|revision| revision.parse().ok());
+        Ok(existing.map(|existing| existing.revision) != revision)
+    }
+
+    /// Returns an object, or `None` if it does not exist or its kind is not served.
+    ///
+    /// # Errors
+    /// Fails if the object cannot be read.
+    pub async fn get(&self, id: &ObjectId) -> Result<Option<Object>> {
+        let custom_kinds = self.custom_kinds.borrow().clone();
+        let Some(kind) = find_kind(id, &custom_kinds) else { return Ok(None) };
+        match self.api.get(&kind.resource, &namespace_of(id, &kind), &id.name).await {
+            Err(status) if status.reason == Reason::NotFound => Ok(None),
+            object => Ok(Some(object?)),
+        }
+    }
+
+    /// Returns true if `container` is the Namespace or the CustomResourceDefinition of the object with the
+    /// [canonical ID](Self::canonical_id) `object`, which is therefore deleted with it.
+    pub fn contains(&self, container: &ObjectId, object: &ObjectId) -> bool {
+        match (container.group(), container.kind.as_str()) {
+            ("", "Namespace") => object.namespace == container.name,
+            ("apiextensions.k8s.io", "CustomResourceDefinition") => self.custom_kinds.borrow().iter().any(|def| {
+                def.kind == object.kind.as_str()
+                    && def.group == object.api_version.as_str()
+                    && format!("{}.{}", def.plural, def.group) == container.name
+            }),
+            _ => false,
+        }
     }
 
     /// Returns an ID for comparing objects. It depends neither on the API version nor on whether the default namespace
@@ -107,17 +170,17 @@ impl Applier<'_> {
         tokio::time::timeout_at(deadline, served_kind).await.map_err(|_| unknown_kind())
     }
 
-    /// Deletes those of `objects` that the manifest `file` created. Continues after an error.
+    /// Deletes those of `objects` that the manifest `file` created, and adds them to `deleted_ids`. Continues after an
+    /// error.
     ///
     /// # Errors
     /// Fails with the first error.
-    pub async fn prune<'a>(&self, file: &str, objects: impl IntoIterator<Item = &'a ObjectId>) -> Result<()> {
-        let mut objects: Vec<&ObjectId> = objects.into_iter().collect();
+    pub async fn prune(&self, file: &str, mut objects: Vec<&ObjectId>, deleted_ids: &mut Vec<ObjectId>) -> Result<()> {
         objects.sort_by_key(|id| std::cmp::Reverse(creation_rank(&id.kind)));
         let mut result = Ok(());
         for id in objects {
             let delete_result = self.delete_owned(file, id).await.with_context(|| format!("cannot delete {id}"));
-            result = result.and(delete_result);
+            result = result.and(delete_result.map(|is_deleted| deleted_ids.extend(is_deleted.then(|| id.clone()))));
         }
         result
     }
@@ -144,25 +207,26 @@ impl Applier<'_> {
         Ok(())
     }
 
-    async fn delete_owned(&self, file: &str, id: &ObjectId) -> Result<()> {
+    /// Returns true if this call has deleted the object.
+    async fn delete_owned(&self, file: &str, id: &ObjectId) -> Result<bool> {
         let custom_kinds = self.custom_kinds.borrow().clone();
         let Some(kind) = find_kind(id, &custom_kinds) else {
             if self.has_crd(id).await? {
                 bail!("its kind is not served at the moment");
             }
             // The CustomResourceDefinition is gone, and its objects were deleted with it.
-            return Ok(());
+            return Ok(false);
         };
         let (namespace, name) = (namespace_of(id, &kind), id.name.clone());
         let (subresource, query) = (String::new(), Vec::new());
         let target = Target { resource: kind.resource, namespace, name, subresource, query, term: 0 };
         for _ in 0..DELETE_ATTEMPTS {
             let existing = match self.api.get(&target.resource, &target.namespace, &target.name).await {
-                Err(status) if status.reason == Reason::NotFound => return Ok(()),
+                Err(status) if status.reason == Reason::NotFound => return Ok(false),
                 existing => existing?,
             };
             if owner_file(&existing)?.as_deref() != Some(file) || existing.metadata.deletion_timestamp.is_some() {
-                return Ok(());
+                return Ok(false);
             }
             let options = DeleteOptions {
                 uid: Some(existing.metadata.uid.to_string()),
@@ -174,7 +238,7 @@ impl Applier<'_> {
             match self.api.write(&target, Write::Delete(options.to_json().to_string().into())).await {
                 Err(status) if status.reason == Reason::Conflict => {}
                 Err(status) if status.reason != Reason::NotFound => return Err(status.into()),
-                _ => return Ok(()),
+                result => return Ok(result.is_ok()),
             }
         }
         bail!("it keeps being modified")
@@ -209,7 +273,13 @@ fn owner_file(object: &Object) -> Result<Option<String>> {
 fn prepare_metadata(content: &mut Value, owner: Option<&str>) {
     let Some(metadata) = content["metadata"].as_object_mut() else { return };
     metadata.retain(|field, _| !SYSTEM_FIELDS.contains(&field.as_str()));
-    let Some(owner) = owner else { return };
+    let Some(owner) = owner else {
+        // A manifest that was saved from another cluster must not make an existing object its own.
+        if let Some(annotations) = metadata.get_mut("annotations").and_then(Value::as_object_mut) {
+            annotations.remove(OWNER_ANNOTATION);
+        }
+        return;
+    };
     let annotations = metadata.entry("annotations").or_insert_with(|| json!({}));
     if annotations.is_null() {
         *annotations = json!({});
@@ -245,7 +315,8 @@ mod tests {
         };
         let ids: Vec<ObjectId> = names.iter().map(id).collect();
         let api = test_server.admin();
-        Applier { api: api.as_ref(), custom_kinds: test_server.server.custom_kinds() }.prune(file, &ids).await.unwrap();
+        let applier = Applier { api: api.as_ref(), custom_kinds: test_server.server.custom_kinds() };
+        applier.prune(file, ids.iter().collect(), &mut Vec::new()).await.unwrap();
     }
 
     async fn names(test_server: &TestServer) -> Vec<String> {

@@ -1,14 +1,13 @@
 //! Reads a server's manifests directory, whose manifests and Helm charts are applied to the cluster automatically.
 
-use super::helm::release_name;
+use super::directory_id::DirectoryIds;
+use super::objects::{ManifestObject, ObjectId};
+use super::release_name::{is_archive, legacy_release_name, release_name};
 use crate::config::SKIP_SUFFIX;
 use anyhow::{Context, Result, bail};
-use kybern_api::environment::{IdGenerator, SystemIdGenerator};
-use kybern_authn::pki::write_private;
 use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
@@ -24,7 +23,7 @@ const VALUES_SUFFIX: &str = ".values.yaml";
 const CHART_FILE: &str = "Chart.yaml";
 
 /// A manifest or a chart.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default)]
 pub struct ManifestFile {
     /// Path of the file, or of the chart's directory.
     pub path: PathBuf,
@@ -32,23 +31,34 @@ pub struct ManifestFile {
     pub is_chart: bool,
     /// File with values for the chart.
     pub values: Option<PathBuf>,
-    /// Hash of the content.
+    /// The HelmChartConfigs, from any file, for the HelmCharts in this file.
+    pub chart_configs: Vec<ManifestObject>,
+    /// The HelmChartConfigs in this file that belong to no HelmChart.
+    pub unused_configs: Vec<ObjectId>,
+    /// Hash of the content at `path`.
+    pub content_hash: String,
+    /// Hash of the content, and of what other files add to it.
     pub hash: String,
     /// Time of the last change, in milliseconds since the Unix epoch.
     pub modified: i64,
 }
 
 impl ManifestFile {
+    /// Returns the name of the values file without its suffix.
+    pub fn values_name(&self) -> Option<&str> {
+        self.values.as_ref()?.file_name()?.to_str()?.strip_suffix(VALUES_SUFFIX)
+    }
+
     /// Returns the content of a manifest.
     ///
     /// # Errors
-    /// Fails if the file cannot be read, or if its content no longer matches `hash`, which can mean that it is being
-    /// written.
+    /// Fails if the file cannot be read, or if its content no longer matches `content_hash`, which can mean that it is
+    /// being written.
     pub fn read(&self) -> Result<Vec<u8>> {
         let content = fs::read(&self.path)?;
         let mut digest = FileDigest::default();
         digest.add_content(&content);
-        if hex::encode(digest.hash.finalize()) != self.hash {
+        if hex::encode(digest.hash.finalize()) != self.content_hash {
             bail!("it changed while it was being read");
         }
         Ok(content)
@@ -56,13 +66,21 @@ impl ManifestFile {
 }
 
 /// The content of the directory.
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Debug, Default)]
 pub struct DirectoryContent {
     /// The files, keyed by their path relative to the directory.
     pub files: BTreeMap<String, ManifestFile>,
     /// Paths that are not applied, but whose objects are not deleted either: files and directories with a `.skip` file,
-    /// empty manifests, and files that cannot be read.
+    /// and files that are being written.
     skipped: BTreeSet<String>,
+    /// Paths that cannot be read. They are treated like skipped ones.
+    unreadable: BTreeSet<String>,
+    /// The files that `--disable` turns off. They count as removed.
+    disabled: BTreeSet<String>,
+    /// Files that have no effect, although the user has not asked for that, with the reason.
+    pub ignored_files: BTreeMap<String, String>,
+    /// The IDs of the directories.
+    pub ids: DirectoryIds,
     /// All directories that have to be watched.
     pub directories: Vec<PathBuf>,
 }
@@ -75,76 +93,126 @@ impl DirectoryContent {
     pub fn read(root: &Path) -> Result<Self> {
         let mut content = Self::default();
         content.add_directory(root, "", 0)?;
-        let skipped = &content.skipped;
-        content.files.retain(|name, _| !contains_path_or_parent(skipped, name));
+        content.files.retain(|name, _| !contains_path_or_parent(&content.skipped, name));
+        content.ignored_files.retain(|name, _| !contains_path_or_parent(&content.skipped, name));
         Ok(content)
+    }
+
+    /// Turns off the files for which `is_disabled` is true.
+    pub fn disable(&mut self, is_disabled: impl Fn(&str) -> bool) {
+        self.disabled = self.files.keys().filter(|name| is_disabled(name)).cloned().collect();
+        self.files.retain(|name, _| !self.disabled.contains(name));
+    }
+
+    /// Returns true if a file is there, but turned off.
+    pub fn is_disabled(&self, name: &str) -> bool {
+        self.disabled.contains(name)
+    }
+
+    /// Returns the manifests and charts that any of `paths` is a part of.
+    pub fn files_containing<'a>(&self, paths: impl Iterator<Item = &'a PathBuf>) -> BTreeSet<String> {
+        let parts: BTreeSet<&Path> = paths.flat_map(|path| path.ancestors()).collect();
+        let is_affected = |file: &ManifestFile| file.values.iter().chain([&file.path]).any(|p| parts.contains(&**p));
+        self.files.iter().filter(|(_, file)| is_affected(file)).map(|(name, _)| name.clone()).collect()
+    }
+
+    /// Skips a file.
+    pub fn skip(&mut self, name: &str) {
+        self.files.remove(name);
+        self.skipped.insert(name.to_owned());
     }
 
     /// Returns true if a file is skipped: it is not applied, but its objects are not deleted either.
     pub fn is_skipped(&self, name: &str) -> bool {
-        contains_path_or_parent(&self.skipped, name)
+        contains_path_or_parent(&self.skipped, name) || contains_path_or_parent(&self.unreadable, name)
     }
 
     fn add_directory(&mut self, directory: &Path, prefix: &str, depth: usize) -> Result<()> {
         let error_context = || format!("cannot read {}", directory.display());
         self.directories.push(directory.to_owned());
+        self.ids.add(prefix, directory).with_context(error_context)?;
+        let (mut charts, mut values_names) = (Vec::new(), BTreeSet::new());
         for entry in fs::read_dir(directory).with_context(error_context)? {
             let path = entry.with_context(error_context)?.path();
             let Some(file_name) = path.file_name().and_then(|name| name.to_str()) else { continue };
             let name = format!("{prefix}{file_name}");
             if let Some(skipped) = name.strip_suffix(SKIP_SUFFIX) {
                 self.skipped.insert(skipped.to_owned());
-            } else if path.is_dir() && !path.join(CHART_FILE).is_file() {
-                if depth < MAX_DEPTH && !file_name.starts_with('.') {
-                    self.add_directory(&path, &format!("{name}/"), depth + 1)?;
-                }
-            } else if let Some(kind) = classify_file(&path, file_name) {
-                self.add_file(name, path, kind == FileKind::Chart)?;
+            } else if file_name.starts_with('.') {
+                // Editors and tools such as rsync keep their temporary files under such names.
+            } else if let Some(values_name) = file_name.strip_suffix(VALUES_SUFFIX) {
+                values_names.insert(values_name.to_owned());
             } else if !path.exists() {
-                // A dangling symlink. It may point to a directory on a disk that is not mounted yet.
-                self.skipped.insert(name);
+                // The link may point to a disk that is not mounted yet.
+                self.add_unreadable(name, "it is a broken symbolic link".into());
+            } else if path.join(CHART_FILE).is_file() || (is_archive(file_name) && !path.is_dir()) {
+                charts.push((name, path));
+            } else if path.is_dir() && depth < MAX_DEPTH {
+                self.add_directory(&path, &format!("{name}/"), depth + 1)?;
+            } else if path.is_dir() {
+                self.add_unreadable(name, format!("it is more than {MAX_DEPTH} directories deep"));
+            } else if is_manifest(&path) {
+                self.add_file(name, ManifestFile { path, ..ManifestFile::default() })?;
             }
+        }
+        let mut unused_names = values_names.clone();
+        for (name, path) in charts {
+            let values_name = find_values_name(&path, &values_names);
+            unused_names.retain(|unused| Some(unused) != values_name);
+            let values = values_name.map(|values_name| directory.join(format!("{values_name}{VALUES_SUFFIX}")));
+            self.add_file(name, ManifestFile { path, is_chart: true, values, ..ManifestFile::default() })?;
+        }
+        for name in unused_names {
+            self.ignored_files.insert(format!("{prefix}{name}{VALUES_SUFFIX}"), "no chart next to it uses it".into());
         }
         Ok(())
     }
 
-    fn add_file(&mut self, name: String, path: PathBuf, is_chart: bool) -> Result<()> {
-        if self.files.len() + self.skipped.len() >= MAX_FILES {
+    fn add_file(&mut self, name: String, mut file: ManifestFile) -> Result<()> {
+        if self.files.len() + self.unreadable.len() >= MAX_FILES {
             bail!("the manifests directory has more than {MAX_FILES} files");
         }
-        let values = path.with_file_name(format!("{}{VALUES_SUFFIX}", release_name(&path)));
-        let values = Some(values).filter(|values| is_chart && values.is_file());
         let mut digest = FileDigest::default();
-        let hash_result =
-            digest.add_path(&path, 0).and_then(|()| values.iter().try_for_each(|values| digest.add_path(values, 0)));
+        let mut result = digest.add_path(&file.path, 0);
+        file.content_hash = hex::encode(digest.hash.clone().finalize());
+        if let (Ok(()), Some(values)) = (&result, &file.values) {
+            result = digest.add_path(values, 0).with_context(|| values.display().to_string());
+        }
         self.directories.append(&mut digest.directories);
-        match hash_result {
-            // An empty manifest is probably an accident, so its objects must be kept: `command > file` truncates the
-            // file first, and leaves it empty if the command fails.
-            Ok(()) if !is_chart && digest.size == 0 => {
-                self.skipped.insert(name);
-            }
-            Ok(()) => {
-                let (hash, modified) = (hex::encode(digest.hash.finalize()), digest.modified);
-                self.files.insert(name, ManifestFile { path, is_chart, values, hash, modified });
-            }
-            Err(error) => {
-                tracing::warn!("cannot read the manifest {name}: {error:#}");
-                self.skipped.insert(name);
-            }
+        (file.hash, file.modified) = (hex::encode(digest.hash.finalize()), digest.modified);
+        match result {
+            Ok(()) => drop(self.files.insert(name, file)),
+            Err(error) => self.add_unreadable(name, format!("{error:#}")),
         }
         Ok(())
+    }
+
+    fn add_unreadable(&mut self, name: String, reason: String) {
+        self.ignored_files.insert(name.clone(), reason);
+        self.unreadable.insert(name);
     }
 }
 
+/// Returns the one of `names` whose values file belongs to a chart. A file that is named after a release from Kybern
+/// 0.1, such as `web-v1.2.3.values.yaml`, also serves later versions of the chart.
+fn find_values_name<'a>(chart: &Path, names: &'a BTreeSet<String>) -> Option<&'a String> {
+    let release = release_name(chart);
+    let is_legacy_name = |name: &&String| {
+        let path = Path::new(name.as_str());
+        release_name(path) == release && legacy_release_name(path) == **name
+    };
+    names.get(&legacy_release_name(chart)).or(names.get(&release)).or_else(|| names.iter().rfind(is_legacy_name))
+}
+
 /// Returns true if `--disable NAME` applies to a file. As in k3s, NAME is the file name without its extension, or the
-/// path of a parent directory. For a chart archive, NAME can also be the name of its Helm release.
-pub fn matches_disable_name(file: &str, name: &str) -> bool {
+/// path of a parent directory. For a chart archive, NAME can also be the name of its Helm release, which is
+/// `installed_name` if the chart is installed.
+pub fn matches_disable_name(file: &str, name: &str, installed_name: Option<&str>) -> bool {
     let path = Path::new(file);
     let is_inside = file.strip_prefix(name).is_some_and(|rest| rest.starts_with('/'));
-    is_inside
-        || path.file_stem().is_some_and(|stem| stem == name)
-        || (file.ends_with(".tgz") && release_name(path) == name)
+    let is_installed_as_another = installed_name.is_some_and(|installed_name| installed_name != name);
+    let is_release = legacy_release_name(path) == name || (release_name(path) == name && !is_installed_as_another);
+    is_inside || path.file_stem().is_some_and(|stem| stem == name) || (is_archive(file) && is_release)
 }
 
 /// Returns true if a file or one of its parent directories is in `names`.
@@ -152,26 +220,9 @@ fn contains_path_or_parent(names: &BTreeSet<String>, file: &str) -> bool {
     names.contains(file) || file.match_indices('/').any(|(end, _)| names.contains(&file[..end]))
 }
 
-/// The kinds of files that are applied to the cluster.
-#[derive(PartialEq, Eq)]
-enum FileKind {
-    Manifest,
-    Chart,
-}
-
-/// Returns the kind of a file, or None if it is neither a manifest nor a chart.
-fn classify_file(path: &Path, name: &str) -> Option<FileKind> {
-    if name.starts_with('.') || name.ends_with(VALUES_SUFFIX) {
-        return None;
-    }
-    if path.is_dir() {
-        return Some(FileKind::Chart);
-    }
-    match path.extension()?.to_str()? {
-        "yaml" | "yml" | "json" => Some(FileKind::Manifest),
-        "tgz" => Some(FileKind::Chart),
-        _ => None,
-    }
+fn is_manifest(path: &Path) -> bool {
+    let extension = path.extension().unwrap_or_default();
+    ["yaml", "yml", "json"].iter().any(|known| extension.eq_ignore_ascii_case(known))
 }
 
 /// Hashes files and directories, and finds the time of their last change.
@@ -216,27 +267,6 @@ impl FileDigest {
     }
 }
 
-/// Creates the manifests directory if it is missing, and returns the directory's ID, a random UID that is stored in a
-/// file next to the directory. A newly created directory gets a new ID. That way, if the old directory was lost (for
-/// example in a disk failure), its files do not count as deliberately removed, and their objects are kept.
-///
-/// # Errors
-/// Fails if the file system returns an error.
-pub fn create_or_read_id(root: &Path) -> Result<String> {
-    let id_file = root.with_extension("id");
-    if root.is_dir()
-        && let Ok(id) = fs::read_to_string(&id_file)
-    {
-        return Ok(id);
-    }
-    let error_context = || format!("cannot create {}", root.display());
-    fs::DirBuilder::new().recursive(true).mode(0o700).create(root).with_context(error_context)?;
-    let id = SystemIdGenerator.uid();
-    let restrict_dir = false;
-    write_private(&id_file, id.as_bytes(), restrict_dir)?;
-    Ok(id)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -256,7 +286,7 @@ mod tests {
             dir.path(),
             &[
                 ("a.yaml", "a"),
-                ("sub/b.json", "b"),
+                ("sub/b.JSON", "b"),
                 ("notes.txt", ""),
                 (".c.yaml.swp", ""),
                 (".d.yaml", ""),
@@ -273,7 +303,7 @@ mod tests {
             content.files.iter().map(|(name, file)| (name.as_str(), file.is_chart)).collect();
         assert_eq!(
             is_chart_by_name,
-            [("a.yaml", false), ("chart", true), ("sub/b.json", false), ("web-1.2.3.tgz", true)]
+            [("a.yaml", false), ("chart", true), ("sub/b.JSON", false), ("web-1.2.3.tgz", true)]
         );
         assert_eq!(content.skipped, ["e.yaml".to_owned()].into());
         let mut watched_directories = content.directories.clone();
@@ -291,11 +321,11 @@ mod tests {
     #[test]
     fn temporarily_unavailable_files_do_not_count_as_removed() {
         let dir = tempfile::tempdir().unwrap();
-        write(dir.path(), &[("a.yaml", "a"), ("empty.yaml", ""), ("off/b.yaml", "b"), ("off.skip", "")]);
+        write(dir.path(), &[("a.yaml", "a"), ("off/b.yaml", "b"), ("off.skip", "")]);
         std::os::unix::fs::symlink("/nonexistent", dir.path().join("disk")).unwrap();
         let content = DirectoryContent::read(dir.path()).unwrap();
         assert_eq!(content.files.keys().map(String::as_str).collect::<Vec<_>>(), ["a.yaml"]);
-        for name in ["empty.yaml", "off/b.yaml", "disk", "disk/apps/c.yaml"] {
+        for name in ["off/b.yaml", "disk", "disk/apps/c.yaml"] {
             assert!(content.is_skipped(name), "{name}");
         }
         assert!(!content.is_skipped("disk.yaml") && !content.is_skipped("removed/c.yaml"));
@@ -305,22 +335,27 @@ mod tests {
     }
 
     #[test]
-    fn a_new_directory_has_a_new_id() {
+    fn each_chart_finds_its_values_and_unused_values_are_reported() {
         let dir = tempfile::tempdir().unwrap();
-        let root = dir.path().join("manifests");
-        let id = create_or_read_id(&root).unwrap();
-        assert_eq!(create_or_read_id(&root).unwrap(), id);
-        fs::remove_dir(&root).unwrap();
-        assert_ne!(create_or_read_id(&root).unwrap(), id);
+        let charts = ["a-v1.0.0.tgz", "b-v1.0.0.tgz", "c-v1.1.0.tgz", "d-1.0.0.tgz"];
+        let values = ["a", "b", "b-v1.0.0", "c-v1.0.0", "d-1.0.0"].map(|name| format!("{name}{VALUES_SUFFIX}"));
+        for name in charts.into_iter().chain(values.iter().map(String::as_str)) {
+            write(dir.path(), &[(name, "x")]);
+        }
+        let content = DirectoryContent::read(dir.path()).unwrap();
+        let found = charts.map(|chart| content.files[chart].values_name());
+        assert_eq!(found, [Some("a"), Some("b-v1.0.0"), Some("c-v1.0.0"), None]);
+        assert_eq!(content.ignored_files.keys().collect::<Vec<_>>(), ["b.values.yaml", "d-1.0.0.values.yaml"]);
     }
 
     #[test]
     fn disable_matches_file_names_as_in_k3s() {
-        for file in ["web.yaml", "shop/web.json", "web/pods.yaml", "web", "web-1.2.3.tgz"] {
-            assert!(matches_disable_name(file, "web") && !matches_disable_name(file, ""), "{file}");
+        for file in ["web.yaml", "shop/web.json", "web/pods.yaml", "web", "web-1.2.3.tgz", "web-v1.2.3.tgz"] {
+            assert!(matches_disable_name(file, "web", None) && !matches_disable_name(file, "", None), "{file}");
         }
         for file in ["website.yaml", "website/pods.yaml", "shop/web/pods.yaml", "web-1.2.3.yaml"] {
-            assert!(!matches_disable_name(file, "web"), "{file}");
+            assert!(!matches_disable_name(file, "web", None), "{file}");
         }
+        assert!(!matches_disable_name("web-v1.2.3.tgz", "web", Some("web-v1.2.3")));
     }
 }

@@ -1,13 +1,11 @@
 //! Installs Helm charts with the machine's `helm`.
 
-use super::objects::{ManifestObject, ObjectId};
+use super::objects::ObjectId;
+use super::release_name::release_name;
 use crate::process;
-use anyhow::{Context, Result, bail};
-use base64::{Engine as _, engine::general_purpose::STANDARD};
+use anyhow::Result;
 use kybern_authn::pki::write_private;
-use kybern_client::transport::Selection;
 use kybern_json::Value;
-use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -19,23 +17,6 @@ const TIMEOUT: Duration = Duration::from_secs(600);
 /// manifest.
 const RELEASE_API_VERSION: &str = "helm.sh/v3";
 const RELEASE_KIND: &str = "Release";
-/// The group of k3s' HelmChart objects.
-const HELM_CHART_GROUP: &str = "helm.cattle.io";
-/// The URL prefix under which k3s serves charts from its `static` directory.
-const STATIC_CHARTS: &str = "https://%{KUBERNETES_API}%/static/";
-
-/// Fields of a HelmChart's spec that only affect how k3s runs `helm`.
-const IGNORED_FIELDS: [&str; 9] = [
-    "backOffLimit",
-    "bootstrap",
-    "createNamespace",
-    "failurePolicy",
-    "helmVersion",
-    "jobImage",
-    "podSecurityContext",
-    "securityContext",
-    "timeout",
-];
 
 /// A chart to install.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -52,12 +33,14 @@ pub struct ChartRelease {
     pub version: String,
     /// A file with values for the chart.
     pub values_file: Option<PathBuf>,
-    /// Additional values as YAML.
-    pub values: String,
+    /// Additional values, as YAML documents. Later ones take precedence.
+    pub values: Vec<String>,
     /// Individual values, as for `helm --set`.
     pub set: BTreeMap<String, Value>,
     /// The chart's archive. If not empty, it is used instead of `chart`.
     pub archive: Vec<u8>,
+    /// Warnings about settings that have no effect.
+    pub warnings: Vec<String>,
 }
 
 impl ChartRelease {
@@ -72,39 +55,6 @@ impl ChartRelease {
         }
     }
 
-    /// Reads a k3s HelmChart object. Charts that k3s would serve itself are looked up in `static_dir`.
-    ///
-    /// # Errors
-    /// Fails if a field is invalid or unsupported.
-    pub fn from_object(object: &ManifestObject, static_dir: &Path) -> Result<Self> {
-        let spec = HelmChartSpec::deserialize(&object.content["spec"]).context("spec")?;
-        if let Some(field) = spec.other_fields.keys().find(|field| !IGNORED_FIELDS.contains(&field.as_str())) {
-            bail!("spec.{field} is not supported");
-        }
-        let chart = match spec.chart.strip_prefix(STATIC_CHARTS) {
-            Some(file) if file.split('/').any(|part| part == "..") => bail!("spec.chart: must not contain .."),
-            Some(file) => static_dir.join(file).display().to_string(),
-            None => spec.chart,
-        };
-        if chart.is_empty() && spec.chart_content.is_empty() {
-            bail!("spec.chart is missing");
-        }
-        // As in k3s, the chart is installed in the HelmChart's namespace by default.
-        let namespaces = [&spec.target_namespace, &object.id.namespace];
-        let namespace = namespaces.into_iter().find(|namespace| !namespace.is_empty()).cloned();
-        Ok(Self {
-            name: object.id.name.clone(),
-            namespace: namespace.unwrap_or_else(|| "default".into()),
-            chart,
-            repo: spec.repo,
-            version: spec.version,
-            values_file: None,
-            values: spec.values_content,
-            set: spec.set,
-            archive: STANDARD.decode(spec.chart_content.trim()).context("spec.chartContent")?,
-        })
-    }
-
     /// Returns the ID under which the release is recorded.
     pub fn id(&self) -> ObjectId {
         let (name, namespace) = (self.name.clone(), self.namespace.clone());
@@ -112,52 +62,9 @@ impl ChartRelease {
     }
 }
 
-/// The supported fields of a HelmChart's spec.
-#[derive(Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-struct HelmChartSpec {
-    chart: String,
-    chart_content: String,
-    repo: String,
-    version: String,
-    target_namespace: String,
-    values_content: String,
-    set: BTreeMap<String, Value>,
-    /// All other fields.
-    #[serde(flatten)]
-    other_fields: BTreeMap<String, Value>,
-}
-
-/// Returns true if the ID refers to a k3s HelmChart object.
-pub fn is_helm_chart(id: &ObjectId) -> bool {
-    id.kind == "HelmChart" && id.group() == HELM_CHART_GROUP
-}
-
 /// Returns true if the ID refers to a Helm release.
 pub fn is_release(id: &ObjectId) -> bool {
     id.kind == RELEASE_KIND && id.api_version == RELEASE_API_VERSION
-}
-
-/// Selects the Secrets in which Helm keeps the revisions of a release.
-pub fn select_release_secrets(id: &ObjectId) -> Selection {
-    Selection {
-        namespace: id.namespace.clone(),
-        labels: format!("owner=helm,name={}", id.name),
-        ..Selection::default()
-    }
-}
-
-/// Returns the name of the release for a chart such as `web-1.2.3.tgz` or a directory `web`.
-pub fn release_name(path: &Path) -> String {
-    let name = path.file_name().unwrap_or_default().to_string_lossy();
-    let name = name.strip_suffix(".tgz").unwrap_or(&name);
-    let is_version = |text: &str| {
-        let mut numbers = text.splitn(3, '.');
-        let is_number = |part: Option<&str>| part.is_some_and(|part| part.starts_with(|c: char| c.is_ascii_digit()));
-        is_number(numbers.next()) && is_number(numbers.next()) && is_number(numbers.next())
-    };
-    let version_separator = name.match_indices('-').find(|(index, _)| is_version(&name[index + 1..]));
-    name[..version_separator.map_or(name.len(), |(index, _)| index)].to_owned()
 }
 
 /// Returns the `helm` flag (`set` or `set-string`) and its argument for one value. As in k3s, strings stay strings,
@@ -218,9 +125,9 @@ impl Helm {
         if let Some(file) = &release.values_file {
             add_flag("values", &file.display().to_string());
         }
-        if !release.values.is_empty() {
-            let file = self.home.join(format!("{}-{}.values.yaml", release.namespace, release.name));
-            add_flag("values", &files.write(file, release.values.as_bytes())?);
+        for (index, values) in release.values.iter().enumerate() {
+            let file = self.home.join(format!("{}.{}.{index}.values.yaml", release.namespace, release.name));
+            add_flag("values", &files.write(file, values.as_bytes())?);
         }
         for (key, value) in &release.set {
             let (name, value) = to_set_flag(key, value);
@@ -228,22 +135,22 @@ impl Helm {
         }
         let mut chart = release.chart.clone();
         if !release.archive.is_empty() {
-            let file = self.home.join(format!("{}-{}.tgz", release.namespace, release.name));
+            let file = self.home.join(format!("{}.{}.tgz", release.namespace, release.name));
             chart = files.write(file, &release.archive)?;
         }
         arguments.extend(["--".to_owned(), release.name.clone(), chart]);
         self.run(&arguments).await
     }
 
-    /// Uninstalls a release. Succeeds if the release does not exist.
+    /// Uninstalls a release. Returns false if the release does not exist.
     ///
     /// # Errors
     /// Fails like [`Self::install`].
-    pub async fn uninstall(&self, id: &ObjectId) -> Result<()> {
+    pub async fn uninstall(&self, id: &ObjectId) -> Result<bool> {
         let namespace = format!("--namespace={}", id.namespace);
         match self.run(&["uninstall".into(), namespace, "--".into(), id.name.clone()]).await {
-            Err(error) if error.to_string().contains("release: not found") => Ok(()),
-            result => result,
+            Err(error) if error.to_string().contains("release: not found") => Ok(false),
+            result => result.map(|()| true),
         }
     }
 
@@ -283,44 +190,13 @@ impl Drop for TemporaryFiles {
 
 #[cfg(test)]
 mod tests {
-    use super::super::objects::parse;
     use super::*;
     use kybern_node_support::testing::write_program;
 
     #[test]
-    fn releases_are_named_after_their_charts() {
-        for (file, expected) in [
-            ("/m/web-1.2.3.tgz", "web"),
-            ("/m/kube-prometheus-stack-61.3.2-rc.1.tgz", "kube-prometheus-stack"),
-            ("/m/redis-6.tgz", "redis-6"),
-            ("/m/web", "web"),
-        ] {
-            assert_eq!(release_name(Path::new(file)), expected);
-        }
-    }
-
-    #[test]
-    fn k3s_helm_charts_become_releases() {
-        let read = |spec: &str| {
-            let header =
-                "apiVersion: helm.cattle.io/v1\nkind: HelmChart\nmetadata: {name: web, namespace: kube-system}";
-            let text = format!("{header}\nspec: {spec}");
-            let object = parse(text.as_bytes()).unwrap().remove(0);
-            assert!(is_helm_chart(&object.id));
-            ChartRelease::from_object(&object, Path::new("/static"))
-        };
-        let spec = "{chart: stable/web, repo: 'https://r', targetNamespace: shop, set: {a: 1, b: 'x,y'}}";
-        let release = read(spec).unwrap();
-        assert_eq!((release.id().to_string(), release.chart.as_str()), ("Release shop/web".into(), "stable/web"));
-        let flags: Vec<_> = release.set.iter().map(|(key, value)| to_set_flag(key, value)).collect();
-        assert_eq!(flags, [("set", "a=1"), ("set-string", "b=x\\,y")].map(|(name, value)| (name, value.to_owned())));
-        let local = read("{chart: 'https://%{KUBERNETES_API}%/static/charts/web.tgz'}").unwrap();
-        assert_eq!((local.chart.as_str(), local.namespace.as_str()), ("/static/charts/web.tgz", "kube-system"));
-        assert!(read("{chart: 'https://%{KUBERNETES_API}%/static/../web.tgz'}").is_err());
-        assert!(read("{}").unwrap_err().to_string().contains("spec.chart is missing"));
-        assert!(read("{chart: web, bootstrap: true}").is_ok());
-        let unsupported = read("{chart: web, authSecret: {name: login}}").unwrap_err().to_string();
-        assert_eq!(unsupported, "spec.authSecret is not supported");
+    fn strings_stay_strings() {
+        assert_eq!(to_set_flag("a", &1.into()), ("set", "a=1".to_owned()));
+        assert_eq!(to_set_flag("b", &"x,y".into()), ("set-string", "b=x\\,y".to_owned()));
     }
 
     #[tokio::test]
@@ -332,7 +208,7 @@ mod tests {
             name: "web".into(),
             namespace: "shop".into(),
             chart: "-x".into(),
-            values: "a: 1\n".into(),
+            values: vec!["a: 1\n".into()],
             ..ChartRelease::default()
         };
         assert!(helm.install(&release).await.unwrap_err().to_string().contains("helm is not installed"));

@@ -1,16 +1,21 @@
 //! Parses manifests: multi-document YAML or JSON, including `List` objects.
 
-use crate::config::decode_text;
 use anyhow::{Context, Result, anyhow, bail};
 use kybern_api::kind::KindDef;
 use kybern_api::kinds;
 use kybern_client::transport::Resource;
 use kybern_json::Value;
+use kybern_node_support::settings_file::{decode_text, describe_syntax_error};
 use serde::{Deserialize, Serialize};
+use serde_saphyr::DuplicateKeyPolicy;
 use std::sync::Arc;
 
 /// Maximum number of objects in a file.
 const MAX_OBJECTS: usize = 10_000;
+/// Maximum number of YAML documents in a file. Generated manifests often have empty ones.
+const MAX_DOCUMENTS: usize = 10 * MAX_OBJECTS;
+/// Maximum number of YAML values in a file. Large bundles of CustomResourceDefinitions have several hundred thousand.
+const MAX_VALUES: usize = 4_000_000;
 
 /// Identifies an object, even if its kind is not currently served.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -71,9 +76,36 @@ fn parse_documents(text: &str) -> Result<Vec<Value>> {
             return Ok(documents);
         }
     }
-    let options = serde_saphyr::options! { legacy_octal_numbers: true, with_snippet: false };
-    let parsed = serde_saphyr::from_multiple_with_options::<Value>(text, options);
-    parsed.map_err(|error| anyhow!("{}", error.to_string().replace('\n', " ")))
+    check_separators(text)?;
+    let options = serde_saphyr::options! {
+        // As in kubectl, the last value of a duplicate key wins.
+        duplicate_keys: DuplicateKeyPolicy::LastWins,
+        legacy_octal_numbers: true,
+        with_snippet: false,
+        budget: serde_saphyr::budget! {
+            max_documents: MAX_DOCUMENTS,
+            max_nodes: MAX_VALUES,
+            max_events: 2 * MAX_VALUES,
+            enforce_alias_anchor_ratio: false,
+        },
+    };
+    serde_saphyr::from_multiple_with_options::<Value>(text, options).map_err(|error| match error {
+        serde_saphyr::Error::Budget { .. } => anyhow!("it is too large or too deeply nested; split it"),
+        _ => anyhow!(describe_syntax_error(&error, text).unwrap_or_else(|| error.to_string().replace('\n', " "))),
+    })
+}
+
+/// Fails if a document has two kinds. The second object would replace the first, which would then be pruned.
+fn check_separators(text: &str) -> Result<()> {
+    let mut has_kind = false;
+    for (number, line) in (1..).zip(text.lines()) {
+        if line.starts_with("---") || line.starts_with("...") {
+            has_kind = false;
+        } else if line.starts_with("kind:") && std::mem::replace(&mut has_kind, true) {
+            bail!("line {number}: the document has a second kind; put a line with --- between the objects");
+        }
+    }
+    Ok(())
 }
 
 /// Adds the object in a document, or the items if the document is a `List`.
@@ -91,7 +123,9 @@ fn add_objects(document: Value, objects: &mut Vec<ManifestObject>) -> Result<()>
     if id.kind.is_empty() || id.api_version.is_empty() {
         bail!("it has no kind or no apiVersion");
     }
-    if id.kind.ends_with("List") && document["items"].is_array() {
+    if id.kind.ends_with("List")
+        && (document["items"].is_array() || (document["items"].is_null() && id.name.is_empty()))
+    {
         let mut list = document;
         let Value::Array(items) = list["items"].take() else { return Ok(()) };
         return items.into_iter().try_for_each(|item| add_objects(item, objects));
@@ -160,11 +194,23 @@ apiVersion: apiextensions.k8s.io/v1\nkind: CustomResourceDefinition\nmetadata: {
     }
 
     #[test]
+    fn files_that_kubectl_accepts_are_accepted() {
+        let config_map = "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: c, labels: {a: '1', a: '2'}}\n";
+        assert_eq!(parse(config_map.as_bytes()).unwrap()[0].content["metadata"]["labels"]["a"], "2");
+        assert_eq!(names(&format!("{}{config_map}", "# Source: a.yaml\n---\n".repeat(1100))), ["ConfigMap c"]);
+        assert_eq!(names(&format!("{config_map}---\n").repeat(1100)).len(), 1100);
+        for empty in ["\n", "\u{feff}", "# nothing\n", "---\n", "apiVersion: v1\nkind: List\nitems:\n"] {
+            assert_eq!(names(empty), Vec::<String>::new(), "{empty}");
+        }
+    }
+
+    #[test]
     fn errors_identify_the_document_without_quoting_values() {
         for (text, expected) in [
             ("apiVersion: v1\nkind: Secret\nmetadata: {name: s}\n---\nkind: Secret\ndata: {a: xyzzy}\n", "document 2:"),
             ("apiVersion: v1\nkind: Secret\nstringData: {a: xyzzy}\n", "the Secret has no metadata.name"),
             ("xyzzy", "it has no kind"),
+            ("kind: Secret\ndata: {a: xyzzy}\nkind: Secret\n", "line 3: the document has a second kind"),
             ("data: {a: xyzzy\n", ""),
         ] {
             let error = format!("{:#}", parse(text.as_bytes()).unwrap_err());

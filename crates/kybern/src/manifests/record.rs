@@ -5,6 +5,7 @@
 //! The servers use full permissions to delete the objects that a record lists, so ordinary users must not be able to
 //! change a record. That is why records are Secrets in kube-system, which only administrators can write.
 
+use super::helm::is_release;
 use super::objects::ObjectId;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use kybern_client::transport::{Resource, Selection};
@@ -41,8 +42,8 @@ pub struct FileCopy {
     pub hash: String,
     /// Time of the last change, in milliseconds since the Unix epoch.
     pub modified: i64,
-    /// The ID of the server's manifests directory. A file that is missing from a directory with a different ID does not
-    /// count as removed: the old directory may be on a disk that has failed.
+    /// The ID of the directories that contain the file. A file that is missing from a directory with a different ID
+    /// does not count as removed: the old directory may be on a disk that has failed or is not mounted.
     #[serde(rename = "directory")]
     pub directory_id: String,
 }
@@ -107,6 +108,11 @@ impl ManifestRecord {
             copies: copies.map(|copy| (copy.server.clone(), copy)).collect(),
             result: kybern_json::from_slice(&decode(&secret["data"][RESULT_KEY])).unwrap_or_default(),
         }
+    }
+
+    /// Returns the Helm releases that the file has installed.
+    pub fn releases(&self) -> impl Iterator<Item = &ObjectId> {
+        self.result.objects.iter().filter(|id| is_release(id))
     }
 
     /// Returns the newest copy on any of the cluster's servers.

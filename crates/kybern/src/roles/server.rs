@@ -273,6 +273,7 @@ impl Server {
                 home: data_dir.join("server/helm"),
             },
             events: EventRecorder::start(writer, manifests::FIELD_MANAGER, clock, ids, stop.clone()),
+            delays: manifests::Delays::default(),
             data_dir,
         }
     }

@@ -1,5 +1,8 @@
 //! Runs the manifest controllers of one or two servers against an in-memory API server.
 
+mod charts;
+mod deletion;
+
 use super::record::NAMESPACE;
 use super::*;
 use kybern_api::environment::SystemIdGenerator;
@@ -7,10 +10,8 @@ use kybern_client::store::{NamespacedName, Store};
 use kybern_client::transport::{Resource, Selection};
 use kybern_client::write::Writer;
 use kybern_json::{Value, json};
-use kybern_node_support::testing::write_program;
 use kybern_raftstore::Member;
 use kybern_testkit::TestServer;
-use std::io::Write;
 use tempfile::TempDir;
 
 struct Fixture {
@@ -18,6 +19,7 @@ struct Fixture {
     members: watch::Sender<Arc<Vec<MemberInfo>>>,
     /// The first server is the leader.
     leadership: [watch::Sender<Leadership>; 2],
+    delays: Delays,
     stop: CancellationToken,
 }
 
@@ -33,14 +35,20 @@ impl Fixture {
             test_server: TestServer::start().await,
             members: watch::Sender::new(Arc::new(members)),
             leadership: [true, false].map(leading),
+            delays: Delays { stability: Duration::from_millis(300), restore_interval: Duration::from_secs(3600) },
             stop: CancellationToken::new(),
         }
     }
 
     /// Starts a server's controller, and returns its data directory, which contains the manifests directory.
     fn start_controller(&self, index: usize, server: &str) -> TempDir {
-        let data_dir = tempfile::tempdir().unwrap();
-        directory::create_or_read_id(&directory(data_dir.path())).unwrap();
+        let data_dir = new_data_dir();
+        self.start_in(&data_dir, index, server);
+        data_dir
+    }
+
+    /// Starts a server's controller, and returns the token that stops it.
+    fn start_in(&self, data_dir: &TempDir, index: usize, server: &str) -> CancellationToken {
         let writer = Writer::new(self.test_server.admin(), FIELD_MANAGER, 0);
         let (clock, ids) = (self.test_server.clock.clone(), Arc::new(SystemIdGenerator));
         let controller = ManifestController {
@@ -51,15 +59,13 @@ impl Fixture {
             custom_kinds: self.test_server.server.custom_kinds(),
             members: self.members.subscribe(),
             leadership: self.leadership[index].subscribe(),
-            helm: Helm {
-                program: helm_program(&data_dir),
-                kubeconfig: "/k".into(),
-                home: data_dir.path().join("helm"),
-            },
+            helm: Helm { program: helm_program(data_dir), kubeconfig: "/k".into(), home: data_dir.path().join("helm") },
             events: EventRecorder::start(writer, FIELD_MANAGER, clock, ids, self.stop.clone()),
+            delays: self.delays,
         };
-        tokio::spawn(controller.run(self.stop.clone()));
-        data_dir
+        let stop = self.stop.child_token();
+        tokio::spawn(controller.run(stop.clone()));
+        stop
     }
 
     /// Waits until the objects of a resource satisfy a condition.
@@ -82,6 +88,13 @@ impl Fixture {
     async fn wait_until_pruned(&self, file: &str) {
         let name = NamespacedName::new(NAMESPACE, ManifestRecord::name(file));
         self.wait_until(ManifestRecord::resource(), |store| store.get(&name).is_none()).await;
+    }
+
+    /// Waits for an event whose message contains `text`.
+    async fn wait_for_event(&self, reason: &str, text: &str) {
+        let is_match = |event: Value| event["reason"] == reason && event["message"].as_str().unwrap().contains(text);
+        let has_event = |store: &Store| store.iter().any(|item| is_match(item.object.tree().unwrap()));
+        self.wait_until(Resource::new("", "v1", "events"), has_event).await;
     }
 
     /// Returns the UID of a ConfigMap.
@@ -125,9 +138,22 @@ fn helm_program(data_dir: &TempDir) -> PathBuf {
     data_dir.path().join("bin/helm")
 }
 
-fn write_config_map(data_dir: &TempDir, file: &str, name: &str, value: &str) {
-    let text = format!("apiVersion: v1\nkind: ConfigMap\nmetadata: {{name: {name}}}\ndata: {{key: '{value}'}}\n");
+fn new_data_dir() -> TempDir {
+    let data_dir = tempfile::tempdir().unwrap();
+    directory_id::create_or_read_uid(&directory(data_dir.path())).unwrap();
+    data_dir
+}
+
+fn config_map(name: &str, value: &str) -> String {
+    format!("---\napiVersion: v1\nkind: ConfigMap\nmetadata: {{name: {name}}}\ndata: {{key: '{value}'}}\n")
+}
+
+fn write(data_dir: &TempDir, file: &str, text: &str) {
     std::fs::write(directory(data_dir.path()).join(file), text).unwrap();
+}
+
+fn write_config_map(data_dir: &TempDir, file: &str, name: &str, value: &str) {
+    write(data_dir, file, &config_map(name, value));
 }
 
 fn remove(data_dir: &TempDir, file: &str) {
@@ -148,6 +174,8 @@ async fn files_are_applied_changed_and_pruned() {
     remove(&dir_a, "web.yaml");
     fixture.wait_for_config_map("other", None).await;
     fixture.wait_until_pruned("web.yaml").await;
+    fixture.wait_for_event("PrunedObjects", "Deleted ConfigMap web: no longer in manifest web.yaml").await;
+    fixture.wait_for_event("PrunedObjects", "Deleted ConfigMap other: web.yaml was removed").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -197,90 +225,6 @@ async fn object_in_two_files_is_pruned_when_both_are_removed() {
     assert_eq!(fixture.uid("web").await, uid);
     remove(&dir_a, "first.yaml");
     fixture.wait_for_config_map("web", None).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn charts_are_installed_after_an_import_from_k3s() {
-    let fixture = Fixture::start(&["a"]).await;
-    let path = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
-    let (plural, kind) = ("helmcharts", "HelmChart");
-    let names = json!({"plural": plural, "singular": "helmchart", "kind": kind, "listKind": "HelmChartList"});
-    let schema = json!({"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": true}});
-    let versions = json!([{"name": "v1", "served": true, "storage": true, "schema": schema}]);
-    let definition = json!({
-        "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
-        "metadata": {"name": "helmcharts.helm.cattle.io"},
-        "spec": {"group": "helm.cattle.io", "scope": "Namespaced", "names": names, "versions": versions}});
-    assert_eq!(fixture.test_server.call("POST", path, &definition).await.code, 201);
-    // A controller normally accepts a CRD's names and marks the CRD as established. That controller does not run here,
-    // so the test sets the status itself.
-    let condition = |name: &str| {
-        let time = "2026-01-01T00:00:00Z";
-        json!({"type": name, "status": "True", "reason": "T", "message": "", "lastTransitionTime": time})
-    };
-    let conditions = ["NamesAccepted", "Established"].map(condition);
-    let status = json!({"status": {"conditions": conditions, "acceptedNames": names}});
-    let path = format!("{path}/helmcharts.helm.cattle.io/status");
-    assert_eq!(fixture.test_server.call("PATCH", &path, &status).await.code, 200);
-    fixture.test_server.server.custom_kinds().wait_for(|kinds| !kinds.is_empty()).await.unwrap();
-    let dir_a = fixture.start_controller(0, "a");
-    let text = "apiVersion: helm.cattle.io/v1\nkind: HelmChart\nmetadata: {name: web}\nspec: {chart: web}\n";
-    std::fs::write(directory(dir_a.path()).join("web.yaml"), text).unwrap();
-    fixture.wait_for_result("web.yaml", "helm is not installed").await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn other_manifests_do_not_wait_for_a_slow_chart() {
-    let fixture = Fixture::start(&["a"]).await;
-    let dir_a = fixture.start_controller(0, "a");
-    let program = helm_program(&dir_a);
-    let (bin, pipe) = (program.parent().unwrap(), program.with_file_name("pipe"));
-    std::fs::create_dir(bin).unwrap();
-    nix::unistd::mkfifo(&pipe, nix::sys::stat::Mode::S_IRWXU).unwrap();
-    // The fake helm exits once it has read a line from the pipe. The test keeps the pipe open for both reading and
-    // writing, so that opening it never blocks.
-    let mut pipe = std::fs::File::options().read(true).write(true).open(pipe).unwrap();
-    write_program(&program, "#!/bin/sh\nread line < \"$(dirname \"$0\")/pipe\"\n").unwrap();
-    std::fs::write(directory(dir_a.path()).join("slow-1.0.0.tgz"), "").unwrap();
-    fixture.wait_until_started("slow-1.0.0.tgz").await;
-    write_config_map(&dir_a, "web.yaml", "web", "1");
-    fixture.wait_for_config_map("web", Some("1")).await;
-    // A new version of the same chart waits for the first installation to finish.
-    std::fs::write(directory(dir_a.path()).join("slow-1.1.0.tgz"), "").unwrap();
-    fixture.wait_until_started("slow-1.1.0.tgz").await;
-    pipe.write_all(b"\n\n").unwrap();
-    fixture.wait_for_result("slow-1.0.0.tgz", "").await;
-    fixture.wait_for_result("slow-1.1.0.tgz", "").await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn only_releases_that_a_file_has_installed_are_uninstalled() {
-    let fixture = Fixture::start(&["a"]).await;
-    let dir_a = fixture.start_controller(0, "a");
-    let program = helm_program(&dir_a);
-    std::fs::create_dir(program.parent().unwrap()).unwrap();
-    write_program(&program, "#!/bin/sh\n[ \"$1\" = upgrade ] || echo \"$*\" >> \"$0.log\"\n").unwrap();
-    let create_release = async |name: &str| {
-        let metadata = json!({"name": name, "labels": {"owner": "helm", "name": name}});
-        let secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": metadata});
-        assert_eq!(fixture.test_server.call("POST", "/api/v1/namespaces/default/secrets", &secret).await.code, 201);
-    };
-    let manifests = directory(dir_a.path());
-    create_release("db").await;
-    for file in ["db-1.0.0.tgz", "web-1.0.0.tgz"] {
-        std::fs::write(manifests.join(file), "").unwrap();
-        fixture.wait_for_result(file, "").await;
-    }
-    create_release("web").await;
-    // The next version takes the release over.
-    std::fs::write(manifests.join("web-1.1.0.tgz"), "").unwrap();
-    fixture.wait_for_result("web-1.1.0.tgz", "").await;
-    for file in ["db-1.0.0.tgz", "web-1.0.0.tgz", "web-1.1.0.tgz"] {
-        remove(&dir_a, file);
-        fixture.wait_until_pruned(file).await;
-    }
-    let log = std::fs::read_to_string(program.with_extension("log")).unwrap();
-    assert_eq!(log, "uninstall --namespace=default -- web\n");
 }
 
 #[tokio::test(flavor = "multi_thread")]
