@@ -19,4 +19,5 @@ pub use chain::{Chain, ChainOptions, Error};
 pub use plugin::{AdmissionContext, Operation, Plugin, Request};
 pub use plugins::event_rate_limit::{EventLimit, parse_event_limits};
 pub use plugins::image_policy::{ImagePolicy, ImagePolicySettings, parse_image_policy_settings};
+pub use plugins::node_restriction::node::may_set_label;
 pub use plugins::pod_security::{PodSecuritySettings, parse_pod_security_settings};

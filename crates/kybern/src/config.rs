@@ -11,16 +11,20 @@ mod election_timing;
 mod encryption;
 mod external;
 mod file;
+mod k3s_keys;
+mod list_values;
+pub mod lists;
 mod resource_managers;
 pub mod settings;
 mod snapshots;
 mod suggestion;
+mod unused;
 
 pub use components::{Component, SKIP_SUFFIX};
 pub use encryption::EncryptionProvider;
 pub use external::ExternalConfig;
-pub use file::decode_text;
 pub use snapshots::SnapshotConfig;
+pub use unused::missing_config_file;
 
 use crate::cli::{AgentArgs, ServerArgs};
 use crate::{defaults, manifests};
@@ -186,7 +190,10 @@ impl ServerConfig {
     /// # Errors
     /// Fails if a setting is invalid. The error names the setting and the problem.
     pub fn resolve(args: ServerArgs) -> Result<Self> {
-        let args = file::merge(&args, &file::read(&args.config)?.server)?;
+        let (file, config_path) = (file::read(&args.config)?, args.config.clone());
+        let args = file::merge(&args, &file.server)?;
+        let mut warnings = unused::server_warnings(&args, &file, &config_path)?;
+        let sans = lists::parse_sans(&args.tls_san, &mut warnings);
         check_join_flags(&args)?;
         let data_dir = args.data_dir.clone().unwrap_or_else(|| defaults::DATA_DIR.into());
         let admission = admission::chain_options(
@@ -204,7 +211,7 @@ impl ServerConfig {
         let election_timing = election_timing::resolve(&args)?;
         let has_manifest = |name: &str| manifests::has_manifest(&data_dir, name);
         let (disable, disabled_manifests) = split_components_and_manifests(args.disable, has_manifest);
-        let mut warnings = component_warnings(&disable);
+        warnings.extend(component_warnings(&disable));
         for name in disabled_manifests.iter().filter(|name| !has_manifest(name.as_str())) {
             warnings.push(format!("--disable {name} has no effect: no component or manifest has this name"));
         }
@@ -221,7 +228,7 @@ impl ServerConfig {
             election_timing,
             // A witness has no data to serve.
             etcd_listen: args.etcd_listen.filter(|_| !args.witness),
-            sans: args.tls_san,
+            sans,
             vip: validate_vip(args.vip, address)?,
             cluster_cidr: parse_cidrs(&POD_CIDR_FLAG, args.cluster_cidr)?,
             service_cidr: parse_cidrs(&SERVICE_CIDR_FLAG, args.service_cidr)?,
@@ -266,12 +273,14 @@ impl AgentConfig {
     }
 
     fn from_args(args: AgentArgs, needs_server: bool) -> Result<Self> {
-        let args = file::merge(&args, &file::read(&args.config)?.agent)?;
+        let (file, config_path) = (file::read(&args.config)?, args.config.clone());
+        let args = file::merge(&args, &file.agent)?;
+        let warnings = unused::agent_warnings(&args, &file, &config_path)?;
         let resource_managers = resource_managers::resolve(&args)?;
         let image_verification =
             (args.image_pull_credentials_verification_policy, args.preloaded_images_verification_allowlist);
         let server = server_url(args.server, needs_server)?;
-        let labels = parse_pairs("node-label", "key=value", &args.node_label)?;
+        let labels = parse_pairs("node-label", "key=value", &lists::split_at_commas(&args.node_label))?;
         let data_dir = args.data_dir.unwrap_or_else(|| defaults::DATA_DIR.into());
         let is_address_detected = args.node_ip.is_none();
         let (address, ipv6_address) = own_addresses(args.node_ip)?;
@@ -299,7 +308,7 @@ impl AgentConfig {
             is_address_detected,
             ipv6_address,
             labels,
-            taints: args.node_taint,
+            taints: lists::split_at_commas(&args.node_taint),
             cgroup_root: args.cgroup_root.unwrap_or_else(|| defaults::CGROUP_ROOT.into()),
             runtime_endpoint: args.runtime_endpoint,
             cluster_cidr: parse_cidrs(&POD_CIDR_FLAG, args.cluster_cidr)?,
@@ -312,7 +321,7 @@ impl AgentConfig {
             kubelet_port: args.kubelet_port.filter(|port| *port > 0),
             kube_proxy_healthz_port: args.kube_proxy_healthz_port.filter(|port| *port > 0),
             disabled_components: parse_components(&disable)?,
-            warnings: component_warnings(&disable),
+            warnings: [warnings, component_warnings(&disable)].concat(),
             telemetry: TelemetryConfig { debug: args.debug, otlp_endpoint: args.otlp_endpoint },
         })
     }
@@ -386,8 +395,8 @@ fn image_gc_thresholds(high: Option<u8>, low: Option<u8>) -> Result<(u8, u8)> {
 fn read_scheduler_settings(path: Option<PathBuf>) -> Result<kybern_scheduler::Settings> {
     let Some(path) = path else { return Ok(kybern_scheduler::Settings::default()) };
     let context = || format!("--kube-scheduler-config {}", path.display());
-    let text = std::fs::read_to_string(&path).with_context(context)?;
-    let config: kybern_json::Value = serde_saphyr::from_str(&text).with_context(context)?;
+    let text = crate::yaml::read_text(&path).with_context(context)?;
+    let config: kybern_json::Value = crate::yaml::parse_yaml(&text).with_context(context)?;
     kybern_scheduler::Settings::read(&config).with_context(context)
 }
 

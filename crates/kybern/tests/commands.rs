@@ -99,7 +99,7 @@ fn the_configuration_is_checked_and_shown_without_secrets() {
     };
     let (_, error) = run("validate", "token: xyzzy\ncluster-cdir: 10.0.0.0/8\n");
     assert!(error.contains("did you mean `cluster-cidr`?") && error.lines().count() == 1, "{error}");
-    let (output, error) = run("validate", "token: xyzzy\n");
+    let (output, error) = run("validate", "token: xyzzy0.0123456789abcdef\n");
     assert!(output.starts_with("the settings of `kybern server` are valid"), "{output}{error}");
     let (shown, error) = run("show", "token: xyzzy\npeer-port: 7\n");
     assert!(shown.contains("peer-port: 7") && shown.contains("token: (hidden)"), "{shown}{error}");

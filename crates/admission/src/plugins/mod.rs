@@ -14,7 +14,7 @@ pub(crate) mod image_policy;
 mod limit_ranger;
 mod namespace_lifecycle;
 mod node_declared_features;
-mod node_restriction;
+pub(crate) mod node_restriction;
 mod node_taints;
 mod pod_resize;
 pub(crate) mod pod_security;

@@ -8,7 +8,7 @@ use kybern_api::error::Status;
 use kybern_json::Value;
 
 mod claim;
-mod node;
+pub(crate) mod node;
 mod pod;
 mod token;
 

@@ -1,10 +1,12 @@
 //! `kybern config`: shows and checks the settings of this machine's systemd services.
 
 use super::service::{self, RoleArgs};
-use crate::cli::{ConfigCommand, RoleCommandArgs};
+use crate::cli::{AgentArgs, ConfigCommand, RoleCommandArgs, ServerArgs};
 use crate::config::settings::{RoleSettings, Setting, SettingChange, SettingSource, changed_settings};
-use crate::config::{AgentConfig, ServerConfig};
-use anyhow::{Result, bail};
+use crate::config::{AgentConfig, ServerConfig, missing_config_file};
+use crate::{keys, roles};
+use anyhow::{Context, Result, bail};
+use kybern_authn::join::JoinToken;
 use std::ffi::OsString;
 
 /// Runs a `kybern config` command.
@@ -51,12 +53,36 @@ fn command_lines(role: RoleCommandArgs) -> Result<Vec<Vec<OsString>>> {
 
 /// Validates a command's settings in the same way as at startup. Returns the message to print.
 fn validate(command_line: &[OsString]) -> Result<String> {
-    let (role, warnings) = match service::parse_role_args(command_line.iter().skip(1))? {
-        RoleArgs::Server(args) => ("server", ServerConfig::resolve(*args)?.warnings),
-        RoleArgs::Agent(args) => ("agent", AgentConfig::resolve_unjoined(*args)?.warnings),
+    let (role, path, warnings) = match service::parse_role_args(command_line.iter().skip(1))? {
+        RoleArgs::Server(args) => ("server", args.config.clone(), check_server_settings(*args)?.warnings),
+        RoleArgs::Agent(args) => ("agent", args.config.clone(), check_agent_settings(*args)?.warnings),
     };
+    if let Some(message) = missing_config_file(&path) {
+        bail!("{message}");
+    }
     let warnings: String = warnings.iter().map(|warning| format!("; {warning}")).collect();
     Ok(format!("the settings of `kybern {role}` are valid{warnings}"))
+}
+
+/// Resolves a server's settings, and checks those that it uses only later during its start.
+pub(super) fn check_server_settings(args: ServerArgs) -> Result<ServerConfig> {
+    let config = ServerConfig::resolve(args)?;
+    if config.join_url.is_none() {
+        for (flag, token) in [("--token", &config.token), ("--agent-token", &config.agent_token)] {
+            let parsed = token.as_ref().map(|token| JoinToken::parse_for_cluster(token, &[]));
+            parsed.transpose().with_context(|| format!("{flag} can't be used"))?;
+        }
+    } else if !keys::dir(&config.data_dir).exists() {
+        config.token.as_deref().map(str::parse::<JoinToken>).transpose().context("--token can't be used")?;
+    }
+    Ok(config)
+}
+
+/// Resolves an agent's settings, and checks those that it uses only later during its start.
+pub(super) fn check_agent_settings(args: AgentArgs) -> Result<AgentConfig> {
+    let config = AgentConfig::resolve_unjoined(args)?;
+    roles::agent::check_settings(&config)?;
+    Ok(config)
 }
 
 /// Formats a setting as a line in the configuration file. Returns `None` for a default value, unless `show_defaults` is
@@ -134,6 +160,44 @@ mod tests {
         );
         let all = lines("", &[], true);
         assert!(all.contains(&"#ingress-http-port: 80".to_owned()), "{all:?}");
+    }
+
+    #[test]
+    fn text_that_looks_like_another_type_is_shown_as_it_is_used() {
+        for name in ["0123", "no", "1e3", "1.10"] {
+            assert!(lines(&format!("node-name: {name}"), &[], false)[0].starts_with(&format!("node-name: {name} ")));
+        }
+    }
+
+    #[test]
+    fn settings_that_would_stop_a_service_are_invalid() {
+        let dir = tempfile::tempdir().unwrap();
+        let (path, registries) = (dir.path().join("config.yaml"), dir.path().join("registries.yaml"));
+        let validate_file = |role: &str| {
+            let flags =
+                ["kybern", role, "--node-ip", "192.0.2.1", "--node-name", "n", "--config", path.to_str().unwrap()];
+            validate(&flags.map(OsString::from)).unwrap_or_else(|error| format!("{error:#}"))
+        };
+        assert!(validate_file("server").ends_with("config.yaml: there is no such file"));
+        assert!(validate_file("server").starts_with("--config"));
+        std::fs::write(&registries, "mirrors: [").unwrap();
+        for (role, text, expected) in [
+            ("agent", "node-taint: ['b=c:noexecute']", "the effect must be"),
+            ("agent", "node-taint: ['b c:NoExecute']", "--node-taint b c"),
+            ("agent", "system-reserved: [memory=1GB]", "--system-reserved memory=1GB"),
+            ("agent", "eviction-hard: memory", "--eviction-hard"),
+            ("agent", &format!("private-registry: {}", registries.display()), "registries.yaml"),
+            ("agent", "node-label: ['a=b c']", "--node-label a=b c"),
+            ("agent", "node-label: [node-role.kubernetes.io/worker=true]", "set it with `kubectl label node`"),
+            ("agent", "token: secret", "--token can't be used"),
+            ("server", "token: secret", "--token can't be used"),
+        ] {
+            std::fs::write(&path, text).unwrap();
+            let message = validate_file(role);
+            assert!(message.contains(expected) && !message.contains("are valid"), "{text}: {message}");
+        }
+        std::fs::write(&path, "node-label: ['a=b,c=d']\nnode-taint: a:NoExecute,b:NoSchedule").unwrap();
+        assert_eq!(validate_file("agent"), "the settings of `kybern agent` are valid");
     }
 
     #[test]

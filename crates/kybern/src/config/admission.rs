@@ -1,5 +1,6 @@
 //! Admission plugins and their settings.
 
+use crate::yaml::{parse_yaml, read_text};
 use anyhow::{Context, Result, anyhow, bail};
 use kybern_admission::{
     Chain, ChainOptions, parse_event_limits, parse_image_policy_settings, parse_pod_security_settings,
@@ -44,7 +45,7 @@ pub(super) fn chain_options(
 }
 
 fn apply_config_file(options: &mut ChainOptions, path: &Path) -> Result<()> {
-    let config: AdmissionConfiguration = serde_saphyr::from_str(&std::fs::read_to_string(path)?)?;
+    let config: AdmissionConfiguration = parse_yaml(&read_text(path)?)?;
     if config.api_version != "apiserver.config.k8s.io/v1" || config.kind != "AdmissionConfiguration" {
         bail!("must be AdmissionConfiguration of apiserver.config.k8s.io/v1");
     }
@@ -54,8 +55,8 @@ fn apply_config_file(options: &mut ChainOptions, path: &Path) -> Result<()> {
             // Paths are relative to the configuration file.
             plugin_path => {
                 let plugin_path = path.parent().unwrap_or(Path::new(".")).join(plugin_path);
-                let text = std::fs::read_to_string(&plugin_path).with_context(|| plugin_path.display().to_string())?;
-                serde_saphyr::from_str(&text).with_context(|| plugin_path.display().to_string())?
+                let text = read_text(&plugin_path).with_context(|| plugin_path.display().to_string())?;
+                parse_yaml(&text).with_context(|| plugin_path.display().to_string())?
             }
         };
         match plugin.name.as_str() {

@@ -2,6 +2,7 @@
 
 use crate::cli::ServerArgs;
 use crate::defaults;
+use crate::yaml::read_text;
 use anyhow::{Context, Result, bail};
 use kybern_apiserver::audit::{LogSettings, Policy};
 use std::path::Path;
@@ -13,7 +14,7 @@ pub(super) fn resolve(args: &ServerArgs, data_dir: &Path) -> Result<Option<(Poli
         None => Policy::built_in()?,
         Some(path) => {
             let context = || format!("--audit-policy-file {}", path.display());
-            Policy::parse(&std::fs::read_to_string(path).with_context(context)?).with_context(context)?
+            Policy::parse(&read_text(path).with_context(context)?).with_context(context)?
         }
     };
     let at_least_one = |flag: &str, value: Option<u32>, default: u32| match value.unwrap_or(default) {

@@ -2,7 +2,7 @@
 //! configures a key management service.
 
 use crate::kms::DEFAULT_TIMEOUT;
-use crate::yaml::parse_yaml;
+use crate::yaml::{parse_yaml, read_text};
 use anyhow::{Context, Result, bail};
 use jiff::SignedDuration;
 use kybern_json::Value;
@@ -58,7 +58,7 @@ struct KmsConfiguration {
 /// Fails if the file is invalid or requests an unsupported provider.
 pub(super) fn read(path: &Path) -> Result<EncryptionProvider> {
     let context = || format!("--encryption-provider-config {}", path.display());
-    let text = std::fs::read_to_string(path).with_context(context)?;
+    let text = read_text(path).with_context(context)?;
     parse(&text).with_context(context)
 }
 

@@ -2,6 +2,7 @@
 
 use crate::cli::ServerArgs;
 use crate::defaults::{CLUSTER_DOMAIN, TOKEN_CACHE_TTL};
+use crate::yaml::{parse_yaml, read_text};
 use anyhow::{Context, Result, anyhow, bail};
 use kybern_authn::TokenConfig;
 use kybern_authn::oidc::AuthenticationConfiguration;
@@ -60,8 +61,8 @@ fn authorizers(args: &ServerArgs) -> Result<Vec<AuthorizerKind<WebhookSettings>>
         }
         (Some(path), None) => {
             let context = || format!("--authorization-config {}", path.display());
-            let text = std::fs::read_to_string(&path).with_context(context)?;
-            let config: AuthorizationConfiguration = serde_saphyr::from_str(&text).with_context(context)?;
+            let text = read_text(&path).with_context(context)?;
+            let config: AuthorizationConfiguration = parse_yaml(&text).with_context(context)?;
             chain = config.authorizers().map_err(|reason| anyhow!("{}: {reason}", context()))?;
         }
         (None, Some(path)) => {
@@ -80,8 +81,8 @@ fn authorizers(args: &ServerArgs) -> Result<Vec<AuthorizerKind<WebhookSettings>>
 
 fn read_issuers(path: &Path) -> Result<AuthenticationConfiguration> {
     let context = || format!("--authentication-config {}", path.display());
-    let text = std::fs::read_to_string(path).with_context(context)?;
-    let config: AuthenticationConfiguration = serde_saphyr::from_str(&text).with_context(context)?;
+    let text = read_text(path).with_context(context)?;
+    let config: AuthenticationConfiguration = parse_yaml(&text).with_context(context)?;
     let cluster_issuer = TokenConfig::for_domain(CLUSTER_DOMAIN).issuer;
     config.check(&cluster_issuer).map_err(|reason| anyhow!("{}: {reason}", context()))?;
     Ok(config)

@@ -1,17 +1,18 @@
 //! Reads the configuration file, which may be in UTF-8 or UTF-16. Each error message is a single line that states the
 //! cause and the remedy. Messages never quote values, because those may be secrets.
 
-use super::suggestion;
+use super::list_values::FileVisitor;
+use super::{k3s_keys, suggestion};
 use crate::cli::{AgentArgs, ServerArgs};
-use crate::yaml::parse_yaml;
 use anyhow::{Context, Result, anyhow, bail};
 use clap::{Arg, Args, Command};
 use kybern_json::Map;
-use serde::Serialize;
-use serde::de::{DeserializeOwned, IgnoredAny};
+use kybern_node_support::settings_file::{self, describe_syntax_error, without_empty_end};
+use serde::de::DeserializeOwned;
+use serde::{Deserializer, Serialize};
 use serde_saphyr::Error as YamlError;
-use std::collections::BTreeMap;
 use std::io::ErrorKind;
+use std::marker::PhantomData;
 use std::path::Path;
 use std::sync::LazyLock;
 
@@ -20,16 +21,23 @@ use std::sync::LazyLock;
 pub(super) struct ConfigFile {
     pub(super) server: ServerArgs,
     pub(super) agent: AgentArgs,
+    /// The keys that have a value.
+    keys: Vec<String>,
+}
+
+/// Returns the flags of both roles.
+fn flags() -> impl Iterator<Item = &'static Arg> {
+    static ROLE_COMMANDS: LazyLock<[Command; 2]> = LazyLock::new(|| {
+        [ServerArgs::augment_args(Command::new("server")), AgentArgs::augment_args(Command::new("agent"))]
+    });
+    ROLE_COMMANDS.iter().flat_map(Command::get_arguments)
 }
 
 /// Returns the valid keys of the configuration file.
 pub fn file_keys() -> &'static [&'static str] {
-    static ROLE_COMMANDS: LazyLock<[Command; 2]> = LazyLock::new(|| {
-        [ServerArgs::augment_args(Command::new("server")), AgentArgs::augment_args(Command::new("agent"))]
-    });
     static KEYS: LazyLock<Vec<&'static str>> = LazyLock::new(|| {
         let mut keys: Vec<&'static str> = Vec::new();
-        for key in ROLE_COMMANDS.iter().flat_map(Command::get_arguments).filter_map(Arg::get_long) {
+        for key in flags().filter_map(Arg::get_long) {
             if key != "config" && !keys.contains(&key) {
                 keys.push(key);
             }
@@ -66,14 +74,18 @@ pub(super) fn read(path: &Path) -> Result<ConfigFile> {
     parse(&read_text(path)?).with_context(|| path.display().to_string())
 }
 
-/// Returns the keys in the file, with their values.
+/// Returns the keys in the file, with their values as a server or an agent reads them.
 ///
 /// # Errors
 /// Fails like [`read`].
 pub(super) fn read_values(path: &Path) -> Result<Map> {
-    let text = read_text(path)?;
-    let values = parse(&text).and_then(|_| parse_or_default::<Option<Map>>(&text));
-    Ok(values.with_context(|| path.display().to_string())?.unwrap_or_default())
+    let file = read(path)?;
+    let roles = [kybern_json::to_value(&file.server)?, kybern_json::to_value(&file.agent)?];
+    let with_value = |key: String| {
+        let value = roles.iter().find_map(|role| role.get(key.as_str()))?.clone();
+        Some((key, value))
+    };
+    Ok(file.keys.into_iter().filter_map(with_value).collect())
 }
 
 /// Parses the text of the file.
@@ -81,13 +93,22 @@ pub(super) fn read_values(path: &Path) -> Result<Map> {
 /// # Errors
 /// Fails if the text is invalid. Only the first error is reported.
 pub(super) fn parse(text: &str) -> Result<ConfigFile> {
-    let file = ConfigFile { server: parse_or_default(text)?, agent: parse_or_default(text)? };
-    let keys: Option<BTreeMap<String, IgnoredAny>> = parse_or_default(text)?;
-    let unknown_keys = keys.unwrap_or_default().into_keys().filter(|key| !file_keys().contains(&key.as_str()));
-    if let Some((line, key)) = unknown_keys.map(|key| (line_of_key(text, &key), key)).min() {
-        bail!("{}{}", line_prefix(line), describe_unknown_key(&key, file_keys()));
+    let text = without_empty_end(text);
+    let describe = |error: YamlError| anyhow!(describe_error(&error, text));
+    let mut options = settings_file::options();
+    // A text setting such as a token may look like a number that is out of range.
+    options.non_finite_float_policy = serde_saphyr::NonFiniteFloatPolicy::AsString;
+    let untyped: Option<Map> = serde_saphyr::from_str_with_options(text, options).map_err(describe)?;
+    let untyped = untyped.unwrap_or_default();
+    let unknown_keys = untyped.keys().filter(|key| !file_keys().contains(&key.as_str()));
+    if let Some((line, key)) = unknown_keys.map(|key| (line_of_key(text, key), key)).min() {
+        bail!("{}{}", line_prefix(line), describe_unknown_key(key, file_keys()));
     }
-    Ok(file)
+    Ok(ConfigFile {
+        server: parse_role(text, &untyped).map_err(describe)?,
+        agent: parse_role(text, &untyped).map_err(describe)?,
+        keys: untyped.iter().filter(|(_, value)| !value.is_null()).map(|(key, _)| key.clone()).collect(),
+    })
 }
 
 /// Returns the number of the line that begins with `key`.
@@ -96,45 +117,21 @@ fn line_of_key(text: &str, key: &str) -> Option<usize> {
     text.lines().position(has_key).map(|index| index + 1)
 }
 
-fn parse_or_default<T: DeserializeOwned + Default>(text: &str) -> Result<T> {
-    if text.trim().is_empty() {
+/// Reads the settings of one role. Unlike `untyped`, this keeps text such as `0644` or `no` as it is written.
+fn parse_role<T: DeserializeOwned + Default>(text: &str, untyped: &Map) -> Result<T, YamlError> {
+    if untyped.is_empty() {
         return Ok(T::default());
     }
-    parse_yaml(text).map_err(|error| anyhow!(describe_error(&error, text)))
+    let find_flag = |key: &str| flags().find(|flag| flag.get_long() == Some(key));
+    serde_saphyr::with_deserializer_from_str_with_options(text, settings_file::options(), |parser| {
+        parser.deserialize_map(FileVisitor { untyped, find_flag, output: PhantomData })
+    })
 }
 
 fn read_text(path: &Path) -> Result<String> {
-    match std::fs::read(path) {
-        Ok(bytes) => decode_text(&bytes).with_context(|| path.display().to_string()),
+    match settings_file::read_text(path) {
         Err(e) if e.kind() == ErrorKind::NotFound => Ok(String::new()),
-        Err(e) => Err(e).with_context(|| format!("cannot read {}", path.display())),
-    }
-}
-
-/// Decodes UTF-8 or UTF-16, with or without a byte order mark.
-///
-/// # Errors
-/// Fails for any other encoding.
-pub fn decode_text(bytes: &[u8]) -> Result<String> {
-    let utf16 = |bytes: &[u8], to_code_unit: fn([u8; 2]) -> u16| {
-        let (pairs, odd_byte) = bytes.as_chunks::<2>();
-        let units: Vec<u16> = pairs.iter().map(|pair| to_code_unit(*pair)).collect();
-        let text = String::from_utf16(&units).ok().filter(|_| odd_byte.is_empty());
-        text.context("the file is damaged: it begins as UTF-16, but is not valid; save it as UTF-8")
-    };
-    match bytes {
-        [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => bail!("the file is in UTF-32; save it as UTF-8"),
-        [0xff, 0xfe, text @ ..] => utf16(text, u16::from_le_bytes),
-        [0xfe, 0xff, text @ ..] => utf16(text, u16::from_be_bytes),
-        [first, 0, ..] if *first != 0 => utf16(bytes, u16::from_le_bytes),
-        [0, second, ..] if *second != 0 => utf16(bytes, u16::from_be_bytes),
-        _ => {
-            let text = bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes);
-            std::str::from_utf8(text).map(str::to_owned).map_err(|error| {
-                let line = text[..error.valid_up_to()].iter().filter(|byte| **byte == b'\n').count() + 1;
-                anyhow!("line {line} has a character in another encoding; save the file as UTF-8")
-            })
-        }
+        text => text.with_context(|| format!("cannot read {}", path.display())),
     }
 }
 
@@ -143,6 +140,9 @@ fn describe_error(error: &YamlError, text: &str) -> String {
     let line = error.location().and_then(|at| usize::try_from(at.line()).ok()).filter(|line| *line > 0);
     if let Some(line) = find_line(text, is_indented_with_tab) {
         return format!("line {line} is indented with a tab; use spaces");
+    }
+    if let Some(description) = describe_syntax_error(error, text) {
+        return description;
     }
     if let Some(line) = find_line(text, lacks_key) {
         return format!("line {line} must have the form `key: value`, with a space after the colon");
@@ -156,6 +156,9 @@ fn line_prefix(line: Option<usize>) -> String {
 }
 
 fn describe_unknown_key(key: &str, valid_keys: &[&str]) -> String {
+    if let Some(advice) = k3s_keys::advice(key) {
+        return format!("k3s' key `{key}` is not supported: {advice}");
+    }
     let printable_key: String = key.chars().filter(|c| !c.is_control()).take(60).collect();
     match suggestion::closest(key, valid_keys.iter().copied()) {
         Some(similar) => format!("unknown key `{printable_key}`; did you mean `{similar}`?"),
@@ -212,34 +215,13 @@ fn key_at(text: &str, line: usize) -> Option<&str> {
 mod tests {
     use super::*;
 
-    fn utf16(text: &str, to_bytes: fn(u16) -> [u8; 2]) -> Vec<u8> {
-        text.encode_utf16().flat_map(to_bytes).collect()
-    }
-
     #[test]
-    fn utf8_and_utf16_are_decoded() {
-        let text = "vip: 10.0.0.9\r\n# für alle\r\ntls-san: [a]\r\n";
-        let with_mark = |mark: &[u8], bytes: Vec<u8>| [mark, &bytes].concat();
-        for bytes in [
-            text.as_bytes().to_vec(),
-            with_mark(b"\xef\xbb\xbf", text.as_bytes().to_vec()),
-            with_mark(b"\xff\xfe", utf16(text, u16::to_le_bytes)),
-            with_mark(b"\xfe\xff", utf16(text, u16::to_be_bytes)),
-            utf16(text, u16::to_le_bytes),
-            utf16(text, u16::to_be_bytes),
-        ] {
-            let file = parse(&decode_text(&bytes).unwrap()).unwrap().server;
-            assert_eq!((file.vip, file.tls_san.len()), (Some([10, 0, 0, 9].into()), 1));
-        }
-        for (bytes, expected) in [
-            (&b"vip: 10.0.0.9\n# f\xfcr alle\n"[..], "line 2 has a character in another encoding"),
-            (b"\xff\xfe\0\0a\0\0\0", "UTF-32"),
-            (b"\xff\xfea", "damaged"),
-        ] {
-            let error = decode_text(bytes).unwrap_err().to_string();
-            assert!(error.contains(expected) && error.contains("as UTF-8"), "{error}");
-        }
-        assert_eq!(decode_text(b"").unwrap(), "");
+    fn lists_may_be_written_as_in_k3s() {
+        let file = parse("tls-san: 0123\ndisable: traefik, servicelb\nnode-label:\nupstream-dns:\n- a\n---\n").unwrap();
+        assert_eq!(file.server.tls_san, ["0123"]);
+        assert_eq!(file.server.disable, ["traefik", "servicelb"]);
+        assert_eq!((file.agent.node_label.len(), file.agent.upstream_dns.len()), (0, 1));
+        assert_eq!(parse("token: 12e4567").unwrap().server.token.as_deref(), Some("12e4567"));
     }
 
     #[test]
@@ -249,6 +231,15 @@ mod tests {
             ("flannel-backend: vxlan\n", "`kybern config show --all` lists the keys"),
             ("tls-san:\n\t- a\n", "line 2 is indented with a tab; use spaces"),
             ("debug: true\nserver:https://a:6443\n", "line 2 must have the form `key: value`"),
+            (
+                "kubelet-arg: [max-pods=200]\n",
+                "line 1: k3s' key `kubelet-arg` is not supported: Kybern runs no kubelet",
+            ),
+            ("snapshot-schedule: */5 * * * *\n", "line 1: a value that begins with * must be in quotes"),
+            ("token: !xyzzy\ndebug: true\n", "line 1: a value that begins with ! must be in quotes"),
+            ("debug: true\n---\ntoken: xyzzy\n", "more than one YAML document"),
+            ("tls-san: {a: xyzzy}\n", "tls-san: must be a list"),
+            ("debug: true\ndebug: true\n", "line 2: debug: duplicate key"),
             ("token:xyzzy\n", "line 1 must have the form `key: value`"),
             ("https-listen-port: xyzzy\n", "https-listen-port: must be a number from 0 to 65535"),
         ] {
@@ -283,6 +274,9 @@ mod tests {
         assert!(read_values(&path).unwrap().is_empty());
         std::fs::write(&path, "vip: 10.0.0.9\npeer-port: 1\n").unwrap();
         assert_eq!(read_values(&path).unwrap()["peer-port"], 1);
+        let utf16 = "\u{feff}write-kubeconfig-mode: 0644\r\n".encode_utf16().flat_map(u16::to_le_bytes);
+        std::fs::write(&path, utf16.collect::<Vec<u8>>()).unwrap();
+        assert_eq!(read_values(&path).unwrap()["write-kubeconfig-mode"], "0644");
         std::fs::write(&path, "vpi: 10.0.0.9\n").unwrap();
         assert!(format!("{:#}", read_values(&path).unwrap_err()).contains("did you mean `vip`?"));
     }

@@ -1,7 +1,7 @@
 //! Decrypts values that kube-apiserver has encrypted with the keys of an `EncryptionConfiguration`.
 
 use super::secretbox;
-use crate::yaml::parse_yaml;
+use crate::yaml::{parse_yaml, read_text};
 use anyhow::{Context, Result, bail};
 use aws_lc_rs::aead::{AES_128_GCM, AES_192_GCM, AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use aws_lc_rs::cipher::{AES_128, AES_192, AES_256, DecryptionContext, PaddedBlockDecryptingKey, UnboundCipherKey};
@@ -84,7 +84,7 @@ impl Decryptor {
     /// Fails if the file is invalid.
     pub fn read(path: &Path) -> Result<Self> {
         let error_context = || format!("--encryption-provider-config {}", path.display());
-        let text = std::fs::read_to_string(path).with_context(error_context)?;
+        let text = read_text(path).with_context(error_context)?;
         Self::parse(&text).with_context(error_context)
     }
 

@@ -3,6 +3,7 @@
 use super::reload::Reloader;
 use crate::cli::AgentArgs;
 use crate::config::data_dir::RUN_DIR_ENTRIES;
+use crate::config::lists::{check_key_and_value, check_node_label};
 use crate::config::{AgentConfig, Component};
 use crate::telemetry::LogLevel;
 use crate::upgrade::HostUpgrader;
@@ -16,6 +17,7 @@ use kybern_authn::tls;
 use kybern_node_agent::agent::{Agent, ClusterNetwork, JoinConfig};
 use kybern_node_agent::config::{Config, Taint};
 use kybern_node_agent::images::pull_records::VerificationPolicy;
+use kybern_node_agent::images::registries::Registries;
 use kybern_node_agent::node::pressure::Thresholds;
 use kybern_node_network::cni::Backend;
 use rustls::CertificateError;
@@ -42,6 +44,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// Returns an error that states the cause and how to fix it.
 pub fn run(args: AgentArgs) -> Result<()> {
     let settings = AgentConfig::resolve(args.clone())?;
+    check_settings(&settings)?;
     if !nix::unistd::geteuid().is_root() {
         bail!("an agent needs root for containers and networks; run it with sudo");
     }
@@ -62,6 +65,19 @@ pub fn run(args: AgentArgs) -> Result<()> {
     });
     runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
     result
+}
+
+/// Checks the settings that an agent does not use until it has reached a server.
+///
+/// # Errors
+/// Fails if one of them would stop the agent, or keep its node from registering.
+pub fn check_settings(settings: &AgentConfig) -> Result<()> {
+    settings.token.as_deref().map(str::parse::<JoinToken>).transpose().context("--token can't be used")?;
+    let config = node_agent_config(settings)?;
+    settings.labels.iter().try_for_each(|(key, value)| check_node_label(key, value))?;
+    config.taints.iter().try_for_each(|taint| check_key_and_value("node-taint", &taint.key, &taint.value))?;
+    Registries::load(&config.registries_file)?;
+    Ok(())
 }
 
 /// Records which entries in the run directory belong to Kybern. Creates the directory first, because writing the record

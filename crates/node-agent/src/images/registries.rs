@@ -3,6 +3,7 @@
 use super::endpoint::RegistryEndpoint;
 use super::rewrite::RewriteRules;
 use crate::error::{Error, Result};
+use kybern_node_support::settings_file;
 use kybern_wire::cri as pb;
 use serde::Deserialize;
 use std::collections::{BTreeMap, BTreeSet};
@@ -55,9 +56,22 @@ struct RegistryConfig {
 #[serde(default, deny_unknown_fields)]
 struct Auth {
     username: Option<String>,
-    password: Option<String>,
+    /// `Some(None)` if the key has no value.
+    #[serde(deserialize_with = "present")]
+    password: Option<Option<String>>,
     auth: Option<String>,
     identity_token: Option<String>,
+}
+
+impl Auth {
+    /// Returns true if the user's password is there without a value. YAML reads `#abc` and `&abc` that way.
+    fn has_lost_password(&self) -> bool {
+        self.username.is_some() && self.password == Some(None) && self.auth.is_none() && self.identity_token.is_none()
+    }
+}
+
+fn present<'de, D: serde::Deserializer<'de>>(value: D) -> std::result::Result<Option<Option<String>>, D::Error> {
+    Option::deserialize(value).map(Some)
 }
 
 /// The TLS settings for a registry.
@@ -81,7 +95,7 @@ impl Registries {
     /// # Errors
     /// When the file cannot be read or parsed.
     pub fn load(path: &Path) -> Result<Self> {
-        let text = match std::fs::read_to_string(path) {
+        let text = match settings_file::read_text(path) {
             Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(Self::default()),
             other => other.map_err(Error::file("read", path))?,
         };
@@ -89,17 +103,18 @@ impl Registries {
     }
 
     pub(super) fn parse(text: &str) -> std::result::Result<Self, String> {
-        if text.trim().is_empty() {
-            return Ok(Self::default());
-        }
-        // Errors must not quote the file, because its lines may contain passwords.
-        let options = serde_saphyr::options! { with_snippet: false };
-        let file: RegistriesFile = serde_saphyr::from_str_with_options(text, options).map_err(|e| e.to_string())?;
+        let file: Option<RegistriesFile> = settings_file::parse(text).map_err(|e| e.to_string())?;
+        let file = file.unwrap_or_default();
         let mut registries = Self::default();
         // Several keys may refer to the same registry. The first one takes effect.
         for (key, entry) in file.configs.unwrap_or_default() {
             let (config, entry) =
                 (registries.configs.entry(registry_name(&key)).or_default(), entry.unwrap_or_default());
+            if entry.auth.as_ref().is_some_and(Auth::has_lost_password) {
+                return Err(format!(
+                    "configs.{key:?}.auth.password is empty; put a password that begins with # or & in quotes"
+                ));
+            }
             config.auth = config.auth.take().or(entry.auth);
             config.tls = config.tls.take().or(entry.tls);
         }
@@ -182,7 +197,7 @@ impl Registries {
             let Auth { username, password, auth, identity_token } = self.registry_config(endpoint)?.auth.clone()?;
             Some(pb::AuthConfig {
                 username: username.unwrap_or_default(),
-                password: password.unwrap_or_default(),
+                password: password.flatten().unwrap_or_default(),
                 auth: auth.unwrap_or_default(),
                 identity_token: identity_token.unwrap_or_default(),
                 server_address: endpoint.origin(),
@@ -255,5 +270,24 @@ mod tests {
             assert!(Registries::parse(invalid).unwrap_err().contains(field), "{invalid}");
         }
         assert!(Registries::load(Path::new("/nonexistent/registries.yaml")).is_ok());
+    }
+
+    #[test]
+    fn a_password_is_never_lost_in_silence() {
+        let settings = |password: &str| {
+            format!("configs:\n  a.example:\n    auth:\n      username: u\n      password: {password}\n")
+        };
+        for password in ["!xyzzy", "#xyzzy", "&xyzzy", "*xyzzy", "@xyzzy"] {
+            let error = Registries::parse(&settings(password)).unwrap_err();
+            assert!(error.contains("in quotes") && !error.contains("xyzzy"), "{password}: {error}");
+        }
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("registries.yaml");
+        let utf16 = format!("\u{feff}{}---\n", settings("'!xyzzy'"))
+            .encode_utf16()
+            .flat_map(u16::to_le_bytes)
+            .collect::<Vec<u8>>();
+        std::fs::write(&path, utf16).unwrap();
+        assert_eq!(Registries::load(&path).unwrap().credentials("a.example/web")[0].password, "!xyzzy");
     }
 }

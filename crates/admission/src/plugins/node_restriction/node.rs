@@ -83,7 +83,7 @@ pub(super) fn changed_labels<'a>(new: &'a Value, old: &'a Value) -> BTreeSet<&'a
 
 /// Returns true if a node may set the label: any label outside Kubernetes' domains, and only the allowed labels inside
 /// them.
-fn may_set_label(label: &str) -> bool {
+pub fn may_set_label(label: &str) -> bool {
     if label.starts_with(RESERVED_PREFIX) || label.contains(&format!(".{RESERVED_PREFIX}")) {
         return false;
     }

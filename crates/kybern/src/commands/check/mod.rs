@@ -5,9 +5,10 @@ mod clock;
 mod disk;
 mod ports;
 
+use super::config::{check_agent_settings, check_server_settings};
 use super::service::{self, RoleArgs};
 use crate::cli::{AgentArgs, CheckArgs, ServerArgs};
-use crate::config::{AgentConfig, Component, ServerConfig};
+use crate::config::{AgentConfig, Component};
 use crate::keys;
 use crate::runtime::AsyncRuntime;
 use anyhow::{Result, bail};
@@ -104,8 +105,12 @@ fn check_swap(swaps: &str) -> Finding {
     Finding::new("swap", Outcome::Warning, text)
 }
 
+fn warning_findings(warnings: &[String]) -> impl Iterator<Item = Finding> {
+    warnings.iter().map(|warning| Finding::new("settings", Outcome::Warning, warning))
+}
+
 async fn check_server(args: ServerArgs) -> Vec<Finding> {
-    let config = match ServerConfig::resolve(args) {
+    let config = match check_server_settings(args) {
         Ok(config) => config,
         Err(e) => return vec![Finding::new("settings", Outcome::Failed, crate::format_error(&e))],
     };
@@ -118,6 +123,7 @@ async fn check_server(args: ServerArgs) -> Vec<Finding> {
     let api_port = (!config.is_witness).then_some(config.api_port);
     let description = format!("server {} at {}", config.name, config.address);
     let mut findings = vec![Finding::new("settings", Outcome::Passed, description)];
+    findings.extend(warning_findings(&config.warnings));
     findings.extend(api_port.map(|number| ports::check(&port(number, "the API", "--https-listen-port"))));
     let metrics_port = config.kube_state_metrics_port;
     findings.extend(metrics_port.map(|number| ports::check(&port(number, "metrics", "--kube-state-metrics-port"))));
@@ -144,7 +150,7 @@ async fn check_server(args: ServerArgs) -> Vec<Finding> {
 }
 
 async fn check_agent(args: AgentArgs) -> Vec<Finding> {
-    let config = match AgentConfig::resolve_unjoined(args) {
+    let config = match check_agent_settings(args) {
         Ok(config) => config,
         Err(e) => return vec![Finding::new("settings", Outcome::Failed, crate::format_error(&e))],
     };
@@ -164,6 +170,7 @@ async fn check_agent(args: AgentArgs) -> Vec<Finding> {
         check_runtime(config.runtime_endpoint.as_deref()),
         disk::check_node_space(&config.data_dir, &config.eviction_hard),
     ];
+    findings.extend(warning_findings(&config.warnings));
     findings.extend(node_ports(&config).iter().map(ports::check));
     let machine = PlannedMachine {
         address: config.address.into(),
@@ -250,7 +257,10 @@ fn node_ports(config: &AgentConfig) -> Vec<Port> {
     // If the overlay device exists, a Kybern agent created it (the device outlives the agent), so the overlay port is
     // in use by Kybern itself and needs no check.
     if !Path::new("/sys/class/net").join(cni::OVERLAY).exists() {
-        let remedy = "remove the other pod network, such as Flannel's".into();
+        let remedy =
+            "stop the other pod network: for k3s, run k3s-killall.sh, but not k3s-uninstall.sh, which deletes \
+                      its volumes; for Flannel, run `ip link delete flannel.1`"
+                .into();
         let address = wildcard(cni::OVERLAY_PORT);
         ports.push(Port { protocol: Protocol::Udp, address, purpose: "the pod network", remedy });
     }
