@@ -6,6 +6,9 @@ use crate::roles::members::{DATA_DIFFERS, INCOMPLETE_LOG};
 /// Clock skew in milliseconds above which the validity checks for certificates, tokens and Leases can go wrong.
 pub(super) const MAX_CLOCK_OFFSET_MS: i64 = 2_000;
 
+/// The start of the problem of a server that responds, but fails its readiness checks.
+pub(super) const NOT_READY: &str = "is not ready";
+
 pub(super) fn find_problems(state: &ClusterState) -> Vec<Problem> {
     let mut problems = Vec::new();
     if !state.has_quorum {
@@ -21,7 +24,7 @@ pub(super) fn find_problems(state: &ClusterState) -> Vec<Problem> {
         ));
     }
     problems.extend(find_data_mismatch(&state.servers));
-    problems.extend(state.servers.iter().flat_map(|server| check_server(server, &state.servers)));
+    problems.extend(state.servers.iter().flat_map(|server| check_server(server, state)));
     problems
 }
 
@@ -39,7 +42,7 @@ fn find_data_mismatch(servers: &[ServerState]) -> Option<Problem> {
     (!names.is_empty()).then(problem)
 }
 
-fn check_server(server: &ServerState, servers: &[ServerState]) -> Vec<Problem> {
+fn check_server(server: &ServerState, state: &ClusterState) -> Vec<Problem> {
     let ServerState { entry, problem, upgrade_failure, clock_offset_ms } = server;
     let subject = format!("server {}", entry.name);
     let mut problems = Vec::new();
@@ -50,6 +53,11 @@ fn check_server(server: &ServerState, servers: &[ServerState]) -> Vec<Problem> {
             "has damaged data and serves no requests",
             "remove it with `kybern server remove`, then let it join again",
         ),
+        _ if problem.starts_with(NOT_READY) && !state.has_quorum => add(
+            "is running, but has no contact with a majority of the servers",
+            "start the others, and check that the servers can reach each other's peer port",
+        ),
+        _ if problem.starts_with(NOT_READY) => add(problem, "see `journalctl -u kybern-server` there"),
         _ if !problem.is_empty() => {
             add(problem, "start the kybern-server service there, and see `journalctl -u kybern-server`");
         }
@@ -72,7 +80,7 @@ fn check_server(server: &ServerState, servers: &[ServerState]) -> Vec<Problem> {
     }
     // Compare the servers' clocks only with each other, because the clock of the machine that runs this command may be
     // wrong.
-    let others = servers.iter().filter(|other| !other.entry.api_address.is_empty() && other.problem.is_empty());
+    let others = state.servers.iter().filter(|other| !other.entry.api_address.is_empty() && other.problem.is_empty());
     let ahead_ms = others.map(|other| clock_offset_ms - other.clock_offset_ms).max().unwrap_or_default();
     if problem.is_empty() && !entry.api_address.is_empty() && ahead_ms > MAX_CLOCK_OFFSET_MS {
         add(
@@ -141,5 +149,12 @@ mod tests {
         let problems = find_problems(&ClusterState { servers, ..ClusterState::default() });
         let expected = "the cluster is not available: 2 of its 3 servers are not working; start at least 2 of them";
         assert!(problems[0].to_string().starts_with(expected), "{}", problems[0]);
+    }
+
+    #[test]
+    fn the_running_server_of_a_cluster_without_a_quorum_need_not_be_started() {
+        let waiting = ServerState { problem: format!("{NOT_READY}: the checks etcd fail"), ..server("a", "votes") };
+        let problems = find_problems(&ClusterState { servers: vec![waiting], ..ClusterState::default() });
+        assert!(problems[1].to_string().starts_with("server a is running, but has no contact"), "{}", problems[1]);
     }
 }

@@ -211,7 +211,8 @@ async fn query_server(connection: &HttpConfig, api_address: &str) -> Result<(Hos
 fn describe_failed_checks(response: &str) -> Option<String> {
     let failed_checks = response.split("[-]").skip(1).filter_map(|check| check.split_whitespace().next());
     let failed_checks: Vec<&str> = failed_checks.collect();
-    (!failed_checks.is_empty()).then(|| format!("is not ready: the checks {} fail", failed_checks.join(", ")))
+    (!failed_checks.is_empty())
+        .then(|| format!("{}: the checks {} fail", super::servers::NOT_READY, failed_checks.join(", ")))
 }
 
 #[cfg(test)]
