@@ -8,6 +8,7 @@ use crate::migration::export::export;
 use crate::migration::files::{TemporaryPath, create_private};
 use crate::migration::import::{ImportOptions, import};
 use crate::migration::source::{self, Credentials};
+use crate::migration::volumes::uninstall_warning;
 use crate::roles::snapshots::SNAPSHOT_API_PATH;
 use crate::snapshot::format::SnapshotFile;
 use crate::snapshot::restore::open_verified;
@@ -39,7 +40,7 @@ pub fn run_import(args: ImportArgs) -> Result<()> {
     let mut snapshot = source::open(&args.from_etcd, &credentials, scratch_dir)?;
     let data_dir = (!args.dry_run).then_some(args.data_dir.as_path());
     let outcome = import(&mut snapshot, &options, data_dir, SystemClock::default().now())?;
-    print!("{}", outcome.report.to_string().replace(|c: char| c.is_control() && c != '\n', ""));
+    print!("{}", outcome.report);
     let object_count = outcome.report.migrated_count();
     if args.dry_run {
         println!("\n{object_count} objects would be imported; nothing was changed");
@@ -49,6 +50,9 @@ pub fn run_import(args: ImportArgs) -> Result<()> {
     if !outcome.service_cidrs.is_empty() {
         let ranges = outcome.service_cidrs.join(",");
         println!("start this server and all agents with --service-cidr {ranges}, the range of the imported Services");
+    }
+    if !outcome.endangered_volumes.is_empty() {
+        println!("\n{}", uninstall_warning(&outcome.endangered_volumes));
     }
     Ok(())
 }
@@ -75,7 +79,7 @@ pub fn run_export(args: &ExportArgs) -> Result<()> {
             export(&open, &args.file, args.include_secrets)?
         }
     };
-    print!("{}", report.to_string().replace(|c: char| c.is_control() && c != '\n', ""));
+    print!("{report}");
     println!("\nexported {} objects to {}", report.migrated_count(), args.file.display());
     Ok(())
 }

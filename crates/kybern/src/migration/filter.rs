@@ -69,6 +69,10 @@ const SKIPPED_SUFFIXES: &[(&str, &str, &str)] = &[
 /// The controllers that recreate their EndpointSlices in the new cluster.
 const SLICE_CONTROLLERS: [&str; 2] = ["endpointslice-controller.k8s.io", "endpointslicemirroring-controller.k8s.io"];
 
+/// Finalizers that only k3s' controllers remove. They would keep an imported object from ever being deleted.
+const ORPHANED_FINALIZERS: [&str; 2] =
+    ["service.kubernetes.io/load-balancer-cleanup", "wrangler.cattle.io/on-helm-chart-remove"];
+
 /// Decides which objects a migration includes, and adapts them to the new cluster.
 pub(super) struct ObjectFilter {
     direction: Direction,
@@ -110,6 +114,9 @@ impl ObjectFilter {
         {
             return Err(*reason);
         }
+        if self.direction == Direction::Import {
+            remove_orphaned_finalizers(object)?;
+        }
         if group.is_empty() {
             return self.prepare_core(plural, &key, object);
         }
@@ -134,6 +141,11 @@ impl ObjectFilter {
             "pods" => prepare_pod(object),
             "endpoints" if !self.selectorless_services.contains(key) => Err(RECREATED_REASON),
             "secrets" => self.prepare_secret(object),
+            // Nodes get new UIDs, so the garbage collector would delete a volume that its Node owns.
+            "persistentvolumes" => {
+                retain_in_metadata(object, "ownerReferences", |owner| owner["kind"] != "Node");
+                Ok(())
+            }
             // Clear the status, so that the new cluster recalculates the usage.
             "resourcequotas" => {
                 object["status"] = json!({});
@@ -168,6 +180,27 @@ pub(super) fn resource_skip_reason(group: &str, plural: &str) -> Option<&'static
 pub(super) fn namespaced_name(object: &Value) -> String {
     let (namespace, name) = (text(object, "metadata.namespace"), text(object, "metadata.name"));
     if namespace.is_empty() { name.to_owned() } else { format!("{namespace}/{name}") }
+}
+
+/// Removes the [`ORPHANED_FINALIZERS`], or returns the reason why the object is skipped.
+fn remove_orphaned_finalizers(object: &mut Value) -> Result<(), &'static str> {
+    let had_finalizers = !list(object, "metadata.finalizers").is_empty();
+    retain_in_metadata(object, "finalizers", |finalizer| ORPHANED_FINALIZERS.iter().all(|name| *finalizer != *name));
+    let is_deleted = !text(object, "metadata.deletionTimestamp").is_empty();
+    if is_deleted && had_finalizers && list(object, "metadata.finalizers").is_empty() {
+        return Err("it was being deleted");
+    }
+    Ok(())
+}
+
+/// Keeps some of the items in a list in the object's metadata. Removes a list that becomes empty.
+fn retain_in_metadata(object: &mut Value, field: &str, is_kept: impl Fn(&Value) -> bool) {
+    let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) else { return };
+    let Some(items) = metadata.get_mut(field).and_then(Value::as_array_mut) else { return };
+    items.retain(is_kept);
+    if items.is_empty() {
+        metadata.remove(field);
+    }
 }
 
 /// Resets a pod so that it is scheduled again in the new cluster, or returns the reason why the pod is skipped.
@@ -291,5 +324,21 @@ mod tests {
         assert!(prepare(Direction::Import, ("", "secrets"), &secret("bootstrap.kubernetes.io/token")).is_err());
         let other = secret("Opaque");
         assert_eq!(prepare(Direction::Export, ("", "secrets"), &other), Ok(other));
+    }
+
+    #[test]
+    fn nothing_is_imported_that_would_block_a_deletion_or_cause_one() {
+        let metadata = |resource, metadata: Value| {
+            prepare(Direction::Import, resource, &json!({"metadata": metadata}))
+                .map(|object| object["metadata"].clone())
+        };
+        let [balancer, chart] = ORPHANED_FINALIZERS;
+        let other = "example.org/keep";
+        let service = metadata(("", "services"), json!({"finalizers": [balancer, other]}));
+        assert_eq!(service, Ok(json!({"finalizers": [other]})));
+        let charts = ("helm.cattle.io", "helmcharts");
+        assert_eq!(metadata(charts, json!({"finalizers": [chart]})), Ok(json!({})));
+        assert!(metadata(charts, json!({"finalizers": [chart], "deletionTimestamp": "2026-01-01T00:00:00Z"})).is_err());
+        assert_eq!(metadata(("", "persistentvolumes"), json!({"ownerReferences": [{"kind": "Node"}]})), Ok(json!({})));
     }
 }

@@ -7,6 +7,7 @@ use super::crd;
 use super::encryption::Decryptor;
 use super::filter::{Direction, ObjectFilter, namespaced_name, resource_skip_reason};
 use super::report::{Report, resource_name};
+use super::volumes::describe_if_endangered;
 use crate::snapshot::restore::{create_server_data, new_cluster_id, revision_bump};
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
@@ -61,6 +62,8 @@ pub struct ImportOutcome {
     pub report: Report,
     /// The ranges of Service addresses, if they are known.
     pub service_cidrs: Vec<String>,
+    /// The volumes whose data the old cluster's uninstaller would delete.
+    pub endangered_volumes: Vec<String>,
 }
 
 /// Imports a snapshot's objects into a data directory that holds no cluster yet. Changes nothing if it fails. If
@@ -125,6 +128,7 @@ struct Importer<'a> {
     custom_resources: HashMap<String, StorageFormat>,
     report: Report,
     service_cidrs: Vec<String>,
+    endangered_volumes: Vec<String>,
     now: Timestamp,
 }
 
@@ -137,16 +141,21 @@ impl<'a> Importer<'a> {
             custom_resources: HashMap::new(),
             report: Report::default(),
             service_cidrs: Vec::new(),
+            endangered_volumes: Vec::new(),
             now,
         })
     }
 
     fn finish(self) -> ImportOutcome {
-        ImportOutcome { report: self.report, service_cidrs: self.service_cidrs }
+        ImportOutcome {
+            report: self.report,
+            service_cidrs: self.service_cidrs,
+            endangered_volumes: self.endangered_volumes,
+        }
     }
 
     /// Remembers the entry if it is a Service or a CustomResourceDefinition, because these determine how other objects
-    /// are converted. Also picks up the Service IP ranges.
+    /// are converted. Also picks up the Service IP ranges and the endangered volumes.
     fn collect_context(&mut self, kv: &EtcdKeyValue) -> Result<()> {
         let Ok(key) = std::str::from_utf8(&kv.key) else { return Ok(()) };
         if key == SERVICE_IPS_KEY && self.service_cidrs.is_empty() {
@@ -156,13 +165,16 @@ impl<'a> Importer<'a> {
         let is_service = (group, plural) == ("", "services");
         let is_definition = (group, plural) == (custom_resources::GROUP, custom_resources::PLURAL);
         let is_default_service_cidr = (group, plural, name) == (GROUP, SERVICE_CIDRS, DEFAULT_SERVICE_CIDR);
-        if !is_service && !is_definition && !is_default_service_cidr {
+        let is_volume = (group, plural) == ("", "persistentvolumes");
+        if !is_service && !is_definition && !is_default_service_cidr && !is_volume {
             return Ok(());
         }
         let Some(def) = kinds::find(group, plural) else { return Ok(()) };
         let Some(object) = self.decode(def, kv).with_context(|| error_context(kv))? else { return Ok(()) };
         if is_service {
             self.filter.add_service(&object);
+        } else if is_volume {
+            self.endangered_volumes.extend(describe_if_endangered(&object));
         } else if is_default_service_cidr {
             let ranges = tree::list(&object, "spec.cidrs").iter().filter_map(Value::as_str);
             self.service_cidrs = ranges.map(str::to_owned).collect();

@@ -14,3 +14,4 @@ mod secretbox;
 pub mod source;
 #[cfg(test)]
 mod tests;
+pub mod volumes;

@@ -54,7 +54,8 @@ fn objects() -> Vec<(&'static str, &'static str, Value)> {
             "/api/v1/persistentvolumes",
             "disk",
             json!({"spec": {
-                "capacity": {"storage": "1Gi"}, "accessModes": ["ReadWriteOnce"], "hostPath": {"path": "/disk"},
+                "capacity": {"storage": "1Gi"}, "accessModes": ["ReadWriteOnce"],
+                "hostPath": {"path": "/var/lib/rancher/k3s/storage/db"}, "claimRef": {"namespace": "shop", "name": "db"},
             }}),
         ),
         (
@@ -129,6 +130,7 @@ async fn exported_objects_are_the_same_after_an_import() {
         export_report,
         imported.report
     );
+    assert_eq!(imported.endangered_volumes, ["/var/lib/rancher/k3s/storage/db (claim shop/db)"]);
 
     let keys = keys::load(data_dir.path()).unwrap().unwrap();
     let store = start_store(&data_dir.path().join("server/store"), &keys).await;
