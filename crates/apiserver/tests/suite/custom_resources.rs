@@ -230,13 +230,16 @@ async fn crd_changes_and_deletion_take_effect_immediately() {
     assert_eq!(created["spec"]["image"], "new", "{created}");
     let old_object = server.call("GET", &format!("{CRONTABS}/a"), &no_body()).await.json();
     assert_eq!(old_object["spec"]["image"], "new", "old objects get new defaults when they are read");
+    // Uninstall scripts clear the finalizers first. The objects must be deleted all the same.
+    let remove_finalizers = json!({"metadata": {"finalizers": null}});
+    assert_eq!(server.call("PATCH", &crd_path, &remove_finalizers).await.code, 200);
     let deleted = server.call("DELETE", &crd_path, &no_body()).await.json();
+    assert_eq!(deleted["metadata"]["finalizers"], json!(["customresourcecleanup.apiextensions.k8s.io"]));
     let conditions = deleted["status"]["conditions"].as_array().expect("conditions").clone();
     assert!(conditions.iter().any(|c| c["type"] == "Terminating" && c["status"] == "True"), "{deleted}");
     let rejected = server.call("POST", CRONTABS, &crontab("c", json!({"cronSpec": "*"}))).await;
     let message = "create not allowed while custom resource definition is terminating";
     assert_eq!((rejected.code, &rejected.json()["message"]), (405, &json!(message)));
-    let remove_finalizers = json!({"metadata": {"finalizers": null}});
     server.call("PATCH", &crd_path, &remove_finalizers).await;
     assert_eq!(server.call("GET", CRONTABS, &no_body()).await.code, 404);
 }

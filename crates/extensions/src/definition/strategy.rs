@@ -46,15 +46,6 @@ impl Strategy for DefinitionStrategy {
         if ctx.subresource == "status" {
             return;
         }
-        if old.is_none()
-            && let Some(metadata) = obj.get_mut("metadata")
-        {
-            let mut finalizers = tree::list(metadata, "finalizers").to_vec();
-            if !finalizers.iter().any(|finalizer| finalizer == FINALIZER) {
-                finalizers.push(FINALIZER.into());
-            }
-            metadata["finalizers"] = finalizers.into();
-        }
         let storage_version = list(obj, "spec.versions").iter().find(|version| version["storage"] == true);
         let Some(storage_version) = storage_version.map(|version| version["name"].clone()) else { return };
         let mut stored_versions = list(obj, "status.storedVersions").to_vec();
@@ -83,7 +74,17 @@ impl Strategy for DefinitionStrategy {
         warnings
     }
 
+    /// The first deletion always waits, because it adds the [`FINALIZER`].
+    fn blocks_deletion(&self, obj: &Value) -> bool {
+        text(obj, "metadata.deletionTimestamp").is_empty()
+    }
+
     fn mark_terminating(&self, obj: &mut Value) {
+        let mut finalizers = list(obj, "metadata.finalizers").to_vec();
+        if !finalizers.iter().any(|finalizer| finalizer == FINALIZER) {
+            finalizers.push(FINALIZER.into());
+            obj["metadata"]["finalizers"] = finalizers.into();
+        }
         let now = text(obj, "metadata.deletionTimestamp").to_owned();
         let message = "CustomResourceDefinition marked for deletion; CustomResource deletion will begin soon";
         let mut conditions = list(obj, "status.conditions").to_vec();
@@ -127,7 +128,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_new_definition_gets_default_names_a_finalizer_and_a_stored_version() {
+    fn a_new_definition_gets_default_names_and_a_stored_version() {
         let mut obj = json!({"metadata": {"name": "foos.example.com"}, "spec": {"group": "example.com",
             "names": {"plural": "foos", "kind": "Foo"}, "versions": [{"name": "v1", "storage": true, "served": true,
             "schema": {"openAPIV3Schema": {"type": "object", "properties": {"a": {"type": "string", "format": "odd"}}}}}]}});
@@ -137,7 +138,7 @@ mod tests {
         DefinitionStrategy.prepare(&ctx, &mut obj, None);
         assert_eq!(obj["spec"]["names"]["listKind"], "FooList");
         assert_eq!(obj["spec"]["conversion"], json!({"strategy": "None"}));
-        assert_eq!(obj["metadata"]["finalizers"], json!([FINALIZER]));
+        assert!(obj["metadata"]["finalizers"].is_null());
         assert_eq!(obj["status"]["storedVersions"], json!(["v1"]));
         assert_eq!(DefinitionStrategy.warnings(&ctx, &obj, None), ["unrecognized format \"odd\""]);
         assert_eq!(DefinitionStrategy.warnings(&ctx, &obj, Some(&obj)).len(), 0);
