@@ -17,6 +17,11 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 /// The parts of metadata that a webhook may change.
 const MUTABLE_METADATA: [&str; 2] = ["labels", "annotations"];
 
+/// Returns the error message for an object that is stored in a version that its CRD no longer has.
+pub fn undeclared_version_message(api_version: &str) -> String {
+    format!("request to convert CR from an invalid group/version: {api_version}")
+}
+
 /// The webhook that converts the objects of one custom resource.
 #[derive(Debug)]
 pub struct ConversionWebhook {
@@ -57,7 +62,7 @@ impl ConversionWebhook {
     pub fn prepare_object(&self, object: &mut Value) -> Result<(), String> {
         let api_version = object["apiVersion"].as_str().unwrap_or_default();
         let Some(version) = self.version(api_version) else {
-            return Err(format!("request to convert CR from an invalid group/version: {api_version}"));
+            return Err(undeclared_version_message(api_version));
         };
         version.prune_and_default_stored(object);
         object["kind"] = self.kind.as_str().into();

@@ -70,6 +70,8 @@ pub struct StorageFormat {
     pub api_version: String,
     /// `apiVersion` of stored objects that do not record their version; see [`crate::stored_version`].
     pub implicit_api_version: String,
+    /// `apiVersion` of each version in the definition, served or not.
+    pub declared_api_versions: Vec<String>,
     /// True if converting objects between versions requires a webhook.
     pub has_webhook: bool,
 }
@@ -113,6 +115,10 @@ pub fn custom_kind(bytes: &Bytes) -> Result<Option<CustomKind>, kybern_json::Err
         def: storage_version.map_or_else(|| preferred_def.clone(), def_of),
         api_version: format!("{group}/{}", preferred_version.stored_version()),
         implicit_api_version: format!("{group}/{}", first_storage_version(&definition)),
+        declared_api_versions: list(&definition, "spec.versions")
+            .iter()
+            .map(|version| format!("{group}/{}", text(version, "name")))
+            .collect(),
         has_webhook,
     };
     let conversion =

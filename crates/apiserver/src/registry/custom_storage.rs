@@ -1,26 +1,66 @@
 //! Reads and writes the stored form of custom resources.
 
+use crate::conversion::conversion_error;
 use bytes::Bytes;
 use kybern_api::codec::{self, EncodedObject};
+use kybern_api::error::Status;
+use kybern_api::object::Object;
+use kybern_extensions::conversion::undeclared_version_message;
 use kybern_extensions::kind::StorageFormat;
 use kybern_extensions::stored_version::{api_version, with_api_version, without_api_version};
 use kybern_json::Value;
 use kybern_raftstore::model::KeyValue;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// Reads and writes the stored objects of one custom resource.
 ///
 /// Objects are returned in the storage version. The exception is objects that only a webhook can convert, which keep
-/// the version in which they were stored.
+/// the version in which they were stored. So do objects in a version that the definition no longer has. Controllers see
+/// their metadata, but requests for them fail, because the current schema would prune their fields.
 pub(crate) struct CustomStorage {
     format: StorageFormat,
     /// Objects that were written at or before this revision may conform to an older schema.
-    pub(super) old_schema_until: u64,
+    old_schema_until: u64,
+    /// True once an object in a version that the definition no longer has was read. Until then, lists need no check.
+    has_read_undeclared: Arc<AtomicBool>,
 }
 
 impl CustomStorage {
     /// Creates the storage for a custom resource whose schema changed at `revision`.
     pub(super) fn new(format: StorageFormat, revision: u64) -> Self {
-        Self { format, old_schema_until: revision }
+        Self { format, old_schema_until: revision, has_read_undeclared: Arc::default() }
+    }
+
+    /// Returns the storage for the same objects, after a change to the definition that does not affect them.
+    pub(super) fn with_format(&self, format: StorageFormat) -> Self {
+        Self { format, old_schema_until: self.old_schema_until, has_read_undeclared: self.has_read_undeclared.clone() }
+    }
+
+    /// Returns true for a version that the definition no longer has. With a webhook, the conversion checks this.
+    fn is_undeclared(&self, version: &str) -> bool {
+        !self.format.has_webhook && !self.format.declared_api_versions.iter().any(|declared| declared == version)
+    }
+
+    /// Checks that a store entry is in one of the definition's versions.
+    ///
+    /// # Errors
+    /// 500 if it is not.
+    pub(crate) fn check_entry(&self, entry: &KeyValue) -> Result<(), Status> {
+        let version = self.version_of(&entry.value);
+        if self.is_undeclared(version) { Err(conversion_error(undeclared_version_message(version))) } else { Ok(()) }
+    }
+
+    /// Like [`Self::check_entry`], for objects that have been read.
+    ///
+    /// # Errors
+    /// 500 for the first object that is in another version.
+    pub(crate) fn check_objects<'a>(&self, objects: impl Iterator<Item = &'a Object>) -> Result<(), Status> {
+        if !self.has_read_undeclared.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        let undeclared = objects.filter_map(|object| api_version(&object.bytes)).find(|v| self.is_undeclared(v));
+        undeclared.map_or(Ok(()), |version| Err(conversion_error(undeclared_version_message(version))))
     }
 
     /// Returns the `apiVersion` of the storage version.
@@ -58,6 +98,11 @@ impl CustomStorage {
         let is_storage_version = !self.is_stale(entry);
         if !is_storage_version && self.format.has_webhook {
             return Ok(entry.value.clone());
+        }
+        let version = self.version_of(&entry.value);
+        if !is_storage_version && self.is_undeclared(version) {
+            self.has_read_undeclared.store(true, Ordering::Relaxed);
+            return Ok(with_api_version(&without_api_version(&entry.value), version));
         }
         if entry.mod_revision <= self.old_schema_until || !is_storage_version {
             return self.apply_current_schema(entry);

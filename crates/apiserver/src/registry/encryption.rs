@@ -83,8 +83,8 @@ impl ObjectDecoder {
     /// Returns a decoder for the same custom resource, after its definition has changed in a way that does not affect
     /// stored objects.
     pub(crate) fn with_format(&self, format: StorageFormat) -> Self {
-        let revision = self.custom.as_ref().map_or(0, |custom| custom.old_schema_until);
-        Self::for_custom(format, self.encryptor.clone(), revision)
+        let decoder = Self::new(format.def.clone(), self.encryptor.clone());
+        Self { custom: self.custom.as_ref().map(|custom| custom.with_format(format)), ..decoder }
     }
 
     /// Returns the JSON of the object in a store entry, with the revision as its `resourceVersion`.

@@ -1,6 +1,6 @@
 //! The kinds this server serves: the built-in table, and those that CustomResourceDefinitions declare at run time.
 
-use crate::cache::kind::KindCache;
+use crate::cache::kind::{KindCache, Snapshot};
 use crate::cache::reflector::{Caches, Decoder};
 use crate::cache::window::WindowLimits;
 use crate::conversion::webhook::Conversion;
@@ -67,12 +67,24 @@ impl Resource {
     pub fn is_stored_form(&self) -> bool {
         self.served().is_stored_form()
     }
+    /// Checks that clients can read the objects in a snapshot whose key suffix starts with `prefix`. If `name` is set,
+    /// only objects with that name count.
+    ///
+    /// # Errors
+    /// 500 if one of them cannot be decoded, or is stored in a version that its definition no longer has.
+    pub(crate) fn check_readable(&self, snapshot: &Snapshot, prefix: &str, name: Option<&str>) -> Result<(), Status> {
+        snapshot.check_decodable(prefix, name)?;
+        let Some(storage) = self.kind.decoder.custom_storage() else { return Ok(()) };
+        let objects = snapshot.range(prefix, None).map(|(_, object)| object);
+        storage.check_objects(objects.filter(|object| name.is_none_or(|name| object.metadata.name == name)))
+    }
     /// Returns the object in a store entry. Uses the cached object if it has the same revision, since its metadata is
     /// already parsed.
     ///
     /// # Errors
     /// 500 if the entry cannot be decoded.
     pub(crate) fn decode(&self, entry: &KeyValue) -> Result<Object, Status> {
+        self.kind.decoder.custom_storage().map_or(Ok(()), |storage| storage.check_entry(entry))?;
         let cache = &self.kind.cache;
         let cached = cache.get(&cache.keys().suffix_of(&entry.key)).filter(|o| o.revision == entry.mod_revision);
         let object = cached.or_else(|| self.kind.decoder.decode(entry));

@@ -46,7 +46,7 @@ pub(crate) async fn run(
     if !auth.in_process {
         let cache = &resource.kind.cache;
         let prefix = cache.keys().namespace_prefix(Some(auth.namespace()));
-        cache.snapshot(current_revision).check_decodable(&prefix, Some(auth.name()))?;
+        resource.check_readable(&cache.snapshot(current_revision), &prefix, Some(auth.name()))?;
     }
     let mut states = past_states(server, resource, &auth)?;
     if states.is_empty() {

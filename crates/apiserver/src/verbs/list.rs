@@ -28,7 +28,7 @@ pub async fn list(server: &ServerState, resource: &Resource, auth: &AuthorizedRe
     // Cluster components get the last decodable state of a damaged object instead of an error. Otherwise one such
     // object would stop them all, including the component that installs a missing encryption key.
     if !auth.in_process {
-        snapshot.check_decodable(&prefix, selector.name())?;
+        resource.check_readable(&snapshot, &prefix, selector.name())?;
     }
     if resource.kind.conversion.is_some() && !auth.in_process {
         return list_page(&server.converter, resource, &snapshot, &prefix, &selector, &options).await;

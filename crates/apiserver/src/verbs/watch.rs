@@ -60,7 +60,7 @@ pub async fn run(server: &ServerState, resource: &Resource, auth: AuthorizedRequ
     // Cluster components skip the check, as they do for lists: one damaged object must not stop them.
     if !auth.in_process {
         // The check does not use the snapshot's revision, so 0 will do.
-        resource.kind.cache.snapshot(0).check_decodable(&prefix, name.as_deref())?;
+        resource.check_readable(&resource.kind.cache.snapshot(0), &prefix, name.as_deref())?;
     }
     Ok(VerbOutput::Watch(Box::new(ResourceWatcher::new(watcher, conversion))))
 }

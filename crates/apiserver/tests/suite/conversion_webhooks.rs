@@ -400,6 +400,39 @@ async fn objects_stay_readable_when_the_storage_version_changes() {
 }
 
 #[tokio::test]
+async fn objects_in_a_removed_version_fail_their_requests_and_keep_their_fields() {
+    let fixture = Fixture::with_definition(Webhook::start().await, &definition(&["v1"], "v1", &Value::Null)).await;
+    let patch = async |path: &str, patch: Value| assert_eq!(fixture.call("PATCH", path, &patch).await.code, 200);
+    let with_webhook = json!({"spec": fixture.webhook.definition("v2")["spec"]});
+    fixture.create(V1, &v1("old", "h:1")).await;
+    patch(DEFINITION, with_webhook.clone()).await;
+    fixture.create(V2, &v2("new", "h", "2")).await;
+    patch(&format!("{DEFINITION}/status"), json!({"status": {"storedVersions": ["v2"]}})).await;
+    let mut only_v2 = json!({"spec": definition(&["v2"], "v2", &Value::Null)["spec"]});
+    only_v2["spec"]["conversion"] = json!({"strategy": "None", "webhook": null});
+    patch(DEFINITION, only_v2).await;
+    let label = json!({"metadata": {"labels": {"a": "b"}}});
+    for (method, path, body) in [
+        ("GET", "/old", no_body()),
+        ("GET", "", no_body()),
+        ("GET", "?watch=true", no_body()),
+        ("PATCH", "/old", label.clone()),
+        ("DELETE", "/old", no_body()),
+    ] {
+        let response = fixture.call(method, &format!("{V2}{path}"), &body).await;
+        let message = "request to convert CR from an invalid group/version: example.com/v1";
+        assert!(response.code == 500 && response.text().contains(message), "{method} {path}: {}", response.text());
+    }
+    patch(&format!("{V2}/new"), label).await;
+    // Controllers see the object, so its namespace and its definition are not deleted without it.
+    let resource = kybern_client::transport::Resource::new("example.com", "v2", "backends");
+    assert_eq!(fixture.server.admin().list(&resource, &Default::default()).await.expect("a list").items.len(), 2);
+    patch(DEFINITION, with_webhook).await;
+    assert_eq!(fixture.get(&format!("{V2}/old")).await["spec"]["port"], "1");
+    fixture.shut_down().await;
+}
+
+#[tokio::test]
 async fn invalid_webhook_responses_fail_the_request_with_the_reason() {
     let fixture = Fixture::start("v1").await;
     fixture.create(V1, &v1("a", "h:1")).await;
