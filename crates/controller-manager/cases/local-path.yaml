@@ -57,19 +57,37 @@ cases:
         with: {metadata: {resourceVersion: "11"}, spec: {capacity: {storage: 5Gi}}}
   - name: the node is asked to delete a released volume's directory
     key: volume pvc-x
-    objects: [{kind: PersistentVolume, metadata: {name: pvc-x, uid: v, resourceVersion: "11", annotations: {pv.kubernetes.io/provisioned-by: kybern.io/local-path, kybern.io/node: n1}}, spec: {persistentVolumeReclaimPolicy: Delete}, status: {phase: Released}}]
+    objects: [{kind: PersistentVolume, metadata: {name: pvc-x, uid: v, resourceVersion: "11", annotations: {pv.kubernetes.io/provisioned-by: kybern.io/local-path, kybern.io/node: n1}}, spec: {persistentVolumeReclaimPolicy: Delete, claimRef: {namespace: shop, name: data, uid: old}}, status: {phase: Released}}]
     want:
+      - {require-absent: persistentvolumeclaims shop data old}
+      - patch: persistentvolumes pvc-x
+        with: {metadata: {resourceVersion: "11"}}
       - patch: nodes n1
         with: {metadata: {annotations: {reclaim.kybern.io/pvc-x: delete}, resourceVersion: "9"}}
+  - name: the request is withdrawn if the policy changes before the node has acted
+    key: volume pvc-x
+    with: {Node n1: {metadata: {annotations: {reclaim.kybern.io/pvc-x: delete}}}}
+    objects: [{kind: PersistentVolume, metadata: {name: pvc-x, uid: v, resourceVersion: "11", annotations: {pv.kubernetes.io/provisioned-by: kybern.io/local-path, kybern.io/node: n1}}, spec: {persistentVolumeReclaimPolicy: Retain, claimRef: {namespace: shop, name: data, uid: old}}, status: {phase: Released}}]
+    want:
+      - patch: nodes n1
+        with: {metadata: {annotations: {reclaim.kybern.io/pvc-x: null}}}
+  - name: a volume that was just made available again is kept, although its phase is still Released
+    key: volume pvc-x
+    objects: [{kind: PersistentVolume, metadata: {name: pvc-x, uid: v, resourceVersion: "11", annotations: {pv.kubernetes.io/provisioned-by: kybern.io/local-path, kybern.io/node: n1}}, spec: {persistentVolumeReclaimPolicy: Delete}, status: {phase: Released}}]
+    want: []
+  - name: a volume that was just given to another claim is kept, although its phase is still Released
+    key: volume pvc-x
+    objects: [{kind: PersistentVolume, metadata: {name: pvc-x, uid: v, resourceVersion: "11", annotations: {pv.kubernetes.io/provisioned-by: kybern.io/local-path, kybern.io/node: n1}}, spec: {persistentVolumeReclaimPolicy: Delete, claimRef: {namespace: shop, name: data, uid: c}}, status: {phase: Released}}]
+    want: []
   - name: nothing happens while the node deletes the directory
     key: volume pvc-x
     with: {Node n1: {metadata: {annotations: {reclaim.kybern.io/pvc-x: delete}}}}
-    objects: [{kind: PersistentVolume, metadata: {name: pvc-x, uid: v, resourceVersion: "11", annotations: {pv.kubernetes.io/provisioned-by: kybern.io/local-path, kybern.io/node: n1}}, spec: {persistentVolumeReclaimPolicy: Delete}, status: {phase: Released}}]
+    objects: [{kind: PersistentVolume, metadata: {name: pvc-x, uid: v, resourceVersion: "11", annotations: {pv.kubernetes.io/provisioned-by: kybern.io/local-path, kybern.io/node: n1}}, spec: {persistentVolumeReclaimPolicy: Delete, claimRef: {namespace: shop, name: data, uid: old}}, status: {phase: Released}}]
     want: []
   - name: the volume is deleted once its directory is gone
     key: volume pvc-x
     with: {Node n1: {metadata: {annotations: {reclaim.kybern.io/pvc-x: done}}}}
-    objects: [{kind: PersistentVolume, metadata: {name: pvc-x, uid: v, resourceVersion: "11", annotations: {pv.kubernetes.io/provisioned-by: kybern.io/local-path, kybern.io/node: n1}}, spec: {persistentVolumeReclaimPolicy: Delete}, status: {phase: Released}}]
+    objects: [{kind: PersistentVolume, metadata: {name: pvc-x, uid: v, resourceVersion: "11", annotations: {pv.kubernetes.io/provisioned-by: kybern.io/local-path, kybern.io/node: n1}}, spec: {persistentVolumeReclaimPolicy: Delete, claimRef: {namespace: shop, name: data, uid: old}}, status: {phase: Released}}]
     want: [{delete: persistentvolumes pvc-x, uid: v}]
   - name: the request is removed from the node afterwards
     key: volume pvc-x
@@ -80,15 +98,15 @@ cases:
         with: {metadata: {annotations: {reclaim.kybern.io/pvc-x: null}}}
   - name: a released volume is deleted if its node is gone
     key: volume pvc-x
-    objects: [{kind: PersistentVolume, metadata: {name: pvc-x, uid: v, resourceVersion: "11", annotations: {pv.kubernetes.io/provisioned-by: kybern.io/local-path, kybern.io/node: n2}}, spec: {persistentVolumeReclaimPolicy: Delete}, status: {phase: Released}}]
+    objects: [{kind: PersistentVolume, metadata: {name: pvc-x, uid: v, resourceVersion: "11", annotations: {pv.kubernetes.io/provisioned-by: kybern.io/local-path, kybern.io/node: n2}}, spec: {persistentVolumeReclaimPolicy: Delete, claimRef: {namespace: shop, name: data, uid: old}}, status: {phase: Released}}]
     want: [{require-absent: nodes n2}, {delete: persistentvolumes pvc-x, uid: v}]
   - name: a volume with the policy Retain is kept
     key: volume pvc-x
-    objects: [{kind: PersistentVolume, metadata: {name: pvc-x, uid: v, resourceVersion: "11", annotations: {pv.kubernetes.io/provisioned-by: kybern.io/local-path, kybern.io/node: n1}}, spec: {persistentVolumeReclaimPolicy: Retain}, status: {phase: Released}}]
+    objects: [{kind: PersistentVolume, metadata: {name: pvc-x, uid: v, resourceVersion: "11", annotations: {pv.kubernetes.io/provisioned-by: kybern.io/local-path, kybern.io/node: n1}}, spec: {persistentVolumeReclaimPolicy: Retain, claimRef: {namespace: shop, name: data, uid: old}}, status: {phase: Released}}]
     want: []
   - name: a manually created volume is not deleted
     key: volume pvc-x
-    objects: [{kind: PersistentVolume, metadata: {name: pvc-x, uid: v, resourceVersion: "11"}, spec: {persistentVolumeReclaimPolicy: Delete}, status: {phase: Released}}]
+    objects: [{kind: PersistentVolume, metadata: {name: pvc-x, uid: v, resourceVersion: "11"}, spec: {persistentVolumeReclaimPolicy: Delete, claimRef: {namespace: shop, name: data, uid: old}}, status: {phase: Released}}]
     want: []
   - name: the claim shows the new size after expansion
     key: shop/data

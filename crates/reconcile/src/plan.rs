@@ -76,6 +76,13 @@ pub struct OutcomeEvents {
     pub on_failure: (&'static str, String),
 }
 
+impl OutcomeEvents {
+    /// Returns an event for success only.
+    pub fn on_success(involved_object: ObjectReference, reason: &'static str, message: impl Into<String>) -> Self {
+        Self { involved_object, on_success: (reason, message.into()), on_failure: ("", String::new()) }
+    }
+}
+
 /// A change to make.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Action {

@@ -96,7 +96,10 @@ pub async fn reclaim_volumes(nodes: Arc<Informer>, writer: Writer, paths: Paths,
         let mut removed_volumes = Vec::new();
         for volume in volumes_to_reclaim(&this_node) {
             match remove(&paths, &volume).await {
-                Ok(()) => removed_volumes.push(volume),
+                Ok(()) => {
+                    tracing::info!(volume, "deleted the files of a released volume");
+                    removed_volumes.push(volume);
+                }
                 // The next change to the Node triggers a retry. The Node's status changes every few minutes.
                 Err(error) => tracing::warn!(volume, %error, "cannot remove a volume"),
             }

@@ -3,18 +3,19 @@
 //! The controller sets the annotation `reclaim.kybern.io/VOLUME: delete` on the Node. The node removes that volume's
 //! subdirectory from its own storage directory and sets the value to `done`. The controller then deletes the
 //! PersistentVolume, and finally the annotation. This way, nodes need no permissions on PersistentVolumes, and no API
-//! object can make them remove any other files.
+//! object can make them remove any other files. If the volume is rescued before the node has acted, the controller
+//! withdraws the request.
 
-use super::extracts::VolumeExtract;
+use super::extracts::{ClaimExtract, VolumeExtract};
 use super::local_path::PROVISIONER;
 use super::merge_patch;
-use k8s_openapi::api::core::v1::{Node, PersistentVolume};
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
 use kybern_client::store::Item;
 use kybern_client::typed;
 use kybern_json::{Value, json};
 use kybern_reconcile::Error;
 use kybern_reconcile::def::Key;
-use kybern_reconcile::plan::{ObjectRef, Plan, Precondition, delete};
+use kybern_reconcile::plan::{ObjectRef, OutcomeEvents, Plan, Precondition, delete, reference};
 use kybern_reconcile::view::{PlanContext, decode};
 use std::collections::BTreeMap;
 
@@ -59,25 +60,56 @@ pub(super) fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> 
     let Some(extract) = item.extract::<VolumeExtract>().filter(|v| v.provisioner == PROVISIONER) else {
         return Ok(plan);
     };
-    if extract.phase != "Released" || !extract.has_delete_policy || item.object.metadata.deletion_timestamp.is_some() {
+    if item.object.metadata.deletion_timestamp.is_some() {
         return Ok(plan);
     }
     let volume: PersistentVolume = decode(item)?;
     let node_name =
         volume.metadata.annotations.as_ref().and_then(|a| a.get(NODE_ANNOTATION)).cloned().unwrap_or_default();
-    let resource = typed::resource::<PersistentVolume>();
-    let Some(node) = context.view.get::<Node>("", &node_name) else {
-        // The node is gone, and its disk with it.
-        plan.require(Precondition::Absent { object: ObjectRef::typed::<Node>("", node_name), uid: "".into() });
-        plan.add_action(delete(&resource, &item.object, None));
+    let node = context.view.get::<Node>("", &node_name);
+    let request = node.and_then(|node| reclaim_requests(node).remove(key.name.as_str()));
+    let Some(preconditions) = conditions_for_removal(context, key, extract) else {
+        if let Some(node) = node.filter(|_| request.is_some()) {
+            plan.add_action(set_reclaim_request(node, &key.name, Value::Null));
+        }
         return Ok(plan);
     };
-    match reclaim_requests(node).get(key.name.as_str()).map(String::as_str) {
-        None => plan.add_action(set_reclaim_request(node, &key.name, json!("delete"))),
-        Some("done") => plan.add_action(delete(&resource, &item.object, None)),
-        Some(_) => {}
+    let delete_volume = |message: String| {
+        let event = OutcomeEvents::on_success(reference::<PersistentVolume>(&item.object), "VolumeDelete", message);
+        delete(&typed::resource::<PersistentVolume>(), &item.object, Some(event))
+    };
+    match (node, request.as_deref()) {
+        (None, _) => {
+            let message = format!("Deleted the volume, but not its files: node {node_name} no longer exists");
+            plan.require(Precondition::Absent { object: ObjectRef::typed::<Node>("", node_name), uid: "".into() });
+            plan.add_action(delete_volume(message));
+        }
+        (Some(node), None) => {
+            preconditions.into_iter().for_each(|precondition| plan.require(precondition));
+            // The view may be stale. This empty patch fails if the volume has changed.
+            plan.add_action(merge_patch::<PersistentVolume>(item, "", json!({})));
+            plan.add_action(set_reclaim_request(node, &key.name, json!("delete")));
+        }
+        (Some(_), Some("done")) => {
+            plan.add_action(delete_volume(format!("Deleted the volume and its files on node {node_name}")));
+        }
+        (Some(_), Some(_)) => {}
     }
     Ok(plan)
+}
+
+/// Returns what the API server must confirm before a volume's files are removed, or `None` if they have to be kept. The
+/// phase alone does not decide this: it is still Released just after a user has given the volume to another claim.
+fn conditions_for_removal(context: &PlanContext<'_>, key: &Key, volume: &VolumeExtract) -> Option<Vec<Precondition>> {
+    let is_released = volume.phase == "Released" && volume.has_delete_policy;
+    let (name, uid) = volume.claim.as_ref().filter(|(_, uid)| is_released && !uid.is_empty())?;
+    let claim = context.view.get::<PersistentVolumeClaim>(&name.namespace, &name.name);
+    let Some(claim) = claim.filter(|claim| claim.object.metadata.uid == *uid) else {
+        let object = ObjectRef::typed::<PersistentVolumeClaim>(name.namespace.clone(), name.name.clone());
+        return Some(vec![Precondition::Absent { object, uid: uid.clone() }]);
+    };
+    let bound_volume = &claim.extract::<ClaimExtract>()?.volume;
+    (!bound_volume.is_empty() && *bound_volume != key.name).then(Vec::new)
 }
 
 fn set_reclaim_request(node: &Item, volume: &str, state: Value) -> kybern_reconcile::plan::Action {
