@@ -441,8 +441,16 @@ impl PodWorkers {
         };
         let uids_with_logs =
             names(self.context.paths.logs()).filter_map(|dir| Some(dir.rsplit_once('_')?.1.to_owned()));
-        names(self.context.paths.pods()).chain(uids_with_logs).chain(self.context.csi.pod_uids()).collect()
+        // The data directory may be shared with programs that have `pods` or `logs` directories of their own.
+        let uids = names(self.context.paths.pods()).chain(uids_with_logs).filter(|name| is_pod_uid(name));
+        uids.chain(self.context.csi.pod_uids()).collect()
     }
+}
+
+/// Returns true for a UUID, with or without hyphens. The UIDs of static pods have none.
+fn is_pod_uid(name: &str) -> bool {
+    let digits = name.replace('-', "");
+    digits.len() == 32 && digits.bytes().all(|digit| digit.is_ascii_hexdigit())
 }
 
 /// Deletes a mirror pod from the API.

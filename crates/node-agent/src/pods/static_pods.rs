@@ -9,10 +9,10 @@ use kybern_api::meta::time;
 use kybern_api::object::Object;
 use kybern_api::static_pods::{MIRROR_ANNOTATION, find_api_reference};
 use kybern_json::{Value, json};
-use kybern_node_support::inotify::FileEvents;
+use kybern_node_support::directory_watcher::DirectoryWatcher;
 use kybern_supervise as supervise;
-use nix::sys::inotify::AddWatchFlags;
 use sha2::{Digest, Sha256};
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -32,17 +32,19 @@ pub struct StaticPodSource {
     dir: PathBuf,
     node: String,
     clock: Arc<dyn Clock>,
+    /// The last valid pod from each file.
+    pods: parking_lot::Mutex<BTreeMap<PathBuf, Object>>,
 }
 
 impl StaticPodSource {
     /// Creates a source that reads `dir` and assigns the pods to the node called `node`.
     pub fn new(dir: &Path, node: &str, clock: Arc<dyn Clock>) -> Self {
-        Self { dir: dir.into(), node: node.into(), clock }
+        Self { dir: dir.into(), node: node.into(), clock, pods: Default::default() }
     }
 
     /// Reads the directory now, and again after every change until cancelled. Returns a receiver for the current pods.
     pub fn start(self, cancel: CancellationToken) -> watch::Receiver<Vec<Object>> {
-        let (sender, pods) = watch::channel(self.read_manifests());
+        let (sender, pods) = watch::channel(self.read_manifests(&[]));
         let source = Arc::new(self);
         supervise::spawn(&cancel, "static-pods", move || {
             let (source, sender) = (source.clone(), sender.clone());
@@ -58,37 +60,50 @@ impl StaticPodSource {
     async fn watch_manifests(&self, sender: &watch::Sender<Vec<Object>>) -> Result<()> {
         let watch_error = || Error::file("watch", &self.dir);
         std::fs::create_dir_all(&self.dir).map_err(Error::file("create", &self.dir))?;
-        let mut events = FileEvents::new().map_err(watch_error())?;
-        let flags = AddWatchFlags::IN_CLOSE_WRITE | AddWatchFlags::IN_MOVE | AddWatchFlags::IN_DELETE;
-        events.watch(&self.dir, flags).map_err(watch_error())?;
+        let mut watcher = DirectoryWatcher::new().map_err(watch_error())?;
+        watcher.watch(std::slice::from_ref(&self.dir)).map_err(watch_error())?;
         // Files may have changed between the first read and the start of the watch.
-        sender.send_replace(self.read_manifests());
         loop {
-            events.next().await.map_err(watch_error())?;
-            sender.send_replace(self.read_manifests());
+            watcher.take_changes().map_err(watch_error())?;
+            sender.send_replace(self.read_manifests(&watcher.open_files().collect::<Vec<_>>()));
+            watcher.changed().await.map_err(watch_error())?;
         }
     }
 
-    /// Returns all pods in the directory. Invalid files are logged and skipped.
-    fn read_manifests(&self) -> Vec<Object> {
-        let mut files: Vec<PathBuf> =
-            std::fs::read_dir(&self.dir).into_iter().flatten().flatten().map(|e| e.path()).collect();
-        files.sort();
+    /// Returns all pods in the directory. A file that is invalid or among `open_files` keeps its previous pod, because
+    /// stopping a pod deletes its `emptyDir` volumes.
+    fn read_manifests(&self, open_files: &[&PathBuf]) -> Vec<Object> {
+        let mut pods = self.pods.lock();
+        let entries = std::fs::read_dir(&self.dir).and_then(|entries| entries.map(|e| Ok(e?.path())).collect());
+        let mut files: Vec<PathBuf> = match entries {
+            Ok(files) => files,
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Vec::new(),
+            Err(error) => {
+                tracing::warn!(dir = %self.dir.display(), %error, "cannot read the static pod manifests");
+                return pods.values().cloned().collect();
+            }
+        };
         let is_hidden = |p: &PathBuf| p.file_name().is_none_or(|n| n.as_encoded_bytes().starts_with(b"."));
-        files.retain(|p| !is_hidden(p) && p.is_file());
-        let pods = files.iter().filter_map(|path| {
-            let warn = |reason: String| {
-                tracing::warn!(manifest = %path.display(), reason, "cannot read the static pod manifest");
-            };
-            self.read_manifest(path).map_err(warn).ok()
-        });
-        pods.collect()
+        files.retain(|p| !is_hidden(p) && !p.is_dir());
+        for (path, pod) in pods.extract_if(.., |path, _| !files.contains(path)) {
+            tracing::info!(manifest = %path.display(), pod = %pod.metadata.key(), "stopping a static pod, because its manifest was removed");
+        }
+        for path in files.iter().filter(|path| !open_files.contains(path)) {
+            match self.read_manifest(path) {
+                Ok(pod) => drop(pods.insert(path.clone(), pod)),
+                Err(reason) => {
+                    let keeps_pod = pods.contains_key(path);
+                    tracing::warn!(manifest = %path.display(), reason, keeps_pod, "cannot read the static pod manifest");
+                }
+            }
+        }
+        pods.values().cloned().collect()
     }
 
     fn read_manifest(&self, path: &Path) -> std::result::Result<Object, String> {
-        let size = std::fs::metadata(path).map_err(|e| e.to_string())?.len();
-        if size > MAX_MANIFEST_BYTES {
-            return Err("the file is too large".into());
+        let metadata = std::fs::metadata(path).map_err(|e| e.to_string())?;
+        if metadata.len() > MAX_MANIFEST_BYTES || !metadata.is_file() {
+            return Err("it is too large, or not a regular file".into());
         }
         let text = std::fs::read(path).map_err(|e| e.to_string())?;
         parse_manifest(&text, path, &self.node, self.clock.now())
@@ -162,7 +177,7 @@ pub fn mirrored_uid(pod: &Object) -> Option<String> {
     #[derive(serde::Deserialize)]
     struct Metadata {
         #[serde(default)]
-        annotations: std::collections::BTreeMap<String, String>,
+        annotations: BTreeMap<String, String>,
     }
     // Few pods are mirror pods, so search for the annotation before parsing.
     if !pod.bytes.windows(MIRROR_ANNOTATION.len()).any(|w| w == MIRROR_ANNOTATION.as_bytes()) {
@@ -264,6 +279,28 @@ mod tests {
         pods.wait_for(|p| p.len() == 1).await.unwrap();
         std::fs::remove_file(manifests.join("web.yaml")).unwrap();
         pods.wait_for(Vec::is_empty).await.unwrap();
+        cancel.cancel();
+    }
+
+    #[tokio::test]
+    async fn a_pod_is_kept_while_its_manifest_is_blank_or_being_written() {
+        use std::io::Write;
+        let dir = tempfile::tempdir().unwrap();
+        let (web, cancel) = (dir.path().join("web.yaml"), CancellationToken::new());
+        std::fs::write(&web, VALID_MANIFEST).unwrap();
+        let clock = Arc::new(FixedClock::new(jiff::Timestamp::UNIX_EPOCH));
+        let mut pods = StaticPodSource::new(dir.path(), "n1", clock).start(cancel.clone());
+        let uid = pods.borrow_and_update()[0].metadata.uid.clone();
+        pods.changed().await.unwrap();
+        std::fs::write(&web, "\n").unwrap();
+        std::fs::write(dir.path().join("x.yaml"), VALID_MANIFEST).unwrap();
+        assert_eq!(pods.wait_for(|pods| pods.len() == 2).await.unwrap()[0].metadata.uid, uid);
+        let mut download = std::fs::File::create(&web).unwrap();
+        writeln!(download, "{VALID_MANIFEST}\n# more to come").unwrap();
+        std::fs::write(dir.path().join("y.yaml"), VALID_MANIFEST).unwrap();
+        assert_eq!(pods.wait_for(|pods| pods.len() == 3).await.unwrap()[0].metadata.uid, uid);
+        drop(download);
+        pods.wait_for(|pods| pods[0].metadata.uid != uid).await.unwrap();
         cancel.cancel();
     }
 }

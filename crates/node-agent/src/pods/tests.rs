@@ -197,6 +197,21 @@ async fn wait_until(description: &str, condition: impl Fn() -> bool) {
     panic!("timed out waiting until {description}");
 }
 
+#[tokio::test(start_paused = true)]
+async fn only_directories_of_pods_are_cleaned_up() {
+    let node = start_node();
+    let uid = "0b9d4a52-6c1e-4f0a-9d55-3a7e1c2b8f64";
+    let [pod_dir, pod_logs, photos, app_logs] =
+        [&format!("pods/{uid}"), &format!("logs/ns_p_{uid}"), "pods/photos", "logs/app_2026"]
+            .map(|name| node.dir.path().join(name));
+    for dir in [&pod_dir, &pod_logs, &photos, &app_logs] {
+        std::fs::create_dir_all(dir).unwrap();
+    }
+    tokio::time::sleep(2 * super::RELIST_INTERVAL).await;
+    wait_until("the pod's directories are removed", || !pod_dir.exists() && !pod_logs.exists()).await;
+    assert!(photos.exists() && app_logs.exists());
+}
+
 /// The informer sees either a deletion followed by a creation or, if it has to relist, a single update.
 #[tokio::test(start_paused = true)]
 async fn a_recreated_pod_is_treated_as_a_new_pod() {
