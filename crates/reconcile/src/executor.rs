@@ -17,6 +17,8 @@ use smol_str::SmolStr;
 use std::sync::Arc;
 use std::time::Duration;
 
+/// The resources whose deletions are not logged. Controllers create these objects in large numbers.
+const UNLOGGED_RESOURCES: [&str; 5] = ["endpoints", "endpointslices", "events", "pods", "volumeattachments"];
 /// Time after which a worker logs that it is still waiting for an informer.
 const SLOW_INFORMER_THRESHOLD: Duration = Duration::from_secs(30);
 /// Maximum number of attempts to find an unused generated name.
@@ -247,6 +249,9 @@ impl Executor {
         let expectation = || options.uid.as_ref().map(|uid| Expectation::Deletion(to.clone(), uid.into()));
         match result {
             Ok(_) => {
+                if events.is_none() && !UNLOGGED_RESOURCES.contains(&to.resource.plural.as_str()) {
+                    tracing::info!("deleted {to}");
+                }
                 self.record_outcome(events, &to.name, None);
                 Ok(expectation())
             }

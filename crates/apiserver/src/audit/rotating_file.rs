@@ -105,7 +105,7 @@ impl RotatingFile {
             if i < excess_count || *path < cutoff_path {
                 match std::fs::remove_file(path) {
                     Err(error) if error.kind() != ErrorKind::NotFound => log_error(&error),
-                    _ => {}
+                    _ => tracing::info!(path = %path.display(), "deleted an old file of the audit log"),
                 }
             }
         }

@@ -5,11 +5,11 @@ use crate::error::Error;
 use crate::flowcontrol::{default_objects, is_mandatory};
 use crate::registry::bootstrap::bootstrap_error;
 use crate::registry::kinds::{Kind, Kinds};
-use bytes::Bytes;
 use kybern_api::codec;
 use kybern_api::error::{Reason, Status};
 use kybern_api::kind::KindDef;
 use kybern_client::transport::{Resource, Target, Transport, Write};
+use kybern_client::write::DeleteOptions;
 use kybern_json::Value;
 use std::time::Duration;
 
@@ -41,11 +41,12 @@ pub(super) async fn restore(kinds: &Kinds, client: &dyn Transport) -> Result<(),
                 query: Vec::new(),
                 term: 0,
             };
+            let action = if matches!(write, Write::Delete(_)) { "deleted an obsolete" } else { "restored a" };
             match client.write(&target, write).await {
                 // Another writer changed or deleted the object. The next check will handle it.
                 Err(e) if matches!(e.reason, Reason::Conflict | Reason::NotFound) => {}
                 Err(e) => return Err(bootstrap_error(&resource, &body, e)),
-                Ok(_) => {}
+                Ok(_) => tracing::info!(name = target.name, "{action} built-in {}", kind.def.kind),
             }
         }
     }
@@ -62,7 +63,11 @@ fn restoring_writes(kind: &Kind, defaults: &[Value]) -> Vec<(String, Write)> {
             defaults.iter().find(|default| default["kind"] == *kind.def.kind && default["metadata"]["name"] == name);
         let write = match default {
             Some(default) => Write::Update(corrected_object(&kind.def, default, stored).ok()??.to_string().into()),
-            None if auto_update_annotation(&stored) == Some(true) => Write::Delete(Bytes::new()),
+            None if auto_update_annotation(&stored) == Some(true) => {
+                // The user may be turning the annotation off right now.
+                let options = DeleteOptions { revision: Some(object.revision), ..DeleteOptions::default() };
+                Write::Delete(options.to_json().to_string().into())
+            }
             None => return None,
         };
         Some((name.to_owned(), write))

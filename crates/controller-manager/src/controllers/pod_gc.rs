@@ -11,7 +11,9 @@ use kybern_client::typed;
 use kybern_client::write::DeleteOptions;
 use kybern_reconcile::Error;
 use kybern_reconcile::def::{Access, ControllerDef, Key, Watch};
-use kybern_reconcile::plan::{Action, ObjectRef, Plan, Precondition, delete, patch_object, time_after};
+use kybern_reconcile::plan::{
+    Action, ObjectRef, OutcomeEvents, Plan, Precondition, delete, patch_object, reference, time_after,
+};
 use kybern_reconcile::view::{PlanContext, View, decode};
 use missing_nodes::MissingNodes;
 use smol_str::SmolStr;
@@ -26,6 +28,8 @@ const TERMINATED_POD_THRESHOLD: usize = 12_500;
 const MAX_DELETIONS_PER_PLAN: usize = 500;
 /// The `kind` of the special key whose plan deletes surplus terminated pods.
 const TERMINATED_KEY_KIND: &str = "ended";
+const DELETED_REASON: &str = "DeletionByPodGC";
+const NODE_GONE_MESSAGE: &str = "PodGC: node no longer exists";
 
 /// Returns the controller's definition.
 pub(crate) fn def() -> ControllerDef {
@@ -122,7 +126,8 @@ fn plan(context: &PlanContext<'_>, key: &Key, missing_nodes: &MissingNodes) -> R
         ..DeleteOptions::default()
     };
     let to = ObjectRef::typed::<Pod>(key.namespace.clone(), key.name.clone());
-    plan.add_action(Action::Delete { to, options, events: None });
+    let event = || OutcomeEvents::on_success(reference::<Pod>(&item.object), DELETED_REASON, NODE_GONE_MESSAGE);
+    plan.add_action(Action::Delete { to, options, events: (reason == DeletionReason::Orphaned).then(event) });
     Ok(plan)
 }
 
@@ -140,7 +145,12 @@ fn collect_terminated_pods(view: &View, limit: usize) -> Plan {
     }
     terminated_pods.sort_by_key(|i| (i.object.metadata.creation_timestamp, i.object.metadata.name.clone()));
     let resource = typed::resource::<Pod>();
-    plan.add_batch(terminated_pods.into_iter().take(surplus).map(|i| delete(&resource, &i.object, None)).collect());
+    let message = format!("PodGC: the cluster has more than {limit} terminated pods");
+    let delete_pod = |pod: &Item| {
+        let event = OutcomeEvents::on_success(reference::<Pod>(&pod.object), DELETED_REASON, &message);
+        delete(&resource, &pod.object, Some(event))
+    };
+    plan.add_batch(terminated_pods.into_iter().take(surplus).map(delete_pod).collect());
     plan
 }
 
@@ -161,8 +171,8 @@ fn mark_failed(context: &PlanContext<'_>, item: &Item, reason: DeletionReason) -
         conditions.push(PodCondition {
             type_: "DisruptionTarget".into(),
             status: "True".into(),
-            reason: Some("DeletionByPodGC".into()),
-            message: Some("PodGC: node no longer exists".into()),
+            reason: Some(DELETED_REASON.into()),
+            message: Some(NODE_GONE_MESSAGE.into()),
             last_transition_time: Some(context.time()),
             observed_generation: pod.metadata.generation,
             ..PodCondition::default()

@@ -157,6 +157,7 @@ async fn create_or_update(api: &dyn Transport, desired: Value) -> Result<(), Sta
         Err(status) => return Err(status),
     };
     let Some(mut updated) = reconciled_object(&stored, &desired) else { return Ok(()) };
+    tracing::info!(namespace, name, "adding the missing defaults to a built-in {}", text("/kind"));
     updated["apiVersion"] = desired["apiVersion"].clone();
     updated["kind"] = desired["kind"].clone();
     write(api, resource, namespace, name, Write::Update(updated.to_string().into())).await

@@ -163,18 +163,28 @@ pub fn prune(dir: &Path, owner: Option<&SnapshotOwner>, keep: usize, now: Timest
     let outdated_names = outdated_snapshots(list(dir)?, owner, keep, now)?;
     for name in &outdated_names {
         remove(&dir.join(name))?;
+        tracing::info!(name, keep, "deleted a snapshot, because there are enough newer ones");
     }
     for file in
         files_with_extension(dir, UNFINISHED_EXTENSION).with_context(|| format!("cannot read {}", dir.display()))?
     {
         // The lock is held until the file is deleted, so that no other process can start using the file in between.
-        if let Ok(handle) = File::open(&file)
+        if is_named_by_uid(&file)
+            && let Ok(handle) = File::open(&file)
             && handle.try_lock().is_ok()
         {
             remove(&file)?;
         }
     }
     Ok(outdated_names)
+}
+
+/// Returns true if a file has a name that [`UnfinishedSnapshot`] could have chosen. The directory may be shared with
+/// other programs.
+fn is_named_by_uid(file: &Path) -> bool {
+    const UID_LENGTH: usize = 36;
+    let stem = file.file_stem().unwrap_or_default().as_encoded_bytes();
+    stem.len() == UID_LENGTH && stem.iter().all(|byte| byte.is_ascii_hexdigit() || *byte == b'-')
 }
 
 /// Deletes a file. Succeeds if another process has already deleted it.
@@ -278,13 +288,16 @@ mod tests {
             file.finish(|header| new_file_name(prefix, header)).unwrap();
         }
         fs::write(dir.path().join("scheduled-x.snapshot"), "damaged").unwrap();
-        fs::write(dir.path().join("interrupted.unfinished"), "").unwrap();
+        fs::write(dir.path().join(format!("{}.unfinished", SystemIdGenerator.uid())), "").unwrap();
+        let foreign_file = dir.path().join("thesis.unfinished");
+        fs::write(&foreign_file, "").unwrap();
         let snapshot_in_use = UnfinishedSnapshot::create(dir.path(), 1).unwrap();
         let times: Vec<_> = list(dir.path()).unwrap().iter().map(SnapshotEntry::created).collect();
         assert_eq!(times, [Some(at_hour(3)), Some(at_hour(2)), Some(at_hour(1)), Some(at_hour(0)), None]);
         let owner = SnapshotOwner { cluster: "old".into(), server: "server-1".into() };
         let oldest = "scheduled-old-20300317T184640Z.snapshot";
         assert_eq!(prune(dir.path(), Some(&owner), 2, at_hour(4)).unwrap(), [oldest]);
+        fs::remove_file(foreign_file).expect("another program's file is kept");
         let mut remaining = names(dir.path());
         remaining.retain(|name| !name.ends_with(UNFINISHED_EXTENSION));
         let expected = [

@@ -29,6 +29,9 @@ const WRITES_PER_SECOND: u64 = 10_000;
 /// server refuses to start if it has `store` but no `tls`, so an interrupted restore is detected.
 const SERVER_SUBDIRS: [&str; 2] = ["store", "tls"];
 
+/// The directory in which the data is prepared. It is deleted first, so its name must be one that no user would choose.
+const STAGING_DIR: &str = ".kybern-restore";
+
 /// The result of a restore.
 pub struct RestoreOutcome {
     /// The snapshot's header.
@@ -73,7 +76,7 @@ pub fn create_server_data<T>(data_dir: &Path, write_data: impl FnOnce(&Path) -> 
         bail!("another process restores a snapshot to {}", data_dir.display());
     }
     check_no_cluster(&server_dir, data_dir)?;
-    let staging = StagingDir(server_dir.join("restore"));
+    let staging = StagingDir(server_dir.join(STAGING_DIR));
     staging.remove().with_context(error_context)?;
     let output = write_data(&staging.0)?;
     for subdir in SERVER_SUBDIRS {
@@ -325,7 +328,10 @@ mod tests {
                 error.contains("another process restores") || error.contains("holds the data of a cluster");
             assert!(is_expected_error, "{error}");
         }
-        assert!(keys::load(data_dir.path()).unwrap().is_some() && !data_dir.path().join("server/restore").exists());
+        assert!(
+            keys::load(data_dir.path()).unwrap().is_some()
+                && !data_dir.path().join("server").join(STAGING_DIR).exists()
+        );
     }
 
     #[test]
@@ -337,7 +343,7 @@ mod tests {
             Ok(SERVER_SUBDIRS.iter().try_for_each(|subdir| fs::create_dir_all(dir.join(subdir)))?)
         });
         result.unwrap();
-        assert!(!data_dir.path().join("server/restore").exists());
+        assert!(!data_dir.path().join("server").join(STAGING_DIR).exists());
     }
 
     #[test]

@@ -14,9 +14,17 @@ use kybern_client::write::{DeleteOptions, Propagation};
 use kybern_json::{Value, json};
 use kybern_reconcile::Error;
 use kybern_reconcile::def::Key;
-use kybern_reconcile::plan::{Action, EventRecord, ObjectRef, Plan, Precondition};
+use kybern_reconcile::plan::{Action, EventRecord, ObjectRef, OutcomeEvents, Plan, Precondition};
 use kybern_reconcile::view::{PlanContext, View, decode};
 use smol_str::SmolStr;
+
+/// The resources whose deletion takes volumes or other objects with it, and is therefore reported in an event.
+const DATA_RESOURCES: [(&str, &str); 4] = [
+    ("", "namespaces"),
+    ("", "persistentvolumeclaims"),
+    ("", "persistentvolumes"),
+    ("apiextensions.k8s.io", "customresourcedefinitions"),
+];
 
 pub(super) fn plan(kinds: &ServedKinds, context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
     let Some((resource, item)) = find_object(context.view, key) else { return Ok(Plan::none()) };
@@ -91,22 +99,32 @@ fn process_dependent(kinds: &ServedKinds, view: &View, resource: &Resource, item
         propagation: Some(propagation),
         grace_period_seconds: None,
     };
-    plan.add_action(Action::Delete { to: ObjectRef::to(resource, &item.object), options, events: None });
+    let holds_data = DATA_RESOURCES.contains(&(resource.group.as_str(), resource.plural.as_str()));
+    let events = holds_data.then(|| {
+        let owners: Vec<String> = metadata.owner_references.iter().map(|o| format!("{} {}", o.kind, o.name)).collect();
+        let message = format!("Deleted because its owners are gone or being deleted: {}", owners.join(", "));
+        OutcomeEvents::on_success(object_reference(kinds, resource, item), "GarbageCollected", message)
+    });
+    plan.add_action(Action::Delete { to: ObjectRef::to(resource, &item.object), options, events });
     Ok(plan)
 }
 
-fn invalid_namespace_event(kinds: &ServedKinds, resource: &Resource, item: &Item, owner: &OwnerRef) -> EventRecord {
+fn object_reference(kinds: &ServedKinds, resource: &Resource, item: &Item) -> ObjectReference {
     let metadata = &item.object.metadata;
     let kind_def = kinds.find(resource);
     let non_empty = |s: &SmolStr| (!s.is_empty()).then(|| s.to_string());
-    let involved_object = ObjectReference {
+    ObjectReference {
         api_version: kind_def.map(|d| d.api_version(d.stored_version())),
         kind: kind_def.map(|d| d.kind.to_string()),
         namespace: non_empty(&metadata.namespace),
         name: non_empty(&metadata.name),
         uid: non_empty(&metadata.uid),
         ..ObjectReference::default()
-    };
+    }
+}
+
+fn invalid_namespace_event(kinds: &ServedKinds, resource: &Resource, item: &Item, owner: &OwnerRef) -> EventRecord {
+    let (metadata, involved_object) = (&item.object.metadata, object_reference(kinds, resource, item));
     let message = format!(
         "ownerRef [{}/{}, namespace: {}, name: {}, uid: {}] does not exist in namespace {:?}",
         owner.api_version,

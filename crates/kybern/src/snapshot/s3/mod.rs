@@ -5,7 +5,7 @@ mod signature;
 use super::directory::{EXTENSION, SnapshotEntry, UnfinishedSnapshot};
 use super::format::{Header, MAX_PREAMBLE_BYTES, SnapshotFile};
 use super::retention::{SnapshotOwner, outdated_snapshots};
-use crate::yaml::parse_yaml;
+use crate::yaml::{parse_yaml, read_text};
 use anyhow::{Context, Result, anyhow, bail};
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
@@ -79,8 +79,7 @@ impl S3Config {
     /// Fails if the file cannot be read or a value is invalid.
     pub fn read(path: &Path) -> Result<Self> {
         let error_context = || format!("cannot use the S3 configuration {}", path.display());
-        let config: Self =
-            parse_yaml(&std::fs::read_to_string(path).with_context(error_context)?).with_context(error_context)?;
+        let config: Self = parse_yaml(&read_text(path).with_context(error_context)?).with_context(error_context)?;
         Bucket::new(config.clone()).with_context(error_context)?;
         Ok(config)
     }
@@ -248,6 +247,7 @@ impl Bucket {
         for name in &outdated_names {
             let result = self.send_without_body(S3Request::new(Method::DELETE, &self.object_key(name), "")).await;
             result.with_context(|| format!("cannot delete {name} in the bucket"))?;
+            tracing::info!(name, keep, "deleted a snapshot in S3, because there are enough newer ones");
         }
         Ok(outdated_names)
     }
