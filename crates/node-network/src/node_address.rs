@@ -2,6 +2,7 @@
 
 use crate::net::link::Links;
 use crate::net::route_monitor::{RouteEvent, RouteMonitor};
+use futures::FutureExt;
 use netlink_packet_route::RouteNetlinkMessage;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, UdpSocket};
@@ -42,10 +43,10 @@ pub async fn watch_address(
     follows_default_route: bool,
     is_missing: &watch::Sender<bool>,
 ) -> io::Result<Ipv4Addr> {
-    let links = Links::open()?;
+    let (links, mut monitor) = (Links::open()?, RouteMonitor::open()?);
     loop {
-        // A new monitor drops the notifications that have piled up during the delay.
-        let mut monitor = RouteMonitor::open()?;
+        // The check covers the changes that were notified during the delay.
+        while monitor.next().now_or_never().is_some() {}
         let is_gone = match links.find_by_address(address).await {
             Err(e) if e.kind() == io::ErrorKind::NotFound => true,
             result => result.map(|_| false)?,
