@@ -27,3 +27,12 @@ cases:
     want:
       - patch: endpoints kube-system kube-dns
         with: {subsets: [{addresses: [{ip: 10.42.0.1}, {ip: "fd42::1"}]}]}
+  - name: there is no subset while no node has an address
+    key: kube-system/kube-dns
+    without: [Node a, Node b]
+    want: [{patch: endpoints kube-system kube-dns, with: {subsets: null}}]
+  - name: endpoints without a subset are left alone until a node has an address
+    key: kube-system/kube-dns
+    without: [Node a, Node b]
+    with: {Endpoints kube-dns: {subsets: null}}
+    want: []

@@ -61,10 +61,12 @@ fn plan(context: &PlanContext<'_>, service_cidrs: ClusterCidrs) -> Result<Plan, 
         plan.add_action(create(&service(service_cidrs), None)?);
     }
     let old = context.view.find::<Endpoints>(SERVICE_NAMESPACE, SERVICE_NAME)?;
-    let subsets = vec![node_endpoints(context.view)];
+    // A subset without addresses is invalid.
+    let has_addresses = |subset: &EndpointSubset| subset.addresses.is_some() || subset.not_ready_addresses.is_some();
+    let subsets = Some(node_endpoints(context.view)).filter(has_addresses).map(|subset| vec![subset]);
     plan.add_action(match old {
-        Some(old) => patch_object(&old, &Endpoints { subsets: Some(subsets), ..old.clone() }, "")?,
-        None => Some(create(&Endpoints { metadata: metadata(), subsets: Some(subsets) }, None)?),
+        Some(old) => patch_object(&old, &Endpoints { subsets, ..old.clone() }, "")?,
+        None => Some(create(&Endpoints { metadata: metadata(), subsets }, None)?),
     });
     Ok(plan)
 }
