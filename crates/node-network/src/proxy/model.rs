@@ -280,7 +280,7 @@ impl Model {
         let spec = &service.spec;
         let (internal_local, external_local) =
             (spec.internal_traffic_policy == "Local", spec.external_traffic_policy == "Local");
-        let ranges = &spec.load_balancer_source_ranges;
+        let ranges = service.source_ranges();
         let seconds = spec.session_affinity_config.client_ip.timeout_seconds.unwrap_or(DEFAULT_AFFINITY_SECONDS);
         let mut endpoints = candidates.cluster_endpoints();
         let is_unreachable = |e: &Endpoint| self.unreachable_servers.contains(&e.ip);
@@ -479,6 +479,20 @@ pub(super) mod tests {
         }
         let is_shared: Vec<bool> = versions.iter().flatten().map(|object| !object.bytes.is_unique()).collect();
         assert_eq!(is_shared, [false, false, true, true]);
+    }
+
+    #[test]
+    fn source_ranges_come_from_the_field_or_else_the_annotation() {
+        let annotations =
+            json!({ "service.beta.kubernetes.io/load-balancer-source-ranges": "192.0.2.0/24, 10.0.0.0/8" });
+        for (field, expected) in [(&[][..], 2), (&["198.51.100.0/24"], 1)] {
+            let spec = json!({ "type": "LoadBalancer", "clusterIPs": ["10.43.0.7"], "ports": [{ "port": 80 }],
+                "loadBalancerSourceRanges": field });
+            let service = object("d", "web", &[], json!({ "metadata": { "annotations": annotations }, "spec": spec }));
+            let mut model = Model::new("n1", false, &[]);
+            model.apply_service(EventType::Added, &service).unwrap();
+            assert_eq!(model.ports("d/web")["d/web:80/tcp"].source_ranges.as_ref().map(|r| r.len()), Some(expected));
+        }
     }
 
     #[test]

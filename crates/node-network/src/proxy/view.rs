@@ -8,9 +8,33 @@ use std::net::IpAddr;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 pub(super) struct Service {
     #[serde(default)]
+    metadata: ServiceMetadata,
+    #[serde(default)]
     pub(super) spec: ServiceSpec,
     #[serde(default)]
     pub(super) status: ServiceStatus,
+}
+
+impl Service {
+    /// Returns the clients that may use the load balancer. The field takes precedence over the older annotation.
+    pub(super) fn source_ranges(&self) -> Vec<&str> {
+        let annotation = self.metadata.annotations.as_ref().map_or("", |all| all.source_ranges.trim());
+        match self.spec.load_balancer_source_ranges.as_slice() {
+            [] if !annotation.is_empty() => annotation.split(',').collect(),
+            ranges => ranges.iter().map(String::as_str).collect(),
+        }
+    }
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
+struct ServiceMetadata {
+    annotations: Option<ServiceAnnotations>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
+struct ServiceAnnotations {
+    #[serde(default, rename = "service.beta.kubernetes.io/load-balancer-source-ranges")]
+    source_ranges: String,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
