@@ -66,7 +66,7 @@ cases:
         apiVersion: networking.k8s.io/v1
         metadata: {name: first, namespace: m, uid: f, creationTimestamp: "2030-01-01T00:00:00Z"}
         spec: {ingressClassName: kybern, rules: [{host: a.com}]}
-    want: [{event: 'Warning Conflict: host "a.com" belongs to Ingress m/first, which is older'}]
+    want: [{event: 'Warning Conflict: host "a.com" belongs to Ingress m/first, which claimed it first'}]
   - name: newer Ingresses and other controllers' Ingresses do not own the host
     key: ns/i
     objects:
@@ -94,5 +94,64 @@ cases:
         spec: {rules: [{host: a.com, http: {paths: [{path: "/(", pathType: ImplementationSpecific, backend: {resource: {kind: B, name: b}}}]}}]}
     want:
       - {event: 'Warning InvalidAnnotation: annotation kybern.io/sticky-sessions="maybe": must be true or false'}
-      - {}
+      - {event: 'Warning InvalidPath: path "/(": invalid regular expression: unclosed group'}
       - {event: 'Warning UnsupportedBackend: path "/(": only Services can be backends'}
+  - name: the first host creates the record
+    key: "hosts "
+    want: [{create: configmaps kube-system, object: {metadata: {name: kybern-ingress-hosts}, data: {ns: "a.com\n"}}}]
+  - name: there is no record without hosts
+    key: "hosts "
+    with: {Ingress i: {spec: {ingressClassName: nginx}}}
+    want: []
+  - name: an older Ingress does not change the record of a host
+    key: "hosts "
+    objects: &contested
+      - {kind: ConfigMap, metadata: {name: kybern-ingress-hosts, namespace: kube-system, resourceVersion: "4"}, data: {ns: "a.com\n"}}
+      - kind: Ingress
+        apiVersion: networking.k8s.io/v1
+        metadata: {name: old, namespace: m, uid: f, creationTimestamp: "2030-01-01T00:00:00Z"}
+        spec: {ingressClassName: kybern, rules: [{host: a.com}]}
+    want: []
+  - name: the older Ingress is told about the conflict
+    key: m/old
+    objects: *contested
+    want: [{event: 'Warning Conflict: host "a.com" belongs to Ingress ns/i, which claimed it first'}]
+  - name: the recorded owner has no conflict
+    key: ns/i
+    objects: *contested
+    want: []
+  - name: a released host goes to the next namespace
+    key: "hosts "
+    objects: *contested
+    without: [Ingress i]
+    want: [{patch: configmaps kube-system kybern-ingress-hosts, with: {metadata: {resourceVersion: "4"}, data: {ns: null, m: "a.com\n"}}}]
+  - name: a host below another namespace's wildcard is a conflict
+    key: ns/i
+    objects:
+      - {kind: ConfigMap, metadata: {name: kybern-ingress-hosts, namespace: kube-system}, data: {m: "*.com\n"}}
+      - kind: Ingress
+        apiVersion: networking.k8s.io/v1
+        metadata: {name: all, namespace: m, uid: f, creationTimestamp: "2030-01-03T00:00:00Z"}
+        spec: {ingressClassName: kybern, rules: [{host: "*.com"}]}
+    want: [{event: 'Warning Conflict: host "a.com" belongs to Ingress m/all, which has the host "*.com"'}]
+  - name: annotations of ingress-nginx that are not applied are reported
+    key: ns/i
+    with: {Ingress i: {metadata: {annotations: {nginx.ingress.kubernetes.io/affinity: cookie, nginx.ingress.kubernetes.io/auth-type: basic, kybern.io/manifest: a.yaml}}}}
+    want:
+      - {event: "Warning UnsupportedRestriction: annotation nginx.ingress.kubernetes.io/auth-type may restrict access and cannot be applied, so Kybern denies all requests to this Ingress; remove it, or use another Ingress controller"}
+      - {event: "Warning UnsupportedAnnotation: annotation nginx.ingress.kubernetes.io/affinity is not supported and has no effect"}
+      - {requeue: 1800}
+  - name: only Kybern's annotations are reported on another controller's Ingress
+    key: ns/i
+    with: {Ingress i: {metadata: {annotations: {nginx.ingress.kubernetes.io/auth-type: basic, kybern.io/ssl-redirect: "false"}}, spec: {ingressClassName: nginx}}}
+    want: [{event: 'Warning UnsupportedAnnotation: the kybern.io/ annotations have no effect, because Kybern does not serve the class "nginx"'}]
+  - name: a load balancer that had the proxy's port first is reported
+    key: ns/i
+    objects:
+      - kind: Service
+        metadata: {name: front, namespace: m}
+        spec: {type: LoadBalancer, ports: [{port: 80}, {port: 443}]}
+        status:
+          loadBalancer: {ingress: [{ip: 10.0.0.1}]}
+          conditions: [{type: kybern.io/PortsAssigned, status: "True", reason: AllNodes, message: 80/TCP, lastTransitionTime: "2030-01-01T00:00:00Z"}]
+    want: [{event: "Warning PortConflict: port 80 of the nodes belongs to Service m/front, which claimed it first; give that Service an address from a pool, or the Ingress proxy other ports"}]

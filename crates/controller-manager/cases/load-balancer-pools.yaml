@@ -2,7 +2,7 @@ controller: service-controller
 objects:
   - {kind: ConfigMap, metadata: {name: kybern-load-balancer, namespace: kube-system, uid: c}, data: {default: 192.0.2.10-192.0.2.12, dmz: 198.51.100.0/30}}
   - {kind: Node, metadata: {name: a}, status: {addresses: [{type: InternalIP, address: 192.0.2.10}], conditions: [{type: Ready, status: "True"}]}}
-  - {kind: Service, metadata: {name: first, namespace: shop, uid: f, creationTimestamp: "2030-01-01T00:00:01Z", annotations: {}}, spec: {type: LoadBalancer, ipFamilies: [IPv4], ports: [{port: 80, protocol: TCP}]}, status: {loadBalancer: {ingress: [{ip: 192.0.2.11}]}, conditions: [{type: kybern.io/Announced, status: "True", reason: R, message: "", lastTransitionTime: "2030-01-01T00:00:01Z"}]}}
+  - {kind: Service, metadata: {name: first, namespace: shop, uid: f, creationTimestamp: "2030-01-01T00:00:01Z", annotations: {}}, spec: {type: LoadBalancer, ipFamilies: [IPv4], ports: [{port: 80, protocol: TCP}]}, status: {loadBalancer: {ingress: [{ip: 192.0.2.11}]}, conditions: [{type: kybern.io/Announced, status: "True", reason: AddressOfPool, message: "One node at a time announces the load balancer's addresses", lastTransitionTime: "2030-01-01T00:00:00Z"}, {type: kybern.io/PortsAssigned, status: "True", reason: AddressOfPool, message: 80/TCP, lastTransitionTime: "2030-01-01T00:00:00Z"}]}}
   - {kind: Service, metadata: {name: web, namespace: shop, uid: w, resourceVersion: "7", creationTimestamp: "2030-01-01T00:00:05Z", annotations: {}}, spec: {type: LoadBalancer, ipFamilies: [IPv4], ports: [{port: 80, protocol: TCP}]}}
 cases:
   - name: a Service gets the first free address that no node has, and the Announced condition
@@ -12,7 +12,7 @@ cases:
         with:
           status:
             loadBalancer: {ingress: [{ip: 192.0.2.12, ipMode: VIP}]}
-            conditions: [{type: kybern.io/Announced, status: "True", lastTransitionTime: "2030-01-01T00:00:00Z"}]
+            conditions: [{type: kybern.io/Announced, status: "True", lastTransitionTime: "2030-01-01T00:00:00Z"}, {type: kybern.io/PortsAssigned}]
       - {event: "Normal EnsuredLoadBalancer: Ensured load balancer"}
   - name: a Service keeps its address
     key: shop/first
@@ -83,7 +83,7 @@ cases:
   - name: without pools, a Service gets the nodes' addresses and no Announced condition
     key: shop/first
     without: [ConfigMap kybern-load-balancer]
-    want: [{patch: services shop first /status, with: {status: {loadBalancer: {ingress: [{ip: 192.0.2.10}]}, conditions: []}}}, {event: "Normal EnsuredLoadBalancer: Ensured load balancer"}]
+    want: [{patch: services shop first /status, with: {status: {loadBalancer: {ingress: [{ip: 192.0.2.10}]}, conditions: [{type: kybern.io/PortsAssigned}]}}}, {event: "Normal EnsuredLoadBalancer: Ensured load balancer"}]
   - name: an invalid ConfigMap does not remove assigned addresses
     key: shop/first
     with: {ConfigMap kybern-load-balancer: {data: {default: 192.0.2.10-192.0.2}}}
@@ -92,3 +92,11 @@ cases:
     key: config /
     with: {ConfigMap kybern-load-balancer: {data: {default: "192.0.2.10-192.0.2"}}}
     want: [{event: "Warning InvalidPool: pool default: 192.0.2.10-192.0.2: must be like 192.168.1.240-192.168.1.250 or 192.168.1.240/28"}]
+  - name: an older Service cannot take a port on a shared address by adding it later
+    key: shop/first
+    with:
+      Service first: {spec: {loadBalancerIP: 192.0.2.11, ports: [{port: 80}, {port: 443}]}}
+      Service web: {spec: {loadBalancerIP: 192.0.2.11, ports: [{port: 443}]}, status: {loadBalancer: {ingress: [{ip: 192.0.2.11}]}}}
+    want:
+      - {event: "Warning SyncLoadBalancerFailed: Error syncing load balancer: 192.0.2.11 belongs to Service shop/web"}
+      - {patch: services shop first /status, with: {status: {loadBalancer: {ingress: null}}}}

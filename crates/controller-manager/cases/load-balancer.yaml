@@ -14,8 +14,12 @@ cases:
       - {event: "Normal EnsuredLoadBalancer: Ensured load balancer"}
   - name: an up-to-date status is left alone
     key: shop/web
-    with: {Service web: {status: {loadBalancer: {ingress: [{ip: 10.0.0.9}, {ip: 10.0.0.10}]}}}}
+    with: {Service web: {status: {loadBalancer: {ingress: [{ip: 10.0.0.9}, {ip: 10.0.0.10}]}, conditions: [{type: kybern.io/PortsAssigned, status: "True", reason: AllNodes, message: "80/TCP", lastTransitionTime: "2030-01-01T00:00:00Z"}]}}}
     want: []
+  - name: the ports of a Service from an older release are recorded
+    key: shop/web
+    with: {Service web: {spec: {ports: [{port: 82}, {port: 53, protocol: UDP}, {port: 80}, {port: 81}, {port: 443}]}, status: {loadBalancer: {ingress: [{ip: 10.0.0.9}, {ip: 10.0.0.10}]}}}}
+    want: [{patch: services shop web /status, with: {status: {conditions: [{reason: AllNodes, message: "80-82/TCP, 443/TCP, 53/UDP"}]}}}]
   - name: not-ready and excluded nodes are omitted
     key: shop/web
     with:
@@ -71,15 +75,78 @@ cases:
   - name: the Ingress proxy keeps its ports on the nodes where it serves
     key: shop/web
     with: {Ingress site: {spec: {ingressClassName: kybern}}}
-    want: [{event: "Warning SyncLoadBalancerFailed: Error syncing load balancer: ports 80 and 443 of the nodes belong to the Ingress proxy"}]
-  - name: the Ingress proxy takes its ports back from a Service
+    want: [{event: "Warning SyncLoadBalancerFailed: Error syncing load balancer: ports 80 and 443 of the nodes belong to the Ingress proxy, which serves Ingress other/site; give the Service an address from a pool, or label its nodes kybern.io/ingress=false"}]
+  - name: a Service keeps a port that it had before the first Ingress
     key: shop/web
     with:
       Ingress site: {spec: {ingressClassName: kybern}}
-      Service web: {spec: {ports: [{port: 443, protocol: TCP}]}, status: {loadBalancer: {ingress: [{ip: 10.0.0.9}]}}}
+      Service web: {status: {loadBalancer: {ingress: [{ip: 10.0.0.9}, {ip: 10.0.0.10}]}, conditions: [{type: kybern.io/PortsAssigned, status: "True", reason: AllNodes, message: "80/TCP", lastTransitionTime: "2030-01-01T00:00:00Z"}]}}
+    want: []
+  - name: it gets the port back after its nodes have restarted
+    key: shop/web
+    with:
+      Ingress site: {spec: {ingressClassName: kybern}}
+      Service web: {status: {conditions: [{type: kybern.io/PortsAssigned, status: "True", reason: AllNodes, message: "79-81/TCP", lastTransitionTime: "2030-01-01T00:00:00Z"}]}}
+    want: [{patch: services shop web /status, with: {status: {loadBalancer: {ingress: [{ip: 10.0.0.9}, {ip: 10.0.0.10}]}}}}, {event: "Normal EnsuredLoadBalancer: Ensured load balancer"}]
+  - name: a Service cannot take the proxy's port by adding it later
+    key: shop/web
+    with:
+      Ingress site: {spec: {ingressClassName: kybern}}
+      Service web: {status: {loadBalancer: {ingress: [{ip: 10.0.0.9}, {ip: 10.0.0.10}]}, conditions: [{type: kybern.io/PortsAssigned, status: "True", reason: AllNodes, message: "8080/TCP, 80/UDP", lastTransitionTime: "2030-01-01T00:00:00Z"}]}}
     want:
-      - {event: "Warning SyncLoadBalancerFailed: Error syncing load balancer: ports 80 and 443 of the nodes belong to the Ingress proxy"}
-      - {patch: services shop web /status, with: {status: {loadBalancer: {ingress: null}}}}
+      - {event: "Warning SyncLoadBalancerFailed: Error syncing load balancer: ports 80 and 443 of the nodes belong to the Ingress proxy, which serves Ingress other/site; give the Service an address from a pool, or label its nodes kybern.io/ingress=false"}
+      - {patch: services shop web /status, with: {status: {loadBalancer: {ingress: null}, conditions: []}}}
+  - name: a Service cannot take the proxy's port by leaving a pool
+    key: shop/web
+    with:
+      Ingress site: {spec: {ingressClassName: kybern}}
+      Service web: {status: {loadBalancer: {ingress: [{ip: 192.0.2.9}]}, conditions: [{type: kybern.io/PortsAssigned, status: "True", reason: AddressOfPool, message: "80/TCP", lastTransitionTime: "2030-01-01T00:00:00Z"}]}}
+    want:
+      - {event: "Warning SyncLoadBalancerFailed: Error syncing load balancer: ports 80 and 443 of the nodes belong to the Ingress proxy, which serves Ingress other/site; give the Service an address from a pool, or label its nodes kybern.io/ingress=false"}
+      - {patch: services shop web /status, with: {status: {loadBalancer: {ingress: null}, conditions: []}}}
+  - name: a Service that came after the proxy stays on the nodes without it
+    key: shop/web
+    with:
+      Ingress site: {spec: {ingressClassName: kybern}}
+      Node b: {metadata: {labels: {kybern.io/ingress: "false"}}}
+      Service web: {status: {loadBalancer: {ingress: [{ip: 10.0.0.9}]}, conditions: [{type: kybern.io/PortsAssigned, status: "True", reason: NodesWithoutIngress, message: "80/TCP", lastTransitionTime: "2030-01-01T00:00:00Z"}]}}
+    want: []
+  - name: an older Service cannot take another Service's port by adding it later
+    key: shop/web
+    with: {Service web: {status: {loadBalancer: {ingress: [{ip: 10.0.0.9}, {ip: 10.0.0.10}]}, conditions: [{type: kybern.io/PortsAssigned, status: "True", reason: AllNodes, message: "8080/TCP", lastTransitionTime: "2030-01-01T00:00:00Z"}]}}}
+    objects:
+      - {kind: Service, metadata: {name: later, namespace: shop, uid: f, creationTimestamp: "2030-01-01T00:00:09Z"}, spec: {type: LoadBalancer, ports: [{port: 80}]}, status: {conditions: [{type: kybern.io/PortsAssigned, status: "True", reason: AllNodes, message: "80/TCP", lastTransitionTime: "2030-01-01T00:00:00Z"}]}}
+    want:
+      - {event: "Warning SyncLoadBalancerFailed: Error syncing load balancer: port 80/TCP of the nodes belongs to Service shop/later"}
+      - {patch: services shop web /status, with: {status: {loadBalancer: {ingress: null}, conditions: []}}}
+  - name: a Service that is no load balancer any more releases its ports
+    key: shop/web
+    with: {Service web: {spec: {type: ClusterIP}, status: {conditions: [{type: kybern.io/PortsAssigned, status: "True", reason: AllNodes, message: "80/TCP", lastTransitionTime: "2030-01-01T00:00:00Z"}]}}}
+    want: [{patch: services shop web /status, with: {status: {conditions: []}}}]
+  - name: a requested address outside the pools is reported
+    key: shop/web
+    with: {Service web: {metadata: {annotations: {kybern.io/load-balancer-ips: 192.0.2.9}}, status: {loadBalancer: {ingress: [{ip: 10.0.0.9}, {ip: 10.0.0.10}]}, conditions: [{type: kybern.io/PortsAssigned, status: "True", reason: AllNodes, message: "80/TCP", lastTransitionTime: "2030-01-01T00:00:00Z"}]}}}
+    want: [{event: "Warning AddressRequestIgnored: 192.0.2.9 is not in a pool of the config map kube-system/kybern-load-balancer, so the Service has the nodes' addresses"}]
+  - name: addresses that somebody else has written are replaced a few times
+    key: shop/web
+    with: &overwritten {Service web: {status: {loadBalancer: {ingress: [{ip: 192.0.2.9}]}, conditions: [{type: kybern.io/PortsAssigned, status: "True", reason: AllNodes, message: "80/TCP", lastTransitionTime: "2030-01-01T00:00:00Z"}]}}}
+    before: [0, 1, 2]
+    at: 3
+    want: [{patch: services shop web /status}, {event: "Normal EnsuredLoadBalancer: Ensured load balancer"}]
+  - name: a Service is left to a controller that keeps overwriting its addresses
+    key: shop/web
+    with: *overwritten
+    before: [0, 1, 2, 3, 4]
+    at: 1000
+    want:
+      - {event: "Warning LoadBalancerConflict: Another controller keeps overwriting the load balancer's addresses, so Kybern no longer writes them; start all servers with --disable servicelb, or remove the other controller"}
+      - {patch: services shop web /status, with: {status: {conditions: []}}}
+      - {requeue: 300}
+  - name: a Service that the other controller has left without addresses gets them later
+    key: shop/web
+    before: [0, 1, 2, 3, 4]
+    at: 304
+    want: [{patch: services shop web /status}, {event: "Normal EnsuredLoadBalancer: Ensured load balancer"}]
   - name: ports 80 and 443 are available on a node without the proxy
     key: shop/web
     with:
@@ -95,7 +162,7 @@ cases:
       Node a: {metadata: {annotations: {kybern.io/ingress-ports: "8080,8443"}}}
       Node b: {metadata: {annotations: {kybern.io/ingress-ports: "8080,8443"}}}
       Service web: {spec: {ports: [{port: 8443, protocol: TCP}]}}
-    want: [{event: "Warning SyncLoadBalancerFailed: Error syncing load balancer: ports 8080 and 8443 of the nodes belong to the Ingress proxy"}]
+    want: [{event: "Warning SyncLoadBalancerFailed: Error syncing load balancer: ports 8080 and 8443 of the nodes belong to the Ingress proxy, which serves Ingress other/site; give the Service an address from a pool, or label its nodes kybern.io/ingress=false"}]
   - name: ports 80 and 443 are available on a node whose proxy uses other ports
     key: shop/web
     with:

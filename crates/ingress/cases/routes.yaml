@@ -107,7 +107,7 @@
   - [a.com/login, "ns/s:80"]
   - [a.com/more/x, "ns/u:80"]
   - [b.com/login, "m/t:80"]
-  refused: {m/thief: ['host "a.com" belongs to Ingress ns/first, which is older']}
+  refused: {m/thief: ['host "a.com" belongs to Ingress ns/first, which claimed it first']}
   certificates: {}
 
 - name: the older Ingress wins, regardless of its name
@@ -117,7 +117,7 @@
   - metadata: {name: z, namespace: z, creationTimestamp: "2030-01-01T00:00:00Z"}
     spec: {rules: [{host: a.com, http: {paths: [{pathType: Prefix, path: /, backend: {service: {name: old, port: {number: 80}}}}]}}]}
   requests: [[a.com/, "z/old:80"]]
-  refused: {a/a: ['host "a.com" belongs to Ingress z/z, which is older']}
+  refused: {a/a: ['host "a.com" belongs to Ingress z/z, which claimed it first']}
 
 - name: a path belongs to the Ingress that named it first
   ingresses:

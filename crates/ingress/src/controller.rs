@@ -8,14 +8,13 @@ use crate::proxy::Proxy;
 use crate::routes::Table;
 use crate::secrets::SecretWatches;
 use crate::tls::{self, Certificates};
-use kybern_api::ingress::{self as api, Backend as ServiceRef};
+use kybern_api::ingress::{self as api, Backend as ServiceRef, HOSTS_CONFIG_MAP, HostOwners, HostRecord};
 use kybern_api::object::Object;
 use kybern_client::informer::Informer;
-use kybern_client::store::{Delta, NamespacedName, SLICES_BY_SERVICE};
+use kybern_client::store::{Delta, Extract, ExtractFn, NamespacedName, SLICES_BY_SERVICE, Store};
 use kybern_client::transport::{Resource, Selection, Transport};
 use rustls::ServerConfig;
 use rustls::crypto::CryptoProvider;
-use smol_str::SmolStr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc::UnboundedReceiver;
@@ -25,10 +24,13 @@ use tokio_util::task::TaskTracker;
 
 /// Delay before another attempt to open a port that is in use.
 const BIND_RETRY_DELAY: Duration = Duration::from_secs(5);
+/// How long the proxy waits for the record of the hosts' owners. Servers of older releases do not let it read the record.
+const HOST_RECORD_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The API clients and informers that the proxy reads from.
 pub struct Sources {
-    /// The client for Ingresses and IngressClasses. It uses the proxy's service account.
+    /// The client for Ingresses, IngressClasses and the record of the hosts' owners. It uses
+    /// the proxy's service account.
     pub proxy_client: Arc<dyn Transport>,
     /// The client for Secrets. It uses the node's identity, which may read the Secrets that the Ingresses on this node
     /// refer to.
@@ -63,11 +65,17 @@ impl Ingress {
     pub async fn run(self, cancel: CancellationToken) -> Result<(), rustls::Error> {
         let certificates = Arc::new(Certificates::default());
         let tls = tls::server_config(certificates.clone(), self.provider.clone())?;
-        let start_informer = |plural| {
-            let resource = Resource::new("networking.k8s.io", "v1", plural);
-            Informer::start(self.sources.proxy_client.clone(), resource, Selection::default(), None, cancel.clone())
+        let start_informer = |group, plural, selection, extract| {
+            let resource = Resource::new(group, "v1", plural);
+            Informer::start(self.sources.proxy_client.clone(), resource, selection, extract, cancel.clone())
         };
-        let (ingresses, classes) = (start_informer("ingresses"), start_informer("ingressclasses"));
+        let extract: ExtractFn = Arc::new(parse_ingress);
+        let ingresses = start_informer("networking.k8s.io", "ingresses", Selection::default(), Some(extract));
+        let classes = start_informer("networking.k8s.io", "ingressclasses", Selection::default(), None);
+        let (namespace, name) = HOSTS_CONFIG_MAP;
+        let selection =
+            Selection { namespace: namespace.into(), fields: format!("metadata.name={name}"), ..Selection::default() };
+        let host_record = start_informer("", "configmaps", selection, None);
         let controller = Controller {
             proxy: Arc::new(Proxy::new(
                 certificates.clone(),
@@ -82,11 +90,11 @@ impl Ingress {
             config: self.config,
             ingresses,
             classes,
+            host_record,
             nodes: self.sources.nodes,
             services: self.sources.services,
             slices: self.sources.slices,
             backends: Backends::default(),
-            tls_secrets: Vec::new(),
             serving: None,
             tracker: TaskTracker::new(),
         };
@@ -98,11 +106,23 @@ impl Ingress {
     }
 }
 
+/// Parses an Ingress once for each change. The informer keeps the result.
+fn parse_ingress(object: &Object) -> Extract {
+    match api::Ingress::from_object(object) {
+        Ok(ingress) => Arc::new(ingress),
+        Err(e) => {
+            tracing::warn!(ingress = %object.metadata.key(), "cannot decode the Ingress; ignoring it: {e}");
+            Arc::new(())
+        }
+    }
+}
+
 struct Controller {
     node: NamespacedName,
     config: Config,
     ingresses: Arc<Informer>,
     classes: Arc<Informer>,
+    host_record: Arc<Informer>,
     nodes: Arc<Informer>,
     services: Arc<Informer>,
     slices: Arc<Informer>,
@@ -111,8 +131,6 @@ struct Controller {
     tls: Arc<ServerConfig>,
     secrets: SecretWatches,
     backends: Backends,
-    /// Pairs of a host and the Secret that contains its certificate.
-    tls_secrets: Vec<(SmolStr, NamespacedName)>,
     /// Present while there is an Ingress to serve.
     serving: Option<ServingState>,
     tracker: TaskTracker,
@@ -144,6 +162,10 @@ impl Controller {
         self.classes.wait_for_sync().await;
         self.services.wait_for_sync().await;
         self.slices.wait_for_sync().await;
+        if tokio::time::timeout(HOST_RECORD_TIMEOUT, self.host_record.wait_for_sync()).await.is_err() {
+            tracing::warn!("cannot read which namespaces own the hosts yet; each host goes to its oldest Ingress");
+        }
+        let mut host_record = self.host_record.subscribe();
         let mut ingresses = self.ingresses.subscribe();
         let mut classes = self.classes.subscribe();
         let mut nodes = self.nodes.subscribe();
@@ -152,7 +174,8 @@ impl Controller {
             match update {
                 PendingUpdate::Routes => {
                     // The informers' caches already reflect the queued changes, so discard the notifications.
-                    while ingresses.try_recv().is_ok() || classes.try_recv().is_ok() {}
+                    while ingresses.try_recv().is_ok() || classes.try_recv().is_ok() || host_record.try_recv().is_ok() {
+                    }
                     self.update_routes();
                     self.update_certificates();
                 }
@@ -163,6 +186,7 @@ impl Controller {
             update = tokio::select! {
                 Some(_) = ingresses.recv() => PendingUpdate::Routes,
                 Some(_) = classes.recv() => PendingUpdate::Routes,
+                Some(_) = host_record.recv() => PendingUpdate::Routes,
                 Some(delta) = nodes.recv() => self.update_for_node_change(&delta),
                 () = self.secrets.changed() => PendingUpdate::Certificates,
                 update = next_endpoints_update(&mut self.serving) => update,
@@ -181,28 +205,25 @@ impl Controller {
         }
     }
 
-    /// Returns the Ingresses that this node serves, oldest first.
-    fn served_ingresses(&self) -> Vec<api::Ingress> {
-        let Some(node) = self.nodes.get(&self.node) else { return Vec::new() };
-        let classes = self.classes.store();
-        let mut classes = api::classes(classes.iter().map(|i| &i.object));
-        classes.retain(|c| c.is_served_by(&node.object.metadata));
-        let decode = |object: &Object| {
-            api::Ingress::from_object(object)
-                .inspect_err(
-                    |e| tracing::warn!(ingress = %object.metadata.key(), "cannot decode the Ingress; ignoring it: {e}"),
-                )
-                .ok()
-        };
-        let store = self.ingresses.store();
-        let mut ingresses: Vec<api::Ingress> = store.iter().filter_map(|i| decode(&i.object)).collect();
+    /// Returns the Ingresses in `store` that this node serves, oldest first, and the owners of the hosts. A host has
+    /// the same owner on all nodes, so the Ingresses that only other nodes serve count too.
+    fn served_ingresses<'a>(&self, store: &'a Store) -> (Vec<&'a api::Ingress>, HostOwners) {
+        let Some(node) = self.nodes.get(&self.node) else { return Default::default() };
+        let mut classes = api::classes(self.classes.store().iter().map(|i| &i.object));
+        let mut ingresses: Vec<&api::Ingress> = store.iter().filter_map(|item| item.extract()).collect();
         ingresses.retain(|i| classes.iter().any(|c| c.name == i.class));
-        ingresses.sort_by(api::compare_age);
-        ingresses
+        ingresses.sort_by(|a, b| api::compare_age(a, b));
+        let record = self.host_record.get(&NamespacedName::new(HOSTS_CONFIG_MAP.0, HOSTS_CONFIG_MAP.1));
+        let record = record.map(|item| HostRecord::from_object(&item.object));
+        let owners = HostOwners::new(record.as_ref(), ingresses.iter().flat_map(|i| i.host_claims()));
+        classes.retain(|c| c.is_served_by(&node.object.metadata));
+        ingresses.retain(|i| classes.iter().any(|c| c.name == i.class));
+        (ingresses, owners)
     }
 
     fn update_routes(&mut self) {
-        let ingresses = self.served_ingresses();
+        let store = self.ingresses.store();
+        let (ingresses, owners) = self.served_ingresses(&store);
         if ingresses.is_empty() {
             // Requests on connections that are still open get a 404 from now on.
             self.serving = None;
@@ -211,7 +232,7 @@ impl Controller {
         }
         let mut new_backends = Vec::new();
         let backends = &mut self.backends;
-        let table = Table::new(&ingresses, |namespace, service_ref| {
+        let table = Table::new(&ingresses, owners, &self.proxy.routes(), |namespace, service_ref| {
             let (backend, is_new) = backends.get_or_create(namespace, service_ref);
             if is_new {
                 new_backends.push((namespace.clone(), service_ref.clone(), backend.clone()));
@@ -221,14 +242,7 @@ impl Controller {
         for (namespace, service_ref, backend) in new_backends {
             self.load_endpoints(&namespace, &service_ref, &backend);
         }
-        self.tls_secrets = table
-            .tls_secrets
-            .iter()
-            .map(|(host, namespace, secret_name)| {
-                (host.clone(), NamespacedName::new(namespace.clone(), secret_name.clone()))
-            })
-            .collect();
-        self.secrets.watch(self.tls_secrets.iter().map(|(_, secret)| secret.clone()).collect());
+        self.secrets.watch(table.tls_secrets.iter().flat_map(|(_, secrets)| secrets).cloned().collect());
         self.proxy.set_routes(table);
         self.backends.remove_unused();
         tracing::debug!(ingresses = ingresses.len(), "routes updated");
@@ -248,8 +262,11 @@ impl Controller {
 
     fn update_certificates(&mut self) {
         let secrets = &mut self.secrets;
-        let certificates_by_host =
-            self.tls_secrets.iter().filter_map(|(host, secret)| Some((host.clone(), secrets.certificate(secret)?)));
+        let routes = self.proxy.routes();
+        let certificates_by_host = routes
+            .tls_secrets
+            .iter()
+            .map(|(host, candidates)| (host.clone(), candidates.iter().find_map(|secret| secrets.certificate(secret))));
         self.certificates.set(certificates_by_host.collect());
     }
 

@@ -7,16 +7,16 @@ use crate::http1::{Http1Pool, UpstreamBody};
 use crate::http2::Http2Pool;
 use crate::proxy::{ErrorResponse, ResponseBody, streamed_body};
 use crate::routes::Target;
-use http::header::{HOST, SET_COOKIE};
+use http::header::{CONTENT_LENGTH, HOST, SET_COOKIE, TRANSFER_ENCODING};
 use http::uri::{Authority, PathAndQuery, Scheme};
 use http::{HeaderValue, Request, Response, StatusCode, Uri, Version, request};
+use http_body::Body;
 use hyper_util::rt::TokioIo;
 use sha2::{Digest, Sha256};
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -147,6 +147,10 @@ impl Upstream {
         mut response: Response<UpstreamBody>,
         upgrade: Option<(HeaderValue, hyper::upgrade::OnUpgrade)>,
     ) -> Response<ResponseBody> {
+        if headers::has_unsupported_coding(response.headers()) {
+            return ErrorResponse::new(StatusCode::BAD_GATEWAY, "the backend used an unsupported transfer coding")
+                .into();
+        }
         if response.status() != StatusCode::SWITCHING_PROTOCOLS {
             headers::strip_hop_by_hop(response.headers_mut());
             *response.version_mut() = Version::default();
@@ -195,6 +199,13 @@ impl UpstreamRequest<'_> {
         // A new request's URI is `/`. An empty path also reads as `/`, but would be sent empty.
         if self.path.as_str() != "/" {
             *request.uri_mut() = Uri::from(self.path.clone());
+        }
+        // Without this header, hyper sends a GET or HEAD request without its body if the length is unknown.
+        if !self.body.is_end_stream()
+            && self.body.size_hint().exact().is_none()
+            && !request.headers().contains_key(CONTENT_LENGTH)
+        {
+            request.headers_mut().insert(TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
         }
         if self.host.is_none() {
             request.headers_mut().insert(HOST, HeaderValue::try_from(endpoint.to_string())?);
@@ -254,11 +265,8 @@ async fn with_idle_timeout<T>(
     request: &UpstreamRequest<'_>,
 ) -> Option<T> {
     loop {
-        let timer = request.client_info.response_timer.start(Instant::now() + request.target.settings.timeout);
-        tokio::select! {
-            biased;
-            result = &mut response_future => return Some(result),
-            () = timer => {}
+        if let Ok(result) = tokio::time::timeout(request.target.settings.timeout, &mut response_future).await {
+            return Some(result);
         }
         if !request.body.take_progress() {
             return None;

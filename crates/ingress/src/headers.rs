@@ -1,10 +1,11 @@
 //! Changes that a proxy makes to the headers of requests and responses.
 
-use crate::timer::ReusableTimer;
 use http::header::{
-    CONNECTION, COOKIE, EXPECT, HOST, HeaderMap, HeaderName, HeaderValue, TE, TRANSFER_ENCODING, UPGRADE,
+    CONNECTION, CONTENT_LENGTH, COOKIE, EXPECT, HOST, HeaderMap, HeaderName, HeaderValue, TE, TRANSFER_ENCODING,
+    UPGRADE,
 };
 use http::{Version, request};
+use smol_str::SmolStr;
 use std::net::IpAddr;
 
 /// Hop-by-hop headers: they concern one connection, not the message.
@@ -17,6 +18,10 @@ static HOP_BY_HOP: [HeaderName; 7] = [
     TRANSFER_ENCODING,
     UPGRADE,
 ];
+
+/// The protocols that carry further HTTP requests. After an upgrade to one of them, a client could reach any path of
+/// the backend.
+const HTTP_PROTOCOLS: [&str; 4] = ["h2c", "h2", "http", "tls"];
 
 const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
@@ -36,12 +41,12 @@ pub struct ClientConnection {
     pub tls: bool,
 }
 
-/// A client's connection, with the header values and the timer that all its requests share.
+/// A client's connection, with the header values that all its requests share.
 #[derive(Debug)]
 pub(crate) struct ClientInfo {
     pub(crate) connection: ClientConnection,
-    /// The timer that limits the wait for a backend's response.
-    pub(crate) response_timer: ReusableTimer,
+    /// The namespace that owns the host for which the client got a certificate.
+    pub(crate) tls_namespace: Option<SmolStr>,
     address: HeaderValue,
     port: HeaderValue,
 }
@@ -51,14 +56,24 @@ impl ClientInfo {
         // An address is a valid header value, so the fallback is never used.
         let address = HeaderValue::try_from(connection.client.to_canonical().to_string())
             .unwrap_or_else(|_| HeaderValue::from_static("unknown"));
-        Self { connection, response_timer: ReusableTimer::default(), address, port: connection.port.into() }
+        Self { connection, tls_namespace: None, address, port: connection.port.into() }
     }
 }
 
-/// Returns the protocol that a request wants to upgrade to, if it is a valid HTTP/1.1 upgrade request.
+/// Returns the protocol that a request wants to upgrade to, if it is a valid HTTP/1.1 upgrade request. Upgrades to
+/// another version of HTTP are declined, which a server may always do.
 pub(crate) fn requested_upgrade(version: Version, headers: &HeaderMap) -> Option<HeaderValue> {
     let has_upgrade_token = comma_separated_values(headers, &CONNECTION).any(|t| t.eq_ignore_ascii_case("upgrade"));
-    headers.get(UPGRADE).filter(|_| has_upgrade_token && version == Version::HTTP_11).cloned()
+    let protocols = headers.get(UPGRADE).filter(|_| has_upgrade_token && version == Version::HTTP_11)?;
+    let mut words = protocols.to_str().ok()?.split(|c: char| !c.is_ascii_alphanumeric());
+    let is_http = words.any(|word| HTTP_PROTOCOLS.iter().any(|name| word.eq_ignore_ascii_case(name)));
+    (!is_http).then(|| protocols.clone())
+}
+
+/// Returns true if a message has a transfer coding other than a single `chunked`. The proxy cannot decode such a body.
+pub(crate) fn has_unsupported_coding(headers: &HeaderMap) -> bool {
+    let mut values = headers.get_all(TRANSFER_ENCODING).into_iter();
+    values.next().is_some_and(|value| !value.as_bytes().eq_ignore_ascii_case(b"chunked") || values.next().is_some())
 }
 
 fn comma_separated_values<'a>(headers: &'a HeaderMap, name: &HeaderName) -> impl Iterator<Item = &'a str> {
@@ -88,6 +103,9 @@ pub(crate) fn prepare_request(
 ) {
     let accepts_trailers = comma_separated_values(&head.headers, &TE).any(|t| t.eq_ignore_ascii_case("trailers"));
     let headers = &mut head.headers;
+    if headers.contains_key(TRANSFER_ENCODING) {
+        headers.remove(CONTENT_LENGTH);
+    }
     strip_hop_by_hop(headers);
     headers.remove(EXPECT);
     headers.remove(FORWARDED);

@@ -6,13 +6,15 @@
 //! [`routes::Table`] (maps host and path to a target, without I/O).
 //!
 //! Invariants:
-//! - Only [`kybern_api::ingress::HostOwnership`] decides which Ingress owns a host.
+//! - Only [`kybern_api::ingress::HostOwners`] decides which namespace owns a host. Requests for that host reach no
+//!   other namespace, and neither do requests on a connection with that host's certificate.
 //! - An invalid Ingress, Secret or Service only affects the requests that depend on it.
 //! - Without an Ingress to serve, no port is open and no endpoints are watched.
 //! - At most one frame of a request's body is in memory.
 
 pub mod backend;
 mod body;
+mod certificate_sources;
 mod controller;
 mod forward;
 mod headers;
@@ -25,7 +27,6 @@ pub mod proxy;
 mod rewrite;
 pub mod routes;
 mod secrets;
-mod timer;
 pub mod tls;
 
 pub use controller::{Ingress, Sources};

@@ -2,7 +2,6 @@
 
 use crate::headers::ClientInfo;
 use crate::proxy::{ClientConnection, Proxy, ResponseBody};
-use crate::timer::ReusableTimer;
 use hyper::Request;
 use hyper::body::Incoming;
 use hyper::server::conn::{http1, http2};
@@ -145,52 +144,51 @@ impl ConnectionServer {
         if let Err(e) = stream.set_nodelay(true) {
             tracing::debug!(client = %client_connection.client, "cannot set TCP_NODELAY: {e}");
         }
-        let Some(tls) = tls else { return self.serve_http1(stream, client_connection).await };
+        let mut client = ClientInfo::new(client_connection);
+        let Some(tls) = tls else { return self.serve_http1(stream, client).await };
         let handshake =
             self.cancel.run_until_cancelled(tokio::time::timeout(HANDSHAKE_TIMEOUT, tls.accept(stream))).await;
         match handshake {
-            Some(Ok(Ok(stream))) if stream.get_ref().1.alpn_protocol() == Some(b"h2") => {
-                self.serve_http2(stream, client_connection).await
+            Some(Ok(Ok(stream))) => {
+                let session = stream.get_ref().1;
+                client.tls_namespace = session.server_name().and_then(|name| self.proxy.namespace_of(name));
+                if session.alpn_protocol() == Some(b"h2") {
+                    self.serve_http2(stream, client).await;
+                } else {
+                    self.serve_http1(stream, client).await;
+                }
             }
-            Some(Ok(Ok(stream))) => self.serve_http1(stream, client_connection).await,
             Some(Ok(Err(e))) => tracing::debug!(client = %client_connection.client, "the TLS handshake failed: {e}"),
             Some(Err(_)) => tracing::debug!(client = %client_connection.client, "the TLS handshake timed out"),
             None => {}
         }
     }
 
-    async fn serve_http1(
-        self,
-        stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-        client_connection: ClientConnection,
-    ) {
+    async fn serve_http1(self, stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static, client: ClientInfo) {
+        let client_connection = client.connection;
         let mut builder = http1::Builder::new();
-        builder.timer(ReusableTimer::default()).header_read_timeout(HEADER_TIMEOUT).max_buf_size(MAX_HEADER_BYTES);
-        let connection =
-            builder.serve_connection(TokioIo::new(stream), self.service(client_connection)).with_upgrades();
+        builder.timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT).max_buf_size(MAX_HEADER_BYTES);
+        let connection = builder.serve_connection(TokioIo::new(stream), self.service(client)).with_upgrades();
         self.serve_connection(connection, client_connection, |c| c.graceful_shutdown()).await;
     }
 
-    async fn serve_http2(
-        self,
-        stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-        client_connection: ClientConnection,
-    ) {
+    async fn serve_http2(self, stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static, client: ClientInfo) {
+        let client_connection = client.connection;
         let mut builder = http2::Builder::new(TokioExecutor::new());
         builder.timer(TokioTimer::new()).keep_alive_interval(PING_INTERVAL).keep_alive_timeout(PING_INTERVAL);
         builder.max_concurrent_streams(MAX_STREAMS).max_header_list_size(MAX_HEADER_BYTES as u32);
-        let connection = builder.serve_connection(TokioIo::new(stream), self.service(client_connection));
+        let connection = builder.serve_connection(TokioIo::new(stream), self.service(client));
         self.serve_connection(connection, client_connection, |c| c.graceful_shutdown()).await;
     }
 
     fn service(
         &self,
-        client_connection: ClientConnection,
+        client: ClientInfo,
     ) -> impl HttpService<Incoming, ResBody = ResponseBody, Error = Infallible, Future: Send + 'static>
     + Send
     + 'static
     + use<> {
-        let proxy_and_client = Arc::new((self.proxy.clone(), ClientInfo::new(client_connection)));
+        let proxy_and_client = Arc::new((self.proxy.clone(), client));
         service_fn(move |request: Request<Incoming>| {
             let proxy_and_client = proxy_and_client.clone();
             async move {

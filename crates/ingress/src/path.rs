@@ -38,9 +38,9 @@ pub(crate) fn is_ambiguous(decoded: &str) -> bool {
 }
 
 /// Escapes text for use in a path.
-pub(crate) fn escape(decoded: &str) -> String {
+pub(crate) fn escape(decoded: &[u8]) -> String {
     let mut out = String::with_capacity(decoded.len());
-    for byte in decoded.bytes() {
+    for &byte in decoded {
         if byte.is_ascii_alphanumeric() || b"-._~!$&'()*+,;=:@/".contains(&byte) {
             out.push(char::from(byte));
         } else {
@@ -77,6 +77,6 @@ mod tests {
 
     #[test]
     fn escape_encodes_query_and_fragment_separators() {
-        assert_eq!(escape("/a b?c#d%é"), "/a%20b%3Fc%23d%25%C3%A9");
+        assert_eq!(escape("/a b?c#d%é".as_bytes()), "/a%20b%3Fc%23d%25%C3%A9");
     }
 }

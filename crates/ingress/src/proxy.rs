@@ -16,7 +16,8 @@ use http::uri::{Authority, PathAndQuery};
 use http::{HeaderValue, Method, Request, Response, StatusCode, Uri, Version};
 use http_body_util::{Either, Full};
 use hyper::body::Incoming;
-use regex::Regex;
+use kybern_api::ingress::PathRegex;
+use smol_str::SmolStr;
 use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
 
@@ -94,6 +95,15 @@ impl Proxy {
         self.metrics.remove_stale_routes(old_table.route_labels(), &self.table.load().route_labels().collect());
     }
 
+    /// Returns the current routes.
+    pub(crate) fn routes(&self) -> Arc<Table> {
+        self.table.load_full()
+    }
+    /// Returns the namespace that owns a host.
+    pub(crate) fn namespace_of(&self, host: &str) -> Option<SmolStr> {
+        self.table.load().namespace_of(&host.to_ascii_lowercase()).cloned()
+    }
+
     /// Handles a request.
     pub(crate) async fn serve(&self, request: Request<Incoming>, client_info: &ClientInfo) -> Response<ResponseBody> {
         let started_at = tokio::time::Instant::now();
@@ -129,20 +139,25 @@ impl Proxy {
         if request.method() == Method::CONNECT {
             return Err(ErrorResponse::new(StatusCode::METHOD_NOT_ALLOWED, "CONNECT is not supported"));
         }
-        let decoded_path = path::normalize(request.uri().path());
-        if path::is_ambiguous(&decoded_path) {
-            return Err(ErrorResponse::new(StatusCode::BAD_REQUEST, "the path is ambiguous"));
+        if headers::has_unsupported_coding(request.headers()) {
+            return Err(ErrorResponse::new(StatusCode::NOT_IMPLEMENTED, "the transfer coding is not supported"));
         }
+        let decoded_path = path::normalize(request.uri().path());
+        check_unambiguous(&decoded_path)?;
         let (target, path_regex) = match table.find(&requested_host.host, &decoded_path) {
             RouteMatch::Target(target, path_regex) => (target, path_regex),
             RouteMatch::NoService => {
                 return Err(ErrorResponse::new(StatusCode::SERVICE_UNAVAILABLE, "the backend is not a Service"));
+            }
+            RouteMatch::PathTooLong => {
+                return Err(ErrorResponse::new(StatusCode::URI_TOO_LONG, "the path is too long"));
             }
             RouteMatch::NotFound => {
                 return Err(ErrorResponse::new(StatusCode::NOT_FOUND, "no Ingress serves this host and path"));
             }
         };
         *matched_target = Some(target);
+        check_access(target, client_info)?;
         if !client_info.connection.tls
             && target.settings.ssl_redirect
             && self.certificates.find(&requested_host.host).is_some()
@@ -207,6 +222,26 @@ fn request_host(request: &Request<Incoming>) -> Result<RequestHost, ErrorRespons
     Ok(RequestHost { raw, host })
 }
 
+fn check_unambiguous(decoded_path: &str) -> Result<(), ErrorResponse> {
+    match path::is_ambiguous(decoded_path) {
+        true => Err(ErrorResponse::new(StatusCode::BAD_REQUEST, "the path is ambiguous")),
+        false => Ok(()),
+    }
+}
+
+/// Rejects a request that must not reach its target.
+fn check_access(target: &Target, client_info: &ClientInfo) -> Result<(), ErrorResponse> {
+    // Browsers reuse a connection for all hosts that its certificate covers. After a 421 they open a new one.
+    if client_info.tls_namespace.as_ref().is_some_and(|namespace| *namespace != target.namespace) {
+        return Err(ErrorResponse::new(StatusCode::MISDIRECTED_REQUEST, "this connection is for another host"));
+    }
+    if target.settings.denies_all {
+        let text = "the Ingress has an access rule that cannot be applied; see its events";
+        return Err(ErrorResponse::new(StatusCode::FORBIDDEN, text));
+    }
+    Ok(())
+}
+
 /// Rejects a request if its Content-Length exceeds the limit, without reading the body.
 fn check_content_length(request: &Request<Incoming>, target: &Target) -> Result<(), ErrorResponse> {
     let length =
@@ -222,11 +257,13 @@ fn upstream_path(
     uri: &Uri,
     decoded_path: &str,
     target: &Target,
-    path_regex: Option<&Regex>,
+    path_regex: Option<&PathRegex>,
 ) -> Result<PathAndQuery, ErrorResponse> {
     let original = || uri.path_and_query().cloned().unwrap_or_else(|| PathAndQuery::from_static("/"));
     let Some(rewrite_target) = &target.settings.rewrite_target else { return Ok(original()) };
     let mut path = rewrite::rewrite_path(rewrite_target, path_regex, decoded_path);
+    // A capture group can turn a part of a segment into a dot segment: `/static..` becomes `/public/..`.
+    check_unambiguous(&path::normalize(path.split('?').next().unwrap_or_default()))?;
     if let Some(query) = uri.query() {
         path.push(if path.contains('?') { '&' } else { '?' });
         path.push_str(query);

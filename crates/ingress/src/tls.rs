@@ -1,9 +1,9 @@
 //! Selects the certificate for the requested host. Certificates can be replaced while connections are open.
 
-use crate::routes::wildcard_for;
 use arc_swap::ArcSwap;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use kybern_api::ingress::wildcard_for;
 use kybern_api::object::Object;
 use rustls::ServerConfig;
 use rustls::crypto::CryptoProvider;
@@ -68,21 +68,22 @@ pub fn parse_certificate(secret: &Object, provider: &CryptoProvider) -> Result<C
     CertifiedKey::from_der(chain, key.ok_or(Error::Empty(PRIVATE_KEY_ENTRY))?, provider).map_err(Error::KeyMismatch)
 }
 
-/// The certificates by host. A wildcard (`*.`) matches exactly one DNS label.
+/// The certificates by host. A wildcard (`*.`) matches exactly one DNS label. A host whose entry is None has no
+/// certificate, even if a wildcard matches it.
 #[derive(Debug, Default)]
 pub struct Certificates {
-    by_host: ArcSwap<HashMap<SmolStr, Arc<CertifiedKey>>>,
+    by_host: ArcSwap<HashMap<SmolStr, Option<Arc<CertifiedKey>>>>,
 }
 
 impl Certificates {
     /// Replaces all certificates.
-    pub fn set(&self, by_host: HashMap<SmolStr, Arc<CertifiedKey>>) {
+    pub fn set(&self, by_host: HashMap<SmolStr, Option<Arc<CertifiedKey>>>) {
         self.by_host.store(Arc::new(by_host));
     }
     /// Returns the certificate for a host.
     pub fn find(&self, host: &str) -> Option<Arc<CertifiedKey>> {
         let by_host = self.by_host.load();
-        by_host.get(host).or_else(|| by_host.get(&*wildcard_for(host)?)).cloned()
+        by_host.get(host).or_else(|| by_host.get(&*wildcard_for(host)?))?.clone()
     }
 }
 

@@ -153,14 +153,18 @@ fn certificates_come_from_secrets_and_change_live() {
 fn invalid_ingresses_get_events_and_do_not_affect_others() {
     let ns = Namespace::new("ingress-bad");
     let other_ns = Namespace::new("ingress-thief");
+    // The other namespace has the older Ingress, and adds the host to it later.
+    other_ns.apply(&ingress("web", &format!("web.{}.test", other_ns.name()), "web", ""));
     deploy_service(&ns, "web");
     let host = format!("web.{}.test", ns.name());
     ns.apply(&ingress("web", &host, "web", ""));
     ns.apply(&ingress("lost", &format!("lost.{}.test", ns.name()), "gone", ""));
     let node = &node_addresses()[0];
     eventually("the valid Ingress is served", || fetch_page(node, &host, "/", &[]));
-    // Make the next Ingress clearly newer. Creation timestamps have a resolution of one second.
-    std::thread::sleep(Duration::from_millis(1100));
+    eventually("the host's owner is recorded", || {
+        let record = ns.kubectl(&["get", "configmap", "kybern-ingress-hosts", "-n", "kube-system", "-o", "yaml"])?;
+        ensure(record.contains(&host), || record.clone())
+    });
     other_ns.apply(&ingress("web", &host, "web", ""));
     let wait_for_event = |ns: &Namespace, reason: &str, text: &str| {
         eventually("there is an event for the error", || {
@@ -169,11 +173,33 @@ fn invalid_ingresses_get_events_and_do_not_affect_others() {
         })
     };
     wait_for_event(&ns, "ServiceNotFound", "service \"gone\" not found");
-    wait_for_event(&other_ns, "Conflict", &format!("belongs to Ingress {}/web, which is older", ns.name()));
+    wait_for_event(&other_ns, "Conflict", &format!("belongs to Ingress {}/web, which claimed it first", ns.name()));
     assert_eq!(fetch_status(node, &format!("lost.{}.test", ns.name()), "/").unwrap().trim(), "503");
     assert!(fetch_page(node, &host, "/", &[]).unwrap().starts_with("web-"));
     let error = ns.kubectl_with(&["create", "-f", "-"], &ingress("bad", "10.0.0.1", "web", "")).unwrap_err();
     assert!(format!("{error:#}").contains("must be a DNS name, not an IP address"), "{error:#}");
+}
+
+#[test]
+fn an_ip_block_with_the_nodes_addresses_admits_the_proxies_of_all_nodes() {
+    let (ns, nodes) = (Namespace::new("ingress-policy"), node_addresses());
+    let block = |node: &String| match node.strip_prefix('[') {
+        Some(ipv6) => format!("{{ipBlock: {{cidr: '{}/128'}}}}", ipv6.trim_end_matches(']')),
+        None => format!("{{ipBlock: {{cidr: {node}/32}}}}"),
+    };
+    let blocks = nodes.iter().map(block).collect::<Vec<_>>().join(", ");
+    ns.apply(&format!(
+        "apiVersion: networking.k8s.io/v1\nkind: NetworkPolicy\nmetadata: {{name: nodes}}\n\
+        spec: {{podSelector: {{}}, ingress: [{{from: [{blocks}]}}]}}"
+    ));
+    // With one replica, the proxy of another node cannot fall back to a local endpoint.
+    ns.apply(&web_deployment("web", 1));
+    ns.run(&["expose", "deployment", "web", "--port=80", "--target-port=http"]);
+    let host = format!("web.{}.test", ns.name());
+    ns.apply(&ingress("web", &host, "web", ""));
+    for node in &nodes {
+        eventually("the node's proxy reaches the pod", || fetch_page(node, &host, "/", &[]));
+    }
 }
 
 /// Returns the HTML of a page that Chromium has loaded through a node. Chromium trusts only certificates whose public

@@ -1,12 +1,17 @@
 //! The rules by which Kybern's built-in proxy interprets Ingress objects: which classes it serves, on which nodes, and
 //! which Ingress owns a host. The proxy, the status controller and the Node authoriser must all agree on this.
 
+mod hosts;
 mod ownership;
+mod path_regex;
+mod restrictions;
 mod settings;
 mod view;
 
-pub use ownership::{AcceptedRules, HostOwnership, compare_age};
-pub use settings::{Protocol, REWRITE_TARGET, Settings};
+pub use hosts::{HOSTS_CONFIG_MAP, HostClaim, HostOwner, HostOwners, HostRecord, wildcard_for};
+pub use ownership::{AcceptedRules, RuleOwnership, compare_age};
+pub use path_regex::{MAX_REGEXES_PER_NAMESPACE, PathRegex, RegexQuota, literal_start};
+pub use settings::{AnnotationProblem, NGINX_PREFIX, ProblemKind, Protocol, Settings};
 pub use view::{Backend, Ingress, Path, PathType, Port, Rule, Tls};
 
 use crate::meta::selector::Selector;

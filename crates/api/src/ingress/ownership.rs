@@ -1,27 +1,21 @@
-//! Ownership of hosts and paths.
+//! Decides which rules of an Ingress take effect.
 //!
-//! A host belongs to the namespace of the oldest Ingress that names it; other namespaces cannot add paths to it. Within
-//! that namespace, the paths of several Ingresses are merged. Rules without a host are open to all namespaces. If the
-//! same path occurs twice, the older Ingress wins.
+//! Only the namespace that [owns a host](HostOwners) can add paths to it. Within that namespace, the paths of several
+//! Ingresses are merged. Rules without a host are open to all namespaces. If the same path occurs twice, the older
+//! Ingress wins.
 
-use super::{Ingress, Path, PathType};
+use super::{HostOwners, Ingress, Path, PathType, wildcard_for};
 use smol_str::SmolStr;
 use std::cmp::Ordering;
-use std::collections::HashMap;
 use std::collections::hash_map::Entry;
+use std::collections::{HashMap, HashSet};
 
-/// Records which Ingress owns each host and path. Ingresses must be added in the order given by [`compare_age`].
-#[derive(Debug, Default)]
-pub struct HostOwnership {
-    hosts: HashMap<SmolStr, Owner>,
-    paths: HashMap<(SmolStr, PathType, String), Owner>,
-    default_backend: Option<Owner>,
-}
-
-#[derive(Debug, Clone)]
-struct Owner {
-    namespace: SmolStr,
-    key: String,
+/// Records which Ingress owns each path. Ingresses must be added in the order given by [`compare_age`].
+#[derive(Debug)]
+pub struct RuleOwnership<'a> {
+    hosts: &'a HostOwners,
+    paths: HashMap<(&'a str, PathType, &'a str), &'a Ingress>,
+    default_backend: Option<&'a Ingress>,
 }
 
 /// The rules of an Ingress that take effect.
@@ -29,7 +23,8 @@ struct Owner {
 pub struct AcceptedRules<'a> {
     /// The hosts that the Ingress's namespace owns, each with this Ingress's accepted paths for that host.
     pub rules: Vec<(&'a SmolStr, Vec<&'a Path>)>,
-    /// The TLS hosts that the Ingress's namespace owns, each with the name of its Secret.
+    /// The TLS hosts, each with the name of its Secret. They are owned by the Ingress's namespace, or are wildcards,
+    /// whose certificates each namespace may use for its own hosts.
     pub certificates: Vec<(&'a SmolStr, &'a SmolStr)>,
     /// True when the Ingress's default backend receives requests that match no rule.
     pub is_default: bool,
@@ -42,34 +37,41 @@ pub fn compare_age(a: &Ingress, b: &Ingress) -> Ordering {
     (a.creation_timestamp, &a.namespace, &a.name).cmp(&(b.creation_timestamp, &b.namespace, &b.name))
 }
 
-impl HostOwnership {
-    /// Assigns an Ingress's hosts and paths to it, except those that are already taken.
-    pub fn assign<'a>(&mut self, ingress: &'a Ingress) -> AcceptedRules<'a> {
+impl<'a> RuleOwnership<'a> {
+    /// Creates a state in which no path is taken.
+    pub fn new(hosts: &'a HostOwners) -> Self {
+        Self { hosts, paths: HashMap::new(), default_backend: None }
+    }
+
+    /// Assigns an Ingress's paths to it, except those that are already taken.
+    pub fn assign(&mut self, ingress: &'a Ingress) -> AcceptedRules<'a> {
         let mut accepted = AcceptedRules::default();
-        let claimant = Owner { namespace: ingress.namespace.clone(), key: ingress.key() };
         for rule in &ingress.rules {
-            if !self.claim_host(&rule.host, &claimant, &mut accepted.conflicts) {
+            let (host, conflicts) = (&rule.host, &mut accepted.conflicts);
+            if !host.is_empty()
+                && let Err(conflict) = self.hosts.check(host, &ingress.namespace)
+            {
+                conflicts.push(conflict);
                 continue;
             }
-            let paths = rule
-                .paths
-                .iter()
-                .filter(|p| self.claim_path(&rule.host, p, &claimant, &mut accepted.conflicts))
-                .collect();
-            accepted.rules.push((&rule.host, paths));
-        }
-        for tls in ingress.tls.iter().filter(|t| !t.secret.is_empty()) {
-            for host in ingress.certificate_hosts(tls) {
-                if self.claim_host(host, &claimant, &mut accepted.conflicts) {
-                    accepted.certificates.push((host, &tls.secret));
-                }
+            if let Some((other, owner)) =
+                self.hosts.foreign_host_below(host).filter(|_| !ingress.settings.shares_wildcards)
+            {
+                conflicts.push(format!(
+                    "host {other:?} belongs to {owner}, so other namespaces can also claim hosts that {host:?} matches"
+                ));
             }
+            let paths = rule.paths.iter().filter(|path| self.claim_path(host, path, ingress, conflicts)).collect();
+            accepted.rules.push((host, paths));
         }
+        self.assign_certificates(ingress, &mut accepted);
         if ingress.default_backend.is_some() && ingress.rules.is_empty() {
-            match &self.default_backend {
-                Some(owner) => accepted.conflicts.push(format!("the default backend belongs to Ingress {}", owner.key)),
+            match self.default_backend {
+                Some(owner) => {
+                    accepted.conflicts.push(format!("the default backend belongs to Ingress {}", owner.key()))
+                }
                 None => {
-                    self.default_backend = Some(claimant);
+                    self.default_backend = Some(ingress);
                     accepted.is_default = true;
                 }
             }
@@ -79,27 +81,33 @@ impl HostOwnership {
         accepted
     }
 
-    fn claim_host(&mut self, host: &SmolStr, claimant: &Owner, conflicts: &mut Vec<String>) -> bool {
-        if host.is_empty() {
-            return true;
+    fn assign_certificates(&self, ingress: &'a Ingress, accepted: &mut AcceptedRules<'a>) {
+        let used_wildcards: HashSet<String> =
+            accepted.rules.iter().filter_map(|(host, _)| wildcard_for(host)).collect();
+        for (host, secret) in ingress.certificates().filter(|(_, secret)| !secret.is_empty()) {
+            match self.hosts.check(host, &ingress.namespace) {
+                Err(conflict) if !used_wildcards.contains(host.as_str()) => accepted.conflicts.push(conflict),
+                _ => accepted.certificates.push((host, secret)),
+            }
         }
-        let owner = self.hosts.entry(host.clone()).or_insert_with(|| claimant.clone());
-        if owner.namespace != claimant.namespace {
-            conflicts.push(format!("host {host:?} belongs to Ingress {}, which is older", owner.key));
-        }
-        owner.namespace == claimant.namespace
     }
 
-    fn claim_path(&mut self, host: &SmolStr, path: &Path, claimant: &Owner, conflicts: &mut Vec<String>) -> bool {
-        match self.paths.entry((host.clone(), path.path_type, path.path.clone())) {
+    fn claim_path(
+        &mut self,
+        host: &'a str,
+        path: &'a Path,
+        claimant: &'a Ingress,
+        conflicts: &mut Vec<String>,
+    ) -> bool {
+        match self.paths.entry((host, path.path_type, &path.path)) {
             Entry::Vacant(entry) => {
-                entry.insert(claimant.clone());
+                entry.insert(claimant);
                 true
             }
             Entry::Occupied(entry) => {
                 let host_suffix = if host.is_empty() { String::new() } else { format!(" of host {host:?}") };
-                let (path, owner_key) = (&path.path, &entry.get().key);
-                conflicts.push(if *owner_key == claimant.key {
+                let (path, owner_key) = (&path.path, entry.get().key());
+                conflicts.push(if owner_key == claimant.key() {
                     format!("path {path:?}{host_suffix} is listed more than once; only the first entry is used")
                 } else {
                     format!("path {path:?}{host_suffix} belongs to Ingress {owner_key}, which is older")
@@ -120,7 +128,8 @@ mod tests {
         let path = Path { path_type: PathType::Prefix, path: "/x".to_owned(), backend: None };
         let rule = Rule { host: SmolStr::default(), paths: vec![path.clone(), path] };
         let ingress = Ingress { rules: vec![rule], ..Ingress::default() };
-        let accepted = HostOwnership::default().assign(&ingress);
+        let hosts = HostOwners::default();
+        let accepted = RuleOwnership::new(&hosts).assign(&ingress);
         assert_eq!(accepted.rules[0].1.len(), 1);
         assert_eq!(accepted.conflicts, ["path \"/x\" is listed more than once; only the first entry is used"]);
     }

@@ -1,18 +1,26 @@
 //! Parses the annotations of an Ingress. They select from a fixed set of settings and cannot inject raw proxy
 //! configuration.
 
+use super::restrictions::restricts_access;
 use crate::meta::quantity::Quantity;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 const PREFIX: &str = "kybern.io/";
-const NGINX_PREFIX: &str = "nginx.ingress.kubernetes.io/";
-/// The name of the rewrite target annotation, without its prefix.
-pub const REWRITE_TARGET: &str = "rewrite-target";
+/// The prefix of ingress-nginx's annotations.
+pub const NGINX_PREFIX: &str = "nginx.ingress.kubernetes.io/";
+/// The prefixes of the annotations that are either applied or reported. The last two are those of Traefik, which k3s
+/// ships, and of older controllers.
+const PREFIXES: [&str; 4] = [PREFIX, NGINX_PREFIX, "traefik.ingress.kubernetes.io/", "ingress.kubernetes.io/"];
+/// An annotation that any object from the manifests directory has. It is not a setting.
+const MANIFEST_ANNOTATION: &str = "kybern.io/manifest";
+const REWRITE_TARGET: &str = "rewrite-target";
 /// Annotations that are also accepted with the ingress-nginx prefix.
 const NGINX_COMPATIBLE: [&str; 4] = ["backend-protocol", "proxy-body-size", "ssl-redirect", REWRITE_TARGET];
 /// Default time within which a backend must start its response.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
+/// Maximum number of characters of an invalid value that a message shows.
+const MAX_SHOWN_CHARS: usize = 64;
 /// Maximum configurable timeout.
 const MAX_TIMEOUT_SECONDS: u64 = 24 * 3600;
 
@@ -32,6 +40,44 @@ pub struct Settings {
     pub timeout: Duration,
     /// The protocol for connections to the backends. If None, the Service's port determines it.
     pub protocol: Option<Protocol>,
+    /// True if other namespaces may claim hosts that the Ingress's wildcards match, and use the wildcards'
+    /// certificates.
+    pub shares_wildcards: bool,
+    /// True if all requests are denied, because an annotation restricts access and cannot be applied.
+    pub denies_all: bool,
+}
+
+/// An annotation that is not applied.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct AnnotationProblem {
+    /// The kind of problem.
+    pub kind: ProblemKind,
+    /// True if the annotation has Kybern's prefix, so that no other Ingress controller can be meant.
+    pub has_own_prefix: bool,
+    /// A message that names the annotation.
+    pub message: String,
+}
+
+/// The reason why an annotation is not applied, the most serious one first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum ProblemKind {
+    /// It restricts access, and is unsupported or invalid. See [`Settings::denies_all`].
+    Restriction,
+    /// Its value is invalid, or it has Kybern's prefix and an unknown name.
+    Invalid,
+    /// It belongs to another Ingress controller.
+    Unsupported,
+}
+
+impl ProblemKind {
+    /// Returns the reason of the event that reports the problem.
+    pub fn event_reason(self) -> &'static str {
+        match self {
+            Self::Restriction => "UnsupportedRestriction",
+            Self::Invalid => "InvalidAnnotation",
+            Self::Unsupported => "UnsupportedAnnotation",
+        }
+    }
 }
 
 /// The protocol of a backend.
@@ -68,26 +114,50 @@ impl Default for Settings {
             sticky_sessions: false,
             timeout: DEFAULT_TIMEOUT,
             protocol: None,
+            shares_wildcards: false,
+            denies_all: false,
         }
     }
 }
 
 impl Settings {
-    /// Parses the settings from annotations. Invalid annotations are ignored; the second return value describes them.
-    pub fn from_annotations(annotations: &BTreeMap<String, String>) -> (Self, Vec<String>) {
+    /// Parses the settings from annotations. The second return value lists the annotations that are not applied, the
+    /// most serious ones first.
+    pub fn from_annotations(annotations: &BTreeMap<String, String>) -> (Self, Vec<AnnotationProblem>) {
         let (mut settings, mut problems) = (Self::default(), Vec::new());
-        // If an annotation is present with both prefixes, the one with Kybern's prefix takes precedence.
-        let kybern_annotations = annotations.iter().filter_map(|(k, v)| Some((k, k.strip_prefix(PREFIX)?, v)));
-        let nginx_annotations = annotations.iter().filter_map(|(k, v)| Some((k, k.strip_prefix(NGINX_PREFIX)?, v)));
-        let nginx_annotations = nginx_annotations.filter(|(_, name, _)| {
-            NGINX_COMPATIBLE.contains(name) && !annotations.contains_key(&format!("{PREFIX}{name}"))
-        });
-        for (key, name, value) in kybern_annotations.chain(nginx_annotations) {
-            if let Err(reason) = settings.set(name, value) {
-                problems.push(format!("annotation {key}={value:?}: {reason}"));
+        for (key, value) in annotations.iter().filter(|(key, _)| *key != MANIFEST_ANNOTATION) {
+            let Some((prefix, name)) = PREFIXES.iter().find_map(|p| Some((*p, key.strip_prefix(p)?))) else { continue };
+            let has_own_prefix = prefix == PREFIX;
+            let is_supported = has_own_prefix || (prefix == NGINX_PREFIX && NGINX_COMPATIBLE.contains(&name));
+            // If an annotation is present with both prefixes, the one with Kybern's prefix takes precedence.
+            if is_supported && !has_own_prefix && annotations.contains_key(&format!("{PREFIX}{name}")) {
+                continue;
             }
+            // Only invalid values are shown, because the others may contain credentials.
+            let (kind, message) = match is_supported.then(|| settings.set(name, value)) {
+                Some(Ok(())) => continue,
+                _ if restricts_access(name, value) => {
+                    settings.denies_all = true;
+                    let message = format!(
+                        "annotation {key} may restrict access and cannot be applied, so Kybern denies all requests to this Ingress; remove it, or use another Ingress controller"
+                    );
+                    (ProblemKind::Restriction, message)
+                }
+                Some(Err(reason)) => {
+                    let value: String = value.chars().take(MAX_SHOWN_CHARS).collect();
+                    (ProblemKind::Invalid, format!("annotation {key}={value:?}: {reason}"))
+                }
+                None => (ProblemKind::Unsupported, format!("annotation {key} is not supported and has no effect")),
+            };
+            problems.push(AnnotationProblem { kind, has_own_prefix, message });
         }
+        problems.sort_by_key(|problem| problem.kind);
         (settings, problems)
+    }
+
+    /// Returns true if an annotation is a setting with Kybern's prefix.
+    pub(super) fn is_own_annotation(key: &str) -> bool {
+        key.starts_with(PREFIX) && key != MANIFEST_ANNOTATION
     }
 
     fn set(&mut self, name: &str, value: &str) -> Result<(), String> {
@@ -99,6 +169,7 @@ impl Settings {
             }
             REWRITE_TARGET => return Err("must begin with / or a capture group reference such as $1".to_owned()),
             "sticky-sessions" => self.sticky_sessions = parse_bool(value)?,
+            "share-wildcards" => self.shares_wildcards = parse_bool(value)?,
             "proxy-timeout" => self.timeout = parse_timeout(value)?,
             "backend-protocol" => self.protocol = Some(parse_protocol(value)?),
             _ => return Err("there is no such Ingress annotation".to_owned()),
@@ -154,7 +225,9 @@ mod tests {
     use super::*;
 
     fn read(annotations: &[(&str, &str)]) -> (Settings, Vec<String>) {
-        Settings::from_annotations(&annotations.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect())
+        let annotations = annotations.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect();
+        let (settings, problems) = Settings::from_annotations(&annotations);
+        (settings, problems.into_iter().map(|problem| problem.message).collect())
     }
 
     #[test]
@@ -167,7 +240,7 @@ mod tests {
             ("kybern.io/sticky-sessions", "true"),
             ("kybern.io/proxy-timeout", "5s"),
             ("nginx.ingress.kubernetes.io/backend-protocol", "grpcs"),
-            ("nginx.ingress.kubernetes.io/configuration-snippet", "return 200;"),
+            ("kybern.io/manifest", "shop.yaml"),
             ("example.com/other", "x"),
         ]);
         let rewrite_target = Some("/$2".to_owned());
@@ -191,7 +264,28 @@ mod tests {
     fn annotations_cannot_inject_raw_configuration() {
         for name in ["configuration-snippet", "server-snippet", "auth-snippet", "auth-url", "mirror-target"] {
             let (settings, _) = read(&[(&format!("nginx.ingress.kubernetes.io/{name}"), "x;\nload_module /tmp/x.so;")]);
-            assert_eq!(settings, Settings::default(), "{name}");
+            assert_eq!(Settings { denies_all: false, ..settings }, Settings::default(), "{name}");
+        }
+    }
+
+    #[test]
+    fn annotations_that_are_not_applied_are_reported_and_restrictions_fail_closed() {
+        for (key, denies_all) in [
+            ("nginx.ingress.kubernetes.io/whitelist-source-range", true),
+            ("nginx.ingress.kubernetes.io/auth-url", true),
+            ("kybern.io/auth-type", true),
+            ("ingress.kubernetes.io/auth-type", true),
+            ("traefik.ingress.kubernetes.io/router.middlewares", true),
+            ("nginx.ingress.kubernetes.io/permanent-redirect", false),
+            ("nginx.ingress.kubernetes.io/use-regex", false),
+            ("nginx.ingress.kubernetes.io/sticky-sessions", false),
+        ] {
+            let (settings, problems) = read(&[(key, "password")]);
+            assert_eq!(settings, Settings { denies_all, ..Settings::default() }, "{key}");
+            assert!(
+                problems.len() == 1 && problems[0].contains(key) && !problems[0].contains("password"),
+                "{problems:?}"
+            );
         }
     }
 

@@ -1,17 +1,15 @@
 //! The part of an Ingress that Kybern uses.
 
+use super::path_regex::REGEX_CHARACTERS;
+use super::{AnnotationProblem, HostClaim, Settings};
 use crate::object::Object;
-use regex::{Regex, RegexBuilder};
 use serde::Deserialize;
 use smol_str::SmolStr;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 /// The deprecated annotation that names the class.
 const LEGACY_CLASS_ANNOTATION: &str = "kubernetes.io/ingress.class";
-/// Characters that make a path a regular expression.
-const REGEX_CHARACTERS: &[char] = &['(', ')', '[', ']', '{', '}', '*', '+', '?', '|', '^', '$', '\\'];
-/// Maximum size of a compiled regular expression, in bytes.
-const REGEX_SIZE_LIMIT: usize = 64 << 10;
 
 /// An Ingress.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -24,8 +22,12 @@ pub struct Ingress {
     pub creation_timestamp: i64,
     /// The name of the IngressClass; empty if there is none.
     pub class: SmolStr,
-    /// All annotations.
-    pub annotations: BTreeMap<String, String>,
+    /// The settings from the annotations.
+    pub settings: Arc<Settings>,
+    /// The annotations that are not applied.
+    pub annotation_problems: Vec<AnnotationProblem>,
+    /// True if it has a setting with Kybern's prefix.
+    pub has_own_annotations: bool,
     /// Rules.
     pub rules: Vec<Rule>,
     /// The backend for requests that match no rule.
@@ -53,25 +55,6 @@ pub struct Path {
     pub path: String,
     /// The backend; None for a resource backend, which Kybern does not support.
     pub backend: Option<Backend>,
-}
-
-impl Path {
-    /// Compiles the path as a case-insensitive regular expression that is anchored at the start of the request path.
-    /// Returns None unless the Ingress has a rewrite target, the path's type is ImplementationSpecific and the path
-    /// contains regular expression syntax.
-    ///
-    /// # Errors
-    /// When the regular expression is malformed or too large.
-    pub fn compile_regex(&self, has_rewrite_target: bool) -> Result<Option<Regex>, regex::Error> {
-        if !has_rewrite_target
-            || self.path_type != PathType::ImplementationSpecific
-            || !self.path.contains(REGEX_CHARACTERS)
-        {
-            return Ok(None);
-        }
-        let pattern = format!("^(?:{})", self.path);
-        RegexBuilder::new(&pattern).case_insensitive(true).size_limit(REGEX_SIZE_LIMIT).build().map(Some)
-    }
 }
 
 /// The rule for matching a path against the request path.
@@ -123,6 +106,7 @@ impl Ingress {
         let annotations = view.metadata.annotations.unwrap_or_default();
         let spec = view.spec;
         let legacy_class = || annotations.get(LEGACY_CLASS_ANNOTATION).map(SmolStr::new).unwrap_or_default();
+        let (settings, annotation_problems) = Settings::from_annotations(&annotations);
         Ok(Self {
             namespace: object.metadata.namespace.clone(),
             name: object.metadata.name.clone(),
@@ -131,7 +115,9 @@ impl Ingress {
             rules: spec.rules.unwrap_or_default().into_iter().map(rule_from_view).collect(),
             default_backend: spec.default_backend.and_then(|b| b.into_backend()),
             tls: spec.tls.unwrap_or_default().into_iter().map(tls_from_view).collect(),
-            annotations,
+            settings: Arc::new(settings),
+            annotation_problems,
+            has_own_annotations: annotations.keys().any(|key| Settings::is_own_annotation(key)),
         })
     }
     /// Returns `namespace/name`.
@@ -152,10 +138,37 @@ impl Ingress {
         let paths = self.rules.iter().flat_map(|r| &r.paths).filter_map(|p| p.backend.as_ref());
         paths.chain(&self.default_backend)
     }
-    /// Returns the hosts that the certificate in `tls` is used for.
-    pub fn certificate_hosts<'a>(&'a self, tls: &'a Tls) -> impl Iterator<Item = &'a SmolStr> {
-        let rule_hosts = tls.hosts.is_empty().then(|| self.rules.iter().map(|r| &r.host));
-        tls.hosts.iter().chain(rule_hosts.into_iter().flatten()).filter(|h| !h.is_empty())
+    /// Returns each TLS host with the name of its Secret, which may be empty. The hosts of the rules get the last
+    /// entry that lists no hosts.
+    pub fn certificates(&self) -> impl Iterator<Item = (&SmolStr, &SmolStr)> {
+        let listed = self.tls.iter().flat_map(|tls| tls.hosts.iter().map(move |host| (host, &tls.secret)));
+        let without_hosts = self.tls.iter().filter(|tls| tls.hosts.is_empty()).max_by_key(|tls| !tls.secret.is_empty());
+        let of_rules = without_hosts.into_iter().flat_map(|tls| self.rules.iter().map(move |r| (&r.host, &tls.secret)));
+        of_rules.chain(listed).filter(|(host, _)| !host.is_empty())
+    }
+    /// Returns the claims to the hosts that have a rule or a certificate.
+    pub fn host_claims(&self) -> impl Iterator<Item = HostClaim<'_>> {
+        let rule_hosts =
+            self.rules.iter().map(|r| (&r.host, r.host.starts_with('*') && !self.settings.shares_wildcards));
+        let tls_hosts = self.tls.iter().filter(|tls| !tls.secret.is_empty()).flat_map(|tls| &tls.hosts);
+        let hosts = rule_hosts.chain(tls_hosts.map(|host| (host, false))).filter(|(host, _)| !host.is_empty());
+        hosts.map(|(host, is_exclusive_wildcard)| HostClaim {
+            host,
+            namespace: &self.namespace,
+            name: &self.name,
+            is_exclusive_wildcard,
+        })
+    }
+    /// Returns true if a path is a regular expression: the Ingress has a rewrite target, and the path has the type
+    /// ImplementationSpecific and contains regular expression syntax.
+    pub fn is_regex(&self, path: &Path) -> bool {
+        self.settings.rewrite_target.is_some()
+            && path.path_type == PathType::ImplementationSpecific
+            && path.path.contains(REGEX_CHARACTERS)
+    }
+    /// Returns the paths that are regular expressions.
+    pub fn regex_paths(&self) -> impl Iterator<Item = &str> {
+        self.rules.iter().flat_map(|r| &r.paths).filter(|path| self.is_regex(path)).map(|path| path.path.as_str())
     }
 }
 

@@ -107,3 +107,41 @@ async fn absolute_uri_without_a_path_is_forwarded_as_the_root() {
     let head = respond(&mut upstream, OK).await;
     assert!(head.starts_with("GET / HTTP/1.1\r\n"), "{head}");
 }
+
+#[tokio::test]
+async fn the_chunked_body_of_a_get_is_forwarded() {
+    let (proxy, backend) = start().await;
+    let request = "GET / HTTP/1.1\r\nhost: a.example.com\r\ntransfer-encoding: chunked\r\n\r\n2\r\nhi\r\n0\r\n\r\n";
+    let (_client, mut upstream) = open(&proxy, &backend, request).await;
+    assert!(read_until(&mut upstream, "\r\n\r\n").await.contains("transfer-encoding: chunked"));
+    assert_eq!(read_until(&mut upstream, "\r\n\r\n").await, "2\r\nhi\r\n0\r\n\r\n");
+}
+
+#[tokio::test]
+async fn other_transfer_codings_are_refused_in_both_directions() {
+    let (proxy, backend) = start().await;
+    for codings in ["gzip, chunked", "gzip\r\ntransfer-encoding: chunked", "chunked, chunked"] {
+        let mut client = TcpStream::connect(proxy.http).await.unwrap();
+        let request =
+            format!("POST / HTTP/1.1\r\nhost: a.example.com\r\ntransfer-encoding: {codings}\r\n\r\n0\r\n\r\n");
+        write(&mut client, &request).await;
+        assert!(read_until(&mut client, "\r\n").await.contains(" 501 "), "{codings}");
+    }
+    let (mut client, mut upstream) = open(&proxy, &backend, GET).await;
+    respond(&mut upstream, &CHUNKED_OK.replace("chunked", "gzip, chunked")).await;
+    assert!(read_until(&mut client, "\r\n").await.contains(" 502 "));
+}
+
+#[tokio::test]
+async fn an_upgrade_to_another_version_of_http_is_not_forwarded() {
+    for protocols in ["h2c", "websocket, H2C", "HTTP/2.0", "TLS/1.2"] {
+        let (proxy, backend) = start().await;
+        let headers =
+            format!("connection: upgrade, http2-settings\r\nupgrade: {protocols}\r\nhttp2-settings: AA\r\n\r\n");
+        let (mut client, mut upstream) =
+            open(&proxy, &backend, &GET.replace("\r\n\r\n", &format!("\r\n{headers}"))).await;
+        let head = respond(&mut upstream, "HTTP/1.1 101 Switching Protocols\r\nupgrade: h2c\r\n\r\n").await;
+        assert!(!head.contains("upgrade") && !head.contains("http2-settings"), "{head}");
+        assert!(read_until(&mut client, "\r\n").await.contains(" 502 "), "{protocols}");
+    }
+}

@@ -153,3 +153,22 @@ async fn endpoint_and_certificate_changes_are_applied() {
     cluster.delete("secrets", "n", "cert").await;
     eventually("the certificate is removed with its Secret", async || !is_presented(&new_der).await).await;
 }
+
+#[tokio::test]
+async fn a_host_follows_the_record_of_its_owner() {
+    let cluster = Cluster::start().await;
+    let record = json!({ "metadata": { "name": "kybern-ingress-hosts", "namespace": "kube-system" },
+        "data": { "n": "a.example.com\n" } });
+    cluster.create("configmaps", record).await;
+    // This Ingress ranks first by age and name. Its annotation makes its responses 403, whereas the owner's are 503.
+    let mut other = served_ingress();
+    other["metadata"]["namespace"] = "m".into();
+    other["metadata"]["annotations"] = json!({ "nginx.ingress.kubernetes.io/auth-type": "basic" });
+    cluster.create("ingresses", other).await;
+    cluster.wait_for_status(403).await;
+    cluster.create("ingresses", served_ingress()).await;
+    cluster.wait_for_status(503).await;
+    let moved = json!({ "data": { "n": null, "m": "a.example.com\n" } });
+    cluster.patch("configmaps", "kube-system", "kybern-ingress-hosts", moved).await;
+    cluster.wait_for_status(403).await;
+}

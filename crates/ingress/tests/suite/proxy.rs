@@ -272,8 +272,8 @@ async fn certificates_are_selected_by_sni_and_replaced_without_restart() {
         (certificate("a.example.com"), certificate("a.example.com"), certificate("*.example.org"));
     let certificates_with = |secret: &Value| {
         HashMap::from([
-            ("a.example.com".into(), certified_key(secret)),
-            ("*.example.org".into(), certified_key(&wildcard_secret)),
+            ("a.example.com".into(), Some(certified_key(secret))),
+            ("*.example.org".into(), Some(certified_key(&wildcard_secret))),
         ])
     };
     proxy.certificates.set(certificates_with(&old_secret));
@@ -311,7 +311,7 @@ async fn http_is_redirected_if_the_host_has_a_certificate() {
     let proxy = TestProxy::start(ingress(Value::Null, &[("/", "web")]), &services).await;
     assert_eq!(send(proxy.http, get("/")).await.status, 200);
     let (secret, _) = certificate("a.example.com");
-    let certificates = || HashMap::from([("a.example.com".into(), certified_key(&secret))]);
+    let certificates = || HashMap::from([("a.example.com".into(), Some(certified_key(&secret)))]);
     proxy.certificates.set(certificates());
     let response = send(proxy.http, get("/x?y=z")).await;
     assert_eq!(response.status, 308);
@@ -341,7 +341,7 @@ async fn grpc_is_forwarded_with_trailers() {
     let backend = raw_backend(serve_grpc).await;
     let proxy = TestProxy::start(ingress(Value::Null, &[("/", "rpc")]), &[("rpc", &[backend], H2c)]).await;
     let (secret, der) = certificate("a.example.com");
-    proxy.certificates.set(HashMap::from([("a.example.com".into(), certified_key(&secret))]));
+    proxy.certificates.set(HashMap::from([("a.example.com".into(), Some(certified_key(&secret)))]));
     let mut client = http2(connect_tls(proxy.https, "a.example.com", &der, b"h2").await.unwrap()).await;
     let body = Full::<Bytes>::from("message").boxed();
     let request =
@@ -372,4 +372,44 @@ async fn requests_in_progress_complete_on_shutdown() {
     assert_eq!((response.status.as_u16(), response.text.as_str()), (200, "done"));
     proxy.serving.await.unwrap();
     assert!(TcpStream::connect(proxy.http).await.is_err(), "the port is closed");
+}
+
+#[tokio::test]
+async fn a_connection_serves_only_the_namespace_of_its_certificate() {
+    let echo = Echo::start("web").await;
+    let on_host = |namespace: &str, host: &str| {
+        let mut other = ingress(Value::Null, &[("/", "web")]);
+        (other["metadata"]["namespace"], other["spec"]["rules"][0]["host"]) = (namespace.into(), host.into());
+        other
+    };
+    let ingresses = [on_host("n", "*.example.com"), on_host("n", "own.test"), on_host("tenant", "www.example.com")];
+    let proxy = TestProxy::start_all(&ingresses, &[("web", &[echo.address], Http1)]).await;
+    let (secret, der) = certificate("*.example.com");
+    let wildcard = ("*.example.com".into(), Some(certified_key(&secret)));
+    proxy.certificates.set(HashMap::from([wildcard, ("www.example.com".into(), None)]));
+    assert!(connect_tls(proxy.https, "www.example.com", &der, b"h2").await.is_err());
+    let mut client = http2(connect_tls(proxy.https, "a.example.com", &der, b"h2").await.unwrap()).await;
+    for (host, expected) in [("b.example.com", 200), ("own.test", 200), ("www.example.com", 421)] {
+        let request = Request::get(format!("https://{host}/")).body(Full::<Bytes>::default().boxed()).unwrap();
+        assert_eq!(client.send_request(request).await.unwrap().status(), expected, "{host}");
+    }
+}
+
+#[tokio::test]
+async fn an_access_rule_that_cannot_be_applied_denies_all_requests() {
+    let echo = Echo::start("web").await;
+    let annotations = json!({ "nginx.ingress.kubernetes.io/whitelist-source-range": "192.0.2.0/24" });
+    let proxy = TestProxy::start(ingress(annotations, &[("/", "web")]), &[("web", &[echo.address], Http1)]).await;
+    assert_eq!((send(proxy.http, get("/")).await.status, echo.count()), (StatusCode::FORBIDDEN, 0));
+}
+
+#[tokio::test]
+async fn a_rewrite_cannot_create_a_dot_segment() {
+    let echo = Echo::start("web").await;
+    let rewriting = ingress(json!({ "kybern.io/rewrite-target": "/public/$1" }), &[("/static(.*)", "web")]);
+    let proxy = TestProxy::start(rewriting, &[("web", &[echo.address], Http1)]).await;
+    for path in ["/static../private", "/static%2e%2e/private", "/static..", "/static..;x/private"] {
+        assert_eq!(send(proxy.http, get(path)).await.status, 400, "{path}");
+    }
+    assert_eq!(send(proxy.http, get("/statica?x=/../")).await.echoed()["uri"], "/public/a?x=/../");
 }

@@ -1,13 +1,17 @@
 //! Tests of the routing table. `cases/*.yaml` contain Ingresses (oldest first unless they have timestamps), and
 //! requests with their expected destination.
 //!
-//! A destination is `namespace/service:port`, `404` without a route, or `503` for a path without a Service.
+//! A destination is `namespace/service:port`, `404` without a route, `403` if all requests are denied, or
+//! `503` for a path without a Service.
 //! `refused` lists the expected host conflicts for each Ingress.
 
-use kybern_api::ingress::{HostOwnership, Ingress, Port, compare_age};
+use crate::support;
+use kybern_api::ingress::{
+    HostOwners, HostRecord, Ingress, MAX_REGEXES_PER_NAMESPACE, Port, RuleOwnership, compare_age,
+};
 use kybern_ingress::backend::Backend;
 use kybern_ingress::routes::{RouteMatch, Table};
-use kybern_json::Value;
+use kybern_json::{Value, json};
 use std::collections::{BTreeMap, HashMap};
 use std::path::Path;
 use std::sync::Arc;
@@ -16,6 +20,8 @@ use std::sync::Arc;
 struct Case {
     name: String,
     ingresses: Vec<Value>,
+    /// The recorded hosts of each namespace.
+    record: Option<BTreeMap<String, String>>,
     /// Host and path, and the expected destination.
     #[serde(default)]
     requests: Vec<(String, String)>,
@@ -39,6 +45,8 @@ fn destination(table: &Table, backend_names: &HashMap<*const Backend, String>, h
     match table.find(host, path) {
         RouteMatch::NotFound => "404".to_owned(),
         RouteMatch::NoService => "503".to_owned(),
+        RouteMatch::PathTooLong => "414".to_owned(),
+        RouteMatch::Target(target, _) if target.settings.denies_all => "403".to_owned(),
         RouteMatch::Target(target, _) => backend_names[&Arc::as_ptr(&target.backend)].clone(),
     }
 }
@@ -48,7 +56,12 @@ fn check(case: &Case) {
         case.ingresses.iter().enumerate().map(|(i, ingress_json)| ingress(i, ingress_json)).collect();
     ingresses.sort_by(compare_age);
     let (mut backends, mut backend_names) = (HashMap::new(), HashMap::new());
-    let table = Table::new(&ingresses, |namespace, service_ref| {
+    let record = case.record.as_ref().map(|data| {
+        let config_map = json!({ "metadata": { "name": "record" }, "data": data }).to_string();
+        HostRecord::from_object(&kybern_client::codec::parse_object(config_map.as_bytes()).expect("an object"))
+    });
+    let owners = || HostOwners::new(record.as_ref(), ingresses.iter().flat_map(Ingress::host_claims));
+    let table = Table::new(&Vec::from_iter(&ingresses), owners(), &Table::default(), |namespace, service_ref| {
         let port = match &service_ref.port {
             Port::Name(name) => name.to_string(),
             Port::Number(number) => number.to_string(),
@@ -62,7 +75,11 @@ fn check(case: &Case) {
         let (host, path) = request.split_at(request.find('/').expect("a path"));
         assert_eq!(&destination(&table, &backend_names, host, path), expected, "{}: {request}", case.name);
     }
-    let mut ownership = HostOwnership::default();
+    let owners = owners();
+    let (new_record, _) = owners.to_record();
+    let next_owners = HostOwners::new(Some(&new_record), ingresses.iter().flat_map(Ingress::host_claims));
+    assert_eq!(next_owners.to_record().0, new_record, "{}: recording the owners changes them", case.name);
+    let mut ownership = RuleOwnership::new(&owners);
     let refused: BTreeMap<String, Vec<String>> = ingresses
         .iter()
         .map(|i| (i.key(), ownership.assign(i).conflicts))
@@ -70,8 +87,12 @@ fn check(case: &Case) {
         .collect();
     assert_eq!(refused, case.refused, "{}", case.name);
     if let Some(expected) = &case.certificates {
-        let actual: BTreeMap<String, String> =
-            table.tls_secrets.iter().map(|(host, ns, secret)| (host.to_string(), format!("{ns}/{secret}"))).collect();
+        let actual: BTreeMap<String, String> = table
+            .tls_secrets
+            .iter()
+            .filter_map(|(host, secrets)| Some((host, secrets.first()?)))
+            .map(|(host, secret)| (host.to_string(), format!("{}/{}", secret.namespace, secret.name)))
+            .collect();
         assert_eq!(&actual, expected, "{}", case.name);
     }
 }
@@ -88,4 +109,34 @@ fn requests_are_routed_as_the_case_files_expect() {
         count += cases.len();
     }
     assert!(count >= 14, "{count} cases were found");
+}
+
+/// Builds a table in which each namespace has these regular expressions on the host `NAMESPACE.test`.
+fn regex_table(namespaces: &[&str], patterns: &[String], previous: &Table) -> Table {
+    let paths: Vec<(&str, &str)> = patterns.iter().map(|pattern| (pattern.as_str(), "web")).collect();
+    let in_namespace = |namespace: &&str| {
+        let mut object = support::ingress(json!({ "kybern.io/rewrite-target": "/" }), &paths);
+        object["metadata"]["namespace"] = (*namespace).into();
+        object["spec"]["rules"][0]["host"] = format!("{namespace}.test").into();
+        support::decode_ingress(&object)
+    };
+    let ingresses: Vec<Ingress> = namespaces.iter().map(in_namespace).collect();
+    let owners = HostOwners::new(None, ingresses.iter().flat_map(Ingress::host_claims));
+    Table::new(&Vec::from_iter(&ingresses), owners, previous, |_, _| Arc::default())
+}
+
+#[test]
+fn regular_expressions_are_limited_for_each_namespace_and_compiled_once() {
+    let patterns: Vec<String> = (0..1500).map(|n| format!(r"/{n}/\w")).collect();
+    let old = regex_table(&["a"], &patterns, &Table::default());
+    let new = regex_table(&["a", "b"], &patterns, &old);
+    let regex = |table: &Table, host: &str, n: usize| match table.find(host, &format!("/{n}/x")) {
+        RouteMatch::Target(_, regex) => regex.map(std::ptr::from_ref),
+        _ => None,
+    };
+    let last = MAX_REGEXES_PER_NAMESPACE - 1;
+    assert!(regex(&old, "a.test", last).is_some() && regex(&old, "a.test", last + 1).is_none());
+    assert_eq!(regex(&new, "a.test", last), regex(&old, "a.test", last));
+    assert!(regex(&new, "b.test", last).is_some(), "each namespace has its own quota");
+    assert!(matches!(new.find("a.test", &"/a".repeat(30_000)), RouteMatch::PathTooLong));
 }

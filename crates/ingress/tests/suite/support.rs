@@ -7,7 +7,7 @@ use hyper::body::Incoming;
 use hyper::client::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use kybern_api::ingress::Ingress;
+use kybern_api::ingress::{HostOwners, Ingress};
 use kybern_ingress::backend::{Backend, Endpoints, Protocol};
 use kybern_ingress::proxy::Proxy;
 use kybern_ingress::routes::Table;
@@ -60,6 +60,10 @@ pub fn decode_ingress(ingress_json: &Value) -> Ingress {
 impl TestProxy {
     /// Starts a proxy for one Ingress. `services` lists each Service's name, endpoint addresses and protocol.
     pub async fn start(ingress_json: Value, services: &[(&str, &[SocketAddr], Protocol)]) -> Self {
+        Self::start_all(&[ingress_json], services).await
+    }
+    /// Starts a proxy for several Ingresses, oldest first.
+    pub async fn start_all(ingresses: &[Value], services: &[(&str, &[SocketAddr], Protocol)]) -> Self {
         let backends: HashMap<&str, Arc<Backend>> = services
             .iter()
             .map(|(name, addresses, protocol)| {
@@ -67,7 +71,9 @@ impl TestProxy {
                 (*name, Arc::new(Backend::new(endpoints)))
             })
             .collect();
-        let table = Table::new(&[decode_ingress(&ingress_json)], |_, service_ref| {
+        let ingresses: Vec<Ingress> = ingresses.iter().map(decode_ingress).collect();
+        let owners = HostOwners::new(None, ingresses.iter().flat_map(Ingress::host_claims));
+        let table = Table::new(&Vec::from_iter(&ingresses), owners, &Table::default(), |_, service_ref| {
             backends.get(service_ref.service.as_str()).cloned().unwrap_or_default()
         });
         let listen_address = LOOPBACK.parse().expect("address");

@@ -64,6 +64,7 @@ const CLUSTER_ROLE_BINDINGS: &[(&str, &str, &[Subject])] = &[
 
 /// Each entry has the namespace, the name of the binding, its Role and its subjects.
 const ROLE_BINDINGS: &[(&str, &str, &str, &[Subject])] = &[
+    ("kube-system", "kybern:ingress", "kybern:ingress", &[ServiceAccount(kybern_api::ingress::SERVICE_ACCOUNT)]),
     (
         "kube-system",
         "system:controller:bootstrap-signer",

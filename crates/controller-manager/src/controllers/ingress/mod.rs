@@ -1,16 +1,19 @@
-//! Updates the status of the Ingresses whose IngressClass Kybern serves itself, and reports their problems as events.
+//! Updates the status of the Ingresses whose IngressClass Kybern serves itself, records the owners of
+//! their hosts, and reports their problems as events.
 //!
 //! The Ingress proxies on the nodes interpret Ingresses with the same code ([`kybern_api::ingress`]). Only this
 //! controller writes the status and events, so that they are written once and not by every node.
 
+mod host_record;
 mod problems;
 
+use crate::controllers::load_balancer;
 use crate::extracts::NodeExtract;
-use k8s_openapi::api::core::v1::{Node, Secret, Service};
+use k8s_openapi::api::core::v1::{ConfigMap, Node, Secret, Service};
 use k8s_openapi::api::networking::v1::{
     Ingress, IngressClass, IngressLoadBalancerIngress, IngressLoadBalancerStatus, IngressStatus,
 };
-use kybern_api::ingress::{self as ingress_api, ServedClass};
+use kybern_api::ingress::{self as ingress_api, HOSTS_CONFIG_MAP, MAX_REGEXES_PER_NAMESPACE, ServedClass};
 use kybern_api::object::Object;
 use kybern_client::store::{Delta, Extract, Index, Item};
 use kybern_reconcile::Error;
@@ -20,10 +23,15 @@ use kybern_reconcile::view::{PlanContext, View, decode};
 use smol_str::SmolStr;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
+use std::time::Duration;
 
-/// The `kind` of the work queue key that triggers an update of all Ingresses' addresses. Every other key refers to one
-/// Ingress, and triggers a report of its problems.
+/// The `kind` of the work queue key that triggers an update of all Ingresses' addresses. A key without a kind refers
+/// to one Ingress, and triggers a report of its problems.
 const ADDRESSES_KEY_KIND: &str = "addresses";
+/// Maximum number of problems that are reported for one Ingress. An object's burst of events has the same size.
+const MAX_EVENTS: usize = 25;
+/// How often the problems of an Ingress that denies all requests are reported, because events expire.
+const DENIAL_EVENT_INTERVAL: Duration = Duration::from_secs(30 * 60);
 /// Ingresses by the names of the Services that they route to.
 const INGRESSES_BY_SERVICE: Index = Index::Computed {
     name: "service",
@@ -69,10 +77,15 @@ pub(crate) fn def() -> ControllerDef {
             Watch::mapped::<Ingress>(keys_for_ingress).indexed(INGRESSES_BY_SERVICE).indexed(INGRESSES_BY_SECRET),
             Watch::mapped::<IngressClass>(keys_for_class),
             Watch::mapped::<Node>(keys_for_node),
-            Watch::mapped::<Service>(|delta, view| keys_for_referenced_object(delta, view, INGRESSES_BY_SERVICE)),
+            Watch::mapped::<Service>(keys_for_service).indexed(load_balancer::MANAGED_SERVICES),
             Watch::mapped::<Secret>(|delta, view| keys_for_referenced_object(delta, view, INGRESSES_BY_SECRET)),
+            Watch::mapped::<ConfigMap>(host_record::keys_for_config_map),
         ],
-        writes: vec![Access::subresource::<Ingress>("status", &["update", "patch"])],
+        writes: vec![
+            Access::subresource::<Ingress>("status", &["update", "patch"]),
+            Access::to::<ConfigMap>(&["create"]),
+            Access::to::<ConfigMap>(&["patch"]).named(&[HOSTS_CONFIG_MAP.1]),
+        ],
         initial_keys: Vec::new(),
         workers: 1,
         plan: Arc::new(plan),
@@ -83,29 +96,45 @@ fn addresses_key() -> Key {
     Key { kind: ADDRESSES_KEY_KIND.into(), ..Key::default() }
 }
 
-/// Returns the key that updates all addresses, the key of the changed Ingress, and the keys of all Ingresses that share
-/// a host with it.
+/// Returns the keys that update the record of hosts and all addresses, the key of the changed Ingress, and the keys of
+/// the Ingresses that compete with it for a host or for the namespace's regular expressions.
 fn keys_for_ingress(delta: &Delta, view: &View) -> Vec<Key> {
-    let mut keys = vec![addresses_key()];
-    let parsed = |item: &Option<Item>| item.as_ref().and_then(parsed_ingress).cloned();
-    let (old, new) = (parsed(&delta.old), parsed(&delta.new));
+    let [old, new] = [&delta.old, &delta.new].map(|item| item.as_ref().and_then(parsed_ingress));
     if old == new {
-        return keys;
+        return vec![addresses_key()];
     }
+    let mut keys = vec![host_record::key(), addresses_key()];
     keys.extend(delta.new.as_ref().map(Key::of));
-    let old_and_new = || old.iter().chain(&new);
-    let shares_host = |item: &&Item| {
-        let is_other = delta.latest().is_some_and(|i| Key::of(i) != Key::of(item));
-        is_other && parsed_ingress(item).is_some_and(|other| old_and_new().any(|i| problems::share_host(i, other)))
-    };
-    keys.extend(view.of::<Ingress>().iter().filter(shares_host).map(Key::of));
+    let ingresses = view.of::<Ingress>();
+    for changed in old.into_iter().chain(new) {
+        let claims = problems::Claims::of(changed);
+        let competes = |item: &&Item| parsed_ingress(item).is_some_and(|other| claims.overlap(other));
+        keys.extend(ingresses.iter().filter(competes).map(Key::of));
+    }
+    if let Some(changed) = new.filter(|ingress| ingress.regex_paths().next().is_some()) {
+        let neighbours = || ingresses.in_namespace(&changed.namespace);
+        let mut regexes = neighbours().filter_map(parsed_ingress).flat_map(|ingress| ingress.regex_paths());
+        if regexes.nth(MAX_REGEXES_PER_NAMESPACE).is_some() {
+            keys.extend(neighbours().map(Key::of));
+        }
+    }
     keys
 }
 
 fn keys_for_class(_: &Delta, view: &View) -> Vec<Key> {
-    let mut keys = vec![addresses_key()];
+    let mut keys = vec![host_record::key(), addresses_key()];
     keys.extend(view.of::<Ingress>().iter().map(Key::of));
     keys
+}
+
+/// Returns the keys of the Ingresses that refer to the Service, or of all if it takes or releases the proxy's ports.
+fn keys_for_service(delta: &Delta, view: &View) -> Vec<Key> {
+    let taken_ports =
+        |item: &Option<Item>| item.as_ref().map(|i| load_balancer::taken_ingress_ports(view, i)).unwrap_or_default();
+    if !view.of::<Ingress>().is_empty() && taken_ports(&delta.old) != taken_ports(&delta.new) {
+        return view.of::<Ingress>().iter().map(Key::of).collect();
+    }
+    keys_for_referenced_object(delta, view, INGRESSES_BY_SERVICE)
 }
 
 fn keys_for_node(delta: &Delta, _: &View) -> Vec<Key> {
@@ -129,8 +158,19 @@ fn served_classes(view: &View) -> Vec<ServedClass> {
     ingress_api::classes(view.of::<IngressClass>().iter().map(|i| &i.object))
 }
 
+/// Returns the Ingresses whose class Kybern serves, in no particular order.
+fn served_ingresses(view: &View) -> Vec<&ingress_api::Ingress> {
+    let classes = served_classes(view);
+    let ingresses = view.of::<Ingress>().iter().filter_map(parsed_ingress);
+    ingresses.filter(|ingress| classes.iter().any(|class| class.name == ingress.class)).collect()
+}
+
 fn plan(context: &PlanContext<'_>, key: &Key) -> Result<Plan, Error> {
-    if key.kind == ADDRESSES_KEY_KIND { plan_addresses(context.view) } else { plan_events(context.view, key) }
+    match key.kind.as_str() {
+        ADDRESSES_KEY_KIND => plan_addresses(context.view),
+        host_record::KEY_KIND => host_record::plan(context.view),
+        _ => plan_events(context.view, key),
+    }
 }
 
 /// Updates the status of every Ingress with the addresses of the ready nodes that serve its class.
@@ -160,21 +200,29 @@ fn status(view: &View, class: &ServedClass) -> IngressStatus {
 fn plan_events(view: &View, key: &Key) -> Result<Plan, Error> {
     let mut plan = Plan::none();
     let Some(item) = view.get::<Ingress>(&key.namespace, &key.name) else { return Ok(plan) };
-    let classes = served_classes(view);
-    let is_served = |i: &ingress_api::Ingress| classes.iter().any(|c| c.name == i.class);
-    let Some(ingress) =
-        parsed_ingress(item).filter(|i| is_served(i) && item.object.metadata.deletion_timestamp.is_none())
-    else {
+    let Some(ingress) = parsed_ingress(item).filter(|_| item.object.metadata.deletion_timestamp.is_none()) else {
         return Ok(plan);
     };
-    let served_ingresses = view.of::<Ingress>().iter().filter_map(parsed_ingress).filter(|other| is_served(other));
-    for (reason, message) in problems::find_problems(ingress, served_ingresses, view)? {
-        plan.add_event(EventRecord {
-            involved_object: reference::<Ingress>(&item.object),
-            warning: true,
-            reason: reason.into(),
-            message,
-        });
+    let problems = match served_classes(view).iter().find(|class| class.name == ingress.class) {
+        Some(class) => {
+            if ingress.settings.denies_all {
+                plan.requeue_after(DENIAL_EVENT_INTERVAL);
+            }
+            problems::find_problems(ingress, class, view)?
+        }
+        None => problems::of_foreign_ingress(ingress).into_iter().collect(),
+    };
+    for (reason, message) in problems.into_iter().take(MAX_EVENTS) {
+        plan.add_event(warning(item, reason, message));
     }
     Ok(plan)
+}
+
+fn warning(ingress: &Item, reason: &str, message: String) -> EventRecord {
+    EventRecord {
+        involved_object: reference::<Ingress>(&ingress.object),
+        warning: true,
+        reason: reason.into(),
+        message,
+    }
 }

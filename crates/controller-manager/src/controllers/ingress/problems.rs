@@ -1,45 +1,128 @@
 //! Finds problems with an Ingress, and returns them as event reasons and messages.
 
+use super::{MAX_EVENTS, host_record, served_ingresses};
+use crate::controllers::load_balancer;
 use k8s_openapi::api::core::v1::{Secret, Service};
-use kybern_api::ingress::{Backend, HostOwnership, Ingress, Port, Settings, compare_age};
+use kybern_api::ingress::{
+    Backend, HostOwners, Ingress, MAX_REGEXES_PER_NAMESPACE, PathRegex, Port, ProblemKind, RegexQuota, RuleOwnership,
+    ServedClass, compare_age,
+};
 use kybern_reconcile::Error;
 use kybern_reconcile::view::{View, decode};
 use rcgen::{KeyPair, PublicKeyData};
-use std::cmp::Ordering;
+use std::collections::{BTreeSet, HashSet};
 
 type Problem = (&'static str, String);
 
-/// Returns true if the Ingresses share a host, both have rules without a host, or both have only a default backend.
-pub(super) fn share_host(a: &Ingress, b: &Ingress) -> bool {
-    let has_hostless_rule = |i: &Ingress| i.rules.iter().any(|r| r.host.is_empty());
-    let has_only_default = |i: &Ingress| i.rules.is_empty() && i.default_backend.is_some();
-    (has_hostless_rule(a) && has_hostless_rule(b))
-        || (has_only_default(a) && has_only_default(b))
-        || a.hosts().any(|host| b.hosts().any(|other| host == other))
+/// The hosts and other things for which an Ingress competes with other Ingresses.
+pub(super) struct Claims<'a> {
+    hosts: HashSet<&'a str>,
+    /// The hosts without their first label.
+    domains: HashSet<&'a str>,
+    /// The domains of the hosts that are wildcards.
+    wildcard_domains: HashSet<&'a str>,
+    has_rule_without_host: bool,
+    has_only_default: bool,
 }
 
-/// Returns all problems with an Ingress. `served_ingresses` may include `ingress` itself.
-pub(super) fn find_problems<'a>(
-    ingress: &Ingress,
-    served_ingresses: impl Iterator<Item = &'a Ingress>,
-    view: &View,
-) -> Result<Vec<Problem>, Error> {
-    let mut problems: Vec<Problem> = Vec::new();
-    let mut older_ingresses: Vec<&Ingress> = served_ingresses
-        .filter(|other| compare_age(other, ingress) == Ordering::Less && share_host(other, ingress))
-        .collect();
-    older_ingresses.sort_by(|a, b| compare_age(a, b));
-    let mut ownership = HostOwnership::default();
-    for other in older_ingresses {
-        ownership.assign(other);
-    }
-    problems.extend(ownership.assign(ingress).conflicts.into_iter().map(|message| ("Conflict", message)));
-    let (settings, errors) = Settings::from_annotations(&ingress.annotations);
-    problems.extend(errors.into_iter().map(|message| ("InvalidAnnotation", message)));
-    for path in ingress.rules.iter().flat_map(|rule| &rule.paths) {
-        if let Err(e) = path.compile_regex(settings.rewrite_target.is_some()) {
-            problems.push(("InvalidPath", format!("path {:?}: {e}", path.path)));
+fn domain(host: &str) -> &str {
+    host.split_once('.').map_or("", |(_, domain)| domain)
+}
+
+fn has_rule_without_host(ingress: &Ingress) -> bool {
+    ingress.rules.iter().any(|rule| rule.host.is_empty())
+}
+
+impl<'a> Claims<'a> {
+    pub(super) fn of(ingress: &'a Ingress) -> Self {
+        let hosts = || ingress.hosts().map(|host| host.as_str());
+        Self {
+            hosts: hosts().collect(),
+            domains: hosts().map(domain).collect(),
+            wildcard_domains: hosts().filter_map(|host| host.strip_prefix("*.")).collect(),
+            has_rule_without_host: has_rule_without_host(ingress),
+            has_only_default: ingress.rules.is_empty(),
         }
+    }
+
+    /// Returns true if `other` has one of these hosts, or a wildcard on either side matches a host on the other, or
+    /// both have rules without a host, or both have only a default backend.
+    pub(super) fn overlap(&self, other: &Ingress) -> bool {
+        let overlaps = |host: &str| match host.strip_prefix("*.") {
+            Some(domain) => self.domains.contains(domain),
+            None => self.hosts.contains(host) || self.wildcard_domains.contains(domain(host)),
+        };
+        (self.has_rule_without_host && has_rule_without_host(other))
+            || (self.has_only_default && other.rules.is_empty())
+            || other.hosts().any(|host| overlaps(host))
+    }
+}
+
+/// Returns the problem of an Ingress that has Kybern's annotations, but a class that Kybern does not serve.
+pub(super) fn of_foreign_ingress(ingress: &Ingress) -> Option<Problem> {
+    ingress.has_own_annotations.then(|| {
+        let class = &ingress.class;
+        let message =
+            format!("the kybern.io/ annotations have no effect, because Kybern does not serve the class {class:?}");
+        (ProblemKind::Unsupported.event_reason(), message)
+    })
+}
+
+/// Returns the rules of an Ingress that lose against other Ingresses.
+fn find_conflicts(ingress: &Ingress, served: &[&Ingress], view: &View) -> Vec<String> {
+    let claims = Claims::of(ingress);
+    let mut competitors: Vec<&Ingress> = served.iter().copied().filter(|other| claims.overlap(other)).collect();
+    if competitors.iter().flat_map(|other| other.hosts()).any(|host| host.starts_with('*')) {
+        // The effect of a wildcard depends on all hosts below it.
+        competitors = served.to_vec();
+    }
+    competitors.sort_by(|a, b| compare_age(a, b));
+    let is_contested = competitors.iter().any(|other| other.namespace != ingress.namespace);
+    let record = is_contested.then(|| host_record::read(view)).flatten();
+    let owners = HostOwners::new(record.as_ref(), competitors.iter().flat_map(|other| other.host_claims()));
+    let mut ownership = RuleOwnership::new(&owners);
+    for older in competitors.iter().filter(|other| compare_age(other, ingress).is_lt() && claims.overlap(other)) {
+        ownership.assign(older);
+    }
+    ownership.assign(ingress).conflicts
+}
+
+/// Returns the regular expressions of an Ingress that are ignored.
+fn find_ignored_regexes(ingress: &Ingress, served: &[&Ingress]) -> Vec<String> {
+    if ingress.regex_paths().next().is_none() {
+        return Vec::new();
+    }
+    let mut quota = RegexQuota::default();
+    for older in served.iter().filter(|o| o.namespace == ingress.namespace && compare_age(o, ingress).is_lt()) {
+        older.regex_paths().for_each(|pattern| _ = quota.admit(&ingress.namespace, pattern));
+    }
+    let (admitted, excess): (Vec<&str>, Vec<&str>) =
+        ingress.regex_paths().partition(|p| quota.admit(&ingress.namespace, p));
+    let shorten = |pattern: &str| pattern.chars().take(200).collect::<String>();
+    let over_quota = excess.first().map(|first| {
+        let (first, count) = (shorten(first), excess.len());
+        format!("a namespace may have {MAX_REGEXES_PER_NAMESPACE} different regular expressions, so {count} paths are ignored, such as {first:?}")
+    });
+    let errors = BTreeSet::from_iter(admitted).into_iter().filter_map(|pattern| {
+        PathRegex::compile(pattern).err().map(|error| format!("path {:?}: {error}", shorten(pattern)))
+    });
+    over_quota.into_iter().chain(errors).take(MAX_EVENTS).collect()
+}
+
+/// Returns all problems with an Ingress of a class that Kybern serves.
+pub(super) fn find_problems(ingress: &Ingress, class: &ServedClass, view: &View) -> Result<Vec<Problem>, Error> {
+    let served = served_ingresses(view);
+    // The many annotations that merely have no effect come last, so that they do not crowd out other problems.
+    let (unsupported, annotations): (Vec<_>, Vec<_>) =
+        ingress.annotation_problems.iter().partition(|problem| problem.kind == ProblemKind::Unsupported);
+    let mut problems: Vec<Problem> = annotations.iter().map(|p| (p.kind.event_reason(), p.message.clone())).collect();
+    problems.extend(load_balancer::ingress_port_owners(view, class).into_iter().map(|(port, service)| {
+        let message = format!("port {port} of the nodes belongs to Service {service}, which claimed it first; give that Service an address from a pool, or the Ingress proxy other ports");
+        ("PortConflict", message)
+    }));
+    problems.extend(find_conflicts(ingress, &served, view).into_iter().map(|message| ("Conflict", message)));
+    problems.extend(find_ignored_regexes(ingress, &served).into_iter().map(|message| ("InvalidPath", message)));
+    for path in ingress.rules.iter().flat_map(|rule| &rule.paths) {
         if path.backend.is_none() {
             problems.push(("UnsupportedBackend", format!("path {:?}: only Services can be backends", path.path)));
         }
@@ -53,6 +136,7 @@ pub(super) fn find_problems<'a>(
     for secret in ingress.secrets() {
         problems.extend(check_certificate(secret, ingress, view)?);
     }
+    problems.extend(unsupported.iter().map(|p| (p.kind.event_reason(), p.message.clone())));
     Ok(problems)
 }
 

@@ -2,6 +2,7 @@
 //! requeues only those that it can affect, and a plan decodes only its competitors.
 
 use super::pools::{is_pool_service, read_pools, requested_addresses};
+use super::port_claim::{self, PortClaim};
 use super::{assigned_addresses, service_ports};
 use k8s_openapi::api::core::v1::{LoadBalancerStatus, Service};
 use kybern_api::codec::nested_members;
@@ -18,7 +19,7 @@ use std::net::IpAddr;
 
 /// The Services that this controller manages. Each is listed under `ALL`, under its port numbers, under its assigned
 /// addresses, under the `request_value` of the addresses that it requests, and possibly under `WAITING`.
-pub(super) const MANAGED_SERVICES: Index = Index::Computed { name: "managed-load-balancer", values: index_values };
+pub(crate) const MANAGED_SERVICES: Index = Index::Computed { name: "managed-load-balancer", values: index_values };
 const ALL: &str = "all";
 /// The index value of the Services that have fewer addresses than IP families.
 const WAITING: &str = "waiting";
@@ -109,6 +110,11 @@ pub(super) fn is_managed(item: &Item) -> bool {
     RawFields::of_managed(item).is_some()
 }
 
+/// Returns true if a Service may still have a [`PortClaim`], although it is not a managed load balancer any more.
+pub(super) fn has_stale_claim(item: &Item) -> bool {
+    std::str::from_utf8(&item.object.bytes).is_ok_and(|json| json.contains(port_claim::CONDITION)) && !is_managed(item)
+}
+
 pub(super) fn managed_services(view: &View) -> impl Iterator<Item = &Item> {
     view.of::<Service>().lookup(MANAGED_SERVICES, None, ALL)
 }
@@ -118,7 +124,7 @@ pub(super) fn keys_for_service(delta: &Delta, view: &View) -> Vec<Key> {
     let managed_service = |item: &Option<Item>| decode::<Service>(item.as_ref().filter(|i| is_managed(i))?).ok();
     let (old, new) = (managed_service(&delta.old), managed_service(&delta.new));
     if old.is_none() && new.is_none() {
-        return Vec::new();
+        return delta.new.iter().filter(|item| has_stale_claim(item)).map(Key::of).collect();
     }
     let (pools, _) = read_pools(view).unwrap_or_default();
     let mut keys: Vec<Key> = delta.latest().map(Key::of).into_iter().collect();
@@ -137,7 +143,8 @@ fn affected_values(old: Option<&Service>, new: Option<&Service>, pools: &Pools) 
             && old.metadata.annotations == new.metadata.annotations
     });
     let [old_addresses, new_addresses] = [old, new].map(|service| service.map(assigned_addresses).unwrap_or_default());
-    if has_same_request && old_addresses == new_addresses {
+    if has_same_request && old_addresses == new_addresses && old.and_then(PortClaim::of) == new.and_then(PortClaim::of)
+    {
         return values;
     }
     for service in [old, new].into_iter().flatten() {

@@ -3,22 +3,29 @@
 
 mod index;
 mod nodes;
+mod other_controller;
 mod pools;
+mod port_claim;
 mod reserved_ports;
 
+pub(crate) use index::MANAGED_SERVICES;
+pub(crate) use nodes::{ingress_port_owners, taken_ingress_ports};
+
 use crate::controllers::ingress as ingress_proxy;
-use index::{MANAGED_SERVICES, is_managed, keys_for_service, managed_services};
+use index::{has_stale_claim, is_managed, keys_for_service, managed_services};
 use k8s_openapi::api::core::v1::{ConfigMap, Node, Service, ServiceSpec};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
-use kybern_api::load_balancer::{ANNOUNCED_CONDITION, POOLS_CONFIG_MAP};
+use kybern_api::load_balancer::{ANNOUNCED_CONDITION, CONFLICT_REASON, POOLS_CONFIG_MAP};
 use kybern_client::store::{Delta, Item, SLICES_BY_SERVICE};
 use kybern_json::{Value, json};
 use kybern_reconcile::Error;
 use kybern_reconcile::def::{Access, ControllerDef, Key, Watch};
-use kybern_reconcile::plan::{EventRecord, Plan, patch_status, reference};
+use kybern_reconcile::plan::{Action, EventRecord, Plan, patch_status, reference};
 use kybern_reconcile::view::{PlanContext, View, decode};
+use other_controller::WriteHistory;
+use port_claim::Scope;
 use std::net::IpAddr;
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -33,6 +40,9 @@ const CONFIG_KEY_KIND: &str = "config";
 /// Values for the `warning` field of an event.
 const WARNING: bool = true;
 const NORMAL: bool = false;
+
+/// The types of the conditions that this controller writes.
+const OWN_CONDITIONS: [&str; 2] = [ANNOUNCED_CONDITION, port_claim::CONDITION];
 
 /// The addresses of a Service, or the reason why it has none.
 type AddressResult = Result<Vec<IpAddr>, String>;
@@ -123,64 +133,106 @@ fn plan(context: &PlanContext<'_>, key: &Key, peer_ports: &[u16]) -> Result<Plan
     if key.kind == CONFIG_KEY_KIND {
         return pools::plan_pool_events(context.view);
     }
+    let Some(item) = context.view.get::<Service>(&key.namespace, &key.name) else { return Ok(Plan::none()) };
+    if is_managed(item) {
+        return plan_service(context, item, peer_ports);
+    }
     let mut plan = Plan::none();
-    let Some(item) = context.view.get::<Service>(&key.namespace, &key.name).filter(|i| is_managed(i)) else {
-        return Ok(plan);
-    };
+    if has_stale_claim(item) {
+        plan.add_action(remove_conditions(item, &decode(item)?, &[port_claim::CONDITION]));
+    }
+    Ok(plan)
+}
+
+fn plan_service(context: &PlanContext<'_>, item: &Item, peer_ports: &[u16]) -> Result<Plan, Error> {
     let service: Service = decode(item)?;
     let config = pools::read_pools(context.view)?;
     let (address_pools, _) = &config;
-    let uses_pool = pools::is_pool_service(address_pools, &service);
-    let result = match uses_pool {
-        true => pools::addresses(context.view, item, &config)?,
+    let result = match pools::is_pool_service(address_pools, &service) {
+        true => pools::addresses(context.view, item, &config)?.map(|addresses| (addresses, Scope::Pool)),
         false => nodes::addresses(context.view, item, &service, address_pools, peer_ports)?,
     };
     let add_event = |plan: &mut Plan, warning: bool, reason: &str, message: String| {
         let involved_object = reference::<Service>(&item.object);
         plan.add_event(EventRecord { involved_object, warning, reason: reason.into(), message });
     };
-    let desired_addresses = result.unwrap_or_else(|error| {
+    let (current, mut history) = (assigned_addresses(&service), context.memory.get::<WriteHistory>());
+    let (desired, scope) = result.as_ref().map_or((&[][..], None), |(addresses, scope)| (addresses, Some(*scope)));
+    if !history.try_write(&service, &current, desired, context.steady_now) {
+        let mut plan = Plan::remembering(history);
+        add_event(&mut plan, WARNING, CONFLICT_REASON, other_controller::EVENT_MESSAGE.into());
+        plan.add_action(remove_conditions(item, &service, &OWN_CONDITIONS));
+        plan.requeue_after(other_controller::EVENT_INTERVAL);
+        return Ok(plan);
+    }
+    let mut plan = Plan::none();
+    if let Err(error) = &result {
         add_event(&mut plan, WARNING, "SyncLoadBalancerFailed", format!("Error syncing load balancer: {error}"));
-        Vec::new()
-    });
+    }
     let mut status = json!({});
-    let is_changed = assigned_addresses(&service) != desired_addresses;
-    if is_changed {
-        let entries: Vec<Value> = desired_addresses.iter().map(|ip| json!({"ip": ip, "ipMode": "VIP"})).collect();
+    if current != desired {
+        let entries: Vec<Value> = desired.iter().map(|ip| json!({"ip": ip, "ipMode": "VIP"})).collect();
         status["loadBalancer"] =
             json!({"ingress": if entries.is_empty() { Value::Null } else { Value::from(entries) }});
     }
-    if let Some(conditions) = updated_conditions(&service, uses_pool && !desired_addresses.is_empty(), context) {
+    let own_conditions = scope.map(|scope| own_conditions(&service, scope, context)).unwrap_or_default();
+    if let Some(conditions) = replace_conditions(&service, &OWN_CONDITIONS, own_conditions) {
         status["conditions"] = json!(conditions);
     }
     if status != json!({}) {
         plan.add_action(patch_status::<Service>(&item.object, status));
     }
-    if is_changed && !desired_addresses.is_empty() {
+    plan.remember(history);
+    if current != desired && !desired.is_empty() {
         add_event(&mut plan, NORMAL, "EnsuredLoadBalancer", "Ensured load balancer".to_owned());
+    }
+    if scope != Some(Scope::Pool)
+        && !desired.is_empty()
+        && let Some(reason) = pools::ignored_request(&service, desired)
+    {
+        add_event(
+            &mut plan,
+            WARNING,
+            "AddressRequestIgnored",
+            format!("{reason}, so the Service has the nodes' addresses"),
+        );
     }
     Ok(plan)
 }
 
-/// Returns the Service's new conditions if `ANNOUNCED_CONDITION` must be added or removed.
-fn updated_conditions(service: &Service, is_announced: bool, context: &PlanContext<'_>) -> Option<Vec<Condition>> {
-    let existing = service.status.as_ref().and_then(|s| s.conditions.clone()).unwrap_or_default();
-    let is_announced_condition = |c: &Condition| c.type_ == ANNOUNCED_CONDITION;
-    if existing.iter().any(|c| is_announced_condition(c) && c.status == "True") == is_announced {
-        return None;
-    }
-    let mut updated: Vec<Condition> = existing.into_iter().filter(|c| !is_announced_condition(c)).collect();
-    if is_announced {
-        updated.push(Condition {
-            type_: ANNOUNCED_CONDITION.into(),
+/// Returns the conditions of a Service that has its ports in `scope`.
+fn own_conditions(service: &Service, scope: Scope, context: &PlanContext<'_>) -> Vec<Condition> {
+    let condition = |type_: &str, message: String| {
+        let existing = conditions(service).iter().find(|c| c.type_ == type_ && c.status == "True");
+        Condition {
+            type_: type_.into(),
             status: "True".into(),
-            reason: "AddressOfPool".into(),
-            message: "One node at a time announces the load balancer's addresses".into(),
-            last_transition_time: context.time(),
+            reason: scope.reason().into(),
+            message,
+            last_transition_time: existing.map_or_else(|| context.time(), |c| c.last_transition_time.clone()),
             observed_generation: None,
-        });
-    }
-    Some(updated)
+        }
+    };
+    let announced =
+        || condition(ANNOUNCED_CONDITION, "One node at a time announces the load balancer's addresses".into());
+    let ports = condition(port_claim::CONDITION, port_claim::describe_ports(service));
+    (scope == Scope::Pool).then(announced).into_iter().chain([ports]).collect()
+}
+
+fn conditions(service: &Service) -> &[Condition] {
+    service.status.as_ref().and_then(|s| s.conditions.as_deref()).unwrap_or_default()
+}
+
+/// Returns the Service's conditions with those of these types replaced by `new`, or None if that changes nothing.
+fn replace_conditions(service: &Service, types: &[&str], new: Vec<Condition>) -> Option<Vec<Condition>> {
+    let (old, others): (Vec<_>, Vec<_>) = conditions(service).iter().partition(|c| types.contains(&c.type_.as_str()));
+    let is_unchanged = old.len() == new.len() && new.iter().all(|condition| old.contains(&condition));
+    (!is_unchanged).then(|| others.into_iter().cloned().chain(new).collect())
+}
+
+fn remove_conditions(item: &Item, service: &Service, types: &[&str]) -> Option<Action> {
+    let conditions = replace_conditions(service, types, Vec::new())?;
+    Some(patch_status::<Service>(&item.object, json!({"conditions": conditions})))
 }
 
 /// Returns a Service's current load balancer addresses, from `status.loadBalancer.ingress`.

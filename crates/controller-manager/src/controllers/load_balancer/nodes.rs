@@ -1,14 +1,15 @@
 //! Assigns the nodes' own addresses to a Service. All ready nodes are used or, with externalTrafficPolicy Local, only
-//! the nodes that have an endpoint. At most one Service can use a given port on the nodes, and ports that the nodes
-//! need for themselves cannot be used at all.
+//! the nodes that have an endpoint. A port on the nodes belongs to the Service or Ingress proxy that claimed it
+//! first, and ports that the nodes need for themselves cannot be used at all.
 
-use super::index::competitors;
-use super::{
-    AddressResult, assigned_addresses, has_ip_family, has_local_traffic_policy, pools, reserved_ports, service_ports,
-};
+use super::index::{MANAGED_SERVICES, competitors, is_managed, managed_services};
+use super::port_claim::{self, PortClaim, Scope};
+use super::{assigned_addresses, has_ip_family, has_local_traffic_policy, pools, reserved_ports, service_ports};
 use crate::controllers::ingress;
 use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
+use k8s_openapi::api::networking::v1::Ingress;
+use kybern_api::ingress::ServedClass;
 use kybern_api::load_balancer::Pools;
 use kybern_client::store::{Item, SLICES_BY_SERVICE};
 use kybern_reconcile::Error;
@@ -20,15 +21,15 @@ use std::net::IpAddr;
 /// Label on nodes that load balancers must not use.
 const EXCLUDE_BALANCERS_LABEL: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 
-/// Returns the sorted addresses of the nodes that serve a Service. Excludes nodes on which the Ingress proxy uses one
-/// of the Service's ports.
+/// Returns the sorted addresses of the nodes that serve a Service. Excludes nodes on which the Ingress proxy had one
+/// of the Service's ports first.
 pub(super) fn addresses(
     view: &View,
     item: &Item,
     service: &Service,
     pools: &Pools,
     peer_ports: &[u16],
-) -> Result<AddressResult, Error> {
+) -> Result<Result<(Vec<IpAddr>, Scope), String>, Error> {
     if let Some(port) = reserved_ports::reserved_port(view, service, peer_ports)? {
         return Ok(Err(format!("port {port} is reserved for the nodes")));
     }
@@ -42,26 +43,88 @@ pub(super) fn addresses(
     let (mut node_addresses, mut conflicting_ports) = (BTreeSet::new(), None::<[i32; 2]>);
     for node_item in view.of::<Node>().iter() {
         let metadata = &node_item.object.metadata;
-        if endpoint_nodes.as_ref().is_some_and(|n| !n.contains(metadata.name.as_str())) {
-            continue;
-        }
         let node: Node = decode(node_item)?;
         let proxy_ports = reserved_ports::ingress_ports(&node);
-        let serves_ingress = ingress_classes.iter().any(|class| class.is_served_by(metadata));
-        if serves_ingress && reserved_ports::uses_tcp_port(service, &proxy_ports) {
+        let belongs_to_proxy = |port: &i32| uses_tcp_port(service, *port) && !precedes_proxy(service, *port, &node);
+        if ingress_classes.iter().any(|class| class.is_served_by(metadata)) && proxy_ports.iter().any(belongs_to_proxy)
+        {
             conflicting_ports = Some(proxy_ports);
-            continue;
+        } else if endpoint_nodes.as_ref().is_none_or(|nodes| nodes.contains(metadata.name.as_str())) {
+            node_addresses.extend(load_balancer_addresses(&node).unwrap_or_default());
         }
-        node_addresses.extend(load_balancer_addresses(&node).unwrap_or_default());
     }
     if let Some([http, https]) = conflicting_ports.filter(|_| node_addresses.is_empty()) {
-        return Ok(Err(format!("ports {http} and {https} of the nodes belong to the Ingress proxy")));
+        return Ok(Err(format!(
+            "ports {http} and {https} of the nodes belong to the Ingress proxy, which {}; give the Service an address from a pool, or label its nodes {}=false",
+            describe_ingress(view, &ingress_classes),
+            kybern_api::ingress::NODE_LABEL
+        )));
     }
-    Ok(Ok(node_addresses.into_iter().filter(|ip| has_ip_family(service, *ip)).collect()))
+    let scope = if conflicting_ports.is_some() { Scope::NodesWithoutIngress } else { Scope::AllNodes };
+    Ok(Ok((node_addresses.into_iter().filter(|ip| has_ip_family(service, *ip)).collect(), scope)))
 }
 
-/// If another Service owns one of this Service's ports, returns the port and that Service. Services that already have
-/// addresses take precedence, then older ones.
+fn uses_tcp_port(service: &Service, port: i32) -> bool {
+    service_ports(service).any(|own| own == (port, "TCP"))
+}
+
+fn has_address_of(service: &Service, node: &Node) -> bool {
+    let assigned = assigned_addresses(service);
+    load_balancer_addresses(node).is_some_and(|addresses| addresses.iter().any(|address| assigned.contains(address)))
+}
+
+/// Returns true if a Service had a TCP port before the node's Ingress proxy needed it.
+fn precedes_proxy(service: &Service, port: i32, node: &Node) -> bool {
+    match PortClaim::of(service) {
+        Some(claim) => claim.covers((port, "TCP"), &[Scope::AllNodes]),
+        None => has_address_of(service, node),
+    }
+}
+
+/// Names one Ingress that makes the proxy listen.
+fn describe_ingress(view: &View, classes: &[ServedClass]) -> String {
+    let is_served = |item: &&Item| classes.iter().any(|class| ingress::class_of(item) == Some(&class.name));
+    let first = view.of::<Ingress>().iter().find(is_served);
+    format!("serves Ingress {}", first.map(|item| item.object.metadata.key()).unwrap_or_default())
+}
+
+/// Returns the ports of a node's Ingress proxy whose traffic goes to a Service instead.
+fn taken_ports(service: &Service, node: &Node) -> impl Iterator<Item = i32> {
+    reserved_ports::ingress_ports(node).into_iter().filter(|port| {
+        uses_tcp_port(service, *port) && has_address_of(service, node) && precedes_proxy(service, *port, node)
+    })
+}
+
+/// Returns the ports that a Service takes from the Ingress proxy of any node.
+pub(crate) fn taken_ingress_ports(view: &View, item: &Item) -> BTreeSet<i32> {
+    let Some(Ok(service)) = is_managed(item).then(|| decode::<Service>(item)) else { return BTreeSet::new() };
+    let nodes = view.of::<Node>().iter().filter_map(|node| decode::<Node>(node).ok());
+    nodes.flat_map(|node| taken_ports(&service, &node).collect::<Vec<_>>()).collect()
+}
+
+/// Returns the ports of the Ingress proxies of a class that belong to a Service, each with that Service's key.
+pub(crate) fn ingress_port_owners(view: &View, class: &ServedClass) -> BTreeSet<(i32, String)> {
+    let mut owners = BTreeSet::new();
+    if managed_services(view).next().is_none() {
+        return owners;
+    }
+    let nodes = view.of::<Node>().iter().filter(|node| class.is_served_by(&node.object.metadata));
+    for node in nodes.filter_map(|node| decode::<Node>(node).ok()) {
+        for port in reserved_ports::ingress_ports(&node) {
+            for item in view.of::<Service>().lookup(MANAGED_SERVICES, None, &port.to_string()) {
+                let key = item.object.metadata.key();
+                let takes_port = || decode(item).is_ok_and(|service| taken_ports(&service, &node).any(|p| p == port));
+                if !owners.contains(&(port, key.clone())) && takes_port() {
+                    owners.insert((port, key));
+                }
+            }
+        }
+    }
+    owners
+}
+
+/// If another Service owns one of this Service's ports, returns the port and that Service. A Service that already has
+/// the port takes precedence, then older ones.
 fn port_owner(
     view: &View,
     item: &Item,
@@ -69,17 +132,15 @@ fn port_owner(
     pools: &Pools,
     peer_ports: &[u16],
 ) -> Result<Option<(String, String)>, Error> {
-    let rank = |i: &Item, s: &Service| {
+    let rank = |i: &Item, s: &Service, port: (i32, &str)| {
         let created = s.metadata.creation_timestamp.as_ref().map(|t| t.0);
-        (assigned_addresses(s).is_empty(), created, i.object.metadata.key())
+        (!port_claim::holds(s, port, &[Scope::AllNodes, Scope::NodesWithoutIngress]), created, i.object.metadata.key())
     };
-    let own_rank = rank(item, service);
     for other in competitors(view, item, service_ports(service).map(|(port, _)| port)) {
         let other_service: Service = decode(other)?;
-        let shared_port = service_ports(&other_service).find(|p| service_ports(service).any(|port| port == *p));
-        if let Some((port, protocol)) = shared_port
+        let mut shared_ports = service_ports(&other_service).filter(|p| service_ports(service).any(|port| port == *p));
+        if let Some((port, protocol)) = shared_ports.find(|p| rank(other, &other_service, *p) < rank(item, service, *p))
             && !pools::is_pool_service(pools, &other_service)
-            && rank(other, &other_service) < own_rank
             && reserved_ports::reserved_port(view, &other_service, peer_ports)?.is_none()
         {
             return Ok(Some((format!("{port}/{protocol}"), other.object.metadata.key())));

@@ -3,6 +3,7 @@
 //! Services that all request the same address share it if their ports differ.
 
 use super::index::{competitors, is_claimed_by_other};
+use super::port_claim::{self, Scope};
 use super::{AddressResult, assigned_addresses, has_ip_family, has_local_traffic_policy, service_ports};
 use crate::extracts::NodeExtract;
 use jiff::Timestamp;
@@ -69,6 +70,21 @@ pub(super) fn requested_addresses(service: &Service) -> Result<Vec<IpAddr>, Stri
     text.split(',').map(|a| a.trim().parse().map_err(|_| format!("{a} is not an IP address"))).collect()
 }
 
+/// Returns why a Service that has the `node_addresses` does not get the pool or the addresses that it requests.
+pub(super) fn ignored_request(service: &Service, node_addresses: &[IpAddr]) -> Option<String> {
+    let missing = match requested_addresses(service) {
+        Ok(requested) => requested.into_iter().find(|address| !node_addresses.contains(address)),
+        Err(error) => return Some(error),
+    };
+    let has_node_class = service.spec.as_ref()?.load_balancer_class.as_deref() == Some(NODE_CLASS);
+    if has_node_class && (missing.is_some() || annotation(service, &POOL_ANNOTATIONS).is_some()) {
+        return Some(format!("the class {NODE_CLASS} does not use pools"));
+    }
+    missing.map(|address| {
+        format!("{address} is not in a pool of the config map {}/{}", POOLS_CONFIG_MAP.0, POOLS_CONFIG_MAP.1)
+    })
+}
+
 fn requests_pool_address(pools: &Pools, service: &Service) -> bool {
     requested_addresses(service).is_ok_and(|all| all.iter().any(|a| pools.contains(*a)))
 }
@@ -76,8 +92,9 @@ fn requests_pool_address(pools: &Pools, service: &Service) -> bool {
 /// A Service that has or requests addresses.
 struct Claimant {
     key: String,
-    /// If two Services have the same address, the older one keeps it.
-    rank: (Option<Timestamp>, String),
+    /// If two Services have the same address and cannot share it, the one that has not changed keeps it, or else the
+    /// older one.
+    rank: (bool, Option<Timestamp>, String),
     assigned: Vec<IpAddr>,
     requested: Vec<IpAddr>,
     service: Service,
@@ -87,14 +104,12 @@ impl Claimant {
     fn from_item(item: &Item) -> Result<Self, Error> {
         let service: Service = decode(item)?;
         let key = item.object.metadata.key();
-        let rank = (service.metadata.creation_timestamp.as_ref().map(|t| t.0), key.clone());
-        Ok(Self {
-            key,
-            rank,
-            assigned: assigned_addresses(&service),
-            requested: requested_addresses(&service).unwrap_or_default(),
-            service,
-        })
+        let (assigned, requested) = (assigned_addresses(&service), requested_addresses(&service).unwrap_or_default());
+        let still_shares = requested.iter().any(|address| assigned.contains(address))
+            && !has_local_traffic_policy(&service)
+            && service_ports(&service).all(|port| port_claim::holds(&service, port, &[Scope::Pool]));
+        let rank = (!still_shares, service.metadata.creation_timestamp.as_ref().map(|t| t.0), key.clone());
+        Ok(Self { key, rank, assigned, requested, service })
     }
 
     /// Returns true if both Services can share the address. A single node would serve both, so neither may have

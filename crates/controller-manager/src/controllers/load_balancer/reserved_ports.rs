@@ -44,8 +44,3 @@ fn parse_ingress_ports(text: &str) -> Option<[i32; 2]> {
     let (http, https) = text.split_once(',')?;
     Some([http.parse().ok()?, https.parse().ok()?])
 }
-
-/// Returns true if the Service uses one of these TCP ports.
-pub(super) fn uses_tcp_port(service: &Service, ports: &[i32]) -> bool {
-    service_ports(service).any(|(port, protocol)| protocol == "TCP" && ports.contains(&port))
-}

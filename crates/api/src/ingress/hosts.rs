@@ -1,0 +1,222 @@
+//! Decides which namespace owns each host.
+//!
+//! A host stays with its namespace for as long as that namespace names it. The objects alone cannot tell who named a
+//! host first, because an old Ingress can be edited. The Ingress controller therefore keeps a [`HostRecord`] in
+//! `kube-system`, where tenants cannot write. A host that the record does not list goes to the oldest object that names
+//! it. The proxies apply the same rule, so a new host is served before it has been recorded.
+
+use crate::object::Object;
+use serde::Deserialize;
+use smol_str::SmolStr;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::fmt;
+
+/// Namespace and name of the ConfigMap that holds the [`HostRecord`].
+pub const HOSTS_CONFIG_MAP: (&str, &str) = ("kube-system", "kybern-ingress-hosts");
+/// Maximum size of the record in bytes. A ConfigMap holds 1 MiB.
+const MAX_RECORD_BYTES: usize = 768 << 10;
+
+/// Returns the wildcard that matches a host, such as `*.example.com` for `a.example.com`.
+pub fn wildcard_for(host: &str) -> Option<String> {
+    let (first_label, rest) = host.split_once('.')?;
+    (!first_label.is_empty()).then(|| format!("*.{rest}"))
+}
+
+/// The hosts of each namespace. In the ConfigMap, each key is a namespace, and its value has one host per line.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct HostRecord(BTreeMap<SmolStr, BTreeSet<SmolStr>>);
+
+#[derive(Default, Deserialize)]
+struct ConfigMapView {
+    data: Option<BTreeMap<SmolStr, String>>,
+}
+
+impl HostRecord {
+    /// Reads the record from its ConfigMap.
+    pub fn from_object(config_map: &Object) -> Self {
+        let data = config_map.deserialize::<ConfigMapView>().unwrap_or_default().data.unwrap_or_default();
+        let parse = |hosts: String| hosts.split_whitespace().map(SmolStr::new).collect();
+        Self(data.into_iter().map(|(namespace, hosts)| (namespace, parse(hosts))).collect())
+    }
+    /// Returns the data for the ConfigMap.
+    pub fn to_data(&self) -> BTreeMap<String, String> {
+        let lines = |hosts: &BTreeSet<SmolStr>| hosts.iter().flat_map(|host| [host.as_str(), "\n"]).collect();
+        self.0.iter().map(|(namespace, hosts)| (namespace.to_string(), lines(hosts))).collect()
+    }
+    /// Returns the hosts that this record gives to a namespace and `other` does not.
+    pub fn difference<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = &'a SmolStr> {
+        self.0.iter().flat_map(move |(namespace, hosts)| hosts.iter().filter(move |host| !other.lists(namespace, host)))
+    }
+    fn lists(&self, namespace: &str, host: &str) -> bool {
+        self.0.get(namespace).is_some_and(|hosts| hosts.contains(host))
+    }
+}
+
+/// An object's claim to a host.
+#[derive(Debug, Clone, Copy)]
+pub struct HostClaim<'a> {
+    /// The host or wildcard.
+    pub host: &'a SmolStr,
+    /// The object's namespace.
+    pub namespace: &'a SmolStr,
+    /// The object's name.
+    pub name: &'a SmolStr,
+    /// True for a wildcard that keeps other namespaces from claiming the hosts that it matches.
+    pub is_exclusive_wildcard: bool,
+}
+
+/// The oldest object that names a host, in the namespace that owns the host.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct HostOwner {
+    /// The namespace that owns the host.
+    pub namespace: SmolStr,
+    /// The object's name.
+    pub name: SmolStr,
+    is_recorded: bool,
+}
+
+impl fmt::Display for HostOwner {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Ingress {}/{}", self.namespace, self.name)
+    }
+}
+
+/// A wildcard that at least one namespace claims exclusively.
+#[derive(Debug, Default)]
+struct ExclusiveWildcard {
+    claimants: BTreeSet<SmolStr>,
+    /// One matching host for each namespace that owns any.
+    host_by_namespace: BTreeMap<SmolStr, SmolStr>,
+}
+
+/// The owner of each host.
+#[derive(Debug, Default)]
+pub struct HostOwners {
+    owners: HashMap<SmolStr, HostOwner>,
+    exclusive_wildcards: HashMap<SmolStr, ExclusiveWildcard>,
+}
+
+impl HostOwners {
+    /// Assigns the hosts. `claims` must be ordered by the age of their objects, oldest first.
+    ///
+    /// `record` is None until the first host has been recorded. Wildcards exclude nobody then, so that a cluster that
+    /// was upgraded or imported keeps serving the hosts that it has.
+    pub fn new<'a>(record: Option<&HostRecord>, claims: impl Iterator<Item = HostClaim<'a>>) -> Self {
+        let mut this = Self::default();
+        let (recorded, new): (Vec<_>, Vec<_>) =
+            claims.partition(|claim| record.is_some_and(|record| record.lists(claim.namespace, claim.host)));
+        for claim in recorded.iter().chain(&new).filter(|claim| claim.is_exclusive_wildcard) {
+            this.exclusive_wildcards.entry(claim.host.clone()).or_default().claimants.insert(claim.namespace.clone());
+        }
+        for claim in recorded {
+            this.assign(claim, true);
+        }
+        for claim in new {
+            if record.is_none() || this.excluding_wildcard(claim.host, claim.namespace).is_none() {
+                this.assign(claim, false);
+            }
+        }
+        this
+    }
+
+    fn assign(&mut self, HostClaim { host, namespace, name, .. }: HostClaim<'_>, is_recorded: bool) {
+        if self.owners.contains_key(host) {
+            return;
+        }
+        self.owners.insert(host.clone(), HostOwner { namespace: namespace.clone(), name: name.clone(), is_recorded });
+        let wildcard = wildcard_for(host).filter(|wildcard| wildcard != host);
+        if let Some(wildcard) = wildcard.and_then(|wildcard| self.exclusive_wildcards.get_mut(wildcard.as_str())) {
+            wildcard.host_by_namespace.entry(namespace.clone()).or_insert_with(|| host.clone());
+        }
+    }
+
+    /// Returns the wildcard that keeps `namespace` from claiming `host`, and its owner. A wildcard excludes nobody if
+    /// another namespace already has a host below it. Otherwise a tenant could lock others out of their own domain.
+    fn excluding_wildcard(&self, host: &str, namespace: &str) -> Option<(String, &HostOwner)> {
+        let wildcard = wildcard_for(host)?;
+        let owner = self.owners.get(wildcard.as_str()).filter(|owner| owner.namespace != namespace)?;
+        let is_exclusive = self.exclusive_wildcards.get(wildcard.as_str())?.claimants.contains(&owner.namespace);
+        (is_exclusive && self.foreign_host_below(&wildcard).is_none()).then_some((wildcard, owner))
+    }
+
+    /// Returns a host that an exclusive wildcard matches, but that another namespace owns.
+    pub(super) fn foreign_host_below(&self, wildcard: &str) -> Option<(&SmolStr, &HostOwner)> {
+        let namespace = &self.owners.get(wildcard)?.namespace;
+        let mut hosts = self.exclusive_wildcards.get(wildcard)?.host_by_namespace.iter();
+        self.owners.get_key_value(hosts.find(|(other, _)| *other != namespace)?.1)
+    }
+
+    /// Checks that `namespace` owns a host that it has claimed.
+    ///
+    /// # Errors
+    /// A message that names the owner.
+    pub fn check(&self, host: &str, namespace: &str) -> Result<(), String> {
+        match self.owners.get(host) {
+            Some(owner) if owner.namespace == namespace => Ok(()),
+            Some(owner) => Err(format!("host {host:?} belongs to {owner}, which claimed it first")),
+            None => Err(match self.excluding_wildcard(host, namespace) {
+                Some((wildcard, owner)) => format!("host {host:?} belongs to {owner}, which has the host {wildcard:?}"),
+                None => format!("host {host:?} has not been claimed"),
+            }),
+        }
+    }
+
+    /// Returns the namespace that owns a requested host, by its name or through a wildcard.
+    pub fn namespace_of(&self, host: &str) -> Option<&SmolStr> {
+        let owner = self.owners.get(host).or_else(|| self.owners.get(wildcard_for(host)?.as_str()));
+        owner.map(|owner| &owner.namespace)
+    }
+
+    /// Returns all hosts and wildcards with their owners.
+    pub fn iter(&self) -> impl Iterator<Item = (&SmolStr, &HostOwner)> {
+        self.owners.iter()
+    }
+
+    /// Returns the record of the current owners, and for each namespace that does not fit, its first omitted host.
+    /// Namespaces that need less than an equal share of the space always fit, so one cannot crowd out the others.
+    pub fn to_record(&self) -> (HostRecord, Vec<(&SmolStr, &HostOwner)>) {
+        let mut by_namespace = BTreeMap::<&SmolStr, Vec<(&SmolStr, &HostOwner)>>::new();
+        for (host, owner) in &self.owners {
+            by_namespace.entry(&owner.namespace).or_default().push((host, owner));
+        }
+        let mut namespaces: Vec<_> = by_namespace.into_iter().collect();
+        namespaces.sort_by_cached_key(|(_, hosts)| hosts.iter().map(|(host, _)| host.len() + 1).sum::<usize>());
+        let (mut record, mut omitted, mut free_bytes) = (HostRecord::default(), Vec::new(), MAX_RECORD_BYTES);
+        let count = namespaces.len();
+        for (index, (namespace, mut hosts)) in namespaces.into_iter().enumerate() {
+            hosts.sort_by_key(|(host, owner)| (!owner.is_recorded, *host));
+            let (share, mut used) = (free_bytes / (count - index), namespace.len());
+            for (host, owner) in hosts {
+                if used + host.len() >= share {
+                    omitted.push((host, owner));
+                    break;
+                }
+                used += host.len() + 1;
+                record.0.entry(namespace.clone()).or_default().insert(host.clone());
+            }
+            free_bytes = free_bytes.saturating_sub(used);
+        }
+        (record, omitted)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use smol_str::format_smolstr;
+
+    #[test]
+    fn a_namespace_with_too_many_hosts_loses_only_its_own_new_entries() {
+        let (large, small, name) = (SmolStr::new("large"), SmolStr::new("small"), SmolStr::new("i"));
+        let hosts: Vec<SmolStr> = (0..20_000).map(|n| format_smolstr!("{n:060}.test")).collect();
+        let (recorded_host, small_host) = (SmolStr::new("z.test"), SmolStr::new("shop.test"));
+        let claim = |host, namespace| HostClaim { host, namespace, name: &name, is_exclusive_wildcard: false };
+        let (old_record, _) = HostOwners::new(None, [claim(&recorded_host, &large)].into_iter()).to_record();
+        let claims = hosts.iter().chain([&recorded_host]).map(|host| claim(host, &large));
+        let owners = HostOwners::new(Some(&old_record), claims.chain([claim(&small_host, &small)]));
+        let (record, omitted) = owners.to_record();
+        assert!(record.lists("small", "shop.test") && record.lists("large", "z.test"));
+        assert!(record.to_data().iter().map(|(key, value)| key.len() + value.len()).sum::<usize>() <= MAX_RECORD_BYTES);
+        assert_eq!(omitted.iter().map(|(_, owner)| owner.to_string()).collect::<Vec<_>>(), ["Ingress large/i"]);
+    }
+}
