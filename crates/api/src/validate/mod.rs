@@ -9,6 +9,7 @@ mod env;
 pub mod field;
 mod go_struct;
 mod mounts;
+mod own_keys;
 mod pod_annotations;
 mod pod_resources;
 mod pod_spec;
@@ -62,10 +63,14 @@ pub fn metadata(ctx: &Context<'_>, obj: &Value, old: Option<&Value>, out: &mut C
     crate::meta::validate(ctx.def, obj, old, out);
 }
 
-/// Returns the warnings for a valid object: those specific to its kind, and those about its pod template.
+/// Returns the warnings for a valid object: those specific to its kind, those about Kybern's own annotations and
+/// labels, and those about its pod template.
 pub fn warnings(ctx: &Context<'_>, obj: &Value, old: Option<&Value>) -> Vec<String> {
     let strategy = &ctx.def.strategy;
     let mut messages = strategy.warnings(ctx, obj, old);
+    if ctx.subresource.is_empty() {
+        messages.extend(own_keys::warnings(ctx.def, obj));
+    }
     let template = ctx.def.pod_template.and_then(|pointer| Some((pointer, obj.pointer(pointer)?)));
     if let Some((pointer, template)) = template
         && old.is_none_or(|old| strategy.spec_changed(obj, old))

@@ -1,0 +1,180 @@
+//! Warns about `kybern.io/` annotations and labels that have no effect, and about ingress-nginx's annotations that
+//! Kybern does not apply.
+//!
+//! Every such key that Kybern reads or writes needs a line in [`KEYS`], except for the settings of an Ingress.
+
+use crate::ingress::{self, NGINX_PREFIX, Settings};
+use crate::kind::KindDef;
+use crate::load_balancer::{NODE_CLASS, POOL_CLASS};
+use crate::meta::selector::Selector;
+use crate::tree;
+use kybern_json::Value;
+use std::net::IpAddr;
+
+const PREFIX: &str = "kybern.io/";
+const ANNOTATIONS: &str = "metadata.annotations";
+const LABELS: &str = "metadata.labels";
+
+/// An API group and a kind.
+type GroupKind<'a> = (&'a str, &'a str);
+/// Checks the value of a key on an object.
+type Check = fn(&str, &Value) -> Result<(), String>;
+
+const ANY_KIND: GroupKind<'_> = ("", "");
+const INGRESS: GroupKind<'_> = ("networking.k8s.io", "Ingress");
+const NODE: GroupKind<'_> = ("", "Node");
+const POD: GroupKind<'_> = ("", "Pod");
+const SERVICE: GroupKind<'_> = ("", "Service");
+/// The check for values that only Kybern writes.
+const UNCHECKED: Check = |_, _| Ok(());
+
+/// Each key without its prefix, with the map and the kind in which it has an effect.
+const KEYS: &[(&str, &str, GroupKind<'_>, Check)] = &[
+    ("certificates", ANNOTATIONS, NODE, UNCHECKED),
+    ("default-classes", ANNOTATIONS, ("", "Namespace"), UNCHECKED),
+    ("failed-before", ANNOTATIONS, POD, UNCHECKED),
+    ("first-storage-version", ANNOTATIONS, ("apiextensions.k8s.io", "CustomResourceDefinition"), UNCHECKED),
+    ("hollow", LABELS, NODE, UNCHECKED),
+    ("ingress", LABELS, NODE, check_ingress_label),
+    ("ingress-ports", ANNOTATIONS, NODE, check_ingress_ports),
+    ("load-balancer-ips", ANNOTATIONS, SERVICE, check_addresses),
+    ("load-balancer-pool", ANNOTATIONS, SERVICE, check_load_balancer),
+    ("local-path", ANNOTATIONS, NODE, UNCHECKED),
+    ("manifest", ANNOTATIONS, ANY_KIND, UNCHECKED),
+    ("manifest", LABELS, ("", "Secret"), UNCHECKED),
+    ("node", ANNOTATIONS, ("", "PersistentVolume"), UNCHECKED),
+    ("node-selector", ANNOTATIONS, ("networking.k8s.io", "IngressClass"), check_node_selector),
+    ("recycled-claim", ANNOTATIONS, POD, UNCHECKED),
+];
+
+/// Returns the warnings for the metadata of an object and of its pod template.
+pub(super) fn warnings(def: &KindDef, obj: &Value) -> Vec<String> {
+    let mut messages = key_warnings((&def.group, &def.kind), obj);
+    if let Some((pointer, template)) = def.pod_template.and_then(|pointer| Some((pointer, obj.pointer(pointer)?))) {
+        let path = || pointer.trim_start_matches('/').replace('/', ".");
+        messages.extend(key_warnings(POD, template).iter().map(|text| format!("{}.{text}", path())));
+    }
+    messages
+}
+
+fn key_warnings(kind: GroupKind<'_>, obj: &Value) -> Vec<String> {
+    let (mut messages, maps) = match kind {
+        INGRESS => (ingress_warnings(obj), &[LABELS][..]),
+        _ => (Vec::new(), &[LABELS, ANNOTATIONS][..]),
+    };
+    for map in maps {
+        for (key, value) in tree::entries(obj, map) {
+            let result = match key.strip_prefix(PREFIX) {
+                Some(name) => check_key(name, map, kind, value.as_str().unwrap_or_default(), obj),
+                None if key.starts_with(NGINX_PREFIX) => {
+                    Err("has no effect; it belongs in the annotations of an Ingress".into())
+                }
+                None => continue,
+            };
+            messages.extend(result.err().map(|reason| format!("{map}[{key}]: {reason}")));
+        }
+    }
+    messages
+}
+
+fn check_key(name: &str, map: &str, kind: GroupKind<'_>, value: &str, obj: &Value) -> Result<(), String> {
+    let with_name = || KEYS.iter().filter(|(known, ..)| *known == name);
+    if let Some((.., check)) = with_name().find(|key| key.1 == map && [kind, ANY_KIND].contains(&key.2)) {
+        return check(value, obj);
+    }
+    Err(match with_name().find(|key| key.2 != ANY_KIND) {
+        Some((_, map, (_, kind), _)) => format!("has no effect; it belongs in {map} of the kind {kind}"),
+        None => format!("has no effect; Kybern has no such key for the kind {}", kind.1),
+    })
+}
+
+/// Returns the problems with the annotations of an Ingress. Another class may belong to another controller, so for
+/// those only the Ingress controller's events report annotations without Kybern's prefix.
+fn ingress_warnings(obj: &Value) -> Vec<String> {
+    let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
+    let annotations = tree::entries(obj, ANNOTATIONS).map(|(key, value)| (key.clone(), text(value))).collect();
+    let class = match tree::text(obj, "spec.ingressClassName") {
+        "" => text(&obj["metadata"]["annotations"]["kubernetes.io/ingress.class"]),
+        class => class.to_owned(),
+    };
+    let problems = Settings::from_annotations(&annotations).1.into_iter();
+    problems.filter(|p| p.has_own_prefix || class == ingress::DEFAULT_CLASS).map(|problem| problem.message).collect()
+}
+
+fn check_ingress_label(value: &str, _: &Value) -> Result<(), String> {
+    value
+        .parse::<bool>()
+        .map(drop)
+        .map_err(|_| "must be true or false; the node serves Ingresses unless it is false".into())
+}
+
+fn check_ingress_ports(value: &str, _: &Value) -> Result<(), String> {
+    match value.split_once(',').map(|(http, https)| (http.parse::<u16>(), https.parse::<u16>())) {
+        Some((Ok(_), Ok(_))) => Ok(()),
+        _ => Err("must be two ports, such as 80,443; the agent sets it from its flags".into()),
+    }
+}
+
+fn check_node_selector(value: &str, obj: &Value) -> Result<(), String> {
+    if tree::text(obj, "spec.controller") != ingress::CONTROLLER {
+        return Err(format!("has no effect unless the controller is {}", ingress::CONTROLLER));
+    }
+    Selector::parse(value).map(drop).map_err(|error| format!("no node serves this class: {error}"))
+}
+
+fn check_load_balancer(_: &str, obj: &Value) -> Result<(), String> {
+    if tree::text(obj, "spec.type") != "LoadBalancer" {
+        return Err("has no effect unless the type is LoadBalancer".into());
+    }
+    match tree::text(obj, "spec.loadBalancerClass") {
+        "" | POOL_CLASS => Ok(()),
+        NODE_CLASS => Err(format!("has no effect with the class {NODE_CLASS}")),
+        _ => Err("has no effect with the loadBalancerClass of another controller".into()),
+    }
+}
+
+fn check_addresses(value: &str, obj: &Value) -> Result<(), String> {
+    check_load_balancer(value, obj)?;
+    match value.trim().is_empty() || value.split(',').all(|address| address.trim().parse::<IpAddr>().is_ok()) {
+        true => Ok(()),
+        false => Err("must be IP addresses, separated by commas".into()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use kybern_json::json;
+
+    #[test]
+    fn keys_that_have_no_effect_give_a_warning() {
+        let class = ("networking.k8s.io", "IngressClass");
+        let (own_class, nginx_class) = (json!({"ingressClassName": "kybern"}), json!({"ingressClassName": "nginx"}));
+        let (none, balancer) = (json!({}), json!({"type": "LoadBalancer"}));
+        let controller = json!({"controller": ingress::CONTROLLER});
+        let auth = "nginx.ingress.kubernetes.io/auth-url";
+        for (kind, map, key, value, spec, expected) in [
+            (NODE, "labels", "kybern.io/ingress", "false", &none, ""),
+            (NODE, "labels", "kybern.io/ingress", "no", &none, "metadata.labels[kybern.io/ingress]: must be true or"),
+            (NODE, "annotations", "kybern.io/ingress", "false", &none, "belongs in metadata.labels of the kind Node"),
+            (NODE, "labels", "kybern.io/ingres", "false", &none, "no such key for the kind Node"),
+            (NODE, "labels", "example.com/ingress", "x", &none, ""),
+            (("example.com", "Node"), "labels", "kybern.io/ingress", "false", &none, "has no effect"),
+            (("example.com", "Lamp"), "annotations", "kybern.io/manifest", "a.yaml", &none, ""),
+            (SERVICE, "annotations", "kybern.io/load-balancer-ips", "192.0.2.1, fd00::1", &balancer, ""),
+            (SERVICE, "annotations", "kybern.io/load-balancer-ips", "192.0.2", &balancer, "must be IP addresses"),
+            (SERVICE, "annotations", "kybern.io/load-balancer-pool", "dmz", &none, "unless the type is LoadBalancer"),
+            (SERVICE, "annotations", auth, "x", &none, "belongs in the annotations of an Ingress"),
+            (class, "annotations", "kybern.io/node-selector", "role=edge", &controller, ""),
+            (class, "annotations", "kybern.io/node-selector", "in in in", &controller, "no node serves this class"),
+            (INGRESS, "annotations", auth, "x", &own_class, "Kybern denies all requests"),
+            (INGRESS, "annotations", auth, "x", &nginx_class, ""),
+            (INGRESS, "labels", auth, "x", &own_class, "belongs in the annotations of an Ingress"),
+            (INGRESS, "annotations", "kybern.io/ssl-redirect", "no", &nginx_class, "must be true or false"),
+            (INGRESS, "annotations", "kybern.io/manifest", "a.yaml", &own_class, ""),
+        ] {
+            let text = key_warnings(kind, &json!({"metadata": {map: {key: value}}, "spec": spec})).concat();
+            assert!(text.contains(expected) && text.is_empty() == expected.is_empty(), "{key}={value}: {text}");
+        }
+    }
+}
