@@ -7,7 +7,8 @@ use kybern_api::ingress::wildcard_for;
 use kybern_api::object::Object;
 use rustls::ServerConfig;
 use rustls::crypto::CryptoProvider;
-use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::{Error as PemError, PemObject};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use serde::Deserialize;
@@ -29,7 +30,7 @@ pub enum Error {
     Base64(&'static str, #[source] base64::DecodeError),
     /// An entry's value is not PEM.
     #[error("its {0} is not PEM")]
-    Pem(&'static str, #[source] std::io::Error),
+    Pem(&'static str, #[source] PemError),
     /// The PEM data contains no certificate or private key.
     #[error("its {0} is empty")]
     Empty(&'static str),
@@ -57,13 +58,15 @@ pub fn parse_certificate(secret: &Object, provider: &CryptoProvider) -> Result<C
         let text = secret.data.get(key).ok_or(Error::Missing(key))?;
         STANDARD.decode(text).map_err(|e| Error::Base64(key, e))
     };
-    let chain: Vec<CertificateDer<'static>> = rustls_pemfile::certs(&mut pem(CERTIFICATE_ENTRY)?.as_slice())
+    let chain: Vec<CertificateDer<'static>> = CertificateDer::pem_slice_iter(&pem(CERTIFICATE_ENTRY)?)
         .collect::<Result<_, _>>()
         .map_err(|e| Error::Pem(CERTIFICATE_ENTRY, e))?;
     if chain.is_empty() {
         return Err(Error::Empty(CERTIFICATE_ENTRY));
     }
-    let key = rustls_pemfile::private_key(&mut pem(PRIVATE_KEY_ENTRY)?.as_slice())
+    let key = PrivateKeyDer::pem_slice_iter(&pem(PRIVATE_KEY_ENTRY)?)
+        .next()
+        .transpose()
         .map_err(|e| Error::Pem(PRIVATE_KEY_ENTRY, e))?;
     CertifiedKey::from_der(chain, key.ok_or(Error::Empty(PRIVATE_KEY_ENTRY))?, provider).map_err(Error::KeyMismatch)
 }

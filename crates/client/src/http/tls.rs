@@ -7,6 +7,7 @@ use hyper_util::client::legacy::connect::{Connected, Connection};
 use hyper_util::rt::TokioIo;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
+use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
 use std::future::Future;
@@ -94,12 +95,12 @@ impl ServerCertVerifier for InsecureVerifier {
     }
 }
 
-pub(super) fn certificates(mut pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, Error> {
-    rustls_pemfile::certs(&mut pem).collect::<Result<_, _>>().map_err(|_| Error::Pem("certificate"))
+pub(super) fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, Error> {
+    CertificateDer::pem_slice_iter(pem).collect::<Result<_, _>>().map_err(|_| Error::Pem("certificate"))
 }
 
-fn private_key(mut pem: &[u8]) -> Result<PrivateKeyDer<'static>, Error> {
-    rustls_pemfile::private_key(&mut pem).ok().flatten().ok_or(Error::Pem("private key"))
+fn private_key(pem: &[u8]) -> Result<PrivateKeyDer<'static>, Error> {
+    PrivateKeyDer::from_pem_slice(pem).map_err(|_| Error::Pem("private key"))
 }
 
 /// Opens a TLS connection to the host in a URI.

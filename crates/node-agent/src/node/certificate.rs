@@ -14,6 +14,7 @@ use kybern_client::transport::{Resource, Selection, Transport};
 use kybern_client::write::{ObjectPath, Writer};
 use kybern_json::json;
 use rcgen::{CertificateParams, DnType, KeyPair};
+use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, RootCertStore};
 use std::io::Write;
@@ -158,7 +159,7 @@ impl CertificateStore {
 /// When the PEM is invalid.
 pub fn tls_config(ca: &str, credential: Option<&Credential>) -> Result<Arc<ClientConfig>> {
     let certificates = |pem: &str| -> Result<Vec<CertificateDer<'static>>> {
-        rustls_pemfile::certs(&mut pem.as_bytes()).collect::<std::io::Result<_>>().map_err(certificate_error)
+        CertificateDer::pem_slice_iter(pem.as_bytes()).map(|parsed| parsed.map_err(certificate_error)).collect()
     };
     let mut roots = RootCertStore::empty();
     for certificate in certificates(ca)? {
@@ -172,7 +173,9 @@ pub fn tls_config(ca: &str, credential: Option<&Credential>) -> Result<Arc<Clien
     let mut config = match credential {
         None => builder.with_no_client_auth(),
         Some(credential) => {
-            let key: PrivateKeyDer<'static> = rustls_pemfile::private_key(&mut credential.key.as_bytes())
+            let key = PrivateKeyDer::pem_slice_iter(credential.key.as_bytes())
+                .next()
+                .transpose()
                 .map_err(certificate_error)?
                 .ok_or_else(|| certificate_error("the file has no private key"))?;
             builder.with_client_auth_cert(certificates(&credential.certificate)?, key).map_err(certificate_error)?

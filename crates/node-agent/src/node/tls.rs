@@ -7,6 +7,8 @@ use crate::private_file;
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use rustls::ClientConfig;
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -84,10 +86,10 @@ impl NodeTls {
     }
 }
 
-fn parse_certificates(pem: &str) -> Result<Vec<rustls::pki_types::CertificateDer<'static>>> {
-    rustls_pemfile::certs(&mut pem.as_bytes())
-        .collect::<std::io::Result<_>>()
-        .map_err(|e| Error::Certificate(e.to_string()))
+fn parse_certificates(pem: &str) -> Result<Vec<CertificateDer<'static>>> {
+    CertificateDer::pem_slice_iter(pem.as_bytes())
+        .map(|parsed| parsed.map_err(|e| Error::Certificate(e.to_string())))
+        .collect()
 }
 
 #[cfg(test)]
