@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 const README: &str = "README.md";
-const CONFIG_REFERENCE: &str = "docs/configuration.md";
-const TROUBLESHOOTING: &str = "docs/troubleshooting.md";
+const CONFIG_REFERENCE: &str = "docs/reference/configuration.md";
+const TROUBLESHOOTING: &str = "docs/operations/troubleshooting.md";
 /// The list of all released flags, environment variables and configuration keys.
 const RELEASED_NAMES: &str = "crates/kybern/src/released/names.txt";
 /// Minimum length for a part of a quoted message to be checked. Shorter parts would match by chance.
@@ -20,9 +20,7 @@ const MIN_QUOTE_LENGTH: usize = 6;
 /// Fails with a list of all problems that were found.
 pub fn check() -> Result<()> {
     let mut pages = vec![README.to_owned(), "CONTRIBUTING.md".to_owned()];
-    for entry in std::fs::read_dir("docs").context("docs")? {
-        pages.push(entry?.path().display().to_string());
-    }
+    pages.extend(tidy::find_files(&["docs"], "md")?.iter().map(|page| page.display().to_string()));
     let mut problems = Vec::new();
     for page in &pages {
         check_links(page, &read(page)?, &mut problems);

@@ -42,9 +42,17 @@ pub fn check() -> Result<()> {
 /// # Errors
 /// Fails if a directory cannot be read.
 pub fn rust_files(roots: &[&str]) -> Result<Vec<PathBuf>> {
+    find_files(roots, "rs")
+}
+
+/// Returns every file with the given extension under the directories in `roots`.
+///
+/// # Errors
+/// Fails if a directory cannot be read.
+pub fn find_files(roots: &[&str], extension: &str) -> Result<Vec<PathBuf>> {
     let mut files = Vec::new();
     for root in roots {
-        collect_files(Path::new(root), &mut files)?;
+        collect_files(Path::new(root), extension, &mut files)?;
     }
     Ok(files)
 }
@@ -75,12 +83,12 @@ fn check_file(file: &str, text: &str, violations: &mut Vec<String>) {
     }
 }
 
-fn collect_files(dir: &Path, files: &mut Vec<PathBuf>) -> Result<()> {
+fn collect_files(dir: &Path, extension: &str, files: &mut Vec<PathBuf>) -> Result<()> {
     for entry in std::fs::read_dir(dir).with_context(|| dir.display().to_string())? {
         let path = entry?.path();
         if path.is_dir() {
-            collect_files(&path, files)?;
-        } else if path.extension().is_some_and(|e| e == "rs") {
+            collect_files(&path, extension, files)?;
+        } else if path.extension().is_some_and(|e| e == extension) {
             files.push(path);
         }
     }

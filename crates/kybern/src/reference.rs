@@ -1,4 +1,5 @@
-//! Generates the tables in docs/configuration.md from the clap definitions, and checks that the page is up to date.
+//! Generates the tables in `docs/reference/configuration.md` from the clap definitions, and checks that the page is up
+//! to date.
 
 use crate::cli::{AgentArgs, Cli};
 use crate::config::settings::split_default;
@@ -11,7 +12,7 @@ use std::ffi::OsString;
 use std::net::{IpAddr, SocketAddr, SocketAddrV4};
 use std::path::PathBuf;
 
-const PAGE: &str = "../../docs/configuration.md";
+const PAGE: &str = "../../docs/reference/configuration.md";
 /// The generated part of the page follows this line.
 const MARKER: &str = "<!-- Generated from the definitions of the command line. Do not edit below this line. -->\n";
 /// When this environment variable is set, the test rewrites the page instead of checking it.
@@ -174,15 +175,15 @@ fn generate() -> String {
 
 #[test]
 fn the_configuration_reference_is_up_to_date() {
-    let page = std::fs::read_to_string(PAGE).expect("docs/configuration.md");
+    let page = std::fs::read_to_string(PAGE).expect("docs/reference/configuration.md");
     let (handwritten, _) = page.split_once(MARKER).expect("the line before the generated part");
     let expected = format!("{handwritten}{MARKER}{}", generate());
     if std::env::var_os(UPDATE_VARIABLE).is_some() {
-        std::fs::write(PAGE, expected).expect("docs/configuration.md");
+        std::fs::write(PAGE, expected).expect("docs/reference/configuration.md");
         return;
     }
     assert!(
         page == expected,
-        "docs/configuration.md is out of date; run: {UPDATE_VARIABLE}=1 cargo test -p kybern reference"
+        "docs/reference/configuration.md is out of date; run: {UPDATE_VARIABLE}=1 cargo test -p kybern reference"
     );
 }
