@@ -1,4 +1,11 @@
 //! The shared state of a server.
+//!
+//! Most of it is divided into four parts: `Storage` has the store, the served kinds and the watch caches; `Access` has
+//! authentication, authorization, flow control and audit logging; `Admission` has the plugins, and the compiled
+//! policies and webhook configurations; `Connections` has the nodes, other servers and extension API servers.
+//!
+//! No part depends on the struct that holds the whole state. The `server` module creates the parts and no other module
+//! imports it, which avoids circular imports.
 
 use crate::access::Access;
 use crate::admission::Admission;

@@ -1,4 +1,6 @@
 //! Sends HTTPS requests to webhooks, either to a Service through the nodes or directly to a URL.
+//!
+//! Each webhook has its own connections and timeout, so a slow webhook delays only the requests that need it.
 
 pub(crate) mod connections;
 

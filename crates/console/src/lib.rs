@@ -8,6 +8,9 @@
 //! Invariants: responses do not depend on the user, so requests need no credentials. The page has the same origin as
 //! the API, so its Content Security Policy forbids cross-origin scripts, frames and connections. The policy also
 //! prevents scripts from turning strings into markup.
+//!
+//! The page's code never builds HTML from strings, and the server parses and generates its YAML. Tables have the same
+//! columns as in kubectl, so custom resources need no extra code.
 
 mod files;
 

@@ -3,6 +3,9 @@
 //! The proxy does not use the node's identity. It reads Ingresses as the service account `kube-system/ingress`, with
 //! tokens that the node requests and that are bound to the node. Only the Secrets with TLS certificates are read with
 //! the node's identity.
+//!
+//! The proxy runs in the agent's process, and shares the agent's view of Services and their endpoints. It uses hyper
+//! and rustls, which the binary contains anyway.
 
 use crate::api_connection::{ApiConnection, ApiConnectionConfig, tls_connect};
 use crate::error::{Error, Result};

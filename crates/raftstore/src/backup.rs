@@ -4,6 +4,11 @@
 //! different data, can neither join nor disturb it. All revisions are raised above the old cluster's revisions. A watch
 //! that resumes from an old revision therefore ends with `Compacted`, and its client relists instead of mistaking the
 //! restored objects for outdated ones.
+//!
+//! The new ID is needed because the old members have the same CAs and private keys.
+//!
+//! A snapshot is a shallow copy of the state, which is encoded piece by piece. Taking one therefore neither blocks
+//! writes nor needs memory for a second copy of all values.
 
 pub use crate::disk::data_dir::MemberData;
 

@@ -1,5 +1,7 @@
 //! Combines similar events, and limits the number of events about one object, with the same rules and numbers as
 //! client-go's EventCorrelator.
+//!
+//! The limits apply to the events of controllers and of node agents alike.
 
 use crate::plan::EventRecord;
 use crate::rate_limit::TokenBucket;

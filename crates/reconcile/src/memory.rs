@@ -4,6 +4,10 @@
 //! [`Plan::remember`](crate::plan::Plan::remember). Only the runtime stores it, so planning has no side effects. A plan
 //! that succeeds without remembering anything, such as the empty plan for a deleted object, clears the key's memory.
 //! The memory is also lost when the controller stops.
+//!
+//! Memory is for what no object stores, such as the failure times of a Job's deleted pods. The step that remembers a
+//! value takes effect only if the steps before it have succeeded, so a retry still records the events that a failed
+//! plan did not reach.
 
 use std::any::Any;
 use std::fmt::Debug;

@@ -3,6 +3,8 @@
 //! Successful work is never limited: a rollout of thousands of pods runs as fast as the servers allow. The limits apply
 //! to work that would otherwise repeat forever: retries of failed keys ([`crate::queue`]), and replacements of failed
 //! objects ([`ReplacementLimiter`]).
+//!
+//! The delays and token buckets are held only in memory, so a new leader starts with short delays.
 
 use crate::def::Key;
 use crate::plan::{Plan, PlanStep, ReplacementBackoff};

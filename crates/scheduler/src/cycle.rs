@@ -1,5 +1,9 @@
 //! The scheduling cycle, which decides where one pod goes. The result depends only on the pod, the profile, the
 //! snapshot and the random numbers.
+//!
+//! Like kube-scheduler, a cycle stops searching when it has found enough nodes (5 to 50 % of a large cluster), and the
+//! next cycle starts its search where this one stopped. Preemption and nominated pods are evaluated as hypothetical
+//! changes to one node, without copying or changing the snapshot.
 
 use crate::filters::{PreparedFilters, ReasonCounts};
 use crate::framework::{FilterStatus, WhatIf};

@@ -6,6 +6,8 @@
 //!
 //! The functions here return `None` for all other kinds, and for any input that causes an error or a warning. The
 //! general path then decodes the object, so that all errors and warnings come from one place.
+//!
+//! The API server has a second cache for the managed fields of such a spec. Admission and validation are never cached.
 
 use super::decode::{self, BodyType, DecodedBody, ExpectedType};
 use super::findings::FieldValidation;

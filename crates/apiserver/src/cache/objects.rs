@@ -1,4 +1,6 @@
 //! The objects of a kind in key order, with an index on the field that selectors use most often.
+//!
+//! Pods are indexed by node, because every agent requests the pods on its own node.
 
 use crate::cache::selector::Selector;
 use bytes::Bytes;

@@ -6,6 +6,9 @@
 //!
 //! `webhook` holds a kind's webhook settings and connections. `cache` caches converted objects by revision. `list` and
 //! `watch` convert the objects for lists and watches, and then apply the selectors.
+//!
+//! The watch caches hold objects as they are stored. Controllers read only the metadata of custom objects, directly
+//! from those caches, so they need no conversion webhook.
 
 mod cache;
 pub(crate) mod list;

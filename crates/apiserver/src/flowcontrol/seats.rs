@@ -3,6 +3,8 @@
 //!
 //! A level's reserved seats are always available to it; the remaining seats are available to any level. When a seat
 //! becomes free, levels that use fewer than their nominal seats go first, starting with the least utilized level.
+//!
+//! Seats are lent immediately, rather than every ten seconds as in kube-apiserver.
 
 use super::level::{PriorityLevel, Queuing};
 use crate::name_map::NameMap;

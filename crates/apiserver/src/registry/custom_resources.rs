@@ -1,5 +1,9 @@
 //! Serves the kinds that CustomResourceDefinitions declare, from the time their names are accepted until they are
 //! deleted.
+//!
+//! Every server watches the definitions, and adds one row per served version to the table that also holds the built-in
+//! kinds. A new schema gets a new watch cache, which is filled from the store after one revision has been applied and
+//! before the next.
 
 use crate::cache::selector::Selector;
 use crate::cache::watcher::{WatchStart, Watcher, WatcherEvent, WatcherOptions};

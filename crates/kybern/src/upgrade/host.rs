@@ -2,6 +2,9 @@
 //!
 //! A new version is on trial until `kybern upgrade` confirms that it works. Without that confirmation, the host rolls
 //! back.
+//!
+//! A newly installed program first increments a start counter whenever it starts, so that the host also rolls back from
+//! a program that keeps exiting.
 
 use super::files::{UpgradeFiles, replace_program};
 use super::{FileHash, HostAction, HostStatus, NewVersion, decode};

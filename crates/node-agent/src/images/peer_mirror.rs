@@ -3,6 +3,9 @@
 //!
 //! The mirror serves content by digest only, so the registry always resolves tags and authorises pulls. containerd
 //! verifies the digest of all content, and falls back to the registry for missing content.
+//!
+//! Each Node's status shows which images it has. A server relays the content over the reverse stream of such a node.
+//! Direct connections between nodes would be faster, but would need a port on every node and fail behind NAT.
 
 use super::loopback_server::{LoopbackServer, Reply, empty_reply};
 use crate::api_connection::{ApiConnection, ConnectFn};

@@ -1,4 +1,6 @@
 //! The tasks that serve the cluster's DNS on this node.
+//!
+//! Every node has the cluster's DNS address on its loopback interface, so queries need no address translation.
 
 use super::{NetworkInformers, NetworkTasks, RETRY_INTERVAL, apply_delta};
 use crate::dns::{self, CustomConfig, DnsServer, Zone};

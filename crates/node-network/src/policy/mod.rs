@@ -4,6 +4,10 @@
 //! Pods start without network access: [`install_default_deny`] creates the tables before the first pod is connected. A
 //! pod's traffic is allowed once the servers have sent its policies. The kernel keeps the rules while the agent or the
 //! servers are not running.
+//!
+//! The CNI plugin records a pod's address before it creates the pod's network interface, and traffic is blocked for any
+//! address without an entry in the tables. A pod is therefore never reachable before its policies are known. If the
+//! record of an address in use is lost, it is rewritten.
 
 mod base_rules;
 mod node_sources;

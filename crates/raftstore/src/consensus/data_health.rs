@@ -7,7 +7,8 @@
 //!
 //! If no checksum has a majority, for example when two servers differ, the leader's data is as likely to be damaged as
 //! any other server's. All servers keep serving requests in that case. They are reported as "conflicting", and no
-//! server receives a snapshot until it is known which data is correct.
+//! server receives a snapshot until it is known which data is correct. The recipient would report the same checksum as
+//! the leader, which could give damaged data a majority.
 //!
 //! A member reads its whole state at startup, but afterwards only the rows that it needs. Damage to the other rows
 //! could go unnoticed for a long time, so the member also reads all rows once a day.

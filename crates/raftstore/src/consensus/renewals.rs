@@ -2,6 +2,10 @@
 //!
 //! Renewals are nearly all that an idle cluster writes, and each entry makes every member write a whole page to its
 //! disk, however small the entry is.
+//!
+//! Any other write ends the wait, and creating or deleting a lease is never delayed. Renewals are synced and committed
+//! like every write before they are acknowledged, and reads do not wait for them. A machine whose clock differs from
+//! the others by more than `HOLD_TIME` costs an additional entry per interval.
 
 use crate::model::{Op, Txn};
 use crate::store::View;

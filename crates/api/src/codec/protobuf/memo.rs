@@ -3,6 +3,8 @@
 //! Objects that come from one template are neighbours in a list, and most of their JSON text is identical. An object or
 //! a list ends with its own closing bracket. If the unread text starts with an earlier value of the same field, the
 //! field therefore has that value again, and one comparison replaces parsing and encoding it.
+//!
+//! No encoding is kept after the response.
 
 use super::table::Member;
 use super::wire::Writer;

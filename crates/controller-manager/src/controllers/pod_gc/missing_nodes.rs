@@ -1,4 +1,6 @@
 //! Tracks nodes that pods refer to but that do not exist.
+//!
+//! This state is not part of a key's memory, because all pods of a missing node share one timer.
 
 use jiff::Timestamp;
 use kybern_reconcile::plan::time_after;
