@@ -9,28 +9,8 @@ pub fn closest<'a>(word: &str, candidates: impl IntoIterator<Item = &'a str>) ->
         return None;
     }
     let max_distance = (word.chars().count() / 3).max(1);
-    let distances = candidates.into_iter().map(|candidate| (edit_distance(word, candidate), candidate));
+    let distances = candidates.into_iter().map(|candidate| (strsim::osa_distance(word, candidate), candidate));
     distances.filter(|(distance, _)| *distance <= max_distance).min().map(|(_, candidate)| candidate)
-}
-
-/// Returns the edit distance: the number of insertions, deletions, substitutions and swaps of adjacent characters that
-/// turn one word into the other.
-fn edit_distance(from: &str, to: &str) -> usize {
-    let (from, to): (Vec<char>, Vec<char>) = (from.chars().collect(), to.chars().collect());
-    // `rows[i][j]` is the distance between the first `i` characters of `from` and the first `j` characters of `to`.
-    let mut rows: Vec<Vec<usize>> = vec![(0..=to.len()).collect()];
-    for (i, from_char) in from.iter().enumerate() {
-        let mut row = vec![i + 1];
-        for (j, to_char) in to.iter().enumerate() {
-            let mut cost = (rows[i][j] + usize::from(from_char != to_char)).min(rows[i][j + 1] + 1).min(row[j] + 1);
-            if i > 0 && j > 0 && *from_char == to[j - 1] && from[i - 1] == *to_char {
-                cost = cost.min(rows[i - 1][j - 1] + 1);
-            }
-            row.push(cost);
-        }
-        rows.push(row);
-    }
-    rows[from.len()][to.len()]
 }
 
 #[cfg(test)]
