@@ -17,11 +17,7 @@ pub fn run(command: ServerSubcommand) -> Result<()> {
     match command {
         ServerSubcommand::List { kubeconfig } => {
             let servers = runtime.block_on(send_request(&kubeconfig, &ServersRequest::default()))?;
-            println!("{:<24} {:<6} {:<24} {:<8} {:<8} LOG", "NAME", "ID", "ADDRESS", "PART", "DISK");
-            for ServerEntry { id, name, address, role, disk, log, .. } in servers {
-                let line = format!("{name:<24} {id:<6} {address:<24} {role:<8} {disk:<8} {log}");
-                println!("{}", line.trim_end());
-            }
+            print!("{}", table(&servers));
         }
         ServerSubcommand::Remove { server, kubeconfig } => runtime.block_on(async {
             let id = find_server_id(&send_request(&kubeconfig, &ServersRequest::default()).await?, &server)?;
@@ -31,6 +27,19 @@ pub fn run(command: ServerSubcommand) -> Result<()> {
         ServerSubcommand::Recover(args) => recover::run(&args)?,
     }
     Ok(())
+}
+
+/// Formats the list of servers. Scripts parse it, so a new column goes at the end.
+fn table(servers: &[ServerEntry]) -> String {
+    let log_width = servers.iter().map(|server| server.log.len()).fold(8, usize::max);
+    let row = |[name, id, address, part, disk, log, role]: [&str; 7]| {
+        format!("{name:<24} {id:<6} {address:<24} {part:<8} {disk:<8} {log:<log_width$} {role}\n")
+    };
+    let mut text = row(["NAME", "ID", "ADDRESS", "PART", "DISK", "LOG", "ROLE"]);
+    for ServerEntry { id, name, address, role, disk, log, .. } in servers {
+        text += &row([name, &id.to_string(), address, role.part(), disk, log, role.name()]);
+    }
+    text
 }
 
 pub(super) async fn send_request(kubeconfig: &KubeconfigPaths, request: &ServersRequest) -> Result<Vec<ServerEntry>> {
@@ -57,6 +66,24 @@ fn find_server_id(servers: &[ServerEntry], name_or_id: &str) -> Result<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn list_keeps_the_released_words_and_ends_with_the_role() {
+        let response = br#"[
+            {"id": 1, "name": "a", "address": "10.0.0.1:2380", "part": "leads"},
+            {"id": 2, "name": "b", "address": "10.0.0.2:2380", "part": "votes", "disk": "full"},
+            {"id": 3, "name": "c", "address": "10.0.0.3:2380", "part": "joins"},
+            {"id": 4, "name": "w", "address": "10.0.0.4:2380", "part": "witness", "log": "1 of 64 MiB"}]"#;
+        let servers: Vec<ServerEntry> = kybern_json::from_slice(response).unwrap();
+        let expected = "\
+NAME                     ID     ADDRESS                  PART     DISK     LOG         ROLE
+a                        1      10.0.0.1:2380            leads                         leader
+b                        2      10.0.0.2:2380            votes    full                 follower
+c                        3      10.0.0.3:2380            joins                         learner
+w                        4      10.0.0.4:2380            witness           1 of 64 MiB witness
+";
+        assert_eq!(table(&servers), expected);
+    }
 
     #[test]
     fn server_is_found_by_id_or_unique_name() {

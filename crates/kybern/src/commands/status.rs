@@ -3,6 +3,7 @@
 use super::identity::parse_positive_duration;
 use crate::cli::StatusArgs;
 use crate::health::{ClusterState, PodCounts, Problem, count_pods, find_problems, is_ready};
+use crate::roles::members::MemberRole;
 use crate::runtime::AsyncRuntime;
 use anyhow::{Result, bail};
 use kybern_client::http::{HttpConfig, HttpTransport};
@@ -98,8 +99,9 @@ fn all_pods_started(state: &ClusterState) -> bool {
 /// Returns the lines of the summary.
 fn summarize(state: &ClusterState, problems: &[Problem]) -> Vec<String> {
     let servers: Vec<_> = state.servers.iter().filter(|server| !server.entry.api_address.is_empty()).collect();
-    let ready_count = servers.iter().filter(|server| server.problem.is_empty() && server.entry.role != "joins").count();
-    let leader = servers.iter().find(|server| server.entry.role == "leads").map(|server| &server.entry.name);
+    let ready_count =
+        servers.iter().filter(|server| server.problem.is_empty() && server.entry.role != MemberRole::Learner).count();
+    let leader = servers.iter().find(|server| server.entry.role == MemberRole::Leader).map(|server| &server.entry.name);
     let leader_note = leader.map(|name| format!(", {name} leads")).unwrap_or_default();
     let mut versions = BTreeMap::<&str, usize>::new();
     for server in state.servers.iter().filter(|server| !server.entry.version.is_empty()) {
@@ -160,10 +162,10 @@ mod tests {
     use crate::roles::members::ServerEntry;
     use kybern_json::json;
 
-    fn server(name: &str, role: &str, version: &str) -> ServerState {
+    fn server(name: &str, role: MemberRole, version: &str) -> ServerState {
         let entry = ServerEntry {
             name: name.into(),
-            role: role.into(),
+            role,
             api_address: "10.0.0.1:6443".into(),
             version: version.into(),
             ..ServerEntry::default()
@@ -176,7 +178,7 @@ mod tests {
         let node = |ready: &str| json!({"metadata": {"name": ready}, "status": {"conditions": [{"type": "Ready", "status": ready}]}});
         let claim = |phase: &str| json!({"status": {"phase": phase}, "spec": {"storageClassName": ""}});
         let mut state = ClusterState {
-            servers: vec![server("a", "leads", "0.1.0"), server("b", "votes", "0.1.0")],
+            servers: vec![server("a", MemberRole::Leader, "0.1.0"), server("b", MemberRole::Follower, "0.1.0")],
             has_quorum: true,
             objects: [("nodes", vec![node("True")]), ("persistentvolumeclaims", vec![claim("Bound")])].into(),
             ..ClusterState::default()
@@ -196,7 +198,7 @@ mod tests {
         state.objects.insert("pods", vec![json!({"metadata": {"name": "new"}})]);
         assert!(is_healthy(&state, &find_problems(&state)) && !all_pods_started(&state));
         state.objects.remove("pods");
-        state.servers.push(server("c", "joins", "0.2.0"));
+        state.servers.push(server("c", MemberRole::Learner, "0.2.0"));
         state.objects.insert("nodes", vec![node("True"), node("False")]);
         let lines = summary(&state);
         let expected = ["version    0.1.0 (2), 0.2.0 (1)", "servers    2 of 3 ready, a leads"];
@@ -207,9 +209,10 @@ mod tests {
 
     #[test]
     fn without_a_majority_only_the_servers_are_shown() {
-        let unreachable_server = ServerState { problem: "does not respond".into(), ..server("b", "votes", "0.1.0") };
+        let unreachable_server =
+            ServerState { problem: "does not respond".into(), ..server("b", MemberRole::Follower, "0.1.0") };
         let state = ClusterState {
-            servers: vec![server("a", "votes", "0.1.0"), unreachable_server],
+            servers: vec![server("a", MemberRole::Follower, "0.1.0"), unreachable_server],
             ..ClusterState::default()
         };
         let lines = summarize(&state, &find_problems(&state));

@@ -5,7 +5,7 @@ use super::server;
 use crate::cli::UpgradeArgs;
 use crate::health::is_ready;
 use crate::process;
-use crate::roles::members::{self, ServerEntry, ServersRequest};
+use crate::roles::members::{self, MemberRole, ServerEntry, ServersRequest};
 use crate::runtime::AsyncRuntime;
 use crate::upgrade::plan::{Host, HostRole, is_same_version, next_host, no_rollback_pending};
 use crate::upgrade::{
@@ -233,11 +233,11 @@ impl Upgrade {
     async fn find_servers(&self) -> Result<Vec<Host>> {
         let mut hosts = Vec::new();
         for member in &self.members().await? {
-            if member.role == "witness" {
+            if member.role == MemberRole::Witness {
                 hosts.push(self.find_witness(member).await);
                 continue;
             }
-            let role = if member.role == "leads" { HostRole::Leader } else { HostRole::Follower };
+            let role = if member.role == MemberRole::Leader { HostRole::Leader } else { HostRole::Follower };
             let status = self.send(&member.name, role, HostAction::Status, &[]).await;
             hosts.push(self.release.host_entry(&member.name, role, status, server_problem(member)));
         }
@@ -358,7 +358,7 @@ impl Upgrade {
             println!("the cluster uses feature level {supported_level}");
         }
         let version = &self.release.version;
-        let witnesses = members.iter().filter(|member| member.role == "witness");
+        let witnesses = members.iter().filter(|member| member.role == MemberRole::Witness);
         for witness in witnesses.filter(|witness| !is_same_version(version, &witness.version)) {
             println!("the witness {} has version {}; install the new one there", witness.name, witness.version);
         }
@@ -462,8 +462,10 @@ async fn check_old_witness(member: &ServerEntry) -> Host {
 
 /// Returns a server's problem and its remedy, or an empty string.
 fn server_problem(server: &ServerEntry) -> &'static str {
-    match (server.role.as_str(), server.disk.as_str()) {
-        ("joins", _) => "has not caught up with the others; see its log, or remove it with `kybern server remove`",
+    match (server.role, server.disk.as_str()) {
+        (MemberRole::Learner, _) => {
+            "has not caught up with the others; see its log, or remove it with `kybern server remove`"
+        }
         (_, "full") => "has no free disk space; free some in its data directory",
         (_, "damaged") => "has damaged data; remove it with `kybern server remove`, then let it join again",
         // A server that runs Kybern's first release does not publish its API address.

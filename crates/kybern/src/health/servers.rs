@@ -1,7 +1,7 @@
 //! Finds problems with the servers and the witness.
 
 use super::{ClusterState, Problem, ServerState};
-use crate::roles::members::{DATA_DIFFERS, INCOMPLETE_LOG};
+use crate::roles::members::{DATA_DIFFERS, INCOMPLETE_LOG, MemberRole};
 
 /// Clock skew in milliseconds above which the validity checks for certificates, tokens and Leases can go wrong.
 pub(super) const MAX_CLOCK_OFFSET_MS: i64 = 2_000;
@@ -13,7 +13,7 @@ pub(super) fn find_problems(state: &ClusterState) -> Vec<Problem> {
     let mut problems = Vec::new();
     if !state.has_quorum {
         // A server that is still joining has no vote, so it does not count towards the quorum.
-        let voting_servers = || state.servers.iter().filter(|server| server.entry.role != "joins");
+        let voting_servers = || state.servers.iter().filter(|server| server.entry.role != MemberRole::Learner);
         let (voters, failed_voters) =
             (voting_servers().count(), voting_servers().filter(|server| !server.problem.is_empty()).count());
         let majority = voters / 2 + 1;
@@ -61,7 +61,7 @@ fn check_server(server: &ServerState, state: &ClusterState) -> Vec<Problem> {
         _ if !problem.is_empty() => {
             add(problem, "start the kybern-server service there, and see `journalctl -u kybern-server`");
         }
-        _ if entry.role == "joins" => {
+        _ if entry.role == MemberRole::Learner => {
             add("has not caught up with the others", "see its log, or remove it with `kybern server remove`");
         }
         _ => {}
@@ -97,9 +97,9 @@ mod tests {
     use super::*;
     use crate::roles::members::ServerEntry;
 
-    fn server(name: &str, role: &str) -> ServerState {
-        let api = if role == "witness" { String::new() } else { "10.0.0.1:6443".into() };
-        let entry = ServerEntry { name: name.into(), role: role.into(), api_address: api, ..ServerEntry::default() };
+    fn server(name: &str, role: MemberRole) -> ServerState {
+        let api = if role == MemberRole::Witness { String::new() } else { "10.0.0.1:6443".into() };
+        let entry = ServerEntry { name: name.into(), role, api_address: api, ..ServerEntry::default() };
         ServerState { entry, ..ServerState::default() }
     }
 
@@ -109,17 +109,17 @@ mod tests {
 
     #[test]
     fn each_server_problem_is_explained() {
-        let (a, b) = (server("a", "leads"), server("b", "votes"));
-        assert_eq!(explain(vec![a.clone(), b.clone(), server("w", "witness")]), "");
+        let (a, b) = (server("a", MemberRole::Leader), server("b", MemberRole::Follower));
+        assert_eq!(explain(vec![a.clone(), b.clone(), server("w", MemberRole::Witness)]), "");
         let with_disk = |disk: &str| {
             let entry = ServerEntry { disk: disk.into(), ..b.entry.clone() };
             ServerState { entry, ..b.clone() }
         };
-        let incomplete = ServerEntry { log: "9 of 9 MiB, incomplete".into(), ..server("w", "witness").entry };
+        let incomplete = ServerEntry { log: "9 of 9 MiB, incomplete".into(), ..server("w", MemberRole::Witness).entry };
         for (other, expected) in [
             (with_disk("full"), "server b has no free disk space"),
             (with_disk("damaged"), "server b has damaged data"),
-            (server("b", "joins"), "server b has not caught up"),
+            (server("b", MemberRole::Learner), "server b has not caught up"),
             (ServerState { problem: "does not respond: refused".into(), ..b.clone() }, "server b does not respond"),
             (ServerState { upgrade_failure: "no space".into(), ..b.clone() }, "the last upgrade failed: no space;"),
             (ServerState { clock_offset_ms: 61_000, ..b.clone() }, "server b has a clock that is 61 s ahead"),
@@ -133,19 +133,19 @@ mod tests {
     #[test]
     fn differing_servers_are_reported_with_advice_to_compare_snapshots() {
         let differs = |name: &str| {
-            let state = server(name, "votes");
+            let state = server(name, MemberRole::Follower);
             ServerState { entry: ServerEntry { disk: DATA_DIFFERS.into(), ..state.entry }, ..ServerState::default() }
         };
-        let problem = explain(vec![differs("a"), differs("b"), server("w", "witness")]);
+        let problem = explain(vec![differs("a"), differs("b"), server("w", MemberRole::Witness)]);
         assert!(problem.starts_with("the servers a and b have different data"), "{problem}");
         assert!(problem.contains("`kybern snapshot diff "), "{problem}");
     }
 
     #[test]
     fn lost_quorum_is_reported_first() {
-        let lost = ServerState { problem: "does not respond".into(), ..server("b", "votes") };
-        let joining = ServerState { problem: lost.problem.clone(), ..server("d", "joins") };
-        let servers = vec![server("a", "votes"), lost.clone(), lost, joining];
+        let lost = ServerState { problem: "does not respond".into(), ..server("b", MemberRole::Follower) };
+        let joining = ServerState { problem: lost.problem.clone(), ..server("d", MemberRole::Learner) };
+        let servers = vec![server("a", MemberRole::Follower), lost.clone(), lost, joining];
         let problems = find_problems(&ClusterState { servers, ..ClusterState::default() });
         let expected = "the cluster is not available: 2 of its 3 servers are not working; start at least 2 of them";
         assert!(problems[0].to_string().starts_with(expected), "{}", problems[0]);
@@ -153,7 +153,8 @@ mod tests {
 
     #[test]
     fn the_running_server_of_a_cluster_without_a_quorum_need_not_be_started() {
-        let waiting = ServerState { problem: format!("{NOT_READY}: the checks etcd fail"), ..server("a", "votes") };
+        let waiting =
+            ServerState { problem: format!("{NOT_READY}: the checks etcd fail"), ..server("a", MemberRole::Follower) };
         let problems = find_problems(&ClusterState { servers: vec![waiting], ..ClusterState::default() });
         assert!(problems[1].to_string().starts_with("server a is running, but has no contact"), "{}", problems[1]);
     }

@@ -24,6 +24,43 @@ pub(crate) struct ServersRequest {
     pub(crate) allows_stale: bool,
 }
 
+/// The role of a member in Raft. It is sent as the word in [`Self::part`], which released versions expect.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum MemberRole {
+    #[serde(rename = "leads")]
+    Leader,
+    #[default]
+    #[serde(rename = "votes")]
+    Follower,
+    /// Is still catching up, and has no vote.
+    #[serde(rename = "joins")]
+    Learner,
+    /// Votes, but stores only the log.
+    #[serde(rename = "witness")]
+    Witness,
+}
+
+impl MemberRole {
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Leader => "leader",
+            Self::Follower => "follower",
+            Self::Learner => "learner",
+            Self::Witness => "witness",
+        }
+    }
+
+    /// Returns the word in the column `PART` of `kybern server list`, which scripts parse.
+    pub(crate) fn part(self) -> &'static str {
+        match self {
+            Self::Leader => "leads",
+            Self::Follower => "votes",
+            Self::Learner => "joins",
+            Self::Witness => "witness",
+        }
+    }
+}
+
 /// A member of the cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ServerEntry {
@@ -31,10 +68,8 @@ pub(crate) struct ServerEntry {
     pub(crate) name: String,
     /// Address at which the other servers reach it.
     pub(crate) address: String,
-    /// Its Raft role: `leads` (leader), `votes` (follower), `witness` (votes, but stores only the log) or `joins`
-    /// (learner).
     #[serde(rename = "part")]
-    pub(crate) role: String,
+    pub(crate) role: MemberRole,
     /// `damaged` if its data is damaged, [`DATA_DIFFERS`] if its data differs from another server's and it is unknown
     /// which is damaged, `full` if its disk is full, otherwise empty.
     #[serde(default)]
@@ -64,10 +99,10 @@ impl ServerEntry {
     fn from_member(member: MemberInfo, states: &MemberStates) -> Self {
         let is_witness = member.member.is_witness();
         let role = match member.voter {
-            true if states.leader == Some(member.id) => "leads",
-            true if is_witness => "witness",
-            true => "votes",
-            false => "joins",
+            true if states.leader == Some(member.id) => MemberRole::Leader,
+            true if is_witness => MemberRole::Witness,
+            true => MemberRole::Follower,
+            false => MemberRole::Learner,
         };
         let disk = if states.reports.damaged.contains(&member.id) {
             "damaged"
@@ -86,7 +121,7 @@ impl ServerEntry {
             version: metadata(VERSION_KEY),
             level: metadata(LEVEL_KEY).parse().unwrap_or(1),
             address: member.member.peer,
-            role: role.to_owned(),
+            role,
             disk: disk.to_owned(),
             log: states.reports.witness_log.filter(|_| is_witness).map(describe_log).unwrap_or_default(),
         }
@@ -155,7 +190,7 @@ mod tests {
         let summary = |member: Member, id: u64, reports: &MemberReports| {
             let states = MemberStates { leader: Some(1), members_with_full_disk: vec![1, 2], reports: reports.clone() };
             let entry = ServerEntry::from_member(MemberInfo { id, member, voter: id != 4 }, &states);
-            [entry.role, entry.disk, entry.log].join("/")
+            [entry.role.part().to_owned(), entry.disk, entry.log].join("/")
         };
         assert_eq!(summary(Member::default(), 1, &reports), "leads/full/");
         assert_eq!(summary(Member::default(), 2, &reports), "votes/damaged/");

@@ -63,14 +63,14 @@ fn control_characters_from_hosts_are_removed() {
 
 #[test]
 fn server_problems_include_a_remedy() {
-    let server = |role: &str, disk: &str, api: &str| {
-        let [role, disk, api] = [role, disk, api].map(str::to_owned);
+    let server = |role: MemberRole, disk: &str, api: &str| {
+        let [disk, api] = [disk, api].map(str::to_owned);
         server_problem(&ServerEntry { role, disk, api_address: api, ..ServerEntry::default() })
     };
-    assert_eq!(server("leads", "", "10.0.0.1:6443"), "");
-    assert!(server("votes", "", "").contains("upgrade it by hand"));
-    assert!(server("joins", "", "10.0.0.1:6443").contains("kybern server remove"));
-    assert!(server("votes", "full", "10.0.0.1:6443").contains("free some"));
+    assert_eq!(server(MemberRole::Leader, "", "10.0.0.1:6443"), "");
+    assert!(server(MemberRole::Follower, "", "").contains("upgrade it by hand"));
+    assert!(server(MemberRole::Learner, "", "10.0.0.1:6443").contains("kybern server remove"));
+    assert!(server(MemberRole::Follower, "full", "10.0.0.1:6443").contains("free some"));
 }
 
 #[tokio::test]
