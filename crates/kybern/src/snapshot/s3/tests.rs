@@ -1,22 +1,31 @@
-//! Tests with a small S3 service on loopback, which checks signatures and returns lists in pages of two objects.
+//! Tests with a small S3 service on loopback, which verifies checksums and returns lists in pages of two objects.
 
+use super::objects::PART_BYTES;
 use super::*;
 use crate::snapshot::testing::{Sample, now};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use http::{Request, Response};
 use http_body_util::Full;
+use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
+use md5::{Digest, Md5};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::net::TcpListener;
 
-type Objects = Arc<Mutex<BTreeMap<String, Bytes>>>;
+/// The service's objects by key. The parts of an unfinished upload are collected under [`UPLOAD`].
+type Contents = Arc<Mutex<BTreeMap<String, Bytes>>>;
 
 const PAGE_SIZE: usize = 2;
+const UPLOAD: &str = "upload-1";
 
 /// Starts the service and returns its configuration.
-async fn start_service(objects: Objects) -> S3Config {
+async fn start_service(objects: Contents) -> S3Config {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let config = S3Config {
         endpoint: format!("http://{}", listener.local_addr().unwrap()),
@@ -25,84 +34,109 @@ async fn start_service(objects: Objects) -> S3Config {
         folder: "my cluster/".into(),
         access_key: "id".into(),
         secret_key: "secret".into(),
+        session_token: Some("xyzzy".into()),
         certificate_authority: None,
     };
-    let service_config = config.clone();
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
-            let (objects, config) = (objects.clone(), service_config.clone());
-            let serve = service_fn(move |request| respond(objects.clone(), config.clone(), request));
+            let objects = objects.clone();
+            let serve = service_fn(move |request| respond(objects.clone(), request));
             tokio::spawn(http1::Builder::new().serve_connection(TokioIo::new(stream), serve));
         }
     });
     config
 }
 
-async fn respond(objects: Objects, config: S3Config, request: Request<Incoming>) -> Result<Response<Full<Bytes>>> {
-    let header_value = |name: &str| request.headers()[name].to_str().unwrap().to_owned();
-    let (path, query) = (request.uri().path().to_owned(), request.uri().query().unwrap_or_default().to_owned());
-    let S3Config { access_key, secret_key, region, .. } = &config;
-    let signed = RequestToSign {
-        method: request.method().as_str(),
-        host: &header_value("host"),
-        path: &path,
-        query: &query,
-        payload_hash: &header_value("x-amz-content-sha256"),
-        time: &header_value("x-amz-date"),
-    };
-    let is_authentic =
-        header_value("authorization") == authorization(&Credentials { access_key, secret_key, region }, &signed);
+async fn respond(objects: Contents, request: Request<Incoming>) -> Result<Response<Full<Bytes>>> {
+    let (head, body) = request.into_parts();
+    let body = body.collect().await?.to_bytes();
+    let query: BTreeMap<String, String> =
+        form_urlencoded::parse(head.uri.query().unwrap().as_bytes()).into_owned().collect();
     let reply = |code: u16, body: Bytes| -> Result<Response<Full<Bytes>>> {
-        Ok(Response::builder().status(code).body(Full::new(body))?)
+        Ok(Response::builder().status(code).header("etag", "\"tag\"").body(Full::new(body))?)
     };
-    if !is_authentic {
-        return reply(403, "<Error><Code>SignatureDoesNotMatch</Code><Message>a &amp; b</Message></Error>".into());
+    if !query["X-Amz-Credential"].starts_with("id/") || query["X-Amz-Security-Token"] != "xyzzy" {
+        return reply(
+            403,
+            "<Error><Code>InvalidAccessKeyId</Code><Message>a &amp; b</Message><Id>1</Id></Error>".into(),
+        );
     }
-    let range = request.headers().get("range").and_then(|range| range.to_str().ok());
-    let range_end = range.and_then(|range| range.strip_prefix("bytes=0-")?.parse::<usize>().ok());
-    let method = request.method().clone();
-    let key = path.strip_prefix("/backups").unwrap().trim_start_matches('/').replace("%20", " ");
-    if method == Method::PUT {
-        let length: usize = header_value("content-length").parse()?;
-        let body = request.into_body().collect().await?.to_bytes();
-        assert_eq!(body.len(), length);
-        objects.lock().insert(key, body);
-        return reply(200, Bytes::new());
+    if !body.is_empty() {
+        assert_eq!(head.headers["content-md5"], STANDARD.encode(Md5::digest(&body)));
     }
+    let key = head.uri.path().strip_prefix("/backups/").unwrap().replace("%20", " ");
     let mut objects = objects.lock();
-    if method == Method::DELETE {
-        return reply(if objects.remove(&key).is_some() { 204 } else { 404 }, Bytes::new());
+    match (head.method.as_str(), query.get("uploadId")) {
+        ("POST", None) => {
+            objects.insert(UPLOAD.into(), Bytes::new());
+            let root = "InitiateMultipartUploadResult";
+            reply(200, format!("<{root}><UploadId>{UPLOAD}</UploadId></{root}>").into())
+        }
+        ("PUT", Some(upload)) => {
+            assert_eq!(query["partNumber"], (objects[upload].len() / PART_BYTES + 1).to_string());
+            let parts = [objects[upload].clone(), body].concat();
+            objects.insert(upload.clone(), parts.into());
+            reply(200, Bytes::new())
+        }
+        ("POST", Some(_)) if key == "fails" => reply(200, "<Error><Code>InternalError</Code></Error>".into()),
+        ("POST", Some(upload)) => {
+            let content = objects.remove(upload).unwrap();
+            assert_eq!(std::str::from_utf8(&body)?.matches("<Part>").count(), content.len().div_ceil(PART_BYTES));
+            objects.insert(key, content);
+            reply(200, "<CompleteMultipartUploadResult><ETag>tag</ETag></CompleteMultipartUploadResult>".into())
+        }
+        ("PUT", None) => {
+            objects.insert(key, body);
+            reply(200, Bytes::new())
+        }
+        ("DELETE", upload) => {
+            reply(if objects.remove(upload.unwrap_or(&key)).is_some() { 204 } else { 404 }, Bytes::new())
+        }
+        _ if key.is_empty() => {
+            assert_eq!(query["prefix"], "my cluster/");
+            reply(200, listing(&objects, query.get("continuation-token").map_or(0, |at| at.parse().unwrap())).into())
+        }
+        _ => {
+            let range = head.headers.get("range").and_then(|range| range.to_str().ok());
+            let range_end = range.and_then(|range| range.strip_prefix("bytes=0-")?.parse::<usize>().ok());
+            match (objects.get(&key), range_end) {
+                (Some(content), Some(last)) => reply(206, content.slice(..content.len().min(last + 1))),
+                (Some(content), None) => reply(200, content.clone()),
+                (None, _) => reply(404, "<Error><Code>NoSuchKey</Code></Error>".into()),
+            }
+        }
     }
-    if !key.is_empty() {
-        return match objects.get(&key) {
-            Some(content) => match range_end {
-                Some(last) => reply(206, content.slice(..content.len().min(last + 1))),
-                None => reply(200, content.clone()),
-            },
-            None => reply(404, "<Error><Code>NoSuchKey</Code></Error>".into()),
-        };
+}
+
+/// Returns a page of the listing, in a namespace other than Amazon's.
+fn listing(objects: &BTreeMap<String, Bytes>, start: usize) -> String {
+    let page = objects.iter().skip(start).take(PAGE_SIZE);
+    let mut elements: Vec<String> =
+        page.map(|(key, bytes)| format!("<Contents><Key>{key}</Key><Size>{}</Size></Contents>", bytes.len())).collect();
+    if start + PAGE_SIZE < objects.len() {
+        elements.push(format!("<NextContinuationToken>{}</NextContinuationToken>", start + PAGE_SIZE));
     }
-    assert!(query.ends_with("list-type=2&prefix=my%20cluster%2F"), "{query}");
-    let start = query.split('&').find_map(|pair| pair.strip_prefix("continuation-token=")?.parse().ok()).unwrap_or(0);
-    let page = objects
-        .iter()
-        .skip(start)
-        .take(PAGE_SIZE)
-        .map(|(key, content)| format!("<Contents><Key>{key}</Key><Size>{}</Size></Contents>", content.len()));
-    let page: String = page.collect();
-    let has_more = start + PAGE_SIZE < objects.len();
-    let next_token = if has_more {
-        format!("<NextContinuationToken>{}</NextContinuationToken>", start + PAGE_SIZE)
-    } else {
-        String::new()
-    };
-    reply(200, format!("<ListBucketResult>{page}{next_token}</ListBucketResult>").into())
+    format!("<?xml version='1.0'?><ListBucketResult xmlns='urn:other'>{}</ListBucketResult>", elements.concat())
+}
+
+#[tokio::test]
+async fn large_files_are_uploaded_in_parts_and_a_failure_leaves_none() {
+    let contents = Contents::default();
+    let objects = Objects::new(start_service(contents.clone()).await).unwrap();
+    let content = b"0123456".repeat(PART_BYTES / 3);
+    for length in [PART_BYTES, 2 * PART_BYTES + 1] {
+        objects.put("large", &content[..length]).await.unwrap();
+        assert!(contents.lock()["large"] == content[..length], "{length}");
+    }
+    let error = objects.put("fails", &content[..]).await.unwrap_err().to_string();
+    assert!(error.contains("InternalError"), "{error}");
+    assert_eq!(contents.lock().keys().collect::<Vec<_>>(), ["large"]);
 }
 
 #[tokio::test]
 async fn snapshots_are_uploaded_listed_pruned_and_downloaded() {
     let sample = Sample::new(300).await;
-    let objects = Objects::default();
+    let objects = Contents::default();
     objects.lock().insert("my cluster/notes.txt".into(), Bytes::new());
     objects.lock().insert("my cluster/other.snapshot".into(), "no snapshot".into());
     let config = start_service(objects.clone()).await;
@@ -148,7 +182,7 @@ async fn snapshots_are_uploaded_listed_pruned_and_downloaded() {
     let mut file = UnfinishedSnapshot::create(dir.path(), u64::MAX).unwrap();
     let not_found_error = format!("{:#}", bucket.download("scheduled-1.snapshot", &mut file).await.unwrap_err());
     assert!(not_found_error.contains("404") && not_found_error.contains("NoSuchKey"), "{not_found_error}");
-    let bucket_with_wrong_key = Bucket::new(S3Config { secret_key: "other".into(), ..config }).unwrap();
+    let bucket_with_wrong_key = Bucket::new(S3Config { access_key: "other".into(), ..config }).unwrap();
     let error = format!("{:#}", bucket_with_wrong_key.list().await.err().unwrap());
-    assert!(error.contains("SignatureDoesNotMatch: a & b"), "{error}");
+    assert!(error.contains("InvalidAccessKeyId: a & b") && !error.contains("xyzzy"), "{error}");
 }

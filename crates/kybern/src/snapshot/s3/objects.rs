@@ -1,0 +1,209 @@
+//! Reads and writes the objects in a bucket. `rusty_s3` builds and signs the requests, and this module sends them.
+//!
+//! A request's URL holds its signature and the session token, so no error or log message may include it.
+
+use super::S3Config;
+use anyhow::{Context, Result, anyhow, bail};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use http::{Request, Response, StatusCode, Uri, header};
+use http_body_util::{BodyExt, Full, Limited};
+use hyper::body::Incoming;
+use hyper_util::client::legacy::Client;
+use hyper_util::client::legacy::connect::HttpConnector;
+use hyper_util::rt::TokioExecutor;
+use instant_xml::FromXml;
+use kybern_client::http::{Connector, TrustSource, tls_config_with_trust};
+use md5::{Digest, Md5};
+use rusty_s3::actions::{CompleteMultipartUploadResponse, CreateMultipartUpload, ListObjectsV2};
+use rusty_s3::{Credentials, S3Action, UrlStyle};
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncReadExt};
+
+/// Timeout for the response to a request, and for each part of a response.
+pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
+/// Timeout for a request with a body. It is longer, because the response only arrives once the body has been sent.
+const UPLOAD_TIMEOUT: Duration = Duration::from_secs(900);
+/// Larger files are uploaded in parts of this size, one at a time. S3 allows 10,000 parts of at least 5 MiB.
+pub(super) const PART_BYTES: usize = 8 << 20;
+/// Maximum size in bytes of an XML response.
+const MAX_DOCUMENT_BYTES: usize = 4 << 20;
+/// A listing ends with an error after this many pages, which hold up to 1,000 objects each.
+const MAX_PAGES: usize = 1_000;
+/// The ALPN protocols that the client offers.
+const PROTOCOLS: [&[u8]; 1] = [b"http/1.1"];
+/// The namespace of Amazon's XML documents.
+const XML_NAMESPACE: &str = "http://s3.amazonaws.com/doc/2006-03-01/";
+
+enum HttpClient {
+    Tls(Client<Connector, Full<Bytes>>),
+    Plain(Client<HttpConnector, Full<Bytes>>),
+}
+
+/// The objects in one bucket.
+pub(super) struct Objects {
+    bucket: rusty_s3::Bucket,
+    credentials: Credentials,
+    client: HttpClient,
+}
+
+impl Objects {
+    pub(super) fn new(config: S3Config) -> Result<Self> {
+        let S3Config { endpoint, region, bucket, access_key, secret_key, session_token, .. } = config;
+        let uri: Uri = endpoint.parse().with_context(|| format!("endpoint {endpoint}"))?;
+        let (Some(scheme), Some(_), "/" | "") = (uri.scheme_str(), uri.authority(), uri.path()) else {
+            bail!("endpoint {endpoint}: must be https://HOST or https://HOST:PORT");
+        };
+        let builder = Client::builder(TokioExecutor::new());
+        let client = match scheme {
+            "https" => {
+                let ca_pem = config.certificate_authority.as_deref().map(std::fs::read).transpose();
+                let ca_pem = ca_pem.context("cannot read the file certificate-authority")?;
+                let trust = ca_pem.as_deref().map_or(TrustSource::System, TrustSource::Pem);
+                HttpClient::Tls(builder.build(Connector::new(tls_config_with_trust(trust, &PROTOCOLS)?)))
+            }
+            "http" => HttpClient::Plain(builder.build_http()),
+            _ => bail!("endpoint {endpoint}: must begin with https:// or http://"),
+        };
+        let url = endpoint.parse().with_context(|| format!("endpoint {endpoint}"))?;
+        let bucket = rusty_s3::Bucket::new(url, UrlStyle::Path, bucket, region)?;
+        let credentials = match session_token {
+            Some(token) => Credentials::new_with_token(access_key, secret_key, token),
+            None => Credentials::new(access_key, secret_key),
+        };
+        Ok(Self { bucket, credentials, client })
+    }
+
+    /// Returns an object's content. With `first_bytes`, it asks only for the beginning, which a service may ignore.
+    pub(super) async fn get(&self, key: &str, first_bytes: Option<usize>) -> Result<Incoming> {
+        let mut action = self.bucket.get_object(Some(&self.credentials), key);
+        if let Some(count) = first_bytes {
+            action.headers_mut().insert("range", format!("bytes=0-{}", count.saturating_sub(1)));
+        }
+        Ok(self.send(action, Bytes::new()).await?.into_body())
+    }
+
+    pub(super) async fn delete(&self, key: &str) -> Result<()> {
+        self.send(self.bucket.delete_object(Some(&self.credentials), key), Bytes::new()).await.map(drop)
+    }
+
+    /// Returns the keys that begin with `prefix`, with the sizes of their objects.
+    pub(super) async fn list(&self, prefix: &str) -> Result<Vec<(String, u64)>> {
+        let mut action = self.bucket.list_objects_v2(Some(&self.credentials));
+        action.with_prefix(prefix);
+        let mut objects = Vec::new();
+        for _ in 0..MAX_PAGES {
+            let document = read_result(self.send(action.clone(), Bytes::new()).await?, "ListBucketResult").await?;
+            let page = ListObjectsV2::parse_response(&document)?;
+            objects.extend(page.contents.into_iter().map(|object| (object.key, object.size.unwrap_or_default())));
+            let Some(token) = page.next_continuation_token else { return Ok(objects) };
+            action.with_continuation_token(token);
+        }
+        bail!("the listing has more than {MAX_PAGES} pages; choose a folder with fewer objects")
+    }
+
+    /// Writes an object, which appears only once it is complete.
+    pub(super) async fn put(&self, key: &str, mut content: impl AsyncRead + Unpin) -> Result<()> {
+        let credentials = Some(&self.credentials);
+        let first_part = read_part(&mut content).await?;
+        if first_part.len() < PART_BYTES {
+            return self.send(self.bucket.put_object(credentials, key), first_part).await.map(drop);
+        }
+        let response = self.send(self.bucket.create_multipart_upload(credentials, key), Bytes::new()).await?;
+        let document = read_result(response, "InitiateMultipartUploadResult").await?;
+        let upload = CreateMultipartUpload::parse_response(&document)?;
+        let result = self.put_parts(key, upload.upload_id(), first_part, content).await;
+        if result.is_err() {
+            let abort = self.bucket.abort_multipart_upload(credentials, key, upload.upload_id());
+            if let Err(error) = self.send(abort, Bytes::new()).await {
+                tracing::warn!(key, "the parts of a failed upload remain in the bucket: {error:#}");
+            }
+        }
+        result
+    }
+
+    async fn put_parts(&self, key: &str, id: &str, mut part: Bytes, mut rest: impl AsyncRead + Unpin) -> Result<()> {
+        let (credentials, mut tags) = (Some(&self.credentials), Vec::new());
+        while !part.is_empty() {
+            let number = u16::try_from(tags.len() + 1).context("the file is too large")?;
+            let response = self.send(self.bucket.upload_part(credentials, key, number, id), part).await?;
+            let tag = response.headers().get(header::ETAG).context("the response for a part has no ETag")?;
+            tags.push(tag.to_str()?.to_owned());
+            part = read_part(&mut rest).await?;
+        }
+        let action = self.bucket.complete_multipart_upload(credentials, key, id, tags.iter().map(String::as_str));
+        let body = action.clone().body().into();
+        let document = read_result(self.send(action, body).await?, "CompleteMultipartUploadResult").await?;
+        CompleteMultipartUploadResponse::parse(&document)?;
+        Ok(())
+    }
+
+    /// Sends a request. A body gets a checksum, which the service verifies.
+    async fn send<'a, A: S3Action<'a>>(&self, mut action: A, body: Bytes) -> Result<Response<Incoming>> {
+        let timeout = if body.is_empty() { RESPONSE_TIMEOUT } else { UPLOAD_TIMEOUT };
+        if !body.is_empty() {
+            action.headers_mut().insert("content-md5", STANDARD.encode(Md5::digest(&body)));
+        }
+        // The signature stays valid long enough for a service whose clock is a few minutes ahead.
+        let url = action.sign(UPLOAD_TIMEOUT);
+        let mut request =
+            Request::builder().method(A::METHOD.to_str()).uri(url.as_str()).header(header::CONTENT_LENGTH, body.len());
+        for (name, value) in action.headers_mut().iter() {
+            request = request.header(name, value);
+        }
+        let request = request.body(Full::new(body))?;
+        let response = match &self.client {
+            HttpClient::Tls(client) => client.request(request),
+            HttpClient::Plain(client) => client.request(request),
+        };
+        let response = tokio::time::timeout(timeout, response).await.context("no response")??;
+        let status = response.status();
+        if status.is_success() { Ok(response) } else { Err(service_error(status, &read_document(response).await?)) }
+    }
+}
+
+/// Reads the next part of an upload. It is empty at the end.
+async fn read_part(content: impl AsyncRead + Unpin) -> Result<Bytes> {
+    let mut part = Vec::new();
+    content.take(PART_BYTES as u64).read_to_end(&mut part).await?;
+    Ok(part.into())
+}
+
+async fn read_document(response: Response<Incoming>) -> Result<String> {
+    let body_future = Limited::new(response.into_body(), MAX_DOCUMENT_BYTES).collect();
+    let body = tokio::time::timeout(RESPONSE_TIMEOUT, body_future).await.context("the response is incomplete")?;
+    let body = body.map_err(|error| anyhow!("the response cannot be read: {error}"))?;
+    Ok(String::from_utf8_lossy(&body.to_bytes()).into_owned())
+}
+
+/// Reads a document whose root element should be `root`. S3 reports some errors with status 200.
+async fn read_result(response: Response<Incoming>, root: &str) -> Result<String> {
+    let status = response.status();
+    let document = read_document(response).await?;
+    in_amazon_namespace(&document, root).ok_or_else(|| service_error(status, &document))
+}
+
+/// Returns the element `root` in Amazon's namespace, which the parser requires. Other services use another, or none.
+fn in_amazon_namespace(document: &str, root: &str) -> Option<String> {
+    let (attributes, content) = document.split_once(&format!("<{root}"))?.1.split_once('>')?;
+    let end = if attributes.ends_with('/') { "/>" } else { ">" };
+    Some(format!("<{root} xmlns=\"{XML_NAMESPACE}\"{end}{content}"))
+}
+
+#[derive(FromXml)]
+#[xml(rename = "Error", ns(XML_NAMESPACE))]
+struct ErrorDocument {
+    #[xml(rename = "Code")]
+    code: Option<String>,
+    #[xml(rename = "Message")]
+    message: Option<String>,
+}
+
+/// Returns an error with the code and message from the service's response.
+fn service_error(status: StatusCode, document: &str) -> anyhow::Error {
+    let error =
+        in_amazon_namespace(document, "Error").and_then(|xml| instant_xml::from_str::<ErrorDocument>(&xml).ok());
+    let reason: Vec<String> = error.into_iter().flat_map(|error| [error.code, error.message]).flatten().collect();
+    anyhow!("the service responded with {status}: {}", reason.join(": ").replace(char::is_control, ""))
+}
