@@ -3,7 +3,6 @@
 mod bench;
 mod compare;
 mod csi_driver;
-mod deny;
 mod deps;
 mod optimize;
 mod package;
@@ -113,7 +112,7 @@ fn main() -> anyhow::Result<()> {
         Task::Verify { no_tests } => verify::run(!no_tests),
         Task::Fix => verify::fix(),
         Task::Deps => deps::check(),
-        Task::Deny => deny::check(),
+        Task::Deny => verify::deny(),
         Task::Tidy => tidy::check(),
         Task::Pages => pages::check(),
         Task::Optimize(args) => optimize::build(&args).map(|binary| println!("{}", binary.display())),

@@ -1,6 +1,6 @@
 //! Runs every check in order, cheapest first, and stops at the first that fails.
 
-use crate::{deny, deps, pages, tidy};
+use crate::{deps, pages, tidy};
 use anyhow::{Context, Result, bail};
 use std::process::Command;
 use std::time::Instant;
@@ -17,7 +17,7 @@ pub fn run(with_tests: bool) -> Result<()> {
         ("tidy", tidy::check),
         ("pages", pages::check),
         ("deps", deps::check),
-        ("deny", deny::check),
+        ("deny", deny),
         ("clippy", || cargo(&["clippy", "--workspace", "--all-targets", "--", "-D", "warnings"], &[])),
         ("docs", || cargo(&["doc", "--workspace", "--no-deps"], &[("RUSTDOCFLAGS", "-D warnings")])),
     ];
@@ -31,6 +31,14 @@ pub fn run(with_tests: bool) -> Result<()> {
         println!("    {name}: {:.1} s", start_time.elapsed().as_secs_f64());
     }
     Ok(())
+}
+
+/// Checks the dependencies against deny.toml. Advisories are left out, because their database needs the internet.
+///
+/// # Errors
+/// Fails if a dependency is not allowed, or if cargo-deny is not installed.
+pub fn deny() -> Result<()> {
+    cargo(&["deny", "--locked", "--workspace", "check", "licenses", "bans", "sources"], &[])
 }
 
 /// Formats and applies machine-applicable lint fixes.
