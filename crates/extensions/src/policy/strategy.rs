@@ -4,7 +4,7 @@ use super::{MutatingPolicy, Mutation, Policy, ValidatingPolicy};
 use crate::expression::{check_conditions, check_expression};
 use crate::path::Path;
 use crate::ratcheting::ratcheted_causes;
-use crate::webhook::GROUP;
+use crate::webhook::{GROUP, check_optional_choice, check_rule, check_selectors};
 use kybern_api::error::Cause;
 use kybern_api::kind::{CLIENT_WRITABLE_METADATA, Causes, Context, KindDef, Strategy};
 use kybern_api::meta::names;
@@ -92,10 +92,9 @@ impl Strategy for BindingStrategy {
 fn check_policy(spec: &Value, path: &Path<'_>, causes: &mut Vec<Cause>) {
     check_choice(spec, "failurePolicy", &["Fail", "Ignore"], path, causes);
     if let Some(kind) = spec.get("paramKind").filter(|kind| kind.is_object()) {
-        let path = path.field("paramKind");
-        let missing = ["apiVersion", "kind"].into_iter().filter(|field| text(kind, field).is_empty());
-        causes.extend(missing.map(|field| path.field(field).required("")));
+        check_param_kind(kind, &path.field("paramKind"), causes);
     }
+    check_match_resources(&spec["matchConstraints"], &path.field("matchConstraints"), causes);
     if list(spec, "matchConstraints.resourceRules").is_empty() {
         let constraints_path = path.field("matchConstraints");
         causes.push(match spec.get("matchConstraints") {
@@ -105,6 +104,56 @@ fn check_policy(spec: &Value, path: &Path<'_>, causes: &mut Vec<Cause>) {
     }
     let has_params = spec.get("paramKind").is_some_and(Value::is_object);
     check_conditions(list(spec, "matchConditions"), has_params, &path.field("matchConditions"), causes);
+}
+
+fn check_param_kind(param_kind: &Value, path: &Path<'_>, causes: &mut Vec<Cause>) {
+    let (api_version, version_path) = (text(param_kind, "apiVersion"), path.field("apiVersion"));
+    let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
+    if api_version.is_empty() {
+        causes.push(version_path.required(""));
+    } else if version.contains('/') {
+        let message = format!("unexpected GroupVersion string: {api_version}");
+        causes.push(version_path.invalid(format_args!("{api_version:?}"), message));
+    } else if version.is_empty() {
+        causes.push(version_path.invalid(format_args!("{api_version:?}"), "version must be specified"));
+    } else {
+        if !group.is_empty() {
+            check_name(group, names::subdomain, &version_path, causes);
+        }
+        check_name(version, names::label_1035, &version_path, causes);
+    }
+    let (kind, kind_path) = (text(param_kind, "kind"), path.field("kind"));
+    let problems = names::label_1035(&kind.to_lowercase());
+    if kind.is_empty() {
+        causes.push(kind_path.required(""));
+    } else if !problems.is_empty() {
+        let message = format!("may have mixed case, but should otherwise match: {}", problems.join(","));
+        causes.push(kind_path.invalid(format_args!("{kind:?}"), message));
+    }
+}
+
+fn check_name(name: &str, check: fn(&str) -> names::Problems, path: &Path<'_>, causes: &mut Vec<Cause>) {
+    causes.extend(check(name).into_iter().map(|problem| path.invalid(format_args!("{name:?}"), problem)));
+}
+
+/// Validates a policy's `matchConstraints` or a binding's `matchResources`, either of which may be null.
+fn check_match_resources(matches: &Value, path: &Path<'_>, causes: &mut Vec<Cause>) {
+    check_optional_choice(matches, "matchPolicy", &["Equivalent", "Exact"], path, causes);
+    check_selectors(matches, path, causes);
+    for key in ["resourceRules", "excludeResourceRules"] {
+        let rules_path = path.field(key);
+        for (index, rule) in list(matches, key).iter().enumerate() {
+            let rule_path = rules_path.index(index);
+            let (names_path, mut seen) = (rule_path.field("resourceNames"), HashSet::new());
+            for (index, name) in list(rule, "resourceNames").iter().filter_map(Value::as_str).enumerate() {
+                check_name(name, names::path_segment, &names_path.index(index), causes);
+                if !seen.insert(name) {
+                    causes.push(names_path.index(index).duplicate(format_args!("{name:?}")));
+                }
+            }
+            check_rule(rule, &rule_path, causes);
+        }
+    }
 }
 
 /// Validates a required field whose value must be one of `allowed`.
@@ -253,23 +302,28 @@ fn check_binding(spec: &Value, path: &Path<'_>, causes: &mut Vec<Cause>) {
     if name.is_empty() {
         causes.push(name_path.required(""));
     } else {
-        causes.extend(
-            names::subdomain(name).into_iter().map(|problem| name_path.invalid(format_args!("{name:?}"), problem)),
-        );
+        check_name(name, names::subdomain, &name_path, causes);
     }
     if let Some(reference) = spec.get("paramRef").filter(|reference| reference.is_object()) {
         check_param_ref(reference, &path.field("paramRef"), causes);
     }
+    check_match_resources(&spec["matchResources"], &path.field("matchResources"), causes);
 }
 
 fn check_param_ref(reference: &Value, path: &Path<'_>, causes: &mut Vec<Cause>) {
     let (name, has_selector) = (text(reference, "name"), reference.get("selector").is_some_and(Value::is_object));
-    if name.is_empty() != has_selector {
-        causes.push(path.field("name").required("one of name or selector must be specified"));
+    if !name.is_empty() {
+        check_name(name, names::path_segment, &path.field("name"), causes);
     }
-    if !matches!(text(reference, "parameterNotFoundAction"), "Allow" | "Deny") {
-        causes.push(path.field("parameterNotFoundAction").required(""));
+    match (name.is_empty(), has_selector) {
+        (true, false) => causes.push(path.required("one of name or selector must be specified")),
+        (false, true) => {
+            let message = "name and selector are mutually exclusive";
+            causes.extend(["name", "selector"].map(|field| path.field(field).forbidden(message)));
+        }
+        _ => {}
     }
+    check_choice(reference, "parameterNotFoundAction", &["Deny", "Allow"], path, causes);
 }
 
 fn check_validating_binding(spec: &Value) -> Vec<Cause> {
@@ -301,13 +355,18 @@ fn check_validating_binding(spec: &Value) -> Vec<Cause> {
 mod tests {
     use super::*;
 
+    fn rule(operations: &[&str]) -> Value {
+        let operations: Value = operations.iter().map(|operation| Value::from(*operation)).collect();
+        json!({"operations": operations, "apiGroups": [""], "apiVersions": ["v1"], "resources": ["pods"]})
+    }
+
     fn fields(causes: Vec<Cause>) -> Vec<String> {
         causes.into_iter().map(|cause| cause.field).collect()
     }
 
     #[test]
     fn missing_fields_and_conflicting_actions_are_reported() {
-        let valid_spec = json!({"failurePolicy": "Fail", "matchConstraints": {"resourceRules": [{}]},
+        let valid_spec = json!({"failurePolicy": "Fail", "matchConstraints": {"resourceRules": [rule(&["CREATE"])]},
             "validations": [{"expression": "object.spec.replicas < 5"}]});
         assert_eq!(fields(check_validating_policy("p", &valid_spec)), Vec::<String>::new());
         let expected = ["spec.matchConstraints", "spec.validations", "spec.auditAnnotations"];
@@ -321,7 +380,7 @@ mod tests {
     #[test]
     fn invalid_fields_are_reported() {
         let check = |field: &str, item: Value| {
-            let mut spec = json!({"failurePolicy": "Fail", "matchConstraints": {"resourceRules": [{}]}, "validations": [{"expression": "true"}]});
+            let mut spec = json!({"failurePolicy": "Fail", "matchConstraints": {"resourceRules": [rule(&["CREATE"])]}, "validations": [{"expression": "true"}]});
             spec[field] = json!([item]);
             fields(check_validating_policy("p", &spec))
         };
@@ -355,6 +414,54 @@ mod tests {
     }
 
     #[test]
+    fn invalid_parameter_kinds_are_reported() {
+        let cases = [
+            ("example.com/v1", "Limit", vec![]),
+            ("a/b/c", "Limit", vec!["spec.paramKind.apiVersion"]),
+            ("example.com/", "Limit", vec!["spec.paramKind.apiVersion"]),
+            ("a_b/v1", "Limit", vec!["spec.paramKind.apiVersion"]),
+            ("v1", "a b", vec!["spec.paramKind.kind"]),
+        ];
+        for (api_version, kind, expected) in cases {
+            let spec = json!({"failurePolicy": "Fail", "matchConstraints": {"resourceRules": [rule(&["CREATE"])]},
+                "paramKind": {"apiVersion": api_version, "kind": kind}, "validations": [{"expression": "true"}]});
+            assert_eq!(fields(check_validating_policy("p", &spec)), expected, "{api_version} {kind}");
+        }
+    }
+
+    #[test]
+    fn invalid_rules_and_parameter_references_are_reported() {
+        let mut named_rule = rule(&["CREATE"]);
+        named_rule["resourceNames"] = json!(["a", "a", "a/b"]);
+        let cases = [
+            (
+                "matchResources",
+                json!({"resourceRules": [named_rule]}),
+                vec![
+                    "spec.matchResources.resourceRules[0].resourceNames[1]",
+                    "spec.matchResources.resourceRules[0].resourceNames[2]",
+                ],
+            ),
+            (
+                "matchResources",
+                json!({"excludeResourceRules": [rule(&[])]}),
+                vec!["spec.matchResources.excludeResourceRules[0].operations"],
+            ),
+            ("paramRef", json!({"name": "a/b", "parameterNotFoundAction": "Deny"}), vec!["spec.paramRef.name"]),
+            (
+                "paramRef",
+                json!({"name": "a", "selector": {}, "parameterNotFoundAction": "Deny"}),
+                vec!["spec.paramRef.name", "spec.paramRef.selector"],
+            ),
+        ];
+        for (field, value, expected) in cases {
+            let mut spec = json!({"policyName": "p", "validationActions": ["Deny"]});
+            spec[field] = value.clone();
+            assert_eq!(fields(check_validating_binding(&spec)), expected, "{field}: {value}");
+        }
+    }
+
+    #[test]
     fn existing_errors_do_not_block_updates() {
         let invalid_policy = json!({"metadata": {"name": "p"}, "spec": {"validations": [{"expression": "nothing"}]}});
         let (group, plural, strategy) = POLICY_STRATEGIES[0];
@@ -374,7 +481,7 @@ mod tests {
         let check = |field: &str, value: Value| {
             let expression = json!({"expression": "Object{}"});
             let mut spec = json!({"failurePolicy": "Fail", "reinvocationPolicy": "Never",
-                "matchConstraints": {"resourceRules": [{"operations": ["CREATE"]}]},
+                "matchConstraints": {"resourceRules": [rule(&["CREATE"])]},
                 "mutations": [{"patchType": "ApplyConfiguration", "applyConfiguration": expression}]});
             spec[field] = value;
             fields(check_mutating_policy("p", &spec))
@@ -393,7 +500,7 @@ mod tests {
             ),
             (
                 "matchConstraints",
-                json!({"resourceRules": [{"operations": ["CREATE", "DELETE"]}]}),
+                json!({"resourceRules": [rule(&["CREATE", "DELETE"])]}),
                 vec!["spec.matchConstraints.resourceRules.operations"],
             ),
             ("variables", json!([{"name": "a", "expression": "Object{}"}]), vec!["spec.variables[0].expression"]),

@@ -12,6 +12,7 @@ pub use configuration::{WebhookClientConfig, WebhookEndpoint, WebhookSpec, parse
 pub use match_resources::MatchResources;
 pub use rule::MatchAttributes;
 pub use strategy::CONFIGURATION_STRATEGIES;
+pub(crate) use strategy::{check_optional_choice, check_rule, check_selectors};
 
 /// The API group of webhook configurations and admission policies.
 pub const GROUP: &str = "admissionregistration.k8s.io";

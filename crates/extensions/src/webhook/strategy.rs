@@ -114,7 +114,8 @@ fn check_webhook(hook: &Value, path: &Path<'_>, causes: &mut Vec<Cause>) {
     check_conditions(list(hook, "matchConditions"), has_params, &path.field("matchConditions"), causes);
 }
 
-fn check_rule(rule: &Value, path: &Path<'_>, causes: &mut Vec<Cause>) {
+/// Validates the operations and resources that a webhook or a policy applies to.
+pub(crate) fn check_rule(rule: &Value, path: &Path<'_>, causes: &mut Vec<Cause>) {
     for name in ["operations", "apiGroups", "apiVersions", "resources"] {
         let items = list(rule, name);
         let field_path = path.field(name);
@@ -144,19 +145,50 @@ fn check_rule(rule: &Value, path: &Path<'_>, causes: &mut Vec<Cause>) {
             }
         }
     }
+    check_resource_wildcards(list(rule, "resources"), &path.field("resources"), causes);
     check_optional_choice(rule, "scope", &["*", "Cluster", "Namespaced"], path, causes);
 }
 
+/// Rejects resources that a wildcard in the list already matches. As in Kubernetes, the result depends on the order.
+fn check_resource_wildcards(resources: &[Value], path: &Path<'_>, causes: &mut Vec<Cause>) {
+    let resource_names = || resources.iter().map(|resource| resource.as_str().unwrap_or_default());
+    let mut earlier_names = HashSet::new();
+    for (index, name) in resource_names().enumerate() {
+        let Some((resource, subresource)) = name.split_once('/') else { continue };
+        for wildcard in [format!("{resource}/*"), format!("*/{subresource}")] {
+            if earlier_names.contains(wildcard.as_str()) {
+                let message = format!("if '{wildcard}' is present, must not specify {name}");
+                causes.push(path.index(index).invalid(format_args!("{name:?}"), message));
+            }
+        }
+        earlier_names.insert(name);
+    }
+    if resources.len() > 1 && earlier_names.contains("*/*") {
+        causes.push(path.invalid(Value::from(resources), "if '*/*' is present, must not specify other resources"));
+    }
+    let last_main_resource = resource_names().rfind(|name| !name.contains('/'));
+    if resource_names().any(|name| name == "*") && last_main_resource != Some("*") {
+        let message = "if '*' is present, must not specify other resources without subresources";
+        causes.push(path.invalid(Value::from(resources), message));
+    }
+}
+
 /// Requires the field `name` to be absent or to have one of the `supported` values.
-fn check_optional_choice(parent: &Value, name: &str, supported: &[&str], path: &Path<'_>, causes: &mut Vec<Cause>) {
+pub(crate) fn check_optional_choice(
+    parent: &Value,
+    name: &str,
+    supported: &[&str],
+    path: &Path<'_>,
+    causes: &mut Vec<Cause>,
+) {
     if let Some(value) = parent.get(name).and_then(Value::as_str).filter(|value| !supported.contains(value)) {
         let quoted_values: Vec<String> = supported.iter().map(|choice| format!("{choice:?}")).collect();
         causes.push(path.field(name).unsupported(format_args!("{value:?}"), &quoted_values));
     }
 }
 
-/// Validates the namespace selector and the object selector of a webhook.
-fn check_selectors(hook: &Value, path: &Path<'_>, causes: &mut Vec<Cause>) {
+/// Validates the namespace selector and the object selector of a webhook or a policy.
+pub(crate) fn check_selectors(hook: &Value, path: &Path<'_>, causes: &mut Vec<Cause>) {
     let (root, mut selector_causes) = (Field::root(hook), Causes::new());
     for name in ["namespaceSelector", "objectSelector"] {
         validate_label_selector(&root.field(name), &mut selector_causes);
