@@ -23,6 +23,12 @@ cases:
           ports: [{name: sql, port: 5432, protocol: TCP}]
       - create: endpointslices.discovery.k8s.io shop
         object: {addressType: IPv6, endpoints: [{addresses: ["2001:db8::1"], conditions: {ready: false}}]}
+  - name: an address is mirrored in its canonical form
+    key: shop/db
+    with: {Endpoints db: {subsets: [{addresses: [{ip: "2001:DB8:0::1"}], ports: [{name: sql, port: 5432, protocol: TCP}]}]}}
+    want:
+      - create: endpointslices.discovery.k8s.io shop
+        object: {addressType: IPv6, endpoints: [{addresses: ["2001:db8::1"], conditions: {ready: true}}]}
   - name: endpoints of a service with a selector are not mirrored
     key: shop/db
     with: {Service db: {spec: {selector: {app: db}}}}

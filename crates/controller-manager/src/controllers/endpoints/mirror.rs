@@ -133,7 +133,7 @@ impl MirroredEndpoints {
         let mut free_slots = MAX_ADDRESSES_PER_SUBSET;
         for (addresses, ready) in [(&subset.addresses, true), (&subset.not_ready_addresses, false)] {
             for address in addresses.iter().flatten() {
-                let Ok(ip) = address.ip.parse::<IpAddr>() else {
+                let Ok(ip) = address.ip.parse::<IpAddr>().map(|ip| ip.to_canonical()) else {
                     self.invalid_count += 1;
                     continue;
                 };
@@ -143,7 +143,7 @@ impl MirroredEndpoints {
                 }
                 free_slots -= 1;
                 let group = (ip.is_ipv6(), ports.clone());
-                self.groups.entry(group).or_default().push(endpoint(address, ready));
+                self.groups.entry(group).or_default().push(endpoint(address, ip, ready));
             }
         }
     }
@@ -158,9 +158,10 @@ fn to_backend_port(port: &EndpointPort) -> Port {
     }
 }
 
-fn endpoint(address: &EndpointAddress, ready: bool) -> Endpoint {
+fn endpoint(address: &EndpointAddress, ip: IpAddr, ready: bool) -> Endpoint {
     Endpoint {
-        addresses: vec![address.ip.clone()],
+        // Unlike Endpoints, an EndpointSlice requires the canonical form.
+        addresses: vec![ip.to_string()],
         conditions: Some(EndpointConditions { ready: Some(ready), ..EndpointConditions::default() }),
         hostname: address.hostname.clone(),
         node_name: address.node_name.clone(),

@@ -279,7 +279,8 @@ fn desired_endpoints(
 
 fn endpoint(backend: &Backend, address: &str, publish_not_ready: bool, zone: Option<String>) -> Endpoint {
     Endpoint {
-        addresses: vec![address.to_owned()],
+        // Unlike a pod's status, an EndpointSlice requires the canonical form.
+        addresses: vec![address.parse().map_or_else(|_| address.to_owned(), |ip: std::net::IpAddr| ip.to_string())],
         conditions: Some(EndpointConditions {
             ready: Some(backend.is_ready(publish_not_ready)),
             serving: Some(backend.serving),
