@@ -42,25 +42,38 @@ fn decode_and_validate(def: &KindDef, body: &Value, old: Option<&Value>, subreso
     def.strategy.prepare(&ctx, &mut tree, old);
     let mut causes = Vec::new();
     // Reviews, such as TokenReview, support only `create` and have no name, so their metadata is not validated.
-    if def.verbs != ["create"] {
-        validate::metadata(&ctx, &tree, old, &mut causes);
+    if def.verbs == ["create"] {
+        def.strategy.validate(&ctx, &tree, old, &mut causes);
+    } else {
+        validate::object(&ctx, &tree, old, &mut causes);
     }
-    def.strategy.validate(&ctx, &tree, old, &mut causes);
     (tree, causes.into_iter().map(|c| format!("{}: {}", c.field, c.message)).collect())
+}
+
+fn with_changes(mut object: Value, changes: &[(String, Value)]) -> Value {
+    changes.iter().for_each(|(pointer, value)| set_pointer(&mut object, pointer, value));
+    object
+}
+
+/// Updates a stored object. Returns the updated object and the errors.
+fn update(def: &KindDef, stored: &Value, changes: &[(String, Value)], subresource: &str) -> (Value, Vec<String>) {
+    let body = with_changes(codec::served_tree(def, &def.served[0], stored.clone()), changes);
+    decode_and_validate(def, &body, Some(stored), subresource)
 }
 
 /// Runs a case. Returns None if it passes, or a description of the failure.
 fn run_case(def: &KindDef, base: &Value, case: &Case) -> Option<String> {
-    let mut body = base.clone();
-    case.set.iter().for_each(|(pointer, value)| set_pointer(&mut body, pointer, value));
-    let (stored, mut causes) = decode_and_validate(def, &body, None, "");
+    let body = with_changes(base.clone(), &case.set);
+    let (mut stored, mut causes) = decode_and_validate(def, &body, None, "");
     if let Some(changes) = &case.update {
         if !causes.is_empty() {
             return Some(format!("the object is already invalid before the update: {causes:#?}"));
         }
-        let mut update_body = codec::served_tree(def, &def.served[0], stored.clone());
-        changes.iter().for_each(|(pointer, value)| set_pointer(&mut update_body, pointer, value));
-        causes = decode_and_validate(def, &update_body, Some(&stored), &case.subresource).1;
+        // A new pod's status is replaced, so the status that the case starts from is written afterwards.
+        if def.kind == "Pod" && body["status"].is_object() {
+            stored["status"] = kybern_cases::overlay(stored["status"].clone(), &body["status"]);
+        }
+        causes = update(def, &stored, changes, &case.subresource).1;
     }
     let cause_matches = |have: &String, want: &String| match want.strip_suffix("...") {
         Some(prefix) => have.starts_with(prefix),
@@ -70,23 +83,107 @@ fn run_case(def: &KindDef, base: &Value, case: &Case) -> Option<String> {
     (!passed).then(|| format!("have: {causes:#?}\nwant: {:#?}", case.expect))
 }
 
-#[test]
-fn validation_errors_match_the_cases() {
-    let directory = Path::new("tests/cases");
+/// Calls `run` with each case, its kind and the valid object, and fails if any call returns a description of a failure.
+fn for_each_case(run: impl Fn(&KindDef, &Value, &Case) -> Option<String>) {
     let (mut case_count, mut failures) = (0, Vec::new());
-    for entry in std::fs::read_dir(directory).expect("the directory of cases") {
-        let path = entry.expect("an entry").path();
-        let file_name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
-        let text = std::fs::read_to_string(&path).expect("a file");
-        let file: CaseFile = serde_saphyr::from_str(&text).unwrap_or_else(|e| panic!("{file_name}: {e}"));
+    for (file_name, file) in kybern_cases::read_files::<CaseFile>(Path::new("tests/cases")).expect("the cases") {
         let def = kinds::find(&file.group, &file.plural).expect("a kind");
         for case in &file.cases {
-            failures.extend(run_case(def, &file.base, case).map(|f| format!("{file_name}: {}\n{f}", case.name)));
+            failures.extend(run(def, &file.base, case).map(|f| format!("{file_name}: {}\n{f}", case.name)));
             case_count += 1;
         }
     }
     assert!(failures.is_empty(), "{}", failures.join("\n\n"));
     assert!(case_count > 100, "only {case_count} cases were found");
+}
+
+#[test]
+fn validation_errors_match_the_cases() {
+    for_each_case(run_case);
+}
+
+fn change(pointer: &str, value: Value) -> [(String, Value); 1] {
+    [(pointer.to_owned(), value)]
+}
+
+/// Any rule may be newer than a stored object, so this test stores the invalid objects of all cases.
+#[test]
+fn stored_objects_that_break_a_rule_can_be_labelled_and_lose_their_finalizers() {
+    for_each_case(|def, base, case| {
+        if def.verbs == ["create"] || case.expect.is_empty() {
+            return None;
+        }
+        let mut stored = decode_and_validate(def, &with_changes(base.clone(), &case.set), None, "").0;
+        if let Some(changes) = &case.update {
+            stored = update(def, &stored, changes, &case.subresource).0;
+        }
+        stored["metadata"]["finalizers"] = json!(["example.com/a"]);
+        let mut errors = update(def, &stored, &change("/metadata/labels/new", "a".into()), "").1;
+        errors.extend(update(def, &stored, &change("/metadata/finalizers", Value::Null), "").1);
+        if def.has_status() {
+            errors.extend(update(def, &stored, &change("/metadata/annotations/new", "a".into()), "status").1);
+        }
+        (!errors.is_empty()).then(|| format!("{errors:#?}"))
+    });
+}
+
+/// Stores an object without validating it, and returns the fields that an update is rejected for.
+fn invalid_fields(resource: (&str, &str), mut stored: Value, changes: &[(String, Value)], subresource: &str) -> String {
+    let def = kinds::find(resource.0, resource.1).expect("a kind");
+    set_pointer(&mut stored, "/metadata/name", &"a".into());
+    let stored = decode_and_validate(def, &stored, None, "").0;
+    let errors = update(def, &stored, changes, subresource).1;
+    errors.iter().filter_map(|error| error.split(": ").next()).collect::<Vec<_>>().join(" ")
+}
+
+#[test]
+fn updates_may_keep_and_move_stored_errors_but_not_add_any() {
+    let peers = |cidrs: &[&str]| -> Value { cidrs.iter().map(|cidr| json!({"ipBlock": {"cidr": *cidr}})).collect() };
+    let rejected = |old: &[&str], new: &[&str]| {
+        let policy = json!({"spec": {"ingress": [{"from": peers(old)}]}});
+        let changes = change("/spec/ingress/0/from", peers(new));
+        invalid_fields(("networking.k8s.io", "networkpolicies"), policy, &changes, "")
+    };
+    let (valid, invalid) = ("10.0.0.0/8", "1.1.1.1/8");
+    assert_eq!(rejected(&[invalid], &[valid, invalid]), "");
+    assert_eq!(rejected(&[invalid], &["2.2.2.2/8"]), "spec.ingress[0].from[0].ipBlock.cidr");
+    assert_eq!(rejected(&[invalid], &[invalid, invalid]), "spec.ingress[0].from[1].ipBlock.cidr");
+    let (many, mut more) = (vec![invalid; 1000], vec![invalid; 1000]);
+    more.push("x");
+    assert_eq!(rejected(&many, &many), "");
+    assert_ne!(rejected(&many, &more), "", "the limit on the number of errors does not hide a new one");
+}
+
+#[test]
+fn pods_that_break_a_rule_can_get_a_new_image() {
+    let aliases = json!([{"ip": "::ffff:1.1.1.1"}]);
+    let pod = json!({"spec": {"containers": [{"name": "c", "image": "a:1"}], "hostAliases": aliases}});
+    assert_eq!(invalid_fields(("", "pods"), pod.clone(), &change("/spec/containers/0/image", "a:2".into()), ""), "");
+    assert_eq!(invalid_fields(("", "pods"), pod, &change("/spec/hostname", "h".into()), ""), "spec");
+}
+
+#[test]
+fn warnings_name_settings_that_are_deprecated_or_surprising() {
+    let containers = json!([{"name": "c", "image": "a:1"}]);
+    let term =
+        json!({"weight": 1, "preference": {"matchExpressions": [{"key": "k", "operator": "In", "values": ["a b"]}]}});
+    let affinity = json!({"nodeAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": [term]}});
+    let template = json!({"spec": {"containers": containers, "terminationGracePeriodSeconds": -1}});
+    let class = json!({"volume.beta.kubernetes.io/storage-class": "a"});
+    for (group, plural, pointer, value, expected) in [
+        ("", "pods", "/metadata/name", json!("a.b"), "metadata.name: this is used in the Pod's hostname"),
+        ("apps", "deployments", "/metadata/name", json!("a.b"), "metadata.name: this is used in Pod names"),
+        ("", "pods", "/spec/affinity", affinity, "values[0]: a b is invalid"),
+        ("apps", "deployments", "/spec/template", template, "terminationGracePeriodSeconds: must be >= 0"),
+        ("", "persistentvolumeclaims", "/metadata/annotations", class, "deprecated since v1.8"),
+        ("", "nodes", "/spec/externalID", json!("x"), "spec.externalID: this field is deprecated"),
+    ] {
+        let def = kinds::find(group, plural).expect("a kind");
+        let ctx = Context { def, subresource: "", now: jiff::Timestamp::UNIX_EPOCH, dual_stack: false };
+        let body = with_changes(json!({"metadata": {"name": "a"}}), &change(pointer, value));
+        let warnings = validate::warnings(&ctx, &decode_and_validate(def, &body, None, "").0, None);
+        assert!(matches!(&warnings[..], [warning] if warning.contains(expected)), "{plural}: {warnings:?}");
+    }
 }
 
 #[test]

@@ -27,9 +27,6 @@ pub(crate) fn set_pod_spec_defaults(spec: &mut Value) {
     set_default(spec, "dnsPolicy", "ClusterFirst");
     set_default(spec, "schedulerName", "default-scheduler");
     set_if_absent(spec, "terminationGracePeriodSeconds", 30);
-    if let Some(seconds) = spec.get_mut("terminationGracePeriodSeconds").filter(|s| s.as_i64() < Some(0)) {
-        *seconds = 1.into();
-    }
     set_if_absent(spec, "securityContext", Map::new());
     sync_service_account_fields(spec);
     for_each(spec, "volumes", set_volume_defaults);
@@ -64,6 +61,9 @@ fn drop_disabled_fields(spec: &mut Value) {
 /// Sets the defaults that apply to pods but not to pod templates.
 pub(crate) fn set_pod_only_defaults(spec: &mut Value) {
     set_if_absent(spec, "enableServiceLinks", true);
+    if let Some(seconds) = spec.get_mut("terminationGracePeriodSeconds").filter(|s| s.as_i64().is_some_and(|n| n < 0)) {
+        *seconds = 1.into();
+    }
     let host_network = at(spec, "hostNetwork") == Some(&Value::Bool(true));
     for list in ["initContainers", "containers"] {
         for_each(spec, list, |container| {

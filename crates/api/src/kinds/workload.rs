@@ -3,8 +3,10 @@
 use super::builder::{computed, count};
 use super::cells;
 use crate::kind::{Causes, Column};
+use crate::meta::names;
 use crate::tree;
 use crate::validate::{self, Field};
+use kybern_json::Value;
 
 /// Returns the Containers and Images columns (`-o wide`) for a kind with a pod template in `spec.template`.
 pub(super) fn container_columns() -> [Column; 2] {
@@ -46,4 +48,18 @@ pub(super) fn validate_replica_status(status: &Field<'_, '_>, out: &mut Causes) 
     validate::non_negative_counts(status, &["terminatingReplicas", "observedGeneration"], out);
     validate::reject_counts_above(status, &subset_counts, "replicas", "status.replicas", out);
     validate::reject_counts_above(status, &["availableReplicas"], "readyReplicas", "readyReplicas", out);
+}
+
+/// What the name of a workload becomes part of, for [`name_warning`].
+pub(super) const POD_NAMES: &str = "Pod names and hostnames";
+
+/// Warns if a new object's name is not a valid DNS label. `usage` says what the name becomes part of.
+pub(super) fn name_warning(obj: &Value, old: Option<&Value>, usage: &str) -> Option<String> {
+    let problems = names::label(tree::text(obj, "metadata.name"));
+    (old.is_none() && !problems.is_empty()).then(|| {
+        format!(
+            "metadata.name: this is used in {usage}, which can result in surprising behavior; a DNS label is recommended: [{}]",
+            problems.join(" ")
+        )
+    })
 }

@@ -108,7 +108,8 @@ fn validate_finalizers(def: &KindDef, finalizers: &Field<'_, '_>, out: &mut Caus
     if has("orphan") && has("foregroundDeletion") {
         finalizers.invalid("finalizer orphan and foregroundDeletion cannot be both set", out);
     }
-    if !def.is_custom() && !GROUPS_WITH_UNQUALIFIED_FINALIZERS.contains(&def.group.as_str()) {
+    let is_core_event = def.group.is_empty() && def.kind == "Event";
+    if !def.is_custom() && !is_core_event && !GROUPS_WITH_UNQUALIFIED_FINALIZERS.contains(&def.group.as_str()) {
         finalizers.items().for_each(|finalizer| validate_finalizer_domain(&finalizer, out));
     }
 }

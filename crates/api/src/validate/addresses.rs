@@ -3,6 +3,7 @@
 use super::Field;
 use crate::kind::Causes;
 use crate::meta::names;
+use ipnet::IpNet;
 use std::net::IpAddr;
 
 /// The message for an invalid IP address.
@@ -12,18 +13,35 @@ const INVALID_CIDR: &str = "must be a valid CIDR value, (e.g. 10.9.8.0/24 or 200
 /// The message for an IP address where a DNS name is required.
 pub const MUST_BE_DNS_NAME: &str = "must be a DNS name, not an IP address";
 
-/// Validates an IP address.
+/// Validates an IP address. An IPv4-mapped address is rejected, because programs disagree about its family.
 pub fn validate_ip(address: &Field<'_, '_>, out: &mut Causes) {
-    if address.text().parse::<IpAddr>().is_err() {
-        address.invalid_value(&address.text().into(), INVALID_IP, out);
+    match address.text().parse::<IpAddr>() {
+        Err(_) => address.invalid_value(&address.text().into(), INVALID_IP, out),
+        Ok(ip) if ip.to_canonical() != ip => address.invalid("must not be an IPv4-mapped IPv6 address", out),
+        Ok(_) => {}
     }
 }
 
 /// Validates a CIDR.
 pub fn validate_cidr(range: &Field<'_, '_>, out: &mut Causes) {
-    if range.text().parse::<ipnet::IpNet>().is_err() {
+    parse_cidr(range, out);
+}
+
+/// Validates a CIDR, and returns the network if it can be parsed. Ambiguous spellings are reported, but still returned.
+pub(crate) fn parse_cidr(range: &Field<'_, '_>, out: &mut Causes) -> Option<IpNet> {
+    let Ok(network) = range.text().parse::<IpNet>() else {
         range.invalid_value(&range.text().into(), INVALID_CIDR, out);
+        return None;
+    };
+    let (address, prefix_length) = range.text().split_once('/').unwrap_or_default();
+    if address.parse::<IpAddr>().is_err() || (prefix_length.len() > 1 && prefix_length.starts_with('0')) {
+        range.invalid("must not have leading 0s in IP or prefix length", out);
+    } else if network.addr().to_canonical() != network.addr() {
+        range.invalid("must not have an IPv4-mapped IPv6 address", out);
+    } else if network.addr() != network.network() {
+        range.invalid("must not have bits set beyond the prefix length", out);
     }
+    Some(network)
 }
 
 /// Validates the IP addresses and hostnames in `status.loadBalancer.ingress`.

@@ -64,6 +64,12 @@ pub(super) fn validate_container<'v>(
                         .forbidden("may not be set for init containers without restartPolicy=Always", out);
                 }
             }
+            for policy in container.field("resizePolicy").items() {
+                let restart_policy = policy.field("restartPolicy");
+                if restart_policy.text() == "RestartContainer" {
+                    restart_policy.invalid("must not be set to 'RestartContainer' for non-sidecar initContainers", out);
+                }
+            }
         }
         ContainerType::Ephemeral => {
             validate_image_whitespace(container, out);

@@ -30,7 +30,8 @@ pub(super) fn validate_field_ref(reference: &Field<'_, '_>, allowed: &[&str], ou
     if !path.require(out) {
         return;
     }
-    let name = path.text();
+    // `spec.host` is the old name of `spec.nodeName`.
+    let name = if path.text() == "spec.host" { "spec.nodeName" } else { path.text() };
     let mut reject = |reason: &str| path.invalid(&format!("error converting fieldPath: {reason}"), out);
     if !matches!(version, "" | "v1") {
         return reject(&format!("unsupported pod version: {version}"));

@@ -3,7 +3,7 @@
 use super::Field;
 use super::downward_api::{ENV_FIELDS, validate_field_ref, validate_resource_field_ref};
 use super::volumes::validate_no_backsteps;
-use crate::kind::Causes;
+use crate::kind::{Causes, NameRule};
 use crate::meta::names;
 use crate::tree;
 use std::cell::LazyCell;
@@ -62,7 +62,7 @@ pub(super) fn validate_env_from(sources: &Field<'_, '_>, out: &mut Causes) {
         for key in ["configMapRef", "secretRef"] {
             let reference = source.field(key);
             if reference.is_present() {
-                reference.field("name").require_valid(names::subdomain, out);
+                reference.field("name").require_valid(source_name_problems, out);
                 reference_count += 1;
             }
         }
@@ -73,6 +73,11 @@ pub(super) fn validate_env_from(sources: &Field<'_, '_>, out: &mut Causes) {
             _ => sources.invalid_value(&"".into(), "may not have more than one field specified at a time", out),
         }
     }
+}
+
+/// Validates the name of a ConfigMap or Secret in `envFrom`. As in Kubernetes, it may end with a hyphen.
+fn source_name_problems(name: &str) -> names::Problems {
+    names::object_name(NameRule::Subdomain, name, name.ends_with('-'))
 }
 
 /// Checks that each variable that is read from a file (`fileKeyRef`) refers to an emptyDir volume.

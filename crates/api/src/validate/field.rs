@@ -187,8 +187,7 @@ impl<'p, 'v> Field<'p, 'v> {
     }
     /// Adds a cause, unless the limit on the number or total length of causes has been reached.
     pub(super) fn report(&self, reason: &str, message: fmt::Arguments<'_>, out: &mut Causes) {
-        let total_bytes = || out.iter().map(|cause| cause.message.len() + cause.field.len()).sum::<usize>();
-        if out.len() < CAUSES_MAX && total_bytes() < CAUSES_BYTES_MAX {
+        if !is_full(out) {
             out.push(Cause { reason: reason.to_owned(), message: message.to_string(), field: self.to_string() });
         }
     }
@@ -251,6 +250,12 @@ impl<'p, 'v> Field<'p, 'v> {
             self.invalid(IMMUTABLE, out);
         }
     }
+}
+
+/// Returns true if the limit on the number or total length of causes has been reached.
+pub(super) fn is_full(causes: &Causes) -> bool {
+    let total_bytes = || causes.iter().map(|cause| cause.message.len() + cause.field.len()).sum::<usize>();
+    causes.len() >= CAUSES_MAX || total_bytes() >= CAUSES_BYTES_MAX
 }
 
 impl fmt::Display for Field<'_, '_> {

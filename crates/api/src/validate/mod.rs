@@ -1,6 +1,7 @@
 //! Validation rules that several kinds share, and `Field`, the cursor that the rules use to walk an object.
 
 mod addresses;
+mod conditions;
 mod container;
 mod data;
 mod domain_path;
@@ -8,6 +9,7 @@ mod downward_api;
 mod env;
 pub mod field;
 mod go_struct;
+mod json_annotations;
 mod mounts;
 mod own_keys;
 mod pod_annotations;
@@ -17,39 +19,44 @@ mod pod_update;
 mod pod_warnings;
 mod probes;
 pub mod quantities;
+mod ratcheting;
 mod resource_claims;
 mod restart;
 mod scheduling;
+mod seccomp_annotations;
 mod security;
 mod security_profiles;
 pub mod selectors;
 mod template;
+mod volume_sources;
 mod volume_warnings;
 mod volumes;
 mod windows;
 mod workload;
 
+pub(crate) use addresses::parse_cidr;
 pub use addresses::{
     MUST_BE_DNS_NAME, endpoint_ip_error, validate_cidr, validate_endpoint_ip, validate_ip,
     validate_load_balancer_status,
 };
+pub(crate) use conditions::validate_conditions;
 pub use data::{Encoding, data_keys_and_size, immutable_data};
 pub(crate) use domain_path::validate_domain_prefixed_path;
 pub use field::Field;
 pub use go_struct::{GoStruct, GoType};
+pub(crate) use json_annotations::node_annotations;
 pub use pod_annotations::{copy_app_armor_annotations, pod_annotation_update, pod_annotations};
 pub use pod_spec::pod;
 pub use pod_update::{pod_ephemeral_containers, pod_resize, pod_update};
 pub use pod_warnings::pod_warnings;
 pub use probes::port;
+pub use ratcheting::object;
 pub(crate) use scheduling::validate_node_selector;
 pub use scheduling::{taints, tolerations};
 pub use template::{TemplateOwner, template};
+pub(crate) use volume_sources::{SourceOwner, validate_storage_source};
 pub use volume_warnings::volume_warnings;
-pub(crate) use volumes::{
-    validate_claim_template_metadata, validate_host_path, validate_no_backsteps, validate_source_options,
-};
-pub use windows::host_process;
+pub(crate) use volumes::{validate_claim_template_metadata, validate_ephemeral_claim_names};
 pub use workload::{
     collision_count, immutable_selector, int_or_percent, is_zero_int_or_percent, non_negative_counts,
     percent_up_to_100, reject_counts_above,

@@ -1,7 +1,9 @@
-//! Rules for the pod annotations that change how a node runs the pod: the mirror pod annotation, and the deprecated
-//! AppArmor annotations.
+//! Rules for the pod annotations that Kubernetes defines, such as the mirror pod annotation and the deprecated AppArmor
+//! annotations.
 
 use super::field::Field;
+use super::json_annotations::validate_tolerations_annotation;
+use super::seccomp_annotations;
 use super::security_profiles::validate_app_armor;
 use crate::kind::Causes;
 use crate::static_pods::MIRROR_ANNOTATION;
@@ -11,6 +13,7 @@ use std::collections::HashSet;
 
 /// Followed by a container's name, this is the key of the annotation with that container's AppArmor profile.
 const APP_ARMOR_PREFIX: &str = "container.apparmor.security.beta.kubernetes.io/";
+const DELETION_COST: &str = "controller.kubernetes.io/pod-deletion-cost";
 const CONTAINER_LISTS: [&str; 3] = ["initContainers", "containers", "ephemeralContainers"];
 
 /// Validates the annotations of a new pod or of a pod template.
@@ -19,6 +22,8 @@ pub fn pod_annotations(annotations: &Field<'_, '_>, spec: &Field<'_, '_>, out: &
     if mirror.is_present() && !spec.field("nodeName").is_set() {
         mirror.invalid("must set spec.nodeName if mirror pod annotation is set", out);
     }
+    validate_mutable_annotations(annotations, out);
+    seccomp_annotations::validate_profiles_match(annotations, spec, out);
     if !annotations.entries().any(|(key, _)| key.starts_with(APP_ARMOR_PREFIX)) {
         return;
     }
@@ -34,6 +39,17 @@ pub fn pod_annotations(annotations: &Field<'_, '_>, spec: &Field<'_, '_>, out: &
         }
     }
     validate_profiles_match(annotations, spec, out);
+}
+
+/// Validates the annotations that an update may change.
+fn validate_mutable_annotations(annotations: &Field<'_, '_>, out: &mut Causes) {
+    validate_tolerations_annotation(annotations, out);
+    let cost = annotations.entry(DELETION_COST);
+    let is_padded = cost.text() != "0" && cost.text().starts_with(['+', '0']);
+    if cost.is_present() && (is_padded || cost.text().parse::<i32>().is_err()) {
+        cost.invalid("must be a 32bit integer", out);
+    }
+    seccomp_annotations::validate_values(annotations, out);
 }
 
 /// Rejects a container whose AppArmor annotation and `appArmorProfile` field name different profiles.
@@ -59,9 +75,13 @@ fn validate_profiles_match(annotations: &Field<'_, '_>, spec: &Field<'_, '_>, ou
     }
 }
 
-/// Rejects an update that adds, changes or removes one of these annotations. The node and the admission plugins have
-/// already acted on them.
+/// Validates an update to a pod's annotations. It may not add, change or remove the mirror pod and AppArmor
+/// annotations, because the node and the admission plugins have already acted on them.
 pub fn pod_annotation_update(annotations: &Field<'_, '_>, old: &Field<'_, '_>, out: &mut Causes) {
+    if annotations.value == old.value {
+        return;
+    }
+    validate_mutable_annotations(annotations, out);
     let description = |key: &str| match key {
         MIRROR_ANNOTATION => Some("mirror pod annotation"),
         _ => key.starts_with(APP_ARMOR_PREFIX).then_some("AppArmor annotations"),

@@ -53,6 +53,7 @@ pub(super) fn validate_pod_spec(spec: &Field<'_, '_>, is_pod: bool, out: &mut Ca
     }
     validate_scheduling_gates(&spec.field("schedulingGates"), out);
     scheduling::validate_topology_spread_constraints(&spec.field("topologySpreadConstraints"), out);
+    windows::validate_host_process(spec, out);
     security::validate_user_namespace(spec, out);
     validate_hostname_override(spec, out);
     spec.field("serviceAccountName").validate_if_present(names::subdomain, out);

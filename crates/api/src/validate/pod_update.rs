@@ -252,7 +252,7 @@ pub fn pod_resize(new: &Field<'_, '_>, old: &Field<'_, '_>, out: &mut Causes) {
         ["containers", "initContainers", "resources"].iter().for_each(|key| drop(tree::remove(&mut spec, key)));
         spec
     };
-    if out.is_empty() && other_fields(new.value) != other_fields(old.value) {
+    if out.len() == errors_before && other_fields(new.value) != other_fields(old.value) {
         new.forbidden("only cpu and memory resources are mutable", out);
     }
 }

@@ -2,6 +2,8 @@
 
 use super::Field;
 use super::quantities::quantity;
+use super::seccomp_annotations::{CONTAINER_SECCOMP_PREFIX, POD_SECCOMP_ANNOTATION};
+use crate::meta::names;
 use kybern_json::Value;
 use std::collections::HashSet;
 
@@ -49,8 +51,9 @@ const DEPRECATED_VOLUME_TYPES: &DeprecatedKeys = &[
     ("portworxVolume", "non-functional; use the CSI driver pxd.portworx.com instead"),
     ("vsphereVolume", "non-functional; use the CSI driver csi.vsphere.vmware.com instead"),
 ];
-const POD_SECCOMP_ANNOTATION: &str = "seccomp.security.alpha.kubernetes.io/pod";
-const CONTAINER_SECCOMP_PREFIX: &str = "container.seccomp.security.alpha.kubernetes.io/";
+
+/// The number of warnings after which invalid label values get no more, because each of them is long.
+const WARNINGS_MAX: usize = 100;
 
 const REQUIRED_DURING_SCHEDULING: &str = "requiredDuringSchedulingIgnoredDuringExecution";
 const PREFERRED_DURING_SCHEDULING: &str = "preferredDuringSchedulingIgnoredDuringExecution";
@@ -85,6 +88,10 @@ pub fn pod_warnings(pod: &Value) -> Vec<String> {
             check_container(&container, &annotations, &mut out);
         }
     }
+    let grace_period = spec.field("terminationGracePeriodSeconds");
+    if grace_period.int().is_some_and(|seconds| seconds < 0) {
+        warn(&grace_period, "must be >= 0; negative values are invalid and will be treated as 1", &mut out);
+    }
     check_pod_affinity(&spec, &mut out);
     out
 }
@@ -113,7 +120,15 @@ fn check_node_affinity(spec: &Field<'_, '_>, out: &mut Vec<String>) {
     let affinity = spec.field("affinity");
     let affinity = affinity.field("nodeAffinity");
     let mut check_term = |term: &Field<'_, '_>| {
-        term.field("matchExpressions").items().for_each(|e| warn_deprecated_node_label(&e.field("key"), out));
+        for expression in term.field("matchExpressions").items() {
+            warn_deprecated_node_label(&expression.field("key"), out);
+            // Validation accepts an invalid value only in a preferred term.
+            for value in expression.field("values").items() {
+                if let Some(problem) = names::label_value(value.text()).first().filter(|_| out.len() < WARNINGS_MAX) {
+                    warn(&value, &format!("{} is invalid, {problem}", value.text()), out);
+                }
+            }
+        }
     };
     affinity.field(REQUIRED_DURING_SCHEDULING).field("nodeSelectorTerms").items().for_each(|t| check_term(&t));
     affinity.field(PREFERRED_DURING_SCHEDULING).items().for_each(|p| check_term(&p.field("preference")));

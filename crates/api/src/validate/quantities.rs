@@ -93,6 +93,8 @@ pub fn validate_container_resource_name(entry: &Field<'_, '_>, name: &str, out: 
     }
     if !name.contains('/') && !CONTAINER_RESOURCES.contains(&name) && !is_hugepages(name) {
         entry.invalid_value(&reported_name, "must be a standard resource for containers", out);
+    } else if has_third_party_domain(name) && !is_extended_resource(name) {
+        entry.invalid_value(&reported_name, "doesn't follow extended resource name standard", out);
     }
 }
 
@@ -114,7 +116,9 @@ pub(super) fn validate_pod_overhead(overhead: &Field<'_, '_>, out: &mut Causes) 
     let limits = overhead.field("limits");
     for (name, entry) in limits.with_value(overhead.value).entries() {
         validate_container_resource(&entry, name, out);
+        validate_hugepages_multiple(&entry, name, out);
     }
+    require_cpu_or_memory_with_hugepages(overhead, overhead.entries().map(|(name, _)| name), out);
 }
 
 /// Validates limits and requests against each other. `validate_entry` validates a single entry, given its resource
@@ -148,9 +152,21 @@ pub(super) fn validate_resource_requirements(
         }
         validate_hugepages_multiple(&request, name, out);
     }
-    let has_resource =
-        |predicate: fn(&str) -> bool| limits.entries().chain(requests.entries()).any(|(name, _)| predicate(name));
-    if has_resource(is_hugepages) && !has_resource(|name| matches!(name, "cpu" | "memory")) {
+    let resource_names = limits.entries().chain(requests.entries()).map(|(name, _)| name);
+    require_cpu_or_memory_with_hugepages(resources, resource_names, out);
+}
+
+fn require_cpu_or_memory_with_hugepages<'a>(
+    resources: &Field<'_, '_>,
+    resource_names: impl Iterator<Item = &'a str>,
+    out: &mut Causes,
+) {
+    let (mut has_hugepages, mut has_cpu_or_memory) = (false, false);
+    for name in resource_names {
+        has_hugepages |= is_hugepages(name);
+        has_cpu_or_memory |= matches!(name, "cpu" | "memory");
+    }
+    if has_hugepages && !has_cpu_or_memory {
         resources.forbidden("HugePages require cpu or memory", out);
     }
 }

@@ -3,6 +3,7 @@
 use super::downward_api::{FILE_FIELDS, validate_field_ref, validate_resource_field_ref};
 use super::field::Field;
 use super::quantities::quantity;
+use super::volume_sources::{SOURCES, SourceOwner, validate_storage_source};
 use crate::kind::Causes;
 use crate::kinds::core::storage_validation::{validate_claim_spec, validate_inline_csi_source};
 use crate::meta::{self, names};
@@ -18,41 +19,6 @@ impl<'v> Volumes<'v> {
         self.0.get(name).copied()
     }
 }
-
-/// The volume sources in the order in which Kubernetes checks them, each with its required fields. A volume must have
-/// exactly one source. Any additional source is rejected without being validated.
-const SOURCES: [(&str, &[&str]); 30] = [
-    ("emptyDir", &[]),
-    ("hostPath", &["path"]),
-    ("gitRepo", &["repository"]),
-    ("gcePersistentDisk", &["pdName"]),
-    ("awsElasticBlockStore", &["volumeID"]),
-    ("secret", &["secretName"]),
-    ("nfs", &["server", "path"]),
-    ("iscsi", &["targetPortal", "iqn"]),
-    ("glusterfs", &["endpoints", "path"]),
-    ("flocker", &[]),
-    ("persistentVolumeClaim", &["claimName"]),
-    ("rbd", &["monitors", "image"]),
-    ("cinder", &["volumeID"]),
-    ("cephfs", &["monitors"]),
-    ("quobyte", &["registry", "volume"]),
-    ("downwardAPI", &[]),
-    ("fc", &[]),
-    ("flexVolume", &["driver"]),
-    ("configMap", &["name"]),
-    ("azureFile", &["secretName", "shareName"]),
-    ("vsphereVolume", &["volumePath"]),
-    ("photonPersistentDisk", &["pdID"]),
-    ("portworxVolume", &["volumeID"]),
-    ("azureDisk", &["diskName", "diskURI"]),
-    ("storageos", &[]),
-    ("projected", &[]),
-    ("scaleIO", &["gateway", "system", "volumeName"]),
-    ("csi", &[]),
-    ("ephemeral", &[]),
-    ("image", &[]),
-];
 
 /// Validates `spec.volumes` in a pod or a template, and returns the volumes that are valid.
 pub(super) fn validate_volumes<'v>(volumes: &Field<'_, 'v>, is_pod: bool, out: &mut Causes) -> Volumes<'v> {
@@ -74,25 +40,17 @@ pub(super) fn validate_volumes<'v>(volumes: &Field<'_, 'v>, is_pod: bool, out: &
 
 fn validate_volume_source(volume: &Field<'_, '_>, is_pod: bool, out: &mut Causes) {
     let mut sources = SOURCES.iter().filter(|(source_type, _)| volume.field(source_type).is_present());
-    let Some((source_type, required_fields)) = sources.next() else {
+    let Some((source_type, _)) = sources.next() else {
         return volume.required("must specify a volume type", out);
     };
+    validate_storage_source(volume, source_type, SourceOwner::Pod, out);
     let source = volume.field(source_type);
-    for field in required_fields.iter().map(|key| source.field(key)) {
-        if !field.is_set() || field.value.as_array().is_some_and(Vec::is_empty) {
-            field.required("", out);
-        }
-    }
     match *source_type {
         "emptyDir" if quantity(&source.field("sizeLimit")).is_some_and(|limit| limit.is_negative()) => {
             source.field("sizeLimit").forbidden("SizeLimit field must be a valid resource quantity", out);
         }
-        "hostPath" => validate_host_path(&source, out),
+        "gitRepo" => validate_descending_path(&source.field("directory"), out),
         "secret" | "configMap" => validate_key_projection(&source, out),
-        "nfs" if !source.field("path").text().starts_with('/') => {
-            source.field("path").or_empty().invalid("must be an absolute path", out);
-        }
-        "iscsi" | "azureDisk" => validate_source_options(volume, out),
         "downwardAPI" => {
             validate_file_mode(&source.field("defaultMode"), out);
             let items = source.field("items");
@@ -124,6 +82,34 @@ fn validate_ephemeral_volume(source: &Field<'_, '_>, out: &mut Causes) {
     validate_claim_spec(&template.field("spec"), out);
 }
 
+/// Validates the names of the claims for a pod's ephemeral volumes, which consist of the pod's and the volume's name.
+/// No other volume of the pod may use such a claim.
+pub(crate) fn validate_ephemeral_claim_names(pod_name: &str, volumes: &Field<'_, '_>, out: &mut Causes) {
+    let mut claim_names = HashSet::new();
+    for volume in volumes.items().filter(|volume| volume.field("ephemeral").is_present()) {
+        let name = volume.field("name");
+        if pod_name.is_empty() || !name.is_set() {
+            continue;
+        }
+        let claim_name = format!("{pod_name}-{}", name.text());
+        for problem in names::subdomain(&claim_name) {
+            name.invalid_lazily(format_args!("PVC name {claim_name:?}: {problem}"), out);
+        }
+        // A longer name has been rejected already, and storing it for each volume would take much memory.
+        if claim_name.len() > names::SUBDOMAIN_MAX {
+            break;
+        }
+        claim_names.insert(claim_name);
+    }
+    for volume in volumes.items() {
+        let source = volume.field("persistentVolumeClaim");
+        let claim_name = source.field("claimName");
+        if claim_names.contains(claim_name.text()) {
+            claim_name.invalid("must not reference a PVC that gets created for an ephemeral volume", out);
+        }
+    }
+}
+
 /// Validates the metadata of a claim template. It may contain only labels and annotations.
 pub(crate) fn validate_claim_template_metadata(metadata: &Field<'_, '_>, out: &mut Causes) {
     meta::validate_labels(&metadata.field("labels"), out);
@@ -134,27 +120,6 @@ pub(crate) fn validate_claim_template_metadata(metadata: &Field<'_, '_>, out: &m
     {
         metadata.field(name).forbidden("may not be set", out);
     }
-}
-
-/// Validates the `azureDisk` and `iscsi` options, which are the same in a pod's volumes and in PersistentVolumes.
-pub(crate) fn validate_source_options(parent: &Field<'_, '_>, out: &mut Causes) {
-    let (disk, iscsi) = (parent.field("azureDisk"), parent.field("iscsi"));
-    disk.field("cachingMode").optional_one_of(&["None", "ReadOnly", "ReadWrite"], out);
-    disk.field("kind").optional_one_of(&["Dedicated", "Managed", "Shared"], out);
-    let initiator = iscsi.field("initiatorName");
-    if initiator.is_present() && !["iqn", "eui", "naa"].iter().any(|prefix| initiator.text().starts_with(prefix)) {
-        initiator.invalid("must be valid format starting with iqn, eui, or naa", out);
-    }
-}
-
-/// The valid hostPath types. The empty string means that the path is not checked before it is mounted.
-const HOST_PATH_TYPES: [&str; 8] =
-    ["", "BlockDevice", "CharDevice", "Directory", "DirectoryOrCreate", "File", "FileOrCreate", "Socket"];
-
-/// Validates a hostPath source.
-pub(crate) fn validate_host_path(source: &Field<'_, '_>, out: &mut Causes) {
-    validate_no_backsteps(&source.field("path"), out);
-    source.field("type").optional_one_of(&HOST_PATH_TYPES, out);
 }
 
 /// Validates a source that projects keys to files: `items` and `defaultMode`.
@@ -269,7 +234,7 @@ pub(super) fn validate_descending_path(path: &Field<'_, '_>, out: &mut Causes) {
 }
 
 /// Rejects a path that has a `..` segment, which Kubernetes calls a backstep.
-pub(crate) fn validate_no_backsteps(path: &Field<'_, '_>, out: &mut Causes) {
+pub(super) fn validate_no_backsteps(path: &Field<'_, '_>, out: &mut Causes) {
     if path.text().split('/').any(|part| part == "..") {
         path.invalid("must not contain '..'", out);
     }

@@ -87,7 +87,7 @@ fn forbid_fields(parent: &Field<'_, '_>, fields: &[&str], message: &str, out: &m
 
 /// Checks that either all containers of a pod are HostProcess containers or none are, and that such containers use the
 /// host network.
-pub fn host_process(spec: &Field<'_, '_>, out: &mut Causes) {
+pub(super) fn validate_host_process(spec: &Field<'_, '_>, out: &mut Causes) {
     let pod_setting = tree::at(spec.value, "securityContext.windowsOptions.hostProcess").and_then(Value::as_bool);
     let (mut has_host_process, mut has_ordinary_container) = (false, false);
     for list in ["initContainers", "containers"] {

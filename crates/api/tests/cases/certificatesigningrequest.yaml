@@ -3,7 +3,7 @@ plural: certificatesigningrequests
 base:
   metadata: {name: a}
   spec:
-    request: LS0tLS1CRUdJTiBDRVJUSUZJQ0FURSBSRVFVRVNULS0tLS0KTUlJPQotLS0tLUVORCBDRVJUSUZJQ0FURSBSRVFVRVNULS0tLS0K
+    request: LS0tLS1CRUdJTiBDRVJUSUZJQ0FURSBSRVFVRVNULS0tLS0KTUlISE1HNENBUUF3RERFS01BZ0dBMVVFQXd3QllUQlpNQk1HQnlxR1NNNDlBZ0VHQ0NxR1NNNDlBd0VIQTBJQQpCTmpDaWR0RXk0ejcvV04vNmxSa0dqOTY4WlFUOWNNTERWSzNpUHRxL1pOYWpiRHZtLzJQSy9CUlptRVZvamtTClJVUjZVOHR1R2x4U0JVNXJQeVNhZmVtZ0FEQUtCZ2dxaGtqT1BRUURBZ05KQURCR0FpRUF5QnMvYUFsQ1dLdXUKYUw1dXlUaWlrZXNEM2p6Ykd0N3dYVlJnM01HZnNnTUNJUUNpWEkrK3E4UTlkRlFXNjgzZFVjaENoT1pBdnpoSQpGaHBvVGxwMklZbUVjUT09Ci0tLS0tRU5EIENFUlRJRklDQVRFIFJFUVVFU1QtLS0tLQo=
     signerName: kubernetes.io/kube-apiserver-client
     usages: [client auth]
 cases:
@@ -38,3 +38,35 @@ cases:
 - name: the legacy signer
   set: [[/spec/signerName, kubernetes.io/legacy-unknown]]
   expect: ["spec.signerName: Invalid value: \"kubernetes.io/legacy-unknown\": the legacy signerName is not allowed via this API version"]
+- name: any path segment is a valid name
+  set: [[/metadata/name, Bad_N]]
+- name: a signer name with two slashes
+  set: [[/spec/signerName, a.b/c/d]]
+  expect: ["spec.signerName: Invalid value: \"a.b/c/d\": must be a fully qualified domain and path of the form 'example.com/signer-name'"]
+- name: a signer name with an invalid path
+  set: [[/spec/signerName, a.b/C]]
+  expect: ["spec.signerName: Invalid value: \"C\": validating label \"C\": a lowercase RFC 1123 subdomain..."]
+- name: a signer name with a short domain
+  set: [[/spec/signerName, a/c]]
+  expect: ["spec.signerName: Invalid value: \"a\": should be a domain with at least two segments separated by dots"]
+- name: two approvals
+  subresource: approval
+  update: [[/status/conditions, [{type: Approved, status: "True"}, {type: Approved, status: "True"}]]]
+  expect: ["status.conditions[1].type: Duplicate value: \"Approved\""]
+- name: a condition with an unknown status
+  subresource: status
+  update: [[/status/conditions, [{type: Checked, status: Maybe}]]]
+  expect: ["status.conditions[0].status: Unsupported value: \"Maybe\": supported values: \"False\", \"True\", \"Unknown\""]
+- name: the status subresource cannot approve
+  subresource: status
+  update: [[/status/conditions, [{type: Approved, status: "True"}]]]
+  expect: ["status.conditions: Forbidden: updates may not add a condition of type \"Approved\""]
+- name: the status subresource cannot remove an approval
+  set: [[/status/conditions, [{type: Approved, status: "True"}]]]
+  subresource: status
+  update: [[/status/conditions, null]]
+  expect: ["status.conditions: Forbidden: updates may not remove a condition of type \"Approved\""]
+- name: a certificate that is not PEM
+  subresource: status
+  update: [[/status/certificate, eA==]]
+  expect: ["status.certificate: Invalid value: \"<certificate data>\": must contain at least one CERTIFICATE PEM block"]

@@ -14,9 +14,6 @@ cases:
   - 'spec.tokenRequests[1].audience: Duplicate value: "a"'
   - "spec.tokenRequests[2].expirationSeconds: Invalid value: 599: may not specify a duration less than 10 minutes"
   - "spec.tokenRequests[3].expirationSeconds: Invalid value: 4294967297: may not specify a duration larger than 2^32 seconds"
-- name: a name that is too long
-  set: [[/metadata/name, aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa]]
-  expect: ['metadata.name: Invalid value: "aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa": must be no more than 63 bytes']
 - name: immutable fields
   update: [[/spec/attachRequired, false], [/spec/volumeLifecycleModes, [Ephemeral]]]
   expect:
@@ -29,3 +26,8 @@ cases:
 - name: tokens in secrets without token requests
   set: [[/spec/serviceAccountTokenInSecrets, true]]
   expect: ["spec.serviceAccountTokenInSecrets: Invalid value: true: serviceAccountTokenInSecrets is set but no tokenRequests are specified"]
+- name: a name of 64 characters
+  set: [[/metadata/name, aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa]]
+- name: a name in upper case
+  set: [[/metadata/name, D.io]]
+  expect: ["metadata.name: Invalid value: \"D.io\": a lowercase RFC 1123 subdomain..."]

@@ -77,3 +77,9 @@ cases:
   - "spec.template.spec.containers: Required value"
   - "spec.minReadySeconds: Invalid value: -1: must be greater than or equal to 0"
   - "spec.selector: Invalid value: {\"matchLabels\":{\"app\":\"web\",\"b\":\"c\"}}: field is immutable"
+- name: a template with host process containers needs the host network
+  set: [[/spec/template/spec/securityContext/windowsOptions/hostProcess, true]]
+  expect: ["spec.template.spec.hostNetwork: Invalid value: false: hostNetwork must be true if pod contains any hostProcess containers"]
+- name: an invalid deletion cost in the template
+  set: [[/spec/template/metadata/annotations, {controller.kubernetes.io/pod-deletion-cost: x}]]
+  expect: ["spec.template.annotations[controller.kubernetes.io/pod-deletion-cost]: Invalid value: \"x\": must be a 32bit integer"]

@@ -42,3 +42,12 @@ cases:
   - "ports[0].protocol: Required value"
   - "ports[0].appProtocol: Invalid value: \"\": ..."
   - "ports[0].appProtocol: Invalid value: \"\": ..."
+- name: an IPv4-mapped address
+  set: [[/addressType, IPv6], [/endpoints/0/addresses, ["::ffff:1.1.1.1"]]]
+  expect: ["endpoints[0].addresses[0]: Invalid value: \"::ffff:1.1.1.1\": must not be an IPv4-mapped IPv6 address"]
+- name: an address that is not in canonical form
+  set: [[/addressType, IPv6], [/endpoints/0/addresses, ["FD00:0::1"]]]
+  expect: ["endpoints[0].addresses[0]: Invalid value: \"FD00:0::1\": must be in canonical form (\"fd00::1\")"]
+- name: a domain name with one label
+  set: [[/addressType, FQDN], [/endpoints/0/addresses, [a, a.b.]]]
+  expect: ["endpoints[0].addresses[0]: Invalid value: \"a\": should be a domain with at least two segments separated by dots"]

@@ -34,3 +34,6 @@ cases:
 - name: immutable fields
   update: [[/reason, other]]
   expect: ['reason: Invalid value: "other": field is immutable']
+- name: a finalizer needs a domain
+  set: [[/metadata/finalizers, [x]]]
+  expect: ["metadata.finalizers[0]: Invalid value: \"x\": name is neither a standard finalizer name nor is it fully qualified"]

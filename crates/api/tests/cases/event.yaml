@@ -24,3 +24,5 @@ cases:
   - "action: Required value"
 - name: name is not a DNS name
   set: [[/metadata/name, "system:foo.17ab"]]
+- name: a finalizer needs no domain
+  set: [[/metadata/finalizers, [x]]]

@@ -58,3 +58,11 @@ cases:
 - name: scaling rules with an empty list of policies
   set: [[/spec/behavior, {scaleUp: {policies: []}}]]
   expect: ["spec.behavior.scaleUp.policies: Required value: must specify at least one Policy"]
+- name: an unknown container resource
+  set: [[/spec/metrics/0, {type: ContainerResource, containerResource: {name: foo, container: c, target: {type: Utilization, averageUtilization: 50}}}]]
+  expect:
+  - "spec.metrics[0].containerResource.name: Invalid value: \"foo\": must be a standard resource type or fully qualified"
+  - "spec.metrics[0].containerResource.name: Invalid value: \"foo\": must be a standard resource for containers"
+- name: an invalid container name
+  set: [[/spec/metrics/0, {type: ContainerResource, containerResource: {name: cpu, container: C, target: {type: Utilization, averageUtilization: 50}}}]]
+  expect: ["spec.metrics[0].containerResource.container: Invalid value: \"C\": a lowercase RFC 1123 label..."]

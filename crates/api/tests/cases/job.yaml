@@ -179,3 +179,60 @@ cases:
 - name: empty completion mode
   set: [[/spec/completionMode, ""]]
   expect: ["spec.completionMode: Unsupported value: \"\": supported values: \"Indexed\", \"NonIndexed\""]
+- name: the counters may not decrease
+  set: [[/status, {failed: 2, succeeded: 1}]]
+  subresource: status
+  update: [[/status/failed, 1], [/status/succeeded, null]]
+  expect:
+  - "status.failed: Invalid value: 1: cannot decrease the failed counter"
+  - "status.succeeded: Invalid value: 0: cannot decrease the succeeded counter"
+- name: an elastic job may lose successes
+  set: [[/spec/completionMode, Indexed], [/spec/completions, 3], [/spec/parallelism, 3], [/status, {succeeded: 2}]]
+  subresource: status
+  update: [[/status/succeeded, 1]]
+- name: more ready pods than active ones
+  subresource: status
+  update: [[/status, {active: 1, ready: 2}]]
+  expect: ["status.ready: Invalid value: 2: cannot set more ready pods than active"]
+- name: the start time of a running job is immutable
+  set: [[/status, {startTime: "2026-01-01T00:00:00Z"}]]
+  subresource: status
+  update: [[/status/startTime, "2026-01-02T00:00:00Z"]]
+  expect: ["status.startTime: ..."]
+- name: a suspended job may lose its start time
+  set: [[/spec/suspend, true], [/status, {startTime: "2026-01-01T00:00:00Z"}]]
+  subresource: status
+  update: [[/status/startTime, null]]
+- name: a resumed job gets a new start time
+  set: [[/status, {startTime: "2026-01-01T00:00:00Z", conditions: [{type: Suspended, status: "True"}]}]]
+  subresource: status
+  update: [[/status/startTime, "2026-01-02T00:00:00Z"], [/status/conditions/0/status, "False"]]
+- name: a failure may not be revoked
+  set: [[/status, {conditions: [{type: FailureTarget, status: "True"}]}]]
+  subresource: status
+  update: [[/status/conditions, null]]
+  expect: ["status.conditions: Invalid value: cannot disable the terminal FailureTarget=True condition"]
+- name: a success may not be revoked
+  set: [[/status, {conditions: [{type: SuccessCriteriaMet, status: "True"}]}]]
+  subresource: status
+  update: [[/status/conditions/0/status, "False"]]
+  expect: ["status.conditions: Invalid value: cannot disable the SuccessCriteriaMet=True condition"]
+- name: the completion time is immutable
+  set:
+  - [/status, {startTime: "2026-01-01T00:00:00Z", completionTime: "2026-01-02T00:00:00Z"}]
+  - [/status/conditions, [{type: SuccessCriteriaMet, status: "True"}, {type: Complete, status: "True"}]]
+  subresource: status
+  update: [[/status/completionTime, "2026-01-03T00:00:00Z"]]
+  expect: ["status.completionTime: Invalid value: \"2026-01-03T00:00:00Z\": field is immutable"]
+- name: a suspended job without completions needs no start time
+  set: [[/spec/suspend, true], [/spec/completions, 0]]
+  subresource: status
+  update: [[/status, {completionTime: "2026-01-02T00:00:00Z", conditions: [{type: SuccessCriteriaMet, status: "True"}, {type: Complete, status: "True"}]}]]
+- name: the scheduling rules may change once a started job is suspended
+  since: "1.36"
+  set: [[/spec/suspend, true], [/status, {startTime: "2026-01-01T00:00:00Z", conditions: [{type: Suspended, status: "True"}]}]]
+  update: [[/spec/template/spec/nodeSelector, {a: b}]]
+- name: more completions must leave room for the index in the hostname
+  set: [[/metadata/name, aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa], [/spec/completionMode, Indexed], [/spec/completions, 1]]
+  update: [[/spec/completions, 11], [/spec/parallelism, 11]]
+  expect: ["metadata.name: Invalid value: \"aaa..."]

@@ -19,3 +19,7 @@ cases:
 - name: finalizer without a domain
   set: [[/spec/finalizers, [mine]]]
   expect: ["spec.finalizers: Invalid value: \"mine\": name is neither a standard finalizer name nor is it fully qualified"]
+- name: only a deleted namespace is terminating
+  subresource: status
+  update: [[/status/phase, Terminating]]
+  expect: ["status.Phase: Invalid value: \"Terminating\": may only be 'Active' if `deletionTimestamp` is empty"]

@@ -45,3 +45,15 @@ cases:
 - name: empty protocol
   set: [[/spec/ingress, [{ports: [{protocol: ""}]}]]]
   expect: ["spec.ingress[0].ports[0].protocol: Unsupported value: \"\": supported values: \"SCTP\", \"TCP\", \"UDP\""]
+- name: a range with host bits
+  since: "1.36"
+  set: [[/spec/ingress, [{from: [{ipBlock: {cidr: 1.1.1.1/8}}]}]]]
+  expect: ["spec.ingress[0].from[0].ipBlock.cidr: Invalid value: \"1.1.1.1/8\": must not have bits set beyond the prefix length"]
+- name: an IPv4-mapped range
+  since: "1.36"
+  set: [[/spec/ingress, [{from: [{ipBlock: {cidr: "::ffff:1.0.0.0/104"}}]}]]]
+  expect: ["spec.ingress[0].from[0].ipBlock.cidr: Invalid value: \"::ffff:1.0.0.0/104\": must not have an IPv4-mapped IPv6 address"]
+- name: an exception with host bits
+  since: "1.36"
+  set: [[/spec/ingress, [{from: [{ipBlock: {cidr: 1.0.0.0/8, except: [1.1.1.1/16]}}]}]]]
+  expect: ["spec.ingress[0].from[0].ipBlock.except[0]: Invalid value: \"1.1.1.1/16\": must not have bits set beyond the prefix length"]

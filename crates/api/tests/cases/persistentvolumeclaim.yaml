@@ -54,3 +54,43 @@ cases:
   expect: ["spec.volumeAttributesClassName: Invalid value: \"A_b\": ..."]
 - name: empty class names
   set: [[/spec/storageClassName, ""], [/spec/volumeAttributesClassName, ""]]
+- name: the storage class annotation is immutable
+  update: [[/metadata/annotations, {volume.beta.kubernetes.io/storage-class: slow}]]
+  expect: ["metadata.annotations.volume.beta.kubernetes.io/storage-class: Invalid value: \"slow\": field is immutable"]
+- name: the storage class may move from the annotation to the field
+  set: [[/spec/storageClassName, null], [/metadata/annotations, {volume.beta.kubernetes.io/storage-class: slow}]]
+  update: [[/metadata/annotations, null], [/spec/storageClassName, slow]]
+- name: a new storage class must match the annotation
+  set: [[/spec/storageClassName, null], [/metadata/annotations, {volume.beta.kubernetes.io/storage-class: slow}]]
+  update: [[/spec/storageClassName, fast]]
+  expect: ["spec: Forbidden: spec is immutable after creation except resources.requests and volumeAttributesClassName for bound claims..."]
+- name: an attributes class may be removed before it is applied
+  set: [[/spec/volumeAttributesClassName, gold], [/status, {phase: Bound}]]
+  update: [[/spec/volumeAttributesClassName, null]]
+- name: an applied attributes class may not be removed
+  set: [[/spec/volumeAttributesClassName, gold], [/status, {phase: Bound, currentVolumeAttributesClassName: gold}]]
+  update: [[/spec/volumeAttributesClassName, null]]
+  expect: ["spec.volumeAttributesClassName: Forbidden: update to nil is forbidden when status.currentVolumeAttributesClassName is not nil"]
+- name: an applied attributes class may not be emptied
+  set: [[/spec/volumeAttributesClassName, gold], [/status, {phase: Bound, currentVolumeAttributesClassName: gold}]]
+  update: [[/spec/volumeAttributesClassName, ""]]
+  expect: ["spec.volumeAttributesClassName: Forbidden: update to empty string is forbidden when status.currentVolumeAttributesClassName is not nil"]
+- name: a negative capacity
+  subresource: status
+  update: [[/status/capacity, {storage: "-1"}]]
+  expect: ["status.capacity[storage]: Invalid value: -1: must be a valid resource quantity"]
+- name: a valid expansion status
+  subresource: status
+  update: [[/status/allocatedResources, {storage: 1Gi, a.b/c: 1}], [/status/allocatedResourceStatuses, {storage: NodeResizePending}]]
+- name: an unknown allocated resource
+  subresource: status
+  update: [[/status/allocatedResources, {cpu: 1}]]
+  expect: ["status.allocatedResources: Unsupported value: \"cpu\": supported values: \"storage\""]
+- name: a negative allocated size
+  subresource: status
+  update: [[/status/allocatedResources, {storage: "-1"}]]
+  expect: ["status.allocatedResources[storage]: Invalid value: -1: must be a valid resource quantity"]
+- name: an unknown expansion status
+  subresource: status
+  update: [[/status/allocatedResourceStatuses, {storage: Growing}]]
+  expect: ["status.allocatedResourceStatuses: Unsupported value: ..."]

@@ -51,3 +51,44 @@ cases:
   expect:
   - "metadata.annotations[container.apparmor.security.beta.kubernetes.io/main]: Forbidden: may not remove or update AppArmor annotations"
   - "metadata.annotations[container.apparmor.security.beta.kubernetes.io/init]: Forbidden: may not add AppArmor annotations"
+- name: valid seccomp annotations
+  set:
+  - [/metadata/annotations, {seccomp.security.alpha.kubernetes.io/pod: docker/default, container.seccomp.security.alpha.kubernetes.io/main: localhost/a}]
+  - [/spec/securityContext/seccompProfile, {type: RuntimeDefault}]
+  - [/spec/containers/0/securityContext/seccompProfile, {type: Localhost, localhostProfile: a}]
+- name: a seccomp profile outside the profile directory
+  set: [[/metadata/annotations, {seccomp.security.alpha.kubernetes.io/pod: localhost/../x}]]
+  expect: ["metadata.annotations.seccomp.security.alpha.kubernetes.io/pod: Invalid value: \"../x\": must not contain '..'"]
+- name: an unknown seccomp profile
+  set: [[/metadata/annotations, {container.seccomp.security.alpha.kubernetes.io/main: bad}]]
+  expect: ["metadata.annotations.container.seccomp.security.alpha.kubernetes.io/main: Invalid value: \"bad\": must be a valid seccomp profile"]
+- name: an update adds an unknown seccomp profile
+  update: [[/metadata/annotations, {seccomp.security.alpha.kubernetes.io/pod: bad}]]
+  expect: ["metadata.annotations.seccomp.security.alpha.kubernetes.io/pod: Invalid value: \"bad\": must be a valid seccomp profile"]
+- name: the seccomp annotation of a pod contradicts the field
+  set: [[/metadata/annotations, {seccomp.security.alpha.kubernetes.io/pod: unconfined}], [/spec/securityContext/seccompProfile, {type: RuntimeDefault}]]
+  expect: ["spec.securityContext.seccompProfile.type: Forbidden: seccomp type in annotation and field must match"]
+- name: the seccomp annotation of a container contradicts the field
+  set:
+  - [/metadata/annotations, {container.seccomp.security.alpha.kubernetes.io/main: localhost/a}]
+  - [/spec/containers/0/securityContext/seccompProfile, {type: Localhost, localhostProfile: b}]
+  expect: ["spec.containers[0].securityContext.seccompProfile.localhostProfile: Forbidden: seccomp profile in annotation and field must match"]
+- name: a negative deletion cost
+  set: [[/metadata/annotations, {controller.kubernetes.io/pod-deletion-cost: "-5"}]]
+- name: a deletion cost that is not a number
+  set: [[/metadata/annotations, {controller.kubernetes.io/pod-deletion-cost: x}]]
+  expect: ["metadata.annotations[controller.kubernetes.io/pod-deletion-cost]: Invalid value: \"x\": must be a 32bit integer"]
+- name: a deletion cost with a plus sign
+  update: [[/metadata/annotations, {controller.kubernetes.io/pod-deletion-cost: "+1"}]]
+  expect: ["metadata.annotations[controller.kubernetes.io/pod-deletion-cost]: Invalid value: \"+1\": must be a 32bit integer"]
+- name: a deletion cost with a leading zero
+  set: [[/metadata/annotations, {controller.kubernetes.io/pod-deletion-cost: "01"}]]
+  expect: ["metadata.annotations[controller.kubernetes.io/pod-deletion-cost]: Invalid value: \"01\": must be a 32bit integer"]
+- name: valid tolerations in the annotation
+  set: [[/metadata/annotations, {scheduler.alpha.kubernetes.io/tolerations: '[{"key": "", "operator": "Exists", "effect": ""}]'}]]
+- name: the tolerations annotation is not JSON
+  set: [[/metadata/annotations, {scheduler.alpha.kubernetes.io/tolerations: x}]]
+  expect: ["metadata.annotations: Invalid value: \"scheduler.alpha.kubernetes.io/tolerations\": ..."]
+- name: an invalid toleration in the annotation
+  set: [[/metadata/annotations, {scheduler.alpha.kubernetes.io/tolerations: '[{"key": "a", "operator": "Near"}]'}]]
+  expect: ["metadata.annotations.scheduler.alpha.kubernetes.io/tolerations[0].operator: Unsupported value: \"Near\": supported values: \"Equal\", \"Exists\""]

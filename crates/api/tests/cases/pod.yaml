@@ -524,10 +524,10 @@ cases:
   - "spec.containers[0].volumeMounts.recursiveReadOnly: Unsupported value: \"\": supported values: \"Disabled\", \"Enabled\", \"IfPossible\""
   - "spec.containers[0].volumeMounts.recursiveReadOnly: Forbidden: may only be specified when readOnly is true"
 - name: invalid options of volume sources
-  set: [[/spec/volumes, [{name: data, azureDisk: {diskName: a, diskURI: b, cachingMode: ""}}, {name: b, iscsi: {targetPortal: a, iqn: b, initiatorName: ""}}]]]
+  set: [[/spec/volumes, [{name: data, azureDisk: {diskName: a, diskURI: "https://b", cachingMode: ""}}, {name: b, iscsi: {targetPortal: a, iqn: eui.0123456789ABCDEF, initiatorName: ""}}]]]
   expect:
   - "spec.volumes[0].azureDisk.cachingMode: Unsupported value: \"\": supported values: \"None\", \"ReadOnly\", \"ReadWrite\""
-  - "spec.volumes[1].iscsi.initiatorName: Invalid value: \"\": must be valid format starting with iqn, eui, or naa"
+  - "spec.volumes[1].iscsi.initiatorname: Invalid value: \"\": must be valid format starting with iqn, eui, or naa"
   - "spec.containers[0].volumeMounts[0].name: Not found: \"data\""
 - name: volumes of CSI drivers
   set: [[/spec/volumes, [{name: data, csi: {driver: d.example.com}}, {name: b, csi: {driver: a_b, nodePublishSecretRef: {name: ""}}}]]]
@@ -576,3 +576,27 @@ cases:
   - "spec.hostNetwork: Invalid value: false: hostNetwork must be true if pod contains any hostProcess containers"
 - name: a HostProcess pod on the host network
   set: [[/spec/securityContext, {windowsOptions: {hostProcess: true}}], [/spec/hostNetwork, true]]
+- name: an extended resource named like a quota
+  set: [[/spec/containers/0/resources, {limits: {requests.a.b/c: 1}, requests: {cpu: 1}}]]
+  expect:
+  - "spec.containers[0].resources.limits[requests.a.b/c]: Invalid value: \"requests.a.b/c\": doesn't follow extended resource name standard"
+  - "spec.containers[0].resources.requests[requests.a.b/c]: Invalid value: \"requests.a.b/c\": doesn't follow extended resource name standard"
+- name: the old name of the node name field
+  set: [[/spec/containers/0/env/0, {name: A, valueFrom: {fieldRef: {fieldPath: spec.host}}}]]
+- name: the name in envFrom may end with a hyphen
+  set: [[/spec/containers/0/envFrom, [{configMapRef: {name: a-}}]]]
+- name: an IPv4-mapped host alias
+  since: "1.36"
+  set: [[/spec/hostAliases, [{ip: "::ffff:1.1.1.1", hostnames: [a]}]]]
+  expect: ["spec.hostAliases[0].ip: Invalid value: \"::ffff:1.1.1.1\": must not be an IPv4-mapped IPv6 address"]
+- name: a resize cannot restart an init container
+  since: "1.36"
+  set: [[/spec/initContainers/0/resizePolicy, [{resourceName: cpu, restartPolicy: RestartContainer}]]]
+  expect: ["spec.initContainers[0].resizePolicy[0].restartPolicy: Invalid value: \"RestartContainer\": must not be set to 'RestartContainer' for non-sidecar initContainers"]
+- name: a resize can restart a sidecar
+  set: [[/spec/initContainers/0/restartPolicy, Always], [/spec/initContainers/0/resizePolicy, [{resourceName: cpu, restartPolicy: RestartContainer}]]]
+- name: huge pages in the overhead need CPU or memory
+  set: [[/spec/overhead, {hugepages-2Mi: 2Mi}]]
+  expect: ["spec.overhead: Forbidden: HugePages require cpu or memory"]
+- name: ReadWriteOncePod may be repeated
+  set: [[/spec/volumes/1, {name: e, ephemeral: {volumeClaimTemplate: {spec: {accessModes: [ReadWriteOncePod, ReadWriteOncePod], resources: {requests: {storage: 1Gi}}}}}}]]

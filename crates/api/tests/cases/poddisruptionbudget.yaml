@@ -33,3 +33,16 @@ cases:
   expect: ["status.currentHealthy: Invalid value: -1: must be greater than or equal to 0"]
 - name: a finalizer needs no domain
   set: [[/metadata/finalizers, [cleanup]]]
+- name: a valid condition
+  subresource: status
+  update: [[/status/conditions, [{type: DisruptionAllowed, status: "True", reason: SufficientPods, message: "", lastTransitionTime: "2026-01-01T00:00:00Z"}]]]
+- name: invalid conditions
+  subresource: status
+  update: [[/status/conditions, [{type: A, status: Maybe, observedGeneration: -1}, {type: A, status: "True", reason: a b, lastTransitionTime: "2026-01-01T00:00:00Z"}]]]
+  expect:
+  - "status.conditions[0].status: Unsupported value: \"Maybe\": supported values: \"False\", \"True\", \"Unknown\""
+  - "status.conditions[0].observedGeneration: Invalid value: -1: must be greater than or equal to zero"
+  - "status.conditions[0].lastTransitionTime: Required value"
+  - "status.conditions[0].reason: Required value"
+  - "status.conditions[1].type: Duplicate value: \"A\""
+  - "status.conditions[1].reason: Invalid value: \"a b\": a condition reason must start..."

@@ -69,3 +69,15 @@ cases:
   subresource: status
   update: [[/status, {reservedFor: [{resource: pods, name: p, uid: u}]}]]
   expect: ["status.reservedFor: Forbidden: may not be specified when `allocated` is not set"]
+- name: the name of a requested capacity is not checked
+  set: [[/spec/devices/requests/0/exactly/capacity/requests, {a b: 1}]]
+- name: a constraint with both kinds of attribute
+  set: [[/spec/devices/constraints/0/distinctAttribute, gpu.example.com/numa]]
+- name: the status of a device without an allocation
+  subresource: status
+  update: [[/status/devices, [{driver: d.io, pool: p, device: d}]]]
+  expect: ["status.devices[0]: Invalid value: ..."]
+- name: the status of a device is dropped with its allocation
+  set: [[/status, {allocation: {devices: {results: [{request: one, driver: d.io, pool: p, device: d}]}}, devices: [{driver: d.io, pool: p, device: d}]}]]
+  subresource: status
+  update: [[/status/allocation, null]]

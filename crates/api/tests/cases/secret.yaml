@@ -31,3 +31,16 @@ cases:
   set:
   - [/type, kubernetes.io/service-account-token]
   - [/metadata/annotations, {kubernetes.io/service-account.name: robot}]
+- name: basic authentication without credentials
+  set: [[/type, kubernetes.io/basic-auth]]
+  expect:
+  - "data[username]: Required value"
+  - "data[password]: Required value"
+- name: basic authentication with an empty password
+  set: [[/type, kubernetes.io/basic-auth], [/data, {password: ""}]]
+- name: an empty SSH key
+  set: [[/type, kubernetes.io/ssh-auth], [/data, {ssh-privatekey: ""}]]
+  expect: ["data[ssh-privatekey]: Required value"]
+- name: a Docker configuration that is a list
+  set: [[/type, kubernetes.io/dockerconfigjson], [/data, {.dockerconfigjson: W10=}]]
+  expect: ["data[.dockerconfigjson]: Invalid value: \"<secret contents redacted>\": ..."]

@@ -99,3 +99,33 @@ cases:
   set: [[/spec/clusterIP, 10.43.0.7]]
   update: [[/spec/ipFamilyPolicy, RequireDualStack]]
   expect: ['spec.ipFamilyPolicy: Invalid value: "RequireDualStack": this cluster is not configured for dual-stack services']
+- name: an external name with IP families
+  set: [[/spec/type, ExternalName], [/spec/externalName, a.b], [/spec/ipFamilies, [IPv4]], [/spec/ipFamilyPolicy, SingleStack]]
+  expect:
+  - "spec.ipFamilies: Forbidden: may not be set for ExternalName services"
+  - "spec.ipFamilyPolicy: Forbidden: may not be set for ExternalName services"
+- name: clusterIPs without clusterIP
+  set: [[/spec/clusterIPs, [10.43.0.9]]]
+  expect: ["spec.clusterIPs: Invalid value: [\"10.43.0.9\"]: must be empty when `clusterIP` is not specified"]
+- name: an update may omit clusterIP alone
+  set: [[/spec/clusterIP, 10.43.0.9]]
+  update: [[/spec/clusterIP, null]]
+- name: a source range with host bits
+  since: "1.36"
+  set: [[/spec/type, LoadBalancer], [/spec/loadBalancerSourceRanges, [1.1.1.1/8]]]
+  expect: ["spec.LoadBalancerSourceRanges[0]: Invalid value: \"1.1.1.1/8\": must not have bits set beyond the prefix length"]
+- name: a source range with leading zeros
+  since: "1.36"
+  set: [[/spec/type, LoadBalancer], [/spec/loadBalancerSourceRanges, [010.0.0.0/8]]]
+  expect: ["spec.LoadBalancerSourceRanges[0]: Invalid value: \"010.0.0.0/8\": must not have leading 0s in IP or prefix length"]
+- name: valid source ranges in the annotation
+  set: [[/spec/type, LoadBalancer], [/metadata/annotations, {service.beta.kubernetes.io/load-balancer-source-ranges: " 10.0.0.0/8, 192.0.2.0/24"}]]
+- name: an invalid source range in the annotation
+  set: [[/spec/type, LoadBalancer], [/metadata/annotations, {service.beta.kubernetes.io/load-balancer-source-ranges: "10.0.0.0/8,x"}]]
+  expect: ["metadata.annotations[service.beta.kubernetes.io/load-balancer-source-ranges]: Invalid value: \"x\": must be a valid CIDR value, (e.g. 10.9.8.0/24 or 2001:db8::/64)"]
+- name: the source range annotation on another service type
+  set: [[/metadata/annotations, {service.beta.kubernetes.io/load-balancer-source-ranges: 10.0.0.0/8}]]
+  expect: ["metadata.annotations[service.beta.kubernetes.io/load-balancer-source-ranges]: Forbidden: may only be used when `type` is 'LoadBalancer'"]
+- name: contradictory topology annotations
+  set: [[/metadata/annotations, {service.kubernetes.io/topology-mode: Auto, service.kubernetes.io/topology-aware-hints: Disabled}]]
+  expect: ["metadata.annotations[service.kubernetes.io/topology-mode]: Invalid value: \"Auto\": must match annotations[service.kubernetes.io/topology-aware-hints] when both are specified"]

@@ -26,3 +26,9 @@ cases:
   set: [[/spec/cidrs, [10.43.0.0/16, "fd00::/112"]]]
   update: [[/spec/cidrs, [10.43.0.0/16]]]
   expect: ['spec.cidrs: Invalid value: ["10.43.0.0/16"]: field is immutable']
+- name: a range with host bits
+  set: [[/spec/cidrs, [10.50.0.1/24]]]
+  expect: ["spec.cidrs[0]: Invalid value: \"10.50.0.1/24\": must not have bits set beyond the prefix length"]
+- name: a range that is not in canonical form
+  set: [[/spec/cidrs, ["FD00:0::/112"]]]
+  expect: ["spec.cidrs[0]: Invalid value: \"FD00:0::/112\": must be in canonical form (\"fd00::/112\")"]

@@ -77,3 +77,5 @@ cases:
   - "spec.volumeClaimTemplates[0].spec.resources[storage]: Required value"
 - name: two claim templates may have the same name
   set: [[/spec/volumeClaimTemplates/1, {metadata: {name: data}, spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}}]]
+- name: the controller replaces the hostname and subdomain of the template
+  set: [[/spec/template/spec/hostname, A_B], [/spec/template/spec/subdomain, A_B]]

@@ -30,3 +30,5 @@ cases:
   expect:
   - "allowedTopologies[1].matchLabelExpressions: Duplicate value: \"\""
   - "allowedTopologies[2].matchLabelExpressions: Duplicate value: \"\""
+- name: an empty reclaim policy
+  set: [[/reclaimPolicy, ""]]

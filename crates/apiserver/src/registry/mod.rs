@@ -2,6 +2,7 @@
 
 pub(crate) mod allocator;
 pub(crate) mod bootstrap;
+mod certificate_requests;
 pub(crate) mod commit;
 mod consistent_read;
 mod conversion;

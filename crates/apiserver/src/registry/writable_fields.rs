@@ -3,7 +3,6 @@
 use kybern_api::kind::KindDef;
 use kybern_api::tree;
 use kybern_json::Value;
-use std::collections::HashMap;
 
 /// The fields that a write may change.
 enum WritableFields {
@@ -58,20 +57,27 @@ pub fn reset_fields(def: &KindDef, subresource: &str, obj: &mut Value, old: &Val
             if let (Some(spec), Some(requested)) = (tree::object_or_insert(obj, "spec"), body.get("spec")) {
                 tree::copy(spec, requested, "resources");
             }
-            for list in ["spec.containers", "spec.initContainers"] {
-                let requested: HashMap<&str, &Value> = tree::list(&body, list)
-                    .iter()
-                    .map(|container| (tree::text(container, "name"), container))
-                    .collect();
-                tree::for_each(obj, list, |container| {
-                    if let Some(requested) = requested.get(tree::text(container, "name")) {
-                        tree::copy(container, requested, "resources");
-                        tree::copy(container, requested, "resizePolicy");
-                    }
-                });
+            if let Some(spec) = obj.get_mut("spec") {
+                ["containers", "initContainers"].iter().for_each(|list| copy_resources(spec, &body["spec"], list));
             }
         }
     }
+}
+
+/// Copies the resources of the containers in `list`. If the request names other containers, copies the whole list, so
+/// that validation rejects it.
+fn copy_resources(spec: &mut Value, requested_spec: &Value, list: &str) {
+    let requested = tree::list(requested_spec, list);
+    if !tree::list(spec, list).iter().map(|c| &c["name"]).eq(requested.iter().map(|c| &c["name"])) {
+        return tree::copy(spec, requested_spec, list);
+    }
+    let mut requested = requested.iter();
+    tree::for_each(spec, list, |container| {
+        if let Some(requested) = requested.next() {
+            tree::copy(container, requested, "resources");
+            tree::copy(container, requested, "resizePolicy");
+        }
+    });
 }
 
 /// In an apply configuration for the status subresource, removes the metadata fields that this subresource cannot

@@ -2,8 +2,8 @@
 
 use crate::access::external_calls::ExternalCalls;
 use crate::admission::pipeline::AdmissionPipeline;
-use crate::registry::metadata;
 use crate::registry::writer::ObjectWriter;
+use crate::registry::{certificate_requests, metadata};
 use kybern_admission::Operation;
 use kybern_api::error::Status;
 use kybern_json::Value;
@@ -75,8 +75,10 @@ impl ObjectWriter<'_> {
         let def = self.resource.def();
         let context = self.strategy_context();
         let mut causes = Vec::new();
-        kybern_api::validate::metadata(&context, obj, old, &mut causes);
-        let warnings = def.strategy.validate_and_warn(&context, obj, old, &mut causes);
+        let warnings = kybern_api::validate::object(&context, obj, old, &mut causes);
+        if causes.is_empty() {
+            certificate_requests::validate(def, obj, old, &mut causes);
+        }
         if !causes.is_empty() {
             return Err(Status::invalid(&def.group, &def.kind, metadata::text(obj, "name"), causes));
         }

@@ -66,7 +66,9 @@ async fn certificate_approval_plugin_requires_permission_for_the_signer() {
         let binding = json!({"metadata": {"name": "approver"}, "subjects": [jane], "roleRef": role});
         create(&server, "/apis/rbac.authorization.k8s.io/v1/clusterrolebindings", &binding).await;
         let requests = "/apis/certificates.k8s.io/v1/certificatesigningrequests";
-        let pem = STANDARD.encode("-----BEGIN CERTIFICATE REQUEST-----");
+        let key = rcgen::KeyPair::generate().expect("a key");
+        let request = rcgen::CertificateParams::default().serialize_request(&key).expect("a request");
+        let pem = STANDARD.encode(request.pem().expect("PEM"));
         let spec = json!({"signerName": "example.com/x", "usages": ["client auth"], "request": pem});
         create(&server, requests, &json!({"metadata": {"name": "r"}, "spec": spec})).await;
 

@@ -15,6 +15,7 @@ mod rotation;
 mod san;
 pub mod signer;
 mod usage;
+mod well_formed;
 
 pub use authority::{Authority, IssuedCertificate, Subject, new_key_pem};
 pub use certificate::BACKDATE;
@@ -28,6 +29,7 @@ pub(crate) use request::attribute_values;
 pub use rotation::{Rotation, RotationPhase};
 pub use san::San;
 pub use usage::Usages;
+pub use well_formed::{check_certificates_pem, check_request_pem};
 
 use crate::error::{Error, Result};
 use jiff::Timestamp;

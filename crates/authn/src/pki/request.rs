@@ -88,7 +88,7 @@ impl CertificateRequest {
 }
 
 /// Returns true if the request is signed by its own key. `x509_parser` verifies all key types except P-521.
-fn has_valid_signature(request: &X509CertificationRequest<'_>) -> bool {
+pub(super) fn has_valid_signature(request: &X509CertificationRequest<'_>) -> bool {
     let info = &request.certification_request_info;
     let curve = info.subject_pki.algorithm.parameters.as_ref().and_then(|parameters| parameters.as_oid().ok());
     if curve != Some(OID_NIST_EC_P521) {

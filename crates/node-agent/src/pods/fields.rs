@@ -44,7 +44,7 @@ pub fn field_value(pod: &Pod, context: &DownwardApiContext, path: &str) -> Resul
         "metadata.uid" => metadata.uid.clone().unwrap_or_default(),
         "metadata.labels" => format_map(metadata.labels.as_ref()),
         "metadata.annotations" => format_map(metadata.annotations.as_ref()),
-        "spec.nodeName" => spec.and_then(|s| s.node_name.clone()).unwrap_or_default(),
+        "spec.nodeName" | "spec.host" => spec.and_then(|s| s.node_name.clone()).unwrap_or_default(),
         "spec.serviceAccountName" => spec.and_then(|s| s.service_account_name.clone()).unwrap_or_default(),
         "status.hostIP" => context.host_ips.first().cloned().unwrap_or_default(),
         "status.hostIPs" => context.host_ips.join(","),

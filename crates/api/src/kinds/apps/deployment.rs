@@ -74,6 +74,9 @@ impl Strategy for Deployment {
         }
         validate::immutable_selector(&spec, old, out);
     }
+    fn warnings(&self, _ctx: &Context<'_>, obj: &Value, old: Option<&Value>) -> Vec<String> {
+        Vec::from_iter(workload::name_warning(obj, old, workload::POD_NAMES))
+    }
     /// Treats an annotation change as a spec change, because the annotations are copied to the ReplicaSets.
     fn spec_changed(&self, new: &Value, old: &Value) -> bool {
         let annotations = |obj| tree::entries(obj, "metadata.annotations");

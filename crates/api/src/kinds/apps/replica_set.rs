@@ -46,4 +46,7 @@ impl Strategy for ReplicaSet {
         validate::template(&spec.field("template"), TemplateOwner::LongRunning("ReplicaSet"), out);
         validate::immutable_selector(&spec, old, out);
     }
+    fn warnings(&self, _ctx: &Context<'_>, obj: &Value, old: Option<&Value>) -> Vec<String> {
+        Vec::from_iter(workload::name_warning(obj, old, workload::POD_NAMES))
+    }
 }

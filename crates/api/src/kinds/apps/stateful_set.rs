@@ -134,6 +134,11 @@ fn validate_update_strategy(strategy: &Field<'_, '_>, out: &mut Causes) {
 /// Validates the pod template, including the volumes that `volumeClaimTemplates` adds to it.
 fn validate_template(spec: &Field<'_, '_>, out: &mut Causes) {
     let mut full_template = spec.field("template").value.clone();
+    // The controller replaces these fields in each pod.
+    if let Some(pod_spec) = full_template.get_mut("spec") {
+        tree::remove(pod_spec, "hostname");
+        tree::remove(pod_spec, "subdomain");
+    }
     let claim_templates = tree::list(spec.value, "volumeClaimTemplates");
     let names: Vec<&str> = claim_templates.iter().map(|c| tree::text(c, "metadata.name")).collect();
     if !names.is_empty()

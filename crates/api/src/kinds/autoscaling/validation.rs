@@ -108,11 +108,15 @@ fn validate_metric_source(source: &Field<'_, '_>, source_name: &str, out: &mut C
     validate_metric_target(&target, out);
     match source_name {
         "resource" | "containerResource" => {
-            if source_name == "containerResource" && !source.field("container").is_set() {
-                source.field("container").required("must specify a container", out);
+            let (name, container) = (source.field("name"), source.field("container"));
+            if source_name == "containerResource" && !container.is_set() {
+                container.required("must specify a container", out);
             }
-            if !source.field("name").is_set() {
-                source.field("name").required("must specify a resource name", out);
+            container.validate_if_set(names::label, out);
+            if !name.is_set() {
+                name.required("must specify a resource name", out);
+            } else if source_name == "containerResource" {
+                quantities::validate_container_resource_name(&name, name.text(), out);
             }
             let (utilization, average_value) = (target.field("averageUtilization"), target.field("averageValue"));
             if !utilization.is_present() && !average_value.is_present() {

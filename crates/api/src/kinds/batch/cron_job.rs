@@ -5,7 +5,7 @@ use crate::cron::{self, Schedule};
 use crate::kind::{Causes, Context, KindDef, Strategy};
 use crate::kinds::builder::{KindDefBuilder, age, computed, computed_with_age, name, text, text_or};
 use crate::kinds::cells;
-use crate::kinds::pod_defaults;
+use crate::kinds::{pod_defaults, workload};
 use crate::tree;
 use crate::validate::Field;
 use kybern_json::Value;
@@ -86,7 +86,7 @@ impl Strategy for CronJob {
         }
     }
     fn warnings(&self, _ctx: &Context<'_>, obj: &Value, old: Option<&Value>) -> Vec<String> {
-        let mut warnings = Vec::from_iter(super::name_warning(obj, old));
+        let mut warnings = Vec::from_iter(workload::name_warning(obj, old, workload::POD_NAMES));
         if tree::text(obj, "spec.schedule").contains("TZ") {
             warnings.push("cannot use TZ or CRON_TZ in spec.schedule, use timeZone field instead".to_owned());
         }

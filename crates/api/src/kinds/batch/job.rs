@@ -92,7 +92,7 @@ impl Strategy for Job {
     fn validate(&self, ctx: &Context<'_>, obj: &Value, old: Option<&Value>, out: &mut Causes) {
         let root = Field::root(obj);
         if ctx.subresource == "status" {
-            return job_status::validate(&root, out);
+            return job_status::validate(&root, old.unwrap_or(&tree::NULL), out);
         }
         let spec = root.field("spec");
         if old.is_none() {
@@ -100,13 +100,13 @@ impl Strategy for Job {
         }
         job_spec::validate(&spec, out);
         validate_selector(&spec, out);
-        match old {
-            Some(old) => job_update::validate(&spec, old, out),
-            None => validate_pod_hostname(&root, out),
+        if let Some(old) = old {
+            job_update::validate(&spec, old, out);
         }
+        validate_pod_hostname(&root, out);
     }
     fn warnings(&self, _ctx: &Context<'_>, obj: &Value, old: Option<&Value>) -> Vec<String> {
-        let mut warnings = Vec::from_iter(super::name_warning(obj, old));
+        let mut warnings = Vec::from_iter(workload::name_warning(obj, old, workload::POD_NAMES));
         let exceeds = |path: &str, limit: i64| tree::int(obj, path).is_some_and(|n| n > limit);
         let is_indexed = tree::text(obj, "spec.completionMode") == "Indexed";
         if is_indexed && exceeds("spec.completions", 100_000) && exceeds("spec.parallelism", 10_000) {

@@ -5,11 +5,13 @@ use crate::completion_indexes::Indexes;
 use crate::kind::Causes;
 use crate::kinds::cells::condition_is_true;
 use crate::meta::time;
+use crate::tree;
 use crate::validate::Field;
 use crate::validate::field::DuplicateChecker;
+use kybern_json::Value;
 
 /// Validates an update through `/status`.
-pub(super) fn validate(job: &Field<'_, '_>, out: &mut Causes) {
+pub(super) fn validate(job: &Field<'_, '_>, old: &Value, out: &mut Causes) {
     let status = job.field("status");
     for key in ["active", "succeeded", "failed", "ready", "terminating"] {
         status.field(key).not_negative(out);
@@ -19,6 +21,58 @@ pub(super) fn validate(job: &Field<'_, '_>, out: &mut Causes) {
     validate_timestamps(job, &status, out);
     validate_finished_job(job, &status, out);
     validate_indexes(job, &status, out);
+    let ready = status.field("ready");
+    if ready.int().is_some_and(|count| count > status.field("active").int().unwrap_or_default()) {
+        ready.invalid("cannot set more ready pods than active", out);
+    }
+    validate_outcome_kept(job, old, out);
+    validate_counters_update(job, old, out);
+    validate_timestamps_update(job, old, out);
+}
+
+/// Checks that the conditions that decide the job's outcome are not revoked.
+fn validate_outcome_kept(job: &Field<'_, '_>, old: &Value, out: &mut Causes) {
+    let status = job.field("status");
+    for condition in ["Failed", "Complete", "FailureTarget", "SuccessCriteriaMet"] {
+        if condition_is_true(old, condition) && !has_condition(job, condition) {
+            let adjective = if condition == "SuccessCriteriaMet" { "" } else { "terminal " };
+            let text = format!("cannot disable the {adjective}{condition}=True condition");
+            status.field("conditions").invalid_without_value(&text, out);
+        }
+    }
+}
+
+/// Checks that the numbers of finished pods do not decrease. An indexed job loses successes when it is scaled down.
+fn validate_counters_update(job: &Field<'_, '_>, old: &Value, out: &mut Causes) {
+    let (spec, status) = (job.field("spec"), job.field("status"));
+    let completions = spec.field("completions").int();
+    let has_removed_indexes =
+        || Indexes::parse(tree::text(old, "status.completedIndexes"), completions.unwrap_or_default()).is_err();
+    let is_elastic = is_indexed(&spec) && (completions == spec.field("parallelism").int() || has_removed_indexes());
+    for (key, may_decrease) in [("failed", false), ("succeeded", is_elastic)] {
+        let counter = status.field(key).or_zero();
+        if !may_decrease && old["status"][key].as_i64().is_some_and(|old_count| counter.int() < Some(old_count)) {
+            counter.invalid(&format!("cannot decrease the {key} counter"), out);
+        }
+    }
+}
+
+/// Checks that the completion time does not change, and that the start time changes only on suspending and resuming.
+fn validate_timestamps_update(job: &Field<'_, '_>, old: &Value, out: &mut Causes) {
+    let (status, old_status) = (job.field("status"), Field::root(&old["status"]));
+    let (end, old_end) = (status.field("completionTime"), old_status.field("completionTime"));
+    if end.is_present() && old_end.is_present() {
+        end.immutable(&old_end, out);
+    }
+    let (start, old_start) = (status.field("startTime"), old_status.field("startTime"));
+    let is_resuming = condition_is_true(old, "Suspended") && !has_condition(job, "Suspended");
+    if old_start.is_present() && start.value != old_start.value && !is_suspended(job) && !is_resuming {
+        start.invalid("field is immutable for unsuspended job once set", out);
+    }
+}
+
+fn is_suspended(job: &Field<'_, '_>) -> bool {
+    tree::flag(job.value, "spec.suspend")
 }
 
 fn has_condition(job: &Field<'_, '_>, condition: &str) -> bool {
@@ -79,7 +133,8 @@ fn validate_timestamps(job: &Field<'_, '_>, status: &Field<'_, '_>, out: &mut Ca
     if parse_time(&end).zip(parse_time(&start)).is_some_and(|(end, start)| end < start) {
         end.invalid("completionTime cannot be set before startTime", out);
     }
-    if !start.is_present() && (is_complete || has_condition(job, "Failed")) {
+    let never_starts = is_suspended(job) && tree::int(job.value, "spec.completions") == Some(0);
+    if !start.is_present() && !never_starts && (is_complete || has_condition(job, "Failed")) {
         start.required("startTime is required for finished job", out);
     }
 }

@@ -1,8 +1,9 @@
 //! Validation of updates to a job. The pod template is immutable, except that some of its fields may change while the
-//! job is suspended and has never started.
+//! job is suspended and has no active pods.
 
 use super::job_spec::is_indexed;
 use crate::kind::Causes;
+use crate::kinds::cells::condition_is_true;
 use crate::tree;
 use crate::validate::Field;
 use kybern_json::Value;
@@ -44,7 +45,9 @@ fn validate_completions(spec: &Field<'_, '_>, old_spec: &Field<'_, '_>, out: &mu
 fn old_template_with_allowed_changes(template: &Value, old: &Value) -> Value {
     let mut allowed_template = tree::at(old, "spec.template").cloned().unwrap_or_default();
     let never_started = tree::at(old, "status.startTime").is_none_or(Value::is_null);
-    if !tree::flag(old, "spec.suspend") || !never_started {
+    let is_stopped = never_started || condition_is_true(old, "Suspended");
+    let has_active_pods = tree::int(old, "status.active").is_some_and(|count| count > 0);
+    if !tree::flag(old, "spec.suspend") || !is_stopped || has_active_pods {
         return allowed_template;
     }
     let empty = Value::Object(kybern_json::Map::new());

@@ -1,7 +1,7 @@
 //! CertificateSigningRequest: requests a certificate from a signer.
 
 use crate::attributes::UserInfo;
-use crate::kind::{Causes, Context, KindDef, Strategy};
+use crate::kind::{Causes, Context, KindDef, NameRule, Strategy};
 use crate::kinds::builder::{KindDefBuilder, age, computed, name, text, text_or};
 use crate::kinds::cells;
 use crate::meta::names;
@@ -20,6 +20,7 @@ pub(super) fn kind_def() -> KindDef {
         .short_names(&["csr"])
         .subresource("approval", "CertificateSigningRequest", &["get", "patch", "update"])
         .status()
+        .name_rule(NameRule::Path)
         .selectable_field("spec.signerName")
         .columns([
             name(),
@@ -64,12 +65,12 @@ impl Strategy for CertificateSigningRequest {
             tree::for_each(status, "conditions", |condition| set_condition_times(condition, &old_conditions, &now));
         }
     }
-    fn validate(&self, _ctx: &Context<'_>, obj: &Value, old: Option<&Value>, out: &mut Causes) {
+    fn validate(&self, ctx: &Context<'_>, obj: &Value, old: Option<&Value>, out: &mut Causes) {
         let root = Field::root(obj);
         if old.is_none() {
             validate_spec(&root.field("spec"), out);
         }
-        validate_conditions(&root, old, out);
+        validate_conditions(&root, out);
         let Some(old) = old else {
             let spec = root.field("spec");
             let signer = spec.field("signerName");
@@ -78,10 +79,14 @@ impl Strategy for CertificateSigningRequest {
             }
             return;
         };
-        let old = Field::root(old);
-        let (status, old_status) = (root.field("status"), old.field("status"));
+        validate_conditions_update(&root, old, ctx.subresource, out);
+        let (status, old) = (root.field("status"), Field::root(old));
+        let (certificate, old_status) = (status.field("certificate"), old.field("status"));
         if old_status.field("certificate").is_set() {
-            status.field("certificate").immutable(&old_status.field("certificate"), out);
+            certificate.immutable(&old_status.field("certificate"), out);
+        } else if certificate.is_set() && !has_pem_block(&certificate, "CERTIFICATE") {
+            let message = "must contain at least one CERTIFICATE PEM block";
+            certificate.invalid_value(&"<certificate data>".into(), message, out);
         }
     }
     /// Records the authenticated user as the requester, ignoring the values in the request body.
@@ -142,9 +147,17 @@ const KEY_USAGES: [&str; 23] = [
 /// Minimum value of `expirationSeconds`.
 const EXPIRATION_SECONDS_MIN: i64 = 600;
 
+/// Maximum length of a signer name: a domain and a slash, a namespace and a dot, and an object's name.
+const SIGNER_NAME_MAX: usize = names::SUBDOMAIN_MAX + 1 + names::LABEL_MAX + 1 + names::SUBDOMAIN_MAX;
+
+/// Returns true if a base64-encoded field has the start of a PEM block. The API server checks the block's content.
+fn has_pem_block(field: &Field<'_, '_>, label: &str) -> bool {
+    let pem = BASE64.decode(field.text()).unwrap_or_default();
+    String::from_utf8_lossy(&pem).contains(&format!("-----BEGIN {label}-----"))
+}
+
 fn validate_spec(spec: &Field<'_, '_>, out: &mut Causes) {
-    let pem = BASE64.decode(spec.field("request").text()).unwrap_or_default();
-    if !pem.trim_ascii_start().starts_with(b"-----BEGIN CERTIFICATE REQUEST-----") {
+    if !has_pem_block(&spec.field("request"), "CERTIFICATE REQUEST") {
         let message = "PEM block type must be CERTIFICATE REQUEST";
         spec.field("request").invalid_value(&spec.field("request").text().into(), message, out);
     }
@@ -156,39 +169,71 @@ fn validate_spec(spec: &Field<'_, '_>, out: &mut Causes) {
         usage.one_of(&KEY_USAGES, out);
         seen.check(&usage, out);
     }
-    let signer = spec.field("signerName");
-    let is_signer_well_formed = signer
-        .text()
-        .split_once('/')
-        .is_some_and(|(domain, path)| names::subdomain(domain).is_empty() && domain.contains('.') && !path.is_empty());
-    if signer.require(out) && !is_signer_well_formed {
-        signer.invalid("must be a fully qualified domain and path of the form 'example.com/signer-name'", out);
-    }
+    validate_signer_name(&spec.field("signerName"), out);
     let expiration = spec.field("expirationSeconds");
     if expiration.int().is_some_and(|s| s < EXPIRATION_SECONDS_MIN) {
         expiration.invalid("may not specify a duration less than 600 seconds", out);
     }
 }
 
-/// Validates the conditions. Approved, Denied and Failed must be True and cannot be removed. Approved and Denied are
-/// mutually exclusive.
-fn validate_conditions(root: &Field<'_, '_>, old: Option<&Value>, out: &mut Causes) {
-    let status = root.field("status");
-    let conditions = status.field("conditions");
-    for condition in conditions.items() {
-        let (condition_type, condition_status) = (condition.field("type"), condition.field("status"));
-        condition_type.require(out);
-        if matches!(condition_type.text(), "Approved" | "Denied" | "Failed") && condition_status.text() != "True" {
-            condition_status.unsupported(&["True"], out);
-        }
+fn validate_signer_name(signer: &Field<'_, '_>, out: &mut Causes) {
+    if !signer.require(out) {
+        return;
     }
-    let has_condition = |condition_type: &str| cells::condition(root.value, condition_type).is_some();
-    if has_condition("Approved") && has_condition("Denied") {
+    if signer.text().len() > SIGNER_NAME_MAX {
+        return signer.too_long(SIGNER_NAME_MAX, out);
+    }
+    let Some((domain, path)) = signer.text().split_once('/').filter(|(_, path)| !path.contains('/')) else {
+        return signer.invalid("must be a fully qualified domain and path of the form 'example.com/signer-name'", out);
+    };
+    if domain.len() > names::SUBDOMAIN_MAX {
+        signer.too_long(names::SUBDOMAIN_MAX, out);
+    }
+    let mut validate_labels = |part: &str, check: fn(&str) -> names::Problems| {
+        let mut problems = part.split('.').filter_map(|label| Some((label, check(label).into_iter().next()?)));
+        if let Some((label, problem)) = problems.next() {
+            signer.invalid_value(&part.into(), &format!("validating label {label:?}: {problem}"), out);
+        }
+    };
+    validate_labels(domain, names::label);
+    validate_labels(path, names::subdomain);
+    if !domain.contains('.') {
+        signer.invalid_value(&domain.into(), "should be a domain with at least two segments separated by dots", out);
+    }
+}
+
+/// The conditions that must be True and cannot be removed.
+const FINAL_CONDITIONS: [&str; 3] = ["Approved", "Denied", "Failed"];
+
+/// Validates the conditions. Their types must be unique, and Approved and Denied are mutually exclusive.
+fn validate_conditions(root: &Field<'_, '_>, out: &mut Causes) {
+    let status = root.field("status");
+    let (conditions, mut seen_types) = (status.field("conditions"), DuplicateChecker::default());
+    for condition in conditions.items() {
+        let condition_type = condition.field("type");
+        condition_type.require(out);
+        let is_final = FINAL_CONDITIONS.contains(&condition_type.text());
+        let supported: &[&str] = if is_final { &["True"] } else { &["False", "True", "Unknown"] };
+        condition.field("status").one_of(supported, out);
+        seen_types.check(&condition_type, out);
+    }
+    if DECISIONS.iter().all(|decision| cells::condition(root.value, decision).is_some()) {
         conditions.invalid("Approved and Denied conditions are mutually exclusive", out);
     }
-    for condition_type in ["Approved", "Denied", "Failed"] {
-        if old.is_some_and(|o| cells::condition(o, condition_type).is_some()) && !has_condition(condition_type) {
+}
+
+/// Checks that no final condition is removed, and that only the `approval` subresource adds a decision.
+fn validate_conditions_update(root: &Field<'_, '_>, old: &Value, subresource: &str, out: &mut Causes) {
+    let status = root.field("status");
+    let conditions = status.field("conditions");
+    for condition_type in FINAL_CONDITIONS {
+        let [count, old_count] = [root.value, old].map(|request| {
+            tree::list(request, "status.conditions").iter().filter(|c| tree::text(c, "type") == condition_type).count()
+        });
+        if count < old_count {
             conditions.forbidden(&format!("updates may not remove a condition of type \"{condition_type}\""), out);
+        } else if count > old_count && subresource != "approval" && DECISIONS.contains(&condition_type) {
+            conditions.forbidden(&format!("updates may not add a condition of type \"{condition_type}\""), out);
         }
     }
 }
@@ -218,14 +263,14 @@ fn restore_read_only_fields(obj: &mut Value, old: &Value, subresource: &str) {
 }
 
 /// Returns the new conditions with each Approved or Denied condition replaced by its stored version. If the update adds
-/// or removes such a condition, ignores the new conditions and returns the stored ones.
+/// or removes such a condition, that is left for validation to reject.
 fn restore_decisions(mut new_conditions: Vec<Value>, stored_conditions: &[Value]) -> Vec<Value> {
     for decision in DECISIONS {
         let is_decision = |condition: &Value| tree::text(condition, "type") == decision;
         let old_decisions: Vec<&Value> = stored_conditions.iter().filter(|c| is_decision(c)).collect();
         let new_decisions: Vec<&mut Value> = new_conditions.iter_mut().filter(|c| is_decision(c)).collect();
         if new_decisions.len() != old_decisions.len() {
-            return stored_conditions.to_vec();
+            continue;
         }
         new_decisions
             .into_iter()
@@ -270,7 +315,7 @@ mod tests {
         let both_conditions =
             ["Approved", "Failed"].map(|condition_type| format!("{condition_type} since 1970-01-01T00:00:00Z"));
         assert_eq!(update_through("approval"), (both_conditions.to_vec(), String::new()));
-        assert_eq!(update_through("status"), (vec![], "eA==".into()), "/status cannot add an approval");
+        assert_eq!(update_through("status").1, "eA==");
     }
 
     #[test]
@@ -282,7 +327,6 @@ mod tests {
         let new_conditions = conditions(&[("Checked", "b"), ("Approved", "b"), ("Failed", "b")]);
         let expected = conditions(&[("Checked", "b"), ("Approved", "a"), ("Failed", "b")]);
         assert_eq!(restore_decisions(new_conditions, &stored), expected);
-        assert_eq!(restore_decisions(conditions(&[("Checked", "b")]), &stored), stored);
     }
 
     #[test]

@@ -1,8 +1,10 @@
 //! The kinds in the core API group.
 
 mod binding;
+mod claim_status;
 mod component_status;
 mod config_map;
+mod container_statuses;
 mod endpoints;
 mod endpoints_repack;
 pub(super) mod event;
@@ -10,6 +12,7 @@ mod limit_range;
 mod limit_range_validation;
 mod namespace;
 mod node;
+mod node_validation;
 mod persistent_volume;
 mod persistent_volume_claim;
 mod pod;
@@ -66,7 +69,7 @@ fn phase_cell(input: &CellInput<'_>) -> Value {
 
 /// Returns the storage class of a volume or claim. The legacy annotation takes precedence over the field.
 fn storage_class_cell(input: &CellInput<'_>) -> Value {
-    let annotation =
-        tree::at(input.obj, "metadata.annotations").and_then(|a| a.get("volume.beta.kubernetes.io/storage-class"));
-    annotation.and_then(Value::as_str).unwrap_or_else(|| tree::text(input.obj, "spec.storageClassName")).into()
+    storage_validation::storage_class_annotation(input.obj)
+        .unwrap_or_else(|| tree::text(input.obj, "spec.storageClassName"))
+        .into()
 }

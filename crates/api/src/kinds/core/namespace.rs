@@ -56,8 +56,11 @@ impl Strategy for Namespace {
         // The name may have been generated after the defaults were set.
         self.set_defaults(obj);
     }
-    fn validate(&self, _ctx: &Context<'_>, obj: &Value, old: Option<&Value>, out: &mut Causes) {
+    fn validate(&self, ctx: &Context<'_>, obj: &Value, old: Option<&Value>, out: &mut Causes) {
         let root = Field::root(obj);
+        if ctx.subresource == "status" {
+            return validate_phase(&root, out);
+        }
         let spec = root.field("spec");
         let finalizers = spec.field("finalizers");
         for finalizer in finalizers.items() {
@@ -92,6 +95,18 @@ impl Strategy for Namespace {
     }
     fn returns_deleted_object(&self) -> bool {
         true
+    }
+}
+
+/// Checks that a namespace is Terminating exactly while it is being deleted.
+fn validate_phase(root: &Field<'_, '_>, out: &mut Causes) {
+    let status = root.field("status");
+    // Kubernetes capitalises the field's name in this error.
+    let phase = status.field("Phase").with_value(status.field("phase").value);
+    let is_deleted = root.field("metadata").field("deletionTimestamp").is_set();
+    let (expected_phase, condition) = if is_deleted { ("Terminating", "not empty") } else { ("Active", "empty") };
+    if phase.text() != expected_phase {
+        phase.invalid(&format!("may only be '{expected_phase}' if `deletionTimestamp` is {condition}"), out);
     }
 }
 

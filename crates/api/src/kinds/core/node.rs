@@ -1,12 +1,11 @@
 //! Node: a machine that runs pods.
 
+use super::node_validation;
 use crate::kind::{Causes, Context, KindDef, Strategy};
 use crate::kinds::builder::{KindDefBuilder, age, computed, name, text, text_or};
 use crate::kinds::cells;
 use crate::meta::time;
 use crate::tree;
-use crate::validate;
-use crate::validate::Field;
 use kybern_json::Value;
 use std::collections::{BTreeSet, HashMap};
 
@@ -73,6 +72,18 @@ fn set_taint_times(ctx: &Context<'_>, obj: &mut Value, old: Option<&Value>) {
     });
 }
 
+/// Replaces `podCIDRs` if it contradicts `podCIDR`, because older clients set only that field. Ranges that the write
+/// does not change are left alone.
+fn resolve_pod_cidr_conflict(obj: &mut Value, old: Option<&Value>) {
+    let is_unchanged = |path: &str| old.is_some_and(|old| tree::at(old, path) == tree::at(obj, path));
+    let pod_cidr = tree::text(obj, "spec.podCIDR").to_owned();
+    let first_cidr = tree::list(obj, "spec.podCIDRs").first().and_then(Value::as_str);
+    let is_contradictory = !pod_cidr.is_empty() && first_cidr != Some(pod_cidr.as_str());
+    if is_contradictory && !(is_unchanged("spec.podCIDR") && is_unchanged("spec.podCIDRs")) {
+        obj["spec"]["podCIDRs"] = vec![pod_cidr].into();
+    }
+}
+
 struct Node;
 
 impl Strategy for Node {
@@ -95,21 +106,15 @@ impl Strategy for Node {
     }
     fn prepare(&self, ctx: &Context<'_>, obj: &mut Value, old: Option<&Value>) {
         set_taint_times(ctx, obj, old);
+        resolve_pod_cidr_conflict(obj, old);
     }
     fn validate(&self, _ctx: &Context<'_>, obj: &Value, old: Option<&Value>, out: &mut Causes) {
-        let root = Field::root(obj);
-        let spec = root.field("spec");
-        validate::taints(&spec.field("taints"), out);
-        spec.field("podCIDRs").items().for_each(|cidr| validate::validate_cidr(&cidr, out));
-        let Some(old) = old else { return };
-        let old_root = Field::root(old);
-        let old_spec = old_root.field("spec");
-        for (key, name_in_error) in [("podCIDRs", "podCIDR"), ("providerID", "providerID")] {
-            let (field, old_field) = (spec.field(key), old_spec.field(key));
-            if old_field.is_present() && field.value != old_field.value {
-                field.forbidden(&format!("node updates may not change {name_in_error} except from \"\" to valid"), out);
-            }
-        }
+        node_validation::validate(obj, old, out);
+    }
+    fn warnings(&self, ctx: &Context<'_>, obj: &Value, _old: Option<&Value>) -> Vec<String> {
+        let has_external_id = ctx.subresource.is_empty() && !tree::text(obj, "spec.externalID").is_empty();
+        let warning = "spec.externalID: this field is deprecated, and is unused by Kubernetes";
+        Vec::from_iter(has_external_id.then(|| warning.to_owned()))
     }
     fn keeps_status_on_create(&self) -> bool {
         true

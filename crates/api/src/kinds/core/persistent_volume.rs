@@ -65,11 +65,13 @@ impl Strategy for PersistentVolume {
             return;
         }
         let root = Field::root(obj);
-        let spec = root.field("spec");
-        storage_validation::validate_volume_spec(&spec, out);
+        storage_validation::validate_volume(&root, out);
         if let Some(old) = old {
-            storage_validation::validate_volume_update(&spec, old, out);
+            storage_validation::validate_volume_update(&root.field("spec"), old, out);
         }
+    }
+    fn warnings(&self, ctx: &Context<'_>, obj: &Value, _old: Option<&Value>) -> Vec<String> {
+        if ctx.subresource.is_empty() { storage_validation::annotation_warnings(obj) } else { Vec::new() }
     }
     fn returns_deleted_object(&self) -> bool {
         true

@@ -1,6 +1,6 @@
 //! PersistentVolumeClaim: a request for storage.
 
-use super::storage_validation;
+use super::{claim_status, storage_validation};
 use crate::kind::{Causes, CellInput, Context, KindDef, Strategy};
 use crate::kinds::builder::{KindDefBuilder, age, computed, name, text, text_or};
 use crate::kinds::cells;
@@ -67,14 +67,17 @@ impl Strategy for PersistentVolumeClaim {
         }
     }
     fn validate(&self, ctx: &Context<'_>, obj: &Value, old: Option<&Value>, out: &mut Causes) {
-        if ctx.subresource == "status" {
-            return;
-        }
         let root = Field::root(obj);
+        if ctx.subresource == "status" {
+            return claim_status::validate(&root.field("status"), out);
+        }
         storage_validation::validate_claim_spec(&root.field("spec"), out);
         if let Some(old) = old {
             storage_validation::validate_claim_update(&root, old, out);
         }
+    }
+    fn warnings(&self, ctx: &Context<'_>, obj: &Value, _old: Option<&Value>) -> Vec<String> {
+        if ctx.subresource.is_empty() { storage_validation::annotation_warnings(obj) } else { Vec::new() }
     }
     fn returns_deleted_object(&self) -> bool {
         true

@@ -6,7 +6,7 @@ use super::pod_status;
 use super::qos;
 use crate::kind::{Causes, CellInput, Context, KindDef, Strategy};
 use crate::kinds::builder::KindDefBuilder;
-use crate::kinds::pod_defaults;
+use crate::kinds::{pod_defaults, workload};
 use crate::object::ObjectMeta;
 use crate::quota;
 use crate::static_pods::is_mirror_pod;
@@ -85,6 +85,7 @@ impl Strategy for Pod {
         let annotations = metadata.field("annotations");
         let Some(old_pod) = old else {
             validate::pod_annotations(&annotations, &spec, out);
+            validate::validate_ephemeral_claim_names(metadata.field("name").text(), &spec.field("volumes"), out);
             return validate_create(&spec, out);
         };
         let old_root = Field::root(old_pod);
@@ -101,7 +102,7 @@ impl Strategy for Pod {
         match ctx.subresource {
             "status" => {
                 let (status, old_status) = (root.field("status"), old_root.field("status"));
-                pod_status::validate(&status, &old_status, out);
+                pod_status::validate(&status, &old_status, spec.value, out);
                 // An agent reports the class of a static pod's manifest, but a LimitRange can give the mirror pod
                 // another class.
                 let old_class = old_status.field("qosClass");
@@ -129,7 +130,11 @@ impl Strategy for Pod {
     /// Returns warnings only on creation, as Kubernetes does, because updates are frequent and mostly come from
     /// controllers.
     fn warnings(&self, _ctx: &Context<'_>, obj: &Value, old: Option<&Value>) -> Vec<String> {
-        if old.is_none() { [validate::volume_warnings(obj), validate::pod_warnings(obj)].concat() } else { Vec::new() }
+        if old.is_some() {
+            return Vec::new();
+        }
+        let name_warning = Vec::from_iter(workload::name_warning(obj, old, "the Pod's hostname"));
+        [name_warning, validate::volume_warnings(obj), validate::pod_warnings(obj)].concat()
     }
     /// Ignores `nodeName`, so that binding a pod to a node does not change its generation.
     fn spec_changed(&self, new: &Value, old: &Value) -> bool {
@@ -193,8 +198,6 @@ fn unsupported_subresource_reason(subresource: &str, pod: &Value) -> Option<&'st
 
 fn validate_create(spec: &Field<'_, '_>, out: &mut Causes) {
     validate::pod(spec, out);
-    // These fields are immutable, so rejecting them in an update would block all other changes.
-    validate::host_process(spec, out);
     let ephemeral_containers = spec.field("ephemeralContainers");
     if !ephemeral_containers.is_empty() {
         ephemeral_containers.forbidden("cannot be set on create", out);

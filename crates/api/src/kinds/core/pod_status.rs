@@ -1,19 +1,33 @@
 //! Normalisation and validation of updates to a pod's status.
 
+use super::container_statuses;
 use crate::kind::Causes;
 use crate::meta::names;
 use crate::tree;
+use crate::validate::field::DuplicateChecker;
 use crate::validate::{Field, validate_ip};
 use kybern_json::{Value, json};
 use std::collections::HashSet;
 use std::net::IpAddr;
 
-/// Keeps the stored QoS class if the update omits it, and makes `podIP` and `podIPs` agree. If they contradict each
-/// other, `podIP` takes precedence, because older clients set only that field.
+/// The lists of container statuses, each with the list of containers in the spec that it describes.
+const CONTAINER_LISTS: [(&str, &str); 3] = [
+    ("containerStatuses", "containers"),
+    ("initContainerStatuses", "initContainers"),
+    ("ephemeralContainerStatuses", "ephemeralContainers"),
+];
+
+/// Keeps the stored QoS class and observed generation if the update omits them, and makes `podIP` and `podIPs` agree.
+/// If they contradict each other, `podIP` takes precedence, because older clients set only that field.
 pub(super) fn prepare(pod: &mut Value, old_pod: &Value) {
     let old_class = tree::text(old_pod, "status.qosClass");
     if tree::text(pod, "status.qosClass").is_empty() && !old_class.is_empty() {
         set_status_field(pod, "qosClass", old_class.into());
+    }
+    if let Some(generation) = tree::int(old_pod, "status.observedGeneration")
+        && tree::int(pod, "status.observedGeneration").is_none()
+    {
+        set_status_field(pod, "observedGeneration", generation.into());
     }
     let primary_ip = tree::text(pod, "status.podIP");
     let first_ip = tree::list(pod, "status.podIPs").first().map_or("", |entry| tree::text(entry, "ip"));
@@ -32,17 +46,26 @@ fn set_status_field(pod: &mut Value, key: &str, value: Value) {
 }
 
 /// Validates the fields that an update changes, so that an invalid stored value does not block the node's reports.
-pub(super) fn validate(status: &Field<'_, '_>, old_status: &Field<'_, '_>, out: &mut Causes) {
+pub(super) fn validate(status: &Field<'_, '_>, old_status: &Field<'_, '_>, spec: &Value, out: &mut Causes) {
     let changed_field = |name: &'static str| {
         Some(status.field(name)).filter(|field| field.is_present() && field.value != old_status.field(name).value)
     };
     if let Some(node_name) = changed_field("nominatedNodeName") {
         node_name.validate_if_set(names::subdomain, out);
     }
-    if let Some(generation) = changed_field("observedGeneration")
-        && generation.int().is_some_and(|number| number < 0)
-    {
-        generation.invalid("must be a non-negative integer", out);
+    if let Some(generation) = changed_field("observedGeneration") {
+        validate_generation(&generation, out);
+    }
+    for (status_list, spec_list) in CONTAINER_LISTS {
+        if let Some(statuses) = changed_field(status_list) {
+            container_statuses::validate(&statuses, &old_status.field(status_list), spec, spec_list, out);
+        }
+    }
+    if let Some(statuses) = changed_field("resourceClaimStatuses") {
+        validate_claim_statuses(&statuses, spec, out);
+    }
+    if let Some(claim) = changed_field("extendedResourceClaimStatus") {
+        validate_extended_claim(&claim, spec, out);
     }
     for addresses in ["podIPs", "hostIPs"].into_iter().filter_map(changed_field) {
         for entry in addresses.items() {
@@ -53,6 +76,7 @@ pub(super) fn validate(status: &Field<'_, '_>, old_status: &Field<'_, '_>, out: 
     }
     if let Some(conditions) = changed_field("conditions") {
         validate_new_condition_types(&conditions, &old_status.field("conditions"), out);
+        conditions.items().for_each(|condition| validate_generation(&condition.field("observedGeneration"), out));
     }
     if changed_field("hostIPs").is_some() || status.field("hostIP").value != old_status.field("hostIP").value {
         let host_ips = status.field("hostIPs");
@@ -63,6 +87,60 @@ pub(super) fn validate(status: &Field<'_, '_>, old_status: &Field<'_, '_>, out: 
             }
         }
     }
+}
+
+fn validate_generation(generation: &Field<'_, '_>, out: &mut Causes) {
+    if generation.int().is_some_and(|number| number < 0) {
+        generation.invalid("must be a non-negative integer", out);
+    }
+}
+
+/// Validates `resourceClaimStatuses`, which names the ResourceClaim for each claim in the spec.
+fn validate_claim_statuses(statuses: &Field<'_, '_>, spec: &Value, out: &mut Causes) {
+    let (claims, mut seen) = (tree::index_by(tree::list(spec, "resourceClaims"), "name"), DuplicateChecker::default());
+    for status in statuses.items() {
+        let name = status.field("name").or_empty();
+        if !claims.contains_key(name.text()) {
+            name.invalid("must match the name of an entry in `spec.resourceClaims`", out);
+        }
+        seen.check(&name, out);
+        // Kubernetes reports an invalid `resourceClaimName` on `name`.
+        name.with_value(status.field("resourceClaimName").value).validate_if_present(names::subdomain, out);
+    }
+}
+
+/// Validates `extendedResourceClaimStatus`, which maps the containers' extended resources to the requests of a claim.
+fn validate_extended_claim(claim: &Field<'_, '_>, spec: &Value, out: &mut Causes) {
+    let mappings = claim.field("requestMappings");
+    if mappings.is_empty() {
+        mappings.required("at least one request mapping is required", out);
+    }
+    let mut containers = tree::index_by(tree::list(spec, "containers"), "name");
+    containers.extend(tree::index_by(tree::list(spec, "initContainers"), "name"));
+    let mut seen = HashSet::new();
+    for mapping in mappings.items() {
+        let [container, resource, request] =
+            ["containerName", "resourceName", "requestName"].map(|key| mapping.field(key).or_empty());
+        match containers.get(container.text()) {
+            None => {
+                let text = "must match the name of an entry in spec.initContainers.name or spec.containers.name";
+                container.invalid(text, out);
+            }
+            Some(found) if found["resources"]["requests"].get(resource.text()).is_none() => {
+                let text = "must match the extended resource name of an entry in spec.initContainers.resources.requests or spec.containers.resources.requests";
+                resource.invalid(text, out);
+            }
+            Some(_) => {}
+        }
+        // Kubernetes omits the mapping from the path of this error.
+        claim.field("requestName").with_value(request.value).invalid_each(names::label(request.text()), out);
+        if !seen.insert([container.text(), resource.text(), request.text()]) {
+            container.duplicate(out);
+            resource.duplicate(out);
+        }
+    }
+    let name = claim.field("resourceClaimName");
+    name.invalid_each(names::subdomain(name.text()), out);
 }
 
 /// Checks that a list with several addresses consists of one IPv4 and one IPv6 address.

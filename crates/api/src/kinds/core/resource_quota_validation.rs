@@ -6,7 +6,7 @@ use crate::validate::{Field, field::DuplicateChecker};
 use kybern_json::Value;
 
 /// The resources whose objects a quota can count without the `count/` prefix.
-const OBJECT_COUNTS: [&str; 9] = [
+pub(super) const OBJECT_COUNTS: [&str; 9] = [
     "configmaps",
     "persistentvolumeclaims",
     "pods",

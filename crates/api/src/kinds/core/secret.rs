@@ -45,6 +45,7 @@ impl Strategy for Secret {
                 data.entry(key).required("", out);
             }
         }
+        validate_credentials(secret_type.text(), &data, out);
         if secret_type.text() == SERVICE_ACCOUNT_TOKEN_TYPE {
             let metadata = root.field("metadata");
             let annotations = metadata.field("annotations");
@@ -55,8 +56,8 @@ impl Strategy for Secret {
         }
         for key in JSON_KEYS.iter().filter(|(t, _)| *t == secret_type.text()).map(|(_, key)| *key) {
             let entry = data.entry(key);
-            if entry.is_present() && !is_base64_json(entry.text()) {
-                entry.invalid_value(&"<secret contents redacted>".into(), "must be JSON", out);
+            if entry.is_present() && !is_base64_json_object(entry.text()) {
+                entry.invalid_value(&"<secret contents redacted>".into(), "must be a JSON object", out);
             }
         }
         if let Some(old) = old {
@@ -75,16 +76,31 @@ const SERVICE_ACCOUNT_NAME_ANNOTATION: &str = "kubernetes.io/service-account.nam
 const JSON_KEYS: [(&str, &str); 2] =
     [("kubernetes.io/dockercfg", ".dockercfg"), ("kubernetes.io/dockerconfigjson", ".dockerconfigjson")];
 
-fn is_base64_json(encoded: &str) -> bool {
-    BASE64.decode(encoded).is_ok_and(|bytes| kybern_json::from_slice::<serde::de::IgnoredAny>(&bytes).is_ok())
+/// Returns true for an encoded JSON object, or for null, which Go decodes like an empty object.
+fn is_base64_json_object(encoded: &str) -> bool {
+    BASE64.decode(encoded).is_ok_and(|bytes| {
+        matches!(bytes.trim_ascii_start().first(), Some(b'{' | b'n'))
+            && kybern_json::from_slice::<serde::de::IgnoredAny>(&bytes).is_ok()
+    })
+}
+
+/// Requires a username or a password, either of which may be empty, or an SSH key that is not empty.
+fn validate_credentials(secret_type: &str, data: &Field<'_, '_>, out: &mut Causes) {
+    let login = [data.entry("username"), data.entry("password")];
+    match secret_type {
+        "kubernetes.io/basic-auth" if !login.iter().any(Field::is_present) => {
+            login.iter().for_each(|entry| entry.required("", out));
+        }
+        "kubernetes.io/ssh-auth" => _ = data.entry("ssh-privatekey").require(out),
+        _ => {}
+    }
 }
 
 /// The required keys, by Secret type.
-const REQUIRED_KEYS: [(&str, &[&str]); 4] = [
+const REQUIRED_KEYS: [(&str, &[&str]); 3] = [
     ("kubernetes.io/tls", &["tls.crt", "tls.key"]),
     ("kubernetes.io/dockercfg", &[".dockercfg"]),
     ("kubernetes.io/dockerconfigjson", &[".dockerconfigjson"]),
-    ("kubernetes.io/ssh-auth", &["ssh-privatekey"]),
 ];
 
 #[cfg(test)]

@@ -54,14 +54,11 @@ pub(super) fn assign_ip_families(spec: &mut Value, old_spec: Option<&Value>, dua
     }
 }
 
-/// Derives `clusterIP` from `clusterIPs`, or vice versa.
+/// Derives `clusterIPs` from `clusterIP`.
 fn normalize_cluster_ips(spec: &mut Value) {
     let cluster_ip = tree::text(spec, "clusterIP").to_owned();
-    let first_ip = tree::list(spec, CLUSTER_IPS).first().and_then(Value::as_str).unwrap_or_default().to_owned();
     if !cluster_ip.is_empty() {
         tree::set_if_absent(spec, CLUSTER_IPS, vec![cluster_ip]);
-    } else if !first_ip.is_empty() {
-        tree::set_default(spec, "clusterIP", first_ip);
     } else {
         // The API server later writes the allocated address to this list, so the list must exist.
         tree::set_if_absent(spec, CLUSTER_IPS, Vec::<Value>::new());
@@ -170,6 +167,8 @@ fn validate_cluster_ips(spec: &Field<'_, '_>, out: &mut Causes) {
     let (cluster_ip, cluster_ips) = (spec.field("clusterIP"), spec.field(CLUSTER_IPS));
     if cluster_ip.is_set() && cluster_ips.items().next().is_some_and(|first| first.text() != cluster_ip.text()) {
         cluster_ips.invalid("first value must match `clusterIP`", out);
+    } else if !cluster_ip.is_set() && !cluster_ips.is_empty() {
+        cluster_ips.invalid("must be empty when `clusterIP` is not specified", out);
     }
     if cluster_ip.text() == HEADLESS {
         if cluster_ips.len() > 1 {
@@ -277,7 +276,7 @@ mod tests {
             (json!({"ipFamilies": ["IPv6"]}), DUAL_STACK_CLUSTER, "SingleStack", &BOTH_FAMILIES[1..], 1),
             (json!({"clusterIP": "fd43::7"}), DUAL_STACK_CLUSTER, "SingleStack", &BOTH_FAMILIES[1..], 1),
             (
-                json!({"ipFamilyPolicy": "PreferDualStack", "clusterIPs": ["10.43.0.7", "fd43::7"]}),
+                json!({"ipFamilyPolicy": "PreferDualStack", "clusterIP": "10.43.0.7", "clusterIPs": ["10.43.0.7", "fd43::7"]}),
                 DUAL_STACK_CLUSTER,
                 "PreferDualStack",
                 &BOTH_FAMILIES[..],
@@ -311,7 +310,7 @@ mod tests {
             (json!({"ipFamilies": ["IPv6"]}), IPV4_CLUSTER, "ipFamilies[0]: Invalid value: \"IPv6\": not configured"),
             (json!({"ipFamilies": BOTH_FAMILIES}), DUAL_STACK_CLUSTER, "when multiple IP families are specified"),
             (
-                json!({"clusterIPs": ["10.43.0.7", "10.43.0.8"]}),
+                json!({"clusterIP": "10.43.0.7", "clusterIPs": ["10.43.0.7", "10.43.0.8"]}),
                 DUAL_STACK_CLUSTER,
                 "no more than one IP for each IP family",
             ),

@@ -19,6 +19,7 @@ pub(super) struct Service;
 /// Default session affinity timeout in seconds.
 const DEFAULT_AFFINITY_SECONDS: i64 = 10_800;
 const SERVICE_TYPES: [&str; 4] = ["ClusterIP", "ExternalName", "LoadBalancer", "NodePort"];
+const SOURCE_RANGES_ANNOTATION: &str = "service.beta.kubernetes.io/load-balancer-source-ranges";
 /// The clusterIP of a headless service.
 pub(super) const HEADLESS: &str = "None";
 /// The name of the field that holds the node port for load balancer health checks.
@@ -97,10 +98,12 @@ impl Strategy for Service {
         if ctx.subresource == "status" {
             return validate_status(&root.field("status").field("loadBalancer").field("ingress"), &service_type, out);
         }
+        validate_topology_annotations(&root.field("metadata").field("annotations"), out);
         spec.field("type").one_of(&SERVICE_TYPES, out);
         meta::validate_labels(&spec.field("selector"), out);
         validate_ports(&spec, &service_type, out);
         validate_traffic_policies(&spec, out);
+        validate_source_ranges(&root, &service_type, out);
         validate_external_fields(&spec, &service_type, out);
         validate_external_ips(&spec, old, out);
         if service_type.has_cluster_ip {
@@ -292,9 +295,33 @@ fn validate_traffic_policies(spec: &Field<'_, '_>, out: &mut Causes) {
     if seconds.int().is_some_and(|s| !(1..=86_400).contains(&s)) {
         seconds.invalid("must be greater than 0 and less than 86400", out);
     }
-    for range in spec.field("loadBalancerSourceRanges").items() {
-        let trimmed = range.text().trim().into();
-        validate::validate_cidr(&range.with_value(&trimmed), out);
+}
+
+/// Validates the source ranges of a load balancer. The annotation applies only if the field is empty.
+fn validate_source_ranges(root: &Field<'_, '_>, service_type: &ServiceType, out: &mut Causes) {
+    let (metadata, spec) = (root.field("metadata"), root.field("spec"));
+    let annotations = metadata.field("annotations");
+    let annotation = annotations.entry(SOURCE_RANGES_ANNOTATION);
+    // Kubernetes capitalises the field's name in these errors.
+    let ranges = spec.field("LoadBalancerSourceRanges").with_value(spec.field("loadBalancerSourceRanges").value);
+    let setting = if ranges.is_empty() { annotation } else { ranges };
+    if setting.is_present() && !service_type.is_load_balancer {
+        setting.forbidden("may only be used when `type` is 'LoadBalancer'", out);
+    }
+    let mut validate_range =
+        |field: &Field<'_, '_>, range: &str| validate::validate_cidr(&field.with_value(&range.trim().into()), out);
+    ranges.items().for_each(|range| validate_range(&range, range.text()));
+    if ranges.is_empty() && !annotation.text().trim().is_empty() {
+        annotation.text().split(',').for_each(|range| validate_range(&annotation, range));
+    }
+}
+
+/// Checks that the topology annotation agrees with its predecessor.
+fn validate_topology_annotations(annotations: &Field<'_, '_>, out: &mut Causes) {
+    const OLD_KEY: &str = "service.kubernetes.io/topology-aware-hints";
+    let (mode, old_mode) = (annotations.entry("service.kubernetes.io/topology-mode"), annotations.entry(OLD_KEY));
+    if mode.is_present() && old_mode.is_present() && mode.value != old_mode.value {
+        mode.invalid(&format!("must match annotations[{OLD_KEY}] when both are specified"), out);
     }
 }
 
@@ -326,7 +353,7 @@ fn validate_external_fields(spec: &Field<'_, '_>, service_type: &ServiceType, ou
             port.invalid(message, out);
         }
     }
-    for key in ["loadBalancerSourceRanges", "allocateLoadBalancerNodePorts", "loadBalancerClass"] {
+    for key in ["allocateLoadBalancerNodePorts", "loadBalancerClass"] {
         if !service_type.is_load_balancer && spec.field(key).is_present() {
             spec.field(key).forbidden("may only be used when `type` is 'LoadBalancer'", out);
         }
@@ -362,6 +389,9 @@ fn validate_external_name(spec: &Field<'_, '_>, out: &mut Causes) {
         if field.is_set() && !is_empty_list {
             field.forbidden("may not be set when `type` is 'ExternalName'", out);
         }
+    }
+    for field in [spec.field("ipFamilies"), spec.field("ipFamilyPolicy")].iter().filter(|field| field.is_present()) {
+        field.forbidden("may not be set for ExternalName services", out);
     }
     let name = spec.field("externalName");
     let dns_name = name.text().strip_suffix('.').unwrap_or(name.text());
@@ -425,11 +455,11 @@ mod tests {
             out.iter().map(|c| c.field.to_string()).collect::<Vec<_>>()
         };
         let internal = json!({"type": "ClusterIP", "externalTrafficPolicy": "Local", "healthCheckNodePort": 30001,
-            "loadBalancerSourceRanges": ["10.0.0.0/8"], "loadBalancerClass": "a/b"});
-        let fields = ["externalTrafficPolicy", "healthCheckNodePort", "loadBalancerSourceRanges", "loadBalancerClass"];
+            "loadBalancerClass": "a/b"});
+        let fields = ["externalTrafficPolicy", "healthCheckNodePort", "loadBalancerClass"];
         assert_eq!(invalid_fields(internal), fields.map(|f| format!("spec.{f}")));
         let load_balancer_spec = json!({"type": "LoadBalancer", "externalTrafficPolicy": "Local",
-            "healthCheckNodePort": 30001, "loadBalancerSourceRanges": ["10.0.0.0/8"], "loadBalancerClass": "a/b"});
+            "healthCheckNodePort": 30001, "loadBalancerClass": "a/b"});
         assert_eq!(invalid_fields(load_balancer_spec), Vec::<String>::new());
         assert_eq!(
             invalid_fields(

@@ -57,9 +57,11 @@ fn keep_cluster_ips(spec: &mut Value, old: &Value) {
     let is_cluster_ip_changed = cluster_ip != tree::text(old, "clusterIP");
     if cluster_ip.is_empty() && !has_cluster_ips {
         ADDRESS_FIELDS.iter().for_each(|key| keep_if_unset(spec, old, key));
+    } else if cluster_ip.is_empty() {
+        tree::copy(spec, old, "clusterIP");
     } else if !has_cluster_ips && !is_cluster_ip_changed {
         keep_if_unset(spec, old, "clusterIPs");
-    } else if is_cluster_ip_changed && !cluster_ip.is_empty() && spec.get("clusterIPs") == old.get("clusterIPs") {
+    } else if is_cluster_ip_changed && spec.get("clusterIPs") == old.get("clusterIPs") {
         // Older clients change only `clusterIP`, so update the list to match.
         tree::remove(spec, "clusterIPs");
         tree::set_if_absent(spec, "clusterIPs", vec![cluster_ip]);

@@ -5,16 +5,29 @@ use crate::kinds::storage::validation::validate_driver_name;
 use crate::meta::names;
 use crate::meta::quantity::Quantity;
 use crate::tree;
+use crate::validate::field::IMMUTABLE;
 use crate::validate::quantities::{non_negative_quantity, quantity};
 use crate::validate::selectors::validate_label_selector;
-use crate::validate::{
-    Field, validate_host_path, validate_no_backsteps, validate_node_selector, validate_source_options,
-};
+use crate::validate::{Field, SourceOwner, validate_node_selector, validate_storage_source};
 use kybern_json::{Value, json};
 
 const ACCESS_MODES: [&str; 4] = ["ReadOnlyMany", "ReadWriteMany", "ReadWriteOnce", "ReadWriteOncePod"];
 const VOLUME_MODES: [&str; 2] = ["Block", "Filesystem"];
 const RECLAIM_POLICIES: [&str; 3] = ["Delete", "Recycle", "Retain"];
+
+const STORAGE_CLASS_ANNOTATION: &str = "volume.beta.kubernetes.io/storage-class";
+const MOUNT_OPTIONS_ANNOTATION: &str = "volume.beta.kubernetes.io/mount-options";
+/// The volume sources that do not support [`MOUNT_OPTIONS_ANNOTATION`].
+const SOURCES_WITHOUT_MOUNT_OPTIONS: [&str; 6] = ["csi", "fc", "flexVolume", "hostPath", "local", "portworxVolume"];
+
+/// Deprecated node labels and their successors, which may replace them in a volume's node affinity.
+const LABEL_SUCCESSORS: [(&str, &str); 5] = [
+    ("beta.kubernetes.io/arch", "kubernetes.io/arch"),
+    ("beta.kubernetes.io/instance-type", "node.kubernetes.io/instance-type"),
+    ("beta.kubernetes.io/os", "kubernetes.io/os"),
+    ("failure-domain.beta.kubernetes.io/region", "topology.kubernetes.io/region"),
+    ("failure-domain.beta.kubernetes.io/zone", "topology.kubernetes.io/zone"),
+];
 
 const IMMUTABLE_CLAIM_MESSAGE: &str =
     "spec is immutable after creation except resources.requests and volumeAttributesClassName for bound claims";
@@ -56,7 +69,8 @@ fn validate_access_modes(modes: &Field<'_, '_>, out: &mut Causes) {
         // Kubernetes reports the error on the list, not on the item.
         modes.with_value(mode.value).optional_one_of(&ACCESS_MODES, out);
     }
-    if modes.len() > 1 && modes.items().any(|m| m.text() == "ReadWriteOncePod") {
+    let is_exclusive = |mode: Field<'_, '_>| mode.text() == "ReadWriteOncePod";
+    if modes.items().any(is_exclusive) && !modes.items().all(is_exclusive) {
         modes.forbidden("may not use ReadWriteOncePod with other access modes", out);
     }
 }
@@ -126,12 +140,22 @@ pub(super) fn validate_claim_update(root: &Field<'_, '_>, old: &Value, out: &mut
     if tree::text(old_spec, "volumeName").is_empty() {
         tree::copy(&mut restored_spec, old_spec, "volumeName");
     }
-    if tree::text(old_spec, "storageClassName").is_empty()
-        && !old_spec.get("storageClassName").is_some_and(Value::is_string)
-    {
-        // A claim that was created before there was a default class may get one.
+    let (annotation, old_annotation) = (storage_class_annotation(root.value), storage_class_annotation(old));
+    let class = spec.field("storageClassName").value.as_str();
+    // A claim that was created before there was a default class may get one, unless its annotation names another.
+    let gets_class = old_spec["storageClassName"].is_null() && old_annotation.is_none_or(|name| class == Some(name));
+    if gets_class {
         tree::copy(&mut restored_spec, old_spec, "storageClassName");
     }
+    let moves_class_to_field = gets_class && annotation.is_none();
+    if annotation.unwrap_or_default() != old_annotation.unwrap_or_default() && !moves_class_to_field {
+        let value = annotation.unwrap_or_default().into();
+        root.field("metadata")
+            .field("annotations")
+            .field(STORAGE_CLASS_ANNOTATION)
+            .invalid_value(&value, IMMUTABLE, out);
+    }
+    validate_attributes_class_kept(&spec.field("volumeAttributesClassName"), old, out);
     let is_bound = tree::text(old, "status.phase") == "Bound";
     if is_bound {
         tree::copy(&mut restored_spec, old_spec, "volumeAttributesClassName");
@@ -155,8 +179,72 @@ pub(super) fn validate_claim_update(root: &Field<'_, '_>, old: &Value, out: &mut
     }
 }
 
-/// Validates the spec of a volume.
-pub(super) fn validate_volume_spec(spec: &Field<'_, '_>, out: &mut Causes) {
+/// Checks that an update does not remove a claim's attributes class once a class has been applied to its volume.
+fn validate_attributes_class_kept(class: &Field<'_, '_>, old: &Value, out: &mut Causes) {
+    let is_applied = tree::at(old, "status.currentVolumeAttributesClassName").is_some();
+    if is_applied && !class.is_set() && *class.value != old["spec"]["volumeAttributesClassName"] {
+        let value = if class.is_present() { "empty string" } else { "nil" };
+        let text = format!("update to {value} is forbidden when status.currentVolumeAttributesClassName is not nil");
+        class.forbidden(&text, out);
+    }
+}
+
+/// Returns the storage class in the legacy annotation of a volume or claim.
+pub(super) fn storage_class_annotation(obj: &Value) -> Option<&str> {
+    obj["metadata"]["annotations"][STORAGE_CLASS_ANNOTATION].as_str()
+}
+
+/// Returns the warnings for the legacy annotations of a volume or claim.
+pub(super) fn annotation_warnings(obj: &Value) -> Vec<String> {
+    [(STORAGE_CLASS_ANNOTATION, "1.8", "storageClassName"), (MOUNT_OPTIONS_ANNOTATION, "1.31", "mountOptions")]
+        .into_iter()
+        .filter(|(key, ..)| obj["metadata"]["annotations"].get(key).is_some())
+        .map(|(key, version, field)| {
+            format!("metadata.annotations[{key}]: deprecated since v{version}; use {field:?} attribute instead")
+        })
+        .collect()
+}
+
+/// Validates a PersistentVolume.
+pub(super) fn validate_volume(root: &Field<'_, '_>, out: &mut Causes) {
+    let (metadata, spec) = (root.field("metadata"), root.field("spec"));
+    validate_volume_spec(&spec, metadata.field("name").text(), out);
+    let annotations = metadata.field("annotations");
+    let options = annotations.field(MOUNT_OPTIONS_ANNOTATION);
+    if options.is_present() && SOURCES_WITHOUT_MOUNT_OPTIONS.iter().any(|source| spec.field(source).is_present()) {
+        options.forbidden("may not specify mount options for this volume type", out);
+    }
+}
+
+/// Validates the spec of a volume inside a VolumeAttachment. It is a CSI volume that no claim can use.
+pub(crate) fn validate_inline_volume_spec(spec: &Field<'_, '_>, out: &mut Causes) {
+    let forbid = |key: &str, text: &str, out: &mut Causes| {
+        spec.field(key).forbidden(&format!("{text} in the context of inline volumes"), out);
+    };
+    let forbid_if_present = |key: &str, out: &mut Causes| {
+        if spec.field(key).is_present() {
+            forbid(key, "may not be specified", out);
+        }
+    };
+    forbid_if_present("claimRef", out);
+    forbid_if_present("capacity", out);
+    if !spec.field("csi").is_present() {
+        spec.field("csi").required("has to be specified in the context of inline volumes", out);
+    }
+    require_access_modes(&spec.field("accessModes"), out);
+    validate_access_modes(&spec.field("accessModes"), out);
+    if !matches!(spec.field("persistentVolumeReclaimPolicy").text(), "" | "Retain") {
+        forbid("persistentVolumeReclaimPolicy", "may only be Retain", out);
+    }
+    forbid_if_present("nodeAffinity", out);
+    validate_volume_sources(spec, "", out);
+    forbid_if_present("storageClassName", out);
+    if !matches!(spec.field("volumeMode").value.as_str(), None | Some("Filesystem")) {
+        forbid("volumeMode", "may not specify volumeMode other than Filesystem", out);
+    }
+}
+
+fn validate_volume_spec(spec: &Field<'_, '_>, name: &str, out: &mut Causes) {
     require_access_modes(&spec.field("accessModes"), out);
     validate_access_modes(&spec.field("accessModes"), out);
     let capacity = spec.field("capacity");
@@ -189,14 +277,15 @@ pub(super) fn validate_volume_spec(spec: &Field<'_, '_>, out: &mut Causes) {
             spec.field("csi").required("has to be specified when using volumeAttributesClassName", out);
         }
     }
-    validate_volume_sources(spec, out);
-    let host_path = spec.field("hostPath");
-    if host_path.field("path").text() == "/" && reclaim_policy.text() == "Recycle" {
+    validate_volume_sources(spec, name, out);
+    let host_path = tree::text(spec.value, "hostPath.path");
+    let is_root = host_path.starts_with('/') && host_path.split('/').all(|part| matches!(part, "" | "."));
+    if is_root && reclaim_policy.text() == "Recycle" {
         reclaim_policy.forbidden("may not be 'recycle' for a hostPath mount of '/'", out);
     }
 }
 
-fn validate_volume_sources(spec: &Field<'_, '_>, out: &mut Causes) {
+fn validate_volume_sources(spec: &Field<'_, '_>, name: &str, out: &mut Causes) {
     let source_types: Vec<&str> = spec
         .value
         .as_object()
@@ -214,22 +303,11 @@ fn validate_volume_sources(spec: &Field<'_, '_>, out: &mut Causes) {
             spec.field(source_type).forbidden("may not specify more than 1 volume type", out);
         }
     }
-    for source_type in ["hostPath", "local"].iter().filter(|key| source_types.contains(key)) {
-        spec.field(source_type).field("path").require(out);
+    for source_type in &source_types {
+        validate_storage_source(spec, source_type, SourceOwner::PersistentVolume(name), out);
     }
-    validate_host_path(&spec.field("hostPath"), out);
-    validate_source_options(spec, out);
-    validate_no_backsteps(&spec.field("local").field("path"), out);
     if source_types.contains(&"local") && !spec.field("nodeAffinity").is_present() {
         spec.field("nodeAffinity").required("Local volume requires node affinity", out);
-    }
-    let nfs = spec.field("nfs");
-    if nfs.is_present() {
-        nfs.field("server").require(out);
-        let path = nfs.field("path");
-        if path.require(out) && !path.text().starts_with('/') {
-            path.invalid("must be an absolute path", out);
-        }
     }
     let csi = spec.field("csi");
     if csi.is_present() {
@@ -248,8 +326,8 @@ fn validate_csi_source(source: &Field<'_, '_>, out: &mut Causes) {
     for key in SECRET_REFERENCES {
         let secret = source.field(key);
         if secret.is_present() {
-            secret.field("name").require(out);
-            secret.field("namespace").require(out);
+            secret.field("name").require_valid(names::subdomain, out);
+            secret.field("namespace").require_valid(names::label, out);
         }
     }
 }
@@ -267,23 +345,50 @@ pub(crate) fn validate_inline_csi_source(source: &Field<'_, '_>, out: &mut Cause
     }
 }
 
-/// Validates an update to a PersistentVolume, whose volume source is immutable.
+/// Validates an update to a PersistentVolume. Its volume source is immutable, except that a CSI volume may get a
+/// `controllerExpandSecretRef`.
 pub(super) fn validate_volume_update(spec: &Field<'_, '_>, old: &Value, out: &mut Causes) {
     let old_root = Field::root(old);
     let old_spec = old_root.field("spec");
     let source = |spec: &Value| {
         let mut source = spec.clone();
         NON_SOURCE_FIELDS.iter().for_each(|key| drop(tree::remove(&mut source, key)));
+        if tree::at(old, "spec.csi.controllerExpandSecretRef").is_none()
+            && let Some(csi) = source.get_mut("csi")
+        {
+            tree::remove(csi, "controllerExpandSecretRef");
+        }
         source
     };
     if source(spec.value) != source(old_spec.value) {
         spec.field("persistentvolumesource").forbidden("spec.persistentvolumesource is immutable after creation", out);
     }
     spec.field("volumeMode").immutable(&old_spec.field("volumeMode"), out);
-    let old_affinity = old_spec.field("nodeAffinity");
-    if old_affinity.is_present() {
-        spec.field("nodeAffinity").immutable(&old_affinity, out);
+    let (affinity, old_affinity) = (spec.field("nodeAffinity"), old_spec.field("nodeAffinity"));
+    if old_affinity.is_present() && *affinity.value != with_successor_labels(old_affinity.value, affinity.value) {
+        affinity.invalid(IMMUTABLE, out);
     }
+    let class = spec.field("volumeAttributesClassName");
+    if old_spec.field("volumeAttributesClassName").is_present() && !class.is_present() {
+        class.forbidden("update from non-nil value to nil is forbidden", out);
+    }
+}
+
+/// Returns the old node affinity with each deprecated label replaced by its successor, where the new one does so.
+fn with_successor_labels(old_affinity: &Value, affinity: &Value) -> Value {
+    const TERMS: &str = "required.nodeSelectorTerms";
+    let (mut allowed_affinity, mut terms) = (old_affinity.clone(), tree::list(affinity, TERMS).iter());
+    tree::for_each(&mut allowed_affinity, TERMS, |old_term| {
+        let mut expressions = terms.next().into_iter().flat_map(|term| tree::list(term, "matchExpressions"));
+        tree::for_each(old_term, "matchExpressions", |old_expression| {
+            let Some(expression) = expressions.next() else { return };
+            let (old_key, key) = (tree::text(old_expression, "key"), tree::text(expression, "key"));
+            if LABEL_SUCCESSORS.iter().any(|(deprecated, successor)| *deprecated == old_key && *successor == key) {
+                tree::copy(old_expression, expression, "key");
+            }
+        });
+    });
+    allowed_affinity
 }
 
 /// The groups and kinds that the older `dataSource` field may refer to.

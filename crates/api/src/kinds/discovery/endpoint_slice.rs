@@ -6,9 +6,10 @@ use crate::kinds::cells;
 use crate::meta::names;
 use crate::tree;
 use crate::validate::field::{DuplicateChecker, Field};
-use crate::validate::validate_endpoint_ip;
+use crate::validate::{validate_endpoint_ip, validate_ip};
 use kybern_json::Value;
 use std::collections::HashSet;
+use std::net::IpAddr;
 
 pub(super) fn kind_def() -> KindDef {
     KindDefBuilder::new("discovery.k8s.io", "v1", "EndpointSlice", "endpointslices")
@@ -56,6 +57,12 @@ impl Strategy for EndpointSlice {
             tree::set_if_absent(port, "protocol", "TCP");
         });
     }
+    /// Drops `deprecatedTopology`, which cannot be written in v1, unless the endpoints are unchanged.
+    fn prepare(&self, _ctx: &Context<'_>, obj: &mut Value, old: Option<&Value>) {
+        if old.is_none_or(|old| old.get("endpoints") != obj.get("endpoints")) {
+            tree::for_each(obj, "endpoints", |endpoint| drop(tree::remove(endpoint, "deprecatedTopology")));
+        }
+    }
     fn validate(&self, _ctx: &Context<'_>, obj: &Value, old: Option<&Value>, out: &mut Causes) {
         let root = Field::root(obj);
         let address_type = root.field("addressType");
@@ -85,14 +92,7 @@ fn validate_endpoints(endpoints: &Field<'_, '_>, address_type: &str, out: &mut C
             _ => {}
         }
         for address in addresses.items() {
-            let is_valid = match address_type {
-                "IPv4" => address.text().parse::<std::net::Ipv4Addr>().is_ok(),
-                "IPv6" => address.text().parse::<std::net::Ipv6Addr>().is_ok(),
-                _ => names::subdomain(address.text()).is_empty(),
-            };
-            if !is_valid {
-                address.invalid(&format!("must be a valid {address_type} address"), out);
-            }
+            validate_address(&address, address_type, out);
             validate_endpoint_ip(&address, out);
         }
         endpoint.field("hostname").validate_if_present(names::label, out);
@@ -100,6 +100,28 @@ fn validate_endpoints(endpoints: &Field<'_, '_>, address_type: &str, out: &mut C
         let hints = endpoint.field("hints");
         validate_hints(&hints.field("forZones"), names::label_value, out);
         validate_hints(&hints.field("forNodes"), names::subdomain, out);
+    }
+}
+
+fn validate_address(address: &Field<'_, '_>, address_type: &str, out: &mut Causes) {
+    match (address_type, address.text().parse::<IpAddr>()) {
+        ("IPv4", Ok(IpAddr::V4(_))) => {}
+        ("IPv6", Ok(IpAddr::V6(ip))) if ip.to_ipv4_mapped().is_some() => validate_ip(address, out),
+        ("IPv6", Ok(IpAddr::V6(ip))) => {
+            let canonical = ip.to_string();
+            if canonical != address.text() {
+                address.invalid(&format!("must be in canonical form ({canonical:?})"), out);
+            }
+        }
+        ("IPv4" | "IPv6", _) => address.invalid(&format!("must be a valid {address_type} address"), out),
+        _ => {
+            let name = address.text().strip_suffix('.').unwrap_or(address.text());
+            if !names::subdomain(name).is_empty() || name.split('.').any(|label| label.len() > names::LABEL_MAX) {
+                address.invalid(&format!("must be a valid {address_type} address"), out);
+            } else if address_type == "FQDN" && !name.contains('.') {
+                address.invalid("should be a domain with at least two segments separated by dots", out);
+            }
+        }
     }
 }
 

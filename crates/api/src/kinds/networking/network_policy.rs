@@ -5,7 +5,6 @@ use crate::kinds::builder::{KindDefBuilder, age, computed, name};
 use crate::kinds::cells;
 use crate::tree;
 use crate::validate::{self, Field, selectors::validate_label_selector};
-use ipnet::IpNet;
 use kybern_json::Value;
 
 pub(super) fn kind_def() -> KindDef {
@@ -101,17 +100,16 @@ fn validate_peer(peer: &Field<'_, '_>, out: &mut Causes) {
 }
 
 fn validate_ip_block(block: &Field<'_, '_>, out: &mut Causes) {
-    const INVALID_CIDR: &str = "must be a valid CIDR value, (e.g. 10.9.8.0/24 or 2001:db8::/64)";
     let cidr = block.field("cidr");
     if !cidr.require(out) {
         return;
     }
-    let Ok(network) = cidr.text().parse::<IpNet>() else { return cidr.invalid(INVALID_CIDR, out) };
+    let Some(network) = validate::parse_cidr(&cidr, out) else { return };
     for except in block.field("except").items() {
-        match except.text().parse::<IpNet>() {
-            Err(_) => except.invalid(INVALID_CIDR, out),
-            Ok(excluded) if excluded.prefix_len() > network.prefix_len() && network.contains(&excluded.addr()) => {}
-            Ok(_) => except.invalid("must be a strict subset of `cidr`", out),
+        if let Some(excluded) = validate::parse_cidr(&except, out)
+            && !(excluded.prefix_len() > network.prefix_len() && network.contains(&excluded.addr()))
+        {
+            except.invalid("must be a strict subset of `cidr`", out);
         }
     }
 }

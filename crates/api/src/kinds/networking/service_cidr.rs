@@ -6,7 +6,7 @@ use crate::kinds::cells;
 use crate::net::SERVICE_CIDR_FINALIZER;
 use crate::tree;
 use crate::validate::field::IMMUTABLE;
-use crate::validate::{Field, GoStruct, GoType, validate_cidr};
+use crate::validate::{Field, GoStruct, GoType, parse_cidr};
 use ipnet::IpNet;
 use kybern_json::Value;
 
@@ -46,7 +46,7 @@ impl Strategy for ServiceCidr {
             2 => validate_dual_stack(&spec, &ranges, out),
             _ => ranges.with_value(spec.value).invalid_struct(&SPEC_STRUCT, "may only hold up to 2 values", out),
         }
-        ranges.items().for_each(|range| validate_cidr(&range, out));
+        ranges.items().for_each(|range| validate_canonical_cidr(&range, out));
         if let Some(old) = old {
             validate_cidrs_update(&ranges, tree::list(old, "spec.cidrs"), out);
         }
@@ -54,6 +54,16 @@ impl Strategy for ServiceCidr {
 }
 
 const SPEC_STRUCT: GoStruct = GoStruct(&[("cidrs", "CIDRs", GoType::Nullable)]);
+
+fn validate_canonical_cidr(range: &Field<'_, '_>, out: &mut Causes) {
+    let errors_before = out.len();
+    if let Some(canonical) = parse_cidr(range, out).map(|network| network.to_string())
+        && out.len() == errors_before
+        && canonical != range.text()
+    {
+        range.invalid(&format!("must be in canonical form ({canonical:?})"), out);
+    }
+}
 
 /// Checks that the two CIDRs belong to different IP families.
 fn validate_dual_stack(spec: &Field<'_, '_>, ranges: &Field<'_, '_>, out: &mut Causes) {

@@ -51,6 +51,7 @@ impl Strategy for PodDisruptionBudget {
         let root = Field::root(obj);
         if ctx.subresource == "status" {
             let status = root.field("status");
+            validate::validate_conditions(&status.field("conditions"), out);
             for counter in ["disruptionsAllowed", "currentHealthy", "desiredHealthy", "expectedPods"] {
                 status.field(counter).not_negative(out);
             }

@@ -2,7 +2,7 @@
 
 use super::check_max_items;
 use super::configuration::{CONFIGURATIONS_MAX, validate_driver_configuration, validate_tolerations};
-use super::names::{validate_fully_qualified_name, validate_qualified_name};
+use super::names::validate_fully_qualified_name;
 use crate::kind::Causes;
 use crate::meta::names;
 use crate::tree;
@@ -146,9 +146,6 @@ fn check_device_request(request: &Field<'_, '_>, out: &mut Causes) {
         _ => mode.unsupported(&["All", EXACT_COUNT], out),
     }
     validate_tolerations(&request.field("tolerations"), out);
-    let capacity = request.field("capacity");
-    let amounts = capacity.field("requests");
-    amounts.entries().for_each(|(name, _)| validate_qualified_name(name, &amounts, out));
 }
 
 /// Validates a list of device selectors, but does not check their CEL expressions.
@@ -161,16 +158,9 @@ pub(super) fn validate_selectors(selectors: &Field<'_, '_>, out: &mut Causes) {
 fn check_constraint(constraint: &Field<'_, '_>, request_names: &RequestNames<'_>, out: &mut Causes) {
     request_names.check_all(&constraint.field("requests"), out);
     let attributes = ["matchAttribute", "distinctAttribute"].map(|key| constraint.field(key));
-    match attributes.iter().filter(|attribute| attribute.is_present()).count() {
-        0 => constraint.required("exactly one of \"matchAttribute\" or \"distinctAttribute\" is required", out),
-        1 => {}
-        _ => constraint.invalid_value(
-            &Value::Null,
-            "exactly one of \"matchAttribute\" or \"distinctAttribute\" is required, but multiple fields are set",
-            out,
-        ),
-    }
-    for attribute in attributes.iter().filter(|attribute| attribute.is_present()) {
-        validate_fully_qualified_name(attribute, out);
+    // As in Kubernetes, a constraint may have both fields. Only the first one is then validated.
+    match attributes.iter().find(|attribute| attribute.is_present()) {
+        Some(attribute) => validate_fully_qualified_name(attribute, out),
+        None => constraint.required("exactly one of \"matchAttribute\" or \"distinctAttribute\" is required", out),
     }
 }

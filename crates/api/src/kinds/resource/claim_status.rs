@@ -24,6 +24,20 @@ const DEVICE_CONDITIONS_MAX: usize = 8;
 const DATA_SIZE_MAX: usize = 10 * 1024;
 const ADDRESSES_MAX: usize = 16;
 
+/// Drops the data that drivers published about the devices that the update deallocates.
+pub(super) fn drop_deallocated_devices(claim: &mut Value, old: &Value) {
+    const RESULTS: &str = "status.allocation.devices.results";
+    let owned_id = |device: &Value| device_id(device).map(str::to_owned);
+    let mut deallocated_ids: HashSet<_> = tree::list(old, RESULTS).iter().map(owned_id).collect();
+    tree::list(claim, RESULTS).iter().for_each(|device| _ = deallocated_ids.remove(&owned_id(device)));
+    let Some(status) = claim.get_mut("status") else { return };
+    let Some(devices) = status.get_mut("devices").and_then(Value::as_array_mut) else { return };
+    devices.retain(|device| !deallocated_ids.contains(&owned_id(device)));
+    if devices.is_empty() {
+        tree::remove(status, "devices");
+    }
+}
+
 /// Validates the new status of a claim.
 pub(super) fn validate(claim: &Field<'_, '_>, old: &Value, out: &mut Causes) {
     let status = claim.field("status");

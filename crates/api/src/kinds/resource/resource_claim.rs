@@ -64,13 +64,9 @@ impl Strategy for ResourceClaim {
             claim_spec::set_defaults(spec);
         }
     }
-    fn prepare(&self, ctx: &Context<'_>, obj: &mut Value, _old: Option<&Value>) {
-        // Once a claim has no allocation, the data that drivers published about its devices no longer applies.
-        if ctx.subresource == "status"
-            && tree::at(obj, "status.allocation").is_none_or(Value::is_null)
-            && let Some(status) = obj.get_mut("status")
-        {
-            tree::remove(status, "devices");
+    fn prepare(&self, ctx: &Context<'_>, obj: &mut Value, old: Option<&Value>) {
+        if let Some(old) = old.filter(|_| ctx.subresource == "status") {
+            claim_status::drop_deallocated_devices(obj, old);
         }
     }
     fn usage(&self, _def: &KindDef, obj: &Value) -> ResourceList {

@@ -1,10 +1,9 @@
 //! CSIDriver: the properties of a CSI driver.
 
 use super::validation;
-use crate::kind::{Causes, Context, KindDef, NameRule, Strategy};
+use crate::kind::{Causes, Context, KindDef, Strategy};
 use crate::kinds::builder::{KindDefBuilder, age, computed, field, name};
 use crate::kinds::cells;
-use crate::meta::names;
 use crate::tree;
 use crate::validate::Field;
 use kybern_json::Value;
@@ -13,7 +12,6 @@ pub(super) fn kind_def() -> KindDef {
     KindDefBuilder::new("storage.k8s.io", "v1", "CSIDriver", "csidrivers")
         .cluster_scoped()
         .requires_resource_version()
-        .name_rule(NameRule::Custom(check_driver_name))
         .columns([
             name(),
             field("AttachRequired", "boolean", "spec.attachRequired", true),
@@ -32,13 +30,6 @@ pub(super) fn kind_def() -> KindDef {
         .build()
 }
 
-fn check_driver_name(name: &str) -> Result<(), String> {
-    if name.len() > names::LABEL_MAX {
-        return Err(format!("must be no more than {} bytes", names::LABEL_MAX));
-    }
-    names::subdomain(&name.to_ascii_lowercase()).into_iter().next().map_or(Ok(()), Err)
-}
-
 /// Minimum interval between updates of a node's allocatable volume count, in seconds.
 const UPDATE_PERIOD_SECONDS_MIN: i64 = 10;
 
@@ -53,6 +44,15 @@ impl Strategy for CsiDriver {
         }
         tree::set_if_absent(spec, "fsGroupPolicy", "ReadWriteOnceWithFSType");
         tree::set_if_absent(spec, "volumeLifecycleModes", vec!["Persistent"]);
+    }
+    /// Drops `preventPodSchedulingIfMissing` unless the stored object already has it. Kubernetes v1.36 does the same,
+    /// because the `VolumeLimitScaling` feature gate is disabled by default.
+    fn prepare(&self, _ctx: &Context<'_>, obj: &mut Value, old: Option<&Value>) {
+        const FIELD: &str = "preventPodSchedulingIfMissing";
+        let was_set = old.is_some_and(|old| old["spec"].get(FIELD).is_some());
+        if let Some(spec) = obj.get_mut("spec").filter(|_| !was_set) {
+            tree::remove(spec, FIELD);
+        }
     }
     fn validate(&self, _ctx: &Context<'_>, obj: &Value, old: Option<&Value>, out: &mut Causes) {
         let root = Field::root(obj);

@@ -35,7 +35,10 @@ impl Strategy for StorageClass {
         validation::validate_provisioner(&root.field("provisioner"), out);
         let may_be_empty = true;
         validation::validate_parameters(&root.field("parameters"), may_be_empty, out);
-        root.field("reclaimPolicy").optional_one_of(&["Delete", "Retain"], out);
+        let reclaim_policy = root.field("reclaimPolicy");
+        if reclaim_policy.is_set() {
+            reclaim_policy.one_of(&["Delete", "Retain"], out);
+        }
         root.field("volumeBindingMode").optional_one_of(&["Immediate", "WaitForFirstConsumer"], out);
         validation::validate_allowed_topologies(&root.field("allowedTopologies"), out);
         let Some(old) = old else { return };

@@ -3,6 +3,7 @@
 use super::validation;
 use crate::kind::{CLIENT_WRITABLE_METADATA, Causes, Context, KindDef, Strategy};
 use crate::kinds::builder::{KindDefBuilder, age, field, name, text};
+use crate::kinds::core::storage_validation::validate_inline_volume_spec;
 use crate::meta::names;
 use crate::tree;
 use crate::validate::field::IMMUTABLE;
@@ -25,6 +26,11 @@ pub(super) fn kind_def() -> KindDef {
         .strategy(&VolumeAttachment)
         .build()
 }
+
+/// Maximum length of an error's message, in bytes.
+const MESSAGE_BYTES_MAX: usize = 1024;
+/// Maximum total size of the keys and values in `attachmentMetadata`, in bytes.
+const METADATA_BYTES_MAX: usize = 256 * 1024;
 
 struct VolumeAttachment;
 
@@ -57,7 +63,7 @@ impl Strategy for VolumeAttachment {
         let spec = root.field("spec");
         match old {
             Some(old) if tree::at(old, "spec") != Some(spec.value) => spec.invalid_struct(&SPEC_STRUCT, IMMUTABLE, out),
-            Some(_) => {}
+            Some(_) => validate_status(&root.field("status"), out),
             None => validate_spec(&spec, out),
         }
     }
@@ -77,10 +83,45 @@ fn validate_spec(spec: &Field<'_, '_>, out: &mut Causes) {
         (true, true) => source.forbidden(message, out),
         (false, true) if !name.is_set() => name.required("must specify non empty persistentVolumeName", out),
         (false, true) => name.invalid_each(names::subdomain(name.text()), out),
-        (true, false) => {}
+        (true, false) => validate_inline_volume_spec(&inline, out),
     }
     let node = spec.field("nodeName");
     for problem in names::subdomain(node.text()) {
         node.invalid_value(&node.text().into(), &problem, out);
+    }
+}
+
+fn validate_status(status: &Field<'_, '_>, out: &mut Causes) {
+    let metadata = status.field("attachmentMetadata");
+    if metadata.entries().map(|(key, value)| key.len() + value.text().len()).sum::<usize>() > METADATA_BYTES_MAX {
+        metadata.too_long(METADATA_BYTES_MAX, out);
+    }
+    for error in [status.field("attachError"), status.field("detachError")] {
+        let message = error.field("message");
+        if message.text().len() > MESSAGE_BYTES_MAX {
+            message.too_long(MESSAGE_BYTES_MAX, out);
+        }
+        error.field("errorCode").in_range(0..=i64::from(i32::MAX), out);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use kybern_json::json;
+
+    #[test]
+    fn messages_and_metadata_are_limited_in_size() {
+        let invalid_fields = |excess: usize| {
+            let status = json!({
+                "attachmentMetadata": {"k": "x".repeat(METADATA_BYTES_MAX - 1 + excess)},
+                "detachError": {"message": "x".repeat(MESSAGE_BYTES_MAX + excess)},
+            });
+            let mut out = Causes::new();
+            validate_status(&Field::root(&status), &mut out);
+            out.into_iter().map(|cause| cause.field).collect::<Vec<_>>()
+        };
+        assert_eq!(invalid_fields(0), [""; 0]);
+        assert_eq!(invalid_fields(1), ["attachmentMetadata", "detachError.message"]);
     }
 }
