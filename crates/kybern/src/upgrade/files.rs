@@ -126,6 +126,7 @@ impl UpgradeFiles {
     pub fn begin_trial(&self, running_program: &Path) -> Result<()> {
         if !self.is_on_trial() {
             fs::DirBuilder::new().recursive(true).mode(0o700).create(&self.directory)?;
+            sync_parent(&self.directory)?;
             replace_program(running_program, &self.old_program())?;
         }
         self.save_record(&TrialRecord::default())
@@ -212,7 +213,10 @@ impl UpgradeFiles {
         }
         let old_hash =
             FileHash::of_file(&old_program).with_context(|| format!("cannot read {}", old_program.display()))?;
-        if !FileHash::of_file(&self.program).is_ok_and(|installed| installed == old_hash) {
+        if FileHash::of_file(&self.program).is_ok_and(|installed| installed == old_hash) {
+            // An earlier attempt may have stopped between the rename and the sync.
+            sync_parent(&self.program)?;
+        } else {
             replace_program(&old_program, &self.program)?;
         }
         remove(&self.record_path())?;
@@ -253,11 +257,22 @@ fn remove(path: &Path) -> Result<()> {
     }
 }
 
-/// Replaces a program atomically, even while it is running.
+/// Syncs the directory that contains `path`, so that the name survives a power failure.
+fn sync_parent(path: &Path) -> Result<()> {
+    let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let result = File::open(directory).and_then(|directory| directory.sync_all());
+    result.with_context(|| format!("cannot sync {}", directory.display()))
+}
+
+/// Replaces a program atomically and durably, even while it is running.
 ///
 /// # Errors
-/// Fails if the file system returns an error. In that case, the program is unchanged.
+/// Fails if the file system returns an error. In that case, either the old or the new program is in place.
 pub fn replace_program(from: &Path, program: &Path) -> Result<()> {
+    replace_and_sync(from, program, sync_parent)
+}
+
+fn replace_and_sync(from: &Path, program: &Path, sync_parent: impl FnOnce(&Path) -> Result<()>) -> Result<()> {
     let error_context = || format!("cannot write {}", program.display());
     // A power failure may leave this file behind, so `kybern uninstall` removes files with this name.
     let name = program.file_name().with_context(error_context)?.to_string_lossy();
@@ -271,7 +286,8 @@ pub fn replace_program(from: &Path, program: &Path) -> Result<()> {
         // Remove the partial copy, which may be filling the disk.
         let _ = fs::remove_file(&temporary_path);
     }
-    result.with_context(error_context)
+    result.with_context(error_context)?;
+    sync_parent(program)
 }
 
 #[cfg(test)]
@@ -302,6 +318,16 @@ mod tests {
         files.store_part(&other, 0, b"y").unwrap();
         assert!(files.find_upload(&other).unwrap_err().to_string().contains("damaged"));
         assert!(files.find_upload(&hash).unwrap_err().to_string().contains("missing"), "only one upload is kept");
+    }
+
+    #[test]
+    fn a_replacement_is_complete_only_when_the_renamed_program_is_synced() {
+        let (dir, files) = files();
+        fs::write(dir.path().join("new"), "new").unwrap();
+        let failing_sync = |path: &Path| bail!("cannot sync the {} program", fs::read_to_string(path)?);
+        let error = replace_and_sync(&dir.path().join("new"), &files.program, failing_sync).unwrap_err();
+        assert_eq!(error.to_string(), "cannot sync the new program");
+        assert!(sync_parent(&dir.path().join("missing/kybern")).is_err());
     }
 
     #[test]
