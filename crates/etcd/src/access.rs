@@ -20,11 +20,11 @@ pub const GROUP: &str = "etcd.kybern.io";
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Permission {
     /// Read Kubernetes objects, except those that are encrypted at rest.
-    ReadObjects,
+    ReadObjects(ReadVerb),
     /// Read the objects that are encrypted at rest.
-    ReadSecrets,
+    ReadSecrets(ReadVerb),
     /// Read keys outside `/registry/`, and leases.
-    ReadKeys,
+    ReadKeys(ReadVerb),
     /// Write keys outside `/registry/`, and leases.
     WriteKeys,
     /// Read the state of the cluster.
@@ -33,13 +33,34 @@ pub enum Permission {
     ManageCluster,
 }
 
+/// The way in which a client reads. As in the Kubernetes API, each way needs its own permission.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum ReadVerb {
+    /// Read one key whose name the client knows.
+    Get,
+    /// Read a range of keys.
+    List,
+    /// Watch a key or a range of keys.
+    Watch,
+}
+
+impl ReadVerb {
+    fn as_str(self) -> &'static str {
+        match self {
+            Self::Get => "get",
+            Self::List => "list",
+            Self::Watch => "watch",
+        }
+    }
+}
+
 impl Permission {
     /// Returns the verb and the resource that an RBAC rule must name to grant this permission.
     pub fn verb_and_resource(self) -> (&'static str, &'static str) {
         match self {
-            Self::ReadObjects => ("get", "objects"),
-            Self::ReadSecrets => ("get", "secrets"),
-            Self::ReadKeys => ("get", "keys"),
+            Self::ReadObjects(verb) => (verb.as_str(), "objects"),
+            Self::ReadSecrets(verb) => (verb.as_str(), "secrets"),
+            Self::ReadKeys(verb) => (verb.as_str(), "keys"),
             Self::WriteKeys => ("update", "keys"),
             Self::ReadCluster => ("get", "cluster"),
             Self::ManageCluster => ("update", "cluster"),
@@ -94,7 +115,7 @@ impl Api {
     pub(crate) async fn authorize(&self, user: &UserInfo, needed: Permissions) -> Result<(), Status> {
         for permission in needed {
             let (verb, resource) = permission.verb_and_resource();
-            match self.access.is_allowed(user, permission).await {
+            match self.is_allowed(user, permission).await {
                 Ok(true) => {}
                 Ok(false) => {
                     tracing::info!(user = %user.name, verb, "no role allows access to {resource}.{GROUP}");
@@ -107,6 +128,18 @@ impl Api {
             }
         }
         Ok(())
+    }
+
+    /// Returns true if the user has a permission, or others that imply it.
+    async fn is_allowed(&self, user: &UserInfo, permission: Permission) -> Result<bool, String> {
+        let is_granted = self.access.is_allowed(user, permission).await?;
+        if is_granted || !matches!(permission, Permission::ReadKeys(ReadVerb::List | ReadVerb::Watch)) {
+            return Ok(is_granted);
+        }
+        // Existing roles for clients that store data have only `get` and `update`. These two already reveal every key,
+        // because the deletion of a range returns the previous values.
+        Ok(self.access.is_allowed(user, Permission::ReadKeys(ReadVerb::Get)).await?
+            && self.access.is_allowed(user, Permission::WriteKeys).await?)
     }
 
     /// Checks that the user who sent a request has a permission.
@@ -155,10 +188,19 @@ impl Api {
 impl Keyspace {
     /// Returns the permissions needed to read a range.
     pub(crate) fn permissions_to_read(&self, range: &KeyRange) -> Permissions {
+        self.read_permissions(range, if range.is_single_key() { ReadVerb::Get } else { ReadVerb::List })
+    }
+
+    /// Returns the permissions needed to watch a range.
+    pub(crate) fn permissions_to_watch(&self, range: &KeyRange) -> Permissions {
+        self.read_permissions(range, ReadVerb::Watch)
+    }
+
+    fn read_permissions(&self, range: &KeyRange, verb: ReadVerb) -> Permissions {
         let needed = [
-            (Permission::ReadObjects, range.has_objects()),
-            (Permission::ReadSecrets, self.has_confidential_objects(range)),
-            (Permission::ReadKeys, range.has_non_object_keys()),
+            (Permission::ReadObjects(verb), range.has_objects()),
+            (Permission::ReadSecrets(verb), self.has_confidential_objects(range)),
+            (Permission::ReadKeys(verb), range.has_non_object_keys()),
         ];
         needed.into_iter().filter(|(_, is_needed)| *is_needed).map(|(permission, _)| permission).collect()
     }
@@ -191,6 +233,6 @@ fn permissions_to_write(range: &KeyRange, prev_kv: bool) -> Result<Permissions, 
         let reason = "keys under /registry/ are Kubernetes' objects; change them through the Kubernetes API";
         return Err(error::PERMISSION_DENIED.with_reason(reason));
     }
-    let read_permission = prev_kv.then_some(Permission::ReadKeys);
+    let read_permission = prev_kv.then_some(Permission::ReadKeys(ReadVerb::Get));
     Ok(std::iter::once(Permission::WriteKeys).chain(read_permission).collect())
 }

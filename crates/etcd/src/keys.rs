@@ -100,6 +100,11 @@ impl KeyRange {
         !self.end.is_empty() && self.end <= self.start
     }
 
+    /// Returns true if exactly one key can be in the range.
+    pub(crate) fn is_single_key(&self) -> bool {
+        self.end.strip_suffix(b"\0") == Some(&self.start[..])
+    }
+
     /// Returns true if the key is in the range.
     pub(crate) fn contains(&self, key: &[u8]) -> bool {
         &self.start[..] <= key && (self.end.is_empty() || key < &self.end[..])

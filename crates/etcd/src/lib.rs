@@ -28,7 +28,7 @@ mod snapshot;
 mod txn;
 mod watch;
 
-pub use access::{Access, ClientCertificates, GROUP, Permission};
+pub use access::{Access, ClientCertificates, GROUP, Permission, ReadVerb};
 pub use api::{Dependencies, ObjectEncoder};
 pub use cluster::{Cluster, Member, MemberStatus};
 pub use connection::accept;

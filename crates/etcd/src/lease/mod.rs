@@ -6,7 +6,7 @@ pub(crate) mod deadlines;
 pub(crate) mod expiry;
 mod revoke;
 
-use crate::access::{Permission, Permissions, client_certificates};
+use crate::access::{Permission, Permissions, ReadVerb, client_certificates};
 use crate::api::Api;
 use crate::error::{self, from_store};
 use crate::keys::{self, LEASE_PREFIX, NO_LIMIT};
@@ -128,7 +128,7 @@ impl wire::lease_server::Lease for Handler {
         &self,
         request: Request<wire::LeaseTimeToLiveRequest>,
     ) -> Reply<wire::LeaseTimeToLiveResponse> {
-        self.0.authorize_request(&request, Permission::ReadKeys).await?;
+        self.0.authorize_request(&request, Permission::ReadKeys(ReadVerb::Get)).await?;
         let wire::LeaseTimeToLiveRequest { id, keys: wants_keys } = request.into_inner();
         let lease = self.0.find_lease(id).await?;
         let header = Some(self.0.current_header());
@@ -143,7 +143,7 @@ impl wire::lease_server::Lease for Handler {
     }
 
     async fn lease_leases(&self, request: Request<wire::LeaseLeasesRequest>) -> Reply<wire::LeaseLeasesResponse> {
-        self.0.authorize_request(&request, Permission::ReadKeys).await?;
+        self.0.authorize_request(&request, Permission::ReadKeys(ReadVerb::List)).await?;
         self.0.read_barrier().await?;
         let (mut entries, _) = self.0.store.view().range(LEASE_PREFIX, &prefix_end(LEASE_PREFIX), NO_LIMIT);
         entries.sort_by_cached_key(|lease| self.0.deadlines.remaining(lease));

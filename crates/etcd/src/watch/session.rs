@@ -164,7 +164,8 @@ impl Session {
         if self.watchers.contains_key(&request.watch_id) && request.watch_id != 0 {
             return Err("mvcc: duplicate watch ID provided on the WatchStream".to_owned());
         }
-        let authorization = self.api.authorize_client(&self.client, self.api.keyspace.permissions_to_read(range)).await;
+        let authorization =
+            self.api.authorize_client(&self.client, self.api.keyspace.permissions_to_watch(range)).await;
         // The format in which Go's gRPC library prints an error.
         authorization.map_err(|status| format!("rpc error: code = {:?} desc = {}", status.code(), status.message()))?;
         // A watch counts once, plus once for each KiB of its keys.
@@ -181,7 +182,7 @@ impl Session {
             .filter(|watcher| watcher.permissions_checked_at.elapsed() >= PERMISSION_CHECK_INTERVAL);
         let Some(watcher) = watcher else { return Ok(()) };
         watcher.permissions_checked_at = Instant::now();
-        let permissions = self.api.keyspace.permissions_to_read(&watcher.range);
+        let permissions = self.api.keyspace.permissions_to_watch(&watcher.range);
         self.api.recheck_permissions(&self.client, permissions).await
     }
 

@@ -2,6 +2,7 @@
 
 use crate::support::{TestServer, delete, error_text, format_range, put, range};
 use kybern_etcd::Permission;
+use kybern_etcd::ReadVerb::{Get, List};
 use kybern_raftstore::model::{Op, Txn};
 use kybern_wire::etcd::compare::{CompareResult, CompareTarget, TargetUnion};
 use kybern_wire::etcd::request_op::Request as Operation;
@@ -99,7 +100,7 @@ async fn transactions_encode_ranges_of_objects_on_a_blocking_thread() {
 #[tokio::test]
 async fn limits_are_checked_before_permissions() {
     let server = TestServer::start().await;
-    server.deny([Permission::ReadKeys]);
+    server.deny([Permission::ReadKeys(Get)]);
     let with_comparisons =
         |count: usize| TxnRequest { compare: vec![changed_since_start("plain", ""); count], ..TxnRequest::default() };
     let too_many_error = "InvalidArgument: etcdserver: too many operations in txn request";
@@ -119,6 +120,7 @@ async fn denied_requests(server: &TestServer) -> String {
     let requests = [
         ("pod", is_denied(kv.range(range("/registry/pods/default/a", "")).await)),
         ("secret", is_denied(kv.range(range("/registry/secrets/default/b", "")).await)),
+        ("secrets", is_denied(kv.range(range("/registry/secrets/", "/registry/secrets0")).await)),
         ("compare", is_denied(kv.txn(compare_secret).await)),
         ("key", is_denied(kv.range(range("plain", "")).await)),
         ("everything", is_denied(kv.range(range("\0", "\0")).await)),
@@ -136,9 +138,13 @@ async fn denied_requests(server: &TestServer) -> String {
 async fn every_request_needs_its_permissions() {
     let server = server_with_objects().await;
     let cases = [
-        (Permission::ReadObjects, "pod secret compare everything snapshot"),
-        (Permission::ReadSecrets, "secret compare everything snapshot"),
-        (Permission::ReadKeys, "key everything leases snapshot"),
+        (Permission::ReadObjects(Get), "pod secret compare"),
+        (Permission::ReadObjects(List), "secrets everything snapshot"),
+        (Permission::ReadSecrets(Get), "secret compare"),
+        (Permission::ReadSecrets(List), "secrets everything snapshot"),
+        (Permission::ReadKeys(Get), "key"),
+        // `get` and `update` together imply `list`.
+        (Permission::ReadKeys(List), ""),
         (Permission::WriteKeys, "put"),
         (Permission::ReadCluster, "members"),
         (Permission::ManageCluster, "compact"),
@@ -148,7 +154,9 @@ async fn every_request_needs_its_permissions() {
         server.deny([permission]);
         assert_eq!(denied_requests(&server).await, expected, "{permission:?}");
     }
+    server.deny([Permission::ReadKeys(List), Permission::WriteKeys]);
+    assert_eq!(denied_requests(&server).await, "everything put leases snapshot");
     server.deny(cases.map(|(permission, _)| permission));
-    let all = "pod secret compare key everything put leases members compact snapshot";
+    let all = "pod secret secrets compare key everything put leases members compact snapshot";
     assert_eq!(denied_requests(&server).await, all);
 }

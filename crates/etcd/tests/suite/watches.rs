@@ -2,7 +2,7 @@
 
 use crate::support::{TestServer, delete, put, text};
 use futures::future::join_all;
-use kybern_etcd::Permission;
+use kybern_etcd::{Permission, ReadVerb};
 use kybern_raftstore::memory::MemoryStore;
 use kybern_wire::etcd::event::EventType;
 use kybern_wire::etcd::request_op::Request as Operation;
@@ -188,12 +188,24 @@ async fn watch_ids_are_unique_within_a_stream() {
 }
 
 #[tokio::test]
+async fn watching_secrets_needs_the_verb_watch() {
+    let server = TestServer::start().await;
+    for (verb, is_denied) in [(ReadVerb::Watch, true), (ReadVerb::List, false), (ReadVerb::Get, false)] {
+        server.deny([Permission::ReadSecrets(verb)]);
+        for (key, end) in [("/registry/secrets/", "/registry/secrets0"), ("/registry/secrets/default/a", "")] {
+            let response = WatchStream::open(&server).await.create(watch(key, end)).await;
+            assert_eq!(response.cancel_reason.contains("permission denied"), is_denied, "{verb:?} {key}");
+        }
+    }
+}
+
+#[tokio::test]
 async fn a_watch_ends_when_its_client_loses_read_permission() {
     let server = TestServer::start().await;
     let mut watches = WatchStream::open_with_watch(&server, watch("a", "")).await;
     server.put("a", "1").await;
     assert_eq!(watches.events().await, "a=1@2");
-    server.deny([Permission::ReadKeys]);
+    server.deny([Permission::ReadKeys(ReadVerb::Watch), Permission::WriteKeys]);
     tokio::time::pause();
     tokio::time::advance(Duration::from_secs(31)).await;
     tokio::time::resume();

@@ -124,6 +124,7 @@ impl Access for ClusterAccess {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use kybern_etcd::ReadVerb::{Get, List, Watch};
     use kybern_testkit::{Builder, rbac};
 
     #[tokio::test]
@@ -151,12 +152,14 @@ mod tests {
             cluster.admin().write(&target, Write::Create(body.to_string().into())).await.unwrap();
         }
         let cases = [
-            ("anna", &[][..], Permission::ReadObjects, true),
-            ("anna", &[], Permission::ReadKeys, true),
-            ("anna", &[], Permission::ReadSecrets, false),
+            ("anna", &[][..], Permission::ReadObjects(Get), true),
+            ("anna", &[], Permission::ReadKeys(Get), true),
+            ("anna", &[], Permission::ReadSecrets(Get), false),
+            ("anna", &[], Permission::ReadObjects(List), false),
+            ("anna", &[], Permission::ReadObjects(Watch), false),
             ("anna", &[], Permission::WriteKeys, false),
-            ("otto", &[], Permission::ReadObjects, false),
-            ("otto", &["system:masters"], Permission::ReadSecrets, true),
+            ("otto", &[], Permission::ReadObjects(Get), false),
+            ("otto", &["system:masters"], Permission::ReadSecrets(Get), true),
         ];
         for (name, groups, permission, expected) in cases {
             for attempt in ["uncached", "cached"] {
