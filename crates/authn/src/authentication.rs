@@ -7,6 +7,7 @@ use crate::error::Result;
 use crate::issuer::Issuer;
 use crate::pki::ClusterKeys;
 use crate::service_account::ServiceAccountAuthenticator;
+use crate::token_hash::TokenHasher;
 use crate::x509::X509Authenticator;
 use kybern_api::environment::Lister;
 use std::sync::Arc;
@@ -65,7 +66,7 @@ impl Authentication {
         let mut members: Vec<Box<dyn Authenticator>> = vec![
             Box::new(SharedAuthenticator(x509.clone())),
             Box::new(SharedAuthenticator(service_account.clone())),
-            Box::new(BootstrapTokenAuthenticator),
+            Box::new(BootstrapTokenAuthenticator(TokenHasher::new(keys))),
         ];
         members.extend(external);
         let authenticator = Arc::new(UnionAuthenticator::new(members, Box::new(AnonymousAuthenticator)));

@@ -1,6 +1,7 @@
 //! Bootstrap tokens: `ID.SECRET`, stored as Secrets in kube-system.
 
 use crate::authenticator::{AuthOutcome, Authenticator, Credentials};
+use crate::token_hash::{TOKEN_HASH_KEY, TokenHasher};
 use aws_lc_rs::hmac;
 use base64::{Engine as _, engine::general_purpose::STANDARD, engine::general_purpose::URL_SAFE_NO_PAD};
 use jiff::Timestamp;
@@ -16,14 +17,16 @@ pub const NAMESPACE: &str = "kube-system";
 pub const SECRET_TYPE: &str = "bootstrap.kubernetes.io/token";
 /// Prefix of the Secrets' names. It is followed by the token's ID.
 pub const SECRET_PREFIX: &str = "bootstrap-token-";
+/// The key in a Secret's `data` that holds the token's secret in plain text.
+pub(crate) const TOKEN_SECRET_KEY: &str = "token-secret";
 pub(crate) const ID_LENGTH: usize = 6;
 pub(crate) const SECRET_LENGTH: usize = 16;
 /// The group of all users with a bootstrap token. Additional groups must start with this name and a colon.
-pub(crate) const BOOTSTRAP_GROUP: &str = "system:bootstrappers";
+pub const BOOTSTRAP_GROUP: &str = "system:bootstrappers";
 
-/// Authenticates bootstrap tokens.
-#[derive(Debug, Default, Clone, Copy)]
-pub struct BootstrapTokenAuthenticator;
+/// Authenticates bootstrap tokens, whether they are stored in plain text or hashed.
+#[derive(Debug, Clone)]
+pub struct BootstrapTokenAuthenticator(pub(crate) TokenHasher);
 
 impl Authenticator for BootstrapTokenAuthenticator {
     fn authenticate(&self, credentials: &Credentials<'_>, objects: &dyn Lister) -> AuthOutcome {
@@ -31,7 +34,7 @@ impl Authenticator for BootstrapTokenAuthenticator {
         let Some((id, secret)) = token.and_then(split_token) else { return AuthOutcome::NoOpinion };
         let object = objects.get("", "secrets", NAMESPACE, &format!("{SECRET_PREFIX}{id}"));
         let Some(object) = object else { return AuthOutcome::NotFound(format!("bootstrap token {id}: no such token")) };
-        match verify_against_secret(&object, id, secret, credentials.now) {
+        match verify_against_secret(&self.0, &object, id, secret, credentials.now) {
             Ok(user) => AuthOutcome::Authenticated(user.into()),
             Err(reason) => AuthOutcome::Rejected(format!("bootstrap token {id}: {reason}")),
         }
@@ -72,7 +75,13 @@ impl SecretView {
     }
 }
 
-fn verify_against_secret(object: &Object, id: &str, secret: &str, now: i64) -> Result<UserInfo, &'static str> {
+fn verify_against_secret(
+    hasher: &TokenHasher,
+    object: &Object,
+    id: &str,
+    secret: &str,
+    now: i64,
+) -> Result<UserInfo, &'static str> {
     if object.metadata.deletion_timestamp.is_some() {
         return Err("it is being deleted");
     }
@@ -80,10 +89,14 @@ fn verify_against_secret(object: &Object, id: &str, secret: &str, now: i64) -> R
     if contents.secret_type != SECRET_TYPE || contents.decoded_value("token-id").as_deref() != Some(id) {
         return Err("its Secret has the wrong type or token ID");
     }
-    let stored_secret = contents.decoded_value("token-secret").unwrap_or_default();
-    // Compares in constant time. Timing may reveal the lengths, but they are not secret.
-    aws_lc_rs::constant_time::verify_slices_are_equal(stored_secret.as_bytes(), secret.as_bytes())
-        .map_err(|_| "wrong secret")?;
+    let is_match = match contents.decoded_value(TOKEN_SECRET_KEY) {
+        // Compares in constant time. Timing may reveal the lengths, but they are not secret.
+        Some(stored) => aws_lc_rs::constant_time::verify_slices_are_equal(stored.as_bytes(), secret.as_bytes()).is_ok(),
+        None => contents.decoded_value(TOKEN_HASH_KEY).is_some_and(|hash| hasher.verify(id, secret, &hash)),
+    };
+    if !is_match {
+        return Err("wrong secret");
+    }
     if let Some(text) = contents.decoded_value("expiration") {
         let expires: Timestamp = text.parse().map_err(|_| "its expiration is not a valid time")?;
         if now >= expires.as_second() {

@@ -5,7 +5,7 @@
 //! verify the first server that it connects to (see [`crate::tls::pinned_client`]).
 
 use crate::bootstrap_token::{
-    BOOTSTRAP_GROUP, ID_LENGTH, NAMESPACE, SECRET_LENGTH, SECRET_PREFIX, SECRET_TYPE, split_token,
+    BOOTSTRAP_GROUP, ID_LENGTH, NAMESPACE, SECRET_LENGTH, SECRET_PREFIX, SECRET_TYPE, TOKEN_SECRET_KEY, split_token,
 };
 use crate::error::{Error, Result};
 use aws_lc_rs::rand;
@@ -95,14 +95,20 @@ impl JoinToken {
         format!("{}.{}", self.id, self.secret)
     }
 
-    /// Returns the Secret that makes the token valid. The token never expires if `expires` is `None`.
+    /// Returns true if both tokens have the same secret, whatever their IDs.
+    pub fn has_same_secret(&self, other: &Self) -> bool {
+        self.secret == other.secret
+    }
+
+    /// Returns the Secret that makes the token valid, with the token in plain text (see [`crate::token_hash`]). The
+    /// token never expires if `expires` is `None`.
     pub fn to_secret(&self, role: Role, expires: Option<Timestamp>, description: &str) -> kybern_json::Value {
         let mut data = kybern_json::Map::new();
         let mut put = |key: &str, value: &str| {
             data.insert(key.to_owned(), STANDARD.encode(value).into());
         };
         put("token-id", &self.id);
-        put("token-secret", &self.secret);
+        put(TOKEN_SECRET_KEY, &self.secret);
         put("usage-bootstrap-authentication", "true");
         put("auth-extra-groups", role.group());
         put("description", description);

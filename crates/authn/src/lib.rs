@@ -37,6 +37,7 @@ mod service_account;
 #[cfg(test)]
 mod testing;
 pub mod tls;
+pub mod token_hash;
 pub mod webhook;
 mod x509;
 

@@ -369,6 +369,25 @@ fn join_token_carries_the_ca_hash_the_role_and_an_expiration() {
 }
 
 #[test]
+fn a_hashed_server_token_is_valid_only_with_the_keys_of_its_cluster() {
+    let (cluster, other_cluster) = (Cluster::new(), Cluster::new());
+    let token = JoinToken::generate(cluster.keys.server_ca.der()).expect("token");
+    let hasher = kybern_authn::token_hash::TokenHasher::new(&cluster.keys);
+    assert_eq!(hasher.hashed_secret(&token.to_secret(Role::Agent, None, "")), None);
+    let secret = hasher.hashed_secret(&token.to_secret(Role::Server, Some(at(3600)), "")).expect("hashed");
+    assert!(secret["data"]["token-secret"].is_null());
+    assert_eq!(hasher.hashed_secret(&secret), None);
+    let name = secret["metadata"]["name"].as_str().expect("name");
+    for lister in [&cluster.lister, &other_cluster.lister] {
+        lister.put("secrets", "kube-system", name, "u", None, &secret.to_string());
+    }
+    assert_eq!(Role::from_user(&expect_user(cluster.authenticate_token(&token.bearer(), 1))), Some(Role::Server));
+    expect_rejection(cluster.authenticate_token(&token.bearer(), 3600));
+    expect_rejection(cluster.authenticate_token(&format!("{}.0123456789abcdef", token.id()), 1));
+    expect_rejection(other_cluster.authenticate_token(&token.bearer(), 1));
+}
+
+#[test]
 fn malformed_join_tokens_are_refused_with_a_reason() {
     let hash = "ab".repeat(32);
     let good = format!("K10{hash}::abcdef.0123456789abcdef");

@@ -1,8 +1,9 @@
 //! `kybern token`: manages join tokens, which are bootstrap token Secrets.
 
-use super::identity::{list_selected, load_keys, parse_positive_duration, send_write};
+use super::identity::{list_selected, load_keys, parse_positive_duration, send_write, with_client};
 use crate::cli::TokenCommand;
 use crate::kubeconfig::KubeconfigPaths;
+use crate::roles::join_tokens::stored_form;
 use anyhow::{Context, Result, bail};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
@@ -10,6 +11,7 @@ use jiff::Timestamp;
 use kybern_api::environment::{Clock, SystemClock};
 use kybern_authn::bootstrap_token::{NAMESPACE, SECRET_PREFIX, SECRET_TYPE};
 use kybern_authn::join::{JoinToken, Role};
+use kybern_authn::token_hash::TokenHasher;
 use kybern_client::transport::{Resource, Selection, Target, Write};
 use kybern_json::Value;
 use std::path::Path;
@@ -68,8 +70,11 @@ fn create(role: &str, ttl: &str, data_dir: &Path, kubeconfig: &KubeconfigPaths) 
         other => bail!("--role {other}: must be server or agent"),
     };
     let expires = expiry(SystemClock::default().now(), ttl)?;
-    let token = JoinToken::generate(load_keys(data_dir)?.server_ca.der())?;
+    let keys = load_keys(data_dir)?;
+    let (token, hasher) = (JoinToken::generate(keys.server_ca.der())?, TokenHasher::new(&keys));
     let secret = token.to_secret(role, Some(expires), "created by kybern token create");
+    let secret = with_client(kubeconfig, async |api| stored_form(api, &hasher, secret.clone()).await);
+    let secret = secret.context("cannot create the token")?;
     let result = send_write(kubeconfig, &secret_target(String::new()), Write::Create(secret.to_string().into()));
     result.context("cannot create the token")?;
     println!("{token}");

@@ -1,5 +1,5 @@
-//! The objects that a cluster needs before it can be used: default roles and bindings, the default StorageClass and
-//! IngressClass, and the join tokens that the first server was started with. The leader writes them through the API.
+//! The objects that a cluster needs before it can be used: default roles and bindings, and the default StorageClass and
+//! IngressClass. The leader writes them through the API.
 
 use crate::config::Component;
 use futures::future::BoxFuture;
@@ -7,7 +7,6 @@ use futures::{FutureExt, StreamExt, TryStreamExt};
 use k8s_openapi::api::rbac::v1::PolicyRule;
 use kybern_api::error::{Reason, Status};
 use kybern_api::{ingress, kinds};
-use kybern_authn::join::{JoinToken, Role};
 use kybern_client::transport::{MERGE_PATCH, Resource, Selection, Target, Transport, Write};
 use kybern_json::{Value, json};
 use kybern_rbac::Rule;
@@ -106,16 +105,8 @@ const MAX_CONCURRENT_WRITES: usize = 32;
 ///
 /// # Errors
 /// Returns the first error; the caller retries.
-pub(super) async fn run(
-    api: &dyn Transport,
-    tokens: &[(Role, JoinToken)],
-    disabled_components: &[Component],
-) -> Result<(), Status> {
-    let mut desired: Vec<Value> = Vec::new();
-    for (role, token) in tokens {
-        desired.push(token.to_secret(*role, None, "set by the flags of the first server"));
-    }
-    desired.append(&mut objects(&controller_roles()));
+pub(super) async fn run(api: &dyn Transport, disabled_components: &[Component]) -> Result<(), Status> {
+    let desired = objects(&controller_roles());
     let writes: Vec<BoxFuture<'_, Result<(), Status>>> =
         desired.into_iter().map(|o| create_or_update(api, o).boxed()).collect();
     let writes = futures::stream::iter(writes).buffer_unordered(MAX_CONCURRENT_WRITES).try_collect::<()>();
@@ -146,7 +137,8 @@ async fn write(
     }
 }
 
-async fn create_or_update(api: &dyn Transport, desired: Value) -> Result<(), Status> {
+/// Creates an object, or adds the missing defaults to the stored one.
+pub(super) async fn create_or_update(api: &dyn Transport, desired: Value) -> Result<(), Status> {
     let text = |path: &str| desired.pointer(path).and_then(Value::as_str).unwrap_or_default().to_owned();
     let (namespace, name, resource) = (text("/metadata/namespace"), text("/metadata/name"), resource_of(&desired)?);
     let stored = match api.get(&resource, &namespace, &name).await {
@@ -174,6 +166,20 @@ mod tests {
         let list = server.call("GET", STORAGE_CLASSES, &Value::Null).await.json();
         let classes = list["items"].as_array().into_iter().flatten();
         classes.map(|c| (c["metadata"]["name"].as_str().unwrap_or_default().to_owned(), is_default(c))).collect()
+    }
+
+    #[tokio::test]
+    async fn only_a_new_cluster_starts_at_the_highest_feature_level() {
+        use crate::upgrade::level;
+        for (is_new, expected) in [(true, level::MAX_SUPPORTED_LEVEL), (false, 1)] {
+            let server = TestServer::start().await;
+            let api = server.admin();
+            if !is_new {
+                run(api.as_ref(), &[]).await.unwrap();
+            }
+            level::initialize(api.as_ref()).await.unwrap();
+            assert_eq!(level::load(api.as_ref()).await.unwrap(), expected);
+        }
     }
 
     #[tokio::test]

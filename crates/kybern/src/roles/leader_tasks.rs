@@ -3,16 +3,20 @@
 
 use super::bootstrap;
 use super::certificates::{self, CertificateManager};
+use super::join_tokens;
 use super::live_settings::wait_for_change;
 use super::request_metrics::RequestMetrics;
 use super::signer::ClusterSigner;
 use super::supervise;
 use crate::config::Component;
+use crate::upgrade::level;
 use kybern_api::attributes::UserInfo;
 use kybern_api::environment::{SystemClock, SystemIdGenerator};
 use kybern_api::net::ClusterCidrs;
 use kybern_apiserver::ApiServer;
 use kybern_authn::join::{JoinToken, Role};
+use kybern_authn::token_hash::TokenHasher;
+use kybern_client::write::Writer;
 use kybern_controller_manager::metrics::MetricsApi;
 use kybern_controller_manager::{AUTOSCALER, CLUSTER_DNS, LOAD_BALANCERS};
 use kybern_raftstore::MemberInfo;
@@ -88,6 +92,10 @@ impl LeaderTasks {
             self.spawn("scheduler", &cancel, move |tasks, cancel| tasks.run_scheduler(term, cancel)),
             self.spawn("bootstrap", &cancel, |tasks, cancel| async move {
                 cancel.run_until_cancelled(tasks.bootstrap()).await;
+            }),
+            self.spawn("join-tokens", &cancel, move |tasks, cancel| {
+                let writer = Writer::new(Arc::new(tasks.api.loopback_transport()), join_tokens::FIELD_MANAGER, term);
+                join_tokens::run_hashing(writer, TokenHasher::new(&tasks.cert_manager.keys()), cancel)
             }),
             self.spawn("controller-manager", &cancel, move |tasks, cancel| tasks.run_controllers(term, cancel)),
         ];
@@ -180,12 +188,22 @@ impl LeaderTasks {
     }
 
     async fn bootstrap(self) {
-        let api = self.api.loopback_transport();
         // Retry until the API server has created the namespaces that the default objects go into.
-        while let Err(e) = bootstrap::run(&api, &self.tokens, &self.disabled_components).await {
-            tracing::debug!("cannot create all default objects yet: {e}");
+        while let Err(e) = self.create_default_objects().await {
+            tracing::debug!("cannot create all default objects yet: {e:#}");
             tokio::time::sleep(RETRY_DELAY).await;
         }
+    }
+
+    async fn create_default_objects(&self) -> anyhow::Result<()> {
+        let (api, hasher) = (self.api.loopback_transport(), TokenHasher::new(&self.cert_manager.keys()));
+        level::initialize(&api).await?;
+        let (tokens, defaults) = tokio::join!(
+            join_tokens::store_configured(&api, &hasher, &self.tokens),
+            bootstrap::run(&api, &self.disabled_components),
+        );
+        tokens?;
+        Ok(defaults?)
     }
 
     /// Returns a factory that creates API transports. Their requests are authorized like any other client's: shared

@@ -6,6 +6,7 @@ pub(crate) mod certificates;
 mod etcd;
 pub(crate) mod external;
 mod join;
+pub(crate) mod join_tokens;
 mod key_encryption;
 mod leader_tasks;
 mod live_settings;

@@ -484,12 +484,21 @@ pub(super) fn certificate_config(config: &ServerConfig) -> certificates::Certifi
 /// Returns the tokens from the first server's flags.
 fn configured_tokens(config: &ServerConfig, keys: &ClusterKeys) -> Result<Vec<(Role, JoinToken)>> {
     let flags = [(Role::Server, &config.token, "--token"), (Role::Agent, &config.agent_token, "--agent-token")];
-    flags
+    let tokens = flags
         .into_iter()
         .filter_map(|(role, text, flag)| text.as_ref().map(|token_text| (role, token_text, flag)))
         .map(|(role, token_text, flag)| {
             let token = JoinToken::parse_for_cluster(token_text, keys.server_ca.der());
             Ok((role, token.with_context(|| format!("{flag} can't be used"))?))
         })
-        .collect()
+        .collect::<Result<Vec<_>>>()?;
+    if let [(_, server_token), (_, agent_token)] = tokens.as_slice()
+        && server_token.has_same_secret(agent_token)
+    {
+        tracing::warn!(
+            "--token and --agent-token have the same secret, so everyone who knows the agent token or can read Secrets \
+             can get the cluster's keys; choose different secrets"
+        );
+    }
+    Ok(tokens)
 }

@@ -1,15 +1,17 @@
 //! The feature level that a cluster has agreed on. Servers may only write data or send messages that older versions
 //! cannot read once the level has been raised. `kybern upgrade` raises it only after all servers have the new version,
-//! because until then any of them may have to roll back.
+//! because until then any of them may have to roll back. A new cluster starts at the highest level.
 
 use anyhow::{Context, Result, bail};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use kybern_api::error::Reason;
-use kybern_client::transport::{APPLY_PATCH, Resource, Target, Transport, Write};
+use kybern_client::transport::{APPLY_PATCH, Resource, Selection, Target, Transport, Write};
 use kybern_json::json;
 
+/// The level from which only the hashes of server join tokens are stored.
+pub const HASHED_SERVER_TOKENS: u32 = 2;
 /// The highest level that this version supports.
-pub const MAX_SUPPORTED_LEVEL: u32 = 1;
+pub const MAX_SUPPORTED_LEVEL: u32 = HASHED_SERVER_TOKENS;
 /// The name of the Secret that holds the agreed level. If it is missing, the level is 1. The level is not confidential.
 /// It is in a Secret because a wrong value keeps servers from starting, and only administrators can write Secrets in
 /// this namespace.
@@ -20,6 +22,26 @@ const FIELD: &str = "level";
 
 fn secrets() -> Resource {
     Resource::new("", "v1", "secrets")
+}
+
+/// Selects the Secret that holds the agreed level.
+pub fn selection() -> Selection {
+    Selection { namespace: NAMESPACE.to_owned(), fields: format!("metadata.name={NAME}"), ..Selection::default() }
+}
+
+/// Sets the highest level in a new cluster. Must succeed before the default bindings are created: they mark a cluster
+/// that has been in use, and no server can join without them.
+///
+/// # Errors
+/// Fails if the cluster does not respond, or rejects the change.
+pub async fn initialize(api: &dyn Transport) -> Result<()> {
+    let resource = Resource::new("rbac.authorization.k8s.io", "v1", "clusterrolebindings");
+    let bindings = api.list(&resource, &Selection::default()).await?;
+    let is_new = !bindings.items.iter().any(|binding| binding.metadata.name.starts_with("kybern:"));
+    if is_new && load(api).await? < MAX_SUPPORTED_LEVEL {
+        raise(api, MAX_SUPPORTED_LEVEL).await?;
+    }
+    Ok(())
 }
 
 /// Returns the agreed level.
