@@ -32,6 +32,8 @@ pub struct Config {
     pub handshake_timeout: Duration,
     /// Time allowed for open requests to finish when the server stops. Default 10 s.
     pub drain_timeout: Duration,
+    /// Interval at which the credentials of a node's open streams are checked again. Default 10 s.
+    pub reauthentication_interval: Duration,
     /// Objects that are recreated whenever they are deleted, in addition to the built-in objects that every cluster
     /// has.
     pub system_objects: Vec<kybern_json::Value>,
@@ -77,6 +79,7 @@ impl Config {
             header_timeout: Duration::from_secs(32),
             handshake_timeout: Duration::from_secs(10),
             drain_timeout: Duration::from_secs(10),
+            reauthentication_interval: Duration::from_secs(10),
             system_objects: Vec::new(),
             front_proxy: None,
             console: None,

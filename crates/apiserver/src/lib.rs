@@ -36,6 +36,7 @@ mod name_map;
 pub mod nodes;
 mod non_resource;
 pub mod openapi;
+pub mod own_routes;
 pub mod patch;
 mod path_handler;
 mod pod_network;

@@ -5,7 +5,8 @@ use futures::stream::BoxStream;
 use kybern_api::attributes::UserInfo;
 use kybern_api::error::Status;
 
-/// Handles POST requests to one path. They are authenticated and authorized like other non-resource requests.
+/// Handles POST requests to one path. They are authenticated and authorized like other non-resource requests, and must
+/// also pass the path's rule in [`crate::own_routes::ROUTES`].
 #[async_trait::async_trait]
 pub trait PathHandler: Send + Sync + 'static {
     /// Handles a request.

@@ -1,5 +1,5 @@
-//! The hashed form of server join tokens. Such a token is exchanged for all of the cluster's keys, so reading its Secret
-//! must not reveal it.
+//! The hashed form of server join tokens. Such a token is exchanged for all of the cluster's keys, so reading its
+//! Secret must not reveal it.
 //!
 //! The hash is an HMAC with a key that only servers have. A reader of the Secret therefore cannot test guesses offline,
 //! even for a weak token that a user has chosen. A slow password hash would protect less, and would let unauthenticated

@@ -17,6 +17,7 @@ use kybern_client::transport::Resource;
 use kybern_client::write::{ObjectPath, Writer};
 use kybern_ingress::{Ingress, Metrics, Sources};
 use kybern_json::json;
+use kybern_node_network::ClusterConnection;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,6 +27,8 @@ use tokio_util::sync::CancellationToken;
 const MIN_TOKEN_BACKOFF: Duration = Duration::from_secs(1);
 /// The maximum delay after a failed token request.
 const MAX_TOKEN_BACKOFF: Duration = Duration::from_secs(60);
+/// The interval at which the proxy checks whether it needs a new token.
+const TOKEN_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// The lifetime of a token, in seconds.
 const TOKEN_LIFETIME: i64 = 3600;
 
@@ -124,8 +127,13 @@ impl IngressRunner {
 
     async fn renew_token(&self, proxy_api: &ApiConnection, mut token: Token) {
         loop {
-            let remaining = token.refresh_at.duration_since(self.clock.now());
-            tokio::time::sleep(Duration::try_from(remaining).unwrap_or_default().max(MIN_TOKEN_BACKOFF)).await;
+            tokio::time::sleep(TOKEN_CHECK_INTERVAL).await;
+            // The servers end the proxy's connection when its token becomes invalid, as it does if the Node or the
+            // service account is created again.
+            let is_rejected = self.api.is_connected() && !proxy_api.is_connected();
+            if !is_rejected && self.clock.now() < token.refresh_at {
+                continue;
+            }
             token = self.request_token_with_retry().await;
             if let Err(e) = proxy_api.set_bearer_token(&token.text) {
                 tracing::error!(error = %e, "cannot replace the Ingress proxy's token");

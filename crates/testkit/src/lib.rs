@@ -20,7 +20,7 @@ use kybern_api::attributes::UserInfo;
 use kybern_api::environment::{Clock, FixedClock, IdGenerator, SystemIdGenerator};
 use kybern_api::kinds;
 use kybern_apiserver::audit::Audit;
-use kybern_apiserver::{ApiServer, Config, Dependencies, Encryptor, HealthStatus, IdentityEncryptor};
+use kybern_apiserver::{ApiServer, Config, Dependencies, Encryptor, HealthStatus, IdentityEncryptor, PathHandler};
 use kybern_authn::Authenticator;
 use kybern_authn::issuer::Issuer;
 use kybern_client::transport::Transport;
@@ -43,6 +43,7 @@ pub struct Builder {
     config: Config,
     audit: Option<Audit>,
     readiness_checks: Vec<(&'static str, HealthStatus)>,
+    path_handlers: Vec<(String, Arc<dyn PathHandler>)>,
 }
 
 impl std::fmt::Debug for Builder {
@@ -66,6 +67,7 @@ impl Default for Builder {
             config: Config::new(([192, 0, 2, 1], 6443).into()),
             audit: None,
             readiness_checks: Vec::new(),
+            path_handlers: Vec::new(),
         }
     }
 }
@@ -126,6 +128,11 @@ impl Builder {
         self.readiness_checks.push((name, status));
         self
     }
+    /// Adds a handler for POST requests to `path`.
+    pub fn path_handler(mut self, path: &str, handler: Arc<dyn PathHandler>) -> Self {
+        self.path_handlers.push((path.to_owned(), handler));
+        self
+    }
     /// Skips creating the system namespaces and priority classes.
     pub fn without_bootstrap(mut self) -> Self {
         self.bootstrap = false;
@@ -149,7 +156,7 @@ impl Builder {
             issuer: self.issuer,
             encryptor: self.encryptor,
             kinds: kinds::table().iter().cloned().chain(kinds::metrics::defs()).map(Arc::new).collect(),
-            path_handlers: Vec::new(),
+            path_handlers: self.path_handlers,
             audit: self.audit,
             health_checks: self.readiness_checks,
             metrics: prometheus_client::registry::Registry::default(),

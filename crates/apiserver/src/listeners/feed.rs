@@ -1,5 +1,6 @@
 //! Multiplexes all of a node's watches over one gRPC stream, the feed.
 
+use crate::listeners::caller::StreamCaller;
 use crate::listeners::local::LocalTransport;
 use bytes::Bytes;
 use futures::StreamExt;
@@ -9,6 +10,7 @@ use kybern_client::transport::{List, Resource, Selection, Transport, WatchEvent}
 use kybern_wire::node::feed_event::Type;
 use kybern_wire::node::{FeedEvent, FeedRequest, Subscribe, feed_request};
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -28,6 +30,7 @@ const REWATCH_DELAY: Duration = Duration::from_millis(200);
 /// node ends the stream.
 pub(super) fn run(
     transport: LocalTransport,
+    caller: Arc<StreamCaller>,
     mut requests: Streaming<FeedRequest>,
 ) -> (ReceiverStream<FeedEvent>, impl Future<Output = ()> + Send) {
     let (out, events) = mpsc::channel(QUEUE_LENGTH);
@@ -48,7 +51,12 @@ pub(super) fn run(
                         continue;
                     }
                     let id = subscribe.id;
-                    let subscription = Subscription { transport: transport.clone(), out: out.clone(), id };
+                    let subscription = Subscription {
+                        transport: transport.clone(),
+                        caller: Arc::clone(&caller),
+                        out: out.clone(),
+                        id,
+                    };
                     subscriptions.insert(id, AbortOnDropHandle::new(tokio::spawn(subscription.run(subscribe))));
                 }
                 Some(feed_request::Request::Unsubscribe(id)) => {
@@ -78,6 +86,7 @@ impl From<Disconnected> for WatchEnd {
 
 struct Subscription {
     transport: LocalTransport,
+    caller: Arc<StreamCaller>,
     out: mpsc::Sender<FeedEvent>,
     id: u32,
 }
@@ -91,7 +100,7 @@ impl Subscription {
             fields: subscribe.field_selector,
         };
         let mut revision = subscribe.resource_version;
-        loop {
+        while self.caller.reauthenticate().await {
             match self.list_and_watch(&resource, &selection, revision).await {
                 Ok(last_revision) => revision = last_revision,
                 Err(WatchEnd::Failed(status)) if matches!(status.reason, Reason::Expired | Reason::Gone) => {

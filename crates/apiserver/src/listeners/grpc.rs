@@ -1,21 +1,21 @@
 //! The listener for node agents: serves the gRPC node protocol and passes each call through the request pipeline with
 //! the caller's identity.
 
+use crate::listeners::caller::{self, StreamCaller};
 use crate::listeners::feed;
 use crate::listeners::http::handle;
 use crate::listeners::local::LocalTransport;
 use crate::listeners::peer::{CertificateExpiry, PeerAddress, PeerCertificates};
 use crate::listeners::relay::RelayService;
 use crate::nodes::{NodeStream, Nodes};
+use crate::own_routes;
 use crate::response::body::Body;
 use crate::state::ServerState;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use http_body_util::{BodyExt, Full, Limited};
-use kybern_api::attributes::UserInfo;
 use kybern_api::error::{Reason, Status};
-use kybern_authn::Credentials;
 use kybern_wire::node::node_server::{Node, NodeServer};
 use kybern_wire::node::relay_server::RelayServer;
 use kybern_wire::node::{
@@ -25,6 +25,7 @@ use kybern_wire::node::{
 use std::sync::Arc;
 use std::time::Duration;
 use tokio_stream::wrappers::{ReceiverStream, UnboundedReceiverStream, WatchStream};
+use tokio_util::sync::CancellationToken;
 use tonic::server::NamedService;
 use tonic::{Request, Response, Streaming};
 use tower_service::Service;
@@ -41,27 +42,7 @@ const HELLO_DEADLINE: Duration = Duration::from_secs(10);
 
 /// The gRPC service that node agents call.
 #[derive(Debug, Clone)]
-pub struct NodeService(pub(super) Arc<ServerState>);
-
-impl NodeService {
-    /// Spawns the task that serves a stream. The task is stopped when the server begins to shut down (drains).
-    pub(super) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        self.0.tasks.spawn_until_drain(task);
-    }
-    /// Authenticates the caller.
-    pub(super) async fn authenticate<T>(
-        &self,
-        request: &Request<T>,
-        path: &str,
-    ) -> Result<Arc<UserInfo>, tonic::Status> {
-        let chain = request.extensions().get::<PeerCertificates>().cloned().unwrap_or_default();
-        let header = request.metadata().get("authorization").and_then(|v| v.to_str().ok());
-        let bearer = header.and_then(|h| h.strip_prefix("Bearer "));
-        let now = self.0.clock.now().as_second();
-        let credentials = Credentials { chain: &chain.0, bearer, path, now, audiences: &[] };
-        self.0.access.authenticate(credentials).await.map_err(to_grpc)
-    }
-}
+pub struct NodeService(Arc<ServerState>);
 
 /// Returns the first segment of a path, which names the service in a gRPC call.
 fn service_name(path: &str) -> &str {
@@ -74,19 +55,30 @@ pub(crate) fn is_node_protocol(path: &str) -> bool {
     service == NodeServer::<NodeService>::NAME || service == RelayServer::<RelayService>::NAME
 }
 
-/// Serves a request for which [`is_node_protocol`] is true.
+/// Serves a request for which [`is_node_protocol`] is true, if [`own_routes::ROUTES`] allows its caller.
 pub(crate) async fn serve<B>(server: &Arc<ServerState>, request: http::Request<B>) -> http::Response<Body>
 where
     B: http_body::Body<Data = Bytes> + Send + 'static,
     B::Error: Into<Box<dyn std::error::Error + Send + Sync>> + Send,
 {
+    let (mut parts, body) = request.into_parts();
+    let reject = |status: tonic::Status| status.into_http::<()>().map(|()| Body::empty());
+    if own_routes::callers_of(parts.uri.path()).is_none() {
+        return reject(tonic::Status::unimplemented("unknown method"));
+    }
+    match caller::admit(server, &parts).await {
+        Ok(Some(caller)) => drop(parts.extensions.insert(caller)),
+        Ok(None) => {}
+        Err(status) => return reject(to_grpc(status)),
+    }
+    let request = http::Request::from_parts(parts, body);
     let result = if service_name(request.uri().path()) == NodeServer::<NodeService>::NAME {
         NodeServer::new(NodeService(Arc::clone(server)))
             .max_decoding_message_size(MAX_MESSAGE_BYTES)
             .call(request)
             .await
     } else {
-        RelayServer::new(RelayService(NodeService(Arc::clone(server)))).call(request).await
+        RelayServer::new(RelayService(Arc::clone(server))).call(request).await
     };
     let Ok(response) = result;
     response.map(Body::from_body)
@@ -129,7 +121,7 @@ fn http_request(call: Request<CallRequest>) -> Result<http::Request<Body>, tonic
 }
 
 /// Converts a Status into a gRPC status.
-pub(super) fn to_grpc(status: Status) -> tonic::Status {
+fn to_grpc(status: Status) -> tonic::Status {
     let code = match status.reason {
         Reason::Unauthorized => tonic::Code::Unauthenticated,
         Reason::Forbidden => tonic::Code::PermissionDenied,
@@ -157,14 +149,15 @@ impl Node for NodeService {
         &self,
         request: Request<Streaming<FeedRequest>>,
     ) -> Result<Response<Self::FeedStream>, tonic::Status> {
-        let user = self.authenticate(&request, "/kybern.node.v1.Node/Feed").await?;
+        let caller = StreamCaller::of(&request)?;
         let quorum_token = self.0.storage.quorum.stream_token().map_err(to_grpc)?;
-        let (events, task) =
-            feed::run(LocalTransport::new(Arc::clone(&self.0), user, NODE_USER_AGENT), request.into_inner());
-        self.spawn(async move {
+        let transport = LocalTransport::new(Arc::clone(&self.0), Arc::clone(caller.user()), NODE_USER_AGENT);
+        let transport = transport.with_source_ips(caller.source_ips());
+        let (events, task) = feed::run(transport, Arc::clone(&caller), request.into_inner());
+        caller.spawn(async move {
             quorum_token.run_until_cancelled(task).await;
         });
-        Ok(Response::new(events.map(Ok).boxed()))
+        Ok(caller.respond(events.map(Ok)))
     }
 
     async fn call(&self, request: Request<CallRequest>) -> Result<Response<CallResponse>, tonic::Status> {
@@ -179,8 +172,8 @@ impl Node for NodeService {
         &self,
         request: Request<Streaming<FromNode>>,
     ) -> Result<Response<Self::ReverseStream>, tonic::Status> {
-        let user = self.authenticate(&request, "/kybern.node.v1.Node/Reverse").await?;
-        let node = user.node_name().ok_or_else(|| tonic::Status::permission_denied("not a node"))?.to_owned();
+        let caller = StreamCaller::of(&request)?;
+        let node = caller.node_name()?.to_owned();
         let mut frames = request.into_inner();
         let hello = tokio::time::timeout(HELLO_DEADLINE, frames.message()).await;
         match hello.map_err(|_| tonic::Status::deadline_exceeded("no hello"))??.and_then(|f| f.frame) {
@@ -193,26 +186,37 @@ impl Node for NodeService {
         }
         let (node_stream, queue) = self.0.connections.nodes.attach(&node);
         let guard = DetachGuard { nodes: self.0.connections.nodes.clone(), node, node_stream };
-        self.spawn(async move {
-            while let Ok(Some(frame)) = frames.message().await {
-                guard.node_stream.deliver(frame);
+        let ended = CancellationToken::new();
+        let end_response = ended.clone().drop_guard();
+        self.0.tasks.spawn_until_drain(async move {
+            let _end_response = end_response;
+            let receive = async {
+                while let Ok(Some(frame)) = frames.message().await {
+                    guard.node_stream.deliver(frame);
+                }
+            };
+            let retire = async {
+                caller.closed().await;
+                guard.nodes.retire(&guard.node, &guard.node_stream).await;
+            };
+            tokio::select! {
+                () = receive => {}
+                () = retire => {}
             }
         });
-        let drained = self.0.tasks.drain.clone().cancelled_owned();
-        Ok(Response::new(UnboundedReceiverStream::new(queue).map(Ok).take_until(drained).boxed()))
+        Ok(Response::new(UnboundedReceiverStream::new(queue).map(Ok).take_until(ended.cancelled_owned()).boxed()))
     }
 
     async fn servers(&self, request: Request<ServersRequest>) -> Result<Response<Self::ServersStream>, tonic::Status> {
-        self.authenticate(&request, "/kybern.node.v1.Node/Servers").await?;
+        let caller = StreamCaller::of(&request)?;
         let lists = WatchStream::new(self.0.connections.servers.subscribe()).map(|servers| Ok(ServerList { servers }));
-        Ok(Response::new(lists.take_until(self.0.tasks.drain.clone().cancelled_owned()).boxed()))
+        Ok(caller.respond(lists))
     }
 
     /// Streams an image blob from the node that has it to the calling node. Any node may request any blob, because a
     /// node can only have learned the digest from a registry that granted it access.
     async fn blob(&self, request: Request<BlobRequest>) -> Result<Response<Self::BlobStream>, tonic::Status> {
-        let user = self.authenticate(&request, "/kybern.node.v1.Node/Blob").await?;
-        user.node_name().ok_or_else(|| tonic::Status::permission_denied("not a node"))?;
+        let caller = StreamCaller::of(&request)?;
         let BlobRequest { node, digest, offset } = request.into_inner();
         let channel = self
             .0
@@ -227,21 +231,19 @@ impl Node for NodeService {
             Err(e) => Err(tonic::Status::unavailable(e.to_string())),
         });
         let chunks = futures::stream::iter([Ok(size_chunk)]).chain(data_chunks);
-        Ok(Response::new(chunks.take_until(self.0.tasks.drain.clone().cancelled_owned()).boxed()))
+        Ok(caller.respond(chunks))
     }
 
     async fn policies(
         &self,
         request: Request<PoliciesRequest>,
     ) -> Result<Response<Self::PoliciesStream>, tonic::Status> {
-        let user = self.authenticate(&request, "/kybern.node.v1.Node/Policies").await?;
-        let node = user.node_name().filter(|node| !node.is_empty());
-        let node = node.ok_or_else(|| tonic::Status::permission_denied("not a node"))?;
+        let caller = StreamCaller::of(&request)?;
+        let node = caller.node_name()?;
         let transport = Arc::new(LocalTransport::for_server(Arc::clone(&self.0)));
         let (kinds, tasks) = (&self.0.storage.kinds, &self.0.tasks);
         let (updates, task) = self.0.connections.policy_streams.subscribe(node, transport, kinds, tasks);
-        self.spawn(task);
-        let drained = self.0.tasks.drain.clone().cancelled_owned();
-        Ok(Response::new(ReceiverStream::new(updates).map(Ok).take_until(drained).boxed()))
+        caller.spawn(task);
+        Ok(caller.respond(ReceiverStream::new(updates).map(Ok)))
     }
 }

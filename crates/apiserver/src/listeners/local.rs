@@ -23,6 +23,7 @@ use kybern_api::object::{EventType, Object};
 use kybern_client::codec::parse_object;
 use kybern_client::transport::{List, Resource, Selection, Target, Transport, WatchEvent, Write};
 use std::collections::VecDeque;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 const JSON: &str = "application/json";
@@ -35,6 +36,8 @@ pub struct LocalTransport {
     server: Arc<ServerState>,
     user: Arc<UserInfo>,
     user_agent: String,
+    /// The addresses of a remote client, for the audit log. Empty for a component in this process.
+    source_ips: Vec<IpAddr>,
 }
 
 /// The user agent for the server's own requests.
@@ -52,7 +55,12 @@ struct Response {
 impl LocalTransport {
     /// Creates the transport for a component. `user_agent` is also the field manager for its writes.
     pub(crate) fn new(server: Arc<ServerState>, user: Arc<UserInfo>, user_agent: &str) -> Self {
-        Self { server, user, user_agent: user_agent.to_owned() }
+        Self { server, user, user_agent: user_agent.to_owned(), source_ips: Vec::new() }
+    }
+
+    /// Sets the addresses of the remote client for which the transport makes its requests.
+    pub(super) fn with_source_ips(self, source_ips: &[IpAddr]) -> Self {
+        Self { source_ips: source_ips.to_vec(), ..self }
     }
 
     /// Creates a transport with the server's own identity, which can write objects before any RBAC role exists.
@@ -70,8 +78,12 @@ impl LocalTransport {
     async fn send(&self, mut info: RequestInfo, term: u64, payload: RequestBody) -> Result<Response, Status> {
         info.set_user(Arc::clone(&self.user));
         let (user_agent, details) = (self.user_agent.clone(), AuditDetails::default());
-        let metadata =
-            RequestMetadata { user_agent: user_agent.clone(), details: details.clone(), ..RequestMetadata::default() };
+        let metadata = RequestMetadata {
+            source_ips: self.source_ips.clone(),
+            user_agent: user_agent.clone(),
+            details: details.clone(),
+            ..RequestMetadata::default()
+        };
         let mut record = self.server.access.auditor.start_record(metadata, &info.attributes);
         let caller = Caller { user_agent, term, in_process: true, audit_details: details };
         let result = run_in_process(&self.server, info, caller, payload, record.as_mut()).await;

@@ -1,5 +1,6 @@
 //! The server's listeners. All of them feed the same request pipeline.
 
+mod caller;
 mod feed;
 pub mod grpc;
 pub mod http;

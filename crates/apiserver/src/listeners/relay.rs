@@ -1,33 +1,28 @@
 //! The listener for other servers: opens channels to the nodes that are connected to this server.
 
-use crate::listeners::grpc::NodeService;
+use crate::listeners::caller::StreamCaller;
 use crate::nodes::message_from_node;
+use crate::state::ServerState;
 use futures::StreamExt;
 use futures::stream::BoxStream;
-use kybern_api::certificates::SERVERS_GROUP;
 use kybern_stream::mux::{Data, FrameBody, Link, splice};
 use kybern_wire::node::relay_server::Relay;
 use kybern_wire::node::{FromNode, RelayFrame, ToNode, from_node, to_node};
+use std::sync::Arc;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::{Request, Response, Streaming};
 
 /// The relay service, which gives other servers access to the nodes that are connected to this server.
 #[derive(Debug, Clone)]
-pub struct RelayService(pub(super) NodeService);
+pub struct RelayService(pub(super) Arc<ServerState>);
 
 #[tonic::async_trait]
 impl Relay for RelayService {
     type OpenStream = BoxStream<'static, Result<FromNode, tonic::Status>>;
 
     async fn open(&self, request: Request<Streaming<RelayFrame>>) -> Result<Response<Self::OpenStream>, tonic::Status> {
-        // A token issuer could put a user in any group, including the servers' group, so only a client certificate is
-        // accepted here.
-        let has_token = request.metadata().contains_key("authorization");
-        let user = self.0.authenticate(&request, "/kybern.node.v1.Relay/Open").await?;
-        if has_token || !user.is_in(SERVERS_GROUP) {
-            return Err(tonic::Status::permission_denied("servers only"));
-        }
+        let caller = StreamCaller::of(&request)?;
         let mut frames = request.into_inner();
         let first_frame = frames.message().await?.ok_or_else(|| tonic::Status::invalid_argument("no frame"))?;
         let (channel_id, target) = match first_frame.frame {
@@ -36,7 +31,7 @@ impl Relay for RelayService {
         };
         let target = target.ok_or_else(|| tonic::Status::invalid_argument("nothing to open"))?;
         let (out, queue) = mpsc::unbounded_channel();
-        let node_channel = match self.0.0.connections.nodes.open_local(&first_frame.node, target).await {
+        let node_channel = match self.0.connections.nodes.open_local(&first_frame.node, target).await {
             Ok(Some(channel)) => channel,
             Ok(None) => return Err(tonic::Status::not_found("the node is not connected here")),
             // Report the error as the node itself would: close the channel before it is open.
@@ -60,7 +55,7 @@ impl Relay for RelayService {
             }
             multiplexer.close();
         };
-        self.0.spawn(async move {
+        caller.spawn(async move {
             let spliced = splice(peer_channel, node_channel.channel);
             tokio::pin!(spliced);
             tokio::select! {
@@ -69,7 +64,7 @@ impl Relay for RelayService {
                 () = read_frames => spliced.await,
             }
         });
-        Ok(Response::new(UnboundedReceiverStream::new(queue).map(Ok).boxed()))
+        Ok(caller.respond(UnboundedReceiverStream::new(queue).map(Ok)))
     }
 }
 

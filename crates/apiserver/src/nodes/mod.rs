@@ -21,12 +21,18 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
 
 pub(crate) use frames::message_from_node;
 pub use peers::Peers;
 
 /// Timeout for opening a channel. Even a busy container runtime starts an exec in less time.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(30);
+/// Time for the open channels of a retired stream to finish.
+const RETIREMENT_DELAY: Duration = Duration::from_secs(3);
+/// Time for a node to replace a retired stream after its end.
+const REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A channel that the node has accepted.
 #[derive(Debug)]
@@ -60,6 +66,8 @@ impl NodeChannel {
 #[derive(Default)]
 pub struct Nodes {
     streams: Mutex<HashMap<String, Arc<NodeStream>>>,
+    /// For each node whose stream was retired: the deadline for its next stream, and a token that this stream cancels.
+    replacements: Mutex<HashMap<String, (Instant, CancellationToken)>>,
     peers: OnceLock<Arc<dyn Peers>>,
 }
 
@@ -105,8 +113,27 @@ impl Nodes {
         if let Some(previous) = previous {
             previous.close();
         }
+        if let Some((_, replaced)) = self.replacements.lock().remove(node) {
+            replaced.cancel();
+        }
         tracing::info!(node, "node connected");
         (node_stream, queue)
+    }
+    /// Stops using a stream whose credentials are no longer valid. Returns when the caller has to end the stream.
+    ///
+    /// After a CA rotation, the node has a new certificate and reconnects at once. So that no short request fails, open
+    /// channels get time to finish, and new channels wait for the next stream.
+    pub(crate) async fn retire(&self, node: &str, node_stream: &Arc<NodeStream>) {
+        {
+            let (mut streams, mut replacements, now) = (self.streams.lock(), self.replacements.lock(), Instant::now());
+            replacements.retain(|_, (deadline, _)| *deadline > now);
+            if streams.get(node).is_some_and(|current| Arc::ptr_eq(current, node_stream)) {
+                streams.remove(node);
+                let deadline = now + RETIREMENT_DELAY + REPLACEMENT_TIMEOUT;
+                replacements.insert(node.to_owned(), (deadline, CancellationToken::new()));
+            }
+        }
+        tokio::time::sleep(RETIREMENT_DELAY).await;
     }
     /// Removes a stream that has ended, unless the node has a newer one.
     pub fn detach(&self, node: &str, node_stream: &Arc<NodeStream>) {
@@ -138,6 +165,10 @@ impl Nodes {
     /// # Errors
     /// The node's error.
     pub async fn open_local(&self, node: &str, target: open::StreamTarget) -> Result<Option<NodeChannel>, Status> {
+        let replacement = self.replacements.lock().get(node).cloned();
+        if let Some((deadline, replaced)) = replacement {
+            tokio::time::timeout_at(deadline, replaced.cancelled()).await.ok();
+        }
         let Some(node_stream) = self.streams.lock().get(node).cloned() else { return Ok(None) };
         match node_stream.open(target).await {
             Ok(channel) => Ok(Some(channel)),

@@ -33,6 +33,25 @@ async fn channel_carries_data_to_the_node_and_back() {
     assert_eq!(channel.receiver.recv().await, Ok(None));
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_new_channel_waits_for_the_replacement_of_a_retired_stream() {
+    for is_replaced in [true, false] {
+        let nodes = Nodes::new();
+        let (old_stream, mut old_queue) = nodes.attach("n1");
+        let replace = async {
+            nodes.retire("n1", &old_stream).await;
+            nodes.detach("n1", &old_stream);
+            if is_replaced {
+                let (node_stream, queue) = nodes.attach("n1");
+                tokio::spawn(echo_node(node_stream, queue));
+            }
+        };
+        let ((), result) = tokio::join!(biased; replace, nodes.open("n1", dial_target()));
+        assert_eq!(result.is_ok(), is_replaced);
+        assert!(old_queue.try_recv().is_err(), "the retired stream gets no request");
+    }
+}
+
 #[tokio::test]
 async fn unknown_node_returns_503_with_its_name() {
     let status = Nodes::new().open("n9", dial_target()).await.expect_err("no such node");

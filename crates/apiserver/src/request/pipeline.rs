@@ -95,7 +95,7 @@ pub(crate) async fn run_http(
                 Ok(response)
             }
             Route::NonResource => match path_handler(server, parts) {
-                Some(handler) => Box::pin(call_path_handler(server, handler.as_ref(), &auth, body)).await,
+                Some(handler) => Box::pin(call_path_handler(server, handler.as_ref(), &auth, body, context)).await,
                 None => Box::pin(non_resource::serve(server, auth, parts)).await,
             },
             Route::Resource(resource) => {

@@ -45,9 +45,9 @@ fn component_statuses() -> Resource {
     Resource::new("", "v1", "componentstatuses")
 }
 
-fn with_admin_token<T>(message: T) -> tonic::Request<T> {
+fn with_node_token<T>(message: T) -> tonic::Request<T> {
     let mut request = tonic::Request::new(message);
-    request.metadata_mut().insert("authorization", "Bearer admin".parse().expect("a header"));
+    request.metadata_mut().insert("authorization", "Bearer system:node:n1".parse().expect("a header"));
     request
 }
 
@@ -98,7 +98,7 @@ impl Clients {
         let request = http::Request::get(path).header("authorization", "Bearer admin");
         let http_response = send_request(&self.listener, request, "").await;
         let call = CallRequest { method: "GET".into(), path: path.into(), ..CallRequest::default() };
-        let grpc_response = self.grpc.clone().call(with_admin_token(call)).await.expect("a response").into_inner();
+        let grpc_response = self.grpc.clone().call(with_node_token(call)).await.expect("a response").into_inner();
         let normalized = |mut body: Value| {
             // The server itself writes objects, so two lists may have different revisions.
             if body.get("items").is_some() {
@@ -126,7 +126,7 @@ impl Clients {
         };
         let request = FeedRequest { request: Some(feed_request::Request::Subscribe(subscribe)) };
         let requests = futures::stream::iter([request]).chain(futures::stream::pending());
-        self.grpc.clone().feed(with_admin_token(requests)).await.expect("a feed").into_inner()
+        self.grpc.clone().feed(with_node_token(requests)).await.expect("a feed").into_inner()
     }
 
     async fn initial_objects_from_feed(&self, resource: &Resource, namespace: &str) -> Vec<Value> {

@@ -135,8 +135,8 @@ pub(super) async fn request_join(config: &ServerConfig, url: &str) -> Result<Joi
     }
 }
 
-/// The server side of a join: returns the cluster's keys to authorized clients. Only the RBAC role for joining servers
-/// allows this request.
+/// The server side of a join: returns the cluster's keys to authorized clients. [`kybern_apiserver::own_routes`] says
+/// who they are.
 pub(super) struct JoinHandler {
     cert_manager: Arc<CertificateManager>,
     store: Weak<RaftStore>,

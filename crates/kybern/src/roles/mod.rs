@@ -11,6 +11,8 @@ mod key_encryption;
 mod leader_tasks;
 mod live_settings;
 pub(crate) mod members;
+#[cfg(test)]
+mod own_routes_test;
 mod process_metrics;
 mod reload;
 mod request_metrics;
@@ -19,6 +21,8 @@ mod signer;
 pub(crate) mod snapshots;
 mod store_member;
 mod supervise;
+#[cfg(test)]
+mod test_server;
 mod upgrade_handler;
 mod vip;
 mod witness;

@@ -5,6 +5,7 @@ use crate::audit::{AuditDetails, AuditRecord, RequestMetadata};
 use crate::flowcontrol::Classification;
 use crate::listeners::peer::{CertificateExpiry, Peer};
 use crate::metrics::RequestLabels;
+use crate::own_routes;
 use crate::path_handler::{PathHandler, PathResponse};
 use crate::registry::kinds::Resource;
 use crate::request::authorized::{AuthorizedRequest, Caller, Feedback};
@@ -20,7 +21,7 @@ use crate::response::respond;
 use crate::state::ServerState;
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, Uri, header};
-use kybern_api::error::Status;
+use kybern_api::error::{Reason, Status};
 use kybern_api::meta::time::parse_go_duration;
 use kybern_authn::Credentials;
 use std::net::IpAddr;
@@ -111,7 +112,17 @@ pub(super) async fn call_path_handler(
     handler: &dyn PathHandler,
     auth: &AuthorizedRequest,
     body: Body,
+    context: &mut RequestContext<'_>,
 ) -> Result<Response<Body>, Status> {
+    let is_certificate_only = false;
+    let decision =
+        own_routes::authorize(&server.access, &auth.attributes.path, &auth.attributes.user, is_certificate_only).await;
+    if let Some(record) = &mut context.record
+        && decision.as_ref().is_err_and(|status| status.reason == Reason::Forbidden)
+    {
+        record.set_decision(false, String::new());
+    }
+    decision?;
     let body = read_body(body, server.config.max_body_bytes).await?;
     match handler.post(&auth.attributes.user, body).await? {
         PathResponse::Json(json) => respond::document_response(StatusCode::OK, json, &ResponseFormat::default()),
@@ -233,7 +244,7 @@ fn path_and_query(uri: &Uri) -> String {
 }
 
 /// Returns the source addresses of a request: the addresses in `X-Forwarded-For`, then the connection's peer address.
-fn source_ips(parts: &Parts, peer: &Peer) -> Vec<IpAddr> {
+pub(crate) fn source_ips(parts: &Parts, peer: &Peer) -> Vec<IpAddr> {
     let forwarded = parts.headers.get(&FORWARDED_FOR).and_then(|v| v.to_str().ok()).unwrap_or_default();
     let forwarded = forwarded.split(',').filter_map(|a| a.trim().parse().ok()).take(MAX_PROXIES);
     forwarded.chain(peer.address.map(|a| a.ip)).collect()
