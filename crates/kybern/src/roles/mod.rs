@@ -6,10 +6,13 @@ pub(crate) mod certificates;
 mod etcd;
 pub(crate) mod external;
 mod join;
+pub(crate) mod join_tokens;
 mod key_encryption;
 mod leader_tasks;
 mod live_settings;
 pub(crate) mod members;
+#[cfg(test)]
+mod own_routes_test;
 mod process_metrics;
 mod reload;
 mod request_metrics;
@@ -18,6 +21,8 @@ mod signer;
 pub(crate) mod snapshots;
 mod store_member;
 mod supervise;
+#[cfg(test)]
+mod test_server;
 mod upgrade_handler;
 mod vip;
 mod witness;
