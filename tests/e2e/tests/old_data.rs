@@ -1,10 +1,10 @@
-//! Tests backup and restore with data written by an older release. tests/upgrade.sh creates that data.
+//! Tests backup and restore with data written by an older release. tests/compatibility/upgrade.sh creates that data.
 
 use kybern_e2e::{Kybern, LocalServer, TempDir};
 use serde_json::Value;
 use std::process::Command;
 
-/// The kubectl arguments for listing the objects that tests/upgrade.sh created.
+/// The kubectl arguments for listing the objects that tests/compatibility/upgrade.sh created.
 const LIST_OBJECTS_ARGS: [&str; 6] =
     ["--namespace", "old", "get", "configmaps,secrets,roles,rolebindings", "-o", "json"];
 
@@ -21,7 +21,7 @@ fn objects(list: &str) -> Vec<Value> {
 #[test]
 fn the_data_of_an_older_release_is_saved_and_restored() {
     let (Ok(program), Ok(old_dir)) = (std::env::var("KYBERN"), std::env::var("KYBERN_OLD_DATA")) else {
-        eprintln!("skipped: KYBERN_OLD_DATA is not set, see tests/upgrade.sh");
+        eprintln!("skipped: KYBERN_OLD_DATA is not set, see tests/compatibility/upgrade.sh");
         return;
     };
     let (kybern, dir) = (Kybern { program, kubeconfig: String::new() }, TempDir::new("upgrade"));

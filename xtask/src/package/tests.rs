@@ -1,5 +1,5 @@
-//! Tests the contents of the packages, with a small script in place of `kybern`. `tests/package.sh` installs real
-//! packages.
+//! Tests the contents of the packages, with a small script in place of `kybern`. `tests/packaging/package.sh` installs
+//! real packages.
 
 use super::archive::FileTree;
 use super::contents::{Sources, archive_files, debian_files};

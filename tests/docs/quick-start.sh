@@ -2,8 +2,8 @@
 # Follows "Try it on this machine" in the README. Creates and removes the dev cluster "dev", which must not exist.
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
-. "$here/../deploy/env.sh"
-cd "$here/.."
+. "$here/../../deploy/env.sh"
+cd "$here/../.."
 unset KYBERN_NAME
 cluster=/var/lib/kybern/dev/dev page=http://10.89.0.21:30080/
 for text in deploy/up.sh deploy/down.sh "export KUBECONFIG=$cluster/kubeconfig" "curl $page"; do

@@ -1,12 +1,12 @@
 #!/usr/bin/env bash
 # Checks which metrics and labels used by published Kubernetes dashboards and alerts exist in the cluster in KUBECONFIG:
-#   tests/dashboards.sh [--all] [URL...]
+#   tests/ecosystem/dashboards.sh [--all] [URL...]
 # Each URL is an extra source, such as a server's kube-state-metrics port. Without --all, only missing metrics are
-# listed. The queries are in tests/data/dashboard-metrics.tsv. The cluster must have the image kybern.local/web:1.
+# listed. The queries are in data/dashboard-metrics.tsv. The cluster must have the image kybern.local/web:1.
 set -euo pipefail
 [ -n "${KUBECONFIG:-}" ] || { sed -n '2,5s/^# *//p' "$0" >&2; exit 2; }
 here=$(cd "$(dirname "$0")" && pwd)
-. "$here/../deploy/env.sh"
+. "$here/../../deploy/env.sh"
 all=
 if [ "${1:-}" = --all ]; then all=1 && shift; fi
 kubectl=$(kubectl_path) namespace=dashboards

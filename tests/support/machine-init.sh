@@ -1,5 +1,5 @@
 #!/bin/sh
-# The first process of a machine started by tests/machine.sh: prepares its cgroups and mounts, then execs systemd.
+# The first process of a machine started by machine.sh: prepares its cgroups and mounts, then execs systemd.
 #   machine-init.sh NAME TREE
 set -e
 name=$1 tree=$2

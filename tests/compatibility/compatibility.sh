@@ -2,18 +2,18 @@
 # Tests that scripts written for an older release still work. Runs the same steps with both binaries, and fails for each
 # command, flag, route, resource, verb and metric that only the older one has. Takes as long as a cold build the first
 # time, and seconds after that.
-#   tests/compatibility.sh [COMMIT]       the older release, by default the oldest one whose data this one can read
+#   tests/compatibility/compatibility.sh [COMMIT]       by default the oldest release whose data this one can read
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
-. "$here/../deploy/env.sh"
-cd "$here/.."
+. "$here/../../deploy/env.sh"
+cd "$here/../.."
 export LC_ALL=C
 KYBERN=$program_dir/kybern
 KUBECTL=$(kubectl_path)
 [ -x "$KYBERN" ] || die "$KYBERN does not exist; build it with deploy/setup.sh"
 [ -n "$KUBECTL" ] || die "kubectl is not installed"
 command -v jq >/dev/null || die "jq is not installed"
-old=$("$here/old-release.sh" "${1:-}")
+old=$("$here/../support/old-release.sh" "${1:-}")
 
 work=$(mktemp -d "${TMPDIR:-/tmp}/kybern-compatibility.XXXXXX")
 server=

@@ -1,4 +1,4 @@
-# Sourced by the scripts that run on the machines of tests/package.sh.
+# Sourced by the scripts that run on the machines of tests/packaging/package.sh.
 say() { printf '\033[1m==>\033[0m %s\n' "$*"; }
 die() { printf 'error: %s\n' "$*" >&2; exit 1; }
 expect() { # TEXT COMMAND...: the command must succeed and print TEXT

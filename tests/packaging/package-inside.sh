@@ -1,5 +1,5 @@
 #!/bin/sh
-# Runs on a machine of tests/package.sh: installs Kybern from each package, uses it and removes it.
+# Runs on a machine of tests/packaging/package.sh: installs Kybern from each package, uses it and removes it.
 set -eu
 . /packages/package-checks.sh
 node_is_ready() { kybern kubectl get nodes | grep -qw Ready; }

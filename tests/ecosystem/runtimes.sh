@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
 # Runs the end-to-end container tests with other containerd releases: 1.6 from Debian 12, 1.7 from Debian 13 and 2.1
 # from the next Debian release. They are downloaded but not installed. The tests use this machine's runc.
-#   tests/runtimes.sh [SUITE...]             by default bookworm, trixie and forky; about two minutes each
+#   tests/ecosystem/runtimes.sh [SUITE...]             by default bookworm, trixie and forky; about two minutes each
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
-. "$here/../deploy/env.sh"
-cd "$here/.."
+. "$here/../../deploy/env.sh"
+cd "$here/../.."
 kybern=$program_dir/kybern name=runtime
 [ -x "$kybern" ] || die "$kybern does not exist; build it with deploy/setup.sh"
 KUBECTL=$(kubectl_path)
@@ -15,7 +15,7 @@ web=$(deploy/web-image.sh) path=$PATH failed=()
 trap '"$kybern" dev delete --name $name >/dev/null' EXIT
 tests=(--test lifecycle --test volumes --test streams --test isolation)
 for suite; do
-  programs=$("$here/debian-packages.sh" "$suite" containerd)
+  programs=$("$here/../support/debian-packages.sh" "$suite" containerd)
   # The agent uses the first containerd in its PATH, and containerd uses the first shim.
   export PATH=$programs/usr/bin:$path
   version=$(containerd --version | grep -oE ' v?[0-9]+\.[0-9]+\.[0-9]+' | head -n 1 | tr -d ' v')

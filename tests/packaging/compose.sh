@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
 # Starts the deploy/compose cluster in a separate Docker daemon, runs a Deployment on both nodes, and kills, stops and
 # restarts containers at random. Then it checks that the cluster has fully recovered, and removes everything.
-#   tests/compose.sh [MINUTES] [SEED]        one minute by default; the first run takes four minutes longer
+#   tests/packaging/compose.sh [MINUTES] [SEED]        one minute by default; the first run takes four minutes longer
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
-. "$here/../deploy/env.sh"
-cd "$here/.."
+. "$here/../../deploy/env.sh"
+cd "$here/../.."
 minutes=${1:-1} seed=${2:-$RANDOM}
 program=$program_dir/kybern archives=$KYBERN_CACHE/compose config=$KYBERN_CACHE/compose.yaml
 hosts=(server-1 server-2 server-3 node-1 node-2)
@@ -14,7 +14,7 @@ kubectl=$(kubectl_path)
 web=$(deploy/web-image.sh)
 rm -rf "$archives"
 cargo xtask package image --binary "$program" --out "$archives"
-. "$here/docker.sh"
+. "$here/../support/docker.sh"
 finish() {
   code=$?
   if [ $code != 0 ]; then

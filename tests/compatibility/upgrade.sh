@@ -1,17 +1,17 @@
 #!/usr/bin/env bash
 # Tests upgrade, backup and restore with data written by an older release, first for a single server and then for a dev
 # cluster with pods. Needs root. Takes as long as a cold build the first time, and minutes after that.
-#   tests/upgrade.sh [COMMIT]       the older release, by default the oldest one whose data this one can read
+#   tests/compatibility/upgrade.sh [COMMIT]       by default the oldest release whose data this one can read
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
-. "$here/../deploy/env.sh"
-cd "$here/.."
+. "$here/../../deploy/env.sh"
+cd "$here/../.."
 KYBERN=$program_dir/kybern
 KUBECTL=$(kubectl_path)
 export KYBERN KUBECTL
 [ -x "$KYBERN" ] || die "$KYBERN does not exist; build it with deploy/setup.sh"
 [ "$(id -u)" = 0 ] || die "a dev cluster needs root; run this script with sudo"
-old=$("$here/old-release.sh" "${1:-}")
+old=$("$here/../support/old-release.sh" "${1:-}")
 
 name=upgrade
 cluster_dir=/var/lib/kybern/dev/$name

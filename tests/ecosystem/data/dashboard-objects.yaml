@@ -1,4 +1,4 @@
-# One object of each kind that dashboards show. Used by tests/dashboards.sh.
+# One object of each kind that dashboards show. Used by tests/ecosystem/dashboards.sh.
 apiVersion: apps/v1
 kind: Deployment
 metadata: { name: web }

@@ -3,15 +3,15 @@
 # and docs fail to mention. It builds twice, with the steps of up.sh and with `cargo install`, which takes 40 to 60 min.
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
-. "$here/../deploy/env.sh"
-. "$here/../deploy/debian-tree.sh"
+. "$here/../../deploy/env.sh"
+. "$here/../../deploy/debian-tree.sh"
 bind "${CARGO_HOME:-$HOME/.cargo}" /root/.cargo
 bind "${RUSTUP_HOME:-$HOME/.rustup}" /root/.rustup
-bind "$(git -C "$here/.." rev-parse --path-format=absolute --git-common-dir)" /repository
-commit=$(git -C "$here/.." rev-parse HEAD)
+bind "$(git -C "$here/../.." rev-parse --path-format=absolute --git-common-dir)" /repository
+commit=$(git -C "$here/../.." rev-parse HEAD)
 install=(cargo install --locked --git file:///repository --rev "$commit" --root /usr/local kybern)
 mkdir -p "$tree/src"
-git -C "$here/.." archive HEAD | tar -x -C "$tree/src"
+git -C "$here/../.." archive HEAD | tar -x -C "$tree/src"
 say "trying cargo install without the packages that the build needs"
 in_tree sh -c 'apt-get update -qq && apt-get install -y -qq --no-install-recommends gcc libc6-dev' >/dev/null
 if in_tree "${install[@]}" >"$tree/install.log" 2>&1; then die "the build unexpectedly succeeded"; fi

@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
 # Unpacks packages from any Debian release into a cache directory, and prints its path. Installs nothing.
-#   tests/debian-packages.sh SUITE PACKAGE...
+#   tests/support/debian-packages.sh SUITE PACKAGE...
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
-. "$here/../deploy/env.sh"
+. "$here/../../deploy/env.sh"
 suite=$1
 shift
 root=$KYBERN_CACHE/debian/$suite apt=$KYBERN_CACHE/debian/$suite.apt

@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
 # Prints the path of an older release's binary. Builds it the first time, which takes as long as a cold build.
-#   tests/old-release.sh [COMMIT]       by default the oldest release whose data this one can read
+#   tests/support/old-release.sh [COMMIT]       by default the oldest release whose data this one can read
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
-. "$here/../deploy/env.sh"
-cd "$here/.."
+. "$here/../../deploy/env.sh"
+cd "$here/../.."
 commit=$(git rev-parse --short=12 "${1:-6b955de}^{commit}")
 old=$KYBERN_CACHE/releases/$commit
 if [ ! -x "$old/kybern" ]; then

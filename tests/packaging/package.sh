@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
 # Installs, uses, upgrades and removes the packages on machines with a minimal Debian 12, and then with Debian 13. The
 # machines are Debian trees with their own systemd. Takes about seven minutes, plus a cold build the first time.
-#   tests/package.sh [DIRECTORY [SUITE]]      DIRECTORY contains the output of `cargo xtask package`
+#   tests/packaging/package.sh [DIRECTORY [SUITE]]      DIRECTORY contains the output of `cargo xtask package`
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
-. "$here/../deploy/env.sh"
+. "$here/../../deploy/env.sh"
 packages=${1:-$CARGO_TARGET_DIR/package}
 [ -f "$packages/SHA256SUMS" ] || die "$packages has no packages; create them with cargo xtask package"
 if [ $# -lt 2 ]; then
@@ -12,9 +12,9 @@ if [ $# -lt 2 ]; then
   exit
 fi
 suite=$2
-old_program=$("$here/old-release.sh")
-. "$here/../deploy/debian-tree.sh"
-. "$here/machine.sh"
+old_program=$("$here/../support/old-release.sh")
+. "$here/../../deploy/debian-tree.sh"
+. "$here/../support/machine.sh"
 finish() {
   code=$?
   stop_machines
@@ -29,7 +29,7 @@ cp "$packages"/{SHA256SUMS,kybern_*.deb,kybern-*-linux-*.tar.gz} "$here"/{packag
 cp "$tree/packages/SHA256SUMS" "$tree/packages/SHA256SUMS.good"
 mv "$tree/packages"/kybern_*.deb "$tree/packages/kybern.deb"
 tar -xzf "$tree/packages"/kybern-*.tar.gz -C "$tree/packages"
-cp "$here/../deploy/vagrant/provision.sh" "$tree/packages"
+cp "$here/../../deploy/vagrant/provision.sh" "$tree/packages"
 repack() { # NAME VERSION [PROGRAM]
   local files=$tree/packages/$1
   dpkg-deb --raw-extract "$tree/packages/kybern.deb" "$files"

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Installs, upgrades, rolls back and uninstalls a Helm chart on the cluster in KUBECONFIG, with each Helm binary listed
 # in HELM, and prints one line per step:
-#   HELM="helm3 helm4" tests/charts.sh CHART VALUES.yaml replicaCount=2
+#   HELM="helm3 helm4" tests/ecosystem/charts.sh CHART VALUES.yaml replicaCount=2
 # The upgrade passes the last argument to --set. After each step, the cluster's objects are compared with the release.
 # Put objects that the chart expects to exist in VALUES.before.yaml. The cluster must have the chart's images.
 set -uo pipefail
